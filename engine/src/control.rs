@@ -8,6 +8,8 @@ pub mod balance;
 pub mod core;
 pub mod detector;
 #[doc(hidden)]
+pub mod directory;
+#[doc(hidden)]
 pub mod founding;
 pub mod journal;
 pub mod keyspace;
@@ -19,7 +21,11 @@ pub mod record;
 pub mod retries;
 pub mod roster;
 pub mod state;
+#[doc(hidden)]
+pub mod tolerance;
 pub(crate) mod update;
 pub mod upgrade;
 #[doc(hidden)]
 pub mod users;
+#[doc(hidden)]
+pub mod voters;

@@ -14,6 +14,7 @@
 mod change_scan;
 mod dispatch;
 mod failures;
+mod following;
 mod gathers;
 mod held;
 mod host;
@@ -23,6 +24,7 @@ mod ordering;
 mod orphans;
 mod pending;
 mod polls;
+mod relay;
 mod response;
 #[doc(hidden)]
 pub mod router;
@@ -44,7 +46,7 @@ use crate::engine::{Engine, Input};
 use crate::group::Level;
 use crate::group::output::Output;
 use crate::machine::command::Command;
-use change_scan::ChangeScan;
+use following::Following;
 use long_polls::LongPolls;
 use pending::{Pending, Requester};
 use router::{Effect, Failure, Router, RoutingTable, Task};
@@ -72,8 +74,7 @@ pub struct Shard<O> {
     pending: Pending<O>,
     rules: KeyRules,
     long_polls: LongPolls<Requester<O>>,
-    /// `None` while no client of the node follows changes.
-    scan: Option<ChangeScan>,
+    following: Following,
     /// The groups that may have committed something in the last turn.
     followed: Vec<GroupId>,
     retry_at: Instant,
@@ -97,7 +98,7 @@ impl<O: Copy> Shard<O> {
             recorder: None,
             rules,
             long_polls: LongPolls::new(),
-            scan: None,
+            following: Following::default(),
             followed: Vec::new(),
             retry_at: Instant(0),
             is_stopping: false,
@@ -116,6 +117,7 @@ impl<O: Copy> Shard<O> {
     pub fn handle(&mut self, host: &mut impl Host<O>, input: Input<'_>) {
         self.pending.perform(self.engine.handle(host.now(), input), host);
         if let Input::PeerLost(peer) = input {
+            self.following.forget(peer.node);
             let failed = self.pending.router.handle_lost(host.now(), peer.node);
             self.pending.fail_all(host, failed);
         }
@@ -150,12 +152,6 @@ impl<O: Copy> Shard<O> {
     pub fn review_nodes(&mut self, nodes: impl IntoIterator<Item = NodeId>) {
         self.versions.set_nodes(nodes);
         self.versions.review();
-    }
-
-    /// Starts or stops reporting changes to [`Host::changed`].
-    pub fn follow_changes(&mut self, is_wanted: bool) {
-        self.engine.follow(is_wanted || self.rules.has_sink());
-        self.scan = is_wanted.then(|| ChangeScan::new(&self.engine, self.table()));
     }
 
     /// Refuses blocked requests from now on, so that they do not delay a shutdown. Clients can retry on another node.
@@ -194,11 +190,8 @@ impl<O: Copy> Shard<O> {
         }
         self.followed = self.engine.take_followed();
         let replaced = self.pending.take_replaced_logs();
-        if let Some(scan) = &mut self.scan {
-            replaced.into_iter().for_each(|group| scan.restart(group));
-            for group in &self.followed {
-                scan.advance(&self.engine, self.pending.router.table(), *group, &mut |changed| host.changed(changed));
-            }
+        if !self.following.is_idle() {
+            self.report_changes(host, &replaced);
         }
         if self.pending.has_due() || !self.long_polls.is_empty() {
             self.resume_requests(host);
@@ -234,6 +227,7 @@ impl<O: Copy> Shard<O> {
             router.has_parked().then_some(self.retry_at),
             self.pending.held.next_deadline(),
             self.long_polls.next_deadline(),
+            self.following.wake_at(),
         ];
         deadlines.into_iter().flatten().min()
     }
@@ -262,22 +256,6 @@ impl<O: Copy> Shard<O> {
     #[must_use]
     pub fn remote_len(&self) -> usize {
         self.pending.router.remote_len()
-    }
-
-    /// Whether changes are reported to the host.
-    #[must_use]
-    pub fn is_following(&self) -> bool {
-        self.scan.is_some()
-    }
-
-    /// Whether this shard receives all changes of one of its groups. It must reach a write quorum as well as the leader, since a
-    /// node that is partitioned together with the leader would miss a failover.
-    #[must_use]
-    pub fn receives_changes(&self, host: &impl Host<O>, group: GroupId) -> bool {
-        let Some(config) = self.table().active(group) else { return false };
-        let is_reached = |node| node == self.pending.node() || host.link_to(node, group).is_some();
-        let reached = config.members.iter().filter(|member| is_reached(member.node)).count();
-        self.holds(group) && is_reached(config.leader) && reached >= config.write_quorum && self.engine.hears(group)
     }
 
     /// Whether this node is a member or learner of a group, or is about to become one.

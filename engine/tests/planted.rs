@@ -6,6 +6,8 @@
 mod cutovers;
 #[path = "scenarios/quorums/deposed.rs"]
 mod deposed;
+#[path = "model/eras.rs"]
+mod eras;
 #[path = "scenarios/stops/rules.rs"]
 mod stops;
 
@@ -20,7 +22,8 @@ use quorate_engine::ids::{EntryId, GroupId, LogIndex, NodeId};
 use quorate_engine::machine::command::{Command, Flags, Op, push_item};
 use quorate_engine::machine::lease::LeaseVerb;
 use quorate_engine::planted::{
-    ADDED, ALL, UNDAMPED_RECOVERY, choose, coherence, durability, moves, quorum, resuming, router,
+    ADDED, ALL, OLD_VOTERS_GO_ON, UNDAMPED_RECOVERY, WATCH_RESUMES_AT_THE_END, choose, coherence, durability, moves,
+    quorum, resuming, router,
 };
 use quorate_engine::sync::lines::LineWriter;
 use quorate_engine::sync::lines::leased::LeasedWriter;
@@ -111,6 +114,7 @@ const ROUTER: [(u32, u64); 7] = [
 
 const MOVES: [(u32, u64); 3] =
     [(moves::RELEASED_EARLY, 7_000_002), (moves::NEVER_RELEASED, 7_000_000), (moves::CLOSED_GROUP_WRITES, 8_000_146)];
+const ERA_STORIES: [(u32, fn()); 1] = [(OLD_VOTERS_GO_ON, eras::no_change_of_voters_loses_an_acknowledged_write)];
 const CUTOVER_STORIES: [(u32, fn()); 3] = [
     (moves::CUTOVER_BY_QUORUM, cutovers::a_cutover_waits_for_every_member),
     (moves::DEADLINES_NOT_DELAYED, cutovers::a_merge_keeps_the_time_that_keys_have_left),
@@ -411,7 +415,9 @@ fn each_planted_bug_is_found_and_nothing_else_is() {
         .chain(ROUTER)
         .chain(MOVES)
         .chain(WAL_FOUND)
-        .chain([(UNDAMPED_RECOVERY, 15_000_000)])
+        .chain([(UNDAMPED_RECOVERY, 15_000_000), (WATCH_RESUMES_AT_THE_END, 11_000_000)])
+        // Also while groups move, and while they split and fail over.
+        .chain([7_000_000, 8_000_000].map(|first| (router::WRITE_OVERTAKES_READ, first)))
     {
         choose(bug);
         let found = (first..first + SEEDS).find(|seed| fails_with(*seed));
@@ -423,8 +429,13 @@ fn each_planted_bug_is_found_and_nothing_else_is() {
             Some(_) => {}
         }
     }
-    for (bug, story) in
-        STORIES.into_iter().chain(QUORUM_STORIES).chain(CUTOVER_STORIES).chain(STOP_STORIES).chain(WAL_STORIES)
+    for (bug, story) in STORIES
+        .into_iter()
+        .chain(QUORUM_STORIES)
+        .chain(CUTOVER_STORIES)
+        .chain(STOP_STORIES)
+        .chain(WAL_STORIES)
+        .chain(ERA_STORIES)
     {
         choose(bug);
         let has_found = fails(&story);

@@ -229,6 +229,12 @@ pub mod coherence {
 /// finds the takeover storm (`tests/planted.rs`).
 #[doc(hidden)]
 pub const UNDAMPED_RECOVERY: u32 = 1501;
+/// The old voters go on deciding after a change of voters. The model of the core's eras finds it.
+#[doc(hidden)]
+pub const OLD_VOTERS_GO_ON: u32 = 1502;
+/// A leader continues a watch from its last entry instead of from the watcher's. The simulator finds it.
+#[doc(hidden)]
+pub const WATCH_RESUMES_AT_THE_END: u32 = 1503;
 
 /// Bugs of [version vectors](crate::shard::versions).
 pub(crate) mod versions {
@@ -373,7 +379,7 @@ pub fn is(bug: u32) -> bool {
         [
             &ALL[..],
             ADDED,
-            &[UNDAMPED_RECOVERY],
+            &[UNDAMPED_RECOVERY, OLD_VOTERS_GO_ON, WATCH_RESUMES_AT_THE_END],
             &rule::ALL,
             &coherence::ALL,
             &ordering::ALL,

@@ -10,8 +10,8 @@
 //! so nothing is forwarded and no request waits on a failed core node. Every core node announces decisions to its
 //! connected nodes. All receive heartbeats, so a new leader immediately knows which nodes are silent.
 //!
-//! A core node is identified by its store. A lost store is replaced in the next core configuration ([`Era`]). If a
-//! majority is lost, the core can be restored from one surviving store ([`Restoration`]).
+//! A core node is identified by its store. Stores are replaced, added and dropped in the next core configuration
+//! ([`Era`]). If a majority is lost, the core can be restored from one surviving store ([`Restoration`]).
 //!
 //! # Invariants
 //! - K1. Only decided entries are announced.
@@ -50,6 +50,7 @@ mod leading;
 mod requests;
 mod restoration;
 mod standing;
+mod voting;
 mod words;
 
 use core::fmt;
@@ -65,6 +66,7 @@ use self::leading::Leadership;
 #[cfg(feature = "testing")]
 pub(crate) use self::leading::observe;
 pub use self::restoration::{NotRestored, Place, Prospect, Restoration, Standing, known};
+use self::voting::Candidates;
 pub use self::words::{CoreInput, CoreOutput};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{NodeId, ReplicaId};
@@ -74,6 +76,7 @@ use crate::control::detector::Detector;
 use crate::control::operation::Operation;
 use crate::control::rates::RoundTrip;
 use crate::control::state::{Birth, Command, State};
+use crate::control::voters::VOTERS_MAX;
 
 /// The maximum number of planning passes per round.
 const PLANS_PER_ROUND: u32 = 4;
@@ -93,6 +96,7 @@ pub struct Core<S: EraStore> {
     era: Era,
     /// Stores that peers have announced but that are not in this era.
     unknown_stores: BTreeMap<NodeId, u64>,
+    candidates: Candidates,
     consensus: Consensus<S>,
     /// What the first `applied` entries of the log of this era have led to.
     state: Option<State>,
@@ -120,7 +124,7 @@ pub struct Core<S: EraStore> {
 pub struct CoreSettings {
     /// Its node; 1 and up.
     pub me: NodeId,
-    /// The core nodes: 1, 3 or 5, this one among them, each once.
+    /// The core nodes: up to five, this one among them, each once.
     pub nodes: Vec<NodeId>,
     /// The era in which its store is.
     pub era: Era,
@@ -155,6 +159,14 @@ enum Role {
     Leader(Box<Leadership>),
     /// None any more: another store has taken the place of its own.
     Replaced,
+    /// None any more: the era has no store of its node.
+    Demoted,
+}
+
+impl Role {
+    fn has_left(&self) -> bool {
+        matches!(self, Self::Replaced | Self::Demoted)
+    }
 }
 
 impl CoreSettings {
@@ -171,12 +183,12 @@ impl<S: EraStore> Core<S> {
     /// Starts a core node from the contents of its store.
     ///
     /// # Panics
-    /// If the core nodes are not 1, 3 or 5 with this one among them, the era has no store for one of them, a round is of no
+    /// If the core nodes are not up to five with this one among them, the era has no store for one of them, a round is of no
     /// length, or the store fails.
     #[must_use]
     pub fn new(settings: CoreSettings, store: S, now: Instant) -> Self {
         let CoreSettings { me, nodes, suspicion, round, .. } = &settings;
-        assert!([1, 3, 5].contains(&nodes.len()) && nodes.contains(me), "{me} of core nodes {nodes:?}");
+        assert!(nodes.len() <= VOTERS_MAX && nodes.contains(me), "{me} of core nodes {nodes:?}");
         assert!(BTreeSet::from_iter(nodes).len() == nodes.len() && nodes.iter().all(|node| node.0 > 0), "{nodes:?}");
         assert!(nanos(*round) > 0, "a round of no length");
         assert!(
@@ -191,6 +203,7 @@ impl<S: EraStore> Core<S> {
             store_version: FeatureVersion::V1,
             era: settings.era.clone(),
             unknown_stores: BTreeMap::new(),
+            candidates: Candidates::default(),
             detector: Detector::new(*suspicion, others),
             balancer: Balancer::default(),
             backlog: Backlog::default(),
@@ -218,7 +231,7 @@ impl<S: EraStore> Core<S> {
 
     /// Takes an input that was received at `now`.
     pub fn handle(&mut self, now: Instant, input: CoreInput) {
-        if matches!(self.role, Role::Replaced) {
+        if self.role.has_left() {
             return;
         }
         match input {
@@ -355,7 +368,7 @@ impl<S: EraStore> Core<S> {
                 self.looked_at.saturating_add(self.settings.round / PLANS_PER_ROUND)
             }
             Role::Leader(_) | Role::Follower => self.next_round,
-            Role::Replaced => return Instant(u64::MAX),
+            Role::Replaced | Role::Demoted => return Instant(u64::MAX),
         };
         let silent_at = self.detector.next_silence(self.looked_at).unwrap_or(self.next_round);
         look_at.min(silent_at).min(self.next_round)
@@ -384,7 +397,7 @@ impl<S: EraStore> Core<S> {
     #[must_use]
     pub fn upgrade_step(&self) -> Option<Operation> {
         let state = self.state.as_ref().filter(|state| state.required_version() <= self.store_version)?;
-        state.upgrade_step(self.settings.me, &self.era.stores)
+        (!self.role.has_left()).then(|| state.upgrade_step(self.settings.me, &self.era.stores))?
     }
 
     /// Returns the era in which its store is.

@@ -103,6 +103,10 @@ impl Detector {
         Self { suspicion, backoff: 1, observers, nodes: BTreeMap::new() }
     }
 
+    pub(super) fn set_observers(&mut self, observers: Vec<NodeId>) {
+        self.observers = observers;
+    }
+
     /// Starts tracking an incarnation, replacing any earlier one of its node.
     pub fn expect(&mut self, replica: ReplicaId, now: Instant) {
         if self.nodes.get(&replica.node).is_none_or(|heard| heard.incarnation < replica.incarnation) {

@@ -1,7 +1,7 @@
 //! Tells apart two clusters with the same name and settings, such as one whose only core node was wiped and has founded another.
 //!
 //! Each core store draws a random number when it is created, so the stores of a core identify its founding. Every release has
-//! stored those numbers. A later core configuration replaces one store at a time, or is restored and numbered far ahead.
+//! stored those numbers. A later core configuration drops at most one store, or is restored and numbered far ahead.
 
 use serde::{Deserialize, Serialize};
 

@@ -22,6 +22,7 @@ use crate::control::planner::NotLost;
 use crate::control::roster::{Doors, RosterError};
 use crate::control::state::Planned;
 use crate::control::users::UserError;
+use crate::control::voters::VoterError;
 use crate::quorum::QuorumError;
 
 /// A request to the consistent core.
@@ -218,4 +219,7 @@ pub enum Refusal {
     /// The user cannot have these rules.
     #[error(transparent)]
     User(#[from] UserError),
+    /// The core cannot have these voters.
+    #[error(transparent)]
+    Voters(#[from] VoterError),
 }

@@ -110,13 +110,18 @@ pub enum RosterError {
     },
     /// It belongs to the consistent core.
     #[error(
-        "ERR node {node} belongs to the consistent core and cannot be removed; to replace its machine, start \
-         another with the same node.id and run `quorate core replace {node}`; nothing was changed"
+        "ERR node {node} belongs to the consistent core and cannot be removed; run `quorate core demote {node}` \
+         first; nothing was changed"
     )]
     CoreNode {
         /// The node.
         node: NodeId,
     },
+    /// No id can be assigned to a new node.
+    #[error(
+        "ERR the cluster has {NODES_MAX} nodes or has used the highest id; remove a node, or set an unused node.id"
+    )]
+    Full,
 }
 
 impl Roster {
@@ -168,6 +173,15 @@ impl Roster {
         } else {
             self.caches.remove(&node)
         };
+    }
+
+    pub(super) fn is_cache(&self, node: NodeId) -> bool {
+        self.caches.contains(&node)
+    }
+
+    /// Notes a change that is sent to the nodes with the roster.
+    pub(super) fn advance_version(&mut self) {
+        self.version += 1;
     }
 
     /// Skips the versions that a lost core may have used.

@@ -8,8 +8,8 @@
 //! A new node registers in the same way, unless it was removed or the cluster is full. The
 //! [`roster`](crate::control::roster) then decides placement.
 //!
-//! [`Decision::ReplaceStore`] ends a log, and the next [`Era`](crate::control::core::Era) continues from the resulting
-//! state. For recovery from a single store, see `restored`.
+//! [`Decision::ReplaceStore`] or a change of voters ends a log, and the next [`Era`](crate::control::core::Era) continues from
+//! the resulting state. For recovery from a single store, see `restored`.
 //!
 //! # Invariants
 //! - C1. An incarnation is assigned only once.
@@ -24,6 +24,7 @@ mod birth;
 mod cutover;
 mod founding;
 mod groups;
+mod membership;
 mod nodes;
 mod placement;
 mod quorums;
@@ -38,6 +39,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{Epoch, GroupId, Incarnation, NodeId, ReplicaId};
+use crate::base::planted;
 use crate::config::Member;
 use crate::control::balance::Order;
 use crate::control::journal::{Event, Journal};
@@ -97,6 +99,8 @@ pub struct State {
     ids_from: Option<GroupId>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     founding: Option<founding::Founding>,
+    #[serde(default, skip_serializing_if = "membership::Membership::is_empty")]
+    membership: membership::Membership,
 }
 
 /// The outcome of an incarnation's last operation.
@@ -297,6 +301,7 @@ impl State {
             cutovers: BTreeMap::new(),
             ids_from: None,
             founding: None,
+            membership: membership::Membership::default(),
         }
     }
 
@@ -315,7 +320,7 @@ impl State {
 
     fn carry_out(&mut self, command: &Command, happened: &mut Vec<Event>) -> Applied {
         // C4.
-        if self.replaced.is_some() {
+        if self.replaced.is_some() || (self.next_stores().is_some() && !planted::is(planted::OLD_VOTERS_GO_ON)) {
             return Applied::default();
         }
         let before: Vec<(GroupId, u64)> = self.versions().collect();
@@ -381,7 +386,9 @@ impl State {
     /// Returns the initial state of the next era's log.
     #[must_use]
     pub fn carried_over(&self) -> Self {
-        Self { replaced: None, ..self.clone() }
+        let mut state = Self { replaced: None, ..self.clone() };
+        state.membership.begin_era();
+        state
     }
 
     /// Returns a node's latest incarnation, if it registered with this nonce.
@@ -550,6 +557,7 @@ impl State {
             return None;
         }
         let outcome = match decision {
+            _ if let Some(outcome) = self.try_change_membership(caller.node, decision, happened) => outcome,
             Decision::AcceptLoss(losses) => self.accept_losses(losses, happened),
             Decision::Set { key, value, .. } if key == VERSION_KEY && !self.try_finalize(value) => {
                 Outcome::Refused(Refusal::Overtaken)

@@ -1,13 +1,13 @@
 //! Finds the changed keys in the committed logs of this shard, whichever node leads them.
 
 use core::ops::ControlFlow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::router::RoutingTable;
 use crate::base::ids::{EntryId, Epoch, GroupId, LogIndex};
 use crate::base::slots::SlotRange;
 use crate::engine::Engine;
-use crate::group::changes::event_of;
+use crate::group::changes::{ChangeId, State, Untold, Wanted, event_of};
 use crate::machine::command::Change;
 
 /// A change that clients may have to be told of.
@@ -30,25 +30,57 @@ impl<'a> Changed<'a> {
         let at = (group, EntryId { epoch: Epoch(0), index: LogIndex(u64::MAX) });
         Self { slots: table.slots_around(group), key: None, at, event }
     }
+
+    /// Changes nothing, but has the blocked readers of a group's stream look again.
+    pub(super) fn wakeup(table: &RoutingTable, group: GroupId) -> Self {
+        Self { at: (group, EntryId { epoch: Epoch(0), index: LogIndex(0) }), ..Self::missed(table, group, "") }
+    }
+
+    /// Whether it concerns only the readers of streams.
+    #[must_use]
+    pub fn is_wakeup(&self) -> bool {
+        self.at.1.index == LogIndex(0)
+    }
 }
 
 /// The last scanned entry of each group.
 #[derive(Debug)]
-pub(super) struct ChangeScan(BTreeMap<GroupId, LogIndex>);
+pub(super) struct ChangeScan {
+    positions: BTreeMap<GroupId, LogIndex>,
+    /// The groups whose position came from another node, until the log here has reached it.
+    ahead: BTreeSet<GroupId>,
+}
+
+/// Whether a replica can tell the changes after some entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Coverage {
+    /// Not now: it is absent, or is being copied.
+    None,
+    /// Only later ones.
+    Gap,
+    /// All, as they commit.
+    Whole,
+}
 
 impl ChangeScan {
     pub(super) fn new(engine: &Engine, table: &RoutingTable) -> Self {
-        // No read here can have observed an entry that is committed but not applied. A replica that is taking over
-        // reports no changes yet, and serves no reads before it has applied that far.
-        let applied = |group| engine.applied(group).map(|applied| applied.index);
-        let start = |group| engine.told(group).filter(|told| *told > LogIndex(0)).or_else(|| applied(group));
         let groups = table.groups().filter(|group| engine.has_group(*group));
-        Self(groups.map(|group| (group, start(group).unwrap_or_default())).collect())
+        Self { positions: groups.map(|group| (group, end_of(engine, group))).collect(), ahead: BTreeSet::new() }
     }
 
     /// Restarts the scan of a group whose log was replaced, which invalidates its keys.
     pub(super) fn restart(&mut self, group: GroupId) {
-        self.0.insert(group, LogIndex(0));
+        self.positions.insert(group, LogIndex(0));
+    }
+
+    /// Continues a group after an entry that another node has reported.
+    pub(super) fn resume(&mut self, group: GroupId, after: LogIndex) {
+        self.positions.insert(group, after);
+        self.ahead.insert(group);
+    }
+
+    pub(super) fn position(&self, group: GroupId) -> Option<LogIndex> {
+        self.positions.get(&group).copied()
     }
 
     /// Reports what a group has committed since the last call.
@@ -59,40 +91,73 @@ impl ChangeScan {
         group: GroupId,
         report: &mut dyn FnMut(&Changed<'_>),
     ) {
-        if !engine.has_group(group) && !self.0.contains_key(&group) {
+        if !engine.has_group(group) && !self.positions.contains_key(&group) {
             return;
         }
-        let scanned = self.0.entry(group).or_insert_with(|| engine.seeded_at(group).unwrap_or_default());
-        let visible = engine.told(group).unwrap_or_default();
-        let read = engine.read_log(group, scanned.next(), |entry| {
-            if entry.id().index > visible {
-                return ControlFlow::Break(());
+        let scanned = self.positions.entry(group).or_insert_with(|| engine.seeded_at(group).unwrap_or_default());
+        match read((engine, table), group, (*scanned, u64::MAX), report) {
+            Some((last, commit)) if commit >= *scanned => {
+                *scanned = last;
+                self.ahead.remove(&group);
             }
-            let slot = SlotRange { first: entry.slot(), last: entry.slot() };
-            engine.visit_writes(group, entry, |write| {
-                write.changes(|change| {
-                    let (slots, key) = match change {
-                        Change::Key(key) => (slot, Some(key)),
-                        Change::Slot => (slot, None),
-                        Change::Group => (table.slots_around(group), None),
-                    };
-                    report(&Changed { slots, key, at: (group, entry.id()), event: event_of(write) });
-                });
-            });
-            ControlFlow::Continue(())
-        });
-        match read {
-            Ok(commit) if commit >= *scanned => *scanned = visible.min(commit).max(*scanned),
+            Some(_) if self.ahead.contains(&group) => {}
             // The entries have left the log, or were lost.
-            _ => {
+            read => {
                 let commit = || Some(engine.status().into_iter().find(|status| status.group == group)?.commit);
-                *scanned = read.ok().or_else(commit).unwrap_or_default();
+                *scanned = read.map(|(_, commit)| commit).or_else(commit).unwrap_or_default();
                 report(&Changed::missed(table, group, "reset"));
             }
         }
         if !engine.has_group(group) {
             // A retired group is reported once.
-            self.0.remove(&group);
+            self.positions.remove(&group);
+            self.ahead.remove(&group);
         }
     }
+}
+
+/// Returns the entry after which a scan that begins now starts.
+pub(super) fn end_of(engine: &Engine, group: GroupId) -> LogIndex {
+    // No read here can have observed an entry that is committed but not applied. A replica that is taking over
+    // reports no changes yet, and serves no reads before it has applied that far.
+    let applied = || engine.applied(group).map(|applied| applied.index);
+    engine.told(group).filter(|told| *told > LogIndex(0)).or_else(applied).unwrap_or_default()
+}
+
+pub(super) fn coverage(engine: &Engine, group: GroupId, after: LogIndex) -> Coverage {
+    let nothing = Wanted { through: ChangeId::START, ..Wanted::behind(ChangeId { index: after, rest: u64::MAX }) };
+    match engine.changes(group, &nothing, |_, _| {}) {
+        Ok(progress) if progress.state == State::Lost => Coverage::Gap,
+        Ok(_) | Err(Untold::Ahead { .. }) => Coverage::Whole,
+        Err(Untold::NotHere { .. } | Untold::Copying { .. }) => Coverage::None,
+    }
+}
+
+/// Reports the changes of up to `count` entries that follow `after`. Returns the new position and the commit index, or `None` if
+/// the entries have left the log.
+pub(super) fn read(
+    (engine, table): (&Engine, &RoutingTable),
+    group: GroupId,
+    (after, count): (LogIndex, u64),
+    report: &mut dyn FnMut(&Changed<'_>),
+) -> Option<(LogIndex, LogIndex)> {
+    let last = engine.told(group).unwrap_or_default().min(LogIndex(after.0.saturating_add(count)));
+    let commit = engine.read_log(group, LogIndex(after.0.saturating_add(1)), |entry| {
+        if entry.id().index > last {
+            return ControlFlow::Break(());
+        }
+        let slot = SlotRange { first: entry.slot(), last: entry.slot() };
+        engine.visit_writes(group, entry, |write| {
+            write.changes(|change| {
+                let (slots, key) = match change {
+                    Change::Key(key) => (slot, Some(key)),
+                    Change::Slot => (slot, None),
+                    Change::Group => (table.slots_around(group), None),
+                };
+                report(&Changed { slots, key, at: (group, entry.id()), event: event_of(write) });
+            });
+        });
+        ControlFlow::Continue(())
+    });
+    commit.ok().map(|commit| (last.min(commit).max(after), commit))
 }

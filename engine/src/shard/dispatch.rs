@@ -294,7 +294,7 @@ impl<O: Copy> Shard<O> {
     }
 
     /// Sends a request to a replica that need not lead, without retries. It fails with `unreachable` if there is none.
-    fn ask_replica(
+    pub(super) fn ask_replica(
         &mut self,
         host: &mut impl Host<O>,
         requester: Requester<O>,

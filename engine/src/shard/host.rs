@@ -32,7 +32,7 @@ pub trait Host<O> {
     /// Sends a request one hop further. Returns whether there was room for it.
     fn forward(&mut self, link: Self::Link, token: Token, task: &Task<'_>) -> bool;
 
-    /// Sends a read index query. It may be lost.
+    /// Sends a read index query or a relay message. It may be lost.
     fn send_query(&mut self, link: Self::Link, query: &Command<'_>);
 
     /// Notes that queued reads may be able to go on.

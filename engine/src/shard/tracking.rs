@@ -1,6 +1,6 @@
 //! `CLIENT TRACKING`: invalidations for client-side caches.
 //!
-//! Changes are read from the local committed log, so none is missed whichever node leads. Each answer names the last
+//! Changes are read from the committed log, here or at the leader, so none is missed whichever node leads. Each answer names the last
 //! entry that it observed, and only later entries invalidate it. If a client caches several answers for a key, the
 //! oldest counts. A key is invalidated once until it is read again, and never before the reply concerned is sent: the
 //! client would cache that reply for ever.
@@ -9,8 +9,8 @@
 //! Clients should therefore cache only what they read on the tracking connection. With `reads.any`, invalidations wait
 //! until all nodes that serve reads agree.
 //!
-//! If this node may miss changes to a group, it invalidates all tracked keys of that group. This happens when it does
-//! not hold the group, entries were trimmed, the leader is unreachable, or the replica is receiving a snapshot.
+//! If this node may miss changes to a group, it invalidates all tracked keys of that group. This happens when
+//! entries were trimmed, the leader is unreachable, or the replica is receiving a snapshot.
 //!
 //! # Time and units
 //! An invalidation is sent when this node learns of the commit. The groups of an unreachable leader are invalidated
@@ -157,7 +157,9 @@ impl<C: Copy + Ord> Tracker<C> {
         is_exempt: impl Fn(C) -> bool,
         reads_end: impl Fn(C) -> u64,
     ) {
-        if let Some(key) = changed.key {
+        if changed.is_wakeup() {
+            return;
+        } else if let Some(key) = changed.key {
             self.invalidate(now, key, changed.at, &is_exempt);
         } else {
             let keys = self.slots.range(changed.slots.first..=changed.slots.last).flat_map(|(_, keys)| keys.keys());

@@ -71,13 +71,14 @@ use workloads::watchers::Watcher;
 
 pub use coverage::sometimes;
 pub use key::{Asked, Held, KeyModel, KeyOp, Seen};
-pub use storms::STORM_SEEDS;
+pub use storms::{Phase, STORM_SEEDS, lose_zone};
 pub use workloads::cutovers::CUTOVER_SEEDS;
 use workloads::moves;
 pub use workloads::moves::MOVE_SEEDS;
 use workloads::pipelines;
 pub use workloads::pipelines::ROUTER_SEEDS;
 pub use workloads::quorums::QUORUM_SEEDS;
+pub use workloads::relays::RELAY_SEEDS;
 use workloads::stops;
 pub use workloads::stops::STOP_SEEDS;
 use workloads::transactions;

@@ -74,6 +74,8 @@ use stateright::{Checker as _, HasDiscoveries, Model as Checked, Property};
 
 #[cfg(not(planted))]
 mod cutovers;
+#[cfg(not(planted))]
+mod eras;
 #[cfg(planted)]
 mod rows;
 #[cfg(not(planted))]

@@ -3,6 +3,7 @@
 mod replaced;
 mod restored;
 mod stage;
+mod voters;
 
 use omnipaxos::ballot_leader_election::Ballot;
 use omnipaxos::messages::Message;

@@ -2,8 +2,8 @@
 //! never reached.
 
 use quorate_engine::testing::sim::{
-    CUTOVER_SEEDS, EVENT_SEEDS, MOVE_SEEDS, Mode, ROUTER_SEEDS, STOP_SEEDS, STORM_SEEDS, TRANSACTION_SEEDS, WAL_SEEDS,
-    run,
+    self, CUTOVER_SEEDS, EVENT_SEEDS, MOVE_SEEDS, Mode, ROUTER_SEEDS, STOP_SEEDS, STORM_SEEDS, TRANSACTION_SEEDS,
+    WAL_SEEDS, run,
 };
 
 /// Seeds in each of the tests, so that they run side by side.
@@ -130,6 +130,27 @@ fn seeds_in_which_control_work_takes_time_pass() {
     for seed in STORM_SEEDS.take(4) {
         assert_eq!(run(seed, Mode::Core).faults, 5, "each node is paused");
     }
+}
+
+#[test]
+fn seeds_in_which_every_node_follows_all_changes_pass() {
+    for seed in sim::RELAY_SEEDS.take(40) {
+        assert!(run(seed, Mode::Core).events > 0);
+    }
+}
+
+#[test]
+fn a_cluster_recovers_from_the_loss_of_a_zone() {
+    let [idle, outage, _] = sim::lose_zone(12, 256, 1);
+    assert!(outage.recovery_ms > 0 && idle.messages_per_second > 0);
+}
+
+#[test]
+#[ignore = "takes a minute and some gigabytes"]
+fn fifty_nodes_with_4096_partitions_recover_from_the_loss_of_a_zone() {
+    let phases = sim::lose_zone(50, 4096, 1);
+    println!("idle, outage, return: {phases:?}");
+    assert!(phases[1].recovery_ms > 0);
 }
 
 #[test]

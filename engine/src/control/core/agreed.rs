@@ -16,7 +16,7 @@ impl<S: EraStore> Core<S> {
         self.advance_role(now);
         // A single-node core decides its proposals immediately.
         self.apply_decided(now);
-        if matches!(self.role, Role::Replaced) {
+        if self.role.has_left() {
             return;
         }
         self.backoff.record_round(now, self.consensus.round());
@@ -39,7 +39,7 @@ impl<S: EraStore> Core<S> {
     }
 
     fn apply_decided(&mut self, now: Instant) {
-        if matches!(self.role, Role::Replaced) {
+        if self.role.has_left() {
             return;
         }
         for part in self.consensus.decided_from(self.applied) {

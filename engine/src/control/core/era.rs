@@ -1,4 +1,4 @@
-//! Core configurations (*eras*): which stores vote, and how one is replaced.
+//! Core configurations (*eras*): which stores vote, and how they change.
 //!
 //! A core node that lost its store has forgotten its promises. If it voted again under the same identity, a majority
 //! could form that is unaware of an earlier decision. The core's members are therefore *stores*, each identified by a
@@ -9,6 +9,8 @@
 //! era 1: stores 11 22 33   birth, ..., ..., replace 33 by 34 | what comes behind is void
 //! era 2: stores 11 22 34   the state that era 1 led to, ..., ...
 //! ```
+//!
+//! A [change of voters](crate::control::voters) ends an era in the same way.
 //!
 //! Each era has its own log, which starts from the previous era's final state and has no promises. A node enters an era
 //! when it applies the end of the previous one, or when a peer announces it, and never participates in the old era
@@ -26,8 +28,7 @@
 //! overwrite what the new store helped to decide in an earlier round.
 //!
 //! # Source
-//! Reconfiguration by a log that ends: Lamport, Malkhi and Zhou, Reconfiguring a State Machine, 2010, section 4; here the
-//! nodes stay, and their stores change.
+//! Reconfiguration by a log that ends: Lamport, Malkhi and Zhou, Reconfiguring a State Machine, 2010, section 4.
 
 use core::fmt;
 use std::collections::BTreeMap;
@@ -119,9 +120,10 @@ impl Era {
     /// Returns the era that follows, if a state ends this one.
     #[must_use]
     pub fn next(&self, end: &State) -> Option<Self> {
-        let (node, store) = end.replaced()?;
-        let mut stores = self.stores.clone();
-        stores.insert(node, store);
+        let stores = match end.replaced() {
+            Some(replaced) => self.stores.clone().into_iter().chain([replaced]).collect(),
+            None => end.next_stores()?.clone(),
+        };
         let restored_from = self.restored_from.clone();
         Some(Self { number: self.number.checked_add(1)?, stores, start: Some(end.carried_over()), restored_from })
     }
@@ -176,7 +178,7 @@ impl TryFrom<EraParts> for Era {
         // A later era without an initial state would bootstrap a second cluster.
         let is_begun = match &start {
             None => number == 1 && restored_from.is_empty(),
-            Some(state) => number > 1 && state.replaced().is_none(),
+            Some(state) => number > 1 && state.replaced().is_none() && state.next_stores().is_none(),
         };
         if is_begun {
             Ok(Self { number, stores, start, restored_from })

@@ -46,7 +46,7 @@ pub(super) enum Proposal {
 impl<S: EraStore> Core<S> {
     pub(super) fn advance_role(&mut self, now: Instant) {
         match (self.consensus.leads(), &self.role) {
-            (_, Role::Replaced) => (),
+            (_, Role::Replaced | Role::Demoted) => (),
             (None, Role::Follower | Role::Leader(_)) => self.role = Role::Follower,
             (Some(round), Role::Leader(leadership)) if leadership.round == round => (),
             (Some(round), Role::Follower | Role::Leader(_)) => self.become_leader(round, now),

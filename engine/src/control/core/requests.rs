@@ -5,18 +5,21 @@
 use std::collections::BTreeMap;
 
 use super::leading::Proposal;
+use super::voting::Ruling;
 use super::{Core, CoreOutput, EraStore, ReplaceError, Role};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, NodeId, ReplicaId};
 use crate::base::time::Instant;
 use crate::control::balance::Order;
 use crate::control::detector::Detector;
+use crate::control::directory::{LOCATION_KEY, Location};
 use crate::control::keyspace::{self, Stored};
 use crate::control::operation::{Decision, Operation, Outcome, Refusal, Scope};
 use crate::control::planner::{NotLost, Planner};
 use crate::control::record::Ask;
 use crate::control::roster::RosterError;
 use crate::control::state::{Activation, Command, Planned, RESTORE_KEY, Resumption, Saved, State};
+use crate::control::voters::{VOTERS_KEY, VoterChange};
 
 /// A read of a key that the core keeps.
 pub(super) struct Read {
@@ -117,6 +120,15 @@ impl<S: EraStore> Core<S> {
             Operation::Report(events) => Ok(Decision::Report(events)),
             // A repetition that is in the log already must not be refused for what has changed since.
             Operation::Set { .. } if leadership.proposed.contains(&Proposal::Operation(from, number)) => return,
+            Operation::Set { key, value, .. } if key == VOTERS_KEY => {
+                let ruling = self.rule_on_voters(now, VoterChange::decode(&value));
+                return self.follow(now, (from, number), ruling);
+            }
+            Operation::Set { key, value, .. }
+                if key == LOCATION_KEY && state.location(from.node) == Location::decode(&value).as_ref() =>
+            {
+                return self.follow(now, (from, number), Ruling::Answer(Outcome::Announced));
+            }
             Operation::Set { key, value, version } if key == RESTORE_KEY => Ok(Decision::Set { key, value, version }),
             Operation::Set { key, value, version } => keyspace::check(&key, &value)
                 .map_err(Refusal::from)
@@ -129,11 +141,10 @@ impl<S: EraStore> Core<S> {
             // Do not log no-ops: operators poll a drain by repeating it, and nodes announce themselves at every start.
             Operation::Drain { node, is_wanted } if state.is_draining(node) == Some(is_wanted) => {
                 let outcome = Outcome::Draining(state.left(node));
-                return self.outputs.push_back(CoreOutput::Operated { to: from, number, outcome });
+                return self.follow(now, (from, number), Ruling::Answer(outcome));
             }
             Operation::Announce(listeners) if state.roster().doors().get(&from.node) == Some(&listeners) => {
-                let outcome = Outcome::Announced;
-                return self.outputs.push_back(CoreOutput::Operated { to: from, number, outcome });
+                return self.follow(now, (from, number), Ruling::Answer(Outcome::Announced));
             }
             Operation::Announce(listeners) => Ok(Decision::Announce(listeners)),
             Operation::Drain { node, is_wanted } => Ok(Decision::Drain { node, is_wanted }),
@@ -146,16 +157,18 @@ impl<S: EraStore> Core<S> {
                 Err(error) => Err(error.into()),
             },
         };
-        match decision {
-            Err(refusal) => {
-                let outcome = Outcome::Refused(refusal);
-                self.outputs.push_back(CoreOutput::Operated { to: from, number, outcome });
+        let ruling = decision.map_or_else(|refusal| Ruling::Answer(Outcome::Refused(refusal)), Ruling::Propose);
+        self.follow(now, (from, number), ruling);
+    }
+
+    fn follow(&mut self, now: Instant, (caller, number): (ReplicaId, u64), ruling: Ruling) {
+        let Role::Leader(leadership) = &mut self.role else { return };
+        match ruling {
+            Ruling::Answer(outcome) => self.outputs.push_back(CoreOutput::Operated { to: caller, number, outcome }),
+            Ruling::Propose(decision) if leadership.proposed.insert(Proposal::Operation(caller, number)) => {
+                self.consensus.propose(self.wall.stamp(now, Command::Operate { caller, number, decision }));
             }
-            Ok(decision) if leadership.proposed.insert(Proposal::Operation(from, number)) => {
-                let command = Command::Operate { caller: from, number, decision };
-                self.consensus.propose(self.wall.stamp(now, command));
-            }
-            Ok(_) => {}
+            Ruling::Propose(_) | Ruling::Wait => {}
         }
     }
 

@@ -1,57 +1,69 @@
 //! Checks the identity, store and [`Era`] of other core nodes, and switches to newer eras.
 
+use std::collections::BTreeSet;
+
 use omnipaxos::messages::Message;
 use omnipaxos::messages::sequence_paxos::PaxosMsg;
 
 use super::consensus::Consensus;
-use super::{Core, CoreOutput, CoreSettings, Entry, Era, EraStore, Role, Standing};
+use super::{Core, CoreOutput, Entry, Era, EraStore, Place, Role, Standing};
 use crate::base::ids::NodeId;
+use crate::control::voters::VOTERS_MAX;
 
 impl<S: EraStore> Core<S> {
     pub(super) fn handle_store_status(&mut self, from: NodeId, Standing { number, place }: Standing) {
         if !self.is_peer(from) {
-            return;
-        }
-        if self.era.names(from, number) {
+            self.candidates.record_offer(from, number);
+        } else if self.era.names(from, number) {
             self.unknown_stores.remove(&from);
         } else {
             self.unknown_stores.insert(from, number);
         }
-        if place.era().number < self.era.number {
+        // A former voter may not know yet that it is one.
+        let takes_part = self.is_peer(from) || matches!(place, Place::In(_));
+        if takes_part && place.era().number < self.era.number {
             self.outputs.push_back(CoreOutput::ShowEra { to: from, era: Box::new(self.era.clone()) });
         }
     }
 
     pub(super) fn handle_era(&mut self, from: NodeId, era: Era) {
-        let is_whole = self.settings.nodes.iter().all(|node| era.stores.contains_key(node));
-        if !self.is_peer(from) || !is_whole {
+        // The sender need not be a peer: all voters that this node knows may have left.
+        if !(1..=VOTERS_MAX).contains(&era.stores.len()) || era.stores.contains_key(&NodeId(0)) {
             return;
         }
         let id = era.id();
         if era.follows(&self.era) {
             self.begin_era(era);
         }
-        if id == self.era.id() {
+        if id == self.era.id() && self.is_peer(from) && !self.role.has_left() {
             // The peer's earlier messages in this era arrived too soon, so treat it as newly connected.
             self.consensus.on_connected(from);
         }
     }
 
     pub(super) fn begin_era(&mut self, era: Era) {
-        let CoreSettings { me, nodes, .. } = &self.settings;
-        if self.era.stores[me] != era.stores[me] {
+        let me = self.settings.me;
+        if era.stores.get(&me).is_some_and(|store| *store != self.era.stores[&me]) {
             self.role = Role::Replaced;
             self.outputs.push_back(CoreOutput::Replaced);
             return;
         }
         self.store.begin_era(&era);
-        self.consensus = Consensus::new(*me, nodes, self.store.clone());
-        // The image with which it begins is the first thing to be applied.
-        (self.role, self.applied, self.era) = (Role::Follower, 0, era);
-        self.unknown_stores.retain(|node, store| !self.era.names(*node, *store));
-        for to in nodes.iter().copied().filter(|node| node != me) {
-            self.outputs.push_back(CoreOutput::ShowEra { to, era: Box::new(self.era.clone()) });
+        let informed: BTreeSet<NodeId> = self.era.stores.keys().chain(era.stores.keys()).copied().collect();
+        for to in informed.into_iter().filter(|node| *node != me) {
+            self.outputs.push_back(CoreOutput::ShowEra { to, era: Box::new(era.clone()) });
         }
+        self.settings.nodes = era.stores.keys().copied().collect();
+        self.unknown_stores.retain(|node, store| era.stores.get(node).is_some_and(|named| named != store));
+        if era.stores.contains_key(&me) {
+            self.consensus = Consensus::new(me, &self.settings.nodes, self.store.clone());
+            self.detector.set_observers(self.settings.nodes.iter().copied().filter(|node| *node != me).collect());
+            // The image with which it begins is the first thing to be applied.
+            (self.role, self.applied) = (Role::Follower, 0);
+        } else {
+            (self.role, self.state) = (Role::Demoted, era.start.clone());
+        }
+        self.era = era;
     }
 
     pub(super) fn is_peer(&self, node: NodeId) -> bool {

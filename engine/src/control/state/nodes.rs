@@ -38,6 +38,7 @@ impl State {
         self.note_lost(&before, happened);
         self.end_drain(node, happened);
         self.roster.set_cache(node, is_cache);
+        self.membership.record_registered(node);
         self.form_if_ready();
         self.place();
         Ok(ReplicaId { node, incarnation })
@@ -134,6 +135,7 @@ impl State {
         self.answered.remove(&node);
         self.clear_health(node);
         self.roster.remove(node);
+        self.membership.remove(node);
         self.keyspace.delete(&zone_key(node), None).expect("no version is expected");
         happened.push(Event::NodeRemoved { node });
         Ok(())

@@ -51,11 +51,14 @@ impl State {
             .then(|| QuorumPolicy::new(self.quorum_config()).with_zones(self.nodes.keys().filter_map(zone)))
     }
 
-    /// If a write to the core's keys is a configuration, adopts it and places each group on N nodes. The planner then moves
-    /// the groups there.
+    /// If a write to the core's keys is a configuration, adopts it.
     pub(super) fn try_configure(&mut self, key: &str, value: &[u8]) -> Result<(), QuorumError> {
         let is_config = key == CONFIG_KEY && self.feature_version >= FeatureVersion::V2;
-        let Some(config) = QuorumConfig::decode(value).filter(|_| is_config) else { return Ok(()) };
+        QuorumConfig::decode(value).filter(|_| is_config).map_or(Ok(()), |config| self.configure(config))
+    }
+
+    /// Adopts N, R and W, and places each group on N nodes. The planner then moves the groups there.
+    pub(super) fn configure(&mut self, config: QuorumConfig) -> Result<(), QuorumError> {
         let able: BTreeSet<NodeId> = &self.nodes_up() - &self.roster.idle();
         // Lowering W must work while nodes are down.
         let grows = config.replicas() > self.quorum_config().replicas();

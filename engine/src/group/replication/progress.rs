@@ -38,7 +38,7 @@ pub(crate) struct Peer {
     pub(crate) voter: Option<Incarnation>,
     /// The incarnation at the other end of the connection.
     pub(crate) present: Option<Incarnation>,
-    /// Largest index the voter has acknowledged in this epoch, also as a witness. Stays when the voter is gone.
+    /// Largest index the voter has acknowledged in this epoch. Stays when the voter is gone.
     pub(crate) voted: LogIndex,
     pub(crate) progress: Progress,
     /// Its state, beside the leader's.

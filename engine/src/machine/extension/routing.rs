@@ -15,9 +15,13 @@ pub(crate) enum Kind {
     ReadIndexReply,
     /// Client to node: which CPU of which node leads each group? `time` is the version that the client has.
     Leaders,
+    /// Between nodes: a watch of groups, or their changes. Needs feature version 3.
+    Relay,
+    /// Between nodes: a query that the host answers. `time` is its kind. Needs feature version 3.
+    HostQuery,
 }
 
-const KINDS: [Kind; 3] = [Kind::ReadIndexQuery, Kind::ReadIndexReply, Kind::Leaders];
+const KINDS: [Kind; 5] = [Kind::ReadIndexQuery, Kind::ReadIndexReply, Kind::Leaders, Kind::Relay, Kind::HostQuery];
 
 impl Kind {
     /// Returns the kind and the arguments of a routing command.

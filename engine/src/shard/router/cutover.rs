@@ -77,14 +77,14 @@ impl<O: Copy> Router<O> {
     }
 
     fn is_cutting_over(&self, first: GroupId) -> bool {
-        self.draining_in(first).any(|group| !self.has_drained(group)) || self.awaits_news(first)
+        self.draining_in(first).any(|group| !self.has_drained(group)) || self.awaits_update(first)
     }
 
     fn draining_in(&self, first: GroupId) -> impl Iterator<Item = GroupId> {
         self.draining.iter().copied().filter(move |group| self.table.first_group(*group) == first)
     }
 
-    fn awaits_news(&self, first: GroupId) -> bool {
+    fn awaits_update(&self, first: GroupId) -> bool {
         self.successors_due.contains_key(&first)
             && self.table.groups_of(first).any(|(group, _)| self.table.is_awaited(group))
     }
@@ -117,7 +117,7 @@ impl<O: Copy> Router<O> {
         let mut taken = Vec::new();
         for &group in groups {
             let (first, lanes) = (self.table.first_group(group), self.requests.lanes());
-            let is_idle = self.draining_in(first).all(|source| lanes.is_idle(source)) && !self.awaits_news(first);
+            let is_idle = self.draining_in(first).all(|source| lanes.is_idle(source)) && !self.awaits_update(first);
             let executed = lanes.executed(group);
             while let Some(parked) = self.parked.pop_until(group, if is_idle { NEVER } else { now }) {
                 let action = match is_idle {

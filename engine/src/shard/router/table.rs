@@ -269,7 +269,7 @@ impl RoutingTable {
 
     /// Whether this node is in the active configuration.
     #[inline]
-    pub(super) fn is_member(&self, group: GroupId) -> bool {
+    pub fn is_member(&self, group: GroupId) -> bool {
         self.summary(group).is_member
     }
 

@@ -64,6 +64,10 @@ struct Deciding {
 }
 
 impl Node {
+    pub(super) fn reported(&self) -> &super::workloads::relays::Reported {
+        &self.connections.reported
+    }
+
     pub(super) fn down() -> Self {
         Self {
             incarnation: Incarnation(0),
@@ -296,6 +300,10 @@ impl Sim {
         let rules =
             KeyRules { read_anywhere: self.plan.pipelines_read_anywhere().then(Wanted::all), ..KeyRules::default() };
         let mut shard = Shard::new(engine, Versions::new("simulated"), slots, rules);
+        if self.plan.relays {
+            shard.relay_changes();
+            shard.follow_changes(true);
+        }
         let loaded = self.resume(me, &mut shard, number);
         let nonce = FeatureVersion::LATEST.nonce(number);
 

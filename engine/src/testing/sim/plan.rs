@@ -32,6 +32,8 @@ pub(super) struct Plan {
     pub(super) producers: u32,
     /// Clients that send pipelines through the router.
     pub(super) pipelines: usize,
+    /// Whether every node follows the changes of all groups.
+    pub(super) relays: bool,
     /// Set if clients use quorum reads and writes.
     pub(super) quorums: Option<super::workloads::quorums::Clocks>,
     /// Set if groups are rebalanced.
@@ -129,6 +131,7 @@ impl Plan {
             transactors: 0,
             producers: 0,
             pipelines: 0,
+            relays: false,
             quorums: None,
             moves: None,
             wal: None,
@@ -191,6 +194,9 @@ impl Plan {
         }
         if super::workloads::cutovers::has_cutovers(seed) {
             self.add_cutovers(seed, &mut Rng::with_seed(seed ^ 0x5b11_7000));
+        }
+        if super::RELAY_SEEDS.contains(&seed) {
+            self.add_relays(seed, &mut Rng::with_seed(seed ^ 0x4e1a_7000));
         }
         if super::WAL_SEEDS.contains(&seed) {
             self.add_wal(seed, &mut Rng::with_seed(seed ^ 0xd15c_0000));

@@ -61,6 +61,7 @@ pub(super) struct Connections {
     peers: BTreeMap<NodeId, (ReplicaId, u64)>,
     opened: u64,
     caches: Caches,
+    pub(super) reported: super::workloads::relays::Reported,
 }
 
 #[derive(Default)]
@@ -131,7 +132,9 @@ impl Performer<'_> {
             }
             Frame::Message(bytes) => {
                 let message = Command::check(bytes).expect("shards send valid commands");
-                if let Some(reply) = shard.receive_read_index(self.clock, &message) {
+                if !shard.receive_relayed(self, from.node, &message)
+                    && let Some(reply) = shard.receive_read_index(self.clock, &message)
+                {
                     self.send_query(from, &reply);
                 }
             }
@@ -293,6 +296,7 @@ impl Host<Origin> for Performer<'_> {
 
     fn changed(&mut self, changed: &Changed<'_>) {
         self.connections.caches.record_change(self.clock, changed);
+        self.connections.reported.record(changed);
     }
 
     fn count(&mut self, source: Source) {

@@ -13,6 +13,7 @@
 mod control;
 mod data;
 mod thread;
+mod zones;
 
 use fastrand::Rng;
 
@@ -25,6 +26,8 @@ use crate::base::ids::NodeId;
 use crate::base::slots::SlotMap;
 use crate::control::record::Record;
 use crate::control::state::{Birth, State};
+
+pub use zones::{Phase, lose_zone};
 
 /// The seeds in which control work has a cost, if there is a consistent core.
 pub const STORM_SEEDS: core::ops::Range<u64> = 15_000_000..16_000_000;
@@ -56,6 +59,10 @@ struct Cluster {
     rng: Rng,
     now: u64,
     nodes: Vec<Node>,
+    /// The nodes that do not run. Their messages wait, as on connections that outlast an outage.
+    stopped: Vec<NodeId>,
+    /// How many messages control threads have sent to other nodes.
+    control_messages: u64,
     report: Report,
 }
 
@@ -63,12 +70,7 @@ struct Cluster {
 pub(super) fn run(seed: u64) -> Report {
     let mut rng = Rng::with_seed(seed);
     let plan = Plan::draw(&mut rng);
-    let node = |id: &NodeId| Node {
-        control: (Thread::new(), ControlThread::new(*id, &plan)),
-        data: (Thread::new(), DataThread::new(*id, plan.birth.slots)),
-    };
-    let nodes = plan.birth.nodes.iter().map(node).collect();
-    let mut cluster = Cluster { plan, rng, now: 0, nodes, report: Report::default() };
+    let mut cluster = Cluster::new(plan, rng);
     cluster.await_health("the first start", STABLE_NS[0]);
     for index in 0..cluster.nodes.len() {
         let (node, pause_ns) = (&mut cluster.nodes[index], cluster.plan.pause_ns);
@@ -94,14 +96,24 @@ impl Plan {
 }
 
 impl Cluster {
-    fn await_health(&mut self, cause: &str, stable_ns: u64) {
+    fn new(plan: Plan, rng: Rng) -> Self {
+        let node = |id: &NodeId| Node {
+            control: (Thread::new(), ControlThread::new(*id, &plan)),
+            data: (Thread::new(), DataThread::new(*id, &plan.birth)),
+        };
+        let nodes = plan.birth.nodes.iter().map(node).collect();
+        Self { plan, rng, now: 0, nodes, stopped: Vec::new(), control_messages: 0, report: Report::default() }
+    }
+
+    fn await_health(&mut self, cause: &str, stable_ns: u64) -> Phase {
+        let (messages_before, mut messages) = (self.control_messages, 0);
         let (began, epochs_before) = (self.now, self.epoch_count());
         let mut unhealthy_at = began;
         while self.now < unhealthy_at + stable_ns {
             self.run_for(50 * MS);
             assert!(self.states().all(|state| state.off().is_empty()), "a clock is blamed: {:?}", self.plan);
             if !self.is_healthy() {
-                unhealthy_at = self.now;
+                (unhealthy_at, messages) = (self.now, self.control_messages - messages_before);
             }
             assert!(
                 unhealthy_at < began + RECOVERY_MAX_NS,
@@ -111,20 +123,30 @@ impl Cluster {
                 self.plan
             );
         }
+        let recovery_ms = (unhealthy_at - began) / MS;
+        Phase { recovery_ms, messages_per_second: messages * 1_000 / recovery_ms.max(1) }
     }
 
-    /// Whether every group is served by its leader, has all its members and is not changing.
+    /// Whether every group is served by a leader that runs, has all its members that do, and is not changing.
     fn is_healthy(&self) -> bool {
         let is_served = |record: &Record| {
             let leader = &self.nodes[usize::from(record.active().leader.0) - 1].data.1;
-            record.pending().is_none() && record.learners().is_empty() && leader.serves(record)
+            let is_whole = record.learners().iter().all(|learner| self.stopped.contains(&learner.node));
+            record.pending().is_none()
+                && is_whole
+                && leader.serves(record)
+                && !self.stopped.contains(&record.active().leader)
         };
-        let is_healthy = |state: &&State| state.is_formed() && state.down().is_empty() && state.groups().all(is_served);
-        self.states().filter(is_healthy).count() == usize::from(self.plan.core_count)
+        let is_healthy = |state: &&State| {
+            state.is_formed() && state.down().len() == self.stopped.len() && state.groups().all(is_served)
+        };
+        self.states().filter(is_healthy).count()
+            == (1..=self.plan.core_count).filter(|node| !self.stopped.contains(&NodeId(*node))).count()
     }
 
     fn states(&self) -> impl Iterator<Item = &State> {
-        self.nodes.iter().filter_map(|node| node.control.1.state())
+        let running = self.plan.birth.nodes.iter().zip(&self.nodes).filter(|(id, _)| !self.stopped.contains(id));
+        running.filter_map(|(_, node)| node.control.1.state())
     }
 
     /// Returns how many changes have begun.
@@ -142,7 +164,10 @@ impl Cluster {
 
     /// Gives a turn to each thread of a node that is free and has work.
     fn step(&mut self, index: usize) {
-        let Node { control, data } = &mut self.nodes[index];
+        let (id, Node { control, data }) = (self.plan.birth.nodes[index], &mut self.nodes[index]);
+        if self.stopped.contains(&id) {
+            return;
+        }
         let mut begin = || Turn::new(self.now, self.rng.u64(1..2 * self.plan.slowdown));
         let turns = [
             data.0.run(data.1.wake_at(), begin(), |turn, inbox| data.1.turn(turn, inbox)),
@@ -151,6 +176,7 @@ impl Cluster {
         for (at, sent) in turns.into_iter().flatten() {
             self.report.events += 1;
             self.report.trace = self.report.trace.rotate_left(7) ^ at;
+            self.control_messages += u64::from(matches!(sent, Sent::Control(to, _) if to != id));
             match sent {
                 Sent::Control(to, message) => self.nodes[usize::from(to.0) - 1].control.0.deliver(at, message),
                 Sent::Data(to, message) => self.nodes[usize::from(to.0) - 1].data.0.deliver(at, message),

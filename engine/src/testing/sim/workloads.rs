@@ -7,6 +7,7 @@ pub(super) mod leases;
 pub(super) mod moves;
 pub(super) mod pipelines;
 pub(super) mod quorums;
+pub(super) mod relays;
 pub(super) mod sink;
 pub(super) mod stops;
 pub(super) mod transactions;

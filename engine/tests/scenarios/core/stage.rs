@@ -16,6 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use omnipaxos::messages::Message;
 use quorate_engine::control::core::{
     Core, CoreInput, CoreOutput, CoreSettings, Entry, Era, EraId, EraStore as _, NotRestored, Place, Pledge, Prospect,
     Restoration, Standing, known,
@@ -25,6 +26,7 @@ use quorate_engine::control::keyspace::KeyspaceError;
 use quorate_engine::control::operation::{Decision, Operation, Outcome, Refusal};
 use quorate_engine::control::record::{Ask, News};
 use quorate_engine::control::state::{Birth, Command, Hope, State};
+use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{GroupId, NodeId, ReplicaId};
 use quorate_engine::slots::SlotMap;
 use quorate_engine::testing::store::MemoryStore;
@@ -62,6 +64,10 @@ pub(crate) struct Stage {
     /// The latest version of the key that anybody was told.
     version: u64,
     pub(crate) operation_count: u64,
+    /// That of the last [`Node::queued`] operation.
+    pub(crate) outcome: Option<Outcome>,
+    /// Whether processes support the latest feature version.
+    is_current: bool,
 }
 
 /// Whether the rules on stores are kept, or which one is taken away to see that it is missed.
@@ -96,6 +102,8 @@ pub(crate) struct Node {
     /// What it wants of the core, under which number, and the version that was known when it began.
     pub(crate) wish: Option<(u64, Operation, u64)>,
     wish_count: u64,
+    /// An operator's operation, which comes next.
+    pub(crate) queued: Option<Operation>,
     /// Its process says nothing, its core node goes on.
     pub(crate) is_mute: bool,
     /// It does nothing at all before then.
@@ -131,6 +139,14 @@ impl Stage {
         stage
     }
 
+    /// Starts nodes that may all become voters, of which the first `voter_count` are.
+    pub(crate) fn with_voters(voter_count: u16, node_count: u16, seed: u64) -> Self {
+        let mut stage = Self::dark(voter_count, node_count, seed);
+        (stage.core_nodes, stage.is_current) = (stage.nodes.keys().copied().collect(), true);
+        (1..=node_count).for_each(|node| stage.boot(NodeId(node)));
+        stage
+    }
+
     /// Like [`Self::start`], but nothing runs yet.
     pub(crate) fn dark(core_count: u16, node_count: u16, seed: u64) -> Self {
         let all: Vec<NodeId> = (1..=node_count).map(NodeId).collect();
@@ -150,6 +166,7 @@ impl Stage {
                 turns: 0,
                 wish: None,
                 wish_count: 0,
+                queued: None,
                 is_mute: false,
                 paused_until: 0,
                 alarm_at: u64::MAX,
@@ -178,6 +195,8 @@ impl Stage {
             is_crash_told: false,
             version: 0,
             operation_count: 0,
+            outcome: None,
+            is_current: false,
             rules: Rules::Kept,
             store_count: u64::from(node_count),
         }
@@ -202,14 +221,14 @@ impl Stage {
 
     fn boot_as(&mut self, node: NodeId, is_restoring: bool) {
         self.event_count += 1;
-        let nonce = self.event_count;
+        let nonce = if self.is_current { FeatureVersion::LATEST.nonce(self.event_count) } else { self.event_count };
         let place = self.place(node);
         (place.nonce, place.run, place.is_mute) = (nonce, None, false);
         (place.wish, place.wish_count) = (None, 0);
         place.news.clear();
         self.schedule(0, Event::Beat(node, nonce));
         self.schedule(0, Event::Ask(node, nonce));
-        if let Some(era) = self.nodes[&node].store.era() {
+        if let Some(era) = self.nodes[&node].store.era().filter(|era| era.stores.contains_key(&node)) {
             if is_restoring {
                 let own = (node, self.nodes[&node].number);
                 let restoration = Restoration::new(own, era, &self.core_nodes);
@@ -381,12 +400,21 @@ impl Stage {
                 restoration.hear(*from, *standing);
                 self.advance_restoration(node);
             }
+            // It was demoted.
+            (None, None, CoreInput::Standing { from, standing }) if let Some(era) = place.store.era() => {
+                let is_behind = standing.place.era().number < era.number;
+                let input = is_behind.then(|| CoreInput::Era { from: node, era: Box::new(era) });
+                input.into_iter().for_each(|input| self.carry(node, *from, Carried::Input(input)));
+            }
             (None, None, CoreInput::Standing { standing, .. }) => {
                 if let Some(pledge) = standing.place.wants_pledge(standing.number) {
                     self.pledge(node, pledge);
                 }
             }
-            (None, None, CoreInput::Era { era, .. }) if era.admits(node, place.number, place.store.pledge()) => {
+            (None, None, CoreInput::Era { era, .. })
+                if era.admits(node, place.number, place.store.pledge())
+                    && place.store.era().is_none_or(|own| era.follows(&own)) =>
+            {
                 let era = era.clone();
                 self.go_over(node, &era);
             }
@@ -408,6 +436,23 @@ impl Stage {
             self.happen(event);
         }
         self.now = end;
+    }
+
+    /// Runs until so many messages have arrived that are not periodic.
+    pub(crate) fn run_steps_of_change(&mut self, mut count: u32) {
+        let end = self.now + 1_000 * MS;
+        while count > 0 && self.now < end {
+            let ((at, _), event) = self.events.pop_first().expect("processes never rest");
+            count -= u32::from(match &event {
+                Event::Carried(.., Carried::Input(CoreInput::Message { message, .. })) => {
+                    matches!(**message, Message::SequencePaxos(_))
+                }
+                Event::Carried(.., Carried::Input(input)) => !matches!(input, CoreInput::Heartbeat(_)),
+                _ => false,
+            });
+            self.now = self.now.max(at);
+            self.happen(event);
+        }
     }
 
     /// Runs until something holds; fails if it takes longer than ten seconds.
@@ -448,7 +493,7 @@ impl Stage {
                 }
                 place.alarm_at = u64::MAX;
                 place.alarms.push(now.0);
-                place.core.as_mut().expect("a core node has alarms").on_alarm(now);
+                place.core.iter_mut().for_each(|core| core.on_alarm(now));
                 self.after(node);
             }
             Event::Beat(node, start) => {
@@ -526,6 +571,11 @@ impl Stage {
 
     /// Begins an operation on the key, or says again which one is under way.
     fn operate(&mut self, node: NodeId, from: ReplicaId) {
+        let place = self.place(node);
+        if let Some(operation) = place.queued.take_if(|_| place.wish.is_none()) {
+            place.wish_count += 1;
+            place.wish = Some((place.wish_count, operation, 0));
+        }
         if self.nodes[&node].wish.is_none() {
             if !self.is_operating {
                 return;
@@ -552,6 +602,7 @@ impl Stage {
             return;
         };
         let found = match (operation, outcome) {
+            (Operation::Set { key, .. }, _) if key != "k" => return self.outcome = Some(outcome.clone()),
             (Operation::Get { .. }, Outcome::Value(stored)) => stored.as_ref().map_or(0, |stored| stored.version),
             (Operation::Set { .. }, Outcome::Stored { version }) => {
                 assert!(*version > known, "version {version} is stored where {known} was known");
@@ -639,12 +690,17 @@ impl Stage {
         self.set_alarm(node);
         let Some(core) = self.nodes.get_mut(&node).and_then(|node| node.core.as_mut()) else { return };
         let outputs: Vec<CoreOutput> = core.drain_outputs().collect();
-        if let Some(state) = core.state() {
+        let (invited, is_demoted) = (core.take_invitations(), core.is_demoted());
+        if let Some(state) = core.state().filter(|_| !is_demoted) {
             let EraId { number, restored_from } = core.era().id();
             let place = (number, restored_from, core.applied());
             let before = self.seen.entry(place).or_insert_with(|| state.clone());
             assert_eq!(before, state, "node {node} disagrees at {} ms", self.now / MS);
         }
+        if is_demoted {
+            self.place(node).core = None;
+        }
+        invited.into_iter().for_each(|candidate| self.show_standing(candidate, node));
         for output in outputs {
             match output {
                 CoreOutput::Send { to, era, message } => {
@@ -762,7 +818,7 @@ impl Node {
             (Some(core), ..) => Place::In(core.era().id()),
             (None, Some(restoration), _) => return restoration.standing(),
             (None, None, Some(pledge)) => Place::Pledged(pledge.to),
-            (None, None, None) => Place::Joining,
+            (None, None, None) => self.store.era().map_or(Place::Joining, |era| Place::In(era.id())),
         };
         Standing { number: self.number, place }
     }

@@ -3,9 +3,9 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
+use super::Plan;
 use super::data::{DataMessage, DataThread};
 use super::thread::{Sent, Turn};
-use super::{NODE_COUNT, Plan};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, NodeId, ReplicaId};
 use crate::base::planted;
@@ -50,6 +50,7 @@ pub(super) struct ControlThread {
     core: Option<Core<MemoryStore>>,
     store: MemoryStore,
     core_count: u16,
+    node_count: u16,
     sync_ns: u64,
     retries: Retries,
     asks: BTreeMap<GroupId, Ask>,
@@ -68,7 +69,21 @@ impl ControlThread {
             Core::new(CoreSettings::new(node, era, plan.birth.clone(), SUSPICION), store.clone(), Instant(0))
         });
         let (retries, asks, versions, beat_at, reported_silent) = Default::default();
-        Self { node, me: None, core, store, core_count, sync_ns, retries, asks, versions, beat_at, reported_silent }
+        let node_count = u16::try_from(plan.birth.nodes.len()).expect("nodes have 16-bit ids");
+        Self {
+            node,
+            me: None,
+            core,
+            store,
+            core_count,
+            node_count,
+            sync_ns,
+            retries,
+            asks,
+            versions,
+            beat_at,
+            reported_silent,
+        }
     }
 
     pub(super) fn turn(&mut self, turn: &mut Turn, inbox: Vec<ControlMessage>, data: &DataThread) {
@@ -145,7 +160,7 @@ impl ControlThread {
         );
         turn.send(Sent::Data(node, DataMessage::Wake));
         if self.core.is_some() {
-            (1..=NODE_COUNT).for_each(|to| turn.send(Sent::Control(NodeId(to), ControlMessage::Ping(node, now))));
+            (1..=self.node_count).for_each(|to| turn.send(Sent::Control(NodeId(to), ControlMessage::Ping(node, now))));
         }
     }
 
@@ -186,7 +201,7 @@ impl ControlThread {
             }
         }
         turn.compute(updates.len(), update_ns());
-        for to in (1..=NODE_COUNT).filter(|_| !updates.is_empty()) {
+        for to in (1..=self.node_count).filter(|_| !updates.is_empty()) {
             turn.send(Sent::Control(NodeId(to), ControlMessage::Updates(updates.clone())));
         }
     }

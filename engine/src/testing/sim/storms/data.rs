@@ -3,7 +3,6 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use super::NODE_COUNT;
 use super::control::ControlMessage;
 use super::thread::{Sent, Turn};
 use crate::base::ids::{Epoch, GroupId, NodeId, ReplicaId};
@@ -11,6 +10,7 @@ use crate::base::slots::SlotMap;
 use crate::base::time::Instant;
 use crate::config::{Config, GroupConfig};
 use crate::control::record::Record;
+use crate::control::state::Birth;
 use crate::control::update::GroupNews;
 use crate::engine::{Engine, Input};
 use crate::group::output::{Output, Outputs};
@@ -36,6 +36,7 @@ pub(super) enum DataMessage {
 pub(super) struct DataThread {
     node: NodeId,
     slots: SlotMap,
+    node_count: u16,
     engine: Option<(ReplicaId, Engine)>,
     /// Messages that wait for the registration.
     early: Vec<DataMessage>,
@@ -46,9 +47,20 @@ pub(super) struct DataThread {
 }
 
 impl DataThread {
-    pub(super) fn new(node: NodeId, slots: SlotMap) -> Self {
+    pub(super) fn new(node: NodeId, birth: &Birth) -> Self {
+        let (slots, node_count) = (birth.slots, u16::try_from(birth.nodes.len()).expect("nodes have 16-bit ids"));
         let (early, versions, without_quorum) = Default::default();
-        Self { node, slots, engine: None, early, versions, turn_count: 0, without_quorum, report_at: Instant(0) }
+        Self {
+            node,
+            slots,
+            node_count,
+            engine: None,
+            early,
+            versions,
+            turn_count: 0,
+            without_quorum,
+            report_at: Instant(0),
+        }
     }
 
     pub(super) fn turn(&mut self, turn: &mut Turn, inbox: Vec<DataMessage>) {
@@ -115,7 +127,7 @@ impl DataThread {
         let groups = (0..self.slots.group_count()).map(GroupId);
         let groups = groups.map(|group| GroupConfig::undecided(group, self.slots.slots_of(group))).collect();
         self.engine = Some((me, Engine::new(config.build().expect("valid settings"), me, groups)));
-        let peers = (1..=NODE_COUNT).map(NodeId).filter(|peer| *peer != self.node);
+        let peers = (1..=self.node_count).map(NodeId).filter(|peer| *peer != self.node);
         peers.for_each(|peer| turn.send(Sent::Data(peer, DataMessage::Connected(me))));
         core::mem::take(&mut self.early).into_iter().for_each(|message| self.handle(turn, message));
     }

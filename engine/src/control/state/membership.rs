@@ -1,0 +1,150 @@
+//! Node ids, locations and voters in the core's state. Below feature version 3 their keys are keys like any other.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::State;
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::NodeId;
+use crate::control::directory::{Applicants, Directory, JOIN_KEY, LOCATION_KEY, Listing, Location};
+use crate::control::journal::Event;
+use crate::control::operation::{Decision, Outcome, Refusal};
+use crate::control::roster::{NODES_MAX, RosterError};
+use crate::control::voters::{NextVoters, VOTERS_KEY, VoterChange};
+use crate::quorum::QuorumConfig;
+
+/// The replicas of each group, and the voters, of a cluster that has grown from one node.
+const GROWN_LEN: usize = 3;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) struct Membership {
+    listings: BTreeMap<NodeId, Listing>,
+    applicants: Applicants,
+    /// The voters that the cluster was created with, once they have changed.
+    first_voters: Option<Vec<NodeId>>,
+    /// The stores of the next era, if a change of voters has ended the log.
+    next_stores: Option<BTreeMap<NodeId, u64>>,
+}
+
+impl Membership {
+    pub(super) fn is_empty(&self) -> bool {
+        self.listings.is_empty() && self.applicants.is_unused() && self.first_voters.is_none()
+    }
+
+    pub(super) fn record_registered(&mut self, node: NodeId) {
+        self.applicants.record_registered(node);
+    }
+
+    pub(super) fn remove(&mut self, node: NodeId) {
+        self.listings.remove(&node);
+    }
+
+    pub(super) fn begin_era(&mut self) {
+        self.next_stores = None;
+    }
+
+    pub(super) fn jump(&mut self) {
+        self.applicants.jump();
+    }
+}
+
+impl NextVoters {
+    /// Returns the decision that the core's leader proposes.
+    #[must_use]
+    pub fn decision(&self) -> Decision {
+        let value = postcard::to_allocvec(self).expect("plain data");
+        Decision::Set { key: VOTERS_KEY.to_owned(), value, version: None }
+    }
+}
+
+impl State {
+    /// Returns the voters that the cluster was created with, if they have changed since.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn first_voters(&self) -> Option<&[NodeId]> {
+        self.membership.first_voters.as_deref()
+    }
+
+    pub(in crate::control) fn next_stores(&self) -> Option<&BTreeMap<NodeId, u64>> {
+        self.membership.next_stores.as_ref()
+    }
+
+    pub(in crate::control) fn has_directory(&self) -> bool {
+        self.feature_version >= FeatureVersion::V3
+    }
+
+    pub(in crate::control) fn location(&self, node: NodeId) -> Option<&Location> {
+        self.membership.listings.get(&node).map(|listing| &listing.location)
+    }
+
+    pub(in crate::control) fn directory(&self, era: u32, voters: Vec<NodeId>) -> Directory {
+        let announced = self.roster.doors().iter().map(|(node, listeners)| (*node, listeners.into()));
+        let (nodes, removed) = (announced.chain(self.membership.listings.clone()), self.roster.removed().iter());
+        let version = (era, self.roster.version());
+        Directory { version, voters, nodes: nodes.collect(), removed: removed.copied().collect() }
+    }
+
+    /// Returns the change that makes a cluster of one node fault-tolerant, once two more have joined it.
+    pub(in crate::control) fn growth(&self, voters: &[NodeId]) -> Option<VoterChange> {
+        if self.quorum_config.is_some() || self.birth.nodes.len() > 1 {
+            return None;
+        }
+        let able = &self.nodes_up() - &self.roster.idle();
+        let has_joined = |node: &NodeId| self.location(*node).is_some_and(|location| location.has_joined);
+        let joined: Vec<NodeId> = able.iter().copied().filter(has_joined).collect();
+        let new = joined.iter().copied().filter(|node| !voters.contains(node));
+        (joined.len() + 1 >= GROWN_LEN && able.len() >= GROWN_LEN)
+            .then(|| VoterChange::Grow(new.take(GROWN_LEN.saturating_sub(voters.len())).collect()))
+    }
+
+    /// Applies a write to one of the keys of this module. Returns `None` for any other decision.
+    pub(super) fn try_change_membership(
+        &mut self,
+        caller: NodeId,
+        decision: &Decision,
+        happened: &mut Vec<Event>,
+    ) -> Option<Outcome> {
+        let Decision::Set { key, value, .. } = decision else { return None };
+        let result = match key.as_str() {
+            _ if !self.has_directory() => return None,
+            LOCATION_KEY => Ok(self.locate(caller, Location::decode(value)?)),
+            JOIN_KEY => self.assign_id(u64::from_le_bytes(*value.first_chunk()?)),
+            VOTERS_KEY => self.change_voters(postcard::from_bytes(value).ok()?, happened),
+            _ => return None,
+        };
+        Some(result.unwrap_or_else(Outcome::Refused))
+    }
+
+    fn locate(&mut self, node: NodeId, location: Location) -> Outcome {
+        let announced = self.roster.doors().get(&node).map(Listing::from);
+        let first = || announced.unwrap_or_else(|| Listing { location: location.clone(), former: Vec::new() });
+        self.membership.listings.entry(node).or_insert_with(first).move_to(location);
+        self.roster.advance_version();
+        Outcome::Announced
+    }
+
+    fn assign_id(&mut self, token: u64) -> Result<Outcome, Refusal> {
+        let used = self.nodes.keys().chain(self.roster.removed()).chain(&self.birth.nodes);
+        let highest = used.max().copied().filter(|_| self.nodes.len() < NODES_MAX);
+        let node = highest.and_then(|highest| self.membership.applicants.assign(token, highest));
+        Ok(Outcome::Stored { version: node.ok_or(RosterError::Full)?.0.into() })
+    }
+
+    fn change_voters(&mut self, next: NextVoters, happened: &mut Vec<Event>) -> Result<Outcome, Refusal> {
+        // It may have been removed since the proposal.
+        let is_gone = |node: &&NodeId| !next.before.contains(node) && !self.nodes.contains_key(node);
+        if let Some(node) = next.stores.keys().find(is_gone) {
+            return Err(RosterError::NoNode { node: *node }.into());
+        }
+        if next.grows && self.quorum_config.is_none() {
+            self.configure(QuorumConfig::initial(GROWN_LEN, GROWN_LEN / 2 + 1))?;
+        }
+        let names: Vec<String> = next.stores.keys().map(NodeId::to_string).collect();
+        let version = self.keyspace.set(VOTERS_KEY, names.join(" ").as_bytes(), None)?;
+        happened.push(Event::Stored { key: VOTERS_KEY.to_owned(), version });
+        self.membership.first_voters.get_or_insert(next.before);
+        self.membership.next_stores = Some(next.stores);
+        Ok(Outcome::Reported)
+    }
+}

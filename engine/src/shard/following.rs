@@ -1,0 +1,162 @@
+//! The shard's reports of committed changes, and its queries to other nodes.
+
+use super::change_scan::ChangeScan;
+use super::pending::Requester;
+use super::relay::{Message, Watchers, Watches};
+use super::router::Task;
+use super::{Host, Shard};
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::{GroupId, NodeId};
+use crate::base::time::{Instant, earlier};
+use crate::machine::command::{Command, push_item};
+use crate::machine::extension::routing::Kind;
+
+/// Who follows the changes of which groups.
+#[derive(Debug, Default)]
+pub(super) struct Following {
+    /// `None` while no client of the node follows changes.
+    scan: Option<ChangeScan>,
+    /// `None` unless the host carries relay messages.
+    watches: Option<Watches>,
+    watchers: Watchers,
+}
+
+impl Following {
+    pub(super) fn forget(&mut self, node: NodeId) {
+        self.watchers.forget(node);
+        self.watches.iter_mut().for_each(|watches| watches.forget(node));
+    }
+
+    pub(super) fn wake_at(&self) -> Option<Instant> {
+        earlier(self.watchers.wake_at(), self.watches.as_ref().and_then(Watches::wake_at))
+    }
+
+    #[inline]
+    pub(super) fn is_idle(&self) -> bool {
+        self.scan.is_none() && self.watchers.is_empty()
+    }
+}
+
+impl<O: Copy> Shard<O> {
+    /// Has the shard get the changes of groups that its node does not hold from their leaders. The host must pass what other
+    /// nodes send to [`Shard::receive_relayed`].
+    pub fn relay_changes(&mut self) {
+        self.following.watches = Some(Watches::default());
+    }
+
+    /// Starts or stops reporting changes to [`Host::changed`].
+    pub fn follow_changes(&mut self, is_wanted: bool) {
+        self.following.scan = is_wanted.then(|| ChangeScan::new(&self.engine, self.table()));
+        self.following.watches.iter_mut().for_each(Watches::clear);
+        self.review_following();
+    }
+
+    /// Whether changes are reported to the host.
+    #[must_use]
+    pub fn is_following(&self) -> bool {
+        self.following.scan.is_some()
+    }
+
+    /// Whether some changes come from other nodes now.
+    #[must_use]
+    pub fn is_relaying(&self) -> bool {
+        self.following.watches.as_ref().is_some_and(|watches| watches.wake_at().is_some())
+    }
+
+    /// Whether some changes would come from other nodes, so that following them takes a round trip to begin.
+    #[must_use]
+    pub fn needs_relay(&self) -> bool {
+        self.can_relay() && self.table().groups().any(|group| !self.table().is_member(group))
+    }
+
+    /// Whether every change from now on is reported, or else a reset of its group.
+    #[must_use]
+    pub fn has_begun_following(&self, now: Instant) -> bool {
+        self.following.watches.as_ref().is_none_or(|watches| !self.can_relay() || watches.have_begun(now))
+    }
+
+    /// Whether this shard receives all changes of one of its groups. It must reach a write quorum as well as the leader, since a
+    /// node that is partitioned together with the leader would miss a failover.
+    #[must_use]
+    pub fn receives_changes(&self, host: &impl Host<O>, group: GroupId) -> bool {
+        let Some(config) = self.table().active(group) else { return false };
+        let is_reached = |node| node == self.pending.node() || host.link_to(node, group).is_some();
+        let reached = config.members.iter().filter(|member| is_reached(member.node)).count();
+        let has_source = match self.following.watches.as_ref().filter(|watches| watches.contains(group)) {
+            // A cache answers from copies, which a change may not have reached yet.
+            Some(watches) => watches.is_continuous(group) && !self.rules.is_cache(),
+            None => self.holds(group) && self.engine.hears(group),
+        };
+        has_source && is_reached(config.leader) && reached >= config.write_quorum
+    }
+
+    /// Handles a command from another node if it is a relay message. Returns whether it is.
+    pub fn receive_relayed(&mut self, host: &mut impl Host<O>, from: NodeId, command: &Command<'_>) -> bool {
+        match (Message::decode(command), &mut self.following.watches) {
+            (None, _) => return false,
+            (Some(Message::Watch(requests)), _) => {
+                self.following.watchers.handle(host.now(), &self.engine, from, requests)
+            }
+            (Some(Message::Changes(batches)), Some(watches)) => {
+                watches.handle(host, self.pending.router.table(), batches)
+            }
+            (Some(Message::Changes(_)), None) => {}
+        }
+        self.review_following();
+        true
+    }
+
+    /// Sends a query of the host to the CPU of `node` that owns `group`, once. That host finds it with [`Shard::query_in`].
+    /// Needs feature version 3.
+    pub fn ask_node(
+        &mut self,
+        host: &mut impl Host<O>,
+        origin: O,
+        (node, group): (NodeId, GroupId),
+        (kind, query): (u8, &[u8]),
+    ) {
+        let (mut value, mut bytes) = (Vec::new(), Vec::new());
+        push_item(&mut value, query);
+        Kind::HostQuery.command(kind.into(), &value).encode_into(&mut bytes);
+        let task = Task::new(group, self.table().slots_around(group).first, &bytes);
+        let unreachable = format!("UNAVAILABLE this node has no connection to node {node}; retry shortly");
+        self.ask_replica(host, Requester::Host(origin), &task, Some(node), &unreachable);
+    }
+
+    /// Returns the kind and content of a query that another node has sent with [`Shard::ask_node`].
+    #[inline]
+    #[must_use]
+    pub fn query_in<'a>(command: &Command<'a>) -> Option<(u8, &'a [u8])> {
+        let (Kind::HostQuery, query) = Kind::of(command)? else { return None };
+        Some((u8::try_from(command.time).ok()?, query))
+    }
+
+    /// Reports and relays what was committed in this turn.
+    #[inline(never)]
+    pub(super) fn report_changes(&mut self, host: &mut impl Host<O>, replaced: &[GroupId]) {
+        let (can_relay, Following { scan, watches, watchers }) = (self.can_relay(), &mut self.following);
+        let (engine, table) = (&self.engine, self.pending.router.table());
+        if let Some(scan) = scan {
+            watches.iter_mut().filter(|_| can_relay).for_each(|watches| watches.review(host, (engine, table), scan));
+            let is_local = |group: &&GroupId| watches.as_ref().is_none_or(|watches| !watches.contains(**group));
+            replaced.iter().filter(is_local).for_each(|group| scan.restart(*group));
+            for group in self.followed.iter().filter(is_local) {
+                scan.advance(engine, table, *group, &mut |changed| host.changed(changed));
+            }
+        }
+        if !watchers.is_empty() {
+            watchers.end_turn(host, (engine, table), &self.followed);
+            self.review_following();
+        }
+    }
+
+    /// Whether all nodes understand relay messages and each other's queries.
+    #[must_use]
+    pub fn can_relay(&self) -> bool {
+        self.following.watches.is_some() && self.engine.feature_version() >= FeatureVersion::V3
+    }
+
+    fn review_following(&mut self) {
+        self.engine.follow(!self.following.is_idle() || self.rules.has_sink());
+    }
+}

@@ -1,0 +1,110 @@
+//! Brings the changes of groups that a node does not hold to its subscribers. Needs feature version 3.
+//!
+//! ```text
+//!  subscriber's shard                          leader's shard
+//!    │ ── watch group 7 after entry 40 ──────────▶ │   repeated, as a lease
+//!    │ ◀─ changes after 40, through 43 ─────────── │   as they commit, and empty in reply to each watch
+//! ```
+//!
+//! A shard has one position per group, wherever the changes come from. It keeps that position when the leader changes, and when
+//! its node gains or loses a replica. Only keys and event names travel.
+//!
+//! # Invariants
+//! The changes of a key are reported in log order, each once. If entries are skipped, a `reset` of their group is reported first.
+//! The changes of a retired group precede those of its successors.
+
+mod watchers;
+mod watches;
+
+use core::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::Host;
+use crate::base::ids::{Epoch, GroupId, LogIndex};
+use crate::machine::command::{Command, push_item};
+use crate::machine::extension::routing::Kind;
+
+pub(super) use watchers::Watchers;
+pub(super) use watches::Watches;
+
+/// How often a watch is repeated.
+const RENEW_EVERY: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Message {
+    Watch(Vec<Request>),
+    Changes(Vec<Batch>),
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Request {
+    group: GroupId,
+    /// A request with the number of the previous one only renews it.
+    number: u64,
+    start: Start,
+}
+
+/// Where a watch begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Start {
+    /// With the next commit.
+    Now,
+    /// With the first entry of a successor.
+    Beginning,
+    After(LogIndex),
+}
+
+/// The changes of a range of entries.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Batch {
+    group: GroupId,
+    number: u64,
+    /// What it continues: the request's start, or the previous batch.
+    start: Start,
+    /// Inclusive.
+    last: LogIndex,
+    /// `None` if they are no longer known.
+    changes: Option<Vec<Item>>,
+    /// Whether the group is retired and has no more.
+    is_final: bool,
+}
+
+/// A [`Changed`](super::Changed) of a known group.
+#[derive(Debug, Serialize, Deserialize)]
+struct Item {
+    entry: (Epoch, LogIndex),
+    slots: [u16; 2],
+    #[serde(with = "serde_bytes")]
+    key: Option<Vec<u8>>,
+    event: String,
+}
+
+impl Message {
+    pub(super) fn decode(command: &Command<'_>) -> Option<Self> {
+        let (Kind::Relay, bytes) = Kind::of(command)? else { return None };
+        postcard::from_bytes(bytes).ok()
+    }
+
+    fn send<O, H: Host<O>>(&self, host: &mut H, link: H::Link) {
+        let mut value = Vec::new();
+        push_item(&mut value, &postcard::to_allocvec(self).expect("plain data"));
+        host.send_query(link, &Kind::Relay.command(0, &value));
+    }
+}
+
+/// The items for each connection.
+struct Outgoing<L, T>(Vec<(L, Vec<T>)>);
+
+impl<L: Copy + Eq, T> Outgoing<L, T> {
+    fn push(&mut self, link: L, item: T) {
+        match self.0.iter_mut().find(|(known, _)| *known == link) {
+            Some((_, items)) => items.push(item),
+            None => self.0.push((link, vec![item])),
+        }
+    }
+
+    fn send<O>(self, host: &mut impl Host<O, Link = L>, message: fn(Vec<T>) -> Message) {
+        self.0.into_iter().for_each(|(link, items)| message(items).send(host, link));
+    }
+}

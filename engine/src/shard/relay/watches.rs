@@ -1,0 +1,216 @@
+//! Requests the changes of the groups that this node is no member of, and hands each group to and from the local scan.
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Batch, Item, Message, Outgoing, RENEW_EVERY, Request, Start};
+use crate::base::ids::{EntryId, GroupId, NodeId, Slot};
+use crate::base::slots::SlotRange;
+use crate::base::time::Instant;
+use crate::engine::Engine;
+use crate::shard::change_scan::{self, ChangeScan, Coverage};
+use crate::shard::router::RoutingTable;
+use crate::shard::{Changed, Host};
+
+/// How long subscribers wait for the first replies. A group that replies later is reset.
+const BEGIN_WITHIN: Duration = Duration::from_secs(1);
+/// How long the successors of a retired group wait for its last changes.
+const END_WITHIN: Duration = Duration::from_secs(2);
+/// How soon a request without a reply is repeated.
+const RETRY_EVERY: Duration = Duration::from_millis(50);
+
+#[derive(Debug, Default)]
+pub(in crate::shard) struct Watches {
+    all: BTreeMap<GroupId, Watch>,
+    /// The groups that the local scan has.
+    local: BTreeSet<GroupId>,
+    /// The partitions whose groups were all known at some review, by first group.
+    known: BTreeSet<GroupId>,
+    began_at: Option<Instant>,
+    /// The version of the routing table at the last review.
+    version: u64,
+    review_at: Instant,
+    last_number: u64,
+}
+
+#[derive(Debug)]
+struct Watch {
+    /// Where the next batch must begin.
+    start: Start,
+    loss_gen: u64,
+    /// The node that was asked last.
+    source: Option<NodeId>,
+    /// That of the current request; 0 if a new one is needed.
+    number: u64,
+    send_at: Instant,
+    retired_at: Option<Instant>,
+}
+
+impl Watches {
+    /// Ends all watches. Their leaders drop them when they are not renewed.
+    pub(in crate::shard) fn clear(&mut self) {
+        *self = Self { last_number: self.last_number, ..Self::default() };
+    }
+
+    pub(in crate::shard) fn contains(&self, group: GroupId) -> bool {
+        self.all.contains_key(&group)
+    }
+
+    /// Whether every later change of a watched group will be reported.
+    pub(in crate::shard) fn is_continuous(&self, group: GroupId) -> bool {
+        self.all.get(&group).is_some_and(|watch| watch.start != Start::Now)
+    }
+
+    /// Whether all watches have begun, or have had their time.
+    pub(in crate::shard) fn have_begun(&self, now: Instant) -> bool {
+        self.began_at
+            .is_some_and(|at| now.since(at) >= BEGIN_WITHIN || self.all.values().all(|it| it.start != Start::Now))
+    }
+
+    pub(in crate::shard) fn wake_at(&self) -> Option<Instant> {
+        (!self.all.is_empty()).then_some(self.review_at)
+    }
+
+    /// Notes that batches from a node may have been lost.
+    pub(in crate::shard) fn forget(&mut self, node: NodeId) {
+        self.all.values_mut().filter(|watch| watch.source == Some(node)).for_each(|watch| watch.number = 0);
+        self.review_at = Instant(0);
+    }
+
+    /// Reports the changes of the batches that continue their watches.
+    pub(in crate::shard) fn handle<O>(&mut self, host: &mut impl Host<O>, table: &RoutingTable, batches: Vec<Batch>) {
+        let now = host.now();
+        for Batch { group, number, start, last, changes, is_final } in batches {
+            let Some(watch) = self.all.get_mut(&group).filter(|watch| watch.number == number) else { continue };
+            if start != watch.start {
+                (watch.number, self.review_at) = (0, now);
+                continue;
+            }
+            let is_late = start == Start::Now && self.began_at.is_some_and(|at| now.since(at) >= BEGIN_WITHIN);
+            if changes.is_none() || is_late {
+                host.changed(&Changed::missed(table, group, "reset"));
+            } else if !matches!(start, Start::After(_)) || is_final {
+                host.changed(&Changed::wakeup(table, group));
+            }
+            for Item { entry: (epoch, index), slots: [first, last], key, event } in changes.iter().flatten() {
+                let (slots, id) =
+                    (SlotRange { first: Slot(*first), last: Slot(*last) }, EntryId { epoch: *epoch, index: *index });
+                if first <= last {
+                    host.changed(&Changed { slots, key: key.as_deref(), at: (group, id), event });
+                }
+            }
+            // Renewals do not wait for a pause in the batches.
+            watch.send_at = if changes.is_some_and(|it| it.is_empty()) && start == Start::After(last) {
+                now.saturating_add(RENEW_EVERY)
+            } else {
+                watch.send_at
+            };
+            watch.start = Start::After(last);
+            if is_final && watch.retired_at.is_some() {
+                self.all.remove(&group);
+                self.review_at = now;
+            }
+        }
+    }
+
+    /// Follows the routing table, and sends the requests that are due. Must precede the local scan in each turn, while that
+    /// still has its position in a replica that was just dropped.
+    pub(in crate::shard) fn review<O>(
+        &mut self,
+        host: &mut impl Host<O>,
+        (engine, table): (&Engine, &RoutingTable),
+        scan: &mut ChangeScan,
+    ) {
+        let now = host.now();
+        if self.began_at.is_none() || self.version != table.version() {
+            (self.version, self.began_at) = (table.version(), self.began_at.or(Some(now)));
+            self.add_watches(host, table, scan);
+        } else if self.all.is_empty() || now < self.review_at {
+            return;
+        }
+        self.end_watches(host, (engine, table), scan);
+        let is_ending = |(group, watch): (&GroupId, &Watch)| watch.retired_at.map(|_| table.first_group(*group));
+        let ending: BTreeSet<GroupId> = self.all.iter().filter_map(is_ending).collect();
+        let mut outgoing = Outgoing(Vec::new());
+        for (&group, watch) in &mut self.all {
+            let source = table.leader(group).or(watch.source);
+            let is_held_back =
+                watch.retired_at.is_none() && watch.source.is_none() && ending.contains(&table.first_group(group));
+            let Some(link) = source.filter(|_| !is_held_back).and_then(|node| host.link_to(node, group)) else {
+                continue;
+            };
+            if watch.number == 0 || source != watch.source {
+                self.last_number += 1;
+                (watch.number, watch.source, watch.send_at) = (self.last_number, source, now);
+            }
+            if watch.send_at <= now {
+                watch.send_at = now.saturating_add(RETRY_EVERY);
+                outgoing.push(link, Request { group, number: watch.number, start: watch.start });
+            }
+        }
+        outgoing.send(host, Message::Watch);
+        self.review_at = now.saturating_add(RETRY_EVERY);
+    }
+
+    fn add_watches<O>(&mut self, host: &mut impl Host<O>, table: &RoutingTable, scan: &ChangeScan) {
+        let own: Vec<GroupId> = table.groups().filter(|group| host.other_owner(*group).is_none()).collect();
+        for &group in own.iter().filter(|group| table.get(**group).is_some()) {
+            let loss_gen = table.loss_gen(group);
+            if let Some(watch) = self.all.get_mut(&group) {
+                if core::mem::replace(&mut watch.loss_gen, loss_gen) != loss_gen {
+                    // The position may be beyond the end of the log now.
+                    (watch.start, watch.number) = (Start::Now, 0);
+                    host.changed(&Changed::missed(table, group, "reset"));
+                }
+            } else if table.is_member(group) {
+                self.local.insert(group);
+            } else {
+                let start = match scan.position(group).filter(|_| self.local.contains(&group)) {
+                    Some(index) => Start::After(index),
+                    None if self.known.contains(&table.first_group(group)) => Start::Beginning,
+                    None => Start::Now,
+                };
+                self.local.remove(&group);
+                self.all.insert(
+                    group,
+                    Watch { start, loss_gen, source: None, number: 0, send_at: Instant(0), retired_at: None },
+                );
+            }
+        }
+        self.local.retain(|group| !table.is_retired(*group));
+        let is_known = |first: &GroupId| table.groups_of(*first).all(|(group, _)| table.get(group).is_some());
+        self.known.extend(own.iter().map(|group| table.first_group(*group)).filter(is_known));
+    }
+
+    /// Ends the watches of groups that the local replica can continue, and of retired ones that have had their time.
+    fn end_watches<O>(
+        &mut self,
+        host: &mut impl Host<O>,
+        (engine, table): (&Engine, &RoutingTable),
+        scan: &mut ChangeScan,
+    ) {
+        let now = host.now();
+        self.all.retain(|&group, watch| {
+            if table.is_retired(group) && watch.retired_at.is_none() {
+                (watch.retired_at, watch.send_at) = (Some(now), now);
+            }
+            let after = match watch.start {
+                Start::Now => change_scan::end_of(engine, group),
+                Start::Beginning => engine.seeded_at(group).unwrap_or_default(),
+                Start::After(index) => index,
+            };
+            let is_local = (table.is_member(group) || engine.successors_of(group).is_some())
+                && (engine.leads(group) || change_scan::coverage(engine, group, after) == Coverage::Whole);
+            let is_overdue = watch.retired_at.is_some_and(|at| now.since(at) >= END_WITHIN);
+            if if is_local { watch.start == Start::Now } else { is_overdue } {
+                host.changed(&Changed::missed(table, group, "reset"));
+            }
+            if is_local {
+                self.local.insert(group);
+                scan.resume(group, after);
+                scan.advance(engine, table, group, &mut |changed| host.changed(changed));
+            }
+            !is_local && !is_overdue
+        });
+    }
+}
