@@ -5,6 +5,7 @@
 //! `main` passes it on.
 
 mod cert;
+mod cgroup;
 pub(crate) mod cluster;
 pub mod config;
 pub(crate) mod data;

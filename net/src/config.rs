@@ -32,6 +32,7 @@ pub mod value;
 
 mod check;
 mod file;
+pub(crate) mod inherit;
 mod nearest;
 pub(crate) mod registry;
 pub(crate) mod security;
@@ -74,6 +75,8 @@ pub struct Config {
     /// Errors of the file that were only counted.
     omitted: usize,
     source: Option<Arc<SourceText>>,
+    /// Set once the node has joined a cluster, whose settings are among `entries` then.
+    inherited: Option<inherit::SharedSettings>,
 }
 
 /// The inputs that override the defaults.
@@ -176,14 +179,35 @@ impl Config {
         let keys = [KeyId::NodeId, KeyId::Replicas].map(|id| Key::of(id).path());
         let is_single =
             self.peers.is_empty() && self.errors.is_empty() && keys.iter().all(|key| !self.entries.contains_key(key));
-        if is_single {
+        if is_single && !self.joins() {
             self.entries.extend(keys.map(|key| (key, Entry { value: Some(Value::Count(1)), origin: Origin::Default })));
         }
     }
 
+    /// Lowers the default of `node.memory_max`, so that the process fits into `limit_bytes` with room for buffers and copies.
+    pub(crate) fn default_to_memory_limit(&mut self, limit_bytes: u64) {
+        const PROCESS_BYTES: u64 = 64 << 20;
+        const MIB: u64 = 1 << 20;
+        let (Some((Value::Size(default), Origin::Default)), Some((Value::Size(log), _))) =
+            (self.value(KeyId::MemoryMax), self.value(KeyId::LogMemory))
+        else {
+            return;
+        };
+        let fitting = (limit_bytes.saturating_sub(log + PROCESS_BYTES) / 4 * 3 / MIB).max(16) * MIB;
+        if fitting < default {
+            let entry = Entry { value: Some(Value::Size(fitting)), origin: Origin::Default };
+            self.entries.insert(Key::of(KeyId::MemoryMax).path(), entry);
+        }
+    }
+
+    /// Whether the node gets its id and the cluster's settings from a member.
+    fn joins(&self) -> bool {
+        self.inherited.is_some() || self.entries.contains_key(&registry::CLUSTER_JOIN.path())
+    }
+
     fn from_layer(layer: FileLayer) -> Self {
         let FileLayer { entries, peers, errors, omitted, source } = layer;
-        Self { entries, peers: peers.unwrap_or_default(), errors, omitted, source }
+        Self { entries, peers: peers.unwrap_or_default(), errors, omitted, source, inherited: None }
     }
 
     fn apply_environment(&mut self, environment: &[(OsString, OsString)]) {

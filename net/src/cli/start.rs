@@ -1,28 +1,28 @@
 //! `quorate start`: runs one node until it is told to stop.
 
-mod cgroup;
-
 use clap::Args;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::Signal;
+use quorate_engine::control::directory::Location;
 use sd_notify::NotifyState;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::MakeExt as _;
 use tracing_subscriber::fmt::format::debug_fn;
 
+use super::cgroup;
 use super::config::render_notes;
 use super::start_flags::StartFlags;
 use super::terminal::{Paint, Stream, escaped};
 use super::{Exit, Failure};
-use crate::config::{KeyId, Origin, Settings};
-use crate::server::control::store_path;
+use crate::config::Settings;
+use crate::server::control::{RecordFile, resolve_settings, store_path};
 use crate::server::node::{Birth, Node};
 
 /// What `start` takes.
 #[derive(Debug, Args)]
 pub struct Arguments {
     /// Create the cluster. Pass it to every core node on its first start only. A node without node.id and peers needs none
-    #[arg(long)]
+    #[arg(long, conflicts_with = "join")]
     create: bool,
     /// Restore the consistent core from this node's store after a majority of core nodes lost their disks. All other core nodes must
     /// be running. Decisions missing from this store are lost, and every group needs `quorate core accept-loss`. Pass it to one
@@ -38,10 +38,11 @@ pub struct Arguments {
 /// # Errors
 /// What is wrong with the configuration, or what is in the way of the node.
 pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
-    let config = arguments.flags.load();
-    let is_single = config.origin(KeyId::NodeId) == Origin::Default;
-    let settings = config.build()?;
+    let settings = arguments.flags.load().build()?;
     start_logging();
+    // Before the signals are blocked: it may wait for a member.
+    let settings = resolve_settings(settings).map_err(|error| Failure::new(Exit::Failed, error))?;
+    let is_new = || !store_path(&settings).exists() && !matches!(RecordFile::of(&settings).load(), Ok(Some(_)));
     let notes = render_notes(settings.notes(), Paint::of(Stream::Error));
     if !notes.is_empty() {
         eprint!("{notes}");
@@ -55,7 +56,7 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let birth = match (arguments.create, arguments.restore) {
         (true, _) => Birth::Create,
         (false, true) => Birth::Restore,
-        (false, false) if is_single && !store_path(&settings).exists() => Birth::Create,
+        (false, false) if settings.is_bare() && is_new() => Birth::Create,
         (false, false) => Birth::Join,
     };
     let node = Node::start(settings.clone(), birth).map_err(|error| Failure::new(Exit::Failed, error))?;
@@ -147,6 +148,10 @@ fn announce(node: &Node, settings: &Settings) {
         "started"
     );
     tracing::info!(resp = %listen.resp, native = %listen.native, peer = %listen.peer, admin = %listen.admin, "listening");
+    let Location { resp, peer, .. } = facts.location();
+    if *resp != listen.resp.to_string() || *peer != listen.peer.to_string() {
+        tracing::info!(%resp, %peer, "advertising; listen.advertise changes this");
+    }
     if !settings.peers().is_empty() {
         tracing::info!(
             "waiting for the consistent core: a majority of nodes {core:?}, or every node if the cluster is new; \

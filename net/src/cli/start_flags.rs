@@ -32,6 +32,7 @@ impl StartFlags {
             flags: self.flags.clone(),
         });
         config.default_to_single_node();
+        super::cgroup::memory_limit_bytes().into_iter().for_each(|limit| config.default_to_memory_limit(limit));
         config
     }
 
@@ -43,6 +44,10 @@ impl StartFlags {
         // `--set` comes first: a flag of its own is the more specific way to say the same.
         for text in matches.get_many::<String>(SET).into_iter().flatten() {
             push(SET, FlagTarget::Named, text.clone());
+        }
+        if let Some(seeds) = matches.get_many::<String>(JOIN) {
+            let seeds: Vec<&str> = seeds.map(String::as_str).collect();
+            push(JOIN, FlagTarget::Named, format!("cluster.join={}", seeds.join(" ")));
         }
         for (name, id) in FLAGS {
             if is_switch(*id) {
@@ -105,7 +110,11 @@ impl Args for StartFlags {
             .value_name("SECTION.KEY=VALUE")
             .action(ArgAction::Append)
             .help("set any configuration key, like limits.value_max=\"4 MiB\"; repeatable");
-        command.arg(file).args(flags).arg(peer).arg(set)
+        let join = Arg::new(JOIN).long(JOIN).value_name("PEER_ADDRESS").value_delimiter(',').action(ArgAction::Append).help(
+            "join the cluster of the node with this peer address, inheriting its settings; repeatable, and fine on every \
+             start [cluster.join]",
+        );
+        command.arg(file).arg(join).args(flags).arg(peer).arg(set)
     }
 
     fn augment_args_for_update(command: Command) -> Command {
@@ -131,6 +140,7 @@ const FLAGS: &[(&str, KeyId)] = &[
     ("native", KeyId::ListenNative),
     ("peer-listen", KeyId::ListenPeer),
     ("admin", KeyId::ListenAdmin),
+    ("advertise", KeyId::ListenAdvertise),
     ("unix", KeyId::ListenUnix),
     ("requirepass", KeyId::Requirepass),
     ("insecure", KeyId::Insecure),
@@ -138,6 +148,7 @@ const FLAGS: &[(&str, KeyId)] = &[
 ];
 
 const CONFIG: &str = "config";
+const JOIN: &str = "join";
 const PEER: &str = "peer";
 const SET: &str = "set";
 
@@ -155,7 +166,7 @@ fn value_name(kind: Kind) -> &'static str {
         Kind::Flag => "BOOL",
         Kind::Choice { .. } => "WORD",
         Kind::Address => "IP:PORT",
-        Kind::Ip => "IP",
+        Kind::Ip => "HOST",
         Kind::Endpoint => "HOST:PORT",
         Kind::Path { .. } => "PATH",
         Kind::Database => "URL",

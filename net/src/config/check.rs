@@ -8,8 +8,8 @@ use super::error::{ConfigError, Conflict, Origin, Problem};
 use super::keys::{ENTRY_OVERHEAD, Fallback, KEYS, Key, KeyId, LOG_SHARE, PEERS, SECTIONS};
 use super::security::{self, Protection};
 use super::types::{DatabaseAddress, Door, Endpoint};
-use super::value::Value;
-use super::{Config, PeerEntries};
+use super::value::{Value, cut};
+use super::{Config, PeerEntries, lookup, registry};
 
 /// Returns all conflicts and missing keys.
 pub(super) fn check(config: &Config) -> Vec<ConfigError> {
@@ -19,10 +19,28 @@ pub(super) fn check(config: &Config) -> Vec<ConfigError> {
     check_peers(config, &mut errors);
     check_listeners(config, &mut errors);
     check_sizes(config, &mut errors);
-    check_core(config, &mut errors);
-    check_sink(config, &mut errors);
+    if config.joins() {
+        check_join(config, &mut errors)
+    } else {
+        check_core(config, &mut errors)
+    }
+    // The rest of [sink] may be inherited.
+    if !config.joins() || config.inherited.is_some() {
+        check_sink(config, &mut errors);
+    }
     security::check(config, &mut errors);
     errors
+}
+
+fn check_join(config: &Config, errors: &mut Vec<ConfigError>) {
+    let Some((Value::Patterns(seeds), origin)) = lookup(&config.entries, &registry::CLUSTER_JOIN) else { return };
+    if !config.peers.is_empty() || config.origin(KeyId::Core) != Origin::Default {
+        push(errors, origin.clone(), Conflict::JoinWithPeers);
+    }
+    for seed in seeds.iter().filter(|seed| Endpoint::parse(seed).is_none()) {
+        // It may be a URL with a password.
+        push(errors, origin.clone(), Conflict::JoinAddress { found: cut(seed.rsplit('@').next().unwrap_or_default()) });
+    }
 }
 
 fn check_sink(config: &Config, errors: &mut Vec<ConfigError>) {
@@ -123,7 +141,7 @@ fn check_missing(config: &Config, errors: &mut Vec<ConfigError>) {
         if key.section == PEERS {
             let without = config.peers.iter().filter(|peer| !peer.entries.contains_key(&key.path()));
             without.for_each(|peer| missing(peer.origin.clone()));
-        } else if !config.entries.contains_key(&key.path()) {
+        } else if !config.entries.contains_key(&key.path()) && !config.joins() {
             debug_assert!(SECTIONS.iter().any(|(section, _)| *section == key.section));
             missing(Origin::Default);
         }
@@ -140,7 +158,7 @@ fn check_quorum(config: &Config, errors: &mut Vec<ConfigError>) {
     let peers = u64::try_from(config.peers.len()).expect("at most PEERS_MAX");
     // Peers that could not be read are not missing.
     let all_peers_read = !config.errors.iter().any(|error| is_about_peers(&error.problem));
-    if replicas > peers + 1 && all_peers_read {
+    if replicas > peers + 1 && all_peers_read && !config.joins() {
         push(errors, replicas_origin, Conflict::PeersMissing { replicas, peers });
     }
 }
@@ -162,7 +180,7 @@ fn hides_keys(problem: &Problem) -> bool {
 
 fn check_peers(config: &Config, errors: &mut Vec<ConfigError>) {
     let own_id = count(config, KeyId::NodeId).map(|(id, _)| id);
-    let own_listeners = doors(config);
+    let own_listeners = own_listeners(config);
     let mut seen: Vec<(u64, Origin, Option<Endpoint>)> = Vec::with_capacity(config.peers.len());
     for peer in &config.peers {
         let Some((Value::Count(id), id_origin)) = peer.value(KeyId::PeerId) else { continue };
@@ -219,29 +237,29 @@ fn peer_address(peer: &PeerEntries) -> Option<(Endpoint, Origin)> {
 }
 
 /// Returns this node's listener at `endpoint`, if any, with its port range.
-fn own_listener_at(doors: &[OwnListener], endpoint: &Endpoint) -> Option<(Door, u16, u16)> {
+fn own_listener_at(listeners: &[OwnListener], endpoint: &Endpoint) -> Option<(Door, u16, u16)> {
     let Endpoint::Ip(address) = endpoint else { return None };
-    doors
+    listeners
         .iter()
         .find(|own| own.address.ip() == address.ip() && (own.first..=own.last).contains(&address.port()))
-        .map(|own| (own.door, own.first, own.last))
+        .map(|own| (own.kind, own.first, own.last))
 }
 
 /// A listener with its inclusive port range.
 struct OwnListener {
-    door: Door,
+    kind: Door,
     address: SocketAddr,
     first: u16,
     last: u16,
     origin: Origin,
 }
 
-fn doors(config: &Config) -> Vec<OwnListener> {
+fn own_listeners(config: &Config) -> Vec<OwnListener> {
     let Some(cpus) = cpu_count(config) else { return Vec::new() };
     let own = |door: Door| match config.value(listener_key(door)) {
         Some((Value::Address(address), origin)) => {
             let (first, last) = listener_ports(door, address.port(), cpus);
-            Some(OwnListener { door, address, first, last, origin })
+            Some(OwnListener { kind: door, address, first, last, origin })
         }
         _ => None,
     };
@@ -250,17 +268,17 @@ fn doors(config: &Config) -> Vec<OwnListener> {
 
 fn check_listeners(config: &Config, errors: &mut Vec<ConfigError>) {
     let Some(cpus) = cpu_count(config) else { return };
-    let doors = doors(config);
-    for (index, own) in doors.iter().enumerate() {
-        let (door, port) = (own.door, own.first);
+    let listeners = own_listeners(config);
+    for (index, own) in listeners.iter().enumerate() {
+        let (door, port) = (own.kind, own.first);
         if door.is_per_cpu() && port > u16::MAX - cpus {
             push(errors, own.origin.clone(), Conflict::PortTooHigh { door, port, cpus });
         }
-        let overlapping = doors[..index].iter().find(|other| {
+        let overlapping = listeners[..index].iter().find(|other| {
             may_share(other.address.ip(), own.address.ip()) && other.first <= own.last && own.first <= other.last
         });
         if let Some(other) = overlapping {
-            let (first, second) = ((other.door, other.first, other.last), (door, own.first, own.last));
+            let (first, second) = ((other.kind, other.first, other.last), (door, own.first, own.last));
             // Report the error at an explicit setting rather than at a default.
             let origin = if own.origin == Origin::Default { &other.origin } else { &own.origin };
             push(errors, origin.clone(), Conflict::DoorsOverlap { first, second, cpus });
@@ -271,9 +289,9 @@ fn check_listeners(config: &Config, errors: &mut Vec<ConfigError>) {
     if is_insecure {
         return;
     }
-    for own in doors.iter().filter(|own| !own.address.ip().is_loopback()) {
+    for own in listeners.iter().filter(|own| !own.address.ip().is_loopback()) {
         let address = own.address.to_string();
-        match own.door {
+        match own.kind {
             // The admin listener has no authentication.
             Door::Admin => push(errors, own.origin.clone(), Conflict::AdminUnprotected { address }),
             Door::Peer if Protection::of(config).authenticates_peers() => {}

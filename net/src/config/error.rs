@@ -198,7 +198,7 @@ pub enum Conflict {
     },
     /// There are more replicas than nodes.
     #[error(
-        "`cluster.replicas` is {replicas} but only {nodes} {noun} configured; add [[peers]] or set replicas = {nodes}",
+        "`cluster.replicas` is {replicas} but only {nodes} {noun} configured; add [[peers]] or set replicas = {nodes}; to add this node to a running cluster, use --join instead",
         nodes = .peers + 1,
         noun = if *.peers == 0 { "node is" } else { "nodes are" }
     )]
@@ -393,6 +393,18 @@ pub enum Conflict {
     ShortSecret {
         /// The least length.
         bytes_min: usize,
+    },
+    /// A node that joins also says who is in the cluster.
+    #[error(
+        "`cluster.join` cannot be combined with [[peers]] or `node.core`; remove those, since the node learns the members"
+    )]
+    JoinWithPeers,
+    /// An element of `cluster.join` is no address.
+    #[error("`cluster.join` has {found:?}; write the peer address of a member as HOST:PORT, like db1:7600")]
+    #[non_exhaustive]
+    JoinAddress {
+        /// The element.
+        found: String,
     },
 }
 

@@ -243,7 +243,8 @@ pub const KEYS: &[Key] = &[
         ("node", "id"),
         Kind::Count { min: 1, max: 65_535 },
         Fallback::Required("set a number that is unique in the cluster, like id = 1 under [node]"),
-        "this node's id, unique in the cluster; without it, peers and cluster.replicas, the node runs alone",
+        "this node's id, unique in the cluster; cluster.join assigns one; without it, peers and cluster.replicas, the node \
+         runs alone",
     ),
     key(
         KeyId::Core,
@@ -265,7 +266,7 @@ pub const KEYS: &[Key] = &[
         Kind::Size { min: MIB, max: 16 * TIB },
         Fallback::Text("4 GiB"),
         "limit on stored data, including writes in flight; writes beyond it get -OOM, deletes are always allowed; \
-         the log and buffers come on top",
+         the log and buffers come on top; in a cgroup with a memory limit, the default is lowered to fit",
     ),
     key(
         KeyId::LogMemory,
@@ -353,8 +354,9 @@ pub const KEYS: &[Key] = &[
         KeyId::ListenAdvertise,
         ("listen", "advertise"),
         Kind::Ip,
-        Fallback::Absent("only nodes that list this one under [[peers]] can reach its wildcard listeners"),
-        "address announced to other nodes for listeners bound to a wildcard address such as 0.0.0.0",
+        Fallback::Absent("the bound address, or for a wildcard that of the interface which leads to the other nodes"),
+        "what clients and other nodes are told: a host name for all listeners, or an IP address for those bound to a wildcard \
+         such as 0.0.0.0",
     ),
     key(
         KeyId::Requirepass,

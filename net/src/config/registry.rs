@@ -18,8 +18,12 @@ pub(super) static NAMED: &[&Key] = &[
     &BALANCE_SPLIT,
     &CLIENTS_ORDERED,
     &CLIENTS_SLOWLOG_AFTER,
+    &CLUSTER_JOIN,
     &CLUSTER_SECRET,
     &CLUSTER_SECRET_REQUIRED,
+    &LISTEN_ADVERTISE_RESP,
+    &LISTEN_ADVERTISE_NATIVE,
+    &LISTEN_ADVERTISE_PEER,
     &NODE_SAVE_ON_STOP,
     &NODE_ZONE,
     &TLS_CERT,
@@ -69,6 +73,34 @@ pub(super) static CLIENTS_SLOWLOG_AFTER: Key = named(
     Kind::Span { min: Duration::from_micros(1), max: Duration::from_secs(3600) },
     Fallback::Text("10 ms"),
     "requests that take this long, from receipt to reply, are recorded for SLOWLOG GET",
+);
+
+pub(super) static CLUSTER_JOIN: Key = named(
+    ("cluster", "join"),
+    Kind::Patterns { len_max: 16 },
+    Fallback::Absent("the node lists its peers, or runs alone"),
+    "peer addresses (HOST:PORT) of members through which this node joins; it gets its id and the cluster's settings there",
+);
+
+pub(super) static LISTEN_ADVERTISE_RESP: Key = named(
+    ("listen", "advertise_resp"),
+    Kind::Endpoint,
+    Fallback::Absent("listen.advertise with the port of listen.resp"),
+    "where RESP clients reach listen.resp behind NAT; the ports of the CPUs must follow it there too",
+);
+
+pub(super) static LISTEN_ADVERTISE_NATIVE: Key = named(
+    ("listen", "advertise_native"),
+    Kind::Endpoint,
+    Fallback::Absent("listen.advertise with the port of listen.native"),
+    "the same for listen.native",
+);
+
+pub(super) static LISTEN_ADVERTISE_PEER: Key = named(
+    ("listen", "advertise_peer"),
+    Kind::Endpoint,
+    Fallback::Absent("listen.advertise with the port of listen.peer"),
+    "the same for listen.peer",
 );
 
 pub(super) static CLUSTER_SECRET: Key = named(

@@ -16,12 +16,13 @@ use quorate_engine::wal;
 
 use super::check::{core_nodes, listener_key, port_beside, write_quorum};
 use super::error::Origin;
+use super::inherit::{InheritError, SharedSettings};
 use super::keys::{Key, KeyId, KeyPath};
 use super::security::Protection;
 use super::table_map::TableMap;
 use super::types::{CpuPlan, DatabaseAddress, Door, Durability, Endpoint, Io, Poll, Secret, SinkMode};
 use super::value::Value;
-use super::{Config, PeerEntries, lookup, registry};
+use super::{Config, Entries, PeerEntries, lookup, registry};
 
 /// The validated configuration of a node.
 #[derive(Clone, Debug)]
@@ -40,6 +41,9 @@ pub struct Settings {
     notes: Vec<Note>,
     named: BTreeMap<KeyPath, Value>,
     durability: &'static str,
+    /// What these were built from.
+    entries: Entries,
+    inherited: Option<SharedSettings>,
 }
 
 /// Settings that must be equal on every node.
@@ -58,7 +62,7 @@ pub struct ClusterSettings {
 /// Settings specific to this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeSettings {
-    /// Its number; 1 and up.
+    /// Its number; 1 and up. With `cluster.join`, a running node's facts have the one that was assigned.
     pub id: NodeId,
     /// The number of threads and their CPU affinity.
     pub cpus: CpuPlan,
@@ -224,7 +228,13 @@ impl Settings {
             reads_any: patterns(config, KeyId::ReadsAny).unwrap_or_default(),
             sink: sink(config),
             peers,
-            core: core_nodes(config).into_iter().map(|id| NodeId(narrow(id))).collect(),
+            core: match &config.inherited {
+                Some(shared) => shared.first_voters.clone(),
+                None if config.joins() => Vec::new(),
+                None => core_nodes(config).into_iter().map(|id| NodeId(narrow(id))).collect(),
+            },
+            entries: config.entries.clone(),
+            inherited: config.inherited.clone(),
             notes: Vec::new(),
             durability: word(config, KeyId::Durability),
             named: registry::NAMED
@@ -352,13 +362,13 @@ impl Settings {
         ids
     }
 
-    /// Returns the nodes that form the consistent core, ascending: 1, 3 or 5.
+    /// Returns the nodes that the consistent core was created with, ascending: 1, 3 or 5. None before a node has joined.
     #[must_use]
     pub fn core_nodes(&self) -> &[NodeId] {
         &self.core
     }
 
-    /// Whether this node belongs to the consistent core.
+    /// Whether the consistent core was created with this node.
     #[must_use]
     pub fn is_core(&self) -> bool {
         self.core.contains(&self.node.id)
@@ -368,6 +378,67 @@ impl Settings {
     #[must_use]
     pub fn notes(&self) -> &[Note] {
         &self.notes
+    }
+}
+
+/// Joining a cluster.
+impl Settings {
+    /// Iterates over `cluster.join`.
+    pub(crate) fn seeds(&self) -> impl Iterator<Item = Endpoint> {
+        let seeds =
+            if let Some(Value::Patterns(seeds)) = self.named(&registry::CLUSTER_JOIN) { &seeds[..] } else { &[] };
+        seeds.iter().filter_map(|seed| Endpoint::parse(seed))
+    }
+
+    /// Returns `node.id`, if the operator has set it.
+    pub(crate) fn configured_id(&self) -> Option<NodeId> {
+        let entry = self.entries.get(&Key::of(KeyId::NodeId).path());
+        entry.filter(|entry| entry.origin != Origin::Default).map(|_| self.node.id)
+    }
+
+    /// Whether nothing about a cluster was configured, so that the node has founded one by itself.
+    pub(crate) fn is_bare(&self) -> bool {
+        self.configured_id().is_none() && self.seeds().next().is_none() && !self.has_joined()
+    }
+
+    pub(crate) fn has_joined(&self) -> bool {
+        self.inherited.is_some()
+    }
+
+    /// Returns the nodes that the first placement is computed for.
+    pub(crate) fn founders(&self) -> Vec<NodeId> {
+        self.inherited.as_ref().map_or_else(|| self.node_ids(), |shared| shared.founders.clone())
+    }
+
+    /// Returns what a node inherits that joins through this one.
+    pub(crate) fn shared(&self) -> SharedSettings {
+        SharedSettings::new(&self.entries, self.founders(), self.core.clone())
+    }
+
+    /// Checks that nothing contradicts the cluster, and that no credential is missing.
+    pub(crate) fn check_joining(&self, shared: &SharedSettings) -> Result<(), InheritError> {
+        shared.check(&self.entries)
+    }
+
+    /// Returns the settings of this node as member `node` of a cluster.
+    pub(crate) fn inherit(&self, node: NodeId, shared: &SharedSettings) -> Result<Self, InheritError> {
+        let assigned =
+            [(KeyId::NodeId, Value::Count(node.0.into())), (KeyId::DataDir, Value::Path(self.node.data_dir.clone()))];
+        Ok(shared.under(&self.entries, assigned).build()?)
+    }
+
+    /// Returns the host name, or the address behind NAT, that was configured for a listener.
+    pub(crate) fn advertised(&self, listener: Door) -> Option<Endpoint> {
+        let key = match listener {
+            Door::Resp => &registry::LISTEN_ADVERTISE_RESP,
+            Door::Native => &registry::LISTEN_ADVERTISE_NATIVE,
+            Door::Peer | Door::Admin => &registry::LISTEN_ADVERTISE_PEER,
+        };
+        match (self.named(key), lookup(&self.entries, Key::of(KeyId::ListenAdvertise))) {
+            (Some(Value::Endpoint(endpoint)), _) => Some(endpoint.clone()),
+            (_, Some((Value::Name(host), _))) => Some(Endpoint::Name { host, port: self.listen.base(listener).port() }),
+            _ => None,
+        }
     }
 }
 
@@ -499,15 +570,17 @@ fn node(config: &Config) -> NodeSettings {
         "mio" => Io::Mio,
         other => unreachable!("the table has no such word for node.io: {other}"),
     };
-    let id = NodeId(narrow(count(config, KeyId::NodeId)));
+    // A node that joins has no id yet, and finds its directory by its port.
+    let id = config.value(KeyId::NodeId).map(|_| NodeId(narrow(count(config, KeyId::NodeId))));
+    let name = id.map_or_else(|| format!("quorate-port-{}", listen(config).peer.port()), |id| format!("quorate-{id}"));
     NodeSettings {
-        id,
+        id: id.unwrap_or(NodeId(u16::MAX)),
         cpus,
         memory_bytes_max: size(config, KeyId::MemoryMax),
         log_bytes: size(config, KeyId::LogMemory),
         poll,
         io,
-        data_dir: path(config.value(KeyId::DataDir)).unwrap_or_else(|| format!("quorate-{id}").into()),
+        data_dir: path(config.value(KeyId::DataDir)).unwrap_or_else(|| name.into()),
         cache: patterns(config, KeyId::Cache).unwrap_or_default(),
         durability: Durability::Memory,
     }

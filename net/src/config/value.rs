@@ -50,7 +50,7 @@ pub enum Value {
     Word(&'static str),
     /// [`Kind::Address`].
     Address(SocketAddr),
-    /// [`Kind::Ip`].
+    /// [`Kind::Ip`], unless it is a host name.
     Ip(IpAddr),
     /// [`Kind::Endpoint`].
     Endpoint(Endpoint),
@@ -148,7 +148,11 @@ impl Value {
             Kind::Ip => {
                 let text = text(kind, raw)?;
                 let ip = text.parse().ok().filter(|ip: &IpAddr| !ip.is_unspecified() && !ip.is_multicast());
-                ip.map(Self::Ip).ok_or_else(|| malformed(kind, text))
+                let name = || match Endpoint::parse(&format!("{text}:1"))? {
+                    Endpoint::Name { host, .. } => Some(Self::Name(host)),
+                    Endpoint::Ip(_) => None,
+                };
+                ip.map(Self::Ip).or_else(name).ok_or_else(|| malformed(kind, text))
             }
             Kind::Endpoint => {
                 let text = text(kind, raw)?;

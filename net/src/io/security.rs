@@ -35,6 +35,9 @@ use crate::io::transport::{Layer, PeerAddr};
 use certificates::Credentials;
 use handshake::Handshake;
 
+/// Asks a peer listener for its node's id, which comes in a rejection. Longer than a frame header, so that a node without
+/// credentials rejects it too.
+pub(crate) const IDENTIFY: [u8; 48] = [0xA9; 48];
 /// Longer than the pause between two attempts to dial.
 const FALL_BACK_FOR: Duration = Duration::from_secs(3);
 const WARN_EVERY: Duration = Duration::from_secs(10);
@@ -78,6 +81,25 @@ impl Security {
             failure_counts: Default::default(),
             warned: Mutex::default(),
         }
+    }
+
+    /// Returns that of a node which is about to join, and may know its id.
+    pub(crate) fn for_node(self, node: Option<NodeId>) -> Self {
+        Self { node: node.unwrap_or(self.node), ..self }
+    }
+
+    /// Returns the id in a node's certificate, if nodes use TLS with each other.
+    pub(crate) fn certified_id(settings: &Settings) -> Result<Option<NodeId>, TlsError> {
+        let files = settings.protection().files.as_ref().filter(|_| settings.protection().peer_tls != Mode::Off);
+        files.map(certificates::node_in).transpose()
+    }
+
+    pub(crate) fn has_peer_credentials(&self) -> bool {
+        self.allows(Door::Peer, Method::Tls) || self.allows(Door::Peer, Method::Secret)
+    }
+
+    pub(crate) fn requires_peer_credentials(&self) -> bool {
+        !self.allows(Door::Peer, Method::Plaintext)
     }
 
     /// Reads the files of `[tls]` for new connections; `false` if there are none. After an error the previous ones stay in use.

@@ -16,6 +16,7 @@ pub(crate) mod latency;
 pub(crate) mod members;
 pub(crate) mod pubsub;
 mod quorums;
+pub(crate) mod resolver;
 pub(crate) mod sink_queue;
 pub(crate) mod slow_log;
 mod summary;

@@ -26,6 +26,7 @@ mod env;
 mod events;
 mod groups;
 mod heartbeats;
+mod joining;
 mod local_core;
 mod membership;
 mod messages;
@@ -34,6 +35,7 @@ mod operations;
 mod probes;
 mod registration;
 pub mod store;
+mod tolerance;
 mod updates;
 mod upgrade;
 mod users;
@@ -53,17 +55,22 @@ use env::Env;
 use events::EventFeed;
 use groups::Groups;
 use heartbeats::Heartbeats;
+use joining::{Applicants, Reminders};
 use membership::Membership;
-use messages::ToCore;
+use messages::{FromCore, ToCore};
 use network::Network;
 use operations::Operations;
 use probes::{Finding, Probes};
+use tolerance::ToleranceFeed;
 use upgrade::Upgrade;
 use users::UserFeed;
 
+pub use joining::JoinError;
+pub(crate) use joining::{Record, RecordFile, resolve_settings};
 pub(crate) use local_core::LocalCore;
 pub use local_core::bootstrap as meeting;
 pub(crate) use membership::FOUNDING_DELAY;
+pub(crate) use network::INBOUND_MAX;
 pub(crate) use registration::Registration;
 pub(crate) use store::{store_of, store_path};
 
@@ -76,11 +83,20 @@ pub(crate) struct Control {
     membership: Membership,
     groups: Groups,
     heartbeats: Heartbeats,
-    probes: Probes,
+    members: MemberServices,
     operations: Operations,
     events: EventFeed,
     upgrade: Upgrade,
     users: UserFeed,
+}
+
+/// What a node does for the others, mostly as a voter.
+#[derive(Default)]
+struct MemberServices {
+    probes: Probes,
+    applicants: Applicants,
+    reminders: Reminders,
+    tolerance: ToleranceFeed,
 }
 
 impl Control {
@@ -88,19 +104,21 @@ impl Control {
         facts: Arc<Facts>,
         shared: Arc<Shared>,
         mut core: LocalCore,
-        registration: Registration,
+        (registration, record): (Registration, Option<Record>),
         outbox: Outbox,
     ) -> Self {
         let env = Env { facts, shared, now: clock::now() };
-        let mut net = Network::new(&env, outbox);
+        let (mut net, membership) =
+            (Network::new(outbox), Membership::new(&env, registration.saved_founding(), record));
+        core.follow_voters(&env, &mut net, membership.members().voters());
         let upgrade = Upgrade::new(core.state_to_restore());
         // A core of one waits for no other node.
         core.try_form(&env, &mut net);
         Self {
-            membership: Membership::new(&env, registration.saved_founding()),
+            membership,
             groups: Groups::new(env.facts.placement.slots()),
             heartbeats: Heartbeats::default(),
-            probes: Probes::default(),
+            members: MemberServices::default(),
             operations: Operations::default(),
             events: EventFeed::new(),
             users: UserFeed::default(),
@@ -134,7 +152,7 @@ impl Control {
             self.net.wake_at(),
             self.core.wake_at(),
             self.registration.wake_at(&self.core),
-            self.probes.wake_at(),
+            self.members.probes.wake_at(),
             self.operations.wake_at(),
             self.events.wake_at(&self.net, &self.core),
             self.users.wake_at(),
@@ -147,12 +165,16 @@ impl Control {
         let (env, net, core, own) = (&self.env, &mut self.net, &mut self.core, self.registration.replica());
         core.try_resume(env, net);
         membership::stop_if_halted(env);
-        net.redial(env);
+        core.follow_voters(env, net, self.membership.members().voters());
+        net.redial(env, self.membership.members());
         self.registration.tick(env, net, core);
         if self.heartbeats.tick(env, net, core, own) {
             net.close_late_handshakes(env.now);
+            self.members.tolerance.publish(env, net, core);
+            let reminds = self.membership.has_record() && core.voter().is_some_and(Core::is_leader);
+            self.members.reminders.tick(env, net, reminds.then(|| self.membership.members()));
         }
-        self.probes.expire(env.now, net.outbox());
+        self.members.probes.expire(env.now, net.outbox());
         if let Some(from) = own {
             self.heartbeats.report_load(env, net, core, from);
             for (group, ask) in self.groups.take_requests(env) {
@@ -162,6 +184,9 @@ impl Control {
         self.submit_operation();
         self.core.tick(&self.env, &mut self.net);
         self.perform();
+        for (conn, reply) in self.members.applicants.take_replies(&self.env, || self.membership.cluster()) {
+            self.net.send(conn, &FromCore::Join(reply));
+        }
         self.env.shared.exchange.set_core(self.core.view(&self.env, &self.net));
     }
 
@@ -177,7 +202,10 @@ impl Control {
                     .or_else(|| self.upgrade.take_step())
                     .or_else(|| operations.take_zone(env))
                     .or_else(|| self.groups.take_offer());
-                internal.map(operations::internal).or_else(|| operations::take_queued(env, core))
+                internal
+                    .map(operations::internal)
+                    .or_else(|| operations.take_growth(env, core))
+                    .or_else(|| operations::take_queued(env, core))
             } else {
                 registration.take_backup_keys(env, core).map(operations::internal)
             };
@@ -199,7 +227,9 @@ impl Handler for Control {
     }
 
     fn connected(&mut self, conn: ConnId) {
-        self.net.send_hello(&self.env, conn, self.registration.replica());
+        let own = self.registration.replica();
+        self.net.send_hello(&self.env, conn, own);
+        self.members.reminders.handle_connected(&self.env, &mut self.net, (conn, own), || self.membership.cluster());
     }
 
     fn received(&mut self, conn: ConnId, bytes: &[u8]) {
@@ -218,11 +248,12 @@ impl Handler for Control {
             tracing::debug!(node = node.0, %reason, "no connection to a core node");
             core.forget(node);
         }
+        self.members.applicants.forget(conn);
         let replica = net.remove_inbound(conn).and_then(|peer| peer.replica);
-        match self.probes.handle_close(net, conn, reason, replica) {
+        match self.members.probes.handle_close(net, conn, reason, replica) {
             Some(Finding::Gone(replica)) => core.input(env, net, CoreInput::Gone(replica)),
             Some(Finding::Suspect(target)) if core.voter().is_some() => {
-                self.probes.start(env, net.outbox(), self.membership.members(), target);
+                self.members.probes.start(env, net.outbox(), self.membership.members(), target);
             }
             Some(Finding::Suspect(_)) | None => {}
         }

@@ -19,6 +19,7 @@ mod connections;
 mod env;
 mod frames;
 mod front;
+mod handovers;
 mod introspection;
 mod listings;
 mod origin;
@@ -103,9 +104,12 @@ impl Cpu {
         }
         let (versions, rules) = (Versions::new(&facts.settings.cluster().id), key_rules(&facts.settings));
         let database = facts.settings.sink().zip(rules.sink.last());
+        let database = database.map(|(settings, (_, keys))| Database::new(settings, keys.clone()));
+        let mut shard = Shard::new(engine, versions, facts.placement.slots(), rules);
+        shard.relay_changes();
         Self {
-            database: database.map(|(settings, (_, keys))| Database::new(settings, keys.clone())),
-            shard: Shard::new(engine, versions, facts.placement.slots(), rules),
+            database,
+            shard,
             front: Front::new(Env::new(id, facts, shared), links, transport),
             wal: Wal::default(),
             buffers: resp::Buffers::default(),
@@ -157,6 +161,7 @@ impl Cpu {
         has_worked |= shard.end_turn(front, !has_worked);
         if shard.is_following() {
             front.subscriptions.push_invalidations(front.env.now, &mut front.conns, shard.table());
+            queries::confirm_following(shard, front);
         }
         if let Some(database) = &mut self.database {
             database.end_turn(shard, front);

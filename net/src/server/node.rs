@@ -3,7 +3,6 @@
 mod cpu_thread;
 mod handle;
 mod handover;
-mod names;
 mod saving;
 
 use std::collections::BTreeSet;
@@ -14,7 +13,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use quorate_engine::control::core;
-use quorate_engine::control::state::Birth as Layout;
+use quorate_engine::control::state::{Birth as Layout, State};
 use quorate_engine::ids::{CpuId, NodeId};
 use thiserror::Error;
 
@@ -32,7 +31,7 @@ use crate::server::context::conflict::marker_path;
 use crate::server::context::greeting::ListenerKind;
 use crate::server::context::sink_queue::{Job, SinkQueue};
 use crate::server::control::store::{Store, StoreError, Use};
-use crate::server::control::{Control, FOUNDING_DELAY, LocalCore, Registration, store_of};
+use crate::server::control::{self, Control, FOUNDING_DELAY, LocalCore, Record, RecordFile, Registration, store_of};
 use crate::server::cpu::{Cpu, Link};
 use crate::server::driver::Driver;
 use crate::server::scheduler;
@@ -46,6 +45,7 @@ use saving::OnFailure;
 
 pub use crate::client::TlsError;
 pub use crate::server::context::{STOP_GRACE, facts};
+pub use crate::server::control::JoinError;
 pub use crate::server::wal::dir::LoadError;
 pub use handle::Handle;
 
@@ -134,7 +134,8 @@ pub enum StartError {
     /// It has founded a cluster by itself, and a member of an earlier one has reached it.
     #[error(
         "this node has founded a second cluster beside the members of an earlier one; start it with its original \
-         node.data_dir, or recover with `quorate backup salvage` (docs/recovery.md); to keep the new cluster instead, stop \
+         node.data_dir, or with an empty one and --join if those members still have a core, or else recover with `quorate backup \
+         salvage` (docs/recovery.md); to keep the new cluster instead, stop \
          those members and delete {marker}"
     )]
     #[non_exhaustive]
@@ -142,6 +143,9 @@ pub enum StartError {
         /// The file that records it.
         marker: PathBuf,
     },
+    /// It could not join the cluster that `cluster.join` names.
+    #[error(transparent)]
+    Join(#[from] JoinError),
 }
 
 /// A running node, which owns its threads and listeners.
@@ -169,11 +173,14 @@ pub enum Birth {
 }
 
 impl Node {
-    /// Starts a node and returns once it is listening. Its groups may still be waiting for other nodes.
+    /// Starts a node and returns once it is listening. Its groups may still be waiting for other nodes. With `cluster.join`, the
+    /// first start waits up to a minute for a member, and `Birth::Create` counts as `Birth::Join`.
     ///
     /// # Errors
     /// The cause and its remedy. Nothing is left running.
     pub fn start(settings: Settings, birth: Birth) -> Result<Self, StartError> {
+        let settings = control::resolve_settings(settings)?;
+        let birth = if settings.has_joined() && birth == Birth::Create { Birth::Join } else { birth };
         Self::check_founding(&settings)?;
         let facts = Arc::new(Facts::new(settings, clock::now())?);
         let dir = WalDir::new(&facts);
@@ -221,7 +228,6 @@ impl Node {
             let source = transport::explain_listen(Address::Tcp(address), source);
             StartError::Listen { address: address.to_string(), key: "listen.admin", source }
         })?;
-        names::follow(&self.facts, &self.shared).map_err(StartError::Thread)?;
         let saved = self.load(birth)?;
         let founds_alone = birth == Birth::Create && self.facts.settings.peers().is_empty() && saved.is_none();
         self.start_control(birth, saved)?;
@@ -373,12 +379,33 @@ fn has_ended(thread: &JoinHandle<()>) -> bool {
     thread.is_finished()
 }
 
-/// Sets up this node's role in the consistent core.
-fn open_core(facts: &Facts, birth: Birth) -> Result<LocalCore, StartError> {
-    match (birth, facts.settings.is_core()) {
+/// Returns what the node has saved of its cluster, unless that is of another one, or it creates a new one now.
+fn load_record(facts: &Facts, birth: Birth) -> Result<Option<Record>, StartError> {
+    let file = RecordFile::of(&facts.settings);
+    let record = file.load().map_err(|source| StoreError::Io { path: file.path().to_owned(), source })?;
+    let creates = birth == Birth::Create && facts.settings.is_core() && !store_of(facts).0.exists();
+    let is_own = |record: &Record| {
+        record.node == facts.node && record.settings.cluster_id() == facts.settings.shared().cluster_id()
+    };
+    if creates && record.is_some() {
+        std::fs::remove_file(file.path()).map_err(|source| StoreError::Io { path: file.path().to_owned(), source })?;
+        return Ok(None);
+    }
+    Ok(record.filter(is_own))
+}
+
+/// Sets up this node's role in the consistent core. `recorded` are the voters, unless they are those of the configuration.
+fn open_core(facts: &Facts, birth: Birth, recorded: Option<&[NodeId]>) -> Result<LocalCore, StartError> {
+    let voters = recorded.unwrap_or(facts.settings.core_nodes());
+    let is_voter = voters.contains(&facts.node);
+    match (birth, is_voter || (recorded.is_some() && store_of(facts).0.exists())) {
         (Birth::Create | Birth::Join, false) => Ok(LocalCore::default()),
-        (Birth::Create, true) => Ok(LocalCore::new(facts, open_store(facts, Use::Found)?)),
-        (Birth::Join, true) => Ok(LocalCore::new(facts, open_store(facts, Use::Join)?)),
+        (Birth::Create, true) if facts.settings.is_core() => {
+            Ok(LocalCore::new(facts, open_store(facts, Use::Found, voters)?, is_voter))
+        }
+        (Birth::Create | Birth::Join, true) => {
+            Ok(LocalCore::new(facts, open_store(facts, Use::Join, voters)?, is_voter))
+        }
         (Birth::Restore, false) => Err(StartError::RestoreElsewhere { node: facts.node.0 }),
         (Birth::Restore, true) => {
             let (path, identity) = store_of(facts);
@@ -398,12 +425,15 @@ fn check_agreed(facts: &Facts, store: &Store) -> Result<(), StartError> {
         let nodes: BTreeSet<NodeId> = nodes.collect();
         nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
     };
-    let agreed = list(&mut era.stores.keys().copied());
+    let state = core::known(store);
+    let first_voters = state.as_ref().and_then(State::first_voters);
+    let agreed =
+        first_voters.map_or_else(|| list(&mut era.stores.keys().copied()), |first| list(&mut first.iter().copied()));
     let configured = list(&mut facts.settings.core_nodes().iter().copied());
     if agreed != configured {
         return Err(StartError::OtherCluster { what: "the nodes of the consistent core", agreed, configured });
     }
-    let Some(birth) = core::known(store).map(|state| state.birth().clone()) else { return Ok(()) };
+    let Some(birth) = state.map(|state| state.birth().clone()) else { return Ok(()) };
     let now = facts.birth();
     let numbers = |birth: &Layout| [birth.slots.group_count() as usize, birth.replicas, birth.write_quorum];
     let names = ["cluster.partitions", "cluster.replicas", "cluster.write_quorum"];
@@ -415,12 +445,10 @@ fn check_agreed(facts: &Facts, store: &Store) -> Result<(), StartError> {
 }
 
 /// Opens or creates the store of a node of the core.
-fn open_store(facts: &Facts, usage: Use) -> Result<Store, StartError> {
+fn open_store(facts: &Facts, usage: Use, voters: &[NodeId]) -> Result<Store, StartError> {
     let (path, identity) = store_of(facts);
     match (Store::open(&path, &identity)?, usage) {
-        (None, Use::Join) if facts.settings.core_nodes().len() == 1 => {
-            Err(StartError::NotCreated { node: facts.node.0, path })
-        }
+        (None, Use::Join) if voters == [facts.node] => Err(StartError::NotCreated { node: facts.node.0, path }),
         (None, _) => {
             let dir = &facts.settings.node().data_dir;
             let made = std::fs::create_dir_all(dir);
@@ -447,8 +475,10 @@ fn open_control(
     (birth, saved): (Birth, Option<Found>),
     nonce: u64,
 ) -> Result<(Control, transport::AnyTransport), StartError> {
+    // As many again for links, probes and reminders.
+    let connections_max = u32::try_from(2 * control::INBOUND_MAX).expect("a small constant");
     // The control thread is mostly idle, so mio is enough.
-    let settings = TransportSettings { connections_max: 1024, ..TransportSettings::default() };
+    let settings = TransportSettings { connections_max, ..TransportSettings::default() };
     let (mut transport, _) = transport::open(IoChoice::Mio, &settings)?;
     let listen = facts.settings.listen();
     let unix = listen.unix_socket(Door::Peer, None).map(Address::Unix);
@@ -457,10 +487,12 @@ fn open_control(
         listener.map_err(|source| StartError::Listen { address: address.to_string(), key: "listen.peer", source })?;
     }
     // After binding all listeners, so that a port conflict leaves nothing on disk.
-    let core = open_core(&facts, birth)?;
+    let record = load_record(&facts, birth)?;
+    let voters = record.as_ref().map(|record| &record.cluster.directory.voters[..]);
+    let core = open_core(&facts, birth, voters)?;
     let registration = Registration::new(nonce, saved)?;
     let _ = shared.exchange.waker.set(transport.waker());
-    Ok((Control::new(facts, shared, core, registration, Outbox::new(&settings)), transport))
+    Ok((Control::new(facts, shared, core, (registration, record), Outbox::new(&settings)), transport))
 }
 
 /// Opens everything that belongs to one CPU, on its own thread.

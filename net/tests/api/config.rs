@@ -271,7 +271,8 @@ fn keys_that_wait_for_a_database_need_one() {
 fn every_replica_needs_a_node() {
     assert_eq!(
         refused_with("replicas = 3", "replicas = 5"),
-        "node.toml:5:12: `cluster.replicas` is 5 but only 3 nodes are configured; add [[peers]] or set replicas = 3"
+        "node.toml:5:12: `cluster.replicas` is 5 but only 3 nodes are configured; add [[peers]] or set replicas = 3; \
+         to add this node to a running cluster, use --join instead"
     );
     // Two replicas and W = 1 on three nodes are fewer copies than nodes, which is fine.
     accepted(&EXAMPLE.replace("replicas = 3", "replicas = 2").replace("write_quorum = 2", "write_quorum = 1"));

@@ -38,6 +38,8 @@ pub(crate) struct Shape {
     joiners: u16,
     /// What stands under `[[peers]]` for this machine.
     host: &'static str,
+    /// Whether node 1 is started bare, and the others join it.
+    joins: bool,
 }
 
 impl Shape {
@@ -52,11 +54,22 @@ impl Shape {
             core: Vec::new(),
             joiners: 0,
             host: "127.0.0.1",
+            joins: false,
         }
         .partitions(1)
         .suspicion("10 s")
         // And that no leader takes those who are busy for unreachable.
         .set_text("replication", "read_lease", "500 ms")
+    }
+
+    /// A grown cluster: five nodes with two CPUs each and three replicas, so that no node holds every group.
+    pub(crate) fn five() -> Self {
+        Self::three().cpus(&[2; 5]).io(&["auto"; 5]).partitions(16).set("cluster", "replicas", 3)
+    }
+
+    /// A node without cluster settings, and nodes that join it later. They get their ids in the order of their first start.
+    pub(crate) fn joining(node_count: u16) -> Self {
+        Self { joins: true, ..Self::one().joiners(node_count - 1) }
     }
 
     /// Sets how long a node may be silent. By default it is so long that nobody takes over because this machine is busy.
@@ -151,12 +164,25 @@ impl Shape {
         for (section, key, value) in usual.into_iter().chain(core).chain(self.settings.clone()) {
             sections.entry(section).or_default().insert(key, value);
         }
+        if std::env::var_os("QUORATE_DEFAULT_TIMEOUTS").is_some() {
+            sections.entry("replication").or_default().retain(|key, _| !["suspicion", "read_lease"].contains(key));
+        }
+        if self.joins {
+            let is_inherited =
+                |section, key| section == "replication" || ["id", "partitions", "durability"].contains(&key);
+            let is_omitted = |section, key| {
+                (section, key) == ("node", "id") || key == "replicas" || id > 1 && is_inherited(section, key)
+            };
+            sections.iter_mut().for_each(|(section, entries)| entries.retain(|key, _| !is_omitted(*section, *key)));
+            let seed = (id > 1).then(|| ("join", format!("[{}]", quoted(&address(doors(base, 1)[2])))));
+            sections.entry("cluster").or_default().extend(seed);
+        }
         let mut text = String::new();
         for (section, entries) in sections {
             writeln!(text, "[{section}]").expect("a string takes everything");
             entries.iter().for_each(|(key, value)| text.push_str(&format!("{key} = {value}\n")));
         }
-        for other in (1..=self.founder_count()).filter(|other| *other != id) {
+        for other in (1..=self.founder_count()).filter(|other| *other != id && !self.joins) {
             let [_, _, peer, _] = doors(base, other);
             text.push_str(&format!("[[peers]]\nid = {other}\npeer = \"{}:{peer}\"\n", self.host));
             if !self.core.is_empty() {
@@ -224,6 +250,8 @@ impl Cluster {
     pub(crate) fn launch(shape: &Shape, is_started: &[bool]) -> Self {
         let name = format!("story-{:08x}", random_number() & 0xFFFF_FFFF);
         let folder = Folder::create(&name);
+        let chosen = shape.settings.iter().find(|(section, key, _)| (*section, *key) == ("cluster", "id"));
+        let name = chosen.map_or(name, |(.., quoted)| quoted.replace('"', ""));
         let (base, reservation) = reserve_ports(shape);
         let mut nodes = Vec::new();
         for (id, is_started) in (1..).zip(is_started) {

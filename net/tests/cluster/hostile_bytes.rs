@@ -455,7 +455,7 @@ fn send_frames_to_the_peer_door(io: &'static str) {
         (&[&other], "this node belongs to cluster"),
         (&[&greet(1, right)], "this is node 1 itself: two nodes have the same node.id"),
         (&[&greet(77, right)], "node 77 is not in the member list of node 1"),
-        (&[&greet(4, right ^ 1)], "cluster.partitions, replicas, write_quorum, which nodes are the core"),
+        (&[&greet(4, right ^ 1)], "node 4 differs from node 1 in one of: core = true on nodes [1, 2, 3]"),
         (&[&hello, &hello], "unexpected Hello frame at connection stage Peer"),
         (&[&hello, &with(append.clone(), CRC_AT, b"abcd")], "checksum mismatch in a Append frame"),
         (
@@ -504,7 +504,7 @@ fn what_the_consistent_core_cannot_mean_is_refused_at_its_door() {
         (&[b"GET / HTTP/1.1\r\n"], "not the native protocol"),
         (&[&peer], "replication connections use port "),
         (&[&greet(1, right)], "this is node 1 itself: two nodes have the same node.id"),
-        (&[&greet(4, right ^ 1)], "which nodes are the core"),
+        (&[&greet(4, right ^ 1)], "core = true on nodes [1, 2, 3]"),
         (&[&hello, &hello], "unexpected Hello frame at connection stage Core"),
         (&[&hello, &control("")], misunderstood),
         (&[&hello, &control(&deep)], misunderstood),

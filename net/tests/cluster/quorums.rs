@@ -149,6 +149,11 @@ fn qrw_4_a_read_repairs_the_replica_that_it_waits_for() {
 fn qrw_7_the_leader_advises_from_what_it_has_measured() {
     let cluster = Cluster::start(&five());
     let mut leader = Client::connect(cluster.client(1)).unwrap();
+    for node in [1, 2] {
+        until("all voters are connected", || {
+            (scrape(&cluster.admin(node)).get("quorate_tolerated_failures") == Some(&2.0)).then_some(())
+        });
+    }
     let rows = until("every quorum has been timed", || {
         leader.set(b"k", b"v").unwrap();
         Some(leader.quorum_advise().unwrap()).filter(|rows| rows.iter().all(|row| row.read.and(row.write).is_some()))

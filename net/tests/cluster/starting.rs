@@ -44,7 +44,7 @@ fn names_of_other_nodes_are_looked_up_while_they_run() {
     assert_eq!(cluster.connect(1).ask(&["SET", "a", "1"]), Reply::ok());
     // Whoever gives it may not know of a node that is about to start.
     let early = Cluster::launch(&Shape::three().peers_at("nobody.invalid"), &[true, false, false]);
-    until("it says so", || early.node(1).log().contains("cannot resolve a host name").then_some(()));
+    until("it says so", || early.node(1).log().contains("cannot resolve the host name").then_some(()));
     assert!(Resp::try_connect(&early.resp(1)).is_some(), "it goes on");
 }
 
@@ -192,7 +192,7 @@ fn nodes_that_do_not_belong_together_say_why() {
     let renamed = |text: String| elsewhere(text).replace(&format!("\"{}\"", one.name()), "\"scores\"");
     said_by("another cluster", &renamed, "belongs to cluster");
     let divided = |text: String| text.replace("partitions = 1", "partitions = 2");
-    said_by("other partitions", &divided, "must be the same everywhere: node 1 has 1, 3, 2; node 2 has 2, 3, 2");
+    said_by("other partitions", &divided, "cluster.partitions is 2 on node 2 but 1 on node 1");
 }
 
 #[test]

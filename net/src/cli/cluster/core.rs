@@ -36,9 +36,16 @@ enum Command {
     Replace(Replace),
     /// Permanently remove a drained node from the cluster
     ///
-    /// The node exits if it is still running. Its id cannot be reused, so give its replacement a new node.id. Core
-    /// nodes cannot be removed.
+    /// The node exits if it is still running. Its id cannot be reused, so give its replacement a new node.id. Demote
+    /// a core node first.
     Remove(Remove),
+    /// Make nodes voters of the consistent core
+    ///
+    /// Each gets the core's whole state before it votes. Keep 1, 3 or 5 voters: an even number survives no more failures than
+    /// the odd one below it.
+    Promote(Promote),
+    /// Take a voter out of the consistent core; it keeps its groups
+    Demote(Remove),
     /// Show one node's view of the consistent core and cluster membership
     Status(Status),
     /// Print a metadata value and its version
@@ -73,6 +80,15 @@ struct Remove {
     /// Node id
     #[arg(value_name = "NODE")]
     node: u16,
+    #[command(flatten)]
+    endpoint: Door,
+}
+
+#[derive(Debug, Args)]
+struct Promote {
+    /// Node ids
+    #[arg(value_name = "NODE", required = true)]
+    nodes: Vec<u16>,
     #[command(flatten)]
     endpoint: Door,
 }
@@ -127,6 +143,8 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
             ask(endpoint, &[b"CORE", b"REMOVE", node.to_string().as_bytes()])?;
             format!("node {node} was removed from the cluster")
         }
+        Command::Promote(Promote { nodes, endpoint }) => change_voters(endpoint, "PROMOTE", nodes)?,
+        Command::Demote(Remove { node, endpoint }) => change_voters(endpoint, "DEMOTE", &[*node])?,
         Command::Status(Status { json, endpoint }) => {
             status::page(&ask(endpoint, &[b"CORE", b"STATUS", b"JSON"])?, *json)
         }
@@ -152,6 +170,22 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     };
     write_output(&text)?;
     Ok(Exit::Done)
+}
+
+/// Returns once the new voters have decided something.
+fn change_voters(endpoint: &Door, verb: &str, nodes: &[u16]) -> Result<String, Failure> {
+    let words: Vec<String> =
+        ["CORE", verb].map(str::to_owned).into_iter().chain(nodes.iter().map(u16::to_string)).collect();
+    ask(endpoint, &words.iter().map(String::as_bytes).collect::<Vec<_>>())?;
+    let voters = text_of(&field(&ask(endpoint, &[b"CORE.GET", b"quorate:voters"])?, "value"));
+    Ok(match voters.split_whitespace().count() {
+        0 => "the voters are unchanged".to_owned(),
+        count if count % 2 == 1 => format!("the voters are now: {voters}"),
+        count => format!(
+            "the voters are now: {voters}; {count} survive no more failures than {}, so promote or demote one more",
+            count - 1
+        ),
+    })
 }
 
 /// Asks a node to have the core do something.

@@ -7,10 +7,13 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use clap::Args;
+use quorate_engine::control::tolerance::Tolerance;
+use serde_json::Value;
 
 use crate::cli::endpoint::Door;
+use crate::cli::nodes::ask_json;
 use crate::cli::resp_client::{AskError, Asker};
-use crate::cli::terminal::{Paint, Stream, write_output};
+use crate::cli::terminal::{Paint, Stream, escaped, write_output};
 use crate::cli::{Exit, Failure};
 use crate::protocol::report::{Answer, Report};
 use modes::Modes;
@@ -40,17 +43,32 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     if let Some(weakest) = modes.weakest(&report.groups) {
         weakest.clone_into(&mut report.durability);
     }
+    // Older releases and users without the right to ask have none.
+    let core =
+        arguments.endpoint.open().and_then(|mut asker| ask_json::<Value>(&mut asker, &[b"CORE", b"STATUS", b"JSON"]));
+    let core = core.unwrap_or_default();
     let text = if arguments.json {
         let mut json = serde_json::to_value(&report).map_err(|error| Failure::new(Exit::Failed, error))?;
         for (index, node) in report.nodes.iter().enumerate() {
             json["nodes"][index]["durability"] = modes.get(node.id).into();
         }
+        for name in ["tolerates", "tolerance", "core_nodes"] {
+            json[name] = core[name].clone();
+        }
         json.to_string()
     } else {
-        table::render(&report, &modes, Paint::of(Stream::Output))
+        table::render(&report, &modes, Paint::of(Stream::Output)) + &tolerance(&core).unwrap_or_default()
     };
     write_output(&text)?;
     Ok(if report.is_serving() { Exit::Done } else { Exit::NoQuorum })
+}
+
+/// Says how many failures the cluster survives, given the status of the core.
+fn tolerance(core: &Value) -> Option<String> {
+    let tolerance: Tolerance = serde_json::from_value(core["tolerance"].clone()).ok()?;
+    let (Tolerance { core, groups, remedies }, failures) = (&tolerance, tolerance.failures());
+    let (noun, remedies) = (if failures == 1 { "failure" } else { "failures" }, escaped(&remedies.join(", and ")));
+    Some(format!("\ntolerates {failures} node {noun} (core {core}, groups {groups}); to raise it: {remedies}\n"))
 }
 
 /// Gives an error of asking the exit code it means.

@@ -79,6 +79,21 @@ pub(crate) fn node_name(node: NodeId) -> ServerName<'static> {
     ServerName::try_from(format!("node-{node}.quorate")).expect("it is a valid DNS name")
 }
 
+/// Returns the node that a certificate was issued for.
+pub(super) fn node_in(files: &TlsFiles) -> Result<NodeId, TlsError> {
+    let identity = read_identity(&files.cert, &files.key)?;
+    let certificate = parse(&identity.cert[0]).map_err(|error| TlsError::new(&files.cert, explain(&error)))?;
+    let names = certificate.subject_alternative_name().ok().flatten();
+    let id = names.iter().flat_map(|names| &names.value.general_names).find_map(|name| match name {
+        x509_parser::extensions::GeneralName::DNSName(name) => {
+            name.strip_prefix("node-")?.strip_suffix(".quorate")?.parse().ok()
+        }
+        _ => None,
+    });
+    let remedy = "it names no node; issue one with `quorate cert create ID`";
+    id.filter(|id| *id > 0).map(NodeId).ok_or_else(|| TlsError::new(&files.cert, remedy))
+}
+
 pub(super) fn is_for_node(certificate: &CertificateDer<'_>, node: NodeId) -> bool {
     ParsedCertificate::try_from(certificate).is_ok_and(|parsed| verify_server_name(&parsed, &node_name(node)).is_ok())
 }

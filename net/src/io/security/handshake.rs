@@ -92,6 +92,12 @@ impl Handshake {
 
     fn advance(&mut self, bytes: &[u8], plain: &mut Vec<u8>, wire: &mut Vec<u8>) -> Result<Progress, String> {
         match &mut self.stage {
+            Stage::Silent if self.listener == Door::Peer && bytes[0] == super::IDENTIFY[0] => {
+                let (ours, text) = (self.security.node.0.into(), "authenticate to this node");
+                Reject { code: RejectCode::UnknownNode, theirs: 0, ours, text }.encode(wire);
+                self.stage = Stage::Over;
+                Ok(Progress::Fail)
+            }
             Stage::Silent => {
                 let method = match bytes[0] {
                     tls::FIRST_BYTE => Method::Tls,

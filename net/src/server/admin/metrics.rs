@@ -109,6 +109,10 @@ impl Page {
 
     fn core(&mut self, shared: &Shared) {
         let CoreView { part, leader, log, sent, .. } = shared.exchange.core();
+        if let Some(tolerance) = shared.exchange.tolerance() {
+            let help = "Nodes that may fail now without an outage, counting the consistent core and all groups";
+            self.one("tolerated_failures", help, whole(tolerance.failures() as u64));
+        }
         self.gauge(
             "core_part",
             "The node's role in the consistent core",

@@ -22,6 +22,7 @@ use quorate_engine::control::journal::{EVENTS_MAX, Event, Journal, Recorded};
 use quorate_engine::control::operation::{Operation, Outcome};
 use quorate_engine::control::record::Ask;
 use quorate_engine::control::state::REPORTS_MAX;
+use quorate_engine::control::tolerance::Tolerance;
 use quorate_engine::engine::LoadSample;
 use quorate_engine::ids::{CpuId, GroupId, LogIndex, NodeId, ReplicaId};
 use quorate_engine::output::Token;
@@ -58,6 +59,7 @@ pub(crate) struct Exchange {
     /// Wakes the control thread, once it runs.
     pub(crate) waker: OnceLock<Waker>,
     core: Mutex<CoreView>,
+    tolerance: Mutex<Option<Tolerance>>,
     /// Set to stop the control thread.
     is_closed: AtomicBool,
 }
@@ -249,6 +251,7 @@ impl Exchange {
             quorums: QuorumView::default(),
             waker: OnceLock::new(),
             core: Mutex::default(),
+            tolerance: Mutex::default(),
             is_closed: AtomicBool::new(false),
         }
     }
@@ -348,9 +351,23 @@ impl Exchange {
         *self.core.lock() = core;
     }
 
+    pub(crate) fn set_tolerance(&self, tolerance: Tolerance) {
+        *self.tolerance.lock() = Some(tolerance);
+    }
+
+    /// Returns the failures that the cluster survives. Below feature version 3 only voters know.
+    pub(crate) fn tolerance(&self) -> Option<Tolerance> {
+        if self.core().reaches_majority { self.tolerance.lock().clone() } else { Some(Tolerance::without_core()) }
+    }
+
     /// Sets the current incarnations, and whether each is up, from the local core's state.
     pub(crate) fn set_nodes(&self, replicas: impl Iterator<Item = (ReplicaId, bool)>) {
         self.summary.lock().set_nodes(replicas);
+    }
+
+    /// Notes that this node no longer has the core's state.
+    pub(crate) fn forget_core(&self) {
+        self.summary.lock().forget_core();
     }
 
     pub(crate) fn is_closed(&self) -> bool {

@@ -1,21 +1,26 @@
 //! Startup information shared by all threads of a node.
 
+mod location;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use parking_lot::RwLock;
 use quorate_engine::config::{Config as EngineConfig, ConfigError as EngineConfigError, Placement};
 use quorate_engine::config::{GroupConfig, Settings as EngineSettings};
+use quorate_engine::control::directory::Location;
 use quorate_engine::control::state::Birth;
 use quorate_engine::ids::{CpuId, GroupId, NodeId};
 use quorate_engine::partition::first_group;
 use quorate_engine::slots::SlotMap;
 use quorate_engine::time::Instant;
 
+use super::resolver::Resolver;
 use crate::config::{Door, Endpoint, Settings};
 use crate::io::transport::Address;
 use crate::protocol::{resp, wire};
+
+pub(crate) use location::location_of;
 
 /// A node's identity and settings, and the cluster layout at bootstrap. Only resolved peer addresses change later.
 #[derive(Debug)]
@@ -34,9 +39,9 @@ pub struct Facts {
     pub started: Instant,
     /// Limits of the engine of one CPU.
     pub engine: EngineSettings,
-    /// The resolved base addresses of the other nodes' peer listeners.
-    peer_listeners: RwLock<BTreeMap<NodeId, SocketAddr>>,
-    /// The addresses at which clients reach each node.
+    resolver: Resolver,
+    location: Location,
+    /// The addresses at which clients reach this node and its configured peers.
     pub addresses: BTreeMap<NodeId, NodeAddresses>,
 }
 
@@ -51,6 +56,14 @@ pub struct NodeAddresses {
     pub native_port: u16,
     /// Base port of the peer listener.
     pub peer_port: u16,
+}
+
+impl NodeAddresses {
+    pub(super) fn of(location: &Location) -> Option<Self> {
+        let [resp, native, peer] = [&location.resp, &location.native, &location.peer].map(|text| Endpoint::parse(text));
+        let resp = resp?;
+        Some(Self { host: resp.host(), resp_port: resp.port(), native_port: native?.port(), peer_port: peer?.port() })
+    }
 }
 
 /// Why a node cannot be built from its settings.
@@ -97,7 +110,7 @@ impl Facts {
     /// the CPUs.
     pub fn new(settings: Settings, started: Instant) -> Result<Self, FactsError> {
         let cluster = settings.cluster();
-        let nodes = settings.node_ids();
+        let nodes = settings.founders();
         let slots = SlotMap::new(u32::from(cluster.partitions));
         let (replicas, write_quorum) = (usize::from(cluster.replicas), usize::from(cluster.write_quorum));
         let placement = slots.and_then(|slots| Placement::new(slots, nodes.clone(), replicas, write_quorum));
@@ -112,13 +125,14 @@ impl Facts {
             .map_err(|error| FactsError::Engine { cpus: cpu_count, error })?;
         let node = settings.node().id;
         let fingerprint = fingerprint(&settings);
-        let addresses = addresses(&settings);
-        let known = settings.peers().iter().filter_map(|peer| match peer.peer {
-            Endpoint::Ip(address) => Some((peer.id, address)),
-            Endpoint::Name { .. } => None,
-        });
-        let peer_listeners = RwLock::new(known.collect());
-        Ok(Self { settings, node, placement, cpu_count, fingerprint, started, engine, peer_listeners, addresses })
+        let (location, resolver) = (location_of(&settings), Resolver::new(settings.listen().peer));
+        let addresses = addresses(&settings, &location);
+        Ok(Self { settings, node, placement, cpu_count, fingerprint, started, engine, resolver, location, addresses })
+    }
+
+    /// Returns the addresses that this node announces.
+    pub(crate) fn location(&self) -> &Location {
+        &self.location
     }
 
     /// Returns what is fixed when the cluster is created.
@@ -200,14 +214,12 @@ impl Facts {
         if let Some(path) = peer.unix_socket(Door::Peer, cpu) {
             return Some(Address::Unix(path));
         }
-        Some(Address::Tcp(listener_address(*self.peer_listeners.read().get(&node)?, cpu)?))
+        Some(Address::Tcp(listener_address(self.resolve(&peer.peer)?, cpu)?))
     }
 
-    /// Records the resolved address of a peer; returns whether it changed.
-    pub(crate) fn record_peer(&self, node: NodeId, address: SocketAddr) -> bool {
-        // Read first: it hardly ever changes.
-        self.peer_listeners.read().get(&node) != Some(&address)
-            && self.peer_listeners.write().insert(node, address) != Some(address)
+    /// Returns the last known address of another node's listener.
+    pub(crate) fn resolve(&self, endpoint: &Endpoint) -> Option<SocketAddr> {
+        self.resolver.address(endpoint)
     }
 
     /// Returns the limits of RESP requests.
@@ -283,14 +295,7 @@ fn fingerprint(settings: &Settings) -> u64 {
     low | u64::from(crc32c::crc32c(text.as_bytes())) << 32
 }
 
-fn addresses(settings: &Settings) -> BTreeMap<NodeId, NodeAddresses> {
-    let listen = settings.listen();
-    let own = NodeAddresses {
-        host: listen.resp.ip().to_string(),
-        resp_port: listen.resp.port(),
-        native_port: listen.native.port(),
-        peer_port: listen.peer.port(),
-    };
+fn addresses(settings: &Settings, own: &Location) -> BTreeMap<NodeId, NodeAddresses> {
     let others = settings.peers().iter().map(|peer| {
         let addresses = NodeAddresses {
             host: peer.resp.host(),
@@ -300,5 +305,5 @@ fn addresses(settings: &Settings) -> BTreeMap<NodeId, NodeAddresses> {
         };
         (peer.id, addresses)
     });
-    others.chain([(settings.node().id, own)]).collect()
+    others.chain(NodeAddresses::of(own).map(|own| (settings.node().id, own))).collect()
 }

@@ -92,10 +92,6 @@ pub(crate) fn rejection(
         (Role::Control, ListenerKind::Peer) => {
             Some(format!("control threads of nodes connect to port {}", listen.peer.port()))
         }
-        (Role::Control, ListenerKind::Control) if !facts.settings.is_core() => Some(format!(
-            "node {} does not belong to the consistent core: core = true must be the same everywhere",
-            facts.node
-        )),
         (Role::Peer, ListenerKind::Peer) | (Role::Control, ListenerKind::Control) => None,
     };
     if let Some(text) = wrong_listener {
@@ -113,23 +109,35 @@ pub(crate) fn rejection(
         return Some((RejectCode::UnknownNode, [u64::from(hello.node.0), 0], text));
     }
     if hello.fingerprint != facts.fingerprint {
-        let placement = &facts.placement;
-        let text = format!(
-            "cluster.partitions, replicas, write_quorum, which nodes are the core (core = true), \
-             replication.read_lease and suspicion, and reads.any must be the same everywhere: node {} has {}, {}, {}; node {} has {}, {}, {}; \
-             `quorate config print` shows the others",
-            hello.node,
-            hello.partitions,
-            hello.replicas,
-            hello.write_quorum,
-            facts.node,
-            placement.slots().partition_count(),
-            placement.replicas(),
-            placement.write_quorum()
-        );
-        return Some((RejectCode::WrongSettings, [hello.fingerprint, facts.fingerprint], text));
+        return Some((RejectCode::WrongSettings, [hello.fingerprint, facts.fingerprint], difference(facts, hello)));
     }
     None
+}
+
+/// Names the setting that differs, as far as a handshake shows it.
+fn difference(facts: &Facts, hello: &Hello<'_>) -> String {
+    let (own, node, other) = (facts.settings.cluster(), facts.node, hello.node);
+    let numbers = [
+        ("cluster.partitions", hello.partitions, own.partitions.into()),
+        ("cluster.replicas", hello.replicas.into(), own.replicas.into()),
+        ("cluster.write_quorum", hello.write_quorum.into(), own.write_quorum.into()),
+    ];
+    let what = match numbers.into_iter().find(|(_, theirs, ours): &(_, u32, u32)| theirs != ours) {
+        Some((key, theirs, ours)) => format!("{key} is {theirs} on node {other} but {ours} on node {node}"),
+        None => {
+            let (replication, core) =
+                (facts.settings.replication(), facts.settings.core_nodes().iter().map(|node| node.0));
+            format!(
+                "node {other} differs from node {node} in one of: core = true on nodes {:?}, replication.read_lease = {:?}, \
+                 replication.suspicion = {:?}, reads.any = {:?}",
+                core.collect::<Vec<_>>(),
+                replication.read_lease,
+                replication.suspicion,
+                facts.settings.reads_any()
+            )
+        }
+    };
+    format!("{what}; it must be the same everywhere; a new node inherits it with --join")
 }
 
 /// Rejects a node whose certificate was issued for another one.

@@ -1,47 +1,62 @@
 //! This node's view of cluster membership.
 //!
-//! It starts as the nodes under `[[peers]]`. The core adds nodes that have joined and announced their addresses, and
-//! drops removed ones. A configured address overrides an announced one, because the operator knows how that node is
-//! reached from here.
+//! It starts as the nodes under `[[peers]]`. The core adds nodes that have announced their addresses, and drops removed ones.
+//! A configured address overrides an announced one, because the operator knows how that node is reached from here, unless the
+//! node has left that address.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 
+use quorate_engine::control::directory::{Directory, Listing};
 use quorate_engine::control::roster::Doors;
 use quorate_engine::ids::{CpuId, NodeId};
 
 use super::facts::{Facts, NodeAddresses, listener_address};
+use crate::config::Endpoint;
 use crate::io::transport::Address;
 
 /// The nodes of the cluster and their addresses.
 #[derive(Clone, Debug)]
 pub(crate) struct Members {
     nodes: BTreeMap<NodeId, NodeAddresses>,
-    /// Base addresses of the peer listeners that the core has reported.
-    peer_listeners: BTreeMap<NodeId, SocketAddr>,
+    announced: BTreeMap<NodeId, Listing>,
+    voters: Vec<NodeId>,
 }
 
 impl Members {
     /// Returns the members listed in the configuration.
     pub(crate) fn configured(facts: &Facts) -> Self {
-        Self { nodes: facts.addresses.clone(), peer_listeners: BTreeMap::new() }
+        Self {
+            nodes: facts.addresses.clone(),
+            announced: BTreeMap::new(),
+            voters: facts.settings.core_nodes().to_vec(),
+        }
     }
 
-    /// Merges the core's roster with the configuration.
+    /// Merges the roster of a core below feature version 3 with the configuration.
     pub(crate) fn from_roster(facts: &Facts, listeners: &BTreeMap<NodeId, Doors>, removed: &[NodeId]) -> Self {
-        let mut members = Self::configured(facts);
-        for (node, listeners) in listeners.iter().filter(|(node, _)| !facts.addresses.contains_key(node)) {
-            let addresses = NodeAddresses {
-                host: listeners.resp.ip().to_string(),
-                resp_port: listeners.resp.port(),
-                native_port: listeners.native.port(),
-                peer_port: listeners.peer.port(),
-            };
-            members.nodes.insert(*node, addresses);
-            members.peer_listeners.insert(*node, listeners.peer);
+        let nodes = listeners.iter().map(|(node, listeners)| (*node, listeners.into())).collect();
+        let voters = facts.settings.core_nodes().to_vec();
+        Self::from_directory(facts, &Directory { nodes, voters, removed: removed.to_vec(), ..Directory::default() })
+    }
+
+    pub(crate) fn from_directory(facts: &Facts, directory: &Directory) -> Self {
+        let mut nodes = facts.addresses.clone();
+        for (node, listing) in directory.nodes.iter().filter(|(node, _)| **node != facts.node) {
+            let configured = facts.settings.peers().iter().find(|peer| peer.id == *node);
+            let is_outdated = |endpoint| has_left(facts, listing, endpoint);
+            if listing.location.is_explicit
+                || configured.is_none_or(|it| [&it.peer, &it.resp, &it.native].into_iter().any(is_outdated))
+            {
+                nodes.extend(NodeAddresses::of(&listing.location).map(|addresses| (*node, addresses)));
+            }
         }
-        members.nodes.retain(|node, _| !removed.contains(node));
-        members
+        nodes.retain(|node, _| !directory.removed.contains(node));
+        Self { nodes, announced: directory.nodes.clone(), voters: directory.voters.clone() }
+    }
+
+    /// Returns the nodes of the consistent core, ascending.
+    pub(crate) fn voters(&self) -> &[NodeId] {
+        &self.voters
     }
 
     pub(crate) fn without(&self, is_excluded: impl Fn(NodeId) -> bool) -> Self {
@@ -66,16 +81,27 @@ impl Members {
     }
 
     /// Returns where to reach one CPU of another node, or its control thread.
-    pub(crate) fn peer_door(&self, facts: &Facts, node: NodeId, cpu: Option<CpuId>) -> Option<Address> {
-        match self.peer_listeners.get(&node) {
-            Some(base) => Some(Address::Tcp(listener_address(*base, cpu)?)),
+    pub(crate) fn peer_address(&self, facts: &Facts, node: NodeId, cpu: Option<CpuId>) -> Option<Address> {
+        let configured = facts.settings.peers().iter().find(|peer| peer.id == node);
+        match self.announced.get(&node).filter(|listing| configured.is_none_or(|it| has_left(facts, listing, &it.peer)))
+        {
+            Some(listing) => {
+                Some(Address::Tcp(listener_address(facts.resolve(&Endpoint::parse(&listing.location.peer)?)?, cpu)?))
+            }
             None => facts.peer_door(node, cpu).filter(|_| self.contains(node)),
         }
     }
 }
 
+fn has_left(facts: &Facts, listing: &Listing, configured: &Endpoint) -> bool {
+    let resolved = || facts.resolve(configured).map(|address| address.to_string());
+    listing.former.iter().any(|former| *former == configured.to_string() || Some(former) == resolved().as_ref())
+}
+
 #[cfg(test)]
 mod tests {
+    use std::net::SocketAddr;
+
     use quorate_engine::time::Instant;
 
     use super::*;
@@ -91,7 +117,7 @@ mod tests {
         let roster = [(NodeId(2), listeners([10, 0, 0, 2])), (NodeId(4), listeners([10, 0, 0, 4]))].into();
         let members = Members::from_roster(&facts, &roster, &[NodeId(3)]);
         assert!(members.nodes().map(|(node, _)| node.0).eq([1, 2, 4]));
-        let of = |node, cpu| members.peer_door(&facts, NodeId(node), Some(CpuId(cpu)));
+        let of = |node, cpu| members.peer_address(&facts, NodeId(node), Some(CpuId(cpu)));
         assert_eq!(of(4, 1), Some(Address::Tcp(address([10, 0, 0, 4], 7602))));
         assert_eq!(of(2, 0), Some(Address::Tcp(address([127, 0, 0, 1], 7621))));
         assert_eq!(of(3, 0), None);

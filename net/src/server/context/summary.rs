@@ -63,6 +63,10 @@ impl EventSummary {
         replicas.for_each(|(run, is_up)| self.record(run, is_up));
     }
 
+    pub(crate) fn forget_core(&mut self) {
+        self.has_core = false;
+    }
+
     pub(crate) fn is_draining(&self, node: NodeId) -> bool {
         self.draining.contains(&node)
     }

@@ -1,11 +1,15 @@
 //! This node's role in the consistent core, which follows from its store and from those that other core nodes report.
 //!
+//! A node outside the core has no store until it is invited to vote. One that is demoted keeps its store, and shows the configuration
+//! that demoted it to nodes in an earlier one.
+//!
 //! A node whose store cannot be written is suspended. To the other core nodes that is a crash and a restart: whatever
 //! the core did since the failed write is discarded unsent, and it resumes from the file. Meanwhile the node works like
 //! one outside the core, and keeps its data.
 
 pub mod bootstrap;
 mod restoring;
+mod voters;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -43,6 +47,10 @@ pub(crate) struct LocalCore {
     role: Role,
     /// The stores of other core nodes that have been logged as unable to vote.
     unknown_stores: BTreeMap<NodeId, u64>,
+    /// The voters, as far as this node knows.
+    voters: Vec<NodeId>,
+    /// When to try again to create a store.
+    create_at: Instant,
 }
 
 /// See [`CoreRole`].
@@ -51,7 +59,10 @@ enum Role {
     #[default]
     None,
     Bootstrapping(Store, Bootstrap),
+    /// With a blank store.
     Joining(Store),
+    /// With the configuration that has no store of this node.
+    Demoted(Store, Box<Era>),
     Restoring(Box<Restoring>),
     Voting(Box<Core<Store>>, Store),
     /// With the time of the next attempt to resume.
@@ -60,13 +71,21 @@ enum Role {
 
 impl LocalCore {
     /// Resumes the role recorded in `store`.
-    pub(crate) fn new(facts: &Facts, store: Store) -> Self {
+    pub(crate) fn new(facts: &Facts, store: Store, is_voter: bool) -> Self {
+        if is_voter && store.era().is_none() && store.usage() == Use::Join {
+            tracing::warn!(
+                node = facts.node.0,
+                "this core node has an empty store, so it serves data but does not vote; if it lost its disk, run `quorate \
+                 core replace {} --connect HOST:PORT`; if the cluster is new, restart it with --create",
+                facts.node
+            );
+        }
         Self { role: Role::new(facts, store), ..Self::default() }
     }
 
     /// Prepares to restore the core from `store`; `None` if it holds nothing to restore.
     pub(crate) fn restoring(facts: &Facts, store: Store) -> Option<Self> {
-        let restoring = Restoring::new(facts.node, store, facts.settings.core_nodes())?;
+        let restoring = Restoring::new(facts.node, store)?;
         Some(Self { role: Role::Restoring(Box::new(restoring)), ..Self::default() })
     }
 
@@ -91,7 +110,12 @@ impl LocalCore {
                 return self.drive(env, net, |core| core.balancer_mut().record_load(env.now, from, report));
             }
             // These are handled with their connection.
-            ToCore::Pong { .. } | ToCore::Events { .. } | ToCore::UsersApplied { .. } | ToCore::Store(_) => return,
+            ToCore::Pong { .. }
+            | ToCore::Events { .. }
+            | ToCore::UsersApplied { .. }
+            | ToCore::Store(_)
+            | ToCore::Join(_)
+            | ToCore::Directory(_) => return,
         };
         self.input(env, net, input);
     }
@@ -165,7 +189,8 @@ impl LocalCore {
         let (Some(core), Some(node), Some(store)) = (self.voter(), peer.node, peer.store) else { return false };
         let is_current = peer.replica.is_some() && peer.replica == core.state().and_then(|state| state.current(node));
         // A bootstrapping process learns that the cluster exists, and exits.
-        let is_unknown = !core.era().names(node, store.number) && !matches!(store.place, Place::Founding(_));
+        let is_unknown = core.era().stores.get(&node).is_some_and(|known| *known != store.number)
+            && !matches!(store.place, Place::Founding(_));
         is_unknown && !is_current && core.is_heard(node, now)
     }
 
@@ -175,6 +200,7 @@ impl LocalCore {
             Role::None | Role::Suspended(_) => return None,
             Role::Bootstrapping(store, _) => (store, Place::Founding(env.facts.founders())),
             Role::Joining(store) => (store, store.pledge().map_or(Place::Joining, |pledge| Place::Pledged(pledge.to))),
+            Role::Demoted(store, era) => (store, Place::In(era.id())),
             Role::Restoring(restoring) => return Some(restoring.status().into()),
             Role::Voting(core, store) => (store, Place::In(core.era().id())),
         };
@@ -184,7 +210,8 @@ impl LocalCore {
     /// Returns the status for other threads.
     pub(super) fn view(&self, env: &Env, net: &Network) -> CoreView {
         let part = match &self.role {
-            Role::None => CoreRole::None,
+            Role::None | Role::Demoted(..) => CoreRole::None,
+            Role::Joining(_) if !self.voters.contains(&env.facts.node) => CoreRole::None,
             Role::Bootstrapping(..) => CoreRole::Bootstrapping,
             Role::Joining(_) => CoreRole::Joining,
             Role::Restoring(_) => CoreRole::Restoring,
@@ -195,7 +222,7 @@ impl LocalCore {
         let has_store = |node| net.peers().any(|peer| peer.node == Some(node) && peer.store.is_some());
         let others = net.connected_core_nodes().filter(|node| part == CoreRole::None || has_store(*node)).count();
         let voter = self.voter();
-        let reaches_majority = 2 * (others + usize::from(voter.is_some())) > env.facts.settings.core_nodes().len();
+        let reaches_majority = 2 * (others + usize::from(voter.is_some())) > self.voters.len();
         let log = voter.map(|core| CoreLog {
             round: core.round(),
             applied: core.applied() as u64,
@@ -209,8 +236,13 @@ impl LocalCore {
 impl LocalCore {
     /// Handles the store status on an inbound connection. Messages on earlier connections may have been lost.
     pub(super) fn handle_inbound_store(&mut self, env: &Env, net: &mut Network, index: usize, status: Standing) {
-        let Some(node) = net.peer(index).node.filter(|node| net.other_core_nodes().contains(node)) else { return };
+        let Some(node) = net.peer(index).node else { return };
         net.peer(index).store = Some(status);
+        if !net.other_core_nodes().contains(&node) {
+            // It offers its store, or has missed a change of voters, or this node has.
+            self.show_later_era(net, node, status);
+            return self.input(env, net, CoreInput::Standing { from: node, standing: status });
+        }
         if self.is_duplicate(env.now, net.peer(index)) {
             // The peer closes the connection. Closing it here while the peer is sending could discard this reply.
             net.peer(index).is_ignored = true;
@@ -236,6 +268,7 @@ impl LocalCore {
         match &mut self.role {
             Role::None | Role::Suspended(_) => {}
             Role::Joining(_) => self.pledge(env, net, status),
+            Role::Demoted(..) => self.show_later_era(net, node, status),
             Role::Restoring(restoring) => {
                 restoring.record(node, status);
                 self.try_form(env, net);
@@ -262,18 +295,18 @@ impl LocalCore {
                 }
             }
             Role::Voting(core, _) => {
-                if core.era().names(node, number) {
+                if core.era().stores.get(&node).is_none_or(|known| *known == number) {
                     self.unknown_stores.remove(&node);
                 } else if is_first_report() {
                     let eras = [core.era().id(), place.era()];
-                    self.log_unknown_store(env, node, eras);
+                    self.log_unknown_store(node, eras);
                 }
                 self.input(env, net, CoreInput::Standing { from: node, standing: status });
             }
         }
     }
 
-    fn log_unknown_store(&self, env: &Env, node: NodeId, [own, theirs]: [EraId; 2]) {
+    fn log_unknown_store(&self, node: NodeId, [own, theirs]: [EraId; 2]) {
         if theirs.number >= own.number.max(1) && theirs.restored_from != own.restored_from {
             return tracing::error!(
                 node = node.0,
@@ -286,7 +319,7 @@ impl LocalCore {
             "this core node has lost its disk and does not vote; run `quorate core replace {node} --connect HOST:PORT`"
         );
         let lost: Vec<u16> = self.unknown_stores.keys().map(|node| node.0).collect();
-        if 2 * lost.len() >= env.facts.settings.core_nodes().len() {
+        if 2 * lost.len() >= self.voters.len() {
             tracing::error!(
                 ?lost,
                 "a majority of core nodes lost their disks; groups keep serving but cannot fail over; restart those \
@@ -299,7 +332,6 @@ impl LocalCore {
     /// Handles the configuration reported by another core node.
     pub(super) fn handle_era(&mut self, env: &Env, net: &mut Network, node: NodeId, era: Box<Era>) {
         match &mut self.role {
-            _ if !net.other_core_nodes().contains(&node) => {}
             Role::Bootstrapping(_, bootstrap) => {
                 bootstrap.record_era(node, era);
                 self.try_form(env, net);
@@ -308,8 +340,12 @@ impl LocalCore {
                 let store = store.clone();
                 self.become_voter(env, net, store, *era);
             }
+            Role::Demoted(store, last) if era.follows(last) && era.names(env.facts.node, store.number()) => {
+                let store = store.clone();
+                self.become_voter(env, net, store, *era);
+            }
             Role::Voting(..) => self.input(env, net, CoreInput::Era { from: node, era }),
-            Role::None | Role::Joining(_) | Role::Restoring(_) | Role::Suspended(_) => {}
+            Role::None | Role::Joining(_) | Role::Demoted(..) | Role::Restoring(_) | Role::Suspended(_) => {}
         }
     }
 
@@ -318,7 +354,7 @@ impl LocalCore {
         match &mut self.role {
             Role::Bootstrapping(_, bootstrap) => bootstrap.forget(node),
             Role::Restoring(restoring) => restoring.forget(node),
-            Role::None | Role::Joining(_) | Role::Voting(..) | Role::Suspended(_) => {}
+            Role::None | Role::Joining(_) | Role::Demoted(..) | Role::Voting(..) | Role::Suspended(_) => {}
         }
     }
 
@@ -344,7 +380,7 @@ impl LocalCore {
                 }
             },
             Role::Restoring(restoring) => restoring.try_finish(env.facts.node),
-            Role::None | Role::Joining(_) | Role::Voting(..) | Role::Suspended(_) => None,
+            Role::None | Role::Joining(_) | Role::Demoted(..) | Role::Voting(..) | Role::Suspended(_) => None,
         };
         if let Some((store, era)) = formed {
             self.become_voter(env, net, store, era);
@@ -363,7 +399,8 @@ impl LocalCore {
     /// Binds a blank store to the first node that offers to restore the core.
     fn pledge(&mut self, env: &Env, net: &mut Network, status: Standing) {
         let Role::Joining(store) = &mut self.role else { return };
-        let Some(pledge) = status.place.wants_pledge(status.number).filter(|_| store.pledge().is_none()) else {
+        let is_free = store.pledge().is_none() && self.voters.contains(&env.facts.node);
+        let Some(pledge) = status.place.wants_pledge(status.number).filter(|_| is_free) else {
             return;
         };
         store.set_pledge(pledge);
@@ -409,19 +446,13 @@ impl LocalCore {
 impl Role {
     fn new(facts: &Facts, store: Store) -> Self {
         match (store.era(), store.usage()) {
+            (Some(era), _) if !era.stores.contains_key(&facts.node) => Self::Demoted(store, Box::new(era)),
             (Some(era), _) => Self::voting(facts, store, era),
             (None, Use::Found) => {
                 let bootstrap = Bootstrap::new((facts.node, store.number()), facts.settings.core_nodes());
                 Self::Bootstrapping(store, bootstrap)
             }
             (None, Use::Join) => {
-                tracing::warn!(
-                    node = facts.node.0,
-                    "this core node has an empty store, so it serves data but does not vote; if it lost its disk, \
-                     run `quorate core replace {} --connect HOST:PORT`; if the cluster is new, restart it with \
-                     --create",
-                    facts.node
-                );
                 store.survive_write_failures();
                 Self::Joining(store)
             }
@@ -429,7 +460,7 @@ impl Role {
     }
 
     fn voting(facts: &Facts, store: Store, era: Era) -> Self {
-        let (me, nodes) = (facts.node, facts.settings.core_nodes().to_vec());
+        let (me, nodes) = (facts.node, era.stores.keys().copied().collect());
         let (birth, suspicion, patience) = (facts.birth(), facts.settings.replication().suspicion, facts.patience());
         // A core election must finish within the suspicion timeout, whatever its value.
         let round = (suspicion * 4 / 15).min(ROUND_MAX);

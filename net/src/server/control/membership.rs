@@ -12,11 +12,13 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::getpid;
+use quorate_engine::control::directory::Directory;
 use quorate_engine::control::founding::Founding;
 use quorate_engine::control::roster::Doors;
 use quorate_engine::ids::NodeId;
 
 use super::env::{Env, fatal};
+use super::joining::{ClusterMap, Record, RecordFile, are_rivals};
 use super::local_core::LocalCore;
 use super::messages::{FromCore, StoreInfo};
 use super::network::Network;
@@ -35,11 +37,30 @@ pub(super) struct Membership {
     members: Members,
     /// 0 before the first roster.
     roster_version: u64,
+    /// `None` below feature version 3.
+    directory: Option<Directory>,
+    /// See [`ClusterMap`].
+    origin: Option<Founding>,
+    /// What is saved in `node.data_dir`, if anything has to be.
+    record: Option<Record>,
 }
 
 impl Membership {
-    pub(super) fn new(env: &Env, saved: Option<Founding>) -> Self {
-        Self { is_bound: saved.is_some(), founding: saved, members: Members::configured(&env.facts), roster_version: 0 }
+    /// `saved` is the cluster of the node's saved data.
+    pub(super) fn new(env: &Env, saved: Option<Founding>, record: Option<Record>) -> Self {
+        let cluster = record.as_ref().map(|record| record.cluster.clone());
+        let origin = cluster.as_ref().map(|cluster| cluster.origin.clone());
+        let (founding, directory) = cluster.map(|cluster| (cluster.founding, cluster.directory)).unzip();
+        let members = directory
+            .as_ref()
+            .map_or_else(|| Members::configured(&env.facts), |it| Members::from_directory(&env.facts, it));
+        let founding = founding.or(saved);
+        let membership =
+            Self { is_bound: founding.is_some(), founding, members, roster_version: 0, directory, origin, record };
+        if membership.has_record() {
+            membership.post_members(env);
+        }
+        membership
     }
 
     pub(super) fn bind(&mut self) {
@@ -71,10 +92,54 @@ impl Membership {
         nodes: &BTreeMap<NodeId, Doors>,
         removed: &[NodeId],
     ) {
-        if version > self.roster_version {
+        if version > self.roster_version && self.directory.is_none() {
             (self.roster_version, self.members) = (version, Members::from_roster(&env.facts, nodes, removed));
             self.post_members(env);
         }
+    }
+
+    pub(super) fn directory_version(&self) -> Option<(u32, u64)> {
+        self.directory.as_ref().map(|directory| directory.version)
+    }
+
+    pub(super) fn cluster(&self) -> Option<ClusterMap> {
+        Some(ClusterMap {
+            founding: self.founding.clone()?,
+            origin: self.origin.clone()?,
+            directory: self.directory.clone()?,
+        })
+    }
+
+    /// Whether the configuration alone would not lead this node to the core.
+    pub(super) fn has_record(&self) -> bool {
+        self.record.is_some()
+    }
+
+    /// Adopts a directory of this cluster if it is newer, and returns whether it is.
+    pub(super) fn record_directory(&mut self, env: &Env, mut cluster: ClusterMap) -> bool {
+        let ClusterMap { founding, origin, directory } = &mut cluster;
+        let (settings, is_own) = (&env.facts.settings, self.founding().is_none_or(|own| own.accepts(founding)));
+        if !is_own || self.origin.as_ref().is_some_and(|own| are_rivals(own, origin)) {
+            return false;
+        }
+        self.origin.take_if(|own| origin.is_before(own));
+        *origin = self.origin.get_or_insert_with(|| origin.clone()).clone();
+        if Some(directory.version) <= self.directory_version() {
+            return false;
+        }
+        (self.members, self.directory) = (Members::from_directory(&env.facts, directory), Some(directory.clone()));
+        self.post_members(env);
+        let has_moved =
+            |node| directory.nodes.get(node).is_some_and(|it| *node != env.facts.node && !it.former.is_empty());
+        if self.has_record() || directory.voters != settings.core_nodes() || directory.voters.iter().any(has_moved) {
+            let shared = self.record.take().filter(|record| record.has_joined).map(|record| record.settings);
+            let (has_joined, shared) = (shared.is_some(), shared.unwrap_or_else(|| settings.shared()));
+            let record = self.record.insert(Record { node: env.facts.node, has_joined, settings: shared, cluster });
+            if let Err(error) = RecordFile::of(settings).save(record) {
+                tracing::warn!(%error, "cannot save the cluster's members in node.data_dir");
+            }
+        }
+        true
     }
 
     /// Records whether a core node belongs to another cluster.

@@ -16,6 +16,7 @@ use quorate_engine::control::operation::{Operation, Outcome};
 use quorate_engine::control::record::{Ask, News};
 use quorate_engine::control::roster::{Doors, Unwelcome};
 use quorate_engine::control::state::{Resumption, State};
+use quorate_engine::control::tolerance::Tolerance;
 use quorate_engine::control::upgrade::UpgradeStatus;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{GroupId, NodeId, ReplicaId};
@@ -24,6 +25,7 @@ use quorate_engine::quorum::QuorumPolicy;
 use quorate_engine::router::GroupNews;
 use serde::{Deserialize, Serialize};
 
+use super::joining::{Application, ClusterMap, Reply};
 use super::updates::Batch;
 use crate::protocol::wire::Control;
 
@@ -51,7 +53,14 @@ pub(super) enum ToCore {
         /// The sender's cluster, if it knows. This is its first message.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         founding: Option<Founding>,
+        /// The newest version that its build supports.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        supported: Option<FeatureVersion>,
     },
+    /// The only message of a node that is not a member yet.
+    Join(Application),
+    /// From the core's leader to a member that has not connected to it. Needs feature version 3.
+    Directory(Box<ClusterMap>),
     /// Submits an operation. A retry has the same number.
     Operate { from: ReplicaId, number: u64, operation: Operation },
     /// The load of the sender's CPUs. Needs feature version 2.
@@ -129,6 +138,14 @@ pub(super) enum FromCore {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         users: Option<(u64, Vec<(String, String)>)>,
     },
+    /// Answers [`ToCore::Join`].
+    Join(Reply),
+    /// The members and voters. This and the next two need feature version 3.
+    Directory(Box<ClusterMap>),
+    /// Asks a node that is to vote for [`ToCore::Store`].
+    Invitation,
+    /// The failures that the cluster survives.
+    Tolerance(Tolerance),
     /// Requests a reading of the recipient's clock. Needs feature version 3.
     Ping { sent_ns: u64 },
     /// Many [`FromCore::Update`]s at once. Needs feature version 3.

@@ -13,7 +13,7 @@ use std::mem;
 use std::time::Duration;
 
 use omnipaxos::messages::Message;
-use quorate_engine::control::core::Standing;
+use quorate_engine::control::core::{Era, Standing};
 use quorate_engine::control::founding::Founding;
 use quorate_engine::ids::{CpuId, Incarnation, NodeId, ReplicaId};
 use quorate_engine::time::Instant;
@@ -26,13 +26,14 @@ use crate::io::transport::{Close, ConnId, Outbox, PeerAddr};
 use crate::protocol::wire::{AddressList, BodyLimits, FrameReader, Hello, Reject, Role, Stage};
 use crate::server::context::exchange::SentCounts;
 use crate::server::context::greeting::{self, Rejection};
+use crate::server::context::members::Members;
 
 const REDIAL_EVERY: Duration = Duration::from_millis(50);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a core node reads the clock of each node.
 const PING_EVERY: Duration = Duration::from_millis(250);
-/// Enough for several incarnations of every node.
-const INBOUND_MAX: usize = 256;
+/// Every node, and some earlier incarnations and applicants.
+pub(crate) const INBOUND_MAX: usize = quorate_engine::control::roster::NODES_MAX + 256;
 
 pub(super) struct Network {
     outbox: Outbox,
@@ -74,13 +75,15 @@ pub(super) struct Peer {
     pub(super) was_registered: bool,
     /// Whether it duplicates a live node or belongs to another cluster.
     pub(super) is_ignored: bool,
+    /// Whether its build understands the messages of feature version 3.
+    pub(super) is_current_build: bool,
+    /// Whether it asks to join. It has no `node` then.
+    pub(super) is_applicant: bool,
 }
 
 impl Network {
-    pub(super) fn new(env: &Env, outbox: Outbox) -> Self {
-        let others = env.facts.settings.core_nodes().iter().filter(|node| **node != env.facts.node);
-        let links = others.map(|node| (*node, Link::default())).collect();
-        Self { outbox, links, inbound: Vec::new(), sent: SentCounts::default() }
+    pub(super) fn new(outbox: Outbox) -> Self {
+        Self { outbox, links: BTreeMap::new(), inbound: Vec::new(), sent: SentCounts::default() }
     }
 
     pub(super) fn outbox(&mut self) -> &mut Outbox {
@@ -128,10 +131,19 @@ impl Network {
         self.links.values().filter(|link| link.conn().is_none()).map(|link| link.redial_at).min()
     }
 
-    pub(super) fn redial(&mut self, env: &Env) {
+    /// Keeps a link to each of these nodes, and to no other.
+    pub(super) fn follow_voters(&mut self, env: &Env, voters: impl Iterator<Item = NodeId> + Clone) {
+        for (_, link) in self.links.extract_if(.., |node, _| voters.clone().all(|voter| voter != *node)) {
+            link.conn().into_iter().for_each(|conn| self.outbox.close(conn, Close::AfterFlush));
+        }
+        voters.filter(|node| *node != env.facts.node).for_each(|node| _ = self.links.entry(node).or_default());
+    }
+
+    pub(super) fn redial(&mut self, env: &Env, members: &Members) {
         for (node, link) in self.links.iter_mut().filter(|(_, it)| it.conn().is_none() && it.redial_at <= env.now) {
             link.redial_at = env.now.saturating_add(REDIAL_EVERY);
-            let conn = env.facts.peer_door(*node, None).and_then(|address| self.outbox.connect(address).ok());
+            let conn =
+                members.peer_address(&env.facts, *node, None).and_then(|address| self.outbox.connect(address).ok());
             link.connection = conn.map(|conn| (conn, FrameReader::new(Stage::Answering, BodyLimits::DEFAULT)));
         }
     }
@@ -269,6 +281,14 @@ impl Network {
         self.outbox.prefer(conn);
     }
 
+    /// Accepts the handshake of a node that asks to join.
+    pub(super) fn welcome_applicant(&mut self, env: &Env, index: usize) {
+        if let Ok(buffer) = self.outbox.buffer(self.inbound[index].conn) {
+            greeting::welcome(&env.facts, None, CpuId(0), AddressList::default()).encode(buffer.as_vec());
+        }
+        self.peer(index).is_applicant = true;
+    }
+
     pub(super) fn reject(&mut self, conn: ConnId, (code, [theirs, ours], text): Rejection) {
         tracing::warn!(?code, text, "connection to the consistent core refused");
         if let Ok(buffer) = self.outbox.buffer(conn) {
@@ -311,6 +331,18 @@ impl Network {
 
     pub(super) fn broadcast(&mut self, message: &FromCore) {
         self.publish(message, |_, peer| peer.node.is_some() && !peer.is_ignored);
+    }
+
+    pub(super) fn publish_to_current_builds(&mut self, message: &FromCore) {
+        self.publish(message, |_, peer| peer.is_current_build && !peer.is_ignored);
+    }
+
+    /// Sends a core configuration over whichever connection there is: a node that has just become or ceased to be a voter has one.
+    pub(super) fn show_era(&mut self, node: NodeId, era: Box<Era>) {
+        match self.links.get(&node).and_then(Link::usable) {
+            Some(conn) => self.send(conn, &ToCore::Era(era)),
+            None => self.publish(&FromCore::Era(era), |_, peer| peer.node == Some(node) && !peer.is_ignored),
+        }
     }
 
     fn close_inbound(&mut self, is_selected: impl Fn(&Peer) -> bool) {

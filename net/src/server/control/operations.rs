@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate_engine::control::operation::{Operation, Outcome};
+use quorate_engine::feature::FeatureVersion;
 use quorate_engine::time::Instant;
 
 use super::env::Env;
@@ -22,6 +23,8 @@ pub(super) struct Operations {
     number: u64,
     send_at: Instant,
     is_announced: bool,
+    is_located: bool,
+    grow_at: Instant,
     register_zone_at: Instant,
 }
 
@@ -66,20 +69,32 @@ impl Operations {
         self.in_flight.as_ref().map(|_| self.send_at)
     }
 
-    /// Returns the one-time announcement of this node's addresses, if it knows them.
+    /// Returns the next announcement of this node's addresses. Each is made once.
     pub(super) fn take_announcement(&mut self, env: &Env) -> Option<Operation> {
-        if std::mem::replace(&mut self.is_announced, true) {
+        // First, because it makes the core remember the addresses that the other one replaces.
+        if env.shared.feature_version() >= FeatureVersion::V3 && !std::mem::replace(&mut self.is_located, true) {
+            return Some(env.facts.location().operation());
+        } else if std::mem::replace(&mut self.is_announced, true) {
             return None;
         }
         let listeners = env.facts.settings.listen().advertised();
-        if listeners.is_none() {
+        if listeners.is_none() && !self.is_located {
             tracing::warn!(
                 node = env.facts.node.0,
-                "a listener is bound to all addresses and listen.advertise is not set, so only nodes that list this \
-                 one in [[peers]] can reach it; set listen.advertise"
+                "a listener is bound to all addresses and listen.advertise is no IP address, so below feature version 3 only \
+                 nodes that list this one in [[peers]] can reach it"
             );
         }
         listeners.map(Operation::Announce)
+    }
+
+    /// Returns the operation that makes a cluster fault-tolerant which this node has founded by a bare start, if that is due.
+    pub(super) fn take_growth(&mut self, env: &Env, core: &LocalCore) -> Option<CoreRequest> {
+        let operation =
+            core.voter().filter(|_| self.grow_at <= env.now && env.facts.settings.is_bare())?.growth_step()?;
+        self.grow_at = env.now.saturating_add(2 * ORDER_VALID_FOR);
+        tracing::info!("three nodes are up; growing to three replicas and three voters");
+        Some(CoreRequest { deadline: env.now.saturating_add(ORDER_VALID_FOR), ..internal(operation) })
     }
 
     /// Returns the operation that corrects this node's zone in the core, if one is due.

@@ -47,7 +47,7 @@ pub(super) enum Finding {
 
 impl Probes {
     pub(super) fn start(&mut self, env: &Env, outbox: &mut Outbox, members: &Members, target: Target) {
-        let Some(address) = members.peer_door(&env.facts, target.replica.node, None) else { return };
+        let Some(address) = members.peer_address(&env.facts, target.replica.node, None) else { return };
         let deadline = Some(env.now.saturating_add(TIMEOUT_FIRST * (1 << (target.attempt - 1))));
         self.0.extend(outbox.connect(address).map(|conn| Probe { conn, target, deadline }));
     }

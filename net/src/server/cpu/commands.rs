@@ -21,6 +21,7 @@ mod transactions;
 mod upgrade;
 mod users;
 mod versions;
+mod voters;
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -70,6 +71,7 @@ static FAMILIES: &[&dyn Family] = &[
     &super::sink::SinkProgress,
     &users::Users,
     &versions::VersionVectors,
+    &voters::Voters,
 ];
 
 /// Every command that a node serves.

@@ -92,7 +92,7 @@ impl Connections {
 
     /// Opens a connection to a CPU of another node.
     pub(super) fn dial(&mut self, env: &Env, node: NodeId, cpu: CpuId) -> Option<ConnId> {
-        let conn = self.outbox.connect(env.members.peer_door(&env.facts, node, Some(cpu))?).ok()?;
+        let conn = self.outbox.connect(env.members.peer_address(&env.facts, node, Some(cpu))?).ok()?;
         self.add_native(env, conn, Stage::Answering, Party::Dialled { node });
         Some(conn)
     }

@@ -8,6 +8,7 @@ use quorate_engine::ids::{CpuId, GroupId, ReplicaId};
 use quorate_engine::quorum::QuorumConfig;
 use quorate_engine::time::Instant;
 
+use super::handovers::Handovers;
 use crate::io::clock;
 use crate::io::transport::ConnId;
 use crate::protocol::resp::plan::{self, Parts, PlanError};
@@ -27,6 +28,7 @@ pub(crate) struct Env {
     pub(super) own: Option<ReplicaId>,
     /// The latest cluster membership received from the core.
     pub(super) members: Arc<Members>,
+    pub(super) handovers: Handovers,
     pub(super) users: Arc<Users>,
     pub(super) now: Instant,
     /// The wall clock when handling of the current RESP input began, in nanoseconds since the Unix epoch.
@@ -39,7 +41,19 @@ impl Env {
     pub(super) fn new(id: CpuId, facts: Arc<Facts>, shared: Arc<Shared>) -> Self {
         let (members, users) = (Arc::new(Members::configured(&facts)), Arc::default());
         let (now, wall_now_ns, random) = (Instant(0), clock::wall_clock_ns(), Cell::new(u64::from(id.0) + 1));
-        Self { id, facts, shared, own: None, members, users, now, wall_now_ns, is_stopping: false, random }
+        Self {
+            id,
+            facts,
+            shared,
+            own: None,
+            members,
+            handovers: Handovers::default(),
+            users,
+            now,
+            wall_now_ns,
+            is_stopping: false,
+            random,
+        }
     }
 
     /// Whether a group lives on this CPU.

@@ -1,7 +1,9 @@
 //! Requests that no group's leader serves: those for a CPU of this node, and those for the consistent core.
 
+use quorate_engine::changes::State;
 use quorate_engine::control::operation::Operation;
-use quorate_engine::ids::{CpuId, GroupId};
+use quorate_engine::feature::FeatureVersion;
+use quorate_engine::ids::{CpuId, GroupId, NodeId};
 use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::machine::extension::quorum::QuorumCommand;
 use quorate_engine::quorum::{Advice, ConfigStatus};
@@ -14,9 +16,13 @@ use super::introspection::status::{self};
 use super::introspection::{census, load, log_read};
 use super::origin::{Origin, Shard};
 use super::peers::links::RecordKind;
-use super::subscriptions::streams;
+use super::subscriptions::{counts, streams};
 use crate::io::transport::ConnId;
 use crate::server::context::exchange::CoreRole;
+
+/// The kinds of queries between nodes. They are part of the protocol.
+const CHANGES: u8 = 0;
+pub(super) const SUBSCRIPTIONS: u8 = 1;
 
 /// Has a CPU of this node answer a query.
 pub(super) fn ask(
@@ -45,11 +51,12 @@ pub(super) fn ask_replica(
     ask(shard, front, origin, (front.env.facts.home_of(group), kind, &task));
 }
 
-pub(super) fn answer(shard: &Shard, front: &mut Front, origin: Origin, (kind, task): (RecordKind, &Task<'_>)) {
+pub(super) fn answer(shard: &mut Shard, front: &mut Front, origin: Origin, (kind, task): (RecordKind, &Task<'_>)) {
     let mut answer = Vec::new();
     let read = match kind {
         RecordKind::Log => shard.check_informed(task.group).map(|()| log_read::read(shard, task, &mut answer)),
-        RecordKind::Changes => shard.check_informed(task.group).and_then(|()| streams::read(shard, task, &mut answer)),
+        RecordKind::Changes => return read_changes(shard, front, origin, task.group, (None, task.bytes)),
+        RecordKind::Follow => return front.subscriptions.await_following(&front.env, shard, origin),
         _ => {
             // The reply to `CLIENT KILL` waits for this.
             front.close_killed();
@@ -59,6 +66,69 @@ pub(super) fn answer(shard: &Shard, front: &mut Front, origin: Origin, (kind, ta
         }
     };
     Host::respond(front, origin, Effect::None, &read.map_or_else(Response::Failed, |()| Response::of_node(&answer)));
+}
+
+/// Answers a query that another node may send: see [`Shard::ask_node`].
+pub(super) fn answer_node(
+    shard: &mut Shard,
+    front: &mut Front,
+    origin: Origin,
+    group: GroupId,
+    (kind, query): (u8, &[u8]),
+) {
+    let mut answer = Vec::new();
+    let read = match kind {
+        CHANGES if let Some((hops, query)) = query.split_first() => {
+            return read_changes(shard, front, origin, group, (Some(*hops), query));
+        }
+        SUBSCRIPTIONS => {
+            counts::answer(&front.env.shared.channels, query, &mut answer);
+            Ok(())
+        }
+        _ => Err(Failed::refused(Code::NotBuilt, "ERR another node does not know this query; upgrade it")),
+    };
+    Host::respond(front, origin, Effect::None, &read.map_or_else(Response::Failed, |()| Response::of_node(&answer)));
+}
+
+/// Reads a stream from this node's log, or passes the query on to the next member, at most `hops` more times.
+///
+/// The log of a new member begins at its snapshot, so a reader gets a `reset` only if no member can continue.
+fn read_changes(
+    shard: &mut Shard,
+    front: &mut Front,
+    origin: Origin,
+    group: GroupId,
+    (hops, query): (Option<u8>, &[u8]),
+) {
+    let (mut answer, own) = (Vec::new(), front.env.facts.node);
+    let read = streams::read(shard, group, query, &mut answer);
+    // The log of a former member has stopped growing.
+    let is_current = shard.table().is_member(group) || shard.table().is_retired(group);
+    let is_answered = is_current && matches!(read, Ok(State::AtEnd | State::BrokenOff));
+    if !is_answered && front.env.shared.feature_version() >= FeatureVersion::V3 && shard.check_informed(group).is_ok() {
+        let others = streams::other_holders(shard.table(), group, own);
+        // The ring ends where it began, if that is a member.
+        let hops = hops.map_or(others.len() + usize::from(is_current && read.is_ok()), usize::from);
+        // A follower may not yet have the change for which the leader has woken the reader.
+        let next = shard.table().leader(group).filter(|leader| !is_current && *leader != own).or_else(|| {
+            let nodes = front.env.shared.exchange.nodes();
+            let is_up = |node: &NodeId| nodes.get(node).is_some_and(|known| known.is_up);
+            others.into_iter().filter(is_up).find(|node| front.link_to(*node, group).is_some())
+        });
+        if let (Some(next), Some(Ok(left))) = (next, hops.checked_sub(1).map(u8::try_from)) {
+            return shard.ask_node(front, origin, (next, group), (CHANGES, &[&[left], query].concat()));
+        }
+    }
+    Host::respond(front, origin, Effect::None, &read.map_or_else(Response::Failed, |_| Response::of_node(&answer)));
+}
+
+/// Answers the connections that wait for this CPU to follow all changes, if it does.
+pub(super) fn confirm_following(shard: &Shard, front: &mut Front) {
+    for origin in front.subscriptions.take_followers(front.env.now, shard) {
+        let mut answer = Vec::new();
+        AnswerSink::into(&mut answer).ok();
+        front.deliver(origin, &Response::of_node(&answer));
+    }
 }
 
 /// Scans for the readers whose streams may have new entries. Returns whether there were any.
@@ -105,7 +175,16 @@ pub(super) fn administer_quorums(shard: &mut Shard, front: &mut Front, origin: O
             load::publish_quorums(&front.env, shard);
             // Copied, so that no other CPU waits for the lock while the percentiles are computed.
             let advisor = front.env.shared.exchange.quorums.measured().advisor.clone();
-            Advice::write_all(&advisor.advise(config.replicas(), front.env.now), out);
+            let mut advice = advisor.advise(config.replicas(), front.env.now);
+            // No group fails over without the core.
+            let core = front
+                .env
+                .shared
+                .exchange
+                .tolerance()
+                .map_or((front.env.members.voters().len().max(1) - 1) / 2, |it| it.core);
+            advice.iter_mut().for_each(|row| row.available = row.available.min(core));
+            Advice::write_all(&advice, out);
         }
         _ => {
             let is_settled = |group| {

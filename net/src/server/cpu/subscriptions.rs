@@ -1,10 +1,12 @@
 //! What clients wait for or are sent: pub/sub, change streams and invalidations.
 
 pub(super) mod core_events;
+pub(super) mod counts;
 mod pubsub;
 pub(super) mod streams;
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use quorate_engine::machine::command::Command;
 use quorate_engine::router::RoutingTable;
@@ -16,12 +18,16 @@ use super::connections::meta::Meta;
 use super::connections::replies::Read;
 use super::connections::resp::Resp;
 use super::env::Env;
-use super::origin::Shard;
+use super::origin::{Origin, Shard};
 use crate::io::transport::ConnId;
 use crate::protocol::resp::session::Tracked;
 use crate::protocol::resp::{Encoder, Protocol};
 use core_events::Watchers;
 use pubsub::Channels;
+
+/// Following the groups of other nodes takes a round trip to begin, so it outlasts the pause between two reads of a stream. Longer
+/// than the shard waits for those nodes.
+const FOLLOW_FOR: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
 pub(crate) struct Subscriptions {
@@ -29,6 +35,10 @@ pub(crate) struct Subscriptions {
     pub(super) watchers: Watchers,
     pub(super) readers: streams::Readers,
     tracker: Tracker<ConnId>,
+    /// The shard follows changes until then even without consumers.
+    follow_until: Instant,
+    /// The requests that wait for it to begin, one per connection.
+    followers: Vec<Origin>,
 }
 
 impl Subscriptions {
@@ -36,13 +46,30 @@ impl Subscriptions {
     #[inline]
     pub(super) fn follow_changes(&mut self, env: &Env, shard: &mut Shard) {
         // Acquire: pairs with the increment in `begin_following`, which precedes that client's reads on this CPU.
-        let is_wanted = env.shared.trackers.load(Ordering::Acquire) > 0;
+        let has_consumers = env.shared.trackers.load(Ordering::Acquire) > 0;
+        if has_consumers && shard.is_relaying() {
+            self.follow_until = env.now.saturating_add(FOLLOW_FOR);
+        }
+        let is_wanted = has_consumers || env.now < self.follow_until || !self.followers.is_empty();
         if is_wanted != shard.is_following() {
             shard.follow_changes(is_wanted);
             if !is_wanted {
                 self.tracker = Tracker::default();
             }
         }
+    }
+
+    /// Begins to follow changes for a connection that is about to subscribe. See [`Self::take_followers`].
+    pub(super) fn await_following(&mut self, env: &Env, shard: &mut Shard, origin: Origin) {
+        self.follow_until = env.now.saturating_add(FOLLOW_FOR);
+        self.followers.push(origin);
+        self.follow_changes(env, shard);
+    }
+
+    /// Takes the requests that have waited, once the shard misses no change.
+    pub(super) fn take_followers(&mut self, now: Instant, shard: &Shard) -> Vec<Origin> {
+        let is_due = !self.followers.is_empty() && shard.has_begun_following(now);
+        if is_due { core::mem::take(&mut self.followers) } else { Vec::new() }
     }
 
     /// Passes a change to the clients of this CPU.

@@ -5,6 +5,7 @@ use quorate_engine::serving::Response;
 
 use super::Cpu;
 use super::commands::consistent_core;
+use super::connections::scope;
 use super::front::Front;
 use super::introspection::census;
 use super::origin::Shard;
@@ -46,6 +47,7 @@ impl Cpu {
         groups.retain(|group| front.env.own.is_some() && front.env.owns(*group));
         groups.into_iter().for_each(|group| reconfigure(shard, front, group));
         if is_reconfigured {
+            scope::record_leaders(&mut front.env, shard.table());
             // At once: a replica that was freed must not be written to the sink.
             self.database.iter_mut().for_each(|database| database.follow_leaders(shard, front));
             shard.review_nodes(front.env.members.nodes().map(|(node, _)| node));

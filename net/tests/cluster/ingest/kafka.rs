@@ -172,6 +172,16 @@ fn export_keeps_the_order_of_each_key_and_resumes() {
 }
 
 #[test]
+fn export_includes_the_groups_that_its_node_does_not_hold() {
+    let Some(kafka) = Kafka::mock(1) else { return };
+    let cluster = Cluster::start(&Shape::five());
+    let (mut resp, exporter) = (cluster.connect(1), kafka.export(&cluster));
+    (0..100).for_each(|key| assert_eq!(resp.ask(&["SET", &format!("m:{key}"), "1"]), Reply::ok()));
+    until("all are exported", || (kafka.consume().len() == 100).then_some(()));
+    exporter.stop().exits(0, &["changes exported: 100, gaps: 0"]);
+}
+
+#[test]
 fn an_offset_out_of_range_or_a_missing_topic_is_an_error() {
     let (Some(kafka), Some(recreated)) = (Kafka::mock(1), Kafka::mock(1)) else { return };
     let cluster = Cluster::start(&Shape::one());

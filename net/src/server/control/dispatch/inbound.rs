@@ -8,6 +8,7 @@ use crate::io::transport::{Close, ConnId};
 use crate::protocol::wire::{Body, RejectCode};
 use crate::server::context::greeting::{self, ListenerKind, Rejection};
 use crate::server::control::Control;
+use crate::server::control::joining::is_application;
 use crate::server::control::membership::check_peer;
 use crate::server::control::messages::{FromCore, ToCore};
 use crate::server::control::network::Peer;
@@ -30,10 +31,21 @@ impl Control {
 
     fn handle_inbound_frame(&mut self, index: usize, conn: ConnId, body: Body<'_>) -> Result<Next, Rejection> {
         let Self { env, net, core, .. } = self;
-        let Peer { node, is_ignored, .. } = *net.peer(index);
+        let Peer { node, is_ignored, is_applicant, .. } = *net.peer(index);
         match (body, node) {
             _ if net.is_closed(index) => Ok(Next::Close),
             _ if is_ignored => Ok(Next::Continue),
+            (Body::Hello(hello), None) if is_application(&hello) => {
+                greeting::check_certificate(net.outbox(), conn, &hello).map_or(Ok(()), Err)?;
+                net.welcome_applicant(env, index);
+                Ok(Next::Established)
+            }
+            (Body::Control(control), None) if is_applicant => {
+                let Ok(ToCore::Join(application)) = serde_json::from_str(control.json) else { return Ok(Next::Close) };
+                let reply = self.members.applicants.handle(env, self.membership.cluster(), (conn, &application));
+                reply.into_iter().for_each(|reply| net.send(conn, &FromCore::Join(reply)));
+                Ok(Next::Continue)
+            }
             (Body::Hello(hello), None) => {
                 greeting::rejection(&env.facts, self.membership.members(), &hello, ListenerKind::Control)
                     .or_else(|| greeting::check_certificate(net.outbox(), conn, &hello))
@@ -86,9 +98,22 @@ impl Control {
                 core.handle(env, net, from, message);
             }
             ToCore::Pong { sent_ns, clock_ns } => core.record_pong(net.peer(index).replica, [sent_ns, clock_ns]),
-            ToCore::Events { next, founding } => {
+            ToCore::Join(_) => return Next::Close,
+            // A core node that is being created cannot tell whether a voter that links to it is of its cluster.
+            ToCore::Directory(_) if net.peer(index).next_event.is_some() && self.membership.founding().is_none() => {}
+            ToCore::Directory(cluster) => self.handle_directory(*cluster),
+            ToCore::Events { next, founding, supported } => {
                 net.peer(index).founding = founding;
+                net.peer(index).is_current_build = supported >= Some(FeatureVersion::V3);
                 check_peer(env, net, core, index);
+                if let Some(cluster) = self
+                    .membership
+                    .cluster()
+                    .filter(|_| net.peer(index).is_current_build && !net.peer(index).is_ignored)
+                {
+                    net.reply(index, &FromCore::Directory(Box::new(cluster)));
+                    self.members.tolerance.repeat();
+                }
                 net.peer(index).next_event = Some(next);
                 self.publish_events();
             }

@@ -2,6 +2,7 @@
 
 use quorate_engine::control::core::CoreInput;
 use quorate_engine::control::founding::Founding;
+use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::NodeId;
 use quorate_engine::router::GroupNews;
 
@@ -11,6 +12,7 @@ use crate::io::transport::{Close, ConnId};
 use crate::protocol::wire::{Body, Stage};
 use crate::server::context::greeting;
 use crate::server::control::env::fatal;
+use crate::server::control::joining::ClusterMap;
 use crate::server::control::messages::{FromCore, StoreInfo, ToCore};
 use crate::server::control::{Control, events, upgrade, users};
 
@@ -39,8 +41,12 @@ impl Control {
                 if let Some(store) = core.store_info(env) {
                     net.send(conn, &ToCore::Store(store));
                 }
-                let next = env.shared.exchange.journal().next();
-                net.send(conn, &ToCore::Events { next, founding: self.membership.founding().cloned() });
+                let (next, founding) = (env.shared.exchange.journal().next(), self.membership.founding().cloned());
+                net.send(conn, &ToCore::Events { next, founding, supported: Some(FeatureVersion::LATEST) });
+                // It may have been away while all the voters that it knows were demoted.
+                if let Some(cluster) = core.voter().and_then(|_| self.membership.cluster()) {
+                    net.send(conn, &ToCore::Directory(Box::new(cluster)));
+                }
                 core.input(env, net, CoreInput::Connected(node));
                 self.heartbeats.send_now(env.now);
                 return Next::Established;
@@ -54,6 +60,12 @@ impl Control {
                 Ok(FromCore::Occupied) => net.handle_occupied(env, node),
                 Ok(FromCore::Ping { sent_ns }) => {
                     net.send(conn, &ToCore::Pong { sent_ns, clock_ns: clock::now().0 });
+                    return Next::Continue;
+                }
+                Ok(FromCore::Invitation) => {
+                    core.offer_store(env, net);
+                    // The announcement skips the link that is being read.
+                    core.store_info(env).into_iter().for_each(|store| net.send(conn, &ToCore::Store(store)));
                     return Next::Continue;
                 }
                 Ok(message) => {
@@ -114,8 +126,14 @@ impl Control {
                 self.handle_updates(vec![GroupNews { news, missing, is_closing, map }]);
             }
             FromCore::Updates(batch) => self.handle_updates(batch.0),
-            // These concern only their link.
-            FromCore::Occupied | FromCore::Ping { .. } => {}
+            FromCore::Directory(cluster) => self.handle_directory(*cluster),
+            FromCore::Tolerance(tolerance) if core.voter().is_none() => env.shared.exchange.set_tolerance(tolerance),
+            // A voter has its own count, and the others concern only their link.
+            FromCore::Tolerance(_)
+            | FromCore::Occupied
+            | FromCore::Ping { .. }
+            | FromCore::Join(_)
+            | FromCore::Invitation => {}
         }
     }
 
@@ -132,6 +150,16 @@ impl Control {
         }
         if !updates.is_empty() {
             env.shared.exchange.post_updates(&updates);
+        }
+    }
+
+    /// Adopts a newer directory, and passes it on to the nodes that are connected here.
+    pub(super) fn handle_directory(&mut self, cluster: ClusterMap) {
+        if self.membership.record_directory(&self.env, cluster.clone()) {
+            self.advance_founding(cluster.founding);
+            if let Some(cluster) = self.membership.cluster() {
+                self.net.publish_to_current_builds(&FromCore::Directory(Box::new(cluster)));
+            }
         }
     }
 

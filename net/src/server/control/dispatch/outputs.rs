@@ -7,6 +7,7 @@ use quorate_engine::ids::{NodeId, ReplicaId};
 use quorate_engine::router::GroupNews;
 
 use crate::server::control::env::fatal;
+use crate::server::control::joining::ClusterMap;
 use crate::server::control::membership::check_peer;
 use crate::server::control::messages::{AcceptedLog, FromCore, ToCore};
 use crate::server::control::{Control, updates};
@@ -22,7 +23,7 @@ impl Control {
             let Self { env, net, core, .. } = self;
             match output {
                 CoreOutput::Send { to, era, message } => net.send_to_core_node(to, &ToCore::Consensus { era, message }),
-                CoreOutput::ShowEra { to, era } => net.send_to_core_node(to, &ToCore::Era(era)),
+                CoreOutput::ShowEra { to, era } => net.show_era(to, era),
                 CoreOutput::Replaced => fatal!(
                     node = env.facts.node.0,
                     "this core store has been replaced; exiting; empty node.data_dir, start the node without --create, and \
@@ -53,6 +54,7 @@ impl Control {
             }
         }
         self.publish_events();
+        self.core.finish_outputs(&self.env, &mut self.net);
     }
 
     /// Publishes the core's identity, feature version and users, which nodes must know before they act on its decisions.
@@ -62,8 +64,15 @@ impl Control {
             let count = self.net.peers().len();
             (0..count).for_each(|index| check_peer(&self.env, &mut self.net, &self.core, index));
         }
+        self.upgrade.publish(&self.env, &mut self.net, &self.core);
+        if let Some(core) =
+            self.core.voter().filter(|core| core.directory_version() > self.membership.directory_version())
+            && let Some(directory) = core.directory()
+        {
+            let founding = Founding::of(core.era());
+            self.handle_directory(ClusterMap { origin: founding.clone(), founding, directory });
+        }
         let Self { env, net, core, users, .. } = self;
-        self.upgrade.publish(env, net, core);
         users.publish(env, net, core.state());
         users.confirm(env, net);
         for (to, number, outcome) in users.release(env, core.state()) {

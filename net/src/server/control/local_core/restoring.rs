@@ -20,11 +20,12 @@ pub(super) struct Restoring {
 }
 
 impl Restoring {
-    /// Returns `None` if the store holds no groups.
-    pub(super) fn new(me: NodeId, store: Store, nodes: &[NodeId]) -> Option<Self> {
-        let era = store.era()?;
+    /// Returns `None` if the store holds no groups, or no longer votes.
+    pub(super) fn new(me: NodeId, store: Store) -> Option<Self> {
+        let era = store.era().filter(|era| era.stores.contains_key(&me))?;
+        let nodes: Vec<NodeId> = era.stores.keys().copied().collect();
         let state = core::known(&store).filter(State::is_formed)?;
-        let restoration = Restoration::new((me, store.number()), era, nodes);
+        let restoration = Restoration::new((me, store.number()), era, &nodes);
         Some(Self { store, state, restoration, waiting_logged: Vec::new() })
     }
 

@@ -2,6 +2,7 @@
 
 use quorate_engine::control::operation::Operation;
 use quorate_engine::engine::Engine;
+use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{CpuId, GroupId, Slot};
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::machine::extension::quorum::QuorumCommand;
@@ -14,12 +15,14 @@ use crate::server::cpu::connections::finish::{Finish, Renderer};
 use crate::server::cpu::connections::meta::Meta;
 use crate::server::cpu::connections::replies::{Parts, Waiting};
 use crate::server::cpu::connections::resp::Resp;
+use crate::server::cpu::connections::scope::{Scope, Topology};
 use crate::server::cpu::env::Env;
 use crate::server::cpu::front::Front;
 use crate::server::cpu::introspection::CpuView;
 use crate::server::cpu::origin::{Origin, Shard};
 use crate::server::cpu::peers::links::RecordKind;
 use crate::server::cpu::queries;
+use crate::server::cpu::subscriptions::counts;
 
 /// The text of an error is the reply.
 pub(crate) type Served<T = ()> = Result<T, Box<dyn std::error::Error>>;
@@ -100,6 +103,26 @@ impl<'a> Context<'a> {
         for (part, cpu) in (0..).zip((0..count).map(CpuId).filter(|cpu| *cpu != own).chain([own])) {
             queries::ask(self.shard, self.front, origin(part), (cpu, kind, &Task::new(GroupId(0), Slot(0), &query)));
         }
+    }
+
+    /// Answers a `PUBSUB` query: on the base port for all connected nodes, and on a CPU's own port for this one.
+    pub(crate) fn count_subscriptions(&mut self, query: &[u8], scope: Scope) {
+        let Front { env, peers, .. } = &*self.front;
+        let asks_others = scope == Scope::Cluster && env.shared.feature_version() >= FeatureVersion::V3;
+        let others: Vec<_> = peers.cpu_counts().filter(|_| asks_others).map(|(node, _)| node).collect();
+        // A CPU without groups is connected to the first CPU of each node.
+        let group = env.facts.groups().nth(env.id.0.into()).unwrap_or(GroupId(0));
+        let origin = self.expect(Finish::With(counts::write), query, others.len() + 1);
+        for (part, node) in (1..).zip(others) {
+            self.shard.ask_node(self.front, origin(part), (node, group), (queries::SUBSCRIPTIONS, query));
+        }
+        queries::answer_node(self.shard, self.front, origin(0), group, (queries::SUBSCRIPTIONS, query));
+    }
+
+    /// Notes that the client has the current masters.
+    pub(crate) fn record_topology_sent(&mut self) {
+        let count = self.env().handovers.count();
+        self.client().topology = Topology::Fetched(count);
     }
 
     /// Reserves the reply, and returns the origin of each of its parts.

@@ -1,7 +1,5 @@
 //! Serves the commands that are not planned.
 
-use std::sync::Arc;
-
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::machine::kv::Damage;
 use quorate_engine::slots::slot_of;
@@ -20,7 +18,7 @@ use crate::server::cpu::front::Front;
 use crate::server::cpu::introspection::{CpuView, cluster, coherence, core_status, info, load, log_read, status};
 use crate::server::cpu::origin::Shard;
 use crate::server::cpu::peers::links::RecordKind;
-use crate::server::cpu::subscriptions::{Subscriptions, streams};
+use crate::server::cpu::subscriptions::{Subscriptions, counts, streams};
 use crate::server::cpu::{queries, sink};
 
 /// Answers a command that is not about data.
@@ -76,6 +74,9 @@ fn serve_listed(cx: &mut Context<'_>, spec: &CommandSpec, args: Args<'_>) -> Ser
         CommandId::ClusterKeyslot => cx.reply(|out| out.count(u64::from(slot_of(&args[2]).0))),
         CommandId::ClusterInfo | CommandId::ClusterMyid | CommandId::ClusterNodes | CommandId::ClusterSlots => {
             let map = cluster::Map::of(cx.view()).seen_from(scope);
+            if matches!(id, CommandId::ClusterNodes | CommandId::ClusterSlots) {
+                cx.record_topology_sent();
+            }
             cx.reply(|out| match id {
                 CommandId::ClusterInfo => out.verbatim(&map.info()),
                 CommandId::ClusterMyid => out.text(&map.own_id()),
@@ -108,32 +109,11 @@ fn serve_listed(cx: &mut Context<'_>, spec: &CommandSpec, args: Args<'_>) -> Ser
             Some("core") => consistent_core::serve(cx, id, args)?,
             Some("sink") => sink::serve(cx, id)?,
             Some("acl") => Family::serve(&super::users::Users, cx, spec.name, args)?,
-            Some("pubsub") => describe_channels(cx, id, args),
+            Some("pubsub") => cx.count_subscriptions(&counts::query(id, args), scope),
             _ => return Err(format!("ERR '{}' is not built yet", spec.name).into()),
         },
     }
     Ok(())
-}
-
-fn describe_channels(cx: &mut Context<'_>, id: CommandId, args: Args<'_>) {
-    let channels = &Arc::clone(&cx.env().shared).channels;
-    let is_sharded = matches!(id, CommandId::PubsubShardchannels | CommandId::PubsubShardnumsub);
-    let kind = if is_sharded { Kind::Shard } else { Kind::Channel };
-    cx.reply(|out| match id {
-        CommandId::PubsubNumpat => out.count(channels.len(Kind::Pattern) as u64),
-        CommandId::PubsubNumsub | CommandId::PubsubShardnumsub => {
-            out.array(2 * (args.len() - 2));
-            for name in args.iter().skip(2) {
-                out.bulk(name);
-                out.count(channels.count(kind, name) as u64);
-            }
-        }
-        _ => {
-            let names = channels.names(kind, args.get(2));
-            out.array(names.len());
-            names.iter().for_each(|name| out.bulk(name));
-        }
-    });
 }
 
 /// `WAIT numreplicas timeout`: how many followers hold the last write of this connection.
@@ -191,7 +171,7 @@ pub(crate) fn refuse_at_cache(env: &Env, args: Args<'_>) -> Option<String> {
     } else {
         return None;
     };
-    let nodes: Vec<String> = env.facts.settings.core_nodes().iter().map(ToString::to_string).collect();
+    let nodes: Vec<String> = env.members.voters().iter().map(ToString::to_string).collect();
     let nodes = nodes.join(" or ");
     Some(format!(
         "ERR this node is a cache and does not receive every change; for {what} connect to node \

@@ -12,7 +12,7 @@ use super::budget::Budget;
 use super::corks::Cork;
 use super::finish::Finish;
 use super::replies::{Read, Replies, Waiting};
-use super::scope::Scope;
+use super::scope::{Scope, Topology};
 use super::transaction::TransactionState;
 use super::write_options::WriteOptions;
 use crate::io::transport::ConnId;
@@ -55,6 +55,9 @@ pub(crate) struct Resp {
     pub(crate) transaction: TransactionState,
     /// Whether its latest `VV` command must be answered before the next one starts.
     pub(crate) awaits_versioned: bool,
+    /// Whether its next request waits for the CPUs to follow changes.
+    pub(crate) awaits_following: bool,
+    pub(crate) topology: Topology,
     pub(crate) reads: ReadQueue<Origin>,
     /// Whether it is in the backlog's list of connections with queued reads.
     pub(crate) is_listed: bool,
@@ -98,6 +101,8 @@ impl Resp {
             write_options: WriteOptions::default(),
             transaction: TransactionState::default(),
             awaits_versioned: false,
+            awaits_following: false,
+            topology: Topology::Unknown(env.handovers.count()),
             reads: ReadQueue::default(),
             is_listed: false,
         }

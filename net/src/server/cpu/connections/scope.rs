@@ -2,6 +2,9 @@
 //!
 //! Cluster clients send these commands to every master and combine the replies, so each key must be reported by exactly
 //! one. The base port is never advertised as the master of a reachable node and answers for the whole cluster.
+//!
+//! A client may not know of a new master ([`Handovers`](crate::server::cpu::handovers::Handovers)). `SCAN` may repeat keys, so it
+//! covers those partitions too. `DBSIZE` and `KEYS` may not, so they have an older connection refresh its topology.
 
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{GroupId, Slot};
@@ -32,6 +35,22 @@ impl Scope {
         let is_own = *address == Address::Tcp(listen.of_cpu(Door::Resp, cpu))
             || listen.unix_socket(Door::Resp, Some(cpu)).is_some_and(|path| *address == Address::Unix(path));
         if is_own { Self::Shard } else { Self::Cluster }
+    }
+}
+
+/// What a connection knows of the masters, as a count of handovers.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Topology {
+    /// It was opened or told to refresh then. Its client may have older knowledge.
+    Unknown(u64),
+    Fetched(u64),
+}
+
+/// Follows the leaders of this CPU's partitions, once all have one.
+pub(crate) fn record_leaders(env: &mut Env, table: &RoutingTable) {
+    let leader = |first| Some((first, table.active(table.groups_of(first).next()?.0)?.leader));
+    if let Some(leaders) = env.facts.groups().filter(|group| env.owns(*group)).map(leader).collect::<Option<Vec<_>>>() {
+        env.handovers.record(env.facts.node, &leaders);
     }
 }
 
@@ -83,7 +102,18 @@ fn narrow_to_shard(
     if env.shared.feature_version() == FeatureVersion::V1 {
         return Narrowed::Run(plan, None);
     }
-    let mut groups: Vec<GroupId> = shard_groups(env, table).collect();
+    let (mut groups, count) = (shard_groups(env, table).collect::<Vec<GroupId>>(), env.handovers.count());
+    match resp.topology {
+        Topology::Fetched(known) if known == count => {}
+        _ if id == CommandId::Scan => groups.extend(env.handovers.groups()),
+        Topology::Fetched(known) | Topology::Unknown(known) if known != count => {
+            resp.topology = Topology::Unknown(count);
+            return Narrowed::Empty(
+                "-CLUSTERDOWN slots have moved to a new master; refresh the slot map and retry\r\n".to_owned(),
+            );
+        }
+        _ => {}
+    }
     if let Plan::Parts { level, shape: Shape::Scan { filter, .. } } = plan {
         let slots = env.facts.placement.slots();
         let part = parts.get(0);

@@ -1,5 +1,6 @@
 //! `CORE STATUS`: the consistent core and the nodes of the cluster, as this node knows them.
 
+use quorate_engine::control::tolerance::Tolerance;
 use quorate_engine::ids::NodeId;
 use serde_json::{Value, json};
 
@@ -23,7 +24,7 @@ pub(crate) fn serve(cx: &mut Context<'_>, args: Args<'_>) -> Served {
 
 fn core_status(cpu: CpuView<'_>) -> Value {
     let exchange = &cpu.env.shared.exchange;
-    let core = exchange.core();
+    let (core, tolerance) = (exchange.core(), exchange.tolerance());
     let era = match core.part {
         CoreRole::Voting(era) => Some(era),
         CoreRole::None | CoreRole::Bootstrapping | CoreRole::Joining | CoreRole::Restoring | CoreRole::Suspended => {
@@ -53,12 +54,14 @@ fn core_status(cpu: CpuView<'_>) -> Value {
         "era": era,
         "hears_majority": core.log.map(|log| log.hears_majority),
         "leader": core.leader.map(|leader| leader.0),
-        "core_nodes": cpu.env.facts.settings.core_nodes().iter().map(|node| node.0).collect::<Vec<u16>>(),
+        "core_nodes": cpu.env.members.voters().iter().map(|node| node.0).collect::<Vec<u16>>(),
         "nodes": nodes,
         "groups": groups().count(),
         "changing": groups().filter(|group| cpu.shard.table().news(*group).is_some_and(|update| update.pending.is_some())).count(),
         "loss_gen": groups().map(|group| cpu.shard.table().loss_gen(group)).max().unwrap_or(0),
         "first_event": first,
         "last_event": next - 1,
+        "tolerates": tolerance.as_ref().map(Tolerance::failures),
+        "tolerance": tolerance,
     })
 }

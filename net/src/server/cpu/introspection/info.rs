@@ -158,7 +158,7 @@ fn io(text: &mut String, cpu: CpuView<'_>) {
 }
 
 fn core(text: &mut String, cpu: CpuView<'_>) {
-    let nodes: Vec<String> = cpu.env.facts.settings.core_nodes().iter().map(ToString::to_string).collect();
+    let nodes: Vec<String> = cpu.env.members.voters().iter().map(ToString::to_string).collect();
     line(text, format_args!("core_nodes:{}", nodes.join(",")));
     line(text, format_args!("core_feature_version:{}", cpu.env.shared.feature_version()));
     let part = cpu.env.shared.exchange.core().part;

@@ -41,6 +41,8 @@ pub(crate) enum RecordKind {
     Status,
     /// A request frame that asks for `NODE STATS`.
     Stats,
+    /// A request frame that is answered once the CPU follows the changes of all its groups.
+    Follow,
     /// A publish frame that describes a change, for tracking clients.
     Changed,
     /// A marker for a record in the side queue.
@@ -48,8 +50,8 @@ pub(crate) enum RecordKind {
 }
 
 impl RecordKind {
-    const ALL: [Self; 7] =
-        [Self::Frame, Self::Log, Self::Changes, Self::Status, Self::Stats, Self::Changed, Self::Large];
+    const ALL: [Self; 8] =
+        [Self::Frame, Self::Log, Self::Changes, Self::Status, Self::Stats, Self::Follow, Self::Changed, Self::Large];
 }
 
 /// The ends of one CPU towards another.

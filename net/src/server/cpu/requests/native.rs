@@ -147,6 +147,13 @@ impl Handler<'_> {
         let (front, conn) = (&mut *self.front, self.conn);
         if Versions::is_message(&request.command) {
             self.shard.receive_versions(front, (peer, group), &request.command);
+        } else if request.command.op == Op::MachineInfo
+            && self.shard.receive_relayed(front, peer.node, &request.command)
+        {
+            front.load += 1;
+        } else if let Some(query) = Shard::query_in(&request.command) {
+            let origin = Origin::Native { conn, number: request.head.number, stamp: Stamp::NONE };
+            queries::answer_node(self.shard, front, origin, group, query);
         } else if !Router::<Origin>::is_message(&request.command) {
             // The peer has checked the feature version, and may hear of a new one before this node does.
             serve(

@@ -10,6 +10,7 @@ use crate::io::transport::ConnId;
 use crate::protocol::resp::plan::{Parts, Plan};
 use crate::protocol::resp::table::{CommandId, CommandSpec, Flags};
 use crate::protocol::resp::{Args, Protocol};
+use crate::server::context::pubsub::is_about_keys;
 use crate::server::cpu::commands::{Barrier, family_of};
 use crate::server::cpu::connections::Connections;
 use crate::server::cpu::connections::resp::Resp;
@@ -48,6 +49,21 @@ pub(super) fn before_session(resp: &Resp, args: Args<'_>) -> Result<(), Stall> {
     let runs_alone =
         || resp.is_ordered || resp.transaction.is_watch_in_flight() || changes_connection(args, resp.protocol);
     stall_if(!resp.replies.is_empty() && runs_alone())
+}
+
+/// Whether a request makes its connection a consumer of changes.
+#[inline]
+pub(super) fn follows_changes(args: Args<'_>) -> bool {
+    let is = |word: &[u8]| args[0].eq_ignore_ascii_case(word);
+    ((is(b"subscribe") || is(b"psubscribe")) && args.iter().skip(1).any(is_about_keys))
+        || (is(b"client") && args.get(1).is_some_and(|verb| verb.eq_ignore_ascii_case(b"tracking")))
+}
+
+/// Holds such a request until every CPU has confirmed that it follows, so that no change after its reply is missed.
+pub(super) fn before_following(resp: &mut Resp) -> Result<(), Stall> {
+    stall_if(resp.awaits_following && !resp.replies.is_empty())?;
+    resp.awaits_following = false;
+    Ok(())
 }
 
 /// Decides by the name of a command.

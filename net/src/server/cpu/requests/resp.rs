@@ -169,6 +169,9 @@ impl Handler<'_> {
 
     fn handle(&mut self, args: Args<'_>) -> Result<(), Stop> {
         ordering::before_session(self.client(), args)?;
+        if ordering::follows_changes(args) {
+            self.await_following()?;
+        }
         if self.intercept(args) {
             return Ok(());
         }
@@ -186,6 +189,17 @@ impl Handler<'_> {
         let resp = self.client();
         resp.replies.is_muted = false;
         Ok(result.inspect_err(|_| resp.session.say_again(before))?)
+    }
+
+    /// Has every CPU begin to follow the groups of other nodes.
+    #[cold]
+    fn await_following(&mut self) -> Result<(), Stall> {
+        let resp = self.client();
+        if !resp.awaits_following && resp.session.trust() == Trust::Authenticated && self.shard.needs_relay() {
+            self.client().awaits_following = true;
+            self.context().ask_all_cpus(RecordKind::Follow, |_, _, _| {}, b"");
+        }
+        ordering::before_following(self.client())
     }
 
     /// Answers a request that must not reach the session. Returns whether it is one.

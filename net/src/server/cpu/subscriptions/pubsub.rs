@@ -1,6 +1,6 @@
 //! `SUBSCRIBE` and its family, and keyspace notifications such as `__keyspace@0__:match:1`, which are always enabled.
 //!
-//! A node derives key events from the logs of the groups that it holds, in log order, whether or not it leads them. Like
+//! A node derives key events from its own logs, and has the leaders of other groups relay theirs, in log order. Like
 //! all messages, they reach connected clients at most once. Clients that must not miss a change should read streams.
 //!
 //! If a node cannot determine what changed, it publishes the group on `__keyevent@0__:reset`. Writes staged under a

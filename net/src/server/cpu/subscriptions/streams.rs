@@ -1,7 +1,8 @@
 //! `XREAD` and `XRANGE`: change streams in log order, for clients that must not miss a change.
 //!
 //! The stream `log:3` has the changes of group 3, and `log:3:match:` those of its keys with the prefix `match:`. Each
-//! entry is one change to one key, as logged. Commands that changed nothing are omitted. A node reads its own replica.
+//! entry is one change to one key, as logged. Commands that changed nothing are omitted. A node reads its own replica,
+//! or else asks a member.
 //!
 //! If a reader cannot continue because entries were trimmed or replaced, it gets one `reset` event with the id to
 //! resume from. Keys read after that are at least as new as the id, and may already include later changes. Whole values
@@ -20,9 +21,9 @@ mod readers;
 use std::time::Duration;
 
 use quorate_engine::changes::{COUNT_MAX, ChangeId, State, Untold, Wanted};
-use quorate_engine::ids::GroupId;
+use quorate_engine::ids::{GroupId, NodeId};
 use quorate_engine::machine::command::push_item;
-use quorate_engine::router::Task;
+use quorate_engine::router::RoutingTable;
 use quorate_engine::serving::{Code, Failed};
 
 use super::core_events::{SYNTAX, number};
@@ -68,18 +69,31 @@ pub(crate) fn begin(
     Ok(Some(sequence))
 }
 
-/// Reads changes from the log of this node, for a query of [`Readers::begin_scan`].
-pub(crate) fn read(shard: &Shard, task: &Task<'_>, answer: &mut Vec<u8>) -> Result<(), Failed> {
-    let (group, engine, mut found) = (task.group, shard.engine(), Found::default());
+/// Returns the other nodes that may have the log of a group, in the order of a ring that begins after `own`.
+pub(crate) fn other_holders(table: &RoutingTable, group: GroupId, own: NodeId) -> Vec<NodeId> {
+    // The members of a retired group hold its successors.
+    let live =
+        if table.is_retired(group) { table.groups_of(group).next().map(|(first, _)| first) } else { Some(group) };
+    let members = live.and_then(|group| table.active(group)).into_iter().flat_map(|config| &config.members);
+    let mut nodes: Vec<NodeId> = members.map(|member| member.node).filter(|node| *node != own).collect();
+    nodes.sort_by_key(|node| (*node < own, *node));
+    nodes
+}
+
+/// Answers a query of [`Readers::begin_scan`] from the log of this node.
+pub(crate) fn read(shard: &Shard, group: GroupId, query: &[u8], answer: &mut Vec<u8>) -> Result<State, Failed> {
+    shard.check_informed(group)?;
+    let wanted = decode(query).ok_or_else(|| Failed::refused(Code::NotBuilt, "ERR malformed stream query"))?;
     // The engine has all groups; which of them this node is to hold is decided elsewhere.
-    let (successors, wanted) = (engine.successors_of(group), decode(task.bytes));
+    let (engine, mut found) = (shard.engine(), Found::default());
+    let successors = engine.successors_of(group);
     let is_held = shard.holds(group) || successors.is_some();
     let scanned = engine.changes(group, &wanted, |id, change| found.add(id, change));
     // The event that ends the stream of a retired group stands behind its last entry.
     let end = successors
         .zip(engine.told(group))
         .map(|(successors, last)| (successors, ChangeId { index: last.next(), rest: 0 }));
-    match scanned.and_then(|progress| if is_held { Ok(progress) } else { Err(Untold::NotHere { group }) }) {
+    match if is_held { scanned } else { Err(Untold::NotHere { group }) } {
         _ if let Some((successors, _)) = end.filter(|(_, id)| (*id..ChangeId::END).contains(&wanted.after)) => {
             let text = format!(
                 "ERR group {group} has been split or merged; read on from id 0 of {}",
@@ -94,7 +108,7 @@ pub(crate) fn read(shard: &Shard, task: &Task<'_>, answer: &mut Vec<u8>) -> Resu
                 found.add_end(id, &stream_names(successors), wanted.count);
             }
             found.write(progress, answer);
-            Ok(())
+            Ok(progress.state)
         }
         Err(untold) => Err(stream_refusal(shard, group, untold)),
     }
@@ -107,6 +121,9 @@ fn stream_refusal(shard: &Shard, group: GroupId, untold: Untold) -> Failed {
             "ERR group {group} has been split or merged, and this node does not have its log; read its keys anew and follow \
              the groups that PARTITION MAP lists"
         ),
+        Untold::NotHere { .. } if shard.can_relay() => {
+            format!("UNAVAILABLE group {group} is moving or has no leader; retry shortly")
+        }
         Untold::NotHere { .. } => {
             let members = shard.table().active(group).into_iter().flat_map(|config| &config.members);
             let nodes: Vec<String> = members.map(|member| member.node.to_string()).collect();

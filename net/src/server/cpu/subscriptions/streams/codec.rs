@@ -1,4 +1,4 @@
-//! Encodes stream queries and results between CPUs, and the replies to clients.
+//! Encodes stream queries and results between CPUs and nodes, and the replies to clients.
 
 use quorate_engine::changes::{Change, ChangeId, Progress, State, Wanted};
 use quorate_engine::ids::{GroupId, LogIndex};
@@ -26,19 +26,19 @@ pub(super) fn encode(wanted: &Wanted) -> Vec<u8> {
     question
 }
 
-pub(super) fn decode(question: &[u8]) -> Wanted {
-    let command = Command::decode(question).expect("made by this node");
-    let (words, _) = command.value.as_chunks::<8>();
+pub(super) fn decode(question: &[u8]) -> Option<Wanted> {
+    let command = Command::decode(question).ok()?;
+    let words: &[_; 7] = command.value.as_chunks::<8>().0.first_chunk()?;
     let number = |at: usize| u64::from_le_bytes(words[at]);
     let id = |at: usize| ChangeId { index: LogIndex(number(at)), rest: number(at + 1) };
-    Wanted {
+    Some(Wanted {
         prefix: command.key.into(),
         after: id(0),
         through: id(2),
         count: number(4),
         groups: number(5),
         takes_what_is_left: number(6) > 0,
-    }
+    })
 }
 
 /// What a CPU has found.

@@ -1,9 +1,13 @@
-//! Compares a node's settings with the limits of its control group, as a container or a systemd unit sets them.
+//! The limits of this process's control group, as a container or a systemd unit sets them.
 
 use std::path::Path;
 
 use crate::config::Settings;
 use crate::config::units::format_size;
+
+pub(super) fn memory_limit_bytes() -> Option<u64> {
+    Limits::read(|path| std::fs::read_to_string(path).ok()).memory_bytes
+}
 
 /// Warns of each limit that the settings exceed.
 pub(super) fn warn_of_limits(settings: &Settings) {

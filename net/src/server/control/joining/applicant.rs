@@ -1,0 +1,147 @@
+//! Gets a starting node its id and settings: from its record, or else from a member named in `cluster.join`. Blocks.
+
+mod call;
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use quorate_engine::ids::NodeId;
+
+use super::record::Content;
+use super::{Application, ClusterMap, Record, RecordFile, Step};
+use crate::client::TlsError;
+use crate::config::inherit::{InheritError, SharedSettings};
+use crate::config::{Endpoint, Settings};
+use crate::io::random::random_id;
+use crate::io::security::Security;
+use crate::server::context::facts::location_of;
+use crate::server::control::store_path;
+use call::{Accepted, Failure, call};
+
+/// How long a node tries to join for the first time, so that it may start before the member that it names.
+const JOIN_WITHIN: Duration = Duration::from_secs(60);
+const RETRY_AFTER: Duration = Duration::from_millis(250);
+
+/// Why a node could not join its cluster. The text gives the remedy.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub struct JoinError(#[from] Cause);
+
+#[derive(Debug, thiserror::Error)]
+enum Cause {
+    #[error("cannot join through {seed}: {why}")]
+    Refused { seed: Endpoint, why: String },
+    #[error("cannot join: {0}")]
+    Settings(#[from] InheritError),
+    #[error("cannot use {path}: {source}; make it writable, or if it is damaged, start with an empty node.data_dir")]
+    Record { path: PathBuf, source: io::Error },
+    #[error("{0} belongs to another cluster; to join, start with an empty node.data_dir")]
+    OtherCluster(PathBuf),
+    #[error("{path} belongs to node {found}, not to node {expected}; correct node.id or node.data_dir")]
+    OtherNode { path: PathBuf, found: NodeId, expected: NodeId },
+    #[error("cannot set up [tls]: {0}")]
+    Tls(#[from] TlsError),
+}
+
+struct Applicant<'a> {
+    own: &'a Settings,
+    file: RecordFile,
+}
+
+/// Returns the settings that a node runs with. Those of a node that lists its peers or runs alone stay as they are.
+pub(crate) fn resolve_settings(own: Settings) -> Result<Settings, JoinError> {
+    if own.has_joined() || !own.peers().is_empty() {
+        return Ok(own);
+    }
+    let applicant = Applicant { own: &own, file: RecordFile::of(&own) };
+    let (content, has_seeds) =
+        (applicant.file.read().map_err(|error| applicant.unusable(error))?, own.seeds().next().is_some());
+    Ok(match content {
+        Some(Content::Member(record)) if record.has_joined || has_seeds => applicant.rejoin(*record)?,
+        Some(Content::Applicant { token }) if has_seeds => applicant.join(Some(token))?,
+        None if has_seeds => applicant.join(None)?,
+        _ => own,
+    })
+}
+
+impl Applicant<'_> {
+    fn join(&self, token: Option<u64>) -> Result<Settings, Cause> {
+        if store_path(self.own).exists() {
+            return Err(Cause::OtherCluster(store_path(self.own)));
+        }
+        let (node, deadline) =
+            (self.own.configured_id().or(Security::certified_id(self.own)?), Instant::now() + JOIN_WITHIN);
+        // Nothing is written and no id is used up before the settings are known to fit.
+        let Accepted { settings, .. } = self.call_until(deadline, node, Step::Inquire)?;
+        self.own.check_joining(&settings)?;
+        self.own.inherit(node.unwrap_or(NodeId(u16::MAX)), &settings)?;
+        let token = token.map_or_else(random_id, Ok).map_err(|error| self.unusable(error))?;
+        self.file.write(&Content::Applicant { token }).map_err(|error| self.unusable(error))?;
+        let Accepted { node, settings, cluster } = self.call_until(deadline, node, Step::Join(token))?;
+        let node = node.expect("`call` checks that a join is answered with an id");
+        self.own.check_joining(&settings)?;
+        tracing::info!(node = node.0, "joined the cluster");
+        self.finish(node, settings, cluster)
+    }
+
+    /// Asks the seeds once, in case all members that the record names have left.
+    fn rejoin(&self, Record { node, has_joined, settings, mut cluster }: Record) -> Result<Settings, Cause> {
+        if let Some(expected) = self.own.configured_id().filter(|id| *id != node) {
+            return Err(Cause::OtherNode { path: self.file.path().to_owned(), found: node, expected });
+        }
+        let is_namesake = |answer: &Accepted| answer.settings.cluster_id() == settings.cluster_id();
+        match self.call_until(Instant::now(), Some(node), Step::Inquire) {
+            Ok(answer) if is_namesake(&answer) && cluster.accepts(&answer.cluster) => {
+                cluster = std::cmp::max_by_key(cluster, answer.cluster, |it| it.directory.version);
+            }
+            // It may have founded a second cluster after losing its disk. It stops when this node reaches it.
+            Ok(answer) if has_joined && is_namesake(&answer) => {
+                tracing::warn!("cluster.join names a node of another cluster of this name; staying in the earlier one");
+            }
+            Ok(_) => return Err(Cause::OtherCluster(self.file.path().to_owned())),
+            Err(error) => tracing::debug!(%error, "continuing with the saved members"),
+        }
+        self.finish(node, settings, cluster)
+    }
+
+    fn finish(&self, node: NodeId, settings: SharedSettings, cluster: ClusterMap) -> Result<Settings, Cause> {
+        let resolved = self.own.inherit(node, &settings)?;
+        match self.file.save(&Record { node, has_joined: true, settings, cluster }) {
+            // A member may start on a full disk.
+            Err(error) if !matches!(self.file.load(), Ok(Some(_))) => Err(self.unusable(error)),
+            _ => Ok(resolved),
+        }
+    }
+
+    /// Asks each seed at least once, and returns the first acceptance.
+    fn call_until(&self, deadline: Instant, node: Option<NodeId>, step: Step) -> Result<Accepted, Cause> {
+        let security = Arc::new(Security::new(self.own).for_node(node));
+        security.load()?;
+        let application = Application { step, node, address: location_of(self.own).peer };
+        let mut last = Cause::OtherCluster(self.file.path().to_owned());
+        for round in 0.. {
+            for seed in self.own.seeds() {
+                let why = match call(self.own, &security, &seed, &application) {
+                    Ok(accepted) => return Ok(accepted),
+                    Err(Failure::Final(why)) => return Err(Cause::Refused { seed, why }),
+                    Err(Failure::Transient(why)) => why,
+                };
+                last = Cause::Refused { seed, why };
+                if round % 40 == 0 && Instant::now() < deadline {
+                    tracing::warn!("{last}; retrying");
+                }
+            }
+            if Instant::now() >= deadline {
+                break;
+            }
+            std::thread::sleep(RETRY_AFTER);
+        }
+        Err(last)
+    }
+
+    fn unusable(&self, source: io::Error) -> Cause {
+        Cause::Record { path: self.file.path().to_owned(), source }
+    }
+}

@@ -1,0 +1,184 @@
+//! One request to the control listener of a member whose id is not known. Blocks.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_engine::ids::{CpuId, Incarnation, NodeId};
+
+use crate::config::inherit::SharedSettings;
+use crate::config::{Endpoint, Settings};
+use crate::io::clock;
+use crate::io::security::{IDENTIFY, Security};
+use crate::io::transport::{
+    self, Address, CloseReason, ConnId, Handler, IoChoice, Layer, ListenerId, Outbox, PeerAddr, TransportSettings, Wait,
+};
+use crate::protocol::wire::{Body, BodyLimits, FrameReader, Hello, RejectCode, Role, Stage};
+use crate::server::context::resolver::resolve;
+use crate::server::control::joining::applicants::NEEDS_UPGRADE;
+use crate::server::control::joining::{Application, ClusterMap, Reply, Step};
+use crate::server::control::messages::{FromCore, ToCore, encode};
+
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// Where several methods of authentication are allowed, each failure moves on to the next.
+const METHODS: usize = 3;
+
+pub(super) struct Accepted {
+    pub(super) node: Option<NodeId>,
+    pub(super) settings: SharedSettings,
+    pub(super) cluster: ClusterMap,
+}
+
+/// The cause and the remedy.
+pub(super) enum Failure {
+    Final(String),
+    Transient(String),
+}
+
+enum Ending {
+    Reply(Reply),
+    /// With the listener's id, if it was asked for.
+    Rejected(RejectCode, u64, String),
+    Malformed,
+    Closed(CloseReason),
+    Silent,
+}
+
+/// One connection.
+struct Exchange<'a> {
+    outbox: Outbox,
+    layer: Option<Box<dyn Layer>>,
+    request: &'a [u8],
+    reader: FrameReader,
+    ending: Option<Ending>,
+}
+
+pub(super) fn call(
+    own: &Settings,
+    security: &Arc<Security>,
+    seed: &Endpoint,
+    application: &Application,
+) -> Result<Accepted, Failure> {
+    let address = resolve(&seed.host(), seed.port(), own.listen().peer);
+    let address = address.map_err(|error| Failure::Transient(format!("cannot resolve its name: {error}")))?;
+    if own.listen().peer.ip().is_loopback() && !address.ip().is_loopback() {
+        let text =
+            "listen.peer is on loopback, where other machines cannot reach it; set --peer-listen, --resp and --native";
+        return Err(Failure::Final(text.to_owned()));
+    }
+    // A proof or a certificate is for one node.
+    let listener = match security.has_peer_credentials().then(|| exchange(address, None, &IDENTIFY)).transpose()? {
+        Some(Ending::Rejected(_, id, _)) => u16::try_from(id).ok().filter(|id| *id > 0).map(NodeId),
+        Some(ending) => return interpret(ending, application.step),
+        None => None,
+    };
+    if listener.is_none() && security.requires_peer_credentials() {
+        let text = "this is not its listen.peer, or it has neither cluster.secret nor [tls], or runs an older release";
+        return Err(Failure::Final(text.to_owned()));
+    }
+    let request = request(own, application);
+    for _ in 0..METHODS {
+        match exchange(address, listener.and_then(|node| security.dial(node)), &request)? {
+            Ending::Closed(_) if listener.is_some() => {}
+            ending => return interpret(ending, application.step),
+        }
+    }
+    Err(Failure::Final(
+        "authentication failed; check cluster.secret and [tls], and see the log of that node".to_owned(),
+    ))
+}
+
+fn request(own: &Settings, application: &Application) -> Vec<u8> {
+    let (mut frames, node) = (Vec::new(), application.node.unwrap_or(NodeId(u16::MAX)));
+    // The settings are placeholders that pass the decoder's checks. No cluster has this id, so older releases reject it.
+    let hello = Hello {
+        cluster: "?",
+        role: Role::Control,
+        node,
+        incarnation: Incarnation(0),
+        cpu: CpuId(0),
+        cpu_count: own.node().cpus.count(),
+        partitions: 1,
+        replicas: 1,
+        write_quorum: 1,
+        fingerprint: 0,
+        password: b"",
+    };
+    hello.encode(&mut frames);
+    frames.extend(encode(&ToCore::Join(application.clone())));
+    frames
+}
+
+fn interpret(ending: Ending, step: Step) -> Result<Accepted, Failure> {
+    Err(match ending {
+        Ending::Reply(Reply::Accepted { node, settings, cluster }) if node.is_some() || step == Step::Inquire => {
+            return Ok(Accepted { node, settings, cluster: *cluster });
+        }
+        Ending::Reply(Reply::Later(why)) => Failure::Transient(why),
+        Ending::Rejected(RejectCode::WrongCluster, ..) => {
+            Failure::Final(format!("this is not its listen.peer, or it runs an older release: {NEEDS_UPGRADE}"))
+        }
+        Ending::Reply(Reply::Refused(why)) | Ending::Rejected(.., why) => Failure::Final(why),
+        Ending::Reply(Reply::Accepted { .. }) | Ending::Malformed => Failure::Final(
+            "it does not answer like a peer listener; name its listen.peer, by default port 7600".to_owned(),
+        ),
+        Ending::Closed(reason) => {
+            Failure::Transient(format!("{reason}; is the node running, and is this its listen.peer?"))
+        }
+        Ending::Silent => Failure::Transient("no answer; is the node running, and is this its listen.peer?".to_owned()),
+    })
+}
+
+fn exchange(address: SocketAddr, layer: Option<Box<dyn Layer>>, request: &[u8]) -> Result<Ending, Failure> {
+    let settings = TransportSettings { connections_max: 4, ..TransportSettings::default() };
+    let (mut transport, _) =
+        transport::open(IoChoice::Mio, &settings).map_err(|error| Failure::Final(error.to_string()))?;
+    let reader = FrameReader::new(Stage::Answering, BodyLimits::DEFAULT);
+    let mut exchange = Exchange { outbox: Outbox::new(&settings), layer, request, reader, ending: None };
+    let deadline = clock::now().saturating_add(TIMEOUT);
+    let is_dialled = exchange.outbox.connect(Address::Tcp(address)).is_ok();
+    while is_dialled && exchange.ending.is_none() && clock::now() < deadline {
+        transport.turn(&mut exchange, Wait::Until(Some(deadline)));
+    }
+    Ok(exchange.ending.unwrap_or(Ending::Silent))
+}
+
+impl Handler for Exchange<'_> {
+    fn fetched(&mut self) {}
+
+    fn accepted(&mut self, _: ListenerId, _: ConnId, _: PeerAddr) {}
+
+    fn connected(&mut self, conn: ConnId) {
+        self.layer.take().into_iter().for_each(|layer| self.outbox.add_layer(conn, layer));
+        // If this fails, the exchange times out.
+        let _ = self.outbox.send(conn, self.request);
+    }
+
+    fn received(&mut self, _: ConnId, bytes: &[u8]) {
+        let mut frames = self.reader.frames(bytes);
+        while self.ending.is_none()
+            && let Some(frame) = frames.next()
+        {
+            match frame.map(|frame| frame.body) {
+                Ok(Body::Welcome(_)) => frames.enter(Stage::Core),
+                Ok(Body::Reject(reject)) => {
+                    self.ending = Some(Ending::Rejected(reject.code, reject.ours, reject.text.to_owned()))
+                }
+                Ok(Body::Control(control)) if let Ok(FromCore::Join(reply)) = serde_json::from_str(control.json) => {
+                    self.ending = Some(Ending::Reply(reply));
+                }
+                _ => self.ending = Some(Ending::Malformed),
+            }
+        }
+    }
+
+    fn drained(&mut self, _: ConnId) {}
+
+    fn closed(&mut self, _: ConnId, reason: CloseReason) {
+        self.ending.get_or_insert(Ending::Closed(reason));
+    }
+
+    fn outbox(&mut self) -> &mut Outbox {
+        &mut self.outbox
+    }
+}

@@ -1,0 +1,62 @@
+//! Sends the directory to members that are not connected to the core's leader, since all voters that they know may have left.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_engine::ids::{CpuId, NodeId, ReplicaId};
+use quorate_engine::time::Instant;
+
+use super::ClusterMap;
+use crate::io::transport::{Close, ConnId};
+use crate::protocol::wire::Role;
+use crate::server::context::greeting;
+use crate::server::context::members::Members;
+use crate::server::control::env::Env;
+use crate::server::control::messages::ToCore;
+use crate::server::control::network::Network;
+
+const REMIND_EVERY: Duration = Duration::from_secs(1);
+
+/// The connections of one round. They last until the next, and their input is ignored.
+#[derive(Default)]
+pub(in crate::server::control) struct Reminders {
+    calls: BTreeMap<ConnId, NodeId>,
+    round_at: Instant,
+}
+
+impl Reminders {
+    /// `members` is `None` unless this node is to remind them.
+    pub(in crate::server::control) fn tick(&mut self, env: &Env, net: &mut Network, members: Option<&Members>) {
+        if env.now < self.round_at {
+            return;
+        }
+        self.round_at = env.now.saturating_add(REMIND_EVERY);
+        std::mem::take(&mut self.calls).into_keys().for_each(|conn| net.outbox().close(conn, Close::Now));
+        let Some(members) = members else { return };
+        for (node, _) in members.nodes().filter(|(node, _)| !members.voters().contains(node)) {
+            if !net.peers().any(|peer| peer.node == Some(node))
+                && let Some(address) = members.peer_address(&env.facts, node, None)
+            {
+                self.calls.extend(net.outbox().connect(address).map(|conn| (conn, node)));
+            }
+        }
+    }
+
+    /// Sends the reminder, if `conn` is for one.
+    pub(in crate::server::control) fn handle_connected(
+        &self,
+        env: &Env,
+        net: &mut Network,
+        (conn, own): (ConnId, Option<ReplicaId>),
+        cluster: impl FnOnce() -> Option<ClusterMap>,
+    ) {
+        let Some((node, cluster)) = self.calls.get(&conn).and_then(|node| Some((*node, cluster()?))) else { return };
+        if let Some(layer) = env.shared.security.dial(node) {
+            net.outbox().add_layer(conn, layer);
+        }
+        if let Ok(buffer) = net.outbox().buffer(conn) {
+            greeting::hello(&env.facts, Role::Control, own, CpuId(0)).encode(buffer.as_vec());
+        }
+        net.send(conn, &ToCore::Directory(Box::new(cluster)));
+    }
+}

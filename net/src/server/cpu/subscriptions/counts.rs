@@ -1,0 +1,71 @@
+//! `PUBSUB`: the subscriptions of one node as a message, and the sum of such messages as a reply.
+
+use std::collections::BTreeMap;
+
+use quorate_engine::machine::answer::{Answer, AnswerSink};
+use serde::{Deserialize, Serialize};
+
+use crate::protocol::resp::table::CommandId;
+use crate::protocol::resp::{Args, Encoder};
+use crate::server::context::pubsub::{Channels, Kind};
+
+#[derive(Serialize, Deserialize)]
+enum Query {
+    /// The subscribers of these channels.
+    Subscribers { is_sharded: bool, names: Vec<Vec<u8>> },
+    /// The channels that match.
+    Channels { is_sharded: bool, pattern: Option<Vec<u8>> },
+    /// The number of patterns.
+    Patterns,
+}
+
+pub(crate) fn query(id: CommandId, args: Args<'_>) -> Vec<u8> {
+    let is_sharded = matches!(id, CommandId::PubsubShardchannels | CommandId::PubsubShardnumsub);
+    let query = match id {
+        CommandId::PubsubNumpat => Query::Patterns,
+        CommandId::PubsubNumsub | CommandId::PubsubShardnumsub => {
+            Query::Subscribers { is_sharded, names: args.iter().skip(2).map(<[u8]>::to_vec).collect() }
+        }
+        _ => Query::Channels { is_sharded, pattern: args.get(2).map(<[u8]>::to_vec) },
+    };
+    postcard::to_allocvec(&query).expect("plain data")
+}
+
+/// Answers a query with names and their subscribers on this node.
+pub(crate) fn answer(channels: &Channels, query: &[u8], answer: &mut Vec<u8>) {
+    let kind = |is_sharded| if is_sharded { Kind::Shard } else { Kind::Channel };
+    let (kind, names) = match postcard::from_bytes(query) {
+        Ok(Query::Subscribers { is_sharded, names }) => (kind(is_sharded), names),
+        Ok(Query::Channels { is_sharded, pattern }) => {
+            (kind(is_sharded), channels.names(kind(is_sharded), pattern.as_deref()))
+        }
+        Ok(Query::Patterns) => (Kind::Pattern, channels.names(Kind::Pattern, None)),
+        Err(_) => (Kind::Channel, Vec::new()),
+    };
+    let counts: BTreeMap<&[u8], usize> = names.iter().map(|name| (&name[..], channels.count(kind, name))).collect();
+    AnswerSink::into(answer).bulk(&postcard::to_allocvec(&counts).expect("plain data"));
+}
+
+/// Writes the reply to `query`, from the answers of all nodes.
+pub(crate) fn write(answers: &[&[u8]], query: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
+    let counts_in = |answer: &&[u8]| match Answer::read(answer)? {
+        (Answer::Bulk(bytes), _) => postcard::from_bytes::<BTreeMap<Vec<u8>, u64>>(bytes).ok(),
+        _ => None,
+    };
+    let mut sums: BTreeMap<Vec<u8>, u64> = BTreeMap::new();
+    answers.iter().filter_map(counts_in).flatten().for_each(|(name, count)| *sums.entry(name).or_default() += count);
+    match postcard::from_bytes(query).expect("this CPU has encoded it") {
+        Query::Patterns => out.count(sums.len() as u64),
+        Query::Channels { .. } => {
+            out.array(sums.len());
+            sums.keys().for_each(|name| out.bulk(name));
+        }
+        Query::Subscribers { names, .. } => {
+            out.array(2 * names.len());
+            for name in &names {
+                out.bulk(name);
+                out.count(sums.get(name).copied().unwrap_or(0));
+            }
+        }
+    }
+}
