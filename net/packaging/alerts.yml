@@ -52,6 +52,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Leaders keep failing over. See quorate events."
+      - alert: QuorateNoFailureTolerated
+        expr: quorate_tolerated_failures == 0
+        # Longer than a rolling restart of three nodes.
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster would not survive the failure of a node. See quorate status for the remedy."
       - alert: QuorateReplicaLagging
         expr: quorate_replica_lag_entries > 100000
         for: 5m

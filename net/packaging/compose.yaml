@@ -1,0 +1,41 @@
+# Three nodes. Set CLUSTER_SECRET and CLIENT_PASSWORD, then: docker compose -f net/packaging/compose.yaml up --wait
+# To add a node, copy node3 and its volume.
+name: quorate
+
+x-node: &node
+  image: quorate
+  build: {context: ../.., dockerfile: net/packaging/Containerfile}
+  restart: unless-stopped
+  # A clean stop saves the data, which takes longer the more there is.
+  stop_grace_period: 2m
+  mem_limit: 1g
+  environment:
+    QUORATE_CLUSTER__SECRET: ${CLUSTER_SECRET:?}
+    QUORATE_SECURITY__REQUIREPASS: ${CLIENT_PASSWORD:?}
+    # For `docker compose exec node1 quorate status`.
+    QUORATE_PASSWORD: ${CLIENT_PASSWORD:?}
+  healthcheck:
+    test: [CMD, curl, -fsS, "http://127.0.0.1:7700/readyz"]
+    interval: 5s
+    start_period: 1m
+
+services:
+  node1:
+    <<: *node
+    command: [start, --advertise, node1]
+    volumes: ["node1:/var/lib/quorate"]
+    # For standalone clients. Cluster clients must resolve the nodes' names, so run them in this network.
+    ports: ["127.0.0.1:7400:7400"]
+  node2:
+    <<: *node
+    command: [start, --advertise, node2, --join, "node1:7600"]
+    volumes: ["node2:/var/lib/quorate"]
+  node3:
+    <<: *node
+    command: [start, --advertise, node3, --join, "node1:7600,node2:7600"]
+    volumes: ["node3:/var/lib/quorate"]
+
+volumes:
+  node1:
+  node2:
+  node3:

@@ -1,0 +1,104 @@
+# Three nodes. Put the image where your cluster can pull it, then:
+#   kubectl create secret generic quorate --from-literal=cluster-secret=... --from-literal=client-password=...
+#   kubectl apply -f net/packaging/kubernetes.yaml
+apiVersion: v1
+kind: Service
+metadata:
+  name: quorate-nodes
+spec:
+  clusterIP: None
+  # Nodes must find each other before they are ready.
+  publishNotReadyAddresses: true
+  selector: {app: quorate}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: quorate
+spec:
+  selector: {app: quorate}
+  ports:
+    - {name: resp, port: 7400}
+    - {name: native, port: 7500}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: quorate
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app: quorate}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: quorate
+spec:
+  serviceName: quorate-nodes
+  replicas: 3
+  # After a stop of all nodes, none is ready until a majority runs.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels: {app: quorate}
+  template:
+    metadata:
+      labels: {app: quorate}
+    spec:
+      # The variables of a service named quorate would be read as settings.
+      enableServiceLinks: false
+      # A clean stop saves the data, which takes longer the more there is.
+      terminationGracePeriodSeconds: 120
+      securityContext: {runAsNonRoot: true, fsGroup: 7400, fsGroupChangePolicy: OnRootMismatch}
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {app: quorate}
+      containers:
+        - name: quorate
+          image: quorate
+          imagePullPolicy: IfNotPresent
+          command:
+            - sh
+            - -c
+            # --insecure lets the probes reach the admin listener. The password and the secret still apply.
+            - |
+              domain=quorate-nodes.$NAMESPACE.svc
+              [ "$POD" = "$FOUNDER" ] || set -- --join quorate-0.$domain:7600,quorate-1.$domain:7600,quorate-2.$domain:7600
+              exec quorate start --advertise $POD.$domain --admin 0.0.0.0:7700 --insecure "$@"
+          env:
+            # Empty this once the cluster exists, so that a lost volume cannot found a second one.
+            - {name: FOUNDER, value: quorate-0}
+            - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            - {name: QUORATE_CLUSTER__SECRET, valueFrom: {secretKeyRef: {name: quorate, key: cluster-secret}}}
+            - {name: QUORATE_SECURITY__REQUIREPASS, valueFrom: {secretKeyRef: {name: quorate, key: client-password}}}
+            # For `kubectl exec quorate-0 -- quorate status`.
+            - {name: QUORATE_PASSWORD, valueFrom: {secretKeyRef: {name: quorate, key: client-password}}}
+          resources:
+            requests: {cpu: "1", memory: 1Gi}
+            limits: {memory: 1Gi}
+          # Joining and loading saved data come before the listeners.
+          startupProbe:
+            httpGet: {path: /healthz, port: 7700}
+            periodSeconds: 2
+            failureThreshold: 300
+          livenessProbe:
+            httpGet: {path: /healthz, port: 7700}
+            timeoutSeconds: 3
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /readyz, port: 7700}
+            periodSeconds: 2
+            timeoutSeconds: 3
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/quorate}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 4Gi}
