@@ -145,7 +145,9 @@ fn a_member_of_a_small_cluster_does_not_pass_for_one_of_a_grown_namesake() {
     let (mut small, other) = (Cluster::start(&shape), grown(&shape));
     join(&mut small, 2);
     small.node_mut(2).kill();
-    assert!(failed_start(&mut small, 2, &["--join", &other.control(1)]).contains("belongs to another cluster"));
+    small.node_mut(2).start_with(&["--join", &other.control(1)]);
+    until("it is back in its own cluster", || (small.try_status(2)?.nodes.len() == 2).then_some(()));
+    assert!(small.node(2).log().contains("names a node of another cluster of this name"));
 }
 
 #[test]
