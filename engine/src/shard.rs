@@ -49,7 +49,7 @@ use crate::machine::command::Command;
 use following::Following;
 use long_polls::LongPolls;
 use pending::{Pending, Requester};
-use router::{Effect, Failure, Router, RoutingTable, Task};
+use router::{Effect, Failure, RoutingTable, Task};
 use sink::{Refused, Settled, Sink};
 use versions::Versions;
 use wal::{Batch, Disk, End, Heir, Limits, Log, Mode, Recorder, Recovery, Writer};
@@ -130,7 +130,7 @@ impl<O: Copy> Shard<O> {
         self.pending.perform_versions(&mut self.versions, host);
     }
 
-    /// Handles a read index query or its reply; see [`Router::receive`].
+    /// Handles a read index query or its reply; see [`router::Router::receive`].
     pub fn receive_read_index(&mut self, now: Instant, message: &Command<'_>) -> Option<Command<'_>> {
         self.pending.router.receive(&mut self.engine, now, message)
     }
@@ -324,7 +324,7 @@ impl<O: Copy> Shard<O> {
     }
 
     #[cfg(feature = "testing")]
-    pub(crate) fn router(&self) -> &Router<impl Copy> {
+    pub(crate) fn router(&self) -> &router::Router<impl Copy> {
         &self.pending.router
     }
 }

@@ -3,7 +3,7 @@
 //! Ids and locations are requested through reserved keys of the core, so the log has no new kind of entry.
 //!
 //! # Bounds
-//! [`FORMER_MAX`] earlier addresses per node. Of more than [`APPLICANTS_MAX`] ids that were assigned and never used, the oldest
+//! `FORMER_MAX` earlier addresses per node. Of more than `APPLICANTS_MAX` ids that were assigned and never used, the oldest
 //! is forgotten; its applicant gets another.
 
 use std::collections::BTreeMap;
