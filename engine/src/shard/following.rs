@@ -156,6 +156,11 @@ impl<O: Copy> Shard<O> {
         self.following.watches.is_some() && self.engine.feature_version() >= FeatureVersion::V3
     }
 
+    #[cfg(feature = "testing")]
+    pub(crate) fn is_relayed(&self, group: GroupId) -> bool {
+        self.following.watches.as_ref().is_some_and(|watches| watches.contains(group))
+    }
+
     fn review_following(&mut self) {
         self.engine.follow(!self.following.is_idle() || self.rules.has_sink());
     }

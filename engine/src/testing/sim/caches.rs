@@ -68,7 +68,8 @@ impl Caches {
             let is_visible = applied.map(|id| id.index) <= shard.engine().told(group);
             // An invalidation may wait for the client's next answer.
             let is_reading = self.reads.iter().any(|((reader, _), read)| (reader, read) == (client, key));
-            let is_stale = is_visible && !is_reading && answer.len() > cached.answer_len;
+            // A learner may apply an entry before the leader's relay reports it.
+            let is_stale = is_visible && !is_reading && !shard.is_relayed(group) && answer.len() > cached.answer_len;
             cached.stale_since = is_stale.then(|| cached.stale_since.unwrap_or(now));
             let age = cached.stale_since.map(|since| now.since(since));
             assert!(age <= Some(STALE_MAX), "client {client} still caches an old value of {}", key.escape_ascii());
