@@ -51,7 +51,7 @@ use takeover::release::Tenure;
 pub(crate) use durability::saving::{Description, Marks, SavedGroup};
 pub(crate) use leader::downtime::WallClock;
 pub(crate) use leader::quorums::SharedQuorums;
-pub(crate) use reads::change_feed::read_changes;
+pub(crate) use reads::change_feed::{Scope, read_changes};
 pub(crate) use reads::offers::Offers;
 pub(crate) use reads::read_index::ReadIndex;
 pub(crate) use takeover::cutover::Source;

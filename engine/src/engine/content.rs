@@ -6,7 +6,7 @@ use crate::base::ids::{EntryId, Epoch, GroupId, LogIndex, Slot};
 use crate::base::slots::SlotRange;
 use crate::base::time::Instant;
 use crate::group::changes::{Change, ChangeId, Progress, Untold, Wanted};
-use crate::group::{Offers, Shared};
+use crate::group::{Offers, Scope, Shared};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
 use crate::machine::events::EventCounts;
@@ -18,6 +18,7 @@ use crate::machine::proposed::Effect;
 use crate::machine::snapshot::Damaged;
 use crate::machine::state::State;
 use crate::protocol::entry::Entry;
+use crate::storage::replica::Journal;
 use crate::util::sync::lines::LineReader;
 use crate::util::sync::lines::leased::LeasedReader;
 
@@ -156,7 +157,26 @@ impl Engine {
         visit: impl FnMut(ChangeId, &Change<'_>),
     ) -> Result<Progress, Untold> {
         let position = self.log_position(group).ok_or(Untold::NotHere { group })?;
-        crate::group::read_changes(&self.groups[position], &self.shared.pool, wanted, visit)
+        crate::group::read_changes(&self.groups[position], &self.shared.pool, (wanted, Scope::Keys), visit)
+    }
+
+    /// As [`Engine::changes`], and also visits transitions, and the submissions and outcomes of pending requests.
+    ///
+    /// # Errors
+    /// This replica cannot tell: another one may.
+    pub(crate) fn feed(
+        &self,
+        group: GroupId,
+        wanted: &Wanted,
+        visit: impl FnMut(ChangeId, &Change<'_>),
+    ) -> Result<Progress, Untold> {
+        let position = self.log_position(group).ok_or(Untold::NotHere { group })?;
+        crate::group::read_changes(&self.groups[position], &self.shared.pool, (wanted, Scope::All), visit)
+    }
+
+    /// Returns what the entries in the log of a group did to state machines and pending requests.
+    pub(crate) fn journal(&self, group: GroupId) -> Option<&Journal> {
+        self.log_position(group).map(|position| self.groups[position].journal())
     }
 
     /// Calls `visit` for the committed entries of a group from `from` on, in order, as they lie in the log here, until it has

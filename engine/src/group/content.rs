@@ -12,7 +12,7 @@ use crate::machine::extension::Extension;
 use crate::machine::keys::kv::{Damage, Garbage};
 use crate::machine::state::State;
 use crate::protocol::entry::{Entry, EntryKind};
-use crate::storage::replica::Replica;
+use crate::storage::replica::{Journal, Replica};
 use crate::util::sync::lines::LineReader;
 use crate::util::sync::pool::Pool;
 
@@ -57,9 +57,14 @@ impl Group {
         self.replica.log.first().max(self.replica.effects.unknown().next())
     }
 
-    /// Whether the change feed can resume from `after` without a gap.
-    pub(crate) fn continues(&self, pool: &Pool, after: ChangeId) -> bool {
-        let (log, known) = (&self.replica.log, self.changes_known_from());
+    /// Returns what the applied entries did to state machines and pending requests.
+    pub(crate) fn journal(&self) -> &Journal {
+        self.replica.effects.journal()
+    }
+
+    /// Whether a change feed that is complete from entry `known` on can resume from `after` without a gap.
+    pub(crate) fn continues(&self, pool: &Pool, after: ChangeId, known: LogIndex) -> bool {
+        let log = &self.replica.log;
         if after.proof() == Proof::None {
             let first = if after.rest == u64::MAX { after.index.next() } else { after.index };
             return first.max(self.seeded_at.unwrap_or_default().next()) >= known;

@@ -13,7 +13,7 @@ impl Group {
     /// Gives up its oldest segment.
     pub(crate) fn release_oldest(&mut self, pool: &mut Pool) {
         if self.replica.log.release_oldest(pool, self.replica.releasable()) > 0 {
-            return;
+            return self.replica.effects.trim(&self.replica.log);
         }
         if let Role::Follower(follower) = &mut self.role {
             follower.release_oldest(pool);
@@ -28,5 +28,6 @@ impl Group {
     /// Gives up its log, all of which is applied.
     pub(crate) fn release_all(&mut self, pool: &mut Pool) {
         self.replica.log.release_all(pool);
+        self.replica.effects.trim(&self.replica.log);
     }
 }

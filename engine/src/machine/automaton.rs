@@ -13,9 +13,12 @@
 
 mod module;
 
+use std::borrow::Cow;
+
 use super::answer::AnswerSink;
 use super::command::{Command, Flags, items, push_item};
 use super::leases::lease::{At, shown};
+use super::module::{Details, Effect};
 use super::table::{Record, Table, numbers};
 use crate::base::ids::{EntryId, Epoch, LogIndex, Slot};
 use crate::base::time::LogTime;
@@ -30,6 +33,9 @@ pub const STEPS_MAX: usize = 64;
 pub const TEXT_BYTES_MAX: usize = 256;
 /// The most bytes by which a step makes a machine longer.
 const STEP_BYTES_MAX: usize = 5 * (4 + TEXT_BYTES_MAX) + 32;
+
+/// The name of the change event.
+pub(crate) const TRANSITION: &str = "transition";
 
 /// A state machine subcommand, stored in the command's flags.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -219,6 +225,20 @@ impl<'a> Occurrence<'a> {
         let is_whole = list.next().is_none() && !event.is_empty() && value.is_none_or(f64::is_finite);
         is_whole.then_some(Self { event, value, at_ns })
     }
+
+    /// Returns the event of a command that applies one.
+    fn of(apply: &Command<'a>) -> Option<Self> {
+        let stated = Self::read(apply.value)?;
+        Some(if apply.flags == APPLY_STAMPED { Self { at_ns: apply.time, ..stated } } else { stated })
+    }
+
+    /// Returns what it adds to the change event of a transition.
+    fn details(&self) -> Details<'a> {
+        let mut details = vec![("trigger", Cow::Borrowed(self.event))];
+        details.extend(self.value.map(|value| ("input", value.to_string().into_bytes().into())));
+        details.push(("at_ns", self.at_ns.to_string().into_bytes().into()));
+        details
+    }
 }
 
 /// A machine of a user.
@@ -259,13 +279,23 @@ impl Record for Automaton {
     }
 }
 
-/// Applies a command. Returns the message to publish if there was a transition.
-fn apply(
-    machines: &mut Table<Automaton>,
-    at: At,
-    command: &Command<'_>,
-    answer: &mut AnswerSink<'_>,
-) -> Option<Vec<u8>> {
+/// How a transition is announced.
+struct Moved {
+    /// For subscribers.
+    message: Vec<u8>,
+    effect: Effect,
+}
+
+impl Moved {
+    fn by(rule: &Rule<'_>) -> Self {
+        let action = (!rule.action.is_empty()).then_some(("action", rule.action));
+        let effect = Effect::new(TRANSITION, [("from", rule.from), ("to", rule.to)].into_iter().chain(action));
+        Self { message: [rule.from, rule.to, rule.event, rule.action].join(&b' '), effect }
+    }
+}
+
+/// Applies a command. Returns the transition, if there was one.
+fn apply(machines: &mut Table<Automaton>, at: At, command: &Command<'_>, answer: &mut AnswerSink<'_>) -> Option<Moved> {
     if command.flags.0 == MachineVerb::Delete as u8 {
         answer.int(i64::from(machines.change(at.slot, command.key, Option::take).is_some()));
         return None;
@@ -278,13 +308,10 @@ fn apply(
         define(machines, at, command, answer);
         return None;
     }
-    let Some(mut occurrence) = Occurrence::read(command.value) else {
+    let Some(occurrence) = Occurrence::of(command) else {
         answer.error("ERR this is no event");
         return None;
     };
-    if command.flags == APPLY_STAMPED {
-        occurrence.at_ns = command.time;
-    }
     machines.change(at.slot, command.key, |machine| match machine {
         None => {
             answer.error_with(|| format!("ERR there is no machine {}; SM.DEFINE makes one", shown(command.key)));
@@ -318,7 +345,7 @@ fn define(machines: &mut Table<Automaton>, at: At, command: &Command<'_>, answer
 
 impl Automaton {
     /// Takes the step that an event asks for, if the table has one.
-    fn take(&mut self, at: At, occurrence: &Occurrence<'_>, answer: &mut AnswerSink<'_>) -> Option<Vec<u8>> {
+    fn take(&mut self, at: At, occurrence: &Occurrence<'_>, answer: &mut AnswerSink<'_>) -> Option<Moved> {
         let chart = Chart::read(&self.chart).expect("I1: read before it was kept");
         let mut taken = None;
         for (rule, count) in chart.rules().zip(&mut self.counts) {
@@ -338,7 +365,7 @@ impl Automaton {
         for number in [at.id.epoch.0, at.id.index.0, occurrence.at_ns.cast_unsigned()] {
             step.extend_from_slice(&number.to_le_bytes());
         }
-        let said = [rule.from, rule.to, rule.event, rule.action].join(&b' ');
+        let moved = Moved::by(&rule);
         answer_state(rule.to, Some(rule.action), answer);
         let to = rule.to.into();
         if self.steps.len() >= STEPS_MAX {
@@ -347,7 +374,7 @@ impl Automaton {
         self.steps.push(step.into());
         self.state = to;
         self.counts.fill(0);
-        Some(said)
+        Some(moved)
     }
 }
 

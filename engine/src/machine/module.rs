@@ -7,9 +7,12 @@
 //! stored: caches, sinks and change streams learn of a changed key from the entry's bytes, so the leader must later append
 //! an entry that names the write.
 
+mod effect;
+
 use core::any::Any;
 use core::fmt::Debug;
 use core::panic::{RefUnwindSafe, UnwindSafe};
+use std::sync::Arc;
 
 use super::answer::AnswerSink;
 use super::command::Command;
@@ -21,6 +24,8 @@ use crate::base::ids::Slot;
 use crate::base::slots::SlotRange;
 use crate::base::time::LogTime;
 use crate::util::lazy_box::LazyBox;
+
+pub(crate) use effect::{Details, Effect};
 
 /// A family's records in one group.
 ///
@@ -72,6 +77,7 @@ pub(super) struct Context<'a> {
     pub(super) clock: KeyClock,
     pub(super) news: &'a mut LazyBox<Vec<News>>,
     pub(super) notices: &'a mut Vec<Notice>,
+    pub(super) effect: &'a mut Option<Arc<Effect>>,
 }
 
 impl Context<'_> {
@@ -90,6 +96,11 @@ impl Context<'_> {
     /// other module uses.
     pub(super) fn wake(&mut self, key: &[u8], topic: Option<Vec<u8>>) {
         self.notices.push(Notice::Wake { key: key.to_vec(), topic });
+    }
+
+    /// Makes the entry an event of the change feed, on every replica. An entry has at most one, and then changes no key.
+    pub(super) fn record(&mut self, effect: Effect) {
+        *self.effect = Some(Arc::new(effect));
     }
 
     /// Publishes a pub/sub message, at most once: only the leader sends it.

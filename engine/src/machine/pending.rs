@@ -23,9 +23,12 @@
 
 mod module;
 
+use std::borrow::Cow;
+
 use super::answer::AnswerSink;
 use super::command::{Command, Op, items, push_item};
 use super::leases::lease::{At, NAME_BYTES_MAX, shown};
+use super::module::{Details, Effect};
 use super::table::{Record, Table, numbers};
 use crate::base::ids::{EntryId, Epoch, LogIndex, Slot};
 use crate::base::time::LogTime;
@@ -38,6 +41,8 @@ pub const WAITING_PER_SLOT_MAX: usize = 100_000;
 pub const PARTIES_MAX: usize = 64;
 /// Longest request id, in bytes.
 pub const PENDING_ID_BYTES_MAX: usize = 128;
+/// Longest payload that the change event of a submission carries, in bytes.
+const EVENT_PAYLOAD_BYTES_MAX: usize = 4096;
 
 /// A write subcommand for pending requests. The numbers are part of the log and wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -227,6 +232,19 @@ fn name_in(command: &Command<'_>) -> Option<Vec<u8>> {
     Some(name_of(command.key, id))
 }
 
+/// Returns what a command adds to the change event of a submission or an outcome.
+fn details_of<'a>(command: &Command<'a>) -> Details<'a> {
+    let (id, terms) = match PendingVerb::of(command) {
+        Some(PendingVerb::Submit) => (items(command.value).next(), Terms::read(command.value)),
+        Some(PendingVerb::Confirm) => (items(command.value).next(), None),
+        Some(PendingVerb::End) => (command.value.get(4 + command.key.len()..), None),
+        Some(PendingVerb::Cancel) | None => (Some(command.value), None),
+    };
+    let payload = terms.map(|terms| terms.payload).filter(|payload| payload.len() <= EVENT_PAYLOAD_BYTES_MAX);
+    let details = [("request", id), ("payload", payload)].into_iter();
+    details.filter_map(|(name, value)| Some((name, Cow::Borrowed(value?)))).collect()
+}
+
 /// A request that waits, or has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Pending {
@@ -266,6 +284,16 @@ impl Outcome {
             Self::Discrepancy => "DISCREPANCY",
             Self::Expired => "EXPIRED",
             Self::Cancelled => "CANCELLED",
+        }
+    }
+
+    fn event(self) -> &'static str {
+        match self {
+            Self::Approved => "waitlist.approved",
+            Self::Rejected => "waitlist.rejected",
+            Self::Discrepancy => "waitlist.discrepancy",
+            Self::Expired => "waitlist.expired",
+            Self::Cancelled => "waitlist.cancelled",
         }
     }
 }
@@ -345,7 +373,7 @@ fn is_valid(command: &Command<'_>) -> bool {
     }
 }
 
-/// Applies a command, and returns the request's id if that finished it.
+/// Applies a command, and returns the request's id if that created or finished it.
 fn apply<'a>(
     waiting: &mut Table<Pending>,
     at: At,
@@ -354,8 +382,9 @@ fn apply<'a>(
 ) -> Option<&'a [u8]> {
     match PendingVerb::of(command) {
         Some(PendingVerb::Submit) => {
+            let len_before = waiting.len_of(at.slot);
             submit(waiting, at, command, answer);
-            None
+            items(command.value).next().filter(|_| waiting.len_of(at.slot) > len_before)
         }
         Some(PendingVerb::Confirm) => match Said::read(command.value) {
             Some(said) => confirm(waiting, at, command.key, &said, answer).then_some(said.id),
@@ -552,6 +581,13 @@ impl Pending {
 
     fn word(&self) -> &'static str {
         self.ended.as_ref().map_or("PENDING", |ended| ended.outcome.word())
+    }
+
+    /// Returns the effect of the entry that created or finished the request.
+    fn effect(&self) -> Effect {
+        let event = self.ended.as_ref().map_or("waitlist.submitted", |ended| ended.outcome.event());
+        let (have, need) = (self.have().to_string(), self.terms().need.to_string());
+        Effect::new(event, [("have", have.as_bytes()), ("need", need.as_bytes())])
     }
 
     /// Answers a map that summarizes the request's state.

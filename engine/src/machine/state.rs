@@ -17,6 +17,7 @@ mod parts;
 use core::any::Any;
 use core::hash::{Hash, Hasher};
 use core::time::Duration;
+use std::sync::Arc;
 
 use super::answer::AnswerSink;
 use super::carried::Carried;
@@ -34,7 +35,7 @@ use super::keys::strings;
 use super::leases::lease::{self, At};
 use super::leases::renewals::Renewals;
 use super::leases::{Leases, staged};
-use super::module::{Context, Notice};
+use super::module::{Context, Effect, Notice};
 use super::proposed::{self, ACCEPTED, Proposed};
 use super::registry::{Modules, Target, family_of};
 use super::table::{AnyTable, Changed, Table};
@@ -71,6 +72,8 @@ pub struct State {
     /// Notifications from the most recently applied entries.
     news: LazyBox<Vec<News>>,
     notices: LazyBox<Vec<Notice>>,
+    /// Of the last entry applied, until it is taken.
+    effect: Option<Arc<Effect>>,
     scratch: LazyBox<Vec<u8>>,
 }
 
@@ -100,6 +103,7 @@ impl State {
             lines: None,
             news: LazyBox::default(),
             notices: LazyBox::default(),
+            effect: None,
             scratch: LazyBox::default(),
         }
     }
@@ -198,6 +202,11 @@ impl State {
         self.news.existing_mut().map(core::mem::take).unwrap_or_default()
     }
 
+    /// Takes what the last entry did to a state machine or a pending request.
+    pub(crate) fn take_effect(&mut self) -> Option<Arc<Effect>> {
+        self.effect.take()
+    }
+
     /// Returns what the last flush has left to free.
     #[inline]
     pub(crate) fn garbage_mut(&mut self) -> &mut Garbage {
@@ -218,6 +227,7 @@ impl State {
     pub fn forget_news(&mut self) {
         self.news.reset();
         self.notices.reset();
+        self.effect = None;
     }
 
     /// Returns whether the holder named in `command` already has the lease, or `None` if the lease is free.
@@ -369,8 +379,8 @@ impl State {
         match if command.op.is_write() { family_of(command).target } else { Target::Keys } {
             Target::Keys => self.kv.apply_in(at.slot, self.key_clock.moment(at.time), command, answer),
             Target::Module(_) => {
-                let Self { kv, leases, key_clock, news, notices, modules, .. } = self;
-                let mut context = Context { at, kv, leases: &leases.table, clock: *key_clock, news, notices };
+                let Self { kv, leases, key_clock, news, notices, effect, modules, .. } = self;
+                let mut context = Context { at, kv, leases: &leases.table, clock: *key_clock, news, notices, effect };
                 modules.apply(&mut context, command, answer);
             }
             Target::Leases => {

@@ -8,7 +8,7 @@ use crate::base::ids::{EntryId, Epoch, GroupId, LogIndex};
 use crate::base::slots::SlotRange;
 use crate::engine::Engine;
 use crate::group::changes::{ChangeId, State, Untold, Wanted, event_of};
-use crate::machine::command::Change;
+use crate::machine::command::{Change, Command};
 
 /// A change that clients may have to be told of.
 #[derive(Clone, Copy, Debug)]
@@ -142,7 +142,9 @@ pub(super) fn read(
     report: &mut dyn FnMut(&Changed<'_>),
 ) -> Option<(LogIndex, LogIndex)> {
     let last = engine.told(group).unwrap_or_default().min(LogIndex(after.0.saturating_add(count)));
-    let commit = engine.read_log(group, LogIndex(after.0.saturating_add(1)), |entry| {
+    let first = LogIndex(after.0.saturating_add(1));
+    let mut effects = engine.journal(group).into_iter().flat_map(|journal| journal.starting_at(first)).peekable();
+    let commit = engine.read_log(group, first, |entry| {
         if entry.id().index > last {
             return ControlFlow::Break(());
         }
@@ -157,6 +159,11 @@ pub(super) fn read(
                 report(&Changed { slots, key, at: (group, entry.id()), event: event_of(write) });
             });
         });
+        if effects.next_if(|(index, _)| *index == entry.id().index).is_some() {
+            // No key has changed, so this is neither an invalidation nor a keyspace event.
+            let key = Command::decode(entry.body()).ok().map(|command| command.executed().key);
+            report(&Changed { slots: slot, key, ..Changed::wakeup(table, group) });
+        }
         ControlFlow::Continue(())
     });
     commit.ok().map(|commit| (last.min(commit).max(after), commit))

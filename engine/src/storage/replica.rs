@@ -11,6 +11,7 @@
 //! at the same index.
 
 mod effects;
+mod journal;
 mod stopwatch;
 mod watches;
 
@@ -33,6 +34,7 @@ use crate::util::lazy_box::LazyBox;
 use crate::util::sync::pool::Pool;
 
 use effects::Effects;
+pub(crate) use journal::Journal;
 use stopwatch::Stopwatch;
 
 /// Entries that a read looks at for one that changes what it asks for.
@@ -239,6 +241,9 @@ impl Replica {
                 apply(&mut self.state, &entry);
                 if self.state.change_count() == before {
                     self.effects.note_idle(entry.id().index, self.log.first());
+                    if let Some(effect) = self.state.take_effect() {
+                        self.effects.record(entry.id().index, effect, &self.log);
+                    }
                 } else if !self.state.idle_writes().is_empty() {
                     self.effects.note_idle_writes(entry.id().index, self.state.idle_writes(), self.log.first());
                 }

@@ -8,6 +8,7 @@
 
 mod control;
 mod cutovers;
+mod effects;
 mod quorums;
 mod stops;
 mod words;

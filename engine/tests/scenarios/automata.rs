@@ -1,11 +1,13 @@
 //! Stories of state machines that users define.
 
+use quorate_engine::changes::{ChangeId, State, Wanted};
 use quorate_engine::config::Config;
 use quorate_engine::machine::automaton::{Chart, MachineVerb, Occurrence, Rule};
+use quorate_engine::machine::carried::Carried;
 use quorate_engine::machine::command::{Command, Flags, Op};
 use quorate_engine::testing::cluster::Cluster;
 
-use crate::support::{A, B, C, G};
+use crate::support::{A, B, C, G, set, three};
 
 const NONE: Rule<'static> =
     Rule { from: b"running", event: b"", to: b"", action: b"", above: None, below: None, count: 0 };
@@ -102,4 +104,75 @@ fn a_new_table_has_to_know_the_state_that_the_machine_is_in() {
     assert_eq!(say(&mut cluster, "reset", None), "{state: running, moved: 1, action: }");
     assert_eq!(define(&mut cluster, &without), "OK");
     assert_eq!(say(&mut cluster, "x", None), "{state: y, moved: 1, action: }");
+}
+
+#[test]
+fn every_replica_reports_transitions_in_order_with_key_changes() {
+    let mut cluster = three();
+    define(&mut cluster, &rules());
+    say(&mut cluster, "temperature", Some(80.0));
+    say(&mut cluster, "temperature", Some(95.5));
+    cluster.submit(set(b"k", b"v"));
+    say(&mut cluster, "reset", None);
+    cluster.run_for(10);
+    let expected = [
+        "transition m1 from=running to=shutdown action=page trigger=temperature input=95.5 at_ns=7",
+        "set k value=v",
+        "transition m1 from=shutdown to=running trigger=reset at_ns=7",
+    ];
+    for node in [A, B, C] {
+        assert_eq!(cluster.changes_and_effects(node, G, &mut ChangeId::START.clone()).0, expected);
+        let mut events = Vec::new();
+        cluster.engine(node).changes(G, &Wanted::behind(ChangeId::START), |_, it| events.push(it.event)).unwrap();
+        assert_eq!(events, ["set"], "change streams have only keys");
+    }
+}
+
+#[test]
+fn a_retried_event_is_one_transition_across_a_failover() {
+    let mut cluster = three();
+    define(&mut cluster, &packed(&[Rule { event: b"tick", to: b"running", ..NONE }]));
+    let session = cluster.submit(Command::new(Op::SessionTime, b"m1"));
+    cluster.settle();
+    let id = format!("{}:1", cluster.told(session));
+    let (mut value, mut apply) = (Vec::new(), Vec::new());
+    Occurrence { event: b"tick", value: None, at_ns: 7 }.encode(&mut value);
+    Command { flags: Flags(MachineVerb::Apply as u8), value: &value, ..Command::new(Op::Machine, b"m1") }
+        .encode_into(&mut apply);
+    let mut after = ChangeId::START;
+    for (leader, next, transitions) in [(A, B, 1), (B, C, 0)] {
+        let token = cluster.submit(Carried { fence: None, request: Some(id.as_bytes()) }.around(&apply));
+        cluster.run_for(10);
+        assert_eq!(cluster.told(token), "{state: running, moved: 1, action: }");
+        let expected = vec!["transition m1 from=running to=running trigger=tick at_ns=7".to_owned(); transitions];
+        assert_eq!(cluster.changes_and_effects(leader, G, &mut after), (expected, State::AtEnd));
+        cluster.take_over(G, next);
+        cluster.run_for(300);
+    }
+}
+
+#[test]
+fn a_reader_behind_the_log_or_a_snapshot_learns_that_it_lost_transitions() {
+    let limits = Config { key_bytes_max: 64, value_bytes_max: 128, ..Config::default() };
+    let mut cluster =
+        Cluster::start_with_core(3, 1, 3, 2, Config { segment_bytes: 1024, log_bytes: 16 << 10, ..limits });
+    cluster.settle();
+    assert_eq!(define(&mut cluster, &packed(&[Rule { event: b"tick", to: b"running", ..NONE }])), "OK");
+    cluster.isolate(C);
+    let mut keeps_up = ChangeId::START;
+    for _ in 0..300 {
+        say(&mut cluster, "tick", None);
+        assert_eq!(cluster.changes_and_effects(A, G, &mut keeps_up).0.len(), 1);
+    }
+    cluster.heal();
+    cluster.run_for(1000);
+    let mut positions = [ChangeId::START; 3];
+    for (node, after) in [A, B, C].into_iter().zip(&mut positions) {
+        assert_eq!(cluster.changes_and_effects(node, G, after), (Vec::new(), State::Lost));
+    }
+    say(&mut cluster, "tick", None);
+    cluster.run_for(10);
+    for (node, after) in [A, B, C].into_iter().zip(&mut positions) {
+        assert_eq!(cluster.changes_and_effects(node, G, after).0.len(), 1);
+    }
 }

@@ -1,5 +1,6 @@
 //! Stories of business requests that wait for others to confirm them.
 
+use quorate_engine::changes::ChangeId;
 use quorate_engine::machine::command::{Command, Flags, Op, push_item};
 use quorate_engine::machine::pending::{PendingQuestion, PendingVerb, Said, Terms, WAITING_PER_SLOT_MAX};
 use quorate_engine::output::Token;
@@ -312,4 +313,42 @@ fn rwl_7_what_requests_took_is_given_back_when_they_have_ended() {
     cluster.run_for(2_000);
     assert_eq!(used(&cluster), before);
     cluster.check();
+}
+
+#[test]
+fn every_replica_reports_each_submission_and_outcome_once() {
+    let mut cluster = three();
+    for id in ["ok", "no", "odd", "off", "late", "ok"] {
+        submit_with(&mut cluster, id, 200, 2, "a b", "", "price");
+    }
+    for (id, by, refusal, fields) in [
+        ("ok", "a", None, "price 1"),
+        ("ok", "b", None, "price 1"),
+        ("ok", "b", None, "price 1"),
+        ("no", "a", Some("why"), ""),
+        ("no", "b", None, "price 1"),
+        ("odd", "a", None, "price 1"),
+        ("odd", "b", None, "price 2"),
+    ] {
+        say(&mut cluster, id, by, refusal, fields);
+    }
+    for _ in 0..2 {
+        let flags = Flags(PendingVerb::Cancel as u8);
+        cluster.submit(Command { flags, value: b"off", ..Command::new(Op::Pending, KEY) });
+    }
+    // Long enough for all of them to be forgotten, which is no event.
+    cluster.run_for(1500);
+    let submitted = ["ok", "no", "odd", "off", "late"]
+        .map(|id| format!("waitlist.submitted {{T1}} have=0 need=2 request={id} payload=100 ACME at 100"));
+    let outcomes = [
+        "waitlist.approved {T1} have=2 need=2 request=ok",
+        "waitlist.rejected {T1} have=0 need=2 request=no",
+        "waitlist.discrepancy {T1} have=2 need=2 request=odd",
+        "waitlist.cancelled {T1} have=0 need=2 request=off",
+        "waitlist.expired {T1} have=0 need=2 request=late",
+    ];
+    for node in [A, B, C] {
+        let (events, _) = cluster.changes_and_effects(node, G, &mut ChangeId::START.clone());
+        assert_eq!(events, [submitted.clone(), outcomes.map(str::to_owned)].concat());
+    }
 }

@@ -2,10 +2,12 @@
 
 use core::ops::ControlFlow;
 
+use crate::base::ids::LogIndex;
 use crate::base::planted;
 use crate::group::Group;
 use crate::group::changes::{COUNT_MAX, Change, ChangeId, Progress, State, Untold, Wanted, visit_changes};
 use crate::machine::command::Command;
+use crate::machine::module::Effect;
 use crate::protocol::entry::Entry;
 use crate::util::sync::pool::Pool;
 
@@ -14,17 +16,27 @@ const ENTRIES_MAX: u64 = 4096;
 /// A request for up to this many groups gets the full limits for each.
 const SHARED_BY: u64 = 8;
 
+/// Which changes a reader gets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Scope {
+    Keys,
+    /// Also those of state machines and pending requests.
+    All,
+}
+
 /// Calls `visit` for each matching change of a group, in order.
 pub(crate) fn read_changes(
     group: &Group,
     pool: &Pool,
-    wanted: &Wanted,
+    (wanted, scope): (&Wanted, Scope),
     visit: impl FnMut(ChangeId, &Change<'_>),
 ) -> Result<Progress, Untold> {
     let copying = Untold::Copying { group: group.id() };
     let is_whole = group.whole_state().is_some() || group.has_complete_log();
     let last = group.last_change(pool).filter(|_| is_whole).ok_or(copying)?;
-    let (applied, after, known) = (group.visible_index(), wanted.after, group.changes_known_from());
+    let journal = (scope == Scope::All).then(|| group.journal());
+    let known = group.changes_known_from().max(journal.map_or(LogIndex(0), |journal| journal.lost_through().next()));
+    let (applied, after) = (group.visible_index(), wanted.after);
     if after != ChangeId::END && after.seen() > applied {
         return Err(Untold::Ahead { group: group.id(), after, applied });
     }
@@ -32,17 +44,19 @@ pub(crate) fn read_changes(
         return Ok(Progress { after: last, state: State::AtEnd });
     }
     // Planted bug 43: any id will do.
-    if !(wanted.takes_what_is_left || group.continues(pool, after) || planted::is(43)) {
+    if !(wanted.takes_what_is_left || group.continues(pool, after, known) || planted::is(43)) {
         return Ok(Progress { after: last, state: State::Lost });
     }
     let mut scan = Scan { wanted, after, state: State::AtEnd, scanned: 0, count: 0, bytes: 0, visit };
     // `known` is never before the start of the log.
     let from = after.index.max(known);
+    let mut effects = journal.into_iter().flat_map(|journal| journal.starting_at(from)).peekable();
     let read = group.read_log(pool, from, |entry| {
         if entry.id().index > applied {
             return ControlFlow::Break(());
         }
-        scan.visit_entry(entry, group)
+        let effect = effects.next_if(|(index, _)| *index == entry.id().index);
+        scan.visit_entry(entry, group, effect.map(|(_, effect)| effect))
     });
     read.expect("whatever is known stands in the log");
     Ok(Progress { after: scan.after, state: scan.state })
@@ -59,7 +73,7 @@ struct Scan<'a, V> {
 }
 
 impl<V: FnMut(ChangeId, &Change<'_>)> Scan<'_, V> {
-    fn visit_entry(&mut self, entry: &Entry<'_>, group: &Group) -> ControlFlow<()> {
+    fn visit_entry(&mut self, entry: &Entry<'_>, group: &Group, effect: Option<&Effect>) -> ControlFlow<()> {
         if entry.id().index > self.wanted.through.index {
             return ControlFlow::Break(());
         }
@@ -69,7 +83,13 @@ impl<V: FnMut(ChangeId, &Change<'_>)> Scan<'_, V> {
         }
         self.scanned += 1;
         let mut number = 0;
-        group.visit_writes(entry, |write| self.visit_write(entry, write, &mut number));
+        group
+            .visit_writes(entry, |write| visit_changes(write, |change| self.visit_change(entry, &change, &mut number)));
+        if let Some(effect) = effect {
+            let command = Command::decode(entry.body()).expect("entries hold checked commands").executed();
+            let change = Change { event: effect.event(), key: Some(command.key), details: effect.details(&command) };
+            self.visit_change(entry, &change, &mut number);
+        }
         if self.state == State::BrokenOff {
             return ControlFlow::Break(());
         }
@@ -86,24 +106,22 @@ impl<V: FnMut(ChangeId, &Change<'_>)> Scan<'_, V> {
     }
 
     /// `number` counts the changes of the entry.
-    fn visit_write(&mut self, entry: &Entry<'_>, write: &Command<'_>, number: &mut u64) {
-        visit_changes(write, |change| {
-            *number += 1;
-            let id = ChangeId::new(entry, *number);
-            let is_meant = change.key.is_none_or(|key| key.starts_with(&self.wanted.prefix));
-            if id <= self.wanted.after || id > self.wanted.through || !is_meant {
-                return;
-            }
-            if self.is_full() {
-                // Planted bug 44: a reader that resumes here misses the rest of the entry.
-                self.after = if planted::is(44) { ChangeId::behind(entry) } else { self.after };
-                self.state = State::BrokenOff;
-                return;
-            }
-            self.count += 1;
-            self.bytes += change.len_bytes() as u64;
-            self.after = id;
-            (self.visit)(id, &change);
-        });
+    fn visit_change(&mut self, entry: &Entry<'_>, change: &Change<'_>, number: &mut u64) {
+        *number += 1;
+        let id = ChangeId::new(entry, *number);
+        let is_meant = change.key.is_none_or(|key| key.starts_with(&self.wanted.prefix));
+        if id <= self.wanted.after || id > self.wanted.through || !is_meant {
+            return;
+        }
+        if self.is_full() {
+            // Planted bug 44: a reader that resumes here misses the rest of the entry.
+            self.after = if planted::is(44) { ChangeId::behind(entry) } else { self.after };
+            self.state = State::BrokenOff;
+            return;
+        }
+        self.count += 1;
+        self.bytes += change.len_bytes() as u64;
+        self.after = id;
+        (self.visit)(id, change);
     }
 }

@@ -1,6 +1,6 @@
 //! The descriptors of the state machine commands, and their module.
 
-use super::{Automaton, Chart, MachineVerb, Occurrence, STEP_BYTES_MAX};
+use super::{Automaton, Chart, MachineVerb, Moved, Occurrence, STEP_BYTES_MAX};
 use crate::base::feature::FeatureVersion;
 use crate::base::slots::slot_of;
 use crate::base::time::LogTime;
@@ -42,6 +42,7 @@ const APPLY: Descriptor = Descriptor {
     right: Right::Both,
     fencing: Fencing::Required,
     is_valid: Some(|apply| Occurrence::read(apply.value).is_some()),
+    records: |apply, emit| emit(Some(apply.key), Occurrence::of(apply).map_or(Vec::new(), |event| event.details())),
     ..Descriptor::write("sm.apply", Keys::Name, |apply| record_bytes(apply) + STEP_BYTES_MAX)
 };
 
@@ -59,8 +60,9 @@ impl ModuleState for Automata {
     }
 
     fn apply(&mut self, context: &mut Context<'_>, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
-        if let Some(step) = super::apply(self, context.at, command, answer) {
-            context.news.push(News::Moved { machine: command.key.to_vec(), step });
+        if let Some(Moved { message, effect }) = super::apply(self, context.at, command, answer) {
+            context.news.push(News::Moved { machine: command.key.to_vec(), step: message });
+            context.record(effect);
         }
     }
 

@@ -36,6 +36,7 @@ pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Des
 const SUBMIT: Descriptor = Descriptor {
     right: Right::Both,
     is_valid: Some(super::is_valid),
+    records: |command, emit| emit(Some(command.key), super::details_of(command)),
     ..Descriptor::write("waitlist.submit", Keys::Name, record_bytes)
 };
 
@@ -63,8 +64,11 @@ impl ModuleState for WaitingList {
     }
 
     fn apply(&mut self, context: &mut Context<'_>, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
-        if let Some(ended) = super::apply(self, context.at, command, answer) {
-            context.wake(command.key, Some(topic(ended)));
+        let Some(id) = super::apply(self, context.at, command, answer) else { return };
+        let pending = self.get(context.at.slot, &super::name_of(command.key, id)).expect("it was just changed");
+        context.record(pending.effect());
+        if pending.ended.is_some() {
+            context.wake(command.key, Some(topic(id)));
         }
     }
 

@@ -3,12 +3,16 @@
 //! The log holds commands, but change feeds need their effects, which each replica learns when it applies them.
 //!
 //! # Bounds
-//! 8 bytes for each such entry that is in the log, and 16 for each such write in a transaction.
+//! 8 bytes for each such entry that is in the log, and 16 for each such write in a transaction. The [`Journal`] has its own.
 
 use core::hash::{Hash, Hasher};
 use std::collections::VecDeque;
+use std::sync::Arc;
 
+use super::journal::Journal;
 use crate::base::ids::LogIndex;
+use crate::machine::module::Effect;
+use crate::storage::log::Log;
 use crate::util::lazy_box::LazyBox;
 
 /// The applied entries and transaction writes that changed no key.
@@ -20,6 +24,7 @@ pub(crate) struct Effects {
     idle: LazyBox<VecDeque<LogIndex>>,
     /// Entry and position of the writes that changed nothing, in transactions that changed something.
     idle_writes: LazyBox<VecDeque<(LogIndex, usize)>>,
+    journal: LazyBox<Journal>,
 }
 
 /// Equal logs have equal effects.
@@ -48,6 +53,21 @@ impl Effects {
         self.idle_writes.extend(positions.iter().map(|position| (index, *position)));
     }
 
+    /// Records what the last entry applied did to a state machine or a pending request.
+    #[cold]
+    pub(crate) fn record(&mut self, index: LogIndex, effect: Arc<Effect>, log: &Log) {
+        self.journal.record(index, effect, log);
+    }
+
+    /// Frees what is known of entries that have left the log.
+    pub(crate) fn trim(&mut self, log: &Log) {
+        self.journal.existing_mut().into_iter().for_each(|journal| journal.trim(log));
+    }
+
+    pub(crate) fn journal(&self) -> &Journal {
+        &self.journal
+    }
+
     /// Whether the write at `position` of a transaction is known to have changed nothing.
     pub(crate) fn is_idle_write(&self, index: LogIndex, position: usize) -> bool {
         self.idle_writes.binary_search(&(index, position)).is_ok()
@@ -57,6 +77,7 @@ impl Effects {
     pub(crate) fn forget_through(&mut self, last: LogIndex) {
         self.idle.clear();
         self.idle_writes.clear();
+        self.journal = LazyBox::default();
         self.unknown = last;
     }
 

@@ -124,6 +124,24 @@ impl Sim {
             let told: Copy = watcher.copy.into_iter().filter(is_meant).collect();
             let held: Copy = copy_of(engine, group).into_iter().filter(is_meant).collect();
             assert_eq!(told, held, "what was told of group {group} does not come to what it holds");
+            self.check_effects(group);
+        }
+    }
+
+    /// Checks that all replicas have recorded the same effects for the entries that they share.
+    fn check_effects(&self, group: GroupId) {
+        let engines = self.nodes.values().filter_map(|node| node.engine());
+        let journals: Vec<_> = engines
+            .filter_map(|engine| {
+                let (journal, applied) = (engine.journal(group)?, engine.applied(group)?);
+                Some((journal, journal.starting_at(journal.lost_through()).next()?.0..=applied.index))
+            })
+            .collect();
+        for ((one, one_range), (other, other_range)) in journals.iter().zip(journals.iter().skip(1)) {
+            let (first, last) = (*one_range.start().max(other_range.start()), *one_range.end().min(other_range.end()));
+            let [one, other] = [one, other]
+                .map(|journal| journal.starting_at(first).take_while(|(index, _)| *index <= last).collect::<Vec<_>>());
+            assert_eq!(one, other, "replicas of group {group} have recorded different effects");
         }
     }
 }

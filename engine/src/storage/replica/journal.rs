@@ -1,0 +1,115 @@
+//! Remembers the effects that applied entries had on state machines and pending requests, while the log holds the entries.
+//!
+//! # Invariants
+//! I1. Every entry in the log after `lost_through` that had an effect is in `entries`.
+//!
+//! # Bounds
+//! Half the size of the group's log, plus [`SPARE_BYTES`]. An entry counts half as much as the shortest command takes in the log,
+//! and equal effects are stored once. Only many distinct, long effects reach the limit. The oldest are then dropped, and their
+//! readers are told.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use crate::base::ids::LogIndex;
+use crate::machine::module::Effect;
+use crate::storage::log::Log;
+use crate::util::lazy_box::Empty;
+
+/// Includes the unused capacity of the queue.
+const ENTRY_BYTES: usize = 2 * size_of::<(LogIndex, Arc<Effect>)>();
+/// Enough for every rule of the largest state machine.
+const SPARE_BYTES: usize = 320 << 10;
+
+/// The effects of one replica's entries.
+#[derive(Debug, Default)]
+pub(crate) struct Journal {
+    /// Ascending.
+    entries: VecDeque<(LogIndex, Arc<Effect>)>,
+    distinct: BTreeSet<Arc<Effect>>,
+    bytes: usize,
+    /// The last entry whose effect was dropped.
+    lost_through: LogIndex,
+}
+
+impl Empty for Journal {
+    const EMPTY: &'static Self =
+        &Self { entries: VecDeque::new(), distinct: BTreeSet::new(), bytes: 0, lost_through: LogIndex(0) };
+}
+
+impl Journal {
+    /// Records the effect of the entry that was applied last.
+    pub(super) fn record(&mut self, index: LogIndex, effect: Arc<Effect>, log: &Log) {
+        let shared = self.distinct.get(&effect).cloned().unwrap_or_else(|| {
+            self.bytes += effect.len_bytes();
+            self.distinct.insert(Arc::clone(&effect));
+            effect
+        });
+        self.bytes += ENTRY_BYTES;
+        self.entries.push_back((index, shared));
+        self.trim(log);
+    }
+
+    /// Drops the effects of entries that have left the log, and those beyond the limit.
+    pub(super) fn trim(&mut self, log: &Log) {
+        let bytes_max = log.len_bytes() / 2 + SPARE_BYTES;
+        while let Some((index, effect)) =
+            self.entries.pop_front_if(|(index, _)| *index < log.first() || self.bytes > bytes_max)
+        {
+            self.lost_through = index;
+            self.bytes -= ENTRY_BYTES;
+            // The other one is in `distinct`.
+            if Arc::strong_count(&effect) == 2 {
+                self.bytes -= effect.len_bytes();
+                self.distinct.remove(&effect);
+            }
+        }
+        if self.entries.capacity() > 2 * self.entries.len() + 16 {
+            self.entries.shrink_to(self.entries.len() * 3 / 2);
+        }
+    }
+
+    /// Returns the last entry whose effect is no longer known (I1).
+    pub(crate) fn lost_through(&self) -> LogIndex {
+        self.lost_through
+    }
+
+    /// Iterates over the effects of the entries from `first` on.
+    pub(crate) fn starting_at(&self, first: LogIndex) -> impl Iterator<Item = (LogIndex, &Effect)> {
+        let start = self.entries.partition_point(|(index, _)| *index < first);
+        self.entries.range(start..).map(|(index, effect)| (*index, &**effect))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::ids::{EntryId, Epoch};
+
+    fn effect(text: &[u8]) -> Arc<Effect> {
+        Arc::new(Effect::new("transition", [("to", text)]))
+    }
+
+    #[test]
+    fn equal_effects_are_stored_once_and_freed_with_their_entries() {
+        let mut journal = Journal::default();
+        (1..=1000).for_each(|index| journal.record(LogIndex(index), effect(&[b'x'; 700]), &Log::new(0)));
+        assert_eq!(journal.bytes, 1000 * ENTRY_BYTES + effect(&[b'x'; 700]).len_bytes());
+        assert_eq!((journal.lost_through(), journal.starting_at(LogIndex(991)).count()), (LogIndex(0), 10));
+        journal.trim(&Log::starting_after(0, EntryId { epoch: Epoch(1), index: LogIndex(2000) }));
+        assert_eq!((journal.bytes, journal.distinct.len(), journal.entries.capacity()), (0, 0, 0));
+        assert_eq!(journal.lost_through(), LogIndex(1000));
+    }
+
+    #[test]
+    fn effects_beyond_the_limit_are_reported_as_lost() {
+        let mut journal = Journal::default();
+        for index in 1..=1000 {
+            journal.record(LogIndex(index), effect(format!("{index:700}").as_bytes()), &Log::new(0));
+            assert!(journal.bytes <= SPARE_BYTES);
+        }
+        let kept: Vec<u64> = journal.starting_at(LogIndex(0)).map(|(index, _)| index.0).collect();
+        assert!(journal.lost_through() > LogIndex(0));
+        assert_eq!(kept, (journal.lost_through().0 + 1..=1000).collect::<Vec<_>>());
+    }
+}
