@@ -26,6 +26,6 @@ pub mod state;
 mod table;
 pub(crate) mod versions;
 
-pub use idempotency::{request, source};
+pub use idempotency::{application, request, source};
 pub use keys::{kv, scrub, stats, stored, strings};
 pub use leases::{lease, renewals, staged};

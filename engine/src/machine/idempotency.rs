@@ -1,5 +1,6 @@
 //! Deduplication of retried writes, by request id or by sequence number.
 
+pub mod application;
 pub mod request;
 pub mod source;
 
@@ -75,12 +76,12 @@ impl Requests {
             Some(_) if self.sources.is_full(at.slot) => request::refuse_full(answer),
             Some(_) => return true,
             None => match request::verdict(&self.answered, at.slot, at.time, id) {
-                Verdict::Known(answered) => answered.repeat(&write, answer),
+                Verdict::Known(answered) => answered.repeat(id, &write, answer),
                 Verdict::Over => request::refuse_over(answer),
                 Verdict::NoSession => request::refuse_unknown(answer),
                 Verdict::New if self.answered.is_full(at.slot) => {
                     // A replica that installs a snapshot may hold shorter answers, and so have room for this one.
-                    self.answered.resend(at.slot, id);
+                    self.answered.resend(at.slot, request::record_name(id));
                     request::refuse_full(answer);
                 }
                 Verdict::New => return true,
@@ -93,7 +94,7 @@ impl Requests {
         match source_of(id) {
             Some(_) if matches!(Answer::read(answer), Some((Answer::Error(why), _)) if source::is_passing(why)) => {}
             Some(message) => source::note(&mut self.sources, at.slot, message, turn),
-            None => request::keep(&mut self.answered, (at.slot, at.id), id, &write, answer),
+            None => request::keep(&mut self.answered, at, id, &write, answer),
         }
     }
 

@@ -16,6 +16,7 @@ pub(super) static NAMED: &[&Key] = &[
     &BALANCE_CAPACITY,
     &BALANCE_COOL_DOWN,
     &BALANCE_SPLIT,
+    &CLIENTS_ID_RETENTION,
     &CLIENTS_ORDERED,
     &CLIENTS_SLOWLOG_AFTER,
     &CLUSTER_JOIN,
@@ -59,6 +60,13 @@ pub(crate) static BALANCE_SPLIT: Key = named(
     Kind::Flag,
     Fallback::Text("false"),
     "whether a group that overloads a thread is split by itself, and merged again later; its change stream then ends",
+);
+
+pub(super) static CLIENTS_ID_RETENTION: Key = named(
+    ("clients", "id_retention"),
+    Kind::Span { min: Duration::from_secs(1), max: Duration::from_secs(7 * 86_400) },
+    Fallback::Text("600 s"),
+    "how long the id and reply of a REQUEST.RUN that this node receives are remembered; they count toward node.memory_max",
 );
 
 pub(crate) static CLIENTS_ORDERED: Key = named(

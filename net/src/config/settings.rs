@@ -251,6 +251,10 @@ impl Settings {
         self.named.get(&key.path())
     }
 
+    pub(crate) fn id_retention(&self) -> Duration {
+        if let Some(Value::Span(span)) = self.named(&registry::CLIENTS_ID_RETENTION) { *span } else { Duration::MAX }
+    }
+
     pub(crate) fn slowlog_after(&self) -> Duration {
         if let Some(Value::Span(span)) = self.named(&registry::CLIENTS_SLOWLOG_AFTER) { *span } else { Duration::MAX }
     }

@@ -53,6 +53,7 @@ mod resp;
 mod restored_core;
 mod returning;
 mod rolling_restart;
+mod safe_writes;
 mod second_founding;
 mod security;
 mod sink;

@@ -1,6 +1,6 @@
 //! Idempotent requests: a retry with the same id takes effect once and gets the stored reply.
 //!
-//! An id starts with its *session*: the log time in milliseconds and the index of the entry that opened the session.
+//! An [`ApplicationId`] is remembered for its own retention time. Any other id starts with its *session*: the log time in milliseconds and the index of the entry that opened the session.
 //! That time determines when the session expires. Its replies are then dropped and its requests refused, so a late
 //! retry cannot execute twice even though no record of it remains.
 //!
@@ -20,12 +20,15 @@
 //! Liskov and Cowling, "Viewstamped Replication Revisited", section 4.1 (the client table); Ongaro's dissertation on Raft,
 //! section 6.3, which also describes how expiring sessions can lead replicas apart, and why time has to come from the log.
 
+use super::application::ApplicationId;
+use super::source::is_passing;
 use crate::base::ids::{EntryId, Epoch, LogIndex, Slot};
 use crate::base::planted;
 use crate::base::time::LogTime;
 use crate::machine::answer::{Answer, AnswerSink};
 use crate::machine::command::{Command, Op};
 use crate::machine::extension::{Extension, transaction};
+use crate::machine::leases::lease::At;
 use crate::machine::table::{Record, SLOT_BYTES_MAX, Table, numbers};
 
 /// How long a session lasts, in nanoseconds of logged time.
@@ -59,7 +62,12 @@ pub(in crate::machine) struct Answered {
     /// Which command it was: the digest of that. The same id with another one is a mistake.
     command: u64,
     kept: Kept,
+    /// Whether it is stored under an [`ApplicationId`].
+    is_application: bool,
 }
+
+/// Marks the record of an [`ApplicationId`], in the byte that says what is kept.
+const APPLICATION: u8 = 0x80;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Kept {
@@ -70,7 +78,6 @@ enum Kept {
     Aborted,
 }
 
-/// Not delayed in a merge: the end of a session is part of its name. It may come early, but a session never revives.
 impl Record for Answered {
     const KIND: u8 = 2;
 
@@ -78,20 +85,20 @@ impl Record for Answered {
         for number in [self.id.epoch.0, self.id.index.0, self.until.0, self.command] {
             out.extend_from_slice(&number.to_le_bytes());
         }
-        match &self.kept {
-            Kept::Closed => out.push(0),
-            Kept::TooLong => out.push(1),
-            Kept::Aborted => out.push(3),
-            Kept::Answer(answer) => {
-                out.push(2);
-                out.extend_from_slice(answer);
-            }
-        }
+        let (tag, answer) = match &self.kept {
+            Kept::Closed => (0, &[][..]),
+            Kept::TooLong => (1, &[][..]),
+            Kept::Answer(answer) => (2, &answer[..]),
+            Kept::Aborted => (3, &[][..]),
+        };
+        out.push(if self.is_application { tag | APPLICATION } else { tag });
+        out.extend_from_slice(answer);
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
         let ([epoch, index, until, command], rest) = numbers(bytes)?;
-        let kept = match rest.split_first()? {
+        let (tag, answer) = rest.split_first()?;
+        let kept = match (tag & !APPLICATION, answer) {
             (0, []) => Kept::Closed,
             (1, []) => Kept::TooLong,
             (2, answer) => Kept::Answer(answer.into()),
@@ -99,7 +106,14 @@ impl Record for Answered {
             _ => return None,
         };
         let id = EntryId { epoch: Epoch(epoch), index: LogIndex(index) };
-        Some(Self { id, until: LogTime(until), command, kept })
+        Some(Self { id, until: LogTime(until), command, kept, is_application: tag & APPLICATION != 0 })
+    }
+
+    /// The end of a session is part of its name. A merge may bring it forward, but a session never revives.
+    fn delay(&mut self, ns: u64) {
+        if self.is_application {
+            self.until = self.until.after(ns);
+        }
     }
 
     /// Spread over a second by the entries: those of one session would all be due at once, and a client may have a million of them.
@@ -127,6 +141,10 @@ pub(in crate::machine) enum Verdict<'a> {
 
 /// Returns what is known of a request that comes at `time`.
 pub(super) fn verdict<'a>(answered: &'a Table<Answered>, slot: Slot, time: LogTime, name: &[u8]) -> Verdict<'a> {
+    if let Some(id) = ApplicationId::decode(name) {
+        let known = answered.get(slot, id.name()).filter(|known| time < known.until && !planted::is(31));
+        return known.map_or(Verdict::New, Verdict::Known);
+    }
     let Some(session_ms) = session_of(name) else { return Verdict::NoSession };
     if session_ms.saturating_mul(1_000_000) > time.0 {
         return Verdict::NoSession;
@@ -138,13 +156,7 @@ pub(super) fn verdict<'a>(answered: &'a Table<Answered>, slot: Slot, time: LogTi
 }
 
 /// Stores the reply to an executed request, unless it is a retryable `OVERLOAD`.
-pub(super) fn keep(
-    answered: &mut Table<Answered>,
-    at: (Slot, EntryId),
-    name: &[u8],
-    command: &Command<'_>,
-    answer: &[u8],
-) {
+pub(super) fn keep(answered: &mut Table<Answered>, at: At, name: &[u8], command: &Command<'_>, answer: &[u8]) {
     if refusal(answer).is_some_and(|text| text.starts_with(b"OVERLOAD")) {
         return;
     }
@@ -155,12 +167,24 @@ pub(super) fn keep(
         _ if answer.len() > ANSWER_BYTES_MAX => Kept::TooLong,
         _ => Kept::Answer(answer.into()),
     };
-    put(answered, at, name, command.request_digest(), kept);
+    let Some(id) = ApplicationId::decode(name) else {
+        return put(answered, (at.slot, at.id), name, command.request_digest(), kept);
+    };
+    // An application cannot choose a new id for its next attempt, so these refusals do not use it up.
+    if kept != Kept::Aborted && !refusal(answer).is_some_and(is_passing) {
+        let record = Answered { id: at.id, until: id.until(at.time), command: id.digest(), kept, is_application: true };
+        answered.change(at.slot, id.name(), |known| *known = Some(record));
+    }
+}
+
+/// Returns the name under which the reply to a request is stored.
+pub(super) fn record_name(id: &[u8]) -> &[u8] {
+    ApplicationId::decode(id).map_or(id, |id| id.name())
 }
 
 fn put(answered: &mut Table<Answered>, (slot, id): (Slot, EntryId), name: &[u8], command: u64, kept: Kept) {
     let until = end_of(session_of(name).expect("looked at before"));
-    answered.change(slot, name, |known| *known = Some(Answered { id, until, command, kept }));
+    answered.change(slot, name, |known| *known = Some(Answered { id, until, command, kept, is_application: false }));
 }
 
 /// Returns the text of an answer that is an error.
@@ -170,8 +194,9 @@ fn refusal(answer: &[u8]) -> Option<&[u8]> {
 
 impl Answered {
     /// Answers a request again.
-    pub(super) fn repeat(&self, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
-        let is_same = self.command == command.request_digest();
+    pub(super) fn repeat(&self, id: &[u8], command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+        let is_same =
+            self.command == ApplicationId::decode(id).map_or_else(|| command.request_digest(), |id| id.digest());
         match &self.kept {
             Kept::Answer(_) | Kept::TooLong | Kept::Aborted if !is_same => answer.error_with(|| {
                 format!("DUPLICATE this id was used for another command, in entry {}; nothing was done now", self.id)
@@ -225,6 +250,9 @@ pub(super) fn close(
     name: &[u8],
     answer: &mut AnswerSink<'_>,
 ) {
+    if session_of(name).is_none() {
+        return refuse_unknown(answer);
+    }
     if let Verdict::New = verdict(answered, slot, time, name) {
         put(answered, (slot, id), name, 0, Kept::Closed);
     }

@@ -6,6 +6,7 @@ use super::family_of;
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::Slot;
 use crate::base::slots::slot_of;
+use crate::machine::application::ApplicationId;
 use crate::machine::command::{Change, Command, CommandError, Flags, Op, count_items, items};
 use crate::machine::descriptor::{Access, Keys};
 use crate::machine::extension::{Extension, transaction};
@@ -40,7 +41,8 @@ impl<'a> Command<'a> {
         let command = self.executed();
         let is_revised = Extension::of(&command).is_some_and(|extension| extension.is_revised());
         let own = command.descriptor().since.max(family_of(&command).since);
-        let own = if is_revised { own.max(FeatureVersion::V3) } else { own };
+        let has_application_id = self.op == Op::Carry && ApplicationId::decode(self.key).is_some();
+        let own = if is_revised || has_application_id { own.max(FeatureVersion::V3) } else { own };
         command.nested().map(|nested| nested.min_version()).fold(own, Ord::max)
     }
 

@@ -50,6 +50,8 @@ pub(crate) use expiry::deadline_ms;
 pub(crate) use keys::{delete_if, delete_if_equal};
 pub(crate) use number::token;
 pub(crate) use options::{Options, unsigned};
+pub(crate) use requests::contents_of;
+pub(crate) use strings::acknowledgement;
 pub(crate) use transaction::{Scope, watch};
 
 use super::Args;

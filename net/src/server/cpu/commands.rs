@@ -52,6 +52,7 @@ static FAMILIES: &[&dyn Family] = &[
     &data::keys::Strings,
     &data::leases::Leases,
     &data::requests::Requests,
+    &data::run::Run,
     &data::waitlist::WaitingList,
     &events::Events,
     &monitoring::Monitoring,

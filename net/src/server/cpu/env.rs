@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use quorate_engine::ids::{CpuId, GroupId, ReplicaId};
 use quorate_engine::quorum::QuorumConfig;
@@ -34,6 +35,7 @@ pub(crate) struct Env {
     /// The wall clock when handling of the current RESP input began, in nanoseconds since the Unix epoch.
     pub(super) wall_now_ns: u64,
     pub(super) is_stopping: bool,
+    id_retention: Duration,
     random: Cell<u64>,
 }
 
@@ -43,6 +45,7 @@ impl Env {
         let (now, wall_now_ns, random) = (Instant(0), clock::wall_clock_ns(), Cell::new(u64::from(id.0) + 1));
         Self {
             id,
+            id_retention: facts.settings.id_retention(),
             facts,
             shared,
             own: None,
@@ -97,6 +100,7 @@ impl Env {
     #[inline]
     pub(super) fn plan_context(&self, parts: &mut Parts) -> plan::Context {
         parts.set_version(self.shared.feature_version(), self.own.is_none());
+        parts.set_id_retention(self.id_retention);
         plan::Context { map: self.facts.placement.slots(), wall_now_ns: self.wall_now_ns, random: self.random() }
     }
 

@@ -1,9 +1,11 @@
 //! The encoded engine commands of one request.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{EntryId, Slot};
+use quorate_engine::machine::application::{ApplicationId, Contents};
 use quorate_engine::machine::command::{Command, HEAD_BYTES, push_item};
 use quorate_engine::machine::extension::{Encoded, decimal};
 use quorate_engine::slots::slot_of;
@@ -31,6 +33,8 @@ pub struct Parts {
     version: FeatureVersion,
     /// Whether the node has yet to learn the cluster's feature version.
     is_starting: bool,
+    /// How long application ids are remembered, if not for the default time.
+    id_retention: Option<Duration>,
 }
 
 /// One engine command, for the keys of one slot.
@@ -51,6 +55,10 @@ impl Parts {
 
     pub(crate) fn set_version(&mut self, version: FeatureVersion, is_starting: bool) {
         (self.version, self.is_starting) = (version, is_starting);
+    }
+
+    pub(crate) fn set_id_retention(&mut self, retention: Duration) {
+        self.id_retention = Some(retention);
     }
 
     /// Resets the buffer for the next request.
@@ -125,8 +133,19 @@ impl Parts {
         self.bytes.len()
     }
 
-    pub(super) fn set_request(&mut self, id: &[u8]) {
+    pub(crate) fn set_request(&mut self, id: &[u8]) {
         self.request = id.to_vec();
+    }
+
+    /// Attaches an id of the application's own to a write to `key`.
+    pub(crate) fn set_application_id(&mut self, key: &[u8], id: &[u8], contents: Contents) -> Result<(), PlanError> {
+        if self.version < FeatureVersion::V3 {
+            return Err(PlanError::below_version(FeatureVersion::V3, self.is_starting));
+        }
+        let encoded = ApplicationId::encode(key, id, contents, self.id_retention.unwrap_or(ID_RETENTION_DEFAULT));
+        self.request =
+            encoded.ok_or(PlanError::Terms { fault: "an ID has 1 to 64 bytes; use a hash of a longer one" })?;
+        Ok(())
     }
 
     pub(crate) fn queued(&self) -> Option<&Arc<[QueuedReply]>> {
@@ -170,7 +189,7 @@ impl Parts {
         }
     }
 
-    pub(super) fn set_fence(&mut self, token: EntryId) {
+    pub(crate) fn set_fence(&mut self, token: EntryId) {
         self.fence = Some(token);
     }
 
@@ -213,6 +232,8 @@ impl Parts {
 
 /// Bytes of buffer kept from one request to the next: more than almost any request needs.
 const KEPT_BYTES_MAX: usize = 1 << 20;
+
+const ID_RETENTION_DEFAULT: Duration = Duration::from_secs(600);
 
 /// Parts for which there is room from one request to the next.
 const KEPT_PARTS_MAX: usize = 4096;

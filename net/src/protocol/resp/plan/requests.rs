@@ -1,9 +1,10 @@
 //! Plans the `REQUEST.*` commands for idempotent requests.
 
+use quorate_engine::machine::application::Contents;
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::machine::request::session_of;
 
-use super::{CommandId, Parts, Plan, PlanError, Planner, Request};
+use super::{Args, CommandId, Parts, Plan, PlanError, Planner, Request};
 use crate::protocol::resp::render::Shape;
 
 pub(super) fn planner(id: CommandId) -> Option<Planner> {
@@ -21,4 +22,9 @@ fn about(op: Op, request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanE
         return Err(PlanError::RequestId);
     }
     request.one(Command { value, ..request.command(op) }, Shape::Reply, parts)
+}
+
+/// Returns what a retry of the command `name` must repeat exactly, apart from the case of the name.
+pub(crate) fn contents_of(name: &str, args: Args<'_>) -> Contents {
+    args.skip(1).iter().fold(Contents::default().with(name.as_bytes()), Contents::with)
 }

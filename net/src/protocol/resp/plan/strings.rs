@@ -147,7 +147,7 @@ pub(super) fn condition<'a>(word: &[u8], value: Option<&'a [u8]>) -> Result<Cond
 }
 
 /// Parses the argument of `ACK`.
-pub(super) fn acknowledgement(level: &[u8]) -> Result<Level, PlanError> {
+pub(crate) fn acknowledgement(level: &[u8]) -> Result<Level, PlanError> {
     match Word::new(level).as_bytes() {
         b"ACCEPTED" => Ok(Level::Accepted),
         b"COMMIT" => Ok(Level::Commit),

@@ -6,6 +6,7 @@ pub(super) mod example;
 pub(super) mod keys;
 pub(super) mod leases;
 pub(super) mod requests;
+pub(super) mod run;
 pub(super) mod waitlist;
 
 use super::Checked;

@@ -155,7 +155,7 @@ fn plan_write(args: Args<'_>, request: &Request<'_>, parts: &mut Parts) -> Resul
         return refused("DO names an unknown command, or one with the wrong number of arguments");
     };
     // Also bounds the recursion.
-    if spec.name == request.spec.name {
+    if spec.name == request.spec.name || spec.name == super::data::run::NAME {
         return refused("DO takes one write to strings or hashes");
     }
     match super::plan(spec, args, request.context, parts)? {

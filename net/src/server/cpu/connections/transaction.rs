@@ -12,11 +12,12 @@
 use std::collections::BTreeMap;
 
 use quorate_engine::ids::EntryId;
+use quorate_engine::machine::application::{ApplicationId, Contents};
 use quorate_engine::machine::extension::transaction::{COMMANDS_MAX, Transaction};
 use quorate_engine::serving::Response;
 
 use super::write_options::is_request_id;
-use crate::protocol::resp::plan::{Context, Parts, Plan, PlanError, Scope};
+use crate::protocol::resp::plan::{Context, Parts, Plan, PlanError, Scope, contents_of};
 use crate::protocol::resp::render::QueuedReply;
 use crate::protocol::resp::{Args, CommandId, CommandSpec};
 use crate::server::cpu::commands::plan;
@@ -39,6 +40,8 @@ pub(crate) struct TransactionState {
     scope: Scope,
     bytes: usize,
     request_id: Option<Vec<u8>>,
+    /// The `ID` of a queued `REQUEST.RUN`, which identifies the whole transaction.
+    application_id: Option<Vec<u8>>,
     is_tracked: bool,
     has_writes: bool,
     /// The error that `EXEC` will reply with.
@@ -211,6 +214,7 @@ impl TransactionState {
             _ if spec.name == "unwatch" => ok,
             _ => {
                 self.scope.add(spec.name, plan(spec, args, context, parts)?, parts)?;
+                self.record_application_id(parts)?;
                 self.has_writes |= parts.has_writes();
                 let (bytes, ranges) = args.copy();
                 Queued::Request { spec, bytes, ranges }
@@ -220,21 +224,42 @@ impl TransactionState {
         Ok(())
     }
 
+    fn record_application_id(&mut self, parts: &Parts) -> Result<(), PlanError> {
+        let Some((bytes, id)) = parts.request().and_then(|bytes| Some((bytes, ApplicationId::decode(bytes)?))) else {
+            return Ok(());
+        };
+        let known = ApplicationId::decode(self.application_id.get_or_insert_with(|| bytes.to_vec()));
+        if known.is_some_and(|known| known.is_same(&id)) {
+            Ok(())
+        } else {
+            Err(PlanError::TransactionOption { option: "ID" })
+        }
+    }
+
     fn plan_exec(&mut self, context: &Context, parts: &mut Parts) -> Result<Plan, PlanError> {
         let (mut transaction, mut replies) = (Transaction::default(), Vec::new());
+        let mut contents = Contents::default();
         self.watched.iter().for_each(|(key, seen)| transaction.watch(key, *seen));
         for queued in self.queue.iter().flatten() {
             replies.push(match queued {
                 Queued::Constant(reply) => reply.clone(),
                 Queued::Request { spec, bytes, ranges } => {
-                    let plan = plan(spec, Args::new(bytes, ranges), context, parts)?;
+                    let args = Args::new(bytes, ranges);
+                    let plan = plan(spec, args, context, parts)?;
+                    if self.application_id.is_some() {
+                        contents = contents.then(contents_of(spec.name, args));
+                    }
                     let (command, shape) = self.scope.add(spec.name, plan, parts)?;
                     transaction.push(&command);
                     QueuedReply::Answer(shape, parts.pattern().into())
                 }
             });
         }
-        self.scope.plan(&transaction, replies, parts)
+        let plan = self.scope.plan(&transaction, replies, parts)?;
+        if let Some(id) = self.application_id.as_deref().and_then(ApplicationId::decode) {
+            parts.set_request(&id.with_contents(contents));
+        }
+        Ok(plan)
     }
 }
 

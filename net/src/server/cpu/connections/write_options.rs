@@ -4,6 +4,7 @@
 //! A connection uses up to [`TOKENS_MAX`] leases at a time; one more is refused.
 
 use quorate_engine::ids::EntryId;
+use quorate_engine::machine::application::ApplicationId;
 use quorate_engine::machine::carried::Carried;
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::machine::lease::LeaseVerb;
@@ -11,7 +12,7 @@ use quorate_engine::machine::request::session_of;
 use quorate_engine::machine::source::source_of;
 use quorate_engine::slots::hash_tag;
 
-use crate::protocol::resp::plan::{PlanError, token};
+use crate::protocol::resp::plan::{Parts, PlanError, token};
 
 /// Maximum number of fencing tokens per connection.
 const TOKENS_MAX: usize = 64;
@@ -96,12 +97,15 @@ pub(crate) fn is_request_id(id: &[u8]) -> bool {
 }
 
 /// Why a command cannot have the id that it was given.
-pub(crate) fn refuse_request(id: &[u8], parts: usize, command: &[u8]) -> Option<&'static str> {
+pub(crate) fn refuse_request(id: &[u8], parts: &Parts, command: &[u8]) -> Option<&'static str> {
     if id.is_empty() {
         return Some("ERR the REQUEST.ID before this was refused; nothing was done");
     }
+    if parts.request().is_some_and(|own| own != id && ApplicationId::decode(own).is_some()) {
+        return Some("ERR the write has both a REQUEST.ID and an ID, so nothing was done; give one of them");
+    }
     let command = Command::decode(command).ok()?;
-    if parts != 1 || command.op.is_keyless() {
+    if parts.len() != 1 || command.op.is_keyless() {
         return Some("ERR REQUEST.ID is for commands on keys of one slot; nothing was done");
     }
     (command.op == Op::Lease).then_some(

@@ -16,6 +16,7 @@ use core::ops::ControlFlow;
 use quorate_engine::entry::{Entry, EntryHeader, EntryKind};
 use quorate_engine::ids::LogIndex;
 use quorate_engine::machine::answer::AnswerSink;
+use quorate_engine::machine::application::ApplicationId;
 use quorate_engine::machine::carried::Carried;
 use quorate_engine::machine::command::{Command, Flags, Op};
 use quorate_engine::machine::extension::Extension;
@@ -218,7 +219,7 @@ fn write_carried(carried: &Carried<'_>, sink: &mut AnswerSink<'_>) {
     }
     if let Some(id) = carried.request {
         sink.bulk(b"request");
-        sink.bulk(id);
+        sink.bulk(ApplicationId::decode(id).map_or(id, |id| id.id()));
     }
 }
 

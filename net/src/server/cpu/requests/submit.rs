@@ -49,7 +49,7 @@ pub(super) fn submit(shard: &mut Shard, front: &mut Front, conn: ConnId, planned
     };
     let mut first = Task { level, ..Task::new(shard.table().group_of(slot), slot, command) };
     let options = &mut front.conns.table.client(conn).write_options;
-    if let Some(text) = options.request().or(parts.request()).and_then(|id| refuse_request(id, parts.len(), command)) {
+    if let Some(text) = options.request().or(parts.request()).and_then(|id| refuse_request(id, parts, command)) {
         options.take_request();
         front.conns.reply_now(conn, |out| out.error(text));
         return Ok(());

@@ -1,0 +1,209 @@
+//! Request ids that the application chooses, such as order numbers. They need no session.
+//!
+//! The first write with an id stores its reply for a retention time. A retry within that time gets the reply, and a
+//! later one executes again. The id is scoped by the hash tag of its key, so unrelated keys that share a slot do not
+//! see each other's ids.
+//!
+//! ```text
+//!  request id:  MARKER | retention (ms, u32) | digest of the contents (u64) | 0 | digest of the tag (u64) | id
+//!                                                                             └───── name of the record ─────┘
+//! ```
+//!
+//! The node that receives a request fills in the retention, so replicas agree on it whatever their own configuration.
+//!
+//! # Time and units
+//! Logged time, which pauses while a group has no leader.
+
+use core::time::Duration;
+
+use super::request::REQUEST_ID_BYTES_MAX;
+use crate::base::slots::hash_tag;
+use crate::base::time::LogTime;
+use crate::machine::keys::kv::digest_of_record;
+
+/// Session ids begin with a digit, and source names with a letter.
+const MARKER: &[u8; 4] = b"\0app";
+/// The bytes of a record's name before the application's id.
+const SCOPE_BYTES: usize = 1 + size_of::<u64>();
+
+/// A digest of what a request asks for. Two requests with the same id must agree on it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Contents(u64);
+
+impl Contents {
+    /// Adds one argument of the request.
+    #[must_use]
+    pub fn with(self, argument: &[u8]) -> Self {
+        Self(digest_of_record(0, &self.0.to_le_bytes(), argument))
+    }
+
+    /// Adds the contents of another command of the same transaction.
+    #[must_use]
+    pub fn then(self, next: Self) -> Self {
+        self.with(&next.0.to_le_bytes())
+    }
+}
+
+/// A request id of the application's own. Its encoding is passed as [`Carried::request`](crate::machine::carried::Carried).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ApplicationId<'a> {
+    retention_ms: u32,
+    contents: Contents,
+    name: &'a [u8],
+}
+
+impl<'a> ApplicationId<'a> {
+    /// Encodes `id` for a write to `key`. Returns `None` unless it has 1 to [`REQUEST_ID_BYTES_MAX`] bytes.
+    ///
+    /// The retention is capped at 49 days. Such ids need feature version 3.
+    #[must_use]
+    pub fn encode(key: &[u8], id: &[u8], contents: Contents, retention: Duration) -> Option<Vec<u8>> {
+        let retention_ms = u32::try_from(retention.as_millis()).unwrap_or(u32::MAX);
+        let scope = digest_of_record(0, hash_tag(key), b"");
+        let fields =
+            [MARKER, &retention_ms.to_le_bytes()[..], &contents.0.to_le_bytes(), &[0], &scope.to_le_bytes(), id];
+        (1..=REQUEST_ID_BYTES_MAX).contains(&id.len()).then(|| fields.concat())
+    }
+
+    /// Decodes a request id; `None` if it is of another kind.
+    #[must_use]
+    pub fn decode(request: &'a [u8]) -> Option<Self> {
+        let (retention_ms, rest) = request.strip_prefix(MARKER)?.split_first_chunk()?;
+        let (contents, name) = rest.split_first_chunk()?;
+        let is_valid =
+            name.first() == Some(&0) && (1..=REQUEST_ID_BYTES_MAX).contains(&name.len().checked_sub(SCOPE_BYTES)?);
+        let (retention_ms, contents) = (u32::from_le_bytes(*retention_ms), Contents(u64::from_le_bytes(*contents)));
+        is_valid.then_some(Self { retention_ms, contents, name })
+    }
+
+    /// Returns the id as the application gave it.
+    #[must_use]
+    pub fn id(&self) -> &'a [u8] {
+        &self.name[SCOPE_BYTES..]
+    }
+
+    /// Whether both name the same request, whatever their contents.
+    #[must_use]
+    pub fn is_same(&self, other: &ApplicationId<'_>) -> bool {
+        self.name == other.name
+    }
+
+    /// Encodes the same id for other contents.
+    #[must_use]
+    pub fn with_contents(&self, contents: Contents) -> Vec<u8> {
+        [MARKER, &self.retention_ms.to_le_bytes()[..], &contents.0.to_le_bytes(), self.name].concat()
+    }
+
+    pub(super) fn name(&self) -> &'a [u8] {
+        self.name
+    }
+
+    pub(super) fn digest(&self) -> u64 {
+        self.contents.0
+    }
+
+    /// Returns when the reply of a request that executes at `time` is forgotten.
+    pub(super) fn until(&self, time: LogTime) -> LogTime {
+        time.after(u64::from(self.retention_ms) * 1_000_000)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::feature::FeatureVersion;
+    use crate::base::ids::{EntryId, Epoch, GroupId, LogIndex};
+    use crate::base::slots::{SlotMap, slot_of};
+    use crate::machine::answer::{Answer, AnswerSink};
+    use crate::machine::carried::Carried;
+    use crate::machine::command::{Command, Op};
+    use crate::machine::state::State;
+
+    const SECOND_NS: u64 = 1_000_000_000;
+
+    struct Replica {
+        state: State,
+        index: u64,
+    }
+
+    fn increment(key: &[u8], id: &str, by: i64, fence: Option<EntryId>) -> Vec<u8> {
+        let (mut write, mut bytes) = (Vec::new(), Vec::new());
+        Command { number: by, ..Command::new(Op::Increment, key) }.encode_into(&mut write);
+        let contents = Contents::default().with(key).with(&by.to_le_bytes());
+        let id = ApplicationId::encode(key, id.as_bytes(), contents, Duration::from_secs(10));
+        Carried { fence, request: id.as_deref() }.around(&write).encode_into(&mut bytes);
+        bytes
+    }
+
+    impl Replica {
+        fn new() -> Self {
+            Self { state: State::new(SlotMap::new(1).unwrap().slots_of(GroupId(0))), index: 0 }
+        }
+
+        /// Returns the number, or the error's code.
+        fn apply(&mut self, second: u64, bytes: &[u8]) -> String {
+            self.index += 1;
+            let (command, mut answer) = (Command::check(bytes).unwrap(), Vec::new());
+            let (id, slot) = (EntryId { epoch: Epoch(1), index: LogIndex(self.index) }, slot_of(command.routing_key()));
+            self.state.apply(id, slot, LogTime(second * SECOND_NS), &command, &mut AnswerSink::into(&mut answer));
+            let (answer, _) = Answer::read(&answer).unwrap();
+            if let Answer::Error(text) = answer {
+                return String::from_utf8_lossy(text).split(' ').next().unwrap().to_owned();
+            }
+            format!("{answer:?}")
+        }
+    }
+
+    #[test]
+    fn a_retry_gets_the_first_reply_until_the_retention_ends() {
+        let (mut replica, write) = (Replica::new(), increment(b"k", "order-1", 5, None));
+        assert_eq!(replica.apply(100, &write), "Int(5)");
+        assert_eq!(replica.apply(109, &write), "Int(5)");
+        assert_eq!(replica.apply(109, &increment(b"k", "order-1", 6, None)), "DUPLICATE");
+        assert_eq!(replica.apply(110, &write), "Int(10)");
+        assert_eq!(replica.apply(111, &write), "Int(10)");
+    }
+
+    #[test]
+    fn ids_are_scoped_by_hash_tag_and_not_by_slot() {
+        let mut replica = Replica::new();
+        let twin = (0..).map(|n| format!("k{n}")).find(|key| slot_of(key.as_bytes()) == slot_of(b"a")).unwrap();
+        assert_eq!(replica.apply(1, &increment(b"{a}x", "7", 1, None)), "Int(1)");
+        assert_eq!(replica.apply(1, &increment(b"{a}y", "7", 1, None)), "DUPLICATE");
+        assert_eq!(replica.apply(1, &increment(twin.as_bytes(), "7", 2, None)), "Int(2)");
+    }
+
+    #[test]
+    fn a_fenced_write_does_not_use_up_its_id() {
+        let (mut replica, stale) = (Replica::new(), EntryId { epoch: Epoch(1), index: LogIndex(1) });
+        assert_eq!(replica.apply(1, &increment(b"k", "7", 1, Some(stale))), "FENCED");
+        assert_eq!(replica.apply(1, &increment(b"k", "7", 1, None)), "Int(1)");
+    }
+
+    #[test]
+    fn the_memory_of_an_id_is_returned_when_it_is_forgotten() {
+        let (mut replica, mut ends) = (Replica::new(), Vec::new());
+        let mut plain = Vec::new();
+        Command { number: 1, ..Command::new(Op::Increment, b"k") }.encode_into(&mut plain);
+        replica.apply(1, &plain);
+        let before = replica.state.used_bytes();
+        replica.apply(1, &increment(b"k", "7", 1, None));
+        assert!(replica.state.used_bytes() > before);
+        replica.state.ends_due(LogTime(13 * SECOND_NS), 10, |slot, end| {
+            let mut bytes = Vec::new();
+            end.encode_into(&mut bytes);
+            ends.push((slot, bytes));
+        });
+        for (slot, bytes) in ends {
+            let (id, end) = (EntryId { epoch: Epoch(1), index: LogIndex(9) }, Command::decode(&bytes).unwrap());
+            replica.state.apply(id, slot, LogTime(13 * SECOND_NS), &end, &mut AnswerSink::discard());
+        }
+        assert_eq!(replica.state.used_bytes(), before);
+    }
+
+    #[test]
+    fn application_ids_need_feature_version_3() {
+        assert_eq!(Command::check(&increment(b"k", "7", 1, None)).unwrap().min_version(), FeatureVersion::V3);
+        assert_eq!(ApplicationId::decode(b"1-2-x"), None);
+    }
+}

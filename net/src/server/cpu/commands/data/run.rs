@@ -1,0 +1,146 @@
+//! `REQUEST.RUN`: one write with its request id, fencing token and acknowledgement level.
+//!
+//! The command has a key, so cluster clients route and retry it as a whole.
+
+use quorate_engine::Level;
+use quorate_engine::machine::command::{Command, Flags as CommandFlags, Op};
+use quorate_engine::slots::slot_of;
+use quorate_engine::versions::Request as Versioned;
+
+use crate::protocol::resp::Args;
+use crate::protocol::resp::plan::{
+    Options, Parts, Plan, PlanError, Planner, Request, acknowledgement, contents_of, token,
+};
+use crate::protocol::resp::table::{Argument, Categories, CommandSpec, Flags, Group, KeyFlags};
+use crate::server::access::Denial;
+use crate::server::access::needs::Check;
+use crate::server::cpu::commands::{CATALOG, Checked, Family, check_needs, plan};
+
+pub(crate) const NAME: &str = "request.run";
+
+pub(crate) struct Run;
+
+static SPECS: &[CommandSpec] = &[CommandSpec::named(NAME, -4, Group::Request)
+    .flags(&[Flags::WRITE, Flags::DENYOOM])
+    .category(Categories::QUORATE)
+    .one_key(&[KeyFlags::RW, KeyFlags::ACCESS, KeyFlags::UPDATE])
+    .docs(
+        "0.3.0",
+        "That of the command",
+        "Runs one write in the key's slot and returns its reply. With an id, retries are safe.",
+    )
+    .args(&[
+        Argument::key("key"),
+        Argument::string("id").token("ID").optional(),
+        Argument::string("token").token("FENCE").optional(),
+        Argument::one_of("level", LEVELS).token("ACK").optional(),
+        Argument::string("command").token("DO"),
+        Argument::string("arg").optional().multiple(),
+    ])];
+
+const LEVELS: &[Argument] = &[
+    Argument::word("accepted", "ACCEPTED"),
+    Argument::word("commit", "COMMIT"),
+    Argument::word("coherent", "COHERENT"),
+    Argument::word("sink", "SINK"),
+];
+
+impl Family for Run {
+    fn specs(&self) -> &'static [CommandSpec] {
+        SPECS
+    }
+
+    fn planner(&self, _: &str) -> Option<Planner> {
+        Some(plan_run)
+    }
+
+    fn needs(&self, _: &str, args: Args<'_>, check: Check<'_>) -> Result<Checked, Denial> {
+        // A request that cannot be parsed is refused when it is planned.
+        if let Ok(Wrapper { spec, write, .. }) = Wrapper::parse(args) {
+            check_needs(spec, write, check)?;
+        }
+        Ok(Checked::Partly)
+    }
+}
+
+/// The arguments of `REQUEST.RUN` after its key.
+struct Wrapper<'a> {
+    id: Option<&'a [u8]>,
+    fence: Option<&'a [u8]>,
+    level: Option<&'a [u8]>,
+    spec: &'static CommandSpec,
+    write: Args<'a>,
+}
+
+impl<'a> Wrapper<'a> {
+    fn parse(args: Args<'a>) -> Result<Self, PlanError> {
+        let mut options = Options::new(args.skip(2), "ID, FENCE, ACK and DO command");
+        let (mut id, mut fence, mut level) = (None, None, None);
+        loop {
+            let name = options.next_name().ok_or(PlanError::Terms { fault: "DO and a command are missing" })?;
+            let option = match name.as_bytes() {
+                b"ID" => &mut id,
+                b"FENCE" => &mut fence,
+                b"ACK" => &mut level,
+                b"DO" => break,
+                _ => return Err(options.unknown()),
+            };
+            if option.replace(options.value()?).is_some() {
+                return Err(REPEATED);
+            }
+        }
+        let write = options.rest()?;
+        let fault = "DO names an unknown command, or one with the wrong number of arguments";
+        let spec = CATALOG.resolve(write).map_err(|_| PlanError::Terms { fault })?;
+        // Also bounds the recursion.
+        if spec.name == NAME || !spec.flags.contains(Flags::WRITE) {
+            return Err(NOT_A_WRITE);
+        }
+        Ok(Self { id, fence, level, spec, write })
+    }
+}
+
+fn plan_run(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+    let Wrapper { id, fence, level, spec, write } = Wrapper::parse(request.args)?;
+    let Plan::Parts { level: own_level, shape } = plan(spec, write, request.context, parts)? else {
+        return Err(NOT_A_WRITE);
+    };
+    if parts.iter().any(|part| part.slot != slot_of(request.key())) {
+        return Err(PlanError::CrossSlot);
+    }
+    let command = Command::decode(parts.get(0).command).expect("planners encode commands");
+    // Versioned writes are acknowledged before they are logged.
+    if !command.op.is_write() || command.op.is_keyless() || Versioned::name_of(&command).is_some() {
+        return Err(NOT_A_WRITE);
+    }
+    let level = match level.map(acknowledgement).transpose()? {
+        Some(level) if own_level != Level::Commit && level != own_level => return Err(REPEATED),
+        Some(Level::Accepted) if !is_unconditional(&command) => return Err(PlanError::AckAccepted),
+        level => level.unwrap_or(own_level),
+    };
+    if level == Level::Accepted && (id.is_some() || fence.is_some()) {
+        return Err(PlanError::AckAccepted);
+    }
+    if let Some(fence) = fence.map(token).transpose()? {
+        if parts.fence().is_some_and(|own| own != fence) {
+            return Err(REPEATED);
+        }
+        parts.set_fence(fence);
+    }
+    match id {
+        Some(_) if parts.request().is_some() => return Err(REPEATED),
+        Some(id) => parts.set_application_id(request.key(), id, contents_of(spec.name, write))?,
+        None => {}
+    }
+    Ok(Plan::Parts { level, shape })
+}
+
+/// Whether the reply is known before the write is executed.
+fn is_unconditional(command: &Command<'_>) -> bool {
+    let expiry = CommandFlags::TTL.with(CommandFlags::ABSOLUTE);
+    command.op == Op::Delete || (command.op == Op::Set && command.flags.with(expiry) == expiry)
+}
+
+const REPEATED: PlanError = PlanError::Terms { fault: "ID, FENCE or ACK is given twice; give each once, before DO" };
+const NOT_A_WRITE: PlanError =
+    PlanError::Terms { fault: "DO takes one logged write to keys of one slot; send other commands directly" };

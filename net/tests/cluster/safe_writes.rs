@@ -1,0 +1,129 @@
+//! `REQUEST.RUN`: writes with an application's id, a fencing token and an acknowledgement level.
+
+use super::daemons::{Cluster, Shape, until};
+use super::resp::{Reply, Resp};
+
+fn run(client: &mut Resp, line: &str) -> Reply {
+    client.ask(&line.split(' ').collect::<Vec<_>>())
+}
+
+fn token_of(grant: &Reply) -> String {
+    let Some(Reply::Bulk(token)) = grant.field("token") else { panic!("{grant:?} is no token") };
+    String::from_utf8_lossy(token).into_owned()
+}
+
+#[test]
+fn a_retry_gets_the_first_reply_at_any_node_and_after_a_failover() {
+    let mut cluster = Cluster::start(&Shape::three().suspicion("300 ms"));
+    let writes = [
+        "REQUEST.RUN n ID order-1 DO INCRBY n 5",
+        "REQUEST.RUN f ID order-1 DO INCRBYFLOAT f 1.5",
+        "REQUEST.RUN h ID 1-2 DO HSET h a 1 b 2",
+        "REQUEST.RUN s ID feed#1 ACK COHERENT DO SET s v NX EX 100",
+        "REQUEST.RUN e ID 7 DO EVENT.ADD e * payload",
+        "REQUEST.RUN w ID 7 DO WAITLIST.SUBMIT w t1 trade NEED 1 PX 60000",
+    ];
+    let first = writes.map(|write| run(&mut cluster.connect(2), write));
+    assert_eq!(first[..4], [Reply::Int(5), Reply::bulk("1.5"), Reply::Int(2), Reply::ok()]);
+    assert!(first.iter().all(|reply| !matches!(reply, Reply::Error(_))), "{first:?}");
+
+    cluster.node_mut(1).kill();
+    let client = &mut cluster.connect(3);
+    until("a new leader", || (run(client, "GET n") == Reply::bulk("5")).then_some(()));
+    assert_eq!(writes.map(|write| run(client, write)), first);
+    assert_eq!(run(client, "request.run n id order-1 do incrby n 5"), Reply::Int(5));
+    assert!(run(client, "REQUEST.RUN n ID order-1 DO INCRBY n 6").is_error("DUPLICATE"));
+    assert!(run(client, "REQUEST.RUN s ID feed#1 DO SET s v NX EX 101").is_error("DUPLICATE"));
+    assert_eq!(run(client, "GET n"), Reply::bulk("5"));
+    cluster.assert_equal(&[2, 3]);
+}
+
+#[test]
+fn an_id_is_forgotten_after_the_configured_time() {
+    let cluster = Cluster::start(&Shape::one().set_text("clients", "id_retention", "1 s"));
+    let client = &mut cluster.connect(1);
+    assert_eq!(run(client, "REQUEST.RUN n ID a DO INCR n"), Reply::Int(1));
+    until("the id to be forgotten", || (run(client, "REQUEST.RUN n ID a DO INCR n") == Reply::Int(2)).then_some(()));
+}
+
+#[test]
+fn any_write_is_fenced() {
+    let cluster = Cluster::start(&Shape::one());
+    let client = &mut cluster.connect(1);
+    let old = token_of(&run(client, "LEASE.GRANT B alice PX 60000"));
+    assert_eq!(run(client, &format!("REQUEST.RUN B FENCE {old} DO HSET {{B}}q bid 1")), Reply::Int(1));
+    assert_eq!(run(client, &format!("REQUEST.RUN B FENCE {old} DO LEASE.RELEASE B")), Reply::Int(1));
+    let new = token_of(&run(client, "LEASE.GRANT B bob PX 60000"));
+    for write in ["HSET {B}q bid 2", "DEL {B}q"] {
+        assert!(run(client, &format!("REQUEST.RUN B ID x FENCE {old} DO {write}")).is_error("FENCED"));
+    }
+    assert_eq!(run(client, "HGETALL {B}q"), Reply::Array(vec![Reply::bulk("bid"), Reply::bulk("1")]));
+    assert_eq!(run(client, &format!("REQUEST.RUN B ID x FENCE {new} DO DEL {{B}}q")), Reply::Int(1));
+}
+
+#[test]
+fn an_id_in_a_transaction_identifies_all_of_it() {
+    let cluster = Cluster::start(&Shape::one());
+    let client = &mut cluster.connect(1);
+    let mut transfer = |amount: u32| {
+        assert_eq!(run(client, "MULTI"), Reply::ok());
+        run(client, "REQUEST.RUN {b}a ID t1 DO DECRBY {b}a 3");
+        run(client, &format!("INCRBY {{b}}b {amount}"));
+        run(client, "EXEC")
+    };
+    let expected = Reply::Array(vec![Reply::Int(-3), Reply::Int(3)]);
+    assert_eq!([transfer(3), transfer(3)], [expected.clone(), expected]);
+    assert!(transfer(4).is_error("DUPLICATE"));
+
+    for line in ["WATCH w", "SET w 1", "MULTI", "REQUEST.RUN w ID t2 DO INCR w"] {
+        run(client, line);
+    }
+    assert_eq!(run(client, "EXEC"), Reply::Nil);
+    run(client, "MULTI");
+    run(client, "REQUEST.RUN w ID t2 DO INCR w");
+    assert_eq!(run(client, "EXEC"), Reply::Array(vec![Reply::Int(2)]), "an abort does not use up the id");
+}
+
+#[test]
+fn a_refused_request_has_no_effect() {
+    let cluster = Cluster::start(&Shape::one());
+    let client = &mut cluster.connect(1);
+    let nested = "EVENT.ADD k * p DO REQUEST.RUN k DO ".repeat(5_000);
+    for (line, code) in [
+        ("REQUEST.RUN k ID a INCR k", "ERR"),
+        ("REQUEST.RUN k ID a ID b DO INCR k", "ERR"),
+        ("REQUEST.RUN k ID  DO INCR k", "ERR"),
+        (&format!("REQUEST.RUN k ID {} DO INCR k", "x".repeat(65)), "ERR"),
+        ("REQUEST.RUN k FENCE soon DO INCR k", "ERR"),
+        ("REQUEST.RUN k FENCE 1-1 DO SET k 1 FENCE 1-2", "ERR"),
+        ("REQUEST.RUN k ACK ACCEPTED DO INCR k", "ERR"),
+        ("REQUEST.RUN k ID a ACK ACCEPTED DO SET k 1", "ERR"),
+        ("REQUEST.RUN k ID a DO SET k 1 ACK ACCEPTED", "ERR"),
+        ("REQUEST.RUN k DO GET k", "ERR"),
+        ("REQUEST.RUN k DO FLUSHALL", "ERR"),
+        ("REQUEST.RUN k DO INCR", "ERR"),
+        ("REQUEST.RUN k ID a DO VV.PUT k 1", "ERR"),
+        ("REQUEST.RUN k ID a DO LEASE.GRANT k me PX 1000", "ERR"),
+        ("REQUEST.RUN k DO REQUEST.RUN k DO INCR k", "ERR"),
+        (&format!("REQUEST.RUN k DO {nested}INCR k"), "ERR"),
+        ("REQUEST.RUN k DO INCR other", "CROSSSLOT"),
+        ("REQUEST.RUN k DO MSET k 1 other 2", "CROSSSLOT"),
+    ] {
+        let reply = run(client, line);
+        assert!(reply.is_error(code), "{line:.80}: {reply:?}");
+    }
+    run(client, "REQUEST.ID feed#1");
+    assert!(run(client, "REQUEST.RUN k ID a DO INCR k").is_error("ERR"));
+    assert_eq!(run(client, "DBSIZE"), Reply::Int(0));
+}
+
+#[test]
+fn the_inner_command_needs_its_own_permissions() {
+    let cluster = Cluster::start(&Shape::one());
+    let client = &mut cluster.connect(1);
+    assert_eq!(run(client, "ACL SETUSER clerk on >secret ~{a}own* +request.run +incr"), Reply::ok());
+    assert_eq!(run(client, "AUTH clerk secret"), Reply::ok());
+    assert_eq!(run(client, "REQUEST.RUN {a}own ID 1 DO INCR {a}own"), Reply::Int(1));
+    assert!(run(client, "REQUEST.RUN {a}own DO DEL {a}own").is_error("NOPERM"));
+    assert!(run(client, "REQUEST.RUN {a}own DO INCR {a}other").is_error("NOPERM"));
+}
