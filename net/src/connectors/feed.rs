@@ -22,6 +22,7 @@ pub mod pacer;
 pub mod template;
 pub mod time;
 
+mod command;
 mod csv;
 mod dialect;
 mod input;
@@ -33,12 +34,13 @@ use std::collections::VecDeque;
 use std::io::{BufRead as _, Read};
 use std::path::Path;
 
+pub(crate) use command::{CommandTemplate, Planned, Words};
 pub use dialect::{DateOrder, Dialect, Encoding};
 pub use error::{FeedError, MappingProblem, RowProblem};
 pub use generated::Generated;
 pub(crate) use generated::Random;
 pub use mapping::{Mapping, WriteText};
-pub(crate) use ndjson::MessageReader;
+pub(crate) use ndjson::{MessageReader, is_key_field};
 pub use pacer::{Pacer, Speed};
 pub(crate) use table::Table;
 
@@ -71,6 +73,7 @@ pub struct Row {
     writes: Vec<Write>,
     /// How many of `writes` belong to this row; the rest is memory kept for the next.
     writes_len: usize,
+    commands: Vec<Words>,
 }
 
 /// A key and the value to store under it.
@@ -144,8 +147,17 @@ impl Reader {
     /// # Errors
     /// As [`Reader::open`].
     pub fn open_with(path: &Path, options: &Options, dialect: &Dialect) -> Result<Self, FeedError> {
+        Self::open_commands(path, (options, &[]), dialect)
+    }
+
+    /// As [`Reader::open_with`]. Each row also gets a command from each template.
+    pub(crate) fn open_commands(
+        path: &Path,
+        templates: (&Options, &[CommandTemplate]),
+        dialect: &Dialect,
+    ) -> Result<Self, FeedError> {
         let (name, input) = input::open(path)?;
-        Self::from_read_with(&name, input, options, dialect)
+        Self::new(&name, input, templates, dialect)
     }
 
     /// Reads from `input`. `name` appears in errors, and its extension selects the format.
@@ -166,6 +178,15 @@ impl Reader {
         options: &Options,
         dialect: &Dialect,
     ) -> Result<Self, FeedError> {
+        Self::new(name, input, (options, &[]), dialect)
+    }
+
+    fn new(
+        name: &str,
+        input: Box<dyn Read + Send>,
+        (options, commands): (&Options, &[CommandTemplate]),
+        dialect: &Dialect,
+    ) -> Result<Self, FeedError> {
         let mut input = input::decode(name, input, dialect.encoding)?;
         let head = input.fill_buf().map_err(|error| input::unreadable(name, error))?;
         let format = options.format.unwrap_or_else(|| recognise_format(name, head));
@@ -174,11 +195,11 @@ impl Reader {
         }
         let lines = |input| Lines::new(name, input, dialect.skip_lines.unwrap_or(0));
         let mut source: Box<dyn Source> = match format {
-            Format::Csv => Box::new(csv::CsvSource::new(lines(input)?, options, dialect)?),
+            Format::Csv => Box::new(csv::CsvSource::new(lines(input)?, (options, commands), dialect)?),
             Format::Ndjson => Box::new(ndjson::NdjsonSource::new(lines(input)?)?),
             Format::Itch => Box::new(itch::ItchSource::new(name, input)),
         };
-        let mapping = Mapping::new(name, source.as_mut(), options, dialect)?;
+        let mapping = Mapping::new(name, source.as_mut(), (options, commands), dialect)?;
         Ok(Self { name: name.to_owned(), format, source, mapping, is_done: false, ahead: VecDeque::new() })
     }
 
@@ -267,7 +288,13 @@ impl Row {
         &self.writes[..self.writes_len]
     }
 
+    /// Returns the commands that follow the writes.
+    pub(crate) fn commands(&self) -> &[Words] {
+        &self.commands
+    }
+
     fn clear(&mut self) {
+        self.commands.clear();
         self.time_ns = None;
         self.number = 0;
         self.writes_len = 0;

@@ -16,14 +16,16 @@
 //! A reader thread receives and maps messages. The caller's thread writes them.
 
 pub(crate) mod address;
+mod attempt;
 mod checkpoint;
 mod history;
 mod kafka;
-mod lanes;
+pub(crate) mod lanes;
 mod marks;
 mod mqtt;
 mod nats;
 mod rows;
+mod settings;
 mod writer;
 
 use std::borrow::Cow;
@@ -32,10 +34,11 @@ use std::time::Duration;
 use std::{fmt, thread};
 
 use crate::client::polling::Client;
-use crate::connectors::feed::{Dialect, Format, Write, WriteText};
+use crate::connectors::feed::{Dialect, Format, Words, Write, WriteText};
 use crate::protocol::wire::Level;
 use checkpoint::Checkpoints;
 use marks::Marks;
+pub(crate) use settings::Settings;
 use writer::Writer;
 
 /// The maximum number of messages being written at once.
@@ -110,7 +113,8 @@ pub fn run(
     show: &mut dyn FnMut(&Tally),
 ) -> Result<Tally, String> {
     let tuning = Tuning { format: Format::Ndjson, dialect: Dialect::default(), retry_for: Duration::MAX };
-    run_with(&Source::Other(origin.clone()), (plan, tuning), client, is_over, &mut |notice| match notice {
+    let source = Source::Other(origin.clone());
+    run_with(&source, (&Settings::new(plan.clone(), &source), tuning), client, is_over, &mut |notice| match notice {
         Notice::Progress(tally) => show(tally),
         Notice::Rejected(text) | Notice::Loss(text) | Notice::Warning(text) => complain(text),
     })
@@ -118,11 +122,12 @@ pub fn run(
 
 pub(crate) fn run_with(
     source: &Source,
-    (plan, tuning): (&Plan, Tuning),
+    (plan, tuning): (&Settings, Tuning),
     mut client: Client,
     is_over: &dyn Fn() -> bool,
     notify: &mut dyn FnMut(Notice<'_>),
 ) -> Result<Tally, String> {
+    plan.warning().iter().for_each(|warning| notify(Notice::Warning(warning)));
     // Room for a gap before each unacknowledged message.
     let (events, received) = mpsc::sync_channel(2 * usize::from(AHEAD_MAX));
     let cluster = client.cluster().map_or_else(String::new, |cluster| cluster.name.clone());
@@ -161,17 +166,16 @@ pub(crate) enum Notice<'a> {
 
 /// What a reader starts with.
 struct Setup<'a> {
-    plan: &'a Plan,
+    plan: &'a Settings,
     cluster: String,
     marks: Marks<'a>,
     events: mpsc::SyncSender<Event>,
 }
 
 impl Setup<'_> {
-    /// Returns the consumer name or client id. Brokers and clusters store it, so the default must never change.
+    /// Returns the consumer name or client id.
     fn reader_name(&self, feed: &str) -> String {
-        let identity = format!("{feed}\n{}\n{:?}", self.cluster, self.plan.writes);
-        self.plan.source.clone().unwrap_or_else(|| format!("quorate-{:08x}", crc32c::crc32c(identity.as_bytes())))
+        self.plan.reader_name(feed, &self.cluster)
     }
 
     /// Returns the source name for the numbers of [`Plan::sequence`].
@@ -260,6 +264,7 @@ struct Message {
     position: Option<Position>,
     retained: Option<Retained>,
     writes: Vec<Write>,
+    commands: Vec<Words>,
 }
 
 /// Where a message stands in its broker's feed.

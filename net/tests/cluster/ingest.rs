@@ -1,5 +1,6 @@
 //! `quorate ingest`: messages of real servers reach the cluster once each and in their order, whoever is killed meanwhile.
 
+mod commands;
 mod files;
 mod kafka;
 mod mqtt;

@@ -12,9 +12,9 @@ use crate::cli::dev::stop_flag;
 use crate::cli::login::Login;
 use crate::cli::terminal::{Paint, Stream, Tone, escaped, write_output};
 use crate::cli::{Exit, Failure};
-use crate::connectors::feed::WriteText;
+use crate::connectors::feed::{CommandTemplate, WriteText};
 use crate::connectors::ingest::address::parse_source;
-use crate::connectors::ingest::{Notice, Origin, Plan, Source, Tally, Tuning, run_with};
+use crate::connectors::ingest::{Notice, Origin, Plan, Settings, Source, Tally, Tuning, run_with};
 use crate::protocol::wire::Level;
 
 /// Arguments of `quorate ingest`.
@@ -31,11 +31,18 @@ pub struct Arguments {
     surplus: Vec<String>,
     /// Key for each message: a field name, or a template like 'match:{id}'. {data.s} and {b.0.0} select nested fields,
     /// {name?} is optional. Repeat for several writes per message
-    #[arg(long, value_name = "TEMPLATE", required = true)]
+    #[arg(long, value_name = "TEMPLATE", required_unless_present = "command")]
     key: Vec<String>,
     /// Value for the matching --key, like '{home}-{away}'. {@row} is the whole message (the default)
     #[arg(long, value_name = "TEMPLATE")]
     value: Vec<String>,
+    /// Write to send for each message, like 'HINCRBY match:{id} {team} {goals}'. A field is always one argument. {@key} is
+    /// the Kafka key, NATS subject or MQTT topic. Repeat for several writes per message
+    #[arg(long, value_name = "TEMPLATE", value_parser = CommandTemplate::parse)]
+    command: Vec<CommandTemplate>,
+    /// Write to send for a message without a value, like 'DEL match:{@key}'. Repeat for several
+    #[arg(long, value_name = "TEMPLATE", value_parser = CommandTemplate::parse)]
+    tombstone: Vec<CommandTemplate>,
     /// Field with a sequence number, used to drop redelivered messages. It must increase over the whole feed, not per key.
     /// Not needed for NATS, and not allowed for Kafka
     #[arg(long, value_name = "FIELD", requires = "source")]
@@ -107,7 +114,6 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let origin = arguments.origin().map_err(|why| Failure::new(Exit::Usage, anyhow::anyhow!(why)))?;
     let usage = |error| Failure::new(Exit::Usage, error);
     let writes = WriteText::pair(&arguments.key, &arguments.value).map_err(usage)?;
-    let client = log_in(&arguments.connect, WINDOW_DEFAULT, &arguments.login)?;
     let level = match arguments.ack {
         Ack::Commit => Level::Commit,
         Ack::Coherent => Level::Coherent,
@@ -120,6 +126,9 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
         level,
         skips: arguments.skip,
     };
+    let plan = Settings::new(plan, &origin).with_commands(&arguments.command, &arguments.tombstone);
+    let plan = plan.map_err(|why| Failure::new(Exit::Usage, anyhow::anyhow!(why)))?;
+    let client = log_in(&arguments.connect, WINDOW_DEFAULT, &arguments.login)?;
     let is_interrupted = stop_flag()?;
     let is_over = || is_interrupted.load(Ordering::Relaxed);
     let retry_for = retry_timeout(arguments.retry_for);

@@ -4,6 +4,7 @@ pub mod progress;
 pub mod sender;
 pub mod tally;
 
+mod commands;
 mod order;
 mod pipe;
 mod stream;
@@ -21,9 +22,10 @@ use crate::cli::terminal::{Paint, Stream, Tone, write_output};
 use crate::cli::{Exit, Failure};
 use crate::client::polling::Client;
 use crate::client::{ClientOptions, ConnectError, Security, WINDOW_MAX};
-use crate::connectors::feed::{Feed, Reader, Speed};
+use crate::connectors::feed::{CommandTemplate, Feed, Reader, Speed, WRITES_MAX};
 use crate::io::clock;
 use crate::protocol::wire::{DecodeError, RejectCode};
+use commands::CommandSender;
 use pipe::Pipe;
 use progress::{Progress, ReplayWatcher};
 use sender::{Finished, Sender};
@@ -42,6 +44,10 @@ pub struct Arguments {
     login: Login,
     #[command(flatten)]
     options: ReplayOptions,
+    /// Write to send for each row, like 'HINCRBY match:{id} {team} {goals}'. A field is always one argument. Repeat for
+    /// several writes per row
+    #[arg(long, value_name = "TEMPLATE", value_parser = CommandTemplate::parse, conflicts_with = "stream")]
+    command: Vec<CommandTemplate>,
     #[command(flatten)]
     stream: StreamFlags,
     /// Maximum number of writes in flight
@@ -50,6 +56,19 @@ pub struct Arguments {
     /// Print one JSON object for each second and one for the summary
     #[arg(long)]
     json: bool,
+}
+
+impl Arguments {
+    fn open(&self) -> Result<Replay, Failure> {
+        let count = self.options.key_count() + self.command.len();
+        if self.stream.is_given() {
+            self.stream.open(&self.options, &self.file, SPEED_DEFAULT)
+        } else if count > WRITES_MAX && !self.command.is_empty() {
+            Err(Failure::new(Exit::Usage, anyhow::anyhow!("{count} writes for one row; the limit is {WRITES_MAX}")))
+        } else {
+            self.options.open_with(&self.file, SPEED_DEFAULT, &[], &self.command)
+        }
+    }
 }
 
 /// Most writes under way unless something else is said: enough to keep a local cluster busy, and far below what its
@@ -70,7 +89,7 @@ pub fn window(text: &str) -> Result<usize, String> {
 /// # Errors
 /// What is wrong with the file or its mapping; [`Exit::Unreachable`] if there is no cluster.
 pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
-    let Replay { reader, speed } = arguments.stream.open(&arguments.options, &arguments.file, SPEED_DEFAULT)?;
+    let Replay { reader, speed } = arguments.open()?;
     let client = log_in(&arguments.connect, arguments.window, &arguments.login)?;
     let is_interrupted = stop_flag()?;
     if !arguments.json {
@@ -87,10 +106,13 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
         Some(pipe) => pipe,
         None => file.as_mut().expect("it is one or the other"),
     };
-    let (mut writes, mut events);
+    let (mut writes, mut events, mut commands);
     let (finished, tally, warnings) = if arguments.stream.is_given() {
         events = StreamSender::new(client, &arguments.stream);
         (events.run(feed, speed, &mut watcher), events.tally(), events.warnings().collect())
+    } else if !arguments.command.is_empty() {
+        commands = CommandSender::new(client, arguments.window);
+        (commands.run(feed, speed, &mut watcher), commands.tally(), Vec::new())
     } else {
         writes = Sender::new(client, speed);
         (writes.run(feed, &mut watcher), writes.tally(), Vec::new())

@@ -7,7 +7,9 @@ use thiserror::Error;
 
 use crate::cli::terminal::{Paint, Stream, Tone};
 use crate::cli::{Exit, Failure};
-use crate::connectors::feed::{DateOrder, Dialect, Encoding, FeedError, Format, Options, Reader, Speed, WriteText};
+use crate::connectors::feed::{
+    CommandTemplate, DateOrder, Dialect, Encoding, FeedError, Format, Options, Reader, Speed, WriteText,
+};
 
 /// How a file is replayed. Without any of these a known recording is recognised and everything else is refused.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
@@ -161,7 +163,7 @@ impl ReplayOptions {
     /// [`Exit::Usage`] if the flags do not fit the file: an unknown column, a template that cannot be read, a speed
     /// without times. [`Exit::Failed`] if the file cannot be read.
     pub fn open(&self, path: &Path, speed_default: Speed) -> Result<Replay, Failure> {
-        self.open_with_fields(path, speed_default, &[])
+        self.open_with(path, speed_default, &[], &[])
     }
 
     /// Returns how many `--key` flags there are.
@@ -169,12 +171,14 @@ impl ReplayOptions {
         self.key.len()
     }
 
-    /// As [`ReplayOptions::open`]. Each row gets one more write for each of `fields`, whose value is that template.
-    pub(in crate::cli) fn open_with_fields(
+    /// As [`ReplayOptions::open`]. Each row gets one more write for each of `fields`, whose value is that template, and
+    /// then the `commands`.
+    pub(in crate::cli) fn open_with(
         &self,
         path: &Path,
         speed_default: Speed,
         fields: &[&str],
+        commands: &[CommandTemplate],
     ) -> Result<Replay, Failure> {
         let usage = |error: FeedError| {
             let exit = if matches!(error, FeedError::Mapping { .. }) { Exit::Usage } else { Exit::Failed };
@@ -186,7 +190,7 @@ impl ReplayOptions {
         writes.extend(fields.iter().map(|field| WriteText { key: "{@line}".into(), value: Some((*field).into()) }));
         let options = Options { format: self.format.map(FormatName::format), writes, time: self.time.clone() };
         let dialect = Dialect { date_order: self.date_order, ..self.text.dialect() };
-        let mut reader = Reader::open_with(path, &options, &dialect).map_err(usage)?;
+        let mut reader = Reader::open_commands(path, (&options, commands), &dialect).map_err(usage)?;
         reader.detect_time_form();
         warn(reader.take_warnings());
         let speed = self.speed.unwrap_or(if reader.mapping().has_time() { speed_default } else { Speed::Max });

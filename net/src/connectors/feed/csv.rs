@@ -6,7 +6,7 @@ use super::error::{FeedError, MappingProblem};
 use super::input::Lines;
 use super::mapping::{Recognised, WriteText, columns_used};
 use super::time::Notation;
-use super::{Dialect, Field, Options, Slot, Source, Table};
+use super::{CommandTemplate, Dialect, Field, Options, Slot, Source, Table};
 
 /// A CSV file at one of its lines.
 pub(super) struct CsvSource {
@@ -17,10 +17,14 @@ pub(super) struct CsvSource {
 
 impl CsvSource {
     /// Reads the header.
-    pub(super) fn new(lines: Lines, options: &Options, dialect: &Dialect) -> Result<Self, FeedError> {
-        let used = columns_used(options);
+    pub(super) fn new(
+        lines: Lines,
+        (options, commands): (&Options, &[CommandTemplate]),
+        dialect: &Dialect,
+    ) -> Result<Self, FeedError> {
+        let used = columns_used(options, commands);
         let mut wanted: Vec<&str> = used.iter().map(String::as_str).collect();
-        if options.writes.is_empty() {
+        if options.writes.is_empty() && commands.is_empty() {
             wanted.extend(RECORDING_COLUMNS);
         }
         Ok(Self { table: Table::new(lines, &wanted, dialect)?, is_raw: dialect.encoding.is_raw() })

@@ -7,7 +7,8 @@ use std::fmt;
 use super::error::{FeedError, MappingProblem, RowProblem, shown};
 use super::template::{Part, Template};
 use super::time::{TimeColumn, column_name};
-use super::{Dialect, Field, Options, ROW_BYTES_MAX, Row, Slot, Source, WRITES_MAX};
+use super::{CommandTemplate, Dialect, Field, Options, ROW_BYTES_MAX, Row, Slot, Source, WRITES_MAX, Words};
+use crate::protocol::resp::table::split_trailing_ack;
 
 /// A key and a value as templates, as a user writes them. See [`super::template`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,6 +47,7 @@ pub(super) struct Recognised {
 #[derive(Clone, Debug)]
 pub struct Mapping {
     writes: Vec<CompiledWrite>,
+    commands: Vec<CompiledCommand>,
     time: Option<(Slot, TimeColumn)>,
     /// Memory for the text of a time.
     scratch: Vec<u8>,
@@ -55,10 +57,10 @@ impl Mapping {
     pub(super) fn new(
         file: &str,
         source: &mut dyn Source,
-        options: &Options,
+        templates: (&Options, &[CommandTemplate]),
         dialect: &Dialect,
     ) -> Result<Self, FeedError> {
-        Self::compile(file, source, options, dialect)
+        Self::compile(file, source, templates, dialect)
             .map_err(|problem| FeedError::Mapping { file: file.to_owned(), problem })
     }
 
@@ -92,18 +94,21 @@ impl Mapping {
             write.key.fill(source, &mut into.key)?;
             write.value.fill(source, &mut into.value)?;
         }
+        for command in &self.commands {
+            row.commands.push(command.fill(source)?);
+        }
         Ok(())
     }
 
     fn compile(
         file: &str,
         source: &mut dyn Source,
-        options: &Options,
+        (options, commands): (&Options, &[CommandTemplate]),
         dialect: &Dialect,
     ) -> Result<Self, MappingProblem> {
         let recognised = source.recognised(file).unwrap_or_default();
-        let texts = if options.writes.is_empty() { &recognised.writes } else { &options.writes };
-        if texts.is_empty() {
+        let texts = if options.writes.is_empty() && commands.is_empty() { &recognised.writes } else { &options.writes };
+        if texts.is_empty() && commands.is_empty() {
             let columns = source.columns();
             let example = shown(columns.first().map_or("@line", String::as_str));
             return Err(MappingProblem::NoKey { example, columns });
@@ -117,23 +122,27 @@ impl Mapping {
             let value = Compiled::new(text.value.as_deref().unwrap_or("{@row}"), Use::Value, source)?;
             writes.push(CompiledWrite { key, value });
         }
+        let commands =
+            commands.iter().map(|template| CompiledCommand::new(template, source)).collect::<Result<_, _>>()?;
         let time = match options.time.as_ref().or(recognised.time.as_ref()) {
             Some(text) => Some((resolve(source, column_name(text))?, TimeColumn::new(text, dialect.date_order))),
             None => None,
         };
-        Ok(Self { writes, time, scratch: Vec::new() })
+        Ok(Self { writes, commands, time, scratch: Vec::new() })
     }
 }
 
 impl fmt::Display for Mapping {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, write) in self.writes.iter().enumerate() {
-            let separator = if index == 0 { "" } else { "; " };
-            write!(f, "{separator}{} = {}", write.key.text, write.value.text)?;
+        for write in &self.writes {
+            write!(f, "{} = {}; ", write.key.text, write.value.text)?;
+        }
+        for command in &self.commands {
+            write!(f, "{}; ", command.template)?;
         }
         match &self.time {
-            Some((_, time)) => write!(f, "; time from {}", time.name()),
-            None => f.write_str("; no time"),
+            Some((_, time)) => write!(f, "time from {}", time.name()),
+            None => f.write_str("no time"),
         }
     }
 }
@@ -142,6 +151,29 @@ impl fmt::Display for Mapping {
 struct CompiledWrite {
     key: Compiled,
     value: Compiled,
+}
+
+#[derive(Clone, Debug)]
+struct CompiledCommand {
+    template: CommandTemplate,
+    words: Vec<Compiled>,
+}
+
+impl CompiledCommand {
+    fn new(template: &CommandTemplate, source: &mut dyn Source) -> Result<Self, MappingProblem> {
+        let compile = |(word, is_key)| Compiled::of(word, if is_key { Use::Key } else { Use::Value }, source);
+        Ok(Self { words: template.words().map(compile).collect::<Result<_, _>>()?, template: template.clone() })
+    }
+
+    fn fill(&self, source: &dyn Source) -> Result<Words, RowProblem> {
+        let mut words = Words(vec![Vec::new(); self.words.len()]);
+        self.words.iter().zip(&mut words.0).try_for_each(|(word, out)| word.fill(source, out))?;
+        if self.template.may_spell_ack() && words.with_args(|args| split_trailing_ack(args).1.is_some()) {
+            let name = self.words[self.words.len() - 2].text.clone();
+            return Err(RowProblem::Invalid { name, expected: "a key that is not an option", found: "ACK".to_owned() });
+        }
+        Ok(words)
+    }
 }
 
 /// A template whose columns have been found.
@@ -174,6 +206,10 @@ impl Compiled {
             at,
             problem,
         })?;
+        Self::of(&template, is_for, source)
+    }
+
+    fn of(template: &Template, is_for: Use, source: &mut dyn Source) -> Result<Self, MappingProblem> {
         let mut parts = Vec::with_capacity(template.parts().len());
         for part in template.parts() {
             parts.push(match part {
@@ -213,13 +249,14 @@ impl Compiled {
     }
 }
 
-/// Returns the columns of the file that `options` refer to. Invalid templates are reported when they are compiled.
-pub(super) fn columns_used(options: &Options) -> Vec<String> {
+/// Returns the columns of the file that the templates refer to. Invalid templates are reported when they are compiled.
+pub(super) fn columns_used(options: &Options, commands: &[CommandTemplate]) -> Vec<String> {
     let texts = options.writes.iter().flat_map(|write| std::iter::once(&write.key).chain(&write.value));
     let parts = texts.filter_map(|text| Template::parse(text).ok()).flat_map(|template| template.parts().to_vec());
     let names = parts.filter_map(|part| if let Part::Column { name, .. } = part { Some(name) } else { None });
     let time = options.time.as_deref().map(|text| column_name(text).to_owned());
-    names.chain(time).filter(|name| Slot::common(name).is_none()).collect()
+    let fields = commands.iter().flat_map(CommandTemplate::fields).map(str::to_owned);
+    names.chain(fields).chain(time).filter(|name| Slot::common(name).is_none()).collect()
 }
 
 fn resolve(source: &mut dyn Source, name: &str) -> Result<Slot, MappingProblem> {

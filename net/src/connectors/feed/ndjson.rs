@@ -3,6 +3,8 @@
 //! WebSocket captures often prefix each object with the receive time: `1723161255030314667 {…}`. That number is the
 //! column `@time`. Nested fields are addressed with dots and indexes: `data.s`, `data.b.0.1`. Numbers are copied
 //! verbatim.
+//!
+//! A message of a broker also has `@key`: its key, subject or topic. `@key.1` is the second level of that.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,7 +14,7 @@ use serde_json::value::RawValue;
 use super::error::{FeedError, RowProblem, shown};
 use super::input::Lines;
 use super::mapping::Recognised;
-use super::{Dialect, Field, Mapping, Options, Row, Slot, Source};
+use super::{CommandTemplate, Dialect, Field, Mapping, Options, Row, Slot, Source};
 
 /// Maps single JSON messages to rows, by the same rules as the lines of a file.
 pub(crate) struct MessageReader {
@@ -21,14 +23,20 @@ pub(crate) struct MessageReader {
 }
 
 impl MessageReader {
-    pub(crate) fn new(name: &str, options: &Options) -> Result<Self, FeedError> {
+    pub(crate) fn new(name: &str, options: &Options, commands: &[CommandTemplate]) -> Result<Self, FeedError> {
         let mut source = NdjsonSource::new(Lines::new(name, Box::new(std::io::empty()), 0)?)?;
-        let mapping = Mapping::new(name, &mut source, options, &Dialect::default())?;
+        source.has_keys = true;
+        let mapping = Mapping::new(name, &mut source, (options, commands), &Dialect::default())?;
         Ok(Self { source, mapping })
     }
 
+    /// Sets what separates the levels of a key, which is `/` at first.
+    pub(crate) fn set_key_separator(&mut self, separator: u8) {
+        self.source.key_separator = separator;
+    }
+
     /// Fails with [`RowProblem::NotJson`] if no mapping could use the message.
-    pub(crate) fn read(&mut self, body: &[u8]) -> Result<Row, RowProblem> {
+    pub(crate) fn read(&mut self, key: Option<&[u8]>, body: &[u8]) -> Result<Row, RowProblem> {
         // Valid JSON has line breaks only between tokens, so the message can be put on one line.
         let not_json = |message| RowProblem::NotJson { message };
         let text = std::str::from_utf8(body).map_err(|_| not_json("not valid UTF-8".to_owned()))?;
@@ -37,6 +45,7 @@ impl MessageReader {
         self.source.bytes = text.replace(['\n', '\r'], " ").into_bytes();
         self.source.parse()?;
         self.source.number += 1;
+        self.source.key = key.map(<[u8]>::to_vec);
         let mut row = Row { number: self.source.number, ..Row::default() };
         self.mapping.fill(&self.source, &mut row)?;
         Ok(row)
@@ -59,6 +68,10 @@ pub(super) struct NdjsonSource {
     fields: Vec<(String, Range<usize>)>,
     /// The first line is read when the file is opened, to know its columns, and is not yet given out.
     is_ahead: bool,
+    /// Whether the lines are messages of a broker.
+    has_keys: bool,
+    key: Option<Vec<u8>>,
+    key_separator: u8,
 }
 
 impl NdjsonSource {
@@ -74,6 +87,9 @@ impl NdjsonSource {
             object: 0..0,
             fields: Vec::new(),
             is_ahead: false,
+            has_keys: false,
+            key: None,
+            key_separator: b'/',
         };
         source.is_ahead = source.read_line()?;
         if is_array(&source.bytes) {
@@ -131,6 +147,16 @@ impl NdjsonSource {
         Ok(())
     }
 
+    /// Appends the key of the message, or one level of it.
+    fn write_key(&self, level: Option<&String>, out: &mut Vec<u8>) -> Field {
+        let found = self.key.as_deref().and_then(|key| match level {
+            Some(level) => key.split(|byte| *byte == self.key_separator).nth(level.parse().ok()?),
+            None => Some(key),
+        });
+        out.extend_from_slice(found.unwrap_or_default());
+        found.map_or(Field::Missing, |_| Field::Written)
+    }
+
     /// Returns the text of the value that `path` leads to.
     fn value(&self, path: &[String]) -> Option<&str> {
         let (first, rest) = path.split_first()?;
@@ -145,8 +171,9 @@ impl Source for NdjsonSource {
             return (!self.prefix.is_empty()).then_some(Slot::Column(0));
         }
         let path: Vec<String> = name.split('.').map(str::to_owned).collect();
+        let is_key = self.has_keys && is_key_field(name);
         // Another line may have a field that the first one lacks.
-        if name.starts_with('@') || path.iter().any(String::is_empty) {
+        if (name.starts_with('@') && !is_key) || path.iter().any(String::is_empty) {
             return None;
         }
         self.paths.push(path);
@@ -180,6 +207,7 @@ impl Source for NdjsonSource {
             Slot::Row | Slot::Json => out.extend_from_slice(self.line[self.object.clone()].as_bytes()),
             Slot::Column(0) if self.prefix.is_empty() => return Field::Missing,
             Slot::Column(0) => out.extend_from_slice(self.line[self.prefix.clone()].as_bytes()),
+            Slot::Column(index) if self.paths[index][0] == KEY => return self.write_key(self.paths[index].get(1), out),
             Slot::Column(index) => {
                 let Some(value) = self.paths.get(index).and_then(|path| self.value(path)) else {
                     return Field::Missing;
@@ -189,6 +217,11 @@ impl Source for NdjsonSource {
         }
         Field::Written
     }
+}
+
+/// Whether `name` is `@key` or one of its levels.
+pub(crate) fn is_key_field(name: &str) -> bool {
+    name.split_once('.').map_or(name == KEY, |(first, level)| first == KEY && level.parse::<usize>().is_ok())
 }
 
 /// Whether `text` starts a JSON array of objects.
@@ -229,4 +262,5 @@ fn reason(error: &serde_json::Error) -> String {
     text.rsplit_once(" at line ").map_or(text.clone(), |(reason, _)| reason.to_owned())
 }
 
+const KEY: &str = "@key";
 const TIME: &str = "@time";

@@ -39,6 +39,11 @@ impl Template {
             let column = Part::Column { name: text.to_owned(), is_optional: false };
             return Ok(Self { text: format!("{{{text}}}"), parts: vec![column] });
         }
+        Self::parse_word(text)
+    }
+
+    /// Parses a word of a command, in which a bare name is literal. An empty word has no parts.
+    pub(super) fn parse_word(text: &str) -> Result<Self, (usize, TemplateProblem)> {
         let mut parts = Vec::new();
         let mut literal = String::new();
         let mut characters = text.chars().enumerate().peekable();

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
-use crate::connectors::feed::Write;
+use crate::connectors::feed::{Words, Write};
 
 #[derive(Default)]
 pub(super) struct History {
@@ -16,9 +16,10 @@ pub(super) struct History {
 
 impl History {
     /// Records a message. Returns the highest number so far if this one neither exceeds it nor repeats a message.
-    pub(super) fn record(&mut self, number: u64, writes: &[Write]) -> Option<u64> {
+    pub(super) fn record(&mut self, number: u64, writes: &[Write], commands: &[Words]) -> Option<u64> {
         let mut hasher = DefaultHasher::new();
         writes.iter().for_each(|write| (&write.key, &write.value).hash(&mut hasher));
+        commands.hash(&mut hasher);
         let highest = self.recent.last_key_value().map(|(highest, _)| *highest);
         let is_repeat = self.recent.insert(number, hasher.finish()) == Some(hasher.finish());
         let is_forgotten =

@@ -1,4 +1,4 @@
-//! Sends commands one at a time per slot, and retries each until its outcome is known.
+//! Sends commands one at a time per slot, and retries each until its outcome is known, if that is safe.
 //!
 //! Deduplication keeps one number per slot, so a command must not overtake an earlier one of its slot.
 
@@ -7,17 +7,21 @@ use std::time::Duration;
 
 use quorate_engine::ids::Slot;
 use quorate_engine::machine::answer::Answer;
-use quorate_engine::machine::command::Command;
+use quorate_engine::machine::command::{Command, Flags, Op};
 use quorate_engine::machine::source;
 use quorate_engine::time::Instant;
 
 use super::{RETRY_PAUSE, marks};
 use crate::client::polling::Client;
+use crate::client::wording::reword;
 use crate::client::{Outcome, Submission, SubmitError};
 use crate::protocol::wire::{Level, RefusalCode};
 
-pub(super) struct Lanes<T> {
+pub(crate) struct Lanes<T> {
     client: Client,
+    when_denied: WhenDenied,
+    /// Whether the client had no room for the first ready job.
+    is_full: bool,
     /// The first job of each slot is ready, in flight or paused.
     jobs: HashMap<Slot, VecDeque<Job<T>>>,
     ready: VecDeque<Slot>,
@@ -27,39 +31,50 @@ pub(super) struct Lanes<T> {
     stalls: HashMap<Slot, Stall>,
 }
 
-pub(super) struct Job<T> {
-    pub(super) owner: T,
-    pub(super) level: Level,
-    pub(super) command: Vec<u8>,
+pub(crate) struct Job<T> {
+    pub(crate) owner: T,
+    pub(crate) level: Level,
+    pub(crate) command: Vec<u8>,
     /// A [`marks::probe`] to send first, and the command to send instead if its id is known.
-    pub(super) unless: Option<(Vec<u8>, Vec<u8>)>,
+    pub(crate) unless: Option<(Vec<u8>, Vec<u8>)>,
+    /// Whether it may be sent again when its outcome is unknown.
+    pub(crate) is_repeatable: bool,
+}
+
+/// What becomes of a write to a key that is leased, or that the user may not write.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WhenDenied {
+    Wait,
+    Refuse,
 }
 
 /// How a job ended.
-pub(super) enum Verdict {
+pub(crate) enum Verdict {
     Written,
     Duplicate,
     Refused(String),
-    /// The cluster does not offer the acknowledgement level.
+    /// The cluster does not offer the acknowledgement level or the command.
     Unsupported(String),
+    /// It may have been applied, and is not repeatable.
+    Unknown(String),
 }
 
 /// A job that is being retried.
-pub(super) struct Stall {
-    pub(super) since: Instant,
-    pub(super) why: String,
+pub(crate) struct Stall {
+    pub(crate) since: Instant,
+    pub(crate) why: String,
     /// The cluster works, but the key is leased.
-    pub(super) is_lease: bool,
+    pub(crate) is_lease: bool,
 }
 
 impl<T> Lanes<T> {
-    pub(super) fn new(mut client: Client) -> Self {
+    pub(crate) fn new(mut client: Client, when_denied: WhenDenied) -> Self {
         client.report_sink_refusals();
         let (jobs, ready, in_flight, paused, stalls) = Default::default();
-        Self { client, jobs, ready, in_flight, paused, stalls }
+        Self { client, when_denied, is_full: false, jobs, ready, in_flight, paused, stalls }
     }
 
-    pub(super) fn push(&mut self, slot: Slot, job: Job<T>) {
+    pub(crate) fn push(&mut self, slot: Slot, job: Job<T>) {
         let jobs = self.jobs.entry(slot).or_default();
         jobs.push_back(job);
         if jobs.len() == 1 {
@@ -68,7 +83,7 @@ impl<T> Lanes<T> {
     }
 
     /// Sends what is due and returns the jobs that have ended.
-    pub(super) fn poll(&mut self, now: Instant) -> Vec<(T, Verdict)> {
+    pub(crate) fn poll(&mut self, now: Instant) -> Vec<(T, Verdict)> {
         let mut results = Vec::new();
         while let Some((_, slot)) = self.paused.pop_front_if(|(at, _)| *at <= now) {
             self.ready.push_back(slot);
@@ -85,9 +100,11 @@ impl<T> Lanes<T> {
             }
             self.ready.pop_front();
         }
+        self.is_full = !self.ready.is_empty();
         self.client.poll(|completion| {
-            results
-                .extend(self.in_flight.remove(&completion.ticket.0).map(|slot| (slot, judge(completion.outcome, now))));
+            let Some(slot) = self.in_flight.remove(&completion.ticket.0) else { return };
+            self.is_full = false;
+            results.push((slot, self.jobs[&slot][0].judge(completion.outcome, self.when_denied, now)));
         });
         let mut ended = Vec::new();
         for (slot, result) in results {
@@ -103,15 +120,22 @@ impl<T> Lanes<T> {
         ended
     }
 
-    pub(super) fn wait(&self, timeout: Duration) {
-        self.client.wait(timeout);
+    /// Waits for an outcome, unless there is something to send.
+    pub(crate) fn wait(&self, timeout: Duration) {
+        if self.ready.is_empty() || self.is_full {
+            self.client.wait(timeout);
+        }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn overload_count(&self) -> u64 {
+        self.client.overload_count()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
         self.jobs.is_empty()
     }
 
-    pub(super) fn stalls(&self) -> impl Iterator<Item = &Stall> {
+    pub(crate) fn stalls(&self) -> impl Iterator<Item = &Stall> {
         self.stalls.values()
     }
 
@@ -135,28 +159,43 @@ impl<T> Lanes<T> {
     }
 }
 
-fn judge(outcome: Outcome<'_>, since: Instant) -> Result<Verdict, Stall> {
-    let retry = |why| Err(Stall { since, why, is_lease: false });
-    match outcome {
-        Outcome::Done { answer: Answer::Error(text), .. } => {
-            let why = String::from_utf8_lossy(text).into_owned();
-            // Only a probe carries a token, and for it FENCED is an answer.
-            if source::is_passing(text) && !marks::is_fenced(text) {
-                return Err(Stall { since, why, is_lease: !text.starts_with(b"OVERLOAD") });
+impl<T> Job<T> {
+    fn judge(&self, outcome: Outcome<'_>, when_denied: WhenDenied, since: Instant) -> Result<Verdict, Stall> {
+        let retry = |why| Err(Stall { since, why, is_lease: false });
+        let waits = when_denied == WhenDenied::Wait;
+        match outcome {
+            Outcome::Done { answer: Answer::Error(text), .. } => {
+                let (why, is_lease) =
+                    (String::from_utf8_lossy(&reword(text)).into_owned(), !text.starts_with(b"OVERLOAD"));
+                // FENCED is the answer to a probe, and a stale token stays stale.
+                if source::is_passing(text) && !marks::is_fenced(text) && (waits || !is_lease) {
+                    return Err(Stall { since, why, is_lease });
+                }
+                Ok(Verdict::Refused(why))
             }
-            Ok(Verdict::Refused(why))
+            Outcome::Done { answer, .. } if marks::is_duplicate(answer) => Ok(Verdict::Duplicate),
+            Outcome::Done { answer: Answer::Nil, .. } if self.is_nil_if_present() => Ok(Verdict::Duplicate),
+            Outcome::Done { .. } | Outcome::Accepted { .. } | Outcome::Status { .. } => Ok(Verdict::Written),
+            Outcome::Refused(refused) => match refused.code {
+                // The message is kept until the user is given the right.
+                _ if refused.text.starts_with("NOPERM") && waits => retry(refused.text.to_owned()),
+                _ if ["NOPERM", "SINKREFUSED"].iter().any(|code| refused.text.starts_with(code)) => {
+                    Ok(Verdict::Refused(refused.text.to_owned()))
+                }
+                RefusalCode::NotBuilt => Ok(Verdict::Unsupported(refused.text.to_owned())),
+                RefusalCode::TooLarge | RefusalCode::CrossSlot => Ok(Verdict::Refused(refused.text.to_owned())),
+                _ => retry(refused.text.to_owned()),
+            },
+            Outcome::Unknown(cause) if self.is_repeatable => retry(cause.to_string()),
+            Outcome::Unknown(cause) => {
+                Ok(Verdict::Unknown(format!("outcome unknown: {cause}; not retried, as it could be applied twice")))
+            }
         }
-        // Nil is the answer to SET NX on an existing key.
-        Outcome::Done { answer, .. } if marks::is_duplicate(answer) || answer == Answer::Nil => Ok(Verdict::Duplicate),
-        Outcome::Done { .. } | Outcome::Accepted { .. } | Outcome::Status { .. } => Ok(Verdict::Written),
-        Outcome::Refused(refused) => match refused.code {
-            // The message is kept until the user is given the right.
-            _ if refused.text.starts_with("NOPERM") => retry(refused.text.to_owned()),
-            RefusalCode::NotBuilt => Ok(Verdict::Unsupported(refused.text.to_owned())),
-            RefusalCode::TooLarge | RefusalCode::CrossSlot => Ok(Verdict::Refused(refused.text.to_owned())),
-            _ if refused.text.starts_with("SINKREFUSED") => Ok(Verdict::Refused(refused.text.to_owned())),
-            _ => retry(refused.text.to_owned()),
-        },
-        Outcome::Unknown(cause) => retry(cause.to_string()),
+    }
+
+    /// Whether it is a `SET NX` without `GET`.
+    fn is_nil_if_present(&self) -> bool {
+        let command = Command::decode(&self.command).expect("it was encoded here").executed();
+        command.op == Op::Set && command.flags.has(Flags::IF_ABSENT) && !command.flags.has(Flags::GET)
     }
 }

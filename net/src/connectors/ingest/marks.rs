@@ -132,7 +132,7 @@ pub(super) fn is_fenced(error: &[u8]) -> bool {
 }
 
 /// Encodes a command, with a source id if it is to be deduplicated.
-pub(super) fn encode(command: &Command<'_>, id: Option<&str>) -> Vec<u8> {
+fn encode(command: &Command<'_>, id: Option<&str>) -> Vec<u8> {
     let mut bytes = Vec::new();
     command.encode_into(&mut bytes);
     match id {

@@ -53,6 +53,7 @@ pub(super) fn open(mut setup: Setup<'_>, host: &str, port: u16, filter: &str) ->
         retained: Retained::NewSession,
         is_subscribed: false,
         warns_of_retained: setup.plan.sequence.is_none(),
+        warns_of_redelivery: setup.plan.unprotected().is_some(),
     };
     if let Some(Incoming(packet)) = connection.iter().next().transpose().map_err(|error| describe(&error))? {
         reader.handle_packet(packet)?;
@@ -149,6 +150,7 @@ struct Reader {
     is_subscribed: bool,
     /// Whether the warning about unnumbered retained copies is still due.
     warns_of_retained: bool,
+    warns_of_redelivery: bool,
 }
 
 impl Reader {
@@ -247,10 +249,15 @@ impl Reader {
             return self.session.send(Event::Malformed { why, position });
         }
         if matches!(retained, Some(Retained::ResumedSession)) && std::mem::take(&mut self.warns_of_retained) {
-            let text = "retained messages may be outdated and will not overwrite existing keys; --sequence lets newer ones do so";
+            let text = "retained messages may be outdated, so they only create missing keys and fields; --sequence applies newer ones";
             self.session.send(Event::Warning(text.to_owned()));
         }
-        self.session.send(self.mapper.map(&publish.payload, Delivery { label, number: None, position, retained }));
+        if publish.dup && !publish.retain && self.warns_of_redelivery {
+            let text = format!("{label}: redelivered, and so possibly applied twice; --sequence prevents that");
+            self.session.send(Event::Warning(text));
+        }
+        let delivery = Delivery { label, number: None, position, retained };
+        self.session.send(self.mapper.map_record(Some(publish.topic.as_bytes()), &publish.payload, delivery));
     }
 }
 

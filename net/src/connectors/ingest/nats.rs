@@ -26,7 +26,7 @@ use consumer::Consumer;
 
 /// Connects and starts the thread that reads the stream.
 pub(super) fn open(mut setup: Setup<'_>, server: &str, stream: &str) -> Result<Link, String> {
-    let (name, mapper) = (setup.reader_name(stream), Mapper::new(setup.plan)?);
+    let (name, mapper) = (setup.reader_name(stream), Mapper::new(setup.plan)?.with_key_separator(b'.'));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| error.to_string())?;
     let (client, failures) = runtime.block_on(connection::connect(server))?;
@@ -199,7 +199,7 @@ impl Reader {
             };
             let delivery =
                 Delivery { label: format!("message {sequence}"), number: Some(sequence), position, retained: None };
-            let event = self.mapper.map(&message.payload, delivery);
+            let event = self.mapper.map_record(Some(message.subject.as_bytes()), &message.payload, delivery);
             self.send(event);
         } else if !self.unacknowledged.contains_key(&sequence) {
             return message.ack().await.map_err(BrokerError::transient);

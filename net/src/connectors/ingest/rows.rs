@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::mpsc::SyncSender;
 
-use super::{Event, Message, Plan, Position, Retained, Tuning};
+use super::{Event, Message, Position, Retained, Settings, Tuning};
 use crate::connectors::feed::error::shown;
 use crate::connectors::feed::{
     Feed as _, FeedError, MessageReader, Options, ROW_BYTES_MAX, Reader, Row, RowProblem, WRITES_MAX, WriteText,
@@ -12,6 +12,7 @@ use crate::connectors::feed::{
 /// Maps the messages of a broker.
 pub(super) struct Mapper {
     reader: MessageReader,
+    tombstones: Option<MessageReader>,
     has_sequence: bool,
 }
 
@@ -25,21 +26,47 @@ pub(super) struct Delivery {
 }
 
 impl Mapper {
-    pub(super) fn new(plan: &Plan) -> Result<Self, String> {
-        let reader = MessageReader::new("feed", &options(plan)).map_err(|error| error.to_string())?;
-        Ok(Self { reader, has_sequence: plan.sequence.is_some() })
+    pub(super) fn new(plan: &Settings) -> Result<Self, String> {
+        let reader =
+            |options, commands| MessageReader::new("feed", &options, commands).map_err(|error| error.to_string());
+        let tombstones =
+            (!plan.tombstones.is_empty()).then(|| reader(Options::default(), &plan.tombstones)).transpose()?;
+        Ok(Self { reader: reader(options(plan), &plan.commands)?, tombstones, has_sequence: plan.sequence.is_some() })
     }
 
-    pub(super) fn map(&mut self, body: &[u8], Delivery { label, number, position, retained }: Delivery) -> Event {
+    /// Sets what separates the levels of a key, if that is not `/`.
+    pub(super) fn with_key_separator(mut self, separator: u8) -> Self {
+        self.tombstones.iter_mut().chain([&mut self.reader]).for_each(|reader| reader.set_key_separator(separator));
+        self
+    }
+
+    pub(super) fn map(&mut self, body: &[u8], delivery: Delivery) -> Event {
+        self.map_record(None, body, delivery)
+    }
+
+    /// Maps a message with its key, subject or topic. One with an empty body is a tombstone.
+    pub(super) fn map_record(&mut self, key: Option<&[u8]>, body: &[u8], delivery: Delivery) -> Event {
+        let Delivery { label, number, position, retained } = delivery;
         if body.len() >= ROW_BYTES_MAX {
             let why = format!("{label}: {} bytes is too large; a message must be below {ROW_BYTES_MAX}", body.len());
             return Event::Malformed { why, position };
         }
-        match self.reader.read(body) {
+        let read = match (body, &mut self.tombstones) {
+            ([], Some(tombstones)) => tombstones.read(key, b"{}"),
+            ([], None) => {
+                let why =
+                    format!("{label}: the record has no value; to apply tombstones, add --tombstone 'DEL {{@key}}'");
+                return Event::Malformed { why, position };
+            }
+            _ => self.reader.read(key, body),
+        };
+        match read {
             Ok(row) => {
-                let message =
-                    Message { label, number, position: Some(position), retained, writes: row.writes().to_vec() };
-                numbered(message, self.has_sequence)
+                let (writes, commands) = (row.writes().to_vec(), row.commands().to_vec());
+                numbered(
+                    Message { label, number, position: Some(position), retained, writes, commands },
+                    self.has_sequence,
+                )
             }
             Err(problem @ RowProblem::NotJson { .. }) => {
                 Event::Malformed { why: format!("{label}: {problem}"), position }
@@ -50,9 +77,13 @@ impl Mapper {
 }
 
 /// Reads standard input until it ends or the receiver is gone.
-pub(super) fn read_standard_input(plan: &Plan, tuning: &Tuning, events: &SyncSender<Event>) -> Result<(), FeedError> {
+pub(super) fn read_standard_input(
+    plan: &Settings,
+    tuning: &Tuning,
+    events: &SyncSender<Event>,
+) -> Result<(), FeedError> {
     let options = Options { format: Some(tuning.format), ..options(plan) };
-    let mut reader = Reader::open_with(Path::new("-"), &options, &tuning.dialect)?;
+    let mut reader = Reader::open_commands(Path::new("-"), (&options, &plan.commands), &tuning.dialect)?;
     let mut row = Row::default();
     loop {
         let read = reader.read(&mut row);
@@ -60,8 +91,9 @@ pub(super) fn read_standard_input(plan: &Plan, tuning: &Tuning, events: &SyncSen
         let event = match read {
             Ok(true) => {
                 let (label, writes) = (format!("standard input:{}", row.number), row.writes().to_vec());
+                let commands = row.commands().to_vec();
                 numbered(
-                    Message { label, number: None, position: None, retained: None, writes },
+                    Message { label, number: None, position: None, retained: None, writes, commands },
                     plan.sequence.is_some(),
                 )
             }
@@ -76,7 +108,7 @@ pub(super) fn read_standard_input(plan: &Plan, tuning: &Tuning, events: &SyncSen
 }
 
 /// The sequence field is extracted as the value of one extra write, which [`numbered`] removes.
-fn options(plan: &Plan) -> Options {
+fn options(plan: &Settings) -> Options {
     let sequence = plan.sequence.iter().map(|field| WriteText { key: "{@line}".into(), value: Some(field.clone()) });
     Options { writes: plan.writes.iter().cloned().chain(sequence).collect(), ..Options::default() }
 }

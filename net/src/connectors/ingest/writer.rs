@@ -4,24 +4,23 @@ use std::collections::HashMap;
 use std::sync::mpsc::{Receiver, TryRecvError};
 use std::time::Duration;
 
-use quorate_engine::machine::command::{Command, Flags, Op};
-use quorate_engine::slots::slot_of;
 use quorate_engine::time::Instant;
 
+use super::attempt::{Arrival, Attempt};
 use super::checkpoint::Checkpoints;
 use super::history::History;
-use super::lanes::{Job, Lanes, Verdict};
-use super::marks::{encode, probe, short_name};
-use super::{AHEAD_MAX, Event, Link, Message, Notice, Plan, Position, Retained, STALL_REPORTED_AFTER, Tally};
+use super::lanes::{Job, Lanes, Verdict, WhenDenied};
+use super::settings::FeedKind;
+use super::{AHEAD_MAX, Event, Link, Message, Notice, Position, STALL_REPORTED_AFTER, Settings, Tally};
 use crate::client::polling::Client;
-use crate::connectors::feed::{WRITES_MAX, Write};
+use crate::connectors::feed::{Planned, WRITES_MAX, Words};
 use crate::io::clock;
 use crate::protocol::wire::Level;
 
 pub(super) struct Writer<'a> {
     lanes: Lanes<Owner>,
     link: &'a mut Link,
-    level: Level,
+    plan: &'a Settings,
     pending: HashMap<u64, Pending>,
     next_id: u64,
     history: History,
@@ -39,7 +38,8 @@ pub(super) struct Writer<'a> {
 
 #[derive(Clone, Copy)]
 enum Owner {
-    Message(u64),
+    /// The id of a pending message, and the index of the command if the write is one.
+    Message(u64, Option<usize>),
     CheckpointTime,
     CheckpointSequence(Option<i32>),
 }
@@ -48,17 +48,23 @@ enum Owner {
 struct Pending {
     label: String,
     position: Option<Position>,
+    commands: Vec<Words>,
     writes_left: usize,
     /// Its sequence number and the earlier one that it does not exceed.
     disorder: Option<(u64, u64)>,
 }
 
 impl<'a> Writer<'a> {
-    pub(super) fn new(client: Client, link: &'a mut Link, plan: &Plan, notify: &'a mut dyn FnMut(Notice<'_>)) -> Self {
+    pub(super) fn new(
+        client: Client,
+        link: &'a mut Link,
+        plan: &'a Settings,
+        notify: &'a mut dyn FnMut(Notice<'_>),
+    ) -> Self {
         Self {
-            lanes: Lanes::new(client),
+            lanes: Lanes::new(client, WhenDenied::Wait),
             link,
-            level: plan.level,
+            plan,
             pending: HashMap::new(),
             next_id: 0,
             history: History::default(),
@@ -95,7 +101,7 @@ impl<'a> Writer<'a> {
             let ended = self.lanes.poll(now);
             let (mut is_idle, mut is_drained) = (ended.is_empty(), false);
             ended.into_iter().try_for_each(|(owner, verdict)| self.on_ended(owner, verdict))?;
-            for _ in self.pending.len()..usize::from(AHEAD_MAX) {
+            for _ in self.pending.len()..self.pending_max() {
                 if end.is_some() || self.held.as_ref().is_some_and(|held| held.len() >= usize::from(AHEAD_MAX)) {
                     break;
                 }
@@ -142,11 +148,7 @@ impl<'a> Writer<'a> {
                 self.end_outage();
                 self.begin(message);
             }
-            Event::Unmapped { why, position } => {
-                self.reject(&why);
-                self.link.record_received(position);
-                self.settle(position);
-            }
+            Event::Unmapped { why, position } => self.on_unmapped(&why, position),
             Event::Malformed { why, position } => {
                 self.reject(&why);
                 self.link.record_handled(position);
@@ -172,51 +174,56 @@ impl<'a> Writer<'a> {
         None
     }
 
-    fn begin(&mut self, Message { label, number, position, retained, writes }: Message) {
-        let partition = position.and_then(|position| position.partition);
-        let live = number.filter(|_| retained.is_none() && partition.is_none());
-        let disorder = live.and_then(|number| Some((number, self.history.record(number, &writes)?)));
-        self.link.record_received(position);
-        self.pending.insert(self.next_id, Pending { label, position, writes_left: writes.len(), disorder });
-        let source = self.link.source_of(partition);
-        for (index, write) in (0..).zip(&writes) {
-            let number = number.map(|number| u128::from(number) * WRITES_MAX as u128 + index);
-            let job = self.job(write, (&source, number), retained);
-            self.lanes.push(slot_of(&write.key), job);
+    /// A refusal uses up a message's number, so few are risked until a command has succeeded.
+    fn pending_max(&self) -> usize {
+        match &self.held {
+            Some(held) if !self.plan.commands.is_empty() => HELD_MAX.saturating_sub(held.len()),
+            _ => usize::from(AHEAD_MAX),
         }
-        self.next_id += 1;
     }
 
-    fn job(
-        &self,
-        Write { key, value }: &Write,
-        (source, number): (&str, Option<u128>),
-        retained: Option<Retained>,
-    ) -> Job<Owner> {
-        // Clusters store these ids, so their form must never change.
-        let id = |source: &str| number.map(|number| format!("{source}#{number}"));
-        let set = Command { value, ..Command::new(Op::Set, key) };
-        let if_absent = Command { flags: Flags::IF_ABSENT, ..set };
-        let (command, unless) = match (retained, id(source)) {
-            // Retained messages come in any order, so their numbers are compared with the slot's but recorded per key.
-            (Some(session), Some(slot_id)) => {
-                let key_id = id(&short_name(&format!("{source}\n{}", key.escape_ascii())));
-                let if_older = match session {
-                    Retained::NewSession => encode(&if_absent, key_id.as_deref()),
-                    Retained::ResumedSession => encode(&set, Some(slot_id.as_str())),
-                };
-                (encode(&set, key_id.as_deref()), Some((probe(key, &slot_id), if_older)))
-            }
-            (Some(Retained::ResumedSession), None) => (encode(&if_absent, None), None),
-            (_, slot_id) => (encode(&set, slot_id.as_deref()), None),
+    fn on_unmapped(&mut self, why: &str, position: Option<Position>) {
+        self.reject(why);
+        self.link.record_received(position);
+        self.settle(position);
+    }
+
+    fn begin(&mut self, Message { label, number, position, retained, writes, commands }: Message) {
+        let planned = match Planned::all(&writes, &commands) {
+            Ok(planned) => planned,
+            Err(why) => return self.on_unmapped(&format!("{label}: {why}"), position),
         };
-        Job { owner: Owner::Message(self.next_id), level: self.level, command, unless }
+        let partition = position.and_then(|position| position.partition);
+        let live = number.filter(|_| retained.is_none() && partition.is_none());
+        let disorder = live.and_then(|number| Some((number, self.history.record(number, &writes, &commands)?)));
+        let not_retained = if self.plan.kind == FeedKind::Mqtt { Arrival::Live } else { Arrival::Only };
+        let (id, arrival) = (self.next_id, retained.map_or(not_retained, Arrival::Retained));
+        self.next_id += 1;
+        self.link.record_received(position);
+        self.pending.insert(id, Pending { label, position, commands, writes_left: planned.len(), disorder });
+        for (index, write) in planned.iter().enumerate() {
+            let attempt = match number.map(|number| u128::from(number) * WRITES_MAX as u128 + index as u128) {
+                Some(number) => Some(Attempt::numbered(write, arrival, &self.link.source_of(partition), number)),
+                None => Attempt::unnumbered(write, arrival),
+            };
+            let index = index.checked_sub(writes.len());
+            let Some(Attempt { command, unless }) = attempt else {
+                self.on_write_ended(id, index, Verdict::Duplicate);
+                continue;
+            };
+            let level = if write.level == Level::Commit { self.plan.level } else { write.level };
+            let is_repeatable = number.is_some() || write.is_idempotent;
+            self.lanes
+                .push(write.slot, Job { owner: Owner::Message(id, index), level, command, unless, is_repeatable });
+        }
     }
 
     fn on_ended(&mut self, owner: Owner, verdict: Verdict) -> Result<(), String> {
         match (owner, verdict) {
-            (Owner::Message(_), Verdict::Unsupported(why)) if self.held.is_some() => return Err(why),
-            (Owner::Message(id), verdict) => self.on_write_ended(id, verdict),
+            (Owner::Message(_, index), Verdict::Unsupported(why)) if self.held.is_some() || index.is_some() => {
+                return Err(why);
+            }
+            (Owner::Message(id, index), verdict) => self.on_write_ended(id, index, verdict),
             (_, Verdict::Refused(why) | Verdict::Unsupported(why)) => {
                 return Err(format!("cannot store the feed's position in the cluster: {why}"));
             }
@@ -226,20 +233,24 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    fn on_write_ended(&mut self, id: u64, verdict: Verdict) {
+    fn on_write_ended(&mut self, id: u64, command: Option<usize>, verdict: Verdict) {
         let mut pending = self.pending.remove(&id).expect("a message is pending until its last write ends");
         if matches!(verdict, Verdict::Written | Verdict::Duplicate) {
             self.held.take().into_iter().flatten().for_each(|position| self.link.record_handled(position));
         }
-        let label = &pending.label;
+        let label =
+            || command.map_or(pending.label.clone(), |index| format!("{}: {}", pending.label, pending.commands[index]));
         match (verdict, pending.disorder) {
             (Verdict::Written, _) => {}
             (Verdict::Duplicate, None) => self.tally.duplicates += 1,
             (Verdict::Duplicate, Some((number, highest))) => self.reject(&format!(
-                "{label}: not written, because the sequence went backwards or was reused ({number} after {highest}); \
-                 numbers must increase, so use a new --source if the producer restarted its count"
+                "{}: not written, because the sequence went backwards or was reused ({number} after {highest}); \
+                 numbers must increase, so use a new --source if the producer restarted its count",
+                label()
             )),
-            (Verdict::Refused(why) | Verdict::Unsupported(why), _) => self.reject(&format!("{label}: {why}")),
+            (Verdict::Refused(why) | Verdict::Unsupported(why) | Verdict::Unknown(why), _) => {
+                self.reject(&format!("{}: {why}", label()));
+            }
         }
         pending.writes_left -= 1;
         if pending.writes_left > 0 {
@@ -288,7 +299,7 @@ impl<'a> Writer<'a> {
             for (owner, command) in
                 [Owner::CheckpointTime, Owner::CheckpointSequence(partition)].into_iter().zip(commands)
             {
-                self.lanes.push(slot, Job { owner, level: Level::Commit, command, unless: None });
+                self.lanes.push(slot, Job { owner, level: Level::Commit, command, unless: None, is_repeatable: true });
             }
         }
     }
@@ -298,9 +309,14 @@ impl<'a> Writer<'a> {
         if count < HELD_MAX || !self.pending.is_empty() {
             return Ok(());
         }
+        // The cluster records the number of a refused write too.
+        let (templates, caveat) = match self.plan.commands.is_empty() {
+            true => ("--key and --value", ""),
+            false => ("--command", "; writes that the cluster refused are tried again only under a new --source"),
+        };
         Err(format!(
-            "the first {count} messages produced no write, so none was acknowledged; check --key and --value, or pass --skip \
-             to discard them"
+            "the first {count} messages produced no write, so none was acknowledged; check {templates}, or pass --skip to \
+             discard them{caveat}"
         ))
     }
 

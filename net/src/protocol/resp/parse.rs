@@ -37,6 +37,7 @@ mod inline;
 
 pub use args::Args;
 pub use error::{ProtocolError, Refusal};
+pub(crate) use inline::split_quoted;
 
 /// Parses the requests of one connection, one after the other.
 ///

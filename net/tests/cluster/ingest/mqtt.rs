@@ -3,8 +3,8 @@
 use rumqttc::{Client, Event, MqttOptions, Packet, QoS};
 
 use super::processes::{Ingest, Server};
-use super::{get, set};
-use crate::daemons::{Cluster, Shape};
+use super::{commands, get, set};
+use crate::daemons::{Cluster, Shape, quorate};
 
 struct Fixture {
     server: Server,
@@ -162,4 +162,48 @@ fn a_refused_login_ends_the_feed_and_credentials_are_sent() {
         let url = format!("mqtt://{login}127.0.0.1:{}/$SYS/broker/version", mqtt.server.port);
         Ingest::start_with(&mqtt.cluster, &url, variables).wait_for_output("topic $SYS/broker/version");
     }
+}
+
+#[test]
+fn each_retained_message_is_counted_once_in_any_order() {
+    let Some(mqtt) = Fixture::start("") else { return };
+    let arguments = format!("ingest mqtt://127.0.0.1:{}/t/# --source s --sequence n", mqtt.server.port);
+    let start = || commands::start(&mqtt.cluster.native(1), &arguments, &["HSET all {@key.1} {n}", "INCRBY sum {n}"]);
+    for (topic, number) in [("t/a", 20), ("t/b", 1)] {
+        mqtt.retain(topic, "", number);
+    }
+    let mut first = start();
+    first.wait_for_key(&mqtt.cluster, "sum", 21);
+    // A live copy of a message that was applied as a retained one.
+    mqtt.publish("t/a", [set("", 20)]);
+    mqtt.retain("t/c", "", 300);
+    first.stop_at(&mqtt.cluster, "sum", 321).exits(0, &["errors: 0"]);
+    assert_eq!(mqtt.cluster.connect(1).ask(&["HLEN", "all"]), crate::resp::Reply::Int(3));
+    // The new subscription delivers all three again.
+    let mut second = start();
+    for (number, sum) in [(4_000, 4_321), (50_000, 54_321)] {
+        mqtt.publish("t/d", [set("", number)]);
+        second.wait_for_key(&mqtt.cluster, "sum", sum);
+    }
+}
+
+#[test]
+fn an_unnumbered_retained_message_is_not_counted_again_and_an_empty_one_is_a_tombstone() {
+    let Some(mqtt) = Fixture::start("") else { return };
+    let origin = format!("mqtt://127.0.0.1:{}/t/#", mqtt.server.port);
+    let start = || {
+        let templates = ["--command", "INCRBY {@key} {n}", "--tombstone", "DEL {@key}"];
+        Ingest::spawn(quorate().args(["ingest", &origin, "--connect", &mqtt.cluster.native(1)]).args(templates))
+    };
+    mqtt.retain("t/a", "", 1);
+    mqtt.retain("t/b", "", 1);
+    let mut first = start();
+    first.wait_for_key(&mqtt.cluster, "t/a", 1);
+    first.stop_at(&mqtt.cluster, "t/b", 1).exits(0, &["redelivers is applied again"]);
+    let mut second = start();
+    second.wait_for_output("retained messages may be outdated");
+    mqtt.send("t/b", vec![String::new()], true);
+    mqtt.publish("t/c", [set("", 1)]);
+    second.stop_at(&mqtt.cluster, "t/c", 1).exits(0, &["errors: 0"]);
+    assert_eq!(["t/a", "t/b"].map(|key| get(&mqtt.cluster, key)), [Some(1), None]);
 }

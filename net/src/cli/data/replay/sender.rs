@@ -397,7 +397,7 @@ const WAIT_MAX: Duration = Duration::from_millis(50);
 /// Longest single wait for input, during which no outcome is received.
 const INPUT_WAIT_MAX: Duration = Duration::from_millis(1);
 /// The replay gives up after this long without a connection.
-const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
+pub(super) const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
 mod tests {

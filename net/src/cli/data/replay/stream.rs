@@ -64,16 +64,13 @@ impl StreamFlags {
         self.stream.as_ref().map(|stream| format!("events of stream {}; time from each row", shown(stream.as_bytes())))
     }
 
-    /// Opens the file. For a stream, the writes of each row end with its payload, id and dependencies.
+    /// Opens the file. The writes of each row end with its payload, id and dependencies.
     pub(super) fn open(&self, options: &ReplayOptions, path: &Path, speed: Speed) -> Result<Replay, Failure> {
-        if !self.is_given() {
-            return options.open(path, speed);
-        }
         let usage = |text| Err(Failure::new(Exit::Usage, anyhow::anyhow!("{text}")));
         if options.key_count() > 1 {
             return usage("an event has at most one write; give one --key with --stream");
         }
-        let replay = options.open_with_fields(path, speed, &self.fields().collect::<Vec<_>>())?;
+        let replay = options.open_with(path, speed, &self.fields().collect::<Vec<_>>(), &[])?;
         if replay.reader.mapping().has_time() {
             Ok(replay)
         } else {

@@ -1,0 +1,114 @@
+//! A [`Plan`] with the command templates, for which that public type has no room.
+
+use super::{Origin, Plan, Source};
+use crate::connectors::feed::{CommandTemplate, WRITES_MAX, WriteText, is_key_field};
+use crate::protocol::wire::Level;
+
+/// How the messages of one feed are mapped, deduplicated and written. See [`Plan`] for the common fields.
+#[derive(Clone)]
+pub(crate) struct Settings {
+    pub(super) writes: Vec<WriteText>,
+    /// Sent after `writes`.
+    pub(super) commands: Vec<CommandTemplate>,
+    /// Sent for a message without a value.
+    pub(super) tombstones: Vec<CommandTemplate>,
+    pub(super) sequence: Option<String>,
+    pub(super) source: Option<String>,
+    pub(super) level: Level,
+    pub(super) skips: bool,
+    pub(super) kind: FeedKind,
+}
+
+/// How a feed delivers its messages.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum FeedKind {
+    /// Once, without numbers or keys.
+    Lines,
+    /// At least once, with numbers.
+    Log,
+    /// At least once, without numbers, and also as retained copies.
+    Mqtt,
+}
+
+impl Settings {
+    pub(crate) fn new(Plan { writes, sequence, source, level, skips }: Plan, feed: &Source) -> Self {
+        let kind = match feed {
+            Source::Other(Origin::Lines) => FeedKind::Lines,
+            Source::Other(Origin::Mqtt(..)) => FeedKind::Mqtt,
+            Source::Kafka(_) | Source::Other(Origin::Nats(..)) => FeedKind::Log,
+        };
+        Self { writes, commands: Vec::new(), tombstones: Vec::new(), sequence, source, level, skips, kind }
+    }
+
+    /// Adds the commands for messages and for tombstones, if they fit the feed.
+    pub(crate) fn with_commands(
+        self,
+        commands: &[CommandTemplate],
+        tombstones: &[CommandTemplate],
+    ) -> Result<Self, String> {
+        let count = tombstones.len().max(self.writes.len() + commands.len());
+        let has_keys = commands.iter().flat_map(CommandTemplate::fields).any(is_key_field);
+        if count > WRITES_MAX {
+            Err(format!("{count} writes for one message; the limit is {WRITES_MAX}"))
+        } else if self.kind == FeedKind::Lines && (has_keys || !tombstones.is_empty()) {
+            Err("standard input has no {@key} and no tombstones; they come from Kafka, NATS or MQTT".to_owned())
+        } else if self.sequence.is_some() && !tombstones.is_empty() {
+            Err("a tombstone has no field for --sequence; use only one of the two".to_owned())
+        } else if let Some(field) = tombstones.iter().flat_map(CommandTemplate::fields).find(|name| !is_key_field(name))
+        {
+            Err(format!("a tombstone has no field `{field}`; use {{@key}} in --tombstone"))
+        } else {
+            Ok(Self { commands: commands.to_vec(), tombstones: tombstones.to_vec(), ..self })
+        }
+    }
+
+    /// Returns a command that would take effect twice if it were sent twice, since the feed has no numbers.
+    pub(super) fn unprotected(&self) -> Option<&CommandTemplate> {
+        let is_numbered = self.kind == FeedKind::Log || self.sequence.is_some();
+        self.commands.iter().chain(&self.tombstones).find(|command| !is_numbered && !command.is_idempotent())
+    }
+
+    /// Says what the feed cannot promise.
+    pub(super) fn warning(&self) -> Option<String> {
+        let (risk, example) = match self.kind {
+            FeedKind::Mqtt => ("a message that the broker redelivers is applied again", ""),
+            FeedKind::Lines | FeedKind::Log => ("input that is read again is applied again", " (@line for a file)"),
+        };
+        self.unprotected().map(|command| {
+            format!(
+                "`{command}` is not idempotent and the feed has no numbers: {risk}, and a write that a failure interrupts \
+                 is reported, not retried; to apply each once, add --source and --sequence{example}"
+            )
+        })
+    }
+
+    /// Returns the consumer name or client id. Brokers and clusters store it, so the default must never change.
+    ///
+    /// Tombstone commands are left out, so that adding one does not start the feed again.
+    pub(super) fn reader_name(&self, feed: &str, cluster: &str) -> String {
+        let mut identity = format!("{feed}\n{cluster}\n{:?}", self.writes);
+        for command in &self.commands {
+            identity.push('\n');
+            identity.extend(command.texts().map(|word| format!("{}:{word}", word.len())));
+        }
+        self.source.clone().unwrap_or_else(|| format!("quorate-{:08x}", crc32c::crc32c(identity.as_bytes())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn derived_names_are_stable() {
+        let name = |command: Option<&str>| {
+            let writes = vec![WriteText { key: "k".into(), value: None }];
+            let plan = Plan { writes, sequence: None, source: None, level: Level::Commit, skips: false };
+            let commands: Vec<_> = command.iter().map(|text| CommandTemplate::parse(text).unwrap()).collect();
+            let settings = Settings::new(plan, &Source::Other(Origin::Lines)).with_commands(&commands, &[]);
+            settings.unwrap().reader_name("feed", "cluster")
+        };
+        assert_eq!(name(None), "quorate-e1190d61");
+        assert_eq!(name(Some("INCR  '{k}'")), "quorate-3b974ae3");
+    }
+}

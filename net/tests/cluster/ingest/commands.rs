@@ -1,0 +1,142 @@
+//! `--command`: any write from a template, through `quorate ingest -` and `quorate replay`.
+
+use super::get;
+use super::processes::Ingest;
+use crate::daemons::{Cluster, Shape, quorate, until};
+use crate::resp::Reply;
+
+/// Flips between `off` and `on` with each `flip`.
+const SWITCH: &str = "initial = 'off'\n[[rule]]\nfrom = 'off'\nevent = 'flip'\nto = 'on'\n\
+                      [[rule]]\nfrom = 'on'\nevent = 'flip'\nto = 'off'";
+
+/// Starts `quorate` with `arguments` and a `--command` for each template.
+pub(super) fn start(nodes: &str, arguments: &str, templates: &[&str]) -> Ingest {
+    let commands = templates.iter().flat_map(|template| ["--command", template]);
+    Ingest::spawn(quorate().args(arguments.split(' ')).args(commands).args(["--connect", nodes]))
+}
+
+fn numbered(count: u64) -> String {
+    (1..=count).map(|n| format!("{{\"n\": {n}, \"id\": {}}}\n", n % 3)).collect()
+}
+
+fn len(reply: Option<&Reply>) -> usize {
+    let Some(Reply::Array(items)) = reply else { panic!("{reply:?}") };
+    items.len()
+}
+
+#[test]
+fn a_feed_that_comes_again_changes_nothing_in_any_family() {
+    let cluster = Cluster::start(&Shape::one());
+    let mut resp = cluster.connect(1);
+    resp.ask(&["HELLO", "3"]);
+    assert_eq!(resp.ask(&["SM.DEFINE", "{s}switch", SWITCH]), Reply::ok());
+    assert_eq!(resp.ask(&["EVENT.CONFIG", "s", "LAG", "0", "IDLE", "1"]), Reply::ok());
+    let templates = [
+        "INCRBY {{s}}sum {n}",
+        "HINCRBYFLOAT {{s}}hash f 0.1",
+        "EXPIRE {{s}}hash 1000",
+        "SM.APPLY {{s}}switch flip",
+        "EVENT.ADD s * {@row} DO INCR {{s}}released",
+        "WAITLIST.SUBMIT {{s}}orders {n} {@row} NEED 1 KEEP 3600000",
+        "WAITLIST.CONFIRM {{s}}orders {n} bank",
+        "GETSET {{s}}last {n}",
+    ];
+    for skipped in [0, 27] {
+        start(&cluster.native(1), "ingest - --sequence n --source s --key {{s}}k --value n", &templates)
+            .input(numbered(3))
+            .exits(0, &[&format!("processed: 3, duplicate writes skipped: {skipped}, errors: 0")]);
+        until("the events are released", || (get(&cluster, "{s}released") == Some(3)).then_some(()));
+        assert_eq!(len(resp.ask(&["EVENT.READ", "s", "0"]).field("events")), 3);
+        assert_eq!(["{s}sum", "{s}last", "{s}k"].map(|key| get(&cluster, key)), [6, 3, 3].map(Some));
+        assert_eq!(resp.ask(&["HGET", "{s}hash", "f"]), Reply::bulk("0.3"));
+        assert!(matches!(resp.ask(&["TTL", "{s}hash"]), Reply::Int(1..=1000)));
+        assert_eq!(len(Some(&resp.ask(&["SM.HISTORY", "{s}switch"]))), 3);
+        assert_eq!(resp.ask(&["WAITLIST.GET", "{s}orders", "3"]).field("state"), Some(&Reply::Word("approved".into())));
+    }
+}
+
+#[test]
+fn increments_are_exact_although_the_ingester_and_the_leader_are_killed() {
+    const COUNT: u64 = 900;
+    let mut cluster = Cluster::start(&Shape::three().suspicion("500 ms"));
+    let nodes = [2, 3].map(|id| cluster.native(id)).join(",");
+    let templates = ["INCRBY {{{id}}}sum {n}", "INCR {{{id}}}count", "INCR total"];
+    let ingest = || start(&nodes, "ingest - --sequence n --source s", &templates).input(numbered(COUNT));
+    let mut resp = cluster.connect(2);
+    let mut number = |key: &str| match resp.ask(&["GET", key]) {
+        Reply::Bulk(text) => String::from_utf8_lossy(&text).parse().expect("a number"),
+        _ => 0,
+    };
+    let first = ingest();
+    until("some are written", || (number("total") >= COUNT / 6).then_some(()));
+    drop(first);
+    let second = ingest();
+    until("more are written", || (number("total") >= COUNT / 3).then_some(()));
+    cluster.node_mut(1).kill();
+    second.exits(0, &["errors: 0"]);
+    until("the new leader answers", || (number("total") > 0).then_some(()));
+    assert_eq!(number("total"), COUNT);
+    for id in 0..3 {
+        assert_eq!(number(&format!("{{{id}}}count")), COUNT / 3);
+        assert_eq!(number(&format!("{{{id}}}sum")), (1..=COUNT).filter(|n| n % 3 == id).sum::<u64>());
+    }
+}
+
+#[test]
+fn an_unnumbered_increment_with_an_unknown_outcome_is_reported_and_not_repeated() {
+    let cluster = Cluster::start(&Shape::one());
+    let mut ingest = start(&cluster.native(1), "ingest -", &["INCR count"]);
+    ingest.write(numbered(1));
+    ingest.wait_for_key(&cluster, "count", 1);
+    cluster.node(1).pause();
+    ingest.write(numbered(1));
+    ingest.wait_for_output("standard input:2: INCR count: outcome unknown");
+    cluster.node(1).resume();
+    ingest.input("").exits(1, &["`INCR count` is not idempotent", "--sequence", "errors: 1"]);
+    assert!(matches!(get(&cluster, "count"), Some(1 | 2)));
+}
+
+#[test]
+fn a_refused_command_is_reported_and_the_rest_is_written() {
+    let cluster = Cluster::start(&Shape::one());
+    let mut resp = cluster.connect(1);
+    let rows = "k,n\ntext,1\na,1.5\n\"b c\nd\",2\n";
+    for (arguments, place) in [("ingest - --format csv", "standard input:"), ("replay - --format csv", "row ")] {
+        resp.ask(&["FLUSHALL"]);
+        resp.ask(&["SET", "text", "x"]);
+        let expected = [
+            format!("{place}2: HINCRBY text f 1: WRONGTYPE"),
+            format!("{place}3: HINCRBY a f 1.5: ERR value is not an integer"),
+            format!("{place}4: SM.APPLY \"b c\\nd\" e: ERR there is no machine"),
+        ];
+        start(&cluster.native(1), arguments, &["HINCRBY {k} f {n}", "SM.APPLY {k} e"])
+            .input(rows)
+            .exits(1, &expected.each_ref().map(String::as_str));
+        assert_eq!(resp.ask(&["HGET", "b c\nd", "f"]), Reply::bulk("2"));
+        assert_eq!(resp.ask(&["DBSIZE"]), Reply::Int(2));
+    }
+}
+
+#[test]
+fn a_wrong_template_is_a_usage_error_before_any_connection() {
+    // A listener of our own, which would never answer.
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("some port is free");
+    let nodes = listener.local_addr().expect("it is bound").to_string();
+    for arguments in ["ingest -", "replay -"] {
+        start(&nodes, arguments, &["GET {k}"]).exits(2, &["not a logged write"]);
+        start(&nodes, arguments, &["INCR k"; 17]).exits(2, &["17 writes"]);
+    }
+    start(&nodes, "ingest -", &["INCR {@key}"]).exits(2, &["standard input has no {@key}"]);
+    start(&nodes, "replay -", &["INCR {typo}"]).input("a,b\nx,y\n").exits(2, &["has no column `typo`"]);
+}
+
+#[test]
+fn replay_keeps_the_order_of_the_file() {
+    let cluster = Cluster::start(&Shape::one());
+    start(&cluster.native(1), "replay - --window 7 --key n:last --value n", &["APPEND list:{id} {n},"])
+        .input(numbered(300))
+        .exits(0, &["300 (300 acknowledged)", "writes        600"]);
+    let expected: String = (1..=100).map(|n| format!("{},", 3 * n)).collect();
+    assert_eq!(cluster.connect(1).ask(&["GET", "list:0"]), Reply::bulk(expected));
+    assert_eq!(get(&cluster, "n:last"), Some(300));
+}
