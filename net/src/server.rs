@@ -11,3 +11,4 @@ pub mod node;
 pub(crate) mod scheduler;
 pub(crate) mod sink;
 pub(crate) mod wal;
+pub(crate) mod web;

@@ -42,6 +42,7 @@ pub(crate) const IDENTIFY: [u8; 48] = [0xA9; 48];
 const FALL_BACK_FOR: Duration = Duration::from_secs(3);
 const WARN_EVERY: Duration = Duration::from_secs(10);
 const WARNINGS_MAX: usize = 32;
+const PORTS: [&str; 4] = ["resp", "native", "peer", "admin"];
 
 /// How the other end of a connection is authenticated, strongest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,8 +62,8 @@ pub(crate) struct Security {
     credentials: RwLock<Option<Credentials>>,
     /// The weakest method that has failed with a node, and until when it is skipped.
     failed: Mutex<HashMap<NodeId, (Method, Instant)>>,
-    /// In the order of [`Door::ALL`].
-    failure_counts: [AtomicU64; 4],
+    /// In the order of [`PORTS`].
+    failure_counts: [AtomicU64; PORTS.len()],
     warned: Mutex<HashMap<String, Instant>>,
 }
 
@@ -140,17 +141,21 @@ impl Security {
         self.credentials.read().clone()
     }
 
-    pub(crate) fn failure_counts(&self) -> impl Iterator<Item = (Door, u64)> {
-        Door::ALL.into_iter().zip(self.failure_counts.iter().map(|count| count.load(Ordering::Relaxed)))
+    pub(crate) fn failure_counts(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        PORTS.into_iter().zip(self.failure_counts.iter().map(|count| count.load(Ordering::Relaxed)))
     }
 
     /// Counts and logs a failed handshake. `why` must not depend on the other end's address.
     pub(crate) fn record_failure(&self, listener: Door, from: &dyn std::fmt::Display, why: &str) {
-        let counts = Door::ALL.iter().zip(&self.failure_counts);
-        counts
-            .filter(|(known, _)| **known == listener)
-            .for_each(|(_, count)| _ = count.fetch_add(1, Ordering::Relaxed));
-        self.warn(from, format!("handshake failed on the {} port: {why}", listener.name()));
+        self.record_failure_at(listener.name(), from, why);
+    }
+
+    /// As [`Self::record_failure`], for the listener of that name.
+    pub(crate) fn record_failure_at(&self, port: &str, from: &dyn std::fmt::Display, why: &str) {
+        if let Some(index) = PORTS.iter().position(|known| *known == port) {
+            self.failure_counts[index].fetch_add(1, Ordering::Relaxed);
+        }
+        self.warn(from, format!("handshake failed on the {port} port: {why}"));
     }
 
     /// Whether a node is refused whose release cannot prove the secret inside TLS.

@@ -22,13 +22,11 @@
 
 mod health;
 mod metrics;
-mod tls;
 
 use std::collections::VecDeque;
-use std::net::{SocketAddr, TcpListener};
+use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use axum::Router;
@@ -42,72 +40,35 @@ use hyper_util::service::TowerToHyperService;
 use quorate_engine::ids::CpuId;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio::sync::{Mutex, oneshot};
+use tokio::sync::Mutex;
 
 use crate::io::security::Security;
 use crate::server::context::Shared;
 use crate::server::context::census::Census;
 use crate::server::context::facts::Facts;
+use crate::server::web::{Acceptor, Service, tls};
 
 /// Enough for a few scrapers and operators.
 const CONNECTIONS_MAX: usize = 32;
 /// The smallest buffer that the HTTP library works with.
 const HEAD_BYTES_MAX: usize = 8 << 10;
 const HEADERS_MAX: usize = 64;
-const ACCEPT_RETRY: Duration = Duration::from_millis(5);
 const HEAD_TIME_MAX: Duration = Duration::from_secs(2);
 /// Enough for a slow reader of some hundred kilobytes.
 const CONNECTION_TIME_MAX: Duration = Duration::from_secs(10);
 /// How long a CPU may take to answer, or to turn once: hundreds of times what it takes under full load.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// A handle to the admin thread.
-#[derive(Debug)]
-pub(crate) struct Admin {
-    thread: JoinHandle<()>,
-    end: oneshot::Sender<()>,
-}
-
-impl Admin {
-    /// Serves what comes to `listener` until it is stopped.
-    ///
-    /// # Errors
-    /// The thread or its runtime cannot be set up.
-    pub(crate) fn start(listener: TcpListener, facts: Arc<Facts>, shared: Arc<Shared>) -> Result<Self, std::io::Error> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_io().enable_time().build()?;
-        let (end, ended) = oneshot::channel();
-        let node = Arc::new(NodeView { facts, shared, census: Mutex::new(()), was_ready: AtomicBool::new(false) });
-        let thread = std::thread::Builder::new().name("admin".to_owned()).spawn(move || {
-            runtime.spawn(serve(listener, node));
-            // Requests in flight end with the runtime. The sender always signals before it is dropped.
-            let _ = runtime.block_on(ended);
-        })?;
-        Ok(Self { thread, end })
-    }
-
-    /// Stops the thread and aborts requests in flight.
-    pub(crate) fn stop(self) {
-        // Sending fails only if the thread has already ended.
-        let _ = self.end.send(());
-        let _ = self.thread.join();
-    }
-}
-
-/// Binds the admin listener.
+/// Serves what comes to `listener` until it is stopped.
 ///
 /// # Errors
-/// The socket cannot be bound or configured.
-pub(crate) fn listen(address: SocketAddr) -> Result<TcpListener, std::io::Error> {
-    let listener = TcpListener::bind(address)?;
-    listener.set_nonblocking(true)?;
-    Ok(listener)
+/// The thread or its runtime cannot be set up.
+pub(crate) fn start(listener: TcpListener, facts: Arc<Facts>, shared: Arc<Shared>) -> Result<Service, std::io::Error> {
+    let node = Arc::new(NodeView { facts, shared, census: Mutex::new(()), was_ready: AtomicBool::new(false) });
+    Service::start("admin", listener, |acceptor| serve(acceptor, node))
 }
 
-async fn serve(listener: TcpListener, node: Arc<NodeView>) {
-    let listener = match tokio::net::TcpListener::from_std(listener) {
-        Ok(listener) => listener,
-        Err(error) => return tracing::error!(%error, "the admin port cannot be served"),
-    };
+async fn serve(acceptor: Acceptor, node: Arc<NodeView>) {
     let security = Arc::clone(&node.shared.security);
     let router = Router::new()
         .route("/metrics", get(metrics))
@@ -118,11 +79,7 @@ async fn serve(listener: TcpListener, node: Arc<NodeView>) {
         .with_state(node);
     let mut connections: VecDeque<tokio::task::JoinHandle<()>> = VecDeque::new();
     loop {
-        let Ok((stream, _)) = listener.accept().await else {
-            // Most likely a burst of clients holds all file descriptors until they are refused.
-            tokio::time::sleep(ACCEPT_RETRY).await;
-            continue;
-        };
+        let stream = acceptor.accept().await;
         connections.retain(|connection| !connection.is_finished());
         // Idle connections must not lock out a health check.
         if connections.len() >= CONNECTIONS_MAX
@@ -136,7 +93,7 @@ async fn serve(listener: TcpListener, node: Arc<NodeView>) {
 }
 
 async fn accept(stream: TcpStream, security: Arc<Security>, router: Router) {
-    match tls::accept(stream, &security, HEAD_TIME_MAX).await {
+    match tls::accept(stream, &security, "admin", HEAD_TIME_MAX).await {
         Some(tls::Accepted::Tls(stream)) => answer(stream, router).await,
         Some(tls::Accepted::Plaintext(stream)) => answer(stream, router).await,
         Some(tls::Accepted::Refused(stream)) => {

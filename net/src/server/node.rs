@@ -24,7 +24,7 @@ use crate::io::transport::{
     self, Address, Choice, IoChoice, ListenError, ListenOptions, OpenError, Outbox, PortSharing, Remote,
     TransportSettings,
 };
-use crate::server::admin::{self, Admin};
+use crate::server::admin;
 use crate::server::context::Shared;
 use crate::server::context::bell::Wakeup;
 use crate::server::context::conflict::marker_path;
@@ -38,6 +38,7 @@ use crate::server::scheduler;
 use crate::server::sink;
 use crate::server::wal::dir::{Found, WalDir};
 use crate::server::wal::manifest::Manifest;
+use crate::server::web::{self, Service};
 
 use cpu_thread::CpuThread;
 use facts::{Facts, FactsError};
@@ -158,7 +159,7 @@ pub struct Node {
     threads: Vec<CpuThread>,
     control: Option<JoinHandle<Option<Manifest>>>,
     sink: Option<JoinHandle<()>>,
-    admin: Option<Admin>,
+    admin: Option<Service>,
 }
 
 /// Whether a starting node creates, joins or restores a cluster.
@@ -224,7 +225,7 @@ impl Node {
     /// Starts the non-CPU threads. All listeners are bound before the control thread creates persistent state.
     fn start_others(&mut self, birth: Birth) -> Result<(), StartError> {
         let address = self.facts.settings.listen().admin;
-        let listener = admin::listen(address).map_err(|source| {
+        let listener = web::listen(address).map_err(|source| {
             let source = transport::explain_listen(Address::Tcp(address), source);
             StartError::Listen { address: address.to_string(), key: "listen.admin", source }
         })?;
@@ -236,7 +237,7 @@ impl Node {
             std::thread::sleep(FOUNDING_DELAY.min(self.facts.settings.replication().suspicion / 2));
         }
         self.threads.iter_mut().for_each(|thread| thread.begin_serving(None));
-        let admin = Admin::start(listener, Arc::clone(&self.facts), Arc::clone(&self.shared));
+        let admin = admin::start(listener, Arc::clone(&self.facts), Arc::clone(&self.shared));
         self.admin = Some(admin.map_err(StartError::Thread)?);
         Ok(())
     }

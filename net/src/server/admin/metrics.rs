@@ -77,8 +77,7 @@ impl Page {
     }
 
     fn security(&mut self, shared: &Shared) {
-        let failures =
-            shared.security.failure_counts().map(|(listener, count)| (labelled("port", listener.name()), whole(count)));
+        let failures = shared.security.failure_counts().map(|(port, count)| (labelled("port", port), whole(count)));
         self.counter("handshake_failures", "Connections that failed TLS or the cluster secret", failures);
         if let Some(credentials) = shared.security.credentials() {
             let help = "When this node's certificate or its CA expires, in seconds since the Unix epoch";

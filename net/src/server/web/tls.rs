@@ -1,4 +1,4 @@
-//! TLS on the admin port.
+//! TLS on the HTTP ports.
 
 use std::time::Duration;
 
@@ -8,21 +8,20 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use crate::client::tls::{FIRST_BYTE, explain};
-use crate::config::Door;
 use crate::config::security::Mode;
 use crate::io::security::Security;
 
-pub(super) const REQUIRED: &str = "this port requires TLS; use https://";
+pub(crate) const REQUIRED: &str = "this port requires TLS; use https://";
 
-pub(super) enum Accepted {
+pub(crate) enum Accepted {
     Tls(Box<TlsStream<TcpStream>>),
     Plaintext(TcpStream),
     /// Plaintext where TLS is required.
     Refused(TcpStream),
 }
 
-/// Returns `None` if the client stays silent or the handshake fails.
-pub(super) async fn accept(stream: TcpStream, security: &Security, patience: Duration) -> Option<Accepted> {
+/// Returns `None` if the client stays silent or the handshake fails. `port` names the listener in logs and metrics.
+pub(crate) async fn accept(stream: TcpStream, security: &Security, port: &str, patience: Duration) -> Option<Accepted> {
     let Some(credentials) = security.credentials().filter(|_| security.client_tls() != Mode::Off) else {
         return Some(Accepted::Plaintext(stream));
     };
@@ -32,7 +31,7 @@ pub(super) async fn accept(stream: TcpStream, security: &Security, patience: Dur
         return Some(Accepted::Plaintext(stream));
     }
     if first != [FIRST_BYTE] {
-        security.record_failure(Door::Admin, &remote, REQUIRED);
+        security.record_failure_at(port, &remote, REQUIRED);
         return Some(Accepted::Refused(stream));
     }
     let why = match timeout(patience, TlsAcceptor::from(credentials.clients).accept(stream)).await {
@@ -40,6 +39,6 @@ pub(super) async fn accept(stream: TcpStream, security: &Security, patience: Dur
         Ok(Err(error)) => error.downcast().map_or_else(|error| error.to_string(), |error| explain(&error)),
         Err(_) => "the TLS handshake timed out".to_owned(),
     };
-    security.record_failure(Door::Admin, &remote, &why);
+    security.record_failure_at(port, &remote, &why);
     None
 }
