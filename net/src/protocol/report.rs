@@ -3,6 +3,7 @@
 //! A node knows only its own replicas, and a follower's view may be stale. So every node is queried, and each group is
 //! shown as its leader reports it.
 
+pub(crate) mod happenings;
 pub(crate) mod stats;
 
 use std::collections::BTreeMap;
