@@ -345,6 +345,13 @@ impl<S: EraStore> Core<S> {
         self.advance(now);
     }
 
+    /// Returns the balancer, for its progress.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn balancer(&self) -> &Balancer {
+        &self.balancer
+    }
+
     /// Returns the balancer, for its settings and the load of the nodes.
     #[doc(hidden)]
     pub fn balancer_mut(&mut self) -> &mut Balancer {

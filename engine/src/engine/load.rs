@@ -83,6 +83,14 @@ impl LoadSample {
         }
     }
 
+    /// Returns the busy share in thousandths, and the requests per second and bytes of each group that is led here.
+    #[doc(hidden)]
+    pub fn leader_loads(&self) -> (u64, impl Iterator<Item = (GroupId, u64, u64)>) {
+        let per = |count: u128| u64::try_from(count / self.elapsed.as_nanos().max(1)).unwrap_or(u64::MAX);
+        let load = move |it: &GroupCounts| (it.group, per(u128::from(it.requests) * 1_000_000_000), it.bytes);
+        (per(self.busy.as_nanos() * 1000).min(1000), self.groups.iter().filter(|counts| counts.leads).map(load))
+    }
+
     fn sampled_slots(&self, position: usize) -> Vec<Slot> {
         let mut slots: Vec<Slot> =
             self.keys.iter().filter(|key| key.position == position).map(|key| key.slot).collect();

@@ -244,11 +244,12 @@ fn introduction(cluster: &LocalCluster, paint: Paint) -> String {
     // Writing to a string cannot fail.
     let _ = write!(
         out,
-        "\n  transport  {}\n  files      {}  (configuration and logs; removed on exit)\n\n\
+        "\n  console    http://{}/\n  transport  {}\n  files      {}  (configuration and logs; removed on exit)\n\n\
          {} after {} ms; press Ctrl-C to stop. Try next:\n\n  \
          redis-cli -p {port} set greeting hello\n  \
          {own} status --connect {}\n  \
          kill -9 {}   # then check the status again\n",
+        first.admin_address(),
         cluster.io(),
         cluster.folder().display(),
         paint.text(Tone::Good, "ready"),

@@ -1,4 +1,4 @@
-//! The admin HTTP server: Prometheus metrics, liveness and readiness.
+//! The admin HTTP server: Prometheus metrics, liveness, readiness and the console.
 //!
 //! ```text
 //!   GET /metrics ─┐                    ┌─ counters of the CPUs, read as they are
@@ -20,6 +20,7 @@
 //! # Threads
 //! One, named `admin`. It observes other threads through relaxed counters and the exchange.
 
+mod console;
 mod health;
 mod metrics;
 
@@ -74,6 +75,7 @@ async fn serve(acceptor: Acceptor, node: Arc<NodeView>) {
         .route("/metrics", get(metrics))
         .route("/healthz", get(healthz))
         .route("/readyz", get(readyz))
+        .merge(console::routes(Arc::clone(&node.facts), Arc::clone(&node.shared)))
         .fallback(elsewhere)
         .method_not_allowed_fallback(only_get)
         .with_state(node);
@@ -148,7 +150,10 @@ fn verdict(reasons: Vec<String>) -> Response {
 }
 
 async fn elsewhere(uri: Uri) -> Response {
-    let text = format!("{} not found; the admin listener serves /metrics, /healthz and /readyz\n", uri.path());
+    let text = format!(
+        "{} not found; the admin listener serves /metrics, /healthz and /readyz, and a console at /\n",
+        uri.path()
+    );
     (StatusCode::NOT_FOUND, text).into_response()
 }
 

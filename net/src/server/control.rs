@@ -35,6 +35,7 @@ mod operations;
 mod probes;
 mod registration;
 pub mod store;
+mod survey;
 mod tolerance;
 mod updates;
 mod upgrade;
@@ -61,6 +62,7 @@ use messages::{FromCore, ToCore};
 use network::Network;
 use operations::Operations;
 use probes::{Finding, Probes};
+use survey::Surveyor;
 use tolerance::ToleranceFeed;
 use upgrade::Upgrade;
 use users::UserFeed;
@@ -97,6 +99,7 @@ struct MemberServices {
     applicants: Applicants,
     reminders: Reminders,
     tolerance: ToleranceFeed,
+    surveyor: Surveyor,
 }
 
 impl Control {
@@ -174,6 +177,7 @@ impl Control {
             let reminds = self.membership.has_record() && core.voter().is_some_and(Core::is_leader);
             self.members.reminders.tick(env, net, reminds.then(|| self.membership.members()));
         }
+        self.members.surveyor.tick(env, net, core, (self.membership.members(), &self.groups));
         self.members.probes.expire(env.now, net.outbox());
         if let Some(from) = own {
             self.heartbeats.report_load(env, net, core, from);

@@ -66,6 +66,7 @@ use sink::Database;
 
 pub(crate) use front::CLIENT_LOAD;
 pub(crate) use peers::links::Link;
+pub(crate) use subscriptions::core_events::flat as flat_event;
 
 /// How often a CPU dials peers, and closes or resumes clients.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(1);

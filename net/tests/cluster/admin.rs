@@ -16,7 +16,7 @@ use super::resp::Reply;
 #[derive(Debug)]
 pub(super) struct Http {
     pub(super) status: u16,
-    head: String,
+    pub(super) head: String,
     pub(super) body: String,
 }
 

@@ -1,6 +1,7 @@
-//! Latency histograms, `SLOWLOG`, `quorate top` and the alert rules.
+//! Latency histograms, `SLOWLOG`, `quorate top`, the console and the alert rules.
 
 mod alerts;
+mod console;
 
 use super::admin::{get, scrape};
 use super::daemons::{Cluster, Shape, until};

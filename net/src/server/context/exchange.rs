@@ -11,6 +11,8 @@
 //! # Threads
 //! Any. A CPU checks one flag per turn. Locks are taken only when there is work, and held briefly.
 
+pub(crate) mod survey;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, mpsc};
@@ -40,6 +42,7 @@ use super::quorums::QuorumView;
 use super::sink_queue::LoadHalt;
 use super::summary::{EventSummary, NodeIncarnation};
 use crate::io::transport::Waker;
+use survey::Survey;
 
 /// The mailboxes and cluster status that the control thread shares with the CPUs.
 #[derive(Debug)]
@@ -60,6 +63,8 @@ pub(crate) struct Exchange {
     pub(crate) waker: OnceLock<Waker>,
     core: Mutex<CoreView>,
     tolerance: Mutex<Option<Tolerance>>,
+    /// The console's request, which it makes one at a time.
+    survey: Mutex<Option<oneshot::Sender<Survey>>>,
     /// Set to stop the control thread.
     is_closed: AtomicBool,
 }
@@ -252,6 +257,7 @@ impl Exchange {
             waker: OnceLock::new(),
             core: Mutex::default(),
             tolerance: Mutex::default(),
+            survey: Mutex::default(),
             is_closed: AtomicBool::new(false),
         }
     }
@@ -292,6 +298,30 @@ impl Exchange {
     /// Returns the last load of each CPU.
     pub(crate) fn load_report(&self) -> LoadReport {
         self.cpus.iter().map(|mailbox| mailbox.load.lock().summarize()).collect()
+    }
+
+    /// Returns the busy share of the busiest CPU in thousandths, and the requests per second and bytes of the groups led here.
+    pub(crate) fn leader_loads(&self) -> (u64, Vec<(GroupId, u64, u64)>) {
+        let (mut busiest, mut groups) = (0, Vec::new());
+        for mailbox in &self.cpus {
+            let sample = mailbox.load.lock();
+            let (busy, led) = sample.leader_loads();
+            busiest = busy.max(busiest);
+            groups.extend(led);
+        }
+        (busiest, groups)
+    }
+
+    /// Asks the control thread about the whole cluster.
+    pub(crate) fn request_survey(&self) -> oneshot::Receiver<Survey> {
+        let (reply, answer) = oneshot::channel();
+        *self.survey.lock() = Some(reply);
+        self.wake_control();
+        answer
+    }
+
+    pub(crate) fn take_survey_request(&self) -> Option<oneshot::Sender<Survey>> {
+        self.survey.lock().take()
     }
 
     pub(crate) fn take_asks(&self) -> BTreeMap<GroupId, Ask> {

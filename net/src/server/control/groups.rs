@@ -19,8 +19,8 @@ use super::env::Env;
 #[derive(Debug)]
 pub(super) struct Groups {
     partitions: SlotMap,
-    /// The version of the last update of each group; 0 before the first.
-    versions: ByGroup<u64>,
+    /// The last update of each group.
+    latest: ByGroup<Option<GroupNews>>,
     retries: Retries,
     /// By first group.
     maps: BTreeMap<GroupId, Arc<PartitionMap>>,
@@ -33,10 +33,10 @@ pub(super) struct Groups {
 
 impl Groups {
     pub(super) fn new(partitions: SlotMap) -> Self {
-        let versions = ByGroup::new(partitions.partition_count());
+        let latest = ByGroup::new(partitions.partition_count());
         Self {
             partitions,
-            versions,
+            latest,
             retries: Retries::default(),
             maps: BTreeMap::new(),
             to_offer: BTreeSet::new(),
@@ -60,9 +60,10 @@ impl Groups {
             self.to_offer.extend(is_salvaged.then_some(first));
             return false;
         }
-        let known = self.versions.entry(group);
-        let is_new = core::mem::replace(known, update.news.version.max(*known)) < update.news.version;
+        let known = self.latest.entry(group);
+        let is_new = known.as_ref().map_or(0, |known| known.news.version) < update.news.version;
         if is_new {
+            *known = Some(update.clone());
             self.record_loss(group, &update.missing);
             self.retries.record_update(group);
         }
@@ -87,8 +88,13 @@ impl Groups {
         if map.fits(self.partitions) && self.maps.get(&first).is_none_or(|known| known.newest() < map.newest()) {
             let before = self.maps.insert(first, Arc::clone(map));
             let retired = before.iter().flat_map(|before| before.groups()).filter(|old| map.get(old.group).is_none());
-            retired.for_each(|old| self.versions.remove(old.group));
+            retired.for_each(|old| self.latest.remove(old.group));
         }
+    }
+
+    /// Returns the last update of each live group.
+    pub(super) fn latest(&self) -> impl Iterator<Item = &GroupNews> {
+        self.latest.values().flatten()
     }
 
     pub(super) fn maps(&self) -> impl Iterator<Item = &PartitionMap> {

@@ -113,6 +113,8 @@ impl LocalCore {
             ToCore::Pong { .. }
             | ToCore::Events { .. }
             | ToCore::UsersApplied { .. }
+            | ToCore::Survey
+            | ToCore::Activity(_)
             | ToCore::Store(_)
             | ToCore::Join(_)
             | ToCore::Directory(_) => return,

@@ -28,6 +28,7 @@ use serde::{Deserialize, Serialize};
 use super::joining::{Application, ClusterMap, Reply};
 use super::updates::Batch;
 use crate::protocol::wire::Control;
+use crate::server::context::exchange::survey::Activity;
 
 /// A message from any node to a core node.
 #[derive(Debug, Serialize, Deserialize)]
@@ -67,6 +68,10 @@ pub(super) enum ToCore {
     Load { from: ReplicaId, report: LoadReport },
     /// Confirms that the sender enforces the users of this index. Needs feature version 3.
     UsersApplied { index: u64 },
+    /// Requests the activity of all nodes, for a console. Needs feature version 3.
+    Survey,
+    /// Answers [`FromCore::Survey`].
+    Activity(Box<Activity>),
     /// The first message between core nodes.
     Store(StoreInfo),
     /// The sending core node's configuration.
@@ -148,6 +153,10 @@ pub(super) enum FromCore {
     Tolerance(Tolerance),
     /// Requests a reading of the recipient's clock. Needs feature version 3.
     Ping { sent_ns: u64 },
+    /// Requests the recipient's activity. Needs feature version 3.
+    Survey,
+    /// Answers [`ToCore::Survey`], once for each node.
+    Activity { node: NodeId, activity: Box<Activity> },
     /// Many [`FromCore::Update`]s at once. Needs feature version 3.
     Updates(Batch),
     /// A group's configuration.

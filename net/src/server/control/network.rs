@@ -337,6 +337,16 @@ impl Network {
         self.publish(message, |_, peer| peer.is_current_build && !peer.is_ignored);
     }
 
+    /// Sends a message that is no decision of the core to the selected nodes, if they understand feature version 3.
+    pub(super) fn send_to_current_builds(&mut self, message: &FromCore, is_recipient: impl Fn(NodeId) -> bool) {
+        let mut frame = None;
+        for Inbound { conn, peer, .. } in &self.inbound {
+            if peer.is_current_build && !peer.is_ignored && peer.node.is_some_and(&is_recipient) {
+                send(&mut self.outbox, *conn, frame.get_or_insert_with(|| encode(message)).as_slice());
+            }
+        }
+    }
+
     /// Sends a core configuration over whichever connection there is: a node that has just become or ceased to be a voter has one.
     pub(super) fn show_era(&mut self, node: NodeId, era: Box<Era>) {
         match self.links.get(&node).and_then(Link::usable) {

@@ -118,6 +118,8 @@ impl Control {
                 self.publish_events();
             }
             ToCore::UsersApplied { index } => self.users.record_applied(from, index),
+            ToCore::Survey => self.members.surveyor.handle_survey(env, net, core, from),
+            ToCore::Activity(activity) => self.members.surveyor.relay(env, net, from, activity),
             ToCore::Store(store) if !upgrade.admit(from, store.supported) => return Next::Close,
             ToCore::Store(store) => core.handle_inbound_store(env, net, index, store.standing),
             ToCore::Ask { .. }

@@ -62,6 +62,14 @@ impl Control {
                     net.send(conn, &ToCore::Pong { sent_ns, clock_ns: clock::now().0 });
                     return Next::Continue;
                 }
+                Ok(FromCore::Survey) => {
+                    if let Some(report) = self.members.surveyor.take_report(env, net, core) {
+                        // The link that is being read is not among those to the core.
+                        net.send_to_core(&report);
+                        net.send(conn, &report);
+                    }
+                    return Next::Continue;
+                }
                 Ok(FromCore::Invitation) => {
                     core.offer_store(env, net);
                     // The announcement skips the link that is being read.
@@ -128,10 +136,12 @@ impl Control {
             FromCore::Updates(batch) => self.handle_updates(batch.0),
             FromCore::Directory(cluster) => self.handle_directory(*cluster),
             FromCore::Tolerance(tolerance) if core.voter().is_none() => env.shared.exchange.set_tolerance(tolerance),
+            FromCore::Activity { node, activity } => self.members.surveyor.record(env, node, *activity),
             // A voter has its own count, and the others concern only their link.
             FromCore::Tolerance(_)
             | FromCore::Occupied
             | FromCore::Ping { .. }
+            | FromCore::Survey
             | FromCore::Join(_)
             | FromCore::Invitation => {}
         }

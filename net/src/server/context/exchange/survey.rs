@@ -1,0 +1,55 @@
+//! What the control thread knows about the whole cluster, for the console.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_engine::control::balance::Progress;
+use quorate_engine::ids::{GroupId, NodeId};
+use quorate_engine::router::GroupNews;
+use serde::{Deserialize, Serialize};
+
+use crate::protocol::report::stats::Latencies;
+use crate::server::context::members::Members;
+
+/// The members, the groups, and the latest report of each node.
+#[derive(Debug)]
+pub(crate) struct Survey {
+    pub(crate) members: Members,
+    pub(crate) groups: Vec<GroupNews>,
+    /// With the time since each arrived.
+    pub(crate) activities: BTreeMap<NodeId, (Arc<Activity>, Duration)>,
+    /// How long the other nodes have been asked without a break; zero if they cannot be asked.
+    pub(crate) asked_for: Duration,
+}
+
+/// A node's report about itself. It travels between nodes as JSON, and holds no keys or values.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Activity {
+    pub(crate) counters: NodeCounters,
+    /// The role in the consistent core, as in `CORE STATUS`.
+    pub(crate) core_role: String,
+    pub(crate) is_draining: bool,
+    /// The requests per second and the bytes of each group that it leads.
+    pub(crate) groups: Vec<(GroupId, u64, u64)>,
+    pub(crate) without_quorum: Vec<GroupId>,
+    /// Only from the leader of the consistent core.
+    pub(crate) moves: Option<Progress>,
+}
+
+/// The numbers of a node, over all its CPUs.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct NodeCounters {
+    /// When the process started, on its monotonic clock. The counts begin anew when this changes.
+    pub(crate) started_ms: u64,
+    pub(crate) uptime_ms: u64,
+    pub(crate) reads: Latencies,
+    pub(crate) writes: Latencies,
+    /// Of the busiest CPU, over about a second.
+    pub(crate) busy_permille: u64,
+    pub(crate) used_bytes: u64,
+    pub(crate) memory_max: u64,
+    pub(crate) clients: usize,
+}

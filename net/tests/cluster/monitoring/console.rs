@@ -1,0 +1,87 @@
+//! The console: the data that it polls.
+
+use serde_json::{Value, json};
+
+use crate::admin::get;
+use crate::daemons::{Cluster, Shape, until};
+use crate::resp::Reply;
+
+fn overview(cluster: &Cluster, node: u16) -> Value {
+    serde_json::from_str(&get(&cluster.admin(node), "/console/overview.json").body).unwrap_or_default()
+}
+
+fn wait_for(cluster: &Cluster, node: u16, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
+    until(what, || Some(overview(cluster, node)).filter(&holds))
+}
+
+fn items<'a>(overview: &'a Value, list: &str) -> impl Iterator<Item = &'a Value> {
+    overview[list].as_array().into_iter().flatten()
+}
+
+fn count_in(overview: &Value, list: &str, state: &str) -> usize {
+    items(overview, list).filter(|item| item["state"] == state).count()
+}
+
+fn writes(node: &Value) -> u64 {
+    node["counters"]["writes"].as_object().into_iter().flatten().filter_map(|(_, count)| count.as_u64()).sum()
+}
+
+#[test]
+fn a_node_outside_the_core_shows_the_whole_cluster_and_no_keys() {
+    let mut cluster = Cluster::start(&Shape::five().cpus(&[1; 5]).core(&[1, 2, 3]).password("private"));
+    let resp = &mut cluster.connect(4);
+    resp.ask(&["HELLO", "3", "AUTH", "default", "private"]);
+    assert_eq!(resp.ask(&["PARTITION", "PAUSE"]), Reply::ok());
+    resp.pipeline((0..100).map(|_| vec!["SET", "private", "private"]));
+    let seen = wait_for(&cluster, 5, "the reports of all nodes", |seen| {
+        items(seen, "nodes").filter(|node| node["counters"].is_object()).count() == 5
+            && seen["moves"]["paused"] == true
+            && count_in(seen, "groups", "serving") == 16
+            && seen["tolerance"]["groups"] == 1
+    });
+    assert_eq!(items(&seen, "nodes").map(writes).collect::<Vec<_>>(), [0, 0, 0, 100, 0]);
+    assert_eq!(items(&seen, "nodes").filter(|node| node["is_voter"] == true).count(), 3);
+    assert_eq!(seen["nodes"][3]["address"], cluster.resp(4));
+
+    let busy = until("the load of a hot key", || {
+        resp.pipeline((0..500).map(|_| vec!["SET", "private", "private"]));
+        let seen = overview(&cluster, 5);
+        assert!(!seen.to_string().contains("private"), "{seen}");
+        items(&seen, "groups").find(|group| group["load"][0].as_u64() > Some(0)).cloned()
+    });
+    assert_eq!(busy["id"], resp.ask(&["PARTITION", "OF", "private"]).number("group"));
+
+    let held = items(&seen, "groups").filter(|group| items(group, "members").any(|member| member == 4)).count();
+    cluster.node_mut(4).kill();
+    let seen = wait_for(&cluster, 5, "the failover", |seen| {
+        items(seen, "failovers").any(|line| line["kind"] == "failover") && count_in(seen, "groups", "unavailable") == 0
+    });
+    assert_eq!((&seen["nodes"][3]["state"], &seen["nodes"][3]["counters"]), (&json!("down"), &Value::Null));
+    assert!(items(&seen, "groups").all(|group| group["leader"] != 4), "{seen}");
+    // Among them are the groups that it led, which no longer list it as a member.
+    assert_eq!(count_in(&seen, "groups", "degraded"), held, "{seen}");
+}
+
+#[test]
+fn a_node_that_is_left_alone_does_not_show_a_healthy_cluster() {
+    let mut cluster = Cluster::start(&Shape::three().partitions(3));
+    wait_for(&cluster, 3, "a healthy cluster", |seen| count_in(seen, "groups", "serving") == 3);
+    (1..=2).for_each(|node| cluster.node_mut(node).kill());
+    let seen =
+        wait_for(&cluster, 3, "the outage", |seen| count_in(seen, "nodes", "up") == 1 && seen["reaches_core"] == false);
+    assert_eq!((count_in(&seen, "groups", "serving"), &seen["tolerance"]["core"]), (0, &json!(0)), "{seen}");
+}
+
+#[test]
+fn the_page_and_its_files_are_served_under_a_strict_policy() {
+    let cluster = Cluster::start(&Shape::one());
+    let page = get(&cluster.admin(1), "/");
+    let links = page.body.split('"').filter(|word| word.starts_with("console/")).map(|link| format!("/{link}"));
+    let paths: Vec<String> = links.chain(["/".to_owned()]).collect();
+    assert!(paths.len() > 3 && !page.body.contains("//"), "{}", page.body);
+    for path in paths {
+        let file = get(&cluster.admin(1), &path);
+        assert_eq!(file.status, 200, "{path}");
+        assert!(file.head.contains("content-security-policy: default-src 'none'; script-src 'self';"), "{}", file.head);
+    }
+}
