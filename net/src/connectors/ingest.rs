@@ -116,6 +116,7 @@ pub fn run(
     let source = Source::Other(origin.clone());
     run_with(&source, (&Settings::new(plan.clone(), &source), tuning), client, is_over, &mut |notice| match notice {
         Notice::Progress(tally) => show(tally),
+        Notice::Lag(_) => {}
         Notice::Rejected(text) | Notice::Loss(text) | Notice::Warning(text) => complain(text),
     })
 }
@@ -157,6 +158,8 @@ pub(crate) struct Tuning {
 #[derive(Clone, Copy)]
 pub(crate) enum Notice<'a> {
     Progress(&'a Tally),
+    /// The number of committed offsets that have not been read yet.
+    Lag(u64),
     /// One message was not written.
     Rejected(&'a str),
     /// Messages never arrived.
@@ -249,6 +252,8 @@ enum Event {
     },
     /// A position that holds no message.
     Vacant(Position),
+    /// The broker has this many offsets beyond the events so far.
+    Lag(u64),
     Warning(String),
     /// The broker cannot be read until the next [`Event::Connected`].
     Outage(String),

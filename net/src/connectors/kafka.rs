@@ -3,26 +3,23 @@
 //! No message quotes any part of a URL, which may hold a password.
 //!
 //! # Bounds
-//! Every call ends within [`CALL_TIMEOUT`]. After a transient failure the caller connects again.
+//! Every request ends within [`REQUEST_TIMEOUT`].
 
-use std::collections::BTreeSet;
-use std::path::Path;
-use std::sync::Arc;
+mod topic;
+
+use std::error::Error;
 use std::time::Duration;
 
-use rskafka::BackoffConfig;
-use rskafka::client::error::{Error, ProtocolError};
-use rskafka::client::partition::{PartitionClient, UnknownTopicHandling};
-use rskafka::client::{Client, ClientBuilder, Credentials, SaslConfig};
-use rustls::{ClientConfig, RootCertStore};
+use krafka::auth::{AuthConfig, TlsConfig};
+use krafka::error::ErrorCode;
+use krafka::{Kafka, KrafkaError};
 
-use crate::client::trust::{client_config, read_roots};
 use crate::connectors::login::{Login, variable};
-use crate::io::security::certificates::read_identity;
+pub(crate) use topic::{Layout, Topic};
 
-const CALL_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long the library retries a call by itself, as after a leader change.
-const RETRY_FOR: Duration = Duration::from_secs(1);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const METADATA_MAX_AGE: Duration = Duration::from_secs(1);
+const TLS_RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 const PORT: u16 = 9092;
 const EXPECTED: &str = "invalid Kafka URL; expected kafka://HOST[:PORT][,..]/TOPIC or kafka+tls://.., with special \
                         characters in credentials percent-encoded";
@@ -39,7 +36,6 @@ pub(crate) struct Address {
 pub(crate) enum BrokerError {
     Transient(String),
     Fatal(String),
-    OffsetOutOfRange,
 }
 
 impl Address {
@@ -71,48 +67,43 @@ impl Address {
         &self.topic
     }
 
-    /// Connects to the leaders of all partitions. Certificate files are read anew each time.
+    /// Connects, and checks that the topic exists.
     pub(crate) async fn connect(&self) -> Result<Topic, BrokerError> {
-        let backoff = BackoffConfig { deadline: Some(RETRY_FOR), ..BackoffConfig::default() };
-        let mut builder = ClientBuilder::new(self.brokers.clone()).client_id("quorate").backoff_config(backoff);
-        if let Some(config) = self.tls().map_err(BrokerError::Fatal)? {
-            builder = builder.tls_config(config);
-        }
-        if let Some((user, password)) = self.login.clone() {
-            builder = builder.sasl_config(sasl(Credentials::new(user, password))?);
-        }
-        let mut topic =
-            Topic { client: call(builder.build()).await?, name: self.topic.clone(), partitions: Vec::new() };
-        topic.refresh().await?;
-        Ok(topic)
+        let builder = Kafka::builder(self.brokers.join(","))
+            .client_id("quorate")
+            .security(self.security().map_err(|why| BrokerError::Fatal(why.to_owned()))?)
+            .request_timeout(REQUEST_TIMEOUT)
+            .metadata_max_age(METADATA_MAX_AGE)
+            .tls_reload_interval(self.has_tls.then_some(TLS_RELOAD_INTERVAL));
+        // A mistyped URL can put a part of the password where a host belongs.
+        let redacted = |why: String| self.brokers.iter().fold(why, |why, broker| why.replace(broker, "the broker"));
+        let kafka = builder.connect().await.map_err(|error| match error.into() {
+            BrokerError::Transient(why) => BrokerError::Transient(redacted(why)),
+            BrokerError::Fatal(why) => BrokerError::Fatal(redacted(why)),
+        })?;
+        Topic::open(kafka, &self.topic).await
     }
 
-    fn tls(&self) -> Result<Option<Arc<ClientConfig>>, String> {
+    fn security(&self) -> Result<AuthConfig, &'static str> {
+        let mechanism = variable("KAFKA_SASL_MECHANISM").map(|name| name.to_ascii_uppercase());
+        let config = match (&self.login, mechanism.as_deref()) {
+            (None, _) => AuthConfig::plaintext(),
+            (Some((user, password)), None | Some("PLAIN")) => AuthConfig::sasl_plain(user, password),
+            (Some((user, password)), Some("SCRAM-SHA-256")) => AuthConfig::sasl_scram_sha256(user, password),
+            (Some((user, password)), Some("SCRAM-SHA-512")) => AuthConfig::sasl_scram_sha512(user, password),
+            _ => return Err("KAFKA_SASL_MECHANISM must be PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512"),
+        };
         let [ca, cert, key] = ["KAFKA_CA", "KAFKA_CERT", "KAFKA_KEY"].map(variable);
         if !self.has_tls {
             let is_expected = ca.is_some() || cert.is_some();
-            return if is_expected {
-                Err("KAFKA_CA or KAFKA_CERT is set; use kafka+tls://".to_owned())
-            } else {
-                Ok(None)
-            };
+            return if is_expected { Err("KAFKA_CA or KAFKA_CERT is set; use kafka+tls://") } else { Ok(config) };
         }
-        let roots = match ca {
-            Some(path) => read_roots(Path::new(&path)).map_err(|error| format!("KAFKA_CA: {error}"))?,
-            None => {
-                let mut roots = RootCertStore::empty();
-                roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-                roots
-            }
-        };
-        let identity = match (cert, key) {
-            (Some(cert), Some(key)) => {
-                Some(read_identity(cert.as_ref(), key.as_ref()).map_err(|error| error.to_string())?)
-            }
-            (None, None) => None,
-            _ => return Err("set both KAFKA_CERT and KAFKA_KEY, or neither".to_owned()),
-        };
-        Ok(Some(client_config(Arc::new(roots), identity.map(Arc::new))))
+        let tls = ca.map_or_else(|| TlsConfig::new().with_native_roots(), |path| TlsConfig::new().with_ca_cert(path));
+        match (cert, key) {
+            (Some(cert), Some(key)) => Ok(config.with_tls(tls.with_client_cert(cert, key))),
+            (None, None) => Ok(config.with_tls(tls)),
+            _ => Err("set both KAFKA_CERT and KAFKA_KEY, or neither"),
+        }
     }
 }
 
@@ -122,89 +113,39 @@ fn with_port(server: &str) -> Option<String> {
     Some(format!("{host}:{}", port?)).filter(|_| !host.is_empty())
 }
 
-fn sasl(credentials: Credentials) -> Result<SaslConfig, BrokerError> {
-    match variable("KAFKA_SASL_MECHANISM").map(|name| name.to_ascii_uppercase()).as_deref() {
-        None | Some("PLAIN") => Ok(SaslConfig::Plain(credentials)),
-        Some("SCRAM-SHA-256") => Ok(SaslConfig::ScramSha256(credentials)),
-        Some("SCRAM-SHA-512") => Ok(SaslConfig::ScramSha512(credentials)),
-        Some(_) => {
-            Err(BrokerError::Fatal("KAFKA_SASL_MECHANISM must be PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512".to_owned()))
+impl From<KrafkaError> for BrokerError {
+    fn from(error: KrafkaError) -> Self {
+        let fatal = |why: &str| Self::Fatal(why.to_owned());
+        match &error {
+            KrafkaError::Broker {
+                code: ErrorCode::TopicAuthorizationFailed | ErrorCode::ClusterAuthorizationFailed,
+                ..
+            } => fatal("Kafka denies access to the topic; grant it to this user"),
+            KrafkaError::Broker { code, .. } => Self::Transient(format!("Kafka answered {code:?}")),
+            // The library counts a failed TLS handshake as a refused login.
+            KrafkaError::Auth { message, .. } if !message.contains("TLS handshake") => {
+                fatal("Kafka authentication failed; check KAFKA_USER, KAFKA_PASSWORD and KAFKA_SASL_MECHANISM")
+            }
+            KrafkaError::Config { message } => {
+                Self::Fatal(format!("cannot set up the Kafka client: {message}; check the KAFKA_* variables"))
+            }
+            _ => Self::Transient(format!("cannot reach Kafka: {}", root_cause(&error))),
         }
     }
 }
 
-pub(crate) struct Topic {
-    client: Client,
-    name: String,
-    /// By number, and never empty.
-    partitions: Vec<PartitionClient>,
-}
-
-impl Topic {
-    pub(crate) fn partitions(&self) -> &[PartitionClient] {
-        &self.partitions
-    }
-
-    /// Checks that the topic still exists, and connects to new partitions. Asking for it by name could create it.
-    pub(crate) async fn refresh(&mut self) -> Result<(), BrokerError> {
-        let topics = call(self.client.list_topics()).await?;
-        let numbers = topics.into_iter().find(|topic| topic.name == self.name).map(|topic| topic.partitions);
-        let numbers: BTreeSet<i32> = numbers.filter(|numbers| !numbers.is_empty()).ok_or_else(missing)?;
-        for number in numbers.into_iter().skip(self.partitions.len()) {
-            let partition = self.client.partition_client(&self.name, number, UnknownTopicHandling::Error);
-            self.partitions.push(call(partition).await?);
-        }
-        Ok(())
-    }
-}
-
-fn missing() -> BrokerError {
-    BrokerError::Fatal(
-        "the Kafka topic does not exist, was deleted, or is hidden from this user; check its name, or create it"
-            .to_owned(),
-    )
-}
-
-/// Bounds a call of the library, and classifies its error.
-pub(crate) async fn call<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, BrokerError> {
-    let silent = |_| BrokerError::Transient(format!("Kafka did not answer within {CALL_TIMEOUT:?}"));
-    tokio::time::timeout(CALL_TIMEOUT, call).await.map_err(silent)?.map_err(|error| match error {
-        Error::ServerError { protocol_error, .. } => match protocol_error {
-            ProtocolError::OffsetOutOfRange => BrokerError::OffsetOutOfRange,
-            ProtocolError::TopicAuthorizationFailed | ProtocolError::ClusterAuthorizationFailed => {
-                BrokerError::Fatal("Kafka denies access to the topic; grant it to this user".to_owned())
-            }
-            ProtocolError::MessageTooLarge | ProtocolError::RecordListTooLarge => {
-                BrokerError::Fatal("a record is too large for the Kafka topic; raise its max.message.bytes".to_owned())
-            }
-            ProtocolError::InvalidRecord => {
-                BrokerError::Fatal("Kafka refuses a record; a compacted topic takes none without a key".to_owned())
-            }
-            // Also what a broker says after a partition has moved. The next connection finds out whether the topic is gone.
-            other => BrokerError::Transient(format!("Kafka answered {other}")),
-        },
-        // The library does not export the type of this error.
-        other if other.to_string().contains("SaslAuthenticationFailed") => BrokerError::Fatal(
-            "Kafka authentication failed; check KAFKA_USER, KAFKA_PASSWORD and KAFKA_SASL_MECHANISM".to_owned(),
-        ),
-        other => BrokerError::Transient(format!("cannot reach Kafka: {}", innermost(&other.to_string()))),
-    })
-}
-
-/// The library wraps the cause in one sentence for each layer that has retried.
-fn innermost(text: &str) -> &str {
-    text.rsplit_once("Source: ").map_or(text, |(_, cause)| cause).trim()
+fn root_cause<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
+    error.source().map_or(error, root_cause)
 }
 
 impl From<BrokerError> for String {
     fn from(failure: BrokerError) -> Self {
-        match failure {
-            BrokerError::Transient(why) | BrokerError::Fatal(why) => why,
-            BrokerError::OffsetOutOfRange => "Kafka answered that an offset is out of range".to_owned(),
-        }
+        let (BrokerError::Transient(why) | BrokerError::Fatal(why)) = failure;
+        why
     }
 }
 
+/// The library's connections run on a thread of their own, so that the caller may block.
 pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, String> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|error| error.to_string())
+    tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().map_err(|why| why.to_string())
 }

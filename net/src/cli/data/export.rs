@@ -61,9 +61,10 @@ pub(in crate::cli) fn run(Arguments { url, prefix, name, retry_for, endpoint }: 
     let result = export(&mut streams, &mut publisher, &retry);
     let saved = streams.save().map_err(String::from);
     let (published, losses) = (publisher.published(), streams.losses());
-    write_output(&format!("changes exported: {published}, gaps: {losses}"))?;
+    let oversized = publisher.oversized();
+    write_output(&format!("changes exported: {published}, gaps: {losses}, too large: {oversized}"))?;
     result.and(saved).map_err(failed)?;
-    Ok(if losses == 0 { Exit::Done } else { Exit::Failed })
+    Ok(if losses + oversized == 0 { Exit::Done } else { Exit::Failed })
 }
 
 fn export(streams: &mut Streams<'_>, publisher: &mut Publisher, retry: &Retry<'_>) -> Result<(), String> {
@@ -71,16 +72,18 @@ fn export(streams: &mut Streams<'_>, publisher: &mut Publisher, retry: &Retry<'_
     while !(retry.is_over)() {
         let batch = retry.run(|| streams.read(retry.retry_timeout))?;
         publisher.queue(&batch);
-        retry.run(|| publisher.flush())?;
-        for loss in streams.advance(batch) {
-            eprintln!("{} {loss}", Paint::of(Stream::Error).text(Tone::Bad, "error:"));
-        }
+        retry.run(|| publisher.flush(&report))?;
+        streams.advance(batch).iter().for_each(|loss| report(loss));
         if saved_at.elapsed() >= SAVE_EVERY {
             retry.run(|| streams.save())?;
             saved_at = Instant::now();
         }
     }
     Ok(())
+}
+
+fn report(loss: &str) {
+    eprintln!("{} {}", Paint::of(Stream::Error).text(Tone::Bad, "error:"), escaped(loss));
 }
 
 struct Retry<'a> {

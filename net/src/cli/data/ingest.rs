@@ -137,7 +137,7 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let result = run_with(&origin, (&plan, tuning), client, &is_over, &mut |notice| console.show(notice));
     console.end_interval();
     if let Some(tally) = console.tally {
-        write_output(&summary(&Tally { problems: tally.problems + u64::from(result.is_err()), ..tally }))?;
+        write_output(&console.summary(&Tally { problems: tally.problems + u64::from(result.is_err()), ..tally }))?;
     }
     let tally = result.map_err(|why| Failure::new(Exit::Failed, anyhow::anyhow!("{}", escaped(&why))))?;
     Ok(if tally.problems == 0 { Exit::Done } else { Exit::Failed })
@@ -152,6 +152,7 @@ pub(in crate::cli) fn retry_timeout(seconds: u64) -> Duration {
 struct Console {
     is_terminal: bool,
     tally: Option<Tally>,
+    lag: Option<u64>,
     interval_start: Instant,
     /// Notices in this interval: rejections, losses and warnings.
     counts: [u64; 3],
@@ -162,6 +163,7 @@ impl Console {
         Self {
             is_terminal: std::io::stderr().is_terminal(),
             tally: None,
+            lag: None,
             interval_start: Instant::now(),
             counts: [0; 3],
         }
@@ -170,6 +172,10 @@ impl Console {
     fn show(&mut self, notice: Notice<'_>) {
         if self.interval_start.elapsed() >= NOTICE_INTERVAL {
             self.end_interval();
+            // A log has no status line.
+            if let Some(tally) = self.tally.filter(|_| !self.is_terminal && self.lag > Some(0)) {
+                eprintln!("{}", self.summary(&tally));
+            }
         }
         let (kind, tone, prefix, text) = match notice {
             Notice::Rejected(text) => (0, Tone::Bad, "error:", text),
@@ -177,8 +183,9 @@ impl Console {
             Notice::Warning(text) => (2, Tone::Note, "warning:", text),
             Notice::Progress(tally) => {
                 self.tally = Some(*tally);
-                return self.set_status(&summary(tally));
+                return self.set_status(&self.summary(tally));
             }
+            Notice::Lag(lag) => return self.lag = Some(lag),
         };
         self.counts[kind] += 1;
         if self.counts[kind] <= NOTICES_MAX {
@@ -201,10 +208,11 @@ impl Console {
             eprint!("\r\x1b[K{text}");
         }
     }
-}
 
-fn summary(Tally { messages, duplicates, problems }: &Tally) -> String {
-    format!("messages processed: {messages}, duplicate writes skipped: {duplicates}, errors: {problems}")
+    fn summary(&self, Tally { messages, duplicates, problems }: &Tally) -> String {
+        let lag = self.lag.map_or_else(String::new, |lag| format!(", lag: {lag}"));
+        format!("messages processed: {messages}, duplicate writes skipped: {duplicates}, errors: {problems}{lag}")
+    }
 }
 
 /// With the number behind it, an id has 64 bytes at most.

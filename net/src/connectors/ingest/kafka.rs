@@ -1,40 +1,34 @@
-//! Reads all partitions of a Kafka topic, each in order.
+//! Reads the committed records of all partitions of a Kafka topic, each in order.
 //!
 //! Each partition is a source of its own, numbered by offset, and has its [`Checkpoint`] in the cluster; no consumer group is
-//! involved. The sequence of a [`Position`] is the offset of the next record. After connecting, the record before it is read
-//! again: if that is newer than any seen before, the topic has been recreated.
+//! involved. Each leading broker gets a consumer, so that one broker's long poll or outage delays no other. Consumers retry
+//! silently, so between polls the reader lists the offsets to learn of outages, retention and truncation.
 //!
 //! # Bounds
-//! [`UNACKNOWLEDGED_MAX`] records beyond the checkpoints, and one round of [`CONCURRENT_FETCHES`] fetches.
+//! [`UNACKNOWLEDGED_MAX`] records beyond the checkpoints, and one fetch per broker.
 
+mod cursor;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::join_all;
-use rskafka::client::partition::{OffsetAt, PartitionClient};
-use rskafka::record::RecordAndOffset;
+use futures_util::future::{Either, select, try_join_all};
+use krafka::ConsumerRecord;
+use krafka::consumer::Consumer;
+use tokio::time::{Instant, sleep};
 
 use super::checkpoint::{Checkpoint, Checkpoints};
-use super::marks::short_name;
+use super::marks::{Mark, Marks, short_name};
 use super::rows::{Delivery, Mapper};
-use super::{Event, Link, Position, Setup, spawn_reader};
-use crate::connectors::kafka::{self, Address, BrokerError, Topic, call};
-use crate::io::clock;
-
-const UNACKNOWLEDGED_MAX: usize = 1 << 16;
-const CONCURRENT_FETCHES: usize = 16;
-const FETCH_BYTES: i32 = 1 << 20;
-/// An offset holds no record if this many fetches in a row find none there, the later ones after [`LONG_WAIT_MS`]. The library
-/// does not show transaction markers, and a fetch ends with its segment.
-const EMPTY_FETCHES_MAX: u8 = 3;
-const LONG_WAIT_MS: i32 = 500;
-/// A broker serves one request of a connection at a time, so a long poll would hold up the other partitions.
-const FETCH_WAIT_MS: i32 = 1;
-const IDLE_PAUSE: Duration = Duration::from_millis(10);
-const RETRY_AFTER: Duration = Duration::from_millis(200);
-const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+use super::{Event, Link, Setup, spawn_reader};
+use crate::connectors::kafka::{self, Address, BrokerError, Layout, Topic};
+use cursor::{Cursor, Poll, Step};
 
 /// Connects and starts the thread that reads the topic.
 pub(super) fn open(mut setup: Setup<'_>, address: &Address) -> Result<Link, String> {
@@ -44,218 +38,246 @@ pub(super) fn open(mut setup: Setup<'_>, address: &Address) -> Result<Link, Stri
     let feed = format!("kafka\n{}\n{}", setup.reader_name(address.topic()), address.topic());
     let (mapper, runtime) = (Mapper::new(setup.plan)?, kafka::runtime()?);
     let topic = runtime.block_on(address.connect())?;
-    let mut cursors = Vec::new();
-    for partition in topic.partitions() {
-        let checkpoint = Checkpoint::new(&feed, Some(partition.partition()));
-        let seen = match checkpoint.load(&mut setup.marks)? {
-            Some(stored) => stored,
-            None => {
-                // Records that were gone before this reader began are not its losses.
-                let start = Cursor::start(partition, runtime.block_on(offset(partition, OffsetAt::Earliest))?).seen;
-                checkpoint.store(&mut setup.marks, start)?;
-                start
-            }
-        };
-        cursors.push(Cursor { seen, is_verified: false, empty_fetches: 0 });
-    }
+    let layout = runtime.block_on(topic.layout())?;
+    layout.id.map_or(Ok(()), |id| check_topic_id(&mut setup.marks, &feed, id))?;
+    let load = |number| Ok(Cursor::new(number, Checkpoint::new(&feed, Some(number)).load(&mut setup.marks)?));
+    let cursors = (0..).take(layout.leaders.len()).map(load).collect::<Result<Vec<_>, String>>()?;
     let unacknowledged = Arc::new(AtomicUsize::new(0));
-    let (address, events) = (address.clone(), setup.events.clone());
-    let mut reader = Reader { address, mapper, events, cursors, unacknowledged: Arc::downgrade(&unacknowledged) };
-    let ended = spawn_reader(setup.events, move || runtime.block_on(reader.follow(topic)));
+    let reader = Reader {
+        address: address.clone(),
+        topic_id: layout.id,
+        mapper: RefCell::new(mapper),
+        cursors: RefCell::new((0..).zip(cursors).collect()),
+        events: setup.events.clone(),
+        unacknowledged: Arc::downgrade(&unacknowledged),
+        outage: RefCell::default(),
+        lag: Cell::default(),
+    };
+    let ended = spawn_reader(setup.events, move || runtime.block_on(reader.run(topic)));
     // Relaxed: the count guards no other data.
     let acknowledge = Box::new(move |_| _ = unacknowledged.fetch_sub(1, Ordering::Relaxed));
     Ok(Link { source: short_name(&feed), acknowledge, checkpoints: Some(Checkpoints::new(feed)), ended: Some(ended) })
 }
 
-/// How far a partition has been passed to the writer.
-struct Cursor {
-    /// With the newest timestamp so far.
-    seen: Position,
-    /// Whether this connection has shown that the partition continues from `seen`.
-    is_verified: bool,
-    /// Fetches in a row that were empty although the partition goes on.
-    empty_fetches: u8,
-}
-
-impl Cursor {
-    fn start(partition: &PartitionClient, sequence: u64) -> Self {
-        let seen = Position { sequence, time_ns: 0, partition: Some(partition.partition()) };
-        Self { seen, is_verified: false, empty_fetches: 0 }
-    }
-
-    /// The first fetch of a connection goes back until it finds a record that was seen before. Then it has the whole batch around
-    /// the position, which Tansu would skip if asked for an offset inside it.
-    async fn fetch(&self, partition: &PartitionClient) -> Result<Fetched, BrokerError> {
-        let next = self.seen.sequence;
-        if self.is_verified {
-            return self.fetch_from(partition, next, 0).await;
-        }
-        let (earliest, mut back) = (offset(partition, OffsetAt::Earliest).await?, 1);
-        loop {
-            let from = next.saturating_sub(back).max(earliest);
-            let fetched = self.fetch_from(partition, from, earliest).await?;
-            if from == earliest || fetched.records.first().is_some_and(|first| first.offset.cast_unsigned() < next) {
-                return Ok(fetched);
-            }
-            back *= 2;
-        }
-    }
-
-    async fn fetch_from(&self, partition: &PartitionClient, from: u64, earliest: u64) -> Result<Fetched, BrokerError> {
-        // The end of a fetch includes open transactions, and steps back for a moment under a new leader. The latest offset does neither.
-        let latest = if self.empty_fetches > 0 { Some(offset(partition, OffsetAt::Latest).await?) } else { None };
-        let wait_ms = if latest > Some(self.seen.sequence) { LONG_WAIT_MS } else { FETCH_WAIT_MS };
-        match call(partition.fetch_records(from.cast_signed(), 1..FETCH_BYTES, wait_ms)).await {
-            Ok((records, end)) => {
-                let end = match end.max(0).cast_unsigned() {
-                    end if end < self.seen.sequence => offset(partition, OffsetAt::Latest).await?,
-                    end => latest.map_or(end, |latest| latest.min(end)),
-                };
-                Ok(Fetched { earliest, records, end })
-            }
-            Err(BrokerError::OffsetOutOfRange) => {
-                let (earliest, end) =
-                    (offset(partition, OffsetAt::Earliest).await?, offset(partition, OffsetAt::Latest).await?);
-                Ok(Fetched { earliest, records: Vec::new(), end })
-            }
-            Err(failure) => Err(failure),
-        }
-    }
-
-    fn rewound(&self, symptom: &str) -> BrokerError {
-        BrokerError::Fatal(format!(
-            "offset {} is out of range: Kafka partition {} {symptom}; the topic was deleted, recreated or truncated, and new \
-             records would be dropped as duplicates; read it from the start with a new --source",
-            self.seen.sequence,
-            self.seen.partition.unwrap_or_default()
-        ))
+/// Compares the topic's id with the one that the offsets belong to, or stores it.
+fn check_topic_id(marks: &mut Marks<'_>, feed: &str, id: [u8; 16]) -> Result<(), String> {
+    // Clusters store this number, so it must never change.
+    let number = id.as_chunks().0.iter().fold(0, |number, half| number ^ u64::from_be_bytes(*half));
+    let mark = Mark::new(feed, "topic");
+    match marks.read(&mark)? {
+        None => marks.raise(&mark, number).map(drop),
+        Some(stored) if stored == number => Ok(()),
+        Some(_) => Err(RECREATED.to_owned()),
     }
 }
 
-struct Fetched {
-    /// No record is below this offset.
-    earliest: u64,
-    records: Vec<RecordAndOffset>,
-    /// The offset behind the last committed record.
-    end: u64,
-}
-
+/// Its futures share one thread, and hold no borrow while they wait.
 struct Reader {
     address: Address,
-    mapper: Mapper,
+    topic_id: Option<[u8; 16]>,
+    mapper: RefCell<Mapper>,
+    cursors: RefCell<BTreeMap<i32, Cursor>>,
     events: SyncSender<Event>,
-    cursors: Vec<Cursor>,
     /// Gone once the writer is.
     unacknowledged: Weak<AtomicUsize>,
+    /// What the writer was told last.
+    outage: RefCell<Option<String>>,
+    lag: Cell<Option<u64>>,
 }
 
 impl Reader {
     /// Runs until the writer is gone.
-    async fn follow(&mut self, topic: Topic) -> Result<(), String> {
-        let mut connected = Ok(topic);
-        while self.unacknowledged.strong_count() > 0 {
-            let result = match connected {
-                Ok(topic) => self.read(topic).await,
-                Err(failure) => Err(failure),
-            };
-            match result {
-                Ok(()) => break,
-                Err(BrokerError::Fatal(why)) => return Err(why),
-                Err(failure) => _ = self.events.send(Event::Outage(failure.into())),
+    async fn run(&self, topic: Topic) -> Result<(), String> {
+        let stopped = async {
+            while self.unacknowledged.strong_count() > 0 {
+                sleep(IDLE_PAUSE).await;
             }
-            tokio::time::sleep(RETRY_AFTER).await;
-            self.cursors.iter_mut().for_each(|cursor| cursor.is_verified = false);
+        };
+        match select(pin!(stopped), pin!(self.follow(topic))).await {
+            Either::Left(_) => Ok(()),
+            Either::Right((why, _)) => Err(why),
+        }
+    }
+
+    /// Reconnects until an error is fatal.
+    async fn follow(&self, topic: Topic) -> String {
+        let mut connected = Ok(topic);
+        loop {
+            let Err(failure) = async { self.read_topic(&connected?).await }.await;
+            match failure {
+                BrokerError::Fatal(why) => return why,
+                BrokerError::Transient(why) => self.report_outage(Some(why)),
+            }
+            sleep(RETRY_AFTER).await;
             connected = self.address.connect().await;
         }
-        Ok(())
     }
 
-    async fn read(&mut self, mut topic: Topic) -> Result<(), BrokerError> {
-        let (mut checked_at, mut is_announced) = (clock::now(), false);
-        while let Some(count) = self.unacknowledged.upgrade().map(|count| count.load(Ordering::Relaxed)) {
-            if clock::now().since(checked_at) >= CHECK_INTERVAL {
-                topic.refresh().await?;
-                checked_at = clock::now();
+    /// Starts over whenever a leader changes or a partition is added.
+    async fn read_topic(&self, topic: &Topic) -> Result<Infallible, BrokerError> {
+        loop {
+            let layout = topic.layout().await?;
+            if layout.id.zip(self.topic_id).is_some_and(|(id, known)| id != known) {
+                return Err(BrokerError::Fatal(RECREATED.to_owned()));
             }
-            if count >= UNACKNOWLEDGED_MAX || !self.read_round(topic.partitions()).await? {
-                tokio::time::sleep(IDLE_PAUSE).await;
-            }
-            if !std::mem::replace(&mut is_announced, true) {
-                let _ = self.events.send(Event::Connected);
+            let led = self.partitions_by_leader(&layout);
+            self.report();
+            let reading = async {
+                try_join_all(led.values().map(|partitions| self.read_leader(topic, partitions))).await?;
+                // No partition has a leader.
+                std::future::pending::<Result<(), BrokerError>>().await
+            };
+            let changed = async {
+                while topic.layout().await? == layout {
+                    sleep(LAYOUT_INTERVAL).await;
+                }
+                Ok::<_, BrokerError>(())
+            };
+            select(pin!(changed), pin!(reading)).await.factor_first().0?;
+        }
+    }
+
+    fn partitions_by_leader(&self, layout: &Layout) -> BTreeMap<i32, Vec<i32>> {
+        let (mut cursors, mut led) = (self.cursors.borrow_mut(), BTreeMap::<_, Vec<_>>::new());
+        for (partition, leader) in (0..).zip(&layout.leaders) {
+            let cursor = cursors.entry(partition).or_insert_with(|| Cursor::added(partition));
+            cursor.pause();
+            match leader {
+                Some(leader) => led.entry(*leader).or_default().push(partition),
+                None => cursor.fail("it has no leader"),
             }
         }
-        Ok(())
+        led
     }
 
-    /// Fetches each partition once, also after one has failed. Returns whether there were records.
-    async fn read_round(&mut self, partitions: &[PartitionClient]) -> Result<bool, BrokerError> {
-        let added = partitions.iter().skip(self.cursors.len()).map(|partition| Cursor::start(partition, 0));
-        self.cursors.extend(added);
-        let (mut has_records, mut failure) = (false, None);
-        for first in (0..partitions.len()).step_by(CONCURRENT_FETCHES) {
-            let pairs = self.cursors.iter().zip(partitions).skip(first).take(CONCURRENT_FETCHES);
-            let fetched = join_all(pairs.map(|(cursor, partition)| cursor.fetch(partition))).await;
-            for (index, fetched) in (first..).zip(fetched) {
-                match fetched.and_then(|fetched| self.pass_on(index, fetched)) {
-                    Ok(has_any) => has_records |= has_any,
-                    Err(fatal @ BrokerError::Fatal(_)) => return Err(fatal),
-                    Err(error) => failure = Some(error),
+    async fn read_leader(&self, topic: &Topic, partitions: &[i32]) -> Result<Infallible, BrokerError> {
+        let consumer = topic.consumer().await?;
+        loop {
+            self.check_offsets(topic, &consumer, partitions).await?;
+            let (checked_at, mut polls) = (Instant::now(), 0);
+            // Counting polls keeps a slow writer from looking like a partition that delivers nothing.
+            while polls < POLLS_PER_CHECK_MIN || checked_at.elapsed() < CHECK_INTERVAL {
+                while self.unacknowledged.upgrade().is_none_or(|it| it.load(Ordering::Relaxed) >= UNACKNOWLEDGED_MAX) {
+                    sleep(IDLE_PAUSE).await;
+                }
+                polls += 1;
+                // An offset is out of range or a batch is corrupt, which the checks report. Other partitions go on.
+                let Ok(records) = consumer.poll(POLL_TIMEOUT).await else {
+                    sleep(RETRY_AFTER).await;
+                    continue;
+                };
+                self.pass_on(topic, &consumer, records).await?;
+            }
+        }
+    }
+
+    /// Compares the cursors with the leader's offsets, and positions the consumer where needed.
+    async fn check_offsets(&self, topic: &Topic, consumer: &Consumer, partitions: &[i32]) -> Result<(), BrokerError> {
+        let mut seeks = Vec::new();
+        for (&partition, mut offsets) in partitions.iter().zip(topic.offsets(consumer, partitions).await) {
+            let next = self.with_cursor(partition, |cursor| cursor.next_offset());
+            // Older releases read into open transactions.
+            if offsets.as_ref().is_ok_and(|offsets| offsets.end < next) {
+                match topic.high_watermark(partition).await {
+                    Ok(end) if end < next => {
+                        return Err(self.with_cursor(partition, |it| it.rewound(&format!("ends at offset {end}"))));
+                    }
+                    Ok(_) => {}
+                    Err(failure) => offsets = Err(failure),
                 }
             }
-        }
-        failure.map_or(Ok(has_records), Err)
-    }
-
-    fn pass_on(&mut self, index: usize, Fetched { earliest, records, end }: Fetched) -> Result<bool, BrokerError> {
-        let Self { cursors, mapper, events, unacknowledged, .. } = self;
-        let send = |event| {
-            unacknowledged.upgrade().inspect(|count| _ = count.fetch_add(1, Ordering::Relaxed));
-            // If the writer is gone, so is the count.
-            let _ = events.send(event);
-        };
-        let cursor = &mut cursors[index];
-        if end < cursor.seen.sequence {
-            return Err(cursor.rewound(&format!("ends at offset {end}")));
-        }
-        if cursor.seen.sequence < earliest {
-            let first = std::mem::replace(&mut cursor.seen.sequence, earliest);
-            let why = format!(
-                "lost offsets {first} to {} of Kafka partition {index}: they are out of range, as the topic discarded them \
-                 unread; raise its retention",
-                earliest - 1
-            );
-            send(Event::Gap { why, position: Some(cursor.seen) });
-        }
-        let before = cursor.seen.sequence;
-        for RecordAndOffset { record, offset } in records {
-            let offset = offset.cast_unsigned();
-            let time_ns = record.timestamp.timestamp_nanos_opt().map_or(u64::MAX, |ns| ns.max(0).cast_unsigned());
-            if offset < before && time_ns > cursor.seen.time_ns {
-                return Err(cursor.rewound(&format!("has a new record at offset {offset}")));
-            } else if offset < cursor.seen.sequence {
-                continue;
+            match offsets {
+                Ok(offsets) => self.with_cursor(partition, |cursor| {
+                    cursor.record_offsets(offsets).into_iter().for_each(|event| self.send(event));
+                    seeks.extend(cursor.resume().map(|offset| (partition, offset)));
+                }),
+                Err(BrokerError::Transient(why)) => self.with_cursor(partition, |cursor| cursor.fail(&why)),
+                Err(fatal) => return Err(fatal),
             }
-            cursor.seen = Position { sequence: offset + 1, time_ns: time_ns.max(cursor.seen.time_ns), ..cursor.seen };
-            let (label, position) = (format!("partition {index} offset {offset}"), cursor.seen);
-            send(match record.value {
-                Some(value) => mapper.map(&value, Delivery { label, number: Some(offset), position, retained: None }),
-                None => Event::Malformed {
-                    why: format!("{label}: the record has no value; tombstones are not applied"),
-                    position,
-                },
-            });
         }
-        let has_records = cursor.seen.sequence > before;
-        let is_empty = cursor.is_verified && !has_records && before < end;
-        (cursor.is_verified, cursor.empty_fetches) = (true, if is_empty { cursor.empty_fetches + 1 } else { 0 });
-        if cursor.empty_fetches == EMPTY_FETCHES_MAX {
-            (cursor.seen.sequence, cursor.empty_fetches) = (before + 1, 0);
-            send(Event::Vacant(cursor.seen));
+        if !seeks.is_empty() {
+            let fetching = partitions.iter().copied().filter(|it| self.with_cursor(*it, |cursor| cursor.is_fetching()));
+            consumer.assign(topic.name(), fetching.collect()).await?;
         }
-        Ok(has_records)
+        for (partition, offset) in seeks {
+            consumer.seek(topic.name(), partition, offset.cast_signed()).await?;
+        }
+        self.report();
+        Ok(())
+    }
+
+    async fn pass_on(
+        &self,
+        topic: &Topic,
+        consumer: &Consumer,
+        records: Vec<ConsumerRecord>,
+    ) -> Result<(), BrokerError> {
+        let is_empty = records.is_empty();
+        records.into_iter().try_for_each(|record| self.pass_record(record))?;
+        let unsigned = |offset: i64| offset.max(0).cast_unsigned();
+        for (key, lag) in consumer.lag().await {
+            let Some(position) = lag.position.map(unsigned) else { continue };
+            let poll = Poll { position, end: lag.last_stable_offset.map(unsigned), is_empty };
+            match self.with_cursor(key.partition, |cursor| cursor.record_poll(poll))? {
+                Some(Step::Seek(offset)) => consumer.seek(topic.name(), key.partition, offset.cast_signed()).await?,
+                Some(Step::Skip(position)) => self.send(Event::Vacant(position)),
+                None => {}
+            }
+        }
+        self.report();
+        Ok(())
+    }
+
+    fn pass_record(&self, record: ConsumerRecord) -> Result<(), BrokerError> {
+        let (partition, offset) = (record.partition, record.offset.cast_unsigned());
+        let time_ns = record.timestamp.checked_mul(1_000_000).map_or(u64::MAX, |ns| ns.max(0).cast_unsigned());
+        let Some(position) = self.with_cursor(partition, |cursor| cursor.record_fetched(offset, time_ns))? else {
+            return Ok(());
+        };
+        let label = format!("partition {partition} offset {offset}");
+        let delivery = Delivery { label, number: Some(offset), position, retained: None };
+        let body = record.value.as_deref().unwrap_or_default();
+        self.send(self.mapper.borrow_mut().map_record(record.key.as_deref(), body, delivery));
+        Ok(())
+    }
+
+    fn with_cursor<T>(&self, partition: i32, work: impl FnOnce(&mut Cursor) -> T) -> T {
+        work(self.cursors.borrow_mut().get_mut(&partition).expect("each partition of the layout has a cursor"))
+    }
+
+    /// Sends an event with a position. It blocks instead of waiting, so that no cancellation falls between a cursor and its event.
+    fn send(&self, event: Event) {
+        self.unacknowledged.upgrade().inspect(|count| _ = count.fetch_add(1, Ordering::Relaxed));
+        // If the writer is gone, so is the count.
+        let _ = self.events.send(event);
+    }
+
+    /// Tells the writer about changes of the lag, and about partitions that cannot be read.
+    fn report(&self) {
+        let cursors = self.cursors.borrow();
+        let lag = cursors.values().filter_map(Cursor::lag).reduce(u64::saturating_add);
+        if let Some(lag) = lag.filter(|_| self.lag.replace(lag) != lag) {
+            let _ = self.events.send(Event::Lag(lag));
+        }
+        let failure = cursors.values().find_map(Cursor::failure);
+        if failure.is_some() || cursors.values().all(Cursor::is_fetching) {
+            self.report_outage(failure.map(str::to_owned));
+        }
+    }
+
+    fn report_outage(&self, outage: Option<String>) {
+        if self.outage.replace(outage.clone()) != outage {
+            let _ = self.events.send(outage.map_or(Event::Connected, Event::Outage));
+        }
     }
 }
 
-async fn offset(partition: &PartitionClient, at: OffsetAt) -> Result<u64, BrokerError> {
-    Ok(call(partition.get_offset(at)).await?.max(0).cast_unsigned())
-}
+const RECREATED: &str = "the Kafka topic was deleted and recreated, so the stored offsets are out of range and new records \
+                         would be dropped as duplicates; read it from the start with a new --source";
+const UNACKNOWLEDGED_MAX: usize = 1 << 16;
+const POLL_TIMEOUT: Duration = Duration::from_millis(500);
+const POLLS_PER_CHECK_MIN: u32 = 4;
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+const LAYOUT_INTERVAL: Duration = Duration::from_secs(1);
+const IDLE_PAUSE: Duration = Duration::from_millis(20);
+const RETRY_AFTER: Duration = Duration::from_millis(200);

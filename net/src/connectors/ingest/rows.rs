@@ -40,10 +40,6 @@ impl Mapper {
         self
     }
 
-    pub(super) fn map(&mut self, body: &[u8], delivery: Delivery) -> Event {
-        self.map_record(None, body, delivery)
-    }
-
     /// Maps a message with its key, subject or topic. One with an empty body is a tombstone.
     pub(super) fn map_record(&mut self, key: Option<&[u8]>, body: &[u8], delivery: Delivery) -> Event {
         let Delivery { label, number, position, retained } = delivery;

@@ -159,6 +159,7 @@ impl<'a> Writer<'a> {
                 position.into_iter().for_each(|position| self.link.record_handled(position));
             }
             Event::Vacant(position) => self.link.record_handled(position),
+            Event::Lag(lag) => (self.notify)(Notice::Lag(lag)),
             Event::Warning(text) => (self.notify)(Notice::Warning(&text)),
             Event::Outage(why) => {
                 self.reconnected_at = None;

@@ -1,17 +1,18 @@
 //! `quorate ingest` and `quorate export` against librdkafka's mock cluster, with `kcat` as the other client.
 #![expect(clippy::unwrap_used, reason = "helpers of tests")]
 
+mod export;
+mod faults;
 mod gateway;
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::ops::RangeInclusive;
 use std::process::Stdio;
+use std::time::Duration;
 
-use rskafka::chrono::DateTime;
-use rskafka::client::ClientBuilder;
-use rskafka::client::partition::{Compression, PartitionClient, UnknownTopicHandling};
-use rskafka::record::Record;
+use krafka::consumer::AutoOffsetReset;
+use krafka::{Compression, Record};
 use serde_json::Value;
 
 use super::processes::{Ingest, Process, Server, program};
@@ -20,12 +21,15 @@ use crate::daemons::{Cluster, Shape, quorate, until};
 use crate::membership::verb;
 use crate::resp::Reply;
 use crate::security::Authority;
+use gateway::Rule;
 
 const TOPIC: &str = "scores";
 
 /// Brokers that have [`TOPIC`].
 struct Kafka {
     brokers: String,
+    /// Where `quorate` connects.
+    gateways: String,
     /// `None` for Tansu, which Debian's `kcat` cannot talk to.
     mock: Option<Process>,
 }
@@ -38,13 +42,13 @@ impl Kafka {
         let mut lines = BufReader::new(child.stderr.take().unwrap()).lines().map_while(Result::ok);
         let brokers = lines.find_map(|line| Some(line.split_once("replaced with ")?.1.to_owned())).unwrap();
         std::thread::spawn(move || lines.for_each(drop));
-        let kafka = Self { brokers, mock: Some(Process(child)) };
+        let kafka = Self { gateways: gateway::start(&brokers, &Rule::None), brokers, mock: Some(Process(child)) };
         kafka.kcat("-L", "");
         Some(kafka)
     }
 
     fn url(&self) -> String {
-        format!("kafka://{}/{TOPIC}", self.brokers)
+        format!("kafka://{}/{TOPIC}", self.gateways)
     }
 
     fn kcat(&self, arguments: &str, input: &str) -> String {
@@ -57,12 +61,10 @@ impl Kafka {
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
-    /// Runs `work` on each of the three partitions at Tansu.
-    fn each_partition<T>(&self, work: impl AsyncFn(PartitionClient) -> T) -> [T; 3] {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let client = runtime.block_on(ClientBuilder::new(vec![self.brokers.clone()]).build()).unwrap();
-        let open = |number| runtime.block_on(client.partition_client(TOPIC, number, UnknownTopicHandling::Error));
-        [0, 1, 2].map(|number| runtime.block_on(work(open(number).unwrap())))
+    /// Runs `work` with a client that Tansu can talk to.
+    fn with_client<T>(&self, work: impl AsyncFnOnce(krafka::Kafka) -> krafka::Result<T>) -> T {
+        let connect = krafka::Kafka::builder(&self.brokers).connect();
+        tokio::runtime::Runtime::new().unwrap().block_on(async { work(connect.await?).await }).unwrap()
     }
 
     fn produce_scores(&self, numbers: RangeInclusive<u64>, (name, codec): (&str, Compression)) {
@@ -71,12 +73,13 @@ impl Kafka {
             self.kcat(&format!("-P -K | -z {name} -X batch.num.messages=50"), &lines);
             return;
         }
-        let timestamp = DateTime::from_timestamp_millis(jiff::Timestamp::now().as_millisecond()).unwrap();
-        let record =
-            |number| Record { key: None, value: Some(message(number).into()), headers: BTreeMap::new(), timestamp };
-        self.each_partition(async |client| {
-            let own = numbers.clone().filter(|number| i32::try_from(number % 7 % 3) == Ok(client.partition()));
-            client.produce(own.map(record).collect(), codec).await.unwrap()
+        self.with_client(async |client| {
+            let producer = client.producer().idempotent(false).compression(codec).build().await?;
+            for number in numbers {
+                let partition = i32::try_from(number % 7 % 3).unwrap();
+                drop(producer.enqueue(Record::new(TOPIC, message(number)).partition(partition)).await?);
+            }
+            producer.flush().await
         });
     }
 
@@ -86,8 +89,13 @@ impl Kafka {
             let records = self.kcat("-C -e -q -X fetch.wait.max.ms=50", "");
             return records.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
         }
-        let fetched = self.each_partition(async |client| client.fetch_records(0, 1..1 << 24, 200).await.unwrap().0);
-        fetched.iter().flatten().map(|it| serde_json::from_slice(it.record.value.as_ref().unwrap()).unwrap()).collect()
+        let records = self.with_client(async |client| {
+            let builder = client.consumer_without_group().auto_offset_reset(AutoOffsetReset::Earliest);
+            let consumer = builder.max_poll_records(-1).build().await?;
+            consumer.subscribe([TOPIC]).await?;
+            consumer.poll(Duration::from_secs(1)).await
+        });
+        records.iter().map(|record| serde_json::from_slice(record.value.as_ref().unwrap()).unwrap()).collect()
     }
 
     fn export(&self, cluster: &Cluster) -> Ingest {
@@ -99,9 +107,10 @@ impl Kafka {
         let produced = std::cell::Cell::new(0);
         let codecs = [
             ("gzip", Compression::Gzip),
-            ("zstd", Compression::Zstd),
+            // The Rust client is built without a zstd encoder.
+            ("zstd", Compression::Snappy),
             ("lz4", Compression::Lz4),
-            ("none", Compression::NoCompression),
+            ("none", Compression::None),
         ];
         assert_once(&mut cluster, |cluster| {
             // Half a part more than the reader gets to finish, so that it is killed in mid-stream.
@@ -202,11 +211,37 @@ fn an_offset_out_of_range_or_a_missing_topic_is_an_error() {
 }
 
 #[test]
+fn records_with_null_headers_are_applied_in_every_codec() {
+    let Some(kafka) = Kafka::mock(1) else { return };
+    let cluster = Cluster::start(&Shape::one());
+    for (number, codec) in (1..).zip(["none", "gzip", "snappy", "lz4", "zstd"]) {
+        // The producer leaves a batch uncompressed if that is smaller.
+        kafka.kcat(&format!("-P -p 0 -H trace -H empty= -z {codec}"), &super::set("a", number).repeat(20));
+    }
+    let mut ingest = Ingest::start(&cluster, &kafka.url());
+    kafka.kcat("-P -p 0", &super::set("a", 6));
+    ingest.wait_for_key(&cluster, "a", 6);
+    ingest.stop().exits(0, &["messages processed: 101, duplicate writes skipped: 0, errors: 0"]);
+}
+
+#[test]
+fn templates_see_the_key_of_a_record_and_of_a_tombstone() {
+    let Some(kafka) = Kafka::mock(1) else { return };
+    let cluster = Cluster::start(&Shape::one());
+    kafka.kcat("-P -p 0 -K | -Z", "a|{\"n\": 1}\na|\nb|{\"n\": 2}\n");
+    let templates = ["--key", "{{s}}{@key}", "--value", "n", "--tombstone", "DEL {{s}}{@key}"];
+    Ingest::spawn(quorate().args(["ingest", &kafka.url(), "--connect", &cluster.native(1)]).args(templates))
+        .stop_at(&cluster, "{s}b", 2)
+        .exits(0, &["messages processed: 3,"]);
+    assert_eq!(get(&cluster, "{s}a"), None);
+}
+
+#[test]
 fn ingest_logs_in_with_sasl_over_tls() {
     let Some(kafka) = Kafka::mock(1) else { return };
     let cluster = Cluster::start(&Shape::one());
     let [own, foreign] = ["own", "foreign"].map(|name| Authority::create(cluster.folder().join(name)));
-    let url = format!("kafka+tls://{}/{TOPIC}", gateway::start(&kafka.brokers, &own, b"\0me\0hunter2"));
+    let url = format!("kafka+tls://{}/{TOPIC}", gateway::start(&kafka.brokers, &Rule::login(&own, b"\0me\0hunter2")));
     let ingest = |authority: &Authority, password| {
         let variables = [("KAFKA_CA", &*authority.path("ca.crt")), ("KAFKA_USER", "me"), ("KAFKA_PASSWORD", password)];
         Ingest::start_with(&cluster, &url, &variables)
@@ -226,7 +261,8 @@ fn with_a_real_broker() {
     let server =
         Server::start("tansu", |port, folder| arguments(port, folder).split(' ').map(str::to_owned).collect()).unwrap();
     let topic = |action: &str| server.run(&format!("tansu topic {action} --broker {} {TOPIC}", listener(server.port)));
-    let kafka = Kafka { brokers: format!("127.0.0.1:{}", server.port), mock: None };
+    let brokers = format!("127.0.0.1:{}", server.port);
+    let kafka = Kafka { gateways: brokers.clone(), brokers, mock: None };
     topic("create --partitions 3");
     kafka.assert_ingested_once();
 

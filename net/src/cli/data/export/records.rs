@@ -1,36 +1,45 @@
 //! Turns changes into Kafka records and publishes them.
 //!
-//! A key's partition is its slot modulo the number of partitions when the export first ran. One request per partition is in flight,
+//! A key's partition is its slot modulo the number of partitions when the export first ran. One batch per partition is in flight,
 //! which keeps the order. An event without a key goes to every partition, under a key for its group, which a compacted topic needs.
+//!
+//! A batch that the topic refuses as too large is sent again in halves. A single record is replaced by a notice.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use futures_util::future::join_all;
+use krafka::error::ErrorCode;
+use krafka::producer::{Producer, RecordMetadata};
+use krafka::{KrafkaError, Record};
 use quorate_engine::slots::slot_of;
-use rskafka::chrono::DateTime;
-use rskafka::client::partition::{Compression, PartitionClient};
-use rskafka::record::Record;
 use serde_json::{Map, Value};
 use tokio::runtime::Runtime;
 
 use super::KEY_PREFIX;
 use super::streams::Change;
-use crate::connectors::kafka::{self, Address, BrokerError, Topic, call};
-use crate::io::clock;
+use crate::connectors::feed::error::shown;
+use crate::connectors::kafka::{self, Address, BrokerError, REQUEST_TIMEOUT, Topic};
 
-/// Half of what brokers take by default.
-const REQUEST_BYTES: usize = 512 << 10;
+/// Far below the usual `max.message.bytes`. The library splits a refused batch by itself, and may then publish a part although an
+/// earlier one has failed.
+const BATCH_BYTES: usize = 64 << 10;
+/// At most, for the lengths, offset and timestamp of a record.
+const RECORD_OVERHEAD_BYTES: usize = 32;
+/// Brokers close the connection on requests above 100 MiB.
+const RECORD_BYTES_MAX: usize = 64 << 20;
+/// Longer than it takes to queue a batch, which is then flushed.
+const LINGER: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const RECREATED: &str = "the Kafka topic was deleted and recreated, or truncated; export to it under a new --name";
 
 pub(super) struct Publisher {
+    /// `None` after a failure.
+    connection: Option<(Topic, Producer)>,
     runtime: Runtime,
     address: Address,
-    /// `None` after a failure.
-    topic: Option<Topic>,
+    topic_id: Option<[u8; 16]>,
     checked_at: Instant,
     prefix: Vec<u8>,
     /// By partition.
@@ -39,30 +48,24 @@ pub(super) struct Publisher {
     published: u64,
 }
 
-#[derive(Clone, Default)]
-struct Queue {
-    records: VecDeque<Record>,
-    /// Of the last record that was published.
-    offset: Option<i64>,
-}
-
 impl Publisher {
     /// `width` chooses how many of the topic's partitions are used.
     pub(super) fn connect(address: Address, prefix: &str, width: impl FnOnce(usize) -> usize) -> Result<Self, String> {
         let runtime = kafka::runtime()?;
-        let topic = runtime.block_on(address.connect())?;
-        let width = width(topic.partitions().len());
-        if topic.partitions().len() < width {
+        let (topic, producer) = runtime.block_on(connect(&address))?;
+        let layout = runtime.block_on(topic.layout())?;
+        let width = width(layout.leaders.len());
+        if layout.leaders.len() < width {
             return Err(RECREATED.to_owned());
         }
-        let (queues, checked_at) = (vec![Queue::default(); width], Instant::now());
         Ok(Self {
+            connection: Some((topic, producer)),
             runtime,
             address,
-            topic: Some(topic),
-            checked_at,
+            topic_id: layout.id,
+            checked_at: Instant::now(),
             prefix: prefix.into(),
-            queues,
+            queues: (0..).take(width).map(Queue::new).collect(),
             queued: 0,
             published: 0,
         })
@@ -72,56 +75,173 @@ impl Publisher {
         self.published
     }
 
+    /// Returns how many changes were replaced by notices.
+    pub(super) fn oversized(&self) -> u64 {
+        self.queues.iter().map(|queue| queue.oversized).sum()
+    }
+
     pub(super) fn queue(&mut self, changes: &[Change]) {
-        let timestamp = DateTime::from_timestamp_nanos(clock::wall_clock_ns().cast_signed());
         for change in changes.iter().filter(|change| change.field("event") != Some(b"cutover")) {
             let key = change.field("key");
             if key.is_some_and(|key| !key.starts_with(&self.prefix) || key.starts_with(KEY_PREFIX.as_bytes())) {
                 continue;
             }
-            let name = key.map_or_else(|| format!("{KEY_PREFIX}log:{}", change.group).into(), Vec::from);
-            let record = Record { key: Some(name), value: Some(json(change)), headers: BTreeMap::new(), timestamp };
+            let entry = Entry::new(self.address.topic(), change.clone());
             match key.map(|key| usize::from(slot_of(key).0) % self.queues.len()) {
-                Some(partition) => self.queues[partition].records.push_back(record),
-                None => self.queues.iter_mut().for_each(|queue| queue.records.push_back(record.clone())),
+                Some(partition) => self.queues[partition].entries.push_back(entry),
+                None => self.queues.iter_mut().for_each(|queue| queue.entries.push_back(entry.clone())),
             }
             self.queued += 1;
         }
     }
 
-    /// Publishes all that is queued. After an error the rest stays queued.
-    pub(super) fn flush(&mut self) -> Result<(), BrokerError> {
-        let mut topic = self.topic.take().map_or_else(|| self.runtime.block_on(self.address.connect()), Ok)?;
-        if self.checked_at.elapsed() >= CHECK_INTERVAL {
-            self.runtime.block_on(topic.refresh())?;
+    /// Publishes all that is queued, and reports each oversized change. After an error the rest stays queued.
+    pub(super) fn flush(&mut self, report: &dyn Fn(&str)) -> Result<(), BrokerError> {
+        let is_due = self.connection.is_none() || self.checked_at.elapsed() >= CHECK_INTERVAL;
+        let (topic, producer) =
+            self.connection.take().map_or_else(|| self.runtime.block_on(connect(&self.address)), Ok)?;
+        if is_due {
+            let layout = self.runtime.block_on(topic.layout())?;
+            let is_recreated = layout.id.zip(self.topic_id).is_some_and(|(id, known)| id != known);
+            if is_recreated || layout.leaders.len() < self.queues.len() {
+                return Err(BrokerError::Fatal(RECREATED.to_owned()));
+            }
             self.checked_at = Instant::now();
         }
-        if topic.partitions().len() < self.queues.len() {
-            return Err(BrokerError::Fatal(RECREATED.to_owned()));
+        while self.queues.iter().any(|queue| !queue.entries.is_empty()) {
+            self.runtime.block_on(send_batches(&mut self.queues, &producer, report))?;
         }
-        let sending = self.queues.iter_mut().zip(topic.partitions()).map(|(queue, partition)| send(queue, partition));
-        self.runtime.block_on(join_all(sending)).into_iter().collect::<Result<(), _>>()?;
-        (self.topic, self.published) = (Some(topic), self.queued);
+        (self.connection, self.published) = (Some((topic, producer)), self.queued - self.oversized());
         Ok(())
     }
 }
 
-async fn send(Queue { records: queue, offset }: &mut Queue, partition: &PartitionClient) -> Result<(), BrokerError> {
-    while !queue.is_empty() {
-        let mut bytes = 0;
-        let fitting = queue.iter().take_while(|record| {
-            bytes += record.approximate_size();
-            bytes <= REQUEST_BYTES
-        });
-        let len = fitting.count().max(1);
-        let offsets =
-            call(partition.produce(queue.range(..len).cloned().collect(), Compression::NoCompression)).await?;
-        if offsets.first().copied() <= std::mem::replace(offset, offsets.last().copied()) {
-            return Err(BrokerError::Fatal(RECREATED.to_owned()));
+async fn connect(address: &Address) -> Result<(Topic, Producer), BrokerError> {
+    let topic = address.connect().await?;
+    // Idempotence needs a further permission on older brokers, and a restart repeats records anyway.
+    let builder = topic.producer().idempotent(false).batch_size(4 * BATCH_BYTES).buffer_memory(2 * RECORD_BYTES_MAX);
+    let producer = builder.linger(LINGER).delivery_timeout(LINGER + REQUEST_TIMEOUT).max_block(REQUEST_TIMEOUT).build();
+    Ok((topic, producer.await?))
+}
+
+/// Sends the next batch of each partition.
+async fn send_batches(queues: &mut [Queue], producer: &Producer, report: &dyn Fn(&str)) -> Result<(), BrokerError> {
+    let mut batches = Vec::new();
+    for queue in queues.iter_mut() {
+        if queue.entries.front().is_some_and(|entry| entry.bytes() > RECORD_BYTES_MAX) {
+            queue.replace_first(report)?;
         }
-        queue.drain(..len);
+        let mut deliveries = Vec::new();
+        for entry in queue.batch() {
+            deliveries.push(producer.enqueue(entry.record.clone().partition(queue.partition)).await?);
+        }
+        batches.push(deliveries);
     }
-    Ok(())
+    producer.flush().await?;
+    let mut result = Ok(());
+    for (queue, deliveries) in queues.iter_mut().zip(batches) {
+        let outcomes = futures_util::future::join_all(deliveries).await;
+        result = result.and(queue.record_outcomes(outcomes, report));
+    }
+    result
+}
+
+struct Queue {
+    partition: i32,
+    entries: VecDeque<Entry>,
+    batch_bytes: usize,
+    /// Of the last record that was published.
+    offset: Option<i64>,
+    oversized: u64,
+}
+
+impl Queue {
+    fn new(partition: i32) -> Self {
+        Self { partition, entries: VecDeque::new(), batch_bytes: BATCH_BYTES, offset: None, oversized: 0 }
+    }
+
+    /// Returns the first entry, and those that fit behind it.
+    fn batch(&self) -> impl Iterator<Item = &Entry> {
+        let mut bytes = 0;
+        self.entries.iter().take_while(move |entry| {
+            let is_first = bytes == 0;
+            bytes += entry.bytes();
+            is_first || bytes <= self.batch_bytes
+        })
+    }
+
+    /// Drops the entries before the first failure.
+    fn record_outcomes(
+        &mut self,
+        outcomes: Vec<Result<RecordMetadata, KrafkaError>>,
+        report: &dyn Fn(&str),
+    ) -> Result<(), BrokerError> {
+        let (is_single, bytes) = (outcomes.len() == 1, self.batch().map(Entry::bytes).sum::<usize>());
+        for outcome in outcomes {
+            match outcome {
+                Ok(RecordMetadata { offset, .. }) if self.offset.replace(offset) >= Some(offset) => {
+                    return Err(BrokerError::Fatal(RECREATED.to_owned()));
+                }
+                Ok(_) => _ = self.entries.pop_front(),
+                Err(KrafkaError::Broker {
+                    code: ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge, ..
+                }) => {
+                    if is_single {
+                        return self.replace_first(report);
+                    }
+                    self.batch_bytes = bytes / 2;
+                    break;
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(())
+    }
+
+    /// Puts a notice in the place of an oversized change. If that is too large as well, the next notice omits the key.
+    fn replace_first(&mut self, report: &dyn Fn(&str)) -> Result<(), BrokerError> {
+        let Some(entry) = self.entries.front_mut() else { return Ok(()) };
+        let (mut notice, bytes) = (entry.change.clone(), entry.bytes());
+        let Some(key) = notice.field("key").map(Vec::from) else {
+            return Err(BrokerError::Fatal(
+                "the Kafka topic refuses even small records; raise its max.message.bytes".into(),
+            ));
+        };
+        if notice.field("event") == Some(OVERSIZED) {
+            notice.fields.retain(|(name, _)| name != "key");
+        } else {
+            report(&format!(
+                "a change of \"{}\" makes a record of {bytes} bytes, which is too large for the Kafka topic; an oversized \
+                 record tells consumers to read the key; raise max.message.bytes",
+                shown(&String::from_utf8_lossy(&key))
+            ));
+            let event = notice.field("event").unwrap_or_default().to_vec();
+            let fields = [("event", OVERSIZED.to_vec()), ("change", event), ("key", key)];
+            notice.fields = fields.map(|(name, value)| (name.to_owned(), value)).into();
+            self.oversized += 1;
+        }
+        *entry = Entry::new(&entry.record.topic, notice);
+        Ok(())
+    }
+}
+
+const OVERSIZED: &[u8] = b"oversized";
+
+#[derive(Clone)]
+struct Entry {
+    change: Change,
+    record: Record,
+}
+
+impl Entry {
+    fn new(topic: &str, change: Change) -> Self {
+        let key = change.field("key").map_or_else(|| format!("{KEY_PREFIX}log:{}", change.group).into(), Vec::from);
+        Self { record: Record::new(topic, json(&change)).key(key), change }
+    }
+
+    fn bytes(&self) -> usize {
+        RECORD_OVERHEAD_BYTES + self.record.key.iter().chain(&self.record.value).map(|it| it.len()).sum::<usize>()
+    }
 }
 
 fn json(Change { group, id, fields }: &Change) -> Vec<u8> {

@@ -22,6 +22,7 @@ const REFRESH_EVERY: Duration = Duration::from_secs(2);
 const IDLE_PAUSE: Duration = Duration::from_millis(20);
 
 /// An entry of a change stream.
+#[derive(Clone)]
 pub(super) struct Change {
     pub(super) group: u32,
     pub(super) id: String,

@@ -1,4 +1,4 @@
-//! Adds TLS and SASL/PLAIN in front of one mock broker, which has neither.
+//! Adds what the mock broker lacks: standard version negotiation, TLS, SASL/PLAIN and a limit on the size of batches.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -8,39 +8,78 @@ use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
 use crate::security::Authority;
 
+const PRODUCE: u8 = 0;
 const METADATA: u8 = 3;
 const SASL_HANDSHAKE: u8 = 17;
 const API_VERSIONS: u8 = 18;
 const SASL_AUTHENTICATE: u8 = 36;
+const MESSAGE_TOO_LARGE: u8 = 10;
+const UNSUPPORTED_VERSION: u8 = 35;
 const SASL_AUTHENTICATION_FAILED: u8 = 58;
 
-/// Serves until the process ends. `login` is the PLAIN message that is accepted.
-#[expect(deprecated, reason = "ring is the only provider in this build")]
-pub(super) fn start(broker: &str, authority: &Authority, login: &'static [u8]) -> SocketAddr {
-    let (listener, broker) = (TcpListener::bind("127.0.0.1:0").unwrap(), broker.parse().unwrap());
-    let (address, (chain, key)) = (listener.local_addr().unwrap(), authority.identity(1));
-    let config = Arc::new(ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key).unwrap());
-    std::thread::spawn(move || {
-        for stream in listener.incoming().flatten() {
-            let client = StreamOwned::new(ServerConnection::new(Arc::clone(&config)).unwrap(), stream);
-            std::thread::spawn(move || serve(client, broker, address.port(), login));
-        }
-    });
-    address
+#[derive(Clone)]
+pub(super) enum Rule {
+    None,
+    /// Requires TLS and this PLAIN message.
+    Login(Arc<ServerConfig>, &'static [u8]),
+    /// Refuses larger requests. Each must be for one partition.
+    BytesMax(usize),
 }
 
-fn serve(mut client: impl Read + Write, broker: SocketAddr, port: u16, login: &[u8]) -> io::Result<()> {
-    let (mut upstream, mut is_authenticated) = (TcpStream::connect(broker)?, false);
+impl Rule {
+    #[expect(deprecated, reason = "ring is the only provider in this build")]
+    pub(super) fn login(authority: &Authority, message: &'static [u8]) -> Self {
+        let (chain, key) = authority.identity(1);
+        Self::Login(
+            Arc::new(ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key).unwrap()),
+            message,
+        )
+    }
+}
+
+/// Starts a gateway for each of `brokers` and returns their addresses. They serve until the process ends.
+pub(super) fn start(brokers: &str, rule: &Rule) -> String {
+    let bind = |broker: &str| (broker.parse::<SocketAddr>().unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let listeners: Vec<_> = brokers.split(',').map(bind).collect();
+    let ports: Vec<_> =
+        listeners.iter().map(|(broker, own)| [broker.port(), own.local_addr().unwrap().port()]).collect();
+    for (broker, listener) in listeners {
+        let (ports, rule) = (ports.clone(), rule.clone());
+        std::thread::spawn(move || {
+            for stream in listener.incoming().flatten() {
+                let (ports, rule) = (ports.clone(), rule.clone());
+                stream.set_nodelay(true).unwrap();
+                std::thread::spawn(move || match &rule {
+                    Rule::Login(config, _) => {
+                        let client = StreamOwned::new(ServerConnection::new(Arc::clone(config)).unwrap(), stream);
+                        serve(client, broker, &ports, &rule)
+                    }
+                    _ => serve(stream, broker, &ports, &rule),
+                });
+            }
+        });
+    }
+    ports.iter().map(|[_, own]| format!("127.0.0.1:{own}")).collect::<Vec<_>>().join(",")
+}
+
+fn serve(mut client: impl Read + Write, broker: SocketAddr, ports: &[[u16; 2]], rule: &Rule) -> io::Result<()> {
+    let (mut upstream, mut is_authenticated) = (TcpStream::connect(broker)?, !matches!(rule, Rule::Login(..)));
     loop {
         let request = read_frame(&mut client)?;
         let (api, correlation) = (request[1], &request[4..8]);
         let mut reply = match api {
+            // The mock refuses these versions in a layout that the protocol does not allow.
+            API_VERSIONS if request[3] > 2 => [correlation, &[0, UNSUPPORTED_VERSION], &[0; 4]].concat(),
             SASL_HANDSHAKE => [correlation, b"\0\0\0\0\0\x01\0\x05PLAIN"].concat(),
             SASL_AUTHENTICATE => {
-                is_authenticated = request.ends_with(login);
+                is_authenticated = matches!(rule, Rule::Login(_, login) if request.ends_with(login));
                 let error = if is_authenticated { 0 } else { SASL_AUTHENTICATION_FAILED };
                 // No message, no bytes, no session lifetime.
                 [correlation, &[0, error, 0xFF, 0xFF], &[0; 12]].concat()
+            }
+            PRODUCE if matches!(rule, Rule::BytesMax(max) if request.len() > *max) => {
+                // Versions 5 to 7: the request's topic and partition, the error, three unknown numbers and no throttling.
+                [correlation, &request[25..45], &[0, MESSAGE_TOO_LARGE], &[0xFF; 24], &[0; 4]].concat()
             }
             _ if is_authenticated || api == API_VERSIONS => {
                 write_frame(&mut upstream, &request)?;
@@ -49,12 +88,16 @@ fn serve(mut client: impl Read + Write, broker: SocketAddr, port: u16, login: &[
             _ => return Ok(()),
         };
         if api == API_VERSIONS {
+            // From version 4 on, the mock gives the leader epoch in ListOffsets the wrong size.
+            replace(&mut reply, &[0, 2, 0, 0, 0, 5], &[0, 2, 0, 0, 0, 3]);
             // Offer SASL in place of two requests about transactions.
             replace(&mut reply, &[0, 25, 0, 0, 0, 1], &[0, SASL_HANDSHAKE, 0, 0, 0, 1]);
             replace(&mut reply, &[0, 26, 0, 0, 0, 1], &[0, SASL_AUTHENTICATE, 0, 0, 0, 1]);
         } else if api == METADATA {
-            let [from, to] = [broker.port(), port].map(|port| [&b"127.0.0.1\0\0"[..], &port.to_be_bytes()].concat());
-            replace(&mut reply, &from, &to);
+            for pair in ports {
+                let [from, to] = pair.map(|port| [&b"127.0.0.1\0\0"[..], &port.to_be_bytes()].concat());
+                replace(&mut reply, &from, &to);
+            }
         }
         write_frame(&mut client, &reply)?;
     }

@@ -1,0 +1,170 @@
+//! Ingest against krafka's fake cluster, which has transactions, topic ids and leaders that can be changed.
+
+use krafka::Record;
+use krafka::error::ErrorCode;
+use krafka::testing::{ApiKey, Control, FakeBroker};
+use tokio::runtime::Runtime;
+
+use super::super::{get, set};
+use super::{Ingest, TOPIC};
+use crate::daemons::{Cluster, Shape, until};
+
+struct Fixture {
+    brokers: FakeBroker,
+    runtime: Runtime,
+    cluster: Cluster,
+}
+
+impl Fixture {
+    fn start(brokers: usize, partitions: i32) -> Self {
+        let runtime = Runtime::new().unwrap();
+        let brokers = runtime.block_on(FakeBroker::start_cluster(brokers)).unwrap();
+        brokers.create_topic(TOPIC, partitions);
+        Self { brokers, runtime, cluster: Cluster::start(&Shape::one()) }
+    }
+
+    fn ingest(&self, flags: &str) -> Ingest {
+        Ingest::start(&self.cluster, &format!("kafka://{}/{TOPIC}{flags}", self.brokers.bootstrap_servers()))
+    }
+
+    fn with_client(&self, work: impl AsyncFnOnce(krafka::Kafka) -> krafka::Result<()>) {
+        self.runtime.block_on(async { work(self.brokers.kafka().connect().await?).await }).unwrap();
+    }
+
+    fn produce(&self, partition: i32, key: &str, number: u64) {
+        let record = record(key, number).partition(partition);
+        self.with_client(async |client| client.producer().build().await?.send(record).await.map(drop));
+    }
+
+    fn count(&self, api: ApiKey) -> usize {
+        self.brokers.request_count(api)
+    }
+}
+
+/// All records have the same event time.
+fn record(key: &str, number: u64) -> Record {
+    Record::new(TOPIC, set(key, number)).timestamp(1_000)
+}
+
+#[test]
+fn only_committed_records_are_applied() {
+    let kafka = Fixture::start(1, 1);
+    let Fixture { runtime, brokers, cluster } = &kafka;
+    let client = runtime.block_on(brokers.kafka().connect()).unwrap();
+    let producer = runtime.block_on(client.producer().build_transactional("scorer")).unwrap();
+    let begin = |key| {
+        producer.begin().unwrap();
+        assert!(runtime.block_on(producer.send(record(key, 1))).unwrap().is_success());
+    };
+    begin("aborted");
+    runtime.block_on(producer.abort()).unwrap();
+    begin("committed");
+    runtime.block_on(producer.commit()).unwrap();
+    begin("open");
+    kafka.ingest("").stop_at(cluster, "committed", 1).exits(0, &["messages processed: 1,", "errors: 0, lag: 0"]);
+    assert_eq!([get(cluster, "aborted"), get(cluster, "open")], [None, None]);
+
+    // It resumes behind a marker.
+    let ingest = kafka.ingest("");
+    runtime.block_on(producer.commit()).unwrap();
+    ingest.stop_at(cluster, "open", 1).exits(0, &["messages processed: 1, duplicate writes skipped: 0, errors: 0"]);
+    assert_eq!(get(cluster, "aborted"), None);
+}
+
+#[test]
+fn a_topic_that_requires_zstd_is_read() {
+    let kafka = Fixture::start(1, 1);
+    // Brokers assume that clients below Fetch 10 cannot decompress it.
+    kafka.brokers.on(ApiKey::Fetch, |request| match request.api_version {
+        ..10 => Control::Error(ErrorCode::UnsupportedCompressionType),
+        _ => Control::Pass,
+    });
+    kafka.produce(0, "a", 1);
+    kafka.ingest("").stop_at(&kafka.cluster, "a", 1).exits(0, &["errors: 0"]);
+}
+
+#[test]
+fn a_recreated_topic_with_the_same_event_times_is_an_error() {
+    let kafka = Fixture::start(1, 1);
+    let recreate = |number| {
+        kafka.brokers.with_state(|state| (state.delete_topic(TOPIC), state.create_topic(TOPIC, 1)));
+        ["a", "b", "c"].into_iter().for_each(|key| kafka.produce(0, key, number));
+    };
+    ["a", "b"].into_iter().for_each(|key| kafka.produce(0, key, 1));
+    kafka.ingest("").stop_at(&kafka.cluster, "b", 1).exits(0, &["errors: 0"]);
+    recreate(2);
+    kafka.ingest("").exits(1, &["recreated", "new --source"]);
+    assert_eq!(get(&kafka.cluster, "c"), None);
+
+    let mut ingest = kafka.ingest(" --source second");
+    ingest.wait_for_key(&kafka.cluster, "c", 2);
+    assert_eq!(get(&kafka.cluster, "a"), Some(2));
+    recreate(3);
+    ingest.exits(1, &["recreated"]);
+}
+
+#[test]
+fn a_partition_without_a_leader_does_not_stop_the_others() {
+    let kafka = Fixture::start(2, 2);
+    kafka.produce(1, "late", 1);
+    kafka.produce(0, "a", 1);
+    kafka.brokers.with_state(|state| state.partition_mut(TOPIC, 1).unwrap().leader = -1);
+    let mut ingest = kafka.ingest(" --retry-for 0");
+    ingest.wait_for_output("partition 1: it has no leader");
+    kafka.produce(0, "a", 2);
+    ingest.wait_for_key(&kafka.cluster, "a", 2);
+    kafka.brokers.set_leader(TOPIC, 1, 1);
+    ingest.wait_for_key(&kafka.cluster, "late", 1);
+    ingest.wait_for_output("the feed resumed");
+
+    // The metadata still names the broker that has crashed.
+    kafka.brokers.crash(1);
+    ingest.wait_for_output("partition 1: cannot reach Kafka");
+    kafka.produce(0, "a", 3);
+    ingest.wait_for_key(&kafka.cluster, "a", 3);
+    kafka.brokers.set_leader(TOPIC, 1, 0);
+    kafka.produce(1, "late", 2);
+    ingest.stop_at(&kafka.cluster, "late", 2).exits(0, &["messages processed: 5,", "errors: 0"]);
+}
+
+#[test]
+fn compacted_offsets_are_skipped_at_once() {
+    let kafka = Fixture::start(1, 1);
+    kafka.produce(0, "a", 1);
+    // Compaction keeps the last offset of a batch. It is at byte 23, and the checksum before it covers it.
+    kafka.brokers.with_state(|state| {
+        let partition = state.partition_mut(TOPIC, 0).unwrap();
+        let mut batch = partition.log[0].to_vec();
+        batch[23..27].copy_from_slice(&1_999_i32.to_be_bytes());
+        let checksum = crc32c::crc32c(&batch[21..]);
+        batch[17..21].copy_from_slice(&checksum.to_be_bytes());
+        (partition.log[0], partition.next_offset) = (batch.into(), 2_000);
+    });
+    kafka.ingest("").stop_at(&kafka.cluster, "a", 1).exits(0, &["errors: 0, lag: 0"]);
+    kafka.produce(0, "a", 2);
+    kafka.ingest("").stop_at(&kafka.cluster, "a", 2).exits(0, &["messages processed: 1,", "errors: 0, lag: 0"]);
+    assert!(kafka.count(ApiKey::Fetch) < 200, "{} fetches", kafka.count(ApiKey::Fetch));
+}
+
+#[test]
+fn an_idle_topic_costs_one_long_poll_per_broker() {
+    let kafka = Fixture::start(1, 48);
+    let mut ingest = kafka.ingest("");
+    until("ingest fetches", || (kafka.count(ApiKey::Fetch) > 0).then_some(()));
+    kafka.brokers.clear_requests();
+    until("the offsets are listed again", || (kafka.count(ApiKey::ListOffsets) > 0).then_some(()));
+    assert!(kafka.count(ApiKey::Fetch) < 20, "{} fetches", kafka.count(ApiKey::Fetch));
+    assert_eq!(kafka.brokers.open_connections(), 1);
+
+    kafka.brokers.add_partitions(TOPIC, 49);
+    kafka.produce(48, "a", 1);
+    ingest.wait_for_key(&kafka.cluster, "a", 1);
+}
+
+#[test]
+fn records_that_cannot_be_fetched_show_as_lag_and_end_in_an_error() {
+    let kafka = Fixture::start(1, 1);
+    (1..=3).for_each(|number| kafka.produce(0, "a", number));
+    kafka.brokers.on(ApiKey::Fetch, |_| Control::Error(ErrorCode::TopicAuthorizationFailed));
+    kafka.ingest(" --retry-for 1").exits(1, &["may read the topic", "gave up", "lag: 3"]);
+}
