@@ -45,7 +45,7 @@
 //! | Build commands, read replies, or add a state machine | [`machine`] |
 //! | Choose leaders and members | [`control`] |
 //! | Other consistency levels | [`quorum`], [`versions`], [`cache`] |
-//! | Follow committed writes | [`changes`], [`sink`] |
+//! | Follow committed writes | [`feed`], [`changes`], [`sink`] |
 //! | Basic types | [`ids`], [`slots`], [`time`], [`feature`](mod@feature) |
 //! | Building blocks | [`log`], [`entry`], [`replication`], [`waiting`], [`wheel`], [`sync`] |
 //!
@@ -62,6 +62,7 @@ pub mod control;
 #[cfg(feature = "embed")]
 pub mod embed;
 pub mod engine;
+pub mod feed;
 mod group;
 pub mod machine;
 mod protocol;

@@ -174,6 +174,16 @@ impl Engine {
         crate::group::read_changes(&self.groups[position], &self.shared.pool, (wanted, Scope::All), visit)
     }
 
+    /// Returns the keys of a live group and the last entry applied to them, unless its replica here is incomplete.
+    pub(crate) fn applied_keys(&self, group: GroupId) -> Option<(&Kv, LogIndex)> {
+        self.groups[self.position(group)?].whole_state().map(|(state, applied)| (state.keys(), applied.index))
+    }
+
+    /// Returns the slots of a group whose log can be read here, which may be retired.
+    pub(crate) fn log_slots(&self, group: GroupId) -> Option<SlotRange> {
+        self.log_position(group).map(|position| self.groups[position].slots())
+    }
+
     /// Returns what the entries in the log of a group did to state machines and pending requests.
     pub(crate) fn journal(&self, group: GroupId) -> Option<&Journal> {
         self.log_position(group).map(|position| self.groups[position].journal())

@@ -65,6 +65,7 @@ use judge::Judge;
 use network::{Links, Parcel};
 use node::{Inbound, Node, Sent, client_of};
 use plan::{MS, Plan};
+use workloads::feed::FeedReader;
 use workloads::leases::GuestBook;
 use workloads::sink::Outlet;
 use workloads::watchers::Watcher;
@@ -164,6 +165,7 @@ struct Sim {
     versions: Option<versions::Workload>,
     watchers: Vec<Watcher>,
     watchers_rng: Rng,
+    feed: FeedReader,
     judge: Judge,
     report: Report,
     next_incarnation: u64,
@@ -338,6 +340,7 @@ impl Sim {
             commits: transactions::Commits::default(),
             versions: versions::Workload::of(seed, mode),
             watchers: Watcher::all((0..plan.partitions).map(GroupId)),
+            feed: FeedReader::new(seed ^ 0xfeed),
             watchers_rng: Rng::with_seed(seed ^ 0x3a7c_4e25),
             outlet: plan.has_database.then(|| Outlet::new(Rng::with_seed(seed ^ 0xda7a_ba5e))),
             judge: Judge::default(),

@@ -22,6 +22,7 @@ mod front;
 mod handovers;
 mod introspection;
 mod listings;
+mod log_queries;
 mod origin;
 mod peers;
 mod queries;
@@ -168,6 +169,7 @@ impl Cpu {
             database.end_turn(shard, front);
         }
         has_worked |= queries::resume_readers(shard, front);
+        has_worked |= queries::resume_feeds(shard, front);
         // What was answered just now may let a connection go on.
         has_worked |= resp::resume(shard, front, &mut self.buffers);
         while let Some(peer) = front.conns.pop_congested_peer() {

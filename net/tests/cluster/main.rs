@@ -25,6 +25,7 @@ mod embedded_member;
 mod endings;
 mod events;
 mod exhaustion;
+mod feed;
 mod five_nodes;
 mod grown;
 mod hostile_bytes;

@@ -8,7 +8,8 @@ fn run(client: &mut Resp, line: &str) -> Reply {
 }
 
 fn token_of(grant: &Reply) -> String {
-    let Some(Reply::Bulk(token)) = grant.field("token") else { panic!("{grant:?} is no token") };
+    let Reply::Array(fields) = grant else { panic!("{grant:?} is no grant") };
+    let Reply::Bulk(token) = &fields[1] else { panic!("{grant:?} has no token") };
     String::from_utf8_lossy(token).into_owned()
 }
 

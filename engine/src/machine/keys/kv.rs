@@ -31,6 +31,7 @@ mod prefetch;
 mod scan;
 mod slot;
 mod sorted;
+mod walk;
 
 use core::hash::{Hash, Hasher};
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,6 +59,7 @@ pub(crate) use item::{Item, OwnedValue, Value};
 pub(crate) use paged::{Paged, Verified};
 pub(crate) use prefetch::KeyPrefetcher;
 pub(crate) use slot::SlotKeys;
+pub(crate) use walk::WalkPosition;
 
 /// Bytes counted for each key beside the bytes of key and value: the item and its share of the table.
 pub const KEY_OVERHEAD_BYTES: usize = 96;

@@ -111,6 +111,7 @@ impl Sim {
         }
         self.check_database();
         self.check_watchers();
+        self.check_feed();
         self.check_relays();
         self.check_versions();
         self.revive_writes();

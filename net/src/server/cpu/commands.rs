@@ -47,6 +47,7 @@ static FAMILIES: &[&dyn Family] = &[
     &data::automata::Automata,
     #[cfg(test)]
     &data::example::Example,
+    &data::feed::Feed,
     &data::keys::Hashes,
     &data::keys::Keys,
     &data::keys::Strings,

@@ -68,6 +68,7 @@ impl Front {
     /// Cancels a connection's blocking reads, and closes it once it has all replies.
     pub(super) fn close_after_replies(&mut self, conn: ConnId) {
         self.subscriptions.readers.unblock(conn).into_iter().for_each(|reader| self.end_reader(reader));
+        self.subscriptions.feeds.unblock(conn);
         match self.conns.resp_mut(conn) {
             Some(resp) if !resp.replies.is_empty() => resp.has_ended = true,
             _ => self.conns.outbox.close(conn, Close::AfterFlush),
@@ -180,6 +181,7 @@ impl Front {
             || self.conns.has_work()
             || self.mailboxes.has_records()
             || self.subscriptions.readers.has_due()
+            || self.subscriptions.feeds.has_due()
             || self.listings.is_due()
     }
 

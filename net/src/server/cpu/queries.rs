@@ -1,10 +1,9 @@
 //! Requests that no group's leader serves: those for a CPU of this node, and those for the consistent core.
 
-use quorate_engine::changes::State;
 use quorate_engine::control::operation::Operation;
-use quorate_engine::feature::FeatureVersion;
-use quorate_engine::ids::{CpuId, GroupId, NodeId};
+use quorate_engine::ids::{CpuId, GroupId};
 use quorate_engine::machine::answer::AnswerSink;
+use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::machine::extension::quorum::QuorumCommand;
 use quorate_engine::quorum::{Advice, ConfigStatus};
 use quorate_engine::router::{Effect, Executor, Task};
@@ -14,14 +13,15 @@ use super::frames;
 use super::front::Front;
 use super::introspection::status::{self};
 use super::introspection::{census, load, log_read};
+use super::log_queries::{CHANGES, FEED, LogQuery};
 use super::origin::{Origin, Shard};
 use super::peers::links::RecordKind;
-use super::subscriptions::{counts, streams};
+use super::subscriptions::counts;
+use super::subscriptions::feeds::Action;
 use crate::io::transport::ConnId;
 use crate::server::context::exchange::CoreRole;
 
-/// The kinds of queries between nodes. They are part of the protocol.
-const CHANGES: u8 = 0;
+/// A kind of query between nodes, beside [`CHANGES`] and [`FEED`]. It is part of the protocol.
 pub(super) const SUBSCRIPTIONS: u8 = 1;
 
 /// Has a CPU of this node answer a query.
@@ -52,10 +52,11 @@ pub(super) fn ask_replica(
 }
 
 pub(super) fn answer(shard: &mut Shard, front: &mut Front, origin: Origin, (kind, task): (RecordKind, &Task<'_>)) {
-    let mut answer = Vec::new();
+    let (mut answer, log_query) = (Vec::new(), |bytes| LogQuery { origin, group: task.group, hops: None, bytes });
     let read = match kind {
         RecordKind::Log => shard.check_informed(task.group).map(|()| log_read::read(shard, task, &mut answer)),
-        RecordKind::Changes => return read_changes(shard, front, origin, task.group, (None, task.bytes)),
+        RecordKind::Changes => return log_query(task.bytes).read_changes(shard, front),
+        RecordKind::Feed => return log_query(task.command.value).read_feed(shard, front),
         RecordKind::Follow => return front.subscriptions.await_following(&front.env, shard, origin),
         _ => {
             // The reply to `CLIENT KILL` waits for this.
@@ -78,8 +79,9 @@ pub(super) fn answer_node(
 ) {
     let mut answer = Vec::new();
     let read = match kind {
-        CHANGES if let Some((hops, query)) = query.split_first() => {
-            return read_changes(shard, front, origin, group, (Some(*hops), query));
+        CHANGES | FEED if let Some((hops, bytes)) = query.split_first() => {
+            let query = LogQuery { origin, group, hops: Some(*hops), bytes };
+            return if kind == FEED { query.read_feed(shard, front) } else { query.read_changes(shard, front) };
         }
         SUBSCRIPTIONS => {
             counts::answer(&front.env.shared.channels, query, &mut answer);
@@ -88,38 +90,6 @@ pub(super) fn answer_node(
         _ => Err(Failed::refused(Code::NotBuilt, "ERR another node does not know this query; upgrade it")),
     };
     Host::respond(front, origin, Effect::None, &read.map_or_else(Response::Failed, |()| Response::of_node(&answer)));
-}
-
-/// Reads a stream from this node's log, or passes the query on to the next member, at most `hops` more times.
-///
-/// The log of a new member begins at its snapshot, so a reader gets a `reset` only if no member can continue.
-fn read_changes(
-    shard: &mut Shard,
-    front: &mut Front,
-    origin: Origin,
-    group: GroupId,
-    (hops, query): (Option<u8>, &[u8]),
-) {
-    let (mut answer, own) = (Vec::new(), front.env.facts.node);
-    let read = streams::read(shard, group, query, &mut answer);
-    // The log of a former member has stopped growing.
-    let is_current = shard.table().is_member(group) || shard.table().is_retired(group);
-    let is_answered = is_current && matches!(read, Ok(State::AtEnd | State::BrokenOff));
-    if !is_answered && front.env.shared.feature_version() >= FeatureVersion::V3 && shard.check_informed(group).is_ok() {
-        let others = streams::other_holders(shard.table(), group, own);
-        // The ring ends where it began, if that is a member.
-        let hops = hops.map_or(others.len() + usize::from(is_current && read.is_ok()), usize::from);
-        // A follower may not yet have the change for which the leader has woken the reader.
-        let next = shard.table().leader(group).filter(|leader| !is_current && *leader != own).or_else(|| {
-            let nodes = front.env.shared.exchange.nodes();
-            let is_up = |node: &NodeId| nodes.get(node).is_some_and(|known| known.is_up);
-            others.into_iter().filter(is_up).find(|node| front.link_to(*node, group).is_some())
-        });
-        if let (Some(next), Some(Ok(left))) = (next, hops.checked_sub(1).map(u8::try_from)) {
-            return shard.ask_node(front, origin, (next, group), (CHANGES, &[&[left], query].concat()));
-        }
-    }
-    Host::respond(front, origin, Effect::None, &read.map_or_else(Response::Failed, |_| Response::of_node(&answer)));
 }
 
 /// Answers the connections that wait for this CPU to follow all changes, if it does.
@@ -144,6 +114,30 @@ pub(super) fn scan_streams(shard: &mut Shard, front: &mut Front, (conn, sequence
     front.subscriptions.follow_changes(&front.env, shard);
     for (part, (group, query)) in (0..).zip(queries) {
         ask_replica(shard, front, Origin::Resp { conn, sequence, part }, (group, RecordKind::Changes, &query));
+    }
+}
+
+/// Steps the reads of the feed that are due. Returns whether there were any.
+#[inline]
+pub(super) fn resume_feeds(shard: &mut Shard, front: &mut Front) -> bool {
+    let due = front.subscriptions.feeds.take_due(front.env.now);
+    due.iter().for_each(|name| step_feed(shard, front, *name));
+    !due.is_empty()
+}
+
+#[inline(never)]
+fn step_feed(shard: &mut Shard, front: &mut Front, (conn, sequence): (ConnId, u64)) {
+    match front.subscriptions.feeds.step(&front.env, shard.table(), (conn, sequence)) {
+        Some(Action::Ask(queries)) => {
+            front.subscriptions.follow_changes(&front.env, shard);
+            for (group, query) in queries {
+                let (origin, mut bytes) = (Origin::Resp { conn, sequence, part: group.0 }, Vec::new());
+                Command { value: &query.encode(), ..Command::new(Op::Get, b"") }.encode_into(&mut bytes);
+                ask_replica(shard, front, origin, (group, RecordKind::Feed, &bytes));
+            }
+        }
+        Some(Action::Reply(batch)) => front.end_feed((conn, sequence), batch),
+        None => {}
     }
 }
 

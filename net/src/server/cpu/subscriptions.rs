@@ -2,6 +2,7 @@
 
 pub(super) mod core_events;
 pub(super) mod counts;
+pub(super) mod feeds;
 mod pubsub;
 pub(super) mod streams;
 
@@ -34,6 +35,7 @@ pub(crate) struct Subscriptions {
     pub(super) channels: Channels,
     pub(super) watchers: Watchers,
     pub(super) readers: streams::Readers,
+    pub(super) feeds: feeds::Feeds,
     tracker: Tracker<ConnId>,
     /// The shard follows changes until then even without consumers.
     follow_until: Instant,
@@ -76,6 +78,7 @@ impl Subscriptions {
     pub(super) fn record_change(&mut self, now: Instant, conns: &mut Connections, changed: &Changed<'_>) {
         let (group, id) = changed.at;
         self.readers.on_change(group, changed.key);
+        self.feeds.on_change(group, changed.key);
         self.channels.deliver_key_event(conns, changed);
         let is_exempt = |conn| conns.resp(conn).is_some_and(|resp| resp.own_writes.contains(&(group, id.index)));
         let reads_end = |conn| conns.resp(conn).map_or(0, |resp| resp.replies.behind_reads());
@@ -142,12 +145,16 @@ impl Subscriptions {
     pub(super) fn forget(&mut self, env: &Env, conn: ConnId, resp: &mut Resp) {
         self.reset(env, conn, resp);
         self.readers.forget(env, conn);
+        self.feeds.forget(env, conn);
         self.stop_tracking(env, conn, resp);
     }
 
     pub(super) fn wake_at(&self, maintenance_at: Instant) -> Option<Instant> {
         let push_at = self.watchers.has_events_left().then_some(maintenance_at);
-        [push_at, self.readers.next_deadline(), self.tracker.wake_at()].into_iter().flatten().min()
+        [push_at, self.readers.next_deadline(), self.feeds.wake_at(), self.tracker.wake_at()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     fn stop_tracking(&mut self, env: &Env, conn: ConnId, resp: &mut Resp) {

@@ -26,7 +26,7 @@ pub(super) fn bucket_of(hash: u64) -> u8 {
 }
 
 /// Never 0: that cursor begins a scan and ends it.
-fn position_of(name: &[u8]) -> i64 {
+pub(super) fn position_of(name: &[u8]) -> i64 {
     (digest_of_key(name) >> (u64::BITS - POSITION_BITS)).cast_signed().max(1)
 }
 

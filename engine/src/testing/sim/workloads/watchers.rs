@@ -75,7 +75,7 @@ fn follow(copy: &mut Copy, Change { event, key, details }: &Change<'_>) -> bool 
     true
 }
 
-fn copy_of(engine: &Engine, group: GroupId) -> Copy {
+pub(super) fn copy_of(engine: &Engine, group: GroupId) -> Copy {
     let slots = engine.slots(group).expect("it has told of the group");
     let names = slots.slots().flat_map(|slot| engine.names_behind(group, slot, None, usize::MAX));
     let stored = names.filter_map(|name| {

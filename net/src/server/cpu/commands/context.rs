@@ -1,8 +1,11 @@
 //! What a command family may do while it serves a request.
 
+use std::time::Duration;
+
 use quorate_engine::control::operation::Operation;
 use quorate_engine::engine::Engine;
 use quorate_engine::feature::FeatureVersion;
+use quorate_engine::feed::Read;
 use quorate_engine::ids::{CpuId, GroupId, Slot};
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::machine::extension::quorum::QuorumCommand;
@@ -93,6 +96,13 @@ impl<'a> Context<'a> {
     pub(crate) fn read_log(&mut self, group: GroupId, query: &[u8]) {
         let origin = self.expect(Finish::Render(Shape::Reply), b"", 1);
         queries::ask_replica(self.shard, self.front, origin(0), (group, RecordKind::Log, query));
+    }
+
+    /// Runs a read of the feed, which waits up to `block` for a change.
+    pub(crate) fn read_feed(&mut self, read: Read, block: Duration) {
+        let sequence = self.client().expect(Waiting::new(Finish::Feed, Parts::One));
+        let until = self.env().now.saturating_add(block);
+        self.front.subscriptions.feeds.add((self.conn, sequence), read, until);
     }
 
     /// Asks every CPU of this node for a report; this one comes last.

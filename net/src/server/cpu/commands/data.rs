@@ -3,6 +3,7 @@
 pub(super) mod automata;
 #[cfg(test)]
 pub(super) mod example;
+pub(super) mod feed;
 pub(super) mod keys;
 pub(super) mod leases;
 pub(super) mod requests;

@@ -30,6 +30,8 @@ pub(crate) enum Finish {
     PerReplica(Renderer),
     /// The same for a stream reader, which may scan again instead.
     Scan(Renderer),
+    /// The answers go to a read of the feed, which encodes the reply.
+    Feed,
 }
 
 impl Finish {
@@ -39,7 +41,7 @@ impl Finish {
             Self::Render(shape) | Self::FirstFound { shape, .. } => {
                 write_one(shape, answer, pattern, wall_clock_for(shape), out)
             }
-            Self::Encoded => out.encoded(answer),
+            Self::Encoded | Self::Feed => out.encoded(answer),
             Self::With(render) | Self::PerReplica(render) | Self::Scan(render) => render(&[answer], pattern, out),
         }
     }
@@ -58,7 +60,7 @@ impl Finish {
                     None => out.null(),
                 }
             }
-            Self::Encoded => out.encoded(&answers.joined()),
+            Self::Encoded | Self::Feed => out.encoded(&answers.joined()),
             Self::With(render) | Self::PerReplica(render) | Self::Scan(render) => render(&answers.list(), pattern, out),
         }
     }

@@ -1,5 +1,6 @@
 //! Performs the outputs of the shard, and delivers responses to their origins.
 
+use quorate_engine::feed::Batch;
 use quorate_engine::ids::{CpuId, EntryId, GroupId, NodeId};
 use quorate_engine::machine::command::Command;
 use quorate_engine::output::{Output, Token};
@@ -11,6 +12,7 @@ use quorate_engine::{Level, versions};
 use super::Front;
 use crate::io::clock;
 use crate::io::transport::ConnId;
+use crate::protocol::resp::Encoder;
 use crate::protocol::wire::{About, Audience, Publish};
 use crate::server::cpu::connections::Connections;
 use crate::server::cpu::connections::finish::Finish;
@@ -19,6 +21,7 @@ use crate::server::cpu::connections::table::Conn;
 use crate::server::cpu::frames;
 use crate::server::cpu::origin::Origin;
 use crate::server::cpu::peers::links::RecordKind;
+use crate::server::cpu::subscriptions::feeds;
 
 /// Answers up to this size are delivered even if output buffers are crowded.
 const REPLY_SMALL_BYTES: usize = 4096;
@@ -197,13 +200,26 @@ impl Front {
         self.reply(conn, sequence, &Response::of_node(&[]));
     }
 
+    /// Replies to `FEED.READ`.
+    pub(crate) fn end_feed(&mut self, (conn, sequence): (ConnId, u64), batch: Result<Batch, String>) {
+        let (Some(resp), mut reply) = (self.conns.resp(conn), Vec::new()) else { return };
+        let out = &mut Encoder::new(&mut reply, resp.protocol);
+        match batch {
+            Ok(batch) => feeds::write_batch(&batch, out),
+            Err(text) => out.error(&text),
+        }
+        self.reply(conn, sequence, &Response::of_node(&reply));
+    }
+
     /// Takes the response to part of a RESP request, and replies once all parts have theirs.
     #[inline]
     fn deliver_part(&mut self, conn: ConnId, sequence: u64, part: u32, response: &Response<'_>) {
         let bytes_max = self.conns.budget.reply_bytes_max();
         let Some(resp) = self.conns.resp_mut(conn) else { return };
         let Some(finish) = resp.record(&self.env, (sequence, part), response) else { return };
-        let is_complete = if let Finish::PerReplica(_) = finish {
+        let is_complete = if let Finish::Feed = finish {
+            return self.subscriptions.feeds.record(self.env.now, (conn, sequence), GroupId(part), response);
+        } else if let Finish::PerReplica(_) = finish {
             resp.replies.record(sequence, part, &Response::of_node(&Finish::replica_answer(response)), bytes_max)
         } else {
             resp.replies.record(sequence, part, response, bytes_max)

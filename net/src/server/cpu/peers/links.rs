@@ -37,6 +37,8 @@ pub(crate) enum RecordKind {
     Log,
     /// A request frame that asks what has changed in a group, as this node holds it.
     Changes,
+    /// A request frame that asks for a page of the feed.
+    Feed,
     /// A request frame that asks for the state of the groups.
     Status,
     /// A request frame that asks for `NODE STATS`.
@@ -50,8 +52,17 @@ pub(crate) enum RecordKind {
 }
 
 impl RecordKind {
-    const ALL: [Self; 8] =
-        [Self::Frame, Self::Log, Self::Changes, Self::Status, Self::Stats, Self::Follow, Self::Changed, Self::Large];
+    const ALL: [Self; 9] = [
+        Self::Frame,
+        Self::Log,
+        Self::Changes,
+        Self::Feed,
+        Self::Status,
+        Self::Stats,
+        Self::Follow,
+        Self::Changed,
+        Self::Large,
+    ];
 }
 
 /// The ends of one CPU towards another.

@@ -110,12 +110,12 @@ pub(crate) fn read(shard: &Shard, group: GroupId, query: &[u8], answer: &mut Vec
             found.write(progress, answer);
             Ok(progress.state)
         }
-        Err(untold) => Err(stream_refusal(shard, group, untold)),
+        Err(untold) => Err(refusal(shard, group, untold)),
     }
 }
 
 /// Returns the error for a stream that this node cannot serve.
-fn stream_refusal(shard: &Shard, group: GroupId, untold: Untold) -> Failed {
+pub(crate) fn refusal(shard: &Shard, group: GroupId, untold: Untold) -> Failed {
     let text = match untold {
         Untold::NotHere { .. } if shard.table().is_retired(group) => format!(
             "ERR group {group} has been split or merged, and this node does not have its log; read its keys anew and follow \

@@ -1,0 +1,30 @@
+//! One feed of the changes of all groups, behind one [`Cursor`].
+//!
+//! Each group has its own log, which any of its replicas can serve. A cursor holds a position in each. One read of the feed sends
+//! queries to replicas, collects the events of their pages and moves the cursor. The host carries queries and pages.
+//!
+//! # Invariants
+//! - I1. Every change after a cursor is delivered, or covered by a `reset` event.
+//! - I2. The changes of one key are delivered in order. So a successor is read only after the retired groups of its partition.
+//! - I3. An event's `value` is that of its change or a later one. While a key exists, its values never go back.
+//! - I4. A snapshot reads each key at or after the cursor's position, so replaying the later changes leads to the current state.
+//!
+//! # Bounds
+//! A read returns at most [`COUNT_MAX`](crate::changes::COUNT_MAX) events and about 1 MiB, plus one event per group.
+
+mod cursor;
+mod page;
+mod read;
+mod replica;
+mod values;
+
+pub use cursor::Cursor;
+#[doc(hidden)]
+pub use page::{Event, Page, Query};
+#[doc(hidden)]
+pub use read::{Batch, Options, Read, Start, Step};
+#[doc(hidden)]
+pub use replica::answer;
+
+/// The largest value that an event carries, in bytes.
+pub const VALUE_BYTES_MAX: usize = 4096;

@@ -1,0 +1,347 @@
+//! One read of the feed: which groups to ask, and how their pages move the cursor.
+//!
+//! A read runs in rounds. The queries of a round share what is left of the count, so no event is fetched and then dropped. A group
+//! that cannot be read holds up no other; it is asked again until the read has something to return.
+//!
+//! # Time and units
+//! The host's monotonic clock.
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_bytes::ByteBuf;
+
+use super::cursor::{Cursor, Place, Position, Shown};
+use super::page::{Event, Outcome, Page, Query};
+use super::replica::BYTES_MAX;
+use crate::base::ids::GroupId;
+use crate::base::slots::SlotRange;
+use crate::base::time::Instant;
+use crate::group::changes::ChangeId;
+use crate::machine::keys::kv::WalkPosition;
+use crate::shard::router::RoutingTable;
+
+const RETRY_EVERY: Duration = Duration::from_millis(20);
+/// Longer than a failover, so that readers do not notice one.
+const RETRY_FOR: Duration = Duration::from_secs(2);
+/// How long events wait for more, or for a slow replica of another group.
+const GATHER_FOR: Duration = Duration::from_millis(100);
+
+/// Where a read begins.
+#[derive(Clone, Debug)]
+pub enum Start {
+    /// After the latest change.
+    Now,
+    /// At the oldest changes that the logs hold.
+    Oldest,
+    /// With the current keys.
+    Snapshot,
+    /// Where an earlier read has ended.
+    At(Cursor),
+}
+
+/// What a read returns.
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    /// Only keys that begin with this.
+    pub prefix: Vec<u8>,
+    /// The most events, not counting `reset`; at least 1.
+    pub count: usize,
+    /// Whether events carry what was logged instead of resulting values.
+    pub is_raw: bool,
+    /// Whether the reader waits for changes. If not, it must get every acknowledged one, so leaders are asked.
+    pub is_blocking: bool,
+}
+
+/// What the host does next.
+#[derive(Debug)]
+pub enum Step {
+    /// Pass each query to a replica of its group, and [record](Read::record) each answer.
+    Ask(Vec<(GroupId, Query)>),
+    /// Step again after an answer or a change, or at this time.
+    Wait(Option<Instant>),
+    /// There are no events for now. [Finish](Read::finish), or wait for a change.
+    CaughtUp,
+    /// [Finish](Read::finish).
+    Done,
+    /// Reply with this error. The client's cursor remains valid.
+    Failed(String),
+}
+
+/// The result of a read.
+#[derive(Debug)]
+pub struct Batch {
+    /// Where the next read begins.
+    pub next: Cursor,
+    /// In order for each key.
+    pub events: Vec<Event>,
+    /// Whether the reader may not have caught up.
+    pub has_more: bool,
+}
+
+/// A read in progress.
+#[derive(Debug)]
+pub struct Read {
+    cursor: Cursor,
+    options: Options,
+    events: Vec<Event>,
+    bytes: usize,
+    /// The groups that may have more events.
+    unread: BTreeSet<GroupId>,
+    /// The groups that have changed during the read. They only matter while it has no events.
+    changed: BTreeSet<GroupId>,
+    in_flight: BTreeSet<GroupId>,
+    /// Since when each group has failed, and its last error.
+    failures: BTreeMap<GroupId, (Instant, String)>,
+    retry_at: Option<Instant>,
+    reply_at: Option<Instant>,
+}
+
+impl Read {
+    /// Begins a read.
+    #[must_use]
+    pub fn new(start: Start, options: Options, table: &RoutingTable) -> Self {
+        let all = |place| Cursor {
+            positions: table.groups().map(|group| (group, Position::at(place))).collect(),
+            ..Cursor::default()
+        };
+        let cursor = match start {
+            Start::Now => all(Place::Now),
+            Start::Oldest => all(Place::Oldest),
+            Start::Snapshot => Cursor { snapshot: Some(WalkPosition::default()), ..all(Place::Now) },
+            Start::At(cursor) => cursor,
+        };
+        let unread = cursor.positions.keys().copied().collect();
+        let (events, changed, in_flight, failures) = Default::default();
+        let mut read = Self {
+            cursor,
+            options,
+            events,
+            bytes: 0,
+            unread,
+            changed,
+            in_flight,
+            failures,
+            retry_at: None,
+            reply_at: None,
+        };
+        read.add_missing_groups(table).into_iter().for_each(|slots| read.push_reset(slots));
+        read
+    }
+
+    /// Decides what to do next.
+    pub fn step(&mut self, now: Instant, table: &RoutingTable) -> Step {
+        let is_placed = self.cursor.positions.values().all(|position| position.place != Place::Now);
+        let can_reply = is_placed && !self.events.is_empty();
+        if can_reply && now >= *self.reply_at.get_or_insert(now.saturating_add(GATHER_FOR)) {
+            return Step::Done;
+        } else if !self.in_flight.is_empty() {
+            return Step::Wait(self.reply_at.filter(|_| can_reply));
+        } else if can_reply && (self.events.len() >= self.options.count || self.bytes > BYTES_MAX) {
+            return Step::Done;
+        }
+        if self.events.is_empty() {
+            self.unread.append(&mut self.changed);
+        }
+        if self.retry_at.take_if(|at| *at <= now).is_some() {
+            self.unread.extend(self.failures.keys());
+        }
+        self.review_cutovers(now, table);
+        let queries = self.next_queries(table, is_placed);
+        if !queries.is_empty() {
+            self.in_flight = queries.iter().map(|(group, _)| *group).collect();
+            self.unread.retain(|group| !self.in_flight.contains(group));
+            return Step::Ask(queries);
+        }
+        match self.failures.iter().min_by_key(|(_, (since, _))| *since) {
+            _ if can_reply => Step::Done,
+            None => Step::CaughtUp,
+            Some((_, (since, error))) if now >= since.saturating_add(RETRY_FOR) => Step::Failed(error.clone()),
+            Some(_) => Step::Wait(Some(*self.retry_at.get_or_insert(now.saturating_add(RETRY_EVERY)))),
+        }
+    }
+
+    /// Records the answer to a query, or the error that came instead. Returns whether the read should step now.
+    pub fn record(&mut self, now: Instant, group: GroupId, page: Result<Page, String>) -> bool {
+        if !self.in_flight.remove(&group) {
+            return false;
+        }
+        match page {
+            Ok(Page { events, outcome }) => {
+                self.bytes += events.iter().map(Event::len_bytes).sum::<usize>();
+                if !events.is_empty() {
+                    self.cursor.turn = GroupId(group.0.wrapping_add(1));
+                    self.reply_at.get_or_insert(now.saturating_add(GATHER_FOR));
+                }
+                self.events.extend(events);
+                self.failures.remove(&group);
+                self.advance(now, group, outcome);
+            }
+            Err(error) => self.fail(now, group, error),
+        }
+        self.in_flight.is_empty() || !self.events.is_empty()
+    }
+
+    /// Notes that a key has changed, or any of its group. Returns whether that concerns the read.
+    pub fn record_change(&mut self, group: GroupId, key: Option<&[u8]>) -> bool {
+        let is_wanted = key.is_none_or(|key| key.starts_with(&self.options.prefix));
+        self.changed.extend(is_wanted.then_some(group));
+        is_wanted
+    }
+
+    /// Has every group asked again: changes may have been missed, or quiet groups must move on before their logs are trimmed.
+    pub fn rescan(&mut self) {
+        self.changed.extend(self.cursor.positions.keys());
+    }
+
+    /// Ends the read after [`Step::Done`] or [`Step::CaughtUp`].
+    #[must_use]
+    pub fn finish(self) -> Batch {
+        let is_known = |group: &GroupId| self.cursor.positions.contains_key(group);
+        let has_more = self.cursor.snapshot.is_some()
+            || !self.failures.is_empty()
+            || self.unread.iter().chain(&self.in_flight).any(is_known);
+        Batch { next: self.cursor, events: self.events, has_more }
+    }
+
+    fn next_queries(&self, table: &RoutingTable, is_placed: bool) -> Vec<(GroupId, Query)> {
+        let Cursor { turn, snapshot, positions } = &self.cursor;
+        let is_due = |group: &&GroupId| match positions.get(*group) {
+            Some(position) if !is_placed => position.place == Place::Now,
+            Some(_) => !table.is_unknown(**group) && !self.has_predecessor(table, **group),
+            None => false,
+        };
+        let due: Vec<GroupId> =
+            self.unread.range(turn..).chain(self.unread.range(..turn)).filter(is_due).copied().collect();
+        let (left, bytes) =
+            (self.options.count.saturating_sub(self.events.len()), BYTES_MAX.saturating_sub(self.bytes));
+        let query = |group, count, groups| {
+            // A successor that is not in the cursor yet is later than all of its sources.
+            let position = positions.get(&group).copied().unwrap_or(Position::at(Place::Oldest));
+            let (prefix, is_raw) = (ByteBuf::from(&self.options.prefix[..]), self.options.is_raw);
+            let prefers_leader = !is_placed || !self.options.is_blocking;
+            let (bytes, is_retired) = (bytes / groups, table.is_retired(group));
+            Query { prefix, position, snapshot: None, count, bytes, groups, is_raw, is_retired, prefers_leader }
+        };
+        let Some(from) = snapshot.as_ref().filter(|_| is_placed) else {
+            let count_at = |at| if is_placed { left / due.len() + usize::from(at < left % due.len()) } else { 0 };
+            return due
+                .iter()
+                .enumerate()
+                .map(|(at, group)| (*group, query(*group, count_at(at), due.len())))
+                .collect();
+        };
+        // Changes wait for the end of the snapshot, but the positions move over those that do not match.
+        let owner = table.group_of(from.slot());
+        let probes = due.iter().filter(|group| **group != owner).map(|group| (*group, query(*group, 0, due.len())));
+        let is_waiting = self.failures.contains_key(&owner) && !self.unread.contains(&owner);
+        let keys = (!is_waiting).then(|| (owner, Query { snapshot: Some(from.clone()), ..query(owner, left, 1) }));
+        probes.chain(keys).collect()
+    }
+
+    fn advance(&mut self, now: Instant, group: GroupId, outcome: Outcome) {
+        let is_snapshot = self.cursor.snapshot.is_some();
+        match outcome {
+            Outcome::CaughtUp(position) => _ = self.cursor.positions.insert(group, position),
+            Outcome::More(position) => {
+                self.cursor.positions.insert(group, position);
+                self.unread.extend((!is_snapshot).then_some(group));
+            }
+            Outcome::Finished(Position { shown, .. }, successors) => {
+                self.cursor.positions.remove(&group);
+                for successor in successors {
+                    let start = Position::at(Place::after(ChangeId::START));
+                    let position = self.cursor.positions.entry(successor).or_insert(start);
+                    position.shown = position.shown.max(if shown == Shown::Nothing { shown } else { Shown::Unknown });
+                    self.unread.insert(successor);
+                }
+            }
+            Outcome::Gap(position, slots) | Outcome::Diverged(position, slots) => {
+                self.cursor.positions.insert(group, position);
+                self.unread.insert(group);
+                self.push_reset(slots);
+            }
+            Outcome::Gone => self.fail(now, group, GONE.to_owned()),
+            Outcome::Keys { applied, next } => {
+                match self.cursor.positions.get_mut(&group) {
+                    Some(position) => position.shown = position.shown.max(Shown::Through(applied)),
+                    None => self.cursor.positions.values_mut().for_each(|position| position.shown = Shown::Unknown),
+                }
+                if next.is_none() {
+                    self.unread.extend(self.cursor.positions.keys());
+                }
+                self.cursor.snapshot = next;
+            }
+        }
+    }
+
+    /// Keeps asking for the ends of retired groups, and gives up on those whose logs no node has.
+    fn review_cutovers(&mut self, now: Instant, table: &RoutingTable) {
+        let owner = self.cursor.snapshot.as_ref().map(|from| table.group_of(from.slot()));
+        self.failures.retain(|group, _| self.cursor.positions.contains_key(group) || owner == Some(*group));
+        let not_live = self.cursor.positions.keys().filter(|group| table.slots_of(**group).is_none());
+        for group in not_live.copied().collect::<Vec<_>>() {
+            let failure = self.failures.get(&group);
+            let is_late = failure.is_some_and(|(since, _)| now >= since.saturating_add(RETRY_FOR));
+            let is_gone = failure.is_some_and(|(_, error)| error == GONE);
+            if !self.cursor.positions.contains_key(&group) {
+                // Dropped with an earlier group of its partition.
+            } else if is_gone || (is_late && table.is_unknown(group)) {
+                self.restart_partition(table, group);
+            } else if table.is_unknown(group) {
+                self.fail(
+                    now,
+                    group,
+                    format!("UNAVAILABLE this node has not heard of group {group} yet; retry shortly"),
+                );
+            } else if failure.is_none() && owner.is_none() {
+                self.unread.insert(group);
+            }
+        }
+    }
+
+    /// Continues the partition of `group` at its live groups, after a `reset`.
+    fn restart_partition(&mut self, table: &RoutingTable, group: GroupId) {
+        let first = table.first_group(group);
+        let is_kept = |other: &GroupId| table.first_group(*other) != first || table.slots_of(*other).is_some();
+        self.cursor.positions.retain(|other, _| is_kept(other));
+        self.failures.retain(|other, _| is_kept(other));
+        self.add_missing_groups(table);
+        let slots = table.groups_of(first).map(|(_, slots)| slots);
+        let all = slots.reduce(|one, next| SlotRange { first: one.first, last: next.last });
+        self.push_reset(all.expect("a partition has a group"));
+    }
+
+    /// Adds the live groups that neither are in the cursor nor follow a group in it. Returns their slots.
+    fn add_missing_groups(&mut self, table: &RoutingTable) -> Vec<SlotRange> {
+        let positions = &mut self.cursor.positions;
+        let not_live = positions.keys().filter(|group| table.slots_of(**group).is_none());
+        let unsettled: BTreeSet<GroupId> = not_live.map(|group| table.first_group(*group)).collect();
+        let is_missing =
+            |group: GroupId| !positions.contains_key(&group) && !unsettled.contains(&table.first_group(group));
+        let missing: Vec<(GroupId, SlotRange)> = table.ranges().filter(|(group, _)| is_missing(*group)).collect();
+        positions.extend(missing.iter().map(|(group, _)| (*group, Position::at(Place::Now))));
+        self.unread.extend(missing.iter().map(|(group, _)| *group));
+        missing.into_iter().map(|(_, slots)| slots).collect()
+    }
+
+    /// Whether a retired group that may have had the same keys is unfinished (I2). Successors have greater ids than their sources.
+    fn has_predecessor(&self, table: &RoutingTable, group: GroupId) -> bool {
+        let first = table.first_group(group);
+        let is_source = |(other, _): (&GroupId, _)| table.first_group(*other) == first && table.is_retired(*other);
+        self.cursor.positions.range(first..group).any(is_source)
+    }
+
+    fn fail(&mut self, now: Instant, group: GroupId, error: String) {
+        self.failures.entry(group).or_insert((now, String::new())).1 = error;
+    }
+
+    fn push_reset(&mut self, slots: SlotRange) {
+        let mut event = Event::new("reset");
+        event.push_slots(slots);
+        self.events.push(event);
+    }
+}
+
+/// Stands in `failures` until the partition is restarted.
+const GONE: &str = "UNAVAILABLE the log of a split or merged group is gone; retry";

@@ -1,0 +1,161 @@
+//! Answers a query of the feed from the replica on this node.
+
+use super::cursor::{Place, Position, Shown};
+use super::page::{Event, Outcome, Page, Query};
+use super::values::{NoState, Values, push_value};
+use crate::base::ids::{GroupId, LogIndex};
+use crate::base::slots::{SlotRange, slot_of};
+use crate::engine::Engine;
+use crate::group::changes::{COUNT_MAX, Change, ChangeId, State, Untold, Wanted};
+use crate::machine::keys::kv::WalkPosition;
+use crate::shard::router::RoutingTable;
+
+/// The most that one query gets, whatever it asks for.
+pub(super) const BYTES_MAX: usize = 1 << 20;
+
+/// Returns the next page of a group.
+///
+/// # Errors
+/// This replica cannot tell: another one may.
+pub fn answer(engine: &Engine, table: &RoutingTable, group: GroupId, query: &Query) -> Result<Page, Untold> {
+    let replica = Replica { engine, table, group, query };
+    let page = query.snapshot.as_ref().map_or_else(|| replica.changes(), |from| replica.keys(from));
+    let outcome = match page {
+        Err(Untold::NotHere { .. }) if table.is_retired(group) && query.snapshot.is_none() => Outcome::Gone,
+        // Otherwise the reader would wait for entries that never come.
+        Err(Untold::Ahead { .. }) if replica.is_authoritative() => {
+            let end = engine.feed(group, &Wanted::behind(ChangeId::END), |_, _| {})?.after;
+            Outcome::Diverged(Position::at(Place::after(end)), replica.slots())
+        }
+        page => return page,
+    };
+    Ok(Page { events: Vec::new(), outcome })
+}
+
+struct Replica<'a> {
+    engine: &'a Engine,
+    table: &'a RoutingTable,
+    group: GroupId,
+    query: &'a Query,
+}
+
+impl Replica<'_> {
+    fn changes(&self) -> Result<Page, Untold> {
+        let Self { engine, table, group, query } = *self;
+        self.check_shown()?;
+        let Position { place, shown } = query.position;
+        let wanted = Wanted {
+            prefix: query.prefix[..].into(),
+            // One more shows whether there is more.
+            count: (query.count as u64).saturating_add(1),
+            takes_what_is_left: place == Place::Oldest,
+            groups: query.groups as u64,
+            ..Wanted::behind(place.id())
+        };
+        let (mut values, mut events, mut bytes) = (Values::new(engine, table, group, shown), Vec::new(), 0);
+        let (mut withheld, mut lacks_state) = (None, false);
+        let progress = engine.feed(group, &wanted, |id, change| {
+            if self.is_full(events.len(), bytes) || lacks_state {
+                withheld.get_or_insert(id);
+            } else if let Ok(event) = self.event(id, change, &mut values) {
+                bytes += event.len_bytes();
+                events.push(event);
+            } else {
+                lacks_state = true;
+            }
+        })?;
+        let after = withheld.map_or(progress.after, ChangeId::previous);
+        // An empty log has no position to resume from.
+        let place = if after == place.id() { place } else { Place::after(after) };
+        let position = Position { place, shown: values.shown_at(after.index) };
+        let outcome = match (progress.state, engine.successors_of(group)) {
+            _ if lacks_state => return Ok(Page { events: Vec::new(), outcome: Outcome::Gone }),
+            (State::Lost, _) => Outcome::Gap(Position::at(place), self.slots()),
+            (State::BrokenOff, _) => Outcome::More(position),
+            (State::AtEnd, _) if withheld.is_some() => Outcome::More(position),
+            (State::AtEnd, _) if query.position.place == Place::Now => Outcome::CaughtUp(position),
+            (State::AtEnd, Some(successors)) => Outcome::Finished(position, successors.to_vec()),
+            // This replica has not heard of the cutover, so its log may be incomplete.
+            (State::AtEnd, None) if query.is_retired => return Err(Untold::Copying { group }),
+            (State::AtEnd, _) => Outcome::CaughtUp(position),
+        };
+        Ok(Page { events, outcome })
+    }
+
+    fn event(&self, id: ChangeId, change: &Change<'_>, values: &mut Values<'_>) -> Result<Event, NoState> {
+        let mut event = Event::new(change.event);
+        let tag = change.details.iter().find(|(name, _)| *name == "tag").map(|(_, tag)| slot_of(tag));
+        match change.key {
+            Some(key) => event.push("key", key),
+            None => event.push_slots(tag.map_or(self.slots(), |slot| SlotRange { first: slot, last: slot })),
+        }
+        if change.key.is_none() && !self.query.prefix.is_empty() {
+            // The details may name keys that the reader has no right to.
+        } else if self.query.is_raw {
+            change.details.iter().for_each(|(name, value)| event.push(name, &value[..]));
+        } else {
+            values.describe(id.index, change, &mut event)?;
+        }
+        event.push("group", self.group.to_string());
+        event.push("id", id.to_string());
+        Ok(event)
+    }
+
+    fn keys(&self, from: &WalkPosition) -> Result<Page, Untold> {
+        let Self { engine, group, query, .. } = *self;
+        let absent = if engine.has_group(group) { Untold::Copying { group } } else { Untold::NotHere { group } };
+        let (keys, applied) =
+            engine.applied_keys(group).filter(|(keys, _)| keys.slots().contains(from.slot())).ok_or(absent)?;
+        self.check_shown()?;
+        // I4.
+        self.check_applied(query.position.place.id().index)?;
+        let (mut events, mut bytes) = (Vec::new(), 0);
+        let next = keys.walk(from, &query.prefix, |key, field, value| {
+            let mut event = Event::new("snapshot");
+            event.push("key", key);
+            field.into_iter().for_each(|field| event.push("field", field));
+            if query.is_raw {
+                event.push("value", value)
+            } else {
+                push_value(&mut event, value)
+            }
+            event.push("group", group.to_string());
+            bytes += event.len_bytes();
+            events.push(event);
+            !self.is_full(events.len(), bytes)
+        });
+        Ok(Page { events, outcome: Outcome::Keys { applied, next } })
+    }
+
+    /// Checks that this replica's values are no older than those that the reader has (I3).
+    fn check_shown(&self) -> Result<(), Untold> {
+        if let Shown::Through(index) = self.query.position.shown { self.check_applied(index) } else { Ok(()) }
+    }
+
+    fn check_applied(&self, index: LogIndex) -> Result<(), Untold> {
+        match self.engine.applied_keys(self.group) {
+            Some((_, applied)) if applied < index => {
+                Err(Untold::Ahead { group: self.group, after: ChangeId { index, rest: 0 }, applied })
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Whether this replica has every entry that any other can have applied.
+    fn is_authoritative(&self) -> bool {
+        let Self { engine, group, query, .. } = *self;
+        let Position { place, shown } = query.position;
+        let seen = Shown::Through(place.id().index).max(if shown == Shown::Unknown { Shown::Nothing } else { shown });
+        // A leader may report less than it has applied.
+        let is_behind = engine.applied_keys(group).is_some_and(|(_, applied)| Shown::Through(applied) < seen);
+        engine.successors_of(group).is_some() || (engine.serves(group).is_some() && engine.hears(group) && is_behind)
+    }
+
+    fn is_full(&self, count: usize, bytes: usize) -> bool {
+        count as u64 >= COUNT_MAX || count >= self.query.count || bytes > self.query.bytes.min(BYTES_MAX)
+    }
+
+    fn slots(&self) -> SlotRange {
+        self.engine.log_slots(self.group).unwrap_or_else(|| self.table.slots_around(self.group))
+    }
+}

@@ -1,0 +1,128 @@
+//! A reader of the feed that mirrors the strings of the whole cluster, through a different node each time.
+//!
+//! It begins with a snapshot, and again after a `reset`. At the end its mirror must equal the state, so no change was missed or
+//! overtaken, whatever has failed, moved, split or merged. It runs between the nodes' turns and does not change their schedule.
+
+use std::collections::BTreeMap;
+
+use fastrand::Rng;
+
+use crate::base::ids::GroupId;
+use crate::base::slots::slot_of;
+use crate::base::time::Instant;
+use crate::feed::{Batch, Cursor, Options, Page, Query, Read, Start, Step, VALUE_BYTES_MAX, answer};
+use crate::shard::router::RoutingTable;
+use crate::testing::sim::Sim;
+use crate::testing::sim::workloads::watchers::copy_of;
+
+/// Of so many turns of nodes the reader sees one, on average.
+const TURNS: u32 = 128;
+
+pub(in crate::testing::sim) struct FeedReader {
+    /// `None` until a snapshot has begun.
+    cursor: Option<Cursor>,
+    /// `None` for a value that the feed does not carry.
+    mirror: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    rng: Rng,
+}
+
+impl Default for FeedReader {
+    fn default() -> Self {
+        Self::new(0)
+    }
+}
+
+impl FeedReader {
+    pub(in crate::testing::sim) fn new(seed: u64) -> Self {
+        Self { cursor: None, mirror: BTreeMap::new(), rng: Rng::with_seed(seed) }
+    }
+
+    /// Reads once. Returns whether it has caught up.
+    fn read(
+        &mut self,
+        sim: &Sim,
+        table: &RoutingTable,
+        mut ask: impl FnMut(&mut Rng, GroupId, &Query) -> Option<Page>,
+    ) -> bool {
+        let start = self.cursor.clone().map_or(Start::Snapshot, Start::At);
+        let options = Options { count: 1 << self.rng.u8(..9), ..Options::default() };
+        let (mut read, now) = (Read::new(start, options, table), Instant(sim.now));
+        loop {
+            match read.step(now, table) {
+                Step::Ask(queries) => queries.iter().for_each(|(group, query)| {
+                    read.record(now, *group, ask(&mut self.rng, *group, query).ok_or_else(String::new));
+                }),
+                Step::Wait(_) | Step::Failed(_) => return false,
+                Step::CaughtUp | Step::Done => return self.follow(read.finish()),
+            }
+        }
+    }
+
+    fn follow(&mut self, Batch { next, events, has_more }: Batch) -> bool {
+        self.cursor = Some(Cursor::parse(next.to_string().as_bytes()).expect("a cursor survives its text"));
+        for event in events {
+            let (name, value) = (event.field("event").expect("the first field"), event.field("value"));
+            let Some(key) = event.field("key").map(<[u8]>::to_vec) else {
+                (self.cursor, self.mirror) = Default::default();
+                return false;
+            };
+            if matches!(name, b"del" | b"expired") || event.field("field").is_some() {
+                self.mirror.remove(&key);
+            } else if value.is_some() || event.field("size").is_some() {
+                self.mirror.insert(key, value.map(<[u8]>::to_vec));
+            }
+        }
+        !has_more
+    }
+}
+
+impl Sim {
+    /// Reads the feed now and then, from any members.
+    pub(in crate::testing::sim) fn read_feed(&mut self) {
+        if self.feed.rng.u32(..TURNS) != 0 {
+            return;
+        }
+        let mut reader = core::mem::take(&mut self.feed);
+        let shards: Vec<_> = self.nodes.values().filter_map(|node| node.shard.as_ref()).collect();
+        if let Some(shard) = reader.rng.choice(&shards) {
+            reader.read(self, shard.table(), |rng, group, query| {
+                let first = rng.usize(..shards.len());
+                let ring = shards[first..].iter().chain(&shards[..first]);
+                let members = ring.filter(|shard| shard.table().is_member(group) || shard.table().is_retired(group));
+                let pages = members.filter_map(|shard| answer(shard.engine(), shard.table(), group, query).ok());
+                pages.min_by_key(|page| !page.is_final())
+            });
+        }
+        self.feed = reader;
+    }
+
+    /// Reads the feed to its end, and compares the mirror with the leaders.
+    ///
+    /// # Panics
+    /// If they differ.
+    pub(in crate::testing::sim) fn check_feed(&mut self) {
+        let mut reader = core::mem::take(&mut self.feed);
+        let shard_of = |group| self.nodes[&self.leader_of(group)].shard.as_ref().expect("all nodes are up");
+        let table = shard_of(self.groups().next().expect("there is a group")).table();
+        // Without a core, nodes have no routing table.
+        if self.core.is_none() || !table.groups().all(|group| self.groups().any(|live| live == group)) {
+            return;
+        }
+        let ask = |_: &mut Rng, group, query: &Query| {
+            let leader = (!table.is_retired(group)).then(|| shard_of(group));
+            let all = self.nodes.values().filter_map(|node| node.shard.as_ref());
+            let shards: Vec<_> = leader.map_or_else(|| all.collect(), |leader| vec![leader]);
+            let pages = shards.into_iter().filter_map(|shard| answer(shard.engine(), shard.table(), group, query).ok());
+            pages.min_by_key(|page| !page.is_final())
+        };
+        assert!((0..100_000).any(|_| reader.read(self, table, ask)), "the reader of the feed does not catch up");
+        let is_compared = |key: &[u8]| !key.starts_with(b"flip");
+        let held = table.groups().flat_map(|group| copy_of(shard_of(group).engine(), group));
+        let held = held.map(|(key, value)| (key, Some(value).filter(|value| value.len() <= VALUE_BYTES_MAX)));
+        let held: BTreeMap<_, _> = held.filter(|(key, _)| is_compared(key)).collect();
+        for key in held.keys().chain(reader.mirror.keys()).filter(|key| is_compared(key)) {
+            let (name, group) = (key.escape_ascii(), table.group_of(slot_of(key)));
+            assert_eq!(reader.mirror.get(key), held.get(key), "the feed has led to another {name} in group {group}");
+        }
+    }
+}

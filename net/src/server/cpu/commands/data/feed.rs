@@ -1,0 +1,93 @@
+//! `FEED.READ`: the changes of the whole cluster behind one cursor. The rules are in [`quorate_engine::feed`].
+
+use std::time::Duration;
+
+use quorate_engine::changes::COUNT_MAX;
+use quorate_engine::feature::FeatureVersion;
+use quorate_engine::feed::{self, Cursor, Read, Start};
+
+use crate::protocol::resp::Args;
+use crate::protocol::resp::plan::{Options, PlanError};
+use crate::protocol::resp::table::{Argument, Categories, CommandSpec, Flags, Group};
+use crate::server::access::Denial;
+use crate::server::access::needs::{Check, Need, Right};
+use crate::server::cpu::commands::{Barrier, Checked, Context, Family, Served};
+
+const COUNT_DEFAULT: usize = 1000;
+
+pub(crate) struct Feed;
+
+static SPECS: &[CommandSpec] = &[CommandSpec::named("feed.read", -2, Group::Quorate)
+    .flags(&[Flags::READONLY, Flags::BLOCKING])
+    .category(Categories::QUORATE)
+    .docs(
+        "0.3.0",
+        "O(N) in the groups and the entries looked at",
+        "Returns the cluster's changes after a cursor, and the next cursor. $ starts now; SNAPSHOT first gives the current keys.",
+    )
+    .args(&[
+        Argument::string("cursor"),
+        Argument::string("prefix").token("PREFIX").optional(),
+        Argument::integer("count").token("COUNT").optional(),
+        Argument::integer("milliseconds").token("BLOCK").optional(),
+        Argument::word("raw", "RAW").optional(),
+    ])];
+
+impl Family for Feed {
+    fn specs(&self) -> &'static [CommandSpec] {
+        SPECS
+    }
+
+    // It must report the writes before it in a pipeline.
+    fn barrier(&self, _: &str) -> Barrier {
+        Barrier::Writes
+    }
+
+    fn needs(&self, _: &str, args: Args<'_>, check: Check<'_>) -> Result<Checked, Denial> {
+        // A request that cannot be parsed is refused when it is served.
+        if let Ok((options, _)) = options(args) {
+            check(Need::Prefix(&options.prefix, Right::Read))?;
+        }
+        Ok(Checked::Fully)
+    }
+
+    fn serve(&self, cx: &mut Context<'_>, _: &str, args: Args<'_>) -> Served {
+        let (start, (options, block)) = (start(&args[1])?, options(args)?);
+        cx.env().check_started()?;
+        if cx.env().shared.feature_version() < FeatureVersion::V3 {
+            return Err(PlanError::below_version(FeatureVersion::V3, false).into());
+        }
+        let read = Read::new(start, options, cx.table());
+        cx.read_feed(read, block);
+        Ok(())
+    }
+}
+
+fn start(cursor: &[u8]) -> Result<Start, PlanError> {
+    let fault = "invalid cursor; pass $, SNAPSHOT, 0 or the `next` of an earlier reply";
+    match cursor {
+        b"$" => Ok(Start::Now),
+        b"0" => Ok(Start::Oldest),
+        _ if cursor.eq_ignore_ascii_case(b"snapshot") => Ok(Start::Snapshot),
+        _ => Cursor::parse(cursor).map(Start::At).ok_or(PlanError::Terms { fault }),
+    }
+}
+
+/// Returns the options, and how long to wait for a change.
+fn options(args: Args<'_>) -> Result<(feed::Options, Duration), PlanError> {
+    let mut words = Options::new(args.skip(2), "PREFIX, COUNT, BLOCK and RAW");
+    let (mut options, mut block) = (feed::Options { count: COUNT_DEFAULT, ..Default::default() }, Duration::ZERO);
+    while let Some(name) = words.next_name() {
+        match name.as_bytes() {
+            b"PREFIX" => options.prefix = words.value()?.to_vec(),
+            b"COUNT" => {
+                let count = usize::try_from(words.unsigned()?.min(COUNT_MAX)).ok().filter(|count| *count > 0);
+                options.count = count.ok_or(PlanError::Terms { fault: "COUNT must be at least 1" })?;
+            }
+            b"BLOCK" => (block, options.is_blocking) = (words.block_timeout()?, true),
+            b"RAW" => options.is_raw = true,
+            _ => return Err(words.unknown()),
+        }
+    }
+    Ok((options, block))
+}
