@@ -4,7 +4,7 @@ use std::io::IsTerminal as _;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use clap::{Args, ValueEnum};
+use clap::{ArgGroup, Args, ValueEnum};
 
 use super::replay::{WINDOW_DEFAULT, log_in};
 use super::replay_options::{FormatName, TextOptions};
@@ -19,6 +19,7 @@ use crate::protocol::wire::Level;
 
 /// Arguments of `quorate ingest`.
 #[derive(Debug, Args)]
+#[command(group(ArgGroup::new("writes").args(["key", "command"]).required(true).multiple(true)))]
 pub struct Arguments {
     /// kafka://HOST[:PORT]/TOPIC (kafka+tls:// for TLS), nats://HOST[:PORT]/STREAM (tls:// requires TLS),
     /// mqtt://HOST[:PORT]/TOPIC, or - for standard input. Each message is a JSON object. Credentials come from KAFKA_USER,
@@ -31,7 +32,7 @@ pub struct Arguments {
     surplus: Vec<String>,
     /// Key for each message: a field name, or a template like 'match:{id}'. {data.s} and {b.0.0} select nested fields,
     /// {name?} is optional. Repeat for several writes per message
-    #[arg(long, value_name = "TEMPLATE", required_unless_present = "command")]
+    #[arg(long, value_name = "TEMPLATE")]
     key: Vec<String>,
     /// Value for the matching --key, like '{home}-{away}'. {@row} is the whole message (the default)
     #[arg(long, value_name = "TEMPLATE")]

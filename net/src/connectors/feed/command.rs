@@ -27,6 +27,7 @@ pub(crate) struct CommandTemplate {
     keys: Vec<usize>,
     may_spell_ack: bool,
     is_idempotent: bool,
+    has_own_id: bool,
 }
 
 impl CommandTemplate {
@@ -38,9 +39,15 @@ impl CommandTemplate {
                 "expected a command name first, as in 'INCRBY goals:{id} {n}'; it cannot come from a field".into()
             );
         }
-        let mut template = Self { words, keys: Vec::new(), may_spell_ack: false, is_idempotent: false };
+        let mut template =
+            Self { words, keys: Vec::new(), may_spell_ack: false, is_idempotent: true, has_own_id: false };
         let sample = template.sample(|_| 1);
-        template.is_idempotent = template.check(&sample).map_err(|problem| template.explain(&sample, &problem))?;
+        if let Some(planned) = template.check(&sample).map_err(|problem| template.explain(&sample, &problem))? {
+            (template.is_idempotent, template.has_own_id) = (planned.is_idempotent, planned.own_id.is_some());
+        }
+        if template.has_own_id && !template.has_field_after("ID") {
+            return Err("every message would have the same ID; take it from a field, as in ID {order}".into());
+        }
         sample.with_args(|args| {
             for (start, spec) in commands_in(args) {
                 template.keys.extend(spec.keys(args.skip(start)).map(|(index, _)| start + index));
@@ -53,6 +60,11 @@ impl CommandTemplate {
     /// Whether sending a write twice in a row has the effect of sending it once.
     pub(crate) fn is_idempotent(&self) -> bool {
         self.is_idempotent
+    }
+
+    /// Whether it is a `REQUEST.RUN` with an `ID`.
+    pub(crate) fn has_own_id(&self) -> bool {
+        self.has_own_id
     }
 
     /// Iterates over the names of the fields, with repeats.
@@ -76,19 +88,19 @@ impl CommandTemplate {
         self.may_spell_ack
     }
 
-    /// Plans a sample, and returns whether it is idempotent.
-    fn check(&self, sample: &Words) -> Result<bool, PlanProblem> {
+    /// Plans a sample. Returns `None` for a definition or a submission, both idempotent, that only real values make valid.
+    fn check(&self, sample: &Words) -> Result<Option<Planned>, PlanProblem> {
         // Equal numbers keep keys in one slot, but some arguments must differ, such as an event's id and its dependency.
         let distinct = || self.sample(|name| 1 + self.fields().take_while(|other| *other != name).count());
         let is_waitlist = sample.spec().is_ok_and(|spec| spec.group == Group::Waitlist);
         let has_terms = ["NEED", "OF", "MUST", "MATCH"].iter().any(|option| self.has_field_after(option));
         match sample.plan().or_else(|problem| distinct().plan().map_err(|_| problem)) {
-            Ok(planned) => Ok(planned.is_idempotent),
-            // No number can stand in for these. They are checked after all options have been recognised.
+            Ok(planned) => Ok(Some(planned)),
+            // These are checked after all options have been recognised.
             Err(PlanProblem::Arguments(PlanError::Table { .. })) if self.words.last().is_some_and(has_field) => {
-                Ok(true)
+                Ok(None)
             }
-            Err(PlanProblem::Arguments(PlanError::Terms { .. })) if is_waitlist && has_terms => Ok(true),
+            Err(PlanProblem::Arguments(PlanError::Terms { .. })) if is_waitlist && has_terms => Ok(None),
             Err(problem) => Err(problem),
         }
     }

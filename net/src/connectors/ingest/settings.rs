@@ -52,6 +52,8 @@ impl Settings {
             Err(format!("{count} writes for one message; the limit is {WRITES_MAX}"))
         } else if self.kind == FeedKind::Lines && (has_keys || !tombstones.is_empty()) {
             Err("standard input has no {@key} and no tombstones; they come from Kafka, NATS or MQTT".to_owned())
+        } else if self.is_numbered() && commands.iter().chain(tombstones).any(CommandTemplate::has_own_id) {
+            Err("the feed's numbers already deduplicate its writes, which can have only one id; remove ID".to_owned())
         } else if self.sequence.is_some() && !tombstones.is_empty() {
             Err("a tombstone has no field for --sequence; use only one of the two".to_owned())
         } else if let Some(field) = tombstones.iter().flat_map(CommandTemplate::fields).find(|name| !is_key_field(name))
@@ -62,10 +64,13 @@ impl Settings {
         }
     }
 
+    fn is_numbered(&self) -> bool {
+        self.kind == FeedKind::Log || self.sequence.is_some()
+    }
+
     /// Returns a command that would take effect twice if it were sent twice, since the feed has no numbers.
     pub(super) fn unprotected(&self) -> Option<&CommandTemplate> {
-        let is_numbered = self.kind == FeedKind::Log || self.sequence.is_some();
-        self.commands.iter().chain(&self.tombstones).find(|command| !is_numbered && !command.is_idempotent())
+        self.commands.iter().chain(&self.tombstones).find(|command| !self.is_numbered() && !command.is_idempotent())
     }
 
     /// Says what the feed cannot promise.

@@ -51,7 +51,7 @@ fn a_feed_that_comes_again_changes_nothing_in_any_family() {
         assert_eq!(resp.ask(&["HGET", "{s}hash", "f"]), Reply::bulk("0.3"));
         assert!(matches!(resp.ask(&["TTL", "{s}hash"]), Reply::Int(1..=1000)));
         assert_eq!(len(Some(&resp.ask(&["SM.HISTORY", "{s}switch"]))), 3);
-        assert_eq!(resp.ask(&["WAITLIST.GET", "{s}orders", "3"]).field("state"), Some(&Reply::Word("approved".into())));
+        assert_eq!(resp.ask(&["WAITLIST.GET", "{s}orders", "3"]).field("state"), Some(&Reply::Word("APPROVED".into())));
     }
 }
 
@@ -94,6 +94,18 @@ fn an_unnumbered_increment_with_an_unknown_outcome_is_reported_and_not_repeated(
     cluster.node(1).resume();
     ingest.input("").exits(1, &["`INCR count` is not idempotent", "--sequence", "errors: 1"]);
     assert!(matches!(get(&cluster, "count"), Some(1 | 2)));
+}
+
+#[test]
+fn a_feed_without_numbers_is_deduplicated_by_the_ids_in_its_messages() {
+    let cluster = Cluster::start(&Shape::one());
+    let template = ["REQUEST.RUN count ID {id} DO INCR count"];
+    for arguments in ["ingest -", "replay -"] {
+        let output = start(&cluster.native(1), arguments, &template).input(numbered(9)).exits(0, &[]);
+        assert!(!output.contains("warning"), "{output}");
+        assert_eq!(get(&cluster, "count"), Some(3));
+    }
+    start(&cluster.native(1), "ingest - --sequence n --source s", &template).exits(2, &["remove ID"]);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use async_nats::jetstream::stream::{Config, RetentionPolicy};
 use async_nats::jetstream::{self, Context};
 
 use super::processes::{Ingest, Server};
-use super::{get, set};
+use super::{commands, get, set};
 use crate::daemons::{Cluster, Shape, until};
 use crate::resp::Reply;
 
@@ -226,4 +226,19 @@ fn tls_is_verified_and_never_dropped() {
     nats.0.reconfigure("# security", "tls { cert_file: cert.pem, key_file: key.pem, ca_file: cert.pem, verify: true }");
     Ingest::start_with(&cluster, &nats.url("tls://"), &variables[1..]).exits(1, &["certificate"]);
     Ingest::start_with(&cluster, &nats.url("tls://"), &variables).stop_at(&cluster, "a", 1).exits(0, &["errors: 0"]);
+}
+
+#[test]
+fn commands_see_the_subject_and_a_missing_machine_stops_the_feed_early() {
+    let Some(nats) = Nats::start(Config { subjects: vec!["goals.*".into()], ..Config::default() }) else { return };
+    let cluster = Cluster::start(&Shape::one());
+    nats.with(async |context| {
+        for number in 1..=50 {
+            context.publish("goals.7", set("a", number).into()).await?.await?;
+        }
+        Ok(())
+    });
+    let start = |template| commands::start(&cluster.native(1), &format!("ingest {}", nats.url("nats://")), &[template]);
+    start("SM.APPLY {@key} goal").exits(1, &["no machine goals.7", "the first 10 messages", "new --source"]);
+    start("INCRBY match:{@key.1} {n}").stop_at(&cluster, "match:7", 1_275).exits(0, &["processed: 50,"]);
 }

@@ -5,11 +5,13 @@ use std::fmt;
 use quorate_engine::Level as PlanLevel;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{EntryId, Slot};
+use quorate_engine::machine::application::ApplicationId;
 use quorate_engine::machine::carried::Carried;
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::machine::events::Logged;
 use quorate_engine::machine::extension::quorum::QuorumCommand;
 use quorate_engine::slots::{SlotMap, slot_of};
+use quorate_engine::versions::Request as Versioned;
 use thiserror::Error;
 
 use crate::connectors::feed::Write;
@@ -32,6 +34,8 @@ pub(crate) struct Planned {
     pub(crate) level: Level,
     /// Whether sending it twice in a row has the effect of sending it once.
     pub(crate) is_idempotent: bool,
+    /// From `REQUEST.RUN`.
+    pub(super) own_id: Option<Vec<u8>>,
     fence: Option<EntryId>,
     command: Vec<u8>,
 }
@@ -73,13 +77,13 @@ impl Words {
         };
         let part = parts.get(0);
         let command = Command::decode(part.command).expect("planners encode commands");
-        if !command.op.is_write() || command.op.is_keyless() {
+        if !command.op.is_write() || command.op.is_keyless() || Versioned::name_of(&command).is_some() {
             Err(PlanProblem::NotAWrite)
         } else if parts.len() > 1 {
             Err(PlanError::CrossSlot.into())
         } else if command.op == Op::Lease || QuorumCommand::of(&command).is_some() {
             Err(PlanProblem::NotDeduplicated)
-        } else if parts.request().is_some() {
+        } else if parts.request().is_some_and(|id| ApplicationId::decode(id).is_none()) {
             Err(PlanProblem::SessionId)
         } else {
             let level = match level {
@@ -88,8 +92,16 @@ impl Words {
                 PlanLevel::Sink => Level::Sink,
                 _ => return Err(PlanProblem::Accepted),
             };
-            let is_idempotent = is_idempotent(spec, &command);
-            Ok(Planned { slot: part.slot, level, is_idempotent, fence: parts.fence(), command: part.command.to_vec() })
+            let own_id = parts.request().map(<[u8]>::to_vec);
+            let is_idempotent = own_id.is_some() || is_idempotent(spec, &command);
+            Ok(Planned {
+                slot: part.slot,
+                level,
+                is_idempotent,
+                own_id,
+                fence: parts.fence(),
+                command: part.command.to_vec(),
+            })
         }
     }
 
@@ -139,7 +151,7 @@ impl Planned {
     pub(crate) fn set(Write { key, value }: &Write) -> Self {
         let mut command = Vec::new();
         Command { value, ..Command::new(Op::Set, key) }.encode_into(&mut command);
-        Self { slot: slot_of(key), level: Level::Commit, is_idempotent: true, fence: None, command }
+        Self { slot: slot_of(key), level: Level::Commit, is_idempotent: true, own_id: None, fence: None, command }
     }
 
     /// Returns the command without an envelope.
@@ -151,12 +163,12 @@ impl Planned {
     pub(crate) fn with_command(&self, command: &Command<'_>) -> Self {
         let mut bytes = Vec::new();
         command.encode_into(&mut bytes);
-        Self { command: bytes, ..*self }
+        Self { command: bytes, own_id: self.own_id.clone(), ..*self }
     }
 
-    /// Encodes the write with its fencing token and, if it is to be deduplicated, a source id.
+    /// Encodes the write with its fencing token and a source id, or else its own id.
     pub(crate) fn encode(&self, id: Option<&str>) -> Vec<u8> {
-        let carried = Carried { fence: self.fence, request: id.map(str::as_bytes) };
+        let carried = Carried { fence: self.fence, request: id.map(str::as_bytes).or(self.own_id.as_deref()) };
         if carried.is_empty() {
             return self.command.clone();
         }
