@@ -40,14 +40,15 @@ fn a_feed_that_comes_again_changes_nothing_in_any_family() {
         "WAITLIST.SUBMIT {{s}}orders {n} {@row} NEED 1 KEEP 3600000",
         "WAITLIST.CONFIRM {{s}}orders {n} bank",
         "GETSET {{s}}last {n}",
+        "QUORUM.SET {{s}}all {n} W ALL",
     ];
-    for skipped in [0, 27] {
+    for skipped in [0, 30] {
         start(&cluster.native(1), "ingest - --sequence n --source s --key {{s}}k --value n", &templates)
             .input(numbered(3))
             .exits(0, &[&format!("processed: 3, duplicate writes skipped: {skipped}, errors: 0")]);
         until("the events are released", || (get(&cluster, "{s}released") == Some(3)).then_some(()));
         assert_eq!(len(resp.ask(&["EVENT.READ", "s", "0"]).field("events")), 3);
-        assert_eq!(["{s}sum", "{s}last", "{s}k"].map(|key| get(&cluster, key)), [6, 3, 3].map(Some));
+        assert_eq!(["{s}sum", "{s}last", "{s}all", "{s}k"].map(|key| get(&cluster, key)), [6, 3, 3, 3].map(Some));
         assert_eq!(resp.ask(&["HGET", "{s}hash", "f"]), Reply::bulk("0.3"));
         assert!(matches!(resp.ask(&["TTL", "{s}hash"]), Reply::Int(1..=1000)));
         assert_eq!(len(Some(&resp.ask(&["SM.HISTORY", "{s}switch"]))), 3);

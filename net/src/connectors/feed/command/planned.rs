@@ -9,7 +9,6 @@ use quorate_engine::machine::application::ApplicationId;
 use quorate_engine::machine::carried::Carried;
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::machine::events::Logged;
-use quorate_engine::machine::extension::quorum::QuorumCommand;
 use quorate_engine::slots::{SlotMap, slot_of};
 use quorate_engine::versions::Request as Versioned;
 use thiserror::Error;
@@ -54,7 +53,7 @@ pub(super) enum PlanProblem {
         "not a logged write to the keys of one slot; use a command such as SET, HSET, INCRBY, SM.APPLY or EVENT.ADD"
     )]
     NotAWrite,
-    #[error("lease commands and QUORUM.SET cannot be deduplicated; send them from a client")]
+    #[error("lease commands cannot be deduplicated; send them from a client")]
     NotDeduplicated,
     #[error("a session's request id does not belong in a feed; remove ID")]
     SessionId,
@@ -81,7 +80,7 @@ impl Words {
             Err(PlanProblem::NotAWrite)
         } else if parts.len() > 1 {
             Err(PlanError::CrossSlot.into())
-        } else if command.op == Op::Lease || QuorumCommand::of(&command).is_some() {
+        } else if command.op == Op::Lease {
             Err(PlanProblem::NotDeduplicated)
         } else if parts.request().is_some_and(|id| ApplicationId::decode(id).is_none()) {
             Err(PlanProblem::SessionId)
@@ -187,7 +186,7 @@ fn is_idempotent(spec: &CommandSpec, command: &Command<'_>) -> bool {
         None => {
             [Set, SetMany, SetRange, Delete, GetDelete, GetExpire, Expire, Persist, HashSet, HashDelete, Pending]
                 .contains(&command.op)
-                || ["set", "delex", "delifeq", "sm.define", "sm.delete"].contains(&spec.name)
+                || ["set", "quorum.set", "delex", "delifeq", "sm.define", "sm.delete"].contains(&spec.name)
         }
     }
 }
