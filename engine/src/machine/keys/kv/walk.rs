@@ -12,7 +12,7 @@ use serde_bytes::ByteBuf;
 use super::slot::HASHED_LEN_MAX;
 use super::{Item, Kv, Value, scan};
 use crate::base::ids::Slot;
-use crate::base::slots::SLOT_COUNT;
+use crate::base::slots::{SLOT_COUNT, slot_of};
 
 const SORTED_MAX: usize = 8192;
 const FIELDS_PER_STEP: usize = 1024;
@@ -45,7 +45,7 @@ impl Kv {
         let mut begun = from.key.as_ref().map(|(key, field)| (&key[..], *field)).filter(|(key, _)| *key >= prefix);
         while slot <= self.slots.last && sorted < SORTED_MAX {
             let (key, field) = begun.take().unwrap_or((prefix, Some(0)));
-            let first = field.and_then(|field| Some((self.item_in(slot, key)?, field)));
+            let first = field.filter(|_| slot_of(key) == slot).and_then(|field| Some((self.item_in(slot, key)?, field)));
             let rest = self.table(slot).sorted_after(Some(key)).map(|item| (item, 0));
             for (item, field) in first.into_iter().chain(rest).take_while(|(item, _)| item.key().starts_with(prefix)) {
                 if let Err(field) = visit_item(item, field, &mut visit) {
