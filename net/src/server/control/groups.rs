@@ -55,7 +55,7 @@ impl Groups {
         let group = update.news.active.group;
         let first = first_group(self.partitions, group);
         update.map.iter().for_each(|map| self.record_map(map));
-        if !self.maps.get(&first).map_or(group == first, |map| map.get(group).is_some()) {
+        if !self.is_live(group) {
             let is_salvaged = update.news.pending.as_ref().is_some_and(|change| change.kind == ChangeKind::Salvage);
             self.to_offer.extend(is_salvaged.then_some(first));
             return false;
@@ -94,7 +94,12 @@ impl Groups {
 
     /// Returns the last update of each live group.
     pub(super) fn latest(&self) -> impl Iterator<Item = &GroupNews> {
-        self.latest.values().flatten()
+        self.latest.values().flatten().filter(|update| self.is_live(update.news.active.group))
+    }
+
+    fn is_live(&self, group: GroupId) -> bool {
+        let first = first_group(self.partitions, group);
+        self.maps.get(&first).map_or(group == first, |map| map.get(group).is_some())
     }
 
     pub(super) fn maps(&self) -> impl Iterator<Item = &PartitionMap> {
