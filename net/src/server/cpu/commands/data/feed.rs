@@ -8,7 +8,7 @@ use quorate_engine::feed::{self, Cursor, Read, Start};
 
 use crate::protocol::resp::Args;
 use crate::protocol::resp::plan::{Options, PlanError};
-use crate::protocol::resp::table::{Argument, Categories, CommandSpec, Flags, Group};
+use crate::protocol::resp::table::{Argument, Categories, CommandSpec, Flags, Group, KeyFlags};
 use crate::server::access::Denial;
 use crate::server::access::needs::{Check, Need, Right};
 use crate::server::cpu::commands::{Barrier, Checked, Context, Family, Served};
@@ -20,6 +20,8 @@ pub(crate) struct Feed;
 static SPECS: &[CommandSpec] = &[CommandSpec::named("feed.read", -2, Group::Quorate)
     .flags(&[Flags::READONLY, Flags::BLOCKING])
     .category(Categories::QUORATE)
+    // Cluster clients refuse to route a command without a key. Any node will do, so the cursor stands in for one.
+    .one_key(&[KeyFlags::NOT_KEY])
     .docs(
         "0.3.0",
         "O(N) in the groups and the entries looked at",
