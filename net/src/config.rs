@@ -32,6 +32,7 @@ pub mod value;
 
 mod check;
 mod file;
+pub(crate) mod http;
 pub(crate) mod inherit;
 mod nearest;
 pub(crate) mod registry;

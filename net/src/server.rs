@@ -6,6 +6,7 @@ pub(crate) mod context;
 pub mod control;
 pub(crate) mod cpu;
 pub(crate) mod driver;
+pub(crate) mod http;
 mod metrics;
 pub mod node;
 pub(crate) mod scheduler;

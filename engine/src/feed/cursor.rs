@@ -81,6 +81,12 @@ impl Cursor {
             && self.positions.keys().eq(other.positions.keys())
             && self.positions.values().zip(other.positions.values()).all(has_reached)
     }
+
+    /// Whether it is at or past a change. False if it does not name the group.
+    #[must_use]
+    pub fn includes(&self, group: GroupId, change: ChangeId) -> bool {
+        self.positions.get(&group).is_some_and(|position| position.place.id() >= change)
+    }
 }
 
 impl fmt::Display for Cursor {

@@ -22,6 +22,7 @@ use super::terminal::{Paint, Stream, Tone, write_output};
 use super::{Exit, Failure};
 use crate::cli::local_cluster::{CPUS_MAX, LocalCluster, LocalError, LocalNode, LocalOptions, NODES_MAX, PortBase};
 use crate::config::DatabaseAddress;
+use crate::config::http::is_origin;
 use crate::io::clock;
 use crate::server::sink;
 
@@ -37,6 +38,9 @@ pub struct Arguments {
     /// Serve reads of keys such as 'match:*' on every node, without READONLY; repeatable
     #[arg(long, value_name = "PATTERN")]
     reads_any: Vec<String>,
+    /// Serve the feed to pages from a site such as `http://localhost:8000`, one port above each admin port; repeatable
+    #[arg(long, value_name = "ORIGIN", value_parser = parse_origin)]
+    http: Vec<String>,
     #[command(flatten)]
     local: LocalArguments,
 }
@@ -60,6 +64,12 @@ pub struct LocalArguments {
     /// Write data to this PostgreSQL database: postgresql://USER:PASSWORD@HOST/NAME [default: none]
     #[arg(long, value_name = "URL", value_parser = DatabaseParser, hide_env_values = true, env = "QUORATE_SINK__DATABASE")]
     database: Option<String>,
+}
+
+fn parse_origin(text: &str) -> Result<String, &'static str> {
+    is_origin(text)
+        .then(|| text.to_owned())
+        .ok_or("expected a scheme and host without a path, like http://localhost:8000")
 }
 
 /// Checks a database URL. With a plain function as the parser, clap would quote the URL and its password in errors.
@@ -132,7 +142,7 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
                     `quorate sink load`, or discard them with SINK OVERWRITE on every node";
         write_output(&format!("{} {text}\n\n", Paint::of(Stream::Output).text(Tone::Note, "note:")))?;
     }
-    let mut cluster = match LocalCluster::start(&options) {
+    let mut cluster = match LocalCluster::start_with_http(&options, &arguments.http) {
         Ok(cluster) => cluster,
         Err(LocalError::Interrupted) => return Ok(Exit::Done),
         Err(error) => return Err(failure(error)),
@@ -224,6 +234,10 @@ pub fn node_lines(cluster: &LocalCluster) -> String {
         )
     };
     let mut lines: String = cluster.nodes().iter().map(line).collect();
+    let feeds: Vec<String> = cluster.nodes().iter().filter_map(LocalNode::feed_url).collect();
+    if !feeds.is_empty() {
+        lines.push_str(&format!("  feed       {}\n", feeds.join("  ")));
+    }
     if cfg!(debug_assertions) {
         lines.push_str("  build      development, which is much slower; for real timings, build with --release\n");
     }

@@ -233,11 +233,20 @@ impl LocalCluster {
 
     /// Like [`Self::start`]; with `growth`, only the founders start.
     pub(crate) fn start_with(options: &LocalOptions, growth: Option<Growth>) -> Result<Self, LocalError> {
+        Self::start_nodes(options, growth, &[])
+    }
+
+    /// Like [`Self::start`]; unless `origins` is empty, the nodes serve the feed to pages from there.
+    pub(crate) fn start_with_http(options: &LocalOptions, origins: &[String]) -> Result<Self, LocalError> {
+        Self::start_nodes(options, None, origins)
+    }
+
+    fn start_nodes(options: &LocalOptions, growth: Option<Growth>, origins: &[String]) -> Result<Self, LocalError> {
         let caches = u16::from(!options.cache.is_empty());
         let nodes = options.nodes.clamp(1, NODES_MAX - caches) + caches;
         let cpus = options.cpus.clamp(1, CPUS_MAX);
         for attempt in 0..PORT_ATTEMPTS_MAX {
-            let plan = PortPlan::new(options.port_base, attempt, nodes, cpus)?;
+            let plan = PortPlan::new(options.port_base, attempt, nodes, cpus)?.with_http(origins);
             let is_fixed = matches!(options.port_base, PortBase::Fixed(_));
             match plan.find_taken() {
                 None => {}
@@ -529,6 +538,11 @@ impl LocalNode {
     #[must_use]
     pub fn admin_address(&self) -> String {
         ports::local(self.ports.admin)
+    }
+
+    /// Returns the URL of its feed, if it has an HTTP listener.
+    pub(crate) fn feed_url(&self) -> Option<String> {
+        self.ports.http.map(|port| format!("http://{}/feed", ports::local(port)))
     }
 
     /// Returns its configuration file.

@@ -148,6 +148,9 @@ fn announce(node: &Node, settings: &Settings) {
         "started"
     );
     tracing::info!(resp = %listen.resp, native = %listen.native, peer = %listen.peer, admin = %listen.admin, "listening");
+    if let Some(http) = settings.http() {
+        tracing::info!(http = %http.address, "serving the feed at /feed");
+    }
     let Location { resp, peer, .. } = facts.location();
     if *resp != listen.resp.to_string() || *peer != listen.peer.to_string() {
         tracing::info!(%resp, %peer, "advertising; listen.advertise changes this");

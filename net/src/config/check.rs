@@ -9,7 +9,7 @@ use super::keys::{ENTRY_OVERHEAD, Fallback, KEYS, Key, KeyId, LOG_SHARE, PEERS, 
 use super::security::{self, Protection};
 use super::types::{DatabaseAddress, Door, Endpoint};
 use super::value::{Value, cut};
-use super::{Config, PeerEntries, lookup, registry};
+use super::{Config, PeerEntries, http, lookup, registry};
 
 /// Returns all conflicts and missing keys.
 pub(super) fn check(config: &Config) -> Vec<ConfigError> {
@@ -29,6 +29,7 @@ pub(super) fn check(config: &Config) -> Vec<ConfigError> {
         check_sink(config, &mut errors);
     }
     security::check(config, &mut errors);
+    http::check(config, &mut errors);
     errors
 }
 

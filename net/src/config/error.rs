@@ -406,6 +406,26 @@ pub enum Conflict {
         /// The element.
         found: String,
     },
+    /// The HTTP listener is exposed to the network without a password.
+    #[error(
+        "`listen.http` = {address} can be reached from other machines, and anyone could read all keys; set \
+         security.requirepass, listen on 127.0.0.1, or pass --insecure if the network is trusted"
+    )]
+    #[non_exhaustive]
+    HttpUnprotected {
+        /// Its address.
+        address: String,
+    },
+    /// An entry of `http.origins` is not an origin.
+    #[error(
+        "`http.origins` has {found:?}; write the scheme and host as a browser sends them, without a path, a wildcard or \
+         the default port, like \"https://example.com\" or \"http://localhost:8000\""
+    )]
+    #[non_exhaustive]
+    HttpOrigin {
+        /// The entry, cut to a readable length.
+        found: String,
+    },
 }
 
 /// A suggestion for an unknown key.

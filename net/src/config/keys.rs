@@ -163,6 +163,7 @@ pub const SECTIONS: &[(&str, &str)] = &[
     ("security", "access control"),
     ("tls", "encryption, and authentication of nodes by certificate; SIGHUP reloads the files"),
     ("clients", "defaults for client connections"),
+    ("http", "the feed for browsers, once listen.http is set"),
     ("limits", "limits on client requests"),
     ("replication", "replication and failure detection"),
     ("balance", "automatic rebalancing; the core nodes' values apply"),

@@ -22,6 +22,9 @@ pub(super) static NAMED: &[&Key] = &[
     &CLUSTER_JOIN,
     &CLUSTER_SECRET,
     &CLUSTER_SECRET_REQUIRED,
+    &HTTP_ORIGINS,
+    &HTTP_READERS_MAX,
+    &LISTEN_HTTP,
     &LISTEN_ADVERTISE_RESP,
     &LISTEN_ADVERTISE_NATIVE,
     &LISTEN_ADVERTISE_PEER,
@@ -88,6 +91,27 @@ pub(super) static CLUSTER_JOIN: Key = named(
     Kind::Patterns { len_max: 16 },
     Fallback::Absent("the node lists its peers, or runs alone"),
     "peer addresses (HOST:PORT) of members through which this node joins; it gets its id and the cluster's settings there",
+);
+
+pub(super) static HTTP_ORIGINS: Key = named(
+    ("http", "origins"),
+    Kind::Patterns { len_max: 64 },
+    Fallback::Absent("no other site"),
+    "the sites whose pages may read the feed, such as https://scores.example.com, or * for all",
+);
+
+pub(super) static HTTP_READERS_MAX: Key = named(
+    ("http", "readers_max"),
+    Kind::Count { min: 1, max: 1_000_000 },
+    Fallback::Text("10000"),
+    "open streams of listen.http; further readers are asked to retry",
+);
+
+pub(super) static LISTEN_HTTP: Key = named(
+    ("listen", "http"),
+    Kind::Address,
+    Fallback::Absent("no HTTP listener"),
+    "for browsers: serves the change feed as Server-Sent Events at /feed",
 );
 
 pub(super) static LISTEN_ADVERTISE_RESP: Key = named(
@@ -163,7 +187,7 @@ pub(super) static TLS_CLIENTS: Key = named(
     ("tls", "clients"),
     TLS_MODE,
     Fallback::Text("required"),
-    "TLS on the RESP, native and admin ports once tls.cert is set; optional also accepts plaintext on the same ports",
+    "TLS on the RESP, native, admin and HTTP ports once tls.cert is set; optional also accepts plaintext on the same ports",
 );
 
 pub(super) static TLS_PEERS: Key = named(

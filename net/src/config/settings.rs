@@ -16,6 +16,7 @@ use quorate_engine::wal;
 
 use super::check::{core_nodes, listener_key, port_beside, write_quorum};
 use super::error::Origin;
+use super::http::HttpSettings;
 use super::inherit::{InheritError, SharedSettings};
 use super::keys::{Key, KeyId, KeyPath};
 use super::security::Protection;
@@ -257,6 +258,11 @@ impl Settings {
 
     pub(crate) fn slowlog_after(&self) -> Duration {
         if let Some(Value::Span(span)) = self.named(&registry::CLIENTS_SLOWLOG_AFTER) { *span } else { Duration::MAX }
+    }
+
+    /// Returns `None` without `listen.http`.
+    pub(crate) fn http(&self) -> Option<HttpSettings> {
+        HttpSettings::of(&self.entries)
     }
 
     /// Returns `[tls]` and `cluster.secret`.

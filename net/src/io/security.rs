@@ -42,7 +42,7 @@ pub(crate) const IDENTIFY: [u8; 48] = [0xA9; 48];
 const FALL_BACK_FOR: Duration = Duration::from_secs(3);
 const WARN_EVERY: Duration = Duration::from_secs(10);
 const WARNINGS_MAX: usize = 32;
-const PORTS: [&str; 4] = ["resp", "native", "peer", "admin"];
+const PORTS: [&str; 5] = ["resp", "native", "peer", "admin", "http"];
 
 /// How the other end of a connection is authenticated, strongest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

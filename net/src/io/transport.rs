@@ -29,6 +29,7 @@
 //! A transport is created on the thread that uses it and never leaves it.
 
 use std::fmt;
+use std::os::unix::net::UnixStream;
 
 use quorate_engine::time::Instant;
 use thiserror::Error;
@@ -273,6 +274,15 @@ impl AnyTransport {
         match self {
             Self::Uring(transport) => transport.listen(address, options),
             Self::Mio(transport) => transport.listen(address, options),
+        }
+    }
+
+    /// Serves one end of a socket pair as if [`ListenerId::ADOPTED`] had accepted it. At the connection limit it is closed.
+    pub(crate) fn adopt<H: Handler>(&mut self, socket: UnixStream, handler: &mut H) {
+        let accepted = (ListenerId::ADOPTED, socket.into(), PeerAddr::Unix);
+        match self {
+            Self::Uring(transport) => transport.adopt(accepted, handler),
+            Self::Mio(transport) => transport.adopt(accepted, handler),
         }
     }
 

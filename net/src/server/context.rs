@@ -111,6 +111,7 @@ pub(crate) struct Shared {
     pub huge_pages: HugePages,
     /// The queue to the database sink, if there is one.
     pub sink_queue: Option<SinkQueue>,
+    pub http: CachePadded<HttpCounters>,
     counters: Vec<CachePadded<Counters>>,
 }
 
@@ -147,6 +148,7 @@ impl Shared {
             exchange: Exchange::new(bells),
             huge_pages: HugePages::default(),
             sink_queue,
+            http: CachePadded::default(),
             counters: bells.iter().map(|_| CachePadded::default()).collect(),
         }
     }
@@ -214,6 +216,19 @@ pub(crate) struct Verdict {
     pub(crate) heir: Option<Heir>,
     /// The stamp of the logs to continue.
     pub(crate) stamp: u64,
+}
+
+/// Counters written by the HTTP listener's thread. Relaxed: they are independent.
+#[derive(Debug, Default)]
+pub(crate) struct HttpCounters {
+    pub readers: AtomicUsize,
+    /// Events sent, summed over the readers.
+    pub events: AtomicU64,
+    /// Readers that were too slow.
+    pub dropped: AtomicU64,
+    pub refused: AtomicU64,
+    pub shared_reads: AtomicU64,
+    pub catch_up_reads: AtomicU64,
 }
 
 /// Counters written by one CPU and read by any thread. Relaxed: they are independent.

@@ -32,6 +32,7 @@ mod sink;
 mod subscriptions;
 mod updates;
 
+use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -84,6 +85,8 @@ pub(crate) struct Cpu {
     inbox: Inbox,
     meter: Meter,
     maintenance_at: Instant,
+    /// Connections of other threads that the transport has yet to adopt.
+    own_clients: Vec<UnixStream>,
 }
 
 impl Cpu {
@@ -118,12 +121,18 @@ impl Cpu {
             inbox: Inbox::default(),
             meter: Meter::default(),
             maintenance_at: Instant(0),
+            own_clients: Vec::new(),
         }
     }
 
     /// Records what a listener is for.
     pub(crate) fn add_listener(&mut self, listener: ListenerId, kind: ListenerKind, address: &Address) {
         self.front.conns.add_listener(listener, kind, Scope::of_listener(&self.front.env, address));
+    }
+
+    #[inline]
+    pub(crate) fn take_own_client(&mut self) -> Option<UnixStream> {
+        self.own_clients.pop()
     }
 
     /// Reads and verifies its saved groups. Returns how many keys they have.

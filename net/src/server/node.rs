@@ -6,6 +6,7 @@ mod handover;
 mod saving;
 
 use std::collections::BTreeSet;
+use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
@@ -34,6 +35,7 @@ use crate::server::control::store::{Store, StoreError, Use};
 use crate::server::control::{self, Control, FOUNDING_DELAY, LocalCore, Record, RecordFile, Registration, store_of};
 use crate::server::cpu::{Cpu, Link};
 use crate::server::driver::Driver;
+use crate::server::http;
 use crate::server::scheduler;
 use crate::server::sink;
 use crate::server::wal::dir::{Found, WalDir};
@@ -160,6 +162,7 @@ pub struct Node {
     control: Option<JoinHandle<Option<Manifest>>>,
     sink: Option<JoinHandle<()>>,
     admin: Option<Service>,
+    http: Option<Service>,
 }
 
 /// Whether a starting node creates, joins or restores a cluster.
@@ -207,7 +210,8 @@ impl Node {
             let source = std::fs::create_dir_all(path);
             source.map_err(|source| StartError::Unix { path: path.clone(), source })?;
         }
-        let mut node = Self { facts, shared, bells, dir, threads: Vec::new(), control: None, sink: None, admin: None };
+        let mut node =
+            Self { facts, shared, bells, dir, threads: Vec::new(), control: None, sink: None, admin: None, http: None };
         let started = cpus.into_iter().zip(links).try_for_each(|(cpu, links)| node.start_cpu(cpu, links));
         if let Err(error) = started.and_then(|()| node.start_others(birth)).and_then(|()| node.start_sink(receiver)) {
             node.shut_down(OnFailure::GiveUp);
@@ -224,11 +228,9 @@ impl Node {
 
     /// Starts the non-CPU threads. All listeners are bound before the control thread creates persistent state.
     fn start_others(&mut self, birth: Birth) -> Result<(), StartError> {
-        let address = self.facts.settings.listen().admin;
-        let listener = web::listen(address).map_err(|source| {
-            let source = transport::explain_listen(Address::Tcp(address), source);
-            StartError::Listen { address: address.to_string(), key: "listen.admin", source }
-        })?;
+        let listener = listen_for_http(self.facts.settings.listen().admin, "listen.admin")?;
+        let http = self.facts.settings.http();
+        let http_listener = http.as_ref().map(|http| listen_for_http(http.address, "listen.http")).transpose()?;
         let saved = self.load(birth)?;
         let founds_alone = birth == Birth::Create && self.facts.settings.peers().is_empty() && saved.is_none();
         self.start_control(birth, saved)?;
@@ -239,6 +241,10 @@ impl Node {
         self.threads.iter_mut().for_each(|thread| thread.begin_serving(None));
         let admin = admin::start(listener, Arc::clone(&self.facts), Arc::clone(&self.shared));
         self.admin = Some(admin.map_err(StartError::Thread)?);
+        if let Some((listener, settings)) = http_listener.zip(http) {
+            let http = http::start(listener, settings, &self.facts, Arc::clone(&self.shared));
+            self.http = Some(http.map_err(StartError::Thread)?);
+        }
         Ok(())
     }
 
@@ -343,6 +349,9 @@ impl Node {
     }
 
     fn shut_down(mut self, on_failure: OnFailure) {
+        if let Some(http) = self.http.take() {
+            http.stop();
+        }
         self.shared.is_stopping.store(true, Ordering::Release);
         self.shared.is_handing_over.store(false, Ordering::Release);
         for bell in &self.bells {
@@ -369,6 +378,13 @@ impl Node {
             admin.stop();
         }
     }
+}
+
+fn listen_for_http(address: SocketAddr, key: &'static str) -> Result<TcpListener, StartError> {
+    web::listen(address).map_err(|source| {
+        let source = transport::explain_listen(Address::Tcp(address), source);
+        StartError::Listen { address: address.to_string(), key, source }
+    })
 }
 
 /// Waits up to `STOP_GRACE` for a thread to finish, and returns whether it did.

@@ -164,6 +164,9 @@ impl Shape {
         for (section, key, value) in usual.into_iter().chain(core).chain(self.settings.clone()) {
             sections.entry(section).or_default().insert(key, value);
         }
+        if sections.contains_key("http") {
+            sections.entry("listen").or_default().insert("http", quoted(&address(doors(base, id)[3] + 1)));
+        }
         if std::env::var_os("QUORATE_DEFAULT_TIMEOUTS").is_some() {
             sections.entry("replication").or_default().retain(|key, _| !["suspicion", "read_lease"].contains(key));
         }
@@ -348,6 +351,11 @@ impl Cluster {
     /// Returns the door for HTTP.
     pub(crate) fn admin(&self, id: u16) -> String {
         address(doors(self.base, id)[3])
+    }
+
+    /// Returns the listener for browsers, which a node has if its shape sets a key of `[http]`.
+    pub(crate) fn http(&self, id: u16) -> String {
+        address(doors(self.base, id)[3] + 1)
     }
 
     pub(crate) fn connect(&self, id: u16) -> Resp {

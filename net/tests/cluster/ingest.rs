@@ -6,6 +6,7 @@ mod kafka;
 mod mqtt;
 mod nats;
 pub(crate) mod processes;
+mod scoreboard;
 
 use std::path::PathBuf;
 use std::time::Duration;

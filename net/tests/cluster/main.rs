@@ -10,6 +10,7 @@
 mod acl;
 mod admin;
 mod backup;
+mod browsers;
 mod caches;
 mod channels;
 mod clocks;

@@ -90,7 +90,7 @@ impl Authority {
         (reply, stream.conn.peer_certificates().map_or_else(Vec::new, |chain| chain[0].to_vec()))
     }
 
-    fn set(&self, cluster: &Cluster, id: u16, key: &str) {
+    pub(crate) fn set(&self, cluster: &Cluster, id: u16, key: &str) {
         until("a write over TLS succeeds", || {
             let mut asker = Asker::connect_with(&cluster.resp(id), None, DEADLINE, &self.security()).ok()?;
             asker.ask(&[b"SET", key.as_bytes(), b"1"]).ok().filter(|reply| *reply == Answer::Word("OK".to_owned()))

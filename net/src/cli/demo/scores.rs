@@ -6,6 +6,7 @@
 
 mod readers;
 mod recording;
+mod serve;
 
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
@@ -41,6 +42,12 @@ pub struct Arguments {
     /// Seed for the generated matches [default: random, printed]
     #[arg(long, value_name = "NUMBER", conflicts_with = "file")]
     seed: Option<u64>,
+    /// Play the matches to a scoreboard page in your browser, instead of checking reads
+    #[arg(long)]
+    serve: bool,
+    /// How long the matches last on the page
+    #[arg(long, value_name = "NUMBER", default_value_t = 180, requires = "serve", value_parser = clap::value_parser!(u64).range(1..=7200))]
+    seconds: u64,
     #[command(flatten)]
     local: LocalArguments,
 }
@@ -67,6 +74,10 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     if dev::has_rows(&options)? {
         let text = "the database holds rows of another cluster; use an empty database, or run DROP SCHEMA quorate CASCADE in it";
         return Err(Failure::new(Exit::Conflict, anyhow::anyhow!(text)));
+    }
+    if arguments.serve {
+        let options = LocalOptions { cache: Vec::new(), has_debug_commands: false, ..options };
+        return serve::run(&recording, &options, Duration::from_secs(arguments.seconds));
     }
     on_nodes(&options, |cluster| {
         let nodes = dev::node_lines(cluster);

@@ -56,6 +56,7 @@ pub(super) struct NodePorts {
     pub(super) native: u16,
     pub(super) peer: u16,
     pub(super) admin: u16,
+    pub(super) http: Option<u16>,
 }
 
 /// A port that is in use.
@@ -71,6 +72,7 @@ pub(super) struct Taken {
 pub(super) struct PortPlan {
     nodes: Vec<(u16, NodePorts)>,
     cpus: u16,
+    origins: Vec<String>,
 }
 
 impl NodePorts {
@@ -79,7 +81,7 @@ impl NodePorts {
         let of_cpus = [("listen.resp", self.resp), ("listen.native", self.native), ("listen.peer", self.peer)];
         let of_cpus =
             of_cpus.into_iter().flat_map(move |(key, base)| (base..=base + cpus).map(move |port| (key, port)));
-        of_cpus.chain([("listen.admin", self.admin)])
+        of_cpus.chain([("listen.admin", self.admin)]).chain(self.http.map(|port| ("listen.http", port)))
     }
 
     /// Returns the port that is taken according to the log of a node that ended because of it.
@@ -117,9 +119,15 @@ impl PortPlan {
         let ports = |node: u16| {
             let resp = base + node * NODE_DISTANCE;
             let door = |number: u16| resp + number * LISTENER_DISTANCE;
-            (node + 1, NodePorts { resp, native: door(1), peer: door(2), admin: door(3) })
+            (node + 1, NodePorts { resp, native: door(1), peer: door(2), admin: door(3), http: None })
         };
-        Ok(Self { nodes: (0..nodes).map(ports).collect(), cpus })
+        Ok(Self { nodes: (0..nodes).map(ports).collect(), cpus, origins: Vec::new() })
+    }
+
+    /// Adds an HTTP listener above each admin port, unless `origins` is empty.
+    pub(super) fn with_http(mut self, origins: &[String]) -> Self {
+        self.nodes.iter_mut().for_each(|(_, ports)| ports.http = (!origins.is_empty()).then_some(ports.admin + 1));
+        Self { origins: origins.to_vec(), ..self }
     }
 
     /// Returns the nodes with their ports.
@@ -175,6 +183,10 @@ impl PortPlan {
             peer = local(own.peer),
             admin = local(own.admin),
         );
+        if let Some(port) = own.http {
+            let origins = toml::Value::from(self.origins.clone());
+            text.push_str(&format!("http = \"{}\"\n\n[http]\norigins = {origins}\n", local(port)));
+        }
         if options.has_debug_commands || options.password.is_some() {
             text.push_str(&format!("\n[security]\ndebug_commands = {}\n", options.has_debug_commands));
         }
@@ -217,7 +229,7 @@ mod tests {
     #[test]
     fn ports_lie_as_in_the_manual() {
         let plan = PortPlan::at(7400, 3, 1).expect("the default");
-        let last = NodePorts { resp: 7440, native: 7540, peer: 7640, admin: 7740 };
+        let last = NodePorts { resp: 7440, native: 7540, peer: 7640, admin: 7740, http: None };
         assert_eq!(plan.nodes()[2], (3, last));
     }
 
@@ -257,7 +269,7 @@ mod tests {
     fn a_taken_port_is_found_before_and_after() {
         let listener = TcpListener::bind(address(0)).expect("a free port");
         let port = listener.local_addr().expect("it is bound").port();
-        let ports = NodePorts { resp: port, native: 1, peer: 2, admin: 3 };
+        let ports = NodePorts { resp: port, native: 1, peer: 2, admin: 3, http: None };
         let plan = PortPlan { nodes: vec![(2, ports)], cpus: 0 };
         let taken = Some(Taken { port, key: "listen.resp", node: 2 });
         assert_eq!(plan.find_taken(), taken);

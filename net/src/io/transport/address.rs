@@ -52,6 +52,11 @@ impl fmt::Display for PeerAddr {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ListenerId(pub u32);
 
+impl ListenerId {
+    /// Stands for the listener of a connection that the process has made itself.
+    pub(crate) const ADOPTED: Self = Self(u32::MAX);
+}
+
 /// Options of a listening socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ListenOptions {

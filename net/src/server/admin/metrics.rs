@@ -20,7 +20,7 @@ use crate::program::{COMMIT, VERSION};
 use crate::server::context::census::{Census, Leadership, replica_lags};
 use crate::server::context::exchange::{CoreLog, CoreRole, CoreView};
 use crate::server::context::facts::Facts;
-use crate::server::context::{Counters, Shared};
+use crate::server::context::{Counters, HttpCounters, Shared};
 use crate::server::cpu::commands::add_metrics;
 use crate::server::metrics::{Page, Scrape, labelled, whole};
 
@@ -35,6 +35,9 @@ pub(super) fn encode(facts: &Facts, shared: &Shared, census: &[Option<Census>]) 
     let mut page = Page::default();
     page.node(facts, shared);
     page.security(shared);
+    if facts.settings.http().is_some() {
+        page.http(&shared.http);
+    }
     page.cpus(shared);
     page.core(shared);
     let scrape = Scrape { facts, shared, census };
@@ -83,6 +86,23 @@ impl Page {
             let help = "When this node's certificate or its CA expires, in seconds since the Unix epoch";
             self.one("tls_certificate_expiry_timestamp_seconds", help, credentials.expires_at as f64);
         }
+    }
+
+    fn http(&mut self, counters: &HttpCounters) {
+        let count = |counter: &AtomicU64| whole(counter.load(Ordering::Relaxed));
+        let readers = whole(counters.readers.load(Ordering::Relaxed) as u64);
+        self.one("http_readers", "Open streams of the HTTP listener", readers);
+        self.counter("http_events", "Events sent, summed over HTTP readers", [(Vec::new(), count(&counters.events))]);
+        let help = "HTTP readers that were disconnected for being too slow";
+        self.counter("http_readers_dropped", help, [(Vec::new(), count(&counters.dropped))]);
+        self.counter(
+            "http_refusals",
+            "Requests that the HTTP listener refused",
+            [(Vec::new(), count(&counters.refused))],
+        );
+        let reads = [("shared", &counters.shared_reads), ("catch_up", &counters.catch_up_reads)];
+        let reads = reads.map(|(kind, counter)| (labelled("kind", kind), count(counter)));
+        self.counter("http_feed_reads", "FEED.READ commands run for HTTP readers", reads);
     }
 
     fn cpus(&mut self, shared: &Shared) {

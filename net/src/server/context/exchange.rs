@@ -14,6 +14,7 @@
 pub(crate) mod survey;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, mpsc};
 
@@ -182,6 +183,8 @@ pub(crate) struct Mail {
     pub(crate) census: Vec<oneshot::Sender<Census>>,
     /// Requests of in-process handles. Each blocks a thread, which bounds their number.
     pub(crate) calls: Vec<Call>,
+    /// RESP connections of the node's own threads, which need no login.
+    pub(crate) clients: Vec<UnixStream>,
 }
 
 /// A request of an in-process handle.
@@ -432,6 +435,13 @@ impl Exchange {
         });
         self.wake_cpus();
         answer
+    }
+
+    /// Has the first CPU serve `socket` as an authenticated RESP client.
+    pub(crate) fn post_client(&self, socket: UnixStream) {
+        let mailbox = self.mailbox(CpuId(0));
+        mailbox.post(|mail| mail.clients.push(socket));
+        mailbox.ring();
     }
 
     /// Leaves a request for a CPU. Returns `false` if the node has stopped.

@@ -61,6 +61,7 @@ impl Cpu {
         for (token, outcome) in &mail.outcomes {
             shard.complete(front, *token, &Response::of_node(&consistent_core::answer_of(outcome)));
         }
+        self.own_clients.extend(mail.clients);
         mail.calls.into_iter().for_each(|call| native::handle_call(shard, front, call));
         for requester in mail.census {
             let mut census = census::take(self.front.view(&self.shard));

@@ -45,7 +45,8 @@ impl Kv {
         let mut begun = from.key.as_ref().map(|(key, field)| (&key[..], *field)).filter(|(key, _)| *key >= prefix);
         while slot <= self.slots.last && sorted < SORTED_MAX {
             let (key, field) = begun.take().unwrap_or((prefix, Some(0)));
-            let first = field.filter(|_| slot_of(key) == slot).and_then(|field| Some((self.item_in(slot, key)?, field)));
+            let first =
+                field.filter(|_| slot_of(key) == slot).and_then(|field| Some((self.item_in(slot, key)?, field)));
             let rest = self.table(slot).sorted_after(Some(key)).map(|item| (item, 0));
             for (item, field) in first.into_iter().chain(rest).take_while(|(item, _)| item.key().starts_with(prefix)) {
                 if let Err(field) = visit_item(item, field, &mut visit) {

@@ -34,6 +34,9 @@ pub(super) struct Event {
     pub(super) text: usize,
     /// Whether it was a goal.
     pub(super) is_goal: bool,
+    pub(super) minute: u32,
+    /// The score after it.
+    pub(super) goals: [u32; 2],
 }
 
 /// A line of a recording.
@@ -64,11 +67,13 @@ impl Match {
         format!("{one} {goals} : {others} {other}")
     }
 
-    fn play(&mut self, minute: u32, scorer: Option<usize>) {
+    /// `of` is its index in the recording.
+    fn play(&mut self, of: usize, minute: u32, scorer: Option<usize>) -> Event {
         if let Some(side) = scorer {
             self.goals[side] += 1;
         }
         self.texts.push(format!("{} {minute}' {}:{}", self.texts.len(), self.goals[0], self.goals[1]));
+        Event { of, text: self.texts.len() - 1, is_goal: scorer.is_some(), minute, goals: self.goals }
     }
 }
 
@@ -136,8 +141,7 @@ impl Recording {
             let scorer = row.goal.map(|goal| if goal == Goal::Own { side } else { 1 - side });
             #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "whole minutes of a match")]
             let minute = ((row.at.1.max(0.0) / 60.0) as u32).saturating_add(row.at.0 * 45 + 1);
-            played.play(minute, scorer);
-            events.push(Event { of, text: played.texts.len() - 1, is_goal: scorer.is_some() });
+            events.push(played.play(of, minute, scorer));
         }
         Self { matches, events }
     }
@@ -154,8 +158,7 @@ impl Recording {
             for (of, played) in matches.iter_mut().enumerate() {
                 // Some three goals a match.
                 let scorer = usize::try_from(random.below(360)).ok().filter(|side| *side < 2);
-                played.play(tenth / 6 + 1, scorer);
-                events.push(Event { of, text: played.texts.len() - 1, is_goal: scorer.is_some() });
+                events.push(played.play(of, tenth / 6 + 1, scorer));
             }
         }
         Self { matches, events }

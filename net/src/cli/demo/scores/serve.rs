@@ -1,0 +1,97 @@
+//! `quorate demo scores --serve`: plays the matches to a scoreboard page, which reads the nodes' feed.
+
+use std::net::{Ipv4Addr, TcpListener};
+use std::sync::atomic::Ordering;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::anyhow;
+use axum::Router;
+use axum::response::Html;
+use axum::routing::get;
+use hyper::server::conn::http1;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+
+use super::recording::{Match, Recording};
+use crate::cli::demo::desk::Desk;
+use crate::cli::demo::on_started;
+use crate::cli::local_cluster::{LocalCluster, LocalNode, LocalOptions};
+use crate::cli::resp_client::Reply;
+use crate::cli::terminal::{Paint, Stream, Tone, write_output};
+use crate::cli::{Exit, Failure, dev};
+use crate::server::web::{self, Acceptor, Service};
+
+const PAGE: &str = include_str!("board.html");
+const USUAL_PORT: u16 = 8000;
+/// Beyond this, only goals and final whistles are written, until the matches are on time again.
+const LAG_MAX: Duration = Duration::from_millis(500);
+const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Plays the recording within `duration`, and serves the page until it is interrupted.
+pub(super) fn run(recording: &Recording, options: &LocalOptions, duration: Duration) -> Result<Exit, Failure> {
+    let failed = |error| Failure::new(Exit::Failed, anyhow!("cannot serve the page: {error}"));
+    let listener = listen().map_err(failed)?;
+    let port = listener.local_addr().map_err(failed)?.port();
+    let origins = ["127.0.0.1", "localhost"].map(|host| format!("http://{host}:{port}"));
+    on_started(LocalCluster::start_with_http(options, &origins), |cluster| {
+        let feeds: Vec<String> = cluster.nodes().iter().filter_map(LocalNode::feed_url).collect();
+        let page = PAGE.replace("{feeds}", &feeds.join(" "));
+        let _page = Service::start("page", listener, |acceptor| serve(acceptor, page)).map_err(failed)?;
+        let (nodes, url) = (dev::node_lines(cluster), Paint::of(Stream::Output).text(Tone::Good, &origins[0]));
+        write_output(&format!("Quorate demo: scores\n\n{nodes}\nOpen {url} to watch. Press Ctrl-C to stop.\n"))?;
+        if cluster.nodes().len() >= 3 {
+            write_output(&format!("To see the page fail over: kill -9 {}\n", cluster.nodes()[0].pid()))?;
+        }
+        let played = play(recording, Desk::of(cluster), duration);
+        if options.is_interrupted.load(Ordering::Relaxed) {
+            return Ok(Exit::Done);
+        }
+        played?;
+        let scores: String = recording.matches.iter().map(|played| format!("  {}\n", played.score())).collect();
+        write_output(&format!("\n{scores}\nFull time. The page stays up until you press Ctrl-C.\n"))?;
+        while !options.is_interrupted.load(Ordering::Relaxed) {
+            thread::sleep(LOOK_INTERVAL);
+        }
+        Ok(Exit::Done)
+    })
+}
+
+fn listen() -> std::io::Result<TcpListener> {
+    web::listen((Ipv4Addr::LOCALHOST, USUAL_PORT).into()).or_else(|_| web::listen((Ipv4Addr::LOCALHOST, 0).into()))
+}
+
+async fn serve(acceptor: Acceptor, page: String) {
+    let router = Router::new().route("/", get(Html(page)));
+    loop {
+        let (stream, service) = (TokioIo::new(acceptor.accept().await), TowerToHyperService::new(router.clone()));
+        let mut http = http1::Builder::new();
+        tokio::task::spawn_local(http.timer(TokioTimer::new()).keep_alive(false).serve_connection(stream, service));
+    }
+}
+
+/// Writes totals and not increments, so that a retry is harmless.
+fn play(recording: &Recording, mut desk: Desk, duration: Duration) -> Result<(), Failure> {
+    let mut set = |played: &Match, fields: &[&str]| match desk.ask(&[&["HSET", &played.key], fields].concat())? {
+        Reply::Int(_) => Ok(()),
+        reply => Err(Failure::new(Exit::Failed, anyhow!("unexpected reply to HSET: {reply:?}"))),
+    };
+    for played in &recording.matches {
+        set(played, &["home", &played.sides[0], "away", &played.sides[1]])?;
+    }
+    let began = Instant::now();
+    for (number, event) in recording.events.iter().enumerate() {
+        let due = duration.mul_f64(number as f64 / recording.events.len() as f64);
+        thread::sleep(due.saturating_sub(began.elapsed()));
+        let (played, count) = (&recording.matches[event.of], event.text + 1);
+        let is_last = count == played.texts.len();
+        if began.elapsed() > due + LAG_MAX && !event.is_goal && !is_last {
+            continue;
+        }
+        let minute = if is_last { "FT".to_owned() } else { event.minute.to_string() };
+        let ([home, away], count) = (event.goals.map(|goals| goals.to_string()), count.to_string());
+        let fields = ["minute", &minute, "events", &count, "home_goals", &home, "away_goals", &away];
+        set(played, if event.is_goal { &fields } else { &fields[..4] })?;
+    }
+    Ok(())
+}

@@ -1,0 +1,202 @@
+//! Reads the feed once for all readers, and lends a few connections to those that are catching up.
+//!
+//! The shared read runs only while there are readers, and asks for the longest prefix that theirs have in common. A reader
+//! outside that prefix restarts it from the same cursor, so every page after a subscription is complete for it.
+
+use std::cell::{Cell, Ref, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::sync::futures::Notified;
+use tokio::sync::{Notify, Semaphore, SemaphorePermit};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::history::History;
+use super::upstream::{Connection, Page, Read, ReadError};
+use crate::server::context::Shared;
+
+/// How long reads may fail before readers are sent away, so that they try another node. Failovers take less.
+pub(super) const OUTAGE_MAX: Duration = Duration::from_secs(15);
+pub(super) const RETRY_AFTER: Duration = Duration::from_millis(50);
+/// Readers are woken at least this often, to check their rights and send keep-alives.
+const TICK: Duration = Duration::from_secs(1);
+const BLOCK_MS: u32 = 1000;
+const SHARED_COUNT: u32 = 512;
+const CATCH_UP_COUNT: u32 = 128;
+const CATCH_UP_READS_MAX: usize = 4;
+/// For the pages that catching-up readers have yet to take.
+const CATCH_UP_BYTES_MAX: usize = 32 << 20;
+
+pub(super) struct Hub {
+    pub(super) shared: Arc<Shared>,
+    request_timeout: Duration,
+    history: RefCell<History>,
+    /// The readers' prefixes, with their counts.
+    prefixes: RefCell<BTreeMap<Rc<[u8]>, usize>>,
+    /// Tells the shared read that `prefixes` has changed.
+    prefixes_changed: Notify,
+    woken: Notify,
+    failing_since: Cell<Option<Instant>>,
+    catch_up_reads: Semaphore,
+    catch_up_bytes: Semaphore,
+    idle_connections: RefCell<Vec<Connection>>,
+}
+
+/// Keeps the shared read running for a prefix.
+pub(super) struct Subscription<'a> {
+    hub: &'a Hub,
+    pub(super) prefix: Rc<[u8]>,
+    /// The history is complete for the prefix from this index on.
+    pub(super) since: u64,
+}
+
+impl Hub {
+    pub(super) fn new(shared: Arc<Shared>, request_timeout: Duration) -> Self {
+        Self {
+            shared,
+            request_timeout,
+            history: RefCell::default(),
+            prefixes: RefCell::default(),
+            prefixes_changed: Notify::new(),
+            woken: Notify::new(),
+            failing_since: Cell::new(None),
+            catch_up_reads: Semaphore::new(CATCH_UP_READS_MAX),
+            catch_up_bytes: Semaphore::new(CATCH_UP_BYTES_MAX),
+            idle_connections: RefCell::default(),
+        }
+    }
+
+    pub(super) async fn run(&self) {
+        loop {
+            self.until(|| self.reader_count() > 0).await;
+            tokio::select! {
+                biased;
+                () = self.until(|| self.reader_count() == 0) => {}
+                () = self.follow() => {}
+                () = self.tick() => {}
+            }
+            self.history.borrow_mut().clear();
+            self.idle_connections.borrow_mut().clear();
+            self.failing_since.set(None);
+        }
+    }
+
+    pub(super) fn subscribe(&self, prefix: Rc<[u8]>) -> Subscription<'_> {
+        *self.prefixes.borrow_mut().entry(Rc::clone(&prefix)).or_default() += 1;
+        self.shared.http.readers.fetch_add(1, Ordering::Relaxed);
+        self.prefixes_changed.notify_waiters();
+        Subscription { hub: self, prefix, since: self.history().end() }
+    }
+
+    /// Reads one page for a single reader. Readers take turns.
+    pub(super) async fn catch_up(&self, cursor: &str, prefix: &[u8]) -> Result<Page, ReadError> {
+        let _turn = self.catch_up_reads.acquire().await;
+        let mut connection = self.idle_connections.borrow_mut().pop();
+        self.shared.http.catch_up_reads.fetch_add(1, Ordering::Relaxed);
+        let page = self.read(&mut connection, Read { cursor, prefix, count: CATCH_UP_COUNT, block_ms: None }).await;
+        self.idle_connections.borrow_mut().extend(connection);
+        page
+    }
+
+    /// Accounts for memory that a catching-up reader holds; `None` if all such readers together hold too much.
+    pub(super) fn try_reserve(&self, bytes: usize) -> Option<SemaphorePermit<'_>> {
+        self.catch_up_bytes.try_acquire_many(u32::try_from(bytes).ok()?).ok()
+    }
+
+    /// Completes at the next page or tick.
+    pub(super) fn woken(&self) -> Notified<'_> {
+        self.woken.notified()
+    }
+
+    pub(super) fn history(&self) -> Ref<'_, History> {
+        self.history.borrow()
+    }
+
+    pub(super) fn reader_count(&self) -> usize {
+        self.shared.http.readers.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn is_down(&self) -> bool {
+        self.failing_since.get().is_some_and(|since| since.elapsed() >= OUTAGE_MAX)
+    }
+
+    async fn follow(&self) {
+        let (mut connection, mut has_warned) = (None, false);
+        loop {
+            let prefix = self.common_prefix();
+            let cursor = self.history().last_mark().map(|mark| mark.id.clone());
+            let block_ms = cursor.as_ref().map(|_| BLOCK_MS);
+            let read =
+                Read { cursor: cursor.as_deref().unwrap_or("$"), prefix: &prefix, count: SHARED_COUNT, block_ms };
+            self.shared.http.shared_reads.fetch_add(1, Ordering::Relaxed);
+            let began = Instant::now();
+            let page = tokio::select! {
+                // First, so that no page is appended that is too narrow for a new reader.
+                biased;
+                () = self.until(|| !self.common_prefix().starts_with(&prefix)) => continue,
+                page = self.read(&mut connection, read) => page,
+            };
+            match page {
+                Ok(Page { events, next, .. }) => {
+                    self.history.borrow_mut().append(events, next);
+                    self.woken.notify_waiters();
+                    self.failing_since.set(None);
+                    has_warned = false;
+                    // The readers go first: in a burst they would otherwise fall out of the history.
+                    tokio::task::yield_now().await;
+                }
+                Err(error) => {
+                    self.failing_since.set(self.failing_since.get().or(Some(began)));
+                    if self.is_down() && !std::mem::replace(&mut has_warned, true) {
+                        tracing::warn!(%error, "the feed cannot be read, so HTTP readers are disconnected");
+                    }
+                    sleep(RETRY_AFTER).await;
+                }
+            }
+        }
+    }
+
+    /// Leaves `None` in `slot` if the read fails or is cancelled.
+    async fn read(&self, slot: &mut Option<Connection>, read: Read<'_>) -> Result<Page, ReadError> {
+        let mut connection = slot.take().map_or_else(|| Connection::open(&self.shared), Ok)?;
+        let patience = 2 * self.request_timeout + Duration::from_millis(BLOCK_MS.into()) + TICK;
+        let page = timeout(patience, connection.read(read)).await.map_err(|_| ReadError::TimedOut)??;
+        *slot = Some(connection);
+        Ok(page)
+    }
+
+    async fn tick(&self) {
+        loop {
+            sleep(TICK).await;
+            self.woken.notify_waiters();
+        }
+    }
+
+    async fn until(&self, condition: impl Fn() -> bool) {
+        while !condition() {
+            self.prefixes_changed.notified().await;
+        }
+    }
+
+    /// In sorted order, the first and the last prefix differ earliest.
+    fn common_prefix(&self) -> Vec<u8> {
+        let prefixes = self.prefixes.borrow();
+        let Some((first, last)) = prefixes.keys().next().zip(prefixes.keys().next_back()) else { return Vec::new() };
+        first.iter().zip(last.iter()).take_while(|(one, other)| one == other).map(|(byte, _)| *byte).collect()
+    }
+}
+
+impl Drop for Subscription<'_> {
+    fn drop(&mut self) {
+        let mut prefixes = self.hub.prefixes.borrow_mut();
+        match prefixes.get_mut(&self.prefix) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => _ = prefixes.remove(&self.prefix),
+        }
+        self.hub.shared.http.readers.fetch_sub(1, Ordering::Relaxed);
+        self.hub.prefixes_changed.notify_waiters();
+    }
+}
