@@ -29,3 +29,4 @@ pub(crate) mod versions;
 pub use idempotency::{application, request, source};
 pub use keys::{kv, scrub, stats, stored, strings};
 pub use leases::{lease, renewals, staged};
+pub use registry::listing;

@@ -5,13 +5,16 @@
 //! occurred since the state was entered. The latest transitions are kept as history.
 //!
 //! # Invariants
-//! - I1. The current state is in the table.
-//! - I2. There is one count per rule.
+//! - I1. The current state is in the machine's own table. A [shared] one is checked when it differs from the last one used.
+//! - I2. There is one count per rule. A machine with a shared table omits trailing zeros.
 //!
 //! # Bounds
-//! `RULES_MAX` rules, and `STEPS_MAX` transitions of history.
+//! `RULES_MAX` rules, and `STEPS_MAX` transitions of history, or `SHARED_STEPS_MAX` with a shared table.
 
+mod inspect;
 mod module;
+pub mod shared;
+mod toml;
 
 use std::borrow::Cow;
 
@@ -24,11 +27,14 @@ use crate::base::ids::{EntryId, Epoch, LogIndex, Slot};
 use crate::base::time::LogTime;
 
 pub(super) use module::{Automata, describe};
+use shared::{Definition, Definitions};
 
 /// Most rules of one machine.
 pub const RULES_MAX: usize = 256;
 /// The number of transitions kept in a machine's history.
 pub const STEPS_MAX: usize = 64;
+/// The same for a machine with a shared definition, of which there may be millions.
+const SHARED_STEPS_MAX: usize = 8;
 /// Longest name of a state or event, and longest action, in bytes: each step keeps four of them.
 pub const TEXT_BYTES_MAX: usize = 256;
 /// The most bytes by which a step makes a machine longer.
@@ -146,8 +152,13 @@ impl<'a> Chart<'a> {
         list.next().is_none().then_some(chart)
     }
 
-    fn rules(&self) -> impl Iterator<Item = Rule<'a>> {
+    fn rules(&self) -> impl Iterator<Item = Rule<'a>> + use<'a> {
         items(self.rules).filter_map(Rule::read)
+    }
+
+    /// Iterates over the states of a valid table, with repetitions.
+    fn states(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        self.rules().map(|rule| rule.to).chain([self.initial])
     }
 
     /// Whether the table speaks of a state.
@@ -228,8 +239,9 @@ impl<'a> Occurrence<'a> {
 
     /// Returns the event of a command that applies one.
     fn of(apply: &Command<'a>) -> Option<Self> {
-        let stated = Self::read(apply.value)?;
-        Some(if apply.flags == APPLY_STAMPED { Self { at_ns: apply.time, ..stated } } else { stated })
+        let stated = Self::read(if apply.is_extension() { shared::using(apply)?.1 } else { apply.value })?;
+        let is_stamped = apply.flags == APPLY_STAMPED || (apply.is_extension() && apply.time != 0);
+        Some(if is_stamped { Self { at_ns: apply.time, ..stated } } else { stated })
     }
 
     /// Returns what it adds to the change event of a transition.
@@ -244,7 +256,7 @@ impl<'a> Occurrence<'a> {
 /// A machine of a user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Automaton {
-    chart: Box<[u8]>,
+    source: Source,
     state: Box<[u8]>,
     /// How often each rule could have been taken since the state was entered.
     counts: Vec<u32>,
@@ -252,11 +264,34 @@ pub(super) struct Automaton {
     steps: Vec<Box<[u8]>>,
 }
 
+/// Where a machine has its rules.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Source {
+    /// An encoded [`Chart`].
+    Own(Box<[u8]>),
+    /// The name of a definition, and its digest at the last event.
+    Shared { name: Box<[u8]>, digest: u64 },
+}
+
+impl Source {
+    /// Starts the encoding of a shared source. In a table it would be an empty initial state.
+    const SHARED: [u8; 4] = [0; 4];
+
+    fn steps_max(&self) -> usize {
+        if matches!(self, Self::Own(_)) { STEPS_MAX } else { SHARED_STEPS_MAX }
+    }
+}
+
 impl Record for Automaton {
     const KIND: u8 = 4;
 
     fn encode(&self, out: &mut Vec<u8>) {
-        push_item(out, &self.chart);
+        match &self.source {
+            Source::Own(chart) => push_item(out, chart),
+            Source::Shared { name, digest } => {
+                push_item(out, &[&Source::SHARED[..], &digest.to_le_bytes(), name].concat())
+            }
+        }
         push_item(out, &self.state);
         let counts: Vec<u8> = self.counts.iter().flat_map(|count| count.to_le_bytes()).collect();
         push_item(out, &counts);
@@ -268,10 +303,14 @@ impl Record for Automaton {
         let (chart, state, counts) = (list.next()?, list.next()?, list.next()?);
         let counts: Vec<u32> =
             counts.chunks_exact(4).map(|count| u32::from_le_bytes([count[0], count[1], count[2], count[3]])).collect();
-        let known = Chart::read(chart)?;
-        let is_whole = known.has(state) && counts.len() == known.rules().count();
-        let steps = list.map(Box::from).collect();
-        is_whole.then(|| Self { chart: chart.into(), state: state.into(), counts, steps })
+        let source = if let Some(shared) = chart.strip_prefix(&Source::SHARED) {
+            let ([digest], name) = numbers(shared)?;
+            Source::Shared { name: name.into(), digest }
+        } else {
+            Chart::read(chart).filter(|known| known.has(state) && counts.len() == known.rules().count())?;
+            Source::Own(chart.into())
+        };
+        Some(Self { source, state: state.into(), counts, steps: list.map(Box::from).collect() })
     }
 
     fn due(&self) -> Option<LogTime> {
@@ -295,7 +334,12 @@ impl Moved {
 }
 
 /// Applies a command. Returns the transition, if there was one.
-fn apply(machines: &mut Table<Automaton>, at: At, command: &Command<'_>, answer: &mut AnswerSink<'_>) -> Option<Moved> {
+fn apply(
+    (machines, definitions): (&mut Table<Automaton>, &Definitions),
+    at: At,
+    command: &Command<'_>,
+    answer: &mut AnswerSink<'_>,
+) -> Option<Moved> {
     if command.flags.0 == MachineVerb::Delete as u8 {
         answer.int(i64::from(machines.change(at.slot, command.key, Option::take).is_some()));
         return None;
@@ -312,32 +356,68 @@ fn apply(machines: &mut Table<Automaton>, at: At, command: &Command<'_>, answer:
         answer.error("ERR this is no event");
         return None;
     };
-    machines.change(at.slot, command.key, |machine| match machine {
-        None => {
-            answer.error_with(|| format!("ERR there is no machine {}; SM.DEFINE makes one", shown(command.key)));
+    machines.change(at.slot, command.key, |machine| match prepare(machine, (definitions, at.slot), command) {
+        Ok(definition) => machine.as_mut()?.take(definition, at, &occurrence, answer),
+        Err(refusal) => {
+            answer.error(&refusal);
             None
         }
-        Some(machine) => machine.take(at, &occurrence, answer),
     })
+}
+
+/// Returns the shared definition for an event, if any, after creating the machine or moving it to that definition.
+fn prepare<'d>(
+    machine: &mut Option<Automaton>,
+    (definitions, slot): (&'d Definitions, Slot),
+    command: &Command<'_>,
+) -> Result<Option<&'d Definition>, String> {
+    let key = || shown(command.key);
+    let name = match (machine.as_ref().map(|machine| &machine.source), shared::using(command)) {
+        (None, None) => return Err(format!("ERR there is no machine {}; SM.DEFINE makes one", key())),
+        (Some(Source::Own(_)), None) => return Ok(None),
+        (Some(Source::Own(_)), Some(_)) => {
+            return Err(format!("CONFLICT machine {} has its own definition; omit USING, or delete it first", key()));
+        }
+        (None | Some(Source::Shared { .. }), Some((name, _))) => name,
+        (Some(Source::Shared { name, .. }), None) => name,
+    };
+    let Some(definition) = definitions.get(slot, name) else {
+        return Err(format!("ERR there is no shared definition {}; create it with SM SHARE", shown(name)));
+    };
+    let (chart, source) = (definition.chart(), Source::Shared { name: name.into(), digest: definition.digest() });
+    match machine {
+        Some(known) if known.source == source => {}
+        Some(known) if chart.has(&known.state) => (known.source, known.counts) = (source, Vec::new()),
+        Some(known) => {
+            let (key, state) = (key(), shown(&known.state));
+            return Err(format!(
+                "CONFLICT machine {key} is in state {state}, which the shared definition lacks; use one that has it, or \
+                 delete the machine"
+            ));
+        }
+        None => {
+            *machine = Some(Automaton { source, state: chart.initial.into(), counts: Vec::new(), steps: Vec::new() })
+        }
+    }
+    Ok(Some(definition))
 }
 
 fn define(machines: &mut Table<Automaton>, at: At, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
     let Some(chart) = Chart::read(command.value) else { return answer.error("ERR this is no table of a machine") };
-    let counts = vec![0; chart.rules().count()];
+    let (source, counts) = (Source::Own(command.value.into()), vec![0; chart.rules().count()]);
     machines.change(at.slot, command.key, |machine| match machine {
         Some(known) if !chart.has(&known.state) => answer.error_with(|| {
             let state = shown(&known.state);
             format!("CONFLICT the machine is in state {state}, which the new table does not have; nothing was changed")
         }),
         Some(known) => {
-            if *known.chart != *command.value {
-                (known.chart, known.counts) = (command.value.into(), counts);
+            if known.source != source {
+                (known.source, known.counts) = (source, counts);
             }
             answer.ok();
         }
         None => {
-            let (chart, state) = (command.value.into(), chart.initial.into());
-            *machine = Some(Automaton { chart, state, counts, steps: Vec::new() });
+            *machine = Some(Automaton { source, state: chart.initial.into(), counts, steps: Vec::new() });
             answer.ok();
         }
     });
@@ -345,11 +425,22 @@ fn define(machines: &mut Table<Automaton>, at: At, command: &Command<'_>, answer
 
 impl Automaton {
     /// Takes the step that an event asks for, if the table has one.
-    fn take(&mut self, at: At, occurrence: &Occurrence<'_>, answer: &mut AnswerSink<'_>) -> Option<Moved> {
-        let chart = Chart::read(&self.chart).expect("I1: read before it was kept");
+    fn take(
+        &mut self,
+        shared: Option<&Definition>,
+        at: At,
+        occurrence: &Occurrence<'_>,
+        answer: &mut AnswerSink<'_>,
+    ) -> Option<Moved> {
+        let chart = match &self.source {
+            Source::Own(chart) => Chart::read(chart).expect("I1: read before it was kept"),
+            Source::Shared { .. } => shared?.chart(),
+        };
         let mut taken = None;
-        for (rule, count) in chart.rules().zip(&mut self.counts) {
+        for (position, rule) in chart.rules().enumerate() {
             if rule.from == &*self.state && rule.event == occurrence.event && rule.takes(occurrence.value) {
+                self.counts.resize(self.counts.len().max(position + 1), 0);
+                let count = &mut self.counts[position];
                 *count += 1;
                 taken = taken.or((*count >= rule.count).then_some(rule));
             }
@@ -368,12 +459,15 @@ impl Automaton {
         let moved = Moved::by(&rule);
         answer_state(rule.to, Some(rule.action), answer);
         let to = rule.to.into();
-        if self.steps.len() >= STEPS_MAX {
+        if self.steps.len() >= self.source.steps_max() {
             self.steps.remove(0);
         }
         self.steps.push(step.into());
         self.state = to;
-        self.counts.fill(0);
+        match self.source {
+            Source::Own(_) => self.counts.fill(0),
+            Source::Shared { .. } => self.counts = Vec::new(),
+        }
         Some(moved)
     }
 }

@@ -78,6 +78,13 @@ pub(super) struct Context<'a> {
     pub(super) news: &'a mut LazyBox<Vec<News>>,
     pub(super) notices: &'a mut Vec<Notice>,
     pub(super) effect: &'a mut Option<Arc<Effect>>,
+    /// The modules that the registry lists before this one.
+    pub(super) earlier: &'a [Box<dyn ModuleState>],
+}
+
+/// Returns the state of type `S`, which must be among `states`.
+pub(super) fn find_state<S: Any>(states: &[Box<dyn ModuleState>]) -> &S {
+    states.iter().find_map(|state| (&**state as &dyn Any).downcast_ref()).expect("every module is registered")
 }
 
 impl Context<'_> {

@@ -1,17 +1,19 @@
 //! The registry of command families, and the states of their [modules](super::module). See `docs/extending.md`.
 
 mod inspect;
+pub mod listing;
 
 use core::any::Any;
 use core::hash::{Hash, Hasher};
 
 use super::answer::AnswerSink;
+use super::automaton::shared::{self, Definitions};
 use super::command::{Command, Op};
 use super::descriptor::Descriptor;
 #[cfg(feature = "testing")]
 use super::extension::example;
 use super::extension::{conditional, decimal, quorum, routing, transaction};
-use super::module::{Append, Context, ModuleState};
+use super::module::{Append, Context, ModuleState, find_state};
 use super::table::{AnyTable, Changed, Divisible, Push, Totals};
 use super::{automaton, events, hosted, idempotency, keys, leases, pending, proposed, versions};
 use crate::base::feature::FeatureVersion;
@@ -37,7 +39,12 @@ const FAMILIES: &[Family] = &[
     Family::of_envelopes(routing::MODULE, V2, routing::describe, Target::Keys),
     Family::of_envelopes(events::MODULE, V2, events::describe, Target::module::<events::Streams>()),
     Family::of_envelopes(versions::MODULE, V2, versions::describe, Target::module::<versions::store::Store>()),
-    Family::of_ops(&[Op::Machine, Op::MachineInfo], automaton::describe, Target::module::<automaton::Automata>()),
+    Family::of_envelopes(shared::MODULE, FeatureVersion::V3, shared::describe, Target::module::<Definitions>()),
+    Family {
+        module: Some(shared::APPLY_MODULE),
+        ..Family::of_ops(&[Op::Machine, Op::MachineInfo], automaton::describe, Target::module::<automaton::Automata>())
+    },
+    Family::of_envelopes(listing::MODULE, FeatureVersion::V3, listing::describe, Target::Listing),
     #[cfg(feature = "testing")]
     Family::of_envelopes(example::MODULE, FeatureVersion::V3, example::describe, Target::Keys),
 ];
@@ -92,6 +99,8 @@ pub(super) enum Target {
     Leases,
     Requests,
     Hosted,
+    /// Reads of any module.
+    Listing,
     /// Several parts at once.
     Group,
 }
@@ -168,8 +177,7 @@ impl Modules {
 
     /// Returns the state of one module.
     pub(super) fn get<S: Any>(&self) -> &S {
-        let mut states = self.states.iter().map(|state| &**state as &dyn Any);
-        states.find_map(|state| state.downcast_ref()).expect("every module is registered")
+        find_state(&self.states)
     }
 
     /// Returns the state of the module that a command belongs to.
@@ -178,9 +186,10 @@ impl Modules {
         state_of(command).map(|index| &*self.states[index])
     }
 
-    pub(super) fn apply(&mut self, context: &mut Context<'_>, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    pub(super) fn apply(&mut self, context: Context<'_>, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
         let index = state_of(command).expect("only called for the commands of modules");
-        self.states[index].apply(context, command, answer);
+        let (earlier, states) = self.states.split_at_mut(index);
+        states[0].apply(&mut Context { earlier, ..context }, command, answer);
         self.totals = self.sum();
     }
 

@@ -37,7 +37,7 @@ use super::leases::renewals::Renewals;
 use super::leases::{Leases, staged};
 use super::module::{Context, Effect, Notice};
 use super::proposed::{self, ACCEPTED, Proposed};
-use super::registry::{Modules, Target, family_of};
+use super::registry::{Modules, Target, family_of, listing};
 use super::table::{AnyTable, Changed, Table};
 use crate::base::ids::{EntryId, Slot};
 use crate::base::slots::{SlotRange, slot_of};
@@ -377,11 +377,13 @@ impl State {
         }
         // `Kv` refuses a read in the log.
         match if command.op.is_write() { family_of(command).target } else { Target::Keys } {
-            Target::Keys => self.kv.apply_in(at.slot, self.key_clock.moment(at.time), command, answer),
+            Target::Keys | Target::Listing => {
+                self.kv.apply_in(at.slot, self.key_clock.moment(at.time), command, answer)
+            }
             Target::Module(_) => {
                 let Self { kv, leases, key_clock, news, notices, effect, modules, .. } = self;
-                let mut context = Context { at, kv, leases: &leases.table, clock: *key_clock, news, notices, effect };
-                modules.apply(&mut context, command, answer);
+                let (leases, clock) = (&leases.table, *key_clock);
+                modules.apply(Context { at, kv, leases, clock, news, notices, effect, earlier: &[] }, command, answer);
             }
             Target::Leases => {
                 self.news.extend(self.leases.apply(&mut self.kv, (at, fence), command, answer).map(News::Lease))
@@ -447,6 +449,7 @@ impl State {
         match if command.op.is_write() { Target::Keys } else { family_of(command).target } {
             Target::Keys | Target::Group => self.kv.read(self.key_clock.moment(time), command, answer),
             Target::Module(_) => self.modules.of(command).expect("its family has one").read(time, command, answer),
+            Target::Listing => listing::read(&self.modules, self.slots(), command, answer),
             Target::Leases => self.leases.read(time, command, answer),
             Target::Requests => request::read(&self.requests.answered, slot(), time, command.value, answer),
             Target::Hosted => self.hosted.ask(slot(), command.value, answer),

@@ -19,7 +19,7 @@
 mod parts;
 
 use core::hash::{Hash, Hasher};
-use core::ops::Bound;
+use core::ops::{Bound, RangeBounds};
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::DefaultHasher;
 
@@ -274,6 +274,11 @@ impl<R: Record> Table<R> {
     pub(super) fn iter(&self) -> impl Iterator<Item = (Slot, &[u8], &R)> {
         let numbers = self.slots.values().flat_map(|rows| rows.names.values());
         numbers.map(|number| self.row(*number).parts())
+    }
+
+    /// Iterates over the slots in a range that have records.
+    pub(super) fn slots(&self, range: impl RangeBounds<Slot>) -> impl DoubleEndedIterator<Item = Slot> {
+        self.slots.range(range).map(|(slot, _)| *slot)
     }
 
     /// Iterates over the records of a slot whose names are in a range.

@@ -1,5 +1,7 @@
 //! Stories of state machines that users define.
 
+mod shared;
+
 use quorate_engine::changes::{ChangeId, State, Wanted};
 use quorate_engine::config::Config;
 use quorate_engine::machine::automaton::{Chart, MachineVerb, Occurrence, Rule};

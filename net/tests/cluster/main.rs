@@ -42,6 +42,7 @@ mod lost_door;
 mod lost_follower;
 mod lost_memory;
 mod lost_quorum;
+mod machines;
 mod many_cpus;
 mod membership;
 mod meta;

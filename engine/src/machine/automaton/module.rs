@@ -1,6 +1,6 @@
 //! The descriptors of the state machine commands, and their module.
 
-use super::{Automaton, Chart, MachineVerb, Moved, Occurrence, STEP_BYTES_MAX};
+use super::{Automaton, Chart, MachineVerb, Moved, Occurrence, RULES_MAX, STEP_BYTES_MAX};
 use crate::base::feature::FeatureVersion;
 use crate::base::slots::slot_of;
 use crate::base::time::LogTime;
@@ -8,12 +8,15 @@ use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Flags};
 use crate::machine::descriptor::{Descriptor, Fencing, Keys, Right};
 use crate::machine::growth::record_bytes;
-use crate::machine::module::{Context, ModuleState, News};
+use crate::machine::module::{Context, ModuleState, News, find_state};
 use crate::machine::table::{Divisible, Table, Totals};
 
 pub(in crate::machine) type Automata = Table<Automaton>;
 
 pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
+    if command.is_extension() {
+        return (command.subcommand() == 0).then_some(&APPLY_USING);
+    }
     match (command.op.is_write(), command.flags.0) {
         (true, verb) => WRITES.get(usize::from(verb)),
         (false, 0) => Some(&const { Descriptor::read("sm.state", Keys::Name) }),
@@ -46,6 +49,13 @@ const APPLY: Descriptor = Descriptor {
     ..Descriptor::write("sm.apply", Keys::Name, |apply| record_bytes(apply) + STEP_BYTES_MAX)
 };
 
+const APPLY_USING: Descriptor = Descriptor {
+    since: FeatureVersion::V3,
+    is_valid: Some(|apply| Occurrence::of(apply).is_some() && apply.nested().next().is_none()),
+    growth: |apply| record_bytes(apply) + 2 * STEP_BYTES_MAX + 4 * RULES_MAX,
+    ..APPLY
+};
+
 impl ModuleState for Automata {
     fn table(&self) -> &dyn Divisible {
         self
@@ -60,7 +70,9 @@ impl ModuleState for Automata {
     }
 
     fn apply(&mut self, context: &mut Context<'_>, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
-        if let Some(Moved { message, effect }) = super::apply(self, context.at, command, answer) {
+        if let Some(Moved { message, effect }) =
+            super::apply((self, find_state(context.earlier)), context.at, command, answer)
+        {
             context.news.push(News::Moved { machine: command.key.to_vec(), step: message });
             context.record(effect);
         }

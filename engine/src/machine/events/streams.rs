@@ -3,6 +3,7 @@
 mod parts;
 
 use core::any::Any;
+use core::ops::Bound;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::command::{List, Logged, Query};
@@ -49,6 +50,20 @@ impl EventCounts {
     pub(crate) fn is_balanced(&self) -> bool {
         [self.applied, self.side, self.rejected].into_iter().try_fold(self.held, u64::checked_add)
             == Some(self.received)
+    }
+
+    /// Answers the row of a stream in a listing.
+    pub(in crate::machine) fn answer_summary(self, name: &[u8], answer: &mut AnswerSink<'_>) {
+        answer.map(6);
+        answer.word("name");
+        answer.bulk(name);
+        let Self { received, applied, side, rejected, held } = self;
+        for (name, count) in
+            [("in", received), ("applied", applied), ("side", side), ("rejected", rejected), ("held", held)]
+        {
+            answer.word(name);
+            answer.int(i64::try_from(count).unwrap_or(i64::MAX));
+        }
     }
 
     fn combine(self, other: Self, combine: fn(u64, u64) -> u64) -> Self {
@@ -152,6 +167,17 @@ impl Streams {
     /// Returns the counters of all streams together.
     pub(crate) fn counts(&self) -> EventCounts {
         self.sums.counts
+    }
+
+    /// Iterates over the names and counters of a slot's streams in order, from `start` on.
+    pub(in crate::machine) fn counts_from<'a>(
+        &'a self,
+        slot: Slot,
+        start: Bound<&[u8]>,
+    ) -> impl Iterator<Item = (&'a [u8], EventCounts)> + use<'a> {
+        let start = if start == Bound::Unbounded { Bound::Included(&[][..]) } else { start };
+        let rows = self.rows.range((start.map(|name| (slot, Key::new(name))), Bound::Unbounded));
+        rows.take_while(move |(name, _)| name.0 == slot).map(|(name, row)| (name.1.as_bytes(), row.summary.counts))
     }
 
     fn get(&self, stream: &[u8]) -> Option<&Stream> {

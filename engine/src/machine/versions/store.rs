@@ -14,6 +14,7 @@ use super::key::KeyState;
 use super::rule::Rule;
 use super::write::{Operation, Write};
 use crate::base::ids::Slot;
+use crate::base::slots::slot_of;
 use crate::base::time::LogTime;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
@@ -66,6 +67,33 @@ impl Store {
     /// Iterates over the keys that have several siblings.
     pub(crate) fn conflicted(&self) -> impl Iterator<Item = (Slot, &[u8])> {
         self.table.owned_by(CONFLICTED).filter_map(|(slot, name, _)| Some((slot, name.strip_prefix(&[KEY])?)))
+    }
+
+    /// Iterates over the keys of a slot that have a value, in order, from `start` on.
+    pub(in crate::machine) fn keys_from<'a>(
+        &'a self,
+        slot: Slot,
+        start: Bound<&[u8]>,
+    ) -> impl Iterator<Item = (&'a [u8], &'a KeyState)> + use<'a> {
+        let start = start.map(|key| name(KEY, key));
+        let records = self.table.range(slot, (start.as_ref().map(Vec::as_slice), Bound::Excluded(&[KEY + 1])));
+        records.filter_map(|(name, record)| {
+            let Record::Key(state) = record else { return None };
+            (!state.siblings().is_empty() || state.total().is_some()).then_some((name.get(1..)?, &**state))
+        })
+    }
+
+    /// Answers the row of a key in a listing.
+    pub(in crate::machine) fn answer_summary(&self, state: &KeyState, key: &[u8], answer: &mut AnswerSink<'_>) {
+        answer.map(4);
+        answer.word("name");
+        answer.bulk(key);
+        answer.word("siblings");
+        answer.count(state.siblings().len());
+        answer.word("conflicts");
+        answer.int(i64::try_from(state.conflicts()).unwrap_or(i64::MAX));
+        answer.word("policy");
+        answer.bulk(self.rule(slot_of(key), key).to_string().as_bytes());
     }
 
     /// Whether retiring the actors that precede `floor` would free anything in `slot`.

@@ -5,7 +5,9 @@ use core::time::Duration;
 use crate::base::ids::{GroupId, LogIndex, Slot};
 use crate::group::output::Token;
 use crate::group::{Level, Request};
+use crate::machine::automaton::shared;
 use crate::machine::command::Command;
+use crate::machine::listing;
 use crate::shard::versions::Versions;
 
 /// Beyond every entry: such a read sees all that its leader has appended.
@@ -61,7 +63,11 @@ impl<'a> Task<'a> {
     /// Whether it concerns every key of its group.
     #[must_use]
     pub fn is_group_wide(&self) -> bool {
-        self.command.op.is_keyless() || Versions::is_group_wide(&self.command)
+        let command = &self.command;
+        command.op.is_keyless()
+            || Versions::is_group_wide(command)
+            || shared::is_group_wide(command)
+            || listing::is_group_wide(command)
     }
 
     /// Returns it for another group than the one it was made for. Positions in the log of that one mean nothing here, so a read

@@ -48,6 +48,7 @@ pub use parts::{Part, Parts};
 pub(crate) use cursor::ScanCursor;
 pub(crate) use expiry::deadline_ms;
 pub(crate) use keys::{delete_if, delete_if_equal};
+pub(crate) use machines::{definition_name, with_chart};
 pub(crate) use number::token;
 pub(crate) use options::{Options, unsigned};
 pub(crate) use requests::contents_of;

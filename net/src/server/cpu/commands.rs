@@ -45,6 +45,7 @@ static FAMILIES: &[&dyn Family] = &[
     // One line per family.
     &backup::Backup,
     &data::automata::Automata,
+    &data::definitions::SharedDefinitions,
     #[cfg(test)]
     &data::example::Example,
     &data::feed::Feed,
@@ -74,6 +75,8 @@ static FAMILIES: &[&dyn Family] = &[
     &users::Users,
     &versions::VersionVectors,
     &voters::Voters,
+    // After the containers that it adds to.
+    &data::listing::Listings,
 ];
 
 /// Every command that a node serves.

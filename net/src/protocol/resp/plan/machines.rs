@@ -1,6 +1,6 @@
 //! Commands about state machines.
 
-use quorate_engine::machine::automaton::{Chart, MachineVerb, Occurrence, Rule, stamped};
+use quorate_engine::machine::automaton::{Chart, MachineVerb, Occurrence, Rule, TEXT_BYTES_MAX, shared, stamped};
 use quorate_engine::machine::command::{Command, Flags, Op};
 use quorate_engine::machine::request::session_of;
 use serde::Deserialize;
@@ -8,7 +8,7 @@ use serde::Deserialize;
 use super::error::RejectedWord;
 use super::number::{check_float, integer};
 use super::words::Word;
-use super::{CommandId, Parts, Plan, PlanError, Planner, Request};
+use super::{CommandId, Parts, Plan, PlanError, Planner, Request, commit};
 use crate::protocol::resp::render::Shape;
 
 /// A table as users write it.
@@ -47,8 +47,15 @@ pub(super) fn planner(id: CommandId) -> Option<Planner> {
 }
 
 fn define(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    let text = std::str::from_utf8(request.arg(2))
-        .map_err(|_| PlanError::Table { fault: "the definition is not UTF-8".to_owned() })?;
+    let mut value = Vec::new();
+    with_chart(request.arg(2), |chart| chart.encode(&mut value))?;
+    request.one(on_machine(request, MachineVerb::Define, &value), Shape::Reply, parts)
+}
+
+/// Parses and checks a definition in TOML, and passes it to `then`.
+pub(crate) fn with_chart<T>(text: &[u8], then: impl FnOnce(&Chart<'_>) -> T) -> Result<T, PlanError> {
+    let text =
+        std::str::from_utf8(text).map_err(|_| PlanError::Table { fault: "the definition is not UTF-8".to_owned() })?;
     let table: Table =
         toml::from_str(text).map_err(|error| PlanError::Table { fault: one_line(&error.to_string()) })?;
     let mut rules = Vec::new();
@@ -60,16 +67,20 @@ fn define(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     if let Some(fault) = chart.fault() {
         return Err(PlanError::Table { fault });
     }
-    let mut value = Vec::new();
-    chart.encode(&mut value);
-    request.one(on_machine(request, MachineVerb::Define, &value), Shape::Reply, parts)
+    Ok(then(&chart))
+}
+
+/// Checks the name of a shared definition.
+pub(crate) fn definition_name(name: &[u8]) -> Result<&[u8], PlanError> {
+    let fault = "the name of a shared definition has 1 to 256 bytes";
+    if (1..=TEXT_BYTES_MAX).contains(&name.len()) { Ok(name) } else { Err(PlanError::Terms { fault }) }
 }
 
 fn apply(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     let mut occurrence = Occurrence { event: request.arg(2), value: None, at_ns: 0 };
-    let (mut args, mut has_time) = (request.args.skip(3).iter(), false);
+    let (mut args, mut has_time, mut using) = (request.args.skip(3).iter(), false, None);
     while let Some(word) = args.next() {
-        let unknown = || PlanError::Word { word: RejectedWord::new(word), known: "VALUE, AT and ID" };
+        let unknown = || PlanError::Word { word: RejectedWord::new(word), known: "VALUE, AT, ID and USING" };
         let text = args.next().ok_or_else(unknown)?;
         match Word::new(word).as_bytes() {
             b"VALUE" => {
@@ -77,6 +88,7 @@ fn apply(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
                 occurrence.value = std::str::from_utf8(text).ok().and_then(|text| text.parse().ok());
             }
             b"AT" => (occurrence.at_ns, has_time) = (integer(text)?, true),
+            b"USING" => using = Some(definition_name(text)?),
             b"ID" if session_of(text).is_some() => parts.set_request(text),
             b"ID" => return Err(PlanError::RequestId),
             _ => return Err(unknown()),
@@ -88,7 +100,13 @@ fn apply(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     if command.validate().is_err() {
         return Err(PlanError::Terms { fault: "an event needs a name, and its VALUE is a finite number" });
     }
-    let stamped = stamped(command, request.context.wall_now_ns.cast_signed());
+    let received_ns = request.context.wall_now_ns.cast_signed();
+    if let Some(definition) = using {
+        let received_ns = (!has_time).then_some(received_ns);
+        parts.push_extension(&shared::apply_using(request.key(), &occurrence, definition, received_ns))?;
+        return Ok(commit(Shape::Reply));
+    }
+    let stamped = stamped(command, received_ns);
     request.one(if has_time || !parts.allows(&stamped) { command } else { stamped }, Shape::Reply, parts)
 }
 

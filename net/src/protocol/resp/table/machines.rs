@@ -16,6 +16,7 @@ pub(crate) static COMMANDS: &[CommandSpec] = &[
             Argument::double("number").token("VALUE").optional(),
             Argument::integer("nanoseconds").token("AT").optional(),
             Argument::string("id").token("ID").optional(),
+            Argument::string("definition").token("USING").optional(),
         ]),
     row(CommandId::SmDefine, "sm.define", 3, &[Flags::WRITE])
         .one_key(&[KeyFlags::RW, KeyFlags::UPDATE])

@@ -1,19 +1,51 @@
 //! The families of commands on replicated data.
 
 pub(super) mod automata;
+pub(super) mod definitions;
 #[cfg(test)]
 pub(super) mod example;
 pub(super) mod feed;
 pub(super) mod keys;
 pub(super) mod leases;
+pub(super) mod listing;
 pub(super) mod requests;
 pub(super) mod run;
 pub(super) mod waitlist;
 
-use super::Checked;
+use quorate_engine::Level;
+use quorate_engine::feature::FeatureVersion;
+use quorate_engine::machine::extension::Encoded;
+use quorate_engine::slots::SlotRange;
+
+use super::{Checked, Context, Served};
 use crate::protocol::resp::Args;
+use crate::protocol::resp::plan::{Parts, Plan, PlanError};
+use crate::protocol::resp::render::Shape;
 use crate::server::access::Denial;
 use crate::server::access::needs::{Check, Need, Right};
+use crate::server::cpu::connections::finish::Finish;
+
+fn plan_one(command: &Encoded, parts: &mut Parts) -> Result<Plan, PlanError> {
+    parts.push_extension(command)?;
+    Ok(Plan::Parts { level: Level::Commit, shape: Shape::Reply })
+}
+
+/// Executes a command of feature version 3 in every partition. `build` gets the slots of each.
+fn submit_to_partitions(
+    cx: &mut Context<'_>,
+    (finish, pattern): (Finish, &[u8]),
+    build: impl Fn(SlotRange) -> Encoded,
+) -> Served {
+    let env = cx.env();
+    if env.shared.feature_version() < FeatureVersion::V3 {
+        return Err(PlanError::below_version(FeatureVersion::V3, env.own.is_none()).into());
+    }
+    let map = env.facts.placement.slots();
+    let built: Vec<_> = env.facts.groups().map(|group| (group, build(map.slots_of(group)))).collect();
+    let commands = built.iter().map(|(group, built)| (*group, map.slots_of(*group).first, built.command()));
+    cx.submit(finish, pattern, &commands.collect::<Vec<_>>());
+    Ok(())
+}
 
 /// Checks a subscription to changes of the keys in `args`.
 fn check_watched(args: Args<'_>, check: Check<'_>) -> Result<Checked, Denial> {
