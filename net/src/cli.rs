@@ -89,7 +89,7 @@ enum Command {
     Ingest(ingest::Arguments),
     /// Publish committed changes to a Kafka topic, in order per key
     Export(export::Arguments),
-    /// Restore the cluster from its database
+    /// Restore the cluster from its database, or print the transitions in a database file
     #[command(subcommand)]
     Sink(sink::Command),
     /// Create a certificate authority and node certificates for TLS

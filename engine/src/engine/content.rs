@@ -1,6 +1,6 @@
 //! The host's access to group data: local reads, change feeds and exports to database sinks.
 
-use core::ops::ControlFlow;
+use core::ops::{ControlFlow, RangeInclusive};
 
 use crate::base::ids::{EntryId, Epoch, GroupId, LogIndex, Slot};
 use crate::base::slots::SlotRange;
@@ -187,6 +187,21 @@ impl Engine {
     /// Returns what the entries in the log of a group did to state machines and pending requests.
     pub(crate) fn journal(&self, group: GroupId) -> Option<&Journal> {
         self.log_position(group).map(|position| self.groups[position].journal())
+    }
+
+    /// Returns the last entry whose effects the replica of a group never knew.
+    pub(crate) fn effects_unknown_through(&self, group: GroupId) -> Option<LogIndex> {
+        self.log_position(group).map(|position| self.groups[position].effects_unknown_through())
+    }
+
+    /// See [`State::may_have_moved_in`]. True if the state here is not whole.
+    pub(crate) fn may_have_moved_in(
+        &self,
+        group: GroupId,
+        entries: &RangeInclusive<LogIndex>,
+        is_wanted: impl Fn(&[u8]) -> bool,
+    ) -> bool {
+        self.whole_state(group).is_none_or(|(state, _)| state.may_have_moved_in(entries, is_wanted))
     }
 
     /// Calls `visit` for the committed entries of a group from `from` on, in order, as they lie in the log here, until it has

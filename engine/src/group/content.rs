@@ -62,6 +62,11 @@ impl Group {
         self.replica.effects.journal()
     }
 
+    /// Returns the last entry whose effects this replica never knew, because it began with a snapshot.
+    pub(crate) fn effects_unknown_through(&self) -> LogIndex {
+        self.replica.effects.unknown()
+    }
+
     /// Whether a change feed that is complete from entry `known` on can resume from `after` without a gap.
     pub(crate) fn continues(&self, pool: &Pool, after: ChangeId, known: LogIndex) -> bool {
         let log = &self.replica.log;

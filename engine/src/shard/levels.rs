@@ -143,8 +143,11 @@ impl KeyRules {
                 "ERR DO cannot write a key in sync mode (sink.mode, sink.sync); write it when reading the event",
             );
         }
+        let is_audited =
+            || executed.descriptor().name == "sm.apply" && self.sink.iter().any(|(_, keys)| keys.has(executed.key));
         match self.mode_of(&task.command)? {
             None | Some(SinkMode::Behind) if task.level != Level::Sink => Ok(None),
+            None if is_audited() => Ok(Some(Until::Written)),
             None => Err("ERR this key is not written to the database; add it to sink.keys"),
             Some(SinkMode::Sync) if proposed::is_apt(&task.command) => Ok(Some(Until::Settled)),
             Some(_) => Ok(Some(Until::Written)),

@@ -20,6 +20,8 @@
 //! has a [`Guard`] with the mark that it builds on, and [`Sink::verify`] covers idle groups. On a mismatch the group is
 //! claimed again, and everything after the database's mark is rewritten.
 //!
+//! A batch that advances the mark also carries the state machine transitions up to it; see [`Guard::transitions`].
+//!
 //! # Invariants
 //! - I1. Every key changed after `since` is either current in the database, or listed in `changed` or in the round.
 //! - I2. At most one request per group is in flight.
@@ -31,6 +33,7 @@
 //! `changed_bytes_max` of key names per group, beyond which only their slots are tracked. A batch ends with the row
 //! that exceeds its size limit, which keeps turns short.
 
+mod audit;
 mod changed;
 mod guard;
 mod kept;
@@ -50,6 +53,8 @@ use crate::base::time::Instant;
 use crate::engine::Engine;
 use crate::machine::keys::stored::Stored;
 
+use audit::Audit;
+pub use audit::{Gap, Transition};
 pub use guard::Guard;
 pub use kept::Kept;
 #[doc(hidden)]
@@ -246,7 +251,7 @@ pub struct Progress {
     pub through: LogIndex,
     /// Entries through this one were looked at.
     pub seen: LogIndex,
-    /// Keys that are to be written; whole slots count as one each.
+    /// Keys and transitions that are to be written; whole slots count as one each.
     pub waiting: usize,
 }
 
@@ -274,8 +279,16 @@ pub struct Sink {
     /// Rows in questions that are not answered.
     rows_in_flight: usize,
     settled: Vec<Settled>,
-    /// Retired groups of which the database has everything, with its mark.
-    finished: BTreeMap<GroupId, Mark>,
+    /// The groups that were written from here until they retired.
+    retired: BTreeMap<GroupId, Retired>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Retired {
+    /// The database's, as of its last answer.
+    mark: Mark,
+    /// Whether the database has everything.
+    is_finished: bool,
 }
 
 /// The retry delay for a group that another writer has claimed, or whose state cannot be read.
@@ -297,7 +310,7 @@ impl Sink {
             last_request_number: 0,
             rows_in_flight: 0,
             settled: Vec::new(),
-            finished: BTreeMap::new(),
+            retired: BTreeMap::new(),
         }
     }
 
@@ -307,14 +320,18 @@ impl Sink {
         let Some(applied) = engine.applied(group).filter(|_| !is_known) else { return };
         self.leave(group);
         let inherited = self.inherited(engine, group);
-        self.streams.insert(group, Stream::new(engine, group, right, (applied.index, inherited)));
+        let marks = engine.sources_of(group).map(|source| Some((source, self.retired.get(&source)?.mark)));
+        let audit = Audit::new(group, applied.index, marks.collect::<Option<_>>().unwrap_or_default());
+        self.streams.insert(group, Stream::new(engine, group, right, (applied.index, inherited, audit)));
         self.look_at(now, group);
     }
 
     /// Returns the mark that a successor inherits in the database if that has all of its sources, and where its own log begins.
     fn inherited(&self, engine: &Engine, group: GroupId) -> Option<(Mark, LogIndex)> {
         let base = engine.seeded_at(group)?;
-        let marks = engine.sources_of(group).map(|source| self.finished.get(&source).copied());
+        let marks = engine
+            .sources_of(group)
+            .map(|source| self.retired.get(&source).filter(|it| it.is_finished).map(|it| it.mark));
         Some((succession::oldest(marks)?, base))
     }
 
@@ -324,11 +341,13 @@ impl Sink {
         if engine.has_group(group) {
             return;
         }
-        self.finished.retain(|group, _| engine.successors_of(*group).is_some());
+        self.retired.retain(|group, _| engine.successors_of(*group).is_some());
         // The last entry of a group changes nothing.
         let last = engine.told(group).map(LogIndex::previous);
-        let stream = self.streams.get(&group).filter(|stream| last.is_some_and(|last| stream.through() >= last));
-        self.finished.extend(stream.and_then(|stream| Some((group, stream.guard().previous?))));
+        if let Some((stream, last)) = self.streams.get(&group).zip(last) {
+            let is_finished = stream.through() >= last;
+            self.retired.extend(stream.guard().previous.map(|mark| (group, Retired { mark, is_finished })));
+        }
         self.leave(group);
     }
 

@@ -4,10 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::ids::{GroupId, LogIndex, Slot};
+use crate::base::ids::{EntryId, GroupId, LogIndex, Slot};
 use crate::base::slots::SlotRange;
 use crate::machine::keys::stored::{Stored, StoredValue};
-use crate::shard::sink::{Answer, Ask, Batch, Guard, Kept, Overlap, Question, Refused, Row, claim_among};
+use crate::shard::sink::{Answer, Ask, Batch, Gap, Guard, Kept, Overlap, Question, Refused, Row, claim_among};
 
 /// An in-memory sink database that checks the writes it receives.
 #[derive(Clone, Debug, Default)]
@@ -22,6 +22,9 @@ pub struct Database {
     refused: Vec<Refused>,
     /// All strings that it has ever taken, behind their keys.
     taken: BTreeSet<(Vec<u8>, Vec<u8>)>,
+    /// The audit table: machine and event time.
+    transitions: BTreeMap<(GroupId, EntryId), (Vec<u8>, i64)>,
+    gaps: Vec<Gap>,
 }
 
 /// One key.
@@ -94,6 +97,8 @@ impl Database {
         }
         let is_fresh = |kept: &Held| (kept.loss_gen, kept.at) >= (loss_gen, batch.fresh);
         self.rows.retain(|key, kept| !batch.whole.contains(&kept.slot) || is_fresh(kept) || spared.contains(&key[..]));
+        self.transitions.extend(guard.transitions().map(|it| ((it.group, it.entry), (it.machine.clone(), it.at_ns))));
+        self.gaps.extend(guard.gaps());
         self.writes += 1;
         Answer::Written
     }
@@ -117,6 +122,18 @@ impl Database {
     /// Returns all keys, with what they hold.
     pub fn rows(&self) -> impl Iterator<Item = (&[u8], &Stored)> {
         self.rows.iter().map(|(key, kept)| (key.as_slice(), &kept.stored))
+    }
+
+    /// Returns the event times of a machine's transitions in the audit table, by group and entry.
+    #[must_use]
+    pub fn transition_times(&self, machine: &[u8]) -> Vec<i64> {
+        self.transitions.values().filter(|(name, _)| name == machine).map(|(_, at_ns)| *at_ns).collect()
+    }
+
+    /// Returns the gaps of the audit table.
+    #[must_use]
+    pub fn gaps(&self) -> &[Gap] {
+        &self.gaps
     }
 
     /// Whether it has ever held this string under a key.

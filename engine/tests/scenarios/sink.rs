@@ -1,5 +1,7 @@
 //! Stories of a database that gets what the cluster has agreed on, in time and from nobody else.
 
+mod audit;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 

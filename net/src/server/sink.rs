@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use quorate_engine::control::operation::{Operation, Outcome};
 use quorate_engine::ids::{CpuId, GroupId, LogIndex};
-use quorate_engine::sink::{self, Answer, Ask, Kept, Row};
+use quorate_engine::sink::{self, Answer, Ask, Guard, Kept, Row};
 use quorate_engine::slots::{SlotMap, SlotRange};
 use quorate_engine::time::Instant;
 
@@ -36,6 +36,7 @@ use crate::server::context::exchange::SinkMessage;
 use crate::server::context::sink_queue::{Job, Refused, RefusedRow, Request, SinkQueue};
 
 use self::redb::Redb;
+pub(crate) use self::redb::read_audit;
 use copies::Age;
 use postgres::Postgres;
 pub(crate) use restore::RestoreProgress;
@@ -323,10 +324,12 @@ impl Writer<'_> {
 
     fn complete(&mut self, requests: &[Request], done: Done) {
         // Claims can succeed while every write fails, so they do not end the backoff.
-        if self.failures_in_a_row == 0 || done.rows > 0 || !done.refused.is_empty() {
+        let written = requests.iter().zip(&done.answers).filter(|(_, answer)| **answer == Answer::Written);
+        let rows = done.rows + written.map(|(request, _)| report_audit(&request.guard)).sum::<u64>();
+        if self.failures_in_a_row == 0 || rows > 0 || !done.refused.is_empty() {
             self.record_success();
         }
-        let refused = self.sink_queue().record_commit(requests, done.rows, done.refused);
+        let refused = self.sink_queue().record_commit(requests, rows, done.refused);
         for ((request, answer), refused) in requests.iter().zip(done.answers).zip(refused) {
             if let Answer::Claimed { .. } = answer {
                 self.claimed.insert(request.ask.group);
@@ -340,6 +343,19 @@ impl Writer<'_> {
         let at = request.batch().map_or(LogIndex(0), |batch| batch.at);
         self.shared.exchange.post_sink_message(request.cpu, SinkMessage::Answer { group, number, answer, refused, at });
     }
+}
+
+/// Logs the gaps of a batch that was written, and returns the number of its transitions.
+fn report_audit(guard: &Guard) -> u64 {
+    for gap in guard.gaps().filter(|gap| gap.has_transitions) {
+        tracing::warn!(
+            group = gap.group.0,
+            first = gap.first.0,
+            last = gap.last.0,
+            "transitions left the log before the database had them; transition_gaps lists these entries"
+        );
+    }
+    guard.transitions().count() as u64
 }
 
 /// How often an idle thread checks whether the node has stopped.

@@ -1,5 +1,6 @@
 //! A real database beside a real cluster: it gets what was acknowledged, in order and from nobody else, whatever becomes of either.
 
+mod audit;
 mod connections;
 mod cutovers;
 mod formats;

@@ -1,6 +1,7 @@
 //! The conditions under which a database applies a batch.
 
-use super::{Batch, Mark, Row};
+use super::audit::Record;
+use super::{Batch, Gap, Mark, Row, Transition};
 
 /// Accompanies a [`Batch`]; see [`Sink::guard`](super::Sink::guard).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -10,6 +11,7 @@ pub struct Guard {
     /// The row count of each proposed write. These rows come first in the batch.
     pub(super) write_lens: Vec<usize>,
     pub(super) spared: Vec<Box<[u8]>>,
+    pub(super) audit: Vec<Record>,
 }
 
 impl Guard {
@@ -25,5 +27,15 @@ impl Guard {
     /// database refused the new value, or a proposed write to the key is not settled yet.
     pub fn spared(&self) -> impl Iterator<Item = &[u8]> {
         self.spared.iter().map(|key| &**key)
+    }
+
+    /// Returns the transitions to store in the batch's transaction. One that is already there, by group and entry, is skipped.
+    pub fn transitions(&self) -> impl Iterator<Item = &Transition> {
+        self.audit.iter().filter_map(|record| if let Record::Transition(it) = record { Some(&**it) } else { None })
+    }
+
+    /// Returns the gaps among the transitions, to store in the same transaction.
+    pub fn gaps(&self) -> impl Iterator<Item = &Gap> {
+        self.audit.iter().filter_map(|record| if let Record::Gap(gap) = record { Some(gap) } else { None })
     }
 }

@@ -3,6 +3,7 @@
 use core::ops::ControlFlow;
 use std::collections::BTreeSet;
 
+use super::audit::Audit;
 use super::changed::Changed;
 use super::proposals::{Proposals, Settled};
 use super::{
@@ -44,8 +45,11 @@ pub(super) struct Stream {
     guard: Guard,
     /// Of a successor: the mark with which the database has all of its sources, and so everything through this entry.
     inherited: Option<(Mark, LogIndex)>,
+    /// The entry after which the log of a successor begins, or 0.
+    base: LogIndex,
     pub(super) changed: Changed,
     proposals: Proposals,
+    audit: Audit,
     stage: Stage,
     asked: Option<Asked>,
     /// The current request, while it is held back.
@@ -101,7 +105,7 @@ impl Stream {
         engine: &Engine,
         group: GroupId,
         right: Right,
-        (applied, inherited): (LogIndex, Option<(Mark, LogIndex)>),
+        (applied, inherited, audit): (LogIndex, Option<(Mark, LogIndex)>, Audit),
     ) -> Self {
         Self {
             inherited,
@@ -113,6 +117,8 @@ impl Stream {
             guard: Guard::default(),
             changed: Changed::default(),
             proposals: proposals_of(engine, group, right),
+            audit,
+            base: engine.seeded_at(group).unwrap_or_default(),
             stage: Stage::Unclaimed { may_overwrite: false },
             asked: None,
             held: None,
@@ -176,15 +182,20 @@ impl Stream {
 
     /// Whether there is something for a round, if only that the mark has to move.
     fn is_behind(&self) -> bool {
-        !self.changed.is_empty() || self.seen.0 >= self.since.0 + MARK_EVERY
+        // The next cutover could not tell from an inherited mark whether transitions are missing.
+        let is_inherited = self.guard.previous.is_some_and(|mark| mark.through < self.base);
+        is_inherited
+            || !self.changed.is_empty()
+            || self.audit.through() < self.seen
+            || self.seen.0 >= self.since.0 + MARK_EVERY
     }
 
     /// Returns the last entry through which the database has everything.
     pub(super) fn through(&self) -> LogIndex {
         let has_all = matches!(self.stage, Stage::Claimed { round: None, .. }) && self.changed.is_empty();
         match self.stage {
-            Stage::Claimed { .. } if has_all => self.seen,
-            Stage::Claimed { .. } => self.since,
+            Stage::Claimed { .. } if has_all => self.seen.min(self.audit.through()),
+            Stage::Claimed { .. } => self.since.min(self.audit.through()),
             Stage::Unclaimed { .. } | Stage::Foreign => LogIndex(0),
         }
     }
@@ -199,7 +210,7 @@ impl Stream {
             Stage::Foreign => State::Foreign,
         };
         let waiting = self.changed.len() + round.map_or(0, |round| round.left.len() + round.sent.len());
-        let waiting = waiting + self.proposals.len();
+        let waiting = waiting + self.proposals.len() + self.audit.len();
         Progress { group: self.group, state, through: self.through(), seen: self.seen, waiting }
     }
 
@@ -216,6 +227,7 @@ impl Stream {
             self.note_changes(settings, engine, self.seen.next(), applied.index);
         }
         self.seen = applied.index;
+        self.audit.collect(settings, engine, self.seen);
     }
 
     /// Notes what entries from `first` through `last` have changed.
@@ -315,6 +327,7 @@ impl Stream {
                     through = Some(self.seen);
                     mark = through;
                 }
+                let mark = mark.and_then(|through| self.audit.fill(settings, through, &mut self.guard.audit));
                 let batch = Batch { term: *term, at: self.seen, rows: writer.rows, whole, fresh, mark };
                 let sweeping = round.iter().filter(|_| !batch.whole.is_empty());
                 self.guard.spared = sweeping.flat_map(|round| &round.spared).cloned().collect();
@@ -339,6 +352,7 @@ impl Stream {
         settled: &mut Vec<Settled>,
     ) -> Next {
         let (through, mark) = self.asked.take().map_or((None, None), |asked| (asked.through, asked.mark));
+        self.guard.audit = Vec::new();
         match answer {
             Answer::Written => self.proposals.on_written(self.group, refused, now, settled),
             Answer::Claimed { .. } | Answer::Fenced | Answer::Foreign | Answer::Failed => self.proposals.on_failed(),
@@ -348,6 +362,7 @@ impl Stream {
             Answer::Written => {
                 self.since = through.unwrap_or(self.since);
                 self.guard.previous = mark;
+                mark.inspect(|mark| self.audit.advance(mark.through));
                 self.on_written(refused)
             }
             Answer::Fenced | Answer::Failed => {
@@ -371,6 +386,7 @@ impl Stream {
         self.proposals.doubt_slots(|_| true);
         let Some(mark) = mark else {
             self.changed.add_range(self.slots(engine));
+            self.audit.resume(settings, engine, Mark { through: LogIndex(0), latest: LogIndex(0) });
             self.since = LogIndex(0);
             self.stage = Stage::Claimed { term, round: None };
             return Next::AtOnce;
@@ -386,6 +402,7 @@ impl Stream {
         if mark.through < self.since {
             self.note_changes(settings, engine, mark.through.next(), self.since);
         }
+        self.audit.resume(settings, engine, mark);
         self.since = mark.through;
         self.stage = Stage::Claimed { term, round: None };
         if self.changed.is_empty() { Next::WhenChanged } else { Next::AtOnce }

@@ -12,6 +12,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use crate::base::ids::LogIndex;
+use crate::machine::automaton::TRANSITION;
 use crate::machine::module::Effect;
 use crate::storage::log::Log;
 use crate::util::lazy_box::Empty;
@@ -30,11 +31,17 @@ pub(crate) struct Journal {
     bytes: usize,
     /// The last entry whose effect was dropped.
     lost_through: LogIndex,
+    last_lost_transition: LogIndex,
 }
 
 impl Empty for Journal {
-    const EMPTY: &'static Self =
-        &Self { entries: VecDeque::new(), distinct: BTreeSet::new(), bytes: 0, lost_through: LogIndex(0) };
+    const EMPTY: &'static Self = &Self {
+        entries: VecDeque::new(),
+        distinct: BTreeSet::new(),
+        bytes: 0,
+        lost_through: LogIndex(0),
+        last_lost_transition: LogIndex(0),
+    };
 }
 
 impl Journal {
@@ -57,6 +64,9 @@ impl Journal {
             self.entries.pop_front_if(|(index, _)| *index < log.first() || self.bytes > bytes_max)
         {
             self.lost_through = index;
+            if effect.event() == TRANSITION {
+                self.last_lost_transition = index;
+            }
             self.bytes -= ENTRY_BYTES;
             // The other one is in `distinct`.
             if Arc::strong_count(&effect) == 2 {
@@ -72,6 +82,11 @@ impl Journal {
     /// Returns the last entry whose effect is no longer known (I1).
     pub(crate) fn lost_through(&self) -> LogIndex {
         self.lost_through
+    }
+
+    /// As [`Journal::lost_through`], for the transitions of state machines only.
+    pub(crate) fn last_lost_transition(&self) -> LogIndex {
+        self.last_lost_transition
     }
 
     /// Iterates over the effects of the entries from `first` on.

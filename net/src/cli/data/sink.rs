@@ -1,9 +1,11 @@
-//! `quorate sink load`: restores the cluster from its database and waits for the result.
+//! `quorate sink`: `load` restores the cluster from its database and waits for the result; `transitions` prints an audit table.
 //!
 //! A group counts as restored only when every node that writes it says so. Silence, a failover or a pending claim
 //! therefore never looks like success.
 
 use std::collections::BTreeMap;
+use std::io::{BufWriter, ErrorKind, Write as _};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::anyhow;
@@ -18,7 +20,7 @@ use crate::cli::terminal::write_output;
 use crate::cli::{Exit, Failure};
 use crate::io::clock;
 use crate::protocol::report::{GroupEntry, Report};
-use crate::server::sink::RestoreProgress;
+use crate::server::sink::{RestoreProgress, read_audit};
 
 const POLL_EVERY: Duration = Duration::from_millis(200);
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
@@ -32,6 +34,11 @@ pub(in crate::cli) enum Command {
     /// Run it after `quorate core accept-loss`, or in a new cluster on an existing database. Keys written since the loss
     /// keep their new values. It is safe to interrupt and to run again.
     Load(Load),
+    /// Print the state machine transitions in a stopped node's redb file, and then the gaps among them, as JSON lines
+    Transitions {
+        /// The file, by default keys.redb in node.data_dir
+        file: PathBuf,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -61,7 +68,26 @@ struct Survey {
     nodes: BTreeMap<u16, Result<RestoreProgress, String>>,
 }
 
-pub(in crate::cli) fn run(Command::Load(Load { timeout, allow_absent, endpoint }): &Command) -> Result<Exit, Failure> {
+pub(in crate::cli) fn run(command: &Command) -> Result<Exit, Failure> {
+    match command {
+        Command::Load(arguments) => load(arguments),
+        Command::Transitions { file } => print_transitions(file),
+    }
+}
+
+fn print_transitions(file: &Path) -> Result<Exit, Failure> {
+    let mut out = BufWriter::new(std::io::stdout().lock());
+    let remedy = match read_audit(file, |row| writeln!(out, "{row}")).and_then(|()| Ok(out.flush()?)) {
+        Ok(()) => return Ok(Exit::Done),
+        Err(redb::Error::Io(error)) if error.kind() == ErrorKind::BrokenPipe => return Ok(Exit::Done),
+        Err(redb::Error::DatabaseAlreadyOpen) => "its node has it open; stop the node first".to_owned(),
+        Err(redb::Error::RepairAborted) => "its node did not stop cleanly; start and stop the node first".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    Err(Failure::new(Exit::Failed, anyhow!("cannot read {}: {remedy}", file.display())))
+}
+
+fn load(Load { timeout, allow_absent, endpoint }: &Load) -> Result<Exit, Failure> {
     let timeout = Duration::from_secs((*timeout).into());
     let first = Survey::take(endpoint, Action::Observe)?;
     if let Some(node) = first.absent().next().filter(|_| first.is_per_node() && !allow_absent) {

@@ -6,12 +6,14 @@
 //!  quorate.groups   grp, history, wanted, loss_gen, epoch, term, through, latest
 //!  quorate.maps     place, map                                   the installed table maps
 //!  quorate.format   version
+//!  quorate.transitions, quorate.transition_gaps                 the audit table of state machines
 //! ```
 //!
 //! Each transaction first locks the rows of its groups in ascending order, so writers on several nodes do not deadlock
 //! on them, and an abandoned transaction that arrives late is fenced. No setting or prepared statement outlives a
 //! transaction, so a connection pooler may change the server connection between two of them.
 
+mod audit;
 mod connect;
 mod rows;
 mod schema;
@@ -257,6 +259,8 @@ impl Session {
             answers.push(answer);
         }
         let (rows, refused) = rows.write(strategy).await?;
+        let written = requests.iter().zip(&answers).filter(|(_, answer)| **answer == Answer::Written);
+        self.put_audit(&Vec::from_iter(written.map(|(request, _)| &request.guard))).await?;
         self.put_groups(&Vec::from_iter(changed)).await?;
         Ok(Done { answers, rows, refused })
     }

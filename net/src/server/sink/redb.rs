@@ -5,9 +5,12 @@
 //! | `keys` | slot (2 bytes, big-endian) and name | loss generation, entry, end in nanoseconds since the Unix epoch or 0 (8 bytes each, little-endian), 0 or 1, then a string as it is, or the fields of a hash, each with its value, each behind its length (4 bytes, little-endian) |
 //! | `groups` | number | loss generation, epoch, claims, mark or 0, latest entry (8 bytes each, little-endian), then the history, a space and the patterns of the keys in UTF-8 |
 //! | `successors` | number | first and last slot of a group that a split or merge has created |
+//! | `transitions`, `transition_gaps` | see `audit` | |
 //! | `about` | `format` | the format version; a file without it has format 1 |
 //!
 //! Keys and groups change in one transaction, which is durable before it is acknowledged.
+
+mod audit;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -26,6 +29,8 @@ use redb::{Database as File, ReadableDatabase as _, ReadableTable, Table, TableD
 
 use super::copies::Age;
 use super::{Database, Done, PAGE_ROWS_MAX, Request};
+
+pub(crate) use audit::read_audit;
 
 /// The layout that this release reads and writes.
 const FORMAT: u32 = 1;
@@ -48,13 +53,15 @@ pub(super) struct Redb {
     wanted: String,
     file: Option<File>,
     history: String,
+    /// The same as a number.
+    history_id: u64,
     /// Known once it is open.
     partitions: Option<SlotMap>,
 }
 
 impl Redb {
     pub(super) fn new(path: PathBuf, wanted: String) -> Self {
-        Self { path, wanted, file: None, history: String::new(), partitions: None }
+        Self { path, wanted, file: None, history: String::new(), history_id: 0, partitions: None }
     }
 
     /// Returns the file and its format. The tables of an unknown format are not touched.
@@ -134,6 +141,7 @@ impl Redb {
                         let answer = kept.write_guarded(ask, batch, guard);
                         if answer == Answer::Written {
                             write_batch(&mut keys, ask.loss_gen, batch, guard)?;
+                            audit::write(&transaction, self.history_id, guard)?;
                             rows += batch.rows.len() as u64;
                         }
                         answer
@@ -227,6 +235,7 @@ impl Database for Redb {
             return Err(format!("{path} has format {format} but this release supports {FORMAT}; upgrade Quorate"));
         }
         (self.file, self.history, self.partitions) = (Some(file), format!("{history:016x}"), Some(partitions));
+        self.history_id = history;
         Ok(())
     }
 

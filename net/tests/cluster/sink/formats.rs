@@ -90,6 +90,29 @@ fn a_version_1_schema_loads_and_gets_the_current_triggers() {
 }
 
 #[test]
+fn version_1_databases_get_an_audit_table_and_keep_their_format() {
+    let transition = |cluster: &Cluster| {
+        assert_loads_fixture(cluster);
+        let mut client = crate::machines::connect(cluster, 1);
+        assert_eq!(client.ask(&["SM.DEFINE", "m", crate::machines::PRESS]), Reply::ok());
+        let apply = ["REQUEST.RUN", "m", "ACK", "SINK", "DO", "SM.APPLY", "m", "temperature", "VALUE", "101"];
+        assert_eq!(client.ask(&apply).number("moved"), 1);
+    };
+    let mut cluster = on_file(|_| {});
+    transition(&cluster);
+    cluster.node_mut(1).kill();
+    // Recovers the file from the crash.
+    drop(redb::Database::open(file_of(&cluster)).unwrap());
+    let (code, output) = run(quorate().args(["sink", "transitions"]).arg(file_of(&cluster)));
+    assert!(code == 0 && output.matches(r#""machine":"m""#).count() == 1, "{output}");
+
+    let Some(database) = Database::start() else { return };
+    transition(&on_schema(&database, ""));
+    assert_eq!(database.ask("SELECT machine FROM quorate.transitions"), [["m"]]);
+    assert_eq!(database.ask("SELECT (to_regclass('quorate.format') IS NULL)::text"), [["true"]]);
+}
+
+#[test]
 fn a_newer_file_is_refused() {
     let cluster = on_file(|path| insert::<&str, u32>(path, "about", "format", 2));
     wait_for_state(&cluster, "has format 2 but this release supports 1");
