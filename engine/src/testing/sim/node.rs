@@ -177,7 +177,6 @@ impl Sim {
         let wants_turn = !node.inbox.is_empty() || shard.has_work();
         let wake_at = earlier(shard.wake_at(), node.connections.wake_at(clock));
         self.watch(id);
-        self.read_feed();
         self.observe_versions(id);
         if let Some(batch) = batch {
             self.begin_sync(id, batch);

@@ -88,8 +88,9 @@ pub(super) fn copy_of(engine: &Engine, group: GroupId) -> Copy {
 }
 
 impl Sim {
-    /// Has those who watch a group read at a node, now and then.
+    /// Has the readers of the feed and of the node's groups read, now and then.
     pub(in crate::testing::sim) fn watch(&mut self, id: NodeId) {
+        self.read_feed();
         let Some(engine) = self.nodes[&id].engine() else { return };
         let mut has_lost = false;
         for watcher in self.watchers.iter_mut().filter(|watcher| engine.has_group(watcher.group)) {
