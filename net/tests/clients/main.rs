@@ -6,6 +6,7 @@
 //! | `redis_benchmark` | redis-benchmark with `-e` meets no error reply, with and without pipelining |
 //! | `redis_py` | the checks of `.ci/clients/redis_py.py`: single and cluster client, RESP2 and RESP3 |
 //! | `redis_rs`, `fred_rs` | the Rust clients, single and cluster, RESP2 and RESP3, each answer checked |
+//! | `guides` | the code of the tutorial and the client guide, while a node is killed |
 //! | `handshakes` | what go-redis and Lettuce send when they connect, played over a socket |
 //! | `same_as_redis` | a table of commands sent to redis-server and to us, compared byte by byte |
 //! | `random_commands` | long random sequences of commands, compared the same way |
@@ -21,6 +22,7 @@ mod cut;
 #[path = "../resp/framing.rs"]
 mod framing;
 mod fred_rs;
+mod guides;
 mod handshakes;
 mod random_commands;
 mod random_pipelines;
