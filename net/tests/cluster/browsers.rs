@@ -5,6 +5,7 @@ mod access;
 pub(crate) mod chromium;
 mod crowds;
 mod source;
+mod tutorial;
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};

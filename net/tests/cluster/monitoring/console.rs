@@ -1,8 +1,9 @@
-//! The console: the data that it polls.
+//! The console: the data that it polls, and the page in a browser.
 
 use serde_json::{Value, json};
 
 use crate::admin::get;
+use crate::browsers::chromium::Browser;
 use crate::daemons::{Cluster, Shape, until};
 use crate::resp::Reply;
 
@@ -92,4 +93,20 @@ fn the_page_and_its_files_are_served_under_a_strict_policy() {
         assert_eq!(file.status, 200, "{path}");
         assert!(file.head.contains("content-security-policy: default-src 'none'; script-src 'self';"), "{}", file.head);
     }
+}
+
+#[test]
+fn the_page_shows_a_failover_and_then_the_loss_of_its_own_node() {
+    let mut cluster = Cluster::start(&Shape::three().partitions(3).suspicion("2 s"));
+    let Some(mut browser) = Browser::open(&format!("http://{}/", cluster.admin(2))) else { return };
+    until("a healthy cluster", || (browser.texts("#health") == ["Healthy"]).then_some(()));
+    assert_eq!((browser.texts("#nodes tr").len(), browser.texts("#map .cell").len()), (3, 3));
+    let parse_markup = "try { document.body.innerHTML = '<b></b>' } catch (error) { error.name }";
+    assert_eq!(browser.evaluate(parse_markup), "TypeError");
+
+    cluster.node_mut(1).kill();
+    until("the failover", || browser.texts("#failovers").concat().contains("of node 1 failed over").then_some(()));
+    until("the missing replicas", || (browser.texts("#map .degraded").len() == 3).then_some(()));
+    cluster.node_mut(2).kill();
+    until("the outage", || browser.texts("#notice").concat().starts_with("Node 2 has not answered").then_some(()));
 }
