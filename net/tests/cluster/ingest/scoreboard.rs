@@ -86,10 +86,14 @@ fn recorded_matches_reach_a_browser_while_a_leader_and_the_ingester_are_killed()
 
 fn wait_for_events(browser: &mut Browser, count: usize) {
     let number = |text: &String| text.trim_end_matches(" events").parse::<usize>().unwrap();
-    until(&format!("the page shows {count} events"), || {
-        thread::sleep(std::time::Duration::from_millis(20));
-        (browser.texts(".events").iter().map(number).sum::<usize>() >= count).then_some(())
-    });
+    let mut shown = 0;
+    // The deadline is for each step, because a busy machine may need longer for all of them.
+    while shown < count {
+        shown = until(&format!("the page shows more than {shown} of {count} events"), || {
+            thread::sleep(std::time::Duration::from_millis(100));
+            Some(browser.texts(".events").iter().map(number).sum::<usize>()).filter(|sum| *sum > shown)
+        });
+    }
 }
 
 /// Returns the matches by id, and the messages in match time.
