@@ -270,7 +270,7 @@ mod tests {
         let listener = TcpListener::bind(address(0)).expect("a free port");
         let port = listener.local_addr().expect("it is bound").port();
         let ports = NodePorts { resp: port, native: 1, peer: 2, admin: 3, http: None };
-        let plan = PortPlan { nodes: vec![(2, ports)], cpus: 0 };
+        let plan = PortPlan { nodes: vec![(2, ports)], cpus: 0, origins: Vec::new() };
         let taken = Some(Taken { port, key: "listen.resp", node: 2 });
         assert_eq!(plan.find_taken(), taken);
         let log =
