@@ -230,10 +230,26 @@ fn templates_see_the_key_of_a_record_and_of_a_tombstone() {
     let cluster = Cluster::start(&Shape::one());
     kafka.kcat("-P -p 0 -K | -Z", "a|{\"n\": 1}\na|\nb|{\"n\": 2}\n");
     let templates = ["--key", "{{s}}{@key}", "--value", "n", "--tombstone", "DEL {{s}}{@key}"];
-    Ingest::spawn(quorate().args(["ingest", &kafka.url(), "--connect", &cluster.native(1)]).args(templates))
-        .stop_at(&cluster, "{s}b", 2)
-        .exits(0, &["messages processed: 3,"]);
+    // The command holds the output pipe open, so it must be dropped before the output is read to its end.
+    let ingest =
+        Ingest::spawn(quorate().args(["ingest", &kafka.url(), "--connect", &cluster.native(1)]).args(templates));
+    ingest.stop_at(&cluster, "{s}b", 2).exits(0, &["messages processed: 3,"]);
     assert_eq!(get(&cluster, "{s}a"), None);
+}
+
+#[test]
+fn increments_from_all_partitions_are_exact_although_the_ingester_is_killed() {
+    let Some(kafka) = Kafka::mock(1) else { return };
+    let cluster = Cluster::start(&Shape::one());
+    kafka.produce_scores(1..=700, ("none", Compression::None));
+    let templates = ["INCRBY {{s}}sum {goals}", "INCR {{s}}of:{@key}"];
+    let start = || super::commands::start(&cluster.native(1), &format!("ingest {}", kafka.url()), &templates);
+    let first = start();
+    until("some are written", || get(&cluster, "{s}sum"));
+    drop(first);
+    start().stop_at(&cluster, "{s}sum", 700 * 701 / 2).exits(0, &["errors: 0"]);
+    assert_eq!(get(&cluster, "{s}sum"), Some(700 * 701 / 2));
+    assert!((0..7).all(|id| get(&cluster, &format!("{{s}}of:{id}")) == Some(100)));
 }
 
 #[test]
