@@ -129,7 +129,11 @@ impl From<KrafkaError> for BrokerError {
             KrafkaError::Config { message } => {
                 Self::Fatal(format!("cannot set up the Kafka client: {message}; check the KAFKA_* variables"))
             }
-            _ => Self::Transient(format!("cannot reach Kafka: {}", root_cause(&error))),
+            _ => {
+                // While it backs off, the library puts its schedule before the cause.
+                let text = root_cause(&error).to_string();
+                Self::Transient(format!("cannot reach Kafka: {}", text.rsplit("last error: ").next().unwrap_or(&text)))
+            }
         }
     }
 }

@@ -213,7 +213,12 @@ impl Reader {
         records: Vec<ConsumerRecord>,
     ) -> Result<(), BrokerError> {
         let is_empty = records.is_empty();
-        records.into_iter().try_for_each(|record| self.pass_record(record))?;
+        for (count, record) in (1_usize..).zip(records) {
+            self.pass_record(record)?;
+            if count.is_multiple_of(RECORDS_PER_REPORT) {
+                self.report();
+            }
+        }
         let unsigned = |offset: i64| offset.max(0).cast_unsigned();
         for (key, lag) in consumer.lag().await {
             let Some(position) = lag.position.map(unsigned) else { continue };
@@ -275,6 +280,8 @@ impl Reader {
 const RECREATED: &str = "the Kafka topic was deleted and recreated, so the stored offsets are out of range and new records \
                          would be dropped as duplicates; read it from the start with a new --source";
 const UNACKNOWLEDGED_MAX: usize = 1 << 16;
+/// One poll can return minutes of work for the writer, which shows the lag meanwhile.
+const RECORDS_PER_REPORT: usize = 256;
 const POLL_TIMEOUT: Duration = Duration::from_millis(500);
 const POLLS_PER_CHECK_MIN: u32 = 4;
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
