@@ -1,10 +1,12 @@
 //! `quorate export`: publishes committed changes to a Kafka topic, in order per key and at least once.
 //!
-//! A batch is read from the change streams and published; only then do the positions move. They are saved in the cluster, so a
+//! A batch is read from the feed and published; only then do the positions move. They are saved in the cluster, so a
 //! restart repeats at most what came after the last save.
 
+mod feed;
 mod positions;
 mod records;
+mod source;
 mod streams;
 
 use std::sync::atomic::Ordering;
@@ -13,7 +15,7 @@ use std::time::{Duration, Instant};
 use anyhow::anyhow;
 use clap::Args;
 
-use super::ingest::{retry_timeout, source};
+use super::ingest::{self, retry_timeout};
 use super::replay_options::warn;
 use crate::cli::cluster::status::failure;
 use crate::cli::dev::stop_flag;
@@ -21,7 +23,9 @@ use crate::cli::endpoint::Door;
 use crate::cli::terminal::{Paint, Stream, Tone, escaped, write_output};
 use crate::cli::{Exit, Failure};
 use crate::connectors::kafka::{Address, BrokerError};
+use feed::Feed;
 use records::Publisher;
+use source::{Session, Source};
 use streams::Streams;
 
 /// The keys that hold positions. Their changes are not exported.
@@ -38,8 +42,11 @@ pub(in crate::cli) struct Arguments {
     /// Export only keys that begin with this
     #[arg(long, default_value = "", hide_default_value = true)]
     prefix: String,
+    /// Start a new export with the current keys instead of the oldest changes. An export with a saved position continues there
+    #[arg(long)]
+    snapshot: bool,
     /// Name under which the position is saved [default: the topic and the prefix]
-    #[arg(long, value_parser = source)]
+    #[arg(long, value_parser = ingest::source)]
     name: Option<String>,
     /// Exit with an error when Kafka or the cluster has been unavailable this long; 0 retries forever
     #[arg(long, value_name = "SECONDS", default_value_t = 300)]
@@ -48,38 +55,70 @@ pub(in crate::cli) struct Arguments {
     endpoint: Door,
 }
 
-pub(in crate::cli) fn run(Arguments { url, prefix, name, retry_for, endpoint }: &Arguments) -> Result<Exit, Failure> {
+pub(in crate::cli) fn run(arguments: &Arguments) -> Result<Exit, Failure> {
+    let Arguments { url, prefix, name, retry_for, endpoint, .. } = arguments;
     let address = Address::parse(url).map_err(|why| Failure::new(Exit::Usage, anyhow!(why)))?;
     let failed = |why: String| Failure::new(Exit::Failed, anyhow!(escaped(&why)));
     let name = name.clone().unwrap_or_else(|| format!("{}:{prefix}", address.topic()));
-    let mut streams = Streams::open(endpoint, format!("{KEY_PREFIX}{name}")).map_err(failure)?;
-    let mut publisher =
-        Publisher::connect(address, prefix, |available| streams.kafka_partitions(available)).map_err(failed)?;
-    streams.save().map_err(|failure| failed(failure.into()))?;
+    let mut session = Session::open(endpoint, format!("{KEY_PREFIX}{name}")).map_err(failure)?;
+    let source = open_source(&mut session, arguments)?;
+    let publisher = Publisher::connect(address, prefix, |available| session.positions.kafka_partitions(available))
+        .map_err(failed)?;
+    session.save().map_err(|failure| failed(failure.into()))?;
     let is_interrupted = stop_flag()?;
     let retry = Retry { retry_timeout: retry_timeout(*retry_for), is_over: &|| is_interrupted.load(Ordering::Relaxed) };
-    let result = export(&mut streams, &mut publisher, &retry);
-    let saved = streams.save().map_err(String::from);
-    let (published, losses) = (publisher.published(), streams.losses());
-    let oversized = publisher.oversized();
-    write_output(&format!("changes exported: {published}, gaps: {losses}, too large: {oversized}"))?;
+    let mut export = Export { session, source, publisher, gaps: 0 };
+    let result = export.run(&retry);
+    let saved = export.session.save().map_err(String::from);
+    let (published, gaps, oversized) = (export.publisher.published(), export.gaps, export.publisher.oversized());
+    write_output(&format!("changes exported: {published}, gaps: {gaps}, too large: {oversized}"))?;
     result.and(saved).map_err(failed)?;
-    Ok(if losses + oversized == 0 { Exit::Done } else { Exit::Failed })
+    Ok(if gaps == 0 && oversized == 0 { Exit::Done } else { Exit::Failed })
 }
 
-fn export(streams: &mut Streams<'_>, publisher: &mut Publisher, retry: &Retry<'_>) -> Result<(), String> {
-    let mut saved_at = Instant::now();
-    while !(retry.is_over)() {
-        let batch = retry.run(|| streams.read(retry.retry_timeout))?;
-        publisher.queue(&batch);
-        retry.run(|| publisher.flush(&report))?;
-        streams.advance(batch).iter().for_each(|loss| report(loss));
-        if saved_at.elapsed() >= SAVE_EVERY {
-            retry.run(|| streams.save())?;
-            saved_at = Instant::now();
+fn open_source(session: &mut Session<'_>, arguments: &Arguments) -> Result<Box<dyn Source>, Failure> {
+    let is_new = session.positions.cursor().is_none();
+    if arguments.snapshot && !is_new {
+        warn(["this export has a saved position and continues there; for a new snapshot, choose another --name"
+            .to_owned()]);
+    }
+    match Feed::open(session, arguments.snapshot.then_some(arguments.prefix.as_str())) {
+        Ok(feed) => Ok(Box::new(feed)),
+        Err(error) if arguments.snapshot && is_new => {
+            let why = format!("--snapshot needs FEED.READ, and so feature version 3: {error}");
+            Err(Failure::new(Exit::Failed, anyhow!(escaped(&why))))
+        }
+        Err(error) => {
+            warn([format!("reading with XREAD, because FEED.READ failed: {}", escaped(&error.to_string()))]);
+            Ok(Box::new(Streams::open(session, retry_timeout(arguments.retry_for)).map_err(failure)?))
         }
     }
-    Ok(())
+}
+
+struct Export<'a> {
+    session: Session<'a>,
+    source: Box<dyn Source>,
+    publisher: Publisher,
+    gaps: usize,
+}
+
+impl Export<'_> {
+    fn run(&mut self, retry: &Retry<'_>) -> Result<(), String> {
+        let mut saved_at = Instant::now();
+        while !(retry.is_over)() {
+            let batch = retry.run(|| self.source.read(&mut self.session))?;
+            self.publisher.queue(&batch);
+            retry.run(|| self.publisher.flush(&report))?;
+            let gaps = self.source.advance(&mut self.session, batch);
+            gaps.iter().for_each(|gap| report(gap));
+            self.gaps += gaps.len();
+            if saved_at.elapsed() >= SAVE_EVERY {
+                retry.run(|| self.session.save())?;
+                saved_at = Instant::now();
+            }
+        }
+        Ok(())
+    }
 }
 
 fn report(loss: &str) {

@@ -24,6 +24,16 @@ use crate::security::Authority;
 use gateway::Rule;
 
 const TOPIC: &str = "scores";
+const EXPORTER: [&str; 4] = ["--user", "exporter", "--password", "secret"];
+
+/// Gives the user of [`EXPORTER`] the rights that the manual lists, and then applies `rule`.
+fn set_exporter(cluster: &Cluster, rule: &str) {
+    let line =
+        format!("ACL SETUSER exporter on >secret ~* +feed.read +xread +get +set +info +node +partition|map {rule}");
+    until("the user is set", || {
+        (cluster.connect(1).ask(&line.split(' ').collect::<Vec<_>>()) == Reply::ok()).then_some(())
+    });
+}
 
 /// Brokers that have [`TOPIC`].
 struct Kafka {
@@ -122,8 +132,13 @@ impl Kafka {
     }
 
     /// Exports while the exporter is killed, a group is split and merged, and a node is killed.
-    fn assert_exported_in_order(&self) {
+    fn assert_exported_in_order(&self, acl_rule: &str) {
         let mut cluster = Cluster::start(&Shape::three().partitions(2).suspicion("1 s"));
+        set_exporter(&cluster, acl_rule);
+        let export = |cluster: &Cluster| {
+            let arguments = ["export", &self.url(), "--prefix", "m:", "--connect", &cluster.resp(2)];
+            Ingest::spawn(quorate().args(arguments).args(EXPORTER))
+        };
         let keys: Vec<String> = (0..40).map(|number| format!("m:{number}")).collect();
         let write = |cluster: &Cluster, round: u64| {
             let (mut resp, value) = (cluster.connect(2), round.to_string());
@@ -149,13 +164,13 @@ impl Kafka {
             assert_eq!(verb(cluster, &["partition", "plan", "--wait"], 2).0, 0);
         };
         write(&cluster, 1);
-        let exporter = self.export(&cluster);
+        let exporter = export(&cluster);
         wait_for(1);
         write(&cluster, 2);
         drop(exporter);
         reshape(&cluster, &["partition", "split", "0"]);
         write(&cluster, 3);
-        let exporter = self.export(&cluster);
+        let exporter = export(&cluster);
         reshape(&cluster, &["partition", "merge", "2", "4"]);
         write(&cluster, 4);
         wait_for(4);
@@ -163,7 +178,7 @@ impl Kafka {
         write(&cluster, 5);
         wait_for(5);
         exporter.stop().exits(0, &["gaps: 0"]);
-        let exporter = self.export(&cluster);
+        let exporter = export(&cluster);
         write(&cluster, 6);
         wait_for(6);
         exporter.stop().exits(0, &["changes exported: 40, gaps: 0"]);
@@ -177,7 +192,12 @@ fn ingest_killed_in_mid_stream_loses_and_doubles_nothing() {
 
 #[test]
 fn export_keeps_the_order_of_each_key_and_resumes() {
-    Kafka::mock(3).inspect(|kafka| kafka.assert_exported_in_order());
+    Kafka::mock(3).inspect(|kafka| kafka.assert_exported_in_order("+feed.read"));
+}
+
+#[test]
+fn export_without_the_feed_keeps_the_order_of_each_key_and_resumes() {
+    Kafka::mock(3).inspect(|kafka| kafka.assert_exported_in_order("-feed.read"));
 }
 
 #[test]
@@ -290,5 +310,5 @@ fn with_a_real_broker() {
     export.exits(1, &["was deleted"]);
 
     topic("create --partitions 3");
-    kafka.assert_exported_in_order();
+    kafka.assert_exported_in_order("+feed.read");
 }

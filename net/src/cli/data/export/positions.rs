@@ -1,10 +1,13 @@
-//! Which change streams an export reads, and from where.
+//! Where an export continues: at a cursor of the feed or, without one, in the change stream of each group.
 //!
 //! A group that is split or merged hands its keys to groups with higher ids in the same partition. To keep the order of each key,
 //! such a group is read only once no retired group with a lower id is left unfinished in its partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_engine::changes::ChangeId;
+use quorate_engine::feed::Cursor;
+use quorate_engine::ids::GroupId;
 use serde::{Deserialize, Serialize};
 
 /// The id before the first change of a stream.
@@ -15,6 +18,8 @@ const START: &str = "0";
 pub(super) struct Positions {
     /// The id of the last change that was handled, by group.
     ids: BTreeMap<u32, String>,
+    /// Of `FEED.READ`. It supersedes `ids`, which stay for releases that do not know it.
+    cursor: Option<String>,
     /// Fixed at the first start, so that no key changes its Kafka partition.
     kafka_partitions: Option<usize>,
     #[serde(skip)]
@@ -33,11 +38,32 @@ impl Positions {
         self.kafka_partitions.get_or_insert(available).to_owned().max(1)
     }
 
+    pub(super) fn has_cursor(&self) -> bool {
+        self.cursor.is_some()
+    }
+
+    /// Returns where the feed continues, unless the export is new.
+    pub(super) fn cursor(&self) -> Option<String> {
+        // A group whose id is unreadable gets a `reset`.
+        let position = |(group, id): (&u32, &String)| Some((GroupId(*group), ChangeId::parse(id.as_bytes(), 0)?));
+        let converted = || Cursor::from_positions(self.ids.iter().filter_map(position)).to_string();
+        self.cursor.clone().or_else(|| (!self.ids.is_empty()).then(converted))
+    }
+
+    pub(super) fn set_cursor(&mut self, cursor: String) {
+        self.cursor = Some(cursor);
+    }
+
+    /// Puts a new export before the first change of each group.
+    pub(super) fn start_with(&mut self, groups: impl Iterator<Item = u32>) {
+        self.ids = groups.map(|group| (group, START.to_owned())).collect();
+    }
+
     /// Takes the live groups as some node knows them, which may be out of date. A new export starts with these.
     pub(super) fn record_map(&mut self, partitions: u32, live: &BTreeSet<u32>) {
         self.partitions = partitions;
         if self.ids.is_empty() {
-            self.ids = live.iter().map(|group| (*group, START.to_owned())).collect();
+            self.start_with(live.iter().copied());
             self.unread.clone_from(live);
         }
         let newest: BTreeMap<u32, u32> = live.iter().map(|group| (group % partitions, *group)).collect();

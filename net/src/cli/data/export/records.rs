@@ -18,7 +18,7 @@ use serde_json::{Map, Value};
 use tokio::runtime::Runtime;
 
 use super::KEY_PREFIX;
-use super::streams::Change;
+use super::source::Change;
 use crate::connectors::feed::error::shown;
 use crate::connectors::kafka::{self, Address, BrokerError, REQUEST_TIMEOUT, Topic};
 
@@ -245,7 +245,8 @@ impl Entry {
 }
 
 fn json(Change { group, id, fields }: &Change) -> Vec<u8> {
-    let mut object = Map::from_iter([("group".to_owned(), Value::from(*group)), ("id".to_owned(), id.as_str().into())]);
+    let mut object = Map::from_iter([("group".to_owned(), Value::from(*group))]);
+    object.extend(id.iter().map(|id| ("id".to_owned(), id.as_str().into())));
     object.extend(fields.iter().map(|(name, bytes)| match str::from_utf8(bytes) {
         Ok(text) => (name.clone(), text.into()),
         Err(_) => (format!("{name}_base64"), STANDARD.encode(bytes).into()),

@@ -1,10 +1,10 @@
 //! What `quorate export` publishes.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::{Ingest, Kafka, TOPIC, gateway};
+use super::{EXPORTER, Ingest, Kafka, TOPIC, gateway, set_exporter};
 use crate::daemons::{Cluster, Shape, quorate, until};
-use crate::resp::Reply;
+use crate::resp::{Reply, Resp};
 
 fn export(cluster: &Cluster, url: &str, flags: &[&str]) -> Ingest {
     Ingest::spawn(quorate().args(["export", url, "--connect", &cluster.resp(1)]).args(flags))
@@ -16,6 +16,102 @@ fn limited_url(kafka: &Kafka, bytes_max: usize) -> String {
 
 fn wait_for_records(kafka: &Kafka, count: usize) -> Vec<Value> {
     until(&format!("{count} records are exported"), || Some(kafka.consume()).filter(|records| records.len() >= count))
+}
+
+fn run(resp: &mut Resp, lines: &[&str]) {
+    for line in lines {
+        let reply = resp.ask(&line.split(' ').collect::<Vec<_>>());
+        assert!(!matches!(reply, Reply::Error(_)), "{line}: {reply:?}");
+    }
+}
+
+/// Returns some fields of each record that has a key.
+fn shown(records: &[Value], names: &[&str]) -> Vec<String> {
+    let show = |record: &Value| names.iter().filter_map(|name| record[name].as_str()).collect::<Vec<_>>().join(" ");
+    records.iter().filter(|record| record["key"].is_string()).map(show).collect()
+}
+
+#[test]
+fn a_snapshot_gives_the_current_keys_and_then_their_changes() {
+    let Some(kafka) = Kafka::mock(1) else { return };
+    let cluster = Cluster::start(&Shape::five());
+    let (mut resp, large) = (cluster.connect(1), "x".repeat(10_000));
+    run(
+        &mut resp,
+        &["SET m:{1}a 1", "INCRBY m:{1}a 4", "HSET m:{1}h f 2", "SET m:{1}gone 3", "DEL m:{1}gone", "SET other 4"],
+    );
+    run(&mut resp, &[&format!("SET m:large {large}")]);
+    let start = || export(&cluster, &kafka.url(), &["--snapshot", "--prefix", "m:"]);
+    let exporter = start();
+    // The mock's topic has four partitions.
+    let records = wait_for_records(&kafka, 4 + 3);
+    let first = json!({"event": "snapshot.start", "group": 0, "slots": "0-16383"});
+    assert_eq!((&records[0], records.iter().filter(|record| **record == first).count()), (&first, 4));
+    let mut keys = shown(&records, &["event", "key", "field", "value"]);
+    keys.sort();
+    assert_eq!(keys, [&*format!("snapshot m:large {large}"), "snapshot m:{1}a 5", "snapshot m:{1}h f 2"]);
+    run(&mut resp, &["SET m:{1}a 6"]);
+    wait_for_records(&kafka, 8);
+    exporter.stop().exits(0, &["gaps: 0"]);
+
+    run(&mut resp, &["SET m:{1}a 7"]);
+    let exporter = start();
+    let mut changes = shown(&wait_for_records(&kafka, 9), &["key", "event", "value"]);
+    changes.retain(|change| change.starts_with("m:{1}a"));
+    assert_eq!(changes, ["m:{1}a snapshot 5", "m:{1}a set 6", "m:{1}a set 7"]);
+    exporter.stop().exits(0, &["continues there", "changes exported: 1,"]);
+}
+
+#[test]
+fn transitions_and_waiting_list_outcomes_are_exported() {
+    let Some(kafka) = Kafka::mock(1) else { return };
+    let cluster = Cluster::start(&Shape::one());
+    let (mut resp, exporter) = (cluster.connect(1), export(&cluster, &kafka.url(), &[]));
+    resp.ask(&["SM.DEFINE", "{1}press", "initial = 'on'\n[[rule]]\nfrom = 'on'\nevent = 'stop'\nto = 'off'"]);
+    run(
+        &mut resp,
+        &["SM.APPLY {1}press stop", "WAITLIST.SUBMIT {1}trade t1 x NEED 1", "WAITLIST.CONFIRM {1}trade t1 desk"],
+    );
+    let expected = ["transition {1}press off", "waitlist.submitted {1}trade", "waitlist.approved {1}trade"];
+    assert_eq!(shown(&wait_for_records(&kafka, 3), &["event", "key", "to"]), expected);
+    exporter.stop().exits(0, &["changes exported: 3,"]);
+}
+
+#[test]
+fn the_feed_continues_an_export_of_the_streams_with_the_same_records() {
+    let (Some(kafka), Some(whole)) = (Kafka::mock(1), Kafka::mock(1)) else { return };
+    let cluster = Cluster::start(&Shape::one());
+    let mut resp = cluster.connect(1);
+    let writes = ["SET {1}a 1", "INCRBY {1}a 2", "APPEND {1}a 3", "HSET {1}h f 4", "DEL {1}a"];
+    set_exporter(&cluster, "-feed.read");
+    export(&cluster, &kafka.url(), &[&EXPORTER[..], &["--snapshot"]].concat())
+        .exits(1, &["--snapshot needs FEED.READ"]);
+    run(&mut resp, &writes);
+    let exporter = export(&cluster, &kafka.url(), &EXPORTER);
+    wait_for_records(&kafka, 5);
+    exporter.stop().exits(0, &["reading with XREAD", "changes exported: 5,"]);
+
+    set_exporter(&cluster, "+feed.read");
+    run(&mut resp, &["SET {1}a 5"]);
+    let exporter = export(&cluster, &kafka.url(), &EXPORTER);
+    let records = wait_for_records(&kafka, 6);
+    assert!(!exporter.stop().exits(0, &["changes exported: 1, gaps: 0"]).contains("XREAD"));
+    let _exporter = export(&cluster, &whole.url(), &["--name", "whole"]);
+    assert_eq!(wait_for_records(&whole, 6), records);
+}
+
+#[test]
+fn a_position_that_the_log_does_not_hold_is_a_gap() {
+    let Some(kafka) = Kafka::mock(1) else { return };
+    let cluster = Cluster::start(&Shape::one().partitions(1));
+    let mut resp = cluster.connect(1);
+    // As releases without the feed store it, for another cluster.
+    run(&mut resp, &[r#"SET quorate-export:moved {"ids":{"0":"900000-1"},"kafka_partitions":1}"#]);
+    let exporter = export(&cluster, &kafka.url(), &["--name", "moved"]);
+    let reset = &wait_for_records(&kafka, 1)[0];
+    assert_eq!([&reset["event"], &reset["group"], &reset["slots"]], [&json!("reset"), &json!(0), &json!("0-16383")]);
+    assert!(reset["id"].is_string());
+    exporter.stop().exits(1, &["left its log", "gaps: 1"]);
 }
 
 #[test]
