@@ -22,8 +22,8 @@ use quorate_engine::ids::{EntryId, GroupId, LogIndex, NodeId};
 use quorate_engine::machine::command::{Command, Flags, Op, push_item};
 use quorate_engine::machine::lease::LeaseVerb;
 use quorate_engine::planted::{
-    ADDED, ALL, OLD_VOTERS_GO_ON, UNDAMPED_RECOVERY, WATCH_RESUMES_AT_THE_END, choose, coherence, durability, moves,
-    quorum, resuming, router,
+    ADDED, ALL, FEED_SKIPS_AN_EVENT, OLD_VOTERS_GO_ON, UNDAMPED_RECOVERY, WATCH_RESUMES_AT_THE_END, choose, coherence,
+    durability, moves, quorum, resuming, router,
 };
 use quorate_engine::sync::lines::LineWriter;
 use quorate_engine::sync::lines::leased::LeasedWriter;
@@ -415,7 +415,7 @@ fn each_planted_bug_is_found_and_nothing_else_is() {
         .chain(ROUTER)
         .chain(MOVES)
         .chain(WAL_FOUND)
-        .chain([(UNDAMPED_RECOVERY, 15_000_000), (WATCH_RESUMES_AT_THE_END, 11_000_000)])
+        .chain([(UNDAMPED_RECOVERY, 15_000_000), (WATCH_RESUMES_AT_THE_END, 11_000_000), (FEED_SKIPS_AN_EVENT, 1)])
         // Also while groups move, and while they split and fail over.
         .chain([7_000_000, 8_000_000].map(|first| (router::WRITE_OVERTAKES_READ, first)))
     {

@@ -235,6 +235,9 @@ pub const OLD_VOTERS_GO_ON: u32 = 1502;
 /// A leader continues a watch from its last entry instead of from the watcher's. The simulator finds it.
 #[doc(hidden)]
 pub const WATCH_RESUMES_AT_THE_END: u32 = 1503;
+/// The feed continues after the first event that did not fit its page. The simulator finds it.
+#[doc(hidden)]
+pub const FEED_SKIPS_AN_EVENT: u32 = 1504;
 
 /// Bugs of [version vectors](crate::shard::versions).
 pub(crate) mod versions {

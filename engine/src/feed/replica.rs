@@ -4,6 +4,7 @@ use super::cursor::{Place, Position, Shown};
 use super::page::{Event, Outcome, Page, Query};
 use super::values::{NoState, Values, push_value};
 use crate::base::ids::{GroupId, LogIndex};
+use crate::base::planted;
 use crate::base::slots::{SlotRange, slot_of};
 use crate::engine::Engine;
 use crate::group::changes::{COUNT_MAX, Change, ChangeId, State, Untold, Wanted};
@@ -64,7 +65,8 @@ impl Replica<'_> {
                 lacks_state = true;
             }
         })?;
-        let after = withheld.map_or(progress.after, ChangeId::previous);
+        let before = |id: ChangeId| if planted::is(planted::FEED_SKIPS_AN_EVENT) { id } else { id.previous() };
+        let after = withheld.map_or(progress.after, before);
         // An empty log has no position to resume from.
         let place = if after == place.id() { place } else { Place::after(after) };
         let position = Position { place, shown: values.shown_at(after.index) };
@@ -115,9 +117,11 @@ impl Replica<'_> {
             event.push("key", key);
             field.into_iter().for_each(|field| event.push("field", field));
             if query.is_raw {
-                event.push("value", value)
+                event.push("value", value);
+                // Without it, the reader could not tell which of the later operands the value includes.
+                event.push("as_of", applied.to_string());
             } else {
-                push_value(&mut event, value)
+                push_value(&mut event, value);
             }
             event.push("group", group.to_string());
             bytes += event.len_bytes();

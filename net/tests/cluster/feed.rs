@@ -152,6 +152,23 @@ fn a_snapshot_gives_every_key_once_and_then_the_changes() {
 }
 
 #[test]
+fn a_raw_snapshot_tells_which_increments_it_includes() {
+    let cluster = Cluster::start(&Shape::one());
+    let client = &mut cluster.connect(1);
+    run(client, "MSET {t}a 0 {t}b 0");
+    let mut reader = Reader::new("SNAPSHOT", &["RAW", "COUNT", "1"]);
+    reader.page(client);
+    run(client, "INCRBY {t}b 5");
+    let (snapshot, _) = reader.page(client);
+    run(client, "INCRBY {t}b 7");
+    assert_eq!(show(&snapshot, &["key", "value"]), ["{t}b 5"]);
+    let index = |id: &str| id.split('-').next().unwrap().parse::<u64>().unwrap();
+    let (included, later): (Vec<_>, Vec<_>) =
+        reader.drain(client).into_iter().partition(|event| index(&event["id"]) <= index(&snapshot[0]["as_of"]));
+    assert_eq!([show(&included, &["by"]), show(&later, &["by"])], [["5"], ["7"]]);
+}
+
+#[test]
 fn a_blocked_reader_is_woken_at_any_node() {
     let cluster = Cluster::start(&Shape::five());
     let (writer, client) = (&mut cluster.connect(1), &mut cluster.connect(5));
