@@ -117,9 +117,9 @@ fn a_partition_without_a_leader_does_not_stop_the_others() {
     ingest.wait_for_key(&kafka.cluster, "late", 1);
     ingest.wait_for_output("the feed resumed");
 
-    // The metadata still names the broker that has crashed.
+    // The metadata still names the broker that has crashed. A request for metadata may be the first to fail.
     kafka.brokers.crash(1);
-    ingest.wait_for_output("partition 1: cannot reach Kafka");
+    ingest.wait_for_output("cannot reach Kafka");
     kafka.produce(0, "a", 3);
     ingest.wait_for_key(&kafka.cluster, "a", 3);
     kafka.brokers.set_leader(TOPIC, 1, 0);
