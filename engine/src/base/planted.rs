@@ -382,7 +382,7 @@ pub fn is(bug: u32) -> bool {
         [
             &ALL[..],
             ADDED,
-            &[UNDAMPED_RECOVERY, OLD_VOTERS_GO_ON, WATCH_RESUMES_AT_THE_END],
+            &[UNDAMPED_RECOVERY, OLD_VOTERS_GO_ON, WATCH_RESUMES_AT_THE_END, FEED_SKIPS_AN_EVENT],
             &rule::ALL,
             &coherence::ALL,
             &ordering::ALL,
