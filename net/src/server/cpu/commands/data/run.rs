@@ -13,7 +13,7 @@ use crate::protocol::resp::plan::{
 };
 use crate::protocol::resp::table::{Argument, Categories, CommandSpec, Flags, Group, KeyFlags};
 use crate::server::access::Denial;
-use crate::server::access::needs::Check;
+use crate::server::access::needs::{Check, Need, Right};
 use crate::server::cpu::commands::{CATALOG, Checked, Family, check_needs, plan};
 
 pub(crate) const NAME: &str = "request.run";
@@ -55,6 +55,8 @@ impl Family for Run {
     }
 
     fn needs(&self, _: &str, args: Args<'_>, check: Check<'_>) -> Result<Checked, Denial> {
+        // The id is stored under this key's hash tag, even if the write is to another key.
+        check(Need::Key(&args[1], Right::Write))?;
         // A request that cannot be parsed is refused when it is planned.
         if let Ok(Wrapper { spec, write, .. }) = Wrapper::parse(args) {
             check_needs(spec, write, check)?;
