@@ -35,7 +35,9 @@ impl EventFeed {
         let Some(state) = state.filter(|state| state.journal().next() > self.next) else { return };
         env.shared.exchange.set_nodes(state.runs().map(|replica| (replica, !state.down().contains(&replica))));
         let events: Vec<Recorded> = state.journal().from(self.next).cloned().collect();
-        self.next = record(env, &events, own, groups);
+        record(env, &events, own, groups);
+        // The node's journal may be further, with events from another core. The states above must be copied again until this one is too.
+        self.next = state.journal().next();
     }
 
     /// Updates the node that is furthest behind, if due. Updating all at once would delay the commit in flight.
@@ -59,8 +61,8 @@ impl EventFeed {
     }
 }
 
-/// Adds events to this node's journal, and acts on those that concern it. Returns the index of the next event.
-pub(super) fn record(env: &Env, events: &[Recorded], own: Option<ReplicaId>, groups: &mut Groups) -> u64 {
+/// Adds events to this node's journal, and acts on those that concern it.
+pub(super) fn record(env: &Env, events: &[Recorded], own: Option<ReplicaId>, groups: &mut Groups) {
     let known = env.shared.exchange.journal().next();
     for recorded in events.iter().filter(|recorded| recorded.index >= known) {
         match &recorded.event {
@@ -77,5 +79,5 @@ pub(super) fn record(env: &Env, events: &[Recorded], own: Option<ReplicaId>, gro
             _ => {}
         }
     }
-    env.shared.exchange.record(events.iter())
+    env.shared.exchange.record(events.iter());
 }

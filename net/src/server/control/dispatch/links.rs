@@ -115,7 +115,7 @@ impl Control {
                 registration.check_current(replica);
             }
             FromCore::Current { replica } => registration.check_current(replica),
-            FromCore::Events(events) => _ = events::record(env, &events, registration.replica(), &mut self.groups),
+            FromCore::Events(events) => events::record(env, &events, registration.replica(), &mut self.groups),
             FromCore::Operated { to, number, outcome } => {
                 if registration.replica() == Some(to) && self.operations.complete(env, number, outcome) {
                     self.submit_operation();
