@@ -7,7 +7,9 @@ use serde::{Deserialize, Serialize};
 use crate::base::ids::{Epoch, GroupId, Incarnation, NodeId, ReplicaId};
 use crate::base::slots::{SlotMap, SlotRange};
 use crate::base::time::nanos;
+use crate::machine::custom::Machines;
 use crate::machine::hosted::Maker;
+use crate::machine::state::Application;
 use crate::util::sync::pool::PoolSize;
 
 pub use crate::base::limits::MEMBERS_MAX;
@@ -162,6 +164,7 @@ pub enum ConfigError {
 #[derive(Clone, Debug)]
 pub struct Settings {
     config: Config,
+    machines: Machines,
 }
 
 impl core::ops::Deref for Settings {
@@ -217,11 +220,27 @@ impl Config {
         check("scrub_pass in µs", micros(self.scrub_pass), 100, 3_600_000_000)?;
         check("timer_tick in µs", micros(self.timer_tick), 100, 1_000_000)?;
         check("timer_lists", self.timer_lists, 8, 1 << 24)?;
-        Ok(Settings { config: self })
+        Ok(Settings { config: self, machines: Machines::default() })
     }
 }
 
 impl Settings {
+    /// Sets the application's state machines. They take calls after [`Engine::set_machine_versions`](crate::engine::Engine::set_machine_versions).
+    #[must_use]
+    pub fn with_machines(self, machines: Machines) -> Self {
+        Self { machines, ..self }
+    }
+
+    /// Returns the application's state machines.
+    #[must_use]
+    pub fn machines(&self) -> &Machines {
+        &self.machines
+    }
+
+    pub(crate) fn application(&self) -> Application<'_> {
+        Application { maker: self.machine.as_ref(), machines: Some(&self.machines) }
+    }
+
     /// Returns how long a read lease lasts for its holder, in nanoseconds: shorter than granted by the clock drift.
     pub(crate) fn lease_held_ns(&self) -> u64 {
         nanos(self.held(self.read_lease))

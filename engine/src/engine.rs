@@ -29,6 +29,7 @@ mod embedded;
 #[cfg(feature = "testing")]
 mod inspection;
 mod load;
+mod machines;
 mod positions;
 mod prefetch;
 mod quorums;
@@ -66,6 +67,7 @@ use deferred::Deferred;
 #[doc(hidden)]
 pub use load::LoadSample;
 use load::Meter;
+pub(crate) use machines::Chores;
 use positions::Positions;
 #[doc(hidden)]
 pub use prefetch::Upcoming;
@@ -170,6 +172,7 @@ impl Engine {
             settings,
             me,
             feature_version: FeatureVersion::V1,
+            machine_versions: BTreeMap::new(),
             outputs: OutputQueue::default(),
             wall_clock: None,
             waiter_count: 0,

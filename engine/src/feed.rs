@@ -16,15 +16,20 @@ mod cursor;
 mod page;
 mod read;
 mod replica;
+mod request;
 mod values;
 
 pub use cursor::Cursor;
+pub use page::Event;
 #[doc(hidden)]
-pub use page::{Event, Page, Query};
+pub use page::{Page, Query};
+pub use read::Start;
 #[doc(hidden)]
-pub use read::{Batch, Options, Read, Start, Step};
+pub use read::{Batch, Options, Read, Step};
 #[doc(hidden)]
 pub use replica::answer;
+#[doc(hidden)]
+pub use request::Request;
 
 /// The largest value that an event carries, in bytes.
 pub const VALUE_BYTES_MAX: usize = 4096;

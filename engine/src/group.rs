@@ -32,6 +32,7 @@ use crate::group::output::{Event, OutputQueue, Refusal, SmallMessage, Token};
 use crate::group::replication::links::Links;
 use crate::group::replication::pace::Pace;
 use crate::group::waiting::AckPlace;
+use crate::machine::custom::{ActiveVersions, Instances};
 use crate::machine::keys::kv::Garbage;
 use crate::protocol::message::{Envelope, Message};
 use crate::storage::log::LogFull;
@@ -70,6 +71,7 @@ pub(crate) struct Shared {
     pub(crate) me: ReplicaId,
     /// Decides which entries, messages and records this CPU may produce.
     pub(crate) feature_version: FeatureVersion,
+    pub(crate) machine_versions: ActiveVersions,
     pub(crate) wall_clock: Option<WallClock>,
     pub(crate) pool: Pool,
     pub(crate) outputs: OutputQueue,
@@ -244,7 +246,7 @@ impl Group {
         } else {
             Role::Follower(Box::default())
         };
-        let replica = Replica::new(owner, config.slots, settings.machine.as_ref());
+        let replica = Replica::new(owner, config.slots, settings.application());
         Self {
             config,
             position,
@@ -271,6 +273,10 @@ impl Group {
             is_dirty: false,
             tells_agreed: settings.tells_agreed,
         }
+    }
+
+    pub(crate) fn instances(&self) -> &Instances {
+        self.replica.state.module()
     }
 
     pub(crate) fn id(&self) -> GroupId {

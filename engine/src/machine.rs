@@ -7,6 +7,7 @@ pub mod answer;
 pub mod automaton;
 pub mod carried;
 pub mod command;
+pub mod custom;
 #[doc(hidden)]
 pub mod descriptor;
 pub mod events;
@@ -19,13 +20,13 @@ pub mod pending;
 pub mod proposed;
 pub mod snapshot;
 
-pub(crate) mod growth;
 pub(crate) mod module;
 mod registry;
 pub mod state;
 mod table;
 pub(crate) mod versions;
 
+pub(crate) use descriptor::growth;
 pub use idempotency::{application, request, source};
 pub use keys::{kv, scrub, stats, stored, strings};
 pub use leases::{lease, renewals, staged};

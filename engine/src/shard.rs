@@ -42,7 +42,7 @@ use crate::base::ids::{GroupId, LogIndex, NodeId, ReplicaId};
 use crate::base::slots::SlotMap;
 use crate::base::time::Instant;
 use crate::control::update::GroupNews;
-use crate::engine::{Engine, Input};
+use crate::engine::{Chores, Engine, Input};
 use crate::group::Level;
 use crate::group::output::Output;
 use crate::machine::command::Command;
@@ -75,6 +75,7 @@ pub struct Shard<O> {
     rules: KeyRules,
     long_polls: LongPolls<Requester<O>>,
     following: Following,
+    chores: Chores,
     /// The groups that may have committed something in the last turn.
     followed: Vec<GroupId>,
     retry_at: Instant,
@@ -93,6 +94,7 @@ impl<O: Copy> Shard<O> {
         }
         Self {
             pending: Pending::new(&engine, slots, &rules),
+            chores: Chores::new(&engine),
             engine,
             versions,
             recorder: None,
@@ -175,6 +177,9 @@ impl<O: Copy> Shard<O> {
             self.pending.fail_all(host, late);
         }
         let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
+        if is_due(self.chores.due_at()) {
+            self.submit_chores(host);
+        }
         let (alarm_at, wake_at) = self.engine.wakes_at();
         let has_work = self.has_work() || is_due(alarm_at);
         if has_work || is_due(wake_at) {
@@ -228,6 +233,7 @@ impl<O: Copy> Shard<O> {
             self.pending.held.next_deadline(),
             self.long_polls.next_deadline(),
             self.following.wake_at(),
+            self.chores.due_at(),
         ];
         deadlines.into_iter().flatten().min()
     }

@@ -5,6 +5,7 @@ pub mod database;
 pub mod disk;
 pub mod history;
 pub mod log_model;
+pub mod machine;
 pub mod model;
 mod parcel;
 pub mod sim;

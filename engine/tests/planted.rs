@@ -23,7 +23,7 @@ use quorate_engine::machine::command::{Command, Flags, Op, push_item};
 use quorate_engine::machine::lease::LeaseVerb;
 use quorate_engine::planted::{
     ADDED, ALL, FEED_SKIPS_AN_EVENT, OLD_VOTERS_GO_ON, UNDAMPED_RECOVERY, WATCH_RESUMES_AT_THE_END, choose, coherence,
-    durability, moves, quorum, resuming, router,
+    durability, machines, moves, quorum, resuming, router,
 };
 use quorate_engine::sync::lines::LineWriter;
 use quorate_engine::sync::lines::leased::LeasedWriter;
@@ -110,6 +110,12 @@ const ROUTER: [(u32, u64); 7] = [
     (router::CHANGE_DURING_READ_IGNORED, 6_000_054),
     (router::ORPHAN_KEPT, 7_000_001),
     (router::WRITE_OVERTAKES_READ, 6_000_000),
+];
+
+const MACHINES: [(u32, u64); 3] = [
+    (machines::REPLACED_TIMER_FIRES, 12_000_000),
+    (machines::CLOCK_JUMPS_AT_MERGE, 12_000_000),
+    (machines::VERSION_OF_BINARY, 12_000_000),
 ];
 
 const MOVES: [(u32, u64); 3] =
@@ -414,6 +420,7 @@ fn each_planted_bug_is_found_and_nothing_else_is() {
         .chain(QUORUM_FOUND)
         .chain(ROUTER)
         .chain(MOVES)
+        .chain(MACHINES)
         .chain(WAL_FOUND)
         .chain([(UNDAMPED_RECOVERY, 15_000_000), (WATCH_RESUMES_AT_THE_END, 11_000_000), (FEED_SKIPS_AN_EVENT, 1)])
         // Also while groups move, and while they split and fail over.
@@ -468,6 +475,11 @@ fn every_rule_of_quorum_reads_is_accounted_for() {
 #[test]
 fn every_bug_of_the_router_is_accounted_for() {
     assert_eq!(ROUTER.map(|(bug, _)| bug), router::ALL);
+}
+
+#[test]
+fn every_bug_of_machines_is_accounted_for() {
+    assert_eq!(MACHINES.map(|(bug, _)| bug), machines::ALL);
 }
 
 #[test]

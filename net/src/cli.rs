@@ -27,6 +27,7 @@ use std::ffi::OsString;
 use std::io;
 
 use clap::{Parser, Subcommand};
+use quorate_engine::machine::custom::Machines;
 use thiserror::Error;
 
 use crate::config::ConfigErrors;
@@ -172,6 +173,11 @@ fn with_causes(error: &anyhow::Error) -> String {
 
 /// Runs the command line and returns how it ended. The first argument is the name of the program.
 pub fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
+    run_with(Machines::default(), arguments)
+}
+
+/// As [`run`], for a program whose nodes run the application's state machines.
+pub fn run_with(machines: Machines, arguments: impl IntoIterator<Item = OsString>) -> Exit {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
     let secrets = Secrets::of(&arguments);
     let cli = match Cli::try_parse_from(arguments) {
@@ -193,11 +199,11 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
     let ended = match cli.command {
         Command::Start(arguments) => {
             crate::cli::local_cluster::follow_parent();
-            start::run(&arguments)
+            start::run_with(machines, &arguments)
         }
         Command::Stop(arguments) => stop::run(&arguments),
-        Command::Backup(arguments) => backup::run(&arguments),
-        Command::Restore(arguments) => restore::run(&arguments),
+        Command::Backup(arguments) => backup::run(&machines, &arguments),
+        Command::Restore(arguments) => restore::run(machines, &arguments),
         Command::Dev(arguments) => dev::run(&arguments),
         Command::Demo(arguments) => demo::run(&arguments),
         Command::Status(arguments) => status::run(&arguments),

@@ -20,8 +20,9 @@
 //!
 //! | Purpose | Modules |
 //! |---|---|
-//! | Connect to a cluster, blocking or from an event loop | [`client`] |
+//! | Connect to a cluster: blocking, from an event loop, or with Tokio | [`client`] |
 //! | Run a node | [`node`], [`config`], [`control`] |
+//! | Replicate your own state machine | [`machine`], [`Node::builder`](node::Node::builder), [`cli::run_with`] |
 //! | Start a temporary cluster for tests | [`local_cluster`] |
 //! | Load files and consume brokers | [`feed`], [`ingest`] |
 //! | Encode and decode requests and status reports | [`resp`], [`wire`], [`report`] |
@@ -46,6 +47,8 @@ pub use io::{clock, transport};
 pub use protocol::{report, resp, wire};
 #[doc(inline)]
 pub use quorate_client as client;
+#[doc(inline)]
+pub use quorate_engine::machine::custom as machine;
 pub use server::{control, node};
 
 /// The command families, for the fuzz targets. Not a stable API.

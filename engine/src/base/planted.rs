@@ -348,6 +348,20 @@ pub mod quorum {
     pub const ALL: &[u32] = &[NO_LEASE, LATER_ECHO, NEXT_MEMBERS];
 }
 
+/// Bugs of the application's state machines. The simulator finds them.
+#[doc(hidden)]
+pub mod machines {
+    /// A timer that is set again also fires at its old deadline.
+    pub const REPLACED_TIMER_FIRES: u32 = 1601;
+    /// A merge ages an instance by the difference between the clocks of the groups.
+    pub const CLOCK_JUMPS_AT_MERGE: u32 = 1602;
+    /// An input is applied by the newest version of the binary instead of the entry's.
+    pub const VERSION_OF_BINARY: u32 = 1603;
+
+    /// All of them.
+    pub const ALL: &[u32] = &[REPLACED_TIMER_FIRES, CLOCK_JUMPS_AT_MERGE, VERSION_OF_BINARY];
+}
+
 /// Orderings of [`lines`](crate::util::sync::lines) that can be weakened by one step: all that are stronger than relaxed. Loom finds each
 /// (`tests/loom/lines.rs`).
 pub mod ordering {
@@ -390,7 +404,8 @@ pub fn is(bug: u32) -> bool {
             router::ALL,
             moves::ALL,
             &resuming::ALL,
-            durability::ALL
+            durability::ALL,
+            machines::ALL
         ]
         .iter()
         .any(|all| all.contains(&bug)),

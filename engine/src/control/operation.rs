@@ -20,6 +20,7 @@ use crate::control::journal::Event;
 use crate::control::keyspace::{KeyspaceError, Stored};
 use crate::control::planner::NotLost;
 use crate::control::roster::{Doors, RosterError};
+use crate::control::state::MachineError;
 use crate::control::state::Planned;
 use crate::control::users::UserError;
 use crate::control::voters::VoterError;
@@ -222,4 +223,7 @@ pub enum Refusal {
     /// The core cannot have these voters.
     #[error(transparent)]
     Voters(#[from] VoterError),
+    /// A state machine cannot have this version.
+    #[error(transparent)]
+    Machine(#[from] MachineError),
 }

@@ -24,6 +24,7 @@ mod birth;
 mod cutover;
 mod founding;
 mod groups;
+mod machines;
 mod membership;
 mod nodes;
 mod placement;
@@ -60,6 +61,8 @@ pub use self::founding::restore_operations;
 pub use self::restored::JUMP;
 #[doc(hidden)]
 pub use self::resuming::{Resumption, Saved};
+#[doc(hidden)]
+pub use machines::{ActiveVersion, MachineError, MachineStatus};
 
 /// The replicated state of the consistent core. The same commands produce the same state on every core node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -616,6 +619,7 @@ impl State {
             let rules = self.keyspace.changed_user(key, value)?;
             return Ok(self.keyspace.set(key, &rules, expected)?);
         }
+        self.check_activation(key, value)?;
         if expected.is_none() {
             self.try_configure(key, value)?;
         }

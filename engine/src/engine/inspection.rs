@@ -50,6 +50,7 @@ impl Engine {
         // What has a timer says until when it waits.
         let Shared {
             feature_version: _,
+            machine_versions: _,
             notices: _,
             garbage: _,
             backups: _,

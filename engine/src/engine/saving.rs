@@ -52,6 +52,7 @@ impl Engine {
 
     /// See [`Recovery::fit`](crate::shard::wal::Recovery::fit).
     pub(crate) fn fit_saved(&self, saved: &mut [SavedGroup]) -> Result<(), WalError> {
+        saved.iter().try_for_each(|group| group.replica.check_machines())?;
         saved.sort_by_key(|group| group.replica.slots().first);
         let mut own: Vec<&Group> = self.groups.iter().collect();
         own.sort_by_key(|group| group.slots().first);

@@ -28,7 +28,8 @@ const RETRY_FOR: Duration = Duration::from_secs(2);
 const GATHER_FOR: Duration = Duration::from_millis(100);
 
 /// Where a read begins.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
+#[non_exhaustive]
 pub enum Start {
     /// After the latest change.
     Now,

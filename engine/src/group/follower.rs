@@ -377,8 +377,8 @@ impl Group {
         if chunk.sequence == 0 && chunk.stream != StreamId::LIVE && !continues {
             self.follower_mut().drop_install(shared);
             let owner = u32::try_from(self.position).expect("checked when the group was made");
-            let maker = shared.settings.machine.as_ref();
-            let replica = Replica::behind(owner, self.config.slots, maker, chunk.base, chunk.time);
+            let application = shared.settings.application();
+            let replica = Replica::behind(owner, self.config.slots, application, chunk.base, chunk.time);
             let copy = Copy { stream: chunk.stream, next_sequence: 0, is_complete: false, replica };
             self.follower_mut().install = Install::UnderWay(Box::new(copy));
         }

@@ -20,6 +20,7 @@ mod append;
 pub(super) mod applying;
 pub(super) mod downtime;
 pub(super) mod expiry;
+mod machines;
 pub(super) mod quorum_check;
 pub(super) mod quorums;
 pub(super) mod renewals;

@@ -190,6 +190,12 @@ pub enum Refusal {
         /// What prevents the repair.
         why: Stuck,
     },
+    /// The leader has no state machine of that name.
+    #[error("NOMACHINE the leader's program has no state machine of this name; see MACHINE STATUS")]
+    NoMachine,
+    /// The state machine has no active version.
+    #[error("NOMACHINE this state machine is retired, or not every node has started with it yet; see MACHINE STATUS")]
+    MachineInactive,
 }
 
 /// Why a diverged replica needs an operator.

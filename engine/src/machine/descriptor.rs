@@ -4,6 +4,8 @@
 //! the feature gate all read [`Command::descriptor`]. A descriptor covers only the command itself: those that are nested in
 //! it have their own.
 
+pub(crate) mod growth;
+
 use std::borrow::Cow;
 
 use super::answer::AnswerSink;

@@ -15,7 +15,7 @@ use super::extension::example;
 use super::extension::{conditional, decimal, quorum, routing, transaction};
 use super::module::{Append, Context, ModuleState, find_state};
 use super::table::{AnyTable, Changed, Divisible, Push, Totals};
-use super::{automaton, events, hosted, idempotency, keys, leases, pending, proposed, versions};
+use super::{automaton, custom, events, hosted, idempotency, keys, leases, pending, proposed, versions};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::Slot;
 use crate::base::slots::SlotRange;
@@ -45,6 +45,7 @@ const FAMILIES: &[Family] = &[
         ..Family::of_ops(&[Op::Machine, Op::MachineInfo], automaton::describe, Target::module::<automaton::Automata>())
     },
     Family::of_envelopes(listing::MODULE, FeatureVersion::V3, listing::describe, Target::Listing),
+    Family::of_envelopes(custom::MODULE, FeatureVersion::V3, custom::describe, Target::module::<custom::Instances>()),
     #[cfg(feature = "testing")]
     Family::of_envelopes(example::MODULE, FeatureVersion::V3, example::describe, Target::Keys),
 ];
@@ -178,6 +179,12 @@ impl Modules {
     /// Returns the state of one module.
     pub(super) fn get<S: Any>(&self) -> &S {
         find_state(&self.states)
+    }
+
+    /// Gives the application's machines to the module that runs them.
+    pub(super) fn set_machines(&mut self, machines: &custom::Machines) {
+        let states = self.states.iter_mut().filter_map(|state| (&mut **state as &mut dyn Any).downcast_mut());
+        states.for_each(|instances: &mut custom::Instances| instances.set_machines(machines));
     }
 
     /// Returns the state of the module that a command belongs to.

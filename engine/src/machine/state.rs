@@ -22,6 +22,7 @@ use std::sync::Arc;
 use super::answer::AnswerSink;
 use super::carried::Carried;
 use super::command::{Change, Command, Op};
+use super::custom::Machines;
 use super::extension::transaction;
 use super::hosted::{Hosted, Maker};
 use super::idempotency::source::{self, Turn};
@@ -54,6 +55,13 @@ const SCRATCH_BYTES_MAX: usize = 64 << 10;
 
 const STAGED_TRANSACTION: &str = "ERR transactions are not supported under a PREFIX lease; send the writes without \
     MULTI, and LEASE.RELEASE applies them atomically";
+
+/// The application's code that a state runs.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Application<'a> {
+    pub(crate) maker: Option<&'a Maker>,
+    pub(crate) machines: Option<&'a Machines>,
+}
 
 /// The state machine of one replica: the group's keys and all its other records.
 #[derive(Debug)]
@@ -108,9 +116,10 @@ impl State {
         }
     }
 
-    /// Adds the application's state machine, if there is one.
+    /// Adds the application's state machines.
     #[must_use]
-    pub(crate) fn hosting(self, maker: Option<&Maker>) -> Self {
+    pub(crate) fn hosting(mut self, Application { maker, machines }: Application<'_>) -> Self {
+        machines.inspect(|machines| self.modules.set_machines(machines));
         Self { hosted: Hosted::new(maker), ..self }
     }
 

@@ -51,6 +51,11 @@ pub(super) trait Record: Sized {
     /// Reads what [`Record::encode`] has written; `None` for anything else.
     fn decode(bytes: &[u8]) -> Option<Self>;
 
+    /// Returns the part of an encoding that replicas must agree on.
+    fn digested(bytes: &[u8]) -> &[u8] {
+        bytes
+    }
+
     /// When the leader has to do something about it.
     fn due(&self) -> Option<LogTime>;
 
@@ -192,7 +197,7 @@ impl<R: Record> Row<R> {
     fn checked(&self, name: &Key, bytes: &mut Vec<u8>) -> Result<(), Changed> {
         bytes.clear();
         self.record.encode(bytes);
-        let digest = digest_of_record(R::KIND, name.as_bytes(), bytes);
+        let digest = digest_of_record(R::KIND, name.as_bytes(), R::digested(bytes));
         if digest == self.digest && *name == self.name { Ok(()) } else { Err(Changed) }
     }
 
@@ -393,7 +398,7 @@ impl<R: Record> Table<R> {
     fn measure(&mut self, name: &[u8], record: &R) -> (u64, usize) {
         self.scratch.clear();
         record.encode(&mut self.scratch);
-        (digest_of_record(R::KIND, name, &self.scratch), self.scratch.len())
+        (digest_of_record(R::KIND, name, R::digested(&self.scratch)), self.scratch.len())
     }
 }
 

@@ -13,6 +13,7 @@ use crate::group::output::Token;
 use crate::group::{Level, Request};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Op, resolve_absolute};
+use crate::machine::custom::Chore;
 use crate::machine::extension::quorum::QuorumCommand;
 use crate::machine::leases::lease::LeaseVerb;
 
@@ -322,6 +323,19 @@ impl<O: Copy> Shard<O> {
         }
         for (slot, release) in self.pending.orphans.take_due() {
             self.execute(host, Requester::None, &Task::new(self.table().group_of(slot), slot, &release));
+        }
+    }
+
+    /// Reports the faults of the application's machines, and upgrades their idle instances.
+    #[inline(never)]
+    pub(super) fn submit_chores(&mut self, host: &mut impl Host<O>) {
+        for Chore { slot, write, fault } in self.chores.take(&self.engine, host.now()) {
+            let (command, mut bytes) = (write.command(), Vec::new());
+            fault.inspect(|reason| host.report_fault(command.key, reason));
+            command.encode_into(&mut bytes);
+            if !self.is_stopping && self.pending.own().is_some() {
+                self.execute(host, Requester::None, &Task::new(self.table().group_of(slot), slot, &bytes));
+            }
         }
     }
 

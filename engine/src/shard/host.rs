@@ -59,6 +59,9 @@ pub trait Host<O> {
     /// Counts an answer, before it is delivered.
     fn count(&mut self, source: Source);
 
+    /// Reports that the instance of a state machine under `key` has a fault on this replica, and is about to be frozen.
+    fn report_fault(&mut self, _key: &[u8], _reason: &str) {}
+
     /// Returns the CPU that owns a group, unless it is this one.
     fn other_owner(&self, _group: GroupId) -> Option<CpuId> {
         None

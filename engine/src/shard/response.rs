@@ -186,7 +186,8 @@ impl From<&Refusal> for Failed {
                 (Code::NoQuorum, [have as u64, need as u64])
             }
             Refusal::Unavailable { witnesses, .. } => (Code::Unavailable, [witnesses as u64, 0]),
-            Refusal::Diverged { .. } => (Code::Unavailable, [0; 2]),
+            Refusal::Diverged { .. } | Refusal::MachineInactive => (Code::Unavailable, [0; 2]),
+            Refusal::NoMachine => (Code::NotBuilt, [0; 2]),
             Refusal::NotLeader { leader, .. } => (Code::NotLeader, [u64::from(leader.0), 0]),
             Refusal::NotHere { .. } => (Code::NotLeader, [0; 2]),
             Refusal::Overload { retry_after, .. } => (Code::Overload, [nanos(retry_after) / 1000, 0]),

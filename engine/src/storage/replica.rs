@@ -23,9 +23,8 @@ use crate::base::slots::SlotRange;
 use crate::base::time::{LogTime, nanos};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
-use crate::machine::hosted::Maker;
 use crate::machine::keys::key_clock::KeyClock;
-use crate::machine::state::State;
+use crate::machine::state::{Application, State};
 use crate::protocol::comparison::{Note, Notes};
 use crate::protocol::entry::{Entries, Entry, EntryKind, StoredEntries};
 use crate::protocol::message::Append;
@@ -76,11 +75,11 @@ pub(crate) enum Extended {
 }
 
 impl Replica {
-    pub(crate) fn new(owner: u32, slots: SlotRange, maker: Option<&Maker>) -> Self {
+    pub(crate) fn new(owner: u32, slots: SlotRange, application: Application<'_>) -> Self {
         Self {
             slots,
             log: Log::new(owner),
-            state: State::new(slots).hosting(maker),
+            state: State::new(slots).hosting(application),
             commit: LogIndex(0),
             applied: EntryId::START,
             time: LogTime(0),
@@ -92,11 +91,17 @@ impl Replica {
     }
 
     /// Creates the copy that a snapshot behind `base`, an entry of logged time `time`, fills.
-    pub(crate) fn behind(owner: u32, slots: SlotRange, maker: Option<&Maker>, base: EntryId, time: LogTime) -> Self {
+    pub(crate) fn behind(
+        owner: u32,
+        slots: SlotRange,
+        application: Application<'_>,
+        base: EntryId,
+        time: LogTime,
+    ) -> Self {
         Self {
             slots,
             log: Log::starting_after(owner, base),
-            state: State::uncovered(slots).hosting(maker),
+            state: State::uncovered(slots).hosting(application),
             commit: base.index,
             applied: base,
             time,

@@ -41,6 +41,15 @@ pub enum WalError {
     /// The entries that are not applied yet do not fit the log.
     #[error("the saved log entries do not fit node.log_memory")]
     LogTooSmall,
+    /// Its entries need one of the application's state machines.
+    #[error("it needs version {version} of state machine {machine}, which this program lacks")]
+    #[non_exhaustive]
+    MachineMissing {
+        /// Its name.
+        machine: String,
+        /// The version in the entries.
+        version: u32,
+    },
 }
 
 /// The process that a recovery is for.

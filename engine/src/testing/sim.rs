@@ -74,6 +74,8 @@ pub use coverage::sometimes;
 pub use key::{Asked, Held, KeyModel, KeyOp, Seen};
 pub use storms::{Phase, STORM_SEEDS, lose_zone};
 pub use workloads::cutovers::CUTOVER_SEEDS;
+pub use workloads::machines::MACHINE_SEEDS;
+pub(super) use workloads::machines::Subject;
 use workloads::moves;
 pub use workloads::moves::MOVE_SEEDS;
 use workloads::pipelines;
@@ -142,7 +144,16 @@ pub fn run(seed: u64, mode: Mode) -> Report {
     }
     let mut sim = Sim::new(Plan::of(seed), seed, mode);
     sim.run();
+    assert_eq!(sim.find_faulty_instance(), None);
     sim.finish()
+}
+
+/// Runs an application's machine under the faults of one of the [`MACHINE_SEEDS`]. Returns what is wrong with it.
+pub(super) fn run_machine(seed: u64, subject: Subject) -> Result<(), String> {
+    let seed = MACHINE_SEEDS.start + seed % (MACHINE_SEEDS.end - MACHINE_SEEDS.start);
+    let mut sim = Sim::new(Plan { subject: Some(subject), ..Plan::of(seed) }, seed, Mode::Core);
+    sim.run();
+    sim.find_faulty_instance().map_or(Ok(()), Err)
 }
 
 struct Sim {
@@ -308,16 +319,7 @@ impl Sim {
         let placement =
             Placement::new(slots, nodes.clone(), nodes.len(), plan.write_quorum).expect("a valid placement");
         let links = Links::new(plan.network, rng.fork());
-        let clients = (0..plan.clients).map(|_| rng.fork()).collect::<Vec<_>>();
-        let clients = (1..).zip(clients).map(|(number, rng)| Client::new(number, plan.keys, plan.level(), rng));
-        let first = u32::try_from(plan.clients).expect("few") + 1;
-        let guests = (0..plan.guests)
-            .map(|guest| Client::guest(first + guest, plan.is_hosting, Rng::with_seed(seed ^ u64::from(guest))));
-        let transactors = (first + plan.guests..).take(plan.transactors as usize);
-        let transactors = transactors.map(|number| Client::transactor(number, rng.fork()));
-        let producers = (first + plan.guests..).take(plan.producers as usize);
-        let producers = producers.map(|number| Client::producer(number, Rng::with_seed(seed << 8 | u64::from(number))));
-        let clients = clients.chain(guests).chain(transactors).chain(producers).collect();
+        let clients = Client::all(&plan, seed, &mut rng);
         let core = (mode == Mode::Core).then(|| {
             let nodes = nodes.clone();
             let birth = Birth { slots, nodes, replicas: plan.replicas, write_quorum: plan.write_quorum };
@@ -625,7 +627,8 @@ impl Sim {
             Outcome::Done { .. } => {}
         }
         if self.clients[client].is_guest() {
-            if let Some(reached) = self.clients[client].check_answer(&outcome, &mut self.commits) {
+            let at = (self.now, self.plan.machine_version(self.now));
+            if let Some(reached) = self.clients[client].check_answer(&outcome, at, &mut self.commits) {
                 self.note(reached);
             }
             self.clients[client].end_visit(self.now, &outcome, &mut self.guests);
@@ -675,6 +678,8 @@ impl Sim {
             Refusal::NotLeader { .. }
             | Refusal::NotHere { .. }
             | Refusal::Diverged { .. }
+            | Refusal::NoMachine
+            | Refusal::MachineInactive
             | Refusal::KeyTooLong { .. }
             | Refusal::ValueTooLarge { .. }
             | Refusal::CommandTooLarge { .. } => {}

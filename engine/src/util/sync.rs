@@ -11,6 +11,7 @@
 //! # Threads
 //! - [`pool::Pool`]: one owner, any number of `PoolReader`s.
 //! - [`mailbox`]: one producer, one consumer.
+//! - `pipe`: one writer and one reader, in two processes.
 //! - [`lines::LineWriter`]: one writer, any number of readers.
 //! - [`doorbell::Doorbell`] and [`sleeper::Sleeper`]: one owner, any number of wakers.
 #![expect(unsafe_code, reason = "views of shared memory as bytes; see the contract in `words`")]
@@ -21,6 +22,8 @@ pub mod doorbell;
 pub mod hardware;
 pub mod lines;
 pub mod mailbox;
+#[doc(hidden)]
+pub mod pipe;
 pub mod pool;
 pub mod sleeper;
 pub(crate) mod thin;

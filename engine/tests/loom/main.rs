@@ -3,5 +3,6 @@
 #![cfg(loom)]
 
 mod lines;
+mod pipe;
 mod rings;
 mod sleeper;

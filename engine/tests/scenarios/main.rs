@@ -21,6 +21,7 @@ mod left_writes;
 mod limits;
 mod linearizability;
 mod log;
+mod machines;
 mod moves;
 mod quorums;
 mod replication;

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use quorate_engine::machine::answer::{Answer, AnswerSink};
 use quorate_engine::machine::command::{Command, Flags, Op, push_item};
+use quorate_engine::machine::custom::Call;
 use quorate_engine::time::nanos;
 use thiserror::Error;
 
@@ -68,6 +69,17 @@ impl Response {
             _ => Err(RequestError::Unexpected),
         }
     }
+
+    pub(crate) fn into_integer(self) -> Result<i64, RequestError> {
+        if let Some(Value::Int(number)) = self.value { Ok(number) } else { Err(RequestError::Unexpected) }
+    }
+
+    pub(crate) fn into_fields(self) -> Result<FieldList, RequestError> {
+        let Some(Value::Map(pairs)) = self.value else { return Err(RequestError::Unexpected) };
+        let bytes = |value| if let Value::Bulk(bytes) = value { Some(bytes) } else { None };
+        let pairs = pairs.into_iter().map(|(field, value)| bytes(field).zip(bytes(value)));
+        pairs.collect::<Option<_>>().ok_or(RequestError::Unexpected)
+    }
 }
 
 /// An owned reply value.
@@ -115,7 +127,7 @@ pub enum RequestError {
         /// The error message, which starts with an upper-case code.
         text: String,
     },
-    /// [`Client::execute_once`] only: the command took effect, but its reply was lost and was too large to be stored
+    /// A write with a request id only: the command took effect, but its reply was lost and was too large to be stored
     /// for retries.
     #[error("{text}")]
     Executed {
@@ -299,6 +311,16 @@ impl Client {
 /// As [`Client::execute`].
 #[expect(clippy::missing_errors_doc, reason = "said once, above")]
 impl Client {
+    /// Gives an input to the instance of `machine` under `key`, and returns its reply.
+    pub fn call(&mut self, key: &[u8], machine: &str, input: &[u8]) -> Result<Vec<u8>, RequestError> {
+        self.optional(&Call::new(key, machine, input).command(&mut Vec::new()))?.ok_or(RequestError::Unexpected)
+    }
+
+    /// Queries the instance of `machine` under `key`, if there is one.
+    pub fn query(&mut self, key: &[u8], machine: &str, input: &[u8]) -> Result<Option<Vec<u8>>, RequestError> {
+        self.optional(&Call::query(key, machine, input).command(&mut Vec::new()))
+    }
+
     /// Returns the string under `key`.
     pub fn get(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, RequestError> {
         self.optional(&Command::new(Op::Get, key))
@@ -367,12 +389,7 @@ impl Client {
 
     /// Returns all fields and values of the hash under `key`.
     pub fn hgetall(&mut self, key: &[u8]) -> Result<FieldList, RequestError> {
-        let Some(Value::Map(pairs)) = self.execute(&Command::new(Op::HashGetAll, key))?.value else {
-            return Err(RequestError::Unexpected);
-        };
-        let bytes = |value| if let Value::Bulk(bytes) = value { Some(bytes) } else { None };
-        let pairs = pairs.into_iter().map(|(field, value)| bytes(field).zip(bytes(value)));
-        pairs.collect::<Option<_>>().ok_or(RequestError::Unexpected)
+        self.execute(&Command::new(Op::HashGetAll, key))?.into_fields()
     }
 
     fn optional(&mut self, command: &Command<'_>) -> Result<Option<Vec<u8>>, RequestError> {
@@ -380,10 +397,7 @@ impl Client {
     }
 
     fn integer(&mut self, command: &Command<'_>) -> Result<i64, RequestError> {
-        match self.execute(command)?.value {
-            Some(Value::Int(number)) => Ok(number),
-            _ => Err(RequestError::Unexpected),
-        }
+        self.execute(command)?.into_integer()
     }
 }
 
@@ -471,7 +485,7 @@ pub fn refused(by: super::RefusedBy<'_>) -> RequestError {
     RequestError::Refused { code: by.code, details: by.details, text: by.text.to_owned() }
 }
 
-fn packed(items: &[&[u8]]) -> Vec<u8> {
+pub(crate) fn packed(items: &[&[u8]]) -> Vec<u8> {
     let mut out = Vec::new();
     for item in items {
         push_item(&mut out, item);
@@ -479,6 +493,6 @@ fn packed(items: &[&[u8]]) -> Vec<u8> {
     out
 }
 
-fn ttl_ns(ttl: Duration) -> i64 {
+pub(crate) fn ttl_ns(ttl: Duration) -> i64 {
     i64::try_from(nanos(ttl)).unwrap_or(i64::MAX)
 }

@@ -7,15 +7,15 @@
 //! Output is limited to [`OUTPUT_BYTES_MAX`] plus one frame. [`Connection::receive`] reads at most [`READS_MAX`] times
 //! per call, so that a fast node cannot starve the caller.
 
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
 
 use quorate_engine::time::Instant;
-use socket2::{Domain, Protocol, Socket, Type};
 
 use super::endpoint::Endpoint;
 use super::security::Tunnel;
+use super::stream::Stream;
 use super::{ClientOptions, Cluster, ConnectError};
 use crate::wire::{Body, Frame, FrameReader, Hello, RefusalCode, RejectCode, Stage, Welcome};
 
@@ -26,11 +26,17 @@ const INPUT_BYTES: usize = 64 << 10;
 /// Reads in one call.
 const READS_MAX: usize = 16;
 
+/// Relaxed: the ids only have to differ.
+#[cfg(feature = "tokio")]
+static NEXT_ID: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
+
 /// A connection, from the first attempt to its end.
 #[derive(Debug)]
 pub(super) struct Connection {
     name: String,
-    socket: Socket,
+    #[cfg(feature = "tokio")]
+    id: u64,
+    stream: Stream,
     phase: Phase,
     /// Deadline for connecting and completing the handshake.
     deadline: Instant,
@@ -72,19 +78,8 @@ impl Connection {
         now: Instant,
     ) -> Result<Self, ConnectError> {
         let unreachable = |source| ConnectError::Unreachable { address: endpoint.name.clone(), source };
-        let domain = endpoint.address.domain();
-        let protocol = (domain != Domain::UNIX).then_some(Protocol::TCP);
-        let socket = Socket::new(domain, Type::STREAM, protocol).map_err(unreachable)?;
-        socket.set_nonblocking(true).map_err(unreachable)?;
-        if domain != Domain::UNIX {
-            socket.set_tcp_nodelay(true).map_err(unreachable)?;
-        }
-        match socket.connect(&endpoint.address) {
-            Ok(()) => (),
-            Err(error) if error.raw_os_error() == Some(nix::libc::EINPROGRESS) => (),
-            Err(error) => return Err(unreachable(error)),
-        }
-        let tunnel = if domain == Domain::UNIX { Ok(None) } else { endpoint.security.begin(&endpoint.name) };
+        let stream = Stream::connect(endpoint).map_err(unreachable)?;
+        let tunnel = if endpoint.address.is_unix() { Ok(None) } else { endpoint.security.begin(&endpoint.name) };
         let mut tunnel =
             tunnel.map_err(|source| ConnectError::Tls { address: endpoint.name.clone(), source })?.map(Box::new);
         let mut output = Vec::new();
@@ -92,7 +87,9 @@ impl Connection {
         hello.encode(tunnel.as_mut().map_or(&mut output, |tunnel| &mut tunnel.plain));
         Ok(Self {
             name: endpoint.name.clone(),
-            socket,
+            #[cfg(feature = "tokio")]
+            id: NEXT_ID.fetch_add(1, std::sync::atomic::Ordering::Relaxed),
+            stream,
             phase: Phase::Opening,
             deadline: now.saturating_add(timeout),
             timeout,
@@ -124,21 +121,10 @@ impl Connection {
         if now >= self.deadline {
             return Err(self.silence(self.timeout));
         }
-        if self.phase == Phase::Opening && self.is_open().map_err(|source| self.unreachable(source))? {
+        if self.phase == Phase::Opening && self.stream.try_open().map_err(|source| self.unreachable(source))? {
             self.phase = Phase::Greeting;
         }
         Ok(())
-    }
-
-    fn is_open(&self) -> io::Result<bool> {
-        if let Some(error) = self.socket.take_error()? {
-            return Err(error);
-        }
-        match self.socket.peer_addr() {
-            Ok(_) => Ok(true),
-            Err(error) if error.kind() == ErrorKind::NotConnected => Ok(false),
-            Err(error) => Err(error),
-        }
     }
 
     /// If the node is shutting down, returns the error to close with once no request is in flight.
@@ -158,11 +144,16 @@ impl Connection {
         self.has_room().then(|| self.tunnel.as_mut().map_or(&mut self.output, |tunnel| &mut tunnel.plain))
     }
 
-    /// Whether to poll the socket for writability.
-    pub(super) fn wants_write(&self) -> bool {
-        self.phase == Phase::Opening
-            || self.sent < self.output.len()
-            || self.tunnel.as_deref().is_some_and(Tunnel::has_output)
+    /// See [`Stream::prepare_wait`].
+    pub(super) fn prepare_wait(&self) -> Option<bool> {
+        let has_output = self.sent < self.output.len() || self.tunnel.as_deref().is_some_and(Tunnel::has_output);
+        self.stream.prepare_wait(self.phase == Phase::Opening || has_output)
+    }
+
+    /// Returns a number that no other connection of the process has, unlike its descriptor.
+    #[cfg(feature = "tokio")]
+    pub(super) fn id(&self) -> u64 {
+        self.id
     }
 
     /// Writes as much buffered output as the socket accepts.
@@ -174,7 +165,7 @@ impl Connection {
             tunnel.encrypt(&mut self.output);
         }
         while self.sent < self.output.len() {
-            match self.socket.write(&self.output[self.sent..]) {
+            match self.stream.write(&self.output[self.sent..]) {
                 Ok(0) => return Err(self.unreachable(ErrorKind::WriteZero.into())),
                 Ok(count) => self.sent += count,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
@@ -203,7 +194,7 @@ impl Connection {
             return Ok(None);
         }
         for _ in 0..READS_MAX {
-            let count = match self.socket.read(&mut self.input) {
+            let count = match self.stream.read(now, &mut self.input) {
                 Ok(0) => return Err(self.unreachable(ErrorKind::UnexpectedEof.into())),
                 Ok(count) => count,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
@@ -270,7 +261,7 @@ impl Connection {
 
 impl AsFd for Connection {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        self.socket.as_fd()
+        self.stream.as_fd()
     }
 }
 

@@ -4,10 +4,11 @@ use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
+use quorate_engine::ids::CpuId;
 use quorate_engine::time::Instant;
 use socket2::SockAddr;
 
-use super::{Backoff, ConnectError, Security};
+use super::{Backoff, ConnectError, Security, shm};
 
 /// Minimum timeout of a connection attempt: two round trips to the other side of the world.
 const ATTEMPT_MIN: Duration = Duration::from_millis(500);
@@ -19,6 +20,12 @@ pub(super) struct Endpoint {
     pub(super) name: String,
     pub(super) address: SockAddr,
     pub(super) security: Security,
+}
+
+impl Endpoint {
+    pub(super) fn is_shared(&self) -> bool {
+        self.name.starts_with(shm::SCHEME)
+    }
 }
 
 /// Round-robin choice of the next address, with backoff.
@@ -51,14 +58,19 @@ impl Endpoints {
         Ok(Self { endpoints, next: 0, failures: 0, not_before: Instant(0), last_error: None })
     }
 
-    /// Returns the TCP address that `name` is or was resolved to. Never asks the name service.
-    pub(super) fn socket_address(&self, name: &str) -> Option<SocketAddr> {
-        name.parse().ok().or_else(|| self.endpoints.iter().find(|endpoint| endpoint.name == name)?.address.as_socket())
-    }
-
-    /// Returns `address`, a port of the node that advertises itself as `name`.
-    pub(super) fn direct(&self, name: &str, address: SocketAddr) -> Endpoint {
-        Endpoint { name: name.to_owned(), address: address.into(), security: self.endpoints[0].security.clone() }
+    /// Returns the listener of one CPU of the node that advertises itself as `name`, if it is of the kind in use. Never asks the
+    /// name service.
+    pub(super) fn direct(&self, name: &str, cpu: CpuId) -> Option<Endpoint> {
+        let current = &self.endpoints[self.next];
+        let address = if current.is_shared() {
+            SockAddr::unix(shm::path_of_cpu(name.strip_prefix(shm::SCHEME)?.as_ref(), cpu)).ok()?
+        } else {
+            let resolved = || self.endpoints.iter().find(|endpoint| endpoint.name == name)?.address.as_socket();
+            let mut address: SocketAddr = name.parse().ok().or_else(resolved)?;
+            address.set_port(address.port().checked_add(1)?.checked_add(cpu.0)?);
+            address.into()
+        };
+        Some(Endpoint { name: name.to_owned(), address, security: current.security.clone() })
     }
 
     /// Whether the address in use is `name`.
@@ -117,7 +129,7 @@ impl Endpoints {
 }
 
 fn resolve(name: &str) -> io::Result<Vec<SockAddr>> {
-    match name.strip_prefix("unix:") {
+    match name.strip_prefix("unix:").or(name.strip_prefix(shm::SCHEME)) {
         Some(path) => Ok(vec![SockAddr::unix(path)?]),
         None => Ok(name.to_socket_addrs()?.map(SockAddr::from).collect()),
     }

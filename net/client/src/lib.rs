@@ -1,7 +1,8 @@
 //! The native client of Quorate, a replicated in-memory store.
 //!
 //! [`polling`] never blocks: the caller submits commands and polls for completions, which arrive in any order.
-//! [`blocking`] wraps it and executes one command at a time. [`wire`] is the protocol that both speak.
+//! [`blocking`] wraps it and executes one command at a time. `tokio`, behind the feature of that name, is cloneable and
+//! asynchronous. [`wire`] is the protocol that all speak.
 //!
 //! With `quorate dev` running:
 //!
@@ -45,9 +46,13 @@
 pub mod blocking;
 pub mod clock;
 pub mod polling;
+#[cfg(feature = "tokio")]
+pub mod tokio;
 pub mod wire;
 
 // Hidden items, here and elsewhere, are shared with the `quorate` crate and are not a stable API.
+#[doc(hidden)]
+pub mod shm;
 #[doc(hidden)]
 pub mod tls;
 #[doc(hidden)]
@@ -63,6 +68,7 @@ mod endpoint;
 mod lanes;
 mod routes;
 mod security;
+mod stream;
 mod window;
 
 use std::io;
@@ -72,6 +78,7 @@ use quorate_engine::ids::{Epoch, GroupId, LogIndex, NodeId};
 use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::carried::Carried;
 use quorate_engine::machine::command::{Command, Op, items};
+use quorate_engine::machine::custom::Call;
 use quorate_engine::machine::extension::Extension;
 use thiserror::Error;
 
@@ -91,7 +98,8 @@ pub const WINDOW_MAX: usize = 1 << 20;
 /// Connection settings and limits of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientOptions {
-    /// Native listener addresses, tried in order: `host:port` or `unix:/path`. Names are resolved once, at startup.
+    /// Native listener addresses, tried in order: `host:port`, `unix:/path`, or `shm:/path` for shared memory.
+    /// Names are resolved once, at startup.
     pub addresses: Vec<String>,
     /// The expected cluster name. If empty, any cluster is accepted.
     pub cluster: String,
@@ -160,6 +168,10 @@ impl ClientOptions {
         {
             return self.check_command(&inner);
         }
+        // A node would close the connection, with the other commands on it.
+        if Call::arguments_of(command).is_some() && command.validate().is_err() {
+            return Err(SubmitError::Malformed);
+        }
         if let Some(extension) = Extension::of(command) {
             return extension.commands().try_for_each(|nested| self.check_command(&nested));
         }
@@ -226,8 +238,8 @@ impl<'a> Submission<'a> {
 
     /// Whether the answer is the same at every node, and comes without waiting for anything but replication.
     fn is_routable(&self) -> bool {
-        let op = self.command.executed().op;
-        (op.reads_keys() || op.writes_keys())
+        let command @ Command { op, .. } = self.command.executed();
+        (op.reads_keys() || op.writes_keys() || Call::arguments_of(&command).is_some())
             && !op.is_keyless()
             && self.group.is_none()
             && matches!(self.level, Level::Commit | Level::Accepted)
@@ -343,6 +355,9 @@ pub enum SubmitError {
         /// The limit in bytes.
         limit: usize,
     },
+    /// The command is malformed, such as a call to a state machine whose name is invalid.
+    #[error("the command is malformed; check the name of its state machine")]
+    Malformed,
     /// The command cannot carry a request id, so it cannot be made idempotent.
     #[error("{op:?} cannot be made idempotent; only single-slot writes other than lease commands can")]
     NotOnce {

@@ -189,28 +189,28 @@ impl Client {
     /// Blocks until a socket is ready, a timer is due or `timeout` elapses. Returns immediately if a queued command can
     /// be sent.
     pub fn wait(&self, timeout: Duration) {
-        if self.window.has_queued() && !self.is_blocked && self.connection.as_ref().is_some_and(Connection::has_room) {
-            return;
+        if let Some(sleep) = self.prepare_wait(timeout) {
+            sleep.poll(sleep.timeout);
         }
-        let now = now();
-        let until = self.wake_at().map_or(timeout, |wake_at| wake_at.since(now).min(timeout));
-        // In whole milliseconds, rounded up: waking too early would spin.
-        let until = PollTimeout::try_from(until.as_nanos().div_ceil(1_000_000)).unwrap_or(PollTimeout::MAX);
+    }
+
+    /// Returns what [`Client::wait`] waits for, or `None` if there is work already.
+    pub(super) fn prepare_wait(&self, timeout: Duration) -> Option<Sleep<'_>> {
+        if self.window.has_queued() && !self.is_blocked && self.connection.as_ref().is_some_and(Connection::has_room) {
+            return None;
+        }
+        self.has_waited.store(true, Ordering::Relaxed);
+        let timeout = self.wake_at().map_or(timeout, |wake_at| wake_at.since(now()).min(timeout));
         let direct = self.routes.links().filter_map(|(link, target)| {
             target.connection().filter(|connection| self.window.lanes().is_busy(link) || !connection.is_up())
         });
-        let watch = |connection: &'_ Connection| {
-            if connection.wants_write() { PollFlags::POLLIN | PollFlags::POLLOUT } else { PollFlags::POLLIN }
-        };
-        let mut fds: Vec<PollFd<'_>> = self
-            .connection
-            .iter()
-            .chain(direct)
-            .map(|connection| PollFd::new(connection.as_fd(), watch(connection)))
-            .collect();
-        // An error can only be a signal: then we are merely early.
-        let _ = poll(&mut fds, until);
-        self.has_waited.store(true, Ordering::Relaxed);
+        let connections = self.connection.iter().chain(direct).map(|it| Some((it, it.prepare_wait()?)));
+        Some(Sleep { timeout, connections: connections.collect::<Option<_>>()? })
+    }
+
+    #[cfg(feature = "tokio")]
+    pub(super) fn connections(&self) -> impl Iterator<Item = &Connection> {
+        self.connection.iter().chain(self.routes.links().filter_map(|(_, target)| target.connection()))
     }
 
     /// Turns direct routing on or off. It is on by default.
@@ -393,6 +393,25 @@ impl Client {
                 self.window.lose_connection(link, completions);
             }
         }
+    }
+}
+
+/// What an idle client waits for.
+pub(super) struct Sleep<'a> {
+    pub(super) timeout: Duration,
+    /// With whether each also waits until it is writable.
+    pub(super) connections: Vec<(&'a Connection, bool)>,
+}
+
+impl Sleep<'_> {
+    /// Blocks until a socket is ready or `timeout` elapses. Returns whether one is.
+    pub(super) fn poll(&self, timeout: Duration) -> bool {
+        // In whole milliseconds, rounded up: waking too early would spin.
+        let timeout = PollTimeout::try_from(timeout.as_nanos().div_ceil(1_000_000)).unwrap_or(PollTimeout::MAX);
+        let flags = |wants_write| if wants_write { PollFlags::POLLIN | PollFlags::POLLOUT } else { PollFlags::POLLIN };
+        let sockets = self.connections.iter().map(|(it, wants_write)| PollFd::new(it.as_fd(), flags(*wants_write)));
+        // An error can only be a signal, which ends the wait early.
+        poll(&mut sockets.collect::<Vec<_>>(), timeout).is_ok_and(|ready| ready > 0)
     }
 }
 

@@ -140,17 +140,13 @@ impl Routes {
     fn add_leader(&mut self, leader: Leader, cluster: &Cluster, endpoints: &Endpoints) -> Option<Link> {
         let Leader::At(node, cpu) = leader else { return None };
         let (_, name) = cluster.addresses.iter().find(|(other, _)| *other == node)?;
-        let mut address = endpoints.socket_address(name)?;
-        address.set_port(address.port().checked_add(1)?.checked_add(cpu.0)?);
-        let position = self
-            .targets
-            .iter()
-            .position(|target| (target.node, target.endpoint.address.as_socket()) == (node, Some(address)));
+        let endpoint = endpoints.direct(name, cpu)?;
+        let position = self.targets.iter().position(|it| it.node == node && it.endpoint.address == endpoint.address);
         if position.is_none() && self.targets.len() < LINKS_MAX {
             let (connection, never) = (None, Instant(0));
             self.targets.push(Target {
                 node,
-                endpoint: endpoints.direct(name, address),
+                endpoint,
                 is_leader: true,
                 led_at: never,
                 connection,

@@ -26,7 +26,7 @@ impl Secrets {
 
 /// Whether an address is a URL or has a login. Such an address must be refused without being quoted or resolved.
 pub(super) fn may_hold_password(address: &str) -> bool {
-    !address.starts_with("unix:") && (address.contains("://") || address.contains('@'))
+    !address.starts_with("unix:") && !address.starts_with("shm:") && (address.contains("://") || address.contains('@'))
 }
 
 /// The error for an address that [`may_hold_password`].

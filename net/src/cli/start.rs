@@ -2,8 +2,10 @@
 
 use clap::Args;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use nix::sys::signal::Signal;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::getpid;
 use quorate_engine::control::directory::Location;
+use quorate_engine::machine::custom::Machines;
 use sd_notify::NotifyState;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::MakeExt as _;
@@ -16,7 +18,7 @@ use super::terminal::{Paint, Stream, escaped};
 use super::{Exit, Failure};
 use crate::config::Settings;
 use crate::server::control::{RecordFile, resolve_settings, store_path};
-use crate::server::node::{Birth, Node};
+use crate::server::node::{Birth, Handle, Node};
 
 /// What `start` takes.
 #[derive(Debug, Args)]
@@ -38,6 +40,10 @@ pub struct Arguments {
 /// # Errors
 /// What is wrong with the configuration, or what is in the way of the node.
 pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
+    run_with(Machines::default(), arguments)
+}
+
+pub(super) fn run_with(machines: Machines, arguments: &Arguments) -> Result<Exit, Failure> {
     let settings = arguments.flags.load().build()?;
     start_logging();
     // Before the signals are blocked: it may wait for a member.
@@ -59,9 +65,12 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
         (false, false) if settings.is_bare() && is_new() => Birth::Create,
         (false, false) => Birth::Join,
     };
-    let node = Node::start(settings.clone(), birth).map_err(|error| Failure::new(Exit::Failed, error))?;
+    let node = Node::builder(settings.clone()).machines(machines).start(birth);
+    let node = node.map_err(|error| Failure::new(Exit::Failed, error))?;
     node.accept_stop_requests();
     announce(&node, &settings);
+    let handle = node.handle();
+    stop_on_failure(handle.clone()).map_err(|error| Failure::new(Exit::Failed, error))?;
     if let Err(error) = std::thread::Builder::new().name("purge".to_owned()).spawn(purge_memory) {
         tracing::warn!(%error, "cannot start the thread that returns freed memory to the system");
     }
@@ -74,11 +83,19 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
         }
     };
     notify(&[NotifyState::Stopping]);
-    tracing::info!(%signal, "stopping: handing over leadership and finishing requests in flight");
+    if handle.failure().is_none() {
+        tracing::info!(%signal, "stopping: handing over leadership and finishing requests in flight");
+    }
     node.stop();
     tracing::info!("stopped");
     Node::check_founding(&settings).map_err(|error| Failure::new(Exit::Failed, error))?;
-    Ok(Exit::Done)
+    handle.failure().map_or(Ok(Exit::Done), |failure| Err(Failure::new(Exit::Failed, failure.clone())))
+}
+
+/// Raises SIGTERM when the node fails.
+fn stop_on_failure(handle: Handle) -> std::io::Result<()> {
+    let watch = move || handle.wait_until_stopped().map(|_| kill(getpid(), Signal::SIGTERM));
+    std::thread::Builder::new().name("failure".to_owned()).spawn(watch).map(drop)
 }
 
 /// Returns freed memory to the system. The allocator does so only while a thread allocates or frees, so an idle node would keep it.

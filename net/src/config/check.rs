@@ -30,6 +30,11 @@ pub(super) fn check(config: &Config) -> Vec<ConfigError> {
     }
     security::check(config, &mut errors);
     http::check(config, &mut errors);
+    if let Some((Value::Flag(true), origin)) = lookup(&config.entries, &registry::LISTEN_SHARED_MEMORY)
+        && !(cfg!(target_os = "linux") && config.entries.contains_key(&Key::of(KeyId::ListenUnix).path()))
+    {
+        errors.push(ConfigError { origin, problem: Problem::Conflict(Conflict::SharedMemoryUnavailable) });
+    }
     errors
 }
 

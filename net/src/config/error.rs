@@ -426,6 +426,9 @@ pub enum Conflict {
         /// The entry, cut to a readable length.
         found: String,
     },
+    /// Shared memory has no socket to be set up over, or this is not Linux.
+    #[error("`listen.shared_memory` needs Linux and `listen.unix`; set that to a directory for the sockets")]
+    SharedMemoryUnavailable,
 }
 
 /// A suggestion for an unknown key.

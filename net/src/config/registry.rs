@@ -28,6 +28,7 @@ pub(super) static NAMED: &[&Key] = &[
     &LISTEN_ADVERTISE_RESP,
     &LISTEN_ADVERTISE_NATIVE,
     &LISTEN_ADVERTISE_PEER,
+    &LISTEN_SHARED_MEMORY,
     &NODE_SAVE_ON_STOP,
     &NODE_ZONE,
     &TLS_CERT,
@@ -133,6 +134,13 @@ pub(super) static LISTEN_ADVERTISE_PEER: Key = named(
     Kind::Endpoint,
     Fallback::Absent("listen.advertise with the port of listen.peer"),
     "the same for listen.peer",
+);
+
+pub(super) static LISTEN_SHARED_MEMORY: Key = named(
+    ("listen", "shared_memory"),
+    Kind::Flag,
+    Fallback::Text("false"),
+    "whether native clients and peers on this machine may use shared memory, through native.shm and peer-CPU.shm in listen.unix",
 );
 
 pub(super) static CLUSTER_SECRET: Key = named(

@@ -260,6 +260,11 @@ impl Settings {
         if let Some(Value::Span(span)) = self.named(&registry::CLIENTS_SLOWLOG_AFTER) { *span } else { Duration::MAX }
     }
 
+    /// Returns `listen.shared_memory`.
+    pub(crate) fn has_shared_memory(&self) -> bool {
+        self.named(&registry::LISTEN_SHARED_MEMORY) == Some(&Value::Flag(true))
+    }
+
     /// Returns `None` without `listen.http`.
     pub(crate) fn http(&self) -> Option<HttpSettings> {
         HttpSettings::of(&self.entries)

@@ -1,4 +1,4 @@
-//! Network I/O for one CPU's event loop, over io_uring or mio.
+//! Network I/O for one CPU's event loop, over io_uring or mio, and shared memory beside either.
 //!
 //! One thread owns a transport with its listeners and connections; only the [`Waker`] is shared. Each call to
 //! [`turn`](AnyTransport::turn) flushes queued output, fetches events from the kernel, delivers them to the
@@ -30,6 +30,7 @@
 
 use std::fmt;
 use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
 
 use quorate_engine::time::Instant;
 use thiserror::Error;
@@ -40,6 +41,7 @@ mod layer;
 mod mio;
 mod outbox;
 mod pending;
+mod rings;
 mod settings;
 mod socket;
 #[cfg_attr(not(target_os = "linux"), path = "transport/no_uring.rs")]
@@ -51,9 +53,10 @@ pub use address::{Address, ConnId, ListenOptions, ListenerId, PeerAddr, PortShar
 pub use buffer::SendBuffer;
 pub(crate) use layer::{Layer, Progress};
 pub use outbox::{Close, Outbox, Refused};
+use rings::Rings;
 pub use settings::{ACCEPT_RETRY, CLOSE_GRACE, NODE_SILENCE, SettingsError, TransportSettings};
 pub use socket::ListenError;
-pub(crate) use socket::explain as explain_listen;
+pub(crate) use socket::{explain as explain_listen, remove_stale as remove_stale_socket};
 pub use uring::{UringRefusal, UringTransport};
 pub use waker::Waker;
 
@@ -260,10 +263,13 @@ impl AnyTransport {
     /// failing read for each of a few connections or one poll for many. No allocation once the buffers have grown to what
     /// the load needs.
     pub fn turn<H: Handler>(&mut self, handler: &mut H, wait: Wait) -> TurnStats {
-        match self {
+        let has_rings = self.rings().is_used(handler.outbox());
+        let wait = if has_rings { self.rings_mut().begin_turn(handler, wait) } else { wait };
+        let stats = match self {
             Self::Uring(transport) => transport.turn(handler, wait),
             Self::Mio(transport) => transport.turn(handler, wait),
-        }
+        };
+        if has_rings { self.rings_mut().end_turn(handler, stats) } else { stats }
     }
 
     /// Listens at `address`. Connections come as [`Handler::accepted`].
@@ -275,6 +281,15 @@ impl AnyTransport {
             Self::Uring(transport) => transport.listen(address, options),
             Self::Mio(transport) => transport.listen(address, options),
         }
+    }
+
+    /// Listens at a Unix socket whose connections carry their bytes in shared memory, on Linux. Each ring has
+    /// [`socket_send_bytes`](TransportSettings::socket_send_bytes), or 256 KiB.
+    ///
+    /// # Errors
+    /// As [`listen`](Self::listen).
+    pub fn listen_shared(&mut self, path: PathBuf) -> Result<ListenerId, ListenError> {
+        self.rings_mut().listen(&Address::Unix(path))
     }
 
     /// Serves one end of a socket pair as if [`ListenerId::ADOPTED`] had accepted it. At the connection limit it is closed.
@@ -289,14 +304,15 @@ impl AnyTransport {
     /// Returns the bound address of `listener`, including a port chosen by the system. `None` once it has stopped.
     #[must_use]
     pub fn local_address(&self, listener: ListenerId) -> Option<&Address> {
-        match self {
+        self.rings().local_address(listener).or_else(|| match self {
             Self::Uring(transport) => transport.local_address(listener),
             Self::Mio(transport) => transport.local_address(listener),
-        }
+        })
     }
 
     /// Stops listening, at the latest in the next turn; accepted connections stay.
     pub fn stop_listening(&mut self, listener: ListenerId) {
+        self.rings_mut().stop_listening(listener);
         match self {
             Self::Uring(transport) => transport.stop_listening(listener),
             Self::Mio(transport) => transport.stop_listening(listener),
@@ -309,6 +325,21 @@ impl AnyTransport {
         match self {
             Self::Uring(transport) => transport.waker(),
             Self::Mio(transport) => transport.waker(),
+        }
+    }
+
+    #[inline]
+    fn rings(&self) -> &Rings {
+        match self {
+            Self::Uring(transport) => &transport.rings,
+            Self::Mio(transport) => &transport.rings,
+        }
+    }
+
+    fn rings_mut(&mut self) -> &mut Rings {
+        match self {
+            Self::Uring(transport) => &mut transport.rings,
+            Self::Mio(transport) => &mut transport.rings,
         }
     }
 }

@@ -69,6 +69,25 @@ pub(crate) fn start(listener: TcpListener, facts: Arc<Facts>, shared: Arc<Shared
     Service::start("admin", listener, |acceptor| serve(acceptor, node))
 }
 
+/// Returns why the node is not ready for its host, which also needs the state machines. Blocks for at most `ANSWER_TIME_MAX`.
+pub(crate) fn obstacles_now(facts: &Facts, shared: &Shared) -> Vec<String> {
+    let deadline = std::time::Instant::now() + ANSWER_TIME_MAX;
+    let ask = |cpu| {
+        let mut answer = shared.exchange.request_census(CpuId(cpu));
+        while answer.is_empty() && std::time::Instant::now() < deadline && !shared.exchange.is_closed() {
+            std::thread::sleep(Duration::from_micros(200));
+        }
+        answer.try_recv().ok()
+    };
+    let census: Vec<Option<Census>> = (0..facts.cpu_count).map(ask).collect();
+    let mut reasons = health::obstacles(facts, shared, &census);
+    if reasons.is_empty() {
+        reasons = health::startup_obstacles(facts, shared, &census);
+        reasons.extend(health::inactive_machines(facts, shared));
+    }
+    reasons
+}
+
 async fn serve(acceptor: Acceptor, node: Arc<NodeView>) {
     let security = Arc::clone(&node.shared.security);
     let router = Router::new()
@@ -125,6 +144,9 @@ async fn metrics(State(node): State<Arc<NodeView>>) -> Response {
 }
 
 async fn healthz(State(node): State<Arc<NodeView>>) -> Response {
+    if let Some(failure) = node.shared.termination.failure() {
+        return verdict(vec![health::describe_failure(failure)]);
+    }
     let stuck = health::stuck_cpus(&node.shared, ANSWER_TIME_MAX).await;
     let lines = stuck.iter().map(|cpu| format!("cpu {} has been unresponsive for {ANSWER_TIME_MAX:?}", cpu.0));
     verdict(lines.collect())

@@ -9,6 +9,7 @@ pub(crate) mod conflict;
 mod declines;
 pub(crate) mod exchange;
 pub mod facts;
+pub(crate) mod failure;
 pub(crate) mod greeting;
 mod huge_pages;
 pub(crate) mod key_counters;
@@ -44,6 +45,7 @@ use bell::Wakeup;
 use client_slots::ClientSlots;
 use exchange::Exchange;
 use facts::Facts;
+use failure::Termination;
 use huge_pages::HugePages;
 use key_counters::KeyCounters;
 use latency::Histogram;
@@ -101,6 +103,8 @@ pub(crate) struct Shared {
     pub io: std::sync::OnceLock<Choice>,
     /// The mailboxes between the CPUs and the control thread.
     pub exchange: Exchange,
+    /// Whether the node has failed or has been stopped.
+    pub termination: Termination,
     /// Whether a second cluster of this name has been noticed.
     pub conflict: conflict::Conflict,
     /// The cluster's feature version and upgrade progress.
@@ -136,6 +140,7 @@ impl Shared {
             lines: facts.groups().map(|_| std::sync::OnceLock::new()).collect(),
             pause_until_us: AtomicU64::new(0),
             is_pause_for_writes: AtomicBool::new(false),
+            termination: Termination::default(),
             conflict: conflict::Conflict::default(),
             is_stopping: AtomicBool::new(false),
             is_handing_over: AtomicBool::new(false),

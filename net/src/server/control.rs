@@ -50,6 +50,7 @@ use crate::io::clock;
 use crate::io::transport::{AnyTransport, CloseReason, ConnId, Handler, ListenerId, Outbox, PeerAddr, Wait};
 use crate::server::context::Shared;
 use crate::server::context::facts::Facts;
+use crate::server::context::failure::FailureKind;
 use crate::server::wal::manifest::Manifest;
 
 use env::Env;
@@ -135,6 +136,8 @@ impl Control {
 
     /// Runs until the node stops. Returns the manifest of its data, if it was admitted.
     pub(crate) fn run(mut self, mut transport: AnyTransport) -> Option<Manifest> {
+        let shared = Arc::clone(&self.env.shared);
+        let _guard = shared.panic_guard();
         while !self.env.shared.exchange.is_closed() {
             self.env.now = clock::now();
             self.tick();
@@ -148,6 +151,14 @@ impl Control {
             transport.turn(&mut self, wait);
         }
         self.registration.into_manifest()
+    }
+
+    /// After a failure, nothing may leave this thread: it may depend on a write that has failed.
+    fn has_failed(&self) -> bool {
+        if let Some(message) = self.core.store_failure() {
+            self.env.shared.fail(FailureKind::Storage, message);
+        }
+        self.env.shared.termination.is_aborted()
     }
 
     fn wake_at(&self) -> Instant {
@@ -167,7 +178,6 @@ impl Control {
     fn tick(&mut self) {
         let (env, net, core, own) = (&self.env, &mut self.net, &mut self.core, self.registration.replica());
         core.try_resume(env, net);
-        membership::stop_if_halted(env);
         core.follow_voters(env, net, self.membership.members().voters());
         net.redial(env, self.membership.members());
         self.registration.tick(env, net, core);
@@ -205,6 +215,7 @@ impl Control {
                     .or_else(|| registration.take_backup_keys(env, core))
                     .or_else(|| self.upgrade.take_step())
                     .or_else(|| operations.take_zone(env))
+                    .or_else(|| operations.take_machine_step(env))
                     .or_else(|| self.groups.take_offer());
                 internal
                     .map(operations::internal)
@@ -264,6 +275,9 @@ impl Handler for Control {
     }
 
     fn outbox(&mut self) -> &mut Outbox {
+        if self.has_failed() {
+            self.net.outbox().close_all();
+        }
         self.net.outbox()
     }
 }

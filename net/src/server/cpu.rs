@@ -82,6 +82,8 @@ pub(crate) struct Cpu {
     database: Option<Database>,
     wal: Wal,
     buffers: resp::Buffers,
+    /// The request of a handle that is being served.
+    call_frame: Vec<u8>,
     inbox: Inbox,
     meter: Meter,
     maintenance_at: Instant,
@@ -118,6 +120,7 @@ impl Cpu {
             front: Front::new(Env::new(id, facts, shared), links, transport),
             wal: Wal::default(),
             buffers: resp::Buffers::default(),
+            call_frame: Vec::new(),
             inbox: Inbox::default(),
             meter: Meter::default(),
             maintenance_at: Instant(0),
@@ -166,6 +169,10 @@ impl Cpu {
         }
 
         let Self { shard, front, .. } = self;
+        if front.env.shared.exchange.calls.has_queued(front.env.id) {
+            has_worked = true;
+            native::receive_calls(shard, front, &mut self.call_frame);
+        }
         has_worked |= self.wal.receive_synced(front.env.now, shard);
         has_worked |= reads::resume(shard, front);
         front.subscriptions.follow_changes(&front.env, shard);

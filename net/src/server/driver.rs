@@ -60,7 +60,7 @@ impl Driver {
         &mut self.cpu
     }
 
-    /// Runs until the node is stopping and its work has drained or timed out, then closes all connections.
+    /// Runs until the node is stopping and its work has drained or timed out, or it has failed, then closes all connections.
     pub(crate) fn run(mut self) -> Cpu {
         let mut stop_at = None;
         if self.shared.conflict.is_halted() {
@@ -69,6 +69,9 @@ impl Driver {
         loop {
             let has_worked = self.turn(stop_at.is_some());
             if self.shared.is_stopping.load(Ordering::Acquire) {
+                if self.shared.termination.is_aborted() {
+                    return self.cpu;
+                }
                 self.cpu.stop_accepting();
                 if self.shared.is_handing_over.load(Ordering::Acquire) {
                     continue;

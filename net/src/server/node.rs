@@ -1,8 +1,11 @@
 //! Starts and stops a node: its CPUs, control thread and listeners.
 
+mod builder;
 mod cpu_thread;
 mod handle;
 mod handover;
+mod listeners;
+mod pending;
 mod saving;
 
 use std::collections::BTreeSet;
@@ -16,27 +19,24 @@ use std::time::Duration;
 use quorate_engine::control::core;
 use quorate_engine::control::state::{Birth as Layout, State};
 use quorate_engine::ids::{CpuId, NodeId};
+use quorate_engine::machine::custom::Machines;
 use thiserror::Error;
 
-use crate::config::{Door, Io, Settings};
+use crate::config::{Door, Settings};
 use crate::io::clock;
 use crate::io::random::random_id;
 use crate::io::transport::{
-    self, Address, Choice, IoChoice, ListenError, ListenOptions, OpenError, Outbox, PortSharing, Remote,
-    TransportSettings,
+    self, Address, Choice, IoChoice, ListenError, ListenOptions, OpenError, Outbox, Remote, TransportSettings,
 };
 use crate::server::admin;
 use crate::server::context::Shared;
 use crate::server::context::bell::Wakeup;
 use crate::server::context::conflict::marker_path;
-use crate::server::context::greeting::ListenerKind;
 use crate::server::context::sink_queue::{Job, SinkQueue};
 use crate::server::control::store::{Store, StoreError, Use};
 use crate::server::control::{self, Control, FOUNDING_DELAY, LocalCore, Record, RecordFile, Registration, store_of};
-use crate::server::cpu::{Cpu, Link};
-use crate::server::driver::Driver;
+use crate::server::cpu::Link;
 use crate::server::http;
-use crate::server::scheduler;
 use crate::server::sink;
 use crate::server::wal::dir::{Found, WalDir};
 use crate::server::wal::manifest::Manifest;
@@ -44,13 +44,17 @@ use crate::server::web::{self, Service};
 
 use cpu_thread::CpuThread;
 use facts::{Facts, FactsError};
+use listeners::open_cpu;
 use saving::OnFailure;
 
 pub use crate::client::TlsError;
+pub use crate::server::context::failure::{FailureKind, NodeFailure};
 pub use crate::server::context::{STOP_GRACE, facts};
 pub use crate::server::control::JoinError;
 pub use crate::server::wal::dir::LoadError;
+pub use builder::NodeBuilder;
 pub use handle::Handle;
+pub use pending::{Pending, Reply};
 
 /// Why a node did not start.
 #[derive(Debug, Error)]
@@ -151,7 +155,19 @@ pub enum StartError {
     Join(#[from] JoinError),
 }
 
+/// Why a node was not ready in time.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[error("the node is not ready: {}", reasons.join("; "))]
+#[non_exhaustive]
+pub struct NotReady {
+    /// What `/readyz` would answer.
+    pub reasons: Vec<String>,
+}
+
 /// A running node, which owns its threads and listeners.
+///
+/// It never ends the process. If it cannot go on, it closes its connections and [reports why](Handle::stopped). Call
+/// [`Node::stop`] then too, to free its memory.
 #[derive(Debug)]
 pub struct Node {
     facts: Arc<Facts>,
@@ -183,10 +199,19 @@ impl Node {
     /// # Errors
     /// The cause and its remedy. Nothing is left running.
     pub fn start(settings: Settings, birth: Birth) -> Result<Self, StartError> {
+        Self::builder(settings).start(birth)
+    }
+
+    /// Begins to describe a node that runs the application's [state machines](crate::machine).
+    pub fn builder(settings: Settings) -> NodeBuilder {
+        NodeBuilder::new(settings)
+    }
+
+    fn start_with(settings: Settings, machines: Machines, birth: Birth) -> Result<Self, StartError> {
         let settings = control::resolve_settings(settings)?;
         let birth = if settings.has_joined() && birth == Birth::Create { Birth::Join } else { birth };
         Self::check_founding(&settings)?;
-        let facts = Arc::new(Facts::new(settings, clock::now())?);
+        let facts = Arc::new(Facts::new(settings, clock::now())?.with_machines(machines));
         let dir = WalDir::new(&facts);
         let cpus: Vec<CpuId> = (0..facts.cpu_count).map(CpuId).collect();
         let bells: Vec<Arc<Wakeup>> = cpus.iter().map(|_| Wakeup::new()).collect();
@@ -296,7 +321,8 @@ impl Node {
     fn start_cpu(&mut self, cpu: CpuId, links: Vec<Link>) -> Result<(), StartError> {
         let (facts, shared) = (Arc::clone(&self.facts), Arc::clone(&self.shared));
         let bell = Arc::clone(&self.bells[usize::from(cpu.0)]);
-        self.threads.push(CpuThread::start(cpu, move || open_cpu(cpu, facts, shared, links, bell))?);
+        self.threads
+            .push(CpuThread::start((cpu, Arc::clone(&shared)), move || open_cpu(cpu, facts, shared, links, bell))?);
         Ok(())
     }
 
@@ -325,6 +351,23 @@ impl Node {
         Handle::new(Arc::clone(&self.facts), Arc::clone(&self.shared))
     }
 
+    /// Blocks until all groups serve through this node and its state machines are active.
+    ///
+    /// # Errors
+    /// That takes longer than `timeout`, or the node fails.
+    pub fn wait_until_ready(&self, timeout: Duration) -> Result<(), NotReady> {
+        let deadline = clock::now().saturating_add(timeout);
+        loop {
+            let reasons = admin::obstacles_now(&self.facts, &self.shared);
+            if reasons.is_empty() {
+                return Ok(());
+            } else if clock::now() >= deadline || self.shared.termination.failure().is_some() {
+                return Err(NotReady { reasons });
+            }
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+
     /// Returns the selected transport and the reason for it.
     #[must_use]
     pub fn io(&self) -> Option<&Choice> {
@@ -337,14 +380,15 @@ impl Node {
     pub fn stop(mut self) {
         // Release, here and below: pairs with the loads of the drivers.
         self.shared.is_handing_over.store(true, Ordering::Release);
-        let is_handed_over = !self.shared.conflict.is_halted() && handover::run(&self.facts, &self.shared);
+        let has_failed = self.shared.termination.failure().is_some();
+        let is_handed_over = !has_failed && handover::run(&self.facts, &self.shared);
         if saving::is_due(&self.facts, &self.shared) {
             // Before the ports are free for the next process. A failure is reported when it saves.
             let _ = self.dir.lock();
         }
         // Only the daemon waits for its disk: a host process has other things to do.
         let is_needed = !is_handed_over || self.shared.is_stop_requested.load(Ordering::Relaxed);
-        let retries = is_needed && self.shared.accepts_stop.load(Ordering::Relaxed);
+        let retries = is_needed && !has_failed && self.shared.accepts_stop.load(Ordering::Relaxed);
         self.shut_down(if retries { OnFailure::Retry } else { OnFailure::GiveUp });
     }
 
@@ -377,6 +421,7 @@ impl Node {
         if let Some(admin) = self.admin {
             admin.stop();
         }
+        self.shared.termination.end();
     }
 }
 
@@ -510,68 +555,4 @@ fn open_control(
     let registration = Registration::new(nonce, saved)?;
     let _ = shared.exchange.waker.set(transport.waker());
     Ok((Control::new(facts, shared, core, (registration, record), Outbox::new(&settings)), transport))
-}
-
-/// Opens everything that belongs to one CPU, on its own thread.
-fn open_cpu(
-    cpu: CpuId,
-    facts: Arc<Facts>,
-    shared: Arc<Shared>,
-    links: Vec<Link>,
-    bell: Arc<Wakeup>,
-) -> Result<Driver, StartError> {
-    if let Some(number) = facts.settings.node().cpus.pinned(usize::from(cpu.0)) {
-        scheduler::pin(number);
-    }
-    let settings = transport_settings(&facts.settings);
-    let choice = match facts.settings.node().io {
-        Io::Auto => IoChoice::Auto,
-        Io::Uring => IoChoice::Uring,
-        Io::Mio => IoChoice::Mio,
-    };
-    let (mut transport, choice) = transport::open(choice, &settings)?;
-    let _ = bell.waker.set(transport.waker());
-    let _ = shared.io.set(choice);
-    let mut state = Cpu::new(cpu, Arc::clone(&facts), Arc::clone(&shared), links, &settings);
-    for (service, kind, key, remote) in [
-        (Door::Resp, ListenerKind::Resp, "listen.resp", Remote::Client),
-        (Door::Native, ListenerKind::Native, "listen.native", Remote::Client),
-        (Door::Peer, ListenerKind::Peer, "listen.peer", Remote::Node),
-    ] {
-        for (address, port) in addresses_of(&facts, service, cpu) {
-            let options = ListenOptions { port, remote, ..ListenOptions::default() };
-            let listener = transport.listen(&address, options);
-            let listener =
-                listener.map_err(|source| StartError::Listen { address: address.to_string(), key, source })?;
-            state.add_listener(listener, kind, &address);
-        }
-    }
-    Ok(Driver::new(state, transport, bell, shared, facts.settings.node().poll))
-}
-
-/// Returns where one CPU listens: its own port, and for clients the base port, shared with the other CPUs.
-fn addresses_of(facts: &Facts, service: Door, cpu: CpuId) -> Vec<(Address, PortSharing)> {
-    let listen = facts.settings.listen();
-    let sharing = if facts.cpu_count == 1 { PortSharing::Exclusive } else { PortSharing::Shared };
-    // The control thread owns the base peer port.
-    let base = (service != Door::Peer).then(|| (Address::Tcp(listen.base(service)), sharing));
-    // Sockets in the file system cannot be shared: the base one belongs to the first CPU.
-    let has_base_socket = base.is_some() && cpu == CpuId(0);
-    let base_socket = listen.unix_socket(service, None).filter(|_| has_base_socket);
-    let mut addresses: Vec<(Address, PortSharing)> = base.into_iter().collect();
-    addresses.push((Address::Tcp(listen.of_cpu(service, cpu)), PortSharing::Exclusive));
-    addresses.extend(base_socket.map(|path| (Address::Unix(path), PortSharing::Exclusive)));
-    addresses.extend(listen.unix_socket(service, Some(cpu)).map(|path| (Address::Unix(path), PortSharing::Exclusive)));
-    addresses
-}
-
-fn transport_settings(settings: &Settings) -> TransportSettings {
-    let clients = u32::try_from(settings.limits().clients_len_max).unwrap_or(u32::MAX);
-    let output = settings.limits().output_bytes_max;
-    let default = TransportSettings::default();
-    TransportSettings {
-        connections_max: clients.saturating_add(64).min(1 << 20),
-        send_bytes_max: output.max(default.send_high_bytes),
-        ..default
-    }
 }

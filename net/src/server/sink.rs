@@ -124,6 +124,7 @@ pub(crate) fn start(
     // With other tables, all rows are written once more.
     tables.iter().for_each(|table| wanted.push_str(&format!("; {table}")));
     std::thread::Builder::new().name(String::from("sink")).spawn(move || {
+        let _guard = shared.panic_guard();
         lower_priority();
         let writer = Writer {
             shared: &shared,

@@ -133,7 +133,7 @@ fn a_failed_write_ends_the_process_without_an_acknowledgement() {
     limit_file_size(&cluster, 3, Some(8192));
     ask(&cluster, 1, "SET k new");
     assert_eq!(cluster.node_mut(3).end().code(), Some(1));
-    assert!(cluster.node(3).log().contains("cannot write the write-ahead log; exiting"));
+    assert!(cluster.node(3).log().contains("cannot write the write-ahead log"));
     start(&mut cluster, &[3]);
     cluster.wait_for_member(1, 3);
     cluster.assert_equal(&ALL);

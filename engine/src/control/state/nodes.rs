@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use super::machines::declaration_key;
 use super::quorums::zone_key;
 use super::{Holder, Registered, State};
 use crate::base::feature::FeatureVersion;
@@ -137,6 +138,7 @@ impl State {
         self.roster.remove(node);
         self.membership.remove(node);
         self.keyspace.delete(&zone_key(node), None).expect("no version is expected");
+        self.keyspace.delete(&declaration_key(node), None).expect("no version is expected");
         happened.push(Event::NodeRemoved { node });
         Ok(())
     }

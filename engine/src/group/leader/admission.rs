@@ -68,6 +68,17 @@ impl Leading<'_> {
     /// Whether there is room for a write: returns how many bytes are to be reserved for it.
     #[inline(always)]
     pub(in crate::group) fn check_room(&self, shared: &Shared, command: &Command<'_>) -> Result<usize, Refusal> {
+        self.check_room_with(shared, command, 0)
+    }
+
+    /// As [`Leading::check_room`], for a write that may add `declared` bytes more than its descriptor knows.
+    #[inline(always)]
+    pub(super) fn check_room_with(
+        &self,
+        shared: &Shared,
+        command: &Command<'_>,
+        declared: usize,
+    ) -> Result<usize, Refusal> {
         let settings = &shared.settings;
         self.check_quorum(shared)?;
         let overload = |what| Refusal::Overload { what, retry_after: RETRY_AFTER };
@@ -83,7 +94,7 @@ impl Leading<'_> {
         if self.leader.uncommitted.bytes + len > uncommitted_max {
             return Err(overload(Bottleneck::Uncommitted));
         }
-        let (used, growth) = (shared.used_bytes + shared.reserved_bytes, growth_max(command));
+        let (used, growth) = (shared.used_bytes + shared.reserved_bytes, growth_max(command) + declared);
         if growth > 0 && used + growth > settings.memory_bytes_max {
             return Err(Refusal::OutOfMemory { used, max: settings.memory_bytes_max });
         }

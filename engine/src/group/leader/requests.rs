@@ -16,6 +16,7 @@ use crate::group::replication::progress::Peer;
 use crate::group::waiting::{AckPlace, AckWaiter, ReadWaiter};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Op, limit_at};
+use crate::machine::custom::Versioned;
 use crate::machine::extension::quorum::QuorumCommand;
 use crate::machine::extension::{self, transaction};
 use crate::machine::proposed;
@@ -110,6 +111,11 @@ impl Leading<'_> {
         {
             return self.submit_quorum_write(shared, now, request, (command, quorum));
         }
+        if matches!(command.op, Op::Machine | Op::Carry)
+            && let Some(write) = Versioned::of(&command)
+        {
+            return self.submit_versioned(shared, now, (request, &command), write);
+        }
         if command.op == Op::SessionTime {
             return self.submit_session(shared, now, request, command);
         }
@@ -186,7 +192,7 @@ impl Leading<'_> {
 
     /// Appends the entry of a write, and answers the request or has it wait, as its level asks.
     #[inline(always)]
-    fn append_write(
+    pub(super) fn append_write(
         &mut self,
         shared: &mut Shared,
         now: Instant,

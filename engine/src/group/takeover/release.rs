@@ -45,7 +45,7 @@ impl Group {
         follower.drop_install(shared);
         follower.follow(follower.leader());
         self.left.end_all(shared);
-        let empty = Replica::new(self.replica.log.owner(), self.config.slots, shared.settings.machine.as_ref());
+        let empty = Replica::new(self.replica.log.owner(), self.config.slots, shared.settings.application());
         let mut old = core::mem::replace(&mut self.replica, empty);
         self.replica.keep_renewals(&mut old);
         shared.used_bytes = shared.used_bytes.saturating_sub(old.state.used_bytes());

@@ -1,6 +1,7 @@
 //! Commands that the [router](crate::shard::router) answers. They never reach a log or a state machine.
 
 use super::{ENVELOPE, open};
+use crate::base::feature::FeatureVersion;
 use crate::machine::command::{Command, Op};
 use crate::machine::descriptor::{Descriptor, INTERNAL, Keys};
 
@@ -19,9 +20,12 @@ pub(crate) enum Kind {
     Relay,
     /// Between nodes: a query that the host answers. `time` is its kind. Needs feature version 3.
     HostQuery,
+    /// Client to node: a read of the feed. Needs feature version 3.
+    Feed,
 }
 
-const KINDS: [Kind; 5] = [Kind::ReadIndexQuery, Kind::ReadIndexReply, Kind::Leaders, Kind::Relay, Kind::HostQuery];
+const KINDS: [Kind; 6] =
+    [Kind::ReadIndexQuery, Kind::ReadIndexReply, Kind::Leaders, Kind::Relay, Kind::HostQuery, Kind::Feed];
 
 impl Kind {
     /// Returns the kind and the arguments of a routing command.
@@ -39,7 +43,8 @@ impl Kind {
 }
 
 pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
-    Kind::of(command).map(|_| &QUERY)
+    const FEED: Descriptor = Descriptor { name: "feed.read", since: FeatureVersion::V3, ..QUERY };
+    Kind::of(command).map(|(kind, _)| if kind == Kind::Feed { &FEED } else { &QUERY })
 }
 
 const QUERY: Descriptor = Descriptor {

@@ -5,8 +5,8 @@
 //! see each other's ids.
 //!
 //! ```text
-//!  request id:  MARKER | retention (ms, u32) | digest of the contents (u64) | 0 | digest of the tag (u64) | id
-//!                                                                             └───── name of the record ─────┘
+//!  request id:  marker | retention (ms, u32) or deadline (ns, u64) | digest of the contents (u64) | 0 | digest of the tag (u64) | id
+//!                                                                                                   └───── name of the record ─────┘
 //! ```
 //!
 //! The node that receives a request fills in the retention, so replicas agree on it whatever their own configuration.
@@ -18,11 +18,12 @@ use core::time::Duration;
 
 use super::request::REQUEST_ID_BYTES_MAX;
 use crate::base::slots::hash_tag;
-use crate::base::time::LogTime;
+use crate::base::time::{LogTime, nanos};
 use crate::machine::keys::kv::digest_of_record;
 
 /// Session ids begin with a digit, and source names with a letter.
-const MARKER: &[u8; 4] = b"\0app";
+const RETENTION: &[u8; 4] = b"\0app";
+const DEADLINE: &[u8; 4] = b"\0end";
 /// The bytes of a record's name before the application's id.
 const SCOPE_BYTES: usize = 1 + size_of::<u64>();
 
@@ -47,9 +48,19 @@ impl Contents {
 /// A request id of the application's own. Its encoding is passed as [`Carried::request`](crate::machine::carried::Carried).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ApplicationId<'a> {
-    retention_ms: u32,
+    lifetime: Lifetime,
     contents: Contents,
     name: &'a [u8],
+}
+
+/// How long an id is remembered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Lifetime {
+    /// For this long after its write, up to 49 days. A later retry executes again.
+    For(Duration),
+    /// Until this time of the group's log. A later attempt is refused with `FORGOTTEN`, so even a delayed one never executes twice.
+    Until(LogTime),
 }
 
 impl<'a> ApplicationId<'a> {
@@ -58,22 +69,41 @@ impl<'a> ApplicationId<'a> {
     /// The retention is capped at 49 days. Such ids need feature version 3.
     #[must_use]
     pub fn encode(key: &[u8], id: &[u8], contents: Contents, retention: Duration) -> Option<Vec<u8>> {
-        let retention_ms = u32::try_from(retention.as_millis()).unwrap_or(u32::MAX);
-        let scope = digest_of_record(0, hash_tag(key), b"");
-        let fields =
-            [MARKER, &retention_ms.to_le_bytes()[..], &contents.0.to_le_bytes(), &[0], &scope.to_le_bytes(), id];
-        (1..=REQUEST_ID_BYTES_MAX).contains(&id.len()).then(|| fields.concat())
+        let mut out = Vec::new();
+        Self::encode_into(key, id, contents, Lifetime::For(retention), &mut out);
+        Self::is_valid(id).then_some(out)
+    }
+
+    /// Whether `id` has 1 to [`REQUEST_ID_BYTES_MAX`] bytes.
+    #[must_use]
+    pub fn is_valid(id: &[u8]) -> bool {
+        (1..=REQUEST_ID_BYTES_MAX).contains(&id.len())
+    }
+
+    /// Appends the encoding of a [valid](Self::is_valid) id.
+    pub fn encode_into(key: &[u8], id: &[u8], contents: Contents, lifetime: Lifetime, out: &mut Vec<u8>) {
+        push_head(lifetime, contents, out);
+        out.push(0);
+        out.extend(digest_of_record(0, hash_tag(key), b"").to_le_bytes());
+        out.extend_from_slice(id);
     }
 
     /// Decodes a request id; `None` if it is of another kind.
     #[must_use]
     pub fn decode(request: &'a [u8]) -> Option<Self> {
-        let (retention_ms, rest) = request.strip_prefix(MARKER)?.split_first_chunk()?;
+        let (lifetime, rest) = match request.split_first_chunk()? {
+            (RETENTION, rest) => {
+                let (ms, rest) = rest.split_first_chunk()?;
+                (Lifetime::For(Duration::from_millis(u32::from_le_bytes(*ms).into())), rest)
+            }
+            (DEADLINE, rest) => {
+                rest.split_first_chunk().map(|(ns, rest)| (Lifetime::Until(LogTime(u64::from_le_bytes(*ns))), rest))?
+            }
+            _ => return None,
+        };
         let (contents, name) = rest.split_first_chunk()?;
-        let is_valid =
-            name.first() == Some(&0) && (1..=REQUEST_ID_BYTES_MAX).contains(&name.len().checked_sub(SCOPE_BYTES)?);
-        let (retention_ms, contents) = (u32::from_le_bytes(*retention_ms), Contents(u64::from_le_bytes(*contents)));
-        is_valid.then_some(Self { retention_ms, contents, name })
+        let is_valid = name.first() == Some(&0) && Self::is_valid(name.get(SCOPE_BYTES..)?);
+        is_valid.then_some(Self { lifetime, contents: Contents(u64::from_le_bytes(*contents)), name })
     }
 
     /// Returns the id as the application gave it.
@@ -91,7 +121,10 @@ impl<'a> ApplicationId<'a> {
     /// Encodes the same id for other contents.
     #[must_use]
     pub fn with_contents(&self, contents: Contents) -> Vec<u8> {
-        [MARKER, &self.retention_ms.to_le_bytes()[..], &contents.0.to_le_bytes(), self.name].concat()
+        let mut out = Vec::new();
+        push_head(self.lifetime, contents, &mut out);
+        out.extend_from_slice(self.name);
+        out
     }
 
     pub(super) fn name(&self) -> &'a [u8] {
@@ -104,8 +137,25 @@ impl<'a> ApplicationId<'a> {
 
     /// Returns when the reply of a request that executes at `time` is forgotten.
     pub(super) fn until(&self, time: LogTime) -> LogTime {
-        time.after(u64::from(self.retention_ms) * 1_000_000)
+        match self.lifetime {
+            Lifetime::For(retention) => time.after(nanos(retention)),
+            Lifetime::Until(deadline) => deadline,
+        }
     }
+
+    pub(super) fn has_expired(&self, time: LogTime) -> bool {
+        matches!(self.lifetime, Lifetime::Until(deadline) if deadline <= time)
+    }
+}
+
+fn push_head(lifetime: Lifetime, contents: Contents, out: &mut Vec<u8>) {
+    match lifetime {
+        Lifetime::For(retention) => {
+            out.extend(RETENTION.iter().chain(&u32::try_from(retention.as_millis()).unwrap_or(u32::MAX).to_le_bytes()));
+        }
+        Lifetime::Until(deadline) => out.extend(DEADLINE.iter().chain(&deadline.0.to_le_bytes())),
+    }
+    out.extend(contents.0.to_le_bytes());
 }
 
 #[cfg(test)]
@@ -162,6 +212,15 @@ mod tests {
         assert_eq!(replica.apply(109, &increment(b"k", "order-1", 6, None)), "DUPLICATE");
         assert_eq!(replica.apply(110, &write), "Int(10)");
         assert_eq!(replica.apply(111, &write), "Int(10)");
+    }
+
+    #[test]
+    fn an_id_with_a_deadline_never_executes_twice() {
+        let (mut replica, [mut write, mut id, mut bytes]) = (Replica::new(), [const { Vec::new() }; 3]);
+        Command { number: 1, ..Command::new(Op::Increment, b"k") }.encode_into(&mut write);
+        ApplicationId::encode_into(b"k", b"7", Contents::default(), Lifetime::Until(LogTime(10 * SECOND_NS)), &mut id);
+        Carried { fence: None, request: Some(&id) }.around(&write).encode_into(&mut bytes);
+        assert_eq!([1, 9, 10].map(|second| replica.apply(second, &bytes)), ["Int(1)", "Int(1)", "FORGOTTEN"]);
     }
 
     #[test]

@@ -27,6 +27,7 @@ use crate::base::planted;
 use crate::base::time::LogTime;
 use crate::machine::answer::{Answer, AnswerSink};
 use crate::machine::command::{Command, Op};
+use crate::machine::custom::is_call;
 use crate::machine::extension::{Extension, transaction};
 use crate::machine::leases::lease::At;
 use crate::machine::table::{Record, SLOT_BYTES_MAX, Table, numbers};
@@ -68,6 +69,9 @@ pub(in crate::machine) struct Answered {
 
 /// Marks the record of an [`ApplicationId`], in the byte that says what is kept.
 const APPLICATION: u8 = 0x80;
+const OF_MACHINE: u8 = 4;
+/// The offset of that byte.
+const TAG_AT: usize = 4 * size_of::<u64>();
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Kept {
@@ -76,6 +80,9 @@ enum Kept {
     Closed,
     /// A transaction whose watched key had changed. Its answer, nil, is also that of writes that did execute.
     Aborted,
+    /// The answer of one of the application's machines, or nothing if it was too long. It is left out of the digest, because a
+    /// faulty machine may answer differently on each replica.
+    OfMachine(Box<[u8]>),
 }
 
 impl Record for Answered {
@@ -90,6 +97,7 @@ impl Record for Answered {
             Kept::TooLong => (1, &[][..]),
             Kept::Answer(answer) => (2, &answer[..]),
             Kept::Aborted => (3, &[][..]),
+            Kept::OfMachine(answer) => (OF_MACHINE, &answer[..]),
         };
         out.push(if self.is_application { tag | APPLICATION } else { tag });
         out.extend_from_slice(answer);
@@ -103,10 +111,15 @@ impl Record for Answered {
             (1, []) => Kept::TooLong,
             (2, answer) => Kept::Answer(answer.into()),
             (3, []) => Kept::Aborted,
+            (OF_MACHINE, answer) => Kept::OfMachine(answer.into()),
             _ => return None,
         };
         let id = EntryId { epoch: Epoch(epoch), index: LogIndex(index) };
         Some(Self { id, until: LogTime(until), command, kept, is_application: tag & APPLICATION != 0 })
+    }
+
+    fn digested(bytes: &[u8]) -> &[u8] {
+        if bytes[TAG_AT] & !APPLICATION == OF_MACHINE { &bytes[..=TAG_AT] } else { bytes }
     }
 
     /// The end of a session is part of its name. A merge may bring it forward, but a session never revives.
@@ -142,6 +155,9 @@ pub(in crate::machine) enum Verdict<'a> {
 /// Returns what is known of a request that comes at `time`.
 pub(super) fn verdict<'a>(answered: &'a Table<Answered>, slot: Slot, time: LogTime, name: &[u8]) -> Verdict<'a> {
     if let Some(id) = ApplicationId::decode(name) {
+        if id.has_expired(time) {
+            return Verdict::Over;
+        }
         let known = answered.get(slot, id.name()).filter(|known| time < known.until && !planted::is(31));
         return known.map_or(Verdict::New, Verdict::Known);
     }
@@ -164,6 +180,7 @@ pub(super) fn keep(answered: &mut Table<Answered>, at: At, name: &[u8], command:
     let kept = match (transaction, refusal(answer)) {
         (Some(transaction), None) if transaction.is_aborted() => Kept::Aborted,
         (Some(_), Some(error)) if error == transaction::REPLY_DROPPED.as_bytes() => Kept::TooLong,
+        _ if is_call(command) => Kept::OfMachine(if answer.len() > ANSWER_BYTES_MAX { &[] } else { answer }.into()),
         _ if answer.len() > ANSWER_BYTES_MAX => Kept::TooLong,
         _ => Kept::Answer(answer.into()),
     };
@@ -198,12 +215,18 @@ impl Answered {
         let is_same =
             self.command == ApplicationId::decode(id).map_or_else(|| command.request_digest(), |id| id.digest());
         match &self.kept {
-            Kept::Answer(_) | Kept::TooLong | Kept::Aborted if !is_same => answer.error_with(|| {
-                format!("DUPLICATE this id was used for another command, in entry {}; nothing was done now", self.id)
-            }),
+            Kept::Answer(_) | Kept::TooLong | Kept::Aborted | Kept::OfMachine(_) if !is_same => {
+                answer.error_with(|| {
+                    format!(
+                        "DUPLICATE this id was used for another command, in entry {}; nothing was done now",
+                        self.id
+                    )
+                })
+            }
             Kept::Answer(bytes) => answer.whole(bytes),
+            Kept::OfMachine(bytes) if !bytes.is_empty() => answer.whole(bytes),
             Kept::Aborted => answer.nil(),
-            Kept::TooLong => answer.error_with(|| {
+            Kept::TooLong | Kept::OfMachine(_) => answer.error_with(|| {
                 format!(
                     "EXECUTED this request had its effect, as entry {}; its answer was too long to be kept",
                     self.id
@@ -289,7 +312,7 @@ pub(in crate::machine) fn read(
         Verdict::Known(Answered { kept: Kept::Closed, .. }) => answer.word("NEVER"),
         Verdict::Known(Answered { id, kept, .. }) => {
             let refusal = match kept {
-                Kept::Answer(bytes) => refusal(bytes),
+                Kept::Answer(bytes) | Kept::OfMachine(bytes) => refusal(bytes),
                 Kept::Aborted => Some(ABORTED.as_bytes()),
                 Kept::TooLong | Kept::Closed => None,
             };

@@ -88,12 +88,12 @@ pub(super) fn is_known(
     })
 }
 
-/// Whether an error is transient (a lease conflict or overload), so that the write may be retried. Any other error
+/// Whether an error is transient (a lease conflict, overload or a frozen instance), so that the write may be retried. Any other error
 /// consumes the message. This must not depend on key contents, because a replica that is installing a snapshot lacks
 /// some keys.
 #[must_use]
 pub fn is_passing(why: &[u8]) -> bool {
-    [&b"LEASEREQUIRED"[..], b"OPLEASEHELD", b"FENCED", b"OVERLOAD"].iter().any(|code| why.starts_with(code))
+    [&b"LEASEREQUIRED"[..], b"OPLEASEHELD", b"FENCED", b"OVERLOAD", b"FROZEN"].iter().any(|code| why.starts_with(code))
 }
 
 /// Notes a message that has had its effect.

@@ -57,6 +57,8 @@ struct Progress<N> {
     /// Scanned elements that have been written or removed since they were sent.
     stale: BTreeSet<N>,
     credit: usize,
+    /// Whether the receiver has had the whole collection, and so applies entries to it.
+    has_been_current: bool,
 }
 
 #[derive(Debug, Hash)]
@@ -76,7 +78,9 @@ pub(in crate::machine) struct Stepped {
 
 impl<N: Ord> Precopy<N> {
     pub(in crate::machine) fn new(credit: usize) -> Self {
-        Self(Arc::new(Mutex::new(Progress { scanned: Scanned::Through(None), stale: BTreeSet::new(), credit })))
+        let progress =
+            Progress { scanned: Scanned::Through(None), stale: BTreeSet::new(), credit, has_been_current: false };
+        Self(Arc::new(Mutex::new(progress)))
     }
 
     pub(in crate::machine) fn credit(&self) -> usize {
@@ -90,7 +94,7 @@ impl<N: Ord> Precopy<N> {
         budget: usize,
         out: &mut Vec<u8>,
     ) -> Result<Stepped, Changed> {
-        let Progress { scanned, stale, credit } = &mut *lock(&self.0);
+        let Progress { scanned, stale, credit, has_been_current } = &mut *lock(&self.0);
         let credited = budget.saturating_add(*credit / CATCH_UP_STEPS).min(*credit);
         *credit -= credited;
         let (start, mut left) = (out.len(), budget.max(1).saturating_add(credited));
@@ -114,6 +118,7 @@ impl<N: Ord> Precopy<N> {
             Ok(())
         })?;
         let is_current = stale.is_empty() && matches!(scanned, Scanned::All);
+        *has_been_current |= is_current;
         Ok(Stepped { is_current, credited_bytes: credited.min(out.len() - start) })
     }
 }
@@ -152,10 +157,24 @@ impl<N: Ord, S: Copy + Eq> Trackers<N, S> {
     /// Records that an element was written or removed. `bytes`: of its name and its new value.
     #[inline]
     pub(in crate::machine) fn record(&mut self, scope: S, bytes: usize, name: impl Fn() -> N) {
+        self.for_each(scope, |progress| progress.record(name(), bytes));
+    }
+
+    /// As [`Trackers::record`], for an element that a receiver keeps up to date itself once it applies entries.
+    pub(in crate::machine) fn record_until_current(&mut self, scope: S, bytes: usize, name: impl Fn() -> N) {
+        self.for_each(scope, |progress| {
+            if !progress.has_been_current {
+                progress.record(name(), bytes);
+            }
+        });
+    }
+
+    #[inline]
+    fn for_each(&mut self, scope: S, visit: impl Fn(&mut Progress<N>)) {
         self.0.retain(|(tracked, progress)| {
             let Some(progress) = progress.upgrade() else { return false };
             if *tracked == scope {
-                lock(&progress).record(name(), bytes);
+                visit(&mut lock(&progress));
             }
             true
         });

@@ -1,4 +1,4 @@
-//! Lists state machines, delay-buffer streams and versioned keys by name, a page at a time. Needs feature version 3.
+//! Lists state machines, instances, delay-buffer streams and versioned keys by name, a page at a time. Needs feature version 3.
 //!
 //! Each group answers with its first names after the cursor, and [`Listing::merge`] keeps the first of all those. The cursor is
 //! a name, so it stays valid across failovers, splits and merges. A name that exists throughout is listed exactly once.
@@ -17,6 +17,7 @@ use crate::base::slots::{SlotRange, slot_of};
 use crate::machine::answer::{Answer, AnswerSink};
 use crate::machine::automaton::Automata;
 use crate::machine::command::Command;
+use crate::machine::custom::Instances;
 use crate::machine::descriptor::{Descriptor, Keys, UNKNOWN};
 use crate::machine::events::Streams;
 use crate::machine::extension::{Encoded, open};
@@ -29,6 +30,7 @@ const MACHINES: u8 = Listed::Machines as u8;
 const STREAMS: u8 = Listed::Streams as u8;
 const VERSIONED_KEYS: u8 = Listed::VersionedKeys as u8;
 const MACHINE_INFO: u8 = 3;
+const INSTANCES: u8 = Listed::Instances as u8;
 
 /// Most names in one page.
 pub const COUNT_MAX: usize = 1000;
@@ -45,6 +47,8 @@ pub enum Listed {
     Streams = 1,
     /// Versioned keys that have reached the log.
     VersionedKeys = 2,
+    /// Instances of the application's state machines.
+    Instances = 4,
 }
 
 /// The query for one page.
@@ -180,6 +184,7 @@ pub(super) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
         MACHINES => &LIST,
         STREAMS => &Descriptor { name: "event|list", ..LIST },
         VERSIONED_KEYS => &Descriptor { name: "vv|list", ..LIST },
+        INSTANCES => &Descriptor { name: "machine|list", ..LIST },
         MACHINE_INFO => &Descriptor { name: "sm.info", keys: Keys::Name, ..LIST },
         _ => return None,
     })
@@ -210,6 +215,10 @@ pub(in crate::machine) fn read(
         (VERSIONED_KEYS, Ok(listing)) => {
             let names = |slot, start: Bound<&[u8]>| store.keys_from(slot, start);
             listing.answer((slots, names), |key, name, answer| store.answer_summary(key, name, answer), answer);
+        }
+        (INSTANCES, Ok(listing)) => {
+            let names = |slot, start: Bound<&[u8]>| modules.get::<Instances>().range(slot, start);
+            listing.answer((slots, names), |instance, key, answer| instance.answer_info(key, answer), answer);
         }
         _ => answer.error(UNKNOWN),
     }

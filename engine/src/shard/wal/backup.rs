@@ -7,6 +7,7 @@ use super::{Disk, Recovery, WalError};
 use crate::base::slots::SlotRange;
 use crate::config::Config;
 use crate::group::SavedGroup;
+use crate::machine::custom::Machines;
 
 pub use crate::group::GroupBackup;
 pub use crate::storage::wal::backup::{Floors, PageError};
@@ -17,12 +18,28 @@ impl GroupBackup {
     /// # Errors
     /// See [`WalError`].
     pub fn read(disk: &mut impl Disk) -> Result<Self, WalError> {
-        let mut recovery = Recovery::default();
-        recovery.read(disk, &Config::default().build().expect("the default settings"), |_| true)?;
+        Self::read_with(disk, Machines::default())
+    }
+
+    /// As [`GroupBackup::read`], with the application's state machines.
+    ///
+    /// # Errors
+    /// See [`WalError`].
+    pub fn read_with(disk: &mut impl Disk, machines: Machines) -> Result<Self, WalError> {
+        let (mut recovery, settings) = (Recovery::default(), Config::default().build().expect("the default settings"));
+        recovery.read(disk, &settings.with_machines(machines), |_| true)?;
         match <[SavedGroup; 1]>::try_from(recovery.into_groups()) {
             Ok([group]) if group.is_sound => Ok(Self(group)),
             Ok(_) | Err(_) => Err(WalError::Damaged("it does not hold one whole group")),
         }
+    }
+
+    /// Checks that it was read with the state machines that its entries need. Otherwise it must not be restored.
+    ///
+    /// # Errors
+    /// [`WalError::MachineMissing`].
+    pub fn check_machines(&self) -> Result<(), WalError> {
+        self.0.replica.check_machines()
     }
 
     /// Returns its slots.

@@ -90,10 +90,11 @@ impl Salvaged {
     /// Writes it as the backup of its group.
     ///
     /// # Errors
-    /// Those of the disk.
+    /// Those of the disk, or the log needs a state machine that it was not read with.
     pub fn write(self, disk: &mut impl Disk) -> io::Result<()> {
         let SavedGroup { id: group, description, mut replica, .. } = self.best;
         replica.apply_through(replica.last().index);
+        replica.check_machines().map_err(io::Error::other)?;
         let (state, last, time) = replica.into_state();
         let (slots, at) = (state.slots(), (last.epoch, last.index));
         let beginning = Beginning { slots, base: at, applied: at, time: time.0, commit: at.1, is_continuation: false };

@@ -8,6 +8,7 @@ use crate::base::time::LogTime;
 use crate::config::Settings;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
+use crate::machine::custom::Instances;
 use crate::machine::state::State;
 use crate::protocol::entry::{Entries, EntryKind, StoredEntries};
 use crate::storage::log::{Log, LogFull};
@@ -37,7 +38,7 @@ impl Replayed {
         if ![base.1, applied.1, commit, LogIndex(u64::MAX / 2)].is_sorted() {
             return Err(BAD_LOG);
         }
-        let (state, base) = (State::uncovered(slots).hosting(settings.machine.as_ref()), entry_id(base));
+        let (state, base) = (State::uncovered(slots).hosting(settings.application()), entry_id(base));
         let (time, entries_kept) = (LogTime(time), Vec::new());
         let mut replica = Self {
             state,
@@ -129,6 +130,12 @@ impl Replayed {
     /// Returns the state, with the last entry applied and its time.
     pub(crate) fn into_state(self) -> (State, EntryId, LogTime) {
         (self.state, self.applied, self.time)
+    }
+
+    /// Checks that no instance has skipped an entry for lack of its machine.
+    pub(crate) fn check_machines(&self) -> Result<(), WalError> {
+        let missing = self.state.module::<Instances>().missing();
+        missing.map_or(Ok(()), |(machine, version)| Err(WalError::MachineMissing { machine: machine.into(), version }))
     }
 
     pub(crate) fn key_count(&self) -> usize {

@@ -9,8 +9,10 @@ use fastrand::Rng;
 
 use super::LossGen;
 use super::key::{Asked, KeyHistory, KeyOp, Seen};
+use super::plan::Plan;
 use super::workloads::events::Producer;
 use super::workloads::leases::{Guest, GuestBook};
+use super::workloads::machines::{Caller, Subject};
 use super::workloads::transactions::{Commits, Transactor};
 use crate::base::ids::{GroupId, LogIndex, NodeId};
 use crate::group::Level;
@@ -35,6 +37,7 @@ pub(super) struct Client {
     guest: Option<Guest>,
     transactor: Option<Transactor>,
     producer: Option<Producer>,
+    caller: Option<Caller>,
 }
 
 #[derive(Debug)]
@@ -72,6 +75,23 @@ impl Request {
 pub(super) type Histories = BTreeMap<String, KeyHistory>;
 
 impl Client {
+    /// Creates the clients of a plan, numbered from 1.
+    pub(super) fn all(plan: &Plan, seed: u64, rng: &mut Rng) -> Vec<Self> {
+        let clients = (0..plan.clients).map(|_| rng.fork()).collect::<Vec<_>>();
+        let clients = (1..).zip(clients).map(|(number, rng)| Self::new(number, plan.keys, plan.level(), rng));
+        let first = u32::try_from(plan.clients).expect("few") + 1;
+        let guests = (0..plan.guests)
+            .map(|guest| Self::guest(first + guest, plan.is_hosting, Rng::with_seed(seed ^ u64::from(guest))));
+        let transactors = (first + plan.guests..).take(plan.transactors as usize);
+        let transactors = transactors.map(|number| Self::transactor(number, rng.fork()));
+        let producers = (first + plan.guests..).take(plan.producers as usize);
+        let producers = producers.map(|number| Self::producer(number, Rng::with_seed(seed << 8 | u64::from(number))));
+        let callers = (first + plan.guests..).take(plan.callers as usize).filter_map(|number| {
+            Some(Self::caller(number, plan.subject.clone()?, Rng::with_seed(seed << 8 | u64::from(number))))
+        });
+        clients.chain(guests).chain(transactors).chain(producers).chain(callers).collect()
+    }
+
     pub(super) fn new(number: u32, keys: u32, level: Level, rng: Rng) -> Self {
         Self {
             rng,
@@ -84,27 +104,41 @@ impl Client {
             guest: None,
             transactor: None,
             producer: None,
+            caller: None,
         }
     }
 
     /// Creates one that holds leases and repeats what it has asked.
-    pub(super) fn guest(number: u32, is_hosting: bool, rng: Rng) -> Self {
+    fn guest(number: u32, is_hosting: bool, rng: Rng) -> Self {
         Self { guest: Some(Guest::new(is_hosting)), ..Self::new(number, 1, Level::Commit, rng) }
     }
 
-    pub(super) fn transactor(number: u32, mut rng: Rng) -> Self {
+    fn transactor(number: u32, mut rng: Rng) -> Self {
         Self { transactor: Some(Transactor::new(number, rng.fork())), ..Self::new(number, 1, Level::Commit, rng) }
     }
 
-    pub(super) fn producer(number: u32, mut rng: Rng) -> Self {
+    fn producer(number: u32, mut rng: Rng) -> Self {
         Self { producer: Some(Producer::new(number, rng.fork())), ..Self::new(number, 1, Level::Commit, rng) }
     }
 
-    /// Passes an outcome to the transactor or producer, if it is one; returns the coverage point that it reaches.
-    pub(super) fn check_answer(&mut self, outcome: &Outcome<'_>, commits: &mut Commits) -> Option<&'static str> {
+    fn caller(number: u32, subject: Subject, mut rng: Rng) -> Self {
+        Self { caller: Some(Caller::new(number, subject, rng.fork())), ..Self::new(number, 1, Level::Commit, rng) }
+    }
+
+    /// Passes an outcome to the transactor, producer or caller, if it is one; returns the coverage point that it reaches.
+    /// `at`: the true time, and the machine's version then.
+    pub(super) fn check_answer(
+        &mut self,
+        outcome: &Outcome<'_>,
+        at: (u64, u32),
+        commits: &mut Commits,
+    ) -> Option<&'static str> {
         let Outcome::Done { id, answer } = outcome else { return None };
         if let Some(producer) = &mut self.producer {
             return producer.hear(*id, answer);
+        }
+        if let Some(caller) = &mut self.caller {
+            return caller.hear(at, answer);
         }
         self.transactor.as_mut()?.hear(*id, answer, commits)
     }
@@ -116,7 +150,7 @@ impl Client {
 
     /// Whether it checks its own answers, instead of recording a history.
     pub(super) fn is_guest(&self) -> bool {
-        self.guest.is_some() || self.transactor.is_some() || self.producer.is_some()
+        self.guest.is_some() || self.transactor.is_some() || self.producer.is_some() || self.caller.is_some()
     }
 
     pub(super) fn is_waiting_for(&self, token: Token) -> bool {
@@ -150,6 +184,7 @@ impl Client {
         let (key, command) = match (&self.transactor, &self.producer) {
             (Some(transactor), _) => transactor.next(),
             (None, Some(producer)) => producer.next(),
+            (None, None) if let Some(caller) = &self.caller => caller.next(),
             (None, None) => self.guest.as_mut().expect("only guests visit").next(&mut self.rng, self.number, now, book),
         };
         // As a read it leaves nothing behind in the histories of keys.

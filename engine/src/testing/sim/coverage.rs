@@ -1,6 +1,6 @@
 //! Coverage points: situations that a sufficient share of seeds must reach.
 
-use super::workloads::{cutovers, events, moves, pipelines, quorums, stops, transactions, wal};
+use super::workloads::{cutovers, events, machines, moves, pipelines, quorums, stops, transactions, wal};
 use super::{Mode, Sim};
 
 /// What a good number of seeds of each mode must have reached together.
@@ -66,6 +66,7 @@ impl Sim {
             &SOMETIMES_WITHOUT_CORE,
             &transactions::SOMETIMES,
             &events::SOMETIMES,
+            &machines::SOMETIMES,
             &quorums::SOMETIMES,
             &pipelines::SOMETIMES,
             &moves::SOMETIMES,

@@ -126,6 +126,7 @@ impl Sim {
     pub(super) fn turn(&mut self, id: NodeId) {
         let clock = self.clock(id);
         let mut rng = self.rng.fork();
+        self.spread_machine_version(id);
         let node = self.nodes.get_mut(&id).expect("a node of the plan");
         if node.turn_at != Some(self.now) {
             return;
@@ -287,7 +288,7 @@ impl Sim {
             None => self.placement.group(group),
             Some(_) => GroupConfig::undecided(group, slots.slots_of(group)),
         });
-        let settings = self.plan.config.clone().build().expect("plans keep within the limits");
+        let settings = self.plan.settings();
         let mut engine = Engine::new(settings, me, groups.collect());
         engine.advance_feature_version(FeatureVersion::LATEST);
         // Wall clocks differ by up to 60 ms, also between two starts of a node.

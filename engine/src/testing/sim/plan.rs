@@ -8,7 +8,7 @@ use fastrand::Rng;
 
 use super::workloads::counts::Counts;
 use crate::base::slots::SLOT_COUNT;
-use crate::config::{CLOCK_DRIFT_PPM, Config};
+use crate::config::{CLOCK_DRIFT_PPM, Config, Settings};
 use crate::group::Level;
 use crate::machine::hosted::Maker;
 
@@ -30,6 +30,9 @@ pub(super) struct Plan {
     pub(super) transactors: u32,
     /// Clients that feed and read delay buffers.
     pub(super) producers: u32,
+    /// Clients that call the instances of `subject`.
+    pub(super) callers: u32,
+    pub(super) subject: Option<super::Subject>,
     /// Clients that send pipelines through the router.
     pub(super) pipelines: usize,
     /// Whether every node follows the changes of all groups.
@@ -130,6 +133,8 @@ impl Plan {
             guests: 0,
             transactors: 0,
             producers: 0,
+            callers: 0,
+            subject: None,
             pipelines: 0,
             relays: false,
             quorums: None,
@@ -201,6 +206,15 @@ impl Plan {
         if super::WAL_SEEDS.contains(&seed) {
             self.add_wal(seed, &mut Rng::with_seed(seed ^ 0xd15c_0000));
         }
+        if super::MACHINE_SEEDS.contains(&seed) {
+            self.add_callers(seed, super::Subject::alarms());
+        }
+    }
+
+    /// Returns the settings of every engine.
+    pub(super) fn settings(&self) -> Settings {
+        let machines = self.subject.as_ref().map(|subject| subject.machines.clone()).unwrap_or_default();
+        self.config.clone().build().expect("plans keep within the limits").with_machines(machines)
     }
 
     /// Adds producers, and memory for their streams. Their checks assume that nothing acknowledged is lost.

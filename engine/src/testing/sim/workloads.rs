@@ -5,6 +5,7 @@ pub(super) mod cutovers;
 pub(super) mod events;
 pub(super) mod feed;
 pub(super) mod leases;
+pub(super) mod machines;
 pub(super) mod moves;
 pub(super) mod pipelines;
 pub(super) mod quorums;

@@ -11,6 +11,7 @@ use anyhow::{Context as _, anyhow};
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate_engine::ids::Slot;
+use quorate_engine::machine::custom::Machines;
 use quorate_engine::slots::SLOT_COUNT;
 
 use self::catalog::Catalog;
@@ -44,10 +45,13 @@ enum Command {
     Salvage(salvage::Arguments),
 }
 
-pub(in crate::cli) fn run(Arguments { command, dir, endpoint }: &Arguments) -> Result<Exit, Failure> {
+pub(in crate::cli) fn run(
+    machines: &Machines,
+    Arguments { command, dir, endpoint }: &Arguments,
+) -> Result<Exit, Failure> {
     let (catalog, done) = match (command, dir) {
-        (Some(Command::Verify { dir }), _) => (verify(dir).map_err(failed)?, "verified"),
-        (Some(Command::Salvage(arguments)), _) => (salvage::run(arguments).map_err(failed)?, "salvaged"),
+        (Some(Command::Verify { dir }), _) => (verify(dir, machines).map_err(failed)?, "verified"),
+        (Some(Command::Salvage(arguments)), _) => (salvage::run(machines, arguments).map_err(failed)?, "salvaged"),
         (None, dir) => (create(dir.as_ref().expect("it is required"), endpoint)?, "backed up"),
     };
     let (keys, cluster) = (grouped(catalog.key_count()), escaped(&catalog.cluster));
@@ -90,10 +94,10 @@ fn create_empty(dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn verify(dir: &Path) -> anyhow::Result<Catalog> {
+fn verify(dir: &Path, machines: &Machines) -> anyhow::Result<Catalog> {
     let (catalog, bar) = (Catalog::open(dir)?, progress("verifying"));
     for slots in catalog.slots() {
-        catalog.read_group(slots)?;
+        catalog.read_group(slots, machines)?;
         bar.set_position(slots.last.0.into());
     }
     Ok(catalog)

@@ -2,10 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, anyhow, ensure};
 use clap::Args;
 use quorate_engine::engine::Engine;
 use quorate_engine::ids::{CpuId, Incarnation, ReplicaId};
+use quorate_engine::machine::custom::Machines;
 use quorate_engine::versions::Versions;
 use quorate_engine::wal::backup::GroupBackup;
 use quorate_engine::wal::{End, Recorder};
@@ -32,9 +33,9 @@ pub(in crate::cli) struct Arguments {
     flags: StartFlags,
 }
 
-pub(in crate::cli) fn run(Arguments { dir, flags }: &Arguments) -> Result<Exit, Failure> {
+pub(in crate::cli) fn run(machines: Machines, Arguments { dir, flags }: &Arguments) -> Result<Exit, Failure> {
     let facts = Facts::new(flags.load().build()?, clock::now()).map_err(|error| failed(error.into()))?;
-    let catalog = Catalog::open(dir).map_err(failed)?;
+    let (facts, catalog) = (facts.with_machines(machines), Catalog::open(dir).map_err(failed)?);
     let keys = restore(&catalog, &facts).map_err(failed)?;
     let next = match facts.birth().nodes.len() {
         1 => "start it with the same configuration",
@@ -93,7 +94,12 @@ fn write_logs(catalog: &Catalog, facts: &Facts, (dir, stamp): (&Path, u64)) -> a
             bar.inc(group.slots.len() as u64);
             if facts.placement.group(group.group).has_node(facts.node) {
                 let parts = catalog.slots().filter(|slots| slots.overlaps(group.slots));
-                let parts: Vec<GroupBackup> = parts.map(|slots| catalog.read_group(slots)).collect::<Result<_, _>>()?;
+                let parts: Vec<GroupBackup> =
+                    parts.map(|slots| catalog.read_group(slots, facts.engine.machines())).collect::<Result<_, _>>()?;
+                let checked = parts.iter().try_for_each(GroupBackup::check_machines);
+                checked.map_err(|error| {
+                    anyhow!("cannot restore the backup: {error}; use the program that the cluster ran")
+                })?;
                 engine.restore(group.group, parts);
             }
         }

@@ -15,6 +15,13 @@ pub enum Address {
     Unix(PathBuf),
 }
 
+impl Address {
+    /// Returns the socket for shared memory that a node keeps beside this Unix socket.
+    pub(crate) fn shared_path(&self) -> Option<PathBuf> {
+        if let Self::Unix(path) = self { Some(path.with_extension(crate::client::shm::EXTENSION)) } else { None }
+    }
+}
+
 impl From<SocketAddr> for Address {
     fn from(address: SocketAddr) -> Self {
         Self::Tcp(address)

@@ -38,6 +38,7 @@ use quorate_engine::time::Instant;
 use super::address::{Address, ConnId, ListenOptions, ListenerId};
 use super::outbox::Outbox;
 use super::pending::{Grace, Pending};
+use super::rings::Rings;
 use super::settings::TransportSettings;
 use super::socket::{Blocking, ListenError, ListenSocket};
 use super::waker::Waker;
@@ -60,6 +61,7 @@ const ACCEPTS_PER_TURN: u32 = 64;
 const EVENTS_CAPACITY: usize = 256;
 
 const WAKER: Token = Token(usize::MAX >> 1);
+const RINGS: Token = Token(WAKER.0 - 1);
 const FIRST_LISTENER: usize = 1 << 30;
 
 /// A readiness-based transport that uses non-blocking sockets and `mio`.
@@ -67,6 +69,7 @@ const FIRST_LISTENER: usize = 1 << 30;
 pub struct MioTransport {
     epoll: Epoll,
     waker: Waker,
+    pub(super) rings: Rings,
     listeners: Vec<Listener>,
     conns: Vec<Conn>,
     lists: Lists,
@@ -88,9 +91,12 @@ impl MioTransport {
         let poll = Poll::new()?;
         let waker = Waker::new()?;
         poll.registry().register(&mut SourceFd(&waker.as_raw_fd()), WAKER, Interest::READABLE)?;
+        let rings = Rings::new(settings)?;
+        poll.registry().register(&mut SourceFd(&rings.as_raw_fd()), RINGS, Interest::READABLE)?;
         Ok(Self {
             epoll: Epoll { poll, events: Events::with_capacity(EVENTS_CAPACITY), turns_since_poll: 0 },
             waker,
+            rings,
             listeners: Vec::new(),
             conns: Vec::new(),
             lists: Lists::default(),

@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use thiserror::Error;
 
 use super::address::{Address, ListenOptions, ListenerId, PeerAddr};
+use super::rings::Rings;
 use super::settings::TransportSettings;
 use super::socket::ListenError;
 use super::waker::Waker;
@@ -21,7 +22,10 @@ pub enum UringRefusal {
 
 /// A placeholder that cannot be constructed on this system.
 #[derive(Debug)]
-pub struct UringTransport(Infallible);
+pub struct UringTransport {
+    never: Infallible,
+    pub(super) rings: Rings,
+}
 
 pub(super) fn open(_settings: &TransportSettings) -> Result<(UringTransport, String), UringRefusal> {
     Err(UringRefusal::NotLinux)
@@ -29,26 +33,26 @@ pub(super) fn open(_settings: &TransportSettings) -> Result<(UringTransport, Str
 
 impl UringTransport {
     pub(super) fn turn<H: Handler>(&mut self, _handler: &mut H, _wait: Wait) -> TurnStats {
-        match self.0 {}
+        match self.never {}
     }
 
     pub(super) fn listen(&mut self, _address: &Address, _options: ListenOptions) -> Result<ListenerId, ListenError> {
-        match self.0 {}
+        match self.never {}
     }
 
     pub(super) fn adopt<H: Handler>(&mut self, _accepted: (ListenerId, socket2::Socket, PeerAddr), _handler: &mut H) {
-        match self.0 {}
+        match self.never {}
     }
 
     pub(super) fn local_address(&self, _listener: ListenerId) -> Option<&Address> {
-        match self.0 {}
+        match self.never {}
     }
 
     pub(super) fn stop_listening(&mut self, _listener: ListenerId) {
-        match self.0 {}
+        match self.never {}
     }
 
     pub(super) fn waker(&self) -> Waker {
-        match self.0 {}
+        match self.never {}
     }
 }

@@ -25,6 +25,8 @@
 
 mod layered;
 
+use std::path::PathBuf;
+
 use thiserror::Error;
 
 use super::address::{Address, ConnId};
@@ -79,6 +81,7 @@ pub struct Outbox {
     limits: Limits,
     /// Bytes queued on all connections (O3).
     total: usize,
+    has_used_rings: bool,
 }
 
 impl Outbox {
@@ -99,6 +102,7 @@ impl Outbox {
                 all: settings.send_total_bytes_max,
             },
             total: 0,
+            has_used_rings: false,
         }
     }
 
@@ -180,7 +184,24 @@ impl Outbox {
     /// # Errors
     /// `TooManyConnections`.
     pub fn connect(&mut self, address: Address) -> Result<ConnId, Refused> {
-        let conn = self.open().ok_or(Refused::TooManyConnections { limit: self.limits.connections })?;
+        self.dial(Carrier::Socket, address)
+    }
+
+    /// As [`connect`](Self::connect), to a [shared-memory listener](super::AnyTransport::listen_shared).
+    ///
+    /// # Errors
+    /// `TooManyConnections`.
+    pub fn connect_shared(&mut self, path: PathBuf) -> Result<ConnId, Refused> {
+        self.dial(Carrier::Ring, Address::Unix(path))
+    }
+
+    /// Whether `conn` uses shared memory.
+    pub(crate) fn is_shared(&self, conn: ConnId) -> bool {
+        self.is_open(conn) && self.entries[conn.index()].carrier == Carrier::Ring
+    }
+
+    fn dial(&mut self, carrier: Carrier, address: Address) -> Result<ConnId, Refused> {
+        let conn = self.open(carrier).ok_or(Refused::TooManyConnections { limit: self.limits.connections })?;
         self.entries[conn.index()].dial = Some(address);
         self.touch(conn.index);
         Ok(conn)
@@ -197,6 +218,11 @@ impl Outbox {
             }
             _ => {}
         }
+    }
+
+    /// Closes every connection, and discards all output.
+    pub(crate) fn close_all(&mut self) {
+        (0..).take(self.entries.len()).for_each(|index| self.close(self.conn(index), Close::Now));
     }
 
     /// Queues a short final message, even if the buffer is full, and closes after flushing. If the total backlog is at
@@ -279,7 +305,7 @@ impl Outbox {
 /// The transport's side of the outbox.
 impl Outbox {
     /// Allocates a connection id, or returns `None` at the limit.
-    pub(super) fn open(&mut self) -> Option<ConnId> {
+    pub(super) fn open(&mut self, carrier: Carrier) -> Option<ConnId> {
         let index = match self.vacant.pop() {
             Some(index) => index,
             None => {
@@ -292,13 +318,23 @@ impl Outbox {
         assert!(entry.phase == Phase::Vacant, "O1: index {index} named in {:?}", entry.phase);
         entry.phase = Phase::Live;
         entry.reading = Reading::On;
+        entry.carrier = carrier;
+        self.has_used_rings |= carrier == Carrier::Ring;
         Some(ConnId { index, generation: entry.generation })
     }
 
-    /// Moves the touched indexes into the empty vector `into`, in flush order.
-    pub(super) fn take_touched(&mut self, into: &mut Vec<u32>) {
+    pub(super) fn has_used_rings(&self) -> bool {
+        self.has_used_rings
+    }
+
+    /// Moves the touched indexes of one carrier into the empty vector `into`, in flush order.
+    pub(super) fn take_touched(&mut self, carrier: Carrier, into: &mut Vec<u32>) {
         debug_assert!(into.is_empty());
-        std::mem::swap(&mut self.touched, into);
+        if self.has_used_rings || carrier == Carrier::Ring {
+            into.extend(self.touched.extract_if(.., |index| self.entries[*index as usize].carrier == carrier));
+        } else {
+            std::mem::swap(&mut self.touched, into);
+        }
         if let Some(at) = into.iter().position(|index| Some(*index) == self.first) {
             into[..=at].rotate_right(1);
         }
@@ -334,8 +370,9 @@ impl Outbox {
     }
 
     /// The address a new connection is to be opened to, once.
-    pub(super) fn take_dial(&mut self, index: u32) -> Option<Address> {
-        self.entries[index as usize].dial.take()
+    pub(super) fn take_dial(&mut self, carrier: Carrier, index: u32) -> Option<Address> {
+        let entry = &mut self.entries[index as usize];
+        entry.dial.take_if(|_| entry.carrier == carrier)
     }
 
     /// The output queued at `index` and not yet handed to the kernel.
@@ -422,6 +459,13 @@ impl Outbox {
     }
 }
 
+/// Which part of the transport serves a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Carrier {
+    Socket,
+    Ring,
+}
+
 /// The lifecycle state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
@@ -456,6 +500,7 @@ enum Reading {
 struct Entry {
     generation: u32,
     phase: Phase,
+    carrier: Carrier,
     reading: Reading,
     touched: bool,
     /// A flush began with more than the high-water mark.
@@ -476,6 +521,7 @@ impl Entry {
         Self {
             generation: 1,
             phase: Phase::Vacant,
+            carrier: Carrier::Socket,
             reading: Reading::On,
             touched: false,
             was_high: false,
@@ -524,17 +570,17 @@ mod tests {
 
     fn touched(outbox: &mut Outbox) -> Vec<u32> {
         let mut list = Vec::new();
-        outbox.take_touched(&mut list);
+        outbox.take_touched(Carrier::Socket, &mut list);
         list
     }
 
     #[test]
     fn a_stale_name_is_harmless() {
         let mut outbox = outbox(1);
-        let first = outbox.open().unwrap();
+        let first = outbox.open(Carrier::Socket).unwrap();
         assert!(outbox.retire(first));
         outbox.release(0);
-        let second = outbox.open().unwrap();
+        let second = outbox.open(Carrier::Socket).unwrap();
         assert_eq!(first.index(), second.index());
         assert_eq!(outbox.send(first, b"x"), Err(Refused::Gone));
         outbox.close(first, Close::Now);
@@ -545,8 +591,8 @@ mod tests {
     #[test]
     fn many_messages_touch_a_connection_once() {
         let mut outbox = outbox(4);
-        let a = outbox.open().unwrap();
-        let b = outbox.open().unwrap();
+        let a = outbox.open(Carrier::Socket).unwrap();
+        let b = outbox.open(Carrier::Socket).unwrap();
         for conn in [b, a, b, a] {
             outbox.send(conn, b"x").unwrap();
         }
@@ -558,7 +604,7 @@ mod tests {
     #[test]
     fn a_full_buffer_refuses_the_next_message_with_numbers() {
         let mut outbox = outbox(1);
-        let conn = outbox.open().unwrap();
+        let conn = outbox.open(Carrier::Socket).unwrap();
         outbox.send(conn, &[0; 120]).unwrap();
         assert_eq!(outbox.send(conn, b"x"), Err(Refused::Full { queued: 120, limit: 100 }));
         outbox.advance_output(0, 21);
@@ -578,7 +624,11 @@ mod tests {
     #[test]
     fn all_backlogs_together_are_bounded_but_an_idle_connection_still_answers() {
         let mut outbox = outbox(3);
-        let conns = [outbox.open().unwrap(), outbox.open().unwrap(), outbox.open().unwrap()];
+        let conns = [
+            outbox.open(Carrier::Socket).unwrap(),
+            outbox.open(Carrier::Socket).unwrap(),
+            outbox.open(Carrier::Socket).unwrap(),
+        ];
         for (index, conn) in (0u32..2).zip(conns) {
             outbox.send(conn, &[0; 80]).unwrap();
             outbox.note_queued(index);
@@ -593,7 +643,7 @@ mod tests {
     #[test]
     fn drained_is_said_once_after_the_fall_from_high_to_low() {
         let mut outbox = outbox(1);
-        let conn = outbox.open().unwrap();
+        let conn = outbox.open(Carrier::Socket).unwrap();
         outbox.send(conn, &[0; 60]).unwrap();
         outbox.note_high(0);
         outbox.advance_output(0, 30);
@@ -609,7 +659,7 @@ mod tests {
     #[test]
     fn drained_is_said_after_a_fall_that_began_between_flushes() {
         let mut outbox = outbox(1);
-        let conn = outbox.open().unwrap();
+        let conn = outbox.open(Carrier::Socket).unwrap();
         outbox.send(conn, &[0; 30]).unwrap();
         outbox.note_high(0);
         outbox.lend_output(0);
@@ -625,7 +675,7 @@ mod tests {
     #[test]
     fn closing_refuses_output_and_only_hardens() {
         let mut outbox = outbox(1);
-        let conn = outbox.open().unwrap();
+        let conn = outbox.open(Carrier::Socket).unwrap();
         outbox.close(conn, Close::AfterFlush);
         assert_eq!(outbox.send(conn, b"x"), Err(Refused::Gone));
         outbox.close(conn, Close::Now);
@@ -637,7 +687,7 @@ mod tests {
     #[test]
     fn too_many_connections_is_a_value() {
         let mut outbox = outbox(1);
-        outbox.open().unwrap();
+        outbox.open(Carrier::Socket).unwrap();
         let address = Address::Unix("/nowhere".into());
         assert_eq!(outbox.connect(address), Err(Refused::TooManyConnections { limit: 1 }));
     }

@@ -6,7 +6,7 @@
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
-use std::path::PathBuf;
+use std::path::Path;
 
 use socket2::{Domain, SockAddr, Socket, TcpKeepalive, Type};
 use thiserror::Error;
@@ -194,8 +194,15 @@ fn try_listen(
     Ok(socket)
 }
 
+/// Removes a socket file that a killed process has left behind, if there is one.
+pub(crate) fn remove_stale(path: &Path) {
+    if SockAddr::unix(path).is_ok_and(|target| is_stale_socket(path, &target)) {
+        let _ = std::fs::remove_file(path);
+    }
+}
+
 /// Whether `path` is a socket file without a listener.
-fn is_stale_socket(path: &PathBuf, target: &SockAddr) -> bool {
+fn is_stale_socket(path: &Path, target: &SockAddr) -> bool {
     use std::os::unix::fs::FileTypeExt as _;
     let is_socket = std::fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket());
     let Ok(knock) = Socket::new(Domain::UNIX, Type::STREAM, None) else { return false };

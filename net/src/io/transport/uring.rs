@@ -33,6 +33,7 @@ use quorate_engine::time::Instant;
 use super::address::{Address, ConnId, ListenOptions, ListenerId};
 use super::outbox::Outbox;
 use super::pending::{Grace, Pending};
+use super::rings::Rings;
 use super::settings::{TURN_BYTES, TransportSettings};
 use super::socket::{Blocking, ListenError, ListenSocket};
 use super::waker::Waker;
@@ -69,6 +70,7 @@ pub struct UringTransport {
     ring: Ring,
     receive: ReceiveBuffers,
     sources: Sources,
+    pub(super) rings: Rings,
     slots: Vec<Slot>,
     lists: Lists,
     completions: Vec<Completion>,
@@ -85,7 +87,13 @@ impl UringTransport {
         Ok(Self {
             ring,
             receive,
-            sources: Sources { waker: Waker::new()?, is_waker_armed: false, listeners: Vec::new(), needs_arming: true },
+            sources: Sources {
+                waker: Waker::new()?,
+                is_watched: [false; 2],
+                listeners: Vec::new(),
+                needs_arming: true,
+            },
+            rings: Rings::new(settings)?,
             slots: Vec::new(),
             lists: Lists::default(),
             completions: Vec::with_capacity(settings.completion_entries as usize),
@@ -270,7 +278,8 @@ impl UringTransport {
 #[derive(Debug)]
 struct Sources {
     waker: Waker,
-    is_waker_armed: bool,
+    /// Whether the waker and the rings have a multishot poll, by the index in its tag.
+    is_watched: [bool; 2],
     listeners: Vec<Listener>,
     /// A listener or the waker is to be armed or stopped.
     needs_arming: bool,

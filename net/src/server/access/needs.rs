@@ -3,6 +3,7 @@
 //! Data commands are judged by the engine commands that they become, so RESP and the native protocol share one rule, and nested
 //! writes are found wherever they are.
 
+use quorate_engine::feed;
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::machine::descriptor::Keys;
 pub(crate) use quorate_engine::machine::descriptor::Right;
@@ -39,7 +40,9 @@ pub(crate) fn of_command(command: &Command<'_>, check: Check<'_>) -> Result<(), 
     let descriptor = command.descriptor();
     let own = Some(descriptor.name).filter(|name| !name.is_empty());
     own.into_iter().chain(descriptor.also_needs).try_for_each(|name| check(Need::Command(name)))?;
-    if descriptor.keys == Keys::All {
+    if let Some(request) = feed::Request::of(command) {
+        return check(Need::Prefix(&request.prefix, Right::Read));
+    } else if descriptor.keys == Keys::All {
         check(Need::Prefix(b"", descriptor.right))?;
     }
     descriptor.keys.of(command).try_for_each(|key| check(Need::Key(key, descriptor.right)))?;

@@ -11,6 +11,7 @@ use quorate_engine::serving::incarnation_names;
 use crate::server::context::census::{Census, GroupCensus, Leadership};
 use crate::server::context::exchange::CoreRole;
 use crate::server::context::facts::Facts;
+use crate::server::context::failure::NodeFailure;
 use crate::server::context::{Counters, Shared};
 
 /// How often the CPUs' progress is polled.
@@ -32,7 +33,9 @@ pub(super) async fn stuck_cpus(shared: &Shared, time: Duration) -> Vec<CpuId> {
 
 /// Returns why the node is not ready; nothing if it is.
 pub(super) fn obstacles(facts: &Facts, shared: &Shared, census: &[Option<Census>]) -> Vec<String> {
-    if shared.is_handing_over.load(Ordering::Acquire) || shared.is_stopping.load(Ordering::Acquire) {
+    if let Some(failure) = shared.termination.failure() {
+        return vec![describe_failure(failure)];
+    } else if shared.is_handing_over.load(Ordering::Acquire) || shared.is_stopping.load(Ordering::Acquire) {
         return vec!["the node is stopping".to_owned()];
     }
     let missing = (0..).map(CpuId).zip(census).filter(|(_, census)| census.is_none());
@@ -53,6 +56,20 @@ pub(super) fn obstacles(facts: &Facts, shared: &Shared, census: &[Option<Census>
         reasons.push(format!("the node is not a full member yet; groups left to copy: {copying}"));
     }
     reasons
+}
+
+pub(super) fn describe_failure(failure: &NodeFailure) -> String {
+    format!("the node has stopped serving: {failure}")
+}
+
+/// Names this program's state machines that have never been active. `/readyz` ignores them, or a rolling upgrade that adds one
+/// would wait for ever at its first node.
+pub(super) fn inactive_machines(facts: &Facts, shared: &Shared) -> Vec<String> {
+    let status = shared.exchange.machines.status().unwrap_or_default();
+    let inactive = facts.engine.machines().versions().filter(|(name, _)| !status.activations.contains_key(*name));
+    inactive
+        .map(|(name, _)| format!("state machine {name} is not active until every data node has it; see MACHINE STATUS"))
+        .collect()
 }
 
 /// Returns one reason for each group that does not serve through this node.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use quorate_engine::ids::{GroupId, NodeId, ReplicaId};
+use quorate_engine::machine::custom::InstanceCounts;
 use quorate_engine::machine::events::EventCounts;
 use quorate_engine::{GroupState, GroupStatus};
 
@@ -22,6 +23,7 @@ pub(crate) struct Census {
     pub(crate) is_quiesced: bool,
     /// Of the delay buffers in the groups it leads.
     pub(crate) events: EventCounts,
+    pub(crate) instances: InstanceCounts,
     pub(crate) versions: quorate_engine::versions::Stats,
 }
 

@@ -11,6 +11,8 @@
 //! # Threads
 //! Any. A CPU checks one flag per turn. Locks are taken only when there is work, and held briefly.
 
+pub(crate) mod calls;
+mod machines;
 pub(crate) mod survey;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -28,6 +30,7 @@ use quorate_engine::control::state::REPORTS_MAX;
 use quorate_engine::control::tolerance::Tolerance;
 use quorate_engine::engine::LoadSample;
 use quorate_engine::ids::{CpuId, GroupId, LogIndex, NodeId, ReplicaId};
+use quorate_engine::machine::custom::ActiveVersions;
 use quorate_engine::output::Token;
 use quorate_engine::quorum::QuorumPolicy;
 use quorate_engine::router::GroupNews;
@@ -43,6 +46,8 @@ use super::quorums::QuorumView;
 use super::sink_queue::LoadHalt;
 use super::summary::{EventSummary, NodeIncarnation};
 use crate::io::transport::Waker;
+use calls::Calls;
+use machines::MachineView;
 use survey::Survey;
 
 /// The mailboxes and cluster status that the control thread shares with the CPUs.
@@ -60,6 +65,8 @@ pub(crate) struct Exchange {
     reports: Mutex<Vec<Event>>,
     pub(crate) declines: Declines,
     pub(crate) quorums: QuorumView,
+    pub(crate) machines: MachineView,
+    pub(crate) calls: Calls,
     /// Wakes the control thread, once it runs.
     pub(crate) waker: OnceLock<Waker>,
     core: Mutex<CoreView>,
@@ -173,6 +180,8 @@ pub(crate) struct Mail {
     pub(crate) members: Option<Arc<Members>>,
     /// N, R, W and zones, if they have changed.
     pub(crate) quorum_policy: Option<QuorumPolicy>,
+    /// The active versions of the application's state machines, if they may have changed.
+    pub(crate) machine_versions: Option<ActiveVersions>,
     /// The latest configuration update of each group.
     pub(crate) groups: BTreeMap<GroupId, GroupNews>,
     /// The outcomes of this CPU's core operations.
@@ -181,19 +190,8 @@ pub(crate) struct Mail {
     pub(crate) has_events: bool,
     /// Requests for the status of its groups.
     pub(crate) census: Vec<oneshot::Sender<Census>>,
-    /// Requests of in-process handles. Each blocks a thread, which bounds their number.
-    pub(crate) calls: Vec<Call>,
     /// RESP connections of the node's own threads, which need no login.
     pub(crate) clients: Vec<UnixStream>,
-}
-
-/// A request of an in-process handle.
-#[derive(Debug)]
-pub(crate) struct Call {
-    /// A request frame of the native protocol.
-    pub(crate) frame: Vec<u8>,
-    /// Takes the reply frame.
-    pub(crate) reply: mpsc::SyncSender<Vec<u8>>,
 }
 
 /// A message about the sink, for a CPU.
@@ -257,6 +255,8 @@ impl Exchange {
             reports: Mutex::default(),
             declines: Declines::default(),
             quorums: QuorumView::default(),
+            machines: MachineView::default(),
+            calls: Calls::new(bells.len()),
             waker: OnceLock::new(),
             core: Mutex::default(),
             tolerance: Mutex::default(),
@@ -275,6 +275,10 @@ impl Exchange {
 
     pub(crate) fn post_quorum_policy(&self, policy: &QuorumPolicy) {
         self.post(|mail| mail.quorum_policy = Some(policy.clone()));
+    }
+
+    pub(crate) fn post_machine_versions(&self, versions: &ActiveVersions) {
+        self.post(|mail| mail.machine_versions = Some(versions.clone()));
     }
 
     /// The caller must drop outdated updates.
@@ -339,8 +343,8 @@ impl Exchange {
         operations.pop_front()
     }
 
-    /// Copies events that the core has recorded; returns the index that the next one will have.
-    pub(crate) fn record<'a>(&self, events: impl Iterator<Item = &'a Recorded>) -> u64 {
+    /// Copies events that the core has recorded.
+    pub(crate) fn record<'a>(&self, events: impl Iterator<Item = &'a Recorded>) {
         let mut journal = self.journal.lock();
         let before = journal.next();
         let mut summary = self.summary.lock();
@@ -355,7 +359,6 @@ impl Exchange {
         if next > before {
             self.post(|mail| mail.has_events = true);
         }
-        next
     }
 
     /// Takes as many unreported events as fit in one operation.
@@ -444,21 +447,6 @@ impl Exchange {
         mailbox.ring();
     }
 
-    /// Leaves a request for a CPU. Returns `false` if the node has stopped.
-    pub(crate) fn post_call(&self, cpu: CpuId, call: Call) -> bool {
-        let mailbox = self.mailbox(cpu);
-        let mut mail = mailbox.mail.lock();
-        // Under the lock: `end` drops every call that was posted before it.
-        if self.is_closed.load(Ordering::Acquire) {
-            return false;
-        }
-        mail.calls.push(call);
-        drop(mail);
-        mailbox.has_mail.store(true, Ordering::Release);
-        mailbox.ring();
-        true
-    }
-
     /// Whether `node` is draining or drained.
     pub(crate) fn is_draining(&self, node: NodeId) -> bool {
         self.summary.lock().is_draining(node)
@@ -470,10 +458,10 @@ impl Exchange {
         self.wake_control();
     }
 
-    /// Stops the control thread, and drops waiting calls.
+    /// Stops the control thread, and ends the requests of handles.
     pub(crate) fn end(&self) {
         self.is_closed.store(true, Ordering::Release);
-        self.cpus.iter().for_each(|mailbox| mailbox.mail.lock().calls.clear());
+        self.calls.close();
         self.wake_control();
     }
 

@@ -11,6 +11,7 @@ use quorate_engine::config::{GroupConfig, Settings as EngineSettings};
 use quorate_engine::control::directory::Location;
 use quorate_engine::control::state::Birth;
 use quorate_engine::ids::{CpuId, GroupId, NodeId};
+use quorate_engine::machine::custom::Machines;
 use quorate_engine::partition::first_group;
 use quorate_engine::slots::SlotMap;
 use quorate_engine::time::Instant;
@@ -130,6 +131,10 @@ impl Facts {
         Ok(Self { settings, node, placement, cpu_count, fingerprint, started, engine, resolver, location, addresses })
     }
 
+    pub(crate) fn with_machines(self, machines: Machines) -> Self {
+        Self { engine: self.engine.with_machines(machines), ..self }
+    }
+
     /// Returns the addresses that this node announces.
     pub(crate) fn location(&self) -> &Location {
         &self.location
@@ -215,6 +220,16 @@ impl Facts {
             return Some(Address::Unix(path));
         }
         Some(Address::Tcp(listener_address(self.resolve(&peer.peer)?, cpu)?))
+    }
+
+    /// Returns where clients reach a node through shared memory, if it is on this machine.
+    pub(crate) fn shared_address(&self, node: NodeId) -> Option<String> {
+        let socket = match self.settings.peers().iter().find(|peer| peer.id == node) {
+            Some(peer) => peer.unix_socket(Door::Native, None),
+            None => self.settings.listen().unix_socket(Door::Native, None).filter(|_| node == self.node),
+        };
+        let path = std::path::absolute(Address::Unix(socket?).shared_path()?).ok()?;
+        Some(format!("{}{}", crate::client::shm::SCHEME, path.to_str()?))
     }
 
     /// Returns the last known address of another node's listener.

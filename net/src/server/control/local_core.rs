@@ -25,13 +25,14 @@ use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{NodeId, ReplicaId};
 use quorate_engine::time::Instant;
 
-use super::env::{Env, fatal};
+use super::env::Env;
 use super::messages::{FromCore, StoreInfo, ToCore};
 use super::network::{Network, Peer};
 use super::store::{Store, Use, store_of, store_path};
 use crate::io::clock;
 use crate::server::context::exchange::{CoreLog, CoreRole, CoreView};
 use crate::server::context::facts::Facts;
+use crate::server::context::failure::FailureKind;
 use bootstrap::{Bootstrap, Outcome};
 use restoring::Restoring;
 
@@ -172,6 +173,17 @@ impl LocalCore {
 
     pub(super) fn state_to_restore(&self) -> Option<&State> {
         if let Role::Restoring(restoring) = &self.role { Some(restoring.state()) } else { None }
+    }
+
+    /// See [`Store::failure`].
+    pub(super) fn store_failure(&self) -> Option<&str> {
+        match &self.role {
+            Role::None | Role::Suspended(_) => None,
+            Role::Bootstrapping(store, _) | Role::Joining(store) | Role::Demoted(store, _) | Role::Voting(_, store) => {
+                store.failure()
+            }
+            Role::Restoring(restoring) => restoring.store().failure(),
+        }
     }
 
     pub(super) fn is_bootstrapping(&self) -> bool {
@@ -368,11 +380,9 @@ impl LocalCore {
                 Outcome::Excluded => {
                     // Persist this for the next start.
                     store.set_usage(Use::Join);
-                    fatal!(
-                        node = env.facts.node.0,
-                        "--create was given, but the cluster already exists and this node's core store is lost; \
-                         exiting; start it without --create and run `quorate core replace`"
-                    )
+                    let message = "--create was given, but the cluster already exists and this node's core store is lost; \
+                                   start it without --create and run `quorate core replace`";
+                    return env.shared.fail(FailureKind::Rejected, message);
                 }
                 Outcome::Agreed(era) => {
                     // A new cluster may start at the latest version, without a round of confirmations.
@@ -381,7 +391,7 @@ impl LocalCore {
                     Some((store.clone(), *era))
                 }
             },
-            Role::Restoring(restoring) => restoring.try_finish(env.facts.node),
+            Role::Restoring(restoring) => restoring.try_finish(env),
             Role::None | Role::Joining(_) | Role::Demoted(..) | Role::Voting(..) | Role::Suspended(_) => None,
         };
         if let Some((store, era)) = formed {

@@ -7,23 +7,21 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::getpid;
 use quorate_engine::control::directory::Directory;
 use quorate_engine::control::founding::Founding;
 use quorate_engine::control::roster::Doors;
 use quorate_engine::ids::NodeId;
 
-use super::env::{Env, fatal};
+use super::env::Env;
 use super::joining::{ClusterMap, Record, RecordFile, are_rivals};
 use super::local_core::LocalCore;
 use super::messages::{FromCore, StoreInfo};
 use super::network::Network;
 use crate::io::private_file;
 use crate::server::context::conflict::marker_path;
+use crate::server::context::failure::FailureKind;
 use crate::server::context::members::Members;
 use crate::server::wal::disk::sync_dir;
 
@@ -148,7 +146,7 @@ impl Membership {
             self.post_members(env);
             match env.shared.conflict.describe() {
                 // Its saved data has no identity, so it has taken the other cluster's groups for its own.
-                Some(conflict) if !self.is_bound => fatal!("{conflict}; exiting"),
+                Some(conflict) if !self.is_bound => env.shared.fail(FailureKind::Rejected, conflict),
                 Some(conflict) => tracing::error!("{conflict}"),
                 None => tracing::info!(node = node.0, "this core node belongs to the cluster again"),
             }
@@ -178,26 +176,14 @@ pub(super) fn check_peer(env: &Env, net: &mut Network, core: &LocalCore, index: 
     net.reply(index, &FromCore::Store(StoreInfo { founding: Some(founding), is_foreign, ..store }));
 }
 
-/// Ends a halted daemon by a clean stop, which keeps the writes that it has accepted.
-pub(super) fn stop_if_halted(env: &Env) {
-    if env.shared.conflict.is_halted() && env.shared.accepts_stop.swap(false, Ordering::Relaxed) {
-        let _ = kill(getpid(), Signal::SIGTERM);
-    }
-}
-
 fn halt(env: &Env, member: NodeId) {
     if !env.shared.conflict.halt() {
         return;
     }
-    // Release: pairs with the drivers' load.
-    env.shared.is_stopping.store(true, Ordering::Release);
-    env.shared.exchange.wake_cpus();
-    tracing::error!(
-        node = member.0,
-        "a member of an earlier cluster of this name has connected; this node stops serving"
-    );
     let settings = &env.facts.settings;
     if let Err(error) = private_file::open(&marker_path(settings)).and_then(|_| sync_dir(&settings.node().data_dir)) {
         tracing::error!(%error, "cannot record the conflict in node.data_dir; do not start this node again");
     }
+    let message = format!("a member of an earlier cluster of this name has connected: node {member}");
+    env.shared.fail(FailureKind::SecondCluster, message);
 }

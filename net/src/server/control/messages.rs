@@ -15,6 +15,7 @@ use quorate_engine::control::journal::Recorded;
 use quorate_engine::control::operation::{Operation, Outcome};
 use quorate_engine::control::record::{Ask, News};
 use quorate_engine::control::roster::{Doors, Unwelcome};
+use quorate_engine::control::state::MachineStatus;
 use quorate_engine::control::state::{Resumption, State};
 use quorate_engine::control::tolerance::Tolerance;
 use quorate_engine::control::upgrade::UpgradeStatus;
@@ -142,6 +143,9 @@ pub(super) enum FromCore {
         /// The name and rules of each user, as of the same index.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         users: Option<(u64, Vec<(String, String)>)>,
+        /// The versions of the application's state machines, with the same index. Absent below version 3.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        machines: Option<(u64, MachineStatus)>,
     },
     /// Answers [`ToCore::Join`].
     Join(Reply),
@@ -185,6 +189,7 @@ impl FromCore {
             upgrade: Some((index, state.upgrade_status())),
             quorums: state.quorum_policy().map(|policy| (index, policy)),
             users: Some((index, rules_of(state))),
+            machines: state.machine_status().map(|status| (index, status)),
         }
     }
 

@@ -13,6 +13,8 @@ use crate::server::context::exchange::{Caller, CoreRequest};
 const RETRY_EVERY: Duration = Duration::from_millis(100);
 /// How long the core has to report a zone before it is registered again.
 const REGISTER_ZONE_EVERY: Duration = Duration::from_secs(1);
+/// The same for a step on state machines, unless the next one differs.
+const REPEAT_MACHINE_STEP_AFTER: Duration = Duration::from_secs(1);
 /// A balancer's order that could not be submitted in this time is outdated.
 const ORDER_VALID_FOR: Duration = Duration::from_secs(1);
 
@@ -26,6 +28,8 @@ pub(super) struct Operations {
     is_located: bool,
     grow_at: Instant,
     register_zone_at: Instant,
+    /// The last step on state machines, and when it may be repeated.
+    machine_step: Option<(Operation, Instant)>,
 }
 
 impl Operations {
@@ -103,6 +107,15 @@ impl Operations {
         (self.register_zone_at <= env.now && env.shared.exchange.quorums.has_other_zone(node, zone)).then(|| {
             self.register_zone_at = env.now.saturating_add(REGISTER_ZONE_EVERY);
             Operation::register_zone(node, zone)
+        })
+    }
+
+    /// Returns the operation that declares this node's state machines or activates a new one, if one is due.
+    pub(super) fn take_machine_step(&mut self, env: &Env) -> Option<Operation> {
+        let step = env.shared.exchange.machines.status()?.next_step(env.facts.node, env.facts.engine.machines())?;
+        self.machine_step.as_ref().is_none_or(|(last, repeat_at)| *last != step || *repeat_at <= env.now).then(|| {
+            self.machine_step = Some((step.clone(), env.now.saturating_add(REPEAT_MACHINE_STEP_AFTER)));
+            step
         })
     }
 }

@@ -17,19 +17,24 @@ use quorate_engine::ids::ReplicaId;
 use quorate_engine::time::Instant;
 use quorate_engine::wal::{Heir, Mode, Writer};
 
-use super::env::{Env, fatal};
+use super::env::Env;
 use super::groups::Groups;
 use super::local_core::LocalCore;
 use super::messages::{AcceptedLog, ToCore};
 use super::network::Network;
 use super::operations::Operations;
 use crate::server::context::Verdict;
+use crate::server::context::failure::FailureKind;
 use crate::server::wal::dir::{Found, LoadError, path_of};
 use crate::server::wal::disk::FileDisk;
 use crate::server::wal::manifest::{self, Manifest};
 use backup_keys::BackupKeys;
 
 const RETRY_EVERY: Duration = Duration::from_millis(100);
+const FOREIGN_BACKUP: &str = "this node has restored a backup, but the cluster exists already or its other nodes have restored another \
+     one; restore the same backup on every node before the first start, or delete this directory to join empty";
+const OUTDATED: &str = "the saved data is out of date, and this node starts empty: since then it has run elsewhere or from a copy, \
+     or was declared dead, or the cluster was created anew";
 
 #[derive(Default)]
 pub(crate) struct Registration {
@@ -105,17 +110,29 @@ impl Registration {
         is_first
     }
 
-    /// Ends this process if `current` supersedes it: all its messages would be dropped.
-    pub(super) fn check_current(&self, current: ReplicaId) {
+    /// Fails the node if `current` supersedes it: all its messages would be dropped.
+    pub(super) fn check_current(&self, env: &Env, current: ReplicaId) {
         if let Some(own) = self.replica.filter(|own| own.node == current.node && own.incarnation < current.incarnation)
         {
-            fatal!(
-                node = own.node.0,
-                own = own.incarnation.0,
-                other = current.incarnation.0,
-                "this incarnation has been superseded; exiting; either another process uses the same node.id (give \
-                 each its own), or `core accept-loss` or a core restore declared it dead (start it again)"
+            let message = format!(
+                "incarnation {} has been superseded by {}; either another process uses the same node.id (give each its own), or \
+                 `core accept-loss` or a core restore declared it dead (start it again)",
+                own.incarnation, current.incarnation
             );
+            env.shared.fail(FailureKind::Superseded, message);
+        }
+    }
+
+    /// Fails a registered data node that lacks the active version of a state machine. Before that, it may know an outdated one.
+    pub(super) fn check_machines(&self, env: &Env) {
+        let is_concerned = self.replica.is_some() && env.facts.settings.node().cache.is_empty();
+        let status = env.shared.exchange.machines.status().filter(|_| is_concerned);
+        if let Some((name, version)) = status.as_ref().and_then(|it| it.missing_from(env.facts.engine.machines())) {
+            let message = format!(
+                "the cluster runs version {version} of state machine {name}, which this program lacks; start the node with a \
+                 program that has it, or run MACHINE RETIRE {name} first"
+            );
+            env.shared.fail(FailureKind::MachineMissing, message);
         }
     }
 
@@ -133,16 +150,19 @@ impl Registration {
         operations: &mut Operations,
     ) {
         let Some(replica) = self.replica.filter(|_| !self.is_admitted()) else { return };
+        self.check_machines(env);
+        if env.shared.termination.is_aborted() {
+            return;
+        }
         let (is_backup, mode) = (self.is_restoring_backup(), env.facts.settings.wal_mode());
         let begins_log = self.accepted_log.is_none() && !is_backup && mode.is_some();
         if !self.is_formed && (begins_log || (is_backup && self.accepted_log.is_some())) {
             return;
         }
         if begins_log && env.shared.feature_version() < FeatureVersion::V2 {
-            fatal!(
-                "node.durability other than \"memory\" needs feature version 2; exiting; start with \"memory\", and change \
-                 it after `quorate upgrade finalize`"
-            );
+            let message = "node.durability other than \"memory\" needs feature version 2; start with \"memory\", and change it \
+                           after `quorate upgrade finalize`";
+            return env.shared.fail(FailureKind::Rejected, message);
         }
         let saved = if mode == Some(Mode::Sync) { Saved::Acknowledged } else { Saved::Part };
         let (mut manifest, mut heir) = (Manifest::new(&env.facts, replica, self.nonce, saved), None);
@@ -150,7 +170,10 @@ impl Registration {
         match (&found, self.accepted_log) {
             (Some(found), Some(log)) => {
                 let Manifest { run: previous, stamp, starts, maps, core_keys, .. } = found.manifest().clone();
-                operations.resume(env.now, self.check_log(found, replica, log));
+                match self.check_log(found, replica, log) {
+                    Ok(first_operation) => operations.resume(env.now, first_operation),
+                    Err(message) => return env.shared.fail(FailureKind::Rejected, message),
+                }
                 // A stop before the core's next update must save again.
                 env.shared.upgrade.raise(FeatureVersion::V2);
                 groups.restore(&maps);
@@ -158,13 +181,17 @@ impl Registration {
                 let stamp = if mode.is_some() { stamp } else { manifest.stamp };
                 manifest = Manifest { stamp, starts, maps, core_keys, ..manifest };
             }
-            (Some(found), None) => reject(found),
+            (Some(found), None) if found.is_backup() => {
+                return env.shared.fail(FailureKind::Rejected, format!("{}: {FOREIGN_BACKUP}", found.path().display()));
+            }
+            (Some(found), None) => tracing::warn!(path = %found.path().display(), "{OUTDATED}"),
             (None, _) => {}
         }
         manifest.founding = founding.cloned();
         if let Err(error) = take_over_files(env, found.as_ref(), &manifest, heir.is_some()) {
-            let path = path_of(&env.facts);
-            fatal!(path = %path.display(), %error, "cannot write to node.data_dir; exiting; make it writable and start again");
+            let path = path_of(&env.facts).display().to_string();
+            let message = format!("cannot write to node.data_dir ({path}): {error}; make it writable and start again");
+            return env.shared.fail(FailureKind::Storage, message);
         }
         let _ = env.shared.wal.set(Verdict { heir, stamp: manifest.stamp });
         self.manifest = Some(manifest);
@@ -173,23 +200,25 @@ impl Registration {
     }
 
     /// Checks that an accepted log may be used. Returns the number after which this process's operations begin.
-    fn check_log(&self, found: &Found, replica: ReplicaId, log: AcceptedLog) -> u64 {
+    fn check_log(&self, found: &Found, replica: ReplicaId, log: AcceptedLog) -> Result<u64, String> {
         let Manifest { run: previous, starts, saved, .. } = *found.manifest();
         let (path, first_operation) = (found.path().display(), u64::from(starts) << 32);
         // A copy that was made after the nonce had been stored looks like a retry, but the original has used the core since.
         if log.last_operation > first_operation {
-            fatal!(%path, "the saved data is a copy of data that has been used since; exiting; delete it to start empty");
+            return Err(format!(
+                "{path}: the saved data is a copy of data that has been used since; delete it to start empty"
+            ));
         }
         if saved == Saved::Part && previous == replica {
             // The core had already let an interrupted start keep the incarnation, and has taken this one for a retry.
-            let error = found.finish_claim(self.nonce).err().map(tracing::field::display);
-            fatal!(%path, error, "the log was damaged after an interrupted start; exiting; start the node again");
+            let error = found.finish_claim(self.nonce).err().map(|error| format!(" ({error})")).unwrap_or_default();
+            return Err(format!("{path}: the log was damaged after an interrupted start{error}; start the node again"));
         } else if saved == Saved::Part {
             tracing::warn!(%path, "the log may lack the last writes before the crash, so this node rejoins its groups as a learner");
         } else if previous != replica && !found.is_backup() {
             tracing::warn!(%path, "this node has run without this data since, so it rejoins its groups as a learner; see `quorate status`");
         }
-        first_operation
+        Ok(first_operation)
     }
 
     /// Keeps the maps of split partitions for a core that may be restored while this node is down.
@@ -243,20 +272,4 @@ fn save(env: &Env, manifest: &Manifest) {
     if let Some(Err(error)) = env.facts.settings.wal_mode().map(|_| manifest::store(&path_of(&env.facts), manifest)) {
         tracing::warn!(%error, "cannot update the manifest in node.data_dir");
     }
-}
-
-fn reject(found: &Found) {
-    let path = found.path().display();
-    if found.is_backup() {
-        fatal!(
-            %path,
-            "this node has restored a backup, but the cluster exists already or its other nodes have restored another one; \
-             exiting; restore the same backup on every node before the first start, or delete this directory to join empty"
-        );
-    }
-    tracing::warn!(
-        %path,
-        "the saved data is out of date, and this node starts empty: since then it has run elsewhere or from a copy, or was \
-         declared dead, or the cluster was created anew"
-    );
 }

@@ -6,8 +6,8 @@
 //! synced; the next durable write persists it. If lost, it is relearned from other nodes or, in a core of one, from the
 //! log. Published decisions depend only on the entries, which a majority has on disk.
 //!
-//! A failed read or write logs the file name and ends the process, because a node that is unsure of its promises could
-//! break them. A running node survives a failed write by leaving the core instead: see `backend`.
+//! A failed read or write [fails the store](Store::failure) and with it the node, because a node that is unsure of its promises
+//! could break them. A running node survives a failed write by leaving the core instead: see `backend`.
 //!
 //! # Format
 //! All values are JSON. A store has format 3 until this build founds a core with it or finalizes version 2. Format 4
@@ -36,7 +36,7 @@ use std::fs;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use omnipaxos::ballot_leader_election::Ballot;
 use omnipaxos::storage::{StopSign, Storage, StorageOp, StorageResult};
@@ -52,7 +52,6 @@ use thiserror::Error;
 
 use self::backend::{Backend, Fallback};
 use self::encoding::Encoding;
-use super::env::fatal;
 use crate::config::Settings;
 use crate::io::random::random_id;
 use crate::server::context::facts::Facts;
@@ -64,6 +63,7 @@ pub struct Store {
     path: Arc<Path>,
     number: u64,
     fallback: Arc<Fallback>,
+    failure: Arc<OnceLock<String>>,
 }
 
 /// What a new store may be used for.
@@ -232,7 +232,8 @@ impl Store {
         let database =
             builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true).create_with_backend(backend);
         let database = database.map_err(|error| failed(path, error.into()))?;
-        let mut store = Self { database: Arc::new(database), path: path.into(), number: 0, fallback };
+        let mut store =
+            Self { database: Arc::new(database), path: path.into(), number: 0, fallback, failure: Arc::default() };
         let damaged = |source| StoreError::Damaged { path: path.to_owned(), source };
         let format: u32 = store.about("format").map_err(damaged)?;
         if !(FORMAT..=FORMAT_V3).contains(&format) {
@@ -252,9 +253,16 @@ impl Store {
         Ok(Some(store))
     }
 
-    /// From now on a failed write does not end the process. The caller must check [`Self::write_failure`] before it acts on a write.
+    /// From now on a failed write does not fail the store. The caller must check [`Self::write_failure`] before it acts on a write.
     pub(super) fn survive_write_failures(&self) {
         self.fallback.enable();
+    }
+
+    /// Returns the first read or write that has failed. Since then reads may be empty and writes are dropped, so the caller must
+    /// check this before it acts on either.
+    #[must_use]
+    pub fn failure(&self) -> Option<&str> {
+        self.failure.get().map(String::as_str)
     }
 
     /// Returns the error since which writes have not reached the disk.
@@ -297,10 +305,10 @@ impl Store {
     }
 
     fn set_about(&self, key: &'static str, value: &impl Serialize) {
-        self.must(transact(&self.database, |transaction| {
+        self.commit(|transaction| {
             transaction.open_table(ABOUT)?.insert(key, &*encode(value))?;
             Ok(())
-        }));
+        });
     }
 
     /// Checks that all values are readable and consistent.
@@ -381,7 +389,7 @@ impl Store {
     fn write(&self, durability: Durability, ops: Vec<StorageOp<Entry>>) {
         let is_v2 = self.must(self.about::<u32>("format")) >= FORMAT_V2;
         let encoding = if is_v2 { Encoding::Strings } else { Encoding::Arrays };
-        self.must(transact(&self.database, |transaction| {
+        self.commit(|transaction| {
             transaction.set_durability(durability)?;
             let mut registers = transaction.open_table(REGISTERS)?;
             let mut log = transaction.open_table(LOG)?;
@@ -397,12 +405,21 @@ impl Store {
                 }
             }
             Ok(())
-        }));
+        });
     }
 
-    /// A failed write may or may not be on disk, so the node must send nothing more. The next start checks the store.
-    fn must<T, E: fmt::Display>(&self, result: Result<T, E>) -> T {
-        result.unwrap_or_else(|error| fatal!(path = %self.path.display(), %error, "cannot use the core store; exiting"))
+    fn commit(&self, write: impl FnOnce(&mut redb::WriteTransaction) -> Result<(), redb::Error>) {
+        if self.failure().is_none() {
+            self.must(transact(&self.database, write));
+        }
+    }
+
+    /// A failed write may or may not be on disk. The next start checks the store.
+    fn must<T: Default, E: fmt::Display>(&self, result: Result<T, E>) -> T {
+        result.unwrap_or_else(|error| {
+            let _ = self.failure.set(format!("cannot use the core store {}: {error}", self.path.display()));
+            T::default()
+        })
     }
 }
 
@@ -426,7 +443,7 @@ impl EraStore for Store {
                 StorageOp::SetSnapshot(Some(Image::State(Box::new(start.clone())))),
             ]
         });
-        self.must(transact(&self.database, |transaction| {
+        self.commit(|transaction| {
             let mut registers = transaction.open_table(REGISTERS)?;
             let mut log = transaction.open_table(LOG)?;
             transaction.delete_table(IMAGES)?;
@@ -437,7 +454,7 @@ impl EraStore for Store {
             about.insert("era", &*encode(era))?;
             about.remove("pledge")?;
             Ok(())
-        }));
+        });
     }
 }
 

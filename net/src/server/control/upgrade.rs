@@ -1,11 +1,11 @@
-//! Publishes the cluster's feature version and quorum policy, and keeps out builds that lack that version.
+//! Publishes the cluster's feature version, quorum policy and machine versions, and keeps out builds that lack that version.
 //!
 //! The rules are in [`quorate_engine::control::upgrade`].
 
 use std::collections::BTreeSet;
 
 use quorate_engine::control::operation::Operation;
-use quorate_engine::control::state::State;
+use quorate_engine::control::state::{MachineStatus, State};
 use quorate_engine::control::upgrade::UpgradeStatus;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::NodeId;
@@ -25,8 +25,9 @@ pub(super) struct Upgrade {
     index: u64,
     status: UpgradeStatus,
     step: Option<Operation>,
-    /// The quorum policy that was sent with `status`.
+    /// These two were sent with `status`.
     quorums: Option<QuorumPolicy>,
+    machines: Option<MachineStatus>,
     /// Nodes whose next handshake is rejected: version 1 logs the reason only if it comes in the handshake.
     outdated: BTreeSet<NodeId>,
 }
@@ -62,24 +63,45 @@ impl Upgrade {
         })
     }
 
-    /// Follows the local core's state and sends a changed status or quorum policy to all connected nodes.
-    pub(super) fn publish(&mut self, env: &Env, net: &mut Network, core: &LocalCore) {
+    /// Follows the local core's state and sends changes to all connected nodes. Returns whether there were any.
+    pub(super) fn publish(&mut self, env: &Env, net: &mut Network, core: &LocalCore) -> bool {
         env.shared.security.record_version(env.shared.feature_version());
-        let Some(core) = core.voter() else { return };
-        let Some(state) = core.state().filter(|state| state.journal().next() != self.index) else { return };
-        let (index, status, quorums) = (state.journal().next(), state.upgrade_status(), state.quorum_policy());
-        if status != self.status || quorums != self.quorums {
+        let Some(core) = core.voter() else { return false };
+        let Some(state) = core.state().filter(|state| state.journal().next() != self.index) else { return false };
+        let (index, status) = (state.journal().next(), state.upgrade_status());
+        let (quorums, machines) = (state.quorum_policy(), state.machine_status());
+        let has_changed = (&status, &quorums, &machines) != (&self.status, &self.quorums, &self.machines);
+        if has_changed {
             net.broadcast(&FromCore::roster(state));
-            record(env, Some((index, status.clone())), quorums.clone().map(|policy| (index, policy)));
+            record(
+                env,
+                Some((index, status.clone())),
+                Some(index).zip(quorums.clone()),
+                Some(index).zip(machines.clone()),
+            );
         }
-        (self.index, self.status, self.quorums, self.step) = (index, status, quorums, core.upgrade_step());
+        (self.index, self.step) = (index, core.upgrade_step());
+        (self.status, self.quorums, self.machines) = (status, quorums, machines);
+        has_changed
     }
 }
 
-/// Applies a status and a policy on this node, unless it has ones with a higher index.
-pub(super) fn record(env: &Env, status: Option<(u64, UpgradeStatus)>, quorums: Option<(u64, QuorumPolicy)>) {
+/// Applies each part on this node, unless it has one with a higher index.
+pub(super) fn record(
+    env: &Env,
+    status: Option<(u64, UpgradeStatus)>,
+    quorums: Option<(u64, QuorumPolicy)>,
+    machines: Option<(u64, MachineStatus)>,
+) {
+    let exchange = &env.shared.exchange;
     if let Some((index, policy)) = quorums {
-        env.shared.exchange.quorums.record(index, policy, |policy| env.shared.exchange.post_quorum_policy(policy));
+        exchange.quorums.record(index, policy, |policy| exchange.post_quorum_policy(policy));
+    }
+    if let Some((index, machines)) = machines {
+        let versions = machines.active_versions();
+        if exchange.machines.record(index, machines) {
+            exchange.post_machine_versions(&versions);
+        }
     }
     if let Some((index, status)) = status {
         env.shared.upgrade.record(index, status);

@@ -53,6 +53,7 @@ static FAMILIES: &[&dyn Family] = &[
     &data::keys::Keys,
     &data::keys::Strings,
     &data::leases::Leases,
+    &data::machines::Machines,
     &data::requests::Requests,
     &data::run::Run,
     &data::waitlist::WaitingList,

@@ -6,7 +6,6 @@ mod budget;
 pub(super) mod clients;
 mod corks;
 pub(super) mod finish;
-pub(super) mod handles;
 pub(super) mod meta;
 pub(super) mod native;
 pub(super) mod permissions;
@@ -95,7 +94,11 @@ impl Connections {
 
     /// Opens a connection to a CPU of another node.
     pub(super) fn dial(&mut self, env: &Env, node: NodeId, cpu: CpuId) -> Option<ConnId> {
-        let conn = self.outbox.connect(env.members.peer_address(&env.facts, node, Some(cpu))?).ok()?;
+        let address = env.members.peer_address(&env.facts, node, Some(cpu))?;
+        let conn = match address.shared_path().filter(|path| env.facts.settings.has_shared_memory() && path.exists()) {
+            Some(path) => self.outbox.connect_shared(path).ok()?,
+            None => self.outbox.connect(address).ok()?,
+        };
         self.add_native(env, conn, Stage::Answering, Party::Dialled { node });
         Some(conn)
     }

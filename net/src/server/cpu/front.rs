@@ -8,7 +8,6 @@ use quorate_engine::serving::{Changed, Host};
 use quorate_engine::time::Instant;
 
 use super::connections::clients::Kills;
-use super::connections::handles::Callers;
 use super::connections::native::Party;
 use super::connections::resp::Resp;
 use super::connections::table::Conn;
@@ -38,7 +37,6 @@ pub(crate) struct Front {
     pub(super) mailboxes: Mailboxes,
     pub(super) subscriptions: Subscriptions,
     pub(super) listings: Listings,
-    pub(super) callers: Callers,
     pub(super) loading: Loading,
     /// Recent input, for the idle policy, in pipelined requests.
     pub(super) load: usize,
@@ -50,8 +48,8 @@ impl Front {
     pub(super) fn new(env: Env, links: Vec<Link>, transport: &TransportSettings) -> Self {
         let (conns, peers) = (Connections::new(transport), Peers::new(&env.facts, &env.members));
         let mailboxes = Mailboxes::new(env.id, links);
-        let (subscriptions, listings, callers, loading, events, kills) = Default::default();
-        Self { env, conns, peers, mailboxes, subscriptions, listings, callers, loading, load: 0, events, kills }
+        let (subscriptions, listings, loading, events, kills) = Default::default();
+        Self { env, conns, peers, mailboxes, subscriptions, listings, loading, load: 0, events, kills }
     }
 
     pub(super) fn view<'a>(&'a self, shard: &'a Shard) -> CpuView<'a> {
@@ -86,7 +84,8 @@ impl Front {
                 tracing::debug!(node = peer.node.0, %reason, "connection closed");
                 return self.peers.on_closed(peer.node, conn, self.env.now);
             }
-            Some(Conn::Native(_)) | None => {}
+            Some(Conn::Native(_)) => self.subscriptions.feeds.forget(&self.env, conn),
+            None => {}
         }
         Change::None
     }
@@ -178,6 +177,7 @@ impl Front {
 
     pub(super) fn has_work(&mut self) -> bool {
         self.env.shared.exchange.has_mail(self.env.id)
+            || self.env.shared.exchange.calls.has_queued(self.env.id)
             || self.conns.has_work()
             || self.mailboxes.has_records()
             || self.subscriptions.readers.has_due()

@@ -4,6 +4,7 @@ use quorate_engine::ids::{CpuId, GroupId};
 
 use super::connections::timing::Stamp;
 use crate::io::transport::ConnId;
+use crate::server::context::exchange::calls::CallId;
 
 pub(crate) type Shard = quorate_engine::serving::Shard<Origin>;
 
@@ -15,7 +16,9 @@ pub(crate) enum Origin {
     /// A connection that speaks the native protocol, client or peer, under a number of its own.
     Native { conn: ConnId, number: u64, stamp: Stamp },
     /// An in-process handle.
-    Handle { number: u64 },
+    Handle(CallId),
+    /// A native client's read of the feed, asking one group.
+    Feed { conn: ConnId, sequence: u64, group: GroupId },
     /// Another CPU of this node, under a token of its own.
     Cpu { cpu: CpuId, token: u64 },
     /// This CPU, scanning for the first `KEYS` in its queue.

@@ -127,15 +127,18 @@ pub(super) fn resume_feeds(shard: &mut Shard, front: &mut Front) -> bool {
 
 #[inline(never)]
 fn step_feed(shard: &mut Shard, front: &mut Front, (conn, sequence): (ConnId, u64)) {
+    let number = front.subscriptions.feeds.native_number((conn, sequence));
     match front.subscriptions.feeds.step(&front.env, shard.table(), (conn, sequence)) {
         Some(Action::Ask(queries)) => {
             front.subscriptions.follow_changes(&front.env, shard);
             for (group, query) in queries {
-                let (origin, mut bytes) = (Origin::Resp { conn, sequence, part: group.0 }, Vec::new());
+                let resp = Origin::Resp { conn, sequence, part: group.0 };
+                let (origin, mut bytes) = (number.map_or(resp, |_| Origin::Feed { conn, sequence, group }), Vec::new());
                 Command { value: &query.encode(), ..Command::new(Op::Get, b"") }.encode_into(&mut bytes);
                 ask_replica(shard, front, origin, (group, RecordKind::Feed, &bytes));
             }
         }
+        Some(Action::Reply(batch)) if let Some(number) = number => front.end_native_feed(conn, number, batch),
         Some(Action::Reply(batch)) => front.end_feed((conn, sequence), batch),
         None => {}
     }

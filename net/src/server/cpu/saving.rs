@@ -9,6 +9,7 @@ use super::env::Env;
 use super::origin::Shard;
 use crate::io::clock;
 use crate::server::context::Verdict;
+use crate::server::context::failure::FailureKind;
 use crate::server::wal::dir::{Found, LoadError, path_of};
 use crate::server::wal::disk::FileDisk;
 use crate::server::wal::thread::WriterThread;
@@ -41,13 +42,17 @@ impl Wal {
             shard.resume(env.now, *loaded, heir);
         }
         let Some(mode) = env.facts.settings.wal_mode() else { return };
-        let thread = WriterThread::start(env.id, &env.shared, disk(env, stamp), log.end);
-        let thread = thread.unwrap_or_else(|error| {
-            tracing::error!(%error, "cannot open the write-ahead log; exiting; check node.data_dir and its disk");
-            std::process::exit(1);
-        });
-        shard.start_recording(mode, Limits::default(), log);
-        *self = Self::Recording(thread);
+        match WriterThread::start(env.id, &env.shared, disk(env, stamp), log.end) {
+            Ok(thread) => {
+                shard.start_recording(mode, Limits::default(), log);
+                *self = Self::Recording(thread);
+            }
+            Err(error) => {
+                let message = format!("cannot open the write-ahead log: {error}; check node.data_dir and its disk");
+                env.shared.fail(FailureKind::Storage, message);
+                shard.stop();
+            }
+        }
     }
 
     pub(crate) fn has_synced(&self) -> bool {

@@ -1,4 +1,4 @@
-//! Applies what the control thread, the sink thread and in-process handles have left for this CPU.
+//! Applies what the control thread and the sink thread have left for this CPU.
 
 use quorate_engine::ids::GroupId;
 use quorate_engine::serving::Response;
@@ -10,7 +10,6 @@ use super::front::Front;
 use super::introspection::census;
 use super::origin::Shard;
 use super::peers::Change;
-use super::requests::native;
 use crate::io::clock;
 use crate::io::transport::Close;
 
@@ -30,6 +29,9 @@ impl Cpu {
         }
         if let Some(policy) = mail.quorum_policy {
             shard.engine_mut().set_quorum_policy(policy);
+        }
+        if let Some(versions) = mail.machine_versions {
+            shard.engine_mut().set_machine_versions(versions);
         }
         if let Some(members) = mail.members {
             let (lost, obsolete) = front.peers.follow(&front.env.facts, &members);
@@ -62,7 +64,6 @@ impl Cpu {
             shard.complete(front, *token, &Response::of_node(&consistent_core::answer_of(outcome)));
         }
         self.own_clients.extend(mail.clients);
-        mail.calls.into_iter().for_each(|call| native::handle_call(shard, front, call));
         for requester in mail.census {
             let mut census = census::take(self.front.view(&self.shard));
             census.is_quiesced &= !self.has_unwritten();

@@ -1,6 +1,7 @@
 //! The thread of one CPU: it opens its listeners, loads its log, serves, and then saves its data as often as it is asked.
 
 use std::io;
+use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use crossbeam::channel::{Receiver, Sender, bounded};
@@ -8,6 +9,7 @@ use quorate_engine::ids::CpuId;
 use quorate_engine::wal::End;
 
 use super::StartError;
+use crate::server::context::Shared;
 use crate::server::driver::Driver;
 use crate::server::wal::dir::{Found, LoadError};
 
@@ -27,13 +29,14 @@ pub(super) struct CpuThread {
 impl CpuThread {
     /// Waits for `open` to return.
     pub(super) fn start(
-        cpu: CpuId,
+        (cpu, shared): (CpuId, Arc<Shared>),
         open: impl FnOnce() -> Result<Driver, StartError> + Send + 'static,
     ) -> Result<Self, StartError> {
         let ((opened_tx, opened), (loaded_tx, loaded)) = (bounded(1), bounded(1));
         let ((stopped_tx, stopped), (saved_tx, saved)) = (bounded(1), bounded(1));
         let ((load, to_load), (save, to_save)) = (bounded(1), bounded(1));
         let thread = std::thread::Builder::new().name(format!("cpu-{cpu}")).spawn(move || {
+            let _guard = shared.panic_guard();
             let mut driver = match open() {
                 Ok(driver) => driver,
                 Err(error) => return drop(opened_tx.send(error)),

@@ -23,9 +23,9 @@ pub(super) enum OnFailure {
     Retry,
 }
 
-/// Whether the node saves its data when it stops. A cache has none.
+/// Whether the node saves its data when it stops. A cache has none, and a failure counts as a crash.
 pub(super) fn is_due(facts: &Facts, shared: &Shared) -> bool {
-    obstacle(facts, shared).is_none() && facts.settings.node().cache.is_empty()
+    obstacle(facts, shared).is_none() && facts.settings.node().cache.is_empty() && !shared.termination.is_aborted()
 }
 
 pub(super) fn save(dir: &mut WalDir, cpus: &[CpuThread], facts: &Facts, manifest: &Manifest, on_failure: OnFailure) {

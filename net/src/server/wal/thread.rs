@@ -11,8 +11,9 @@ use quorate_engine::wal::{Batch, End, Writer};
 
 use super::disk::FileDisk;
 use crate::server::context::Shared;
+use crate::server::context::failure::FailureKind;
 
-/// It takes one batch at a time. A failure ends the process, unless the node is stopping.
+/// It takes one batch at a time. A failure fails the node, unless the node is stopping.
 pub(crate) struct WriterThread {
     batches: Sender<Batch>,
     synced: Receiver<Batch>,
@@ -28,6 +29,7 @@ impl WriterThread {
         let mut disk = disk.running(move || !watcher.is_stopping.load(Ordering::Acquire));
         let mut writer = Writer::open(&mut disk, end)?;
         let thread = std::thread::Builder::new().name(format!("wal-{cpu}")).spawn(move || {
+            let _guard = shared.panic_guard();
             let written = to_write.into_iter().try_for_each(|mut batch: Batch| {
                 let has_records = !batch.records().is_empty();
                 writer.append(&mut disk, &mut batch)?;
@@ -41,12 +43,11 @@ impl WriterThread {
             if let Err(error) = &written
                 && !shared.is_stopping.load(Ordering::Acquire)
             {
-                tracing::error!(
-                    path = %disk.path().display(),
-                    %error,
-                    "cannot write the write-ahead log; exiting; check the disk and start the node again"
+                let path = disk.path().display().to_string();
+                let message = format!(
+                    "cannot write the write-ahead log {path}: {error}; check the disk and start the node again"
                 );
-                std::process::exit(1);
+                shared.fail(FailureKind::Storage, message);
             }
             written.map(|()| (writer, disk))
         })?;

@@ -100,7 +100,7 @@ impl Sim {
     ) -> Option<Loaded> {
         let DataDir { run, mut disk, .. } = self.disks.remove(&me.node)?;
         let (mut recovery, now) = (Recovery::default(), self.clock(me.node));
-        let settings = self.plan.config.clone().build().expect("plans keep within the limits");
+        let settings = self.plan.settings();
         recovery.read_after_crash(&mut disk, &settings, |_| true).expect("it was written here");
         recovery.fit(shard.engine()).expect("it has fitted before");
         let heir = Heir { is_same_incarnation: run == me, start: u32::try_from(start).expect("few starts") };

@@ -8,6 +8,7 @@ use jiff::Timestamp;
 use quorate_engine::control::keyspace::Page;
 use quorate_engine::control::state::{JUMP, Saved};
 use quorate_engine::ids::Slot;
+use quorate_engine::machine::custom::Machines;
 use quorate_engine::slots::{SLOT_COUNT, SlotRange};
 use quorate_engine::wal::backup::{Floors, GroupBackup};
 use quorate_engine::wal::{Disk as _, WalError};
@@ -71,7 +72,7 @@ impl Catalog {
     /// Verifies the log that has been written for these slots, and lists it.
     pub(super) fn add_group(&mut self, slots: Option<SlotRange>) -> anyhow::Result<()> {
         let Some(slots) = slots else { return Ok(()) };
-        let group = self.read_group(slots)?;
+        let group = self.read_group(slots, &Machines::default())?;
         self.floors = self.floors.max(group.floors());
         self.groups.push((slots, group.key_count() as u64));
         Ok(())
@@ -86,9 +87,10 @@ impl Catalog {
         self.groups.iter().map(|(slots, _)| *slots)
     }
 
-    pub(in crate::cli) fn read_group(&self, slots: SlotRange) -> anyhow::Result<GroupBackup> {
+    pub(in crate::cli) fn read_group(&self, slots: SlotRange, machines: &Machines) -> anyhow::Result<GroupBackup> {
         let mut disk = self.disk(slots.first);
-        let group = GroupBackup::read(&mut disk).map_err(|error| unusable(&disk.path(), &error))?;
+        let group =
+            GroupBackup::read_with(&mut disk, machines.clone()).map_err(|error| unusable(&disk.path(), &error))?;
         ensure!(group.slots() == slots, unusable(&disk.path(), &WalError::Damaged("it holds other slots")));
         Ok(group)
     }

@@ -8,6 +8,7 @@ use quorate_engine::config::Config;
 use quorate_engine::control::keyspace::Page;
 use quorate_engine::control::state::Saved;
 use quorate_engine::ids::Slot;
+use quorate_engine::machine::custom::Machines;
 use quorate_engine::slots::SLOT_COUNT;
 use quorate_engine::wal::Recovery;
 use quorate_engine::wal::salvage::{Salvage, Salvaged};
@@ -30,7 +31,7 @@ pub(super) struct Arguments {
     accept_loss: bool,
 }
 
-pub(super) fn run(Arguments { dir, from, accept_loss }: &Arguments) -> anyhow::Result<Catalog> {
+pub(super) fn run(machines: &Machines, Arguments { dir, from, accept_loss }: &Arguments) -> anyhow::Result<Catalog> {
     let (mut salvage, mut manifests) = (Salvage::default(), Vec::new());
     for path in from {
         let (_lock, found) = open(path)?;
@@ -39,7 +40,7 @@ pub(super) fn run(Arguments { dir, from, accept_loss }: &Arguments) -> anyhow::R
             "{} belongs to another cluster than the directories before it; give only those of one cluster",
             path.display()
         );
-        add(&mut salvage, &found)?;
+        add(&mut salvage, &found, machines)?;
         manifests.push(found.manifest().clone());
     }
     let groups = salvage.into_groups();
@@ -69,8 +70,8 @@ fn open(path: &Path) -> anyhow::Result<(WalDir, Found)> {
     WalDir::open(path).map_err(unusable)
 }
 
-fn add(salvage: &mut Salvage, found: &Found) -> anyhow::Result<()> {
-    let settings = Config::default().build().expect("the default settings");
+fn add(salvage: &mut Salvage, found: &Found, machines: &Machines) -> anyhow::Result<()> {
+    let settings = Config::default().build().expect("the default settings").with_machines(machines.clone());
     for log in 0..found.manifest().cpus {
         let mut recovery = Recovery::default();
         found.read_log(log, &mut recovery, &settings, |_| true).map_err(unusable)?;

@@ -7,12 +7,12 @@ use ::mio::{Interest, Token};
 use socket2::Socket;
 
 use super::super::address::{Address, ListenerId, PeerAddr};
-use super::super::outbox::{Delivery, Outbox, Phase};
+use super::super::outbox::{Carrier, Delivery, Outbox, Phase};
 use super::super::settings::{ACCEPT_RETRY, PREFERRED_BYTES, TURN_BYTES};
 use super::super::socket;
 use super::super::{CloseReason, Handler, layer};
 use super::conn::Stage;
-use super::{ACCEPTS_PER_TURN, FIRST_LISTENER, MioTransport, WAKER, errno, index_of};
+use super::{ACCEPTS_PER_TURN, FIRST_LISTENER, MioTransport, RINGS, WAKER, errno, index_of};
 use crate::io::clock;
 
 impl MioTransport {
@@ -28,6 +28,10 @@ impl MioTransport {
         for event in &self.epoll.events {
             match event.token() {
                 WAKER => is_woken = true,
+                RINGS => {
+                    self.rings.signal();
+                    self.stats.events += 1;
+                }
                 Token(number) if number >= FIRST_LISTENER => {
                     self.listeners[number - FIRST_LISTENER].is_ready = true;
                 }
@@ -224,7 +228,7 @@ impl MioTransport {
             return;
         }
         // At the connection limit, drop the socket.
-        let Some(id) = handler.outbox().open() else { return };
+        let Some(id) = handler.outbox().open(Carrier::Socket) else { return };
         self.install(id, socket, Stage::Open);
         if self.register(id, Interest::READABLE).is_err() {
             self.finish(index_of(id), CloseReason::Broken { errno: libc::ENOMEM });

@@ -6,7 +6,7 @@ use ::mio::Interest;
 
 use super::super::CloseReason;
 use super::super::address::{Address, ConnId};
-use super::super::outbox::{Close, Delivery, Outbox, Phase};
+use super::super::outbox::{Carrier, Close, Delivery, Outbox, Phase};
 use super::super::socket::{self, Blocking};
 use super::conn::Stage;
 use super::{MioTransport, errno, index_of};
@@ -24,7 +24,7 @@ impl MioTransport {
             return;
         }
         let mut list = std::mem::take(&mut self.lists.scratch);
-        outbox.take_touched(&mut list);
+        outbox.take_touched(Carrier::Socket, &mut list);
         list.append(&mut self.lists.writable);
         for &index in &list {
             self.flush_conn(index, outbox);
@@ -34,7 +34,7 @@ impl MioTransport {
     }
 
     fn flush_conn(&mut self, index: u32, outbox: &mut Outbox) {
-        if let Some(address) = outbox.take_dial(index) {
+        if let Some(address) = outbox.take_dial(Carrier::Socket, index) {
             self.dial(outbox.conn(index), &address);
         }
         let Some(conn) = self.conns.get_mut(index as usize) else { return };

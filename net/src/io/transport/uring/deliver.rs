@@ -7,7 +7,7 @@ use socket2::Socket;
 
 use super::super::address::{ListenerId, PeerAddr};
 use super::super::buffer::Sent;
-use super::super::outbox::{Delivery, Outbox, Phase};
+use super::super::outbox::{Carrier, Delivery, Outbox, Phase};
 use super::super::settings::ACCEPT_RETRY;
 use super::super::socket;
 use super::super::{CloseReason, Handler, layer};
@@ -31,7 +31,7 @@ impl UringTransport {
                     self.settle(tag.index, handler.outbox());
                 }
                 Kind::Accept => self.on_accept(tag.index, completion, handler),
-                Kind::Wake => self.on_wake(completion),
+                Kind::Wake => self.on_wake(tag.index, completion),
                 Kind::Forgotten => {}
             }
         }
@@ -250,7 +250,7 @@ impl UringTransport {
         handler: &mut H,
     ) {
         // At the connection limit, drop the socket.
-        let Some(id) = handler.outbox().open() else { return };
+        let Some(id) = handler.outbox().open(Carrier::Socket) else { return };
         let slot = self.place(id);
         slot.socket = Some(socket);
         slot.stage = Stage::Open;
@@ -261,12 +261,16 @@ impl UringTransport {
         handler.accepted(listener, id, peer);
     }
 
-    fn on_wake(&mut self, completion: Completion) {
-        self.sources.waker.drain();
+    fn on_wake(&mut self, index: u32, completion: Completion) {
+        if index == 0 {
+            self.sources.waker.drain();
+            self.stats.syscalls += 1;
+        } else {
+            self.rings.signal();
+        }
         self.stats.events += 1;
-        self.stats.syscalls += 1;
         if !completion.has_more() {
-            self.sources.is_waker_armed = false;
+            self.sources.is_watched[index as usize] = false;
             self.sources.needs_arming = true;
         }
     }

@@ -13,7 +13,7 @@ use io_uring::{opcode, squeue};
 
 use super::super::CloseReason;
 use super::super::address::{Address, ConnId};
-use super::super::outbox::{Close, Delivery, Outbox, Phase};
+use super::super::outbox::{Carrier, Close, Delivery, Outbox, Phase};
 use super::super::socket::{self, Blocking};
 use super::receive::GROUP;
 use super::ring::QueueFull;
@@ -29,7 +29,7 @@ impl UringTransport {
     pub(super) fn prepare(&mut self, outbox: &mut Outbox) {
         if !outbox.is_idle() {
             let mut list = std::mem::take(&mut self.lists.scratch);
-            outbox.take_touched(&mut list);
+            outbox.take_touched(Carrier::Socket, &mut list);
             for &index in &list {
                 self.review(index, outbox);
             }
@@ -54,7 +54,7 @@ impl UringTransport {
 
     /// Decides what the connection at `index` needs now.
     pub(super) fn review(&mut self, index: u32, outbox: &mut Outbox) {
-        if let Some(address) = outbox.take_dial(index) {
+        if let Some(address) = outbox.take_dial(Carrier::Socket, index) {
             self.dial(outbox.conn(index), &address);
         }
         let Some(slot) = self.slots.get_mut(index as usize) else { return };
@@ -223,7 +223,7 @@ impl UringTransport {
         // SAFETY: 1. a send points into a `KernelSend`, which keeps the bytes until their completion; a connect into the
         // slot's `target`, kept while the slot has submissions; a receive names the group of `ReceiveBuffers`; the others
         // point nowhere. On drop all of these are kept for ever unless `in_flight` is 0 (U2). 2. a slot's descriptor is
-        // open while it has submissions (S1), a listener's until its accept has ended, the waker's as long as the ring.
+        // open while it has submissions (S1), a listener's until its accept has ended, the waker's and the rings' as long as the ring.
         unsafe { self.ring.push(&entry.user_data(tag.to_bits())) }?;
         self.in_flight += 1;
         Ok(())
@@ -231,13 +231,13 @@ impl UringTransport {
 
     /// Arms or stops what has to be; leaves the rest for the next turn if the queue is full.
     fn arm_listeners(&mut self) {
-        if !self.sources.is_waker_armed {
-            let readable = u32::from(libc::POLLIN.unsigned_abs());
-            let entry = opcode::PollAdd::new(Fd(self.sources.waker.as_raw_fd()), readable).multi(true).build();
-            if self.submit(Tag { kind: Kind::Wake, index: 0 }, entry).is_err() {
+        for (index, fd) in (0..).zip([self.sources.waker.as_raw_fd(), self.rings.as_raw_fd()]) {
+            let entry = opcode::PollAdd::new(Fd(fd), u32::from(libc::POLLIN.unsigned_abs())).multi(true).build();
+            if !self.sources.is_watched[index as usize] && self.submit(Tag { kind: Kind::Wake, index }, entry).is_err()
+            {
                 return;
             }
-            self.sources.is_waker_armed = true;
+            self.sources.is_watched[index as usize] = true;
         }
         let mut has_retry = false;
         for number in 0..self.sources.listeners.len() {

@@ -10,8 +10,8 @@ use super::{Next, read};
 use crate::io::clock;
 use crate::io::transport::{Close, ConnId};
 use crate::protocol::wire::{Body, Stage};
+use crate::server::context::failure::FailureKind;
 use crate::server::context::greeting;
-use crate::server::control::env::fatal;
 use crate::server::control::joining::ClusterMap;
 use crate::server::control::messages::{FromCore, StoreInfo, ToCore};
 use crate::server::control::{Control, events, upgrade, users};
@@ -112,21 +112,22 @@ impl Control {
                     membership.bind();
                     registration.try_admit(env, membership.founding(), &mut self.groups, &mut self.operations);
                 }
-                registration.check_current(replica);
+                registration.check_current(env, replica);
             }
-            FromCore::Current { replica } => registration.check_current(replica),
+            FromCore::Current { replica } => registration.check_current(env, replica),
             FromCore::Events(events) => events::record(env, &events, registration.replica(), &mut self.groups),
             FromCore::Operated { to, number, outcome } => {
                 if registration.replica() == Some(to) && self.operations.complete(env, number, outcome) {
                     self.submit_operation();
                 }
             }
-            FromCore::Unwelcome(why) => fatal!(node = env.facts.node.0, "{why}; exiting"),
-            FromCore::Roster { version, listeners, removed, upgrade, quorums, users } => {
+            FromCore::Unwelcome(why) => env.shared.fail(FailureKind::Rejected, why.to_string()),
+            FromCore::Roster { version, listeners, removed, upgrade, quorums, users, machines } => {
                 if let Some((index, rules)) = users {
                     users::record(env, index, &rules);
                 }
-                upgrade::record(env, upgrade, quorums);
+                upgrade::record(env, upgrade, quorums, machines);
+                registration.check_machines(env);
                 membership.record_roster(env, version, &listeners, &removed);
             }
             FromCore::Update { news, missing, is_closing, map, .. } => {

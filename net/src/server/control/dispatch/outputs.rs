@@ -6,7 +6,7 @@ use quorate_engine::control::record::News;
 use quorate_engine::ids::{NodeId, ReplicaId};
 use quorate_engine::router::GroupNews;
 
-use crate::server::control::env::fatal;
+use crate::server::context::failure::FailureKind;
 use crate::server::control::joining::ClusterMap;
 use crate::server::control::membership::check_peer;
 use crate::server::control::messages::{AcceptedLog, FromCore, ToCore};
@@ -14,20 +14,23 @@ use crate::server::control::{Control, updates};
 
 impl Control {
     pub(in crate::server::control) fn perform(&mut self) {
+        if self.has_failed() {
+            return;
+        }
         self.publish_state();
         let mut outputs = self.core.take_outputs();
         // A node learns its groups before its incarnation, or it would look ready with nothing to copy.
         outputs.sort_by_key(|output| matches!(output, CoreOutput::Registered { .. }));
         let mut outputs = outputs.into_iter().peekable();
-        while let Some(output) = outputs.next() {
+        while let Some(output) = outputs.next().filter(|_| !self.has_failed()) {
             let Self { env, net, core, .. } = self;
             match output {
                 CoreOutput::Send { to, era, message } => net.send_to_core_node(to, &ToCore::Consensus { era, message }),
                 CoreOutput::ShowEra { to, era } => net.show_era(to, era),
-                CoreOutput::Replaced => fatal!(
-                    node = env.facts.node.0,
-                    "this core store has been replaced; exiting; empty node.data_dir, start the node without --create, and \
-                     run `quorate core replace`"
+                CoreOutput::Replaced => env.shared.fail(
+                    FailureKind::Rejected,
+                    "this core store has been replaced; empty node.data_dir, start the node without --create, and \
+                     run `quorate core replace`",
                 ),
                 CoreOutput::Registered { run, nonce } => self.confirm_registration(run, nonce),
                 CoreOutput::Buried { latest } => self.deliver(latest.node, FromCore::Current { replica: latest }),
@@ -64,7 +67,9 @@ impl Control {
             let count = self.net.peers().len();
             (0..count).for_each(|index| check_peer(&self.env, &mut self.net, &self.core, index));
         }
-        self.upgrade.publish(&self.env, &mut self.net, &self.core);
+        if self.upgrade.publish(&self.env, &mut self.net, &self.core) {
+            self.registration.check_machines(&self.env);
+        }
         if let Some(core) =
             self.core.voter().filter(|core| core.directory_version() > self.membership.directory_version())
             && let Some(directory) = core.directory()

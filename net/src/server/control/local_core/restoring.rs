@@ -8,7 +8,8 @@ use quorate_engine::control::state::State;
 use quorate_engine::ids::NodeId;
 
 use crate::io::clock;
-use crate::server::control::env::fatal;
+use crate::server::context::failure::FailureKind;
+use crate::server::control::env::Env;
 use crate::server::control::store::Store;
 
 pub(super) struct Restoring {
@@ -33,6 +34,10 @@ impl Restoring {
         &self.state
     }
 
+    pub(super) fn store(&self) -> &Store {
+        &self.store
+    }
+
     pub(super) fn status(&self) -> Standing {
         self.restoration.standing()
     }
@@ -46,7 +51,7 @@ impl Restoring {
     }
 
     /// Returns the configuration of the restored core, once all nodes have reported.
-    pub(super) fn try_finish(&mut self, me: NodeId) -> Option<(Store, Era)> {
+    pub(super) fn try_finish(&mut self, env: &Env) -> Option<(Store, Era)> {
         match self.restoration.prospect() {
             Prospect::Waiting(nodes) => {
                 if self.waiting_logged != nodes {
@@ -55,10 +60,13 @@ impl Restoring {
                 }
                 None
             }
-            Prospect::None(why) => fatal!(node = me.0, %why, "cannot restore the consistent core; exiting"),
+            Prospect::None(why) => {
+                env.shared.fail(FailureKind::Rejected, format!("cannot restore the consistent core: {why}"));
+                None
+            }
             Prospect::Ready(stores) => {
                 let era = self.restoration.era(stores, &self.state, clock::wall_clock_ns() / 1_000_000);
-                tracing::warn!(node = me.0, era = era.number, "{RESTORED}");
+                tracing::warn!(node = env.facts.node.0, era = era.number, "{RESTORED}");
                 Some((self.store.clone(), era))
             }
         }

@@ -1,6 +1,6 @@
 //! The file under the core store, with a fallback to memory when a write fails.
 //!
-//! OmniPaxos panics on a storage error, and ending the process would erase the node's data. So the first failed write
+//! OmniPaxos panics on a storage error, and failing the node would erase the node's data. So the first failed write
 //! freezes the file, as a crash would, and the call in progress finishes on a copy in memory. The caller must check
 //! [`Fallback::failure`] before it acts on any write, and discard the store if there is one.
 

@@ -8,6 +8,7 @@ pub(super) mod feed;
 pub(super) mod keys;
 pub(super) mod leases;
 pub(super) mod listing;
+pub(super) mod machines;
 pub(super) mod requests;
 pub(super) mod run;
 pub(super) mod waitlist;

@@ -2,6 +2,7 @@
 
 use quorate_engine::feed::Batch;
 use quorate_engine::ids::{CpuId, EntryId, GroupId, NodeId};
+use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::machine::command::Command;
 use quorate_engine::output::{Output, Token};
 use quorate_engine::router::{Effect, Retry, Task};
@@ -18,6 +19,7 @@ use crate::server::cpu::connections::Connections;
 use crate::server::cpu::connections::finish::Finish;
 use crate::server::cpu::connections::replies::{Parts, Waiting};
 use crate::server::cpu::connections::table::Conn;
+use crate::server::cpu::connections::timing::Stamp;
 use crate::server::cpu::frames;
 use crate::server::cpu::origin::Origin;
 use crate::server::cpu::peers::links::RecordKind;
@@ -117,9 +119,9 @@ impl Host<Origin> for Front {
                 Some(_) => Retry::InOrder,
                 None => Retry::Never,
             },
-            Origin::Cpu { .. } => Retry::InOrder,
-            Origin::Listing => Retry::Always,
-            Origin::Handle { .. } | Origin::Loaded { .. } => Retry::Never,
+            Origin::Cpu { .. } | Origin::Handle(_) => Retry::InOrder,
+            Origin::Listing | Origin::Feed { .. } => Retry::Always,
+            Origin::Loaded { .. } => Retry::Never,
         }
     }
 
@@ -127,7 +129,8 @@ impl Host<Origin> for Front {
         match origin {
             Origin::Resp { conn, .. } => self.conns.resp(conn).is_none_or(|resp| resp.has_ended),
             Origin::Native { conn, .. } => could_wait && self.conns.table.get(conn).is_none(),
-            Origin::Handle { .. } | Origin::Cpu { .. } | Origin::Listing | Origin::Loaded { .. } => false,
+            Origin::Handle(id) => self.env.shared.exchange.calls.is_abandoned(id),
+            Origin::Feed { .. } | Origin::Cpu { .. } | Origin::Listing | Origin::Loaded { .. } => false,
         }
     }
 
@@ -145,6 +148,10 @@ impl Host<Origin> for Front {
             Source::Follower => &counters.follower_reads,
             Source::Published => &counters.line_reads,
         });
+    }
+
+    fn report_fault(&mut self, key: &[u8], reason: &str) {
+        tracing::error!(key = %key.escape_ascii(), reason, "freezing the instance of a state machine; see MACHINE.INFO");
     }
 
     #[inline]
@@ -180,7 +187,12 @@ impl Front {
             Origin::Native { conn, number, stamp } => {
                 self.conns.reply_native(&self.env, (conn, number, stamp), response)
             }
-            Origin::Handle { number } => self.callers.finish(number, response),
+            Origin::Handle(id) => {
+                self.env.shared.exchange.calls.finish(id, |out| frames::encode_response(out, 0, response))
+            }
+            Origin::Feed { conn, sequence, group } => {
+                self.subscriptions.feeds.record(self.env.now, (conn, sequence), group, response)
+            }
             Origin::Cpu { cpu, token } => {
                 self.mailboxes.send(cpu, RecordKind::Frame, |out| frames::encode_response(out, token, response))
             }
@@ -209,6 +221,16 @@ impl Front {
             Err(text) => out.error(&text),
         }
         self.reply(conn, sequence, &Response::of_node(&reply));
+    }
+
+    /// Replies to a native client's read of the feed.
+    pub(crate) fn end_native_feed(&mut self, conn: ConnId, number: u64, batch: Result<Batch, String>) {
+        let mut answer = Vec::new();
+        match batch {
+            Ok(batch) => AnswerSink::into(&mut answer).bulk(&batch.encode()),
+            Err(text) => AnswerSink::into(&mut answer).error(&text),
+        }
+        self.respond(Origin::Native { conn, number, stamp: Stamp::NONE }, Effect::None, &Response::of_node(&answer));
     }
 
     /// Takes the response to part of a RESP request, and replies once all parts have theirs.
@@ -265,13 +287,13 @@ impl Front {
                 is_crowded(conn, table.resp_mut(conn).map_or(0, |resp| resp.replies.held_beside(sequence)))
             }
             // Unlike clients, congested peers are still read from.
-            Origin::Native { conn, .. } => {
+            Origin::Native { conn, .. } | Origin::Feed { conn, .. } => {
                 let is_peer = table.native_mut(conn).is_some_and(|native| native.peer().is_some());
                 is_crowded(conn, 0) || (is_peer && budget.is_nearly_full(outbox.queued_bytes(conn)))
             }
             Origin::Cpu { cpu, .. } => is_large && budget.is_link_crowded(self.mailboxes.large_bytes(cpu)),
-            // One reply at a time.
-            Origin::Handle { .. } | Origin::Listing | Origin::Loaded { .. } => false,
+            // Their number is bounded.
+            Origin::Handle(_) | Origin::Listing | Origin::Loaded { .. } => false,
         }
     }
 }

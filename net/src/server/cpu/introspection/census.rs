@@ -54,6 +54,7 @@ pub(crate) fn take(cpu: CpuView<'_>) -> Census {
         groups,
         is_quiesced,
         events: cpu.shard.engine().event_counts(),
+        instances: cpu.shard.engine().instance_counts(),
         versions: cpu.shard.versions().stats(cpu.shard.engine()),
     }
 }

@@ -87,7 +87,8 @@ fn welcome(
     conns.table.native_mut(conn)?.user = user;
     let mut addresses = Vec::new();
     for (node, at) in env.members.nodes().filter(|_| hello.role == Role::Client) {
-        push_address(&mut addresses, node, &join(&at.host, at.native_port));
+        let shared = conns.outbox.is_shared(conn).then(|| env.facts.shared_address(node)).flatten();
+        push_address(&mut addresses, node, &shared.unwrap_or_else(|| join(&at.host, at.native_port)));
     }
     conns.send_frame(conn, |out| {
         greeting::welcome(&env.facts, env.own, env.id, AddressList::new(&addresses)).encode(out)

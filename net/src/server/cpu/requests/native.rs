@@ -1,6 +1,9 @@
 //! Handles the frames of native clients, in-process handles and peers.
 
+use std::time::Duration;
+
 use quorate_engine::engine::{Engine, Input, Upcoming};
+use quorate_engine::feed;
 use quorate_engine::ids::{GroupId, ReplicaId};
 use quorate_engine::machine::command::Op;
 use quorate_engine::machine::extension::quorum::QuorumCommand;
@@ -10,10 +13,11 @@ use quorate_engine::serving::{Code, Failed, Response};
 use quorate_engine::versions::Versions;
 
 use super::handshake;
+use crate::io::clock;
 use crate::io::transport::{Close, ConnId};
 use crate::protocol::resp::plan::PlanError;
 use crate::protocol::wire::{self, About, Body, DecodeError, Frame, FrameReader, Request, Stage, StatusReply};
-use crate::server::context::exchange::Call;
+use crate::server::context::exchange::calls::CallId;
 use crate::server::cpu::connections::native::Party;
 use crate::server::cpu::connections::permissions;
 use crate::server::cpu::connections::timing::Stamp;
@@ -21,7 +25,13 @@ use crate::server::cpu::env::STOPPING;
 use crate::server::cpu::front::{CLIENT_LOAD, Front};
 use crate::server::cpu::introspection::{cluster, status};
 use crate::server::cpu::origin::{Origin, Shard};
+use crate::server::cpu::subscriptions::feeds::NATIVE_READS_MAX;
 use crate::server::cpu::{frames, queries};
+
+/// Requests of handles that one turn takes.
+const CALLS_PER_TURN: usize = 256;
+/// The longest that a read of the feed waits for a change.
+const FEED_BLOCK_MAX: Duration = Duration::from_secs(60);
 
 /// Handles the input of one connection.
 struct Handler<'a> {
@@ -45,9 +55,20 @@ pub(crate) fn receive(shard: &mut Shard, front: &mut Front, conn: ConnId, bytes:
     }
 }
 
-pub(crate) fn handle_call(shard: &mut Shard, front: &mut Front, call: Call) {
-    let origin = front.callers.add(call.reply);
-    match wire::decode(&call.frame, Stage::Client, &front.env.facts.body_limits()) {
+/// Serves the queued requests of in-process handles. `frame` is scratch space.
+#[inline(never)]
+pub(crate) fn receive_calls(shard: &mut Shard, front: &mut Front, frame: &mut Vec<u8>) {
+    let mut ids = 0..CALLS_PER_TURN;
+    while let Some(id) = ids.next().and_then(|_| front.env.shared.exchange.calls.take(front.env.id, frame)) {
+        // A read lease must be checked against a time after the request arrived.
+        front.env.now = clock::now();
+        handle_call(shard, front, id, frame);
+    }
+}
+
+fn handle_call(shard: &mut Shard, front: &mut Front, id: CallId, frame: &[u8]) {
+    let origin = Origin::Handle(id);
+    match wire::decode(frame, Stage::Client, &front.env.facts.body_limits()) {
         Ok((Frame { about, body: Body::Request(request), .. }, _)) => {
             serve_client(shard, front, origin, (about.group, &request))
         }
@@ -175,16 +196,35 @@ impl Handler<'_> {
 fn serve_client(shard: &mut Shard, front: &mut Front, origin: Origin, (group, request): (GroupId, &Request<'_>)) {
     let failed = if let Some(known) = leaders::known_version(&request.command) {
         return front.deliver(origin, &Response::of_node(&cluster::leader_map(front.view(shard), known)));
-    } else if shard.table().is_unknown(group) {
-        Failed::refused(Code::NotLeader, "NOTLEADER there is no such group; refresh the slot map")
     } else if request.command.needs_upgrade(front.env.shared.feature_version()) {
         let is_starting = front.env.own.is_none();
         let code = if is_starting { Code::Unavailable } else { Code::NotBuilt };
         Failed::refused(code, PlanError::below_version(request.command.min_version(), is_starting).to_string())
+    } else if let Some(request) = feed::Request::of(&request.command) {
+        let Err(failed) = read_feed(shard, front, origin, request) else { return };
+        failed
+    } else if shard.table().is_unknown(group) {
+        Failed::refused(Code::NotLeader, "NOTLEADER there is no such group; refresh the slot map")
     } else {
         return serve(shard, front, origin, (group, request));
     };
     front.deliver(origin, &failed.into());
+}
+
+#[inline(never)]
+fn read_feed(shard: &Shard, front: &mut Front, origin: Origin, request: feed::Request) -> Result<(), Failed> {
+    let Origin::Native { conn, number, .. } = origin else {
+        return Err(Failed::refused(Code::NotBuilt, "ERR a handle cannot read the feed; use a client"));
+    };
+    if front.env.is_stopping || front.env.own.is_none() {
+        return Err(Failed::refused(Code::Stopping, "UNAVAILABLE this node is starting or stopping"));
+    }
+    let (options, until) = (request.options(), front.env.now.saturating_add(request.block.min(FEED_BLOCK_MAX)));
+    let read = feed::Read::new(request.start, options, shard.table());
+    front.subscriptions.feeds.add_native((conn, number), read, until).then_some(()).ok_or_else(|| {
+        let text = format!("ERR a connection may read at most {NATIVE_READS_MAX} feeds at once; use another client");
+        Failed::refused(Code::NotBuilt, text)
+    })
 }
 
 fn serve(shard: &mut Shard, front: &mut Front, origin: Origin, (group, request): (GroupId, &Request<'_>)) {

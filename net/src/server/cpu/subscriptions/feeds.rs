@@ -1,4 +1,4 @@
-//! The `FEED.READ` requests in progress on one CPU: when each steps, blocks and ends.
+//! The reads of the feed in progress on one CPU: when each steps, blocks and ends.
 //!
 //! Before a request blocks, it subscribes to the node's changes and asks all groups once more, so it misses nothing in between.
 //!
@@ -6,7 +6,7 @@
 //! This node's monotonic clock.
 //!
 //! # Bounds
-//! One read per outstanding request. Each change costs a pass over all of them.
+//! One read per outstanding request, and [`NATIVE_READS_MAX`] per native connection. Each change costs a pass over all of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,6 +25,8 @@ use crate::server::cpu::env::Env;
 /// How often blocked reads ask all groups. A log takes at least a few seconds to turn over.
 const RESCAN_EVERY: Duration = Duration::from_secs(1);
 
+pub(crate) const NATIVE_READS_MAX: usize = 64;
+
 /// A request's connection and sequence number.
 type Name = (ConnId, u64);
 
@@ -34,11 +36,15 @@ pub(crate) struct Feeds {
     due: BTreeSet<Name>,
     /// No read has an earlier timer.
     wake_at: Option<Instant>,
+    /// Native clients choose the numbers of their requests, and may repeat them.
+    last_native_sequence: u64,
 }
 
 #[derive(Debug)]
 struct Feed {
     read: Read,
+    /// The number of a native client's request.
+    number: Option<u64>,
     /// Until when it waits for a change.
     until: Instant,
     wake_at: Option<Instant>,
@@ -54,8 +60,24 @@ pub(crate) enum Action {
 
 impl Feeds {
     pub(crate) fn add(&mut self, name: Name, read: Read, until: Instant) {
-        self.all.insert(name, Feed { read, until, wake_at: None, rescan_at: None });
+        self.all.insert(name, Feed { read, number: None, until, wake_at: None, rescan_at: None });
         self.due.insert(name);
+    }
+
+    /// Returns `false` if the connection has too many.
+    pub(crate) fn add_native(&mut self, (conn, number): (ConnId, u64), read: Read, until: Instant) -> bool {
+        if self.all.range((conn, 0)..=(conn, u64::MAX)).count() >= NATIVE_READS_MAX {
+            return false;
+        }
+        self.last_native_sequence += 1;
+        let name = (conn, self.last_native_sequence);
+        self.all.insert(name, Feed { read, number: Some(number), until, wake_at: None, rescan_at: None });
+        self.due.insert(name)
+    }
+
+    /// Returns the number of a read, if a native client has sent it.
+    pub(crate) fn native_number(&self, name: Name) -> Option<u64> {
+        self.all.get(&name)?.number
     }
 
     /// Takes the reads that must step.

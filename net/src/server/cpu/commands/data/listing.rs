@@ -1,4 +1,4 @@
-//! `SM LIST`, `EVENT LIST`, `VV LIST` and `SM.INFO`.
+//! `SM LIST`, `EVENT LIST`, `MACHINE LIST`, `VV LIST` and `SM.INFO`.
 
 use quorate_engine::machine::listing::{COUNT_MAX, Listed, Listing, machine_info};
 
@@ -27,6 +27,7 @@ static SPECS: &[CommandSpec] = &[
         "Lists the subcommands.",
     ),
     list("event|list", "Lists a page of the cluster's streams by name, with their counters."),
+    list("machine|list", "Lists a page of the instances of the application's state machines by key."),
     list("sm|list", "Lists a page of the cluster's state machines by name, with their states."),
     list("vv|list", "Lists a page of the cluster's versioned keys by name, with their sibling counts."),
     row("sm.info", 2, &[Flags::READONLY])
@@ -85,6 +86,7 @@ impl Family for Listings {
 fn listed_by(command: &str) -> Option<Listed> {
     match command {
         "event|list" => Some(Listed::Streams),
+        "machine|list" => Some(Listed::Instances),
         "sm|list" => Some(Listed::Machines),
         "vv|list" => Some(Listed::VersionedKeys),
         _ => None,

@@ -3,11 +3,11 @@
 //! The leader reserves this amount for each write from append until apply, so that concurrent writes cannot together
 //! exceed a limit. The bound ignores existing values, which may change before the command is applied.
 
-use super::command::{Command, Op};
-use super::keys::commands::text_bytes;
-use super::table::RECORD_OVERHEAD_BYTES;
+use crate::machine::command::{Command, Op};
+use crate::machine::keys::commands::text_bytes;
+use crate::machine::table::RECORD_OVERHEAD_BYTES;
 
-/// Returns the most bytes by which applying `command` can raise [`Kv::used_bytes`](super::keys::kv::Kv::used_bytes).
+/// Returns the most bytes by which applying `command` can raise [`Kv::used_bytes`](crate::machine::keys::kv::Kv::used_bytes).
 #[inline(always)]
 pub(crate) fn growth_max(command: &Command<'_>) -> usize {
     if command.op == Op::Set { text_bytes(command) } else { growth_of_any(command) }
@@ -21,7 +21,7 @@ fn growth_of_any(command: &Command<'_>) -> usize {
 }
 
 /// Returns the bound for a command that adds or extends one record.
-pub(super) fn record_bytes(command: &Command<'_>) -> usize {
+pub(in crate::machine) fn record_bytes(command: &Command<'_>) -> usize {
     RECORD_OVERHEAD_BYTES + text_bytes(command) + command.value.len()
 }
 
@@ -29,12 +29,12 @@ pub(super) fn record_bytes(command: &Command<'_>) -> usize {
 mod tests {
     use proptest::prelude::*;
 
-    use super::super::answer::AnswerSink;
-    use super::super::command::push_item;
     use super::*;
     use crate::base::ids::GroupId;
     use crate::base::slots::SlotMap;
     use crate::base::time::LogTime;
+    use crate::machine::answer::AnswerSink;
+    use crate::machine::command::push_item;
     use crate::machine::keys::kv::{Kv, Moment};
 
     const OPS: [Op; 9] = [

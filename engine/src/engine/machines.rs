@@ -1,0 +1,71 @@
+//! What the engine offers to the host of the application's [state machines](crate::machine::custom).
+//!
+//! # Bounds
+//! One round of chores has at most [`FAULTS_MAX`] reports and [`UPGRADES_MAX`] upgrades.
+
+use core::time::Duration;
+use std::collections::BTreeSet;
+
+use super::Engine;
+use crate::base::time::Instant;
+use crate::group::Group;
+use crate::machine::custom::{ActiveVersions, Chore, InstanceCounts, Instances};
+
+const ROUND: Duration = Duration::from_millis(50);
+const FAULTS_MAX: usize = 32;
+const UPGRADES_MAX: usize = 256;
+
+impl Engine {
+    /// Sets the versions that leaders put into new entries. Every replica must support them. A machine without one refuses calls.
+    pub fn set_machine_versions(&mut self, versions: ActiveVersions) {
+        self.shared.machine_versions = versions;
+    }
+
+    /// Counts the instances of all replicas here.
+    #[must_use]
+    pub fn instance_counts(&self) -> InstanceCounts {
+        let mut counts = InstanceCounts::default();
+        self.instances().for_each(|(_, instances)| instances.add_counts(&mut counts));
+        counts
+    }
+
+    pub(crate) fn instances(&self) -> impl Iterator<Item = (&Group, &Instances)> {
+        self.live_groups().map(|group| (group, group.instances()))
+    }
+}
+
+/// Schedules the writes that a node submits for its instances. They repeat until they have had their effect.
+#[derive(Debug)]
+pub(crate) struct Chores {
+    /// `None` on a node without machines.
+    due_at: Option<Instant>,
+    /// The keys whose faults were reported in the last round.
+    reported: BTreeSet<Vec<u8>>,
+}
+
+impl Chores {
+    pub(crate) fn new(engine: &Engine) -> Self {
+        Self { due_at: (!engine.settings().machines().is_empty()).then_some(Instant(0)), reported: BTreeSet::new() }
+    }
+
+    #[inline]
+    pub(crate) fn due_at(&self) -> Option<Instant> {
+        self.due_at
+    }
+
+    /// Begins a round. Only the first report of a fault carries its reason.
+    pub(crate) fn take(&mut self, engine: &Engine, now: Instant) -> Vec<Chore> {
+        self.due_at = Some(now.saturating_add(ROUND));
+        let faults = engine.instances().flat_map(|(_, instances)| instances.faults());
+        let mut chores: Vec<Chore> = faults.take(FAULTS_MAX).collect();
+        let known = core::mem::take(&mut self.reported);
+        for Chore { write, fault, .. } in &mut chores {
+            let key = write.command().key;
+            fault.take_if(|_| known.contains(key));
+            self.reported.insert(key.to_vec());
+        }
+        let led = engine.instances().filter(|(group, _)| group.leads());
+        chores.extend(led.flat_map(|(_, it)| it.upgrades(&engine.shared.machine_versions)).take(UPGRADES_MAX));
+        chores
+    }
+}

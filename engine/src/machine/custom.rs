@@ -1,0 +1,132 @@
+//! The application's own state machines, with one replicated instance per key. Needs feature version 3.
+//!
+//! Implement [`Machine`], add it to the [`Machines`] of every node, and send it [`Call`]s. The first call to a key creates
+//! its instance. Instances move with their slot and are part of snapshots, the write-ahead log and backups.
+//!
+//! ```
+//! use quorate_engine::machine::custom::{Context, Machine, RestoreError};
+//!
+//! struct Counter(u64);
+//!
+//! impl Machine for Counter {
+//!     const NAME: &'static str = "counter";
+//!
+//!     fn create(_version: u32) -> Self {
+//!         Self(0)
+//!     }
+//!
+//!     fn apply(&mut self, _context: &mut Context<'_>, input: &[u8], reply: &mut Vec<u8>) {
+//!         self.0 += 1;
+//!         self.query(input, reply);
+//!     }
+//!
+//!     fn query(&self, _input: &[u8], reply: &mut Vec<u8>) {
+//!         reply.extend(self.0.to_string().bytes());
+//!     }
+//!
+//!     fn snapshot(&self, _version: u32, out: &mut Vec<u8>) {
+//!         out.extend(self.0.to_le_bytes());
+//!     }
+//!
+//!     fn restore(_version: u32, snapshot: &[u8]) -> Result<Self, RestoreError> {
+//!         Ok(Self(u64::from_le_bytes(snapshot.try_into()?)))
+//!     }
+//!
+//!     fn used_bytes(&self) -> usize {
+//!         size_of::<Self>()
+//!     }
+//! }
+//! ```
+//!
+//! # Invariants
+//! I1. The digest of a group does not depend on what a machine does, so a faulty machine harms only its own instance.
+//!
+//! I2. An instance's version never decreases, and comes from the log, never from the binary.
+//!
+//! # Faults
+//! A replica has a *fault* when the machine panics, outgrows its limit, cannot be restored, or differs from the leader in
+//! an audit. It then stops running that instance, and asks the leader to *freeze* it on all replicas.
+//!
+//! An audit is two entries. At the first, every replica digests its snapshot, timers and past replies. The second carries
+//! the leader's digest.
+
+mod catalog;
+mod command;
+mod context;
+mod instance;
+mod instances;
+
+use core::ops::RangeInclusive;
+
+pub use catalog::{ActiveVersions, Machines};
+pub use command::{Call, InvalidId, Maintenance};
+pub(super) use command::{MODULE, describe};
+pub(crate) use command::{Versioned, is_call};
+pub use context::Context;
+pub(crate) use instance::OVERHEAD_BYTES;
+pub use instances::InstanceCounts;
+pub(crate) use instances::{Chore, Instances};
+
+/// The most that [`Machine::bytes_max`] may allow, and the longest snapshot. It is taken and sent in one piece.
+pub const INSTANCE_BYTES_MAX: usize = 64 << 20;
+/// The longest reply, and the most that one log entry may publish.
+pub const REPLY_BYTES_MAX: usize = 1 << 20;
+
+/// Why [`Machine::restore`] rejects a snapshot.
+pub type RestoreError = Box<dyn core::error::Error + Send + Sync>;
+
+/// A deterministic state machine. Every replica of a key has an instance, and gives it the same inputs in the same order.
+///
+/// All methods must depend only on their arguments and the state: not on clocks, random numbers, addresses, or the order of
+/// a `HashMap`. They run on a data thread and delay everything else on it, so they must not block.
+pub trait Machine: Send + Sync + Sized + 'static {
+    /// Names the machine in commands and stored data: 1 to 64 ASCII letters, digits, `-`, `_` or `.`.
+    const NAME: &'static str;
+
+    /// The versions that this build implements, counted from 1.
+    ///
+    /// Any change to replies, state or snapshots needs a new version. A build must keep behaving as the old version until
+    /// [`Context::version`] is the new one.
+    const VERSIONS: RangeInclusive<u32> = 1..=1;
+
+    /// Creates the empty state.
+    fn create(version: u32) -> Self;
+
+    /// Applies a committed input, and writes the reply to the empty buffer. Inputs come from clients: reply with an error
+    /// instead of panicking.
+    fn apply(&mut self, context: &mut Context<'_>, input: &[u8], reply: &mut Vec<u8>);
+
+    /// Handles a timer that was set with [`Context::set_timer`].
+    fn on_timer(&mut self, _context: &mut Context<'_>, _id: u64) {}
+
+    /// Answers a linearizable read. It runs on the leader only.
+    fn query(&self, input: &[u8], reply: &mut Vec<u8>);
+
+    /// Writes the whole state to the empty buffer, in the format of `version`. Equal states must give equal bytes.
+    fn snapshot(&self, version: u32, out: &mut Vec<u8>);
+
+    /// Rebuilds the state from a snapshot.
+    ///
+    /// # Errors
+    /// The bytes are not a snapshot of this version. The instance is frozen, and keeps them.
+    fn restore(version: u32, snapshot: &[u8]) -> Result<Self, RestoreError>;
+
+    /// Estimates the memory of the state, in constant time. Count lengths and not capacities, which a restore changes.
+    fn used_bytes(&self) -> usize;
+
+    /// Returns the most that applying `input` can add to [`Machine::used_bytes`].
+    ///
+    /// An input is refused if that much is not free, on the node or within [`Machine::bytes_max`]. Return 0 for inputs that
+    /// only remove, so that a full instance can be emptied.
+    fn growth(_version: u32, input: &[u8]) -> usize {
+        256 + input.len()
+    }
+
+    /// Returns the memory limit of one instance with its timers, up to [`INSTANCE_BYTES_MAX`].
+    fn bytes_max(_version: u32) -> usize {
+        16 << 20
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,215 @@
+//! The machines that a program has registered. All calls into their code go through here, and return panics as values.
+
+use core::any::Any;
+use core::fmt;
+use core::ops::RangeInclusive;
+use core::panic::AssertUnwindSafe;
+use std::collections::BTreeMap;
+use std::panic::catch_unwind;
+use std::sync::Arc;
+
+use super::{Context, INSTANCE_BYTES_MAX, Machine, RestoreError};
+
+/// With [`NAME_BYTES_MAX`], keeps a node's list of them within one value of the consistent core.
+const MACHINES_MAX: usize = 32;
+const NAME_BYTES_MAX: usize = 64;
+const MESSAGE_CHARS_MAX: usize = 200;
+
+/// The version that leaders put into new entries, by the name of the machine.
+pub type ActiveVersions = BTreeMap<String, u32>;
+
+/// The state machines that a node can run.
+#[derive(Clone, Debug, Default)]
+pub struct Machines(Arc<Vec<Definition>>);
+
+impl Machines {
+    /// Adds a machine. An invalid name or range of versions does not compile.
+    ///
+    /// # Panics
+    /// If its name is taken, or there are 32 already.
+    #[must_use]
+    pub fn with<M: Machine>(mut self) -> Self {
+        const {
+            assert!(is_valid_name(M::NAME.as_bytes()), "NAME must be 1 to 64 ASCII letters, digits, '-', '_' or '.'");
+            assert!(1 <= *M::VERSIONS.start() && *M::VERSIONS.start() <= *M::VERSIONS.end(), "VERSIONS count from 1");
+        }
+        assert!(self.get(M::NAME.as_bytes()).is_none(), "two state machines are named {}", M::NAME);
+        assert!(self.0.len() < MACHINES_MAX, "a node has at most {MACHINES_MAX} state machines");
+        Arc::make_mut(&mut self.0).push(Definition {
+            name: M::NAME,
+            versions: (*M::VERSIONS.start(), *M::VERSIONS.end()),
+            create: |version| Box::new(M::create(version)),
+            restore: |version, snapshot| Ok(Box::new(M::restore(version, snapshot)?)),
+            growth: M::growth,
+            bytes_max: M::bytes_max,
+        });
+        self
+    }
+
+    /// Iterates over the names of the machines, with their versions.
+    pub fn versions(&self) -> impl Iterator<Item = (&'static str, RangeInclusive<u32>)> {
+        self.0.iter().map(|machine| (machine.name, machine.versions.0..=machine.versions.1))
+    }
+
+    /// Whether there are none.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn get(&self, name: &[u8]) -> Option<&Definition> {
+        self.0.iter().find(|machine| machine.name.as_bytes() == name)
+    }
+}
+
+/// Two are equal if they have the same names and versions.
+impl PartialEq for Machines {
+    fn eq(&self, other: &Self) -> bool {
+        self.versions().eq(other.versions())
+    }
+}
+
+impl Eq for Machines {}
+
+/// The associated items of one [`Machine`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Definition {
+    pub(crate) name: &'static str,
+    versions: (u32, u32),
+    create: fn(u32) -> Box<dyn Erased>,
+    restore: Restore,
+    growth: fn(u32, &[u8]) -> usize,
+    bytes_max: fn(u32) -> usize,
+}
+
+type Restore = fn(u32, &[u8]) -> Result<Box<dyn Erased>, RestoreError>;
+
+impl Definition {
+    pub(crate) fn supports(&self, version: u32) -> bool {
+        (self.versions.0..=self.versions.1).contains(&version)
+    }
+
+    pub(super) fn create(&self, version: u32) -> Result<Object, String> {
+        guard("create", || (self.create)(version)).map(|state| self.object(state))
+    }
+
+    pub(super) fn restore(&self, version: u32, snapshot: &[u8]) -> Result<Object, String> {
+        let restored = guard("restore", || (self.restore)(version, snapshot).map_err(|error| error.to_string()))?;
+        restored.map(|state| self.object(state)).map_err(|error| format!("restore failed: {}", printable(&error)))
+    }
+
+    pub(crate) fn growth(&self, version: u32, input: &[u8]) -> Result<usize, String> {
+        guard("growth", || (self.growth)(version, input).min(INSTANCE_BYTES_MAX))
+    }
+
+    pub(super) fn bytes_max(&self, version: u32) -> Result<usize, String> {
+        guard("bytes_max", || (self.bytes_max)(version).min(INSTANCE_BYTES_MAX))
+    }
+
+    fn object(&self, state: Box<dyn Erased>) -> Object {
+        Object { definition: *self, state: AssertUnwindSafe(Some(state)) }
+    }
+}
+
+/// The state of one instance. After a panic it runs no more inputs until an operator resumes it.
+pub(super) struct Object {
+    pub(super) definition: Definition,
+    /// `None` only while it is dropped.
+    state: AssertUnwindSafe<Option<Box<dyn Erased>>>,
+}
+
+impl Object {
+    pub(super) fn apply(&mut self, context: &mut Context<'_>, input: &[u8], reply: &mut Vec<u8>) -> Result<(), String> {
+        guard("apply", || self.state.iter_mut().for_each(|state| state.apply(context, input, reply)))
+    }
+
+    pub(super) fn on_timer(&mut self, context: &mut Context<'_>, id: u64) -> Result<(), String> {
+        guard("on_timer", || self.state.iter_mut().for_each(|state| state.on_timer(context, id)))
+    }
+
+    pub(super) fn query(&self, input: &[u8]) -> Result<Vec<u8>, String> {
+        let mut reply = Vec::new();
+        guard("query", || self.state.iter().for_each(|state| state.query(input, &mut reply))).map(|()| reply)
+    }
+
+    pub(super) fn snapshot(&self, version: u32) -> Result<Vec<u8>, String> {
+        let mut out = Vec::new();
+        guard("snapshot", || self.state.iter().for_each(|state| state.snapshot(version, &mut out)))?;
+        if out.len() > INSTANCE_BYTES_MAX {
+            return Err(format!("its snapshot of {} bytes exceeds the limit of {INSTANCE_BYTES_MAX}", out.len()));
+        }
+        Ok(out)
+    }
+
+    /// Capped, so that a wrong estimate cannot use up the memory limit of the node.
+    pub(super) fn used_bytes(&self) -> Result<usize, String> {
+        guard("used_bytes", || self.state.as_ref().map_or(0, |state| state.used_bytes().min(INSTANCE_BYTES_MAX + 1)))
+    }
+}
+
+impl Drop for Object {
+    fn drop(&mut self) {
+        // The state is gone either way.
+        let _ = guard("drop", || drop(self.state.take()));
+    }
+}
+
+impl fmt::Debug for Object {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Object").field(&self.definition.name).finish()
+    }
+}
+
+/// The methods of [`Machine`] that take `self`.
+trait Erased: Send + Sync {
+    fn apply(&mut self, context: &mut Context<'_>, input: &[u8], reply: &mut Vec<u8>);
+    fn on_timer(&mut self, context: &mut Context<'_>, id: u64);
+    fn query(&self, input: &[u8], reply: &mut Vec<u8>);
+    fn snapshot(&self, version: u32, out: &mut Vec<u8>);
+    fn used_bytes(&self) -> usize;
+}
+
+impl<M: Machine> Erased for M {
+    fn apply(&mut self, context: &mut Context<'_>, input: &[u8], reply: &mut Vec<u8>) {
+        Machine::apply(self, context, input, reply);
+    }
+
+    fn on_timer(&mut self, context: &mut Context<'_>, id: u64) {
+        Machine::on_timer(self, context, id);
+    }
+
+    fn query(&self, input: &[u8], reply: &mut Vec<u8>) {
+        Machine::query(self, input, reply);
+    }
+
+    fn snapshot(&self, version: u32, out: &mut Vec<u8>) {
+        Machine::snapshot(self, version, out);
+    }
+
+    fn used_bytes(&self) -> usize {
+        Machine::used_bytes(self)
+    }
+}
+
+fn guard<R>(method: &str, run: impl FnOnce() -> R) -> Result<R, String> {
+    catch_unwind(AssertUnwindSafe(run)).map_err(|payload| format!("{method} panicked: {}", message_of(&*payload)))
+}
+
+#[cold]
+fn message_of(payload: &(dyn Any + Send)) -> String {
+    let text = payload.downcast_ref::<String>().map(String::as_str);
+    printable(text.or(payload.downcast_ref::<&str>().copied()).unwrap_or("no message"))
+}
+
+/// Makes a message short, and safe for error replies, logs and terminals.
+pub(super) fn printable(text: &str) -> String {
+    text.chars().take(MESSAGE_CHARS_MAX).map(|letter| if matches!(letter, ' '..='~') { letter } else { '?' }).collect()
+}
+
+pub(super) const fn is_valid_name(name: &[u8]) -> bool {
+    let mut rest = name;
+    while let [b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' | b'.', tail @ ..] = rest {
+        rest = tail;
+    }
+    rest.is_empty() && !name.is_empty() && name.len() <= NAME_BYTES_MAX
+}

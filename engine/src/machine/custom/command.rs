@@ -1,0 +1,297 @@
+//! The commands on instances, and their encoding in [envelopes](crate::machine::extension).
+//!
+//! The arguments of a call, query or upgrade are the machine's name as an item, and then the input. The leader puts the
+//! version into the envelope's `time`.
+
+use core::ops::Range;
+use core::time::Duration;
+
+use super::catalog::is_valid_name;
+use crate::base::ids::{EntryId, LogIndex};
+use crate::machine::application::{ApplicationId, Contents, Lifetime};
+use crate::machine::carried::Carried;
+use crate::machine::command::{Command, ENVELOPE, HEAD_BYTES, Op, TIME_AT, push_item};
+use crate::machine::descriptor::{Descriptor, Fencing, Keys, Right};
+use crate::machine::extension::{Encoded, open};
+use crate::machine::keys::precopy::{push_item_with, split_item};
+use crate::machine::request::REQUEST_ID_BYTES_MAX;
+use crate::machine::table::numbers;
+
+pub(in crate::machine) const MODULE: u8 = 13;
+
+const CALL: u8 = 0;
+const QUERY: u8 = 1;
+const INFO: u8 = Maintenance::Info as u8;
+const DUMP: u8 = Maintenance::Dump as u8;
+const DELETE: u8 = Maintenance::Delete as u8;
+const FREEZE: u8 = Maintenance::Freeze as u8;
+const RESUME: u8 = Maintenance::Resume as u8;
+const UPGRADE: u8 = 7;
+const WAKE: u8 = 8;
+const SEAL: u8 = 9;
+const VERIFY: u8 = 10;
+
+/// An input or a query for the instance under a key. Its answer is the machine's reply, as a byte string.
+#[derive(Clone, Copy, Debug)]
+pub struct Call<'a> {
+    subcommand: u8,
+    key: &'a [u8],
+    machine: &'a [u8],
+    input: &'a [u8],
+    fence: Option<EntryId>,
+    id: Option<(&'a [u8], Duration)>,
+}
+
+/// A request id is empty or too long.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a request id must have 1 to {REQUEST_ID_BYTES_MAX} bytes")]
+#[non_exhaustive]
+pub struct InvalidId;
+
+impl<'a> Call<'a> {
+    /// Describes an input for [`Machine::apply`](super::Machine::apply).
+    #[must_use]
+    pub fn new(key: &'a [u8], machine: &'a str, input: &'a [u8]) -> Self {
+        Self { subcommand: CALL, key, machine: machine.as_bytes(), input, fence: None, id: None }
+    }
+
+    /// Describes an input for [`Machine::query`](super::Machine::query). The answer is nil if the key has no instance.
+    #[must_use]
+    pub fn query(key: &'a [u8], machine: &'a str, input: &'a [u8]) -> Self {
+        Self { subcommand: QUERY, ..Self::new(key, machine, input) }
+    }
+
+    /// Presents the fencing token of the key's lease. A query ignores it.
+    #[must_use]
+    pub fn with_fence(self, token: EntryId) -> Self {
+        Self { fence: Some(token), ..self }
+    }
+
+    /// Makes retries within `retention` get the first reply, as `REQUEST.RUN` with this id does. A query ignores it.
+    ///
+    /// # Errors
+    /// See [`InvalidId`].
+    pub fn with_id(self, id: &'a [u8], retention: Duration) -> Result<Self, InvalidId> {
+        ApplicationId::is_valid(id).then_some(Self { id: Some((id, retention)), ..self }).ok_or(InvalidId)
+    }
+
+    /// Returns the command to submit. It borrows `buffer`, and allocates nothing if that is large enough.
+    #[must_use]
+    pub fn command<'b>(&self, buffer: &'b mut Vec<u8>) -> Command<'b> {
+        let Self { subcommand, key, machine, input, fence, id } = *self;
+        buffer.clear();
+        if let Some((id, retention)) = id {
+            let contents = [b"machine.call", key, machine, input].into_iter().fold(Contents::default(), Contents::with);
+            ApplicationId::encode_into(key, id, contents, Lifetime::For(retention), buffer);
+        }
+        let id_len = buffer.len();
+        buffer.extend([0; HEAD_BYTES].iter().chain(key));
+        push_item_with(buffer, |arguments| self.push_arguments(arguments));
+        let op = if subcommand == QUERY { Op::MachineInfo } else { Op::Machine };
+        let (number, value) =
+            (u16::from_be_bytes([MODULE, subcommand]).into(), &buffer[id_len + HEAD_BYTES + key.len()..]);
+        let head = Command { op, flags: ENVELOPE, number, time: 0, key, value }.head();
+        buffer[id_len..][..HEAD_BYTES].copy_from_slice(&head);
+        let (request, encoded) = buffer.split_at(id_len);
+        let carried = Carried { fence, request: id.and(Some(request)) };
+        if op.is_write() && !carried.is_empty() {
+            return carried.around(encoded);
+        }
+        Command::decode(encoded).expect("encoded just now")
+    }
+
+    /// Returns the command without its token and id, in a buffer of its own.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn encode(&self) -> Encoded {
+        let mut arguments = Vec::new();
+        self.push_arguments(&mut arguments);
+        Encoded::new([MODULE, self.subcommand], self.key, &arguments, None)
+    }
+
+    /// Whether it is an input, as opposed to a query.
+    #[must_use]
+    pub fn is_write(&self) -> bool {
+        self.subcommand != QUERY
+    }
+
+    /// Whether `name` can be that of a machine.
+    #[must_use]
+    pub fn is_valid_name(name: &str) -> bool {
+        is_valid_name(name.as_bytes())
+    }
+
+    /// Returns the machine and the input of a call or query.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn arguments_of(command: &Command<'a>) -> Option<(&'a [u8], &'a [u8])> {
+        let (CALL | QUERY, arguments) = open(command, MODULE)? else { return None };
+        split_item(arguments)
+    }
+
+    fn push_arguments(&self, out: &mut Vec<u8>) {
+        push_item(out, self.machine);
+        out.extend_from_slice(self.input);
+    }
+}
+
+/// An operator's command on one instance. The numbers are part of the log format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Maintenance {
+    /// Describes it.
+    Info = 2,
+    /// Returns its snapshot, even while it is frozen.
+    Dump = 3,
+    /// Removes it, with its timers.
+    Delete = 4,
+    /// Refuses its inputs and queries, and holds its timers.
+    Freeze = 5,
+    /// Continues it from the state in which it was frozen.
+    Resume = 6,
+}
+
+impl Maintenance {
+    /// Builds the command for the instance under `key`.
+    #[must_use]
+    pub fn encode(self, key: &[u8]) -> Encoded {
+        Encoded::new([MODULE, self as u8], key, b"", None)
+    }
+
+    /// Returns what a command does, if it is one of these.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of(command: &Command<'_>) -> Option<Self> {
+        let request = Request::of(command)?;
+        let is_fault = matches!(request, Request::Fault { .. });
+        if let Request::Maintain(what) = request { Some(what) } else { is_fault.then_some(Self::Freeze) }
+    }
+}
+
+/// A decoded command.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Request<'a> {
+    Call(Versioned<'a>),
+    Query {
+        machine: &'a [u8],
+        input: &'a [u8],
+    },
+    Maintain(Maintenance),
+    /// A replica's request to freeze the instance, unless it has been resumed or created again since that entry.
+    Fault {
+        generation: LogIndex,
+        reason: &'a [u8],
+    },
+    /// Raises the version of an idle instance.
+    Upgrade(Versioned<'a>),
+    /// Fires the due timers.
+    Wake,
+    /// The first entry of an audit.
+    Seal,
+    /// The second, with the index of the first and the leader's digest there.
+    Verify {
+        sealed: LogIndex,
+        digest: u64,
+    },
+}
+
+impl<'a> Request<'a> {
+    pub(super) fn of(command: &Command<'a>) -> Option<Self> {
+        let (subcommand, arguments) = open(command, MODULE)?;
+        let named = || split_item(arguments).filter(|(machine, _)| is_valid_name(machine));
+        let versioned = |is_call| {
+            let ((machine, input), version) = (named()?, u32::try_from(command.time).ok()?);
+            Some(Versioned { machine, version, input: Some(input).filter(|_| is_call) })
+        };
+        Some(match (subcommand, arguments) {
+            (CALL, _) => Self::Call(versioned(true)?),
+            (UPGRADE, _) => Self::Upgrade(versioned(false)?),
+            (QUERY, _) => named().map(|(machine, input)| Self::Query { machine, input })?,
+            (INFO, []) => Self::Maintain(Maintenance::Info),
+            (DUMP, []) => Self::Maintain(Maintenance::Dump),
+            (DELETE, []) => Self::Maintain(Maintenance::Delete),
+            (FREEZE, []) => Self::Maintain(Maintenance::Freeze),
+            (RESUME, []) => Self::Maintain(Maintenance::Resume),
+            (FREEZE, _) => {
+                numbers(arguments).map(|([index], reason)| Self::Fault { generation: LogIndex(index), reason })?
+            }
+            (WAKE, _) => Self::Wake,
+            (SEAL, []) => Self::Seal,
+            (VERIFY, _) => {
+                numbers(arguments).map(|([index, digest], _)| Self::Verify { sealed: LogIndex(index), digest })?
+            }
+            _ => return None,
+        })
+    }
+}
+
+/// A write into which the leader puts the active version.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Versioned<'a> {
+    pub(crate) machine: &'a [u8],
+    pub(super) version: u32,
+    /// `None` for an upgrade.
+    pub(crate) input: Option<&'a [u8]>,
+}
+
+impl<'a> Versioned<'a> {
+    /// Returns the write, carried or not, and where its version is in the encoding of `command`.
+    pub(crate) fn of(command: &Command<'a>) -> Option<(Self, Range<usize>)> {
+        let executed = command.executed();
+        let (Request::Call(write) | Request::Upgrade(write)) = Request::of(&executed)? else { return None };
+        let start = command.encoded_len() - executed.encoded_len();
+        Some((write, start + TIME_AT..start + HEAD_BYTES))
+    }
+}
+
+/// Whether the answer to a command comes from a machine.
+pub(crate) fn is_call(command: &Command<'_>) -> bool {
+    matches!(open(command, MODULE), Some((CALL, _)))
+}
+
+pub(super) fn fault(key: &[u8], generation: LogIndex, reason: &str) -> Encoded {
+    Encoded::new([MODULE, FREEZE], key, &[&generation.0.to_le_bytes(), reason.as_bytes()].concat(), None)
+}
+
+pub(super) fn upgrade(key: &[u8], machine: &str) -> Encoded {
+    Call { subcommand: UPGRADE, ..Call::new(key, machine, b"") }.encode()
+}
+
+/// The deadline only keeps the leader from taking it for an earlier one that is still in flight.
+pub(super) fn wake(key: &[u8], deadline: u64) -> Encoded {
+    Encoded::new([MODULE, WAKE], key, &deadline.to_le_bytes(), None)
+}
+
+pub(super) fn seal(key: &[u8]) -> Encoded {
+    Encoded::new([MODULE, SEAL], key, b"", None)
+}
+
+pub(super) fn verify(key: &[u8], sealed: LogIndex, digest: u64) -> Encoded {
+    Encoded::new([MODULE, VERIFY], key, [sealed.0, digest].map(u64::to_le_bytes).as_flattened(), None)
+}
+
+pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
+    const IS_VALID: Option<fn(&Command<'_>) -> bool> =
+        Some(|command| Request::of(command).is_some() && command.nested().next().is_none());
+    const READ: Descriptor = Descriptor { is_valid: IS_VALID, ..Descriptor::read("machine.query", Keys::Name) };
+    // The leader reserves the growth that the machine declares.
+    const WRITE: Descriptor = Descriptor {
+        is_valid: IS_VALID,
+        fencing: Fencing::Exempt,
+        ..Descriptor::write("machine.resume", Keys::Name, |_| 0)
+    };
+    Some(match open(command, MODULE)?.0 {
+        CALL => &Descriptor { name: "machine.call", right: Right::Both, fencing: Fencing::Required, ..WRITE },
+        QUERY => &READ,
+        INFO => &Descriptor { name: "machine.info", ..READ },
+        DUMP => &Descriptor { name: "machine.dump", ..READ },
+        DELETE => &Descriptor { name: "machine.del", fencing: Fencing::Required, ..WRITE },
+        FREEZE => &Descriptor { name: "machine.freeze", ..WRITE },
+        RESUME => &WRITE,
+        // Not internal, because a node submits it like a client's write.
+        UPGRADE => &Descriptor { name: "machine|activate", ..WRITE },
+        WAKE | SEAL | VERIFY => &const { Descriptor { is_valid: IS_VALID, ..Descriptor::internal(Keys::Name) } },
+        _ => return None,
+    })
+}

@@ -1,0 +1,427 @@
+//! One instance: the machine's state, and the clock, timers, audit and faults around it.
+//!
+//! # Time and units
+//! Times are ages of the instance in nanoseconds: log time less `origin`. A merge moves the origin, and nothing else.
+
+use std::borrow::Cow;
+
+use serde::{Deserialize, Serialize};
+
+use super::catalog::{Machines, Object, printable};
+use super::command::{self, Versioned};
+use super::context::{Context, Timers};
+use super::{MODULE, REPLY_BYTES_MAX};
+use crate::base::ids::LogIndex;
+use crate::base::planted;
+use crate::base::time::LogTime;
+use crate::machine::answer::AnswerSink;
+use crate::machine::command::push_item;
+use crate::machine::extension::Encoded;
+use crate::machine::keys::kv::digest_of_record;
+use crate::machine::keys::precopy::split_item;
+use crate::machine::leases::lease::At;
+use crate::machine::module::Notice;
+
+/// Counted for each instance beside its key, state and timers.
+pub(crate) const OVERHEAD_BYTES: usize = 768;
+const TIMERS_PER_ENTRY: usize = 1024;
+/// An audit follows a change by a second, and another for each megabyte: its snapshot pauses the CPU.
+const AUDIT_AFTER_NS: u64 = 1_000_000_000;
+const AUDIT_NS_PER_BYTE: u64 = 1_000;
+
+#[derive(Debug)]
+pub(in crate::machine) struct Instance {
+    head: Head,
+    body: Body,
+    /// Of the body, as of its last change.
+    bytes: usize,
+    /// The version that an entry needed and this process lacks.
+    missing_version: Option<u32>,
+}
+
+/// The order of its fields is part of the snapshot format. Only the first three are independent of the machine (I1).
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Head {
+    machine: String,
+    /// The entry that created or last resumed it.
+    generation: LogIndex,
+    frozen: Option<String>,
+    /// Why this replica has stopped running it.
+    fault: Option<String>,
+    version: u32,
+    origin_ns: u64,
+    timers: Timers,
+    inputs: u64,
+    /// A digest of all replies and published messages.
+    outputs: u64,
+    seal_at: Option<u64>,
+    sealed: Option<Seal>,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Seal {
+    index: LogIndex,
+    at: u64,
+    digest: u64,
+}
+
+#[derive(Debug)]
+enum Body {
+    Live(Object),
+    /// A snapshot that this process cannot restore. It is passed on unchanged.
+    Stored(Vec<u8>),
+    /// The machine could not create or snapshot its state.
+    Lost,
+}
+
+/// The log entry that is being applied to an instance.
+pub(super) struct Entry<'a> {
+    pub(super) at: At,
+    pub(super) key: &'a [u8],
+    pub(super) notices: &'a mut Vec<Notice>,
+}
+
+/// Whether an instance runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Standing {
+    Running {
+        machine: &'static str,
+        version: u32,
+    },
+    /// It has a fault here, and is not frozen yet.
+    Faulty,
+    Frozen,
+    /// This process lacks its machine or version, and no entry has needed them.
+    Dormant,
+}
+
+/// Why a call or query has no reply.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Rejection {
+    #[error("FROZEN the instance is frozen: {0}; inspect it with MACHINE.DUMP, then use MACHINE.RESUME or MACHINE.DEL")]
+    Frozen(String),
+    #[error("MACHINEFAULT {0}; the instance is being frozen, and keeps its state")]
+    Fault(String),
+    #[error("MACHINEFAULT {0}")]
+    Read(String),
+    #[error("WRONGTYPE the key holds an instance of state machine {0}")]
+    OtherMachine(String),
+    #[error("NOMACHINE this node lacks version {version} of state machine {machine}")]
+    Missing { machine: String, version: u32 },
+    #[error("OOM the instance uses {used} of {max} bytes and the input may add {growth}; it was not applied")]
+    Full { used: usize, max: usize, growth: usize },
+    #[error("EXECUTED the input was applied, but its reply of {0} bytes exceeds the limit of {REPLY_BYTES_MAX}")]
+    LongReply(usize),
+}
+
+impl Instance {
+    pub(super) fn create(machines: &Machines, at: At, Versioned { machine, version, .. }: Versioned<'_>) -> Self {
+        let head = Head {
+            machine: String::from_utf8_lossy(machine).into_owned(),
+            generation: at.id.index,
+            version,
+            origin_ns: at.time.0,
+            ..Head::default()
+        };
+        let mut instance = Self { head, body: Body::Lost, bytes: 0, missing_version: None };
+        match machines.get(machine).filter(|definition| definition.supports(version)) {
+            Some(definition) => instance.adopt(definition.create(version)),
+            None => instance.head.fault = Some(instance.lacks(version)),
+        }
+        instance
+    }
+
+    /// Reads what [`Instance::encode`] has written.
+    pub(super) fn decode(machines: &Machines, bytes: &[u8]) -> Option<Self> {
+        let (snapshot, rest) = split_item(bytes)?;
+        let (mut head, lost): (Head, Option<String>) = postcard::from_bytes(rest).ok()?;
+        let body = if lost.is_some() { Body::Lost } else { Body::Stored(snapshot.to_vec()) };
+        head.fault = head.fault.or(lost);
+        let mut instance = Self { head, body, bytes: snapshot.len(), missing_version: None };
+        let Self { head: Head { machine, version, .. }, body, .. } = &instance;
+        let definition = machines.get(machine.as_bytes()).filter(|definition| definition.supports(*version));
+        if let (Some(definition), Body::Stored(_)) = (definition, body) {
+            instance.adopt(definition.restore(*version, snapshot));
+        }
+        Some(instance)
+    }
+
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        let snapshot = self.snapshot();
+        push_item(out, snapshot.as_deref().unwrap_or_default());
+        out.extend(postcard::to_allocvec(&(&self.head, snapshot.err())).expect("plain data"));
+    }
+
+    /// Applies a call, or an upgrade, which leaves `reply` empty.
+    pub(super) fn call(
+        &mut self,
+        entry: Entry<'_>,
+        write: Versioned<'_>,
+        reply: &mut Vec<u8>,
+    ) -> Result<(), Rejection> {
+        self.check_usable(write.machine)?;
+        let version = match &self.body {
+            Body::Live(object) if planted::is(planted::machines::VERSION_OF_BINARY) => {
+                write.version + u32::from(object.definition.supports(write.version + 1))
+            }
+            Body::Live(_) | Body::Stored(_) | Body::Lost => write.version,
+        };
+        self.run(entry, version.max(self.head.version), write.input, reply)?;
+        if reply.len() > REPLY_BYTES_MAX { Err(Rejection::LongReply(reply.len())) } else { Ok(()) }
+    }
+
+    pub(super) fn wake(&mut self, entry: Entry<'_>) {
+        if !self.is_stopped() {
+            // No client waits for the result, and a fault is recorded.
+            let _ = self.run(entry, self.head.version, None, &mut Vec::new());
+        }
+    }
+
+    pub(super) fn seal(&mut self, at: At) {
+        (self.head.seal_at, self.head.sealed) = (None, None);
+        if !self.is_stopped() {
+            match self.fingerprint() {
+                Ok(digest) => self.head.sealed = Some(Seal { index: at.id.index, at: self.age(at.time), digest }),
+                Err(reason) => self.head.fault = Some(reason),
+            }
+        }
+    }
+
+    pub(super) fn verify(&mut self, sealed: LogIndex, digest: u64) {
+        if self.head.sealed.take_if(|seal| seal.index == sealed).is_some_and(|seal| seal.digest != digest) {
+            let reason = format!("its replicas differ at entry {sealed}, so the machine is not deterministic");
+            self.head.fault.get_or_insert(reason);
+        }
+    }
+
+    /// Returns whether it was not frozen before. A request from an earlier `generation` has no effect.
+    pub(super) fn freeze(&mut self, generation: Option<LogIndex>, reason: &[u8]) -> bool {
+        let is_new = self.head.frozen.is_none() && generation.is_none_or(|index| index == self.head.generation);
+        if is_new {
+            self.head.frozen = Some(printable(&String::from_utf8_lossy(reason)));
+        }
+        is_new
+    }
+
+    /// Returns whether it was frozen. The replicas may have stopped at different entries, so an audit follows at once.
+    pub(super) fn resume(&mut self, at: At) -> bool {
+        let was_frozen = self.head.frozen.take().is_some();
+        if was_frozen {
+            (self.head.generation, self.head.sealed) = (at.id.index, None);
+            self.head.seal_at = Some(self.age(at.time));
+            self.head.fault.take_if(|_| matches!(self.body, Body::Live(_)));
+        }
+        was_frozen
+    }
+
+    /// Keeps its age when the clock of its group jumps ahead.
+    pub(super) fn delay(&mut self, ns: u64) {
+        if !planted::is(planted::machines::CLOCK_JUMPS_AT_MERGE) {
+            self.head.origin_ns = self.head.origin_ns.saturating_add(ns);
+        }
+    }
+
+    pub(super) fn query(&self, machine: &[u8], input: &[u8]) -> Result<Vec<u8>, Rejection> {
+        self.check_usable(machine)?;
+        let Body::Live(object) = &self.body else {
+            return Err(Rejection::Missing { machine: self.head.machine.clone(), version: self.head.version });
+        };
+        object.query(input).map_err(Rejection::Read)
+    }
+
+    pub(super) fn snapshot(&self) -> Result<Cow<'_, [u8]>, String> {
+        match &self.body {
+            Body::Live(object) => object.snapshot(self.head.version).map(Cow::Owned),
+            Body::Stored(snapshot) => Ok(Cow::Borrowed(snapshot)),
+            Body::Lost => Err(String::from("the instance has no state")),
+        }
+    }
+
+    /// Returns the digest that an audit compares.
+    pub(super) fn fingerprint(&self) -> Result<u64, String> {
+        let Head { version, timers, inputs, outputs, .. } = &self.head;
+        let head = postcard::to_allocvec(&(version, timers, inputs, outputs)).expect("plain data");
+        Ok(digest_of_record(MODULE, &head, &self.snapshot()?))
+    }
+
+    /// Returns its part of the group's digest (I1).
+    pub(super) fn digest(&self, key: &[u8]) -> u64 {
+        let Head { machine, generation, frozen, .. } = &self.head;
+        let name = digest_of_record(frozen.is_some().into(), machine.as_bytes(), &generation.0.to_le_bytes());
+        digest_of_record(MODULE, key, &name.to_le_bytes())
+    }
+
+    pub(super) fn used_bytes(&self) -> usize {
+        self.bytes + self.head.timers.used_bytes()
+    }
+
+    pub(super) fn standing(&self) -> Standing {
+        match &self.body {
+            _ if self.head.frozen.is_some() => Standing::Frozen,
+            _ if self.head.fault.is_some() => Standing::Faulty,
+            Body::Live(object) => Standing::Running { machine: object.definition.name, version: self.head.version },
+            Body::Stored(_) | Body::Lost => Standing::Dormant,
+        }
+    }
+
+    /// Returns why it is frozen, or else why it has stopped on this replica.
+    pub(super) fn problem(&self) -> Option<&str> {
+        self.head.frozen.as_deref().or(self.head.fault.as_deref())
+    }
+
+    pub(super) fn generation(&self) -> LogIndex {
+        self.head.generation
+    }
+
+    /// Returns the machine and version for lack of which this process has skipped entries.
+    pub(super) fn missing(&self) -> Option<(&str, u32)> {
+        self.missing_version.map(|version| (&*self.head.machine, version))
+    }
+
+    /// Returns when the next timer fires.
+    pub(super) fn next_timer(&self) -> Option<LogTime> {
+        self.log_time(self.head.timers.next_deadline())
+    }
+
+    /// Returns when the leader must append [`Instance::due_entry`].
+    pub(super) fn due(&self) -> Option<LogTime> {
+        let Head { timers, seal_at, sealed, .. } = &self.head;
+        self.log_time([timers.next_deadline(), *seal_at, sealed.map(|seal| seal.at)].into_iter().flatten().min())
+    }
+
+    pub(super) fn due_entry(&self, key: &[u8], time: LogTime) -> Encoded {
+        let is_due = |at: &u64| *at <= self.age(time);
+        match (self.head.sealed, self.head.seal_at.filter(is_due)) {
+            (Some(Seal { index, digest, .. }), _) => command::verify(key, index, digest),
+            (None, Some(_)) => command::seal(key),
+            (None, None) => command::wake(key, self.head.timers.next_deadline().unwrap_or_default()),
+        }
+    }
+
+    /// Answers `MACHINE.INFO`, and a row of a listing.
+    pub(in crate::machine) fn answer_info(&self, key: &[u8], answer: &mut AnswerSink<'_>) {
+        answer.map(8);
+        let state = match self.standing() {
+            Standing::Running { .. } => "running",
+            Standing::Faulty | Standing::Frozen => "frozen",
+            Standing::Dormant => "dormant",
+        };
+        for (name, text) in [("name", key), ("machine", self.head.machine.as_bytes()), ("state", state.as_bytes())] {
+            answer.word(name);
+            answer.bulk(text);
+        }
+        answer.word("reason");
+        match self.problem() {
+            Some(reason) => answer.bulk(reason.as_bytes()),
+            None => answer.nil(),
+        }
+        let (timers, bytes) = (self.head.timers.len() as u64, self.used_bytes() as u64);
+        for (name, number) in
+            [("version", self.head.version.into()), ("inputs", self.head.inputs), ("timers", timers), ("bytes", bytes)]
+        {
+            answer.word(name);
+            answer.int(number.cast_signed());
+        }
+    }
+
+    fn is_stopped(&self) -> bool {
+        self.problem().is_some()
+    }
+
+    fn check_usable(&self, machine: &[u8]) -> Result<(), Rejection> {
+        match &self.head {
+            Head { machine: own, .. } if own.as_bytes() != machine => Err(Rejection::OtherMachine(own.clone())),
+            Head { frozen: Some(reason), .. } => Err(Rejection::Frozen(reason.clone())),
+            Head { fault: Some(reason), .. } => Err(Rejection::Fault(reason.clone())),
+            Head { .. } => Ok(()),
+        }
+    }
+
+    /// Fires the due timers, and then applies the input. After a fault, nothing of the entry is published.
+    fn run(
+        &mut self,
+        entry: Entry<'_>,
+        version: u32,
+        input: Option<&[u8]>,
+        reply: &mut Vec<u8>,
+    ) -> Result<(), Rejection> {
+        let (published, now_ns) = (entry.notices.len(), self.age(entry.at.time));
+        let result = match &mut self.body {
+            Body::Live(object) if object.definition.supports(version) => {
+                let Head { version: own_version, timers, outputs, .. } = &mut self.head;
+                *own_version = version;
+                let (key, notices, entry) = (entry.key, &mut *entry.notices, entry.at.id);
+                let context =
+                    Context { entry, key, now_ns, version, timers, outputs, notices, published_bytes: 0, draws: 0 };
+                step(object, context, &mut self.bytes, input, reply)
+            }
+            Body::Live(_) | Body::Stored(_) | Body::Lost => Err(Rejection::Fault(self.lacks(version))),
+        };
+        if let Err(Rejection::Fault(reason)) = &result {
+            entry.notices.truncate(published);
+            self.head.fault = Some(reason.clone());
+        }
+        self.head.inputs += u64::from(input.is_some() && result.is_ok());
+        let delay_ns = AUDIT_AFTER_NS + AUDIT_NS_PER_BYTE * self.used_bytes() as u64;
+        self.head.seal_at.get_or_insert(now_ns.saturating_add(delay_ns));
+        result
+    }
+
+    fn adopt(&mut self, object: Result<Object, String>) {
+        match object.and_then(|object| Ok((object.used_bytes()?, object))) {
+            Ok((bytes, object)) => (self.bytes, self.body) = (bytes, Body::Live(object)),
+            Err(reason) => _ = self.head.fault.get_or_insert(reason),
+        }
+    }
+
+    /// Records that an entry cannot be applied here, and returns the reason.
+    fn lacks(&mut self, version: u32) -> String {
+        self.missing_version = Some(version);
+        format!("a replica lacks version {version} of state machine {}", self.head.machine)
+    }
+
+    fn age(&self, time: LogTime) -> u64 {
+        time.0.saturating_sub(self.head.origin_ns)
+    }
+
+    /// Converts an age to log time. Nothing is due unless the instance runs.
+    fn log_time(&self, age: Option<u64>) -> Option<LogTime> {
+        let age = age.filter(|_| matches!(self.standing(), Standing::Running { .. }))?;
+        Some(LogTime(self.head.origin_ns).after(age))
+    }
+}
+
+/// Runs the machine for one entry, within its memory limit. `bytes` follows its size.
+fn step(
+    object: &mut Object,
+    mut context: Context<'_>,
+    bytes: &mut usize,
+    input: Option<&[u8]>,
+    reply: &mut Vec<u8>,
+) -> Result<(), Rejection> {
+    let max = object.definition.bytes_max(context.version).map_err(Rejection::Fault)?;
+    for _ in 0..TIMERS_PER_ENTRY {
+        let Some(id) = context.timers.take_due(context.now_ns) else { break };
+        object.on_timer(&mut context, id).map_err(Rejection::Fault)?;
+        measure(object, context.timers, bytes, max)?;
+    }
+    let Some(input) = input else { return Ok(()) };
+    let growth = object.definition.growth(context.version, input).map_err(Rejection::Fault)?;
+    let used = *bytes + context.timers.used_bytes();
+    if growth > 0 && used + growth > max {
+        return Err(Rejection::Full { used, max, growth });
+    }
+    object.apply(&mut context, input, reply).map_err(Rejection::Fault)?;
+    context.record_output(reply);
+    measure(object, context.timers, bytes, max)
+}
+
+/// Updates `bytes`. Timers are not part of the declared growth, so they have a limit of their own.
+fn measure(object: &Object, timers: &Timers, bytes: &mut usize, max: usize) -> Result<(), Rejection> {
+    let before = core::mem::replace(bytes, object.used_bytes().map_err(Rejection::Fault)?);
+    if *bytes > max.max(before) || timers.used_bytes() > max {
+        let used = *bytes + timers.used_bytes();
+        return Err(Rejection::Fault(format!("it has grown to {used} bytes, beyond its limit of {max}")));
+    }
+    Ok(())
+}

@@ -1,0 +1,338 @@
+//! All instances of a group, as the state of a module.
+
+mod transfer;
+
+use core::any::Any;
+use core::ops::Bound;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::command::{self, Maintenance, Request, Versioned};
+use super::instance::{Entry, Instance, OVERHEAD_BYTES, Rejection, Standing};
+use super::{ActiveVersions, Machines};
+use crate::base::ids::Slot;
+use crate::base::slots::{SlotRange, slot_of};
+use crate::base::time::LogTime;
+use crate::machine::answer::AnswerSink;
+use crate::machine::command::Command;
+use crate::machine::descriptor::UNKNOWN;
+use crate::machine::extension::Encoded;
+use crate::machine::keys::key::Key;
+use crate::machine::keys::precopy::Trackers;
+use crate::machine::module::{Append, Context, ModuleState};
+use crate::machine::table::{Changed, Divisible, Part, Totals};
+
+/// The reply buffer keeps no more than this between calls.
+const SCRATCH_BYTES_MAX: usize = 64 << 10;
+/// The leader begins no more audits after so many bytes of state, until they are applied.
+const AUDITED_BYTES_MAX: usize = 1 << 20;
+
+#[derive(Debug, Default)]
+pub(crate) struct Instances {
+    machines: Machines,
+    /// No slot is empty.
+    slots: BTreeMap<Slot, BTreeMap<Key, Box<Instance>>>,
+    index: Index,
+    reply: Vec<u8>,
+    trackers: Trackers<Part, Slot>,
+}
+
+type Name = (Slot, Key);
+
+/// What is derived from the summaries of all instances.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Index {
+    digest: u64,
+    used_bytes: usize,
+    with_timers: usize,
+    slot_bytes: BTreeMap<Slot, usize>,
+    due: BTreeSet<(LogTime, Name)>,
+    /// No set is empty.
+    by_standing: BTreeMap<Standing, BTreeSet<Name>>,
+}
+
+/// The default stands for no instance.
+#[derive(Clone, Copy, Debug, Default)]
+struct Summary {
+    digest: u64,
+    bytes: usize,
+    has_timers: bool,
+    due: Option<LogTime>,
+    standing: Option<Standing>,
+}
+
+/// How many instances there are.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct InstanceCounts {
+    /// Those that run, by machine and version.
+    pub running: BTreeMap<(&'static str, u32), usize>,
+    /// Those that are frozen, or about to be.
+    pub frozen: usize,
+    /// Those whose machine or version this process lacks.
+    pub dormant: usize,
+}
+
+impl InstanceCounts {
+    /// Adds those of another engine.
+    pub fn add(&mut self, other: &Self) {
+        other.running.iter().for_each(|(version, count)| *self.running.entry(*version).or_default() += count);
+        (self.frozen, self.dormant) = (self.frozen + other.frozen, self.dormant + other.dormant);
+    }
+}
+
+/// A write that a node submits for one of its instances.
+#[derive(Debug)]
+pub(crate) struct Chore {
+    pub(crate) slot: Slot,
+    pub(crate) write: Encoded,
+    /// The fault that it reports, if it is no upgrade.
+    pub(crate) fault: Option<String>,
+}
+
+impl Instances {
+    /// Sets the machines, before there is any instance.
+    pub(in crate::machine) fn set_machines(&mut self, machines: &Machines) {
+        self.machines = machines.clone();
+    }
+
+    pub(crate) fn contains(&self, slot: Slot, key: &[u8]) -> bool {
+        self.get(slot, key).is_some()
+    }
+
+    /// Iterates over the requests to freeze the instances that have a fault here.
+    pub(crate) fn faults(&self) -> impl Iterator<Item = Chore> {
+        self.with_standing(Standing::Faulty).map(|(slot, key, instance)| {
+            let reason = instance.problem().unwrap_or_default();
+            Chore { slot, write: command::fault(key, instance.generation(), reason), fault: Some(reason.to_owned()) }
+        })
+    }
+
+    /// Iterates over the upgrades of the instances that are behind the active version.
+    pub(crate) fn upgrades(&self, active: &ActiveVersions) -> impl Iterator<Item = Chore> {
+        let outdated = self.index.by_standing.iter().filter_map(|(standing, names)| {
+            let Standing::Running { machine, version } = *standing else { return None };
+            active.get(machine).is_some_and(|active| *active > version).then_some((machine, names))
+        });
+        outdated.flat_map(|(machine, names)| {
+            names.iter().map(|(slot, key)| Chore {
+                slot: *slot,
+                write: command::upgrade(key.as_bytes(), machine),
+                fault: None,
+            })
+        })
+    }
+
+    /// Returns a machine and version for lack of which an instance has skipped entries.
+    pub(crate) fn missing(&self) -> Option<(&str, u32)> {
+        let stopped = self.with_standing(Standing::Faulty).chain(self.with_standing(Standing::Frozen));
+        stopped.into_iter().find_map(|(.., instance)| instance.missing())
+    }
+
+    pub(crate) fn add_counts(&self, counts: &mut InstanceCounts) {
+        for (standing, names) in &self.index.by_standing {
+            *match *standing {
+                Standing::Running { machine, version } => counts.running.entry((machine, version)).or_default(),
+                Standing::Faulty | Standing::Frozen => &mut counts.frozen,
+                Standing::Dormant => &mut counts.dormant,
+            } += names.len();
+        }
+    }
+
+    /// Iterates over the keys, each with the digest that an audit would find and the instance's size, or with its problem.
+    #[cfg(any(test, feature = "testing"))]
+    pub(crate) fn fingerprints(&self) -> impl Iterator<Item = (&[u8], Result<(u64, usize), String>)> {
+        self.slots.values().flatten().map(|(key, instance)| {
+            let digest = instance.problem().map_or_else(|| instance.fingerprint(), |problem| Err(problem.to_owned()));
+            (key.as_bytes(), digest.map(|digest| (digest, instance.used_bytes())))
+        })
+    }
+
+    /// Iterates over the instances of a slot in order, from `start` on.
+    pub(in crate::machine) fn range<'a>(
+        &'a self,
+        slot: Slot,
+        start: Bound<&[u8]>,
+    ) -> impl Iterator<Item = (&'a [u8], &'a Instance)> + use<'a> {
+        let instances = self.slots.get(&slot).map(|instances| instances.range::<[u8], _>((start, Bound::Unbounded)));
+        instances.into_iter().flatten().map(|(key, instance)| (key.as_bytes(), &**instance))
+    }
+
+    fn with_standing(&self, standing: Standing) -> impl Iterator<Item = (Slot, &[u8], &Instance)> {
+        let names = self.index.by_standing.get(&standing).into_iter().flatten();
+        names.map(|(slot, key)| (*slot, key.as_bytes(), &*self.slots[slot][key]))
+    }
+
+    fn get(&self, slot: Slot, key: &[u8]) -> Option<&Instance> {
+        self.slots.get(&slot)?.get(key).map(|instance| &**instance)
+    }
+
+    fn insert(&mut self, slot: Slot, key: &[u8], instance: Instance) {
+        self.remove(slot, key);
+        self.index.replace((slot, key), Summary::default(), Summary::of(key, &instance));
+        self.slots.entry(slot).or_default().insert(Key::new(key), Box::new(instance));
+    }
+
+    fn remove(&mut self, slot: Slot, key: &[u8]) -> Option<Instance> {
+        let instances = self.slots.get_mut(&slot)?;
+        let instance = *instances.remove(key)?;
+        if instances.is_empty() {
+            self.slots.remove(&slot);
+        }
+        self.index.replace((slot, key), Summary::of(key, &instance), Summary::default());
+        Some(instance)
+    }
+
+    /// Changes an instance, if there is one. `change` also gets the empty reply buffer.
+    fn change<R>(
+        &mut self,
+        slot: Slot,
+        key: &[u8],
+        change: impl FnOnce(&mut Instance, &mut Vec<u8>) -> R,
+    ) -> Option<R> {
+        let instance = self.slots.get_mut(&slot)?.get_mut(key)?;
+        let before = Summary::of(key, instance);
+        self.reply.clear();
+        self.reply.shrink_to(SCRATCH_BYTES_MAX);
+        let result = change(instance, &mut self.reply);
+        self.index.replace((slot, key), before, Summary::of(key, instance));
+        Some(result)
+    }
+
+    fn call(&mut self, entry: Entry<'_>, write: Versioned<'_>, answer: &mut AnswerSink<'_>) {
+        let Entry { at, key, .. } = entry;
+        if write.input.is_some() && !self.contains(at.slot, key) {
+            self.insert(at.slot, key, Instance::create(&self.machines, at, write));
+        }
+        match self.change(at.slot, key, |instance, reply| instance.call(entry, write, reply)) {
+            // An upgrade's answer must not depend on the machine, as a request id would store it (I1).
+            _ if write.input.is_none() => answer.ok(),
+            Some(Err(rejection)) => answer.error_with(|| rejection.to_string()),
+            Some(Ok(())) | None => answer.bulk(&self.reply),
+        }
+    }
+}
+
+impl ModuleState for Instances {
+    fn table(&self) -> &dyn Divisible {
+        self
+    }
+
+    fn table_mut(&mut self) -> &mut dyn Divisible {
+        self
+    }
+
+    fn totals(&self) -> Totals {
+        let Index { digest, used_bytes, with_timers, ref due, .. } = self.index;
+        Totals { digest, used_bytes, running: with_timers, next_due: due.first().map(|(due, _)| *due) }
+    }
+
+    fn inherit(&mut self, source: &mut dyn Any, slots: SlotRange, delay_ns: u64) -> Result<(), Changed> {
+        let source: &mut Self = source.downcast_mut().expect("the state of the same module");
+        for (slot, instances) in source.slots.extract_if(slots.first..=slots.last, |_, _| true) {
+            for (key, mut instance) in instances {
+                let key = key.as_bytes();
+                source.index.replace((slot, key), Summary::of(key, &instance), Summary::default());
+                instance.delay(delay_ns);
+                self.insert(slot, key, *instance);
+            }
+        }
+        Ok(())
+    }
+
+    fn apply(&mut self, context: &mut Context<'_>, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+        let (at, key) = (context.at, command.key);
+        let entry = Entry { at, key, notices: context.notices };
+        let mut update = |change: &mut dyn FnMut(&mut Instance) -> bool| {
+            answer.int((self.change(at.slot, key, |instance, _| change(instance)) == Some(true)).into());
+        };
+        match Request::of(command) {
+            Some(Request::Call(write) | Request::Upgrade(write)) => self.call(entry, write, answer),
+            Some(Request::Maintain(Maintenance::Delete)) => answer.int(self.remove(at.slot, key).is_some().into()),
+            Some(Request::Maintain(Maintenance::Resume)) => update(&mut |instance| instance.resume(at)),
+            Some(Request::Maintain(Maintenance::Freeze)) => update(&mut |it| it.freeze(None, b"by MACHINE.FREEZE")),
+            Some(Request::Fault { generation, reason }) => update(&mut |it| it.freeze(Some(generation), reason)),
+            // No client waits for these.
+            Some(Request::Wake) => _ = self.change(at.slot, key, |instance, _| instance.wake(entry)),
+            Some(Request::Seal) => _ = self.change(at.slot, key, |instance, _| instance.seal(at)),
+            Some(Request::Verify { sealed, digest }) => {
+                _ = self.change(at.slot, key, |it, _| it.verify(sealed, digest))
+            }
+            Some(Request::Query { .. } | Request::Maintain(Maintenance::Info | Maintenance::Dump)) | None => {
+                answer.error(UNKNOWN);
+            }
+        }
+        self.report_change(at.slot, key);
+    }
+
+    fn read(&self, _time: LogTime, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+        let Some(instance) = self.get(slot_of(command.key), command.key) else { return answer.nil() };
+        let reply = match Request::of(command) {
+            Some(Request::Query { machine, input }) => instance.query(machine, input).map(Into::into),
+            Some(Request::Maintain(Maintenance::Dump)) => instance.snapshot().map_err(Rejection::Read),
+            Some(Request::Maintain(Maintenance::Info)) => return instance.answer_info(command.key, answer),
+            Some(_) | None => return answer.error(UNKNOWN),
+        };
+        match reply {
+            Ok(bytes) => answer.bulk(&bytes),
+            Err(rejection) => answer.error_with(|| rejection.to_string()),
+        }
+    }
+
+    fn due(&self, time: LogTime, max: usize, append: &mut Append<'_>) {
+        let mut audited_bytes = 0;
+        for (_, (slot, key)) in self.index.due.iter().take_while(|(due, _)| *due <= time).take(max) {
+            let instance = &self.slots[slot][key];
+            let entry = instance.due_entry(key.as_bytes(), time);
+            append(*slot, &entry.command());
+            if let Some(Request::Seal) = Request::of(&entry.command()) {
+                audited_bytes += instance.used_bytes();
+            }
+            if audited_bytes > AUDITED_BYTES_MAX {
+                break;
+            }
+        }
+    }
+
+    /// A call fires the due timers itself.
+    fn overdue(&self, (slot, time): (Slot, LogTime), command: &Command<'_>, append: &mut Append<'_>) {
+        let timer = self.get(slot, command.key).filter(|_| !command.op.is_write()).and_then(Instance::next_timer);
+        if let Some(due) = timer.filter(|due| *due <= time) {
+            append(slot, &command::wake(command.key, due.0).command());
+        }
+    }
+}
+
+impl Summary {
+    fn of(key: &[u8], instance: &Instance) -> Self {
+        Self {
+            digest: instance.digest(key),
+            bytes: OVERHEAD_BYTES + key.len() + instance.used_bytes(),
+            has_timers: instance.next_timer().is_some(),
+            due: instance.due(),
+            standing: Some(instance.standing()),
+        }
+    }
+}
+
+impl Index {
+    fn replace(&mut self, (slot, key): (Slot, &[u8]), old: Summary, new: Summary) {
+        let name = || (slot, Key::new(key));
+        self.digest = self.digest.wrapping_add(new.digest).wrapping_sub(old.digest);
+        self.used_bytes = self.used_bytes + new.bytes - old.bytes;
+        self.with_timers = self.with_timers + usize::from(new.has_timers) - usize::from(old.has_timers);
+        let slot_bytes = self.slot_bytes.entry(slot).or_default();
+        *slot_bytes = *slot_bytes + new.bytes - old.bytes;
+        if *slot_bytes == 0 {
+            self.slot_bytes.remove(&slot);
+        }
+        if old.due != new.due {
+            old.due.map(|due| self.due.remove(&(due, name())));
+            new.due.map(|due| self.due.insert((due, name())));
+        }
+        if old.standing != new.standing {
+            old.standing.and_then(|standing| self.by_standing.get_mut(&standing)).map(|names| names.remove(&name()));
+            new.standing.map(|standing| self.by_standing.entry(standing).or_default().insert(name()));
+            self.by_standing.retain(|_, names| !names.is_empty());
+        }
+    }
+}

@@ -1,0 +1,258 @@
+//! The workload of [`MACHINE_SEEDS`]: clients call instances of an application's state machine, each input with a request id.
+//!
+//! The seeds take turns with the usual faults, cutovers, clean stops and power cuts. Nodes learn of a new version one by one. At
+//! the end no instance has a fault, and all replicas of it are equal.
+//!
+//! With the built-in [`Alarms`], a client also checks that each input is applied once, that each timer fires exactly when it is
+//! due, that the instance never ages faster than true time, and that its version is an activated one and never falls.
+
+use core::ops::{Range, RangeInclusive};
+use core::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use fastrand::Rng;
+
+use super::cutovers::CUTOVER_SEEDS;
+use super::stops::STOP_SEEDS;
+use crate::base::ids::NodeId;
+use crate::base::time::nanos;
+use crate::machine::answer::Answer;
+use crate::machine::application::{ApplicationId, Contents};
+use crate::machine::carried::Carried;
+use crate::machine::custom::{Call, Context, Machine, Machines, Maintenance, RestoreError};
+use crate::testing::sim::Sim;
+use crate::testing::sim::plan::{MS, Plan};
+
+/// The seeds whose clients call an application's state machine, if there is a consistent core.
+pub const MACHINE_SEEDS: Range<u64> = 12_000_000..13_000_000;
+
+pub(in crate::testing::sim) const SOMETIMES: [&str; 2] = [FIRED, UPGRADED];
+const FIRED: &str = "a machine's timer fired";
+const UPGRADED: &str = "an instance changed its version";
+
+/// The machine that a run calls.
+#[derive(Clone)]
+pub(in crate::testing) struct Subject {
+    pub(in crate::testing) machines: Machines,
+    pub(in crate::testing) name: &'static str,
+    pub(in crate::testing) versions: RangeInclusive<u32>,
+    /// Makes an input from a random number.
+    pub(in crate::testing) input: Arc<dyn Fn(u64) -> Vec<u8>>,
+}
+
+impl Subject {
+    pub(in crate::testing) fn of<M: Machine>(input: impl Fn(u64) -> Vec<u8> + 'static) -> Self {
+        Self { machines: Machines::default().with::<M>(), name: M::NAME, versions: M::VERSIONS, input: Arc::new(input) }
+    }
+
+    pub(in crate::testing::sim) fn alarms() -> Self {
+        Self::of::<Alarms>(|random| random.to_le_bytes()[..2].into())
+    }
+}
+
+impl core::fmt::Debug for Subject {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        f.write_str(self.name)
+    }
+}
+
+impl Plan {
+    /// The checks assume that nothing acknowledged is lost.
+    pub(in crate::testing::sim) fn add_callers(&mut self, seed: u64, subject: Subject) {
+        let rng = &mut Rng::with_seed(seed ^ 0xca11_e250);
+        // Those seeds of the two ranges have no clients of their own.
+        match seed % 4 {
+            0 => {}
+            1 | 2 => self.add_cutovers(CUTOVER_SEEDS.start + 2, rng),
+            _ => self.add_cutovers(STOP_SEEDS.start + 2, rng),
+        }
+        if seed % 32 == 31 {
+            self.add_wal(seed, rng);
+        }
+        (self.callers, self.subject) = (rng.u32(2..=4), Some(subject));
+        (self.clients, self.faults.losses) = (self.clients.min(2), None);
+        self.config.value_bytes_max = 4 << 10;
+        self.config.log_bytes = self.config.log_bytes.max(256 * self.config.segment_bytes);
+        self.config.memory_bytes_max = 1 << 30;
+    }
+
+    /// Returns the version that is active at a true time: they follow each other during the chaos.
+    pub(in crate::testing::sim) fn machine_version(&self, now: u64) -> u32 {
+        let (first, last) = self.subject.as_ref().map_or((0, 0), |subject| subject.versions.clone().into_inner());
+        let step = u128::from(now) * u128::from(last - first + 1) / u128::from(self.chaos_ns);
+        first.saturating_add(u32::try_from(step).unwrap_or(u32::MAX)).min(last)
+    }
+}
+
+impl Sim {
+    /// Tells a node the active version. The news takes longer to some nodes.
+    pub(in crate::testing::sim) fn spread_machine_version(&mut self, id: NodeId) {
+        let version = self.plan.machine_version(self.now.saturating_sub(u64::from(id.0) * 30 * MS));
+        if let Some((subject, engine)) =
+            self.plan.subject.as_ref().zip(self.nodes.get_mut(&id).and_then(|it| it.engine_mut()))
+        {
+            engine.set_machine_versions([(subject.name.to_owned(), version)].into());
+        }
+    }
+
+    /// Returns an instance that has a fault, or differs between replicas, and why.
+    pub(in crate::testing::sim) fn find_faulty_instance(&self) -> Option<String> {
+        let mut known = BTreeMap::new();
+        for (id, engine) in self.nodes.iter().filter_map(|(id, node)| Some((id, node.engine()?))) {
+            let held = engine.instances().filter(|(group, _)| self.is_holder(*id, group.id()));
+            for (key, fingerprint) in held.flat_map(|(_, instances)| instances.fingerprints()) {
+                let problem = match fingerprint {
+                    Ok(own) if *known.entry(key).or_insert(own) == own => continue,
+                    Ok(_) => String::from("its replicas differ at the end, so the machine is not deterministic"),
+                    Err(problem) => problem,
+                };
+                return Some(format!("instance {} on node {id}: {problem}", key.escape_ascii()));
+            }
+        }
+        None
+    }
+}
+
+/// A client with an instance of its own. It repeats a request until that is answered.
+#[derive(Debug)]
+pub(in crate::testing::sim) struct Caller {
+    key: String,
+    subject: Subject,
+    rng: Rng,
+    /// `None` for a query.
+    input: Option<Vec<u8>>,
+    calls: u64,
+    model: Model,
+}
+
+/// What an instance of [`Alarms`] must hold.
+#[derive(Debug, Default)]
+struct Model {
+    deadlines: BTreeMap<u8, u64>,
+    fired: u64,
+    version: u64,
+    /// The age in the last reply, and a true time before that call.
+    last: (u64, u64),
+    /// When the call in flight was first sent.
+    sent_at: u64,
+}
+
+impl Caller {
+    pub(in crate::testing::sim) fn new(number: u32, subject: Subject, mut rng: Rng) -> Self {
+        let input = Some((subject.input)(rng.u64(..)));
+        Self { key: format!("m{number}"), subject, rng, input, calls: 0, model: Model::default() }
+    }
+
+    /// Returns the routing key and the command of the current request.
+    pub(in crate::testing::sim) fn next(&self) -> (String, Vec<u8>) {
+        let (key, name, mut command) = (self.key.as_bytes(), self.subject.name, Vec::new());
+        let Some(input) = &self.input else {
+            // Only its own queries are known to be valid.
+            let query =
+                if name == Alarms::NAME { Call::query(key, name, b"").encode() } else { Maintenance::Info.encode(key) };
+            query.command().encode_into(&mut command);
+            return (self.key.clone(), command);
+        };
+        Call::new(key, name, input).encode().command().encode_into(&mut command);
+        let id = ApplicationId::encode(key, &self.calls.to_le_bytes(), Contents::default(), Duration::from_secs(3600));
+        let mut carried = Vec::new();
+        Carried { fence: None, request: id.as_deref() }.around(&command).encode_into(&mut carried);
+        (self.key.clone(), carried)
+    }
+
+    /// Takes the answer at true time `now`, when `active` is the highest version. Returns which of [`SOMETIMES`] has happened.
+    ///
+    /// # Panics
+    /// If the answer breaks one of the rules above.
+    pub(in crate::testing::sim) fn hear(&mut self, (now, active): (u64, u32), answer: &[u8]) -> Option<&'static str> {
+        let next = (self.rng.u8(..6) == 0).then(|| (self.subject.input)(self.rng.u64(..)));
+        let input = core::mem::replace(&mut self.input, next);
+        self.calls += u64::from(input.is_some());
+        let sent_at = core::mem::replace(&mut self.model.sent_at, now);
+        if self.subject.name != Alarms::NAME {
+            return None;
+        }
+        let Some((Answer::Bulk(reply), _)) = Answer::read(answer) else { panic!("{:?}", Answer::read(answer)) };
+        let Alarms { inputs, fired, age_ns, version } = Alarms::decode(reply).expect("a reply is a snapshot");
+        let model = &mut self.model;
+        assert_eq!(inputs, self.calls, "an input of {} was lost or applied twice", self.key);
+        let Some(&[id, delay]) = input.as_deref() else {
+            assert!(
+                (model.fired..=model.fired + model.deadlines.len() as u64).contains(&fired),
+                "{fired} of {model:?}"
+            );
+            return None;
+        };
+        let elapsed_ns = now - model.last.1;
+        assert!(
+            (model.last.0..=model.last.0 + elapsed_ns + elapsed_ns / 50).contains(&age_ns),
+            "{age_ns} of {model:?}"
+        );
+        assert!((model.version..=active.into()).contains(&version), "version {version} of {active}, {model:?}");
+        let due = model.deadlines.extract_if(.., |_, deadline| *deadline <= age_ns).count() as u64;
+        assert_eq!(fired, model.fired + due, "a timer fired early, twice or never: {model:?}");
+        model.deadlines.insert(id % TIMERS, age_ns + nanos(Alarms::delay(delay)));
+        let is_upgraded = model.version > 0 && version > model.version;
+        (model.fired, model.version, model.last) = (fired, version, (age_ns, sent_at));
+        if is_upgraded { Some(UPGRADED) } else { (due > 0).then_some(FIRED) }
+    }
+}
+
+const TIMERS: u8 = 8;
+
+/// Each input sets one of a few timers. The reply is the state.
+#[derive(Default)]
+struct Alarms {
+    inputs: u64,
+    fired: u64,
+    /// As of the last input.
+    age_ns: u64,
+    version: u64,
+}
+
+impl Alarms {
+    fn delay(input: u8) -> Duration {
+        Duration::from_micros(500 * (1 + u64::from(input)))
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, postcard::Error> {
+        let (inputs, fired, age_ns, version) = postcard::from_bytes(bytes)?;
+        Ok(Self { inputs, fired, age_ns, version })
+    }
+}
+
+impl Machine for Alarms {
+    const NAME: &'static str = "simulated-alarms";
+    const VERSIONS: RangeInclusive<u32> = 1..=3;
+
+    fn create(_version: u32) -> Self {
+        Self::default()
+    }
+
+    fn apply(&mut self, context: &mut Context<'_>, input: &[u8], reply: &mut Vec<u8>) {
+        context.set_timer((input[0] % TIMERS).into(), Self::delay(input[1]));
+        (self.inputs, self.age_ns, self.version) = (self.inputs + 1, nanos(context.now()), context.version().into());
+        self.query(input, reply);
+    }
+
+    fn on_timer(&mut self, _context: &mut Context<'_>, _id: u64) {
+        self.fired += 1;
+    }
+
+    fn query(&self, _input: &[u8], reply: &mut Vec<u8>) {
+        *reply = postcard::to_allocvec(&(self.inputs, self.fired, self.age_ns, self.version)).expect("plain data");
+    }
+
+    fn snapshot(&self, _version: u32, out: &mut Vec<u8>) {
+        self.query(b"", out);
+    }
+
+    fn restore(_version: u32, snapshot: &[u8]) -> Result<Self, RestoreError> {
+        Self::decode(snapshot).map_err(|error| error.to_string().into())
+    }
+
+    fn used_bytes(&self) -> usize {
+        size_of::<Self>()
+    }
+}

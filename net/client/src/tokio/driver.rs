@@ -1,0 +1,170 @@
+//! The task that owns the polling client, and sleeps on its sockets in Tokio's reactor.
+
+use std::collections::HashMap;
+use std::future::poll_fn;
+use std::io;
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use quorate_engine::machine::command::{Command, Op};
+use tokio::io::unix::AsyncFd;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+
+use crate::blocking::{RequestError, Response, refused, response_of};
+use crate::connection::Connection;
+use crate::polling::{self, Sleep};
+use crate::wire::RefusalCode;
+use crate::{RefusedBy, Submission, Ticket, UnknownCause, now};
+
+const IDLE_SLEEP: Duration = Duration::from_secs(1);
+/// The sleep of a task that cannot register a socket, for lack of descriptors.
+const BLIND_SLEEP: Duration = Duration::from_millis(1);
+const STOPPED: RefusedBy<'static> =
+    RefusedBy { code: RefusalCode::Stopping, details: [0; 2], text: "UNAVAILABLE the client's runtime has shut down" };
+
+/// The callers' side of the task.
+#[derive(Clone, Debug)]
+pub(super) struct Driver {
+    /// Bounded by `window`.
+    jobs: mpsc::UnboundedSender<Job>,
+    window: Arc<Semaphore>,
+    timeout: Duration,
+}
+
+#[derive(Debug)]
+struct Job {
+    command: Vec<u8>,
+    /// Its own command is a placeholder.
+    options: Submission<'static>,
+    caller: Caller,
+}
+
+/// The task keeps it until the command completes, so a dropped future frees its place then, and not before.
+#[derive(Debug)]
+struct Caller {
+    reply: oneshot::Sender<Result<Response, RequestError>>,
+    _place: OwnedSemaphorePermit,
+}
+
+impl Driver {
+    pub(super) fn spawn(client: polling::Client) -> Self {
+        let (jobs, queue) = mpsc::unbounded_channel();
+        let driver =
+            Self { jobs, window: Arc::new(Semaphore::new(client.window())), timeout: client.request_timeout() };
+        tokio::spawn(Task { client, callers: HashMap::new(), sockets: Vec::new() }.run(queue));
+        driver
+    }
+
+    /// Returns the default and longest timeout of a command.
+    pub(super) fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
+    /// Sends a command once. Waiting for the window counts toward `timeout`.
+    pub(super) async fn attempt(
+        &self,
+        submission: Submission<'_>,
+        timeout: Duration,
+    ) -> Result<Response, RequestError> {
+        let deadline = now().saturating_add(timeout);
+        let place = tokio::time::timeout(timeout, Arc::clone(&self.window).acquire_owned()).await;
+        let place = place.ok().and_then(Result::ok).ok_or_else(|| refused(RefusedBy::TIMED_OUT))?;
+        let ((reply, replied), mut command) = (oneshot::channel(), Vec::new());
+        submission.command.encode_into(&mut command);
+        let Submission { level, read_after, group, .. } = submission;
+        let timeout = Some(deadline.since(now()));
+        let options = Submission { command: Command::new(Op::Get, b""), level, timeout, read_after, group };
+        self.jobs
+            .send(Job { command, options, caller: Caller { reply, _place: place } })
+            .map_err(|_| refused(STOPPED))?;
+        replied.await.unwrap_or(Err(RequestError::Unknown(UnknownCause::ConnectionLost)))
+    }
+
+    pub(super) fn has_stopped(&self) -> bool {
+        self.jobs.is_closed()
+    }
+}
+
+struct Task {
+    client: polling::Client,
+    callers: HashMap<Ticket, Caller>,
+    /// Duplicates of the client's sockets, by the id of their connection.
+    sockets: Vec<(u64, AsyncFd<OwnedFd>)>,
+}
+
+impl Task {
+    /// Runs until all clones are dropped and their commands have completed.
+    async fn run(mut self, mut queue: mpsc::UnboundedReceiver<Job>) {
+        loop {
+            while let Ok(job) = queue.try_recv() {
+                self.submit(job);
+            }
+            self.client.poll(|completion| {
+                if let Some(caller) = self.callers.remove(&completion.ticket) {
+                    // Its future may have been dropped.
+                    let _ = caller.reply.send(response_of(completion.outcome));
+                }
+            });
+            if queue.is_closed() && queue.is_empty() && self.callers.is_empty() {
+                return;
+            }
+            if let Some(job) = self.sleep(&mut queue).await {
+                self.submit(job);
+            }
+        }
+    }
+
+    fn submit(&mut self, Job { command, options, caller }: Job) {
+        let command = Command::decode(&command).expect("encoded by `attempt`");
+        match self.client.submit_with(&Submission { command, ..options }) {
+            Ok(ticket) => drop(self.callers.insert(ticket, caller)),
+            Err(error) => drop(caller.reply.send(Err(error.into()))),
+        }
+    }
+
+    /// Waits for a socket, a timer of the client, or a job.
+    async fn sleep(&mut self, queue: &mut mpsc::UnboundedReceiver<Job>) -> Option<Job> {
+        self.sockets.retain(|(id, _)| self.client.connections().any(|connection| connection.id() == *id));
+        // The reactor reports only changes, and a poll may have left input unread.
+        let Some(sleep) = self.client.prepare_wait(IDLE_SLEEP).filter(|sleep| !sleep.poll(Duration::ZERO)) else {
+            tokio::task::yield_now().await;
+            return None;
+        };
+        let Sleep { timeout, connections } = sleep;
+        let is_blind = connections.iter().any(|(connection, _)| register(&mut self.sockets, connection).is_err());
+        let watched: Vec<(u64, bool)> = connections.iter().map(|(it, wants_write)| (it.id(), *wants_write)).collect();
+        let mut timer = pin!(tokio::time::sleep(if is_blind { timeout.min(BLIND_SLEEP) } else { timeout }));
+        poll_fn(|context| match queue.poll_recv(context) {
+            Poll::Ready(job) if job.is_some() || self.callers.is_empty() => Poll::Ready(job),
+            _ if take_readiness(&self.sockets, &watched, context) => Poll::Ready(None),
+            _ => timer.as_mut().poll(context).map(|()| None),
+        })
+        .await
+    }
+}
+
+#[expect(unsafe_code, reason = "Tokio cannot check that a descriptor stays open")]
+fn register(sockets: &mut Vec<(u64, AsyncFd<OwnedFd>)>, connection: &Connection) -> io::Result<()> {
+    if sockets.iter().all(|(id, _)| *id != connection.id()) {
+        let duplicate = connection.as_fd().try_clone_to_owned()?;
+        // SAFETY: the `AsyncFd` owns the descriptor, and nothing replaces or closes it before it is dropped.
+        sockets.push((connection.id(), unsafe { AsyncFd::register(duplicate) }?));
+    }
+    Ok(())
+}
+
+/// Returns whether a watched socket has become ready, and otherwise registers the task with all of them.
+fn take_readiness(sockets: &[(u64, AsyncFd<OwnedFd>)], watched: &[(u64, bool)], context: &mut Context<'_>) -> bool {
+    let mut is_ready = false;
+    for (id, socket) in sockets {
+        let Some((_, wants_write)) = watched.iter().find(|(watched, _)| watched == id) else { continue };
+        let writable = if *wants_write { socket.poll_write_ready(context) } else { Poll::Pending };
+        for readiness in [socket.poll_read_ready(context), writable] {
+            is_ready |= readiness.map_ok(|mut guard| guard.clear_ready()).is_ready();
+        }
+    }
+    is_ready
+}

@@ -1,0 +1,41 @@
+//! Starts a node with the application's state machines.
+
+use quorate_engine::machine::custom::{Machine, Machines};
+
+use super::{Birth, Node, StartError};
+use crate::config::Settings;
+
+/// Describes a node before it starts. See [`Node::builder`].
+#[derive(Debug)]
+#[must_use]
+pub struct NodeBuilder {
+    settings: Settings,
+    machines: Machines,
+}
+
+impl NodeBuilder {
+    pub(super) fn new(settings: Settings) -> Self {
+        Self { settings, machines: Machines::default() }
+    }
+
+    /// Adds a state machine. Every data node of the cluster needs it.
+    ///
+    /// # Panics
+    /// As [`Machines::with`].
+    pub fn machine<M: Machine>(self) -> Self {
+        Self { machines: self.machines.with::<M>(), ..self }
+    }
+
+    /// Replaces all state machines.
+    pub fn machines(self, machines: Machines) -> Self {
+        Self { machines, ..self }
+    }
+
+    /// Starts the node.
+    ///
+    /// # Errors
+    /// As [`Node::start`].
+    pub fn start(self, birth: Birth) -> Result<Node, StartError> {
+        Node::start_with(self.settings, self.machines, birth)
+    }
+}
