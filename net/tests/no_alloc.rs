@@ -1,4 +1,4 @@
-//! In steady state a request costs no allocation: overwrites of equal size, native and RESP, on the leader and on both
+//! In steady state a request costs no allocation: overwrites of equal size, native, RESP and through a handle, on the leader and on both
 //! followers, which all run in this process and share its allocator. Their control threads have a life of their own and are
 //! not counted: they say now and then that the node lives.
 
@@ -10,8 +10,10 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use quorate::client::Submission;
 use quorate::config::Config;
-use quorate::node::{Birth, Node};
+use quorate::machine::{Call, Context, Machine, RestoreError};
+use quorate::node::{Birth, Handle, Node, Pending};
 use quorate::wire::{About, Body, BodyLimits, FrameReader, Hello, RequestHead, Stage};
 use quorate_engine::ids::{Epoch, GroupId};
 use quorate_engine::machine::command::{Command, Op};
@@ -79,6 +81,34 @@ const STRETCH: usize = 10 * WINDOW;
 const WINDOW: usize = 32;
 const KEYS: usize = 50;
 
+struct Echo;
+
+impl Machine for Echo {
+    const NAME: &'static str = "echo";
+
+    fn create(_version: u32) -> Self {
+        Self
+    }
+
+    fn apply(&mut self, _context: &mut Context<'_>, input: &[u8], reply: &mut Vec<u8>) {
+        self.query(input, reply);
+    }
+
+    fn query(&self, input: &[u8], reply: &mut Vec<u8>) {
+        reply.extend(input);
+    }
+
+    fn snapshot(&self, _version: u32, _out: &mut Vec<u8>) {}
+
+    fn restore(_version: u32, _snapshot: &[u8]) -> Result<Self, RestoreError> {
+        Ok(Self)
+    }
+
+    fn used_bytes(&self) -> usize {
+        0
+    }
+}
+
 /// Returns a port from which the doors of three nodes, 20 ports apart, are free: below those that clients are given, so that
 /// no connection happens to have one.
 fn free_base() -> u16 {
@@ -106,7 +136,7 @@ fn start(base: u16, data: &Path) -> Vec<Node> {
                 text.push_str(&format!("[[peers]]\nid = {}\npeer = '127.0.0.1:{}'\n", other + 1, peer(other)));
             }
             let settings = Config::from_text("node.toml", &text).build().expect("valid settings");
-            Node::start(settings, Birth::Create).expect("free ports")
+            Node::builder(settings).machine::<Echo>().start(Birth::Create).expect("free ports")
         })
         .collect()
 }
@@ -141,15 +171,23 @@ fn wait_until_served(port: u16, key: &str) {
     }
 }
 
-/// Sends each batch and waits for as many replies as `count_replies` finds; returns the fewest allocations in a stretch.
+/// Has `send_window` complete one window of requests after another; returns the fewest allocations in a stretch.
 /// Periodic work, such as load reports, allocates by the clock and so misses some stretches, however slow the machine is.
-fn run(stream: &mut TcpStream, batches: &[Vec<u8>], mut count_replies: impl FnMut(&[u8]) -> usize) -> u64 {
-    let mut buffer = vec![0; 64 << 10];
+fn measure(mut send_window: impl FnMut(usize)) -> u64 {
     let mut counts = Vec::with_capacity(COUNTED / STRETCH + 1);
     for round in 0..(WARM_UP + COUNTED) / WINDOW {
         if round >= WARM_UP / WINDOW && (round * WINDOW).is_multiple_of(STRETCH) {
             counts.push(ALLOCATIONS.load(Ordering::Relaxed));
         }
+        send_window(round);
+    }
+    counts.windows(2).map(|pair| pair[1] - pair[0]).min().expect("there are several stretches")
+}
+
+/// Sends each batch and waits for as many replies as `count_replies` finds.
+fn run(stream: &mut TcpStream, batches: &[Vec<u8>], mut count_replies: impl FnMut(&[u8]) -> usize) -> u64 {
+    let mut buffer = vec![0; 64 << 10];
+    measure(|round| {
         stream.write_all(&batches[round % batches.len()]).expect("sent");
         let mut replies = 0;
         while replies < WINDOW {
@@ -157,8 +195,22 @@ fn run(stream: &mut TcpStream, batches: &[Vec<u8>], mut count_replies: impl FnMu
             assert_ne!(len, 0, "the node closed the connection");
             replies += count_replies(&buffer[..len]);
         }
-    }
-    counts.windows(2).map(|pair| pair[1] - pair[0]).min().expect("there are several stretches")
+    })
+}
+
+/// Returns the allocations for writes and for calls of a state machine.
+fn run_handle(handle: &Handle, key: &[u8]) -> [u64; 2] {
+    let (set, call) =
+        (Submission::new(Command { value: key, ..Command::new(Op::Set, key) }), Call::new(key, Echo::NAME, key));
+    let pipeline = |submit: &dyn Fn() -> Pending| {
+        measure(|_| {
+            [(); WINDOW].map(|()| submit()).into_iter().for_each(|request| drop(request.wait().expect("it succeeds")))
+        })
+    };
+    [
+        pipeline(&|| handle.submit(&set).expect("there is room")),
+        pipeline(&|| handle.submit_call(&call).expect("there is room")),
+    ]
 }
 
 /// Has the replies to a connection tell where they stand in the log.
@@ -229,8 +281,11 @@ fn a_request_in_steady_state_allocates_nothing() {
         replies
     });
 
+    nodes[0].wait_until_ready(Duration::from_secs(60)).expect("all nodes run");
+    let through_handle = run_handle(&nodes[0].handle(), keys[0].as_bytes());
     nodes.into_iter().for_each(Node::stop);
     // What is left in a temporary folder is no reason to fail.
     let _ = std::fs::remove_dir_all(&data);
     assert_eq!([over_resp, with_places, over_native], [0; 3], "over RESP, with CLIENT META, over the native protocol");
+    assert_eq!(through_handle, [0; 2], "writes, calls");
 }

@@ -9,6 +9,7 @@ pub mod fanout;
 pub(crate) mod hot_key;
 pub(crate) mod latency;
 pub mod leases;
+pub(crate) mod local;
 pub(crate) mod moves;
 pub(crate) mod quorum_reads;
 pub mod rejoin;

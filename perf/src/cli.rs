@@ -69,6 +69,8 @@ enum Verb {
     Throughput(crate::benchmarks::throughput::Trial),
     /// Compare the native client's latency with the floor, and its rate with Valkey SET + WAIT, at the default configuration
     Latency(crate::benchmarks::latency::Trial),
+    /// Compare shared memory with TCP and its floor, an embedded leader with the native client, and the order book with SET
+    Local(crate::benchmarks::local::Trial),
     /// Compare the durability modes with each other, etcd and Valkey with fsync, all on one disk; time the recovery after a crash
     Durability(crate::benchmarks::durability::Trial),
     /// Find a system's saturation rate, then measure latency at 50, 70 and 90 % of it
@@ -114,6 +116,11 @@ enum Verb {
     },
     #[command(hide = true, subcommand)]
     FloorNode(FloorNode),
+    #[command(hide = true)]
+    Start {
+        #[arg(allow_hyphen_values = true)]
+        arguments: Vec<std::ffi::OsString>,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -384,6 +391,8 @@ pub fn run(cli: Cli) -> Result<bool> {
         Verb::Workloads(trial) => run_trial(&output, |harness, report| trial.run(harness, output.seed, report)),
         Verb::Moves(trial) => run_trial(&output, |harness, report| trial.run(harness, report)),
         Verb::HotKey(trial) => run_trial(&output, |harness, report| trial.run(harness, report)),
+        Verb::Local(trial) => run_trial(&output, |harness, report| trial.run(harness, report)),
+        Verb::Start { arguments } => Ok(crate::benchmarks::local::start_node(arguments)),
         Verb::Latency(trial) => run_trial(&output, |harness, report| trial.run(harness, output.seed, report)),
         Verb::Durability(trial) => run_trial(&output, |harness, report| trial.run(harness, report)),
         Verb::Events(trial) => {

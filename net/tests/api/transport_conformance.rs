@@ -1,4 +1,4 @@
-//! One suite over both transports: what one does, the other does.
+//! One suite over both transports, with sockets and with shared memory: what one does, the others do.
 //!
 //! Every story runs with the smallest queues and buffers there are, so that submission queues, completion queues, receive
 //! buffers and sockets run full all the time, and most of them once more with the default ones. Both ends turn in one
@@ -10,6 +10,7 @@
 mod endings;
 mod flow;
 mod party;
+mod rings;
 mod streams;
 
 use quorate::transport::{IoChoice, TransportSettings};
@@ -17,35 +18,30 @@ use quorate::transport::{IoChoice, TransportSettings};
 /// Defines one test for each way of working and each story.
 macro_rules! on_both_transports {
     ($($story:ident),* $(,)?) => {
-        mod mio_direct {
+        crate::transport_conformance::on_ways!([mio_direct: MioDirect, mio_polled: MioPolled, uring: Uring] [$($story),*]);
+        crate::transport_conformance::on_ways!([mio_shared: MioShared, uring_shared: UringShared] [$($story),*]);
+    };
+}
+
+macro_rules! on_ways {
+    ([$($module:ident: $way:ident),*] $stories:tt) => {
+        $(crate::transport_conformance::on_ways!($module: $way, $stories);)*
+    };
+    ($module:ident: $way:ident, [$($story:ident),* $(,)?]) => {
+        mod $module {
             $(
                 #[test]
                 fn $story() {
-                    super::$story(crate::transport_conformance::party::Way::MioDirect);
-                }
-            )*
-        }
-        mod mio_polled {
-            $(
-                #[test]
-                fn $story() {
-                    super::$story(crate::transport_conformance::party::Way::MioPolled);
-                }
-            )*
-        }
-        mod uring {
-            $(
-                #[test]
-                fn $story() {
-                    if crate::transport_conformance::uring_is_here() {
-                        super::$story(crate::transport_conformance::party::Way::Uring);
+                    let way = crate::transport_conformance::party::Way::$way;
+                    if !way.is_uring() || crate::transport_conformance::uring_is_here() {
+                        super::$story(way);
                     }
                 }
             )*
         }
     };
 }
-pub(crate) use on_both_transports;
+pub(crate) use {on_both_transports, on_ways};
 
 /// Whether io_uring can be tested here; says so loudly if not.
 fn uring_is_here() -> bool {

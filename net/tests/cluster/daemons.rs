@@ -338,6 +338,11 @@ impl Cluster {
         self.folder.sockets(id).join("native.sock")
     }
 
+    /// Returns where a native client reaches a node through shared memory.
+    pub(crate) fn shared_memory(&self, id: u16) -> String {
+        format!("shm:{}", self.native_socket(id).with_extension("shm").display())
+    }
+
     /// Returns the door of a node's control thread.
     pub(crate) fn control(&self, id: u16) -> String {
         address(doors(self.base, id)[2])

@@ -1,4 +1,4 @@
-//! One non-blocking byte stream with its two buffers, over TCP or a Unix socket.
+//! One non-blocking byte stream with its two buffers, over TCP or a Unix socket. A socket named `*.shm` sets up shared memory.
 //!
 //! Every driver and every node of the floor uses it, so that all systems are reached through the same calls: what was
 //! queued leaves in one `write`, what is there comes in one `read`, and nothing waits.
@@ -15,9 +15,11 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
+use quorate::client::shm::{self, Channel};
+use socket2::Socket;
 use thiserror::Error;
 
 use crate::load::DriverError;
@@ -43,6 +45,10 @@ impl Connection {
     pub fn connect(address: &Address) -> io::Result<Self> {
         let stream = match address {
             Address::Tcp(address) => Stream::Tcp(TcpStream::connect(address)?),
+            Address::Unix(path) if is_shared(path) => {
+                let socket = UnixStream::connect(path)?.into();
+                Stream::Shared(Channel::receive(&socket)?.ok_or(ErrorKind::Interrupted)?, socket)
+            }
             Address::Unix(path) => Stream::Unix(UnixStream::connect(path)?),
         };
         Self::new(stream)
@@ -60,6 +66,7 @@ impl Connection {
                 stream.set_nonblocking(true)?;
             }
             Stream::Unix(stream) => stream.set_nonblocking(true)?,
+            Stream::Shared(_, socket) => socket.set_nonblocking(true)?,
         }
         Ok(Self {
             stream,
@@ -161,6 +168,7 @@ impl AsFd for Connection {
         match &self.stream {
             Stream::Tcp(stream) => stream.as_fd(),
             Stream::Unix(stream) => stream.as_fd(),
+            Stream::Shared(_, socket) => socket.as_fd(),
         }
     }
 }
@@ -241,6 +249,10 @@ impl Listener {
     pub fn accept(&self) -> io::Result<Connection> {
         match self {
             Self::Tcp(listener) => Connection::new(Stream::Tcp(listener.accept()?.0)),
+            Self::Unix(listener, path) if is_shared(path) => {
+                let socket = listener.accept()?.0.into();
+                Connection::new(Stream::Shared(Channel::offer(&socket, shm::RING_BYTES)?, socket))
+            }
             Self::Unix(listener, _) => Connection::new(Stream::Unix(listener.accept()?.0)),
         }
     }
@@ -250,6 +262,8 @@ impl Listener {
 enum Stream {
     Tcp(TcpStream),
     Unix(UnixStream),
+    /// It is only polled, so its end is not noticed.
+    Shared(Channel, Socket),
 }
 
 impl Stream {
@@ -258,6 +272,7 @@ impl Stream {
         let result = match self {
             Self::Tcp(stream) => stream.write(bytes),
             Self::Unix(stream) => stream.write(bytes),
+            Self::Shared(channel, socket) => channel.write(socket, bytes),
         };
         match result {
             Ok(written) => Ok(written),
@@ -271,6 +286,7 @@ impl Stream {
         let result = match self {
             Self::Tcp(stream) => stream.read(bytes),
             Self::Unix(stream) => stream.read(bytes),
+            Self::Shared(channel, socket) => return Ok(channel.read(socket, bytes)?),
         };
         match result {
             Ok(0) => Err(DriverError::Closed),
@@ -279,6 +295,10 @@ impl Stream {
             Err(error) => Err(error.into()),
         }
     }
+}
+
+fn is_shared(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == shm::EXTENSION)
 }
 
 fn is_retry(error: &io::Error) -> bool {

@@ -30,6 +30,15 @@ pub use node::{FollowerOptions, LeaderOptions, follow, lead};
 /// # Errors
 /// A process does not start, or the client cannot connect.
 pub fn start(setup: &Setup) -> Result<Running> {
+    start_with(setup, "sock")
+}
+
+/// As [`start`], with shared memory in the place of Unix sockets.
+pub(crate) fn start_shared(setup: &Setup) -> Result<Running> {
+    start_with(setup, quorate::client::shm::EXTENSION)
+}
+
+fn start_with(setup: &Setup, extension: &str) -> Result<Running> {
     let folder = TempFolder::new()?;
     let request_bytes = HEADER_BYTES + setup.value_bytes;
     let mut processes = Vec::new();
@@ -38,13 +47,13 @@ pub fn start(setup: &Setup) -> Result<Running> {
     for index in 1..setup.nodes {
         let program = Program::new(&setup.harness)
             .words(&format!("floor-node follow --request-bytes {request_bytes} --listen"))
-            .arg(listen_address(setup, &folder, index));
+            .arg(listen_address(setup, &folder, index, extension));
         let name = format!("follower-{index}");
         let (process, address) = Process::start_announcing(&setup.harness, &name, &program, folder.path())?;
         processes.push(process);
         leader = leader.arg("--follower").arg(address);
     }
-    leader = leader.arg("--listen").arg(listen_address(setup, &folder, 0));
+    leader = leader.arg("--listen").arg(listen_address(setup, &folder, 0, extension));
     let (process, address) = Process::start_announcing(&setup.harness, "leader", &leader, folder.path())?;
     processes.push(process);
     let address: Address = address.parse().context("the leader's first line is not an address")?;
@@ -54,10 +63,10 @@ pub fn start(setup: &Setup) -> Result<Running> {
     Ok(Running::new(Box::new(driver), processes, folder, note))
 }
 
-fn listen_address(setup: &Setup, folder: &TempFolder, index: u16) -> String {
+fn listen_address(setup: &Setup, folder: &TempFolder, index: u16, extension: &str) -> String {
     match setup.transport {
         Transport::Tcp => "127.0.0.1:0".to_owned(),
-        Transport::Unix => Address::Unix(folder.path().join(format!("{index}.sock"))).to_string(),
+        Transport::Unix => Address::Unix(folder.path().join(format!("{index}.{extension}"))).to_string(),
     }
 }
 

@@ -19,7 +19,10 @@ use nix::unistd::Pid;
 use quorate::cli::status::ask::Asker;
 use quorate::cli::status::ask_node;
 use quorate::client::ClientOptions;
+use quorate::config::Config;
+use quorate::node::{Birth, Node};
 use quorate::report::GroupEntry;
+use quorate_engine::slots::{SlotMap, slot_of};
 
 use crate::systems::certificates::Certificates;
 use crate::systems::process::{Process, Program, TempFolder, await_ready, free_ports};
@@ -58,6 +61,13 @@ impl Shape {
     }
 }
 
+/// How the nodes and their native clients are connected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Link {
+    Tcp,
+    SharedMemory,
+}
+
 /// A running cluster. Fields are dropped in order: processes, folder.
 #[derive(Debug)]
 pub struct Nodes {
@@ -68,6 +78,7 @@ pub struct Nodes {
     /// What every start of a node is given.
     flags: String,
     certificates: Option<Certificates>,
+    link: Link,
 }
 
 impl Nodes {
@@ -118,6 +129,29 @@ impl Nodes {
             .ready()
     }
 
+    /// As [`Nodes::start_ready`], with this link.
+    pub(crate) fn start_linked((harness, daemon): (&Path, &Path), link: Link) -> Result<Self> {
+        let nodes = Self::prepare(Shape::three(harness, daemon), String::new(), 1, TempFolder::in_memory()?, None)?;
+        Self { link, ..nodes }.create(CORE_NODES)?.ready()
+    }
+
+    /// As [`Nodes::start_ready`], with the last node in this process.
+    pub(crate) fn start_with_member((harness, daemon): (&Path, &Path)) -> Result<(Self, Node)> {
+        let nodes = Self::prepare(Shape::three(harness, daemon), String::new(), 1, TempFolder::in_memory()?, None)?;
+        let nodes = nodes.create(CORE_NODES - 1)?;
+        let node = Node::start(Config::from_text("member.toml", &nodes.config(CORE_NODES)).build()?, Birth::Create)?;
+        Ok((nodes.ready()?, node))
+    }
+
+    /// Returns a key whose group a node leads.
+    pub(crate) fn key_led_by(&self, id: u16) -> Result<Vec<u8>> {
+        let report = ask_node(&mut Asker::connect(&self.resp(id), None, ANSWER_WITHIN)?)?;
+        let slots = SlotMap::new(report.groups.len().try_into()?).context("the node has no groups")?;
+        let is_led = |key: &Vec<u8>| report.groups[slots.group_of(slot_of(key)).0 as usize].leader == id;
+        let mut keys = (0..10_000).map(|number| format!("key:{number:012}").into_bytes());
+        keys.find(is_led).with_context(|| format!("node {id} leads no group"))
+    }
+
     fn ready(mut self) -> Result<Self> {
         self.wait_ready()?;
         Ok(self)
@@ -131,16 +165,31 @@ impl Nodes {
         certificates: Option<Certificates>,
     ) -> Result<Self> {
         let count = shape.nodes;
+        Self::prepare(shape, flags, cpus, folder, certificates)?.create(count)
+    }
+
+    fn prepare(
+        shape: Shape,
+        flags: String,
+        cpus: u16,
+        folder: TempFolder,
+        certificates: Option<Certificates>,
+    ) -> Result<Self> {
+        let count = shape.nodes;
         ensure!((CORE_NODES..=NODES_MAX).contains(&count), "{count} nodes: choose {CORE_NODES} to {NODES_MAX}");
         // Each listener has a base port and one for each CPU.
         let ports = free_ports(count * DOORS, 1 + cpus, 1 + cpus)?;
-        let mut nodes = Self { shape, ports, processes: Vec::new(), folder, flags, certificates };
+        Ok(Self { shape, ports, processes: Vec::new(), folder, flags, certificates, link: Link::Tcp })
+    }
+
+    /// Starts the first `count` nodes for the first time.
+    fn create(mut self, count: u16) -> Result<Self> {
         for id in 1..=count {
-            let config = nodes.config_path(id);
-            fs::write(&config, nodes.config(id)).with_context(|| format!("cannot write {}", config.display()))?;
-            nodes.start_next("start --create")?;
+            let config = self.config_path(id);
+            fs::write(&config, self.config(id)).with_context(|| format!("cannot write {}", config.display()))?;
+            self.start_next("start --create")?;
         }
-        Ok(nodes)
+        Ok(self)
     }
 
     /// Ends the last of the nodes that run, as a crash would, memory and all.
@@ -268,12 +317,17 @@ impl Nodes {
     /// Returns how a native client reaches a node.
     #[must_use]
     pub fn native(&self, id: u16) -> ClientOptions {
-        let addresses = vec![self.door(NATIVE, id).to_string()];
+        let shared = self.socket_dir(id).map(|dir| format!("shm:{}", dir.join("native.shm").display()));
+        let addresses = vec![shared.unwrap_or_else(|| self.door(NATIVE, id).to_string())];
         ClientOptions { addresses, cluster: CLUSTER.to_owned(), ..ClientOptions::default() }
     }
 
     fn door(&self, door: u16, id: u16) -> SocketAddr {
         (Ipv4Addr::LOCALHOST, self.ports[usize::from(door * self.shape.nodes + id - 1)]).into()
+    }
+
+    fn socket_dir(&self, id: u16) -> Option<PathBuf> {
+        (self.link == Link::SharedMemory).then(|| self.folder.path().join(format!("sockets-{id}")))
     }
 
     fn config_path(&self, id: u16) -> PathBuf {
@@ -290,6 +344,9 @@ impl Nodes {
         for (name, door) in [("resp", RESP), ("native", NATIVE), ("peer", PEER), ("admin", ADMIN)] {
             push(format!("{name} = \"{}\"", self.door(door, id)));
         }
+        if let Some(dir) = self.socket_dir(id) {
+            push(format!("unix = {dir:?}\nshared_memory = true"));
+        }
         if let Some(suspicion) = self.shape.suspicion {
             push(format!("[replication]\nsuspicion = \"{} ms\"", suspicion.as_millis()));
         }
@@ -302,6 +359,7 @@ impl Nodes {
         for other in (1..=self.shape.nodes).filter(|other| *other != id) {
             let (peer, core) = (self.door(PEER, other), is_core(other));
             push(format!("[[peers]]\nid = {other}\npeer = \"{peer}\"\ncore = {core}"));
+            self.socket_dir(other).into_iter().for_each(|dir| push(format!("unix = {dir:?}")));
         }
         text
     }

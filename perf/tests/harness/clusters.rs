@@ -140,6 +140,16 @@ fn latency_is_compared_with_the_floor() -> Result<()> {
 }
 
 #[test]
+fn shared_memory_an_embedded_leader_and_the_order_book_are_compared() -> Result<()> {
+    let Some((_turn, harness, _)) = find_programs() else { return Ok(()) };
+    let output = std::process::Command::new(harness).args("--json local --count 200 --rounds 1".split(' ')).output()?;
+    assert!(output.status.success(), "{output:?}");
+    let lines = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<serde_json::Value>().flatten();
+    assert_eq!(lines.filter(|line| line["ratio"]["median"].as_f64() > Some(0.0)).count(), 15);
+    Ok(())
+}
+
+#[test]
 fn writes_are_measured_during_a_split_and_moves() -> Result<()> {
     let Some((_turn, harness, _)) = find_programs() else { return Ok(()) };
     let flags = "--json moves --partitions 2 --keys 2000 --rate 500 --count 200 --rounds 1".split(' ');

@@ -1,11 +1,12 @@
 //! Ends: at each point of a connection's life, by either side, politely or not; `closed` is said once, with the reason,
 //! and the index comes back when the kernel holds nothing of it.
 
-use std::io::{Read as _, Write as _};
-use std::net::{Shutdown, TcpStream};
+use std::io::{ErrorKind, Read as _, Write as _};
+use std::net::Shutdown;
 
+use quorate::client::shm::{self, Channel};
 use quorate::transport::{Address, Close, CloseReason, ConnId, TransportSettings, Wait};
-use socket2::{Domain, SockRef, Socket, Type};
+use socket2::{Domain, SockAddr, Socket, Type};
 
 use super::on_both_transports;
 use super::party::{AtEnd, Manner, Pair, Party, Way, pattern, tiny};
@@ -79,10 +80,13 @@ fn closing_before_the_first_turn_never_connects(way: Way) {
 
 /// A listener whose queue is full lets the next ones wait.
 fn closing_before_the_connection_stands_gives_it_up(way: Way) {
-    let full = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-    full.bind(&std::net::SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
-    full.listen(0).unwrap();
-    let address = Address::Tcp(full.local_addr().unwrap().as_socket().unwrap());
+    let (dir, tcp) = (tempfile::tempdir().unwrap(), Address::Tcp(([127, 0, 0, 1], 0).into()));
+    let asked = if way.is_shared() { Address::Unix(dir.path().join("mute.shm")) } else { tcp };
+    let (full, target) = socket_for(&asked);
+    full.bind(&target).unwrap();
+    // A Unix socket refuses instead, and shared memory waits for `accept` anyway.
+    full.listen(if way.is_shared() { 8 } else { 0 }).unwrap();
+    let address = full.local_addr().unwrap().as_socket().map_or(asked, Address::Tcp);
     let mut party = Party::new(way, &tiny(), Manner::Keep);
     let first: Vec<_> = (0..4).map(|_| party.app.connect(&address)).collect();
     for _ in 0..200 {
@@ -159,10 +163,9 @@ fn the_last_words_arrive_although_input_is_unread(way: Way) {
     let mut raw = Raw::connect(&mut server);
     let conn = server.app.accepted[0];
     server.app.pause(conn);
-    raw.stream.set_nonblocking(true).unwrap();
     // More than the server has read or will ever want.
-    let unread = raw.stream.write(&pattern(5, 200_000)).unwrap();
-    assert!(unread > 10_000);
+    let unread = raw.write(&pattern(5, 200_000)).unwrap();
+    assert!(unread > if way.is_shared() { 4_000 } else { 10_000 });
     server.app.outbox.send(conn, b"-ERR too long\r\n").unwrap();
     server.app.outbox.close(conn, Close::AfterFlush);
     assert_eq!(raw.read_to_end(&mut server), b"-ERR too long\r\n");
@@ -193,7 +196,7 @@ fn a_peer_that_never_ends_is_given_up_on(way: Way) {
     // The place comes back although the peer keeps its side open, and goes on sending.
     server.run_until("patience ends", |server| {
         // It may fail: then the server has given up on it.
-        let _ = raw.stream.write(b"still here");
+        let _ = raw.write(b"still here");
         server.app.outbox.connection_count() == 0
     });
     server.finish();
@@ -203,7 +206,7 @@ fn half_closed_peers_get_their_answers(way: Way) {
     let mut server = Party::new(way, &tiny(), Manner::Echo);
     let mut raw = Raw::connect(&mut server);
     let sent = pattern(7, 3_000);
-    raw.stream.write_all(&sent).unwrap();
+    assert_eq!(raw.write(&sent).unwrap(), sent.len());
     raw.stream.shutdown(Shutdown::Write).unwrap();
     assert!(raw.read_to_end(&mut server) == sent, "the answers were cut off");
     let conn = server.app.accepted[0];
@@ -234,10 +237,12 @@ fn a_reset_is_a_broken_connection(way: Way) {
     let mut server = Party::new(way, &tiny(), Manner::Keep);
     let raw = Raw::connect(&mut server);
     let conn = server.app.accepted[0];
-    SockRef::from(&raw.stream).set_linger(Some(std::time::Duration::ZERO)).unwrap();
+    raw.stream.set_linger(Some(std::time::Duration::ZERO)).unwrap();
     drop(raw);
     server.run_until("the reset was heard", |server| server.closed(conn).is_some());
-    assert_eq!(server.closed(conn), Some(CloseReason::Broken { errno: libc::ECONNRESET }));
+    // Nothing in a ring is lost with its writer.
+    let reason = if way.is_shared() { CloseReason::Ended } else { CloseReason::Broken { errno: libc::ECONNRESET } };
+    assert_eq!(server.closed(conn), Some(reason));
     server.finish();
 }
 
@@ -247,8 +252,9 @@ fn nobody_there_is_unreachable(way: Way) {
     let address = Address::Tcp(free.local_addr().unwrap());
     drop(free);
     let over_tcp = party.app.connect(&address);
-    let over_unix = party.app.connect(&Address::Unix("/nonexistent/quorate".into()));
-    let too_long = party.app.connect(&Address::Unix("x".repeat(500).into()));
+    let extension = if way.is_shared() { "shm" } else { "sock" };
+    let over_unix = party.app.connect(&Address::Unix(format!("/nonexistent/quorate.{extension}").into()));
+    let too_long = party.app.connect(&Address::Unix(format!("{}.{extension}", "x".repeat(500)).into()));
     party.run_until("all closed", |party| {
         [over_tcp, over_unix, too_long].iter().all(|&conn| party.closed(conn).is_some())
     });
@@ -281,16 +287,14 @@ fn names_are_never_used_again(way: Way) {
 fn one_connection_too_many_is_closed_at_once(way: Way) {
     let settings = TransportSettings { connections_max: 2, ..tiny() };
     let mut server = Party::new(way, &settings, Manner::Echo);
-    let address = server.listen_tcp();
-    let Address::Tcp(address) = address else { panic!("{address} is not TCP") };
-    let first = TcpStream::connect(address).unwrap();
-    let second = TcpStream::connect(address).unwrap();
+    let address = server.listen_anywhere();
+    let (first, second) = (Raw::dial(&address), Raw::dial(&address));
     server.run_until("two are in", |server| server.app.accepted.len() == 2);
-    let mut third = Raw { stream: TcpStream::connect(address).unwrap() };
+    let mut third = Raw::dial(&address);
     assert_eq!(third.read_to_end(&mut server), b"");
     drop((first, second));
     server.run_until("both are gone", |server| server.app.outbox.connection_count() == 0);
-    let fourth = TcpStream::connect(address).unwrap();
+    let fourth = Raw::dial(&address);
     server.run_until("there is room again", |server| server.app.accepted.len() == 3);
     drop(fourth);
     server.finish();
@@ -299,15 +303,16 @@ fn one_connection_too_many_is_closed_at_once(way: Way) {
 fn after_stop_listening_nobody_gets_in_and_nobody_is_thrown_out(way: Way) {
     let mut pair = Pair::new(way, &tiny(), Manner::Echo);
     let (client, _) = pair.connect();
-    pair.server.transport.stop_listening(quorate::transport::ListenerId(0));
+    pair.server.transport.stop_listening(pair.server.listeners[0]);
     pair.run_a_while();
-    assert_eq!(pair.server.transport.local_address(quorate::transport::ListenerId(0)), None);
+    assert_eq!(pair.server.transport.local_address(pair.server.listeners[0]), None);
     let late = pair.client.app.connect(&pair.address.clone());
     pair.client.app.outbox.send(client, b"still here").unwrap();
     pair.run_until("refused, and echoed", |pair| {
         pair.client.closed(late).is_some() && pair.client.story(client).received == b"still here"
     });
-    assert_eq!(pair.client.closed(late), Some(CloseReason::Unreachable { errno: libc::ECONNREFUSED }));
+    let errno = if way.is_shared() { libc::ENOENT } else { libc::ECONNREFUSED };
+    assert_eq!(pair.client.closed(late), Some(CloseReason::Unreachable { errno }));
     pair.finish();
 }
 
@@ -326,32 +331,65 @@ fn dropping_a_transport_in_mid_transfer_closes_its_connections(way: Way) {
     pair.client.finish();
 }
 
-/// A peer without a transport.
+fn socket_for(address: &Address) -> (Socket, SockAddr) {
+    let (domain, target) = match address {
+        Address::Tcp(address) => (Domain::IPV4, (*address).into()),
+        Address::Unix(path) => (Domain::UNIX, SockAddr::unix(path).unwrap()),
+    };
+    (Socket::new(domain, Type::STREAM, None).unwrap(), target)
+}
+
+/// A peer without a transport. At a Unix socket it uses shared memory.
 struct Raw {
-    stream: TcpStream,
+    stream: Socket,
+    is_shared: bool,
+    channel: Option<Channel>,
 }
 
 impl Raw {
+    fn dial(address: &Address) -> Self {
+        let (stream, target) = socket_for(address);
+        stream.connect(&target).unwrap();
+        stream.set_nonblocking(true).unwrap();
+        Self { stream, is_shared: target.is_unix(), channel: None }
+    }
+
     /// Connects to a new listener of `server`, which has accepted when this returns.
     fn connect(server: &mut Party) -> Self {
-        let Address::Tcp(address) = server.listen_tcp() else { panic!("not TCP") };
         let before = server.app.accepted.len();
-        let stream = TcpStream::connect(address).unwrap();
+        let mut raw = Self::dial(&server.listen_anywhere());
         server.run_until("accept", |server| server.app.accepted.len() > before);
-        Self { stream }
+        raw.channel = raw.is_shared.then(|| Channel::receive(&raw.stream).unwrap().unwrap());
+        raw
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        match &mut self.channel {
+            Some(channel) => channel.write(&self.stream, bytes),
+            None => self.stream.write(bytes),
+        }
+    }
+
+    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
+        if !self.is_shared {
+            return self.stream.read(buffer);
+        }
+        let is_open = shm::drain_doorbells(&self.stream)?;
+        match self.channel.as_mut().map_or(Ok(0), |channel| channel.read(&self.stream, buffer))? {
+            0 if is_open => Err(ErrorKind::WouldBlock.into()),
+            len => Ok(len),
+        }
     }
 
     /// Reads until the server ends its stream.
     fn read_to_end(&mut self, server: &mut Party) -> Vec<u8> {
-        self.stream.set_nonblocking(true).unwrap();
-        let mut bytes = Vec::new();
+        let (mut bytes, mut some) = (Vec::new(), vec![0; shm::READ_BYTES_MIN]);
         server.run_until("the end of the stream", |_| {
-            let mut some = [0; 4096];
             loop {
-                match self.stream.read(&mut some) {
+                match self.read(&mut some) {
                     Ok(0) => return true,
                     Ok(count) => bytes.extend_from_slice(&some[..count]),
-                    Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => return false,
+                    Err(error) if error.kind() == ErrorKind::WouldBlock => return false,
                     Err(error) => panic!("the server's last words were lost: {error}"),
                 }
             }

@@ -274,7 +274,7 @@ fn a_park_ends_for_bytes(way: Way) {
 
 fn a_park_ends_at_its_time_and_not_before(way: Way) {
     let mut party = Party::new(way, &tiny(), Manner::Keep);
-    party.listen_tcp();
+    party.listen_anywhere();
     party.turn(Wait::No);
     for micros in [0, 1, 300, 1_500] {
         let until = Instant(clock::now().0 + micros * 1_000);
@@ -291,7 +291,7 @@ fn an_empty_turn_is_empty(way: Way) {
     for _ in 0..100 {
         let stats = pair.server.turn(Wait::No);
         assert_eq!((stats.events, stats.bytes, stats.bytes_sent), (0, 0, 0));
-        assert!(stats.syscalls <= if way == Way::Uring { 0 } else { 2 }, "{stats:?}");
+        assert!(stats.syscalls <= if way.is_uring() { 0 } else { 2 }, "{stats:?}");
     }
     pair.finish();
 }

@@ -21,6 +21,19 @@ pub(crate) enum Way {
     MioDirect,
     /// Asking epoll in every turn.
     MioPolled,
+    /// With shared memory in the place of TCP.
+    UringShared,
+    MioShared,
+}
+
+impl Way {
+    pub(crate) fn is_uring(self) -> bool {
+        matches!(self, Self::Uring | Self::UringShared)
+    }
+
+    pub(crate) fn is_shared(self) -> bool {
+        matches!(self, Self::UringShared | Self::MioShared)
+    }
 }
 
 /// Rounds of turns after which a story that does not end has failed. Idle rounds park for a millisecond.
@@ -86,7 +99,13 @@ impl App {
     }
 
     pub(crate) fn connect(&mut self, address: &Address) -> ConnId {
-        let conn = self.outbox.connect(address.clone()).unwrap();
+        let conn = match address {
+            Address::Unix(path) if path.extension().is_some_and(|it| it == "shm") => {
+                self.outbox.connect_shared(path.clone())
+            }
+            _ => self.outbox.connect(address.clone()),
+        };
+        let conn = conn.unwrap();
         assert!(self.stories.insert(conn, Story::default()).is_none(), "{conn:?} was used before");
         conn
     }
@@ -190,12 +209,15 @@ impl Handler for App {
 pub(crate) struct Party {
     pub(crate) transport: AnyTransport,
     pub(crate) app: App,
+    pub(crate) listeners: Vec<ListenerId>,
+    /// For the sockets of a way with shared memory.
+    dir: Option<tempfile::TempDir>,
 }
 
 impl Party {
     pub(crate) fn new(way: Way, settings: &TransportSettings, manner: Manner) -> Self {
         let direct_reads_max = if way == Way::MioDirect { 1_000 } else { 0 };
-        let io = if way == Way::Uring { IoChoice::Uring } else { IoChoice::Mio };
+        let io = if way.is_uring() { IoChoice::Uring } else { IoChoice::Mio };
         let settings = &TransportSettings { direct_reads_max, ..settings.clone() };
         let (transport, _) = quorate::transport::open(io, settings).unwrap();
         let app = App {
@@ -211,7 +233,7 @@ impl Party {
             high_bytes: settings.send_high_bytes,
             may_receive: false,
         };
-        Self { transport, app }
+        Self { transport, app, listeners: Vec::new(), dir: way.is_shared().then(|| tempfile::tempdir().unwrap()) }
     }
 
     pub(crate) fn turn(&mut self, wait: Wait) -> TurnStats {
@@ -224,12 +246,20 @@ impl Party {
         self.turn(Wait::Until(Some(Instant(clock::now().0 + 1_000_000))))
     }
 
-    pub(crate) fn listen_tcp(&mut self) -> Address {
-        self.listen(&Address::Tcp("127.0.0.1:0".parse().unwrap()))
+    /// Listens over TCP or shared memory, as its way is.
+    pub(crate) fn listen_anywhere(&mut self) -> Address {
+        let Some(dir) = &self.dir else { return self.listen(&Address::Tcp("127.0.0.1:0".parse().unwrap())) };
+        let listener = self.transport.listen_shared(dir.path().join(format!("{}.shm", self.listeners.len()))).unwrap();
+        self.record_listener(listener)
     }
 
     pub(crate) fn listen(&mut self, address: &Address) -> Address {
         let listener = self.transport.listen(address, ListenOptions::default()).unwrap();
+        self.record_listener(listener)
+    }
+
+    fn record_listener(&mut self, listener: ListenerId) -> Address {
+        self.listeners.push(listener);
         self.transport.local_address(listener).unwrap().clone()
     }
 
@@ -286,7 +316,7 @@ impl Pair {
     pub(crate) fn new(way: Way, settings: &TransportSettings, server: Manner) -> Self {
         let client = Party::new(way, settings, Manner::Keep);
         let mut server = Party::new(way, settings, server);
-        let address = server.listen_tcp();
+        let address = server.listen_anywhere();
         Self { client, server, address }
     }
 
