@@ -156,27 +156,26 @@ impl Engine {
         wanted: &Wanted,
         visit: impl FnMut(ChangeId, &Change<'_>),
     ) -> Result<Progress, Untold> {
-        let position = self.log_position(group).ok_or(Untold::NotHere { group })?;
-        crate::group::read_changes(&self.groups[position], &self.shared.pool, (wanted, Scope::Keys), visit)
+        self.read_changes(group, (wanted, Scope::Keys), visit)
     }
 
-    /// As [`Engine::changes`], and also visits transitions, and the submissions and outcomes of pending requests.
+    /// As [`Engine::changes`]. [`Scope::All`] also visits transitions, and the submissions and outcomes of pending requests.
     ///
     /// # Errors
     /// This replica cannot tell: another one may.
-    pub(crate) fn feed(
+    pub(crate) fn read_changes(
         &self,
         group: GroupId,
-        wanted: &Wanted,
+        wanted: (&Wanted, Scope),
         visit: impl FnMut(ChangeId, &Change<'_>),
     ) -> Result<Progress, Untold> {
         let position = self.log_position(group).ok_or(Untold::NotHere { group })?;
-        crate::group::read_changes(&self.groups[position], &self.shared.pool, (wanted, Scope::All), visit)
+        crate::group::read_changes(&self.groups[position], &self.shared.pool, wanted, visit)
     }
 
     /// Returns the keys of a live group and the last entry applied to them, unless its replica here is incomplete.
     pub(crate) fn applied_keys(&self, group: GroupId) -> Option<(&Kv, LogIndex)> {
-        self.groups[self.position(group)?].whole_state().map(|(state, applied)| (state.keys(), applied.index))
+        self.whole_state(group).map(|(state, applied)| (state.keys(), applied.index))
     }
 
     /// Returns the slots of a group whose log can be read here, which may be retired.

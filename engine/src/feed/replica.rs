@@ -7,6 +7,7 @@ use crate::base::ids::{GroupId, LogIndex};
 use crate::base::planted;
 use crate::base::slots::{SlotRange, slot_of};
 use crate::engine::Engine;
+use crate::group::Scope;
 use crate::group::changes::{COUNT_MAX, Change, ChangeId, State, Untold, Wanted};
 use crate::machine::keys::kv::WalkPosition;
 use crate::shard::router::RoutingTable;
@@ -25,7 +26,7 @@ pub fn answer(engine: &Engine, table: &RoutingTable, group: GroupId, query: &Que
         Err(Untold::NotHere { .. }) if table.is_retired(group) && query.snapshot.is_none() => Outcome::Gone,
         // Otherwise the reader would wait for entries that never come.
         Err(Untold::Ahead { .. }) if replica.is_authoritative() => {
-            let end = engine.feed(group, &Wanted::behind(ChangeId::END), |_, _| {})?.after;
+            let end = engine.read_changes(group, (&Wanted::behind(ChangeId::END), Scope::All), |_, _| {})?.after;
             Outcome::Diverged(Position::at(Place::after(end)), replica.slots())
         }
         page => return page,
@@ -55,7 +56,7 @@ impl Replica<'_> {
         };
         let (mut values, mut events, mut bytes) = (Values::new(engine, table, group, shown), Vec::new(), 0);
         let (mut withheld, mut lacks_state) = (None, false);
-        let progress = engine.feed(group, &wanted, |id, change| {
+        let progress = engine.read_changes(group, (&wanted, Scope::All), |id, change| {
             if self.is_full(events.len(), bytes) || lacks_state {
                 withheld.get_or_insert(id);
             } else if let Ok(event) = self.event(id, change, &mut values) {

@@ -2,6 +2,7 @@
 
 use super::Cluster;
 use crate::base::ids::{GroupId, NodeId};
+use crate::group::Scope;
 use crate::group::changes::{ChangeId, State, Wanted};
 
 impl Cluster {
@@ -11,7 +12,7 @@ impl Cluster {
     /// If the node cannot serve the group's feed.
     pub fn changes_and_effects(&self, node: NodeId, group: GroupId, after: &mut ChangeId) -> (Vec<String>, State) {
         let mut lines = Vec::new();
-        let progress = self.engine(node).feed(group, &Wanted::behind(*after), |_, change| {
+        let progress = self.engine(node).read_changes(group, (&Wanted::behind(*after), Scope::All), |_, change| {
             let details = change.details.iter().map(|(name, value)| format!(" {name}={}", value.escape_ascii()));
             let key = change.key.unwrap_or(b"*").escape_ascii();
             lines.push(format!("{} {key}{}", change.event, details.collect::<String>()));

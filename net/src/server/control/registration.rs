@@ -115,7 +115,7 @@ impl Registration {
         if let Some(own) = self.replica.filter(|own| own.node == current.node && own.incarnation < current.incarnation)
         {
             let message = format!(
-                "incarnation {} has been superseded by {}; either another process uses the same node.id (give each its own), or \
+                "this incarnation has been superseded ({} by {}); either another process uses the same node.id (give each its own), or \
                  `core accept-loss` or a core restore declared it dead (start it again)",
                 own.incarnation, current.incarnation
             );
