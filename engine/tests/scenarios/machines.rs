@@ -1,6 +1,5 @@
 //! The application's state machines: under the simulator's faults, in the test helper, and in the consistent core.
 
-use std::collections::HashSet;
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU8, Ordering};
 
@@ -41,7 +40,8 @@ impl<const MISTAKE: u8, const LAST: u32> Machine for List<MISTAKE, LAST> {
         self.bytes.extend(input);
         self.inputs = self.inputs.wrapping_add(1);
         match MISTAKE {
-            HASH_ORDER => reply.extend(self.bytes.iter().collect::<HashSet<_>>()),
+            #[expect(clippy::disallowed_types, reason = "that is the mistake")]
+            HASH_ORDER => reply.extend(self.bytes.iter().collect::<std::collections::HashSet<_>>()),
             FORGETFUL => reply.push(self.inputs),
             GLOBAL => self.bytes.push(CALLS.fetch_add(1, Ordering::Relaxed)),
             PANICKING => assert!(self.bytes.len() < 10, "too long"),

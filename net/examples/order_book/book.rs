@@ -72,7 +72,6 @@ impl Machine for Book {
 
     fn on_timer(&mut self, context: &mut Context<'_>, id: u64) {
         self.reduce(context, id, self.orders[&id].quantity);
-        context.publish(b"expired", id.to_string().as_bytes());
     }
 
     fn query(&self, input: &[u8], reply: &mut Vec<u8>) {

@@ -136,8 +136,6 @@ impl Control {
 
     /// Runs until the node stops. Returns the manifest of its data, if it was admitted.
     pub(crate) fn run(mut self, mut transport: AnyTransport) -> Option<Manifest> {
-        let shared = Arc::clone(&self.env.shared);
-        let _guard = shared.panic_guard();
         while !self.env.shared.exchange.is_closed() {
             self.env.now = clock::now();
             self.tick();

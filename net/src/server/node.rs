@@ -303,7 +303,8 @@ impl Node {
         let nonce = random_id().map_err(StartError::Random)?;
         let (started, has_started) = mpsc::channel();
         let thread = std::thread::Builder::new().name("control".to_owned()).spawn(move || {
-            match open_control(facts, shared, (birth, saved), nonce) {
+            let _guard = shared.panic_guard();
+            match open_control(facts, Arc::clone(&shared), (birth, saved), nonce) {
                 Ok((control, transport)) => {
                     let _ = started.send(Ok(()));
                     control.run(transport)

@@ -140,7 +140,7 @@ impl Reference {
     fn assert_held(&self, cluster: &Cluster, node: u16) {
         for account in 0..8 {
             let position = send(cluster, node, "MACHINE.QUERY", "ACME", &format!("POSITION {account}"));
-            assert_eq!(position, Reply::bulk(&self.position(account).to_string()), "account {account}");
+            assert_eq!(position, Reply::bulk(self.position(account).to_string()), "account {account}");
         }
     }
 }

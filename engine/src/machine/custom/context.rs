@@ -65,7 +65,7 @@ impl<'a> Context<'a> {
     /// Schedules [`Machine::on_timer`](super::Machine::on_timer), replacing any timer with this id.
     ///
     /// A timer fires once, never early, and in the order of deadline and id. Due timers fire before the next input, up to
-    /// 1,024 per entry.
+    /// 1,024 per entry, or else after a millisecond.
     pub fn set_timer(&mut self, id: u64, after: Duration) {
         self.timers.set(id, self.now_ns.saturating_add(nanos(after).max(1)));
     }

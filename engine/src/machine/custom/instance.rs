@@ -25,6 +25,8 @@ use crate::machine::module::Notice;
 /// Counted for each instance beside its key, state and timers.
 pub(crate) const OVERHEAD_BYTES: usize = 768;
 const TIMERS_PER_ENTRY: usize = 1024;
+/// A due timer waits this long for an input to fire it, which saves a log entry of its own.
+const TIMER_SLACK_NS: u64 = 1_000_000;
 /// An audit follows a change by a second, and another for each megabyte: its snapshot pauses the CPU.
 const AUDIT_AFTER_NS: u64 = 1_000_000_000;
 const AUDIT_NS_PER_BYTE: u64 = 1_000;
@@ -286,7 +288,8 @@ impl Instance {
     /// Returns when the leader must append [`Instance::due_entry`].
     pub(super) fn due(&self) -> Option<LogTime> {
         let Head { timers, seal_at, sealed, .. } = &self.head;
-        self.log_time([timers.next_deadline(), *seal_at, sealed.map(|seal| seal.at)].into_iter().flatten().min())
+        let wake_at = timers.next_deadline().map(|deadline| deadline.saturating_add(TIMER_SLACK_NS));
+        self.log_time([wake_at, *seal_at, sealed.map(|seal| seal.at)].into_iter().flatten().min())
     }
 
     pub(super) fn due_entry(&self, key: &[u8], time: LogTime) -> Encoded {

@@ -183,12 +183,8 @@ impl Sim {
             self.begin_sync(id, batch);
         }
         self.trace(1, u64::from(id.0) << 32 | count as u64, clock.0);
-        for sent in sent {
-            self.dispatch(sent);
-        }
-        for notice in notices {
-            self.note_notice(replica, &notice);
-        }
+        sent.into_iter().for_each(|sent| self.dispatch(sent));
+        notices.iter().for_each(|notice| self.note_notice(replica, notice));
         if wants_turn {
             self.want_turn(id, self.now + 1_000);
         } else if let Some(at) = wake_at {
