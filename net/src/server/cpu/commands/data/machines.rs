@@ -10,7 +10,9 @@ use crate::protocol::resp::Args;
 use crate::protocol::resp::plan::{Parts, Plan, PlanError, Planner, Request};
 use crate::protocol::resp::render::Shape;
 use crate::protocol::resp::table::{Argument, CommandSpec, Flags, Group, KeyFlags};
-use crate::server::cpu::commands::{Context, Family, LogArgs, Served, row, text};
+use crate::server::access::Denial;
+use crate::server::access::needs::{Check, Need, Right};
+use crate::server::cpu::commands::{Checked, Context, Family, LogArgs, Served, row, text};
 use crate::server::cpu::connections::finish::Finish;
 use crate::server::cpu::subscriptions::core_events::write_value;
 use crate::server::metrics::{Page, Scrape, whole};
@@ -79,6 +81,14 @@ static SPECS: &[CommandSpec] = &[
 impl Family for Machines {
     fn specs(&self) -> &'static [CommandSpec] {
         SPECS
+    }
+
+    /// A version decides on the instances under any key.
+    fn needs(&self, name: &str, _args: Args<'_>, check: Check<'_>) -> Result<Checked, Denial> {
+        match name {
+            "machine|activate" | "machine|retire" => check(Need::Prefix(b"", Right::Write)).map(|()| Checked::Fully),
+            _ => Ok(Checked::Partly),
+        }
     }
 
     fn planner(&self, name: &str) -> Option<Planner> {
