@@ -183,7 +183,7 @@ fn the_book_survives_a_split_and_a_drain_over_shared_memory_and_a_restore() {
     });
     reference.assert_held(&cluster, 5);
 
-    // The ordinary program makes and verifies a backup, but cannot restore the book.
+    // The ordinary program can make and verify the backup.
     let backup = cluster.folder().join("backup");
     succeed(&cluster, &["backup", text(&backup)]);
     assert!(quorate().args(["backup", "verify", text(&backup)]).output().unwrap().status.success());
