@@ -40,7 +40,6 @@ impl<const MISTAKE: u8, const LAST: u32> Machine for List<MISTAKE, LAST> {
         self.bytes.extend(input);
         self.inputs = self.inputs.wrapping_add(1);
         match MISTAKE {
-            #[expect(clippy::disallowed_types, reason = "that is the mistake")]
             HASH_ORDER => reply.extend(self.bytes.iter().collect::<std::collections::HashSet<_>>()),
             FORGETFUL => reply.push(self.inputs),
             GLOBAL => self.bytes.push(CALLS.fetch_add(1, Ordering::Relaxed)),
