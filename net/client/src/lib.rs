@@ -355,15 +355,15 @@ pub enum SubmitError {
         /// The limit in bytes.
         limit: usize,
     },
-    /// The command is malformed, such as a call to a state machine whose name is invalid.
-    #[error("the command is malformed; check the name of its state machine")]
-    Malformed,
     /// The command cannot carry a request id, so it cannot be made idempotent.
     #[error("{op:?} cannot be made idempotent; only single-slot writes other than lease commands can")]
     NotOnce {
         /// The command's operation.
         op: Op,
     },
+    /// The command is malformed, such as a call to a state machine whose name is invalid.
+    #[error("the command is malformed; check the name of its state machine")]
+    Malformed,
 }
 
 /// Why a connection failed or was closed.
