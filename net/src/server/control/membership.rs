@@ -180,10 +180,10 @@ fn halt(env: &Env, member: NodeId) {
     if !env.shared.conflict.halt() {
         return;
     }
+    let message = format!("a member of an earlier cluster of this name has connected: node {member}");
+    env.shared.fail(FailureKind::SecondCluster, message);
     let settings = &env.facts.settings;
     if let Err(error) = private_file::open(&marker_path(settings)).and_then(|_| sync_dir(&settings.node().data_dir)) {
         tracing::error!(%error, "cannot record the conflict in node.data_dir; do not start this node again");
     }
-    let message = format!("a member of an earlier cluster of this name has connected: node {member}");
-    env.shared.fail(FailureKind::SecondCluster, message);
 }
