@@ -313,6 +313,16 @@ impl Row {
     }
 }
 
+/// Returns the encoded commands for a broker's message, or `None` if it or a template is refused. For the fuzz targets;
+/// not a stable API.
+#[doc(hidden)]
+#[must_use]
+pub fn plan_message(options: &Options, command: Option<&str>, key: &[u8], body: &[u8]) -> Option<Vec<Vec<u8>>> {
+    let command = command.map(CommandTemplate::parse).transpose().ok()?;
+    let row = MessageReader::new("message", options, command.as_slice()).ok()?.read(Some(key), body).ok()?;
+    Some(Planned::all(row.writes(), row.commands()).ok()?.iter().map(|planned| planned.encode(None)).collect())
+}
+
 /// A format-specific cursor over the records of a file.
 trait Source: Send {
     /// Returns the place of a column, so that it need not be searched for by name in each record. `None` if there is no

@@ -20,7 +20,7 @@ mod history;
 mod hub;
 mod login;
 mod reader;
-mod request;
+pub(super) mod request;
 mod upstream;
 
 use std::io;

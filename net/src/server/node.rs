@@ -51,6 +51,8 @@ pub use crate::client::TlsError;
 pub use crate::server::context::failure::{FailureKind, NodeFailure};
 pub use crate::server::context::{STOP_GRACE, facts};
 pub use crate::server::control::JoinError;
+#[doc(hidden)]
+pub use crate::server::http::request::respond_to_http;
 pub use crate::server::wal::dir::LoadError;
 pub use builder::NodeBuilder;
 pub use handle::Handle;

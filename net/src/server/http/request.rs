@@ -220,6 +220,20 @@ impl Refusal {
     }
 }
 
+/// Returns the response to a request as if every origin and user were allowed, or `None` if its head is incomplete.
+/// For the fuzz targets; not a stable API.
+#[must_use]
+pub fn respond_to_http(request: &[u8]) -> Option<String> {
+    Some(match Head::parse(request).transpose()? {
+        Err(refusal) => Head::default().refuse(&refusal),
+        Ok(head) if head.is_preflight() => head.preflight(),
+        Ok(head) => match head.query() {
+            Ok(_) => head.into_stream_head(),
+            Err(refusal) => head.refuse(&refusal),
+        },
+    })
+}
+
 /// Refuses unknown and repeated names: a misspelt `prefix` would otherwise select all keys.
 fn parse_parameters(text: &str) -> Result<[Option<Vec<u8>>; 5], Refusal> {
     const NAMES: [&str; 5] = ["prefix", "from", "last_event_id", "user", "password"];
