@@ -54,5 +54,5 @@ pub use server::{control, node};
 /// The command families, for the fuzz targets. Not a stable API.
 #[doc(hidden)]
 pub mod families {
-    pub use crate::server::cpu::commands::{plan, session, specs};
+    pub use crate::server::cpu::commands::{plan, run_script, session, specs};
 }

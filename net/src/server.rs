@@ -10,6 +10,7 @@ pub(crate) mod http;
 mod metrics;
 pub mod node;
 pub(crate) mod scheduler;
+mod script;
 pub(crate) mod sink;
 pub(crate) mod wal;
 pub(crate) mod web;

@@ -24,6 +24,7 @@ pub(super) static NAMED: &[&Key] = &[
     &CLUSTER_SECRET_REQUIRED,
     &HTTP_ORIGINS,
     &HTTP_READERS_MAX,
+    &LIMITS_SCRIPT_TIME,
     &LISTEN_HTTP,
     &LISTEN_ADVERTISE_RESP,
     &LISTEN_ADVERTISE_NATIVE,
@@ -71,6 +72,13 @@ pub(super) static CLIENTS_ID_RETENTION: Key = named(
     Kind::Span { min: Duration::from_secs(1), max: Duration::from_secs(7 * 86_400) },
     Fallback::Text("600 s"),
     "how long the id and reply of a REQUEST.RUN that this node receives are remembered; they count toward node.memory_max",
+);
+
+pub(super) static LIMITS_SCRIPT_TIME: Key = named(
+    ("limits", "script_time"),
+    Kind::Span { min: Duration::from_millis(1), max: Duration::from_secs(5) },
+    Fallback::Text("20 ms"),
+    "CPU time after which a script is aborted without effect; a fifth of replication.suspicion applies if that is less",
 );
 
 pub(crate) static CLIENTS_ORDERED: Key = named(

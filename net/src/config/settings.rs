@@ -256,6 +256,12 @@ impl Settings {
         if let Some(Value::Span(span)) = self.named(&registry::CLIENTS_ID_RETENTION) { *span } else { Duration::MAX }
     }
 
+    /// A longer script would delay heartbeats enough to risk a failover.
+    pub(crate) fn script_time(&self) -> Duration {
+        let max = self.replication().suspicion / 5;
+        if let Some(Value::Span(span)) = self.named(&registry::LIMITS_SCRIPT_TIME) { max.min(*span) } else { max }
+    }
+
     pub(crate) fn slowlog_after(&self) -> Duration {
         if let Some(Value::Span(span)) = self.named(&registry::CLIENTS_SLOWLOG_AFTER) { *span } else { Duration::MAX }
     }

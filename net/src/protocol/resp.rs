@@ -20,6 +20,7 @@ pub mod glob;
 pub mod parse;
 pub mod plan;
 pub mod render;
+pub(crate) mod script_cache;
 pub mod session;
 pub mod table;
 

@@ -31,6 +31,8 @@ pub(crate) struct User {
     name: String,
     rules: Rules,
     commands: HashSet<&'static str>,
+    /// Its name and rules without passwords, which travel with its scripts.
+    caller: Arc<str>,
 }
 
 /// A refused request.
@@ -51,7 +53,23 @@ impl User {
             spec.flags.contains(Flags::NO_AUTH) || last.is_some_and(|(_, is_allowed)| *is_allowed)
         };
         let commands = catalog.all().filter(is_allowed).map(|spec| spec.name).collect();
-        Self { name: name.to_owned(), rules, commands }
+        let sections = rules.sections().into_iter().filter(|section| !section.is_empty());
+        let caller = sections.fold(name.to_owned(), |caller, section| caller + " " + &section).into();
+        Self { name: name.to_owned(), rules, commands, caller }
+    }
+
+    /// Reads [`User::caller`].
+    pub(crate) fn from_caller(caller: &[u8], catalog: &Catalog) -> Option<Self> {
+        let (name, rules) = str::from_utf8(caller).ok()?.split_once(' ')?;
+        Some(Self::new(name, Rules::default().with(rules).ok()?, catalog))
+    }
+
+    pub(crate) fn caller(&self) -> &Arc<str> {
+        &self.caller
+    }
+
+    pub(crate) fn check(&self, need: Need<'_>) -> Result<(), Denial> {
+        if self.allows(need) { Ok(()) } else { Err(self.denial(need)) }
     }
 
     pub(crate) fn name(&self) -> &str {

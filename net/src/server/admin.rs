@@ -66,7 +66,10 @@ const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
 /// The thread or its runtime cannot be set up.
 pub(crate) fn start(listener: TcpListener, facts: Arc<Facts>, shared: Arc<Shared>) -> Result<Service, std::io::Error> {
     let node = Arc::new(NodeView { facts, shared, census: Mutex::new(()), was_ready: AtomicBool::new(false) });
-    Service::start("admin", listener, |acceptor| serve(acceptor, node))
+    Service::start("admin", listener, |acceptor| async move {
+        let _guard = node.shared.panic_guard();
+        serve(acceptor, Arc::clone(&node)).await;
+    })
 }
 
 /// Returns why the node is not ready for its host, which also needs the state machines. Blocks for at most `ANSWER_TIME_MAX`.

@@ -37,6 +37,7 @@ use quorate_engine::wal::Heir;
 
 use crate::io::security::Security;
 use crate::io::transport::Choice;
+use crate::protocol::resp::script_cache::ScriptCache;
 use crate::protocol::resp::session::{ClientRecord, Password, Pause};
 use crate::server::access::Directory;
 use crate::server::access::log::AclLog;
@@ -70,6 +71,7 @@ pub(crate) struct Shared {
     pub users: Directory,
     /// The user of each RESP client that is not `default`.
     pub client_users: DashMap<u64, String>,
+    pub scripts: Arc<ScriptCache>,
     /// Requests that took long.
     pub slow_log: SlowLog,
     /// TLS and the cluster secret.
@@ -129,6 +131,7 @@ impl Shared {
             ),
             users: Directory::default(),
             client_users: DashMap::new(),
+            scripts: Arc::default(),
             slow_log: SlowLog::new(facts.settings.slowlog_after()),
             security: Arc::new(Security::new(&facts.settings)),
             kills: Mutex::new(Vec::new()),

@@ -54,6 +54,7 @@ use crate::server::context::facts::Facts;
 use crate::server::context::greeting::ListenerKind;
 use crate::server::wal::dir::Found;
 use crate::server::wal::dir::LoadError;
+use commands::scripts::Interpreter;
 use connections::scope::Scope;
 use connections::table::Conn;
 use connections::view::SessionView;
@@ -104,6 +105,7 @@ impl Cpu {
         let mut engine = Engine::new(facts.engine.clone(), own, facts.groups_on(id));
         engine.set_quorum_policy(QuorumPolicy::new(facts.initial_quorums()));
         engine.defer_applying();
+        engine.set_evaluator(Arc::new(Interpreter::new(&shared, &facts)), facts.settings.script_time());
         if facts.cpu_count > 1 {
             for (group, reader) in engine.begin_offers(PUBLISHED_LEN) {
                 shared.lines[group.0 as usize].set(reader).expect("a group lives on one CPU");
@@ -117,9 +119,9 @@ impl Cpu {
         Self {
             database,
             shard,
+            buffers: resp::Buffers::new(Arc::clone(&shared.scripts)),
             front: Front::new(Env::new(id, facts, shared), links, transport),
             wal: Wal::default(),
-            buffers: resp::Buffers::default(),
             call_frame: Vec::new(),
             inbox: Inbox::default(),
             meter: Meter::default(),

@@ -90,9 +90,11 @@ pub(crate) fn start(
     }
     let head_bytes_max = HEAD_BYTES + 2 * CURSOR_BYTES_PER_PARTITION * usize::from(facts.settings.cluster().partitions);
     let request_timeout = facts.settings.limits().request_timeout;
-    Service::start("http", listener, move |acceptor| {
+    Service::start("http", listener, move |acceptor| async move {
+        let node = Arc::clone(&shared);
+        let _guard = node.panic_guard();
         let hub = Hub::new(Arc::clone(&shared), request_timeout);
-        Rc::new(Gateway { settings, shared, hub, readers_max, head_bytes_max }).serve(acceptor, connections_max)
+        Rc::new(Gateway { settings, shared, hub, readers_max, head_bytes_max }).serve(acceptor, connections_max).await;
     })
 }
 

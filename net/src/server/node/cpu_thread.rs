@@ -11,6 +11,7 @@ use quorate_engine::wal::End;
 use super::StartError;
 use crate::server::context::Shared;
 use crate::server::driver::Driver;
+use crate::server::script;
 use crate::server::wal::dir::{Found, LoadError};
 
 /// A channel that is closed without an answer means that the thread has panicked, which has been reported.
@@ -35,7 +36,8 @@ impl CpuThread {
         let ((opened_tx, opened), (loaded_tx, loaded)) = (bounded(1), bounded(1));
         let ((stopped_tx, stopped), (saved_tx, saved)) = (bounded(1), bounded(1));
         let ((load, to_load), (save, to_save)) = (bounded(1), bounded(1));
-        let thread = std::thread::Builder::new().name(format!("cpu-{cpu}")).spawn(move || {
+        let builder = std::thread::Builder::new().name(format!("cpu-{cpu}")).stack_size(script::STACK_BYTES);
+        let thread = builder.spawn(move || {
             let _guard = shared.panic_guard();
             let mut driver = match open() {
                 Ok(driver) => driver,

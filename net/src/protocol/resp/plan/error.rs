@@ -156,6 +156,15 @@ pub enum PlanError {
         /// The minimum version of the command.
         required: FeatureVersion,
     },
+    /// This node has not cached the script.
+    #[error("NOSCRIPT No matching script. Please use EVAL.")]
+    NoScript,
+    /// A script cannot be compiled.
+    #[error("{reply}")]
+    Script {
+        /// The error with its code.
+        reply: String,
+    },
 }
 
 /// A rejected argument, truncated for use in an error message.

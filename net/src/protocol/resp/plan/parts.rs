@@ -12,6 +12,7 @@ use quorate_engine::slots::slot_of;
 
 use super::PlanError;
 use crate::protocol::resp::render::QueuedReply;
+use crate::protocol::resp::script_cache::Scripting;
 
 /// A reusable buffer for the encoded engine commands of one request.
 ///
@@ -35,6 +36,7 @@ pub struct Parts {
     is_starting: bool,
     /// How long application ids are remembered, if not for the default time.
     id_retention: Option<Duration>,
+    pub(crate) scripting: Scripting,
 }
 
 /// One engine command, for the keys of one slot.

@@ -34,7 +34,9 @@ impl Scope {
             return Err(PlanError::NotInTransaction { command: name });
         };
         // Keys of one slot make one part.
-        parts.iter().try_for_each(|part| agree(&mut self.slot, Some(part.slot), PlanError::TransactionSlots))?;
+        for part in parts.iter().filter(|_| !command.is_slotless()) {
+            agree(&mut self.slot, Some(part.slot), PlanError::TransactionSlots)?;
+        }
         agree(&mut self.fence, parts.fence(), PlanError::TransactionOption { option: "FENCE" })?;
         let level = Some(level).filter(|level| !matches!(level, Level::Commit | Level::Accepted));
         agree(&mut self.level, level, PlanError::TransactionOption { option: "ACK" })?;

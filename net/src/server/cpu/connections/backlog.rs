@@ -12,9 +12,11 @@
 //! by its length. Native clients are bounded only by their windows.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
 
 /// A few milliseconds of work, and more than a turn of the transport brings of all but the shortest requests.
 const REQUESTS_PER_TURN: u32 = 2048;
+const MICROSECONDS_PER_REQUEST: u128 = 2;
 /// Building this much of a large reply takes about as long as a request.
 const REPLY_BYTES_PER_REQUEST: usize = 512;
 /// A turn with more large replies than this takes about a second. The CPU then counts as stuck, so that other nodes take its groups.
@@ -114,6 +116,12 @@ impl<C: Copy + Ord> Backlog<C> {
         self.requests_left = self.requests_left.saturating_sub(requests);
         self.reply_bytes += bytes;
         self.reply_bytes <= REPLY_BYTES_PER_TURN_MAX
+    }
+
+    /// Charges work that was timed to this turn.
+    pub(crate) fn charge_time(&mut self, time: Duration) {
+        let requests = u32::try_from(time.as_micros() / MICROSECONDS_PER_REQUEST).unwrap_or(u32::MAX);
+        self.requests_left = self.requests_left.saturating_sub(requests);
     }
 
     pub(crate) fn pause(&mut self, conn: C) {

@@ -1,7 +1,7 @@
 //! The transaction state of a RESP connection: `WATCH`, `MULTI`, the queued commands, `EXEC`.
 //!
 //! # Invariants
-//! I1. Between `MULTI` and `EXEC` nothing is executed, and after any refusal `EXEC` executes nothing either. Clients
+//! I1. Between `MULTI` and `EXEC` only `SCRIPT LOAD` is executed, and after any refusal `EXEC` executes nothing either. Clients
 //! pipeline the whole block, so `MULTI` itself is never refused: the commands after it would run on their own.
 //! I2. While `WATCH` is in flight, no other request of the connection is.
 //! I3. A command that stalls is handled again, and finds the transaction as it was.
@@ -11,16 +11,18 @@
 
 use std::collections::BTreeMap;
 
+use quorate_engine::Level;
 use quorate_engine::ids::EntryId;
 use quorate_engine::machine::application::{ApplicationId, Contents};
+use quorate_engine::machine::extension::evaluation;
 use quorate_engine::machine::extension::transaction::{COMMANDS_MAX, Transaction};
 use quorate_engine::serving::Response;
 
 use super::write_options::is_request_id;
 use crate::protocol::resp::plan::{Context, Parts, Plan, PlanError, Scope, contents_of};
-use crate::protocol::resp::render::QueuedReply;
+use crate::protocol::resp::render::{QueuedReply, Shape};
 use crate::protocol::resp::{Args, CommandId, CommandSpec};
-use crate::server::cpu::commands::plan;
+use crate::server::cpu::commands::{plan, scripts};
 use crate::server::cpu::env::{Env, STOPPING};
 
 const BYTES_MAX: usize = 16 << 20;
@@ -212,8 +214,12 @@ impl TransactionState {
             (CommandId::RequestId, _) if *self.request_id.get_or_insert_with(|| args[1].to_vec()) == args[1] => ok,
             (CommandId::RequestId, _) => return Err(PlanError::TransactionOption { option: "REQUEST.ID" }),
             _ if spec.name == "unwatch" => ok,
+            // Later commands of the transaction are planned with it.
+            _ if spec.name == scripts::LOAD => {
+                Queued::Constant(QueuedReply::Bulk(scripts::load(parts.scripting.cache.as_deref(), &args[2])?.into()))
+            }
             _ => {
-                self.scope.add(spec.name, plan(spec, args, context, parts)?, parts)?;
+                self.scope.add(spec.name, plan_atomic(spec, args, context, parts)?, parts)?;
                 self.record_application_id(parts)?;
                 self.has_writes |= parts.has_writes();
                 let (bytes, ranges) = args.copy();
@@ -245,7 +251,7 @@ impl TransactionState {
                 Queued::Constant(reply) => reply.clone(),
                 Queued::Request { spec, bytes, ranges } => {
                     let args = Args::new(bytes, ranges);
-                    let plan = plan(spec, args, context, parts)?;
+                    let plan = plan_atomic(spec, args, context, parts)?;
                     if self.application_id.is_some() {
                         contents = contents.then(contents_of(spec.name, args));
                     }
@@ -261,6 +267,21 @@ impl TransactionState {
         }
         Ok(plan)
     }
+}
+
+/// Plans a command of a transaction or script. There, a message is sent only once the writes around it are committed.
+pub(crate) fn plan_atomic(
+    spec: &'static CommandSpec,
+    args: Args<'_>,
+    context: &Context,
+    parts: &mut Parts,
+) -> Result<Plan, PlanError> {
+    if spec.id != CommandId::Publish {
+        return plan(spec, args, context, parts);
+    }
+    parts.clear();
+    parts.push_extension(&evaluation::publish(&args[1], &args[2]))?;
+    Ok(Plan::Parts { level: Level::Commit, shape: Shape::Reply })
 }
 
 /// Whether a command begins or ends a transaction, or watches keys.

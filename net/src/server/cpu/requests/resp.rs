@@ -6,15 +6,20 @@
 //! deadlock. A connection that lets `limits.output_max` of output pile up (subscribers can) is closed, and a longer reply is
 //! refused; see `budget`. Connections with long pipelines take turns; see `backlog`.
 
+use std::sync::Arc;
+
 use super::ordering::{self, Stall};
 use super::reads;
 use super::submit::{Planned, submit};
 use crate::io::clock;
 use crate::io::transport::ConnId;
 use crate::protocol::resp::plan::{Parts, Plan};
+use crate::protocol::resp::render::{Shape, write_one};
+use crate::protocol::resp::script_cache::ScriptCache;
 use crate::protocol::resp::session::Outcome;
 use crate::protocol::resp::table::{CommandId, CommandSpec};
 use crate::protocol::resp::{Args, Parsed, Parser, Trust};
+use crate::server::cpu::commands::scripts::{self, Trial};
 use crate::server::cpu::commands::{self, Context, server};
 use crate::server::cpu::connections::resp::Resp;
 use crate::server::cpu::connections::scope::{self, Narrowed};
@@ -30,12 +35,19 @@ use crate::server::cpu::peers::links::RecordKind;
 const INPUT_KEPT_MAX: usize = 256 << 10;
 
 /// Reused by all connections of a CPU.
-#[derive(Default)]
 pub(crate) struct Buffers {
     /// Engine commands of the request that is being handled.
     parts: Parts,
     /// The session's own reply.
     reply: Vec<u8>,
+}
+
+impl Buffers {
+    pub(crate) fn new(scripts: Arc<ScriptCache>) -> Self {
+        let mut parts = Parts::default();
+        parts.scripting.cache = Some(scripts);
+        Self { parts, reply: Vec::new() }
+    }
 }
 
 /// Handles the input of one connection.
@@ -186,6 +198,9 @@ impl Handler<'_> {
         };
         replies.is_muted = !is_reply_wanted && (transaction.is_open() || !is_confirmed(spec.id));
         let result = self.forward(spec, args, is_tracked);
+        if spec.id == CommandId::UNLISTED {
+            self.front.conns.backlog.charge_time(scripts::take_time_spent());
+        }
         let resp = self.client();
         resp.replies.is_muted = false;
         Ok(result.inspect_err(|_| resp.session.say_again(before))?)
@@ -208,6 +223,7 @@ impl Handler<'_> {
         let Front { env, conns, .. } = &mut *self.front;
         let resp = conns.table.client(self.conn);
         let is_runnable = resp.session.trust() == Trust::Authenticated && !resp.transaction.is_open();
+        self.buffers.parts.scripting.caller = resp.user.as_ref().map(|user| Arc::clone(user.caller()));
         if let Some(user) = resp.user.clone() {
             if permissions::deny_request(env, conns, (self.conn, &user), args, &mut self.buffers.parts) {
                 return true;
@@ -272,6 +288,7 @@ impl Handler<'_> {
                     self.context().reply(|out| out.error(&error.to_string()));
                 }
             }
+            Ok(_) if scripts::is_keyless(spec, args) => self.run_keyless(spec, args, is_tracked)?,
             Ok(plan) => {
                 match scope::narrow((env, self.shard.table()), conns.table.client(self.conn), spec.id, plan, parts) {
                     Narrowed::Empty(reply) => {
@@ -279,11 +296,35 @@ impl Handler<'_> {
                         self.context().reply(|out| out.encoded(reply.as_bytes()));
                     }
                     Narrowed::Run(plan, groups) => {
-                        let key = spec.keys.and_then(|keys| args.get(keys.first.into())).unwrap_or_default();
+                        let key = spec.keys.and_then(|keys| args.get(keys.first.into()));
+                        let key = key.or_else(|| spec.keys(args).next().map(|(_, key)| key)).unwrap_or_default();
                         let planned = Planned { plan, parts, spec, key, is_tracked, groups: groups.as_deref() };
                         submit(self.shard, self.front, self.conn, &planned)?;
                     }
                 }
+            }
+            Err(error) => self.refuse(&error.to_string()),
+        }
+        Ok(())
+    }
+
+    /// Runs a script that declares no keys here, until it ends or its first key shows where it belongs.
+    #[inline(never)]
+    fn run_keyless(&mut self, spec: &'static CommandSpec, args: Args<'_>, is_tracked: bool) -> Result<(), Stall> {
+        let (env, parts) = (&self.front.env, &mut self.buffers.parts);
+        let routed = match scripts::try_out(env, spec, args, parts) {
+            Ok(Trial::Answered(answer)) => {
+                self.client().forget_request();
+                self.context().reply(|out| write_one(Shape::Reply, &answer, b"", 0, out));
+                return Ok(());
+            }
+            Ok(Trial::Routed(key)) => scripts::plan_routed((spec, args), &key, &env.plan_context(parts), parts),
+            Err(error) => Err(error),
+        };
+        match routed {
+            Ok(plan) => {
+                let planned = Planned { plan, parts, spec, key: b"", is_tracked, groups: None };
+                submit(self.shard, self.front, self.conn, &planned)?;
             }
             Err(error) => self.refuse(&error.to_string()),
         }

@@ -1,0 +1,238 @@
+//! `EVAL` and `SCRIPT`. The leader of the keys runs a script; the receiving node only looks up its source.
+
+mod evaluator;
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use quorate_engine::machine::extension::evaluation::{Abort, Invocation, Script};
+
+use crate::protocol::resp::Args;
+use crate::protocol::resp::plan::{Context as PlanContext, Parts, Plan, PlanError, Planner, Request};
+use crate::protocol::resp::script_cache::{ScriptCache, Sha, parse_sha, sha_of};
+use crate::protocol::resp::table::{Argument, Categories, CommandSpec, Flags, Group};
+use crate::server::access::Denial;
+use crate::server::access::needs::{Check, Need, Right};
+use crate::server::cpu::commands::{Checked, Context, Family, Served, plan};
+use crate::server::cpu::env::Env;
+use crate::server::script::{self, Source};
+
+pub use evaluator::run_script;
+pub(crate) use evaluator::{Interpreter, Trial};
+
+pub(crate) struct Scripts;
+
+pub(crate) const LOAD: &str = "script|load";
+
+thread_local! {
+    static TIME_SPENT: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+}
+
+const DEPENDS: &str = "Depends on the script.";
+const SOURCE: Argument = Argument::string("script");
+const SHA: Argument = Argument::string("sha1");
+const COUNT: Argument = Argument::integer("numkeys");
+const KEYS: Argument = Argument::key("key").optional().multiple();
+const ARGS: Argument = Argument::string("arg").optional().multiple();
+const FLUSH_MODES: &[Argument] = &[Argument::word("async", "ASYNC"), Argument::word("sync", "SYNC")];
+
+static SPECS: &[CommandSpec] = &[
+    eval("eval", Flags::MAY_REPLICATE)
+        .docs("2.6.0", DEPENDS, "Runs a Lua script atomically on the keys of one slot.")
+        .args(&[SOURCE, COUNT, KEYS, ARGS]),
+    eval("evalsha", Flags::MAY_REPLICATE)
+        .docs("2.6.0", DEPENDS, "Runs a script that this node has cached, by its SHA-1 digest.")
+        .args(&[SHA, COUNT, KEYS, ARGS]),
+    eval("eval_ro", Flags::READONLY)
+        .docs("7.0.0", DEPENDS, "Runs a Lua script that only reads.")
+        .args(&[SOURCE, COUNT, KEYS, ARGS]),
+    eval("evalsha_ro", Flags::READONLY)
+        .docs("7.0.0", DEPENDS, "Runs a cached script that only reads.")
+        .args(&[SHA, COUNT, KEYS, ARGS]),
+    CommandSpec::named("script", -2, Group::Generic).docs(
+        "2.6.0",
+        "Depends on subcommand.",
+        "A container for commands on this node's script cache.",
+    ),
+    row("script|exists", -3, &[Flags::NOSCRIPT])
+        .docs("2.6.0", "O(N) in the digests", "Tells which scripts this node has cached.")
+        .args(&[SHA.multiple()])
+        .tips(&["request_policy:all_shards", "response_policy:agg_logical_and"]),
+    row("script|flush", -2, &[Flags::NOSCRIPT])
+        .docs("2.6.0", "O(N) in the cached scripts", "Empties this node's script cache.")
+        .args(&[Argument::one_of("flush-type", FLUSH_MODES).optional()])
+        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
+    row("script|help", 2, &[Flags::LOADING, Flags::STALE]).docs("5.0.0", "O(1)", "Lists the subcommands."),
+    row("script|kill", 2, &[Flags::NOSCRIPT, Flags::ALLOW_BUSY])
+        .docs("2.6.0", "O(1)", "Replies NOTBUSY, because scripts end by themselves at limits.script_time.")
+        .tips(&["request_policy:all_shards", "response_policy:one_succeeded"]),
+    row(LOAD, 3, &[Flags::NOSCRIPT, Flags::STALE])
+        .docs("2.6.0", "O(N) in the script", "Compiles a script, caches it on this node and returns its digest.")
+        .args(&[SOURCE])
+        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
+];
+
+const fn row(name: &'static str, arity: i16, flags: &[Flags]) -> CommandSpec {
+    CommandSpec::named(name, arity, Group::Generic).flags(flags).category(Categories::SCRIPTING)
+}
+
+/// As in Redis, these are in neither `@read` nor `@write`.
+const fn eval(name: &'static str, access: Flags) -> CommandSpec {
+    let mut spec = row(name, -3, &[Flags::NOSCRIPT, Flags::STALE, Flags::MOVABLEKEYS]);
+    spec.flags = spec.flags.with(access);
+    spec
+}
+
+impl Family for Scripts {
+    fn specs(&self) -> &'static [CommandSpec] {
+        SPECS
+    }
+
+    fn planner(&self, name: &str) -> Option<Planner> {
+        is_eval(name).then_some(plan_eval)
+    }
+
+    fn serve(&self, cx: &mut Context<'_>, name: &str, args: Args<'_>) -> Served {
+        let cache = Arc::clone(&cx.env().shared.scripts);
+        let is_mode = |word: &[u8]| word.eq_ignore_ascii_case(b"sync") || word.eq_ignore_ascii_case(b"async");
+        match name {
+            LOAD => {
+                let sha = load(Some(&cache), &args[2])?;
+                cx.reply(|out| out.bulk(&sha));
+            }
+            "script|exists" => cx.reply(|out| {
+                out.array(args.len() - 2);
+                args.skip(2).iter().for_each(|sha| out.integer(find(&cache, sha).is_some().into()));
+            }),
+            "script|flush" if args.len() <= 3 && args.get(2).is_none_or(is_mode) => {
+                cache.clear();
+                cx.reply(|out| out.ok());
+            }
+            "script|flush" => return Err("ERR SCRIPT FLUSH only support SYNC|ASYNC option".into()),
+            _ => return Err("NOTBUSY No scripts in execution right now.".into()),
+        }
+        Ok(())
+    }
+
+    /// The commands of a script are checked when it calls them.
+    fn needs(&self, name: &str, args: Args<'_>, check: Check<'_>) -> Result<Checked, Denial> {
+        if let Some(Ok(keys)) = is_eval(name).then(|| keys_of(args)) {
+            let right = if name.ends_with("_ro") { Right::Read } else { Right::Both };
+            keys.iter().try_for_each(|key| check(Need::Key(key, right)))?;
+        }
+        Ok(Checked::Fully)
+    }
+}
+
+/// Whether the command runs a script.
+pub(crate) fn is_eval(name: &str) -> bool {
+    name.starts_with("eval")
+}
+
+/// Whether the command runs a script that may write.
+#[inline]
+pub(crate) fn may_write(spec: &CommandSpec) -> bool {
+    spec.categories.contains(Categories::SCRIPTING) && spec.flags.contains(Flags::MAY_REPLICATE)
+}
+
+/// Whether the request runs a script that declares no keys.
+#[inline]
+pub(crate) fn is_keyless(spec: &CommandSpec, args: Args<'_>) -> bool {
+    spec.categories.contains(Categories::SCRIPTING) && is_eval(spec.name) && args[2] == *b"0"
+}
+
+/// Compiles and caches a script, unless it is cached.
+pub(crate) fn load(cache: Option<&ScriptCache>, source: &[u8]) -> Result<Sha, PlanError> {
+    Source::parse(source).map_err(refusal)?;
+    let sha = sha_of(source);
+    if cache.is_none_or(|cache| cache.get(&sha).is_none()) {
+        timed(|| script::compile(&sha, source)).map_err(refusal)?;
+        cache.inspect(|cache| cache.insert(sha, source));
+    }
+    Ok(sha)
+}
+
+/// Like [`plan`]. If the command is a script that declares no keys, the leader of `route` runs it.
+pub(crate) fn plan_routed(
+    (spec, args): (&'static CommandSpec, Args<'_>),
+    route: &[u8],
+    context: &PlanContext,
+    parts: &mut Parts,
+) -> Result<Plan, PlanError> {
+    if is_keyless(spec, args) {
+        parts.scripting.route = route.to_vec();
+    }
+    let planned = plan(spec, args, context, parts);
+    parts.scripting.route.clear();
+    planned
+}
+
+/// Runs a script that declares no keys, up to the first key that it uses.
+pub(crate) fn try_out(env: &Env, spec: &CommandSpec, args: Args<'_>, parts: &Parts) -> Result<Trial, PlanError> {
+    with_script(spec, args, parts, |script| {
+        let (args, budget) = (args.skip(3).iter().collect(), env.facts.settings.script_time());
+        let invocation = Invocation { script, keys: Vec::new(), args, budget };
+        timed(|| Interpreter::new(&env.shared, &env.facts).try_out(&invocation))
+    })
+}
+
+/// Returns how long this thread has compiled and tried out scripts since the last call.
+#[inline]
+pub(crate) fn take_time_spent() -> Duration {
+    TIME_SPENT.take()
+}
+
+fn timed<T>(work: impl FnOnce() -> T) -> T {
+    let (began, result) = (Instant::now(), work());
+    TIME_SPENT.set(TIME_SPENT.get() + began.elapsed());
+    result
+}
+
+fn plan_eval(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+    keys_of(request.args)?;
+    let encode = |script: Script<'_>| script.encode(&parts.scripting.route, request.args.skip(2).iter());
+    super::plan_one(&with_script(request.spec, request.args, parts, encode)?, parts)
+}
+
+fn with_script<T>(
+    spec: &CommandSpec,
+    args: Args<'_>,
+    parts: &Parts,
+    then: impl FnOnce(Script<'_>) -> T,
+) -> Result<T, PlanError> {
+    let scripting = &parts.scripting;
+    let cached;
+    let (sha, source) = if spec.name.starts_with("evalsha") {
+        cached = scripting.cache.as_ref().and_then(|cache| find(cache, &args[1])).ok_or(PlanError::NoScript)?;
+        (cached.0, &cached.1[..])
+    } else {
+        (load(scripting.cache.as_deref(), &args[1])?, &args[1])
+    };
+    let is_read_only = match (Source::parse(source).map_err(refusal)?.may_write, spec.flags.contains(Flags::READONLY)) {
+        (Some(true), true) => {
+            return Err(PlanError::Terms { fault: "Can not execute a script with write flag using *_ro command." });
+        }
+        (may_write, is_read_only) => is_read_only || may_write == Some(false),
+    };
+    let caller = scripting.caller.as_deref().unwrap_or_default().as_bytes();
+    Ok(then(Script { sha: &sha, source, caller, is_read_only }))
+}
+
+fn find(cache: &ScriptCache, sha: &[u8]) -> Option<(Sha, Arc<[u8]>)> {
+    parse_sha(sha).and_then(|sha| Some((sha, cache.get(&sha)?)))
+}
+
+fn keys_of(args: Args<'_>) -> Result<Args<'_>, PlanError> {
+    let is_canonical = |text: &&str| *text == "0" || !text.trim_start_matches('-').starts_with(['0', '+']);
+    let count = str::from_utf8(&args[2]).ok().filter(is_canonical).and_then(|text| text.parse::<i64>().ok());
+    match usize::try_from(count.ok_or(PlanError::NotInteger)?) {
+        Ok(count) if count <= args.len() - 3 => Ok(args.skip(3).take(count)),
+        Ok(_) => Err(PlanError::Terms { fault: "Number of keys can't be greater than number of args" }),
+        Err(_) => Err(PlanError::Terms { fault: "Number of keys can't be negative" }),
+    }
+}
+
+fn refusal(Abort(reply): Abort) -> PlanError {
+    PlanError::Script { reply }
+}

@@ -1,0 +1,272 @@
+//! Connects the interpreter to the engine: each `redis.call` is checked, planned and rendered like a client's request.
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use quorate_engine::Level;
+use quorate_engine::feature::FeatureVersion;
+use quorate_engine::machine::answer::AnswerSink;
+use quorate_engine::machine::command::Command;
+use quorate_engine::machine::extension::evaluation::{Abort, Calls, Evaluator, Invocation, Script, channel_of};
+use quorate_engine::machine::extension::transaction::Transaction;
+use quorate_engine::slots::SlotMap;
+
+use crate::io::clock;
+use crate::protocol::resp::plan::{Context, Parts, Plan};
+use crate::protocol::resp::render::{Shape, write_many};
+use crate::protocol::resp::script_cache::sha_of;
+use crate::protocol::resp::session::{AclLogEntry, AclLogRecord};
+use crate::protocol::resp::table::Flags;
+use crate::protocol::resp::{Args, CommandId, CommandSpec, Encoder, Reject};
+use crate::protocol::wire::Audience;
+use crate::server::access::needs::{self, Need};
+use crate::server::access::{Denial, User};
+use crate::server::context::Shared;
+use crate::server::context::facts::Facts;
+use crate::server::cpu::commands::data::run;
+use crate::server::cpu::commands::{CATALOG, check_needs};
+use crate::server::cpu::connections::transaction::plan_atomic;
+use crate::server::script::{self, Commands};
+
+const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
+/// Parsed callers at which all are forgotten.
+const CALLERS_MAX: usize = 256;
+const KEPT_BYTES_MAX: usize = 64 << 10;
+
+thread_local! {
+    static SCRATCH: RefCell<Scratch> = RefCell::new(Scratch {
+        parts: Parts::for_version(FeatureVersion::V3),
+        answers: Vec::new(),
+        callers: HashMap::new(),
+        random: RandomState::new().hash_one(()),
+    });
+}
+
+/// What one thread keeps from script to script.
+struct Scratch {
+    parts: Parts,
+    answers: Vec<u8>,
+    callers: HashMap<Box<[u8]>, Rc<User>>,
+    random: u64,
+}
+
+#[derive(Debug)]
+pub(crate) struct Interpreter {
+    /// `None` outside a node.
+    shared: Option<Arc<Shared>>,
+    slots: SlotMap,
+}
+
+/// The outcome of running a script away from its data.
+pub(crate) enum Trial {
+    /// It has ended without using a key or publishing.
+    Answered(Vec<u8>),
+    /// It must run at the leader of this key, which is empty if it only publishes.
+    Routed(Vec<u8>),
+}
+
+impl Interpreter {
+    pub(crate) fn new(shared: &Arc<Shared>, facts: &Facts) -> Self {
+        Self { shared: Some(Arc::clone(shared)), slots: facts.placement.slots() }
+    }
+
+    pub(super) fn try_out(&self, invocation: &Invocation<'_>) -> Trial {
+        let (mut probe, mut answer) = (Probe { interpreter: self, key: None, has_published: false }, Vec::new());
+        let (_, result) = self.run(invocation, &mut probe, &mut AnswerSink::into(&mut answer));
+        match (probe.key, result) {
+            (Some(key), _) => return Trial::Routed(key),
+            (None, Ok(())) if probe.has_published => return Trial::Routed(Vec::new()),
+            (None, Ok(())) => {}
+            (None, Err(Abort(text))) => AnswerSink::into(&mut answer).error(&text),
+        }
+        Trial::Answered(answer)
+    }
+}
+
+impl Evaluator for Interpreter {
+    fn run(
+        &self,
+        invocation: &Invocation<'_>,
+        calls: &mut dyn Calls,
+        answer: &mut AnswerSink<'_>,
+    ) -> (Duration, Result<(), Abort>) {
+        let began = Instant::now();
+        let result = SCRATCH.with_borrow_mut(|scratch| {
+            let user = scratch.user(invocation.script.caller)?;
+            let result = script::run(invocation, &mut Dispatcher { interpreter: self, calls, user, scratch }, answer);
+            scratch.answers.clear();
+            scratch.answers.shrink_to(KEPT_BYTES_MAX);
+            result
+        });
+        (began.elapsed(), result)
+    }
+
+    fn subscriber_count(&self, channel: &[u8]) -> usize {
+        self.shared.as_ref().map_or(0, |shared| shared.channels.audience(Audience::Channel, channel))
+    }
+}
+
+/// Runs a script without a node, with `args` as its `ARGV`, and returns its answer. The thread needs a stack of 16 MiB.
+///
+/// # Errors
+/// It cannot be compiled, or was aborted.
+pub fn run_script(source: &[u8], args: &[&[u8]], budget: Duration, calls: &mut dyn Calls) -> Result<Vec<u8>, Abort> {
+    let script = Script { sha: &sha_of(source), source, caller: b"", is_read_only: false };
+    let (invocation, mut answer) = (Invocation { script, keys: Vec::new(), args: args.to_vec(), budget }, Vec::new());
+    let interpreter = Interpreter { shared: None, slots: SlotMap::new(1).expect("one group is legal") };
+    interpreter.run(&invocation, calls, &mut AnswerSink::into(&mut answer)).1.map(|()| answer)
+}
+
+impl Scratch {
+    /// Returns `None` for `default`.
+    fn user(&mut self, caller: &[u8]) -> Result<Option<Rc<User>>, Abort> {
+        if caller.is_empty() {
+            return Ok(None);
+        } else if !self.callers.contains_key(caller) {
+            let user = User::from_caller(caller, &CATALOG);
+            let user = user.ok_or_else(|| Abort("NOPERM the leader cannot read this user's rules".to_owned()))?;
+            if self.callers.len() == CALLERS_MAX {
+                self.callers.clear();
+            }
+            self.callers.insert(caller.into(), Rc::new(user));
+        }
+        Ok(Some(Rc::clone(&self.callers[caller])))
+    }
+
+    /// A step of xorshift64.
+    fn random(&mut self) -> u64 {
+        self.random ^= self.random << 13;
+        self.random ^= self.random >> 7;
+        self.random ^= self.random << 17;
+        self.random
+    }
+}
+
+/// Executes the commands of one script.
+struct Dispatcher<'a> {
+    interpreter: &'a Interpreter,
+    calls: &'a mut dyn Calls,
+    user: Option<Rc<User>>,
+    scratch: &'a mut Scratch,
+}
+
+impl Commands for Dispatcher<'_> {
+    fn call(&mut self, args: Args<'_>, reply: &mut Encoder<'_, Vec<u8>>) -> Result<(), Abort> {
+        let now_ns = self.calls.wall_clock_ns();
+        match self.prepare(args, now_ns, reply) {
+            Ok(Some(shape)) => {
+                let Scratch { parts, answers, .. } = &mut *self.scratch;
+                answers.clear();
+                commands(parts).try_for_each(|command| self.calls.call(&command, answers))?;
+                write_many(shape, answers, parts.len(), parts.pattern(), now_ns, reply);
+            }
+            Ok(None) => {}
+            Err(text) => reply.error(&text),
+        }
+        Ok(())
+    }
+}
+
+impl Dispatcher<'_> {
+    /// Plans a call into the scratch parts. Returns `None` if it needs no data and has been answered.
+    fn prepare(
+        &mut self,
+        args: Args<'_>,
+        now_ns: u64,
+        reply: &mut Encoder<'_, Vec<u8>>,
+    ) -> Result<Option<Shape>, String> {
+        let spec = CATALOG.resolve(args).map_err(|reject| match reject {
+            Reject::Arity(_) => "ERR Wrong number of args calling Redis command from script".to_owned(),
+            Reject::NotSupported(family) => {
+                format!("ERR {} is not supported: {}", args[0].escape_ascii(), family.instead)
+            }
+            _ => "ERR Unknown Redis command called from script".to_owned(),
+        })?;
+        if spec.flags.contains(Flags::NOSCRIPT) || spec.name == run::NAME {
+            return Err(NOT_ALLOWED.to_owned());
+        }
+        let is_checked = match &self.user {
+            Some(user) => check_needs(spec, args, &|need| user.check(need)).map_err(|it| self.deny(user, spec, it))?,
+            None => true,
+        };
+        if answer_without_data(spec, args, now_ns, reply) {
+            return Ok(None);
+        }
+        let context = Context { map: self.interpreter.slots, wall_now_ns: now_ns, random: self.scratch.random() };
+        let plan = plan_atomic(spec, args, &context, &mut self.scratch.parts).map_err(|error| error.to_string())?;
+        let parts = &self.scratch.parts;
+        let (Plan::Parts { level, shape }, true) = (plan, commands(parts).all(|it| Transaction::accepts(&it))) else {
+            return Err(NOT_ALLOWED.to_owned());
+        };
+        if level != Level::Commit || parts.fence().is_some() || parts.request().is_some() {
+            return Err("ERR FENCE, ID and ACK are not allowed in a script; run it with REQUEST.RUN".to_owned());
+        }
+        if let Some(user) = self.user.as_ref().filter(|_| !is_checked) {
+            let check = |need: Need<'_>| if let Need::Command(_) = need { Ok(()) } else { user.check(need) };
+            let checked = commands(parts).try_for_each(|command| needs::of_command(&command, &check));
+            checked.map_err(|denial| self.deny(user, spec, denial))?;
+        }
+        Ok(Some(shape))
+    }
+
+    /// Records a denial in `ACL LOG`, and returns its error.
+    #[cold]
+    fn deny(&self, user: &User, spec: &CommandSpec, Denial { reason, object, text }: Denial) -> String {
+        let (username, at_us) = (user.name().to_owned(), clock::wall_clock_ns() / 1000);
+        let entry = AclLogEntry { reason, object: spec.name, username, at_us, client: "protocol=script".to_owned() };
+        let record = AclLogRecord { object, context: "lua", ..AclLogRecord::new(entry) };
+        if let Some(shared) = &self.interpreter.shared {
+            shared.denials.lock().record(record);
+        }
+        format!("ERR ACL failure in script: {text}")
+    }
+}
+
+/// Returns whether it has replied.
+fn answer_without_data(spec: &CommandSpec, args: Args<'_>, now_ns: u64, reply: &mut Encoder<'_, Vec<u8>>) -> bool {
+    match (spec.id, args.len()) {
+        (CommandId::Ping, 1) => reply.simple("PONG"),
+        (CommandId::Ping | CommandId::Echo, 2) => reply.bulk(&args[1]),
+        (CommandId::Select, _) if args[1] == *b"0" => reply.ok(),
+        (CommandId::Select, _) => reply.error("ERR DB index is out of range"),
+        (CommandId::Time, _) => {
+            let now = Duration::from_nanos(now_ns);
+            reply.array(2);
+            reply.bulk_integer(now.as_secs().cast_signed());
+            reply.bulk_integer(now.subsec_micros().into());
+        }
+        _ => return false,
+    }
+    true
+}
+
+fn commands(parts: &Parts) -> impl Iterator<Item = Command<'_>> {
+    parts.iter().map(|part| Command::decode(part.command).expect("planners encode commands"))
+}
+
+/// Ends a script at its first use of a key.
+struct Probe<'a> {
+    interpreter: &'a Interpreter,
+    key: Option<Vec<u8>>,
+    has_published: bool,
+}
+
+impl Calls for Probe<'_> {
+    fn wall_clock_ns(&self) -> u64 {
+        clock::wall_clock_ns()
+    }
+
+    fn call(&mut self, command: &Command<'_>, answer: &mut Vec<u8>) -> Result<(), Abort> {
+        let Some(channel) = channel_of(command) else {
+            self.key = Some(command.routing_key().to_vec());
+            return Err(Abort("ERR the script uses a key".to_owned()));
+        };
+        self.has_published = true;
+        AnswerSink::into(answer).count(self.interpreter.subscriber_count(channel));
+        Ok(())
+    }
+}

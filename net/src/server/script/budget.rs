@@ -1,0 +1,119 @@
+//! Decides when the running script is aborted.
+//!
+//! # Time and units
+//! The budget is CPU time of the thread, so that a script is not aborted because its thread was descheduled. Reading that takes a
+//! system call, so the monotonic clock decides when to look, and a script that ends within [`UNMEASURED`] never does.
+
+use std::cell::{Cell, RefCell};
+use std::time::{Duration, Instant};
+
+use mlua::{Error, Result};
+use nix::time::{ClockId, clock_gettime};
+use quorate_engine::machine::extension::evaluation::Abort;
+
+use super::MEMORY_BYTES_MAX;
+
+const UNMEASURED: Duration = Duration::from_micros(500);
+/// Steps between two readings of the clock, as long as steps are short.
+const STRIDE: u32 = 16;
+/// Byte operations of one native function, which cannot be interrupted: some tens of milliseconds at worst.
+const WORK_MAX: f64 = (1 << 26) as f64;
+
+#[derive(Debug, Default)]
+pub(super) struct Budget {
+    limit: Cell<Duration>,
+    /// The earliest time at which the budget can be spent.
+    due: Cell<Option<Instant>>,
+    /// The thread's CPU time at the first look.
+    baseline: Cell<Option<Duration>>,
+    stride: Cell<u32>,
+    steps_left: Cell<u32>,
+    abort: RefCell<Option<Abort>>,
+}
+
+impl Budget {
+    pub(super) fn begin(&self, limit: Duration) {
+        self.limit.set(limit);
+        self.due.set(Some(Instant::now() + UNMEASURED.min(limit)));
+        self.baseline.take();
+        self.stride.set(STRIDE);
+        self.steps_left.set(STRIDE);
+    }
+
+    /// Returns why the script was aborted, if it was.
+    pub(super) fn end(&self) -> Option<Abort> {
+        self.due.set(None);
+        self.abort.take()
+    }
+
+    /// Accounts for a short piece of work.
+    #[inline]
+    pub(super) fn step(&self) -> Result<()> {
+        let Some(left) = self.steps_left.get().checked_sub(1) else { return self.check() };
+        self.steps_left.set(left);
+        Ok(())
+    }
+
+    /// Accounts for work of any length.
+    pub(super) fn check(&self) -> Result<()> {
+        if self.abort.borrow().is_some() {
+            return Err(aborted());
+        }
+        self.steps_left.set(self.stride.get());
+        let now = Instant::now();
+        if self.due.get().is_none_or(|due| now < due) {
+            return Ok(());
+        }
+        let (limit, cpu_time) = (self.limit.get(), thread_cpu_time());
+        let baseline = self.baseline.get().unwrap_or(cpu_time);
+        self.baseline.set(Some(baseline));
+        let used = UNMEASURED + cpu_time.saturating_sub(baseline);
+        // It may have built large values by now, which make single steps long.
+        self.expect_long_steps();
+        if used < limit {
+            self.due.set(Some(now + limit.saturating_sub(used)));
+            return Ok(());
+        }
+        Err(self.abort(Abort(format!(
+            "ERR the script exceeded its time budget of {} ms (limits.script_time) and had no effect; do less per call",
+            limit.as_millis()
+        ))))
+    }
+
+    /// Admits a native function that may take `work` byte operations.
+    pub(super) fn reserve(&self, work: f64) -> Result<()> {
+        if work > WORK_MAX {
+            let text = "ERR the script passed too much data to a string or table function and had no effect; use \
+                        shorter strings and patterns";
+            return Err(self.abort(Abort(text.to_owned())));
+        }
+        self.expect_long_steps();
+        self.check()
+    }
+
+    /// Keeps the first reason, and returns the error that unwinds the script.
+    #[cold]
+    pub(super) fn abort(&self, abort: Abort) -> Error {
+        self.abort.borrow_mut().get_or_insert(abort);
+        self.steps_left.set(0);
+        aborted()
+    }
+
+    fn expect_long_steps(&self) {
+        self.stride.set(0);
+        self.steps_left.set(0);
+    }
+}
+
+pub(super) fn out_of_memory() -> Abort {
+    let limit = MEMORY_BYTES_MAX >> 20;
+    Abort(format!("ERR the script exceeded its memory limit of {limit} MiB and had no effect; do less per call"))
+}
+
+fn aborted() -> Error {
+    Error::runtime("the script was aborted")
+}
+
+fn thread_cpu_time() -> Duration {
+    clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).expect("every supported system has this clock").into()
+}
