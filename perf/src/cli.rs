@@ -63,7 +63,7 @@ enum Verb {
     Embed(EmbedArgs),
     /// Compare Quorate, the baseline and each installed system in interleaved rounds
     Peers(PeersArgs),
-    /// Compare fifteen everyday workloads with Valkey, or run them against your own cluster
+    /// Compare everyday workloads, collections and scripts with Valkey, or load your own cluster
     Workloads(crate::benchmarks::workloads::Trial),
     /// Compare SET and GET rates and memory per key with Valkey, through redis-benchmark
     Throughput(crate::benchmarks::throughput::Trial),

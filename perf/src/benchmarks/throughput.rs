@@ -163,12 +163,18 @@ impl Trial {
 
 /// Loads `keys` keys into an empty server, and returns the growth of its resident memory per key.
 pub(super) fn bytes_per_key(address: &str, server: &Process, keys: u64, warm_up_writes_max: u64) -> Result<f64> {
-    // Buffers and logs become resident before the keys are counted. Under a heavier load than the one that writes the keys,
-    // Valkey's replication buffers would grow, and keys that reuse their memory would not be counted.
-    write_keys(address, keys.min(1000), warm_up_writes_max.min(WARM_UP_WRITES))?;
+    warm_up(address, keys, warm_up_writes_max)?;
     let before = server.resident_bytes()?;
     load_keys(address, keys)?;
     Ok(server.resident_bytes()?.saturating_sub(before) as f64 / keys as f64)
+}
+
+/// Makes buffers and logs resident before keys are counted.
+///
+/// Under a heavier load than the one that writes the keys, Valkey's replication buffers would grow, and keys that reuse
+/// their memory would not be counted.
+pub(super) fn warm_up(address: &str, keys: u64, writes_max: u64) -> Result<()> {
+    write_keys(address, keys.min(1000), writes_max.min(WARM_UP_WRITES))
 }
 
 /// Sets every key that `redis-benchmark -r` can draw.

@@ -4,6 +4,7 @@
 //! from the others. The order of the systems rotates between rounds.
 
 mod catalog;
+mod collections;
 mod generator;
 mod requests;
 mod results;
@@ -18,7 +19,7 @@ use anyhow::{Context as _, Result, ensure};
 use clap::builder::PossibleValuesParser;
 use nix::time::ClockId;
 
-use super::throughput::bytes_per_key;
+use super::throughput::{bytes_per_key, warm_up};
 use crate::measure::seconds;
 use crate::report::Report;
 use crate::rounds::Valkey;
@@ -27,7 +28,8 @@ use crate::systems::peers::redis;
 use crate::systems::process::{Process, Program, TempFolder, find_program};
 use crate::systems::quorum::find_daemon;
 use catalog::{CPU_COUNTS, MEMORY, Section, WORKLOADS, Workload};
-use generator::Generator;
+use collections::{ELEMENTS, FOOTPRINTS, Footprint};
+use generator::{Batch, Generator, Shape, Source};
 use requests::{Dataset, Requests};
 use results::{Figure, Results, Sample};
 use target::{Login, Target};
@@ -44,7 +46,7 @@ pub(crate) struct Trial {
     /// Seconds for each workload, system and round, like 0.25
     #[arg(long, default_value = "1", value_parser = seconds)]
     seconds: Duration,
-    /// Keys that a workload chooses from; the memory section stores five times as many
+    /// Keys that a workload chooses from; the memory section stores five times as many, and collections scale with it
     #[arg(long, default_value_t = 200_000, value_parser = clap::value_parser!(u32).range(100..=20_000_000))]
     keys: u32,
     /// The daemon's binary [default: quorate beside this program]
@@ -94,7 +96,7 @@ impl Trial {
     fn run_remote(&self, address: &str, seed: u64, report: &Report) -> Result<()> {
         ensure!(
             !self.only.iter().any(|name| catalog::is_local(name)),
-            "the cpus and memory sections start their own nodes; remove them from --only, or omit --connect"
+            "only everyday, zipfian and routed workloads run on a given cluster; remove the others from --only, or omit --connect"
         );
         let prefix = format!("quorate-perf:{:012x}:", quorate::local_cluster::random_number() >> 16);
         let target = Target::remote(address, self.login.clone(), &prefix)?;
@@ -142,6 +144,10 @@ impl Trial {
         })
     }
 
+    fn collection_workloads(&self) -> impl Iterator<Item = &'static collections::Workload> {
+        collections::WORKLOADS.iter().filter(|workload| self.selects(workload.name) || self.selects(workload.section()))
+    }
+
     /// Runs one system's turn of a round.
     fn measure_system(&self, system: &System, harness: &Path, seed: u64) -> Result<Vec<Sample>> {
         let mut samples = Vec::new();
@@ -154,6 +160,18 @@ impl Trial {
         if self.selects(MEMORY) {
             samples.extend(system.serve(harness, None, |address, servers| self.measure_memory(address, &servers[0]))?);
         }
+        if self.collection_workloads().next().is_some() {
+            samples.extend(system.serve(harness, None, |address, servers| {
+                self.measure_collections(&Target::local(address), servers, seed)
+            })?);
+        }
+        // New servers each time, or one type would fill the memory that another has freed.
+        for footprint in FOOTPRINTS.iter().filter(|footprint| self.selects(footprint.name) || self.selects(ELEMENTS)) {
+            samples
+                .extend(system.serve(harness, None, |address, servers| {
+                    self.measure_footprint(footprint, address, &servers[0])
+                })?);
+        }
         Ok(samples)
     }
 
@@ -164,31 +182,66 @@ impl Trial {
         dataset: &mut Dataset,
         seed: u64,
     ) -> Result<Vec<Sample>> {
-        let times = || -> Result<_> {
-            let servers = servers.iter().map(Process::processor_time).sum::<Result<Duration>>()?;
-            Ok((Instant::now(), servers, Duration::from(ClockId::CLOCK_THREAD_CPUTIME_ID.now()?)))
-        };
         let mut samples = Vec::new();
         for workload in self.workloads(cpus) {
             let loader = workload.loader();
             if let Some(mut requests) = Requests::preload(&loader, dataset) {
-                let loaded = Generator::connect(target, &loader)?.run(&mut requests, Duration::MAX);
+                let loaded = Generator::connect(target, loader.shape())?.run(&mut requests, Duration::MAX);
                 loaded.with_context(|| format!("preloading for {}", workload.name))?;
             }
             let mut requests = Requests::random(workload, dataset, seed);
-            let mut generator = Generator::connect(target, workload)?;
-            generator.run(&mut requests, self.seconds / WARM_UP_DIVISOR).context(workload.name)?;
-            let before = times()?;
-            let count = generator.run(&mut requests, self.seconds).context(workload.name)? as f64;
-            let after = times()?;
-            let mut record = |figure, value| samples.push(Sample { figure, name: workload.name, cpus, value });
-            record(Figure::PerSecond, count / (after.0 - before.0).as_secs_f64());
-            if !servers.is_empty() {
-                record(Figure::ServerUs, 1e6 * (after.1 - before.1).as_secs_f64() / count);
-            }
-            record(Figure::ClientUs, 1e6 * (after.2 - before.2).as_secs_f64() / count);
+            let figures = self.time((target, servers), workload.shape(), &mut requests).context(workload.name)?;
+            samples.extend(figures.map(|(figure, value)| Sample { figure, name: workload.name, cpus, value }));
         }
         Ok(samples)
+    }
+
+    fn measure_collections(&self, target: &Target, servers: &[Process], seed: u64) -> Result<Vec<Sample>> {
+        let mut samples = Vec::new();
+        for workload in self.collection_workloads() {
+            let name = workload.name;
+            let mut append =
+                workload.prepare(target, self.keys, seed).with_context(|| format!("preloading for {name}"))?;
+            let mut requests = |batch: &mut Batch| {
+                append(batch);
+                true
+            };
+            let figures = self.time((target, servers), workload.shape, &mut requests).context(name)?;
+            samples.extend(figures.map(|(figure, value)| Sample { figure, name, cpus: None, value }));
+        }
+        Ok(samples)
+    }
+
+    /// Warms up, and then measures the rate and the processor time of requests.
+    fn time<S: Source>(
+        &self,
+        (target, servers): (&Target, &[Process]),
+        shape: Shape,
+        requests: &mut S,
+    ) -> Result<impl Iterator<Item = (Figure, f64)> + use<S>> {
+        let times = || -> Result<_> {
+            let servers = servers.iter().map(Process::processor_time).sum::<Result<Duration>>()?;
+            Ok((Instant::now(), servers, Duration::from(ClockId::CLOCK_THREAD_CPUTIME_ID.now()?)))
+        };
+        let mut generator = Generator::connect(target, shape)?;
+        generator.run(requests, self.seconds / WARM_UP_DIVISOR)?;
+        let before = times()?;
+        let count = generator.run(requests, self.seconds)? as f64;
+        let after = times()?;
+        let figures = [
+            Some((Figure::PerSecond, count / (after.0 - before.0).as_secs_f64())),
+            (!servers.is_empty()).then(|| (Figure::ServerUs, 1e6 * (after.1 - before.1).as_secs_f64() / count)),
+            Some((Figure::ClientUs, 1e6 * (after.2 - before.2).as_secs_f64() / count)),
+        ];
+        Ok(figures.into_iter().flatten())
+    }
+
+    fn measure_footprint(&self, footprint: &Footprint, address: &str, server: &Process) -> Result<Vec<Sample>> {
+        warm_up(address, self.keys.into(), 50 * u64::from(self.keys))?;
+        let before = server.resident_bytes()?;
+        let count = footprint.load(&Target::local(address), 3 * self.keys).context(footprint.name)?;
+        let value = server.resident_bytes()?.saturating_sub(before) as f64 / f64::from(count);
+        Ok(vec![Sample { figure: Figure::BytesPerElement, name: footprint.name, cpus: None, value }])
     }
 
     fn measure_memory(&self, address: &str, server: &Process) -> Result<Vec<Sample>> {

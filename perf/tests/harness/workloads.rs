@@ -74,8 +74,9 @@ fn all_sections_are_reported_and_the_fifteen_are_summarised_and_drawn() -> Resul
         }
     };
     let result = result(&command.arg("--out").arg(folder.path()).output()?);
-    let figures = ["per_second", "server_us", "server_time_to_one_cpu", "bytes_per_key", "idle_percent"];
-    assert_eq!(figures.map(|figure| rows(&result, figure).len()), [29, 29, 4, 1, 1]);
+    let figures =
+        ["per_second", "server_us", "server_time_to_one_cpu", "bytes_per_key", "idle_percent", "bytes_per_element"];
+    assert_eq!(figures.map(|figure| rows(&result, figure).len()), [40, 40, 4, 1, 1, 8]);
 
     let summary = &result["summaries"][0];
     let reference = summary["reference"].as_str().unwrap();
@@ -118,6 +119,7 @@ fn connect_logs_in_and_removes_only_its_own_keys() -> Result<()> {
         assert_eq!(rows(&result(&output), "per_second").len(), 23);
         assert!(!format!("{output:?}").contains("s3cret"));
         assert_fails(&run("--only=cpus-get")?, "omit --connect");
+        assert_fails(&run("--only=zadd")?, "omit --connect");
         assert_fails(&workloads(&format!("--connect redis://bench:s3cret@{address}")).output()?, "not a URL");
         Ok(())
     })

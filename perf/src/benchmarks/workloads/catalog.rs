@@ -1,5 +1,8 @@
 //! The list of workloads.
 
+use super::collections::{self, COLLECTIONS, ELEMENTS, FOOTPRINTS, RANK};
+use super::generator::Shape;
+
 use Operation::{Get, Hset, Incr, Mget, Mixed, Multi, Set, SetExpiring, SetLarge};
 use Section::{Cpus, Everyday, Routed, Zipfian};
 
@@ -21,6 +24,10 @@ impl Workload {
 
     pub(super) fn is_routed(&self) -> bool {
         matches!(self.section, Routed | Cpus)
+    }
+
+    pub(super) fn shape(&self) -> Shape {
+        Shape { clients: self.clients, pipeline: self.pipeline, is_routed: self.is_routed() }
     }
 
     pub(super) fn label(&self) -> String {
@@ -78,7 +85,10 @@ pub(super) enum Operation {
 /// Returns the names of all sections and workloads.
 pub(super) fn names() -> impl Iterator<Item = &'static str> {
     let sections = [Everyday, Zipfian, Routed, Cpus].map(Section::name);
-    sections.into_iter().chain([MEMORY]).chain(WORKLOADS.iter().map(|workload| workload.name))
+    let sections = sections.into_iter().chain([MEMORY, COLLECTIONS, RANK, ELEMENTS]);
+    let workloads = WORKLOADS.iter().map(|workload| workload.name);
+    let on_collections = collections::WORKLOADS.iter().map(|workload| workload.name);
+    sections.chain(workloads).chain(on_collections).chain(FOOTPRINTS.iter().map(|footprint| footprint.name))
 }
 
 pub(super) fn find(name: &str) -> Option<&'static Workload> {
@@ -87,7 +97,9 @@ pub(super) fn find(name: &str) -> Option<&'static Workload> {
 
 /// Whether a section or workload needs nodes that the harness starts.
 pub(super) fn is_local(name: &str) -> bool {
-    [MEMORY, Cpus.name()].contains(&find(name).map_or(name, |workload| workload.section.name()))
+    ![Everyday, Zipfian, Routed]
+        .map(Section::name)
+        .contains(&find(name).map_or(name, |workload| workload.section.name()))
 }
 
 const fn row(section: Section, name: &'static str, operation: Operation, (clients, pipeline): (u32, u32)) -> Workload {

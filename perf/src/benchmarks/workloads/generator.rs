@@ -9,15 +9,13 @@ use anyhow::{Context as _, Result, bail, ensure};
 use nix::errno::Errno;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 
-use super::catalog::Workload;
-use super::requests::{Batch, OK, Requests};
 use super::target::{Routes, TIMEOUT, Target};
 use crate::clients::connection::Connection;
 use crate::clients::resp::encode;
 
 pub(super) struct Generator<'a> {
     target: &'a Target,
-    workload: Workload,
+    shape: Shape,
     routes: Routes,
     /// For each client in turn, one for each address.
     links: Vec<Link>,
@@ -25,11 +23,11 @@ pub(super) struct Generator<'a> {
 }
 
 impl<'a> Generator<'a> {
-    pub(super) fn connect(target: &'a Target, workload: &Workload) -> Result<Self> {
-        let routes = if workload.is_routed() { target.routes()? } else { Routes::to(target.address()) };
+    pub(super) fn connect(target: &'a Target, shape: Shape) -> Result<Self> {
+        let routes = if shape.is_routed { target.routes()? } else { Routes::to(target.address()) };
         let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
         let mut links = Vec::new();
-        for (token, address) in (0..).zip((0..workload.clients).flat_map(|_| &routes.addresses)) {
+        for (token, address) in (0..).zip((0..shape.clients).flat_map(|_| &routes.addresses)) {
             let connection = Connection::connect_to_host(address);
             let connection = connection.with_context(|| format!("cannot connect to {}", address.escape_debug()))?;
             let interest = EpollEvent::new(EpollFlags::EPOLLIN, token);
@@ -37,18 +35,18 @@ impl<'a> Generator<'a> {
             let login = target.auth_request().map(|requests| Batch { requests, replies: OK.into() });
             links.push(Link { connection, interest, batch: login.unwrap_or_default(), checked_bytes: 0 });
         }
-        Ok(Self { target, workload: *workload, routes, links, epoll })
+        Ok(Self { target, shape, routes, links, epoll })
     }
 
     /// Sends pipelines until the time is over or the requests end. Returns their count when all are answered.
-    pub(super) fn run(&mut self, requests: &mut Requests<'_>, time: Duration) -> Result<u64> {
+    pub(super) fn run(&mut self, requests: &mut impl Source, time: Duration) -> Result<u64> {
         self.exchange(requests, time).inspect_err(|_| self.drain())
     }
 
-    fn exchange(&mut self, requests: &mut Requests<'_>, time: Duration) -> Result<u64> {
+    fn exchange(&mut self, requests: &mut impl Source, time: Duration) -> Result<u64> {
         let (start, timeout) = (Instant::now(), EpollTimeout::try_from(TIMEOUT)?);
         let mut events = vec![EpollEvent::empty(); self.links.len()];
-        let mut count = (0..self.workload.clients).map(|client| self.send(client, requests)).sum::<Result<u64>>()?;
+        let mut count = (0..self.shape.clients).map(|client| self.send(client, requests)).sum::<Result<u64>>()?;
         let width = self.routes.addresses.len();
         while self.links.iter().any(Link::is_waiting) {
             ensure!(!self.target.is_interrupted(), "interrupted");
@@ -72,14 +70,16 @@ impl<'a> Generator<'a> {
     }
 
     /// Sends a client's next pipeline, and returns its length.
-    fn send(&mut self, client: u32, requests: &mut Requests<'_>) -> Result<u64> {
+    fn send(&mut self, client: u32, requests: &mut impl Source) -> Result<u64> {
         let width = self.routes.addresses.len();
         let links = &mut self.links[client as usize * width..][..width];
         let mut count = 0;
-        for _ in 0..self.workload.pipeline {
-            let Some(number) = requests.choose(client) else { break };
-            let index = if self.workload.is_routed() { self.routes.by_slot[requests.slot(number)] } else { 0 };
-            requests.append(number, &mut links[usize::from(index)].batch);
+        for _ in 0..self.shape.pipeline {
+            let (links, by_slot) = (&mut *links, &self.routes.by_slot);
+            let index = |slot: Option<usize>| slot.map_or(0, |slot| usize::from(by_slot[slot]));
+            if !requests.append_next(client, move |slot| &mut links[index(slot)].batch) {
+                break;
+            }
             count += 1;
         }
         links.iter_mut().try_for_each(|link| link.flush(&self.epoll))?;
@@ -98,6 +98,41 @@ impl<'a> Generator<'a> {
             }
         }
     }
+}
+
+/// How the load is offered.
+#[derive(Clone, Copy)]
+pub(super) struct Shape {
+    pub(super) clients: u32,
+    pub(super) pipeline: u32,
+    /// Whether each client connects to every leader.
+    pub(super) is_routed: bool,
+}
+
+impl Shape {
+    pub(super) const fn unrouted(clients: u32, pipeline: u32) -> Self {
+        Self { clients, pipeline, is_routed: false }
+    }
+}
+
+/// A sequence of requests.
+pub(super) trait Source {
+    /// Appends a client's next request to the batch for its slot, or for `None` if it is not routed. Returns false at
+    /// the end.
+    fn append_next<'b>(&mut self, client: u32, batch_for: impl FnOnce(Option<usize>) -> &'b mut Batch) -> bool;
+}
+
+impl<F: FnMut(&mut Batch) -> bool> Source for F {
+    fn append_next<'b>(&mut self, _client: u32, batch_for: impl FnOnce(Option<usize>) -> &'b mut Batch) -> bool {
+        self(batch_for(None))
+    }
+}
+
+/// Encoded requests, and the replies that they must get. A `?` in a reply stands for any number.
+#[derive(Default)]
+pub(super) struct Batch {
+    pub(super) requests: Vec<u8>,
+    pub(super) replies: Vec<u8>,
 }
 
 /// A connection and its part of a pipeline.
@@ -130,21 +165,59 @@ impl Link {
     }
 
     fn receive(&mut self) -> Result<()> {
-        let len = self.connection.fill()?;
+        self.connection.fill()?;
         let (expected, received) = (&self.batch.replies[self.checked_bytes..], self.connection.received());
-        if !expected.starts_with(received) {
+        let Some((expected_len, received_len)) = match_start(expected, received) else {
             let [expected, received] = [expected, received].map(|bytes| bytes.split_inclusive(|&byte| byte == b'\n'));
             let mut lines = expected.chain([&b""[..]]).zip(received);
-            let (expected, received) = lines.find(|(expected, received)| expected != received).unwrap_or_default();
+            let (expected, received) =
+                lines.find(|(expected, received)| match_start(expected, received).is_none()).unwrap_or_default();
             let [expected, received] = [expected, received].map(|line| line.trim_ascii_end().escape_ascii());
             bail!("wrong reply: expected \"{expected}\", received \"{received}\"");
-        }
-        self.connection.consume(len);
-        self.checked_bytes += len;
+        };
+        self.connection.consume(received_len);
+        self.checked_bytes += expected_len;
         if self.checked_bytes == self.batch.replies.len() {
             self.batch.replies.clear();
             self.checked_bytes = 0;
         }
         Ok(())
+    }
+}
+
+/// Returns how many bytes of each match, or `None` if they differ. A number that may be incomplete is left for later.
+fn match_start(expected: &[u8], received: &[u8]) -> Option<(usize, usize)> {
+    if expected.starts_with(received) {
+        return Some((received.len(), received.len()));
+    }
+    let (mut expected_len, mut received_len) = (0, 0);
+    while let rest @ [byte, ..] = &received[received_len..] {
+        received_len += match expected.get(expected_len)? {
+            b'?' if byte.is_ascii_digit() => match rest.iter().position(|byte| !byte.is_ascii_digit()) {
+                Some(digit_count) => digit_count,
+                None => break,
+            },
+            same if same == byte => 1,
+            _ => return None,
+        };
+        expected_len += 1;
+    }
+    Some((expected_len, received_len))
+}
+
+pub(super) const OK: &str = "+OK\r\n";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_question_mark_matches_one_whole_number() {
+        let matched = |received: &str| match_start(b":?\r\n+OK\r\n", received.as_bytes());
+        assert_eq!(matched(":123\r\n+OK\r\n"), Some((9, 11)));
+        assert_eq!(matched(":12"), Some((1, 1)));
+        for wrong in [":\r\n", ":-1\r\n", "-ERR", ":1\r\n+NO", ":1\r\n+OK\r\n+"] {
+            assert_eq!(matched(wrong), None, "{wrong}");
+        }
     }
 }

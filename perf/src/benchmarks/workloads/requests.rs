@@ -10,6 +10,7 @@ use fastrand::Rng;
 use quorate_engine::slots::slot_of;
 
 use super::catalog::{MGET_KEYS, Operation, Section, Workload};
+use super::generator::{Batch, OK, Source};
 use crate::clients::resp::encode;
 
 /// The keys that the workloads have written to one system.
@@ -139,7 +140,7 @@ impl<'a> Requests<'a> {
     }
 
     /// Returns the number of a client's next key, or `None` at the end.
-    pub(super) fn choose(&mut self, client: u32) -> Option<u32> {
+    fn choose(&mut self, client: u32) -> Option<u32> {
         let clients = self.workload.clients;
         match self.choice {
             Choice::EachOnce(ref mut numbers) => numbers.next(),
@@ -151,14 +152,14 @@ impl<'a> Requests<'a> {
         }
     }
 
-    pub(super) fn slot(&mut self, number: u32) -> usize {
+    fn slot(&mut self, number: u32) -> usize {
         self.key_buffer.clear();
         self.key.append(digits(number), &mut self.key_buffer);
         slot_of(&self.key_buffer).0.into()
     }
 
     /// Appends the request for a key, and its reply.
-    pub(super) fn append(&mut self, number: u32, batch: &mut Batch) {
+    fn append(&mut self, number: u32, batch: &mut Batch) {
         match self.workload.operation {
             Operation::Mixed { read_percent } if self.random.u8(..100) >= read_percent => {
                 self.set.append(number, batch)
@@ -183,11 +184,13 @@ impl<'a> Requests<'a> {
     }
 }
 
-/// Encoded requests, and the replies that they must get.
-#[derive(Default)]
-pub(super) struct Batch {
-    pub(super) requests: Vec<u8>,
-    pub(super) replies: Vec<u8>,
+impl Source for Requests<'_> {
+    fn append_next<'b>(&mut self, client: u32, batch_for: impl FnOnce(Option<usize>) -> &'b mut Batch) -> bool {
+        let Some(number) = self.choose(client) else { return false };
+        let batch = batch_for(self.workload.is_routed().then(|| self.slot(number)));
+        self.append(number, batch);
+        true
+    }
 }
 
 struct Exchange {
@@ -249,7 +252,6 @@ fn zipfian(random: &mut Rng, count: u32) -> u32 {
 }
 
 const NUMBER: &str = "########";
-pub(super) const OK: &str = "+OK\r\n";
 
 #[cfg(test)]
 mod tests {

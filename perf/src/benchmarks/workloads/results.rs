@@ -111,6 +111,7 @@ pub(super) enum Figure {
     ServerTimeToOneCpu,
     ClientUs,
     BytesPerKey,
+    BytesPerElement,
     IdlePercent,
 }
 
@@ -122,6 +123,7 @@ impl Figure {
             Self::ServerTimeToOneCpu => ("the same, to node.cpus = 1", 2),
             Self::ClientUs => ("load generator CPU us per request", 2),
             Self::BytesPerKey => ("resident bytes per key", 0),
+            Self::BytesPerElement => ("resident bytes per element", 1),
             Self::IdlePercent => ("idle node, % of a CPU", 2),
         }
     }

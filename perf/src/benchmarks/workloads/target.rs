@@ -83,7 +83,7 @@ impl Target {
         }
     }
 
-    fn connect(&self) -> Result<Asker, AskError> {
+    pub(super) fn connect(&self) -> Result<Asker, AskError> {
         let security = self.login.user.iter().fold(Security::default(), Security::with_user);
         Asker::connect_with(&self.address, self.login.password.as_deref(), TIMEOUT, &security)
     }
