@@ -2,8 +2,10 @@
 //!
 //! A feed publishes match events with coherent writes. Spectators read continuously at every node, including a cache
 //! node. The cache node, and later another node, is paused and resumed. Finally, all reads are checked against the
-//! recording and each other: none may return an older state than an earlier read did.
+//! recording and each other: none may return an older state than an earlier read did. Goals also update a
+//! league table, which must match the results in the end.
 
+mod league;
 mod readers;
 mod recording;
 mod serve;
@@ -24,6 +26,7 @@ use crate::cli::resp_client::{Asker, Reply};
 use crate::cli::terminal::{Paint, Stream, Tone, write_output};
 use crate::cli::{Exit, Failure};
 
+use league::Table;
 use readers::{Seen, Stands};
 use recording::{Recording, read_names};
 
@@ -154,6 +157,7 @@ fn publish(recording: &Recording, cluster: &LocalCluster, options: &LocalOptions
             let error = anyhow::anyhow!("event {number}: unexpected reply {reply:?}");
             return Err(Failure::new(Exit::Failed, error));
         }
+        league::update(&mut desk, recording, number)?;
         if event.is_goal {
             let score = text.rsplit(' ').next().unwrap_or_default();
             let minute = text.split(' ').nth(1).unwrap_or_default();
@@ -193,8 +197,11 @@ fn judge(
     for played in &recording.matches {
         text.push_str(&format!("  {}\n", played.score()));
     }
-    text.push('\n');
-    let mut is_passed = are_equal(cluster)?;
+    let table = Table::read(&mut Desk::of(cluster))?;
+    let is_table_right = table == Table::expected(recording);
+    let summary = if is_table_right { "each counted once" } else { "the table does not match the results" };
+    text.push_str(&format!("\n{}\n  league table: every update was sent twice; {summary}\n", table.lines()));
+    let mut is_passed = are_equal(cluster)? && is_table_right;
     for (node, Seen { reads, stale, wrong, has_finals }) in cluster.nodes().iter().zip(seen) {
         let own = reads_by_itself(&node.resp_address());
         let finals = if *has_finals { "final scores correct" } else { "final scores incorrect" };

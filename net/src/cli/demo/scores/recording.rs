@@ -22,7 +22,7 @@ pub(super) struct Match {
     /// What is published of it, one text after another.
     pub(super) texts: Vec<String>,
     /// Goals of each side.
-    goals: [u32; 2],
+    pub(super) goals: [u32; 2],
 }
 
 /// Something that happened.
@@ -35,6 +35,7 @@ pub(super) struct Event {
     /// Whether it was a goal.
     pub(super) is_goal: bool,
     pub(super) minute: u32,
+    pub(super) goals_before: [u32; 2],
     /// The score after it.
     pub(super) goals: [u32; 2],
 }
@@ -69,11 +70,12 @@ impl Match {
 
     /// `of` is its index in the recording.
     fn play(&mut self, of: usize, minute: u32, scorer: Option<usize>) -> Event {
+        let goals_before = self.goals;
         if let Some(side) = scorer {
             self.goals[side] += 1;
         }
         self.texts.push(format!("{} {minute}' {}:{}", self.texts.len(), self.goals[0], self.goals[1]));
-        Event { of, text: self.texts.len() - 1, is_goal: scorer.is_some(), minute, goals: self.goals }
+        Event { of, text: self.texts.len() - 1, is_goal: scorer.is_some(), minute, goals_before, goals: self.goals }
     }
 }
 

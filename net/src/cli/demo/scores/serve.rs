@@ -1,5 +1,6 @@
 //! `quorate demo scores --serve`: plays the matches to a scoreboard page, which reads the nodes' feed.
 
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, TcpListener};
 use std::sync::atomic::Ordering;
 use std::thread;
@@ -13,7 +14,8 @@ use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 
-use super::recording::{Match, Recording};
+use super::league::{self, Table};
+use super::recording::Recording;
 use crate::cli::demo::desk::Desk;
 use crate::cli::demo::on_started;
 use crate::cli::local_cluster::{LocalCluster, LocalNode, LocalOptions};
@@ -49,7 +51,8 @@ pub(super) fn run(recording: &Recording, options: &LocalOptions, duration: Durat
         }
         played?;
         let scores: String = recording.matches.iter().map(|played| format!("  {}\n", played.score())).collect();
-        write_output(&format!("\n{scores}\nFull time. The page stays up until you press Ctrl-C.\n"))?;
+        let table = Table::expected(recording).lines();
+        write_output(&format!("\n{scores}\n{table}\nFull time. The page stays up until you press Ctrl-C.\n"))?;
         while !options.is_interrupted.load(Ordering::Relaxed) {
             thread::sleep(LOOK_INTERVAL);
         }
@@ -72,17 +75,26 @@ async fn serve(acceptor: Acceptor, page: String) {
 
 /// Writes totals and not increments, so that a retry is harmless.
 fn play(recording: &Recording, mut desk: Desk, duration: Duration) -> Result<(), Failure> {
-    let mut set = |played: &Match, fields: &[&str]| match desk.ask(&[&["HSET", &played.key], fields].concat())? {
+    let mut write = |command: &str, key: &str, rest: &[&str]| match desk.ask(&[&[command, key], rest].concat())? {
         Reply::Int(_) => Ok(()),
-        reply => Err(Failure::new(Exit::Failed, anyhow!("unexpected reply to HSET: {reply:?}"))),
+        reply => Err(Failure::new(Exit::Failed, anyhow!("unexpected reply to {command}: {reply:?}"))),
     };
     for played in &recording.matches {
-        set(played, &["home", &played.sides[0], "away", &played.sides[1]])?;
+        write("HSET", &played.key, &["home", &played.sides[0], "away", &played.sides[1]])?;
     }
-    let began = Instant::now();
+    let (began, mut totals) = (Instant::now(), BTreeMap::<&str, i64>::new());
     for (number, event) in recording.events.iter().enumerate() {
         let due = duration.mul_f64(number as f64 / recording.events.len() as f64);
         thread::sleep(due.saturating_sub(began.elapsed()));
+        let mut pairs = Vec::new();
+        for (team, by) in league::changes(recording, event) {
+            let total = totals.entry(team).or_default();
+            *total += by;
+            pairs.extend([total.to_string(), team.to_owned()]);
+        }
+        if !pairs.is_empty() {
+            write("ZADD", league::KEY, &pairs.iter().map(String::as_str).collect::<Vec<_>>())?;
+        }
         let (played, count) = (&recording.matches[event.of], event.text + 1);
         let is_last = count == played.texts.len();
         if began.elapsed() > due + LAG_MAX && !event.is_goal && !is_last {
@@ -91,7 +103,7 @@ fn play(recording: &Recording, mut desk: Desk, duration: Duration) -> Result<(),
         let minute = if is_last { "FT".to_owned() } else { event.minute.to_string() };
         let ([home, away], count) = (event.goals.map(|goals| goals.to_string()), count.to_string());
         let fields = ["minute", &minute, "events", &count, "home_goals", &home, "away_goals", &away];
-        set(played, if event.is_goal { &fields } else { &fields[..4] })?;
+        write("HSET", &played.key, if event.is_goal { &fields } else { &fields[..4] })?;
     }
     Ok(())
 }
