@@ -399,6 +399,13 @@ fn the_clinic_demo_works_with_two_nodes_down_and_is_refused_with_three() {
 }
 
 #[test]
+fn the_scores_demo_counts_every_update_once() {
+    let ended = quorate(&["demo", "scores", "--seed", "7", "--port-base", "any"]);
+    assert_eq!(ended.code, Some(0), "{}{}", ended.output, ended.errors);
+    assert!(ended.output.contains("every update was sent twice; each counted once"), "{}", ended.output);
+}
+
+#[test]
 fn the_factory_demo_takes_the_steps_that_the_readings_ask_for() {
     let ended = quorate(&["demo", "factory", "--seed", "7", "--port-base", "any"]);
     assert_eq!(ended.code, Some(0), "{}{}", ended.output, ended.errors);

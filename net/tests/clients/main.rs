@@ -10,6 +10,8 @@
 //! | `handshakes` | what go-redis and Lettuce send when they connect, played over a socket |
 //! | `same_as_redis` | a table of commands sent to redis-server and to us, compared byte by byte |
 //! | `random_commands` | long random sequences of commands, compared the same way |
+//! | `random_collections` | the same for sets, sorted sets, lists, streams and scripts |
+//! | `libraries` | libraries for locks, rate limits, caches, queues and sockets |
 //! | `random_pipelines` | the same with transactions, large values and limits that make requests wait |
 //!
 //! The Rust clients' checks run against redis-server as well, so that what they expect is what Redis does.
@@ -24,6 +26,8 @@ mod framing;
 mod fred_rs;
 mod guides;
 mod handshakes;
+mod libraries;
+mod random_collections;
 mod random_commands;
 mod random_pipelines;
 mod raw;

@@ -565,9 +565,10 @@ impl Drop for Daemon {
     }
 }
 
-/// Returns the binary, without any variable of ours around it.
+/// Returns the binary, or the build that `QUORATE_DAEMON` names, without any variable of ours around it.
 pub(crate) fn quorate() -> std::process::Command {
-    isolated(Path::new(env!("CARGO_BIN_EXE_quorate")))
+    let binary = std::env::var_os("QUORATE_DAEMON").unwrap_or_else(|| env!("CARGO_BIN_EXE_quorate").into());
+    isolated(Path::new(&binary))
 }
 
 fn isolated(binary: &Path) -> std::process::Command {

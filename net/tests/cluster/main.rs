@@ -15,6 +15,7 @@ mod caches;
 mod channels;
 mod clocks;
 mod coherence;
+mod collections;
 mod consistent_core;
 mod daemons;
 mod database;

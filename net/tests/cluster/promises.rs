@@ -102,10 +102,12 @@ fn what_is_not_built_is_refused_by_name() {
     let mut resp = cluster.connect(1);
     for (line, expected) in [
         ("JOB LIST", "ERR JOB is not built yet"),
-        ("EVAL x 0", "ERR EVAL is not supported: there are no scripts"),
-        ("LPUSH l x", "ERR LPUSH is not supported: there are no lists"),
-        ("ZADD z 1 x", "ERR ZADD is not supported: there are no sorted sets"),
-        ("XADD s * f v", "ERR XADD is not supported: streams are read-only change feeds"),
+        ("FUNCTION LIST", "ERR FUNCTION is not supported"),
+        ("FCALL f 0", "ERR FCALL is not supported"),
+        ("GEOADD g 1 1 m", "ERR GEOADD is not supported"),
+        ("PFADD p x", "ERR PFADD is not supported"),
+        ("SETBIT b 1 1", "ERR SETBIT is not supported"),
+        ("HEXPIRE h 1 FIELDS 1 f", "ERR HEXPIRE is not supported"),
         ("SELECT 1", "ERR"),
         ("DEBUG CORRUPT k", "ERR unknown command 'DEBUG'"),
     ] {
@@ -118,7 +120,7 @@ fn what_is_not_built_is_refused_by_name() {
 
 fn assert_not_announced(resp: &mut Resp) {
     let Reply::Array(commands) = resp.ask(&["COMMAND", "LIST"]) else { panic!("COMMAND LIST gives an array") };
-    for name in ["eval", "lpush", "debug", "job"] {
+    for name in ["fcall", "pfadd", "debug", "job"] {
         assert!(!commands.contains(&Reply::bulk(name)), "{name} is announced");
     }
     assert!(commands.contains(&Reply::bulk("cache.peek")));

@@ -107,6 +107,7 @@ impl Resp {
             "-" => Reply::Error(text.to_owned()),
             ":" => Reply::Int(number()),
             "_" => Reply::Nil,
+            "," => Reply::bulk(text),
             "$" | "=" => match count() {
                 None => Reply::Nil,
                 Some(length) => {
@@ -116,7 +117,7 @@ impl Resp {
                     Reply::Bulk(bytes)
                 }
             },
-            "*" => count().map_or(Reply::Nil, |count| Reply::Array(self.receive_many(count))),
+            "*" | "~" => count().map_or(Reply::Nil, |count| Reply::Array(self.receive_many(count))),
             ">" => Reply::Push(self.receive_many(count().expect("a push has a length"))),
             "%" => Reply::Map(self.receive_pairs(count().expect("a map has a length"))),
             "|" => {

@@ -191,9 +191,7 @@ fn wrong_names_ids_and_words_are_refused_with_what_would_be_right() {
     let cluster = Cluster::start(&Shape::one());
     let mut resp = cluster.connect(1);
     for (request, error) in [
-        ("XREAD STREAMS match:1 0", "ERR there is no stream match:1: log:3 has the changes of group 3"),
         ("XREAD STREAMS log:1 0", "ERR there is no such group: they are numbered 0 to 0"),
-        ("XREAD STREAMS log:x: 0", "ERR there is no such group"),
         ("XREAD STREAMS log:0 0 0", "ERR Unbalanced 'xread' list"),
         ("XREAD STREAMS log:0 x", "ERR Invalid stream ID"),
         ("XREAD STREAMS log:0 18446744073709551615", "LOADING 18446744073709551615-0 is ahead of this node"),

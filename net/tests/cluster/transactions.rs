@@ -9,7 +9,7 @@ use super::database::Database;
 use super::resp::{Reply, Resp};
 
 /// Shows a reply on one line; of an error, its code.
-fn show(reply: &Reply) -> String {
+pub(crate) fn show(reply: &Reply) -> String {
     match reply {
         Reply::Word(word) => word.clone(),
         Reply::Error(text) => format!("-{}", text.split(' ').next().unwrap_or_default()),
@@ -75,7 +75,7 @@ fn a_transaction_runs_whole_or_not_at_all() {
         );
         check(client, &[(&format!("MULTI; INCR s; {}EXEC", "HSCAN s 0; ".repeat(17)), "OK -ERR")]);
         let too_large = format!("SET s {}", "x".repeat(2 << 20));
-        for refused in ["NOSUCH", "GET", "LPUSH s 1", "FLUSHALL", "PUBLISH c m", "HELLO 3", "INCRBY s x", &too_large] {
+        for refused in ["NOSUCH", "GET", "PFADD s 1", "FLUSHALL", "HELLO 3", "INCRBY s x", &too_large] {
             check(client, &[(&format!("MULTI; INCR s; {refused}; INCR s; EXEC; GET s"), "OK -ERR -EXECABORT 7")]);
         }
     }

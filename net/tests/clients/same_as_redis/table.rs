@@ -16,6 +16,8 @@ pub(super) fn lines() -> impl Iterator<Item = &'static str> {
         HASH_COUNTERS,
         SCANS,
         TYPES,
+        COLLECTIONS,
+        SCRIPTS,
         ARITY,
         UNKNOWN,
         REFUSED,
@@ -714,25 +716,83 @@ const UNKNOWN: &str = r#"
     "NO\r\nSUCH"
 "#;
 
+/// What `random_collections` does not draw.
+const COLLECTIONS: &str = r#"
+    SADD {c}s only
+    SRANDMEMBER {c}s
+    SRANDMEMBER {c}s -3
+    SSCAN {c}s 0 MATCH o*
+    SSCAN {c}s x
+    SPOP {c}s
+    SPOP {c}s
+    ZADD {c}z 1.5 only
+    ZRANDMEMBER {c}z
+    ZRANDMEMBER {c}z -2 WITHSCORES
+    ZSCAN {c}z 0
+    ZSCAN {c}z 0 MATCH x*
+    RPUSH {c}l a
+    ? XADD {c}x * f v
+    ? XADD {c}x * f w
+    * SCAN 0 MATCH {c}* TYPE zset
+    * SCAN 0 MATCH {c}* TYPE list
+    * SCAN 0 MATCH {c}* TYPE stream
+    BLPOP {c}none 0.01
+    BLMOVE {c}none {c}l LEFT LEFT 0.01
+    BRPOPLPUSH {c}none {c}l 0.01
+    BLMPOP 0.01 1 {c}none LEFT
+    BZPOPMIN {c}none 0.01
+    BZMPOP 0.01 1 {c}none MIN
+    XREAD BLOCK 10 STREAMS {c}x $
+    BLPOP {c}none -1
+    BLPOP {c}none x
+    XREAD BLOCK -1 STREAMS {c}x $
+    XREAD BLOCK x STREAMS {c}x $
+"#;
+
+const SCRIPTS: &str = r#"
+    SCRIPT FLUSH
+    EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0
+    SCRIPT LOAD "return 1"
+    SCRIPT EXISTS e0e1f9fabfc9d4800c877a703b823ac0578ff8db ffffffffffffffffffffffffffffffffffffffff
+    EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0
+    EVALSHA_RO E0E1F9FABFC9D4800C877A703B823AC0578FF8DB 0
+    EVAL "return 1" -1
+    EVAL "return 1" 2 a
+    EVAL "return 1" x
+    EVAL "return {1, 2.9, -2.9, 'a', true, false, {{{{{'deep'}}}}}, nil, 3}" 0
+    EVAL "return redis.status_reply('FINE')" 0
+    EVAL "return redis.error_reply('MINE no')" 0
+    EVAL "return {1, {err = 'MINE no'}, {ok = 'FINE'}}" 0
+    EVAL "return redis.sha1hex('')" 0
+    EVAL "return {tostring(3), tostring(0.5), 10 / 2 .. '', tostring(1798586834123)}" 0
+    EVAL "return cjson.encode(cjson.decode(ARGV[1]))" 0 "[1,2.5,\"a\",{\"b\":null},true]"
+    EVAL "return cmsgpack.pack(cmsgpack.unpack(cmsgpack.pack({1, 'a', {b = -300}, 0.5})))" 0
+    EVAL "return {bit.band(12, 10), bit.tohex(255), struct.pack('>I2', 258)}" 0
+    ? EVAL "return (" 0
+    ? EVAL "error('mine')" 0
+    ? EVAL "return undefined" 0
+    ? EVAL "global = 1" 0
+    ? EVAL "return redis.call('nosuch')" 0
+    ? EVAL_RO "return redis.call('set', KEYS[1], 1)" 1 {c}written
+    EXISTS {c}written
+"#;
+
 /// Behind everything else: Redis does these, and its data is another afterwards.
 const REFUSED: &str = r#"
-    LPUSH l v
-    SADD s v
-    ZADD z 1 v
-    XADD x * f v
+    XTRIM {c}x MAXLEN ~ 1
+    SUNION a b
     SETBIT b 1 1
     GEOADD g 1 1 m
     PFADD p v
-    EVAL "return 1" 0
+    EVAL "return 1" 2 a b
     MULTI
     DISCARD
     SELECT 1
     MSET a 1 b 2
     SET k v
     RENAME k k2
-    COPY k k2
+    COPY k k3
     OBJECT ENCODING k2
-    MSETNX {m}x 1 {m}y 2
     HSET hash f v
     HSTRLEN hash f
     HRANDFIELD hash

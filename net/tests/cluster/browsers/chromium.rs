@@ -101,4 +101,5 @@ fn the_demo_page_ends_with_the_scores_that_were_played() {
     assert_eq!(scores.len(), 10);
     until("all matches are over", || (browser.texts(".minute") == ["Full time"; 10]).then_some(()));
     assert_eq!(browser.scores(), scores);
+    until("the league table has every team", || (browser.texts("tbody tr").len() == 20).then_some(()));
 }

@@ -51,6 +51,7 @@ fn the_disks_of_a_killed_cluster_open_whole_before_and_after_finalizing() {
     start(&mut cluster, &ALL);
     assert_whole(&cluster, 2);
     assert!(ask(&cluster, 1, "EVENT.CONFIG feed").error().contains("needs cluster feature version 3"));
+    crate::collections::assert_refused_before_finalize(&cluster);
     cli(&cluster, 1, &["upgrade", "finalize"]).unwrap();
     kill_and_start(&mut cluster);
     assert_whole(&cluster, 3);

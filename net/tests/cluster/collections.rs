@@ -1,0 +1,90 @@
+//! Sets, sorted sets, lists, streams and scripts in a cluster. `clients` compares their replies with those of Redis.
+
+mod bad_input;
+mod blocking;
+mod every_command;
+mod examples;
+mod libraries;
+mod survival;
+
+use crate::daemons::{Cluster, Shape, until};
+use crate::database::Database;
+use crate::redis_tools::{ask, items};
+use crate::resp::{Reply, Resp};
+use crate::transactions::{check, run, show};
+
+const ALL: [u16; 3] = [1, 2, 3];
+
+/// Returns everything that each key holds, but for idle times.
+fn contents(client: &mut Resp, keys: &[String]) -> Vec<String> {
+    let types = client.pipeline(keys.iter().map(|key| vec!["TYPE", key]));
+    let read = |(key, kind): (&String, &Reply)| match show(kind).as_str() {
+        "none" => String::new(),
+        "string" => run(client, &format!("GET {key}")),
+        "list" => run(client, &format!("LRANGE {key} 0 -1")),
+        "zset" => run(client, &format!("ZRANGE {key} 0 -1 WITHSCORES")),
+        "stream" => {
+            let last = crate::leases::field(&client.ask(&["XINFO", "STREAM", key]), "last-generated-id");
+            show(&last) + &run(client, &format!("XRANGE {key} - +; XINFO GROUPS {key}; XPENDING {key} g"))
+        }
+        _ => {
+            let mut members: Vec<String> = items(&client.ask(&["SMEMBERS", key])).iter().map(show).collect();
+            members.sort();
+            members.join(" ")
+        }
+    };
+    keys.iter().zip(&types).map(read).collect()
+}
+
+/// Sends `command` with the arguments for each number below `count`, a thousand numbers at a time.
+fn add_many(client: &mut Resp, command: &str, count: usize, arguments: impl Fn(usize) -> String) {
+    for first in (0..count).step_by(1_000) {
+        let arguments: Vec<String> = (first..count.min(first + 1_000)).map(&arguments).collect();
+        let reply = ask(client, &format!("{command} {}", arguments.join(" ")));
+        assert!(matches!(reply, Reply::Int(1..)), "{command}: {reply:?}");
+    }
+}
+
+/// Checks a cluster below feature version 3.
+pub(crate) fn assert_refused_before_finalize(cluster: &Cluster) {
+    let client = &mut cluster.connect(1);
+    let before = run(client, "DBSIZE");
+    for (line, _) in examples::all().filter(|(line, _)| !line.starts_with("EVALSHA")) {
+        let reply = ask(client, &line.replace('@', "{t}"));
+        assert!(matches!(&reply, Reply::Error(text) if text.contains("upgrade finalize")), "{line}: {reply:?}");
+    }
+    assert!(run(client, "MULTI; INCR {t}n; SADD {t}s a; EXEC").contains('-'));
+    assert_eq!(run(client, "DBSIZE"), before);
+}
+
+#[test]
+fn a_sink_refuses_the_collections_that_it_must_store_and_counts_the_others() {
+    let Some(database) = Database::start() else { return };
+    let shape = Shape::one().set_text("sink", "database", &database.address());
+    let cluster = Cluster::start(&shape.clone().set("sink", "sync", r#"["s*"]"#));
+    let client = &mut cluster.connect(1);
+    let writes = ["SADD _ a", "ZADD _ 1 a", "RPUSH _ a", "XADD _ * f v"];
+    let assert_refused = |client: &mut Resp, line: &str| {
+        let reply = ask(client, line);
+        assert!(matches!(&reply, Reply::Error(text) if text.to_lowercase().contains("sink")), "{line}: {reply:?}");
+    };
+    for write in writes {
+        assert_refused(client, &write.replace('_', "s{t}"));
+        assert_refused(client, &format!("REQUEST.RUN k ACK SINK DO {}", write.replace('_', "k")));
+    }
+    check(client, &[("SET {t}text 1 ACK SINK; RPUSH {t}list a", "OK 1")]);
+    for line in ["RENAME {t}text s{t}", "LMOVE {t}list s{t} LEFT LEFT", "EVAL redis.call('set','s{t}',1) 1 {t}"] {
+        assert_refused(client, line);
+    }
+    check(client, &[("EXISTS s{t} k; LLEN {t}list; RENAME {t}text {t}moved", "0 1 OK")]);
+    until("the row moves", || database.value("{t}moved").filter(|_| database.value("{t}text").is_none()));
+    check(client, &[("RENAME {t}list {t}moved", "OK")]);
+    until("a list leaves no stale row", || database.value("{t}moved").is_none().then_some(()));
+    assert!(matches!(crate::sink::status(&cluster, 1, "skipped_collections"), Reply::Int(1..)));
+    drop(cluster);
+
+    let Some(database) = Database::start() else { return };
+    let cluster =
+        Cluster::start(&shape.set_text("sink", "database", &database.address()).set_text("sink", "mode", "group"));
+    writes.iter().for_each(|write| assert_refused(&mut cluster.connect(1), &write.replace('_', "k")));
+}

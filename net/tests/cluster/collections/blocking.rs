@@ -1,0 +1,162 @@
+//! Blocking pops and stream reads.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::thread;
+
+use super::*;
+
+/// Sends a command that blocks, and returns once the node has read it.
+fn block(address: &str, line: &str) -> Resp {
+    let (mut client, mut observer) = (Resp::connect(address), Resp::connect(address));
+    let id = run(&mut client, "CLIENT ID");
+    client.send(&line.split(' ').collect::<Vec<_>>());
+    let command = format!("cmd={}", line.split(' ').next().unwrap_or_default().to_lowercase());
+    until(line, || run(&mut observer, &format!("CLIENT LIST ID {id}")).contains(&command).then_some(()));
+    // This read follows the command to the leader.
+    run(&mut observer, "DBSIZE");
+    client
+}
+
+#[test]
+fn waiters_are_served_in_order_of_arrival_and_the_others_time_out() {
+    let cluster = Cluster::start(&Shape::three());
+    let writer = &mut cluster.connect(3);
+    for node in [1, 2] {
+        let mut waiters = [(); 4].map(|()| block(&cluster.resp(node), "BLPOP q 0"));
+        check(
+            &mut cluster.connect(node),
+            &[("BLPOP q 0.05; BZPOPMIN z 0.05; BLMOVE q {q}2 LEFT LEFT 0.05", "nil nil nil")],
+        );
+        check(writer, &[("RPUSH q a b c", "3")]);
+        assert_eq!([0, 1, 2].map(|at| show(&waiters[at].receive())), ["[q a]", "[q b]", "[q c]"]);
+        check(writer, &[("RPUSH q d e", "2")]);
+        assert_eq!(show(&waiters[3].receive()), "[q d]");
+        check(writer, &[("LPOP q 5", "[e]")]);
+    }
+}
+
+#[test]
+fn each_blocking_command_is_woken_at_every_node_of_five() {
+    let cluster = Cluster::start(&Shape::five());
+    let writer = &mut cluster.connect(1);
+    for node in 1..=5 {
+        for (blocking, write, reply) in [
+            ("BLPOP a b @l c 0", "RPUSH @l 1", "[@l 1]"),
+            ("BRPOP @l a 0", "RPUSH @other 1; RENAME @other @l", "[@l 1]"),
+            ("BLMOVE @l @moved LEFT LEFT 0", "MULTI; RPUSH @l 1; DEL @l; RPUSH @l 2; EXEC", "2"),
+            ("BRPOPLPUSH @l @moved 0", "EVAL redis.call('rpush',KEYS[1],3) 1 @l", "3"),
+            ("BLMPOP 0 2 @none @l LEFT COUNT 5", "RPUSH @l 1 2", "[@l [1 2]]"),
+            ("BZPOPMIN a @z b 0", "ZADD @z 1.5 m", "[@z m 1.5]"),
+            ("BZPOPMAX @z 0", "SADD @s m; ZUNIONSTORE @z 1 @s", "[@z m 1]"),
+            ("BZMPOP 0 1 @z MAX COUNT 2", "ZADD @z 1 m 2 n", "[@z [[n 2] [m 1]]]"),
+            ("XREAD BLOCK 0 STREAMS @x 0", "XADD @x 1-0 f a", "[[@x [[1-0 [f a]]]]]"),
+            ("XREAD BLOCK 0 STREAMS @none @x $ $", "XADD @x 2-0 f b; XGROUP CREATE @x g $", "[[@x [[2-0 [f b]]]]]"),
+            ("XREADGROUP GROUP g ann BLOCK 0 STREAMS @x >", "XADD @x 3-0 f c", "[[@x [[3-0 [f c]]]]]"),
+            ("XREADGROUP GROUP g ann BLOCK 0 STREAMS @x >", "XGROUP DESTROY @x g", "-NOGROUP"),
+        ] {
+            let tagged = |text: &str| text.replace('@', &format!("{{{node}}}"));
+            let mut waiter = block(&cluster.resp_of_cpu(node, node % 2), &tagged(blocking));
+            run(writer, &tagged(write));
+            assert_eq!(show(&waiter.receive()), tagged(reply), "{blocking}");
+        }
+    }
+}
+
+#[test]
+fn a_waiter_on_several_slots_takes_one_element() {
+    let cluster = Cluster::start(&Shape::three().partitions(4).cpus(&[2, 2, 1]));
+    let writer = &mut cluster.connect(3);
+    check(writer, &[("RPUSH c 1; RPUSH b 2; BLPOP a b c 0; BLPOP a b c 0", "1 1 [b 2] [c 1]")]);
+    for _ in 0..20 {
+        let mut waiter = block(&cluster.resp_of_cpu(2, 0), "BLPOP a b c 0");
+        run(writer, "RPUSH a 1; RPUSH b 1; RPUSH c 1");
+        let taken = show(&items(&waiter.receive())[0]);
+        assert_eq!(run(writer, &format!("EXISTS {taken}; DEL a b c")), "0 2");
+    }
+}
+
+#[test]
+fn a_client_that_leaves_takes_no_element() {
+    let cluster = Cluster::start(&Shape::three());
+    let writer = &mut cluster.connect(3);
+    for node in [1, 2] {
+        for (blocking, write, read, left) in [
+            ("BLPOP q 0", "RPUSH q a b", "LRANGE q 0 -1", "[a b]"),
+            ("BZPOPMIN q 0", "ZADD q 1 a", "ZRANGE q 0 -1 WITHSCORES", "[a 1]"),
+        ] {
+            let mut leaver = block(&cluster.resp(node), blocking);
+            // An unread request must not hide the end of the connection.
+            leaver.send(&["PING"]);
+            drop(leaver);
+            let observer = &mut cluster.connect(node);
+            until("the node sees it leave", || (!run(observer, "CLIENT LIST").contains("cmd=b")).then_some(()));
+            run(writer, write);
+            // Gives a wrong pop the time to happen.
+            run(observer, &blocking.replace("q 0", "{q}none 0.05"));
+            until("the elements are there", || (run(writer, read) == left).then_some(()));
+            run(writer, "DEL q");
+        }
+    }
+}
+
+#[test]
+fn commands_behind_a_blocked_one_wait_for_it() {
+    let cluster = Cluster::start(&Shape::three().partitions(4));
+    let (writer, mut waiter) = (&mut cluster.connect(1), block(&cluster.resp(2), "BLPOP q 0"));
+    for request in [&["RPUSH", "q", "own"][..], &["INCR", "behind"], &["BLPOP", "q", "0"], &["PING"]] {
+        waiter.send(request);
+    }
+    check(&mut cluster.connect(2), &[("BLPOP none 0.05; EXISTS q behind", "nil 0")]);
+    check(writer, &[("RPUSH q first", "1")]);
+    assert_eq!([(); 5].map(|()| show(&waiter.receive())), ["[q first]", "1", "1", "[q own]", "PONG"]);
+}
+
+/// Pops until it gets `end`, and returns the other elements.
+fn consume(mut client: Resp, count: &AtomicUsize) -> Vec<usize> {
+    let mut taken = Vec::new();
+    loop {
+        match client.ask(&["BLPOP", "q", "0"]) {
+            Reply::Array(popped) if popped[1] == Reply::bulk("end") => return taken,
+            Reply::Array(popped) => taken.push(show(&popped[1]).parse().expect("a number")),
+            other => panic!("{other:?}"),
+        }
+        count.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+#[test]
+fn every_element_is_delivered_once_across_a_leader_kill() {
+    let mut cluster = Cluster::start(&Shape::three().core(&ALL).suspicion("1 s"));
+    let (count, is_over) = (&AtomicUsize::new(0), &AtomicBool::new(false));
+    let leader = cluster.status(1).groups[0].leader;
+    let [first, second] = [leader % 3 + 1, (leader + 1) % 3 + 1];
+    let (mut producer, clients) =
+        (cluster.connect(first), [first, first, second, second].map(|node| cluster.connect(node)));
+    let produce = move || {
+        let mut push = |id: String, elements: &str| {
+            let line = format!("REQUEST.RUN q ID {id} DO RPUSH q {elements}");
+            until("a push", || matches!(ask(&mut producer, &line), Reply::Int(_)).then_some(()));
+        };
+        let batches = (0..20_000).take_while(|_| !is_over.load(Ordering::Relaxed));
+        let pushed =
+            batches.inspect(|batch| push(batch.to_string(), &format!("{} {}", 2 * batch, 2 * batch + 1))).count();
+        push("end".to_owned(), "end end end end");
+        2 * pushed
+    };
+    thread::scope(|scope| {
+        let (consumers, producer) =
+            (clients.map(|client| scope.spawn(|| consume(client, count))), scope.spawn(produce));
+        let advance = || {
+            let goal = count.load(Ordering::Relaxed) + 500;
+            until("elements are delivered", || (count.load(Ordering::Relaxed) >= goal).then_some(()));
+        };
+        advance();
+        cluster.node_mut(leader).kill();
+        advance();
+        is_over.store(true, Ordering::Relaxed);
+        let mut taken = consumers.map(|consumer| consumer.join().unwrap()).concat();
+        taken.sort_unstable();
+        assert_eq!(taken, (0..producer.join().unwrap()).collect::<Vec<_>>());
+    });
+    cluster.assert_equal(&[first, second]);
+}
