@@ -279,6 +279,7 @@ pub struct Sink {
     /// Rows in questions that are not answered.
     rows_in_flight: usize,
     settled: Vec<Settled>,
+    skipped_count: u64,
     /// The groups that were written from here until they retired.
     retired: BTreeMap<GroupId, Retired>,
 }
@@ -310,6 +311,7 @@ impl Sink {
             last_request_number: 0,
             rows_in_flight: 0,
             settled: Vec::new(),
+            skipped_count: 0,
             retired: BTreeMap::new(),
         }
     }
@@ -406,6 +408,7 @@ impl Sink {
             stream.look(&self.settings, engine);
             self.last_request_number += 1;
             let ask = stream.ask(&self.settings, engine, (self.last_request_number, now), &mut self.settled);
+            self.skipped_count += core::mem::take(&mut stream.skipped_count);
             if stream.is_stuck() {
                 // A corrupt state is never exported, so wait for a repair or a new leader. Unlogged settlements are
                 // retried too.
@@ -522,6 +525,13 @@ impl Sink {
     /// Returns how far the database is with each group that is written from here.
     pub fn progress(&self) -> impl Iterator<Item = Progress> {
         self.streams.values().map(Stream::progress)
+    }
+
+    /// Returns how often a batch has left out a key because it holds a set, sorted set, list or stream.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn skipped_count(&self) -> u64 {
+        self.skipped_count
     }
 
     /// Returns the groups that are written from here.

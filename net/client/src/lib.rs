@@ -77,6 +77,7 @@ use std::time::Duration;
 use quorate_engine::ids::{Epoch, GroupId, LogIndex, NodeId};
 use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::carried::Carried;
+use quorate_engine::machine::collections;
 use quorate_engine::machine::command::{Command, Op, items};
 use quorate_engine::machine::custom::Call;
 use quorate_engine::machine::extension::Extension;
@@ -239,7 +240,9 @@ impl<'a> Submission<'a> {
     /// Whether the answer is the same at every node, and comes without waiting for anything but replication.
     fn is_routable(&self) -> bool {
         let command @ Command { op, .. } = self.command.executed();
-        (op.reads_keys() || op.writes_keys() || Call::arguments_of(&command).is_some())
+        let is_routed_extension =
+            || Call::arguments_of(&command).is_some() || collections::client_args(&command).is_some();
+        (command.reads_keys() || op.writes_keys() || is_routed_extension())
             && !op.is_keyless()
             && self.group.is_none()
             && matches!(self.level, Level::Commit | Level::Accepted)

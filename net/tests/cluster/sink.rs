@@ -6,6 +6,7 @@ mod cutovers;
 mod formats;
 mod refusals;
 mod restore;
+mod skipped;
 
 use std::time::Instant;
 

@@ -79,7 +79,7 @@ fn check_entry(entry: &Resp2) {
     assert_simple(flags);
     assert_simple(categories);
     items(tips).iter().for_each(|tip| _ = bulk(tip));
-    assert_eq!(items(keys).len(), usize::from(spec.keys.is_some()));
+    assert_eq!(items(keys).len(), usize::from(spec.keys.is_some() || spec.id == CommandId::Xread));
     assert_eq!(items(children).len(), spec.subcommands.len());
     items(children).iter().for_each(check_entry);
 }

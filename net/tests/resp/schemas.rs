@@ -11,25 +11,34 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
+use quorate::families;
+use quorate::resp::session::ClientRecord;
 use quorate::resp::table::{self, Argument, ArgumentKind, CommandSpec, NOT_BUILT_FAMILIES, REFUSED};
-use serde_json::Value;
+use redis_protocol::resp2::types::{OwnedFrame, Resp2Frame as _};
+use serde_json::{Value, json};
 
-/// What differs on purpose: full name, field, why.
+use crate::support::{Connection, FakeServer};
+
+/// What differs on purpose: full names, field, why.
 const EXCEPTIONS: &[(&str, &str, &str)] = &[
     ("client|kill", "arguments", "no PRIMARY, which Redis 7.4 does not have"),
     ("client|tracking", "arguments", "names are lower case everywhere"),
     ("set", "arguments", "IFEQ and IFNE are newer than the schemas"),
-    ("xrange", "keys", "a stream is no key: any node answers that holds its group"),
-    ("xrange", "arguments", "as above"),
-    ("xread", "keys", "as above"),
-    ("xread", "arguments", "as above"),
+    ("eval_ro evalsha_ro", "categories", "+@read does not allow scripts"),
+    ("script|flush", "arguments", "no version for ASYNC and SYNC"),
+    ("slowlog|get slowlog|len slowlog|reset", "flags", "scripts may call only commands on data"),
+    ("slowlog|get slowlog|len slowlog|reset", "tips", "a node has several ports and one slow log"),
+    ("acl|deluser", "tips", "one node deletes a user for the whole cluster"),
+    ("multi exec discard watch unwatch", "group", "listed as generic"),
+    ("multi discard watch unwatch", "flags", "no allow_busy: a node is never busy with a script"),
 ];
 
+/// Registered commands of Redis or Valkey that are too new for the schemas.
+const BUILT_AND_NEWER: &[&str] = &["delex", "delifeq"];
+
 /// Public commands that are simply unknown, and why.
-const UNKNOWN_ON_PURPOSE: &[(&str, &str)] = &[
-    ("debug", "reserved for tests of ourselves; not advertised and not explained"),
-    ("slowlog", "served by a command family of the node, outside this table"),
-];
+const UNKNOWN_ON_PURPOSE: &[(&str, &str)] =
+    &[("debug", "reserved for tests of ourselves; not advertised and not explained")];
 
 /// Refused with advice, and too new for the schemas: they came with 7.4.
 const REFUSED_AND_NEWER: &[&str] =
@@ -66,7 +75,26 @@ fn schemas() -> Option<Schemas> {
 }
 
 fn all_rows() -> impl Iterator<Item = &'static CommandSpec> {
-    table::commands().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands))
+    table::commands().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands)).chain(families::specs())
+}
+
+/// Returns a node's reply to `COMMAND verb name`, in which maps are flat lists.
+fn published(verb: &str, name: &str) -> Value {
+    fn convert(frame: OwnedFrame) -> Value {
+        match frame {
+            OwnedFrame::Array(items) => items.into_iter().map(convert).collect(),
+            OwnedFrame::Integer(number) => json!(number),
+            other => json!(other.as_str()),
+        }
+    }
+    let mut connection = Connection::new(FakeServer::new());
+    connection.session = families::session(ClientRecord::new(9, String::new(), String::new(), 0), &connection.server);
+    let (reply, _) = connection.exchange(format!("COMMAND {verb} {name}\r\n").as_bytes());
+    convert(redis_protocol::resp2::decode::decode(&reply).unwrap().unwrap().0)
+}
+
+fn field<'a>(map: &'a Value, name: &str) -> &'a Value {
+    &map.as_array().unwrap().chunks(2).find(|pair| pair[0] == name).unwrap()[1]
 }
 
 #[test]
@@ -74,7 +102,7 @@ fn public_commands_have_their_published_facts() {
     let Some(schemas) = schemas() else { return };
     let mut differences = Vec::new();
     let mut used = BTreeSet::new();
-    for spec in all_rows().filter(|spec| spec.group.is_public()) {
+    for spec in all_rows().filter(|spec| spec.group.is_public() && !BUILT_AND_NEWER.contains(&spec.name)) {
         let Some(schema) = schemas.get(spec.name) else {
             differences.push(format!("{}: no such public command", spec.name));
             continue;
@@ -83,7 +111,8 @@ fn public_commands_have_their_published_facts() {
             if ours == theirs {
                 continue;
             }
-            match EXCEPTIONS.iter().position(|(name, known, _)| *name == spec.name && *known == field) {
+            let is_among = |names: &str| names.split(' ').any(|name| name == spec.name);
+            match EXCEPTIONS.iter().position(|(names, known, _)| is_among(names) && *known == field) {
                 Some(index) => _ = used.insert(index),
                 None => differences.push(format!("{} {field}:\n  ours   {ours}\n  theirs {theirs}", spec.name)),
             }
@@ -101,7 +130,7 @@ fn every_public_command_is_built_or_refused_by_name() {
     let refused: BTreeSet<&str> = REFUSED.iter().flat_map(|family| family.names).copied().collect();
     let mut silent = Vec::new();
     for name in schemas.keys().filter(|name| !name.contains('|')) {
-        let is_explained = table::find(name.as_bytes()).is_some() || refused.contains(name.as_str());
+        let is_explained = all_rows().any(|spec| spec.name == name) || refused.contains(name.as_str());
         if !is_explained && !UNKNOWN_ON_PURPOSE.iter().any(|(known, _)| known == name) {
             silent.push(name);
         }
@@ -130,9 +159,10 @@ fn facts(spec: &CommandSpec, schema: &Value) -> Vec<(&'static str, String, Strin
     let our_arguments: Vec<String> =
         spec.arguments.iter().filter(|argument| argument.token != Some("ACK")).map(our_argument).collect();
     let their_arguments: Vec<String> = items(schema, "arguments").map(their_argument).collect();
+    let group = field(&published("DOCS", spec.name)[1], "group").as_str().unwrap().to_owned();
     vec![
         ("arity", spec.arity.to_string(), schema["arity"].to_string()),
-        ("group", spec.group.name().to_owned(), text(schema, "group")),
+        ("group", group, text(schema, "group").replace('_', "-")),
         ("since", spec.since.to_owned(), text(schema, "since")),
         ("flags", sorted(spec.flags.names().map(str::to_owned)), sorted(their_flags(schema))),
         ("categories", sorted(spec.categories.names().map(str::to_owned)), sorted(their_categories(schema))),
@@ -159,15 +189,19 @@ fn sorted(names: impl Iterator<Item = String>) -> String {
     names.collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>().join(" ")
 }
 
-/// Flags as `COMMAND` publishes them; what concerns only Sentinel and loading from disk is left out.
+/// Flags as `COMMAND` publishes them; those that no command of ours has are left out.
 fn their_flags(schema: &Value) -> impl Iterator<Item = String> {
+    let is_movable = |keys: &Value| keys["begin_search"]["index"].is_null() || keys["find_keys"]["range"].is_null();
+    let movable = items(schema, "key_specs").any(is_movable).then(|| "movablekeys".to_owned());
     items(schema, "command_flags")
         .map(|flag| flag.as_str().unwrap())
-        .filter(|flag| !matches!(*flag, "SENTINEL" | "NO_ASYNC_LOADING"))
+        .filter(|flag| !matches!(*flag, "SENTINEL" | "NO_ASYNC_LOADING" | "NO_MANDATORY_KEYS" | "NO_MULTI"))
+        .filter(|flag| !matches!(*flag, "SKIP_MONITOR" | "SKIP_SLOWLOG"))
         .map(|flag| match flag {
             "TOUCHES_ARBITRARY_KEYS" => "touches-arbitrary-keys".to_owned(),
             other => other.to_ascii_lowercase(),
         })
+        .chain(movable)
 }
 
 /// The categories written down, and those that the server derives from the flags.
@@ -189,23 +223,34 @@ fn their_categories(schema: &Value) -> impl Iterator<Item = String> {
         .chain(slow)
 }
 
+/// The key specifications as a client reads them.
 fn our_keys(spec: &CommandSpec) -> String {
-    spec.keys.map_or(String::new(), |keys| {
-        let flags = sorted(keys.flags.names().map(str::to_ascii_lowercase));
-        format!("from {} last {} step {} {flags}", keys.first, keys.last, keys.step)
-    })
+    let entry = published("INFO", spec.name);
+    let specs = entry[0][8].as_array().unwrap().iter().map(|keys| {
+        let [begin, find] = ["begin_search", "find_keys"].map(|step| {
+            let pairs = field(field(keys, step), "spec").as_array().unwrap().chunks(2).map(|pair| {
+                let name = pair[0].as_str().unwrap();
+                let in_schema = [("index", "pos"), ("keystep", "step")].into_iter().find(|(ours, _)| *ours == name);
+                (in_schema.map_or(name, |(_, theirs)| theirs), pair[1].clone())
+            });
+            json!({ field(field(keys, step), "type").as_str().unwrap(): pairs.collect::<Value>() })
+        });
+        json!({ "begin_search": begin, "find_keys": find, "flags": field(keys, "flags") })
+    });
+    specs.map(|keys| shown_keys(&keys)).collect()
 }
 
 fn their_keys(schema: &Value) -> String {
-    let specs: Vec<String> = items(schema, "key_specs")
-        .map(|keys| {
-            let range = &keys["find_keys"]["range"];
-            let first = &keys["begin_search"]["index"]["pos"];
-            let flags = sorted(items(keys, "flags").map(|flag| flag.as_str().unwrap().to_ascii_lowercase()));
-            format!("from {first} last {} step {} {flags}", range["lastkey"], range["step"])
-        })
-        .collect();
-    specs.join("; ")
+    items(schema, "key_specs").map(shown_keys).collect()
+}
+
+fn shown_keys(keys: &Value) -> String {
+    let [begin, find] = ["begin_search", "find_keys"].map(|step| {
+        let (kind, fields) = keys[step].as_object().unwrap().iter().next().unwrap();
+        format!("{kind} {}", sorted(fields.as_object().unwrap().iter().map(|(name, value)| format!("{name}={value}"))))
+    });
+    let flags = sorted(items(keys, "flags").map(|flag| flag.as_str().unwrap().to_ascii_lowercase()));
+    format!("{begin}, {find}, {flags}; ")
 }
 
 fn our_argument(argument: &Argument) -> String {

@@ -54,6 +54,8 @@ pub(super) struct Stream {
     asked: Option<Asked>,
     /// The current request, while it is held back.
     pub(super) held: Option<(Ask, LargeValues)>,
+    /// Collections that batches have left out, until the sink adds them to its count.
+    pub(super) skipped_count: u64,
     /// When it is looked after next.
     pub(super) due: Option<Instant>,
 }
@@ -122,6 +124,7 @@ impl Stream {
             stage: Stage::Unclaimed { may_overwrite: false },
             asked: None,
             held: None,
+            skipped_count: 0,
             due: None,
         }
     }
@@ -295,9 +298,17 @@ impl Stream {
         let what = match &mut self.stage {
             Stage::Unclaimed { may_overwrite } => Question::Claim { slots, may_overwrite: *may_overwrite },
             Stage::Claimed { term, round } => {
-                let (group, large) = (self.group, &mut large);
-                let mut writer =
-                    Writer { settings, engine, group, rows: Vec::new(), large, bytes: 0, is_damaged: false };
+                let (group, large, skipped_count) = (self.group, &mut large, &mut self.skipped_count);
+                let mut writer = Writer {
+                    settings,
+                    engine,
+                    group,
+                    rows: Vec::new(),
+                    large,
+                    skipped_count,
+                    bytes: 0,
+                    is_damaged: false,
+                };
                 self.proposals.fill((settings, engine, self.group, now), settled, |row| writer.add(row));
                 if round.is_none() && is_behind {
                     let left = core::mem::take(&mut self.changed);
@@ -519,6 +530,7 @@ struct Writer<'a> {
     group: GroupId,
     rows: Vec<Row>,
     large: &'a mut LargeValues,
+    skipped_count: &'a mut u64,
     bytes: usize,
     is_damaged: bool,
 }
@@ -529,10 +541,13 @@ impl Writer<'_> {
     }
 
     fn push(&mut self, key: &[u8]) {
-        let Some(Ok(value)) = self.engine.whole_keys(self.group).map(|(kv, clock)| kv.capture(key, clock)) else {
+        let Some((kv, Ok(value))) = self.engine.whole_keys(self.group).map(|(kv, clock)| (kv, kv.capture(key, clock)))
+        else {
             self.is_damaged = true;
             return;
         };
+        // A collection is written as a deletion, which removes the row of a string that it has replaced.
+        *self.skipped_count += u64::from(value.is_none() && kv.item(key).is_some());
         self.add((key.to_vec(), value));
     }
 

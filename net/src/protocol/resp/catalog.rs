@@ -3,16 +3,22 @@
 //! [`CommandId`] is a closed public enum, so new commands have no id. They carry [`CommandId::UNLISTED`] and are reachable
 //! only through a [`Catalog`], which keeps that placeholder out of the public API.
 
+mod names;
+
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use super::Args;
 use super::table::{self, CommandId, CommandSpec, Reject};
 
+pub(crate) use names::NameMap;
+
 /// Top-level commands, each with all of its subcommands.
 #[derive(Debug)]
 pub(crate) struct Catalog {
     commands: Vec<CommandSpec>,
+    /// Indexes into `commands`.
+    positions: NameMap<usize>,
 }
 
 /// The public table alone.
@@ -26,29 +32,27 @@ impl Catalog {
     /// # Panics
     /// If a name is taken, a container is missing, or a spec has a public id.
     pub(crate) fn new(added: impl IntoIterator<Item = &'static CommandSpec>) -> Self {
-        let mut catalog = Self { commands: table::commands().copied().collect() };
+        let mut commands: Vec<CommandSpec> = table::commands().copied().collect();
         let mut merged: BTreeMap<usize, Vec<CommandSpec>> = BTreeMap::new();
         for spec in added {
             assert_eq!(spec.id, CommandId::UNLISTED, "{} is not built with CommandSpec::named", spec.name);
-            assert!(catalog.find_full(spec.name.as_bytes()).is_none(), "{} is registered twice", spec.name);
             let Some((name, _)) = spec.name.split_once('|') else {
-                catalog.commands.push(*spec);
+                commands.push(*spec);
                 continue;
             };
-            let container = catalog.commands.iter().position(|command| command.name == name);
+            let container = commands.iter().position(|command| command.name == name);
             let container = container.expect("a container is registered before its subcommands");
-            let subcommands =
-                merged.entry(container).or_insert_with(|| catalog.commands[container].subcommands.to_vec());
+            let subcommands = merged.entry(container).or_insert_with(|| commands[container].subcommands.to_vec());
             assert!(subcommands.iter().all(|other| other.name != spec.name), "{} is registered twice", spec.name);
             subcommands.insert(subcommands.partition_point(|other| other.name < spec.name), *spec);
         }
         for (container, subcommands) in merged {
-            catalog.commands[container].subcommands = subcommands.leak();
+            commands[container].subcommands = subcommands.leak();
         }
-        catalog
+        Self { positions: commands.iter().map(|spec| spec.name).zip(0..).collect(), commands }
     }
 
-    /// Like [`table::resolve`]. Registered commands are searched only after a miss in the hashed table.
+    /// Like [`table::resolve`]. Registered commands are looked up after a miss in the public table.
     #[inline]
     pub(crate) fn resolve(&'static self, args: Args<'_>) -> Result<&'static CommandSpec, Reject> {
         let name = args.first().expect("an empty request is not looked up");
@@ -85,7 +89,6 @@ impl Catalog {
     }
 
     fn find(&self, name: &[u8]) -> Option<&CommandSpec> {
-        // Registered commands are at the end.
-        self.commands.iter().rfind(|spec| spec.name.as_bytes().eq_ignore_ascii_case(name))
+        self.positions.get(name).map(|position| &self.commands[position])
     }
 }

@@ -8,13 +8,13 @@
 //! members to be hashable.
 //!
 //! # Bounds
-//! The whole of `COMMAND DOCS` is some 60 KiB, written straight into the send buffer.
+//! The whole of `COMMAND DOCS` is some 150 KiB, written straight into the send buffer.
 //!
 //! # Source
 //! The reply schemas of the public commands; element order as Redis 7 writes it.
 
 use super::catalog::{BASE, Catalog};
-use super::table::{self, Argument, ArgumentKind, Categories, CommandSpec, KeyFlags, KeySpec};
+use super::table::{self, Argument, ArgumentKind, Categories, CommandSpec, KeyFlags, KeySearch};
 use super::{Args, Encoder, ReplyBuffer, glob};
 
 /// `COMMAND`: an entry for each command.
@@ -100,11 +100,16 @@ impl Catalog {
             Err(table::Reject::Arity(_)) => return out.error("ERR Invalid number of arguments specified for command"),
             Err(_) => return out.error("ERR Invalid command specified"),
         };
-        let has_keys = spec.keys.is_some_and(|keys| !keys.flags.contains(KeyFlags::NOT_KEY));
+        let has_keys = spec.key_searches().any(|search| !search.flags().contains(KeyFlags::NOT_KEY));
         if !has_keys {
             return out.error("ERR The command has no key arguments");
         }
-        out.array(spec.keys(request).count());
+        let count = spec.keys(request).count();
+        // Only a script may have no keys.
+        if count == 0 && !spec.categories.contains(Categories::SCRIPTING) {
+            return out.error("ERR Invalid arguments specified for command");
+        }
+        out.array(count);
         spec.keys(request).for_each(|(_, key)| out.bulk(key));
     }
 }
@@ -140,39 +145,51 @@ fn write_entry<B: ReplyBuffer + ?Sized>(spec: &CommandSpec, out: &mut Encoder<'_
     spec.categories.names().for_each(|name| out.simple_parts("@", name));
     out.set(spec.tips.len());
     spec.tips.iter().for_each(|tip| out.text(tip));
-    out.array(usize::from(spec.keys.is_some()));
-    if let Some(keys) = spec.keys {
-        write_key_spec(keys, out);
-    }
+    out.array(spec.key_searches().count());
+    spec.key_searches().for_each(|search| write_key_spec(search, out));
     out.array(spec.subcommands.len());
     spec.subcommands.iter().for_each(|child| write_entry(child, out));
 }
 
-fn write_key_spec<B: ReplyBuffer + ?Sized>(keys: KeySpec, out: &mut Encoder<'_, B>) {
+fn write_key_spec<B: ReplyBuffer + ?Sized>(search: KeySearch, out: &mut Encoder<'_, B>) {
     out.map(3);
     out.text("flags");
-    out.set(keys.flags.len());
-    keys.flags.names().for_each(|name| out.simple(name));
-    out.text("begin_search");
+    out.set(search.flags().len());
+    search.flags().names().for_each(|name| out.simple(name));
+    let (index, (kind, fields)) = match search {
+        KeySearch::Range(keys) => (keys.first, range(keys.last.into(), keys.step.into(), 0)),
+        KeySearch::Counted(at, _) => (at, ("keynum", [("keynumidx", 0), ("firstkey", 1), ("keystep", 1)])),
+        KeySearch::Streams(from, _) => (from, range(-1, 1, 2)),
+    };
+    if let KeySearch::Streams(..) = search {
+        write_search_head(("begin_search", "keyword"), 2, out);
+        ["keyword", "STREAMS", "startfrom"].into_iter().for_each(|text| out.text(text));
+    } else {
+        write_search_head(("begin_search", "index"), 1, out);
+        out.text("index");
+    }
+    out.integer(index.into());
+    write_search_head(("find_keys", kind), fields.len(), out);
+    for (name, number) in fields {
+        out.text(name);
+        out.integer(number);
+    }
+}
+
+fn range(last: i64, step: i64, limit: i64) -> (&'static str, [(&'static str, i64); 3]) {
+    ("range", [("lastkey", last), ("keystep", step), ("limit", limit)])
+}
+
+/// Begins one step of a key specification; `field_count` pairs follow.
+fn write_search_head<B: ReplyBuffer + ?Sized>(
+    (step, kind): (&str, &str),
+    field_count: usize,
+    out: &mut Encoder<'_, B>,
+) {
+    out.text(step);
     out.map(2);
-    out.text("type");
-    out.text("index");
-    out.text("spec");
-    out.map(1);
-    out.text("index");
-    out.integer(i64::from(keys.first));
-    out.text("find_keys");
-    out.map(2);
-    out.text("type");
-    out.text("range");
-    out.text("spec");
-    out.map(3);
-    out.text("lastkey");
-    out.integer(i64::from(keys.last));
-    out.text("keystep");
-    out.integer(i64::from(keys.step));
-    out.text("limit");
-    out.integer(0);
+    ["type", kind, "spec"].into_iter().for_each(|text| out.text(text));
+    out.map(field_count);
 }
 
 /// Writes one pair of `COMMAND DOCS`: the name and its documentation.
@@ -185,7 +202,7 @@ fn write_documented<B: ReplyBuffer + ?Sized>(spec: &CommandSpec, out: &mut Encod
     out.text("since");
     out.text(spec.since);
     out.text("group");
-    out.text(spec.group.name());
+    out.text(spec.group_name());
     out.text("complexity");
     out.text(spec.complexity);
     if let Some(deprecated) = spec.deprecated {

@@ -86,8 +86,13 @@ impl<'a, B: ReplyBuffer + ?Sized> Encoder<'a, B> {
 
     /// A simple string. Line breaks in `text` become spaces.
     pub fn simple(&mut self, text: &str) {
+        self.simple_bytes(text.as_bytes());
+    }
+
+    /// A simple string that need not be UTF-8.
+    pub(super) fn simple_bytes(&mut self, text: &[u8]) {
         self.out.extend_from_slice(b"+");
-        self.line(text.as_bytes());
+        self.line(text);
         self.out.extend_from_slice(b"\r\n");
     }
 
@@ -222,11 +227,16 @@ impl<'a, B: ReplyBuffer + ?Sized> Encoder<'a, B> {
     pub fn double(&mut self, value: f64) {
         let mut text = ShortText::new();
         text.write_double(value);
+        self.double_text(text.as_bytes());
+    }
+
+    /// A double that is formatted already.
+    pub(super) fn double_text(&mut self, text: &[u8]) {
         match self.protocol {
-            Protocol::V2 => self.bulk(text.as_bytes()),
+            Protocol::V2 => self.bulk(text),
             Protocol::V3 => {
                 self.out.extend_from_slice(b",");
-                self.out.extend_from_slice(text.as_bytes());
+                self.line(text);
                 self.out.extend_from_slice(b"\r\n");
             }
         }

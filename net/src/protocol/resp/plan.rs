@@ -52,6 +52,7 @@ pub(crate) use machines::{definition_name, with_chart};
 pub(crate) use number::token;
 pub(crate) use options::{Options, unsigned};
 pub(crate) use requests::contents_of;
+pub(crate) use scan::{Scanned, Step as ScanStep};
 pub(crate) use strings::acknowledgement;
 pub(crate) use transaction::{Scope, watch};
 

@@ -12,12 +12,14 @@
 //! milliseconds, and seconds are rounded from those.
 //!
 //! # Bounds
-//! Nothing is allocated; nesting is limited to [`DEPTH_MAX`].
+//! Nothing is allocated; nesting is limited to [`DEPTH_MAX`], except within a typed answer.
 
 mod transaction;
+mod typed;
 mod walk;
 
 use quorate_engine::ids::Slot;
+use quorate_engine::machine::answer::typed::Tokens;
 use quorate_engine::machine::answer::{Answer, DEPTH_MAX};
 use quorate_engine::machine::staged::QUEUED;
 
@@ -251,7 +253,10 @@ fn write_good<B: ReplyBuffer + ?Sized>(
         }
         Shape::Reply => {
             answers.one()?;
-            write_answer(answers.bytes, out);
+            match Tokens::of(answers.bytes) {
+                Some(tokens) => typed::write(tokens, out)?,
+                None => write_answer(answers.bytes, out),
+            }
         }
         Shape::Done => out.ok(),
         Shape::SetIfAbsent => match answers.one()? {

@@ -36,6 +36,7 @@ pub use bits::{Categories, Flags, KeyFlags};
 pub use ids::CommandId;
 pub(crate) use refused::is_missing;
 pub use refused::{NOT_BUILT_FAMILIES, REFUSED, RefusedFamily};
+pub(crate) use spec::KeySearch;
 pub use spec::{CommandSpec, Deprecated, Group, KeySpec, split_trailing_ack};
 
 use super::{Args, Encoder, ReplyBuffer};

@@ -7,7 +7,7 @@ use quorate_engine::feed;
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::machine::descriptor::Keys;
 pub(crate) use quorate_engine::machine::descriptor::Right;
-use quorate_engine::machine::extension::transaction;
+use quorate_engine::machine::extension::{evaluation, transaction};
 
 use super::Denial;
 
@@ -45,7 +45,8 @@ pub(crate) fn of_command(command: &Command<'_>, check: Check<'_>) -> Result<(), 
     } else if descriptor.keys == Keys::All {
         check(Need::Prefix(b"", descriptor.right))?;
     }
-    descriptor.keys.of(command).try_for_each(|key| check(Need::Key(key, descriptor.right)))?;
+    command.key_rights().try_for_each(|(key, right)| check(Need::Key(key, right)))?;
+    evaluation::channel_of(command).into_iter().try_for_each(|channel| check(Need::Channel(channel)))?;
     transaction::watches(command).try_for_each(|(key, _)| check(Need::Key(key, Right::Read)))?;
     command.nested().try_for_each(|nested| of_command(&nested, check))
 }

@@ -43,6 +43,8 @@ pub(crate) struct CpuProgress {
     pub(crate) loaded: u64,
     /// Batches written for groups that are being copied to the database in full.
     pub(crate) rewritten: u64,
+    /// Keys that batches have left out because they hold collections.
+    pub(crate) skipped: u64,
 }
 
 /// A claim or a batch.
@@ -129,7 +131,8 @@ impl SinkQueue {
     pub(crate) fn new(cpu_count: u16) -> (Self, mpsc::Receiver<Job>) {
         let (jobs, receiver) = mpsc::channel();
         // A CPU that has not reported yet must not look finished.
-        let unknown = |_| Mutex::new(CpuProgress { groups: Vec::new(), unrestored: 1, loaded: 0, rewritten: 0 });
+        let unknown =
+            |_| Mutex::new(CpuProgress { groups: Vec::new(), unrestored: 1, loaded: 0, rewritten: 0, skipped: 0 });
         let progress = (0..cpu_count).map(unknown).collect();
         let (board, halts, partial, changed) = Default::default();
         (Self { jobs, board, progress, halts, partial, changed }, receiver)

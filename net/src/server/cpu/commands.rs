@@ -24,13 +24,12 @@ mod versions;
 mod voters;
 
 use std::borrow::Cow;
-use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use quorate_engine::machine::command::Command;
 use quorate_engine::machine::extension::Extension;
 
-use crate::protocol::resp::catalog::Catalog;
+use crate::protocol::resp::catalog::{Catalog, NameMap};
 use crate::protocol::resp::plan::{self, Parts, Plan, PlanError, Planner};
 use crate::protocol::resp::session::{ClientRecord, ServerView};
 use crate::protocol::resp::table::{Categories, Flags, Group};
@@ -40,11 +39,18 @@ use crate::server::access::needs::{Check, Need};
 use crate::server::metrics::{Page, Scrape};
 
 pub(crate) use context::{Context, Served};
+pub(crate) use data::scripts;
+pub use data::scripts::run_script;
 
 static FAMILIES: &[&dyn Family] = &[
     // One line per family.
     &backup::Backup,
     &data::automata::Automata,
+    &data::collections::LISTS,
+    &data::collections::MOVES,
+    &data::collections::SETS,
+    &data::collections::SORTED_SETS,
+    &data::collections::STREAMS,
     &data::definitions::SharedDefinitions,
     #[cfg(test)]
     &data::example::Example,
@@ -56,6 +62,7 @@ static FAMILIES: &[&dyn Family] = &[
     &data::machines::Machines,
     &data::requests::Requests,
     &data::run::Run,
+    &data::scripts::Scripts,
     &data::waitlist::WaitingList,
     &events::Events,
     &monitoring::Monitoring,
@@ -84,14 +91,16 @@ static FAMILIES: &[&dyn Family] = &[
 pub(crate) static CATALOG: LazyLock<Catalog> = LazyLock::new(|| Catalog::new(specs()));
 
 /// The family of each command and subcommand.
-static BY_NAME: LazyLock<HashMap<&str, &dyn Family>> = LazyLock::new(|| {
+static BY_NAME: LazyLock<NameMap<&dyn Family>> = LazyLock::new(|| {
     let rows = |family: &dyn Family| family.specs().iter().flat_map(|spec| spec.subcommands.iter().chain([spec]));
     FAMILIES.iter().flat_map(|&family| rows(family).map(move |spec| (spec.name, family))).collect()
 });
 
 /// The same by [`CommandId`], which saves hashing the names of frequent commands.
-static BY_ID: LazyLock<Vec<&dyn Family>> =
-    LazyLock::new(|| CommandId::ALL.iter().map(|id| BY_NAME[id.spec().name]).collect());
+static BY_ID: LazyLock<Vec<&dyn Family>> = LazyLock::new(|| {
+    let family = |id: &CommandId| BY_NAME.get(id.spec().name.as_bytes()).expect("every row has a family");
+    CommandId::ALL.iter().map(family).collect()
+});
 
 /// Related commands. `name` is always the full lower-case name from the spec, such as `client|ordered`.
 pub(crate) trait Family: Sync {
@@ -168,7 +177,7 @@ const fn row(name: &'static str, arity: i16, flags: &[Flags]) -> CommandSpec {
 /// Returns the family that plans and serves `spec`; `None` for commands that are dispatched by their id.
 #[inline]
 pub(crate) fn family_of(spec: &CommandSpec) -> Option<&'static dyn Family> {
-    if spec.id == CommandId::UNLISTED { BY_NAME.get(spec.name).copied() } else { None }
+    if spec.id == CommandId::UNLISTED { BY_NAME.get(spec.name.as_bytes()) } else { None }
 }
 
 /// Iterates over the commands that the public table lacks.
@@ -194,6 +203,10 @@ pub fn plan(
     parts: &mut Parts,
 ) -> Result<Plan, PlanError> {
     match family_of(spec) {
+        // These serve change streams too, so they have ids.
+        None if matches!(spec.id, CommandId::Xrange | CommandId::Xread) => {
+            plan::Request { spec, args, context }.plan(Some(data::collections::plan_stream), parts)
+        }
         None => plan::plan(spec, args, context, parts),
         Some(family) => plan::Request { spec, args, context }.plan(family.planner(spec.name), parts),
     }

@@ -257,6 +257,7 @@ impl Connections {
             self.outbox.close(conn, Close::Now);
             return None;
         }
+        resp.is_blocked = false;
         resp.schedule_reads(conn, &mut self.backlog);
         if resp.replies.is_empty() && resp.has_ended {
             self.outbox.close(conn, Close::AfterFlush);
@@ -267,15 +268,17 @@ impl Connections {
     }
 
     /// Stops reading from a stalled connection, unless it is congested: many clients send a whole pipeline before they read a reply,
-    /// and would deadlock. Their requests are buffered, within the budget. Returns whether all input up to its end is now handled.
+    /// and would deadlock. A blocked one is read too, to notice its end. Their requests are buffered, within the budget.
+    /// Returns whether all input up to its end is now handled.
     pub(super) fn throttle(&mut self, conn: ConnId) -> bool {
         let is_congested = self.is_congested(conn);
-        let Some(Resp { input, .. }) = self.table.resp_mut(conn).filter(|resp| resp.input.parser.is_some()) else {
+        let Some(Resp { input, is_blocked, .. }) = self.table.resp_mut(conn).filter(|resp| resp.input.parser.is_some())
+        else {
             return false;
         };
         let buffered = if input.is_stalled { input.bytes.len() - input.handled } else { 0 };
         let has_room = self.budget.read_ahead(&mut input.read_ahead_bytes, buffered);
-        if input.is_stalled && !(is_congested && has_room) {
+        if input.is_stalled && !((is_congested || *is_blocked) && has_room) {
             self.outbox.pause_reading(conn);
         } else {
             self.outbox.resume_reading(conn);

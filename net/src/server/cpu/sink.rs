@@ -149,10 +149,9 @@ impl Database {
             Route::Led(leader) => leader == front.env.facts.node || (*is_own && shard.holds(*group)),
         });
         let (unrestored, loaded) = (unrestored.count() as u64, front.loading.loaded());
-        sink_queue.set_progress(
-            front.env.id,
-            CpuProgress { groups: sink.progress().collect(), unrestored, loaded, rewritten: *rewritten },
-        );
+        let (groups, skipped) = (sink.progress().collect(), sink.skipped_count());
+        sink_queue
+            .set_progress(front.env.id, CpuProgress { groups, unrestored, loaded, rewritten: *rewritten, skipped });
     }
 
     /// Returns when there is something to ask next.

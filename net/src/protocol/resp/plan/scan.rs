@@ -1,4 +1,4 @@
-//! Commands that walk over keys or fields.
+//! Commands that walk over keys, fields or members.
 
 use quorate_engine::machine::command::{Command, Op};
 
@@ -35,19 +35,38 @@ fn scan(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
 }
 
 fn hash_scan(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    let cursor = read_number(request.arg(2)).and_then(|number| i64::try_from(number).ok()).ok_or(PlanError::Cursor)?;
-    let options = Options::read(request, 3, Scanned::Fields)?;
-    let filter = options.pattern.map_or(Filter::All, |pattern| filter(pattern, parts));
-    let command = Command { number: cursor, time: options.count, ..request.command(Op::HashScan) };
-    let shape = if options.has_values { Shape::HashScan(filter) } else { Shape::Scan { next_group: Slot(0), filter } };
-    request.one(command, shape, parts)
+    let Step { cursor, count, shape } = Step::read(request, Scanned::Fields, parts)?;
+    request.one(Command { number: cursor, time: count, ..request.command(Op::HashScan) }, shape, parts)
+}
+
+/// One step of a scan over the value of a key.
+pub(crate) struct Step {
+    pub(crate) cursor: i64,
+    pub(crate) count: i64,
+    pub(crate) shape: Shape,
+}
+
+impl Step {
+    /// Parses `key cursor [options]`, and keeps the pattern with the parts.
+    pub(crate) fn read(request: &Request<'_>, scanned: Scanned, parts: &mut Parts) -> Result<Self, PlanError> {
+        let cursor = read_number(request.arg(2)).and_then(|number| i64::try_from(number).ok());
+        let cursor = cursor.ok_or(PlanError::Cursor)?;
+        let options = Options::read(request, 3, scanned)?;
+        let filter = options.pattern.map_or(Filter::All, |pattern| filter(pattern, parts));
+        let has_values = options.has_values && scanned != Scanned::Members;
+        let shape = if has_values { Shape::HashScan(filter) } else { Shape::Scan { next_group: Slot(0), filter } };
+        Ok(Self { cursor, count: options.count, shape })
+    }
 }
 
 /// What a scan walks over.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Scanned {
+pub(crate) enum Scanned {
     Keys,
     Fields,
+    Members,
+    /// Members with their scores.
+    Scores,
 }
 
 /// The options after the cursor.
@@ -105,7 +124,7 @@ fn next_group(map: SlotMap, slot: Slot) -> Slot {
     if next == map.group_count() { Slot(0) } else { map.slots_of(GroupId(next)).first }
 }
 
-const TYPES: [&[u8]; 2] = [b"string", b"hash"];
+const TYPES: [&[u8]; 6] = [b"string", b"hash", b"set", b"zset", b"list", b"stream"];
 
 /// Keys looked at in one step, if the client does not say.
 const COUNT_DEFAULT: i64 = 10;

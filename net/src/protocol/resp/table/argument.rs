@@ -94,6 +94,11 @@ impl Argument {
         Self::new(name, ArgumentKind::Key(0))
     }
 
+    /// A key of the command's second key specification.
+    pub(crate) const fn second_key(name: &'static str) -> Self {
+        Self::new(name, ArgumentKind::Key(1))
+    }
+
     pub(crate) const fn pattern(name: &'static str) -> Self {
         Self::new(name, ArgumentKind::Pattern)
     }

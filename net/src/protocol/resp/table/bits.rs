@@ -101,6 +101,8 @@ named_bits! {
         ALLOW_BUSY = "allow_busy",
         /// Keys that it touches are not among its arguments.
         TOUCHES_ARBITRARY_KEYS = "touches-arbitrary-keys",
+        /// The positions of its keys depend on its other arguments.
+        MOVABLEKEYS = "movablekeys",
     }
 }
 
@@ -117,7 +119,7 @@ named_bits! {
         STRING = "string",
         /// Hashes.
         HASH = "hash",
-        /// Change streams.
+        /// Streams, and change streams.
         STREAM = "stream",
         /// Publish and subscribe.
         PUBSUB = "pubsub",
@@ -137,6 +139,14 @@ named_bits! {
         QUORATE = "quorate",
         /// `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH`.
         TRANSACTION = "transaction",
+        /// Sets.
+        SET = "set",
+        /// Sorted sets.
+        SORTEDSET = "sortedset",
+        /// Lists.
+        LIST = "list",
+        /// Lua scripts.
+        SCRIPTING = "scripting",
     }
 }
 

@@ -1,11 +1,15 @@
 //! One row of the command table.
 
+mod keys;
+
 use std::fmt;
 
 use super::argument::Argument;
 use super::bits::{Categories, Flags, KeyFlags};
 use super::ids::CommandId;
 use crate::protocol::resp::Args;
+
+pub(crate) use keys::KeySearch;
 
 /// The definition of a command or subcommand, used for dispatch, access control and documentation.
 #[derive(Clone, Copy, Debug)]
@@ -20,7 +24,7 @@ pub struct CommandSpec {
     pub flags: Flags,
     /// Its access categories, those that follow from the flags included.
     pub categories: Categories,
-    /// Where its keys are.
+    /// Where its keys are, as far as that is fixed; [`CommandSpec::keys`] finds all of them.
     pub keys: Option<KeySpec>,
     /// Hints for clients that spread a command over nodes.
     pub tips: &'static [&'static str],
@@ -81,7 +85,7 @@ pub enum Group {
     String,
     /// Hashes.
     Hash,
-    /// Change streams.
+    /// Streams, and change streams.
     Stream,
     /// Publish and subscribe.
     Pubsub,
@@ -212,6 +216,15 @@ impl CommandSpec {
         self
     }
 
+    /// Says that the only key follows the name of the subcommand.
+    pub(crate) const fn key_after_verb(self, flags: &[KeyFlags]) -> Self {
+        let mut spec = self.one_key(flags);
+        if let Some(keys) = &mut spec.keys {
+            keys.first = 2;
+        }
+        spec
+    }
+
     /// Sets the documentation fields.
     pub(crate) const fn docs(mut self, since: &'static str, complexity: &'static str, summary: &'static str) -> Self {
         self.since = since;
@@ -263,16 +276,20 @@ impl CommandSpec {
     /// `args` must have a legal count ([`CommandSpec::accepts`]).
     pub fn keys<'a>(&self, args: Args<'a>) -> impl Iterator<Item = (usize, &'a [u8])> + use<'a> {
         let args = if self.has_trailing_ack { split_trailing_ack(args).0 } else { args };
-        let (first, end, step) = match self.keys {
-            None => (0, 0, 1),
-            Some(KeySpec { first, last, step, .. }) => {
-                let first = usize::from(first);
-                let back = usize::from(last.unsigned_abs());
-                let end = if last < 0 { (args.len() + 1).saturating_sub(back) } else { first + back + 1 };
-                (first, end.min(args.len()), usize::from(step))
-            }
-        };
-        (first..end).step_by(step).filter_map(move |index| args.get(index).map(|key| (index, key)))
+        let indexes = self.key_searches().flat_map(move |search| search.indexes(args));
+        indexes.filter_map(move |index| args.get(index).map(|key| (index, key)))
+    }
+
+    /// Returns the published name of its section. [`Group`] has no variants for some, so their categories stand in.
+    pub(crate) fn group_name(&self) -> &'static str {
+        let sections = [
+            (Categories::SET, "set"),
+            (Categories::SORTEDSET, "sorted-set"),
+            (Categories::LIST, "list"),
+            (Categories::SCRIPTING, "scripting"),
+        ];
+        let own = sections.into_iter().find(|(category, _)| self.categories.contains(*category));
+        own.map_or(if self.name == "script" { "scripting" } else { self.group.name() }, |(_, name)| name)
     }
 
     /// The command with its arguments, as help shows it: `SET key value [NX | XX] ..`.

@@ -1,35 +1,33 @@
-//! Change streams: each group's log, read with the Redis stream commands.
+//! The stream commands that also read change streams: each group's log.
 
-use super::argument::Argument;
-use super::bits::{Categories, Flags};
+use super::argument::{Argument, KEY};
+use super::bits::{Categories, Flags, KeyFlags};
 use super::ids::CommandId;
 use super::spec::{CommandSpec, Group};
 
 /// All commands of this family.
 pub(crate) static COMMANDS: &[CommandSpec] = &[
     row(CommandId::Xrange, "xrange", &[Flags::READONLY])
+        .one_key(&[KeyFlags::RO, KeyFlags::ACCESS])
         .docs(
             "5.0.0",
             "O(N) in the entries looked at",
-            "Returns up to 4096 changes between two ids, for a partition (log:3) or a key prefix in it \
-             (log:3:match:).",
+            "Returns the entries of a stream between two ids, or up to 4096 changes of a partition (log:3) or of a \
+             key prefix in it (log:3:match:).",
         )
-        .args(&[STREAM, Argument::string("start"), Argument::string("end"), COUNT]),
-    row(CommandId::Xread, "xread", &[Flags::READONLY, Flags::BLOCKING])
+        .args(&[KEY, Argument::string("start"), Argument::string("end"), COUNT]),
+    row(CommandId::Xread, "xread", &[Flags::READONLY, Flags::BLOCKING, Flags::MOVABLEKEYS])
         .docs(
             "5.0.0",
             "O(N) in the entries looked at",
-            "Returns the next page of changes after an id in each stream; BLOCK waits for one.",
+            "Returns the entries after an id in each stream or change stream; BLOCK waits for one.",
         )
         .args(&[
             COUNT,
             Argument::integer("milliseconds").token("BLOCK").optional(),
-            Argument::block("streams", &[STREAM.multiple(), Argument::string("ID").multiple()]).token("STREAMS"),
+            Argument::block("streams", &[KEY.multiple(), Argument::string("ID").multiple()]).token("STREAMS"),
         ]),
 ];
-
-/// No key: any node answers for each stream of a group that it holds.
-const STREAM: Argument = Argument::string("stream");
 
 const COUNT: Argument = Argument::integer("count").token("COUNT").optional();
 

@@ -1,6 +1,7 @@
 //! The families of commands on replicated data.
 
 pub(super) mod automata;
+pub(super) mod collections;
 pub(super) mod definitions;
 #[cfg(test)]
 pub(super) mod example;
@@ -11,6 +12,7 @@ pub(super) mod listing;
 pub(super) mod machines;
 pub(super) mod requests;
 pub(super) mod run;
+pub(crate) mod scripts;
 pub(super) mod waitlist;
 
 use quorate_engine::Level;

@@ -1,9 +1,10 @@
 //! The families of commands that a node answers without planning them, and dispatches by their ids.
 
 use super::{Checked, Family};
-use crate::protocol::resp::{Args, CommandSpec, table};
+use crate::protocol::resp::{Args, CommandId, CommandSpec, table};
 use crate::server::access::Denial;
 use crate::server::access::needs::{Check, Need, READ_ALL, Right};
+use crate::server::cpu::subscriptions::streams::is_change_stream;
 use crate::server::metrics::{Labels, Page, Scrape, whole};
 
 pub(crate) struct Server;
@@ -34,11 +35,10 @@ impl Family for ChangeStreams {
     }
 
     fn needs(&self, name: &str, args: Args<'_>, check: Check<'_>) -> Result<Checked, Denial> {
-        if name == "xrange" {
-            return check(of_stream(&args[1])).map(|()| Checked::Fully);
-        }
-        let names: Vec<&[u8]> = args.iter().skip_while(|arg| !arg.eq_ignore_ascii_case(b"streams")).skip(1).collect();
-        names[..names.len() / 2].iter().try_for_each(|name| check(of_stream(name))).map(|()| Checked::Fully)
+        let spec = if name == "xrange" { CommandId::Xrange } else { CommandId::Xread }.spec();
+        let mut names = spec.keys(args).map(|(_, name)| name).filter(|name| is_change_stream(name));
+        // Other streams are keys, which the planned command names.
+        names.try_for_each(|name| check(of_stream(name))).map(|()| Checked::Partly)
     }
 }
 

@@ -35,7 +35,7 @@ static SPECS: &[CommandSpec] = &[
 ];
 
 /// Categories of Redis without any command here. Rules may name them, so that existing ones load.
-const ABSENT_CATEGORIES: [&str; 7] = ["bitmap", "geo", "hyperloglog", "list", "scripting", "set", "sortedset"];
+const ABSENT_CATEGORIES: [&str; 3] = ["bitmap", "geo", "hyperloglog"];
 
 pub(super) const fn admin(name: &'static str, arity: i16) -> CommandSpec {
     CommandSpec::named(name, arity, Group::Server).flags(&[Flags::ADMIN, Flags::NOSCRIPT, Flags::LOADING, Flags::STALE])

@@ -57,6 +57,8 @@ pub(crate) struct Resp {
     pub(crate) awaits_versioned: bool,
     /// Whether its next request waits for the CPUs to follow changes.
     pub(crate) awaits_following: bool,
+    /// Whether its only request in flight is a blocking command on keys, which later ones wait for.
+    pub(crate) is_blocked: bool,
     pub(crate) topology: Topology,
     pub(crate) reads: ReadQueue<Origin>,
     /// Whether it is in the backlog's list of connections with queued reads.
@@ -102,6 +104,7 @@ impl Resp {
             transaction: TransactionState::default(),
             awaits_versioned: false,
             awaits_following: false,
+            is_blocked: false,
             topology: Topology::Unknown(env.handovers.count()),
             reads: ReadQueue::default(),
             is_listed: false,
@@ -112,6 +115,12 @@ impl Resp {
     pub(crate) fn defer_end(&mut self) -> bool {
         self.input.has_read_to_end = self.input.is_stalled;
         self.input.is_stalled
+    }
+
+    /// Whether the client has closed its side. Requests behind a blocked one must not hide that, or it would take an
+    /// element that nobody receives.
+    pub(crate) fn has_left(&self) -> bool {
+        self.has_ended || (self.is_blocked && self.input.has_read_to_end)
     }
 
     /// Forgets the id that was given for the next command: that has come, and was none that is executed once.

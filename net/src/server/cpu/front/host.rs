@@ -18,6 +18,7 @@ use crate::protocol::wire::{About, Audience, Publish};
 use crate::server::cpu::connections::Connections;
 use crate::server::cpu::connections::finish::Finish;
 use crate::server::cpu::connections::replies::{Parts, Waiting};
+use crate::server::cpu::connections::resp::Resp;
 use crate::server::cpu::connections::table::Conn;
 use crate::server::cpu::connections::timing::Stamp;
 use crate::server::cpu::frames;
@@ -36,6 +37,10 @@ impl Host<Origin> for Front {
     #[inline]
     fn now(&self) -> Instant {
         self.env.now
+    }
+
+    fn cpu_id(&self) -> CpuId {
+        self.env.id
     }
 
     fn wall_clock_ns(&self) -> u64 {
@@ -127,7 +132,7 @@ impl Host<Origin> for Front {
 
     fn has_left(&self, origin: Origin, could_wait: bool) -> bool {
         match origin {
-            Origin::Resp { conn, .. } => self.conns.resp(conn).is_none_or(|resp| resp.has_ended),
+            Origin::Resp { conn, .. } => self.conns.resp(conn).is_none_or(Resp::has_left),
             Origin::Native { conn, .. } => could_wait && self.conns.table.get(conn).is_none(),
             Origin::Handle(id) => self.env.shared.exchange.calls.is_abandoned(id),
             Origin::Feed { .. } | Origin::Cpu { .. } | Origin::Listing | Origin::Loaded { .. } => false,

@@ -19,7 +19,7 @@ use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::machine::application::ApplicationId;
 use quorate_engine::machine::carried::Carried;
 use quorate_engine::machine::command::{Command, Flags, Op};
-use quorate_engine::machine::extension::Extension;
+use quorate_engine::machine::extension::{Extension, evaluation};
 use quorate_engine::machine::proposed::ACCEPTED;
 use quorate_engine::router::Task;
 
@@ -135,7 +135,8 @@ fn write_entry(entry: &Entry<'_>, downtime_ns: u64, sink: &mut AnswerSink<'_>) {
     let brought = if command.op == Op::Carry { Carried::read(&command) } else { None };
     let (carried, command) = brought.unwrap_or((Carried::default(), command));
     let brought = usize::from(carried.fence.is_some()) + usize::from(carried.request.is_some());
-    if let Some(transaction) = Extension::of(&command).filter(Extension::is_transaction) {
+    let is_atomic = |extension: &Extension<'_>| extension.is_transaction() || evaluation::is_effects(&command);
+    if let Some(transaction) = Extension::of(&command).filter(is_atomic) {
         write_transaction(entry, &transaction, brought, sink);
         return write_carried(&carried, sink);
     }
@@ -186,8 +187,8 @@ fn write_internal(entry: &EntryHeader, key: &[u8], extension: &Extension<'_>, si
     write.iter().for_each(|word| sink.bulk(word));
 }
 
-/// Writes the entry of a transaction; `more` fields follow. Answers cannot nest deeper, so the arguments of all writes
-/// form one list, and `lengths` says where to split it.
+/// Writes the entry of a transaction, or of a script's effects; `more` fields follow. Answers cannot nest deeper, so the
+/// arguments of all writes form one list, and `lengths` says where to split it.
 fn write_transaction(entry: &EntryHeader, transaction: &Extension<'_>, more: usize, sink: &mut AnswerSink<'_>) {
     if transaction.is_aborted() {
         return write_fields(entry, "transaction_aborted", more, sink);

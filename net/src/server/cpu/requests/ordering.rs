@@ -11,7 +11,7 @@ use crate::protocol::resp::plan::{Parts, Plan};
 use crate::protocol::resp::table::{CommandId, CommandSpec, Flags};
 use crate::protocol::resp::{Args, Protocol};
 use crate::server::context::pubsub::is_about_keys;
-use crate::server::cpu::commands::{Barrier, family_of};
+use crate::server::cpu::commands::{Barrier, family_of, scripts};
 use crate::server::cpu::connections::Connections;
 use crate::server::cpu::connections::resp::Resp;
 use crate::server::cpu::env::Env;
@@ -46,8 +46,12 @@ pub(super) fn before_parsing(
 /// Decides for the state of the connection, and for the commands that change it.
 #[inline]
 pub(super) fn before_session(resp: &Resp, args: Args<'_>) -> Result<(), Stall> {
-    let runs_alone =
-        || resp.is_ordered || resp.transaction.is_watch_in_flight() || changes_connection(args, resp.protocol);
+    let runs_alone = || {
+        resp.is_ordered
+            || resp.is_blocked
+            || resp.transaction.is_watch_in_flight()
+            || changes_connection(args, resp.protocol)
+    };
     stall_if(!resp.replies.is_empty() && runs_alone())
 }
 
@@ -76,7 +80,8 @@ pub(super) fn before_planning(
 ) -> Result<(), Stall> {
     let resp = conns.table.client(conn);
     let is_writing_exec = resp.transaction.may_write() && spec.name == "exec";
-    if env.shared.pause_holds(spec.flags.contains(Flags::WRITE) || is_writing_exec, env.wall_now_ns / 1000) {
+    let may_write = spec.flags.contains(Flags::WRITE) || scripts::may_write(spec);
+    if env.shared.pause_holds(may_write || is_writing_exec, env.wall_now_ns / 1000) {
         conns.backlog.pause(conn);
         return stall_if(true);
     }
@@ -98,6 +103,11 @@ pub(super) fn before_planning(
             Ok(())
         }
     }
+}
+
+/// A blocking command on keys runs alone: it may take effect at any later time.
+pub(super) fn before_blocking(resp: &Resp) -> Result<(), Stall> {
+    stall_if(!resp.replies.is_empty())
 }
 
 /// Asks the shard about the keys of a planned request, whose `first` part is given.

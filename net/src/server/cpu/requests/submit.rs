@@ -1,7 +1,10 @@
 //! Submits the parts of a planned RESP request.
 
+use std::time::Duration;
+
 use quorate_engine::Level;
 use quorate_engine::ids::GroupId;
+use quorate_engine::machine::collections;
 use quorate_engine::machine::command::Command;
 use quorate_engine::router::{Effect, RoutingTable, Task};
 use quorate_engine::serving::Order;
@@ -22,6 +25,8 @@ use crate::server::cpu::connections::timing::Started;
 use crate::server::cpu::connections::write_options::refuse_request;
 use crate::server::cpu::front::Front;
 use crate::server::cpu::origin::{Origin, Shard};
+
+const BLOCKING_WITH_ID: &str = "ERR a blocking command takes no request id, so nothing was done; send it without one, or use its non-blocking form";
 
 /// A data command that is to be executed.
 #[derive(Clone, Copy)]
@@ -48,6 +53,11 @@ pub(super) fn submit(shard: &mut Shard, front: &mut Front, conn: ConnId, planned
         Plan::Elsewhere => unreachable!("such a command is served, not submitted"),
     };
     let mut first = Task { level, ..Task::new(shard.table().group_of(slot), slot, command) };
+    if planned.spec.flags.contains(Flags::BLOCKING)
+        && let Some(timeout) = collections::timeout_of(&first.command)
+    {
+        return block(shard, front, conn, planned, timeout);
+    }
     let options = &mut front.conns.table.client(conn).write_options;
     if let Some(text) = options.request().or(parts.request()).and_then(|id| refuse_request(id, parts, command)) {
         options.take_request();
@@ -101,6 +111,39 @@ pub(super) fn submit(shard: &mut Shard, front: &mut Front, conn: ConnId, planned
     Ok(())
 }
 
+/// Runs a blocking command on keys. It has one reply, however many slots it waits for.
+#[inline(never)]
+fn block(
+    shard: &mut Shard,
+    front: &mut Front,
+    conn: ConnId,
+    planned: &Planned<'_>,
+    timeout: Duration,
+) -> Result<(), Stall> {
+    let (resp, parts) = (front.conns.table.client(conn), planned.parts);
+    ordering::before_blocking(resp)?;
+    if resp.write_options.take_request().is_some() {
+        front.conns.reply_now(conn, |out| out.error(BLOCKING_WITH_ID));
+        return Ok(());
+    }
+    let fence = |part: Part<'_>| {
+        let mut envelope = Vec::new();
+        resp.write_options.wrap(part.command, None, None, &mut envelope).then_some(envelope)
+    };
+    let envelopes: Vec<Option<Vec<u8>>> = parts.iter().map(fence).collect();
+    let tasks = parts.iter().zip(&envelopes).map(|(Part { slot, command }, envelope)| {
+        Task::new(shard.table().group_of(slot), slot, envelope.as_deref().unwrap_or(command))
+    });
+    let tasks: Vec<Task<'_>> = tasks.collect();
+    let sequence = planned.reserve_reply(front.env.now, resp, tasks[0].effect(), (Finish::Render(Shape::Reply), 1));
+    resp.is_blocked = true;
+    if planned.is_tracked && planned.returns_values() {
+        front.subscriptions.begin_reads(&mut front.conns, (conn, sequence, 0), &tasks[0].command);
+    }
+    shard.block(front, Origin::Resp { conn, sequence, part: 0 }, &tasks, timeout);
+    Ok(())
+}
+
 impl<'a> Planned<'a> {
     #[inline]
     fn reserve_reply(&self, now: Instant, resp: &mut Resp, effect: Effect, (finish, count): (Finish, usize)) -> u64 {
@@ -144,8 +187,9 @@ impl<'a> Planned<'a> {
     /// If not, the log position in its answer is that of another request's entry.
     fn changes_keys(&self) -> bool {
         let mut has_any = false;
-        self.commands().for_each(|command| command.changes(|_| has_any = true));
-        has_any
+        // An evaluated or blocking command may turn out to change nothing, and then has no entry.
+        self.commands().filter(|command| !command.is_evaluated()).for_each(|write| write.changes(|_| has_any = true));
+        has_any && !self.spec.flags.contains(Flags::BLOCKING)
     }
 
     fn commands(&self) -> impl Iterator<Item = Command<'a>> {

@@ -54,7 +54,7 @@ pub(crate) fn serve(cx: &mut Context<'_>, id: CommandId) -> Served {
 fn write_status(settings: &SinkSettings, sink_queue: &SinkQueue, out: &mut Encoder<'_, Vec<u8>>) {
     let board = sink_queue.board();
     let groups = sink_queue.progress();
-    out.map(11);
+    out.map(12);
     let text = |out: &mut Encoder<'_, Vec<u8>>, name: &str, value: &str| {
         out.text(name);
         out.text(value);
@@ -77,6 +77,7 @@ fn write_status(settings: &SinkSettings, sink_queue: &SinkQueue, out: &mut Encod
         ("rows", board.rows),
         ("failures", board.failures),
         ("refused", board.refused_count),
+        ("skipped_collections", sink_queue.sum(|cpu| cpu.skipped)),
     ] {
         out.text(name);
         out.count(number);

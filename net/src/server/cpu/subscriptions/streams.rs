@@ -217,14 +217,21 @@ fn blocking_of(cpu: CpuView<'_>, milliseconds: u64) -> Blocking {
 
 /// Returns all of a stream.
 fn stream_named(cpu: CpuView<'_>, name: &[u8]) -> Result<Stream, String> {
-    let text = name.strip_prefix(NAME).ok_or_else(|| {
-        let name = name.escape_ascii();
-        format!("ERR there is no stream {name}: log:3 has the changes of group 3, and log:3:match: those of keys that begin with match:")
-    })?;
-    let end = text.iter().position(|byte| *byte == b':').unwrap_or(text.len());
-    let group = cpu.group_named(&text[..end])?;
-    let prefix = text.get(end + 1..).unwrap_or_default().into();
+    let (group, prefix) = split_name(name).ok_or(SYNTAX)?;
+    let (group, prefix) = (cpu.group_named(group)?, prefix.into());
     Ok(Stream { group, wanted: Wanted { prefix, ..Wanted::behind(ChangeId::START) } })
+}
+
+/// Whether a name is reserved for a change stream. Any other stream is a key.
+pub(crate) fn is_change_stream(name: &[u8]) -> bool {
+    split_name(name).is_some()
+}
+
+/// Returns the group and the key prefix in the name of a change stream.
+fn split_name(name: &[u8]) -> Option<(&[u8], &[u8])> {
+    let mut parts = name.strip_prefix(NAME)?.splitn(2, |byte| *byte == b':');
+    let group = parts.next().filter(|group| !group.is_empty() && group.iter().all(u8::is_ascii_digit))?;
+    Some((group, parts.next().unwrap_or_default()))
 }
 
 /// The start of a stream name, `log:GROUP[:PREFIX]`.

@@ -3,6 +3,7 @@
 //! The command has a key, so cluster clients route and retry it as a whole.
 
 use quorate_engine::Level;
+use quorate_engine::machine::collections;
 use quorate_engine::machine::command::{Command, Flags as CommandFlags, Op};
 use quorate_engine::slots::slot_of;
 use quorate_engine::versions::Request as Versioned;
@@ -14,7 +15,7 @@ use crate::protocol::resp::plan::{
 use crate::protocol::resp::table::{Argument, Categories, CommandSpec, Flags, Group, KeyFlags};
 use crate::server::access::Denial;
 use crate::server::access::needs::{Check, Need, Right};
-use crate::server::cpu::commands::{CATALOG, Checked, Family, check_needs, plan};
+use crate::server::cpu::commands::{CATALOG, Checked, Family, check_needs, scripts};
 
 pub(crate) const NAME: &str = "request.run";
 
@@ -95,7 +96,7 @@ impl<'a> Wrapper<'a> {
         let fault = "DO names an unknown command, or one with the wrong number of arguments";
         let spec = CATALOG.resolve(write).map_err(|_| PlanError::Terms { fault })?;
         // Also bounds the recursion.
-        if spec.name == NAME || !spec.flags.contains(Flags::WRITE) {
+        if spec.name == NAME || !(spec.flags.contains(Flags::WRITE) || scripts::may_write(spec)) {
             return Err(NOT_A_WRITE);
         }
         Ok(Self { id, fence, level, spec, write })
@@ -104,9 +105,8 @@ impl<'a> Wrapper<'a> {
 
 fn plan_run(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     let Wrapper { id, fence, level, spec, write } = Wrapper::parse(request.args)?;
-    let Plan::Parts { level: own_level, shape } = plan(spec, write, request.context, parts)? else {
-        return Err(NOT_A_WRITE);
-    };
+    let plan = scripts::plan_routed((spec, write), request.key(), request.context, parts)?;
+    let Plan::Parts { level: own_level, shape } = plan else { return Err(NOT_A_WRITE) };
     if parts.iter().any(|part| part.slot != slot_of(request.key())) {
         return Err(PlanError::CrossSlot);
     }
@@ -114,6 +114,9 @@ fn plan_run(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError>
     // Versioned writes are acknowledged before they are logged.
     if !command.op.is_write() || command.op.is_keyless() || Versioned::name_of(&command).is_some() {
         return Err(NOT_A_WRITE);
+    }
+    if collections::timeout_of(&command).is_some() {
+        return Err(PlanError::Terms { fault: "DO takes no blocking command; use its non-blocking form" });
     }
     let level = match level.map(acknowledgement).transpose()? {
         Some(level) if own_level != Level::Commit && level != own_level => return Err(REPEATED),

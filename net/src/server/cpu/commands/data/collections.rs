@@ -1,0 +1,141 @@
+//! Sets, sorted sets, lists and streams, and the commands that move values between keys.
+//!
+//! The engine parses the client's arguments itself, so planning only packs them.
+//!
+//! # Source
+//! Names, arities, flags, arguments and key positions are facts of the Redis protocol; a test compares them with the
+//! published schemas. The texts are ours.
+
+mod lists;
+mod moves;
+mod sets;
+mod sorted_sets;
+mod streams;
+
+use quorate_engine::Level;
+use quorate_engine::machine::collections::{self, ELEMENTS_MAX, Id};
+use quorate_engine::machine::command::Command;
+use quorate_engine::slots::slot_of;
+
+use crate::protocol::resp::plan::{Parts, Plan, PlanError, Planner, Request, ScanStep, Scanned};
+use crate::protocol::resp::render::Shape;
+use crate::protocol::resp::table::{Argument, CommandId, CommandSpec, Flags, KeyFlags};
+use crate::server::cpu::commands::{Family, LogArgs, text};
+use crate::server::cpu::subscriptions::streams::is_change_stream;
+
+/// The commands of one type.
+pub(crate) struct Collections {
+    specs: &'static [CommandSpec],
+    /// Plans those that have no planner of their own.
+    planner: Planner,
+}
+
+pub(crate) static LISTS: Collections = Collections { specs: lists::SPECS, planner: plan_whole };
+pub(crate) static MOVES: Collections = Collections { specs: moves::SPECS, planner: plan_whole };
+pub(crate) static SETS: Collections = Collections { specs: sets::SPECS, planner: plan_whole };
+pub(crate) static SORTED_SETS: Collections = Collections { specs: sorted_sets::SPECS, planner: plan_whole };
+pub(crate) static STREAMS: Collections = Collections { specs: streams::SPECS, planner: plan_stream };
+
+impl Family for Collections {
+    fn specs(&self) -> &'static [CommandSpec] {
+        self.specs
+    }
+
+    fn planner(&self, name: &str) -> Option<Planner> {
+        Some(match name {
+            "blpop" | "brpop" | "bzpopmin" | "bzpopmax" => plan_by_slot,
+            "sscan" => |request, parts| plan_scan(Scanned::Members, request, parts),
+            "zscan" => |request, parts| plan_scan(Scanned::Scores, request, parts),
+            "xgroup|help" | "xinfo|help" => return None,
+            _ => self.planner,
+        })
+    }
+
+    fn log_args<'a>(&self, command: &Command<'a>) -> Option<LogArgs<'a>> {
+        let (name, args) = collections::client_args(command)?;
+        let words = name.split('|').map(|word| text(word.to_ascii_uppercase()));
+        Some(words.chain(args.into_iter().map(Into::into)).collect())
+    }
+}
+
+/// Plans one engine command with all arguments.
+fn plan_whole(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+    let args = request.args.skip(if request.spec.name.contains('|') { 2 } else { 1 });
+    super::plan_one(&id_of(request)?.encode(args.iter(), request.context.random), parts)
+}
+
+/// Plans a stream command. Reads of change streams are served elsewhere.
+pub(crate) fn plan_stream(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+    let are_changes = || request.spec.keys(request.args).map(|(_, name)| is_change_stream(name));
+    let fault = if !are_changes().any(|is_changes| is_changes) {
+        return plan_whole(request, parts);
+    } else if !matches!(request.spec.id, CommandId::Xrange | CommandId::Xread) {
+        "log:N names a change stream, which only XREAD and XRANGE can read; give your stream another name"
+    } else if are_changes().all(|is_changes| is_changes) {
+        return Ok(Plan::Elsewhere);
+    } else {
+        "one XREAD cannot read both change streams (log:N) and other streams; use two commands"
+    };
+    Err(PlanError::Terms { fault })
+}
+
+/// Plans `key [key ...] timeout`: one part for each run of keys of one slot, so that their priority is kept.
+fn plan_by_slot(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+    let (id, args) = (id_of(request)?, request.args.skip(1).iter().collect::<Vec<_>>());
+    let (timeout, keys) = args.split_last().ok_or_else(|| request.arity())?;
+    for run in keys.chunk_by(|one, next| slot_of(one) == slot_of(next)) {
+        parts.push_extension(&id.encode(run.iter().chain([timeout]).copied(), request.context.random))?;
+    }
+    Ok(Plan::Parts { level: Level::Commit, shape: Shape::Reply })
+}
+
+fn plan_scan(scanned: Scanned, request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+    let ScanStep { cursor, count, shape } = ScanStep::read(request, scanned, parts)?;
+    let (cursor, count) = (cursor.to_string(), count.to_string());
+    let args = [request.key(), cursor.as_bytes(), count.as_bytes()];
+    parts.push_extension(&id_of(request)?.encode(args.into_iter(), request.context.random))?;
+    Ok(Plan::Parts { level: Level::Commit, shape })
+}
+
+/// Returns the engine's command, if the request is not too long for it.
+fn id_of(request: &Request<'_>) -> Result<Id, PlanError> {
+    if request.args.len() - 1 > ELEMENTS_MAX {
+        return Err(PlanError::Terms { fault: "this command takes at most 131072 arguments; split it" });
+    }
+    Ok(collections::find(request.spec.name).expect("the engine has every command that is planned here"))
+}
+
+const WRITE: &[Flags] = &[Flags::WRITE];
+const WRITE_FAST: &[Flags] = &[Flags::WRITE, Flags::FAST];
+const GROW: &[Flags] = &[Flags::WRITE, Flags::DENYOOM];
+const GROW_FAST: &[Flags] = &[Flags::WRITE, Flags::DENYOOM, Flags::FAST];
+const READ: &[Flags] = &[Flags::READONLY];
+const READ_FAST: &[Flags] = &[Flags::READONLY, Flags::FAST];
+
+const INSPECTS: &[KeyFlags] = &[KeyFlags::RO];
+const READS: &[KeyFlags] = &[KeyFlags::RO, KeyFlags::ACCESS];
+const INSERTS: &[KeyFlags] = &[KeyFlags::RW, KeyFlags::INSERT];
+const UPDATES: &[KeyFlags] = &[KeyFlags::RW, KeyFlags::UPDATE];
+const DELETES: &[KeyFlags] = &[KeyFlags::RW, KeyFlags::DELETE];
+const POPS: &[KeyFlags] = &[KeyFlags::RW, KeyFlags::ACCESS, KeyFlags::DELETE];
+const OVERWRITES: &[KeyFlags] = &[KeyFlags::OW, KeyFlags::UPDATE];
+
+const COUNT: Argument = Argument::integer("count");
+const COUNT_OPTION: Argument = Argument::integer("count").token("COUNT");
+const CURSOR: Argument = Argument::integer("cursor");
+const DESTINATION: Argument = Argument::second_key("destination");
+const FIRST_DESTINATION: Argument = Argument::key("destination");
+const KEY: Argument = Argument::key("key");
+const MATCH_OPTION: Argument = Argument::pattern("pattern").token("MATCH");
+const MEMBER: Argument = Argument::string("member");
+const NUMKEYS: Argument = Argument::integer("numkeys");
+const SECOND_KEY: Argument = Argument::second_key("key");
+const SOURCE: Argument = Argument::key("source");
+const START: Argument = Argument::string("start");
+const START_INDEX: Argument = Argument::integer("start");
+const STOP: Argument = Argument::integer("stop");
+const TIMEOUT: Argument = Argument::double("timeout");
+const VALUE: Argument = Argument::string("value");
+
+#[cfg(test)]
+mod tests;

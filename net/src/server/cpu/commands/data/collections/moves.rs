@@ -1,0 +1,36 @@
+//! Commands on several keys of one slot that are not about collections alone.
+
+use super::{DESTINATION, GROW, KEY, POPS, READS, SOURCE, VALUE, WRITE, WRITE_FAST};
+use crate::protocol::resp::table::{Argument, Categories, CommandSpec, Flags, Group, KeyFlags};
+
+pub(super) static SPECS: &[CommandSpec] = &[
+    row("rename", 3, WRITE)
+        .key_range(1, 1, POPS)
+        .docs("1.0.0", "O(N) in the value", "Moves a value and its expiry to another key in the same slot.")
+        .args(&[KEY, NEWKEY]),
+    row("renamenx", 3, WRITE_FAST)
+        .key_range(1, 1, POPS)
+        .docs("1.0.0", "O(N) in the value", "Moves a value to a key in the same slot that does not exist yet.")
+        .args(&[KEY, NEWKEY]),
+    row("copy", -3, GROW)
+        .key_range(1, 1, READS)
+        .docs("6.2.0", "O(N) in the value", "Copies a value and its expiry to another key in the same slot.")
+        .args(&[
+            SOURCE,
+            DESTINATION,
+            Argument::integer("destination-db").token("DB").optional(),
+            Argument::word("replace", "REPLACE").optional(),
+        ]),
+    CommandSpec::named("msetnx", -3, Group::String)
+        .flags(GROW)
+        .category(Categories::STRING)
+        .key_range(-1, 2, &[KeyFlags::OW, KeyFlags::INSERT])
+        .docs("1.0.1", "O(N) in the keys", "Sets keys of one slot, unless any of them exists.")
+        .args(&[Argument::block("data", &[KEY, VALUE]).multiple()]),
+];
+
+const NEWKEY: Argument = Argument::second_key("newkey");
+
+const fn row(name: &'static str, arity: i16, flags: &[Flags]) -> CommandSpec {
+    CommandSpec::named(name, arity, Group::Generic).flags(flags).category(Categories::KEYSPACE)
+}
