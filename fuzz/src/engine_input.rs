@@ -23,6 +23,7 @@ use quorate::wire::{About, BodyLimits, Stage, decode, encode_message};
 use quorate_engine::config::{Config, Placement};
 use quorate_engine::engine::{Engine, Input};
 use quorate_engine::entry::Entries;
+use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{Epoch, GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
 use quorate_engine::machine::answer::Answer;
 use quorate_engine::message::{Ack, ChunkAck, ChunkProgress, Message};
@@ -45,6 +46,10 @@ pub fn check(data: &[u8]) {
     }
     let mut script = Script::new(data);
     let mut host = Host::new();
+    // The first step does not depend on this bit.
+    if data.first().is_some_and(|byte| byte & 0x40 != 0) {
+        host.engine.advance_feature_version(FeatureVersion::LATEST);
+    }
     while !script.is_at_end() {
         host.step(&mut script);
     }

@@ -1,9 +1,15 @@
 //! What the fuzz targets share; the models themselves live in `quorate_engine::testing`.
 
+pub mod collections;
 pub mod engine_input;
+pub mod feed_input;
 pub mod resp_parse;
 pub mod resp_reply;
+pub mod ring_ops;
+pub mod row_input;
 mod script;
+pub mod scripts;
+pub mod text_input;
 pub mod wire_decode;
 
 /// Defines a fuzz target from a function that takes the input.

@@ -29,6 +29,7 @@ use quorate_engine::slots::{SlotMap, slot_of};
 use quorate_engine::time::Instant;
 use quorate_engine::{Level, Request};
 
+use crate::collections::is_whole;
 use crate::script::Script;
 
 /// Runs all checks.
@@ -48,11 +49,11 @@ pub fn check(data: &[u8]) {
         node.now.0 += u64::from(script.byte()) * 10_000_000;
         node.run(&args);
     }
-    node.engine.check();
+    node.check();
 }
 
 /// A node with one connection.
-struct Node {
+pub(crate) struct Node {
     engine: Engine,
     map: SlotMap,
     /// The groups that this node has; the keys of the others are refused.
@@ -68,7 +69,7 @@ struct Node {
 }
 
 impl Node {
-    fn new(choice: u8) -> Self {
+    pub(crate) fn new(choice: u8) -> Self {
         let me = ReplicaId { node: NodeId(1), incarnation: Incarnation(1) };
         let map = SlotMap::new(PARTITIONS).expect("a power of two");
         let placement = Placement::new(map, vec![me.node], 1, 1).expect("one node holds one replica");
@@ -77,7 +78,8 @@ impl Node {
         let settings =
             Config { log_bytes: 16 << 12, segment_bytes: 1 << 12, value_bytes_max: 4096, ..Config::default() };
         let settings = Config { key_bytes_max: 256, memory_bytes_max: 1 << 20, ..settings };
-        let engine = Engine::new(settings.build().expect("small and valid"), me, configs);
+        let mut engine = Engine::new(settings.build().expect("small and valid"), me, configs);
+        engine.advance_feature_version(FeatureVersion::LATEST);
         let server = Server { now_us: WALL_START_NS / 1000, password: (choice & 2 != 0).then(|| Password::new(b"a")) };
         let record = ClientRecord::new(9, "127.0.0.1:40009".to_owned(), "127.0.0.1:7400".to_owned(), server.now_us);
         let session = families::session(record, &server);
@@ -101,8 +103,12 @@ impl Node {
         node
     }
 
-    /// Sends one request and checks the reply.
-    fn run(&mut self, args: &[&[u8]]) {
+    pub(crate) fn check(&self) {
+        self.engine.check();
+    }
+
+    /// Sends one request and checks the reply, which it returns.
+    pub(crate) fn run(&mut self, args: &[&[u8]]) -> Vec<u8> {
         let mut bytes = Vec::new();
         let mut encoder = Encoder::new(&mut bytes, Protocol::V2);
         encoder.array(args.len());
@@ -127,6 +133,7 @@ impl Node {
             check_reply(&reply, protocol);
         }
         self.reply_bytes += reply.len();
+        reply
     }
 
     /// Executes a data command; returns whether it is one.
@@ -215,7 +222,7 @@ impl Node {
             assert!(ended.is_none(), "answered twice");
             ended = Some(match outcome {
                 EngineOutcome::Done { answer, .. } => {
-                    assert!(Answer::check(answer), "{}", answer.escape_ascii());
+                    assert!(is_whole(answer), "{}", answer.escape_ascii());
                     answers.extend_from_slice(answer);
                     Ok(())
                 }

@@ -23,7 +23,8 @@ impl<'a> Script<'a> {
 
     /// Returns a number below `end`.
     pub(crate) fn below(&mut self, end: usize) -> usize {
-        usize::from(self.byte()) % end
+        let high = if end > 256 { self.byte() } else { 0 };
+        usize::from(u16::from_be_bytes([high, self.byte()])) % end
     }
 
     pub(crate) fn choose<T: Copy>(&mut self, choices: &[T]) -> T {
@@ -35,6 +36,12 @@ impl<'a> Script<'a> {
         let (bytes, rest) = self.0.split_at(len.min(self.0.len()));
         self.0 = rest;
         bytes
+    }
+
+    /// Returns as many bytes as the next one says.
+    pub(crate) fn item(&mut self) -> &'a [u8] {
+        let len = self.byte();
+        self.bytes(len.into())
     }
 
     /// Returns a signed number: mostly a small one, else one of the ends or any.

@@ -6,10 +6,11 @@ use quorate_engine::machine::command::{Command, Flags, Op};
 use quorate_engine::machine::extension::conditional::Condition;
 use quorate_engine::machine::extension::quorum::QuorumCommand;
 use quorate_engine::machine::extension::transaction::Transaction;
-use quorate_engine::machine::extension::{Encoded, decimal};
+use quorate_engine::machine::extension::{Encoded, decimal, evaluation};
 use quorate_engine::quorum::{QuorumConfig, ReadOptions, ReadQuorum, WriteQuorum};
 
 use super::EPOCH;
+use crate::collections::Request;
 use crate::script::Script;
 
 /// Returns an envelope on `keys`, sometimes with a request id or a damaged byte. It need not be valid.
@@ -38,6 +39,12 @@ fn envelope(script: &mut Script<'_>, keys: &[&[u8]], depth: u8) -> Encoded {
     let choice = script.byte();
     match choice % 5 {
         _ if choice >= 192 => quorum(script, keys),
+        _ if choice >= 128 => Request::read(script, keys, choice.into()).encode(choice.into()),
+        _ if choice >= 124 => evaluation::publish(script.choose(keys), value(script)),
+        _ if choice >= 120 => {
+            let lua = evaluation::Script { sha: &[b'0'; 40], source: b"", caller: b"", is_read_only: choice % 2 == 1 };
+            lua.encode(b"", [value(script), b"1", script.choose(keys)].into_iter().skip(script.below(2)))
+        }
         0 | 1 if depth > 0 => {
             let mut transaction = Transaction::default();
             for _ in 0..script.below(5) {
