@@ -26,6 +26,7 @@ mod cutover;
 mod deferred;
 #[cfg(feature = "embed")]
 mod embedded;
+mod evaluations;
 #[cfg(feature = "testing")]
 mod inspection;
 mod load;
@@ -183,6 +184,7 @@ impl Engine {
             busy: Vec::new(),
             timers,
             quorums: SharedQuorums::default(),
+            evaluations: Default::default(),
             is_sync: false,
             drained: None,
             is_disk_stalled: false,
@@ -281,6 +283,10 @@ impl Engine {
     /// inlining it all made writes up to 10% slower.
     pub fn end_turn(&mut self, now: Instant) -> Outputs<'_> {
         self.shared.outputs.recycle();
+        // Before the leaders' own writes, which could otherwise keep a slot from ever draining.
+        if !self.shared.evaluations.groups.is_empty() {
+            self.run_evaluations(now);
+        }
         self.shared.notices.begin_turn(self.dirty.len());
         self.reschedule_applying(now);
         self.prefetch_committed();
@@ -334,6 +340,7 @@ impl Engine {
         !self.dirty.is_empty()
             || !self.shared.garbage.is_empty()
             || !self.shared.outputs.is_empty()
+            || self.has_ready_evaluations()
             || self.deferred.as_ref().is_some_and(|due| !due.is_empty())
     }
 

@@ -9,6 +9,7 @@ pub mod changes;
 mod content;
 mod divergence;
 mod durability;
+mod evaluations;
 mod follower;
 mod leader;
 pub mod output;
@@ -51,6 +52,7 @@ use takeover::release::Tenure;
 
 pub(crate) use durability::saving::{Description, Marks, SavedGroup};
 pub(crate) use leader::downtime::WallClock;
+pub(crate) use leader::evaluations::{Batch, Guard, SharedEvaluations};
 pub(crate) use leader::quorums::SharedQuorums;
 pub(crate) use reads::change_feed::{Scope, read_changes};
 pub(crate) use reads::offers::Offers;
@@ -94,6 +96,7 @@ pub(crate) struct Shared {
     /// What is to happen at a time of its own.
     pub(crate) timers: Wheel<Timer>,
     pub(crate) quorums: SharedQuorums,
+    pub(crate) evaluations: SharedEvaluations,
     pub(crate) notices: crate::group::replication::notices::Notices,
     pub(crate) garbage: Garbage,
     pub(crate) backups: backup_senders::BackupSenders,

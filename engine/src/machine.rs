@@ -28,6 +28,8 @@ pub(crate) mod versions;
 
 pub(crate) use descriptor::growth;
 pub use idempotency::{application, request, source};
+#[doc(hidden)]
+pub use keys::collections;
 pub use keys::{kv, scrub, stats, stored, strings};
 pub use leases::{lease, renewals, staged};
 pub use registry::listing;

@@ -11,6 +11,7 @@
 //! A [`Shard`] decides where a request runs, at which level, when it is retried and when it is answered. Its [`Host`] supplies
 //! the time and moves bytes. Outputs borrow the log, so they are passed to the host instead of being queued.
 
+mod blocking;
 mod change_scan;
 mod dispatch;
 mod failures;
@@ -19,7 +20,6 @@ mod gathers;
 mod held;
 mod host;
 mod levels;
-mod long_polls;
 mod ordering;
 mod orphans;
 mod pending;
@@ -46,8 +46,8 @@ use crate::engine::{Chores, Engine, Input};
 use crate::group::Level;
 use crate::group::output::Output;
 use crate::machine::command::Command;
+use blocking::long_polls::LongPolls;
 use following::Following;
-use long_polls::LongPolls;
 use pending::{Pending, Requester};
 use router::{Effect, Failure, RoutingTable, Task};
 use sink::{Refused, Settled, Sink};
@@ -91,6 +91,7 @@ impl<O: Copy> Shard<O> {
         if rules.has_sink() {
             engine.follow(true);
             engine.defer_handovers();
+            engine.guard_evaluations(rules.guard());
         }
         Self {
             pending: Pending::new(&engine, slots, &rules),
@@ -167,6 +168,7 @@ impl<O: Copy> Shard<O> {
         let now = host.now();
         if self.is_stopping {
             self.engine.refuse_lines();
+            self.pending.blocking.stop(host);
             let blocking = self.pending.router.cancel_blocking();
             self.pending.fail_all(host, blocking);
         }
@@ -177,6 +179,10 @@ impl<O: Copy> Shard<O> {
             self.pending.fail_all(host, late);
         }
         let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
+        if is_due(self.pending.blocking.wake_at()) || self.pending.blocking.has_due() {
+            self.pending.blocking.advance(host);
+            self.submit_errands(host);
+        }
         if is_due(self.chores.due_at()) {
             self.submit_chores(host);
         }
@@ -232,6 +238,7 @@ impl<O: Copy> Shard<O> {
             router.has_parked().then_some(self.retry_at),
             self.pending.held.next_deadline(),
             self.long_polls.next_deadline(),
+            self.pending.blocking.wake_at(),
             self.following.wake_at(),
             self.chores.due_at(),
         ];
@@ -251,10 +258,10 @@ impl<O: Copy> Shard<O> {
         !has_requests && !self.has_waiters() && self.versions.is_idle() && !self.engine.owes_notices()
     }
 
-    /// Returns how many requests are in flight.
+    /// Returns how many requests are in flight or blocked.
     #[must_use]
     pub fn in_flight_len(&self) -> usize {
-        self.pending.router.in_flight_len()
+        self.pending.router.in_flight_len() + self.pending.blocking.len()
     }
 
     /// Returns how many of them load other nodes and CPUs.

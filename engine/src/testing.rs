@@ -1,6 +1,7 @@
 //! Models and harnesses for tests, fuzzing and simulation. Nothing here affects production builds.
 
 pub mod cluster;
+pub mod collections;
 pub mod database;
 pub mod disk;
 pub mod history;

@@ -2,6 +2,8 @@
 
 #![cfg(planted)]
 
+#[path = "scenarios/collections/rules.rs"]
+mod collections;
 #[path = "scenarios/cutovers/rules.rs"]
 mod cutovers;
 #[path = "scenarios/quorums/deposed.rs"]
@@ -21,6 +23,7 @@ use quorate_engine::config::Config;
 use quorate_engine::ids::{EntryId, GroupId, LogIndex, NodeId};
 use quorate_engine::machine::command::{Command, Flags, Op, push_item};
 use quorate_engine::machine::lease::LeaseVerb;
+use quorate_engine::planted::collections as bugs;
 use quorate_engine::planted::{
     ADDED, ALL, FEED_SKIPS_AN_EVENT, OLD_VOTERS_GO_ON, UNDAMPED_RECOVERY, WATCH_RESUMES_AT_THE_END, choose, coherence,
     durability, machines, moves, quorum, resuming, router,
@@ -110,6 +113,31 @@ const ROUTER: [(u32, u64); 7] = [
     (router::CHANGE_DURING_READ_IGNORED, 6_000_054),
     (router::ORPHAN_KEPT, 7_000_001),
     (router::WRITE_OVERTAKES_READ, 6_000_000),
+];
+
+/// Bugs of collections: those that the simulator finds, and the others.
+const COLLECTIONS_FOUND: [(u32, u64); 6] = [
+    (bugs::CLAIM_RENUMBERED, 13_000_000),
+    (bugs::NOT_GIVEN_BACK, 13_000_000),
+    (bugs::GIVEN_BACK_TWICE, 13_000_000),
+    (bugs::TWO_CLAIMS, 13_000_000),
+    (bugs::STREAM_ID_OF_CLOCK, 13_000_000),
+    (bugs::MOVE_LOGGED_AS_SENT, 13_000_000),
+];
+const COLLECTIONS_STORIES: [(u32, fn()); 13] = [
+    (bugs::SLOT_NOT_DRAINED, collections::a_script_sees_the_writes_before_it_and_none_after),
+    (bugs::QUEUE_OVERTAKEN, collections::a_script_sees_the_writes_before_it_and_none_after),
+    (bugs::EVALUATED_BEFORE_VIEW, collections::a_new_leader_evaluates_after_the_entries_that_it_inherits),
+    (bugs::ANSWERED_EARLY, collections::an_isolated_leader_answers_and_publishes_nothing),
+    (bugs::PUBLISHED_EARLY, collections::an_isolated_leader_answers_and_publishes_nothing),
+    (bugs::ABORT_NOT_UNDONE, collections::an_aborted_script_leaves_nothing),
+    (bugs::EVALUATED_TWICE, collections::a_retry_within_a_batch_runs_once),
+    (bugs::CALL_NOT_FENCED, collections::a_lease_protects_an_undeclared_key),
+    (bugs::KEY_NOT_DESCRIBED, collections::a_lease_protects_a_collection),
+    (bugs::EMPTY_CLAIM_FORGOTTEN, collections::a_late_copy_of_a_claim_takes_nothing),
+    (bugs::EFFECTS_WAKE_NO_ONE, collections::a_rename_wakes_the_waiters_of_its_destination),
+    (bugs::DIGEST_IGNORES_ORDER, collections::the_digest_of_a_list_depends_on_its_order),
+    (bugs::TRIM_BY_PAGES, collections::an_approximate_trim_is_exact),
 ];
 
 const MACHINES: [(u32, u64); 3] = [
@@ -421,6 +449,7 @@ fn each_planted_bug_is_found_and_nothing_else_is() {
         .chain(ROUTER)
         .chain(MOVES)
         .chain(MACHINES)
+        .chain(COLLECTIONS_FOUND)
         .chain(WAL_FOUND)
         .chain([(UNDAMPED_RECOVERY, 15_000_000), (WATCH_RESUMES_AT_THE_END, 11_000_000), (FEED_SKIPS_AN_EVENT, 1)])
         // Also while groups move, and while they split and fail over.
@@ -438,6 +467,7 @@ fn each_planted_bug_is_found_and_nothing_else_is() {
     }
     for (bug, story) in STORIES
         .into_iter()
+        .chain(COLLECTIONS_STORIES)
         .chain(QUORUM_STORIES)
         .chain(CUTOVER_STORIES)
         .chain(STOP_STORIES)
@@ -495,4 +525,11 @@ fn every_bug_of_a_clean_stop_is_accounted_for() {
 #[test]
 fn every_bug_of_the_write_ahead_log_is_accounted_for() {
     assert_eq!([&WAL_FOUND.map(|(bug, _)| bug)[..], &WAL_STORIES.map(|(bug, _)| bug)].concat(), durability::ALL);
+}
+
+#[test]
+fn every_bug_of_collections_is_accounted_for() {
+    let mut listed = [&COLLECTIONS_FOUND.map(|(bug, _)| bug)[..], &COLLECTIONS_STORIES.map(|(bug, _)| bug)].concat();
+    listed.sort_unstable();
+    assert_eq!(listed, bugs::ALL);
 }

@@ -362,6 +362,71 @@ pub mod machines {
     pub const ALL: &[u32] = &[REPLACED_TIMER_FIRES, CLOCK_JUMPS_AT_MERGE, VERSION_OF_BINARY];
 }
 
+/// Bugs of collections, evaluated requests and blocking pops. The simulator or a scenario finds each (`tests/planted.rs`).
+#[doc(hidden)]
+pub mod collections {
+    /// A claim whose outcome is unknown is repeated with a new number.
+    pub const CLAIM_RENUMBERED: u32 = 1701;
+    /// A claim that finds nothing leaves no receipt.
+    pub const EMPTY_CLAIM_FORGOTTEN: u32 = 1702;
+    /// An element is not returned when its client has left.
+    pub const NOT_GIVEN_BACK: u32 = 1703;
+    /// It is returned twice.
+    pub const GIVEN_BACK_TWICE: u32 = 1704;
+    /// A waiter claims from each key that becomes ready.
+    pub const TWO_CLAIMS: u32 = 1705;
+    /// A key that an evaluated request fills wakes no waiter.
+    pub const EFFECTS_WAKE_NO_ONE: u32 = 1706;
+    /// The id of a stream entry follows the leader's clock backwards.
+    pub const STREAM_ID_OF_CLOCK: u32 = 1707;
+    /// Trimming stops at a page boundary.
+    pub const TRIM_BY_PAGES: u32 = 1708;
+    /// A request is evaluated although entries of its slot are not applied.
+    pub const SLOT_NOT_DRAINED: u32 = 1709;
+    /// Later requests overtake a queued one.
+    pub const QUEUE_OVERTAKEN: u32 = 1710;
+    /// A new leader evaluates before its first entry is applied.
+    pub const EVALUATED_BEFORE_VIEW: u32 = 1711;
+    /// A result without effects is answered at once.
+    pub const ANSWERED_EARLY: u32 = 1712;
+    /// A message is published when its entry is appended.
+    pub const PUBLISHED_EARLY: u32 = 1713;
+    /// The next request sees the writes of an aborted one.
+    pub const ABORT_NOT_UNDONE: u32 = 1714;
+    /// A retry within the batch of its request runs again.
+    pub const EVALUATED_TWICE: u32 = 1715;
+    /// The writes of an evaluated request are not checked against leases.
+    pub const CALL_NOT_FENCED: u32 = 1716;
+    /// A move between two keys is logged as it was sent.
+    pub const MOVE_LOGGED_AS_SENT: u32 = 1717;
+    /// The descriptor of a write to a collection omits its key.
+    pub const KEY_NOT_DESCRIBED: u32 = 1718;
+    /// The digest of a list ignores the order of its elements.
+    pub const DIGEST_IGNORES_ORDER: u32 = 1719;
+    /// All of them.
+    pub const ALL: &[u32] = &[
+        CLAIM_RENUMBERED,
+        EMPTY_CLAIM_FORGOTTEN,
+        NOT_GIVEN_BACK,
+        GIVEN_BACK_TWICE,
+        TWO_CLAIMS,
+        EFFECTS_WAKE_NO_ONE,
+        STREAM_ID_OF_CLOCK,
+        TRIM_BY_PAGES,
+        SLOT_NOT_DRAINED,
+        QUEUE_OVERTAKEN,
+        EVALUATED_BEFORE_VIEW,
+        ANSWERED_EARLY,
+        PUBLISHED_EARLY,
+        ABORT_NOT_UNDONE,
+        EVALUATED_TWICE,
+        CALL_NOT_FENCED,
+        MOVE_LOGGED_AS_SENT,
+        KEY_NOT_DESCRIBED,
+        DIGEST_IGNORES_ORDER,
+    ];
+}
+
 /// Orderings of [`lines`](crate::util::sync::lines) that can be weakened by one step: all that are stronger than relaxed. Loom finds each
 /// (`tests/loom/lines.rs`).
 pub mod ordering {
@@ -405,7 +470,8 @@ pub fn is(bug: u32) -> bool {
             moves::ALL,
             &resuming::ALL,
             durability::ALL,
-            machines::ALL
+            machines::ALL,
+            collections::ALL
         ]
         .iter()
         .any(|all| all.contains(&bug)),

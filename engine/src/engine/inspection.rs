@@ -72,6 +72,7 @@ impl Engine {
             is_sync: _,
             drained: _,
             is_disk_stalled: _,
+            evaluations: _,
             wall_clock: _,
         } = shared;
         assert!(outputs.is_empty(), "outputs are taken before the next input");

@@ -2,7 +2,7 @@
 
 use super::cursor::{Place, Position, Shown};
 use super::page::{Event, Outcome, Page, Query};
-use super::values::{NoState, Values, push_value};
+use super::values::{NoState, Values, push_piece, push_value};
 use crate::base::ids::{GroupId, LogIndex};
 use crate::base::planted;
 use crate::base::slots::{SlotRange, slot_of};
@@ -113,16 +113,17 @@ impl Replica<'_> {
         // I4.
         self.check_applied(query.position.place.id().index)?;
         let (mut events, mut bytes) = (Vec::new(), 0);
-        let next = keys.walk(from, &query.prefix, |key, field, value| {
+        let next = keys.walk(from, &query.prefix, |key, piece| {
             let mut event = Event::new("snapshot");
             event.push("key", key);
-            field.into_iter().for_each(|field| event.push("field", field));
+            match push_piece(&mut event, piece) {
+                Some(value) if query.is_raw => event.push("value", &*value),
+                Some(value) => push_value(&mut event, &value),
+                None => {}
+            }
             if query.is_raw {
-                event.push("value", value);
                 // Without it, the reader could not tell which of the later operands the value includes.
                 event.push("as_of", applied.to_string());
-            } else {
-                push_value(&mut event, value);
             }
             event.push("group", group.to_string());
             bytes += event.len_bytes();

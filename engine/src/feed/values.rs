@@ -3,6 +3,8 @@
 //! The log has the result of `SET` and `HSET`. For other writes the replica looks the key up, and so may find a later value.
 //! From then on logged values are looked up too, until the reader has passed that state (I3).
 
+use std::borrow::Cow;
+
 use super::VALUE_BYTES_MAX;
 use super::cursor::Shown;
 use super::page::Event;
@@ -10,7 +12,8 @@ use crate::base::ids::{GroupId, LogIndex};
 use crate::base::slots::slot_of;
 use crate::engine::Engine;
 use crate::group::changes::Change;
-use crate::machine::keys::kv::Value;
+use crate::machine::collections::{Score, len_of};
+use crate::machine::keys::kv::{Kind, Piece, Value};
 use crate::shard::router::RoutingTable;
 
 /// Finds the values for one page of a group.
@@ -39,30 +42,60 @@ impl<'a> Values<'a> {
     pub(super) fn describe(&mut self, index: LogIndex, change: &Change<'_>, event: &mut Event) -> Result<(), NoState> {
         let detail = |name| change.details.iter().find(|(known, _)| *known == name).map(|(_, value)| &value[..]);
         for (name, value) in &change.details {
-            // A field's name is needed whatever its size.
-            if *name == "field" || (*name != "value" && value.len() <= VALUE_BYTES_MAX) {
+            // The name of a field or member is needed whatever its size.
+            if matches!(*name, "field" | "member") || (*name != "value" && value.len() <= VALUE_BYTES_MAX) {
                 event.push(name, &value[..]);
             }
         }
         let Some(key) = change.key.filter(|_| leaves_value(change.event)) else { return Ok(()) };
         let logged = detail("value");
         let is_fresh = logged.is_some() && self.shown < Shown::Through(index);
-        let current = if is_fresh { None } else { self.look_up(key, detail("field"))? };
-        current.or(logged).into_iter().for_each(|value| push_value(event, value));
+        let current = if is_fresh { None } else { self.look_up(key, detail("field"), detail("member"))? };
+        current.as_deref().or(logged).into_iter().for_each(|value| push_value(event, value));
         Ok(())
     }
 
-    fn look_up(&mut self, key: &[u8], field: Option<&[u8]>) -> Result<Option<&'a [u8]>, NoState> {
+    fn look_up(
+        &mut self,
+        key: &[u8],
+        field: Option<&[u8]>,
+        member: Option<&[u8]>,
+    ) -> Result<Option<Cow<'a, [u8]>>, NoState> {
         let (keys, shown) = match self.engine.applied_keys(self.group) {
             Some((keys, applied)) => (keys, Shown::Through(applied)),
             None => (self.engine.applied_keys(self.table.group_of(slot_of(key))).ok_or(NoState)?.0, Shown::Unknown),
         };
         self.shown = self.shown.max(shown);
         Ok(keys.item(key).and_then(|item| match (item.value(), field) {
-            (Value::Text(text), None) => Some(text),
-            (Value::Hash(fields), Some(field)) => fields.value(field),
-            (Value::Text(_), Some(_)) | (Value::Hash(_), None) => None,
+            (Value::Text(text), None) => Some(text.into()),
+            (Value::Hash(fields), Some(field)) => fields.value(field).map(Into::into),
+            (Value::Collection(set), _) if set.kind() == Kind::SortedSet => set.score_of(member?).map(score_text),
+            (Value::Text(_), Some(_)) | (Value::Hash(_), None) | (Value::Collection(_), _) => None,
         }))
+    }
+}
+
+fn score_text<'a>(score: [u8; 8]) -> Cow<'a, [u8]> {
+    Score::from_bytes(score).to_string().into_bytes().into()
+}
+
+/// Adds what names a piece of a snapshot, and returns its value.
+pub(super) fn push_piece<'a>(event: &mut Event, piece: Piece<'a>) -> Option<Cow<'a, [u8]>> {
+    match piece {
+        Piece::Text(text) => Some(text.into()),
+        Piece::Field(field, value) => {
+            event.push("field", field);
+            Some(value.into())
+        }
+        Piece::Member(member, score) => {
+            event.push("member", member);
+            score.map(score_text)
+        }
+        Piece::Sequence(collection) => {
+            event.push("type", collection.kind().name());
+            event.push("length", len_of(collection).to_string());
+            None
+        }
     }
 }
 
@@ -76,5 +109,5 @@ pub(super) fn push_value(event: &mut Event, value: &[u8]) {
 }
 
 fn leaves_value(event: &str) -> bool {
-    !matches!(event, "del" | "expired" | "hdel" | "transition") && !event.starts_with("waitlist.")
+    !matches!(event, "del" | "expired" | "hdel" | "zrem" | "transition") && !event.starts_with("waitlist.")
 }

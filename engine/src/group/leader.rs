@@ -19,6 +19,7 @@ mod alarm;
 mod append;
 pub(super) mod applying;
 pub(super) mod downtime;
+pub(super) mod evaluations;
 pub(super) mod expiry;
 mod machines;
 pub(super) mod quorum_check;
@@ -49,6 +50,7 @@ use super::reads::readers::Coherence;
 use super::takeover::change::LiveChange;
 use super::{Leading, Shared};
 use admission::RETRY_AFTER;
+use evaluations::Evaluations;
 use expiry::Expiry;
 use quorum_check::QuorumCheck;
 use quorums::QuorumRequests;
@@ -69,6 +71,7 @@ pub(super) struct Leader {
     /// Wait queues for leases and blocking reads.
     pub(super) wait_queues: LazyBox<WaitQueues>,
     pub(super) quorums: LazyBox<QuorumRequests>,
+    pub(super) evaluations: LazyBox<Evaluations>,
     pub(super) uncommitted: Uncommitted,
     /// How far those who answer reads agree.
     pub(super) coherence: Coherence,
@@ -160,6 +163,7 @@ impl Leader {
             waiting: WaitingList::default(),
             wait_queues: LazyBox::default(),
             quorums: LazyBox::default(),
+            evaluations: LazyBox::default(),
             uncommitted: Uncommitted::default(),
             coherence: Coherence::default(),
             spread: Spread::default(),
@@ -220,6 +224,9 @@ impl Leader {
         self.coherence.end_all(shared, refusal);
         self.end_quorum_requests(shared, refusal);
         self.refuse_queued(shared, refusal);
+        if let Some(evaluations) = self.evaluations.existing_mut() {
+            evaluations.refuse_until(shared, never, refusal);
+        }
         shared.reserved_bytes -= self.reserved_bytes();
     }
 
@@ -396,6 +403,7 @@ impl Leader {
             expiry,
             earliest(self.peers.iter().map(|peer| peer.answers_by(settings.probe_after))),
             self.waiting.next_deadline(),
+            self.evaluations.next_deadline(),
             self.found_at,
             self.ask_at,
             self.next_quorum_check(config, replica, settings, set),
@@ -760,6 +768,7 @@ impl Leading<'_> {
         let is_waiting = self.replica.commit < self.replica.log.last()
             || self.leader.waiting.has_reads()
             || awaits_confirmation
+            || self.leader.evaluations.len() > 0
             || self.check_quorum(shared).is_err();
         self.leader.waits_since = self.leader.waits_since.or(Some(now)).filter(|_| is_waiting);
     }

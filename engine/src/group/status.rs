@@ -135,6 +135,7 @@ impl Group {
                         + leader.wait_queues.len()
                         + leader.coherence.held_count()
                         + leader.quorums.len()
+                        + leader.evaluations.len()
                 }
                 Role::Candidate(_) | Role::Follower(_) => self.left.len(),
             },

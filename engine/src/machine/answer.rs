@@ -6,6 +6,9 @@
 //! # Bounds
 //! Answers also arrive from other nodes, so readers treat them as untrusted and limit nesting to [`DEPTH_MAX`].
 
+#[doc(hidden)]
+pub mod typed;
+
 /// Deepest nesting of arrays and maps that [`Answer::check`] accepts.
 pub const DEPTH_MAX: usize = 4;
 
@@ -158,6 +161,16 @@ impl<'a> AnswerSink<'a> {
     /// Whether anything written now would be kept.
     pub(super) fn has_room(&self) -> bool {
         self.is_wanted() && !self.is_over
+    }
+
+    /// Writes each of `members`, until nothing more would be kept.
+    pub(super) fn each<T>(&mut self, members: impl Iterator<Item = T>, mut write: impl FnMut(&mut Self, T)) {
+        for member in members {
+            if !self.has_room() {
+                return;
+            }
+            write(self, member);
+        }
     }
 
     /// Makes room for `count` bulks with `bytes` in all. Returns whether they will be kept; if not, the answer is over its limit.

@@ -5,6 +5,7 @@
 //! it have their own.
 
 pub(crate) mod growth;
+mod layout;
 
 use std::borrow::Cow;
 
@@ -13,6 +14,8 @@ use super::command::{Command, items};
 use super::keys::kv::{Kv, Moment};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::Slot;
+
+pub use layout::Layout;
 
 /// The properties of a command. Start from a constructor, and override fields with `..`.
 #[derive(Clone, Copy, Debug)]
@@ -25,7 +28,13 @@ pub struct Descriptor {
     pub keys: Keys,
     /// The permission that it needs for them.
     pub right: Right,
+    /// The permission for the keys after the first, if that is another.
+    pub(super) later_right: Option<Right>,
     pub(super) access: Access,
+    /// Whether the leader runs it and logs its [effects](super::extension::evaluation).
+    pub(super) is_evaluated: bool,
+    /// Whether the arguments are any number of items, each of which may be as long as a value.
+    pub(crate) has_listed_arguments: bool,
     pub(super) fencing: Fencing,
     /// The feature version that added it, if that is later than its family's.
     pub(super) since: FeatureVersion,
@@ -67,13 +76,16 @@ impl Descriptor {
             also_needs: None,
             keys,
             right: Right::Read,
+            later_right: None,
             access: Access::Read,
+            is_evaluated: false,
+            has_listed_arguments: false,
             fencing: Fencing::Exempt,
             since: FeatureVersion::V1,
             group_len: match keys {
                 Keys::Items => 1,
                 Keys::Pairs => 2,
-                Keys::One | Keys::Name | Keys::All | Keys::None => 0,
+                Keys::One | Keys::Listed(_) | Keys::Name | Keys::All | Keys::None => 0,
             },
             is_valid: None,
             oversized: |_| None,
@@ -92,11 +104,18 @@ impl Descriptor {
 
     pub(super) const fn write(name: &'static str, keys: Keys, growth: Property<usize>) -> Self {
         let fencing = match keys {
-            Keys::One | Keys::Items | Keys::Pairs => Fencing::Required,
+            Keys::One | Keys::Items | Keys::Pairs | Keys::Listed(_) => Fencing::Required,
             Keys::Name => Fencing::Optional,
             Keys::All | Keys::None => Fencing::Exempt,
         };
         Self { right: Right::Write, access: Access::Write, fencing, growth, ..Self::read(name, keys) }
+    }
+
+    /// A write that is never applied itself.
+    pub(super) const fn evaluated(name: &'static str, keys: Keys) -> Self {
+        let run =
+            Some(Run::Write(|_, _, _, answer| answer.error("ERR an evaluated command does not belong in the log")));
+        Self { is_evaluated: true, is_transactional: true, run, ..Self::write(name, keys, |_| 0) }
     }
 
     /// A write that only the leader appends.
@@ -132,19 +151,27 @@ pub enum Keys {
     All,
     /// It needs permission for no key.
     None,
+    /// It accesses the values of some items of its arguments.
+    Listed(Layout),
 }
 
 impl Keys {
     /// Iterates over the keys that `command` names.
     #[inline]
     pub fn of<'a>(self, command: &Command<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-        let single = matches!(self, Self::One | Self::Name).then_some(command.key);
-        let list = if matches!(self, Self::Items | Self::Pairs) { command.arguments() } else { &[] };
-        single.into_iter().chain(items(list).step_by(if self == Self::Pairs { 2 } else { 1 }))
+        let single =
+            matches!(self, Self::One | Self::Name | Self::Listed(Layout::OneAndCounted)).then_some(command.key);
+        let (list, positions) = match self {
+            Self::Items | Self::Pairs => (command.arguments(), 0..usize::MAX),
+            Self::Listed(layout) => (command.arguments(), layout.positions(items(command.arguments()))),
+            Self::One | Self::Name | Self::All | Self::None => (&[][..], 0..0),
+        };
+        let listed = items(list).take(positions.end).skip(positions.start);
+        single.into_iter().chain(listed.step_by(if self == Self::Pairs { 2 } else { 1 }))
     }
 
     pub(crate) const fn are_values(self) -> bool {
-        matches!(self, Self::One | Self::Items | Self::Pairs)
+        matches!(self, Self::One | Self::Items | Self::Pairs | Self::Listed(_))
     }
 }
 

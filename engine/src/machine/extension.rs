@@ -21,6 +21,8 @@
 
 pub mod conditional;
 pub mod decimal;
+#[doc(hidden)]
+pub mod evaluation;
 #[cfg(feature = "testing")]
 #[doc(hidden)]
 pub mod example;
@@ -30,10 +32,11 @@ pub mod transaction;
 
 use core::ops::Range;
 
+use super::collections::takes_reply_limit;
 use super::command::{
     Command, ENVELOPE, Flags, HEAD_BYTES, NUMBER_AT, Op, TIME_AT, count_items, edit_each, limit_at, push_item,
 };
-use super::descriptor::{Access, Descriptor, UNKNOWN};
+use super::descriptor::{Access, Descriptor, Keys, UNKNOWN};
 use super::keys::kv::digest_of_record;
 use crate::base::feature::FeatureVersion;
 
@@ -57,11 +60,32 @@ impl Encoded {
         let (mut value, mut bytes) = (Vec::with_capacity(4 + arguments.len() + nested.len()), Vec::new());
         push_item(&mut value, arguments);
         value.extend_from_slice(nested);
-        let number = i64::from(u16::from_be_bytes(id));
-        let write = Command { op: Op::Machine, flags: ENVELOPE, number, time: 0, key, value: &value };
-        let op = if write.descriptor().access == Access::Read { Op::MachineInfo } else { Op::Machine };
-        Command { op, ..write }.encode_into(&mut bytes);
+        envelope(id, key, &value).encode_into(&mut bytes);
         Self(bytes)
+    }
+
+    /// Builds an envelope whose arguments are items.
+    pub(super) fn of_items<'a>(id: [u8; 2], key: &[u8], list: impl Iterator<Item = &'a [u8]> + Clone) -> Self {
+        let (start, len) =
+            (HEAD_BYTES + key.len(), list.clone().map(|item| size_of::<u32>() + item.len()).sum::<usize>());
+        let mut bytes = Vec::with_capacity(start + size_of::<u32>() + len);
+        bytes.resize(HEAD_BYTES, 0);
+        bytes.extend_from_slice(key);
+        bytes.extend_from_slice(&u32::try_from(len).expect("limits keep commands below 4 GiB").to_le_bytes());
+        list.for_each(|item| push_item(&mut bytes, item));
+        let head = envelope(id, key, &bytes[start..]).head();
+        bytes[..HEAD_BYTES].copy_from_slice(&head);
+        Self(bytes)
+    }
+
+    pub(super) fn of(command: &Command<'_>) -> Self {
+        let mut bytes = Vec::new();
+        command.encode_into(&mut bytes);
+        Self(bytes)
+    }
+
+    pub(crate) fn as_bytes(&self) -> &[u8] {
+        &self.0
     }
 
     /// Sets the `time` of the envelope.
@@ -90,6 +114,12 @@ impl Encoded {
     pub fn command(&self) -> Command<'_> {
         Command::decode(&self.0).expect("encoded by `new`")
     }
+}
+
+fn envelope<'a>(id: [u8; 2], key: &'a [u8], value: &'a [u8]) -> Command<'a> {
+    let number = i64::from(u16::from_be_bytes(id));
+    let write = Command { op: Op::Machine, flags: ENVELOPE, number, time: 0, key, value };
+    Command { op: if write.descriptor().access == Access::Read { Op::MachineInfo } else { Op::Machine }, ..write }
 }
 
 fn push_command(list: &mut Vec<u8>, command: &Command<'_>) {
@@ -131,12 +161,13 @@ impl<'a> Extension<'a> {
     /// Checks the envelope and the nested commands, after the descriptor's own check has bounded their depth.
     pub(super) fn is_valid(&self, descriptor: &Descriptor) -> bool {
         let (command, nested) = (&self.command, self.commands().count());
+        let may_lack_keys = matches!(descriptor.keys, Keys::Listed(_));
         u16::try_from(command.number & !REVISED).is_ok()
             && (!self.is_revised() || descriptor.has_revision)
             && (descriptor.access != Access::Read) == command.op.is_write()
             && count_items(command.value) == Some(1 + nested)
             && (!descriptor.keys.are_values()
-                || (nested == 0 && descriptor.keys.of(command).next() == Some(command.key)))
+                || (nested == 0 && descriptor.keys.of(command).next().map_or(may_lack_keys, |key| key == command.key)))
             && self.commands().all(|command| command.validate().is_ok())
     }
 }
@@ -169,6 +200,25 @@ pub(crate) fn revision(command: &Command<'_>, version: FeatureVersion) -> Option
         .filter(|extension| version >= FeatureVersion::V3 && extension.command.descriptor().has_revision)?;
     let start = command.encoded_len() - executed.encoded_len();
     Some((start + NUMBER_AT..start + TIME_AT, (executed.number | REVISED).to_le_bytes()))
+}
+
+/// Returns the offset of the field that takes the longest reply of a pop, carried or not.
+#[inline]
+pub(crate) fn reply_limit_at(command: &Command<'_>) -> Option<Range<usize>> {
+    let start = command.encoded_len() - Some(command.executed()).filter(takes_reply_limit)?.encoded_len();
+    Some(start + TIME_AT..start + HEAD_BYTES)
+}
+
+/// Shares a number of bytes for replies among the pops of an encoded command.
+fn set_reply_limit(bytes: &mut [u8], bytes_max: usize) {
+    let (is_pop, mut count) = (|bytes: &[u8]| Command::decode(bytes).is_ok_and(|it| takes_reply_limit(&it)), 0);
+    edit_each(bytes, &mut |command| count += usize::from(is_pop(command)));
+    let Some(share) = bytes_max.checked_div(count) else { return };
+    edit_each(bytes, &mut |command| {
+        if is_pop(command) {
+            command[TIME_AT..HEAD_BYTES].copy_from_slice(&(share.max(1) as u64).to_le_bytes());
+        }
+    });
 }
 
 /// Puts the longest value into each [`Op::Append`] of an encoded command.

@@ -8,6 +8,7 @@ use super::answer::{Answer, AnswerSink};
 use super::carried::Carried;
 use super::command::{Command, Op};
 use super::descriptor::{Descriptor, Fencing, INTERNAL, Keys};
+use super::extension::evaluation;
 use super::growth::{growth_max, record_bytes};
 use super::leases::lease::At;
 use super::leases::staged;
@@ -35,7 +36,9 @@ pub(super) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
 /// Returns the growth of a write with a fencing token or a request id.
 fn growth(command: &Command<'_>) -> usize {
     let Some((carried, inner)) = &Carried::read(command) else { return 0 };
-    let kept = carried.request.map_or(0, |id| RECORD_OVERHEAD_BYTES + id.len() + ANSWER_BYTES_MAX);
+    // Blocking pops must work when memory is full.
+    let id = carried.request.filter(|_| !evaluation::is_receipt(inner));
+    let kept = id.map_or(0, |id| RECORD_OVERHEAD_BYTES + id.len() + ANSWER_BYTES_MAX);
     let growth = growth_max(inner);
     // The write may be staged. One that only frees memory is always admitted, although staging it takes a little.
     let is_kept = carried.fence.is_some() && growth > 0 && inner.is_deferrable();
@@ -66,11 +69,24 @@ impl Requests {
     }
 
     /// Returns whether the write is to be executed and then [recorded](Self::record). Otherwise answers it.
-    pub(super) fn admit(
-        &mut self,
-        &Attempt { at, turn, id, write }: &Attempt<'_>,
-        answer: &mut AnswerSink<'_>,
-    ) -> bool {
+    pub(super) fn admit(&mut self, attempt: &Attempt<'_>, answer: &mut AnswerSink<'_>) -> bool {
+        // Later entries depend on what the leader has evaluated, so that is never refused.
+        if evaluation::is_effects(&attempt.write) || self.admits(attempt, answer) {
+            return true;
+        } else if source_of(attempt.id).is_none() && self.is_new(attempt) {
+            // The table is full. A replica that installs a snapshot may hold shorter answers, and so have room for this one.
+            self.answered.resend(attempt.at.slot, request::record_name(attempt.id));
+        }
+        false
+    }
+
+    /// Whether a claim has a greater number than the receipt of its lane.
+    pub(super) fn replaces_receipt(&self, &Attempt { at, id, .. }: &Attempt<'_>) -> bool {
+        matches!(request::verdict(&self.answered, at.slot, at.time, id), Verdict::Known(receipt) if receipt.precedes(id))
+    }
+
+    /// As [`Requests::admit`], without any effect.
+    pub(super) fn admits(&self, &Attempt { at, turn, id, write }: &Attempt<'_>, answer: &mut AnswerSink<'_>) -> bool {
         match source_of(id) {
             Some(message) if source::is_known(&self.sources, at.slot, message, turn) => answer.word(source::DUPLICATE),
             Some(_) if self.sources.is_full(at.slot) => request::refuse_full(answer),
@@ -79,11 +95,7 @@ impl Requests {
                 Verdict::Known(answered) => answered.repeat(id, &write, answer),
                 Verdict::Over => request::refuse_over(answer),
                 Verdict::NoSession => request::refuse_unknown(answer),
-                Verdict::New if self.answered.is_full(at.slot) => {
-                    // A replica that installs a snapshot may hold shorter answers, and so have room for this one.
-                    self.answered.resend(at.slot, request::record_name(id));
-                    request::refuse_full(answer);
-                }
+                Verdict::New if self.answered.is_full(at.slot) => request::refuse_full(answer),
                 Verdict::New => return true,
             },
         }

@@ -1,5 +1,6 @@
-//! The keyspace: strings, counters and hashes, with expiry.
+//! The keyspace: strings, counters, hashes and collections, with expiry.
 
+pub mod collections;
 pub(super) mod commands;
 pub(super) mod coverage;
 pub(super) mod hash;

@@ -12,10 +12,10 @@ use super::command::{Command, Op};
 use super::descriptor::Descriptor;
 #[cfg(feature = "testing")]
 use super::extension::example;
-use super::extension::{conditional, decimal, quorum, routing, transaction};
+use super::extension::{conditional, decimal, evaluation, quorum, routing, transaction};
 use super::module::{Append, Context, ModuleState, find_state};
 use super::table::{AnyTable, Changed, Divisible, Push, Totals};
-use super::{automaton, custom, events, hosted, idempotency, keys, leases, pending, proposed, versions};
+use super::{automaton, collections, custom, events, hosted, idempotency, keys, leases, pending, proposed, versions};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::Slot;
 use crate::base::slots::SlotRange;
@@ -46,6 +46,11 @@ const FAMILIES: &[Family] = &[
     },
     Family::of_envelopes(listing::MODULE, FeatureVersion::V3, listing::describe, Target::Listing),
     Family::of_envelopes(custom::MODULE, FeatureVersion::V3, custom::describe, Target::module::<custom::Instances>()),
+    Family {
+        module_count: collections::MODULE_COUNT,
+        ..Family::of_envelopes(collections::MODULE, FeatureVersion::V3, collections::describe, Target::Keys)
+    },
+    Family::of_envelopes(evaluation::MODULE, FeatureVersion::V3, evaluation::describe, Target::Keys),
     #[cfg(feature = "testing")]
     Family::of_envelopes(example::MODULE, FeatureVersion::V3, example::describe, Target::Keys),
 ];
@@ -54,14 +59,15 @@ const FAMILIES: &[Family] = &[
 static INDEXES: ([u8; 256], [u8; 256]) = {
     let (mut by_op, mut by_module, mut index) = ([0; 256], [0; 256], 0);
     while (index as usize) < FAMILIES.len() {
-        let Family { mut ops, module, .. } = FAMILIES[index as usize];
+        let Family { mut ops, module, module_count: mut count, .. } = FAMILIES[index as usize];
         while let [op, rest @ ..] = ops {
             by_op[*op as usize] = index;
             ops = rest;
         }
-        if let Some(module) = module {
-            assert!(by_module[module as usize] == 0, "two families have one module id");
-            by_module[module as usize] = index;
+        while let (Some(first), 1..) = (module, count) {
+            count -= 1;
+            assert!(by_module[(first + count) as usize] == 0, "two families have one module id");
+            by_module[(first + count) as usize] = index;
         }
         index += 1;
     }
@@ -72,6 +78,8 @@ pub(super) struct Family {
     ops: &'static [Op],
     /// The id in its envelopes, which is part of the log format.
     module: Option<u8>,
+    /// How many ids it has from that on.
+    module_count: u8,
     pub(super) since: FeatureVersion,
     /// Returns `None` for an unknown subcommand. The command may not be validated yet.
     describe: Describe,
@@ -83,11 +91,11 @@ type Describe = fn(&Command<'_>) -> Option<&'static Descriptor>;
 impl Family {
     /// A family from before envelopes. [`Op`] is closed, so there will be no more of these.
     const fn of_ops(ops: &'static [Op], describe: Describe, target: Target) -> Self {
-        Self { ops, module: None, since: FeatureVersion::V1, describe, target }
+        Self { ops, module: None, module_count: 1, since: FeatureVersion::V1, describe, target }
     }
 
     const fn of_envelopes(module: u8, since: FeatureVersion, describe: Describe, target: Target) -> Self {
-        Self { ops: &[], module: Some(module), since, describe, target }
+        Self { ops: &[], module: Some(module), module_count: 1, since, describe, target }
     }
 }
 

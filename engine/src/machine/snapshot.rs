@@ -29,7 +29,7 @@ use crate::base::time::LogTime;
 use crate::machine::keys::coverage::{Coverage, Position};
 use crate::machine::keys::key::Key;
 use crate::machine::keys::key_clock::KeyClock;
-use crate::machine::keys::kv::{Item, Kv, OwnedFields, OwnedValue};
+use crate::machine::keys::kv::{Item, Kind, Kv, OwnedCollection, OwnedFields, OwnedValue};
 use crate::machine::keys::precopy::{Step, split_item};
 use crate::machine::state::State;
 use crate::machine::table::numbers;
@@ -77,6 +77,8 @@ const VALUE_GONE: u8 = 9;
 const PARTS: u8 = 10;
 /// They are current. The slot's indivisible records follow, in place of those it has.
 const PARTS_END: u8 = 11;
+/// A set, sorted set, list or stream. After [`VALUE_BEGIN`], its kind precedes the key.
+const COLLECTION: u8 = 12;
 
 impl SnapshotCursor {
     /// Creates a cursor before the first key.
@@ -161,7 +163,9 @@ impl State {
                     let slot = records_of.ok_or(InstallError::OutOfOrder)?;
                     self.install_record_at(slot, behind).ok_or(InstallError::Malformed)?
                 }
-                TEXT | HASH => self.keys_mut().install_key(tag, behind).ok_or(InstallError::Malformed)??,
+                TEXT | HASH | COLLECTION => {
+                    self.keys_mut().install_key(tag, behind).ok_or(InstallError::Malformed)??
+                }
                 PARTS => {
                     let (slot, behind) = self.split_slot(behind)?;
                     let (step, behind) = Step::split(behind).ok_or(InstallError::Malformed)?;
@@ -213,6 +217,9 @@ impl Kv {
         let (item, rest) = if tag == TEXT {
             let (text, rest) = split_item(rest)?;
             (Item::text(key, text, deadline), rest)
+        } else if tag == COLLECTION {
+            let (records, rest) = split_item(rest)?;
+            (Item::new(key, OwnedValue::Collection(OwnedCollection::decode(records)?), deadline), rest)
         } else {
             let (count, rest) = rest.split_first_chunk::<4>()?;
             let (fields, rest) = OwnedFields::decode(rest, u32::from_le_bytes(*count) as usize)?;
@@ -246,9 +253,14 @@ impl Kv {
     }
 
     fn begin_value<'a>(&mut self, chunk: &'a [u8]) -> Result<&'a [u8], InstallError> {
-        let (key, rest) = chunk.strip_prefix(&[HASH]).and_then(split_item).ok_or(InstallError::Malformed)?;
+        let (kind, rest) = match chunk {
+            [HASH, rest @ ..] => (None, rest),
+            [COLLECTION, kind, rest @ ..] if let Some(kind) = Kind::decode(*kind) => (Some(kind), rest),
+            _ => return Err(InstallError::Malformed),
+        };
+        let (key, rest) = split_item(rest).ok_or(InstallError::Malformed)?;
         self.advance_coverage(key)?;
-        self.begin_incoming_hash(key);
+        self.begin_incoming(key, kind);
         Ok(rest)
     }
 

@@ -12,6 +12,7 @@
 
 mod access;
 mod clock;
+mod evaluation;
 mod parts;
 
 use core::any::Any;
@@ -21,6 +22,7 @@ use std::sync::Arc;
 
 use super::answer::AnswerSink;
 use super::carried::Carried;
+use super::collections;
 use super::command::{Change, Command, Op};
 use super::custom::Machines;
 use super::extension::transaction;
@@ -281,7 +283,8 @@ impl State {
 
     /// Returns the topic that a blocking read must wait for, or `None` to answer it now.
     pub(crate) fn blocks_on(&self, command: &Command<'_>) -> Option<Vec<u8>> {
-        self.modules.of(command)?.blocks_on(command)
+        let of_module = self.modules.of(command).map(|module| module.blocks_on(command));
+        of_module.unwrap_or_else(|| collections::waiting::blocks_on(&self.kv, command))
     }
 
     /// Returns the state of the module of type `S`.
@@ -312,8 +315,7 @@ impl State {
             self.kv.apply_in(slot, self.key_clock.moment(time), command, answer);
         } else if self.kv.coverage().reaches(slot) || matches!(command.op, Op::RequestForget | Op::Tick) {
             // These two concern other slots too.
-            let turn = if self.proposed.has(slot) { Turn::Ahead } else { Turn::InOrder };
-            self.apply_covered(At { id, slot, time }, turn, command, answer);
+            self.apply_covered(At { id, slot, time }, self.turn_in(slot), command, answer);
         }
         if self.lines.is_some() {
             self.publish(id, command, self.kv.change_count() != changes);
@@ -343,6 +345,10 @@ impl State {
             Change::Slot | Change::Group if !has_changed => {}
             Change::Slot | Change::Group => lines.renew(|next| kv.publish_all(id, next)),
         });
+    }
+
+    fn turn_in(&self, slot: Slot) -> Turn {
+        if self.proposed.has(slot) { Turn::Ahead } else { Turn::InOrder }
     }
 
     fn apply_covered(&mut self, at: At, turn: Turn, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
@@ -379,6 +385,8 @@ impl State {
         {
             if transaction::within(command).is_some() {
                 return answer.error(STAGED_TRANSACTION);
+            } else if collections::is_pop(command) {
+                return answer.error(evaluation::STAGED_REPLY);
             }
             // Its time to live runs from now, through any downtime.
             let at = At { time: self.key_clock.key_time(at.time), ..at };
@@ -472,12 +480,12 @@ impl State {
         matches!(self.kv.coverage(), Coverage::All)
     }
 
-    /// Returns what is kept under `key`; see [`Stored`].
+    /// Returns the string or hash under `key`; see [`Stored`].
     ///
     /// # Errors
     /// It is not what was written.
     pub(crate) fn stored(&self, key: &[u8]) -> Result<Option<Stored>, Damaged> {
-        self.kv.item(key).map(|item| Stored::of(item, self.kv.ends_at_ns(item, self.key_clock))).transpose()
+        self.kv.item(key).map_or(Ok(None), |item| Stored::of(item, self.kv.ends_at_ns(item, self.key_clock)))
     }
 
     /// Returns up to `max` keys of a slot, in their order, from the first one behind `after` on.

@@ -1,7 +1,9 @@
 //! The way of a request through a shard: to the CPU that owns its group, and from there to a replica or the leader.
 
 use core::ops::ControlFlow;
+use core::time::Duration;
 
+use super::blocking::Due;
 use super::pending::Requester;
 use super::router::{Action, Admission, Effect, Executor, Failure, InFlight, Path, StoredTask, Task};
 use super::versions::{Submission, Versions};
@@ -27,6 +29,30 @@ impl<O: Copy> Shard<O> {
             Requester::Host(origin)
         };
         self.execute(host, requester, task);
+    }
+
+    /// Executes a blocking pop or stream read, which waits up to `timeout` for a result. It has one task for each run of keys of
+    /// a slot, and `origin` gets one outcome.
+    pub fn block(&mut self, host: &mut impl Host<O>, origin: O, tasks: &[Task<'_>], timeout: Duration) {
+        if self.pending.blocking.len() >= self.engine.settings().waiters_max {
+            return self.pending.refuse(
+                host,
+                Requester::Host(origin),
+                Failed::overload("the queue of blocked clients"),
+            );
+        }
+        self.pending.blocking.add(host.now(), origin, tasks, timeout);
+        self.submit_errands(host);
+    }
+
+    #[inline(never)]
+    pub(super) fn submit_errands(&mut self, host: &mut impl Host<O>) {
+        while let Some(Due { errand, slot, command, level, after }) =
+            self.pending.blocking.take_due(host, self.pending.node())
+        {
+            let task = Task { level, after, ..Task::new(self.table().group_of(slot), slot, &command) };
+            self.execute(host, Requester::Blocking(errand), &task);
+        }
     }
 
     /// Registers a request that the host passes to `executor` itself. If too many are in flight, refuses it and returns `None`.
@@ -311,13 +337,14 @@ impl<O: Copy> Shard<O> {
         }
     }
 
-    /// Continues the long polls and gathers that are due, and releases orphaned leases.
+    /// Continues the long polls, blocking commands and gathers that are due, and releases orphaned leases.
     #[inline(never)]
     pub(super) fn resume_requests(&mut self, host: &mut impl Host<O>) {
         let until = if self.is_stopping { Instant(u64::MAX) } else { host.now() };
         for (requester, stored) in self.long_polls.take_due(until, &self.engine) {
             self.execute(host, requester, &stored.task());
         }
+        self.submit_errands(host);
         for number in self.pending.gathers.take_due() {
             self.advance_gather(host, number);
         }

@@ -50,7 +50,7 @@ pub trait Host<O> {
     /// Returns whether a request that a former leader has refused may be sent again.
     fn retry_policy(&self, origin: O) -> Retry;
 
-    /// Whether the requester of a lease will never learn of its grant. `could_wait`: it asked to wait in line.
+    /// Whether the requester of a lease or a blocking pop will never get its reply. `could_wait`: it asked to wait in line.
     fn has_left(&self, origin: O, could_wait: bool) -> bool;
 
     /// Reports a committed change, while the shard [follows changes](super::Shard::follow_changes).
@@ -61,6 +61,11 @@ pub trait Host<O> {
 
     /// Reports that the instance of a state machine under `key` has a fault on this replica, and is about to be frozen.
     fn report_fault(&mut self, _key: &[u8], _reason: &str) {}
+
+    /// Returns this CPU.
+    fn cpu_id(&self) -> CpuId {
+        CpuId(0)
+    }
 
     /// Returns the CPU that owns a group, unless it is this one.
     fn other_owner(&self, _group: GroupId) -> Option<CpuId> {

@@ -7,7 +7,8 @@ use super::router::{Effect, Task};
 use super::sink::Wanted;
 use super::{Code, Failed};
 use crate::base::planted;
-use crate::group::Level;
+use crate::group::{Guard, Level};
+use crate::machine::collections;
 use crate::machine::command::{Change, Command, Op};
 use crate::machine::extension::Extension;
 use crate::machine::extension::transaction::watches;
@@ -16,6 +17,11 @@ use crate::machine::proposed;
 
 /// The error for a request that needs a database.
 pub const NO_DATABASE: &str = "ERR no database is configured on this node; set sink.database";
+
+const NOT_STORED: &str = "ERR the database stores only strings and hashes, so collections, scripts and commands on several keys \
+    take no ACK SINK, and a key in group or sync mode holds no collection; use a key outside sink.group and sink.sync";
+const EVALUATED_SYNC: &str = "ERR a script or a command on several keys cannot write a key in sync mode (sink.mode, \
+    sink.sync), so nothing was done; write it with a command of its own";
 
 /// The keys that are configured to be treated specially; by default, none.
 #[derive(Debug, Default)]
@@ -127,11 +133,35 @@ impl KeyRules {
         self.sink.first().map(|(mode, _)| *mode)
     }
 
+    /// Returns the check of each write within an evaluated request.
+    pub(super) fn guard(&self) -> Box<Guard> {
+        let rules = Self { sink: self.sink.clone(), ..Self::default() };
+        Box::new(move |write| match rules.mode_of(write) {
+            Ok(Some(SinkMode::Sync)) | Err(_) => Some(EVALUATED_SYNC),
+            _ => rules.check_stored(write, Level::Commit).err(),
+        })
+    }
+
+    /// Refuses a write to a collection whose reply would promise that the database has it.
+    fn check_stored(&self, command: &Command<'_>, level: Level) -> Result<(), &'static str> {
+        let mut is_promised = level == Level::Sink && command.is_evaluated();
+        command.executed().for_each_leaf(&mut |leaf| {
+            is_promised |= collections::is_write(leaf)
+                && (level == Level::Sink || self.mode_of(leaf) > Ok(Some(SinkMode::Behind)));
+        });
+        if is_promised { Err(NOT_STORED) } else { Ok(()) }
+    }
+
     fn wait_of(&self, task: &Task<'_>) -> Result<Option<Until>, &'static str> {
         if task.effect() == Effect::None || task.level == Level::Restored {
             return Ok(None);
         }
         let executed = task.command.executed();
+        self.check_stored(&task.command, task.level)?;
+        if executed.is_evaluated() {
+            // The guard sees its writes.
+            return Ok((self.mode_of(&executed) > Ok(Some(SinkMode::Behind))).then_some(Until::Written));
+        }
         if self.defers_writes() && executed.op == Op::Lease && LeaseVerb::of(&executed) == Some(LeaseVerb::Stage) {
             return Err("ERR no PREFIX leases can be granted while any key is in sync mode (sink.mode, sink.sync); \
                         use a lease without PREFIX");

@@ -59,10 +59,10 @@ impl<O: Copy> Shard<O> {
         first: &Task<'_>,
         parts: impl ExactSizeIterator<Item = (Slot, &'a [u8])> + Clone,
     ) -> Option<Order> {
-        let (effect, op) = (first.effect(), first.command.op);
+        let (effect, op, reads_keys) = (first.effect(), first.command.op, first.command.reads_keys());
         // Other reads may block or look beyond their slot.
         let is_plain =
-            if effect == Effect::Write { !first.is_group_wide() } else { op.reads_keys() || op == Op::TimeToLive };
+            if effect == Effect::Write { !first.is_group_wide() } else { reads_keys || op == Op::TimeToLive };
         let is_narrow = is_plain && !arrival.is_fan_out && parts.len() <= PARTS_MAX;
         let slots = is_narrow.then(|| parts.clone().map(|(slot, _)| slot));
         let conflicts = session.conflicts(arrival.oldest, effect, slots.clone());
@@ -79,13 +79,13 @@ impl<O: Copy> Shard<O> {
             // A lone read of a quiet group goes to the leader, which takes no longer.
             let is_batched =
                 arrival.is_pipelined || has_earlier || parts.len() > 1 || self.pending.router.shares_reads(first.group);
-            let fits = op.reads_keys() && parts.clone().all(|(_, command)| ReadQueue::<O>::takes(command));
+            let fits = reads_keys && parts.clone().all(|(_, command)| ReadQueue::<O>::takes(command));
             let is_ordinary =
                 (first.level, floor) == (Level::Commit, Floor::None) && !has_coherent && !arrival.is_direct;
             if is_narrow && is_batched && fits && is_ordinary {
                 queue.has_room().then_some(Order::Queue)?
             } else {
-                let is_throttled = op.reads_keys() && (arrival.is_backlogged || !session.has_read_window(queue.len()));
+                let is_throttled = reads_keys && (arrival.is_backlogged || !session.has_read_window(queue.len()));
                 (!is_throttled && !queue.may_hold(slots.clone())).then_some(Order::Submit(floor))?
             }
         };

@@ -1,5 +1,6 @@
 //! The requests in flight on one shard, and what happens when each ends. It stays usable while outputs borrow the engine.
 
+use super::blocking::{Blocking, Errand};
 use super::gathers::Gathers;
 use super::held::HeldReplies;
 use super::orphans::Orphans;
@@ -27,6 +28,8 @@ pub(super) enum Requester<O> {
     Poll(u64),
     /// The client whose write this entry has proposed to the database.
     Settlement(GroupId, LogIndex),
+    /// A blocking command.
+    Blocking(Errand),
     /// The outcome is discarded.
     None,
 }
@@ -43,6 +46,7 @@ pub(super) struct Pending<O> {
     pub(super) polls: Polls<Requester<O>>,
     pub(super) held: HeldReplies<Recipient<O>>,
     pub(super) orphans: Orphans<O>,
+    pub(super) blocking: Blocking<O>,
     has_sink: bool,
     /// Groups whose replica has discarded its log in this turn.
     replaced_logs: Vec<GroupId>,
@@ -59,6 +63,7 @@ impl<O: Copy> Pending<O> {
             polls: Polls::new(),
             held: HeldReplies::new(settings.request_timeout),
             orphans: Orphans::new(),
+            blocking: Blocking::new(),
             has_sink: rules.has_sink(),
             replaced_logs: Vec::new(),
         }
@@ -79,7 +84,7 @@ impl<O: Copy> Pending<O> {
     /// Whether an outcome has led to further requests, which are not submitted yet.
     #[inline]
     pub(super) fn has_due(&self) -> bool {
-        self.gathers.has_due() || self.orphans.has_due()
+        self.gathers.has_due() || self.orphans.has_due() || self.blocking.has_due()
     }
 
     pub(super) fn take_replaced_logs(&mut self) -> Vec<GroupId> {
@@ -165,7 +170,7 @@ impl<O: Copy> Pending<O> {
             Requester::Host(origin) => host.retry_policy(origin),
             Requester::Lease(number) => host.retry_policy(self.orphans.origin(number)),
             Requester::Gather(..) => Retry::InOrder,
-            Requester::None => Retry::Always,
+            Requester::None | Requester::Blocking(_) => Retry::Always,
             Requester::Poll(_) | Requester::Settlement(..) => Retry::Never,
         };
         match self.router.handle_not_leader(host.now(), token, policy) {
@@ -253,6 +258,7 @@ impl<O: Copy> Pending<O> {
                     (requester, Err(failed)) => self.refuse(host, requester, failed),
                 }
             }
+            Requester::Blocking(errand) => self.blocking.record(host, errand, response),
             // A refused settlement is retried.
             Requester::Settlement(group, index) if !response.is_refusal() => {
                 for held in self.held.take_proposer(group, index) {

@@ -103,6 +103,8 @@ impl<'a> Response<'a> {
         let is_committed = || answer.is_some_and(|answer| !WriteReply::is_accepted(answer));
         match effect {
             Effect::None => session.record_read(answer.map_or(0, |answer| answer.len())),
+            // A blocking pop has timed out.
+            Effect::Write if id == EntryId::START => {}
             Effect::Write => session.record_write(sequence, group, id, loss_gen, is_committed()),
         }
     }

@@ -571,6 +571,7 @@ impl Cluster {
         };
         let mut engine = Engine::new(settings, me, groups);
         engine.advance_feature_version(FeatureVersion::LATEST);
+        super::collections::Scripts::install(&mut engine);
         self.nodes.insert(place, (me, engine));
         self.stage.places.insert(me, place);
         self.tell();

@@ -87,6 +87,8 @@ pub use workloads::stops::STOP_SEEDS;
 use workloads::transactions;
 use workloads::versions;
 pub use workloads::wal::WAL_SEEDS;
+pub use workloads::workers::COLLECTION_SEEDS;
+use workloads::workers::Workers;
 
 /// The seeds whose clients also run transactions and let many keys expire together.
 pub const TRANSACTION_SEEDS: core::ops::Range<u64> = 2_000_000..3_000_000;
@@ -168,6 +170,7 @@ struct Sim {
     links: Links,
     clients: Vec<Client>,
     pipelines: pipelines::Pipelines,
+    workers: Workers,
     histories: Histories,
     guests: GuestBook,
     commits: transactions::Commits,
@@ -246,6 +249,7 @@ enum Event {
     },
     Client(usize),
     Pipeline(usize),
+    Worker(usize),
     Frame(Box<routing::Carried>),
     Restart(NodeId),
     Ask {
@@ -313,7 +317,7 @@ impl Sim {
         let mut rng = Rng::with_seed(seed ^ 0x51b0_1e5e_ed00_0001);
         let slots = SlotMap::new(plan.partitions).expect("1 to 16384 partitions");
         if mode == Mode::Static {
-            (plan.joiners, plan.pipelines, plan.moves, plan.wal) = (0, 0, None, None);
+            (plan.joiners, plan.pipelines, plan.workers, plan.moves, plan.wal) = (0, 0, 0, None, None);
         }
         let nodes: Vec<NodeId> = (1..=plan.nodes).map(NodeId).collect();
         let placement =
@@ -337,6 +341,7 @@ impl Sim {
             links,
             clients,
             pipelines: pipelines::Pipelines::new(plan.pipelines, Rng::with_seed(seed ^ 0x919e_119e)),
+            workers: Workers::new(plan.workers, Rng::with_seed(seed ^ 0x3024_e250)),
             histories: Histories::new(),
             guests: GuestBook::new(plan.faults.losses.is_some()),
             commits: transactions::Commits::default(),
@@ -385,6 +390,7 @@ impl Sim {
         }
         let at = if self.plan.is_faultless() { moves::FORMED_NS } else { 0 };
         (0..self.plan.pipelines).for_each(|client| self.schedule(at, Event::Pipeline(client)));
+        (0..self.plan.workers).for_each(|worker| self.schedule(at, Event::Worker(worker)));
         for fault in [Fault::Break, Fault::Cut, Fault::Pause, Fault::Crash, Fault::Clog] {
             self.schedule_fault(fault);
         }
@@ -461,6 +467,7 @@ impl Sim {
             }
             Event::Client(client) => self.next_operation_now(client),
             Event::Pipeline(client) => self.pipeline(client),
+            Event::Worker(worker) => self.work(worker),
             Event::Frame(carried) => self.arrive_frame(*carried),
             Event::Restart(node) => self.restart(node),
             Event::Ask { from, group, ask } => self.answer(from, group, ask),

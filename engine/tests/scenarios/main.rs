@@ -5,6 +5,7 @@ mod bundles;
 mod caches;
 mod changes;
 mod coherent_reads;
+mod collections;
 mod core;
 mod cutovers;
 mod divergence;

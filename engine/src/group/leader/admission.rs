@@ -51,12 +51,18 @@ fn find_broken_limit(settings: &Settings, command: &Command<'_>) -> Option<Refus
             list.enumerate().find_map(|(n, item)| if n % 2 == 0 { key(item) } else { value(item.len()) })
         }
         _ if descriptor.keys == Keys::Items => list.map(key).find_map(|refusal| refusal),
+        _ if matches!(descriptor.keys, Keys::Listed(_)) => descriptor
+            .keys
+            .of(command)
+            .chain([command.key])
+            .find_map(key)
+            .or_else(|| list.map(<[u8]>::len).find_map(value)),
         // The write in it was looked at before.
         Op::Propose | Op::Settle => None,
         // It has limits of its own.
         Op::PendingInfo => None,
         Op::SetRange => key(command.key).or_else(|| range_end(command).and_then(value)),
-        _ if descriptor.group_len > 0 => {
+        _ if descriptor.group_len > 0 || descriptor.has_listed_arguments => {
             key(command.key).or_else(|| list.map(|item| value(item.len())).find_map(|refusal| refusal))
         }
         _ => key(command.key).or_else(|| value(command.arguments().len())),

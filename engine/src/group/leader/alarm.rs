@@ -3,10 +3,11 @@
 //! # Time and units
 //! The leader's monotonic clock.
 
+use super::admission::RETRY_AFTER;
 use crate::base::ids::{EntryId, LogIndex};
 use crate::base::planted;
 use crate::base::time::Instant;
-use crate::group::output::{Ended, Refusal};
+use crate::group::output::{Bottleneck, Ended, Refusal};
 use crate::group::{Leading, Shared};
 use crate::storage::log::LogFull;
 
@@ -56,7 +57,7 @@ impl Leading<'_> {
         self.refuse_reads(shared, now);
     }
 
-    /// Refuses the reads whose deadline is at or before `deadline`.
+    /// Refuses the reads and the queued requests whose deadline is at or before `deadline`.
     pub(in crate::group) fn refuse_reads(&mut self, shared: &mut Shared, deadline: Instant) {
         while let Some(read) = self.leader.waiting.take_late_read(deadline) {
             shared.waiter_count -= 1;
@@ -64,6 +65,15 @@ impl Leading<'_> {
             let refusal = Refusal::NoLease { group: self.config.group, have, need };
             shared.outputs.reply(read.token, Ended::Refused(refusal));
             self.leader.waiting.recycle(read);
+        }
+        if self.leader.evaluations.len() > 0 {
+            let (have, need) = (self.leader.reachable(&shared.links), self.config.write_quorum);
+            let refusal = if have < need {
+                Refusal::NoQuorum { group: self.config.group, have, need }
+            } else {
+                Refusal::Overload { what: Bottleneck::Waiters, retry_after: RETRY_AFTER }
+            };
+            self.leader.evaluations.refuse_until(shared, deadline, refusal);
         }
     }
 }

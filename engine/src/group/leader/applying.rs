@@ -50,7 +50,7 @@ impl Leading<'_> {
 
     /// Applies committed entries up to `through`, and answers their waiters.
     fn apply(&mut self, shared: &mut Shared, now: Instant, through: LogIndex) {
-        let used_before = self.replica.state.used_bytes();
+        let (used_before, first) = (self.replica.state.used_bytes(), self.replica.applied.index.next());
         let Leader { waiting, wait_queues, uncommitted, coherence, quorums, .. } = &mut *self.leader;
         let answer_bytes_max = shared.settings.answer_bytes_max;
         let has_readers = !self.readers.is_empty();
@@ -94,7 +94,11 @@ impl Leading<'_> {
         if let Some(expiry) = self.leader.expiry.existing_mut() {
             expiry.advance(self.replica.applied.index);
         }
+        if let Some(evaluations) = self.leader.evaluations.existing_mut() {
+            evaluations.publish(shared, self.replica.applied.index);
+        }
         self.publish_effects(shared, now);
+        self.wake_changed(shared, now, first);
     }
 
     /// Answers the reads that may be answered now.

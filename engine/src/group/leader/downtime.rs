@@ -34,7 +34,7 @@ impl WallClock {
         Self { ahead_ns: unix_ns.wrapping_sub(now.0).cast_signed() }
     }
 
-    fn unix_ns(self, now: Instant) -> i64 {
+    pub(super) fn unix_ns(self, now: Instant) -> i64 {
         self.ahead_ns.saturating_add_unsigned(now.0)
     }
 }

@@ -41,7 +41,7 @@ impl Leading<'_> {
     ) -> Result<Submitted, Refusal> {
         let command = Command::decode(request.command).expect("the host checks commands where they enter");
         self.check_acceptable(shared, request.slot, &command)?;
-        if !command.is_plain_set() || request.level == Level::Decided || self.may_have_overdue(now) {
+        if !command.is_plain_set() || request.level == Level::Decided || !self.may_append_at_once(now) {
             return self.submit_other(shared, now, request, command);
         }
         let growth = self.check_room(shared, &command)?;
@@ -62,10 +62,15 @@ impl Leading<'_> {
         set: &Command<'_>,
     ) -> Option<EntryId> {
         debug_assert!(set.is_plain_set());
-        self.check_acceptable(shared, slot, set).ok().filter(|()| !self.may_have_overdue(now))?;
+        self.check_acceptable(shared, slot, set).ok().filter(|()| self.may_append_at_once(now))?;
         let growth = self.check_room(shared, set).ok()?;
         let body = &[&set.head(), set.key, set.value];
         self.append_write(shared, now, (token, Level::Commit), &NewEntry::command(slot, body, growth)).ok()
+    }
+
+    #[inline(always)]
+    fn may_append_at_once(&self, now: Instant) -> bool {
+        self.leader.evaluations.len() == 0 && !self.may_have_overdue(now)
     }
 
     /// Checks that this leader serves the slot, and that the command is within the limits.
@@ -84,6 +89,20 @@ impl Leading<'_> {
 
     /// Submits a request that may need more than to be appended.
     fn submit_other(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        request: &Request<'_>,
+        command: Command<'_>,
+    ) -> Result<Submitted, Refusal> {
+        if self.try_queue(shared, now, request, &command)? {
+            return Ok(Submitted::Taken);
+        }
+        self.submit_now(shared, now, request, command)
+    }
+
+    /// Submits a request whose turn has come.
+    pub(super) fn submit_now(
         &mut self,
         shared: &mut Shared,
         now: Instant,
@@ -229,7 +248,8 @@ impl Leading<'_> {
         }
         let mut proposal = Vec::new();
         proposed::proposing(command, &write).encode_into(&mut proposal);
-        self.submit(shared, now, &Request { command: &proposal, ..*request })
+        let command = Command::decode(&proposal).expect("encoded just now");
+        self.submit_now(shared, now, &Request { command: &proposal, ..*request }, command)
     }
 
     #[inline(always)]
@@ -394,6 +414,9 @@ impl Leading<'_> {
 fn leader_patch(shared: &Shared, command: &Command<'_>) -> Option<(Range<usize>, [u8; 8])> {
     match limit_at(command) {
         Some(at) => Some((at, (shared.settings.value_bytes_max as u64).to_le_bytes())),
+        None if let Some(at) = extension::reply_limit_at(command) => {
+            Some((at, (shared.settings.answer_bytes_max as u64 / 2).to_le_bytes()))
+        }
         None => extension::revision(command, shared.feature_version),
     }
 }

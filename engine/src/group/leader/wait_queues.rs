@@ -1,4 +1,4 @@
-//! Wait queues for blocking lease requests and for the blocking reads of modules.
+//! Wait queues for blocking lease requests and for blocking reads.
 //!
 //! The queues are not replicated. When a lease may be free, the leader *calls* the first waiter by appending its
 //! request. If the lease turns out to be taken when that entry is applied, the waiter returns to its old position.
@@ -19,13 +19,14 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::ids::{EntryId, LogIndex, Slot};
+use crate::base::planted;
 use crate::base::slots::slot_of;
 use crate::base::time::Instant;
 use crate::group::output::{Bottleneck, Ended, Refusal, Token};
 use crate::group::waiting::ReadWaiter;
 use crate::machine::answer::AnswerSink;
 use crate::machine::carried::Carried;
-use crate::machine::command::{Command, Op};
+use crate::machine::command::{Change, Command, Op, changes_of};
 use crate::machine::growth::growth_max;
 use crate::machine::leases::lease::{Grant, LeaseChange, LeaseNews, LeaseVerb};
 use crate::machine::module::Notice;
@@ -323,6 +324,43 @@ impl Leading<'_> {
             match notice {
                 Notice::Publish { channel, payload } => shared.outputs.publish(&[&channel], &payload),
                 Notice::Wake { key, topic } => self.wake(shared, now, key, topic),
+            }
+        }
+    }
+
+    /// Answers the reads that wait for a key, if the applied entries from `first` on have brought what they wait for.
+    #[inline]
+    pub(in crate::group) fn wake_changed(&mut self, shared: &mut Shared, now: Instant, first: LogIndex) {
+        let WaitQueues { queues, waiters, .. } = &*self.leader.wait_queues;
+        if !matches!(queues.last_key_value(), Some((What::Topic(..), _))) {
+            return;
+        }
+        let (replica, mut changed) = (&*self.replica, BTreeSet::new());
+        replica.visit_until(&shared.pool, first, replica.applied.index, |entry| {
+            let is_effects = Command::decode(entry.body()).is_ok_and(|command| command.is_internal());
+            if is_effects && planted::is(planted::collections::EFFECTS_WAKE_NO_ONE) {
+                return;
+            }
+            changes_of(entry, |change| {
+                let (slot, key) = match change {
+                    Change::Key(key) => (Some(entry.slot()), Some(key)),
+                    Change::Slot => (Some(entry.slot()), None),
+                    Change::Group => (None, None),
+                };
+                let start = What::Topic(slot.unwrap_or(Slot(0)), key.unwrap_or_default().to_vec(), Vec::new());
+                let is_changed = |what: &&What| {
+                    matches!(what, What::Topic(own, name, _) if slot.is_none_or(|slot| slot == *own) && key.is_none_or(|key| key == name))
+                };
+                changed.extend(queues.range(start..).map(|(what, _)| what).take_while(is_changed));
+            });
+        });
+        let is_ready = |what: &&What| {
+            let first = queues[*what].waiting.first().map(|number| waiters[number].command());
+            first.is_some_and(|read| read.is_leaf() && read.is_extension() && replica.state.blocks_on(&read).is_none())
+        };
+        for what in changed.into_iter().filter(is_ready).cloned().collect::<Vec<_>>() {
+            if let What::Topic(_, key, topic) = what {
+                self.wake(shared, now, key, Some(topic));
             }
         }
     }

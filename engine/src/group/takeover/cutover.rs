@@ -88,7 +88,8 @@ impl Leading<'_> {
     pub(in crate::group) fn is_drained(&self) -> bool {
         let (leader, last) = (&*self.leader, self.replica.log.last());
         self.replica.commit == last
-            && leader.waiting.len() + leader.coherence.held_count() + leader.quorums.len() == 0
+            && leader.waiting.len() + leader.coherence.held_count() + leader.quorums.len() + leader.evaluations.len()
+                == 0
             && (self.readers.is_empty() || leader.coherence.through() == last)
             && self.replica.state.proposals().next().is_none()
     }

@@ -212,8 +212,14 @@ impl<'a> NewEvent<'a> {
         let bytes = self.payload.len() + self.write.map_or(0, |write| write.encoded_len());
         require(bytes <= EVENT_BYTES_MAX, InvalidEvent("the payload and the DO command must fit 64 KiB together"))?;
         let Some(write) = &self.write else { return Ok(()) };
-        require(!write.is_absolute(), InvalidEvent("DO cannot set an absolute expiry; use EX or PX"))?;
-        require(is_releasable(write), InvalidEvent("DO takes one write to strings or hashes"))?;
+        require(
+            !write.is_absolute(),
+            InvalidEvent("DO cannot set an absolute expiry or read the clock, as XADD does; use EX or PX"),
+        )?;
+        require(
+            is_releasable(write),
+            InvalidEvent("DO takes one write to a single key, other than a pop or a script"),
+        )?;
         let elsewhere = InvalidEvent("the keys of DO must be in the stream's slot; use its name as their {hash tag}");
         require(write.lies_in(slot_of(stream)), elsewhere)
     }
@@ -221,7 +227,11 @@ impl<'a> NewEvent<'a> {
 
 /// Whether a command can be the write of an event.
 pub(super) fn is_releasable(write: &Command<'_>) -> bool {
-    write.op.is_write() && Transaction::accepts(write) && (write.is_extension() || !write.flags.has(Flags::ABSOLUTE))
+    write.op.is_write()
+        && Transaction::accepts(write)
+        && !write.is_evaluated()
+        && !crate::machine::collections::is_pop(write)
+        && (write.is_extension() || !write.flags.has(Flags::ABSOLUTE))
 }
 
 /// A position in a list. It names the stream's creation and the epoch of the last entry read, so that a cursor of another

@@ -15,9 +15,10 @@
 //!  key        the first key written, whose lease decides about staging
 //! ```
 
-use super::{Encoded, Extension, digest_with, push_command, set_value_limit};
+use super::{Encoded, Extension, digest_with, push_command, set_reply_limit, set_value_limit};
 use crate::base::ids::{EntryId, Epoch, LogIndex, Slot};
 use crate::machine::answer::AnswerSink;
+use crate::machine::collections::ELEMENTS_MAX;
 use crate::machine::command::{Command, HEAD_BYTES, Op, TIME_AT, count_items, items, push_item};
 use crate::machine::descriptor::{Descriptor, Keys, Run};
 use crate::machine::keys::kv::{Kv, Moment};
@@ -56,7 +57,7 @@ pub struct Transaction {
 }
 
 impl Transaction {
-    /// Whether a transaction may contain `command`: a read or write of named strings or hashes.
+    /// Whether a transaction may contain `command`: a read or write of named keys.
     #[must_use]
     pub fn accepts(command: &Command<'_>) -> bool {
         command.descriptor().is_transactional
@@ -77,13 +78,15 @@ impl Transaction {
     pub fn build(&self) -> Encoded {
         let commands = || items(&self.commands).filter_map(|bytes| Command::decode(bytes).ok());
         let logged = first_written(commands()).or_else(|| watches_in(&self.watches).next().map(|(key, _)| key));
-        let key = logged.or_else(|| commands().next().map(|read| read.routing_key())).unwrap_or_default();
-        Encoded::with_list([MODULE, if logged.is_some() { EXECUTE } else { READ }], key, &self.watches, &self.commands)
+        let key = logged.or_else(|| commands().find(|read| !read.is_slotless()).map(|read| read.routing_key()));
+        let is_logged = logged.is_some() || commands().any(|command| command.op.is_write());
+        let id = [MODULE, if is_logged { EXECUTE } else { READ }];
+        Encoded::with_list(id, key.unwrap_or_default(), &self.watches, &self.commands)
     }
 }
 
 fn first_written<'a>(mut commands: impl Iterator<Item = Command<'a>>) -> Option<&'a [u8]> {
-    commands.find(|command| command.op.is_write()).map(|write| write.routing_key())
+    commands.find(|command| command.op.is_write() && !command.is_slotless()).map(|write| write.routing_key())
 }
 
 fn watches_in(list: &[u8]) -> impl Iterator<Item = (&[u8], EntryId)> {
@@ -140,6 +143,7 @@ pub(crate) fn decided(command: &Command<'_>, verdict: Verdict, limits: Limits) -
     };
     envelope[TIME_AT..HEAD_BYTES].copy_from_slice(&time.to_le_bytes());
     set_value_limit(envelope, limits.value_bytes_max);
+    set_reply_limit(envelope, limits.answer_bytes_max / 2);
     bytes
 }
 
@@ -166,7 +170,12 @@ fn is_valid(envelope: &Command<'_>) -> bool {
         && envelope.nested().all(|command| Transaction::accepts(&command))
         && envelope.nested().filter(|command| command.op == Op::HashScan).count() <= SCANS_MAX
         && written.is_none_or(|key| key == envelope.key)
-        && (envelope.subcommand() == EXECUTE) == (watched > 0 || written.is_some())
+        && (envelope.subcommand() == EXECUTE) == (watched > 0 || envelope.nested().any(|command| command.op.is_write()))
+        && envelope.nested().map(listed_count).sum::<usize>() <= ELEMENTS_MAX + 4 * COMMANDS_MAX
+}
+
+fn listed_count(command: Command<'_>) -> usize {
+    if command.descriptor().has_listed_arguments { items(command.arguments()).count() } else { 0 }
 }
 
 fn apply(kv: &mut Kv, at: (Slot, Moment), envelope: &Command<'_>, answer: &mut AnswerSink<'_>) {

@@ -32,6 +32,11 @@ const SCOPE_BYTES: usize = 1 + size_of::<u64>();
 pub struct Contents(u64);
 
 impl Contents {
+    /// Returns those of a claim, which are its number.
+    pub(crate) fn numbered(number: u64) -> Self {
+        Self(number)
+    }
+
     /// Adds one argument of the request.
     #[must_use]
     pub fn with(self, argument: &[u8]) -> Self {

@@ -28,7 +28,7 @@ use crate::base::time::LogTime;
 use crate::machine::answer::{Answer, AnswerSink};
 use crate::machine::command::{Command, Op};
 use crate::machine::custom::is_call;
-use crate::machine::extension::{Extension, transaction};
+use crate::machine::extension::{Extension, evaluation, transaction};
 use crate::machine::leases::lease::At;
 use crate::machine::table::{Record, SLOT_BYTES_MAX, Table, numbers};
 
@@ -173,7 +173,8 @@ pub(super) fn verdict<'a>(answered: &'a Table<Answered>, slot: Slot, time: LogTi
 
 /// Stores the reply to an executed request, unless it is a retryable `OVERLOAD`.
 pub(super) fn keep(answered: &mut Table<Answered>, at: At, name: &[u8], command: &Command<'_>, answer: &[u8]) {
-    if refusal(answer).is_some_and(|text| text.starts_with(b"OVERLOAD")) {
+    let is_receipt = evaluation::is_receipt(command);
+    if !is_receipt && refusal(answer).is_some_and(|text| text.starts_with(b"OVERLOAD")) {
         return;
     }
     let transaction = transaction::within(command).filter(Extension::is_revised);
@@ -181,21 +182,21 @@ pub(super) fn keep(answered: &mut Table<Answered>, at: At, name: &[u8], command:
         (Some(transaction), None) if transaction.is_aborted() => Kept::Aborted,
         (Some(_), Some(error)) if error == transaction::REPLY_DROPPED.as_bytes() => Kept::TooLong,
         _ if is_call(command) => Kept::OfMachine(if answer.len() > ANSWER_BYTES_MAX { &[] } else { answer }.into()),
-        _ if answer.len() > ANSWER_BYTES_MAX => Kept::TooLong,
+        _ if answer.len() > ANSWER_BYTES_MAX && !is_receipt => Kept::TooLong,
         _ => Kept::Answer(answer.into()),
     };
     let Some(id) = ApplicationId::decode(name) else {
         return put(answered, (at.slot, at.id), name, command.request_digest(), kept);
     };
     // An application cannot choose a new id for its next attempt, so these refusals do not use it up.
-    if kept != Kept::Aborted && !refusal(answer).is_some_and(is_passing) {
+    if is_receipt || (kept != Kept::Aborted && !refusal(answer).is_some_and(is_passing)) {
         let record = Answered { id: at.id, until: id.until(at.time), command: id.digest(), kept, is_application: true };
         answered.change(at.slot, id.name(), |known| *known = Some(record));
     }
 }
 
 /// Returns the name under which the reply to a request is stored.
-pub(super) fn record_name(id: &[u8]) -> &[u8] {
+pub(in crate::machine) fn record_name(id: &[u8]) -> &[u8] {
     ApplicationId::decode(id).map_or(id, |id| id.name())
 }
 
@@ -210,6 +211,11 @@ fn refusal(answer: &[u8]) -> Option<&[u8]> {
 }
 
 impl Answered {
+    /// Whether it is the receipt of a claim before the one with this id.
+    pub(super) fn precedes(&self, id: &[u8]) -> bool {
+        ApplicationId::decode(id).is_some_and(|id| self.command < id.digest())
+    }
+
     /// Answers a request again.
     pub(super) fn repeat(&self, id: &[u8], command: &Command<'_>, answer: &mut AnswerSink<'_>) {
         let is_same =

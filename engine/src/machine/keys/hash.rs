@@ -22,7 +22,7 @@ fn fields<'a>(kv: &'a Kv, key: &[u8]) -> Result<Option<Fields<'a>>, &'static str
     match kv.item(key).map(Item::value) {
         None => Ok(None),
         Some(Value::Hash(fields)) => Ok(Some(fields)),
-        Some(Value::Text(_)) => Err(WRONG_TYPE),
+        Some(Value::Text(_) | Value::Collection(_)) => Err(WRONG_TYPE),
     }
 }
 

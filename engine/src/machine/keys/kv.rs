@@ -1,4 +1,4 @@
-//! The key-value module: strings, counters and hashes with expiry, kept by slot.
+//! The key-value module: strings, counters, hashes and collections with expiry, kept by slot.
 //!
 //! Every slot has its own table. That is what lets a group be split, a snapshot be taken one slot at a time while
 //! writes go on, and a scan be resumed from a cursor that means the same on every replica. Each key adds one number to
@@ -9,7 +9,7 @@
 //! I1. `digest` is the wrapping sum of `Item::digest` over all keys, and of what the names of their deadlines add;
 //! `key_count` and `used_bytes` are sums likewise.
 //! I2. A key is in `deadlines` iff its item has a deadline, with that deadline.
-//! I3. No key has an empty hash.
+//! I3. No key has an empty hash or a collection without records.
 //!
 //! # Time and units
 //! Deadlines are log time. Keys expire only when the leader appends [`Op::Expired`]. A deadline's *name* is its Unix
@@ -20,6 +20,7 @@
 //! limited by the command that makes it longer and by what all builds share, never by a configuration.
 
 mod captured;
+mod collection;
 mod fields;
 mod garbage;
 mod inherit;
@@ -31,6 +32,7 @@ mod prefetch;
 mod scan;
 mod slot;
 mod sorted;
+mod tree;
 mod walk;
 
 use core::hash::{Hash, Hasher};
@@ -45,6 +47,7 @@ use super::key::Key;
 use super::stats::KeyStats;
 use super::strings;
 use crate::base::ids::{LogIndex, Slot};
+use crate::base::planted;
 use crate::base::slots::{SlotRange, slot_of};
 use crate::base::time::LogTime;
 use crate::machine::answer::AnswerSink;
@@ -53,13 +56,15 @@ use crate::machine::descriptor::{Run, UNKNOWN};
 use crate::machine::keys::scrub::ScrubCursor;
 
 pub(crate) use captured::{Captured, CapturedEffect};
+pub(crate) use collection::{Collection, HASH_BYTES, Kind, OwnedCollection, RECORD_BYTES, SCORE_BYTES, hashed};
 pub(crate) use fields::{Fields, OwnedFields};
 pub(crate) use garbage::{Discarded, Garbage};
 pub(crate) use item::{Item, OwnedValue, Value};
 pub(crate) use paged::{Paged, Verified};
 pub(crate) use prefetch::KeyPrefetcher;
 pub(crate) use slot::SlotKeys;
-pub(crate) use walk::WalkPosition;
+pub(crate) use tree::{Record, Records, Sorted, push_record};
+pub(crate) use walk::{Piece, WalkPosition};
 
 /// Bytes counted for each key beside the bytes of key and value: the item and its share of the table.
 pub const KEY_OVERHEAD_BYTES: usize = 96;
@@ -346,9 +351,7 @@ impl Kv {
                     let name = *name.unwrap_or_else(|| panic!("I2: {key:?}"));
                     sums.0 = sums.0.wrapping_add(digest_of_name(item.key(), name));
                 }
-                if let Value::Hash(fields) = item.value() {
-                    assert!(fields.len() > 0, "I3: {key:?}");
-                }
+                assert!(matches!(item.value(), Value::Text(_)) || item.value().len_bytes() > 0, "I3: {key:?}");
             }
         }
         assert_eq!(sums, (self.digest, self.key_count, self.used_bytes, self.deadlines.len()), "I1, I2");
@@ -705,10 +708,11 @@ fn deadline_from(time: i64) -> LogTime {
 impl Item {
     /// Returns what this key adds to the digest, if that is what every byte of it says.
     pub(in crate::machine) fn checked_digest(&self) -> Option<u64> {
-        self.digest_checked_with(Fields::compute_digest)
+        let is_damaged = matches!(self.value(), Value::Collection(collection) if !collection.is_intact());
+        self.digest_checked_with(Fields::compute_digest).filter(|_| !is_damaged)
     }
 
-    /// As [`Item::checked_digest`], for a hash whose pages are verified separately.
+    /// As [`Item::checked_digest`], for a value whose pages are verified separately.
     pub(in crate::machine) fn checked_digest_without_pages(&self) -> Option<u64> {
         self.digest_checked_with(Fields::digest)
     }
@@ -746,6 +750,10 @@ fn digest_of_parts<'a>(
         Value::Text(text) if text.len() <= 80 => rapidhash_v3_micro_inline::<true, false>(text, &DIGEST_SECRETS),
         Value::Text(text) => rapidhash_v3_seeded(text, &DIGEST_SECRETS),
         Value::Hash(fields) => !digest_of_fields(fields),
+        Value::Collection(list) if planted::is(planted::collections::DIGEST_IGNORES_ORDER) => {
+            list.records().iter().map(|(_, element)| digest_of_key(element)).fold(0, u64::wrapping_add)
+        }
+        Value::Collection(collection) => mix(collection.records().totals().digest, collection.kind() as u64),
     };
     mix(mix(key_digest, content), deadline.map_or(0, |deadline| deadline.0))
 }

@@ -8,12 +8,12 @@
 //! running digest. Other writes are seen when the scrub reaches their keys.
 //!
 //! # Bounds
-//! Each step has a budget, in the units of `cost_of`. Large hashes are verified page by page. If a string or page
+//! Each step has a budget, in the units of `cost_of`. Large values are verified page by page. If a string or page
 //! overruns the budget, the excess is charged to later steps.
 
 use crate::base::ids::Slot;
 use crate::machine::keys::key::Key;
-use crate::machine::keys::kv::{Fields, Item, Kv, Value, Verified, digest_of_name};
+use crate::machine::keys::kv::{Item, Kv, Value, Verified, digest_of_name};
 
 /// Bytes that take about as long to go through as finding the key they belong to.
 const BYTES_PER_UNIT: usize = 1 << 10;
@@ -27,15 +27,15 @@ pub(in crate::machine) struct ScrubCursor {
     after: Option<Key>,
     /// What all keys through that one add to the digest.
     sum: u64,
-    /// The large hash that is partly verified, and its next page.
+    /// The large value that is partly verified, and its next page.
     within: Option<Box<(Key, Key)>>,
 }
 
 impl ScrubCursor {
-    /// Verifies an item, or as much of a large hash as the budget allows.
+    /// Verifies an item, or as much of a large value as the budget allows.
     fn verify(&mut self, item: &Item, budget: &mut i64) -> Scrubbed {
-        let digest = match item.value() {
-            Value::Hash(Fields::Paged(paged)) => {
+        let digest = match item.divisible() {
+            Some(paged) => {
                 let within = self.within.take_if(|within| within.0.as_bytes() == item.key());
                 let from = within.as_ref().map_or(&[][..], |within| within.1.as_bytes());
                 let spend = |fields, bytes| {
@@ -51,9 +51,13 @@ impl ScrubCursor {
                     Verified::Damaged => None,
                 }
             }
-            value @ (Value::Text(_) | Value::Hash(Fields::Packed(_))) => {
-                let fields = if let Value::Hash(fields) = value { fields.len() } else { 0 };
-                *budget -= cost_of(fields, value.len_bytes());
+            None => {
+                let fields = match item.value() {
+                    Value::Text(_) => 0,
+                    Value::Hash(fields) => fields.len(),
+                    Value::Collection(collection) => collection.len(),
+                };
+                *budget -= cost_of(fields, item.value().len_bytes());
                 item.checked_digest()
             }
         };

@@ -29,16 +29,17 @@ pub enum StoredValue {
 }
 
 impl Stored {
-    /// Verifies and copies an item.
-    pub(in crate::machine) fn of(item: &Item, ends_at_ns: Option<i64>) -> Result<Self, Damaged> {
-        item.checked_digest().ok_or(Damaged)?;
+    /// Verifies and copies an item. A collection has no such form.
+    pub(in crate::machine) fn of(item: &Item, ends_at_ns: Option<i64>) -> Result<Option<Self>, Damaged> {
         let value = match item.value() {
+            Value::Collection(_) => return Ok(None),
+            Value::Text(_) | Value::Hash(_) if item.checked_digest().is_none() => return Err(Damaged),
             Value::Text(text) => StoredValue::Text(text.to_vec()),
             Value::Hash(fields) => {
                 StoredValue::Hash(fields.iter().map(|(field, value)| (field.to_vec(), value.to_vec())).collect())
             }
         };
-        Ok(Self { value, ends_at_ns })
+        Ok(Some(Self { value, ends_at_ns }))
     }
 }
 

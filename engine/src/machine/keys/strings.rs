@@ -76,7 +76,7 @@ pub(in crate::machine) fn text_of(item: Option<&Item>) -> Result<Option<&[u8]>, 
     match item.map(Item::value) {
         None => Ok(None),
         Some(Value::Text(text)) => Ok(Some(text)),
-        Some(Value::Hash(_)) => Err(()),
+        Some(Value::Hash(_) | Value::Collection(_)) => Err(()),
     }
 }
 

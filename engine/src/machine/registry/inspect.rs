@@ -7,9 +7,10 @@ use crate::base::feature::FeatureVersion;
 use crate::base::ids::Slot;
 use crate::base::slots::slot_of;
 use crate::machine::application::ApplicationId;
+use crate::machine::collections;
 use crate::machine::command::{Change, Command, CommandError, Flags, Op, count_items, items};
-use crate::machine::descriptor::{Access, Keys};
-use crate::machine::extension::{Extension, transaction};
+use crate::machine::descriptor::{Access, Keys, Right};
+use crate::machine::extension::{Extension, evaluation, transaction};
 use crate::machine::keys::kv::digest_of_record;
 use crate::machine::leases::lease::LeaseVerb;
 use crate::machine::proposed;
@@ -65,6 +66,39 @@ impl<'a> Command<'a> {
             None => command.op != Op::Carry && command.flags.has(Flags::ABSOLUTE),
         };
         has_it(self) || self.inner().is_some_and(|inner| has_it(&inner))
+    }
+
+    /// Whether the leader runs it, or what it carries, and logs the effects.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_evaluated(&self) -> bool {
+        let command = self.executed();
+        command.descriptor().is_evaluated
+            || (transaction::within(&command).is_some() && command.nested().any(|it| it.descriptor().is_evaluated))
+    }
+
+    /// Whether it has no key, and can join a transaction of any slot.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_slotless(&self) -> bool {
+        evaluation::is_publish(self)
+            || (self.key.is_empty() && self.is_extension() && self.is_leaf() && self.own_keys().next().is_none())
+    }
+
+    /// As [`Op::reads_keys`], for collections too.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn reads_keys(&self) -> bool {
+        self.op.reads_keys() || collections::is_plain_read(self)
+    }
+
+    /// Iterates over the keys that it names itself, each with the permission that it needs.
+    #[doc(hidden)]
+    pub fn key_rights(&self) -> impl Iterator<Item = (&'a [u8], Right)> + use<'a> {
+        let descriptor = self.descriptor();
+        let later = core::iter::repeat(descriptor.later_right.unwrap_or(descriptor.right));
+        descriptor.keys.of(self).zip([descriptor.right].into_iter().chain(later))
     }
 
     /// Whether it still needs the wall clock in its `time`.
@@ -136,7 +170,11 @@ impl<'a> Command<'a> {
 
     fn own_changes(&self, visit: &mut impl FnMut(Change<'a>)) {
         let keys = self.descriptor().keys;
-        if keys.are_values() && self.op.is_write() {
+        if self.op == Op::Machine && evaluation::is_script(self) {
+            visit(Change::Slot);
+        } else if matches!(keys, Keys::Listed(_)) {
+            self.key_rights().filter(|(_, right)| *right != Right::Read).for_each(|(key, _)| visit(Change::Key(key)));
+        } else if keys.are_values() && self.op.is_write() {
             keys.of(self).for_each(|key| visit(Change::Key(key)));
         } else if self.op == Op::Flush {
             visit(Change::Group);
@@ -172,7 +210,7 @@ impl<'a> Command<'a> {
         let (slot, watched) = (slot_of(command.routing_key()), transaction::watches(&command).map(|(key, _)| key));
         // The first key is the routing key.
         command.own_keys().skip(1).chain(watched).all(|key| slot_of(key) == slot)
-            && command.nested().all(|nested| nested.lies_in(slot))
+            && command.nested().all(|nested| nested.is_slotless() || nested.lies_in(slot))
     }
 
     /// Returns the key that decides the slot: `key`, or the first item.
@@ -198,7 +236,9 @@ impl<'a> Command<'a> {
     /// Whether it can be staged or proposed: a client's write to named keys.
     pub(in crate::machine) fn is_deferrable(&self) -> bool {
         let descriptor = self.descriptor();
-        descriptor.access == Access::Write && (descriptor.keys.are_values() || descriptor.run.is_some())
+        descriptor.access == Access::Write
+            && (descriptor.keys.are_values() || descriptor.run.is_some())
+            && !self.is_evaluated()
     }
 
     /// Returns a digest that is equal for a request and its retries. It is stored, so it must never change.

@@ -1,15 +1,15 @@
 //! Encodes the chunks of one snapshot, checkpoint or backup.
 
 use super::{
-    Damaged, END, HASH, KEY_CLOCK, PARTS, PARTS_END, RECORD, RECORDS, SnapshotCursor, TEXT, VALUE_BEGIN, VALUE_END,
-    VALUE_GONE, VALUE_STEP,
+    COLLECTION, Damaged, END, HASH, KEY_CLOCK, PARTS, PARTS_END, RECORD, RECORDS, SnapshotCursor, TEXT, VALUE_BEGIN,
+    VALUE_END, VALUE_GONE, VALUE_STEP,
 };
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::Slot;
 use crate::machine::command::push_item;
 use crate::machine::keys::key::Key;
 use crate::machine::keys::kv::{Item, Kv, Value};
-use crate::machine::keys::precopy::{Collection, Precopy};
+use crate::machine::keys::precopy::{Precopy, Stepped, push_item_with};
 use crate::machine::state::State;
 use crate::machine::table::{Changed, Part, SlotRecords};
 
@@ -132,7 +132,7 @@ impl SnapshotSender {
         }
         let (_, copy) = self.records.get_or_insert_with(|| (slot, Precopy::new(0)));
         chunk.push_slot(PARTS, slot);
-        chunk.push_step(copy, &SlotRecords::new(slot, state.divisible_tables()))
+        chunk.push_step(|room, out| copy.step(&SlotRecords::new(slot, state.divisible_tables()), room, out))
     }
 
     /// Appends at least one key or step, if there is one. Returns whether the slot has no more.
@@ -167,9 +167,13 @@ impl SnapshotSender {
 
     /// Appends a key with its value, or with the first step of that.
     fn push_item(&mut self, at: (&Kv, Slot), item: &Item, credit: usize, chunk: &mut Chunk<'_>) -> Result<(), Changed> {
-        let tag = if let Value::Hash(_) = item.value() { HASH } else { TEXT };
+        let (tag, kind) = match item.value() {
+            Value::Text(_) => (TEXT, None),
+            Value::Hash(_) => (HASH, None),
+            Value::Collection(collection) => (COLLECTION, Some(collection.kind() as u8)),
+        };
         if item.divisible().is_some() && item.value().len_bytes() > chunk.whole_bytes_max {
-            chunk.out.extend_from_slice(&[VALUE_BEGIN, tag]);
+            chunk.out.extend([VALUE_BEGIN, tag].into_iter().chain(kind));
             push_item(chunk.out, item.key());
             self.is_value_new = true;
             return self.continue_value(at, item, Precopy::new(credit), chunk);
@@ -185,6 +189,7 @@ impl SnapshotSender {
                 chunk.out.extend_from_slice(&count.to_le_bytes());
                 fields.encode(chunk.out);
             }
+            Value::Collection(collection) => push_item_with(chunk.out, |out| collection.encode(out)),
         }
         Ok(())
     }
@@ -198,7 +203,8 @@ impl SnapshotSender {
     ) -> Result<(), Changed> {
         let digest = item.checked_digest_without_pages().ok_or(Changed)?;
         chunk.out.push(VALUE_STEP);
-        if chunk.push_step(&copy, item.divisible().expect("the callers have checked"))? {
+        let value = item.divisible().expect("the callers have checked");
+        if chunk.push_step(|room, out| value.step(&copy, room, out))? {
             chunk.out.push(VALUE_END);
             chunk.push_deadline(at, item);
             chunk.out.extend_from_slice(&digest.to_le_bytes());
@@ -229,8 +235,11 @@ impl Chunk<'_> {
     }
 
     /// Returns whether the receiver's copy is current with this step.
-    fn push_step<C: Collection>(&mut self, copy: &Precopy<C::Name>, collection: &C) -> Result<bool, Changed> {
-        let stepped = copy.step(collection, self.room(), self.out)?;
+    fn push_step(
+        &mut self,
+        step: impl FnOnce(usize, &mut Vec<u8>) -> Result<Stepped, Changed>,
+    ) -> Result<bool, Changed> {
+        let stepped = step(self.room(), self.out)?;
         self.free_bytes += stepped.credited_bytes;
         Ok(stepped.is_current)
     }

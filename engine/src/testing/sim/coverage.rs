@@ -1,6 +1,6 @@
 //! Coverage points: situations that a sufficient share of seeds must reach.
 
-use super::workloads::{cutovers, events, machines, moves, pipelines, quorums, stops, transactions, wal};
+use super::workloads::{cutovers, events, machines, moves, pipelines, quorums, stops, transactions, wal, workers};
 use super::{Mode, Sim};
 
 /// What a good number of seeds of each mode must have reached together.
@@ -73,6 +73,7 @@ impl Sim {
             &cutovers::SOMETIMES,
             &stops::SOMETIMES,
             &wal::SOMETIMES,
+            &workers::SOMETIMES,
         ];
         debug_assert!(lists.iter().any(|list| list.contains(&what)), "{what} is not listed");
         self.report.sometimes.insert(what);

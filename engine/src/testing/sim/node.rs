@@ -207,6 +207,9 @@ impl Sim {
             Sent::Frame(at, carried) => self.schedule(at, Event::Frame(carried)),
             Sent::Note(what) => self.note(what),
             Sent::Versions(from, output) => _ = self.perform_versioned(from, output),
+            Sent::Outcome { client, sequence, outcome } if client >= super::workloads::workers::FIRST_WORKER => {
+                self.workers.receive(client, sequence, &outcome).into_iter().for_each(|what| self.note(what));
+            }
             Sent::Outcome { client, sequence, outcome } => {
                 let is_served = matches!(outcome, routing::Outcome::Done(..) | routing::Outcome::Accepted(_));
                 assert!(is_served || !self.plan.is_faultless(), "a move alone caused {outcome:?} at {}", self.now);
@@ -289,7 +292,8 @@ impl Sim {
         engine.advance_feature_version(FeatureVersion::LATEST);
         // Wall clocks differ by up to 60 ms, also between two starts of a node.
         engine.set_wall_clock(self.clock(id), (1 << 60) + self.now + number % 4 * 20_000_000);
-        if self.plan.pipelines > 0 {
+        crate::testing::collections::Scripts::install(&mut engine);
+        if self.plan.pipelines + self.plan.workers > 0 {
             // As the daemon does.
             engine.defer_applying();
         }

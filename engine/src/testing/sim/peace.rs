@@ -30,7 +30,10 @@ impl Sim {
 
     /// Whether all groups that can serve do, and all replicas have applied everything.
     pub(super) fn is_settled(&mut self) -> bool {
-        if self.clients.iter().any(|client| !client.is_idle()) || !self.pipelines.is_idle() {
+        if self.clients.iter().any(|client| !client.is_idle())
+            || !self.pipelines.is_idle()
+            || !self.are_workers_settled()
+        {
             return false;
         }
         if self.nodes.values().any(|node| node.shard.is_none() || !node.inbox.is_empty()) {
@@ -114,6 +117,7 @@ impl Sim {
         self.check_feed();
         self.check_relays();
         self.check_versions();
+        self.check_workers();
         self.revive_writes();
         for client in &mut self.clients {
             client.lose(LossGen::MAX, None, &mut self.histories);

@@ -35,6 +35,8 @@ pub(super) struct Plan {
     pub(super) subject: Option<super::Subject>,
     /// Clients that send pipelines through the router.
     pub(super) pipelines: usize,
+    /// Clients that use collections, scripts and blocking pops through the router.
+    pub(super) workers: usize,
     /// Whether every node follows the changes of all groups.
     pub(super) relays: bool,
     /// Set if clients use quorum reads and writes.
@@ -136,6 +138,7 @@ impl Plan {
             callers: 0,
             subject: None,
             pipelines: 0,
+            workers: 0,
             relays: false,
             quorums: None,
             moves: None,
@@ -205,6 +208,9 @@ impl Plan {
         }
         if super::WAL_SEEDS.contains(&seed) {
             self.add_wal(seed, &mut Rng::with_seed(seed ^ 0xd15c_0000));
+        }
+        if super::COLLECTION_SEEDS.contains(&seed) {
+            self.add_workers(seed);
         }
         if super::MACHINE_SEEDS.contains(&seed) {
             self.add_callers(seed, super::Subject::alarms());

@@ -6,11 +6,13 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::caches::Caches;
 use super::node::{Performer, Sent};
+use super::workloads::workers::FIRST_WORKER;
 use crate::base::ids::{GroupId, NodeId, ReplicaId};
 use crate::base::slots::slot_of;
 use crate::base::time::{Instant, earlier};
 use crate::group::Level;
 use crate::group::output::{Output, Token};
+use crate::machine::collections;
 use crate::machine::command::Command;
 use crate::shard::router::{Effect, ReadQueue, Retry, Session, StoredTask, Task};
 use crate::shard::{Arrival, Changed, Failed, Host, Order, Position, Response, Shard, Source, versions};
@@ -29,6 +31,9 @@ pub(super) struct Operation {
     pub(super) level: Level,
     /// Whether the client caches the answer.
     pub(super) is_tracked: bool,
+    /// Of a blocking command: its parts for other slots, and when its client leaves.
+    pub(super) later_parts: Vec<Vec<u8>>,
+    pub(super) leaves_after_ns: Option<u64>,
 }
 
 /// A [`Response`] that borrows nothing.
@@ -70,6 +75,7 @@ struct Connection {
     reads: ReadQueue<Origin>,
     input: VecDeque<Operation>,
     in_flight: BTreeMap<u64, Effect>,
+    leaves_at: Option<u64>,
 }
 
 impl Connections {
@@ -167,8 +173,8 @@ impl Performer<'_> {
 
     /// Begins a connection's next request, unless it has to wait.
     fn begin_next(&mut self, shard: &mut Shard<Origin>, client: usize) -> Option<()> {
-        let Connection { session, reads, input, in_flight } = self.connections.client(client);
-        let Operation { sequence, bytes, level, is_tracked, .. } = input.front()?.clone();
+        let Connection { session, reads, input, in_flight, leaves_at } = self.connections.client(client);
+        let Operation { sequence, bytes, level, is_tracked, later_parts, leaves_after_ns, .. } = input.front()?.clone();
         let slot = slot_of(Command::key_in(&bytes).expect("a command"));
         let task = Task { level, ..Task::new(shard.table().group_of(slot), slot, &bytes) };
         let oldest = in_flight.keys().next().map_or(sequence, |oldest| *oldest);
@@ -181,6 +187,11 @@ impl Performer<'_> {
         let origin = Origin::Client(client, sequence);
         match order {
             Order::Queue => shard.queue_read(self.clock, reads, (origin, sequence), (slot, &bytes), true),
+            Order::Submit(_) if let Some(timeout) = collections::timeout_of(&task.command) => {
+                *leaves_at = leaves_after_ns.map(|ns| self.now + ns);
+                let later = later_parts.iter().map(|bytes| Task::new(task.group, task.slot, bytes));
+                shard.block(self, origin, &[task].into_iter().chain(later).collect::<Vec<_>>(), timeout);
+            }
             Order::Submit(floor) => {
                 let task = Task { after: session.read_after(floor, shard.table(), task.group), ..task };
                 if is_tracked {
@@ -291,7 +302,8 @@ impl Host<Origin> for Performer<'_> {
 
     // Pipelines never use the leases that they ask for.
     fn has_left(&self, origin: Origin, _: bool) -> bool {
-        matches!(origin, Origin::Client(..))
+        let leaves_at = |client| self.connections.clients[&client].leaves_at;
+        matches!(origin, Origin::Client(client, _) if client < FIRST_WORKER || leaves_at(client).is_some_and(|at| at <= self.now))
     }
 
     fn changed(&mut self, changed: &Changed<'_>) {

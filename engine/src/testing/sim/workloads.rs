@@ -16,3 +16,4 @@ pub(super) mod transactions;
 pub(super) mod versions;
 pub(super) mod wal;
 pub(super) mod watchers;
+pub(super) mod workers;

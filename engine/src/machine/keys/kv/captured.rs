@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::{Item, Kv, digest_of_key};
+use super::{Item, Kv, Paged, Value, digest_of_key};
 use crate::base::ids::Slot;
 use crate::base::slots::SlotRange;
 use crate::base::time::LogTime;
@@ -34,33 +34,44 @@ impl Captured {
     pub(crate) fn into_stored(self) -> Result<Stored, Damaged> {
         match self {
             Self::Copied(stored) => Ok(stored),
-            Self::Shared { item, ends_at_ns } => Stored::of(&item, ends_at_ns),
+            Self::Shared { item, ends_at_ns } => Stored::of(&item, ends_at_ns)?.ok_or(Damaged),
         }
     }
 }
 
 impl Kv {
+    /// Returns `None` for a collection too.
+    ///
     /// Cost: one reference count per page of a large value; the copy and the digest of any other.
     pub(crate) fn capture(&self, key: &[u8], clock: KeyClock) -> Result<Option<Captured>, Damaged> {
         let Some(item) = self.item(key) else { return Ok(None) };
         let ends_at_ns = self.ends_at_ns(item, clock);
-        Ok(Some(match item.divisible() {
-            Some(_) => Captured::Shared { item: Arc::new(item.clone()), ends_at_ns },
-            None => Captured::Copied(Stored::of(item, ends_at_ns)?),
-        }))
+        Ok(match large_hash(item) {
+            Some(_) => Some(Captured::Shared { item: Arc::new(item.clone()), ends_at_ns }),
+            None => Stored::of(item, ends_at_ns)?.map(Captured::Copied),
+        })
     }
 
     /// Whether `key` is known to hold `captured`. Large values are compared by size and digest, and only with each other.
     pub(crate) fn holds(&self, key: &[u8], captured: Option<&Captured>, clock: KeyClock) -> bool {
-        let summary = |item: &Item| item.divisible().map(|value| (value.size(), value.digest()));
+        let summary = |item: &Item| large_hash(item).map(|value| (value.size(), value.digest()));
         match (self.item(key), captured) {
             (Some(own), Some(Captured::Shared { item, ends_at_ns })) => {
                 summary(own) == summary(item) && self.ends_at_ns(own, clock) == *ends_at_ns
             }
             (Some(own), Some(Captured::Copied(stored))) => {
-                own.divisible().is_none() && Stored::of(own, self.ends_at_ns(own, clock)).as_ref() == Ok(stored)
+                large_hash(own).is_none()
+                    && Stored::of(own, self.ends_at_ns(own, clock)).is_ok_and(|own| own.as_ref() == Some(stored))
             }
-            (own, captured) => own.is_none() && captured.is_none(),
+            (own, captured) => own.is_none_or(|own| matches!(own.value(), Value::Collection(_))) && captured.is_none(),
+        }
+    }
+
+    /// Inserts what `source` holds under a key that is not here. Pages are shared.
+    pub(in crate::machine) fn copy_key(&mut self, source: &Self, slot: Slot, key: &[u8]) {
+        if let Some(item) = source.item_in(slot, key) {
+            self.insert_in(slot, key, item.clone());
+            self.name_deadline(slot, key, item.deadline().map_or(0, |at| source.deadline_name(slot, key, at)));
         }
     }
 
@@ -74,14 +85,11 @@ impl Kv {
         let mut alone = Kv::new(SlotRange { first: slot, last: slot });
         let keys = write.changed_keys();
         for key in &keys {
-            if let Some(item) = self.item(key) {
-                alone.insert_in(slot, key, item.clone());
-                alone.name_deadline(slot, key, item.deadline().map_or(0, |at| self.deadline_name(slot, key, at)));
-            }
+            alone.copy_key(self, slot, key);
         }
         alone.apply_in(slot, clock.moment(time), write, &mut AnswerSink::discard());
         let effects = keys.into_iter().filter_map(|key| {
-            let after = if alone.item(key).and_then(Item::divisible).is_some() {
+            let after = if alone.item(key).and_then(large_hash).is_some() {
                 // Moving it out saves a second pass over its pages.
                 let item = alone.tables[0].remove(digest_of_key(key), key)?;
                 Some(Captured::Shared { ends_at_ns: alone.ends_at_ns(&item, clock), item: Arc::new(item) })
@@ -92,4 +100,8 @@ impl Kv {
         });
         effects.collect()
     }
+}
+
+fn large_hash(item: &Item) -> Option<&Paged> {
+    if let Value::Hash(fields) = item.value() { fields.paged() } else { None }
 }

@@ -12,7 +12,7 @@ const SLICE_LEN_MIN: usize = 1024;
 const SLICES: usize = 512;
 /// More collections than this are freed at once, which bounds the garbage of a store without a collector.
 const COLLECTIONS_MAX: usize = 256;
-/// A hash with no more pages is freed at once.
+/// A value with no more pages is freed at once.
 const PAGES_AT_ONCE: usize = 256;
 
 #[derive(Debug, Default)]

@@ -9,6 +9,7 @@
 //!
 //! This layout is private to a process; snapshots and digests do not depend on it.
 
+use super::collection::{Collection, Kind, OwnedCollection};
 use super::fields::{Fields, OwnedFields, PACKED_BYTES_MAX};
 use super::garbage::Discarded;
 use super::overwrite;
@@ -23,6 +24,8 @@ const FLAGS_AT: usize = 13;
 const HEAD_BYTES: usize = 14;
 const IS_HASH: u8 = 1;
 const HAS_DEADLINE: u8 = 2;
+/// The bits above hold the [`Kind`] of a collection.
+const KIND_SHIFT: u8 = 2;
 /// The low bits of the index of an item's last change that are kept.
 const CHANGED_MASK: u64 = (1 << 32) - 1;
 
@@ -61,6 +64,7 @@ fn digest_in(stamp: &Stamp) -> u64 {
 pub(crate) enum Value<'a> {
     Text(&'a [u8]),
     Hash(Fields<'a>),
+    Collection(Collection<'a>),
 }
 
 /// A value that is being built or changed.
@@ -68,13 +72,20 @@ pub(crate) enum Value<'a> {
 pub(crate) enum OwnedValue {
     Text(Vec<u8>),
     Hash(OwnedFields),
+    Collection(OwnedCollection),
 }
 
-impl Value<'_> {
+impl<'a> Value<'a> {
+    /// Returns the collection, if it is of this kind.
+    pub(crate) fn collection(self, kind: Kind) -> Option<Collection<'a>> {
+        if let Self::Collection(collection) = self { Some(collection).filter(|it| it.kind() == kind) } else { None }
+    }
+
     pub(crate) fn type_name(self) -> &'static str {
         match self {
             Self::Text(_) => "string",
             Self::Hash(_) => "hash",
+            Self::Collection(collection) => collection.kind().name(),
         }
     }
 
@@ -83,15 +94,27 @@ impl Value<'_> {
         match self {
             Self::Text(text) => text.len(),
             Self::Hash(fields) => fields.len_bytes(),
+            Self::Collection(collection) => collection.len_bytes(),
         }
     }
 }
 
 impl OwnedValue {
-    fn view(&self) -> Value<'_> {
+    pub(super) fn view(&self) -> Value<'_> {
         match self {
             Self::Text(text) => Value::Text(text),
             Self::Hash(fields) => Value::Hash(fields.view()),
+            Self::Collection(collection) => Value::Collection(collection.view()),
+        }
+    }
+
+    /// Empties a value of more than about `count` pages, and returns them.
+    #[inline]
+    pub(super) fn take_pages_over(&mut self, count: usize) -> Option<Discarded> {
+        match self {
+            Self::Text(_) => None,
+            Self::Hash(fields) => fields.take_pages_over(count),
+            Self::Collection(collection) => (collection.view().len_bytes() >> 10 > count).then(|| collection.discard()),
         }
     }
 }
@@ -102,6 +125,7 @@ fn flat_parts<'a>(key_len: usize, value: Value<'a>, deadline: Option<LogTime>) -
     let (kind, bytes) = match value {
         Value::Text(text) => (0, text),
         Value::Hash(fields) => (IS_HASH, fields.packed()?),
+        Value::Collection(collection) => ((collection.kind() as u8) << KIND_SHIFT, collection.packed()?),
     };
     let fits = key_len <= usize::from(u8::MAX) && bytes.len() <= FLAT_VALUE_BYTES_MAX;
     fits.then_some((kind | if deadline.is_some() { HAS_DEADLINE } else { 0 }, bytes))
@@ -115,6 +139,18 @@ fn key_end(flat: &[u8]) -> usize {
 #[inline]
 fn value_start(flat: &[u8]) -> usize {
     key_end(flat) + if flat[FLAGS_AT] & HAS_DEADLINE == 0 { 0 } else { size_of::<u64>() }
+}
+
+#[inline]
+fn flat_value(flat: &[u8]) -> Value<'_> {
+    let bytes = &flat[value_start(flat)..];
+    match flat[FLAGS_AT] & !HAS_DEADLINE {
+        0 => Value::Text(bytes),
+        flags if let Some(kind) = Kind::decode(flags >> KIND_SHIFT) => {
+            Value::Collection(Collection::Packed(kind, bytes))
+        }
+        _ => Value::Hash(Fields::Packed(bytes)),
+    }
 }
 
 impl Item {
@@ -185,8 +221,11 @@ impl Item {
     pub(super) fn edit<R>(&mut self, edit: impl FnOnce(&mut OwnedValue) -> R) -> R {
         let mut value = match self.0.get_mut() {
             Pointee::Boxed(large) => return edit(&mut large.value),
-            Pointee::Bytes(flat) if flat[FLAGS_AT] & IS_HASH == 0 => OwnedValue::Text(flat[value_start(flat)..].into()),
-            Pointee::Bytes(flat) => OwnedValue::Hash(OwnedFields::from_packed(&flat[value_start(flat)..])),
+            Pointee::Bytes(flat) => match flat_value(flat) {
+                Value::Text(text) => OwnedValue::Text(text.into()),
+                Value::Hash(_) => OwnedValue::Hash(OwnedFields::from_packed(&flat[value_start(flat)..])),
+                Value::Collection(it) => OwnedValue::Collection(OwnedCollection::from_packed(it.kind(), it.packed())),
+            },
         };
         let (result, deadline) = (edit(&mut value), self.deadline());
         if !self.try_overwrite(value.view(), deadline) {
@@ -208,11 +247,11 @@ impl Item {
         true
     }
 
-    /// Empties a hash of more than `count` pages, and returns them.
+    /// See [`OwnedValue::take_pages_over`].
     #[inline]
     pub(super) fn take_pages_over(&mut self, count: usize) -> Option<Discarded> {
-        let Pointee::Boxed(Large { value: OwnedValue::Hash(fields), .. }) = self.0.get_mut() else { return None };
-        fields.take_pages_over(count)
+        let Pointee::Boxed(large) = self.0.get_mut() else { return None };
+        large.value.take_pages_over(count)
     }
 
     fn replace(&mut self, mut new: Self) {
@@ -255,8 +294,7 @@ impl Item {
     #[inline]
     pub(crate) fn value(&self) -> Value<'_> {
         match self.0.get() {
-            Pointee::Bytes(flat) if flat[FLAGS_AT] & IS_HASH == 0 => Value::Text(&flat[value_start(flat)..]),
-            Pointee::Bytes(flat) => Value::Hash(Fields::Packed(&flat[value_start(flat)..])),
+            Pointee::Bytes(flat) => flat_value(flat),
             Pointee::Boxed(large) => large.value.view(),
         }
     }

@@ -508,7 +508,7 @@ fn every_layout_holds_what_a_plain_map_does() {
         let expected = model.get(&key).cloned().map(|value| {
             value.map_or_else(|fields| StoredValue::Hash(fields.into_iter().collect()), StoredValue::Text)
         });
-        assert_eq!(kv.item(&key).map(|item| Stored::of(item, None).unwrap().value), expected, "step {step}");
+        assert_eq!(kv.item(&key).map(|item| Stored::of(item, None).unwrap().unwrap().value), expected, "step {step}");
         if step % 1000 == 999 {
             kv.check();
             let (table, after) = (kv.table(slot_of(b"t")), &b"{t}5"[..]);

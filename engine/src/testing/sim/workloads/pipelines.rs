@@ -175,7 +175,7 @@ impl Pipelines {
             pending.push_back(Pending::Read { key, known_len, acknowledged, sent_len });
         }
         let is_tracked = client == TRACKING_CLIENT && matches!(pending.back(), Some(Pending::Read { .. }));
-        Operation { client, sequence, bytes, level, is_tracked }
+        Operation { client, sequence, bytes, level, is_tracked, later_parts: Vec::new(), leaves_after_ns: None }
     }
 
     /// Takes an outcome, and judges the replies that are now in order. Returns whether a read saw a write that was in flight.

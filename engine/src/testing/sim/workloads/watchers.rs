@@ -70,6 +70,8 @@ fn follow(copy: &mut Copy, Change { event, key, details }: &Change<'_>) -> bool 
         "del" | "expired" => _ = copy.remove(&key),
         // Only strings are compared.
         "expire" | "persist" | "hset" | "hdel" | "hincrby" => {}
+        "rpush" | "lpush" | "lpop" | "lmove" | "xadd" | "zadd" | "zpopmin" | "zremrangebyscore" | "restore"
+        | "changed" => {}
         event => panic!("no client does {event} here"),
     }
     true

@@ -20,16 +20,16 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use super::Failed;
-use super::router::{StoredTask, Task};
 use crate::base::ids::{GroupId, LogIndex};
 use crate::base::time::Instant;
 use crate::engine::Engine;
 use crate::machine::command::Command;
+use crate::shard::Failed;
+use crate::shard::router::{StoredTask, Task};
 
 /// The waiting long polls, by group. `R` names a requester.
 #[derive(Debug)]
-pub(super) struct LongPolls<R> {
+pub(in crate::shard) struct LongPolls<R> {
     groups: BTreeMap<GroupId, Vec<LongPoll<R>>>,
     count: usize,
 }
@@ -44,13 +44,13 @@ struct LongPoll<R> {
 }
 
 impl<R> LongPolls<R> {
-    pub(super) fn new() -> Self {
+    pub(in crate::shard) fn new() -> Self {
         Self { groups: BTreeMap::new(), count: 0 }
     }
 
     /// Parks a long poll if its group, which is led here, has not changed yet. Returns whether it did.
     #[cold]
-    pub(super) fn try_park(
+    pub(in crate::shard) fn try_park(
         &mut self,
         now: Instant,
         engine: &Engine,
@@ -74,7 +74,7 @@ impl<R> LongPolls<R> {
     }
 
     /// Takes the long polls whose group has changed or has another leader, and those that have timed out.
-    pub(super) fn take_due(&mut self, now: Instant, engine: &Engine) -> Vec<(R, StoredTask)> {
+    pub(in crate::shard) fn take_due(&mut self, now: Instant, engine: &Engine) -> Vec<(R, StoredTask)> {
         let mut due = Vec::new();
         self.groups.retain(|group, polls| {
             let applied = engine.applied(*group).filter(|_| engine.leads(*group)).map(|applied| applied.index);
@@ -86,11 +86,11 @@ impl<R> LongPolls<R> {
         due
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(in crate::shard) fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    pub(super) fn next_deadline(&self) -> Option<Instant> {
+    pub(in crate::shard) fn next_deadline(&self) -> Option<Instant> {
         self.groups.values().flatten().map(|poll| poll.until).min()
     }
 }

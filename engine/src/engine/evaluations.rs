@@ -1,0 +1,56 @@
+//! Gives the groups with [evaluated requests](crate::machine::extension::evaluation) their turns.
+
+use core::time::Duration;
+use std::sync::Arc;
+
+use super::{Engine, LOG_RETRY_AFTER};
+use crate::base::time::Instant;
+use crate::group::output::{Bottleneck, Refusal};
+use crate::group::{Batch, Guard, Submitted};
+use crate::machine::extension::evaluation::Evaluator;
+
+impl Engine {
+    /// Sets what runs scripts, and the time that one evaluated request may take.
+    #[doc(hidden)]
+    pub fn set_evaluator(&mut self, evaluator: Arc<dyn Evaluator>, script_time: Duration) {
+        (*self.shared.evaluations.evaluator, self.shared.evaluations.time) = (Some(evaluator), script_time);
+    }
+
+    pub(crate) fn guard_evaluations(&mut self, guard: Box<Guard>) {
+        *self.shared.evaluations.guard = Some(guard);
+    }
+
+    #[inline]
+    pub(super) fn has_ready_evaluations(&self) -> bool {
+        let mut positions = self.shared.evaluations.groups.iter().filter_map(|group| self.position(*group));
+        positions.any(|position| self.groups[position].has_ready_evaluation())
+    }
+
+    /// Runs a batch of each group for which the turn has time. The others come first in the next turn.
+    #[inline(never)]
+    pub(super) fn run_evaluations(&mut self, now: Instant) {
+        let mut next = Some(Batch::default());
+        for _ in 0..self.shared.evaluations.groups.len() {
+            let Some(mut batch) = next else { return };
+            let group = self.shared.evaluations.groups.pop_front();
+            if let Some(position) = group.and_then(|group| self.position(group)) {
+                self.run_batch(now, position, &mut batch);
+            }
+            next = batch.next();
+        }
+    }
+
+    fn run_batch(&mut self, now: Instant, position: usize, batch: &mut Batch) {
+        self.mark_dirty(position);
+        while let Submitted::LogFull = self.groups[position].run_queued(&mut self.shared, now, batch) {
+            if !self.release_oldest() {
+                let refusal = Refusal::Overload { what: Bottleneck::Log, retry_after: LOG_RETRY_AFTER };
+                self.groups[position].refuse_first_queued(&mut self.shared, refusal);
+                break;
+            }
+        }
+        if self.groups[position].has_queued() {
+            self.shared.evaluations.groups.push_back(self.groups[position].id());
+        }
+    }
+}

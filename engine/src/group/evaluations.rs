@@ -1,0 +1,25 @@
+//! The engine's access to the queue of [evaluated requests](super::leader::evaluations) of a group that it may lead.
+
+use super::{Batch, Group, Role, Shared, Submitted};
+use crate::base::time::Instant;
+use crate::group::output::Refusal;
+
+impl Group {
+    pub(crate) fn has_queued(&self) -> bool {
+        matches!(&self.role, Role::Leader(leader) if leader.evaluations.len() > 0)
+    }
+
+    pub(crate) fn has_ready_evaluation(&self) -> bool {
+        matches!(&self.role, Role::Leader(leader) if leader.evaluations.is_ready(self.replica.applied.index))
+    }
+
+    pub(crate) fn run_queued(&mut self, shared: &mut Shared, now: Instant, batch: &mut Batch) -> Submitted {
+        self.leading().map_or(Submitted::Taken, |mut leading| leading.run_queued(shared, now, batch))
+    }
+
+    pub(crate) fn refuse_first_queued(&mut self, shared: &mut Shared, refusal: Refusal) {
+        if let Role::Leader(leader) = &mut self.role {
+            leader.evaluations.refuse_first(shared, refusal);
+        }
+    }
+}

@@ -1,0 +1,419 @@
+//! The leader's queue of [evaluated requests](crate::machine::extension::evaluation), and of the requests behind them.
+//!
+//! A request is evaluated once every entry that affects its slot is applied, or is in the slot's [`Draft`]. The requests of one
+//! turn share drafts, so a busy slot runs one batch per commit. Commands whose time grows with their keys take the same way, for
+//! the sake of its budget.
+//!
+//! # Invariants
+//! I1. Writes are appended in the order of their arrival. So is a read that must see them answered.
+//! I2. A queued request has had no effect, and can be refused.
+//! I3. A result leaves only when its entry is applied, or if it rests on nothing but applied entries under a read lease.
+//!
+//! # Bounds
+//! Queued requests count as waiters, and have as many bytes as the group's uncommitted entries may have. A turn begins no
+//! evaluation after [`TURN_TIME`].
+
+use core::panic::AssertUnwindSafe;
+use core::time::Duration;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use super::admission::{RETRY_AFTER, broken_limit};
+use crate::base::ids::{EntryId, GroupId, LogIndex, Slot};
+use crate::base::planted::{self, collections as bugs};
+use crate::base::time::Instant;
+use crate::group::output::{Bottleneck, Ended, Refusal, Token};
+use crate::group::{Leading, Level, Request, Shared, Submitted};
+use crate::machine::command::{Command, items};
+use crate::machine::extension::evaluation::{Draft, Evaluated, Evaluator, Limits, Scope};
+use crate::machine::extension::transaction::{self, Verdict};
+use crate::machine::keys::key_clock::KeyClock;
+use crate::protocol::entry::{BODY_BYTES_MAX, EntryKind};
+use crate::storage::replica::Replica;
+use crate::util::lazy_box::Empty;
+use crate::util::sync::pool::Pool;
+
+const TURN_TIME: Duration = Duration::from_millis(5);
+/// A command that is estimated to take longer is evaluated.
+const COSTLY: Duration = Duration::from_micros(50);
+/// A longer reply without effects is not logged, but waits until it can be answered as a read.
+const LOGGED_READ_BYTES_MAX: usize = 64 << 10;
+
+/// Returns why a write within an evaluated request is refused.
+pub(crate) type Guard = dyn Fn(&Command<'_>) -> Option<&'static str> + Send + Sync;
+
+/// What the groups of one CPU share for evaluations.
+pub(crate) struct SharedEvaluations {
+    pub(crate) evaluator: AssertUnwindSafe<Option<Arc<dyn Evaluator>>>,
+    pub(crate) guard: AssertUnwindSafe<Option<Box<Guard>>>,
+    /// The budget of one request.
+    pub(crate) time: Duration,
+    /// The groups that may have queued requests, in the order of their next batch.
+    pub(crate) groups: VecDeque<GroupId>,
+}
+
+impl Default for SharedEvaluations {
+    fn default() -> Self {
+        let (evaluator, guard, groups) = Default::default();
+        Self { evaluator, guard, time: Duration::from_millis(20), groups }
+    }
+}
+
+impl core::fmt::Debug for SharedEvaluations {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        f.debug_struct("SharedEvaluations").field("groups", &self.groups).finish_non_exhaustive()
+    }
+}
+
+#[derive(Debug, Default, Hash)]
+pub(in crate::group) struct Evaluations {
+    queue: VecDeque<Queued>,
+    /// Of the queue and the messages.
+    bytes: usize,
+    /// The entry that the first request waits for; `None` if it waits for the read lease.
+    awaited: Option<LogIndex>,
+    unapplied: Unapplied,
+    /// What is published when an entry is applied: channels and messages as items.
+    messages: VecDeque<(LogIndex, Vec<u8>)>,
+}
+
+impl Empty for Evaluations {
+    const EMPTY: &'static Self = &Self {
+        queue: VecDeque::new(),
+        bytes: 0,
+        awaited: None,
+        unapplied: Unapplied { scanned: LogIndex(0), barrier: LogIndex(0), by_slot: BTreeMap::new() },
+        messages: VecDeque::new(),
+    };
+}
+
+#[derive(Debug)]
+struct Queued {
+    token: Token,
+    slot: Slot,
+    command: Vec<u8>,
+    level: Level,
+    after: LogIndex,
+    deadline: Instant,
+    is_evaluated: bool,
+    /// Whether it waits until it can be answered without an entry.
+    is_read: bool,
+}
+
+impl core::hash::Hash for Queued {
+    fn hash<H: core::hash::Hasher>(&self, state: &mut H) {
+        (self.token, &self.command, self.level as u8, self.after, self.deadline, self.is_read).hash(state);
+    }
+}
+
+/// The last entries that affect each slot. The log is scanned only while requests are queued.
+#[derive(Debug, Default, Hash)]
+struct Unapplied {
+    scanned: LogIndex,
+    /// The last that affects all slots.
+    barrier: LogIndex,
+    by_slot: BTreeMap<Slot, LogIndex>,
+}
+
+impl Unapplied {
+    /// Scans the new entries, and brings the drafts up to date or discards them.
+    fn scan(&mut self, replica: &Replica, pool: &Pool, drafts: &mut BTreeMap<Slot, Draft>) {
+        if self.scanned <= replica.applied.index {
+            self.by_slot.clear();
+        }
+        replica.visit_from(pool, self.scanned.max(replica.applied.index).next(), |entry| {
+            let is_local = |command: &Command<'_>| !command.changes_all() && KeyClock::of_tick(command).is_none();
+            let command = Command::decode(entry.body()).ok().filter(|_| entry.kind() == EntryKind::Command);
+            let Some(command) = command.filter(is_local) else {
+                self.barrier = entry.id().index;
+                return drafts.clear();
+            };
+            self.by_slot.insert(entry.slot(), entry.id().index);
+            if drafts.get_mut(&entry.slot()).is_some_and(|draft| !draft.replay(&replica.state, entry.time(), &command))
+            {
+                drafts.remove(&entry.slot());
+            }
+        });
+        self.scanned = replica.log.last();
+    }
+
+    fn last_of(&self, slot: Slot) -> LogIndex {
+        self.by_slot.get(&slot).copied().unwrap_or_default().max(self.barrier)
+    }
+}
+
+/// The state of one group's queue within one turn.
+#[derive(Debug, Default)]
+pub(crate) struct Batch {
+    drafts: BTreeMap<Slot, Draft>,
+    /// The result of the first request, while the log has no room for it.
+    evaluated: Option<Evaluated>,
+    /// By all groups.
+    spent: Duration,
+}
+
+impl Batch {
+    /// Returns the batch of the next group, if the turn has time for one.
+    pub(crate) fn next(self) -> Option<Self> {
+        (self.spent < TURN_TIME).then(|| Self { spent: self.spent, ..Self::default() })
+    }
+}
+
+/// What became of the first request.
+enum Step {
+    Done,
+    /// See [`Evaluations::awaited`].
+    Wait(Option<LogIndex>),
+    LogFull,
+}
+
+impl From<Submitted> for Step {
+    fn from(submitted: Submitted) -> Self {
+        if let Submitted::Taken = submitted { Self::Done } else { Self::LogFull }
+    }
+}
+
+impl Evaluations {
+    /// Returns how many requests are queued.
+    #[inline]
+    pub(in crate::group) fn len(&self) -> usize {
+        self.queue.len()
+    }
+
+    /// Whether the first request can go on without further input.
+    pub(in crate::group) fn is_ready(&self, applied: LogIndex) -> bool {
+        !self.queue.is_empty() && self.awaited.is_some_and(|index| index <= applied)
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.queue.front().map(|queued| queued.deadline)
+    }
+
+    fn pop(&mut self, shared: &mut Shared) -> Option<Queued> {
+        let queued = self.queue.pop_front()?;
+        (self.bytes, self.awaited) = (self.bytes - queued.command.len(), Some(LogIndex(0)));
+        shared.waiter_count -= 1;
+        Some(queued)
+    }
+
+    /// Refuses the requests whose deadline is at or before `deadline` (I2).
+    pub(super) fn refuse_until(&mut self, shared: &mut Shared, deadline: Instant, refusal: Refusal) {
+        while self.next_deadline().is_some_and(|first| first <= deadline) {
+            self.refuse_first(shared, refusal);
+        }
+    }
+
+    pub(in crate::group) fn refuse_first(&mut self, shared: &mut Shared, refusal: Refusal) {
+        if let Some(queued) = self.pop(shared) {
+            shared.outputs.reply(queued.token, Ended::Refused(refusal));
+        }
+    }
+
+    /// Sends the messages of the entries through `applied`.
+    pub(super) fn publish(&mut self, shared: &mut Shared, applied: LogIndex) {
+        while let Some((_, messages)) = self.messages.pop_front_if(|(index, _)| *index <= applied) {
+            self.bytes -= messages.len();
+            for (channel, message) in itertools::Itertools::tuples(items(&messages)) {
+                shared.outputs.publish(&[channel], message);
+            }
+        }
+    }
+}
+
+impl Leading<'_> {
+    /// Queues a request if it is evaluated, or must follow one that is (I1). Returns whether it did.
+    #[inline]
+    pub(super) fn try_queue(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        request: &Request<'_>,
+        command: &Command<'_>,
+    ) -> Result<bool, Refusal> {
+        let is_costly = || request.level != Level::Decided && self.replica.state.cost_of(command) > COSTLY;
+        let is_evaluated = command.executed().is_extension() && (command.is_evaluated() || is_costly());
+        let follows = self.leader.evaluations.len() > 0
+            && (command.op.is_write() || request.after > self.replica.log.last())
+            && !planted::is(bugs::QUEUE_OVERTAKEN);
+        if !is_evaluated && !follows {
+            return Ok(false);
+        }
+        self.check_quorum(shared)?;
+        let (evaluations, Request { token, slot, level, after, .. }) = (&mut *self.leader.evaluations, *request);
+        if shared.waiter_count >= shared.settings.waiters_max
+            || evaluations.bytes > shared.settings.uncommitted_bytes_max()
+        {
+            return Err(Refusal::Overload { what: Bottleneck::Waiters, retry_after: RETRY_AFTER });
+        } else if evaluations.queue.is_empty() {
+            evaluations.awaited = Some(LogIndex(0));
+            shared.evaluations.groups.push_back(self.config.group);
+        }
+        let (deadline, is_read) = (now.saturating_add(shared.settings.request_timeout), !command.op.is_write());
+        let command = request.command.to_vec();
+        evaluations.bytes += command.len();
+        evaluations.queue.push_back(Queued { token, slot, command, level, after, deadline, is_evaluated, is_read });
+        shared.waiter_count += 1;
+        Ok(true)
+    }
+
+    /// Runs queued requests until one has to wait. After [`Submitted::LogFull`], call it again with the same batch.
+    pub(in crate::group) fn run_queued(&mut self, shared: &mut Shared, now: Instant, batch: &mut Batch) -> Submitted {
+        while let Some(mut queued) = self.leader.evaluations.pop(shared) {
+            let (awaited, submitted) = match self.run(shared, now, &mut queued, batch) {
+                Ok(Step::Done) => continue,
+                Ok(Step::Wait(awaited)) => (awaited, Submitted::Taken),
+                Ok(Step::LogFull) => (Some(LogIndex(0)), Submitted::LogFull),
+                Err(refusal) => {
+                    batch.drafts.remove(&queued.slot);
+                    shared.outputs.reply(queued.token, Ended::Refused(refusal));
+                    continue;
+                }
+            };
+            let evaluations = &mut *self.leader.evaluations;
+            (evaluations.bytes, evaluations.awaited) = (evaluations.bytes + queued.command.len(), awaited);
+            evaluations.queue.push_front(queued);
+            shared.waiter_count += 1;
+            return submitted;
+        }
+        Submitted::Taken
+    }
+
+    fn run(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        queued: &mut Queued,
+        batch: &mut Batch,
+    ) -> Result<Step, Refusal> {
+        let Queued { token, slot, level, after, .. } = *queued;
+        let request = Request { token, group: self.config.group, slot, command: &queued.command, level, after };
+        let command = Command::decode(request.command).expect("checked before it was queued");
+        if !queued.is_evaluated {
+            return self.submit_now(shared, now, &request, command).map(Step::from);
+        } else if let Some(evaluated) = batch.evaluated.take() {
+            return self.append_effects(shared, now, &request, evaluated, batch);
+        } else if let Some(step) = self.prepare(shared, now, (&request, queued.is_read), batch)? {
+            return Ok(step);
+        } else if transaction::within(&command).is_some()
+            && self.replica.check_watches(&shared.pool, slot, &command) == Verdict::Abort
+        {
+            return self.submit_now(shared, now, &request, command).map(Step::from);
+        }
+        let evaluated =
+            self.evaluate(shared, now, batch.drafts.entry(slot).or_insert_with(|| Draft::new(slot)), &command);
+        // A byte of the reply takes about a nanosecond.
+        batch.spent += evaluated.spent + Duration::from_nanos(evaluated.reply.len() as u64);
+        if evaluated.spoils_draft {
+            batch.drafts.remove(&slot);
+        }
+        let is_settled = self.leader.evaluations.unapplied.last_of(slot) <= self.replica.applied.index;
+        if evaluated.is_read() && ((is_settled && self.check_lease(shared, now)) || planted::is(bugs::ANSWERED_EARLY)) {
+            self.answer_evaluated(shared, &request, &command, evaluated.reply);
+        } else if evaluated.is_read()
+            && evaluated.reply.len() > LOGGED_READ_BYTES_MAX.min(shared.settings.value_bytes_max)
+        {
+            queued.is_read = true;
+            return Ok(Step::Wait(Some(LogIndex(0))));
+        } else {
+            return self.append_effects(shared, now, &request, evaluated, batch);
+        }
+        Ok(Step::Done)
+    }
+
+    /// Returns what keeps a request from being evaluated now.
+    fn prepare(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        (request, is_read): (&Request<'_>, bool),
+        batch: &mut Batch,
+    ) -> Result<Option<Step>, Refusal> {
+        let (command, applied) = (Command::decode(request.command).expect("checked"), self.replica.applied.index);
+        let is_early = planted::is(bugs::EVALUATED_BEFORE_VIEW) && !self.leader.may_read(self.replica.commit);
+        if batch.spent >= TURN_TIME {
+            return Ok(Some(Step::Wait(Some(LogIndex(0)))));
+        } else if !self.leader.may_read(self.replica.commit) {
+            let step = Step::Wait(Some(applied.next()).filter(|next| *next <= self.replica.log.last()));
+            return Ok((!is_early).then_some(step));
+        } else if self.may_have_overdue(now) && self.end_overdue(shared, now, (request.slot, &command))?.is_none() {
+            return Ok(Some(Step::LogFull));
+        }
+        let unapplied = &mut self.leader.evaluations.unapplied;
+        unapplied.scan(self.replica, &shared.pool, &mut batch.drafts);
+        let last = unapplied.last_of(request.slot);
+        let is_drafted = !is_read && batch.drafts.get(&request.slot).is_some_and(|draft| !draft.has_id_of(&command));
+        if last > applied && !is_drafted && !planted::is(bugs::SLOT_NOT_DRAINED) {
+            return Ok(Some(Step::Wait(Some(last))));
+        } else if is_read && !self.check_lease(shared, now) {
+            self.ask(shared, now);
+            return Ok(Some(Step::Wait(None)));
+        }
+        Ok(None)
+    }
+
+    fn evaluate(&self, shared: &Shared, now: Instant, draft: &mut Draft, command: &Command<'_>) -> Evaluated {
+        let (settings, evaluations, time) = (&shared.settings, &shared.evaluations, self.leader.log_time(now));
+        let entry_bytes_max = settings.command_bytes_max().min(settings.uncommitted_bytes_max()).min(BODY_BYTES_MAX);
+        // The key, the id and the heads around them.
+        let framing_bytes = command.routing_key().len() + 256;
+        let limits = Limits {
+            time: evaluations.time,
+            entry_bytes: entry_bytes_max.saturating_sub(framing_bytes),
+            growth_bytes: settings.memory_bytes_max.saturating_sub(shared.used_bytes + shared.reserved_bytes),
+            answer_bytes: settings.answer_bytes_max,
+            value_bytes: settings.value_bytes_max,
+        };
+        let refusal = |write: &Command<'_>| {
+            let too_large = broken_limit(settings, write).filter(|_| !write.is_internal()).map(|it| it.to_string());
+            too_large.or_else(|| Some(evaluations.guard.as_ref()?(write)?.to_owned()))
+        };
+        let scope = Scope {
+            state: &self.replica.state,
+            id: EntryId { epoch: self.epoch(), index: self.replica.log.last().next() },
+            time,
+            wall_clock_ns: shared.wall_clock.map_or(time.0.cast_signed(), |clock| clock.unix_ns(now)),
+            limits,
+            evaluator: evaluations.evaluator.as_deref(),
+            refusal: &refusal,
+        };
+        draft.evaluate(&scope, command)
+    }
+
+    fn answer_evaluated(&mut self, shared: &mut Shared, request: &Request<'_>, command: &Command<'_>, reply: Vec<u8>) {
+        if request.level == Level::Coherent && self.is_ahead(shared, command) {
+            return self.hold_read(shared, request.token, reply);
+        }
+        shared.outputs.done(request.token, |out| {
+            out.extend_from_slice(&reply);
+            self.replica.applied
+        });
+    }
+
+    fn append_effects(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        request: &Request<'_>,
+        evaluated: Evaluated,
+        batch: &mut Batch,
+    ) -> Result<Step, Refusal> {
+        let bytes = evaluated.encode(&Command::decode(request.command).expect("checked before it was queued"));
+        let effects = Command::decode(&bytes).expect("encoded just now");
+        if let Submitted::LogFull = self.submit_write(shared, now, &Request { command: &bytes, ..*request }, effects)? {
+            batch.evaluated = Some(evaluated);
+            return Ok(Step::LogFull);
+        }
+        // The draft has these writes already.
+        let (evaluations, index) = (&mut *self.leader.evaluations, self.replica.log.last());
+        evaluations.unapplied.scanned = index;
+        evaluations.unapplied.by_slot.insert(request.slot, index);
+        if !evaluated.messages.is_empty() {
+            evaluations.bytes += evaluated.messages.len();
+            evaluations.messages.push_back((index, evaluated.messages));
+            if planted::is(bugs::PUBLISHED_EARLY) {
+                evaluations.publish(shared, index);
+            }
+        }
+        Ok(Step::Done)
+    }
+}

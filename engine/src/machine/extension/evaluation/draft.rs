@@ -1,0 +1,369 @@
+//! Runs evaluated requests on copies of the keys that they write, so the applied state needs no undoing.
+//!
+//! # Invariants
+//! I1. A draft shows its slot as it will be once the whole log is applied. The leader discards it when that no longer holds.
+//! I2. Each logged write is the very command that ran here, at the same time, so replicas come to the same result.
+//!
+//! # Bounds
+//! The writes and the reply of a request fit one entry, and its calls one time budget. A copy of a collection shares its pages.
+
+use core::time::Duration;
+use std::collections::BTreeSet;
+
+use super::{Abort, CLAIM, Calls, Evaluator, Invocation, encode_effects, is, is_publish, is_script};
+use crate::base::ids::{EntryId, Slot};
+use crate::base::planted::{self, collections as bugs};
+use crate::base::slots::{SlotRange, slot_of};
+use crate::base::time::LogTime;
+use crate::machine::answer::{Answer, AnswerSink};
+use crate::machine::carried::Carried;
+use crate::machine::collections::{self, Outcome, Steps};
+use crate::machine::command::{Command, Op, items, push_item, resolve_absolute};
+use crate::machine::extension::transaction::{self, Transaction};
+use crate::machine::extension::{push_command, set_reply_limit, set_value_limit};
+use crate::machine::growth::growth_max;
+use crate::machine::idempotency::request::record_name;
+use crate::machine::keys::key::Key;
+use crate::machine::keys::kv::{Kv, Moment};
+use crate::machine::leases::lease::At;
+use crate::machine::state::{State, key_end};
+
+const CROSS_SLOT: &str = "CROSSSLOT the script used a key of another slot, so nothing was done; give its keys one hash tag, as \
+    in {user1}:name";
+const TOO_LARGE: &str = "ERR the writes and the reply do not fit one log entry (four times limits.value_max), so nothing was \
+    done; do less at a time";
+const TOO_SLOW: &str = "ERR the transaction exceeded limits.script_time, so nothing was done; split it";
+const REPLY_TOO_LONG: &str = "ERR the reply does not fit limits.output_max, so nothing was done; read less at a time";
+const OUT_OF_MEMORY: &str =
+    "OOM the writes do not fit limits.memory_max, so nothing was done; delete keys or add memory";
+/// The time of a call whose cost is not estimated.
+const CALL_TIME: Duration = Duration::from_micros(1);
+
+/// What one request may use.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limits {
+    pub(crate) time: Duration,
+    pub(crate) entry_bytes: usize,
+    pub(crate) growth_bytes: usize,
+    pub(crate) answer_bytes: usize,
+    pub(crate) value_bytes: usize,
+}
+
+/// All that a request is evaluated against.
+pub(crate) struct Scope<'a> {
+    pub(crate) state: &'a State,
+    /// The entry that it will have.
+    pub(crate) id: EntryId,
+    pub(crate) time: LogTime,
+    pub(crate) wall_clock_ns: i64,
+    pub(crate) limits: Limits,
+    pub(crate) evaluator: Option<&'a dyn Evaluator>,
+    /// Returns why the leader would refuse a write.
+    pub(crate) refusal: &'a dyn Fn(&Command<'_>) -> Option<String>,
+}
+
+/// The result of a request.
+#[derive(Debug, Default)]
+pub(crate) struct Evaluated {
+    pub(crate) reply: Vec<u8>,
+    /// Items: channel, message, and so on.
+    pub(crate) messages: Vec<u8>,
+    pub(crate) spent: Duration,
+    /// Whether the draft has writes that are not to be logged.
+    pub(crate) spoils_draft: bool,
+    /// Items, each a command.
+    writes: Vec<u8>,
+    /// Whether the reply is to be stored under the request's id.
+    is_recorded: bool,
+}
+
+impl Evaluated {
+    /// Whether it needs no entry.
+    pub(crate) fn is_read(&self) -> bool {
+        self.writes.is_empty() && self.messages.is_empty() && !self.is_recorded
+    }
+
+    /// Returns the command to log for `request`.
+    pub(crate) fn encode(&self, request: &Command<'_>) -> Vec<u8> {
+        let (Carried { request: id, .. }, command) = unwrapped(request);
+        let digest = if self.is_recorded { command.request_digest() } else { 0 };
+        let effects = encode_effects(&command, (digest, &self.reply), &self.writes);
+        if !self.is_recorded {
+            return effects.0;
+        }
+        let mut bytes = Vec::new();
+        Carried { fence: None, request: id }.around(&effects.0).encode_into(&mut bytes);
+        bytes
+    }
+}
+
+fn unwrapped<'a>(request: &Command<'a>) -> (Carried<'a>, Command<'a>) {
+    (request.op == Op::Carry).then(|| Carried::read(request)).flatten().unwrap_or((Carried::default(), *request))
+}
+
+/// One slot, with the effects of requests that are not applied yet.
+#[derive(Debug)]
+pub(crate) struct Draft {
+    slot: Slot,
+    keys: Kv,
+    /// The keys for which `keys` decides; the state has all others.
+    copied: BTreeSet<Key>,
+    /// The request ids that it has used.
+    ids: BTreeSet<Key>,
+}
+
+impl Draft {
+    pub(crate) fn new(slot: Slot) -> Self {
+        Self {
+            slot,
+            keys: Kv::new(SlotRange { first: slot, last: slot }),
+            copied: BTreeSet::new(),
+            ids: BTreeSet::new(),
+        }
+    }
+
+    /// Whether a request may be a retry of one that is only in this draft. It must wait until that is applied.
+    pub(crate) fn has_id_of(&self, request: &Command<'_>) -> bool {
+        let has_it = |id| self.ids.contains(&Key::new(record_name(id)));
+        unwrapped(request).0.request.is_some_and(has_it) && !planted::is(bugs::EVALUATED_TWICE)
+    }
+
+    /// Executes a write that was appended at `time`. Returns `false` if it may do more than change keys.
+    pub(crate) fn replay(&mut self, state: &State, time: LogTime, write: &Command<'_>) -> bool {
+        let is_plain = write.op == Op::Expired || (write.op.is_write() && Transaction::accepts(write));
+        let at = At { id: EntryId::START, slot: self.slot, time };
+        if is_plain && state.check_fence(at, None, write).is_ok() {
+            state.visit_keys(self.slot, write, |key| self.copy(state, key));
+            self.keys.apply_in(self.slot, state.key_clock().moment(time), write, &mut AnswerSink::discard());
+        }
+        is_plain
+    }
+
+    pub(crate) fn evaluate(&mut self, scope: &Scope<'_>, request: &Command<'_>) -> Evaluated {
+        let (Carried { fence, request: id }, command) = unwrapped(request);
+        let (at, is_claim) = (At { id: scope.id, slot: self.slot, time: scope.time }, is(&command, &[CLAIM]));
+        let mut reply = Vec::new();
+        if id.is_some_and(|id| !scope.state.admits(at, (id, is_claim), &command, &mut AnswerSink::into(&mut reply))) {
+            return Evaluated { reply, ..Evaluated::default() };
+        }
+        let moment = scope.state.key_clock().moment(scope.time);
+        let result = Evaluated::default();
+        let mut run =
+            Evaluation { draft: self, scope, at, moment, fence, result, growth: 0, is_read_only: false, abort: None };
+        let fits =
+            AnswerSink::into(&mut reply).try_within(scope.limits.answer_bytes, |answer| run.run(&command, answer));
+        if !fits {
+            run.abort(REPLY_TOO_LONG);
+        } else if reply.len() > run.room_bytes() && (id.is_some() || !run.result.is_read()) {
+            run.abort(TOO_LARGE);
+        }
+        let Evaluation { mut result, abort, .. } = run;
+        if let Some(Abort(text)) = &abort {
+            let spoils_draft = !result.writes.is_empty() && !planted::is(bugs::ABORT_NOT_UNDONE);
+            result = Evaluated { spent: result.spent, spoils_draft, ..Evaluated::default() };
+            reply.clear();
+            AnswerSink::into(&mut reply).error(text);
+        }
+        if planted::is(bugs::MOVE_LOGGED_AS_SENT) && command.descriptor().name == "lmove" && !result.writes.is_empty() {
+            result.writes.clear();
+            push_command(&mut result.writes, &command);
+        }
+        // Whatever became of a claim, a copy that comes late must not run.
+        let lacks_receipt = is_claim && result.writes.is_empty() && planted::is(bugs::EMPTY_CLAIM_FORGOTTEN);
+        result.is_recorded = id.is_some() && (abort.is_none() || is_claim) && !lacks_receipt;
+        self.ids.extend(id.map(|id| Key::new(record_name(id))));
+        Evaluated { reply, ..result }
+    }
+
+    fn copy(&mut self, state: &State, key: &[u8]) {
+        if self.copied.insert(Key::new(key)) {
+            self.keys.copy_key(state.keys(), self.slot, key);
+        }
+    }
+
+    fn store_of<'a>(&'a self, state: &'a State, key: &[u8]) -> &'a Kv {
+        if !self.copied.is_empty() && self.copied.contains(&Key::new(key)) { &self.keys } else { state.keys() }
+    }
+}
+
+/// One request under way.
+struct Evaluation<'a> {
+    draft: &'a mut Draft,
+    scope: &'a Scope<'a>,
+    at: At,
+    moment: Moment,
+    fence: Option<EntryId>,
+    result: Evaluated,
+    growth: usize,
+    is_read_only: bool,
+    abort: Option<Abort>,
+}
+
+impl Evaluation<'_> {
+    fn abort(&mut self, text: impl Into<String>) {
+        self.abort.get_or_insert_with(|| Abort(text.into()));
+    }
+
+    fn run(&mut self, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+        if transaction::within(command).is_some() {
+            answer.array(command.nested().count());
+        } else if !is(command, &[CLAIM]) {
+            return self.run_one(command, answer);
+        }
+        for nested in command.nested() {
+            if self.abort.is_none() {
+                self.run_one(&nested, answer);
+            }
+        }
+    }
+
+    fn run_one(&mut self, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+        if is_script(command) {
+            return self.run_script(command, answer);
+        } else if self.is_read_only && command.op.is_write() && !is_publish(command) {
+            return answer.error("ERR Write commands are not allowed from read-only scripts.");
+        } else if is_publish(command) {
+            return self.publish(command, answer);
+        }
+        let (state, mut key_count) = (self.scope.state, 0);
+        state.visit_keys(self.at.slot, command, |key| {
+            key_count += 1;
+            self.expire(key);
+        });
+        if self.abort.is_some() {
+            return;
+        } else if command.op.is_write() || key_count > 1 {
+            state.visit_keys(self.at.slot, command, |key| self.draft.copy(state, key));
+        }
+        let keys = if key_count == 0 { &self.draft.keys } else { self.draft.store_of(state, command.routing_key()) };
+        let cost = collections::cost_of(keys, command);
+        // A first command always runs: its own limits bound it.
+        if !cost.is_zero() && self.result.spent > self.scope.limits.time {
+            return self.abort(TOO_SLOW);
+        }
+        self.result.spent += cost + CALL_TIME;
+        if !command.op.is_write() {
+            let stamped = command.is_absolute().then(|| self.stamped(command));
+            keys.read(
+                self.moment,
+                &stamped.as_deref().and_then(|it| Command::decode(it).ok()).unwrap_or(*command),
+                answer,
+            );
+        } else if collections::evaluate(self, command, answer).is_none() {
+            let mut stamped = self.stamped(command);
+            set_reply_limit(&mut stamped, self.room_bytes() / 2);
+            self.execute(&stamped, answer);
+        }
+    }
+
+    fn run_script(&mut self, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+        let (before, budget) = (self.result.spent, self.scope.limits.time.saturating_sub(self.result.spent));
+        let Some((evaluator, invocation)) = self.scope.evaluator.zip(Invocation::of(command, budget)) else {
+            return self.abort("ERR this node runs no scripts");
+        };
+        if budget.is_zero() {
+            return self.abort(TOO_SLOW);
+        }
+        // The interpreter measures the time of its calls.
+        (self.is_read_only, self.result.spent) = (invocation.script.is_read_only, Duration::ZERO);
+        let (spent, result) = evaluator.run(&invocation, self, answer);
+        (self.is_read_only, self.result.spent) = (false, before + spent);
+        result.unwrap_or_else(|Abort(text)| self.abort(text));
+    }
+
+    fn publish(&mut self, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+        if command.arguments().len() > self.room_bytes() {
+            return self.abort(TOO_LARGE);
+        }
+        items(command.arguments()).for_each(|item| push_item(&mut self.result.messages, item));
+        let channel = items(command.arguments()).next().unwrap_or_default();
+        answer.count(self.scope.evaluator.map_or(0, |evaluator| evaluator.subscriber_count(channel)));
+    }
+
+    /// Checks the slot of a key, and removes it if it is overdue.
+    fn expire(&mut self, key: &[u8]) {
+        if slot_of(key) != self.at.slot {
+            return self.abort(CROSS_SLOT);
+        }
+        let deadline = self.draft.store_of(self.scope.state, key).item(key).and_then(|item| item.deadline());
+        if let Some(end) = deadline.filter(|at| *at <= self.moment.time).map(|due| key_end(key, due)) {
+            self.draft.copy(self.scope.state, key);
+            self.draft.keys.apply_in(self.at.slot, self.moment, &end, &mut AnswerSink::discard());
+            push_command(&mut self.result.writes, &end);
+        }
+    }
+
+    /// Encodes a command with what the leader and its host put into one that is sent alone.
+    fn stamped(&self, command: &Command<'_>) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        command.encode_into(&mut bytes);
+        resolve_absolute(&mut bytes, self.scope.wall_clock_ns);
+        set_value_limit(&mut bytes, self.scope.limits.value_bytes);
+        bytes
+    }
+
+    /// Executes a write whose keys are copied, and keeps it if it has changed one (I2).
+    fn execute(&mut self, stamped: &[u8], answer: &mut AnswerSink<'_>) {
+        let write = Command::decode(stamped).expect("encoded by `stamped`");
+        let fenced = self.scope.state.check_fence(self.at, self.fence, &write).err();
+        let growth = growth_max(&write);
+        if let Some(text) =
+            fenced.filter(|_| !planted::is(bugs::CALL_NOT_FENCED)).or_else(|| (self.scope.refusal)(&write))
+        {
+            return self.abort(text);
+        } else if stamped.len() > self.room_bytes() {
+            return self.abort(TOO_LARGE);
+        } else if growth > 0 && self.growth + growth > self.scope.limits.growth_bytes {
+            return self.abort(OUT_OF_MEMORY);
+        }
+        let before = self.draft.keys.change_count();
+        self.draft.keys.apply_in(self.at.slot, self.moment, &write, answer);
+        if self.draft.keys.change_count() != before {
+            self.growth += growth;
+            push_item(&mut self.result.writes, stamped);
+        }
+    }
+}
+
+impl Steps for Evaluation<'_> {
+    fn keys(&self) -> &Kv {
+        &self.draft.keys
+    }
+
+    fn room_bytes(&self) -> usize {
+        self.scope.limits.entry_bytes.saturating_sub(self.result.writes.len() + self.result.messages.len())
+    }
+
+    fn remaining_ns(&self, deadline: LogTime) -> i64 {
+        i64::try_from(deadline.0.saturating_sub(self.moment.time.0)).unwrap_or(i64::MAX)
+    }
+
+    fn write(&mut self, write: &Command<'_>) -> Outcome<Vec<u8>> {
+        let mut answer = Vec::new();
+        self.execute(&self.stamped(write), &mut AnswerSink::into(&mut answer));
+        match (&self.abort, Answer::read(&answer)) {
+            (Some(Abort(text)), _) => Err(text.clone().into()),
+            (None, Some((Answer::Error(text), _))) => Err(String::from_utf8_lossy(text).into_owned().into()),
+            (None, _) => Ok(answer),
+        }
+    }
+}
+
+impl Calls for Evaluation<'_> {
+    fn wall_clock_ns(&self) -> u64 {
+        self.scope.wall_clock_ns.unsigned_abs()
+    }
+
+    fn call(&mut self, command: &Command<'_>, answer: &mut Vec<u8>) -> Result<(), Abort> {
+        // Turning a longer one into a script's values could not be interrupted.
+        const ANSWER_BYTES_MAX: usize = 4 << 20;
+        let (mut answer, bytes_max) =
+            (AnswerSink::into(answer), ANSWER_BYTES_MAX.max(2 * self.scope.limits.value_bytes));
+        if !Transaction::accepts(command) || is_script(command) {
+            answer.error("ERR This Redis command is not allowed from script");
+        } else if self.abort.is_none() && !answer.try_within(bytes_max, |answer| self.run_one(command, answer)) {
+            self.abort("ERR a reply within the script is longer than 4 MiB, so nothing was done; read less at a time");
+        }
+        self.abort.clone().map_or(Ok(()), Err)
+    }
+}

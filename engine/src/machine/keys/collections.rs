@@ -1,0 +1,287 @@
+//! The commands on sets, sorted sets, lists and streams, and those on two keys. Not a stable API.
+//!
+//! Each is an [envelope](crate::machine::extension) that holds the client's arguments as they were sent. They are parsed when the
+//! command is executed, because Redis's errors depend on the order in which arguments and keys are looked at.
+//!
+//! A write to one key is logged as it is. One that names several is *evaluated*: the leader runs it, and logs the single-key
+//! writes that it makes through `Steps`.
+//!
+//! # Format
+//! A family's module id and a command's position in its table are part of the log. So are its replies, which request ids store.
+//! `time` holds the wall clock of a stream command, the seed of a random one, or the most bytes that a pop may answer.
+//!
+//! # Bounds
+//! A collection holds 64 MiB, and a command has 131,072 arguments.
+
+mod algebra;
+mod args;
+mod consumer_groups;
+mod lists;
+mod moves;
+mod score;
+mod sets;
+mod sorted_sets;
+mod spec;
+mod stream_info;
+mod streams;
+pub(crate) mod waiting;
+
+use core::time::Duration;
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use super::kv::{Collection, Kind, Kv, Moment, OwnedCollection};
+use super::strings::{STRING_BYTES_MAX, WRONG_TYPE};
+use crate::base::ids::Slot;
+use crate::base::slots::slot_of;
+use crate::machine::answer::AnswerSink;
+use crate::machine::command::{Command, items};
+use crate::machine::descriptor::{Access, Descriptor, Keys, UNKNOWN};
+use crate::machine::extension::Encoded;
+use args::Args;
+use spec::{Handler, Spec};
+
+pub(crate) use score::Score;
+pub use waiting::timeout_of;
+
+/// The module id of the first of [`FAMILIES`].
+pub(in crate::machine) const MODULE: u8 = 14;
+pub(in crate::machine) const MODULE_COUNT: u8 = 8;
+static FAMILIES: [&[Spec]; MODULE_COUNT as usize] = [
+    sets::SPECS,
+    sorted_sets::SPECS,
+    lists::SPECS,
+    streams::SPECS,
+    consumer_groups::SPECS,
+    algebra::SPECS,
+    moves::SPECS,
+    waiting::SPECS,
+];
+
+/// Most arguments of a command or transaction, and most elements that one command combines or pops.
+pub const ELEMENTS_MAX: usize = 1 << 17;
+const TOO_LARGE: &str = "ERR collection exceeds maximum allowed size (64 MiB)";
+
+/// Names a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Id([u8; 2]);
+
+fn all() -> impl Iterator<Item = (Id, &'static Spec)> {
+    let family = |(module, specs): (u8, &'static [Spec])| (0..).zip(specs).map(move |(at, it)| (Id([module, at]), it));
+    (MODULE..).zip(FAMILIES).flat_map(family)
+}
+
+static BY_NAME: LazyLock<BTreeMap<&str, Id>> = LazyLock::new(|| all().map(|(id, spec)| (spec.name, id)).collect());
+
+/// Finds one of [`names`].
+#[must_use]
+pub fn find(name: &str) -> Option<Id> {
+    BY_NAME.get(name).copied().filter(|id| id.spec().is_public())
+}
+
+/// Iterates over the lower-case names of the commands, such as `zadd` and `xgroup|create`.
+pub fn names() -> impl Iterator<Item = &'static str> {
+    all().filter(|(_, spec)| spec.is_public()).map(|(_, spec)| spec.name)
+}
+
+impl Id {
+    /// Builds the command from all arguments after its name. Scans take a key, a cursor and a count.
+    #[must_use]
+    pub fn encode<'a>(self, mut args: impl Iterator<Item = &'a [u8]> + Clone, random: u64) -> Encoded {
+        let spec = self.spec();
+        let key = match spec.descriptor.keys {
+            Keys::Listed(layout) => args.clone().nth(layout.first(args.clone())),
+            Keys::Pairs => args.clone().next(),
+            Keys::One | Keys::Items | Keys::Name | Keys::All | Keys::None => args.next(),
+        };
+        let encoded = Encoded::of_items(self.0, key.unwrap_or_default(), args);
+        if spec.is_random { encoded.with_time(random.cast_signed()) } else { encoded }
+    }
+
+    fn spec(self) -> &'static Spec {
+        &FAMILIES[usize::from(self.0[0] - MODULE)][usize::from(self.0[1])]
+    }
+}
+
+/// Builds a command of this module.
+fn build<'a>(name: &str, args: impl IntoIterator<Item = &'a [u8], IntoIter: Clone>) -> Encoded {
+    BY_NAME[name].encode(args.into_iter(), 0)
+}
+
+#[inline]
+fn spec_of(command: &Command<'_>) -> Option<&'static Spec> {
+    let family = command.is_extension().then(|| usize::from(command.module().wrapping_sub(MODULE)))?;
+    FAMILIES.get(family)?.get(usize::from(command.subcommand()))
+}
+
+pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
+    #[cfg(planted)]
+    if crate::base::planted::is(crate::base::planted::collections::KEY_NOT_DESCRIBED)
+        && spec_of(command)?.name == "sadd"
+    {
+        return Some(&const { Descriptor { keys: Keys::None, ..sets::SPECS[0].descriptor } });
+    }
+    spec_of(command).map(|spec| &spec.descriptor)
+}
+
+/// Returns the name and the arguments with which a client sends a command.
+#[must_use]
+pub fn client_args<'a>(command: &Command<'a>) -> Option<(&'static str, Vec<&'a [u8]>)> {
+    let spec = spec_of(command)?;
+    let key = (spec.descriptor.keys == Keys::One).then_some(command.key);
+    Some((spec.name, key.into_iter().chain(items(command.arguments())).collect()))
+}
+
+/// Returns the length of a list or stream, or the number of members of a set.
+pub(crate) fn len_of(collection: Collection<'_>) -> usize {
+    if collection.kind() == Kind::Stream { streams::entry_count(collection) } else { collection.len() }
+}
+
+/// Whether it is a logged write to a collection.
+pub(crate) fn is_write(command: &Command<'_>) -> bool {
+    spec_of(command).is_some_and(|spec| matches!(spec.handler, Handler::Write(_)))
+}
+
+/// Whether its reply holds what it removes or delivers, and so cannot be put off.
+pub(in crate::machine) fn is_pop(command: &Command<'_>) -> bool {
+    spec_of(command).is_some_and(|spec| spec.pops)
+}
+
+/// Whether `time` takes the most bytes that it may answer.
+#[inline]
+pub(in crate::machine) fn takes_reply_limit(command: &Command<'_>) -> bool {
+    spec_of(command).is_some_and(|spec| spec.pops && !spec.descriptor.needs_wall_clock)
+}
+
+/// Whether it is a quick read that depends on nothing but its key.
+#[inline]
+pub(in crate::machine) fn is_plain_read(command: &Command<'_>) -> bool {
+    spec_of(command).is_some_and(|Spec { descriptor, cost, .. }| {
+        (descriptor.access, descriptor.keys) == (Access::Read, Keys::One)
+            && cost.is_none()
+            && !descriptor.needs_wall_clock
+            && !descriptor.blocks
+    })
+}
+
+/// Estimates the time of a command that depends on the size of its keys rather than on that of its arguments or its reply.
+pub(in crate::machine) fn cost_of(keys: &Kv, command: &Command<'_>) -> Duration {
+    let cost = spec_of(command).and_then(|spec| spec.cost);
+    Duration::from_nanos(cost.map_or(0, |cost| cost(Source { keys, command }) as u64))
+}
+
+/// Runs a command on several keys; `None` if it is not one.
+pub(in crate::machine) fn evaluate(
+    steps: &mut dyn Steps,
+    command: &Command<'_>,
+    answer: &mut AnswerSink<'_>,
+) -> Option<()> {
+    let Handler::Evaluated(handler) = spec_of(command)?.handler else { return None };
+    handler(steps, command, answer).unwrap_or_else(|fault| answer.error(&fault));
+    Some(())
+}
+
+fn read(keys: &Kv, _: Moment, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    let Some(Handler::Read(handler)) = spec_of(command).map(|spec| spec.handler) else { return answer.error(UNKNOWN) };
+    handler(Source { keys, command }, Args::of(command), answer).unwrap_or_else(|fault| answer.error(&fault));
+}
+
+fn apply(keys: &mut Kv, (slot, _): (Slot, Moment), command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    let Some(Handler::Write(handler)) = spec_of(command).map(|spec| spec.handler) else { return answer.error(UNKNOWN) };
+    handler(&mut Target { keys, slot, command }, Args::of(command), answer)
+        .unwrap_or_else(|fault| answer.error(&fault));
+}
+
+/// The text of an error reply.
+pub(in crate::machine) type Fault = Cow<'static, str>;
+/// A handler that fails has answered nothing, and changed nothing.
+pub(in crate::machine) type Outcome<T = ()> = Result<T, Fault>;
+
+/// What an evaluated command runs on.
+pub(in crate::machine) trait Steps {
+    /// Returns a store in which the keys of the command are current.
+    fn keys(&self) -> &Kv;
+
+    /// Returns the most bytes that the writes may still have.
+    fn room_bytes(&self) -> usize;
+
+    /// Returns the time to live of a deadline in nanoseconds.
+    fn remaining_ns(&self, deadline: crate::base::time::LogTime) -> i64;
+
+    /// Executes a single-key write, and returns its answer unless that is an error.
+    fn write(&mut self, write: &Command<'_>) -> Outcome<Vec<u8>>;
+}
+
+/// The keys as a read sees them.
+#[derive(Clone, Copy)]
+struct Source<'a> {
+    keys: &'a Kv,
+    command: &'a Command<'a>,
+}
+
+impl<'a> Source<'a> {
+    fn get(self, kind: Kind) -> Outcome<Collection<'a>> {
+        collection_of(self.keys, self.command.key, kind)
+    }
+
+    /// Returns the records of the key, if it is a collection.
+    fn len(self) -> usize {
+        let value = self.keys.item(self.command.key).map(|item| item.value());
+        if let Some(super::kv::Value::Collection(collection)) = value { collection.len() } else { 0 }
+    }
+}
+
+fn collection_of<'a>(keys: &'a Kv, key: &[u8], kind: Kind) -> Outcome<Collection<'a>> {
+    collection_in(keys, (slot_of(key), key), kind)
+}
+
+fn collection_in<'a>(keys: &'a Kv, (slot, key): (Slot, &[u8]), kind: Kind) -> Outcome<Collection<'a>> {
+    let item = keys.item_in(slot, key);
+    item.map_or(Some(Collection::Missing(kind)), |item| item.value().collection(kind)).ok_or(WRONG_TYPE.into())
+}
+
+/// The key of a write.
+struct Target<'a> {
+    keys: &'a mut Kv,
+    slot: Slot,
+    command: &'a Command<'a>,
+}
+
+impl Target<'_> {
+    fn get(&self, kind: Kind) -> Outcome<Collection<'_>> {
+        collection_in(self.keys, (self.slot, self.command.key), kind)
+    }
+
+    /// Changes the collection, which is created if need be and removed if it ends up empty.
+    fn edit<R>(&mut self, kind: Kind, edit: impl FnOnce(&mut OwnedCollection) -> Outcome<R>) -> Outcome<R> {
+        self.keys.edit_collection((self.slot, self.command.key), kind, edit).ok_or(WRONG_TYPE)?
+    }
+
+    /// As [`Target::edit`], for a change that adds the command's arguments.
+    fn grow<R>(&mut self, kind: Kind, edit: impl FnOnce(&mut OwnedCollection) -> Outcome<R>) -> Outcome<R> {
+        let added = self.command.value.len();
+        self.edit(kind, |collection| check_size(collection, added, STRING_BYTES_MAX).and_then(|()| edit(collection)))
+    }
+
+    /// Returns the most bytes that a pop may answer.
+    fn reply_bytes_max(&self) -> usize {
+        usize::try_from(self.command.time).ok().filter(|max| *max > 0).unwrap_or(STRING_BYTES_MAX)
+    }
+}
+
+fn check_size(collection: &OwnedCollection, added: usize, bytes_max: usize) -> Outcome {
+    let bytes = collection.view().records().totals().bytes;
+    if bytes.saturating_add(added) <= bytes_max { Ok(()) } else { Err(TOO_LARGE.into()) }
+}
+
+/// Returns how many of the elements with these lengths a pop takes: at least one, and no more than fit its reply.
+fn poppable(lens: impl Iterator<Item = usize>, bytes_max: usize) -> usize {
+    const FRAMING_BYTES: usize = 40;
+    let mut bytes = 0;
+    let fits = |(rank, len): &(usize, usize)| {
+        bytes += len + FRAMING_BYTES;
+        *rank == 0 || bytes <= bytes_max
+    };
+    lens.take(ELEMENTS_MAX).enumerate().take_while(fits).count()
+}

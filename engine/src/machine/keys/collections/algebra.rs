@@ -1,0 +1,217 @@
+//! Unions, intersections and differences of sets and sorted sets.
+//!
+//! # Bounds
+//! A command looks at [`ELEMENTS_MAX`] members, of which a long one counts as several. It is refused if it would need more.
+
+use super::args::{Args, SYNTAX};
+use super::moves::store;
+use super::sets::{contains, member_of, write_set};
+use super::sorted_sets::{Scored, score_of, scored, write_members};
+use super::spec::Spec;
+use super::{ELEMENTS_MAX, Outcome, Score, Source, Steps, collection_of};
+use crate::machine::answer::AnswerSink;
+use crate::machine::command::Command;
+use crate::machine::descriptor::{Layout, Right};
+use crate::machine::keys::kv::{Collection, Kind, Kv, hashed, push_record};
+
+pub(super) const SPECS: &[Spec] = &[
+    Spec::read("sunion", read).keys(Layout::All).costs(cost),
+    Spec::read("sinter", read).keys(Layout::All).costs(cost),
+    Spec::read("sdiff", read).keys(Layout::All).costs(cost),
+    Spec::read("sintercard", read).keys(Layout::Counted(0)).costs(cost),
+    Spec::evaluated("sunionstore", STORES, write).keys(Layout::All).costs(cost),
+    Spec::evaluated("sinterstore", STORES, write).keys(Layout::All).costs(cost),
+    Spec::evaluated("sdiffstore", STORES, write).keys(Layout::All).costs(cost),
+    Spec::read("zunion", read).keys(Layout::Counted(0)).costs(cost),
+    Spec::read("zinter", read).keys(Layout::Counted(0)).costs(cost),
+    Spec::read("zdiff", read).keys(Layout::Counted(0)).costs(cost),
+    Spec::read("zintercard", read).keys(Layout::Counted(0)).costs(cost),
+    Spec::evaluated("zunionstore", STORES, write).keys(Layout::OneAndCounted).costs(cost),
+    Spec::evaluated("zinterstore", STORES, write).keys(Layout::OneAndCounted).costs(cost),
+    Spec::evaluated("zdiffstore", STORES, write).keys(Layout::OneAndCounted).costs(cost),
+];
+
+pub(super) const STORES: [Right; 2] = [Right::Write, Right::Read];
+/// The time to combine one member, and to store it.
+pub(super) const MEMBER_NS: usize = 300;
+pub(super) const TOO_MANY: &str = "ERR the command would look at more than 131072 members; use fewer or smaller keys, or combine them with SSCAN or ZSCAN";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Operation {
+    Union,
+    Intersection,
+    Difference,
+}
+
+type Aggregate = fn(f64, f64) -> f64;
+const AGGREGATES: [(&str, Aggregate); 3] = [("sum", |one, other| one + other), ("min", f64::min), ("max", f64::max)];
+
+/// A set or sorted set with its weight.
+#[derive(Clone, Copy)]
+struct Operand<'a>(Collection<'a>, f64);
+
+impl<'a> Operand<'a> {
+    fn members(self) -> impl Iterator<Item = Scored<'a>> {
+        self.0.records().iter().map(move |record| {
+            let is_set = self.0.kind() == Kind::Set;
+            let (member, score) =
+                if is_set { (member_of(record), None) } else { (scored(record).0, Some(scored(record).1)) };
+            (member, self.weighted(score))
+        })
+    }
+
+    fn score_of(self, member: &[u8]) -> Option<Score> {
+        if self.0.kind() == Kind::Set {
+            return contains(self.0, member).then(|| self.weighted(None));
+        }
+        score_of(self.0, member).map(|score| self.weighted(Some(score)))
+    }
+
+    fn weighted(self, score: Option<Score>) -> Score {
+        Score::new(score.map_or(1.0, Score::number) * self.1).unwrap_or(Score::ZERO)
+    }
+
+    fn work(self) -> usize {
+        const BYTES_PER_MEMBER: usize = 512;
+        self.0.len() + self.0.records().totals().bytes / BYTES_PER_MEMBER
+    }
+}
+
+/// A parsed command. Its name says what it does, such as `z` `inter` `card`.
+struct Combination<'a> {
+    kind: Kind,
+    operation: Operation,
+    operands: Vec<Operand<'a>>,
+    aggregate: Aggregate,
+    has_scores: bool,
+    /// Set if only the members are counted, up to so many.
+    limit: Option<usize>,
+}
+
+impl<'a> Combination<'a> {
+    fn parse(keys: &'a Kv, command: &Command<'_>) -> Outcome<Self> {
+        let (name, mut args) = (command.descriptor().name, Args::of(command));
+        let kind = if name.starts_with('s') { Kind::Set } else { Kind::SortedSet };
+        let (stores, counts) = (name.ends_with("store"), name.ends_with("card"));
+        let operation = match &name[1..5] {
+            "unio" => Operation::Union,
+            "diff" => Operation::Difference,
+            _ => Operation::Intersection,
+        };
+        args.list(stores.into())?;
+        let count = match kind {
+            Kind::Set if !counts => args.len(),
+            Kind::Set => Some(args.at_least(1, "ERR numkeys should be greater than 0")?)
+                .filter(|count| *count <= args.len())
+                .ok_or("ERR Number of keys can't be greater than number of args")?,
+            Kind::SortedSet | Kind::List | Kind::Stream => (usize::try_from(args.integer()?).ok())
+                .filter(|count| *count > 0)
+                .ok_or_else(|| format!("ERR at least 1 input key is needed for '{name}' command"))?,
+        };
+        let operand = |key| collection_of(keys, key, kind).or_else(|_| collection_of(keys, key, Kind::Set));
+        let operands = args.list(count)?.into_iter().map(|key| operand(key).map(|it| Operand(it, 1.0)));
+        let (operands, limit) = (operands.collect::<Outcome<_>>()?, counts.then_some(usize::MAX));
+        let mut parsed = Self { kind, operation, operands, aggregate: AGGREGATES[0].1, has_scores: false, limit };
+        while !args.is_empty() {
+            parsed.read_option(&mut args, stores)?;
+        }
+        if operation != Operation::Difference {
+            parsed.operands.sort_by_key(|operand| operand.0.len());
+        }
+        Ok(parsed)
+    }
+
+    fn read_option(&mut self, args: &mut Args<'_>, stores: bool) -> Outcome {
+        let is_weighted = self.limit.is_none() && self.operation != Operation::Difference;
+        if is_weighted && args.clone().nth(self.operands.len()).is_some() && args.flag("weights") {
+            for (Operand(_, weight), text) in self.operands.iter_mut().zip(args) {
+                *weight = Score::parse(text).ok_or("ERR weight value is not a float")?.number();
+            }
+        } else if is_weighted && args.option("aggregate") {
+            self.aggregate = args.choice(&AGGREGATES)?;
+        } else if self.limit.is_none() && !stores && args.flag("withscores") {
+            self.has_scores = true;
+        } else if self.limit.is_some() && args.option("limit") {
+            let limit = args.at_least(0, "ERR LIMIT can't be negative")?;
+            self.limit = Some(if limit == 0 { usize::MAX } else { limit });
+        } else {
+            return Err(SYNTAX.into());
+        }
+        Ok(())
+    }
+
+    fn work(&self) -> usize {
+        let mut work = self.operands.iter().map(|operand| operand.work());
+        match self.operation {
+            Operation::Union => work.sum(),
+            Operation::Intersection | Operation::Difference => work.next().unwrap_or(0) * work.len().max(1),
+        }
+    }
+
+    /// Returns the result in the order of a sorted set.
+    fn members(&self) -> Outcome<Vec<Scored<'a>>> {
+        let Some((first, others)) = self.operands.split_first() else { return Err(SYNTAX.into()) };
+        if self.work() > ELEMENTS_MAX {
+            return Err(TOO_MANY.into());
+        }
+        let combined = |one: Score, other: Score| {
+            Score::new((self.aggregate)(one.number(), other.number())).unwrap_or(Score::ZERO)
+        };
+        let mut members: Vec<Scored<'a>> = match self.operation {
+            Operation::Union => self.operands.iter().flat_map(|operand| operand.members()).collect(),
+            Operation::Intersection => (first.members())
+                .filter_map(|(member, score)| {
+                    let score =
+                        others.iter().try_fold(score, |sum, other| Some(combined(sum, other.score_of(member)?)));
+                    Some((member, score?))
+                })
+                .take(self.limit.unwrap_or(usize::MAX))
+                .collect(),
+            Operation::Difference => first
+                .members()
+                .filter(|(member, _)| others.iter().all(|other| other.score_of(member).is_none()))
+                .collect(),
+        };
+        if self.operation == Operation::Union {
+            members.sort_by_key(|(member, _)| *member);
+            members.dedup_by(|(member, score), (kept, sum)| {
+                (member == kept).then(|| *sum = combined(*sum, *score)).is_some()
+            });
+        }
+        if self.kind == Kind::SortedSet && self.limit.is_none() {
+            members.sort_unstable_by_key(|(member, score)| (*score, *member));
+        }
+        Ok(members)
+    }
+}
+
+fn cost(source: Source<'_>) -> usize {
+    let work = Combination::parse(source.keys, source.command).map(|combination| combination.work());
+    work.ok().filter(|work| *work <= ELEMENTS_MAX).unwrap_or(0) * MEMBER_NS
+}
+
+fn read(source: Source<'_>, _: Args<'_>, answer: &mut AnswerSink<'_>) -> Outcome {
+    let combination = Combination::parse(source.keys, source.command)?;
+    let members = combination.members()?.into_iter();
+    if combination.limit.is_some() {
+        answer.count(members.len());
+    } else if combination.kind == Kind::Set {
+        write_set(members.len(), members.map(|(member, _)| member), answer);
+    } else {
+        write_members((members.len(), members), combination.has_scores, answer);
+    }
+    Ok(())
+}
+
+fn write(steps: &mut dyn Steps, command: &Command<'_>, answer: &mut AnswerSink<'_>) -> Outcome {
+    let combination = Combination::parse(steps.keys(), command)?;
+    let (kind, members) = (combination.kind, combination.members()?.into_iter());
+    let name = |(member, score): Scored<'_>| if kind == Kind::Set { hashed(member) } else { score.name(member) };
+    let (mut names, mut encoded): (Vec<_>, _) = (members.map(name).collect(), vec![kind as u8]);
+    // Loading is quickest in order.
+    names.sort_unstable();
+    names.iter().for_each(|name| push_record(&mut encoded, (name, b"")));
+    store(steps, command.key, &encoded)?;
+    answer.count(names.len());
+    Ok(())
+}

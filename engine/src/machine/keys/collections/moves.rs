@@ -1,0 +1,313 @@
+//! Evaluated commands that move, copy or choose between keys.
+//!
+//! A move adds before it removes, so a full destination loses nothing. A removal cannot fail unless the whole request is aborted.
+
+use super::algebra::{MEMBER_NS, STORES, TOO_MANY};
+use super::args::{Args, End, NO_SUCH_KEY, SYNTAX, arity};
+use super::sorted_sets::{Selection, write_scored};
+use super::spec::Spec;
+use super::waiting::{Blocking, parse_timeout};
+use super::{ELEMENTS_MAX, Outcome, Source, Steps, Target, build, collection_of, lists, sets, sorted_sets};
+use crate::base::slots::slot_of;
+use crate::machine::answer::AnswerSink;
+use crate::machine::command::{Command, Flags, Op, push_item};
+use crate::machine::descriptor::{Descriptor, Keys, Layout, Right};
+use crate::machine::keys::kv::{
+    Item, KEY_OVERHEAD_BYTES, Kind, OwnedCollection, OwnedValue, RECORD_BYTES, Records, Value, push_record,
+};
+
+const MOVES: [Right; 2] = [Right::Both, Right::Write];
+const POPS: [Right; 2] = [Right::Both; 2];
+
+pub(super) const SPECS: &[Spec] = &[
+    Spec::write("restore", restore).grows(restored_bytes).records(emit_restored).internal(),
+    Spec::evaluated("rename", MOVES, rename).keys(Layout::Two).costs(copy_cost),
+    Spec::evaluated("renamenx", MOVES, rename).keys(Layout::Two).costs(copy_cost),
+    Spec::evaluated("copy", [Right::Read, Right::Write], copy).keys(Layout::Two).costs(copy_cost),
+    SET_IF_ABSENT,
+    Spec::evaluated("smove", MOVES, move_member).keys(Layout::Two),
+    Spec::evaluated("zrangestore", STORES, store_range).keys(Layout::Two).costs(range_cost),
+    Spec::evaluated("lmove", MOVES, move_element).keys(Layout::Two),
+    Spec::evaluated("rpoplpush", MOVES, move_element).keys(Layout::Two),
+    Spec::evaluated("blmove", MOVES, move_element).keys(Layout::Two).blocks(Blocking::Move),
+    Spec::evaluated("brpoplpush", MOVES, move_element).keys(Layout::Two).blocks(Blocking::Move),
+    Spec::evaluated("lmpop", POPS, pop).keys(Layout::Counted(0)),
+    Spec::evaluated("zmpop", POPS, pop).keys(Layout::Counted(0)),
+    Spec::evaluated("blmpop", POPS, pop).keys(Layout::Counted(1)).blocks(Blocking::Pop),
+    Spec::evaluated("bzmpop", POPS, pop).keys(Layout::Counted(1)).blocks(Blocking::Pop),
+    Spec::evaluated("blpop", POPS, pop).keys(Layout::AllButLast).blocks(Blocking::Pop),
+    Spec::evaluated("brpop", POPS, pop).keys(Layout::AllButLast).blocks(Blocking::Pop),
+    Spec::evaluated("bzpopmin", POPS, pop).keys(Layout::AllButLast).blocks(Blocking::Pop),
+    Spec::evaluated("bzpopmax", POPS, pop).keys(Layout::AllButLast).blocks(Blocking::Pop),
+];
+
+const SET_IF_ABSENT: Spec = {
+    let mut spec = Spec::evaluated("msetnx", [Right::Write; 2], set_if_absent);
+    spec.descriptor = Descriptor { keys: Keys::Pairs, ..spec.descriptor };
+    spec
+};
+
+const TOO_LARGE: &str = "ERR the value does not fit one log entry (four times limits.value_max); copy it in parts";
+
+/// Replaces a key by an encoded collection.
+fn restore(target: &mut Target<'_>, mut args: Args<'_>, answer: &mut AnswerSink<'_>) -> Outcome {
+    let collection = OwnedCollection::decode(args.value()?).ok_or(SYNTAX)?;
+    target.keys.remove(target.command.key);
+    target.keys.insert(target.command.key, OwnedValue::Collection(collection));
+    answer.ok();
+    Ok(())
+}
+
+fn restored<'a>(restore: &Command<'a>) -> Option<(Kind, &'a [u8])> {
+    let (kind, records) = Args::of(restore).next()?.split_first()?;
+    Some((Kind::decode(*kind)?, records))
+}
+
+fn restored_bytes(restore: &Command<'_>) -> usize {
+    let bytes =
+        |(kind, records): (Kind, &[u8])| kind.copies() * (records.len() + RECORD_BYTES * Records::new(records).count());
+    KEY_OVERHEAD_BYTES + restore.key.len() + restored(restore).map_or(0, bytes)
+}
+
+fn emit_restored<'a>(restore: &Command<'a>, emit: &mut crate::machine::descriptor::Emit<'a, '_>) {
+    emit(
+        Some(restore.key),
+        restored(restore).map(|(kind, _)| ("type", kind.name().as_bytes().into())).into_iter().collect(),
+    );
+}
+
+/// Replaces a key by an encoded collection, or deletes it if that has no records.
+pub(super) fn store(steps: &mut dyn Steps, key: &[u8], encoded: &[u8]) -> Outcome {
+    match encoded.len() {
+        0..=1 => delete(steps, key),
+        len if len > steps.room_bytes() => Err(TOO_LARGE.into()),
+        _ => steps.write(&build("restore", [key, encoded]).command()).map(drop),
+    }
+}
+
+fn delete(steps: &mut dyn Steps, key: &[u8]) -> Outcome {
+    let mut keys = Vec::new();
+    push_item(&mut keys, key);
+    steps.write(&Command { value: &keys, ..Command::new(Op::Delete, b"") }).map(drop)
+}
+
+fn element_count(item: &Item) -> usize {
+    match item.value() {
+        Value::Text(_) => 1,
+        Value::Hash(fields) => fields.len(),
+        Value::Collection(collection) => collection.len(),
+    }
+}
+
+fn copy_cost(source: Source<'_>) -> usize {
+    let from = source.command.descriptor().keys.of(source.command).next();
+    from.and_then(|key| source.keys.item(key)).map_or(0, element_count).min(ELEMENTS_MAX) * MEMBER_NS
+}
+
+/// Gives `to` the value and the deadline of `from`, which exists.
+fn copy_key(steps: &mut dyn Steps, from: &[u8], to: &[u8]) -> Outcome {
+    let item = steps.keys().item(from).ok_or(NO_SUCH_KEY)?;
+    let expire = item.deadline().map(|deadline| {
+        let (time, number) = (steps.remaining_ns(deadline), steps.keys().deadline_name(slot_of(from), from, deadline));
+        Command { flags: Flags::TTL, time, number, ..Command::new(Op::Expire, to) }
+    });
+    let len_bytes = match item.value() {
+        Value::Text(text) => text.len(),
+        Value::Hash(fields) => fields.size().name_bytes + fields.size().value_bytes,
+        Value::Collection(collection) => collection.records().totals().bytes,
+    };
+    if element_count(item) > ELEMENTS_MAX {
+        return Err("ERR the key has more than 131072 elements; copy it in parts".into());
+    } else if len_bytes > steps.room_bytes() {
+        return Err(TOO_LARGE.into());
+    }
+    let mut value = Vec::with_capacity(len_bytes + 1);
+    match item.value() {
+        Value::Text(text) => {
+            value.extend_from_slice(text);
+            steps.write(&Command { value: &value, ..Command::new(Op::Set, to) })?;
+        }
+        Value::Hash(fields) => {
+            fields.iter().flat_map(<[_; 2]>::from).for_each(|item| push_item(&mut value, item));
+            delete(steps, to)?;
+            steps.write(&Command { value: &value, ..Command::new(Op::HashSet, to) })?;
+        }
+        Value::Collection(collection) => {
+            collection.encode(&mut value);
+            store(steps, to, &value)?;
+        }
+    }
+    expire.map_or(Ok(()), |expire| steps.write(&expire).map(drop))
+}
+
+fn rename(steps: &mut dyn Steps, command: &Command<'_>, answer: &mut AnswerSink<'_>) -> Outcome {
+    let (mut args, replaces) = (Args::of(command), command.descriptor().name == "rename");
+    let (from, to) = (args.value()?, args.value()?);
+    steps.keys().item(from).ok_or(NO_SUCH_KEY)?;
+    let is_moved = from != to && (replaces || steps.keys().item(to).is_none());
+    if is_moved {
+        copy_key(steps, from, to)?;
+        delete(steps, from)?;
+    }
+    if replaces {
+        answer.ok()
+    } else {
+        answer.int(is_moved.into())
+    }
+    Ok(())
+}
+
+fn copy(steps: &mut dyn Steps, command: &Command<'_>, answer: &mut AnswerSink<'_>) -> Outcome {
+    let mut args = Args::of(command);
+    let (from, to, mut replaces) = (args.value()?, args.value()?, false);
+    while !args.is_empty() {
+        if args.flag("replace") {
+            replaces = true;
+        } else if !args.option("db") {
+            return Err(SYNTAX.into());
+        } else if args.integer()? != 0 {
+            return Err("ERR DB index is out of range".into());
+        }
+    }
+    if from == to {
+        return Err("ERR source and destination objects are the same".into());
+    }
+    let is_copied = steps.keys().item(from).is_some() && (replaces || steps.keys().item(to).is_none());
+    if is_copied {
+        copy_key(steps, from, to)?;
+    }
+    answer.int(is_copied.into());
+    Ok(())
+}
+
+fn set_if_absent(steps: &mut dyn Steps, command: &Command<'_>, answer: &mut AnswerSink<'_>) -> Outcome {
+    if !Args::of(command).len().is_multiple_of(2) {
+        return Err(arity("msetnx"));
+    }
+    let are_absent = Args::of(command).step_by(2).all(|key| steps.keys().item(key).is_none());
+    if are_absent {
+        steps.write(&Command { value: command.arguments(), ..Command::new(Op::SetMany, b"") })?;
+    }
+    answer.int(are_absent.into());
+    Ok(())
+}
+
+fn move_member(steps: &mut dyn Steps, command: &Command<'_>, answer: &mut AnswerSink<'_>) -> Outcome {
+    let mut args = Args::of(command);
+    let (from, to, member) = (args.value()?, args.value()?, args.value()?);
+    let source = collection_of(steps.keys(), from, Kind::Set)?;
+    let is_member =
+        source.len() > 0 && collection_of(steps.keys(), to, Kind::Set).map(|_| sets::contains(source, member))?;
+    if is_member && from != to {
+        steps.write(&build("sadd", [to, member]).command())?;
+        steps.write(&build("srem", [from, member]).command())?;
+    }
+    answer.int(is_member.into());
+    Ok(())
+}
+
+fn selected<'a>(source: Source<'a>) -> Outcome<(crate::machine::keys::kv::Sorted<'a>, core::ops::Range<usize>)> {
+    let mut args = Args::of(source.command);
+    let (_, from) = (args.value()?, args.value()?);
+    let selection = Some(Selection::parse(args, None)?).filter(|selection| !selection.has_scores).ok_or(SYNTAX)?;
+    let records = collection_of(source.keys, from, Kind::SortedSet)?.records();
+    let ranks = Some(selection.ranks(records)).filter(|ranks| ranks.len() <= ELEMENTS_MAX).ok_or(TOO_MANY)?;
+    Ok((records, ranks))
+}
+
+fn range_cost(source: Source<'_>) -> usize {
+    selected(source).map_or(0, |(_, ranks)| ranks.len() * MEMBER_NS)
+}
+
+fn store_range(steps: &mut dyn Steps, command: &Command<'_>, answer: &mut AnswerSink<'_>) -> Outcome {
+    let ((records, ranks), mut encoded) =
+        (selected(Source { keys: steps.keys(), command })?, vec![Kind::SortedSet as u8]);
+    for record in records.range(ranks.clone()) {
+        if encoded.len() <= steps.room_bytes() {
+            push_record(&mut encoded, record);
+        }
+    }
+    store(steps, command.key, &encoded)?;
+    answer.count(ranks.len());
+    Ok(())
+}
+
+fn move_element(steps: &mut dyn Steps, command: &Command<'_>, answer: &mut AnswerSink<'_>) -> Outcome {
+    let (name, mut args) = (command.descriptor().name, Args::of(command));
+    let (from, to) = (args.value()?, args.value()?);
+    let (taken, given) = if name.ends_with("lmove") {
+        (args.choice(&End::SIDES)?, args.choice(&End::SIDES)?)
+    } else {
+        (End::Last, End::First)
+    };
+    args.next().map(parse_timeout).transpose()?;
+    let source = collection_of(steps.keys(), from, Kind::List)?;
+    let Some(element) = lists::outermost(source, taken, 1, 0).pop().map(<[u8]>::to_vec) else {
+        answer.nil();
+        return Ok(());
+    };
+    steps.write(&build(given.pick("lpush", "rpush"), [to, &element]).command())?;
+    steps.write(&build(taken.pick("lpop", "rpop"), [from]).command())?;
+    answer.bulk(&element);
+    Ok(())
+}
+
+/// The arguments of a pop from the first of several keys that is not empty.
+pub(super) struct Pop<'a> {
+    pub(super) kind: Kind,
+    pub(super) end: End,
+    pub(super) keys: Vec<&'a [u8]>,
+    /// `None` if the reply has one element rather than a list.
+    count: Option<usize>,
+    pub(super) timeout: Option<core::time::Duration>,
+}
+
+impl<'a> Pop<'a> {
+    pub(super) fn parse(command: &Command<'a>) -> Outcome<Self> {
+        let (name, mut args) = (command.descriptor().name, Args::of(command));
+        let kind = if name.contains('z') { Kind::SortedSet } else { Kind::List };
+        if !name.ends_with("mpop") {
+            let end = if matches!(name, "blpop" | "bzpopmin") { End::First } else { End::Last };
+            let keys = args.list(args.len().saturating_sub(1))?;
+            return Ok(Self { kind, end, keys, count: None, timeout: Some(parse_timeout(args.value()?)?) });
+        }
+        let timeout = name.starts_with('b').then(|| args.value()).transpose()?;
+        let key_count = args.at_least(1, "ERR numkeys should be greater than 0")?;
+        let (keys, end) =
+            (args.list(key_count)?, args.choice(if kind == Kind::List { &End::SIDES } else { &End::EXTREMES })?);
+        let count = if args.option("count") { args.at_least(1, "ERR count should be greater than 0")? } else { 1 };
+        args.end()?;
+        Ok(Self { kind, end, keys, count: Some(count), timeout: timeout.map(parse_timeout).transpose()? })
+    }
+}
+
+fn pop(steps: &mut dyn Steps, command: &Command<'_>, answer: &mut AnswerSink<'_>) -> Outcome {
+    let Pop { kind, end, keys, count, .. } = Pop::parse(command)?;
+    let mut collections = keys.into_iter().map(|key| Ok((key, collection_of(steps.keys(), key, kind)?)));
+    let found: Option<Outcome<_>> = collections.find(|found| !found.as_ref().is_ok_and(|(_, it)| it.len() == 0));
+    let Some((key, collection)) = found.transpose()? else {
+        answer.null_array();
+        return Ok(());
+    };
+    // The entry holds the reply.
+    let (wanted, bytes_max) = (count.unwrap_or(1), steps.room_bytes() / 2);
+    let (name, popped) = answer.typed(|answer| {
+        answer.array(if kind == Kind::SortedSet && count.is_none() { 3 } else { 2 });
+        answer.bulk(key);
+        if kind == Kind::List {
+            let elements = lists::outermost(collection, end, wanted, bytes_max);
+            count.inspect(|_| answer.array(elements.len()));
+            elements.iter().for_each(|element| answer.bulk(element));
+            return (end.pick("lpop", "rpop"), elements.len());
+        }
+        let members = sorted_sets::outermost(collection, end, wanted, bytes_max);
+        count.inspect(|_| answer.array(members.len()));
+        for member in &members {
+            count.inspect(|_| answer.array(2));
+            write_scored(*member, answer);
+        }
+        (end.pick("zpopmin", "zpopmax"), members.len())
+    });
+    let _ = steps.write(&build(name, [key, popped.to_string().as_bytes()]).command());
+    Ok(())
+}

@@ -1,0 +1,94 @@
+//! The id of a stream entry.
+
+use core::fmt;
+
+use crate::machine::answer::AnswerSink;
+use crate::machine::keys::collections::Outcome;
+use crate::machine::keys::collections::args::End;
+
+const INVALID: &str = "ERR Invalid stream ID specified as stream command argument";
+/// The names of entries begin with this or a greater byte.
+pub(super) const ENTRY: u8 = 0x80;
+
+/// Milliseconds in the high half, and a sequence number in the low.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct StreamId(pub(crate) u128);
+
+impl StreamId {
+    pub(crate) const ZERO: Self = Self(0);
+    pub(crate) const MAX: Self = Self(u128::MAX);
+
+    pub(super) fn new(ms: u64, sequence: u64) -> Self {
+        Self(u128::from(ms) << 64 | u128::from(sequence))
+    }
+
+    /// Reads `MS-SEQUENCE` or `MS`.
+    pub(crate) fn parse(text: &[u8]) -> Outcome<Self> {
+        Self::parse_or(text, 0)
+    }
+
+    fn parse_or(text: &[u8], missing_sequence: u64) -> Outcome<Self> {
+        let text = str::from_utf8(text).map_err(|_| INVALID)?;
+        let (ms, sequence) = text.split_once('-').map_or((text, Ok(missing_sequence)), |(ms, rest)| (ms, rest.parse()));
+        ms.parse().and_then(|ms| Ok(Self::new(ms, sequence?))).map_err(|_| INVALID.into())
+    }
+
+    /// Reads an end of an inclusive range, which may also be `-`, `+` or `(ID`.
+    pub(crate) fn parse_bound(text: &[u8], end: End) -> Outcome<Self> {
+        let missing_sequence = end.pick(0, u64::MAX);
+        match text {
+            b"-" => Ok(Self::ZERO),
+            b"+" => Ok(Self::MAX),
+            [b'(', excluded @ ..] => {
+                let fault = end.pick("ERR invalid start ID for the interval", "ERR invalid end ID for the interval");
+                Self::parse_or(excluded, missing_sequence)?
+                    .0
+                    .checked_add_signed(end.pick(1, -1))
+                    .map(Self)
+                    .ok_or(fault.into())
+            }
+            _ => Self::parse_or(text, missing_sequence),
+        }
+    }
+
+    pub(crate) fn next(self) -> Option<Self> {
+        self.0.checked_add(1).map(Self)
+    }
+
+    #[expect(clippy::cast_possible_truncation, reason = "the halves")]
+    pub(super) fn halves(self) -> [u64; 2] {
+        [(self.0 >> 64) as u64, self.0 as u64]
+    }
+
+    /// Returns the name of its entry: each half as its length and its significant bytes.
+    pub(crate) fn name(self) -> Vec<u8> {
+        let mut name = Vec::with_capacity(18);
+        for half in self.halves() {
+            let zeros = u8::try_from(half.leading_zeros() / 8).unwrap_or(8);
+            name.push(ENTRY + 8 - zeros);
+            name.extend_from_slice(&half.to_be_bytes()[zeros.into()..]);
+        }
+        name
+    }
+
+    pub(crate) fn of_name(mut name: &[u8]) -> Self {
+        let mut half = || {
+            let len = name.split_off_first()?.wrapping_sub(ENTRY);
+            Some(name.split_off(..usize::from(len))?.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte)))
+        };
+        Self::new(half().unwrap_or(0), half().unwrap_or(0))
+    }
+
+    pub(crate) fn write(self, answer: &mut AnswerSink<'_>) {
+        if answer.has_room() {
+            answer.bulk(self.to_string().as_bytes());
+        }
+    }
+}
+
+impl fmt::Display for StreamId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [ms, sequence] = self.halves();
+        write!(f, "{ms}-{sequence}")
+    }
+}

@@ -1,0 +1,274 @@
+//! The records of a stream, in the order of their names.
+//!
+//! ```text
+//!  0                       counters: last id | greatest deleted id | entries added | the usual fields
+//!  1 | group               last delivered id | entries read
+//!  2 | group | consumer    seen | active | pending entries
+//!  3 | group | id          delivered | deliveries | consumer
+//!  id                      whether it has the usual fields | fields and values
+//! ```
+//!
+//! # Time and units
+//! Milliseconds of Unix time, by the wall clock of the leader that logged the command.
+
+use core::ops::Range;
+
+use super::id::{ENTRY, StreamId};
+use crate::machine::answer::AnswerSink;
+use crate::machine::keys::kv::{Collection, OwnedCollection, Record, Records, Sorted, push_record};
+
+const COUNTERS: &[u8] = &[0];
+const GROUP: u8 = 1;
+const CONSUMER: u8 = 2;
+const PENDING: u8 = 3;
+const USUAL_FIELDS_BYTES_MAX: usize = 256;
+/// The most that a record adds to the names and values in it, with what is counted for it.
+pub(crate) const OVERHEAD_BYTES: usize = 64;
+
+fn take<const N: usize>(bytes: &mut &[u8]) -> [u8; N] {
+    bytes.split_off(..N).and_then(|taken| taken.try_into().ok()).unwrap_or([0; N])
+}
+
+fn take_id(bytes: &mut &[u8]) -> StreamId {
+    StreamId(u128::from_be_bytes(take(bytes)))
+}
+
+fn take_number(bytes: &mut &[u8]) -> i64 {
+    i64::from_be_bytes(take(bytes))
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Counters {
+    pub(crate) last: StreamId,
+    pub(crate) deleted: StreamId,
+    pub(crate) added: i64,
+}
+
+impl Counters {
+    pub(crate) fn encode(self, usual_fields: &[u8]) -> Vec<u8> {
+        [&self.last.0.to_be_bytes()[..], &self.deleted.0.to_be_bytes(), &self.added.to_be_bytes(), usual_fields]
+            .concat()
+    }
+
+    pub(crate) fn save(self, stream: &mut OwnedCollection) {
+        stream.put(COUNTERS, &self.encode(Stream::of(stream.view()).usual_fields));
+    }
+}
+
+/// Read access to a stream.
+#[derive(Clone, Copy)]
+pub(crate) struct Stream<'a> {
+    pub(crate) records: Sorted<'a>,
+    pub(crate) counters: Counters,
+    /// The fields of the first entry, as records without values. Entries with the same fields leave them out.
+    usual_fields: &'a [u8],
+}
+
+impl<'a> Stream<'a> {
+    pub(crate) fn of(collection: Collection<'a>) -> Self {
+        let (records, mut rest) = (collection.records(), collection.records().get(COUNTERS).unwrap_or_default());
+        let counters =
+            Counters { last: take_id(&mut rest), deleted: take_id(&mut rest), added: take_number(&mut rest) };
+        Self { records, counters, usual_fields: rest }
+    }
+
+    pub(crate) fn exists(self) -> bool {
+        self.records.len() > 0
+    }
+
+    /// Returns the ranks of all entries.
+    pub(crate) fn entries(self) -> Range<usize> {
+        self.records.rank(&[ENTRY])..self.records.len()
+    }
+
+    pub(crate) fn entries_after(self, id: StreamId) -> Range<usize> {
+        id.next().map_or(self.records.len(), |next| self.records.rank(&next.name()))..self.records.len()
+    }
+
+    pub(crate) fn entries_between(self, first: StreamId, last: StreamId) -> Range<usize> {
+        let start = self.records.rank(&first.name());
+        start..self.entries_after(last).start.max(start)
+    }
+
+    pub(crate) fn entry(self, id: StreamId) -> Option<&'a [u8]> {
+        self.records.get(&id.name())
+    }
+
+    pub(crate) fn outermost_ids(self) -> Option<[StreamId; 2]> {
+        let id_at = |rank: Option<usize>| Some(StreamId::of_name(self.records.at(rank?)?.0));
+        Some([id_at(self.entries().next())?, id_at(self.entries().next_back())?])
+    }
+
+    pub(crate) fn write_entry(self, id: StreamId, value: &[u8], answer: &mut AnswerSink<'_>) {
+        let (has_usual_fields, pairs) = value.split_first().map_or((false, value), |(flag, pairs)| (*flag == 1, pairs));
+        let mut usual_fields = Records::new(if has_usual_fields { self.usual_fields } else { b"" });
+        answer.array(2);
+        id.write(answer);
+        answer.array(2 * Records::new(pairs).count());
+        for (field, value) in Records::new(pairs) {
+            answer.bulk(usual_fields.next().map_or(field, |(usual, _)| usual));
+            answer.bulk(value);
+        }
+    }
+
+    /// Answers `count` entries.
+    pub(crate) fn write_entries(
+        self,
+        count: usize,
+        entries: impl Iterator<Item = Record<'a>>,
+        answer: &mut AnswerSink<'_>,
+    ) {
+        answer.array(count);
+        answer.each(entries, |answer, (name, value)| self.write_entry(StreamId::of_name(name), value, answer));
+    }
+
+    pub(crate) fn group<'n>(self, name: &'n [u8]) -> Option<Group<'n>> {
+        self.records.get(&[&[GROUP], name].concat()).map(|value| Group::decode(name, value))
+    }
+
+    pub(crate) fn groups(self) -> (usize, impl Iterator<Item = Group<'a>>) {
+        let ranks = self.records.ranks_under(&[GROUP]);
+        (ranks.len(), self.records.range(ranks).map(|(name, value)| Group::decode(&name[1..], value)))
+    }
+}
+
+/// Adds an entry with an id above all others.
+pub(crate) fn append<'a>(stream: &mut OwnedCollection, id: StreamId, pairs: impl Iterator<Item = Record<'a>> + Clone) {
+    let (Stream { counters, mut usual_fields, .. }, mut fields) = (Stream::of(stream.view()), Vec::new());
+    pairs.clone().for_each(|(field, _)| push_record(&mut fields, (field, b"")));
+    if usual_fields.is_empty() && fields.len() <= USUAL_FIELDS_BYTES_MAX {
+        usual_fields = &fields;
+    }
+    let is_usual = usual_fields == fields;
+    let counters = Counters { last: id, added: counters.added.saturating_add(1), ..counters }.encode(usual_fields);
+    let mut value = vec![u8::from(is_usual)];
+    pairs.for_each(|(field, text)| push_record(&mut value, (if is_usual { b"" } else { field }, text)));
+    stream.put(COUNTERS, &counters);
+    stream.put(&id.name(), &value);
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Group<'a> {
+    pub(crate) name: &'a [u8],
+    pub(crate) delivered: StreamId,
+    /// -1 if it is not known.
+    pub(crate) read_count: i64,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Consumer<'a> {
+    pub(crate) name: &'a [u8],
+    pub(crate) seen_ms: i64,
+    /// -1 until it gets an entry.
+    pub(crate) active_ms: i64,
+    pub(crate) pending_count: i64,
+}
+
+/// An entry that was delivered and is not acknowledged.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Pending<'a> {
+    pub(crate) id: StreamId,
+    pub(crate) delivered_ms: i64,
+    pub(crate) delivery_count: i64,
+    pub(crate) consumer: &'a [u8],
+}
+
+impl<'a> Pending<'a> {
+    pub(crate) fn decode((name, mut value): Record<'a>) -> Self {
+        let id = StreamId(name.last_chunk().map_or(0, |id| u128::from_be_bytes(*id)));
+        Self { id, delivered_ms: take_number(&mut value), delivery_count: take_number(&mut value), consumer: value }
+    }
+}
+
+impl<'a> Consumer<'a> {
+    fn decode(name: &'a [u8], mut value: &[u8]) -> Self {
+        let [seen_ms, active_ms, pending_count] = [(); 3].map(|()| take_number(&mut value));
+        Self { name, seen_ms, active_ms, pending_count }
+    }
+}
+
+impl<'a> Group<'a> {
+    fn decode(name: &'a [u8], mut value: &[u8]) -> Self {
+        Self { name, delivered: take_id(&mut value), read_count: take_number(&mut value) }
+    }
+
+    /// Returns the name of one of its records.
+    fn name_of(self, tag: u8, rest: &[u8]) -> Vec<u8> {
+        [&[tag][..], &u32::try_from(self.name.len()).unwrap_or(u32::MAX).to_be_bytes(), self.name, rest].concat()
+    }
+
+    fn pending_name(self, id: StreamId) -> Vec<u8> {
+        self.name_of(PENDING, &id.0.to_be_bytes())
+    }
+
+    pub(crate) fn save(self, stream: &mut OwnedCollection) {
+        let value = [&self.delivered.0.to_be_bytes()[..], &self.read_count.to_be_bytes()].concat();
+        stream.put(&[&[GROUP], self.name].concat(), &value);
+    }
+
+    pub(crate) fn destroy(self, stream: &mut OwnedCollection) {
+        for tag in [PENDING, CONSUMER] {
+            stream.remove_range(stream.view().records().ranks_under(&self.name_of(tag, b"")));
+        }
+        stream.remove(&[&[GROUP], self.name].concat());
+    }
+
+    pub(crate) fn consumer<'n>(self, records: Sorted<'_>, name: &'n [u8]) -> Option<Consumer<'n>> {
+        records.get(&self.name_of(CONSUMER, name)).map(|value| Consumer::decode(name, value))
+    }
+
+    pub(crate) fn consumers(self, records: Sorted<'_>) -> impl Iterator<Item = Consumer<'_>> + use<'_> {
+        let prefix = self.name_of(CONSUMER, b"");
+        let consumers = records.range(records.ranks_under(&prefix));
+        consumers.map(move |(name, value)| Consumer::decode(&name[prefix.len()..], value))
+    }
+
+    /// Changes a consumer, which is created at `now_ms` if need be.
+    pub(crate) fn edit_consumer(
+        self,
+        stream: &mut OwnedCollection,
+        (name, now_ms): (&[u8], i64),
+        edit: impl FnOnce(&mut Consumer<'_>),
+    ) {
+        let new = Consumer { name, seen_ms: now_ms, active_ms: -1, pending_count: 0 };
+        let mut consumer = self.consumer(stream.view().records(), name).unwrap_or(new);
+        edit(&mut consumer);
+        let value = [consumer.seen_ms, consumer.active_ms, consumer.pending_count].map(i64::to_be_bytes);
+        stream.put(&self.name_of(CONSUMER, name), value.as_flattened());
+    }
+
+    /// Removes a consumer with its pending entries.
+    pub(crate) fn remove_consumer(self, stream: &mut OwnedCollection, name: &[u8]) {
+        let ranks = self.pending_between(stream.view().records(), StreamId::ZERO, StreamId::MAX);
+        stream.retain(ranks, |record| Pending::decode(record).consumer != name);
+        stream.remove(&self.name_of(CONSUMER, name));
+    }
+
+    pub(crate) fn pending(self, records: Sorted<'_>, id: StreamId) -> Option<Pending<'_>> {
+        records.get(&self.pending_name(id)).map(|value| Pending { id, ..Pending::decode((b"", value)) })
+    }
+
+    pub(crate) fn pending_between(self, records: Sorted<'_>, first: StreamId, last: StreamId) -> Range<usize> {
+        let start = records.rank(&self.pending_name(first));
+        start..records.ranks_under(&self.pending_name(last)).end.max(start)
+    }
+
+    /// Makes an entry pending for a consumer, instead of any other.
+    pub(crate) fn assign(self, stream: &mut OwnedCollection, pending: Pending<'_>) {
+        self.acknowledge(stream, pending.id);
+        let value = [&pending.delivered_ms.to_be_bytes(), &pending.delivery_count.to_be_bytes(), pending.consumer];
+        stream.put(&self.pending_name(pending.id), &value.concat());
+        self.edit_consumer(stream, (pending.consumer, pending.delivered_ms), |consumer| {
+            consumer.pending_count = consumer.pending_count.saturating_add(1);
+        });
+    }
+
+    /// Returns whether the entry was pending.
+    pub(crate) fn acknowledge(self, stream: &mut OwnedCollection, id: StreamId) -> bool {
+        let Some(consumer) = self.pending(stream.view().records(), id).map(|pending| pending.consumer.to_vec()) else {
+            return false;
+        };
+        self.edit_consumer(stream, (&consumer, 0), |it| it.pending_count = it.pending_count.saturating_sub(1));
+        stream.remove(&self.pending_name(id))
+    }
+}

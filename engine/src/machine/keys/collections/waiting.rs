@@ -1,0 +1,217 @@
+//! What a [blocking command](crate::shard) waits for, and how its result is given back.
+//!
+//! A command itself never blocks: it answers that there is nothing. Its *conditions* are blocking reads, each of which answers how
+//! many waiters one key can serve.
+
+use core::time::Duration;
+
+use super::args::{Args, End, SYNTAX};
+use super::moves::Pop;
+use super::spec::Spec;
+use super::streams::records::Stream;
+use super::streams::{FIRST_READ, StreamId};
+use super::{Outcome, Source, build, collection_of, spec_of};
+use crate::machine::answer::typed::{Token, Tokens};
+use crate::machine::answer::{Answer, AnswerSink};
+use crate::machine::command::Command;
+use crate::machine::extension::Encoded;
+use crate::machine::keys::kv::{Kind, Kv};
+
+pub(super) const SPECS: &[Spec] = &[CONDITION];
+
+/// Takes the name of a type, or else `after` and an id, or `group` and its name.
+const CONDITION: Spec = {
+    let mut spec = Spec::read(READY, ready).internal();
+    spec.descriptor.blocks = true;
+    spec
+};
+const READY: &str = "ready";
+pub(super) const BLOCKED: &str = "blocked";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Blocking {
+    Pop,
+    Move,
+    Read,
+    GroupRead,
+}
+
+/// Reads seconds; 0 is for ever.
+pub(super) fn parse_timeout(text: &[u8]) -> Outcome<Duration> {
+    let seconds = str::from_utf8(text).ok().and_then(|text| text.parse::<f64>().ok()).filter(|it| !it.is_nan());
+    match seconds.ok_or("ERR timeout is not a float or out of range")? {
+        ..0.0 => Err("ERR timeout is negative".into()),
+        0.0 => Ok(Duration::MAX),
+        seconds if seconds < 9e15 => Ok(Duration::from_secs_f64(seconds)),
+        _ => Err("ERR timeout is out of range".into()),
+    }
+}
+
+/// The arguments of `XREAD` and `XREADGROUP`.
+pub(super) struct StreamRead<'a> {
+    /// With the consumer.
+    pub(super) group: Option<[&'a [u8]; 2]>,
+    pub(super) count: usize,
+    pub(super) is_acknowledged: bool,
+    timeout: Option<Duration>,
+    keys_and_ids: Vec<&'a [u8]>,
+}
+
+impl<'a> StreamRead<'a> {
+    /// Must find the same keys as [`Layout::Streams`](crate::machine::descriptor::Layout).
+    pub(super) fn parse(command: &Command<'a>, name: &str) -> Outcome<Self> {
+        let (mut args, has_group) = (Args::of(command), name == "xreadgroup");
+        let only_with_group =
+            |word| format!("ERR The {word} option is only supported by XREADGROUP. You called XREAD instead.");
+        let mut read =
+            Self { group: None, count: usize::MAX, is_acknowledged: false, timeout: None, keys_and_ids: Vec::new() };
+        while !args.option("streams") {
+            if args.option("block") {
+                let ms = args.integer_or("ERR timeout is not an integer or out of range")?;
+                let ms = u64::try_from(ms).map_err(|_| "ERR timeout is negative")?;
+                read.timeout = Some(if ms == 0 { Duration::MAX } else { Duration::from_millis(ms) });
+            } else if args.option("count") {
+                read.count = usize::try_from(args.integer()?).ok().filter(|count| *count > 0).unwrap_or(usize::MAX);
+            } else if args.clone().nth(2).is_some() && args.flag("group") {
+                read.group =
+                    Some(has_group.then_some([args.value()?, args.value()?]).ok_or_else(|| only_with_group("GROUP"))?);
+            } else if args.flag("noack") {
+                read.is_acknowledged = has_group.then_some(true).ok_or_else(|| only_with_group("NOACK"))?;
+            } else {
+                return Err(SYNTAX.into());
+            }
+        }
+        read.keys_and_ids = args.collect();
+        if read.keys_and_ids.len().is_multiple_of(2) {
+            return Ok(read);
+        }
+        let symbol = if has_group { '>' } else { '$' };
+        Err(format!(
+            "ERR Unbalanced '{name}' list of streams: for each stream key an ID or '{symbol}' must be specified."
+        )
+        .into())
+    }
+
+    pub(super) fn streams(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
+        let (keys, ids) = self.keys_and_ids.split_at(self.keys_and_ids.len() / 2);
+        keys.iter().copied().zip(ids.iter().copied())
+    }
+}
+
+fn blocking_of(command: &Command<'_>) -> Option<Blocking> {
+    spec_of(command)?.blocking
+}
+
+/// Returns how long a well-formed blocking command may wait; [`Duration::MAX`] is for ever.
+#[must_use]
+pub fn timeout_of(command: &Command<'_>) -> Option<Duration> {
+    match blocking_of(command)? {
+        Blocking::Pop => Pop::parse(command).ok()?.timeout,
+        Blocking::Move => parse_timeout(Args::of(command).last()?).ok(),
+        Blocking::Read => StreamRead::parse(command, "xread").ok()?.timeout,
+        Blocking::GroupRead => StreamRead::parse(command, "xreadgroup").ok()?.timeout,
+    }
+}
+
+/// Returns the conditions of a blocking command, without a time to wait.
+pub(crate) fn conditions(command: &Command<'_>) -> Vec<Encoded> {
+    let of_type = |key: &[u8], kind: Kind| build(READY, [key, kind.name().as_bytes()]);
+    let of_streams = |read: StreamRead<'_>| {
+        let condition = |(key, id): (&[u8], &[u8])| match read.group {
+            Some([group, _]) => build(READY, [key, b"group", group]),
+            None => build(READY, [key, b"after", id]),
+        };
+        read.streams().map(condition).collect()
+    };
+    let conditions = match blocking_of(command) {
+        None => Ok(Vec::new()),
+        Some(Blocking::Pop) => {
+            Pop::parse(command).map(|pop| pop.keys.iter().map(|key| of_type(key, pop.kind)).collect())
+        }
+        Some(Blocking::Move) => Ok(vec![of_type(command.key, Kind::List)]),
+        Some(Blocking::Read) => StreamRead::parse(command, "xread").map(of_streams),
+        Some(Blocking::GroupRead) => StreamRead::parse(command, "xreadgroup").map(of_streams),
+    };
+    conditions.unwrap_or_default()
+}
+
+/// Returns the form in which a blocking command is tried first.
+pub(crate) fn first_attempt(command: &Command<'_>) -> Encoded {
+    if blocking_of(command) == Some(Blocking::Read) {
+        build(FIRST_READ, Args::of(command))
+    } else {
+        Encoded::of(command)
+    }
+}
+
+/// What an attempt has found.
+pub(crate) enum Attempt {
+    Result,
+    Nothing,
+    /// Nothing, and this is the command to try from now on.
+    Resolved(Encoded),
+}
+
+impl Attempt {
+    pub(crate) fn of(answer: &[u8]) -> Self {
+        match (Answer::read(answer), Tokens::of(answer).and_then(|mut tokens| tokens.next())) {
+            (Some((Answer::Nil, _)), _) | (_, Some(Token::NullArray)) => Self::Nothing,
+            (Some((Answer::Array { count: 2, rest }, _)), None)
+                if let Some((Answer::Word(_), rest)) = Answer::read(rest)
+                    && let Some((Answer::Bulk(bytes), _)) = Answer::read(rest)
+                    && let Ok(command) = Command::check(bytes) =>
+            {
+                Self::Resolved(Encoded::of(&command))
+            }
+            _ => Self::Result,
+        }
+    }
+}
+
+/// Returns the write that puts back what a pop has answered. What was moved or delivered to a group is still stored.
+pub(crate) fn give_back(command: &Command<'_>, answer: &[u8]) -> Option<Encoded> {
+    let Pop { kind, end, .. } = Pop::parse(command).ok().filter(|_| blocking_of(command) == Some(Blocking::Pop))?;
+    let text =
+        |token| if let Token::Plain(Answer::Bulk(text)) | Token::Double(text) = token { Some(text) } else { None };
+    let texts: Vec<&[u8]> = Tokens::of(answer)?.filter_map(text).collect();
+    let (key, popped) = texts.split_first()?;
+    // In reverse, elements regain their order and a score precedes its member.
+    let popped = popped.iter().rev().copied();
+    Some(match (kind, end) {
+        (Kind::List, End::First) => build("lpush", [*key].into_iter().chain(popped)),
+        (Kind::List, End::Last) => build("rpush", [*key].into_iter().chain(popped)),
+        _ => build("zadd", [*key, b"NX"].into_iter().chain(popped)),
+    })
+}
+
+/// Returns what a condition waits for, if it does not hold now.
+pub(in crate::machine) fn blocks_on(keys: &Kv, command: &Command<'_>) -> Option<Vec<u8>> {
+    spec_of(command).filter(|spec| spec.descriptor.blocks)?;
+    (ready_count(Source { keys, command }) == Ok(0)).then(|| command.arguments().to_vec())
+}
+
+fn ready(source: Source<'_>, _: Args<'_>, answer: &mut AnswerSink<'_>) -> Outcome {
+    ready_count(source).map(|count| answer.count(count))
+}
+
+/// As in Redis, a key of another type keeps clients waiting, but the readers of a group learn that it is gone.
+fn ready_count(Source { keys, command }: Source<'_>) -> Outcome<usize> {
+    let (mut args, of) = (Args::of(command), |kind| collection_of(keys, command.key, kind).ok());
+    Ok(match args.value()? {
+        b"list" => of(Kind::List).map_or(0, |list| list.len()),
+        b"zset" => of(Kind::SortedSet).map_or(0, |set| set.len()),
+        b"after" => {
+            let after = StreamId::parse(args.value()?)?;
+            if of(Kind::Stream).is_some_and(|it| !Stream::of(it).entries_after(after).is_empty()) {
+                usize::MAX
+            } else {
+                0
+            }
+        }
+        _ => {
+            let name = args.value()?;
+            let undelivered = |stream: Stream<'_>| Some(stream.entries_after(stream.group(name)?.delivered).len());
+            of(Kind::Stream).map(Stream::of).and_then(undelivered).unwrap_or(usize::MAX)
+        }
+    })
+}

@@ -1,0 +1,367 @@
+//! The value of a set, sorted set, list or stream: records in a [`Tree`].
+//!
+//! The [commands](crate::machine::collections) give the records their meaning, so digests, snapshots, the scrub and memory
+//! accounting are the same for all four types. Records from a snapshot are untrusted: no reader may panic on a malformed one.
+//!
+//! A sorted set of more than one page also has an index by member. That is derived, and part of neither digest nor snapshot.
+
+use core::ops::Range;
+
+use super::garbage::Discarded;
+use super::tree::{Record, Records, Sorted, Totals, Tree};
+use super::{Kv, OwnedValue, Verified, digest_of_key};
+use crate::base::ids::Slot;
+use crate::machine::command::push_item;
+use crate::machine::keys::key::Key;
+use crate::machine::keys::precopy::{self, Changed, Precopy, Step, Trackers};
+
+/// Bytes counted for each record beside its encoding: its share of the tree.
+pub(crate) const RECORD_BYTES: usize = 8;
+/// A member's name begins with its score in a sorted set, and with its hash in a set.
+pub(crate) const SCORE_BYTES: usize = 8;
+pub(crate) const HASH_BYTES: usize = 4;
+
+/// The type of a collection. The numbers are part of the log and snapshot formats.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub(crate) enum Kind {
+    Set = 1,
+    SortedSet,
+    List,
+    Stream,
+}
+
+impl Kind {
+    pub(crate) fn decode(byte: u8) -> Option<Self> {
+        [Self::Set, Self::SortedSet, Self::List, Self::Stream].into_iter().find(|kind| *kind as u8 == byte)
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Set => "set",
+            Self::SortedSet => "zset",
+            Self::List => "list",
+            Self::Stream => "stream",
+        }
+    }
+
+    /// Returns how often each record counts against the memory limit.
+    pub(crate) fn copies(self) -> usize {
+        if self == Self::SortedSet { 2 } else { 1 }
+    }
+}
+
+/// Returns a member behind its hash. That order makes a scan cursor a number.
+pub(crate) fn hashed(member: &[u8]) -> Vec<u8> {
+    [&digest_of_key(member).to_be_bytes()[..HASH_BYTES], member].concat()
+}
+
+pub(crate) type ScannedMember<'a> = (&'a [u8], Option<[u8; SCORE_BYTES]>);
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Collection<'a> {
+    Packed(Kind, &'a [u8]),
+    Owned(&'a OwnedCollection),
+    /// That of a key that does not exist.
+    Missing(Kind),
+}
+
+impl<'a> Collection<'a> {
+    pub(crate) fn kind(self) -> Kind {
+        match self {
+            Self::Packed(kind, _) | Self::Missing(kind) => kind,
+            Self::Owned(owned) => owned.kind,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn records(self) -> Sorted<'a> {
+        match self {
+            Self::Packed(_, packed) => Sorted::of_page(Some(packed)),
+            Self::Owned(owned) => owned.records.view(),
+            Self::Missing(_) => Sorted::of_page(None),
+        }
+    }
+
+    pub(crate) fn len(self) -> usize {
+        self.records().len()
+    }
+
+    /// Returns the bytes that count against the memory limit; the same for every form.
+    pub(crate) fn len_bytes(self) -> usize {
+        let Totals { len, bytes, .. } = self.records().totals();
+        self.kind().copies() * (bytes + RECORD_BYTES * len)
+    }
+
+    /// Returns the scores of a large sorted set by [`hashed`] member.
+    pub(crate) fn index(self) -> Option<Sorted<'a>> {
+        if let Self::Owned(owned) = self { owned.index.as_ref().map(|index| index.view()) } else { None }
+    }
+
+    /// Returns the encoded score of a member of a sorted set.
+    pub(crate) fn score_of(self, member: &[u8]) -> Option<[u8; SCORE_BYTES]> {
+        let Some(index) = self.index() else {
+            let mut scored = self.records().iter().filter_map(|(name, _)| name.split_first_chunk());
+            return scored.find(|(_, other)| *other == member).map(|(score, _)| *score);
+        };
+        index.get(&hashed(member))?.try_into().ok()
+    }
+
+    /// Returns the next cursor, or 0, and about `count` members of a set or sorted set from `cursor` on, with their scores.
+    ///
+    /// A cursor is the hash of a member, so it means the same on every replica. As in Redis, a small set is returned whole.
+    pub(crate) fn scan(self, cursor: i64, count: usize) -> (i64, Vec<ScannedMember<'a>>) {
+        const WHOLE_LEN_MAX: usize = 128;
+        let is_sorted = self.kind() == Kind::SortedSet;
+        if is_sorted && self.len() <= WHOLE_LEN_MAX {
+            let scored = self.records().iter().filter_map(|(name, _)| name.split_first_chunk());
+            return (0, scored.map(|(score, member)| (member, Some(*score))).collect());
+        }
+        let (first, count) =
+            if self.len() <= WHOLE_LEN_MAX { (Ok(0), usize::MAX) } else { (u32::try_from(cursor), count) };
+        let (records, mut found, mut last) = (self.index().unwrap_or(self.records()), Vec::new(), None);
+        let start = first.map_or(records.len(), |first| records.rank(&first.to_be_bytes()));
+        for (name, score) in records.range(start..records.len()) {
+            let Some((hash, member)) = name.split_first_chunk::<HASH_BYTES>() else { continue };
+            if last.replace(hash) != Some(hash) && found.len() >= count {
+                return (u32::from_be_bytes(*hash).into(), found);
+            }
+            found.push((member, score.try_into().ok()));
+        }
+        (0, found)
+    }
+
+    pub(super) fn packed(self) -> Option<&'a [u8]> {
+        match self {
+            Self::Packed(_, packed) => Some(packed),
+            Self::Owned(owned) => owned.records.packed(),
+            Self::Missing(_) => None,
+        }
+    }
+
+    /// Whether every byte of the records agrees with their digest.
+    pub(super) fn is_intact(self) -> bool {
+        self.records().verify(0, |_| true).is_some() && self.records().has_digest()
+    }
+
+    /// Appends the type and the records.
+    pub(crate) fn encode(self, out: &mut Vec<u8>) {
+        out.push(self.kind() as u8);
+        self.records().encode(out);
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct OwnedCollection {
+    kind: Kind,
+    records: Tree,
+    index: Option<Box<Tree>>,
+    trackers: Trackers<Key>,
+}
+
+impl OwnedCollection {
+    pub(crate) fn new(kind: Kind) -> Self {
+        Self::from_packed(kind, None)
+    }
+
+    pub(super) fn from_packed(kind: Kind, packed: Option<&[u8]>) -> Self {
+        Self { kind, records: Tree::new(packed), index: None, trackers: Trackers::new() }
+    }
+
+    /// Reads what [`Collection::encode`] has written. `None` if that is malformed or empty.
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        let (kind, records) = bytes.split_first()?;
+        let (mut collection, mut records) = (Self::new(Kind::decode(*kind)?), Records::new(records));
+        records.by_ref().for_each(|(name, value)| _ = collection.put(name, value));
+        (records.rest().is_empty() && collection.view().len() > 0).then_some(collection)
+    }
+
+    pub(crate) fn view(&self) -> Collection<'_> {
+        Collection::Owned(self)
+    }
+
+    /// Sets a record; returns whether it is new.
+    pub(crate) fn put(&mut self, name: &[u8], value: &[u8]) -> bool {
+        self.trackers.record((), name.len() + value.len(), || Key::new(name));
+        let is_new = self.records.put((name, value));
+        match &mut self.index {
+            Some(index) => add_to_index(index, name),
+            None if self.kind == Kind::SortedSet && self.records.packed().is_none() => {
+                let index = self.index.insert(Box::new(Tree::new(None)));
+                self.records.view().iter().for_each(|(name, _)| add_to_index(index, name));
+            }
+            None => {}
+        }
+        is_new
+    }
+
+    /// Removes a record; returns whether it was there.
+    pub(crate) fn remove(&mut self, name: &[u8]) -> bool {
+        let was_there = self.records.remove(name);
+        if was_there {
+            self.trackers.record((), name.len(), || Key::new(name));
+            self.index.iter_mut().for_each(|index| remove_from_index(index, name));
+        }
+        was_there
+    }
+
+    /// Gives a member of a sorted set another score: `old` and `new` are its names.
+    pub(crate) fn rescore(&mut self, old: &[u8], new: &[u8]) {
+        self.records.remove(old);
+        self.trackers.record((), old.len(), || Key::new(old));
+        self.put(new, b"");
+    }
+
+    /// Removes the records of these ranks for which `keep` returns `false`.
+    pub(crate) fn retain(&mut self, ranks: Range<usize>, keep: impl Fn(Record<'_>) -> bool) {
+        let Self { records, index, trackers, .. } = self;
+        records.retain(ranks, |record @ (name, _)| {
+            let is_kept = keep(record);
+            if !is_kept {
+                trackers.record((), name.len(), || Key::new(name));
+                index.iter_mut().for_each(|index| remove_from_index(index, name));
+            }
+            is_kept
+        });
+    }
+
+    pub(crate) fn remove_range(&mut self, ranks: Range<usize>) {
+        if ranks.is_empty() {
+            return;
+        }
+        // One pass over the index is quicker than so many look-ups.
+        let mut index = self.index.take_if(|index| ranks.len() > 1 + index.view().len() / 16);
+        let name_at = |rank| self.records.view().at(rank).and_then(|(name, _)| name.split_at_checked(SCORE_BYTES));
+        if let Some(index) = &mut index
+            && let Some((first, last)) = name_at(ranks.start).zip(name_at(ranks.end - 1))
+        {
+            index.retain(0..usize::MAX, |(name, score)| !(first..=last).contains(&(score, &name[HASH_BYTES..])));
+        }
+        self.retain(ranks, |_| false);
+        self.index = self.index.take().or(index);
+    }
+
+    /// Empties it, and returns what takes long to free.
+    pub(super) fn discard(&mut self) -> Discarded {
+        let Self { records, index, .. } = core::mem::replace(self, Self::new(self.kind));
+        Tree::discard([records].into_iter().chain(index.map(|index| *index)))
+    }
+
+    /// As [`Paged::verify`](super::Paged::verify). A position counts the records, and then the entries of the index.
+    pub(super) fn verify(&self, from: &[u8], mut spend: impl FnMut(usize, usize) -> bool) -> Verified {
+        let (from, mut first) = (from.try_into().map_or(0, usize::from_le_bytes), 0);
+        let trees = || [self.records.view()].into_iter().chain(self.view().index());
+        for tree in trees() {
+            let Some(next) = tree.verify(from.saturating_sub(first), |page| spend(page.len, page.bytes)) else {
+                return Verified::Damaged;
+            };
+            if next < tree.len() {
+                return Verified::Until(Key::new(&(first + next).to_le_bytes()));
+            }
+            first += tree.len();
+        }
+        if trees().all(Sorted::has_digest) { Verified::Whole } else { Verified::Damaged }
+    }
+
+    pub(super) fn track(&mut self, copy: &Precopy<Key>) {
+        self.trackers.add((), copy);
+    }
+
+    pub(super) fn is_tracked_by(&self, copy: &Precopy<Key>) -> bool {
+        self.trackers.has(copy)
+    }
+
+    /// Returns `None` if the step is malformed.
+    pub(super) fn install(&mut self, step: Step<'_>) -> Option<()> {
+        step.try_each(|name, value| {
+            match value {
+                Some(value) => self.put(name, value),
+                None => self.remove(name),
+            };
+            Some(())
+        })
+    }
+}
+
+fn add_to_index(index: &mut Tree, name: &[u8]) {
+    if let Some((score, member)) = name.split_at_checked(SCORE_BYTES) {
+        index.put((&hashed(member), score));
+    }
+}
+
+/// A pre-copy may deliver a member's new score before it removes the old one.
+fn remove_from_index(index: &mut Tree, name: &[u8]) {
+    let Some((score, member)) = name.split_at_checked(SCORE_BYTES) else { return };
+    let member = hashed(member);
+    if index.view().get(&member) == Some(score) {
+        index.remove(&member);
+    }
+}
+
+impl precopy::Collection for OwnedCollection {
+    type Name = Key;
+
+    fn encode_name(name: &Key, out: &mut Vec<u8>) {
+        out.extend_from_slice(name.as_bytes());
+    }
+
+    fn encode_value(&self, name: &Key, out: &mut Vec<u8>) -> Result<bool, Changed> {
+        let records = self.records.view();
+        let Some(value) = records.get(name.as_bytes()) else { return Ok(false) };
+        records.verify(records.rank(name.as_bytes()), |_| false).ok_or(Changed)?;
+        out.extend_from_slice(value);
+        Ok(true)
+    }
+
+    fn encode_after(&self, after: Option<&Key>, bytes: usize, out: &mut Vec<u8>) -> Result<Option<Key>, Changed> {
+        let (records, start) = (self.records.view(), out.len());
+        let first = after.map_or(0, |after| records.rank(&[after.as_bytes(), &[0]].concat()));
+        let mut verified = first;
+        for (rank, (name, value)) in (first..).zip(records.range(first..usize::MAX)) {
+            if rank == verified {
+                verified = records.verify(rank, |_| false).ok_or(Changed)?;
+            }
+            push_item(out, name);
+            push_item(out, value);
+            if out.len() - start >= bytes {
+                return Ok(Some(Key::new(name)));
+            }
+        }
+        Ok(None)
+    }
+}
+
+impl Kv {
+    /// Changes the collection under `key`, which is created if need be and removed if it ends up empty. It counts as written only
+    /// if its records have changed. `None` if the key has another type.
+    pub(in crate::machine) fn edit_collection<R>(
+        &mut self,
+        (slot, key): (Slot, &[u8]),
+        kind: Kind,
+        edit: impl FnOnce(&mut OwnedCollection) -> R,
+    ) -> Option<R> {
+        let at @ (position, key_digest) = (self.position(slot), digest_of_key(key));
+        let Some(item) = self.tables[position].get_mut(key_digest, key) else {
+            let mut collection = OwnedCollection::new(kind);
+            let result = edit(&mut collection);
+            if collection.view().len() > 0 {
+                self.insert(key, OwnedValue::Collection(collection));
+            }
+            return Some(result);
+        };
+        let view = item.value().collection(kind)?;
+        let (before, bytes) = (view.records().totals(), view.len_bytes());
+        let result = item.edit(|value| {
+            let OwnedValue::Collection(collection) = value else { unreachable!("the type is checked above") };
+            edit(collection)
+        });
+        let view = item.value().collection(kind)?;
+        self.used_bytes = self.used_bytes - bytes + view.len_bytes();
+        if view.len() == 0 {
+            self.remove(key);
+        } else if view.records().totals() != before {
+            self.settle_at(at, key);
+        }
+        Some(result)
+    }
+}

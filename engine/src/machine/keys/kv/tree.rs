@@ -1,0 +1,462 @@
+//! A sorted map of byte strings with access by rank: a counted B+ tree whose leaves are packed pages.
+//!
+//! A clone shares all nodes, and a write copies only its path. That lets the leader try a write on a large collection without
+//! changing it. Page boundaries depend on the order of writes, so nothing outside this module may depend on them.
+//!
+//! # Invariants
+//! I1. A child's `bound` is above all names before it, and not above its own. That of a first child is ignored.
+//! I2. A child's `len` counts its records, and is not 0.
+//! I3. A page longer than [`PAGE_BYTES_MAX`] holds one record.
+
+mod page;
+
+use core::ops::Range;
+use std::sync::Arc;
+
+use super::garbage::Discarded;
+use crate::machine::keys::key::Key;
+use page::{Edge, Page, PageRef, compare};
+pub(crate) use page::{Record, Records, Totals, push_record};
+
+const PAGE_BYTES_MAX: usize = 1000;
+const CHILDREN_MAX: usize = 32;
+
+#[derive(Clone, Debug)]
+pub(super) struct Tree {
+    root: Node,
+    totals: Totals,
+}
+
+#[derive(Clone, Debug)]
+enum Node {
+    Leaf(Page),
+    Branch(Vec<Child>),
+}
+
+#[derive(Clone, Debug)]
+struct Child {
+    bound: Key,
+    len: usize,
+    node: Arc<Node>,
+}
+
+/// Selects a page.
+#[derive(Clone, Copy)]
+enum At<'a> {
+    Name(&'a [u8]),
+    Rank(usize),
+}
+
+impl Tree {
+    pub(super) fn new(packed: Option<&[u8]>) -> Self {
+        let page = packed.map_or(PageRef::EMPTY, PageRef::new);
+        Self { root: Node::Leaf(Page::new(page)), totals: page.totals() }
+    }
+
+    #[inline]
+    pub(super) fn view(&self) -> Sorted<'_> {
+        Sorted { root: self.root.view(), totals: self.totals }
+    }
+
+    /// Returns its only page, if it has no other.
+    pub(super) fn packed(&self) -> Option<&[u8]> {
+        if let Node::Leaf(page) = &self.root { Some(page.view().as_bytes()) } else { None }
+    }
+
+    /// Sets a record; returns whether it is new.
+    pub(super) fn put(&mut self, record: Record<'_>) -> bool {
+        self.edit(At::Name(record.0), |page, _| page.put(record)) > 0
+    }
+
+    /// Removes a record; returns whether it was there.
+    pub(super) fn remove(&mut self, name: &[u8]) -> bool {
+        let remove = |page: &mut Page, _| {
+            page.remove(name);
+            Edge::Neither
+        };
+        self.edit(At::Name(name), remove) < 0
+    }
+
+    /// Removes the records of these ranks for which `keep`, which is called in no particular order, returns `false`.
+    pub(super) fn retain(&mut self, ranks: Range<usize>, mut keep: impl FnMut(Record<'_>) -> bool) {
+        let mut end = ranks.end.min(self.totals.len);
+        while end > ranks.start {
+            self.edit(At::Rank(end - 1), |page, last| {
+                let count = (end - ranks.start).min(last + 1);
+                page.retain(last + 1 - count..last + 1, &mut keep);
+                end -= count;
+                Edge::Neither
+            });
+        }
+    }
+
+    /// Changes one page, and returns by how many records the tree has grown. `change` gets the rank within the page.
+    fn edit(&mut self, at: At<'_>, change: impl FnOnce(&mut Page, usize) -> Edge) -> isize {
+        let Self { root, totals } = self;
+        let (growth, edge) = root.edit(at, |page, rank| {
+            let (before, edge, after) = (page.view().totals(), change(page, rank), page.view().totals());
+            totals.len = totals.len - before.len + after.len;
+            totals.bytes = totals.bytes - before.bytes + after.bytes;
+            totals.digest = totals.digest.wrapping_sub(before.digest).wrapping_add(after.digest);
+            edge
+        });
+        if root.is_overfull() {
+            let node = Arc::new(core::mem::replace(root, Node::Branch(Vec::new())));
+            let mut children = vec![Child { bound: Key::new(b""), len: totals.len, node }];
+            split(&mut children, 0, edge);
+            *root = Node::Branch(children);
+        }
+        while let Node::Branch(children) = root
+            && children.len() < 2
+        {
+            *root = children.pop().map_or_else(|| Self::new(None).root, |only| Arc::unwrap_or_clone(only.node));
+        }
+        growth
+    }
+
+    /// Splits trees into parts that are quick to free.
+    pub(super) fn discard(trees: impl Iterator<Item = Self>) -> Discarded {
+        let (mut parts, mut rest) = (Vec::new(), trees.map(|tree| Arc::new(tree.root)).collect::<Vec<_>>());
+        while let Some(node) = rest.pop() {
+            match &*node {
+                Node::Branch(children) if matches!(*children[0].node, Node::Branch(_)) => {
+                    rest.extend(children.iter().map(|child| Arc::clone(&child.node)));
+                }
+                Node::Branch(_) | Node::Leaf(_) => parts.push(node),
+            }
+        }
+        Discarded::new(parts)
+    }
+
+    /// Flips a bit in the page of a rank, and in nothing that is kept about it.
+    #[cfg(test)]
+    pub(super) fn corrupt(&mut self, rank: usize) {
+        self.edit(At::Rank(rank), |page, _| {
+            page.corrupt();
+            Edge::Neither
+        });
+    }
+}
+
+impl Node {
+    #[inline]
+    fn view(&self) -> NodeRef<'_> {
+        match self {
+            Self::Leaf(page) => NodeRef::Leaf(page.view()),
+            Self::Branch(children) => NodeRef::Branch(children),
+        }
+    }
+
+    fn edit(&mut self, at: At<'_>, change: impl FnOnce(&mut Page, usize) -> Edge) -> (isize, Edge) {
+        let children = match self {
+            Self::Branch(children) => children,
+            Self::Leaf(page) => {
+                let before = page.view().totals().len;
+                let edge = change(page, if let At::Rank(rank) = at { rank } else { 0 });
+                return (page.view().totals().len.cast_signed() - before.cast_signed(), edge);
+            }
+        };
+        let (index, at) = select(children, at);
+        let (last, child) = (children.len() - 1, &mut children[index]);
+        let (growth, edge) = Arc::make_mut(&mut child.node).edit(at, change);
+        child.len = child.len.saturating_add_signed(growth);
+        if child.len == 0 {
+            children.remove(index);
+        } else if child.node.is_overfull() {
+            let is_outermost = (edge, index) == (Edge::First, 0) || (edge, index) == (Edge::Last, last);
+            split(children, index, if is_outermost { edge } else { Edge::Neither });
+        } else if growth < 0 && child.node.fill() < FULL / 4 {
+            merge(children, index);
+        }
+        (growth, Edge::Neither)
+    }
+
+    /// Returns how much it holds, where [`FULL`] is the limit.
+    fn fill(&self) -> usize {
+        match self {
+            Self::Leaf(page) => page.view().totals().bytes * CHILDREN_MAX,
+            Self::Branch(children) => children.len() * PAGE_BYTES_MAX,
+        }
+    }
+
+    fn is_overfull(&self) -> bool {
+        self.fill() > FULL && !matches!(self, Self::Leaf(page) if page.view().totals().len == 1)
+    }
+
+    /// Moves the upper half to a new node. A record at an edge is separated alone, so that pushes leave full pages behind.
+    fn split_off(&mut self, edge: Edge) -> Child {
+        match self {
+            Self::Leaf(page) => {
+                let len = page.view().totals().len;
+                let upper = page.split_off(match edge {
+                    Edge::First => 1,
+                    Edge::Neither => len / 2,
+                    Edge::Last => len - 1,
+                });
+                let (below, _) = page.view().records().last().unwrap_or_default();
+                let (first, _) = upper.view().records().next().unwrap_or_default();
+                let common = below.iter().zip(first).take_while(|(one, other)| one == other).count();
+                let bound = Key::new(first.get(..=common).unwrap_or(first));
+                Child { bound, len: upper.view().totals().len, node: Arc::new(Self::Leaf(upper)) }
+            }
+            Self::Branch(children) => {
+                let upper: Vec<_> = children.drain(children.len() / 2..).collect();
+                *children = core::mem::take(children).into_iter().collect::<Box<_>>().into();
+                let len = upper.iter().map(|child| child.len).sum();
+                Child { bound: upper[0].bound.clone(), len, node: Arc::new(Self::Branch(upper)) }
+            }
+        }
+    }
+}
+
+const FULL: usize = PAGE_BYTES_MAX * CHILDREN_MAX;
+
+/// Returns the index of the child that holds a position, and the position within it.
+#[inline]
+fn select<'a>(children: &[Child], at: At<'a>) -> (usize, At<'a>) {
+    match at {
+        At::Name(name) => (children[1..].partition_point(|child| compare(child.bound.as_bytes(), name).is_le()), at),
+        At::Rank(mut rank) => {
+            let mut index = 0;
+            while index + 1 < children.len() && rank >= children[index].len {
+                rank -= children[index].len;
+                index += 1;
+            }
+            (index, At::Rank(rank))
+        }
+    }
+}
+
+/// Splits a child until no part of it is overfull.
+fn split(children: &mut Vec<Child>, index: usize, edge: Edge) {
+    if children[index].node.is_overfull() {
+        let upper = Arc::make_mut(&mut children[index].node).split_off(edge);
+        children[index].len -= upper.len;
+        children.reserve_exact(1);
+        children.insert(index + 1, upper);
+        split(children, index + 1, Edge::Neither);
+        split(children, index, Edge::Neither);
+    }
+}
+
+/// Merges a child with a neighbour, if they fit one node.
+fn merge(children: &mut Vec<Child>, index: usize) {
+    let fits = |upper: &usize| {
+        (1..children.len()).contains(upper) && children[upper - 1].node.fill() + children[*upper].node.fill() <= FULL
+    };
+    let Some(upper) = [index, index + 1].into_iter().find(fits) else { return };
+    let (Child { bound, len, node }, lower) = (children.remove(upper), &mut children[upper - 1]);
+    lower.len += len;
+    match (Arc::make_mut(&mut lower.node), Arc::unwrap_or_clone(node)) {
+        (Node::Leaf(page), Node::Leaf(next)) => page.append(next.view()),
+        (Node::Branch(children), Node::Branch(mut next)) => {
+            next[0].bound = bound;
+            children.append(&mut next);
+        }
+        (Node::Leaf(_) | Node::Branch(_), _) => unreachable!("all leaves are at one depth"),
+    }
+}
+
+/// Read access to a [`Tree`], or to a packed page alone.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Sorted<'a> {
+    root: NodeRef<'a>,
+    totals: Totals,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum NodeRef<'a> {
+    Leaf(PageRef<'a>),
+    Branch(&'a [Child]),
+}
+
+impl<'a> Sorted<'a> {
+    pub(super) fn of_page(packed: Option<&'a [u8]>) -> Self {
+        let page = packed.map_or(PageRef::EMPTY, PageRef::new);
+        Self { root: NodeRef::Leaf(page), totals: page.totals() }
+    }
+
+    pub(crate) fn len(self) -> usize {
+        self.totals.len
+    }
+
+    pub(crate) fn totals(self) -> Totals {
+        self.totals
+    }
+
+    /// Returns the page of a position, and the position within it. `passed` gets the children to its left on each level.
+    #[inline]
+    fn descend<'b>(self, mut at: At<'b>, mut passed: impl FnMut(&[Child])) -> (PageRef<'a>, At<'b>) {
+        let mut node = self.root;
+        loop {
+            let children = match node {
+                NodeRef::Leaf(page) => return (page, at),
+                NodeRef::Branch(children) => children,
+            };
+            let index;
+            (index, at) = select(children, at);
+            passed(&children[..index]);
+            node = children[index].node.view();
+        }
+    }
+
+    /// Returns the page of a rank, and the rank of its first record.
+    fn page_at(self, rank: usize) -> (PageRef<'a>, usize) {
+        let (page, at) = self.descend(At::Rank(rank), |_| {});
+        (page, if let At::Rank(within) = at { rank - within } else { 0 })
+    }
+
+    /// Returns the first rank in the page of a rank. Only a planted bug may depend on it.
+    pub(crate) fn page_start(self, rank: usize) -> usize {
+        self.page_at(rank).1
+    }
+
+    pub(crate) fn get(self, name: &[u8]) -> Option<&'a [u8]> {
+        self.descend(At::Name(name), |_| {}).0.get(name)
+    }
+
+    /// Returns how many names are below `name`.
+    pub(crate) fn rank(self, name: &[u8]) -> usize {
+        let mut rank = 0;
+        let (page, _) = self.descend(At::Name(name), |left| rank += left.iter().map(|child| child.len).sum::<usize>());
+        rank + page.locate(name).0
+    }
+
+    /// Returns the ranks of the names that begin with `prefix`.
+    pub(crate) fn ranks_under(self, prefix: &[u8]) -> Range<usize> {
+        let last = prefix.iter().rposition(|byte| *byte < u8::MAX);
+        self.rank(prefix)..last.map_or(self.len(), |last| self.rank(&[&prefix[..last], &[prefix[last] + 1]].concat()))
+    }
+
+    pub(crate) fn at(self, rank: usize) -> Option<Record<'a>> {
+        let (page, first) = self.page_at(rank);
+        page.records().nth(rank - first)
+    }
+
+    pub(crate) fn iter(self) -> impl Iterator<Item = Record<'a>> {
+        self.range(0..self.len())
+    }
+
+    pub(crate) fn range(self, ranks: Range<usize>) -> impl Iterator<Item = Record<'a>> {
+        let (mut ranks, mut records) = (ranks.start..ranks.end.min(self.len()), Records::default());
+        core::iter::from_fn(move || {
+            let rank = ranks.next()?;
+            records.next().or_else(|| {
+                let (page, first) = self.page_at(rank);
+                records = page.records();
+                records.nth(rank - first)
+            })
+        })
+    }
+
+    /// As [`Sorted::range`], from the last rank down.
+    pub(crate) fn range_rev(self, ranks: Range<usize>) -> impl Iterator<Item = Record<'a>> {
+        let (mut end, mut records) = (ranks.end.min(self.len()), Vec::new());
+        core::iter::from_fn(move || {
+            if records.is_empty() && end > ranks.start {
+                let (page, first) = self.page_at(end - 1);
+                records.extend(page.records().take(end - first).skip(ranks.start.saturating_sub(first)));
+                end = first;
+            }
+            records.pop()
+        })
+    }
+
+    pub(crate) fn directed(self, ranks: Range<usize>, is_reversed: bool) -> impl Iterator<Item = Record<'a>> {
+        use itertools::Either::{Left, Right};
+        if is_reversed { Left(self.range_rev(ranks)) } else { Right(self.range(ranks)) }
+    }
+
+    /// Iterates over the pages from that of `rank` on, each with the rank of its first record.
+    fn pages(self, mut rank: usize) -> impl Iterator<Item = (PageRef<'a>, usize)> {
+        core::iter::from_fn(move || {
+            let (page, first) = (rank < self.len()).then(|| self.page_at(rank))?;
+            // Damage to the count must not stop the walk from advancing.
+            rank = (first + page.totals().len).max(rank + 1);
+            Some((page, first))
+        })
+    }
+
+    /// Appends all records.
+    pub(crate) fn encode(self, out: &mut Vec<u8>) {
+        self.pages(0).for_each(|(page, _)| out.extend_from_slice(page.records().rest()));
+    }
+
+    /// Compares pages with their digests, from that of `rank` on, until `spend` returns `false` for one. Returns the rank at which
+    /// to continue, or `None` if there is damage.
+    pub(super) fn verify(self, rank: usize, mut spend: impl FnMut(Totals) -> bool) -> Option<usize> {
+        for (page, first) in self.pages(rank) {
+            page.is_intact().then_some(())?;
+            if !spend(page.totals()) {
+                return Some(first + page.totals().len);
+            }
+        }
+        Some(self.len())
+    }
+
+    /// Whether the digests of the pages add up.
+    pub(super) fn has_digest(self) -> bool {
+        self.pages(0).map(|(page, _)| page.totals().digest).fold(0, u64::wrapping_add) == self.totals.digest
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    type Model = BTreeMap<Vec<u8>, Vec<u8>>;
+
+    fn assert_equal(tree: &Tree, model: &Model, rng: &mut fastrand::Rng) {
+        let (view, records) = (tree.view(), || model.iter().map(|(name, value)| (&name[..], &value[..])));
+        assert!(view.iter().eq(records()));
+        assert_eq!((view.verify(0, |_| true), view.has_digest()), (Some(model.len()), true));
+        let (start, len) = (rng.usize(..=model.len()), rng.usize(..200));
+        assert!(view.range_rev(start..start + len).eq(records().skip(start).take(len).rev()));
+        if let Some((name, value)) = records().nth(start) {
+            assert_eq!((view.rank(name), view.get(name), view.at(start)), (start, Some(value), Some((name, value))));
+        }
+    }
+
+    #[test]
+    fn it_behaves_as_a_sorted_map_and_clones_stay_unchanged() {
+        for seed in 0..6 {
+            let (mut rng, mut tree, mut model) = (fastrand::Rng::with_seed(seed), Tree::new(None), Model::new());
+            let mut earlier = (tree.clone(), model.clone());
+            for step in 0..20_000_u16 {
+                let number = [step, u16::MAX - step, rng.u16(..8000)][usize::try_from(seed % 3).unwrap()];
+                let name = number.to_be_bytes().repeat(usize::from(number % 5) + 1);
+                match rng.u16(..3000) {
+                    0 => {
+                        let (start, len, parity) = (rng.usize(..=model.len()), rng.usize(..4000), rng.u8(..3));
+                        tree.retain(start..start + len, |(name, _)| name[1] % 2 == parity);
+                        let mut ranks = 0..;
+                        let ranks_hit = start..start + len;
+                        model.retain(|name, _| !ranks_hit.contains(&ranks.next().unwrap()) || name[1] % 2 == parity);
+                    }
+                    1..600 => assert_eq!(tree.remove(&name), model.remove(&name).is_some()),
+                    draw => {
+                        let value = vec![rng.u8(..); if draw < 610 { rng.usize(..3000) } else { rng.usize(..200) }];
+                        assert_eq!(tree.put((&name, &value)), model.insert(name, value).is_none());
+                    }
+                }
+                if step % 1000 == 0 {
+                    assert_equal(&earlier.0, &earlier.1, &mut rng);
+                    earlier = (tree.clone(), model.clone());
+                }
+            }
+            tree.retain(0..usize::MAX, |_| false);
+            assert_eq!((tree.totals, tree.packed().is_some()), (Totals::default(), true));
+        }
+    }
+
+    #[test]
+    fn later_writes_do_not_hide_a_flipped_bit() {
+        let mut tree = Tree::new(None);
+        (0..1000_u16).for_each(|number| _ = tree.put((&number.to_be_bytes(), b"value")));
+        tree.corrupt(500);
+        (0..1000_u16).for_each(|number| _ = tree.put((&number.to_be_bytes(), b"a much longer value")));
+        assert_eq!(tree.view().verify(0, |_| true), None);
+    }
+}

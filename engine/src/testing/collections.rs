@@ -1,0 +1,122 @@
+//! Builds the commands of collections for scenarios and the simulator, and runs their two scripts.
+
+use core::time::Duration;
+
+use crate::machine::answer::typed::{Token, Tokens};
+use crate::machine::answer::{Answer, AnswerSink};
+use crate::machine::application::{ApplicationId, Contents};
+use crate::machine::carried::Carried;
+use crate::machine::collections::{self, waiting};
+use crate::machine::command::{Command, Op};
+use crate::machine::extension::Encoded;
+use crate::machine::extension::evaluation::{self, Abort, Calls, Evaluator, Invocation, Script};
+
+/// Encodes a command such as `rpush key a b`.
+///
+/// # Panics
+/// If there is no such command.
+#[must_use]
+pub fn command(line: &str) -> Encoded {
+    let mut words = line.split(' ');
+    let id = words.next().and_then(collections::find).expect("a command of collections");
+    id.encode(words.map(str::as_bytes), 0)
+}
+
+/// What a script does with the counter under a key, which it does not declare.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Counting {
+    /// Returns it.
+    Read,
+    /// Reads it, writes the next number, publishes that on `counted` and returns it.
+    Add,
+    /// Adds a million, and then is aborted.
+    Abort,
+}
+
+impl Counting {
+    /// Encodes the script.
+    #[must_use]
+    pub fn of(self, key: &str) -> Encoded {
+        let script = Script { sha: b"", source: &[self as u8], caller: b"", is_read_only: false };
+        script.encode(key.as_bytes(), [b"0", key.as_bytes()].into_iter())
+    }
+}
+
+/// Runs [`Counting`].
+#[derive(Debug)]
+pub(super) struct Scripts;
+
+impl Scripts {
+    pub(super) fn install(engine: &mut crate::engine::Engine) {
+        engine.set_evaluator(std::sync::Arc::new(Self), Duration::from_millis(20));
+    }
+
+    fn count(invocation: &Invocation<'_>, calls: &mut dyn Calls) -> Result<i64, Abort> {
+        let (key, mut value) = (invocation.args[0], Vec::new());
+        calls.call(&Command::new(Op::Get, key), &mut value)?;
+        let old = texts(&value).first().map_or(0, |text| text.parse().expect("a counter"));
+        let step = match invocation.script.source[0] {
+            kind if kind == Counting::Read as u8 => return Ok(old),
+            kind if kind == Counting::Add as u8 => 1,
+            _ => 1_000_000,
+        };
+        let new = (old + step).to_string();
+        calls.call(&Command { value: new.as_bytes(), ..Command::new(Op::Set, key) }, &mut value)?;
+        calls.call(&evaluation::publish(b"counted", new.as_bytes()).command(), &mut value)?;
+        if step == 1 { Ok(old + 1) } else { Err(Abort("ERR aborted".into())) }
+    }
+}
+
+impl Evaluator for Scripts {
+    fn run(
+        &self,
+        invocation: &Invocation<'_>,
+        calls: &mut dyn Calls,
+        answer: &mut AnswerSink<'_>,
+    ) -> (Duration, Result<(), Abort>) {
+        (Duration::from_millis(1), Self::count(invocation, calls).map(|count| answer.int(count)))
+    }
+
+    fn subscriber_count(&self, _: &[u8]) -> usize {
+        0
+    }
+}
+
+/// Encodes a write with a request id.
+#[must_use]
+pub fn with_id(write: &Encoded, id: &str) -> Vec<u8> {
+    carried(write, id, Contents::default())
+}
+
+/// Encodes a blocking command as the claim with this number, always of the same lane.
+#[must_use]
+pub fn claim(write: &Encoded, number: u64) -> Vec<u8> {
+    carried(&evaluation::claim(&write.command()), "lane", Contents::numbered(number))
+}
+
+fn carried(write: &Encoded, id: &str, contents: Contents) -> Vec<u8> {
+    let (id, mut bytes) =
+        (ApplicationId::encode(write.command().key, id.as_bytes(), contents, Duration::from_secs(3600)), Vec::new());
+    Carried { fence: None, request: id.as_deref() }.around(write.as_bytes()).encode_into(&mut bytes);
+    bytes
+}
+
+/// Encodes the read that waits up to a minute for the first key of a blocking command.
+#[must_use]
+pub fn wait_for(blocking: &Encoded) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    Command { time: 60_000_000_000, ..waiting::conditions(&blocking.command())[0].command() }.encode_into(&mut bytes);
+    bytes
+}
+
+/// Returns the strings and scores in an answer, front to back.
+#[must_use]
+pub fn texts(answer: &[u8]) -> Vec<String> {
+    let plain = core::iter::successors(Answer::read(answer), |(_, rest)| Answer::read(rest));
+    let tokens: Vec<_> =
+        Tokens::of(answer).map_or_else(|| plain.map(|(it, _)| Token::Plain(it)).collect(), Iterator::collect);
+    let text =
+        |token| if let Token::Plain(Answer::Bulk(text)) | Token::Double(text) = token { Some(text) } else { None };
+    tokens.into_iter().filter_map(text).map(|text| String::from_utf8_lossy(text).into_owned()).collect()
+}

@@ -1,0 +1,243 @@
+//! The workload of [`COLLECTION_SEEDS`]: workers push, move and pop unique elements, append to a stream and run scripts, through
+//! the [router](crate::testing::sim::routing) of any node. Some leave while they are blocked.
+//!
+//! They check that
+//! - an element ends up stored or delivered, once. It may be lost only with a pop whose own node has stopped;
+//! - the ids of a stream rise with the log, whatever the clocks say;
+//! - a script with a request id runs once, no two see the same count, and none sees the writes of an aborted one.
+//!
+//! The judge compares digests meanwhile, which covers replicas that apply all this during a snapshot of several pages.
+
+use core::ops::Range;
+use std::collections::{BTreeMap, BTreeSet};
+
+use fastrand::Rng;
+
+use super::cutovers::CUTOVER_SEEDS;
+use super::stops::STOP_SEEDS;
+use crate::base::ids::{LogIndex, NodeId};
+use crate::group::Level;
+use crate::machine::answer::{Answer, AnswerSink};
+use crate::machine::command::Command;
+use crate::testing::collections::{Counting, command, texts, with_id};
+use crate::testing::sim::node::Inbound;
+use crate::testing::sim::plan::{MS, Plan};
+use crate::testing::sim::routing::{Operation, Outcome};
+use crate::testing::sim::{Event, Sim};
+
+/// The seeds whose clients use collections, scripts and blocking pops, if there is a consistent core.
+pub const COLLECTION_SEEDS: Range<u64> = 13_000_000..14_000_000;
+
+pub(in crate::testing::sim) const SOMETIMES: [&str; 3] = [DELIVERED, LEFT, REPEATED];
+const DELIVERED: &str = "a blocking pop got an element";
+const LEFT: &str = "a blocked client left";
+const REPEATED: &str = "a script was sent again";
+
+/// The number of the first worker among the router's clients.
+pub(in crate::testing::sim) const FIRST_WORKER: usize = 100;
+/// The first two share a slot, and a snapshot reaches the other keys of that between them.
+const LISTS: [&str; 3] = ["{q}a", "{q}z", "{r}z"];
+
+impl Plan {
+    pub(in crate::testing::sim) fn add_workers(&mut self, seed: u64) {
+        let rng = &mut Rng::with_seed(seed ^ 0xc011_ec75);
+        self.add_pipelines(rng);
+        // Those seeds of the two ranges have no clients of their own.
+        match seed % 4 {
+            0 | 1 => {}
+            2 => self.add_cutovers(CUTOVER_SEEDS.start + 2, rng),
+            _ => self.add_cutovers(STOP_SEEDS.start + 2, rng),
+        }
+        if seed % 32 == 31 {
+            self.add_wal(seed, rng);
+        }
+        self.moves.iter_mut().for_each(|moves| moves.has_faults = true);
+        (self.workers, self.pipelines, self.faults.losses) = (rng.usize(3..=6), 0, None);
+        self.config.value_bytes_max = 4 << 10;
+        self.config.log_bytes = self.config.log_bytes.max(256 * self.config.segment_bytes);
+        self.config.memory_bytes_max = 1 << 30;
+    }
+}
+
+#[derive(Debug)]
+pub(in crate::testing::sim) struct Workers {
+    rng: Rng,
+    workers: Vec<Worker>,
+    next_number: u64,
+    pushed: BTreeSet<String>,
+    delivered: BTreeSet<String>,
+    /// The processes at which a pop has got no element although it may have taken one; `None` if its outcome is unknown.
+    doubtful_pops: Vec<Option<Process>>,
+    ids: BTreeMap<LogIndex, Vec<u64>>,
+    /// The request id of the script that has returned each count, and the reverse.
+    counts: BTreeMap<i64, u64>,
+    scripts: BTreeMap<u64, i64>,
+}
+
+/// A node, and the nonce of its process.
+type Process = (NodeId, u64);
+
+#[derive(Debug, Default)]
+struct Worker {
+    process: Option<Process>,
+    pending: BTreeMap<u64, Pending>,
+    last_script: Option<u64>,
+}
+
+#[derive(Debug)]
+enum Pending {
+    Push(String),
+    Pop { leaves: bool },
+    Append,
+    Count(u64),
+    Other,
+}
+
+impl Workers {
+    pub(in crate::testing::sim) fn new(count: usize, rng: Rng) -> Self {
+        let (pushed, delivered, doubtful_pops, ids, counts, scripts) = Default::default();
+        let workers = (0..count).map(|_| Worker::default()).collect();
+        Self { rng, workers, next_number: 0, pushed, delivered, doubtful_pops, ids, counts, scripts }
+    }
+
+    pub(in crate::testing::sim) fn is_idle(&self) -> bool {
+        self.workers.iter().all(|worker| worker.pending.is_empty())
+    }
+
+    fn draw(&mut self, worker: usize, now: u64, may_block: bool) -> Operation {
+        self.next_number += 1;
+        let (Worker { pending, last_script, .. }, rng, number) =
+            (&mut self.workers[worker], &mut self.rng, self.next_number);
+        let (line, padding) = (|line: &str| command(line).as_bytes().to_vec(), "-".repeat(rng.usize(..120)));
+        let (mut later_parts, mut leaves_after_ns) = (Vec::new(), None);
+        let (bytes, kind) = match rng.u8(..16) {
+            0..4 => {
+                let element = format!("{number}{padding}");
+                (line(&format!("rpush {} {element}", LISTS[rng.usize(..3)])), Pending::Push(element))
+            }
+            4 | 5 => {
+                let from = rng.usize(..2);
+                (line(&format!("lmove {} {} left right", LISTS[from], LISTS[1 - from])), Pending::Other)
+            }
+            6 | 7 => {
+                // The clocks of successive leaders differ.
+                let (add, mut bytes) = (command(&format!("xadd {{q}}s maxlen ~ 40 * f v{padding}")), Vec::new());
+                Command { time: (now + rng.u64(1..50 * MS)).cast_signed(), ..add.command() }.encode_into(&mut bytes);
+                (bytes, Pending::Append)
+            }
+            8 => (line(&format!("zadd {{q}}m {} {}{padding}", rng.u8(..9), rng.u8(..9))), Pending::Other),
+            9 => (
+                line(["zpopmin {q}m", "zremrangebyscore {q}m 3 3", "zrangestore {q}n {q}m 0 20"][rng.usize(..3)]),
+                Pending::Other,
+            ),
+            10 => {
+                ([Counting::Abort, Counting::Read][rng.usize(..2)].of("{q}count").as_bytes().to_vec(), Pending::Other)
+            }
+            12.. if may_block => {
+                let timeout = f64::from(rng.u8(1..30)) / 1000.0;
+                later_parts.push(line(&format!("blpop {} {timeout}", LISTS[2])));
+                leaves_after_ns = (rng.u8(..4) == 0).then(|| rng.u64(..5 * MS));
+                (
+                    line(&format!("blpop {} {} {timeout}", LISTS[0], LISTS[1])),
+                    Pending::Pop { leaves: leaves_after_ns.is_some() },
+                )
+            }
+            _ => {
+                let id = *last_script.insert(last_script.filter(|_| rng.u8(..3) == 0).unwrap_or(number));
+                (with_id(&Counting::Add.of("{q}count"), &id.to_string()), Pending::Count(id))
+            }
+        };
+        pending.insert(number, kind);
+        let (client, level) = (FIRST_WORKER + worker, Level::Commit);
+        Operation { client, sequence: number, bytes, level, is_tracked: false, later_parts, leaves_after_ns }
+    }
+
+    /// Judges an outcome, and returns which of [`SOMETIMES`] has happened.
+    pub(in crate::testing::sim) fn receive(
+        &mut self,
+        client: usize,
+        sequence: u64,
+        outcome: &Outcome,
+    ) -> Option<&'static str> {
+        let worker = &mut self.workers[client - FIRST_WORKER];
+        let pending = worker.pending.remove(&sequence).expect("an outcome has a request");
+        let Outcome::Done(at, answer) = outcome else {
+            let is_doubtful = matches!(pending, Pending::Pop { .. }) && !outcome.response().is_refusal();
+            self.doubtful_pops.extend(is_doubtful.then_some(None));
+            return None;
+        };
+        match (pending, Answer::read(answer).map(|(answer, _)| answer)) {
+            (Pending::Push(element), Some(Answer::Int(_))) => _ = self.pushed.insert(element),
+            (Pending::Pop { .. }, _) if let Some(element) = texts(answer).pop() => {
+                assert!(self.delivered.insert(element), "{:?} is delivered twice", texts(answer));
+                return Some(DELIVERED);
+            }
+            (Pending::Pop { leaves }, Some(Answer::Array { .. })) => {
+                self.doubtful_pops.extend(leaves.then_some(worker.process));
+                return leaves.then_some(LEFT);
+            }
+            (Pending::Append, Some(Answer::Bulk(_))) => {
+                self.ids
+                    .insert(at.id.index, texts(answer)[0].split('-').filter_map(|half| half.parse().ok()).collect());
+            }
+            (Pending::Count(id), Some(Answer::Int(count @ ..1_000_000))) => {
+                assert_eq!(*self.counts.entry(count).or_insert(id), id, "two scripts have counted to {count}");
+                let before = self.scripts.insert(id, count);
+                assert!(before.is_none_or(|before| before == count), "script {id} has run twice");
+                return before.map(|_| REPEATED);
+            }
+            (Pending::Other, Some(answer)) if !matches!(answer, Answer::Error(text) if text != b"ERR aborted") => {}
+            (pending, answer) => panic!("{pending:?} was answered {answer:?}"),
+        }
+        None
+    }
+}
+
+impl Sim {
+    /// Has a worker send its next burst, or connect to another node if its own has stopped.
+    pub(in crate::testing::sim) fn work(&mut self, index: usize) {
+        let up = |id: NodeId| self.nodes[&id].engine().map(|_| (id, self.nodes[&id].nonce));
+        let Workers { workers, rng, doubtful_pops, .. } = &mut self.workers;
+        let (worker, pause, len) = (&mut workers[index], rng.u64(..4 * MS), rng.usize(1..=4));
+        match worker.process.filter(|process| up(process.0) == Some(*process)) {
+            Some((node, _)) if worker.pending.is_empty() && !self.is_healed => {
+                let operations = (1..=len).map(|nth| self.workers.draw(index, self.now, nth == len)).collect();
+                self.deliver(node, Inbound::Operations(operations));
+            }
+            Some(_) => {}
+            None => {
+                let lost = core::mem::take(&mut worker.pending).into_values();
+                doubtful_pops.extend(lost.filter(|pending| matches!(pending, Pending::Pop { .. })).map(|_| None));
+                worker.process = up(NodeId(rng.u16(1..=self.plan.nodes)));
+            }
+        }
+        if !self.is_healed || !self.workers.is_idle() {
+            self.schedule(self.now + pause, Event::Worker(index));
+        }
+    }
+
+    /// Whether every element that a client has left behind is back.
+    pub(in crate::testing::sim) fn are_workers_settled(&self) -> bool {
+        let mut shards = self.nodes.values().flat_map(|node| &node.shard);
+        self.plan.workers == 0 || (self.workers.is_idle() && shards.all(|shard| shard.in_flight_len() == 0))
+    }
+
+    pub(in crate::testing::sim) fn check_workers(&self) {
+        let Workers { pushed, delivered, doubtful_pops, ids, .. } = &self.workers;
+        assert!(ids.values().is_sorted_by(|one, next| one < next), "a stream's id has gone back: {ids:?}");
+        let mut found = delivered.clone();
+        for key in LISTS.into_iter().filter(|_| self.plan.workers > 0) {
+            let (group, mut answer) = (self.owner_of(key.as_bytes()), Vec::new());
+            let engine = self.nodes[&self.leader_of(group)].engine().expect("all nodes are up");
+            engine.peek(group, &command(&format!("lrange {key} 0 -1")).command(), &mut AnswerSink::into(&mut answer));
+            for element in texts(&answer) {
+                assert!(found.insert(element.clone()), "{element} is stored, and also delivered or stored elsewhere");
+            }
+        }
+        let may_lose =
+            |process: &&Option<Process>| process.is_none_or(|(node, nonce)| self.nodes[&node].nonce != nonce);
+        let (lost, excused) =
+            (pushed.difference(&found).collect::<Vec<_>>(), doubtful_pops.iter().filter(may_lose).count());
+        assert!(lost.len() <= excused, "{lost:?} are lost, and only {excused} pops are in doubt");
+    }
+}
