@@ -63,6 +63,7 @@ fn a_sink_refuses_the_collections_that_it_must_store_and_counts_the_others() {
     let shape = Shape::one().set_text("sink", "database", &database.address());
     let cluster = Cluster::start(&shape.clone().set("sink", "sync", r#"["s*"]"#));
     let client = &mut cluster.connect(1);
+    until("the database is connected", || (run(client, "SET {t}text 1 ACK SINK") == "OK").then_some(()));
     let writes = ["SADD _ a", "ZADD _ 1 a", "RPUSH _ a", "XADD _ * f v"];
     let assert_refused = |client: &mut Resp, line: &str| {
         let reply = ask(client, line);
@@ -72,7 +73,7 @@ fn a_sink_refuses_the_collections_that_it_must_store_and_counts_the_others() {
         assert_refused(client, &write.replace('_', "s{t}"));
         assert_refused(client, &format!("REQUEST.RUN k ACK SINK DO {}", write.replace('_', "k")));
     }
-    check(client, &[("SET {t}text 1 ACK SINK; RPUSH {t}list a", "OK 1")]);
+    check(client, &[("RPUSH {t}list a", "1")]);
     for line in ["RENAME {t}text s{t}", "LMOVE {t}list s{t} LEFT LEFT", "EVAL redis.call('set','s{t}',1) 1 {t}"] {
         assert_refused(client, line);
     }

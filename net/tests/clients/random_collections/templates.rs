@@ -53,7 +53,7 @@ pub(super) const COMMON: &str = r#"
     MSETNX {any} a {any} b
     EXPIREAT {any} 4102444800
     PERSIST {any}
-    DBSIZE
+    EXISTS {t}other {t}text
     EVAL "return redis.call('type', KEYS[1])" 1 {any}
     EVAL "redis.call('sadd', KEYS[1], 'new') return redis.call('incr', KEYS[2])" 2 {set} {any}
     EVAL_RO "return redis.pcall('llen', KEYS[1])" 1 {any}
@@ -208,7 +208,8 @@ pub(super) const STREAMS: &str = r#"
     XREVRANGE {stream} {to} {from} {counted}
     XDEL {stream} {id} {id}
     XTRIM {stream} {trim}
-    XSETID {stream} {step}-5
+    XSETID {t}x2 9000-{step}
+    XSETID {stream} {wrong}
     XREAD {some} STREAMS {stream} {stream} {id} {id}
     XREAD STREAMS {stream} $
     XGROUP CREATE {stream} {group} {id}

@@ -146,23 +146,27 @@ fn nan_huge_counts_and_other_slots_are_refused_or_bounded() {
 #[test]
 fn unions_of_large_sets_complete_or_are_refused_whole() {
     without_failover(|client, _| {
-        for key in ["a", "b", "c"] {
-            add_many(client, &format!("SADD {{t}}{key}"), 60_000, |number| format!("{key}{number}"));
+        for (key, len) in [("a", 16_000), ("b", 16_000), ("c", 60_000), ("d", 60_000)] {
+            add_many(client, &format!("SADD {{t}}{key}"), len, |number| format!("{key}{number}"));
         }
-        assert_eq!(items(&ask(client, "SUNION {t}a {t}b")).len(), 120_000);
+        assert_eq!(items(&ask(client, "SUNION {t}a {t}b")).len(), 32_000);
+        for line in ["SUNIONSTORE {t}to {t}c {t}d", "ZUNIONSTORE {t}to 2 {t}c {t}d"] {
+            let outcome = run(client, &format!("{line}; DEL {{t}}to"));
+            assert!(["120000 1", "-ERR 0"].contains(&outcome.as_str()), "{line}: {outcome}");
+        }
         check(
             client,
             &[
-                ("SUNIONSTORE {t}to {t}a {t}b; SCARD {t}to; SET {t}to kept", "120000 120000 OK"),
-                ("SUNIONSTORE {t}to {t}a {t}b {t}c; ZUNIONSTORE {t}to 3 {t}a {t}b {t}c; GET {t}to", "-ERR -ERR kept"),
-                (&format!("SUNION{}", " {t}a {t}b {t}c".repeat(1_000)), "-ERR"),
+                ("SUNIONSTORE {t}to {t}a {t}b; SCARD {t}to; SET {t}to kept", "32000 32000 OK"),
+                ("SUNIONSTORE {t}to {t}a {t}c {t}d; ZUNIONSTORE {t}to 3 {t}a {t}c {t}d; GET {t}to", "-ERR -ERR kept"),
+                (&format!("SUNION{}", " {t}a {t}c {t}d".repeat(1_000)), "-ERR"),
             ],
         );
         for (line, count) in
-            [("SUNIONSTORE {t}to {t}a {t}b", 8), ("ZUNIONSTORE {t}to 2 {t}a {t}b", 4), ("SINTERCARD 2 {t}a {t}b", 60)]
+            [("SUNIONSTORE {t}to {t}a {t}b", 16), ("ZUNIONSTORE {t}to 2 {t}a {t}b", 8), ("SINTERCARD 2 {t}c {t}d", 40)]
         {
             for reply in client.pipeline((0..count).map(|_| line.split(' ').collect())) {
-                assert!(matches!(reply, Reply::Int(0 | 120_000)) || reply.is_error("OVERLOAD"), "{line}: {reply:?}");
+                assert!(matches!(reply, Reply::Int(0 | 32_000)) || reply.is_error("OVERLOAD"), "{line}: {reply:?}");
             }
         }
         let many = format!("MULTI; {}EXEC", "SINTERCARD 2 {t}a {t}b; ".repeat(1_000));

@@ -4,16 +4,18 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 
 use super::*;
+use crate::resp::push_request;
 
 /// Sends a command that blocks, and returns once the node has read it.
 fn block(address: &str, line: &str) -> Resp {
-    let (mut client, mut observer) = (Resp::connect(address), Resp::connect(address));
-    let id = run(&mut client, "CLIENT ID");
-    client.send(&line.split(' ').collect::<Vec<_>>());
-    let command = format!("cmd={}", line.split(' ').next().unwrap_or_default().to_lowercase());
-    until(line, || run(&mut observer, &format!("CLIENT LIST ID {id}")).contains(&command).then_some(()));
+    let (mut client, mut bytes) = (Resp::connect(address), Vec::new());
+    // Both arrive in one packet, so the node reads the second before it answers the first.
+    push_request(&mut bytes, &["CLIENT", "SETNAME", "waiter"]);
+    push_request(&mut bytes, &line.split(' ').collect::<Vec<_>>());
+    client.send_bytes(&bytes);
+    assert_eq!(client.receive(), Reply::ok());
     // This read follows the command to the leader.
-    run(&mut observer, "DBSIZE");
+    run(&mut Resp::connect(address), "DBSIZE");
     client
 }
 
@@ -89,7 +91,7 @@ fn a_client_that_leaves_takes_no_element() {
             leaver.send(&["PING"]);
             drop(leaver);
             let observer = &mut cluster.connect(node);
-            until("the node sees it leave", || (!run(observer, "CLIENT LIST").contains("cmd=b")).then_some(()));
+            until("the node sees it leave", || (!run(observer, "CLIENT LIST").contains("name=waiter")).then_some(()));
             run(writer, write);
             // Gives a wrong pop the time to happen.
             run(observer, &blocking.replace("q 0", "{q}none 0.05"));
