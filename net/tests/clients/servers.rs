@@ -17,6 +17,12 @@ pub(crate) fn cluster() -> LocalCluster {
     start(None)
 }
 
+/// Starts three nodes that neither fail over nor abort a script because this machine is busy.
+pub(crate) fn steady_cluster() -> LocalCluster {
+    let settings = ["replication.suspicion=10s", "replication.read_lease=2s", "limits.script_time=500ms"];
+    cluster_with_settings(options(), &settings)
+}
+
 /// Starts three nodes that ask for a password.
 pub(crate) fn cluster_with_password(password: &str) -> LocalCluster {
     start(Some(password.to_owned()))
