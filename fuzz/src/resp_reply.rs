@@ -10,7 +10,7 @@
 //! 3. Nothing is written only where nothing is wanted.
 
 use quorate::families;
-use quorate::resp::plan::{Context, Parts, Plan};
+use quorate::resp::plan::{Context, Part, Parts, Plan};
 use quorate::resp::render::write_many;
 use quorate::resp::session::{
     AclLogEntry, ClientRecord, ConfigError, Password, Pause, RoleReport, ServerView, Settings,
@@ -22,6 +22,7 @@ use quorate_engine::engine::{Engine, Input};
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{GroupId, Incarnation, LogIndex, NodeId, ReplicaId, Slot};
 use quorate_engine::machine::answer::Answer;
+use quorate_engine::machine::collections::timeout_of;
 use quorate_engine::machine::command::{Command, resolve_absolute};
 use quorate_engine::machine::extension::Extension;
 use quorate_engine::output::{Outcome as EngineOutcome, Output, Token};
@@ -171,10 +172,13 @@ impl Node {
         let mut answers = Vec::new();
         match plan {
             Plan::Parts { shape, level } => {
-                for part in parts.iter() {
+                // A pop that blocks on several slots gets one answer, from a shard. Here only its first part is asked.
+                let blocks = |part: Part<'_>| Command::decode(part.command).is_ok_and(|it| timeout_of(&it).is_some());
+                let count = if parts.iter().any(blocks) { 1 } else { parts.len() };
+                for part in parts.iter().take(count) {
                     self.ask(self.map.group_of(part.slot), part.slot, part.command, level, &mut answers)?;
                 }
-                Ok((shape, answers, parts.len()))
+                Ok((shape, answers, count))
             }
             Plan::EveryGroup { shape, level } => {
                 for group in self.groups {

@@ -5,7 +5,7 @@ use quorate_fuzz::resp_reply::check;
 
 #[test]
 fn what_was_found_once_stays_fixed() {
-    quorate_fuzz::replay("resp_reply", 5, check);
+    quorate_fuzz::replay("resp_reply", 6, check);
 }
 
 proptest! {
