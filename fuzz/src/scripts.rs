@@ -101,7 +101,9 @@ const ROUND_TRIP: &str = r#"
     end
     local is_read, encoded = pcall(function() return encode((decode(ARGV[2]))) end)
     if not is_read then return 1 end
-    local once = decode(encoded)
+    local is_read_again, once = pcall(decode, encoded)
+    -- cmsgpack writes nil for a table that is nested too deeply, even if that is a key.
+    if not is_read_again then return ARGV[1] == "msgpack" and tostring(once):find("index is nil") and 1 or encoded end
     local twice = decode(encode(once))
     return same(once, twice) and same(twice, once) and 1 or encoded
 "#;

@@ -2,5 +2,5 @@
 
 #[test]
 fn kept_and_damaged_inputs_keep_the_promises() {
-    crate::replay_and_damage("scripts", 8, quorate_fuzz::scripts::check);
+    crate::replay_and_damage("scripts", 9, quorate_fuzz::scripts::check);
 }
