@@ -14,6 +14,7 @@ use crate::base::ids::Slot;
 use crate::machine::command::push_item;
 use crate::machine::keys::key::Key;
 use crate::machine::keys::precopy::{self, Changed, Precopy, Step, Trackers};
+use crate::util::sync::hardware::touch_all;
 
 /// Bytes counted for each record beside its encoding: its share of the tree.
 pub(crate) const RECORD_BYTES: usize = 8;
@@ -239,6 +240,17 @@ impl OwnedCollection {
         }
         self.retain(ranks, |_| false);
         self.index = self.index.take().or(index);
+    }
+
+    /// Loads the tops of the trees, and the ends of those that are used as queues.
+    #[inline(never)]
+    pub(super) fn prefetch<'a>(collections: impl Iterator<Item = &'a Self> + Clone) {
+        let indexes = collections.clone().filter_map(|collection| collection.index.as_deref());
+        indexes.clone().for_each(touch_all);
+        collections.clone().for_each(|collection| collection.records.prefetch_root());
+        indexes.for_each(Tree::prefetch_root);
+        let queues = collections.filter(|collection| matches!(collection.kind, Kind::List | Kind::Stream));
+        Tree::prefetch_ends(queues.map(|queue| &queue.records));
     }
 
     /// Empties it, and returns what takes long to free.

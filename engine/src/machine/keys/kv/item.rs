@@ -321,6 +321,15 @@ impl Item {
         LogIndex(current.0.saturating_sub(current.0.wrapping_sub(low) & CHANGED_MASK))
     }
 
+    /// Returns its collection, unless that is packed.
+    #[inline]
+    pub(super) fn owned_collection(&self) -> Option<&OwnedCollection> {
+        match self.0.get() {
+            Pointee::Boxed(Large { value: OwnedValue::Collection(collection), .. }) => Some(collection),
+            Pointee::Boxed(_) | Pointee::Bytes(_) => None,
+        }
+    }
+
     /// Loads the head.
     #[inline]
     pub(super) fn prefetch_head(&self) {

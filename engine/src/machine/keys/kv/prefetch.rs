@@ -3,7 +3,7 @@
 //! A look-up in a large store misses four times in a row: the slot's table, the bucket, the item's head and its rest.
 //! Taking each step for a whole batch before the next lets the misses of different keys overlap.
 
-use super::{Item, Kv, SlotKeys, digest_of_key};
+use super::{Item, Kv, OwnedCollection, SlotKeys, digest_of_key};
 use crate::base::ids::Slot;
 use crate::util::sync::hardware::prefetch;
 
@@ -60,6 +60,10 @@ impl<'a> KeyPrefetcher<'a> {
         }
         let items = items[..batch.len()].iter().flatten();
         items.clone().for_each(|item| item.prefetch_head());
-        items.for_each(|item| item.prefetch_rest());
+        items.clone().for_each(|item| item.prefetch_rest());
+        let collections = items.filter_map(|item| item.owned_collection());
+        if collections.clone().next().is_some() {
+            OwnedCollection::prefetch(collections);
+        }
     }
 }

@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use super::garbage::Discarded;
 use crate::machine::keys::key::Key;
+use crate::util::sync::hardware::{touch, touch_all};
 use page::{Edge, Page, PageRef, compare};
 pub(crate) use page::{Record, Records, Totals, push_record};
 
@@ -128,6 +129,28 @@ impl Tree {
         Discarded::new(parts)
     }
 
+    /// Loads the top level.
+    pub(super) fn prefetch_root(&self) {
+        match &self.root {
+            Node::Leaf(page) => touch_all(page.view().as_bytes()),
+            Node::Branch(children) => touch_all(&children[..]),
+        }
+    }
+
+    /// Loads the first and the last child of each root. Each pass follows the pointers that the previous one has loaded.
+    pub(super) fn prefetch_ends<'a>(trees: impl Iterator<Item = &'a Self> + Clone) {
+        let ends = |tree: &'a Self| match &tree.root {
+            Node::Leaf(_) => [None; 2],
+            Node::Branch(children) => [children.first(), children.last()],
+        };
+        let nodes = trees.flat_map(ends).flatten().map(|child| &*child.node);
+        nodes.clone().for_each(touch);
+        nodes.for_each(|node| match node {
+            Node::Leaf(page) => touch(page.view().as_bytes()),
+            Node::Branch(children) => touch(&children[..]),
+        });
+    }
+
     /// Flips a bit in the page of a rank, and in nothing that is kept about it.
     #[cfg(test)]
     pub(super) fn corrupt(&mut self, rank: usize) {
@@ -151,6 +174,7 @@ impl Node {
         let children = match self {
             Self::Branch(children) => children,
             Self::Leaf(page) => {
+                touch_all(page.view().as_bytes());
                 let before = page.view().totals().len;
                 let edge = change(page, if let At::Rank(rank) = at { rank } else { 0 });
                 return (page.view().totals().len.cast_signed() - before.cast_signed(), edge);
@@ -214,6 +238,8 @@ const FULL: usize = PAGE_BYTES_MAX * CHILDREN_MAX;
 /// Returns the index of the child that holds a position, and the position within it.
 #[inline]
 fn select<'a>(children: &[Child], at: At<'a>) -> (usize, At<'a>) {
+    // A search would miss the cache line by line; this way the misses overlap. The same goes for pages.
+    touch_all(children);
     match at {
         At::Name(name) => (children[1..].partition_point(|child| compare(child.bound.as_bytes(), name).is_le()), at),
         At::Rank(mut rank) => {
@@ -290,7 +316,10 @@ impl<'a> Sorted<'a> {
         let mut node = self.root;
         loop {
             let children = match node {
-                NodeRef::Leaf(page) => return (page, at),
+                NodeRef::Leaf(page) => {
+                    touch_all(page.as_bytes());
+                    return (page, at);
+                }
                 NodeRef::Branch(children) => children,
             };
             let index;
