@@ -32,10 +32,9 @@ const CROSS_SLOT: &str = "CROSSSLOT the script used a key of another slot, so no
     in {user1}:name";
 const TOO_LARGE: &str = "ERR the writes and the reply do not fit one log entry (four times limits.value_max), so nothing was \
     done; do less at a time";
-const TOO_SLOW: &str = "ERR the transaction exceeded limits.script_time, so nothing was done; split it";
+const TOO_SLOW: &str = "ERR the transaction took more than twice limits.script_time, so nothing was done; split it";
 const REPLY_TOO_LONG: &str = "ERR the reply does not fit limits.output_max, so nothing was done; read less at a time";
-const OUT_OF_MEMORY: &str =
-    "OOM the writes do not fit limits.memory_max, so nothing was done; delete keys or add memory";
+const OUT_OF_MEMORY: &str = "OOM the writes do not fit node.memory_max, so nothing was done; delete keys or add memory";
 /// The time of a call whose cost is not estimated.
 const CALL_TIME: Duration = Duration::from_micros(1);
 
@@ -204,6 +203,11 @@ impl Evaluation<'_> {
         self.abort.get_or_insert_with(|| Abort(text.into()));
     }
 
+    /// Whether no further script or costly command may begin.
+    fn is_out_of_time(&self) -> bool {
+        self.result.spent > 2 * self.scope.limits.time
+    }
+
     fn run(&mut self, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
         if transaction::within(command).is_some() {
             answer.array(command.nested().count());
@@ -238,7 +242,7 @@ impl Evaluation<'_> {
         let keys = if key_count == 0 { &self.draft.keys } else { self.draft.store_of(state, command.routing_key()) };
         let cost = collections::cost_of(keys, command);
         // A first command always runs: its own limits bound it.
-        if !cost.is_zero() && self.result.spent > self.scope.limits.time {
+        if !cost.is_zero() && self.is_out_of_time() {
             return self.abort(TOO_SLOW);
         }
         self.result.spent += cost + CALL_TIME;
@@ -257,11 +261,11 @@ impl Evaluation<'_> {
     }
 
     fn run_script(&mut self, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
-        let (before, budget) = (self.result.spent, self.scope.limits.time.saturating_sub(self.result.spent));
+        let (before, budget) = (self.result.spent, self.scope.limits.time);
         let Some((evaluator, invocation)) = self.scope.evaluator.zip(Invocation::of(command, budget)) else {
             return self.abort("ERR this node runs no scripts");
         };
-        if budget.is_zero() {
+        if self.is_out_of_time() {
             return self.abort(TOO_SLOW);
         }
         // The interpreter measures the time of its calls.

@@ -4,7 +4,7 @@
 //! A command looks at [`ELEMENTS_MAX`] members, of which a long one counts as several. It is refused if it would need more.
 
 use super::args::{Args, SYNTAX};
-use super::moves::store;
+use super::moves::{check_stored, store};
 use super::sets::{contains, member_of, write_set};
 use super::sorted_sets::{Scored, score_of, scored, write_members};
 use super::spec::Spec;
@@ -34,7 +34,10 @@ pub(super) const SPECS: &[Spec] = &[
 pub(super) const STORES: [Right; 2] = [Right::Write, Right::Read];
 /// The time to combine one member, and to store it.
 pub(super) const MEMBER_NS: usize = 300;
-pub(super) const TOO_MANY: &str = "ERR the command would look at more than 131072 members; use fewer or smaller keys, or combine them with SSCAN or ZSCAN";
+const TOO_MANY: &str = "ERR the command would look at more than 131072 members; use fewer or smaller keys, or combine \
+    them with SSCAN or ZSCAN";
+
+const NEGATIVE_LIMIT: &str = "ERR LIMIT can't be negative";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Operation {
@@ -110,6 +113,14 @@ impl<'a> Combination<'a> {
         };
         let operand = |key| collection_of(keys, key, kind).or_else(|_| collection_of(keys, key, Kind::Set));
         let operands = args.list(count)?.into_iter().map(|key| operand(key).map(|it| Operand(it, 1.0)));
+        if kind == Kind::Set {
+            // Here Redis looks at the options before the keys.
+            let mut options = args.clone();
+            while options.option("limit") {
+                options.at_least(0, NEGATIVE_LIMIT)?;
+            }
+            options.end()?;
+        }
         let (operands, limit) = (operands.collect::<Outcome<_>>()?, counts.then_some(usize::MAX));
         let mut parsed = Self { kind, operation, operands, aggregate: AGGREGATES[0].1, has_scores: false, limit };
         while !args.is_empty() {
@@ -132,7 +143,7 @@ impl<'a> Combination<'a> {
         } else if self.limit.is_none() && !stores && args.flag("withscores") {
             self.has_scores = true;
         } else if self.limit.is_some() && args.option("limit") {
-            let limit = args.at_least(0, "ERR LIMIT can't be negative")?;
+            let limit = args.at_least(0, NEGATIVE_LIMIT)?;
             self.limit = Some(if limit == 0 { usize::MAX } else { limit });
         } else {
             return Err(SYNTAX.into());
@@ -206,6 +217,7 @@ fn read(source: Source<'_>, _: Args<'_>, answer: &mut AnswerSink<'_>) -> Outcome
 fn write(steps: &mut dyn Steps, command: &Command<'_>, answer: &mut AnswerSink<'_>) -> Outcome {
     let combination = Combination::parse(steps.keys(), command)?;
     let (kind, members) = (combination.kind, combination.members()?.into_iter());
+    check_stored(members.len())?;
     let name = |(member, score): Scored<'_>| if kind == Kind::Set { hashed(member) } else { score.name(member) };
     let (mut names, mut encoded): (Vec<_>, _) = (members.map(name).collect(), vec![kind as u8]);
     // Loading is quickest in order.

@@ -2,12 +2,12 @@
 //!
 //! A move adds before it removes, so a full destination loses nothing. A removal cannot fail unless the whole request is aborted.
 
-use super::algebra::{MEMBER_NS, STORES, TOO_MANY};
+use super::algebra::{MEMBER_NS, STORES};
 use super::args::{Args, End, NO_SUCH_KEY, SYNTAX, arity};
 use super::sorted_sets::{Selection, write_scored};
 use super::spec::Spec;
 use super::waiting::{Blocking, parse_timeout};
-use super::{ELEMENTS_MAX, Outcome, Source, Steps, Target, build, collection_of, lists, sets, sorted_sets};
+use super::{Outcome, Source, Steps, Target, build, collection_of, lists, sets, sorted_sets};
 use crate::base::slots::slot_of;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Flags, Op, push_item};
@@ -47,6 +47,9 @@ const SET_IF_ABSENT: Spec = {
     spec
 };
 
+/// The most elements that one command stores as a whole. The leader, and then every replica, builds the key in one turn.
+const STORED_MAX: usize = 32_768;
+const TOO_MANY: &str = "ERR the destination would have more than 32768 elements; copy them in parts";
 const TOO_LARGE: &str = "ERR the value does not fit one log entry (four times limits.value_max); copy it in parts";
 
 /// Replaces a key by an encoded collection.
@@ -76,6 +79,10 @@ fn emit_restored<'a>(restore: &Command<'a>, emit: &mut crate::machine::descripto
     );
 }
 
+pub(super) fn check_stored(element_count: usize) -> Outcome {
+    if element_count > STORED_MAX { Err(TOO_MANY.into()) } else { Ok(()) }
+}
+
 /// Replaces a key by an encoded collection, or deletes it if that has no records.
 pub(super) fn store(steps: &mut dyn Steps, key: &[u8], encoded: &[u8]) -> Outcome {
     match encoded.len() {
@@ -101,7 +108,7 @@ fn element_count(item: &Item) -> usize {
 
 fn copy_cost(source: Source<'_>) -> usize {
     let from = source.command.descriptor().keys.of(source.command).next();
-    from.and_then(|key| source.keys.item(key)).map_or(0, element_count).min(ELEMENTS_MAX) * MEMBER_NS
+    from.and_then(|key| source.keys.item(key)).map_or(0, element_count).min(STORED_MAX) * MEMBER_NS
 }
 
 /// Gives `to` the value and the deadline of `from`, which exists.
@@ -116,9 +123,8 @@ fn copy_key(steps: &mut dyn Steps, from: &[u8], to: &[u8]) -> Outcome {
         Value::Hash(fields) => fields.size().name_bytes + fields.size().value_bytes,
         Value::Collection(collection) => collection.records().totals().bytes,
     };
-    if element_count(item) > ELEMENTS_MAX {
-        return Err("ERR the key has more than 131072 elements; copy it in parts".into());
-    } else if len_bytes > steps.room_bytes() {
+    check_stored(element_count(item))?;
+    if len_bytes > steps.room_bytes() {
         return Err(TOO_LARGE.into());
     }
     let mut value = Vec::with_capacity(len_bytes + 1);
@@ -211,7 +217,8 @@ fn selected<'a>(source: Source<'a>) -> Outcome<(crate::machine::keys::kv::Sorted
     let (_, from) = (args.value()?, args.value()?);
     let selection = Some(Selection::parse(args, None)?).filter(|selection| !selection.has_scores).ok_or(SYNTAX)?;
     let records = collection_of(source.keys, from, Kind::SortedSet)?.records();
-    let ranks = Some(selection.ranks(records)).filter(|ranks| ranks.len() <= ELEMENTS_MAX).ok_or(TOO_MANY)?;
+    let ranks = selection.ranks(records);
+    check_stored(ranks.len())?;
     Ok((records, ranks))
 }
 
