@@ -65,5 +65,9 @@ fn commands_and_records_keep_their_format() {
         run(&mut cluster, line);
     }
     assert_eq!(run(&mut cluster, "xgroup|create stream group 0"), "OK");
-    assert_eq!((crc32c::crc32c(ids.as_bytes()), cluster.status(NodeId(1), GroupId(0)).digest), (0, 0), "{ids}");
+    assert_eq!(
+        (crc32c::crc32c(ids.as_bytes()), cluster.status(NodeId(1), GroupId(0)).digest),
+        (355_151_583, 10_783_748_149_699_059_025),
+        "{ids}"
+    );
 }

@@ -175,7 +175,7 @@ impl Performer<'_> {
     fn begin_next(&mut self, shard: &mut Shard<Origin>, client: usize) -> Option<()> {
         let Connection { session, reads, input, in_flight, leaves_at } = self.connections.client(client);
         let Operation { sequence, bytes, level, is_tracked, later_parts, leaves_after_ns, .. } = input.front()?.clone();
-        let slot = slot_of(Command::key_in(&bytes).expect("a command"));
+        let slot = slot_of(Command::decode(&bytes).expect("a command").routing_key());
         let task = Task { level, ..Task::new(shard.table().group_of(slot), slot, &bytes) };
         let oldest = in_flight.keys().next().map_or(sequence, |oldest| *oldest);
         let arrival =

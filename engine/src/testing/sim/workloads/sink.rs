@@ -200,7 +200,8 @@ impl Sim {
             for slot in slots.slots() {
                 names.extend(engine.names_behind(group, slot, None, usize::MAX));
             }
-            let held = names.iter().map(|name| (&**name, engine.stored(group, name).expect("sound").expect("there")));
+            // A collection has no row.
+            let held = names.iter().filter_map(|name| Some((&**name, engine.stored(group, name).expect("sound")?)));
             let held: BTreeMap<_, _> = held.collect();
             let rows = outlet.database.rows().filter(|(key, _)| slots.contains(crate::base::slots::slot_of(key)));
             let rows: BTreeMap<_, _> = rows.map(|(key, stored)| (key, stored.clone())).collect();
