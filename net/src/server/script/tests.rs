@@ -101,8 +101,8 @@ fn replies_are_converted_as_in_redis() {
     assert_holds(&[
         "redis.call('status').ok == 'PONG' and redis.call('null') == false and redis.call('double') == '1.5'",
         "redis.call('map')[2] == 1 and redis.pcall('error').err == 'WRONGTYPE no'",
-        "redis.setresp(3) or redis.call('map').map.a == 1 and redis.call('double').double == 1.5",
-        "redis.setresp(3) or redis.call('null') == nil",
+        "redis.setresp(3) or redis.call('map').map.a == 1 and redis.call('double').double == 1.5 and 1",
+        "redis.setresp(3) or redis.call('null') == nil and 1",
         "redis.call('null') == false",
     ]);
 }

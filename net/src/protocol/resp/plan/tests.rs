@@ -266,7 +266,9 @@ fn a_scan_goes_on_where_its_cursor_says() {
     assert_eq!(scan("SCAN 0 MATCH ''", 0, 4096, Filter::Pattern, at(0, 0, 10)), b"");
     assert_eq!(scan("SCAN 0 MATCH a MATCH b", 0, 4096, Filter::Pattern, at(0, 0, 10)), b"b");
     assert_eq!(scan("SCAN 0 COUNT 999999999999999999", 0, 4096, Filter::All, at(0, 0, 65_536)), b"");
-    for (word, type_name) in [("string", "string"), ("HASH", "hash"), ("zset", "none"), ("''", "none")] {
+    for (word, type_name) in
+        [("string", "string"), ("HASH", "hash"), ("zset", "zset"), ("graph", "none"), ("''", "none")]
+    {
         let command = Command { value: type_name.as_bytes(), ..at(0, 0, 10) };
         assert_eq!(scan(&format!("SCAN 0 TYPE {word}"), 0, 4096, Filter::All, command), b"");
     }

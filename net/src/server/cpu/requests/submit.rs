@@ -26,7 +26,8 @@ use crate::server::cpu::connections::write_options::refuse_request;
 use crate::server::cpu::front::Front;
 use crate::server::cpu::origin::{Origin, Shard};
 
-const BLOCKING_WITH_ID: &str = "ERR a blocking command takes no request id, so nothing was done; send it without one, or use its non-blocking form";
+const BLOCKING_WITH_ID: &str = "ERR a blocking command takes no request id, so nothing was done; send it without one, \
+    or use its non-blocking form";
 
 /// A data command that is to be executed.
 #[derive(Clone, Copy)]

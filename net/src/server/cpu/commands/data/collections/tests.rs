@@ -6,13 +6,13 @@ use quorate_engine::slots::SlotMap;
 
 use super::*;
 use crate::protocol::resp::plan::Context;
-use crate::protocol::resp::{Args, Limits, Parser, Trust};
+use crate::protocol::resp::{Args, Limits, Parsed, Parser, Trust};
 use crate::server::access::needs::{self, Need};
 use crate::server::cpu::commands::{CATALOG, check_needs, log_args, plan};
 
 fn with_request<T>(line: &str, check: impl FnOnce(&'static CommandSpec, Args<'_>) -> T) -> T {
-    let (bytes, mut parser) = (redis_command(line), Parser::new(Limits::default()));
-    let _ = parser.parse(&bytes, Trust::Authenticated);
+    let (bytes, mut parser) = (redis_command(line), Parser::new(Limits { args_max: u32::MAX, ..Limits::default() }));
+    assert_eq!(parser.parse(&bytes, Trust::Authenticated), Parsed::Complete { consumed: bytes.len() });
     let args = parser.args(&bytes);
     check(CATALOG.resolve(args).unwrap(), args)
 }
