@@ -117,12 +117,12 @@ const ROUTER: [(u32, u64); 7] = [
 
 /// Bugs of collections: those that the simulator finds, and the others.
 const COLLECTIONS_FOUND: [(u32, u64); 6] = [
-    (bugs::CLAIM_RENUMBERED, 13_000_000),
+    (bugs::CLAIM_RENUMBERED, 13_000_004),
     (bugs::NOT_GIVEN_BACK, 13_000_000),
     (bugs::GIVEN_BACK_TWICE, 13_000_000),
     (bugs::TWO_CLAIMS, 13_000_000),
     (bugs::STREAM_ID_OF_CLOCK, 13_000_000),
-    (bugs::MOVE_LOGGED_AS_SENT, 13_000_000),
+    (bugs::MOVE_LOGGED_AS_SENT, 13_000_003),
 ];
 const COLLECTIONS_STORIES: [(u32, fn()); 13] = [
     (bugs::SLOT_NOT_DRAINED, collections::a_script_sees_the_writes_before_it_and_none_after),
