@@ -34,7 +34,7 @@ expect.assertEqual(r.get("stock"), b"47")
 
 lock = r.lock("lock", timeout=600)
 lock.acquire(token="mine")
-with expect.assertRaisesRegex(redis.ResponseError, "DELIFEQ.*LEASE"):
-    lock.release()
+lock.release()
+expect.assertTrue(lock.acquire(token="mine", blocking=False))
 expect.assertEqual(r.execute_command("DELIFEQ", "lock", "mine"), 1)
 print("passed")
