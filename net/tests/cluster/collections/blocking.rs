@@ -51,8 +51,8 @@ fn each_blocking_command_is_woken_at_every_node_of_five() {
             ("BZPOPMIN a @z b 0", "ZADD @z 1.5 m", "[@z m 1.5]"),
             ("BZPOPMAX @z 0", "SADD @s m; ZUNIONSTORE @z 1 @s", "[@z m 1]"),
             ("BZMPOP 0 1 @z MAX COUNT 2", "ZADD @z 1 m 2 n", "[@z [[n 2] [m 1]]]"),
-            ("XREAD BLOCK 0 STREAMS @x 0", "XADD @x 1-0 f a", "[[@x [[1-0 [f a]]]]]"),
-            ("XREAD BLOCK 0 STREAMS @none @x $ $", "XADD @x 2-0 f b; XGROUP CREATE @x g $", "[[@x [[2-0 [f b]]]]]"),
+            ("XREAD BLOCK 0 STREAMS @x 0", "XADD @x 1-0 f a; XGROUP CREATE @x g 2-0", "[[@x [[1-0 [f a]]]]]"),
+            ("XREAD BLOCK 0 STREAMS @none @x 0 1-0", "XADD @x 2-0 f b", "[[@x [[2-0 [f b]]]]]"),
             ("XREADGROUP GROUP g ann BLOCK 0 STREAMS @x >", "XADD @x 3-0 f c", "[[@x [[3-0 [f c]]]]]"),
             ("XREADGROUP GROUP g ann BLOCK 0 STREAMS @x >", "XGROUP DESTROY @x g", "-NOGROUP"),
         ] {
@@ -62,6 +62,23 @@ fn each_blocking_command_is_woken_at_every_node_of_five() {
             assert_eq!(show(&waiter.receive()), tagged(reply), "{blocking}");
         }
     }
+}
+
+#[test]
+fn a_read_of_new_entries_skips_the_old_ones() {
+    let cluster = Cluster::start(&Shape::three());
+    let writer = &mut cluster.connect(1);
+    run(writer, "XADD {x}s * f old");
+    let mut waiter = block(&cluster.resp(2), "XREAD COUNT 1 BLOCK 0 STREAMS {x}none {x}s $ $");
+    // The leader resolves `$`, and a write of another client may reach it first.
+    let reply = thread::scope(|scope| {
+        let reader = scope.spawn(|| show(&waiter.receive()));
+        while !reader.is_finished() {
+            run(writer, "XADD {x}s MAXLEN 1000 * f new");
+        }
+        reader.join().unwrap()
+    });
+    assert!(reply.contains("[f new]"), "{reply}");
 }
 
 #[test]
