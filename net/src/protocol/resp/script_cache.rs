@@ -32,6 +32,9 @@ pub(crate) struct Scripting {
 #[derive(Debug, Default)]
 pub(crate) struct ScriptCache(RwLock<Entries>);
 
+// The public `Parts` holds one, and is unwind safe. No code of a caller runs under the lock.
+impl std::panic::RefUnwindSafe for ScriptCache {}
+
 #[derive(Debug, Default)]
 struct Entries {
     by_sha: HashMap<Sha, Entry>,
