@@ -98,6 +98,7 @@ impl Trial {
         let mut contenders = [self.contender(CORE_NODES)?, self.contender(self.nodes)?];
         for contender in &mut contenders {
             contender.nodes.wait_ready()?;
+            contender.wait_idle()?;
         }
         for round in 1..=self.rounds {
             let order = if round % 2 == 1 { [0, 1] } else { [1, 0] };
@@ -160,6 +161,20 @@ struct Total {
 }
 
 impl Contender {
+    /// Waits for a pause in the core's log. A new cluster is ready before the core has logged all that follows from its start.
+    fn wait_idle(&mut self) -> Result<()> {
+        const PAUSE: Duration = Duration::from_secs(1);
+        const PAUSES_MAX: u32 = 20;
+        for _ in 0..PAUSES_MAX {
+            let before = self.nodes.wait_settled()?.applied;
+            std::thread::sleep(PAUSE);
+            if self.nodes.wait_settled()?.applied == before {
+                break;
+            }
+        }
+        Ok(())
+    }
+
     fn run_round(&mut self, trial: &Trial, round: u32, report: &mut Report) -> Result<()> {
         for _ in 0..ATTEMPTS_MAX {
             if self.try_round(trial, round, report)? {
