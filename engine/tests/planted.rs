@@ -1,6 +1,6 @@
-//! Each planted bug is detected, by a simulator seed or by a scenario. Needs `RUSTFLAGS='--cfg planted'`.
-
-#![cfg(planted)]
+//! Each planted bug is detected, by a simulator seed or by a scenario.
+//!
+//! The bugs' switches are global, so `--ignored` selects the two tests here, without those of the included modules.
 
 #[path = "../suite/scenarios/collections/rules.rs"]
 mod collections;
@@ -397,6 +397,7 @@ fn the_wheel_matches_its_model() {
 }
 
 #[test]
+#[ignore = "must run alone"]
 fn each_planted_bug_is_found_and_nothing_else_is() {
     let fails = |scenario: &dyn Fn()| catch_unwind(AssertUnwindSafe(scenario)).is_err();
     let fails_with = |seed: u64| fails(&|| drop(run(seed, Mode::Core)));
@@ -431,6 +432,7 @@ fn each_planted_bug_is_found_and_nothing_else_is() {
 }
 
 #[test]
+#[ignore = "runs with the search"]
 fn every_bug_is_accounted_for() {
     let listed = SEARCHES.iter().map(|(bug, ..)| *bug).chain(SCENARIOS.iter().map(|(bug, _)| *bug)).chain([TRANSPORT]);
     let others = [UNDAMPED_RECOVERY, OLD_VOTERS_GO_ON, WATCH_RESUMES_AT_THE_END, FEED_SKIPS_AN_EVENT];

@@ -1,6 +1,6 @@
 //! Planted bugs: faults known from similar systems, injected to show that the tests detect them.
 //!
-//! They exist only in builds with `RUSTFLAGS='--cfg planted'`, where one at a time is enabled by its number.
+//! They exist only in builds with the feature `planted`, where one at a time is enabled by its number.
 //!
 //! The simulator finds most of them; `tests/planted.rs` records a seed for each:
 //!
@@ -88,7 +88,7 @@
 //! # Threads
 //! One switch for the process: seeds with different bugs do not run side by side.
 
-#[cfg(planted)]
+#[cfg(feature = "planted")]
 use core::sync::atomic::{AtomicBool, Ordering};
 
 /// All bugs that are planted.
@@ -446,14 +446,14 @@ pub mod ordering {
     pub const ALL: [u32; 4] = [WRITER_FENCE, SEQUENCE_RELEASED, SEQUENCE_ACQUIRED, READER_FENCE];
 }
 
-#[cfg(planted)]
+#[cfg(feature = "planted")]
 static CHOSEN: [AtomicBool; 2048] = [const { AtomicBool::new(false) }; 2048];
 
 /// Switches one bug on, or one rule off, and nothing else; 0 for none.
 ///
 /// # Panics
 /// If there is no such bug.
-#[cfg(planted)]
+#[cfg(feature = "planted")]
 pub fn choose(bug: u32) {
     CHOSEN.iter().for_each(|chosen| chosen.store(false, Ordering::Relaxed));
     if bug != 0 {
@@ -465,7 +465,7 @@ pub fn choose(bug: u32) {
 ///
 /// # Panics
 /// If there is no such bug.
-#[cfg(planted)]
+#[cfg(feature = "planted")]
 pub fn add(bug: u32) {
     assert!(is_listed(bug), "{bug} is not listed");
     // Relaxed: seeds run later on this thread, or on threads that it then spawns.
@@ -473,14 +473,14 @@ pub fn add(bug: u32) {
 }
 
 /// Whether this bug is switched on, or this rule off.
-#[cfg(planted)]
+#[cfg(feature = "planted")]
 #[must_use]
 pub fn is(bug: u32) -> bool {
     CHOSEN[bug as usize].load(Ordering::Relaxed)
 }
 
 /// Whether there is a bug or rule of this number.
-#[cfg(planted)]
+#[cfg(feature = "planted")]
 #[must_use]
 pub fn is_listed(bug: u32) -> bool {
     [
@@ -503,7 +503,7 @@ pub fn is_listed(bug: u32) -> bool {
 }
 
 /// Whether this bug is switched on: never, in this build.
-#[cfg(not(planted))]
+#[cfg(not(feature = "planted"))]
 #[inline(always)]
 #[must_use]
 pub const fn is(_bug: u32) -> bool {

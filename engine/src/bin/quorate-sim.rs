@@ -42,7 +42,7 @@ struct Arguments {
     /// Use fixed leaders and no consistent core, as an embedded cluster does
     #[arg(long)]
     fixed_leaders: bool,
-    /// Enable a planted bug, to check that a seed detects it; may be repeated (requires RUSTFLAGS='--cfg planted')
+    /// Enable a planted bug, to check that a seed detects it; may be repeated (requires the feature `planted`)
     #[arg(long, value_name = "BUG")]
     planted: Vec<u32>,
     /// Stop starting new seeds after this many seconds
@@ -86,7 +86,7 @@ fn main() -> ExitCode {
 }
 
 /// Switches a planted bug on.
-#[cfg(planted)]
+#[cfg(feature = "planted")]
 fn plant(bug: u32) -> Result<(), String> {
     use quorate_engine::planted::{add, is_listed};
     if !is_listed(bug) {
@@ -96,11 +96,9 @@ fn plant(bug: u32) -> Result<(), String> {
     Ok(())
 }
 
-#[cfg(not(planted))]
+#[cfg(not(feature = "planted"))]
 fn plant(bug: u32) -> Result<(), String> {
-    Err(format!(
-        "bug {bug} is not in this build; rebuild with RUSTFLAGS='--cfg planted' in a separate target directory"
-    ))
+    Err(format!("bug {bug} is not in this build; rebuild with --features planted"))
 }
 
 fn check(file: &PathBuf) -> ExitCode {

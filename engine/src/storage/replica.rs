@@ -310,7 +310,7 @@ impl Replica {
     }
 
     /// Has the entries that are not committed be born anew.
-    #[cfg(planted)]
+    #[cfg(feature = "planted")]
     pub(crate) fn restamp(&mut self, pool: &mut Pool, epoch: crate::base::ids::Epoch) {
         let mut entries = Vec::new();
         self.visit_uncommitted(pool, |entry| entries.push((entry.header(), entry.body().to_vec())));

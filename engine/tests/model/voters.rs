@@ -146,7 +146,7 @@ impl Model for Eras {
     }
 }
 
-#[cfg_attr(not(planted), test)]
+#[test]
 pub(crate) fn no_change_of_voters_loses_an_acknowledged_write() {
     let bootstrap =
         Birth { slots: SlotMap::new(1).expect("in range"), nodes: vec![NodeId(1)], replicas: 1, write_quorum: 1 };

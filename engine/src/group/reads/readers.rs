@@ -188,7 +188,7 @@ impl Coherence {
     }
 
     /// Marks entries as coherent even if readers lack them.
-    #[cfg(planted)]
+    #[cfg(feature = "planted")]
     pub(in crate::group) fn claim(&mut self, through: LogIndex) {
         self.through = through;
     }

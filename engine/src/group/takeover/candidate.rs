@@ -415,7 +415,7 @@ impl Group {
         let (config, wait_until, awaited) = (candidate.config.clone(), candidate.granted_until(), candidate.awaited());
         self.replica.advance_commit(commit);
         self.left.apply_committed(shared, &mut self.replica);
-        #[cfg(planted)]
+        #[cfg(feature = "planted")]
         if planted::is(rule::KEEP_STAMPS) {
             self.replica.restamp(&mut shared.pool, config.epoch);
         }

@@ -262,7 +262,7 @@ impl Leading<'_> {
         *self.config = change.config;
         self.leader.ask_at = None;
         self.leader.status = Status::Serving { view: change.view };
-        #[cfg(planted)]
+        #[cfg(feature = "planted")]
         if planted::is(coherence::COHERENT_STAYS) {
             self.leader.coherence.claim(change.view);
         }

@@ -15,7 +15,7 @@
 //! greater number replaces the receipt.
 
 mod draft;
-#[cfg(planted)]
+#[cfg(feature = "planted")]
 mod planted;
 mod report;
 
@@ -310,7 +310,7 @@ fn are_effects_valid(effects: &Command<'_>) -> bool {
 fn apply(kv: &mut Kv, (slot, moment): (Slot, Moment), effects: &Command<'_>, answer: &mut AnswerSink<'_>) {
     let apply_all = |kv: &mut Kv| {
         for write in effects.nested() {
-            #[cfg(planted)]
+            #[cfg(feature = "planted")]
             planted::evaluate_at_apply(kv, (slot, moment), &write);
             kv.apply_in(slot, moment, &write, &mut AnswerSink::discard());
         }

@@ -120,7 +120,7 @@ fn spec_of(command: &Command<'_>) -> Option<&'static Spec> {
 }
 
 pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
-    #[cfg(planted)]
+    #[cfg(feature = "planted")]
     if crate::base::planted::is(crate::base::planted::collections::KEY_NOT_DESCRIBED)
         && spec_of(command)?.name == "sadd"
     {

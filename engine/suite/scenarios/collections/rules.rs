@@ -27,7 +27,7 @@ fn count(cluster: &mut Cluster, counting: Counting) -> Token {
     cluster.submit(counting.of("n").command())
 }
 
-#[cfg_attr(not(planted), test)]
+#[test]
 pub(crate) fn a_script_sees_the_writes_before_it_and_none_after() {
     let mut cluster = warm(config());
     let tokens = [
@@ -39,7 +39,7 @@ pub(crate) fn a_script_sees_the_writes_before_it_and_none_after() {
     assert_eq!(answers(&mut cluster, tokens), ["OK", "6", "OK", "11"]);
 }
 
-#[cfg_attr(not(planted), test)]
+#[test]
 pub(crate) fn a_new_leader_evaluates_after_the_entries_that_it_inherits() {
     let mut cluster = warm(config());
     cluster.set(b"n", b"5");
@@ -56,7 +56,7 @@ pub(crate) fn a_new_leader_evaluates_after_the_entries_that_it_inherits() {
     assert_eq!(cluster.told(script), "6");
 }
 
-#[cfg_attr(not(planted), test)]
+#[test]
 pub(crate) fn an_isolated_leader_answers_and_publishes_nothing() {
     let mut cluster = warm(config());
     cluster.pause(B);
@@ -69,7 +69,7 @@ pub(crate) fn an_isolated_leader_answers_and_publishes_nothing() {
     assert_eq!(cluster.published(), [("counted".into(), "1".into())]);
 }
 
-#[cfg_attr(not(planted), test)]
+#[test]
 pub(crate) fn an_aborted_script_leaves_nothing() {
     let mut cluster = warm(config());
     let tokens = [Counting::Add, Counting::Abort, Counting::Add].map(|counting| count(&mut cluster, counting));
@@ -77,14 +77,14 @@ pub(crate) fn an_aborted_script_leaves_nothing() {
     assert_eq!(cluster.published().len(), 2);
 }
 
-#[cfg_attr(not(planted), test)]
+#[test]
 pub(crate) fn a_retry_within_a_batch_runs_once() {
     let (mut cluster, script) = (warm(config()), with_id(&Counting::Add.of("n"), "order-1"));
     let tokens = [send(&mut cluster, &script), send(&mut cluster, &script), count(&mut cluster, Counting::Read)];
     assert_eq!(answers(&mut cluster, tokens), ["1", "1", "1"]);
 }
 
-#[cfg_attr(not(planted), test)]
+#[test]
 pub(crate) fn a_lease_protects_an_undeclared_key() {
     let mut cluster = warm(config());
     cluster.execute(grant(b"n", b"other", 60_000));
@@ -93,7 +93,7 @@ pub(crate) fn a_lease_protects_an_undeclared_key() {
     assert!(refused.starts_with("LEASE") && count == "0", "{refused}, {count}");
 }
 
-#[cfg_attr(not(planted), test)]
+#[test]
 pub(crate) fn a_lease_protects_a_collection() {
     let mut cluster = warm(config());
     cluster.execute(grant(b"set", b"other", 60_000));
@@ -101,7 +101,7 @@ pub(crate) fn a_lease_protects_a_collection() {
     assert_eq!(run(&mut cluster, "scard set"), "0");
 }
 
-#[cfg_attr(not(planted), test)]
+#[test]
 pub(crate) fn a_late_copy_of_a_claim_takes_nothing() {
     let (mut cluster, pop) = (warm(config()), command("blmove {q}a {q}b left right 0"));
     let [first, second] = [1, 2].map(|number| claim(&pop, number));
@@ -114,7 +114,7 @@ pub(crate) fn a_late_copy_of_a_claim_takes_nothing() {
     assert_eq!(run(&mut cluster, "lrange {q}a 0 -1"), "[y]");
 }
 
-#[cfg_attr(not(planted), test)]
+#[test]
 pub(crate) fn a_rename_wakes_the_waiters_of_its_destination() {
     let mut cluster = warm(config());
     let wait = send(&mut cluster, &wait_for(&command("blpop {q}b 0")));
@@ -124,7 +124,7 @@ pub(crate) fn a_rename_wakes_the_waiters_of_its_destination() {
     assert_eq!(cluster.told(wait), "2");
 }
 
-#[cfg_attr(not(planted), test)]
+#[test]
 pub(crate) fn the_digest_of_a_list_depends_on_its_order() {
     let [one, other] = ["rpush list a b", "rpush list b a"].map(|push| {
         let mut cluster = warm(config());
@@ -134,7 +134,7 @@ pub(crate) fn the_digest_of_a_list_depends_on_its_order() {
     assert_ne!(one, other);
 }
 
-#[cfg_attr(not(planted), test)]
+#[test]
 pub(crate) fn an_approximate_trim_is_exact() {
     let mut cluster = warm(config());
     let adds = [(); 300].map(|()| cluster.submit(command("xadd stream * field value").command()));

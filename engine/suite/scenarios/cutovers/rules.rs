@@ -8,7 +8,7 @@ use crate::support::{Calls, D, G, config, set, start, three};
 
 const MIDDLE: Slot = Slot(8192);
 
-#[cfg_attr(not(planted), test)]
+#[test]
 pub(crate) fn a_successor_waits_for_the_readers_of_its_source() {
     let (mut cluster, cache) = (start(4, 3, 2, Config { cache_bytes: 4096, ..config() }), D);
     assert_eq!(cluster.read_at(cache, b"a"), None, "it asks for a lease");
@@ -27,7 +27,7 @@ pub(crate) fn a_successor_waits_for_the_readers_of_its_source() {
     assert_eq!(cluster.read_at(cache, b"a"), None);
 }
 
-#[cfg_attr(not(planted), test)]
+#[test]
 pub(crate) fn a_merge_keeps_the_time_that_keys_have_left() {
     let (mut cluster, [first, second], slow) = (three(), [1, 2].map(GroupId), NodeId(2));
     cluster.split(G, MIDDLE);
@@ -49,7 +49,7 @@ pub(crate) fn a_merge_keeps_the_time_that_keys_have_left() {
     }
 }
 
-#[cfg_attr(not(planted), test)]
+#[test]
 pub(crate) fn a_cutover_waits_for_every_member() {
     let (mut cluster, late) = (three(), NodeId(3));
     cluster.pause(late);

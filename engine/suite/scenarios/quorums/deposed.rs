@@ -22,7 +22,7 @@ fn depose(cluster: &mut Cluster, successor: NodeId, others: &[NodeId]) {
     cluster.resume(OLD);
 }
 
-#[cfg_attr(not(planted), test)]
+#[test]
 pub(crate) fn a_slow_clock_and_replayed_acks_confirm_nothing() {
     let [two, three] = [2, 3].map(NodeId);
     let mut cluster = Cluster::start_with_core(3, 1, 3, 2, config());
@@ -47,7 +47,7 @@ pub(crate) fn a_slow_clock_and_replayed_acks_confirm_nothing() {
     cluster.check();
 }
 
-#[cfg_attr(not(planted), test)]
+#[test]
 pub(crate) fn old_members_confirm_nothing_while_an_activation_is_unanswered() {
     let [two, three, four, five] = [2, 3, 4, 5].map(NodeId);
     let mut cluster = start(5, 3, 2, config());

@@ -22,7 +22,7 @@ fn stop_and_start(cluster: &mut Cluster, node: NodeId) {
     cluster.start_from(&stopped).expect("the log is intact");
 }
 
-#[cfg_attr(not(planted), test)]
+#[test]
 pub(crate) fn an_entry_that_was_acknowledged_is_kept_before_it_is_known_to_be_committed() {
     let (mut cluster, [leader, holder, other]) = (three(), NODES);
     let write = cluster.set(b"k", b"new");
@@ -36,7 +36,7 @@ pub(crate) fn an_entry_that_was_acknowledged_is_kept_before_it_is_known_to_be_co
     assert_eq!(cluster.read(b"k"), "new");
 }
 
-#[cfg_attr(not(planted), test)]
+#[test]
 pub(crate) fn a_promise_is_kept() {
     let (mut cluster, [old, sealed, next]) = (three(), NODES);
     [old, sealed].into_iter().for_each(|node| cluster.keep_news_from(node));
@@ -55,7 +55,7 @@ pub(crate) fn a_promise_is_kept() {
     );
 }
 
-#[cfg_attr(not(planted), test)]
+#[test]
 pub(crate) fn a_read_lease_that_was_granted_is_waited_for() {
     let (mut cluster, [old, granter, next]) = (three(), NODES);
     cluster.isolate(next);
@@ -72,7 +72,7 @@ pub(crate) fn a_read_lease_that_was_granted_is_waited_for() {
     assert_eq!(cluster.record(G).active().leader, next);
 }
 
-#[cfg_attr(not(planted), test)]
+#[test]
 pub(crate) fn damage_inside_a_log_is_not_taken_for_a_torn_tail() {
     let mut cluster = three();
     let mut stopped = cluster.stop(NODES[0]);

@@ -611,9 +611,8 @@ mod tests {
         outbox.send(conn, b"x").unwrap();
     }
 
-    /// Bug 45; alone in its process, as all tests would have it.
-    #[cfg(planted)]
     #[test]
+    #[ignore = "must run alone, since the switch is global"]
     fn a_planted_bug_is_found() {
         quorate_engine::planted::choose(45);
         let found = std::panic::catch_unwind(a_full_buffer_refuses_the_next_message_with_numbers).is_err();
