@@ -2,6 +2,7 @@
 
 pub(crate) mod private_file;
 pub mod random;
+pub mod reservation;
 pub mod security;
 pub mod transport;
 

@@ -14,7 +14,6 @@
 mod child;
 mod node_file;
 mod ports;
-mod reservation;
 mod wait;
 
 use std::fs::{self, Permissions};
@@ -27,6 +26,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use quorate_client::clock;
+use quorate_server::io::reservation::{self, address};
 use quorate_server::node::Birth;
 use quorate_server::report::Report;
 use tempfile::TempDir;
@@ -35,10 +35,10 @@ use thiserror::Error;
 use crate::cli::cluster::status::ask_node;
 use crate::cli::resp_client::{AskError, Asker};
 use ports::PortPlan;
-use reservation::address;
 
 pub use child::{Ended, follow_parent};
 pub use ports::{BASE_DEFAULT, CPUS_MAX, NODES_MAX, PortBase};
+#[doc(inline)]
 pub use reservation::random_number;
 
 // For the tests and the harness, which start clusters of other shapes. Not a stable API.

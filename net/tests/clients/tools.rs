@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use quorate::local_cluster::Wait;
 
 use crate::needs;
 
@@ -69,14 +71,8 @@ pub(crate) fn run_script(interpreter: &Path, name: &str, first: &[&str], ports: 
 /// Polls until `poll` returns a value.
 #[track_caller]
 pub(crate) fn until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + DEADLINE;
-    loop {
-        if let Some(value) = poll() {
-            return value;
-        }
-        assert!(Instant::now() < deadline, "timed out waiting for: {what}");
-        thread::sleep(Duration::from_millis(10));
-    }
+    let Ok(value) = Wait::up_to(DEADLINE).until(|| poll().ok_or(())) else { panic!("timed out waiting for: {what}") };
+    value
 }
 
 /// Reads to the end, on a thread of its own.

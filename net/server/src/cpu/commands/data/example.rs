@@ -64,7 +64,8 @@ mod tests {
 
     use super::example;
     use crate::config::Config;
-    use crate::node::{Birth, Node, StartError};
+    use crate::io::reservation::{Ports, address};
+    use crate::node::{Birth, Node};
 
     /// Sends a request and returns its reply or error as text.
     fn ask(connection: &mut Connection, request: &str) -> String {
@@ -87,31 +88,25 @@ mod tests {
         }
     }
 
-    /// Starts a node, and returns it with the addresses of its listeners. Each CPU also listens on a port above these, so
-    /// they stay below the range that the system gives to outgoing connections.
-    fn start(data: &Path) -> (Node, [SocketAddr; 4]) {
-        let attempt = |base: u16| {
-            let addresses = [0, 100, 200, 300].map(|offset| SocketAddr::from(([127, 0, 0, 1], base + offset)));
-            let [resp, native, peer, admin] = addresses;
-            let config = format!(
-                "[cluster]\nid = 'example'\npartitions = 1\nreplicas = 1\n\
-                 [node]\nid = 1\nmemory_max = '2 MiB'\ndata_dir = '{}'\n\
-                 [listen]\nresp = '{resp}'\nnative = '{native}'\npeer = '{peer}'\nadmin = '{admin}'\n",
-                data.display()
-            );
-            match Node::start(Config::from_text("node.toml", &config).build().unwrap(), Birth::Create) {
-                Err(StartError::Listen { .. }) => None,
-                node => Some((node.unwrap(), addresses)),
-            }
-        };
-        (10_000..32_000).step_by(400).find_map(attempt).expect("a range of ports is free")
+    /// Starts a node, and returns it with the addresses of its listeners.
+    fn start(data: &Path, ports: &Ports) -> (Node, [SocketAddr; 4]) {
+        let addresses = [0, 100, 200, 300].map(|offset| address(ports.first() + offset));
+        let [resp, native, peer, admin] = addresses;
+        let config = format!(
+            "[cluster]\nid = 'example'\npartitions = 1\nreplicas = 1\n\
+             [node]\nid = 1\nmemory_max = '2 MiB'\ndata_dir = '{}'\n\
+             [listen]\nresp = '{resp}'\nnative = '{native}'\npeer = '{peer}'\nadmin = '{admin}'\n",
+            data.display()
+        );
+        (Node::start(Config::from_text("node.toml", &config).build().unwrap(), Birth::Create).unwrap(), addresses)
     }
 
     #[test]
     fn a_family_of_two_files_is_served_like_any_other() {
         example::enable();
         let data = std::env::temp_dir().join(format!("quorate-example-{}", std::process::id()));
-        let (node, [resp, .., admin]) = start(&data);
+        let ports = Ports::reserve(400).expect("a range of ports is free");
+        let (node, [resp, .., admin]) = start(&data, &ports);
         let client = redis::Client::open(format!("redis://{resp}?protocol=resp3")).unwrap();
         let [own, other, user] = &mut [(); 3].map(|()| client.get_connection().unwrap());
         until(|| ask(own, "EXAMPLE.COUNT k").contains("int(0)"));

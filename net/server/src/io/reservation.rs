@@ -56,7 +56,9 @@ pub fn is_free(port: u16) -> bool {
     Socket::new(Domain::IPV4, Type::STREAM, None).and_then(bind).is_ok()
 }
 
-pub(super) fn address(port: u16) -> SocketAddr {
+/// Returns the loopback address with this port.
+#[must_use]
+pub fn address(port: u16) -> SocketAddr {
     (Ipv4Addr::LOCALHOST, port).into()
 }
 
@@ -66,9 +68,10 @@ pub fn random_number() -> u64 {
     RandomState::new().hash_one(std::process::id())
 }
 
-pub(super) const FIRST: u16 = 10_000;
+/// The lowest port that can be reserved.
+pub const FIRST: u16 = 10_000;
 /// Linux's ephemeral range begins at 32768.
-pub(super) const END: u16 = 32_000;
+pub const END: u16 = 32_000;
 const BLOCK_LEN: u16 = 100;
 const BLOCK_COUNT: u16 = (END - FIRST) / BLOCK_LEN;
 
