@@ -7,8 +7,9 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 use std::str::FromStr;
 
-use super::{Growth, LocalError, LocalOptions, Member, NodeFile};
 use quorate_server::io::reservation::{self, Ports, address, random_number};
+
+use super::{Growth, LocalError, LocalOptions, Member, NodeFile};
 
 /// The RESP port of the first node, if it is free.
 pub const BASE_DEFAULT: u16 = 7400;

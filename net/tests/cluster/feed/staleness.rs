@@ -111,6 +111,18 @@ async fn an_isolated_node_fails_its_readers_until_it_is_back() {
     assert_eq!(event.field("key"), Some(&b"missed"[..]));
 }
 
+#[test]
+fn a_reader_learns_of_silent_replicas_before_the_request_times_out() {
+    let cluster =
+        Cluster::start(&Shape::five().cpus(&[1; 5]).partitions(1).set_text("limits", "request_timeout", "30 s"));
+    let members = (1..=5).find_map(|node| cluster.status(node).groups.into_iter().next()).expect("a group").members;
+    let mut client = cluster.connect((1..=5).find(|node| !members.contains(node)).expect("three of five"));
+    until("the feed is served", || matches!(client.ask(&["FEED.READ", "$"]), Reply::Array(_)).then_some(()));
+    members.iter().for_each(|node| cluster.node(*node).pause());
+    let reply = client.ask(&["FEED.READ", "$"]);
+    assert!(matches!(&reply, Reply::Error(text) if text.contains("no replica of group 0 answers")), "{reply:?}");
+}
+
 /// Probes reach only some CPUs of a node that has more than their sender.
 #[test]
 fn an_idle_cluster_fails_no_reader() {

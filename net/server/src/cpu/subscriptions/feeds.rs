@@ -144,6 +144,8 @@ impl Feeds {
             let wake_at = match step {
                 Step::Ask(queries) => {
                     let is_resp = matches!(feed.reading, Reading::Feed(_, Client::Resp));
+                    // The next step sets the timer for a replica that does not answer.
+                    self.due.insert(name);
                     return Some(Action::Ask { queries, is_resp });
                 }
                 Step::Wait(at) => at,
