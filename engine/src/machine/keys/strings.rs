@@ -1,7 +1,5 @@
 //! Commands on strings and counters.
 
-use core::fmt::Write as _;
-
 use super::kv::{Item, Kv, Moment, OwnedValue, Value, deadline_after};
 use crate::base::ids::Slot;
 use crate::machine::answer::AnswerSink;
@@ -25,22 +23,33 @@ const TOO_LONG: &str = "ERR string exceeds maximum allowed size (64 MiB)";
 
 /// Calls `use_text` with the decimal text of `number`, without allocating.
 pub(in crate::machine) fn with_decimal<R>(number: i64, use_text: impl FnOnce(&[u8]) -> R) -> R {
-    let mut text = Decimal { bytes: [0; INTEGER_TEXT_BYTES_MAX], len: 0 };
-    write!(text, "{number}").expect("so many bytes hold every 64-bit number");
-    use_text(&text.bytes[..text.len])
+    use_text(Decimal::new(number).as_ref())
 }
 
+/// The text of an integer.
 struct Decimal {
     bytes: [u8; INTEGER_TEXT_BYTES_MAX],
-    len: usize,
+    start: usize,
 }
 
-impl core::fmt::Write for Decimal {
-    fn write_str(&mut self, text: &str) -> core::fmt::Result {
-        let end = self.len + text.len();
-        self.bytes.get_mut(self.len..end).ok_or(core::fmt::Error)?.copy_from_slice(text.as_bytes());
-        self.len = end;
-        Ok(())
+impl Decimal {
+    fn new(number: i64) -> Self {
+        let (mut bytes, mut start) = ([b'-'; INTEGER_TEXT_BYTES_MAX], INTEGER_TEXT_BYTES_MAX);
+        let mut rest = number.unsigned_abs();
+        loop {
+            start -= 1;
+            bytes[start] = b'0' + (rest % 10) as u8;
+            rest /= 10;
+            if rest == 0 {
+                return Self { bytes, start: start - usize::from(number < 0) };
+            }
+        }
+    }
+}
+
+impl AsRef<[u8]> for Decimal {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes[self.start..]
     }
 }
 
@@ -50,12 +59,13 @@ impl core::fmt::Write for Decimal {
 #[must_use]
 pub fn parse_integer(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
-    let is_canonical = match digits {
-        [b'0'] => text.len() == 1,
-        [b'1'..=b'9', rest @ ..] => rest.len() < 19 && rest.iter().all(u8::is_ascii_digit),
-        _ => false,
-    };
-    if is_canonical { core::str::from_utf8(text).ok()?.parse().ok() } else { None }
+    // Any 19 digits fit a `u64`.
+    if digits.len() > 19 || !(matches!(digits, [b'1'..=b'9', ..]) || text == b"0") {
+        return None;
+    }
+    let push = |sum: u64, digit: &u8| digit.is_ascii_digit().then(|| 10 * sum + u64::from(digit - b'0'));
+    let magnitude = digits.iter().try_fold(0, push)?;
+    if digits.len() < text.len() { 0_i64.checked_sub_unsigned(magnitude) } else { magnitude.try_into().ok() }
 }
 
 /// Reads a finite decimal number.
@@ -310,13 +320,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn integers_are_read_in_canonical_form_only() {
-        for (text, number) in
-            [("0", 0), ("-1", -1), ("9223372036854775807", i64::MAX), ("-9223372036854775808", i64::MIN)]
-        {
+    fn integers_are_read_and_written_in_canonical_form_only() {
+        let powers = (0..19).map(|exponent| 10_i64.pow(exponent));
+        for number in powers.flat_map(|power| [power, power - 1, -power, 1 - power]).chain([i64::MAX, i64::MIN]) {
+            let text = number.to_string();
             assert_eq!(parse_integer(text.as_bytes()), Some(number));
+            with_decimal(number, |written| assert_eq!(written, text.as_bytes()));
         }
-        for text in ["", "-", "-0", "+1", "01", " 1", "1 ", "1.0", "9223372036854775808", "99999999999999999999"] {
+        let beyond = ["9223372036854775808", "-9223372036854775809", "9999999999999999999", "99999999999999999999"];
+        for text in ["", "-", "-0", "+1", "01", "-01", "--1", " 1", "1 ", "1.0"].into_iter().chain(beyond) {
             assert_eq!(parse_integer(text.as_bytes()), None, "{text:?}");
         }
     }
