@@ -245,11 +245,7 @@ impl Kv {
     }
 
     fn install_item(&mut self, (slot, key): (Slot, &[u8]), item: Item, deadline_name: u64) {
-        let has_deadline = item.deadline().is_some();
-        self.insert_in(slot, key, item);
-        if has_deadline {
-            self.name_deadline(slot, key, deadline_name.cast_signed());
-        }
+        self.insert_in(slot, key, item, Some(deadline_name.cast_signed()));
     }
 
     fn begin_value<'a>(&mut self, chunk: &'a [u8]) -> Result<&'a [u8], InstallError> {

@@ -126,6 +126,14 @@ pub struct Moment {
     pub time: LogTime,
 }
 
+/// A string that replaces whatever its key holds.
+pub(in crate::machine) struct NewText<T> {
+    pub(in crate::machine) text: T,
+    pub(in crate::machine) deadline: Option<LogTime>,
+    /// The name of the deadline. Without one, a deadline that stays keeps its name.
+    pub(in crate::machine) name: Option<i64>,
+}
+
 /// Puts a value in the place of another one. What is counted is its length, so the memory of a much longer one is given back.
 fn overwrite(old: &mut Vec<u8>, new: &[u8]) {
     if old.capacity() > 2 * new.len() + SPARE_BYTES_MAX {
@@ -428,6 +436,7 @@ impl Kv {
     }
 
     /// Whether a write to `key` is to be applied: not while a snapshot is being installed that has not reached it.
+    #[inline]
     pub(crate) fn covers(&self, key: &[u8]) -> bool {
         match &self.coverage {
             Coverage::All => true,
@@ -443,14 +452,23 @@ impl Kv {
     /// As [`Kv::put_text`], for a key that is known to be in `slot`.
     #[inline(always)]
     pub(crate) fn put_text_in(&mut self, slot: Slot, key: &[u8], text: &[u8], deadline: Option<LogTime>) {
+        self.update_text(slot, key, |_| Some(NewText { text, deadline, name: None }));
+    }
+
+    /// Shows `decide` the item of a key in `slot`, and stores the string that it returns. Cost: one look-up.
+    #[inline(always)]
+    pub(in crate::machine) fn update_text<T: AsRef<[u8]>>(
+        &mut self,
+        slot: Slot,
+        key: &[u8],
+        decide: impl FnOnce(Option<&Item>) -> Option<NewText<T>>,
+    ) {
         debug_assert_eq!(slot, slot_of(key), "the leader's host computed another slot");
-        if !self.covers(key) {
-            return;
-        }
-        let (position, key_digest) = (self.position(slot), digest_of_key(key));
-        let Some(item) = self.tables[position].get_mut(key_digest, key) else {
-            return self.insert_in(slot, key, Item::text(key, text, deadline));
-        };
+        let (position, key_digest, is_covered) = (self.position(slot), digest_of_key(key), self.covers(key));
+        let item = self.tables[position].get_mut(key_digest, key);
+        let Some(NewText { text, deadline, name }) = decide(item.as_deref()).filter(|_| is_covered) else { return };
+        let text = text.as_ref();
+        let Some(item) = item else { return self.insert_in(slot, key, Item::text(key, text, deadline), name) };
         let digest = digest_of_parts(key_digest, Value::Text(text), Fields::digest, deadline);
         if deadline.is_none()
             && let Some(before) = item.try_swap_text(text, digest, self.history.current())
@@ -463,26 +481,24 @@ impl Kv {
         item.set_text(text, deadline);
         item.set_stamp(digest, self.history.current());
         self.add_to_digest(position, key, change);
-        if before != deadline {
-            self.move_deadline(slot, key, before, deadline);
-        }
+        self.move_deadline((slot, key), before, deadline, name);
     }
 
     /// Inserts a key that is not there, without a deadline.
     pub(in crate::machine) fn insert(&mut self, key: &[u8], value: OwnedValue) {
         if self.covers(key) {
-            self.insert_in(slot_of(key), key, Item::new(key, value, None));
+            self.insert_in(slot_of(key), key, Item::new(key, value, None), None);
         }
     }
 
-    /// Inserts the item of a key that is not there, is covered, and is known to be in `slot`.
-    pub(in crate::machine) fn insert_in(&mut self, slot: Slot, key: &[u8], mut item: Item) {
+    /// Inserts the item of a key that is not there, is covered, and is known to be in `slot`. `name` is that of its deadline.
+    pub(in crate::machine) fn insert_in(&mut self, slot: Slot, key: &[u8], mut item: Item, name: Option<i64>) {
         let (position, key_digest) = (self.position(slot), digest_of_key(key));
         item.set_stamp(digest_of(key_digest, &item), self.history.current());
         self.add_to_digest(position, key, item.digest());
         self.used_bytes += size_of_item(&item);
         self.key_count += 1;
-        self.move_deadline(slot, key, None, item.deadline());
+        self.move_deadline((slot, key), None, item.deadline(), name);
         self.tables[position].insert(key_digest, item);
     }
 
@@ -495,7 +511,7 @@ impl Kv {
         self.used_bytes -= size_of_item(&item);
         self.key_count -= 1;
         self.history.record_deletion(key_digest);
-        self.move_deadline(slot, key, item.deadline(), None);
+        self.move_deadline((slot, key), item.deadline(), None, None);
         self.garbage.take_fields(&mut item);
         true
     }
@@ -529,16 +545,27 @@ impl Kv {
 
     /// Sets or clears the deadline of a key that is there.
     pub(crate) fn put_deadline(&mut self, key: &[u8], deadline: Option<LogTime>) {
+        self.put_named_deadline(key, deadline, None);
+    }
+
+    fn put_named_deadline(&mut self, key: &[u8], deadline: Option<LogTime>, name: Option<i64>) {
         let slot = slot_of(key);
         let Some(item) = self.item_mut(key) else { return };
         let before = item.deadline();
         item.set_deadline(deadline);
-        self.move_deadline(slot, key, before, deadline);
+        self.move_deadline((slot, key), before, deadline, name);
         self.settle(key);
     }
 
-    fn move_deadline(&mut self, slot: Slot, key: &[u8], before: Option<LogTime>, after: Option<LogTime>) {
-        if before == after {
+    /// Updates the index of deadlines. `name` is that of `after`; see [`NewText::name`].
+    fn move_deadline(
+        &mut self,
+        (slot, key): (Slot, &[u8]),
+        before: Option<LogTime>,
+        after: Option<LogTime>,
+        name: Option<i64>,
+    ) {
+        if before == after && name.is_none() {
             return;
         }
         if let Some(before) = before {
@@ -548,22 +575,10 @@ impl Kv {
         }
         if let Some(after) = after {
             self.deadline_sum_ns += u128::from(after.0);
-            self.deadlines.insert((after, slot, Key::new(key)), 0);
+            let name = name.unwrap_or(0);
+            self.deadlines.insert((after, slot, Key::new(key)), name);
+            self.add_to_digest(self.position(slot), key, digest_of_name(key, name));
         }
-    }
-
-    /// Gives the deadline of `key`, if it has one, another name.
-    pub(crate) fn name_deadline(&mut self, slot: Slot, key: &[u8], name: i64) {
-        let Some(deadline) = self.table(slot).get(digest_of_key(key), key).and_then(Item::deadline) else { return };
-        let wanted = (deadline, slot, Key::new(key));
-        // A deadline that was just set is usually the latest.
-        let kept = match self.deadlines.last_entry().filter(|last| *last.key() == wanted) {
-            Some(last) => last.into_mut(),
-            None => self.deadlines.get_mut(&wanted).expect("the key has a deadline"),
-        };
-        let before = core::mem::replace(kept, name);
-        let change = digest_of_name(key, name).wrapping_sub(digest_of_name(key, before));
-        self.add_to_digest(self.position(slot), key, change);
     }
 
     /// Returns the name of a deadline of `key`; 0 if it has none.
@@ -629,8 +644,7 @@ impl Kv {
         if deadline <= moment.time {
             self.remove(command.key);
         } else {
-            self.put_deadline(command.key, Some(deadline));
-            self.name_deadline(slot_of(command.key), command.key, command.number);
+            self.put_named_deadline(command.key, Some(deadline), Some(command.number));
         }
     }
 

@@ -1,6 +1,6 @@
 //! Commands on strings and counters.
 
-use super::kv::{Item, Kv, Moment, OwnedValue, Value, deadline_after};
+use super::kv::{Item, Kv, Moment, NewText, OwnedValue, Value, deadline_after};
 use crate::base::ids::Slot;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Flags, items};
@@ -159,41 +159,37 @@ pub(in crate::machine) fn set(
     command: &Command<'_>,
     answer: &mut AnswerSink<'_>,
 ) {
-    let item = kv.item_in(slot, command.key);
-    let wants_old = command.flags.has(Flags::GET);
-    if wants_old && text_of(item).is_err() {
-        return answer.error(WRONG_TYPE);
+    let (has_ttl, mut is_over) = (command.flags.has(Flags::TTL), false);
+    kv.update_text(slot, command.key, |item| {
+        if !answer_set(item, command.flags, answer) {
+            return None;
+        }
+        let deadline = if has_ttl {
+            Some(deadline_after(moment, command.time))
+        } else {
+            item.filter(|_| command.flags.has(Flags::KEEP_TTL)).and_then(Item::deadline)
+        };
+        is_over = deadline.is_some_and(|deadline| deadline <= moment.time);
+        (!is_over).then_some(NewText { text: command.value, deadline, name: has_ttl.then_some(command.number) })
+    });
+    if is_over {
+        kv.remove(command.key);
     }
-    let is_refused = match item {
-        Some(_) => command.flags.has(Flags::IF_ABSENT),
-        None => command.flags.has(Flags::IF_PRESENT),
-    };
-    if wants_old {
+}
+
+/// Answers a `SET` of a key that holds `item`, and returns whether it takes effect.
+fn answer_set(item: Option<&Item>, flags: Flags, answer: &mut AnswerSink<'_>) -> bool {
+    let is_refused = flags.has(if item.is_some() { Flags::IF_ABSENT } else { Flags::IF_PRESENT });
+    if flags.has(Flags::GET) {
         answer_text(item, answer);
-    } else if is_refused {
-        answer.nil();
+        return !is_refused && text_of(item).is_ok();
     }
     if is_refused {
-        return;
-    }
-    let deadline = if command.flags.has(Flags::TTL) {
-        Some(deadline_after(moment, command.time))
-    } else if command.flags.has(Flags::KEEP_TTL) {
-        item.and_then(Item::deadline)
+        answer.nil();
     } else {
-        None
-    };
-    if deadline.is_some_and(|deadline| deadline <= moment.time) {
-        kv.remove(command.key);
-    } else {
-        kv.put_text_in(slot, command.key, command.value, deadline);
-        if command.flags.has(Flags::TTL) {
-            kv.name_deadline(slot, command.key, command.number);
-        }
-    }
-    if !wants_old {
         answer.ok();
     }
+    !is_refused
 }
 
 pub(in crate::machine) fn set_many(kv: &mut Kv, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
@@ -256,13 +252,15 @@ fn text_len(kv: &Kv, key: &[u8]) -> usize {
 }
 
 pub(in crate::machine) fn increment(kv: &mut Kv, slot: Slot, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
-    let item = kv.item_in(slot, command.key);
-    let Ok(text) = text_of(item) else { return answer.error(WRONG_TYPE) };
-    let Some(before) = text.map_or(Some(0), parse_integer) else { return answer.error(NOT_INTEGER) };
-    let Some(after) = before.checked_add(command.number) else { return answer.error(OVERFLOW) };
-    let deadline = item.and_then(Item::deadline);
-    with_decimal(after, |text| kv.put_text_in(slot, command.key, text, deadline));
-    answer.int(after);
+    kv.update_text(slot, command.key, |item| {
+        let sum = text_of(item).map_err(|()| WRONG_TYPE).and_then(|text| {
+            let before = text.map_or(Some(0), parse_integer).ok_or(NOT_INTEGER)?;
+            before.checked_add(command.number).ok_or(OVERFLOW)
+        });
+        let sum = sum.inspect_err(|text| answer.error(text)).ok()?;
+        answer.int(sum);
+        Some(NewText { text: Decimal::new(sum), deadline: item.and_then(Item::deadline), name: None })
+    });
 }
 
 /// Adds the texts of two valid numbers exactly; `None` leaves the sum to 64-bit binary arithmetic.

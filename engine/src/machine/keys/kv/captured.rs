@@ -70,8 +70,7 @@ impl Kv {
     /// Inserts what `source` holds under a key that is not here. Pages are shared.
     pub(in crate::machine) fn copy_key(&mut self, source: &Self, slot: Slot, key: &[u8]) {
         if let Some(item) = source.item_in(slot, key) {
-            self.insert_in(slot, key, item.clone());
-            self.name_deadline(slot, key, item.deadline().map_or(0, |at| source.deadline_name(slot, key, at)));
+            self.insert_in(slot, key, item.clone(), item.deadline().map(|at| source.deadline_name(slot, key, at)));
         }
     }
 
