@@ -29,7 +29,9 @@ pub(in crate::group) const RETRY_AFTER: Duration = Duration::from_micros(500);
 #[inline(always)]
 pub(super) fn broken_limit(settings: &Settings, command: &Command<'_>) -> Option<Refusal> {
     let fits = command.key.len() <= settings.key_bytes_max && command.value.len() <= settings.value_bytes_max;
-    if command.is_plain_set() && fits { None } else { find_broken_limit(settings, command) }
+    // The others list keys in their value, or state a length.
+    let is_bounded = command.op.writes_keys() && !command.op.keys_are_items() && command.op != Op::SetRange;
+    if is_bounded && fits { None } else { find_broken_limit(settings, command) }
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "most commands have a key and at most one value")]

@@ -41,14 +41,24 @@ impl Leading<'_> {
     ) -> Result<Submitted, Refusal> {
         let command = Command::decode(request.command).expect("the host checks commands where they enter");
         self.check_acceptable(shared, request.slot, &command)?;
-        if !command.is_plain_set() || request.level == Level::Decided || !self.may_append_at_once(now) {
+        if !self.is_only_appended(request, &command) || !self.may_append_at_once(now) {
             return self.submit_other(shared, now, request, command);
         }
         let growth = self.check_room(shared, &command)?;
         let body = &[request.command];
         let entry = NewEntry::command(request.slot, body, growth);
-        let appended = self.append_write(shared, now, (request.token, request.level), &entry);
-        Ok(appended.map_or(Submitted::LogFull, |_| Submitted::Taken))
+        Ok(self
+            .append_request(shared, now, (request, &command), &entry)
+            .map_or(Submitted::LogFull, |()| Submitted::Taken))
+    }
+
+    /// Whether a request is a write to keys that is logged as it is, and has no reservation to wait for.
+    #[inline(always)]
+    fn is_only_appended(&self, request: &Request<'_>, command: &Command<'_>) -> bool {
+        request.level != Level::Decided
+            && command.op.writes_keys()
+            && command.op != Op::Append
+            && (command.is_plain_set() || !self.leader.wait_queues.reservations.concern(request.slot, command))
     }
 
     /// Appends a plain `SET` from its parts, as [`Leading::submit`] would from its encoding. `None` has no effect.
@@ -198,17 +208,30 @@ impl Leading<'_> {
             Some((at, bytes)) => &[&request.command[..at.start], bytes, &request.command[at.end..]],
         };
         let entry = NewEntry::command(request.slot, body, growth);
-        let Ok(id) = self.append_write(shared, now, (request.token, request.level), &entry) else {
+        if self.append_request(shared, now, (request, &command), &entry).is_err() {
             return Ok(Submitted::LogFull);
-        };
-        if Expiry::may_set_deadline(&command) {
-            let at = (request.slot, self.leader.log_time(now));
-            self.leader.expiry.record_write(&self.replica.state, id.index, at, &command);
         }
         if gives_up_lease(&command) {
             self.call_next(shared, now, request.slot, command.routing_key());
         }
         Ok(Submitted::Taken)
+    }
+
+    /// As [`Leading::append_write`], and records the deadlines that the write may set.
+    #[inline(always)]
+    fn append_request(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        (request, command): (&Request<'_>, &Command<'_>),
+        entry: &NewEntry<'_>,
+    ) -> Result<(), LogFull> {
+        let id = self.append_write(shared, now, (request.token, request.level), entry)?;
+        if Expiry::may_set_deadline(command) {
+            let at = (request.slot, self.leader.log_time(now));
+            self.leader.expiry.record_write(&self.replica.state, id.index, at, command);
+        }
+        Ok(())
     }
 
     /// Appends the entry of a write, and answers the request or has it wait, as its level asks.
