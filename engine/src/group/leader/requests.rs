@@ -227,6 +227,8 @@ impl Leading<'_> {
         entry: &NewEntry<'_>,
     ) -> Result<(), LogFull> {
         let id = self.append_write(shared, now, (request.token, request.level), entry)?;
+        // Log memory is never cached. This arrives while other groups are served.
+        self.replica.log.prefetch_for_append(&shared.pool);
         if Expiry::may_set_deadline(command) {
             let at = (request.slot, self.leader.log_time(now));
             self.leader.expiry.record_write(&self.replica.state, id.index, at, command);
