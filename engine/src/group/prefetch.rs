@@ -11,6 +11,8 @@ use crate::util::sync::pool::Pool;
 
 /// More entries of one group would evict each other before they are applied.
 const ENTRIES_MAX: u64 = 1024;
+/// How much of a run of entries is loaded before it is walked. The processor follows a longer one by itself.
+const LOADED_BYTES_MAX: usize = 2048;
 
 impl Group {
     #[inline(always)]
@@ -74,6 +76,8 @@ impl Group {
         let last = commit.unwrap_or(self.replica.commit).min(log.last()).min(LogIndex(done.0 + ENTRIES_MAX));
         if done < last {
             for slice in log.slices(pool, done.next()..=last, usize::MAX) {
+                // Each header tells where the next one is, so the walk would miss the cache once per entry.
+                touch_all(&slice[..slice.len().min(LOADED_BYTES_MAX)]);
                 for entry in StoredEntries::new(slice) {
                     Command::key_in(entry.body()).inspect(|key| self.prefetch_key(entry.slot(), key, keys));
                 }
