@@ -2,9 +2,9 @@
 
 use super::{Group, Role};
 use crate::base::ids::{LogIndex, Slot};
-use crate::machine::command::Command;
+use crate::machine::command::{Command, Op};
 use crate::machine::keys::kv::KeyPrefetcher;
-use crate::protocol::entry::StoredEntries;
+use crate::protocol::entry::{Entry, StoredEntries};
 use crate::storage::replica::Replica;
 use crate::util::sync::hardware::touch_all;
 use crate::util::sync::pool::Pool;
@@ -13,6 +13,8 @@ use crate::util::sync::pool::Pool;
 const ENTRIES_MAX: u64 = 1024;
 /// How much of a run of entries is loaded before it is walked. The processor follows a longer one by itself.
 const LOADED_BYTES_MAX: usize = 2048;
+/// How many commands of a transaction have their keys loaded.
+const NESTED_MAX: usize = 16;
 
 impl Group {
     #[inline(always)]
@@ -80,10 +82,22 @@ impl Group {
                 touch_all(&slice[..slice.len().min(LOADED_BYTES_MAX)]);
                 for entry in StoredEntries::new(slice) {
                     Command::key_in(entry.body()).inspect(|key| self.prefetch_key(entry.slot(), key, keys));
+                    if entry.body().first() == Some(&(Op::Machine as u8)) {
+                        self.prefetch_nested(&entry, keys);
+                    }
                 }
             }
         }
         done.max(last)
+    }
+
+    /// Passes on the keys within an envelope, except its own.
+    #[inline(never)]
+    fn prefetch_nested<'a>(&'a self, entry: &Entry<'_>, keys: &mut KeyPrefetcher<'a>) {
+        let Ok(envelope) = Command::decode(entry.body()) else { return };
+        for nested in envelope.nested().take(NESTED_MAX).filter(|nested| nested.key != envelope.key) {
+            self.prefetch_key(entry.slot(), nested.key, keys);
+        }
     }
 
     #[inline]
