@@ -644,6 +644,12 @@ impl<'a> Iterator for Outputs<'a> {
 }
 
 impl<'a> Outputs<'a> {
+    /// Returns the tokens of the answers that are still to come.
+    #[inline]
+    pub(crate) fn answered(&self) -> impl Iterator<Item = Token> {
+        self.answers.iter().map(|answered| answered.token)
+    }
+
     /// Takes the next output if it is an answer. Cheaper than an [`Output`], which passes through memory.
     #[inline(always)]
     pub(crate) fn take_answer(&mut self) -> Option<(Token, EntryId, &'a [u8])> {

@@ -108,6 +108,7 @@ impl<O: Copy> Pending<O> {
     }
 
     pub(super) fn perform(&mut self, outputs: Outputs<'_>, host: &mut impl Host<O>) {
+        self.router.prefetch(outputs.answered());
         for output in outputs {
             match output {
                 Output::Reply { token, outcome: Outcome::Refused(ref refusal @ Refusal::NotLeader { .. }) }

@@ -62,6 +62,9 @@ const RESEND_AFTER: Duration = Duration::from_millis(5);
 /// The same while another node is taking over. The new leader is tried as soon as it is known.
 const RESEND_WHILE_MOVING: Duration = Duration::from_millis(100);
 
+/// More requests would evict each other from the cache before they are completed.
+const PREFETCHED_MAX: usize = 512;
+
 const NEVER: Instant = Instant(u64::MAX);
 
 /// Routes the requests of one CPU.
@@ -286,6 +289,12 @@ impl<O: Copy> Router<O> {
             self.requests.keep_copy(token, task, deadline.saturating_add(patience(task)));
         }
         Some(token)
+    }
+
+    /// Loads what [`Router::complete`] needs for these requests, so that their cache misses overlap.
+    #[inline]
+    pub(crate) fn prefetch(&self, tokens: impl Iterator<Item = Token>) {
+        tokens.take(PREFETCHED_MAX).for_each(|token| self.requests.prefetch(token));
     }
 
     /// Takes a request that has its answer; `None` if it has ended before (R1).

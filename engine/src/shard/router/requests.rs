@@ -16,6 +16,7 @@ use super::task::{Effect, StoredTask, Task};
 use crate::base::ids::{CpuId, GroupId, NodeId};
 use crate::base::time::Instant;
 use crate::group::output::Token;
+use crate::util::sync::hardware::{prefetch_all_for_write, touch_all};
 
 /// Who executes a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,6 +95,7 @@ impl<O: Copy> Requests<O> {
     #[inline]
     pub(super) fn add(&mut self, request: InFlight<O>, deadline: Instant) -> Option<Token> {
         let index = self.vacant.pop().or_else(|| self.grow())?;
+        self.vacant.last().inspect(|next| prefetch_all_for_write(&self.rows[**next as usize]));
         let row = &mut self.rows[index as usize];
         row.request = Some(request);
         let token = Token(u64::from(row.generation) << 32 | u64::from(index));
@@ -190,6 +192,12 @@ impl<O: Copy> Requests<O> {
     /// Lets new requests for a group overtake those in flight to its failed leader.
     pub(super) fn abandon(&mut self, group: GroupId) {
         self.lanes.abandon(group);
+    }
+
+    /// Loads the row of a request that is about to be taken.
+    #[inline]
+    pub(super) fn prefetch(&self, token: Token) {
+        self.rows.get(index_of(token)).inspect(|row| touch_all(*row));
     }
 
     /// Takes a request that is answered; `None` if it was given up before.

@@ -38,6 +38,12 @@ pub(crate) fn prefetch_for_write<T>(address: *const T) {
     let _ = address;
 }
 
+/// Calls [`prefetch_for_write`] for every cache line of `value`, which is not empty.
+#[inline(always)]
+pub(crate) fn prefetch_all_for_write<T>(value: &T) {
+    for_each_line(value, |offset| prefetch_for_write(core::ptr::from_ref(value).cast::<u8>().wrapping_add(offset)));
+}
+
 /// Loads the first cache line of `value`. Nothing depends on the result, so consecutive calls overlap.
 #[inline(always)]
 pub(crate) fn touch<T: ?Sized>(value: &T) {
