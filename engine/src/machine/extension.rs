@@ -34,7 +34,7 @@ use core::ops::Range;
 
 use super::collections::{self, takes_reply_limit};
 use super::command::{
-    Command, ENVELOPE, Flags, HEAD_BYTES, NUMBER_AT, Op, TIME_AT, count_items, edit_each, limit_at, push_item,
+    Command, ENVELOPE, Flags, HEAD_BYTES, NUMBER_AT, Op, TIME_AT, count_items, edit_each, items, limit_at, push_item,
 };
 use super::descriptor::{Access, Descriptor, Keys, UNKNOWN};
 use super::keys::kv::digest_of_record;
@@ -160,15 +160,15 @@ impl<'a> Extension<'a> {
 
     /// Checks the envelope and the nested commands, after the descriptor's own check has bounded their depth.
     pub(super) fn is_valid(&self, descriptor: &Descriptor) -> bool {
-        let (command, nested) = (&self.command, self.commands().count());
+        let command = &self.command;
+        let Some(nested) = count_items(command.value).and_then(|count| count.checked_sub(1)) else { return false };
         let may_lack_keys = matches!(descriptor.keys, Keys::Listed(_));
         u16::try_from(command.number & !REVISED).is_ok()
             && (!self.is_revised() || descriptor.has_revision)
             && (descriptor.access != Access::Read) == command.op.is_write()
-            && count_items(command.value) == Some(1 + nested)
             && (!descriptor.keys.are_values()
                 || (nested == 0 && descriptor.keys.of(command).next().map_or(may_lack_keys, |key| key == command.key)))
-            && self.commands().all(|command| command.validate().is_ok())
+            && items(command.value).skip(1).all(|bytes| Command::check(bytes).is_ok())
     }
 }
 

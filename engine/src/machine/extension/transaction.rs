@@ -164,14 +164,24 @@ const fn row(run: Run) -> Descriptor {
 }
 
 fn is_valid(envelope: &Command<'_>) -> bool {
-    let (watched, written) = (watches_in(envelope.arguments()).count(), first_written(envelope.nested()));
+    let (mut count, mut scans, mut listed, mut has_write, mut written) = (0, 0, 0, false, None);
+    for command in envelope.nested() {
+        if !Transaction::accepts(&command) {
+            return false;
+        }
+        count += 1;
+        scans += usize::from(command.op == Op::HashScan);
+        listed += listed_count(command);
+        has_write |= command.op.is_write();
+        written = written.or_else(|| first_written([command].into_iter()));
+    }
+    let watched = watches_in(envelope.arguments()).count();
     count_items(envelope.arguments()) == Some(watched)
-        && watched.max(envelope.nested().count()) <= COMMANDS_MAX
-        && envelope.nested().all(|command| Transaction::accepts(&command))
-        && envelope.nested().filter(|command| command.op == Op::HashScan).count() <= SCANS_MAX
+        && watched.max(count) <= COMMANDS_MAX
+        && scans <= SCANS_MAX
         && written.is_none_or(|key| key == envelope.key)
-        && (envelope.subcommand() == EXECUTE) == (watched > 0 || envelope.nested().any(|command| command.op.is_write()))
-        && envelope.nested().map(listed_count).sum::<usize>() <= ELEMENTS_MAX + 4 * COMMANDS_MAX
+        && (envelope.subcommand() == EXECUTE) == (watched > 0 || has_write)
+        && listed <= ELEMENTS_MAX + 4 * COMMANDS_MAX
 }
 
 fn listed_count(command: Command<'_>) -> usize {
