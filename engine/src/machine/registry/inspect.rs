@@ -114,7 +114,13 @@ impl<'a> Command<'a> {
     }
 
     /// Returns the command that this one wraps or settles.
+    #[inline]
     pub(in crate::machine) fn inner(&self) -> Option<Command<'a>> {
+        if matches!(self.op, Op::Carry | Op::Settle) { self.decode_inner() } else { None }
+    }
+
+    #[inline(never)]
+    fn decode_inner(&self) -> Option<Command<'a>> {
         let is_settled = self.op == Op::Settle && self.flags.has(proposed::ACCEPTED);
         let write = if is_settled { Self::decode(self.value).ok()? } else { *self };
         if write.op == Op::Carry {
@@ -195,8 +201,9 @@ impl<'a> Command<'a> {
     /// Cost: a checksum of each key.
     #[must_use]
     pub fn lies_in(&self, slot: Slot) -> bool {
-        let is_keyless = self.inner().map_or(self.op, |inner| inner.op).is_keyless();
-        is_keyless || (slot_of(self.routing_key()) == slot && self.is_together())
+        let command = self.executed();
+        command.op.is_keyless()
+            || (slot_of(command.routing_key()) == slot && (!command.may_name_several() || command.others_lie_in(slot)))
     }
 
     /// Whether all keys of the command lie in one slot.
@@ -205,13 +212,20 @@ impl<'a> Command<'a> {
     #[must_use]
     pub fn is_together(&self) -> bool {
         let command = self.executed();
-        if !command.is_extension() && !command.op.keys_are_items() {
-            return true;
-        }
-        let (slot, watched) = (slot_of(command.routing_key()), transaction::watches(&command).map(|(key, _)| key));
+        !command.may_name_several() || command.others_lie_in(slot_of(command.routing_key()))
+    }
+
+    fn may_name_several(&self) -> bool {
+        self.is_extension() || self.op.keys_are_items()
+    }
+
+    /// Whether the keys of an executed command, other than its routing key, lie in `slot`.
+    #[inline(never)]
+    fn others_lie_in(&self, slot: Slot) -> bool {
+        let watched = transaction::watches(self).map(|(key, _)| key);
         // The first key is the routing key.
-        command.own_keys().skip(1).chain(watched).all(|key| slot_of(key) == slot)
-            && command.nested().all(|nested| nested.is_slotless() || nested.lies_in(slot))
+        self.own_keys().skip(1).chain(watched).all(|key| slot_of(key) == slot)
+            && self.nested().all(|nested| nested.is_slotless() || nested.lies_in(slot))
     }
 
     /// Returns the key that decides the slot: `key`, or the first item.
