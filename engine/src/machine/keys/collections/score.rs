@@ -35,6 +35,10 @@ impl Score {
         Self(u64::from_be_bytes(bytes))
     }
 
+    pub(super) fn to_bytes(self) -> [u8; SCORE_BYTES] {
+        self.0.to_be_bytes()
+    }
+
     /// Splits the name of a record into member and score.
     pub(super) fn split(name: &[u8]) -> (&[u8], Self) {
         name.split_first_chunk().map_or((name, Self::ZERO), |(score, member)| (member, Self::from_bytes(*score)))
@@ -42,7 +46,7 @@ impl Score {
 
     /// Returns the name of a member's record. That of the empty member is the first with this score.
     pub(super) fn name(self, member: &[u8]) -> Vec<u8> {
-        [&self.0.to_be_bytes(), member].concat()
+        [&self.to_bytes(), member].concat()
     }
 
     /// Returns what is above this score, and not above any greater one.

@@ -141,20 +141,25 @@ impl Options {
 
     /// Adds or updates a member. Returns its old and its new score, unless a condition fails.
     fn put(self, set: &mut OwnedCollection, (member, score): Scored<'_>) -> Outcome<Option<(Option<Score>, Score)>> {
-        let Some(old) = score_of(set.view(), member) else {
-            return Ok((!self.has(Self::IF_PRESENT) && set.put(&score.name(member), b"")).then_some((None, score)));
-        };
+        let mut outcome = Ok(None);
+        set.update_score(member, |old| {
+            let old = old.map(Score::from_bytes);
+            outcome = self.decide(old, score).map(|new| new.map(|new| (old, new)));
+            if let Ok(Some((_, new))) = outcome { Some(new.to_bytes()) } else { None }
+        });
+        outcome
+    }
+
+    /// Returns the new score of a member, unless a condition fails.
+    fn decide(self, old: Option<Score>, score: Score) -> Outcome<Option<Score>> {
+        let Some(old) = old else { return Ok((!self.has(Self::IF_PRESENT)).then_some(score)) };
         if self.has(Self::IF_ABSENT) {
             return Ok(None);
         }
         let new = if self.has(Self::INCREMENT) { Score::new(old.number() + score.number()) } else { Some(score) };
         let new = new.ok_or("ERR resulting score is not a number (NaN)")?;
-        if (self.has(Self::IF_GREATER) && new <= old) || (self.has(Self::IF_LESS) && new >= old) {
-            return Ok(None);
-        } else if new != old {
-            set.rescore(&old.name(member), &new.name(member));
-        }
-        Ok(Some((Some(old), new)))
+        let is_refused = (self.has(Self::IF_GREATER) && new <= old) || (self.has(Self::IF_LESS) && new >= old);
+        Ok((!is_refused).then_some(new))
     }
 }
 

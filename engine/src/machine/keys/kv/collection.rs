@@ -223,11 +223,36 @@ impl OwnedCollection {
         was_there
     }
 
-    /// Gives a member of a sorted set another score: `old` and `new` are its names.
-    pub(crate) fn rescore(&mut self, old: &[u8], new: &[u8]) {
-        self.records.remove(old);
-        self.trackers.record((), old.len(), || Key::new(old));
-        self.put(new, b"");
+    /// Shows `decide` the score of a member of a sorted set, and gives the member the one that it returns.
+    pub(crate) fn update_score(
+        &mut self,
+        member: &[u8],
+        decide: impl FnOnce(Option<[u8; SCORE_BYTES]>) -> Option<[u8; SCORE_BYTES]>,
+    ) {
+        let mut scores = (None, None);
+        let change = |old: Option<[u8; SCORE_BYTES]>| {
+            scores = (old, decide(old).filter(|new| Some(*new) != old));
+            scores.1
+        };
+        if let Some(index) = &mut self.index {
+            index.update(&hashed(member), |old| change(old.and_then(|old| old.try_into().ok())));
+        } else {
+            change(self.view().score_of(member));
+        }
+        let (old, Some(new)) = scores else { return };
+        let mut name = [&old.unwrap_or(new)[..], member].concat();
+        if old.is_some() {
+            self.records.remove(&name);
+            self.trackers.record((), name.len(), || Key::new(&name));
+            name[..SCORE_BYTES].copy_from_slice(&new);
+        }
+        if self.index.is_some() {
+            self.trackers.record((), name.len(), || Key::new(&name));
+            self.records.put((&name, b""));
+        } else {
+            // It may need an index now.
+            self.put(&name, b"");
+        }
     }
 
     /// Removes the records of these ranks for which `keep` returns `false`.

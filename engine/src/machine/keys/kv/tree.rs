@@ -71,8 +71,17 @@ impl Tree {
     }
 
     /// Sets a record; returns whether it is new.
-    pub(super) fn put(&mut self, record: Record<'_>) -> bool {
-        self.edit(At::Name(record.0), |page, _| page.put(record)) > 0
+    pub(super) fn put(&mut self, (name, value): Record<'_>) -> bool {
+        self.update(name, |_| Some(value))
+    }
+
+    /// Shows `decide` the value of a name, and sets the one that it returns. Returns whether that adds a record.
+    pub(super) fn update<V: AsRef<[u8]>>(
+        &mut self,
+        name: &[u8],
+        decide: impl FnOnce(Option<&[u8]>) -> Option<V>,
+    ) -> bool {
+        self.edit(At::Name(name), |page, _| page.update(name, decide)) > 0
     }
 
     /// Removes a record; returns whether it was there.

@@ -182,8 +182,20 @@ impl Page {
         self.0[8..HEAD_BYTES].copy_from_slice(&len.to_le_bytes());
     }
 
-    pub(super) fn put(&mut self, (name, value): Record<'_>) -> Edge {
-        let ((rank, old), end, mut buffer) = (self.view().locate(name), self.0.len(), [0; 20]);
+    /// See [`Tree::update`](super::Tree::update).
+    pub(super) fn update<V: AsRef<[u8]>>(
+        &mut self,
+        name: &[u8],
+        decide: impl FnOnce(Option<&[u8]>) -> Option<V>,
+    ) -> Edge {
+        let (rank, old) = self.view().locate(name);
+        let new = decide(Records(&self.0[old.clone()]).next().map(|(_, value)| value));
+        new.map_or(Edge::Neither, |value| self.put_at(rank, old, (name, value.as_ref())))
+    }
+
+    /// Puts a record where [`PageRef::locate`] has found its place.
+    fn put_at(&mut self, rank: usize, old: Range<usize>, (name, value): Record<'_>) -> Edge {
+        let (end, mut buffer) = (self.0.len(), [0; 20]);
         let parts = [lengths_of((name, value), &mut buffer), name, value];
         let len = parts.iter().map(|part| part.len()).sum::<usize>();
         let digest = digest_of_field(name, value).wrapping_sub(digest_of_all(&self.0[old.clone()]));
