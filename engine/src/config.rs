@@ -167,6 +167,7 @@ pub enum ConfigError {
 pub struct Settings {
     config: Config,
     machines: Machines,
+    batch_interval: Duration,
 }
 
 impl core::ops::Deref for Settings {
@@ -222,7 +223,7 @@ impl Config {
         check("scrub_pass in µs", micros(self.scrub_pass), 100, 3_600_000_000)?;
         check("timer_tick in µs", micros(self.timer_tick), 100, 1_000_000)?;
         check("timer_lists", self.timer_lists, 8, 1 << 24)?;
-        Ok(Settings { config: self, machines: Machines::default() })
+        Ok(Settings { config: self, machines: Machines::default(), batch_interval: Duration::ZERO })
     }
 }
 
@@ -231,6 +232,17 @@ impl Settings {
     #[must_use]
     pub fn with_machines(self, machines: Machines) -> Self {
         Self { machines, ..self }
+    }
+
+    /// Has leaders send entries at once only to the followers that a commit needs, and to the others in batches, at most
+    /// `interval` later. Takes effect from feature version 4. With zero, the default, all followers get them at once.
+    #[must_use]
+    pub fn with_lazy_followers(self, interval: Duration) -> Self {
+        Self { batch_interval: interval, ..self }
+    }
+
+    pub(crate) fn batch_interval(&self) -> Duration {
+        self.batch_interval
     }
 
     /// Returns the application's state machines.

@@ -28,6 +28,7 @@ mod deferred;
 #[cfg(feature = "embed")]
 mod embedded;
 mod evaluations;
+mod fanout;
 #[cfg(feature = "testing")]
 mod inspection;
 mod load;
@@ -50,6 +51,7 @@ use crate::config::{GroupConfig, Settings};
 use crate::control::record::News;
 use crate::group::cache::Cache;
 use crate::group::output::{Bottleneck, Ended, OutputQueue, Outputs, Refusal};
+use crate::group::replication::fanout::Fanout;
 use crate::group::replication::links::Links;
 use crate::group::replication::notices::Notices;
 use crate::group::replication::pace::Pace;
@@ -177,6 +179,7 @@ impl Engine {
             successors_from,
             pool: Pool::new(size),
             links: Links::new(&settings),
+            fanout: Fanout::new(&settings, groups.len()),
             pace: Pace::default(),
             notices: Notices::new(settings.commit_notice, groups.len()),
             settings,
@@ -311,6 +314,9 @@ impl Engine {
         if self.shared.links.next_due().is_some_and(|at| at <= now) {
             self.probe_peers(now);
         }
+        if self.shared.fanout.next_at().is_some_and(|at| at <= now) {
+            self.release_batch(now);
+        }
         self.scrub(now);
         self.shared.backups.expire(now);
         if !self.shared.garbage.is_empty() {
@@ -341,7 +347,7 @@ impl Engine {
     #[must_use]
     pub fn wakes_at(&self) -> (Option<Instant>, Option<Instant>) {
         let of_groups = self.alarms.next_at();
-        let of_links = self.shared.links.next_due();
+        let of_links = earlier(self.shared.links.next_due(), self.shared.fanout.next_at());
         let alarm_at = earlier(earlier(of_groups, of_links), self.shared.timers.next_at());
         (alarm_at, earlier(alarm_at, self.scrub.at))
     }
@@ -374,10 +380,11 @@ impl Engine {
         self.shared.waiter_count
     }
 
-    /// Whether a group led here has yet to send a peer its commit index. It will within the commit notice delay.
+    /// Whether a group led here has yet to send a peer its commit index, or a lazy follower its entries. It will within the commit
+    /// notice delay or the batch interval.
     #[must_use]
     pub fn owes_notices(&self) -> bool {
-        self.groups.iter().any(Group::owes_notice)
+        !self.shared.fanout.batch().is_empty() || self.groups.iter().any(Group::owes_notice)
     }
 
     /// Returns the groups that this node cannot lead. Either the core believes that it leads them, but it was deposed
@@ -552,6 +559,7 @@ impl Engine {
         self.shared.connected.retain(|known| known.node != peer.node);
         self.shared.connected.push(peer);
         self.shared.links.connected(peer.node, now);
+        self.shared.fanout.connected(peer.node);
         for position in 0..self.groups.len() {
             self.mark_dirty(position);
             self.guard(position, |group, shared| group.on_peer_connected(shared, now, peer));
@@ -564,6 +572,7 @@ impl Engine {
         self.shared.connected.retain(|known| *known != peer);
         if self.shared.connected(peer.node).is_none() {
             self.shared.links.lost(peer.node);
+            self.shared.fanout.lost(peer.node);
         }
         for position in 0..self.groups.len() {
             self.mark_dirty(position);
@@ -599,7 +608,8 @@ impl Engine {
 
     /// Makes room in the log: the oldest segment whose entries are all applied goes. Returns whether there was one.
     fn release_oldest(&mut self) -> bool {
-        if self.release_applied() {
+        let may_lose = |group: &Group| !group.holds_back_oldest();
+        if self.release_applied(may_lose) {
             return true;
         }
         // What is committed can be applied now, rather than at the end of the turn.
@@ -607,7 +617,8 @@ impl Engine {
         for rank in 0..self.dirty.len() {
             self.guard(self.dirty[rank], Group::apply_committed);
         }
-        self.release_applied()
+        // Entries that are held back go last, because their follower then needs a snapshot.
+        self.release_applied(may_lose) || self.release_applied(|_| true)
     }
 
     /// Runs the alarms that are due.
@@ -678,9 +689,10 @@ impl Engine {
         }
     }
 
-    fn release_applied(&mut self) -> bool {
+    fn release_applied(&mut self, may_lose: fn(&Group) -> bool) -> bool {
         let owner_of = |can_release: fn(&Group) -> bool| {
-            self.shared.pool.oldest_owners().map(|owner| owner as usize).find(|owner| can_release(&self.groups[*owner]))
+            let mut owners = self.shared.pool.oldest_owners().map(|owner| owner as usize);
+            owners.find(|owner| can_release(&self.groups[*owner]) && may_lose(&self.groups[*owner]))
         };
         // Free a log's tail only as a last resort: briefly disconnected replicas need it to catch up.
         if let Some(owner) = owner_of(Group::can_release) {

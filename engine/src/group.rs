@@ -31,6 +31,7 @@ use crate::base::time::{Instant, earlier};
 use crate::config::{GroupConfig, Settings};
 use crate::control::record::News;
 use crate::group::output::{Event, OutputQueue, Refusal, SmallMessage, Token};
+use crate::group::replication::fanout::Fanout;
 use crate::group::replication::links::Links;
 use crate::group::replication::pace::Pace;
 use crate::group::waiting::AckPlace;
@@ -94,6 +95,8 @@ pub(crate) struct Shared {
     pub(crate) busy: Vec<NodeId>,
     /// Which peers answer.
     pub(crate) links: Links,
+    /// Which of them get entries at once.
+    pub(crate) fanout: Fanout,
     /// When the next chunk of a snapshot may leave.
     pub(crate) pace: Pace,
     /// What is to happen at a time of its own.
@@ -130,6 +133,12 @@ impl Shared {
         let used_before = replica.state.used_bytes();
         replica.apply_silently(&self.pool, replica.commit);
         self.used_bytes = (self.used_bytes + replica.state.used_bytes()).saturating_sub(used_before);
+    }
+
+    /// Whether leaders may hold entries back. A follower of an older release could not report its subscribers.
+    #[inline]
+    fn has_lazy_followers(&self) -> bool {
+        self.fanout.is_enabled() && self.feature_version >= FeatureVersion::V4
     }
 
     /// Returns the connected incarnation of `node`.

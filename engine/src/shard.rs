@@ -46,6 +46,7 @@ use crate::engine::{Chores, ContainedPanic, Engine, Input};
 use crate::group::Level;
 use crate::group::output::Output;
 use crate::machine::command::Command;
+use crate::machine::extension::routing::Kind;
 use blocking::long_polls::LongPolls;
 use following::Following;
 use pending::{Pending, Requester};
@@ -152,6 +153,21 @@ impl<O: Copy> Shard<O> {
     /// Handles a read index query or its reply; see [`router::Router::receive`].
     pub fn receive_read_index(&mut self, now: Instant, message: &Command<'_>) -> Option<Command<'_>> {
         self.pending.router.receive(&mut self.engine, now, message)
+    }
+
+    /// As [`Shard::receive_read_index`]. Before it replies to a query, it sends `from` the entries that were held back from it.
+    pub fn receive_read_index_from(
+        &mut self,
+        host: &mut impl Host<O>,
+        from: NodeId,
+        message: &Command<'_>,
+    ) -> Option<Command<'_>> {
+        if matches!(Kind::of(message), Some((Kind::ReadIndexQuery, _)))
+            && let Some(outputs) = self.engine.catch_up_reader(host.now(), from)
+        {
+            self.pending.perform(outputs, host);
+        }
+        self.receive_read_index(host.now(), message)
     }
 
     /// Enters a configuration update in the routing table. Returns the groups that it retires.

@@ -55,6 +55,7 @@ impl Engine {
             feature_version: _,
             machine_versions: _,
             notices: _,
+            fanout: _,
             garbage: _,
             backups: _,
             successors_from: _,

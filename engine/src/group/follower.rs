@@ -28,6 +28,7 @@ use crate::storage::log::LogFull;
 use crate::storage::replica::{Extended, Replica};
 use crate::util::sync::pool::Pool;
 
+use super::replication::fanout::{NO_LEASE, READING_FOR};
 use super::replication::reading::Reading;
 use super::{Group, Role, Shared};
 
@@ -44,6 +45,8 @@ pub(super) struct Follower {
     renewals: u64,
     /// Whether it answers reads.
     reading: Reading,
+    /// When it may tell that leader again that this node has subscribers.
+    report_at: Instant,
     /// What is to be acknowledged at the end of the turn.
     ack: Option<OwedAck>,
     install: Install,
@@ -93,7 +96,7 @@ impl Follower {
     /// Sets the leader, and resets all progress and pending acknowledgements.
     pub(super) fn follow(&mut self, leader: Option<ReplicaId>) {
         (self.leader, self.matched, self.contradicted, self.renewals, self.ack) = (leader, LogIndex(0), None, 0, None);
-        self.reading = Reading::default();
+        (self.reading, self.report_at) = (Reading::default(), Instant(0));
     }
 
     /// Gives up what was installed for a leader that is not followed any more.
@@ -225,6 +228,9 @@ impl Group {
         }
         self.recheck_unnamed_copy(shared, now);
         self.granted_until = self.granted_until.max(now.saturating_add(shared.settings.read_lease));
+        if shared.fanout.has_subscribers() && shared.has_lazy_followers() {
+            self.report_subscribers(shared, now, from);
+        }
         match &envelope.message {
             Message::Append(append) => self.handle_append(shared, now, (from, epoch), append),
             Message::Chunk(chunk) => {
@@ -247,6 +253,17 @@ impl Group {
             | Message::Fetched(_)
             | Message::Unfetchable
             | Message::Diverged(_) => Ok(()),
+        }
+    }
+
+    /// Keeps this node from being a lazy follower. This needs no timer, because a leader probes the nodes that are quiet.
+    fn report_subscribers(&mut self, shared: &mut Shared, now: Instant, leader: ReplicaId) {
+        if let Role::Follower(follower) = &mut self.role
+            && follower.report_at <= now
+        {
+            follower.report_at = now.saturating_add(READING_FOR / 4);
+            let report = SmallMessage::WantsLease { asked: NO_LEASE };
+            shared.outputs.small(leader, self.config.group, self.promise, report);
         }
     }
 

@@ -21,6 +21,7 @@ pub(super) mod applying;
 pub(super) mod downtime;
 pub(super) mod evaluations;
 pub(super) mod expiry;
+mod lazy;
 mod machines;
 pub(super) mod quorum_check;
 pub(super) mod quorums;
@@ -34,6 +35,7 @@ use crate::base::planted::{self, rule};
 use crate::base::time::{Instant, LogTime, earlier, nanos};
 use crate::config::{GroupConfig, Settings};
 use crate::group::output::{Ended, Event, Refusal, Stuck};
+use crate::group::replication::fanout::NO_LEASE;
 use crate::group::replication::founding::{Founding, Verdict, view_quorum};
 use crate::group::replication::links::Links;
 use crate::group::replication::progress::{Peer, Progress, SnapshotSend, Tally};
@@ -52,6 +54,7 @@ use super::{Leading, Shared};
 use admission::RETRY_AFTER;
 use evaluations::Evaluations;
 use expiry::Expiry;
+use lazy::{Backlog, Turn};
 use quorum_check::QuorumCheck;
 use quorums::QuorumRequests;
 use renewals::Spread;
@@ -102,6 +105,8 @@ pub(super) struct Leader {
     pub(super) has_ready_reads: bool,
     /// When peers that do not know the commit index yet must be told.
     pub(super) notice_due: Option<Instant>,
+    /// What waits for the batch of the lazy followers.
+    backlog: Backlog,
     /// How far renewals of leases have spread.
     pub(super) spread: Spread,
     /// Replicas that are to be counted when they hold the log.
@@ -181,6 +186,7 @@ impl Leader {
             expiry: LazyBox::default(),
             expire_from: Instant(0),
             notice_due: None,
+            backlog: Backlog::default(),
             wants_lease: false,
             dispute: Dispute::None,
             own_fault: None,
@@ -450,9 +456,16 @@ impl Leading<'_> {
         let Some(position) = self.leader.peers.iter().position(|peer| peer.replica() == Some(envelope.from)) else {
             return;
         };
+        if matches!(envelope.message, Message::WantsLease { asked } if asked == NO_LEASE) {
+            shared.fanout.record_reader(envelope.from.node, now);
+            return;
+        }
         let ack = if let Message::Ack(ack) = envelope.message { Some(ack) } else { None };
         let sent = ack.filter(|ack| ack.stream == StreamId::LIVE && ack.sent <= now).map(|ack| ack.sent);
         shared.links.record_reply(envelope.from.node, sent, now);
+        if let Some(sent) = sent {
+            shared.fanout.record_ack(envelope.from.node, sent, now);
+        }
         let tally = match &self.leader.change {
             None if envelope.epoch == self.config.epoch => Tally::Current,
             Some(_) if envelope.epoch == self.config.epoch => Tally::Before,
@@ -752,7 +765,11 @@ impl Leading<'_> {
         self.serve_reads(shared, now);
         let awaits_confirmation = self.advance_quorums(shared, now);
         let wants_lease = core::mem::take(&mut self.leader.wants_lease);
-        let is_behind = self.send_appends(shared, now, position, wants_lease);
+        let is_behind = if shared.has_lazy_followers() {
+            self.send_lazily(shared, now, position, Turn { wants_lease, has_readers })
+        } else {
+            self.send_appends(shared, now, position, wants_lease)
+        };
         if has_readers {
             self.notify_readers(shared, now);
         }

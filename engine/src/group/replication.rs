@@ -1,8 +1,10 @@
 //! Building blocks of the replication protocol, which `docs/replication.md` describes.
 //!
-//! [`quorum`] computes commit indexes and lease ends, `progress` tracks what to send each peer, `pace` limits the
-//! snapshot rate, `founding` bootstraps a static configuration, and [`comparison`] detects diverged replicas.
+//! [`quorum`] computes commit indexes and lease ends, `progress` tracks what to send each peer, `fanout` chooses who gets
+//! it at once, `pace` limits the snapshot rate, `founding` bootstraps a static configuration, and [`comparison`] detects
+//! diverged replicas.
 
+pub(crate) mod fanout;
 pub(crate) mod founding;
 pub(crate) mod links;
 pub(crate) mod notices;

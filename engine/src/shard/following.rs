@@ -48,6 +48,7 @@ impl<O: Copy> Shard<O> {
     pub fn follow_changes(&mut self, is_wanted: bool) {
         self.following.scan = is_wanted.then(|| ChangeScan::new(&self.engine, self.table()));
         self.following.watches.iter_mut().for_each(Watches::clear);
+        self.engine.set_subscribed(is_wanted);
         self.review_following();
     }
 

@@ -13,6 +13,7 @@ mod quorums;
 mod stops;
 mod words;
 
+use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::base::feature::FeatureVersion;
@@ -68,6 +69,8 @@ pub struct Cluster {
     /// Nodes that the core cannot reach.
     untold: BTreeSet<NodeId>,
     config: Config,
+    /// Zero unless followers are lazy.
+    batch_interval: Duration,
     /// The running processes, by address: the node id, or a twin's own id.
     nodes: BTreeMap<NodeId, (ReplicaId, Engine)>,
     stage: Stage,
@@ -102,6 +105,7 @@ impl Cluster {
             keeps_learners: false,
             untold: BTreeSet::new(),
             config,
+            batch_interval: Duration::ZERO,
             nodes: BTreeMap::new(),
             stage: Stage::default(),
             cut: BTreeSet::new(),
@@ -125,10 +129,24 @@ impl Cluster {
         write_quorum: usize,
         config: Config,
     ) -> Self {
+        Self::start_with_lazy_followers((node_count, partitions), (replicas, write_quorum), config, Duration::ZERO)
+    }
+
+    /// As [`Cluster::start_with_core`], with [lazy followers](crate::config::Settings::with_lazy_followers).
+    ///
+    /// # Panics
+    /// If the numbers do not fit together.
+    #[must_use]
+    pub fn start_with_lazy_followers(
+        (node_count, partitions): (u16, u32),
+        (replicas, write_quorum): (usize, usize),
+        config: Config,
+        batch_interval: Duration,
+    ) -> Self {
         let slots = SlotMap::new(partitions).expect("1 to 16384 partitions");
         let nodes: Vec<NodeId> = (1..=node_count).map(NodeId).collect();
         let placement = Placement::new(slots, nodes.clone(), replicas, write_quorum).expect("a valid placement");
-        let mut cluster = Self::empty(placement, config);
+        let mut cluster = Self { batch_interval, ..Self::empty(placement, config) };
         cluster.core = Some(State::new(Birth { slots, nodes: nodes.clone(), replicas, write_quorum }));
         nodes.into_iter().for_each(|node| cluster.restart(node));
         cluster
@@ -556,7 +574,7 @@ impl Cluster {
         let node = self.node_of(place);
         let slots = self.placement.slots();
         let groups = (0..slots.group_count()).map(GroupId);
-        let settings = self.config.clone().build().expect("valid settings");
+        let settings = self.config.clone().build().expect("valid settings").with_lazy_followers(self.batch_interval);
         let register = Register { node, nonce: FeatureVersion::LATEST.nonce(self.next_token), is_cache: false };
         let (me, groups) = match &mut self.core {
             Some(core) => {

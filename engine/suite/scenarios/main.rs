@@ -15,6 +15,7 @@ mod events;
 mod exactly_once;
 mod expiry;
 mod hosted;
+mod lazy_followers;
 mod leases;
 mod limits;
 mod machines;

@@ -30,7 +30,11 @@ impl Leading<'_> {
         if self.leader.notice_due.is_some_and(|due| due <= now) {
             // The end of the turn sends the notice.
             self.leader.notice_due = None;
-            self.leader.wants_lease = true;
+            if shared.has_lazy_followers() {
+                self.leader.backlog.request_notice();
+            } else {
+                self.leader.wants_lease = true;
+            }
         }
         let last = self.replica.log.last();
         for peer in &mut self.leader.peers {

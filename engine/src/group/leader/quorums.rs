@@ -87,7 +87,8 @@ impl Leading<'_> {
     }
 
     #[cold]
-    fn time_round(&self, shared: &mut Shared, now: Instant) {
+    fn time_round(&mut self, shared: &mut Shared, now: Instant) {
+        let has_lazy_followers = shared.has_lazy_followers();
         let (group, timer, last) = (self.config.group, &mut shared.quorums.timer, self.replica.log.last());
         if let Some(sent) = timer.sent_by(group) {
             let members = self.leader.peers.iter().filter(|peer| peer.is_member);
@@ -99,7 +100,10 @@ impl Leading<'_> {
         }
         let is_sent_to = |peer: &Peer| matches!(peer.progress, Progress::Replicate { next } if next <= last || self.leader.wants_lease);
         if self.leader.is_serving(self.replica.commit) && self.leader.peers.iter().any(is_sent_to) {
+            let was_timing = timer.sent_by(group).is_some();
             timer.try_start(group, now);
+            // A round measures the members, not the wait for a batch.
+            self.leader.wants_lease |= has_lazy_followers && !was_timing && timer.sent_by(group).is_some();
         }
     }
 

@@ -43,7 +43,14 @@ impl Leading<'_> {
     }
 
     /// Sends one peer what it can take.
-    fn send_to(&mut self, shared: &mut Shared, now: Instant, position: usize, peer: usize, wants_lease: bool) {
+    pub(super) fn send_to(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        position: usize,
+        peer: usize,
+        wants_lease: bool,
+    ) {
         let Some(to) = self.leader.peers[peer].replica() else { return };
         if shared.busy.contains(&to.node) || self.leader.synced.is_none() {
             return;
@@ -98,6 +105,7 @@ impl Leading<'_> {
         let prev = EntryId { epoch, index: prev };
         let frame = AppendFrame { prev, commit: self.replica.commit, sent: now, last: prev.index };
         shared.outputs.append(to, position, message_epoch, StreamId::LIVE, frame);
+        shared.fanout.record_sent(to.node, now);
         peer.sent_commit = self.replica.commit;
     }
 
@@ -130,6 +138,9 @@ impl Leading<'_> {
             let prev = EntryId { epoch, index: next.previous() };
             let frame = AppendFrame { prev, commit, sent: now, last: through };
             shared.outputs.append(to, position, message_epoch, stream, frame);
+            if stream == StreamId::LIVE {
+                shared.fanout.record_sent(to.node, now);
+            }
             peer.sent_commit = commit;
             peer.on_sent(through, bytes, now);
             sent_bytes += bytes;

@@ -36,6 +36,12 @@ impl Notices {
         self.delay = self.configured * u32::try_from(factor).unwrap_or(u32::MAX).min(BUSY_FACTOR_MAX);
     }
 
+    /// Whether the notices of all groups leave together.
+    #[inline]
+    pub(crate) fn is_paced(&self) -> bool {
+        self.batch_at.is_some()
+    }
+
     /// Returns when to announce an index that has just been committed.
     #[inline]
     pub(crate) fn schedule(&mut self, now: Instant) -> Instant {

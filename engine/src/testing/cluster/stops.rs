@@ -47,7 +47,7 @@ impl Cluster {
         recovery.read(&mut disk.clone(), &settings, |_| true)?;
         let groups =
             (0..slots.group_count()).map(GroupId).map(|group| GroupConfig::undecided(group, slots.slots_of(group)));
-        let mut engine = Engine::new(settings, *run, groups.collect());
+        let mut engine = Engine::new(settings.with_lazy_followers(self.batch_interval), *run, groups.collect());
         engine.advance_feature_version(FeatureVersion::LATEST);
         recovery.fit(&engine)?;
         self.next_token += 1;

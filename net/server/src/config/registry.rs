@@ -33,6 +33,7 @@ pub(super) static NAMED: &[&Key] = &[
     &LISTEN_SHARED_MEMORY,
     &NODE_SAVE_ON_STOP,
     &NODE_ZONE,
+    &REPLICATION_LAZY_FOLLOWERS,
     &TLS_CERT,
     &TLS_KEY,
     &TLS_CA,
@@ -80,6 +81,13 @@ pub(super) static LIMITS_SCRIPT_TIME: Key = named(
     Kind::Span { min: Duration::from_millis(1), max: Duration::from_secs(5) },
     Fallback::Text("20 ms"),
     "CPU time after which a script is aborted without effect; a fifth of replication.suspicion applies if that is less",
+);
+
+pub(super) static REPLICATION_LAZY_FOLLOWERS: Key = named(
+    ("replication", "lazy_followers"),
+    Kind::Flag,
+    Fallback::Text("true"),
+    "whether followers that a commit does not need get their entries in batches, up to 2 ms later; use one value on all nodes",
 );
 
 pub(crate) static CLIENTS_ORDERED: Key = named(

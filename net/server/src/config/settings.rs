@@ -264,6 +264,12 @@ impl Settings {
         if let Some(Value::Span(span)) = self.named(&registry::LIMITS_SCRIPT_TIME) { max.min(*span) } else { max }
     }
 
+    /// Returns how long a lazy follower's entries may wait; zero if there are none. It is longer than an idle event loop stays awake.
+    pub(crate) fn batch_interval(&self) -> Duration {
+        let is_lazy = self.named(&registry::REPLICATION_LAZY_FOLLOWERS) == Some(&Value::Flag(true));
+        if is_lazy { Duration::from_millis(2) } else { Duration::ZERO }
+    }
+
     pub(crate) fn slowlog_after(&self) -> Duration {
         if let Some(Value::Span(span)) = self.named(&registry::CLIENTS_SLOWLOG_AFTER) { *span } else { Duration::MAX }
     }

@@ -121,7 +121,8 @@ impl Facts {
         let cpu_count = settings.node().cpus.count();
         let engine = engine_config(&settings, cpu_count)
             .build()
-            .map_err(|error| FactsError::Engine { cpus: cpu_count, error })?;
+            .map_err(|error| FactsError::Engine { cpus: cpu_count, error })?
+            .with_lazy_followers(settings.batch_interval());
         let node = settings.node().id;
         let fingerprint = fingerprint(&settings);
         let (location, resolver) = (location_of(&settings), Resolver::new(settings.listen().peer));

@@ -177,6 +177,7 @@ impl Handler<'_> {
             let origin = Origin::Native { conn, number: request.head.number, stamp: Stamp::NONE };
             queries::answer_node(self.shard, front, origin, group, query);
         } else if !Router::<Origin>::is_message(&request.command) {
+            self.shard.engine_mut().prefer_follower(peer.node);
             // The peer has checked the feature version, and may hear of a new one before this node does.
             serve(
                 self.shard,
@@ -184,7 +185,7 @@ impl Handler<'_> {
                 Origin::Native { conn, number: request.head.number, stamp: Stamp::NONE },
                 (group, request),
             );
-        } else if let Some(reply) = self.shard.receive_read_index(front.env.now, &request.command) {
+        } else if let Some(reply) = self.shard.receive_read_index_from(front, peer.node, &request.command) {
             // Four bytes for each group, so a quarter of a client.
             front.load += request.command.value.len();
             front.conns.try_send(conn, |out| frames::encode_message(out, group, &reply));

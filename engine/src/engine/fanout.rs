@@ -1,0 +1,53 @@
+//! Sends the batch of the [lazy followers](crate::group::replication::fanout), and takes the host's hints on who should not be one.
+
+use super::Engine;
+use crate::base::ids::NodeId;
+use crate::base::time::Instant;
+use crate::group::output::Outputs;
+
+impl Engine {
+    /// Records that a node has forwarded a request. It is awake anyway, so it becomes a prompt follower unless another is much faster.
+    #[doc(hidden)]
+    #[inline]
+    pub fn prefer_follower(&mut self, node: NodeId) {
+        self.shared.fanout.prefer(node);
+    }
+
+    /// Says whether clients of this node follow changes. Leaders then hold nothing back from it.
+    #[doc(hidden)]
+    pub fn set_subscribed(&mut self, has_subscribers: bool) {
+        self.shared.fanout.set_subscribed(has_subscribers);
+    }
+
+    /// Records that a node asks for read indexes. Returns the appends that were held back from it, which must precede the reply.
+    #[doc(hidden)]
+    pub fn catch_up_reader(&mut self, now: Instant, node: NodeId) -> Option<Outputs<'_>> {
+        if !self.shared.fanout.record_reader(node, now) {
+            return None;
+        }
+        self.shared.outputs.recycle();
+        for rank in 0..self.shared.fanout.batch().len() {
+            let position = self.shared.fanout.batch()[rank];
+            self.mark_dirty(position);
+            self.guard(position, |group, shared| group.send_backlog_to(shared, now, node));
+        }
+        Some(Outputs::new(&mut self.shared.outputs, &self.groups, &self.shared.pool))
+    }
+
+    /// Returns how often lazy followers got their batch early, because an acknowledgement was late.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn hedge_count(&self) -> u64 {
+        self.shared.fanout.hedge_count()
+    }
+
+    /// Has the groups in the batch send at the end of this turn.
+    #[inline(never)]
+    pub(super) fn release_batch(&mut self, now: Instant) {
+        self.shared.fanout.begin_batch(now);
+        while let Some(position) = self.shared.fanout.pop() {
+            self.groups[position].release_backlog();
+            self.mark_dirty(position);
+        }
+    }
+}
