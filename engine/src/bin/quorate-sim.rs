@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 use clap::{Parser, Subcommand};
 use quorate_engine::testing::history::parse;
 use quorate_engine::testing::sim::{
-    Mode, Report, SWARM_SEEDS, features, run, seeds_with, sometimes, sometimes_in_swarm,
+    LATER_SWARM_SEEDS, Mode, Report, SWARM_SEEDS, features, run, seeds_with, sometimes, sometimes_in_later_swarm,
+    sometimes_in_swarm,
 };
 use serde_json::json;
 
@@ -156,7 +157,10 @@ impl Tally {
     }
 
     fn missed(&self) -> BTreeSet<&'static str> {
-        let wanted = if self.is_swarm() { sometimes_in_swarm() } else { sometimes(self.mode) };
+        let mut wanted = if self.is_swarm() { sometimes_in_swarm() } else { sometimes(self.mode) };
+        if self.is_swarm() && LATER_SWARM_SEEDS.contains(&self.first) {
+            wanted.extend(sometimes_in_later_swarm());
+        }
         wanted.into_iter().filter(|what| !self.sum.sometimes.contains(what)).collect()
     }
 

@@ -76,10 +76,10 @@ use workloads::leases::GuestBook;
 use workloads::sink::Outlet;
 use workloads::watchers::Watcher;
 
-pub use coverage::{sometimes, sometimes_in_swarm};
+pub use coverage::{sometimes, sometimes_in_later_swarm, sometimes_in_swarm};
 pub use key::{Asked, Held, KeyModel, KeyOp, Seen};
 pub use storms::{Phase, STORM_SEEDS, lose_zone};
-pub use swarm::{SWARM_SEEDS, features, seeds_with};
+pub use swarm::{LATER_SWARM_SEEDS, SWARM_SEEDS, features, seeds_with};
 pub use workloads::cutovers::CUTOVER_SEEDS;
 pub use workloads::machines::MACHINE_SEEDS;
 pub(super) use workloads::machines::Subject;

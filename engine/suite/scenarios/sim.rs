@@ -36,6 +36,11 @@ fn swarm_seeds_reach_every_common_coverage_point() {
 }
 
 #[test]
+fn later_swarm_seeds_reach_their_coverage_points() {
+    assert_reached(sim::LATER_SWARM_SEEDS.take(100), 4, &sim::sometimes_in_later_swarm());
+}
+
+#[test]
 fn old_ranges_still_replay() {
     let ranges: [(_, &[&str]); 13] = [
         (1..1_000_000, &[]),

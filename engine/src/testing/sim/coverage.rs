@@ -19,6 +19,14 @@ pub fn sometimes_in_swarm() -> Vec<&'static str> {
     sometimes(Mode::Core).into_iter().chain(OF_WORKLOADS.concat()).chain(meetings::all_points()).collect()
 }
 
+/// Returns the coverage points that only [later swarm seeds](super::LATER_SWARM_SEEDS) reach.
+#[must_use]
+pub fn sometimes_in_later_swarm() -> Vec<&'static str> {
+    SOMETIMES_LATER.to_vec()
+}
+
+const SOMETIMES_LATER: &[&str] = &["a follower reported its subscribers", "a late acknowledgement was hedged"];
+
 const OF_WORKLOADS: [&[&str]; 14] = [
     &super::faults::SOMETIMES,
     &super::races::SOMETIMES,
@@ -87,8 +95,9 @@ const SOMETIMES: [&str; 17] = [
 impl Sim {
     pub(super) fn note(&mut self, what: &'static str) {
         if self.report.sometimes.insert(what) {
-            let mut lists =
-                [&SOMETIMES[..], &SOMETIMES_WITH_CORE, &SOMETIMES_WITHOUT_CORE].into_iter().chain(OF_WORKLOADS);
+            let mut lists = [&SOMETIMES[..], &SOMETIMES_WITH_CORE, &SOMETIMES_WITHOUT_CORE, SOMETIMES_LATER]
+                .into_iter()
+                .chain(OF_WORKLOADS);
             assert!(lists.any(|list| list.contains(&what)), "{what} is not listed");
         }
     }

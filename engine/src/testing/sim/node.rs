@@ -22,6 +22,7 @@ use crate::control::record::Ask;
 use crate::control::update::GroupNews;
 use crate::engine::{Engine, Input};
 use crate::group::output::{Event as Notice, Outcome, Output, Token};
+use crate::group::replication::fanout::NO_LEASE;
 use crate::group::{self, Level};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
@@ -177,6 +178,9 @@ impl Sim {
         let batch = performer.end_turn(shard, count == 0, rng.bool());
         let wants_turn = !node.inbox.is_empty() || shard.has_work();
         let wake_at = earlier(shard.wake_at(), node.connections.wake_at(clock));
+        if shard.engine().hedge_count() > 0 {
+            self.note("a late acknowledgement was hedged");
+        }
         self.judge_turn(replica, &notices);
         self.watch(id);
         self.observe_versions(id);
@@ -221,6 +225,9 @@ impl Sim {
             Sent::Parcel { parcel, arrivals } => {
                 if let Message::Fetch { .. } = parcel.envelope().message {
                     self.note("a candidate asked for entries");
+                }
+                if matches!(parcel.envelope().message, Message::WantsLease { asked } if asked == NO_LEASE) {
+                    self.note("a follower reported its subscribers");
                 }
                 for at in arrivals {
                     self.schedule(at, Event::Arrive(parcel.clone()));

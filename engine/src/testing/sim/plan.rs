@@ -65,6 +65,8 @@ pub(super) struct Plan {
     /// Whether writes are database-first: they take effect only once the database has accepted them.
     pub(super) is_decided: bool,
     pub(super) config: Config,
+    /// Zero unless followers are lazy.
+    pub(super) batch_interval: Duration,
     pub(super) network: Network,
     pub(super) faults: Faults,
     /// Each node's clock: its drift from true time in parts per million, and its initial reading.
@@ -182,6 +184,7 @@ impl Plan {
             has_database: Rng::with_seed(seed ^ 0x51_4e).u8(..3) == 0,
             is_decided: false,
             config: config(&mut rng),
+            batch_interval: Duration::ZERO,
             network: Network::of(&mut rng),
             faults: Faults::of(&mut rng, chaos_ns),
             clocks: (0..nodes).map(|_| clock(&mut rng)).collect(),
@@ -252,7 +255,8 @@ impl Plan {
     /// Returns the settings of every engine.
     pub(super) fn settings(&self) -> Settings {
         let machines = self.subject.as_ref().map(|subject| subject.machines.clone()).unwrap_or_default();
-        self.config.clone().build().expect("plans keep within the limits").with_machines(machines)
+        let settings = self.config.clone().build().expect("plans keep within the limits");
+        settings.with_machines(machines).with_lazy_followers(self.batch_interval)
     }
 
     /// Raises the limits for scripts and machines, whose checks expect none to be reached.

@@ -131,6 +131,7 @@ impl Performer<'_> {
         match frame {
             Frame::Request(token, stored) => {
                 let connection = self.connections.peers[&from.node];
+                shard.engine_mut().prefer_follower(from.node);
                 shard.submit(self, Origin::Peer(connection, *token), &stored.task());
             }
             Frame::Reply(token, outcome) => {
@@ -143,7 +144,7 @@ impl Performer<'_> {
             Frame::Message(bytes) => {
                 let message = Command::check(bytes).expect("shards send valid commands");
                 if !shard.receive_relayed(self, from.node, &message)
-                    && let Some(reply) = shard.receive_read_index(self.clock, &message)
+                    && let Some(reply) = shard.receive_read_index_from(self, from.node, &message)
                 {
                     self.send_query(from, &reply);
                 }

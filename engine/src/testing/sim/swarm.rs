@@ -14,6 +14,7 @@
 //! Groce and others, "Swarm testing", ISSTA 2012.
 
 use core::ops::Range;
+use core::time::Duration;
 
 use fastrand::Rng;
 
@@ -27,6 +28,8 @@ use super::workloads::quorums::Clocks;
 
 /// The seeds that draw any subset of all workloads and faults, if there is a consistent core. Lower ones replay old runs.
 pub const SWARM_SEEDS: Range<u64> = 100_000_000..u64::MAX;
+/// The [`SWARM_SEEDS`] that also draw optional behaviour of the engine, which would change the runs of lower ones.
+pub const LATER_SWARM_SEEDS: Range<u64> = 200_000_000..u64::MAX;
 
 /// Returns the names of the workloads and rarer faults that one of the [`SWARM_SEEDS`] draws, without running it.
 /// A `sparse` seed has only the common ones, and runs longest.
@@ -49,6 +52,7 @@ pub fn features(seed: u64) -> Vec<&'static str> {
         (plan.faults.losses.is_some(), "losses"),
         (plan.faults.panics.is_some(), "panics"),
         (plan.has_lease_races(), "lease races"),
+        (!plan.batch_interval.is_zero(), "lazy followers"),
         (plan.is_sparse(), "sparse"),
     ];
     workloads.chain(faults).filter_map(|(is_drawn, name)| is_drawn.then_some(name)).collect()
@@ -86,7 +90,17 @@ impl Plan {
                 plan.add_lease_races(rng);
             }
         }
+        if LATER_SWARM_SEEDS.contains(&seed) {
+            plan.draw_lazy_followers(&mut Rng::with_seed(seed ^ 0x1a2f_0110));
+        }
         plan
+    }
+
+    /// The interval ranges from far below a round trip to far above it.
+    fn draw_lazy_followers(&mut self, rng: &mut Rng) {
+        if rng.u8(..8) > 0 {
+            self.batch_interval = Duration::from_micros(64 << rng.u8(..8));
+        }
     }
 
     fn is_sparse(&self) -> bool {
