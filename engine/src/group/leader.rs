@@ -456,7 +456,7 @@ impl Leading<'_> {
         let Some(position) = self.leader.peers.iter().position(|peer| peer.replica() == Some(envelope.from)) else {
             return;
         };
-        if matches!(envelope.message, Message::WantsLease { asked } if asked == NO_LEASE) {
+        if let Message::WantsLease { asked: NO_LEASE } = envelope.message {
             shared.fanout.record_reader(envelope.from.node, now);
             return;
         }

@@ -226,7 +226,7 @@ impl Sim {
                 if let Message::Fetch { .. } = parcel.envelope().message {
                     self.note("a candidate asked for entries");
                 }
-                if matches!(parcel.envelope().message, Message::WantsLease { asked } if asked == NO_LEASE) {
+                if let Message::WantsLease { asked: NO_LEASE } = parcel.envelope().message {
                     self.note("a follower reported its subscribers");
                 }
                 for at in arrivals {
