@@ -1,13 +1,14 @@
 //! Rounds in which several kinds of requests are measured in turn, one request at a time, so that they can be compared.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use serde_json::json;
 
 use crate::clock::OsClock;
 use crate::load::{Arrival, Figures, Generator, Plan};
-use crate::measure::{LimitArgs, measure_with};
+use crate::measure::{LimitArgs, measure_with, seconds};
 use crate::report::{Report, ResultLine, Subject};
 use crate::systems::nodes::VALUE;
 use crate::systems::peers::ratios::{Ratio, Ratios, Sample};
@@ -128,6 +129,14 @@ impl Valkey {
     pub(crate) fn find(&self) -> Option<PathBuf> {
         self.valkey.clone().or_else(|| find_program("valkey-server"))
     }
+}
+
+/// The flag of a command whose clients enter at one node.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct WarmUp {
+    /// Seconds of load on new servers before they are measured through one node, so that leaders can move to it
+    #[arg(long = "warm-up", value_name = "SECONDS", default_value = "8", value_parser = seconds)]
+    pub(crate) time: Duration,
 }
 
 /// Reports the medians of each figure, and of its ratio to the baseline.

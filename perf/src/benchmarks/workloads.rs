@@ -7,7 +7,7 @@ mod catalog;
 mod collections;
 mod generator;
 mod requests;
-mod results;
+pub(crate) mod results;
 mod target;
 
 use std::path::{Path, PathBuf};
@@ -21,14 +21,14 @@ use nix::time::ClockId;
 use super::throughput::{bytes_per_key, warm_up};
 use crate::measure::seconds;
 use crate::report::Report;
-use crate::rounds::Valkey;
+use crate::rounds::{Valkey, WarmUp};
 use crate::systems::nodes::{Nodes, Options};
 use crate::systems::peers::redis;
 use crate::systems::process::{Process, Program, find_program};
 use crate::systems::quorum::find_daemon;
-use catalog::{CPU_COUNTS, MEMORY, Section, WORKLOADS, Workload};
+use catalog::{CLUSTERS, MEMORY, REMOTE, Section, WARM_UP, Workload};
 use collections::{ELEMENTS, FOOTPRINTS, Footprint};
-use generator::{Batch, Generator, Shape, Source};
+use generator::{Batch, Entry, Generator, Shape, Source};
 use requests::{Dataset, Requests};
 use results::{Figure, Results, Sample};
 use target::{Login, Target};
@@ -45,6 +45,8 @@ pub(crate) struct Trial {
     /// Seconds for each workload, system and round, like 0.25
     #[arg(long, default_value = "1", value_parser = seconds)]
     seconds: Duration,
+    #[command(flatten)]
+    warm_up: WarmUp,
     /// Keys that a workload chooses from; the memory section stores five times as many, and collections scale with it
     #[arg(long, default_value_t = 200_000, value_parser = clap::value_parser!(u32).range(100..=20_000_000))]
     keys: u32,
@@ -66,7 +68,7 @@ pub(crate) struct Trial {
     login: Login,
 }
 
-enum System {
+pub(super) enum System {
     Quorate(PathBuf),
     Valkey(PathBuf),
 }
@@ -105,7 +107,8 @@ impl Trial {
         let measured = (1..=self.rounds).try_for_each(|round| {
             // On a closed output `eprintln!` would panic, and leave the keys behind.
             report.remark(&format!("round {round} of {}", self.rounds))?;
-            let samples = self.measure(None, (&target, &[]), &mut dataset, seed.wrapping_add(round.into()))?;
+            let samples =
+                self.measure((&REMOTE, None), (&target, &[]), &mut dataset, seed.wrapping_add(round.into()))?;
             results.record(0, samples);
             Ok(())
         });
@@ -119,14 +122,14 @@ impl Trial {
 
     /// Returns the systems with their names, the subject first.
     fn systems(&self, harness: &Path) -> Result<Vec<(String, System)>> {
-        let mut systems = vec![("Quorate".to_owned(), System::Quorate(find_daemon(harness, self.quorate.as_ref())?))];
+        let mut systems = vec![(QUORATE.to_owned(), System::Quorate(find_daemon(harness, self.quorate.as_ref())?))];
         if !self.no_valkey {
             let server = self.valkey.find().or_else(|| find_program("redis-server"));
             let server = server.context("valkey-server is not installed; install it, or pass --no-valkey")?;
             systems.push((server_name(&server)?, System::Valkey(server)));
         }
         if self.baseline.is_some() {
-            systems.push(("baseline".to_owned(), System::Quorate(find_daemon(harness, self.baseline.as_ref())?)));
+            systems.push((BASELINE.to_owned(), System::Quorate(find_daemon(harness, self.baseline.as_ref())?)));
         }
         Ok(systems)
     }
@@ -135,10 +138,10 @@ impl Trial {
         self.only.is_empty() || self.only.iter().any(|chosen| chosen == name)
     }
 
-    /// Returns the selected workloads that need this `node.cpus`, or else the default configuration.
-    fn workloads(&self, cpus: Option<u16>) -> impl Iterator<Item = &'static Workload> {
-        WORKLOADS.iter().filter(move |workload| {
-            (workload.section == Section::Cpus) == cpus.is_some()
+    /// Returns the selected workloads of these sections.
+    fn workloads(&self, sections: &[Section]) -> impl Iterator<Item = &'static Workload> {
+        catalog::workloads().filter(move |workload| {
+            sections.contains(&workload.section)
                 && (self.selects(workload.name) || self.selects(workload.section.name()))
         })
     }
@@ -150,46 +153,65 @@ impl Trial {
     /// Runs one system's turn of a round.
     fn measure_system(&self, system: &System, harness: &Path, seed: u64) -> Result<Vec<Sample>> {
         let mut samples = Vec::new();
-        let counts = CPU_COUNTS.into_iter().filter(|_| matches!(system, System::Quorate(_)));
-        for cpus in [None].into_iter().chain(counts.map(Some)).filter(|&cpus| self.workloads(cpus).next().is_some()) {
-            samples.extend(system.serve(harness, cpus, |address, servers| {
-                self.measure(cpus, (&Target::local(address), servers), &mut Dataset::new("bench:", self.keys), seed)
-            })?);
+        for (sections, cpus) in CLUSTERS {
+            // Valkey has one primary and one thread for commands.
+            let applies =
+                matches!(system, System::Quorate(_)) || !matches!(sections, [Section::Spread | Section::Cpus]);
+            if applies && self.workloads(sections).next().is_some() {
+                samples.extend(system.serve(harness, cpus, |addresses, servers| {
+                    let target = Target::local(addresses);
+                    if sections[0].entry() == Entry::FirstNode {
+                        self.attract_leaders(&target)?;
+                    }
+                    self.measure((sections, cpus), (&target, servers), &mut Dataset::new("bench:", self.keys), seed)
+                })?);
+            }
         }
         if self.selects(MEMORY) {
-            samples.extend(system.serve(harness, None, |address, servers| self.measure_memory(address, &servers[0]))?);
+            samples.extend(
+                system.serve(harness, None, |addresses, servers| self.measure_memory(&addresses[0], &servers[0]))?,
+            );
         }
         if self.collection_workloads().next().is_some() {
-            samples.extend(system.serve(harness, None, |address, servers| {
-                self.measure_collections(&Target::local(address), servers, seed)
+            samples.extend(system.serve(harness, None, |addresses, servers| {
+                let target = Target::local(addresses);
+                self.attract_leaders(&target)?;
+                self.measure_collections(&target, servers, seed)
             })?);
         }
         // New servers each time, or one type would fill the memory that another has freed.
         for footprint in FOOTPRINTS.iter().filter(|footprint| self.selects(footprint.name) || self.selects(ELEMENTS)) {
-            samples
-                .extend(system.serve(harness, None, |address, servers| {
-                    self.measure_footprint(footprint, address, &servers[0])
-                })?);
+            samples.extend(system.serve(harness, None, |addresses, servers| {
+                self.measure_footprint(footprint, addresses, &servers[0])
+            })?);
         }
         Ok(samples)
     }
 
+    /// Writes to all groups through the first node, for long enough that their leaders can move there.
+    fn attract_leaders(&self, target: &Target) -> Result<()> {
+        let mut dataset = Dataset::new("warm-up:", WARM_UP_KEYS);
+        let mut requests = Requests::random(&WARM_UP, &mut dataset, 0);
+        Generator::connect(target, WARM_UP.shape(None))?.run(&mut requests, self.warm_up.time).context(WARM_UP.name)?;
+        Ok(())
+    }
+
     fn measure(
         &self,
-        cpus: Option<u16>,
+        (sections, cpus): (&[Section], Option<u16>),
         (target, servers): (&Target, &[Process]),
         dataset: &mut Dataset,
         seed: u64,
     ) -> Result<Vec<Sample>> {
         let mut samples = Vec::new();
-        for workload in self.workloads(cpus) {
+        for workload in self.workloads(sections) {
             let loader = workload.loader();
             if let Some(mut requests) = Requests::preload(&loader, dataset) {
-                let loaded = Generator::connect(target, loader.shape())?.run(&mut requests, Duration::MAX);
+                let loaded = Generator::connect(target, loader.shape(None))?.run(&mut requests, Duration::MAX);
                 loaded.with_context(|| format!("preloading for {}", workload.name))?;
             }
             let mut requests = Requests::random(workload, dataset, seed);
-            let figures = self.time((target, servers), workload.shape(), &mut requests).context(workload.name)?;
+            let figures = self.time((target, servers), workload.shape(cpus), &mut requests).context(workload.name)?;
             samples.extend(figures.map(|(figure, value)| Sample { figure, name: workload.name, cpus, value }));
         }
         Ok(samples)
@@ -235,18 +257,18 @@ impl Trial {
         Ok(figures.into_iter().flatten())
     }
 
-    fn measure_footprint(&self, footprint: &Footprint, address: &str, server: &Process) -> Result<Vec<Sample>> {
-        warm_up(address, self.keys.into(), 50 * u64::from(self.keys))?;
+    fn measure_footprint(&self, footprint: &Footprint, addresses: &[String], server: &Process) -> Result<Vec<Sample>> {
+        warm_up(&addresses[0], self.keys.into(), 50 * u64::from(self.keys))?;
         let before = server.resident_bytes()?;
-        let count = footprint.load(&Target::local(address), 3 * self.keys).context(footprint.name)?;
+        let count = footprint.load(&Target::local(addresses), 3 * self.keys).context(footprint.name)?;
         let value = server.resident_bytes()?.saturating_sub(before) as f64 / f64::from(count);
         Ok(vec![Sample { figure: Figure::BytesPerElement, name: footprint.name, cpus: None, value }])
     }
 
     fn measure_memory(&self, address: &str, server: &Process) -> Result<Vec<Sample>> {
         let bytes = bytes_per_key(address, server, 5 * u64::from(self.keys), 50 * u64::from(self.keys))?;
-        // Let the work that the load left behind finish first.
-        sleep(self.seconds);
+        // Let the work that the load left behind finish first, including moves of leaders.
+        sleep(self.seconds.max(self.warm_up.time / 4));
         let (start, before) = (Instant::now(), server.processor_time()?);
         sleep(3 * self.seconds);
         let idle = 100.0 * (server.processor_time()? - before).div_duration_f64(start.elapsed());
@@ -256,22 +278,22 @@ impl Trial {
 }
 
 impl System {
-    /// Runs three servers while `measure` uses the address of the first.
-    fn serve(
+    /// Runs three servers while `measure` uses the addresses of those that accept writes.
+    pub(super) fn serve<T>(
         &self,
         harness: &Path,
         cpus: Option<u16>,
-        measure: impl FnOnce(&str, &[Process]) -> Result<Vec<Sample>>,
-    ) -> Result<Vec<Sample>> {
+        measure: impl FnOnce(&[String], &[Process]) -> Result<T>,
+    ) -> Result<T> {
         match self {
             Self::Quorate(daemon) => {
                 let flags = if cpus.is_some() { "--set node.poll=park" } else { "" }.to_owned();
                 let nodes = Nodes::start_with((harness, daemon), Options { cpus, flags, ..Options::default() })?;
-                measure(&nodes.resp(1), nodes.processes())
+                measure(&[1, 2, 3].map(|id| nodes.resp(id)), nodes.processes())
             }
             Self::Valkey(server) => {
                 let (processes, _folder, primary) = redis::serve_replicated(&Program::new(server), harness, 2)?;
-                let samples = measure(&primary.to_string(), &processes)?;
+                let samples = measure(&[primary.to_string()], &processes)?;
                 // A primary that has dropped a replica does less work.
                 redis::ensure_replicated(&primary, 2)?;
                 Ok(samples)
@@ -281,12 +303,17 @@ impl System {
 }
 
 /// Returns a name like `Valkey 9.1.0` or `Redis 7.0.15`. The file name does not tell, since it may be a link.
-fn server_name(server: &Path) -> Result<String> {
+pub(super) fn server_name(server: &Path) -> Result<String> {
     let text = Program::new(server).arg("--version").output()?;
     let version = text.split(' ').find_map(|word| word.strip_prefix("v="));
     let version = version.with_context(|| format!("{} is not a Valkey or Redis server", server.display()))?;
     Ok(format!("{} {version}", if text.starts_with("Redis") { "Redis" } else { "Valkey" }))
 }
 
+/// The names of the two Quorate binaries in results.
+pub(crate) const QUORATE: &str = "Quorate";
+pub(crate) const BASELINE: &str = "baseline";
+/// Enough to reach every default partition.
+const WARM_UP_KEYS: u32 = 2_000;
 /// Each measurement follows a warm-up that is this many times shorter.
 const WARM_UP_DIVISOR: u32 = 10;

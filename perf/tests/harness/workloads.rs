@@ -15,7 +15,7 @@ use serde_json::Value;
 use crate::programs::{HARNESS, share_machine, steady, take_machine};
 
 fn workloads(flags: &str) -> Command {
-    let mut command = steady(&format!("--json workloads --keys=100 {flags}"));
+    let mut command = steady(&format!("--json workloads --keys=100 --warm-up=0.01 {flags}"));
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     command
 }
@@ -103,11 +103,13 @@ fn all_sections_are_reported_and_the_fifteen_are_summarised_and_drawn() -> Resul
 #[test]
 fn a_selection_of_workloads_is_compared_with_a_second_binary() -> Result<()> {
     let Some((_machine, daemon)) = share_machine() else { return Ok(()) };
-    let flags = "--rounds=2 --seconds=0.01 --only=mget,zipfian --no-valkey --baseline";
+    let flags = "--rounds=2 --seconds=0.01 --only=mget,zipfian,spread-incr --no-valkey --baseline";
     let result = result(&workloads(flags).arg(daemon).output()?);
     let names: Vec<_> = rows(&result, "per_second").iter().map(|row| &row["name"]).collect();
-    assert_eq!(names, ["mget", "zipfian-set", "zipfian-get", "zipfian-mixed"]);
+    assert_eq!(names, ["mget", "zipfian-set", "zipfian-get", "zipfian-mixed", "spread-incr"]);
     assert_eq!([&result["summaries"][0]["reference"], &result["summaries"][0]["worst"]], ["baseline", "mget"]);
+    let spread = &result["spread_summaries"][0];
+    assert_eq!([&spread["reference"], &spread["worst"]], ["baseline", "spread-incr"]);
     Ok(())
 }
 
@@ -124,6 +126,7 @@ fn connect_logs_in_and_removes_only_its_own_keys() -> Result<()> {
         assert_eq!(rows(&result(&output), "per_second").len(), 23);
         assert!(!format!("{output:?}").contains("s3cret"));
         assert_fails(&run("--only=cpus-get")?, "omit --connect");
+        assert_fails(&run("--only=spread")?, "omit --connect");
         assert_fails(&run("--only=zadd")?, "omit --connect");
         assert_fails(&workloads(&format!("--connect redis://bench:s3cret@{address}")).output()?, "not a URL");
         Ok(())

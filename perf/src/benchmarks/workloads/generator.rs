@@ -20,11 +20,17 @@ pub(super) struct Generator<'a> {
     /// For each client in turn, one for each address.
     links: Vec<Link>,
     epoll: Epoll,
+    /// The address of the last pipeline that was not routed.
+    turn: usize,
 }
 
 impl<'a> Generator<'a> {
     pub(super) fn connect(target: &'a Target, shape: Shape) -> Result<Self> {
-        let routes = if shape.is_routed { target.routes()? } else { Routes::to(target.address()) };
+        let routes = match shape.entry {
+            Entry::FirstNode => Routes::to(&target.addresses()[..1]),
+            Entry::EachNode => Routes::to(target.addresses()),
+            Entry::Leader => target.routes()?,
+        };
         let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
         let mut links = Vec::new();
         for (token, address) in (0..).zip((0..shape.clients).flat_map(|_| &routes.addresses)) {
@@ -35,7 +41,7 @@ impl<'a> Generator<'a> {
             let login = target.auth_request().map(|requests| Batch { requests, replies: OK.into() });
             links.push(Link { connection, interest, batch: login.unwrap_or_default(), checked_bytes: 0 });
         }
-        Ok(Self { target, shape, routes, links, epoll })
+        Ok(Self { target, shape, routes, links, epoll, turn: 0 })
     }
 
     /// Sends pipelines until the time is over or the requests end. Returns their count when all are answered.
@@ -73,10 +79,11 @@ impl<'a> Generator<'a> {
     fn send(&mut self, client: u32, requests: &mut impl Source) -> Result<u64> {
         let width = self.routes.addresses.len();
         let links = &mut self.links[client as usize * width..][..width];
-        let mut count = 0;
+        self.turn = (self.turn + 1) % width;
+        let (turn, mut count) = (self.turn, 0);
         for _ in 0..self.shape.pipeline {
             let (links, by_slot) = (&mut *links, &self.routes.by_slot);
-            let index = |slot: Option<usize>| slot.map_or(0, |slot| usize::from(by_slot[slot]));
+            let index = |slot: Option<usize>| slot.map_or(turn, |slot| usize::from(by_slot[slot]));
             if !requests.append_next(client, move |slot| &mut links[index(slot)].batch) {
                 break;
             }
@@ -105,13 +112,22 @@ impl<'a> Generator<'a> {
 pub(super) struct Shape {
     pub(super) clients: u32,
     pub(super) pipeline: u32,
-    /// Whether each client connects to every leader.
-    pub(super) is_routed: bool,
+    pub(super) entry: Entry,
+}
+
+/// Where a client's requests enter the cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Entry {
+    FirstNode,
+    /// Pipelines go to the nodes in turn, so that even a single client loads them evenly.
+    EachNode,
+    /// Each pipeline is split among the leaders of its slots.
+    Leader,
 }
 
 impl Shape {
     pub(super) const fn unrouted(clients: u32, pipeline: u32) -> Self {
-        Self { clients, pipeline, is_routed: false }
+        Self { clients, pipeline, entry: Entry::FirstNode }
     }
 }
 

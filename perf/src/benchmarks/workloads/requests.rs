@@ -10,7 +10,7 @@ use fastrand::Rng;
 use quorate_engine::slots::slot_of;
 
 use super::catalog::{MGET_KEYS, Operation, Section, Workload};
-use super::generator::{Batch, OK, Source};
+use super::generator::{Batch, Entry, OK, Source};
 use crate::clients::resp::encode;
 
 /// The keys that the workloads have written to one system.
@@ -187,7 +187,7 @@ impl<'a> Requests<'a> {
 impl Source for Requests<'_> {
     fn append_next<'b>(&mut self, client: u32, batch_for: impl FnOnce(Option<usize>) -> &'b mut Batch) -> bool {
         let Some(number) = self.choose(client) else { return false };
-        let batch = batch_for(self.workload.is_routed().then(|| self.slot(number)));
+        let batch = batch_for((self.workload.section.entry() == Entry::Leader).then(|| self.slot(number)));
         self.append(number, batch);
         true
     }

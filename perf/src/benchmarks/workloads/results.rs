@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::catalog::{self, Section, Workload};
@@ -35,11 +35,13 @@ impl Results {
 
     pub(super) fn report(&self, report: &Report) -> Result<()> {
         let rows = self.rows();
-        let summaries: Vec<_> = self.systems.iter().filter_map(|system| Summary::new(&rows, system)).collect();
+        let [summaries, spread] = [Section::Everyday, Section::Spread].map(|section| {
+            self.systems.iter().filter_map(|system| Summary::new(&rows, section, system)).collect::<Vec<_>>()
+        });
         let tables = rows.chunk_by(|a, b| a.figure == b.figure).map(|rows| self.table(rows));
-        let text: Vec<String> = tables.chain(summaries.iter().map(Summary::line)).collect();
+        let text: Vec<String> = tables.chain(summaries.iter().chain(&spread).map(Summary::line)).collect();
         let machine = report.fingerprint();
-        let object = json!({"rows": rows, "summaries": summaries, "machine": machine});
+        let object = json!({"rows": rows, "summaries": summaries, "spread_summaries": spread, "machine": machine});
         report.show_object(&object, &text.join("\n"))?;
         report.save("workloads.json", &format!("{object:#}\n"))?;
         let Some(summary) = summaries.first() else { return Ok(()) };
@@ -50,31 +52,32 @@ impl Results {
                 summary.geometric_mean
             ),
             footer: format!("{} x {}, Linux {}, harness {}", machine.cpus, machine.cpu, machine.kernel, machine.commit),
-            bars: everyday(&rows, summary.reference).map(|(workload, ratio)| (workload.label(), ratio)).collect(),
+            bars: rates(&rows, Section::Everyday, &summary.reference)
+                .map(|(workload, ratio)| (workload.label(), ratio))
+                .collect(),
         };
         report.save("workloads.svg", &chart.to_svg())
     }
 
-    fn rows(&self) -> Vec<Row<'_>> {
+    fn rows(&self) -> Vec<Row> {
         let mut series = BTreeMap::new();
         for &(system, Sample { figure, name, cpus, value }) in &self.samples {
             let key = (figure, catalog::names().position(|known| known == name), name, cpus);
             series.entry(key).or_insert_with(|| vec![Vec::new(); self.systems.len()])[system].push(value);
         }
         let rows = series.into_iter().map(|((figure, _, name, cpus), series)| {
-            let measured =
-                || self.systems.iter().map(String::as_str).zip(&series).filter(|(_, rounds)| !rounds.is_empty());
+            let measured = || self.systems.iter().cloned().zip(&series).filter(|(_, rounds)| !rounds.is_empty());
             let ratio =
                 |theirs: &[f64]| Ratio::of(&series[0].iter().zip(theirs).map(|(a, b)| a / b).collect::<Vec<_>>());
             let values = measured().map(|(system, rounds)| (system, Ratio::of(rounds))).collect();
             let ratios = measured().skip(1).map(|(system, rounds)| (system, ratio(rounds))).collect();
-            Row { figure, name, cpus, values, ratios }
+            Row { figure, name: name.to_owned(), cpus, values, ratios }
         });
         rows.collect()
     }
 
     /// Formats the rows of one figure.
-    fn table(&self, rows: &[Row<'_>]) -> String {
+    fn table(&self, rows: &[Row]) -> String {
         let line = |name: &str, value: &dyn Fn(&str) -> Option<String>, ratio: &dyn Fn(&str) -> Option<String>| {
             let values = self.systems.iter().map(|system| format!(" {:>13}", value(system).unwrap_or_default()));
             let ratios = self.systems[1..].iter().map(|system| format!(" {:>20}", ratio(system).unwrap_or_default()));
@@ -102,9 +105,9 @@ pub(super) struct Sample {
     pub(super) value: f64,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Figure {
+pub(crate) enum Figure {
     PerSecond,
     /// Processor time per request, summed over the three servers.
     ServerUs,
@@ -129,46 +132,49 @@ impl Figure {
     }
 }
 
-#[derive(Serialize)]
-struct Row<'a> {
-    figure: Figure,
-    name: &'static str,
-    cpus: Option<u16>,
-    values: BTreeMap<&'a str, Ratio>,
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Row {
+    pub(crate) figure: Figure,
+    pub(crate) name: String,
+    pub(crate) cpus: Option<u16>,
+    pub(crate) values: BTreeMap<String, Ratio>,
     /// The first system's value divided by each other's.
-    ratios: BTreeMap<&'a str, Ratio>,
+    pub(crate) ratios: BTreeMap<String, Ratio>,
 }
 
-/// The median ratios of the everyday workloads to one system.
-#[derive(Serialize)]
-struct Summary<'a> {
-    reference: &'a str,
+/// The median ratios of a section's workloads to one system.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Summary {
+    section: String,
+    pub(crate) reference: String,
     workloads: usize,
-    geometric_mean: f64,
-    worst: &'static str,
-    worst_ratio: f64,
+    pub(crate) geometric_mean: f64,
+    pub(crate) worst: String,
+    pub(crate) worst_ratio: f64,
 }
 
-impl<'a> Summary<'a> {
-    fn new(rows: &[Row<'_>], reference: &'a str) -> Option<Self> {
-        let ratios: Vec<_> = everyday(rows, reference).map(|(workload, ratio)| (workload.name, ratio.median)).collect();
+impl Summary {
+    fn new(rows: &[Row], section: Section, reference: &str) -> Option<Self> {
+        let ratios: Vec<_> =
+            rates(rows, section, reference).map(|(workload, ratio)| (workload.name, ratio.median)).collect();
         let &(worst, worst_ratio) = ratios.iter().min_by(|a, b| a.1.total_cmp(&b.1))?;
         let geometric_mean = (ratios.iter().map(|(_, ratio)| ratio.ln()).sum::<f64>() / ratios.len() as f64).exp();
-        Some(Self { reference, workloads: ratios.len(), geometric_mean, worst, worst_ratio })
+        let [section, reference, worst] = [section.name(), reference, worst].map(str::to_owned);
+        Some(Self { section, reference, workloads: ratios.len(), geometric_mean, worst, worst_ratio })
     }
 
     fn line(&self) -> String {
-        let Self { reference, workloads, geometric_mean, worst, worst_ratio } = self;
+        let Self { section, reference, workloads, geometric_mean, worst, worst_ratio } = self;
         format!(
-            "everyday workloads ({workloads}) to {reference}: geometric mean {geometric_mean:.2}, worst {worst_ratio:.2} ({worst})"
+            "{section} workloads ({workloads}) to {reference}: geometric mean {geometric_mean:.2}, worst {worst_ratio:.2} ({worst})"
         )
     }
 }
 
-/// Returns the ratio of each everyday workload's rate to that of `reference`.
-fn everyday(rows: &[Row<'_>], reference: &str) -> impl Iterator<Item = (&'static Workload, Ratio)> {
+/// Returns the ratio of the rate of each workload in a section to that of `reference`.
+fn rates(rows: &[Row], section: Section, reference: &str) -> impl Iterator<Item = (&'static Workload, Ratio)> {
     rows.iter().filter(|row| row.figure == Figure::PerSecond).filter_map(move |row| {
-        let workload = catalog::find(row.name).filter(|workload| workload.section == Section::Everyday)?;
+        let workload = catalog::find(&row.name).filter(|workload| workload.section == section)?;
         Some((workload, *row.ratios.get(reference)?))
     })
 }

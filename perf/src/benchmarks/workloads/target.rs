@@ -14,20 +14,21 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use crate::clients::resp::encode;
 
 pub(super) struct Target {
-    address: String,
+    /// The base ports of the nodes; at least one.
+    addresses: Vec<String>,
     login: Login,
     is_interrupted: Arc<AtomicBool>,
 }
 
 impl Target {
-    pub(super) fn local(address: &str) -> Self {
-        Self { address: address.to_owned(), login: Login::default(), is_interrupted: Arc::default() }
+    pub(super) fn local(addresses: &[String]) -> Self {
+        Self { addresses: addresses.to_vec(), login: Login::default(), is_interrupted: Arc::default() }
     }
 
     /// Checks the address and the credentials. From then on a signal only stops the load, so that the keys can be removed.
     /// A second Ctrl-C ends the process.
     pub(super) fn remote(address: &str, login: Login, prefix: &str) -> Result<Self> {
-        let target = Self { login, ..Self::local(address) };
+        let target = Self { login, ..Self::local(&[address.to_owned()]) };
         // No workload writes this key. A user who cannot delete must be refused before the first write.
         target.connect()?.ask(&[b"DEL", format!("{prefix}probe").as_bytes()])?;
         signal_hook::flag::register_conditional_default(SIGINT, Arc::clone(&target.is_interrupted))?;
@@ -37,8 +38,8 @@ impl Target {
         Ok(target)
     }
 
-    pub(super) fn address(&self) -> &str {
-        &self.address
+    pub(super) fn addresses(&self) -> &[String] {
+        &self.addresses
     }
 
     pub(super) fn is_interrupted(&self) -> bool {
@@ -57,7 +58,7 @@ impl Target {
     pub(super) fn routes(&self) -> Result<Routes> {
         match self.connect()?.ask(&[b"CLUSTER", b"SLOTS"]) {
             Err(AskError::Refused { text, .. }) if text.contains("cluster support disabled") => {
-                Ok(Routes::to(&self.address))
+                Ok(Routes::to(&self.addresses))
             }
             reply => Routes::parse(&reply?).context("CLUSTER SLOTS does not cover all slots; check quorate status"),
         }
@@ -85,7 +86,7 @@ impl Target {
 
     pub(super) fn connect(&self) -> Result<Asker, AskError> {
         let security = self.login.user.iter().fold(Security::default(), Security::with_user);
-        Asker::connect_with(&self.address, self.login.password.as_deref(), TIMEOUT, &security)
+        Asker::connect_with(&self.addresses[0], self.login.password.as_deref(), TIMEOUT, &security)
     }
 }
 
@@ -113,8 +114,8 @@ pub(super) struct Routes {
 }
 
 impl Routes {
-    pub(super) fn to(address: &str) -> Self {
-        Self { addresses: vec![address.to_owned()], by_slot: vec![0; SLOT_COUNT.into()] }
+    pub(super) fn to(addresses: &[String]) -> Self {
+        Self { addresses: addresses.to_vec(), by_slot: vec![0; SLOT_COUNT.into()] }
     }
 
     fn parse(slots: &Reply) -> Option<Self> {

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::report::{ResultLine, round};
 use crate::systems::system::System;
@@ -39,7 +39,7 @@ pub struct Series {
 }
 
 /// One figure of one system divided by the same figure of another.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Ratio {
     /// Median of the rounds.
     pub median: f64,
