@@ -229,6 +229,20 @@ impl<C: Clock> Generator<C> {
         session.into_figures(failure)
     }
 
+    /// As [`Self::run`], but fails unless every request that was sent succeeds.
+    pub(crate) fn run_checked(&mut self, plan: &Plan) -> anyhow::Result<Figures> {
+        let figures = self.run(plan);
+        self.check(figures)
+    }
+
+    fn check(&self, figures: Figures) -> anyhow::Result<Figures> {
+        let Figures { sent, count, failure, .. } = &figures;
+        let cause = failure.as_ref().map(ToString::to_string);
+        let cause = cause.as_deref().or(self.first_refusal()).unwrap_or("no reply");
+        anyhow::ensure!(failure.is_none() && count == sent, "{count} of {sent} requests succeeded: {cause}");
+        Ok(figures)
+    }
+
     /// Returns the text of the first error reply.
     #[must_use]
     pub fn first_refusal(&self) -> Option<&str> {

@@ -1,4 +1,4 @@
-//! The native client at the default configuration, beside the floor and Valkey with `WAIT`.
+//! The native client at the default configuration, beside the floor and Valkey with `WAIT`, and with a follower stopped.
 //!
 //! Each round starts every system anew. Quorate is loaded with all keys first; Valkey writes a thousand keys in turn.
 
@@ -6,8 +6,9 @@ use std::path::Path;
 
 use anyhow::Result;
 
-use crate::benchmarks::throughput::load_keys;
-use crate::load::{Arrival, Spacing};
+use crate::benchmarks::moves::move_leaders;
+use crate::load::{Arrival, Plan, Spacing};
+use crate::measure::warm_up;
 use crate::report::Report;
 use crate::rounds::{Comparison, Row, Valkey};
 use crate::systems::nodes::{Nodes, Options};
@@ -49,18 +50,21 @@ impl Trial {
 
         let flags = format!("--set cluster.partitions={}", self.partitions);
         let options = Options { flags, cpus: Some(1), ..Options::default() };
-        let nodes = Nodes::start_with((harness, &self.comparison.daemon(harness)?), options)?;
-        load_keys(&nodes.resp(1), self.keys)?;
+        let mut nodes = Nodes::start_with((harness, &self.comparison.daemon(harness)?), options)?;
+        // Keys that entered at one node would attract the leaders, which a native client never does.
+        let load = Plan { arrival: Arrival::Window(WINDOW), count_max: self.keys, duration_ns_max: u64::MAX };
+        nodes.generator(WINDOW, self.keys)?.run_checked(&load)?;
         let native = |window, arrival| self.comparison.measure(&mut nodes.generator(window, self.keys)?, arrival);
-        let (one, open) = (native(1, Arrival::Window(1))?, native(WINDOW, open)?);
+        let (one, paced) = (native(1, Arrival::Window(1))?, native(WINDOW, open)?);
         let pipelined = native(WINDOW, Arrival::Window(WINDOW))?;
+        let stopped = self.stop_follower(&mut nodes, open)?;
         drop(nodes);
 
         let mut rows = vec![
             ("window 1, p50 us", one.p50_us, "floor", floor_one.p50_us),
-            ("open loop, p50 us", open.p50_us, "floor", floor_open.p50_us),
-            ("open loop, p99 us", open.p99_us, "floor", floor_open.p99_us),
-            ("open loop, p99.9 us", open.p999_us, "floor", floor_open.p999_us),
+            ("open loop, p50 us", paced.p50_us, "floor", floor_open.p50_us),
+            ("open loop, p99 us", paced.p99_us, "floor", floor_open.p99_us),
+            ("open loop, p99.9 us", paced.p999_us, "floor", floor_open.p999_us),
         ];
         if let Some(server) = self.valkey.find().map(Program::new) {
             for (way, name) in [(Way::Wait, "SET + WAIT"), (Way::WaitWindow, "one WAIT per window")] {
@@ -69,6 +73,23 @@ impl Trial {
                 rows.push(("window 512, writes/s", pipelined.per_second, name, theirs.per_second));
             }
         }
+        rows.extend(stopped);
         Ok(rows)
+    }
+
+    /// Runs the open loop before, at and after the stop of a node that leads neither a group nor the core.
+    fn stop_follower(&self, nodes: &mut Nodes, open: Arrival) -> Result<[Row; 2]> {
+        let follower = if nodes.wait_settled()?.leader == 3 { 2 } else { 3 };
+        move_leaders(&mut nodes.connect(1)?, follower, 1)?;
+        let mut generator = nodes.generator(WINDOW, self.keys)?;
+        let healthy = self.comparison.measure(&mut generator, open)?;
+        nodes.while_paused(follower, || {
+            let onset = generator.run_checked(&warm_up(&self.comparison.plan(open)))?;
+            let stopped = self.comparison.measure(&mut generator, open)?;
+            Ok([
+                ("one follower stopped, p99 us", stopped.p99_us, "healthy", healthy.p99_us),
+                ("as it stops, longest us", onset.latencies.max_us(), "healthy", healthy.max_us),
+            ])
+        })
     }
 }

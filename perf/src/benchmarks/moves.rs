@@ -91,6 +91,19 @@ fn split_and_move(asker: &mut Asker, partitions: u32) -> Result<()> {
     order(asker, &format!("MOVE {second} LEADER {follower}"), second, |group| group.leader == Some(*follower)).map(drop)
 }
 
+/// Pauses the balancer, and moves every leadership of node `from` to node `to`.
+pub(super) fn move_leaders(asker: &mut Asker, from: u16, to: u16) -> Result<()> {
+    order(asker, "PAUSE", 0, |_| true)?;
+    for Placement { group, .. } in map(asker)?.into_iter().filter(|placement| placement.leader == Some(from)) {
+        order(asker, &format!("MOVE {group} LEADER {to}"), group, |placement| placement.leader == Some(to))?;
+    }
+    Ok(())
+}
+
+fn map(asker: &mut Asker) -> Result<Vec<Placement>> {
+    Ok(serde_json::from_str(&asker.ask_text(&[b"PARTITION", b"MAP", b"JSON"])?)?)
+}
+
 /// Sends `PARTITION` with `line`, and waits until `group` exists and `is_done`.
 fn order(asker: &mut Asker, line: &str, group: u32, is_done: impl Fn(&Placement) -> bool) -> Result<Placement> {
     let words: Vec<&[u8]> = ["PARTITION"].into_iter().chain(line.split(' ')).map(str::as_bytes).collect();
@@ -102,8 +115,7 @@ fn order(asker: &mut Asker, line: &str, group: u32, is_done: impl Fn(&Placement)
     }
     loop {
         thread::sleep(POLL_EVERY);
-        let map: Vec<Placement> = serde_json::from_str(&asker.ask_text(&[b"PARTITION", b"MAP", b"JSON"])?)?;
-        if let Some(done) = map.into_iter().find(|placement| placement.group == group && is_done(placement)) {
+        if let Some(done) = map(asker)?.into_iter().find(|placement| placement.group == group && is_done(placement)) {
             return Ok(done);
         }
         ensure!(Instant::now() < deadline, "PARTITION {line} has not finished within {STEP_MAX:?}");

@@ -3,18 +3,13 @@
 use serde_json::Value;
 
 use crate::needs;
-use crate::programs::{count_ratios, is_positive, json_lines, run, share_machine, steady};
+use crate::programs::{is_positive, json_lines, run, share_machine, steady};
 
 /// Asserts that a benchmark succeeds, and that these fields of its last line are positive.
 fn assert_reports(arguments: &str, pointers: &[&str]) {
     let Some(_machine) = share_machine() else { return };
     let outcome = json_lines(&run(steady(arguments).arg("--json"))).pop().unwrap_or(Value::Null);
     assert!(pointers.iter().all(|pointer| outcome.pointer(pointer).is_some_and(is_positive)), "{outcome}");
-}
-
-fn assert_ratio_count(arguments: &str, (field, value): (&str, &str), count: usize) {
-    let Some(_machine) = share_machine() else { return };
-    assert_eq!(count_ratios(steady(arguments).arg("--json"), field, value), count);
 }
 
 #[test]
@@ -41,12 +36,13 @@ fn quorum_requests_are_compared_with_set() {
 }
 
 #[test]
-fn latency_is_compared_with_the_floor() {
-    assert_ratio_count(
-        "latency --partitions 4 --keys 2000 --rate 500 --count 200 --rounds 1",
-        ("baseline", "floor"),
-        4,
-    );
+fn latency_is_compared_with_the_floor_and_with_a_stopped_follower() {
+    let Some(_machine) = share_machine() else { return };
+    let arguments = "--json latency --partitions 4 --keys 2000 --rate 1000 --count 200 --rounds 1";
+    let lines = json_lines(&run(&mut steady(arguments)));
+    let count =
+        |name| lines.iter().filter(|line| line["baseline"] == name && is_positive(&line["ratio"]["median"])).count();
+    assert_eq!(["floor", "healthy"].map(count), [4, 2], "{lines:?}");
 }
 
 #[test]
