@@ -2,6 +2,7 @@
 
 pub mod coherence;
 pub mod core_commits;
+pub(crate) mod curve;
 pub(crate) mod durability;
 pub mod embed;
 pub(crate) mod events;

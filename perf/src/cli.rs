@@ -45,7 +45,7 @@ struct OutputArgs {
     /// Print one JSON object per result instead of a table
     #[arg(long, global = true)]
     json: bool,
-    /// Save results in this directory: histograms as .hgrm and .json, workloads as .json and .svg
+    /// Save results in this directory: histograms as .hgrm and .json, workloads as .json and .svg, curve as .svg
     #[arg(long, global = true, value_name = "DIR")]
     out: Option<PathBuf>,
     /// Random seed for arrival times, keys and fault schedules
@@ -67,8 +67,14 @@ enum Action {
     Workloads(crate::benchmarks::workloads::Trial),
     /// Compare SET and GET rates and memory per key with Valkey, through redis-benchmark
     Throughput(crate::benchmarks::throughput::Trial),
-    /// Compare the native client's latency with the floor, and its rate with Valkey SET + WAIT, at the default configuration
+    /// Compare the native client's latency with the floor and with one follower stopped, and its rate with Valkey SET + WAIT
     Latency(crate::benchmarks::latency::Trial),
+    /// Compare latency against load with Valkey and the floor, with Poisson and recorded arrivals
+    Curve(crate::benchmarks::curve::Trial),
+    /// Run the benchmarks of docs/performance.md, and save their results in one file
+    Record(crate::record::Record),
+    /// Render docs/performance.md and its chart from that file
+    Page(crate::page::Page),
     /// Compare shared memory with TCP and its floor, an embedded leader with the native client, and the order book with SET
     Local(crate::benchmarks::local::Trial),
     /// Compare the durability modes with each other, etcd and Valkey with fsync, all on one disk; time the recovery after a crash
@@ -399,12 +405,11 @@ pub fn run(cli: Cli) -> Result<bool> {
         Action::Local(trial) => run_trial(&output, |harness, report| trial.run(harness, report)),
         Action::Start { arguments } => Ok(crate::benchmarks::local::start_node(arguments)),
         Action::Latency(trial) => run_trial(&output, |harness, report| trial.run(harness, output.seed, report)),
+        Action::Curve(trial) => run_trial(&output, |harness, report| trial.run(harness, output.seed, report)),
+        Action::Record(record) => record.run(&find_harness()?, output.seed).map(|()| true),
+        Action::Page(page) => page.write().map(|()| true),
         Action::Durability(trial) => run_trial(&output, |harness, report| trial.run(harness, report)),
-        Action::Events(trial) => {
-            run_with(&output, &Binary { quorate: trial.quorate.clone() }, |harness, daemon, report| {
-                trial.run(&crate::systems::nodes::Nodes::start_ready(&harness, &daemon, None)?, report)
-            })
-        }
+        Action::Events(trial) => run_events(&output, &trial),
         Action::QuorumReads(RoundsArgs { requests, repeat: Repeat { rounds, binary } }) => {
             run_with(&output, &binary, |harness, daemon, report| {
                 quorum_reads::run(report, (&harness, &daemon), rounds, requests)
@@ -460,6 +465,12 @@ fn run_embed(output: &OutputArgs, arguments: &EmbedArgs) -> Result<bool> {
     let measured = run.measure(&arguments.limit.plan(Arrival::Window(arguments.window)))?;
     report.record(&measured.line, &measured.figures, "")?;
     report.finish()
+}
+
+fn run_events(output: &OutputArgs, trial: &crate::benchmarks::events::Trial) -> Result<bool> {
+    run_with(output, &Binary { quorate: trial.quorate.clone() }, |harness, daemon, report| {
+        trial.run(&crate::systems::nodes::Nodes::start_ready(&harness, &daemon, None)?, report)
+    })
 }
 
 fn run_peers(output: &OutputArgs, arguments: &PeersArgs) -> Result<bool> {

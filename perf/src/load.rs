@@ -2,7 +2,7 @@
 //!
 //! One thread spins over a [`Driver`], which knows one protocol and nothing about time. In a *closed loop* a fixed number
 //! of requests is in flight and the next is sent when one completes: the figure is service time. In an *open loop*
-//! requests fall due at times fixed in advance, evenly or as a seeded Poisson process, and latency counts from the time a
+//! requests fall due at times fixed in advance, evenly, as a seeded Poisson process or as recorded, and latency counts from the time a
 //! request was *due*: if the system stalls, the requests that should have been sent meanwhile are sent late, none is
 //! skipped, the schedule does not move, and the stall shows in the percentiles. The figure from the real send time, which
 //! hides such stalls, is kept beside it.
@@ -20,6 +20,7 @@
 //! progress for [`SILENCE_NS`] the run ends and is invalid.
 
 mod pacer;
+mod recording;
 #[cfg(test)]
 mod tests;
 
@@ -30,6 +31,7 @@ use thiserror::Error;
 use crate::clock::{Clock, OsClock};
 use crate::histogram::Latencies;
 use pacer::Pacer;
+pub(crate) use recording::Recording;
 
 /// Identifies a request: consecutive from 0 over the life of a driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -209,9 +211,21 @@ impl<C: Clock> Generator<C> {
 
     /// As [`Self::run`], but no request falls due once `is_over` holds. It is checked every turn.
     pub fn run_until(&mut self, plan: &Plan, is_over: impl Fn() -> bool) -> Figures {
-        let start_ns = self.clock.now_ns();
-        let mut session = Session::new(plan, self.next, start_ns);
-        let mut now_ns = start_ns;
+        self.run_session(Session::new(plan, self.next, &self.clock), is_over)
+    }
+
+    /// Sends `count` requests with the gaps of a recording, scaled to a mean rate. Fails unless all succeed.
+    pub(crate) fn replay(&mut self, recording: &Recording, per_second: u64, count: u64) -> anyhow::Result<Figures> {
+        let arrival = Arrival::Rate { per_second, spacing: Spacing::Even };
+        let plan = Plan { arrival, count_max: count, duration_ns_max: u64::MAX };
+        let mut session = Session::new(&plan, self.next, &self.clock);
+        session.schedule = Schedule::Paced { pacer: Pacer::replaying(session.start_ns, per_second, recording) };
+        let figures = self.run_session(session, || false);
+        self.check(figures)
+    }
+
+    fn run_session(&mut self, mut session: Session, is_over: impl Fn() -> bool) -> Figures {
+        let mut now_ns = session.start_ns;
         let mut failure = None;
         while !session.is_finished(now_ns) {
             if is_over() {
@@ -332,27 +346,32 @@ struct Session {
 }
 
 impl Session {
-    fn new(plan: &Plan, first: RequestId, start_ns: u64) -> Self {
-        let (schedule, capacity, from_send) = match plan.arrival {
+    fn new(plan: &Plan, first: RequestId, clock: &impl Clock) -> Self {
+        let (capacity, from_send) = match plan.arrival {
             Arrival::Window(size) => {
                 assert!(size > 0, "a window holds at least one request");
-                let size = u64::from(size).min(OUTSTANDING_MAX);
-                (Schedule::Window { size }, (size * 4).max(IN_FLIGHT_MIN), None)
+                ((u64::from(size).min(OUTSTANDING_MAX) * 4).max(IN_FLIGHT_MIN), None)
             }
+            Arrival::Rate { .. } => (OUTSTANDING_MAX, Some(Latencies::new())),
+        };
+        let (in_flight, figures) = (InFlight::new(capacity), Figures { from_send, ..Figures::default() });
+        let completions = Vec::with_capacity(COMPLETIONS_CAPACITY);
+        // The schedule starts after these megabytes are allocated, or the first requests would be late.
+        let start_ns = clock.now_ns();
+        let schedule = match plan.arrival {
+            Arrival::Window(size) => Schedule::Window { size: u64::from(size).min(OUTSTANDING_MAX) },
             Arrival::Rate { per_second, spacing } => {
-                let pacer = Pacer::new(start_ns, per_second, spacing);
-                (Schedule::Paced { pacer }, OUTSTANDING_MAX, Some(Latencies::new()))
+                Schedule::Paced { pacer: Pacer::new(start_ns, per_second, spacing) }
             }
         };
-        let figures = Figures { from_send, ..Figures::default() };
         Self {
             schedule,
             plan: *plan,
             start_ns,
             first,
             next: first,
-            in_flight: InFlight::new(capacity),
-            completions: Vec::with_capacity(COMPLETIONS_CAPACITY),
+            in_flight,
+            completions,
             progress_ns: start_ns,
             figures,
         }

@@ -109,7 +109,7 @@ pub(crate) fn seconds(text: &str) -> Result<Duration, String> {
     if (0.01..=3_600.0).contains(&value) { Ok(Duration::from_secs_f64(value)) } else { Err("0.01 to 3600".to_owned()) }
 }
 
-fn nanoseconds(duration: Duration) -> u64 {
+pub(crate) fn nanoseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).expect("limited to an hour")
 }
 

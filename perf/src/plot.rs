@@ -5,6 +5,7 @@
 //! show. Everything in one chart was measured at the client.
 
 mod bars;
+mod load;
 mod scale;
 mod svg;
 
@@ -18,6 +19,8 @@ use crate::histogram::{CurvePoint, parse_hgrm};
 use crate::report::{KeptCurve, ResultLine};
 
 pub(crate) use bars::RatioChart;
+pub(crate) use load::{LoadChart, Point};
+pub(crate) use scale::duration;
 
 /// One curve with its legend entry.
 #[derive(Clone, Debug)]

@@ -3,7 +3,7 @@
 //! # Time and units
 //! Nanoseconds of the run's clock; `due_ns` is inclusive: a request is due at that time.
 
-use super::Spacing;
+use super::{Recording, Spacing};
 
 /// The schedule of one open loop.
 pub(super) struct Pacer {
@@ -11,20 +11,31 @@ pub(super) struct Pacer {
     per_second: u64,
     issued: u64,
     due_ns: u64,
-    poisson: Option<Poisson>,
+    gaps: Gaps,
+}
+
+enum Gaps {
+    Even,
+    Poisson(Poisson),
+    Recorded(Recording),
 }
 
 impl Pacer {
     /// `per_second` is at least 1. With even spacing the first request is due at the start.
     pub(super) fn new(start_ns: u64, per_second: u64, spacing: Spacing) -> Self {
         assert!(per_second > 0, "a rate is at least one request per second");
-        let mut pacer = Self { start_ns, per_second, issued: 0, due_ns: start_ns, poisson: None };
+        let mut pacer = Self { start_ns, per_second, issued: 0, due_ns: start_ns, gaps: Gaps::Even };
         if let Spacing::Poisson { seed } = spacing {
             let mut poisson = Poisson { random: fastrand::Rng::with_seed(seed), passed_ns: 0.0 };
             pacer.due_ns = start_ns + poisson.next_ns(per_second);
-            pacer.poisson = Some(poisson);
+            pacer.gaps = Gaps::Poisson(poisson);
         }
         pacer
+    }
+
+    /// The first request is due at the start.
+    pub(super) fn replaying(start_ns: u64, per_second: u64, recording: &Recording) -> Self {
+        Self { gaps: Gaps::Recorded(recording.clone()), ..Self::new(start_ns, per_second, Spacing::Even) }
     }
 
     /// When the next request is due.
@@ -35,9 +46,10 @@ impl Pacer {
     /// Goes on to the request after the one that was due.
     pub(super) fn advance(&mut self) {
         self.issued += 1;
-        let passed_ns = match &mut self.poisson {
-            Some(poisson) => poisson.next_ns(self.per_second),
-            None => {
+        let passed_ns = match &mut self.gaps {
+            Gaps::Poisson(poisson) => poisson.next_ns(self.per_second),
+            Gaps::Recorded(recording) => whole(recording.position(self.issued) * 1e9 / self.per_second as f64),
+            Gaps::Even => {
                 let passed_ns = u128::from(self.issued) * NS_PER_S / u128::from(self.per_second);
                 u64::try_from(passed_ns).expect("a run is shorter than 584 years")
             }
@@ -96,6 +108,16 @@ mod tests {
         assert!((mean_ns - 1_000_000.0).abs() < 10_000.0, "mean {mean_ns}");
         // An exponential gap is below its mean with probability 1 - 1/e.
         assert!((62_500..64_000).contains(&short), "{short} gaps below the mean");
+    }
+
+    #[test]
+    fn a_recording_keeps_its_bursts_and_repeats_at_the_mean_rate() {
+        let recording = Recording::parse("time,price\r\n100,a\r\n100,b\r\n110,c\r\n160,d\r\n").unwrap();
+        let mut pacer = Pacer::replaying(7, 1_000_000, &recording);
+        for due_ns in [7, 7, 507, 3_007, 4_007, 4_007, 4_507, 7_007, 8_007] {
+            assert_eq!(pacer.due_ns(), due_ns);
+            pacer.advance();
+        }
     }
 
     #[test]

@@ -80,7 +80,7 @@ fn steps() -> impl Iterator<Item = f64> {
 }
 
 /// Writes a latency with the unit in which a person thinks of it.
-pub(super) fn duration(latency_us: f64) -> String {
+pub(crate) fn duration(latency_us: f64) -> String {
     let (value, unit) = if latency_us >= 999_999.0 {
         (latency_us / 1e6, "s")
     } else if latency_us >= 999.0 {

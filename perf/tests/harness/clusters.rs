@@ -1,5 +1,9 @@
 //! The benchmarks that run with long timeouts, each with little work.
 
+use std::fs;
+
+use anyhow::Result;
+use quorate_perf::process::TempFolder;
 use serde_json::Value;
 
 use crate::needs;
@@ -43,6 +47,26 @@ fn latency_is_compared_with_the_floor_and_with_a_stopped_follower() {
     let count =
         |name| lines.iter().filter(|line| line["baseline"] == name && is_positive(&line["ratio"]["median"])).count();
     assert_eq!(["floor", "healthy"].map(count), [4, 2], "{lines:?}");
+}
+
+#[test]
+fn latency_is_drawn_against_poisson_and_recorded_load() -> Result<()> {
+    let Some(_machine) = share_machine() else { return Ok(()) };
+    let folder = TempFolder::new()?;
+    let file = folder.path().join("arrivals.csv");
+    fs::write(&file, "time\n0\n1\n2\n3000000000\n")?;
+    let mut command = steady("--json curve --rates 1000,2000 --keys 100 --rounds 1 --seconds 0.01 --warm-up 0.01");
+    let curve = json_lines(&run(command.arg("--replay").arg(file).arg("--out").arg(folder.path()))).remove(0);
+    assert_eq!(curve["recording"], serde_json::json!([4, 3.0]));
+    let points = curve["points"].as_array().unwrap();
+    for system in ["Quorate", "floor"] {
+        let is_measured = |point: &&Value| point["system"] == system && is_positive(&point["p99_us"]["median"]);
+        assert_eq!(points.iter().filter(is_measured).count(), 4, "{curve}");
+    }
+    let chart = fs::read_to_string(folder.path().join("curve.svg"))?;
+    assert_eq!(chart.matches("<circle").count(), 2 * points.len());
+    assert!(chart.contains("Recorded bursts") && !chart.contains("NaN"));
+    Ok(())
 }
 
 #[test]

@@ -75,6 +75,10 @@ fn usage_errors_exit_with_2_and_failures_with_1_and_a_remedy() -> Result<()> {
         ("core --writes 0", 2, ""),
         ("rejoin --seconds 0", 2, "0.01 to 3600"),
         ("quorum --quorate /nowhere --count 10", 1, "no daemon at /nowhere: build it with cargo build"),
+        ("curve --rates 0", 2, ""),
+        ("curve --replay /nowhere", 1, "cannot replay /nowhere"),
+        ("curve --replay Cargo.toml", 1, "line 2 does not begin with a whole number"),
+        ("page Cargo.toml /nowhere", 1, "not a file that record has written"),
         ("floor --nodes 4", 1, "4 nodes: choose 3 or 5"),
     ] {
         let output = harness(arguments).output()?;

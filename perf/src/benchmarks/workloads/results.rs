@@ -171,6 +171,11 @@ impl Summary {
     }
 }
 
+/// Returns what a workload sends, and its connections × pipeline.
+pub(crate) fn label(name: &str) -> Option<String> {
+    catalog::find(name).map(Workload::label)
+}
+
 /// Returns the ratio of the rate of each workload in a section to that of `reference`.
 fn rates(rows: &[Row], section: Section, reference: &str) -> impl Iterator<Item = (&'static Workload, Ratio)> {
     rows.iter().filter(|row| row.figure == Figure::PerSecond).filter_map(move |row| {

@@ -1,0 +1,200 @@
+//! Renders `docs/performance.md` and its chart from the file that `record` writes.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result};
+use serde::Deserialize;
+
+use crate::benchmarks::curve::Curve;
+use crate::benchmarks::workloads::results::{Figure, Row, Summary, label};
+use crate::benchmarks::workloads::{BASELINE, QUORATE};
+use crate::plot::{LoadChart, Point, duration};
+use crate::record::About;
+use crate::systems::peers::ratios::Ratio;
+
+/// What to render.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Page {
+    /// The file that record has written
+    results: PathBuf,
+    /// The directory for performance.md and latency.svg
+    dir: PathBuf,
+}
+
+impl Page {
+    pub(crate) fn write(&self) -> Result<()> {
+        let files = render(&self.results).with_context(|| format!("cannot render {}", self.results.display()))?;
+        files.into_iter().try_for_each(|(name, text)| {
+            let path = self.dir.join(name);
+            fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))
+        })
+    }
+}
+
+fn render(path: &Path) -> Result<[(&'static str, String); 2]> {
+    let results: Results = serde_json::from_slice(&fs::read(path)?).context("not a file that record has written")?;
+    let page = results.page().context("a benchmark is missing; record it again")?;
+    let Machine { cpus, cpu, kernel, .. } = &results.fifteen.machine;
+    let footer = format!("Three servers and the client on {cpus} x {cpu}, Linux {kernel}");
+    Ok([("performance.md", page), ("latency.svg", LoadChart { points: &results.curve.points, footer }.to_svg())])
+}
+
+#[derive(Deserialize)]
+struct Results {
+    about: About,
+    seconds: f64,
+    warm_up: f64,
+    curve: Curve,
+    latency: Vec<Compared>,
+    fifteen: Workloads,
+    others: Workloads,
+}
+
+impl Results {
+    fn page(&self) -> Option<String> {
+        let Summary { reference: valkey, geometric_mean, worst_ratio, .. } = self.fifteen.summaries.first()?;
+        let [ours, theirs, ..] = &self.curve.points[..] else { return None };
+        let percentiles = |point: &Point| {
+            format!("{} at p50 and {} at p99", duration(point.p50_us.median), duration(point.p99_us.median))
+        };
+        let (machine, (arrivals, recorded)) = (&self.fifteen.machine, self.curve.recording?);
+        let collections = self.others.rates().filter(|row| row.cpus.is_none());
+        Some(format!(
+            include_str!("page.md"),
+            mean = geometric_mean,
+            worst = worst_ratio,
+            valkey = valkey,
+            rate = thousands(ours.rate as f64),
+            ours = percentiles(ours),
+            theirs = percentiles(theirs),
+            machine = self.about.machine,
+            cpus = machine.cpus,
+            cpu = machine.cpu,
+            kernel = machine.kernel,
+            commit = machine.commit,
+            build = machine.build,
+            rounds = self.about.rounds,
+            arrivals = arrivals,
+            recorded = recorded,
+            credit = self.about.replay_credit,
+            curve = self.curve_table()?,
+            seconds = self.seconds,
+            warm_up = self.warm_up,
+            fifteen = self.fifteen_table(valkey)?,
+            collections = table(
+                "Workload | Quorate/s | Valkey/s | To Valkey",
+                collections.map(|row| Some(format!("`{}` | {}", row.name, rates(row, valkey)?)))
+            )?,
+            latency = table("Figure | Quorate | Baseline | Ratio", self.latency.iter().map(|row| Some(row.cells())))?,
+            resources = self.resources_table(valkey)?,
+        ))
+    }
+
+    fn curve_table(&self) -> Option<String> {
+        let loads = || self.curve.points.chunk_by(Point::is_beside);
+        let systems: Vec<_> = loads().next()?.iter().map(|point| format!("{}: p50, p99", point.system)).collect();
+        let rows = loads().map(|points| {
+            let cell = |point: &Point| format!("{}, {}", duration(point.p50_us.median), duration(point.p99_us.median));
+            let arrivals = if points[0].is_replay { "bursts" } else { "Poisson" };
+            let cells: Vec<_> = points.iter().map(cell).collect();
+            Some(format!("{}, {arrivals} | {}", thousands(points[0].rate as f64), cells.join(" | ")))
+        });
+        table(&format!("Writes/s | {}", systems.join(" | ")), rows)
+    }
+
+    fn fifteen_table(&self, valkey: &str) -> Option<String> {
+        let Workloads { summaries, spread_summaries, .. } = &self.fifteen;
+        let rows = self.fifteen.rates().filter(|row| row.values.contains_key(valkey)).map(|row| {
+            let spread = self.fifteen.rates().find(|other| other.name.strip_prefix("spread-") == Some(&row.name))?;
+            let (one, spread) = (row.ratios.get(BASELINE)?.median, spread.ratios.get(BASELINE)?.median);
+            Some(format!("{} | {} | {one:.2} | {spread:.2}", label(&row.name)?, rates(row, valkey)?))
+        });
+        let means =
+            summaries.iter().chain(spread_summaries).map(|summary| format!("**{:.2}**", summary.geometric_mean));
+        let means = format!("Geometric mean | | | {}", means.collect::<Vec<_>>().join(" | "));
+        let baseline = &self.about.baseline_name;
+        let heading = format!("Workload | Quorate/s | Valkey/s | To Valkey | To {baseline} | The same, spread");
+        table(&heading, rows.chain([Some(means)]))
+    }
+
+    fn resources_table(&self, valkey: &str) -> Option<String> {
+        let rows = self.others.rows.iter().filter_map(|row| {
+            let (ours, theirs) = (row.values.get(QUORATE)?, row.values.get(valkey));
+            match row.figure {
+                Figure::ServerTimeToOneCpu => {
+                    let command = row.name.strip_prefix("cpus-")?.to_uppercase();
+                    Some(format!("Processor time per `{command}` with {} threads, to 1 | {ours} |", row.cpus?))
+                }
+                Figure::BytesPerKey => {
+                    Some(format!("Resident bytes per key | {:.0} | {:.0}", ours.median, theirs?.median))
+                }
+                Figure::IdlePercent => Some(format!("Idle, % of a CPU | {:.2} | {:.2}", ours.median, theirs?.median)),
+                _ => None,
+            }
+        });
+        table("Figure | Quorate | Valkey", rows.map(Some))
+    }
+}
+
+/// The output of `workloads`.
+#[derive(Deserialize)]
+struct Workloads {
+    rows: Vec<Row>,
+    /// To Valkey, and then to the baseline.
+    summaries: Vec<Summary>,
+    spread_summaries: Vec<Summary>,
+    machine: Machine,
+}
+
+impl Workloads {
+    fn rates(&self) -> impl Iterator<Item = &Row> {
+        self.rows.iter().filter(|row| row.figure == Figure::PerSecond)
+    }
+}
+
+#[derive(Deserialize)]
+struct Machine {
+    cpu: String,
+    cpus: usize,
+    kernel: String,
+    commit: String,
+    build: String,
+}
+
+/// A line of the output of `latency`.
+#[derive(Deserialize)]
+struct Compared {
+    figure: String,
+    value: Ratio,
+    baseline: String,
+    baseline_value: Ratio,
+    ratio: Ratio,
+}
+
+impl Compared {
+    fn cells(&self) -> String {
+        let Self { figure, value, baseline, baseline_value, ratio } = self;
+        let (figure, show): (&str, fn(f64) -> String) = match figure.strip_suffix(" us") {
+            Some(figure) => (figure, duration),
+            None => (figure, thousands),
+        };
+        format!("{figure} | {} | {baseline}, {} | {ratio}", show(value.median), show(baseline_value.median))
+    }
+}
+
+/// Returns the cells of Quorate's rate, Valkey's, and their ratio.
+fn rates(row: &Row, valkey: &str) -> Option<String> {
+    let (ours, theirs) = (row.values.get(QUORATE)?.median, row.values.get(valkey)?.median);
+    Some(format!("{} | {} | {}", thousands(ours), thousands(theirs), row.ratios.get(valkey)?))
+}
+
+fn thousands(value: f64) -> String {
+    format!("{:.0} k", value / 1e3)
+}
+
+/// Returns a Markdown table, unless a row is missing.
+fn table(heading: &str, rows: impl Iterator<Item = Option<String>>) -> Option<String> {
+    let rows: String = rows.map(|row| Some(format!("| {} |\n", row?))).collect::<Option<_>>()?;
+    Some(format!("| {heading} |\n|{}\n{rows}", "---|".repeat(heading.split('|').count())))
+}
