@@ -106,7 +106,8 @@ impl Results {
     fn fifteen_table(&self, valkey: &str) -> Option<String> {
         let Workloads { summaries, spread_summaries, .. } = &self.fifteen;
         let rows = self.fifteen.rates().filter(|row| row.values.contains_key(valkey)).map(|row| {
-            let spread = self.fifteen.rates().find(|other| other.name.strip_prefix("spread-") == Some(&row.name))?;
+            let spread =
+                self.fifteen.rates().find(|other| other.name.strip_prefix("spread-") == Some(row.name.as_str()))?;
             let (one, spread) = (row.ratios.get(BASELINE)?.median, spread.ratios.get(BASELINE)?.median);
             Some(format!("{} | {} | {one:.2} | {spread:.2}", label(&row.name)?, rates(row, valkey)?))
         });
@@ -175,10 +176,8 @@ struct Compared {
 impl Compared {
     fn cells(&self) -> String {
         let Self { figure, value, baseline, baseline_value, ratio } = self;
-        let (figure, show): (&str, fn(f64) -> String) = match figure.strip_suffix(" us") {
-            Some(figure) => (figure, duration),
-            None => (figure, thousands),
-        };
+        let show = if figure.ends_with(" us") { duration } else { thousands };
+        let figure = figure.trim_end_matches(" us");
         format!("{figure} | {} | {baseline}, {} | {ratio}", show(value.median), show(baseline_value.median))
     }
 }

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::throughput::load_keys;
 use super::workloads::{QUORATE, System, server_name};
+use crate::clients::connection::Address;
 use crate::clients::resp::{Promise, RespDriver};
 use crate::clock::OsClock;
 use crate::load::{Arrival, Generator, Plan, Recording, Spacing};
@@ -119,7 +120,8 @@ impl Trial {
         };
         system.serve(harness, None, |addresses, _| {
             load_keys(&addresses[0], self.keys)?;
-            let driver = RespDriver::connect(&addresses[0].parse()?, 1, VALUE, Promise::Reply)?.with_keys(self.keys);
+            let driver =
+                RespDriver::connect(&addresses[0].parse::<Address>()?, 1, VALUE, Promise::Reply)?.with_keys(self.keys);
             measure(&mut Generator::new(Box::new(driver), OsClock::start()), self.warm_up.time)
         })
     }
