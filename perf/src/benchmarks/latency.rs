@@ -83,12 +83,15 @@ impl Trial {
         move_leaders(&mut nodes.connect(1)?, follower, 1)?;
         let mut generator = nodes.generator(WINDOW, self.keys)?;
         let healthy = self.comparison.measure(&mut generator, open)?;
+        // The longest wait grows with the length of a run, so both sides get the same.
+        let brief = warm_up(&self.comparison.plan(open));
+        let before = generator.run_checked(&brief)?;
         nodes.while_paused(follower, || {
-            let onset = generator.run_checked(&warm_up(&self.comparison.plan(open)))?;
+            let onset = generator.run_checked(&brief)?;
             let stopped = self.comparison.measure(&mut generator, open)?;
             Ok([
                 ("one follower stopped, p99 us", stopped.p99_us, "healthy", healthy.p99_us),
-                ("as it stops, longest us", onset.latencies.max_us(), "healthy", healthy.max_us),
+                ("as it stops, longest us", onset.latencies.max_us(), "healthy", before.latencies.max_us()),
             ])
         })
     }
