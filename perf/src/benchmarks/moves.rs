@@ -109,8 +109,10 @@ fn order(asker: &mut Asker, line: &str, group: u32, is_done: impl Fn(&Placement)
     let words: Vec<&[u8]> = ["PARTITION"].into_iter().chain(line.split(' ')).map(str::as_bytes).collect();
     let deadline = Instant::now() + STEP_MAX;
     while let Err(error) = asker.ask(&words) {
-        // As when a node has not reported its load yet.
-        ensure!(error.to_string().contains("UNAVAILABLE") && Instant::now() < deadline, error);
+        // As when a node has not reported its load yet, or the group is still changing its members.
+        let text = error.to_string();
+        let is_temporary = text.contains("UNAVAILABLE") || text.contains("is moving or recovering");
+        ensure!(is_temporary && Instant::now() < deadline, error);
         thread::sleep(POLL_EVERY);
     }
     loop {
