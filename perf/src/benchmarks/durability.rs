@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, ensure};
 
-use crate::benchmarks::throughput::load_keys;
 use crate::load::{Arrival, Plan};
 use crate::report::{Report, ResultLine};
 use crate::rounds::{Comparison, Row, UNNAMED, Valkey};
@@ -141,7 +140,7 @@ impl Trial {
         let flags = format!("--durability {mode} --cpus 1 --memory-max {}MiB", 1024.max(keys / 4000));
         let options = Options { flags, dir: self.dir(), ..Options::default() };
         let nodes = Nodes::start_with((harness, &self.comparison.daemon(harness)?), options)?;
-        load_keys(&nodes.resp(1), keys)?;
+        nodes.load_keys(keys)?;
         Ok(nodes)
     }
 

@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::Result;
 
 use crate::benchmarks::moves::move_leaders;
-use crate::load::{Arrival, Plan, Spacing};
+use crate::load::{Arrival, Spacing};
 use crate::measure::warm_up;
 use crate::report::Report;
 use crate::rounds::{Comparison, Row, Valkey};
@@ -51,9 +51,7 @@ impl Trial {
         let flags = format!("--set cluster.partitions={}", self.partitions);
         let options = Options { flags, cpus: Some(1), ..Options::default() };
         let mut nodes = Nodes::start_with((harness, &self.comparison.daemon(harness)?), options)?;
-        // Keys that entered at one node would attract the leaders, which a native client never does.
-        let load = Plan { arrival: Arrival::Window(WINDOW), count_max: self.keys, duration_ns_max: u64::MAX };
-        nodes.generator(WINDOW, self.keys)?.run_checked(&load)?;
+        nodes.load_keys(self.keys)?;
         let native = |window, arrival| self.comparison.measure(&mut nodes.generator(window, self.keys)?, arrival);
         let (one, paced) = (native(1, Arrival::Window(1))?, native(WINDOW, open)?);
         let pipelined = native(WINDOW, Arrival::Window(WINDOW))?;

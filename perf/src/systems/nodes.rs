@@ -24,7 +24,7 @@ use quorate_engine::slots::slot_of;
 use crate::clients::connection::Address;
 use crate::clients::native::NativeDriver;
 use crate::clock::OsClock;
-use crate::load::{Driver, Generator};
+use crate::load::{Arrival, Driver, Generator, Plan};
 use crate::systems::certificates::Certificates;
 use crate::systems::process::{MEMORY_DIR, Process, Program, TempFolder, await_ready, reserve_ports};
 use crate::systems::system::Running;
@@ -179,6 +179,13 @@ impl Nodes {
     pub(crate) fn generator(&self, window: u32, keys: u64) -> Result<Generator<OsClock>> {
         let driver = NativeDriver::with_keys(self.native(1), window, VALUE.to_vec(), keys)?;
         Ok(Generator::new(Box::new(driver), OsClock::start()))
+    }
+
+    /// Writes each of `keys` keys with a native client. Through one node's RESP port they would attract the leaders.
+    pub(crate) fn load_keys(&self, keys: u64) -> Result<()> {
+        const WINDOW: u32 = 512;
+        let plan = Plan { arrival: Arrival::Window(WINDOW), count_max: keys, duration_ns_max: u64::MAX };
+        self.generator(WINDOW, keys)?.run_checked(&plan).map(drop)
     }
 
     /// Returns a key whose group a node leads.
