@@ -455,6 +455,8 @@ impl State {
     pub(crate) fn read_in(&self, slot: Slot, time: LogTime, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
         if command.op == Op::Get {
             strings::get_in(&self.kv, slot, command, answer);
+        } else if command.op == Op::GetMany {
+            strings::get_many_in(&self.kv, slot, command, answer);
         } else {
             self.read(time, command, answer);
         }

@@ -112,10 +112,21 @@ pub(in crate::machine) fn get_in(kv: &Kv, slot: Slot, command: &Command<'_>, ans
 }
 
 pub(in crate::machine) fn get_many(kv: &Kv, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    answer_texts(command, |key| kv.item(key), answer);
+}
+
+/// As [`get_many`], for keys in `slot`.
+#[inline]
+pub(in crate::machine) fn get_many_in(kv: &Kv, slot: Slot, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    answer_texts(command, |key| kv.item_in(slot, key), answer);
+}
+
+#[inline]
+fn answer_texts<'a>(command: &Command<'_>, find: impl Fn(&[u8]) -> Option<&'a Item>, answer: &mut AnswerSink<'_>) {
     answer.array(items(command.value).count());
     for key in items(command.value) {
         // As in Redis, a key of another type is no error here.
-        match text_of(kv.item(key)) {
+        match text_of(find(key)) {
             Ok(Some(text)) => answer.bulk(text),
             Ok(None) | Err(()) => answer.nil(),
         }
