@@ -29,7 +29,7 @@ use super::{Encoder, ReplyBuffer, glob};
 pub use transaction::{QueuedReply, write_exec};
 #[doc(hidden)]
 pub use walk::bulks;
-use walk::{split, write_answer, write_members};
+use walk::{read_whole, write_answer, write_head, write_members};
 
 /// How answers become a reply. Kept with a request while it waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,7 +97,13 @@ pub fn write_one<B: ReplyBuffer + ?Sized>(
     wall_now_ns: u64,
     out: &mut Encoder<'_, B>,
 ) {
-    write_many(shape, answer, 1, pattern, wall_now_ns, out);
+    match (shape, Answer::read(answer)) {
+        // Reading such an answer has checked all of it (I1).
+        (Shape::Reply, Some((leaf @ (Answer::Ok | Answer::Nil | Answer::Int(_) | Answer::Bulk(_)), []))) => {
+            write_head(leaf, out);
+        }
+        _ => write_many(shape, answer, 1, pattern, wall_now_ns, out),
+    }
 }
 
 /// Writes the reply of a request with several parts: `answers` are `count` whole answers behind each other, in the order of
@@ -117,9 +123,8 @@ pub fn write_many<B: ReplyBuffer + ?Sized>(
             out.error_bytes(&[&quorate_client::wording::reword(text)]);
             Ok(())
         }
-        Verdict::Good => {
-            let names = Names { filter: shape.filter(), pattern };
-            write_good(shape, &Answers { bytes: answers, count }, names, wall_now_ns, out)
+        Verdict::Good(answers) => {
+            write_good(shape, &answers, Names { filter: shape.filter(), pattern }, wall_now_ns, out)
         }
     });
     if written.is_err() {
@@ -149,29 +154,35 @@ struct Malformed;
 /// What whole answers hold.
 enum Verdict<'a> {
     /// No error.
-    Good,
+    Good(Answers<'a>),
     /// The text of the first error.
     Error(&'a [u8]),
 }
 
 /// Checks that `bytes` are `count` whole answers and nothing else.
 fn examine(bytes: &[u8], count: usize) -> Result<Verdict<'_>, Malformed> {
-    let mut verdict = Verdict::Good;
-    let mut rest = bytes;
+    let (mut error, mut member_count, mut rest) = (None, Ok(0), bytes);
     for _ in 0..count {
-        let (answer, behind) = split(rest, DEPTH_MAX).ok_or(Malformed)?;
-        if let (Verdict::Good, Some((Answer::Error(text), _))) = (&verdict, Answer::read(answer)) {
-            verdict = Verdict::Error(text);
+        let (answer, behind) = read_whole(rest, DEPTH_MAX).ok_or(Malformed)?;
+        match answer {
+            Answer::Array { count, .. } => member_count = member_count.map(|sum| sum + count as usize),
+            Answer::Error(text) => error = error.or(Some(text)),
+            _ => member_count = Err(Malformed),
         }
         rest = behind;
     }
-    if rest.is_empty() && count > 0 { Ok(verdict) } else { Err(Malformed) }
+    if !rest.is_empty() || count == 0 {
+        return Err(Malformed);
+    }
+    Ok(error.map_or(Verdict::Good(Answers { bytes, count, member_count }), Verdict::Error))
 }
 
 /// Answers that were examined: whole, at least one, and none is an error.
 struct Answers<'a> {
     bytes: &'a [u8],
     count: usize,
+    /// How many members they have together, if all are lists.
+    member_count: Result<usize, Malformed>,
 }
 
 impl<'a> Answers<'a> {
@@ -179,9 +190,9 @@ impl<'a> Answers<'a> {
     fn iter(&self) -> impl Iterator<Item = Answer<'a>> {
         let mut rest = self.bytes;
         (0..self.count).map_while(move |_| {
-            let (answer, behind) = split(rest, DEPTH_MAX)?;
+            let (answer, behind) = read_whole(rest, DEPTH_MAX)?;
             rest = behind;
-            Answer::read(answer).map(|(answer, _)| answer)
+            Some(answer)
         })
     }
 
@@ -191,14 +202,6 @@ impl<'a> Answers<'a> {
             return Err(Malformed);
         }
         Answer::read(self.bytes).map(|(answer, _)| answer).ok_or(Malformed)
-    }
-
-    /// Returns how many members all lists have together.
-    fn member_count(&self) -> Result<usize, Malformed> {
-        self.iter().try_fold(0, |sum, answer| match answer {
-            Answer::Array { count, .. } => Ok(sum + count as usize),
-            _ => Err(Malformed),
-        })
     }
 
     /// Returns the sum of all numbers.
@@ -270,8 +273,8 @@ fn write_good<B: ReplyBuffer + ?Sized>(
         Shape::Deadline(unit) => out.integer(deadline(answers.one()?, wall_now_ns, unit)?),
         Shape::Sum => out.integer(answers.sum()?),
         Shape::List => {
-            out.array(answers.member_count()?);
-            answers.iter().for_each(|list| write_members(list, out));
+            out.array(answers.member_count?);
+            write_members(answers.bytes, out);
         }
         Shape::Keys(_) => write_keys(answers, names, out)?,
         Shape::Scan { .. } if matches!(answers.one()?, Answer::Array { count: 2, .. }) => {

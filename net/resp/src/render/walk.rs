@@ -6,12 +6,15 @@ use crate::{Encoder, ReplyBuffer};
 
 /// Splits off the whole answer at the front of `bytes`, members included; `None` if it is not whole or is nested deeper than
 /// `depth`.
+#[inline(never)]
 pub(super) fn split(bytes: &[u8], depth: usize) -> Option<(&[u8], &[u8])> {
-    let rest = skip(bytes, depth)?;
+    let (_, rest) = read_whole(bytes, depth)?;
     Some(bytes.split_at(bytes.len() - rest.len()))
 }
 
-fn skip(bytes: &[u8], depth: usize) -> Option<&[u8]> {
+/// As [`split`], but returns the head of the answer in place of its bytes.
+#[inline(always)]
+pub(super) fn read_whole(bytes: &[u8], depth: usize) -> Option<(Answer<'_>, &[u8])> {
     let (answer, mut rest) = Answer::read(bytes)?;
     if matches!(answer, Answer::Word(word) if !word.is_ascii()) {
         return None;
@@ -23,11 +26,11 @@ fn skip(bytes: &[u8], depth: usize) -> Option<&[u8]> {
     for _ in 0..members {
         // Long lists hold strings, which need no call.
         rest = match Answer::read(rest)? {
-            (Answer::Bulk(_), behind) => behind,
-            _ => skip(rest, depth - 1)?,
+            (Answer::Bulk(_) | Answer::Nil, behind) => behind,
+            _ => split(rest, depth - 1)?.1,
         };
     }
-    Some(rest)
+    Some((answer, rest))
 }
 
 /// How many answers follow the head of this one as its members.
@@ -44,15 +47,17 @@ pub(super) fn write_answer<B: ReplyBuffer + ?Sized>(bytes: &[u8], out: &mut Enco
     write_answers(bytes, 1, out);
 }
 
-/// Writes the members of a list that was found whole, without its head.
-pub(super) fn write_members<B: ReplyBuffer + ?Sized>(list: Answer<'_>, out: &mut Encoder<'_, B>) {
-    if let Answer::Array { count, rest } = list {
-        write_answers(rest, u64::from(count), out);
+/// Writes the members of consecutive lists that were found whole, without their heads.
+pub(super) fn write_members<B: ReplyBuffer + ?Sized>(mut lists: &[u8], out: &mut Encoder<'_, B>) {
+    while let Some((Answer::Array { count, .. }, members)) = Answer::read(lists) {
+        lists = write_answers(members, u64::from(count), out);
     }
 }
 
-/// Writes `count` answers with their members. A tree lies front to back, so its members are just more answers to come.
-fn write_answers<B: ReplyBuffer + ?Sized>(bytes: &[u8], count: u64, out: &mut Encoder<'_, B>) {
+/// Writes `count` answers with their members, and returns what follows. A tree lies front to back, so its members are just more
+/// answers to come.
+#[inline(always)]
+fn write_answers<'a, B: ReplyBuffer + ?Sized>(bytes: &'a [u8], count: u64, out: &mut Encoder<'_, B>) -> &'a [u8] {
     let (mut left, mut rest) = (count, bytes);
     while left > 0 {
         let (answer, behind) = Answer::read(rest).expect("the answers were found whole before they are written");
@@ -60,10 +65,12 @@ fn write_answers<B: ReplyBuffer + ?Sized>(bytes: &[u8], count: u64, out: &mut En
         left = left - 1 + member_count(answer);
         rest = behind;
     }
+    rest
 }
 
 /// Writes an answer without its members.
-fn write_head<B: ReplyBuffer + ?Sized>(answer: Answer<'_>, out: &mut Encoder<'_, B>) {
+#[inline(always)]
+pub(super) fn write_head<B: ReplyBuffer + ?Sized>(answer: Answer<'_>, out: &mut Encoder<'_, B>) {
     match answer {
         Answer::Ok => out.ok(),
         Answer::Nil => out.null(),
