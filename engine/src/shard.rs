@@ -60,7 +60,7 @@ pub use dispatch::REQUEST_BYTES_MAX;
 pub use failures::{incarnation_names, is_panic};
 pub use host::{Host, Source};
 pub use levels::{KeyRules, NO_DATABASE, SinkMode};
-pub use ordering::{Arrival, Order};
+pub use ordering::{Arrival, Joined, Order};
 pub use response::{Code, Failed, Position, Response};
 pub use tracking::{Invalidation, Tracker};
 

@@ -5,7 +5,7 @@
 
 use super::pending::Requester;
 use super::router::{Effect, Floor, Read, ReadQueue, Session, Task};
-use super::{Host, Shard};
+use super::{Host, Position, Shard};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::Slot;
 use crate::base::planted;
@@ -46,6 +46,21 @@ pub enum Order {
     Queue,
     /// With [`Shard::submit`].
     Submit(Floor),
+}
+
+/// The answers to consecutive parts of one request.
+#[derive(Clone, Copy, Debug)]
+pub struct Joined<'a, O> {
+    /// That of the first part.
+    pub origin: O,
+    /// How many parts.
+    pub count: usize,
+    /// Their answers, one behind the other.
+    pub answers: &'a [u8],
+    /// The length of the last answer.
+    pub last_bytes: usize,
+    /// What the last part has observed.
+    pub position: Position,
 }
 
 impl<O: Copy> Shard<O> {
@@ -119,6 +134,7 @@ impl<O: Copy> Shard<O> {
         queue: &mut ReadQueue<O>,
         may_submit: bool,
     ) -> Option<usize> {
+        self.scratch.clear();
         match self.pending.router.next_read((&mut self.engine, host.now()), queue, may_submit, &mut self.scratch)? {
             Read::Answered(origin, group, id) => {
                 self.pending.finish_read(host, Requester::Host(origin), (group, id), &self.scratch);
@@ -129,6 +145,25 @@ impl<O: Copy> Shard<O> {
                 Some(0)
             }
         }
+    }
+
+    /// Answers the parts of a queue's first request, until one has to wait or be submitted, or the answers exceed `bytes_max`.
+    /// The host delivers them at once, which costs less than a response for each.
+    #[inline]
+    pub fn answer_parts(&mut self, now: Instant, queue: &mut ReadQueue<O>, bytes_max: usize) -> Option<Joined<'_, O>> {
+        let (router, sequence) = (&mut self.pending.router, queue.first());
+        let (mut first, mut last, mut count) = (None, None, 0);
+        self.scratch.clear();
+        while queue.first() == sequence && self.scratch.len() <= bytes_max {
+            let start = self.scratch.len();
+            let read = router.next_read((&mut self.engine, now), queue, false, &mut self.scratch);
+            let Some(Read::Answered(origin, group, id)) = read else { break };
+            first.get_or_insert(origin);
+            (last, count) = (Some((group, id, start)), count + 1);
+        }
+        let (origin, (group, id, start)) = first.zip(last)?;
+        let (position, last_bytes) = (Position::new(router.table(), group, id), self.scratch.len() - start);
+        Some(Joined { origin, count, answers: &self.scratch, last_bytes, position })
     }
 }
 

@@ -100,6 +100,13 @@ impl<O> ReadQueue<O> {
         self.reads.front().map(|read| read.sequence)
     }
 
+    /// Whether the first request has several parts left.
+    #[inline]
+    #[must_use]
+    pub fn starts_with_parts(&self) -> bool {
+        self.reads.get(1).is_some_and(|second| Some(second.sequence) == self.first())
+    }
+
     /// Whether none waits.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -153,7 +160,7 @@ impl<O: Copy> Router<O> {
         queue.reads.push_back(Queued { origin, sequence, group, slot, len: bytes.len(), round, deadline });
     }
 
-    /// Takes the first read of a queue, unless it has to wait. An answer replaces the content of `answer`. `may_route`:
+    /// Takes the first read of a queue, unless it has to wait. An answer is appended to `answer`. `may_route`:
     /// the session's read window has room.
     #[inline]
     pub fn next_read<'a, Q: Copy>(
@@ -175,7 +182,6 @@ impl<O: Copy> Router<O> {
             queue.prefetch(engine, &self.read_indexes);
         }
         let task = Task::new(group, slot, &queue.bytes[queue.start..queue.start + len]);
-        answer.clear();
         let read = match index.and_then(|index| engine.read_at((group, index), (slot, &task.command), answer)) {
             Some(id) => Read::Answered(origin, group, id),
             None if may_route => {

@@ -101,6 +101,13 @@ impl Session {
         self.seen.get_or_insert_default()
     }
 
+    /// Whether the client has asked for a token.
+    #[inline]
+    #[must_use]
+    pub fn has_token(&self) -> bool {
+        self.seen.is_some()
+    }
+
     /// Whether a write is in flight.
     #[must_use]
     pub fn has_writes(&self) -> bool {

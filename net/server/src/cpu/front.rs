@@ -25,6 +25,8 @@ use super::sink::Loading;
 use super::subscriptions::Subscriptions;
 use crate::io::transport::{Close, CloseReason, ConnId, TransportSettings};
 
+pub(crate) use host::REPLY_SMALL_BYTES;
+
 /// The load of input that may come from a client of its own.
 pub(crate) const CLIENT_LOAD: usize = 16;
 

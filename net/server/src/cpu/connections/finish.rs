@@ -48,8 +48,8 @@ impl Finish {
 
     pub(crate) fn write_many(self, answers: &Answers, pattern: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
         match self {
-            Self::Render(shape) => {
-                write_many(shape, &answers.joined(), answers.len(), pattern, wall_clock_for(shape), out)
+            Self::Render(_) | Self::Encoded | Self::Feed => {
+                self.write_joined(&answers.joined(), answers.len(), pattern, out)
             }
             Self::FirstFound { first, .. } => {
                 let answers = answers.list();
@@ -60,8 +60,16 @@ impl Finish {
                     None => out.null(),
                 }
             }
-            Self::Encoded | Self::Feed => out.encoded(&answers.joined()),
             Self::With(render) | Self::PerReplica(render) | Self::Scan(render) => render(&answers.list(), pattern, out),
+        }
+    }
+
+    /// Writes the reply from `count` answers behind each other, unless it is made of a list of them.
+    pub(crate) fn write_joined(self, answers: &[u8], count: usize, pattern: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
+        if let Self::Render(shape) = self {
+            write_many(shape, answers, count, pattern, wall_clock_for(shape), out);
+        } else {
+            self.write_one(answers, pattern, out);
         }
     }
 
@@ -85,8 +93,9 @@ impl Finish {
 pub(crate) struct Answers {
     /// In the order of their arrival.
     bytes: Vec<u8>,
-    /// By part.
+    /// By part, once there is an answer. Of joined parts, the first has all their bytes.
     ranges: Vec<Range<usize>>,
+    count: usize,
 }
 
 impl Answers {
@@ -94,13 +103,14 @@ impl Answers {
     const RESERVED_BYTES_MAX: usize = 4 << 10;
 
     pub(super) fn new(count: usize) -> Self {
-        Self { bytes: Vec::new(), ranges: vec![0..0; count] }
+        Self { bytes: Vec::new(), ranges: Vec::new(), count }
     }
 
     #[inline]
     pub(super) fn set(&mut self, part: usize, answer: &[u8]) {
         let start = self.bytes.len();
         if start == 0 {
+            self.ranges.resize(self.count, 0..0);
             self.bytes.reserve(answer.len().saturating_mul(self.len()).min(Self::RESERVED_BYTES_MAX));
         }
         self.bytes.extend_from_slice(answer);
@@ -108,7 +118,7 @@ impl Answers {
     }
 
     pub(super) fn len(&self) -> usize {
-        self.ranges.len()
+        self.count
     }
 
     pub(super) fn len_bytes(&self) -> usize {
@@ -116,11 +126,11 @@ impl Answers {
     }
 
     pub(crate) fn list(&self) -> Vec<&[u8]> {
-        self.ranges.iter().map(|range| &self.bytes[range.clone()]).collect()
+        (0..self.count).map(|part| &self.bytes[self.ranges.get(part).cloned().unwrap_or_default()]).collect()
     }
 
     fn joined(&self) -> Cow<'_, [u8]> {
-        if self.ranges.is_sorted_by_key(|range| range.start) {
+        if self.ranges.iter().filter(|range| range.start < range.end).is_sorted_by_key(|range| range.start) {
             Cow::Borrowed(&self.bytes)
         } else {
             self.list().concat().into()

@@ -118,7 +118,10 @@ impl Waiting {
                 None => self.finish.write_one(answer, &self.pattern, out),
                 Some(replies) => write_exec(replies, answer, clock::wall_clock_ns(), out),
             },
-            (Parts::One, Response::Failed(failed)) => out.error(&failed.text),
+            (Parts::Joined(count), Response::Done(_, answers)) => {
+                self.finish.write_joined(answers, *count, &self.pattern, out)
+            }
+            (Parts::One | Parts::Joined(_), Response::Failed(failed)) => out.error(&failed.text),
         }
     }
 
@@ -148,6 +151,8 @@ impl Waiting {
 pub(crate) enum Parts {
     /// One.
     One,
+    /// This many, all in one response.
+    Joined(usize),
     /// Several: those that have come, in their order.
     Many {
         /// How many are still to come.
@@ -200,7 +205,7 @@ impl Parts {
     /// Returns how many bytes of answers wait for others.
     fn bytes(&self) -> usize {
         match self {
-            Self::One => 0,
+            Self::One | Self::Joined(_) => 0,
             Self::Many { answers, .. } => answers.len_bytes(),
         }
     }
@@ -315,6 +320,22 @@ impl Replies {
         Some(*missing == 0)
     }
 
+    /// Whether the log position of each answer to the request at `sequence` is needed.
+    pub(crate) fn wants_positions(&mut self, sequence: u64) -> bool {
+        self.session.has_token() || self.waiting(sequence).is_some_and(|waiting| waiting.meta != Meta::Unwanted)
+    }
+
+    /// Has the next response to the request at `sequence` stand for `count` parts, from its own on. If those are all, and it `fits`
+    /// the limit of a reply, the reply is written from it without a copy.
+    pub(crate) fn join(&mut self, sequence: u64, count: usize, fits: bool) {
+        let Some(Waiting { parts, .. }) = self.waiting(sequence) else { return };
+        match parts {
+            Parts::Many { answers, .. } if answers.len() == count && fits => *parts = Parts::Joined(count),
+            Parts::Many { missing, .. } => *missing -= count - 1,
+            Parts::One | Parts::Joined(_) => {}
+        }
+    }
+
     /// Has the request at `sequence` wait for all its answers once more.
     pub(crate) fn ask_again(&mut self, sequence: u64) {
         let Some(waiting) = self.waiting(sequence) else { return };
@@ -412,10 +433,12 @@ pub(crate) fn too_long(bytes_max: usize) -> String {
 mod tests {
 
     use super::*;
+    use quorate_engine::machine::answer::AnswerSink;
     use quorate_engine::serving::{Code, Failed};
+    use quorate_resp::render::Shape;
 
     fn waiting(effect: Effect) -> Waiting {
-        Waiting { effect, ..Waiting::new(Finish::Render(quorate_resp::render::Shape::Reply), Parts::One) }
+        Waiting { effect, ..Waiting::new(Finish::Render(Shape::Reply), Parts::One) }
     }
 
     #[test]
@@ -434,6 +457,31 @@ mod tests {
         assert!(replies.is_empty() && !replies.session.has_writes());
         assert_eq!(replies.held.bytes, 0);
         assert!(replies.waiting(one).is_none());
+    }
+
+    #[test]
+    fn joined_parts_make_the_same_reply_as_single_ones() {
+        // The first part and the number of parts of each response, in the order of arrival.
+        for responses in [&[(0, 4)][..], &[(0, 3), (3, 1)], &[(1, 2), (3, 1), (0, 1)], &[(2, 2), (0, 2)]] {
+            let (mut replies, mut reply) = (Replies::default(), Vec::new());
+            let sequence = replies.add(Waiting::new(Finish::Render(Shape::List), Parts::of(4)));
+            for &(part, count) in responses {
+                let mut answers = Vec::new();
+                for key in (part..).take(count) {
+                    let mut sink = AnswerSink::into(&mut answers);
+                    sink.array(1);
+                    sink.int(i64::from(key));
+                }
+                let response = Response::of_node(&answers);
+                replies.join(sequence, count, true);
+                if replies.record(sequence, part, &response, 100) == Some(true) {
+                    replies.waiting(sequence).unwrap().write_reply(&response, Protocol::V2, &mut reply);
+                }
+            }
+            assert_eq!(reply, b"*4\r\n:0\r\n:1\r\n:2\r\n:3\r\n", "{responses:?}");
+            replies.pop_first();
+            assert_eq!(replies.held_bytes(), 0);
+        }
     }
 
     /// A refusal says that nothing has happened.

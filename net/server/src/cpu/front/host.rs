@@ -8,7 +8,7 @@ use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::machine::command::Command;
 use quorate_engine::output::{Output, Token};
 use quorate_engine::router::{Effect, Retry, Task};
-use quorate_engine::serving::{Changed, Code, Failed, Host, Response, Source};
+use quorate_engine::serving::{Changed, Code, Failed, Host, Joined, Response, Source};
 use quorate_engine::time::Instant;
 use quorate_engine::{Level, versions};
 use quorate_resp::Encoder;
@@ -28,7 +28,7 @@ use crate::io::clock;
 use crate::io::transport::ConnId;
 
 /// Answers up to this size are delivered even if output buffers are crowded.
-const REPLY_SMALL_BYTES: usize = 4096;
+pub(crate) const REPLY_SMALL_BYTES: usize = 4096;
 /// Answers up to this size are always delivered, since a refusal would be as large.
 const REFUSAL_BYTES: usize = 256;
 
@@ -223,6 +223,18 @@ impl Front {
             }
             Origin::Loaded { group } => self.loading.record_write(group, response),
         }
+    }
+
+    /// Responds to several parts of a RESP read. All answers but the last are within [`REPLY_SMALL_BYTES`] together, so only that
+    /// one needs room.
+    pub(crate) fn respond_joined(&mut self, joined: &Joined<'_, Origin>) {
+        let Joined { origin, count, answers, last_bytes, position } = *joined;
+        let Origin::Resp { conn, sequence, part } = origin else { unreachable!("only RESP connections queue reads") };
+        let fits = answers.len() <= self.conns.budget.reply_bytes_max();
+        self.conns.table.client(conn).replies.join(sequence, count, fits);
+        let is_admitted = self.admit_answer(origin, last_bytes);
+        let response = if is_admitted { Response::Done(position, answers) } else { output_full(Effect::None).into() };
+        self.deliver_part(conn, sequence, part, &response);
     }
 
     /// Replies to a read of the feed.

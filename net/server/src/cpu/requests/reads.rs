@@ -6,9 +6,10 @@
 
 use core::ops::ControlFlow;
 
+use quorate_engine::router::ReadQueue;
 use quorate_engine::serving::Response;
 
-use crate::cpu::front::Front;
+use crate::cpu::front::{Front, REPLY_SMALL_BYTES};
 use crate::cpu::origin::{Origin, Shard};
 use crate::io::transport::ConnId;
 
@@ -75,10 +76,31 @@ impl Pass {
                 break;
             }
             let may_submit = is_oldest || replies.session().has_read_window(queue.len());
+            if queue.starts_with_parts() && self.answer_parts(shard, front, conn, &mut queue) {
+                continue;
+            }
             let Some(bytes) = shard.answer_read(front, &mut queue, may_submit) else { break };
             (self.reads, self.bytes) = (self.reads + 1, self.bytes + bytes);
         }
         front.conns.table.client(conn).reads = queue;
+    }
+
+    /// Answers parts of the first request together. Returns whether there were any.
+    #[inline(never)]
+    fn answer_parts(
+        &mut self,
+        shard: &mut Shard,
+        front: &mut Front,
+        conn: ConnId,
+        queue: &mut ReadQueue<Origin>,
+    ) -> bool {
+        if queue.first().is_some_and(|sequence| front.conns.table.client(conn).replies.wants_positions(sequence)) {
+            return false;
+        }
+        let Some(joined) = shard.answer_parts(front.env.now, queue, REPLY_SMALL_BYTES) else { return false };
+        (self.reads, self.bytes) = (self.reads + joined.count, self.bytes + joined.answers.len());
+        front.respond_joined(&joined);
+        true
     }
 
     fn is_spent(&self) -> bool {
