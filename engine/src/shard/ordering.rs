@@ -125,6 +125,13 @@ impl<O: Copy> Shard<O> {
         self.pending.router.queue_read(now, queue, request, part, may_ask);
     }
 
+    /// Begins a pass of calls to [`Shard::answer_read`] and its like, for any queues, with no other call between them. The lease
+    /// of a group is then checked once.
+    #[inline]
+    pub fn begin_reads(&mut self) {
+        self.pending.router.begin_reads();
+    }
+
     /// Answers or submits the first read of a queue, unless it has to wait. Returns the length of the answer, or 0.
     /// `may_submit`: the session's read window has room.
     #[inline]

@@ -31,6 +31,9 @@ pub(super) struct ReadIndexes {
     round: Round,
     wanted: Vec<GroupId>,
     rows: ByGroup<Row>,
+    /// The read index of each group that is led here, and the pass in which it holds.
+    own: ByGroup<Option<(u64, ReadIndex)>>,
+    pass: u64,
     arguments: Vec<u8>,
     value: Vec<u8>,
 }
@@ -53,8 +56,8 @@ pub(super) enum Status {
 
 impl ReadIndexes {
     pub(super) fn new(group_count: u32) -> Self {
-        let rows = ByGroup::new(group_count);
-        Self { round: 1, wanted: Vec::new(), rows, arguments: Vec::new(), value: Vec::new() }
+        let (rows, own) = (ByGroup::new(group_count), ByGroup::new(group_count));
+        Self { round: 1, wanted: Vec::new(), rows, own, pass: 0, arguments: Vec::new(), value: Vec::new() }
     }
 
     /// Adds a group to the next round, and returns that.
@@ -68,6 +71,7 @@ impl ReadIndexes {
 
     pub(super) fn retire(&mut self, group: GroupId) {
         self.rows.remove(group);
+        self.own.remove(group);
         self.wanted.retain(|wanted| *wanted != group);
     }
 
@@ -89,6 +93,25 @@ impl ReadIndexes {
             _ if row.answered >= round => Status::Denied,
             _ => Status::Pending,
         }
+    }
+
+    /// Returns the read index of a group that is led here. Its lease is checked once in a pass.
+    #[inline]
+    pub(super) fn own(&mut self, engine: &mut Engine, now: Instant, group: GroupId) -> Option<ReadIndex> {
+        if let Some(Some((pass, index))) = self.own.get(group)
+            && *pass == self.pass
+        {
+            return Some(*index);
+        }
+        let index = engine.read_index(now, group)?;
+        *self.own.entry(group) = Some((self.pass, index));
+        Some(index)
+    }
+
+    /// Forgets the read indexes of the groups that are led here.
+    #[inline]
+    pub(super) fn begin_pass(&mut self) {
+        self.pass += 1;
     }
 
     pub(super) fn record_forwarded(&mut self, group: GroupId) -> Round {

@@ -147,6 +147,8 @@ impl<O: Copy> Router<O> {
         (slot, bytes): (Slot, &[u8]),
         may_ask: bool,
     ) {
+        // A read index vouches only for reads that began before it was given.
+        self.begin_reads();
         let group = self.table.group_of(slot);
         if queue.is_empty() || queue.start > KEPT_BYTES_MAX.max(queue.bytes.len() / 2) {
             queue.bytes.drain(..core::mem::take(&mut queue.start));
@@ -158,6 +160,12 @@ impl<O: Copy> Router<O> {
         queue.bytes.extend_from_slice(bytes);
         queue.requests_len += usize::from(queue.reads.back().is_none_or(|last| last.sequence != sequence));
         queue.reads.push_back(Queued { origin, sequence, group, slot, len: bytes.len(), round, deadline });
+    }
+
+    /// Begins a pass over queued reads, in which the time stands still and the engine gets no other input.
+    #[inline]
+    pub(crate) fn begin_reads(&mut self) {
+        self.read_indexes.begin_pass();
     }
 
     /// Takes the first read of a queue, unless it has to wait. An answer is appended to `answer`. `may_route`:
@@ -173,7 +181,7 @@ impl<O: Copy> Router<O> {
         let Queued { origin, sequence, group, slot, len, round, deadline } = *queue.reads.front()?;
         let index = match round.map(|round| self.read_indexes.status(group, round, queue.forwarded)) {
             _ if self.parked.first(group).is_some() || self.is_between_groups(group) => None,
-            None => engine.read_index(now, group),
+            None => self.read_indexes.own(engine, now, group),
             Some(Status::Granted(index)) => Some(index),
             Some(Status::Pending) if now < deadline => return None,
             Some(Status::Pending | Status::Denied) => None,
@@ -182,7 +190,12 @@ impl<O: Copy> Router<O> {
             queue.prefetch(engine, &self.read_indexes);
         }
         let task = Task::new(group, slot, &queue.bytes[queue.start..queue.start + len]);
-        let read = match index.and_then(|index| engine.read_at((group, index), (slot, &task.command), answer)) {
+        let observed = index.and_then(|index| engine.read_at((group, index), (slot, &task.command), answer));
+        if observed.is_none() {
+            // The group may have stopped, and a routed read is an input that later reads must not overtake.
+            self.begin_reads();
+        }
+        let read = match observed {
             Some(id) => Read::Answered(origin, group, id),
             None if may_route => {
                 queue.forwarded = self.read_indexes.record_forwarded(self.table.group_of(slot));

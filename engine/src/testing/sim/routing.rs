@@ -211,6 +211,7 @@ impl Performer<'_> {
     fn answer_read(&mut self, shard: &mut Shard<Origin>, client: usize) -> bool {
         let Connection { session, reads, .. } = self.connections.client(client);
         let (may_submit, mut reads) = (session.has_read_window(reads.len()), core::mem::take(reads));
+        shard.begin_reads();
         let answered = shard.answer_read(self, &mut reads, may_submit);
         self.connections.client(client).reads = reads;
         if let (Some(1..), Some(Sent::Outcome { outcome: Outcome::Done(at, _), .. })) = (answered, self.sent.last())

@@ -39,6 +39,7 @@ pub(crate) fn resume(shard: &mut Shard, front: &mut Front) -> bool {
 /// Answers or submits the reads at the front of one connection's queue. Returns whether there were any.
 pub(super) fn answer_now(shard: &mut Shard, front: &mut Front, conn: ConnId) -> bool {
     let mut pass = Pass::default();
+    shard.begin_reads();
     pass.answer(shard, front, conn);
     pass.reads > 0
 }
@@ -47,6 +48,7 @@ impl Pass {
     #[inline(never)]
     fn answer_all(&mut self, shard: &mut Shard, front: &mut Front) -> bool {
         let limits = front.conns.backlog.begin_reads();
+        shard.begin_reads();
         for _ in 0..limits.conn_count {
             let Some(conn) = front.conns.backlog.pop_reading().filter(|conn| front.conns.resp(*conn).is_some()) else {
                 continue;
