@@ -14,15 +14,17 @@ impl<'a> Args<'a> {
         Self { bytes, ranges }
     }
 
-    /// Copies the arguments, in the form that [`Args::new`] takes.
+    /// Appends the arguments, in the form that [`Args::new`] takes.
+    ///
+    /// # Panics
+    /// If `bytes` reaches 4 GiB.
     #[doc(hidden)]
-    pub fn copy(self) -> (Vec<u8>, Vec<(u32, u32)>) {
-        let ranges = self.ranges.iter().scan(0, |next, (start, end)| {
-            let at = *next;
-            *next += end - start;
-            Some((at, *next))
-        });
-        (self.iter().collect::<Vec<_>>().concat(), ranges.collect())
+    pub fn copy_into(self, bytes: &mut Vec<u8>, ranges: &mut Vec<(u32, u32)>) {
+        for arg in self.iter() {
+            let start = bytes.len();
+            bytes.extend_from_slice(arg);
+            ranges.push((super::offset(start), super::offset(bytes.len())));
+        }
     }
 
     /// Returns the number of arguments, including the command name.

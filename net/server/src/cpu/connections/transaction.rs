@@ -10,6 +10,7 @@
 //! [`COMMANDS_MAX`] queued commands, as many watched keys, and [`BYTES_MAX`] for both together.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use quorate_engine::ids::EntryId;
 use quorate_engine::machine::application::{ApplicationId, Contents};
@@ -25,6 +26,8 @@ use crate::cpu::commands::scripts;
 use crate::cpu::env::{Env, STOPPING};
 
 const BYTES_MAX: usize = 16 << 20;
+/// A connection keeps the buffers of a transaction up to this size for the next one.
+const KEPT_BYTES_MAX: usize = 1 << 10;
 const EXEC_ABORT: &str = "EXECABORT Transaction discarded because of previous errors.";
 const WATCH_FAILED: &str =
     "EXECABORT Transaction discarded because an earlier WATCH on this connection failed; retry it";
@@ -36,8 +39,9 @@ pub(crate) struct TransactionState {
     watched: BTreeMap<Box<[u8]>, EntryId>,
     /// The keys of the `WATCH` in flight.
     watching: Vec<Box<[u8]>>,
-    /// `Some` after `MULTI`.
-    queue: Option<Vec<Queued>>,
+    /// Whether `MULTI` has come.
+    is_open: bool,
+    queue: Queue,
     scope: Scope,
     bytes: usize,
     request_id: Option<Vec<u8>>,
@@ -49,13 +53,21 @@ pub(crate) struct TransactionState {
     failure: Option<&'static str>,
 }
 
+/// The commands since `MULTI`, and the arguments of all of them.
+#[derive(Debug, Default)]
+struct Queue {
+    commands: Vec<Queued>,
+    bytes: Vec<u8>,
+    ranges: Vec<(u32, u32)>,
+}
+
 #[derive(Debug)]
 enum Queued {
     /// Planned again by `EXEC`, from which its time to live counts.
     Request {
         row: &'static CommandRow,
-        bytes: Vec<u8>,
-        ranges: Vec<(u32, u32)>,
+        /// Its part of the queue's ranges.
+        args: Range<usize>,
     },
     Constant(QueuedReply),
 }
@@ -69,7 +81,16 @@ pub(crate) enum Action {
 
 impl TransactionState {
     pub(crate) fn is_open(&self) -> bool {
-        self.queue.is_some()
+        self.is_open
+    }
+
+    /// Ends the transaction and all watches.
+    pub(crate) fn reset(&mut self) {
+        let mut queue = if self.bytes <= KEPT_BYTES_MAX { core::mem::take(&mut self.queue) } else { Queue::default() };
+        queue.commands.clear();
+        queue.bytes.clear();
+        queue.ranges.clear();
+        *self = Self { queue, ..Self::default() };
     }
 
     /// Whether keys are watched. Reads then go to the leader: a replica may be behind the watched position.
@@ -92,9 +113,9 @@ impl TransactionState {
     /// and never run.
     pub(crate) fn record_denial(&mut self, row: &CommandRow, is_pipelined: bool) {
         match row.control {
-            Some(Control::Exec | Control::Discard) => *self = Self::default(),
+            Some(Control::Exec | Control::Discard) => self.reset(),
             Some(Control::Multi) if is_pipelined => {
-                self.queue.get_or_insert_default();
+                self.is_open = true;
                 self.fail();
             }
             Some(Control::Watch) => self.fail(),
@@ -158,11 +179,11 @@ impl TransactionState {
                 None => self.plan_exec(context, parts).map(Action::Run),
             },
             (Some(Control::Multi), false) => {
-                self.queue = Some(Vec::new());
+                self.is_open = true;
                 Ok(Action::Reply("OK"))
             }
             (Some(Control::Discard), true) | (Some(Control::Unwatch), false) => {
-                *self = Self::default();
+                self.reset();
                 Ok(Action::Reply("OK"))
             }
             (Some(Control::Watch), false) => {
@@ -197,7 +218,7 @@ impl TransactionState {
         parts: &mut Parts,
     ) -> Result<(), PlanError> {
         parts.check_extensions()?;
-        self.reserve(args, self.queue.as_ref().map_or(0, Vec::len) + 1)?;
+        self.reserve(args, self.queue.commands.len() + 1)?;
         let ok = Queued::Constant(QueuedReply::Simple("OK"));
         let queued = match row.constant_reply(args) {
             Some(reply) => Queued::Constant(reply),
@@ -211,11 +232,12 @@ impl TransactionState {
                 self.scope.add(row.name, row.plan_atomic(args, context, parts)?, parts)?;
                 self.record_application_id(parts)?;
                 self.has_writes |= parts.has_writes();
-                let (bytes, ranges) = args.copy();
-                Queued::Request { row, bytes, ranges }
+                let start = self.queue.ranges.len();
+                args.copy_into(&mut self.queue.bytes, &mut self.queue.ranges);
+                Queued::Request { row, args: start..self.queue.ranges.len() }
             }
         };
-        self.queue.get_or_insert_default().push(queued);
+        self.queue.commands.push(queued);
         Ok(())
     }
 
@@ -245,11 +267,11 @@ impl TransactionState {
         let (mut transaction, mut replies) = (Transaction::default(), Vec::new());
         let (mut contents, mut by_digests, mut has_script) = (Contents::default(), Contents::default(), false);
         self.watched.iter().for_each(|(key, seen)| transaction.watch(key, *seen));
-        for queued in self.queue.iter().flatten() {
+        for queued in &self.queue.commands {
             replies.push(match queued {
                 Queued::Constant(reply) => reply.clone(),
-                Queued::Request { row, bytes, ranges } => {
-                    let args = Args::new(bytes, ranges);
+                Queued::Request { row, args } => {
+                    let args = Args::new(&self.queue.bytes, &self.queue.ranges[args.clone()]);
                     let plan = row.plan_atomic(args, context, parts)?;
                     if self.application_id.is_some() {
                         let (own, by_digest) = (contents_of(row.name, args), scripts::contents_by_digest(row, args));

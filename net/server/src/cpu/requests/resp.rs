@@ -23,7 +23,7 @@ use crate::cpu::commands::scripts::{self, Trial};
 use crate::cpu::commands::{self, Context, server};
 use crate::cpu::connections::resp::Resp;
 use crate::cpu::connections::scope::{self, Narrowed};
-use crate::cpu::connections::transaction::{Action, TransactionState};
+use crate::cpu::connections::transaction::Action;
 use crate::cpu::connections::view::SessionView;
 use crate::cpu::connections::{clients, permissions};
 use crate::cpu::env::STOPPING;
@@ -360,7 +360,7 @@ impl Handler<'_> {
             Action::Refuse(text) => self.context().reply(|out| out.error(&text)),
         }
         if is_exec {
-            self.client().transaction = TransactionState::default();
+            self.client().transaction.reset();
         }
         Ok(())
     }
