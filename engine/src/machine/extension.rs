@@ -57,10 +57,14 @@ impl Encoded {
 
     /// `nested` is a list of items, each an encoded command.
     fn with_list(id: [u8; 2], key: &[u8], arguments: &[u8], nested: &[u8]) -> Self {
-        let (mut value, mut bytes) = (Vec::with_capacity(4 + arguments.len() + nested.len()), Vec::new());
-        push_item(&mut value, arguments);
-        value.extend_from_slice(nested);
-        envelope(id, key, &value).encode_into(&mut bytes);
+        let start = HEAD_BYTES + key.len();
+        let mut bytes = Vec::with_capacity(start + size_of::<u32>() + arguments.len() + nested.len());
+        bytes.resize(HEAD_BYTES, 0);
+        bytes.extend_from_slice(key);
+        push_item(&mut bytes, arguments);
+        bytes.extend_from_slice(nested);
+        let head = envelope(id, key, &bytes[start..]).head();
+        bytes[..HEAD_BYTES].copy_from_slice(&head);
         Self(bytes)
     }
 
@@ -124,6 +128,7 @@ fn envelope<'a>(id: [u8; 2], key: &'a [u8], value: &'a [u8]) -> Command<'a> {
 
 fn push_command(list: &mut Vec<u8>, command: &Command<'_>) {
     let len = u32::try_from(command.encoded_len()).expect("limits keep commands below 4 GiB");
+    list.reserve(size_of::<u32>() + command.encoded_len());
     list.extend_from_slice(&len.to_le_bytes());
     command.encode_into(list);
 }
