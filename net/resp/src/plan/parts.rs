@@ -200,7 +200,7 @@ impl Parts {
         if !command.is_together() {
             return Err(PlanError::CrossSlot);
         }
-        self.push(slot_of(command.key), &command);
+        self.append(slot_of(command.key), &command);
         Ok(())
     }
 
@@ -228,6 +228,11 @@ impl Parts {
 
     pub(super) fn push(&mut self, slot: Slot, command: &Command<'_>) {
         self.has_illegal |= command.validate().is_err();
+        self.append(slot, command);
+    }
+
+    /// Appends a command that has been validated.
+    fn append(&mut self, slot: Slot, command: &Command<'_>) {
         command.encode_into(&mut self.bytes);
         self.has_writes |= command.op.is_write();
         self.ends.push((slot, self.bytes.len()));
