@@ -116,7 +116,12 @@ impl Waiting {
             (Parts::Many { answers, .. }, _) => self.finish.write_many(answers, &self.pattern, out),
             (Parts::One, Response::Done(_, answer)) => match &self.queued {
                 None => self.finish.write_one(answer, &self.pattern, out),
-                Some(replies) => write_exec(replies, answer, clock::wall_clock_ns(), out),
+                Some(replies) => {
+                    let needs_clock =
+                        |reply: &QueuedReply| matches!(reply, QueuedReply::Answer(shape, _) if shape.needs_clock());
+                    let wall_now_ns = if replies.iter().any(needs_clock) { clock::wall_clock_ns() } else { 0 };
+                    write_exec(replies, answer, wall_now_ns, out);
+                }
             },
             (Parts::Joined(count), Response::Done(_, answers)) => {
                 self.finish.write_joined(answers, *count, &self.pattern, out)
