@@ -22,15 +22,20 @@ impl KeyCounters {
     /// Counts each value in the answer of a [lookup](quorate_resp::table::Property::Lookup).
     #[inline]
     pub(crate) fn record_lookup(&self, mut answer: &[u8]) {
+        let (mut hits, mut misses) = (0, 0);
         while let Some((head, rest)) = Answer::read(answer) {
             answer = if let Answer::Map { .. } = head { &[] } else { rest };
-            let counter = match head {
-                Answer::Nil | Answer::Map { count: 0, .. } => &self.misses,
-                Answer::Bulk(_) | Answer::Map { .. } => &self.hits,
-                _ => continue,
-            };
-            // Only this CPU writes it, except for a statistics reset.
-            counter.store(counter.load(Relaxed) + 1, Relaxed);
+            match head {
+                Answer::Nil | Answer::Map { count: 0, .. } => misses += 1,
+                Answer::Bulk(_) | Answer::Map { .. } => hits += 1,
+                _ => {}
+            }
+        }
+        for (counter, count) in [(&self.hits, hits), (&self.misses, misses)] {
+            if count > 0 {
+                // Only this CPU writes it, except for a statistics reset.
+                counter.store(counter.load(Relaxed) + count, Relaxed);
+            }
         }
     }
 
