@@ -208,7 +208,10 @@ impl Facts {
         if is_without_group(ours) || is_without_group(theirs) {
             return ours == CpuId(0) || theirs == CpuId(0);
         }
-        self.groups().any(|group| self.home_of(group) == ours && Self::cpu_of(group, their_count) == theirs)
+        // Our groups recur on their CPUs after `their_count` of them.
+        let groups = (u32::from(ours.0)..self.placement.slots().group_count()).step_by(self.cpu_count.into());
+        let mut groups = groups.take(their_count.max(1).into()).map(GroupId);
+        ours.0 < self.cpu_count && groups.any(|group| Self::cpu_of(group, their_count) == theirs)
     }
 
     /// Returns where to reach one CPU of another node, or its control thread: its Unix socket if both share a folder, else

@@ -269,7 +269,7 @@ impl PeerNode {
             None => vec![own],
             Some((_, count)) => (0..count)
                 .map(CpuId)
-                .filter(|cpu| facts.are_connected(own, *cpu, count) && !is_under_way(*cpu))
+                .filter(|cpu| !is_under_way(*cpu) && facts.are_connected(own, *cpu, count))
                 .collect(),
         }
     }
@@ -318,6 +318,22 @@ mod tests {
 
     fn greeted(incarnation: u64, conn: ConnId, at: Instant) -> Greeted {
         Greeted { peer: replica(incarnation), cpu: CPU, cpu_count: 1, conn, at }
+    }
+
+    #[test]
+    fn cpus_are_connected_if_they_share_a_group() {
+        for (partitions, own_count, their_count) in [(64, 4, 4), (64, 4, 6), (64, 7, 16), (5, 3, 4), (2, 1, 2)] {
+            let text =
+                format!("[cluster]\nreplicas = 1\npartitions = {partitions}\n[node]\nid = 1\ncpus = {own_count}\n");
+            let facts = Facts::new(Config::from_text("node.toml", &text).build().unwrap(), Instant(0)).unwrap();
+            for ours in 0..own_count {
+                for theirs in 0..their_count {
+                    let shares =
+                        (0..partitions).any(|group: u16| (group % own_count, group % their_count) == (ours, theirs));
+                    assert_eq!(facts.are_connected(CpuId(ours), CpuId(theirs), their_count), shares, "{text}");
+                }
+            }
+        }
     }
 
     #[test]
