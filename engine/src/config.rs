@@ -165,6 +165,7 @@ pub enum ConfigError {
 /// A validated [`Config`].
 #[derive(Clone, Debug)]
 pub struct Settings {
+    is_scrubbing_by_slot: bool,
     config: Config,
     machines: Machines,
 }
@@ -222,7 +223,7 @@ impl Config {
         check("scrub_pass in µs", micros(self.scrub_pass), 100, 3_600_000_000)?;
         check("timer_tick in µs", micros(self.timer_tick), 100, 1_000_000)?;
         check("timer_lists", self.timer_lists, 8, 1 << 24)?;
-        Ok(Settings { config: self, machines: Machines::default() })
+        Ok(Settings { is_scrubbing_by_slot: false, config: self, machines: Machines::default() })
     }
 }
 
@@ -242,6 +243,16 @@ impl Settings {
     #[expect(deprecated, reason = "`machine` keeps working")]
     pub(crate) fn application(&self) -> Application<'_> {
         Application { maker: self.machine.as_ref(), machines: Some(&self.machines) }
+    }
+
+    /// Has the scrub verify a slot of small values at once, without sorting it. It checks as many keys a second, in less time.
+    #[must_use]
+    pub fn with_scrub_by_slot(self, is_scrubbing_by_slot: bool) -> Self {
+        Self { is_scrubbing_by_slot, ..self }
+    }
+
+    pub(crate) fn is_scrubbing_by_slot(&self) -> bool {
+        self.is_scrubbing_by_slot
     }
 
     /// Returns how long a read lease lasts for its holder, in nanoseconds: shorter than granted by the clock drift.

@@ -101,7 +101,7 @@ impl Cpu {
     ) -> Self {
         // The core assigns the incarnation at registration.
         let own = ReplicaId { node: facts.node, incarnation: Incarnation(0) };
-        let mut engine = Engine::new(facts.engine.clone(), own, facts.groups_on(id));
+        let mut engine = Engine::new(facts.engine.clone().with_scrub_by_slot(true), own, facts.groups_on(id));
         engine.set_quorum_policy(QuorumPolicy::new(facts.initial_quorums()));
         engine.defer_applying();
         engine.contain_panics();

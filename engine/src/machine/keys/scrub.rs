@@ -7,16 +7,29 @@
 //! Writes continue between steps. A write to a key that was already visited updates the partial sum as it does the
 //! running digest. Other writes are seen when the scrub reaches their keys.
 //!
+//! Key order only serves to resume within a slot. With `Stride::Slot`, a slot of small values is verified at once and
+//! unsorted, which also lets its cache misses overlap.
+//!
 //! # Bounds
-//! Each step has a budget, in the units of `cost_of`. Large values are verified page by page. If a string or page
+//! Each step has a budget, in the units of `cost_of`. Large values are verified page by page. If a string, page or slot
 //! overruns the budget, the excess is charged to later steps.
 
 use crate::base::ids::Slot;
 use crate::machine::keys::key::Key;
-use crate::machine::keys::kv::{Item, Kv, Value, Verified, digest_of_name};
+use crate::machine::keys::kv::{Deadlines, Item, Kv, SlotKeys, Value, Verified, digest_of_name};
 
 /// Bytes that take about as long to go through as finding the key they belong to.
 const BYTES_PER_UNIT: usize = 1 << 10;
+/// What a slot that is verified at once may cost beyond one unit per key.
+const SLOT_EXTRA_MAX: i64 = 256;
+
+/// What a step may end after.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stride {
+    Key,
+    /// A key only in slots that are crowded or have large values.
+    Slot,
+}
 
 /// Where the scrub is.
 #[derive(Debug, Default)]
@@ -52,12 +65,7 @@ impl ScrubCursor {
                 }
             }
             None => {
-                let fields = match item.value() {
-                    Value::Text(_) => 0,
-                    Value::Hash(fields) => fields.len(),
-                    Value::Collection(collection) => collection.len(),
-                };
-                *budget -= cost_of(fields, item.value().len_bytes());
+                *budget -= cost_of_item(item);
                 item.checked_digest()
             }
         };
@@ -90,11 +98,32 @@ pub enum Scrubbed {
 impl Kv {
     /// Goes on scrubbing until `budget`, counted in keys, is spent; what the last key took beyond it is left as a debt.
     pub fn scrub(&mut self, budget: &mut i64) -> Scrubbed {
+        self.scrub_by(Stride::Key, budget)
+    }
+
+    pub(crate) fn scrub_by(&mut self, stride: Stride, budget: &mut i64) -> Scrubbed {
         let (first, digest) = (self.slots().first, self.digest());
         let (tables, cursor, deadlines) = self.scrubbed();
         let mut last = None;
         for (position, table) in tables.iter().enumerate().skip(cursor.position) {
             let after = cursor.after.as_ref().filter(|_| position == cursor.position).map(Key::as_bytes);
+            let slot = Slot(first.0 + u16::try_from(position).expect("a slot of the group"));
+            if stride == Stride::Slot && after.is_none() && table.len() > 0 {
+                if *budget <= 0 {
+                    (cursor.position, cursor.after) = (position, None);
+                    return Scrubbed::Partly;
+                }
+                if let Some(cost) = cost_at_once(table) {
+                    *budget -= cost;
+                    let sum = table.iter().try_fold(cursor.sum, |sum, item| {
+                        Some(sum.wrapping_add(item.checked_digest()?).wrapping_add(name_digest(item, slot, deadlines)?))
+                    });
+                    let Some(sum) = sum else { return Scrubbed::Damaged };
+                    (cursor.position, cursor.after, cursor.sum) = (position + 1, None, sum);
+                    last = None;
+                    continue;
+                }
+            }
             for item in table.sorted_after(after) {
                 let scrubbed = if *budget > 0 { cursor.verify(item, budget) } else { Scrubbed::Partly };
                 if scrubbed != Scrubbed::Whole {
@@ -103,16 +132,7 @@ impl Kv {
                     }
                     return scrubbed;
                 }
-                let name = match item.deadline() {
-                    None => 0,
-                    Some(deadline) => {
-                        let slot = Slot(first.0 + u16::try_from(position).expect("a slot of the group"));
-                        match deadlines.get(&(deadline, slot, Key::new(item.key()))) {
-                            None => return Scrubbed::Damaged,
-                            Some(name) => digest_of_name(item.key(), *name),
-                        }
-                    }
-                };
+                let Some(name) = name_digest(item, slot, deadlines) else { return Scrubbed::Damaged };
                 cursor.sum = cursor.sum.wrapping_add(item.digest()).wrapping_add(name);
                 last = Some((position, item.key()));
             }
@@ -120,6 +140,34 @@ impl Kv {
         let ScrubCursor { sum, .. } = core::mem::take(cursor);
         if sum == digest { Scrubbed::Whole } else { Scrubbed::Damaged }
     }
+}
+
+/// Returns what the entry for an item's deadline adds to the digest; `None` if that entry is missing.
+fn name_digest(item: &Item, slot: Slot, deadlines: &Deadlines) -> Option<u64> {
+    let Some(deadline) = item.deadline() else { return Some(0) };
+    deadlines.get(&(deadline, slot, Key::new(item.key()))).map(|name| digest_of_name(item.key(), *name))
+}
+
+/// Loads a slot into the cache, and returns how much of a budget it takes; `None` if that is too much for one turn.
+fn cost_at_once(table: &SlotKeys) -> Option<i64> {
+    if matches!(table, SlotKeys::Sorted(_)) {
+        return None;
+    }
+    table.prefetch_items();
+    let extra = table.iter().try_fold(0_i64, |extra, item| {
+        let cost = item.divisible().is_none().then(|| cost_of_item(item))?;
+        Some(extra.saturating_add(cost - 1)).filter(|extra| *extra <= SLOT_EXTRA_MAX)
+    })?;
+    Some(extra + i64::try_from(table.len()).ok()?)
+}
+
+fn cost_of_item(item: &Item) -> i64 {
+    let fields = match item.value() {
+        Value::Text(_) => 0,
+        Value::Hash(fields) => fields.len(),
+        Value::Collection(collection) => collection.len(),
+    };
+    cost_of(fields, item.value().len_bytes())
 }
 
 /// Returns how much of a budget a key or a page takes.

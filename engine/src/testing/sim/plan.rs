@@ -43,6 +43,7 @@ pub(super) struct Plan {
     pub(super) workers: usize,
     /// Whether every node follows the changes of all groups.
     pub(super) relays: bool,
+    pub(super) is_scrubbing_by_slot: bool,
     pub(super) has_versions: bool,
     /// Whether the feed is read, and the change stream of each group.
     pub(super) has_feed: bool,
@@ -168,6 +169,7 @@ impl Plan {
             pipelines: 0,
             workers: 0,
             relays: false,
+            is_scrubbing_by_slot: seed >= 200_000_000,
             has_versions: super::VERSION_SEEDS.contains(&seed) || super::workloads::cutovers::has_versions(seed),
             has_feed: true,
             has_watchers: true,
@@ -252,7 +254,12 @@ impl Plan {
     /// Returns the settings of every engine.
     pub(super) fn settings(&self) -> Settings {
         let machines = self.subject.as_ref().map(|subject| subject.machines.clone()).unwrap_or_default();
-        self.config.clone().build().expect("plans keep within the limits").with_machines(machines)
+        self.config
+            .clone()
+            .build()
+            .expect("plans keep within the limits")
+            .with_machines(machines)
+            .with_scrub_by_slot(self.is_scrubbing_by_slot)
     }
 
     /// Raises the limits for scripts and machines, whose checks expect none to be reached.

@@ -66,6 +66,12 @@ impl SlotKeys {
         }
     }
 
+    /// Loads every item. In loops of their own, the cache misses overlap.
+    pub(crate) fn prefetch_items(&self) {
+        self.iter().for_each(Item::prefetch_head);
+        self.iter().for_each(Item::prefetch_rest);
+    }
+
     /// Inserts an item whose key is not there.
     pub(super) fn insert(&mut self, hash: u64, item: Item) {
         debug_assert!(self.get(hash, item.key()).is_none(), "I1: {} was there already", item.key().escape_ascii());

@@ -5,7 +5,7 @@ use crate::base::ids::GroupId;
 use crate::base::slots::SlotMap;
 use crate::machine::answer::Answer;
 use crate::machine::command::push_item;
-use crate::machine::keys::scrub::Scrubbed;
+use crate::machine::keys::scrub::{Scrubbed, Stride};
 
 fn empty() -> Kv {
     Kv::new(SlotMap::new(1).expect("one partition").slots_of(GroupId(0)))
@@ -251,6 +251,53 @@ fn the_scrub_finds_a_byte_that_nobody_writes() {
             whole
         };
     }
+}
+
+/// Has slots that the scrub takes at once, one with a large value, and a crowded one.
+fn with_mixed_slots() -> Kv {
+    let mut kv = empty();
+    for (tag, count) in [("few", 20), ("large", 5), ("crowded", 1_100)] {
+        for number in 0..count {
+            apply(&mut kv, 0, set(format!("{{{tag}}}{number}").as_bytes(), b"value"));
+        }
+    }
+    for number in 0..20 {
+        apply(&mut kv, 0, set(format!("other{number}").as_bytes(), b"value"));
+    }
+    apply(&mut kv, 0, set(b"{large}2", &vec![b'v'; 300 << 10]));
+    kv
+}
+
+#[test]
+fn the_scrub_by_slot_costs_the_same_budget_and_finds_damage_in_every_kind_of_slot() {
+    let budgets_left = [Stride::Key, Stride::Slot].map(|stride| {
+        let mut budget = 10_000;
+        assert_eq!(with_mixed_slots().scrub_by(stride, &mut budget), Scrubbed::Whole);
+        budget
+    });
+    assert_eq!(budgets_left, [10_000 - 1_145 - 300; 2]);
+    for key in ["{few}7", "{large}3", "{crowded}500", "other7"] {
+        let mut kv = with_mixed_slots();
+        assert!(kv.corrupt(key.as_bytes(), Damage::Byte));
+        let end = (0..2_000).map(|_| kv.scrub_by(Stride::Slot, &mut 3)).find(|step| *step != Scrubbed::Partly);
+        assert_eq!(end, Some(Scrubbed::Damaged), "{key}");
+    }
+}
+
+#[test]
+fn the_scrub_by_slot_follows_writes_between_its_steps_and_divides_heavy_slots() {
+    let mut kv = with_mixed_slots();
+    let end = (0..2_000).find_map(|step| {
+        let mut budget = 1;
+        let scrubbed = kv.scrub_by(Stride::Slot, &mut budget);
+        assert!([0, 1, -19, -300].contains(&budget), "one key, the few, or the large value: {budget}");
+        let value = step.to_string();
+        for key in [format!("other{}", step % 30), format!("{{few}}{}", step % 20), format!("{{large}}{}", step % 2)] {
+            apply(&mut kv, 0, set(key.as_bytes(), value.as_bytes()));
+        }
+        (scrubbed != Scrubbed::Partly).then_some(scrubbed)
+    });
+    assert_eq!(end, Some(Scrubbed::Whole));
 }
 
 #[test]
