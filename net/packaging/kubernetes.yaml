@@ -79,7 +79,8 @@ spec:
             - {name: QUORATE_PASSWORD, valueFrom: {secretKeyRef: {name: quorate, key: client-password}}}
           resources:
             requests: {cpu: "1", memory: 1Gi}
-            limits: {memory: 1Gi}
+            # A node runs up to one data thread less than its CPU limit, or else than the machine has processors.
+            limits: {cpu: "3", memory: 1Gi}
           # Joining and loading saved data come before the listeners.
           startupProbe:
             httpGet: {path: /healthz, port: 7700}

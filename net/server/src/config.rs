@@ -30,6 +30,7 @@ pub mod types;
 pub mod units;
 pub mod value;
 
+pub(crate) mod auto_cpus;
 mod check;
 mod file;
 #[doc(hidden)]
@@ -79,6 +80,8 @@ pub struct Config {
     source: Option<Arc<SourceText>>,
     /// Set once the node has joined a cluster, whose settings are among `entries` then.
     inherited: Option<inherit::SharedSettings>,
+    /// The number of threads that `node.cpus = "auto"` stands for, if more than one.
+    auto_cpus: Option<u16>,
 }
 
 /// The inputs that override the defaults.
@@ -155,11 +158,15 @@ impl Config {
     /// # Errors
     /// [`ConfigErrors`] with the invalid values of every layer and all conflicts between values.
     pub fn build(&self) -> Result<Settings, ConfigErrors> {
+        self.build_for(auto_cpus::processors)
+    }
+
+    fn build_for(&self, processors: impl FnOnce() -> usize) -> Result<Settings, ConfigErrors> {
         let mut errors = self.errors.clone();
         errors.extend(check::check(self));
         if errors.is_empty() {
             assert_eq!(self.omitted, 0, "I1: errors are only counted when others are kept");
-            return Ok(Settings::from_checked(self));
+            return Ok(Settings::from_checked(self.with_auto_cpus(processors).as_ref().unwrap_or(self)));
         }
         Err(ConfigErrors::new(errors, self.omitted, self.source.clone()))
     }
@@ -204,6 +211,14 @@ impl Config {
         }
     }
 
+    /// Returns `None` if `node.cpus` is invalid.
+    fn cpu_plan(&self) -> Option<CpuPlan> {
+        match self.value(KeyId::Cpus)? {
+            (Value::Cpus(plan), _) => Some(plan),
+            _ => Some(CpuPlan::Count(self.auto_cpus.unwrap_or(1))),
+        }
+    }
+
     /// Whether the node gets its id and the cluster's settings from a member.
     fn joins(&self) -> bool {
         self.inherited.is_some() || self.entries.contains_key(&registry::CLUSTER_JOIN.path())
@@ -211,7 +226,7 @@ impl Config {
 
     fn from_layer(layer: FileLayer) -> Self {
         let FileLayer { entries, peers, errors, omitted, source } = layer;
-        Self { entries, peers: peers.unwrap_or_default(), errors, omitted, source, inherited: None }
+        Self { entries, peers: peers.unwrap_or_default(), errors, omitted, source, inherited: None, auto_cpus: None }
     }
 
     fn apply_environment(&mut self, environment: &[(OsString, OsString)]) {

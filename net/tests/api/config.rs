@@ -193,7 +193,7 @@ fn a_wrong_type_says_which_type_is_expected() {
     );
     assert_eq!(
         refused_with("cpus = 1", "cpus = 1.5"),
-        "node.toml:11:8: `node.cpus` is a number with a fraction; expected how many CPUs, 1 to 16, or a list of CPU \
+        "node.toml:11:8: `node.cpus` is a number with a fraction; expected how many CPUs, 1 to 16, \"auto\", or a list of CPU \
          numbers like [2, 3]"
     );
 }

@@ -356,14 +356,14 @@ fn check_sizes(config: &Config, errors: &mut Vec<ConfigError>) {
     }
 }
 
-fn count(config: &Config, id: KeyId) -> Option<(u64, Origin)> {
+pub(super) fn count(config: &Config, id: KeyId) -> Option<(u64, Origin)> {
     match config.value(id) {
         Some((Value::Count(count), origin)) => Some((count, origin)),
         _ => None,
     }
 }
 
-fn size(config: &Config, id: KeyId) -> Option<(u64, Origin)> {
+pub(super) fn size(config: &Config, id: KeyId) -> Option<(u64, Origin)> {
     match config.value(id) {
         Some((Value::Size(bytes), origin)) => Some((bytes, origin)),
         _ => None,
@@ -371,10 +371,7 @@ fn size(config: &Config, id: KeyId) -> Option<(u64, Origin)> {
 }
 
 fn cpu_count(config: &Config) -> Option<u16> {
-    match config.value(KeyId::Cpus) {
-        Some((Value::Cpus(plan), _)) => Some(plan.count()),
-        _ => None,
-    }
+    config.cpu_plan().map(|plan| plan.count())
 }
 
 fn push(errors: &mut Vec<ConfigError>, origin: Origin, conflict: Conflict) {

@@ -259,7 +259,8 @@ pub const KEYS: &[Key] = &[
         ("node", "cpus"),
         Kind::Cpus { count_max: CPUS_MAX },
         Fallback::Text("1"),
-        "number of data threads (unpinned), or a list of CPU numbers (one pinned thread each)",
+        "number of data threads (unpinned); auto for up to one less than the processors that affinity and cgroup allow; \
+         or a list of CPU numbers (one pinned thread each)",
     ),
     key(
         KeyId::MemoryMax,

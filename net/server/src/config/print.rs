@@ -192,6 +192,7 @@ fn key_schema(key: &Key) -> Json {
         Kind::Address | Kind::Endpoint => json!({"type": "string", "pattern": ":[0-9]{1,5}$"}),
         Kind::Cpus { count_max } => json!({"anyOf": [
             {"type": "integer", "minimum": 1, "maximum": count_max},
+            {"const": "auto"},
             {"type": "array", "items": {"type": "integer", "minimum": 0}, "minItems": 1, "maxItems": count_max,
              "uniqueItems": true},
         ]}),

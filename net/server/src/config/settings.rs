@@ -583,10 +583,7 @@ fn cluster(config: &Config) -> ClusterSettings {
 }
 
 fn node(config: &Config) -> NodeSettings {
-    let cpus = match config.value(KeyId::Cpus) {
-        Some((Value::Cpus(plan), _)) => plan,
-        other => unreachable!("the table says node.cpus is a plan: {other:?}"),
-    };
+    let cpus = config.cpu_plan().expect("node.cpus has a default");
     let poll = match word(config, KeyId::Poll) {
         "spin" => Poll::Spin,
         "adaptive" => Poll::Adaptive,

@@ -46,7 +46,7 @@ pub enum Value {
     Span(Duration),
     /// [`Kind::Flag`].
     Flag(bool),
-    /// [`Kind::Choice`].
+    /// [`Kind::Choice`], or `auto` for [`Kind::Cpus`].
     Word(&'static str),
     /// [`Kind::Address`].
     Address(SocketAddr),
@@ -162,6 +162,9 @@ impl Value {
             Kind::Database => Ok(Self::Database(read_database(kind, text(kind, raw)?)?)),
             Kind::Patterns { len_max } => Ok(Self::Patterns(read_patterns(kind, raw, len_max)?)),
             Kind::Tables { len_max } => Ok(Self::Tables(read_tables(kind, raw, len_max)?)),
+            Kind::Cpus { .. } if matches!(raw, Raw::Text(word) | Raw::Bare(word) if word == "auto") => {
+                Ok(Self::Word("auto"))
+            }
             Kind::Cpus { count_max } => Ok(Self::Cpus(read_cpus(kind, raw, count_max)?)),
         }
     }
@@ -283,7 +286,7 @@ pub enum Kind {
         /// Maximum number of mappings.
         len_max: usize,
     },
-    /// How many CPUs, or a list of CPU numbers.
+    /// How many CPUs, `auto`, or a list of CPU numbers.
     Cpus {
         /// Maximum number of CPUs.
         count_max: usize,
@@ -318,7 +321,7 @@ impl Kind {
                 format!("a list of 1 to {len_max} tables like [\"match:<id> -> matches(id, score)\"]")
             }
             Self::Cpus { count_max } => {
-                format!("how many CPUs, 1 to {count_max}, or a list of CPU numbers like [2, 3]")
+                format!("how many CPUs, 1 to {count_max}, \"auto\", or a list of CPU numbers like [2, 3]")
             }
         }
     }
