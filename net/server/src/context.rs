@@ -20,6 +20,7 @@ mod newest;
 pub(crate) mod pubsub;
 mod quorums;
 pub(crate) mod resolver;
+pub(crate) mod saturation;
 pub(crate) mod sink_queue;
 pub(crate) mod slow_log;
 mod summary;
@@ -119,6 +120,7 @@ pub(crate) struct Shared {
     pub wal: std::sync::OnceLock<Verdict>,
     /// Whether the kernel may give it huge pages.
     pub huge_pages: HugePages,
+    pub saturation: saturation::Saturation,
     /// The queue to the database sink, if there is one.
     pub sink_queue: Option<SinkQueue>,
     pub http: CachePadded<HttpCounters>,
@@ -160,6 +162,7 @@ impl Shared {
             wal: std::sync::OnceLock::new(),
             exchange: Exchange::new(bells),
             huge_pages: HugePages::default(),
+            saturation: saturation::Saturation::new(facts),
             sink_queue,
             http: CachePadded::default(),
             counters: bells.iter().map(|_| CachePadded::default()).collect(),

@@ -29,8 +29,9 @@ pub(crate) fn report(cpu: CpuView<'_>) -> String {
         (!cached.is_empty()).then(|| format!("a cache: it holds no group, and keeps copies of {}", cached.join(" ")));
     let exchange = &cpu.env.shared.exchange;
     let drain = exchange.is_draining(facts.node).then(|| DRAIN_NOTE.to_owned());
+    let saturation = cpu.env.shared.saturation.describe();
     let notes: Vec<String> =
-        [cpu.env.shared.conflict.describe(), drain, cached, note(exchange.core().part, facts.node)]
+        [cpu.env.shared.conflict.describe(), drain, cached, note(exchange.core().part, facts.node), saturation]
             .into_iter()
             .flatten()
             .collect();
