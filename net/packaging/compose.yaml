@@ -10,8 +10,6 @@ x-node: &node
   # A clean stop saves the data, which takes longer the more there is.
   stop_grace_period: 2m
   mem_limit: 1g
-  # The nodes share this machine. Each runs up to one data thread less than this.
-  cpus: 2
   environment:
     QUORATE_CLUSTER__SECRET: ${CLUSTER_SECRET:?}
     QUORATE_SECURITY__REQUIREPASS: ${CLIENT_PASSWORD:?}

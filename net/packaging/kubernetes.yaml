@@ -73,6 +73,7 @@ spec:
             - {name: FOUNDER, value: quorate-0}
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            - {name: QUORATE_NODE__CPUS, value: auto}
             - {name: QUORATE_CLUSTER__SECRET, valueFrom: {secretKeyRef: {name: quorate, key: cluster-secret}}}
             - {name: QUORATE_SECURITY__REQUIREPASS, valueFrom: {secretKeyRef: {name: quorate, key: client-password}}}
             # For `kubectl exec quorate-0 -- quorate status`.
