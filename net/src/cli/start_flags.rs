@@ -170,7 +170,7 @@ fn value_name(kind: Kind) -> &'static str {
         Kind::Path { .. } => "PATH",
         Kind::Database => "URL",
         Kind::Patterns { .. } | Kind::Tables { .. } => "LIST",
-        Kind::Cpus { .. } => "COUNT|LIST",
+        Kind::Cpus { .. } => "COUNT|auto|LIST",
     }
 }
 
