@@ -1,6 +1,6 @@
 //! Chooses the number of data threads for `node.cpus = "auto"`.
 //!
-//! It is the highest that the processors and the other settings allow, so `auto` starts wherever one thread does.
+//! It is the highest that the processors and the other settings allow, so `auto` is valid wherever one thread is.
 
 use std::num::NonZeroUsize;
 

@@ -279,7 +279,7 @@ impl LoadError {
         let remedy = match error {
             WalError::Newer(_) => String::from("start the release that has written it"),
             WalError::MachineMissing { .. } => String::from("start the node with the program that has written it"),
-            WalError::LogTooSmall => String::from("start once with a larger node.log_memory"),
+            WalError::LogTooSmall => String::from("start once with a larger node.log_memory, or a lower node.cpus"),
             WalError::Io(error) if error.kind() == ErrorKind::ResourceBusy => {
                 String::from("wait until that one has exited, or give this node a node.data_dir of its own")
             }
