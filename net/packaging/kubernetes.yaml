@@ -73,13 +73,15 @@ spec:
             - {name: FOUNDER, value: quorate-0}
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            - {name: QUORATE_NODE__CPUS, value: auto}
             - {name: QUORATE_CLUSTER__SECRET, valueFrom: {secretKeyRef: {name: quorate, key: cluster-secret}}}
             - {name: QUORATE_SECURITY__REQUIREPASS, valueFrom: {secretKeyRef: {name: quorate, key: client-password}}}
             # For `kubectl exec quorate-0 -- quorate status`.
             - {name: QUORATE_PASSWORD, valueFrom: {secretKeyRef: {name: quorate, key: client-password}}}
           resources:
             requests: {cpu: "1", memory: 1Gi}
-            limits: {memory: 1Gi}
+            # A node runs up to one data thread less than its CPU limit, or else than the machine has processors.
+            limits: {cpu: "3", memory: 1Gi}
           # Joining and loading saved data come before the listeners.
           startupProbe:
             httpGet: {path: /healthz, port: 7700}
