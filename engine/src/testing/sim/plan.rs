@@ -171,7 +171,7 @@ impl Plan {
             pipelines: 0,
             workers: 0,
             relays: false,
-            is_scrubbing_by_slot: seed >= 200_000_000,
+            is_scrubbing_by_slot: super::LATER_SWARM_SEEDS.contains(&seed),
             has_versions: super::VERSION_SEEDS.contains(&seed) || super::workloads::cutovers::has_versions(seed),
             has_feed: true,
             has_watchers: true,
