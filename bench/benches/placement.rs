@@ -12,6 +12,7 @@ fn placement(c: &mut Criterion) {
         domains: [Some((id % 10).to_string()), Some(id.to_string())],
         takes_replicas: true,
         takes_leaders: true,
+        leader_rank: 0,
     };
     let holders: Vec<Holder> = (0..1_000).map(holder).collect();
     let mut group = c.benchmark_group("placement");

@@ -9,13 +9,18 @@
 //! core goes on where the last one stopped. A group that was moved for its load or by an operator is *pinned*: it counts where it
 //! was before, so that evening out the counts neither undoes the move nor compensates for it.
 //!
+//! For a leader, the first of these decides: a pin or a drain, the preferences of the [`LeaderPolicy`], the node of its clients,
+//! load, counts.
+//!
 //! # Time and units
 //! The core node's monotonic clock.
 //!
 //! # Bounds
 //! One move per group at a time, `COPIES_PER_NODE_MAX` copies to one node, and `TRANSFERS_MAX` changes of leader alone.
 
+mod clients;
 pub mod layout;
+mod leaders;
 mod load;
 mod order;
 mod stability;
@@ -34,6 +39,7 @@ use layout::{Holder, Placed};
 use load::{Loads, Room};
 use stability::Stability;
 
+pub use leaders::{LeaderPolicy, Preference};
 pub use load::{CpuReport, LoadReport};
 pub(super) use order::Notice;
 pub use order::{Cause, Decision, Move, Order, OrderError, Reshape, Transfer, describe};
@@ -54,7 +60,7 @@ pub struct BalanceSettings {
     pub may_split: bool,
     /// The busy time of a CPU above which it is relieved, in percent.
     pub capacity_percent: u64,
-    /// How long a group stays where its load has taken it.
+    /// How long a group stays where its load or its clients have taken it.
     pub cool_down: Duration,
     /// How long a change or an overload must last before the balancer acts on it.
     pub settle: Duration,
@@ -120,6 +126,7 @@ pub struct Progress {
 #[derive(Debug, Default)]
 pub struct Balancer {
     settings: BalanceSettings,
+    policy: LeaderPolicy,
     loads: Loads,
     stability: Stability,
     step_at: Instant,
@@ -136,6 +143,9 @@ impl Balancer {
 
     /// Takes the load that a node reports about once a second.
     pub fn record_load(&mut self, now: Instant, from: ReplicaId, report: LoadReport) {
+        if let Some(rate_min) = self.policy.follow_rate_min {
+            self.loads.clients.record(now, from, &report, (rate_min, self.settings.cool_down));
+        }
         self.loads.record(&self.settings, now, from, report);
     }
 
@@ -163,7 +173,14 @@ impl Balancer {
             if !idle.is_empty() && self.loads.has_calmed(&settings, now) {
                 return Some(Order::Unpin(idle.into_iter().take(DECISIONS_PER_ORDER_MAX).collect()));
             }
-            decisions = self.next_moves(state, now);
+            if self.stability.are_leaders_settled(now) {
+                decisions = self.follow_clients(state, now);
+                let until = now.saturating_add(settings.cool_down);
+                decisions.iter().for_each(|decision| self.loads.clients.record_move(decision.step.group, until));
+            }
+            if decisions.is_empty() {
+                decisions = self.next_moves(state, now);
+            }
             if decisions.is_empty() && self.stability.are_leaders_settled(now) {
                 let holders = self.holders(state, now);
                 decisions = self.loads.relieve(&settings, now, state, &holders);
@@ -209,7 +226,8 @@ impl Balancer {
     /// Returns what moves, and what would move next.
     #[must_use]
     pub fn progress(&self, state: &State, now: Instant) -> Progress {
-        let mut planned = layout::plan(&self.holders(state, now), &placed(state));
+        let holders = self.holders(state, now);
+        let mut planned = layout::plan(&holders, &self.groups_to_lay_out(state, &holders));
         let planned_count = planned.len();
         planned.truncate(PLANNED_SHOWN_MAX);
         let moving = group_ids(state).filter_map(|group| state.move_of(group)).take(PLANNED_SHOWN_MAX).collect();
@@ -236,9 +254,11 @@ impl Balancer {
                 .is_some_and(|replica_id| !state.off().contains(&replica_id) && self.stability.trusts(replica_id, now));
             let host = state.roster().doors().get(&id).map(|addresses| addresses.peer.ip());
             let host = host.filter(|host| !host.is_loopback()).map(|host| host.to_string());
+            let zone = state.zone_of(id);
             Holder {
                 id,
-                domains: [state.zone_of(id), host],
+                leader_rank: self.policy.rank(id, zone.as_deref()),
+                domains: [zone, host],
                 takes_replicas: replica_id.is_some(),
                 takes_leaders: leads,
             }
@@ -269,10 +289,13 @@ impl Balancer {
         if self.idle.0 == state.journal().next() && now < self.idle.1 {
             return Vec::new();
         }
-        let (holders, groups) = (self.holders(state, now), placed(state));
+        let holders = self.holders(state, now);
+        let groups = self.groups_to_lay_out(state, &holders);
         let mut moves = layout::plan(&holders, &groups);
-        let is_balanced =
-            moves.is_empty() && holders.iter().all(|holder| holder.takes_leaders == holder.takes_replicas);
+        // No event records that clients have left.
+        let is_balanced = moves.is_empty()
+            && !self.loads.clients.has_destinations()
+            && holders.iter().all(|holder| holder.takes_leaders == holder.takes_replicas);
         moves.dedup_by_key(|step| step.group);
         let (mut pace, mut room) = (Pace::of(state), self.loads.room(state, now));
         let are_leaders_settled = self.stability.are_leaders_settled(now);
@@ -282,14 +305,20 @@ impl Balancer {
                     .binary_search_by_key(&step.group, |placed| placed.group)
                     .is_ok_and(|at| groups[at].uncopied.contains(&moved.from))
             };
+            let is_promotion = leaders::is_promotion(&holders, &step);
+            let is_ready = state.is_at_rest(step.group) || (is_promotion && leaders::may_transfer(state, step.group));
             // The target of a drain changes before it has copied much.
             let step = match step.replica.is_some_and(is_copying) {
                 true if are_leaders_settled => step,
                 true => Move { leader: None, ..step },
-                false => Some(step).filter(|_| are_leaders_settled && state.is_at_rest(step.group))?,
+                false => Some(step).filter(|_| are_leaders_settled && is_ready)?,
             };
             let is_begun = pace.try_begin(&step, &mut room);
-            is_begun.then(|| Decision::new(step, Cause::Placement, counts_of(&step, &groups)))
+            let reason = || match step.leader.filter(|_| is_promotion) {
+                Some(Transfer { from, to }) => format!("balance.leaders prefers node {to} to node {from}"),
+                None => counts_of(&step, &groups),
+            };
+            is_begun.then(|| Decision::new(step, Cause::Placement, reason()))
         };
         let decisions: Vec<Decision> = moves.into_iter().filter_map(begin).take(DECISIONS_PER_ORDER_MAX).collect();
         if decisions.is_empty() {
@@ -343,7 +372,7 @@ fn group_ids(state: &State) -> impl Iterator<Item = GroupId> {
     state.groups().map(|record| record.active().group)
 }
 
-/// Returns the groups as the layout counts them.
+/// Returns where the groups count, and which are free to move.
 fn placed(state: &State) -> Vec<Placed> {
     let is_up = |node: &NodeId| state.live_incarnation(*node).is_some();
     let placed = |group| {

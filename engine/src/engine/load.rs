@@ -1,16 +1,19 @@
 //! Measures the load of one CPU's groups for the [balancer](crate::control::balance).
 //!
 //! An operation is a request that a leader takes, a read that a follower answers, or an entry that a replica applies. So a write
-//! counts twice at its leader, which is about what it costs.
+//! counts twice at its leader, which is about what it costs. The node at which a request enters the cluster also counts it, as
+//! *ingress*.
 //!
 //! # Bounds
-//! A request costs one increment; every [`SAMPLE_EVERY`]th one has its key copied, unless that is longer than [`KEY_BYTES_MAX`].
+//! A request costs one increment, and one where it enters; every [`SAMPLE_EVERY`]th one has its key copied, unless that is
+//! longer than [`KEY_BYTES_MAX`].
 //! Only the first [`LoadSample`] allocates; another thread summarizes it.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
 
 use super::Engine;
+use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, LogIndex, Slot};
 use crate::base::slots::slot_of;
 use crate::protocol::load::{CpuLoad, GroupLoad};
@@ -42,7 +45,11 @@ struct GroupCounts {
     requests: u64,
     entries: u64,
     bytes: u64,
+    ingress: Ingress,
 }
+
+/// The requests of this node's clients that follow the leader, and of stationary ones.
+type Ingress = [u32; 2];
 
 #[derive(Clone, Copy, Debug)]
 struct SampledKey {
@@ -68,7 +75,13 @@ impl LoadSample {
             hot_key: self.hot_key(position),
             slots: self.sampled_slots(position),
         };
+        let ingress = |&GroupCounts { group, ingress: [routed, stationary], .. }: &GroupCounts| {
+            let [requests, stationary] = [routed.saturating_add(stationary), stationary]
+                .map(|count| u32::try_from(rate(count.into())).unwrap_or(u32::MAX));
+            (requests > 0).then_some((group, requests, stationary))
+        };
         CpuLoad {
+            ingress: self.groups.iter().filter_map(ingress).collect(),
             busy_permille: per(self.busy.as_nanos() * 1000).min(1000),
             operations: self.groups.iter().map(operations).sum(),
             used_bytes: self.used_bytes,
@@ -111,6 +124,7 @@ impl LoadSample {
 #[derive(Debug)]
 pub(super) struct Meter {
     requests: Vec<u32>,
+    ingress: Vec<Ingress>,
     /// What was applied at the last sample.
     applied: Vec<LogIndex>,
     countdown: u32,
@@ -123,6 +137,7 @@ impl Meter {
     pub(super) fn new(group_count: usize) -> Self {
         Self {
             requests: vec![0; group_count],
+            ingress: vec![[0; 2]; group_count],
             applied: vec![LogIndex(0); group_count],
             countdown: SAMPLE_EVERY,
             keys: vec![SampledKey { position: 0, slot: Slot(0), len: 0, bytes: [0; KEY_BYTES_MAX] }; SAMPLES_MAX],
@@ -134,8 +149,9 @@ impl Meter {
     pub(super) fn restart(&mut self, position: usize) {
         let len = self.requests.len().max(position + 1);
         self.requests.resize(len, 0);
+        self.ingress.resize(len, [0; 2]);
         self.applied.resize(len, LogIndex(0));
-        (self.requests[position], self.applied[position]) = (0, LogIndex(0));
+        (self.requests[position], self.ingress[position], self.applied[position]) = (0, [0; 2], LogIndex(0));
     }
 
     #[inline]
@@ -158,6 +174,15 @@ impl Meter {
 }
 
 impl Engine {
+    /// Counts a request that has entered the cluster at this node; see [`Host::is_stationary`](crate::shard::Host::is_stationary).
+    #[inline]
+    pub(crate) fn record_ingress(&mut self, group: GroupId, is_stationary: bool) {
+        if let Some(position) = self.position(group) {
+            let count = &mut self.meter.ingress[position][usize::from(is_stationary)];
+            *count = count.wrapping_add(1);
+        }
+    }
+
     /// Overwrites `sample` with the counts since the last call, which was `elapsed` ago; the host had work for `busy` of that
     /// time.
     ///
@@ -167,7 +192,7 @@ impl Engine {
         (sample.elapsed, sample.busy) = (elapsed, busy);
         (sample.used_bytes, sample.memory_max) =
             (self.used_bytes() as u64, self.shared.settings.memory_bytes_max as u64);
-        let meter = &mut self.meter;
+        let (meter, has_ingress) = (&mut self.meter, self.shared.feature_version >= FeatureVersion::V4);
         sample.keys.clone_from(&meter.keys);
         sample.keys.truncate(core::mem::take(&mut meter.key_count));
         sample.groups.clear();
@@ -178,7 +203,9 @@ impl Engine {
             let entries = if before == LogIndex(0) { 0 } else { applied.0.saturating_sub(before.0) };
             let requests = core::mem::take(&mut meter.requests[position]).into();
             let requests = if group.is_retired() { 0 } else { requests };
-            GroupCounts { group: group.id(), leads: group.leads(), requests, entries, bytes: bytes as u64 }
+            let ingress = core::mem::take(&mut meter.ingress[position]);
+            let ingress = if has_ingress && !group.is_retired() { ingress } else { [0; 2] };
+            GroupCounts { group: group.id(), leads: group.leads(), requests, entries, bytes: bytes as u64, ingress }
         }));
     }
 }

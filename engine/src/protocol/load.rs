@@ -19,6 +19,10 @@ pub struct CpuLoad {
     pub groups: Vec<GroupLoad>,
     /// The bytes of each group that it leads.
     pub sizes: Vec<(GroupId, u64)>,
+    /// For each group that this node's clients use: their requests, and how many of those are from clients that do not follow
+    /// its leader. Empty below feature version 4.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ingress: Vec<(GroupId, u32, u32)>,
 }
 
 /// The load of one replica.

@@ -171,6 +171,9 @@ impl<O: Copy> Shard<O> {
         if may_read_locally && self.try_local_read(host, requester, task) {
             return;
         }
+        if let (Requester::Host(origin), 0) = (requester, task.hops) {
+            self.engine.record_ingress(task.group, host.is_stationary(origin));
+        }
         let path = |leader| path_to(&self.engine, host, leader, task.group);
         if let Some(action) = self.pending.router.route(host.now(), requester, task, path) {
             self.act(host, requester, task, action);

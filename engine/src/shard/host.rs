@@ -54,6 +54,12 @@ pub trait Host<O> {
     /// Whether the requester of a lease or a blocking pop will never get its reply. `could_wait`: it asked to wait in line.
     fn has_left(&self, origin: O, could_wait: bool) -> bool;
 
+    /// Whether the requester stays with this node wherever the leader is, so that the leader should come to it. A client that
+    /// routes by slot does not.
+    fn is_stationary(&self, _origin: O) -> bool {
+        true
+    }
+
     /// Notes that a blocking command has found nothing and waits, or has stopped waiting.
     fn set_blocked(&mut self, _origin: O, _is_blocked: bool) {}
 

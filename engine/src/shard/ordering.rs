@@ -121,6 +121,7 @@ impl<O: Copy> Shard<O> {
     ) -> Option<usize> {
         match self.pending.router.next_read((&mut self.engine, host.now()), queue, may_submit, &mut self.scratch)? {
             Read::Answered(origin, group, id) => {
+                self.engine.record_ingress(group, host.is_stationary(origin));
                 self.pending.finish_read(host, Requester::Host(origin), (group, id), &self.scratch);
                 Some(self.scratch.len())
             }

@@ -36,6 +36,12 @@ fn swarm_seeds_reach_every_common_coverage_point() {
 }
 
 #[test]
+fn leaders_follow_their_clients_in_the_swarm() {
+    let seeds = sim::seeds_with(200_000_000, &["moves", "forwarding"]).take(500);
+    assert_reached(seeds, 1, &["a leader followed its clients"]);
+}
+
+#[test]
 fn old_ranges_still_replay() {
     let ranges: [(_, &[&str]); 13] = [
         (1..1_000_000, &[]),

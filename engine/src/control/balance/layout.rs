@@ -2,8 +2,10 @@
 //!
 //! In order of priority:
 //! 1. The replicas of a group are in as many zones as possible, and then on as many hosts.
-//! 2. Replica counts, and then leader counts, differ by at most one, as far as 1 allows.
-//! 3. As few replicas as possible are copied, and as few leaders change.
+//! 2. Replica counts differ by at most one, as far as 1 allows.
+//! 3. Each group is led by a node of the best rank among its own.
+//! 4. Leader counts differ by at most one, as far as 3 allows.
+//! 5. As few replicas as possible are copied, and as few leaders change.
 //!
 //! The node with the lowest count takes from the one with the highest. If it cannot do so directly, a breadth-first search
 //! finds the shortest chain of nodes that each pass one on. A node that lacks leaders prefers replicas whose leader has too
@@ -33,6 +35,8 @@ pub struct Holder {
     pub takes_replicas: bool,
     /// Whether it may be given leaderships.
     pub takes_leaders: bool,
+    /// Nodes of a lower rank are preferred as leaders.
+    pub leader_rank: usize,
 }
 
 /// Where a group is, or is on its way to.
@@ -48,7 +52,7 @@ pub struct Placed {
     pub leader: Option<NodeId>,
     /// Whether its replicas may move.
     pub moves_replicas: bool,
-    /// Whether its leader may move.
+    /// Whether its leader may move, and with it the leader's replica.
     pub moves_leader: bool,
 }
 
@@ -61,6 +65,7 @@ pub fn plan(holders: &[Holder], groups: &[Placed]) -> Vec<Move> {
         layout.level(Unit::UncopiedReplica);
     }
     layout.level(Unit::Replica);
+    layout.prefer();
     layout.level(Unit::Leader);
     groups.iter().zip(&layout.groups).flat_map(|(before, after)| moves_between(before, after, holders)).collect()
 }
@@ -202,6 +207,19 @@ impl<'a> Layout<'a> {
         }
     }
 
+    /// Moves each leader to a node of the best rank among those of its group.
+    fn prefer(&mut self) {
+        for number in 0..self.groups.len() {
+            let Group { placed, nodes, leader } = &self.groups[number];
+            let Some(leader) = leader.filter(|_| placed.moves_leader) else { continue };
+            let is_better = |node: &usize| self.takes(Unit::Leader, *node) && self.rank(*node) < self.rank(leader);
+            let better = nodes.iter().copied().filter(is_better);
+            if let Some(to) = better.min_by_key(|node| (self.rank(*node), self.leaders.of[*node])) {
+                self.move_leader(number, to);
+            }
+        }
+    }
+
     /// Evens out the counts of `unit`.
     fn level(&mut self, unit: Unit) {
         // Nodes that no chain can improve.
@@ -251,6 +269,7 @@ impl<'a> Layout<'a> {
         if unit == Unit::Leader {
             let movable = self.held[to].iter().filter(|group| self.groups[**group].placed.moves_leader);
             leaders.extend(movable.filter_map(|group| Some((self.groups[*group].leader?, Some(*group)))));
+            leaders.retain(|(leader, _)| self.rank(to) <= self.rank(*leader));
             leaders.sort_by_key(|(leader, _)| Reverse(self.leaders.of[*leader]));
         }
         let holders = (unit != Unit::Leader).then(|| self.replicas.descending().map(|node| (node, None)));
@@ -263,8 +282,9 @@ impl<'a> Layout<'a> {
     }
 
     fn may_move(&self, unit: Unit, [number, from, to]: [usize; 3]) -> bool {
-        let Group { placed, nodes, .. } = &self.groups[number];
+        let Group { placed, nodes, leader } = &self.groups[number];
         placed.moves_replicas
+            && (placed.moves_leader || *leader != Some(from))
             && !nodes.contains(&to)
             && (unit == Unit::Replica || !self.is_copied(number, from))
             && self.neighbors(nodes, from, to) <= self.neighbors(nodes, from, from)
@@ -287,7 +307,9 @@ impl<'a> Layout<'a> {
         let Group { placed, leader, .. } = self.groups[group];
         placed.moves_leader
             && self.leaders.of[to] < self.leader_quotas[to]
-            && leader.is_some_and(|leader| self.leaders.of[leader] > self.leader_quotas[leader])
+            && leader.is_some_and(|leader| {
+                self.leaders.of[leader] > self.leader_quotas[leader] && self.rank(to) <= self.rank(leader)
+            })
     }
 
     /// Makes a hop, unless an earlier one of its chain has changed the same group so that it may not.
@@ -323,6 +345,10 @@ impl<'a> Layout<'a> {
 
     fn counts(&self, unit: Unit) -> &Counts {
         if unit == Unit::Leader { &self.leaders } else { &self.replicas }
+    }
+
+    fn rank(&self, node: usize) -> usize {
+        self.holders[node].leader_rank
     }
 
     fn takes(&self, unit: Unit, node: usize) -> bool {

@@ -2,7 +2,8 @@
 //!
 //! The busy time of a CPU is shared among its groups by their operations. Moves are made only if together they lower the peak
 //! by a tenth and leave their targets below capacity, so a cluster that is evenly overloaded stays as it is. Leaders move before
-//! replicas, which have to be copied. A group that no other node can take is split, if that is allowed.
+//! replicas, which have to be copied. A group that no other node can take is split, if that is allowed. Forwarding a
+//! request costs a node as much as leading it, so a group does not leave the node at which its requests enter.
 //!
 //! # Time and units
 //! Loads are in thousandths of one CPU. A report counts for [`FRESH_FOR`].
@@ -12,7 +13,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::clients::Clients;
 use super::layout::{Holder, crowding};
+use super::leaders::rank;
 use super::{BalanceSettings, Cause, Decision, Move, OrderError, Reshape, TRANSFERS_MAX, Transfer};
 use crate::base::ids::{GroupId, NodeId, ReplicaId, Slot};
 use crate::base::time::Instant;
@@ -21,7 +24,7 @@ use crate::protocol::load::{CpuLoad, GroupLoad};
 
 /// Fewer samples say too little about where the load of a part is.
 const PART_SAMPLES_MIN: usize = 8;
-const FRESH_FOR: Duration = Duration::from_secs(3);
+pub(super) const FRESH_FOR: Duration = Duration::from_secs(3);
 
 /// What a node reports: one load for each CPU. The groups of partition `p` live on CPU `p` modulo their number.
 pub type LoadReport = Vec<CpuLoad>;
@@ -61,6 +64,7 @@ type Cpu = (NodeId, usize);
 
 #[derive(Debug, Default)]
 pub(super) struct Loads {
+    pub(super) clients: Clients,
     nodes: BTreeMap<NodeId, (ReplicaId, Instant, LoadReport)>,
     /// Bytes of each group, as its leader has reported last.
     sizes: BTreeMap<GroupId, u64>,
@@ -297,6 +301,15 @@ impl Relief<'_> {
         let (group, transfer) = (of.group, Transfer { from: self.node, to: to.id });
         let (nodes, leads) = (self.state.nodes_of(group), self.state.group(group)?.active().leader == self.node);
         if to.id == self.node || !nodes.contains(&self.node) || (leads && !to.takes_leaders) {
+            return None;
+        }
+        let own_rank = rank(self.holders, self.node);
+        // A leader whose clients are at another member is about to move there.
+        let keeps = |node: &NodeId| {
+            self.loads.clients.enters_at(group, *node)
+                && (*node == self.node || (leads && rank(self.holders, *node) <= own_rank))
+        };
+        if (leads && to.leader_rank > own_rank) || nodes.iter().any(keeps) {
             return None;
         }
         let leader = leads.then_some(transfer);

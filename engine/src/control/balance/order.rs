@@ -78,7 +78,7 @@ impl Reshape {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Cause {
-    /// Counts are uneven, or replicas share a failure domain.
+    /// Counts are uneven, replicas share a failure domain, or another leader is preferred.
     Placement,
     /// A CPU is above its capacity.
     Load,
@@ -88,6 +88,8 @@ pub enum Cause {
     Revert,
     /// One key has most of the load of a busy CPU. Nothing moves.
     PopularKey,
+    /// Nearly all requests of the group enter at another member. Needs feature version 4.
+    Clients,
 }
 
 /// A move, split, merge or finding, with the inputs that led to it.
@@ -270,7 +272,8 @@ pub fn describe(event: &Event) -> Option<Value> {
 
 impl Cause {
     /// All of them.
-    pub const ALL: &[Self] = &[Self::Placement, Self::Load, Self::Operator, Self::Revert, Self::PopularKey];
+    pub const ALL: &[Self] =
+        &[Self::Placement, Self::Load, Self::Operator, Self::Revert, Self::PopularKey, Self::Clients];
 
     /// Returns its name in events and metrics.
     #[must_use]
@@ -281,6 +284,7 @@ impl Cause {
             Self::Operator => "operator",
             Self::Revert => "revert",
             Self::PopularKey => "popular_key",
+            Self::Clients => "clients",
         }
     }
 }

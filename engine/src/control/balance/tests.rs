@@ -20,6 +20,11 @@ struct Cluster {
     operations: u64,
     /// By group: the busy time that its requests cost the leader, in thousandths.
     demand: Vec<u64>,
+    /// By group: the requests a second of the stationary clients of nodes 1 to 3.
+    stationary: Vec<[u32; 3]>,
+    /// Those that cluster clients send to the leader of each group.
+    routed: u32,
+    report_every: Duration,
     hot_key: Option<String>,
     memory_max: u64,
     is_copying: bool,
@@ -36,6 +41,9 @@ impl Cluster {
             now: Instant(0),
             operations: 0,
             demand: vec![0; groups as usize],
+            stationary: vec![[0; 3]; groups as usize],
+            routed: 0,
+            report_every: TICK,
             hot_key: None,
             memory_max: 1 << 20,
             is_copying: true,
@@ -90,7 +98,9 @@ impl Cluster {
             let (turns, silent) = Default::default();
             let without_quorum = group_ids(&self.state).filter(|_| self.unable == Some(from.node)).collect();
             detector.hear(&Heartbeat { from, turns, without_quorum, silent, clock_ns: self.now.0 }, self.now);
-            self.balancer.record_load(self.now, from, vec![self.load_of(from.node)]);
+            if u128::from(self.now.0).is_multiple_of(self.report_every.as_nanos()) {
+                self.balancer.record_load(self.now, from, vec![self.load_of(from.node)]);
+            }
         }
         if let Some(order) = self.balancer.step(&self.state, self.now) {
             self.order(&order).unwrap();
@@ -127,7 +137,21 @@ impl Cluster {
         groups.sort_by_key(|load| core::cmp::Reverse(load.operations));
         let (operations, sizes) =
             (groups.iter().map(|it| it.operations).sum(), groups.iter().map(|it| (it.group, GROUP_BYTES)).collect());
-        CpuLoad { busy_permille: operations, operations, used_bytes: 0, memory_max: self.memory_max, groups, sizes }
+        let entered = |(group, rates): (GroupId, &[u32; 3])| {
+            let stationary = rates.get(usize::from(node.0 - 1)).copied().unwrap_or(0);
+            let leads = self.state.group(group).is_some_and(|record| record.active().leader == node);
+            (group, stationary + if leads { self.routed } else { 0 }, stationary)
+        };
+        let ingress = (0..).map(GroupId).zip(&self.stationary).map(entered).collect();
+        CpuLoad {
+            busy_permille: operations,
+            operations,
+            used_bytes: 0,
+            memory_max: self.memory_max,
+            groups,
+            sizes,
+            ingress,
+        }
     }
 
     /// Returns how many groups each node leads, and of how many it is a member.
@@ -288,3 +312,4 @@ fn a_refused_order_names_its_reason_and_changes_nothing() {
 }
 
 mod cutovers;
+mod leaders;

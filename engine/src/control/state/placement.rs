@@ -290,7 +290,7 @@ impl State {
                 group.pin.get_or_insert(counted).cause = *cause;
             }
             Cause::Revert => group.pin = None,
-            Cause::Placement | Cause::PopularKey => {}
+            Cause::Placement | Cause::PopularKey | Cause::Clients => {}
         }
         if let Some(Transfer { from, to }) = step.replica {
             group.nodes.iter_mut().filter(|node| **node == from).for_each(|node| *node = to);

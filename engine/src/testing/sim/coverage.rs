@@ -88,7 +88,9 @@ impl Sim {
     pub(super) fn note(&mut self, what: &'static str) {
         if self.report.sometimes.insert(what) {
             let mut lists =
-                [&SOMETIMES[..], &SOMETIMES_WITH_CORE, &SOMETIMES_WITHOUT_CORE].into_iter().chain(OF_WORKLOADS);
+                [&SOMETIMES[..], &SOMETIMES_WITH_CORE, &SOMETIMES_WITHOUT_CORE, &moves::SOMETIMES_FOLLOWING]
+                    .into_iter()
+                    .chain(OF_WORKLOADS);
             assert!(lists.any(|list| list.contains(&what)), "{what} is not listed");
         }
     }

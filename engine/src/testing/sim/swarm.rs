@@ -73,6 +73,7 @@ impl Plan {
         plan.is_swarm = true;
         plan.draw_workloads(rng);
         plan.draw_faults(rng);
+        plan.add_leader_policy(seed);
         if !plan.is_faultless() {
             (plan.faults.losses, plan.faults.flips) =
                 (plan.faults.losses.or(losses).map(|ns| ns.min(plan.chaos_ns / 2)), flips);

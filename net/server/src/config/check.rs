@@ -4,11 +4,14 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use quorate_engine::control::balance::Preference;
+use quorate_engine::ids::NodeId;
+
 use super::error::{ConfigError, Conflict, Origin, Problem};
 use super::keys::{ENTRY_OVERHEAD, Fallback, KEYS, Key, KeyId, LOG_SHARE, PEERS, SECTIONS};
 use super::security::{self, Protection};
 use super::types::{DatabaseAddress, Door, Endpoint};
-use super::value::{Value, cut};
+use super::value::{Raw, Value, cut};
 use super::{Config, PeerEntries, http, lookup, registry};
 
 /// Returns all conflicts and missing keys.
@@ -19,6 +22,7 @@ pub(super) fn check(config: &Config) -> Vec<ConfigError> {
     check_peers(config, &mut errors);
     check_listeners(config, &mut errors);
     check_sizes(config, &mut errors);
+    check_leaders(config, &mut errors);
     if config.joins() {
         check_join(config, &mut errors)
     } else {
@@ -47,6 +51,22 @@ fn check_join(config: &Config, errors: &mut Vec<ConfigError>) {
         // It may be a URL with a password.
         push(errors, origin.clone(), Conflict::JoinAddress { found: cut(seed.rsplit('@').next().unwrap_or_default()) });
     }
+}
+
+fn check_leaders(config: &Config, errors: &mut Vec<ConfigError>) {
+    let Some((Value::Patterns(names), origin)) = lookup(&config.entries, &registry::BALANCE_LEADERS) else { return };
+    for name in names.iter().filter(|name| leader_preference(name).is_none()) {
+        push(errors, origin.clone(), Conflict::LeaderPreference { found: cut(name) });
+    }
+}
+
+/// Reads an element of `balance.leaders`. Digits name a node, unless `zone:` precedes them.
+pub(super) fn leader_preference(name: &str) -> Option<Preference> {
+    if name.bytes().all(|byte| byte.is_ascii_digit()) {
+        return name.parse().ok().filter(|id| *id > 0).map(|id| Preference::Node(NodeId(id)));
+    }
+    let zone = name.strip_prefix("zone:").unwrap_or(name);
+    registry::NODE_ZONE.read(&Raw::Text(zone.to_owned())).is_ok().then(|| Preference::Zone(zone.to_owned()))
 }
 
 fn check_sink(config: &Config, errors: &mut Vec<ConfigError>) {

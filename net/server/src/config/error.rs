@@ -406,6 +406,13 @@ pub enum Conflict {
         /// The element.
         found: String,
     },
+    /// An element of `balance.leaders` is neither a node id nor a zone.
+    #[error("`balance.leaders` has {found:?}; write a node id or the name of a zone, like [\"2\", \"east\"]")]
+    #[non_exhaustive]
+    LeaderPreference {
+        /// The element.
+        found: String,
+    },
     /// The HTTP listener is exposed to the network without a password.
     #[error(
         "`listen.http` = {address} can be reached from other machines, and anyone could read all keys; set \

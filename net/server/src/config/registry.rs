@@ -15,6 +15,8 @@ pub(super) static NAMED: &[&Key] = &[
     &BALANCE_AUTO,
     &BALANCE_CAPACITY,
     &BALANCE_COOL_DOWN,
+    &BALANCE_FOLLOW_CLIENTS,
+    &BALANCE_LEADERS,
     &BALANCE_SPLIT,
     &CLIENTS_ID_RETENTION,
     &CLIENTS_ORDERED,
@@ -58,7 +60,21 @@ pub(crate) static BALANCE_COOL_DOWN: Key = named(
     ("balance", "cool_down"),
     Kind::Span { min: Duration::from_secs(1), max: Duration::from_secs(86_400) },
     Fallback::Text("60 s"),
-    "how long a group that has moved because of load stays before it may move again",
+    "how long a group that has moved because of load or its clients stays before it may move again",
+);
+
+pub(super) static BALANCE_FOLLOW_CLIENTS: Key = named(
+    ("balance", "follow_clients"),
+    Kind::Flag,
+    Fallback::Text("true"),
+    "whether a group's leader moves to the member at which nearly all of its requests enter",
+);
+
+pub(super) static BALANCE_LEADERS: Key = named(
+    ("balance", "leaders"),
+    Kind::Patterns { len_max: 64 },
+    Fallback::Absent("no preference"),
+    "node ids or zones, in order of preference; a group is led by a member that matches the earliest",
 );
 
 pub(crate) static BALANCE_SPLIT: Key = named(
@@ -275,6 +291,18 @@ mod tests {
         assert_eq!(ordered(&config), Some(Value::Flag(false)));
         config.set_named(crate::config::Origin::Default, "clients.ordered=true");
         assert_eq!(ordered(&config), Some(Value::Flag(true)));
+    }
+
+    #[test]
+    fn preferred_leaders_are_nodes_or_zones() {
+        use quorate_engine::control::balance::Preference::{Node, Zone};
+        let build = |list| Config::from_text("a.toml", &format!("{NODE}[balance]\nleaders = [{list}]")).build();
+        let policy = build("'2', 'east', 'zone:1'").unwrap().leader_policy();
+        assert_eq!(policy.preferences, [Node(quorate_engine::ids::NodeId(2)), Zone("east".into()), Zone("1".into())]);
+        assert!(policy.follow_rate_min.is_some());
+        for list in ["'0'", "'65536'", "''", "'zone:'", "'a,b'"] {
+            assert!(build(list).unwrap_err().to_string().contains("write a node id or the name of a zone"), "{list}");
+        }
     }
 
     #[test]

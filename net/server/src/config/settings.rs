@@ -9,12 +9,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_engine::control::balance::BalanceSettings;
+use quorate_engine::control::balance::{BalanceSettings, LeaderPolicy};
 use quorate_engine::control::roster::Doors;
 use quorate_engine::ids::{CpuId, NodeId};
 use quorate_engine::wal;
 
-use super::check::{core_nodes, listener_key, port_beside, write_quorum};
+use super::check::{core_nodes, leader_preference, listener_key, port_beside, write_quorum};
 use super::error::Origin;
 use super::http::HttpSettings;
 use super::inherit::{InheritError, SharedSettings};
@@ -317,6 +317,16 @@ impl Settings {
             settings.cool_down = *cool_down;
         }
         settings
+    }
+
+    /// Returns `balance.leaders` and `balance.follow_clients`.
+    pub(crate) fn leader_policy(&self) -> LeaderPolicy {
+        let preferences = match self.named(&registry::BALANCE_LEADERS) {
+            Some(Value::Patterns(names)) => names.iter().filter_map(|name| leader_preference(name)).collect(),
+            _ => Vec::new(),
+        };
+        let follows = self.named(&registry::BALANCE_FOLLOW_CLIENTS) == Some(&Value::Flag(true));
+        LeaderPolicy { preferences, follow_rate_min: follows.then_some(LeaderPolicy::FOLLOW_RATE_MIN) }
     }
 
     /// Returns `node.zone`.

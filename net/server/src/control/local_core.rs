@@ -480,6 +480,7 @@ impl Role {
         store.survive_write_failures();
         let mut core = Core::new(settings, store.clone(), clock::now());
         core.balancer_mut().configure(facts.settings.balance());
+        core.balancer_mut().configure_leaders(facts.settings.leader_policy());
         Self::Voting(Box::new(core), store)
     }
 }

@@ -85,7 +85,9 @@ impl Connections {
                 let session = start_session(clients::register(env, (conn, peer), scope));
                 self.table.insert(conn, Conn::Resp(Box::new(Resp::new(env, session, scope, &self.budget))));
             }
-            Some((listener, _)) => self.add_native(env, conn, Stage::Greeting, Party::Unidentified { listener }),
+            Some((listener, scope)) => {
+                self.add_native(env, (conn, scope), Stage::Greeting, Party::Unidentified { listener })
+            }
         }
     }
 
@@ -96,7 +98,7 @@ impl Connections {
             Some(path) => self.outbox.connect_shared(path).ok()?,
             None => self.outbox.connect(address).ok()?,
         };
-        self.add_native(env, conn, Stage::Answering, Party::Dialled { node });
+        self.add_native(env, (conn, Scope::Shard), Stage::Answering, Party::Dialled { node });
         Some(conn)
     }
 
@@ -346,9 +348,9 @@ impl Connections {
         self.table.resp_mut(conn)
     }
 
-    fn add_native(&mut self, env: &Env, conn: ConnId, stage: Stage, party: Party) {
+    fn add_native(&mut self, env: &Env, (conn, scope): (ConnId, Scope), stage: Stage, party: Party) {
         let reader = FrameReader::new(stage, env.facts.body_limits());
-        self.table.insert(conn, Conn::Native(Box::new(Native::new(reader, party))));
+        self.table.insert(conn, Conn::Native(Box::new(Native::new(reader, party, scope))));
     }
 
     #[inline]

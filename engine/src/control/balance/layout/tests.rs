@@ -8,6 +8,7 @@ fn holders(count: u16, zones: u16) -> Vec<Holder> {
         domains: [id.checked_rem(zones).map(|zone| zone.to_string()), None],
         takes_replicas: true,
         takes_leaders: true,
+        leader_rank: 0,
     };
     (1..=count).map(holder).collect()
 }

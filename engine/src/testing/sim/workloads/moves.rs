@@ -10,7 +10,9 @@ use fastrand::Rng;
 
 use crate::base::ids::{GroupId, LogIndex, NodeId, ReplicaId};
 use crate::base::time::Instant;
-use crate::control::balance::{BalanceSettings, Balancer, Cause, Decision, Order, OrderError, Transfer};
+use crate::control::balance::{
+    BalanceSettings, Balancer, Cause, Decision, LeaderPolicy, Order, OrderError, Preference, Transfer,
+};
 use crate::control::core::observe;
 use crate::control::operation::{self, Operation};
 use crate::control::state::Command;
@@ -29,6 +31,12 @@ pub(in crate::testing::sim) const SOMETIMES: [&str; 5] = [
     "a group moved without any fault",
 ];
 
+/// The swarm seeds in which leaders also follow their clients and a preference, until the faults end.
+const LEADER_SEEDS: Range<u64> = 200_000_000..u64::MAX;
+
+/// Reached only in [`LEADER_SEEDS`].
+pub(in crate::testing::sim) const SOMETIMES_FOLLOWING: [&str; 1] = ["a leader followed its clients"];
+
 /// By then a cluster without faults has formed.
 pub(in crate::testing::sim) const FORMED_NS: u64 = 400 * MS;
 
@@ -39,6 +47,9 @@ pub(in crate::testing::sim) struct Moves {
     overloaded: NodeId,
     /// Whether groups are split and merged too.
     pub(in crate::testing::sim) has_cutovers: bool,
+    follows_clients: bool,
+    /// The node that should lead.
+    preferred: Option<NodeId>,
 }
 
 impl Plan {
@@ -60,7 +71,17 @@ impl Plan {
             (self.config.request_timeout, self.config.waiters_max) = (Duration::from_secs(1), 512);
             (self.config.log_bytes, self.is_decided) = (self.config.segment_bytes * 1024, false);
         }
-        self.moves = Some(Moves { has_faults, overloaded: NodeId(rng.u16(1..=2 * self.nodes)), has_cutovers: false });
+        let overloaded = NodeId(rng.u16(1..=2 * self.nodes));
+        self.moves =
+            Some(Moves { has_faults, overloaded, has_cutovers: false, follows_clients: false, preferred: None });
+    }
+
+    pub(in crate::testing::sim) fn add_leader_policy(&mut self, seed: u64) {
+        if let Some(moves) = self.moves.as_mut().filter(|_| LEADER_SEEDS.contains(&seed)) {
+            let mut rng = Rng::with_seed(seed ^ 0x1ead_e250);
+            moves.follows_clients = true;
+            moves.preferred = (rng.u8(..3) == 0).then(|| NodeId(rng.u16(1..=self.nodes + self.joiners)));
+        }
     }
 
     pub(in crate::testing::sim) fn is_faultless(&self) -> bool {
@@ -91,6 +112,11 @@ impl Sim {
             self.decide(&observed);
         }
         let Some(core) = &mut self.core else { return };
+        let policy = |moves: Moves| LeaderPolicy {
+            preferences: moves.preferred.map(Preference::Node).into_iter().collect(),
+            follow_rate_min: moves.follows_clients.then_some(1),
+        };
+        core.balancer.configure_leaders(self.plan.moves.filter(|_| !self.is_healed).map(policy).unwrap_or_default());
         let pinned: Vec<GroupId> = core.state.pinned().collect();
         let unpin = (self.is_healed && !pinned.is_empty()).then_some(Order::Unpin(pinned));
         if let Some(order) = unpin.or_else(|| core.balancer.step(&core.state, Instant(self.now))) {
@@ -131,6 +157,7 @@ impl Sim {
                 Cause::Load => self.note(SOMETIMES[1]),
                 Cause::Operator => self.note(SOMETIMES[2]),
                 Cause::Revert => self.note(SOMETIMES[3]),
+                Cause::Clients => self.note(SOMETIMES_FOLLOWING[0]),
                 Cause::PopularKey => {}
             }
         }

@@ -7,6 +7,7 @@ use quorate_client::wire::FrameReader;
 use quorate_engine::ids::{NodeId, ReplicaId};
 use quorate_engine::time::Instant;
 
+use super::scope::Scope;
 use crate::access::User;
 use crate::context::greeting::ListenerKind;
 
@@ -20,6 +21,7 @@ pub(crate) struct Native {
     /// `None` while its frames are being handled.
     pub(crate) reader: Option<FrameReader>,
     pub(crate) party: Party,
+    pub(crate) scope: Scope,
     /// `None` for `default` and for nodes.
     pub(crate) user: Option<Arc<User>>,
     /// Whether it takes no more bytes for now.
@@ -51,8 +53,8 @@ pub(crate) enum Party {
 }
 
 impl Native {
-    pub(crate) fn new(reader: FrameReader, party: Party) -> Self {
-        Self { reader: Some(reader), party, user: None, is_congested: false, active_at: Instant(0) }
+    pub(crate) fn new(reader: FrameReader, party: Party, scope: Scope) -> Self {
+        Self { reader: Some(reader), party, scope, user: None, is_congested: false, active_at: Instant(0) }
     }
 
     /// Whether this is a client that probably has requests in transit.

@@ -19,7 +19,7 @@ use crate::config::Door;
 use crate::cpu::env::Env;
 use crate::io::transport::Address;
 
-/// Which keys a RESP listener enumerates.
+/// Which keys a listener is meant for. A RESP listener enumerates only those.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scope {
     /// All keys: the base port.
@@ -29,12 +29,14 @@ pub(crate) enum Scope {
 }
 
 impl Scope {
-    /// Returns the scope of a listener: a shard if it is the RESP port or socket of this CPU alone.
+    /// Returns the scope of a listener: a shard if it is a client port or socket of this CPU alone.
     pub(crate) fn of_listener(env: &Env, address: &Address) -> Self {
         let (listen, cpu) = (env.facts.settings.listen(), env.id);
-        let is_own = *address == Address::Tcp(listen.of_cpu(Door::Resp, cpu))
-            || listen.unix_socket(Door::Resp, Some(cpu)).is_some_and(|path| *address == Address::Unix(path));
-        if is_own { Self::Shard } else { Self::Cluster }
+        let is_own = |door: Door| {
+            *address == Address::Tcp(listen.of_cpu(door, cpu))
+                || listen.unix_socket(door, Some(cpu)).is_some_and(|path| *address == Address::Unix(path))
+        };
+        if is_own(Door::Resp) || is_own(Door::Native) { Self::Shard } else { Self::Cluster }
     }
 }
 

@@ -18,6 +18,7 @@ use crate::cpu::connections::Connections;
 use crate::cpu::connections::finish::Finish;
 use crate::cpu::connections::replies::{Parts, Waiting};
 use crate::cpu::connections::resp::Resp;
+use crate::cpu::connections::scope::Scope;
 use crate::cpu::connections::table::Conn;
 use crate::cpu::connections::timing::Stamp;
 use crate::cpu::frames;
@@ -137,6 +138,20 @@ impl Host<Origin> for Front {
             Origin::Native { conn, .. } => could_wait && self.conns.table.get(conn).is_none(),
             Origin::Handle(id) => self.env.shared.exchange.calls.is_abandoned(id),
             Origin::Feed { .. } | Origin::Cpu { .. } | Origin::Listing | Origin::Loaded { .. } => false,
+        }
+    }
+
+    /// Clients that route by slot use the per-CPU ports.
+    #[inline]
+    fn is_stationary(&self, origin: Origin) -> bool {
+        match origin {
+            Origin::Resp { conn, .. } | Origin::Native { conn, .. } => match self.conns.table.get(conn) {
+                Some(Conn::Resp(resp)) => resp.scope == Scope::Cluster,
+                Some(Conn::Native(native)) => native.scope == Scope::Cluster,
+                None => false,
+            },
+            Origin::Cpu { .. } | Origin::Handle(_) => true,
+            Origin::Feed { .. } | Origin::Listing | Origin::Loaded { .. } => false,
         }
     }
 
