@@ -115,7 +115,7 @@ fn start(base: u16, data: &Path) -> Vec<Node> {
     (0..3)
         .map(|node| {
             let mut file = NodeFile::new("alloc", &member(node), &data.join(node.to_string()), (0..3).map(member));
-            file.set("cluster", "partitions", 8).set("cluster", "replicas", 3);
+            file.set("cluster", "partitions", 8).set("cluster", "replicas", 3).set("balance", "follow_clients", false);
             file.set_text("node", "poll", "adaptive").set_text("replication", "suspicion", "10 s");
             let settings = Config::from_text("node.toml", &file.to_string()).build().expect("valid settings");
             Node::builder(settings).machine::<Echo>().start(Birth::Create).expect("free ports")

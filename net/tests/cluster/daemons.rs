@@ -36,6 +36,7 @@ pub(crate) struct Shape {
     host: &'static str,
     /// Whether node 1 is started bare, and the others join it.
     joins: bool,
+    follows_clients: bool,
 }
 
 impl Shape {
@@ -51,6 +52,7 @@ impl Shape {
             joiners: 0,
             host: "127.0.0.1",
             joins: false,
+            follows_clients: false,
         }
         .partitions(1)
         .suspicion("10 s")
@@ -68,10 +70,15 @@ impl Shape {
         Self { joins: true, ..Self::one().joiners(node_count - 1) }
     }
 
-    /// Leaves the timeouts and the partition count to the daemon.
+    /// Leaves `balance.follow_clients` on. Otherwise a test that runs long enough would find its leaders at its client's node.
+    pub(crate) fn follow_clients(self) -> Self {
+        Self { follows_clients: true, ..self }
+    }
+
+    /// Leaves the timeouts, the partition count and the placement of leaders to the daemon.
     pub(crate) fn defaults(mut self) -> Self {
         self.settings.retain(|(_, key, _)| !["partitions", "suspicion", "read_lease"].contains(key));
-        self
+        self.follow_clients()
     }
 
     /// Sets how long a node may be silent. The default is too long for a busy machine to cause a failover.
@@ -207,6 +214,7 @@ pub(crate) struct Daemon {
     pub(crate) binary: Option<PathBuf>,
     /// The hard limit on open files that it is started with.
     pub(crate) open_files_max: Option<u32>,
+    follows_clients: bool,
     child: Option<Child>,
 }
 
@@ -241,6 +249,7 @@ impl Cluster {
                 environment: Vec::new(),
                 binary: None,
                 open_files_max: None,
+                follows_clients: shape.follows_clients,
                 child: None,
             };
             fs::write(&node.config, shape.config(&name, id, ports.first(), folder.path())).expect("a file of our own");
@@ -428,6 +437,10 @@ impl Daemon {
             let binary = command.get_program().to_owned();
             command = isolated(Path::new("/bin/sh"));
             command.args(["-c", &format!("ulimit -n {limit} && exec \"$0\" \"$@\"")]).arg(binary);
+        }
+        // Not in the file, because released builds refuse keys that they do not know.
+        if !self.follows_clients && self.binary.as_deref().is_none_or(|binary| binary.ends_with("order_book")) {
+            command.env("QUORATE_BALANCE__FOLLOW_CLIENTS", "false");
         }
         command.envs(self.environment.iter().cloned());
         self.child = Some(spawn_node(command, &self.config, arguments).expect("the binary was built for this test"));

@@ -73,6 +73,7 @@ fn tally<const FIRST: u32, const LAST: u32>() -> Machines {
 
 fn start(cluster: &Cluster, id: u16, machines: Machines, birth: Birth) -> Node {
     let config = std::fs::read_to_string(cluster.folder().join(format!("node-{id}.toml"))).expect("a temporary file");
+    let config = config + "[balance]\nfollow_clients = false\n";
     let settings = Config::from_text("node.toml", &config).build().expect("valid settings");
     // The kernel frees the ports of a stopped node a little later.
     until("its ports are free", || Node::builder(settings.clone()).machines(machines.clone()).start(birth).ok())

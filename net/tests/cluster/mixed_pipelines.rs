@@ -22,7 +22,7 @@ fn three_nodes_answer_every_command_in_any_combination() {
     println!("seed {}", seed());
     let is_long = std::env::var_os("QUORATE_MIXED_SECONDS").is_some();
     // With one partition all slots share a group; a long run has the default.
-    let cluster = Cluster::start(&Shape::three().partitions(if is_long { 64 } else { 1 }));
+    let cluster = Cluster::start(&Shape::three().partitions(if is_long { 64 } else { 1 }).follow_clients());
     let mut client = Client::new(cluster.resp(1), seed(), 0);
     for requests in one_of_each(&cluster).into_values() {
         client.send_alone(&requests);
@@ -34,7 +34,8 @@ fn three_nodes_answer_every_command_in_any_combination() {
 #[test]
 fn five_nodes_answer_them_across_a_restart() {
     println!("seed {}", seed());
-    let mut cluster = Cluster::start(&Shape::five().partitions(4).set_text("node", "durability", "sync"));
+    let mut cluster =
+        Cluster::start(&Shape::five().partitions(4).set_text("node", "durability", "sync").follow_clients());
     let addresses = [1, 4, 5].map(|node| cluster.resp(node));
     let tally = run_clients(&addresses, || {
         until("the clients write", || matches!(ask(&cluster, 1, "DBSIZE"), Reply::Int(10..)).then_some(()));

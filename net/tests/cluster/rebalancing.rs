@@ -143,6 +143,18 @@ fn a_restarted_node_gets_its_share_of_the_leaders_back() {
 }
 
 #[test]
+fn leaders_move_to_the_node_of_their_clients() {
+    let mut cluster = Cluster::start(&three_and(0).partitions(4).follow_clients());
+    under_pipelines(&mut cluster, 2, |cluster| {
+        until("node 2 leads all", || rows(cluster, "MAP").iter().all(|group| group["leader"] == 2).then_some(()));
+    });
+    until("the moves are explained", || {
+        let is_it = |it: &Value| it["cause"] == "clients" && it["reason"].to_string().contains("enter at node 2");
+        rows(&cluster, "EXPLAIN").iter().any(is_it).then_some(())
+    });
+}
+
+#[test]
 fn an_operator_moves_leaders_and_replicas_under_load() {
     let mut cluster = Cluster::start(&three_and(1).set("balance", "auto", false));
     cluster.node_mut(4).start_with(&[]);

@@ -6,9 +6,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use quorate::local_cluster::{LocalCluster, LocalOptions};
 
-/// With these, no node fails over, misses its quorum or aborts a script because this machine is busy.
-pub(crate) const STEADY: [&str; 3] =
-    ["replication.suspicion=10s", "replication.read_lease=2s", "limits.script_time=500ms"];
+/// With these, no node fails over, misses its quorum or aborts a script because this machine is busy, and leaders stay
+/// where they are.
+pub(crate) const STEADY: [&str; 4] = [
+    "replication.suspicion=10s",
+    "replication.read_lease=2s",
+    "limits.script_time=500ms",
+    "balance.follow_clients=false",
+];
 
 /// Starts a cluster whose nodes all get `settings`, each as `key=value`.
 pub(crate) fn cluster_with_only(shape: LocalOptions, settings: &[&str]) -> LocalCluster {

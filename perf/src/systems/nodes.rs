@@ -113,12 +113,14 @@ pub struct Nodes {
 }
 
 impl Nodes {
-    /// Starts three nodes with the default configuration and an optional database, and waits until they serve.
+    /// Starts three nodes with an optional database, and waits until they serve. The configuration is the default one, except
+    /// that leaders do not follow clients: they would move between the rounds that are compared.
     ///
     /// # Errors
     /// A node cannot be started or exits, or they do not serve in time.
     pub fn start_ready(harness: &Path, daemon: &Path, database: Option<String>) -> Result<Self> {
-        Self::start(Shape { database, ..Shape::new(CORE_NODES, (harness, daemon)) })?.ready()
+        let options = Options { flags: "--set balance.follow_clients=false".to_owned(), ..Options::default() };
+        Self::launch(Shape { database, ..Shape::new(CORE_NODES, (harness, daemon)) }, options, CORE_NODES)?.ready()
     }
 
     /// Starts all nodes.
@@ -130,13 +132,13 @@ impl Nodes {
         Self::launch(shape, Options::default(), count)
     }
 
-    /// As [`Nodes::start_ready`], with options. `programs` are the paths of the harness and the daemon.
+    /// Starts nodes with options, and waits until they serve. `programs` are the paths of the harness and the daemon.
     pub(crate) fn start_with(programs: (&Path, &Path), options: Options) -> Result<Self> {
         let count = options.nodes;
         Self::launch(Shape::new(count, programs), options, count)?.ready()
     }
 
-    /// As [`Nodes::start_ready`], with the last node in this process.
+    /// As [`Nodes::start_with`], with default options and the last node in this process.
     pub(crate) fn start_with_member(programs: (&Path, &Path)) -> Result<(Self, Node)> {
         let nodes = Self::launch(Shape::new(CORE_NODES, programs), Options::default(), CORE_NODES - 1)?;
         let node = Node::start(Config::from_text("member.toml", &nodes.config(CORE_NODES)).build()?, Birth::Create)?;

@@ -152,6 +152,8 @@ impl PortPlan {
         let list = |items: &[String]| (!items.is_empty()).then(|| toml::Value::from(items.to_vec()));
         file.set("cluster", "replicas", founders)
             .set_some("cluster", "partitions", growth.map(|growth| growth.partitions))
+            // A growing cluster shows how leaders spread, though its demo sends through the first nodes.
+            .set_some("balance", "follow_clients", growth.map(|_| false))
             .set("node", "cpus", self.cpus)
             .set_text("node", "io", &options.io)
             .set_text("node", "poll", "adaptive")
