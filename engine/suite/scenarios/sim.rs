@@ -41,6 +41,12 @@ fn later_swarm_seeds_reach_their_coverage_points() {
 }
 
 #[test]
+fn leaders_follow_their_clients_in_the_swarm() {
+    let seeds = sim::seeds_with(sim::LATER_SWARM_SEEDS.start, &["moves", "forwarding"]).take(500);
+    assert_reached(seeds, 1, &["a leader followed its clients"]);
+}
+
+#[test]
 fn old_ranges_still_replay() {
     let ranges: [(_, &[&str]); 13] = [
         (1..1_000_000, &[]),
