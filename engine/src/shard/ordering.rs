@@ -158,14 +158,15 @@ impl<O: Copy> Shard<O> {
     /// Answers the parts of a queue's first request, until one has to wait or be submitted, or the answers exceed `bytes_max`.
     /// The host delivers them at once, which costs less than a response for each.
     #[inline]
-    pub fn answer_parts(&mut self, now: Instant, queue: &mut ReadQueue<O>, bytes_max: usize) -> Option<Joined<'_, O>> {
+    pub fn answer_parts(&mut self, host: &impl Host<O>, queue: &mut ReadQueue<O>, bytes_max: usize) -> Option<Joined<'_, O>> {
         let (router, sequence) = (&mut self.pending.router, queue.first());
         let (mut first, mut last, mut count) = (None, None, 0);
         self.scratch.clear();
         while queue.first() == sequence && self.scratch.len() <= bytes_max {
             let start = self.scratch.len();
-            let read = router.next_read((&mut self.engine, now), queue, false, &mut self.scratch);
+            let read = router.next_read((&mut self.engine, host.now()), queue, false, &mut self.scratch);
             let Some(Read::Answered(origin, group, id)) = read else { break };
+            self.engine.record_ingress(group, host.is_stationary(origin));
             first.get_or_insert(origin);
             (last, count) = (Some((group, id, start)), count + 1);
         }

@@ -16,6 +16,7 @@ use crate::control::balance::{
 use crate::control::core::observe;
 use crate::control::operation::{self, Operation};
 use crate::control::state::Command;
+use crate::testing::sim::LATER_SWARM_SEEDS;
 use crate::engine::LoadSample;
 use crate::testing::sim::Sim;
 use crate::testing::sim::plan::{Faults, MS, Plan};
@@ -31,10 +32,7 @@ pub(in crate::testing::sim) const SOMETIMES: [&str; 5] = [
     "a group moved without any fault",
 ];
 
-/// The swarm seeds in which leaders also follow their clients and a preference, until the faults end.
-const LEADER_SEEDS: Range<u64> = 200_000_000..u64::MAX;
-
-/// Reached only in [`LEADER_SEEDS`].
+/// Reached only in [`LATER_SWARM_SEEDS`], where leaders also follow their clients and a preference until the faults end.
 pub(in crate::testing::sim) const SOMETIMES_FOLLOWING: [&str; 1] = ["a leader followed its clients"];
 
 /// By then a cluster without faults has formed.
@@ -77,7 +75,7 @@ impl Plan {
     }
 
     pub(in crate::testing::sim) fn add_leader_policy(&mut self, seed: u64) {
-        if let Some(moves) = self.moves.as_mut().filter(|_| LEADER_SEEDS.contains(&seed)) {
+        if let Some(moves) = self.moves.as_mut().filter(|_| LATER_SWARM_SEEDS.contains(&seed)) {
             let mut rng = Rng::with_seed(seed ^ 0x1ead_e250);
             moves.follows_clients = true;
             moves.preferred = (rng.u8(..3) == 0).then(|| NodeId(rng.u16(1..=self.nodes + self.joiners)));

@@ -99,7 +99,7 @@ impl Pass {
         if queue.first().is_some_and(|sequence| front.conns.table.client(conn).replies.wants_positions(sequence)) {
             return false;
         }
-        let Some(joined) = shard.answer_parts(front.env.now, queue, REPLY_SMALL_BYTES) else { return false };
+        let Some(joined) = shard.answer_parts(&*front, queue, REPLY_SMALL_BYTES) else { return false };
         (self.reads, self.bytes) = (self.reads + joined.count, self.bytes + joined.answers.len());
         front.respond_joined(&joined);
         true
