@@ -224,7 +224,12 @@ impl Config {
         check("scrub_pass in µs", micros(self.scrub_pass), 100, 3_600_000_000)?;
         check("timer_tick in µs", micros(self.timer_tick), 100, 1_000_000)?;
         check("timer_lists", self.timer_lists, 8, 1 << 24)?;
-        Ok(Settings { config: self, machines: Machines::default(), batch_interval: Duration::ZERO, is_scrubbing_by_slot: false })
+        Ok(Settings {
+            config: self,
+            machines: Machines::default(),
+            batch_interval: Duration::ZERO,
+            is_scrubbing_by_slot: false,
+        })
     }
 }
 

@@ -7,7 +7,7 @@
 //! # Bounds
 //! A request costs one increment, and one where it enters; every [`SAMPLE_EVERY`]th one has its key copied, unless that is
 //! longer than [`KEY_BYTES_MAX`].
-//! Only the first [`LoadSample`] allocates; another thread summarizes it.
+//! Only the first [`LoadSample`] and a new group's first request allocate; another thread summarizes it.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -25,6 +25,8 @@ const SAMPLES_MAX: usize = 256;
 const HOT_SAMPLES_MIN: usize = 8;
 const KEY_BYTES_MAX: usize = 64;
 const GROUPS_REPORTED_MAX: usize = 16;
+/// Ingress is counted for groups with a lower id, which bounds a report.
+const INGRESS_GROUPS_MAX: usize = 4096;
 
 /// The counts of one CPU over some time, from which a [`CpuLoad`] is computed.
 #[derive(Debug, Default)]
@@ -35,6 +37,8 @@ pub struct LoadSample {
     memory_max: u64,
     /// By position.
     groups: Vec<GroupCounts>,
+    /// By group id.
+    ingress: Vec<Ingress>,
     keys: Vec<SampledKey>,
 }
 
@@ -45,7 +49,6 @@ struct GroupCounts {
     requests: u64,
     entries: u64,
     bytes: u64,
-    ingress: Ingress,
 }
 
 /// The requests of this node's clients that follow the leader, and of stationary ones.
@@ -75,13 +78,13 @@ impl LoadSample {
             hot_key: self.hot_key(position),
             slots: self.sampled_slots(position),
         };
-        let ingress = |&GroupCounts { group, ingress: [routed, stationary], .. }: &GroupCounts| {
+        let ingress = |(group, &[routed, stationary]): (GroupId, &Ingress)| {
             let [requests, stationary] = [routed.saturating_add(stationary), stationary]
                 .map(|count| u32::try_from(rate(count.into())).unwrap_or(u32::MAX));
             (requests > 0).then_some((group, requests, stationary))
         };
         CpuLoad {
-            ingress: self.groups.iter().filter_map(ingress).collect(),
+            ingress: (0..).map(GroupId).zip(&self.ingress).filter_map(ingress).collect(),
             busy_permille: per(self.busy.as_nanos() * 1000).min(1000),
             operations: self.groups.iter().map(operations).sum(),
             used_bytes: self.used_bytes,
@@ -124,6 +127,7 @@ impl LoadSample {
 #[derive(Debug)]
 pub(super) struct Meter {
     requests: Vec<u32>,
+    /// By group id, since a CPU also answers reads of groups that another one owns.
     ingress: Vec<Ingress>,
     /// What was applied at the last sample.
     applied: Vec<LogIndex>,
@@ -137,7 +141,7 @@ impl Meter {
     pub(super) fn new(group_count: usize) -> Self {
         Self {
             requests: vec![0; group_count],
-            ingress: vec![[0; 2]; group_count],
+            ingress: vec![[0; 2]; group_count.min(INGRESS_GROUPS_MAX)],
             applied: vec![LogIndex(0); group_count],
             countdown: SAMPLE_EVERY,
             keys: vec![SampledKey { position: 0, slot: Slot(0), len: 0, bytes: [0; KEY_BYTES_MAX] }; SAMPLES_MAX],
@@ -149,9 +153,8 @@ impl Meter {
     pub(super) fn restart(&mut self, position: usize) {
         let len = self.requests.len().max(position + 1);
         self.requests.resize(len, 0);
-        self.ingress.resize(len, [0; 2]);
         self.applied.resize(len, LogIndex(0));
-        (self.requests[position], self.ingress[position], self.applied[position]) = (0, [0; 2], LogIndex(0));
+        (self.requests[position], self.applied[position]) = (0, LogIndex(0));
     }
 
     #[inline]
@@ -177,8 +180,12 @@ impl Engine {
     /// Counts a request that has entered the cluster at this node; see [`Host::is_stationary`](crate::shard::Host::is_stationary).
     #[inline]
     pub(crate) fn record_ingress(&mut self, group: GroupId, is_stationary: bool) {
-        if let Some(position) = self.position(group) {
-            let count = &mut self.meter.ingress[position][usize::from(is_stationary)];
+        let (ingress, index) = (&mut self.meter.ingress, group.0 as usize);
+        if (ingress.len()..INGRESS_GROUPS_MAX).contains(&index) {
+            ingress.resize(index + 1, [0; 2]);
+        }
+        if let Some(counts) = ingress.get_mut(index) {
+            let count = &mut counts[usize::from(is_stationary)];
             *count = count.wrapping_add(1);
         }
     }
@@ -192,7 +199,12 @@ impl Engine {
         (sample.elapsed, sample.busy) = (elapsed, busy);
         (sample.used_bytes, sample.memory_max) =
             (self.used_bytes() as u64, self.shared.settings.memory_bytes_max as u64);
-        let (meter, has_ingress) = (&mut self.meter, self.shared.feature_version >= FeatureVersion::V4);
+        let meter = &mut self.meter;
+        sample.ingress.clone_from(&meter.ingress);
+        meter.ingress.fill([0; 2]);
+        if self.shared.feature_version < FeatureVersion::V4 {
+            sample.ingress.clear();
+        }
         sample.keys.clone_from(&meter.keys);
         sample.keys.truncate(core::mem::take(&mut meter.key_count));
         sample.groups.clear();
@@ -203,9 +215,7 @@ impl Engine {
             let entries = if before == LogIndex(0) { 0 } else { applied.0.saturating_sub(before.0) };
             let requests = core::mem::take(&mut meter.requests[position]).into();
             let requests = if group.is_retired() { 0 } else { requests };
-            let ingress = core::mem::take(&mut meter.ingress[position]);
-            let ingress = if has_ingress && !group.is_retired() { ingress } else { [0; 2] };
-            GroupCounts { group: group.id(), leads: group.leads(), requests, entries, bytes: bytes as u64, ingress }
+            GroupCounts { group: group.id(), leads: group.leads(), requests, entries, bytes: bytes as u64 }
         }));
     }
 }

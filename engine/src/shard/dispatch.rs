@@ -125,6 +125,7 @@ impl<O: Copy> Shard<O> {
             && id.index >= task.after
         {
             host.count(Source::Published);
+            self.engine.record_ingress(task.group, host.is_stationary(origin));
             self.pending.finish_read(host, requester, (task.group, id), &self.scratch);
         } else if task.bytes.len() > SENT_BYTES_MAX {
             self.pending.refuse(host, requester, too_large(task));

@@ -158,7 +158,12 @@ impl<O: Copy> Shard<O> {
     /// Answers the parts of a queue's first request, until one has to wait or be submitted, or the answers exceed `bytes_max`.
     /// The host delivers them at once, which costs less than a response for each.
     #[inline]
-    pub fn answer_parts(&mut self, host: &impl Host<O>, queue: &mut ReadQueue<O>, bytes_max: usize) -> Option<Joined<'_, O>> {
+    pub fn answer_parts(
+        &mut self,
+        host: &impl Host<O>,
+        queue: &mut ReadQueue<O>,
+        bytes_max: usize,
+    ) -> Option<Joined<'_, O>> {
         let (router, sequence) = (&mut self.pending.router, queue.first());
         let (mut first, mut last, mut count) = (None, None, 0);
         self.scratch.clear();

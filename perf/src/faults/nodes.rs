@@ -308,7 +308,6 @@ impl Nodes {
             .set("cluster", "write_quorum", self.write_quorum())
             .set_some("cluster", "partitions", self.shape.partitions)
             .set("node", "cpus", 1)
-            .set("balance", "follow_clients", false)
             .set_some("limits", "request_timeout", self.shape.request_timeout.map(milliseconds))
             .set_some("replication", "suspicion", self.shape.suspicion.map(milliseconds));
         if let Some(certificates) = &self.certificates {

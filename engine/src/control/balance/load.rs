@@ -83,6 +83,7 @@ impl Loads {
         let capacity = capacity_of(settings);
         for (number, cpu) in report.iter_mut().enumerate() {
             self.sizes.extend(core::mem::take(&mut cpu.sizes));
+            cpu.ingress = Vec::new();
             if cpu.busy_permille >= capacity {
                 self.overloaded_since.entry((from.node, number)).or_insert(now);
             } else {
@@ -304,10 +305,14 @@ impl Relief<'_> {
             return None;
         }
         let own_rank = rank(self.holders, self.node);
-        // A leader whose clients are at another member is about to move there.
+        let is_about_to_lead = |node: NodeId| {
+            leads
+                && self.loads.clients.destination(group) == Some(node)
+                && self.state.pin_cause(group).is_none()
+                && rank(self.holders, node) <= own_rank
+        };
         let keeps = |node: &NodeId| {
-            self.loads.clients.enters_at(group, *node)
-                && (*node == self.node || (leads && rank(self.holders, *node) <= own_rank))
+            self.loads.clients.enters_at(group, *node) && (*node == self.node || is_about_to_lead(*node))
         };
         if (leads && to.leader_rank > own_rank) || nodes.iter().any(keeps) {
             return None;

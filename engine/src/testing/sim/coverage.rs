@@ -96,8 +96,10 @@ impl Sim {
     pub(super) fn note(&mut self, what: &'static str) {
         if self.report.sometimes.insert(what) {
             let later = [SOMETIMES_LATER, &moves::SOMETIMES_FOLLOWING];
-            let mut lists =
-                [&SOMETIMES[..], &SOMETIMES_WITH_CORE, &SOMETIMES_WITHOUT_CORE].into_iter().chain(later).chain(OF_WORKLOADS);
+            let mut lists = [&SOMETIMES[..], &SOMETIMES_WITH_CORE, &SOMETIMES_WITHOUT_CORE]
+                .into_iter()
+                .chain(later)
+                .chain(OF_WORKLOADS);
             assert!(lists.any(|list| list.contains(&what)), "{what} is not listed");
         }
     }

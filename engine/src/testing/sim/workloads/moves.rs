@@ -16,8 +16,8 @@ use crate::control::balance::{
 use crate::control::core::observe;
 use crate::control::operation::{self, Operation};
 use crate::control::state::Command;
-use crate::testing::sim::LATER_SWARM_SEEDS;
 use crate::engine::LoadSample;
+use crate::testing::sim::LATER_SWARM_SEEDS;
 use crate::testing::sim::Sim;
 use crate::testing::sim::plan::{Faults, MS, Plan};
 

@@ -33,8 +33,9 @@ impl Scope {
     pub(crate) fn of_listener(env: &Env, address: &Address) -> Self {
         let (listen, cpu) = (env.facts.settings.listen(), env.id);
         let is_own = |door: Door| {
-            *address == Address::Tcp(listen.of_cpu(door, cpu))
-                || listen.unix_socket(door, Some(cpu)).is_some_and(|path| *address == Address::Unix(path))
+            let socket = listen.unix_socket(door, Some(cpu)).map(Address::Unix);
+            let shared = socket.as_ref().and_then(Address::shared_path).map(Address::Unix);
+            [Some(Address::Tcp(listen.of_cpu(door, cpu))), socket, shared].iter().flatten().any(|own| own == address)
         };
         if is_own(Door::Resp) || is_own(Door::Native) { Self::Shard } else { Self::Cluster }
     }
