@@ -84,9 +84,9 @@ pub use base::poison;
 pub use base::{feature, ids, planted, slots, time};
 pub use group::{GroupState, GroupStatus, Level, MemberStatus, Request, Standing};
 pub use group::{cache, changes, output, replication, waiting};
-#[doc(hidden)]
-pub use protocol::partition;
 pub use protocol::{entry, message};
+#[doc(hidden)]
+pub use protocol::{partition, topology};
 #[doc(hidden)]
 pub use shard::router;
 #[doc(hidden)]

@@ -8,3 +8,5 @@ pub mod message;
 pub mod partition;
 pub mod quorum;
 pub(crate) mod quorum_config;
+#[doc(hidden)]
+pub mod topology;

@@ -16,6 +16,7 @@ pub(crate) mod key_counters;
 pub(crate) mod latency;
 pub(crate) mod location;
 pub(crate) mod members;
+pub(crate) mod network;
 mod newest;
 pub(crate) mod pubsub;
 mod quorums;
@@ -121,6 +122,7 @@ pub(crate) struct Shared {
     /// Whether the kernel may give it huge pages.
     pub huge_pages: HugePages,
     pub saturation: saturation::Saturation,
+    pub network: network::NetworkView,
     /// The queue to the database sink, if there is one.
     pub sink_queue: Option<SinkQueue>,
     pub http: CachePadded<HttpCounters>,
@@ -163,6 +165,7 @@ impl Shared {
             exchange: Exchange::new(bells),
             huge_pages: HugePages::default(),
             saturation: saturation::Saturation::new(facts),
+            network: network::NetworkView::default(),
             sink_queue,
             http: CachePadded::default(),
             counters: bells.iter().map(|_| CachePadded::default()).collect(),

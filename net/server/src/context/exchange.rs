@@ -180,6 +180,8 @@ pub(crate) struct Mail {
     pub(crate) members: Option<Arc<Members>>,
     /// N, R, W and zones, if they have changed.
     pub(crate) quorum_policy: Option<QuorumPolicy>,
+    /// The network, if it has changed.
+    pub(crate) topology: Option<Arc<quorate_engine::topology::Topology>>,
     /// The active versions of the application's state machines, if they may have changed.
     pub(crate) machine_versions: Option<ActiveVersions>,
     /// The latest configuration update of each group.
