@@ -22,6 +22,8 @@ pub mod retries;
 pub mod roster;
 pub mod state;
 #[doc(hidden)]
+pub mod timing;
+#[doc(hidden)]
 pub mod tolerance;
 pub(crate) mod update;
 pub mod upgrade;

@@ -26,6 +26,7 @@
 //! with that of another core node if it would soon end anyway, and the leader looks after groups when a round ends, a node falls
 //! silent, or something has changed: while nothing does, core nodes wake as rarely as that allows. When the process that led is known to
 //! be over, the next rounds are short. While many groups change at once, all other timeouts are longer (`backoff`).
+//! They also grow with the measured round trip, and a leader with a cut link is replaced (`network`).
 //!
 //! # Bounds
 //! The log is compacted into a snapshot every 1,024 entries. Undecided entries are bounded by the distinct requests of
@@ -47,6 +48,7 @@ mod consensus;
 mod entry;
 mod era;
 mod leading;
+mod network;
 mod requests;
 mod restoration;
 mod standing;
@@ -65,6 +67,7 @@ pub use self::era::{Era, EraId, EraStore, Pledge, ReplaceError};
 use self::leading::Leadership;
 #[cfg(feature = "testing")]
 pub(crate) use self::leading::observe;
+use self::network::Network;
 pub use self::restoration::{NotRestored, Place, Prospect, Restoration, Standing, known};
 use self::voting::Candidates;
 pub use self::words::{CoreInput, CoreOutput};
@@ -105,6 +108,7 @@ pub struct Core<S: EraStore> {
     balancer: Balancer,
     backlog: Backlog,
     backoff: Backoff,
+    network: Network,
     role: Role,
     /// When this round of the election began, and when it ends.
     round_began: Instant,
@@ -208,6 +212,7 @@ impl<S: EraStore> Core<S> {
             balancer: Balancer::default(),
             backlog: Backlog::default(),
             backoff: Backoff::new(*suspicion),
+            network: Network::default(),
             round_began: now,
             next_round: now.saturating_add(*round),
             short_rounds: 0,
@@ -323,7 +328,7 @@ impl<S: EraStore> Core<S> {
             let is_short = self.short_rounds > 0;
             if is_short {
                 self.short_rounds -= 1;
-                self.next_round = now.saturating_add(self.settings.round / SHORT_ROUNDS_PER_ROUND);
+                self.next_round = now.saturating_add(self.settings.round / SHORT_ROUNDS_PER_ROUND + self.round_delay());
             } else {
                 let passed = 1 + (now.0 - self.next_round.0) / round;
                 self.next_round = Instant(self.next_round.0.saturating_add(passed.saturating_mul(round)));
@@ -331,12 +336,13 @@ impl<S: EraStore> Core<S> {
             self.round_began = now;
             // Skip the rounds missed during a pause, in which no peer could be heard.
             if is_short {
-                self.consensus.end_round(now);
+                self.try_end_round(now, Duration::ZERO);
             } else if self.consensus.may_end_round(now) {
                 // A round that begins late must still leave time for the replies of healthy nodes.
                 let length_min = self.settings.round * self.backoff.factor(now) - self.settings.round / 2;
-                self.consensus.end_round(now.saturating_add(length_min));
+                self.try_end_round(now, length_min);
             }
+            self.replace_cut_leader(now);
             self.note_learners();
         }
         self.advance(now);
@@ -452,9 +458,10 @@ impl<S: EraStore> Core<S> {
     }
 
     /// Ends a round of the election with that of another core node, if it would soon end anyway: all of them wake at once then,
-    /// and not each for the others.
+    /// and not each for the others. Distant nodes cannot wake at once, and need the whole round for their replies.
     fn end_round_with_others(&mut self, now: Instant) {
-        if self.next_round.since(now) < self.next_round.since(self.round_began) / PLANS_PER_ROUND {
+        let ends_soon = self.next_round.since(now) < self.next_round.since(self.round_began) / PLANS_PER_ROUND;
+        if ends_soon && self.round_delay().is_zero() {
             self.next_round = self.next_round.min(now);
         }
     }

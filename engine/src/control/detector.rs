@@ -180,6 +180,13 @@ impl Detector {
         }
     }
 
+    /// Changes the suspicion time of the nodes that are not suspected yet.
+    pub(crate) fn set_suspicion(&mut self, suspicion: Duration, now: Instant) {
+        self.suspicion = suspicion;
+        let timeout = suspicion.saturating_mul(self.backoff);
+        self.nodes.values_mut().for_each(|heard| heard.set_timeout(timeout, now));
+    }
+
     pub(crate) fn backoff(&self) -> u32 {
         self.backoff
     }

@@ -315,6 +315,11 @@ impl Planner {
         }
     }
 
+    /// Sets how long a change may take before it is superseded.
+    pub(crate) fn set_timeout(&mut self, timeout: Duration) {
+        self.timeout = timeout;
+    }
+
     fn timeout(&self, detector: &Detector) -> Duration {
         self.timeout.saturating_mul(detector.backoff())
     }

@@ -1,5 +1,6 @@
 //! The consistent core: its nodes agree over a network that loses connections, and resume from their stores.
 
+mod distance;
 mod replaced;
 mod restored;
 mod stage;

@@ -39,6 +39,10 @@ impl Backoff {
         Self { suspicion, hold: HOLD, until: None, round: 0 }
     }
 
+    pub(super) fn set_suspicion(&mut self, suspicion: Duration) {
+        self.suspicion = suspicion;
+    }
+
     /// Records that an entry or a snapshot has changed `changed_count` groups and led to `state`.
     pub(super) fn record_changes(&mut self, now: Instant, state: &State, changed_count: usize) {
         let is_changing = |record: &&Record| {

@@ -10,6 +10,8 @@
 use std::collections::BTreeSet;
 
 use omnipaxos::messages::Message;
+use omnipaxos::messages::ballot_leader_election::{BLEMessage, HeartbeatMsg};
+use omnipaxos::messages::sequence_paxos::{PaxosMessage, PaxosMsg};
 use omnipaxos::storage::{Snapshot, Storage, StorageOp, StorageResult};
 use omnipaxos::util::LogEntry;
 use omnipaxos::{ClusterConfig, OmniPaxos, OmniPaxosConfig, ServerConfig};
@@ -60,6 +62,9 @@ impl<S: Storage<Entry>> Consensus<S> {
             round_until: Instant(0),
             leaderless_rounds: 0,
             heard: BTreeSet::new(),
+            election_round: 0,
+            replied: BTreeSet::new(),
+            withholds_promise: false,
         }))
     }
 
@@ -75,6 +80,11 @@ impl<S: Storage<Entry>> Consensus<S> {
     pub(super) fn handle(&mut self, message: Message<Entry>) {
         if let Self::Paxos(paxos) = self {
             paxos.heard.insert(message.get_sender());
+            if let Message::BLE(BLEMessage { from, msg: HeartbeatMsg::Reply(reply), .. }) = &message
+                && reply.round == paxos.election_round
+            {
+                paxos.replied.insert(*from);
+            }
             paxos.node.handle_incoming(message);
         }
     }
@@ -95,9 +105,37 @@ impl<S: Storage<Entry>> Consensus<S> {
         }
     }
 
+    /// Keeps the round that has just ended from repeating a recent promise. OmniPaxos repeats one every `RESEND_ROUNDS`, even if its
+    /// answer is still in flight. The leader then answers twice, and the follower needs two more round trips to recover from that.
+    pub(super) fn withhold_recent_promise(&mut self) {
+        if let Self::Paxos(paxos) = self {
+            paxos.withholds_promise = paxos.leaderless_rounds < RESEND_ROUNDS;
+        }
+    }
+
     /// Whether the current round of the election has had its minimum length.
     pub(super) fn may_end_round(&self, now: Instant) -> bool {
         matches!(self, Self::Paxos(paxos) if now >= paxos.round_until)
+    }
+
+    /// Returns the leader or candidate that this node has promised to follow, if it has not replied in this round of the election.
+    /// If that is this node, a majority must have replied.
+    pub(super) fn unconfirmed_leader(&self) -> Option<NodeId> {
+        let Self::Paxos(paxos) = self else { return None };
+        let (leader, _) = paxos.node.get_current_leader()?;
+        let is_confirmed = if leader == paxos.node.get_pid() {
+            2 * (paxos.replied.len() + 1) > paxos.node_count
+        } else {
+            paxos.replied.contains(&leader)
+        };
+        u16::try_from(leader).ok().filter(|_| !is_confirmed).map(NodeId)
+    }
+
+    /// Tries to replace the leader, even one that has a majority.
+    pub(super) fn stand_for_election(&mut self) {
+        if let Self::Paxos(paxos) = self {
+            paxos.node.try_become_leader();
+        }
     }
 
     /// Compacts the decided entries into a snapshot once there are enough.
@@ -116,6 +154,15 @@ impl<S: Storage<Entry>> Consensus<S> {
     pub(super) fn take_messages(&mut self, messages: &mut Vec<Message<Entry>>) {
         if let Self::Paxos(paxos) = self {
             paxos.node.take_outgoing_messages(messages);
+            if core::mem::take(&mut paxos.withholds_promise) {
+                messages
+                    .retain(|it| !matches!(it, Message::SequencePaxos(PaxosMessage { msg: PaxosMsg::Promise(_), .. })));
+            }
+            for message in messages.iter() {
+                if let Message::BLE(BLEMessage { msg: HeartbeatMsg::Request(request), .. }) = message {
+                    paxos.election_round = request.round;
+                }
+            }
         }
     }
 
@@ -186,6 +233,11 @@ pub(super) struct Paxos<S: Storage<Entry>> {
     /// Consecutive rounds without a leader. `heard` lists the peers heard from in that time.
     leaderless_rounds: u64,
     heard: BTreeSet<u64>,
+    /// The number of the current round of the election, and the peers that have replied in it.
+    election_round: u32,
+    replied: BTreeSet<u64>,
+    /// Whether a promise among the next outgoing messages is a needless repetition.
+    withholds_promise: bool,
 }
 
 impl<S: Storage<Entry>> Paxos<S> {
@@ -196,6 +248,7 @@ impl<S: Storage<Entry>> Paxos<S> {
 
     fn end_round(&mut self) {
         self.node.tick();
+        self.replied.clear();
         self.leaderless_rounds += 1;
         let is_leaderless = self.leader().is_none();
         if is_leaderless && self.leaderless_rounds < LEADERLESS_ROUNDS {

@@ -61,6 +61,7 @@ impl<S: EraStore> Core<S> {
         let (proposed, learners, activations) = (BTreeSet::new(), BTreeMap::new(), BTreeMap::new());
         let reads = Default::default();
         self.role = Role::Leader(Box::new(Leadership { round, planner, proposed, learners, activations, reads }));
+        self.inform_planner();
         if let Some(state) = &self.state {
             state.runs().for_each(|replica| self.detector.expect(replica, now));
         }

@@ -49,6 +49,9 @@ pub(crate) struct Stage {
     bootstrap: Birth,
     /// The generation of each connection and whether it is up, by its ends in ascending order.
     links: BTreeMap<(NodeId, NodeId), (u64, bool)>,
+    /// The round trip between any two nodes, or only between `far` and the others.
+    pub(crate) round_trip_ms: u64,
+    pub(crate) far: Option<NodeId>,
     /// When the last message from one node to another arrives.
     arrivals: BTreeMap<(NodeId, NodeId), u64>,
     events: BTreeMap<(u64, u64), Event>,
@@ -149,6 +152,8 @@ impl Stage {
             core_nodes,
             bootstrap: Birth { slots, nodes: all, replicas, write_quorum },
             links: BTreeMap::new(),
+            round_trip_ms: 0,
+            far: None,
             arrivals: BTreeMap::new(),
             events: BTreeMap::new(),
             event_count: 0,

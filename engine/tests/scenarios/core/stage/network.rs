@@ -1,10 +1,13 @@
 //! The connections between the nodes of a [`Stage`], and the queue of all that is to happen.
 
+use std::time::Duration;
+
 use quorate_engine::control::core::CoreInput;
 use quorate_engine::control::operation::Outcome;
 use quorate_engine::control::record::News;
 use quorate_engine::ids::{GroupId, NodeId, ReplicaId};
 use quorate_engine::time::Instant;
+use quorate_engine::topology::{Link, Topology};
 
 use super::{ASK_MS, BEAT_MS, MS, RESEND_MS, Stage};
 
@@ -55,6 +58,27 @@ impl Stage {
         self.others(node).into_iter().for_each(|other| self.cut(node, other));
     }
 
+    /// Gives every core node the round trip and the state of every link.
+    pub(crate) fn report_topology(&mut self) {
+        let (mut topology, nodes) = (Topology::default(), Vec::from_iter(self.nodes.keys().copied()));
+        for &node in &nodes {
+            let link = |other: NodeId| {
+                let round_trip = Some(Duration::from_nanos(self.round_trip_ns(node, other)));
+                (other, Link { round_trip, is_up: self.links.get(&ends(node, other)).is_some_and(|link| link.1) })
+            };
+            topology.record(node, self.others(node).into_iter().map(link).collect());
+        }
+        let now = Instant(self.now);
+        for node in nodes {
+            self.node_mut(node).core.iter_mut().for_each(|core| core.set_topology(&topology, now));
+            self.after(node);
+        }
+    }
+
+    fn round_trip_ns(&self, one: NodeId, other: NodeId) -> u64 {
+        if self.far.is_none_or(|far| far == one || far == other) { self.round_trip_ms * MS } else { 0 }
+    }
+
     pub(super) fn others(&self, node: NodeId) -> Vec<NodeId> {
         self.nodes.keys().copied().filter(|other| *other != node).collect()
     }
@@ -64,7 +88,8 @@ impl Stage {
         if from != to && !is_up {
             return;
         }
-        let delay = if from == to { 0 } else { 20_000 + self.random.below(1_000_000) };
+        let delay =
+            if from == to { 0 } else { self.round_trip_ns(from, to) / 2 + 20_000 + self.random.below(1_000_000) };
         let arrival = self.arrivals.entry((from, to)).or_default();
         *arrival = (*arrival).max(self.now + delay);
         let after = *arrival - self.now;
