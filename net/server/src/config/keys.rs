@@ -460,15 +460,16 @@ pub const KEYS: &[Key] = &[
         ("replication", "read_lease"),
         Kind::Span { min: Duration::from_millis(10), max: Duration::from_secs(10) },
         Fallback::Text("100 ms"),
-        "how long a leader may serve reads after its quorum last responded; failover waits for it to expire; the \
-         same on every node",
+        "how long a leader may serve reads after its quorum last responded; failover waits for it to expire; it \
+         does not follow the round trip, and must exceed it to be of use; the same on every node",
     ),
     key(
         KeyId::Suspicion,
         ("replication", "suspicion"),
         Kind::Span { min: Duration::from_millis(20), max: Duration::from_secs(60) },
         Fallback::Text("150 ms"),
-        "failure detection timeout; nodes send four heartbeats per timeout; the same on every node",
+        "failure detection timeout; nodes send four heartbeats per timeout; unless it is set, two measured round trips \
+         are added; the same on every node",
     ),
     key(
         KeyId::Repair,

@@ -254,6 +254,11 @@ impl Settings {
         self.named.get(&key.path())
     }
 
+    /// Whether a key is set on this node or inherited from its cluster, even if to its default.
+    pub(crate) fn is_explicit(&self, id: KeyId) -> bool {
+        self.entries.get(&Key::of(id).path()).is_some_and(|entry| entry.origin != Origin::Default)
+    }
+
     pub(crate) fn id_retention(&self) -> Duration {
         if let Some(Value::Span(span)) = self.named(&registry::CLIENTS_ID_RETENTION) { *span } else { Duration::MAX }
     }

@@ -9,6 +9,7 @@
 
 pub mod bootstrap;
 mod restoring;
+mod topology;
 mod voters;
 
 use std::collections::BTreeMap;
@@ -29,14 +30,16 @@ use super::env::Env;
 use super::messages::{FromCore, StoreInfo, ToCore};
 use super::network::{Network, Peer};
 use super::store::{Store, Use, store_of, store_path};
+use crate::config::keys::KeyId;
 use crate::context::exchange::{CoreLog, CoreRole, CoreView};
 use crate::context::facts::Facts;
 use crate::context::failure::FailureKind;
 use crate::io::clock;
 use bootstrap::{Bootstrap, Outcome};
 use restoring::Restoring;
+use topology::TopologyFeed;
 
-/// The longest round of a core election, which takes two or three.
+/// The longest round of a core election among near nodes. An election takes two or three.
 const ROUND_MAX: Duration = Duration::from_millis(40);
 const RESUME_EVERY: Duration = Duration::from_secs(1);
 /// Free space needed to resume, so that the next write does not fail again.
@@ -52,6 +55,7 @@ pub(crate) struct LocalCore {
     voters: Vec<NodeId>,
     /// When to try again to create a store.
     create_at: Instant,
+    topology: TopologyFeed,
 }
 
 /// See [`CoreRole`].
@@ -128,6 +132,7 @@ impl LocalCore {
     }
 
     pub(super) fn tick(&mut self, env: &Env, net: &mut Network) {
+        self.follow_topology(env);
         self.drive(env, net, |core| {
             if core.wake_at() <= env.now {
                 core.set_wall_clock(env.now, clock::wall_clock_ns() / 1_000_000);
@@ -403,6 +408,7 @@ impl LocalCore {
         store.begin_era(&era);
         tracing::info!(node = env.facts.node.0, era = era.number, "joined the consistent core");
         self.role = Role::voting(&env.facts, store, era);
+        self.topology.repeat();
         // Both ends must treat earlier messages as lost.
         self.announce_store(env, net);
         net.other_core_nodes().into_iter().for_each(|node| self.input(env, net, CoreInput::Connected(node)));
@@ -450,6 +456,7 @@ impl LocalCore {
         let Some(store) = reopen(&env.facts) else { return };
         tracing::info!("the core store is writable again; rejoining the consistent core");
         self.role = Role::new(&env.facts, store);
+        self.topology.repeat();
         self.suspend_if_store_failed(env, net);
         net.reconnect();
     }
@@ -479,6 +486,9 @@ impl Role {
         let settings = CoreSettings { me, nodes, era, birth, suspicion, patience, round };
         store.survive_write_failures();
         let mut core = Core::new(settings, store.clone(), clock::now());
+        if facts.settings.is_explicit(KeyId::Suspicion) {
+            core.fix_suspicion();
+        }
         core.balancer_mut().configure(facts.settings.balance());
         core.balancer_mut().configure_leaders(facts.settings.leader_policy());
         Self::Voting(Box::new(core), store)

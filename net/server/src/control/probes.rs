@@ -9,10 +9,12 @@
 //! after any other result the probe is repeated.
 //!
 //! # Time and units
-//! The node's monotonic clock. A probe that stays open is closed after `TIMEOUT_FIRST`, which doubles with each attempt.
+//! The node's monotonic clock. A probe that stays open is closed after `TIMEOUT_FIRST`, which doubles with each attempt,
+//! and the time that a refusal takes to cross the network.
 
 use std::time::Duration;
 
+use quorate_engine::control::timing::Timing;
 use quorate_engine::ids::ReplicaId;
 use quorate_engine::time::Instant;
 
@@ -48,7 +50,9 @@ pub(super) enum Finding {
 impl Probes {
     pub(super) fn start(&mut self, env: &Env, outbox: &mut Outbox, members: &Members, target: Target) {
         let Some(address) = members.peer_address(&env.facts, target.replica.node, None) else { return };
-        let deadline = Some(env.now.saturating_add(TIMEOUT_FIRST * (1 << (target.attempt - 1))));
+        let timing = Timing::among(&env.shared.network.topology(), &[env.facts.node, target.replica.node]);
+        let timeout: Duration = TIMEOUT_FIRST * (1 << (target.attempt - 1));
+        let deadline = Some(env.now.saturating_add(timeout + timing.reply_delay()));
         self.0.extend(outbox.connect(address).map(|conn| Probe { conn, target, deadline }));
     }
 

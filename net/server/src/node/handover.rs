@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use quorate_engine::control::timing::Timing;
 use quorate_engine::ids::{CpuId, GroupId};
 
 use super::Shared;
@@ -24,13 +25,18 @@ use crate::context::census::{Census, GroupCensus, Leadership};
 const HANDOVER_MAX: Duration = Duration::from_secs(5);
 /// Limit of step 2, during which the groups led here serve no requests.
 const QUIESCE_MAX: Duration = Duration::from_millis(250);
-/// Time for other nodes to learn that this one is stopping, and later who succeeds it.
+/// What step 2 may take longer at a distance: a request in flight may be forwarded, and wait behind another.
+const QUIESCE_ROUND_TRIPS: u32 = 3;
+/// The waits grow with the round trip up to this one, so that they leave half of [`HANDOVER_MAX`] for the takeovers.
+const ROUND_TRIP_MAX: Duration = Duration::from_millis(400);
+/// Time for other nodes to learn that this one is stopping, and later who succeeds it. One round trip is added.
 const PROPAGATION: Duration = Duration::from_millis(100);
 const POLL_EVERY: Duration = Duration::from_millis(5);
 
 /// Returns when no more groups can be handed over, or after [`HANDOVER_MAX`]; `true` if the cluster goes on without this node.
 pub(super) fn run(facts: &Facts, shared: &Shared) -> bool {
-    let left = Handover { facts, shared, deadline: Instant::now() + HANDOVER_MAX }.run();
+    let round_trip = Timing::of(&shared.network.topology()).round_trip().min(ROUND_TRIP_MAX);
+    let left = Handover { facts, shared, round_trip, deadline: Instant::now() + HANDOVER_MAX }.run();
     match (left, crate::wal::obstacle(facts, shared)) {
         (Some(0), _) => tracing::info!("handover complete: this node leads no group"),
         (Some(groups), None) => {
@@ -51,6 +57,7 @@ pub(super) fn run(facts: &Facts, shared: &Shared) -> bool {
 struct Handover<'a> {
     facts: &'a Facts,
     shared: &'a Shared,
+    round_trip: Duration,
     deadline: Instant,
 }
 
@@ -61,7 +68,7 @@ impl Handover<'_> {
         self.decline(&census, |group| !group.is_led_here);
         let has_work = groups(&census).any(|group| self.can_move(group));
         if has_work {
-            sleep(PROPAGATION);
+            sleep(PROPAGATION + self.round_trip);
             self.quiesce()?;
         }
         loop {
@@ -69,7 +76,7 @@ impl Handover<'_> {
             self.decline(&census, |group| !group.is_led_here || self.can_move(group));
             if !groups(&census).any(|group| self.can_move(group) || self.is_arriving(group)) {
                 if has_work {
-                    sleep(PROPAGATION);
+                    sleep(PROPAGATION + self.round_trip);
                 }
                 return Some(groups(&census).filter(|group| group.is_led_here).count());
             }
@@ -79,7 +86,7 @@ impl Handover<'_> {
     fn quiesce(&self) -> Option<()> {
         // Release: pairs with the drivers' load.
         self.shared.is_stopping.store(true, Ordering::Release);
-        let until = Instant::now() + QUIESCE_MAX;
+        let until = Instant::now() + QUIESCE_MAX + self.round_trip * QUIESCE_ROUND_TRIPS;
         while !self.census()?.iter().all(|cpu| cpu.is_quiesced) && Instant::now() < until {}
         Some(())
     }

@@ -35,6 +35,7 @@ impl LocalCore {
                 Ok(store) => self.role = Role::new(&env.facts, store),
                 Err(error) => tracing::error!(%error, "this node cannot become a voter"),
             }
+            self.topology.repeat();
         }
         self.announce_store(env, net);
     }
