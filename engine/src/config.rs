@@ -1,5 +1,7 @@
 //! The engine's limits and defaults. A host fills in a [`Config`] and validates it into [`Settings`].
 
+mod timing;
+
 use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -11,6 +13,7 @@ use crate::machine::custom::Machines;
 use crate::machine::hosted::Maker;
 use crate::machine::state::Application;
 use crate::util::sync::pool::PoolSize;
+use timing::Timing;
 
 pub use crate::base::limits::MEMBERS_MAX;
 
@@ -169,6 +172,9 @@ pub struct Settings {
     machines: Machines,
     batch_interval: Duration,
     is_scrubbing_by_slot: bool,
+    is_confirming_reads: bool,
+    configured: Timing,
+    round_trip: Duration,
 }
 
 impl core::ops::Deref for Settings {
@@ -225,10 +231,13 @@ impl Config {
         check("timer_tick in µs", micros(self.timer_tick), 100, 1_000_000)?;
         check("timer_lists", self.timer_lists, 8, 1 << 24)?;
         Ok(Settings {
+            configured: Timing::of(&self),
+            round_trip: Duration::ZERO,
             config: self,
             machines: Machines::default(),
             batch_interval: Duration::ZERO,
             is_scrubbing_by_slot: false,
+            is_confirming_reads: false,
         })
     }
 }
@@ -270,6 +279,28 @@ impl Settings {
 
     pub(crate) fn is_scrubbing_by_slot(&self) -> bool {
         self.is_scrubbing_by_slot
+    }
+
+    /// Has a leader answer a read once its lease covers the read's arrival, even if that lease has ended by then. Otherwise reads
+    /// fail when the round trip is longer than the lease. An engine that is told of a distant peer does so in any case.
+    #[must_use]
+    pub fn with_confirmed_reads(self, is_confirming_reads: bool) -> Self {
+        Self { is_confirming_reads, ..self }
+    }
+
+    pub(crate) fn is_confirming_reads(&self) -> bool {
+        self.is_confirming_reads || !self.round_trip.is_zero()
+    }
+
+    /// Stretches `quorum_silence`, `probe_after`, `ask_again` and `chunks_in_flight` for the round trip to the farthest peer.
+    pub(crate) fn set_round_trip(&mut self, round_trip: Duration) {
+        self.round_trip = round_trip;
+        self.configured.stretch(round_trip, &mut self.config);
+    }
+
+    /// Returns the round trip to the farthest peer; zero if that is negligible or unknown.
+    pub(crate) fn round_trip(&self) -> Duration {
+        self.round_trip
     }
 
     /// Returns how long a read lease lasts for its holder, in nanoseconds: shorter than granted by the clock drift.

@@ -585,7 +585,7 @@ impl Engine {
         self.shared.busy.retain(|node| *node != peer.node);
         for position in 0..self.groups.len() {
             self.mark_dirty(position);
-            self.guard(position, |group, _| group.on_peer_ready(peer.node));
+            self.guard(position, |group, shared| group.on_peer_ready(shared, peer.node));
         }
     }
 

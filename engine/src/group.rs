@@ -357,9 +357,9 @@ impl Group {
     }
 
     /// The connection to a node takes bytes again. What was sent last may have found no room.
-    pub(crate) fn on_peer_ready(&mut self, node: NodeId) {
+    pub(crate) fn on_peer_ready(&mut self, shared: &Shared, node: NodeId) {
         if let Role::Leader(leader) = &mut self.role {
-            leader.on_peer_ready(node);
+            leader.on_peer_ready(&shared.settings, node);
             self.readers.resend_invalidations(node);
         }
     }

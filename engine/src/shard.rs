@@ -45,8 +45,10 @@ use crate::control::update::GroupNews;
 use crate::engine::{Chores, ContainedPanic, Engine, Input};
 use crate::group::Level;
 use crate::group::output::Output;
+use crate::group::replication::distances::Distances;
 use crate::machine::command::Command;
 use crate::machine::extension::routing::Kind;
+use crate::protocol::topology::Topology;
 use blocking::long_polls::LongPolls;
 use following::Following;
 use pending::{Pending, Requester};
@@ -181,6 +183,14 @@ impl<O: Copy> Shard<O> {
             let outputs = self.engine.handle_group_news(host.now(), group, update);
             self.pending.perform(outputs, host);
         }
+    }
+
+    /// Adapts timeouts and routes to the measured network. [`Shard::retry_parked`] should follow.
+    pub fn set_topology(&mut self, topology: &Topology) {
+        self.engine.set_topology(topology);
+        let distances = Distances::new(topology, self.pending.node());
+        self.pending.blocking.set_cut_off(distances.is_cut_off());
+        self.pending.router.set_distances(distances);
     }
 
     /// Tells the version vectors that configurations, members or connections have changed.

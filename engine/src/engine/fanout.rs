@@ -1,11 +1,22 @@
-//! Sends the batch of the [lazy followers](crate::group::replication::fanout), and takes the host's hints on who should not be one.
+//! Sends the batch of the [lazy followers](crate::group::replication::fanout), and takes the host's hints on its peers.
 
 use super::Engine;
 use crate::base::ids::NodeId;
 use crate::base::time::Instant;
 use crate::group::output::Outputs;
+use crate::group::replication::distances::Distances;
+use crate::protocol::topology::Topology;
 
 impl Engine {
+    /// Adapts timeouts, and the choice of prompt followers, to the measured network. A wrong topology only costs time.
+    #[doc(hidden)]
+    pub fn set_topology(&mut self, topology: &Topology) {
+        let distances = Distances::new(topology, self.shared.me.node);
+        self.shared.settings.set_round_trip(distances.longest());
+        self.shared.links.retime(&self.shared.settings);
+        self.shared.fanout.set_distances(distances);
+    }
+
     /// Records that a node has forwarded a request. It is awake anyway, so it becomes a prompt follower unless another is much faster.
     #[doc(hidden)]
     #[inline]

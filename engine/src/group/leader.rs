@@ -3,7 +3,8 @@
 //! # Invariants
 //! - *Index order*: `applied <= commit <= last`.
 //! - *Voters only*: only acknowledgements of voters count.
-//! - *Leased reads*: a read is answered only under a read lease, by a leader whose own epoch is committed (`commit >= view`).
+//! - *Leased reads*: a read is answered only if a read lease covers its arrival, by a leader whose own epoch is committed
+//!   (`commit >= view`).
 //! - *Single reply*: a waiter completes exactly once.
 //!
 //! # Time and units
@@ -119,6 +120,8 @@ pub(super) struct Leader {
     pub(super) expiring: LogIndex,
     /// No key is looked at before this: the log had no room.
     pub(super) expire_from: Instant,
+    /// See [`Leader::renew_again`].
+    renew_from: Instant,
 }
 
 /// The last entry and the last renewal that a leader would still have after a power cut.
@@ -185,6 +188,7 @@ impl Leader {
             expiring: LogIndex(0),
             expiry: LazyBox::default(),
             expire_from: Instant(0),
+            renew_from: Instant(0),
             notice_due: None,
             backlog: Backlog::default(),
             wants_lease: false,
@@ -206,10 +210,22 @@ impl Leader {
     }
 
     /// Resends what backpressure may have dropped. Acknowledgements reveal lost entries, but not a lost commit index.
-    pub(super) fn on_peer_ready(&mut self, node: NodeId) {
+    pub(super) fn on_peer_ready(&mut self, settings: &Settings, node: NodeId) {
+        // At a distance, not every response repeats a probe that found the connection busy.
+        self.wants_lease |= !settings.round_trip().is_zero() && self.quorum_check != QuorumCheck::Passed;
         if let Some(peer) = self.peers.iter_mut().find(|peer| peer.node == node) {
             (peer.sent_commit, peer.sent_coherent) = (LogIndex(0), LogIndex(0));
             peer.resend_renewals();
+        }
+    }
+
+    /// Renews the lease for something that already waits. At a distance that happens at most four times per round trip: many
+    /// renewals are in flight there, and each of their responses would cause another one.
+    fn renew_again(&mut self, settings: &Settings, now: Instant) {
+        if settings.round_trip().is_zero() {
+            self.wants_lease = true;
+        } else if self.renew_from <= now {
+            (self.wants_lease, self.renew_from) = (true, now.saturating_add(settings.round_trip() / 4));
         }
     }
 
@@ -292,12 +308,13 @@ impl Leader {
         self.waits_since
     }
 
-    /// Whether it has been waiting without a lease for a whole lease length. False while a probe is outstanding,
-    /// because another leader would wait for the same members.
+    /// Whether it has been waiting without a lease for a whole lease length, and until a probe would have begun. False while
+    /// a probe is outstanding, because another leader would wait for the same members.
     pub(super) fn is_stuck(&self, config: &GroupConfig, settings: &Settings, now: Instant) -> bool {
         let is_asking = matches!(self.quorum_check, QuorumCheck::Probing { .. });
         let Some(since) = self.waits_since.filter(|_| !is_asking) else { return false };
-        since.max(self.lease_end(config, settings, now)).saturating_add(settings.read_lease) < now
+        let patience = settings.read_lease + 4 * settings.round_trip();
+        since.max(self.lease_end(config, settings, now)).saturating_add(patience) < now
     }
 
     /// Returns why it serves nothing, although it leads.
@@ -472,6 +489,7 @@ impl Leading<'_> {
             Some(change) if envelope.epoch == change.config.epoch => Tally::Next,
             Some(_) | None => return,
         };
+        let was_replicating = matches!(self.leader.peers[position].progress, Progress::Replicate { .. });
         match envelope.message {
             // The change's epoch sends its own probe.
             Message::Mismatch(_) if tally == Tally::Before => {}
@@ -496,7 +514,10 @@ impl Leading<'_> {
             | Message::Unfetchable => {}
         }
         // Probe again if this response did not answer the quorum probe.
-        self.leader.wants_lease |= self.leader.is_still_asked(&self.leader.peers[position]);
+        if self.leader.is_still_asked(&self.leader.peers[position]) {
+            self.leader.wants_lease |= !was_replicating;
+            self.leader.renew_again(&shared.settings, now);
+        }
     }
 
     fn handle_ack(&mut self, shared: &mut Shared, now: Instant, position: usize, tally: Tally, ack: Ack) {

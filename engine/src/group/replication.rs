@@ -4,6 +4,7 @@
 //! it at once, `pace` limits the snapshot rate, `founding` bootstraps a static configuration, and [`comparison`] detects
 //! diverged replicas.
 
+pub(crate) mod distances;
 pub(crate) mod fanout;
 pub(crate) mod founding;
 pub(crate) mod links;

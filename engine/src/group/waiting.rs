@@ -21,7 +21,7 @@ use core::hash::{Hash, Hasher};
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::base::ids::LogIndex;
-use crate::base::time::Instant;
+use crate::base::time::{Instant, LogTime};
 use crate::group::output::Token;
 use crate::util::inline_queue::InlineQueue;
 use crate::util::lazy_box::{Empty, LazyBox};
@@ -51,6 +51,8 @@ pub(crate) struct RenewalWaiter {
 pub(crate) struct ReadWaiter {
     pub(crate) after: LogIndex,
     pub(crate) token: Token,
+    /// When it arrived, and the logged time then.
+    pub(crate) since: (Instant, LogTime),
     pub(crate) deadline: Instant,
     pub(crate) command: Vec<u8>,
     /// Whether what it sees must be coherent before it is answered.
@@ -197,9 +199,10 @@ impl WaitingList {
         buffer
     }
 
-    /// Takes a read that may be answered now that `applied` is reached; for as long as the lease holds.
-    pub(crate) fn take_ready_read(&mut self, applied: LogIndex) -> Option<ReadWaiter> {
-        let position = self.others.reads.iter().position(|read| read.after <= applied)?;
+    /// Takes a read that may be answered now that `applied` is reached, if it arrived before `lease_end`.
+    pub(crate) fn take_ready_read(&mut self, applied: LogIndex, lease_end: Instant) -> Option<ReadWaiter> {
+        let mut covered = self.others.reads.iter().take_while(|read| read.since.0 < lease_end);
+        let position = covered.position(|read| read.after <= applied)?;
         self.others.reads.remove(position)
     }
 
@@ -337,11 +340,13 @@ mod tests {
         for (after, token, deadline, command) in [(7, 1, 50, b"a"), (3, 2, 60, b"b")] {
             let command = list.copy(command);
             let (after, token, deadline) = (LogIndex(after), Token(token), Instant(deadline));
-            list.add_read(ReadWaiter { after, token, deadline, command, is_coherent: false });
+            let since = (Instant(deadline.0 - 40), LogTime(0));
+            list.add_read(ReadWaiter { after, token, since, deadline, command, is_coherent: false });
         }
         assert_eq!(list.next_deadline(), Some(Instant(50)));
-        assert_eq!(list.take_ready_read(LogIndex(2)), None);
-        let read = list.take_ready_read(LogIndex(6)).expect("the second one");
+        assert_eq!(list.take_ready_read(LogIndex(2), Instant(21)), None);
+        assert_eq!(list.take_ready_read(LogIndex(6), Instant(20)), None);
+        let read = list.take_ready_read(LogIndex(6), Instant(21)).expect("the second one");
         assert_eq!((read.token, &read.command[..]), (Token(2), &b"b"[..]));
         list.recycle(read);
         assert_eq!(list.take_late_read(Instant(50)).expect("the first one").token, Token(1));

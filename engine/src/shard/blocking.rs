@@ -12,6 +12,9 @@
 //! From feature version 4 the read also reserves its key: the leader lets no other request take from it until the queue has read
 //! again, or has released it. A pop that spans many slots *probes* them with concurrent reads, and skips the empty ones.
 //!
+//! At a node that is cut off, an attempt may stay unanswered for long. Its client then gets an error at its deadline, and the waiter
+//! goes on as if the client had left.
+//!
 //! # Invariants
 //! I1. A waiter has at most one attempt, and ends only when that has ended.
 //! I2. A lane has at most one claim, and its numbers rise.
@@ -36,7 +39,7 @@ use crate::base::feature::FeatureVersion;
 use crate::base::ids::{LogIndex, NodeId, Slot};
 use crate::base::planted::{self, collections as bugs};
 use crate::base::slots::slot_of;
-use crate::base::time::{Instant, nanos};
+use crate::base::time::{Instant, earlier, nanos};
 use crate::group::Level;
 use crate::machine::answer::{Answer, AnswerSink};
 use crate::machine::carried::Carried;
@@ -48,6 +51,8 @@ use senders::{Sender, Ticket};
 const RENEWAL: Duration = Duration::from_secs(3);
 const RETRY_FOR: Duration = Duration::from_secs(30);
 const RETRY_AFTER: Duration = Duration::from_millis(10);
+/// How often a node that is cut off looks for clients whose time is up, and how long past it an attempt may take.
+const SWEEP_EVERY: Duration = Duration::from_millis(100);
 /// How many parts of a waiter are probed at a time.
 const PROBES_MAX: usize = 128;
 
@@ -88,12 +93,16 @@ pub(super) struct Blocking<O> {
     due: VecDeque<Errand>,
     /// The reservations of queues that have ended.
     releases: VecDeque<Encoded>,
+    /// Set while this node is cut off.
+    sweep_at: Option<Instant>,
 }
 
 #[derive(Debug)]
 struct Waiter<O> {
     /// `None` once it is answered, while its result is given back.
     origin: Option<O>,
+    /// Whether it was answered before its attempt or probes had ended.
+    is_abandoned: bool,
     /// One for each run of keys of a slot.
     parts: Vec<Part>,
     level: Level,
@@ -146,7 +155,11 @@ struct Queue {
 impl<O: Copy> Blocking<O> {
     pub(super) fn new() -> Self {
         let (waiters, queues, numbers, sender, deadlines, retries, due, releases) = Default::default();
-        Self { waiters, queues, numbers, last_number: 0, sender, deadlines, retries, due, releases }
+        Self { waiters, queues, numbers, last_number: 0, sender, deadlines, retries, due, releases, sweep_at: None }
+    }
+
+    pub(super) fn set_cut_off(&mut self, is_cut_off: bool) {
+        self.sweep_at = is_cut_off.then_some(Instant(0));
     }
 
     /// Returns how many requests wait.
@@ -162,7 +175,11 @@ impl<O: Copy> Blocking<O> {
 
     #[inline]
     pub(super) fn wake_at(&self) -> Option<Instant> {
-        crate::base::time::earlier(self.deadlines.first().map(|(at, _)| *at), self.retries.first().map(|(at, _)| *at))
+        if self.waiters.is_empty() && self.retries.is_empty() {
+            return None;
+        }
+        let next = earlier(self.deadlines.first().map(|(at, _)| *at), self.retries.first().map(|(at, _)| *at));
+        earlier(next, self.sweep_at)
     }
 
     /// Adds a waiter, whose first attempt is due before all else.
@@ -188,6 +205,10 @@ impl<O: Copy> Blocking<O> {
         while let Some(&retry @ (_, errand)) = self.retries.first().filter(|(at, _)| *at <= host.now()) {
             self.retries.remove(&retry);
             self.due.push_back(errand);
+        }
+        if self.sweep_at.is_some_and(|at| at <= host.now()) {
+            self.sweep_at = Some(host.now().saturating_add(SWEEP_EVERY));
+            self.waiters.values_mut().for_each(|waiter| waiter.abandon_if_late(host));
         }
     }
 
@@ -320,12 +341,12 @@ impl<O: Copy> Blocking<O> {
     fn record_attempt(&mut self, host: &mut impl Host<O>, number: u64, response: &Response<'_>) {
         let (now, Some(waiter)) = (host.now(), self.waiters.get_mut(&number)) else { return };
         let Some(attempt) = &mut waiter.attempt else { return };
-        let has_left = waiter.origin.is_some_and(|origin| host.has_left(origin, true));
+        let has_left = waiter.is_abandoned || waiter.origin.is_some_and(|origin| host.has_left(origin, true));
         if let Response::Failed(failed) = response {
             attempt.is_in_doubt |= failed.may_have_run;
             let is_passing =
                 !matches!(failed.code, Code::OutOfMemory | Code::TooLarge | Code::CrossSlot | Code::NotBuilt);
-            let must_know = attempt.is_in_doubt || waiter.origin.is_none();
+            let must_know = attempt.is_in_doubt || (waiter.origin.is_none() && !waiter.is_abandoned);
             let is_wanted = must_know || (is_passing && now < waiter.deadline && !has_left);
             if is_wanted && now < attempt.until && !is_panic(&failed.text) {
                 self.retries.insert((now.saturating_add(RETRY_AFTER), Errand::Attempt(number)));
@@ -354,6 +375,7 @@ impl<O: Copy> Blocking<O> {
     fn proceed(&mut self, host: &mut impl Host<O>, number: u64) {
         let waiter = self.waiters.get_mut(&number).expect("the caller has looked it up");
         match waiter.parts.iter().position(|part| part.first_step != FirstStep::Done) {
+            _ if waiter.is_abandoned => self.time_out(host, number),
             _ if waiter.origin.is_some_and(|origin| host.has_left(origin, true)) => self.time_out(host, number),
             None if waiter.deadline <= host.now() => self.time_out(host, number),
             None => self.wait(host, number),
@@ -428,17 +450,44 @@ impl<O: Copy> Blocking<O> {
             self.queues.entry(*queue).and_modify(|queue| _ = queue.members.remove(&number));
             self.review(*queue);
         }
-        let effect = if waiter.parts[0].command.command().op.is_write() { Effect::Write } else { Effect::None };
-        waiter.origin.filter(|_| !waiter.queues.is_empty()).inspect(|origin| host.set_blocked(*origin, false));
-        waiter.origin.inspect(|origin| host.respond(*origin, effect, response));
+        waiter.respond(host, response);
     }
 }
 
-impl<O> Waiter<O> {
+impl<O: Copy> Waiter<O> {
     /// Creates one that attempts its first part.
     fn new(now: Instant, origin: Option<O>, (parts, level): (Vec<Part>, Level), deadline: Instant) -> Self {
         let attempt = Some(Pending::new(now, 0, None));
-        Self { origin, parts, level, deadline, queues: BTreeMap::new(), attempt, probe_count: 0 }
+        Self { origin, is_abandoned: false, parts, level, deadline, queues: BTreeMap::new(), attempt, probe_count: 0 }
+    }
+
+    fn respond(&self, host: &mut impl Host<O>, response: &Response<'_>) {
+        let Some(origin) = self.origin else { return };
+        let effect = if self.parts[0].command.command().op.is_write() { Effect::Write } else { Effect::None };
+        if !self.queues.is_empty() {
+            host.set_blocked(origin, false);
+        }
+        host.respond(origin, effect, response);
+    }
+
+    /// Answers a client whose attempt or probes have outlasted its timeout. What the attempt still pops is given back.
+    fn abandon_if_late(&mut self, host: &mut impl Host<O>) {
+        let is_busy = self.attempt.is_some() || self.probe_count > 0;
+        if self.origin.is_none() || !is_busy || host.now().since(self.deadline) < SWEEP_EVERY {
+            return;
+        }
+        let failed = if self.attempt.is_some_and(|attempt| attempt.ticket.is_some()) {
+            let text =
+                "UNKNOWN an element may have been popped: this node cannot reach most others; connect to another node";
+            Failed::unknown(Code::Timeout, text)
+        } else {
+            Failed::refused(
+                Code::Unavailable,
+                "UNAVAILABLE this node cannot reach most others; connect to another node",
+            )
+        };
+        self.respond(host, &failed.into());
+        (self.origin, self.is_abandoned) = (None, true);
     }
 }
 
@@ -462,5 +511,101 @@ impl Due {
 impl Pending {
     fn new(now: Instant, part: usize, queue: Option<u64>) -> Self {
         Self { part, queue, ticket: None, until: now.saturating_add(RETRY_FOR), is_in_doubt: false }
+    }
+}
+
+#[cfg(all(test, feature = "testing"))]
+mod tests {
+    use super::*;
+    use crate::base::ids::GroupId;
+    use crate::config::Config;
+    use crate::group::output::{Output, Token};
+    use crate::shard::router::Retry;
+    use crate::shard::{Changed, Source, versions};
+    use crate::testing::cluster::{Cluster, End};
+    use crate::testing::collections::command;
+
+    /// One client of a node without connections.
+    #[derive(Default)]
+    struct Client {
+        now: Instant,
+        /// Each error; `None` for another reply.
+        replies: Vec<Option<Failed>>,
+    }
+
+    impl Host<()> for Client {
+        type Link = ();
+
+        fn now(&self) -> Instant {
+            self.now
+        }
+        fn wall_clock_ns(&self) -> u64 {
+            1
+        }
+        fn answer_bytes_max(&self) -> usize {
+            usize::MAX
+        }
+        fn link_to(&self, _: NodeId, _: GroupId) -> Option<()> {
+            None
+        }
+        fn is_congested(&self, (): ()) -> bool {
+            false
+        }
+        fn forward(&mut self, (): (), _: Token, _: &Task<'_>) -> bool {
+            false
+        }
+        fn send_query(&mut self, (): (), _: &Command<'_>) {}
+        fn retry_reads(&mut self) {}
+        fn perform(&mut self, _: Output<'_>) {}
+        fn perform_versions(&mut self, _: versions::Output) {}
+        fn respond(&mut self, (): (), _: Effect, response: &Response<'_>) {
+            self.replies.push(if let Response::Failed(failed) = response { Some(failed.clone()) } else { None });
+        }
+        fn retry_policy(&self, (): ()) -> Retry {
+            Retry::Never
+        }
+        fn has_left(&self, (): (), _: bool) -> bool {
+            false
+        }
+        fn changed(&mut self, _: &Changed<'_>) {}
+        fn count(&mut self, _: Source) {}
+    }
+
+    fn execute(cluster: &mut Cluster, bytes: &[u8]) -> Vec<u8> {
+        let token = cluster.submit(Command::decode(bytes).unwrap());
+        cluster.run_for(2);
+        let Some(End::Done(_, answer)) = cluster.end(token) else { panic!("{}", cluster.told(token)) };
+        answer.clone()
+    }
+
+    #[test]
+    fn a_pop_keeps_its_timeout_at_a_node_that_is_cut_off_and_its_late_result_is_given_back() {
+        let config = Config { log_bytes: 4 << 20, value_bytes_max: 256 << 10, ..Config::default() };
+        let mut cluster = Cluster::start_with_core(3, 1, 3, 2, config);
+        cluster.run_for(5);
+        execute(&mut cluster, command("rpush q first last").as_bytes());
+        let (pop, list) = (command("brpop q 1"), command("lrange q 0 -1"));
+        let before = execute(&mut cluster, list.as_bytes());
+
+        let (mut client, mut blocking) = (Client::default(), Blocking::<()>::new());
+        let task = Task::new(GroupId(0), slot_of(b"q"), pop.as_bytes());
+        blocking.add(client.now, (), &[task], Duration::from_secs(1));
+        let claim = blocking.take_due(&client, NodeId(2)).unwrap();
+        let popped = execute(&mut cluster, &claim.command);
+        assert_ne!(execute(&mut cluster, list.as_bytes()), before);
+
+        blocking.set_cut_off(true);
+        while client.replies.is_empty() {
+            client.now = blocking.wake_at().unwrap();
+            blocking.advance(&mut client);
+        }
+        assert_eq!(client.now, Instant(1_100_000_000));
+
+        blocking.record(&mut client, claim.errand, &Response::of_node(&popped));
+        let push = blocking.take_due(&client, NodeId(2)).unwrap();
+        let pushed = execute(&mut cluster, &push.command);
+        blocking.record(&mut client, push.errand, &Response::of_node(&pushed));
+        assert_eq!((execute(&mut cluster, list.as_bytes()), blocking.len()), (before, 0));
+        assert!(matches!(client.replies[..], [Some(Failed { may_have_run: true, .. })]));
     }
 }

@@ -39,6 +39,7 @@ use crate::base::planted;
 use crate::base::slots::SlotMap;
 use crate::base::time::Instant;
 use crate::group::output::Token;
+use crate::group::replication::distances::Distances;
 use crate::machine::command::Op;
 use parked::{Parked, ParkedTask, Resend};
 use read_index::ReadIndexes;
@@ -84,6 +85,7 @@ pub struct Router<O> {
     /// Until when a partition, keyed by its first group, waits for its successors' configurations.
     successors_due: BTreeMap<GroupId, Instant>,
     read_indexes: ReadIndexes,
+    distances: Distances,
 }
 
 /// What the host must do with a request. `L` names its link to another node.
@@ -153,7 +155,13 @@ impl<O: Copy> Router<O> {
             draining: Vec::new(),
             successors_due: BTreeMap::new(),
             read_indexes: ReadIndexes::new(slots.group_count()),
+            distances: Distances::default(),
         }
+    }
+
+    /// Requests for a leader whose link is down are parked from now on, although its connection may look open.
+    pub(crate) fn set_distances(&mut self, distances: Distances) {
+        self.distances = distances;
     }
 
     /// Returns the routing table.
@@ -177,7 +185,8 @@ impl<O: Copy> Router<O> {
             if !is_healthy {
                 self.requests.abandon(group);
             }
-            let late = now.saturating_add(if is_healthy { EXECUTOR_GRACE } else { REPLACED_GRACE });
+            let grace = if is_healthy { EXECUTOR_GRACE } else { REPLACED_GRACE };
+            let late = now.saturating_add(grace + self.distances.round_trip(before));
             self.requests.shorten_deadlines(Executor::Node(before), group, late);
         }
         retired
@@ -215,7 +224,9 @@ impl<O: Copy> Router<O> {
 
     #[inline]
     fn is_open(&self, group: GroupId, leader: NodeId, now: Instant) -> bool {
-        self.requests.lanes().is_open(group, leader, now) && !self.table.is_closing(group)
+        self.requests.lanes().is_open(group, leader, now)
+            && !self.table.is_closing(group)
+            && !self.distances.is_down(leader)
     }
 
     #[inline]

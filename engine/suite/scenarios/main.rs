@@ -9,6 +9,7 @@ mod coherent_reads;
 mod collections;
 mod cutovers;
 mod deposed_writes;
+mod distance;
 mod divergence;
 mod downtime;
 mod events;

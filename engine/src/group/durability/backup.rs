@@ -14,6 +14,8 @@ use crate::storage::wal::backup::PageError;
 use crate::storage::wal::record::{Beginning, Head, entry_id};
 
 const PAGE_BYTES: usize = 256 << 10;
+/// The index in a cursor that only waits for the read lease. The time of the first request follows that cursor.
+const WAITING: LogIndex = LogIndex(u64::MAX);
 
 #[derive(Serialize, Deserialize)]
 struct Cursor {
@@ -22,6 +24,19 @@ struct Cursor {
     entry: (Epoch, LogIndex),
     /// A [`SnapshotCursor`]. If it is empty, the ticket of a parked sender follows this struct.
     keys: Vec<u8>,
+}
+
+impl Cursor {
+    fn waiting((group, epoch): (GroupId, Epoch), since: Instant) -> Vec<u8> {
+        let cursor = Self { group, entry: (epoch, WAITING), keys: Vec::new() };
+        postcard::to_allocvec(&(cursor, since.0)).expect("plain data")
+    }
+
+    /// Returns the time in a waiting cursor of this leadership.
+    fn waits_since(cursor: &[u8], (group, epoch): (GroupId, Epoch)) -> Option<Instant> {
+        let (cursor, since_ns): (Self, u64) = postcard::from_bytes(cursor).ok()?;
+        (cursor.group == group && cursor.entry == (epoch, WAITING)).then_some(Instant(since_ns))
+    }
 }
 
 impl Group {
@@ -34,14 +49,21 @@ impl Group {
         page: &mut Batch,
     ) -> Result<Option<Vec<u8>>, PageError> {
         let (group, applied) = (self.id(), self.replica.applied);
+        let leadership = (group, self.promise);
+        let waited = cursor.and_then(|cursor| Cursor::waits_since(cursor, leadership));
+        let since = waited.unwrap_or(now);
         let mut leading =
             self.leading().filter(|it| it.leader.may_read(it.replica.commit)).ok_or(PageError::NotLeader)?;
-        let (mut last, mut keys) = match cursor {
+        let (mut last, mut keys) = match cursor.filter(|_| waited.is_none()) {
             Some(cursor) => self.parse_cursor(shared, cursor).ok_or(PageError::Cursor)?,
             // A deposed leader would lack what has been acknowledged since.
-            None if now >= leading.leader.lease_end(leading.config, &shared.settings, now) => {
+            None if since >= leading.leader.lease_end(leading.config, &shared.settings, now) => {
                 leading.ask(shared, now);
-                return Err(PageError::NoLease);
+                // A retry might never find a lease that still holds, so an empty page keeps the time of this request.
+                let waits = 2 * shared.settings.round_trip() > shared.settings.read_lease
+                    && now.since(since) < shared.settings.request_timeout
+                    && leading.check_quorum(shared).is_ok();
+                return waits.then(|| Some(Cursor::waiting(leadership, since))).ok_or(PageError::NoLease);
             }
             None => {
                 let (slots, at, time) = (self.slots(), (applied.epoch, applied.index), self.replica.time.0);

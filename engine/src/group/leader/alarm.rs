@@ -8,6 +8,7 @@ use crate::base::ids::{EntryId, LogIndex};
 use crate::base::planted;
 use crate::base::time::Instant;
 use crate::group::output::{Bottleneck, Ended, Refusal};
+use crate::group::replication::progress::Progress;
 use crate::group::{Leading, Shared};
 use crate::storage::log::LogFull;
 
@@ -39,6 +40,14 @@ impl Leading<'_> {
         let last = self.replica.log.last();
         for peer in &mut self.leader.peers {
             if peer.answers_by(shared.settings.probe_after).is_some_and(|due| due <= now) {
+                let is_queued = !shared.settings.round_trip().is_zero()
+                    && matches!(peer.progress, Progress::Replicate { .. })
+                    && shared.links.is_behind(peer.node, peer.heard, now);
+                if is_queued {
+                    // Its node still answers earlier messages. Sending the window again would lengthen that queue.
+                    peer.heard = now;
+                    continue;
+                }
                 // An answered prefix stays answered; a snapshot under way is given up and begun again if need be.
                 let next = if peer.matched > LogIndex(0) { peer.matched.next() } else { last.next() };
                 peer.begin_probe(next, now);

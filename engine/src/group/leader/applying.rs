@@ -101,26 +101,34 @@ impl Leading<'_> {
         self.wake_changed(shared, now, first);
     }
 
-    /// Answers the reads that may be answered now.
+    /// Answers the reads that may be answered now: all under a lease, and otherwise those that arrived before its end.
     pub(in crate::group) fn serve_reads(&mut self, shared: &mut Shared, now: Instant) {
         self.leader.has_ready_reads = false;
         if !self.leader.waiting.has_reads() || !self.leader.may_read(self.replica.commit) {
             return;
         }
-        if now >= self.leader.lease_end(self.config, &shared.settings, now) && !planted::is(1) {
+        let lease_end = self.leader.lease_end(self.config, &shared.settings, now);
+        let is_leased = now < lease_end || planted::is(1);
+        if !is_leased && !shared.settings.is_confirming_reads() {
             return self.ask(shared, now);
         }
-        while let Some(read) = self.leader.waiting.take_ready_read(self.replica.applied.index) {
+        let covered = if is_leased { Instant(u64::MAX) } else { lease_end };
+        while let Some(read) = self.leader.waiting.take_ready_read(self.replica.applied.index, covered) {
             shared.waiter_count -= 1;
             let command = Command::decode(&read.command).expect("checked when it was parked");
             let level = if read.is_coherent { Level::Coherent } else { Level::Commit };
-            self.answer_read(shared, now, read.token, &command, level);
+            // Since the lease has ended, a successor may have extended a deadline that has passed here.
+            let time = if is_leased { self.leader.log_time(now) } else { read.since.1.max(self.replica.time) };
+            self.answer_read(shared, (now, time), read.token, &command, level);
             self.leader.waiting.recycle(read);
             if shared.outputs.answer_bytes() > ANSWER_BYTES_PER_TURN {
                 // The answers together could exhaust memory, so let the host drain these first.
                 self.leader.has_ready_reads = self.leader.waiting.has_reads();
                 return;
             }
+        }
+        if !is_leased && self.leader.waiting.has_reads() {
+            self.ask(shared, now);
         }
     }
 

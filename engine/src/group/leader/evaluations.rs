@@ -9,7 +9,8 @@
 //! waiter, whose connection has nothing else in flight, goes ahead: others may wait for its reservation. Entries of version
 //! vectors, which no evaluation can see, neither wait for one nor make it wait.
 //! I2. A queued request has had no effect, and can be refused.
-//! I3. A result leaves only when its entry is applied, or if it rests on nothing but applied entries under a read lease.
+//! I3. A result leaves only when its entry is applied, or if it rests on nothing but applied entries and a read lease covers
+//! the arrival of its request.
 //!
 //! # Bounds
 //! Queued requests count as waiters, and have as many bytes as the group's uncommitted entries may have. A turn begins no
@@ -99,6 +100,8 @@ struct Queued {
     command: Vec<u8>,
     level: Level,
     after: LogIndex,
+    /// When it arrived.
+    since: Instant,
     deadline: Instant,
     is_evaluated: bool,
     /// Whether it waits until it can be answered without an entry.
@@ -276,7 +279,18 @@ impl Leading<'_> {
         let (deadline, is_read) = (now.saturating_add(shared.settings.request_timeout), !command.op.is_write());
         let (is_woken, mut command) = (Hints::of(command).is_woken, request.command.to_vec());
         revise_collections(&mut command, shared.feature_version);
-        evaluations.push(Queued { token, slot, command, level, after, deadline, is_evaluated, is_read, is_woken });
+        evaluations.push(Queued {
+            token,
+            slot,
+            command,
+            level,
+            after,
+            since: now,
+            deadline,
+            is_evaluated,
+            is_read,
+            is_woken,
+        });
         shared.waiter_count += 1;
         Ok(true)
     }
@@ -310,7 +324,7 @@ impl Leading<'_> {
         queued: &mut Queued,
         batch: &mut Batch,
     ) -> Result<Step, Refusal> {
-        let Queued { token, slot, level, after, .. } = *queued;
+        let Queued { token, slot, level, after, since, .. } = *queued;
         let request = Request { token, group: self.config.group, slot, command: &queued.command, level, after };
         let command = Command::decode(request.command).expect("checked before it was queued");
         let may_overtake =
@@ -319,7 +333,7 @@ impl Leading<'_> {
             return self.submit_now(shared, now, &request, command).map(Step::from);
         } else if let Some(evaluated) = batch.evaluated.take() {
             return self.append_effects(shared, now, (&request, &command), evaluated, batch);
-        } else if let Some(step) = self.prepare(shared, now, (&request, &command), queued.is_read, batch)? {
+        } else if let Some(step) = self.prepare(shared, now, (&request, &command), (queued.is_read, since), batch)? {
             return Ok(step);
         } else if may_overtake && let Some(step) = self.yield_to_waiters(shared, now, (slot, &command), batch) {
             return Ok(step);
@@ -340,7 +354,8 @@ impl Leading<'_> {
         }
         let is_settled = self.leader.evaluations.unapplied.last_of(slot) <= self.replica.applied.index;
         let is_read = evaluated.is_read() || is_empty_claim;
-        if is_read && ((is_settled && self.check_lease(shared, now)) || planted::is(bugs::ANSWERED_EARLY)) {
+        if is_read && ((is_settled && self.check_lease_since(shared, now, since)) || planted::is(bugs::ANSWERED_EARLY))
+        {
             self.answer_evaluated(shared, &request, &command, evaluated.reply);
         } else if is_empty_claim
             || (is_read && evaluated.reply.len() > LOGGED_READ_BYTES_MAX.min(shared.settings.value_bytes_max))
@@ -384,7 +399,7 @@ impl Leading<'_> {
         shared: &mut Shared,
         now: Instant,
         (request, command): (&Request<'_>, &Command<'_>),
-        is_read: bool,
+        (is_read, since): (bool, Instant),
         batch: &mut Batch,
     ) -> Result<Option<Step>, Refusal> {
         let applied = self.replica.applied.index;
@@ -403,7 +418,7 @@ impl Leading<'_> {
         let is_drafted = !is_read && batch.drafts.get(&request.slot).is_some_and(|draft| !draft.has_id_of(command));
         if last > applied && !is_drafted && !planted::is(bugs::SLOT_NOT_DRAINED) {
             return Ok(Some(Step::Wait(Some(last))));
-        } else if is_read && !self.check_lease(shared, now) {
+        } else if is_read && !self.check_lease_since(shared, now, since) {
             self.ask(shared, now);
             return Ok(Some(Step::Wait(None)));
         }

@@ -99,7 +99,8 @@ impl Leading<'_> {
             let peer = &self.leader.peers[index];
             let may_wait = !is_urgent && !shared.fanout.is_reading(peer.node, now);
             let is_prompt = prompt_min > 0 && score(shared, now, peer) >= prompt_min;
-            let is_lazy = may_wait && prompt_min > 0 && !is_prompt && self.may_hold_back(shared, peer);
+            let is_spare = prompt_min > 0 && !is_prompt && !shared.fanout.is_near(peer.node);
+            let is_lazy = may_wait && is_spare && self.may_hold_back(shared, peer);
             // Paced notices are a batch already, which waits longer on a busy CPU.
             let is_batched = is_lazy || (may_wait && !shared.notices.is_paced());
             let is_held = is_lazy && !is_due && !turn.wants_lease;

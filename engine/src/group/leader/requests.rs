@@ -300,6 +300,20 @@ impl Leading<'_> {
         now < lease_end || planted::is(1)
     }
 
+    /// As [`Leading::check_lease`], for a read that has waited. A lease that has ended still proves that no successor was active
+    /// at the read's arrival, so the applied state has every write that was acknowledged by then.
+    pub(super) fn check_lease_since(&mut self, shared: &Shared, now: Instant, since: Instant) -> bool {
+        let settings = &shared.settings;
+        let lease_end = self.leader.lease_end(self.config, settings, now);
+        if settings.round_trip().is_zero() {
+            return self.check_lease(shared, now) || (settings.is_confirming_reads() && since < lease_end);
+        }
+        if lease_end < now.saturating_add(settings.read_lease / 2) {
+            self.leader.renew_again(settings, now);
+        }
+        since < lease_end
+    }
+
     pub(in crate::group) fn submit_read(
         &mut self,
         shared: &mut Shared,
@@ -312,7 +326,7 @@ impl Leading<'_> {
         let may_read = self.leader.may_read(self.replica.commit);
         let confirms_itself = || matches!(QuorumCommand::of(command), Some(QuorumCommand::Get { .. }));
         if may_read && (is_leased || confirms_itself()) && after <= self.replica.applied.index {
-            self.answer_read(shared, now, request.token, command, request.level);
+            self.answer_read(shared, (now, self.leader.log_time(now)), request.token, command, request.level);
             return Ok(Submitted::Taken);
         }
         self.check_quorum(shared)?;
@@ -322,15 +336,17 @@ impl Leading<'_> {
         let deadline = now.saturating_add(shared.settings.request_timeout);
         let command = self.leader.waiting.copy(request.command);
         let (token, is_coherent) = (request.token, request.level == Level::Coherent);
-        self.leader.waiting.add_read(ReadWaiter { after, token, deadline, command, is_coherent });
+        let since = (now, self.leader.log_time(now));
+        self.leader.waiting.add_read(ReadWaiter { after, token, since, deadline, command, is_coherent });
         shared.waiter_count += 1;
         Ok(Submitted::Taken)
     }
 
+    /// Answers a read from the applied state. `time` decides which keys have expired.
     pub(in crate::group) fn answer_read(
         &mut self,
         shared: &mut Shared,
-        now: Instant,
+        (now, time): (Instant, LogTime),
         token: Token,
         command: &Command<'_>,
         level: Level,
@@ -345,7 +361,7 @@ impl Leading<'_> {
         // one's. So do listings, which skip expired items.
         let is_logged =
             matches!(command.op, Op::RequestInfo | Op::Scan | Op::Keys | Op::Count | Op::RandomKey | Op::PendingList);
-        let time = if is_logged { self.replica.time } else { self.leader.log_time(now) };
+        let time = if is_logged { self.replica.time } else { time };
         if planted::is(4) && self.answer_uncommitted(shared, token, command) {
             return;
         }

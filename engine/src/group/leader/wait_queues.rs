@@ -383,8 +383,9 @@ impl Leading<'_> {
             let waiter = self.leader.wait_queues.take(number).expect("it is in the line");
             waiter.timer.map(|timer| shared.timers.cancel(timer));
             shared.parked_count -= 1;
+            let since = (now, self.leader.log_time(now));
             if shared.outputs.answer_bytes() <= ANSWER_BYTES_PER_TURN {
-                self.answer_read(shared, now, waiter.token, &waiter.command(), waiter.level);
+                self.answer_read(shared, since, waiter.token, &waiter.command(), waiter.level);
                 continue;
             }
             // The rest are answered over the next turns, like reads that waited for a lease.
@@ -393,6 +394,7 @@ impl Leading<'_> {
             self.leader.waiting.add_read(ReadWaiter {
                 after: LogIndex(0),
                 token,
+                since,
                 deadline,
                 command: waiter.command,
                 is_coherent,

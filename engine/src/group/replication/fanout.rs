@@ -3,7 +3,7 @@
 //! A write needs W − 1 acknowledgements, so only that many followers are *prompt*. The rest are *lazy*: they get the entries of all
 //! groups together. Every group ranks its followers by the one order kept here, so a lone write wakes the same process in any group.
 //! A follower that is late with an acknowledgement ranks last until it answers. If a write waits for it, the batch leaves at once
-//! as a *hedge*.
+//! as a *hedge*. Where some followers are much farther away than others, only the far ones are ever lazy.
 //!
 //! This decides only when entries are sent, never what is committed or read.
 //!
@@ -19,6 +19,7 @@
 
 use core::time::Duration;
 
+use super::distances::Distances;
 use crate::base::ids::NodeId;
 use crate::base::time::{Instant, earlier, nanos};
 use crate::config::Settings;
@@ -55,12 +56,15 @@ pub(crate) struct Fanout {
     loaded_until: Instant,
     has_subscribers: bool,
     hedge_count: u64,
+    distances: Distances,
 }
 
 #[derive(Debug)]
 struct Ranked {
     node: NodeId,
     times: Option<AckTimes>,
+    /// No acknowledgement is late sooner.
+    timeout_ns_min: u64,
     /// The latest send time, and the latest that it has echoed.
     sent: Instant,
     echoed: Instant,
@@ -91,6 +95,7 @@ impl Fanout {
             loaded_until: Instant(0),
             has_subscribers: false,
             hedge_count: 0,
+            distances: Distances::default(),
         }
     }
 
@@ -101,6 +106,17 @@ impl Fanout {
 
     // ---- the ranking ----
 
+    pub(crate) fn set_distances(&mut self, distances: Distances) {
+        self.ranking.iter_mut().for_each(|ranked| ranked.timeout_ns_min = timeout_ns_min(&distances, ranked.node));
+        self.distances = distances;
+    }
+
+    /// Whether a node must not be lazy, because a write could then wait for a much farther one.
+    #[inline]
+    pub(crate) fn is_near(&self, node: NodeId) -> bool {
+        self.distances.is_near(node)
+    }
+
     /// Ranks a node last.
     pub(crate) fn connected(&mut self, node: NodeId) {
         self.lost(node);
@@ -109,6 +125,7 @@ impl Fanout {
             self.ranking.push(Ranked {
                 node,
                 times: None,
+                timeout_ns_min: timeout_ns_min(&self.distances, node),
                 sent,
                 echoed,
                 late_at: None,
@@ -164,11 +181,11 @@ impl Fanout {
         }
     }
 
-    /// Returns how good a prompt follower a node is: more is better, and 0 if it is late. `owes_since` is about one group, whose
-    /// replica may fail alone.
+    /// Returns how good a prompt follower a node is: more is better, and 0 if it is late or its link is down. `owes_since`
+    /// is about one group, whose replica may fail alone.
     #[inline]
     pub(crate) fn score(&self, node: NodeId, owes_since: Option<Instant>, now: Instant) -> u64 {
-        let Some(rank) = self.rank_of(node) else { return 0 };
+        let Some(rank) = self.rank_of(node).filter(|_| !self.distances.is_down(node)) else { return 0 };
         let ranked = &self.ranking[rank];
         let late_at = earlier(ranked.late_at, owes_since.map(|since| since.saturating_add(ranked.timeout())));
         if late_at.is_some_and(|at| at <= now) { 0 } else { (self.ranking.len() - rank) as u64 }
@@ -284,12 +301,18 @@ impl Fanout {
     }
 }
 
+/// The jitter of a long path is far above [`MARGIN_NS_MIN`], and a steady run of samples hides it.
+fn timeout_ns_min(distances: &Distances, node: NodeId) -> u64 {
+    nanos(distances.round_trip(node)) / 4 * 5
+}
+
 impl Ranked {
     /// Returns how long an acknowledgement may take.
     #[inline]
     fn timeout(&self) -> Duration {
         let (mean_ns, deviation_ns) = self.times.map_or((0, 0), |times| (times.mean_ns, times.deviation_ns));
-        Duration::from_nanos(mean_ns.saturating_add(deviation_ns.saturating_mul(4).max(MARGIN_NS_MIN)))
+        let usual_ns = mean_ns.saturating_add(deviation_ns.saturating_mul(4).max(MARGIN_NS_MIN));
+        Duration::from_nanos(usual_ns.max(self.timeout_ns_min))
     }
 
     #[inline]
@@ -316,6 +339,7 @@ impl AckTimes {
 mod tests {
     use super::*;
     use crate::config::Config;
+    use crate::protocol::topology::{Link, Topology};
 
     const NEAR: NodeId = NodeId(2);
     const FAR: NodeId = NodeId(3);
@@ -342,6 +366,17 @@ mod tests {
         let mut fanout = measured();
         fanout.prefer(FAR);
         assert_eq!([NEAR, FAR].map(|node| fanout.score(node, None, at(2_000))), [2, 1]);
+    }
+
+    #[test]
+    fn a_follower_is_not_late_within_its_round_trip_and_never_prompt_behind_a_down_link() {
+        let link = |is_up| Link { round_trip: Some(Duration::from_millis(80)), is_up };
+        let (mut fanout, mut topology) = (measured(), Topology::default());
+        topology.record(NodeId(1), [(NEAR, link(false)), (FAR, link(true))].into());
+        fanout.set_distances(Distances::new(&topology, NodeId(1)));
+        fanout.record_sent(FAR, at(2_000));
+        assert_eq!([NEAR, FAR].map(|node| fanout.score(node, None, at(101_999))), [0, 1]);
+        assert_eq!(fanout.score(FAR, None, at(102_000)), 0);
     }
 
     #[test]

@@ -55,6 +55,11 @@ impl Links {
         Self { links: Vec::new(), ask_after: settings.quorum_silence / 3 }
     }
 
+    /// Follows a change of the quorum silence, from each node's next transition on.
+    pub(crate) fn retime(&mut self, settings: &Settings) {
+        self.ask_after = settings.quorum_silence / 3;
+    }
+
     /// Notes that a node is connected.
     pub(crate) fn connected(&mut self, node: NodeId, now: Instant) {
         self.lost(node);

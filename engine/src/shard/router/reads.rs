@@ -17,6 +17,8 @@ use crate::machine::command::Command;
 use crate::machine::extension::routing::Kind;
 
 const READ_INDEX_TIMEOUT: Duration = Duration::from_millis(100);
+/// A farther leader gets the read itself. That takes no longer than a query, which it declines if it has no lease.
+const QUERY_ROUND_TRIP_MAX: Duration = Duration::from_millis(25);
 /// A longer command is not queued.
 const COMMAND_BYTES_MAX: usize = 1024;
 /// A connection keeps this much of its buffer between pipelines.
@@ -154,7 +156,8 @@ impl<O: Copy> Router<O> {
             queue.bytes.drain(..core::mem::take(&mut queue.start));
             queue.bytes.shrink_to(KEPT_BYTES_MAX);
         }
-        let follows = self.table.is_member(group) && self.table.leader(group).is_some_and(|node| node != self.node);
+        let is_asked = |node: NodeId| node != self.node && self.distances.round_trip(node) <= QUERY_ROUND_TRIP_MAX;
+        let follows = self.table.is_member(group) && self.table.leader(group).is_some_and(is_asked);
         let round = (follows && may_ask).then(|| self.read_indexes.want(group));
         let deadline = now.saturating_add(READ_INDEX_TIMEOUT);
         queue.bytes.extend_from_slice(bytes);

@@ -46,7 +46,8 @@ enum Stage {
     Ready(Instant),
     Sent {
         id: u64,
-        at: Instant,
+        /// When it is sent again, if it may be.
+        again_at: Instant,
     },
     Appended(EntryId),
 }
@@ -155,7 +156,8 @@ impl Proposal {
                 group,
                 &Message::Propose { id, key: self.key.clone(), operation: self.operation.clone() },
             );
-            self.stage = Stage::Sent { id, at: now };
+            let again_at = now.saturating_add(RESEND_EVERY + 2 * site.settings.round_trip());
+            self.stage = Stage::Sent { id, again_at };
         }
         Ok(())
     }
@@ -163,9 +165,7 @@ impl Proposal {
     fn wake_at(&self) -> Instant {
         match self.stage {
             Stage::Ready(at) => at.min(self.deadline),
-            Stage::Sent { at, .. } if self.operation == Operation::Barrier => {
-                at.saturating_add(RESEND_EVERY).min(self.deadline)
-            }
+            Stage::Sent { again_at, .. } if self.operation == Operation::Barrier => again_at.min(self.deadline),
             Stage::Draining(_) | Stage::Sent { .. } | Stage::Appended(_) => self.deadline,
         }
     }

@@ -122,7 +122,8 @@ impl Facts {
         let engine = engine_config(&settings, cpu_count)
             .build()
             .map_err(|error| FactsError::Engine { cpus: cpu_count, error })?
-            .with_lazy_followers(settings.batch_interval());
+            .with_lazy_followers(settings.batch_interval())
+            .with_confirmed_reads(true);
         let node = settings.node().id;
         let fingerprint = fingerprint(&settings);
         let (location, resolver) = (location_of(&settings), Resolver::new(settings.listen().peer));

@@ -30,6 +30,9 @@ impl Cpu {
         if let Some(policy) = mail.quorum_policy {
             shard.engine_mut().set_quorum_policy(policy);
         }
+        if let Some(topology) = &mail.topology {
+            shard.set_topology(topology);
+        }
         if let Some(versions) = mail.machine_versions {
             shard.engine_mut().set_machine_versions(versions);
         }

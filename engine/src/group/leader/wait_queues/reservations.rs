@@ -7,8 +7,8 @@
 //! Reservations decide only who goes first. They are not replicated: a new leader gets them with the repeated reads.
 //!
 //! # Time and units
-//! The leader's monotonic clock. A CPU that lets a request wait for a twentieth of `request_timeout` loses all its reservations in
-//! the group. Those of a node without a connection do not count.
+//! The leader's monotonic clock. A CPU that lets a request wait for a twentieth of `request_timeout` and two round trips loses
+//! all its reservations in the group. Those of a node without a connection do not count.
 //!
 //! # Bounds
 //! `waiters_max` per group. Further reads reserve nothing. A request yields to at most [`CHECKED_MAX`] reservations.
@@ -47,7 +47,7 @@ struct Reservation {
 }
 
 fn grace(shared: &Shared) -> Duration {
-    shared.settings.request_timeout / 20
+    shared.settings.request_timeout / 20 + 2 * shared.settings.round_trip()
 }
 
 impl Reservations {
