@@ -47,6 +47,7 @@ use crate::control::detector::Detector;
 use crate::control::record::{Ask, Change, ChangeKind, Record};
 use crate::control::state::{Planned, State};
 use crate::protocol::quorum::seal_quorum;
+use crate::protocol::topology::Topology;
 
 /// Decides the next configuration change of each group.
 #[derive(Debug)]
@@ -150,6 +151,12 @@ impl Planner {
             self.seen
                 .insert(config.group, Seen::new(record, config.epoch, now, failed_count.min(INHERITED_DOUBLINGS_MAX)));
         }
+    }
+
+    /// Takes what the nodes have measured of the network. To be called with each new topology, and on a new planner.
+    #[doc(hidden)]
+    pub fn set_topology(&mut self, topology: &Topology, now: Instant) {
+        self.network.record(topology, now);
     }
 
     /// Records that the change to `epoch` waits only for the core to activate it, so that it is not late.
