@@ -27,6 +27,7 @@ fn placement(c: &mut Criterion) {
                 uncopied: Vec::new(),
                 moves_replicas: true,
                 moves_leader: true,
+                far: Vec::new(),
             }
         };
         let groups: Vec<Placed> = (0..16_384).map(placed).collect();

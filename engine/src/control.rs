@@ -13,6 +13,7 @@ pub mod directory;
 pub mod founding;
 pub mod journal;
 pub mod keyspace;
+mod network;
 pub mod operation;
 pub mod planner;
 pub mod rates;

@@ -10,7 +10,7 @@
 //! was before, so that evening out the counts neither undoes the move nor compensates for it.
 //!
 //! For a leader, the first of these decides: a pin or a drain, the preferences of the [`LeaderPolicy`], the node of its clients,
-//! load, counts.
+//! a near quorum, load, counts. The ends of a cut link are given no leaders; the planner takes away those that they have.
 //!
 //! # Time and units
 //! The core node's monotonic clock.
@@ -32,7 +32,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::ids::{GroupId, NodeId, ReplicaId};
 use crate::base::time::Instant;
+use crate::control::network::Reach;
 use crate::control::operation::Operation;
+use crate::control::planner::Planner;
 use crate::control::state::State;
 
 use layout::{Holder, Placed};
@@ -48,6 +50,8 @@ const COPIES_PER_NODE_MAX: usize = 8;
 const TRANSFERS_MAX: usize = 8;
 /// More would not fit a value of the core.
 const DECISIONS_PER_ORDER_MAX: usize = 12;
+/// Likewise.
+const CUTS_RECORDED_MAX: usize = 128;
 const STEPS_PER_SETTLE: u32 = 20;
 const PLANNED_SHOWN_MAX: usize = 1000;
 
@@ -129,6 +133,7 @@ pub struct Balancer {
     policy: LeaderPolicy,
     loads: Loads,
     stability: Stability,
+    reach: Reach,
     step_at: Instant,
     /// The index of the core's next event when no move could begin, and when to plan again if it is still the same. Every change
     /// of placement records an event.
@@ -149,6 +154,18 @@ impl Balancer {
         self.loads.record(&self.settings, now, from, report);
     }
 
+    /// Adopts the planner's view of the network. To be called before each [`Self::step`].
+    pub(crate) fn observe_network(&mut self, planner: &Planner, state: &State, now: Instant) {
+        if now < self.step_at {
+            return;
+        }
+        let reach = planner.reach(state, now);
+        if reach != self.reach {
+            self.reach = reach;
+            self.idle = Default::default();
+        }
+    }
+
     /// Forgets what it has observed as the leader of the core.
     pub fn restart(&mut self) {
         (self.stability, self.idle) = Default::default();
@@ -162,6 +179,10 @@ impl Balancer {
         let settings = self.settings;
         self.step_at = now.saturating_add(settings.settle / STEPS_PER_SETTLE);
         self.stability.observe(state, settings.settle, now);
+        let cuts = &self.reach.cuts()[..self.reach.cuts().len().min(CUTS_RECORDED_MAX)];
+        if state.records_cuts() && state.cuts() != cuts {
+            return Some(Order::RecordCuts(cuts.to_vec()));
+        }
         // A failed move is taken back even while paused: its group would be left with a replica too few.
         let mut decisions = self.reverts(state, now);
         if decisions.is_empty() && !self.is_paused(state) && self.stability.are_nodes_settled(now) {
@@ -183,7 +204,7 @@ impl Balancer {
             }
             if decisions.is_empty() && self.stability.are_leaders_settled(now) {
                 let holders = self.holders(state, now);
-                decisions = self.loads.relieve(&settings, now, state, &holders);
+                decisions = self.loads.relieve(&settings, now, state, (&holders, &self.reach));
             }
         }
         decisions.truncate(DECISIONS_PER_ORDER_MAX);
@@ -207,7 +228,8 @@ impl Balancer {
             | Order::MoveLeader(..)
             | Order::Unpin(_)
             | Order::Pause(_)
-            | Order::Adopt(_) => Ok(()),
+            | Order::Adopt(_)
+            | Order::RecordCuts(_) => Ok(()),
         }
     }
 
@@ -260,7 +282,7 @@ impl Balancer {
                 leader_rank: self.policy.rank(id, zone.as_deref()),
                 domains: [zone, host],
                 takes_replicas: replica_id.is_some(),
-                takes_leaders: leads,
+                takes_leaders: leads && !self.reach.is_avoided(id),
             }
         };
         state.holders().map(holder).collect()
@@ -306,7 +328,9 @@ impl Balancer {
                     .is_ok_and(|at| groups[at].uncopied.contains(&moved.from))
             };
             let is_promotion = leaders::is_promotion(&holders, &step);
-            let is_ready = state.is_at_rest(step.group) || (is_promotion && leaders::may_transfer(state, step.group));
+            let nearer = leaders::explain_by_distance(&self.reach, state, &step);
+            let is_ready = state.is_at_rest(step.group)
+                || ((is_promotion || nearer.is_some()) && leaders::may_transfer(state, step.group));
             // The target of a drain changes before it has copied much.
             let step = match step.replica.is_some_and(is_copying) {
                 true if are_leaders_settled => step,
@@ -316,7 +340,7 @@ impl Balancer {
             let is_begun = pace.try_begin(&step, &mut room);
             let reason = || match step.leader.filter(|_| is_promotion) {
                 Some(Transfer { from, to }) => format!("balance.leaders prefers node {to} to node {from}"),
-                None => counts_of(&step, &groups),
+                None => nearer.unwrap_or_else(|| counts_of(&step, &groups)),
             };
             is_begun.then(|| Decision::new(step, Cause::Placement, reason()))
         };
@@ -389,6 +413,7 @@ fn placed(state: &State) -> Vec<Placed> {
             leader: leader.filter(is_up),
             moves_replicas,
             moves_leader: is_free,
+            far: Vec::new(),
         }
     };
     group_ids(state).map(placed).collect()

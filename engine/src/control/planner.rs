@@ -4,16 +4,16 @@
 //!
 //! | Pending change | Active leader healthy | Action |
 //! |---|---|---|
-//! | none | yes | Promote a learner or renew the epoch on request; hand over to the preferred leader; remove leaving members once their replacements have joined, moving the leadership first; then apply the configured W |
+//! | none | yes | Hand over to a member that more nodes reach, if a link is cut; promote a learner or renew the epoch on request; hand over to the preferred leader; remove leaving members once their replacements have joined, moving the leadership first; then apply the configured W |
 //! | none | no | A healthy member takes over |
 //! | on time, with a healthy leader | | Wait |
-//! | late, or its leader is suspected | yes | The active leader continues in a new epoch |
+//! | late, or its leader is suspected | yes | The active leader continues in a new epoch, unless its link is cut |
 //! | late, or its leader is suspected | no | Another member takes over |
 //! | an accepted loss | | Wait: only an operator can accept further loss |
 //! | none, after a restore of the core | | Wait for an operator: leader and members are uncertain |
 //!
-//! The member that leads the fewest groups takes over. One that reports being unable to lead, such as a diverged
-//! replica ([`Engine::unled`](crate::engine::Engine::unled)), is a last resort.
+//! The member that the most nodes reach takes over; of those one with a near quorum, and then the one that leads the fewest groups.
+//! One that reports being unable to lead, such as a diverged replica ([`Engine::unled`](crate::engine::Engine::unled)), is a last resort.
 //!
 //! The new members are the healthy active ones, since they hold the log. Other assigned nodes catch up as learners, and
 //! become members immediately only if the write quorum needs them. If even that is not enough, membership stays
@@ -24,13 +24,15 @@
 //! timeout doubles for each earlier late change from the same active configuration, and is suspended while the change's
 //! leader reports sending a snapshot. A change is never superseded by an identical one, which would only restart it,
 //! unless its candidate asks for that.
-//! After a slow change, reports of no quorum are ignored for another `timeout`.
+//! After a slow change, reports of no quorum are ignored for another `timeout`; between distant nodes, after any change for two
+//! round trips. There, and while a link is cut, a member whose takeover was late is not handed the group again for a time that doubles.
 //! The core's back-off lengthens the patience, and a new leader of the core inherits its doublings.
 //!
 //! # Bounds
 //! A `window` bounds the changes in flight. Groups without a healthy leader go first, and of those the ones that changed longest ago.
 //! A change gives up its slot after the undoubled patience, so that groups which cannot recover do not block those which can.
 
+mod links;
 mod window;
 
 use core::time::Duration;
@@ -38,12 +40,14 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use self::links::Handicap;
 use self::window::Window;
 use crate::base::ids::{Epoch, GroupId, NodeId, ReplicaId};
 use crate::base::planted;
 use crate::base::time::Instant;
 use crate::config::{GroupConfig, MEMBERS_MAX, Member};
 use crate::control::detector::Detector;
+use crate::control::network::{Network, Reach};
 use crate::control::record::{Ask, Change, ChangeKind, Record};
 use crate::control::state::{Planned, State};
 use crate::protocol::quorum::seal_quorum;
@@ -59,12 +63,13 @@ pub struct Planner {
     seen: BTreeMap<GroupId, Seen>,
     /// What was asked last for each group, and by whom.
     asked: BTreeMap<GroupId, (ReplicaId, Ask)>,
-    /// Who could not take over a group, as it lacked what has left the logs.
+    /// Who could not take over a group, as it lacked what has left the logs, or was too slow.
     behind: BTreeMap<(GroupId, NodeId), Behind>,
     /// Until when no member of a group is removed, after a takeover.
     lingers_until: BTreeMap<GroupId, Instant>,
     /// When it last saw the cluster without groups.
     unformed_at: Option<Instant>,
+    network: Network,
 }
 
 /// Backoff for a lagging member. It needs a full snapshot, which each takeover attempt would interrupt.
@@ -136,6 +141,7 @@ impl Planner {
             behind: BTreeMap::new(),
             lingers_until: BTreeMap::new(),
             unformed_at: None,
+            network: Network::default(),
         }
     }
 
@@ -145,6 +151,7 @@ impl Planner {
             self.unformed_at = Some(now);
             return;
         };
+        self.network.hold(state.cuts(), now);
         for record in state.groups().filter(|_| !planted::is(planted::UNDAMPED_RECOVERY)) {
             let Some(Change { config, .. }) = record.pending() else { continue };
             let failed_count = u32::try_from(config.epoch.0 - record.active().epoch.0 - 1).unwrap_or(u32::MAX);
@@ -157,6 +164,10 @@ impl Planner {
     #[doc(hidden)]
     pub fn set_topology(&mut self, topology: &Topology, now: Instant) {
         self.network.record(topology, now);
+    }
+
+    pub(super) fn reach(&self, state: &State, now: Instant) -> Reach {
+        self.network.reach(state, now)
     }
 
     /// Records that the change to `epoch` waits only for the core to activate it, so that it is not late.
@@ -215,7 +226,13 @@ impl Planner {
     fn wanted(&mut self, state: &State, detector: &Detector, now: Instant) -> Vec<Wanted> {
         let well: Vec<ReplicaId> = state.runs().filter(|replica| !detector.is_suspected(*replica, now)).collect();
         let is_well = |replica: ReplicaId| well.contains(&replica);
-        let off = detector.clocks_off(now);
+        let (off, reach) = (detector.clocks_off(now), &self.reach(state, now));
+        let report_delay = reach.longest_round_trip().saturating_mul(2);
+        let is_heard = &|node: NodeId| detector.is_heard(node, now);
+        // A node behind a cut is not heard here, but it is up.
+        let is_expected = &|replica: ReplicaId| {
+            state.is_current(replica) && (detector.is_expected(replica, now) || reach.is_avoided(replica.node))
+        };
         let (mut load, mut plan) = (Load::of(state), Vec::new());
         for record in state.groups() {
             let group = record.active().group;
@@ -227,56 +244,48 @@ impl Planner {
             if record.is_uncertain() && record.pending().is_none() {
                 continue;
             }
-            if record.pending().is_some_and(|change| change.kind == ChangeKind::Takeover) {
-                self.lingers_until.insert(group, now.saturating_add(LINGER));
-            }
-            let lingers = self.lingers_until.get(&group).is_some_and(|until| now < *until);
+            let lingers = self.lingers(record, now);
             self.record_quorum_report(record, detector);
-            let is_settling = self.is_settling(record, detector, now);
+            let is_settling = self.is_settling(record, detector, report_delay, now);
             let is_unable = |replica: ReplicaId| {
                 if is_settling { off.contains_key(&replica) } else { detector.is_unable(replica, group, &off) }
             };
-            let is_expected = |replica: ReplicaId| state.is_current(replica) && detector.is_expected(replica, now);
-            let view = View { state, record, is_well: &is_well, is_unable: &is_unable, is_expected: &is_expected };
+            let view = View { state, record, reach, is_well: &is_well, is_unable: &is_unable, is_expected, is_heard };
             if let Some(seen) = self.seen.get_mut(&group).filter(|_| view.is_copying(asked)) {
                 seen.at = now;
             }
             let is_stuck = record.pending().is_some_and(|change| {
                 self.is_late(record, change.config.epoch, detector, now) || view.is_doomed(change)
             });
+            if is_stuck && !reach.is_uniform() {
+                self.note_failed_takeover(record, now);
+            }
+            let is_behind = |node: NodeId| self.is_behind(group, node, now);
             let leader = record.active().leader_replica();
             let has_healthy_leader = leader.is_some_and(|leader| is_well(leader) && !is_unable(leader));
             let has_quorum = |replica: ReplicaId| !detector.is_unable(replica, group, &BTreeMap::new());
             let leads_by_bad_clock =
                 !has_healthy_leader && leader.is_some_and(|leader| is_well(leader) && has_quorum(leader));
-            let deposed = record.active().leader;
-            let is_able = |node| state.current(node).is_some_and(|replica| !is_unable(replica));
             // If clocks disagree and none is known to be right, no other node would be better, so the leader stays.
             let successor = (leads_by_bad_clock && record.pending().is_none())
-                .then(|| view.take_over(|node| node != deposed && is_able(node), &load))
+                .then(|| view.take_over(|node| node != record.active().leader && view.is_able(node), &load))
                 .flatten();
             let planned = view.hand_over(asked, &load).or_else(|| match record.pending() {
                 None if successor.is_some() => successor,
                 Some(Change { kind: ChangeKind::Loss | ChangeKind::Salvage, .. }) => None,
                 Some(_) if !is_stuck => None,
-                Some(_) if has_healthy_leader => view.change_live(view.members(record.active().leader)),
+                Some(_) if has_healthy_leader => {
+                    view.avoid_cut(&load, is_behind).or_else(|| view.change_live(view.members(record.active().leader)))
+                }
                 None if has_healthy_leader || leads_by_bad_clock => {
                     let asked = asked.filter(|(from, _)| leader == Some(*from));
-                    asked
-                        .and_then(|(_, ask)| view.answer(ask))
-                        .or_else(|| view.relocate(&load, |node| self.is_behind(group, node, now)))
+                    view.avoid_cut(&load, is_behind)
+                        .or_else(|| asked.and_then(|(_, ask)| view.answer(ask)))
+                        .or_else(|| view.relocate(&load, is_behind))
                         .filter(|planned| !lingers || !view.removes_healthy_member(planned))
                         .or_else(|| view.change_write_quorum())
                 }
-                // A leader that was deposed for nothing may be the only one that is well, or the only one that can lead: then it
-                // leads again.
-                pending => {
-                    let late = pending.map(|change| change.config.leader);
-                    view.take_over(|node| node != deposed && Some(node) != late && is_able(node), &load)
-                        .or_else(|| view.take_over(|node| node == deposed && Some(node) != late, &load))
-                        .or_else(|| view.take_over(|node| Some(node) != late, &load))
-                        .or_else(|| view.take_over(|_| true, &load))
-                }
+                Some(_) | None => view.fail_over(&load),
             });
             if let Some(planned) = planned.filter(|planned| !view.is_pending(planned) || view.is_abandoned(asked)) {
                 load.add(planned.leader);
@@ -298,7 +307,16 @@ impl Planner {
         let off = detector.clocks_off(now);
         let is_unable = |replica: ReplicaId| detector.is_unable(replica, group, &off);
         let is_expected = |replica: ReplicaId| state.is_current(replica) && detector.is_expected(replica, now);
-        let view = View { state, record, is_well: &is_well, is_unable: &is_unable, is_expected: &is_expected };
+        let (reach, is_heard) = (&Reach::default(), &|node: NodeId| detector.is_heard(node, now));
+        let view = View {
+            state,
+            record,
+            reach,
+            is_well: &is_well,
+            is_unable: &is_unable,
+            is_expected: &is_expected,
+            is_heard,
+        };
         if record.is_uncertain() {
             return view.salvage();
         }
@@ -332,6 +350,24 @@ impl Planner {
         behind.count += 1;
     }
 
+    /// Backs off from the candidate of a takeover that is about to be superseded.
+    fn note_failed_takeover(&mut self, record: &Record, now: Instant) {
+        if let Some(Change { config, kind: ChangeKind::Takeover }) = record.pending()
+            && !self.is_behind(config.group, config.leader, now)
+        {
+            self.note_behind(config.group, config.leader, now);
+        }
+    }
+
+    /// Whether a takeover is pending, or has just ended.
+    fn lingers(&mut self, record: &Record, now: Instant) -> bool {
+        let group = record.active().group;
+        if record.pending().is_some_and(|change| change.kind == ChangeKind::Takeover) {
+            self.lingers_until.insert(group, now.saturating_add(LINGER));
+        }
+        self.lingers_until.get(&group).is_some_and(|until| now < *until)
+    }
+
     fn is_behind(&self, group: GroupId, node: NodeId, now: Instant) -> bool {
         self.behind.get(&(group, node)).is_some_and(|behind| now < behind.until)
     }
@@ -347,15 +383,15 @@ impl Planner {
 
     /// Whether a change has just become active, and a report of no quorum may date from when it was pending. Or many groups
     /// have just been formed, and their nodes may still be connecting.
-    fn is_settling(&self, record: &Record, detector: &Detector, now: Instant) -> bool {
+    fn is_settling(&self, record: &Record, detector: &Detector, report_delay: Duration, now: Instant) -> bool {
         if detector.backoff() > 1 && self.unformed_at.is_some_and(|at| now.since(at) <= self.timeout(detector)) {
             return true;
         }
         self.seen.get(&record.active().group).is_some_and(|seen| {
             let was_slow = seen.last_at.since(seen.first_at) > self.timeout / 3;
+            let age = now.since(seen.last_at);
             seen.epoch == record.active().epoch
-                && (was_slow || seen.lacks_quorum)
-                && now.since(seen.last_at) <= self.timeout(detector)
+                && (age < report_delay || ((was_slow || seen.lacks_quorum) && age <= self.timeout(detector)))
         })
     }
 
@@ -430,17 +466,24 @@ impl Load {
 struct View<'a> {
     state: &'a State,
     record: &'a Record,
+    reach: &'a Reach,
     is_well: &'a dyn Fn(ReplicaId) -> bool,
     /// Whether an incarnation is unfit to lead the group.
     is_unable: &'a dyn Fn(ReplicaId) -> bool,
     /// Whether an incarnation is healthy or expected back soon.
     is_expected: &'a dyn Fn(ReplicaId) -> bool,
+    /// Whether this core node gets the heartbeats of a node, and so its requests.
+    is_heard: &'a dyn Fn(NodeId) -> bool,
 }
 
 impl View<'_> {
     /// Whether a node shall hold the group.
     fn is_placed(&self, node: NodeId) -> bool {
         self.state.nodes_of(self.record.active().group).contains(&node)
+    }
+
+    fn is_able(&self, node: NodeId) -> bool {
+        self.state.current(node).is_some_and(|replica| !(self.is_unable)(replica))
     }
 
     /// Returns the healthy active members, the only replicas that are certain to hold the log.
@@ -560,17 +603,27 @@ impl View<'_> {
     }
 
     /// Ranks a candidate for leadership. Lower is better.
-    fn rank(&self, node: NodeId, load: &Load) -> (bool, bool, usize, NodeId) {
+    fn rank(&self, node: NodeId, load: &Load) -> (bool, bool, Handicap, usize, NodeId) {
         let is_unable = self.state.current(node).is_some_and(self.is_unable);
-        (is_unable, !self.is_placed(node), load.get(node), node)
+        (is_unable, !self.is_placed(node), self.handicap(node), load.get(node), node)
     }
 
-    /// Has an active member take over that is well and wanted: one that stays, and of those the one that leads the fewest
-    /// groups.
+    /// Has an active member take over that is well and wanted: one that stays, of those one with the best links, and then the one
+    /// that leads the fewest groups.
     fn take_over(&self, is_wanted: impl Fn(NodeId) -> bool, load: &Load) -> Option<Planned> {
         let candidates = self.well().into_iter().filter(|member| is_wanted(member.node));
         let leader = candidates.map(|member| member.node).min_by_key(|node| self.rank(*node, load))?;
         Some(self.planned(ChangeKind::Takeover, leader, self.members(leader)))
+    }
+
+    /// Replaces a leader that is not healthy. One that was deposed for nothing may be the only one that is well, or the only one
+    /// that can lead: then it leads again.
+    fn fail_over(&self, load: &Load) -> Option<Planned> {
+        let (deposed, late) = (self.record.active().leader, self.record.pending().map(|change| change.config.leader));
+        self.take_over(|node| node != deposed && Some(node) != late && self.is_able(node), load)
+            .or_else(|| self.take_over(|node| node == deposed && Some(node) != late, load))
+            .or_else(|| self.take_over(|node| Some(node) != late, load))
+            .or_else(|| self.take_over(|_| true, load))
     }
 
     /// Has the active leader go on with these members.
@@ -586,8 +639,12 @@ impl View<'_> {
     /// clients pause once and not twice.
     fn relocate(&self, load: &Load, is_behind: impl Fn(NodeId) -> bool) -> Option<Planned> {
         let active = self.record.active();
-        let is_fit =
-            |replica: &ReplicaId| (self.is_well)(*replica) && !(self.is_unable)(*replica) && !is_behind(replica.node);
+        let is_fit = |replica: &ReplicaId| {
+            (self.is_well)(*replica)
+                && !(self.is_unable)(*replica)
+                && !is_behind(replica.node)
+                && !self.is_cut_off(replica.node)
+        };
         match self.state.preferred_leader(active.group).and_then(|node| self.state.current(node)).filter(is_fit) {
             Some(replica) if active.counts(replica) => self.take_over(|node| node == replica.node, load),
             Some(_) if !self.is_placed(active.leader) => None,

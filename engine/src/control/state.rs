@@ -22,6 +22,7 @@
 
 mod birth;
 mod cutover;
+mod cuts;
 mod founding;
 mod groups;
 mod machines;
@@ -104,6 +105,9 @@ pub struct State {
     founding: Option<founding::Founding>,
     #[serde(default, skip_serializing_if = "membership::Membership::is_empty")]
     membership: membership::Membership,
+    /// The links that are recorded as cut.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    cuts: Vec<(NodeId, NodeId)>,
 }
 
 /// The outcome of an incarnation's last operation.
@@ -305,6 +309,7 @@ impl State {
             ids_from: None,
             founding: None,
             membership: membership::Membership::default(),
+            cuts: Vec::new(),
         }
     }
 

@@ -3,7 +3,7 @@
 //! In order of priority:
 //! 1. The replicas of a group are in as many zones as possible, and then on as many hosts.
 //! 2. Replica counts differ by at most one, as far as 1 allows.
-//! 3. Each group is led by a node of the best rank among its own.
+//! 3. Each group is led by a node of the best rank among its own, and of those by one that is not far from its quorum.
 //! 4. Leader counts differ by at most one, as far as 3 allows.
 //! 5. As few replicas as possible are copied, and as few leaders change.
 //!
@@ -54,6 +54,8 @@ pub struct Placed {
     pub moves_replicas: bool,
     /// Whether its leader may move, and with it the leader's replica.
     pub moves_leader: bool,
+    /// The nodes that are far from its write quorum.
+    pub far: Vec<NodeId>,
 }
 
 /// Returns the moves that balance `groups`, which are numbered by position. Those of one group are to be made in order.
@@ -212,9 +214,10 @@ impl<'a> Layout<'a> {
         for number in 0..self.groups.len() {
             let Group { placed, nodes, leader } = &self.groups[number];
             let Some(leader) = leader.filter(|_| placed.moves_leader) else { continue };
-            let is_better = |node: &usize| self.takes(Unit::Leader, *node) && self.rank(*node) < self.rank(leader);
+            let is_better =
+                |node: &usize| self.takes(Unit::Leader, *node) && self.rank(number, *node) < self.rank(number, leader);
             let better = nodes.iter().copied().filter(is_better);
-            if let Some(to) = better.min_by_key(|node| (self.rank(*node), self.leaders.of[*node])) {
+            if let Some(to) = better.min_by_key(|node| (self.rank(number, *node), self.leaders.of[*node])) {
                 self.move_leader(number, to);
             }
         }
@@ -268,8 +271,9 @@ impl<'a> Layout<'a> {
         let mut leaders = Vec::new();
         if unit == Unit::Leader {
             let movable = self.held[to].iter().filter(|group| self.groups[**group].placed.moves_leader);
-            leaders.extend(movable.filter_map(|group| Some((self.groups[*group].leader?, Some(*group)))));
-            leaders.retain(|(leader, _)| self.rank(to) <= self.rank(*leader));
+            let led = movable.filter_map(|group| Some((self.groups[*group].leader?, *group)));
+            let no_worse = led.filter(|(leader, group)| self.rank(*group, to) <= self.rank(*group, *leader));
+            leaders.extend(no_worse.map(|(leader, group)| (leader, Some(group))));
             leaders.sort_by_key(|(leader, _)| Reverse(self.leaders.of[*leader]));
         }
         let holders = (unit != Unit::Leader).then(|| self.replicas.descending().map(|node| (node, None)));
@@ -308,7 +312,7 @@ impl<'a> Layout<'a> {
         placed.moves_leader
             && self.leaders.of[to] < self.leader_quotas[to]
             && leader.is_some_and(|leader| {
-                self.leaders.of[leader] > self.leader_quotas[leader] && self.rank(to) <= self.rank(leader)
+                self.leaders.of[leader] > self.leader_quotas[leader] && self.rank(group, to) <= self.rank(group, leader)
             })
     }
 
@@ -332,7 +336,9 @@ impl<'a> Layout<'a> {
             self.move_leader(group, to);
         } else if self.groups[group].leader == Some(from) {
             let nodes = self.groups[group].nodes.iter().copied();
-            let next = nodes.min_by_key(|node| (!self.holders[*node].takes_leaders, self.leaders.of[*node]));
+            let next = nodes.min_by_key(|node| {
+                (!self.holders[*node].takes_leaders, self.is_far(group, *node), self.leaders.of[*node])
+            });
             self.move_leader(group, next.expect("it has the new node"));
         }
     }
@@ -347,8 +353,12 @@ impl<'a> Layout<'a> {
         if unit == Unit::Leader { &self.leaders } else { &self.replicas }
     }
 
-    fn rank(&self, node: usize) -> usize {
-        self.holders[node].leader_rank
+    fn rank(&self, group: usize, node: usize) -> (usize, bool) {
+        (self.holders[node].leader_rank, self.is_far(group, node))
+    }
+
+    fn is_far(&self, group: usize, node: usize) -> bool {
+        self.groups[group].placed.far.contains(&self.holders[node].id)
     }
 
     fn takes(&self, unit: Unit, node: usize) -> bool {

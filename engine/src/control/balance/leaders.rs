@@ -1,9 +1,12 @@
-//! Places leaders by the operator's preferences, and then where their [clients](super::clients) are.
+//! Places leaders by the operator's preferences, then where their [clients](super::clients) are, and then near their quorum.
+
+use std::collections::BTreeMap;
 
 use super::layout::{Holder, Placed};
 use super::{Balancer, Cause, Decision, Move, Pace, TRANSFERS_MAX, Transfer};
 use crate::base::ids::{GroupId, NodeId};
 use crate::base::time::Instant;
+use crate::control::network::Reach;
 use crate::control::state::State;
 use crate::protocol::quorum::seal_quorum;
 
@@ -83,8 +86,32 @@ impl Balancer {
                 *moves_leader = false;
             }
         }
+        if !self.reach.is_uniform() {
+            self.mark_far_nodes(state, holders, &mut groups);
+        }
         groups
     }
+
+    fn mark_far_nodes(&self, state: &State, holders: &[Holder], groups: &mut [Placed]) {
+        // Many groups have the same nodes and leader.
+        let mut known: BTreeMap<(&[NodeId], Option<NodeId>), Vec<NodeId>> = BTreeMap::new();
+        for placed in groups {
+            let group = placed.group;
+            let key = (state.nodes_of(group), state.group(group).map(|record| record.active().leader));
+            let far = holders.iter().map(|holder| holder.id).filter(|node| self.reach.is_far(state, group, *node));
+            placed.far.clone_from(known.entry(key).or_insert_with(|| far.collect()));
+        }
+    }
+}
+
+/// Returns the reason for a move, if only the leadership moves, and away from a node that is far from its quorum.
+pub(super) fn explain_by_distance(reach: &Reach, state: &State, step: &Move) -> Option<String> {
+    let Transfer { from, to } = step.leader.filter(|_| step.replica.is_none())?;
+    if !reach.is_far(state, step.group, from) || reach.is_far(state, step.group, to) {
+        return None;
+    }
+    let millis = |node: NodeId| reach.quorum_round_trip(state, step.group, node).map(|time| time.as_millis());
+    Some(format!("a write quorum is {} ms from node {from} and {} ms from node {to}", millis(from)?, millis(to)?))
 }
 
 /// Whether only the leadership moves, to a node that is preferred.

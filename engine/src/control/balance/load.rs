@@ -19,6 +19,7 @@ use super::leaders::rank;
 use super::{BalanceSettings, Cause, Decision, Move, OrderError, Reshape, TRANSFERS_MAX, Transfer};
 use crate::base::ids::{GroupId, NodeId, ReplicaId, Slot};
 use crate::base::time::Instant;
+use crate::control::network::Reach;
 use crate::control::state::State;
 use crate::protocol::load::{CpuLoad, GroupLoad};
 
@@ -179,7 +180,7 @@ impl Loads {
         settings: &BalanceSettings,
         now: Instant,
         state: &State,
-        holders: &[Holder],
+        (holders, reach): (&[Holder], &Reach),
     ) -> Vec<Decision> {
         self.cools_until.retain(|_, until| now < *until);
         self.sizes.retain(|group, _| state.group(*group).is_some());
@@ -187,7 +188,7 @@ impl Loads {
         let relief = |cpu: Cpu| {
             let load = self.fresh(state, now, cpu.0)?.get(cpu.1)?;
             let relief =
-                Relief { loads: self, state, holders, now, capacity: capacity_of(settings), node: cpu.0, load };
+                Relief { loads: self, state, holders, reach, now, capacity: capacity_of(settings), node: cpu.0, load };
             let moves = relief.moves(false).or_else(|| relief.moves(true));
             Some((
                 cpu,
@@ -248,6 +249,7 @@ struct Relief<'a> {
     loads: &'a Loads,
     state: &'a State,
     holders: &'a [Holder],
+    reach: &'a Reach,
     now: Instant,
     capacity: u64,
     node: NodeId,
@@ -314,7 +316,8 @@ impl Relief<'_> {
         let keeps = |node: &NodeId| {
             self.loads.clients.enters_at(group, *node) && (*node == self.node || is_about_to_lead(*node))
         };
-        if (leads && to.leader_rank > own_rank) || nodes.iter().any(keeps) {
+        let is_far = |node: NodeId| self.reach.is_far(self.state, group, node);
+        if (leads && (to.leader_rank, is_far(to.id)) > (own_rank, is_far(self.node))) || nodes.iter().any(keeps) {
             return None;
         }
         let leader = leads.then_some(transfer);

@@ -78,7 +78,7 @@ impl Reshape {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Cause {
-    /// Counts are uneven, replicas share a failure domain, or another leader is preferred.
+    /// Counts are uneven, replicas share a failure domain, or another leader is preferred or nearer to its quorum.
     Placement,
     /// A CPU is above its capacity.
     Load,
@@ -90,6 +90,8 @@ pub enum Cause {
     PopularKey,
     /// Nearly all requests of the group enter at another member. Needs feature version 4.
     Clients,
+    /// A link of the leader is cut, and more nodes reach another member. Needs feature version 4.
+    CutLink,
 }
 
 /// A move, split, merge or finding, with the inputs that led to it.
@@ -126,6 +128,8 @@ pub enum Order {
     Reshape(Reshape),
     /// Gives a restored core a map that a node knows.
     Adopt(PartitionMap),
+    /// Replaces the record of the links that are cut. Needs feature version 4.
+    RecordCuts(Vec<(NodeId, NodeId)>),
 }
 
 /// Why an operator's order is refused.
@@ -273,7 +277,7 @@ pub fn describe(event: &Event) -> Option<Value> {
 impl Cause {
     /// All of them.
     pub const ALL: &[Self] =
-        &[Self::Placement, Self::Load, Self::Operator, Self::Revert, Self::PopularKey, Self::Clients];
+        &[Self::Placement, Self::Load, Self::Operator, Self::Revert, Self::PopularKey, Self::Clients, Self::CutLink];
 
     /// Returns its name in events and metrics.
     #[must_use]
@@ -285,6 +289,7 @@ impl Cause {
             Self::Revert => "revert",
             Self::PopularKey => "popular_key",
             Self::Clients => "clients",
+            Self::CutLink => "cut_link",
         }
     }
 }

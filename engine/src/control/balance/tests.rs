@@ -16,6 +16,8 @@ const GROUP_BYTES: u64 = 100;
 struct Cluster {
     state: State,
     balancer: Balancer,
+    /// Set once there is a topology. Until then, each tick has a new planner.
+    planner: Option<Planner>,
     now: Instant,
     operations: u64,
     /// By group: the busy time that its requests cost the leader, in thousandths.
@@ -38,6 +40,7 @@ impl Cluster {
         let mut cluster = Self {
             state: State::new(Birth { slots, nodes, replicas: 3, write_quorum: 2 }),
             balancer: Balancer::default(),
+            planner: None,
             now: Instant(0),
             operations: 0,
             demand: vec![0; groups as usize],
@@ -92,7 +95,8 @@ impl Cluster {
     }
 
     fn tick(&mut self) {
-        let (mut detector, mut planner) = (Detector::new(TICK / 2, Vec::new()), Planner::new(TICK));
+        let (mut detector, is_kept) = (Detector::new(TICK / 2, Vec::new()), self.planner.is_some());
+        let mut planner = self.planner.take().unwrap_or_else(|| Planner::new(TICK));
         self.state.runs().for_each(|run| detector.expect(run, Instant(0)));
         for from in self.state.runs().filter(|run| !self.state.down().contains(run)) {
             let (turns, silent) = Default::default();
@@ -102,6 +106,7 @@ impl Cluster {
                 self.balancer.record_load(self.now, from, vec![self.load_of(from.node)]);
             }
         }
+        self.balancer.observe_network(&planner, &self.state, self.now);
         if let Some(order) = self.balancer.step(&self.state, self.now) {
             self.order(&order).unwrap();
         }
@@ -116,6 +121,7 @@ impl Cluster {
         let activations = pending
             .filter_map(|it| Some(Activation { group: it.group, epoch: it.epoch, caller: it.leader_replica()? }));
         self.state.apply(&Command::Activate(activations.collect()));
+        self.planner = is_kept.then_some(planner);
     }
 
     fn load_of(&self, node: NodeId) -> CpuLoad {
@@ -225,7 +231,12 @@ fn a_replica_moves_if_every_member_is_busy() {
     cluster.demand = vec![500, 800, 800, 450];
     cluster.run(3);
     let holders = cluster.balancer.holders(&cluster.state, cluster.now);
-    let decisions = cluster.balancer.loads.relieve(&BalanceSettings::default(), cluster.now, &cluster.state, &holders);
+    let decisions = cluster.balancer.loads.relieve(
+        &BalanceSettings::default(),
+        cluster.now,
+        &cluster.state,
+        (&holders, &Reach::default()),
+    );
     let moved = Some(Transfer { from: NodeId(1), to: NodeId(4) });
     assert_eq!(decisions.iter().map(|it| (it.step.replica, it.step.leader)).collect::<Vec<_>>(), [(moved, moved)]);
 }

@@ -545,3 +545,5 @@ fn a_candidate_that_names_itself_gets_a_new_epoch_once() {
         assert_eq!(stage.pass(1, &[2, 3]).map(|again| again.leader), is_granted.then_some(planned.leader));
     }
 }
+
+mod network;

@@ -6,6 +6,7 @@ use super::{Activation, Birth, Group, Holder, Hope, Planned, State};
 use crate::base::ids::{Epoch, GroupId, NodeId, ReplicaId};
 use crate::base::planted::{self, rule};
 use crate::config::{GroupConfig, Member};
+use crate::control::balance::Transfer;
 use crate::control::journal::{Event, Reason};
 use crate::control::operation::{Loss, Outcome, Refusal};
 use crate::control::record::{Change, ChangeKind, Record};
@@ -78,6 +79,7 @@ impl State {
             } else if self.down.contains(&from) {
                 Reason::LeaderDown
             } else {
+                happened.extend(self.explain_by_cut(*group, Transfer { from: from.node, to: to.node }));
                 Reason::LeaderMoved
             };
             happened.push(Event::TakeoverBegan { group: *group, epoch, from, to, reason });

@@ -100,11 +100,12 @@ impl State {
         self.position(group).map(|position| &mut self.groups[position])
     }
 
-    /// Whether a change moves the leadership away from a leader that is up, for a drain or for balance.
+    /// Whether a change moves the leadership away from a leader that is up, for a drain, for balance or because of a cut link.
     pub(crate) fn is_handover(&self, active: &GroupConfig, Change { config, kind }: &Change) -> bool {
         let is_up = |leader: ReplicaId| self.is_current(leader) && !self.down.contains(&leader);
-        let is_planned =
-            self.preferred_leader(active.group) == Some(config.leader) || self.is_draining(active.leader) == Some(true);
+        let is_planned = self.preferred_leader(active.group) == Some(config.leader)
+            || self.is_draining(active.leader) == Some(true)
+            || self.avoids_cut(Transfer { from: active.leader, to: config.leader });
         *kind == ChangeKind::Takeover
             && self.feature_version >= FeatureVersion::V2
             && config.leader != active.leader
@@ -205,7 +206,8 @@ impl State {
                 return groups.iter().try_for_each(|group| known(*group).map(drop)).map(|()| None);
             }
             Order::Reshape(ref reshape) => return self.check_reshape(reshape).map(|()| None),
-            Order::Decide(_) | Order::Pause(_) | Order::Adopt(_) => return Ok(None),
+            Order::RecordCuts(_) if !self.records_cuts() => return Err(OrderError::Malformed),
+            Order::Decide(_) | Order::Pause(_) | Order::Adopt(_) | Order::RecordCuts(_) => return Ok(None),
         };
         self.check_move(&step)?;
         if self.is_at_rest(step.group) { Ok(Some(step)) } else { Err(OrderError::Busy(step.group)) }
@@ -253,6 +255,7 @@ impl State {
                 self.begin_cutover(Decision::reshaping(reshape, Cause::Operator, reason), happened);
             }
             Order::Adopt(map) => self.adopt(&map, happened),
+            Order::RecordCuts(cuts) => self.cuts = cuts,
             Order::Pause(is_paused) => {
                 self.is_balancing_paused = is_paused;
                 happened.push(if is_paused { Notice::RebalancePaused } else { Notice::RebalanceResumed }.event());
@@ -290,7 +293,7 @@ impl State {
                 group.pin.get_or_insert(counted).cause = *cause;
             }
             Cause::Revert => group.pin = None,
-            Cause::Placement | Cause::PopularKey | Cause::Clients => {}
+            Cause::Placement | Cause::PopularKey | Cause::Clients | Cause::CutLink => {}
         }
         if let Some(Transfer { from, to }) = step.replica {
             group.nodes.iter_mut().filter(|node| **node == from).for_each(|node| *node = to);

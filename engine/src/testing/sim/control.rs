@@ -35,7 +35,7 @@ const REFUSED_PERMILLE: u32 = 5;
 pub(super) struct Core {
     pub(super) state: State,
     pub(super) detector: Detector,
-    planner: Planner,
+    pub(super) planner: Planner,
     pub(super) balancer: Balancer,
     /// The core is unreachable until this time.
     pub(super) out_until: u64,

@@ -24,6 +24,7 @@ fn founded(nodes: u16, groups: u16, replicas: u16) -> Vec<Placed> {
             uncopied: Vec::new(),
             moves_replicas: true,
             moves_leader: true,
+            far: Vec::new(),
         }
     };
     (0..groups).map(group).collect()

@@ -1,6 +1,8 @@
 use fastrand::Rng;
 
 use super::*;
+use crate::control::network::topology_of;
+use crate::control::record::{Change, ChangeKind};
 
 const COOL_DOWN_SECONDS: u32 = 60;
 
@@ -17,6 +19,12 @@ impl Cluster {
     /// Has the stationary clients of nodes 1 to 3 send so many requests a second to each group.
     fn send(&mut self, rates: [u32; 3]) {
         self.stationary = vec![rates; self.demand.len()];
+    }
+
+    /// Reports these links as down, and the round trips between nodes 1 and 2, 1 and 3, and 2 and 3.
+    fn measure(&mut self, cuts: &[(u16, u16)], micros: [u64; 3]) {
+        let topology = topology_of(3, cuts, |one, other| micros[usize::from(one + other - 3)]);
+        self.planner.get_or_insert_with(|| Planner::new(TICK)).set_topology(&topology, self.now);
     }
 
     fn leaders(&self) -> Vec<u16> {
@@ -174,5 +182,72 @@ fn however_clients_move_a_leader_follows_once_per_cool_down_and_comes_to_rest() 
         assert!(!followed_at.is_empty(), "seed {seed}");
         cluster.run(COOL_DOWN_SECONDS + 5);
         assert_eq!(cluster.run(COOL_DOWN_SECONDS + 5), [], "seed {seed}: steady clients");
+    }
+}
+
+#[test]
+fn a_cut_link_overrides_pins_preferences_and_a_pause_until_it_has_stayed_healed() {
+    let mut cluster = Cluster::following(6, &nodes([1]));
+    cluster.order(&Order::Pause(true)).unwrap();
+    cluster.order(&Order::MoveLeader(GroupId(1), NodeId(3))).unwrap();
+    cluster.run(1);
+    cluster.measure(&[(1, 3)], [100; 3]);
+    let decisions = cluster.run(1);
+    assert_eq!((decisions.len(), cluster.led()), (5, [0, 6, 0]));
+    assert!(decisions.iter().all(|decision| decision.cause == Cause::CutLink));
+    assert_eq!(decisions[0].reason, "node 1 is cut off from node 3");
+    cluster.order(&Order::Pause(false)).unwrap();
+    for _ in 0..3 {
+        assert_eq!(cluster.run(5), []);
+        cluster.measure(&[], [100; 3]);
+        assert_eq!(cluster.run(9), []);
+        cluster.measure(&[(3, 1)], [100; 3]);
+    }
+    cluster.measure(&[], [100; 3]);
+    cluster.run(15);
+    assert_eq!(cluster.led(), [6, 0, 0]);
+    assert!(cluster.state.cuts().is_empty());
+}
+
+#[test]
+fn leaving_a_recorded_cut_is_a_handover() {
+    let mut cluster = Cluster::of_three(1);
+    cluster.order(&Order::RecordCuts(vec![(NodeId(1), NodeId(3))])).unwrap();
+    let active = cluster.state.group(GroupId(0)).unwrap().active();
+    let is_handover = |node: u16| {
+        let mut config = active.clone();
+        config.leader = NodeId(node);
+        cluster.state.is_handover(active, &Change { config, kind: ChangeKind::Takeover })
+    };
+    assert_eq!([2, 3].map(is_handover), [true, false]);
+}
+
+#[test]
+fn a_far_node_leads_only_for_its_clients() {
+    let mut cluster = Cluster::following(6, &[]);
+    cluster.measure(&[], [100, 80_000, 80_000]);
+    let decisions = cluster.run(3);
+    assert_eq!((decisions.len(), cluster.led()), (2, [3, 3, 0]));
+    assert_eq!(decisions[0].reason, "a write quorum is 80 ms from node 3 and 0 ms from node 1");
+    cluster.demand = vec![400; 6];
+    assert_eq!(cluster.run(10), [], "the near nodes are overloaded");
+    cluster.demand = vec![0; 6];
+    cluster.send([0, 0, 1000]);
+    cluster.run(10);
+    assert_eq!(cluster.led(), [0, 0, 6]);
+}
+
+#[test]
+fn similar_distances_and_brief_changes_move_nothing() {
+    let mut cluster = Cluster::following(6, &[]);
+    for (micros, seconds) in [
+        ([100, 4000, 3000], 5),
+        ([100, 8000, 8000], 5),
+        ([100, 80_000, 80_000], 1),
+        ([80_000; 3], 5),
+        ([60_000, 110_000, 100_000], 5),
+    ] {
+        cluster.measure(&[], micros);
+        assert_eq!(cluster.run(seconds), [], "{micros:?}");
     }
 }

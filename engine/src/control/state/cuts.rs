@@ -1,0 +1,36 @@
+//! The links that the leader of the core has found cut.
+//!
+//! The planner moves leaders away from a cut whether or not it is recorded here. The record makes those moves handovers, and
+//! explains them in the event stream. It needs feature version 4.
+
+use super::State;
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::GroupId;
+use crate::control::balance::{Cause, Decision, Move, Notice, Transfer};
+use crate::control::journal::Event;
+use crate::control::network::{Ends, cut_from};
+
+impl State {
+    pub(in crate::control) fn records_cuts(&self) -> bool {
+        self.feature_version >= FeatureVersion::V4
+    }
+
+    pub(in crate::control) fn cuts(&self) -> &[Ends] {
+        &self.cuts
+    }
+
+    /// Whether more nodes reach the new leader than the old one.
+    pub(super) fn avoids_cut(&self, Transfer { from, to }: Transfer) -> bool {
+        cut_from(&self.cuts, to).count() < cut_from(&self.cuts, from).count()
+    }
+
+    /// Returns the event that explains a change of leader, if it avoids a cut.
+    pub(super) fn explain_by_cut(&self, group: GroupId, moved: Transfer) -> Option<Event> {
+        self.avoids_cut(moved).then(|| {
+            let others: Vec<String> = cut_from(&self.cuts, moved.from).map(|node| format!("node {node}")).collect();
+            let reason = format!("node {} is cut off from {}", moved.from, others.join(" and "));
+            let step = Move { group, replica: None, leader: Some(moved) };
+            Notice::Rebalance(Decision::new(step, Cause::CutLink, reason)).event()
+        })
+    }
+}
