@@ -20,7 +20,7 @@ use crate::control::state::State;
 use crate::protocol::topology::Topology;
 
 /// How long a cut must last, beyond a round trip. The links of a node that fails or starts do not all change at once.
-const CONFIRMATION: Duration = Duration::from_millis(400);
+const CONFIRMATION: Duration = Duration::from_millis(300);
 /// How long the ends of a link are given no leaders after it has healed.
 const HOLD: Duration = Duration::from_secs(10);
 /// How long round trips must stay as they are before they count.

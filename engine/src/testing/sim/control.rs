@@ -35,7 +35,7 @@ const REFUSED_PERMILLE: u32 = 5;
 pub(super) struct Core {
     pub(super) state: State,
     pub(super) detector: Detector,
-    pub(super) planner: Planner,
+    planner: Planner,
     pub(super) balancer: Balancer,
     /// The core is unreachable until this time.
     pub(super) out_until: u64,
@@ -310,6 +310,9 @@ impl Sim {
         self.schedule(self.now + LOOK_NS, Event::CoreLooks);
         if self.is_healed {
             self.restore_members();
+        }
+        if let Some(core) = &mut self.core {
+            core.balancer.observe_network(&core.planner, &core.state, Instant(self.now));
         }
         self.balance();
         let now = Instant(self.now);

@@ -115,7 +115,6 @@ impl Sim {
             follow_rate_min: moves.follows_clients.then_some(1),
         };
         core.balancer.configure_leaders(self.plan.moves.filter(|_| !self.is_healed).map(policy).unwrap_or_default());
-        core.balancer.observe_network(&core.planner, &core.state, Instant(self.now));
         let pinned: Vec<GroupId> = core.state.pinned().collect();
         let unpin = (self.is_healed && !pinned.is_empty()).then_some(Order::Unpin(pinned));
         if let Some(order) = unpin.or_else(|| core.balancer.step(&core.state, Instant(self.now))) {
@@ -153,11 +152,12 @@ impl Sim {
             match cause {
                 Cause::Placement if self.plan.is_faultless() => self.note(SOMETIMES[4]),
                 Cause::Placement => self.note(SOMETIMES[0]),
+                Cause::CutLink => {}
                 Cause::Load => self.note(SOMETIMES[1]),
                 Cause::Operator => self.note(SOMETIMES[2]),
                 Cause::Revert => self.note(SOMETIMES[3]),
                 Cause::Clients => self.note(SOMETIMES_FOLLOWING[0]),
-                Cause::PopularKey | Cause::CutLink => {}
+                Cause::PopularKey => {}
             }
         }
     }
