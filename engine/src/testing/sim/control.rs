@@ -311,6 +311,9 @@ impl Sim {
         if self.is_healed {
             self.restore_members();
         }
+        if let Some(core) = &mut self.core {
+            core.balancer.observe_network(&core.planner, &core.state, Instant(self.now));
+        }
         self.balance();
         let now = Instant(self.now);
         let Some(core) = &mut self.core else { return };

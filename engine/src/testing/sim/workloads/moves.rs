@@ -152,6 +152,7 @@ impl Sim {
             match cause {
                 Cause::Placement if self.plan.is_faultless() => self.note(SOMETIMES[4]),
                 Cause::Placement => self.note(SOMETIMES[0]),
+                Cause::CutLink => {}
                 Cause::Load => self.note(SOMETIMES[1]),
                 Cause::Operator => self.note(SOMETIMES[2]),
                 Cause::Revert => self.note(SOMETIMES[3]),
