@@ -22,12 +22,14 @@
 //! True time in nanoseconds, from 0. A node's clock shows `start + elapsed × (1 + rate)`.
 //!
 //! # Bounds
-//! A run ends 20 s after its chaos at the latest.
+//! A run ends 20 s and 600 of its longest round trips after its chaos at the latest.
 
 mod caches;
 mod client;
+mod consensus;
 mod control;
 mod coverage;
+mod drills;
 mod faults;
 mod judge;
 mod key;
@@ -40,6 +42,7 @@ mod order;
 mod peace;
 mod plan;
 mod races;
+mod regions;
 mod routing;
 mod storms;
 mod swarm;
@@ -57,12 +60,13 @@ use crate::base::time::Instant;
 use crate::config::Placement;
 use crate::control::detector::Heartbeat;
 use crate::control::record::Ask;
-use crate::control::state::Birth;
 use crate::control::update::GroupNews;
 use crate::group::output::{Event as Notice, Outcome, Refusal, Token};
+use crate::protocol::topology::Topology;
 use crate::shard::sink::{Answer as DatabaseAnswer, Ask as DatabaseAsk};
 
 use client::{Client, Histories, Request};
+use consensus::{Consensus, HostEvent};
 use control::Core;
 use faults::Fault;
 use judge::Judge;
@@ -77,7 +81,9 @@ use workloads::sink::Outlet;
 use workloads::watchers::Watcher;
 
 pub use coverage::{sometimes, sometimes_in_later_swarm, sometimes_in_swarm};
+pub use drills::{Drill, run_drill};
 pub use key::{Asked, Held, KeyModel, KeyOp, Seen};
+pub use regions::Layout;
 pub use storms::{Phase, STORM_SEEDS, lose_zone};
 pub use swarm::{LATER_SWARM_SEEDS, SWARM_SEEDS, features, seeds_with};
 pub use workloads::cutovers::CUTOVER_SEEDS;
@@ -107,6 +113,8 @@ pub const VERSION_SEEDS: core::ops::Range<u64> = 4_000_000..5_000_000;
 
 /// Time limit for recovery after the chaos, in nanoseconds of true time.
 const HEALED_NS: u64 = 20_000 * MS;
+/// Round trips that recovery may take in addition. Copies, moves and the final requests go one after another.
+const HEALED_ROUND_TRIPS: u64 = 600;
 /// The clients' request timeout.
 const CLIENT_PATIENCE_NS: u64 = 2_000 * MS;
 /// Steps of the search for an order of one key's operations.
@@ -170,6 +178,9 @@ struct Sim {
     plan: Plan,
     placement: Placement,
     core: Option<Core>,
+    consensus: Consensus,
+    /// The nodes that a survey of the links has ever found running.
+    started: BTreeSet<NodeId>,
     rng: Rng,
     now: u64,
     queue: BinaryHeap<Reverse<Scheduled>>,
@@ -304,6 +315,9 @@ enum Event {
     Versions(versions::Event),
     /// The process with this nonce has synced its batch.
     Synced(NodeId, u64),
+    Host(HostEvent),
+    Survey,
+    Surveyed(Topology),
     Fault(Fault),
     Heal,
 }
@@ -340,18 +354,18 @@ impl Sim {
         let nodes: Vec<NodeId> = (1..=plan.nodes).map(NodeId).collect();
         let placement =
             Placement::new(slots, nodes.clone(), nodes.len(), plan.write_quorum).expect("a valid placement");
-        let links = Links::new(plan.network, rng.fork());
+        let links = Links::new(plan.network, plan.distances.clone(), rng.fork());
         let clients = Client::all(&plan, seed, &mut rng);
         let core = (mode == Mode::Core).then(|| {
-            let nodes = nodes.clone();
-            let birth = Birth { slots, nodes, replicas: plan.replicas, write_quorum: plan.write_quorum };
             let (patience, suspicion) =
                 (Duration::from_nanos(plan.patience_ns), Duration::from_nanos(plan.suspicion_ns));
-            Core::new(birth, patience, suspicion, plan.is_promoting)
+            Core::new(plan.birth(), patience, suspicion, plan.is_promoting)
         });
         let mut sim = Self {
             placement,
             core,
+            consensus: Consensus::default(),
+            started: BTreeSet::new(),
             now: 0,
             queue: BinaryHeap::new(),
             sequence: 0,
@@ -431,6 +445,7 @@ impl Sim {
                 Fault::Stop,
                 Fault::Panic,
                 Fault::Lag,
+                Fault::PartialPartition,
             ];
             for fault in faults {
                 self.schedule_fault(fault);
@@ -439,11 +454,14 @@ impl Sim {
                 self.schedule(0, Event::OperatorLooks);
             }
         }
+        if self.plan.topology.is_some() {
+            self.schedule(0, Event::Survey);
+        }
         self.schedule(self.plan.chaos_ns, Event::Heal);
     }
 
     fn run(&mut self) {
-        let end = self.plan.chaos_ns + HEALED_NS;
+        let end = self.plan.chaos_ns + HEALED_NS + HEALED_ROUND_TRIPS * self.plan.distances.longest();
         loop {
             // Checked only periodically, because it costs more than a step.
             let is_time = self.queue.is_empty() || self.report.events.is_multiple_of(64);
@@ -509,6 +527,9 @@ impl Sim {
             Event::SinkAnswer { run, group, number, answer } => self.hear_database(run, (group, number), answer),
             Event::Versions(event) => self.handle_versions(event),
             Event::Synced(node, nonce) => self.sync_wal(node, nonce),
+            Event::Host(event) => self.handle_host_event(event),
+            Event::Survey => self.survey(),
+            Event::Surveyed(topology) => self.spread_topology(&topology),
             Event::Fault(fault) => self.fail(fault),
             Event::Heal => self.heal(),
         }
@@ -602,6 +623,10 @@ impl Sim {
                 self.clients[client].leader_of(group).unwrap_or(other)
             }
         };
+        self.send_to(client, request, node, group);
+    }
+
+    fn send_to(&mut self, client: usize, request: Request, node: NodeId, group: GroupId) {
         self.clients[client].sent_to(node, group);
         let token = request.token;
         self.judge.ask(token, slot_of(request.key.as_bytes()));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_engine::testing::sim::{self, Mode, STORM_SEEDS, SWARM_SEEDS, run};
+use quorate_engine::testing::sim::{self, Drill, Layout, Mode, STORM_SEEDS, SWARM_SEEDS, run};
 
 /// Runs at least `count_min` of the seeds, and more until every coverage point is reached.
 fn assert_reached(mut seeds: impl Iterator<Item = u64>, count_min: usize, points: &[&str]) {
@@ -35,15 +35,53 @@ fn swarm_seeds_reach_every_common_coverage_point() {
     assert_reached(seeds, chosen.len(), &points);
 }
 
+/// Coverage points of later swarm seeds, each with the features that it needs.
+const LATER_POINTS: [(&str, &[&str]); 4] = [
+    ("a leader followed its clients", &["moves", "forwarding"]),
+    ("a read was confirmed by a round", &["distances", "strings"]),
+    ("a leader moved because of a cut link", &["partial partitions"]),
+    ("the leader of the core was replaced", &["consensus"]),
+];
+
+fn assert_later_point_reached((point, features): (&str, &[&str])) {
+    assert_reached(sim::seeds_with(sim::LATER_SWARM_SEEDS.start, features).take(500), 1, &[point]);
+}
+
 #[test]
 fn later_swarm_seeds_reach_their_coverage_points() {
-    assert_reached(sim::LATER_SWARM_SEEDS.take(100), 4, &sim::sometimes_in_later_swarm());
+    let mut points = sim::sometimes_in_later_swarm();
+    points.retain(|point| LATER_POINTS.iter().all(|(other, _)| other != point));
+    assert_reached(sim::LATER_SWARM_SEEDS.take(100), 4, &points);
 }
 
 #[test]
 fn leaders_follow_their_clients_in_the_swarm() {
-    let seeds = sim::seeds_with(sim::LATER_SWARM_SEEDS.start, &["moves", "forwarding"]).take(500);
-    assert_reached(seeds, 1, &["a leader followed its clients"]);
+    assert_later_point_reached(LATER_POINTS[0]);
+}
+
+#[test]
+fn distant_leaders_confirm_reads_in_the_swarm() {
+    assert_later_point_reached(LATER_POINTS[1]);
+}
+
+#[test]
+fn leaders_avoid_a_cut_link_in_the_swarm() {
+    assert_later_point_reached(LATER_POINTS[2]);
+}
+
+#[test]
+fn the_core_replaces_its_leader_in_the_swarm() {
+    assert_later_point_reached(LATER_POINTS[3]);
+}
+
+#[test]
+fn distant_nodes_resume_writes_in_time_after_a_kill_of_the_core_leader() {
+    assert!(sim::run_drill(Drill::KillCoreLeader, 3, Layout::Uniform(150), 1).operations > 0);
+}
+
+#[test]
+fn distant_nodes_serve_all_keys_in_time_after_a_cut() {
+    assert!(sim::run_drill(Drill::CutAtCoreLeader, 3, Layout::OneFar(80), 1).operations > 0);
 }
 
 #[test]
@@ -139,6 +177,26 @@ fn fifty_nodes_with_4096_partitions_recover_from_the_loss_of_a_zone() {
 /// `.ci/run seeds` runs every test in a module of this name.
 mod extended {
     use super::*;
+
+    fn run_in_every_layout(drill: Drill) {
+        for layout in [1, 30, 80, 150].map(Layout::Uniform).into_iter().chain([Layout::OneFar(80)]) {
+            for node_count in [3, 5] {
+                assert!(sim::run_drill(drill, node_count, layout, 2).operations > 0);
+            }
+        }
+    }
+
+    #[test]
+    #[ignore = "slow; `.ci/run seeds` runs it"]
+    fn writes_resume_in_time_after_a_kill_in_every_layout() {
+        [Drill::KillCoreLeader, Drill::KillCoreFollower].into_iter().for_each(run_in_every_layout);
+    }
+
+    #[test]
+    #[ignore = "slow; `.ci/run seeds` runs it"]
+    fn all_keys_are_served_in_time_after_a_cut_in_every_layout() {
+        [Drill::CutAtCoreLeader, Drill::CutBetweenCoreFollowers].into_iter().for_each(run_in_every_layout);
+    }
 
     #[test]
     #[ignore = "slow; `.ci/run seeds` runs it"]

@@ -69,6 +69,15 @@ impl<S: EraStore> Core<S> {
         }
     }
 
+    /// Proposes a command of the simulator, if this node leads.
+    #[cfg(feature = "testing")]
+    pub(crate) fn inject(&mut self, now: Instant, command: Command) {
+        if self.is_leader() && self.state.is_some() {
+            self.consensus.propose(self.wall.stamp(now, command));
+            self.advance(now);
+        }
+    }
+
     /// Passes the batched promotion requests to the planner, if this node leads.
     pub(super) fn note_learners(&mut self) {
         let Role::Leader(leadership) = &mut self.role else { return };

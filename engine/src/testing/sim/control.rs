@@ -1,5 +1,5 @@
 //! The consistent core as a single object that never fails. It runs the production state machine, failure detector and
-//! planner, and assumes consensus.
+//! planner, and assumes consensus. In seeds with [real consensus](super::consensus), it only mirrors what that decides.
 //!
 //! Requests, updates and heartbeats can be delayed, lost or reordered. During the chaos phase, leaders are deposed and
 //! groups are moved at random.
@@ -8,6 +8,8 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::plan::MS;
+use super::regions::LEADER_MOVED;
+use super::storms::ControlMessage;
 use super::{Event, LossGen, Sim};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{Epoch, GroupId, NodeId, ReplicaId};
@@ -22,6 +24,7 @@ use crate::control::record::{Ask, ChangeKind};
 use crate::control::state::{Activation, Applied, Birth, Command, Planned, State};
 use crate::control::update::GroupNews;
 use crate::protocol::quorum::seal_quorum;
+use crate::protocol::topology::Topology;
 
 /// The planning interval, in nanoseconds of true time.
 const LOOK_NS: u64 = 10 * MS;
@@ -49,6 +52,8 @@ pub(super) struct Core {
     left_out: BTreeSet<(ReplicaId, GroupId)>,
     /// The number of operator commands so far.
     pub(super) operations: u64,
+    /// The last one that the planner was given.
+    topology: Topology,
 }
 
 impl Core {
@@ -66,13 +71,36 @@ impl Core {
             loss_gens,
             left_out: BTreeSet::new(),
             operations: 0,
+            topology: Topology::default(),
         }
     }
 
     /// Applies a command as if committed.
     fn apply(&mut self, command: &Command) -> Applied {
         let applied = self.state.apply(command);
-        for record in applied.changed.iter().filter_map(|group| self.state.group(*group)) {
+        self.record_changes(&applied.changed);
+        applied
+    }
+
+    /// Takes over a later state that real core nodes have decided.
+    pub(super) fn follow(&mut self, state: &State) {
+        let version = |state: &State, group| state.group(group).map(|record| record.version());
+        let groups = state.groups().map(|record| record.active().group);
+        let changed: Vec<GroupId> =
+            groups.filter(|group| version(state, *group) != version(&self.state, *group)).collect();
+        self.state = state.clone();
+        self.record_changes(&changed);
+    }
+
+    pub(super) fn set_topology(&mut self, topology: Topology, now: Instant) {
+        if topology != self.topology {
+            self.planner.set_topology(&topology, now);
+            self.topology = topology;
+        }
+    }
+
+    fn record_changes(&mut self, changed: &[GroupId]) {
+        for record in changed.iter().filter_map(|group| self.state.group(*group)) {
             let left_out = self.state.runs().filter(|run| !record.active().counts(*run));
             self.left_out.extend(left_out.map(|run| (run, record.active().group)));
             let pending = record.pending().map(|change| &change.config);
@@ -80,7 +108,6 @@ impl Core {
                 self.loss_gens.insert((config.group, config.epoch), config.loss_gen);
             }
         }
-        applied
     }
 
     /// Whether a replica may have been told to free a group.
@@ -201,6 +228,9 @@ impl Sim {
 
     /// Sends a replica's request to the core.
     pub(super) fn ask(&mut self, from: ReplicaId, group: GroupId, ask: Ask) {
+        if self.plan.has_consensus {
+            return self.tell_host(from.node, ControlMessage::Ask(group, ask));
+        }
         match self.core_delay(from.node) {
             Some(at) => self.schedule(at, Event::Ask { from, group, ask }),
             None => self.note("the core had no answer"),
@@ -273,7 +303,9 @@ impl Sim {
         let (cut_until, is_held) = cut.filter(|(until, _)| *until > self.now).unwrap_or((self.now, true));
         let is_out = !is_held || self.core.as_ref().is_some_and(|core| core.out_until > self.now);
         let is_lost = self.has_faults() && (is_out || self.rng.u32(..1000) < LOSS_PERMILLE);
-        (!is_lost).then(|| cut_until + self.links.delay() + self.rng.u64(..5 * MS))
+        // The core is where the first node is.
+        let distance = self.plan.distances.round_trip(NodeId(1), node) / 2;
+        (!is_lost).then(|| cut_until + distance + self.links.delay() + self.rng.u64(..5 * MS))
     }
 
     fn tell_buried(&mut self, latest: ReplicaId) {
@@ -297,6 +329,9 @@ impl Sim {
     // ---- decisions ----
 
     pub(super) fn decide(&mut self, command: &Command) {
+        if self.plan.has_consensus {
+            return self.propose(command);
+        }
         let Some(core) = &mut self.core else { return };
         let next_event = core.state.journal().next();
         let Applied { changed, buried, .. } = core.apply(command);
@@ -307,14 +342,26 @@ impl Sim {
 
     /// Runs the planner over all groups, and sends the configuration updates.
     pub(super) fn plan_groups(&mut self) {
-        self.schedule(self.now + LOOK_NS, Event::CoreLooks);
+        self.schedule(self.now + LOOK_NS + self.plan.distances.longest() / 8, Event::CoreLooks);
         if self.is_healed {
             self.restore_members();
         }
         self.balance();
+        if self.plan.has_consensus {
+            return self.connect_hosts();
+        }
         let now = Instant(self.now);
         let Some(core) = &mut self.core else { return };
         let plan = core.planner.plan(&core.state, &core.detector, now);
+        let ends = self.links.partial(self.now);
+        let avoids_cut = |planned: &Planned| {
+            let leader = core.active(planned.group).map(|active| active.leader);
+            let heard = leader.filter(|leader| core.detector.is_heard(*leader, now));
+            ends.zip(heard).is_some_and(|(ends, leader)| ends.contains(&leader) && !ends.contains(&planned.leader))
+        };
+        if plan.iter().any(avoids_cut) {
+            self.note(LEADER_MOVED);
+        }
         if !plan.is_empty() {
             self.decide(&Command::Change(plan));
         }

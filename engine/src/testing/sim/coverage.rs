@@ -3,7 +3,7 @@
 use super::workloads::{
     cutovers, events, machines, moves, pipelines, quorums, relays, stops, transactions, versions, wal, workers,
 };
-use super::{Mode, Sim, meetings};
+use super::{Mode, Sim, consensus, meetings, regions};
 
 /// Returns the coverage points that a large enough set of seeds must reach together in this mode.
 pub fn sometimes(mode: Mode) -> Vec<&'static str> {
@@ -25,7 +25,14 @@ pub fn sometimes_in_later_swarm() -> Vec<&'static str> {
     SOMETIMES_LATER.to_vec()
 }
 
-const SOMETIMES_LATER: &[&str] = &["a follower reported its subscribers", "a late acknowledgement was hedged"];
+const SOMETIMES_LATER: &[&str] = &[
+    "a follower reported its subscribers",
+    "a late acknowledgement was hedged",
+    moves::SOMETIMES_FOLLOWING[0],
+    regions::READ_CONFIRMED,
+    regions::LEADER_MOVED,
+    consensus::LEADER_REPLACED,
+];
 
 const OF_WORKLOADS: [&[&str]; 14] = [
     &super::faults::SOMETIMES,
@@ -95,10 +102,8 @@ const SOMETIMES: [&str; 17] = [
 impl Sim {
     pub(super) fn note(&mut self, what: &'static str) {
         if self.report.sometimes.insert(what) {
-            let later = [SOMETIMES_LATER, &moves::SOMETIMES_FOLLOWING];
-            let mut lists = [&SOMETIMES[..], &SOMETIMES_WITH_CORE, &SOMETIMES_WITHOUT_CORE]
+            let mut lists = [&SOMETIMES[..], &SOMETIMES_WITH_CORE, &SOMETIMES_WITHOUT_CORE, SOMETIMES_LATER]
                 .into_iter()
-                .chain(later)
                 .chain(OF_WORKLOADS);
             assert!(lists.any(|list| list.contains(&what)), "{what} is not listed");
         }

@@ -1,7 +1,7 @@
 //! The faults of the chaos phase.
 
 use super::node::{Inbound, Node};
-use super::plan::MS;
+use super::plan::{Accuracy, MS};
 use super::{End, Event, Sim};
 use crate::base::ids::{GroupId, NodeId, ReplicaId};
 use crate::machine::keys::kv::Damage;
@@ -34,6 +34,8 @@ pub(super) enum Fault {
     Panic,
     /// Messages of a leader take longer than a read lease.
     Lag,
+    /// One link is cut for long enough that leaders move.
+    PartialPartition,
 }
 
 pub(super) const SOMETIMES: [&str; 2] = ["a panic left a state intact", "a panic tore a state"];
@@ -57,6 +59,7 @@ impl Sim {
             Fault::Stop => faults.stops,
             Fault::Panic => faults.panics,
             Fault::Lag => faults.lags,
+            Fault::PartialPartition => faults.partial_partitions,
         };
         if let Some(mean) = mean {
             let at = self.now + self.rng.u64(..2 * mean);
@@ -117,14 +120,11 @@ impl Sim {
                 let is_wanted = self.rng.bool();
                 self.drain(id, is_wanted);
             }
-            Fault::Outage => {
-                if let Some(core) = &mut self.core {
-                    core.out_until = self.now + length;
-                }
-            }
+            Fault::Outage => self.core.iter_mut().for_each(|core| core.out_until = self.now + length),
             Fault::Flip => self.flip(id),
             Fault::Panic => self.panic(id),
             Fault::Lag => self.lag(),
+            Fault::PartialPartition => self.begin_partial_partition(),
             Fault::Stop => self.stop_nodes(id, length),
             Fault::Lose => self.lose_memory(length),
             Fault::Clog => {
@@ -263,7 +263,11 @@ impl Sim {
         self.note(if leads { "a leader restarted without memory" } else { "a follower restarted without memory" });
         // If the host fails along with the process, the core gets no notification.
         let run = ReplicaId { node: id, incarnation: self.nodes[&id].incarnation };
-        if self.core.is_some()
+        if self.plan.has_consensus {
+            // A drill kills only the process.
+            let is_noticed = self.plan.topology == Some(Accuracy::Exact) || self.rng.bool();
+            self.end_host(run, is_noticed);
+        } else if self.core.is_some()
             && self.rng.bool()
             && let Some(at) = self.core_delay(id)
         {

@@ -34,10 +34,34 @@ impl Parcel {
     }
 }
 
+/// The round trip between each two nodes in nanoseconds, on top of the delay that each message draws.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Distances(BTreeMap<(NodeId, NodeId), u64>);
+
+impl Distances {
+    pub(super) fn new(node_count: u16, mut round_trip: impl FnMut(NodeId, NodeId) -> u64) -> Self {
+        let pairs = (1..=node_count).flat_map(|two| (1..two).map(move |one| (NodeId(one), NodeId(two))));
+        Self(pairs.map(|(one, two)| ((one, two), round_trip(one, two))).collect())
+    }
+
+    pub(super) fn round_trip(&self, one: NodeId, two: NodeId) -> u64 {
+        self.0.get(&pair(one, two)).copied().unwrap_or(0)
+    }
+
+    pub(super) fn shortest(&self) -> u64 {
+        self.0.values().copied().min().unwrap_or(0)
+    }
+
+    pub(super) fn longest(&self) -> u64 {
+        self.0.values().copied().max().unwrap_or(0)
+    }
+}
+
 /// All connections.
 #[derive(Debug)]
 pub(super) struct Links {
     network: Network,
+    distances: Distances,
     rng: Rng,
     next_connection: u64,
     /// The open connection of each pair of nodes, lower id first.
@@ -48,6 +72,8 @@ pub(super) struct Links {
     swallowed: BTreeSet<u64>,
     /// Directed links that drop everything until the given time.
     cuts: BTreeMap<(NodeId, NodeId), u64>,
+    /// The same for the directions of a partial partition, which shorter cuts must not end.
+    partial: BTreeMap<(NodeId, NodeId), u64>,
     /// Directed links that delay everything until the given time.
     stalls: BTreeMap<(NodeId, NodeId), u64>,
     /// Directed links that add a delay to each message until the given time: that time, and the delay.
@@ -64,15 +90,17 @@ pub(super) fn pair(one: NodeId, two: NodeId) -> (NodeId, NodeId) {
 }
 
 impl Links {
-    pub(super) fn new(network: Network, rng: Rng) -> Self {
+    pub(super) fn new(network: Network, distances: Distances, rng: Rng) -> Self {
         Self {
             network,
+            distances,
             rng,
             next_connection: 1,
             standing: BTreeMap::new(),
             views: BTreeMap::new(),
             swallowed: BTreeSet::new(),
             cuts: BTreeMap::new(),
+            partial: BTreeMap::new(),
             stalls: BTreeMap::new(),
             lags: BTreeMap::new(),
             clogs: BTreeSet::new(),
@@ -87,17 +115,31 @@ impl Links {
         self.rng.u64(most / self.network.spread..=most) * if is_slow { self.rng.u64(2..100) } else { 1 }
     }
 
+    /// Returns when a message that is sent now arrives, apart from the [delay](Self::delay) that it draws.
+    pub(super) fn earliest_arrival(&self, from: NodeId, to: NodeId, now: u64) -> u64 {
+        let lag = self.lags.get(&(from, to)).filter(|(until, _)| *until > now).map_or(0, |(_, delay)| *delay);
+        self.stalls.get(&(from, to)).copied().unwrap_or_default().max(now + lag)
+            + self.distances.round_trip(from, to) / 2
+    }
+
+    fn is_cut(&self, from: NodeId, to: NodeId, now: u64) -> bool {
+        [&self.cuts, &self.partial].into_iter().any(|cuts| cuts.get(&(from, to)).is_some_and(|until| *until > now))
+    }
+
+    /// Whether neither direction of a link is cut.
+    pub(super) fn is_passable(&self, one: NodeId, two: NodeId, now: u64) -> bool {
+        !self.is_cut(one, two, now) && !self.is_cut(two, one, now)
+    }
+
     // ---- connections ----
 
     /// Whether two nodes can connect: their link is not cut, no connection is open, and neither end still has an old
     /// one.
     pub(super) fn is_free(&self, one: NodeId, two: NodeId, now: u64) -> bool {
-        let is_cut = |from, to| self.cuts.get(&(from, to)).is_some_and(|until| *until > now);
         !self.standing.contains_key(&pair(one, two))
             && !self.views.contains_key(&(one, two))
             && !self.views.contains_key(&(two, one))
-            && !is_cut(one, two)
-            && !is_cut(two, one)
+            && self.is_passable(one, two, now)
     }
 
     /// Makes a connection; returns its number and when each end learns of it.
@@ -105,7 +147,8 @@ impl Links {
         let connection = self.next_connection;
         self.next_connection += 1;
         self.standing.insert(pair(one, two), connection);
-        let told = [now + self.delay(), now + self.delay()];
+        let opened = now + self.distances.round_trip(one, two);
+        let told = [opened + self.delay(), opened + self.delay()];
         // Nothing arrives before its receiver knows of the connection.
         self.arrivals.insert((two, one), told[0]);
         self.arrivals.insert((one, two), told[1]);
@@ -118,7 +161,8 @@ impl Links {
         if self.rng.bool() {
             self.swallowed.insert(connection);
         }
-        let mut told = || now + self.delay() + if self.rng.u8(..4) == 0 { self.rng.u64(..300 * MS) } else { 0 };
+        let closed = now + self.distances.round_trip(one, two) / 2;
+        let mut told = || closed + self.delay() + if self.rng.u8(..4) == 0 { self.rng.u64(..300 * MS) } else { 0 };
         Some((connection, [told(), told()]))
     }
 
@@ -159,6 +203,16 @@ impl Links {
         self.cuts.insert((from, to), until);
     }
 
+    /// Drops all messages in these directions of one link until `until`.
+    pub(super) fn cut_partially(&mut self, directions: &[(NodeId, NodeId)], until: u64) {
+        self.partial = directions.iter().map(|direction| (*direction, until)).collect();
+    }
+
+    /// Returns the ends of the partial partition, while it lasts.
+    pub(super) fn partial(&self, now: u64) -> Option<[NodeId; 2]> {
+        self.partial.iter().find(|(_, until)| **until > now).map(|((from, to), _)| [*from, *to])
+    }
+
     /// Delays all messages from one node to another until `until`.
     pub(super) fn stall(&mut self, from: NodeId, to: NodeId, until: u64) {
         self.stalls.insert((from, to), until);
@@ -181,6 +235,7 @@ impl Links {
     /// Ends the network faults: open connections deliver everything, once and in order.
     pub(super) fn heal(&mut self) {
         self.cuts.clear();
+        self.partial.clear();
         self.stalls.clear();
         self.lags.clear();
         let delay_ns = self.network.delay_ns;
@@ -214,21 +269,20 @@ impl Links {
         // The node may not have handled a disconnect or reconnect yet.
         let (connection, _) = *self.views.get(&(from.node, to.node)).filter(|(_, believed)| *believed == to)?;
         let is_lost = self.rng.u32(..1000) < self.network.loss_permille;
-        let is_cut = self.cuts.get(&(from.node, to.node)).is_some_and(|until| *until > now);
+        let is_cut = self.is_cut(from.node, to.node, now);
         let stands = self.standing.get(&pair(from.node, to.node)) == Some(&connection);
         if is_lost || is_cut || !stands || self.clogs.contains(&(from.node, to.node)) {
             return None;
         }
-        let lag = self.lags.get(&(from.node, to.node)).filter(|(until, _)| *until > now).map_or(0, |(_, delay)| *delay);
-        let leaves = self.stalls.get(&(from.node, to.node)).copied().unwrap_or_default().max(now + lag);
-        let mut arrivals = vec![leaves + self.delay()];
+        let earliest = self.earliest_arrival(from.node, to.node, now);
+        let mut arrivals = vec![earliest + self.delay()];
         if self.network.is_ordered {
             let last = self.arrivals.entry((from.node, to.node)).or_default();
             arrivals[0] = arrivals[0].max(*last + 1);
             *last = arrivals[0];
         } else {
             while arrivals.len() < 4 && self.rng.u32(..1000) < self.network.duplicate_permille {
-                arrivals.push(leaves + self.delay());
+                arrivals.push(earliest + self.delay());
             }
         }
         Some((connection, arrivals))

@@ -28,6 +28,7 @@ use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
 use crate::machine::proposed;
 use crate::protocol::message::Message;
+use crate::protocol::topology::Topology;
 use crate::shard::router::{Barrier, Task};
 use crate::shard::sink::{Settled, Wanted};
 use crate::shard::versions::Versions;
@@ -45,6 +46,8 @@ pub(super) struct Node {
     /// When its next turn is, if one is due.
     pub(super) turn_at: Option<u64>,
     pub(super) paused_until: u64,
+    /// The last one that its shard was sent.
+    pub(super) topology: Topology,
     heard: BTreeMap<GroupId, Heard>,
     deciding: Deciding,
     /// Reads forwarded by caches, by token.
@@ -80,6 +83,7 @@ impl Node {
             inbox: VecDeque::new(),
             turn_at: None,
             paused_until: 0,
+            topology: Topology::default(),
             heard: BTreeMap::new(),
             deciding: Deciding::default(),
             passed_on: BTreeMap::new(),
@@ -119,6 +123,7 @@ pub(super) enum Inbound {
     /// The reply to a read that this cache forwarded.
     Answered(Request, End),
     News(Told),
+    Topology(Topology),
     /// The database has decided on a write.
     Settled(Settled),
     /// A burst of one pipeline.
@@ -161,6 +166,7 @@ impl Sim {
             passed_on: &mut node.passed_on,
             is_decided: self.plan.is_decided,
             route: self.plan.route,
+            has_read_passes: self.plan.has_read_passes,
             now: self.now,
             from: replica,
             sent: &mut sent,
@@ -288,6 +294,7 @@ impl Sim {
                 self.judge.answer(group, *loss_gen);
             }
             self.check_agreed(client, answer);
+            self.note_confirmed_read(client);
             let client = &self.clients[client];
             self.meetings.record(self.now, group, client.workload());
             if self.plan.reads_anywhere && client.is_reading() && !client.is_guest() {
@@ -340,9 +347,18 @@ impl Sim {
     pub(super) fn restart(&mut self, id: NodeId) {
         let number = self.next_incarnation;
         self.next_incarnation += 1;
+        if self.plan.has_consensus {
+            return self.start_host(id, number);
+        }
         let alone = ReplicaId { node: id, incarnation: Incarnation(number) };
         let resumed = self.register_saved(id, number);
         let me = resumed.or_else(|| self.register(id, number)).unwrap_or(alone);
+        self.start_shard(me, number);
+    }
+
+    /// Starts the shard of a registered process. `number` numbers the process.
+    pub(super) fn start_shard(&mut self, me: ReplicaId, number: u64) {
+        let id = me.node;
         self.trace(3, u64::from(id.0), me.incarnation.0);
         let slots = self.placement.slots();
         let groups = self.partitions().map(|group| match &self.core {
@@ -440,6 +456,7 @@ pub(super) struct Performer<'a> {
     /// Whether clients' writes wait for the database.
     is_decided: bool,
     route: Route,
+    pub(super) has_read_passes: bool,
     pub(super) now: u64,
     pub(super) from: ReplicaId,
     pub(super) sent: &'a mut Vec<Sent>,
@@ -490,6 +507,10 @@ impl Performer<'_> {
             }
             Inbound::Ready(peer) => Input::PeerReady(*peer),
             Inbound::News((group, update)) => return self.reconfigure(shard, *group, update),
+            Inbound::Topology(topology) => {
+                shard.set_topology(topology);
+                return shard.retry_parked(self);
+            }
             Inbound::Answered(request, end) => {
                 let Request { token, key, .. } = request;
                 if let (End::Done(id, answer, _), Some(command)) = (end, request.read_anywhere()) {

@@ -134,7 +134,12 @@ impl Sim {
 
     /// Fails a run whose cluster does not converge.
     pub(super) fn give_up(&self, why: &str) -> ! {
-        let mut lines = Vec::new();
+        panic!("{why}, and the cluster has not come to rest at {} ns:\n{}", self.now, self.describe());
+    }
+
+    /// Returns the state of the cluster and the plan, for a failure message.
+    pub(super) fn describe(&self) -> String {
+        let mut lines = self.consensus.describe();
         for (id, node) in &self.nodes {
             let groups = node.engine().map(Engine::status).unwrap_or_default();
             lines.push(format!("node {id}: inbox {}, clock {:?}", node.inbox.len(), self.clock(*id)));
@@ -161,12 +166,7 @@ impl Sim {
         lines.extend(shards.map(|shard| format!("{:?}", shard.versions())));
         let busy = self.clients.iter().filter(|client| !client.is_idle());
         lines.extend(busy.map(|client| format!("{client:?}")));
-        panic!(
-            "{why}, and the cluster has not come to rest at {} ns:\n{}\n{:?}",
-            self.now,
-            lines.join("\n"),
-            self.plan
-        );
+        format!("{}\n{:?}", lines.join("\n"), self.plan)
     }
 }
 

@@ -7,9 +7,12 @@ use core::time::Duration;
 use fastrand::Rng;
 
 use super::names::Names;
+use super::network::Distances;
 use super::workloads::counts::Counts;
-use crate::base::slots::SLOT_COUNT;
+use crate::base::ids::NodeId;
+use crate::base::slots::{SLOT_COUNT, SlotMap};
 use crate::config::{CLOCK_DRIFT_PPM, Config, Settings};
+use crate::control::state::Birth;
 use crate::group::Level;
 use crate::machine::hosted::Maker;
 
@@ -69,6 +72,13 @@ pub(super) struct Plan {
     /// Zero unless followers are lazy.
     pub(super) batch_interval: Duration,
     pub(super) network: Network,
+    pub(super) distances: Distances,
+    /// Set if shards and the core are given a topology.
+    pub(super) topology: Option<Accuracy>,
+    /// Whether the core runs its real consensus.
+    pub(super) has_consensus: bool,
+    /// Whether a shard checks a lease once for a pass over queued reads, as in the daemon, and not for each.
+    pub(super) has_read_passes: bool,
     pub(super) faults: Faults,
     /// Each node's clock: its drift from true time in parts per million, and its initial reading.
     pub(super) clocks: Vec<(i64, u64)>,
@@ -97,6 +107,13 @@ pub(super) enum Route {
     Leader,
     /// Through the shard of any node, which forwards.
     Anywhere,
+}
+
+/// How well the topology describes the links during the chaos. It is always late.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Accuracy {
+    Exact,
+    SometimesWrong,
 }
 
 /// How messages travel.
@@ -146,6 +163,8 @@ pub(super) struct Faults {
     pub(super) panics: Option<u64>,
     /// Messages of a leader take longer than a read lease.
     pub(super) lags: Option<u64>,
+    /// One link is cut for long enough that leaders move.
+    pub(super) partial_partitions: Option<u64>,
 }
 
 impl Plan {
@@ -188,6 +207,10 @@ impl Plan {
             config: config(&mut rng),
             batch_interval: Duration::ZERO,
             network: Network::of(&mut rng),
+            distances: Distances::default(),
+            topology: None,
+            has_consensus: false,
+            has_read_passes: super::LATER_SWARM_SEEDS.contains(&seed),
             faults: Faults::of(&mut rng, chaos_ns),
             clocks: (0..nodes).map(|_| clock(&mut rng)).collect(),
             chaos_ns,
@@ -204,17 +227,21 @@ impl Plan {
         plan.config.ask_again = Duration::from_millis(rng.u64(1..50));
         plan.faults.add_changes(&mut rng);
         plan.operator_ns = rng.u64(50..500) * MS;
-        // Separate generators, so that seeds without these features keep their runs.
-        plan.add_flips(&mut Rng::with_seed(seed ^ 0xf11b_f11b));
-        plan.add_joiners(&mut Rng::with_seed(seed ^ 0x1012_1012));
-        plan.add_guests(&mut Rng::with_seed(seed ^ 0x6e57_002a));
-        plan.add_machine(&mut Rng::with_seed(seed ^ 0x4057_ed00));
-        plan.is_decided = plan.has_database && Rng::with_seed(seed ^ 0xdec1_ded0).bool();
-        plan.reads_anywhere = Rng::with_seed(seed ^ 0xc0_4e4e).u8(..3) == 0;
-        plan.add_caches(&mut Rng::with_seed(seed ^ 0xcac4_e000));
-        plan.add_lines(&mut Rng::with_seed(seed ^ 0x11_4e50));
+        plan.add_features(seed);
         plan.add_workload(seed);
         plan
+    }
+
+    /// Uses separate generators, so that seeds without these features keep their runs.
+    fn add_features(&mut self, seed: u64) {
+        self.add_flips(&mut Rng::with_seed(seed ^ 0xf11b_f11b));
+        self.add_joiners(&mut Rng::with_seed(seed ^ 0x1012_1012));
+        self.add_guests(&mut Rng::with_seed(seed ^ 0x6e57_002a));
+        self.add_machine(&mut Rng::with_seed(seed ^ 0x4057_ed00));
+        self.is_decided = self.has_database && Rng::with_seed(seed ^ 0xdec1_ded0).bool();
+        self.reads_anywhere = Rng::with_seed(seed ^ 0xc0_4e4e).u8(..3) == 0;
+        self.add_caches(&mut Rng::with_seed(seed ^ 0xcac4_e000));
+        self.add_lines(&mut Rng::with_seed(seed ^ 0x11_4e50));
     }
 
     /// Adds the workload that the seed's range selects.
@@ -252,6 +279,12 @@ impl Plan {
         if super::MACHINE_SEEDS.contains(&seed) {
             self.add_callers(seed, super::Subject::alarms());
         }
+    }
+
+    pub(super) fn birth(&self) -> Birth {
+        let slots = SlotMap::new(self.partitions).expect("1 to 16384 partitions");
+        let nodes = (1..=self.nodes).map(NodeId).collect();
+        Birth { slots, nodes, replicas: self.replicas, write_quorum: self.write_quorum }
     }
 
     /// Returns the settings of every engine.
@@ -423,6 +456,7 @@ impl Faults {
             stops: None,
             panics: None,
             lags: None,
+            partial_partitions: None,
         }
     }
 

@@ -57,7 +57,7 @@ impl Plan {
     }
 
     /// Makes the other faults `rarity` times rarer, and lifts the limits that would refuse most requests.
-    fn calm_down(&mut self, rarity: u64) {
+    pub(super) fn calm_down(&mut self, rarity: u64) {
         let Faults { breaks, cuts, pauses, crashes, clogs, splits, .. } = &mut self.faults;
         [breaks, cuts, pauses, crashes, clogs, splits].into_iter().flatten().for_each(|mean| *mean *= rarity);
         let Faults { deposals, changes, drains, outages, stops, panics, .. } = &mut self.faults;

@@ -173,7 +173,7 @@ impl Performer<'_> {
     }
 
     fn serve(&mut self, shard: &mut Shard<Origin>, client: usize) {
-        while self.begin_next(shard, client).is_some() || self.answer_read(shard, client) {}
+        while self.begin_next(shard, client).is_some() || self.answer_reads(shard, client) {}
     }
 
     /// Begins a connection's next request, unless it has to wait.
@@ -208,10 +208,17 @@ impl Performer<'_> {
         Some(())
     }
 
+    /// Makes a pass over a connection's queued reads. Returns whether it took any.
+    fn answer_reads(&mut self, shard: &mut Shard<Origin>, client: usize) -> bool {
+        shard.begin_reads();
+        let has_answered = self.answer_read(shard, client);
+        while has_answered && self.has_read_passes && self.answer_read(shard, client) {}
+        has_answered
+    }
+
     fn answer_read(&mut self, shard: &mut Shard<Origin>, client: usize) -> bool {
         let Connection { session, reads, .. } = self.connections.client(client);
         let (may_submit, mut reads) = (session.has_read_window(reads.len()), core::mem::take(reads));
-        shard.begin_reads();
         let answered = shard.answer_read(self, &mut reads, may_submit);
         self.connections.client(client).reads = reads;
         if let (Some(1..), Some(Sent::Outcome { outcome: Outcome::Done(at, _), .. })) = (answered, self.sent.last())

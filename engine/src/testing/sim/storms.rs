@@ -1,6 +1,6 @@
 //! Simulates clusters of many groups in which work takes time, to find recoveries that trigger further recoveries.
 //!
-//! The other seeds assume a core that never fails and works for free. Here every node has a control thread, with a real
+//! In the other seeds the core works for free. Here every node has a control thread, with a real
 //! [`Core`](crate::control::core::Core) on core nodes, and a data thread with a real [`Engine`](crate::engine::Engine). Each message,
 //! plan and disk sync keeps its thread busy, so a backlog delays heartbeats and elections as it does in the daemon.
 //!
@@ -17,9 +17,11 @@ mod zones;
 
 use fastrand::Rng;
 
-use self::control::{ControlMessage, ControlThread};
-use self::data::{DataMessage, DataThread};
-use self::thread::{Sent, Thread, Turn};
+pub(super) use self::control::{ControlMessage, ControlThread, Setup};
+pub(super) use self::data::DataMessage;
+use self::data::DataThread;
+use self::thread::Thread;
+pub(super) use self::thread::{Sent, Turn};
 use super::Report;
 use super::plan::MS;
 use crate::base::ids::NodeId;
@@ -172,7 +174,7 @@ impl Cluster {
         let mut begin = || Turn::new(self.now, self.rng.u64(1..2 * self.plan.slowdown));
         let turns = [
             data.0.run(data.1.wake_at(), begin(), |turn, inbox| data.1.turn(turn, inbox)),
-            control.0.run(control.1.wake_at(), begin(), |turn, inbox| control.1.turn(turn, inbox, &data.1)),
+            control.0.run(control.1.wake_at(), begin(), |turn, inbox| control.1.turn(turn, inbox, || data.1.report())),
         ];
         for (at, sent) in turns.into_iter().flatten() {
             self.report.events += 1;

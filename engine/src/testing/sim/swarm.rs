@@ -53,6 +53,9 @@ pub fn features(seed: u64) -> Vec<&'static str> {
         (plan.faults.panics.is_some(), "panics"),
         (plan.has_lease_races(), "lease races"),
         (!plan.batch_interval.is_zero(), "lazy followers"),
+        (plan.distances.longest() > 0, "distances"),
+        (plan.faults.partial_partitions.is_some(), "partial partitions"),
+        (plan.has_consensus, "consensus"),
         (plan.is_sparse(), "sparse"),
     ];
     workloads.chain(faults).filter_map(|(is_drawn, name)| is_drawn.then_some(name)).collect()
@@ -93,6 +96,7 @@ impl Plan {
         }
         if LATER_SWARM_SEEDS.contains(&seed) {
             plan.draw_lazy_followers(&mut Rng::with_seed(seed ^ 0x1a2f_0110));
+            plan.draw_regions(&mut Rng::with_seed(seed ^ 0x4e61_0a50));
         }
         plan
     }

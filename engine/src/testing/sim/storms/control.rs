@@ -4,7 +4,7 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use super::Plan;
-use super::data::{DataMessage, DataThread};
+use super::data::DataMessage;
 use super::thread::{Sent, Turn};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, NodeId, ReplicaId};
@@ -15,8 +15,9 @@ use crate::control::detector::Heartbeat;
 use crate::control::rates::RoundTrip;
 use crate::control::record::Ask;
 use crate::control::retries::Retries;
-use crate::control::state::State;
+use crate::control::state::{Birth, Command, State};
 use crate::control::update::GroupNews;
+use crate::protocol::topology::Topology;
 use crate::testing::store::MemoryStore;
 
 const SUSPICION: Duration = Duration::from_millis(150);
@@ -29,12 +30,18 @@ const UPDATE_NS: [u64; 2] = [2_000, 6_000];
 /// Visiting one group, for a plan or to apply an entry.
 const GROUP_NS: u64 = 200;
 
-pub(super) enum ControlMessage {
+pub(in crate::testing::sim) enum ControlMessage {
     /// With the size of a consensus message in bytes.
     Input(Box<CoreInput>, usize),
     /// From the node's own data thread.
     Ask(GroupId, Ask),
-    Registered(ReplicaId),
+    /// With the nonce of the process.
+    Registered(ReplicaId, u64),
+    /// A connection to this node was established.
+    Connected(NodeId),
+    Topology(Topology),
+    /// From a fault or an operator.
+    Propose(Box<Command>),
     Updates(Vec<GroupNews>),
     Ping(NodeId, Instant),
     Pong {
@@ -44,8 +51,21 @@ pub(super) enum ControlMessage {
     },
 }
 
-pub(super) struct ControlThread {
+/// What a control thread starts with.
+pub(in crate::testing::sim) struct Setup {
+    pub(in crate::testing::sim) birth: Birth,
+    /// The nodes up to this one form the core.
+    pub(in crate::testing::sim) core_count: u16,
+    pub(in crate::testing::sim) node_count: u16,
+    pub(in crate::testing::sim) sync_ns: u64,
+    /// The least time that the core allows for a change.
+    pub(in crate::testing::sim) patience_min: Duration,
+    pub(in crate::testing::sim) nonce: u64,
+}
+
+pub(in crate::testing::sim) struct ControlThread {
     node: NodeId,
+    nonce: u64,
     me: Option<ReplicaId>,
     core: Option<Core<MemoryStore>>,
     store: MemoryStore,
@@ -62,16 +82,28 @@ pub(super) struct ControlThread {
 impl ControlThread {
     pub(super) fn new(node: NodeId, plan: &Plan) -> Self {
         let Plan { core_count, sync_ns, .. } = *plan;
-        let mut store = MemoryStore::default();
+        let node_count = u16::try_from(plan.birth.nodes.len()).expect("nodes have 16-bit ids");
+        let (birth, patience_min, nonce) = (plan.birth.clone(), Duration::ZERO, FeatureVersion::LATEST.nonce(1));
+        let setup = Setup { birth, core_count, node_count, sync_ns, patience_min, nonce };
+        Self::start(node, &setup, MemoryStore::default(), Instant(0))
+    }
+
+    /// Starts from a store that is new, or that an earlier process has written.
+    pub(in crate::testing::sim) fn start(node: NodeId, setup: &Setup, mut store: MemoryStore, now: Instant) -> Self {
+        let Setup { core_count, node_count, sync_ns, nonce, .. } = *setup;
         let core = (node.0 <= core_count).then(|| {
             let era = Era::first((1..=core_count).map(|node| (NodeId(node), u64::from(node))).collect());
-            store.begin_era(&era);
-            Core::new(CoreSettings::new(node, era, plan.birth.clone(), SUSPICION), store.clone(), Instant(0))
+            if store.era().is_none() {
+                store.begin_era(&era);
+            }
+            let mut settings = CoreSettings::new(node, era, setup.birth.clone(), SUSPICION);
+            settings.patience = settings.patience.max(setup.patience_min);
+            Core::new(settings, store.clone(), now)
         });
         let (retries, asks, versions, beat_at, reported_silent) = Default::default();
-        let node_count = u16::try_from(plan.birth.nodes.len()).expect("nodes have 16-bit ids");
         Self {
             node,
+            nonce,
             me: None,
             core,
             store,
@@ -86,13 +118,19 @@ impl ControlThread {
         }
     }
 
-    pub(super) fn turn(&mut self, turn: &mut Turn, inbox: Vec<ControlMessage>, data: &DataThread) {
+    /// `report` returns the data thread's part of a heartbeat.
+    pub(in crate::testing::sim) fn turn(
+        &mut self,
+        turn: &mut Turn,
+        inbox: Vec<ControlMessage>,
+        report: impl FnOnce() -> (Vec<u64>, Vec<GroupId>),
+    ) {
         inbox.into_iter().for_each(|message| self.handle(turn, message));
         let now = turn.now();
         let silent = self.core.as_ref().map(|core| core.silent(now)).unwrap_or_default();
         if now >= self.beat_at || silent != self.reported_silent {
             (self.beat_at, self.reported_silent) = (now.saturating_add(SUSPICION / 4), silent);
-            self.beat(turn, data);
+            self.beat(turn, report());
         }
         if let Some(from) = self.me {
             for (group, ask) in self.retries.admit(now, core::mem::take(&mut self.asks)) {
@@ -106,9 +144,13 @@ impl ControlThread {
         self.drive(turn, Core::handle_backlog);
     }
 
-    pub(super) fn wake_at(&self) -> Instant {
+    pub(in crate::testing::sim) fn wake_at(&self) -> Instant {
         let core_at = self.core.as_ref().map(|core| if core.has_backlog() { Instant(0) } else { core.wake_at() });
         core_at.map_or(self.beat_at, |at| at.min(self.beat_at))
+    }
+
+    pub(in crate::testing::sim) fn core(&self) -> Option<&Core<MemoryStore>> {
+        self.core.as_ref()
     }
 
     pub(super) fn state(&self) -> Option<&State> {
@@ -123,8 +165,18 @@ impl ControlThread {
                 self.drive(turn, |core, now| core.enqueue(now, *input));
             }
             ControlMessage::Ask(group, ask) => drop(self.asks.insert(group, ask)),
-            ControlMessage::Registered(me) => {
-                if self.me.replace(me).is_none() {
+            ControlMessage::Connected(peer) => {
+                self.drive(turn, |core, now| core.enqueue(now, CoreInput::Connected(peer)));
+                let Some(state) = self.state() else { return };
+                let news = state.groups().filter_map(|record| state.news(record.active().group));
+                let updates = news.map(|news| GroupNews::of(state, news)).collect();
+                turn.send(Sent::Control(peer, ControlMessage::Updates(updates)));
+            }
+            ControlMessage::Topology(topology) => self.drive(turn, |core, now| core.set_topology(&topology, now)),
+            ControlMessage::Propose(command) => self.drive(turn, |core, now| core.inject(now, *command)),
+            ControlMessage::Registered(me, nonce) => {
+                // A core node that restarts announces the registrations of earlier processes again.
+                if nonce == self.nonce && self.me.replace(me).is_none() {
                     turn.send(Sent::Data(self.node, DataMessage::Registered(me)));
                 }
             }
@@ -147,13 +199,12 @@ impl ControlThread {
         }
     }
 
-    fn beat(&mut self, turn: &mut Turn, data: &DataThread) {
+    fn beat(&mut self, turn: &mut Turn, (turns, without_quorum): (Vec<u64>, Vec<GroupId>)) {
         let (node, now) = (self.node, turn.now());
         let Some(from) = self.me else {
-            let nonce = FeatureVersion::LATEST.nonce(1);
-            return self.send_to_core(turn, &CoreInput::Register { node, nonce, is_cache: false });
+            return self.send_to_core(turn, &CoreInput::Register { node, nonce: self.nonce, is_cache: false });
         };
-        let ((turns, without_quorum), silent) = (data.report(), self.reported_silent.clone());
+        let silent = self.reported_silent.clone();
         self.send_to_core(
             turn,
             &CoreInput::Heartbeat(Heartbeat { from, turns, without_quorum, silent, clock_ns: now.0 }),
@@ -188,8 +239,8 @@ impl ControlThread {
                     let input = CoreInput::Message { from: self.node, era, message };
                     turn.send(Sent::Control(to, ControlMessage::Input(Box::new(input), size_bytes)));
                 }
-                CoreOutput::Registered { run, .. } => {
-                    turn.send(Sent::Control(run.node, ControlMessage::Registered(run)))
+                CoreOutput::Registered { run, nonce } => {
+                    turn.send(Sent::Control(run.node, ControlMessage::Registered(run, nonce)))
                 }
                 CoreOutput::News { news, .. } => updates.extend(core.state().map(|state| GroupNews::of(state, news))),
                 CoreOutput::Roster

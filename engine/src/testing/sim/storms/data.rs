@@ -24,7 +24,7 @@ const UPDATE_NS: u64 = 4_000;
 /// How often the daemon collects the groups without a quorum, at 1,024 groups.
 const REPORT_EVERY: Duration = Duration::from_millis(80);
 
-pub(super) enum DataMessage {
+pub(in crate::testing::sim) enum DataMessage {
     Registered(ReplicaId),
     Connected(ReplicaId),
     Updates(Vec<GroupNews>),

@@ -19,14 +19,14 @@ pub(super) struct Thread<M> {
 }
 
 /// The time that one turn has taken so far, and what it has sent when.
-pub(super) struct Turn {
+pub(in crate::testing::sim) struct Turn {
     now: u64,
     slowdown: u64,
     sent: Vec<(u64, Sent)>,
 }
 
 /// A message to one of a node's threads.
-pub(super) enum Sent {
+pub(in crate::testing::sim) enum Sent {
     Control(NodeId, ControlMessage),
     Data(NodeId, DataMessage),
 }
@@ -65,8 +65,12 @@ impl<M> Thread<M> {
 }
 
 impl Turn {
-    pub(super) fn new(now: u64, slowdown: u64) -> Self {
+    pub(in crate::testing::sim) fn new(now: u64, slowdown: u64) -> Self {
         Self { now, slowdown, sent: Vec::new() }
+    }
+
+    pub(in crate::testing::sim) fn into_sent(self) -> Vec<(u64, Sent)> {
+        self.sent
     }
 
     pub(super) fn now(&self) -> Instant {

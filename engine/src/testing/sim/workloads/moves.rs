@@ -168,6 +168,7 @@ impl Sim {
     }
 
     /// Whether no group moves, the counts are within one as far as memory allows, and no node keeps a replica that has moved away.
+    /// With a topology, leaders may be uneven: they avoid far nodes, and the ends of a link that was cut.
     pub(in crate::testing::sim) fn is_balanced(&self) -> bool {
         let Some(core) = &self.core else { return true };
         let is_even = |is_at: &dyn Fn(NodeId, GroupId) -> bool| {
@@ -187,7 +188,7 @@ impl Sim {
         self.groups().all(|group| {
             core.state.is_at_rest(group) && core.state.nodes_of(group).len() == core.state.quorum_config().replicas()
         }) && ((is_even(&|node, group| self.is_holder(node, group))
-            && is_even(&|node, group| self.leader_of(group) == node))
+            && (self.plan.topology.is_some() || is_even(&|node, group| self.leader_of(group) == node)))
             || lacks_memory())
             && self.nodes.iter().all(has_released)
     }
