@@ -14,9 +14,10 @@ use crate::benchmarks::sweep::{self, Sweep};
 use crate::benchmarks::{coherence, fanout, leases, quorum_reads, rejoin, sink, versions};
 use crate::clock::OsClock;
 use crate::faults::clients::Commands;
+use crate::faults::delay::Layout;
 use crate::faults::nodes::{Nodes, Shape};
 use crate::faults::plan::Selection;
-use crate::faults::{Limit, Run};
+use crate::faults::{Limit, ROUND_TRIP_MS_MAX, Run};
 use crate::load::{Arrival, Spacing};
 use crate::machine::Fingerprint;
 use crate::measure::{LimitArgs, LoadArgs, measure, seconds};
@@ -83,6 +84,8 @@ enum Action {
     Sweep(SweepArgs),
     /// Inject faults into daemons in network namespaces and check linearizability (requires root)
     Faults(FaultsArgs),
+    /// Check failover and cut links between distant nodes against their time bounds (requires root)
+    Network(crate::faults::distances::Trial),
     /// Compare commit latency of the consistent core in a 3-node cluster and a larger one
     ///
     /// Starts both clusters, each with three core nodes, and alternates between them, sending one CORE.SET at a time to
@@ -225,6 +228,12 @@ struct FaultsArgs {
     /// Use TLS between the nodes and for all clients
     #[arg(long)]
     tls: bool,
+    /// Round trip between the nodes, in milliseconds; clients have no delay
+    #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(0..=ROUND_TRIP_MS_MAX))]
+    rtt: Option<u64>,
+    /// Delay only the links of these nodes
+    #[arg(long, value_name = "NODE", value_delimiter = ',', requires = "rtt")]
+    far: Vec<u16>,
     /// Clients, each with one request at a time
     #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u16).range(1..=64))]
     clients: u16,
@@ -383,6 +392,7 @@ pub fn run(cli: Cli) -> Result<bool> {
         Action::Peers(arguments) => run_peers(&output, &arguments),
         Action::Sweep(arguments) => run_sweep(&output, &arguments),
         Action::Faults(arguments) => run_faults(&output, &arguments),
+        Action::Network(trial) => run_network(&output, &trial),
         Action::Core(CoreArgs { nodes, rounds, writes, binary }) => {
             run_with(&output, &binary, |harness, daemon, report| {
                 Trial { nodes, rounds, writes, suspicion: None, harness, daemon }.run(report)
@@ -512,7 +522,8 @@ fn run_faults(output: &OutputArgs, arguments: &FaultsArgs) -> Result<bool> {
     };
     eprintln!("seed {}, {} nodes", run.seed, run.shape.nodes);
     let commands = if arguments.quorum { Commands::Quorum } else { Commands::Plain };
-    let nodes = Nodes::start_with(run.shape.clone(), arguments.tls)?;
+    let layout = Layout { round_trip: Duration::from_millis(arguments.rtt.unwrap_or(0)), far: arguments.far.clone() };
+    let nodes = Nodes::start_with(run.shape.clone(), arguments.tls, &layout)?;
     let summary = run.run_on(nodes, commands, |round, outcome| match outcome {
         None => eprintln!("{round}"),
         Some(outcome) if output.json => print_json(outcome),
@@ -524,6 +535,14 @@ fn run_faults(output: &OutputArgs, arguments: &FaultsArgs) -> Result<bool> {
         println!("{}", summary.told())
     }
     Ok(summary.violations == 0)
+}
+
+fn run_network(output: &OutputArgs, trial: &crate::faults::distances::Trial) -> Result<bool> {
+    trial.run(
+        &find_harness()?,
+        output.seed,
+        |row| if output.json { print_json(row) } else { println!("{}", row.told()) },
+    )
 }
 
 fn run_trial(output: &OutputArgs, run: impl FnOnce(&Path, &mut Report) -> Result<()>) -> Result<bool> {

@@ -12,11 +12,14 @@
 //! The machine's monotonic clock. No verdict depends on how long anything took.
 
 pub mod clients;
+pub(crate) mod delay;
+pub(crate) mod distances;
 pub mod history;
 pub mod network;
 pub mod nodes;
 mod operator;
 pub mod plan;
+mod probes;
 pub mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +33,7 @@ use quorate::report::Report;
 use quorate_engine::slots::slot_of;
 use serde::Serialize;
 
-use clients::{Clients, Commands, Load};
+use clients::{ClientSettings, Clients, Commands, Load};
 use history::{COUNTER, Call, Ending, Tally, text_of, violations};
 use network::Cut;
 use nodes::{Nodes, Shape};
@@ -136,7 +139,7 @@ impl Run {
         while summary.violations == 0 && self.limit.has_room(summary.rounds, began.elapsed()) {
             let round = Round::draw(seed, summary.rounds + 1, self.shape.nodes, self.selection);
             on_round(&round, None);
-            let outcome = self.run_round(&mut nodes, &round, commands)?;
+            let outcome = self.run_round(&mut nodes, &round, commands.into(), |nodes| perform(nodes, &round))?;
             summary.add(&outcome);
             gaps.extend(outcome.gap_ms);
             on_round(&round, Some(&outcome));
@@ -147,16 +150,23 @@ impl Run {
         Ok(summary)
     }
 
-    fn run_round(&self, nodes: &mut Nodes, round: &Round, commands: Commands) -> Result<Outcome> {
+    /// Runs clients while `inject` runs, heals the cluster, and checks the history.
+    fn run_round(
+        &self,
+        nodes: &mut Nodes,
+        round: &Round,
+        settings: ClientSettings,
+        inject: impl FnOnce(&mut Nodes) -> Result<()>,
+    ) -> Result<Outcome> {
         let probe = match round.faults[..] {
             [Fault { victim: Victim::Leader(group), kind: Kind::Kill, .. }] => Some(probe(round.number, group)?),
             _ => None,
         };
         let load = Load { round: round.number, nodes: self.shape.nodes, clients: self.clients, seed: self.seed, probe };
-        let (watch, mut clients) = (Watch::start(self.shape.nodes), Clients::start_with(&load, commands));
+        let (watch, mut clients) = (Watch::start(self.shape.nodes), Clients::start_with(&load, settings));
         let seed = self.seed.wrapping_add(u64::from(round.number) << 32);
         let operator = (self.selection == Selection::All).then(|| operator::start(self.shape.nodes, seed));
-        perform(nodes, round)?;
+        inject(nodes)?;
         if let Some(mut operator) = operator {
             eprintln!("round {}: {} moves, splits and merges were ordered", round.number, operator.stop()?[0]);
         }
@@ -367,5 +377,7 @@ fn compare(nodes: &mut Nodes) -> Vec<String> {
     found
 }
 
+/// The longest round trip of a layout. The harness waits a second for most replies, which can take three round trips.
+pub(crate) const ROUND_TRIP_MS_MAX: u64 = 250;
 /// How long the clients continue after the recovery.
 const AFTERWARDS: Duration = Duration::from_millis(200);

@@ -30,7 +30,7 @@ pub struct Clients {
 /// State that all clients share.
 #[derive(Debug)]
 struct Shared {
-    commands: Commands,
+    settings: ClientSettings,
     order: Order,
     began: Instant,
     /// How many requests were acknowledged.
@@ -45,6 +45,20 @@ pub enum Commands {
     Plain,
     /// `QUORUM.GET` and `QUORUM.SET`, with the configured R and W.
     Quorum,
+}
+
+/// How clients make their requests.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ClientSettings {
+    pub(super) commands: Commands,
+    /// How long a client waits for a reply before it tries another node.
+    pub(super) timeout: Duration,
+}
+
+impl From<Commands> for ClientSettings {
+    fn from(commands: Commands) -> Self {
+        Self { commands, timeout: TIMEOUT }
+    }
 }
 
 /// The configuration of the clients.
@@ -66,11 +80,11 @@ impl Clients {
     /// Starts them in the network namespace of the calling thread.
     #[must_use]
     pub fn start(load: &Load) -> Self {
-        Self::start_with(load, Commands::Plain)
+        Self::start_with(load, Commands::Plain.into())
     }
 
-    pub(super) fn start_with(load: &Load, commands: Commands) -> Self {
-        let shared = Arc::new(Shared { commands, order: Order::default(), began: Instant::now(), done: 0.into() });
+    pub(super) fn start_with(load: &Load, settings: ClientSettings) -> Self {
+        let shared = Arc::new(Shared { settings, order: Order::default(), began: Instant::now(), done: 0.into() });
         let numbers = 0..load.clients + usize::from(load.probe.is_some());
         let (load, theirs) = (load.clone(), Arc::clone(&shared));
         Self { threads: Workers::start(numbers, move |number, stop| run_client(number, &load, &theirs, stop)), shared }
@@ -185,10 +199,11 @@ impl Session {
     /// Sends a request and records its outcome. One that cannot be sent counts as refused.
     fn call(&mut self, shared: &Shared, key: String, question: Question) -> Result<Call> {
         let called = shared.order.next();
-        let ending = match self.connected() {
+        let ClientSettings { commands, timeout } = shared.settings;
+        let ending = match self.connected(timeout) {
             Err(error) => Ending::Refused(format!("{error:#}")),
-            Ok(Connection::Native(client)) => ask_native(client, key.as_bytes(), &question, shared.commands)?,
-            Ok(Connection::Resp(asker)) => ask_resp(asker, &key, &question, shared.commands)?,
+            Ok(Connection::Native(client)) => ask_native(client, key.as_bytes(), &question, commands)?,
+            Ok(Connection::Resp(asker)) => ask_resp(asker, &key, &question, commands)?,
         };
         let returned = shared.order.next();
         let returned_ns = u64::try_from(shared.began.elapsed().as_nanos()).expect("a round is short");
@@ -201,8 +216,8 @@ impl Session {
         Ok(Call { client: self.client, key, question, ending, called, returned, returned_ns })
     }
 
-    fn connected(&mut self) -> Result<&mut Connection> {
-        let timeout = if self.is_probe { PROBE_TIMEOUT } else { TIMEOUT };
+    fn connected(&mut self, timeout: Duration) -> Result<&mut Connection> {
+        let timeout = if self.is_probe { PROBE_TIMEOUT } else { timeout };
         if self.connection.is_none() {
             self.connection = Some(if self.is_native {
                 Connection::Native(Box::new(Native::connect_with(
@@ -283,7 +298,7 @@ fn ask_resp(asker: &mut Asker, key: &str, question: &Question, commands: Command
 /// Keys of a round.
 const REGISTERS: u8 = 6;
 const COUNTERS: u8 = 2;
-/// How long a client waits for a reply before it tries another node.
+/// The usual timeout of a client.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// Longer than the daemon's request timeout.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,7 +1,7 @@
 //! A private network: one namespace per node, all on a bridge in the clients' namespace.
 //!
 //! Node N is `10.77.0.N`, and the clients are `10.77.0.254`. Packets between nodes are dropped by rules in the receiver's
-//! namespace, so each direction can be cut alone. Client traffic is never dropped.
+//! namespace, so each direction can be cut alone. Client traffic is never dropped or delayed.
 //!
 //! Namespace names contain the process id, so harnesses do not collide, and can remove the namespaces of killed ones.
 //!
@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::Write as _;
 use std::net::Ipv4Addr;
+use std::panic::AssertUnwindSafe;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -19,7 +20,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use anyhow::{Context, Result, bail, ensure};
 use nix::sched::{CloneFlags, setns};
 
+use super::delay::{self, DEVICE, Layout};
 use crate::systems::process::{Program, abandoned, find_program};
+use crate::workers::Workers;
 
 /// Most nodes of one network.
 pub const NODES_MAX: u16 = 5;
@@ -30,6 +33,8 @@ pub struct Network {
     prefix: String,
     nodes: u16,
     cuts: BTreeSet<Cut>,
+    /// The thread that delays packets. It is only ever dropped.
+    delay_line: Option<AssertUnwindSafe<Workers<()>>>,
 }
 
 /// A direction in which packets are dropped.
@@ -73,7 +78,12 @@ impl Network {
             let _ = ip(&format!("netns del {name}"));
         }
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-        let network = Self { prefix: format!("{PREFIX}{}-{number}", std::process::id()), nodes, cuts: BTreeSet::new() };
+        let network = Self {
+            prefix: format!("{PREFIX}{}-{number}", std::process::id()),
+            nodes,
+            cuts: BTreeSet::new(),
+            delay_line: None,
+        };
         // From here on it is removed whatever happens.
         network.make().context("cannot create the network namespaces")?;
         let hub = File::open(Path::new(NAMESPACES).join(network.hub())).context("the namespace was just made")?;
@@ -98,6 +108,26 @@ impl Network {
             ip(&format!("-n {name} link set lo up"))?;
             self.nft(node, RULES)?;
         }
+        Ok(())
+    }
+
+    /// Delays the links of a layout. Call it once, on the thread that entered the network.
+    pub(super) fn delay(&mut self, layout: &Layout) -> Result<()> {
+        if layout.round_trip.is_zero() {
+            return Ok(());
+        }
+        let (hub, mut devices) = (self.hub(), Vec::new());
+        for node in 1..=self.nodes {
+            let name = self.namespace(node);
+            devices.push(delay::create_device()?);
+            ip(&format!("-n {hub} link set {DEVICE} netns {name}"))?;
+            // The default queue would drop the bursts of a bulk load.
+            ip(&format!("-n {name} link set {DEVICE} txqueuelen 16384 up"))?;
+            for other in (1..=self.nodes).filter(|other| layout.is_delayed(node, *other)) {
+                ip(&format!("-n {name} route add {} dev {DEVICE} src {}", address_of(other), address_of(node)))?;
+            }
+        }
+        self.delay_line = Some(AssertUnwindSafe(delay::start(devices, layout.round_trip / 2)));
         Ok(())
     }
 
@@ -201,6 +231,7 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
+        drop(self.delay_line.take());
         // Deleting a namespace deletes its links. Some may never have been created.
         for name in (1..=self.nodes).map(|node| self.namespace(node)).chain([self.hub()]) {
             let _ = ip(&format!("netns del {name}"));

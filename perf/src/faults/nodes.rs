@@ -15,6 +15,7 @@ use quorate::local_cluster::{Member, NodeFile, Wait};
 use quorate::report::Report;
 use serde_json::Value;
 
+use super::delay::Layout;
 use super::network::{Cut, Network, address_of};
 use crate::systems::certificates::Certificates;
 use crate::systems::nodes::milliseconds;
@@ -60,13 +61,15 @@ impl Nodes {
     /// # Errors
     /// The network cannot be created, a node does not start, or the groups do not serve in time.
     pub fn start(shape: Shape) -> Result<Self> {
-        Self::start_with(shape, false)
+        Self::start_with(shape, false, &Layout::default())
     }
 
-    /// As [`Nodes::start`], optionally with TLS on all ports.
-    pub(crate) fn start_with(shape: Shape, has_tls: bool) -> Result<Self> {
+    /// As [`Nodes::start`], optionally with TLS on all ports, and with distances between the nodes.
+    pub(crate) fn start_with(shape: Shape, has_tls: bool, layout: &Layout) -> Result<Self> {
         ensure!(shape.nodes == 3 || shape.nodes == 5, "{} nodes: choose 3 or 5", shape.nodes);
-        let network = Network::enter(shape.nodes)?;
+        layout.check(shape.nodes)?;
+        let mut network = Network::enter(shape.nodes)?;
+        network.delay(layout)?;
         let folder = TempFolder::new()?;
         let hosts = (1..=shape.nodes).map(|id| format!("{id}={}", address_of(id)));
         let certificates = has_tls.then(|| Certificates::create(&shape.daemon, folder.path(), hosts)).transpose()?;
@@ -104,6 +107,10 @@ impl Nodes {
     #[must_use]
     pub fn native(id: u16) -> String {
         format!("{}:{NATIVE}", address_of(id))
+    }
+
+    pub(super) fn admin(id: u16) -> String {
+        format!("{}:{ADMIN}", address_of(id))
     }
 
     pub(crate) fn security() -> Security {

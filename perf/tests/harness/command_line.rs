@@ -69,6 +69,8 @@ fn usage_errors_exit_with_2_and_failures_with_1_and_a_remedy() -> Result<()> {
         ("floor --poisson", 2, ""),
         ("quorum --protocol carrier-pigeon", 2, ""),
         ("faults", 2, ""),
+        ("faults --rounds 1 --far 3", 2, ""),
+        ("network --rtt 251", 2, ""),
         ("faults --rounds 1 --minutes 1", 2, ""),
         ("core --nodes 3", 2, ""),
         ("core --nodes 49", 2, ""),

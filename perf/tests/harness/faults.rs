@@ -131,6 +131,15 @@ fn histories_are_linearizable_over_tls() {
 
 #[test]
 #[ignore = "slow and needs root; run by `.ci/run faults`"]
+fn histories_are_linearizable_between_distant_nodes() {
+    let Some(_machine) = shape(3, 8) else { return };
+    let keep = Path::new(env!("CARGO_TARGET_TMPDIR")).join("faults");
+    let output = programs::run(harness("faults --rtt 80 --rounds 3 --partitions 8 --json --keep").arg(keep));
+    assert!(json_lines(&output).last().is_some_and(|summary| is_positive(&summary["requests"]["done"])), "{output:?}");
+}
+
+#[test]
+#[ignore = "slow and needs root; run by `.ci/run faults`"]
 fn replicas_agree_after_leaders_are_killed_under_load() {
     let Some(summary) = run(3, 1, Selection::KillLeader, 3) else { return };
     assert_eq!(summary.faults, 3);
