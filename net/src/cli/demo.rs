@@ -21,12 +21,14 @@ use clap::{Args, Subcommand};
 
 use super::terminal::{Paint, Stream, Tone, output_count, write_output};
 use super::{Exit, Failure, dev};
-use crate::cli::local_cluster::{Growth, LocalCluster, LocalError, LocalOptions, random_number};
+use crate::cli::local_cluster::{Conditions, Growth, LocalCluster, LocalError, LocalOptions, random_number};
 
 /// A demo is silent for at most twice this long.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3);
 /// Longer than a node takes to refuse a request, also on a busy machine.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
+/// The round trip between distant sites.
+const ROUND_TRIP: Duration = Duration::from_millis(20);
 
 /// Arguments of `quorate demo`.
 #[derive(Debug, Args)]
@@ -76,6 +78,15 @@ fn on_steady_nodes(
     play: impl FnOnce(&mut LocalCluster) -> Result<Exit, Failure>,
 ) -> Result<Exit, Failure> {
     on_started(LocalCluster::start_steady(options, growth), |cluster| with_heartbeat(|| play(cluster)))
+}
+
+/// Like [`on_nodes`], under these conditions.
+fn on_nodes_under(
+    options: &LocalOptions,
+    conditions: Conditions,
+    play: impl FnOnce(&mut LocalCluster) -> Result<Exit, Failure>,
+) -> Result<Exit, Failure> {
+    on_started(LocalCluster::start_under(options, conditions), |cluster| with_heartbeat(|| play(cluster)))
 }
 
 /// Runs `play`, and prints the elapsed time whenever it has printed nothing for a while.

@@ -12,6 +12,7 @@
 //! overlapping ports.
 
 mod child;
+mod links;
 mod node_file;
 mod ports;
 mod wait;
@@ -34,6 +35,7 @@ use thiserror::Error;
 
 use crate::cli::cluster::status::ask_node;
 use crate::cli::resp_client::{AskError, Asker};
+use links::Links;
 use ports::PortPlan;
 
 pub use child::{Ended, follow_parent};
@@ -104,6 +106,15 @@ pub(crate) struct Growth {
     pub(crate) partitions: u32,
     /// The busy time above which groups are moved and split, in percent; `None` for the defaults.
     pub(crate) split_at_percent: Option<u64>,
+}
+
+/// How a demo's cluster differs from the usual one.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Conditions {
+    /// Whether the timeouts are so long that a busy machine causes no failover.
+    pub(crate) is_steady: bool,
+    /// If set, the links between the nodes have this round trip, and can be cut.
+    pub(crate) round_trip: Option<Duration>,
 }
 
 /// Why a cluster did not start.
@@ -190,6 +201,12 @@ pub enum LocalError {
     /// Startup was interrupted.
     #[error("interrupted before the nodes were ready")]
     Interrupted,
+    /// The relays that delay the links between the nodes cannot be started.
+    #[error("cannot relay the links between the nodes: {error}; stop other local clusters and try again")]
+    Links {
+        /// The underlying error.
+        error: io::Error,
+    },
 }
 
 /// A running cluster.
@@ -199,6 +216,7 @@ pub struct LocalCluster {
     nodes: Vec<LocalNode>,
     /// Also has the nodes that [`Self::grow`] starts.
     plan: PortPlan,
+    links: Option<Links>,
     /// How long it took until all groups were served.
     ready_after: Duration,
     /// The selected transport and the reason for it.
@@ -242,31 +260,36 @@ impl LocalCluster {
     /// # Errors
     /// See [`LocalError`]; nothing is left running.
     pub fn start(options: &LocalOptions) -> Result<Self, LocalError> {
-        Self::start_nodes(options, None, &[], "")
+        Self::start_nodes(options, None, &[], Conditions::default())
     }
 
     /// Like [`Self::start`], with timeouts so long that a busy machine causes no failover. With `growth`, only the founders start.
     pub(crate) fn start_steady(options: &LocalOptions, growth: Option<Growth>) -> Result<Self, LocalError> {
-        Self::start_nodes(options, growth, &[], "\n[replication]\nsuspicion = \"5 s\"\nread_lease = \"1 s\"\n")
+        Self::start_nodes(options, growth, &[], Conditions { is_steady: true, round_trip: None })
+    }
+
+    /// Like [`Self::start`], under these conditions.
+    pub(crate) fn start_under(options: &LocalOptions, conditions: Conditions) -> Result<Self, LocalError> {
+        Self::start_nodes(options, None, &[], conditions)
     }
 
     /// Like [`Self::start`]; unless `origins` is empty, the nodes serve the feed to pages from there.
     pub(crate) fn start_with_http(options: &LocalOptions, origins: &[String]) -> Result<Self, LocalError> {
-        Self::start_nodes(options, None, origins, "")
+        Self::start_nodes(options, None, origins, Conditions::default())
     }
 
     fn start_nodes(
         options: &LocalOptions,
         growth: Option<Growth>,
         origins: &[String],
-        settings: &str,
+        conditions: Conditions,
     ) -> Result<Self, LocalError> {
         let caches = u16::from(!options.cache.is_empty());
         let nodes = options.nodes.clamp(1, NODES_MAX - caches) + caches;
         let cpus = options.cpus.clamp(1, CPUS_MAX);
         for attempt in 0..PORT_ATTEMPTS_MAX {
             let plan = PortPlan::new(options.port_base, attempt, nodes, cpus)?.with_http(origins);
-            match plan.check(|port| !is_free(port)).and_then(|()| Self::start_at(options, plan, growth, settings)) {
+            match plan.check(|port| !is_free(port)).and_then(|()| Self::start_at(options, plan, growth, conditions)) {
                 Err(LocalError::PortTaken { .. }) if !matches!(options.port_base, PortBase::Fixed(_)) => {}
                 ended => return ended,
             }
@@ -333,6 +356,17 @@ impl LocalCluster {
     /// If there is no such node.
     pub fn kill(&mut self, id: u16) {
         self.node_mut(id).child.kill();
+        self.links.iter().for_each(|links| links.record_kill(id));
+    }
+
+    /// Cuts the link between two nodes in both directions, until [`Self::heal`]. Needs [`Conditions::round_trip`].
+    pub(crate) fn cut(&self, one: u16, other: u16) {
+        self.links.as_ref().expect("the demo has asked for relays").cut(one, other);
+    }
+
+    /// Restores all links.
+    pub(crate) fn heal(&self) {
+        self.links.iter().for_each(Links::heal);
     }
 
     /// Suspends a node until [`Self::resume`], keeping its memory and connections. Returns once all its threads have
@@ -361,6 +395,7 @@ impl LocalCluster {
     /// If there is no such node.
     pub fn start_again(&mut self, id: u16, options: &LocalOptions) -> Result<(), LocalError> {
         let binary = options.find_binary()?;
+        self.links.iter().for_each(|links| links.record_start(id));
         let node = self.node_mut(id);
         node.child = Child::start(&binary, &node.config, Birth::Join)?;
         Ok(())
@@ -377,6 +412,7 @@ impl LocalCluster {
     /// Stops all nodes gracefully, killing those that time out. Returns the ids of nodes that are still running because
     /// they were restarted manually; their files are kept.
     pub fn stop(mut self) -> Vec<u16> {
+        self.heal();
         self.nodes.iter().for_each(|node| node.child.signal(Signal::SIGTERM));
         let _ = STOP.until(|| self.nodes.iter_mut().try_for_each(|node| node.child.try_status().map(drop).ok_or(())));
         self.nodes.iter_mut().for_each(|node| node.child.kill());
@@ -394,7 +430,7 @@ impl LocalCluster {
         options: &LocalOptions,
         plan: PortPlan,
         growth: Option<Growth>,
-        settings: &str,
+        conditions: Conditions,
     ) -> Result<Self, LocalError> {
         let started = clock::now();
         let name = format!("local-{:08x}", random_number() & 0xFFFF_FFFF);
@@ -406,12 +442,21 @@ impl LocalCluster {
             .map_err(|error| LocalError::Folder { path: std::env::temp_dir(), error })?;
         let count = plan.node_count();
         let is_interrupted = Arc::clone(&options.is_interrupted);
+        let peer_ports: Vec<u16> = (1..=count).map(|id| plan.ports(id)[2]).collect();
+        let links = conditions.round_trip.map(|round_trip| Links::start(&peer_ports, plan.cpu_count(), round_trip));
+        let links = links.transpose().map_err(|error| LocalError::Links { error })?;
         let (nodes, ready_after, io) = Default::default();
-        let mut cluster = Self { name, nodes, plan, ready_after, io, folder, is_interrupted };
+        let mut cluster = Self { name, nodes, plan, links, ready_after, io, folder, is_interrupted };
         for id in 1..=count {
             let config = cluster.config_path(id);
-            fs::write(&config, cluster.plan.config(&cluster.name, id, cluster.folder(), options, growth) + settings)
-                .map_err(|error| LocalError::Folder { path: config, error })?;
+            let mut file = cluster.plan.config(&cluster.name, id, cluster.folder(), options, growth);
+            if conditions.is_steady {
+                file.set_text("replication", "suspicion", "5 s").set_text("replication", "read_lease", "1 s");
+            }
+            if let Some(links) = &cluster.links {
+                links.route(id, &mut file);
+            }
+            fs::write(&config, file.to_string()).map_err(|error| LocalError::Folder { path: config, error })?;
             if growth.is_none_or(|growth| id <= growth.founders) {
                 let is_cache = !options.cache.is_empty() && id == count;
                 cluster.spawn(id, options, if is_cache { Birth::Join } else { Birth::Create })?;

@@ -371,7 +371,8 @@ fn the_trading_demo_plays_the_recording() {
 
 #[test]
 fn the_clinic_demo_works_with_two_nodes_down_and_is_refused_with_three() {
-    demo("clinic --patients 30 --seed 7", &[], &["2 down: 30 records", "121 reads, 0 wrong; 2 of 2 requests refused"]);
+    let parts = ["2 down: 30 records", "1 link cut: 31 records", "152 reads, 0 wrong; 2 of 2 requests refused"];
+    demo("clinic --patients 30 --seed 7", &[], &parts);
 }
 
 #[test]
@@ -432,7 +433,8 @@ fn the_telecom_demo_splits_the_urban_shard_without_an_error() {
 
 #[test]
 fn the_warehouse_demo_ends_with_90_everywhere() {
-    let parts = ["[2,0,0] and [1,1,0] are CONCURRENT", "node 3: stock 90, vector [2,1,0], conflicts 1"];
+    let parts =
+        ["node 2: stock 70", "[2,0,0] and [1,1,0] are CONCURRENT", "node 3: stock 90, vector [2,1,0], conflicts 1"];
     demo("warehouse --seed 7", &[], &parts);
 }
 

@@ -1,7 +1,8 @@
 //! `quorate demo clinic`: five clinics share patient records with N = 5 and R = W = 3.
 //!
 //! Each prescription is written at one clinic and read at another, with zero, one and two nodes down. With three down, reads
-//! and writes must be refused. After they return, every record is compared with a chart that the demo keeps itself.
+//! and writes must be refused. After they return, every record is compared with a chart that the demo keeps itself. A last
+//! round of prescriptions crosses a cut link.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -11,10 +12,10 @@ use clap::Args;
 use quorate_engine::slots::slot_of;
 
 use super::desk::are_equal;
-use super::{REPLY_TIMEOUT, on_nodes, say, seed_or_random, summarize};
+use super::{REPLY_TIMEOUT, ROUND_TRIP, on_nodes_under, say, seed_or_random, summarize};
 use crate::cli::cluster::status::{ask_node, failure};
 use crate::cli::dev::{self, LocalArguments, stop_flag};
-use crate::cli::local_cluster::{LocalCluster, LocalOptions};
+use crate::cli::local_cluster::{Conditions, LocalCluster, LocalOptions};
 use crate::cli::resp_client::{AskError, Asker, Reply};
 use crate::cli::terminal::{Tone, escaped, write_output};
 use crate::cli::{Exit, Failure};
@@ -24,6 +25,8 @@ const NODES: u16 = 5;
 const DRUGS: [&str; 6] = ["insulin", "warfarin", "metformin", "lisinopril", "amoxicillin", "salbutamol"];
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_AFTER: Duration = Duration::from_millis(10);
+/// Requests in flight across all clinics. One at a time, the round trips would add up to minutes.
+const BATCH_LEN: usize = 250;
 
 /// Arguments of `quorate demo clinic`.
 #[derive(Debug, Args)]
@@ -45,13 +48,14 @@ pub(super) fn run(arguments: &Arguments) -> Result<Exit, Failure> {
         return Err(Failure::new(Exit::Usage, anyhow::anyhow!("this demo runs {NODES} nodes; omit --nodes")));
     }
     let seed = seed_or_random(arguments.seed);
-    on_nodes(&options, |cluster| play(arguments.patients, seed, cluster, &options))
+    let conditions = Conditions { is_steady: false, round_trip: Some(ROUND_TRIP) };
+    on_nodes_under(&options, conditions, |cluster| play(arguments.patients, seed, cluster, &options))
 }
 
 fn play(patients: u32, seed: u64, cluster: &mut LocalCluster, options: &LocalOptions) -> Result<Exit, Failure> {
     write_output(&format!(
         "Quorate demo: clinic\n\n{}\x20 input      {patients} patients; reproduce with --seed {seed}\n\x20 quorums    \
-         N = 5, R = 3, W = 3\n\n",
+         N = 5, R = 3, W = 3\n\x20 links      {ROUND_TRIP:?} round trip between clinics\n\n",
         dev::node_lines(cluster)
     ))?;
     let mut ward = Ward::new(cluster, patients, seed)?;
@@ -61,12 +65,7 @@ fn play(patients: u32, seed: u64, cluster: &mut LocalCluster, options: &LocalOpt
             cluster.kill(node);
             say(Tone::Bad, &format!("killed node {node}"))?;
         }
-        let wrong = ward.prescribe(cluster)?;
-        let tone = if wrong == 0 { Tone::Good } else { Tone::Bad };
-        say(
-            tone,
-            &format!("{down} down: {patients} records written at one clinic and read at another, {wrong} wrong"),
-        )?;
+        ward.prescribe(cluster, &format!("{down} down"))?;
     }
 
     // Killing a third node could destroy every copy of a write, so this one keeps its memory.
@@ -85,14 +84,27 @@ fn play(patients: u32, seed: u64, cluster: &mut LocalCluster, options: &LocalOpt
         cluster.start_again(node, options).map_err(dev::failure)?;
     }
     say(Tone::Good, "all five nodes are back")?;
-    let wrong = ward.audit(cluster)?;
-    let are_equal = are_equal(cluster)?;
+    ward.audit(cluster)?;
+    let were_equal = are_equal(cluster)?;
+
+    // This comes last: a write that was held up by the cut and then repeated could overwrite a later prescription.
+    cluster.cut(1, 2);
+    say(Tone::Bad, "cut the link between nodes 1 and 2")?;
+    ward.prescribe(cluster, "1 link cut")?;
+    cluster.heal();
+    say(Tone::Good, "the link is back")?;
+
+    let (wrong, are_equal) = (ward.wrong, were_equal && are_equal(cluster)?);
     let is_passed = wrong == 0 && refused == 2 && are_equal;
     let reads = ward.reads;
     let summary = format!(
         "\n{reads} reads, {wrong} wrong; {refused} of 2 requests refused without a quorum; all nodes equal: {are_equal}"
     );
-    summarize(&summary, is_passed, "every read matched the chart with two nodes down, and three down was refused")
+    summarize(
+        &summary,
+        is_passed,
+        "every read matched the chart with two nodes down or a link cut, and three down was refused",
+    )
 }
 
 /// The clinics that are open, and what their records must say.
@@ -119,17 +131,21 @@ impl Ward {
         node
     }
 
-    /// Gives every patient a new prescription and reads it at the next clinic. Returns the wrong reads so far.
-    fn prescribe(&mut self, cluster: &LocalCluster) -> Result<usize, Failure> {
-        for (turn, patient) in self.patients() {
+    /// Gives every patient a new prescription and reads it at the next clinic. Prints the wrong reads so far.
+    fn prescribe(&mut self, cluster: &LocalCluster, situation: &str) -> Result<(), Failure> {
+        let mut requests = Vec::new();
+        for (patient, prescription) in &mut self.chart {
             let drug = DRUGS[usize::try_from(self.random.below(DRUGS.len() as u64)).expect("below six")];
-            let prescription = format!("{drug} {} mg", 1 + self.random.below(500));
-            let reply = self.insist(cluster, turn, &["QUORUM.SET", &patient, &prescription])?;
-            self.wrong += usize::from(reply.field("state").text() != "COMMITTED");
-            self.chart.insert(patient.clone(), prescription);
-            self.check(cluster, turn + 1, &patient)?;
+            *prescription = format!("{drug} {} mg", 1 + self.random.below(500));
+            requests.push(vec!["QUORUM.SET".to_owned(), patient.clone(), prescription.clone()]);
         }
-        Ok(self.wrong)
+        let replies = self.ask_all(cluster, 0, &requests)?;
+        self.wrong += replies.iter().filter(|reply| reply.field("state").text() != "COMMITTED").count();
+        self.check(cluster)?;
+        let (records, wrong) = (self.chart.len(), self.wrong);
+        let tone = if wrong == 0 { Tone::Good } else { Tone::Bad };
+        say(tone, &format!("{situation}: {records} records written at one clinic and read at another, {wrong} wrong"))?;
+        Ok(())
     }
 
     /// Tries to read and then to admit a new patient. The read makes the leader notice the silence,
@@ -152,23 +168,52 @@ impl Ward {
         patients.find(is_led_there).ok_or_else(|| failed("node 1 leads no group; run the demo again"))
     }
 
-    /// Reads every record once more, across all five clinics. Returns the wrong reads of the whole run.
-    fn audit(&mut self, cluster: &LocalCluster) -> Result<usize, Failure> {
+    /// Reads every record once more, across all five clinics.
+    fn audit(&mut self, cluster: &LocalCluster) -> Result<(), Failure> {
         self.clinics = connect(cluster)?;
-        self.patients().try_for_each(|(turn, patient)| self.check(cluster, turn, &patient))?;
-        Ok(self.wrong)
+        self.check(cluster)
     }
 
-    fn patients(&self) -> impl Iterator<Item = (usize, String)> + use<> {
-        self.chart.keys().cloned().collect::<Vec<_>>().into_iter().enumerate()
-    }
-
-    fn check(&mut self, cluster: &LocalCluster, turn: usize, patient: &str) -> Result<(), Failure> {
-        let reply = self.insist(cluster, turn, &["QUORUM.GET", patient])?;
-        self.reads += 1;
-        self.wrong +=
-            usize::from(reply.field("value").text() != self.chart[patient] || reply.field("acks").text() != "3");
+    /// Reads each record at the clinic after the one that writes it.
+    fn check(&mut self, cluster: &LocalCluster) -> Result<(), Failure> {
+        let requests: Vec<_> =
+            self.chart.keys().map(|patient| vec!["QUORUM.GET".to_owned(), patient.clone()]).collect();
+        let replies = self.ask_all(cluster, 1, &requests)?;
+        for (reply, expected) in replies.iter().zip(self.chart.values()) {
+            self.reads += 1;
+            self.wrong += usize::from(reply.field("value").text() != *expected || reply.field("acks").text() != "3");
+        }
         Ok(())
+    }
+
+    /// Pipelines requests to the clinics in turn, beginning with turn `first`, and repeats those that fail.
+    fn ask_all(
+        &mut self,
+        cluster: &LocalCluster,
+        first: usize,
+        requests: &[Vec<String>],
+    ) -> Result<Vec<Reply>, Failure> {
+        let (count, mut replies) = (self.clinics.len(), Vec::new());
+        for batch in requests.chunks(BATCH_LEN) {
+            if cluster.is_interrupted().load(Ordering::Relaxed) {
+                return Err(failed("interrupted"));
+            }
+            let start = first + replies.len();
+            for (turn, request) in (start..).zip(batch) {
+                self.clinics[turn % count].push(&request.iter().map(String::as_bytes).collect::<Vec<_>>());
+            }
+            let received = (start..start + batch.len()).map(|turn| self.clinics[turn % count].receive());
+            let received = received.collect::<Result<Vec<_>, _>>().map_err(failure)?;
+            for ((turn, request), reply) in (start..).zip(batch).zip(received) {
+                let request: Vec<&str> = request.iter().map(String::as_str).collect();
+                replies.push(if matches!(reply, Reply::Error(_)) {
+                    self.insist(cluster, turn, &request)?
+                } else {
+                    reply
+                });
+            }
+        }
+        Ok(replies)
     }
 
     /// Repeats a request at one clinic while a failover is in progress.

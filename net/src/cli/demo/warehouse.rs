@@ -3,14 +3,17 @@
 //! The expected totals and vectors come from a ledger that the demo keeps itself.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use clap::Args;
 use quorate_engine::versions::{Acknowledge, VersionVector};
 
 use super::desk::are_equal;
-use super::{conclude, on_steady_nodes, say, seed_or_random};
+use super::{REPLY_TIMEOUT, ROUND_TRIP, conclude, on_nodes_under, say, seed_or_random};
 use crate::cli::dev::{self, LocalArguments, stop_flag};
-use crate::cli::local_cluster::{LocalCluster, LocalOptions};
+use crate::cli::local_cluster::{Conditions, LocalCluster, LocalOptions, Wait};
+use crate::cli::resp_client::Asker;
 use crate::cli::terminal::{Tone, write_output};
 use crate::cli::{Exit, Failure};
 use crate::client::ClientOptions;
@@ -32,6 +35,7 @@ pub(super) struct Arguments {
 
 const STOCK: &str = "stock:1";
 const OTHER_PRODUCTS: u64 = 20;
+const RECONNECTION: Wait = Wait::up_to(Duration::from_secs(60));
 
 /// One client per node, and what they have written.
 struct Warehouses {
@@ -46,10 +50,11 @@ pub(super) fn run(arguments: &Arguments) -> Result<Exit, Failure> {
         return Err(Failure::new(Exit::Usage, anyhow::anyhow!("this demo needs at least 2 nodes and no cache node")));
     }
     let seed = seed_or_random(arguments.seed);
-    on_steady_nodes(&options, None, |cluster| {
+    on_nodes_under(&options, Conditions { is_steady: true, round_trip: Some(ROUND_TRIP) }, |cluster| {
         let (nodes, movements) = (dev::node_lines(cluster), arguments.movements);
         write_output(&format!(
-            "Quorate demo: warehouse\n\n{nodes}  input      {movements} other movements; reproduce with --seed {seed}\n\n"
+            "Quorate demo: warehouse\n\n{nodes}  input      {movements} other movements; reproduce with --seed {seed}\n\
+             \x20 links      {ROUND_TRIP:?} round trip between warehouses\n\n"
         ))?;
         let wrong = play(cluster, movements, seed).map_err(|error| Failure::new(Exit::Failed, error))?;
         let is_passed = wrong == 0 && are_equal(cluster)?;
@@ -68,10 +73,12 @@ fn play(cluster: &LocalCluster, movements: u32, seed: u64) -> anyhow::Result<usi
     let clients = cluster.native_addresses().into_iter().map(connect).collect::<Result<_, _>>()?;
     let mut sites = Warehouses { clients, ledger: BTreeMap::new() };
     sites.book(0, STOCK, 100)?;
-    sites.sync()?;
+    sync(cluster)?;
     sites.show("warehouse 1 stocks 100 units")?;
 
-    sites.clients.iter_mut().try_for_each(Client::vv_pause)?;
+    for node in cluster.nodes() {
+        (1..node.id()).for_each(|other| cluster.cut(node.id(), other));
+    }
     let (received, shipped) = (sites.book(0, STOCK, 20)?, sites.book(1, STOCK, -30)?);
     let mut random = Random::new(seed);
     for _ in 0..movements {
@@ -79,16 +86,28 @@ fn play(cluster: &LocalCluster, movements: u32, seed: u64) -> anyhow::Result<usi
         let key = format!("stock:{}", 2 + random.below(OTHER_PRODUCTS));
         sites.book(node, &key, random.below(101).cast_signed() - 50)?;
     }
-    sites.show("separated by VV SYNC PAUSE, warehouse 1 receives 20 and warehouse 2 ships 30")?;
+    sites.show("with every link cut, warehouse 1 receives 20 and warehouse 2 ships 30")?;
     say(
         Tone::Note,
         &format!("[{received}] and [{shipped}] are {}: keeping either would lose a change", received.compare(&shipped)),
     )?;
 
-    sites.clients.iter_mut().try_for_each(Client::vv_resume)?;
-    sites.sync()?;
+    cluster.heal();
+    sync(cluster)?;
     sites.show("reconnected")?;
     sites.count_wrong()
+}
+
+/// Runs `VV SYNC` at each node, again while its links recover. The first pass logs every node's writes, and the second
+/// brings them to every node.
+fn sync(cluster: &LocalCluster) -> anyhow::Result<()> {
+    for node in cluster.nodes().iter().chain(cluster.nodes()) {
+        let attempt = || Asker::connect(&node.resp_address(), None, REPLY_TIMEOUT)?.ask(&[b"VV", b"SYNC"]);
+        let is_interrupted = || cluster.is_interrupted().load(Ordering::Relaxed);
+        RECONNECTION.until(|| if is_interrupted() { Ok(()) } else { attempt().map(drop) })?;
+        anyhow::ensure!(!is_interrupted(), "interrupted");
+    }
+    Ok(())
 }
 
 impl Warehouses {
@@ -97,11 +116,6 @@ impl Warehouses {
         *total += amount;
         counts[node] += 1;
         Ok(self.clients[node].vv_delta(key.as_bytes(), amount, Acknowledge::Copies(1))?)
-    }
-
-    /// The first pass logs every node's writes, and the second brings them to every node.
-    fn sync(&mut self) -> anyhow::Result<()> {
-        Ok((0..2).try_for_each(|_| self.clients.iter_mut().try_for_each(Client::vv_sync))?)
     }
 
     fn show(&mut self, heading: &str) -> anyhow::Result<()> {

@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 pub struct NodeFile {
     sections: BTreeMap<&'static str, BTreeMap<&'static str, String>>,
     peers: Vec<Member>,
+    /// By peer: the port that stands in for its peer listener.
+    relays: BTreeMap<u16, u16>,
 }
 
 /// How a node is reached.
@@ -30,7 +32,7 @@ impl NodeFile {
     /// Describes the node `own`. All other `members` become its peers.
     pub fn new(cluster: &str, own: &Member, data_dir: &Path, members: impl IntoIterator<Item = Member>) -> Self {
         let peers = members.into_iter().filter(|member| member.id != own.id).collect();
-        let mut file = Self { sections: BTreeMap::new(), peers };
+        let mut file = Self { sections: BTreeMap::new(), peers, relays: BTreeMap::new() };
         file.set_text("cluster", "id", cluster).set("node", "id", own.id);
         file.set_text("node", "data_dir", data_dir.display());
         for (listener, port) in ["resp", "native", "peer", "admin"].into_iter().zip(own.ports) {
@@ -60,6 +62,11 @@ impl NodeFile {
         self.set(section, key, quoted(text))
     }
 
+    /// Makes the node dial each peer at `port_of(id)`. Clients are still sent to the peer itself.
+    pub(super) fn relay_peers(&mut self, port_of: impl Fn(u16) -> u16) {
+        self.relays = self.peers.iter().map(|peer| (peer.id, port_of(peer.id))).collect();
+    }
+
     /// Removes the keys for which `is_removed(section, key)` holds.
     pub fn remove(&mut self, is_removed: impl Fn(&str, &str) -> bool) {
         for (section, entries) in &mut self.sections {
@@ -74,8 +81,12 @@ impl Display for NodeFile {
             writeln!(f, "[{section}]")?;
             entries.iter().try_for_each(|(key, value)| writeln!(f, "{key} = {value}"))?;
         }
-        for Member { id, host, ports: [_, _, peer, _], core, unix } in &self.peers {
-            writeln!(f, "[[peers]]\nid = {id}\npeer = \"{host}:{peer}\"")?;
+        for Member { id, host, ports: [resp, native, peer, _], core, unix } in &self.peers {
+            let relay = self.relays.get(id);
+            writeln!(f, "[[peers]]\nid = {id}\npeer = \"{host}:{}\"", relay.unwrap_or(peer))?;
+            if relay.is_some() {
+                writeln!(f, "resp = \"{host}:{resp}\"\nnative = \"{host}:{native}\"")?;
+            }
             core.iter().try_for_each(|core| writeln!(f, "core = {core}"))?;
             unix.iter().try_for_each(|dir| writeln!(f, "unix = {}", quoted(dir.display())))?;
         }

@@ -108,6 +108,10 @@ impl PortPlan {
         self.nodes
     }
 
+    pub(super) fn cpu_count(&self) -> u16 {
+        self.cpus
+    }
+
     /// Returns the base ports of a node's RESP, native, peer and admin listeners.
     pub(super) fn ports(&self, id: u16) -> [u16; 4] {
         Member::local(self.base, id).ports
@@ -143,7 +147,7 @@ impl PortPlan {
         folder: &Path,
         options: &LocalOptions,
         growth: Option<Growth>,
-    ) -> String {
+    ) -> NodeFile {
         let all = self.nodes - u16::from(!options.cache.is_empty());
         let founders = growth.map_or(all, |growth| growth.founders);
         let member = |id| Member { core: (id > founders).then_some(false), ..Member::local(self.base, id) };
@@ -169,7 +173,7 @@ impl PortPlan {
         if let Some(percent) = growth.and_then(|growth| growth.split_at_percent) {
             file.set("balance", "split", true).set("balance", "capacity", percent);
         }
-        file.to_string()
+        file
     }
 }
 
@@ -210,7 +214,7 @@ mod tests {
                     reads_any,
                     ..LocalOptions::default()
                 };
-                let text = plan.config("local-1", id, Path::new("/nowhere"), &options, None);
+                let text = plan.config("local-1", id, Path::new("/nowhere"), &options, None).to_string();
                 let built = quorate_server::config::Config::from_text("node.toml", &text).build();
                 assert!(built.is_ok(), "{nodes} nodes with {cpus} CPUs: {:?}\n{text}", built.err());
             }
