@@ -2,12 +2,17 @@
 //!
 //! It decides timeouts and placement, never safety: it may be stale, incomplete or wrong.
 
+mod monitor;
+mod round_trip;
+
 use core::time::Duration;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use crate::base::ids::NodeId;
+
+pub use monitor::{Beacon, Monitor};
 
 /// One node's measurement of its link to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,14 +80,21 @@ impl Topology {
         self.both_ends(one, other).any(|link| !link.is_up)
     }
 
-    /// Whether the link is down although both nodes report, and some third node reaches each of them.
+    /// Whether the link is down although both nodes report, and other links still join them. A split is no cut.
     #[must_use]
     pub fn is_cut(&self, one: NodeId, other: NodeId) -> bool {
-        let is_reached = |node: NodeId| {
-            let reaches = |third: NodeId| self.both_ends(third, node).next().is_some() && !self.is_down(third, node);
-            self.reports.contains_key(&node) && self.nodes().any(|third| third != node && reaches(third))
-        };
-        self.is_down(one, other) && is_reached(one) && is_reached(other)
+        if !self.is_down(one, other) || !self.reports.contains_key(&one) || !self.reports.contains_key(&other) {
+            return false;
+        }
+        let is_up = |from: NodeId, to: NodeId| self.both_ends(from, to).next().is_some() && !self.is_down(from, to);
+        let (mut reached, mut rest) = (vec![one], self.nodes().filter(|node| *node != one).collect::<Vec<_>>());
+        while let Some(from) = reached.pop() {
+            if is_up(from, other) {
+                return true;
+            }
+            reached.extend(rest.extract_if(.., |node| is_up(from, *node)));
+        }
+        false
     }
 
     /// Returns the links that are cut, each with the lower node first.
