@@ -37,6 +37,7 @@ mod registration;
 pub mod store;
 mod survey;
 mod tolerance;
+mod topology;
 mod updates;
 mod upgrade;
 mod users;
@@ -65,6 +66,7 @@ use operations::Operations;
 use probes::{Finding, Probes};
 use survey::Surveyor;
 use tolerance::ToleranceFeed;
+use topology::TopologyFeed;
 use upgrade::Upgrade;
 use users::UserFeed;
 
@@ -95,6 +97,7 @@ pub(crate) struct Control {
     events: EventFeed,
     upgrade: Upgrade,
     users: UserFeed,
+    topology: TopologyFeed,
 }
 
 /// What a node does for the others, mostly as a voter.
@@ -130,6 +133,7 @@ impl Control {
             operations: Operations::default(),
             events: EventFeed::new(),
             users: UserFeed::default(),
+            topology: TopologyFeed::new(&env),
             env,
             net,
             core,
@@ -148,6 +152,7 @@ impl Control {
         while !self.env.shared.exchange.is_closed() {
             self.env.now = clock::now();
             self.tick();
+            self.topology.tick(&self.env, &mut self.net, self.membership.members(), transport);
             let mut wait = Wait::Until(Some(self.wake_at()));
             if self.core.voter().is_some_and(Core::has_backlog) {
                 wait = Wait::No;
@@ -176,6 +181,7 @@ impl Control {
             self.operations.wake_at(),
             self.events.wake_at(&self.net, &self.core),
             self.users.wake_at(),
+            Some(self.topology.wake_at()),
         ];
         timers.into_iter().flatten().fold(self.heartbeats.wake_at(&self.env, &self.core), Instant::min)
     }
@@ -188,6 +194,7 @@ impl Control {
         net.redial(env, self.membership.members());
         self.registration.tick(env, net, core);
         if self.heartbeats.tick(env, net, core, own) {
+            self.topology.record_heartbeat();
             net.close_late_handshakes(env.now);
             self.members.tolerance.publish(env, net, core);
             let reminds = self.membership.has_record() && core.voter().is_some_and(Core::is_leader);
@@ -269,6 +276,7 @@ impl Handler for Control {
             tracing::debug!(node = node.0, %reason, "no connection to a core node");
             core.forget(node);
         }
+        net.forget_mesh(conn);
         self.members.applicants.forget(conn);
         let replica = net.remove_inbound(conn).and_then(|peer| peer.replica);
         match self.members.probes.handle_close(net, conn, reason, replica) {

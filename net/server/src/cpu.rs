@@ -50,7 +50,9 @@ use crate::context::Shared;
 use crate::context::facts::Facts;
 use crate::context::greeting::ListenerKind;
 use crate::io::clock;
-use crate::io::transport::{Address, CloseReason, ConnId, Handler, ListenerId, Outbox, PeerAddr, TransportSettings};
+use crate::io::transport::{
+    Address, AnyTransport, CloseReason, ConnId, Handler, ListenerId, Outbox, PeerAddr, TransportSettings,
+};
 use crate::wal::dir::Found;
 use crate::wal::dir::LoadError;
 use commands::scripts::Interpreter;
@@ -62,6 +64,7 @@ use front::Front;
 use introspection::engine_events::record_panic;
 use introspection::load::Meter;
 use origin::Shard;
+use peers::drops::Drops;
 use requests::inbox::Inbox;
 use requests::{native, reads, resp};
 use saving::Wal;
@@ -87,6 +90,7 @@ pub(crate) struct Cpu {
     call_frame: Vec<u8>,
     inbox: Inbox,
     meter: Meter,
+    drops: Drops,
     maintenance_at: Instant,
     has_panicked: bool,
 }
@@ -125,6 +129,7 @@ impl Cpu {
             call_frame: Vec::new(),
             inbox: Inbox::default(),
             meter: Meter::default(),
+            drops: Drops::default(),
             maintenance_at: Instant(0),
             has_panicked: false,
         }
@@ -205,6 +210,15 @@ impl Cpu {
         }
         self.front.end_turn(self.shard.remote_len());
         has_worked
+    }
+
+    /// Closes the peer connections whose packets are dropped. Cost: one comparison, except ten times a second.
+    #[inline]
+    pub(crate) fn close_dropped(&mut self, transport: &AnyTransport) {
+        if self.drops.is_due(self.front.env.now) {
+            let Front { env, conns, peers, .. } = &mut self.front;
+            self.drops.review(env, conns, peers, transport);
+        }
     }
 
     /// Whether only a request or two wait for other replicas. With more, other processes have work for the processor.

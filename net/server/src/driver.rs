@@ -115,6 +115,7 @@ impl Driver {
             self.bell.doorbell.cancel_park();
         }
         let has_worked = self.cpu.end_turn(stats.events > 0);
+        self.cpu.close_dropped(&self.transport);
         if has_worked {
             self.adaptive.record_work(self.cpu.now(), self.cpu.take_load());
         }

@@ -288,6 +288,10 @@ impl Exchange {
         self.post(|mail| mail.quorum_policy = Some(policy.clone()));
     }
 
+    pub(crate) fn post_topology(&self, topology: &Arc<quorate_engine::topology::Topology>) {
+        self.post(|mail| mail.topology = Some(Arc::clone(topology)));
+    }
+
     pub(crate) fn post_machine_versions(&self, versions: &ActiveVersions) {
         self.post(|mail| mail.machine_versions = Some(versions.clone()));
     }

@@ -60,7 +60,7 @@ impl Heartbeats {
         }
         if core.voter().is_some() && env.shared.feature_version() >= FeatureVersion::V3 {
             let now = clock::now();
-            net.ping(now);
+            net.ping(now, |peer| peer.replica.is_some());
             core.record_pong(own, [now.0; 2]);
         }
         true

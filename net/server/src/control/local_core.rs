@@ -112,6 +112,7 @@ impl LocalCore {
             }
             // These are handled with their connection.
             ToCore::Pong { .. }
+            | ToCore::Beacon(_)
             | ToCore::Events { .. }
             | ToCore::UsersApplied { .. }
             | ToCore::Survey

@@ -24,6 +24,7 @@ use quorate_engine::ids::{GroupId, NodeId, ReplicaId};
 use quorate_engine::partition::PartitionMap;
 use quorate_engine::quorum::QuorumPolicy;
 use quorate_engine::router::GroupNews;
+use quorate_engine::topology::Beacon;
 use serde::{Deserialize, Serialize};
 
 use super::joining::{Application, ClusterMap, Reply};
@@ -46,6 +47,8 @@ pub(super) enum ToCore {
     Heartbeat(Heartbeat),
     /// Answers [`FromCore::Ping`] with the sender's monotonic clock.
     Pong { sent_ns: u64, clock_ns: u64 },
+    /// Measures the link, also between two nodes outside the core. Needs feature version 4.
+    Beacon(Beacon),
     /// Requests a decision about a group.
     Ask { from: ReplicaId, group: GroupId, ask: Ask },
     /// Subscribes to the events from index `next` on.
@@ -154,8 +157,10 @@ pub(super) enum FromCore {
     Invitation,
     /// The failures that the cluster survives.
     Tolerance(Tolerance),
-    /// Requests a reading of the recipient's clock. Needs feature version 3.
+    /// Requests a reading of the recipient's clock. Needs a build that supports feature version 3.
     Ping { sent_ns: u64 },
+    /// As [`ToCore::Beacon`], from the node that has accepted the connection.
+    Beacon(Beacon),
     /// Requests the recipient's activity. Needs feature version 3.
     Survey,
     /// Answers [`ToCore::Survey`], once for each node.

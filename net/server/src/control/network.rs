@@ -1,4 +1,5 @@
 //! The control thread's connections: a *link* to each other core node, and *inbound* connections from any node.
+//! Nodes outside the core also form a *mesh*.
 //!
 //! # Order
 //! Messages from one core node to another use one connection, and a new connection invalidates earlier ones. Consensus
@@ -7,6 +8,8 @@
 //! # Bounds
 //! Inbound connections beyond `INBOUND_MAX` are closed. So is any connection whose send buffer fills; the full state
 //! is sent again after it reconnects.
+
+mod mesh;
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -38,6 +41,7 @@ pub(crate) const INBOUND_MAX: usize = quorate_engine::control::roster::NODES_MAX
 pub(super) struct Network {
     outbox: Outbox,
     links: BTreeMap<NodeId, Link>,
+    mesh: BTreeMap<NodeId, Link>,
     inbound: Vec<Inbound>,
     sent: SentCounts,
 }
@@ -85,7 +89,7 @@ pub(super) struct Peer {
 
 impl Network {
     pub(super) fn new(outbox: Outbox) -> Self {
-        Self { outbox, links: BTreeMap::new(), inbound: Vec::new(), sent: SentCounts::default() }
+        Self { outbox, links: BTreeMap::new(), mesh: BTreeMap::new(), inbound: Vec::new(), sent: SentCounts::default() }
     }
 
     pub(super) fn outbox(&mut self) -> &mut Outbox {
@@ -105,7 +109,9 @@ impl Network {
         for inbound in self.inbound.iter().filter(|it| it.peer.node.is_none() && is_late(it.accepted_at)) {
             self.outbox.close(inbound.conn, Close::Now);
         }
-        for conn in self.links.values().filter(|link| is_late(link.redial_at)).filter_map(Link::conn) {
+        for conn in
+            self.links.values().chain(self.mesh.values()).filter(|link| is_late(link.redial_at)).filter_map(Link::conn)
+        {
             if self.outbox.is_handshaking(conn) {
                 self.outbox.close(conn, Close::Now);
             }
@@ -150,9 +156,12 @@ impl Network {
         }
     }
 
-    /// Starts the handshake, if `conn` is a link.
+    /// Starts the handshake, if `conn` is a link or belongs to the mesh.
     pub(super) fn send_hello(&mut self, env: &Env, conn: ConnId, own: Option<ReplicaId>) {
-        let Some((node, _)) = self.links.iter().find(|(_, link)| link.conn() == Some(conn)) else { return };
+        let mut dialled = self.links.iter().chain(&self.mesh);
+        let Some((node, _)) = dialled.find(|(_, link)| link.conn() == Some(conn)) else { return };
+        // Only a link stands for the incarnation, which is probed when the connection closes.
+        let own = own.filter(|_| self.links.get(node).and_then(Link::conn) == Some(conn));
         if let Some(layer) = env.shared.security.dial_control(*node, *env.shared.password.read()) {
             self.outbox.add_layer(conn, layer);
         }
@@ -322,10 +331,10 @@ impl Network {
         index.into_iter().for_each(|index| self.peer(index).replica = Some(replica));
     }
 
-    /// Pings the registered peers whose clocks are due to be read.
-    pub(super) fn ping(&mut self, now: Instant) {
+    /// Pings the selected peers whose clocks are due to be read.
+    pub(super) fn ping(&mut self, now: Instant, is_selected: impl Fn(&Peer) -> bool) {
         for inbound in &mut self.inbound {
-            if inbound.peer.replica.is_some() && now.since(inbound.pinged_at) >= PING_EVERY {
+            if is_selected(&inbound.peer) && now.since(inbound.pinged_at) >= PING_EVERY {
                 inbound.pinged_at = now;
                 send(&mut self.outbox, inbound.conn, &encode(&FromCore::Ping { sent_ns: now.0 }));
             }

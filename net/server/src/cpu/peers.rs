@@ -4,14 +4,16 @@
 //! the peer's CPU of the same number. The handshake gives the peer's CPU count, and thus the connections needed. The
 //! engine sees a peer as connected only while all of them are up: partial reachability is not worth the special cases.
 //!
-//! The kernel closes a connection after [`NODE_SILENCE`](crate::io::transport::NODE_SILENCE) without a response. This
-//! applies at both ends, since the dialling end would otherwise never reconnect.
+//! [`drops`] closes a connection whose packets are dropped. The kernel closes an idle one after
+//! [`NODE_SILENCE`](crate::io::transport::NODE_SILENCE) without a response. Both apply at both ends, since the dialling
+//! end would otherwise never reconnect.
 //!
 //! # Time and units
 //! Reconnects back off from 20 ms, doubling up to 1 s, counted from the last failure on this node's monotonic clock. A
 //! connection that lasts under a second counts as a failure. Otherwise two processes with the same node id would
 //! displace each other's connections in a tight loop.
 
+pub(super) mod drops;
 pub(super) mod links;
 pub(super) mod mailboxes;
 
@@ -140,6 +142,14 @@ impl Peers {
         self.on_not_dialled(node, now);
     }
 
+    /// Notes that a connection is given up because the network drops its packets. If it was being dialled, the wait for an answer
+    /// has taken the place of the back-off.
+    fn on_dropped(&mut self, conn: ConnId) {
+        for node in self.nodes.iter_mut().filter(|node| node.dialling.iter().any(|(_, dialled)| *dialled == conn)) {
+            node.retry_after = RETRY_FIRST;
+        }
+    }
+
     /// Notes that a node cannot be dialled now.
     pub(crate) fn on_not_dialled(&mut self, node: NodeId, now: Instant) {
         if let Some(node) = self.find(node) {
@@ -225,6 +235,10 @@ impl Peers {
     /// Returns all established connections.
     pub(crate) fn conns(&self) -> impl Iterator<Item = ConnId> {
         self.nodes.iter().flat_map(|node| &node.links).map(|link| link.conn)
+    }
+
+    fn dialling(&self) -> impl Iterator<Item = ConnId> {
+        self.nodes.iter().flat_map(|node| &node.dialling).map(|(_, conn)| *conn)
     }
 
     /// Returns each peer's id and incarnation, and whether it is connected.
@@ -362,6 +376,18 @@ mod tests {
         assert_eq!(peers.to_dial(&facts, CPU, Instant(0)), [(NodeId(4), CPU)]);
         assert_eq!(peers.on_closed(NodeId(2), stands, Instant(0)), Change::None);
         assert_eq!(peers.follow(&facts, &members), (vec![], vec![]));
+    }
+
+    #[test]
+    fn an_unanswered_dial_is_repeated_without_backing_off() {
+        let (facts, mut peers, mut conn) = node_1();
+        for _ in 0..8 {
+            let dialled = conn();
+            peers.on_dialling(NodeId(2), CPU, dialled);
+            peers.on_dropped(dialled);
+            peers.on_failed(NodeId(2), dialled, Instant(0));
+            assert!(peers.to_dial(&facts, CPU, Instant(0).saturating_add(RETRY_FIRST)).contains(&(NodeId(2), CPU)));
+        }
     }
 
     #[test]

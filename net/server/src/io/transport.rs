@@ -46,6 +46,7 @@ mod socket;
 #[cfg_attr(not(target_os = "linux"), path = "transport/no_uring.rs")]
 mod uring;
 mod waker;
+mod watchdog;
 
 pub use self::mio::MioTransport;
 pub use address::{Address, ConnId, ListenOptions, ListenerId, PeerAddr, PortSharing, Remote};
@@ -58,6 +59,7 @@ pub use socket::ListenError;
 pub(crate) use socket::{explain as explain_listen, remove_stale as remove_stale_socket};
 pub use uring::{UringRefusal, UringTransport};
 pub use waker::Waker;
+pub(crate) use watchdog::{Watchdog, shortest_round_trip};
 
 /// Callbacks through which a transport delivers network events.
 ///
@@ -315,6 +317,14 @@ impl AnyTransport {
         match self {
             Self::Uring(transport) => transport.waker(),
             Self::Mio(transport) => transport.waker(),
+        }
+    }
+
+    /// Returns the socket of a connection, unless that is closed or uses shared memory.
+    pub(crate) fn socket(&self, conn: ConnId) -> Option<&socket2::Socket> {
+        match self {
+            Self::Uring(transport) => transport.socket(conn),
+            Self::Mio(transport) => transport.socket(conn),
         }
     }
 

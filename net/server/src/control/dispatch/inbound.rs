@@ -15,6 +15,8 @@ use crate::io::transport::{Close, ConnId};
 
 impl Control {
     pub(in crate::control) fn read_inbound(&mut self, index: usize, bytes: &[u8]) {
+        let Peer { node, is_ignored, .. } = *self.net.peer(index);
+        node.filter(|_| !is_ignored).into_iter().for_each(|node| self.topology.record_traffic(node));
         let (conn, mut reader) = self.net.take_reader(index);
         let is_open = read(&mut reader, bytes, |frame| {
             let frame = frame.map_err(|error| (RejectCode::Malformed, [0; 2], error.to_string()));
@@ -78,6 +80,13 @@ impl Control {
         }
     }
 
+    fn handle_pong(&mut self, index: usize, from: NodeId, [sent_ns, clock_ns]: [u64; 2]) {
+        self.topology.record_pong(&self.env, from, sent_ns);
+        if self.env.shared.feature_version() >= FeatureVersion::V3 {
+            self.core.record_pong(self.net.peer(index).replica, [sent_ns, clock_ns]);
+        }
+    }
+
     fn handle_to_core(&mut self, index: usize, from: NodeId, message: ToCore) -> Next {
         let Self { env, net, core, upgrade, .. } = self;
         match message {
@@ -105,7 +114,8 @@ impl Control {
                 env.shared.exchange.declines.record(heartbeat);
                 core.handle(env, net, from, message);
             }
-            ToCore::Pong { sent_ns, clock_ns } => core.record_pong(net.peer(index).replica, [sent_ns, clock_ns]),
+            ToCore::Pong { sent_ns, clock_ns } => self.handle_pong(index, from, [sent_ns, clock_ns]),
+            ToCore::Beacon(beacon) => self.topology.handle_beacon(env, from, beacon),
             ToCore::Join(_) => return Next::Close,
             // A core node that is being created cannot tell whether a voter that links to it is of its cluster.
             ToCore::Directory(_) if net.peer(index).next_event.is_some() && self.membership.founding().is_none() => {}

@@ -18,9 +18,15 @@ use crate::io::transport::{Close, ConnId};
 
 impl Control {
     pub(in crate::control) fn read_link(&mut self, conn: ConnId, bytes: &[u8]) {
+        if let Some((node, beacons)) = self.net.read_mesh(&self.env, conn, bytes) {
+            return beacons.into_iter().for_each(|beacon| self.topology.handle_beacon(&self.env, node, beacon));
+        }
         let Some((node, mut reader)) = self.net.take_link(conn) else {
             return self.members.reminders.handle_reply(&self.env, conn, bytes);
         };
+        if !self.net.is_foreign(node) {
+            self.topology.record_traffic(node);
+        }
         let is_open = read(&mut reader, bytes, |frame| {
             frame
                 .inspect_err(|error| tracing::warn!(node = node.0, %error, "a core node sent a malformed frame"))
@@ -145,6 +151,7 @@ impl Control {
             FromCore::Directory(cluster) => self.handle_directory(*cluster),
             FromCore::Tolerance(tolerance) if core.voter().is_none() => env.shared.exchange.set_tolerance(tolerance),
             FromCore::Activity { node, activity } => self.members.surveyor.record(env, node, *activity),
+            FromCore::Beacon(beacon) => self.topology.handle_beacon(env, from, beacon),
             // A voter has its own count, and the others concern only their link.
             FromCore::Tolerance(_)
             | FromCore::Occupied

@@ -34,7 +34,8 @@ impl Reminders {
         std::mem::take(&mut self.calls).into_keys().for_each(|conn| net.outbox().close(conn, Close::Now));
         let Some(members) = members else { return };
         for (node, _) in members.nodes().filter(|(node, _)| !members.voters().contains(node)) {
-            if !net.peers().any(|peer| peer.node == Some(node))
+            // A member that does not know that this node votes may be connected for beacons alone.
+            if !net.peers().any(|peer| peer.node == Some(node) && (peer.next_event.is_some() || peer.is_ignored))
                 && let Some(address) = members.peer_address(&env.facts, node, None)
             {
                 self.calls.extend(net.outbox().connect(address).map(|conn| (conn, node)));

@@ -113,6 +113,10 @@ impl MioTransport {
         self.waker.clone()
     }
 
+    pub(super) fn socket(&self, conn: ConnId) -> Option<&socket2::Socket> {
+        self.conns.get(conn.index()).filter(|it| it.id == conn)?.socket.as_ref()
+    }
+
     pub(super) fn listen(&mut self, address: &Address, options: ListenOptions) -> Result<ListenerId, ListenError> {
         let opened = ListenSocket::open(address, options, &self.settings, Blocking::No)?;
         let number = self.listeners.len();

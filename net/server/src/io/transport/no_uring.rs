@@ -4,7 +4,7 @@ use std::convert::Infallible;
 
 use thiserror::Error;
 
-use super::address::{Address, ListenOptions, ListenerId};
+use super::address::{Address, ConnId, ListenOptions, ListenerId};
 use super::rings::Rings;
 use super::settings::TransportSettings;
 use super::socket::ListenError;
@@ -45,6 +45,10 @@ impl UringTransport {
     }
 
     pub(super) fn stop_listening(&mut self, _listener: ListenerId) {
+        match self.never {}
+    }
+
+    pub(super) fn socket(&self, _conn: ConnId) -> Option<&socket2::Socket> {
         match self.never {}
     }
 

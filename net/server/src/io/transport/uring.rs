@@ -109,6 +109,10 @@ impl UringTransport {
         self.sources.waker.clone()
     }
 
+    pub(super) fn socket(&self, conn: ConnId) -> Option<&socket2::Socket> {
+        self.slots.get(conn.index()).filter(|it| it.id == conn)?.socket.as_ref()
+    }
+
     pub(super) fn listen(&mut self, address: &Address, options: ListenOptions) -> Result<ListenerId, ListenError> {
         let opened = ListenSocket::open(address, options, &self.settings, Blocking::Yes)?;
         let id = ListenerId(

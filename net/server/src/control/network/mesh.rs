@@ -1,0 +1,99 @@
+//! Connections between nodes outside the core, which carry only beacons. The node with the lower id dials.
+
+use quorate_client::wire::{Body, BodyLimits, FrameReader, Stage};
+use quorate_engine::ids::NodeId;
+use quorate_engine::topology::Beacon;
+
+use super::{Link, Network};
+use crate::context::greeting;
+use crate::context::members::Members;
+use crate::control::env::Env;
+use crate::control::messages::{FromCore, ToCore};
+use crate::io::transport::{Close, ConnId};
+
+impl Network {
+    /// Dials the members to which this node has no other connection, and drops the rest.
+    pub(in crate::control) fn follow_mesh(&mut self, env: &Env, members: &Members) {
+        let (me, voters) = (env.facts.node, members.voters());
+        let is_wanted = |node: NodeId| {
+            me < node && members.contains(node) && !voters.contains(&me) && !self.links.contains_key(&node)
+        };
+        for (_, link) in self.mesh.extract_if(.., |node, _| !is_wanted(*node)) {
+            link.conn().into_iter().for_each(|conn| self.outbox.close(conn, Close::Now));
+        }
+        for (node, _) in members.nodes().filter(|(node, _)| is_wanted(*node)) {
+            let link = self.mesh.entry(node).or_default();
+            if link.connection.is_none() {
+                let address = members.peer_address(&env.facts, node, None);
+                let conn = address.and_then(|address| self.outbox.connect(address).ok());
+                link.connection = conn.map(|conn| (conn, FrameReader::new(Stage::Answering, BodyLimits::DEFAULT)));
+                link.redial_at = env.now;
+            }
+        }
+    }
+
+    /// Returns the node and the beacons that it has sent, if `conn` belongs to the mesh.
+    pub(in crate::control) fn read_mesh(
+        &mut self,
+        env: &Env,
+        conn: ConnId,
+        bytes: &[u8],
+    ) -> Option<(NodeId, Vec<Beacon>)> {
+        let (node, link) = self.mesh.iter_mut().find(|(_, link)| link.conn() == Some(conn))?;
+        let (mut frames, mut beacons) = (link.connection.as_mut()?.1.frames(bytes), Vec::new());
+        while let Some(frame) = frames.next() {
+            match frame.map(|frame| frame.body) {
+                Ok(Body::Welcome(welcome)) if greeting::is_expected(&env.facts, &welcome, *node) => {}
+                Ok(Body::Control(control)) => {
+                    // A node that has just become a voter sends other messages too.
+                    if let Ok(FromCore::Beacon(beacon)) = serde_json::from_str(control.json) {
+                        beacons.push(beacon);
+                    }
+                    continue;
+                }
+                other => {
+                    if let Ok(Body::Reject(reject)) = other {
+                        env.shared.security.record_rejection(*node, reject.code, *env.shared.password.read());
+                    }
+                    self.outbox.close(conn, Close::Now);
+                    break;
+                }
+            }
+            frames.enter(Stage::Core);
+        }
+        Some((*node, beacons))
+    }
+
+    pub(in crate::control) fn forget_mesh(&mut self, conn: ConnId) {
+        self.mesh.retain(|_, link| link.conn() != Some(conn));
+    }
+
+    /// Sends a beacon over the connection that this node has dialled, or else over the one that `node` has.
+    pub(in crate::control) fn send_beacon(&mut self, node: NodeId, beacon: Beacon) {
+        if let Some(conn) = self.dialled_to(node) {
+            self.send(conn, &ToCore::Beacon(beacon));
+        } else if let Some(conn) = self.accepted_from(node) {
+            self.send(conn, &FromCore::Beacon(beacon));
+        }
+    }
+
+    /// Returns an established connection to a node.
+    pub(in crate::control) fn conn_to(&self, node: NodeId) -> Option<ConnId> {
+        self.dialled_to(node).or_else(|| self.accepted_from(node))
+    }
+
+    /// Returns all connections to other nodes, established or not.
+    pub(in crate::control) fn conns(&self) -> impl Iterator<Item = ConnId> {
+        let dialled = self.links.values().chain(self.mesh.values()).filter_map(Link::conn);
+        dialled.chain(self.inbound.iter().map(|inbound| inbound.conn))
+    }
+
+    fn dialled_to(&self, node: NodeId) -> Option<ConnId> {
+        self.links.get(&node).or_else(|| self.mesh.get(&node))?.usable()
+    }
+
+    fn accepted_from(&self, node: NodeId) -> Option<ConnId> {
+        let inbound = self.inbound.iter().rfind(|it| it.peer.node == Some(node) && !it.is_closed)?;
+        (!inbound.peer.is_ignored).then_some(inbound.conn)
+    }
+}

@@ -1,0 +1,96 @@
+//! Drives the [`Monitor`] of this node's links, publishes the topology, and closes control connections whose packets are dropped.
+//!
+//! Links are measured between control threads, so neither a busy CPU nor a backlog of replication looks like distance.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_engine::feature::FeatureVersion;
+use quorate_engine::ids::NodeId;
+use quorate_engine::time::Instant;
+use quorate_engine::topology::{Beacon, Monitor};
+
+use super::env::Env;
+use super::network::Network;
+use crate::context::members::Members;
+use crate::io::clock;
+use crate::io::transport::{AnyTransport, Close, Watchdog, shortest_round_trip};
+
+pub(super) struct TopologyFeed {
+    monitor: Monitor,
+    watchdog: Watchdog,
+    /// Whether a heartbeat leaves in this turn.
+    has_heartbeat: bool,
+}
+
+impl TopologyFeed {
+    pub(super) fn new(env: &Env) -> Self {
+        Self { monitor: Monitor::new(env.facts.node, env.now), watchdog: Watchdog::default(), has_heartbeat: false }
+    }
+
+    /// Lets beacons that are due leave with a heartbeat, so that peers wake once for both.
+    pub(super) fn record_heartbeat(&mut self) {
+        self.has_heartbeat = true;
+    }
+
+    pub(super) fn record_traffic(&mut self, from: NodeId) {
+        self.monitor.record_traffic(from);
+    }
+
+    pub(super) fn record_pong(&mut self, env: &Env, from: NodeId, sent_ns: u64) {
+        let round_trip = env.now.0.checked_sub(sent_ns).map(Duration::from_nanos);
+        round_trip.into_iter().for_each(|round_trip| self.monitor.record_round_trip(from, round_trip));
+    }
+
+    pub(super) fn handle_beacon(&mut self, env: &Env, from: NodeId, beacon: Beacon) {
+        if self.monitor.handle_beacon(env.now, from, beacon) {
+            env.shared.network.record_remote_drop();
+        }
+    }
+
+    pub(super) fn wake_at(&self) -> Instant {
+        self.monitor.wake_at()
+    }
+
+    pub(super) fn tick(&mut self, env: &Env, net: &mut Network, members: &Members, transport: &AnyTransport) {
+        if self.watchdog.is_due(env.now) {
+            let sockets = net.conns().filter_map(|conn| Some((conn, transport.socket(conn)?)));
+            for conn in self.watchdog.review(env.now, env.shared.network.longest_round_trip(), sockets) {
+                net.outbox().close(conn, Close::Now);
+            }
+        }
+        if std::mem::take(&mut self.has_heartbeat) && self.monitor.is_due(env.now) {
+            self.end_interval(env, net, members, transport);
+        } else if self.monitor.wake_at() <= env.now {
+            self.end_interval(env, net, members, transport);
+            // Heartbeats are too rare to wake the CPUs for their watchdogs.
+            env.shared.exchange.wake_cpus();
+        }
+        if let Some(topology) = self.monitor.take_topology().map(Arc::new) {
+            env.shared.network.set_topology(Arc::clone(&topology));
+            env.shared.exchange.post_topology(&topology);
+        }
+    }
+
+    fn end_interval(&mut self, env: &Env, net: &mut Network, members: &Members, transport: &AnyTransport) {
+        self.monitor.set_nodes(members.nodes().map(|(node, _)| node));
+        for (node, _) in members.nodes() {
+            let socket = net.conn_to(node).and_then(|conn| transport.socket(conn));
+            if let Some(round_trip) = socket.and_then(shortest_round_trip) {
+                self.monitor.record_handshake(node, round_trip);
+            }
+        }
+        let (version, now) = (env.shared.feature_version(), clock::now());
+        if version < FeatureVersion::V3 {
+            // A core that has not formed knows no version, and its elections need the round trip, also through a proxy.
+            net.ping(now, |peer| peer.is_current_build && !peer.is_ignored);
+        }
+        if version < FeatureVersion::V4 {
+            return self.monitor.end_interval_without_beacons(now, |node| net.conn_to(node).is_some());
+        }
+        net.follow_mesh(env, members);
+        for (node, beacon) in self.monitor.end_interval(now, env.shared.network.own_drops()) {
+            net.send_beacon(node, beacon);
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! Replaces peer connections whose packets are dropped.
+//!
+//! Only an end that sends can notice, and idle connections carry nothing. So a node counts its drops in its beacons, and the others
+//! then send a frame on each connection. It is answered with a reset or not at all if that connection is the one.
+
+use quorate_engine::serving::{Code, Failed, Response};
+use quorate_engine::time::Instant;
+
+use super::Peers;
+use crate::cpu::connections::Connections;
+use crate::cpu::env::Env;
+use crate::cpu::frames;
+use crate::io::transport::{AnyTransport, Close, Watchdog};
+
+/// No request has this number, so a peer ignores the response.
+const NO_REQUEST: u64 = u64::MAX;
+
+#[derive(Debug, Default)]
+pub(crate) struct Drops {
+    watchdog: Watchdog,
+    /// How many drops of other nodes have been followed up.
+    remote_drops: u64,
+}
+
+impl Drops {
+    #[inline]
+    pub(crate) fn is_due(&self, now: Instant) -> bool {
+        self.watchdog.is_due(now)
+    }
+
+    #[cold]
+    pub(crate) fn review(&mut self, env: &Env, conns: &mut Connections, peers: &mut Peers, transport: &AnyTransport) {
+        let network = &env.shared.network;
+        let sockets = peers.conns().chain(peers.dialling()).filter_map(|conn| Some((conn, transport.socket(conn)?)));
+        let dropped = self.watchdog.review(env.now, network.longest_round_trip(), sockets);
+        for conn in dropped {
+            if peers.conns().any(|established| established == conn) {
+                network.record_own_drop();
+            }
+            peers.on_dropped(conn);
+            conns.outbox.close(conn, Close::Now);
+        }
+        let remote_drops = network.remote_drops();
+        if std::mem::replace(&mut self.remote_drops, remote_drops) != remote_drops {
+            let response = Response::Failed(Failed::refused(Code::Unavailable, "UNAVAILABLE this answers no request"));
+            for conn in peers.conns() {
+                conns.try_send(conn, |out| frames::encode_response(out, NO_REQUEST, &response));
+            }
+        }
+    }
+}
