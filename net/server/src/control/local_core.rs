@@ -116,6 +116,7 @@ impl LocalCore {
             }
             // These are handled with their connection.
             ToCore::Pong { .. }
+            | ToCore::Beacon(_)
             | ToCore::Events { .. }
             | ToCore::UsersApplied { .. }
             | ToCore::Survey
