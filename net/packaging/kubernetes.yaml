@@ -91,6 +91,8 @@ spec:
             httpGet: {path: /healthz, port: 7700}
             timeoutSeconds: 3
             failureThreshold: 6
+          # Rolling updates and the disruption budget wait for this probe, so it must be /readyz. A load balancer that
+          # checks the pods itself should use /servingz, which keeps the serving side of a partition in service.
           readinessProbe:
             httpGet: {path: /readyz, port: 7700}
             periodSeconds: 2

@@ -1,9 +1,10 @@
-//! The admin HTTP server: Prometheus metrics, liveness, readiness and the console.
+//! The admin HTTP server: Prometheus metrics, health checks and the console.
 //!
 //! ```text
-//!   GET /metrics ─┐                    ┌─ counters of the CPUs, read as they are
-//!   GET /healthz ─┼─▶ thread `admin` ──┼─ the exchange: what the core has said
-//!   GET /readyz  ─┘                    └─ a census: each CPU says once in its turn how its groups are
+//!   GET /metrics  ─┐                    ┌─ counters of the CPUs, read as they are
+//!   GET /healthz  ─┼─▶ thread `admin` ──┼─ the exchange: what the core has said
+//!   GET /readyz   ─┤                    ├─ the topology: the links between the nodes
+//!   GET /servingz ─┘                    └─ a census: each CPU says once in its turn how its groups are
 //! ```
 //!
 //! The server has its own thread and runtime, and no CPU waits for it. A CPU that does not answer in time is left out
@@ -23,6 +24,7 @@
 mod console;
 mod health;
 mod metrics;
+mod serving;
 
 use std::collections::VecDeque;
 use std::net::TcpListener;
@@ -97,6 +99,7 @@ async fn serve(acceptor: Acceptor, node: Arc<NodeView>) {
         .route("/metrics", get(metrics))
         .route("/healthz", get(healthz))
         .route("/readyz", get(readyz))
+        .route("/servingz", get(servingz))
         .merge(console::routes(Arc::clone(&node.facts), Arc::clone(&node.shared)))
         .fallback(elsewhere)
         .method_not_allowed_fallback(only_get)
@@ -166,6 +169,11 @@ async fn readyz(State(node): State<Arc<NodeView>>) -> Response {
     verdict(reasons)
 }
 
+async fn servingz(State(node): State<Arc<NodeView>>) -> Response {
+    let census = node.census().await;
+    verdict(serving::obstacles(&node.facts, &node.shared, &census))
+}
+
 /// Responds with success, or with one failure reason per line.
 fn verdict(reasons: Vec<String>) -> Response {
     if reasons.is_empty() {
@@ -176,7 +184,7 @@ fn verdict(reasons: Vec<String>) -> Response {
 
 async fn elsewhere(uri: Uri) -> Response {
     let text = format!(
-        "{} not found; the admin listener serves /metrics, /healthz and /readyz, and a console at /\n",
+        "{} not found; the admin listener serves /metrics, /healthz, /readyz and /servingz, and a console at /\n",
         uri.path()
     );
     (StatusCode::NOT_FOUND, text).into_response()

@@ -31,22 +31,38 @@ pub(super) async fn stuck_cpus(shared: &Shared, time: Duration) -> Vec<CpuId> {
     stuck().map(|(cpu, _)| cpu).collect()
 }
 
-/// Returns why the node is not ready; nothing if it is.
-pub(super) fn obstacles(facts: &Facts, shared: &Shared, census: &[Option<Census>]) -> Vec<String> {
-    if let Some(failure) = shared.termination.failure() {
-        return vec![describe_failure(failure)];
-    } else if shared.is_handing_over.load(Ordering::Acquire) || shared.is_stopping.load(Ordering::Acquire) {
-        return vec!["the node is stopping".to_owned()];
-    }
+/// Returns why the node has stopped serving, or is about to.
+pub(super) fn stop_reason(shared: &Shared) -> Option<String> {
+    let is_stopping = shared.is_handing_over.load(Ordering::Acquire) || shared.is_stopping.load(Ordering::Acquire);
+    let failure = shared.termination.failure().map(describe_failure);
+    failure.or_else(|| is_stopping.then(|| "the node is stopping".to_owned()))
+}
+
+/// Returns what keeps a running node from serving, whatever the state of the groups.
+pub(super) fn node_obstacles(shared: &Shared, census: &[Option<Census>]) -> Vec<String> {
     let missing = (0..).map(CpuId).zip(census).filter(|(_, census)| census.is_none());
     let mut reasons: Vec<String> = missing.map(|(cpu, _)| format!("cpu {} does not answer", cpu.0)).collect();
     reasons.extend(shared.conflict.describe());
-    let part = shared.exchange.core().part;
-    if census.iter().flatten().any(|census| census.run.is_none()) {
-        reasons.push(not_registered(part));
+    if !is_registered(census) {
+        reasons.push(not_registered(shared.exchange.core().part));
+    }
+    reasons
+}
+
+fn is_registered(census: &[Option<Census>]) -> bool {
+    census.iter().flatten().all(|census| census.run.is_some())
+}
+
+/// Returns why the node is not ready; nothing if it is.
+pub(super) fn obstacles(facts: &Facts, shared: &Shared, census: &[Option<Census>]) -> Vec<String> {
+    if let Some(reason) = stop_reason(shared) {
+        return vec![reason];
+    }
+    let mut reasons = node_obstacles(shared, census);
+    if !is_registered(census) {
         return reasons;
     }
-    if part == CoreRole::Joining {
+    if shared.exchange.core().part == CoreRole::Joining {
         reasons
             .push(format!("the node lost its core store and does not vote; run `quorate core replace {}`", facts.node));
     }
@@ -106,7 +122,7 @@ fn unconnected_members(shared: &Shared, census: &[Option<Census>]) -> Vec<String
     unconnected.iter().map(|node| format!("the node is not connected to node {node} yet")).collect()
 }
 
-fn groups(census: &[Option<Census>]) -> impl Iterator<Item = &GroupCensus> {
+pub(super) fn groups(census: &[Option<Census>]) -> impl Iterator<Item = &GroupCensus> {
     census.iter().flatten().flat_map(|census| &census.groups)
 }
 

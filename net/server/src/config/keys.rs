@@ -343,7 +343,7 @@ pub const KEYS: &[Key] = &[
         ("listen", "admin"),
         Kind::Address,
         Fallback::Text("127.0.0.1:7700"),
-        "listen address for HTTP: the console, /metrics, /healthz, /readyz",
+        "listen address for HTTP: the console, /metrics, /healthz, /readyz, /servingz",
     ),
     key(
         KeyId::ListenUnix,
