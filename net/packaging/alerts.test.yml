@@ -4,6 +4,7 @@ tests:
   - interval: 1m
     input_series:
       - {series: 'quorate_node_up{job="q", instance="a", node="3"}', values: 1x5 0x60}
+      - {series: 'quorate_links_cut{job="q", instance="a"}', values: 0x5 1x60}
       - {series: 'quorate_core_majority_heard{job="q", instance="a"}', values: 1x5 0x60}
       - {series: 'quorate_core_part{job="q", instance="a", part="suspended"}', values: 0x5 1x60}
       - {series: 'quorate_takeovers_total{job="q", instance="a", reason="leader_down"}', values: 0x5 0+1x60}
@@ -20,4 +21,13 @@ tests:
       - {series: 'quorate_tls_certificate_expiry_timestamp_seconds{job="q", instance="a"}', values: 1210200x65}
     promql_expr_test:
       - {expr: ALERTS, eval_time: 5m, exp_samples: []}
-      - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 60m, exp_samples: [{labels: "{}", value: 12}]}
+      - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 60m, exp_samples: [{labels: "{}", value: 13}]}
+  # A cut link fires once for the cluster. The link to a dead node does not.
+  - interval: 1m
+    input_series:
+      - {series: 'quorate_links_cut{job="q", instance="a"}', values: 0x10 1x10}
+      - {series: 'quorate_links_cut{job="q", instance="b"}', values: 0x10 1x10}
+      - {series: 'quorate_link_up{job="q", instance="a", peer="3"}', values: 1 0x20}
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 8m, exp_samples: []}
+      - {expr: 'count(ALERTS{alertname="QuorateLinkCut", alertstate="firing"})', eval_time: 15m, exp_samples: [{labels: "{}", value: 1}]}

@@ -34,6 +34,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Node {{ $labels.node }} is down. Start it again, or replace it."
+      - alert: QuorateLinkCut
+        expr: max by (job) (quorate_links_cut) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Running nodes of {{ $labels.job }} cannot reach each other. quorate status names the links."
       - alert: QuorateCoreWithoutMajority
         expr: quorate_core_majority_heard == 0
         for: 30s

@@ -6,6 +6,8 @@
 #[doc(hidden)]
 pub mod happenings;
 #[doc(hidden)]
+pub mod links;
+#[doc(hidden)]
 pub mod stats;
 
 use std::collections::BTreeMap;

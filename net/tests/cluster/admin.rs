@@ -10,6 +10,7 @@ use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::Pid;
 
 use super::daemons::{Cluster, DEADLINE, Shape, until};
+use super::operator::cli;
 use super::resp::Reply;
 
 /// An HTTP response.
@@ -95,6 +96,23 @@ pub(super) fn wait_until_ready(cluster: &Cluster, id: u16) {
     });
 }
 
+fn wait_for_servingz(cluster: &Cluster, id: u16, status: u16) {
+    until(&format!("/servingz of node {id} is {status}"), || {
+        (get(&cluster.admin(id), "/servingz").status == status).then_some(())
+    });
+}
+
+/// Waits until node 2 reports this state for its link to node 1, and no cut link.
+fn wait_for_link(cluster: &Cluster, up: f64, summary: &str) {
+    until("the metrics show the link", || {
+        let samples = scrape(&cluster.admin(2));
+        let is_measured = samples.contains_key("quorate_link_round_trip_seconds{peer=\"3\"}");
+        let state = samples.get("quorate_link_up{peer=\"1\"}");
+        (is_measured && state == Some(&up) && samples["quorate_links_cut"] == 0.0).then_some(())
+    });
+    until(summary, || Some(cli(cluster, 2, "status")).filter(|(code, text)| *code == 0 && text.contains(summary)));
+}
+
 #[test]
 fn metrics_count_requests_and_a_failover() {
     let mut cluster = Cluster::start(&Shape::three().suspicion("1 s"));
@@ -121,6 +139,8 @@ fn metrics_count_requests_and_a_failover() {
         assert!(before.contains_key(&format!("quorate_replica_lag_entries{{peer=\"{peer}\"}}")));
         assert!(!scrape(&cluster.admin(peer)).contains_key("quorate_replica_lag_entries{peer=\"1\"}"));
     }
+    wait_for_link(&cluster, 1.0, "\nlinks: 3 of 3 up, round trips ");
+    (1..=3).for_each(|id| wait_for_servingz(&cluster, id, 200));
     let counted = takeovers(&scrape(&cluster.admin(2)));
 
     cluster.node_mut(1).kill();
@@ -131,6 +151,8 @@ fn metrics_count_requests_and_a_failover() {
     assert_eq!(after["quorate_node_up{node=\"1\"}"], 0.0);
     assert_eq!(after["quorate_node_up{node=\"3\"}"], 1.0);
     assert!(after["quorate_group_epoch{group=\"0\"}"] > before["quorate_group_epoch{group=\"0\"}"]);
+    wait_for_link(&cluster, 0.0, "\nlinks: 1 of 3 up, round trips ");
+    (2..=3).for_each(|id| wait_for_servingz(&cluster, id, 200));
 }
 
 #[test]
@@ -140,6 +162,9 @@ fn an_unregistered_node_is_healthy_but_not_ready() {
     let not_ready = until("the node listens", || try_get(&address, "/readyz").ok());
     assert_eq!(not_ready.status, 503);
     assert!(not_ready.body.starts_with("the node has not been registered: "), "{}", not_ready.body);
+    let not_serving = get(&address, "/servingz");
+    assert_eq!(not_serving.status, 503);
+    assert!(not_serving.body.starts_with("the node has not been registered: "), "{}", not_serving.body);
     let alive = get(&address, "/healthz");
     assert_eq!((alive.status, alive.body.as_str()), (200, "ok\n"));
     let samples = scrape(&address);
@@ -157,6 +182,7 @@ fn without_a_quorum_readiness_lists_the_affected_groups() {
     let lines: Vec<&str> = response.body.lines().collect();
     assert!(!lines.is_empty() && lines.iter().all(|line| line.starts_with("group ")), "{}", response.body);
     assert_eq!(get(&cluster.admin(1), "/healthz").status, 200);
+    wait_for_servingz(&cluster, 1, 503);
 }
 
 /// Stops one thread with ptrace.
@@ -193,7 +219,11 @@ fn unknown_oversized_and_slow_requests_are_refused() {
     let address = cluster.admin(1);
     let missing = get(&address, "/v1/status");
     assert_eq!(missing.status, 404);
-    assert!(missing.body.contains("/v1/status not found; the admin listener serves /metrics, /healthz and /readyz"));
+    assert!(
+        missing
+            .body
+            .contains("/v1/status not found; the admin listener serves /metrics, /healthz, /readyz and /servingz")
+    );
     let posted =
         exchange(&address, b"POST /healthz HTTP/1.1\r\nhost: a\r\ncontent-length: 0\r\n\r\n").expect("an answer");
     assert_eq!((posted.status, posted.body.as_str()), (405, "method not allowed; use GET\n"));

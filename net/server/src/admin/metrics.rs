@@ -13,6 +13,7 @@ use prometheus_client::registry::Registry;
 use quorate_engine::GroupStatus;
 use quorate_engine::control::balance::Cause;
 use quorate_engine::ids::NodeId;
+use quorate_engine::topology::Topology;
 
 use super::health::unavailable_groups;
 use crate::context::census::{Census, Leadership, replica_lags};
@@ -40,6 +41,7 @@ pub(super) fn encode(facts: &Facts, shared: &Shared, census: &[Option<Census>]) 
     }
     page.cpus(shared);
     page.core(shared);
+    page.links(facts.node, &shared.network.topology());
     let scrape = Scrape { facts, shared, census };
     page.groups(&scrape);
     page.availability(facts, shared, census);
@@ -178,6 +180,18 @@ impl Page {
             |cause: &Cause| (labelled("cause", cause.name()), whole(decisions.get(cause).copied().unwrap_or(0)));
         let help = "Moves started and hot keys reported in the cluster, as seen by this process";
         self.counter("rebalance_decisions", help, Cause::ALL.iter().map(count));
+    }
+
+    fn links(&mut self, node: NodeId, topology: &Topology) {
+        let peers = || topology.links_of(node).into_iter().flat_map(|links| links.keys().copied());
+        let up = peers().map(|peer| (labelled("peer", peer), f64::from(u8::from(!topology.is_down(node, peer)))));
+        self.gauge("link_up", "Whether messages pass in both directions between this node and a peer", up);
+        let round_trips =
+            peers().filter_map(|peer| Some((labelled("peer", peer), topology.round_trip(node, peer)?.as_secs_f64())));
+        let help = "Network round trip to a peer; the last known one if the link is down";
+        self.gauge("link_round_trip_seconds", help, round_trips);
+        let help = "Links in the cluster that are down although other nodes reach both ends";
+        self.one("links_cut", help, whole(topology.cuts().len() as u64));
     }
 
     fn availability(&mut self, facts: &Facts, shared: &Shared, census: &[Option<Census>]) {

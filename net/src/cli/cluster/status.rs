@@ -1,10 +1,12 @@
 //! `quorate status`: the state of a cluster, asked of all its nodes.
 
+mod links;
 mod modes;
 mod table;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use clap::Args;
 use quorate_engine::control::tolerance::Tolerance;
@@ -16,11 +18,16 @@ use crate::cli::nodes::ask_json;
 use crate::cli::resp_client::{AskError, Asker};
 use crate::cli::terminal::{Paint, Stream, escaped, write_output};
 use crate::cli::{Exit, Failure};
+use links::Links;
 use modes::Modes;
 
 pub use crate::cli::endpoint::TIMEOUT;
 pub use crate::cli::nodes::ask_node;
 pub use crate::cli::resp_client as ask;
+
+/// How often, and at which interval, a cut link is checked again before it is reported.
+const CUT_CHECKS: usize = 10;
+const CUT_CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// Arguments of `quorate status`.
 #[derive(Debug, Args)]
@@ -44,23 +51,40 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
         weakest.clone_into(&mut report.durability);
     }
     // Older releases and users without the right to ask have none.
-    let core =
-        arguments.endpoint.open().and_then(|mut asker| ask_json::<Value>(&mut asker, &[b"CORE", b"STATUS", b"JSON"]));
-    let core = core.unwrap_or_default();
+    let core = ask_core(&arguments.endpoint).unwrap_or_default();
+    let links = Links::of(&core);
     let text = if arguments.json {
         let mut json = serde_json::to_value(&report).map_err(|error| Failure::new(Exit::Failed, error))?;
         for (index, node) in report.nodes.iter().enumerate() {
             json["nodes"][index]["durability"] = modes.get(node.id).into();
         }
-        for name in ["tolerates", "tolerance", "core_nodes"] {
+        for name in ["tolerates", "tolerance", "core_nodes", "links"] {
             json[name] = core[name].clone();
         }
         json.to_string()
     } else {
-        table::render(&report, &modes, Paint::of(Stream::Output)) + &tolerance(&core).unwrap_or_default()
+        let paint = Paint::of(Stream::Output);
+        table::render(&report, &modes, paint) + &links.render(paint) + &tolerance(&core).unwrap_or_default()
     };
     write_output(&text)?;
-    Ok(if report.is_serving() { Exit::Done } else { Exit::NoQuorum })
+    Ok(if report.is_serving() && !links.has_cut() { Exit::Done } else { Exit::NoQuorum })
+}
+
+/// Returns the status of the core. A node that starts or fails looks like a cut link until all its peers have reported the
+/// change, so a cut has to last.
+fn ask_core(endpoint: &Door) -> Result<Value, AskError> {
+    let mut asker = endpoint.open()?;
+    let mut query = || ask_json::<Value>(&mut asker, &[b"CORE", b"STATUS", b"JSON"]);
+    let mut core = query()?;
+    for _ in 0..CUT_CHECKS {
+        if !Links::of(&core).has_cut() {
+            break;
+        }
+        std::thread::sleep(CUT_CHECK_EVERY);
+        let Ok(later) = query() else { break };
+        core = later;
+    }
+    Ok(core)
 }
 
 /// Says how many failures the cluster survives, given the status of the core.

@@ -13,8 +13,14 @@ use crate::resp::Reply;
 
 type Samples = BTreeMap<String, f64>;
 
-/// Scrapes three nodes, and adds the labels and the `up` series as Prometheus does.
+/// Scrapes three nodes once none reports a cut link. A node that starts or resumes may look like one for a moment.
 fn scrape_all(cluster: &Cluster) -> Samples {
+    let is_cut = |(name, value): (&String, &f64)| *value > 0.0 && name.starts_with("quorate_links_cut{");
+    until("no link is cut", || Some(scrape_once(cluster)).filter(|samples| !samples.iter().any(is_cut)))
+}
+
+/// Scrapes three nodes, and adds the labels and the `up` series as Prometheus does.
+fn scrape_once(cluster: &Cluster) -> Samples {
     let mut all = Samples::new();
     for node in 1..=3 {
         let is_up = try_get(&cluster.admin(node), "/metrics").is_ok();

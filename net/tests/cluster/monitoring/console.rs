@@ -106,6 +106,7 @@ fn the_page_shows_a_failover_and_then_the_loss_of_its_own_node() {
     let Some(mut browser) = Browser::open(&format!("http://{}/", cluster.admin(2))) else { return };
     until("a healthy cluster", || (browser.texts("#health") == ["Healthy"]).then_some(()));
     assert_eq!((browser.texts("#nodes tr").len(), browser.texts("#map .cell").len()), (3, 3));
+    until("the links", || (browser.texts("#links .good").len() == 3).then_some(()));
     let parse_markup = "try { document.body.innerHTML = '<b></b>' } catch (error) { error.name }";
     assert_eq!(browser.evaluate(parse_markup), "TypeError");
 

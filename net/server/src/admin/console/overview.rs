@@ -14,6 +14,7 @@ use serde::Serialize;
 use crate::context::Shared;
 use crate::context::exchange::survey::{Activity, NodeCounters, Survey};
 use crate::context::facts::Facts;
+use crate::report::links::{self, LinkEntry};
 use crate::version::VERSION;
 
 /// A few rounds of a page that polls once a second.
@@ -30,6 +31,7 @@ pub(super) struct Overview<'a> {
     tolerance: Option<Tolerance>,
     moves: Option<&'a Progress>,
     nodes: Vec<Node<'a>>,
+    links: Vec<LinkEntry>,
     groups: Vec<Group>,
 }
 
@@ -142,6 +144,7 @@ impl<'a> Overview<'a> {
             tolerance: shared.exchange.tolerance(),
             moves,
             nodes: evidence.nodes.into_values().collect(),
+            links: links::list(&shared.network.topology()),
             groups,
         }
     }

@@ -9,6 +9,7 @@
  *   leads_core: boolean, counters: Counters | null}} Member
  * @typedef {{id: number, slots: [number, number], state: keyof typeof GROUP_STATES, leader: number, members: number[],
  *   learners?: number[], load: [requests: number, bytes: number] | null}} Group
+ * @typedef {{nodes: [number, number], state: keyof typeof LINK_STATES, round_trip_us: number | null}} Link
  * @typedef {{from: number, to: number}} Transfer
  * @typedef {{paused: boolean, planned_count: number, reconfiguring_count: number,
  *   moving: {group: number, replica?: Transfer, leader?: Transfer}[],
@@ -16,7 +17,7 @@
  * @typedef {{at_ms: number, kind: keyof typeof FAILOVER_TONES, text: string}} Failover
  * @typedef {{cluster: string, node: number, version: string, reaches_core: boolean, is_upgraded: boolean,
  *   tolerance: {core: number, groups: number, remedies: string[]} | null, moves: Moves | null, nodes: Member[],
- *   groups: Group[], failovers: Failover[]}} Overview
+ *   links: Link[], groups: Group[], failovers: Failover[]}} Overview
  * @typedef {{rate: number, latencies: Latencies}} Traffic The requests of one interval.
  * @typedef {{reads: Traffic, writes: Traffic, failureRate: number}} Interval
  * @typedef {Interval & {at: number, hasFailure: boolean}} Point
@@ -35,6 +36,10 @@ const GROUP_STATES = {
   unknown: "no report from its leader",
   unavailable: "unavailable",
 };
+/** In the order in which links are listed. */
+const LINK_STATES = { cut: "bad", down: "faint", up: "good" };
+/** The links of nine nodes. */
+const LINKS_MAX = 36;
 const FAILOVER_TONES = { failure: "bad", failover: "warn", recovery: "good" };
 
 /** @type {Map<number, {counters: Counters, interval: Interval | null}>} By node. */
@@ -182,17 +187,19 @@ function drawHealth(tone, health, notice) {
 }
 
 /** @param {Overview} overview */
-function drawSummary({ cluster, node, version, nodes, groups, tolerance, reaches_core, is_upgraded }) {
+function drawSummary({ cluster, node, version, nodes, links, groups, tolerance, reaches_core, is_upgraded }) {
   /** @param {Group["state"]} state */
   const groupsIn = (state) => groups.filter((group) => group.state === state).length;
   const [unavailable, unknown, degraded] = [groupsIn("unavailable"), groupsIn("unknown"), groupsIn("degraded")];
   const absent = nodes.filter(({ state }) => state === "down" || state === "silent");
   const up = nodes.filter(({ state }) => state === "up" || state === "draining").length;
+  const cuts = links.filter(({ state }) => state === "cut").length;
   const partial = is_upgraded ? "" : `Load and latency are those of node ${node} alone until the cluster is upgraded to feature version 3.`;
   if (!reaches_core) {
     drawHealth("bad", "No core majority", `Node ${node} cannot reach a majority of the consistent core. Its view may be out of date.`);
   } else if (groups.length === 0) drawHealth("warn", "Starting", "");
   else if (unavailable > 0) drawHealth("bad", `${plural(unavailable, "group")} unavailable`, partial);
+  else if (cuts > 0) drawHealth("bad", `${plural(cuts, "link")} cut`, partial);
   else if (absent.length + degraded + unknown > 0) drawHealth("warn", "Degraded", partial);
   else drawHealth("good", "Healthy", partial);
   fill("#cluster", [cluster]);
@@ -294,6 +301,21 @@ function drawNodes({ nodes, groups }) {
 }
 
 /** @param {Overview} overview */
+function drawLinks({ links }) {
+  const rank = (/** @type {Link} */ link) => Object.keys(LINK_STATES).indexOf(link.state);
+  // If not all fit, trouble and long round trips come first.
+  const shown = links.length <= LINKS_MAX ? links
+    : links.toSorted((one, other) => rank(one) - rank(other) || (other.round_trip_us ?? 0) - (one.round_trip_us ?? 0)).slice(0, LINKS_MAX);
+  /** @param {Link} link */
+  const item = ({ nodes, state, round_trip_us }) =>
+    make("span", state === "up" ? "" : LINK_STATES[state], make("span", `dot ${LINK_STATES[state]}`),
+      `${nodes.join("–")}: ${state === "up" ? duration(round_trip_us) : state}`);
+  const rest = links.length > shown.length ? [make("span", "faint", `and ${links.length - shown.length} more`)] : [];
+  find("section:has(#links)").hidden = links.length === 0;
+  fill("#links", [...shown.map(item), ...rest]);
+}
+
+/** @param {Overview} overview */
 function drawMap({ groups }) {
   const peak = groups.reduce((most, group) => Math.max(most, group.load?.[0] ?? 0), 10);
   /** @type {Map<number, Group[]>} */
@@ -382,7 +404,7 @@ async function poll() {
   record(overview, answeredAt);
   latest = overview;
   find("main").hidden = false;
-  for (const draw of [drawSummary, drawCharts, drawNodes, drawMap, drawLists]) draw(overview);
+  for (const draw of [drawSummary, drawCharts, drawNodes, drawLinks, drawMap, drawLists]) draw(overview);
 }
 
 find("#map").addEventListener("pointerover", ({ target }) => {

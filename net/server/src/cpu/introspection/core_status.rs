@@ -3,12 +3,22 @@
 use quorate_engine::control::tolerance::Tolerance;
 use quorate_engine::ids::NodeId;
 use quorate_resp::Args;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::CpuView;
 use crate::context::exchange::CoreRole;
 use crate::cpu::commands::{Context, Served};
 use crate::cpu::subscriptions::core_events::{SYNTAX, write_value};
+use crate::report::links::{self, LinkEntry};
+
+/// The reply to `CORE STATUS JSON`.
+#[derive(Serialize)]
+struct WithLinks<'a> {
+    #[serde(flatten)]
+    status: &'a Value,
+    links: Vec<LinkEntry>,
+}
 
 /// Serves `CORE STATUS [JSON]` from the state that the control thread last published, which may be stale.
 pub(crate) fn serve(cx: &mut Context<'_>, args: Args<'_>) -> Served {
@@ -18,7 +28,13 @@ pub(crate) fn serve(cx: &mut Context<'_>, args: Args<'_>) -> Served {
         Some(_) => return Err(SYNTAX.into()),
     };
     let status = core_status(cx.view());
-    cx.reply(|out| if is_json { out.text(&status.to_string()) } else { write_value(&status, out) });
+    if is_json {
+        let links = links::list(&cx.env().shared.network.topology());
+        let text = serde_json::to_string(&WithLinks { status: &status, links }).expect("plain data");
+        cx.reply(|out| out.text(&text));
+    } else {
+        cx.reply(|out| write_value(&status, out));
+    }
     Ok(())
 }
 
