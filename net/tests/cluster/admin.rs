@@ -11,6 +11,7 @@ use nix::unistd::Pid;
 
 use super::daemons::{Cluster, DEADLINE, Shape, until};
 use super::operator::cli;
+use super::relays::Network;
 use super::resp::Reply;
 
 /// An HTTP response.
@@ -153,6 +154,19 @@ fn metrics_count_requests_and_a_failover() {
     assert!(after["quorate_group_epoch{group=\"0\"}"] > before["quorate_group_epoch{group=\"0\"}"]);
     wait_for_link(&cluster, 0.0, "\nlinks: 1 of 3 up, round trips ");
     (2..=3).for_each(|id| wait_for_servingz(&cluster, id, 200));
+}
+
+#[test]
+fn a_cut_link_is_named_and_fails_status_while_all_nodes_serve() {
+    let (cluster, network) = Network::launch(Shape::three());
+    until("all links are up", || cli(&cluster, 2, "status").1.contains("links: 3 of 3 up").then_some(()));
+    (1..=3).for_each(|id| wait_until_ready(&cluster, id));
+    network.cut(1, 3);
+    until("the metrics count it", || (scrape(&cluster.admin(2))["quorate_links_cut"] == 1.0).then_some(()));
+    let (code, text) =
+        until("it is named", || Some(cli(&cluster, 2, "status")).filter(|(_, text)| text.contains("\ncut: 1-3; ")));
+    assert_eq!(code, 4, "{text}");
+    (1..=3).for_each(|id| wait_for_servingz(&cluster, id, 200));
 }
 
 #[test]

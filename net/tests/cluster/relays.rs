@@ -18,20 +18,21 @@ const POLL: Duration = Duration::from_millis(5);
 
 /// The links between three nodes with one CPU each. Its threads end when it is dropped.
 pub(crate) struct Network {
-    isolated: Arc<Mutex<BTreeSet<u16>>>,
+    /// The ends of each cut link, in both orders.
+    cuts: Arc<Mutex<BTreeSet<[u16; 2]>>>,
 }
 
 #[derive(Clone)]
 struct Link {
     ends: [u16; 2],
-    isolated: Weak<Mutex<BTreeSet<u16>>>,
+    cuts: Weak<Mutex<BTreeSet<[u16; 2]>>>,
 }
 
 impl Network {
     /// Starts the nodes, and waits for nothing.
     pub(crate) fn launch(shape: Shape) -> (Cluster, Self) {
         let mut cluster = Cluster::launch(&shape.peers_at(HOST), &[false; 3]);
-        let network = Self { isolated: Arc::default() };
+        let network = Self { cuts: Arc::default() };
         for from in 1..=3 {
             let (path, host) = (cluster.folder().join(format!("node-{from}.toml")), format!("127.77.0.{from}"));
             fs::write(&path, fs::read_to_string(&path).expect("a file of our own").replace(HOST, &host))
@@ -40,7 +41,7 @@ impl Network {
                 for target in [cluster.control(to), cluster.peer_of_cpu(to, 0)] {
                     let target: SocketAddr = target.parse().expect("an address");
                     let listener = TcpListener::bind((host.as_str(), target.port())).expect("a free port");
-                    let link = Link { ends: [from, to], isolated: Arc::downgrade(&network.isolated) };
+                    let link = Link { ends: [from, to], cuts: Arc::downgrade(&network.cuts) };
                     thread::spawn(move || link.accept(&listener, target));
                 }
             }
@@ -51,15 +52,21 @@ impl Network {
 
     /// Cuts these nodes off from all others, and heals the rest.
     pub(crate) fn isolate(&self, nodes: &[u16]) {
-        *self.isolated.lock().expect("no relay panics") = nodes.iter().copied().collect();
+        let links = nodes.iter().flat_map(|&node| (1..=3).flat_map(move |other| [[node, other], [other, node]]));
+        *self.cuts.lock().expect("no relay panics") = links.collect();
+    }
+
+    /// Cuts the link between two nodes, and heals the rest.
+    pub(crate) fn cut(&self, one: u16, other: u16) {
+        *self.cuts.lock().expect("no relay panics") = BTreeSet::from([[one, other], [other, one]]);
     }
 }
 
 impl Link {
     /// Returns `None` once the network is dropped.
     fn is_cut(&self) -> Option<bool> {
-        let isolated = self.isolated.upgrade()?;
-        Some(self.ends.iter().any(|node| isolated.lock().expect("no relay panics").contains(node)))
+        let cuts = self.cuts.upgrade()?;
+        Some(cuts.lock().expect("no relay panics").contains(&self.ends))
     }
 
     fn accept(&self, listener: &TcpListener, target: SocketAddr) {

@@ -190,7 +190,7 @@ impl Page {
             peers().filter_map(|peer| Some((labelled("peer", peer), topology.round_trip(node, peer)?.as_secs_f64())));
         let help = "Network round trip to a peer; the last known one if the link is down";
         self.gauge("link_round_trip_seconds", help, round_trips);
-        let help = "Links in the cluster that are down although other nodes reach both ends";
+        let help = "Links in the cluster that are down although other links still join their ends";
         self.one("links_cut", help, whole(topology.cuts().len() as u64));
     }
 

@@ -20,9 +20,9 @@ pub struct LinkEntry {
 #[serde(rename_all = "snake_case")]
 pub enum LinkState {
     Up,
-    /// One of its nodes has failed, or is isolated.
+    /// One of its nodes has failed, or is on the other side of a partition.
     Down,
-    /// Other nodes reach both of its nodes.
+    /// Both nodes run, and other links still join them.
     Cut,
 }
 

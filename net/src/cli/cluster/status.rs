@@ -70,8 +70,8 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     Ok(if report.is_serving() && !links.has_cut() { Exit::Done } else { Exit::NoQuorum })
 }
 
-/// Returns the status of the core. A node that starts or fails looks like a cut link until all its peers have reported the
-/// change, so a cut has to last.
+/// Returns the status of the core. A cut has to last: after a partition the links recover one by one, and the last
+/// looks cut for a moment.
 fn ask_core(endpoint: &Door) -> Result<Value, AskError> {
     let mut asker = endpoint.open()?;
     let mut query = || ask_json::<Value>(&mut asker, &[b"CORE", b"STATUS", b"JSON"]);

@@ -13,7 +13,7 @@ use crate::resp::Reply;
 
 type Samples = BTreeMap<String, f64>;
 
-/// Scrapes three nodes once none reports a cut link. A node that starts or resumes may look like one for a moment.
+/// Scrapes three nodes once none reports a cut link. Links recover one by one, which may look like one for a moment.
 fn scrape_all(cluster: &Cluster) -> Samples {
     let is_cut = |(name, value): (&String, &f64)| *value > 0.0 && name.starts_with("quorate_links_cut{");
     until("no link is cut", || Some(scrape_once(cluster)).filter(|samples| !samples.iter().any(is_cut)))
