@@ -6,7 +6,6 @@ mod table;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
 
 use clap::Args;
 use quorate_engine::control::tolerance::Tolerance;
@@ -24,10 +23,6 @@ use modes::Modes;
 pub use crate::cli::endpoint::TIMEOUT;
 pub use crate::cli::nodes::ask_node;
 pub use crate::cli::resp_client as ask;
-
-/// How often, and at which interval, a cut link is checked again before it is reported.
-const CUT_CHECKS: usize = 10;
-const CUT_CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// Arguments of `quorate status`.
 #[derive(Debug, Args)]
@@ -51,7 +46,9 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
         weakest.clone_into(&mut report.durability);
     }
     // Older releases and users without the right to ask have none.
-    let core = ask_core(&arguments.endpoint).unwrap_or_default();
+    let core =
+        arguments.endpoint.open().and_then(|mut asker| ask_json::<Value>(&mut asker, &[b"CORE", b"STATUS", b"JSON"]));
+    let core = core.unwrap_or_default();
     let links = Links::of(&core);
     let text = if arguments.json {
         let mut json = serde_json::to_value(&report).map_err(|error| Failure::new(Exit::Failed, error))?;
@@ -68,23 +65,6 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     };
     write_output(&text)?;
     Ok(if report.is_serving() && !links.has_cut() { Exit::Done } else { Exit::NoQuorum })
-}
-
-/// Returns the status of the core. A cut has to last: after a partition the links recover one by one, and the last
-/// looks cut for a moment.
-fn ask_core(endpoint: &Door) -> Result<Value, AskError> {
-    let mut asker = endpoint.open()?;
-    let mut query = || ask_json::<Value>(&mut asker, &[b"CORE", b"STATUS", b"JSON"]);
-    let mut core = query()?;
-    for _ in 0..CUT_CHECKS {
-        if !Links::of(&core).has_cut() {
-            break;
-        }
-        std::thread::sleep(CUT_CHECK_EVERY);
-        let Ok(later) = query() else { break };
-        core = later;
-    }
-    Ok(core)
 }
 
 /// Says how many failures the cluster survives, given the status of the core.
