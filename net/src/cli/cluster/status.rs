@@ -1,5 +1,6 @@
 //! `quorate status`: the state of a cluster, asked of all its nodes.
 
+mod links;
 mod modes;
 mod table;
 
@@ -16,6 +17,7 @@ use crate::cli::nodes::ask_json;
 use crate::cli::resp_client::{AskError, Asker};
 use crate::cli::terminal::{Paint, Stream, escaped, write_output};
 use crate::cli::{Exit, Failure};
+use links::Links;
 use modes::Modes;
 
 pub use crate::cli::endpoint::TIMEOUT;
@@ -47,20 +49,22 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let core =
         arguments.endpoint.open().and_then(|mut asker| ask_json::<Value>(&mut asker, &[b"CORE", b"STATUS", b"JSON"]));
     let core = core.unwrap_or_default();
+    let links = Links::of(&core);
     let text = if arguments.json {
         let mut json = serde_json::to_value(&report).map_err(|error| Failure::new(Exit::Failed, error))?;
         for (index, node) in report.nodes.iter().enumerate() {
             json["nodes"][index]["durability"] = modes.get(node.id).into();
         }
-        for name in ["tolerates", "tolerance", "core_nodes"] {
+        for name in ["tolerates", "tolerance", "core_nodes", "links"] {
             json[name] = core[name].clone();
         }
         json.to_string()
     } else {
-        table::render(&report, &modes, Paint::of(Stream::Output)) + &tolerance(&core).unwrap_or_default()
+        let paint = Paint::of(Stream::Output);
+        table::render(&report, &modes, paint) + &links.render(paint) + &tolerance(&core).unwrap_or_default()
     };
     write_output(&text)?;
-    Ok(if report.is_serving() { Exit::Done } else { Exit::NoQuorum })
+    Ok(if report.is_serving() && !links.has_cut() { Exit::Done } else { Exit::NoQuorum })
 }
 
 /// Says how many failures the cluster survives, given the status of the core.
