@@ -212,15 +212,39 @@ impl Connections {
     }
 
     /// Answers the RESP request that is being handled, now or as soon as those before it are answered.
+    /// [`Connections::end_input`] must follow.
     pub(super) fn reply_now(&mut self, conn: ConnId, write: impl FnOnce(&mut Encoder<'_, Vec<u8>>)) {
         let Some(resp) = self.table.resp_mut(conn).filter(|resp| !resp.replies.is_muted) else { return };
         let protocol = resp.protocol;
         if !resp.replies.is_empty() {
             let mut buffer = resp.replies.buffer();
             write(&mut Encoder::new(&mut buffer, protocol));
-            resp.replies.add_ready(buffer);
-        } else if !self.try_send(conn, |out| write(&mut Encoder::new(out, protocol))) {
-            self.outbox.close(conn, Close::Now);
+            return resp.replies.add_ready(buffer);
+        }
+        // `EXEC` is likely to be in the same input.
+        let may_wait = resp.input.is_pipelined && resp.transaction.is_open() && !resp.is_tracking;
+        resp.input.has_unflushed |= may_wait;
+        let buffer = if may_wait { self.outbox.corked_buffer(conn) } else { self.outbox.buffer(conn) };
+        match buffer {
+            Ok(buffer) => write(&mut Encoder::new(buffer.as_vec(), protocol)),
+            Err(_) => self.outbox.close(conn, Close::Now),
+        }
+    }
+
+    /// Decides when the replies to the RESP input that was just handled leave. `is_batch`: see [`Resp::expects_batch`].
+    #[inline]
+    pub(super) fn end_input(&mut self, now: Instant, conn: ConnId, is_batch: bool) {
+        let Some(resp) = self.table.resp_mut(conn) else { return };
+        let (next, owed) = (resp.replies.first(), resp.replies.len());
+        if is_batch {
+            resp.cork.set_batch(next, owed);
+        }
+        if core::mem::take(&mut resp.input.has_unflushed) {
+            let output_bytes = self.outbox.queued_bytes(conn);
+            let appended = Appended { count: 1, is_first: true, output_bytes, owed: owed as u64, next };
+            if !self.corks.hold(now, conn, &mut resp.cork, appended) {
+                self.outbox.uncork(conn);
+            }
         }
     }
 
@@ -254,8 +278,8 @@ impl Connections {
                 buffer.extend_from_slice(&ready);
                 resp.replies.recycle(ready);
             }
-            let (count, owed) = (resp.replies.first() - sequence, resp.replies.len() as u64);
-            let appended = Appended { count, is_first, output_bytes: buffer.len(), owed };
+            let (next, owed) = (resp.replies.first(), resp.replies.len() as u64);
+            let appended = Appended { count: next - sequence, is_first, output_bytes: buffer.len(), owed, next };
             // The delay of an invalidation counts from now, and assumes that the reply leaves in this turn.
             if resp.is_tracking || !self.corks.hold(env.now, conn, &mut resp.cork, appended) {
                 self.outbox.uncork(conn);

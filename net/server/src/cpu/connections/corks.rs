@@ -1,7 +1,10 @@
-//! Holds back the first few replies of a long pipeline, so that they share a `send` with those that follow.
+//! Holds back the first replies of a pipeline, so that they share a `send` with those that follow.
 //!
-//! The groups that this node leads answer sooner than the others. Sending one or two such replies alone costs as much as handling
-//! a dozen requests, and wakes a client that is still waiting for the rest.
+//! Reads and `QUEUED` are answered sooner than writes, and the groups that this node leads sooner than the others. Sending such
+//! replies alone costs as much as handling a dozen requests, and wakes a client that is still waiting for the rest.
+//!
+//! A *batch* is the requests that arrive together on a connection that is owed no reply. Their replies leave together. Outside a
+//! batch the client may have a sliding window, so only a small share of what it is owed is held.
 //!
 //! # Bounds
 //! A reply is held for at most [`HOLD_MAX`] and one turn; mio rounds that up to the next millisecond. At most
@@ -15,9 +18,11 @@ use quorate_engine::time::Instant;
 use crate::io::transport::ConnId;
 
 const HOLD_MAX: Duration = Duration::from_millis(1);
-/// Replies are held only while this many times as many are owed, so a client with a sliding window keeps most of it in flight.
+/// A longer pipeline is no batch: its client can work on the first replies while the node works on the rest.
+const BATCH_LEN_MAX: usize = 128;
+/// Outside a batch, replies are held only while this many times as many are owed, so a client with a sliding window keeps most of it in flight.
 const OWED_PER_HELD: u64 = 8;
-const HELD_BYTES_MAX: usize = 4 << 10;
+const HELD_BYTES_MAX: usize = 16 << 10;
 const DEADLINES_MAX: usize = 1024;
 
 /// The state of one connection.
@@ -26,6 +31,8 @@ pub(crate) struct Cork {
     held: u64,
     /// `None` unless it is corked.
     until: Option<Instant>,
+    /// The sequence number after its latest batch.
+    batch_end: u64,
 }
 
 /// Replies that were just appended to a connection's output.
@@ -37,6 +44,8 @@ pub(crate) struct Appended {
     pub(crate) output_bytes: usize,
     /// How many replies are still to come.
     pub(crate) owed: u64,
+    /// The sequence number of the next of them.
+    pub(crate) next: u64,
 }
 
 /// The deadlines of the corked connections of one CPU; `C` names a connection.
@@ -55,7 +64,8 @@ impl<C: Copy> Corks<C> {
     #[inline]
     pub(crate) fn hold(&mut self, now: Instant, conn: C, cork: &mut Cork, appended: Appended) -> bool {
         cork.held = appended.count + if appended.is_first { 0 } else { cork.held };
-        if cork.held * OWED_PER_HELD > appended.owed || appended.output_bytes > HELD_BYTES_MAX {
+        let expects_more = cork.is_in_batch(appended.next) || cork.held * OWED_PER_HELD <= appended.owed;
+        if !expects_more || appended.output_bytes > HELD_BYTES_MAX {
             cork.until = None;
         } else if appended.is_first {
             cork.until = (self.deadlines.len() < DEADLINES_MAX).then(|| now.saturating_add(HOLD_MAX));
@@ -76,6 +86,18 @@ impl<C: Copy> Corks<C> {
 }
 
 impl Cork {
+    /// Makes a batch of the `len` requests from sequence number `first` on, unless they are too many.
+    #[inline]
+    pub(crate) fn set_batch(&mut self, first: u64, len: usize) {
+        self.batch_end = if len <= BATCH_LEN_MAX { first + len as u64 } else { first };
+    }
+
+    /// Whether the oldest request without a reply, which has this sequence number, belongs to a batch.
+    #[inline]
+    pub(crate) fn is_in_batch(&self, sequence: u64) -> bool {
+        sequence < self.batch_end
+    }
+
     /// Removes the cork if its time is up. Returns whether it did.
     pub(crate) fn expire(&mut self, now: Instant) -> bool {
         self.until.take_if(|until| *until <= now).is_some()
@@ -87,7 +109,7 @@ mod tests {
     use super::*;
 
     const START: Instant = Instant(0);
-    const FIRST: Appended = Appended { count: 1, is_first: true, output_bytes: 5, owed: 63 };
+    const FIRST: Appended = Appended { count: 1, is_first: true, output_bytes: 5, owed: 63, next: 1 };
     const NEXT: Appended = Appended { is_first: false, ..FIRST };
 
     #[test]
@@ -96,6 +118,18 @@ mod tests {
             let (mut corks, mut cork) = (Corks::new(), Cork::default());
             let replies = (1..=pipeline_len).map(|n| Appended { is_first: n == 1, owed: pipeline_len - n, ..FIRST });
             assert_eq!(replies.filter(|reply| corks.hold(START, 'a', &mut cork, *reply)).count(), expected);
+        }
+    }
+
+    #[test]
+    fn the_replies_of_a_batch_wait_for_each_other_but_not_for_later_requests() {
+        for (batch_len, later_len, expected) in [(1, 0, 0), (2, 0, 1), (16, 0, 15), (16, 4, 15), (129, 0, 14)] {
+            let (mut corks, mut cork) = (Corks::new(), Cork::default());
+            cork.set_batch(0, batch_len);
+            let len = batch_len as u64 + later_len;
+            let replies = (1..=len).map(|next| Appended { is_first: next == 1, owed: len - next, next, ..FIRST });
+            let held = replies.filter(|reply| corks.hold(START, 'a', &mut cork, *reply));
+            assert_eq!(held.count(), expected, "a batch of {batch_len}, then {later_len}");
         }
     }
 

@@ -77,6 +77,8 @@ pub(crate) struct Input {
     pub(crate) is_stalled: bool,
     /// Whether more input follows the request that is being handled.
     pub(crate) is_pipelined: bool,
+    /// Whether the input that is being handled has replies in the output, and no flush is scheduled for them.
+    pub(super) has_unflushed: bool,
     /// Its share of the input that was read while it was stalled, and whether that reached the end of the stream.
     pub(super) read_ahead_bytes: usize,
     pub(super) has_read_to_end: bool,
@@ -109,6 +111,12 @@ impl Resp {
             reads: ReadQueue::default(),
             is_listed: false,
         }
+    }
+
+    /// Whether the next input begins a batch of requests, or is the rest of one; see `corks`.
+    #[inline]
+    pub(crate) fn expects_batch(&self) -> bool {
+        self.replies.is_empty() || (!self.input.bytes.is_empty() && self.cork.is_in_batch(self.replies.first()))
     }
 
     /// Records the end of the stream. Returns whether buffered requests have to be handled before it counts.

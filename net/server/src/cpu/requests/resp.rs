@@ -78,7 +78,9 @@ pub(crate) fn receive(shard: &mut Shard, front: &mut Front, buffers: &mut Buffer
     front.close_killed();
     front.load += CLIENT_LOAD;
     buffers.parts.scripting.subscribers.get_or_insert_with(|| scripts::subscribers_of(&front.env));
+    let is_batch = front.conns.resp(conn).is_some_and(Resp::expects_batch);
     Handler { shard, front, buffers, conn }.receive(bytes);
+    front.conns.end_input(front.env.now, conn, is_batch);
     if front.conns.throttle(conn) {
         front.on_ended(conn);
     }
