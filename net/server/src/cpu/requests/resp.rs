@@ -16,6 +16,7 @@ use quorate_resp::session::{Forward, Outcome};
 use quorate_resp::table::{CommandRow, Control, Property};
 use quorate_resp::{Args, Parsed, Parser, Trust};
 
+use super::input::feed;
 use super::ordering::{self, Stall};
 use super::reads;
 use super::submit::{Planned, submit};
@@ -118,18 +119,9 @@ impl Handler<'_> {
         let Some(mut parser) = input.parser.take() else { return };
         input.is_stalled = false;
         let (mut buffered, mut handled) = (core::mem::take(&mut input.bytes), input.handled);
-        let result;
-        if buffered.is_empty() {
-            result = self.handle_all(&mut parser, bytes, &mut handled);
-            buffered.extend_from_slice(&bytes[core::mem::take(&mut handled)..]);
-        } else {
-            buffered.extend_from_slice(bytes);
-            result = self.handle_all(&mut parser, &buffered, &mut handled);
-            // Megabytes may be handled a few requests at a time: they are not moved for each of those.
-            if 2 * handled >= buffered.len() {
-                buffered.drain(..core::mem::take(&mut handled));
-            }
-        }
+        let result = feed(&mut buffered, &mut handled, bytes, |bytes, start, has_more| {
+            self.handle_all(&mut parser, bytes, start, has_more)
+        });
         if let Err(Stop::Close) = result {
             self.front.close_after_replies(self.conn);
             if self.client().has_ended {
@@ -144,8 +136,8 @@ impl Handler<'_> {
             (Some(parser), buffered, handled, result.is_err());
     }
 
-    /// Handles the requests in `bytes` from `start` on, and advances that.
-    fn handle_all(&mut self, parser: &mut Parser, bytes: &[u8], start: &mut usize) -> Result<(), Stop> {
+    /// Handles the requests in `bytes` from `start` on, and advances that. `has_more`: further input has arrived.
+    fn handle_all(&mut self, parser: &mut Parser, bytes: &[u8], start: &mut usize, has_more: bool) -> Result<(), Stop> {
         while self.front.conns.outbox.is_open(self.conn) {
             let rest = &bytes[*start..];
             let remote_len = (!rest.is_empty()).then(|| self.shard.remote_len());
@@ -153,7 +145,7 @@ impl Handler<'_> {
             match parser.parse(rest, self.client().session.trust()) {
                 Parsed::Complete { consumed } if parser.args(rest).is_empty() => *start += consumed,
                 Parsed::Complete { consumed } => {
-                    self.client().input.is_pipelined = consumed < rest.len();
+                    self.client().input.is_pipelined = consumed < rest.len() || has_more;
                     match self.handle(parser.args(rest)) {
                         // The request may wait only for queued reads that can be answered at once.
                         Err(Stop::Stall) if reads::answer_now(self.shard, self.front, self.conn) => {}
