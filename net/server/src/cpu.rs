@@ -73,6 +73,8 @@ pub(crate) use subscriptions::core_events::flat as flat_event;
 
 /// How often a CPU dials peers, and closes or resumes clients.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(1);
+/// A turn with less load is light. A full read of 4 KiB values has a fifth of this, and one of 64-byte values more than twice as much.
+const LIGHT_LOAD_MAX: usize = 8 * CLIENT_LOAD;
 /// Each CPU of a node with several publishes this many values, or up to twice as many, for the others to read. They take 4 MiB.
 const PUBLISHED_LEN: usize = 32 << 10;
 
@@ -286,6 +288,10 @@ impl Handler for Cpu {
 
     fn turns_again(&self) -> bool {
         true
+    }
+
+    fn is_turn_light(&self) -> bool {
+        (1..LIGHT_LOAD_MAX).contains(&self.front.load)
     }
 
     fn accepted(&mut self, listener: ListenerId, conn: ConnId, peer: PeerAddr) {

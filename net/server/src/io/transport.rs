@@ -98,6 +98,12 @@ pub trait Handler {
         false
     }
 
+    /// Whether the input of this turn has been only a few requests. The transport may then read a bounded amount beyond its budget,
+    /// so that large requests share sends as small ones do.
+    fn is_turn_light(&self) -> bool {
+        false
+    }
+
     /// A peer has connected to `listener`.
     fn accepted(&mut self, listener: ListenerId, conn: ConnId, peer: PeerAddr);
 

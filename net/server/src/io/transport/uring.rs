@@ -57,6 +57,8 @@ use slot::Slot;
 
 /// Calls into the kernel to fetch in one turn; what is left then waits for the next turn.
 const FETCHES_PER_TURN: u32 = 8;
+/// A [light](Handler::is_turn_light) turn begins no further fetch after this much.
+const LIGHT_TURN_BYTES: u64 = 4 * TURN_BYTES;
 /// After receiving this much, one send per connection and turn matters more than the earliest reply.
 const BUSY_TURN_BYTES: u64 = 2 << 10;
 
@@ -171,11 +173,12 @@ impl UringTransport {
         self.ring.enter();
     }
 
-    /// Fetches and delivers completions until none remain or [`TURN_BYTES`] are received. Those of preferred
-    /// connections are delivered beyond that budget.
+    /// Fetches and delivers completions until none remain or [`TURN_BYTES`] are received, or [`LIGHT_TURN_BYTES`].
+    /// Those of preferred connections are delivered beyond that budget.
     fn fetch<H: Handler>(&mut self, handler: &mut H) {
         for _ in 0..FETCHES_PER_TURN {
-            let bytes_left = TURN_BYTES.saturating_sub(self.stats.bytes);
+            let reads_on = (TURN_BYTES..LIGHT_TURN_BYTES).contains(&self.stats.bytes) && handler.is_turn_light();
+            let bytes_left = if reads_on { TURN_BYTES } else { TURN_BYTES.saturating_sub(self.stats.bytes) };
             if bytes_left == 0 {
                 break;
             }
