@@ -26,7 +26,7 @@ use crate::cpu::commands::scripts;
 use crate::cpu::env::{Env, STOPPING};
 
 const BYTES_MAX: usize = 16 << 20;
-/// A connection keeps the buffers of a transaction up to this size for the next one.
+/// A connection keeps this much of each buffer for its next transaction.
 const KEPT_BYTES_MAX: usize = 1 << 10;
 const EXEC_ABORT: &str = "EXECABORT Transaction discarded because of previous errors.";
 const WATCH_FAILED: &str =
@@ -61,6 +61,19 @@ struct Queue {
     ranges: Vec<(u32, u32)>,
 }
 
+impl Queue {
+    fn clear(&mut self) {
+        recycle(&mut self.commands);
+        recycle(&mut self.bytes);
+        recycle(&mut self.ranges);
+    }
+}
+
+fn recycle<T>(buffer: &mut Vec<T>) {
+    buffer.clear();
+    buffer.shrink_to(KEPT_BYTES_MAX / size_of::<T>());
+}
+
 #[derive(Debug)]
 enum Queued {
     /// Planned again by `EXEC`, from which its time to live counts.
@@ -86,11 +99,8 @@ impl TransactionState {
 
     /// Ends the transaction and all watches.
     pub(crate) fn reset(&mut self) {
-        let mut queue = if self.bytes <= KEPT_BYTES_MAX { core::mem::take(&mut self.queue) } else { Queue::default() };
-        queue.commands.clear();
-        queue.bytes.clear();
-        queue.ranges.clear();
-        *self = Self { queue, ..Self::default() };
+        self.queue.clear();
+        *self = Self { queue: core::mem::take(&mut self.queue), ..Self::default() };
     }
 
     /// Whether keys are watched. Reads then go to the leader: a replica may be behind the watched position.
