@@ -72,6 +72,9 @@ fn a_transaction_runs_whole_or_not_at_all() {
                 ("WATCH s other; MULTI; INCR s; EXEC", "-CROSSSLOT OK -EXECABORT"),
                 ("WATCH s; INCR s; DECR s; WATCH s; MULTI; INCR s; EXEC", "OK 8 7 OK OK nil"),
                 ("WATCH s; SET s 7; UNWATCH; WATCH s; MULTI; GET s; EXEC", "OK OK OK OK OK [7]"),
+                // One transaction that arrives in parts, then one that arrives whole.
+                ("MULTI; DECR s; PING", "OK"),
+                ("INCR s; EXEC; MULTI; ECHO a; GET s; EXEC", "[6 PONG 7] OK [a 7]"),
             ],
         );
         check(client, &[(&format!("MULTI; INCR s; {}EXEC", "HSCAN s 0; ".repeat(17)), "OK -ERR")]);

@@ -73,6 +73,15 @@ impl Transaction {
         push_command(&mut self.commands, command);
     }
 
+    /// Removes all watches and commands, and keeps at most `bytes_max` of memory for either.
+    #[doc(hidden)]
+    pub fn clear(&mut self, bytes_max: usize) {
+        for list in [&mut self.watches, &mut self.commands] {
+            list.clear();
+            list.shrink_to(bytes_max);
+        }
+    }
+
     /// Encodes the transaction.
     #[must_use]
     pub fn build(&self) -> Encoded {

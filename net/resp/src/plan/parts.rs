@@ -177,8 +177,8 @@ impl Parts {
         self.queued.as_ref()
     }
 
-    pub(super) fn set_queued(&mut self, replies: Vec<QueuedReply>) {
-        self.queued = Some(replies.into());
+    pub(super) fn set_queued(&mut self, replies: Arc<[QueuedReply]>) {
+        self.queued = Some(replies);
     }
 
     /// Checks that every node understands extension commands.

@@ -1,5 +1,7 @@
 //! Combines the plans of the commands between `MULTI` and `EXEC` into one engine command.
 
+use std::sync::Arc;
+
 use quorate_engine::Level;
 use quorate_engine::ids::{EntryId, Slot};
 use quorate_engine::machine::command::{Command, Op};
@@ -48,12 +50,12 @@ impl Scope {
     pub fn plan(
         self,
         transaction: &Transaction,
-        replies: Vec<QueuedReply>,
+        replies: impl Into<Arc<[QueuedReply]>>,
         parts: &mut Parts,
     ) -> Result<Plan, PlanError> {
         parts.clear();
         parts.push_extension(&transaction.build())?;
-        parts.set_queued(replies);
+        parts.set_queued(replies.into());
         if let Some(token) = self.fence {
             parts.set_fence(token);
         }

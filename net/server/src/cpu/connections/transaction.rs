@@ -28,6 +28,8 @@ use crate::cpu::env::{Env, STOPPING};
 const BYTES_MAX: usize = 16 << 20;
 /// A connection keeps this much of each buffer for its next transaction.
 const KEPT_BYTES_MAX: usize = 1 << 10;
+/// A larger transaction has no [`Draft`], which would double its memory.
+const DRAFT_BYTES_MAX: usize = 16 << 10;
 const EXEC_ABORT: &str = "EXECABORT Transaction discarded because of previous errors.";
 const WATCH_FAILED: &str =
     "EXECABORT Transaction discarded because an earlier WATCH on this connection failed; retry it";
@@ -59,6 +61,18 @@ struct Queue {
     commands: Vec<Queued>,
     bytes: Vec<u8>,
     ranges: Vec<(u32, u32)>,
+    draft: Draft,
+}
+
+/// The first commands of a queue as they were planned on arrival, as far as they came in one input. If that has all of them and
+/// `EXEC` too, planning them again would give the same.
+#[derive(Debug, Default)]
+struct Draft {
+    /// [`Context::wall_now_ns`] of that input.
+    wall_now_ns: u64,
+    transaction: Transaction,
+    /// One for each command.
+    replies: Vec<QueuedReply>,
 }
 
 impl Queue {
@@ -66,6 +80,13 @@ impl Queue {
         recycle(&mut self.commands);
         recycle(&mut self.bytes);
         recycle(&mut self.ranges);
+        recycle(&mut self.draft.replies);
+        self.draft.transaction.clear(KEPT_BYTES_MAX);
+    }
+
+    /// Whether the draft has every command, planned at the time of `context`.
+    fn is_drafted(&self, context: &Context) -> bool {
+        self.draft.replies.len() == self.commands.len() && self.draft.wall_now_ns == context.wall_now_ns
     }
 }
 
@@ -76,7 +97,7 @@ fn recycle<T>(buffer: &mut Vec<T>) {
 
 #[derive(Debug)]
 enum Queued {
-    /// Planned again by `EXEC`, from which its time to live counts.
+    /// Planned again by a later `EXEC`, from which its time to live counts.
     Request {
         row: &'static CommandRow,
         /// Its part of the queue's ranges.
@@ -229,6 +250,10 @@ impl TransactionState {
     ) -> Result<(), PlanError> {
         parts.check_extensions()?;
         self.reserve(args, self.queue.commands.len() + 1)?;
+        if self.queue.commands.is_empty() {
+            self.queue.draft.wall_now_ns = context.wall_now_ns;
+        }
+        let is_drafted = self.queue.is_drafted(context) && self.bytes <= DRAFT_BYTES_MAX;
         let ok = Queued::Constant(QueuedReply::Simple("OK"));
         let queued = match row.constant_reply(args) {
             Some(reply) => Queued::Constant(reply),
@@ -239,14 +264,23 @@ impl TransactionState {
                 Queued::Constant(QueuedReply::Bulk(scripts::load(parts.scripting.cache.as_deref(), &args[2])?.into()))
             }
             None => {
-                self.scope.add(row.name, row.plan_atomic(args, context, parts)?, parts)?;
+                let plan = row.plan_atomic(args, context, parts)?;
+                let (command, shape) = self.scope.add(row.name, plan, parts)?;
                 self.record_application_id(parts)?;
+                // The plans of scripts and messages also depend on what other connections do.
+                if is_drafted && !command.is_evaluated() && !command.is_slotless() {
+                    self.queue.draft.transaction.push(&command);
+                    self.queue.draft.replies.push(QueuedReply::Answer(shape, parts.pattern().into()));
+                }
                 self.has_writes |= parts.has_writes();
                 let start = self.queue.ranges.len();
                 args.copy_into(&mut self.queue.bytes, &mut self.queue.ranges);
                 Queued::Request { row, args: start..self.queue.ranges.len() }
             }
         };
+        if is_drafted && let Queued::Constant(reply) = &queued {
+            self.queue.draft.replies.push(reply.clone());
+        }
         self.queue.commands.push(queued);
         Ok(())
     }
@@ -274,6 +308,10 @@ impl TransactionState {
     }
 
     fn plan_exec(&mut self, context: &Context, parts: &mut Parts) -> Result<Plan, PlanError> {
+        if self.queue.is_drafted(context) && !self.has_watches() && self.application_id.is_none() {
+            let Draft { transaction, replies, .. } = &self.queue.draft;
+            return self.scope.plan(transaction, replies.as_slice(), parts);
+        }
         let (mut transaction, mut replies) = (Transaction::default(), Vec::new());
         let (mut contents, mut by_digests, mut has_script) = (Contents::default(), Contents::default(), false);
         self.watched.iter().for_each(|(key, seen)| transaction.watch(key, *seen));
