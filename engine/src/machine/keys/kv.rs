@@ -21,6 +21,7 @@
 
 mod captured;
 mod collection;
+mod deadlines;
 mod edits;
 mod fields;
 mod garbage;
@@ -37,7 +38,7 @@ mod tree;
 mod walk;
 
 use core::hash::{Hash, Hasher};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use rapidhash::v3::{RapidSecrets, rapidhash_v3_micro_inline, rapidhash_v3_seeded};
 
@@ -59,6 +60,7 @@ use crate::machine::keys::scrub::ScrubCursor;
 pub(crate) use captured::{Captured, CapturedEffect};
 pub(crate) use collection::pending::{PENDING, consumer_prefix};
 pub(crate) use collection::{Collection, HASH_BYTES, Kind, OwnedCollection, RECORD_BYTES, SCORE_BYTES, hashed};
+pub(in crate::machine) use deadlines::Deadlines;
 pub(crate) use fields::{Fields, OwnedFields};
 pub(crate) use garbage::{Discarded, Garbage};
 pub(crate) use item::{Item, OwnedValue, Value};
@@ -80,9 +82,6 @@ const DIGEST_SECRETS: RapidSecrets = RapidSecrets::seed_cpp(0x5175_6f72_6174_653
 
 /// Deadlines no further apart are the same: half of the unit they are named in.
 const SAME_DEADLINE_NS: u64 = 500_000;
-
-/// Deadlines of keys in their order, with their names; 0 for none.
-pub(in crate::machine) type Deadlines = BTreeMap<(LogTime, Slot, Key), i64>;
 
 /// All keys of one group.
 #[derive(Debug)]
@@ -154,7 +153,7 @@ impl Kv {
         Self {
             slots,
             tables: (0..slots.len()).map(|_| SlotKeys::default()).collect(),
-            deadlines: BTreeMap::new(),
+            deadlines: Deadlines::new(),
             deadline_sum_ns: 0,
             expired_count: 0,
             coverage: Coverage::All,
@@ -221,19 +220,6 @@ impl Kv {
     #[must_use]
     pub fn used_bytes(&self) -> usize {
         self.used_bytes
-    }
-
-    /// Returns the earliest deadline of any key.
-    #[must_use]
-    pub fn next_deadline(&self) -> Option<LogTime> {
-        self.deadlines.first_key_value().map(|(&(deadline, ..), _)| deadline)
-    }
-
-    /// Calls `expire` for up to `max` keys whose deadline is at or before `time`, earliest first.
-    pub fn due(&self, time: LogTime, max: usize, mut expire: impl FnMut(&[u8], LogTime)) {
-        for (deadline, _, key) in self.deadlines.keys().take(max).take_while(|(deadline, ..)| *deadline <= time) {
-            expire(key.as_bytes(), *deadline);
-        }
     }
 
     /// Applies a committed write.
@@ -555,35 +541,6 @@ impl Kv {
         item.set_deadline(deadline);
         self.move_deadline((slot, key), before, deadline, name);
         self.settle(key);
-    }
-
-    /// Updates the index of deadlines. `name` is that of `after`; see [`NewText::name`].
-    fn move_deadline(
-        &mut self,
-        (slot, key): (Slot, &[u8]),
-        before: Option<LogTime>,
-        after: Option<LogTime>,
-        name: Option<i64>,
-    ) {
-        if before == after && name.is_none() {
-            return;
-        }
-        if let Some(before) = before {
-            self.deadline_sum_ns = self.deadline_sum_ns.saturating_sub(before.0.into());
-            let name = self.deadlines.remove(&(before, slot, Key::new(key))).unwrap_or(0);
-            self.add_to_digest(self.position(slot), key, digest_of_name(key, name).wrapping_neg());
-        }
-        if let Some(after) = after {
-            self.deadline_sum_ns += u128::from(after.0);
-            let name = name.unwrap_or(0);
-            self.deadlines.insert((after, slot, Key::new(key)), name);
-            self.add_to_digest(self.position(slot), key, digest_of_name(key, name));
-        }
-    }
-
-    /// Returns the name of a deadline of `key`; 0 if it has none.
-    pub(crate) fn deadline_name(&self, slot: Slot, key: &[u8], deadline: LogTime) -> i64 {
-        self.deadlines.get(&(deadline, slot, Key::new(key))).copied().unwrap_or(0)
     }
 
     /// Deletes all keys but those that stay; returns how many do.
