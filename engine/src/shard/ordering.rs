@@ -142,9 +142,8 @@ impl<O: Copy> Shard<O> {
         may_submit: bool,
     ) -> Option<usize> {
         self.scratch.clear();
-        match self.pending.router.next_read((&mut self.engine, host.now()), queue, may_submit, &mut self.scratch)? {
+        match self.next_read(&*host, queue, may_submit)? {
             Read::Answered(origin, group, id) => {
-                self.engine.record_ingress(group, host.is_stationary(origin));
                 self.pending.finish_read(host, Requester::Host(origin), (group, id), &self.scratch);
                 Some(self.scratch.len())
             }
@@ -164,20 +163,34 @@ impl<O: Copy> Shard<O> {
         queue: &mut ReadQueue<O>,
         bytes_max: usize,
     ) -> Option<Joined<'_, O>> {
-        let (router, sequence) = (&mut self.pending.router, queue.first());
+        let sequence = queue.first();
         let (mut first, mut last, mut count) = (None, None, 0);
         self.scratch.clear();
         while queue.first() == sequence && self.scratch.len() <= bytes_max {
             let start = self.scratch.len();
-            let read = router.next_read((&mut self.engine, host.now()), queue, false, &mut self.scratch);
-            let Some(Read::Answered(origin, group, id)) = read else { break };
-            self.engine.record_ingress(group, host.is_stationary(origin));
+            let Some(Read::Answered(origin, group, id)) = self.next_read(host, queue, false) else { break };
             first.get_or_insert(origin);
             (last, count) = (Some((group, id, start)), count + 1);
         }
         let (origin, (group, id, start)) = first.zip(last)?;
-        let (position, last_bytes) = (Position::new(router.table(), group, id), self.scratch.len() - start);
-        Some(Joined { origin, count, answers: &self.scratch, last_bytes, position })
+        let position = Position::new(self.pending.router.table(), group, id);
+        Some(Joined { origin, count, answers: &self.scratch, last_bytes: self.scratch.len() - start, position })
+    }
+
+    /// Takes the first read of a queue, unless it has to wait. An answer is appended to the scratch buffer, and counts as ingress.
+    #[inline]
+    fn next_read<'a>(
+        &mut self,
+        host: &impl Host<O>,
+        queue: &'a mut ReadQueue<O>,
+        may_submit: bool,
+    ) -> Option<Read<'a, O>> {
+        let read =
+            self.pending.router.next_read((&mut self.engine, host.now()), queue, may_submit, &mut self.scratch)?;
+        if let Read::Answered(origin, group, _) = &read {
+            self.engine.record_ingress(*group, host.is_stationary(*origin));
+        }
+        Some(read)
     }
 }
 
