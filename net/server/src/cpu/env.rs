@@ -36,6 +36,8 @@ pub(crate) struct Env {
     /// The wall clock when handling of the current RESP input began, in nanoseconds since the Unix epoch.
     pub(super) wall_now_ns: u64,
     pub(super) is_stopping: bool,
+    /// `balance.follow_clients`.
+    pub(super) follows_clients: bool,
     id_retention: Duration,
     random: Cell<u64>,
 }
@@ -46,6 +48,7 @@ impl Env {
         let (now, wall_now_ns, random) = (Instant(0), clock::wall_clock_ns(), Cell::new(u64::from(id.0) + 1));
         Self {
             id,
+            follows_clients: facts.settings.leader_policy().follow_rate_min.is_some(),
             id_retention: facts.settings.id_retention(),
             facts,
             shared,

@@ -141,10 +141,11 @@ impl Host<Origin> for Front {
         }
     }
 
-    /// Clients that route by slot use the per-CPU ports.
+    /// Clients that route by slot use the per-CPU ports. A node that leaders are not to follow reports no others.
     #[inline]
     fn is_stationary(&self, origin: Origin) -> bool {
         match origin {
+            _ if !self.env.follows_clients => false,
             Origin::Resp { conn, .. } | Origin::Native { conn, .. } => match self.conns.table.get(conn) {
                 Some(Conn::Resp(resp)) => resp.scope == Scope::Cluster,
                 Some(Conn::Native(native)) => native.scope == Scope::Cluster,
