@@ -57,11 +57,11 @@ mod tests {
             let _ = feed(&mut buffered, &mut handled, received, |bytes, start, has_more| {
                 assert_eq!(seen.len() + bytes.len() - *start < arrived, has_more);
                 if bytes.as_ptr() != received.as_ptr() {
-                    buffered_max = buffered_max.max(bytes.len());
+                    buffered_max = bytes.len().max(buffered_max);
                 }
                 while let Some(last) = bytes[*start..].iter().position(|byte| *byte == b'\n') {
                     calls += 1;
-                    if calls % stall_every == 0 {
+                    if usize::is_multiple_of(calls, stall_every) {
                         return Err(());
                     }
                     seen.extend_from_slice(&bytes[*start..=*start + last]);
