@@ -131,7 +131,7 @@ impl TcpInfo {
             return silence.length > SILENCE + round_trip * 2 + silence.patience;
         }
         let limit = SILENCE + Duration::from_micros(self.field(Self::RTT_US).into()) * 4;
-        silence.length + REVIEW_EVERY > limit && self.since_ack() >= limit
+        silence.length >= limit && self.since_ack() >= limit
     }
 }
 
@@ -170,5 +170,13 @@ mod tests {
         assert!(is_dropped(50, 500));
         assert!(!is_dropped(150_000, 900));
         assert!(is_dropped(150_000, 1_000));
+    }
+
+    #[test]
+    fn a_connection_that_was_idle_has_time_for_a_retransmission() {
+        let info = info(&[(TcpInfo::RTT_US, 50), (TcpInfo::LAST_ACK_RECV_MS, 900)]);
+        // The packet may have left just before the first review.
+        let length = REVIEW_EVERY + Duration::from_millis(250);
+        assert!(!info.is_dropped(Silence { length, patience: Duration::ZERO }, Duration::ZERO));
     }
 }
