@@ -37,13 +37,14 @@ impl TopologyFeed {
         self.monitor.record_traffic(from);
     }
 
-    pub(super) fn record_pong(&mut self, env: &Env, from: NodeId, sent_ns: u64) {
-        let round_trip = env.now.0.checked_sub(sent_ns).map(Duration::from_nanos);
+    pub(super) fn record_pong(&mut self, from: NodeId, sent_ns: u64) {
+        let round_trip = clock::now().0.checked_sub(sent_ns).map(Duration::from_nanos);
         round_trip.into_iter().for_each(|round_trip| self.monitor.record_round_trip(from, round_trip));
     }
 
     pub(super) fn handle_beacon(&mut self, env: &Env, from: NodeId, beacon: Beacon) {
-        if self.monitor.handle_beacon(env.now, from, beacon) {
+        // The turn may have begun before the beacon arrived, and a sample that is too short would be the minimum.
+        if self.monitor.handle_beacon(clock::now(), from, beacon) {
             env.shared.network.record_remote_drop();
         }
     }

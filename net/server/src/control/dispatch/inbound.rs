@@ -81,7 +81,7 @@ impl Control {
     }
 
     fn handle_pong(&mut self, index: usize, from: NodeId, [sent_ns, clock_ns]: [u64; 2]) {
-        self.topology.record_pong(&self.env, from, sent_ns);
+        self.topology.record_pong(from, sent_ns);
         if self.env.shared.feature_version() >= FeatureVersion::V3 {
             self.core.record_pong(self.net.peer(index).replica, [sent_ns, clock_ns]);
         }
