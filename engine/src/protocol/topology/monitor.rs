@@ -126,7 +126,7 @@ impl Monitor {
         self.peers = others.map(|node| (node, known.remove(&node).unwrap_or_default())).collect();
     }
 
-    /// Records the transport's round trip to a node, which stands in until there are enough samples.
+    /// Records the transport's round trip to a node, which counts until enough samples clearly exceed it.
     pub fn record_handshake(&mut self, node: NodeId, round_trip: Duration) {
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.round_trip.record_handshake(round_trip);

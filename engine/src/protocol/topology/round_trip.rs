@@ -9,6 +9,8 @@ pub(super) const ROUND_TRIP_MAX: Duration = Duration::from_secs(5);
 const WINDOW_LEN: usize = 20;
 /// With fewer intervals the handshake still counts, because a process that starts answers slowly.
 const TRUSTED_LEN: usize = 8;
+/// It also counts while the samples exceed it by less than this: a busy machine delays every answer, but not the transport's.
+const SCHEDULING_MAX: Duration = Duration::from_millis(10);
 /// The estimate follows a change of more than a fifth, and of more than these.
 const RISE_MIN: Duration = Duration::from_millis(2);
 const FALL_MIN: Duration = Duration::from_micros(500);
@@ -39,8 +41,10 @@ impl RoundTrip {
         if self.window.len() > WINDOW_LEN {
             self.window.pop_front();
         }
-        let handshake = self.handshake.filter(|_| self.window.len() < TRUSTED_LEN);
-        let Some(new) = self.window.iter().copied().chain(handshake).min() else { return };
+        let sampled = self.window.iter().copied().min();
+        let counts =
+            |handshake: &Duration| self.window.len() < TRUSTED_LEN || sampled < Some(*handshake + SCHEDULING_MAX);
+        let Some(new) = sampled.into_iter().chain(self.handshake.filter(counts)).min() else { return };
         let differs = |old: Duration| new.abs_diff(old) > (old / 5).max(if new > old { RISE_MIN } else { FALL_MIN });
         if self.estimate.is_none_or(differs) {
             self.estimate = Some(new);

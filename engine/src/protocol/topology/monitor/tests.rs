@@ -234,6 +234,22 @@ fn the_handshake_gives_the_first_estimate_and_a_backlog_keeps_a_link_up() {
 }
 
 #[test]
+fn a_busy_machine_is_near_and_a_slow_proxy_is_not() {
+    let transport = Duration::from_micros(30);
+    let estimate = |sample_ms| {
+        let mut round_trip = RoundTrip::default();
+        round_trip.record_handshake(transport);
+        for _ in 0..30 {
+            round_trip.record(Duration::from_millis(sample_ms));
+            round_trip.end_interval();
+        }
+        round_trip.estimate()
+    };
+    assert_eq!(estimate(6), Some(transport));
+    assert_eq!(estimate(20), Some(Duration::from_millis(20)));
+}
+
+#[test]
 fn a_dropped_connection_is_announced_once() {
     let mut cluster = Cluster::start(0, 2, 0);
     let now = Instant(cluster.now_ms * 1_000_000);
