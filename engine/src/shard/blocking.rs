@@ -476,7 +476,8 @@ impl<O: Copy> Waiter<O> {
         if self.origin.is_none() || !is_busy || host.now().since(self.deadline) < SWEEP_EVERY {
             return;
         }
-        let failed = if self.attempt.is_some_and(|attempt| attempt.ticket.is_some()) {
+        // A claim that is only due is still sent.
+        let failed = if self.attempt.is_some_and(|attempt| self.parts[attempt.part].command.command().op.is_write()) {
             let text =
                 "UNKNOWN an element may have been popped: this node cannot reach most others; connect to another node";
             Failed::unknown(Code::Timeout, text)
@@ -572,7 +573,7 @@ mod tests {
     }
 
     fn execute(cluster: &mut Cluster, bytes: &[u8]) -> Vec<u8> {
-        let token = cluster.submit(Command::decode(bytes).unwrap());
+        let token = cluster.submit(Command::decode(bytes).expect("a valid command"));
         cluster.run_for(2);
         let Some(End::Done(_, answer)) = cluster.end(token) else { panic!("{}", cluster.told(token)) };
         answer.clone()
