@@ -232,6 +232,10 @@ impl Links {
         self.clogs.remove(&(from, to));
     }
 
+    pub(super) fn remove_distances(&mut self) {
+        self.distances = Distances::default();
+    }
+
     /// Ends the network faults: open connections deliver everything, once and in order.
     pub(super) fn heal(&mut self) {
         self.cuts.clear();

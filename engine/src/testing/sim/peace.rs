@@ -42,6 +42,8 @@ impl Sim {
         if !self.do_errand() {
             return false;
         }
+        // A group with a lease logs a tick every 100 ms, so distant replicas would never all have applied everything.
+        self.links.remove_distances();
         if self.is_damaged() {
             return false;
         }
