@@ -8,6 +8,8 @@ mod collections;
 mod cutovers;
 #[path = "../suite/scenarios/quorums/deposed.rs"]
 mod deposed;
+#[path = "../suite/scenarios/distance.rs"]
+mod distance;
 #[path = "../suite/scenarios/stops/rules.rs"]
 mod stops;
 #[expect(dead_code, reason = "the suite uses the rest")]
@@ -137,6 +139,7 @@ const SCENARIOS: &[(u32, fn())] = &[
     (coherence::LEASES_STAY, a_change_of_members_ends_no_wait_for_readers),
     (quorum::LATER_ECHO, deposed::a_slow_clock_and_replayed_acks_confirm_nothing),
     (quorum::NEXT_MEMBERS, deposed::old_members_confirm_nothing_while_an_activation_is_unanswered),
+    (quorum::ARRIVAL_COVERED, distance::a_late_acknowledgement_confirms_no_read_that_arrived_after_its_lease),
     (bugs::SLOT_NOT_DRAINED, collections::a_script_sees_the_writes_before_it_and_none_after),
     (bugs::QUEUE_OVERTAKEN, collections::a_script_sees_the_writes_before_it_and_none_after),
     (bugs::EVALUATED_BEFORE_VIEW, collections::a_new_leader_evaluates_after_the_entries_that_it_inherits),

@@ -338,7 +338,7 @@ pub mod durability {
     pub const ALL: &[u32] = &[ACK_BEFORE_SYNC, FSYNC_RETRIED, LEADER_NOT_SYNCED, PAGE_CACHE_TRUSTED, DAMAGE_IS_A_TAIL];
 }
 
-/// Rules of quorum reads that can be taken away. The simulator or a scenario detects each removal (`tests/planted.rs`).
+/// Rules of confirmed reads that can be taken away. The simulator or a scenario detects each removal (`tests/planted.rs`).
 pub mod quorum {
     /// A read lease does not replace the confirmation.
     pub const NO_LEASE: u32 = 601;
@@ -346,9 +346,11 @@ pub mod quorum {
     pub const LATER_ECHO: u32 = 602;
     /// While a change may be active, its members confirm too.
     pub const NEXT_MEMBERS: u32 = 603;
+    /// A lease that has ended confirms only the plain reads that arrived before its end.
+    pub const ARRIVAL_COVERED: u32 = 604;
 
     /// All of them.
-    pub const ALL: &[u32] = &[NO_LEASE, LATER_ECHO, NEXT_MEMBERS];
+    pub const ALL: &[u32] = &[NO_LEASE, LATER_ECHO, NEXT_MEMBERS, ARRIVAL_COVERED];
 }
 
 /// Bugs of the application's state machines. The simulator finds them.

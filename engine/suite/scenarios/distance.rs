@@ -49,7 +49,7 @@ fn each_read_takes_one_round_although_the_lease_has_ended_by_then() {
 }
 
 #[test]
-fn a_late_acknowledgement_confirms_no_read_that_arrived_after_its_lease() {
+pub(crate) fn a_late_acknowledgement_confirms_no_read_that_arrived_after_its_lease() {
     let (mut cluster, value) = distant();
     let early = cluster.get(b"x");
     cluster.end_turn(A);

@@ -112,7 +112,7 @@ impl Leading<'_> {
         if !is_leased && !shared.settings.is_confirming_reads() {
             return self.ask(shared, now);
         }
-        let covered = if is_leased { Instant(u64::MAX) } else { lease_end };
+        let mut covered = if is_leased { Instant(u64::MAX) } else { lease_end };
         while let Some(read) = self.leader.waiting.take_ready_read(self.replica.applied.index, covered) {
             shared.waiter_count -= 1;
             let command = Command::decode(&read.command).expect("checked when it was parked");
@@ -121,6 +121,9 @@ impl Leading<'_> {
             let time = if is_leased { self.leader.log_time(now) } else { read.since.1.max(self.replica.time) };
             self.answer_read(shared, (now, time), read.token, &command, level);
             self.leader.waiting.recycle(read);
+            if planted::is(planted::quorum::ARRIVAL_COVERED) {
+                covered = Instant(u64::MAX);
+            }
             if shared.outputs.answer_bytes() > ANSWER_BYTES_PER_TURN {
                 // The answers together could exhaust memory, so let the host drain these first.
                 self.leader.has_ready_reads = self.leader.waiting.has_reads();
