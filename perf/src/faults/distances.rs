@@ -1,6 +1,6 @@
 //! `quorate-perf network`: checks that default nodes work at a distance and through a cut link, and how soon they recover.
 //!
-//! Each layout has a new cluster and three rounds: no fault, kills, and cut links. Each is an ordinary round of a
+//! Each layout has a new cluster, a round without a fault, and one for each kill or cut link. Each is an ordinary round of a
 //! [`Run`], so its history is checked too.
 //!
 //! # Time and units
@@ -78,7 +78,7 @@ impl Trial {
                     shape: Shape { nodes, partitions: None, request_timeout: None, suspicion: None, harness, daemon },
                     seed,
                     selection: Selection::Network,
-                    limit: Limit::Rounds(3),
+                    limit: Limit::Rounds(1 + u32::try_from(OUTAGES.len())?),
                     clients: usize::from(nodes),
                     keep: self.keep.join(name.replace(',', "").replace(' ', "-")),
                 };
@@ -116,11 +116,10 @@ struct Check<'a> {
 
 impl Check<'_> {
     fn without_faults(&mut self, nodes: &mut Nodes) -> Result<()> {
-        wait_placed(nodes)?;
+        self.wait_placed(nodes)?;
         let before = Counters::read(nodes)?;
         thread::sleep(IDLE);
-        let near: Vec<u16> = nodes.ids().into_iter().filter(|id| !self.layout.far.contains(id)).collect();
-        let entry = near.first().copied().unwrap_or(1);
+        let entry = self.near(nodes).first().copied().unwrap_or(1);
         // Before the bulk load, which draws the leaders to its node.
         let (latencies, mut errors) = self.keys.time_writes(entry)?;
         let mut bulk_ms = 0.0;
@@ -134,8 +133,7 @@ impl Check<'_> {
         let after = Counters::read(nodes)?;
         errors += outcome.requests.refused + outcome.requests.unknown;
 
-        let has_near_quorum = !self.layout.far.is_empty() && near.len() >= usize::from(nodes.write_quorum());
-        let write_bound = has_near_quorum.then_some(milliseconds(self.layout.round_trip));
+        let write_bound = self.has_near_quorum(nodes).then_some(milliseconds(self.layout.round_trip));
         let percentile = |percent: usize| milliseconds(latencies[latencies.len() * percent / 100]);
         let figures = [
             ("errors", f64::from(u32::try_from(errors)?), Some(0.0)),
@@ -154,19 +152,18 @@ impl Check<'_> {
 
     fn with_faults(&mut self, nodes: &mut Nodes) -> Result<()> {
         let run = self.run;
-        for (number, outages) in [(2, &KILLS[..]), (3, &CUTS[..])] {
+        for (number, outage) in (2..).zip(OUTAGES) {
+            self.wait_placed(nodes)?;
             let round = Round { number, faults: Vec::new() };
-            let outcome = run.run_round(nodes, &round, Commands::Plain.into(), |nodes| {
-                outages.iter().try_for_each(|outage| self.time(nodes, *outage))
-            })?;
+            let outcome = run.run_round(nodes, &round, Commands::Plain.into(), |nodes| self.time(nodes, outage))?;
             self.row.violations.extend(outcome.violations);
         }
         Ok(())
     }
 
-    /// Injects one fault into a whole cluster, records how long it takes to serve again, and heals it.
+    /// Injects one fault into a whole cluster, and records how long it takes to serve again.
     fn time(&mut self, nodes: &mut Nodes, Outage { name, rank, damage }: Outage) -> Result<()> {
-        nodes.wait_settled()?;
+        thread::sleep(LEAD_IN);
         let ranked = rank_nodes(nodes)?;
         let (from, to) = (ranked[rank], ranked[rank + 1]);
         let began = Instant::now();
@@ -184,7 +181,32 @@ impl Check<'_> {
         let bound = allowance + ROUND_TRIPS_ALLOWED * self.layout.round_trip;
         let value = self.keys.time_recovery(targets, began, bound).map(milliseconds);
         self.row.figures.push(Figure { name, value, bound: Some(milliseconds(bound)) });
-        nodes.heal()
+        Ok(())
+    }
+
+    /// Waits until the cluster has got over its start or the last fault: all links are up, and the leaders have left the far
+    /// nodes and stopped moving. If that never happens, the figures show it.
+    fn wait_placed(&self, nodes: &Nodes) -> Result<()> {
+        let mut before = Counters::read(nodes)?;
+        for _ in 0..PLACEMENT_CHECKS_MAX {
+            thread::sleep(IDLE);
+            let now = Counters::read(nodes)?;
+            let has_far_leader = Nodes::status(1)?.groups.iter().any(|group| self.layout.far.contains(&group.leader));
+            let is_misplaced = has_far_leader && self.has_near_quorum(nodes);
+            if now == before && !is_misplaced && are_links_up()? {
+                break;
+            }
+            before = now;
+        }
+        Ok(())
+    }
+
+    fn near(&self, nodes: &Nodes) -> Vec<u16> {
+        nodes.ids().into_iter().filter(|id| !self.layout.far.contains(id)).collect()
+    }
+
+    fn has_near_quorum(&self, nodes: &Nodes) -> bool {
+        !self.layout.far.is_empty() && self.near(nodes).len() >= usize::from(nodes.write_quorum())
     }
 }
 
@@ -218,24 +240,18 @@ impl Figure {
     }
 }
 
-/// Waits until a new cluster has stopped moving its leaders. If it never does, the figures show that.
-fn wait_placed(nodes: &Nodes) -> Result<()> {
-    let mut before = Counters::read(nodes)?;
-    for _ in 0..PLACEMENT_CHECKS_MAX {
-        thread::sleep(IDLE);
-        let now = Counters::read(nodes)?;
-        if now == before {
-            break;
-        }
-        before = now;
-    }
-    Ok(())
+fn core_status() -> Result<Value> {
+    Ok(serde_json::from_str(&Nodes::connect(1, REPLY_TIMEOUT)?.ask_text(&[b"CORE", b"STATUS", b"JSON"])?)?)
+}
+
+fn are_links_up() -> Result<bool> {
+    let status = core_status()?;
+    Ok(status["links"].as_array().into_iter().flatten().all(|link| link["state"] == "up"))
 }
 
 /// Returns the core's leader, and then the other nodes, those that lead the most groups first.
 fn rank_nodes(nodes: &Nodes) -> Result<Vec<u16>> {
-    let status = Nodes::connect(1, REPLY_TIMEOUT)?.ask_text(&[b"CORE", b"STATUS", b"JSON"])?;
-    let leader = serde_json::from_str::<Value>(&status)?["leader"].as_u64().context("the core has no leader")?;
+    let leader = core_status()?["leader"].as_u64().context("the core has no leader")?;
     let groups = Nodes::status(1)?.groups;
     let mut ids = nodes.ids();
     ids.sort_by_key(|id| (u64::from(*id) == leader, groups.iter().filter(|group| group.leader == *id).count()));
@@ -264,11 +280,9 @@ enum Damage {
     CutBothWays,
 }
 
-const KILLS: [Outage; 2] = [
+const OUTAGES: [Outage; 5] = [
     Outage { name: "kill_core_leader_ms", rank: 0, damage: Damage::Kill },
     Outage { name: "kill_other_ms", rank: 1, damage: Damage::Kill },
-];
-const CUTS: [Outage; 3] = [
     Outage { name: "cut_other_ms", rank: 1, damage: Damage::CutBothWays },
     Outage { name: "cut_core_leader_ms", rank: 0, damage: Damage::CutBothWays },
     Outage { name: "cut_one_way_ms", rank: 0, damage: Damage::CutOneWay },
@@ -280,6 +294,8 @@ const CUT_ALLOWANCE: Duration = Duration::from_secs(2);
 /// How long an idle cluster is observed.
 const IDLE: Duration = Duration::from_secs(3);
 const PLACEMENT_CHECKS_MAX: u32 = 10;
+/// How long the clients run before a fault, so that there are acknowledged writes to lose.
+const LEAD_IN: Duration = Duration::from_millis(500);
 
 #[cfg(test)]
 mod tests {
