@@ -12,8 +12,10 @@ use std::time::{Duration, Instant};
 
 use self::client::{Client, Tally};
 use self::grammar::Request;
+use crate::admin::{scrape, wait_until_ready};
 use crate::daemons::{Cluster, Shape, until};
 use crate::leases::text;
+use crate::relays::Network;
 use crate::resp::Reply;
 use crate::stopping::ask;
 
@@ -27,7 +29,7 @@ fn three_nodes_answer_every_command_in_any_combination() {
     for requests in one_of_each(&cluster).into_values() {
         client.send_alone(&requests);
     }
-    let tally = run_clients(&[1, 2, 3].map(|node| cluster.resp(node)), || ());
+    let tally = run_clients(&[1, 2, 3].map(|node| cluster.resp(node)), CONNECTIONS, || ());
     assert_unharmed(&cluster, 3, &tally);
 }
 
@@ -37,12 +39,27 @@ fn five_nodes_answer_them_across_a_restart() {
     let mut cluster =
         Cluster::start(&Shape::five().partitions(4).set_text("node", "durability", "sync").follow_clients());
     let addresses = [1, 4, 5].map(|node| cluster.resp(node));
-    let tally = run_clients(&addresses, || {
+    let tally = run_clients(&addresses, CONNECTIONS, || {
         until("the clients write", || matches!(ask(&cluster, 1, "DBSIZE"), Reply::Int(10..)).then_some(()));
         cluster.node_mut(2).kill();
         cluster.node_mut(2).start();
     });
     assert_unharmed(&cluster, 5, &tally);
+}
+
+#[test]
+fn distant_nodes_answer_them() {
+    println!("seed {}", seed());
+    let (cluster, _network) = Network::launch_apart(Shape::three().follow_clients(), ROUND_TRIP);
+    (1..=3).for_each(|node| wait_until_ready(&cluster, node));
+    until("the leader has measured its links", || {
+        let samples = scrape(&cluster.admin(1));
+        let round_trip =
+            |peer: u16| samples.get(&format!("quorate_link_round_trip_seconds{{peer=\"{peer}\"}}")).copied();
+        (2..=3).all(|peer| round_trip(peer) > Some(ROUND_TRIP.as_secs_f64() / 2.0)).then_some(())
+    });
+    let tally = run_clients(&[1, 2, 3].map(|node| cluster.resp(node)), 1, || ());
+    assert_unharmed(&cluster, 3, &tally);
 }
 
 /// The evaluation waits for the `SET`, and the versioned write is logged behind it.
@@ -94,15 +111,15 @@ fn one_of_each(cluster: &Cluster) -> BTreeMap<String, Vec<Request>> {
     drawn
 }
 
-/// Runs two clients at each address, beside `meanwhile`.
-fn run_clients(addresses: &[String], meanwhile: impl FnOnce()) -> Tally {
+/// Runs two clients at each address, beside `meanwhile`. Each opens at least this many connections.
+fn run_clients(addresses: &[String], connections: u32, meanwhile: impl FnOnce()) -> Tally {
     let end = Instant::now() + Duration::from_secs(number("QUORATE_MIXED_SECONDS").unwrap_or(0));
     thread::scope(|scope| {
         let run = |(address, index): (&String, u64)| {
             let mut client = Client::new(address.clone(), seed(), index);
             scope.spawn(move || {
                 (0..)
-                    .take_while(|count| *count < CONNECTIONS || Instant::now() < end)
+                    .take_while(|count| *count < connections || Instant::now() < end)
                     .for_each(|_| client.run_connection());
                 client.into_tally()
             })
@@ -150,3 +167,5 @@ fn number(variable: &str) -> Option<u64> {
 
 /// Per client, one after the other.
 const CONNECTIONS: u32 = 5;
+/// Enough for the nodes to count as distant.
+const ROUND_TRIP: Duration = Duration::from_millis(4);

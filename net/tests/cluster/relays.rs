@@ -1,7 +1,7 @@
 //! Network partitions between processes, without root: each node reaches its peers through TCP relays on loopback.
 //!
 //! A cut link silently drops all bytes, like a firewall that drops packets. Healing closes the
-//! connections that lost bytes.
+//! connections that lost bytes. A delayed link holds up each read before it reads again, so its delay is a lower bound.
 
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, Read as _, Write as _};
@@ -25,12 +25,18 @@ pub(crate) struct Network {
 #[derive(Clone)]
 struct Link {
     ends: [u16; 2],
+    one_way: Duration,
     cuts: Weak<Mutex<BTreeSet<[u16; 2]>>>,
 }
 
 impl Network {
     /// Starts the nodes, and waits for nothing.
     pub(crate) fn launch(shape: Shape) -> (Cluster, Self) {
+        Self::launch_apart(shape, Duration::ZERO)
+    }
+
+    /// As [`Network::launch`], with at least this round trip on every link.
+    pub(crate) fn launch_apart(shape: Shape, round_trip: Duration) -> (Cluster, Self) {
         let mut cluster = Cluster::launch(&shape.peers_at(HOST), &[false; 3]);
         let network = Self { cuts: Arc::default() };
         for from in 1..=3 {
@@ -41,7 +47,7 @@ impl Network {
                 for target in [cluster.control(to), cluster.peer_of_cpu(to, 0)] {
                     let target: SocketAddr = target.parse().expect("an address");
                     let listener = TcpListener::bind((host.as_str(), target.port())).expect("a free port");
-                    let link = Link { ends: [from, to], cuts: Arc::downgrade(&network.cuts) };
+                    let link = Link { ends: [from, to], one_way: round_trip / 2, cuts: Arc::downgrade(&network.cuts) };
                     thread::spawn(move || link.accept(&listener, target));
                 }
             }
@@ -96,6 +102,9 @@ impl Link {
                 Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => 0,
                 Ok(0) | Err(_) => break,
             };
+            if len > 0 {
+                thread::sleep(self.one_way);
+            }
             match self.is_cut() {
                 Some(true) => has_lost |= len > 0,
                 Some(false) if !has_lost && to.write_all(&buffer[..len]).is_ok() => {}
