@@ -159,12 +159,15 @@ fn metrics_count_requests_and_a_failover() {
 #[test]
 fn a_cut_link_is_named_and_fails_status_while_all_nodes_serve() {
     let (cluster, network) = Network::launch(Shape::three());
-    until("all links are up", || cli(&cluster, 2, "status").1.contains("links: 3 of 3 up").then_some(()));
     (1..=3).for_each(|id| wait_until_ready(&cluster, id));
-    network.cut(1, 3);
-    until("the metrics count it", || (scrape(&cluster.admin(2))["quorate_links_cut"] == 1.0).then_some(()));
+    // Node 1 leads the only group, so nothing but the link can change the exit code.
+    until("all links are up", || {
+        Some(cli(&cluster, 1, "status")).filter(|(code, text)| *code == 0 && text.contains("links: 3 of 3 up"))
+    });
+    network.cut(2, 3);
+    until("the metrics count it", || (scrape(&cluster.admin(1))["quorate_links_cut"] == 1.0).then_some(()));
     let (code, text) =
-        until("it is named", || Some(cli(&cluster, 2, "status")).filter(|(_, text)| text.contains("\ncut: 1-3; ")));
+        until("it is named", || Some(cli(&cluster, 1, "status")).filter(|(_, text)| text.contains("\ncut: 2-3; ")));
     assert_eq!(code, 4, "{text}");
     (1..=3).for_each(|id| wait_for_servingz(&cluster, id, 200));
 }
