@@ -69,10 +69,10 @@ fn play(patients: u32, seed: u64, cluster: &mut LocalCluster, options: &LocalOpt
     }
 
     // Killing a third node could destroy every copy of a write, so this one keeps its memory.
-    let (patient, paused) = (ward.new_patient()?, ward.close_clinic());
+    let ((clinic, patient), paused) = (ward.new_patient()?, ward.close_clinic());
     cluster.pause(paused);
     say(Tone::Bad, &format!("paused node {paused}"))?;
-    let attempts = ward.try_without_quorum(&patient);
+    let attempts = ward.try_without_quorum(clinic, &patient);
     cluster.resume(paused);
     let mut refused = 0;
     for (request, reply) in attempts? {
@@ -150,22 +150,28 @@ impl Ward {
 
     /// Tries to read and then to admit a new patient. The read makes the leader notice the silence,
     /// so the write is not even appended.
-    fn try_without_quorum(&mut self, patient: &str) -> Result<Vec<(String, Reply)>, Failure> {
+    fn try_without_quorum(&mut self, clinic: usize, patient: &str) -> Result<Vec<(String, Reply)>, Failure> {
         self.chart.insert(patient.to_owned(), String::new());
         let requests: [&[&str]; 2] = [&["QUORUM.GET", patient], &["QUORUM.SET", patient, "placebo"]];
-        let attempt = |request: &[&str]| Ok((request.join(" "), ask(&mut self.clinics[0], request)?));
+        let attempt = |request: &[&str]| Ok((request.join(" "), ask(&mut self.clinics[clinic], request)?));
         requests.into_iter().map(attempt).collect()
     }
 
-    /// Returns a patient without a record, in a group that the first clinic leads.
-    fn new_patient(&mut self) -> Result<String, Failure> {
-        let report = ask_node(&mut self.clinics[0]).map_err(failure)?;
-        let is_led_there = |patient: &String| {
-            let mut led = report.groups.iter().filter(|group| group.leader == report.node);
-            led.any(|group| (group.slots[0]..=group.slots[1]).contains(&slot_of(patient.as_bytes()).0))
-        };
-        let mut patients = (self.chart.len() + 1..).take(10_000).map(|number| format!("patient:{number}"));
-        patients.find(is_led_there).ok_or_else(|| failed("node 1 leads no group; run the demo again"))
+    /// Returns one of the first two clinics, and a patient without a record in a group that it leads. On a busy machine either may
+    /// have lost its groups.
+    fn new_patient(&mut self) -> Result<(usize, String), Failure> {
+        for clinic in 0..2 {
+            let report = ask_node(&mut self.clinics[clinic]).map_err(failure)?;
+            let is_led_there = |patient: &String| {
+                let mut led = report.groups.iter().filter(|group| group.leader == report.node);
+                led.any(|group| (group.slots[0]..=group.slots[1]).contains(&slot_of(patient.as_bytes()).0))
+            };
+            let mut patients = (self.chart.len() + 1..).take(10_000).map(|number| format!("patient:{number}"));
+            if let Some(patient) = patients.find(is_led_there) {
+                return Ok((clinic, patient));
+            }
+        }
+        Err(failed("nodes 1 and 2 lead no group; run the demo again"))
     }
 
     /// Reads every record once more, across all five clinics.
