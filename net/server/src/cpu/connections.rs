@@ -237,7 +237,7 @@ impl Connections {
         let Some(resp) = self.table.resp_mut(conn) else { return };
         let (next, owed) = (resp.replies.first(), resp.replies.len());
         if is_batch {
-            resp.cork.set_batch(next, owed);
+            resp.cork.set_batch(next, owed, resp.input.has_unflushed);
         }
         if core::mem::take(&mut resp.input.has_unflushed) {
             let output_bytes = self.outbox.queued_bytes(conn);

@@ -3,8 +3,8 @@
 //! Reads and `QUEUED` are answered sooner than writes, and the groups that this node leads sooner than the others. Sending such
 //! replies alone costs as much as handling a dozen requests, and wakes a client that is still waiting for the rest.
 //!
-//! A *batch* is the requests that arrive together on a connection that is owed no reply. Their replies leave together. Outside a
-//! batch the client may have a sliding window, so only a small share of what it is owed is held.
+//! A *batch* is a transaction or several requests that arrive together on a connection that is owed no reply. Their replies leave
+//! together. Outside a batch the client may have a sliding window, so only a small share of what it is owed is held.
 //!
 //! # Bounds
 //! A reply is held for at most [`HOLD_MAX`] and one turn; mio rounds that up to the next millisecond. At most
@@ -18,6 +18,8 @@ use quorate_engine::time::Instant;
 use crate::io::transport::ConnId;
 
 const HOLD_MAX: Duration = Duration::from_millis(1);
+/// Fewer requests often arrive together by chance, from callers that share a connection and each wait for one reply.
+const BATCH_LEN_MIN: usize = 4;
 /// A longer pipeline is no batch: its client can work on the first replies while the node works on the rest.
 const BATCH_LEN_MAX: usize = 128;
 /// Outside a batch, replies are held only while this many times as many are owed, so a client with a sliding window keeps most of it in flight.
@@ -86,10 +88,11 @@ impl<C: Copy> Corks<C> {
 }
 
 impl Cork {
-    /// Makes a batch of the `len` requests from sequence number `first` on, unless they are too many.
+    /// Makes a batch of the `len` requests from sequence number `first` on, unless they are too few or too many.
     #[inline]
-    pub(crate) fn set_batch(&mut self, first: u64, len: usize) {
-        self.batch_end = if len <= BATCH_LEN_MAX { first + len as u64 } else { first };
+    pub(crate) fn set_batch(&mut self, first: u64, len: usize, has_transaction: bool) {
+        let is_pipeline = len >= BATCH_LEN_MIN || has_transaction || self.is_in_batch(first);
+        self.batch_end = if is_pipeline && len <= BATCH_LEN_MAX { first + len as u64 } else { first };
     }
 
     /// Whether the oldest request without a reply, which has this sequence number, belongs to a batch.
@@ -123,14 +126,27 @@ mod tests {
 
     #[test]
     fn the_replies_of_a_batch_wait_for_each_other_but_not_for_later_requests() {
-        for (batch_len, later_len, expected) in [(1, 0, 0), (2, 0, 1), (16, 0, 15), (16, 4, 15), (129, 0, 14)] {
+        for (batch_len, later_len, expected) in
+            [(1, 0, 0), (3, 0, 0), (4, 0, 3), (16, 0, 15), (16, 4, 15), (129, 0, 14)]
+        {
             let (mut corks, mut cork) = (Corks::new(), Cork::default());
-            cork.set_batch(0, batch_len);
+            cork.set_batch(0, batch_len, false);
             let len = batch_len as u64 + later_len;
             let replies = (1..=len).map(|next| Appended { is_first: next == 1, owed: len - next, next, ..FIRST });
             let held = replies.filter(|reply| corks.hold(START, 'a', &mut cork, *reply));
             assert_eq!(held.count(), expected, "a batch of {batch_len}, then {later_len}");
         }
+    }
+
+    #[test]
+    fn a_transaction_and_the_rest_of_a_batch_need_no_least_length() {
+        let mut cork = Cork::default();
+        cork.set_batch(0, 1, true);
+        assert!(cork.is_in_batch(0) && !cork.is_in_batch(1));
+        cork.set_batch(0, 2, false);
+        assert!(cork.is_in_batch(1));
+        cork.set_batch(2, 2, false);
+        assert!(!cork.is_in_batch(2));
     }
 
     #[test]
