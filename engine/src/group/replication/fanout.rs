@@ -267,11 +267,10 @@ impl Fanout {
 
     /// Begins to send the batch. The caller must [take](Fanout::pop) all of its groups.
     pub(crate) fn begin_batch(&mut self, now: Instant) {
-        if self.batch_at.take().is_some_and(|at| at <= now) {
-            self.paced_until = self.paced_until.max(now).saturating_add(self.interval);
-        } else {
-            self.hedge_count += 1;
-        }
+        self.hedge_count += u64::from(self.batch_at.take().is_none_or(|at| now < at));
+        // A hedge counts towards the pace too, but however many there are, a notice waits for one interval at most.
+        let paced_max = now.saturating_add(self.interval.saturating_mul(BURST_LEN));
+        self.paced_until = self.paced_until.clamp(now, paced_max).saturating_add(self.interval);
         self.has_entries = false;
         self.ranking.iter_mut().for_each(|ranked| ranked.is_awaited = false);
     }
@@ -377,6 +376,17 @@ mod tests {
         fanout.record_sent(FAR, at(2_000));
         assert_eq!([NEAR, FAR].map(|node| fanout.score(node, None, at(101_999))), [0, 1]);
         assert_eq!(fanout.score(FAR, None, at(102_000)), 0);
+    }
+
+    #[test]
+    fn hedges_take_the_place_of_paced_batches() {
+        let mut fanout = measured();
+        for _ in 0..2 * BURST_LEN {
+            fanout.schedule_entries(at(2_000));
+            fanout.begin_batch(at(2_000));
+        }
+        fanout.schedule_notice(at(2_000));
+        assert_eq!((fanout.hedge_count(), fanout.next_at()), (128, Some(at(12_000))));
     }
 
     #[test]
