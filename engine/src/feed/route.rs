@@ -111,17 +111,26 @@ impl Contacts {
 impl Route<'_> {
     /// Decides who answers. `read` reads the local replica, and is told whether that is current.
     pub fn resolve(&self, read: impl FnOnce(bool) -> Finding) -> Hop {
+        self.resolve_with_relays(&|_| false, read)
+    }
+
+    /// As [`Route::resolve`], for a host that can ask the nodes of `is_relayed` through another. That counts only on the way round the
+    /// members: it does not make a replica current.
+    #[doc(hidden)]
+    pub fn resolve_with_relays(&self, is_relayed: &dyn Fn(NodeId) -> bool, read: impl FnOnce(bool) -> Finding) -> Hop {
+        let is_reached = |node: NodeId| (self.is_linked)(node) || is_relayed(node);
+        let ring = Route { is_linked: &is_reached, ..*self };
         if let Some(hop) = self.instead_of_reading() {
             return hop;
         }
         match read(self.table.is_retired(self.group) || self.is_current(self.group)) {
             Finding::Final(answer) => Hop::Reply(Ok(answer)),
             Finding::Unconfirmed => self.to_confirm().unwrap_or_else(|| self.cut_off()),
-            Finding::Loss(answer) => self.after_loss(answer),
+            Finding::Loss(answer) => ring.after_loss(answer),
             Finding::Failure(failed) => {
-                let members = self.awaited_members();
+                let members = ring.awaited_members();
                 let hops = self.hops_or(members.len()).filter(|_| self.has_log());
-                self.next_of(&members).zip(hops).map_or(Hop::Reply(Err(failed)), |(node, hops)| Hop::Ask(node, hops))
+                ring.next_of(&members).zip(hops).map_or(Hop::Reply(Err(failed)), |(node, hops)| Hop::Ask(node, hops))
             }
         }
     }

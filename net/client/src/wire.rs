@@ -199,7 +199,7 @@ impl Kind {
         })
     }
 
-    /// Whether frames of this kind are about a group; the others have group and epoch 0.
+    /// Whether frames of this kind are about a group; the others have group and epoch 0, except a relayed `Publish`.
     #[must_use]
     pub const fn is_about_group(self) -> bool {
         match self {
@@ -232,6 +232,11 @@ impl Kind {
             | Self::StatusReply
             | Self::Control => false,
         }
+    }
+
+    /// Whether the header of this kind may have this group and epoch. A `Publish` may name a node in place of the group.
+    fn allows_header(self, group: u32, epoch: u64) -> bool {
+        self.is_about_group() || (epoch == 0 && (group == 0 || (self == Self::Publish && u16::try_from(group).is_ok())))
     }
 }
 
@@ -341,7 +346,7 @@ impl<'a> Frame<'a> {
             Body::Request(request) => encode_request_bytes(out, self.about, &request.head, request.encoded),
             Body::Reply(reply) => reply.encode(out, self.about),
             Body::Refusal(refusal) => refusal.encode(out, self.about),
-            Body::Publish(publish) => publish.encode(out),
+            Body::Publish(message) => message.encode_for(out, self.relay_to().unwrap_or(publish::DIRECT)),
             Body::Status(status) => status.encode(out),
             Body::StatusReply(reply) => reply.encode(out),
             Body::Control(control) => control.encode(out),

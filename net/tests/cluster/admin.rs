@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
+use std::time::Duration;
 
 use nix::sys::ptrace;
 use nix::sys::wait::{WaitPidFlag, waitpid};
@@ -167,6 +168,32 @@ fn a_cut_link_is_named_and_fails_status_while_all_nodes_serve() {
         until("it is named", || Some(cli(&cluster, 2, "status")).filter(|(_, text)| text.contains("\ncut: 1-3; ")));
     assert_eq!(code, 4, "{text}");
     (1..=3).for_each(|id| wait_for_servingz(&cluster, id, 200));
+    assert_messages_arrive_once(&cluster, (1, "PUBLISH"), [3, 2], "SUBSCRIBE");
+    assert_messages_arrive_once(&cluster, (3, "SPUBLISH"), [1, 2], "SSUBSCRIBE");
+}
+
+/// Publishes ascending numbers until three have reached each node. The first may be lost: the publisher may not know of a cut yet.
+fn assert_messages_arrive_once(cluster: &Cluster, (from, publish): (u16, &str), nodes: [u16; 2], subscribe: &str) {
+    let (mut publisher, mut sent) = (cluster.connect(from), 0_u32);
+    let mut subscribers = nodes.map(|node| (cluster.connect(node), Vec::<Vec<u8>>::new()));
+    for (subscriber, _) in &mut subscribers {
+        subscriber.ask(&[subscribe, "news"]);
+    }
+    until("messages arrive", || {
+        sent += 1;
+        assert_eq!(publisher.ask(&[publish, "news", &format!("{sent:010}")]), Reply::Int(0));
+        for (subscriber, received) in &mut subscribers {
+            while !subscriber.is_silent(Duration::from_millis(1)) {
+                let (Reply::Array(mut items) | Reply::Push(mut items)) = subscriber.receive() else {
+                    panic!("not a message")
+                };
+                let Some(Reply::Bulk(payload)) = items.pop() else { panic!("no payload") };
+                assert!(!received.contains(&payload), "{payload:?} arrived twice");
+                received.push(payload);
+            }
+        }
+        subscribers.iter().all(|(_, received)| received.len() >= 3).then_some(())
+    });
 }
 
 #[test]

@@ -96,7 +96,7 @@ pub(super) fn announce(bytes: &[u8], stage: Stage, limits: &BodyLimits) -> Resul
     if length > limit {
         return Err(DecodeError::TooLong { kind, length, limit });
     }
-    if header.reserved != 0 || (!kind.is_about_group() && (header.group, header.epoch) != (0, 0)) {
+    if header.reserved != 0 || !kind.allows_header(header.group, header.epoch) {
         return Err(DecodeError::NotZero { kind });
     }
     Ok(Announced { header, kind })

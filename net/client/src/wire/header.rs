@@ -92,7 +92,7 @@ where
 /// # Panics
 /// If the body's length does not fit in 32 bits. Callers enforce lower limits.
 pub(super) fn push_frame(out: &mut Vec<u8>, kind: Kind, about: About, write_body: impl FnOnce(&mut Vec<u8>)) {
-    debug_assert!(kind.is_about_group() || about == About::NOTHING, "{kind:?} about {about:?}");
+    debug_assert!(kind.allows_header(about.group.0, about.epoch.0), "{kind:?} about {about:?}");
     let start = out.len();
     let header = Header {
         magic: MAGIC,

@@ -128,7 +128,16 @@ impl Front {
     pub(super) fn publish(&mut self, publish: &Publish<'_>) {
         self.subscriptions.channels.deliver(&mut self.conns, publish);
         let frame = self.mailboxes.try_broadcast(|out| publish.encode(out));
-        self.peers.one_each().for_each(|conn| _ = self.conns.outbox.send(conn, frame));
+        for (node, direct) in self.peers.one_each() {
+            let conn_to = |other| if other == node { direct } else { self.peers.one_to(other) };
+            if let Some(conn) =
+                self.subscriptions.relays.choose(node, |other| conn_to(other).is_some()).and_then(conn_to)
+            {
+                self.conns.try_send(conn, |out| publish.encode_for(out, node));
+            } else if let Some(conn) = direct {
+                _ = self.conns.outbox.send(conn, frame);
+            }
+        }
     }
 
     /// Applies changes of users to the open connections.

@@ -4,7 +4,7 @@
 
 use quorate_engine::changes::Untold;
 use quorate_engine::feed::{self, Finding, Hop, Query, Route};
-use quorate_engine::ids::GroupId;
+use quorate_engine::ids::{GroupId, NodeId};
 use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::router::Effect;
 use quorate_engine::serving::{Code, Failed, Host, Response};
@@ -16,6 +16,8 @@ use super::subscriptions::streams;
 /// The kinds of these queries between nodes. They are part of the protocol.
 pub(super) const CHANGES: u8 = 0;
 pub(super) const FEED: u8 = 2;
+/// One of those for a third node, from feature version 4: that node (2 bytes, little-endian), the kind, and the query.
+pub(super) const RELAYED: u8 = 3;
 
 /// A query about the log of one group.
 pub(super) struct LogQuery<'a> {
@@ -24,6 +26,19 @@ pub(super) struct LogQuery<'a> {
     /// How often it may still be passed on; `None` at the node of its client.
     pub(super) hops: Option<u8>,
     pub(super) bytes: &'a [u8],
+}
+
+/// Passes a [`RELAYED`] query to its node, over this node's own link.
+pub(super) fn relay(shard: &mut Shard, front: &mut Front, origin: Origin, (group, bytes): (GroupId, &[u8])) {
+    let failed = match (shard.check_informed(group), bytes) {
+        (Err(failed), _) => failed,
+        (Ok(()), [low, high, kind @ (CHANGES | FEED), query @ ..]) => {
+            let node = NodeId(u16::from_le_bytes([*low, *high]));
+            return shard.ask_node(front, origin, (node, group), (*kind, query));
+        }
+        (Ok(()), _) => Failed::refused(Code::NotBuilt, "ERR malformed relayed query"),
+    };
+    Host::respond(front, origin, Effect::None, &Response::Failed(failed));
 }
 
 impl LogQuery<'_> {
@@ -79,14 +94,24 @@ impl LogQuery<'_> {
             is_linked: &|node| front.link_to(node, self.group).is_some(),
             is_down: &|node| front.env.shared.exchange.nodes().get(&node).is_some_and(|known| !known.is_up),
         };
-        route.resolve(read)
+        route.resolve_with_relays(&|node| self.relay_to(front, node).is_some(), read)
+    }
+
+    fn relay_to(&self, front: &Front, node: NodeId) -> Option<NodeId> {
+        front.subscriptions.relays.choose(node, |other| front.link_to(other, self.group).is_some())
     }
 
     fn perform(&self, shard: &mut Shard, front: &mut Front, kind: u8, hop: Hop) {
         match hop {
             Hop::Ask(node, hops) => {
                 let hops = u8::try_from(hops).unwrap_or(u8::MAX);
-                shard.ask_node(front, self.origin, (node, self.group), (kind, &[&[hops], self.bytes].concat()));
+                if let Some(relay) = self.relay_to(front, node) {
+                    let [low, high] = node.0.to_le_bytes();
+                    let query = [[low, high, kind, hops].as_slice(), self.bytes].concat();
+                    shard.ask_node(front, self.origin, (relay, self.group), (RELAYED, &query));
+                } else {
+                    shard.ask_node(front, self.origin, (node, self.group), (kind, &[&[hops], self.bytes].concat()));
+                }
             }
             Hop::Reply(Ok(answer)) => Host::respond(front, self.origin, Effect::None, &Response::of_node(&answer)),
             Hop::Reply(Err(failed)) => Host::respond(front, self.origin, Effect::None, &Response::Failed(failed)),

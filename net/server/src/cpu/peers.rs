@@ -227,9 +227,14 @@ impl Peers {
         node.conn_for(first_group(self.partitions, group))
     }
 
-    /// Returns one connection to each node.
-    pub(crate) fn one_each(&self) -> impl Iterator<Item = ConnId> {
-        self.nodes.iter().filter_map(|node| node.links.first().map(|link| link.conn))
+    /// Returns each node with its oldest connection, which carries published messages.
+    pub(crate) fn one_each(&self) -> impl Iterator<Item = (NodeId, Option<ConnId>)> {
+        self.nodes.iter().map(|node| (node.node, node.links.first().map(|link| link.conn)))
+    }
+
+    /// As [`Peers::one_each`], for one node.
+    pub(crate) fn one_to(&self, node: NodeId) -> Option<ConnId> {
+        self.one_each().find(|(known, _)| *known == node)?.1
     }
 
     /// Returns all established connections.

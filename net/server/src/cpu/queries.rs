@@ -13,7 +13,7 @@ use super::frames;
 use super::front::Front;
 use super::introspection::status::{self};
 use super::introspection::{census, load, log_read};
-use super::log_queries::{CHANGES, FEED, LogQuery};
+use super::log_queries::{self, CHANGES, FEED, LogQuery, RELAYED};
 use super::origin::{Origin, Shard};
 use super::peers::links::RecordKind;
 use super::subscriptions::counts;
@@ -83,6 +83,7 @@ pub(super) fn answer_node(
             let query = LogQuery { origin, group, hops: Some(*hops), bytes };
             return if kind == FEED { query.read_feed(shard, front) } else { query.read_changes(shard, front) };
         }
+        RELAYED => return log_queries::relay(shard, front, origin, (group, query)),
         SUBSCRIPTIONS => {
             counts::answer(&front.env.shared.channels, query, &mut answer);
             Ok(())

@@ -4,6 +4,7 @@ pub(super) mod core_events;
 pub(super) mod counts;
 pub(super) mod feeds;
 mod pubsub;
+pub(super) mod relays;
 mod scripts;
 pub(super) mod streams;
 
@@ -38,6 +39,7 @@ pub(crate) struct Subscriptions {
     pub(super) watchers: Watchers,
     pub(super) feeds: feeds::Feeds,
     pub(super) contacts: Contacts,
+    pub(super) relays: relays::Relays,
     tracker: Tracker<ConnId>,
     /// The shard follows changes until then even without consumers.
     follow_until: Instant,

@@ -10,6 +10,7 @@ use super::front::Front;
 use super::introspection::census;
 use super::origin::Shard;
 use super::peers::Change;
+use super::subscriptions::relays::Relays;
 use crate::io::clock;
 use crate::io::transport::Close;
 
@@ -32,6 +33,7 @@ impl Cpu {
         }
         if let Some(topology) = &mail.topology {
             shard.set_topology(topology);
+            front.subscriptions.relays = Relays::new(front.env.facts.node, topology);
         }
         if let Some(versions) = mail.machine_versions {
             shard.engine_mut().set_machine_versions(versions);

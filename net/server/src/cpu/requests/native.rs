@@ -124,6 +124,11 @@ impl Handler<'_> {
                 self.handle_message(Envelope { from: replica, group, epoch, message: *message })
             }
             (Body::Request(request), Party::Peer { replica }) => self.handle_peer_request(replica, group, request),
+            (Body::Publish(publish), Party::Peer { .. }) if let Some(node) = frame.relay_to() => {
+                if let Some(conn) = front.peers.one_to(node) {
+                    front.conns.try_send(conn, |out| publish.encode(out));
+                }
+            }
             (Body::Publish(publish), Party::Peer { .. }) => {
                 front.subscriptions.channels.deliver(&mut front.conns, publish);
                 front.mailboxes.try_broadcast(|out| publish.encode(out));

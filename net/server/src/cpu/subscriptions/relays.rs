@@ -1,0 +1,71 @@
+//! Chooses the node that carries messages and log queries around a cut link.
+//!
+//! The sender alone chooses the path, and a relay sends only over its own link, so nothing is doubled or loops. A relay is known by its
+//! report, which it sends only from feature version 4.
+//!
+//! # Bounds
+//! One entry per pair of nodes.
+
+use std::collections::BTreeMap;
+
+use quorate_engine::ids::NodeId;
+use quorate_engine::topology::Topology;
+
+#[derive(Debug, Default)]
+pub(crate) struct Relays {
+    /// The nodes to which this node's link is cut.
+    cut: Vec<NodeId>,
+    /// For each node, those that reach both it and this node. Ascending, so that the path changes only with the links.
+    candidates: BTreeMap<NodeId, Vec<NodeId>>,
+}
+
+impl Relays {
+    pub(crate) fn new(own: NodeId, topology: &Topology) -> Self {
+        let mut candidates: BTreeMap<NodeId, Vec<NodeId>> = BTreeMap::new();
+        for relay in topology.nodes().filter(|relay| *relay != own && !topology.is_down(own, *relay)) {
+            let nodes = topology.links_of(relay).into_iter().flat_map(BTreeMap::keys);
+            for node in nodes.filter(|node| **node != own && !topology.is_down(relay, **node)) {
+                candidates.entry(*node).or_default().push(relay);
+            }
+        }
+        Self { cut: topology.nodes().filter(|node| topology.is_cut(own, *node)).collect(), candidates }
+    }
+
+    /// Returns the relay to `node`, if one is needed and connected. `is_linked` tells whether this CPU has a connection to a node:
+    /// one may outlast the start of a cut, and be missing for a while after its end.
+    pub(crate) fn choose(&self, node: NodeId, is_linked: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+        if !self.cut.contains(&node) && is_linked(node) {
+            return None;
+        }
+        self.candidates.get(&node)?.iter().copied().find(|relay| is_linked(*relay))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_engine::topology::Link;
+
+    use super::*;
+
+    /// The relays of node 1 of four.
+    fn relays(down: &[(u16, u16)]) -> Relays {
+        let mut topology = Topology::default();
+        for node in 1..=4 {
+            let link = |other| (NodeId(other), Link { round_trip: None, is_up: !down.contains(&(node, other)) });
+            topology.record(NodeId(node), (1..=4).filter(|other| *other != node).map(link).collect());
+        }
+        Relays::new(NodeId(1), &topology)
+    }
+
+    #[test]
+    fn a_relay_is_chosen_only_if_it_is_needed_and_reaches_both_ends() {
+        let choose = |down: &[(u16, u16)], unlinked| relays(down).choose(NodeId(3), |node| node != NodeId(unlinked));
+        assert_eq!(choose(&[], 0), None);
+        assert_eq!(choose(&[], 3), Some(NodeId(2)));
+        assert_eq!(choose(&[(3, 1)], 0), Some(NodeId(2)));
+        assert_eq!(choose(&[(1, 3)], 2), Some(NodeId(4)));
+        assert_eq!(choose(&[(1, 3), (3, 2)], 0), Some(NodeId(4)));
+        assert_eq!(choose(&[(1, 3), (2, 1)], 0), Some(NodeId(4)));
+        assert_eq!(choose(&[(1, 3), (2, 3), (4, 3)], 3), None);
+    }
+}
