@@ -8,7 +8,7 @@
 //! # Invariants
 //! I1. `digest` is the wrapping sum of `Item::digest` over all keys, and of what the names of their deadlines add;
 //! `key_count` and `used_bytes` are sums likewise.
-//! I2. A key is in `deadlines` iff its item has a deadline, with that deadline.
+//! I2. A key is in `deadlines` iff its item has a deadline, with that deadline, and the item has the handle of its entry.
 //! I3. No key has an empty hash or a collection without records.
 //!
 //! # Time and units
@@ -153,7 +153,7 @@ impl Kv {
         Self {
             slots,
             tables: (0..slots.len()).map(|_| SlotKeys::default()).collect(),
-            deadlines: Deadlines::new(),
+            deadlines: Deadlines::default(),
             deadline_sum_ns: 0,
             expired_count: 0,
             coverage: Coverage::All,
@@ -343,10 +343,9 @@ impl Kv {
                 sums.0 = sums.0.wrapping_add(item.digest());
                 sums.1 += 1;
                 sums.2 += size_of_item(item);
-                if let Some(deadline) = item.deadline() {
+                if item.deadline().is_some() {
                     sums.3 += 1;
-                    let name = self.deadlines.get(&(deadline, slot, key.clone()));
-                    let name = *name.unwrap_or_else(|| panic!("I2: {key:?}"));
+                    let name = self.deadlines.name_of(slot, item).unwrap_or_else(|| panic!("I2: {key:?}"));
                     sums.0 = sums.0.wrapping_add(digest_of_name(item.key(), name));
                 }
                 assert!(matches!(item.value(), Value::Text(_)) || item.value().len_bytes() > 0, "I3: {key:?}");
@@ -461,7 +460,7 @@ impl Kv {
         {
             return self.add_to_digest(position, key, digest.wrapping_sub(before));
         }
-        let (before, change) = (item.deadline(), digest.wrapping_sub(item.digest()));
+        let (before, change) = (item.indexed(), digest.wrapping_sub(item.digest()));
         self.used_bytes = self.used_bytes - item.value().len_bytes() + text.len();
         self.garbage.take_fields(item);
         item.set_text(text, deadline);
@@ -484,8 +483,9 @@ impl Kv {
         self.add_to_digest(position, key, item.digest());
         self.used_bytes += size_of_item(&item);
         self.key_count += 1;
-        self.move_deadline((slot, key), None, item.deadline(), name);
+        let deadline = item.deadline();
         self.tables[position].insert(key_digest, item);
+        self.move_deadline((slot, key), None, deadline, name);
     }
 
     /// Removes `key`; returns whether it was there.
@@ -497,7 +497,7 @@ impl Kv {
         self.used_bytes -= size_of_item(&item);
         self.key_count -= 1;
         self.history.record_deletion(key_digest);
-        self.move_deadline((slot, key), item.deadline(), None, None);
+        self.move_deadline((slot, key), item.indexed(), None, None);
         self.garbage.take_fields(&mut item);
         true
     }
@@ -537,7 +537,7 @@ impl Kv {
     fn put_named_deadline(&mut self, key: &[u8], deadline: Option<LogTime>, name: Option<i64>) {
         let slot = slot_of(key);
         let Some(item) = self.item_mut(key) else { return };
-        let before = item.deadline();
+        let before = item.indexed();
         item.set_deadline(deadline);
         self.move_deadline((slot, key), before, deadline, name);
         self.settle(key);

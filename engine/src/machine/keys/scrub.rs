@@ -144,8 +144,10 @@ impl Kv {
 
 /// Returns what the entry for an item's deadline adds to the digest; `None` if that entry is missing.
 fn name_digest(item: &Item, slot: Slot, deadlines: &Deadlines) -> Option<u64> {
-    let Some(deadline) = item.deadline() else { return Some(0) };
-    deadlines.get(&(deadline, slot, Key::new(item.key()))).map(|name| digest_of_name(item.key(), *name))
+    if item.deadline().is_none() {
+        return Some(0);
+    }
+    deadlines.name_of(slot, item).map(|name| digest_of_name(item.key(), name))
 }
 
 /// Loads a slot into the cache, and returns how much of a budget it takes; `None` if that is too much for one turn.

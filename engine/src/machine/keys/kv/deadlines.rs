@@ -1,55 +1,78 @@
-//! The index of the keys that have a deadline, earliest first.
+//! Keeps the index of deadlines, the items and the digest in step.
 
-use std::collections::BTreeMap;
+mod chunks;
+mod index;
 
-use super::{Kv, digest_of_name};
+pub(in crate::machine) use index::Deadlines;
+pub(super) use index::Handle;
+
+use super::{Kv, digest_of_key, digest_of_name};
 use crate::base::ids::Slot;
 use crate::base::time::LogTime;
 use crate::machine::keys::key::Key;
-
-/// Deadlines of keys in their order, with their names; 0 for none.
-pub(in crate::machine) type Deadlines = BTreeMap<(LogTime, Slot, Key), i64>;
 
 impl Kv {
     /// Returns the earliest deadline of any key.
     #[must_use]
     pub fn next_deadline(&self) -> Option<LogTime> {
-        self.deadlines.first_key_value().map(|(&(deadline, ..), _)| deadline)
+        self.deadlines.earliest()
     }
 
     /// Calls `expire` for up to `max` keys whose deadline is at or before `time`, earliest first.
     pub fn due(&self, time: LogTime, max: usize, mut expire: impl FnMut(&[u8], LogTime)) {
-        for (deadline, _, key) in self.deadlines.keys().take(max).take_while(|(deadline, ..)| *deadline <= time) {
-            expire(key.as_bytes(), *deadline);
-        }
+        self.deadlines.due(time).take(max).for_each(|(deadline, _, key, _)| expire(key, deadline));
     }
 
-    /// Updates the index of deadlines. `name` is that of `after`; see [`NewText::name`](super::NewText::name).
+    /// Updates the index after the item of `key` has changed in its table. `before` is what `Item::indexed` returned until
+    /// then. `name` is that of `after`; see [`NewText::name`](super::NewText::name).
     pub(super) fn move_deadline(
         &mut self,
         (slot, key): (Slot, &[u8]),
-        before: Option<LogTime>,
+        before: Option<(LogTime, Handle)>,
         after: Option<LogTime>,
         name: Option<i64>,
     ) {
-        if before == after && name.is_none() {
+        if before.map(|(deadline, _)| deadline) == after && name.is_none() {
             return;
         }
-        if let Some(before) = before {
-            self.deadline_sum_ns = self.deadline_sum_ns.saturating_sub(before.0.into());
-            let name = self.deadlines.remove(&(before, slot, Key::new(key))).unwrap_or(0);
-            self.add_to_digest(self.position(slot), key, digest_of_name(key, name).wrapping_neg());
+        let (position, name) = (self.position(slot), name.unwrap_or(0));
+        let mut found = None;
+        if let Some((deadline, handle)) = before {
+            let name = self.deadlines.name(handle, (deadline, slot, key));
+            found = name.map(|_| handle);
+            self.deadline_sum_ns = self.deadline_sum_ns.saturating_sub(deadline.0.into());
+            self.add_to_digest(position, key, digest_of_name(key, name.unwrap_or(0)).wrapping_neg());
         }
         if let Some(after) = after {
             self.deadline_sum_ns += u128::from(after.0);
-            let name = name.unwrap_or(0);
-            self.deadlines.insert((after, slot, Key::new(key)), name);
-            self.add_to_digest(self.position(slot), key, digest_of_name(key, name));
+            self.add_to_digest(position, key, digest_of_name(key, name));
+        }
+        match (found, after) {
+            (Some(handle), Some(after)) => self.deadlines.update(handle, after, name),
+            (Some(handle), None) => {
+                self.deadlines.remove(handle);
+                self.link_deadline(handle);
+            }
+            (None, Some(after)) => {
+                let handle = self.deadlines.insert(after, slot, Key::new(key), name);
+                self.link_deadline(handle);
+            }
+            (None, None) => {}
+        }
+    }
+
+    /// Stores `handle` in the item of the key that now has it, if any.
+    pub(super) fn link_deadline(&mut self, handle: Handle) {
+        let Some((slot, key)) = self.deadlines.key(handle) else { return };
+        let position = self.position(slot);
+        if let Some(item) = self.tables[position].get_mut(digest_of_key(key), key) {
+            item.set_handle(handle);
         }
     }
 
     /// Returns the name of a deadline of `key`; 0 if it has none.
     pub(crate) fn deadline_name(&self, slot: Slot, key: &[u8], deadline: LogTime) -> i64 {
-        self.deadlines.get(&(deadline, slot, Key::new(key))).copied().unwrap_or(0)
+        let item = self.item_in(slot, key).filter(|item| item.deadline() == Some(deadline));
+        item.and_then(|item| self.deadlines.name_of(slot, item)).unwrap_or(0)
     }
 }

@@ -110,7 +110,7 @@ impl Garbage {
                 }
                 Some(SlotKeys::Sorted(_)) | None => 0,
             },
-            (None, Some(deadlines)) if !deadlines.is_empty() => usize::from(deadlines.pop_last().is_some()),
+            (None, Some(deadlines)) if deadlines.len() > 0 => usize::from(deadlines.discard_one()),
             (None, _) => self.deadlines.pop().map_or(self.len, |_| 0),
         }
     }

@@ -1,7 +1,10 @@
 //! Moves whole slots from a retired group to its successor.
 
+use super::deadlines::Handle;
 use super::{Kv, digest_of, digest_of_key, digest_of_name, size_of_item};
 use crate::base::ids::Slot;
+use crate::base::time::LogTime;
+use crate::machine::keys::key::Key;
 
 impl Kv {
     /// Takes the keys of the slots that it shares with `source`, and puts their deadlines `delay_ns` later. It must have no key in
@@ -21,7 +24,11 @@ impl Kv {
                 (key_count, used_bytes) = (key_count + 1, used_bytes + size_of_item(item));
             }
         }
-        for ((deadline, slot, key), name) in source.deadlines.extract_if(.., |(_, slot, _), _| own.contains(*slot)) {
+        for (handle, deadline, slot, key, name) in core::mem::take(&mut source.deadlines).into_entries() {
+            if !own.contains(slot) {
+                source.adopt_deadline(handle, (deadline, slot, key), name);
+                continue;
+            }
             if !takes_rest {
                 digest = digest.wrapping_add(digest_of_name(key.as_bytes(), name));
             }
@@ -39,7 +46,7 @@ impl Kv {
                 self.digest = self.digest.wrapping_add(change);
             }
             self.deadline_sum_ns += u128::from(deadline.0);
-            self.deadlines.insert((deadline, slot, key), name);
+            self.adopt_deadline(handle, (deadline, slot, key), name);
         }
         (self.digest, source.digest) = (self.digest.wrapping_add(digest), source.digest.wrapping_sub(digest));
         (self.key_count, source.key_count) = (self.key_count + key_count, source.key_count - key_count);
@@ -47,5 +54,13 @@ impl Kv {
         (self.used_bytes, source.used_bytes) =
             (self.used_bytes + used_bytes, source.used_bytes.saturating_sub(used_bytes));
         self.expired_count += core::mem::take(&mut source.expired_count);
+    }
+
+    /// Indexes the deadline of an item that had the handle `before` in another index.
+    fn adopt_deadline(&mut self, before: Handle, (deadline, slot, key): (LogTime, Slot, Key), name: i64) {
+        let handle = self.deadlines.insert(deadline, slot, key, name);
+        if handle != before {
+            self.link_deadline(handle);
+        }
     }
 }

@@ -2,14 +2,15 @@
 //!
 //! ```text
 //!  0        8            12        13      14
-//!  ┌────────┬────────────┬─────────┬───────┬─────┬────────────────────┬───────┐
-//!  │ digest │ changed_at │ key_len │ flags │ key │ deadline, if it has │ value │
-//!  └────────┴────────────┴─────────┴───────┴─────┴────────────────────┴───────┘
+//!  ┌────────┬────────────┬─────────┬───────┬─────┬─────────────────────────────┬───────┐
+//!  │ digest │ changed_at │ key_len │ flags │ key │ deadline and handle, if any │ value │
+//!  └────────┴────────────┴─────────┴───────┴─────┴─────────────────────────────┴───────┘
 //! ```
 //!
 //! This layout is private to a process; snapshots and digests do not depend on it.
 
 use super::collection::{Collection, Kind, OwnedCollection};
+use super::deadlines::Handle;
 use super::fields::{Fields, OwnedFields, PACKED_BYTES_MAX};
 use super::garbage::Discarded;
 use super::overwrite;
@@ -22,6 +23,8 @@ const CHANGED_AT: usize = 8;
 const KEY_LEN_AT: usize = 12;
 const FLAGS_AT: usize = 13;
 const HEAD_BYTES: usize = 14;
+const DEADLINE_BYTES: usize = size_of::<u64>();
+const HANDLE_BYTES: usize = size_of::<Handle>();
 const IS_HASH: u8 = 1;
 const HAS_DEADLINE: u8 = 2;
 /// The bits above hold the [`Kind`] of a collection.
@@ -41,6 +44,8 @@ struct Large {
     key: Box<[u8]>,
     value: OwnedValue,
     deadline: Option<LogTime>,
+    /// Meaningless without a deadline.
+    handle: Handle,
 }
 
 /// The digest, and the low bits of the index of the last change.
@@ -138,7 +143,7 @@ fn key_end(flat: &[u8]) -> usize {
 
 #[inline]
 fn value_start(flat: &[u8]) -> usize {
-    key_end(flat) + if flat[FLAGS_AT] & HAS_DEADLINE == 0 { 0 } else { size_of::<u64>() }
+    key_end(flat) + if flat[FLAGS_AT] & HAS_DEADLINE == 0 { 0 } else { DEADLINE_BYTES + HANDLE_BYTES }
 }
 
 #[inline]
@@ -156,8 +161,9 @@ fn flat_value(flat: &[u8]) -> Value<'_> {
 impl Item {
     /// Creates an item with the digest 0.
     pub(crate) fn new(key: &[u8], value: OwnedValue, deadline: Option<LogTime>) -> Self {
-        Self::flat(key, value.view(), deadline)
-            .unwrap_or_else(|| Self(Thin::boxed(Large { stamp: Stamp::default(), key: key.into(), value, deadline })))
+        Self::flat(key, value.view(), deadline).unwrap_or_else(|| {
+            Self(Thin::boxed(Large { stamp: Stamp::default(), key: key.into(), value, deadline, handle: 0 }))
+        })
     }
 
     /// As [`Item::new`], with one allocation for a short text.
@@ -170,7 +176,11 @@ impl Item {
         let (flags, value) = flat_parts(key.len(), value, deadline)?;
         let mut head = [0; HEAD_BYTES];
         (head[KEY_LEN_AT], head[FLAGS_AT]) = (u8::try_from(key.len()).ok()?, flags);
-        let deadline = deadline.map(|deadline| deadline.0.to_le_bytes());
+        let deadline = deadline.map(|deadline| {
+            let mut bytes = [0; DEADLINE_BYTES + HANDLE_BYTES];
+            bytes[..DEADLINE_BYTES].copy_from_slice(&deadline.0.to_le_bytes());
+            bytes
+        });
         Some(Self(Thin::concat([&head, key, deadline.as_slice().as_flattened(), value])))
     }
 
@@ -211,8 +221,25 @@ impl Item {
     pub(super) fn set_deadline(&mut self, deadline: Option<LogTime>) {
         match self.0.get_mut() {
             Pointee::Boxed(large) => large.deadline = deadline,
-            Pointee::Bytes(_) => {
-                self.replace(Self::flat(self.key(), self.value(), deadline).expect("it was flat before"))
+            Pointee::Bytes(flat) => {
+                let field = key_end(flat)..value_start(flat);
+                match (flat[field].first_chunk_mut::<DEADLINE_BYTES>(), deadline) {
+                    (Some(bytes), Some(deadline)) => *bytes = deadline.0.to_le_bytes(),
+                    _ => self.replace(Self::flat(self.key(), self.value(), deadline).expect("it was flat before")),
+                }
+            }
+        }
+    }
+
+    /// Records where the index holds its deadline. Other changes keep the handle for as long as there is a deadline.
+    pub(super) fn set_handle(&mut self, handle: Handle) {
+        match self.0.get_mut() {
+            Pointee::Boxed(large) => large.handle = handle,
+            Pointee::Bytes(flat) => {
+                let field = key_end(flat)..value_start(flat);
+                if let Some(bytes) = flat[field].last_chunk_mut::<HANDLE_BYTES>() {
+                    *bytes = handle.to_le_bytes();
+                }
             }
         }
     }
@@ -242,7 +269,8 @@ impl Item {
         let Some((_, bytes)) = flat_parts(0, value, deadline).filter(fits) else { return false };
         flat[start..].copy_from_slice(bytes);
         if let Some(deadline) = deadline {
-            flat[start - size_of::<u64>()..start].copy_from_slice(&deadline.0.to_le_bytes());
+            flat[start - HANDLE_BYTES - DEADLINE_BYTES..start - HANDLE_BYTES]
+                .copy_from_slice(&deadline.0.to_le_bytes());
         }
         true
     }
@@ -256,6 +284,9 @@ impl Item {
 
     fn replace(&mut self, mut new: Self) {
         *new.stamp_mut() = *self.stamp();
+        if let Some((_, handle)) = self.indexed() {
+            new.set_handle(handle);
+        }
         *self = new;
     }
 
@@ -307,6 +338,17 @@ impl Item {
             }
             Pointee::Boxed(large) => large.deadline,
         }
+    }
+
+    /// Returns the deadline and its handle in the index.
+    #[inline]
+    pub(super) fn indexed(&self) -> Option<(LogTime, Handle)> {
+        let deadline = self.deadline()?;
+        let handle = match self.0.get() {
+            Pointee::Bytes(flat) => Handle::from_le_bytes(*flat[..value_start(flat)].last_chunk()?),
+            Pointee::Boxed(large) => large.handle,
+        };
+        Some((deadline, handle))
     }
 
     /// Returns the digest as of the last [`Item::set_stamp`].

@@ -47,7 +47,7 @@ impl Kv {
 
     /// Cost: O(keys that wait for the sweep).
     pub(super) fn live_count(&self, moment: Moment) -> usize {
-        self.key_count - self.deadlines.keys().take_while(|(deadline, ..)| *deadline <= moment.time).count()
+        self.key_count - self.deadlines.count_due(moment.time)
     }
 
     pub(super) fn keys(&self, moment: Moment, answer: &mut AnswerSink<'_>) {

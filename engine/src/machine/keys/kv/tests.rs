@@ -189,6 +189,74 @@ fn a_deadline_keeps_the_name_it_was_given() {
 }
 
 #[test]
+fn deadlines_come_due_in_the_order_of_a_sorted_map() {
+    let (mut kv, mut random) = (empty(), fastrand::Rng::with_seed(1));
+    let mut model: BTreeMap<Vec<u8>, (LogTime, i64)> = BTreeMap::new();
+    let text = [b'x'; 5_000];
+    for step in 1..=20_000_i64 {
+        // Few slots and deadlines, so that keys break ties.
+        let number = random.u32(..3_000);
+        let key = format!("{{{}}}{number}", number % 7).into_bytes();
+        let (deadline, text) = (LogTime(random.u64(1..50)), &text[..[0, 8, 9, 5_000][random.usize(..4)]]);
+        match random.u8(..8) {
+            0 => {
+                kv.remove(&key);
+                model.remove(&key);
+            }
+            1 => {
+                kv.put_deadline(&key, None);
+                model.remove(&key);
+            }
+            2 if kv.item(&key).is_some() => {
+                kv.put_named_deadline(&key, Some(deadline), Some(step));
+                model.insert(key, (deadline, step));
+            }
+            3 if kv.item(&key).is_some() => kv.edit(&key, |value| *value = OwnedValue::Text(text.to_vec())),
+            _ => {
+                kv.update_text(slot_of(&key), &key, |_| {
+                    Some(NewText { text, deadline: Some(deadline), name: Some(step) })
+                });
+                model.insert(key, (deadline, step));
+            }
+        }
+        if step % 5_000 == 0 {
+            // A split, and a merge of its halves.
+            let mut merged = empty();
+            for group in [GroupId(1), GroupId(0)] {
+                let mut half = Kv::new(SlotMap::new(2).expect("two partitions").slots_of(group));
+                half.inherit(&mut kv, 0);
+                half.check();
+                kv.check();
+                merged.inherit(&mut half, 3);
+            }
+            kv = merged;
+            model.values_mut().for_each(|(deadline, _)| deadline.0 += 3);
+        }
+        if step % 1_000 == 0 {
+            assert_deadlines(&kv, &model, deadline);
+        }
+    }
+    assert!(model.len() > 1_024, "more than one chunk");
+    model.keys().for_each(|key| assert!(kv.remove(key)));
+    assert_deadlines(&kv, &BTreeMap::new(), LogTime(u64::MAX));
+}
+
+fn assert_deadlines(kv: &Kv, model: &BTreeMap<Vec<u8>, (LogTime, i64)>, time: LogTime) {
+    kv.check();
+    let sorted: BTreeSet<_> = model.iter().map(|(key, (due, name))| (*due, slot_of(key), key.clone(), *name)).collect();
+    assert_eq!(kv.next_deadline(), sorted.first().map(|entry| entry.0));
+    let expected: Vec<_> = sorted.into_iter().filter(|entry| entry.0 <= time).collect();
+    assert_eq!(kv.live_count(Moment { time }), kv.key_count() - expected.len());
+    for max in [5, usize::MAX] {
+        let mut found = Vec::new();
+        kv.due(time, max, |key, due| {
+            found.push((due, slot_of(key), key.to_vec(), kv.deadline_name(slot_of(key), key, due)))
+        });
+        assert_eq!(found, expected[..max.min(expected.len())]);
+    }
+}
+
+#[test]
 fn get_range_counts_from_both_ends() {
     let mut kv = empty();
     apply(&mut kv, 0, set(b"k", b"hello"));

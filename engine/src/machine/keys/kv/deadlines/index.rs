@@ -1,0 +1,203 @@
+//! The keys that have a deadline, as an indexed heap ordered by deadline, slot and key.
+//!
+//! An item holds the handle of its entry, so changing a deadline takes no search. It takes O(log n) steps at worst, and
+//! a few for a random key, because most nodes are leaves. The layout differs between replicas; the order does not.
+//!
+//! # Invariants
+//! - H1. No node precedes its parent.
+//! - H2. There are as many nodes as entries, and `entries[nodes[at].handle].at == at`.
+
+use core::cmp::Reverse;
+use core::hash::{Hash, Hasher};
+use core::ops::Range;
+use std::collections::BinaryHeap;
+
+use super::chunks::Chunks;
+use crate::base::ids::Slot;
+use crate::base::time::LogTime;
+use crate::machine::keys::key::Key;
+use crate::machine::keys::kv::Item;
+
+/// Children per node. Together they take 64 bytes.
+const ARITY: usize = 4;
+
+/// The position of a key's entry.
+pub(in crate::machine) type Handle = u32;
+
+#[derive(Debug, Default)]
+pub(in crate::machine) struct Deadlines {
+    nodes: Chunks<Node>,
+    entries: Chunks<Entry>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Node {
+    deadline: LogTime,
+    slot: Slot,
+    handle: Handle,
+}
+
+#[derive(Debug)]
+struct Entry {
+    key: Key,
+    /// The name of the deadline; 0 for none.
+    name: i64,
+    /// The position of its node.
+    at: usize,
+}
+
+impl Deadlines {
+    pub(in crate::machine) fn len(&self) -> usize {
+        self.nodes.len()
+    }
+
+    pub(super) fn earliest(&self) -> Option<LogTime> {
+        self.nodes.get(0).map(|node| node.deadline)
+    }
+
+    /// Returns the name of an item's deadline; `None` if it has no deadline, or the index disagrees with it.
+    pub(in crate::machine) fn name_of(&self, slot: Slot, item: &Item) -> Option<i64> {
+        let (deadline, handle) = item.indexed()?;
+        self.name(handle, (deadline, slot, item.key()))
+    }
+
+    /// Returns the name in an entry, if that has the expected deadline, slot and key.
+    pub(super) fn name(&self, handle: Handle, expected: (LogTime, Slot, &[u8])) -> Option<i64> {
+        let entry = self.entries.get(handle as usize)?;
+        let node = self.nodes.get(entry.at)?;
+        ((node.deadline, node.slot, entry.key.as_bytes()) == expected).then_some(entry.name)
+    }
+
+    pub(super) fn key(&self, handle: Handle) -> Option<(Slot, &[u8])> {
+        self.entries.get(handle as usize).map(|entry| (self.nodes[entry.at].slot, entry.key.as_bytes()))
+    }
+
+    /// Iterates in order over the deadlines at or before `time`, with slot, key and name. Cost: O(k log k) for k of them.
+    pub(super) fn due(&self, time: LogTime) -> impl Iterator<Item = (LogTime, Slot, &[u8], i64)> {
+        let candidate = move |at: usize| {
+            let node = self.nodes.get(at).filter(|node| node.deadline <= time)?;
+            let entry = self.entry(*node);
+            Some(Reverse((node.deadline, node.slot, entry.key.as_bytes(), entry.name, at)))
+        };
+        let mut frontier: BinaryHeap<_> = candidate(0).into_iter().collect();
+        core::iter::from_fn(move || {
+            let Reverse((deadline, slot, key, name, at)) = frontier.pop()?;
+            frontier.extend(self.children(at).filter_map(candidate));
+            Some((deadline, slot, key, name))
+        })
+    }
+
+    /// Counts the deadlines at or before `time`. Cost: O(their number).
+    pub(in crate::machine) fn count_due(&self, time: LogTime) -> usize {
+        self.count_due_from(0, time)
+    }
+
+    fn count_due_from(&self, at: usize, time: LogTime) -> usize {
+        if self.nodes.get(at).is_none_or(|node| node.deadline > time) {
+            return 0;
+        }
+        1 + self.children(at).map(|child| self.count_due_from(child, time)).sum::<usize>()
+    }
+
+    /// Adds a key that is not there.
+    pub(in crate::machine) fn insert(&mut self, deadline: LogTime, slot: Slot, key: Key, name: i64) -> Handle {
+        let at = self.len();
+        let handle = Handle::try_from(at).expect("a group has fewer than 2^32 deadlines");
+        let node = Node { deadline, slot, handle };
+        self.entries.push(Entry { key, name, at });
+        self.nodes.push(node);
+        self.sift(at, node);
+        handle
+    }
+
+    pub(super) fn update(&mut self, handle: Handle, deadline: LogTime, name: i64) {
+        let entry = &mut self.entries[handle as usize];
+        entry.name = name;
+        let at = entry.at;
+        let node = Node { deadline, ..self.nodes[at] };
+        self.sift(at, node);
+    }
+
+    /// Removes an entry. The last one takes over its handle.
+    pub(super) fn remove(&mut self, handle: Handle) {
+        let at = self.entries[handle as usize].at;
+        if let Some(last) = self.nodes.pop()
+            && last.handle != handle
+        {
+            self.sift(at, last);
+        }
+        if let Some(last) = self.entries.pop()
+            && (handle as usize) < self.entries.len()
+        {
+            self.nodes[last.at].handle = handle;
+            self.entries[handle as usize] = last;
+        }
+    }
+
+    /// Frees one entry of an index that is garbage. Returns whether there was one.
+    pub(in crate::machine) fn discard_one(&mut self) -> bool {
+        self.entries.pop();
+        self.nodes.pop().is_some()
+    }
+
+    /// Returns handle, deadline, slot, key and name of all entries, in the order of their handles.
+    pub(in crate::machine) fn into_entries(self) -> impl Iterator<Item = (Handle, LogTime, Slot, Key, i64)> {
+        let Self { nodes, entries } = self;
+        entries.into_elements().map(move |Entry { key, name, at }| {
+            let Node { deadline, slot, handle } = nodes[at];
+            (handle, deadline, slot, key, name)
+        })
+    }
+
+    /// Puts `node` in place of the one at `at`, and moves it up or down until H1 holds.
+    fn sift(&mut self, mut at: usize, node: Node) {
+        while at > 0 {
+            let above = (at - 1) / ARITY;
+            let parent = self.nodes[above];
+            if !self.precedes(node, parent) {
+                break;
+            }
+            self.place(at, parent);
+            at = above;
+        }
+        while let Some((below, child)) = self.first_child(at)
+            && self.precedes(child, node)
+        {
+            self.place(at, child);
+            at = below;
+        }
+        self.place(at, node);
+    }
+
+    fn first_child(&self, at: usize) -> Option<(usize, Node)> {
+        let children = self.children(at).map(|child| (child, self.nodes[child]));
+        children.reduce(|first, other| if self.precedes(other.1, first.1) { other } else { first })
+    }
+
+    fn children(&self, at: usize) -> Range<usize> {
+        let first = at * ARITY + 1;
+        first..(first + ARITY).min(self.len())
+    }
+
+    fn place(&mut self, at: usize, node: Node) {
+        self.nodes[at] = node;
+        self.entries[node.handle as usize].at = at;
+    }
+
+    fn precedes(&self, node: Node, other: Node) -> bool {
+        let order = (node.deadline, node.slot).cmp(&(other.deadline, other.slot));
+        order.then_with(|| self.entry(node).key.cmp(&self.entry(other).key)).is_lt()
+    }
+
+    fn entry(&self, node: Node) -> &Entry {
+        &self.entries[node.handle as usize]
+    }
+}
+
+/// Independent of the layout.
+impl Hash for Deadlines {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.len().hash(state);
+        self.due(LogTime(u64::MAX)).for_each(|entry| entry.hash(state));
+    }
+}
