@@ -153,6 +153,10 @@ struct Scrub {
     pass_began: Instant,
     /// How many steps this pass has taken.
     steps: u32,
+    /// How many steps the budget was granted for.
+    joined: u32,
+    /// See [`Engine::set_quiet`].
+    is_quiet: bool,
 }
 
 /// After so many steps of a pass the next ones go through half as many keys: a state that takes longer is in no cache, and each key
@@ -160,6 +164,8 @@ struct Scrub {
 const QUICK_STEPS: u32 = 100;
 /// What a turn takes of a step at most, so that requests wait for some 50 µs of it and not for all.
 const SCRUBBED_AT_ONCE: i64 = 128;
+/// How many steps a quiet engine takes in a row.
+const QUIET_STEPS: u32 = 4;
 
 impl Engine {
     /// Creates the engine of one CPU with the groups that live on it.
@@ -331,6 +337,13 @@ impl Engine {
             self.followed.iter_mut().chain(&mut self.turned).for_each(|list| list.push(position));
         }
         Outputs::new(&mut self.shared.outputs, &self.groups, &self.shared.pool)
+    }
+
+    /// Sets whether the host has next to no load. The scrub then takes several steps in a row and pauses for as many periods, so it
+    /// checks as many keys a second with fewer wakeups.
+    #[doc(hidden)]
+    pub fn set_quiet(&mut self, is_quiet: bool) {
+        self.scrub.is_quiet = is_quiet;
     }
 
     // ---- queries ----
@@ -658,10 +671,11 @@ impl Engine {
         let settings = &self.shared.settings;
         let (period, pass) = (settings.scrub_period, settings.scrub_pass);
         if self.scrub.budget <= 0 {
+            self.scrub.joined = if self.scrub.is_quiet { QUIET_STEPS } else { 1 };
             let is_quick = self.scrub.steps < QUICK_STEPS;
             let keys = if is_quick { settings.scrub_keys } else { settings.scrub_keys.div_ceil(2) };
-            let keys = i64::try_from(keys).expect("at most 2^20");
-            self.scrub.steps += 1;
+            let keys = i64::try_from(keys).expect("at most 2^20") * i64::from(self.scrub.joined);
+            self.scrub.steps += self.scrub.joined;
             self.scrub.budget = (self.scrub.budget + keys).min(keys);
         }
         let mut at_once = self.scrub.budget.min(SCRUBBED_AT_ONCE);
@@ -685,7 +699,7 @@ impl Engine {
         // What is left of the step is for the next turn.
         if self.scrub.budget <= 0 {
             // From when it was due, so that steps which come late do not make a pass longer.
-            self.scrub.at = Some(at.saturating_add(period).max(now));
+            self.scrub.at = Some(at.saturating_add(period * self.scrub.joined).max(now));
         }
     }
 

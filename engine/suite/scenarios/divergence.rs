@@ -60,6 +60,25 @@ fn a_flipped_byte_on_an_idle_follower_is_detected_and_repaired() {
 }
 
 #[test]
+fn a_quiet_engine_wakes_less_often_for_the_scrub() {
+    let [usual, quiet] = [false, true].map(|is_quiet| {
+        let mut cluster = with_keys(3, Config { scrub_keys: 1, ..short_log(64) });
+        let engine = cluster.engine_mut(B);
+        engine.set_quiet(is_quiet);
+        let end = engine.wake_at().expect("the next step").saturating_add(std::time::Duration::from_millis(150));
+        let mut wakeups = 0;
+        for _ in 0..1_000 {
+            let (alarm_at, wake_at) = engine.wakes_at();
+            let Some(now) = wake_at.filter(|at| *at < end) else { break };
+            wakeups += u32::from(alarm_at != wake_at);
+            let _ = engine.end_turn(now);
+        }
+        wakeups
+    });
+    assert!(quiet > 0 && 2 * quiet < usual, "{quiet} wakeups instead of {usual}");
+}
+
+#[test]
 fn a_scrub_step_spans_several_turns() {
     let mut cluster = with_keys(3, Config { scrub_keys: 1_000, log_bytes: 1 << 20, ..short_log(64) });
     for number in 20..300 {

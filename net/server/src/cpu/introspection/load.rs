@@ -61,6 +61,7 @@ impl Meter {
             let busy = core::mem::take(&mut self.busy).min(self.sampled.1.saturating_sub(used_before));
             engine.sample_load(elapsed, busy, &mut sample);
             let busy_percent = busy.as_micros() * 100 / elapsed.as_micros();
+            engine.set_quiet(busy_percent == 0);
             env.shared.saturation.record(env.id, usize::try_from(busy_percent).unwrap_or(100).min(100));
             env.counters().busy_us.fetch_add(u64::try_from(busy.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
         }
