@@ -154,7 +154,9 @@ impl MioTransport {
 
         let is_direct = self.is_direct();
         self.epoll.turns_since_poll += 1;
-        if !is_direct || self.expecting > 0 || self.epoll.turns_since_poll >= POLL_EVERY_TURNS {
+        // The poll that waits returns at once if this one would find anything.
+        let parks = wait != Wait::No && !is_direct && self.stats.events == 0 && self.can_park();
+        if self.expecting > 0 || (!parks && (!is_direct || self.epoll.turns_since_poll >= POLL_EVERY_TURNS)) {
             self.poll_events(Some(Duration::ZERO), handler);
         }
         self.read_some(handler, is_direct);

@@ -158,9 +158,12 @@ impl UringTransport {
             && self.can_park(handler.outbox())
         {
             let timeout = self.park_time(until, handler.outbox());
-            self.stats.syscalls += 1;
-            self.ring.park(timeout);
-            self.fetch(handler);
+            // The kernel would set a timer even for no time at all.
+            if timeout != Some(Duration::ZERO) {
+                self.stats.syscalls += 1;
+                self.ring.park(timeout);
+                self.fetch(handler);
+            }
         }
         if self.stats.bytes >= BUSY_TURN_BYTES && handler.turns_again() {
             return self.stats;
