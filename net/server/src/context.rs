@@ -184,9 +184,11 @@ impl Shared {
             .map_or_else(|| self.tracked_successors.contains(&group), |tracked| tracked.load(Ordering::Acquire))
     }
 
-    /// Sets the value of `is_followed` and returns the previous one.
+    /// Sets the value of `is_followed` and returns the previous one. Only the CPU that owns the group calls it.
     pub(crate) fn set_followed(&self, group: GroupId, is_followed: bool) -> bool {
         match self.tracked.get(group.0 as usize) {
+            // A write would take the cache line away from the other CPUs.
+            Some(tracked) if tracked.load(Ordering::Acquire) == is_followed => is_followed,
             Some(tracked) => tracked.swap(is_followed, Ordering::AcqRel),
             None if is_followed => !self.tracked_successors.insert(group),
             None => self.tracked_successors.remove(&group).is_some(),
