@@ -1,6 +1,7 @@
 //! The output, files and exit codes of the harness.
 
 use std::fs;
+use std::path::Path;
 
 use anyhow::Result;
 use quorate_perf::process::TempFolder;
@@ -58,6 +59,24 @@ fn saved_histograms_become_a_plot() -> Result<()> {
     run(harness("plot").arg(folder.path()).arg("--svg").arg(&svg));
     let text = fs::read_to_string(svg)?;
     assert!(text.contains("Poisson arrivals, 2000/s") && text.contains("floor (from send)"));
+    Ok(())
+}
+
+#[test]
+fn the_published_figures_are_those_of_the_committed_results() -> Result<()> {
+    let (root, folder) = (Path::new(env!("CARGO_MANIFEST_DIR")).join(".."), TempFolder::new()?);
+    run(harness("page").arg(root.join("perf/results.json")).arg(folder.path()));
+    for name in ["performance.md", "latency.svg"] {
+        let is_current = fs::read(root.join("docs").join(name))? == fs::read(folder.path().join(name))?;
+        assert!(is_current, "docs/{name} is out of date; run quorate-perf page perf/results.json docs");
+    }
+    let (page, readme) =
+        (fs::read_to_string(root.join("docs/performance.md"))?, fs::read_to_string(root.join("README.md"))?);
+    let headlines: Vec<_> = page.lines().filter(|line| line.starts_with("- ")).collect();
+    assert!(
+        !headlines.is_empty() && headlines.iter().all(|line| readme.contains(line)),
+        "README.md must have {headlines:#?}"
+    );
     Ok(())
 }
 
