@@ -118,19 +118,18 @@ impl Route<'_> {
     /// members: it does not make a replica current.
     #[doc(hidden)]
     pub fn resolve_with_relays(&self, is_relayed: &dyn Fn(NodeId) -> bool, read: impl FnOnce(bool) -> Finding) -> Hop {
-        let is_reached = |node: NodeId| (self.is_linked)(node) || is_relayed(node);
-        let ring = Route { is_linked: &is_reached, ..*self };
         if let Some(hop) = self.instead_of_reading() {
             return hop;
         }
         match read(self.table.is_retired(self.group) || self.is_current(self.group)) {
             Finding::Final(answer) => Hop::Reply(Ok(answer)),
             Finding::Unconfirmed => self.to_confirm().unwrap_or_else(|| self.cut_off()),
-            Finding::Loss(answer) => ring.after_loss(answer),
+            Finding::Loss(answer) => self.after_loss(answer, is_relayed),
             Finding::Failure(failed) => {
-                let members = ring.awaited_members();
+                let members = self.awaited_members(is_relayed);
                 let hops = self.hops_or(members.len()).filter(|_| self.has_log());
-                ring.next_of(&members).zip(hops).map_or(Hop::Reply(Err(failed)), |(node, hops)| Hop::Ask(node, hops))
+                let next = self.next_of(&members, is_relayed);
+                next.zip(hops).map_or(Hop::Reply(Err(failed)), |(node, hops)| Hop::Ask(node, hops))
             }
         }
     }
@@ -155,13 +154,13 @@ impl Route<'_> {
         Some(Hop::Ask(node, self.other_members().len() + 1))
     }
 
-    fn after_loss(&self, answer: Result<Vec<u8>, Failed>) -> Hop {
-        let (members, live) = (self.awaited_members(), self.live_group());
+    fn after_loss(&self, answer: Result<Vec<u8>, Failed>, is_relayed: &dyn Fn(NodeId) -> bool) -> Hop {
+        let (members, live) = (self.awaited_members(is_relayed), self.live_group());
         // One hop more brings the query back here.
         match (members.first(), self.hops_or(members.len() + 1)) {
             (None, _) if self.table.leader(live) == Some(self.own()) && !self.is_current(live) => self.cut_off(),
             (None, _) | (_, None) => Hop::Reply(answer),
-            (Some(_), Some(hops)) if let Some(node) = self.next_of(&members) => Hop::Ask(node, hops),
+            (Some(_), Some(hops)) if let Some(node) = self.next_of(&members, is_relayed) => Hop::Ask(node, hops),
             (Some(node), Some(_)) => refuse(format!(
                 "LOADING this node lacks changes of group {} and cannot ask node {node} yet; retry shortly or use another node",
                 self.group
@@ -196,17 +195,20 @@ impl Route<'_> {
     }
 
     /// Returns the next member in the ring. The client's node may pass over one that is not connected: if the query comes back,
-    /// it stops there.
-    fn next_of(&self, members: &[NodeId]) -> Option<NodeId> {
+    /// it stops there or takes a relay. A relay is the last choice, because it is also offered for a member that has just died.
+    fn next_of(&self, members: &[NodeId], is_relayed: &dyn Fn(NodeId) -> bool) -> Option<NodeId> {
         let candidates = if self.hops.is_none() { members.len() } else { 1 };
-        members.iter().copied().take(candidates).find(|node| (self.is_linked)(*node))
+        let first = |is_reached: &dyn Fn(NodeId) -> bool| {
+            members.iter().copied().take(candidates).find(|node| is_reached(*node))
+        };
+        first(self.is_linked).or_else(|| first(is_relayed))
     }
 
     /// Returns the other members that must be asked before a loss is reported.
-    fn awaited_members(&self) -> Vec<NodeId> {
+    fn awaited_members(&self, is_relayed: &dyn Fn(NodeId) -> bool) -> Vec<NodeId> {
         let leader = self.table.leader(self.live_group());
-        let is_gone =
-            |node| (self.is_down)(node) || (!(self.is_linked)(node) && self.contacts.is_overdue(node, self.now));
+        let is_reached = |node| (self.is_linked)(node) || is_relayed(node);
+        let is_gone = |node| (self.is_down)(node) || (!is_reached(node) && self.contacts.is_overdue(node, self.now));
         let mut members = self.other_members();
         members.retain(|node| Some(*node) == leader || !is_gone(*node));
         members
@@ -268,4 +270,57 @@ impl Route<'_> {
 
 fn refuse(text: String) -> Hop {
     Hop::Reply(Err(Failed::refused(Code::Unavailable, text)))
+}
+
+#[cfg(all(test, feature = "testing"))]
+mod tests {
+    use super::*;
+    use crate::base::slots::SlotMap;
+    use crate::config::Config;
+    use crate::shard::router::{GroupNews, Router};
+    use crate::testing::cluster::Cluster;
+
+    #[test]
+    fn a_member_behind_a_cut_link_is_asked_last_but_before_a_loss_is_reported() {
+        let config = Config { log_bytes: 4 << 20, value_bytes_max: 256 << 10, ..Config::default() };
+        let mut cluster = Cluster::start_with_core(3, 1, 3, 2, config);
+        cluster.run_for(5);
+        let (own, group) = (NodeId(1), GroupId(0));
+        let mut router = Router::<()>::new(own, SlotMap::new(1).unwrap(), Duration::from_secs(1), 1);
+        router.update(cluster.now(), group, GroupNews::of(cluster.core(), cluster.record(group).news()), None);
+        assert_eq!(router.table().leader(group), Some(own));
+        let mut contacts = Contacts::default();
+        for node in [2, 3] {
+            contacts.record_lost(NodeId(node), cluster.now());
+        }
+        let asked = |finding: Finding, hops: Option<u8>, linked: &[u16], relayed: &[u16]| {
+            let route = Route {
+                engine: cluster.engine(own),
+                table: router.table(),
+                contacts: &contacts,
+                now: cluster.now().saturating_add(AWAITED_FOR),
+                group,
+                hops,
+                prefers_leader: false,
+                is_linked: &|node| linked.contains(&node.0),
+                is_down: &|_| false,
+            };
+            match route.resolve_with_relays(&|node| relayed.contains(&node.0), |_| finding) {
+                Hop::Ask(node, hops) => Some((node.0, hops)),
+                Hop::Reply(_) => None,
+            }
+        };
+        let loss = || Finding::Loss(Ok(Vec::new()));
+
+        // The query goes to node 3, comes back with one hop left, and takes the relay.
+        assert_eq!(asked(loss(), None, &[3], &[2]), Some((3, 2)));
+        assert_eq!(asked(loss(), Some(1), &[3], &[2]), Some((2, 0)));
+        assert_eq!(asked(loss(), Some(0), &[3], &[2]), None);
+        // Without a relay, node 2 counts as down.
+        assert_eq!(asked(loss(), None, &[3], &[]), Some((3, 1)));
+
+        let failure = || Finding::Failure(Failed::refused(Code::Unavailable, "LOADING"));
+        assert_eq!(asked(failure(), None, &[], &[2]), Some((2, 0)));
+        assert_eq!(asked(failure(), None, &[], &[]), None);
+    }
 }
