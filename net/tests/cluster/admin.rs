@@ -171,8 +171,8 @@ fn a_cut_link_is_named_and_fails_status_while_all_nodes_serve() {
         until("it is named", || Some(cli(&cluster, 1, "status")).filter(|(_, text)| text.contains("\ncut: 2-3; ")));
     assert_eq!(code, 4, "{text}");
     (1..=3).for_each(|id| wait_for_servingz(&cluster, id, 200));
-    assert_messages_arrive_once(&cluster, (1, "PUBLISH"), [3, 2], "SUBSCRIBE");
-    assert_messages_arrive_once(&cluster, (3, "SPUBLISH"), [1, 2], "SSUBSCRIBE");
+    assert_messages_arrive_once(&cluster, (2, "PUBLISH"), [3, 1], "SUBSCRIBE");
+    assert_messages_arrive_once(&cluster, (3, "SPUBLISH"), [2, 1], "SSUBSCRIBE");
 }
 
 /// Publishes ascending numbers until three have reached each node. The first may be lost: the publisher may not know of a cut yet.
