@@ -19,7 +19,7 @@ use crate::base::time::Instant;
 use crate::control::state::State;
 use crate::protocol::topology::Topology;
 
-/// How long a cut must last, beyond a round trip. The links of a node that fails or starts do not all change at once.
+/// How long a cut must last. The links of a node that fails or starts do not all change at once.
 const CONFIRMATION: Duration = Duration::from_millis(300);
 /// How long the ends of a link are given no leaders after it has healed.
 const HOLD: Duration = Duration::from_secs(10);
@@ -46,10 +46,10 @@ pub(super) struct Network {
 
 impl Network {
     pub(super) fn record(&mut self, topology: &Topology, now: Instant) {
-        let (cuts, confirmation) = (topology.cuts(), self.confirmation());
+        let cuts = topology.cuts();
         self.held_until.retain(|_, until| now < *until);
         for (ends, since) in self.cut_since.extract_if(.., |ends, _| !cuts.contains(ends)) {
-            if now.since(since) >= confirmation || self.held_until.contains_key(&ends) {
+            if now.since(since) >= CONFIRMATION || self.held_until.contains_key(&ends) {
                 self.held_until.insert(ends, now.saturating_add(HOLD));
             }
         }
@@ -72,18 +72,13 @@ impl Network {
             cuts.map(|(ends, _)| *ends).filter(is_live).collect()
         };
         let held = self.held_until.iter().filter(|(_, until)| now < **until).map(|(ends, _)| *ends);
-        let confirmation = self.confirmation();
         let round_trips = if now >= self.settles_at { &self.measured } else { &self.settled };
         Reach {
-            cuts: lasted(confirmation),
-            old_cuts: lasted(confirmation.saturating_mul(2)),
+            cuts: lasted(CONFIRMATION),
+            old_cuts: lasted(CONFIRMATION.saturating_add(longest(&self.measured)).saturating_mul(2)),
             held: held.filter(is_live).collect(),
             round_trips: (longest(round_trips) > MARGIN).then(|| Arc::clone(round_trips)),
         }
-    }
-
-    fn confirmation(&self) -> Duration {
-        CONFIRMATION.saturating_add(longest(&self.measured))
     }
 
     fn record_round_trips(&mut self, topology: &Topology, now: Instant) {
@@ -113,7 +108,7 @@ impl Network {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Reach {
     cuts: Vec<Ends>,
-    /// Those of them that have lasted twice as long as they had to.
+    /// Those of them that the balancer has had time to record.
     old_cuts: Vec<Ends>,
     /// The links that have healed recently.
     held: Vec<Ends>,

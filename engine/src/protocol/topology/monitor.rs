@@ -32,7 +32,7 @@ use crate::base::time::{Instant, nanos};
 const INTERVAL_MIN: Duration = Duration::from_millis(125);
 const INTERVAL_MAX: Duration = Duration::from_millis(175);
 const NODES_PER_PACE: usize = 16;
-/// After this and three round trips, a link is down and a report is stale.
+/// After this and two round trips, a link is down and a report is stale.
 const SILENCE: Duration = Duration::from_millis(500);
 /// How long a link may take to connect for the first time.
 const CONNECTING: Duration = Duration::from_secs(2);
@@ -288,14 +288,14 @@ impl Peer {
             Heard::Nothing | Heard::Beacon => self.unanswered += step,
         }
         let floor = if self.is_up.is_some() { SILENCE } else { CONNECTING };
-        if self.unanswered > floor + self.round_trip.estimate().unwrap_or_default() * 3 {
+        if self.unanswered > floor + self.round_trip.estimate().unwrap_or_default() * 2 {
             self.is_up = Some(false);
         }
     }
 
     fn review_report(&mut self, step: Duration, longest_round_trip: Duration) {
         let Some(held) = &mut self.held else { return };
-        let limit = SILENCE + longest_round_trip * 3;
+        let limit = SILENCE + longest_round_trip * 2;
         held.age = if self.heard == Heard::Nothing { held.age + step } else { Duration::ZERO };
         held.is_stale = held.age > limit;
         held.known_for += step;
