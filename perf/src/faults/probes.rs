@@ -184,5 +184,6 @@ impl Metrics {
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 const BULK_WRITES: u32 = 100_000;
 const WRITES_PER_CONNECTION: usize = 8;
-/// A recovery time is too long by up to its bound divided by this.
-const ATTEMPTS_PER_BOUND: u32 = 25;
+/// A recovery time is too long by up to its bound divided by this. More attempts would be a backlog, which an idle TCP connection
+/// needs several round trips to carry.
+const ATTEMPTS_PER_BOUND: u32 = 12;
