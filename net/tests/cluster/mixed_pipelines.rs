@@ -167,5 +167,5 @@ fn number(variable: &str) -> Option<u64> {
 
 /// Per client, one after the other.
 const CONNECTIONS: u32 = 5;
-/// Enough for the nodes to count as distant.
-const ROUND_TRIP: Duration = Duration::from_millis(4);
+/// Enough for the nodes to count as distant, although the relays answer TCP's handshakes at once.
+const ROUND_TRIP: Duration = Duration::from_millis(12);
