@@ -345,6 +345,11 @@ impl<S: EraStore> Core<S> {
             self.replace_cut_leader(now);
             self.note_learners();
         }
+        if let Role::Leader(leadership) = &mut self.role
+            && leadership.gathers_until.take_if(|until| *until <= now).is_some()
+        {
+            self.begin_activations(now);
+        }
         self.advance(now);
         (self.looked_at, self.needs_planning) = (now, false);
         self.plan_groups(now);
@@ -387,7 +392,8 @@ impl<S: EraStore> Core<S> {
             Role::Replaced | Role::Demoted => return Instant(u64::MAX),
         };
         let silent_at = self.detector.next_silence(self.looked_at).unwrap_or(self.next_round);
-        look_at.min(silent_at).min(self.next_round)
+        let activate_at = if let Role::Leader(leadership) = &self.role { leadership.gathers_until } else { None };
+        look_at.min(silent_at).min(activate_at.unwrap_or(look_at)).min(self.next_round)
     }
 
     /// Returns when the next election round begins, which is when this node next sends periodic messages.

@@ -216,6 +216,11 @@ impl Detector {
         self.nodes.get(&node).is_some_and(|heard| !heard.is_silent(now))
     }
 
+    /// Whether a node has been heard after `time`.
+    pub(super) fn is_heard_after(&self, node: NodeId, time: Instant) -> bool {
+        self.nodes.get(&node).is_some_and(|heard| heard.is_known && heard.at > time)
+    }
+
     /// Whether an incarnation is considered dead or stalled.
     #[must_use]
     pub fn is_suspected(&self, replica: ReplicaId, now: Instant) -> bool {

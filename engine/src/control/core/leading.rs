@@ -22,6 +22,8 @@ pub(super) struct Leadership {
     pub(super) learners: BTreeMap<GroupId, (ReplicaId, Ask)>,
     /// Activations that wait for those in the log, so that the many of one takeover are written down together.
     pub(super) activations: BTreeMap<GroupId, Activation>,
+    /// Until when the first of them waits for the others. Between distant nodes, those would lose a round trip behind it.
+    pub(super) gathers_until: Option<Instant>,
     /// Reads that wait for the barrier in the log, and those that came after it was proposed.
     pub(super) reads: [Vec<Read>; 2],
 }
@@ -29,7 +31,7 @@ pub(super) struct Leadership {
 impl Leadership {
     /// Whether activations wait, and none are undecided (K2).
     pub(super) fn can_activate(&self) -> bool {
-        !self.activations.is_empty() && !self.proposed.contains(&Proposal::Activations)
+        !self.activations.is_empty() && self.gathers_until.is_none() && !self.proposed.contains(&Proposal::Activations)
     }
 }
 
@@ -59,8 +61,9 @@ impl<S: EraStore> Core<S> {
         self.needs_planning = true;
         self.balancer.restart();
         let (proposed, learners, activations) = (BTreeSet::new(), BTreeMap::new(), BTreeMap::new());
-        let reads = Default::default();
-        self.role = Role::Leader(Box::new(Leadership { round, planner, proposed, learners, activations, reads }));
+        let (gathers_until, reads) = Default::default();
+        let leadership = Leadership { round, planner, proposed, learners, activations, gathers_until, reads };
+        self.role = Role::Leader(Box::new(leadership));
         self.inform_planner();
         if let Some(state) = &self.state {
             state.runs().for_each(|replica| self.detector.expect(replica, now));

@@ -18,6 +18,9 @@ use crate::base::time::Instant;
 use crate::control::timing::Timing;
 use crate::protocol::topology::Topology;
 
+/// Activations are gathered for this part of a round trip.
+const GATHERING_DIVISOR: u32 = 12;
+
 /// What a core node knows of the network.
 #[derive(Debug, Default)]
 pub(super) struct Network {
@@ -64,6 +67,11 @@ impl<S: EraStore> Core<S> {
         Timing::among(&self.network.topology, &self.settings.nodes).reply_delay()
     }
 
+    /// Returns how long an activation waits for others to share its entry.
+    pub(super) fn gathering_time(&self) -> Duration {
+        self.network.timing.round_trip() / GATHERING_DIVISOR
+    }
+
     /// Ends an election round unless it waits for late replies. The next lasts at least `length_min` and the round's delay.
     pub(super) fn try_end_round(&mut self, now: Instant, length_min: Duration) {
         let is_alive = |leader: NodeId| leader == self.settings.me || self.detector.is_heard(leader, now);
@@ -78,17 +86,20 @@ impl<S: EraStore> Core<S> {
         }
     }
 
-    /// Stands for election if the leader has had more cut links than this node for long enough.
+    /// Stands for election if the leader has more cut links than this node, once a node behind one has proved to be alive.
     pub(super) fn replace_cut_leader(&mut self, now: Instant) {
         let (round, before) = (self.consensus.round(), self.network.better_since.take());
         let Some(rank) = self.rank_as_successor(now) else { return };
         let since = before.filter(|(known, _)| *known == round).map_or(now, |(_, since)| since);
-        // A node that has failed looks cut off until all have noticed, but it is silent before this time is over.
         let turn = self.suspicion().saturating_mul(self.backoff.factor(now)).saturating_add(self.settings.round);
-        if now.since(since) < turn.saturating_mul(rank) {
-            self.network.better_since = Some((round, since));
-        } else {
+        // A node that has failed can look cut off, but its last heartbeat arrives before this.
+        let due = since.saturating_add(self.network.timing.reply_delay() / 2 + turn.saturating_mul(rank - 1));
+        let topology = &self.network.topology;
+        let is_cut_off = |node: NodeId| self.leader().is_some_and(|leader| topology.is_cut(leader, node));
+        if topology.nodes().any(|node| is_cut_off(node) && self.detector.is_heard_after(node, due)) {
             self.consensus.stand_for_election();
+        } else {
+            self.network.better_since = Some((round, since));
         }
     }
 

@@ -64,11 +64,15 @@ impl<S: EraStore> Core<S> {
 
     /// Records a request for the next entry of activations, or for the next plan.
     pub(super) fn record_ask(&mut self, now: Instant, from: ReplicaId, group: GroupId, ask: Ask) {
+        let gathering = self.gathering_time();
         let (Role::Leader(leadership), Some(state)) = (&mut self.role, &self.state) else { return };
         if state.group(group).is_none() {
             return;
         }
         if let Ask::Activate { epoch } = ask {
+            if leadership.activations.is_empty() && !gathering.is_zero() {
+                leadership.gathers_until = Some(now.saturating_add(gathering));
+            }
             leadership.activations.insert(group, Activation { group, epoch, caller: from });
             return leadership.planner.record_ready(group, epoch, now);
         }
