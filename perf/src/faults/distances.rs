@@ -179,7 +179,7 @@ impl Check<'_> {
         let running = nodes.ids().into_iter().filter(|id| nodes.is_running(*id));
         let targets = running.flat_map(|id| accesses.iter().map(move |access| (id, *access))).collect();
         let bound = allowance + ROUND_TRIPS_ALLOWED * self.layout.round_trip;
-        let value = self.keys.time_recovery(targets, began, bound).map(milliseconds);
+        let value = self.keys.time_recovery(targets, began, bound)?.map(milliseconds);
         self.row.figures.push(Figure { name, value, bound: Some(milliseconds(bound)) });
         Ok(())
     }

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::sync::Arc;
-use std::sync::mpsc::channel;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -51,37 +50,24 @@ impl Keys {
     /// Returns how long after `began` every target, a node and an access, had succeeded for all keys in one pipeline.
     /// Gives up at three times the `bound`.
     ///
-    /// A request that meets the fault may wait for the request timeout. So each attempt has its own connection, and the
-    /// next one does not wait for it.
+    /// Each target is a client that waits for its replies, and tries again after an error.
     pub(super) fn time_recovery(
         &self,
-        mut targets: BTreeSet<(u16, Access)>,
+        targets: BTreeSet<(u16, Access)>,
         began: Instant,
         bound: Duration,
-    ) -> Option<Duration> {
-        let (sender, receiver) = channel();
-        let mut slowest = Duration::ZERO;
-        while !targets.is_empty() {
-            if began.elapsed() > 3 * bound {
-                return None;
-            }
-            for &(node, access) in &targets {
-                let (keys, sender) = (self.clone(), sender.clone());
-                thread::spawn(move || {
-                    if keys.access_all(node, access, bound).is_ok() {
-                        // The result may be known already.
-                        let _ = sender.send(((node, access), began.elapsed()));
-                    }
-                });
-            }
-            thread::sleep(bound / ATTEMPTS_PER_BOUND);
-            for (target, elapsed) in receiver.try_iter() {
-                if targets.remove(&target) {
-                    slowest = slowest.max(elapsed);
+    ) -> Result<Option<Duration>> {
+        let keys = self.clone();
+        let mut clients = Workers::start(targets, move |(node, access), _| {
+            while let Some(left) = (3 * bound).checked_sub(began.elapsed()) {
+                if keys.access_all(node, access, left).is_ok() {
+                    return Some(began.elapsed());
                 }
+                thread::sleep(bound / ATTEMPTS_PER_BOUND_MAX);
             }
-        }
-        Some(slowest)
+            None
+        });
+        Ok(clients.stop()?.into_iter().try_fold(Duration::ZERO, |slowest, time| Some(slowest.max(time?))))
     }
 
     fn access_all(&self, node: u16, access: Access, timeout: Duration) -> Result<()> {
@@ -184,6 +170,4 @@ impl Metrics {
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 const BULK_WRITES: u32 = 100_000;
 const WRITES_PER_CONNECTION: usize = 8;
-/// A recovery time is too long by up to its bound divided by this. More attempts would be a backlog, which an idle TCP connection
-/// needs several round trips to carry.
-const ATTEMPTS_PER_BOUND: u32 = 12;
+const ATTEMPTS_PER_BOUND_MAX: u32 = 50;
