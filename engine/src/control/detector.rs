@@ -60,8 +60,8 @@ struct Liveness {
     at: Instant,
     /// How long it may be silent, or one of its CPUs stalled.
     timeout: Duration,
-    /// Whether a heartbeat has come, ever.
-    is_known: bool,
+    /// When the last heartbeat arrived. Unlike `at`, a pause of this core node does not move it.
+    last_beat: Option<Instant>,
     /// When the process was reported to have exited, if no heartbeat has arrived since.
     gone_at: Option<Instant>,
     /// By CPU: the count, and when it was first seen.
@@ -113,9 +113,9 @@ impl Detector {
             let ReplicaId { node, incarnation } = replica;
             let (turns, without_quorum, silent) = (Vec::new(), Vec::new(), Vec::new());
             let rate = Rate::default();
-            let (is_known, gone_at, timeout) = (false, None, self.suspicion.saturating_mul(self.backoff));
+            let (last_beat, gone_at, timeout) = (None, None, self.suspicion.saturating_mul(self.backoff));
             let heard =
-                Liveness { incarnation, at: now, timeout, is_known, gone_at, turns, without_quorum, silent, rate };
+                Liveness { incarnation, at: now, timeout, last_beat, gone_at, turns, without_quorum, silent, rate };
             self.nodes.insert(node, heard);
         }
     }
@@ -154,7 +154,7 @@ impl Detector {
             Some(_) | None => (*count, now),
         };
         heard.turns = turns.iter().enumerate().map(seen).collect();
-        (heard.at, heard.is_known, heard.gone_at) = (now, true, None);
+        (heard.at, heard.last_beat, heard.gone_at) = (now, Some(now), None);
         heard.set_timeout(self.suspicion.saturating_mul(self.backoff), now);
         // During a back-off the heartbeat may have waited in a queue.
         if self.backoff == 1 {
@@ -216,9 +216,9 @@ impl Detector {
         self.nodes.get(&node).is_some_and(|heard| !heard.is_silent(now))
     }
 
-    /// Whether a node has been heard after `time`.
+    /// Whether a heartbeat of a node has arrived after `time`.
     pub(super) fn is_heard_after(&self, node: NodeId, time: Instant) -> bool {
-        self.nodes.get(&node).is_some_and(|heard| heard.is_known && heard.at > time)
+        self.nodes.get(&node).and_then(|heard| heard.last_beat).is_some_and(|at| at > time)
     }
 
     /// Whether an incarnation is considered dead or stalled.
@@ -254,7 +254,7 @@ impl Detector {
         let is_known = |replica: ReplicaId| {
             self.nodes
                 .get(&replica.node)
-                .is_some_and(|heard| heard.incarnation == replica.incarnation && heard.is_known)
+                .is_some_and(|heard| heard.incarnation == replica.incarnation && heard.last_beat.is_some())
         };
         replicas.all(|replica| is_known(replica) || self.is_suspected(replica, now))
     }
@@ -314,6 +314,16 @@ mod tests {
         assert!(detector.is_suspected(replica(4), ms(260)), "two of three");
         assert!(!detector.is_suspected(replica(3), ms(260)));
         assert!(detector.is_suspected(replica(4), ms(390)), "node 3 is not heard either, so two of two");
+    }
+
+    #[test]
+    fn a_pause_of_this_node_is_no_proof_that_another_is_alive() {
+        let mut detector = Detector::new(SUSPICION, Vec::new());
+        detector.hear(&beat(1, 0, &[]), ms(10));
+        detector.stood_still(ms(200));
+        assert!(!detector.is_heard_after(NodeId(1), ms(100)));
+        detector.hear(&beat(1, 1, &[]), ms(210));
+        assert!(detector.is_heard_after(NodeId(1), ms(100)));
     }
 
     #[test]
