@@ -53,11 +53,13 @@ pub(super) struct ClientSettings {
     pub(super) commands: Commands,
     /// How long a client waits for a reply before it tries another node.
     pub(super) timeout: Duration,
+    /// Whether no request should fail, so that each error is printed.
+    pub(super) prints_errors: bool,
 }
 
 impl From<Commands> for ClientSettings {
     fn from(commands: Commands) -> Self {
-        Self { commands, timeout: TIMEOUT }
+        Self { commands, timeout: TIMEOUT, prints_errors: false }
     }
 }
 
@@ -199,7 +201,7 @@ impl Session {
     /// Sends a request and records its outcome. One that cannot be sent counts as refused.
     fn call(&mut self, shared: &Shared, key: String, question: Question) -> Result<Call> {
         let called = shared.order.next();
-        let ClientSettings { commands, timeout } = shared.settings;
+        let ClientSettings { commands, timeout, prints_errors } = shared.settings;
         let ending = match self.connected(timeout) {
             Err(error) => Ending::Refused(format!("{error:#}")),
             Ok(Connection::Native(client)) => ask_native(client, key.as_bytes(), &question, commands)?,
@@ -207,6 +209,9 @@ impl Session {
         };
         let returned = shared.order.next();
         let returned_ns = u64::try_from(shared.began.elapsed().as_nanos()).expect("a round is short");
+        if prints_errors && let Ending::Unknown(text) | Ending::Refused(text) = &ending {
+            eprintln!("without a fault, {question:?} at node {} ended with {text:?}", self.node);
+        }
         if let Ending::Unknown(_) = ending {
             self.connection = None;
         }

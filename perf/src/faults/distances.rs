@@ -22,7 +22,7 @@ use super::delay::Layout;
 use super::network::Cut;
 use super::nodes::{Nodes, Shape};
 use super::plan::{Round, Selection};
-use super::probes::{Access, Counters, Keys, REPLY_TIMEOUT, bulk_load};
+use super::probes::{Access, Counters, Keys, REPLY_TIMEOUT, bulk_load, time_recovery};
 use super::{Limit, ROUND_TRIP_MS_MAX, Run};
 use crate::systems::quorum::find_daemon;
 
@@ -123,7 +123,7 @@ impl Check<'_> {
         // Before the bulk load, which draws the leaders to its node.
         let (latencies, mut errors) = self.keys.time_writes(entry)?;
         let mut bulk_ms = 0.0;
-        let settings = ClientSettings { commands: Commands::Plain, timeout: REPLY_TIMEOUT };
+        let settings = ClientSettings { commands: Commands::Plain, timeout: REPLY_TIMEOUT, prints_errors: true };
         let outcome = self.run.run_round(nodes, &Round { number: 1, faults: Vec::new() }, settings, |_| {
             let began = Instant::now();
             errors += bulk_load(entry)?;
@@ -166,20 +166,21 @@ impl Check<'_> {
         thread::sleep(LEAD_IN);
         let ranked = rank_nodes(nodes)?;
         let (from, to) = (ranked[rank], ranked[rank + 1]);
-        let began = Instant::now();
         let (allowance, accesses) = match damage {
             Damage::Kill => (KILL_ALLOWANCE, vec![Access::Write]),
             Damage::CutOneWay | Damage::CutBothWays => (CUT_ALLOWANCE, vec![Access::Read, Access::Write]),
         };
+        let bound = allowance + ROUND_TRIPS_ALLOWED * self.layout.round_trip;
+        let survivors = nodes.ids().into_iter().filter(|id| *id != from || !matches!(damage, Damage::Kill));
+        let targets = survivors.flat_map(|id| accesses.iter().map(move |access| (id, *access)));
+        let probes = self.keys.connect(targets, 3 * bound)?;
+        let began = Instant::now();
         match damage {
             Damage::Kill => nodes.kill(from),
             Damage::CutOneWay => nodes.cut(BTreeSet::from([Cut { from, to }]))?,
             Damage::CutBothWays => nodes.cut(BTreeSet::from([Cut { from, to }, Cut { from: to, to: from }]))?,
         }
-        let running = nodes.ids().into_iter().filter(|id| nodes.is_running(*id));
-        let targets = running.flat_map(|id| accesses.iter().map(move |access| (id, *access))).collect();
-        let bound = allowance + ROUND_TRIPS_ALLOWED * self.layout.round_trip;
-        let value = self.keys.time_recovery(targets, began, bound)?.map(milliseconds);
+        let value = time_recovery(probes, began, bound)?.map(milliseconds);
         self.row.figures.push(Figure { name, value, bound: Some(milliseconds(bound)) });
         Ok(())
     }

@@ -1,6 +1,5 @@
 //! What `quorate-perf network` measures from outside: counters, a bulk load, write latency and the end of an outage.
 
-use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::sync::Arc;
@@ -47,43 +46,59 @@ impl Keys {
         Ok((writes.into_iter().map(|(latency, _)| latency).collect(), errors))
     }
 
-    /// Returns how long after `began` every target, a node and an access, had succeeded for all keys in one pipeline.
-    /// Gives up at three times the `bound`.
-    ///
-    /// Each target is a client that waits for its replies, and tries again after an error.
-    pub(super) fn time_recovery(
+    /// Connects a probe for each node and access. Each has used its connection, as an application would have.
+    pub(super) fn connect(
         &self,
-        targets: BTreeSet<(u16, Access)>,
-        began: Instant,
-        bound: Duration,
-    ) -> Result<Option<Duration>> {
+        targets: impl Iterator<Item = (u16, Access)>,
+        timeout: Duration,
+    ) -> Result<Vec<Probe>> {
         let keys = self.clone();
-        let mut clients = Workers::start(targets, move |(node, access), _| {
-            while let Some(left) = (3 * bound).checked_sub(began.elapsed()) {
-                if keys.access_all(node, access, left).is_ok() {
-                    return Some(began.elapsed());
-                }
-                thread::sleep(bound / ATTEMPTS_PER_BOUND_MAX);
-            }
-            None
+        let mut probes = Workers::start(targets, move |(node, access), _| -> Result<Probe> {
+            let mut probe = Probe { asker: Nodes::connect(node, timeout)?, keys, access };
+            ensure!(probe.access_all()?, "node {node} refused a request before the fault");
+            Ok(probe)
         });
-        Ok(clients.stop()?.into_iter().try_fold(Duration::ZERO, |slowest, time| Some(slowest.max(time?))))
+        probes.stop()?.into_iter().collect()
     }
+}
 
-    fn access_all(&self, node: u16, access: Access, timeout: Duration) -> Result<()> {
-        let mut asker = Nodes::connect(node, timeout)?;
-        for key in self.0.iter() {
-            match access {
-                Access::Read => asker.push(&[b"GET", key.as_bytes()]),
-                Access::Write => asker.push(&[b"SET", key.as_bytes(), b"1"]),
+/// A client that reads or writes one key of each group at one node.
+pub(super) struct Probe {
+    asker: Asker,
+    keys: Keys,
+    access: Access,
+}
+
+impl Probe {
+    /// Sends one pipeline, and returns whether all of it succeeded.
+    fn access_all(&mut self) -> Result<bool> {
+        for key in self.keys.0.iter() {
+            match self.access {
+                Access::Read => self.asker.push(&[b"GET", key.as_bytes()]),
+                Access::Write => self.asker.push(&[b"SET", key.as_bytes(), b"1"]),
             }
         }
-        for _ in 0..self.0.len() {
-            let reply = asker.receive()?;
-            ensure!(!matches!(reply, Reply::Error(_)), "{reply:?}");
+        let mut has_succeeded = true;
+        for _ in 0..self.keys.0.len() {
+            has_succeeded &= !matches!(self.asker.receive()?, Reply::Error(_));
         }
-        Ok(())
+        Ok(has_succeeded)
     }
+}
+
+/// Returns how long after `began` every probe had succeeded. Each tries again after an error, and gives up at three times the
+/// `bound` or if it loses its connection.
+pub(super) fn time_recovery(probes: Vec<Probe>, began: Instant, bound: Duration) -> Result<Option<Duration>> {
+    let mut clients = Workers::start(probes, move |mut probe, _| {
+        while began.elapsed() < 3 * bound {
+            if probe.access_all().ok()? {
+                return Some(began.elapsed());
+            }
+            thread::sleep(bound / ATTEMPTS_PER_BOUND_MAX);
+        }
+        None
+    });
+    Ok(clients.stop()?.into_iter().try_fold(Duration::ZERO, |slowest, time| Some(slowest.max(time?))))
 }
 
 /// Returns the latency of each write, and whether it failed.
