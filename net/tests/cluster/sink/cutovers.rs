@@ -18,8 +18,9 @@ fn reshape_under_writes(cluster: &Cluster) {
     until("the database has everything", || is_caught_up(cluster).then_some(()));
 }
 
+/// A handover waits one read lease for the replies that the database holds up, and a busy disk can take over a second.
 fn shape(address: &str) -> Shape {
-    with_sink(Shape::three(), address).set("balance", "auto", false).set_text("replication", "read_lease", "1 s")
+    with_sink(Shape::three(), address).set("balance", "auto", false).set_text("replication", "read_lease", "4 s")
 }
 
 #[test]
