@@ -21,8 +21,10 @@ impl FeatureVersion {
     pub const V3: Self = Self(3);
     /// Adds core store format 6, and the commands and messages that `docs/upgrading.md` lists.
     pub const V4: Self = Self(4);
+    /// Adds core store format 7, and the entries and messages that `docs/upgrading.md` lists.
+    pub const V5: Self = Self(5);
     /// The newest version this build supports.
-    pub const LATEST: Self = Self::V4;
+    pub const LATEST: Self = Self::V5;
 
     /// Returns the version with this number, which may be newer than [`Self::LATEST`].
     #[must_use]

@@ -101,7 +101,7 @@ fn the_disks_of_joined_nodes_open_whole_before_and_after_finalizing() {
         cluster.node_mut(node).binary = Some(crate::order_book::program());
     }
     let assert_whole = |cluster: &Cluster, version| {
-        wait_for_status(cluster, 1, version, &json!({"1": 4, "2": 4, "3": 4}));
+        wait_for_status(cluster, 1, version, &json!({"1": 5, "2": 5, "3": 5}));
         ["{a}", "{b}"].into_iter().for_each(|tag| assert_fixture(cluster, tag));
     };
     start(&mut cluster, &ALL);
@@ -116,7 +116,7 @@ fn the_disks_of_joined_nodes_open_whole_before_and_after_finalizing() {
     assert_eq!(ask(&cluster, 1, "EXISTS {n}bits {n}sketch"), Reply::Int(0));
     cli(&cluster, 1, &["upgrade", "finalize"]).unwrap();
     kill_and_start(&mut cluster);
-    assert_whole(&cluster, 4);
+    assert_whole(&cluster, 5);
     for line in NEEDS_VERSION_4 {
         let reply = ask(&cluster, 1, line);
         assert!(!matches!(reply, Reply::Error(_)), "{line}: {reply:?}");
@@ -162,5 +162,5 @@ fn a_sync_cluster_is_upgraded_under_load() {
     (0..=4).for_each(|step| assert_written(&cluster, &format!("{{{step}}}")));
     assert_eq!(cluster.loss_gen_of_a_reply(1), 0);
 
-    assert_release_is_refused(&mut cluster, RELEASE, "has format 6");
+    assert_release_is_refused(&mut cluster, RELEASE, "has format 7");
 }
