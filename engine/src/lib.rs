@@ -103,6 +103,8 @@ pub mod serving {
 }
 
 pub use storage::log;
+#[doc(hidden)]
+pub use util::unaligned::Unaligned;
 pub use util::{sync, wheel};
 
 /// The example in `docs/embedding.md` is compiled and run with the others.

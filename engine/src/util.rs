@@ -4,4 +4,5 @@ pub(crate) mod inline_queue;
 pub(crate) mod lazy_box;
 pub(crate) mod slab;
 pub mod sync;
+pub(crate) mod unaligned;
 pub mod wheel;

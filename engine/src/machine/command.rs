@@ -30,6 +30,7 @@ use rkyv::{Archive, Serialize};
 
 use crate::base::ids::LogIndex;
 use crate::protocol::entry::{Entry, EntryKind};
+use crate::util::unaligned::Unaligned;
 
 pub use op::Op;
 
@@ -87,11 +88,17 @@ pub(super) const ENVELOPE: Flags = Flags(0x80);
 struct Head {
     op: Op,
     flags: u8,
+    #[rkyv(with = Unaligned)]
     zero: u16,
+    #[rkyv(with = Unaligned)]
     key_len: u32,
+    #[rkyv(with = Unaligned)]
     value_len: u32,
+    #[rkyv(with = Unaligned)]
     zero_too: u32,
+    #[rkyv(with = Unaligned)]
     number: i64,
+    #[rkyv(with = Unaligned)]
     time: i64,
 }
 
@@ -102,6 +109,7 @@ const KEY_LEN_AT: usize = 4;
 pub(super) const NUMBER_AT: usize = 16;
 pub(super) const TIME_AT: usize = 24;
 const _: () = assert!(size_of::<ArchivedHead>() == HEAD_BYTES, "the head is part of the log format");
+const _: () = assert!(align_of::<ArchivedHead>() == 1, "a command can start at any address");
 
 /// One command, decoded. `key` and `value` borrow from the bytes it was read from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

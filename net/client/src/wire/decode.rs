@@ -515,7 +515,7 @@ impl<'a> Raw<'a> {
             number: head.number.to_native(),
             certainty: head.certainty,
             code: head.code,
-            details: [head.details[0].to_native(), head.details[1].to_native()],
+            details: [head.first_detail.to_native(), head.second_detail.to_native()],
             text: self.text("the text", text)?,
         })
     }

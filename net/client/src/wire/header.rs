@@ -4,6 +4,7 @@
 //! stronger check. The entries of an `Append` are excluded: the leader checksummed them when it appended them, and need
 //! not do so again for each follower.
 
+use quorate_engine::Unaligned;
 use rkyv::bytecheck::CheckBytes;
 use rkyv::rancor::{Failure, Strategy};
 use rkyv::validation::archive::ArchiveValidator;
@@ -34,13 +35,21 @@ const _: () = assert!(size_of::<ArchivedHeader>() == HEADER_BYTES, "the header i
 /// The archived header.
 #[derive(Clone, Copy, Debug, Archive, Serialize)]
 pub(super) struct Header {
+    #[rkyv(with = Unaligned)]
     pub(super) magic: u32,
+    #[rkyv(with = Unaligned)]
     pub(super) crc: u32,
+    #[rkyv(with = Unaligned)]
     pub(super) version: u16,
+    #[rkyv(with = Unaligned)]
     pub(super) kind: u16,
+    #[rkyv(with = Unaligned)]
     pub(super) length: u32,
+    #[rkyv(with = Unaligned)]
     pub(super) group: u32,
+    #[rkyv(with = Unaligned)]
     pub(super) reserved: u32,
+    #[rkyv(with = Unaligned)]
     pub(super) epoch: u64,
 }
 
@@ -81,7 +90,7 @@ pub(super) fn push_archived<T>(out: &mut Vec<u8>, head: &T)
 where
     T: Serialize<Strategy<Vec<u8>, Failure>>,
 {
-    debug_assert_eq!(align_of::<T::Archived>(), 1, "archives have no alignment, wherever the buffer stands");
+    const { assert!(align_of::<T::Archived>() == 1, "each integer field needs `#[rkyv(with = Unaligned)]`") };
     rkyv::api::serialize_using::<_, Failure>(head, out).expect("writing a value without pointers to a vector");
 }
 

@@ -1,5 +1,6 @@
 //! The connection handshake: `Hello`, `Welcome` and `Reject`.
 
+use quorate_engine::Unaligned;
 use quorate_engine::ids::{CpuId, Incarnation, NodeId};
 use rkyv::bytecheck::CheckBytes;
 use rkyv::{Archive, Portable, Serialize};
@@ -73,14 +74,23 @@ pub struct Hello<'a> {
 #[derive(Clone, Copy, Debug, Archive, Serialize)]
 pub(super) struct HelloHead {
     pub(super) cluster: [u8; CLUSTER_BYTES_MAX],
+    #[rkyv(with = Unaligned)]
     pub(super) incarnation: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) fingerprint: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) partitions: u32,
+    #[rkyv(with = Unaligned)]
     pub(super) node: u16,
+    #[rkyv(with = Unaligned)]
     pub(super) cpu: u16,
+    #[rkyv(with = Unaligned)]
     pub(super) cpu_count: u16,
+    #[rkyv(with = Unaligned)]
     pub(super) replicas: u16,
+    #[rkyv(with = Unaligned)]
     pub(super) write_quorum: u16,
+    #[rkyv(with = Unaligned)]
     pub(super) password_len: u16,
     pub(super) cluster_len: u8,
     pub(super) role: Role,
@@ -178,14 +188,23 @@ pub struct Welcome<'a> {
 #[derive(Clone, Copy, Debug, Archive, Serialize)]
 pub(super) struct WelcomeHead {
     pub(super) cluster: [u8; CLUSTER_BYTES_MAX],
+    #[rkyv(with = Unaligned)]
     pub(super) incarnation: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) fingerprint: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) partitions: u32,
+    #[rkyv(with = Unaligned)]
     pub(super) node: u16,
+    #[rkyv(with = Unaligned)]
     pub(super) cpu: u16,
+    #[rkyv(with = Unaligned)]
     pub(super) cpu_count: u16,
+    #[rkyv(with = Unaligned)]
     pub(super) replicas: u16,
+    #[rkyv(with = Unaligned)]
     pub(super) write_quorum: u16,
+    #[rkyv(with = Unaligned)]
     pub(super) address_count: u16,
     pub(super) cluster_len: u8,
     pub(super) zero: [u8; 7],
@@ -327,8 +346,11 @@ pub struct Reject<'a> {
 /// The archived head of a [`Reject`]; the text is the tail.
 #[derive(Clone, Copy, Debug, Archive, Serialize)]
 pub(super) struct RejectHead {
+    #[rkyv(with = Unaligned)]
     pub(super) theirs: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) ours: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) text_len: u16,
     pub(super) code: RejectCode,
     pub(super) zero: [u8; 5],

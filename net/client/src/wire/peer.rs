@@ -2,6 +2,7 @@
 //!
 //! The group and message epoch are in the frame header. The handshake fixes the incarnations of both ends.
 
+use quorate_engine::Unaligned;
 use quorate_engine::message::{
     Ack, Append, Chunk, ChunkAck, ChunkProgress, Coherent, Fetched, Message, Mismatch, Refused, Sealed, Seen,
 };
@@ -86,10 +87,15 @@ pub fn encode_append_with(
 /// Head of an `Append`; the entries are the tail.
 #[derive(Clone, Copy, Debug, Archive, Serialize)]
 pub(super) struct AppendHead {
+    #[rkyv(with = Unaligned)]
     pub(super) stream: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) prev_epoch: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) prev_index: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) commit: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) sent: u64,
 }
 
@@ -110,10 +116,15 @@ impl From<&Append<'_>> for AppendHead {
 /// Head of an `Ack`.
 #[derive(Clone, Copy, Debug, Archive, Serialize)]
 pub(super) struct AckHead {
+    #[rkyv(with = Unaligned)]
     pub(super) stream: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) matched: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) sent: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) applied: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) digest: u64,
 }
 
@@ -127,28 +138,36 @@ impl From<&Ack> for AckHead {
 /// Head of a `Renewals`; holders and times are the tail.
 #[derive(Clone, Copy, Debug, Archive, Serialize)]
 pub(super) struct RenewalsHead {
+    #[rkyv(with = Unaligned)]
     pub(super) after: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) through: u64,
 }
 
 /// Head of a `Renewed`.
 #[derive(Clone, Copy, Debug, Archive, Serialize)]
 pub(super) struct RenewedHead {
+    #[rkyv(with = Unaligned)]
     pub(super) through: u64,
 }
 
 /// Head of a `WantsLease`.
 #[derive(Clone, Copy, Debug, Archive, Serialize)]
 pub(super) struct WantsLeaseHead {
+    #[rkyv(with = Unaligned)]
     pub(super) asked: u64,
 }
 
 /// Head of a `Coherent`. Without a lease, all lease fields are 0.
 #[derive(Clone, Copy, Debug, Archive, Serialize)]
 pub(super) struct CoherentHead {
+    #[rkyv(with = Unaligned)]
     pub(super) through: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) asked: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) length_ns: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) upto: u64,
 }
 
@@ -163,7 +182,9 @@ impl From<&Coherent> for CoherentHead {
 /// Head of a `Seen`. `asked` is 0 if no lease is wanted.
 #[derive(Clone, Copy, Debug, Archive, Serialize)]
 pub(super) struct SeenHead {
+    #[rkyv(with = Unaligned)]
     pub(super) through: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) asked: u64,
 }
 
@@ -177,22 +198,29 @@ impl From<&Seen> for SeenHead {
 /// Head of a `Touched`; the invalidations are the tail.
 #[derive(Clone, Copy, Debug, Archive, Serialize)]
 pub(super) struct TouchedHead {
+    #[rkyv(with = Unaligned)]
     pub(super) after: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) through: u64,
 }
 
 /// Head of a `Diverged`.
 #[derive(Clone, Copy, Debug, Archive, Serialize)]
 pub(super) struct DivergedHead {
+    #[rkyv(with = Unaligned)]
     pub(super) first: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) last: u64,
 }
 
 /// Head of a `Refused`. Node 0: no leader is known.
 #[derive(Clone, Copy, Debug, Archive, Serialize)]
 pub(super) struct RefusedHead {
+    #[rkyv(with = Unaligned)]
     pub(super) promise: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) leader_incarnation: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) leader_node: u16,
     pub(super) zero: [u8; 6],
 }
@@ -212,7 +240,9 @@ impl From<&Refused> for RefusedHead {
 /// Head of a `Mismatch`.
 #[derive(Clone, Copy, Debug, Archive, Serialize)]
 pub(super) struct MismatchHead {
+    #[rkyv(with = Unaligned)]
     pub(super) stream: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) hint: u64,
 }
 
@@ -225,12 +255,19 @@ impl From<&Mismatch> for MismatchHead {
 /// Head of a `Chunk`; the keys and values are the tail.
 #[derive(Clone, Copy, Debug, Archive, Serialize)]
 pub(super) struct ChunkHead {
+    #[rkyv(with = Unaligned)]
     pub(super) stream: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) base_epoch: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) base_index: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) at_epoch: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) at_index: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) time: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) sequence: u32,
     pub(super) is_last: bool,
     pub(super) zero: [u8; 3],
@@ -266,7 +303,9 @@ pub(super) enum ChunkState {
 /// Head of a `ChunkAck`. `number`: the sequence number received, or the index matched, or 0.
 #[derive(Clone, Copy, Debug, Archive, Serialize)]
 pub(super) struct ChunkAckHead {
+    #[rkyv(with = Unaligned)]
     pub(super) stream: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) number: u64,
     pub(super) state: ChunkState,
     pub(super) zero: [u8; 7],
@@ -286,9 +325,13 @@ impl From<&ChunkAck> for ChunkAckHead {
 /// Head of a `Sealed`; what is known of renewals is the tail.
 #[derive(Clone, Copy, Debug, Archive, Serialize)]
 pub(super) struct SealedHead {
+    #[rkyv(with = Unaligned)]
     pub(super) tail_epoch: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) tail_index: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) commit: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) grant_left_ns: u64,
 }
 
@@ -306,13 +349,16 @@ impl From<&Sealed<'_>> for SealedHead {
 /// Head of a `Fetch`.
 #[derive(Clone, Copy, Debug, Archive, Serialize)]
 pub(super) struct FetchHead {
+    #[rkyv(with = Unaligned)]
     pub(super) after: u64,
 }
 
 /// Head of a `Fetched`; the entries are the tail.
 #[derive(Clone, Copy, Debug, Archive, Serialize)]
 pub(super) struct FetchedHead {
+    #[rkyv(with = Unaligned)]
     pub(super) prev_epoch: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) prev_index: u64,
 }
 

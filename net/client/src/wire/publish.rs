@@ -3,6 +3,7 @@
 //! From feature version 4, the header's group field may name a node. The receiver then only passes the message to that node, with the
 //! field cleared.
 
+use quorate_engine::Unaligned;
 use quorate_engine::ids::{GroupId, NodeId};
 use rkyv::bytecheck::CheckBytes;
 use rkyv::{Archive, Portable, Serialize};
@@ -39,7 +40,9 @@ pub struct Publish<'a> {
 /// The archived head of a [`Publish`]; channel and payload are the tail.
 #[derive(Clone, Copy, Debug, Archive, Serialize)]
 pub(super) struct PublishHead {
+    #[rkyv(with = Unaligned)]
     pub(super) channel_len: u32,
+    #[rkyv(with = Unaligned)]
     pub(super) payload_len: u32,
     pub(super) audience: Audience,
     pub(super) zero: [u8; 7],

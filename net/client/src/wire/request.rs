@@ -6,6 +6,7 @@
 //! # Time and units
 //! `timeout_us` starts on arrival at the first node, which subtracts the elapsed time when it forwards the request.
 
+use quorate_engine::Unaligned;
 use quorate_engine::ids::LogIndex;
 use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::machine::command::Command;
@@ -94,8 +95,11 @@ pub struct Request<'a> {
 /// The archived head of a [`Request`]; the command is the tail.
 #[derive(Clone, Copy, Debug, Archive, Serialize)]
 pub(super) struct RequestWire {
+    #[rkyv(with = Unaligned)]
     pub(super) number: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) read_after: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) timeout_us: u32,
     pub(super) level: Level,
     pub(super) hops: u8,
@@ -159,8 +163,11 @@ pub struct ReplyHead {
 /// The archived head of a [`Reply`]; the answer is the tail.
 #[derive(Clone, Copy, Debug, Archive, Serialize)]
 pub(super) struct ReplyWire {
+    #[rkyv(with = Unaligned)]
     pub(super) number: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) index: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) loss_gen: u64,
     pub(super) level: Level,
     pub(super) zero: [u8; 7],
@@ -257,8 +264,13 @@ pub struct Refusal<'a> {
 /// The archived head of a [`Refusal`]; the text is the tail.
 #[derive(Clone, Copy, Debug, Archive, Serialize)]
 pub(super) struct RefusalWire {
+    #[rkyv(with = Unaligned)]
     pub(super) number: u64,
-    pub(super) details: [u64; 2],
+    #[rkyv(with = Unaligned)]
+    pub(super) first_detail: u64,
+    #[rkyv(with = Unaligned)]
+    pub(super) second_detail: u64,
+    #[rkyv(with = Unaligned)]
     pub(super) text_len: u16,
     pub(super) code: RefusalCode,
     pub(super) certainty: Certainty,
@@ -271,7 +283,8 @@ impl Refusal<'_> {
         let text = cut(self.text, REFUSAL_TEXT_BYTES_MAX);
         let head = RefusalWire {
             number: self.number,
-            details: self.details,
+            first_detail: self.details[0],
+            second_detail: self.details[1],
             text_len: u16::try_from(text.len()).expect("cut to 1 KiB"),
             code: self.code,
             certainty: self.certainty,

@@ -1,5 +1,6 @@
 //! Node status requests and replies.
 
+use quorate_engine::Unaligned;
 use rkyv::{Archive, Serialize};
 
 use super::header::{push_archived, push_frame};
@@ -15,6 +16,7 @@ pub struct StatusRequest {
 /// The archived head of both.
 #[derive(Clone, Copy, Debug, Archive, Serialize)]
 pub(super) struct StatusHead {
+    #[rkyv(with = Unaligned)]
     pub(super) number: u64,
 }
 
