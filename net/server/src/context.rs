@@ -13,7 +13,7 @@ pub(crate) mod exchange;
 pub mod facts;
 pub(crate) mod failure;
 pub(crate) mod greeting;
-mod huge_pages;
+pub(crate) mod huge_pages;
 pub(crate) mod key_counters;
 pub(crate) mod key_events;
 pub(crate) mod latency;

@@ -50,6 +50,8 @@ use saving::OnFailure;
 
 pub use crate::client::TlsError;
 pub use crate::context::failure::{FailureKind, NodeFailure};
+#[doc(hidden)]
+pub use crate::context::huge_pages::manage_huge_pages;
 pub use crate::context::{STOP_GRACE, facts};
 pub use crate::control::JoinError;
 #[doc(hidden)]

@@ -61,6 +61,7 @@ pub(super) fn run_with(machines: Machines, arguments: &Arguments) -> Result<Exit
     }
     cgroup::warn_of_limits(&settings);
     raise_file_limit();
+    quorate_server::node::manage_huge_pages();
     let birth = match (arguments.create, arguments.restore) {
         (true, _) => Birth::Create,
         (false, true) => Birth::Restore,

@@ -5,10 +5,12 @@
 //! steps. They slow lookups across a million keys by 10 to 20% until `khugepaged` merges them, by default at 16 MiB per
 //! ten seconds for all processes together.
 //!
+//! The setting covers the whole process and its children, so an embedded node leaves it alone.
+//!
 //! # Time and units
 //! The node's monotonic clock, measured from the last snapshot chunk.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -16,6 +18,15 @@ use quorate_engine::time::Instant;
 
 /// How long after the last chunk huge pages are enabled again.
 const QUIET_FOR: Duration = Duration::from_secs(1);
+
+/// Whether nodes may change the process's setting. Written before their threads start.
+static IS_MANAGED: AtomicBool = AtomicBool::new(false);
+
+/// Lets nodes switch huge pages off and on for this process, unless it was started with them off.
+pub fn manage_huge_pages() {
+    #[cfg(target_os = "linux")]
+    IS_MANAGED.store(nix::sys::prctl::get_thp_disable() == Ok(false), Ordering::Relaxed);
+}
 
 /// The huge page switch. There is one per process, because the kernel's setting covers all threads.
 #[derive(Debug, Default)]
@@ -46,6 +57,9 @@ impl HugePages {
 
     /// Applies the current state to the kernel. The last thread to take the lock sees the latest value.
     fn turn(&self) {
+        if !IS_MANAGED.load(Ordering::Relaxed) {
+            return;
+        }
         let _turning = self.switch.lock();
         #[cfg(target_os = "linux")]
         if let Err(error) = nix::sys::prctl::set_thp_disable(self.off_until.load(Ordering::Relaxed) != 0) {
@@ -56,14 +70,28 @@ impl HugePages {
 
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
-    use nix::sys::prctl::get_thp_disable;
+    use nix::sys::prctl::{get_thp_disable, set_thp_disable};
 
     use super::*;
 
     #[test]
-    fn they_are_off_until_no_state_has_come_for_a_while() {
+    fn only_a_process_that_opts_in_has_them_off_during_transfers() {
         let (pages, second) = (HugePages::default(), 1_000_000_000);
         let is_off = || get_thp_disable().unwrap();
+        let assert_untouched = |was_off| {
+            pages.avoid(Instant(0));
+            assert_eq!(is_off(), was_off);
+            pages.allow_again(Instant(second));
+            assert_eq!(is_off(), was_off);
+        };
+        set_thp_disable(false).unwrap();
+        assert_untouched(false);
+        set_thp_disable(true).unwrap();
+        manage_huge_pages();
+        assert_untouched(true);
+
+        set_thp_disable(false).unwrap();
+        manage_huge_pages();
         pages.allow_again(Instant(second));
         assert!(!is_off());
         pages.avoid(Instant(second));

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use quorate_client::trust::{client_config, provider};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
+use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use tokio_postgres::config::SslMode;
 use tokio_postgres::tls::MakeTlsConnect;
 use tokio_postgres::{Client, Config, NoTls, Socket};
@@ -25,10 +26,7 @@ pub(super) async fn connect(address: &Config) -> Result<Client, Error> {
                 Ok(client)
             }
         },
-        _ => {
-            let (tls, _) = MakeRustlsConnect::with_native_certs().map_err(|_| Error::NoRootCertificates)?;
-            connect_with(address, tls).await
-        }
+        _ => connect_with(address, verified()?).await,
     }
 }
 
@@ -42,9 +40,18 @@ async fn connect_with(
     Ok(client)
 }
 
+/// Trusts the system's roots. The process's default provider belongs to the host, so this neither uses nor installs it.
+fn verified() -> Result<MakeRustlsConnect, Error> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    if roots.is_empty() {
+        return Err(Error::NoRootCertificates);
+    }
+    Ok(MakeRustlsConnect::new(Arc::unwrap_or_clone(client_config(Arc::new(roots), None))))
+}
+
 fn unverified() -> MakeRustlsConnect {
-    #[expect(deprecated, reason = "ring lacks post-quantum key exchange, but is the only provider in this build")]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = provider();
     let verifier = Arc::new(AnyCertificate(provider.signature_verification_algorithms));
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder.expect("ring supports the default versions");
@@ -87,5 +94,18 @@ impl ServerCertVerifier for AnyCertificate {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.0.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::crypto::CryptoProvider;
+
+    use super::*;
+
+    #[test]
+    fn the_default_provider_is_left_to_the_host() {
+        drop((verified(), unverified()));
+        assert!(CryptoProvider::get_default().is_none());
     }
 }
