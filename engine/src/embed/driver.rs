@@ -502,7 +502,7 @@ impl Driver {
                     batch.send(to, (group, epoch), message);
                 }
                 Output::Reply { token, outcome } => deliver((host, ports), token, &outcome, &mut complete),
-                // An embedded cluster has no consistent core, and reports its state through `status`.
+                // An embedded cluster has no consistent core or subscribers, and reports its state through `status`.
                 Output::Notify(_) | Output::Ask { .. } | Output::Publish { .. } => {}
             }
         }

@@ -117,11 +117,17 @@ impl<O: Copy> Shard<O> {
         (kind, query): (u8, &[u8]),
     ) {
         let (mut value, mut bytes) = (Vec::new(), Vec::new());
-        push_item(&mut value, query);
-        Kind::HostQuery.command(kind.into(), &value).encode_into(&mut bytes);
+        Self::query(kind, query, &mut value).encode_into(&mut bytes);
         let task = Task::new(group, self.table().slots_around(group).first, &bytes);
         let unreachable = format!("UNAVAILABLE this node has no connection to node {node}; retry shortly");
         self.ask_replica(host, Requester::Host(origin), &task, Some(node), &unreachable);
+    }
+
+    /// Returns the command that carries a query of the host. `value` must be empty.
+    #[doc(hidden)]
+    pub fn query<'a>(kind: u8, query: &[u8], value: &'a mut Vec<u8>) -> Command<'a> {
+        push_item(value, query);
+        Kind::HostQuery.command(kind.into(), value)
     }
 
     /// Returns the kind and content of a query that another node has sent with [`Shard::ask_node`].

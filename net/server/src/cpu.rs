@@ -222,6 +222,8 @@ impl Cpu {
         has_worked |= queries::resume_feeds(shard, front);
         // What was answered just now may let a connection go on.
         has_worked |= resp::resume(shard, front, &mut self.buffers);
+        // Last, so that the shard is first to use a connection that has drained.
+        has_worked |= resp::resume_publishers(shard, front, &mut self.buffers);
         while let Some(peer) = front.conns.pop_congested_peer() {
             shard.handle(front, Input::PeerBusy(peer));
         }

@@ -60,6 +60,7 @@ mod order_book;
 mod panics;
 mod planned_stop;
 mod promises;
+mod publishing;
 mod quorums;
 mod read_through;
 mod rebalancing;

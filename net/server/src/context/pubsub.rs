@@ -1,7 +1,7 @@
 //! Pub/sub subscriptions.
 //!
 //! Messages reach subscribers on any node at most once and are not logged. Only connected subscribers receive a
-//! message, and missed messages are not reported.
+//! message, and those that may have missed one are disconnected.
 //!
 //! # Bounds
 //! A connection has at most [`SUBSCRIPTIONS_MAX`] subscriptions; further ones are refused. A subscriber whose output
@@ -170,6 +170,12 @@ impl Subscriptions {
             all.remove(kind, name);
         }
         was_there
+    }
+
+    /// Returns the connection of each subscription.
+    pub(crate) fn conns(&self) -> impl Iterator<Item = ConnId> {
+        let of_patterns = self.patterns.iter().map(|(_, listeners)| listeners);
+        self.channels.values().chain(self.shards.values()).chain(of_patterns).flatten().copied()
     }
 
     /// Calls `deliver` for each connection that a message reaches, with the pattern that matched, if it was one.

@@ -149,6 +149,7 @@ impl SinkQueue {
 
     /// Queues a page read.
     pub(crate) fn read(&self, cpu: CpuId, page: Page) {
+        // The sink thread outlives the CPUs.
         let _ = self.jobs.send(Job::Read(cpu, page));
     }
 

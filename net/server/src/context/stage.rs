@@ -1,5 +1,10 @@
 //! What a node does with its clients between its start and the end of a planned stop.
 
+use std::time::Duration;
+
+/// How long a starting node holds requests. Other nodes dial it once a second.
+pub(crate) const STARTING_MAX: Duration = Duration::from_secs(3);
+
 /// The thread that stops the node sets it, and each CPU follows. The order of the variants is that of their first use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Stage {

@@ -408,6 +408,7 @@ fn inbound_reader() -> FrameReader {
     FrameReader::new(Stage::Greeting, BodyLimits::DEFAULT)
 }
 
+/// Closes a connection that has no room. Handshakes need no such check, since they find the buffer empty.
 fn send(outbox: &mut Outbox, conn: ConnId, frames: &[u8]) {
     if outbox.send(conn, frames).is_err() {
         outbox.close(conn, Close::Now);

@@ -144,6 +144,7 @@ impl Connections {
 
     /// Appends to a connection's output if there is room. Returns whether there was.
     #[inline]
+    #[must_use]
     pub(super) fn try_send(&mut self, conn: ConnId, encode: impl FnOnce(&mut Vec<u8>)) -> bool {
         self.outbox.buffer(conn).map(|buffer| encode(buffer.as_vec())).is_ok()
     }
@@ -367,6 +368,12 @@ impl Connections {
     #[inline]
     pub(super) fn is_congested(&self, conn: ConnId) -> bool {
         self.outbox.queued_bytes(conn) > self.budget.high_water()
+    }
+
+    /// Whether a connection to a peer is nearly congested, or the log waits for it to drain.
+    pub(super) fn is_backed_up(&self, conn: ConnId) -> bool {
+        self.outbox.queued_bytes(conn) > self.budget.high_water() / 4 * 3
+            || matches!(self.table.get(conn), Some(Conn::Native(native)) if native.is_congested)
     }
 
     #[inline]

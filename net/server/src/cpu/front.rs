@@ -18,11 +18,13 @@ use super::introspection::CpuView;
 use super::introspection::engine_events::EventLog;
 use super::listings::Listings;
 use super::origin::Shard;
-use super::peers::links::Link;
+use super::peers::links::{Link, RecordKind};
 use super::peers::mailboxes::Mailboxes;
 use super::peers::{Change, Peers};
 use super::sink::Loading;
 use super::subscriptions::Subscriptions;
+use super::subscriptions::fan_out::{FanOut, Outlets};
+use super::subscriptions::gaps::Gap;
 use crate::io::transport::{Close, CloseReason, ConnId, TransportSettings};
 
 pub(crate) use host::REPLY_SMALL_BYTES;
@@ -103,6 +105,7 @@ impl Front {
         }
         if let Change::Connected(connected) | Change::Replaced { connected, .. } = change {
             tracing::info!(cpu, node = connected.node.0, incarnation = connected.incarnation.0, "connected to node");
+            self.subscriptions.fan_out.on_connected(connected);
             shard.handle(self, Input::PeerConnected(connected));
             shard.review_nodes(self.env.members.nodes().map(|(node, _)| node));
         }
@@ -128,18 +131,31 @@ impl Front {
 
     /// Sends a message to the subscribers of the whole cluster, at most once.
     pub(super) fn publish(&mut self, publish: &Publish<'_>) {
+        self.publish_locally(publish);
+        self.fan_out(|fan_out, outlets| fan_out.send(outlets, publish));
+    }
+
+    /// Sends a message to the subscribers of this node.
+    pub(super) fn publish_locally(&mut self, publish: &Publish<'_>) {
         self.subscriptions.channels.deliver(&mut self.conns, publish);
-        let frame = self.mailboxes.try_broadcast(|out| publish.encode(out));
-        for (node, direct) in self.peers.one_each() {
-            let conn_to = |other| if other == node { direct } else { self.peers.one_to(other) };
-            if let Some(conn) =
-                self.subscriptions.relays.choose(node, |other| conn_to(other).is_some()).and_then(conn_to)
-            {
-                self.conns.try_send(conn, |out| publish.encode_for(out, node));
-            } else if let Some(conn) = direct {
-                _ = self.conns.outbox.send(conn, frame);
+        self.mailboxes.broadcast(RecordKind::Frame, |out| publish.encode(out));
+    }
+
+    /// Handles another node's notice of lost messages.
+    pub(super) fn handle_gap(&mut self, bytes: &[u8]) {
+        match Gap::decode(bytes) {
+            Some(gap) if self.env.own == Some(gap.to) => {
+                self.subscriptions.channels.disconnect(&mut self.conns, &gap.channels);
+                self.mailboxes.broadcast(RecordKind::Gap, |out| out.extend_from_slice(bytes));
             }
+            Some(gap) => self.subscriptions.fan_out.relay_gap(&gap),
+            None => tracing::warn!("another node sent a malformed notice of lost messages"),
         }
+    }
+
+    pub(super) fn fan_out<T>(&mut self, act: impl FnOnce(&mut FanOut, &mut Outlets<'_>) -> T) -> T {
+        let Self { env, conns, mailboxes, peers, subscriptions: Subscriptions { fan_out, relays, .. }, .. } = self;
+        act(fan_out, &mut Outlets { env, conns, mailboxes, peers, relays })
     }
 
     /// Applies changes of users to the open connections.
@@ -187,6 +203,7 @@ impl Front {
         conns.maintain(env);
         env.shared.huge_pages.allow_again(env.now);
         self.close_killed();
+        self.fan_out(FanOut::maintain);
     }
 
     pub(super) fn has_work(&mut self) -> bool {

@@ -16,6 +16,7 @@
 pub(super) mod drops;
 pub(super) mod links;
 pub(super) mod mailboxes;
+pub(super) mod pressure;
 
 use std::time::Duration;
 

@@ -19,11 +19,12 @@ use super::log_queries::{self, CHANGES, FEED, LogQuery, RELAYED};
 use super::origin::{Origin, Shard};
 use super::peers::links::RecordKind;
 use super::subscriptions::counts;
+use super::subscriptions::destination::GAP;
 use super::subscriptions::feeds::Action;
 use crate::context::exchange::CoreRole;
 use crate::io::transport::ConnId;
 
-/// A kind of query between nodes, beside [`CHANGES`] and [`FEED`]. It is part of the protocol.
+/// A kind of query between nodes, beside [`CHANGES`], [`FEED`] and [`GAP`]. It is part of the protocol.
 pub(super) const SUBSCRIPTIONS: u8 = 1;
 /// Another one: `SCRIPT KILL`. Needs feature version 4.
 pub(super) const KILL_SCRIPTS: u8 = 4;
@@ -93,6 +94,7 @@ pub(super) fn answer_node(
             return if kind == FEED { query.read_feed(shard, front) } else { query.read_changes(shard, front) };
         }
         RELAYED => return log_queries::relay(shard, front, origin, (group, query)),
+        GAP => return front.handle_gap(query),
         KILL_SCRIPTS => {
             AnswerSink::into(&mut answer).count(front.env.shared.killable_scripts.kill_all());
             Ok(())

@@ -17,11 +17,9 @@ use super::env::STOPPING;
 use super::front::Front;
 use super::origin::{Origin, Shard};
 use super::requests::redirects;
-use crate::context::stage::Stage;
+use crate::context::stage::{STARTING_MAX, Stage};
 use crate::io::transport::ConnId;
 
-/// How long a starting node holds requests. Other nodes dial it once a second.
-const STARTING_MAX: Duration = Duration::from_secs(3);
 /// A plain client that has sent nothing for this long does not prolong the grace period.
 const IDLE_AFTER: Duration = Duration::from_secs(1);
 /// Time for a redirected client to fetch the slot map, which node-redis does over a new connection to the same node.

@@ -2,7 +2,10 @@
 
 pub(super) mod core_events;
 pub(super) mod counts;
+pub(super) mod destination;
+pub(super) mod fan_out;
 pub(super) mod feeds;
+pub(super) mod gaps;
 mod pubsub;
 pub(super) mod relays;
 mod scripts;
@@ -41,6 +44,7 @@ pub(crate) struct Subscriptions {
     pub(super) feeds: feeds::Feeds,
     pub(super) contacts: Contacts,
     pub(super) relays: relays::Relays,
+    pub(super) fan_out: fan_out::FanOut,
     tracker: Tracker<ConnId>,
     /// The shard follows changes until then even without consumers.
     follow_until: Instant,
@@ -87,6 +91,15 @@ impl Subscriptions {
         let is_exempt = |conn| conns.resp(conn).is_some_and(|resp| resp.own_writes.contains(&(group, id.index)));
         let reads_end = |conn| conns.resp(conn).map_or(0, |resp| resp.replies.behind_reads());
         self.tracker.record_change(env.now, changed, is_exempt, reads_end);
+    }
+
+    /// Handles the loss of messages and changes that another CPU had for this one.
+    #[cold]
+    pub(super) fn record_overflow(&mut self, env: &Env, conns: &mut Connections, table: &RoutingTable) {
+        self.channels.disconnect(conns, &gaps::ChannelSet::all());
+        for group in table.groups().filter(|group| !env.owns(*group)) {
+            self.record_change(env, conns, &Changed::missed(table, group, ""));
+        }
     }
 
     /// Applies a connection's `CLIENT TRACKING` setting.
@@ -161,7 +174,7 @@ impl Subscriptions {
     }
 
     pub(super) fn wake_at(&self, maintenance_at: Instant) -> Option<Instant> {
-        let push_at = self.watchers.has_events_left().then_some(maintenance_at);
+        let push_at = (self.watchers.has_events_left() || self.fan_out.held_len() > 0).then_some(maintenance_at);
         [push_at, self.feeds.wake_at(), self.tracker.wake_at()].into_iter().flatten().min()
     }
 

@@ -33,6 +33,7 @@ impl CpuThread {
         (cpu, shared): (CpuId, Arc<Shared>),
         open: impl FnOnce() -> Result<Driver, StartError> + Send + 'static,
     ) -> Result<Self, StartError> {
+        // A send fails only if the other thread has ended, which the next receive shows.
         let ((opened_tx, opened), (loaded_tx, loaded)) = (bounded(1), bounded(1));
         let ((stopped_tx, stopped), (saved_tx, saved)) = (bounded(1), bounded(1));
         let ((load, to_load), (save, to_save)) = (bounded(1), bounded(1));

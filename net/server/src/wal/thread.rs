@@ -36,6 +36,7 @@ impl WriterThread {
                 if has_records {
                     writer.confirm(&mut disk)?;
                 }
+                // It fails only once the CPU has ended.
                 let _ = tell_synced.send(batch);
                 shared.exchange.wake_cpu(cpu);
                 Ok(())
@@ -55,6 +56,7 @@ impl WriterThread {
     }
 
     pub(crate) fn send(&self, batch: Batch) {
+        // A writer that has ended confirms nothing more, and its error fails the node or `finish`.
         let _ = self.batches.send(batch);
     }
 

@@ -221,7 +221,7 @@ impl<'a> Context<'a> {
         let others: Vec<_> = peers.cpu_counts().filter(|_| asks_others).map(|(node, _)| node).collect();
         // A CPU without groups is connected to the first CPU of each node.
         let group = env.facts.groups().nth(env.id.0.into()).unwrap_or(GroupId(0));
-        let origin = self.expect(Finish::With(counts::write), query, others.len() + 1);
+        let origin = self.expect(Finish::PerReplica(counts::write), query, others.len() + 1);
         for (part, node) in (1..).zip(others) {
             self.shard.ask_node(self.front, origin(part), (node, group), (queries::SUBSCRIPTIONS, query));
         }

@@ -125,6 +125,7 @@ impl Admission {
             }
             _ => out.extend_from_slice(format!("-ERR {text}\r\n").as_bytes()),
         }
+        // The buffer of a new connection is empty.
         let _ = outbox.send(conn, &out);
         self.refused.push_back((None, conn));
     }

@@ -74,7 +74,8 @@ impl Host<Origin> for Front {
     }
 
     fn send_query(&mut self, conn: ConnId, query: &Command<'_>) {
-        self.conns.try_send(conn, |out| frames::encode_message(out, GroupId(0), query));
+        // Reads without an index are forwarded, a watch asks again for a missing batch, and eviction hints are optional.
+        _ = self.conns.try_send(conn, |out| frames::encode_message(out, GroupId(0), query));
     }
 
     fn retry_reads(&mut self) {
@@ -106,7 +107,7 @@ impl Host<Origin> for Front {
         if let versions::Output::Send { to, group, message } = output
             && let Some(conn) = self.peers.conn_to(to, group).filter(|conn| !self.conns.is_congested(*conn))
         {
-            self.conns.try_send(conn, |out| frames::encode_message(out, group, &message.command()));
+            _ = self.conns.try_send(conn, |out| frames::encode_message(out, group, &message.command()));
         }
     }
 
@@ -321,10 +322,12 @@ impl Front {
             return;
         } else if let Finish::Scan(_) = finish {
             let answers = match resp.replies.waiting(sequence) {
-                Some(Waiting { parts: Parts::Many { answers, error: None, .. }, .. }) => Some(answers.list()),
-                Some(_) | None => None,
+                Some(Waiting { parts: Parts::Many { answers, error, .. }, .. }) => {
+                    error.as_deref().map_or_else(|| Ok(answers.list()), Err)
+                }
+                Some(_) | None => Err(""),
             };
-            if self.subscriptions.feeds.record_scan(&self.env, (conn, sequence), answers.as_deref()) {
+            if self.subscriptions.feeds.record_scan(&self.env, (conn, sequence), answers) {
                 return resp.replies.ask_again(sequence);
             }
         }

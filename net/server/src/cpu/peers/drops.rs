@@ -39,7 +39,8 @@ impl Drops {
         let remote_drops = network.remote_drops();
         if std::mem::replace(&mut self.remote_drops, remote_drops) != remote_drops {
             for conn in peers.conns() {
-                conns.try_send(conn, frames::encode_probe);
+                // A full buffer makes TCP send anyway.
+                _ = conns.try_send(conn, frames::encode_probe);
             }
         }
     }

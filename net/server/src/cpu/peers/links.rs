@@ -4,9 +4,10 @@
 //! too large for the ring is passed by pointer in a side queue, and a marker in the ring preserves its order.
 //!
 //! # Bounds
-//! A ring holds [`RING_BYTES`], and a side queue [`LARGE_MAX`] records. When the ring is full, requests are refused
-//! with `OVERLOAD` and answers wait in a backlog, which the number of requests in flight bounds. Large answers are
-//! refused while [`Link::large_bytes`] exceeds the sender's budget.
+//! A ring holds [`RING_BYTES`], and a side queue [`LARGE_MAX`] records. Further records wait in a backlog, in order.
+//! Requests are refused with `OVERLOAD` once it holds another ring of requests and answers. The number of requests in
+//! flight bounds the answers, and large ones are refused while [`Link::large_bytes`] exceeds the sender's budget.
+//! Broadcasts beyond [`BROADCAST_BYTES_MAX`] are replaced by one [`RecordKind::Overflow`].
 //!
 //! # Threads
 //! Each end of a mailbox belongs to one CPU; the doorbell is shared.
@@ -18,13 +19,19 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crossbeam::queue::ArrayQueue;
 use quorate_engine::ids::CpuId;
 use quorate_engine::sync::mailbox::{self, Consumer, Producer};
+use quorate_engine::time::Instant;
 
+use super::pressure::Pressure;
 use crate::context::bell::Wakeup;
 
 /// Bytes of the ring from one CPU to another.
 const RING_BYTES: usize = 1 << 20;
 /// Maximum number of records in flight that are too large for the ring.
 const LARGE_MAX: usize = 256;
+/// Bytes of messages and changes that may wait for a CPU.
+const BROADCAST_BYTES_MAX: usize = 64 << 20;
+/// Publishers wait while more than this is outside the ring.
+const CONGESTED_BYTES: usize = 64 << 10;
 /// Records taken from one CPU in one turn, so that the sockets are not forgotten.
 const RECORDS_PER_TURN: usize = 1024;
 
@@ -51,12 +58,16 @@ pub(crate) enum RecordKind {
     Databases,
     /// A publish frame that describes a change, for tracking clients.
     Changed,
+    /// The notice that messages of another node were lost; not a frame.
+    Gap,
+    /// Stands for the broadcasts that this link has dropped. It is empty.
+    Overflow,
     /// A marker for a record in the side queue.
     Large,
 }
 
 impl RecordKind {
-    const ALL: [Self; 11] = [
+    const ALL: [Self; 13] = [
         Self::Frame,
         Self::Log,
         Self::Changes,
@@ -67,6 +78,8 @@ impl RecordKind {
         Self::Unblock,
         Self::Databases,
         Self::Changed,
+        Self::Gap,
+        Self::Overflow,
         Self::Large,
     ];
 }
@@ -78,13 +91,25 @@ pub(crate) struct Link {
     outgoing: Producer,
     outgoing_large: Arc<Large>,
     /// Records that found the ring full and must not be lost.
-    backlog: VecDeque<(RecordKind, Vec<u8>)>,
+    backlog: VecDeque<Queued>,
     backlog_bytes: usize,
+    /// The part of them that is broadcasts.
+    broadcast_bytes: usize,
+    /// Whether the backlog has an overflow record, which covers the broadcasts until it leaves.
+    has_overflow: bool,
+    pressure: Pressure,
     incoming: Consumer,
     incoming_large: Arc<Large>,
     bell: Arc<Wakeup>,
     /// Whether something was sent since the bell was rung.
     is_unannounced: bool,
+}
+
+#[derive(Debug)]
+struct Queued {
+    kind: RecordKind,
+    bytes: Vec<u8>,
+    is_broadcast: bool,
 }
 
 /// Long records in one direction.
@@ -95,7 +120,7 @@ struct Large {
     bytes: AtomicUsize,
 }
 
-/// The ring is full; nothing was sent.
+/// There is no room; nothing was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LinkFull;
 
@@ -112,6 +137,9 @@ impl Link {
             outgoing_large,
             backlog: VecDeque::new(),
             backlog_bytes: 0,
+            broadcast_bytes: 0,
+            has_overflow: false,
+            pressure: Pressure::default(),
             incoming,
             incoming_large,
             bell,
@@ -126,19 +154,40 @@ impl Link {
 
     /// Sends a record, or changes nothing.
     pub(crate) fn try_send(&mut self, kind: RecordKind, bytes: &[u8]) -> Result<(), LinkFull> {
-        // What waits goes first.
-        if !self.backlog.is_empty() {
+        if self.backlog_bytes - self.broadcast_bytes >= RING_BYTES {
             return Err(LinkFull);
         }
-        self.push(kind, bytes)
+        self.send(kind, bytes);
+        Ok(())
     }
 
     /// Sends a record now or as soon as there is room: answers must not be lost.
     pub(crate) fn send(&mut self, kind: RecordKind, bytes: &[u8]) {
-        if self.try_send(kind, bytes).is_err() {
+        if self.has_backlog() || self.push(kind, bytes).is_err() {
             self.backlog_bytes += bytes.len();
-            self.backlog.push_back((kind, bytes.to_vec()));
+            self.backlog.push_back(Queued { kind, bytes: bytes.to_vec(), is_broadcast: false });
         }
+    }
+
+    /// As [`Link::send`], for a record that no request bounds. The other CPU gets either it or an overflow record.
+    pub(crate) fn send_broadcast(&mut self, kind: RecordKind, bytes: &[u8]) {
+        if self.has_overflow {
+            return;
+        } else if self.broadcast_bytes >= BROADCAST_BYTES_MAX {
+            self.has_overflow = true;
+            return self.send(RecordKind::Overflow, &[]);
+        }
+        self.send(kind, bytes);
+        if let Some(queued) = self.backlog.back_mut() {
+            queued.is_broadcast = true;
+            self.broadcast_bytes += bytes.len();
+        }
+    }
+
+    /// Whether publishers wait for the other CPU.
+    pub(crate) fn holds(&mut self, now: Instant) -> bool {
+        let congestion = Some(self.large_bytes()).filter(|bytes| *bytes > CONGESTED_BYTES);
+        self.pressure.holds(now, congestion)
     }
 
     fn push(&mut self, kind: RecordKind, bytes: &[u8]) -> Result<(), LinkFull> {
@@ -190,12 +239,14 @@ impl Link {
 
     /// Sends what waited, and rings the bell if something was sent. Once a turn.
     pub(crate) fn flush(&mut self, from: CpuId) {
-        while let Some((kind, bytes)) = self.backlog.pop_front() {
-            if self.push(kind, &bytes).is_err() {
-                self.backlog.push_front((kind, bytes));
+        while let Some(queued) = self.backlog.pop_front() {
+            if self.push(queued.kind, &queued.bytes).is_err() {
+                self.backlog.push_front(queued);
                 break;
             }
-            self.backlog_bytes -= bytes.len();
+            self.backlog_bytes -= queued.bytes.len();
+            self.broadcast_bytes -= if queued.is_broadcast { queued.bytes.len() } else { 0 };
+            self.has_overflow &= queued.kind != RecordKind::Overflow;
         }
         if core::mem::take(&mut self.is_unannounced) {
             self.bell.ring(from);
@@ -228,6 +279,15 @@ mod tests {
         records
     }
 
+    fn drain(from: &mut Link, to: &mut Link) -> Vec<RecordKind> {
+        let mut kinds = Vec::new();
+        while from.has_backlog() || to.has_incoming() {
+            from.flush(CpuId(0));
+            kinds.extend(receive(to).into_iter().map(|(kind, _)| kind));
+        }
+        kinds
+    }
+
     #[test]
     fn records_of_all_sizes_arrive_in_order() {
         let (mut one, mut two) = pair();
@@ -245,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_ring_refuses_requests_and_keeps_answers() {
+    fn a_full_link_refuses_requests_and_keeps_answers() {
         let (mut one, mut two) = pair();
         let record = vec![1; 64 << 10];
         let mut sent = 0;
@@ -253,13 +313,30 @@ mod tests {
             sent += 1;
         }
         one.send(RecordKind::Frame, &record);
-        // It would fit, but what waits goes first.
         assert_eq!(one.try_send(RecordKind::Frame, b"refused"), Err(LinkFull));
-        assert_eq!(receive(&mut two).len(), sent);
-        assert_eq!(one.large_bytes(), record.len());
-        one.flush(CpuId(0));
+        assert_eq!(one.large_bytes(), RING_BYTES + record.len());
+        assert_eq!(drain(&mut one, &mut two).len(), sent + 1);
         assert_eq!(one.large_bytes(), 0);
-        assert_eq!(receive(&mut two), [(RecordKind::Frame, record)]);
-        assert!(!one.has_backlog());
+    }
+
+    #[test]
+    fn waiting_broadcasts_hold_publishers_and_refuse_no_request() {
+        let (mut one, mut two) = pair();
+        (0..500).for_each(|_| one.send_broadcast(RecordKind::Frame, &[1; 16_000]));
+        assert!(one.holds(Instant(0)));
+        assert_eq!(one.try_send(RecordKind::Status, b""), Ok(()));
+        assert_eq!(drain(&mut one, &mut two), [[RecordKind::Frame; 500].as_slice(), &[RecordKind::Status]].concat());
+        assert!(!one.holds(Instant(0)));
+    }
+
+    #[test]
+    fn too_many_broadcasts_end_in_one_overflow_record() {
+        let ((mut one, mut two), record) = (pair(), vec![1; 64 << 10]);
+        (0..2 * BROADCAST_BYTES_MAX / record.len()).for_each(|_| one.send_broadcast(RecordKind::Changed, &record));
+        one.send(RecordKind::Frame, b"");
+        assert_eq!(one.large_bytes(), BROADCAST_BYTES_MAX);
+        assert!(drain(&mut one, &mut two).ends_with(&[RecordKind::Changed, RecordKind::Overflow, RecordKind::Frame]));
+        one.send_broadcast(RecordKind::Changed, &record);
+        assert_eq!(drain(&mut one, &mut two), [RecordKind::Changed]);
     }
 }

@@ -1,6 +1,7 @@
 //! The links of one CPU to the others. A record is the sender's number in two bytes, then a frame.
 
 use quorate_engine::ids::CpuId;
+use quorate_engine::time::Instant;
 
 use super::links::{Link, RecordKind};
 
@@ -39,24 +40,23 @@ impl Mailboxes {
     }
 
     /// Sends a frame if there is room; returns whether there was.
+    #[must_use]
     pub(crate) fn try_send(&mut self, cpu: CpuId, kind: RecordKind, frame: impl FnOnce(&mut Vec<u8>)) -> bool {
         self.encode(frame);
         link_to(&mut self.links, cpu).try_send(kind, &self.record).is_ok()
     }
 
-    /// Sends a frame to every other CPU, none of which may miss it.
+    /// Sends a frame to every other CPU. One that is too far behind gets [`RecordKind::Overflow`] instead.
     pub(crate) fn broadcast(&mut self, kind: RecordKind, frame: impl FnOnce(&mut Vec<u8>)) {
-        self.encode(frame);
-        self.links.iter_mut().for_each(|link| link.send(kind, &self.record));
+        if !self.links.is_empty() {
+            self.encode(frame);
+            self.links.iter_mut().for_each(|link| link.send_broadcast(kind, &self.record));
+        }
     }
 
-    /// Sends a frame to every other CPU that has room for it. Returns the frame.
-    pub(crate) fn try_broadcast(&mut self, frame: impl FnOnce(&mut Vec<u8>)) -> &[u8] {
-        self.encode(frame);
-        for link in &mut self.links {
-            let _ = link.try_send(RecordKind::Frame, &self.record);
-        }
-        sender(&self.record).1
+    /// Whether publishers wait for another CPU.
+    pub(crate) fn holds(&mut self, now: Instant) -> bool {
+        self.links.iter_mut().fold(false, |holds, link| link.holds(now) | holds)
     }
 
     pub(crate) fn receive(&mut self, into: &mut Vec<(RecordKind, Vec<u8>)>, spare: &mut Vec<Vec<u8>>) {

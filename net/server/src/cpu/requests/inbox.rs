@@ -6,6 +6,7 @@ use crate::cpu::front::Front;
 use crate::cpu::origin::{Origin, Shard};
 use crate::cpu::peers::links::RecordKind;
 use crate::cpu::peers::mailboxes;
+use crate::cpu::subscriptions::gaps::Gap;
 use crate::cpu::{frames, queries};
 use crate::io::clock;
 
@@ -42,7 +43,14 @@ impl Inbox {
 
 #[inline(never)]
 fn handle(shard: &mut Shard, front: &mut Front, kind: RecordKind, record: &[u8]) {
+    if kind == RecordKind::Overflow {
+        return front.subscriptions.record_overflow(&front.env, &mut front.conns, shard.table());
+    }
     let ((cpu, bytes), limits) = (mailboxes::sender(record), front.env.facts.body_limits());
+    if kind == RecordKind::Gap {
+        let gap = Gap::decode(bytes).expect("the sending CPU has decoded it");
+        return front.subscriptions.channels.disconnect(&mut front.conns, &gap.channels);
+    }
     let (frame, _) = wire::decode(bytes, Stage::Peer, &limits).expect("CPUs of one process send whole frames");
     match (kind, &frame.body) {
         (RecordKind::Changed, Body::Publish(publish)) => {

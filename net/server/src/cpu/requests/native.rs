@@ -128,14 +128,9 @@ impl Handler<'_> {
                 self.handle_peer_request(replica, frame.about, request)
             }
             (Body::Publish(publish), Party::Peer { .. }) if let Some(node) = frame.relay_to() => {
-                if let Some(conn) = front.peers.one_to(node) {
-                    front.conns.try_send(conn, |out| publish.encode(out));
-                }
+                front.fan_out(|fan_out, outlets| fan_out.relay(outlets, node, publish));
             }
-            (Body::Publish(publish), Party::Peer { .. }) => {
-                front.subscriptions.channels.deliver(&mut front.conns, publish);
-                front.mailboxes.try_broadcast(|out| publish.encode(out));
-            }
+            (Body::Publish(publish), Party::Peer { .. }) => front.publish_locally(publish),
             (Body::Refusal(refusal), Party::Peer { .. }) if frames::is_probe(refusal) => {}
             (_, Party::Peer { .. }) => {
                 let (token, response) = frames::decode_response(frame)?;
@@ -199,7 +194,8 @@ impl Handler<'_> {
         } else if let Some(reply) = self.shard.receive_read_index_from(front, peer.node, &request.command) {
             // Four bytes for each group, so a quarter of a client.
             front.load += request.command.value.len();
-            front.conns.try_send(conn, |out| frames::encode_message(out, group, &reply));
+            // Without the reply, the peer forwards its reads.
+            _ = front.conns.try_send(conn, |out| frames::encode_message(out, group, &reply));
         } else {
             front.conns.backlog.retry_reads();
         }

@@ -126,8 +126,17 @@ fn is_held_by_stage(env: &Env, resp: &Resp, row: &CommandRow) -> bool {
     }
 }
 
-/// Decides for a command that a handler serves: `INFO keyspace` on the standalone listener counts the keys of earlier writes.
-pub(super) fn before_serving(resp: &Resp, row: &CommandRow, args: Args<'_>) -> Result<(), Stall> {
+/// Decides for a command that a handler serves.
+pub(super) fn before_serving(front: &mut Front, conn: ConnId, row: &CommandRow, args: Args<'_>) -> Result<(), Stall> {
+    let publishes = matches!(row.id, Some(CommandId::Publish | CommandId::Spublish));
+    // Messages would not cross between a node that has just started and those that have yet to dial it.
+    if (publishes || row.has(Property::Subscribes)) && !front.subscriptions.fan_out.is_ready() {
+        front.conns.backlog.pause(conn);
+        return stall_if(true);
+    }
+    stall_if(publishes && !front.fan_out(|fan_out, outlets| fan_out.admit(outlets, conn)))?;
+    // `INFO keyspace` on the standalone listener counts the keys of earlier writes.
+    let resp = front.conns.table.client(conn);
     let counts_keys = resp.session.database().is_some() && row.name == "info" && databases::is_named(args);
     stall_if(counts_keys && resp.replies.session().has_writes())
 }

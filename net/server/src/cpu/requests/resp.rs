@@ -34,6 +34,7 @@ use crate::cpu::env::STOPPING;
 use crate::cpu::front::{CLIENT_LOAD, Front};
 use crate::cpu::origin::Shard;
 use crate::cpu::peers::links::RecordKind;
+use crate::cpu::subscriptions::fan_out::FanOut;
 use crate::io::clock;
 use crate::io::transport::ConnId;
 
@@ -102,14 +103,31 @@ pub(crate) fn resume(shard: &mut Shard, front: &mut Front, buffers: &mut Buffers
     // What is resumed may stall and be resumed again; that comes in the next turn.
     for _ in 0..front.conns.backlog.len() {
         let Some(conn) = front.conns.backlog.pop() else { break };
-        if front.conns.resp(conn).is_some_and(|resp| resp.input.is_stalled && !resp.is_congested) {
-            has_any = true;
-            receive(shard, front, buffers, conn, &[]);
-        } else if front.conns.throttle(conn) {
-            front.on_ended(conn);
-        }
+        has_any |= resume_one(shard, front, buffers, conn);
     }
     has_any
+}
+
+/// As [`resume`], for the publishers that were held back.
+#[inline]
+pub(crate) fn resume_publishers(shard: &mut Shard, front: &mut Front, buffers: &mut Buffers) -> bool {
+    let mut has_any = false;
+    for _ in 0..front.subscriptions.fan_out.held_len() {
+        let Some(conn) = front.fan_out(FanOut::release) else { break };
+        has_any |= resume_one(shard, front, buffers, conn);
+    }
+    has_any
+}
+
+/// Returns whether the connection had stalled input to handle.
+fn resume_one(shard: &mut Shard, front: &mut Front, buffers: &mut Buffers, conn: ConnId) -> bool {
+    let may_go_on = front.conns.resp(conn).is_some_and(|resp| resp.input.is_stalled && !resp.is_congested);
+    if may_go_on {
+        receive(shard, front, buffers, conn, &[]);
+    } else if front.conns.throttle(conn) {
+        front.on_ended(conn);
+    }
+    may_go_on
 }
 
 impl Handler<'_> {
@@ -354,7 +372,7 @@ impl Handler<'_> {
         match row.plan(args, &env.plan_context(parts), parts) {
             _ if env.is_stopping => self.refuse(STOPPING),
             Ok(Plan::Elsewhere) => {
-                ordering::before_serving(self.client(), row, args)?;
+                ordering::before_serving(self.front, self.conn, row, args)?;
                 self.client().forget_request();
                 commands::serve(&mut self.context(), row, args);
             }

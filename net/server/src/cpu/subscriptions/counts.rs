@@ -39,14 +39,22 @@ pub(crate) fn answer(channels: &Channels, query: &[u8], answer: &mut Vec<u8>) {
     AnswerSink::into(answer).bulk(&postcard::to_allocvec(&counts).expect("plain data"));
 }
 
-/// Writes the reply to `query`, from the answers of all nodes.
+/// Writes the reply to `query`. Each node has answered with a position and its counts, or with an error.
 pub(crate) fn write(answers: &[&[u8]], query: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
-    let counts_in = |answer: &&[u8]| match Answer::read(answer)? {
-        (Answer::Bulk(bytes), _) => postcard::from_bytes::<BTreeMap<Vec<u8>, u64>>(bytes).ok(),
-        _ => None,
-    };
     let mut sums: BTreeMap<Vec<u8>, u64> = BTreeMap::new();
-    answers.iter().filter_map(counts_in).flatten().for_each(|(name, count)| *sums.entry(name).or_default() += count);
+    for (first, rest) in answers.iter().filter_map(|answer| Answer::read(answer)) {
+        match (first, Answer::read(rest)) {
+            // A node that is lost meanwhile counts as little as one that was not connected.
+            (Answer::Error(text), _) if !text.starts_with(b"UNAVAILABLE") => {
+                return out.error(&String::from_utf8_lossy(text));
+            }
+            (_, Some((Answer::Bulk(bytes), _))) => {
+                let counts: BTreeMap<Vec<u8>, u64> = postcard::from_bytes(bytes).unwrap_or_default();
+                counts.into_iter().for_each(|(name, count)| *sums.entry(name).or_default() += count);
+            }
+            _ => {}
+        }
+    }
     match postcard::from_bytes(query).expect("this CPU has encoded it") {
         Query::Patterns => out.count(sums.len() as u64),
         Query::Channels { .. } => {

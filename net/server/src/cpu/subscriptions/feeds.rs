@@ -109,6 +109,7 @@ impl Feeds {
         let abandoned: Vec<Name> = own.filter(|(_, feed)| feed.is_abandoned()).map(|(name, _)| *name).collect();
         abandoned.into_iter().for_each(|name| _ = self.remove(env, name));
         let FeedRequest { start, options, block, reply } = request;
+        // The thread may have stopped waiting.
         match env.check_feed() {
             _ if env.is_stopping => _ = reply.send(Err(STOPPING.to_owned())),
             Err(error) => _ = reply.send(Err(error.to_string())),
@@ -136,6 +137,7 @@ impl Feeds {
             let step = match &mut feed.reading {
                 Reading::Feed(read, _) => read.step(env.now, table),
                 Reading::Streams(reader) if reader.is_scanning() => Step::Wait(None),
+                Reading::Streams(reader) if env.now < reader.retry_at() => Step::Wait(Some(reader.retry_at())),
                 Reading::Streams(reader) => match reader.begin_scan(may_wait) {
                     Some(queries) => return Some(Action::Scan(queries)),
                     None => Step::CaughtUp,
@@ -169,12 +171,12 @@ impl Feeds {
         Some(Action::Reply(client, error.map_or_else(|| Ok(read.finish()), Err)))
     }
 
-    /// Takes the answers of a scan, or `None` if it has failed. Returns whether the read continues, and so gets no reply yet.
-    pub(crate) fn record_scan(&mut self, env: &Env, name: Name, answers: Option<&[&[u8]]>) -> bool {
+    /// Takes the answers of a scan, or its error. Returns whether the read continues, and so gets no reply yet.
+    pub(crate) fn record_scan(&mut self, env: &Env, name: Name, answers: Result<Vec<&[u8]>, &str>) -> bool {
         let Some(Feed { reading: Reading::Streams(reader), until, .. }) = self.all.get_mut(&name) else { return false };
         let continues = match answers {
-            Some(answers) => reader.record_scan(answers, env.now < *until),
-            None => reader.record_failure(env.now, env.now < *until),
+            Ok(answers) => reader.record_scan(&answers, env.now < *until),
+            Err(error) => reader.record_failure(env.now, error, env.now < *until),
         };
         if continues {
             self.due.insert(name);

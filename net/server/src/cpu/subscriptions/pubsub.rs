@@ -8,6 +8,8 @@
 //!
 //! A standalone connection gets only the events of its databases, each under that number and without the prefix.
 
+use std::collections::BTreeSet;
+
 use quorate_client::wire::{Audience, Publish};
 use quorate_engine::machine::database::{Database, FLUSH_EVENT};
 use quorate_engine::serving::Changed;
@@ -15,6 +17,7 @@ use quorate_resp::Args;
 use quorate_resp::session::Subscriptions as Tally;
 use quorate_resp::table::needs::{Need, Right};
 
+use super::gaps::ChannelSet;
 use crate::access::needs;
 use crate::context::pubsub::{Kind, SUBSCRIPTIONS_MAX, Subscriptions, is_about_keys};
 use crate::cpu::connections::resp::Resp;
@@ -92,6 +95,29 @@ impl Channels {
     pub(crate) fn deliver(&mut self, conns: &mut Connections, publish: &Publish<'_>) {
         let need = needs::of_message(publish.channel);
         self.deliver_to(conns, &|resp: &Resp| is_allowed(resp, need), publish);
+    }
+
+    /// Disconnects the subscribers on this CPU that may have missed a message of these channels.
+    #[cold]
+    pub(crate) fn disconnect(&self, conns: &mut Connections, channels: &ChannelSet) {
+        let mut concerned = BTreeSet::new();
+        match channels.names() {
+            None => concerned.extend(self.subscriptions.conns()),
+            Some(names) => {
+                for audience in [Audience::Channel, Audience::Shard] {
+                    for name in names {
+                        self.subscriptions.reach(audience, name, |conn, _| _ = concerned.insert(conn));
+                    }
+                }
+            }
+        }
+        concerned.retain(|conn| conns.outbox.is_open(*conn));
+        if !concerned.is_empty() {
+            tracing::warn!(count = concerned.len(), "disconnected subscribers that may have missed messages");
+        }
+        let why = b"-DROPPED this node fell behind or lost a connection: messages may have been lost and unanswered \
+                    requests may have taken effect; reconnect and subscribe again, or use XREAD\r\n";
+        concerned.into_iter().for_each(|conn| conns.outbox.dismiss(conn, why));
     }
 
     /// Publishes the events about a key, or a whole group, to this CPU's subscribers.

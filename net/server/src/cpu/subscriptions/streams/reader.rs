@@ -21,8 +21,9 @@ use crate::io::transport::ConnId;
 /// Maximum number of scan positions remembered per connection.
 const REACHED_MAX: usize = 1024;
 
-/// How long routine scans may fail before the reader gets the error. Longer than a failover.
+/// How long scans may fail before the reader gets the error. Longer than a failover.
 const RETRY_FOR: Duration = Duration::from_secs(2);
+const RETRY_EVERY: Duration = Duration::from_millis(20);
 
 /// An `XREAD` or `XRANGE` in progress.
 #[derive(Debug)]
@@ -39,6 +40,8 @@ pub(crate) struct Reader {
     /// Whether the scan is routine rather than caused by a change that the reader wants.
     is_routine: bool,
     failing_since: Option<Instant>,
+    /// When a scan that found a node unavailable is repeated.
+    retry_at: Instant,
 }
 
 /// The scan positions of the connections of one CPU.
@@ -51,11 +54,24 @@ type Reached = BTreeMap<(GroupId, Box<[u8]>), (ChangeId, ChangeId)>;
 impl Reader {
     pub(super) fn new(streams: Vec<Stream>) -> Self {
         let (shown, quiet) = (streams.iter().map(|stream| stream.wanted.after).collect(), Vec::new());
-        Self { streams, shown, quiet, is_scanning: false, is_due: true, is_routine: false, failing_since: None }
+        Self {
+            streams,
+            shown,
+            quiet,
+            is_scanning: false,
+            is_due: true,
+            is_routine: false,
+            failing_since: None,
+            retry_at: Instant(0),
+        }
     }
 
     pub(crate) fn is_scanning(&self) -> bool {
         self.is_scanning
+    }
+
+    pub(crate) fn retry_at(&self) -> Instant {
+        self.retry_at
     }
 
     /// Returns the queries of the next scan, if one is needed. A reader whose scans fail does not time out without another.
@@ -80,10 +96,15 @@ impl Reader {
     }
 
     /// Handles a failed scan, for example during a failover. Returns whether the read continues, as it does for a while if the
-    /// scan was routine.
-    pub(crate) fn record_failure(&mut self, now: Instant, may_wait: bool) -> bool {
-        let continues = may_wait && self.is_routine && now.since(*self.failing_since.get_or_insert(now)) < RETRY_FOR;
+    /// scan was routine or a node was unavailable.
+    pub(crate) fn record_failure(&mut self, now: Instant, error: &str, may_wait: bool) -> bool {
+        let awaits_rescan = may_wait && self.is_routine;
+        let continues = (awaits_rescan || error.starts_with("UNAVAILABLE"))
+            && now.since(*self.failing_since.get_or_insert(now)) < RETRY_FOR;
         (self.is_scanning, self.is_routine) = (!continues, self.is_due);
+        if !awaits_rescan {
+            (self.is_due, self.is_routine, self.retry_at) = (true, false, now.saturating_add(RETRY_EVERY));
+        }
         continues
     }
 
@@ -187,7 +208,7 @@ mod tests {
     fn survives_failed_rescan(reader: &mut Reader, now: Instant) -> bool {
         reader.rescan();
         assert!(reader.begin_scan(true).is_some());
-        reader.record_failure(now, true)
+        reader.record_failure(now, "UNAVAILABLE", true)
     }
 
     #[test]
@@ -202,6 +223,9 @@ mod tests {
         let mut reader = blocked();
         assert!(survives_failed_rescan(&mut reader, second(1)));
         assert!(reader.begin_scan(true).is_none() && reader.begin_scan(false).is_some());
-        assert!(!reader.record_failure(second(1), false));
+        assert!(reader.record_failure(second(1), "UNAVAILABLE", false));
+        assert!(reader.retry_at() > second(1) && reader.begin_scan(false).is_some());
+        assert!(!reader.record_failure(second(3), "UNAVAILABLE", false));
+        assert!(!blocked().record_failure(second(1), "ERR", false));
     }
 }

@@ -1,0 +1,130 @@
+//! Sends published messages to the other nodes, and holds publishers back while a node or CPU lags.
+//!
+//! Only clients are held. A node that passes messages on keeps reading them, because their connection carries the log too. If its
+//! own queue overflows, it reports a gap.
+//!
+//! # Bounds
+//! A held request stays in its connection's input. Held connections take turns.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::time::Duration;
+
+use quorate_client::wire::Publish;
+use quorate_engine::ids::{NodeId, ReplicaId};
+use quorate_engine::time::Instant;
+
+use super::destination::{Destination, Path};
+use super::gaps::Gap;
+use super::relays::Relays;
+use crate::context::stage::{STARTING_MAX, Stage};
+use crate::cpu::connections::Connections;
+use crate::cpu::env::Env;
+use crate::cpu::peers::Peers;
+use crate::cpu::peers::mailboxes::Mailboxes;
+use crate::io::transport::ConnId;
+
+const REVIEW_EVERY: Duration = Duration::from_millis(100);
+
+#[derive(Debug, Default)]
+pub(crate) struct FanOut {
+    destinations: BTreeMap<NodeId, Destination>,
+    held: BTreeSet<ConnId>,
+    /// The last publisher that was released.
+    released: Option<ConnId>,
+    started_at: Option<Instant>,
+    is_ready: bool,
+    review_at: Instant,
+}
+
+/// The parts of a CPU that messages leave through.
+pub(crate) struct Outlets<'a> {
+    pub(crate) env: &'a Env,
+    pub(crate) conns: &'a mut Connections,
+    pub(crate) mailboxes: &'a mut Mailboxes,
+    pub(crate) peers: &'a Peers,
+    pub(crate) relays: &'a Relays,
+}
+
+impl FanOut {
+    pub(crate) fn on_connected(&mut self, peer: ReplicaId) {
+        self.destination(peer.node).on_connected(peer.incarnation);
+    }
+
+    pub(crate) fn send(&mut self, outlets: &mut Outlets<'_>, publish: &Publish<'_>) {
+        for (node, _) in outlets.peers.one_each() {
+            let path = outlets.path_to(node);
+            self.destination(node).send(outlets.env, outlets.conns, path, publish);
+        }
+    }
+
+    /// Passes another node's message on, over this node's own link.
+    pub(crate) fn relay(&mut self, outlets: &mut Outlets<'_>, node: NodeId, publish: &Publish<'_>) {
+        if outlets.env.members.contains(node) {
+            let path = outlets.peers.one_to(node).map(Path::Direct);
+            self.destination(node).send(outlets.env, outlets.conns, path, publish);
+        }
+    }
+
+    pub(crate) fn relay_gap(&mut self, gap: &Gap) {
+        self.destinations.entry(gap.to.node).and_modify(|destination| destination.relay_gap(gap));
+    }
+
+    /// Whether a client may publish now. If not, [`FanOut::release`] returns it later.
+    pub(crate) fn admit(&mut self, outlets: &mut Outlets<'_>, conn: ConnId) -> bool {
+        let is_admitted = (self.held.is_empty() || self.released == Some(conn)) && !self.holds(outlets);
+        if !is_admitted {
+            self.held.insert(conn);
+        }
+        is_admitted
+    }
+
+    /// Returns the next held publisher, if there is room for it.
+    pub(crate) fn release(&mut self, outlets: &mut Outlets<'_>) -> Option<ConnId> {
+        let later = self.released.and_then(|last| self.held.range((Bound::Excluded(last), Bound::Unbounded)).next());
+        let conn = later.or(self.held.first()).copied().filter(|_| !self.holds(outlets))?;
+        self.released = self.held.take(&conn);
+        self.released
+    }
+
+    pub(crate) fn maintain(&mut self, outlets: &mut Outlets<'_>) {
+        let env = outlets.env;
+        self.is_ready = self.is_ready
+            || env.now.since(*self.started_at.get_or_insert(env.now)) >= STARTING_MAX
+            || (env.stage != Stage::Starting && outlets.peers.states().all(|(.., is_up)| is_up));
+        if env.now >= self.review_at {
+            self.review_at = env.now.saturating_add(REVIEW_EVERY);
+            self.destinations.retain(|node, _| env.members.contains(*node));
+            for (node, destination) in &mut self.destinations {
+                let path = outlets.path_to(*node);
+                destination.review(env, outlets.conns, path);
+            }
+        }
+    }
+
+    /// Whether all nodes have connected since this one started, or have had their time.
+    pub(crate) fn is_ready(&self) -> bool {
+        self.is_ready
+    }
+
+    pub(crate) fn held_len(&self) -> usize {
+        self.held.len()
+    }
+
+    /// Asks every queue, so that stopped receivers time out together.
+    fn holds(&mut self, Outlets { env, conns, mailboxes, .. }: &mut Outlets<'_>) -> bool {
+        self.destinations.values_mut().fold(mailboxes.holds(env.now), |holds, it| it.holds(env.now, conns) | holds)
+    }
+
+    fn destination(&mut self, node: NodeId) -> &mut Destination {
+        self.destinations.entry(node).or_insert_with(|| Destination::new(node))
+    }
+}
+
+impl Outlets<'_> {
+    fn path_to(&self, node: NodeId) -> Option<Path> {
+        let conn_to = |node| self.peers.one_to(node);
+        let relay = self.relays.choose(node, |other| conn_to(other).is_some());
+        relay.and_then(conn_to).map(Path::Relayed).or_else(|| conn_to(node).map(Path::Direct))
+    }
+}
