@@ -12,6 +12,7 @@ use crate::engine::Engine;
 use crate::group::changes::{ChangeId, State, Untold, Wanted, event_of};
 use crate::machine::collections::key_events::{Events, KeyEvents};
 use crate::machine::command::{Change, Command};
+use crate::machine::extension::eviction::is_eviction;
 
 /// A change that clients may have to be told of.
 #[derive(Clone, Copy, Debug)]
@@ -189,6 +190,13 @@ pub(super) fn read(
             });
             engine.visit_writes(group, entry, |write| events.add(write, event_of(write)));
             events.finish();
+            if engine.has_read_through()
+                && is_eviction(&command.executed())
+                && !engine.may_have_changed(group, entry.id().index)
+            {
+                // There was no copy, but a client may have cached that the row is missing.
+                report(&Changed { slots: slot, key: Some(command.executed().key), at: (group, entry.id()), event: "" });
+            }
         }
         if effects.next_if(|(index, _)| *index == entry.id().index).is_some() {
             // No key has changed, so this is neither an invalidation nor a keyspace event.

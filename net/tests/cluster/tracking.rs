@@ -5,14 +5,14 @@ use super::operator::wait_for_reply;
 use super::resp::{Reply, Resp};
 
 /// Connects with RESP3 and turns tracking on with these options.
-fn tracker(cluster: &Cluster, node: u16, tracking: &[&str]) -> Resp {
+pub(crate) fn tracker(cluster: &Cluster, node: u16, tracking: &[&str]) -> Resp {
     let mut tracker = cluster.connect(node);
     tracker.ask(&["HELLO", "3"]);
     assert_eq!(tracker.ask(&[&["CLIENT", "TRACKING", "ON"], tracking].concat()), Reply::ok());
     tracker
 }
 
-fn changed(keys: &[&str]) -> Reply {
+pub(crate) fn changed(keys: &[&str]) -> Reply {
     Reply::Push(vec![Reply::bulk("invalidate"), Reply::Array(keys.iter().map(|key| Reply::bulk(*key)).collect())])
 }
 
