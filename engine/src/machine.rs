@@ -7,6 +7,7 @@ pub mod answer;
 pub mod automaton;
 pub mod carried;
 pub mod command;
+pub(crate) mod confirmed_mark;
 pub mod custom;
 #[doc(hidden)]
 pub mod database;

@@ -1,9 +1,11 @@
 //! What a host and its sink exchange with an engine for read-through keys. Not a stable API.
 
+use core::cell::Cell;
+
 use super::Engine;
 use crate::base::ids::{GroupId, LogIndex};
 use crate::base::time::Instant;
-use crate::group::{Copies, Load};
+use crate::group::{Copies, Correction, Load};
 use crate::machine::command::Command;
 use crate::machine::keys::stored::StoredValue;
 use crate::machine::read_through::PinTable;
@@ -65,6 +67,28 @@ impl Engine {
     pub(crate) fn has_checked_copies(&self, group: GroupId) -> bool {
         !self.has_read_through()
             || self.position(group).is_some_and(|position| self.groups[position].has_checked_copies())
+    }
+
+    /// Returns the mark that the unpinned keys of a group rely on, or 0. `None` unless its leader is here and serves.
+    pub(crate) fn confirmed_mark(&self, group: GroupId) -> Option<LogIndex> {
+        self.groups[self.position(group)?].confirmed_mark()
+    }
+
+    /// Returns the first entry from which the log of a group has all entries and their effects.
+    pub(crate) fn changes_known_from(&self, group: GroupId) -> Option<LogIndex> {
+        Some(self.groups[self.position(group)?].changes_known_from())
+    }
+
+    /// Has the leader of a group log a correction. Returns the end of its log, or `None` if the correction has to wait.
+    pub(crate) fn try_correct(&mut self, now: Instant, group: GroupId, correction: Correction<'_>) -> Option<LogIndex> {
+        let (position, is_done) = (self.position(group)?, Cell::new(false));
+        self.guard_with_room(position, |group, shared| {
+            group.try_correct(shared, now, correction).map(|it| is_done.set(it))
+        });
+        is_done.get().then(|| {
+            self.mark_dirty(position);
+            self.groups[position].last_index()
+        })
     }
 
     /// Returns the groups that may have keys to check or to unpin.

@@ -1,6 +1,6 @@
 //! The engine's access to the [read-through](super::leader::read_through) of a group that it may lead.
 
-use super::{Copies, Group, Load, Role, Shared};
+use super::{Copies, Correction, Group, Load, Role, Shared};
 use crate::base::ids::LogIndex;
 use crate::base::time::Instant;
 use crate::machine::command::Command;
@@ -16,6 +16,21 @@ impl Group {
 
     pub(crate) fn has_checked_copies(&self) -> bool {
         matches!(&self.role, Role::Leader(leader) if leader.read_through.has_checked_copies(&self.replica.state))
+    }
+
+    pub(crate) fn confirmed_mark(&self) -> Option<LogIndex> {
+        let Role::Leader(leader) = &self.role else { return None };
+        let logged = || leader.may_read(self.replica.commit).then(|| self.replica.state.confirmed_mark(self.id()));
+        leader.read_through.confirmed_mark().or_else(logged)
+    }
+
+    pub(crate) fn try_correct(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        correction: Correction<'_>,
+    ) -> Result<bool, LogFull> {
+        self.leading().map_or(Ok(false), |mut leading| leading.try_correct(shared, now, correction))
     }
 
     pub(crate) fn finish_load(

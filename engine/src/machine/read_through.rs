@@ -168,6 +168,22 @@ pub(crate) fn loading(key: &[u8], row: &StoredValue) -> Option<Encoded> {
     }
 }
 
+/// An entry that [`pinning`] or [`loading`] has built.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Internal {
+    Pin(Option<Pin>),
+    Load,
+}
+
+impl Internal {
+    pub(crate) fn of(command: &Command<'_>) -> Option<Self> {
+        (command.is_extension() && command.module() == MODULE).then(|| match command.subcommand() {
+            PIN | UNPIN => Self::Pin(Pin::decode(command.arguments())),
+            _ => Self::Load,
+        })
+    }
+}
+
 /// What a command needs of a key before it runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Need {
@@ -226,7 +242,12 @@ pub(crate) fn is_flush(command: &Command<'_>) -> bool {
 
 /// Whether an executed command changes only how long a copy stays in memory, and no row.
 pub(crate) fn changes_only_copy(command: &Command<'_>) -> bool {
-    matches!(command.op, Op::Expired | Op::Expire | Op::Persist | Op::GetExpire) || is_eviction(command)
+    matches!(command.op, Op::Expire | Op::Persist | Op::GetExpire) || drops_copy(command)
+}
+
+/// Whether an executed command removes the key that it names from memory only.
+pub(crate) fn drops_copy(command: &Command<'_>) -> bool {
+    command.op == Op::Expired || is_eviction(command)
 }
 
 /// Whether an encoded answer is a [`LOAD_FAILED`] or [`NEEDS_UPGRADE`] error, which says nothing about the keys.

@@ -9,6 +9,7 @@ use super::answer::AnswerSink;
 use super::automaton::shared::{self, Definitions};
 use super::collections::inspection;
 use super::command::{Command, Op};
+use super::confirmed_mark::{self, ConfirmedMark};
 use super::database;
 use super::descriptor::Descriptor;
 #[cfg(feature = "testing")]
@@ -61,6 +62,12 @@ const FAMILIES: &[Family] = &[
         FeatureVersion::V4,
         read_through::describe,
         Target::module::<PinTable>(),
+    ),
+    Family::of_envelopes(
+        confirmed_mark::MODULE,
+        FeatureVersion::V5,
+        confirmed_mark::describe,
+        Target::module::<ConfirmedMark>(),
     ),
     Family::of_envelopes(evaluation::MODULE, FeatureVersion::V3, evaluation::describe, Target::Keys),
     Family {

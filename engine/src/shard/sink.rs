@@ -18,7 +18,7 @@
 //!
 //! A database can lose commits: it is restored from a backup, or fails over to a standby that lags. Each batch therefore
 //! has a [`Guard`] with the mark that it builds on, and [`Sink::verify`] covers idle groups. On a mismatch the group is
-//! claimed again, and everything after the database's mark is rewritten.
+//! claimed again, and everything after the database's mark is rewritten. Read-through keys are pinned again first.
 //!
 //! A batch that advances the mark also carries the state machine transitions up to it; see [`Guard::transitions`].
 //!
@@ -41,6 +41,7 @@ mod kept;
 mod large;
 mod proposals;
 mod read_through;
+mod rollback;
 mod stream;
 mod succession;
 
@@ -65,6 +66,8 @@ pub use kept::Kept;
 #[doc(hidden)]
 pub use large::LargeValues;
 pub use proposals::Settled;
+#[doc(hidden)]
+pub use rollback::Rollback;
 use stream::{Next, Stream};
 #[doc(hidden)]
 pub use succession::{Overlap, claim_among, covering};
@@ -287,6 +290,9 @@ pub struct Sink {
     skipped_count: u64,
     /// The groups that were written from here until they retired.
     retired: BTreeMap<GroupId, Retired>,
+    /// With read-through, the groups whose leader has yet to act on the database's last answer.
+    answered: BTreeSet<GroupId>,
+    rollbacks: Vec<Rollback>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -318,6 +324,8 @@ impl Sink {
             settled: Vec::new(),
             skipped_count: 0,
             retired: BTreeMap::new(),
+            answered: BTreeSet::new(),
+            rollbacks: Vec::new(),
         }
     }
 
@@ -476,6 +484,7 @@ impl Sink {
         self.rows_in_flight -= stream.rows_in_flight();
         stream.look(&self.settings, engine);
         let heard = stream.hear(&self.settings, engine, (answer, refused, now), &mut self.settled);
+        self.answered.extend(engine.has_read_through().then_some(group));
         let wait = match heard {
             _ if stream.has_proposals() => Duration::ZERO,
             Next::AtOnce => Duration::ZERO,

@@ -3,6 +3,7 @@
 mod acceptance;
 mod invalidation;
 mod restarts;
+mod rollback;
 mod tables;
 
 use super::admin::{get, scrape};

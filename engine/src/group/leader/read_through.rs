@@ -9,7 +9,7 @@
 //!
 //! # Invariants
 //! - I1. A key is pinned from before a write to it until the database has that write. So the row of an unpinned key is current,
-//!   whichever leader or group has written it.
+//!   whichever leader or group has written it, in a database that has the confirmed mark.
 //! - I2. A load is logged only if its key has been unpinned, and has had no `CACHE.EVICT`, since the load began.
 //! - I3. No copy of a pinned key is dropped, nor one that the sink has not [checked](copies).
 //! - I4. No request runs on an unknown key, except to replace it.
@@ -22,6 +22,7 @@
 //! `docs/replication.md`, "Read-through".
 
 mod copies;
+mod corrections;
 mod loads;
 mod pins;
 mod reads;
@@ -33,7 +34,7 @@ use core::time::Duration;
 use std::collections::{BTreeSet, VecDeque};
 
 use crate::base::feature::FeatureVersion;
-use crate::base::ids::GroupId;
+use crate::base::ids::{GroupId, LogIndex};
 use crate::base::slots::slot_of;
 use crate::base::time::{Instant, earlier};
 use crate::group::output::{Refusal, Token};
@@ -46,6 +47,7 @@ use crate::storage::log::LogFull;
 use crate::util::lazy_box::Empty;
 use copies::Check;
 pub(crate) use copies::Copies;
+pub(crate) use corrections::Correction;
 use loads::Loads;
 use pins::Pins;
 use reads::Misses;
@@ -71,6 +73,8 @@ pub struct Load {
     pub number: u64,
     /// The key.
     pub key: Vec<u8>,
+    /// A database whose mark for the group is lower has lost commits. The load must then fail.
+    pub mark_min: LogIndex,
 }
 
 type Filter = dyn Fn(&[u8]) -> bool + Send + Sync;
@@ -165,10 +169,10 @@ impl SharedReadThrough {
     }
 
     /// Queues a load for the host and returns its number, if there is room.
-    fn try_ask(&mut self, group: GroupId, key: &[u8]) -> Option<u64> {
+    fn try_ask(&mut self, group: GroupId, key: &[u8], mark_min: LogIndex) -> Option<u64> {
         (self.asks.len() < ASKS_MAX).then(|| {
             self.last_number += 1;
-            self.asks.push_back(Load { group, number: self.last_number, key: key.to_vec() });
+            self.asks.push_back(Load { group, number: self.last_number, key: key.to_vec(), mark_min });
             self.last_number
         })
     }
@@ -191,6 +195,10 @@ impl SharedReadThrough {
 #[derive(Debug, Default)]
 pub(in crate::group) struct ReadThrough {
     pins: Pins,
+    /// The confirmed mark, once the pins are adopted. It is logged from feature version 5 on.
+    mark: LogIndex,
+    /// The entry that has logged it.
+    marked_at: LogIndex,
     check: Check,
     loads: Loads,
     misses: Misses,
@@ -201,6 +209,8 @@ pub(in crate::group) struct ReadThrough {
 impl Empty for ReadThrough {
     const EMPTY: &'static Self = &Self {
         pins: Pins::new(),
+        mark: LogIndex(0),
+        marked_at: LogIndex(0),
         check: Check::new(),
         loads: Loads::new(),
         misses: Misses::new(),
@@ -223,6 +233,10 @@ impl ReadThrough {
     /// Whether the database has every unpinned key of `state`, as far as the leader knows.
     pub(in crate::group) fn has_checked_copies(&self, state: &State) -> bool {
         self.check.is_done || (!self.pins.is_adopted && state.key_count() == 0)
+    }
+
+    pub(in crate::group) fn confirmed_mark(&self) -> Option<LogIndex> {
+        self.pins.is_adopted.then_some(self.mark)
     }
 
     /// Whether a read of the same slot is parked.

@@ -1,12 +1,13 @@
 //! What the [pins](crate::machine::read_through) of read-through keys mean for the rest of the state.
 
 use super::State;
-use crate::base::ids::{EntryId, Slot};
+use crate::base::ids::{EntryId, GroupId, LogIndex, Slot};
 use crate::base::slots::slot_of;
 use crate::base::time::LogTime;
 use crate::machine::answer::AnswerSink;
 use crate::machine::carried::Carried;
 use crate::machine::command::{Command, Op};
+use crate::machine::confirmed_mark::ConfirmedMark;
 use crate::machine::keys::kv::deadline_after;
 use crate::machine::leases::lease::{self, At};
 use crate::machine::read_through::{Pin, PinTable, pinning};
@@ -24,10 +25,24 @@ impl State {
         self.kv.item(key).is_some() || self.pins().get(slot_of(key), key).is_some_and(|pin| pin != Pin::Blind)
     }
 
-    /// Removes the pins of a restored backup, whose writes the database has stored or replaced since. A proposed write needs its pin.
+    /// Returns the mark that the database last confirmed, or 0.
+    pub(crate) fn confirmed_mark(&self, group: GroupId) -> LogIndex {
+        self.module::<ConfirmedMark>().of(group, self.slots().first)
+    }
+
+    /// Returns the keys whose writes the database may lack, and [`State::remove_pins`] gives up.
+    pub(crate) fn unstored_keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.removable_pins().filter(|(key, pin)| *pin == Pin::Known || self.kv.item(key).is_some()).map(|(key, _)| key)
+    }
+
+    /// A proposed write needs its pin.
+    fn removable_pins(&self) -> impl Iterator<Item = (&[u8], Pin)> {
+        self.pins().iter().filter(|(key, _)| self.proposals_in(slot_of(key)).next().is_none())
+    }
+
+    /// Removes the pins of a restored backup, whose rows may have been replaced since.
     pub(crate) fn remove_pins(&mut self, id: EntryId, time: LogTime) {
-        let pins = self.pins().iter().filter(|(key, _)| self.proposals_in(slot_of(key)).next().is_none());
-        for key in pins.map(|(key, _)| key.to_vec()).collect::<Vec<_>>() {
+        for key in self.removable_pins().map(|(key, _)| key.to_vec()).collect::<Vec<_>>() {
             self.apply(id, slot_of(&key), time, &pinning(&key, None).command(), &mut AnswerSink::discard());
         }
     }

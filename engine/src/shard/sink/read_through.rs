@@ -2,15 +2,20 @@
 //!
 //! It stores what clients have written, deletes only what they have deleted, and lets the leader unpin what is stored.
 
-use super::{Answer, Sink, Stream};
+use core::time::Duration;
+
+use super::{Answer, Rollback, Sink, Stream};
 use crate::base::ids::GroupId;
 use crate::base::slots::slot_of;
 use crate::base::time::Instant;
 use crate::engine::Engine;
-use crate::group::Copies;
+use crate::group::{Copies, Correction};
 use crate::machine::command::Command;
 use crate::machine::read_through::{Pin, changes_only_copy};
 use crate::protocol::entry::Entry;
+
+/// The longest pause between two turns of a repair.
+const REPAIR_EVERY: Duration = Duration::from_millis(1);
 
 impl Sink {
     /// As [`Sink::hear`] with [`Answer::Foreign`], from a database of another cluster that has had none of the read-through
@@ -28,9 +33,15 @@ impl Sink {
     /// Lets the leaders unpin the keys that the database has. Call it after each turn and answer; a turn may have to follow.
     #[doc(hidden)]
     pub fn unpin_stored(&mut self, now: Instant, engine: &mut Engine) {
+        for group in core::mem::take(&mut self.answered) {
+            if !self.try_confirm(now, engine, group) {
+                self.answered.insert(group);
+            }
+        }
         for group in engine.groups_with_pins() {
             let stream = self.streams.get(&group).filter(|stream| stream.leads_in(engine.serves(group)));
-            let stored = stream.map(|stream| stream.settled_through()).unwrap_or_default();
+            let confirmed = stream.filter(|_| !self.answered.contains(&group));
+            let stored = confirmed.map(Stream::settled_through).unwrap_or_default();
             let copies = stream.map_or(Copies::Unknown, Stream::copies);
             engine.unpin_stored(now, group, stored, &|key| stream.is_none_or(|stream| stream.lacks(key)), copies);
             if matches!(copies, Copies::Stale) && engine.has_checked_copies(group) {
@@ -38,6 +49,26 @@ impl Sink {
                 self.look_at(now, group);
             }
         }
+    }
+
+    /// Takes the reports on the groups that were repaired after the database lost commits.
+    #[doc(hidden)]
+    pub fn take_rollbacks(&mut self) -> Vec<Rollback> {
+        core::mem::take(&mut self.rollbacks)
+    }
+
+    /// Moves the leader's confirmed mark to the database's, after a repair if that is lower. Returns whether it is there.
+    fn try_confirm(&mut self, now: Instant, engine: &mut Engine, group: GroupId) -> bool {
+        let Some(stream) = self.streams.get_mut(&group) else { return true };
+        if !stream.leads_in(engine.serves(group)) {
+            return false;
+        } else if stream.repair.is_none() {
+            let mark = stream.claimed_mark().filter(|mark| engine.confirmed_mark(group) != Some(*mark));
+            return mark.is_none_or(|mark| engine.try_correct(now, group, Correction::Mark(mark)).is_some());
+        }
+        let finished = stream.repair.take_if(|repair| repair.advance(now, engine));
+        self.look_at(now.saturating_add(REPAIR_EVERY), group);
+        finished.map(|repair| self.rollbacks.push(repair.finish(engine))).is_some()
     }
 }
 

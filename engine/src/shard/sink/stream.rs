@@ -8,9 +8,11 @@ use super::changed::Changed;
 use super::first_mark::FirstMark;
 use super::proposals::{Proposals, Settled};
 use super::read_through::{changes_row, is_deleted_if_absent, pin_of};
+use super::rollback::Repair;
 use super::{
     Answer, Ask, Batch, Guard, Kept, LargeValues, Mark, Progress, Question, RETRY, Refused, Right, Row, Settings, State,
 };
+use crate::base::feature::FeatureVersion;
 use crate::base::ids::{EntryId, Epoch, GroupId, LogIndex, Slot};
 use crate::base::planted;
 use crate::base::slots::{SlotRange, slot_of};
@@ -57,6 +59,11 @@ pub(super) struct Stream {
     first_mark: FirstMark,
     /// Whether the leader has to drop its read-through copies before the next claim.
     has_stale_copies: bool,
+    /// After the database has lost commits. The next claim waits for it.
+    pub(super) repair: Option<Box<Repair>>,
+    /// With read-through, the last entry that settled a write. The mark passes it before its keys are unpinned, so that every
+    /// unpinned write after a mark is one that the database has lost.
+    last_settled: LogIndex,
     audit: Audit,
     stage: Stage,
     asked: Option<Asked>,
@@ -134,6 +141,8 @@ impl Stream {
             refused: BTreeSet::new(),
             first_mark: FirstMark::default(),
             has_stale_copies: false,
+            repair: None,
+            last_settled: LogIndex(0),
             audit,
             base: engine.seeded_at(group).unwrap_or_default(),
             stage: Stage::Unclaimed { may_overwrite: false },
@@ -202,7 +211,10 @@ impl Stream {
     fn is_behind(&self) -> bool {
         // The next cutover could not tell from an inherited mark whether transitions are missing.
         let is_inherited = self.guard.previous.is_some_and(|mark| mark.through < self.base);
-        let is_mark_due = is_inherited || self.first_mark.is_withheld() || self.seen.0 >= self.since.0 + MARK_EVERY;
+        let is_mark_due = is_inherited
+            || self.last_settled > self.since
+            || self.first_mark.is_withheld()
+            || self.seen.0 >= self.since.0 + MARK_EVERY;
         !self.changed.is_empty()
             || self.audit.through() < self.seen
             || (is_mark_due && self.first_mark.unpinned().is_empty())
@@ -225,7 +237,14 @@ impl Stream {
 
     /// As [`Stream::through`], but before every write that is not settled.
     pub(super) fn settled_through(&self) -> LogIndex {
-        self.proposals.first().map_or(self.through(), |first| first.previous().min(self.through()))
+        let through = if self.last_settled > self.since { self.through().min(self.since) } else { self.through() };
+        self.proposals.first().map_or(through, |first| first.previous().min(through))
+    }
+
+    /// Returns the database's mark under the present claim, or 0 if it has none yet.
+    pub(super) fn claimed_mark(&self) -> Option<LogIndex> {
+        matches!(self.stage, Stage::Claimed { .. })
+            .then(|| self.guard.previous.map_or(LogIndex(0), |mark| mark.through))
     }
 
     /// Whether the row of a pinned key is still to be written, or was refused.
@@ -242,7 +261,7 @@ impl Stream {
             _ if self.has_stale_copies => Copies::Stale,
             Stage::Claimed { .. } if self.guard.previous.is_some() => Copies::Stored,
             Stage::Claimed { .. } => Copies::Refused(self.first_mark.unpinned()),
-            Stage::Unclaimed { .. } | Stage::Foreign => Copies::Unknown,
+            Stage::Unclaimed { .. } | Stage::Foreign => self.repair.as_deref().map_or(Copies::Unknown, Repair::copies),
         }
     }
 
@@ -310,6 +329,9 @@ impl Stream {
                 Some(Proposal::Settled(id, outcome)) => match (proposals.remove(engine, self.group, id), outcome) {
                     (Some(keys), _) => {
                         self.written = self.written.max(entry.id().index);
+                        if engine.has_read_through() {
+                            self.last_settled = self.written;
+                        }
                         let wanted = keys.iter().filter(|key| settings.wanted.has(key));
                         wanted.for_each(|key| changed.add_key(settings, key));
                         return ControlFlow::Continue(());
@@ -349,7 +371,11 @@ impl Stream {
         settled: &mut Vec<Settled>,
     ) -> Option<(Ask, LargeValues)> {
         self.proposals.repeat(self.group, Instant(now.0.saturating_sub(nanos(RETRY))), now, settled);
-        if self.asked.is_some() || self.has_stale_copies || engine.applied(self.group).is_none() {
+        if self.asked.is_some()
+            || self.has_stale_copies
+            || self.repair.is_some()
+            || engine.applied(self.group).is_none()
+        {
             return None;
         }
         let is_checked = engine.has_checked_copies(self.group);
@@ -434,6 +460,7 @@ impl Stream {
             Answer::Claimed { .. } | Answer::Fenced | Answer::Foreign | Answer::Failed => self.proposals.on_failed(),
         }
         match answer {
+            Answer::Claimed { mark, .. } if !self.try_accept_mark(engine, mark) => Next::Later,
             Answer::Claimed { term, mark } => self.on_claimed(settings, engine, term, mark),
             Answer::Written => {
                 self.since = through.unwrap_or(self.since);
@@ -464,6 +491,28 @@ impl Stream {
                 Next::WhenChanged
             }
         }
+    }
+
+    /// Returns whether the database is known to have the unpinned read-through keys. Begins a repair if it has lost some.
+    fn try_accept_mark(&mut self, engine: &Engine, mark: Option<Mark>) -> bool {
+        if !engine.has_read_through() || engine.feature_version() < FeatureVersion::V4 {
+            return true;
+        }
+        let Some(confirmed) = engine.confirmed_mark(self.group) else { return false };
+        let is_rolled_back = match mark {
+            Some(mark) => {
+                self.inherited.take_if(|(known, _)| mark.through < known.through).is_some() || mark.through < confirmed
+            }
+            // Other patterns, an accepted loss and an operator's takeover void a mark too.
+            None => {
+                let is_takeover = matches!(self.stage, Stage::Unclaimed { may_overwrite: true });
+                confirmed > LogIndex(0) && self.guard.previous.is_some() && !is_takeover
+            }
+        };
+        if is_rolled_back {
+            self.repair = Some(Box::new(Repair::new(self.group, mark.map(|mark| mark.through), self.seen)));
+        }
+        !is_rolled_back
     }
 
     fn on_claimed(&mut self, settings: &Settings, engine: &Engine, term: u64, mark: Option<Mark>) -> Next {

@@ -54,6 +54,12 @@ impl GroupBackup {
         self.0.replica.key_count()
     }
 
+    /// Returns the read-through keys with writes that the database had not confirmed. A restore drops those writes.
+    #[doc(hidden)]
+    pub fn unstored_keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.0.replica.state().unstored_keys()
+    }
+
     /// Returns the numbers that its leader knew.
     #[must_use]
     pub fn floors(&self) -> Floors {

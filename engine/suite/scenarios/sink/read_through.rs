@@ -1,5 +1,7 @@
 //! Read-through: the database holds the truth, and no answer or row suffers when a copy is dropped.
 
+mod rollback;
+
 use std::time::Duration;
 
 use quorate_engine::Level;

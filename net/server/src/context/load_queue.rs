@@ -45,6 +45,8 @@ pub(crate) struct LoadCounters {
     /// Batches of keys that were sent to the database.
     pub(crate) queries: AtomicU64,
     pub(crate) failures: AtomicU64,
+    /// Times that the database lost commits of a group, and not all read-through writes could be repeated.
+    pub(crate) lossy_rollbacks: AtomicU64,
     /// Of the loads that found a row or its absence. Only the loader writes it.
     pub(crate) latency: Histogram,
 }

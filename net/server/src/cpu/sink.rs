@@ -65,6 +65,7 @@ impl Database {
             sink_queue(env).ask(env.id, (ask, large), guard);
         }
         shard.follow_sink(front, &mut self.sink);
+        read_through::report_rollbacks(&mut self.sink, &front.env);
         read_through::submit_loads(shard, &self.sink, &front.env);
         for group in front.loading.groups() {
             while let Some(write) = front.loading.next_write(group) {

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use quorate_engine::sink::Load;
 use quorate_engine::slots::SlotMap;
 
 use super::postgres::{Found, Postgres};
@@ -58,14 +59,14 @@ impl Loader {
     }
 
     fn query(&mut self, batch: &[QueuedLoad]) -> Result<Vec<Found>, String> {
-        let keys: Vec<&[u8]> = batch.iter().map(|queued| queued.load.key.as_slice()).collect();
+        let loads: Vec<&Load> = batch.iter().map(|queued| &queued.load).collect();
         self.queue().loads.counters.queries.fetch_add(1, Relaxed);
         let began = clock::now();
-        match self.database.load(&keys, self.timeout) {
+        match self.database.load(&loads, self.timeout) {
             // There was no connection yet, or the server has closed it while it was idle.
             Err(_) if clock::now().since(began) < self.timeout / 2 => {
                 self.connect()?;
-                self.database.load(&keys, self.timeout)
+                self.database.load(&loads, self.timeout)
             }
             result => result,
         }

@@ -17,6 +17,7 @@
 mod audit;
 mod cached_table;
 mod connect;
+mod marks;
 mod read_through;
 mod rows;
 mod schema;
@@ -29,7 +30,7 @@ use std::time::Duration;
 use quorate_engine::ids::{Epoch, GroupId, LogIndex, Slot};
 use quorate_engine::machine::stored::{Stored, StoredValue};
 use quorate_engine::partition::first_group;
-use quorate_engine::sink::{Answer, Kept, Mark, Question, Row, claim_among, covering};
+use quorate_engine::sink::{Answer, Kept, Load, Mark, Question, Row, claim_among, covering};
 use quorate_engine::slots::{SlotMap, SlotRange};
 use tokio::runtime::Runtime;
 use tokio_postgres::types::{ToSql, Type};
@@ -143,14 +144,15 @@ impl Postgres {
     }
 
     /// Returns what the database has under each of these read-through keys.
-    pub(super) fn load(&mut self, keys: &[&[u8]], timeout: Duration) -> Result<Vec<Found>, String> {
+    pub(super) fn load(&mut self, loads: &[&Load], timeout: Duration) -> Result<Vec<Found>, String> {
         // Otherwise every attempt would leave a server process waiting for the same lock.
         let begin = format!("BEGIN READ ONLY; SET LOCAL statement_timeout = {}", timeout.as_millis().max(1));
+        let keys: Vec<&[u8]> = loads.iter().map(|load| load.key.as_slice()).collect();
         self.run(timeout.saturating_add(Duration::from_secs(1)), async |session| {
-            session.client.batch_execute(&begin).await?;
-            let found = session.read_through.load(&session.client, keys).await?;
+            let marks = marks::Marks::read_after(&begin, &session.client, loads).await?;
+            let found = session.read_through.load(&session.client, &keys).await?;
             session.client.batch_execute("COMMIT").await?;
-            Ok(found)
+            Ok(loads.iter().zip(found).map(|(load, found)| marks.check(load, found)).collect())
         })
     }
 

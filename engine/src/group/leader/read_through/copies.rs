@@ -30,7 +30,7 @@ pub(crate) enum Copies<'a> {
     Refused(&'a BTreeSet<Box<[u8]>>),
     /// The database has them.
     Stored,
-    /// Their rows may be newer.
+    /// They may differ from their rows.
     Stale,
 }
 
@@ -80,11 +80,11 @@ impl Leading<'_> {
         self.replica.state.keys().item(key).is_some_and(|item| !matches!(item.value(), Value::Collection(_)))
     }
 
-    fn is_unpinned_copy(&self, shared: &Shared, key: &[u8]) -> bool {
+    pub(super) fn is_unpinned_copy(&self, shared: &Shared, key: &[u8]) -> bool {
         shared.read_through.has(key) && self.leader.read_through.pins.get(key).is_none() && self.is_storable(key)
     }
 
-    fn may_append_check(&self, shared: &Shared) -> bool {
+    pub(super) fn may_append_check(&self, shared: &Shared) -> bool {
         shared.feature_version >= FeatureVersion::V4 && self.may_unpin(shared)
     }
 
@@ -100,9 +100,15 @@ impl Leading<'_> {
             } else if !self.may_append_check(shared) || unapplied.may_change(slot_of(key), key) {
                 break;
             }
-            self.append_pin(shared, now, key, Some(Pin::Blind))?;
-            self.leader.read_through.pins.record(key, Pin::Blind);
+            self.repin(shared, now, key, Pin::Blind)?;
         }
+        Ok(())
+    }
+
+    pub(super) fn drop_copy(&mut self, shared: &mut Shared, now: Instant, key: &[u8]) -> Result<(), LogFull> {
+        let entry = eviction::evict(key);
+        let id = self.append(shared, now, &NewEntry::command(slot_of(key), &[entry.as_bytes()], 0))?;
+        self.leader.read_through.check.dropped = id.index;
         Ok(())
     }
 
@@ -122,9 +128,7 @@ impl Leading<'_> {
                     if !self.may_append_check(shared) {
                         return Ok(false);
                     }
-                    let entry = eviction::evict(&key);
-                    let id = self.append(shared, now, &NewEntry::command(slot, &[entry.as_bytes()], 0))?;
-                    self.leader.read_through.check.dropped = id.index;
+                    self.drop_copy(shared, now, &key)?;
                 }
                 self.leader.read_through.check.after = Some(key);
             }

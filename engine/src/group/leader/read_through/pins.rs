@@ -94,6 +94,7 @@ impl Leading<'_> {
             let pins = &mut self.leader.read_through.pins;
             self.replica.state.pins().iter().for_each(|(key, pin)| pins.record(key, pin));
             pins.is_adopted = true;
+            self.leader.read_through.mark = self.replica.state.confirmed_mark(self.config.group);
             self.leader.read_through.check.is_done =
                 !shared.read_through.is_enabled() || self.replica.state.key_count() == 0;
             shared.read_through.groups.insert(self.config.group);
@@ -184,6 +185,8 @@ impl Leading<'_> {
             return Ok(());
         }
         let last = self.replica.log.last();
+        // No key waits for the entry of the mark itself.
+        let last = if last == self.leader.read_through.marked_at { last.previous() } else { last };
         // A key that was rewritten needs a second look.
         for _ in 0..(2 * self.leader.read_through.pins.order.len()).min(REVIEWS_PER_TURN) {
             let is_due = self.leader.read_through.pins.order.front().is_some_and(|(index, _)| *index <= stored);

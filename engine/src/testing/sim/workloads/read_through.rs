@@ -106,6 +106,7 @@ impl Sim {
         let Some(engine) = node.engine_mut().filter(|_| !is_paused) else { return };
         let (_, sink) = outlet.sinks.get_mut(&run.node).expect("it has a turn");
         sink.unpin_stored(clock, engine);
+        assert_eq!(sink.take_rollbacks(), [], "this database loses no commit");
         let mut events = Vec::new();
         while let Some(load) = engine.next_load() {
             let at = now + rng.u64(..3 * MS);
@@ -134,6 +135,11 @@ impl Sim {
         let (Some(Workload { rng, .. }), Some(outlet)) = (&mut self.read_through, &self.outlet) else { return };
         match event {
             Event::Query(load) => {
+                let mark = outlet.database.records().get(&load.group).and_then(|kept| kept.mark);
+                assert!(
+                    mark.map_or(LogIndex(0), |mark| mark.through) >= load.mark_min,
+                    "{load:?} needs more than {mark:?}"
+                );
                 let row = outlet.database.row(&load.key).map(|stored| stored.value.clone());
                 let delay_max = if !self.is_healed && rng.u8(..4) == 0 { 60 * MS } else { 3 * MS };
                 let at = self.now + rng.u64(..delay_max);

@@ -1,6 +1,7 @@
 //! `SINK` commands: the status of this node's database sink, and operator actions on it.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use quorate_engine::ids::CpuId;
 use quorate_engine::serving::NO_DATABASE;
@@ -111,7 +112,7 @@ fn add_metrics(scrape: &Scrape<'_>, page: &mut Page) {
 fn write_status(settings: &SinkSettings, sink_queue: &SinkQueue, out: &mut Encoder<'_, Vec<u8>>) {
     let board = sink_queue.board();
     let groups = sink_queue.progress();
-    out.map(12);
+    out.map(13);
     let text = |out: &mut Encoder<'_, Vec<u8>>, name: &str, value: &str| {
         out.text(name);
         out.text(value);
@@ -154,6 +155,8 @@ fn write_status(settings: &SinkSettings, sink_queue: &SinkQueue, out: &mut Encod
         let doing = word(*state);
         out.text(&format!("group {group}: {doing}, written through entry {through} of {seen}, {waiting} to write"));
     }
+    out.text("lossy_rollbacks");
+    out.count(sink_queue.loads.counters.lossy_rollbacks.load(Relaxed));
 }
 
 /// Summarizes the state of the sink.

@@ -1,16 +1,38 @@
-//! Passes the engine's loads to the loader thread.
+//! Passes the engine's loads to the loader thread, and reports the commits that the database has lost.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 
 use quorate_engine::ids::GroupId;
-use quorate_engine::sink::{Sink, State};
+use quorate_engine::sink::{Rollback, Sink, State};
 
 use crate::context::load_queue::QueuedLoad;
 use crate::cpu::env::Env;
 use crate::cpu::origin::Shard;
 
 const FOREIGN: &str = "the database belongs to another cluster, or holds rows that this one has lost; see SINK STATUS";
+/// The lost keys of a group that the log names.
+const LOGGED_KEYS_MAX: usize = 64;
+
+pub(super) fn report_rollbacks(sink: &mut Sink, env: &Env) {
+    for Rollback { group: GroupId(group), rewritten_count, lost_keys, has_gap, .. } in sink.take_rollbacks() {
+        tracing::warn!(group, keys = rewritten_count, "the database has lost commits; writing read-through keys again");
+        if !lost_keys.is_empty() {
+            let keys: Vec<_> = lost_keys.iter().take(LOGGED_KEYS_MAX).map(|key| String::from_utf8_lossy(key)).collect();
+            let count = lost_keys.len();
+            tracing::error!(group, count, ?keys, "the database has lost writes to evicted keys; check their rows");
+        }
+        if has_gap {
+            tracing::error!(
+                group,
+                "the database has lost commits that are no longer in the log, so any read-through writes among them are \
+                 lost and the copies were dropped; check the rows"
+            );
+        }
+        let is_lossy = has_gap || !lost_keys.is_empty();
+        super::sink_queue(env).loads.counters.lossy_rollbacks.fetch_add(is_lossy.into(), Relaxed);
+    }
+}
 
 /// Queues the loads of this turn. Those that cannot be queued fail through the CPU's mailbox, like all others.
 pub(super) fn submit_loads(shard: &mut Shard, sink: &Sink, env: &Env) {

@@ -28,6 +28,11 @@ fn add_metrics(scrape: &Scrape<'_>, page: &mut Page) {
         ("read_through_misses", "Reads that have waited at this node for a row of the database", &counters.misses),
         ("load_queries", "Batches of keys that this node has looked up in the database", &counters.queries),
         ("load_failures", "Loads that have failed", &counters.failures),
+        (
+            "sink_lossy_rollbacks",
+            "Times that the database has lost commits of a group that could not all be repeated",
+            &counters.lossy_rollbacks,
+        ),
     ] {
         page.counter(name, help, [(Labels::new(), whole(counter.load(Relaxed)))]);
     }

@@ -1,0 +1,65 @@
+//! The entries with which a sink keeps I1 true although the database can lose commits.
+
+use super::Check;
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::LogIndex;
+use crate::base::time::Instant;
+use crate::group::leader::NewEntry;
+use crate::group::{Leading, Shared};
+use crate::machine::confirmed_mark::confirming;
+use crate::machine::read_through::Pin;
+use crate::storage::log::LogFull;
+
+/// What a sink has found out about the database.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Correction<'a> {
+    /// The rows of unpinned keys are current in a database that has this mark.
+    Mark(LogIndex),
+    /// The row lacks a write that the copy has.
+    Store(&'a [u8]),
+    /// The row of this absent key has to be deleted again.
+    Delete(&'a [u8]),
+    /// The copy may differ from its row, although no command has changed it.
+    Evict(&'a [u8]),
+    /// Any copy may differ from its row, so all are unchecked again.
+    DoubtCopies,
+}
+
+impl Leading<'_> {
+    /// Returns `false` if the correction has to wait.
+    pub(in crate::group) fn try_correct(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        correction: Correction<'_>,
+    ) -> Result<bool, LogFull> {
+        if !self.adopt_pins(shared) || !self.may_append_check(shared) {
+            return Ok(false);
+        }
+        match correction {
+            Correction::Mark(through) => {
+                if shared.feature_version >= FeatureVersion::V5 {
+                    let entry = confirming(self.config.group, through);
+                    self.append(shared, now, &NewEntry::command(self.config.slots.first, &[entry.as_bytes()], 0))?;
+                    self.leader.read_through.marked_at = self.replica.log.last();
+                }
+                self.leader.read_through.mark = through;
+            }
+            Correction::Store(key) if self.is_unpinned_copy(shared, key) => self.repin(shared, now, key, Pin::Blind)?,
+            Correction::Evict(key) if self.is_unpinned_copy(shared, key) => self.drop_copy(shared, now, key)?,
+            Correction::Store(_) | Correction::Evict(_) => {}
+            Correction::Delete(key) => self.repin(shared, now, key, Pin::Known)?,
+            Correction::DoubtCopies => self.leader.read_through.check = Check::new(),
+        }
+        shared.read_through.groups.insert(self.config.group);
+        Ok(true)
+    }
+
+    /// Pins a key whose write is already in the log.
+    pub(super) fn repin(&mut self, shared: &mut Shared, now: Instant, key: &[u8], pin: Pin) -> Result<(), LogFull> {
+        self.append_pin(shared, now, key, Some(pin))?;
+        self.leader.read_through.pins.record(key, pin);
+        self.leader.read_through.loads.cancel(key);
+        Ok(())
+    }
+}

@@ -1,0 +1,191 @@
+//! The database loses commits whose keys the leader has unpinned, as when a standby that lags is promoted.
+
+use std::collections::BTreeMap;
+
+use quorate_engine::sink::Rollback;
+use quorate_engine::testing::database::Database as Standby;
+
+use super::*;
+use crate::support::short_log;
+
+const THIRD: &[u8] = b"{row}3";
+
+impl Stage {
+    /// Replaces the database, and returns the reports of the leader once it has caught up.
+    fn promote(&mut self, standby: Standby, leader: NodeId) -> Vec<Rollback> {
+        self.database = standby;
+        self.sinks.get_mut(&leader).expect("one of three").verify(self.now, &BTreeMap::new());
+        (0..8).for_each(|_| self.store(leader));
+        assert_eq!(self.state(leader), State::Following);
+        self.cluster.check();
+        self.sinks.get_mut(&leader).expect("one of three").take_rollbacks()
+    }
+
+    /// Runs a command, and stores and unpins its keys.
+    fn call_storing(&mut self, command: Command<'_>) -> String {
+        let answer = self.call_loading(command);
+        self.store(A);
+        answer
+    }
+
+    fn turn_log_over(&mut self) {
+        (0..200).for_each(|_| self.set("plain", &"x".repeat(1000)));
+    }
+}
+
+fn delete(key: &[u8]) -> Command<'_> {
+    Command::new(Op::GetDelete, key)
+}
+
+#[test]
+fn any_leader_repeats_lost_deletes_and_writes() {
+    for leader in [A, B] {
+        let mut stage = start(config());
+        stage.database.put(THIRD, StoredValue::Hash(vec![(b"name".to_vec(), b"ann".to_vec())]));
+        let standby = stage.database.clone();
+        assert_eq!(stage.call_storing(delete(KEY)), "10");
+        assert_eq!(stage.call_storing(set(OTHER, b"new")), "OK");
+        assert_eq!(stage.call_storing(Command { value: &items(["name"]), ..Command::new(Op::HashDelete, THIRD) }), "1");
+        if leader == B {
+            stage.fail_over(B, 500);
+        }
+        let report = stage.promote(standby, leader).remove(0);
+        assert_eq!([KEY, OTHER, THIRD].map(|key| stage.row(key)), [None, Some(text("new")), None]);
+        assert_eq!((report.rewritten_count, report.lost_keys.len(), report.has_gap), (3, 0, false));
+    }
+}
+
+#[test]
+fn a_load_needs_the_lost_commits_until_their_keys_are_pinned_again() {
+    let mut stage = start(config());
+    let standby = stage.database.clone();
+    let mark = standby.records()[&G].mark.unwrap().through;
+    stage.call_storing(delete(KEY));
+    stage.cluster.get(OTHER);
+    assert!(stage.loads()[0].mark_min > mark);
+    stage.database = standby;
+    stage.verify(&BTreeMap::new());
+    (0..2).for_each(|_| stage.store(A));
+    assert_eq!((stage.cluster.read(KEY), stage.row(KEY)), ("nil".to_owned(), Some(text("10"))));
+    stage.cluster.get(THIRD);
+    assert_eq!(stage.loads()[0].mark_min, mark);
+}
+
+#[test]
+fn a_lost_write_to_a_dropped_key_is_reported_and_its_row_stays() {
+    let (eviction, expiry) = (cache_evict(KEY), Command { time: ns(5), ..Command::new(Op::Expire, KEY) });
+    for dropping in [eviction.command(), expiry, Command::new(Op::Flush, b"")] {
+        let mut stage = start(config());
+        let standby = stage.database.clone();
+        assert_eq!(stage.call_storing(increment(KEY)), "11");
+        stage.call_storing(dropping);
+        stage.cluster.run_for(20);
+        assert_eq!(stage.promote(standby, A)[0].lost_keys, [Box::from(KEY)]);
+        assert_eq!(stage.row(KEY), Some(text("10")));
+    }
+}
+
+#[test]
+fn the_rows_of_keys_that_no_lost_command_changed_stay() {
+    let mut stage = start(config());
+    let mut standby = stage.database.clone();
+    stage.database.put(THIRD, text("lost with the primary"));
+    stage.call_storing(Command { flags: Flags::IF_ABSENT, ..set(THIRD, b"new") });
+    assert_eq!(stage.call_storing(Command { value: &items([KEY, OTHER]), ..Command::new(Op::Delete, b"") }), "1");
+    [OTHER, THIRD].into_iter().for_each(|key| standby.put(key, text("theirs")));
+    stage.promote(standby, A);
+    assert_eq!([KEY, OTHER, THIRD].map(|key| stage.call_loading(get(key))), ["nil", "theirs", "theirs"]);
+}
+
+#[test]
+fn a_settled_delete_that_the_standby_has_is_not_repeated() {
+    let mut stage = start(config());
+    stage.call_storing(get(KEY));
+    stage.propose(delete(KEY));
+    stage.write(A);
+    assert_eq!(stage.settle(A), ["10"]);
+    stage.store(A);
+    stage.database.put(KEY, text("theirs"));
+    let standby = stage.database.clone();
+    stage.call_storing(set(OTHER, b"new"));
+    stage.promote(standby, A);
+    assert_eq!([KEY, OTHER].map(|key| stage.row(key)), [Some(text("theirs")), Some(text("new"))]);
+}
+
+#[test]
+fn beyond_the_log_any_leader_drops_the_copies_and_repeats_what_is_left() {
+    for leader in [A, B] {
+        let mut stage = start(short_log(64));
+        let standby = stage.database.clone();
+        assert_eq!(stage.call_storing(increment(KEY)), "11");
+        stage.turn_log_over();
+        stage.call_storing(set(OTHER, b"new"));
+        if leader == B {
+            stage.fail_over(B, 500);
+        }
+        assert!(stage.promote(standby, leader)[0].has_gap);
+        assert_eq!(stage.value(leader, "{row}1"), None);
+        assert_eq!([KEY, OTHER].map(|key| stage.row(key)), [Some(text("10")), Some(text("new"))]);
+    }
+}
+
+#[test]
+fn a_database_that_is_only_behind_the_log_costs_no_copy() {
+    let mut stage = start(short_log(64));
+    stage.call_storing(increment(KEY));
+    stage.turn_log_over();
+    stage.fail_over(B, 500);
+    assert_eq!(stage.promote(stage.database.clone(), B), []);
+    assert!(stage.value(B, "{row}1").is_some());
+}
+
+#[test]
+fn a_database_without_its_mark_gets_no_old_write() {
+    let mut stage = start(config());
+    stage.call_storing(increment(KEY));
+    let mut standby = Standby::default();
+    standby.set_read_through(Wanted::new(is_read_through));
+    standby.put(KEY, text("theirs"));
+    assert!(stage.promote(standby, A)[0].has_gap);
+    assert_eq!(stage.call_loading(get(KEY)), "theirs");
+}
+
+#[test]
+fn after_random_commands_each_row_is_as_acknowledged_or_reported_and_untouched() {
+    let keys = [KEY, OTHER, THIRD];
+    for seed in 0..40 {
+        let (mut rng, mut stage) = (fastrand::Rng::with_seed(seed), start(config()));
+        let mut states = Vec::new();
+        stage.store(A);
+        for _ in 0..16 {
+            states.push(stage.database.clone());
+            let key = keys[rng.usize(..keys.len())];
+            let (eviction, both) = (cache_evict(key), items([key, KEY]));
+            let commands = [
+                get(key),
+                set(key, b"1"),
+                increment(key),
+                delete(key),
+                eviction.command(),
+                Command { flags: Flags::IF_PRESENT, ..set(key, b"5") },
+                Command { value: &both, ..Command::new(Op::Delete, b"") },
+                Command::new(Op::Flush, b""),
+            ];
+            stage.call_storing(commands[rng.usize(..commands.len())]);
+        }
+        let (primary, standby) = (stage.database.clone(), states.swap_remove(rng.usize(..states.len())));
+        let copies = keys.map(|key| stage.cluster.engine(A).stored(G, key).unwrap());
+        // The leader is replaced at some step of the repair.
+        stage.database = standby.clone();
+        stage.verify(&BTreeMap::new());
+        (0..seed % 4).for_each(|_| stage.store(A));
+        let mut reports = stage.sinks.get_mut(&A).unwrap().take_rollbacks();
+        stage.fail_over(B, 500);
+        reports.extend(stage.promote(stage.database.clone(), B));
+        for (key, copy) in keys.into_iter().zip(copies) {
+            let is_lost = reports.iter().any(|report| report.lost_keys.contains(&key.into()));
+            assert!(!is_lost || copy.is_none(), "seed {seed}");
+            assert_eq!(stage.database.row(key), if is_lost { &standby } else { &primary }.row(key), "seed {seed}");
+        }
+    }
+}
