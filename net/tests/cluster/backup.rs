@@ -12,7 +12,7 @@ use crate::stopping::{ask, assert_all_but_the_lease, copy_dir, saved, terminate,
 
 const ALL: [u16; 3] = [1, 2, 3];
 
-fn run(arguments: &[&str]) -> (i32, String) {
+pub(crate) fn run(arguments: &[&str]) -> (i32, String) {
     let ended = quorate().args(arguments).output().expect("the binary was built");
     let text = String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned();
     (ended.status.code().expect("it was not killed"), text)
@@ -22,7 +22,7 @@ pub(crate) fn text(path: &Path) -> &str {
     path.to_str().expect("a UTF-8 path")
 }
 
-fn restore(cluster: &Cluster, node: u16, backup: &Path, flags: &[&str]) -> (i32, String) {
+pub(crate) fn restore(cluster: &Cluster, node: u16, backup: &Path, flags: &[&str]) -> (i32, String) {
     let config = cluster.folder().join(format!("node-{node}.toml"));
     run(&[&["restore", text(backup), "--config", text(&config)], flags].concat())
 }

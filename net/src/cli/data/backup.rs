@@ -3,6 +3,7 @@
 pub(in crate::cli) mod catalog;
 mod salvage;
 mod source;
+pub(in crate::cli) mod unstored;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -49,11 +50,12 @@ pub(in crate::cli) fn run(
     machines: &Machines,
     Arguments { command, dir, endpoint }: &Arguments,
 ) -> Result<Exit, Failure> {
-    let (catalog, done) = match (command, dir) {
+    let (mut catalog, done) = match (command, dir) {
         (Some(Command::Verify { dir }), _) => (verify(dir, machines).map_err(failed)?, "verified"),
         (Some(Command::Salvage(arguments)), _) => (salvage::run(machines, arguments).map_err(failed)?, "salvaged"),
         (None, dir) => (create(dir.as_ref().expect("it is required"), endpoint)?, "backed up"),
     };
+    catalog.warning(machines).map_err(failed)?.as_deref().into_iter().for_each(unstored::warn);
     let (keys, cluster) = (grouped(catalog.key_count()), escaped(&catalog.cluster));
     write_output(&format!("{done} {keys} keys of cluster {cluster} as of {}", catalog.began()))?;
     Ok(Exit::Done)

@@ -19,7 +19,7 @@ use quorate_server::wal::disk::FileDisk;
 use quorate_server::wal::manifest::{self, Manifest};
 
 use super::backup::catalog::Catalog;
-use super::backup::{failed, progress};
+use super::backup::{failed, progress, unstored};
 use super::replay::tally::grouped;
 use crate::cli::start_flags::StartFlags;
 use crate::cli::terminal::{Paint, Stream, Tone, escaped, write_output};
@@ -35,7 +35,11 @@ pub(in crate::cli) struct Arguments {
 
 pub(in crate::cli) fn run(machines: Machines, Arguments { dir, flags }: &Arguments) -> Result<Exit, Failure> {
     let facts = Facts::new(flags.load().build()?, clock::now()).map_err(|error| failed(error.into()))?;
-    let (facts, catalog) = (facts.with_machines(machines), Catalog::open(dir).map_err(failed)?);
+    let (facts, mut catalog) = (facts.with_machines(machines), Catalog::open(dir).map_err(failed)?);
+    if let Some(warning) = catalog.warning(facts.engine.machines()).map_err(failed)? {
+        unstored::warn(&warning);
+        catalog.core_keys.push((unstored::WARNING_KEY.to_owned(), warning.into_bytes()));
+    }
     let keys = restore(&catalog, &facts).map_err(failed)?;
     let next = match facts.birth().nodes.len() {
         1 => "start it with the same configuration",

@@ -16,9 +16,10 @@ use quorate_engine::slots::SLOT_COUNT;
 use quorate_server::report::{GroupEntry, Report};
 use quorate_server::sink::{RestoreProgress, read_audit};
 
+use super::backup::unstored;
 use crate::cli::cluster::status::{ask_expected_node, failure};
 use crate::cli::endpoint::Door;
-use crate::cli::resp_client::AskError;
+use crate::cli::resp_client::{AskError, Reply};
 use crate::cli::terminal::write_output;
 use crate::cli::{Exit, Failure};
 
@@ -107,6 +108,7 @@ fn load(Load { timeout, allow_absent, endpoint }: &Load) -> Result<Exit, Failure
         let slot_count: usize = restored.iter().map(|group| (group.slots[0]..=group.slots[1]).len()).sum();
         if slot_count == usize::from(SLOT_COUNT) && survey.sum(|node| node.unrestored) == 0 {
             bar.finish_and_clear();
+            repeat_restore_warning(endpoint);
             if survey.sum(|node| node.partial) > first.sum(|node| node.partial) {
                 let why = "all stored rows were loaded, but keys may be missing: the copy of some groups was \
                            unfinished; the nodes' logs name them";
@@ -138,6 +140,16 @@ fn load(Load { timeout, allow_absent, endpoint }: &Load) -> Result<Exit, Failure
             return Err(Failure::new(Exit::Failed, anyhow!("{why}\n{}{summary}", survey.obstacles())));
         }
         bar.set_message(summary);
+    }
+}
+
+/// Warns if the cluster was restored from a backup with writes that no load brings back.
+fn repeat_restore_warning(endpoint: &Door) {
+    let query: &[&[u8]] = &[b"CORE.GET", unstored::WARNING_KEY.as_bytes()];
+    match endpoint.open_for(ANSWER_WITHIN).and_then(|mut asker| asker.ask(query)) {
+        Ok(Reply::Nil) => {}
+        Ok(stored) => unstored::warn(&stored.field("value").text()),
+        Err(error) => unstored::warn(&format!("cannot tell whether a restore has dropped unstored writes: {error}")),
     }
 }
 

@@ -168,6 +168,33 @@ fn a_restored_copy_yields_to_its_row(database: &Database) {
     assert_eq!(database.ask("SELECT value FROM quorate.keys"), [["new"], ["new"]]);
 }
 
+#[test]
+fn every_step_of_a_restore_names_the_unstored_writes_that_it_drops() {
+    use crate::backup::{restore, run, text};
+
+    let Some(database) = Database::start() else { return };
+    let mut cluster = Cluster::start(&cache_of(&database, Shape::one()));
+    let (client, [clean, backup]) = (&mut cluster.connect(1), ["clean", "backup"].map(|it| cluster.folder().join(it)));
+    assert_replies(client, &[("GET user:1", Reply::bulk("name 1")), ("GET user:2", Reply::bulk("name 2"))]);
+    assert!(!retry_cli(&cluster, 1, &format!("backup {}", text(&clean))).contains("warning"));
+    assert!(!retry_cli(&cluster, 1, "sink load").contains("warning"));
+    database.ask(LOCK_USERS);
+    assert_replies(client, &[("DEL user:1", Reply::Int(1)), ("SET user:3 new", Reply::ok())]);
+
+    let mut outputs = vec![retry_cli(&cluster, 1, &format!("backup {}", text(&backup)))];
+    outputs.push(run(&["backup", "verify", text(&backup)]).1);
+    kill(&mut cluster, &[1]);
+    cluster.node(1).lose_disk();
+    database.ask(UNLOCK_USERS);
+    outputs.push(restore(&cluster, 1, &backup, &["--cluster-id", "restored"]).1);
+    cluster.node_mut(1).start_with(&["--create", "--cluster-id", "restored"]);
+    outputs.push(retry_cli(&cluster, 1, "sink load"));
+    for output in outputs {
+        let parts = ["warning:", "2 read-through keys", "\"user:1\"", "\"user:3\""];
+        assert!(parts.iter().all(|part| output.contains(part)), "{output}");
+    }
+}
+
 /// The cluster has had a loss, after which the keys could be mistaken for old copies.
 fn a_new_pattern_keeps_its_keys_on_the_database_of_another_cluster(database: &Database) {
     let shape = with_sink(Shape::one(), &database.address());

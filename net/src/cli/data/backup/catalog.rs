@@ -17,6 +17,8 @@ use quorate_server::wal::disk::FileDisk;
 use quorate_server::wal::manifest;
 use serde::{Deserialize, Serialize};
 
+use super::unstored::Unstored;
+
 /// The manifest of a backup.
 #[derive(Debug, Serialize, Deserialize)]
 pub(in crate::cli) struct Catalog {
@@ -30,14 +32,17 @@ pub(in crate::cli) struct Catalog {
     began_ms: u64,
     /// In slot order, each with the number of its keys.
     groups: Vec<(SlotRange, u64)>,
+    /// One for each group. Earlier releases wrote none.
+    #[serde(default)]
+    unstored: Vec<Unstored>,
     floors: Floors,
     pub(in crate::cli) core_keys: Vec<(String, Vec<u8>)>,
 }
 
 impl Catalog {
     pub(super) fn new(dir: &Path, id: u64, cluster: String, partitions: u16) -> Self {
-        let (groups, floors, core_keys) = Default::default();
-        Self { dir: dir.to_owned(), id, cluster, partitions, began_ms: now_ms(), groups, floors, core_keys }
+        let (groups, unstored, floors, core_keys) = Default::default();
+        Self { dir: dir.to_owned(), id, cluster, partitions, began_ms: now_ms(), groups, unstored, floors, core_keys }
     }
 
     pub(in crate::cli) fn open(dir: &Path) -> anyhow::Result<Self> {
@@ -63,6 +68,7 @@ impl Catalog {
     pub(super) fn begin_group(&mut self, first: Slot) -> io::Result<Option<FileDisk>> {
         let is_next = self.next_slot() == Some(first);
         while let Some((slots, _)) = self.groups.pop_if(|(slots, _)| slots.last >= first) {
+            self.unstored.pop();
             self.disk(slots.first).remove(0)?;
         }
         Ok(is_next.then(|| self.disk(first)))
@@ -73,6 +79,7 @@ impl Catalog {
         let Some(slots) = slots else { return Ok(()) };
         let group = self.read_group(slots, &Machines::default())?;
         self.floors = self.floors.max(group.floors());
+        self.unstored.push(Unstored::of(&group));
         self.groups.push((slots, group.key_count() as u64));
         Ok(())
     }
@@ -92,6 +99,22 @@ impl Catalog {
             GroupBackup::read_with(&mut disk, machines.clone()).map_err(|error| unusable(&disk.path(), &error))?;
         ensure!(group.slots() == slots, unusable(&disk.path(), &WalError::Damaged("it holds other slots")));
         Ok(group)
+    }
+
+    /// Returns the warning about the acknowledged writes that a restore drops, if there are any.
+    pub(in crate::cli) fn warning(&mut self, machines: &Machines) -> anyhow::Result<Option<String>> {
+        if self.unstored.is_empty() {
+            let read = |slots| Ok(Unstored::of(&self.read_group(slots, machines)?));
+            self.unstored = self.slots().map(read).collect::<anyhow::Result<_>>()?;
+        }
+        Ok(Unstored::describe(&self.unstored).map(|keys| {
+            format!(
+                "the backup of {} has acknowledged writes to {keys} that the database had not confirmed. A restore drops \
+                 them, so they are lost unless cluster {} stores them after the backup; check its SINK STATUS, or the rows",
+                self.began(),
+                self.cluster
+            )
+        }))
     }
 
     pub(in crate::cli) fn key_count(&self) -> u64 {
