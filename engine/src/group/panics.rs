@@ -82,7 +82,7 @@ impl Group {
         if let Some((diverged, why)) = self.diverged.as_mut().zip(stuck) {
             diverged.stuck = Some(why);
             shared.outputs.notify(Event::ManualInterventionRequired { group, why });
-        } else if matches!(self.tenure, Tenure::Never | Tenure::Released) {
+        } else if matches!(self.tenure, Tenure::Never | Tenure::Inherited | Tenure::Released) {
             self.release_if_removed(shared);
         }
         ContainedPanic { group, applied, is_intact: condition == Condition::Intact }

@@ -206,6 +206,18 @@ fn a_torn_replica_needs_no_operator_if_the_only_member_is_another_node() {
 }
 
 #[test]
+fn a_resumed_node_that_holds_no_replica_needs_no_repair_after_a_panic() {
+    let mut cluster = start(3, 1, 1, short_log(64));
+    let other = ALL.into_iter().find(|node| !cluster.engine(*node).leads(G)).unwrap();
+    let stopped = cluster.stop(other);
+    cluster.start_from(&stopped).unwrap();
+    cluster.run_for(100);
+    assert!(cluster.engine_mut(other).inject_panic(G, true));
+    cluster.run_for(100);
+    assert!(matches!(cluster.status(other, G).state, GroupState::Following { .. }));
+}
+
+#[test]
 fn a_split_passes_on_the_last_copy_if_a_panic_has_left_it_intact() {
     let (mut cluster, middle) = (containing(&[A]), Slot(4096));
     cluster.split(G, middle);
