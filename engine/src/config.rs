@@ -171,10 +171,6 @@ pub struct Settings {
     config: Config,
     machines: Machines,
     batch_interval: Duration,
-    has_fair_waiters: bool,
-    is_scrubbing_by_slot: bool,
-    has_busy_slots: bool,
-    is_confirming_reads: bool,
     configured: BaseTimeouts,
     is_resending: bool,
     round_trip: Duration,
@@ -239,16 +235,19 @@ impl Config {
             config: self,
             machines: Machines::default(),
             batch_interval: Duration::ZERO,
-            has_fair_waiters: false,
-            is_scrubbing_by_slot: false,
-            has_busy_slots: false,
-            is_confirming_reads: false,
             is_resending: false,
         })
     }
 }
 
 impl Settings {
+    /// Turns on what a node runs unless its operator turns it off. The daemon and the simulator both start from this.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_node_defaults(self) -> Self {
+        self.with_lazy_followers(Duration::from_millis(2)).with_resending(true)
+    }
+
     /// Sets the application's state machines. They take calls after [`Engine::set_machine_versions`](crate::engine::Engine::set_machine_versions).
     #[must_use]
     pub fn with_machines(self, machines: Machines) -> Self {
@@ -277,48 +276,33 @@ impl Settings {
         Application { maker: self.machine.as_ref(), machines: Some(&self.machines) }
     }
 
-    /// Has the blocked clients of a shard take turns with those of other shards, in the order in which they began to wait.
-    /// Takes effect from feature version 4. Otherwise the shard that is nearest to the leader gets nearly all elements.
+    /// Does nothing. From feature version 4, the blocked clients of all shards always take turns.
+    #[deprecated(note = "it has no effect; remove the call")]
     #[must_use]
-    pub fn with_fair_waiters(self, has_fair_waiters: bool) -> Self {
-        Self { has_fair_waiters, ..self }
+    pub fn with_fair_waiters(self, _has_fair_waiters: bool) -> Self {
+        self
     }
 
-    pub(crate) fn has_fair_waiters(&self) -> bool {
-        self.has_fair_waiters
-    }
-
-    /// Has the scrub verify a slot of small values at once, without sorting it. It checks as many keys a second, in less time.
+    /// Does nothing. The scrub always verifies a slot of small values at once.
+    #[deprecated(note = "it has no effect; remove the call")]
     #[must_use]
-    pub fn with_scrub_by_slot(self, is_scrubbing_by_slot: bool) -> Self {
-        Self { is_scrubbing_by_slot, ..self }
+    pub fn with_scrub_by_slot(self, _is_scrubbing_by_slot: bool) -> Self {
+        self
     }
 
-    pub(crate) fn is_scrubbing_by_slot(&self) -> bool {
-        self.is_scrubbing_by_slot
-    }
-
-    /// Has the requests of one slot wait less for each other. A script does not wait for the commit of a transaction in its batch,
-    /// and a pipelined read may be logged.
+    /// Does nothing. A script never waits for the commit of a transaction in its batch, and a pipelined read may be logged.
     #[doc(hidden)]
+    #[deprecated(note = "it has no effect; remove the call")]
     #[must_use]
-    pub fn with_busy_slots(self, has_busy_slots: bool) -> Self {
-        Self { has_busy_slots, ..self }
+    pub fn with_busy_slots(self, _has_busy_slots: bool) -> Self {
+        self
     }
 
-    pub(crate) fn has_busy_slots(&self) -> bool {
-        self.has_busy_slots
-    }
-
-    /// Has a leader answer a read once its lease covers the read's arrival, even if that lease has ended by then. Otherwise reads
-    /// fail when the round trip is longer than the lease. An engine that is told of a distant peer does so in any case.
+    /// Does nothing. A leader always answers a read once its lease covers the read's arrival.
+    #[deprecated(note = "it has no effect; remove the call")]
     #[must_use]
-    pub fn with_confirmed_reads(self, is_confirming_reads: bool) -> Self {
-        Self { is_confirming_reads, ..self }
-    }
-
-    pub(crate) fn is_confirming_reads(&self) -> bool {
-        self.is_confirming_reads || self.has_distant_peer()
+    pub fn with_confirmed_reads(self, _is_confirming_reads: bool) -> Self {
+        self
     }
 
     /// Has a shard finish the writes that a leader leaves unanswered, from feature version 4. Not for an engine without a shard.

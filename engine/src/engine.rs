@@ -265,6 +265,16 @@ impl Engine {
         self.shared.me = replica;
     }
 
+    /// As [`Engine::new`], for a host that drives it through a shard: the daemon or the simulator.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_node(settings: Settings, me: ReplicaId, groups: Vec<GroupConfig>) -> Self {
+        let mut engine = Self::new(settings, me, groups);
+        engine.defer_applying();
+        engine.allow_overdraft();
+        engine
+    }
+
     /// Records that every node of the cluster supports `version`. A lower version than before is ignored.
     ///
     /// Until this is called, the engine produces nothing that feature version 3 or later has added.

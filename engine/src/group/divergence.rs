@@ -40,7 +40,7 @@ use crate::base::planted;
 use crate::base::time::Instant;
 use crate::group::output::{Event, Refusal, SmallMessage, Stuck};
 use crate::group::replication::progress::Progress;
-use crate::machine::keys::scrub::{Scrubbed, Stride};
+use crate::machine::keys::scrub::Scrubbed;
 use crate::protocol::comparison::{Right, Votes, Window};
 use crate::protocol::message::{Ack, Envelope};
 use crate::storage::log::LogFull;
@@ -107,8 +107,7 @@ impl Group {
             return Scrubbed::Whole;
         }
         self.replica.is_changing = true;
-        let stride = if shared.settings.is_scrubbing_by_slot() { Stride::Slot } else { Stride::Key };
-        let scrubbed = self.replica.state.scrub_by(stride, budget);
+        let scrubbed = self.replica.state.scrub(budget);
         self.replica.is_changing = false;
         match scrubbed {
             Scrubbed::Partly => {}

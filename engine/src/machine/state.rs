@@ -34,7 +34,7 @@ use super::idempotency::{Attempt, Requests, floor, request};
 use super::keys::coverage::Coverage;
 use super::keys::key_clock::KeyClock;
 use super::keys::kv::{CapturedEffect, Damage, Garbage, Kv};
-use super::keys::scrub::{Scrubbed, Stride};
+use super::keys::scrub::Scrubbed;
 use super::keys::stored::{Damaged, Stored};
 use super::keys::strings;
 use super::leases::lease::{self, At};
@@ -609,12 +609,8 @@ impl State {
 
     // ---- damage ----
 
-    /// Goes on scrubbing until `budget`, counted in keys, is spent; what the last key took beyond it is left as a debt.
+    /// Goes on scrubbing until `budget`, counted in keys, is spent; what the last key or slot took beyond it is left as a debt.
     pub fn scrub(&mut self, budget: &mut i64) -> Scrubbed {
-        self.scrub_by(Stride::Key, budget)
-    }
-
-    pub(crate) fn scrub_by(&mut self, stride: Stride, budget: &mut i64) -> Scrubbed {
         while self.scrubbed < TABLES {
             let next = self.scrubbed;
             match self.tables_mut()[next].scrub(budget) {
@@ -626,7 +622,7 @@ impl State {
                 }
             }
         }
-        let scrubbed = self.kv.scrub_by(stride, budget);
+        let scrubbed = self.kv.scrub(budget);
         if scrubbed != Scrubbed::Partly {
             self.scrubbed = 0;
         }

@@ -160,7 +160,7 @@ struct Queue {
 }
 
 impl<O: Copy> Blocking<O> {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(settings: &Settings) -> Self {
         let (waiters, queues, numbers, sender, deadlines, retries, due, releases) = Default::default();
         Self {
             waiters,
@@ -173,14 +173,8 @@ impl<O: Copy> Blocking<O> {
             due,
             releases,
             sweep_at: None,
-            listed_max: 0,
+            listed_max: Listed::count_max(settings.value_bytes_max),
         }
-    }
-
-    /// Has the reads list their waiters, if the settings ask for [fair waiters](Settings::with_fair_waiters).
-    pub(super) fn with_listed_waiters(self, settings: &Settings) -> Self {
-        let listed_max = if settings.has_fair_waiters() { Listed::count_max(settings.value_bytes_max) } else { 0 };
-        Self { listed_max, ..self }
     }
 
     pub(super) fn leave_resending_to_router(&mut self) {

@@ -43,7 +43,7 @@ pub struct Arrival {
     pub has_watches: bool,
     /// Whether many bytes of replies wait for earlier ones.
     pub is_backlogged: bool,
-    /// Whether a read may start with [`Order::Log`]. That takes [`Settings::with_busy_slots`](crate::config::Settings::with_busy_slots).
+    /// Whether a read may start with [`Order::Log`].
     pub may_log: bool,
 }
 
@@ -140,7 +140,6 @@ impl<O: Copy> Shard<O> {
         arrival.may_log
             && arrival.is_pipelined
             && !arrival.reads_here
-            && self.engine.settings().has_busy_slots()
             && self.pending.router.is_resending()
             && read.level == Level::Commit
             && read.bytes.len() <= LOGGED_BYTES_MAX
@@ -269,7 +268,7 @@ mod tests {
     /// Returns how each request of a pipeline in one slot starts, if reads may be logged. None of them ends.
     fn busy_orders_of<const N: usize>(answer_bytes: usize, pipeline: [Op; N]) -> [Option<Order>; N] {
         let own = ReplicaId { node: NodeId(1), incarnation: Incarnation(1) };
-        let engine = Engine::new(Config::default().build().unwrap().with_busy_slots(true), own, Vec::new());
+        let engine = Engine::new(Config::default().build().unwrap(), own, Vec::new());
         let mut shard = Shard::<()>::new(engine, Versions::new(""), SlotMap::new(1).unwrap(), KeyRules::default());
         shard.pending.router.start_resending(SenderId(2));
         let (mut session, queue) = (Session::default(), ReadQueue::default());

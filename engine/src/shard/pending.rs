@@ -89,7 +89,7 @@ impl<O: Copy> Pending<O> {
             polls: Polls::new(),
             held: HeldReplies::new(settings.request_timeout),
             orphans: Orphans::new(),
-            blocking: Blocking::new().with_listed_waiters(settings),
+            blocking: Blocking::new(settings),
             has_sink: rules.has_sink(),
             replaced_logs: Vec::new(),
         }

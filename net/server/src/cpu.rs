@@ -114,12 +114,9 @@ impl Cpu {
     ) -> Self {
         // The core assigns the incarnation at registration.
         let own = ReplicaId { node: facts.node, incarnation: Incarnation(0) };
-        let settings = facts.engine.clone().with_scrub_by_slot(true).with_busy_slots(true);
-        let mut engine = Engine::new(settings, own, facts.groups_on(id));
+        let mut engine = Engine::for_node(facts.engine.clone(), own, facts.groups_on(id));
         engine.set_quorum_policy(QuorumPolicy::new(facts.initial_quorums()));
-        engine.defer_applying();
         engine.contain_panics();
-        engine.allow_overdraft();
         engine.set_evaluator(Arc::new(Interpreter::new(&shared, &facts)), facts.settings.script_time());
         if facts.cpu_count > 1 {
             for (group, reader) in engine.begin_offers(PUBLISHED_LEN) {

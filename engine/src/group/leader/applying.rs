@@ -119,9 +119,6 @@ impl Leading<'_> {
         }
         let lease_end = self.leader.lease_end(self.config, &shared.settings, now);
         let is_leased = now < lease_end || planted::is(1);
-        if !is_leased && !shared.settings.is_confirming_reads() {
-            return self.ask(shared, now);
-        }
         let mut covered = if is_leased { Instant(u64::MAX) } else { lease_end };
         while let Some(read) = self.leader.waiting.take_ready_read(self.replica.applied.index, covered) {
             shared.waiter_count -= 1;

@@ -33,7 +33,7 @@ use crate::machine::answer::Answer;
 use crate::machine::collections::stated_len;
 use crate::machine::collections::waiting::{Attempt, Hints, Holder, is_give_back};
 use crate::machine::command::{Command, Op, items};
-use crate::machine::extension::evaluation::{Draft, Evaluated, Evaluator, Limits, Replayed, Scope};
+use crate::machine::extension::evaluation::{Draft, Evaluated, Evaluator, Limits, Scope};
 use crate::machine::extension::revise_collections;
 use crate::machine::extension::transaction::{self, Verdict};
 use crate::machine::keys::key_clock::KeyClock;
@@ -133,7 +133,6 @@ struct Unapplied {
 impl Unapplied {
     /// Scans the new entries, and brings the drafts up to date or discards them.
     fn scan(&mut self, replica: &Replica, shared: &Shared, drafts: &mut BTreeMap<Slot, Draft>) {
-        let replayed = if shared.settings.has_busy_slots() { Replayed::Transactions } else { Replayed::Writes };
         if self.scanned <= replica.applied.index {
             self.by_slot.clear();
         }
@@ -148,9 +147,7 @@ impl Unapplied {
                 return drafts.clear();
             };
             self.by_slot.insert(entry.slot(), entry.id().index);
-            if drafts
-                .get_mut(&entry.slot())
-                .is_some_and(|draft| !draft.replay(&replica.state, entry.time(), &command, replayed))
+            if drafts.get_mut(&entry.slot()).is_some_and(|draft| !draft.replay(&replica.state, entry.time(), &command))
             {
                 drafts.remove(&entry.slot());
             }
@@ -417,9 +414,7 @@ impl Leading<'_> {
         let is_read = evaluated.is_read() || is_empty_claim;
         let is_long = evaluated.reply.len() > LOGGED_READ_BYTES_MAX.min(shared.settings.value_bytes_max);
         let may_answer = is_read && (is_empty_claim || is_long || !self.needs_receipt(shared, token, &command));
-        if may_answer
-            && ((is_settled && self.check_lease_since(shared, now, since)) || planted::is(bugs::ANSWERED_EARLY))
-        {
+        if may_answer && ((is_settled && self.check_lease(shared, now, since)) || planted::is(bugs::ANSWERED_EARLY)) {
             self.answer_evaluated(shared, &request, &command, evaluated.reply);
         } else if is_empty_claim || (is_read && is_long) {
             queued.is_read = true;
@@ -492,7 +487,7 @@ impl Leading<'_> {
         let is_drafted = !is_read && batch.drafts.get(&request.slot).is_some_and(|draft| !draft.has_id_of(command));
         if last > applied && !is_drafted && !planted::is(bugs::SLOT_NOT_DRAINED) {
             return Ok(Some(Step::Wait(Some(last))));
-        } else if is_read && !self.check_lease_since(shared, now, since) {
+        } else if is_read && !self.check_lease(shared, now, since) {
             self.ask(shared, now);
             return Ok(Some(Step::Wait(None)));
         }

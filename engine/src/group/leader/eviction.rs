@@ -102,8 +102,7 @@ impl Leading<'_> {
         if !command.is_some_and(|command| self.ask_for_room(shared, &command)) {
             return false;
         }
-        // A leader that waits without a read lease would be reported as stuck.
-        self.check_lease_since(shared, now, now);
+        self.keep_lease(shared, now);
         true
     }
 }

@@ -13,31 +13,36 @@ use crate::group::replication::progress::{Peer, Progress};
 use crate::group::{Leading, Shared};
 
 impl Leading<'_> {
-    /// Returns whether the read lease holds, and has it renewed once half of it is used.
+    /// Returns whether the read lease covers a read that arrived at `since`, and has it renewed once half of it is used.
+    ///
+    /// A lease that has ended meanwhile still proves that no successor was active at the read's arrival, so the applied state has
+    /// every write that was acknowledged by then.
     #[inline]
-    pub(in crate::group) fn check_lease(&mut self, shared: &Shared, now: Instant) -> bool {
-        self.check_lease_for(&shared.settings, now, None)
-    }
-
-    /// As [`Leading::check_lease`], for a read that has waited. A lease that has ended still proves that no successor was active
-    /// at the read's arrival, so the applied state has every write that was acknowledged by then.
-    pub(super) fn check_lease_since(&mut self, shared: &Shared, now: Instant, since: Instant) -> bool {
-        self.check_lease_for(&shared.settings, now, Some(since))
-    }
-
-    #[inline]
-    fn check_lease_for(&mut self, settings: &Settings, now: Instant, waits_since: Option<Instant>) -> bool {
-        let lease_end = self.leader.lease_end(self.config, settings, now);
-        if lease_end.0 < now.0.saturating_add(nanos(settings.read_lease) / 2) {
-            match waits_since {
+    pub(in crate::group) fn check_lease(&mut self, shared: &Shared, now: Instant, since: Instant) -> bool {
+        let lease_end = self.leader.lease_end(self.config, &shared.settings, now);
+        if lease_end < renewal_horizon(&shared.settings, now) {
+            if since < now {
+                self.leader.renew_again(&shared.settings, now);
+            } else {
                 // The renewals in flight may all be too old for a new read.
-                None => self.leader.wants_lease = true,
-                Some(_) => self.leader.renew_again(settings, now),
+                self.leader.wants_lease = true;
             }
         }
-        let covers_arrival = |since: Instant| settings.is_confirming_reads() && since < lease_end;
-        now < lease_end || waits_since.is_some_and(covers_arrival) || planted::is(1)
+        since < lease_end || planted::is(1)
     }
+
+    /// Renews the read lease while a request waits for something else. Without a lease, the leader would be reported as stuck.
+    pub(super) fn keep_lease(&mut self, shared: &Shared, now: Instant) {
+        if self.leader.lease_end(self.config, &shared.settings, now) < renewal_horizon(&shared.settings, now) {
+            self.leader.renew_again(&shared.settings, now);
+        }
+    }
+}
+
+/// Returns the time until which a lease must last to need no renewal yet.
+#[inline]
+fn renewal_horizon(settings: &Settings, now: Instant) -> Instant {
+    Instant(now.0.saturating_add(nanos(settings.read_lease) / 2))
 }
 
 impl Leader {

@@ -323,7 +323,7 @@ impl Leading<'_> {
         request: &Request<'_>,
         command: &Command<'_>,
     ) -> Result<Submitted, Refusal> {
-        let is_leased = self.check_lease(shared, now);
+        let is_leased = self.check_lease(shared, now, now);
         let after = request.after.min(self.replica.log.last());
         let may_read = self.leader.may_read(self.replica.commit);
         let confirms_itself = || matches!(QuorumCommand::of(command), Some(QuorumCommand::Get { .. }));

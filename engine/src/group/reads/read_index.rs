@@ -29,7 +29,7 @@ impl Group {
     pub(crate) fn read_index(&mut self, shared: &Shared, now: Instant) -> Option<ReadIndex> {
         self.refuse_if_stuck().ok()?;
         let mut leading = self.leading()?;
-        let (is_leased, commit) = (leading.check_lease(shared, now), leading.replica.commit);
+        let (is_leased, commit) = (leading.check_lease(shared, now, now), leading.replica.commit);
         // Reads that were put off to the next turn came first.
         let may_read = is_leased && leading.leader.may_read(commit) && !leading.leader.has_ready_reads;
         may_read.then(|| ReadIndex { epoch: leading.epoch(), commit, time: leading.leader.log_time(now) })

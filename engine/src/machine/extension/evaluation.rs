@@ -34,7 +34,7 @@ use crate::machine::database;
 use crate::machine::descriptor::{Access, Descriptor, Fencing, INTERNAL, Keys, Layout, Right, Run};
 use crate::machine::keys::kv::{Kv, Moment, digest_of_record};
 
-pub(crate) use draft::{Draft, Evaluated, Limits, Replayed, Scope};
+pub(crate) use draft::{Draft, Evaluated, Limits, Scope};
 pub use listing::{fixes_slot, is_listing};
 pub use report::Report;
 pub use sources::Sources;

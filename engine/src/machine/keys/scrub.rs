@@ -7,7 +7,7 @@
 //! Writes continue between steps. A write to a key that was already visited updates the partial sum as it does the
 //! running digest. Other writes are seen when the scrub reaches their keys.
 //!
-//! Key order only serves to resume within a slot. With `Stride::Slot`, a slot of small values is verified at once and
+//! Key order only serves to resume within a slot. A slot of small values is verified at once and
 //! unsorted, which also lets its cache misses overlap.
 //!
 //! # Bounds
@@ -22,14 +22,6 @@ use crate::machine::keys::kv::{Deadlines, Item, Kv, SlotKeys, Value, Verified, d
 const BYTES_PER_UNIT: usize = 1 << 10;
 /// What a slot that is verified at once may cost beyond one unit per key.
 const SLOT_EXTRA_MAX: i64 = 256;
-
-/// What a step may end after.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stride {
-    Key,
-    /// A key only in slots that are crowded or have large values.
-    Slot,
-}
 
 /// Where the scrub is.
 #[derive(Debug, Default)]
@@ -96,19 +88,15 @@ pub enum Scrubbed {
 }
 
 impl Kv {
-    /// Goes on scrubbing until `budget`, counted in keys, is spent; what the last key took beyond it is left as a debt.
+    /// Goes on scrubbing until `budget`, counted in keys, is spent; what the last key or slot took beyond it is left as a debt.
     pub fn scrub(&mut self, budget: &mut i64) -> Scrubbed {
-        self.scrub_by(Stride::Key, budget)
-    }
-
-    pub(crate) fn scrub_by(&mut self, stride: Stride, budget: &mut i64) -> Scrubbed {
         let (first, digest) = (self.slots().first, self.digest());
         let (tables, cursor, deadlines) = self.scrubbed();
         let mut last = None;
         for (position, table) in tables.iter().enumerate().skip(cursor.position) {
             let after = cursor.after.as_ref().filter(|_| position == cursor.position).map(Key::as_bytes);
             let slot = Slot(first.0 + u16::try_from(position).expect("a slot of the group"));
-            if stride == Stride::Slot && after.is_none() && table.len() > 0 {
+            if after.is_none() && table.len() > 0 {
                 if *budget <= 0 {
                     (cursor.position, cursor.after) = (position, None);
                     return Scrubbed::Partly;

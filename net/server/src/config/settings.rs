@@ -248,10 +248,8 @@ impl Settings {
         self.script_time().min(if is_explicit { USUAL.max(self.replication().suspicion / 5) } else { USUAL })
     }
 
-    /// Returns how long a lazy follower's entries may wait; zero if there are none. It is longer than an idle event loop stays awake.
-    pub(crate) fn batch_interval(&self) -> Duration {
-        let is_lazy = self.named(&registry::REPLICATION_LAZY_FOLLOWERS) == Some(&Value::Flag(true));
-        if is_lazy { Duration::from_millis(2) } else { Duration::ZERO }
+    pub(crate) fn has_lazy_followers(&self) -> bool {
+        self.named(&registry::REPLICATION_LAZY_FOLLOWERS) == Some(&Value::Flag(true))
     }
 
     pub(crate) fn stop_grace(&self) -> Duration {

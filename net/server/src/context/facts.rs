@@ -122,10 +122,9 @@ impl Facts {
         let engine = engine_config(&settings, cpu_count)
             .build()
             .map_err(|error| FactsError::Engine { cpus: cpu_count, error })?
-            .with_fair_waiters(true)
-            .with_lazy_followers(settings.batch_interval())
-            .with_resending(settings.is_resending())
-            .with_confirmed_reads(true);
+            .with_node_defaults();
+        let engine = if settings.has_lazy_followers() { engine } else { engine.with_lazy_followers(Duration::ZERO) };
+        let engine = if settings.is_resending() { engine } else { engine.with_resending(false) };
         let node = settings.node().id;
         let fingerprint = fingerprint(&settings);
         let (location, resolver) = (location_of(&settings), Resolver::new(settings.listen().peer));

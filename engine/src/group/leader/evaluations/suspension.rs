@@ -121,9 +121,9 @@ impl Leading<'_> {
         }
     }
 
-    /// Has a long request go on in the next turn. A leader that waits without a read lease would be reported as stuck.
+    /// Has a long request go on in the next turn.
     pub(super) fn continue_later(&mut self, shared: &Shared, now: Instant) -> Step {
-        self.check_lease_since(shared, now, now);
+        self.keep_lease(shared, now);
         Step::Wait(Some(LogIndex(0)))
     }
 

@@ -115,8 +115,7 @@ impl Leading<'_> {
             self.answer_error(shared, request.token, &load_failed(reason));
             return Ok(Some(Step::Done));
         }
-        // A leader that waits without a read lease would be reported as stuck.
-        self.check_lease_since(shared, now, now);
+        self.keep_lease(shared, now);
         Ok(Some(Step::Wait(None)))
     }
 

@@ -144,14 +144,6 @@ fn unwrapped<'a>(request: &Command<'a>) -> (Carried<'a>, Command<'a>) {
     (request.op == Op::Carry).then(|| Carried::read(request)).flatten().unwrap_or((Carried::default(), *request))
 }
 
-/// Which entries a draft executes. Any other ends its batch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Replayed {
-    Writes,
-    /// Those, and transactions.
-    Transactions,
-}
-
 /// Whether an entry is a transaction that changes nothing but the keys that it names. It has the verdict on its watches.
 fn is_plain_transaction(write: &Command<'_>) -> bool {
     let mut is_plain = write.op == Op::Machine && transaction::within(write).is_some() && !write.is_evaluated();
@@ -191,10 +183,10 @@ impl Draft {
     }
 
     /// Executes a write that was appended at `time`. Returns `false` if it may do more than change keys.
-    pub(crate) fn replay(&mut self, state: &State, time: LogTime, write: &Command<'_>, what: Replayed) -> bool {
+    pub(crate) fn replay(&mut self, state: &State, time: LogTime, write: &Command<'_>) -> bool {
         let is_plain = write.op == Op::Expired
             || (write.op.is_write() && Transaction::accepts(write))
-            || (what == Replayed::Transactions && is_plain_transaction(write));
+            || is_plain_transaction(write);
         let at = At { id: EntryId::START, slot: self.slot, time };
         if is_plain && !transaction::is_logged_read(write) && state.check_fence(at, None, write).is_ok() {
             state.visit_keys(self.slot, write, |key| self.copy(state, key));
@@ -595,13 +587,9 @@ mod tests {
         transfer.push(&Command { number: 2, ..Command::new(Op::Increment, b"{t}b") });
         let (transfer, mut draft) = (transfer.build(), Draft::new(slot));
         let limits = transaction::Limits { answer_bytes_max: 1 << 20, value_bytes_max: 1 << 20 };
-        for (verdict, what, is_replayed) in [
-            (Verdict::Commit, Replayed::Transactions, true),
-            (Verdict::Abort, Replayed::Transactions, true),
-            (Verdict::Commit, Replayed::Writes, false),
-        ] {
+        for verdict in [Verdict::Commit, Verdict::Abort] {
             let logged = transaction::decided(&transfer.command(), verdict, limits);
-            assert_eq!(draft.replay(&state, LogTime(0), &Command::decode(&logged).unwrap(), what), is_replayed);
+            assert!(draft.replay(&state, LogTime(0), &Command::decode(&logged).unwrap()));
             for (key, text) in [(b"{t}a", b"3"), (b"{t}b", b"2")] {
                 draft.store_of(&state, key).with_text(key, |found| assert_eq!(found, Ok(Some(&text[..]))));
             }

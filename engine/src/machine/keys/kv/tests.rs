@@ -5,7 +5,7 @@ use crate::base::ids::GroupId;
 use crate::base::slots::SlotMap;
 use crate::machine::answer::Answer;
 use crate::machine::command::push_item;
-use crate::machine::keys::scrub::{Scrubbed, Stride};
+use crate::machine::keys::scrub::Scrubbed;
 
 fn empty() -> Kv {
     Kv::new(SlotMap::new(1).expect("one partition").slots_of(GroupId(0)))
@@ -304,7 +304,7 @@ fn the_scrub_finds_a_byte_that_nobody_writes() {
     }
     let digest = kv.digest();
     assert_eq!(scrub(&mut kv, 1_000), (Scrubbed::Whole, 1));
-    assert_eq!(scrub(&mut kv, 7), (Scrubbed::Whole, 6));
+    assert_eq!(scrub(&mut kv, 1), (Scrubbed::Whole, 21), "a step for each slot");
     for number in 0..20 {
         let key = format!("{{slot}}{number}");
         assert!(kv.corrupt(key.as_bytes(), Damage::Byte));
@@ -337,27 +337,24 @@ fn with_mixed_slots() -> Kv {
 }
 
 #[test]
-fn the_scrub_by_slot_costs_the_same_budget_and_finds_damage_in_every_kind_of_slot() {
-    let budgets_left = [Stride::Key, Stride::Slot].map(|stride| {
-        let mut budget = 10_000;
-        assert_eq!(with_mixed_slots().scrub_by(stride, &mut budget), Scrubbed::Whole);
-        budget
-    });
-    assert_eq!(budgets_left, [10_000 - 1_145 - 300; 2]);
+fn the_scrub_charges_each_key_and_finds_damage_in_every_kind_of_slot() {
+    let mut budget = 10_000;
+    assert_eq!(with_mixed_slots().scrub(&mut budget), Scrubbed::Whole);
+    assert_eq!(budget, 10_000 - 1_145 - 300);
     for key in ["{few}7", "{large}3", "{crowded}500", "other7"] {
         let mut kv = with_mixed_slots();
         assert!(kv.corrupt(key.as_bytes(), Damage::Byte));
-        let end = (0..2_000).map(|_| kv.scrub_by(Stride::Slot, &mut 3)).find(|step| *step != Scrubbed::Partly);
+        let end = (0..2_000).map(|_| kv.scrub(&mut 3)).find(|step| *step != Scrubbed::Partly);
         assert_eq!(end, Some(Scrubbed::Damaged), "{key}");
     }
 }
 
 #[test]
-fn the_scrub_by_slot_follows_writes_between_its_steps_and_divides_heavy_slots() {
+fn the_scrub_follows_writes_between_its_steps_and_divides_heavy_slots() {
     let mut kv = with_mixed_slots();
     let end = (0..2_000).find_map(|step| {
         let mut budget = 1;
-        let scrubbed = kv.scrub_by(Stride::Slot, &mut budget);
+        let scrubbed = kv.scrub(&mut budget);
         assert!([0, 1, -19, -300].contains(&budget), "one key, the few, or the large value: {budget}");
         let value = step.to_string();
         for key in [format!("other{}", step % 30), format!("{{few}}{}", step % 20), format!("{{large}}{}", step % 2)] {
