@@ -677,7 +677,7 @@ impl Group {
         if self.diverged.is_some() || shared.is_disk_stalled {
             return true;
         }
-        if update.active.leader_replica() != Some(shared.me) || planted::is(8) {
+        if update.active.leader_replica() != Some(shared.me) || planted::is(planted::common::LOST_QUORUM_UNREPORTED) {
             return false;
         }
         match &self.role {

@@ -25,18 +25,19 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
+use itertools::Itertools as _;
 use quorate_engine::changes::{ChangeId, Wanted};
 use quorate_engine::ids::{EntryId, NodeId};
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::planted::collections as bugs;
 use quorate_engine::planted::{
-    ADDED, ALL, FEED_SKIPS_AN_EVENT, OLD_VOTERS_GO_ON, UNDAMPED_RECOVERY, WATCH_RESUMES_AT_THE_END, choose, coherence,
-    durability, eviction, machines, moves, quorum, resuming, router,
+    FEED_SKIPS_AN_EVENT, OLD_VOTERS_GO_ON, UNDAMPED_RECOVERY, WATCH_RESUMES_AT_THE_END, choose, coherence, common,
+    durability, eviction, is_listed, machines, moves, ordering, quorum, resuming, router, rule, versions,
 };
 use quorate_engine::sync::lines::LineWriter;
 use quorate_engine::sync::lines::leased::LeasedWriter;
 use quorate_engine::testing::sim::{
-    Mode, STORM_SEEDS, a_late_copy_of_a_resent_write_is_refused, a_pipeline_outlives_its_leader,
+    Mode, PLAN_PERIOD, STORM_SEEDS, a_late_copy_of_a_resent_write_is_refused, a_pipeline_outlives_its_leader,
     a_read_at_the_leaders_node_keeps_its_place_without_an_entry,
     a_read_keeps_its_place_between_writes_through_a_failover, run, seeds_with,
 };
@@ -46,53 +47,53 @@ use quorate_engine::time::Instant;
 use crate::support::{Calls, G, config, grant, items, set, start, three};
 
 /// How many seeds are tried for one bug.
-const SEEDS: usize = 5_000;
+const SEEDS: usize = 1_000;
 
-/// A bug, the seed that last detected it, and the features that a swarm seed needs for it. An engine change alters
-/// every seed, so the search continues from there and prints the new start.
+/// A bug, a hint, and the features that a seed must draw to be tried. The hint is a seed that once found the bug, and only saves time.
+/// With `QUORATE_UPDATE_HINTS` set, the test writes the seeds that it finds into this file.
 type Search = (u32, u64, &'static [&'static str]);
 
 const SEARCHES: &[Search] = &[
-    (1, 100_000_209, &["sparse"]),
-    (3, 100_000_164, &["sparse"]),
-    (4, 100_000_735, &["sparse"]),
-    (5, 100_000_911, &["sparse"]),
-    (6, 100_000_015, &["sparse"]),
-    (7, 100_000_015, &["sparse"]),
-    (8, 100_000_148, &["sparse"]),
-    (10, 100_000_039, &["sparse"]),
-    (11, 100_000_035, &["sparse"]),
-    (13, 100_000_359, &["sparse"]),
-    (15, 100_000_359, &["sparse"]),
-    (16, 100_000_292, &["sparse"]),
-    (17, 100_000_292, &["sparse"]),
-    (20, 100_000_199, &["sparse"]),
-    (23, 100_000_797, &["leases", "sparse"]),
-    (24, 100_000_109, &["leases", "lease races"]),
-    (26, 100_000_209, &["leases", "sparse"]),
-    (28, 100_000_035, &["leases", "sparse"]),
-    (30, 100_000_014, &["delay buffers"]),
-    (31, 100_000_002, &["collections"]),
-    (32, 100_000_015, &["sparse"]),
-    (36, 100_000_015, &["database", "sparse"]),
-    (37, 100_000_402, &["database", "sparse"]),
-    (41, 100_000_140, &["local reads", "caches"]),
-    (42, 100_002_160, &["local reads", "caches", "sparse"]),
-    (43, 100_000_699, &["change streams", "sparse"]),
-    (99, 100_000_402, &["flips", "sparse"]),
-    (201, 100_000_563, &["local reads", "sparse"]),
-    (202, 100_002_459, &["local reads", "sparse"]),
-    (203, 100_000_289, &["local reads", "sparse"]),
-    (204, 100_000_189, &["local reads", "lease races"]),
-    (205, 100_000_563, &["local reads", "sparse"]),
-    (208, 100_000_119, &["local reads", "sparse"]),
-    (209, 100_000_140, &["local reads"]),
-    (210, 100_000_140, &["local reads"]),
-    (211, 100_000_563, &["local reads", "sparse"]),
-    (221, 100_000_111, &["local reads", "published values", "sparse"]),
-    (39, 100_001_786, &["version vectors"]),
-    (40, 100_000_018, &["version vectors"]),
-    (47, 100_000_010, &["version vectors", "collections"]),
+    (common::READ_WITHOUT_LEASE, 100_000_209, &["sparse"]),
+    (common::READ_BEFORE_VIEW, 100_000_164, &["sparse"]),
+    (common::UNCOMMITTED_READ, 100_000_735, &["sparse"]),
+    (common::LOWER_EPOCH_PROMISED, 100_000_911, &["sparse"]),
+    (common::INCARNATION_REUSED, 100_000_015, &["sparse"]),
+    (common::EPOCH_REUSED, 100_000_015, &["sparse"]),
+    (common::LOST_QUORUM_UNREPORTED, 100_000_148, &["sparse"]),
+    (common::QUORUM_TOO_SMALL, 100_000_039, &["sparse"]),
+    (common::CONFIRMED_BY_INDEX, 100_000_035, &["sparse"]),
+    (common::ACTIVATED_EARLY, 100_000_359, &["sparse"]),
+    (common::GAP_AFTER_SNAPSHOT, 100_000_359, &["sparse"]),
+    (common::PARTIAL_SNAPSHOT_SEALED, 100_000_292, &["sparse"]),
+    (common::SNAPSHOTS_MIXED, 100_000_292, &["sparse"]),
+    (common::OLD_LEADER_FOLLOWED, 100_000_199, &["sparse"]),
+    (common::STALE_TOKEN_ACCEPTED, 100_000_797, &["leases", "sparse"]),
+    (common::RENEWED_LEASE_EXPIRED, 100_000_109, &["leases", "lease races"]),
+    (common::CLOCK_JUMPS_AT_TAKEOVER, 100_000_209, &["leases", "sparse"]),
+    (common::APPLIED_BY_OWN_CLOCK, 100_000_035, &["leases", "sparse"]),
+    (common::IDLE_SOURCE_COUNTED, 100_000_014, &["delay buffers"]),
+    (common::REQUEST_ID_IGNORED, 100_000_002, &["collections"]),
+    (common::TIMEOUT_AS_REFUSAL, 100_000_015, &["sparse"]),
+    (common::SINK_MARK_EARLY, 100_000_015, &["database", "sparse"]),
+    (common::SINK_NOT_RECLAIMED, 100_000_402, &["database", "sparse"]),
+    (common::OVERTAKEN_ANSWER_CACHED, 100_000_140, &["local reads", "caches"]),
+    (common::CACHE_WITHOUT_LEASE, 100_002_160, &["local reads", "caches", "sparse"]),
+    (common::CHANGE_GAP_IGNORED, 100_000_699, &["change streams", "sparse"]),
+    (common::DIVERGENCE_IGNORED, 100_000_402, &["flips", "sparse"]),
+    (coherence::WRITERS_WAIT, 100_000_563, &["local reads", "sparse"]),
+    (coherence::LEADER_WAITS, 100_002_459, &["local reads", "sparse"]),
+    (coherence::PENDING_WAITS, 100_000_289, &["local reads", "sparse"]),
+    (coherence::FROM_ASKED, 100_000_189, &["local reads", "lease races"]),
+    (coherence::UPTO, 100_000_563, &["local reads", "sparse"]),
+    (coherence::KEPT, 100_000_119, &["local reads", "sparse"]),
+    (coherence::READERS_WAIT, 100_000_140, &["local reads"]),
+    (coherence::TO_THE_END, 100_000_140, &["local reads"]),
+    (coherence::UPTO_ALWAYS, 100_000_563, &["local reads", "sparse"]),
+    (coherence::LINES_MARKED, 100_000_111, &["local reads", "published values", "sparse"]),
+    (versions::ACTOR_REUSED, 100_001_786, &["version vectors"]),
+    (versions::TOMBSTONE_DROPPED, 100_000_018, &["version vectors"]),
+    (versions::OPERATION_QUEUED, 100_000_010, &["version vectors", "collections"]),
     (quorum::NO_LEASE, 100_000_133, &["wild clocks", "lease races"]),
     (router::WRITE_RESENT, 100_000_001, &["pipelines"]),
     (router::READ_IGNORES_WRITES, 100_000_010, &["pipelines"]),
@@ -122,6 +123,9 @@ const SEARCHES: &[Search] = &[
     (FEED_SKIPS_AN_EVENT, 100_000_015, &["feed", "sparse"]),
     (quorate_engine::planted::STALE_LOAD, 200_000_409, &["read-through"]),
     (quorate_engine::planted::UNWRITTEN_KEY_EVICTED, 200_000_018, &["read-through"]),
+    (common::REPAIR_IGNORES_OWN_COMMIT, 100_000_000, &["flips", "takeovers", "sparse"]),
+    (common::LOADED_VERSIONS_UNSENT, 100_000_000, &["version vectors", "write-ahead log"]),
+    (common::VERSIONED_ANSWERED_TWICE, 100_000_000, &["version vectors", "panics"]),
     // Also while groups move, and while they split and fail over.
     (router::WRITE_OVERTAKES_READ, 100_000_036, &["pipelines", "moves"]),
     (router::WRITE_OVERTAKES_READ, 100_000_036, &["pipelines", "cutovers"]),
@@ -129,11 +133,11 @@ const SEARCHES: &[Search] = &[
 
 /// Bugs that a scenario finds: it must pass without the bug and fail with it.
 const SCENARIOS: &[(u32, fn())] = &[
-    (2, a_late_acknowledgement_renews_no_read_lease),
-    (14, a_learner_does_not_count_for_commit),
+    (common::LEASE_FROM_RECEIPT, a_late_acknowledgement_renews_no_read_lease),
+    (common::LEARNER_COUNTED, a_learner_does_not_count_for_commit),
     (coherence::EACH_LEASE, a_renewal_does_not_cancel_the_earlier_reader_lease),
     (coherence::ACKNOWLEDGED_ANEW, a_reader_must_acknowledge_again_after_a_change),
-    (25, ten_takeovers_renew_no_lease),
+    (common::TAKEOVER_RENEWS_LEASES, ten_takeovers_renew_no_lease),
     (router::RECEIPT_IGNORED, a_pipeline_outlives_its_leader),
     (router::DOUBT_OVERTAKEN, a_pipeline_outlives_its_leader),
     (router::LATE_COPY_TAKEN, a_late_copy_of_a_resent_write_is_refused),
@@ -143,9 +147,9 @@ const SCENARIOS: &[(u32, fn())] = &[
     ),
     (router::READ_NOT_LOGGED, a_read_keeps_its_place_between_writes_through_a_failover),
     (router::ATTACHED_READ_OVERTAKEN, a_read_at_the_leaders_node_keeps_its_place_without_an_entry),
-    (29, the_wheel_matches_its_model),
-    (44, a_resumed_reader_misses_no_part_of_an_entry),
-    (46, a_published_value_is_never_torn),
+    (common::TIMER_FIRES_EARLY, the_wheel_matches_its_model),
+    (common::REST_OF_ENTRY_SKIPPED, a_resumed_reader_misses_no_part_of_an_entry),
+    (common::TORN_VALUE_READ, a_published_value_is_never_torn),
     (coherence::CAPPED, a_readers_lease_does_not_outlast_its_leaders),
     (coherence::REPORTED, a_new_leader_waits_for_readers),
     (coherence::UPTO_LAST, a_reader_must_hold_the_writes_that_did_not_wait_for_it),
@@ -185,7 +189,7 @@ const SCENARIOS: &[(u32, fn())] = &[
 ];
 
 /// Detected by a test of the transport, which is outside the engine.
-const TRANSPORT: u32 = 45;
+const TRANSPORT: u32 = common::OUTBOX_UNBOUNDED;
 
 fn a_late_acknowledgement_renews_no_read_lease() {
     let [leader, follower] = [1, 2].map(NodeId);
@@ -418,6 +422,31 @@ fn the_wheel_matches_its_model() {
     }
 }
 
+/// Iterates over the seeds to try. Every other one has the plan of the hint, which still suits the bug after a change of the engine.
+fn candidates(hint: u64, needs: &[&str]) -> impl Iterator<Item = u64> {
+    let mut seeds = seeds_with(hint, needs);
+    let first = seeds.next().into_iter();
+    first.flat_map(|first| (0..).map(move |timing| first + timing * PLAN_PERIOD)).interleave(seeds)
+}
+
+/// Replaces the hints of [`SEARCHES`] in this file, in their order.
+fn write_hints(hints: &[u64]) {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/planted.rs");
+    let mut text = std::fs::read_to_string(path).expect("the test runs in its checkout");
+    let start = text.find("const SEARCHES").expect("it is above");
+    let table = start..start + text[start..].find("];").expect("it ends");
+    let mut hints = hints.iter();
+    let updated = text[table.clone()]
+        .split(',')
+        .map(|field| match field.trim().replace('_', "").parse::<u64>() {
+            Ok(_) => field.replace(field.trim(), &hints.next().expect("one for each row").to_string()),
+            Err(_) => field.to_owned(),
+        })
+        .join(",");
+    text.replace_range(table, &updated);
+    std::fs::write(path, text).expect("the checkout is writable");
+}
+
 #[test]
 #[ignore = "must run alone"]
 fn each_planted_bug_is_found_and_nothing_else_is() {
@@ -426,16 +455,18 @@ fn each_planted_bug_is_found_and_nothing_else_is() {
     let mut wrong = Vec::new();
     // The expected panics are not printed.
     std::panic::set_hook(Box::new(|_| ()));
-    for &(bug, first, needs) in SEARCHES {
+    let (mut hints, mut sound) = (Vec::new(), BTreeSet::new());
+    for &(bug, hint, needs) in SEARCHES {
         choose(bug);
-        let found = seeds_with(first, needs).take(SEEDS).find(|seed| fails_with(*seed));
+        let found = candidates(hint, needs).take(SEEDS).find_position(|seed| fails_with(*seed));
         choose(0);
+        hints.push(found.map_or(hint, |(_, seed)| seed));
         match found {
             None => wrong.push(format!("{bug} is not found any more")),
-            Some(seed) if fails_with(seed) => wrong.push(format!("seed {seed}, which finds {bug}, fails without it")),
-            Some(seed) if seed != first => {
-                println!("({bug}, {seed}, &{needs:?}), // was {first}")
+            Some((_, seed)) if sound.insert(seed) && fails_with(seed) => {
+                wrong.push(format!("seed {seed}, which finds {bug}, fails without it"));
             }
+            Some((missed, seed)) if seed != hint => println!("new hint for {bug}: {seed}, after {missed} other seeds"),
             Some(_) => {}
         }
     }
@@ -450,6 +481,9 @@ fn each_planted_bug_is_found_and_nothing_else_is() {
         }
     }
     drop(std::panic::take_hook());
+    if std::env::var_os("QUORATE_UPDATE_HINTS").is_some() {
+        write_hints(&hints);
+    }
     assert!(wrong.is_empty(), "{wrong:?}");
 }
 
@@ -457,10 +491,7 @@ fn each_planted_bug_is_found_and_nothing_else_is() {
 #[ignore = "runs with the search"]
 fn every_bug_is_accounted_for() {
     let listed = SEARCHES.iter().map(|(bug, ..)| *bug).chain(SCENARIOS.iter().map(|(bug, _)| *bug)).chain([TRANSPORT]);
-    let others = [UNDAMPED_RECOVERY, OLD_VOTERS_GO_ON, WATCH_RESUMES_AT_THE_END, FEED_SKIPS_AN_EVENT];
-    let replication = [&ALL[..], ADDED, &others, &coherence::ALL, quorum::ALL, router::ALL, moves::ALL].concat();
-    let planted = [&replication[..], &resuming::ALL, durability::ALL, machines::ALL, bugs::ALL].concat();
-    let planted = [&planted[..], eviction::ALL].concat();
-    let read_through = [quorate_engine::planted::STALE_LOAD, quorate_engine::planted::UNWRITTEN_KEY_EVICTED];
-    assert_eq!(BTreeSet::from_iter(listed), BTreeSet::from_iter(planted.into_iter().chain(read_through)));
+    // The model and loom find these.
+    let listed = listed.chain(rule::ALL).chain(ordering::ALL);
+    assert_eq!(BTreeSet::from_iter(listed), (0..10_000).filter(|bug| is_listed(*bug)).collect());
 }

@@ -2,52 +2,7 @@
 //!
 //! They exist only in builds with the feature `planted`, where one at a time is enabled by its number.
 //!
-//! The simulator finds most of them; `tests/planted.rs` records a seed for each:
-//!
-//! | number | bug | planted as | found by |
-//! |---|---|---|---|
-//! | 1 | a deposed leader answers reads | reads need no lease | simulator |
-//! | 2 | late replies renew a lease | the lease counts from when an acknowledgement is received, not from what it echoes | a story in `tests/planted.rs` |
-//! | 3 | a new leader reads too early | reads are answered before the first entry of the epoch is committed | simulator |
-//! | 4 | uncommitted writes are read | a read finds a write that is only appended | simulator |
-//! | 5 | two votes in one epoch | a replica promises a lower epoch after a higher one | simulator |
-//! | 6 | an amnesiac counts as whole | a restart without memory keeps its incarnation | simulator |
-//! | 7 | an epoch is used twice | a change that supersedes another one gets its epoch | simulator |
-//! | 8 | a leader without a quorum keeps its seat | nodes do not say which groups they lead in name only | simulator |
-//! | 10 | committed past the quorum | W − 1 replicas are enough | simulator |
-//! | 11 | another entry at the same index confirms a write | who waits for a position goes on waiting after it was cut | simulator |
-//! | 13 | two majorities in a change of members | a change is activated before W of the new members hold the log | simulator |
-//! | 14 | a learner votes | acknowledgements of replicas outside the configuration count | a story in `tests/planted.rs` |
-//! | 15 | a gap between snapshot and log | the log behind a snapshot starts one entry late | simulator |
-//! | 16 | half a snapshot is taken for the state | a seal puts an unfinished snapshot in the place of the log | simulator |
-//! | 17 | two snapshots get mixed | chunks of one continue another | simulator |
-//! | 19 | the source of a move is freed too early | a replica is freed when its removal begins | simulator |
-//! | 20 | both leaders accept during a move | a replica goes on acknowledging a leader after it has promised a later epoch | simulator |
-//! | 21 | a move leaves orphans behind | a removed replica is never freed | simulator |
-//! | 23 | a holder whose lease has passed on writes | any token that was ever granted will do | simulator |
-//! | 24 | an old leader ends a lease that was renewed | what ends a lease does not say which one | simulator |
-//! | 25 | changes of the leader renew a lease for ever | a takeover dates every renewal a day later | a story of ten takeovers |
-//! | 26 | a change of the leader alone ends leases | the group's clock jumps at a takeover | simulator |
-//! | 28 | each replica ends leases by itself | the leader executes by its own clock | simulator |
-//! | 29 | a long delay ends a round of the wheel early | all timers of a list are due together | the model of the wheel |
-//! | 30 | the watermark is stuck behind an idle source | an idle source still counts | simulator |
-//! | 31 | a repeated request has its effect twice | answers are kept and not looked at | simulator |
-//! | 32 | what "failed" has happened | a write that was not confirmed in time is said to be refused | simulator |
-//! | 33 | acknowledged before it is durable | a follower in `sync` does not wait for its disk | simulator |
-//! | 34 | a failed fsync is retried, and then succeeds | the writer syncs again and goes on | simulator |
-//! | 35 | damage inside the log is taken for a torn tail | the reader stops at the first bad batch | a story in `tests/planted.rs` |
-//! | 36 | the database says it is further than it is | the mark moves with the first batch of a round | simulator |
-//! | 37 | the database is written to out of order | after a batch that failed the group is not claimed anew | simulator |
-//! | 39 | an actor is reused after a restart | a version vector's actor ignores the incarnation | simulator |
-//! | 40 | a late put undoes a delete | a delete keeps no tombstone for a put that has not arrived | simulator |
-//! | 41 | an answer overtaken by an invalidation is kept | a cache keeps every answer of the leader | simulator |
-//! | 42 | a cache that misses an invalidation is stale for ever | a cache needs no lease | simulator |
-//! | 43 | a gap over a reconnection | a reader of changes goes on from any id | simulator |
-//! | 44 | a mark ahead of what was told | a reader whose page ends within an entry goes on behind that | a story of two pages |
-//! | 45 | who never reads takes all memory | what is queued for a connection has no limit | a test of the transport (`quorate::transport`) |
-//! | 46 | half of one value and half of another | a reader of a line does not look at its sequence again | a story of a writer without a pause |
-//! | 47 | two features that pass alone stop a node together | an entry of version vectors queues behind a script | simulator |
-//! | 99 | a wrong state is never noticed | what the scrub and the comparison find is ignored | simulator |
+//! `tests/planted.rs` lists every bug with the seeds or the scenario that finds it.
 //!
 //! Two common bugs have no place here: granting a lease that expired while its owner waited (a lease runs from the entry
 //! that grants it), and trusting a clock that jumps (no wall clock decides anything).
@@ -55,31 +10,7 @@
 //! Rules of the replication protocol can be taken away in the same way ([`rule`]); those are for the model, whose findings stand
 //! in `tests/model/rows.rs`.
 //!
-//! So can rules of reads at followers ([`coherence`]). The simulator finds them, or a story:
-//!
-//! | number | rule | found by |
-//! |---|---|---|
-//! | 201 | `ack_commit` | simulator |
-//! | 202 | `leader_commit` | simulator |
-//! | 203 | `pending_old` | simulator |
-//! | 204 | `from_receipt` | simulator |
-//! | 205 | `no_upto` | simulator |
-//! | 206 | `no_cap` | a story of an isolated leader |
-//! | 207 | `no_report` | a story of a takeover beside one |
-//! | 208 | `forget` | simulator |
-//! | 209 | `valid_commit` | simulator |
-//! | 210 | `early_until` | simulator |
-//! | 211 | `upto_fresh` | simulator |
-//! | 212 | `dl_upto_low` | a story of a reader whose connection is full |
-//! | 213 | `dl_skip` | a story in `tests/planted.rs` |
-//! | 214 | `solo_nowait` | the story of `no_report` |
-//! | 215 | `grant_early` | a story of a takeover under a lease |
-//! | 216 | `live_cap_old` | a story of new members who are cut off |
-//! | 217 | `live_coh_view` | a story of a reader that is a member no more |
-//! | 218 | `table_lost` | the same |
-//! | 219 | `ack_old` | a story in `tests/planted.rs` |
-//! | 220 | `end_late` | a story of a reader that stands still behind its copy; loom too |
-//! | 221 | `pending_old`, for other threads | simulator |
+//! So can rules of reads at followers ([`coherence`]).
 //!
 //! Coherent reads also depend on [`rule::WAIT_FOR_LEASES`], [`rule::WHOLE_GRANT`] and [`rule::SEALED_IS_DEPOSED`], which
 //! the model covers. Removing the other guards on reader leases across epochs has no visible effect: a reader answers only
@@ -88,18 +19,26 @@
 //! # Threads
 //! One switch for the process: seeds with different bugs do not run side by side.
 
+#[doc(hidden)]
+pub mod common;
+
 #[cfg(feature = "planted")]
 use core::sync::atomic::{AtomicBool, Ordering};
 
-/// All bugs that are planted.
+/// The numbers of the first bugs; `planted/common.rs` names them.
 pub const ALL: [u32; 33] = [
     1, 2, 3, 4, 5, 6, 7, 8, 10, 11, 13, 14, 15, 16, 17, 20, 23, 24, 25, 26, 28, 29, 31, 32, 36, 37, 41, 42, 43, 44, 45,
     46, 99,
 ];
 
 /// More bugs. The length of [`ALL`] is part of the public API.
-pub const ADDED: &[u32] =
-    &[30, versions::ACTOR_REUSED, versions::TOMBSTONE_DROPPED, versions::OPERATION_QUEUED, FULL_FOLLOWER_IGNORED];
+pub const ADDED: &[u32] = &[
+    common::IDLE_SOURCE_COUNTED,
+    versions::ACTOR_REUSED,
+    versions::TOMBSTONE_DROPPED,
+    versions::OPERATION_QUEUED,
+    FULL_FOLLOWER_IGNORED,
+];
 
 /// A leader admits writes although a follower has reported that it is full.
 pub const FULL_FOLLOWER_IGNORED: u32 = 717;
@@ -253,13 +192,14 @@ pub const WATCH_RESUMES_AT_THE_END: u32 = 1503;
 pub const FEED_SKIPS_AN_EVENT: u32 = 1504;
 
 /// Bugs of [version vectors](crate::shard::versions).
-pub(crate) mod versions {
+#[doc(hidden)]
+pub mod versions {
     /// A restarted node is the same actor, so it reuses dots.
-    pub(crate) const ACTOR_REUSED: u32 = 39;
+    pub const ACTOR_REUSED: u32 = 39;
     /// A delete leaves no tombstone for a put that arrives after it.
-    pub(crate) const TOMBSTONE_DROPPED: u32 = 40;
+    pub const TOMBSTONE_DROPPED: u32 = 40;
     /// An entry of version vectors queues behind a script that waits, although its caller needs its id at once.
-    pub(crate) const OPERATION_QUEUED: u32 = 47;
+    pub const OPERATION_QUEUED: u32 = 47;
 }
 
 /// Bugs of the [router](crate::shard::router). The simulator finds each (`tests/planted.rs`).
@@ -526,7 +466,7 @@ pub fn is(bug: u32) -> bool {
 #[must_use]
 pub fn is_listed(bug: u32) -> bool {
     [
-        &ALL[..],
+        common::ALL,
         ADDED,
         &[UNDAMPED_RECOVERY, OLD_VOTERS_GO_ON, WATCH_RESUMES_AT_THE_END, FEED_SKIPS_AN_EVENT],
         &[STALE_LOAD, UNWRITTEN_KEY_EVICTED],

@@ -9,8 +9,7 @@ use std::time::{Duration, Instant};
 use clap::{Parser, Subcommand};
 use quorate_engine::testing::history::parse;
 use quorate_engine::testing::sim::{
-    LATER_SWARM_SEEDS, Mode, Report, SWARM_SEEDS, features, run, seeds_with, sometimes, sometimes_in_later_swarm,
-    sometimes_in_swarm,
+    Mode, RAN_NODE_DEFAULTS, Report, STORM_SEEDS, SWARM_SEEDS, features, run, seeds_with, sometimes, sometimes_in_swarm,
 };
 use serde_json::json;
 
@@ -34,10 +33,10 @@ struct Arguments {
     /// Number of seeds to run
     #[arg(long, default_value_t = 1000)]
     seeds: u64,
-    /// First seed; `--first N --seeds 1` reproduces seed N. Seeds below the default replay old runs
+    /// First seed; `--first N --seeds 1` reproduces seed N of the same build
     #[arg(long, value_name = "SEED", default_value_t = SWARM_SEEDS.start)]
     first: u64,
-    /// Skip the seeds that do not draw this workload or fault, as a failure names them; may be repeated
+    /// Skip the seeds that do not draw this workload or fault, as a failure names them, or with a leading `!` those that do; may be repeated
     #[arg(long, value_name = "FEATURE", conflicts_with = "fixed_leaders")]
     with: Vec<String>,
     /// Use fixed leaders and no consistent core, as an embedded cluster does
@@ -49,7 +48,7 @@ struct Arguments {
     /// Stop starting new seeds after this many seconds
     #[arg(long)]
     seconds: Option<u64>,
-    /// Also fail if a coverage point is never reached, two workloads never met in one group, or more than one history per 500 seeds is inconclusive
+    /// Also fail if a coverage point is never reached, two workloads never met in one group, no upgrade was finalized under faults, fewer than half of the seeds ran the daemon's defaults, or more than one history per 500 seeds is inconclusive
     #[arg(long)]
     strict: bool,
     /// Go on after a seed has failed, and list the failures
@@ -136,6 +135,8 @@ struct Tally {
     began: Instant,
     /// Seeds that have passed.
     seeds: u64,
+    /// Those of them that ran the daemon's defaults.
+    default_seeds: u64,
     sum: Report,
 }
 
@@ -143,6 +144,7 @@ impl Tally {
     fn add(&mut self, report: Report) {
         let sum = &mut self.sum;
         self.seeds += 1;
+        self.default_seeds += u64::from(report.sometimes.contains(RAN_NODE_DEFAULTS));
         sum.events += report.events;
         sum.faults += report.faults;
         sum.operations += report.operations;
@@ -157,21 +159,34 @@ impl Tally {
     }
 
     fn missed(&self) -> BTreeSet<&'static str> {
-        let mut wanted = if self.is_swarm() { sometimes_in_swarm() } else { sometimes(self.mode) };
-        if self.is_swarm() && LATER_SWARM_SEEDS.contains(&self.first) {
-            wanted.extend(sometimes_in_later_swarm());
-        }
+        let wanted = if self.draws_features() { sometimes_in_swarm() } else { sometimes(self.mode) };
         wanted.into_iter().filter(|what| !self.sum.sometimes.contains(what)).collect()
     }
 
-    fn is_swarm(&self) -> bool {
-        self.mode == Mode::Core && SWARM_SEEDS.contains(&self.first)
+    fn draws_features(&self) -> bool {
+        self.mode == Mode::Core && !STORM_SEEDS.contains(&self.first)
+    }
+
+    /// Iterates over the rules of `--strict` that the seeds have broken.
+    fn shortfalls(&self) -> impl Iterator<Item = &'static str> {
+        let rules = [
+            (
+                self.sum.undecided.saturating_mul(SEEDS_PER_UNDECIDED) > self.seeds,
+                "too many histories were inconclusive",
+            ),
+            (
+                self.draws_features() && 2 * self.default_seeds < self.seeds,
+                "fewer than half of the seeds ran the daemon's defaults",
+            ),
+            (!self.missed().is_empty(), "a coverage point was never reached"),
+        ];
+        rules.into_iter().filter_map(|(is_broken, rule)| is_broken.then_some(rule))
     }
 
     /// Returns the line that reports a failed seed.
     fn failure(&self, seed: u64) -> String {
         let mode = if self.mode == Mode::Static { " --fixed-leaders" } else { "" };
-        let drawn = if self.is_swarm() { format!(" with {}", features(seed).join(", ")) } else { String::new() };
+        let drawn = if self.draws_features() { format!(" with {}", features(seed).join(", ")) } else { String::new() };
         format!("seed {seed} failed{drawn}; reproduce with: quorate-sim --first {seed} --seeds 1{mode}")
     }
 
@@ -187,7 +202,7 @@ impl Tally {
             let summary = json!({
                 "first_seed": self.first, "seeds": self.seeds, "simulated_seconds": simulated, "real_seconds": real,
                 "events": events, "faults": faults, "operations": operations, "undecided": undecided,
-                "violations": failed.len(), "sometimes_missed": self.missed(),
+                "default_seeds": self.default_seeds, "violations": failed.len(), "sometimes_missed": self.missed(),
                 "first_failing_seed": failed.first(), "trace": format!("{trace:016x}"),
             });
             return writeln!(out, "{summary}");
@@ -199,6 +214,9 @@ impl Tally {
             "{} seeds from {}: {simulated:.0} s simulated in {real:.1} s, {events} events ({rate:.0}/s), {faults} faults, {operations} operations, trace {trace:016x}",
             self.seeds, self.first
         )?;
+        if self.draws_features() {
+            writeln!(out, "{} of them ran the daemon's defaults", self.default_seeds)?;
+        }
         if *undecided > 0 {
             writeln!(out, "the linearizability check was inconclusive for {undecided} keys")?;
         }
@@ -222,11 +240,12 @@ fn simulate(arguments: &Arguments) -> ExitCode {
     #[expect(clippy::disallowed_methods, reason = "how long it took is told, and decides only when to stop")]
     let began = Instant::now();
     let mode = if arguments.fixed_leaders { Mode::Static } else { Mode::Core };
-    let (mut tally, mut failed) = (Tally { mode, first, began, seeds: 0, sum: Report::default() }, Vec::new());
+    let (mut tally, mut failed) =
+        (Tally { mode, first, began, seeds: 0, default_seeds: 0, sum: Report::default() }, Vec::new());
     let show_progress = !is_json && std::io::stderr().is_terminal();
     let wanted: Vec<&str> = arguments.with.iter().map(String::as_str).collect();
-    if !wanted.is_empty() && (!tally.is_swarm() || seeds_with(first, &wanted).next().is_none()) {
-        eprintln!("no swarm seed from {first} on draws {}; docs/testing.md lists the features", wanted.join(" and "));
+    if !wanted.is_empty() && (!tally.draws_features() || seeds_with(first, &wanted).next().is_none()) {
+        eprintln!("no seed from {first} on draws {}; docs/testing.md lists the features", wanted.join(" and "));
         return ExitCode::from(2);
     }
     for seed in seeds_with(first, &wanted).take(usize::try_from(arguments.seeds).unwrap_or(usize::MAX)) {
@@ -255,6 +274,7 @@ fn simulate(arguments: &Arguments) -> ExitCode {
         eprint!("\r");
     }
     tally.print(is_json, &failed);
-    let is_vague = tally.sum.undecided.saturating_mul(SEEDS_PER_UNDECIDED) > tally.seeds;
-    ExitCode::from(u8::from(!failed.is_empty() || (arguments.strict && (is_vague || !tally.missed().is_empty()))))
+    let shortfalls = Vec::from_iter(tally.shortfalls().filter(|_| arguments.strict));
+    shortfalls.iter().for_each(|shortfall| eprintln!("--strict: {shortfall}"));
+    ExitCode::from(u8::from(!failed.is_empty() || !shortfalls.is_empty()))
 }

@@ -363,7 +363,7 @@ impl Record {
             return Err(ChangeError::Invalid { members: members.len(), write_quorum, leader });
         }
         let epoch = match &self.pending {
-            Some(pending) if planted::is(7) => pending.config.epoch,
+            Some(pending) if planted::is(planted::common::EPOCH_REUSED) => pending.config.epoch,
             Some(_) | None => self.next,
         };
         assert!(epoch > self.active.epoch, "R1: {epoch} follows {}", self.active.epoch);

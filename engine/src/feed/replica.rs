@@ -186,3 +186,50 @@ impl Replica<'_> {
         self.engine.log_slots(self.group).unwrap_or_else(|| self.table.slots_around(self.group))
     }
 }
+
+#[cfg(all(test, feature = "testing"))]
+mod tests {
+    use core::time::Duration;
+
+    use super::*;
+    use crate::base::ids::{NodeId, Slot};
+    use crate::base::slots::SlotMap;
+    use crate::config::Config;
+    use crate::shard::router::{GroupNews, Router};
+    use crate::testing::cluster::Cluster;
+
+    const NODE: NodeId = NodeId(1);
+
+    fn has_gap_at_start(cluster: &Cluster, group: GroupId) -> bool {
+        let mut router = Router::<()>::new(NODE, SlotMap::new(1).unwrap(), Duration::from_secs(1), 1);
+        router.update(cluster.now(), group, GroupNews::of(cluster.core(), cluster.record(group).news()), None);
+        let query = Query {
+            prefix: Vec::new().into(),
+            position: Position::at(Place::after(ChangeId::START)),
+            snapshot: None,
+            count: 10,
+            bytes: BYTES_MAX,
+            groups: 1,
+            is_raw: false,
+            is_retired: false,
+            prefers_leader: false,
+        };
+        matches!(answer(cluster.engine(NODE), router.table(), group, &query).unwrap().outcome, Outcome::Gap(..))
+    }
+
+    #[test]
+    fn a_reader_at_the_start_of_a_successor_is_reset_if_that_has_lost_its_inherited_keys() {
+        let config = Config { log_bytes: 4 << 20, value_bytes_max: 256 << 10, ..Config::default() };
+        let mut cluster = Cluster::start_with_core(1, 1, 1, 1, config);
+        cluster.run_for(5);
+        cluster.split(GroupId(0), Slot(100));
+        cluster.run_for(400);
+        let successor = cluster.group_of(Slot(100));
+        assert!(!has_gap_at_start(&cluster, successor));
+        cluster.crash(NODE);
+        cluster.restart(NODE);
+        cluster.accept_loss(successor, &[NODE]);
+        cluster.run_for(400);
+        assert!(has_gap_at_start(&cluster, successor));
+    }
+}

@@ -122,7 +122,7 @@ impl Cache {
             let seen = Seen { through: following.seen, asked: Some(now) };
             outputs.small(leader, group, config.epoch, SmallMessage::Seen(seen));
         }
-        let is_leased = following.reading.is_leased(now) || planted::is(42);
+        let is_leased = following.reading.is_leased(now) || planted::is(planted::common::CACHE_WITHOUT_LEASE);
         let coherent = following.reading.coherent();
         if !is_leased || following.seen < after {
             return None;
@@ -137,7 +137,8 @@ impl Cache {
     pub(crate) fn keep(&mut self, group: GroupId, command: &Command<'_>, id: EntryId, answer: &[u8]) {
         let (Some(key), Some(following)) = (command.only_key(), self.groups.get(&group)) else { return };
         let is_of_epoch = following.leader.is_some_and(|(_, epoch)| epoch == id.epoch);
-        let is_late = id.index < following.last_for(digest_of(key)) && !planted::is(41);
+        let is_late =
+            id.index < following.last_for(digest_of(key)) && !planted::is(planted::common::OVERTAKEN_ANSWER_CACHED);
         if is_of_epoch && !is_late && following.seen > LogIndex(0) && !is_read_through_error(answer) {
             self.copies.put(group, command, id, answer);
         }

@@ -130,7 +130,7 @@ impl Group {
     }
 
     fn on_diverged(&mut self, shared: &mut Shared, window: Window) {
-        if !planted::is(99) {
+        if !planted::is(planted::common::DIVERGENCE_IGNORED) {
             self.take_out(shared, Condition::Corrupt, window);
         }
     }

@@ -209,7 +209,8 @@ impl Group {
             if epoch > self.promise && self.is_named(from) {
                 self.promise_to(shared, epoch, from);
             }
-            self.follows(from, epoch) || (planted::is(20) && matches!(self.role, Role::Follower(_)))
+            self.follows(from, epoch)
+                || (planted::is(planted::common::OLD_LEADER_FOLLOWED) && matches!(self.role, Role::Follower(_)))
         } else {
             let has_entries = self.replica.log.last() > LogIndex(0);
             let leader = self.config.leader;
@@ -390,7 +391,7 @@ impl Group {
     }
 
     fn install_chunk(&mut self, shared: &mut Shared, chunk: &Chunk<'_>) -> ChunkProgress {
-        let continues = planted::is(17) && self.installing().is_some();
+        let continues = planted::is(planted::common::SNAPSHOTS_MIXED) && self.installing().is_some();
         if chunk.sequence == 0 && chunk.stream != StreamId::LIVE && !continues {
             self.follower_mut().drop_install(shared);
             let owner = u32::try_from(self.position).expect("checked when the group was made");
@@ -402,7 +403,8 @@ impl Group {
         let Install::UnderWay(copy) = &mut self.follower_mut().install else { return ChunkProgress::Broken };
         let replica = &mut copy.replica;
         let has_entry = replica.log.epoch_at(&shared.pool, chunk.at.index) == Some(chunk.at.epoch);
-        let is_next = (copy.stream == chunk.stream && copy.next_sequence == chunk.sequence) || planted::is(17);
+        let is_next = (copy.stream == chunk.stream && copy.next_sequence == chunk.sequence)
+            || planted::is(planted::common::SNAPSHOTS_MIXED);
         if !is_next || !has_entry || replica.applied.index > chunk.at.index {
             return ChunkProgress::Broken;
         }
@@ -464,7 +466,10 @@ impl Group {
         let commit = self.replica.commit;
         let shared_commit = commit.min(end.index);
         let stamp = self.replica.log.epoch_at(&shared.pool, shared_commit);
-        if stamp.is_some() && copy.replica.log.epoch_at(&shared.pool, shared_commit) == stamp {
+        if stamp.is_some()
+            && copy.replica.log.epoch_at(&shared.pool, shared_commit) == stamp
+            && !planted::is(planted::common::REPAIR_IGNORES_OWN_COMMIT)
+        {
             copy.replica.advance_commit(shared_commit);
             shared.apply_committed(&mut copy.replica);
         }

@@ -511,7 +511,7 @@ impl Leading<'_> {
             return;
         }
         let peer = &mut self.leader.peers[position];
-        let sent = if planted::is(2) { now } else { ack.sent };
+        let sent = if planted::is(planted::common::LEASE_FROM_RECEIPT) { now } else { ack.sent };
         peer.on_ack(tally, ack.matched, sent, now);
         if let (Status::Founding(founding), Some(replica)) = (&mut self.leader.status, peer.replica()) {
             founding.record_accepted(replica);
@@ -714,7 +714,9 @@ impl Leading<'_> {
             Status::Adopted { view, .. } if planted::is(rule::ACTIVE_BEFORE_ACK) => (view, write_quorum),
             Status::Founding(_) | Status::Adopted { .. } => return,
             Status::Proposing { view, .. } => (view, view_quorum(self.config.members.len(), write_quorum)),
-            Status::Serving { view } if planted::is(10) => (view, write_quorum.saturating_sub(1).max(1)),
+            Status::Serving { view } if planted::is(planted::common::QUORUM_TOO_SMALL) => {
+                (view, write_quorum.saturating_sub(1).max(1))
+            }
             Status::Serving { view } => (view, write_quorum),
         };
         let (before, held) = (self.replica.commit, self.held(quorum));

@@ -455,7 +455,8 @@ impl<O: Copy> Router<O> {
     /// Takes the requests that a group's replica on this CPU has not answered, except those in `kept`.
     pub(crate) fn take_local(&mut self, group: GroupId, kept: &BTreeSet<Token>) -> Vec<(Token, InFlight<O>)> {
         let mut tokens = self.requests.tokens_of(Executor::Here);
-        tokens.retain(|token| !kept.contains(token) && self.requests.get(*token).is_some_and(|it| it.group == group));
+        let is_kept = |token: &Token| kept.contains(token) && !planted::is(planted::common::VERSIONED_ANSWERED_TWICE);
+        tokens.retain(|token| !is_kept(token) && self.requests.get(*token).is_some_and(|it| it.group == group));
         tokens.retain(|token| self.requests.doubted_until(*token).is_none());
         tokens.into_iter().filter_map(|token| Some((token, self.requests.take(token)?))).collect()
     }

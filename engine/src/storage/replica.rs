@@ -402,7 +402,11 @@ pub(crate) fn apply(state: &mut State, entry: &Entry<'_>, answer: &mut AnswerSin
             // Checked where it entered the cluster, covered by checksums since: if it does not decode, we are wrong.
             let command = Command::decode(entry.body()).expect("entries hold checked commands");
             // Planted bug 28: the replica that answers uses its own clock.
-            let time = if planted::is(28) && answer.is_wanted() { entry.time().after(1) } else { entry.time() };
+            let time = if planted::is(planted::common::APPLIED_BY_OWN_CLOCK) && answer.is_wanted() {
+                entry.time().after(1)
+            } else {
+                entry.time()
+            };
             if entry.has_serial() || command.op == Op::Settle {
                 state.apply_with_receipt((entry.id(), entry.slot(), time), entry.serial(), &command, answer);
             } else {

@@ -15,7 +15,7 @@
 //! then serve again, all replicas must converge, and every write acknowledged since the last accepted loss must be
 //! present.
 //!
-//! Same seed, same run: [`Report::trace`] is a digest of every event of it. It changes with the engine, the planner, the
+//! Same seed and commit, same run: [`Report::trace`] is a digest of every event of it. It changes with the engine, the planner, the
 //! detector and the simulator, and with nothing else.
 //!
 //! # Time and units
@@ -48,6 +48,7 @@ mod routing;
 mod scheduled;
 mod storms;
 mod swarm;
+mod upgrade;
 mod workloads;
 
 use core::cmp::Reverse;
@@ -79,17 +80,19 @@ use network::{Links, Parcel};
 use node::{Inbound, Node, Sent, client_of};
 use plan::{MS, Plan, Route};
 use scheduled::Scheduled;
+use swarm::{Feature, Features};
+use upgrade::Upgrade;
 use workloads::feed::FeedReader;
 use workloads::leases::GuestBook;
 use workloads::sink::Outlet;
 use workloads::watchers::Watcher;
 
-pub use coverage::{sometimes, sometimes_in_later_swarm, sometimes_in_swarm};
+pub use coverage::{RAN_NODE_DEFAULTS, sometimes, sometimes_in_swarm};
 pub use drills::{Drill, run_drill};
 pub use key::{Asked, Held, KeyModel, KeyOp, Seen};
 pub use regions::Layout;
 pub use storms::{Phase, STORM_SEEDS, lose_zone};
-pub use swarm::{LATER_SWARM_SEEDS, SWARM_SEEDS, features, seeds_with};
+pub use swarm::{PLAN_PERIOD, SWARM_SEEDS, features, seeds_with};
 pub use workloads::cutovers::CUTOVER_SEEDS;
 pub use workloads::machines::MACHINE_SEEDS;
 pub(super) use workloads::machines::Subject;
@@ -111,6 +114,8 @@ use workloads::versions;
 pub use workloads::wal::WAL_SEEDS;
 pub use workloads::workers::COLLECTION_SEEDS;
 use workloads::workers::Workers;
+#[expect(deprecated, reason = "they are released")]
+pub use {coverage::sometimes_in_later_swarm, swarm::LATER_SWARM_SEEDS};
 
 /// The seeds whose clients also run transactions and let many keys expire together.
 pub const TRANSACTION_SEEDS: core::ops::Range<u64> = 2_000_000..3_000_000;
@@ -168,17 +173,22 @@ pub fn run(seed: u64, mode: Mode) -> Report {
     if mode == Mode::Core && STORM_SEEDS.contains(&seed) {
         return storms::run(seed);
     }
-    let plan = if mode == Mode::Core && SWARM_SEEDS.contains(&seed) { Plan::swarm(seed) } else { Plan::of(seed) };
-    let mut sim = Sim::new(plan, seed, mode);
+    let mut sim = Sim::new(Plan::draw(Features::of_seed(seed, mode), seed), seed);
     sim.run();
     assert_eq!(sim.find_faulty_instance(), None);
     sim.finish()
 }
 
-/// Runs an application's machine under the faults of one of the [`MACHINE_SEEDS`]. Fails if an instance is faulty.
+/// Runs an application's machine without other costly workloads, and without faults that destroy its evidence. Fails if an instance
+/// is faulty.
 pub(super) fn run_machine(seed: u64, subject: Subject) -> Result<(), String> {
-    let seed = MACHINE_SEEDS.start + seed % (MACHINE_SEEDS.end - MACHINE_SEEDS.start);
-    let mut sim = Sim::new(Plan { subject: Some(subject), ..Plan::of(seed) }, seed, Mode::Core);
+    use Feature::{
+        Collections, Cutovers, Events, Losses, Machines, Panics, Pipelines, Quorums, Stops, Transactions, Versions,
+    };
+    let forced: &[Feature] = if seed.is_multiple_of(2) { &[Machines] } else { &[Machines, Cutovers, Stops] };
+    let banned = [Collections, Events, Pipelines, Quorums, Transactions, Versions, Losses, Panics];
+    let plan = Plan::draw(Features::default().with(forced).draw_more(seed, &banned), seed);
+    let mut sim = Sim::new(Plan { subject: Some(subject), callers: 3, ..plan }, seed);
     sim.run();
     sim.find_faulty_instance().map_or(Ok(()), Err)
 }
@@ -210,6 +220,7 @@ struct Sim {
     watchers_rng: Rng,
     feed: FeedReader,
     judge: Judge,
+    upgrade: Upgrade,
     meetings: Meetings,
     full_nodes: memory::FullNodes,
     /// The key names in use since the last accepted loss.
@@ -325,6 +336,7 @@ enum Event {
     Host(HostEvent),
     Survey,
     Memory,
+    Upgrade,
     Surveyed(Topology),
     Fault(Fault),
     Heal,
@@ -349,28 +361,21 @@ enum End {
 }
 
 impl Sim {
-    fn new(mut plan: Plan, seed: u64, mode: Mode) -> Self {
-        if mode == Mode::Static {
-            // The final reads of all keys run alone and have a time limit.
-            plan.keys = plan.keys.min(6);
-        }
+    fn new(plan: Plan, seed: u64) -> Self {
         let mut rng = Rng::with_seed(seed ^ 0x51b0_1e5e_ed00_0001);
         let slots = SlotMap::new(plan.partitions).expect("1 to 16384 partitions");
-        if mode == Mode::Static {
-            (plan.joiners, plan.pipelines, plan.workers, plan.moves, plan.wal) = (0, 0, 0, None, None);
-        }
         let nodes: Vec<NodeId> = (1..=plan.nodes).map(NodeId).collect();
         let placement =
             Placement::new(slots, nodes.clone(), nodes.len(), plan.write_quorum).expect("a valid placement");
         let links = Links::new(plan.network, plan.distances.clone(), rng.fork());
         let clients = Client::all(&plan, seed, &mut rng);
-        let core = (mode == Mode::Core).then(|| {
+        let core = (!plan.has(Feature::FixedLeaders)).then(|| {
             let (patience, suspicion) =
                 (Duration::from_nanos(plan.patience_ns), Duration::from_nanos(plan.suspicion_ns));
             Core::new(plan.birth(), patience, suspicion, plan.is_promoting)
         });
         let mut sim = Self {
-            _crowding: plan.has_busy_slots.then(Crowding::begin),
+            _crowding: plan.has(Feature::BusySlots).then(Crowding::begin),
             placement,
             core,
             consensus: Consensus::default(),
@@ -383,18 +388,18 @@ impl Sim {
             clients,
             pipelines: pipelines::Pipelines::new(plan.pipelines, plan.names, Rng::with_seed(seed ^ 0x919e_119e)),
             workers: Workers::new(plan.workers, plan.names, Rng::with_seed(seed ^ 0x3024_e250))
-                .with_sketches(plan.has_sketches(seed)),
+                .with_sketches(plan.has(Feature::Bitmaps)),
             histories: Histories::new(),
             guests: GuestBook::new(&plan),
             commits: transactions::Commits::default(),
-            versions: (plan.has_versions && mode == Mode::Core).then(|| versions::Workload::new(seed, plan.names)),
-            watchers: Watcher::all((0..plan.partitions).filter(|_| plan.has_watchers).map(GroupId)),
+            versions: plan.has(Feature::Versions).then(|| versions::Workload::new(seed, plan.names)),
+            watchers: Watcher::all((0..plan.partitions).filter(|_| plan.has(Feature::Changes)).map(GroupId)),
             feed: FeedReader::new(seed ^ 0xfeed),
             watchers_rng: Rng::with_seed(seed ^ 0x3a7c_4e25),
-            outlet: plan.has_database.then(|| Outlet::new(Rng::with_seed(seed ^ 0xda7a_ba5e))),
+            outlet: plan.has(Feature::Database).then(|| Outlet::new(Rng::with_seed(seed ^ 0xda7a_ba5e))),
             read_through: workloads::read_through::Workload::new(&plan, seed),
-            // A swarm seed has more state to check in each turn.
-            judge: Judge::new(if plan.is_swarm { 1024 } else { 256 }),
+            judge: Judge::default(),
+            upgrade: Upgrade::new(&plan, rng.fork()),
             meetings: Meetings::default(),
             full_nodes: memory::FullNodes::new(seed),
             era: plan.names,
@@ -438,7 +443,7 @@ impl Sim {
             let at = self.rng.u64(..100 * MS);
             self.schedule(at, Event::Client(client));
         }
-        let at = if self.plan.is_faultless() { moves::FORMED_NS } else { 0 };
+        let at = if self.plan.has(Feature::NoFaults) { moves::FORMED_NS } else { 0 };
         (0..self.plan.pipelines).for_each(|client| self.schedule(at, Event::Pipeline(client)));
         (0..self.plan.workers).for_each(|worker| self.schedule(at, Event::Worker(worker)));
         for fault in [Fault::Break, Fault::Cut, Fault::Pause, Fault::Crash, Fault::Clog] {
@@ -469,8 +474,11 @@ impl Sim {
         if self.plan.topology.is_some() {
             self.schedule(0, Event::Survey);
         }
-        if self.plan.has_full_nodes {
+        if self.plan.has(Feature::FullNodes) {
             self.schedule(0, Event::Memory);
+        }
+        if self.plan.has(Feature::Upgrade) {
+            self.schedule(0, Event::Upgrade);
         }
         self.schedule(self.plan.chaos_ns, Event::Heal);
     }
@@ -545,6 +553,7 @@ impl Sim {
             Event::Synced(node, nonce) => self.sync_wal(node, nonce),
             Event::Host(event) => self.handle_host_event(event),
             Event::Survey => self.survey(),
+            Event::Upgrade => self.advance_upgrade(),
             Event::Memory => self.report_memory(),
             Event::Surveyed(topology) => self.spread_topology(&topology),
             Event::Fault(fault) => self.fail(fault),
@@ -697,8 +706,11 @@ impl Sim {
                 // may be settled at any time, and one that is routed may reach a later leader.
                 let group = self.clients[client].group_of(token).expect("the client waits for it");
                 let latest = self.core.as_ref().map_or(0, |core| core.latest_loss_gen(group));
-                let latest =
-                    if self.plan.is_decided || self.plan.route != Route::Engine { LossGen::MAX } else { latest };
+                let latest = if self.plan.has(Feature::DatabaseFirst) || self.plan.route != Route::Engine {
+                    LossGen::MAX
+                } else {
+                    latest
+                };
                 self.clients[client].lose(latest, None, &mut self.histories);
                 return self.next_operation(client);
             }

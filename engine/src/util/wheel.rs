@@ -312,7 +312,9 @@ impl<T> Wheel<T> {
             while scan.position < block.filled {
                 let place = &mut block.timers[usize::from(scan.position)];
                 scan.position += 1;
-                if let Some(timer) = place.take_if(|timer| timer.tick == tick || planted::is(29)) {
+                if let Some(timer) =
+                    place.take_if(|timer| timer.tick == tick || planted::is(planted::common::TIMER_FIRES_EARLY))
+                {
                     block.live -= 1;
                     self.len -= 1;
                     self.scan = Some(scan);

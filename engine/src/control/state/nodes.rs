@@ -28,7 +28,7 @@ impl State {
         if !self.nodes.contains_key(&node) && !self.birth.nodes.contains(&node) {
             happened.push(Event::NodeJoined { node });
         }
-        let incarnation = if planted::is(6) && self.nodes.contains_key(&node) {
+        let incarnation = if planted::is(planted::common::INCARNATION_REUSED) && self.nodes.contains_key(&node) {
             self.nodes[&node].incarnation
         } else {
             Incarnation(self.last_incarnation.0 + 1)

@@ -21,7 +21,7 @@ impl State {
     }
 
     /// Returns the next step of core node `me` in a finalization. `stores`: the store number of each core node.
-    pub(in crate::control) fn upgrade_step(&self, me: NodeId, stores: &BTreeMap<NodeId, u64>) -> Option<Operation> {
+    pub(crate) fn upgrade_step(&self, me: NodeId, stores: &BTreeMap<NodeId, u64>) -> Option<Operation> {
         let target = Some(self.required_version()).filter(|target| *target > self.feature_version)?;
         let missing_confirmation = |node: &NodeId| {
             let (key, value) = (format!("{TARGET_KEY}:{node}"), format!("{target} {}", stores[node]));

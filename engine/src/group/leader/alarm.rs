@@ -66,7 +66,10 @@ impl Leading<'_> {
             let id = EntryId { epoch: self.replica.log.epoch_at(&shared.pool, index).unwrap_or(self.epoch()), index };
             let (group, have, need) = (self.config.group, 0, self.config.write_quorum);
             let refused = Ended::Refused(Refusal::NoQuorum { group, have, need });
-            shared.outputs.reply(token, if planted::is(32) { refused } else { Ended::Unknown { id } });
+            shared.outputs.reply(
+                token,
+                if planted::is(planted::common::TIMEOUT_AS_REFUSAL) { refused } else { Ended::Unknown { id } },
+            );
         }
         while let Some((read, _)) = self.leader.waiting.take_attached(|read| read.deadline <= now) {
             shared.waiter_count -= 1;

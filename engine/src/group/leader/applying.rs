@@ -118,7 +118,7 @@ impl Leading<'_> {
             return;
         }
         let lease_end = self.leader.lease_end(self.config, &shared.settings, now);
-        let is_leased = now < lease_end || planted::is(1);
+        let is_leased = now < lease_end || planted::is(planted::common::READ_WITHOUT_LEASE);
         let mut covered = if is_leased { Instant(u64::MAX) } else { lease_end };
         while let Some(read) = self.leader.waiting.take_ready_read(self.replica.applied.index, covered) {
             shared.waiter_count -= 1;

@@ -28,7 +28,7 @@ impl Leading<'_> {
                 self.leader.wants_lease = true;
             }
         }
-        since < lease_end || planted::is(1)
+        since < lease_end || planted::is(planted::common::READ_WITHOUT_LEASE)
     }
 
     /// Renews the read lease while a request waits for something else. Without a lease, the leader would be reported as stuck.
@@ -52,8 +52,8 @@ impl Leader {
             return false;
         }
         match self.status {
-            Status::Serving { view } => commit >= view || planted::is(3),
-            Status::Adopted { .. } => planted::is(3),
+            Status::Serving { view } => commit >= view || planted::is(planted::common::READ_BEFORE_VIEW),
+            Status::Adopted { .. } => planted::is(planted::common::READ_BEFORE_VIEW),
             Status::Founding(_) | Status::Proposing { .. } => false,
         }
     }

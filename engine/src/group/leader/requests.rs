@@ -377,7 +377,7 @@ impl Leading<'_> {
         let is_logged =
             matches!(command.op, Op::RequestInfo | Op::Scan | Op::Keys | Op::Count | Op::RandomKey | Op::PendingList);
         let time = if is_logged { self.replica.time } else { time };
-        if planted::is(4) && self.answer_uncommitted(shared, token, command) {
+        if planted::is(planted::common::UNCOMMITTED_READ) && self.answer_uncommitted(shared, token, command) {
             return;
         }
         let bytes_max = shared.settings.answer_bytes_max;

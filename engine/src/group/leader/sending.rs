@@ -176,7 +176,7 @@ impl Leading<'_> {
         if send.sent == 0 {
             // The log at the other end starts behind what is applied now, not when the snapshot was decided on.
             (send.base, send.next) = (applied, applied.index.next());
-            if planted::is(15) && self.replica.log.last() > applied.index {
+            if planted::is(planted::common::GAP_AFTER_SNAPSHOT) && self.replica.log.last() > applied.index {
                 let late = applied.index.next();
                 let epoch = self.replica.log.epoch_at(&shared.pool, late).expect("it is behind what is applied");
                 (send.base, send.next) = (EntryId { epoch, index: late }, late.next());
@@ -205,7 +205,7 @@ impl Leading<'_> {
             bytes = taken.paced_bytes;
             let (sequence, is_last) = (send.sent, taken.is_last);
             send.on_chunk_sent(is_last, now);
-            let at = applied.max(if planted::is(15) { send.base } else { applied });
+            let at = applied.max(if planted::is(planted::common::GAP_AFTER_SNAPSHOT) { send.base } else { applied });
             Ok(ChunkHead { stream: send.stream, sequence, is_last, base: send.base, at, time })
         });
         if let Err(Damaged) = chunk {

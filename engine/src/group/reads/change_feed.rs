@@ -44,7 +44,10 @@ pub(crate) fn read_changes(
         return Ok(Progress { after: last, state: State::AtEnd });
     }
     // Planted bug 43: any id will do.
-    if !(wanted.takes_what_is_left || group.continues(pool, after, known) || planted::is(43)) {
+    if !(wanted.takes_what_is_left
+        || group.continues(pool, after, known)
+        || planted::is(planted::common::CHANGE_GAP_IGNORED))
+    {
         return Ok(Progress { after: last, state: State::Lost });
     }
     let mut scan = Scan { wanted, after, state: State::AtEnd, scanned: 0, count: 0, bytes: 0, visit };
@@ -115,7 +118,8 @@ impl<V: FnMut(ChangeId, &Change<'_>)> Scan<'_, V> {
         }
         if self.is_full() {
             // Planted bug 44: a reader that resumes here misses the rest of the entry.
-            self.after = if planted::is(44) { ChangeId::behind(entry) } else { self.after };
+            self.after =
+                if planted::is(planted::common::REST_OF_ENTRY_SKIPPED) { ChangeId::behind(entry) } else { self.after };
             self.state = State::BrokenOff;
             return;
         }

@@ -269,7 +269,9 @@ impl Peer {
         // Voters only: nothing counts that a replica outside the configuration has said.
         match tally {
             Tally::Current | Tally::Before
-                if self.is_voter_present() || planted::is(14) || planted::is(rule::MEMBERS_COUNT) =>
+                if self.is_voter_present()
+                    || planted::is(planted::common::LEARNER_COUNTED)
+                    || planted::is(rule::MEMBERS_COUNT) =>
             {
                 self.voted = self.voted.max(matched);
             }

@@ -423,7 +423,7 @@ impl Group {
         let mut leader = Leader::with_status(Status::Adopted { view, wait_until, awaited }, shared.is_sync);
         let time = self.replica.log.entry(&shared.pool, view.previous()).map_or(self.replica.time, |tail| tail.time());
         // Planted bug 26: the clock of the group jumps.
-        let time = if planted::is(26) { time.after(200_000_000) } else { time };
+        let time = if planted::is(planted::common::CLOCK_JUMPS_AT_TAKEOVER) { time.after(200_000_000) } else { time };
         leader.began = Some((now, time));
         leader.coherence = Coherence::from(view);
         leader.spread = Spread::through(self.replica.state.renewals_mut().lead());
@@ -462,10 +462,10 @@ impl Group {
 
     /// Promises an epoch to its candidate.
     pub(in crate::group) fn handle_seal(&mut self, shared: &mut Shared, now: Instant, from: ReplicaId, epoch: Epoch) {
-        if planted::is(5) && epoch < self.promise {
+        if planted::is(planted::common::LOWER_EPOCH_PROMISED) && epoch < self.promise {
             self.promise = Epoch(0);
         }
-        if planted::is(16) && self.installing().is_some() {
+        if planted::is(planted::common::PARTIAL_SNAPSHOT_SEALED) && self.installing().is_some() {
             let _ = self.finish_install(shared);
         }
         let goes_on = planted::is(rule::SEALED_IS_DEPOSED) && matches!(self.role, Role::Leader(_));

@@ -100,7 +100,9 @@ impl Leading<'_> {
     fn ask_to_activate(&mut self, shared: &mut Shared, now: Instant) -> bool {
         let group = self.config.group;
         if let Status::Adopted { view, wait_until, .. } = self.leader.status {
-            if (self.held(self.config.write_quorum) < view && !planted::is(13)) || !self.may_activate_with_renewals() {
+            if (self.held(self.config.write_quorum) < view && !planted::is(planted::common::ACTIVATED_EARLY))
+                || !self.may_activate_with_renewals()
+            {
                 return self.report_snapshot(shared);
             }
             if now < wait_until && !planted::is(rule::WAIT_BEFORE_ACTIVE) {
@@ -125,7 +127,8 @@ impl Leading<'_> {
         let needs_all = self.leader.is_closing && !planted::is(planted::moves::CUTOVER_BY_QUORUM);
         let quorum = if needs_all { change.config.members.len() } else { change.config.write_quorum };
         let held = nth_largest(members.map(|peer| peer.next_voted.0).chain([own.0]), quorum);
-        let holds_view = LogIndex(held).min(synced.last) >= change.view || planted::is(13);
+        let holds_view =
+            LogIndex(held).min(synced.last) >= change.view || planted::is(planted::common::ACTIVATED_EARLY);
         if change.state == ChangeState::Superseded || !holds_view || !knows_renewals {
             return false;
         }

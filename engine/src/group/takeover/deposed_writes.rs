@@ -119,7 +119,8 @@ impl OrphanedWrites {
             let OrphanedWrite { id, token, deadline, .. } = left;
             let is_here = id.index > replica.applied.index
                 && id.index <= replica.log.last()
-                && (planted::is(11) || replica.log.epoch_at(&shared.pool, id.index) == Some(id.epoch));
+                && (planted::is(planted::common::CONFIRMED_BY_INDEX)
+                    || replica.log.epoch_at(&shared.pool, id.index) == Some(id.epoch));
             match left.as_read() {
                 _ if !is_here => end(shared, id, token),
                 Some((read, command)) => waiting.attach(read, command),
@@ -142,7 +143,8 @@ impl OrphanedWrites {
                 outputs.reply(left.token, Ended::Unknown { id: left.id });
             }
             let is_own = |left: &mut OrphanedWrite| {
-                left.id == entry.id() || (planted::is(11) && left.id.index == entry.id().index)
+                left.id == entry.id()
+                    || (planted::is(planted::common::CONFIRMED_BY_INDEX) && left.id.index == entry.id().index)
             };
             if let Some(write) = self.0.pop_front_if(|left| left.read_at.is_none() && is_own(left)) {
                 *waiter_count -= 1;

@@ -67,7 +67,9 @@ impl Valve {
     /// Iterates over the inputs that count, with their marks.
     pub(super) fn counting(&self) -> impl Iterator<Item = (u8, u64)> {
         // Planted bug 30: an idle input holds the watermark back.
-        let counts = |input: &Input| (input.is_active || planted::is(30)) && input.mark >= self.watermark;
+        let counts = |input: &Input| {
+            (input.is_active || planted::is(planted::common::IDLE_SOURCE_COUNTED)) && input.mark >= self.watermark
+        };
         (0..).zip(&self.inputs).filter(move |(_, input)| counts(input)).map(|(index, input)| (index, input.mark))
     }
 

@@ -175,7 +175,9 @@ pub(super) fn verdict<'a>(answered: &'a Table<Answered>, slot: Slot, time: LogTi
         if id.has_expired(time) {
             return Verdict::Over;
         }
-        let known = answered.get(slot, id.name()).filter(|known| time < known.until && !planted::is(31));
+        let known = answered
+            .get(slot, id.name())
+            .filter(|known| time < known.until && !planted::is(planted::common::REQUEST_ID_IGNORED));
         return known.map_or(Verdict::New, Verdict::Known);
     }
     let Some(session_ms) = session_of(name) else { return Verdict::NoSession };
@@ -185,7 +187,10 @@ pub(super) fn verdict<'a>(answered: &'a Table<Answered>, slot: Slot, time: LogTi
     if end_of(session_ms) <= time {
         return Verdict::Over;
     }
-    answered.get(slot, name).filter(|_| !planted::is(31)).map_or(Verdict::New, Verdict::Known)
+    answered
+        .get(slot, name)
+        .filter(|_| !planted::is(planted::common::REQUEST_ID_IGNORED))
+        .map_or(Verdict::New, Verdict::Known)
 }
 
 /// Stores the reply to an executed request, unless it is a retryable `OVERLOAD`.

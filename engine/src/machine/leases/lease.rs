@@ -304,7 +304,9 @@ fn check_key(leases: &Table<Lease>, at: At, fence: Option<EntryId>, key: &[u8]) 
 fn prove(held: Option<&Held>, fence: Option<EntryId>, resource: &[u8]) -> Result<(), Fenced> {
     let resource = || shown(resource);
     match (held, fence) {
-        (Some(held), Some(token)) if token == held.token || planted::is(23) => Ok(()),
+        (Some(held), Some(token)) if token == held.token || planted::is(planted::common::STALE_TOKEN_ACCEPTED) => {
+            Ok(())
+        }
         (Some(held), Some(token)) if token < held.token => {
             Err(Fenced::Passed { resource: resource(), token, now: held.token })
         }
@@ -413,7 +415,8 @@ pub(super) fn apply(
         LeaseVerb::End => {
             let until = LogTime(u64::try_from(command.time).unwrap_or(0));
             let held = held_of(lease.as_ref());
-            let is_over = held.is_some_and(|held| held.until <= until || planted::is(24));
+            let is_over =
+                held.is_some_and(|held| held.until <= until || planted::is(planted::common::RENEWED_LEASE_EXPIRED));
             answer.int(i64::from(is_over));
             is_over.then(|| end(lease)).flatten().map(|token| LeaseChange::Expired { token, dropped: 0 })
         }

@@ -111,7 +111,11 @@ impl Renewals {
     pub(crate) fn lead(&mut self) -> u64 {
         self.last = u64::from(!self.is_empty());
         for heard in self.holders.values_mut() {
-            let at = if planted::is(25) { heard.at.after(nanos(LEASE_TTL_MAX)) } else { heard.at };
+            let at = if planted::is(planted::common::TAKEOVER_RENEWS_LEASES) {
+                heard.at.after(nanos(LEASE_TTL_MAX))
+            } else {
+                heard.at
+            };
             *heard = Heard { at, number: self.last, count: None };
         }
         self.last

@@ -238,12 +238,32 @@ mod tests {
     use crate::shard::router::Router;
     use crate::testing::cluster::Cluster;
 
-    #[test]
-    fn a_former_member_continues_at_its_position_unless_it_left_in_a_loss() {
-        let (node, group) = (NodeId(3), GroupId(0));
+    fn formed() -> Cluster {
         let config = Config { log_bytes: 4 << 20, value_bytes_max: 256 << 10, ..Config::default() };
         let mut cluster = Cluster::start_with_core(3, 1, 3, 2, config);
         cluster.run_for(5);
+        cluster
+    }
+
+    #[test]
+    fn a_stale_configuration_starts_a_watch_after_the_changes_that_the_replica_has_reported() {
+        let (node, group, mut cluster) = (NodeId(3), GroupId(0), formed());
+        let mut router = Router::<()>::new(node, SlotMap::new(1).unwrap(), Duration::from_secs(1), 16);
+        let mut scan = ChangeScan::new(cluster.engine(node), router.table());
+        cluster.set(b"k", b"v");
+        cluster.run_for(20);
+        scan.advance(cluster.engine(node), router.table(), group, &mut |_| ());
+
+        let (mut stale, mut watches) = (cluster.record(group).news(), Watches::default());
+        stale.active.members.retain(|member| member.node != node);
+        router.update(cluster.now(), group, GroupNews::of(cluster.core(), stale), None);
+        watches.add_watches(&[group], router.table(), &scan, &mut |_| ());
+        assert_eq!(watches.all[&group].start, Start::After(cluster.status(node, group).commit));
+    }
+
+    #[test]
+    fn a_former_member_continues_at_its_position_unless_it_left_in_a_loss() {
+        let (node, group, cluster) = (NodeId(3), GroupId(0), formed());
         for is_loss in [false, true] {
             let slots = SlotMap::new(1).expect("one partition");
             let mut router = Router::<()>::new(node, slots, Duration::from_secs(1), 16);

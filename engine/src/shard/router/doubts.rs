@@ -228,6 +228,26 @@ mod tests {
         assert_eq!(router.begin_task(now, (), leader, &write), None, "the vacant row is not for writes");
     }
 
+    /// The sender may hear of a takeover first. A refusal of its first writes would let its later ones overtake them.
+    #[test]
+    #[cfg(feature = "testing")]
+    fn a_new_leader_takes_a_forwarded_request_before_it_hears_of_its_activation() {
+        let config = crate::config::Config { log_bytes: 4 << 20, value_bytes_max: 256 << 10, ..Default::default() };
+        let cluster = crate::testing::cluster::Cluster::start_with_core(3, 1, 3, 2, config);
+        let (own, group, (_, write)) = (NodeId(2), GroupId(0), just_started());
+        let mut router = Router::new(own, SlotMap::new(1).unwrap(), Duration::from_secs(1), 1);
+        router.update(
+            cluster.now(),
+            group,
+            crate::shard::router::GroupNews::of(cluster.core(), cluster.record(group).news()),
+            None,
+        );
+        assert_eq!(router.table().leader(group), Some(NodeId(1)));
+        let task = Task { hops: 1, ..Task::new(group, Slot(0), &write) };
+        let path_to = |node| Some(if node == own { Path::Local } else { Path::Remote(()) });
+        assert_eq!(router.route(cluster.now(), (), &task, path_to), Some(Action::Execute));
+    }
+
     #[test]
     fn a_node_without_a_route_sends_a_forwarded_request_back() {
         let route = |resends, hops| {

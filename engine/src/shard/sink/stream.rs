@@ -478,7 +478,7 @@ impl Stream {
             }
             Answer::Fenced | Answer::Failed => {
                 self.put_back(settings);
-                if answer == Answer::Fenced || !planted::is(37) {
+                if answer == Answer::Fenced || !planted::is(planted::common::SINK_NOT_RECLAIMED) {
                     self.stage = Stage::Unclaimed { may_overwrite: false };
                 }
                 if answer == Answer::Failed { Next::AtOnce } else { Next::Later }
@@ -655,7 +655,7 @@ impl Round {
         // Rows that the database agreed to, but that are not in the state yet, look stale.
         let is_in_progress = |slot| whole.contains(&slot) || self.left.first_slot() == Some(slot);
         self.spared.extend(proposals.doubt_slots(is_in_progress));
-        let is_over = self.left.is_empty() || planted::is(36);
+        let is_over = self.left.is_empty() || planted::is(planted::common::SINK_MARK_EARLY);
         (whole, is_over.then_some(self.through))
     }
 }

@@ -10,6 +10,7 @@ use super::proposals::Proposals;
 use super::retirement::Retirement;
 use super::{Node, Versions};
 use crate::base::ids::{EntryId, GroupId, LogIndex, ReplicaId, Slot};
+use crate::base::planted;
 use crate::base::slots::SlotRange;
 use crate::base::time::Instant;
 use crate::engine::Engine;
@@ -153,7 +154,7 @@ impl Group {
         let resumes = self.is_paused && !site.is_named(site.me);
         self.set_paused(self.is_paused && !resumes);
         // Writes that were loaded from the disk get no turn until the group has a configuration.
-        let has_pending = self.pending.next_due().is_some();
+        let has_pending = self.pending.next_due().is_some() && !planted::is(planted::common::LOADED_VERSIONS_UNSENT);
         self.retirement.review(node, site, now) || has_pending || resumes || core::mem::take(&mut self.has_inherited)
     }
 

@@ -9,9 +9,9 @@ use fastrand::Rng;
 
 use super::LossGen;
 use super::key::{Asked, KeyHistory, KeyOp, Seen};
-use super::meetings::Workload;
 use super::names::Names;
 use super::plan::Plan;
+use super::swarm::Feature;
 use super::workloads::events::Producer;
 use super::workloads::eviction::CacheClient;
 use super::workloads::flushes::Flusher;
@@ -115,9 +115,9 @@ impl Client {
             let (number, mut rng) = (next(&all), own_rng(next(&all)));
             all.push(Self { cache: Some(CacheClient::new(number, names, rng.fork())), ..Self::new(number, plan, rng) });
         }
-        for position in 0..2 * usize::from(plan.has_flushes) {
+        for position in 0..2 * usize::from(plan.has(Feature::Flushes)) {
             let (number, mut rng) = (next(&all), own_rng(next(&all)));
-            let flusher = Some(Flusher::new(number, position, plan.has_read_through, rng.fork()));
+            let flusher = Some(Flusher::new(number, position, plan.has(Feature::ReadThrough), rng.fork()));
             all.push(Self { flusher, ..Self::new(number, plan, rng) });
         }
         all
@@ -130,7 +130,7 @@ impl Client {
             keys: plan.keys,
             names: plan.names,
             operations: 0,
-            is_read_only: plan.has_lease_races() && number.is_multiple_of(2),
+            is_read_only: plan.has(Feature::LeaseRaces) && number.is_multiple_of(2),
             in_flight: None,
             level: plan.level(),
             leaders: BTreeMap::new(),
@@ -158,14 +158,14 @@ impl Client {
         self.in_flight.take().is_some()
     }
 
-    pub(super) fn workload(&self) -> Workload {
+    pub(super) fn workload(&self) -> Feature {
         match (&self.guest, &self.transactor, &self.producer, &self.caller) {
-            (Some(_), ..) => Workload::Leases,
-            (_, Some(_), ..) => Workload::Transactions,
-            (.., Some(_), _) => Workload::Events,
-            (.., Some(_)) => Workload::Machines,
-            (None, None, None, None) if self.flusher.is_some() => Workload::Transactions,
-            (None, None, None, None) => Workload::Strings,
+            (Some(_), ..) => Feature::Leases,
+            (_, Some(_), ..) => Feature::Transactions,
+            (.., Some(_), _) => Feature::Events,
+            (.., Some(_)) => Feature::Machines,
+            (None, None, None, None) if self.flusher.is_some() => Feature::Transactions,
+            (None, None, None, None) => Feature::Strings,
         }
     }
 

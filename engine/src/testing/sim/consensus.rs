@@ -6,14 +6,16 @@
 
 use std::collections::BTreeMap;
 
+use fastrand::Rng;
+
 use super::network::pair;
 use super::node::Inbound;
 use super::plan::{MS, Plan};
 use super::storms::{ControlMessage, ControlThread, DataMessage, Sent, Setup, Turn};
 use super::{Event, Sim};
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{NodeId, ReplicaId};
 use crate::control::core::CoreInput;
+use crate::control::operation::Operation;
 use crate::control::state::Command;
 use crate::control::update::GroupNews;
 use crate::protocol::topology::Topology;
@@ -76,6 +78,11 @@ impl Consensus {
         cores.filter(|(_, core)| core.is_leader()).map(|(node, core)| (core.round(), node)).max()
     }
 
+    /// Returns what the core nodes have to submit to advance a finalization.
+    pub(super) fn upgrade_steps(&self) -> Vec<Operation> {
+        self.hosts.values().filter_map(|host| host.thread.core()?.upgrade_step()).collect()
+    }
+
     /// Returns a line about each core node, for a failure message.
     pub(super) fn describe(&self) -> Vec<String> {
         let cores = self.hosts.values().filter_map(|host| host.thread.core());
@@ -84,14 +91,9 @@ impl Consensus {
 }
 
 impl Plan {
-    /// Quorum changes need a core that decides at once: a crash that is bearable now may not be once W has fallen.
-    /// So does the operator who accepts the losses of `async` logs.
-    pub(super) fn allows_consensus(&self) -> bool {
-        self.quorums.is_none() && !self.has_async_wal()
-    }
-
-    pub(super) fn add_consensus(&mut self) {
-        (self.has_consensus, self.is_promoting, self.faults.losses) = (true, true, None);
+    pub(super) fn add_consensus(&mut self, rng: &mut Rng) {
+        self.is_promoting = true;
+        self.add_topology(rng);
         // The first election and the registrations.
         self.chaos_ns += 400 * MS + 10 * self.distances.longest();
     }
@@ -133,7 +135,7 @@ impl Sim {
             sync_ns: 0,
             // As in the daemon.
             patience_min: 3 * self.plan.config.read_lease,
-            nonce: FeatureVersion::LATEST.nonce(number),
+            nonce: self.upgrade.build_of(id).nonce(number),
             resumption: self.resumption(id, number),
         };
         let store = self.consensus.stores.entry(id).or_default().clone();

@@ -10,15 +10,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::plan::MS;
 use super::regions::LEADER_MOVED;
 use super::storms::ControlMessage;
+use super::swarm::Feature;
 use super::{Event, LossGen, Sim};
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{Epoch, GroupId, NodeId, ReplicaId};
 use crate::base::slots::slot_of;
 use crate::base::time::Instant;
 use crate::config::{GroupConfig, Member};
 use crate::control::balance::Balancer;
 use crate::control::detector::{Detector, Heartbeat};
-use crate::control::operation::Decision;
+use crate::control::operation::{Decision, Operation};
 use crate::control::planner::Planner;
 use crate::control::record::{Ask, ChangeKind};
 use crate::control::state::{Activation, Applied, Birth, Command, Planned, State};
@@ -207,7 +207,7 @@ impl Sim {
     }
 
     fn has_faults(&self) -> bool {
-        !self.is_healed && !self.plan.is_faultless()
+        !self.is_healed && !self.plan.has(Feature::NoFaults)
     }
 
     // ---- messages to the core ----
@@ -216,12 +216,7 @@ impl Sim {
     pub(super) fn register(&mut self, node: NodeId, nonce: u64) -> Option<ReplicaId> {
         let now = Instant(self.now);
         let core = self.core.as_mut()?;
-        let plan = &self.plan;
-        let nonce = if plan.is_swarm || plan.quorums.is_some() || plan.moves.is_some() || plan.wal.is_some() {
-            FeatureVersion::LATEST.nonce(nonce)
-        } else {
-            nonce
-        };
+        let nonce = self.upgrade.build_of(node).nonce(nonce);
         let applied = core.apply(&Command::Register { node, nonce, is_cache: false });
         let run = applied.registered.expect("a registration");
         core.detector.expect(run, now);
@@ -232,7 +227,7 @@ impl Sim {
 
     /// Sends a replica's request to the core.
     pub(super) fn ask(&mut self, from: ReplicaId, group: GroupId, ask: Ask) {
-        if self.plan.has_consensus {
+        if self.plan.has(Feature::Consensus) {
             return self.tell_host(from.node, ControlMessage::Ask(group, ask));
         }
         match self.core_delay(from.node) {
@@ -273,7 +268,7 @@ impl Sim {
             if self.has_faults() && self.rng.u32(..1000) < REFUSED_PERMILLE {
                 return self.schedule(at, Event::Gone(run));
             }
-            let clock_ns = if self.plan.has_wild_clocks() { self.now } else { now.0 };
+            let clock_ns = if self.plan.has(Feature::WildClocks) { self.now } else { now.0 };
             let heartbeat = Heartbeat { from: run, turns: vec![number], without_quorum, silent: Vec::new(), clock_ns };
             self.schedule(at, Event::Heard(Box::new(heartbeat)));
         }
@@ -333,7 +328,7 @@ impl Sim {
     // ---- decisions ----
 
     pub(super) fn decide(&mut self, command: &Command) {
-        if self.plan.has_consensus {
+        if self.plan.has(Feature::Consensus) {
             return self.propose(command);
         }
         let Some(core) = &mut self.core else { return };
@@ -342,6 +337,17 @@ impl Sim {
         self.note_cutovers(next_event);
         changed.iter().for_each(|group| self.tell_group(*group));
         buried.into_iter().for_each(|latest| self.tell_buried(latest));
+    }
+
+    /// Submits a write to a key of the core, as an operator.
+    pub(super) fn operate(&mut self, operation: Operation) {
+        let Some(core) = &mut self.core else { return };
+        let (Some(caller), Operation::Set { key, value, version }) = (core.state.runs().next(), operation) else {
+            return;
+        };
+        core.operations += 1;
+        let (number, decision) = (core.operations, Decision::Set { key, value, version });
+        self.decide(&Command::Operate { caller, number, decision });
     }
 
     /// Runs the planner over all groups, and sends the configuration updates.
@@ -354,7 +360,7 @@ impl Sim {
             core.balancer.observe_network(&core.planner, &core.state, Instant(self.now));
         }
         self.balance();
-        if self.plan.has_consensus {
+        if self.plan.has(Feature::Consensus) {
             self.report_loads();
             return self.connect_hosts();
         }
@@ -394,7 +400,9 @@ impl Sim {
 
     /// Changes a group's placement at random, adding or removing one node.
     pub(super) fn place_elsewhere(&mut self) {
-        if self.plan.quorums.is_some() && (self.plan.moves.is_none() || (self.has_faults() && self.rng.u8(..8) == 0)) {
+        if self.plan.has(Feature::Quorums)
+            && (self.plan.moves.is_none() || (self.has_faults() && self.rng.u8(..8) == 0))
+        {
             return self.reconfigure();
         } else if self.plan.moves.is_some() {
             return self.order_move();

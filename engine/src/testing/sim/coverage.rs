@@ -21,13 +21,20 @@ pub fn sometimes_in_swarm() -> Vec<&'static str> {
     sometimes(Mode::Core).into_iter().chain(OF_WORKLOADS.concat()).chain(meetings::all_points()).collect()
 }
 
-/// Returns the coverage points that only [later swarm seeds](super::LATER_SWARM_SEEDS) reach.
+/// Returns a part of [`sometimes_in_swarm`].
+#[deprecated(note = "`sometimes_in_swarm` includes these")]
 #[must_use]
 pub fn sometimes_in_later_swarm() -> Vec<&'static str> {
-    SOMETIMES_LATER.to_vec()
+    SINGLE_POINTS.to_vec()
 }
 
-const SOMETIMES_LATER: &[&str] = &[
+/// The coverage point of a run whose engines had the daemon's default switches and the latest feature version throughout.
+#[doc(hidden)]
+pub const RAN_NODE_DEFAULTS: &str = "the engines ran the daemon's defaults";
+
+/// The points of features that have no list of their own.
+const SINGLE_POINTS: &[&str] = &[
+    RAN_NODE_DEFAULTS,
     super::workloads::sketches::WRITTEN,
     "a follower reported its subscribers",
     "a late acknowledgement was hedged",
@@ -35,7 +42,6 @@ const SOMETIMES_LATER: &[&str] = &[
     super::workloads::read_through::LOADED,
     super::workloads::read_through::FAILED,
     super::workloads::flushes::REFILLED,
-    moves::SOMETIMES_FOLLOWING[0],
     super::memory::LED_WITH_FULL_MEMBER,
     super::workloads::eviction::EVICTED,
     regions::READ_CONFIRMED,
@@ -45,7 +51,9 @@ const SOMETIMES_LATER: &[&str] = &[
     pipelines::failovers::RESENT,
 ];
 
-const OF_WORKLOADS: [&[&str]; 14] = [
+const OF_WORKLOADS: &[&[&str]] = &[
+    SINGLE_POINTS,
+    &super::upgrade::SOMETIMES,
     &super::faults::SOMETIMES,
     &super::races::SOMETIMES,
     &transactions::SOMETIMES,
@@ -151,9 +159,9 @@ impl Sim {
 
     pub(super) fn note(&mut self, what: &'static str) {
         if self.report.sometimes.insert(what) {
-            let mut lists = [&SOMETIMES[..], &SOMETIMES_WITH_CORE, &SOMETIMES_WITHOUT_CORE, SOMETIMES_LATER]
+            let mut lists = [&SOMETIMES[..], &SOMETIMES_WITH_CORE, &SOMETIMES_WITHOUT_CORE]
                 .into_iter()
-                .chain(OF_WORKLOADS);
+                .chain(OF_WORKLOADS.iter().copied());
             assert!(lists.any(|list| list.contains(&what)), "{what} is not listed");
         }
     }

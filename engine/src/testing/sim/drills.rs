@@ -9,9 +9,10 @@
 use core::cmp::Reverse;
 
 use super::key::Asked;
-use super::plan::{Accuracy, Faults, MS, Network, Plan, Route};
+use super::plan::{Accuracy, MS, Network, Plan};
 use super::regions::Layout;
-use super::{End, Event, LATER_SWARM_SEEDS, Mode, Report, Scheduled, Sim};
+use super::swarm::{Feature, Features};
+use super::{End, Event, Report, Scheduled, Sim};
 use crate::base::ids::{Epoch, GroupId, NodeId};
 use crate::config::Config;
 
@@ -63,7 +64,7 @@ enum Load {
 /// If a requirement is not met. The message names the time, the node and the group.
 #[must_use]
 pub fn run_drill(drill: Drill, node_count: u16, layout: Layout, seed: u64) -> Report {
-    let sim = Sim::new(plan(node_count, layout), seed, Mode::Core);
+    let sim = Sim::new(plan(node_count, layout), seed);
     let round_trip = sim.plan.distances.longest();
     let title = format!("{drill:?} on {node_count} nodes, {layout:?}, seed {seed}");
     let mut run = Run { sim, title, probes: Vec::new() };
@@ -104,40 +105,14 @@ fn plan(nodes: u16, layout: Layout) -> Plan {
         scrub_keys: 0,
         ..Config::default()
     };
+    let features = [Feature::Forwarding, Feature::Consensus, Feature::LazyFollowers, Feature::Resending];
     Plan {
-        is_swarm: true,
-        route: Route::Anywhere,
-        nodes,
-        joiners: 0,
-        replicas: count,
-        write_quorum: count / 2 + 1,
-        partitions: u32::from(nodes),
         clients: count * count,
-        guests: 0,
-        is_hosting: false,
-        has_feed: false,
-        has_watchers: false,
-        has_database: false,
-        is_decided: false,
-        reads_anywhere: false,
-        lines_len: None,
         config,
-        network: Network {
-            delay_ns: MS / 10,
-            spread: 4,
-            slow_permille: 0,
-            is_ordered: true,
-            loss_permille: 0,
-            duplicate_permille: 0,
-        },
+        network: Network { delay_ns: MS / 10, spread: 4, ..Network::STEADY },
         distances: layout.distances(nodes, NodeId(nodes)),
         topology: Some(Accuracy::Exact),
-        has_consensus: true,
-        faults: Faults::default(),
-        clocks: vec![(0, 1); count],
-        // The drill heals its fault long before.
-        chaos_ns: 3_600_000 * MS,
-        ..Plan::of(LATER_SWARM_SEEDS.start)
+        ..Plan::quiet(nodes, Features::default().with(&features))
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::node::{Inbound, Node};
 use super::plan::{Accuracy, MS};
+use super::swarm::Feature;
 use super::{End, Event, Sim};
 use crate::base::ids::{GroupId, NodeId, ReplicaId};
 use crate::machine::keys::kv::Damage;
@@ -44,7 +45,7 @@ impl Sim {
     /// Tells a node that half of the pauses are long turns, its own included. Notices also cross cut links, and the core may depose
     /// the paused node all the same.
     pub(super) fn announce_long_turns(&mut self, to: NodeId) {
-        if !self.plan.has_long_turns {
+        if self.core.is_none() {
             return;
         }
         let is_working = |node: &Node| node.paused_until >= self.now && node.paused_until.count_ones() % 2 == 1;
@@ -222,7 +223,7 @@ impl Sim {
             let Some(engine) = self.nodes[&id].engine() else { return false };
             // A successor inherits the damage in a cutover.
             !engine.is_sound(group)
-                || (self.plan.has_cutovers() && engine.group_slots().any(|(other, _)| !engine.is_sound(other)))
+                || (self.plan.has(Feature::Cutovers) && engine.group_slots().any(|(other, _)| !engine.is_sound(other)))
         })
     }
 
@@ -277,7 +278,7 @@ impl Sim {
         self.note(if leads { "a leader restarted without memory" } else { "a follower restarted without memory" });
         // If the host fails along with the process, the core gets no notification.
         let run = ReplicaId { node: id, incarnation: self.nodes[&id].incarnation };
-        if self.plan.has_consensus {
+        if self.plan.has(Feature::Consensus) {
             // A drill kills only the process.
             let is_noticed = self.plan.topology == Some(Accuracy::Exact) || self.rng.bool();
             self.end_host(run, is_noticed);
@@ -299,7 +300,7 @@ impl Sim {
                 self.schedule(at, Event::Reply { client, token, end: End::Gone { is_sent: true } });
             }
         }
-        let least = if self.plan.is_swarm && self.disks.contains_key(&id) { super::stops::DOWN_MIN_NS } else { 0 };
+        let least = if self.disks.contains_key(&id) { super::stops::DOWN_MIN_NS } else { 0 };
         self.schedule(self.now + length.max(least), Event::Restart(id));
     }
 }

@@ -6,52 +6,37 @@ use std::sync::LazyLock;
 use itertools::Itertools as _;
 
 use super::plan::MS;
+use super::swarm::Feature;
 use crate::base::ids::GroupId;
 
 const WINDOW_NS: u64 = 10 * MS;
 
-/// What a seed may draw besides faults.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Workload {
-    Strings,
-    LocalReads,
-    Quorums,
-    Leases,
-    Transactions,
-    Events,
-    Machines,
-    Versions,
-    Pipelines,
-    Collections,
-    Database,
-    Changes,
-    Feed,
-    Relays,
-}
-
-impl Workload {
-    pub(super) const ALL: [(Self, &'static str); 14] = [
-        (Self::Strings, "strings"),
-        (Self::LocalReads, "local reads"),
-        (Self::Quorums, "quorums"),
-        (Self::Leases, "leases"),
-        (Self::Transactions, "transactions"),
-        (Self::Events, "delay buffers"),
-        (Self::Machines, "machines"),
-        (Self::Versions, "version vectors"),
-        (Self::Pipelines, "pipelines"),
-        (Self::Collections, "collections"),
-        (Self::Database, "database"),
-        (Self::Changes, "change streams"),
-        (Self::Feed, "feed"),
-        (Self::Relays, "relays"),
-    ];
-}
+/// The workloads that must meet.
+const WORKLOADS: [Feature; 14] = [
+    Feature::Strings,
+    Feature::LocalReads,
+    Feature::Quorums,
+    Feature::Leases,
+    Feature::Transactions,
+    Feature::Events,
+    Feature::Machines,
+    Feature::Versions,
+    Feature::Pipelines,
+    Feature::Collections,
+    Feature::Database,
+    Feature::Changes,
+    Feature::Feed,
+    Feature::Relays,
+];
 
 /// The coverage point of each pair, the lesser workload first.
-static POINTS: LazyLock<BTreeMap<(Workload, Workload), String>> = LazyLock::new(|| {
-    let pairs = Workload::ALL.into_iter().tuple_combinations();
-    pairs.map(|((one, name), (two, other))| ((one, two), format!("{name} met {other} in one group"))).collect()
+static POINTS: LazyLock<BTreeMap<(Feature, Feature), String>> = LazyLock::new(|| {
+    let point = |one: Feature, two: Feature| format!("{} met {} in one group", one.name(), two.name());
+    WORKLOADS
+        .into_iter()
+        .tuple_combinations()
+        .map(|(one, two): (Feature, Feature)| ((one.min(two), one.max(two)), point(one, two)))
+        .collect()
 });
 
 /// Iterates over the coverage points of all pairs.
@@ -62,13 +47,13 @@ pub(super) fn all_points() -> impl Iterator<Item = &'static str> {
 #[derive(Debug, Default)]
 pub(super) struct Meetings {
     /// When each group has last served each workload.
-    served: BTreeMap<GroupId, BTreeMap<Workload, u64>>,
-    met: BTreeSet<(Workload, Workload)>,
+    served: BTreeMap<GroupId, BTreeMap<Feature, u64>>,
+    met: BTreeSet<(Feature, Feature)>,
 }
 
 impl Meetings {
     /// Records that a group has served a workload, at a true time.
-    pub(super) fn record(&mut self, now: u64, group: GroupId, workload: Workload) {
+    pub(super) fn record(&mut self, now: u64, group: GroupId, workload: Feature) {
         let served = self.served.entry(group).or_default();
         served.insert(workload, now);
         let others = served.iter().filter(|(other, at)| **other != workload && now - **at <= WINDOW_NS);
@@ -87,10 +72,10 @@ mod tests {
     #[test]
     fn workloads_meet_only_in_one_group_and_at_one_time() {
         let mut meetings = Meetings::default();
-        meetings.record(0, GroupId(0), Workload::Collections);
-        meetings.record(0, GroupId(1), Workload::Leases);
-        meetings.record(WINDOW_NS, GroupId(0), Workload::Versions);
-        meetings.record(WINDOW_NS + 1, GroupId(1), Workload::Feed);
+        meetings.record(0, GroupId(0), Feature::Collections);
+        meetings.record(0, GroupId(1), Feature::Leases);
+        meetings.record(WINDOW_NS, GroupId(0), Feature::Versions);
+        meetings.record(WINDOW_NS + 1, GroupId(1), Feature::Feed);
         assert_eq!(meetings.points().collect::<Vec<_>>(), ["version vectors met collections in one group"]);
         assert_eq!(all_points().count(), 14 * 13 / 2);
     }

@@ -5,7 +5,8 @@
 
 use fastrand::Rng;
 
-use super::plan::{MS, Plan};
+use super::plan::MS;
+use super::swarm::Feature;
 use super::{End, Event, Sim};
 use crate::base::ids::{Epoch, GroupId, LogIndex, NodeId};
 use crate::engine::Compaction;
@@ -33,13 +34,6 @@ impl FullNodes {
     pub(super) fn new(seed: u64) -> Self {
         let rng = Rng::with_seed(seed ^ 0xf011_0de5);
         Self { rng, full: None, told: Vec::new(), compaction: Compaction::default() }
-    }
-}
-
-impl Plan {
-    /// Workers and callers of machines rely on having room.
-    pub(super) fn draw_full_nodes(&mut self, rng: &mut Rng) {
-        self.has_full_nodes = rng.u8(..5) == 0 && !self.is_faultless() && self.workers + self.callers as usize == 0;
     }
 }
 
@@ -82,7 +76,7 @@ impl Sim {
     pub(super) fn without_memory_abort(&self, end: End) -> End {
         let is_abort =
             |answer| matches!(Answer::read(answer), Some((Answer::Error(text), _)) if text.starts_with(b"OOM "));
-        if self.plan.has_full_nodes && matches!(&end, End::Done(_, answer, _) if is_abort(answer)) {
+        if self.plan.has(Feature::FullNodes) && matches!(&end, End::Done(_, answer, _) if is_abort(answer)) {
             return End::Gone { is_sent: false };
         }
         end

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, VecDeque};
 use super::client::{Client, Request};
 use super::control::Told;
 use super::judge::History;
-use super::meetings::Workload;
 use super::network::{Links, Parcel};
 use super::plan::Route;
 use super::routing::{self, Connections, Origin};
+use super::swarm::Feature;
 use super::workloads::versions;
 use super::{End, Event, LossGen, Sim};
 use crate::base::feature::FeatureVersion;
@@ -39,7 +39,7 @@ use crate::util::sync::lines::leased::LeasedReader;
 
 pub(super) struct Node {
     pub(super) incarnation: Incarnation,
-    /// The nonce that its process registered with, at feature version 2.
+    /// The nonce that its process registered with.
     pub(super) nonce: u64,
     /// `None` while the node is down.
     pub(super) shard: Option<Shard<Origin>>,
@@ -144,6 +144,9 @@ impl Sim {
         let mut rng = self.rng.fork();
         self.spread_machine_version(id);
         self.announce_long_turns(id);
+        let has_receipts = self.upgrade.first_version() >= FeatureVersion::V4
+            && self.core.as_ref().is_none_or(|core| !core.has_any_loss());
+        let outage_min = self.plan.outage_min().filter(|_| has_receipts);
         let node = self.nodes.get_mut(&id).expect("a node of the plan");
         if node.turn_at != Some(self.now) {
             return;
@@ -158,9 +161,7 @@ impl Sim {
         }
         let count = rng.usize(..=node.inbox.len()).max(1).min(node.inbox.len());
         let roster = || self.core.iter().flat_map(|core| core.state.runs()).map(|replica| replica.node);
-        if self.versions.is_some() && !self.plan.is_swarm {
-            shard.review_nodes(roster());
-        }
+        shard.engine_mut().advance_feature_version(self.upgrade.known_at(id, self.now));
         let (mut sent, mut notices) = (Vec::new(), Vec::new());
         let mut performer = Performer {
             links: &mut self.links,
@@ -168,10 +169,10 @@ impl Sim {
             heard: &mut node.heard,
             deciding: &mut node.deciding,
             passed_on: &mut node.passed_on,
-            is_decided: self.plan.is_decided,
+            is_decided: self.plan.has(Feature::DatabaseFirst),
             route: self.plan.route,
-            has_read_passes: self.plan.has_read_passes,
-            outage_min: self.plan.outage_min().filter(|_| self.core.as_ref().is_none_or(|core| !core.has_any_loss())),
+            feature_version: shard.engine().feature_version(),
+            outage_min,
             now: self.now,
             from: replica,
             sent: &mut sent,
@@ -182,7 +183,7 @@ impl Sim {
         for inbound in node.inbox.drain(..count) {
             performer.handle(shard, &self.placement, &inbound);
             let is_news = matches!(inbound, Inbound::News(_) | Inbound::Connected(_) | Inbound::Lost(_));
-            if is_news && self.versions.is_some() && self.plan.is_swarm {
+            if is_news && self.versions.is_some() {
                 shard.review_nodes(roster());
             }
         }
@@ -257,7 +258,9 @@ impl Sim {
             Sent::Note(what) => self.note(what),
             Sent::Versions(from, output) => _ = self.perform_versioned(from, output),
             Sent::Versioned(asked, outcome) => self.hear_versioned(asked, &outcome),
-            Sent::Changed(group) if self.plan.relays => self.meetings.record(self.now, group, Workload::Relays),
+            Sent::Changed(group) if self.plan.has(Feature::Relays) => {
+                self.meetings.record(self.now, group, Feature::Relays)
+            }
             Sent::Changed(_) => {}
             Sent::Outcome { client, sequence, outcome } => self.end_pipelined(client, sequence, outcome),
             Sent::Ask { from, group, ask } => self.ask(from, group, ask),
@@ -282,11 +285,7 @@ impl Sim {
         if let routing::Outcome::Done(at, _) = outcome
             && at.id != EntryId::START
         {
-            self.meetings.record(
-                self.now,
-                at.group,
-                if is_worker { Workload::Collections } else { Workload::Pipelines },
-            );
+            self.meetings.record(self.now, at.group, if is_worker { Feature::Collections } else { Feature::Pipelines });
             if !is_worker && self.pipelines.is_read(client, sequence) && self.may_be_stale(at.group, at.id) {
                 outcome = routing::Outcome::Failed(Failed::refused(Code::NotLeader, "not judged"));
             }
@@ -295,7 +294,7 @@ impl Sim {
             return self.workers.receive(client, sequence, &outcome).into_iter().for_each(|what| self.note(what));
         }
         let is_served = matches!(outcome, routing::Outcome::Done(..) | routing::Outcome::Accepted(_));
-        assert!(is_served || !self.plan.is_faultless(), "a move alone caused {outcome:?} at {}", self.now);
+        assert!(is_served || !self.plan.has(Feature::NoFaults), "a move alone caused {outcome:?} at {}", self.now);
         if self.pipelines.receive(client, sequence, outcome) {
             self.note("a read saw a write that was in flight when it was sent");
         }
@@ -309,15 +308,15 @@ impl Sim {
         if let (End::Done(id, answer, loss_gen), Some(group)) = (&end, group) {
             self.judge.answer_client(token, *loss_gen);
             // A forwarded answer may be overtaken, and after a cutover the client may have named another group.
-            if self.plan.route != Route::Anywhere && !self.plan.has_cutovers() {
+            if self.plan.route != Route::Anywhere && !self.plan.has(Feature::Cutovers) {
                 self.judge.answer(group, *loss_gen);
             }
             self.check_agreed(client, answer);
             self.note_confirmed_read(client);
             let client = &self.clients[client];
             self.meetings.record(self.now, group, client.workload());
-            if self.plan.reads_anywhere && client.is_reading() && !client.is_guest() {
-                self.meetings.record(self.now, group, Workload::LocalReads);
+            if self.plan.has(Feature::LocalReads) && client.is_reading() && !client.is_guest() {
+                self.meetings.record(self.now, group, Feature::LocalReads);
             }
             if client.is_guest() && client.is_reading() && self.may_be_stale(group, *id) {
                 end = End::Gone { is_sent: false };
@@ -366,7 +365,7 @@ impl Sim {
     pub(super) fn restart(&mut self, id: NodeId) {
         let number = self.next_incarnation;
         self.next_incarnation += 1;
-        if self.plan.has_consensus {
+        if self.plan.has(Feature::Consensus) {
             return self.start_host(id, number);
         }
         let alone = ReplicaId { node: id, incarnation: Incarnation(number) };
@@ -385,20 +384,17 @@ impl Sim {
             Some(_) => GroupConfig::undecided(group, slots.slots_of(group)),
         });
         let settings = self.plan.settings();
-        let mut engine = Engine::new(settings, me, groups.collect());
+        let create = if self.core.is_some() { Engine::for_node } else { Engine::new };
+        let mut engine = create(settings, me, groups.collect());
         self.forget_memory_reports(id);
-        engine.advance_feature_version(FeatureVersion::LATEST);
+        engine.advance_feature_version(self.upgrade.known_at(id, self.now));
         // Wall clocks differ by up to 60 ms, also between two starts of a node.
         engine.set_wall_clock(self.clock(id), (1 << 60) + self.now + number % 4 * 20_000_000);
         crate::testing::collections::suspend_scripts(&mut engine, self.plan.script_pause_count);
-        if self.plan.pipelines + self.plan.workers > 0 {
-            // As the daemon does.
-            engine.defer_applying();
-        }
         let lines = self.plan.lines_len.into_iter().flat_map(|len| engine.begin_offers(len)).collect();
         let rules = KeyRules {
             read_anywhere: self.plan.pipelines_read_anywhere().then(Wanted::all),
-            cached: (self.plan.is_swarm && self.plan.config.cache_bytes > 0).then(Wanted::all),
+            cached: (self.plan.config.cache_bytes > 0).then(Wanted::all),
             ..KeyRules::default()
         };
         let mut shard = Shard::new(engine, Versions::new("simulated"), slots, rules);
@@ -411,11 +407,11 @@ impl Sim {
             &mut shard,
             self.read_through.as_ref().map(super::workloads::read_through::Workload::keys),
         );
-        if self.plan.relays {
-            shard.relay_changes();
+        shard.relay_changes();
+        if self.plan.has(Feature::Relays) {
             shard.follow_changes(true);
         }
-        let nonce = FeatureVersion::LATEST.nonce(number);
+        let nonce = self.upgrade.build_of(id).nonce(number);
 
         self.nodes.insert(id, Node { incarnation: me.incarnation, nonce, shard: Some(shard), lines, ..Node::down() });
         self.spread_quorum_policy();
@@ -484,7 +480,7 @@ pub(super) struct Performer<'a> {
     /// Whether clients' writes wait for the database.
     is_decided: bool,
     route: Route,
-    pub(super) has_read_passes: bool,
+    pub(super) feature_version: FeatureVersion,
     pub(super) outage_min: Option<core::time::Duration>,
     pub(super) now: u64,
     pub(super) from: ReplicaId,
@@ -566,6 +562,9 @@ impl Performer<'_> {
 
     fn receive_request(&mut self, shard: &mut Shard<Origin>, placement: &Placement, request: &Request) {
         let Request { token, level, after, via, ref key, ref command } = *request;
+        if let Some(refusal) = self.refuse_before_upgrade(command) {
+            return self.respond_single(token, &refusal);
+        }
         let (slot, local_read) = (slot_of(key.as_bytes()), request.read_anywhere());
         let is_routed = self.route == Route::Anywhere || (self.route == Route::Leader && local_read.is_none());
         let group = if is_routed {

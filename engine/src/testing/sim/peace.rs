@@ -6,6 +6,7 @@ use super::client::Client;
 use super::key::{Asked, Generation, KeyOp};
 use super::order::{Verdict, explain};
 use super::plan::MS;
+use super::swarm::Feature;
 use super::{LossGen, Report, SEARCH_STEPS_MAX, Sim, WALK_STEPS_MAX};
 use crate::base::ids::{GroupId, NodeId};
 use crate::base::slots::slot_of;
@@ -19,7 +20,7 @@ impl Sim {
         self.trace(7, 0, self.now);
         self.is_healed = true;
         self.links.heal();
-        if self.plan.has_full_nodes {
+        if self.plan.has(Feature::FullNodes) {
             self.report_memory();
         }
         for node in self.nodes.values_mut() {
@@ -35,6 +36,7 @@ impl Sim {
     pub(super) fn is_settled(&mut self) -> bool {
         if self.clients.iter().any(|client| !client.is_idle())
             || !self.pipelines.is_idle()
+            || !self.upgrade.is_over(self.now)
             || !self.are_workers_settled()
         {
             return false;
@@ -133,6 +135,9 @@ impl Sim {
             }
         }
         self.report.sometimes.extend(self.meetings.points());
+        if self.plan.has_node_defaults() {
+            self.note(super::RAN_NODE_DEFAULTS);
+        }
         self.report.simulated_ns = self.now;
         self.report
     }
@@ -171,7 +176,7 @@ impl Sim {
         lines.extend(shards.map(|shard| format!("{:?}", shard.versions())));
         let busy = self.clients.iter().filter(|client| !client.is_idle());
         lines.extend(busy.map(|client| format!("{client:?}")));
-        format!("{}\n{:?}", lines.join("\n"), self.plan)
+        format!("{}\n{:?}\n{:?}", lines.join("\n"), self.upgrade, self.plan)
     }
 }
 

@@ -1,6 +1,4 @@
-//! Derives the cluster size, limits, clients and faults from a seed.
-//!
-//! Each class of faults is absent in about a third of the seeds, so that the others are seen alone.
+//! Draws the cluster size, limits, clients and fault rates for a set of [features](super::swarm).
 
 use core::time::Duration;
 
@@ -8,9 +6,10 @@ use fastrand::Rng;
 
 use super::names::Names;
 use super::network::Distances;
+use super::swarm::{Feature, Features, PLAN_PERIOD};
 use super::workloads::counts::Counts;
 use crate::base::ids::NodeId;
-use crate::base::slots::{SLOT_COUNT, SlotMap};
+use crate::base::slots::SlotMap;
 use crate::config::{CLOCK_DRIFT_PPM, Config, Settings};
 use crate::control::state::Birth;
 use crate::group::Level;
@@ -22,7 +21,7 @@ pub(super) const MS: u64 = 1_000_000;
 /// Everything that is decided before a run begins.
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
-    pub(super) is_swarm: bool,
+    pub(super) features: Features,
     pub(super) route: Route,
     pub(super) names: Names,
     pub(super) nodes: u16,
@@ -44,56 +43,21 @@ pub(super) struct Plan {
     pub(super) pipelines: usize,
     /// Clients that use collections, scripts and blocking pops through the router.
     pub(super) workers: usize,
-    /// Whether every node follows the changes of all groups.
-    pub(super) relays: bool,
-    pub(super) is_scrubbing_by_slot: bool,
-    pub(super) has_fair_waiters: bool,
-    pub(super) is_confirming_reads: bool,
-    pub(super) has_versions: bool,
     pub(super) eviction: Option<super::workloads::eviction::EvictionPlan>,
-    /// Whether the feed is read, and the change stream of each group.
-    pub(super) has_feed: bool,
-    pub(super) has_watchers: bool,
-    /// Set if clients use quorum reads and writes.
-    pub(super) quorums: Option<super::workloads::quorums::Clocks>,
     /// Set if groups are rebalanced.
     pub(super) moves: Option<super::workloads::moves::Moves>,
     /// Set if nodes have write-ahead logs.
     pub(super) wal: Option<super::workloads::wal::WalPlan>,
-    /// Whether the application has its own state machine. If so, guests use it and stage writes.
-    pub(super) is_hosting: bool,
     pub(super) keys: u32,
-    /// Whether clients read at any node, and write at the coherent level.
-    pub(super) reads_anywhere: bool,
     /// Published values per node, if other threads serve local reads.
     pub(super) lines_len: Option<usize>,
-    /// Whether changes are written to a database.
-    pub(super) has_database: bool,
-    /// Whether writes are database-first: they take effect only once the database has accepted them.
-    pub(super) is_decided: bool,
-    /// Whether the keys of the string clients are read-through.
-    pub(super) has_read_through: bool,
     pub(super) config: Config,
-    /// Zero unless followers are lazy.
-    pub(super) batch_interval: Duration,
-    /// Whether nodes finish the writes that a leader leaves unanswered.
-    pub(super) resends: bool,
-    /// Whether a few keys crowd a slot, and its requests wait less for each other.
-    pub(super) has_busy_slots: bool,
-    /// Whether nodes report that they are near their resident limit.
-    pub(super) has_full_nodes: bool,
-    /// Whether two clients fill and flush numbered databases.
-    pub(super) has_flushes: bool,
+    /// Replaces the daemon's interval for lazy followers.
+    pub(super) batch_interval: Option<Duration>,
     pub(super) network: Network,
     pub(super) distances: Distances,
     /// Set if shards and the core are given a topology.
     pub(super) topology: Option<Accuracy>,
-    /// Whether the core runs its real consensus.
-    pub(super) has_consensus: bool,
-    /// Whether a shard checks a lease once for a pass over queued reads, as in the daemon, and not for each.
-    pub(super) has_read_passes: bool,
-    /// Whether some pauses are announced as long turns.
-    pub(super) has_long_turns: bool,
     /// How often each script is suspended.
     pub(super) script_pause_count: u32,
     pub(super) faults: Faults,
@@ -118,7 +82,7 @@ pub(super) struct Plan {
 /// How the clients with one request at a time reach a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Route {
-    /// Straight to the engine of the node that they take for the leader.
+    /// Straight to the engine, as in an embedded cluster. Only for fixed leaders.
     Engine,
     /// Through the shard of that node, which refuses instead of forwarding. Local reads still go to the engine.
     Leader,
@@ -185,21 +149,69 @@ pub(super) struct Faults {
 }
 
 impl Plan {
-    pub(super) fn of(seed: u64) -> Self {
-        let mut rng = Rng::with_seed(seed);
-        let nodes = if rng.u8(..3) == 0 { 5 } else { 3 };
-        let write_quorum = if rng.u8(..8) == 0 { nodes } else { nodes / 2 + 1 };
-        let chaos_ns = rng.u64(200..3_000) * MS;
-        let is_later = super::LATER_SWARM_SEEDS.contains(&seed);
-        let mut plan = Self {
-            is_swarm: false,
-            route: Route::Engine,
+    /// Draws the plan of a seed. A later step may override what an earlier one has drawn.
+    pub(super) fn draw(features: Features, seed: u64) -> Self {
+        type Step = fn(&mut Plan, &mut Rng);
+        const STEPS: &[(Feature, Step)] = &[
+            (Feature::Joins, |plan, rng| plan.joiners = rng.u16(1..=2)),
+            (Feature::Caches, |plan, rng| plan.config.cache_bytes = 1 << rng.u8(10..16)),
+            (Feature::PublishedValues, |plan, rng| plan.lines_len = Some(1 << rng.u8(2..9))),
+            // From far below a round trip to far above it.
+            (Feature::BatchIntervals, |plan, rng| plan.batch_interval = Some(Duration::from_micros(64 << rng.u8(..8)))),
+            (Feature::Leases, |plan, rng| plan.guests = rng.u32(1..=4)),
+            (Feature::StagedWrites, |plan, _| plan.host_counts()),
+            (Feature::Transactions, Plan::add_transactors),
+            (Feature::Events, Plan::add_producers),
+            (Feature::Pipelines, Plan::add_pipelines),
+            (Feature::Relays, |plan, _| plan.allow_bursts()),
+            (Feature::Machines, Plan::add_callers),
+            (Feature::Collections, Plan::add_workers),
+            (Feature::Flushes, |plan, _| plan.make_room()),
+            // A write to a HyperLogLog needs room for the dense form.
+            (Feature::Bitmaps, |plan, _| plan.config.value_bytes_max = 13 << 10),
+            (Feature::Versions, |plan, _| plan.require_memory(1 << 16)),
+            (Feature::Moves, Plan::add_moves),
+            (Feature::NoFaults, |plan, _| plan.prevent_failures()),
+            (Feature::Cutovers, Plan::add_cutovers),
+            (Feature::Flips, Plan::add_scrub),
+            (Feature::Wal, Plan::add_wal),
+            (Feature::WildClocks, Plan::add_wild_clocks),
+            (Feature::LeaseRaces, Plan::add_lease_races),
+            // Time for the restarts.
+            (Feature::Upgrade, |plan, _| plan.chaos_ns = plan.chaos_ns.max(500 * MS)),
+            (Feature::Distances, Plan::add_distances),
+            (Feature::PartialPartitions, Plan::add_partial_partitions),
+            (Feature::Consensus, Plan::add_consensus),
+            (Feature::Eviction, Plan::add_eviction),
+            (Feature::ReadThrough, |plan, _| plan.add_read_through()),
+            (Feature::EvictedCopies, Plan::evict_copies),
+            // The final reads of all keys run alone and have a time limit.
+            (Feature::FixedLeaders, |plan, _| plan.keys = plan.keys.min(6)),
+        ];
+        let rng = &mut Rng::with_seed(seed % PLAN_PERIOD);
+        let mut plan = Self::quiet(if features.has(Feature::FiveNodes) { 5 } else { 3 }, features);
+        plan.draw_cluster(rng);
+        STEPS.iter().filter(|(feature, _)| features.has(*feature)).for_each(|(_, step)| step(&mut plan, rng));
+        plan
+    }
+
+    /// Returns a cluster with the default limits, exact clocks, no faults and no clients. Every message takes a millisecond.
+    pub(super) fn quiet(nodes: u16, features: Features) -> Self {
+        let route = match (features.has(Feature::FixedLeaders), features.has(Feature::Forwarding)) {
+            (true, _) => Route::Engine,
+            (false, true) => Route::Anywhere,
+            (false, false) => Route::Leader,
+        };
+        Self {
+            features,
+            route,
             names: Names::default(),
             nodes,
             joiners: 0,
-            write_quorum: usize::from(write_quorum),
-            partitions: rng.u32(1..=4).min(u32::from(SLOT_COUNT)),
-            clients: rng.usize(1..=8),
+            replicas: usize::from(nodes),
+            write_quorum: usize::from(nodes / 2 + 1),
+            partitions: u32::from(nodes),
+            clients: 0,
             guests: 0,
             transactors: 0,
             producers: 0,
@@ -207,106 +219,30 @@ impl Plan {
             subject: None,
             pipelines: 0,
             workers: 0,
-            relays: false,
-            is_scrubbing_by_slot: is_later,
-            has_fair_waiters: is_later,
-            is_confirming_reads: is_later,
-            has_versions: super::VERSION_SEEDS.contains(&seed) || super::workloads::cutovers::has_versions(seed),
             eviction: None,
-            has_feed: true,
-            has_watchers: true,
-            quorums: None,
             moves: None,
             wal: None,
-            is_hosting: false,
-            // Few keys cause contention; many make snapshots slow.
-            keys: if rng.u8(..4) == 0 { rng.u32(20..=60) } else { rng.u32(1..=6) },
-            reads_anywhere: false,
+            keys: 1,
             lines_len: None,
-            has_database: Rng::with_seed(seed ^ 0x51_4e).u8(..3) == 0,
-            is_decided: false,
-            has_read_through: false,
-            config: config(&mut rng),
-            batch_interval: Duration::ZERO,
-            resends: false,
-            has_busy_slots: false,
-            has_full_nodes: false,
-            has_flushes: false,
-            network: Network::of(&mut rng),
+            config: Config::default(),
+            batch_interval: None,
+            network: Network::STEADY,
             distances: Distances::default(),
             topology: None,
-            has_consensus: false,
-            has_read_passes: is_later,
-            has_long_turns: is_later,
-            script_pause_count: if is_later { [1, 3, 12][(seed % 3) as usize] } else { 0 },
-            faults: Faults::of(&mut rng, chaos_ns),
-            clocks: (0..nodes).map(|_| clock(&mut rng)).collect(),
-            chaos_ns,
-            patience_ns: rng.u64(50..300) * MS,
-            suspicion_ns: rng.u64(5..200) * MS,
-            is_promoting: rng.u8(..4) > 0,
-            replicas: usize::from(nodes),
+            script_pause_count: 0,
+            faults: Faults::default(),
+            clocks: vec![(0, 1); usize::from(nodes)],
+            chaos_ns: 3_600_000 * MS,
+            patience_ns: 1_000 * MS,
+            suspicion_ns: 200 * MS,
+            is_promoting: true,
             operator_ns: 0,
             answer_slowdown: 1,
-        };
-        plan.replicas = rng.usize(plan.write_quorum..=plan.replicas);
-        // The next leader waits out the leases of one that was superseded before it became active.
-        plan.patience_ns += 2 * crate::base::time::nanos(plan.config.read_lease);
-        plan.config.ask_again = Duration::from_millis(rng.u64(1..50));
-        plan.faults.add_changes(&mut rng);
-        plan.operator_ns = rng.u64(50..500) * MS;
-        plan.add_features(seed);
-        plan.add_workload(seed);
-        plan
+        }
     }
 
-    /// Uses separate generators, so that seeds without these features keep their runs.
-    fn add_features(&mut self, seed: u64) {
-        self.add_flips(&mut Rng::with_seed(seed ^ 0xf11b_f11b));
-        self.add_joiners(&mut Rng::with_seed(seed ^ 0x1012_1012));
-        self.add_guests(&mut Rng::with_seed(seed ^ 0x6e57_002a));
-        self.add_machine(&mut Rng::with_seed(seed ^ 0x4057_ed00));
-        self.is_decided = self.has_database && Rng::with_seed(seed ^ 0xdec1_ded0).bool();
-        self.reads_anywhere = Rng::with_seed(seed ^ 0xc0_4e4e).u8(..3) == 0;
-        self.add_caches(&mut Rng::with_seed(seed ^ 0xcac4_e000));
-        self.add_lines(&mut Rng::with_seed(seed ^ 0x11_4e50));
-    }
-
-    /// Adds the workload that the seed's range selects.
-    fn add_workload(&mut self, seed: u64) {
-        if super::EVENT_SEEDS.contains(&seed) {
-            self.add_producers(&mut Rng::with_seed(seed ^ 0xe7e7_75b0));
-        }
-        if super::VERSION_SEEDS.contains(&seed) {
-            self.config.memory_bytes_max = self.config.memory_bytes_max.max(1 << 16);
-        }
-        if super::QUORUM_SEEDS.contains(&seed) {
-            self.add_quorums(&mut Rng::with_seed(seed ^ 0x9002_0a11));
-        }
-        if super::TRANSACTION_SEEDS.contains(&seed) {
-            self.add_transactors(&mut Rng::with_seed(seed ^ 0x7a45_ac70));
-        }
-        if super::ROUTER_SEEDS.contains(&seed) {
-            self.add_pipelines(&mut Rng::with_seed(seed ^ 0x2007_e200));
-        }
-        if super::MOVE_SEEDS.contains(&seed) {
-            self.add_moves(&mut Rng::with_seed(seed ^ 0xba1a_2ce0));
-        }
-        if super::workloads::cutovers::has_cutovers(seed) {
-            self.add_cutovers(seed, &mut Rng::with_seed(seed ^ 0x5b11_7000));
-        }
-        if super::RELAY_SEEDS.contains(&seed) {
-            self.add_relays(seed, &mut Rng::with_seed(seed ^ 0x4e1a_7000));
-        }
-        if super::WAL_SEEDS.contains(&seed) {
-            self.add_wal(seed, &mut Rng::with_seed(seed ^ 0xd15c_0000));
-        }
-        if super::COLLECTION_SEEDS.contains(&seed) {
-            self.add_workers(seed);
-        }
-        if super::MACHINE_SEEDS.contains(&seed) {
-            self.add_callers(seed, super::Subject::alarms());
-        }
+    pub(super) fn has(&self, feature: Feature) -> bool {
+        self.features.has(feature)
     }
 
     pub(super) fn birth(&self) -> Birth {
@@ -318,100 +254,96 @@ impl Plan {
     /// Returns the settings of every engine.
     pub(super) fn settings(&self) -> Settings {
         let machines = self.subject.as_ref().map(|subject| subject.machines.clone()).unwrap_or_default();
-        let settings = self.config.clone().build().expect("plans keep within the limits").with_machines(machines);
-        let settings = settings.with_fair_waiters(self.has_fair_waiters).with_busy_slots(self.has_busy_slots);
-        let settings = settings.with_confirmed_reads(self.is_confirming_reads).with_resending(self.resends);
-        settings.with_lazy_followers(self.batch_interval).with_scrub_by_slot(self.is_scrubbing_by_slot)
+        let mut settings = self.config.clone().build().expect("plans keep within the limits").with_node_defaults();
+        if let Some(interval) =
+            if self.has(Feature::LazyFollowers) { self.batch_interval } else { Some(Duration::ZERO) }
+        {
+            settings = settings.with_lazy_followers(interval);
+        }
+        if !self.has(Feature::Resending) {
+            settings = settings.with_resending(false);
+        }
+        settings.with_machines(machines)
     }
 
-    /// Raises the limits for scripts and machines, whose checks expect none to be reached.
-    pub(super) fn make_room(&mut self) {
-        self.config.value_bytes_max = 4 << 10;
-        self.config.log_bytes = self.config.log_bytes.max(256 * self.config.segment_bytes);
-        self.config.memory_bytes_max = 1 << 30;
+    /// Whether the engines differ from those of a new cluster of daemons only in their limits and timeouts.
+    pub(super) fn has_node_defaults(&self) -> bool {
+        let switches = |settings: Settings| (settings.batch_interval(), settings.is_resending());
+        switches(self.settings()) == switches(self.settings().with_node_defaults()) && !self.has(Feature::Upgrade)
     }
 
-    /// Adds producers, and memory for their streams. Their checks assume that nothing acknowledged is lost.
-    pub(super) fn add_producers(&mut self, rng: &mut Rng) {
-        self.producers = rng.u32(2..=4);
-        self.clients = self.clients.min(2);
-        self.faults.losses = None;
-        self.config.memory_bytes_max = self.config.memory_bytes_max.max(1 << 19);
-    }
-
-    /// Adds transactors, and room for their largest transaction. Their checks assume that nothing acknowledged is lost.
-    pub(super) fn add_transactors(&mut self, rng: &mut Rng) {
-        self.transactors = rng.u32(2..=4);
-        self.clients = self.clients.min(2);
-        self.faults.losses = None;
-        self.config.value_bytes_max = 4 << 10;
-        self.config.log_bytes = self.config.segment_bytes * rng.usize(256..=384);
-        self.config.memory_bytes_max = self.config.memory_bytes_max.max(1 << 17);
-    }
-}
-
-impl Plan {
     /// Returns the consistency level of the clients' requests.
     pub(super) fn level(&self) -> Level {
-        if self.reads_anywhere { Level::Coherent } else { Level::Commit }
-    }
-
-    /// Enables byte flips and scrubbing in a third of the seeds.
-    fn add_flips(&mut self, rng: &mut Rng) {
-        if rng.u8(..3) == 0 {
-            self.faults.flips = Some(50 * MS + rng.u64(..100 * MS));
-            self.config.scrub_keys = 1 << rng.u8(..8);
-            self.config.scrub_period = Duration::from_micros(rng.u64(500..20_000));
-            self.config.scrub_pass = Duration::from_millis(rng.u64(1..100));
-        }
-    }
-}
-
-impl Plan {
-    /// Enables caches in half of the seeds whose clients read anywhere.
-    fn add_caches(&mut self, rng: &mut Rng) {
-        if self.reads_anywhere && rng.bool() {
-            self.config.cache_bytes = 1 << rng.u8(10..16);
-        }
-    }
-
-    /// Enables published values in half of the seeds whose clients read anywhere.
-    fn add_lines(&mut self, rng: &mut Rng) {
-        self.lines_len = (self.reads_anywhere && rng.bool()).then(|| 1 << rng.u8(2..9));
+        if self.has(Feature::LocalReads) { Level::Coherent } else { Level::Commit }
     }
 
     /// Returns the highest node that serves local reads. With caches, that includes the nodes that join later.
     pub(super) fn readers(&self) -> u16 {
         if self.config.cache_bytes > 0 { self.nodes + self.joiners } else { self.nodes }
     }
-}
 
-impl Plan {
-    /// Adds guests, the clients of the lease workload, in a third of the seeds.
-    fn add_guests(&mut self, rng: &mut Rng) {
-        if rng.u8(..3) == 0 {
-            self.guests = rng.u32(1..=4);
-        }
+    /// Raises the limits for scripts and machines, whose checks expect none to be reached.
+    pub(super) fn make_room(&mut self) {
+        self.config.value_bytes_max = 4 << 10;
+        self.config.log_bytes = self.config.log_bytes.max(256 * self.config.segment_bytes);
+        self.require_memory(1 << 30);
     }
 
-    /// Adds an application state machine in half of the seeds that have guests.
+    pub(super) fn require_memory(&mut self, bytes: usize) {
+        self.config.memory_bytes_max = self.config.memory_bytes_max.max(bytes);
+    }
+
+    /// Draws what every seed has.
+    fn draw_cluster(&mut self, rng: &mut Rng) {
+        // The more workloads, the fewer clients and the shorter the run, so that all seeds cost about the same.
+        let count = self.features.costly_count();
+        self.chaos_ns = (rng.u64(200..3_000) * 2 / (1 + 2 * count as u64).max(2)).max(200) * MS;
+        self.clients = if self.has(Feature::Strings) { rng.usize(1..=8).div_ceil(1 + count / 2) } else { 0 };
+        // Few keys cause contention; many make snapshots slow.
+        self.keys = if rng.u8(..4) == 0 { rng.u32(20..=60) } else { rng.u32(1..=6) };
+        self.names = Names::new(rng.u16(..10_000), [1, 2, 3, 16][rng.usize(..4)]);
+        if rng.u8(..8) == 0 {
+            self.write_quorum = self.replicas;
+        }
+        self.replicas = rng.usize(self.write_quorum..=self.replicas);
+        self.partitions = rng.u32(1..=4);
+        self.config = config(rng);
+        self.network = Network::draw(self.features, rng);
+        self.faults = Faults::draw(self.features, self.chaos_ns, rng);
+        // Up to two nodes join.
+        self.clocks = (0..self.nodes + 2).map(|_| clock(rng)).collect();
+        // The next leader waits out the leases of one that was superseded before it became active.
+        self.patience_ns = rng.u64(50..300) * MS + 2 * crate::base::time::nanos(self.config.read_lease);
+        self.suspicion_ns = rng.u64(5..200) * MS;
+        self.operator_ns = rng.u64(50..500) * MS;
+        self.is_promoting = rng.u8(..4) > 0;
+        self.script_pause_count = [0, 0, 1, 3, 12][rng.usize(..5)];
+        self.answer_slowdown = 1 << rng.u8(..7);
+    }
+
+    /// Adds producers, and memory for their streams.
+    fn add_producers(&mut self, rng: &mut Rng) {
+        self.producers = rng.u32(2..=4);
+        self.require_memory(1 << 19);
+    }
+
+    /// Adds transactors, and room for their largest transaction.
+    fn add_transactors(&mut self, rng: &mut Rng) {
+        self.transactors = rng.u32(2..=4);
+        self.config.value_bytes_max = 4 << 10;
+        self.config.log_bytes = self.config.segment_bytes * rng.usize(256..=384);
+        self.require_memory(1 << 17);
+    }
+
+    fn add_scrub(&mut self, rng: &mut Rng) {
+        self.config.scrub_keys = 1 << rng.u8(..8);
+        self.config.scrub_period = Duration::from_micros(rng.u64(500..20_000));
+        self.config.scrub_pass = Duration::from_millis(rng.u64(1..100));
+    }
+
     #[expect(deprecated, reason = "it must keep working")]
-    fn add_machine(&mut self, rng: &mut Rng) {
-        if self.guests > 0 && rng.bool() {
-            self.is_hosting = true;
-            self.config.machine = Some(Maker::new(Counts::default));
-        }
-    }
-}
-
-impl Plan {
-    /// Has nodes join in a third of the seeds, and nodes drain in a third.
-    fn add_joiners(&mut self, rng: &mut Rng) {
-        if rng.u8(..3) == 0 {
-            self.joiners = rng.u16(1..=2);
-            self.clocks.extend((0..self.joiners).map(|_| clock(rng)));
-        }
-        self.faults.drains = (rng.u8(..3) == 0).then(|| rng.u64(100..800) * MS);
+    fn host_counts(&mut self) {
+        self.config.machine = Some(Maker::new(Counts::default));
     }
 }
 
@@ -443,8 +375,8 @@ fn config(rng: &mut Rng) -> Config {
         quorum_silence: read_lease * 3 / 2,
         commit_notice: Duration::from_micros(rng.u64(..2_000)),
         probe_after: Duration::from_millis(rng.u64(5..100)),
-        ask_again: Duration::from_millis(20),
-        // Scrubbing is enabled only with byte flips: see `Plan::add_flips`.
+        ask_again: Duration::from_millis(rng.u64(1..50)),
+        // Scrubbing is enabled only with byte flips: see `Plan::add_scrub`.
         scrub_keys: 0,
         // The minimum, so that many ticks share each list.
         timer_lists: 8,
@@ -453,8 +385,11 @@ fn config(rng: &mut Rng) -> Config {
 }
 
 impl Network {
-    fn of(rng: &mut Rng) -> Self {
-        let is_ordered = rng.bool();
+    pub(super) const STEADY: Self =
+        Self { delay_ns: MS, spread: 1, slow_permille: 0, is_ordered: true, loss_permille: 0, duplicate_permille: 0 };
+
+    fn draw(features: Features, rng: &mut Rng) -> Self {
+        let is_ordered = !features.has(Feature::Reordering);
         let (is_lossy, is_doubling) = (!is_ordered && rng.u8(..3) > 0, !is_ordered && rng.u8(..3) > 0);
         Self {
             delay_ns: 1_000 << rng.u8(..12),
@@ -468,35 +403,26 @@ impl Network {
 }
 
 impl Faults {
-    fn of(rng: &mut Rng, chaos_ns: u64) -> Self {
-        let mut period = |mean: u64| (rng.u8(..3) > 0).then(|| mean / 2 + rng.u64(..mean));
+    fn draw(features: Features, chaos_ns: u64, rng: &mut Rng) -> Self {
+        let mut period = |feature, ms: core::ops::Range<u64>| features.has(feature).then(|| rng.u64(ms) * MS);
         Self {
-            breaks: period(100 * MS),
-            cuts: period(150 * MS),
-            pauses: period(200 * MS),
-            crashes: period(chaos_ns),
-            clogs: period(100 * MS),
-            splits: None,
-            deposals: None,
-            changes: None,
-            drains: None,
-            outages: None,
-            flips: None,
-            losses: None,
-            stops: None,
-            panics: None,
-            lags: None,
+            breaks: period(Feature::Disconnects, 50..150),
+            cuts: period(Feature::Cuts, 75..225),
+            pauses: period(Feature::Pauses, 100..300),
+            crashes: period(Feature::Crashes, chaos_ns / MS / 2..chaos_ns / MS * 3 / 2),
+            clogs: period(Feature::Backpressure, 50..150),
+            splits: period(Feature::Partitions, 150..450),
+            deposals: period(Feature::Takeovers, 100..300),
+            changes: period(Feature::MemberChanges, 150..450),
+            drains: period(Feature::Drains, 100..800),
+            outages: period(Feature::CoreOutages, 250..750),
+            flips: period(Feature::Flips, 50..150),
+            losses: period(Feature::Losses, 200..2_000).map(|ns| ns.min(chaos_ns / 2)),
+            stops: period(Feature::Stops, 100..600),
+            panics: period(Feature::Panics, 10..200),
+            lags: period(Feature::LeaseRaces, 20..60),
+            // It depends on the distances.
             partial_partitions: None,
         }
-    }
-
-    fn add_changes(&mut self, rng: &mut Rng) {
-        let mut period = |mean: u64| (rng.u8(..3) > 0).then(|| mean / 2 + rng.u64(..mean));
-        self.deposals = period(200 * MS);
-        self.changes = period(300 * MS);
-        self.outages = period(500 * MS);
-        self.splits = period(300 * MS);
-        // Rare, so that most seeds check that nothing is lost unless an operator accepts it.
-        self.losses = (rng.u8(..4) == 0).then(|| rng.u64(200..2_000) * MS);
     }
 }

@@ -15,7 +15,7 @@ use fastrand::Rng;
 use super::Sim;
 use super::names::Names;
 use super::plan::{Faults, MS, Plan};
-use super::swarm::SWARM_SEEDS;
+use super::swarm::Feature;
 use crate::base::ids::NodeId;
 use crate::base::time::nanos;
 
@@ -24,17 +24,9 @@ const LINK_LAGGED: &str = "a link lagged by more than a lease";
 const CLOCK_SLOWED: &str = "the clock of a stalled leader slowed down";
 const RENEWAL_PUT_OFF: &str = "a holder put off its renewal";
 
-/// Whether a swarm seed may draw lease races. One in eight may, chosen so that the regression seeds keep their runs.
-pub(super) fn is_eligible(seed: u64) -> bool {
-    seed >= SWARM_SEEDS.start + 100 && seed % 8 == 5
-}
-
 impl Plan {
     pub(super) fn add_lease_races(&mut self, rng: &mut Rng) {
-        if self.quorums.is_some() && !self.reads_anywhere && rng.bool() {
-            self.add_wild_clocks_with_guests(rng);
-        }
-        let lease_ms = if self.has_wild_clocks() {
+        let lease_ms = if self.has(Feature::WildClocks) {
             // Writers give up on a stalled leader well before its lease ends.
             self.config.request_timeout = Duration::from_millis(20);
             rng.u64(60..100)
@@ -47,9 +39,8 @@ impl Plan {
         self.config.read_lease = Duration::from_millis(lease_ms);
         self.config.quorum_silence = self.config.read_lease * 3 / 2;
         self.chaos_ns = self.chaos_ns.max((600 + 5 * lease_ms) * MS);
-        self.faults.lags = Some(rng.u64(20..60) * MS);
         (self.clients, self.keys) = (self.clients.max(4), self.keys.min(4));
-        if self.reads_anywhere {
+        if self.has(Feature::LocalReads) {
             // A follower answers only while no write to the slot is pending.
             self.names = Names::new(rng.u16(..10_000), 16);
         }
@@ -62,17 +53,11 @@ impl Plan {
         [breaks, cuts, pauses, crashes, clogs, splits].into_iter().flatten().for_each(|mean| *mean *= rarity);
         let Faults { deposals, changes, drains, outages, stops, panics, .. } = &mut self.faults;
         [deposals, changes, drains, outages, stops, panics].into_iter().flatten().for_each(|mean| *mean *= rarity);
-        // The duration of leases is not judged where losses are accepted, but an asynchronous log needs them to be.
-        (self.faults.losses, self.faults.flips) = (self.faults.losses.filter(|_| self.wal.is_some()), None);
         self.network.loss_permille = self.network.loss_permille.min(10);
         self.network.slow_permille = self.network.slow_permille.min(5);
         (self.replicas, self.suspicion_ns) = (usize::from(self.nodes), self.suspicion_ns.max(30 * MS));
-        self.config.memory_bytes_max = self.config.memory_bytes_max.max(1 << 16);
+        self.require_memory(1 << 16);
         self.config.waiters_max = self.config.waiters_max.max(32);
-    }
-
-    pub(super) fn has_lease_races(&self) -> bool {
-        self.faults.lags.is_some()
     }
 }
 
@@ -82,7 +67,7 @@ impl Sim {
         let key = self.rng.choice(self.histories.keys());
         let Some(key) = key.filter(|_| self.now >= self.lagging_until) else { return };
         let (leader, lease) = (self.leader_of(self.owner_of(key.as_bytes())), nanos(self.plan.config.read_lease));
-        if self.plan.has_wild_clocks() {
+        if self.plan.has(Feature::WildClocks) {
             self.slow_clock(leader);
             self.lagging_until = self.stall(leader) + lease;
             return;
@@ -108,12 +93,12 @@ impl Sim {
 
     /// Whether a client sends its request to any node, as if its routes were stale.
     pub(super) fn has_stale_route(&mut self, client: usize) -> bool {
-        self.plan.has_lease_races() && !self.is_healed && self.clients[client].is_reading() && self.rng.bool()
+        self.plan.has(Feature::LeaseRaces) && !self.is_healed && self.clients[client].is_reading() && self.rng.bool()
     }
 
     /// Returns when a client sends its next request, if it waits longer than usual.
     pub(super) fn put_off_request(&mut self, client: usize) -> Option<u64> {
-        if !self.plan.has_lease_races() {
+        if !self.plan.has(Feature::LeaseRaces) {
             return None;
         }
         if let Some(at) = self.clients[client].put_off_renewal(self.plan.network.delay_ns) {
@@ -121,7 +106,7 @@ impl Sim {
             return Some(at.max(self.now));
         }
         // Writers leave followers the time to answer.
-        let is_pausing = self.plan.reads_anywhere && self.clients[client].writes_strings() && self.rng.bool();
+        let is_pausing = self.plan.has(Feature::LocalReads) && self.clients[client].writes_strings() && self.rng.bool();
         is_pausing.then(|| self.now + self.rng.u64(..2 * nanos(self.plan.config.read_lease)))
     }
 }

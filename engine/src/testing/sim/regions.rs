@@ -11,6 +11,7 @@ use fastrand::Rng;
 use super::network::Distances;
 use super::node::Inbound;
 use super::plan::{Accuracy, MS, Plan};
+use super::swarm::Feature;
 use super::{Event, Sim};
 use crate::base::ids::NodeId;
 use crate::base::time::{Instant, nanos};
@@ -45,35 +46,21 @@ impl Layout {
 }
 
 impl Plan {
-    /// Draws distances, partial partitions and consensus independently, except in seeds that rely on their own timing.
-    pub(super) fn draw_regions(&mut self, rng: &mut Rng) {
-        let [distances, partial, consensus] = [4, 3, 2].map(|odds| rng.u8(..odds) == 0);
-        if self.is_faultless() || self.has_lease_races() || self.has_wild_clocks() {
-            return;
+    /// Hands out topologies, and makes the other faults rarer. Otherwise no recovery would end before the next one.
+    pub(super) fn add_topology(&mut self, rng: &mut Rng) {
+        if self.topology.replace(Accuracy::SometimesWrong).is_none() {
+            self.calm_down(rng.u64(1..=4) + self.distances.longest() / (20 * MS));
         }
-        // Seeds with many workloads are short, and would cost too much if they lasted as long as a partial partition.
-        let partial = partial && self.chaos_ns >= 700 * MS;
-        let consensus = consensus && self.allows_consensus();
-        if !(distances || partial || consensus) {
-            return;
-        }
-        self.topology = Some(Accuracy::SometimesWrong);
-        if distances {
-            self.add_distances(rng);
-        }
-        let round_trip = self.distances.longest();
-        if partial {
-            self.faults.partial_partitions = Some(200 * MS + 5 * round_trip);
-            self.chaos_ns = self.chaos_ns.max(PARTIAL_MIN_NS + 20 * round_trip);
-        }
-        if consensus {
-            self.add_consensus();
-        }
-        // Otherwise no recovery would end before the next fault.
-        self.calm_down(rng.u64(1..=4) + round_trip / (20 * MS));
     }
 
-    fn add_distances(&mut self, rng: &mut Rng) {
+    pub(super) fn add_partial_partitions(&mut self, rng: &mut Rng) {
+        let round_trip = self.distances.longest();
+        self.faults.partial_partitions = Some(200 * MS + 5 * round_trip);
+        self.chaos_ns = self.chaos_ns.max(PARTIAL_MIN_NS + 20 * round_trip);
+        self.add_topology(rng);
+    }
+
+    pub(super) fn add_distances(&mut self, rng: &mut Rng) {
         let (count, far, ms) = (self.nodes + self.joiners, NodeId(self.nodes), ROUND_TRIPS_MS[rng.usize(..4)]);
         self.distances = match rng.u8(..4) {
             0 => Layout::OneFar(80).distances(count, far),
@@ -91,6 +78,7 @@ impl Plan {
         (self.config.chunk_bytes, self.config.chunks_in_flight) = (512, 16);
         self.config.window_bytes = self.config.window_bytes.max(16 << 10);
         self.keys = self.keys.min(6);
+        self.add_topology(rng);
     }
 }
 
@@ -172,7 +160,8 @@ impl Sim {
     /// Notes an answered read where every lease has ended before it is acknowledged.
     pub(super) fn note_confirmed_read(&mut self, client: usize) {
         let (plan, client) = (&self.plan, &self.clients[client]);
-        let is_plain = client.is_reading() && !client.is_guest() && !plan.reads_anywhere && plan.quorums.is_none();
+        let is_plain =
+            client.is_reading() && !client.is_guest() && !plan.has(Feature::LocalReads) && !plan.has(Feature::Quorums);
         if is_plain && plan.distances.shortest() > nanos(plan.config.read_lease) {
             self.note(READ_CONFIRMED);
         }

@@ -9,6 +9,7 @@ use super::node::{Performer, Sent};
 use super::workloads::pipelines::failovers::{ANSWERED_BY_RECEIPT, RESENT};
 use super::workloads::versions::Asked;
 use super::workloads::workers::FIRST_WORKER;
+use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, NodeId, ReplicaId};
 use crate::base::slots::slot_of;
 use crate::base::time::{Instant, earlier};
@@ -125,7 +126,13 @@ impl Outcome {
 impl Performer<'_> {
     pub(super) fn receive_operations(&mut self, shard: &mut Shard<Origin>, operations: &[Operation]) {
         let client = operations[0].client;
-        self.connections.client(client).input.extend(operations.iter().cloned());
+        for operation in operations {
+            if let Some(refusal) = self.refuse_before_upgrade(&operation.bytes) {
+                self.sent.push(Sent::Outcome { client, sequence: operation.sequence, outcome: Outcome::of(&refusal) });
+            } else {
+                self.connections.client(client).input.push_back(operation.clone());
+            }
+        }
         self.serve(shard, client);
     }
 
@@ -221,7 +228,7 @@ impl Performer<'_> {
     fn answer_reads(&mut self, shard: &mut Shard<Origin>, client: usize) -> bool {
         shard.begin_reads();
         let has_answered = self.answer_read(shard, client);
-        while has_answered && self.has_read_passes && self.answer_read(shard, client) {}
+        while has_answered && self.answer_read(shard, client) {}
         has_answered
     }
 
@@ -259,6 +266,10 @@ impl Host<Origin> for Performer<'_> {
 
     fn wall_clock_ns(&self) -> u64 {
         self.now
+    }
+
+    fn feature_version(&self) -> FeatureVersion {
+        self.feature_version
     }
 
     fn answer_bytes_max(&self) -> usize {
@@ -377,6 +388,11 @@ impl Carried {
 
 impl Sim {
     pub(super) fn arrive_frame(&mut self, Carried { from, to, connection, frame }: Carried) {
+        match &frame {
+            Frame::Request(_, stored) => self.upgrade.check_understood(stored.task().bytes),
+            Frame::Message(bytes) => self.upgrade.check_understood(bytes),
+            Frame::Reply(..) => {}
+        }
         if self.nodes[&to.node].incarnation == to.incarnation && self.links.delivers(from.node, to.node, connection) {
             self.deliver(to.node, Inbound::Frame(from, frame));
         }

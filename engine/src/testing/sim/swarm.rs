@@ -1,4 +1,4 @@
-//! The plan of a [swarm seed](SWARM_SEEDS): any subset of all workloads and faults, on a few shared slots.
+//! Draws which workloads and faults a seed has. The [plan](super::plan) then draws their sizes.
 //!
 //! A seed first draws how dense its subset is. Sparse seeds let one feature go deep; dense ones let many interfere.
 //!
@@ -7,226 +7,265 @@
 //! - Nor are relays of the entries that a resumed process has read from its log, or a replica has applied during a copy.
 //! - Under wild clocks, the duration of leases, the age of instances and reads from a deposed leader are not judged.
 //!
-//! Two combinations are not drawn. Local reads promise nothing under wild clocks. Pipelines, blocking pops and relays rely
-//! on connections that keep their order, as real ones do. Seeds with lease races also leave out flips and most losses.
-//!
 //! # Source
 //! Groce and others, "Swarm testing", ISSTA 2012.
 
 use core::ops::Range;
-use core::time::Duration;
 
 use fastrand::Rng;
 
-use super::meetings::Workload;
-use super::names::Names;
-use super::plan::{MS, Plan, Route};
-use super::races;
-use super::workloads::machines::Subject;
-use super::workloads::moves::FORMED_NS;
-use super::workloads::quorums::Clocks;
+use super::Mode;
 
-/// The seeds that draw any subset of all workloads and faults, if there is a consistent core. Lower ones replay old runs.
+/// Seeds that force no workload on.
 pub const SWARM_SEEDS: Range<u64> = 100_000_000..u64::MAX;
-/// The [`SWARM_SEEDS`] that also draw optional behaviour of the engine, which would change the runs of lower ones.
+/// A part of the [`SWARM_SEEDS`].
+#[deprecated(note = "these seeds draw like all others; use `SWARM_SEEDS`")]
 pub const LATER_SWARM_SEEDS: Range<u64> = 200_000_000..u64::MAX;
+/// [`SWARM_SEEDS`] that are this far apart have the same plan, and differ in the timing of its requests and faults.
+#[doc(hidden)]
+pub const PLAN_PERIOD: u64 = 10_000_000_000;
 
-/// Returns the names of the workloads and rarer faults that one of the [`SWARM_SEEDS`] draws, without running it.
-/// A `sparse` seed has only the common ones, and runs longest.
-#[must_use]
-pub fn features(seed: u64) -> Vec<&'static str> {
-    let plan = Plan::swarm(seed);
-    let workloads = Workload::ALL.into_iter().map(|(workload, name)| (plan.has(workload), name));
-    let faults = [
-        (!plan.network.is_ordered, "reordering"),
-        (plan.route == Route::Anywhere, "forwarding"),
-        (plan.config.cache_bytes > 0, "caches"),
-        (plan.lines_len.is_some(), "published values"),
-        (plan.has_wild_clocks(), "wild clocks"),
-        (plan.moves.is_some(), "moves"),
-        (plan.has_cutovers(), "cutovers"),
-        (plan.eviction.is_some(), "eviction"),
-        (plan.is_faultless(), "no faults"),
-        (plan.faults.stops.is_some(), "stops"),
-        (plan.wal.is_some(), "write-ahead log"),
-        (plan.faults.flips.is_some(), "flips"),
-        (plan.faults.losses.is_some(), "losses"),
-        (plan.faults.panics.is_some(), "panics"),
-        (plan.has_lease_races(), "lease races"),
-        (plan.has_sketches(seed), "bitmaps"),
-        (!plan.batch_interval.is_zero(), "lazy followers"),
-        (plan.distances.longest() > 0, "distances"),
-        (plan.faults.partial_partitions.is_some(), "partial partitions"),
-        (plan.has_consensus, "consensus"),
-        (plan.resends, "resending"),
-        (plan.has_busy_slots, "busy slots"),
-        (plan.has_full_nodes, "full nodes"),
-        (plan.has_read_through, "read-through"),
-        (plan.has_flushes, "flushes"),
-        (plan.is_sparse(), "sparse"),
-    ];
-    workloads.chain(faults).filter_map(|(is_drawn, name)| is_drawn.then_some(name)).collect()
+const FORCED: [(Range<u64>, Feature); 12] = [
+    (super::TRANSACTION_SEEDS, Feature::Transactions),
+    (super::EVENT_SEEDS, Feature::Events),
+    (super::VERSION_SEEDS, Feature::Versions),
+    (super::QUORUM_SEEDS, Feature::Quorums),
+    (super::ROUTER_SEEDS, Feature::Pipelines),
+    (super::MOVE_SEEDS, Feature::Moves),
+    (super::CUTOVER_SEEDS, Feature::Cutovers),
+    (super::STOP_SEEDS, Feature::Stops),
+    (super::WAL_SEEDS, Feature::Wal),
+    (super::RELAY_SEEDS, Feature::Relays),
+    (super::MACHINE_SEEDS, Feature::Machines),
+    (super::COLLECTION_SEEDS, Feature::Collections),
+];
+
+macro_rules! features {
+    ($($(#[$doc:meta])* $feature:ident $name:literal $odds:ident $(($percent:literal))?
+        $(, needs [$($needed:ident),*])? $(, excludes [$($excluded:ident),*])?;)*) => {
+        /// A workload, fault or setting that a seed may draw. `docs/testing.md` describes each.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub(super) enum Feature {
+            $($(#[$doc])* $feature,)*
+        }
+
+        const ROWS: &[Row] = &[$(Row {
+            feature: Feature::$feature,
+            name: $name,
+            odds: Odds::$odds $(($percent))?,
+            needs: &[$($(Feature::$needed),*)?],
+            excludes: &[$($(Feature::$excluded),*)?],
+        },)*];
+    };
 }
 
-/// Iterates over the seeds from `first` on that draw all of these [`features`]. It ends if there seem to be no more.
+// Drawn in this order, so of two that exclude each other the earlier one wins.
+features! {
+    /// No consistent core, and no shard between a client and the engine.
+    FixedLeaders "fixed leaders" Percent(0), needs [Sparse], excludes [Forwarding, LazyFollowers, Resending, Upgrade,
+        Joins, Losses, LeaseRaces];
+    Strings "strings" Percent(88);
+    /// A long run of only the common workloads and faults.
+    Sparse "sparse" Percent(12), needs [Strings], excludes [Quorums, Transactions, Events, Machines, Versions,
+        Pipelines, Collections, Relays, Flushes, Eviction, ReadThrough, Moves, Stops, Panics, FullNodes, Distances,
+        PartialPartitions, Consensus];
+    Quorums "quorums" Dense, needs [Strings];
+    Transactions "transactions" Dense;
+    Events "delay buffers" Dense;
+    Machines "machines" Dense;
+    Versions "version vectors" Dense;
+    Pipelines "pipelines" Dense;
+    Collections "collections" Dense;
+    Relays "relays" Dense;
+    Moves "moves" Percent(42);
+    Cutovers "cutovers" Percent(60), needs [Moves];
+    /// Moves alone must fail no request.
+    NoFaults "no faults" Percent(30), needs [Pipelines, Moves], excludes [Disconnects, Cuts, Pauses, Crashes,
+        Backpressure, Partitions, Takeovers, Drains, CoreOutages, Stops, Flips, Losses, Panics, WildClocks, LeaseRaces,
+        FullNodes, Distances, PartialPartitions, Consensus, Upgrade, DatabaseFirst, ReadThrough];
+    /// Local reads promise nothing under them.
+    WildClocks "wild clocks" Percent(33), needs [Quorums], excludes [LocalReads];
+    LocalReads "local reads" Percent(38), needs [Strings];
+    Caches "caches" Percent(50), needs [LocalReads];
+    PublishedValues "published values" Percent(50), needs [LocalReads];
+    Leases "leases" Percent(33);
+    /// The holders of leases use a hosted state machine.
+    StagedWrites "staged writes" Percent(50), needs [Leases];
+    Database "database" Percent(36);
+    /// A write takes effect only once the database has accepted it.
+    DatabaseFirst "database first" Percent(50), needs [Database, Strings];
+    /// After a loss a copy may be older than its row, mirrors would miss the loads, and the last two rely on short timeouts.
+    ReadThrough "read-through" Percent(30), needs [Database, Strings], excludes [Losses, Changes, WildClocks,
+        LeaseRaces];
+    EvictedCopies "evicted copies" Percent(50), needs [ReadThrough];
+    Changes "change streams" Percent(50);
+    Feed "feed" Percent(50);
+    Eviction "eviction" Percent(20), excludes [Database];
+    Bitmaps "bitmaps" Percent(25), needs [Collections];
+    Flushes "flushes" Percent(12);
+    /// Five keys crowd a slot.
+    BusySlots "busy slots" Percent(33);
+    /// The router relies on connections that keep their order, as real ones do.
+    Reordering "reordering" Percent(50), excludes [Pipelines, Collections, Relays, Forwarding];
+    Forwarding "forwarding" Percent(67);
+    LazyFollowers "lazy followers" Percent(92);
+    /// Lazy followers get their entries at another interval than the daemon's.
+    BatchIntervals "batch intervals" Percent(15), needs [LazyFollowers];
+    Resending "resending" Percent(90);
+    Upgrade "upgrade" Percent(20);
+    FiveNodes "five nodes" Percent(33);
+    Joins "joins" Percent(33);
+    Disconnects "disconnects" Percent(67);
+    Cuts "cuts" Percent(67);
+    Pauses "pauses" Percent(67);
+    Crashes "crashes" Percent(67);
+    Backpressure "backpressure" Percent(67);
+    Partitions "partitions" Percent(67);
+    Takeovers "takeovers" Percent(67);
+    MemberChanges "member changes" Percent(67);
+    CoreOutages "core outages" Percent(67);
+    Drains "drains" Percent(33);
+    /// The duration of leases is not judged where losses are accepted.
+    LeaseRaces "lease races" Percent(12), needs [Strings], excludes [Flips, Losses];
+    Distances "distances" Percent(15), excludes [WildClocks, LeaseRaces, Flips];
+    PartialPartitions "partial partitions" IfLight(20), excludes [WildClocks, LeaseRaces, Flips];
+    /// Changes of W and accepted losses need a core that decides at once: a crash that is bearable now may not be later.
+    Consensus "consensus" Percent(30), excludes [Quorums, Losses, LeaseRaces, Flips];
+    Flips "flips" Percent(40);
+    Losses "losses" Percent(33);
+    Panics "panics" Percent(17);
+    Stops "stops" Percent(34);
+    Wal "write-ahead log" Percent(55), needs [Stops];
+    AsyncLog "async log" Percent(70), needs [Wal, Losses];
+    /// The checks of collections and machines rely on having room.
+    FullNodes "full nodes" Percent(20), excludes [Collections, Machines];
+}
+
+struct Row {
+    feature: Feature,
+    name: &'static str,
+    odds: Odds,
+    needs: &'static [Feature],
+    excludes: &'static [Feature],
+}
+
+/// How likely a feature is where it is possible.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Odds {
+    Percent(u8),
+    /// A costly workload, as likely as the seed is dense.
+    Dense,
+    /// It makes the run long, so it has this percentage only beside at most one costly workload.
+    IfLight(u8),
+}
+
+impl Feature {
+    pub(super) fn name(self) -> &'static str {
+        ROWS[self as usize].name
+    }
+}
+
+/// A set of features.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Features(u128);
+
+impl Features {
+    pub(super) fn of_seed(seed: u64, mode: Mode) -> Self {
+        let forced = match mode {
+            Mode::Core => FORCED.iter().find(|(range, _)| range.contains(&seed)).map(|(_, feature)| *feature),
+            Mode::Static => Some(Feature::FixedLeaders),
+        };
+        Self::default().with(forced.as_slice()).draw_more(seed, &[])
+    }
+
+    /// Adds features, and those that they need.
+    pub(super) fn with(self, features: &[Feature]) -> Self {
+        features.iter().fold(self, |set, it| Self(set.0 | 1 << *it as u8).with(ROWS[*it as usize].needs))
+    }
+
+    /// Adds a random subset of the features that fit these, except the `banned` ones.
+    pub(super) fn draw_more(mut self, seed: u64, banned: &[Feature]) -> Self {
+        let mut rng = Rng::with_seed(seed % PLAN_PERIOD).fork();
+        let density = [15, 15, 15, 25, 25, 50, 50, 88][rng.usize(..8)];
+        for row in ROWS {
+            let percent = match row.odds {
+                Odds::IfLight(_) if self.costly_count() > 1 => 0,
+                Odds::Percent(percent) | Odds::IfLight(percent) => percent,
+                Odds::Dense => density,
+            };
+            if rng.u8(..100) < percent && !banned.contains(&row.feature) && self.allows(row) {
+                self = self.with(&[row.feature]);
+            }
+        }
+        if self.costly_count() == 0 { self.with(&[Feature::Strings]) } else { self }
+    }
+
+    pub(super) fn has(self, feature: Feature) -> bool {
+        self.0 >> feature as u8 & 1 == 1
+    }
+
+    /// Returns the number of costly workloads.
+    pub(super) fn costly_count(self) -> usize {
+        self.rows().filter(|row| row.odds == Odds::Dense).count()
+    }
+
+    fn allows(self, new: &Row) -> bool {
+        new.needs.iter().all(|needed| self.has(*needed))
+            && !new.excludes.iter().any(|excluded| self.has(*excluded))
+            && !self.rows().any(|row| row.excludes.contains(&new.feature))
+    }
+
+    fn rows(self) -> impl Iterator<Item = &'static Row> {
+        ROWS.iter().filter(move |row| self.has(row.feature))
+    }
+}
+
+impl core::fmt::Debug for Features {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        f.debug_set().entries(self.rows().map(|row| row.name)).finish()
+    }
+}
+
+/// Returns the names of the workloads, faults and settings that a seed draws in [`Mode::Core`], without running it.
+#[must_use]
+pub fn features(seed: u64) -> Vec<&'static str> {
+    Features::of_seed(seed, Mode::Core).rows().map(|row| row.name).collect()
+}
+
+/// Iterates over the seeds from `first` on that draw all of these [`features`], and none of those that follow a `!`. It ends if
+/// there seem to be no more.
 pub fn seeds_with(first: u64, wanted: &[&str]) -> impl Iterator<Item = u64> {
     const GAP_MAX: usize = 100_000;
     let has_all = move |seed: &u64| {
-        let drawn = features(*seed);
-        wanted.iter().all(|feature| drawn.iter().any(|own| own == feature))
+        let drawn = Features::of_seed(*seed, Mode::Core);
+        wanted.iter().all(|wanted| {
+            let row = ROWS.iter().find(|row| row.name == wanted.strip_prefix('!').unwrap_or(wanted));
+            row.is_some_and(|row| drawn.has(row.feature) != wanted.starts_with('!'))
+        })
     };
     let next = move |from: u64| (from..u64::MAX).take(GAP_MAX).find(has_all);
     core::iter::successors(next(first), move |seed| next(seed + 1))
 }
 
-impl Plan {
-    /// [`Plan::of`] has drawn the common faults, leases, local reads and the database; this draws the rest.
-    pub(super) fn swarm(seed: u64) -> Self {
-        let (mut plan, rng) = (Self::of(seed), &mut Rng::with_seed(seed ^ 0x5a4a_2a00_5eed));
-        let (losses, flips) = (plan.faults.losses, plan.faults.flips);
-        plan.is_swarm = true;
-        plan.draw_workloads(rng);
-        plan.draw_faults(rng);
-        plan.add_leader_policy(seed);
-        if !plan.is_faultless() {
-            (plan.faults.losses, plan.faults.flips) =
-                (plan.faults.losses.or(losses).map(|ns| ns.min(plan.chaos_ns / 2)), flips);
-        }
-        plan.names = Names::new(rng.u16(..10_000), [1, 2, 3, 16][rng.usize(..4)]);
-        plan.route = if plan.network.is_ordered && rng.u8(..3) > 0 { Route::Anywhere } else { Route::Leader };
-        if !plan.is_faultless() && !plan.is_sparse() {
-            plan.faults.panics = (rng.u8(..6) == 0).then(|| rng.u64(10..200) * MS);
-            plan.answer_slowdown = 1 << rng.u8(..7);
-            if races::is_eligible(seed) {
-                plan.add_lease_races(rng);
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_range_forces_its_workload_on_and_breaks_no_rule() {
+        for (range, feature) in FORCED {
+            for drawn in range.take(50).map(|seed| Features::of_seed(seed, Mode::Core)) {
+                assert!(drawn.has(feature) && drawn.rows().all(|row| drawn.allows(row)), "{drawn:?}");
             }
         }
-        if LATER_SWARM_SEEDS.contains(&seed) {
-            plan.draw_lazy_followers(&mut Rng::with_seed(seed ^ 0x1a2f_0110));
-            plan.draw_regions(&mut Rng::with_seed(seed ^ 0x4e61_0a50));
-            plan.draw_eviction(&mut Rng::with_seed(seed ^ 0xe71c_7000));
-            plan.resends = plan.network.is_ordered && Rng::with_seed(seed ^ 0x4ece_1975).u8(..4) > 0;
-            plan.has_busy_slots = seed.is_multiple_of(3);
-            plan.draw_full_nodes(&mut Rng::with_seed(seed ^ 0x0f01_1ed7));
-            plan.draw_read_through(&mut Rng::with_seed(seed ^ 0x10ad_7420));
-            plan.has_flushes = seed % 4 == 3;
-            if plan.has_flushes {
-                plan.make_room();
-            }
-        }
-        if plan.has_sketches(seed) {
-            // A write to a HyperLogLog needs room for the dense form.
-            plan.config.value_bytes_max = 13 << 10;
-        }
-        plan
     }
 
-    /// The interval ranges from far below a round trip to far above it.
-    fn draw_lazy_followers(&mut self, rng: &mut Rng) {
-        if rng.u8(..8) > 0 {
-            self.batch_interval = Duration::from_micros(64 << rng.u8(..8));
-        }
-    }
-
-    fn is_sparse(&self) -> bool {
-        use Workload::{Changes, Database, Feed, Leases, LocalReads, Strings};
-        let is_common = |workload| matches!(workload, Strings | LocalReads | Leases | Database | Changes | Feed);
-        Workload::ALL.into_iter().all(|(workload, _)| is_common(workload) || !self.has(workload))
-            && self.moves.is_none()
-            && self.faults.stops.is_none()
-            && self.faults.panics.is_none()
-    }
-
-    fn draw_workloads(&mut self, rng: &mut Rng) {
-        let eighths = [1, 1, 1, 2, 2, 4, 4, 7][rng.usize(..8)];
-        let drawn @ [quorums, transactions, events, machines, versions, pipelines, collections, relays] =
-            [(); 8].map(|()| rng.u8(..8) < eighths);
-        let (clients, guests) = (self.clients, self.guests);
-        if transactions {
-            self.add_transactors(rng);
-        }
-        if events {
-            self.add_producers(rng);
-        }
-        if pipelines {
-            self.add_pipelines(rng);
-        }
-        if pipelines || collections || relays {
-            self.order_connections();
-        }
-        if machines {
-            (self.callers, self.subject) = (rng.u32(1..=3), Some(Subject::alarms()));
-        }
-        if collections {
-            self.workers = rng.usize(2..=4);
-        }
-        if machines || collections {
-            self.make_room();
-        }
-        if versions {
-            self.config.memory_bytes_max = self.config.memory_bytes_max.max(1 << 16);
-        }
-        (self.has_versions, self.relays, self.quorums) = (versions, relays, quorums.then_some(Clocks::Sound));
-        (self.has_feed, self.has_watchers) = (rng.bool(), rng.bool());
-
-        // The more is drawn, the fewer clients and the shorter the run, so that all seeds cost about the same.
-        let count = drawn.into_iter().filter(|is_drawn| *is_drawn).count();
-        let needs_strings = count == 0 || quorums || self.reads_anywhere || self.is_decided;
-        self.clients = if needs_strings || rng.u8(..4) > 0 { clients.div_ceil(1 + count / 2) } else { 0 };
-        self.guests = guests;
-        let shortened = |ns: u64| ns * 2 / (1 + 2 * count as u64).max(2);
-        (self.chaos_ns, self.faults.crashes) =
-            (shortened(self.chaos_ns).max(200 * MS), self.faults.crashes.map(shortened));
-    }
-
-    fn draw_faults(&mut self, rng: &mut Rng) {
-        let [moves, cutovers, stops, wal] = [5, 4, 6, 6].map(|odds| rng.u8(..odds) == 0);
-        if moves || cutovers {
-            self.add_balancing(rng);
-        }
-        if cutovers {
-            self.add_reshaping(rng);
-        }
-        if self.is_faultless() {
-            // No pipelined request may fail, however much the other clients store.
-            self.config.memory_bytes_max = 1 << 30;
-            // Without faults the clients run at full speed, so the run is kept short.
-            self.chaos_ns = self.chaos_ns.min(FORMED_NS + 300 * MS);
-            return;
-        }
-        if stops {
-            self.faults.stops = Some(rng.u64(100..600) * MS);
-        }
-        if wal {
-            self.add_cheap_wal(rng);
-        }
-        if self.quorums.is_some() && rng.u8(..3) == 0 {
-            self.add_wild_clocks_with_guests(rng);
-        }
-    }
-
-    pub(super) fn add_wild_clocks_with_guests(&mut self, rng: &mut Rng) {
-        let guests = self.guests;
-        self.add_wild_clocks(rng);
-        self.guests = guests;
-    }
-
-    fn has(&self, workload: Workload) -> bool {
-        match workload {
-            Workload::Strings => self.clients > 0,
-            Workload::LocalReads => self.reads_anywhere,
-            Workload::Quorums => self.quorums.is_some(),
-            Workload::Leases => self.guests > 0,
-            Workload::Transactions => self.transactors > 0,
-            Workload::Events => self.producers > 0,
-            Workload::Machines => self.callers > 0,
-            Workload::Versions => self.has_versions,
-            Workload::Pipelines => self.pipelines > 0,
-            Workload::Collections => self.workers > 0,
-            Workload::Database => self.has_database,
-            Workload::Changes => self.has_watchers,
-            Workload::Feed => self.has_feed,
-            Workload::Relays => self.relays,
+    #[test]
+    fn every_feature_is_drawn_and_left_out() {
+        for row in ROWS.iter().filter(|row| row.feature != Feature::FixedLeaders) {
+            let first_with = |name: &str| features(seeds_with(0, &[name]).next().unwrap());
+            assert!(first_with(row.name).contains(&row.name));
+            assert!(!first_with(&format!("!{}", row.name)).contains(&row.name));
         }
     }
 }

@@ -178,7 +178,8 @@ impl Line {
         if !planted::is(ordering::READER_FENCE) {
             fence(Ordering::Acquire);
         }
-        (self.sequence.load(Ordering::Relaxed) == before || planted::is(46)).then_some(found)
+        (self.sequence.load(Ordering::Relaxed) == before || planted::is(planted::common::TORN_VALUE_READ))
+            .then_some(found)
     }
 
     /// Relaxed, as below: the words may change meanwhile, which is found out in `read`.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use super::control::ControlMessage;
 use super::thread::{Sent, Turn};
+use crate::base::feature::FeatureVersion;
 use crate::base::ids::{Epoch, GroupId, NodeId, ReplicaId};
 use crate::base::slots::SlotMap;
 use crate::base::time::Instant;
@@ -126,7 +127,9 @@ impl DataThread {
         };
         let groups = (0..self.slots.group_count()).map(GroupId);
         let groups = groups.map(|group| GroupConfig::undecided(group, self.slots.slots_of(group))).collect();
-        self.engine = Some((me, Engine::new(config.build().expect("valid settings"), me, groups)));
+        let mut engine = Engine::new(config.build().expect("valid settings").with_node_defaults(), me, groups);
+        engine.advance_feature_version(FeatureVersion::LATEST);
+        self.engine = Some((me, engine));
         let peers = (1..=self.node_count).map(NodeId).filter(|peer| *peer != self.node);
         peers.for_each(|peer| turn.send(Sent::Data(peer, DataMessage::Connected(me))));
         core::mem::take(&mut self.early).into_iter().for_each(|message| self.handle(turn, message));

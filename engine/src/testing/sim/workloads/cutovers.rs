@@ -1,7 +1,4 @@
 //! The workload of [`CUTOVER_SEEDS`]: that of [moves](super::moves), while an operator also splits and merges groups.
-//!
-//! The seeds take turns with what their clients do, so that everything in a slot crosses cutovers: pipelines through the router;
-//! leases, sessions, pending requests, coherent readers and a database; held events; transactions; and version vectors.
 
 use core::ops::Range;
 
@@ -11,6 +8,7 @@ use crate::base::ids::Slot;
 use crate::control::balance::{Order, Reshape, describe};
 use crate::testing::sim::Sim;
 use crate::testing::sim::plan::{MS, Plan};
+use crate::testing::sim::swarm::Feature;
 
 /// The seeds in which groups are split and merged, if there is a consistent core.
 pub const CUTOVER_SEEDS: Range<u64> = 8_000_000..9_000_000;
@@ -24,47 +22,12 @@ pub(in crate::testing::sim) const SOMETIMES: [&str; 5] = [
     HELD,
 ];
 
-const WORKLOADS: u64 = 8;
-
-pub(in crate::testing::sim) fn has_cutovers(seed: u64) -> bool {
-    (CUTOVER_SEEDS.start..crate::testing::sim::WAL_SEEDS.end).contains(&seed) && !super::wal::is_async(seed)
-}
-
-pub(in crate::testing::sim) fn has_versions(seed: u64) -> bool {
-    has_cutovers(seed) && seed % WORKLOADS == 7
-}
-
 impl Plan {
-    pub(in crate::testing::sim) fn add_cutovers(&mut self, seed: u64, rng: &mut Rng) {
-        match seed % WORKLOADS {
-            0 | 1 => self.add_pipelines(rng),
-            5 => self.add_producers(rng),
-            6 => self.add_transactors(rng),
-            _ => self.config.memory_bytes_max = self.config.memory_bytes_max.max(1 << 16),
-        }
-        self.add_balancing(rng);
-        self.add_reshaping(rng);
-        self.faults.losses = None;
-        if seed >= crate::testing::sim::STOP_SEEDS.start {
-            self.faults.stops = Some(rng.u64(100..600) * MS);
-            self.moves.iter_mut().for_each(|moves| moves.has_faults = true);
-        }
-        if has_versions(seed) {
-            // Its checks read at every node.
-            (self.joiners, self.replicas) = (0, self.nodes.into());
-        }
-    }
-
     /// Has the operator of a plan with moves also split and merge groups.
-    pub(in crate::testing::sim) fn add_reshaping(&mut self, rng: &mut Rng) {
+    pub(in crate::testing::sim) fn add_cutovers(&mut self, rng: &mut Rng) {
         (self.partitions, self.faults.changes) = (rng.u32(1..=2), Some(rng.u64(10..100) * MS));
-        self.moves.iter_mut().for_each(|moves| moves.has_cutovers = true);
         // Each group takes a segment of the log.
         self.config.log_bytes *= 4;
-    }
-
-    pub(in crate::testing::sim) fn has_cutovers(&self) -> bool {
-        self.moves.is_some_and(|moves| moves.has_cutovers)
     }
 }
 
@@ -98,7 +61,7 @@ impl Sim {
         let events = self.core.iter().flat_map(|core| core.state.journal().from(next));
         for event in events.filter_map(|recorded| describe(&recorded.event)).collect::<Vec<_>>() {
             match (event["event"].as_str(), event["sources"].as_array().map(Vec::len)) {
-                (Some("cutover"), _) if self.plan.is_faultless() => self.note(SOMETIMES[3]),
+                (Some("cutover"), _) if self.plan.has(Feature::NoFaults) => self.note(SOMETIMES[3]),
                 (Some("cutover"), Some(1)) => self.note(SOMETIMES[0]),
                 (Some("cutover"), _) => self.note(SOMETIMES[1]),
                 (Some("cutover_cancelled"), _) => self.note(SOMETIMES[2]),

@@ -34,15 +34,13 @@ pub(in crate::testing::sim) struct EvictionPlan {
 impl Plan {
     /// Nodes evict above 31/32 of their limit, and all of that but the slack is reserved. The last 1/32 is the limit that the
     /// seed had, so the other workloads keep their room.
-    pub(in crate::testing::sim) fn draw_eviction(&mut self, rng: &mut Rng) {
-        if rng.u8(..4) == 0 && !self.has_database {
-            self.eviction = Some(EvictionPlan { clients: rng.u32(1..=2), slack_bytes: 256 << rng.u8(..7) });
-            self.config.memory_bytes_max *= 32;
-        }
+    pub(in crate::testing::sim) fn add_eviction(&mut self, rng: &mut Rng) {
+        self.eviction = Some(EvictionPlan { clients: rng.u32(1..=2), slack_bytes: 256 << rng.u8(..7) });
+        self.config.memory_bytes_max *= 32;
     }
 
     /// Has the nodes evict the copies of read-through keys, which take little room.
-    pub(super) fn evict_copies(&mut self, rng: &mut Rng) {
+    pub(in crate::testing::sim) fn evict_copies(&mut self, rng: &mut Rng) {
         self.eviction = Some(EvictionPlan { clients: 0, slack_bytes: 64 << rng.u8(..7) });
     }
 

@@ -14,7 +14,7 @@ use crate::feed::{Batch, Cursor, Options, Page, Query, Read, Start, Step, VALUE_
 use crate::machine::database::{Database, FLUSH_EVENT};
 use crate::shard::router::RoutingTable;
 use crate::testing::sim::Sim;
-use crate::testing::sim::meetings::Workload;
+use crate::testing::sim::swarm::Feature;
 use crate::testing::sim::workloads::watchers::copy_of;
 
 /// The reader runs once in this many node turns, on average.
@@ -88,7 +88,7 @@ impl FeedReader {
 impl Sim {
     /// Reads the feed now and then, from any members.
     pub(in crate::testing::sim) fn read_feed(&mut self) {
-        if !self.plan.has_feed || self.feed.rng.u32(..TURNS) != 0 {
+        if !self.plan.has(Feature::Feed) || self.feed.rng.u32(..TURNS) != 0 {
             return;
         }
         let mut reader = core::mem::take(&mut self.feed);
@@ -103,7 +103,7 @@ impl Sim {
                 pages.min_by_key(|page| !page.is_final()).inspect(|_| served.push(group))
             });
         }
-        served.into_iter().for_each(|group| self.meetings.record(self.now, group, Workload::Feed));
+        served.into_iter().for_each(|group| self.meetings.record(self.now, group, Feature::Feed));
         self.feed = reader;
     }
 
@@ -112,7 +112,7 @@ impl Sim {
     /// # Panics
     /// If they differ.
     pub(in crate::testing::sim) fn check_feed(&mut self) {
-        if !self.plan.has_feed {
+        if !self.plan.has(Feature::Feed) {
             return;
         }
         let mut reader = core::mem::take(&mut self.feed);

@@ -26,6 +26,7 @@ use crate::machine::leases::lease::LeaseVerb;
 use crate::machine::pending::{PendingQuestion, PendingVerb, Said, Terms};
 use crate::testing::sim::names::Names;
 use crate::testing::sim::plan::{MS, Plan};
+use crate::testing::sim::swarm::Feature;
 
 /// The number of resources, of counters and of pending-request keys.
 const NAMES: u32 = 2;
@@ -100,9 +101,10 @@ pub(in crate::testing::sim) struct GuestBook {
 
 impl Guest {
     pub(in crate::testing::sim) fn all(plan: &Plan) -> Vec<Self> {
-        let (is_hosting, names, numbers) = (plan.is_hosting, plan.names, (0..NAMES).filter(|_| plan.guests > 0));
+        let (is_hosting, names, numbers) =
+            (plan.has(Feature::StagedWrites), plan.names, (0..NAMES).filter(|_| plan.guests > 0));
         let resources: Vec<String> = numbers.map(|number| names.resource(&format!("l{number}"))).collect();
-        let is_late = plan.has_lease_races();
+        let is_late = plan.has(Feature::LeaseRaces);
         let guest = |_| Self { is_hosting, is_late, names, resources: resources.clone(), ..Self::default() };
         (0..plan.guests).map(guest).collect()
     }
@@ -315,7 +317,7 @@ impl Guest {
 impl GuestBook {
     pub(in crate::testing::sim) fn new(plan: &Plan) -> Self {
         let is_lenient = plan.faults.losses.is_some();
-        Self { is_lenient, is_untimed: is_lenient || plan.has_wild_clocks(), ..Self::default() }
+        Self { is_lenient, is_untimed: is_lenient || plan.has(Feature::WildClocks), ..Self::default() }
     }
 
     fn give_up(&mut self, resource: u32, me: u32) {

@@ -1,7 +1,6 @@
 //! The workload of [`MACHINE_SEEDS`]: clients call instances of an application's state machine, each input with a request id.
 //!
-//! The seeds take turns with the usual faults, cutovers, clean stops and power cuts. Nodes learn of a new version one by one. At
-//! the end no instance has a fault, and all replicas of it are equal.
+//! Nodes learn of a new version one by one. At the end no instance has a fault, and all replicas of it are equal.
 //!
 //! With the built-in [`Alarms`], a client also checks that each input is applied once, that each timer fires exactly when it is
 //! due, that the instance never ages faster than true time, and that its version is an activated one and never falls.
@@ -13,8 +12,6 @@ use std::sync::Arc;
 
 use fastrand::Rng;
 
-use super::cutovers::CUTOVER_SEEDS;
-use super::stops::STOP_SEEDS;
 use crate::base::ids::NodeId;
 use crate::base::time::nanos;
 use crate::machine::answer::Answer;
@@ -24,6 +21,7 @@ use crate::machine::custom::{Call, Context, Machine, Machines, Maintenance, Rest
 use crate::testing::sim::Sim;
 use crate::testing::sim::names::Names;
 use crate::testing::sim::plan::{MS, Plan};
+use crate::testing::sim::swarm::Feature;
 
 /// The seeds whose clients call an application's state machine, if there is a consistent core.
 pub const MACHINE_SEEDS: Range<u64> = 12_000_000..13_000_000;
@@ -59,20 +57,8 @@ impl core::fmt::Debug for Subject {
 }
 
 impl Plan {
-    /// The checks assume that nothing acknowledged is lost.
-    pub(in crate::testing::sim) fn add_callers(&mut self, seed: u64, subject: Subject) {
-        let rng = &mut Rng::with_seed(seed ^ 0xca11_e250);
-        // Those seeds of the two ranges have no clients of their own.
-        match seed % 4 {
-            0 => {}
-            1 | 2 => self.add_cutovers(CUTOVER_SEEDS.start + 2, rng),
-            _ => self.add_cutovers(STOP_SEEDS.start + 2, rng),
-        }
-        if seed % 32 == 31 {
-            self.add_wal(seed, rng);
-        }
-        (self.callers, self.subject) = (rng.u32(2..=4), Some(subject));
-        (self.clients, self.faults.losses) = (self.clients.min(2), None);
+    pub(in crate::testing::sim) fn add_callers(&mut self, rng: &mut Rng) {
+        (self.callers, self.subject) = (rng.u32(1..=3), Some(Subject::alarms()));
         self.make_room();
     }
 
@@ -148,7 +134,7 @@ impl Caller {
             rng,
             input,
             calls: 0,
-            has_wild_clocks: plan.has_wild_clocks(),
+            has_wild_clocks: plan.has(Feature::WildClocks),
             model: Model::default(),
         })
     }

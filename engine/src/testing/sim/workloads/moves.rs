@@ -1,6 +1,6 @@
-//! The workload of [`MOVE_SEEDS`]: pipelines go on while nodes join and the balancer and an operator move groups.
+//! The workload of [`MOVE_SEEDS`]: clients go on while nodes join and the balancer and an operator move groups.
 //!
-//! A third of the seeds have no faults, and then no request may fail. In the end the counts must be even, and every removed
+//! With `no faults`, no request may fail. In the end the counts must be even, and every removed
 //! replica must be empty.
 
 use core::ops::Range;
@@ -14,37 +14,30 @@ use crate::control::balance::{
     BalanceSettings, Balancer, Cause, Decision, LeaderPolicy, Order, OrderError, Preference, Transfer,
 };
 use crate::control::core::observe;
-use crate::control::operation::{self, Operation};
-use crate::control::state::Command;
 use crate::engine::LoadSample;
-use crate::testing::sim::LATER_SWARM_SEEDS;
 use crate::testing::sim::Sim;
-use crate::testing::sim::plan::{Faults, MS, Plan};
+use crate::testing::sim::plan::{MS, Plan};
+use crate::testing::sim::swarm::Feature;
 
 /// The seeds in which groups are rebalanced, if there is a consistent core.
 pub const MOVE_SEEDS: Range<u64> = 7_000_000..8_000_000;
 
-pub(in crate::testing::sim) const SOMETIMES: [&str; 5] = [
+pub(in crate::testing::sim) const SOMETIMES: [&str; 6] = [
     "a group moved to even out the counts",
     "a group moved because of load",
     "an operator moved a group",
     "a move was taken back",
     "a group moved without any fault",
+    "a leader followed its clients",
 ];
-
-/// Reached only in [`LATER_SWARM_SEEDS`], where leaders also follow their clients and a preference until the faults end.
-pub(in crate::testing::sim) const SOMETIMES_FOLLOWING: [&str; 1] = ["a leader followed its clients"];
 
 /// By then a cluster without faults has formed.
 pub(in crate::testing::sim) const FORMED_NS: u64 = 400 * MS;
 
 #[derive(Clone, Copy, Debug)]
 pub(in crate::testing::sim) struct Moves {
-    pub(in crate::testing::sim) has_faults: bool,
     /// The node that reports an overload during the chaos.
     overloaded: NodeId,
-    /// Whether groups are split and merged too.
-    pub(in crate::testing::sim) has_cutovers: bool,
     follows_clients: bool,
     /// The node that should lead.
     preferred: Option<NodeId>,
@@ -52,38 +45,25 @@ pub(in crate::testing::sim) struct Moves {
 
 impl Plan {
     pub(in crate::testing::sim) fn add_moves(&mut self, rng: &mut Rng) {
-        self.add_pipelines(rng);
-        self.add_balancing(rng);
-    }
-
-    pub(in crate::testing::sim) fn add_balancing(&mut self, rng: &mut Rng) {
         (self.partitions, self.joiners, self.is_promoting) = (rng.u32(2..=8), rng.u16(1..=2), true);
-        self.clocks.resize(usize::from(self.nodes + self.joiners), (0, 1));
         self.config.log_bytes *= 2;
-        self.faults = Faults { changes: Some(rng.u64(50..300) * MS), flips: None, ..self.faults };
-        let has_faults = rng.u8(..3) > 0 || self.pipelines == 0;
-        if !has_faults {
-            self.faults = Faults { changes: self.faults.changes, ..Faults::default() };
-            (self.network.delay_ns, self.network.slow_permille) = (self.network.delay_ns.min(MS / 4), 0);
-            (self.suspicion_ns, self.patience_ns, self.chaos_ns) = (200 * MS, 1_000 * MS, self.chaos_ns + FORMED_NS);
-            (self.config.request_timeout, self.config.waiters_max) = (Duration::from_secs(1), 512);
-            (self.config.log_bytes, self.is_decided) = (self.config.segment_bytes * 1024, false);
-        }
-        let overloaded = NodeId(rng.u16(1..=2 * self.nodes));
-        self.moves =
-            Some(Moves { has_faults, overloaded, has_cutovers: false, follows_clients: false, preferred: None });
+        self.faults.changes = Some(rng.u64(50..300) * MS);
+        self.moves = Some(Moves {
+            overloaded: NodeId(rng.u16(1..=2 * self.nodes)),
+            follows_clients: rng.u8(..4) > 0,
+            preferred: (rng.u8(..4) == 0).then(|| NodeId(rng.u16(1..=self.nodes + self.joiners))),
+        });
     }
 
-    pub(in crate::testing::sim) fn add_leader_policy(&mut self, seed: u64) {
-        if let Some(moves) = self.moves.as_mut().filter(|_| LATER_SWARM_SEEDS.contains(&seed)) {
-            let mut rng = Rng::with_seed(seed ^ 0x1ead_e250);
-            moves.follows_clients = true;
-            moves.preferred = (rng.u8(..3) == 0).then(|| NodeId(rng.u16(1..=self.nodes + self.joiners)));
-        }
-    }
-
-    pub(in crate::testing::sim) fn is_faultless(&self) -> bool {
-        self.moves.is_some_and(|moves| !moves.has_faults)
+    /// Lifts every limit and timeout at which a request could fail without a fault.
+    pub(in crate::testing::sim) fn prevent_failures(&mut self) {
+        (self.network.delay_ns, self.network.slow_permille) = (self.network.delay_ns.min(MS / 4), 0);
+        (self.suspicion_ns, self.patience_ns) = (200 * MS, 1_000 * MS);
+        (self.config.request_timeout, self.config.waiters_max) = (Duration::from_secs(1), 512);
+        self.config.log_bytes = self.config.segment_bytes * 1024;
+        self.require_memory(1 << 30);
+        // The clients run at full speed, so the run is kept short.
+        self.chaos_ns = FORMED_NS + self.chaos_ns.min(300 * MS);
     }
 }
 
@@ -107,7 +87,7 @@ impl Sim {
     pub(in crate::testing::sim) fn balance(&mut self) {
         let Some(core) = self.core.as_mut().filter(|_| self.plan.moves.is_some()) else { return };
         if let Some(observed) = observe(&core.state, &core.detector, Instant(self.now))
-            && !self.plan.has_consensus
+            && !self.plan.has(Feature::Consensus)
         {
             self.decide(&observed);
         }
@@ -126,7 +106,7 @@ impl Sim {
 
     /// An operator orders a move, which may be invalid, or the core changes its leader.
     pub(in crate::testing::sim) fn order_move(&mut self) {
-        if self.plan.has_cutovers() && self.rng.u8(..4) > 0 {
+        if self.plan.has(Feature::Cutovers) && self.rng.u8(..4) > 0 {
             return self.order_cutover();
         }
         let group = self.any_group();
@@ -140,25 +120,20 @@ impl Sim {
     }
 
     pub(in crate::testing::sim) fn order(&mut self, order: &Order) {
-        let Some(core) = self.core.as_mut().filter(|core| core.state.is_formed()) else { return };
-        let (Some(caller), Operation::Set { key, value, version }) = (core.state.runs().next(), order.operation())
-        else {
-            return;
-        };
-        core.operations += 1;
-        let (number, next) = (core.operations, core.state.journal().next());
-        self.decide(&Command::Operate { caller, number, decision: operation::Decision::Set { key, value, version } });
+        let Some(core) = self.core.as_ref().filter(|core| core.state.is_formed()) else { return };
+        let next = core.state.journal().next();
+        self.operate(order.operation());
         let events = self.core.iter().flat_map(|core| core.state.journal().from(next));
         let causes: Vec<Cause> = events.filter_map(|recorded| Some(Decision::of(&recorded.event)?.cause)).collect();
         for cause in causes {
             match cause {
-                Cause::Placement if self.plan.is_faultless() => self.note(SOMETIMES[4]),
+                Cause::Placement if self.plan.has(Feature::NoFaults) => self.note(SOMETIMES[4]),
                 Cause::Placement => self.note(SOMETIMES[0]),
                 Cause::CutLink => {}
                 Cause::Load => self.note(SOMETIMES[1]),
                 Cause::Operator => self.note(SOMETIMES[2]),
                 Cause::Revert => self.note(SOMETIMES[3]),
-                Cause::Clients => self.note(SOMETIMES_FOLLOWING[0]),
+                Cause::Clients => self.note(SOMETIMES[5]),
                 Cause::PopularKey => {}
             }
         }

@@ -21,6 +21,7 @@ use crate::testing::sim::names::Names;
 use crate::testing::sim::node::Inbound;
 use crate::testing::sim::plan::{MS, Plan};
 use crate::testing::sim::routing::{Operation, Outcome};
+use crate::testing::sim::swarm::Feature;
 use crate::testing::sim::{Event, Sim};
 
 /// The seeds whose clients also send pipelines through the router, if there is a consistent core.
@@ -42,28 +43,25 @@ const LEASE_WAIT_NS: i64 = 1_000_000_000;
 const TRACKING_CLIENT: usize = 2;
 
 impl Plan {
-    /// The router relies on ordered connections, and the checks on nothing acknowledged being lost.
     pub(in crate::testing::sim) fn add_pipelines(&mut self, rng: &mut Rng) {
         self.pipelines = rng.usize(2..=4);
-        (self.clients, self.guests, self.faults.losses) = (1, 0, None);
-        self.config.memory_bytes_max = self.config.memory_bytes_max.max(1 << 18);
-        self.order_connections();
+        self.require_memory(1 << 18);
+        self.allow_bursts();
     }
 
-    /// Makes connections ordered and lossless, as the router requires, and allows enough waiters for a burst.
-    pub(in crate::testing::sim) fn order_connections(&mut self) {
-        (self.network.is_ordered, self.network.loss_permille, self.network.duplicate_permille) = (true, 0, 0);
+    /// Allows enough waiters for a burst of requests.
+    pub(in crate::testing::sim) fn allow_bursts(&mut self) {
         self.config.waiters_max = self.config.waiters_max.max(16);
     }
 
     /// Returns how long a node must try before it may tell a pipeline that its leader did not answer, if it resends writes.
     pub(in crate::testing::sim) fn outage_min(&self) -> Option<Duration> {
-        self.resends.then(|| self.config.request_timeout.saturating_sub(Duration::from_millis(10)))
+        self.has(Feature::Resending).then(|| self.config.request_timeout.saturating_sub(Duration::from_millis(10)))
     }
 
     /// Whether their keys match `reads.any`.
     pub(in crate::testing::sim) fn pipelines_read_anywhere(&self) -> bool {
-        self.reads_anywhere && !self.is_faultless()
+        self.has(Feature::LocalReads) && !self.has(Feature::NoFaults)
     }
 }
 
@@ -276,8 +274,9 @@ impl Sim {
         let len = rng.usize(1..=8).min(PIPELINE_MAX - pending.len());
         match node.filter(|node| up(node.node) == Some(*node)) {
             Some(ReplicaId { node, .. }) if len > 0 && !self.is_healed => {
-                let operations =
-                    (0..len).map(|_| self.pipelines.draw(client, write_percent, self.plan.is_faultless())).collect();
+                let operations = (0..len)
+                    .map(|_| self.pipelines.draw(client, write_percent, self.plan.has(Feature::NoFaults)))
+                    .collect();
                 self.deliver(node, Inbound::Operations(operations));
             }
             Some(_) => {}
@@ -326,7 +325,7 @@ mod tests {
 
     #[test]
     fn a_mixed_pipeline_of_different_slots_takes_two_round_trips() {
-        let mut sim = quiet_cluster(false);
+        let mut sim = quiet_cluster(&[]);
         // At first no leader has a read lease, and the connection's read window is small.
         let (cold, warm) = (round_trips(&mut sim), round_trips(&mut sim));
         assert!(cold <= 3 && warm == 2, "{cold}, then {warm}");

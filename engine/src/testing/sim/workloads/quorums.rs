@@ -1,7 +1,7 @@
 //! The workload of [`QUORUM_SEEDS`]: clients name their own R and W, while an operator changes N, R and W.
 //!
-//! In half of the seeds clocks are sound, and quorum requests mix with lease reads, local reads and guests. In the other
-//! half each clock runs at 0.1 to 4 times the true rate, unnoticed by the core, and every read is a quorum read.
+//! Quorum requests mix with lease reads, local reads and guests. With `wild clocks`,
+//! each clock runs at 0.1 to 4 times the true rate, unnoticed by the core, and every read is a quorum read.
 
 use core::ops::Range;
 use core::time::Duration;
@@ -18,8 +18,8 @@ use crate::quorum::{
 };
 use crate::testing::cluster::configuring;
 use crate::testing::sim::client::Request;
-use crate::testing::sim::meetings::Workload;
 use crate::testing::sim::plan::{MS, Plan};
+use crate::testing::sim::swarm::Feature;
 use crate::testing::sim::{End, Sim};
 
 /// The seeds whose clients use quorum reads and writes.
@@ -34,31 +34,8 @@ pub(in crate::testing::sim) const SOMETIMES: [&str; 6] = [
     "N, R and W changed",
 ];
 
-/// The clocks of a seed with quorum requests.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::testing::sim) enum Clocks {
-    Sound,
-    Arbitrary,
-}
-
 impl Plan {
-    /// Linearizability holds within one loss generation, and a group that shrinks cannot outvote a damaged replica.
-    pub(in crate::testing::sim) fn add_quorums(&mut self, rng: &mut Rng) {
-        (self.faults.losses, self.faults.flips) = (None, None);
-        self.faults.changes = (rng.u8(..4) > 0).then(|| rng.u64(100..600) * MS);
-        self.quorums = Some(Clocks::Sound);
-        if !rng.bool() {
-            self.add_wild_clocks(rng);
-        }
-    }
-
-    pub(in crate::testing::sim) fn has_wild_clocks(&self) -> bool {
-        self.quorums == Some(Clocks::Arbitrary)
-    }
-
     pub(in crate::testing::sim) fn add_wild_clocks(&mut self, rng: &mut Rng) {
-        self.quorums = Some(Clocks::Arbitrary);
-        (self.guests, self.reads_anywhere, self.lines_len, self.config.cache_bytes) = (0, false, None, 0);
         // A slow leader's lease outlasts a quick takeover, and clients that give up on it soon overwrite its few keys.
         self.faults.splits = Some(rng.u64(300..900) * MS);
         (self.clients, self.keys, self.suspicion_ns) = (rng.usize(4..=8), rng.u32(1..=2), rng.u64(5..40) * MS);
@@ -72,8 +49,10 @@ impl Plan {
 impl Sim {
     /// Turns a `GET` or `SET` into a quorum request.
     pub(in crate::testing::sim) fn with_quorum(&mut self, client: usize, request: Request) -> Request {
-        let Some(clocks) = self.plan.quorums.filter(|_| !self.clients[client].is_guest()) else { return request };
-        if clocks == Clocks::Sound && self.rng.u8(..3) == 0 {
+        if !self.plan.has(Feature::Quorums) || self.clients[client].is_guest() {
+            return request;
+        }
+        if !self.plan.has(Feature::WildClocks) && self.rng.u8(..3) == 0 {
             return request;
         }
         let Command { op, key, value, .. } = Command::decode(&request.command).expect("it was encoded here");
@@ -96,12 +75,12 @@ impl Sim {
 
     /// Turns the reply to a quorum request into what it promises about the `GET` or `SET`.
     pub(in crate::testing::sim) fn without_quorum(&mut self, group: Option<GroupId>, end: End) -> End {
-        let (End::Done(id, answer, loss_gen), Some(clocks)) = (&end, self.plan.quorums) else { return end };
+        let (End::Done(id, answer, loss_gen), true) = (&end, self.plan.has(Feature::Quorums)) else { return end };
         let mut plain = Vec::new();
         let out = &mut AnswerSink::into(&mut plain);
         let is_error = |code: &str| matches!(Answer::read(answer), Some((Answer::Error(text), _)) if text.starts_with(code.as_bytes()));
         if let Some(read) = ReadReply::parse(answer) {
-            self.note(SOMETIMES[usize::from(clocks == Clocks::Arbitrary)]);
+            self.note(SOMETIMES[usize::from(self.plan.has(Feature::WildClocks))]);
             if !read.repaired.is_empty() {
                 self.note("a quorum read repaired a replica");
             }
@@ -127,7 +106,7 @@ impl Sim {
         } else {
             return end;
         }
-        group.into_iter().for_each(|group| self.meetings.record(self.now, group, Workload::Quorums));
+        group.into_iter().for_each(|group| self.meetings.record(self.now, group, Feature::Quorums));
         End::Done(*id, plain, *loss_gen)
     }
 
@@ -135,12 +114,12 @@ impl Sim {
     pub(in crate::testing::sim) fn may_be_stale(&self, group: GroupId, id: EntryId) -> bool {
         let is_deposed =
             || self.core.as_ref().and_then(|core| core.active(group)).is_none_or(|active| active.epoch != id.epoch);
-        self.plan.has_wild_clocks() && self.plan.is_swarm && is_deposed()
+        self.plan.has(Feature::WildClocks) && is_deposed()
     }
 
     /// In place of every other split among arbitrary clocks, stalls a leader. Returns whether it did.
     pub(in crate::testing::sim) fn try_stall_leader(&mut self) -> bool {
-        if !self.plan.has_wild_clocks() || self.rng.bool() {
+        if !self.plan.has(Feature::WildClocks) || self.rng.bool() {
             return false;
         }
         let group = self.any_group();
@@ -178,7 +157,7 @@ impl Sim {
 
     /// Tells all running nodes of N, R and W, and puts them in two zones.
     pub(in crate::testing::sim) fn spread_quorum_policy(&mut self) {
-        let Some(core) = self.core.as_ref().filter(|_| self.plan.quorums.is_some()) else { return };
+        let Some(core) = self.core.as_ref().filter(|_| self.plan.has(Feature::Quorums)) else { return };
         let zones = self.nodes.keys().map(|node| (*node, (node.0 % 2).to_string()));
         let policy = QuorumPolicy::new(core.state.quorum_config()).with_zones(zones);
         let engines = self.nodes.values_mut().filter_map(|node| node.engine_mut());

@@ -18,6 +18,7 @@ use crate::shard::sink::{Load, Sink, Wanted};
 use crate::testing::sim::client::Request;
 use crate::testing::sim::node::Inbound;
 use crate::testing::sim::plan::{MS, Plan};
+use crate::testing::sim::swarm::Feature;
 use crate::testing::sim::{self, End, Sim};
 
 /// The coverage points of this workload.
@@ -37,23 +38,10 @@ pub(in crate::testing::sim) enum Event {
 }
 
 impl Plan {
-    /// After an accepted loss, a copy may be older than its row. The mirrors of change streams would miss the loads. The other
-    /// seeds that are left out rely on their timeouts, or allow no request to fail.
-    pub(in crate::testing::sim) fn draw_read_through(&mut self, rng: &mut Rng) {
-        let is_excluded = self.faults.losses.is_some()
-            || self.has_watchers
-            || self.has_wild_clocks()
-            || self.has_lease_races()
-            || self.is_faultless();
-        self.has_read_through = self.has_database && self.clients > 0 && !is_excluded && rng.u8(..4) > 0;
-        if self.has_read_through {
-            // The final reads must be able to load.
-            self.config.memory_bytes_max = 1 << 30;
-            self.config.request_timeout += Duration::from_millis(200);
-            if rng.bool() {
-                self.evict_copies(rng);
-            }
-        }
+    /// The final reads must be able to load.
+    pub(in crate::testing::sim) fn add_read_through(&mut self) {
+        self.require_memory(1 << 30);
+        self.config.request_timeout += Duration::from_millis(200);
     }
 }
 
@@ -62,7 +50,7 @@ impl Workload {
         let names = (0..plan.keys).flat_map(|number| [format!("t{number}"), format!("n{number}")]);
         let pipelined = (0..6 * plan.pipelines).step_by(2).map(|number| format!("p{number}"));
         let keys = names.chain(pipelined).map(|name| plan.names.key(&name).into_bytes());
-        plan.has_read_through.then(|| Self { keys: keys.collect(), rng: Rng::with_seed(seed ^ 0x10ad_0001) })
+        plan.has(Feature::ReadThrough).then(|| Self { keys: keys.collect(), rng: Rng::with_seed(seed ^ 0x10ad_0001) })
     }
 
     pub(in crate::testing::sim) fn keys(&self) -> Wanted {

@@ -5,13 +5,11 @@
 use core::ops::Range;
 use std::collections::BTreeMap;
 
-use fastrand::Rng;
-
 use crate::base::ids::{GroupId, LogIndex, NodeId};
 use crate::shard::Changed;
 use crate::testing::sim::Sim;
 use crate::testing::sim::node::Sent;
-use crate::testing::sim::plan::Plan;
+use crate::testing::sim::swarm::Feature;
 
 /// The seeds in which nodes get the changes of other groups from their leaders, if there is a consistent core.
 pub const RELAY_SEEDS: Range<u64> = 11_000_000..12_000_000;
@@ -23,16 +21,6 @@ pub(in crate::testing::sim) const SOMETIMES: [&str; 1] = ["a change was relayed"
 pub(in crate::testing::sim) struct Reported(BTreeMap<GroupId, Vec<Vec<Change>>>);
 
 type Change = (LogIndex, Option<Vec<u8>>);
-
-impl Plan {
-    pub(in crate::testing::sim) fn add_relays(&mut self, seed: u64, rng: &mut Rng) {
-        self.add_moves(rng);
-        (self.relays, self.faults.losses) = (true, None);
-        if seed % 2 == 1 {
-            self.add_reshaping(rng);
-        }
-    }
-}
 
 impl Reported {
     pub(in crate::testing::sim) fn record(&mut self, changed: &Changed<'_>) {
@@ -49,7 +37,7 @@ impl Reported {
 impl Sim {
     /// Records the entries that a node has applied while it copied a group. It reports their writes even if they changed nothing.
     pub(in crate::testing::sim) fn observe_relays(&mut self, id: NodeId) {
-        let Some(engine) = self.nodes[&id].engine().filter(|_| self.plan.relays && self.plan.is_swarm) else { return };
+        let Some(engine) = self.nodes[&id].engine().filter(|_| self.plan.has(Feature::Relays)) else { return };
         for status in engine.status() {
             let group = engine.groups().iter().find(|group| group.id() == status.group);
             let known_from = group.map(|group| group.changes_known_from()).filter(|from| status.first < *from);
@@ -59,7 +47,7 @@ impl Sim {
 
     /// Notes a change that a node has reported for a group of which it holds no entry.
     pub(in crate::testing::sim) fn note_relayed(&mut self, id: NodeId, sent: &[Sent]) {
-        let Some(engine) = self.nodes[&id].engine().filter(|_| self.plan.relays) else { return };
+        let Some(engine) = self.nodes[&id].engine().filter(|_| self.plan.has(Feature::Relays)) else { return };
         let is_remote = |group: GroupId| {
             engine.applied(group).is_none_or(|last| last.index == LogIndex(0)) && engine.successors_of(group).is_none()
         };
@@ -72,7 +60,7 @@ impl Sim {
         let all = || {
             self.nodes
                 .iter()
-                .filter(|_| self.plan.relays)
+                .filter(|_| self.plan.has(Feature::Relays))
                 .flat_map(|(node, it)| it.reported().0.iter().map(move |it| (node, it)))
         };
         for (node, (group, runs)) in all() {

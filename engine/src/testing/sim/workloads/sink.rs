@@ -12,9 +12,9 @@ use crate::base::ids::{EntryId, GroupId, LogIndex, NodeId, ReplicaId};
 use crate::machine::answer::Answer as Shown;
 use crate::shard::sink::{Answer, Ask, Guard, Right, Settings, Settled, Sink, State};
 use crate::testing::database::{Database, Mark};
-use crate::testing::sim::meetings::Workload;
 use crate::testing::sim::node::Inbound;
 use crate::testing::sim::plan::MS;
+use crate::testing::sim::swarm::Feature;
 use crate::testing::sim::{Event, LossGen, Sim};
 
 /// The simulated database and the sinks that write to it.
@@ -93,7 +93,7 @@ impl Sim {
             }
             while let Some(ask) = sink.next(clock, engine) {
                 // Any failure restarts the first full copy, and no read-through key is unpinned or dropped until that ends.
-                let is_spared = self.plan.has_read_through && sink.through(ask.group) == Some(LogIndex(0));
+                let is_spared = self.plan.has(Feature::ReadThrough) && sink.through(ask.group) == Some(LogIndex(0));
                 let is_cut = !self.is_healed && outlet.rng.u8(..if is_spared { 64 } else { 4 }) == 0;
                 let (there, back) = (outlet.rng.u64(..5 * MS), outlet.rng.u64(..5 * MS));
                 let late = there + outlet.rng.u64(..300 * MS);
@@ -138,7 +138,7 @@ impl Sim {
         let Some(outlet) = &mut self.outlet else { return };
         // The guard's check of the mark is left out, since it would hide faults of the sink.
         let answer = outlet.database.answer_sparing(ask, Some(guard), Mark::Ignored);
-        self.meetings.record(self.now, ask.group, Workload::Database);
+        self.meetings.record(self.now, ask.group, Feature::Database);
         if answer == Answer::Fenced {
             self.note("a database fenced a former leader");
         }
@@ -183,7 +183,10 @@ impl Sim {
     /// If writes wait for the database, and the reply shows a value that the database has never held (Database first).
     pub(in crate::testing::sim) fn check_agreed(&mut self, client: usize, answer: &[u8]) {
         let client = &self.clients[client];
-        let Some(outlet) = self.outlet.as_ref().filter(|_| self.plan.is_decided && !client.is_guest()) else { return };
+        let Some(outlet) = self.outlet.as_ref().filter(|_| self.plan.has(Feature::DatabaseFirst) && !client.is_guest())
+        else {
+            return;
+        };
         let (Some((key, _)), Some((Shown::Bulk(text), _))) = (client.call(), Shown::read(answer)) else { return };
         let has_agreed = outlet.database.has_had(key.as_bytes(), text);
         assert!(has_agreed, "Database first: {key} shows {} before the database has it", text.escape_ascii());

@@ -7,9 +7,6 @@ use std::collections::BTreeSet;
 
 use fastrand::Rng;
 
-use crate::testing::sim::plan::Plan;
-use crate::testing::sim::swarm::LATER_SWARM_SEEDS;
-
 pub(in crate::testing::sim) const WRITTEN: &str = "a bitmap or HyperLogLog was written";
 /// Ends the names of the HyperLogLogs.
 pub(super) const SUFFIX: &str = "sketch";
@@ -17,12 +14,6 @@ pub(super) const SUFFIX: &str = "sketch";
 const BIT_COUNT: u32 = 2048;
 /// The numbers below it have a register each, so their count is exact.
 const ELEMENT_COUNT: u32 = 100;
-
-impl Plan {
-    pub(in crate::testing::sim) fn has_sketches(&self, seed: u64) -> bool {
-        self.is_swarm && self.workers > 0 && LATER_SWARM_SEEDS.contains(&seed) && seed % 4 == 3
-    }
-}
 
 #[derive(Debug, Default)]
 pub(super) struct Sketches {

@@ -1,10 +1,9 @@
-//! The workload of [`STOP_SEEDS`]: that of [cutovers](super::cutovers), while one node or all of them stop cleanly and resume.
+//! The workload of [`STOP_SEEDS`]: one node or all of them stop cleanly and resume.
 //!
 //! A stop comes at any moment, without a handover. Other nodes crash meanwhile.
 
 use core::ops::Range;
 
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{NodeId, ReplicaId};
 use crate::base::time::Instant;
 use crate::control::state::{Resumption, Saved};
@@ -45,12 +44,7 @@ impl Sim {
         if self.is_damaged() || self.core.as_ref().is_none_or(|core| !core.state.is_formed()) {
             return;
         }
-        if self.plan.is_swarm {
-            self.nodes
-                .values_mut()
-                .flat_map(|node| &mut node.wal)
-                .for_each(|wal| wal.is_doomed |= self.rng.u8(..4) == 0);
-        }
+        self.nodes.values_mut().flat_map(|node| &mut node.wal).for_each(|wal| wal.is_doomed |= self.rng.u8(..4) == 0);
         if self.rng.u8(..3) > 0 {
             return self.stop(id, length);
         }
@@ -65,6 +59,10 @@ impl Sim {
         if self.nodes[&id].wal.is_some() && self.rng.u8(..4) > 0 {
             return self.end(id, DOWN_MIN_NS + length);
         }
+        self.stop_cleanly(id, length);
+    }
+
+    pub(in crate::testing::sim) fn stop_cleanly(&mut self, id: NodeId, length: u64) {
         let now = self.clock(id);
         let node = self.nodes.get_mut(&id).expect("a node of the plan");
         let Some(shard) = &mut node.shard else { return };
@@ -95,7 +93,7 @@ impl Sim {
     /// Returns what the process of this number claims when it registers, if its node has a log.
     pub(in crate::testing::sim) fn resumption(&self, id: NodeId, number: u64) -> Option<Resumption> {
         let DataDir { run, nonce: old, saved, .. } = *self.disks.get(&id)?;
-        Some(Resumption { run, old, new: FeatureVersion::LATEST.nonce(number), saved })
+        Some(Resumption { run, old, new: self.upgrade.build_of(id).nonce(number), saved })
     }
 
     /// Drops the log of a registered process if the core has rejected it.

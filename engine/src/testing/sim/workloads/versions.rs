@@ -25,7 +25,8 @@ use crate::testing::sim::network::Parcel;
 use crate::testing::sim::node::Inbound;
 use crate::testing::sim::plan::{MS, Route};
 use crate::testing::sim::routing::Outcome;
-use crate::testing::sim::{LossGen, Sim, meetings};
+use crate::testing::sim::swarm::Feature;
+use crate::testing::sim::{LossGen, Sim};
 
 /// The coverage points of this workload.
 pub(in crate::testing::sim) const SOMETIMES: [&str; 5] = [ACCEPTED_ALONE, CONFLICT, RETIRED, FULL, SYNCED];
@@ -91,7 +92,6 @@ impl Written {
 }
 
 const READ: Token = Token(u64::MAX);
-const SYNC: Token = Token(u64::MAX - 1);
 
 impl Workload {
     pub(in crate::testing::sim) fn new(seed: u64, names: Names) -> Self {
@@ -159,26 +159,10 @@ impl Sim {
                 self.schedule(self.now + wait, crate::testing::sim::Event::Versions(Event::Client));
                 self.use_versions();
             }
-            Event::Arrive(parcel) if self.plan.route != Route::Engine => {
+            Event::Arrive(parcel) => {
                 let node = parcel.to();
                 if self.links.reaches(&parcel, ReplicaId { node, incarnation: self.nodes[&node].incarnation }) {
                     self.deliver(node, Inbound::Versions(parcel));
-                }
-            }
-            Event::Arrive(parcel) => {
-                let (id, clock) = (parcel.to(), self.clock(parcel.to()));
-                let node = self.nodes.get_mut(&id).expect("a node of the plan");
-                let (Some(shard), Some(workload)) = (&mut node.shard, &mut self.versions) else { return };
-                if node.paused_until > self.now {
-                    let at = node.paused_until;
-                    return self.schedule(at, crate::testing::sim::Event::Versions(Event::Arrive(parcel)));
-                }
-                let (me, (versions, engine)) = (&workload.processes[&id], shard.versions_mut());
-                let envelope = parcel.envelope();
-                if self.links.reaches(&parcel, *me) {
-                    versions.receive(engine, clock, (envelope.from, envelope.group), &unwrapped(&envelope));
-                    self.perform_versions(id);
-                    self.want_turn(id, self.now + 1_000);
                 }
             }
         }
@@ -259,8 +243,7 @@ impl Sim {
         if node.shard.is_none() || node.paused_until > self.now {
             return;
         }
-        let (name, names, is_routed) =
-            (REGISTERS[rng.usize(..REGISTERS.len())], self.plan.names, self.plan.route != Route::Engine);
+        let (name, names) = (REGISTERS[rng.usize(..REGISTERS.len())], self.plan.names);
         let register = &names.key(name);
         let acknowledge =
             [Acknowledge::Commit, Acknowledge::Copies(2)].get(rng.usize(..5)).copied().unwrap_or_default();
@@ -271,31 +254,16 @@ impl Sim {
             (0, _) => {
                 let slots =
                     self.placement.slots().slots_of(self.placement.slots().group_of(slot_of(register.as_bytes())));
-                if is_routed {
-                    self.route_versioned(id, Asked::Sync, &Request::sync(slots), true);
-                } else {
-                    self.submit_versioned(id, SYNC, &Request::sync(slots));
-                }
+                self.route_versioned(id, Asked::Sync, &Request::sync(slots), true);
             }
-            (1..=3, _) if is_routed => {
-                self.route_versioned(id, Asked::Register(name), &Request::get(register.as_bytes()), true)
-            }
-            (4, _) if is_routed => {
+            (1..=3, _) => self.route_versioned(id, Asked::Register(name), &Request::get(register.as_bytes()), true),
+            (4, _) => {
                 self.route_versioned(
                     id,
                     Asked::Counter(counter),
                     &Request::get(counter_key(names, counter).as_bytes()),
                     true,
                 );
-            }
-            (1..=3, _) => {
-                let reading = self.read_versioned(id, register);
-                self.workload().reads.extend(reading.map(|reading| (name, reading)));
-            }
-            (4, _) => {
-                if let Some(reading) = self.read_versioned(id, &counter_key(names, counter)) {
-                    self.workload().counted(counter, &reading);
-                }
             }
             (5..=6, Some(read)) => {
                 let delete = Request::delete(register.as_bytes(), Some(read.context()), acknowledge);
@@ -313,10 +281,6 @@ impl Sim {
                 self.write_versioned(id, &delta, (false, None), acknowledge);
             }
         }
-        if !is_routed {
-            self.perform_versions(id);
-            self.want_turn(id, self.now + 1_000);
-        }
     }
 
     fn route_versioned(&mut self, id: NodeId, asked: Asked, request: &Encoded, may_forward: bool) {
@@ -331,7 +295,7 @@ impl Sim {
                 Err(Error::Unavailable)
             }
             Outcome::Done(at, answer) => {
-                self.meetings.record(self.now, at.group, meetings::Workload::Versions);
+                self.meetings.record(self.now, at.group, Feature::Versions);
                 Ok(answer)
             }
             Outcome::Failed(failed) if failed.text == Error::PendingFull.to_string() => Err(Error::PendingFull),
@@ -371,12 +335,9 @@ impl Sim {
         let is_alone = site.is_some_and(|site| {
             !site.leads && site.connected.iter().all(|peer| peer.node != site.update.active.leader)
         });
-        let (at, is_routed) = (self.workload().writes.len(), self.plan.route != Route::Engine);
-        if is_routed {
-            // Whether copies survive depends on the node that takes the write.
-            self.route_versioned(id, Asked::Write(at), request, acknowledge == Acknowledge::Commit);
-        }
-        let is_taken = is_routed || self.submit_versioned(id, Token(at as u64), request);
+        let at = self.workload().writes.len();
+        // Whether copies survive depends on the node that takes the write.
+        self.route_versioned(id, Asked::Write(at), request, acknowledge == Acknowledge::Commit);
         let Workload { writes, processes, restarts, .. } = self.workload();
         writes.push(Written {
             key: String::from_utf8_lossy(key).into_owned(),
@@ -387,7 +348,7 @@ impl Sim {
             restarts: *restarts,
             acknowledge,
             is_alone,
-            outcome: (!is_taken).then_some(Err(Error::Unavailable)),
+            outcome: None,
         });
     }
 
@@ -397,15 +358,11 @@ impl Sim {
             return None;
         }
         self.perform_versions(id);
-        self.submit_versioned(id, READ, &Request::get(key.as_bytes()));
+        let (request, clock) = (Request::get(key.as_bytes()), self.clock(id));
+        let submission = Submission::new(READ, self.group_at(id, key.as_bytes()), request.command(), clock.0);
+        let (versions, engine) = self.versions_of(id)?;
+        versions.submit(engine, clock, &submission).ok()?;
         self.perform_versions(id)
-    }
-
-    /// Returns whether the node took the request.
-    fn submit_versioned(&mut self, id: NodeId, token: Token, request: &Encoded) -> bool {
-        let (command, clock) = (request.command(), self.clock(id));
-        let submission = Submission::new(token, self.group_at(id, command.key), command, clock.0);
-        self.versions_of(id).is_some_and(|(versions, engine)| versions.submit(engine, clock, &submission).is_ok())
     }
 
     /// Returns the answer to a read, if there is one among the outputs.
@@ -434,11 +391,7 @@ impl Sim {
                 }
             }
             Output::Reply { token: READ, result, .. } => return Reading::of(&result.ok()?),
-            Output::Reply { token: SYNC, result: Ok(_), .. } => self.report.sometimes.extend([SYNCED]),
-            Output::Reply { token: SYNC, .. } => {}
-            Output::Reply { token, result, .. } => {
-                self.end_versioned(usize::try_from(token.0).expect("a position"), result.map(drop));
-            }
+            Output::Reply { token, .. } => panic!("the shard has no request for the reply to {token:?}"),
         }
         None
     }

@@ -1,8 +1,8 @@
 //! The workload of [`WAL_SEEDS`]: that of [clean stops](super::stops), on nodes with write-ahead logs, and with power cuts.
 //!
 //! In `sync` nothing may be lost. A power cut comes at any write, sync or removal; a sync fails now and then, which ends the
-//! process and leaves the page cache. In an eighth of the seeds the logs are `async`, and an operator accepts the losses.
-//! In odd seeds, a bit may flip in the last synced batch of a node that is down, if the other disks are enough to go on.
+//! process and leaves the page cache. With `async` logs, an operator accepts the losses.
+//! In half of the seeds, a bit may flip in the last synced batch of a node that is down, if the other disks are enough to go on.
 
 use core::ops::Range;
 use core::time::Duration;
@@ -20,6 +20,7 @@ use crate::storage::wal::tail::SECTOR_BYTES;
 use crate::testing::disk::MemoryDisk;
 use crate::testing::sim::plan::{MS, Plan};
 use crate::testing::sim::routing::Origin;
+use crate::testing::sim::swarm::Feature;
 use crate::testing::sim::{Event, Sim};
 
 /// The seeds in which nodes have write-ahead logs, if there is a consistent core.
@@ -58,41 +59,22 @@ pub(in crate::testing::sim) struct Wal {
     pub(in crate::testing::sim) is_doomed: bool,
 }
 
-pub(in crate::testing::sim) fn is_async(seed: u64) -> bool {
-    WAL_SEEDS.contains(&seed) && seed % 8 == 2
-}
-
 impl Plan {
-    pub(in crate::testing::sim) fn add_wal(&mut self, seed: u64, rng: &mut Rng) {
+    pub(in crate::testing::sim) fn add_wal(&mut self, rng: &mut Rng) {
+        // The smallest files and slices are rare, because their checkpoints take most of a run.
+        let is_tiny = self.features.costly_count() <= 1 && rng.u8(..4) == 0;
         let limits = Limits {
             interval: Duration::from_micros(rng.u64(1..20_000)),
-            file_bytes: 16 << rng.u8(10..16),
-            slice_bytes: 1 << rng.u8(4..12),
+            file_bytes: 1 << rng.u8(if is_tiny { 14..17 } else { 17..21 }),
+            slice_bytes: 1 << rng.u8(if is_tiny { 4..12 } else { 5..13 }),
         };
-        self.add_log(if is_async(seed) { Mode::Async } else { Mode::Sync }, limits, seed % 2 == 1, rng);
-    }
-
-    /// Avoids the smallest files and slices of [`WAL_SEEDS`], whose checkpoints take most of a run.
-    pub(in crate::testing::sim) fn add_cheap_wal(&mut self, rng: &mut Rng) {
-        let limits = Limits {
-            interval: Duration::from_micros(rng.u64(1..20_000)),
-            file_bytes: 128 << rng.u8(10..14),
-            slice_bytes: 1 << rng.u8(5..13),
-        };
-        self.add_log(if rng.u8(..4) == 0 { Mode::Async } else { Mode::Sync }, limits, rng.bool(), rng);
-    }
-
-    pub(in crate::testing::sim) fn has_async_wal(&self) -> bool {
-        self.wal.is_some_and(|wal| wal.mode == Mode::Async)
-    }
-
-    fn add_log(&mut self, mode: Mode, limits: Limits, has_flips: bool, rng: &mut Rng) {
-        self.wal =
-            Some(WalPlan { mode, limits, sync_ns: 10_000 << rng.u8(..9), failure_odds: 200 << rng.u8(..8), has_flips });
-        (self.faults.stops, self.faults.flips) = (Some(rng.u64(100..600) * MS), None);
-        if mode == Mode::Async {
-            self.faults.losses = Some(rng.u64(500..2_000) * MS);
-        }
+        self.wal = Some(WalPlan {
+            mode: if self.has(Feature::AsyncLog) { Mode::Async } else { Mode::Sync },
+            limits,
+            sync_ns: 10_000 << rng.u8(..9),
+            failure_odds: 200 << rng.u8(..8),
+            has_flips: rng.bool(),
+        });
     }
 }
 

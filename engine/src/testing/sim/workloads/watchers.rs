@@ -15,7 +15,7 @@ use crate::group::changes::{Change, ChangeId, State, Untold, Wanted};
 use crate::machine::database::FLUSH_EVENT;
 use crate::machine::keys::stored::StoredValue;
 use crate::testing::sim::Sim;
-use crate::testing::sim::meetings::Workload;
+use crate::testing::sim::swarm::Feature;
 
 /// A change stream reader and its mirror of one group.
 pub(in crate::testing::sim) struct Watcher {
@@ -116,7 +116,7 @@ impl Sim {
                 let count = 1 << self.watchers_rng.u8(..8);
                 let Ok(state) = watcher.read(engine, count) else { continue };
                 has_lost |= state == State::Lost;
-                self.meetings.record(self.now, watcher.group, Workload::Changes);
+                self.meetings.record(self.now, watcher.group, Feature::Changes);
             }
         }
         if has_lost {

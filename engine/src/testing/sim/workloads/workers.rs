@@ -13,9 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use fastrand::Rng;
 
-use super::cutovers::CUTOVER_SEEDS;
 use super::sketches::{self, Sketches};
-use super::stops::STOP_SEEDS;
 use crate::base::ids::{LogIndex, NodeId};
 use crate::group::Level;
 use crate::machine::answer::{Answer, AnswerSink};
@@ -42,20 +40,9 @@ pub(in crate::testing::sim) const FIRST_WORKER: usize = 100;
 const LISTS: [&str; 3] = ["{q}a", "{q}z", "{r}z"];
 
 impl Plan {
-    pub(in crate::testing::sim) fn add_workers(&mut self, seed: u64) {
-        let rng = &mut Rng::with_seed(seed ^ 0xc011_ec75);
-        self.add_pipelines(rng);
-        // Those seeds of the two ranges have no clients of their own.
-        match seed % 4 {
-            0 | 1 => {}
-            2 => self.add_cutovers(CUTOVER_SEEDS.start + 2, rng),
-            _ => self.add_cutovers(STOP_SEEDS.start + 2, rng),
-        }
-        if seed % 32 == 31 {
-            self.add_wal(seed, rng);
-        }
-        self.moves.iter_mut().for_each(|moves| moves.has_faults = true);
-        (self.workers, self.pipelines, self.faults.losses) = (rng.usize(3..=6), 0, None);
+    pub(in crate::testing::sim) fn add_workers(&mut self, rng: &mut Rng) {
+        self.workers = rng.usize(2..=4);
+        self.allow_bursts();
         self.make_room();
     }
 }

@@ -137,7 +137,8 @@ impl Outbox {
             return Err(Refused::Gone);
         }
         let queued = entry.queued();
-        if queued >= self.limits.each && !quorate_engine::planted::is(45) {
+        if queued >= self.limits.each && !quorate_engine::planted::is(quorate_engine::planted::common::OUTBOX_UNBOUNDED)
+        {
             return Err(Refused::Full { queued, limit: self.limits.each });
         }
         if entry.counted > 0 && self.total >= self.limits.all && !entry.is_preferred {
@@ -614,7 +615,7 @@ mod tests {
     #[test]
     #[ignore = "must run alone, since the switch is global"]
     fn a_planted_bug_is_found() {
-        quorate_engine::planted::choose(45);
+        quorate_engine::planted::choose(quorate_engine::planted::common::OUTBOX_UNBOUNDED);
         let found = std::panic::catch_unwind(a_full_buffer_refuses_the_next_message_with_numbers).is_err();
         quorate_engine::planted::choose(0);
         assert!(found);

@@ -8,34 +8,22 @@ mod lost_replies;
 use super::ROUTER_SEEDS;
 use crate::base::ids::{GroupId, NodeId};
 use crate::base::slots::slot_of;
-use crate::config::{Config, GroupConfig};
+use crate::config::GroupConfig;
 use crate::group::Level;
 use crate::testing::sim::names::Names;
 use crate::testing::sim::node::Inbound;
-use crate::testing::sim::plan::{Faults, MS, Plan};
+use crate::testing::sim::plan::{MS, Plan};
 use crate::testing::sim::routing::{Operation, Outcome};
-use crate::testing::sim::{Event, Mode, Sim};
+use crate::testing::sim::swarm::{Feature, Features};
+use crate::testing::sim::{Event, Sim};
 
 pub(in crate::testing::sim) const ANSWERED_BY_RECEIPT: &str = "a receipt answered a write in doubt";
 pub(in crate::testing::sim) const RESENT: &str = "a write in doubt was sent again";
 
 /// Three nodes with the default limits, no faults and no other client. Every message takes a millisecond.
-pub(super) fn quiet_cluster(resends: bool) -> Sim {
-    start(quiet_plan(resends))
-}
-
-fn quiet_plan(resends: bool) -> Plan {
-    let mut plan = Plan::of(ROUTER_SEEDS.start);
-    (plan.nodes, plan.replicas, plan.write_quorum, plan.joiners, plan.partitions) = (3, 3, 2, 0, 64);
-    (plan.clients, plan.pipelines, plan.reads_anywhere, plan.has_database) = (0, 1, false, false);
-    (plan.network.delay_ns, plan.network.spread, plan.network.slow_permille) = (MS, 1, 0);
-    (plan.config, plan.faults, plan.resends) = (Config::default(), Faults::default(), resends);
-    (plan.chaos_ns, plan.suspicion_ns, plan.patience_ns) = (60_000 * MS, 200 * MS, 1_000 * MS);
-    plan
-}
-
-fn start(plan: Plan) -> Sim {
-    let mut sim = Sim::new(plan, ROUTER_SEEDS.start, Mode::Core);
+pub(super) fn quiet_cluster(features: &[Feature]) -> Sim {
+    let features = Features::default().with(&[Feature::LazyFollowers, Feature::Resending]).with(features);
+    let mut sim = Sim::new(Plan { partitions: 64, pipelines: 1, ..Plan::quiet(3, features) }, ROUTER_SEEDS.start);
     sim.queue.retain(|next| !matches!(*next.0.event, Event::Pipeline(_)));
     run_until(&mut sim, |sim| sim.now > 1_000 * MS);
     sim
@@ -61,14 +49,12 @@ struct Story {
 
 impl Story {
     fn at_follower() -> Self {
-        Self::at_follower_of(quiet_cluster(true))
+        Self::at_follower_of(quiet_cluster(&[]))
     }
 
     /// The same, with all keys in one busy slot.
     fn in_busy_slot() -> Self {
-        let mut plan = quiet_plan(true);
-        plan.has_busy_slots = true;
-        let mut sim = start(plan);
+        let mut sim = quiet_cluster(&[Feature::BusySlots]);
         sim.pipelines.names = Names::new(0, 1);
         Self::at_follower_of(sim)
     }
