@@ -654,7 +654,7 @@ mod tests {
         let (pop, list) = (command("brpop q 1"), command("lrange q 0 -1"));
         let before = execute(&mut cluster, list.as_bytes());
 
-        let (mut client, mut blocking) = (Client::default(), Blocking::<()>::new());
+        let (mut client, mut blocking) = (Client::default(), Blocking::<()>::new(cluster.engine(NodeId(1)).settings()));
         let task = Task::new(GroupId(0), slot_of(b"q"), pop.as_bytes());
         blocking.add(client.now, (), &[task], Duration::from_secs(1));
         let claim = blocking.take_due(&client, NodeId(2)).unwrap();
