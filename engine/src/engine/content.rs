@@ -17,7 +17,7 @@ use crate::machine::keys::stats::KeyStats;
 use crate::machine::keys::stored::Stored;
 use crate::machine::proposed::Effect;
 use crate::machine::snapshot::Damaged;
-use crate::machine::state::State;
+use crate::machine::state::{Preview, State};
 use crate::protocol::entry::Entry;
 use crate::storage::replica::Journal;
 use crate::util::sync::lines::LineReader;
@@ -276,7 +276,7 @@ impl Engine {
     /// is not whole.
     #[must_use]
     pub fn preview(&self, group: GroupId, slot: Slot, id: EntryId) -> Option<(Vec<u8>, Vec<Effect>)> {
-        let (write, effects) = self.capture_preview(group, slot, id)?;
+        let (write, Preview { effects, .. }) = self.capture_preview(group, slot, id)?;
         let copy = |(key, after): CapturedEffect| Some((key, after.map(Captured::into_stored).transpose().ok()?));
         Some((write, effects.into_iter().filter_map(copy).collect()))
     }
@@ -287,12 +287,7 @@ impl Engine {
     }
 
     /// As [`Engine::preview`], without copying large values.
-    pub(crate) fn capture_preview(
-        &self,
-        group: GroupId,
-        slot: Slot,
-        id: EntryId,
-    ) -> Option<(Vec<u8>, Vec<CapturedEffect>)> {
+    pub(crate) fn capture_preview(&self, group: GroupId, slot: Slot, id: EntryId) -> Option<(Vec<u8>, Preview)> {
         let (state, _) = self.whole_state(group)?;
         state.preview(slot, self.groups[self.position(group)?].time(), id)
     }

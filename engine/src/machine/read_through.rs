@@ -4,7 +4,10 @@
 //! decide everything: a replica just keeps the pins, inserts loaded rows, and postpones the expiry of pinned keys.
 //!
 //! No entry here is a change for sinks, feeds, caches or keyspace events, as none names a write. No pin depends on a key, so
-//! a replica that is installing a snapshot has the right ones.
+//! a replica that is installing a snapshot has the right ones. Their [write sets](WriteSet) come again at the end of their slot.
+
+mod write_set;
+mod writes;
 
 use core::ops::Bound;
 
@@ -20,15 +23,21 @@ use super::keys::stored::StoredValue;
 use super::module::{Context, ModuleState};
 use super::registry::{Target, family_of};
 use super::table::{Divisible, Record, Table, Totals};
-use crate::base::ids::Slot;
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::{LogIndex, Slot};
 use crate::base::planted;
 use crate::base::time::LogTime;
+
+use write_set::Part;
+pub use write_set::{Unstored, WriteSet};
+pub(super) use writes::Writes;
 
 pub(super) const MODULE: u8 = 46;
 const PIN: u8 = 0;
 const UNPIN: u8 = 1;
 const LOAD_TEXT: u8 = 2;
 const LOAD_HASH: u8 = 3;
+const TRACK: u8 = 4;
 
 /// The code of the error for a request that needed the database in vain. It has had no effect.
 pub(crate) const LOAD_FAILED: &str = "LOADFAILED";
@@ -42,7 +51,7 @@ const ALREADY_EXPIRED: &str = "ERR a key that matches sink.read_through takes no
 
 /// By subcommand.
 const COMMANDS: &[Descriptor] = &[
-    Descriptor { is_valid: Some(|pin| Pin::decode(pin.arguments()).is_some()), ..SILENT },
+    PINS,
     SILENT,
     Descriptor { growth: text_bytes, ..SILENT },
     Descriptor {
@@ -50,8 +59,10 @@ const COMMANDS: &[Descriptor] = &[
         growth: |load| text_bytes(load) + FIELD_OVERHEAD_BYTES * (items(load.arguments()).count() / 2),
         ..SILENT
     },
+    Descriptor { since: FeatureVersion::V5, ..PINS },
 ];
 
+const PINS: Descriptor = Descriptor { is_valid: Some(|pin| Pin::decode(pin.arguments()).is_some()), ..SILENT };
 const SILENT: Descriptor = Descriptor { records: |_, _| {}, ..Descriptor::internal(Keys::Name) };
 
 pub(super) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
@@ -71,15 +82,31 @@ pub(crate) enum Pin {
     Vacant = 3,
 }
 
-impl Record for Pin {
+impl Pin {
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        [Self::Missing, Self::Blind, Self::Known, Self::Vacant].into_iter().find(|pin| bytes == [*pin as u8])
+    }
+}
+
+#[derive(Debug)]
+struct Pinned {
+    pin: Pin,
+    /// Without one, the whole value is stored.
+    write_set: Option<WriteSet>,
+}
+
+impl Record for Pinned {
     const KIND: u8 = 46;
 
     fn encode(&self, out: &mut Vec<u8>) {
-        out.push(*self as u8);
+        out.push(self.pin as u8);
+        self.write_set.iter().for_each(|set| set.encode(out));
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        [Self::Missing, Self::Blind, Self::Known, Self::Vacant].into_iter().find(|pin| bytes == [*pin as u8])
+        let (pin, rest) = bytes.split_at_checked(1)?;
+        let write_set = if rest.is_empty() { None } else { Some(WriteSet::decode(rest)?) };
+        Some(Self { pin: Pin::decode(pin)?, write_set })
     }
 
     fn due(&self) -> Option<LogTime> {
@@ -89,7 +116,7 @@ impl Record for Pin {
 
 /// The pins of one group, by key.
 #[derive(Debug, Default)]
-pub(crate) struct PinTable(Table<Pin>);
+pub(crate) struct PinTable(Table<Pinned>);
 
 impl PinTable {
     pub(crate) fn is_empty(&self) -> bool {
@@ -97,17 +124,39 @@ impl PinTable {
     }
 
     pub(crate) fn get(&self, slot: Slot, key: &[u8]) -> Option<Pin> {
-        self.0.get(slot, key).copied()
+        self.0.get(slot, key).map(|pinned| pinned.pin)
+    }
+
+    /// Whether a key is pinned for a write.
+    pub(crate) fn is_written(&self, slot: Slot, key: &[u8]) -> bool {
+        self.get(slot, key).is_some_and(|pin| pin != Pin::Missing)
+    }
+
+    pub(crate) fn write_set(&self, slot: Slot, key: &[u8]) -> Option<&WriteSet> {
+        self.0.get(slot, key)?.write_set.as_ref()
+    }
+
+    pub(crate) fn write_sets(&self) -> impl Iterator<Item = &WriteSet> {
+        self.0.iter().filter_map(|(_, _, pinned)| pinned.write_set.as_ref())
+    }
+
+    /// Adds to the write set of a key, if it has one.
+    pub(super) fn record(&mut self, slot: Slot, key: &[u8], parts: &[Part<'_>], entry: LogIndex) {
+        self.0.change(slot, key, |pinned| {
+            if let Some(Pinned { write_set: Some(set), .. }) = pinned {
+                parts.iter().for_each(|part| set.record(*part, entry));
+            }
+        });
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&[u8], Pin)> {
-        self.0.iter().map(|(_, key, pin)| (key, *pin))
+        self.0.iter().map(|(_, key, pinned)| (key, pinned.pin))
     }
 
     /// Returns up to `max` keys of a slot that may have been written, in order, from the first one behind `after` on.
     pub(crate) fn written_behind(&self, slot: Slot, after: Option<&[u8]>, max: usize) -> Vec<Box<[u8]>> {
         let pins = self.0.range(slot, (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
-        pins.filter(|(_, pin)| **pin != Pin::Missing).take(max).map(|(key, _)| Box::from(key)).collect()
+        pins.filter(|(_, pinned)| pinned.pin != Pin::Missing).take(max).map(|(key, _)| Box::from(key)).collect()
     }
 }
 
@@ -121,13 +170,18 @@ impl ModuleState for PinTable {
     }
 
     fn totals(&self) -> Totals {
-        self.0.totals()
+        Totals { has_pins: !self.is_empty(), ..self.0.totals() }
     }
 
     fn apply(&mut self, context: &mut Context<'_>, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
         let (slot, key, value) = (context.at.slot, command.key, command.arguments());
         match command.subcommand() {
-            PIN => self.0.change(slot, key, |pin| *pin = Pin::decode(value)),
+            PIN => self.0.change(slot, key, |it| *it = Pin::decode(value).map(|pin| Pinned { pin, write_set: None })),
+            TRACK => self.0.change(slot, key, |pinned| {
+                let earlier = pinned.take().filter(|earlier| earlier.pin != Pin::Missing);
+                let write_set = earlier.map_or(Some(WriteSet::new(context.at.id.index)), |earlier| earlier.write_set);
+                *pinned = Pin::decode(value).map(|pin| Pinned { pin, write_set });
+            }),
             UNPIN => self.0.change(slot, key, |pin| *pin = None),
             load if context.kv.item(key).is_none() || planted::is(planted::STALE_LOAD) => {
                 let write =
@@ -144,7 +198,12 @@ impl ModuleState for PinTable {
     }
 }
 
-/// Builds the entry that sets the pin of a key, or removes it.
+/// Builds the entry that pins a key with a write set. A key that is pinned for a write keeps the one that it has, or lacks.
+pub(crate) fn tracking(key: &[u8], pin: Pin) -> Encoded {
+    Encoded::new([MODULE, TRACK], key, &[pin as u8], None)
+}
+
+/// Builds the entry that pins a key without a write set, or removes its pin.
 pub(crate) fn pinning(key: &[u8], pin: Option<Pin>) -> Encoded {
     match pin {
         Some(pin) => Encoded::new([MODULE, PIN], key, &[pin as u8], None),
@@ -168,7 +227,7 @@ pub(crate) fn loading(key: &[u8], row: &StoredValue) -> Option<Encoded> {
     }
 }
 
-/// An entry that [`pinning`] or [`loading`] has built.
+/// An entry that [`pinning`], [`tracking`] or [`loading`] has built.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Internal {
     Pin(Option<Pin>),
@@ -178,7 +237,7 @@ pub(crate) enum Internal {
 impl Internal {
     pub(crate) fn of(command: &Command<'_>) -> Option<Self> {
         (command.is_extension() && command.module() == MODULE).then(|| match command.subcommand() {
-            PIN | UNPIN => Self::Pin(Pin::decode(command.arguments())),
+            PIN | TRACK | UNPIN => Self::Pin(Pin::decode(command.arguments())),
             _ => Self::Load,
         })
     }

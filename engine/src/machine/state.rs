@@ -33,8 +33,8 @@ use super::idempotency::source::{self, Turn};
 use super::idempotency::{Attempt, Requests, floor, request};
 use super::keys::coverage::Coverage;
 use super::keys::key_clock::KeyClock;
-use super::keys::kv::{CapturedEffect, Damage, Garbage, Kv};
 use super::keys::scrub::Scrubbed;
+use super::keys::kv::{Damage, Garbage, Kv};
 use super::keys::stored::{Damaged, Stored};
 use super::keys::strings;
 use super::leases::lease::{self, At};
@@ -54,6 +54,7 @@ use crate::util::sync::lines::{LineReader, LineWriter};
 
 pub use super::module::News;
 pub(crate) use access::key_end;
+pub(crate) use pins::Preview;
 
 /// The number of tables beside the keys.
 const TABLES: usize = 7;
@@ -313,6 +314,15 @@ impl State {
         command: &Command<'_>,
         answer: &mut AnswerSink<'_>,
     ) {
+        if self.modules.totals().has_pins {
+            self.apply_tracked(At { id, slot, time }, command, answer);
+        } else {
+            self.apply_untracked(At { id, slot, time }, command, answer);
+        }
+    }
+
+    #[inline(always)]
+    fn apply_untracked(&mut self, At { id, slot, time }: At, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
         let changes = self.kv.change_count();
         self.kv.history_mut().begin_entry(id.index);
         if command.op == Op::Flush {
@@ -515,7 +525,7 @@ impl State {
 
     /// Returns a write that is to be settled, as it is encoded, and what it would do now; that is nothing where it would be refused, or
     /// answered as before. `None` if there is no such write.
-    pub(crate) fn preview(&self, slot: Slot, time: LogTime, id: EntryId) -> Option<(Vec<u8>, Vec<CapturedEffect>)> {
+    pub(crate) fn preview(&self, slot: Slot, time: LogTime, id: EntryId) -> Option<(Vec<u8>, Preview)> {
         let write = proposed::get(&self.proposed, slot, id)?.command();
         let mut encoded = Vec::with_capacity(write.encoded_len());
         write.encode_into(&mut encoded);
@@ -527,7 +537,7 @@ impl State {
         let is_executed = carried.request.is_none_or(is_new)
             && lease::check(&self.leases.table, at, carried.fence, &inner).is_ok()
             && (carried.fence.is_none() || lease::staging(&self.leases.table, at, &inner).is_none());
-        let effects = if is_executed { self.kv.effects(slot, (self.key_clock, time), &inner) } else { Vec::new() };
+        let effects = if is_executed { self.try_out(at, &inner) } else { Preview::default() };
         Some((encoded, effects))
     }
 

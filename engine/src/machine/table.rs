@@ -133,6 +133,8 @@ pub(super) struct Totals {
     /// How many records are [running](Record::is_running).
     pub(super) running: usize,
     pub(super) next_due: Option<LogTime>,
+    /// Whether any read-through key is pinned.
+    pub(super) has_pins: bool,
 }
 
 impl Totals {
@@ -142,6 +144,7 @@ impl Totals {
             used_bytes: self.used_bytes + other.used_bytes,
             running: self.running + other.running,
             next_due: self.next_due.into_iter().chain(other.next_due).min(),
+            has_pins: self.has_pins || other.has_pins,
         }
     }
 }
@@ -241,7 +244,13 @@ impl<R> Table<R> {
 
 impl<R: Record> Table<R> {
     pub(super) fn totals(&self) -> Totals {
-        Totals { digest: self.digest, used_bytes: self.used_bytes, running: self.running, next_due: self.next_due() }
+        Totals {
+            digest: self.digest,
+            used_bytes: self.used_bytes,
+            running: self.running,
+            next_due: self.next_due(),
+            has_pins: false,
+        }
     }
 
     pub(super) fn digest(&self) -> u64 {

@@ -40,10 +40,13 @@ mod guard;
 mod kept;
 mod large;
 mod proposals;
+mod pruning;
 mod read_through;
+mod rewrites;
 mod rollback;
 mod stream;
 mod succession;
+mod writer;
 
 use core::fmt;
 use core::time::Duration;
@@ -59,6 +62,8 @@ use crate::machine::read_through::{Pin, PinTable};
 
 #[doc(hidden)]
 pub use crate::group::Load;
+#[doc(hidden)]
+pub use crate::machine::read_through::{Unstored, WriteSet};
 use audit::Audit;
 pub use audit::{Gap, Transition};
 pub use guard::Guard;
@@ -66,6 +71,10 @@ pub use kept::Kept;
 #[doc(hidden)]
 pub use large::LargeValues;
 pub use proposals::Settled;
+#[doc(hidden)]
+pub use pruning::LivePins;
+#[doc(hidden)]
+pub use rewrites::Rewrite;
 #[doc(hidden)]
 pub use rollback::Rollback;
 use stream::{Next, Stream};
@@ -517,6 +526,13 @@ impl Sink {
             })
             .collect();
         wanted.into_iter().for_each(|group| self.look_at(now, group));
+    }
+
+    /// As [`Sink::overwrite`] for all groups, and also undoes what other programs have changed in mirrored tables.
+    #[doc(hidden)]
+    pub fn overwrite_tables(&mut self, now: Instant, engine: &Engine) {
+        self.streams.values_mut().for_each(|stream| stream.rewrites.order(Rewrite::All));
+        self.overwrite(now, engine, None);
     }
 
     /// Has a key written once more, for example because the database has refused it.

@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::base::ids::{EntryId, GroupId, LogIndex, Slot};
 use crate::base::slots::{SlotRange, slot_of};
 use crate::machine::keys::stored::{Stored, StoredValue};
-use crate::shard::sink::{Answer, Ask, Batch, Gap, Guard, Kept, Overlap, Question, Refused, Row, Wanted, claim_among};
+use crate::shard::sink::{
+    Answer, Ask, Batch, Gap, Guard, Kept, Overlap, Question, Refused, Row, Unstored, Wanted, WriteSet, claim_among,
+};
 
 /// An in-memory sink database that checks the writes it receives.
 #[derive(Clone, Debug, Default)]
@@ -27,6 +29,8 @@ pub struct Database {
     gaps: Vec<Gap>,
     /// The keys whose rows no sweep deletes.
     read_through: Option<Wanted>,
+    /// By loss generation and key.
+    write_sets: BTreeMap<(u64, Vec<u8>), WriteSet>,
 }
 
 /// One key.
@@ -80,6 +84,8 @@ impl Database {
     fn write(&mut self, ask: &Ask, batch: &Batch, guard: Option<&Guard>, mark: Mark) -> Answer {
         let Ask { group, loss_gen, .. } = *ask;
         let mut spared: BTreeSet<&[u8]> = guard.into_iter().flat_map(Guard::spared).collect();
+        let unguarded = Guard::default();
+        let given = guard.unwrap_or(&unguarded);
         let guard = guard.filter(|_| mark == Mark::Checked);
         let kept = self.groups.entry(group).or_default();
         let answer = match guard {
@@ -89,7 +95,6 @@ impl Database {
         if answer != Answer::Written {
             return answer;
         }
-        let unguarded = Guard::default();
         let guard = guard.unwrap_or(&unguarded);
         let is_barred = |row: &Row| row.stored.is_some() && self.barred.contains(&row.key);
         let (refused, accepted): (Vec<_>, Vec<_>) = guard.units(batch).partition(|unit| unit.iter().any(is_barred));
@@ -104,12 +109,21 @@ impl Database {
             if let Some(Stored { value: StoredValue::Text(text), .. }) = stored {
                 self.taken.insert((key.clone(), text.clone()));
             }
-            match stored.clone() {
+            let earlier =
+                given.write_set(key).and_then(|set| self.write_sets.insert((loss_gen, key.clone()), set.clone()));
+            let unstored = given.unstored(key, earlier.as_ref());
+            match stored.clone().map(|stored| merged(self.row(key), stored, &unstored)) {
+                _ if unstored.is_empty() => {}
                 Some(stored) => {
                     drop(self.rows.insert(key.clone(), Held { slot: *slot, loss_gen, at: batch.at, stored }))
                 }
                 None => drop(self.rows.remove(key)),
             }
+        }
+        if let Some(live) = given.live_pins() {
+            self.write_sets.retain(|(_, key), set| {
+                !live.slots.contains(slot_of(key)) || live.pinned_at.contains(&set.pinned_at())
+            });
         }
         let is_fresh = |kept: &Held| (kept.loss_gen, kept.at) >= (loss_gen, batch.fresh);
         let is_spared =
@@ -182,4 +196,14 @@ impl Database {
     pub fn write_count(&self) -> u64 {
         self.writes
     }
+}
+
+/// Returns a row in which only the unstored fields are new, as if each were a column.
+fn merged(old: Option<&Stored>, mut new: Stored, unstored: &Unstored) -> Stored {
+    if let (Some(StoredValue::Hash(old)), StoredValue::Hash(fields)) = (old.map(|old| &old.value), &mut new.value) {
+        fields.retain(|(field, _)| unstored.has(field));
+        fields.extend(old.iter().filter(|(field, _)| !unstored.has(field)).cloned());
+        fields.sort();
+    }
+    new
 }

@@ -213,7 +213,7 @@ impl Writer<'_> {
                         self.post(&request, Answer::Failed, Vec::new());
                     }
                     Job::Ask(mut request, large) => match large.fill(&mut request.ask) {
-                        Ok(()) => requests.push(request),
+                        Ok(()) => requests.push(*request),
                         Err(_) => self.post(&request, Answer::Fenced, Vec::new()),
                     },
                     Job::Read(cpu, page) => pages.push((cpu, page)),

@@ -6,7 +6,9 @@ mod cutovers;
 mod formats;
 mod refusals;
 mod restore;
+mod second_writer;
 mod skipped;
+mod user_tables;
 
 use std::time::Instant;
 

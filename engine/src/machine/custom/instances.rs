@@ -223,7 +223,13 @@ impl ModuleState for Instances {
 
     fn totals(&self) -> Totals {
         let Index { digest, used_bytes, with_timers, ref due, .. } = self.index;
-        Totals { digest, used_bytes, running: with_timers, next_due: due.first().map(|(due, _)| *due) }
+        Totals {
+            digest,
+            used_bytes,
+            running: with_timers,
+            next_due: due.first().map(|(due, _)| *due),
+            ..Totals::default()
+        }
     }
 
     fn inherit(&mut self, source: &mut dyn Any, slots: SlotRange, delay_ns: u64) -> Result<(), Changed> {

@@ -286,7 +286,7 @@ impl ModuleState for Streams {
     fn totals(&self) -> Totals {
         let Sums { digest, used_bytes, due, counts, .. } = &self.sums;
         let (running, next_due) = (usize::from(counts.held > 0), due.first().map(|(due, _)| *due));
-        Totals { digest: *digest, used_bytes: *used_bytes, running, next_due }
+        Totals { digest: *digest, used_bytes: *used_bytes, running, next_due, ..Totals::default() }
     }
 
     fn discard(&mut self, garbage: &mut Garbage) {

@@ -1,5 +1,8 @@
 //! What the [pins](crate::machine::read_through) of read-through keys mean for the rest of the state.
 
+use core::any::Any;
+use std::collections::BTreeMap;
+
 use super::State;
 use crate::base::ids::{EntryId, GroupId, LogIndex, Slot};
 use crate::base::slots::slot_of;
@@ -8,14 +11,62 @@ use crate::machine::answer::AnswerSink;
 use crate::machine::carried::Carried;
 use crate::machine::command::{Command, Op};
 use crate::machine::confirmed_mark::ConfirmedMark;
-use crate::machine::keys::kv::deadline_after;
+use crate::machine::keys::kv::{CapturedEffect, deadline_after};
 use crate::machine::leases::lease::{self, At};
-use crate::machine::read_through::{Pin, PinTable, pinning};
+use crate::machine::proposed::settled;
+use crate::machine::read_through::{Pin, PinTable, WriteSet, Writes, pinning};
 
 /// How long a key lives on if it expires before the database has it.
 const POSTPONEMENT_NS: i64 = 1_000_000_000;
 
+/// What a proposed write would do.
+#[derive(Debug, Default)]
+pub(crate) struct Preview {
+    pub(crate) effects: Vec<CapturedEffect>,
+    /// The pinned keys that it writes, with their write sets afterwards.
+    pub(crate) written: BTreeMap<Box<[u8]>, Option<WriteSet>>,
+}
+
 impl State {
+    /// Applies an entry, and adds its writes to the write sets.
+    #[inline(never)]
+    pub(super) fn apply_tracked(&mut self, at: At, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+        let writes = Writes::before(&self.kv, self.pins(), at.slot, command);
+        self.apply_untracked(at, command, answer);
+        // The database has stored a proposed write under the entry that proposed it.
+        let entry = if command.op == Op::Settle { settled(command) } else { at.id };
+        for (key, parts) in writes.after(&self.kv) {
+            self.modules.edit(|states| {
+                let pins = states.iter_mut().filter_map(|state| (&mut **state as &mut dyn Any).downcast_mut());
+                pins.for_each(|pins: &mut PinTable| pins.record(at.slot, key, parts, entry.index));
+            });
+        }
+    }
+
+    /// Runs a write on a copy of its keys. It has an effect on a pinned key if it writes it, and on another if it changes it.
+    pub(super) fn try_out(&self, at: At, write: &Command<'_>) -> Preview {
+        let (keys, pins, mut preview) = (write.changed_keys(), self.pins(), Preview::default());
+        let mut copy = self.kv.copy_keys(at.slot, &keys);
+        let writes = Writes::before(&copy, pins, at.slot, write);
+        copy.apply_in(at.slot, self.key_clock.moment(at.time), write, &mut AnswerSink::discard());
+        for (key, parts) in writes.after(&copy) {
+            if let Some(set) =
+                preview.written.entry(key.into()).or_insert_with(|| pins.write_set(at.slot, key).cloned())
+            {
+                parts.iter().for_each(|part| set.record(*part, at.id.index));
+            }
+        }
+        for (key, after) in copy.into_captured(&keys, self.key_clock) {
+            let has_effect = if pins.is_written(at.slot, &key) {
+                preview.written.contains_key(&key[..])
+            } else {
+                !self.kv.holds(&key, after.as_ref(), self.key_clock)
+            };
+            preview.effects.extend(has_effect.then_some((key, after)));
+        }
+        preview
+    }
+
     pub(crate) fn pins(&self) -> &PinTable {
         self.modules.get()
     }

@@ -2,14 +2,14 @@
 //!
 //! The full copy stores the keys from before their pattern, and the database may refuse some. So the mark waits for the answer to
 //! the last batch that has such keys, and until the pins of the refused ones are committed. A leader that takes over earlier finds
-//! no mark, and copies again.
+//! no mark, and copies again. A key that has a write set counts as refused, because the set lacks the writes from before its pin.
 //!
 //! Rows, transitions and the replies that wait for them go on meanwhile, because a leader may be unable to pin for a long time:
 //! while it hands over, or before feature version 4.
 
 use std::collections::BTreeSet;
 
-use super::read_through::pin_of;
+use super::read_through::{pin_of, write_set_of};
 use crate::base::ids::GroupId;
 use crate::engine::Engine;
 
@@ -46,7 +46,8 @@ impl FirstMark {
     pub(super) fn advance(&mut self, engine: &Engine, group: GroupId) {
         while let Some(key) = self.unpinned.first()
             && let Some((keys, _)) = engine.whole_keys(group)
-            && (keys.item(key).is_none() || pin_of(engine, group, key).is_some())
+            && (keys.item(key).is_none()
+                || (pin_of(engine, group, key).is_some() && write_set_of(engine, group, key).is_none()))
         {
             self.unpinned.pop_first();
         }

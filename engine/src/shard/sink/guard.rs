@@ -1,9 +1,10 @@
 //! The conditions under which a database applies a batch.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::audit::Record;
-use super::{Batch, Gap, Mark, Row, Transition};
+use super::rewrites::Due;
+use super::{Batch, Gap, LivePins, Mark, Rewrite, Row, Transition, Unstored, WriteSet};
 
 /// Accompanies a [`Batch`]; see [`Sink::guard`](super::Sink::guard).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -16,6 +17,12 @@ pub struct Guard {
     pub(super) audit: Vec<Record>,
     pub(super) copies: BTreeSet<Box<[u8]>>,
     pub(super) has_checked_copies: bool,
+    /// Has every read-through key of the batch.
+    pub(super) write_sets: BTreeMap<Box<[u8]>, Option<WriteSet>>,
+    pub(super) live_pins: Option<LivePins>,
+    /// Of all other keys.
+    pub(super) rewrite: Rewrite,
+    pub(super) rewrites: BTreeMap<Box<[u8]>, Due>,
 }
 
 impl Guard {
@@ -40,6 +47,37 @@ impl Guard {
     #[must_use]
     pub fn is_copy(&self, key: &[u8]) -> bool {
         self.copies.contains(key)
+    }
+
+    /// Returns the write set to store with the row of a read-through key.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn write_set(&self, key: &[u8]) -> Option<&WriteSet> {
+        self.write_sets.get(key)?.as_ref()
+    }
+
+    /// Returns what to write of a row, given the write set that was last stored with it in this loss generation.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unstored(&self, key: &[u8], stored: Option<&WriteSet>) -> Unstored {
+        self.write_set(key)
+            .filter(|_| self.rewrite(key) == Rewrite::None)
+            .map_or(Unstored::ALL, |set| set.unstored(stored))
+    }
+
+    /// Returns the write sets that are still needed, if it is time to delete the others.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn live_pins(&self) -> Option<&LivePins> {
+        self.live_pins.as_ref()
+    }
+
+    /// Returns where a row is written even if its key has not changed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn rewrite(&self, key: &[u8]) -> Rewrite {
+        let own = self.rewrites.get(key).map_or(Rewrite::None, |due| due.rewrite);
+        if self.write_sets.contains_key(key) { own } else { own.max(self.rewrite) }
     }
 
     /// Whether the group has no read-through copies from before a loss, so that a claim may go on with the rows.

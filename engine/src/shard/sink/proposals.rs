@@ -15,7 +15,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::{Refused, Settings};
+use super::{Refused, Settings, WriteSet};
 use crate::base::ids::{EntryId, GroupId, LogIndex, Slot};
 use crate::base::time::Instant;
 use crate::engine::Engine;
@@ -23,6 +23,7 @@ use crate::machine::command::Command;
 use crate::machine::idempotency::source::source_in;
 use crate::machine::keys::kv::{Captured, CapturedEffect};
 use crate::machine::proposed::settling;
+use crate::machine::state::Preview;
 
 /// A group's unsettled writes, queued by key and by source.
 #[derive(Debug, Default)]
@@ -49,6 +50,10 @@ struct Proposal {
     /// As it is encoded, and what it does, once that was looked at.
     write: Vec<u8>,
     effects: Vec<CapturedEffect>,
+    /// See [`Preview::written`].
+    written: BTreeMap<Box<[u8]>, Option<WriteSet>>,
+    /// Whether the database may have stored an earlier attempt, with other effects.
+    is_retried: bool,
     /// What has become of it, and when that was said last.
     outcome: Option<(Result<(), String>, Instant)>,
 }
@@ -100,6 +105,16 @@ impl Proposals {
         self.sent.iter().map(|index| self.waiting[index].effects.len()).collect()
     }
 
+    /// Returns the pinned keys that those writes write, with their write sets afterwards.
+    pub(super) fn sent_write_sets(&self) -> impl Iterator<Item = (Box<[u8]>, Option<WriteSet>)> {
+        self.sent.iter().flat_map(|index| self.waiting[index].written.clone())
+    }
+
+    /// Records that an earlier writer may have sent any of them.
+    pub(super) fn adopt(&mut self) {
+        self.waiting.values_mut().for_each(|proposal| proposal.is_retried = true);
+    }
+
     /// Whether the database can be asked about one of them.
     pub(super) fn has_ready(&self) -> bool {
         !self.ready.is_empty()
@@ -123,7 +138,17 @@ impl Proposals {
         if let Some(source) = &source {
             self.sources.entry(source.clone()).or_default().push_back(id.index);
         }
-        let proposal = Proposal { id, slot, keys, source, write: Vec::new(), effects: Vec::new(), outcome: None };
+        let proposal = Proposal {
+            id,
+            slot,
+            keys,
+            source,
+            write: Vec::new(),
+            effects: Vec::new(),
+            written: BTreeMap::new(),
+            is_retried: false,
+            outcome: None,
+        };
         self.waiting.insert(id.index, proposal);
         self.look_at(id.index);
     }
@@ -146,8 +171,14 @@ impl Proposals {
     }
 
     /// Forgets a write that the log has settled; returns the keys that the database may hold otherwise than the group does now. `None`: it was
-    /// not known.
-    pub(super) fn remove(&mut self, engine: &Engine, group: GroupId, id: EntryId) -> Option<Vec<Box<[u8]>>> {
+    /// not known. `has_changed` tells whether the entry that settled it may have changed the row of a key.
+    pub(super) fn remove(
+        &mut self,
+        engine: &Engine,
+        group: GroupId,
+        id: EntryId,
+        has_changed: impl Fn(&[u8]) -> bool,
+    ) -> Option<Vec<Box<[u8]>>> {
         let proposal = self.waiting.remove(&id.index)?;
         self.ready.remove(&id.index);
         self.settling.remove(&id.index);
@@ -159,16 +190,17 @@ impl Proposals {
         }
         next.extend(proposal.source.as_ref().and_then(|source| leave(&mut self.sources, source, id.index)));
         next.into_iter().for_each(|index| self.look_at(index));
-        let Proposal { keys, effects, outcome, .. } = proposal;
-        let is_known = matches!(outcome, Some((Ok(()), _)));
+        let Proposal { keys, effects, is_retried, outcome, .. } = proposal;
         let effects: BTreeMap<&[u8], &Option<Captured>> =
             effects.iter().map(|(key, after)| (&key[..], after)).collect();
-        let is_equal = |key: &[u8]| {
-            is_known
-                && effects
-                    .get(key)
-                    .zip(engine.whole_keys(group))
-                    .is_some_and(|(after, (kv, clock))| kv.holds(key, after.as_ref(), clock))
+        let is_equal = |key: &[u8]| match (&outcome, effects.get(key)) {
+            (None, _) => false,
+            (Some((Ok(()), _)), Some(after)) => {
+                engine.whole_keys(group).is_some_and(|(kv, clock)| kv.holds(key, after.as_ref(), clock))
+            }
+            // A database that ignores guards may have stored the other rows of a refused write.
+            (Some((Err(_), _)), Some(_)) if effects.len() > 1 && !engine.is_read_through(key) => false,
+            (Some(_), _) => !is_retried && !has_changed(key),
         };
         let doubted = &mut self.doubted;
         Some(keys.into_iter().filter(|key| doubted.remove(key) || !is_equal(key)).collect())
@@ -183,7 +215,9 @@ impl Proposals {
     ) {
         while let Some(index) = self.ready.pop_first() {
             let proposal = self.waiting.get_mut(&index).expect("it waits until it is settled");
-            let Some((write, mut effects)) = engine.capture_preview(group, proposal.slot, proposal.id) else {
+            let Some((write, Preview { mut effects, written })) =
+                engine.capture_preview(group, proposal.slot, proposal.id)
+            else {
                 if engine.applied(group).is_none() {
                     // The state is corrupt and will be replaced.
                     self.ready.insert(index);
@@ -191,11 +225,11 @@ impl Proposals {
                 }
                 // There was no room for it.
                 let id = proposal.id;
-                self.remove(engine, group, id);
+                self.remove(engine, group, id, |_| false);
                 continue;
             };
             effects.retain(|(key, _)| settings.wanted.has(key));
-            (proposal.write, proposal.effects) = (write, effects);
+            (proposal.write, proposal.effects, proposal.written) = (write, effects, written);
             if proposal.effects.is_empty() {
                 self.settle(group, index, Ok(()), now, settled);
                 continue;
@@ -220,7 +254,10 @@ impl Proposals {
 
     /// Requeues the writes of a batch whose outcome is unknown.
     pub(super) fn on_failed(&mut self) {
-        self.ready.extend(core::mem::take(&mut self.sent));
+        for index in core::mem::take(&mut self.sent) {
+            self.waiting.entry(index).and_modify(|proposal| proposal.is_retried = true);
+            self.ready.insert(index);
+        }
     }
 
     fn settle(

@@ -5,13 +5,13 @@
 use core::time::Duration;
 
 use super::{Answer, Rollback, Sink, Stream};
-use crate::base::ids::GroupId;
+use crate::base::ids::{GroupId, LogIndex};
 use crate::base::slots::slot_of;
 use crate::base::time::Instant;
 use crate::engine::Engine;
 use crate::group::{Copies, Correction};
 use crate::machine::command::Command;
-use crate::machine::read_through::{Pin, changes_only_copy};
+use crate::machine::read_through::{Pin, WriteSet, changes_only_copy};
 use crate::protocol::entry::Entry;
 
 /// The longest pause between two turns of a repair.
@@ -84,4 +84,14 @@ pub(super) fn is_deleted_if_absent(engine: &Engine, group: GroupId, key: &[u8]) 
 
 pub(super) fn pin_of(engine: &Engine, group: GroupId, key: &[u8]) -> Option<Pin> {
     engine.pins(group)?.get(slot_of(key), key)
+}
+
+pub(super) fn write_set_of<'a>(engine: &'a Engine, group: GroupId, key: &[u8]) -> Option<&'a WriteSet> {
+    engine.pins(group)?.write_set(slot_of(key), key)
+}
+
+/// Whether the pin of a key accounts for what an applied entry has written.
+pub(super) fn is_pinned_for(engine: &Engine, group: GroupId, key: &[u8], entry: LogIndex) -> bool {
+    pin_of(engine, group, key).is_some_and(|pin| pin != Pin::Missing)
+        && write_set_of(engine, group, key).is_none_or(|set| set.pinned_at() < entry)
 }

@@ -7,10 +7,13 @@ use super::audit::Audit;
 use super::changed::Changed;
 use super::first_mark::FirstMark;
 use super::proposals::{Proposals, Settled};
-use super::read_through::{changes_row, is_deleted_if_absent, pin_of};
+use super::pruning::Pruning;
+use super::read_through::{changes_row, is_pinned_for, pin_of};
+use super::rewrites::{Rewrite, Rewrites};
 use super::rollback::Repair;
+use super::writer::Writer;
 use super::{
-    Answer, Ask, Batch, Guard, Kept, LargeValues, Mark, Progress, Question, RETRY, Refused, Right, Row, Settings, State,
+    Answer, Ask, Batch, Guard, Kept, LargeValues, Mark, Progress, Question, RETRY, Refused, Right, Settings, State,
 };
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{EntryId, Epoch, GroupId, LogIndex, Slot};
@@ -20,7 +23,6 @@ use crate::base::time::{Instant, nanos};
 use crate::engine::Engine;
 use crate::group::Copies;
 use crate::machine::command::{Change, Command, Op, changes_of};
-use crate::machine::keys::kv::{Captured, CapturedEffect};
 use crate::machine::proposed::{ACCEPTED, settled};
 use crate::protocol::entry::{Entry, EntryKind};
 
@@ -46,6 +48,9 @@ pub(super) struct Stream {
     since: LogIndex,
     /// Changes through this entry may have left `changed` before a mark covered them.
     written: LogIndex,
+    /// The last write to a read-through key, with or without effect. Its pin stays until the mark has passed it, because the
+    /// next leader takes an unpinned write after the mark for one that the database has lost.
+    pinned_write: LogIndex,
     /// For the batch in flight. Its mark is the database's, as of the last answer.
     guard: Guard,
     /// Of a successor: the mark with which the database has all of its sources, and so everything through this entry.
@@ -53,6 +58,8 @@ pub(super) struct Stream {
     /// The entry after which the log of a successor begins, or 0.
     base: LogIndex,
     pub(super) changed: Changed,
+    pub(super) rewrites: Rewrites,
+    pruning: Pruning,
     proposals: Proposals,
     /// The pinned or unchecked keys whose latest rows the database has refused.
     refused: BTreeSet<Box<[u8]>>,
@@ -61,9 +68,6 @@ pub(super) struct Stream {
     has_stale_copies: bool,
     /// After the database has lost commits. The next claim waits for it.
     pub(super) repair: Option<Box<Repair>>,
-    /// With read-through, the last entry that settled a write. The mark passes it before its keys are unpinned, so that every
-    /// unpinned write after a mark is one that the database has lost.
-    last_settled: LogIndex,
     audit: Audit,
     stage: Stage,
     asked: Option<Asked>,
@@ -135,14 +139,16 @@ impl Stream {
             seen: applied,
             since: applied,
             written: applied,
+            pinned_write: LogIndex(0),
             guard: Guard::default(),
             changed: Changed::default(),
+            rewrites: Rewrites::default(),
+            pruning: Pruning::default(),
             proposals: proposals_of(engine, group, right),
             refused: BTreeSet::new(),
             first_mark: FirstMark::default(),
             has_stale_copies: false,
             repair: None,
-            last_settled: LogIndex(0),
             audit,
             base: engine.seeded_at(group).unwrap_or_default(),
             stage: Stage::Unclaimed { may_overwrite: false },
@@ -211,11 +217,9 @@ impl Stream {
     fn is_behind(&self) -> bool {
         // The next cutover could not tell from an inherited mark whether transitions are missing.
         let is_inherited = self.guard.previous.is_some_and(|mark| mark.through < self.base);
-        let is_mark_due = is_inherited
-            || self.last_settled > self.since
-            || self.first_mark.is_withheld()
-            || self.seen.0 >= self.since.0 + MARK_EVERY;
+        let is_mark_due = is_inherited || self.first_mark.is_withheld() || self.seen.0 >= self.since.0 + MARK_EVERY;
         !self.changed.is_empty()
+            || self.since < self.pinned_write
             || self.audit.through() < self.seen
             || (is_mark_due && self.first_mark.unpinned().is_empty())
     }
@@ -235,9 +239,9 @@ impl Stream {
         self.right.is_leader && epoch == Some(self.right.epoch)
     }
 
-    /// As [`Stream::through`], but before every write that is not settled.
+    /// As [`Stream::through`], but before every write that is not settled, or whose pin waits for the mark.
     pub(super) fn settled_through(&self) -> LogIndex {
-        let through = if self.last_settled > self.since { self.through().min(self.since) } else { self.through() };
+        let through = if self.since < self.pinned_write { self.through().min(self.since) } else { self.through() };
         self.proposals.first().map_or(through, |first| first.previous().min(through))
     }
 
@@ -252,6 +256,7 @@ impl Stream {
         let round = if let Stage::Claimed { round, .. } = &self.stage { round.as_deref() } else { None };
         self.changed.has(key)
             || self.refused.contains(key)
+            || self.first_mark.unpinned().contains(key)
             || round.is_some_and(|round| round.left.has(key) || round.sent.has(key))
     }
 
@@ -321,25 +326,38 @@ impl Stream {
                 return ControlFlow::Break(());
             }
             let mut has_changed = engine.may_have_changed(self.group, entry.id().index);
+            if engine.has_read_through() {
+                changes_of(entry, |change| {
+                    if let Change::Key(key) = change
+                        && engine.is_read_through(key)
+                        && changes_row(engine, entry, key)
+                    {
+                        self.pinned_write = self.pinned_write.max(entry.id().index);
+                        if has_changed && !is_pinned_for(engine, self.group, key, entry.id().index) {
+                            self.rewrites.record_lost(key, entry.id().index);
+                        }
+                    }
+                });
+            }
+            let is_changed = move |key: &[u8]| has_changed && changes_row(engine, entry, key);
             match note_proposal(entry) {
                 // Those that wait since before are in the state.
                 Some(Proposal::Made(write)) if is_leader && entry.id().index > since => {
                     proposals.add(entry.slot(), entry.id(), &write);
                 }
-                Some(Proposal::Settled(id, outcome)) => match (proposals.remove(engine, self.group, id), outcome) {
-                    (Some(keys), _) => {
-                        self.written = self.written.max(entry.id().index);
-                        if engine.has_read_through() {
-                            self.last_settled = self.written;
+                Some(Proposal::Settled(id, outcome)) => {
+                    match (proposals.remove(engine, self.group, id, is_changed), outcome) {
+                        (Some(keys), _) => {
+                            self.written = self.written.max(entry.id().index);
+                            let wanted = keys.iter().filter(|key| settings.wanted.has(key));
+                            wanted.for_each(|key| changed.add_key(settings, key));
+                            return ControlFlow::Continue(());
                         }
-                        let wanted = keys.iter().filter(|key| settings.wanted.has(key));
-                        wanted.for_each(|key| changed.add_key(settings, key));
-                        return ControlFlow::Continue(());
+                        // A previous leader settled it and wrote it to the database, even if it changed nothing here.
+                        (None, Outcome::Accepted) => has_changed = true,
+                        (None, Outcome::Refused) => changed.add_slot(entry.slot()),
                     }
-                    // A previous leader settled it and wrote it to the database, even if it changed nothing here.
-                    (None, Outcome::Accepted) => has_changed = true,
-                    (None, Outcome::Refused) => changed.add_slot(entry.slot()),
-                },
+                }
                 Some(Proposal::Made(_)) | None => {}
             }
             if !has_changed {
@@ -397,6 +415,8 @@ impl Stream {
                     bytes: 0,
                     is_damaged: false,
                     copies: includes_copies.then(BTreeSet::new),
+                    rewrites: &mut self.rewrites,
+                    first_mark: &mut self.first_mark,
                 };
                 self.proposals.fill((settings, engine, self.group, now), settled, |row| writer.add(row));
                 if round.is_none() && is_behind {
@@ -420,18 +440,13 @@ impl Stream {
                     through = Some(self.seen);
                     mark = through;
                 }
-                self.guard.copies = writer.copies.unwrap_or_default();
+                let Writer { rows, copies, .. } = writer;
+                self.guard.copies = copies.unwrap_or_default();
                 audited = mark.and_then(|through| self.audit.fill(settings, through, &mut self.guard.audit));
                 let mark = mark.filter(|_| self.first_mark.try_release(&self.guard.copies)).and(audited);
-                let batch = Batch { term: *term, at: self.seen, rows: writer.rows, whole, fresh, mark };
-                if !self.refused.is_empty() {
-                    // Nothing else keeps an unchecked key, should it be refused again.
-                    let kept = batch.rows.iter().filter(|row| is_checked || pin_of(engine, group, &row.key).is_some());
-                    kept.for_each(|row| _ = self.refused.remove(&row.key[..]));
-                }
-                let sweeping = round.iter().filter(|_| !batch.whole.is_empty());
-                self.guard.spared = sweeping.flat_map(|round| &round.spared).cloned().collect();
-                self.guard.write_lens = self.proposals.sent_lens();
+                let batch = Batch { term: *term, at: self.seen, rows, whole, fresh, mark };
+                self.forget_refusals(engine, &batch);
+                self.fill_guard(engine, &batch);
                 mark_after = batch.mark_after(self.guard.previous);
                 Question::Write(batch)
             }
@@ -441,6 +456,31 @@ impl Stream {
         let ask = Ask { group: self.group, number, epoch, loss_gen, what };
         self.asked = Some(Asked { number, row_count: ask.row_count(), through, mark: mark_after, audited });
         Some((ask, large))
+    }
+
+    /// Forgets the earlier refusals of the rows in a batch. Nothing else keeps an unchecked key, should it be refused again.
+    fn forget_refusals(&mut self, engine: &Engine, batch: &Batch) {
+        if !self.refused.is_empty() {
+            let (group, is_checked) = (self.group, self.guard.has_checked_copies);
+            let kept = batch.rows.iter().filter(|row| is_checked || pin_of(engine, group, &row.key).is_some());
+            kept.for_each(|row| _ = self.refused.remove(&row.key[..]));
+        }
+    }
+
+    /// Tells the database how to write the rows of a batch.
+    fn fill_guard(&mut self, engine: &Engine, batch: &Batch) {
+        let (group, slots, guard) = (self.group, self.slots(engine), &mut self.guard);
+        let round = if let Stage::Claimed { round, .. } = &self.stage { round.as_deref() } else { None };
+        let spared = || round.into_iter().flat_map(|round| &round.spared);
+        guard.spared = if batch.whole.is_empty() { Vec::new() } else { spared().cloned().collect() };
+        guard.write_lens = self.proposals.sent_lens();
+        self.rewrites.fill(guard, &batch.rows);
+        spared().filter(|key| !engine.is_read_through(key)).for_each(|key| self.rewrites.postpone(key, guard.rewrite));
+        let Some(pins) = engine.pins(group).filter(|_| engine.has_read_through()) else { return };
+        let rows = batch.rows.iter().filter(|row| engine.is_read_through(&row.key));
+        guard.write_sets = rows.map(|row| (row.key[..].into(), pins.write_set(row.slot, &row.key).cloned())).collect();
+        guard.write_sets.extend(self.proposals.sent_write_sets().filter(|(key, _)| engine.is_read_through(key)));
+        guard.live_pins = self.pruning.advance(guard.write_sets.values().flatten().count(), pins, slots);
     }
 
     /// Takes the answer to the question under way; returns when to go on.
@@ -463,6 +503,7 @@ impl Stream {
             Answer::Claimed { mark, .. } if !self.try_accept_mark(engine, mark) => Next::Later,
             Answer::Claimed { term, mark } => self.on_claimed(settings, engine, term, mark),
             Answer::Written => {
+                self.rewrites.on_written(&self.guard, refused);
                 self.since = through.unwrap_or(self.since);
                 self.guard.previous = mark;
                 audited.or(mark.map(|mark| mark.through)).inspect(|through| self.audit.advance(*through));
@@ -472,7 +513,10 @@ impl Stream {
                 };
                 self.refused.extend(refused.iter().map(|row| &row.key[..]).filter(is_kept).map(Box::from));
                 let unpinned = refused.iter().filter(|row| copies.contains(&row.key[..]));
-                unpinned.for_each(|row| self.first_mark.record_refused(&row.key));
+                for row in unpinned {
+                    self.first_mark.record_refused(&row.key);
+                    self.rewrites.record_unstored(&row.key);
+                }
                 self.first_mark.advance(engine, self.group);
                 self.on_written(refused)
             }
@@ -533,6 +577,7 @@ impl Stream {
             // This replica is behind the database, so wait for it to catch up.
             return Next::Later;
         }
+        self.rewrites.on_claimed(mark.through);
         // Only what the mark covers is certain to be there.
         self.since = self.since.max(self.written).min(self.seen);
         if mark.through < self.since {
@@ -550,6 +595,9 @@ impl Stream {
         writing.sent = Changed::default();
         if writing.left.is_empty() {
             self.since = writing.through;
+            if !self.changed.has_slots() {
+                self.rewrites.order(Rewrite::None);
+            }
             *round = None;
             return Next::WhenChanged;
         }
@@ -660,66 +708,12 @@ impl Round {
     }
 }
 
-/// Collects the rows of a batch.
-struct Writer<'a> {
-    settings: &'a Settings,
-    engine: &'a Engine,
-    group: GroupId,
-    rows: Vec<Row>,
-    large: &'a mut LargeValues,
-    skipped_count: &'a mut u64,
-    bytes: usize,
-    is_damaged: bool,
-    /// The unpinned read-through keys among the rows, if a full copy includes those.
-    copies: Option<BTreeSet<Box<[u8]>>>,
-}
-
-impl Writer<'_> {
-    fn has_room(&self) -> bool {
-        self.rows.len() < self.settings.batch_rows_max && self.bytes < self.settings.batch_bytes_max
-    }
-
-    /// Whether a key that a full copy finds in memory needs a row in this batch.
-    fn try_include(&mut self, key: &[u8]) -> bool {
-        if !self.engine.is_read_through(key) {
-            return true;
-        }
-        let Some(copies) = &mut self.copies else { return false };
-        // It may have been pinned after the copy passed the pins of its slot.
-        if pin_of(self.engine, self.group, key).is_some() {
-            return self.rows.iter().all(|row| row.key != key);
-        }
-        copies.insert(key.into())
-    }
-
-    fn push(&mut self, key: &[u8]) {
-        let Some((kv, Ok(value))) = self.engine.whole_keys(self.group).map(|(kv, clock)| (kv, kv.capture(key, clock)))
-        else {
-            self.is_damaged = true;
-            return;
-        };
-        if value.is_none() && !is_deleted_if_absent(self.engine, self.group, key) {
-            return;
-        }
-        // A collection is written as a deletion, which removes the row of a string that it has replaced.
-        *self.skipped_count += u64::from(value.is_none() && kv.item(key).is_some());
-        self.add((key.to_vec(), value));
-    }
-
-    /// Adds a row; returns whether there is room for another one.
-    fn add(&mut self, (key, value): CapturedEffect) -> bool {
-        self.bytes += key.len() + value.as_ref().map_or(0, Captured::len_bytes);
-        let stored = value.and_then(|value| self.large.take_or_defer(self.rows.len(), value));
-        self.rows.push(Row { slot: slot_of(&key), key, stored });
-        self.has_room()
-    }
-}
-
 /// Returns the writes that wait for the database, if they are decided on here.
 fn proposals_of(engine: &Engine, group: GroupId, right: Right) -> Proposals {
     let mut proposals = Proposals::default();
     let all = engine.proposals(group).filter(|_| right.is_leader);
     all.for_each(|(slot, id, write)| proposals.add(slot, id, &write));
+    proposals.adopt();
     proposals
 }
 

@@ -68,7 +68,7 @@ impl Request {
 #[derive(Debug)]
 pub(crate) enum Job {
     /// Execute a claim or a batch.
-    Ask(Request, LargeValues),
+    Ask(Box<Request>, LargeValues),
     /// Read rows of a group.
     Read(CpuId, Page),
 }
@@ -144,7 +144,7 @@ impl SinkQueue {
     /// Queues a claim or a batch.
     pub(crate) fn ask(&self, cpu: CpuId, (ask, large): (Ask, LargeValues), guard: Guard) {
         // The sink thread outlives the CPUs.
-        let _ = self.jobs.send(Job::Ask(Request { cpu, ask, guard }, large));
+        let _ = self.jobs.send(Job::Ask(Box::new(Request { cpu, ask, guard }), large));
     }
 
     /// Queues a page read.

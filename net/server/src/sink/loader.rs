@@ -14,8 +14,8 @@ use std::time::Duration;
 use quorate_engine::sink::Load;
 use quorate_engine::slots::SlotMap;
 
+use super::POLL_EVERY;
 use super::postgres::{Found, Postgres};
-use super::{Database, POLL_EVERY};
 use crate::context::Shared;
 use crate::context::exchange::SinkMessage;
 use crate::context::facts::Facts;
@@ -65,16 +65,11 @@ impl Loader {
         match self.database.load(&loads, self.timeout) {
             // There was no connection yet, or the server has closed it while it was idle.
             Err(_) if clock::now().since(began) < self.timeout / 2 => {
-                self.connect()?;
+                self.database.open_for_loads(self.partitions, self.timeout)?;
                 self.database.load(&loads, self.timeout)
             }
             result => result,
         }
-    }
-
-    fn connect(&mut self) -> Result<(), String> {
-        // Only writes name their cluster's history.
-        self.database.open(0, self.partitions)
     }
 
     /// Returns the loads that need another query.
@@ -113,7 +108,7 @@ impl Loader {
             if !self.queue().wait_while_paused() {
                 return;
             }
-            match self.connect() {
+            match self.database.open_for_loads(self.partitions, Duration::ZERO) {
                 Ok(()) => return self.queue().loads.end_outage(),
                 Err(error) => (why, wait) = (error, (wait * 2).min(wait_max)),
             }

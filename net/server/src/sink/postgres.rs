@@ -7,6 +7,7 @@
 //!  quorate.maps     place, map                                   the installed table maps
 //!  quorate.format   version
 //!  quorate.read_through  pattern, regex, wanted, is_stored      the keys of which the cluster is only a cache
+//!  quorate.write_sets    slot, pinned_at, writes                 which writes to pinned keys their rows have
 //!  quorate.transitions, quorate.transition_gaps                 the audit table of state machines
 //! ```
 //!
@@ -17,12 +18,14 @@
 mod audit;
 mod cached_table;
 mod connect;
+mod installation;
 mod marks;
 mod read_through;
 mod rows;
 mod schema;
 mod successors;
 mod tables;
+mod write_sets;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -39,14 +42,18 @@ use tokio_postgres::{Client, Config};
 use crate::config::table_map::TableMap;
 
 use super::copies::Age;
-use super::{ANSWER_WITHIN, Database, Done, PAGE_ROWS_MAX, Request, WRITE_WITHIN};
+use super::{ANSWER_WITHIN, Database, Done, PAGE_ROWS_MAX, RefusedRow, Request, WRITE_WITHIN};
 
 use connect::connect;
+use installation::Installation;
 pub(super) use read_through::{CachedKeys, Found};
 use read_through::{KEY_BYTES, ReadThrough};
-use rows::{Rows, Strategy, column, is_transient};
+use rows::{Rows, Strategy, is_transient};
+use write_sets::StoredSets;
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(5);
+/// How often a loader looks whether the first claim has set the database up.
+const SET_UP_POLL_EVERY: Duration = Duration::from_millis(10);
 
 /// The timeouts make the server end a transaction that this side has abandoned.
 const BEGIN: &str = "BEGIN; SET LOCAL statement_timeout = '60s'; SET LOCAL lock_timeout = '15s';
@@ -58,9 +65,9 @@ const READ_GROUPS: &str = "SELECT grp, history, wanted, loss_gen, epoch, term, t
 const PUT_GROUPS: &str = "UPDATE quorate.groups g SET history = $7, wanted = $8,
         loss_gen = r.loss_gen, epoch = r.epoch, term = r.term, through = r.through, latest = r.latest
     FROM unnest($1, $2, $3, $4, $5, $6) AS r(grp, loss_gen, epoch, term, through, latest) WHERE g.grp = r.grp";
-/// Read-through rows have no slot, so with `$4` any record of another cluster counts. Its partitions may differ.
+/// Any record of another cluster counts: its partitions may differ, and it owns the triggers and the read-through rows.
 const HAS_OTHERS: &str = "SELECT EXISTS (SELECT FROM quorate.keys WHERE slot BETWEEN $1 AND $2 AND history <> $3)
-    OR ($4 AND EXISTS (SELECT FROM quorate.groups WHERE term > 0 AND history <> $3))";
+    OR EXISTS (SELECT FROM quorate.groups WHERE term > 0 AND history <> $3)";
 const READ_KEYS: &str = "SELECT slot, key, value, bytes, fields::text, (extract(epoch FROM ends_at) * 1000000)::bigint
     FROM quorate.keys WHERE slot BETWEEN $1 AND $2 AND ($3 IS NULL OR (slot, key) > ($1, $3))";
 
@@ -83,6 +90,10 @@ enum Error {
          the table quorate.read_through"
     )]
     MissingPattern { pattern: String },
+    #[error("a mapped table was altered during the transaction")]
+    Altered,
+    #[error("it has not accepted this cluster as its writer yet; see SINK STATUS")]
+    Unclaimed,
 }
 
 /// A PostgreSQL database, and the connection to it.
@@ -103,6 +114,7 @@ struct Session {
     wanted: String,
     partitions: SlotMap,
     read_through: ReadThrough,
+    installation: Installation,
 }
 
 /// One row of `quorate.groups`.
@@ -156,10 +168,41 @@ impl Postgres {
         })
     }
 
+    /// Connects without changing the database. Waits up to `timeout` for a claim to create what loads need.
+    pub(super) fn open_for_loads(&mut self, partitions: SlotMap, timeout: Duration) -> Result<(), String> {
+        // Only writes name their cluster's history.
+        self.connect(0, partitions)?;
+        let maps = self.tables.clone();
+        self.run(ANSWER_WITHIN, async |session| {
+            let deadline = tokio::time::Instant::now() + timeout.min(CONNECT_WITHIN);
+            while !schema::check(&session.client, &session.read_through).await?.has("read_through") {
+                if deadline <= tokio::time::Instant::now() {
+                    return Err(Error::Unclaimed);
+                }
+                tokio::time::sleep(SET_UP_POLL_EVERY).await;
+            }
+            session.read_through.describe(&session.client, &maps).await
+        })
+    }
+
+    fn connect(&mut self, history: i64, partitions: SlotMap) -> Result<(), String> {
+        self.connection = None;
+        let runtime = runtime()?;
+        let client = block_on(&runtime, ANSWER_WITHIN, connect(&self.address))?;
+        let (wanted, installation) = (self.wanted.clone(), Installation::new(&self.tables));
+        let read_through = ReadThrough::new(&self.read_through, &wanted);
+        self.connection = Some((Session { client, history, wanted, partitions, read_through, installation }, runtime));
+        Ok(())
+    }
+
     /// Runs `work` on the connection. An error drops the runtime, which closes the socket and so releases all locks.
-    fn run<T>(&mut self, timeout: Duration, work: impl AsyncFnOnce(&Session) -> Result<T, Error>) -> Result<T, String> {
-        let (session, runtime) = self.connection.take().ok_or("not connected")?;
-        let result = block_on(&runtime, timeout, work(&session))?;
+    fn run<T>(
+        &mut self,
+        timeout: Duration,
+        work: impl AsyncFnOnce(&mut Session) -> Result<T, Error>,
+    ) -> Result<T, String> {
+        let (mut session, runtime) = self.connection.take().ok_or("not connected")?;
+        let result = block_on(&runtime, timeout, work(&mut session))?;
         self.connection = Some((session, runtime));
         Ok(result)
     }
@@ -167,29 +210,27 @@ impl Postgres {
 
 impl Database for Postgres {
     fn open(&mut self, history: u64, partitions: SlotMap) -> Result<(), String> {
-        self.connection = None;
-        let runtime = runtime()?;
-        let session = block_on(&runtime, ANSWER_WITHIN, async {
-            let client = connect(&self.address).await?;
-            let read_through = ReadThrough::describe(&client, &self.read_through, &self.tables, &self.wanted).await?;
-            let (history, wanted) = (history.cast_signed(), self.wanted.clone());
-            let mut session = Session { client, history, wanted, partitions, read_through };
-            session.in_transaction(schema::set_up(&session.client, &self.tables, &session.read_through)).await?;
-            session.find_old_patterns().await?;
-            Ok(session)
-        })?;
-        self.connection = Some((session, runtime));
-        Ok(())
+        self.connect(history.cast_signed(), partitions)?;
+        self.run(ANSWER_WITHIN, async |session| {
+            let found = session.in_transaction(schema::prepare_claims(&session.client, &session.read_through)).await?;
+            if found.has("read_through") { session.find_old_patterns().await } else { Ok(()) }
+        })
     }
 
     fn answer(&mut self, requests: &[Request]) -> Result<Done, String> {
         self.run(WRITE_WITHIN, async |session| {
-            match session.in_transaction(session.answer(requests, Strategy::Bulk)).await {
-                Err(Error::Client(error)) if !is_transient(&error) => {
-                    session.client.batch_execute("ROLLBACK").await.map_err(|_| error)?;
-                    session.in_transaction(session.answer(requests, Strategy::Bisect)).await
-                }
-                answered => answered,
+            let mut strategy = Strategy::Bulk;
+            loop {
+                let error = match session.answer(requests, strategy).await {
+                    Err(Error::Client(error)) if strategy == Strategy::Bulk && !is_transient(&error) => {
+                        strategy = Strategy::Bisect;
+                        Error::Client(error)
+                    }
+                    Err(Error::Altered) => Error::Altered,
+                    answered => return answered,
+                };
+                session.client.batch_execute("ROLLBACK").await.map_err(|_| error)?;
+                session.installation.on_rollback();
             }
         })
     }
@@ -246,11 +287,51 @@ impl Session {
         rows.iter().map(decode_key).collect::<Option<_>>().ok_or(Error::Unreadable { table: "keys" })
     }
 
-    async fn answer(&self, requests: &[Request], strategy: Strategy) -> Result<Done, Error> {
+    /// Runs one transaction. After an error the caller must roll back or disconnect.
+    async fn answer(&mut self, requests: &[Request], strategy: Strategy) -> Result<Done, Error> {
+        self.client.batch_execute(BEGIN).await?;
+        let mut done = self.decide(requests).await?;
+        let has_claim = done.answers.iter().any(|answer| matches!(answer, Answer::Claimed { .. }));
+        if has_claim || done.answers.contains(&Answer::Written) {
+            self.installation.install(&self.client, &mut self.read_through).await?;
+            (done.rows, done.refused) = self.write(requests, &done.answers, strategy).await?;
+        }
+        if has_claim {
+            self.read_through.record(&self.client).await?;
+        }
+        self.client.batch_execute("COMMIT").await?;
+        self.installation.on_commit();
+        Ok(done)
+    }
+
+    /// Writes the accepted batches. Returns how many rows were written, and the refused ones.
+    async fn write(
+        &mut self,
+        requests: &[Request],
+        answers: &[Answer],
+        strategy: Strategy,
+    ) -> Result<(u64, Vec<RefusedRow>), Error> {
+        let indexed = || requests.iter().enumerate().filter(|(index, _)| answers[*index] == Answer::Written);
+        let accepted = || indexed().map(|(_, request)| request);
+        let stored = StoredSets::read(&self.client, self.history, accepted()).await?;
+        let mut rows = Rows::new(&self.client, self.history, &self.read_through, &self.installation);
+        indexed().for_each(|(index, request)| rows.add(index, request, &stored));
+        let written = rows.write(strategy).await?;
+        for live in accepted().filter_map(|request| request.guard.live_pins()) {
+            write_sets::prune(&self.client, live).await?;
+        }
+        if accepted().filter_map(Request::batch).any(|batch| !batch.rows.is_empty() || !batch.whole.is_empty()) {
+            self.installation.verify(&self.client).await?;
+        }
+        self.put_audit(&Vec::from_iter(accepted().map(|request| &request.guard))).await?;
+        Ok(written)
+    }
+
+    /// Accepts or refuses each request, and updates the records of their groups.
+    async fn decide(&mut self, requests: &[Request]) -> Result<Done, Error> {
         let mut groups = self.lock_groups(requests).await?;
         let (mut answers, mut changed) = (Vec::with_capacity(requests.len()), BTreeMap::new());
         let mut unrelated = Vec::new();
-        let mut rows = Rows::new(&self.client, self.history, &self.read_through);
         for (index, Request { ask, guard, .. }) in requests.iter().enumerate() {
             // A group whose row was deleted is claimed again.
             let Some(group) = groups.get_mut(&ask.group) else {
@@ -278,6 +359,9 @@ impl Session {
                     if answer == Answer::Foreign && !is_own && self.lacks_patterns(ask.group, &ranges).await? {
                         unrelated.push(index);
                     }
+                    if let Answer::Claimed { mark: None, .. } = answer {
+                        self.installation.find_filled(&self.client, ask.group, *slots, &ranges).await?;
+                    }
                     if let Answer::Claimed { .. } = answer {
                         self.put_successor(ask.group, *slots).await?;
                         groups.extend(
@@ -290,13 +374,7 @@ impl Session {
                     answer
                 }
                 Question::Write(_) if group.history != self.history => Answer::Fenced,
-                Question::Write(batch) => {
-                    let answer = group.kept.write_guarded(ask, batch, guard);
-                    if answer == Answer::Written {
-                        rows.add(index, ask.loss_gen, batch, guard);
-                    }
-                    answer
-                }
+                Question::Write(batch) => group.kept.write_guarded(ask, batch, guard),
             };
             if let (Answer::Claimed { .. } | Answer::Written, Some(group)) = (answer, groups.get_mut(&ask.group)) {
                 group.history = self.history;
@@ -304,14 +382,8 @@ impl Session {
             }
             answers.push(answer);
         }
-        let (rows, refused) = rows.write(strategy).await?;
-        let written = requests.iter().zip(&answers).filter(|(_, answer)| **answer == Answer::Written);
-        self.put_audit(&Vec::from_iter(written.map(|(request, _)| &request.guard))).await?;
         self.put_groups(&Vec::from_iter(changed)).await?;
-        if answers.iter().any(|answer| matches!(answer, Answer::Claimed { .. })) {
-            self.read_through.record(&self.client).await?;
-        }
-        Ok(Done { answers, rows, refused, unrelated })
+        Ok(Done { answers, rows: 0, refused: Vec::new(), unrelated })
     }
 
     async fn lock_groups(&self, requests: &[Request]) -> Result<BTreeMap<GroupId, Group>, Error> {
@@ -362,9 +434,8 @@ impl Session {
             return Ok(group.history != self.history);
         }
         let [first, last] = [slots.first, slots.last].map(|slot| i32::from(slot.0));
-        let is_cache = self.read_through.regex().is_some();
-        let values: [(&(dyn ToSql + Sync), Type); 4] =
-            [(&first, Type::INT4), (&last, Type::INT4), (&self.history, Type::INT8), (&is_cache, Type::BOOL)];
+        let values: [(&(dyn ToSql + Sync), Type); 3] =
+            [(&first, Type::INT4), (&last, Type::INT4), (&self.history, Type::INT8)];
         Ok(self.client.query_typed_one(HAS_OTHERS, &values).await?.get(0))
     }
 
@@ -427,6 +498,11 @@ fn block_on<T>(
         Ok(result) => result.map_err(|error| error.to_string()),
         Err(_) => Err(format!("the database did not answer within {} s", timeout.as_secs())),
     }
+}
+
+/// Returns one column of `rows`, as an array parameter.
+fn column<'a, R, T>(rows: &'a [R], cell: impl Fn(&'a R) -> T) -> Vec<T> {
+    rows.iter().map(cell).collect()
 }
 
 /// Returns bytes as the text that a column can hold.

@@ -228,8 +228,8 @@ fn a_refused_cluster_records_no_pattern(database: &Database) {
     let stranger = Cluster::start(&shape().set("sink", "read_through", "['n:*']"));
     until("it stands back", || text(&status(&stranger, 1, "state")).contains("sink load").then_some(()));
     assert_eq!(
-        database.ask("SELECT version, (SELECT count(*) FROM quorate.read_through) FROM quorate.format"),
-        [["1", "0"]]
+        database.ask("SELECT version, to_regclass('quorate.read_through') FROM quorate.format"),
+        [["1", "(null)"]]
     );
 
     start(&mut owner, &[1]);

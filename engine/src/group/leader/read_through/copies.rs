@@ -26,7 +26,7 @@ const KEYS_PER_TURN: usize = 4096;
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Copies<'a> {
     Unknown,
-    /// The full copy is not over. The database has refused these, and gets no mark until they are pinned.
+    /// The full copy is not over. The database may lack these, and gets no mark until they are pinned without a write set.
     Refused(&'a BTreeSet<Box<[u8]>>),
     /// The database has them.
     Stored,
@@ -42,11 +42,13 @@ pub(super) struct Check {
     after: Option<Box<[u8]>>,
     /// The entry that has dropped the last one.
     dropped: LogIndex,
+    /// The last entry that has removed the write set of a pin.
+    repinned: LogIndex,
 }
 
 impl Check {
     pub(super) const fn new() -> Self {
-        Self { is_done: false, slot: 0, after: None, dropped: LogIndex(0) }
+        Self { is_done: false, slot: 0, after: None, dropped: LogIndex(0), repinned: LogIndex(0) }
     }
 }
 
@@ -90,11 +92,18 @@ impl Leading<'_> {
 
     /// Pins keys in order, until one has to wait.
     fn pin_refused(&mut self, shared: &mut Shared, now: Instant, keys: &BTreeSet<Box<[u8]>>) -> Result<(), LogFull> {
-        if keys.is_empty() {
+        if keys.is_empty() || self.leader.read_through.check.repinned > self.replica.applied.index {
             return Ok(());
         }
         let unapplied = self.replica.unapplied_writes(&shared.pool);
         for key in keys {
+            if let Some(pin) = self.leader.read_through.pins.get(key)
+                && self.replica.state.pins().write_set(slot_of(key), key).is_some()
+                && self.may_append_check(shared)
+            {
+                self.append_pin(shared, now, key, Some(pin))?;
+                self.leader.read_through.check.repinned = self.replica.log.last();
+            }
             if !self.is_unpinned_copy(shared, key) {
                 continue;
             } else if !self.may_append_check(shared) || unapplied.may_change(slot_of(key), key) {

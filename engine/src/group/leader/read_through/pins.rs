@@ -4,6 +4,7 @@ use core::ops::Bound;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::Copies;
+use crate::base::feature::FeatureVersion;
 use crate::base::ids::LogIndex;
 use crate::base::planted;
 use crate::base::slots::slot_of;
@@ -12,7 +13,7 @@ use crate::group::leader::NewEntry;
 use crate::group::{Leading, Shared};
 use crate::machine::command::{Change, Command, Op};
 use crate::machine::extension::transaction;
-use crate::machine::read_through::{Need, Pin, pinning};
+use crate::machine::read_through::{Need, Pin, pinning, tracking};
 use crate::storage::log::LogFull;
 
 /// The most pins of a group that one turn looks at.
@@ -143,7 +144,9 @@ impl Leading<'_> {
                 (Need::Value, _) | (Need::Nothing, Some(Pin::Missing | Pin::Known | Pin::Vacant)) => Pin::Known,
             };
             if before != Some(pin) {
-                self.append_pin(shared, now, key, Some(pin))?;
+                let is_tracked = shared.feature_version >= FeatureVersion::V5;
+                let entry = if is_tracked { tracking(key, pin) } else { pinning(key, Some(pin)) };
+                self.append(shared, now, &NewEntry::command(slot_of(key), &[entry.as_bytes()], 0))?;
                 shared.read_through.groups.insert(self.config.group);
             }
             let own = &mut *self.leader.read_through;

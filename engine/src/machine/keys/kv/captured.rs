@@ -6,9 +6,6 @@ use std::sync::Arc;
 use super::{Item, Kv, Paged, Value, digest_of_key};
 use crate::base::ids::Slot;
 use crate::base::slots::SlotRange;
-use crate::base::time::LogTime;
-use crate::machine::answer::AnswerSink;
-use crate::machine::command::Command;
 use crate::machine::keys::key_clock::KeyClock;
 use crate::machine::keys::stored::{Damaged, Stored};
 
@@ -74,28 +71,24 @@ impl Kv {
         }
     }
 
-    /// Returns what the keys of a write would hold after it, where that differs from now.
-    pub(in crate::machine) fn effects(
-        &self,
-        slot: Slot,
-        (clock, time): (KeyClock, LogTime),
-        write: &Command<'_>,
-    ) -> Vec<CapturedEffect> {
-        let mut alone = Kv::new(SlotRange { first: slot, last: slot });
-        let keys = write.changed_keys();
-        for key in &keys {
-            alone.copy_key(self, slot, key);
-        }
-        alone.apply_in(slot, clock.moment(time), write, &mut AnswerSink::discard());
-        let effects = keys.into_iter().filter_map(|key| {
-            let after = if alone.item(key).and_then(large_hash).is_some() {
+    /// Returns a copy of some keys of a slot.
+    pub(in crate::machine) fn copy_keys(&self, slot: Slot, keys: &[&[u8]]) -> Self {
+        let mut copy = Kv::new(SlotRange { first: slot, last: slot });
+        keys.iter().for_each(|key| copy.copy_key(self, slot, key));
+        copy
+    }
+
+    /// Returns what such a copy holds under these keys.
+    pub(in crate::machine) fn into_captured(mut self, keys: &[&[u8]], clock: KeyClock) -> Vec<CapturedEffect> {
+        let effects = keys.iter().filter_map(|key| {
+            let value = if self.item(key).and_then(large_hash).is_some() {
                 // Moving it out saves a second pass over its pages.
-                let item = alone.tables[0].remove(digest_of_key(key), key)?;
-                Some(Captured::Shared { ends_at_ns: alone.ends_at_ns(&item, clock), item: Arc::new(item) })
+                let item = self.tables[0].remove(digest_of_key(key), key)?;
+                Some(Captured::Shared { ends_at_ns: self.ends_at_ns(&item, clock), item: Arc::new(item) })
             } else {
-                alone.capture(key, clock).ok()?
+                self.capture(key, clock).ok()?
             };
-            (!self.holds(key, after.as_ref(), clock)).then(|| (key.to_vec(), after))
+            Some((key.to_vec(), value))
         });
         effects.collect()
     }

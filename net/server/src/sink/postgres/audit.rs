@@ -6,8 +6,7 @@ use std::borrow::Cow;
 use quorate_engine::sink::{Gap, Guard, Transition};
 use tokio_postgres::types::{ToSql, Type};
 
-use super::rows::column;
-use super::{Error, Session, schema, signed, text};
+use super::{Error, Session, column, schema, signed, text};
 
 const EXISTS: &str =
     "SELECT to_regclass('quorate.transitions') IS NOT NULL AND to_regclass('quorate.transition_gaps') IS NOT NULL";

@@ -4,10 +4,12 @@
 //! PostgreSQL prints it: two keys would be two copies that disagree. Keys and values are always parameters.
 
 use quorate_engine::machine::stored::StoredValue;
+use quorate_engine::sink::Unstored;
+use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Error};
 
 use super::tables::{
-    self, Column, PAIRS_MAX, empty_row, listed, literal, object, printed, quoted, sources, sources_as,
+    self, Column, DELETE_SKIPPED, PAIRS_MAX, empty_row, listed, literal, object, printed, quoted, sources, sources_as,
 };
 use crate::config::table_map::TableMap;
 
@@ -20,6 +22,7 @@ pub(super) const FUNCTIONS: &str = "
         BEGIN IF holds THEN RETURN true; END IF; RAISE data_exception USING MESSAGE = why; END $$";
 
 const RESPELLED: &str = "'the key does not spell its id as PostgreSQL prints it, such as 7 for 007'";
+const UPDATE_SKIPPED: &str = "'row security or a trigger has skipped the update; allow it, or change the row by SQL'";
 
 /// A mapped table.
 #[derive(Debug)]
@@ -27,10 +30,11 @@ pub(super) struct CachedTable {
     pub(super) map: TableMap,
     /// Takes keys, and returns each with its string as `bytea` or its hash as JSON text.
     pub(super) select: String,
-    /// Takes arrays of keys, texts, binary strings and hashes.
-    pub(super) put: String,
+    columns: Vec<Column>,
     /// Takes keys. It spares a row without a value, whose key is absent already.
-    pub(super) delete: String,
+    delete: String,
+    /// Takes the same keys, and fails if one could still be loaded.
+    require_absent: String,
 }
 
 impl CachedTable {
@@ -43,9 +47,31 @@ impl CachedTable {
         Ok(Self {
             map: map.clone(),
             select: format!("SELECT came.key, {value} FROM {keys}, {table} AS held WHERE {is_its_row}"),
-            put: put(map, &columns),
             delete: format!("DELETE FROM {table} AS held USING {keys} WHERE {is_its_row} AND {has_value}"),
+            require_absent: format!(
+                "SELECT quorate.require(false, {DELETE_SKIPPED}) FROM {keys}, {table} AS held
+                WHERE {is_its_row} AND {has_value}"
+            ),
+            columns,
         })
+    }
+
+    /// Returns the positions of the columns to write.
+    pub(super) fn positions(&self, unstored: &Unstored) -> Vec<usize> {
+        (0..self.columns.len()).filter(|at| unstored.has(self.columns[*at].name.as_bytes())).collect()
+    }
+
+    /// Returns the statement that updates the columns at these positions, or inserts all. It takes arrays of keys, texts, binary
+    /// strings and hashes.
+    pub(super) fn put(&self, written: &[usize]) -> String {
+        put(&self.map, &self.columns, written)
+    }
+
+    pub(super) async fn delete(&self, client: &Client, keys: &[&str]) -> Result<(), Error> {
+        if client.execute_typed(&self.delete, &[(&keys, Type::TEXT_ARRAY)]).await? < keys.len() as u64 {
+            client.query_typed(&self.require_absent, &[(&keys, Type::TEXT_ARRAY)]).await?;
+        }
+        Ok(())
     }
 
     /// Refuses a value that would come back from the table with another type or without some of its fields.
@@ -67,20 +93,24 @@ fn is_same_row(map: &TableMap) -> String {
     columns.collect::<Vec<_>>().join(" AND ")
 }
 
-fn has_value(columns: &[Column<'_>]) -> String {
+fn has_value(columns: &[Column]) -> String {
     let tests: Vec<String> =
-        columns.iter().map(|column| format!("held.{}::text IS NOT NULL", quoted(column.name))).collect();
+        columns.iter().map(|column| format!("held.{}::text IS NOT NULL", quoted(&column.name))).collect();
     if tests.is_empty() { String::from("true") } else { format!("({})", tests.join(" OR ")) }
 }
 
-/// Returns the expressions for the string and the hash of the row `held`. One of them is NULL.
-fn value(columns: &[Column<'_>]) -> String {
+/// Returns the expressions for the string and the hash of the row `held`. One of them is NULL. They hold for columns of any type.
+fn value(columns: &[Column]) -> String {
     match columns {
         [] => String::from("''::bytea, NULL::text"),
-        [Column { name, is_binary: true, .. }] => format!("held.{}::bytea, NULL::text", quoted(name)),
-        [Column { name, .. }] => format!("convert_to(held.{}::text, 'UTF8'), NULL::text", quoted(name)),
+        // `coalesce` gives the base type of a domain.
+        [Column { name, .. }] => format!(
+            "CASE WHEN pg_typeof(coalesce(held.{0}, NULL)) = 'bytea'::regtype THEN held.{0}::text::bytea
+                ELSE convert_to(held.{0}::text, 'UTF8') END, NULL::text",
+            quoted(name)
+        ),
         _ => {
-            let pair = |column: &Column<'_>| format!("{}, held.{}::text", literal(column.name), quoted(column.name));
+            let pair = |column: &Column| format!("{}, held.{}::text", literal(&column.name), quoted(&column.name));
             let pairs: Vec<String> = columns.iter().map(pair).collect();
             let objects = pairs.chunks(PAIRS_MAX).map(|pairs| format!("jsonb_build_object({})", pairs.join(", ")));
             let object = objects.collect::<Vec<_>>().join(" || ");
@@ -91,7 +121,9 @@ fn value(columns: &[Column<'_>]) -> String {
 
 /// Updates before it inserts: an upsert would fail on an unmapped column that is `NOT NULL`, even if the row exists. Names with
 /// a space cannot be those of a mapped table or column.
-fn put(map: &TableMap, columns: &[Column<'_>]) -> String {
+///
+/// A trigger may skip an update that changes nothing, so a row that was not updated may still exist.
+fn put(map: &TableMap, columns: &[Column], written: &[usize]) -> String {
     let (table, all, is_same_row) = (tables::table(map), listed(map.columns.iter()), is_same_row(map));
     let row = format!("jsonb_populate_record({}, {})", empty_row(map), object(map, "came", sources(columns)));
     let is_storable = match columns {
@@ -103,20 +135,30 @@ fn put(map: &TableMap, columns: &[Column<'_>]) -> String {
     // These bypass the record, in which a JSON `null` would become NULL, and a `json` column would be reformatted.
     let jsons = sources_as(columns, "json").enumerate().filter(|(at, _)| columns[*at].is_json);
     let jsons = jsons.map(|(at, (_, source))| format!(r#", {source} AS "json {at}""#)).collect::<Vec<_>>().concat();
-    let cell = |name: &String| match columns.iter().position(|column| column.is_json && column.name == name) {
+    let cell = |name: &String| match columns.iter().position(|column| column.is_json && column.name == *name) {
         Some(at) => format!(r#"made."json {at}""#),
         None => format!("made.{}", quoted(name)),
     };
     let cells = map.columns.iter().map(cell).collect::<Vec<_>>().join(", ");
-    let set: Vec<String> =
-        columns.iter().map(|column| format!("{} = {}", quoted(column.name), cell(column.name))).collect();
-    let update = match set.join(", ") {
-        set if set.is_empty() => {
-            format!(r#"SELECT {checked} FROM {table} AS held, "new rows" AS made WHERE {is_same_row}"#)
-        }
-        set => format!(
-            r#"UPDATE {table} AS held SET {set} FROM "new rows" AS made WHERE {is_same_row} RETURNING {checked}"#
-        ),
+    let written = || written.iter().map(|at| &columns[*at].name);
+    let set: Vec<String> = written().map(|name| format!("{} = {}", quoted(name), cell(name))).collect();
+    let found = format!(r#"FROM {table} AS held, "new rows" AS made WHERE {is_same_row}"#);
+    let existing = if set.is_empty() {
+        format!(r#""old rows" AS (SELECT {checked} {found})"#)
+    } else {
+        let is_equal = written().map(|name| {
+            let is_held = format!(r#"held.{}::text COLLATE "C" IS NOT DISTINCT FROM"#, quoted(name));
+            format!("({is_held} made.{}::text OR {is_held} {}::text)", quoted(name), cell(name))
+        });
+        let (set, is_equal) = (set.join(", "), is_equal.collect::<Vec<_>>().join(" AND "));
+        format!(
+            r#""updated rows" AS (
+                UPDATE {table} AS held SET {set} FROM "new rows" AS made WHERE {is_same_row} RETURNING {checked}
+            ), "skipped rows" AS (
+                SELECT {checked}, quorate.require({is_equal}, {UPDATE_SKIPPED}) {found}
+                    AND made."the key" NOT IN (SELECT "the key" FROM "updated rows")
+            ), "old rows" AS (SELECT "the key" FROM "updated rows" UNION ALL SELECT "the key" FROM "skipped rows")"#
+        )
     };
     format!(
         r#"WITH "new rows" AS (
@@ -124,9 +166,9 @@ fn put(map: &TableMap, columns: &[Column<'_>]) -> String {
             FROM unnest($1, $2, $3, $4::jsonb[]) AS came(key, value, bytes, fields), {row} AS made
             WHERE quorate.require(came.key = {}, {RESPELLED}) AND quorate.require({is_storable},
                 'the value is not UTF-8 or contains NUL; map it to a bytea column')
-        ), "updated rows" AS ({update})
+        ), {existing}
         INSERT INTO {table} ({all}) OVERRIDING SYSTEM VALUE
-        SELECT {cells} FROM "new rows" AS made WHERE "the key" NOT IN (SELECT "the key" FROM "updated rows")"#,
+        SELECT {cells} FROM "new rows" AS made WHERE "the key" NOT IN (SELECT "the key" FROM "old rows")"#,
         printed(map, "made"),
     )
 }

@@ -13,7 +13,7 @@ use quorate_resp::glob;
 use tokio_postgres::Client;
 use tokio_postgres::types::{ToSql, Type};
 
-use super::cached_table::{CachedTable, FUNCTIONS};
+use super::cached_table::CachedTable;
 use super::schema::{FORMAT, READ_THROUGH_FORMAT};
 use super::{Error, Session, decode_hash, signed, text};
 use crate::config::table_map::TableMap;
@@ -63,29 +63,23 @@ pub(in crate::sink) enum Found {
 }
 
 impl ReadThrough {
-    pub(super) async fn describe(
-        client: &Client,
-        keys: &CachedKeys,
-        maps: &[TableMap],
-        wanted: &str,
-    ) -> Result<Self, Error> {
+    pub(super) fn new(keys: &CachedKeys, wanted: &str) -> Self {
         let CachedKeys { patterns, bytes_max } = keys.clone();
-        let mut tables = Vec::new();
-        for map in maps.iter().filter(|_| !patterns.is_empty()) {
-            tables.push(CachedTable::describe(client, map).await?);
-        }
         let regex = (!patterns.is_empty()).then(|| regex_of(&patterns));
-        Ok(Self { patterns, wanted: wanted.to_owned(), old_patterns: Vec::new(), bytes_max, regex, tables })
+        Self { patterns, wanted: wanted.to_owned(), old_patterns: Vec::new(), bytes_max, regex, tables: Vec::new() }
     }
 
-    /// Creates the table of patterns. Fails if this node lacks a recorded one, because it would treat a miss as an absent row.
-    pub(super) async fn set_up(&self, client: &Client, is_created: bool) -> Result<(), Error> {
-        if !is_created {
-            if self.patterns.is_empty() {
-                return Ok(());
-            }
-            client.batch_execute(&format!("{}; {FUNCTIONS}", patterns_table())).await?;
+    /// Reads the column types of the mapped tables. It must precede loads and writes.
+    pub(super) async fn describe(&mut self, client: &Client, maps: &[TableMap]) -> Result<(), Error> {
+        self.tables.clear();
+        for map in maps.iter().filter(|_| !self.patterns.is_empty()) {
+            self.tables.push(CachedTable::describe(client, map).await?);
         }
+        Ok(())
+    }
+
+    /// Fails if this node lacks a recorded pattern, because it would treat a miss as an absent row.
+    pub(super) async fn check_patterns(&self, client: &Client) -> Result<(), Error> {
         let patterns: [(&(dyn ToSql + Sync), Type); 1] = [(&self.patterns, Type::TEXT_ARRAY)];
         let missing = "SELECT pattern FROM quorate.read_through WHERE pattern <> ALL($1) LIMIT 1";
         if let Some(row) = client.query_typed_opt(missing, &patterns).await? {
@@ -236,7 +230,7 @@ fn regex_of(patterns: &[String]) -> String {
 ///
 /// When an operator deletes a pattern, its rows lose their slots. Otherwise a full copy would delete those from before the
 /// setting, and their mapped rows with them. They may be stale, so the maps must not see that update.
-fn patterns_table() -> String {
+pub(super) fn patterns_table() -> String {
     format!(
         "CREATE TABLE quorate.read_through (pattern text PRIMARY KEY, regex text NOT NULL, wanted text NOT NULL,
             is_stored boolean NOT NULL DEFAULT false);

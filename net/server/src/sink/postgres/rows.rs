@@ -4,20 +4,26 @@
 //! savepoints and the refused rows are found by bisection. The rows of one `sync` write form a *unit*, which is accepted
 //! or refused as a whole. A refused key keeps the row it had.
 
+use std::collections::BTreeMap;
+
 use quorate_engine::machine::stored::StoredValue;
 use quorate_engine::sink::{Batch, Guard, Row};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Error};
 
-use crate::sink::RefusedRow;
+use crate::sink::{RefusedRow, Request};
 
+use super::installation::Installation;
 use super::read_through::{KEY_BYTES, NO_SLOT, ReadThrough};
-use super::{describe, signed, text};
+use super::write_sets::{self, NewSet, StoredSets};
+use super::{column, describe, signed, text};
 
+/// The triggers of the maps read the setting.
 const PUT: &str = "INSERT INTO quorate.keys (key, value, bytes, fields, ends_at, slot, loss_gen, at, history)
     SELECT key, value, bytes, fields::jsonb, to_timestamp(ends_at / 1000000.0), slot, loss_gen, at, $9
     FROM unnest($1, $2, $3, $4, $5, $6, $7, $8) AS r(key, value, bytes, fields, ends_at, slot, loss_gen, at)
+    WHERE (SELECT set_config('quorate.filled', $10, true)) IS NOT NULL
     ON CONFLICT (key) DO UPDATE SET value = excluded.value, bytes = excluded.bytes, fields = excluded.fields,
         ends_at = excluded.ends_at, slot = excluded.slot, loss_gen = excluded.loss_gen, at = excluded.at,
         history = excluded.history";
@@ -51,6 +57,7 @@ pub(super) struct Rows<'a> {
     client: &'a Client,
     history: i64,
     read_through: &'a ReadThrough,
+    installation: &'a Installation,
     units: Vec<Vec<Change<'a>>>,
     sweeps: Vec<Sweep<'a>>,
     refused: Vec<RefusedRow>,
@@ -60,10 +67,19 @@ struct Change<'a> {
     /// Index of the request.
     request: usize,
     key: &'a str,
-    /// See [`ReadThrough::table_of`].
-    table: Option<usize>,
+    target: Target<'a>,
     /// `None` deletes the row.
     columns: Option<Columns<'a>>,
+    write_set: Option<NewSet<'a>>,
+}
+
+/// Rows with equal targets share a statement. The statements run in this order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Target<'a> {
+    /// A [table of read-through keys](ReadThrough::table_of), and the positions of the columns to write.
+    Table { index: usize, written: Vec<usize> },
+    /// `quorate.keys`; see [`Installation::filled`].
+    Keys { filled: &'a str },
 }
 
 #[derive(Default)]
@@ -88,12 +104,18 @@ struct Sweep<'a> {
 type Unit<'a> = &'a [Change<'a>];
 
 impl<'a> Rows<'a> {
-    pub(super) fn new(client: &'a Client, history: i64, read_through: &'a ReadThrough) -> Self {
-        Self { client, history, read_through, units: Vec::new(), sweeps: Vec::new(), refused: Vec::new() }
+    pub(super) fn new(
+        client: &'a Client,
+        history: i64,
+        read_through: &'a ReadThrough,
+        installation: &'a Installation,
+    ) -> Self {
+        Self { client, history, read_through, installation, units: Vec::new(), sweeps: Vec::new(), refused: Vec::new() }
     }
 
-    pub(super) fn add(&mut self, request: usize, loss_gen: u64, batch: &'a Batch, guard: &'a Guard) {
-        let (loss_gen, at, read_through) = (signed(loss_gen), signed(batch.at.0), self.read_through);
+    pub(super) fn add(&mut self, request: usize, asked: &'a Request, sets: &StoredSets) {
+        let (Some(batch), guard) = (asked.batch(), &asked.guard) else { return };
+        let (loss_gen, at, read_through) = (signed(asked.ask.loss_gen), signed(batch.at.0), self.read_through);
         for (place, unit) in guard.units(batch).enumerate() {
             let mut is_too_large = false;
             // A key that is not text has no row to delete.
@@ -111,9 +133,15 @@ impl<'a> Rows<'a> {
                     // Only the copy expires.
                     (columns.slot, columns.ends_at_us) = (NO_SLOT, None);
                 }
-                Ok(Change { request, key, table, columns })
+                let write_set = NewSet::of(asked, row);
+                let unstored = guard.unstored(&row.key, write_set.and_then(|new| sets.before(new)));
+                let target = match table {
+                    Some(index) => Target::Table { index, written: read_through.tables()[index].positions(&unstored) },
+                    None => Target::Keys { filled: self.installation.filled(asked.ask.group, guard.rewrite(&row.key)) },
+                };
+                Ok((!unstored.is_empty()).then_some(Change { request, key, target, columns, write_set }))
             });
-            let changes: Result<Vec<Change<'a>>, &str> = changes.collect();
+            let changes: Result<Vec<Change<'a>>, &str> = changes.filter_map(Result::transpose).collect();
             let why = match changes {
                 Err(why) => why,
                 Ok(_) if is_too_large && place < guard.proposed_count() => TOO_LARGE,
@@ -143,7 +171,7 @@ impl<'a> Rows<'a> {
         } else {
             // If the statements fail without any row, no row is at fault.
             self.delete(&[]).await?;
-            self.put(&[]).await?;
+            self.put("", &[]).await?;
             self.client.batch_execute("SET CONSTRAINTS ALL DEFERRED").await?;
             refused.extend(self.bisect(units).await?);
         }
@@ -179,7 +207,15 @@ impl<'a> Rows<'a> {
             return Ok(Vec::new());
         }
         let stale = self.client.query_typed(&format!("SELECT key {stale}"), &values).await?;
-        let deletes = stale.iter().map(|row| Ok(Change { request, key: row.try_get(0)?, table: None, columns: None }));
+        let deletes = stale.iter().map(|row| {
+            Ok(Change {
+                request,
+                key: row.try_get(0)?,
+                target: Target::Keys { filled: "" },
+                columns: None,
+                write_set: None,
+            })
+        });
         let deletes = deletes.collect::<Result<Vec<_>, Error>>()?;
         self.bisect(deletes.chunks(1).collect()).await
     }
@@ -235,29 +271,33 @@ impl<'a> Rows<'a> {
     async fn apply(&self, units: &[Unit<'_>]) -> Result<(), Error> {
         let changes = || units.iter().copied().flatten();
         let deletes = || changes().filter(|change| change.columns.is_none());
-        let puts = |table: Option<usize>| -> Vec<(&str, &Columns<'_>)> {
-            let changes = changes().filter(|change| change.table == table);
-            changes.filter_map(|change| Some((change.key, change.columns.as_ref()?))).collect()
-        };
         // A key of a user's table may have a row here too, from before it was read-through.
         let keys: Vec<&str> = deletes().map(|change| change.key).collect();
         if !keys.is_empty() {
             self.delete(&keys).await?;
         }
-        for (index, table) in self.read_through.tables().iter().enumerate() {
-            let keys: Vec<&str> = deletes().filter(|change| change.table == Some(index)).map(|it| it.key).collect();
+        for (place, table) in self.read_through.tables().iter().enumerate() {
+            let own = deletes().filter(|change| matches!(change.target, Target::Table { index, .. } if index == place));
+            let keys: Vec<&str> = own.map(|change| change.key).collect();
             if !keys.is_empty() {
-                self.client.execute_typed(&table.delete, &[(&keys, Type::TEXT_ARRAY)]).await?;
-            }
-            let rows = puts(Some(index));
-            if !rows.is_empty() {
-                self.put_cached(&table.put, &rows).await?;
+                table.delete(self.client, &keys).await?;
             }
         }
-        let rows = puts(None);
-        if !rows.is_empty() {
-            self.put(&rows).await?;
+        let mut puts: BTreeMap<&Target<'_>, Vec<(&str, &Columns<'_>)>> = BTreeMap::new();
+        for change in changes() {
+            if let Some(columns) = &change.columns {
+                puts.entry(&change.target).or_default().push((change.key, columns));
+            }
         }
+        for (target, rows) in puts {
+            match target {
+                Target::Table { index, written } => {
+                    self.put_cached(&self.read_through.tables()[*index].put(written), &rows).await?
+                }
+                Target::Keys { filled } => self.put(filled, &rows).await?,
+            };
+        }
+        write_sets::put(self.client, self.history, &Vec::from_iter(changes().filter_map(|it| it.write_set))).await?;
         Ok(())
     }
 
@@ -275,8 +315,8 @@ impl<'a> Rows<'a> {
         self.client.execute_typed(DELETE, &[(&keys, Type::TEXT_ARRAY)]).await
     }
 
-    async fn put(&self, rows: &[(&str, &Columns<'_>)]) -> Result<u64, Error> {
-        let values: [(&(dyn ToSql + Sync), Type); 9] = [
+    async fn put(&self, filled: &str, rows: &[(&str, &Columns<'_>)]) -> Result<u64, Error> {
+        let values: [(&(dyn ToSql + Sync), Type); 10] = [
             (&column(rows, |(key, _)| *key), Type::TEXT_ARRAY),
             (&column(rows, |(_, row)| row.value), Type::TEXT_ARRAY),
             (&column(rows, |(_, row)| row.bytes), Type::BYTEA_ARRAY),
@@ -286,14 +326,10 @@ impl<'a> Rows<'a> {
             (&column(rows, |(_, row)| row.loss_gen), Type::INT8_ARRAY),
             (&column(rows, |(_, row)| row.at), Type::INT8_ARRAY),
             (&self.history, Type::INT8),
+            (&filled, Type::TEXT),
         ];
         self.client.execute_typed(PUT, &values).await
     }
-}
-
-/// Returns one column of `rows`, as an array parameter.
-pub(super) fn column<'a, R, T>(rows: &'a [R], cell: impl Fn(&'a R) -> T) -> Vec<T> {
-    rows.iter().map(cell).collect()
 }
 
 fn columns(row: &Row) -> Result<Option<Columns<'_>>, &'static str> {

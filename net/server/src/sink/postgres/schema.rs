@@ -7,8 +7,9 @@ use tokio_postgres::Client;
 
 use crate::config::table_map::TableMap;
 
-use super::read_through::ReadThrough;
-use super::{Error, tables};
+use super::cached_table::FUNCTIONS;
+use super::read_through::{ReadThrough, patterns_table};
+use super::{Error, tables, write_sets};
 
 /// The layout that this release reads and writes. A schema without `quorate.format` has format 1.
 pub(super) const FORMAT: i32 = 1;
@@ -54,27 +55,57 @@ const OBJECTS: [(&str, &str); 4] = [
     ("maps", "CREATE TABLE quorate.maps (place integer PRIMARY KEY, map text NOT NULL)"),
 ];
 
-/// Runs inside a transaction.
-pub(super) async fn set_up(client: &Client, maps: &[TableMap], read_through: &ReadThrough) -> Result<(), Error> {
-    client.batch_execute(LOCK).await?;
-    let relations = client.query_typed(RELATIONS, &[]).await?;
-    let exists = |name: &str| relations.iter().any(|row| row.get::<_, Option<&str>>(0) == Some(name));
-    if relations.is_empty() {
-        client.batch_execute("CREATE SCHEMA quorate").await?;
+/// The tables and indexes of the schema, as [`RELATIONS`] returns them.
+pub(super) struct Relations(Vec<tokio_postgres::Row>);
+
+impl Relations {
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.0.iter().any(|row| row.get::<_, Option<&str>>(0) == Some(name))
     }
-    if exists("format") {
-        let row = client.query_typed_one("SELECT max(version) FROM quorate.format", &[]).await?;
+}
+
+/// Fails if this node must not use the database.
+pub(super) async fn check(client: &Client, read_through: &ReadThrough) -> Result<Relations, Error> {
+    let found = Relations(client.query_typed(RELATIONS, &[]).await?);
+    if found.has("format") {
+        let query = "SELECT max(version), to_regclass('quorate.read_through') IS NOT NULL FROM quorate.format";
+        let row = client.query_typed_one(query, &[]).await?;
         match row.try_get(0).map_err(|_| Error::Unreadable { table: "format" })? {
             FORMAT => {}
-            READ_THROUGH_FORMAT if exists("read_through") => {}
+            READ_THROUGH_FORMAT if row.try_get(1)? => {}
             found => return Err(Error::Format { found }),
         }
-    } else if !exists("groups") {
+    }
+    if found.has("read_through") {
+        read_through.check_patterns(client).await?;
+    }
+    Ok(found)
+}
+
+/// Creates the tables in which claims are decided. A database that has an owner has them all. Runs inside a transaction.
+pub(super) async fn prepare_claims(client: &Client, read_through: &ReadThrough) -> Result<Relations, Error> {
+    client.batch_execute(LOCK).await?;
+    let found = check(client, read_through).await?;
+    if found.0.is_empty() {
+        client.batch_execute("CREATE SCHEMA quorate").await?;
+    }
+    if !found.has("format") && !found.has("groups") {
         client.batch_execute(&format!("CREATE TABLE quorate.format AS SELECT {FORMAT} AS version")).await?;
     }
-    for (_, create) in OBJECTS.iter().filter(|(name, _)| !exists(name)) {
+    for (_, create) in OBJECTS.iter().filter(|(name, _)| !found.has(name)) {
         client.batch_execute(create).await?;
     }
-    read_through.set_up(client, exists("read_through")).await?;
+    Ok(found)
+}
+
+/// Creates what depends on the settings. Runs inside a transaction of the database's owner.
+pub(super) async fn install(client: &Client, maps: &[TableMap], read_through: &ReadThrough) -> Result<(), Error> {
+    client.batch_execute(LOCK).await?;
+    let found = check(client, read_through).await?;
+    let patterns = format!("{}; {FUNCTIONS}", patterns_table());
+    let objects = [("read_through", patterns.as_str()), ("write_sets", write_sets::CREATE)];
+    for (_, create) in objects.iter().filter(|(name, _)| read_through.regex().is_some() && !found.has(name)) {
+        client.batch_execute(create).await?;
+    }
     Ok(tables::set_up(client, maps).await?)
 }

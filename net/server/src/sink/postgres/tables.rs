@@ -2,6 +2,9 @@
 //!
 //! Their rows inherit that table's guarantees: they are written in order, once, and never by a deposed leader, and a
 //! refused row is refused as a whole. Columns may have any type; the database parses the text as in an import.
+//!
+//! The old row of `quorate.keys` tells which columns have changed. Only those are written if the setting `quorate.filled` lists the
+//! place of the map. Otherwise all are: for a new map, for `SINK OVERWRITE`, and for the nodes of earlier releases.
 
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Error};
@@ -11,22 +14,26 @@ use crate::config::table_map::{Piece, TableMap};
 /// The output function identifies the base type of a column, through any domains.
 const COLUMN_TYPES: &str = "SELECT attname::text, typoutput::text FROM pg_attribute JOIN pg_type t ON t.oid = atttypid
     WHERE attrelid = to_regclass($1)";
-/// Returns no row unless a trigger calls the function.
-const SOURCE: &str = "SELECT prosrc FROM pg_proc p
-    WHERE p.oid = to_regprocedure($1) AND EXISTS (SELECT FROM pg_trigger WHERE tgfoid = p.oid)";
+const SOURCE: &str = "SELECT prosrc FROM pg_proc WHERE oid = to_regprocedure($1)";
+/// The update triggers of earlier releases do not see the old rows.
+const TRIGGERS: &str = "SELECT tgname::text FROM pg_trigger
+    WHERE tgrelid = 'quorate.keys'::regclass AND (tgname !~ '_update$' OR tgoldtable IS NOT NULL)";
+pub(super) const DELETE_SKIPPED: &str =
+    "'row security or a trigger has skipped the delete; allow it, or delete the row by SQL'";
 /// A function takes at most 100 arguments.
 pub(super) const PAIRS_MAX: usize = 50;
 
 /// A mapped column that is not part of the key.
-pub(super) struct Column<'a> {
-    pub(super) name: &'a String,
+#[derive(Debug)]
+pub(super) struct Column {
+    pub(super) name: String,
     pub(super) is_json: bool,
     pub(super) is_binary: bool,
 }
 
 /// Installs the triggers. Runs no DDL if they are current.
 ///
-/// Older nodes compare only `quorate.maps`, so they keep using the function bodies that are installed here.
+/// Nodes of earlier releases work with these functions. When they connect they may install their own, which work with these triggers.
 pub(super) async fn set_up(client: &Client, maps: &[TableMap]) -> Result<(), Error> {
     let known = client.query_typed("SELECT map FROM quorate.maps ORDER BY place", &[]).await?;
     let known = known.iter().map(|row| row.try_get(0)).collect::<Result<Vec<String>, _>>()?;
@@ -46,86 +53,139 @@ pub(super) async fn set_up(client: &Client, maps: &[TableMap]) -> Result<(), Err
     Ok(())
 }
 
-pub(super) async fn columns<'a>(client: &Client, map: &'a TableMap) -> Result<Vec<Column<'a>>, Error> {
+pub(super) async fn columns(client: &Client, map: &TableMap) -> Result<Vec<Column>, Error> {
     let types = client.query_typed(COLUMN_TYPES, &[(&table(map), Type::TEXT)]).await?;
     let columns = map.value_columns().map(|name| {
         let output = types.iter().find(|row| row.get::<_, &str>(0) == name).map_or("", |row| row.get(1));
-        Column { name, is_json: matches!(output, "json_out" | "jsonb_out"), is_binary: output == "byteaout" }
+        Column {
+            name: name.clone(),
+            is_json: matches!(output, "json_out" | "jsonb_out"),
+            is_binary: output == "byteaout",
+        }
     });
     Ok(columns.collect())
 }
 
 async fn install(client: &Client, map: &TableMap, place: usize) -> Result<(), Error> {
     let columns = columns(client, map).await?;
-    let per_statement = "REFERENCING NEW TABLE AS came FOR EACH STATEMENT";
-    for (function, body, events, scope) in [
-        (format!("quorate.map_{place}()"), put_body(map, &columns), &["insert", "update"][..], per_statement),
-        (format!("quorate.map_{place}_delete()"), delete_body(map), &["delete"], "FOR EACH ROW"),
-    ] {
-        let installed = client.query_typed_opt(SOURCE, &[(&function, Type::TEXT)]).await?;
-        if installed.as_ref().is_some_and(|row| row.get::<_, &str>(0) == body) {
-            continue;
+    let (upsert, delete) = (format!("quorate.map_{place}()"), format!("quorate.map_{place}_delete()"));
+    for (function, body) in [(&upsert, put_body(map, &columns, place)), (&delete, delete_body(map))] {
+        let installed = client.query_typed_opt(SOURCE, &[(function, Type::TEXT)]).await?;
+        if installed.is_none_or(|row| row.get::<_, &str>(0) != body) {
+            // Fails at once if the table is missing or does not fit.
+            client.batch_execute(&put(map, &columns, "quorate.keys WHERE false")).await?;
+            let create = format!("CREATE OR REPLACE FUNCTION {function} RETURNS trigger LANGUAGE plpgsql");
+            client.batch_execute(&format!("{create} AS {}", literal(&body))).await?;
         }
-        // Fails at once if the table is missing or does not fit.
-        client.batch_execute(&put(map, &columns, "(SELECT * FROM quorate.keys WHERE false) AS came")).await?;
-        let create = format!("CREATE OR REPLACE FUNCTION {function} RETURNS trigger LANGUAGE plpgsql");
-        client.batch_execute(&format!("{create} AS {}", literal(&body))).await?;
-        for event in events.iter().filter(|_| installed.is_none()) {
-            let create = format!("CREATE TRIGGER map_{place}_{event} AFTER {event} ON quorate.keys");
-            client.batch_execute(&format!("{create} {scope} EXECUTE FUNCTION {function}")).await?;
+    }
+    let installed = client.query_typed(TRIGGERS, &[]).await?;
+    for (event, scope, function) in [
+        ("insert", "REFERENCING NEW TABLE AS came FOR EACH STATEMENT", &upsert),
+        ("update", "REFERENCING OLD TABLE AS went NEW TABLE AS came FOR EACH STATEMENT", &upsert),
+        ("delete", "FOR EACH ROW", &delete),
+    ] {
+        let name = format!("map_{place}_{event}");
+        if installed.iter().all(|row| row.get::<_, &str>(0) != name) {
+            let create =
+                format!("CREATE TRIGGER {name} AFTER {event} ON quorate.keys {scope} EXECUTE FUNCTION {function}");
+            client.batch_execute(&format!("DROP TRIGGER IF EXISTS {name} ON quorate.keys; {create}")).await?;
         }
     }
     Ok(())
 }
 
 /// Returns the trigger body that upserts rows, and refuses those that the table cannot represent.
-fn put_body(map: &TableMap, columns: &[Column<'_>]) -> String {
+fn put_body(map: &TableMap, columns: &[Column], place: usize) -> String {
     let unstorable = match columns {
         [] | [Column { is_binary: true, .. }] => "",
         [_] => "WHEN came.bytes IS NOT NULL THEN 'the value is not UTF-8 or contains NUL; map it to a bytea column'",
         _ => "WHEN came.fields IS NULL THEN 'a string cannot fill several mapped columns; write a hash'",
     };
-    let (put, key, pattern) = (put(map, columns, "came"), row(map, "came", std::iter::empty()), pattern(map));
+    let (put, put_changed) = (put(map, columns, r#"came WHERE "is whole""#), put_changed(map, columns));
+    let (key, pattern) = (row(map, "came", std::iter::empty()), pattern(map));
     // Numbers in new keys must survive a round trip. Other types have spellings that are as usual as the printed one.
     let is_respelled = key_parts(map, "came").map(|(name, part)| {
         format!("jsonb_typeof(to_jsonb(made.{0})) = 'number' AND made.{0}::text COLLATE \"C\" <> {part}", quoted(name))
     });
     let (is_respelled, is_alias) = (is_respelled.collect::<Vec<_>>().join(" OR "), is_alias(map, "came"));
-    // The variable's name cannot be that of a mapped column. The check shares a statement with the insert so that it
+    // The variables' names cannot be those of mapped columns. The check shares a statement with the insert so that it
     // is planned again when the table is altered.
     format!(
-        r#"DECLARE "first fault" text; BEGIN
+        r#"DECLARE "first fault" text; "same columns" record;
+            "is whole" boolean := '{place}' <> ALL(string_to_array(coalesce(current_setting('quorate.filled', true), ''), ','));
+        BEGIN IF NOT EXISTS (SELECT FROM came WHERE came.key ~ {pattern}) THEN RETURN NULL; END IF;
         WITH put AS ({put})
         SELECT min(CASE {unstorable} WHEN (TG_OP = 'INSERT' AND ({is_respelled})) OR {is_alias}
             THEN 'the key changes when cast to its column; spell it as PostgreSQL prints it, such as 7 for 007' END)
             INTO "first fault" FROM came, LATERAL {key} AS made WHERE came.key ~ {pattern};
         IF "first fault" IS NOT NULL THEN RAISE data_exception USING MESSAGE = "first fault"; END IF;
+        IF NOT "is whole" THEN {put_changed} END IF;
         RETURN NULL; END"#
     )
 }
 
-/// Returns the statement that upserts the rows of `came`.
-fn put(map: &TableMap, others: &[Column<'_>], came: &str) -> String {
+/// Returns the loop that runs one upsert for each set of changed columns. Naming another would fire its `UPDATE OF` triggers.
+fn put_changed(map: &TableMap, columns: &[Column]) -> String {
+    let assignments = columns.iter().map(|column| {
+        let cell = |row: &str| format!("({row}.fields->>{}, {row}.value, {row}.bytes)", literal(&column.name));
+        format!(
+            "CASE WHEN {} IS DISTINCT FROM {} THEN {} END",
+            cell("came"),
+            cell("went"),
+            literal(&assignment(column))
+        )
+    });
+    let (assignments, pattern) = (assignments.collect::<Vec<_>>().join(", "), pattern(map));
+    // A row without a slot is left from a read-through pattern, and may be stale.
+    let changes = literal(&format!(
+        "SELECT assignments, array_agg(came.key) AS keys
+        FROM came LEFT JOIN went ON went.key = came.key AND went.slot >= 0,
+            array_to_string(ARRAY[{assignments}]::text[], ', ') AS assignments
+        WHERE came.key ~ {pattern} AND (assignments <> '' OR went.key IS NULL) GROUP BY 1 ORDER BY 1"
+    ));
+    let upsert = literal(&upsert(map, columns, "came WHERE key = ANY($1)"));
+    format!(
+        r#"FOR "same columns" IN
+            EXECUTE CASE TG_OP WHEN 'INSERT' THEN 'WITH went AS (TABLE came LIMIT 0) ' ELSE '' END || {changes}
+        LOOP
+            EXECUTE {upsert} || coalesce(' UPDATE SET ' || nullif("same columns".assignments, ''), ' NOTHING')
+                USING "same columns".keys;
+        END LOOP;"#
+    )
+}
+
+/// Returns the statement that upserts all columns of the rows from `source`.
+fn put(map: &TableMap, others: &[Column], source: &str) -> String {
+    let set: Vec<String> = others.iter().map(assignment).collect();
+    let then = if set.is_empty() { "NOTHING".to_owned() } else { format!("UPDATE SET {}", set.join(", ")) };
+    format!("{} {then}", upsert(map, others, source))
+}
+
+fn assignment(column: &Column) -> String {
+    format!("{0} = excluded.{0}", quoted(&column.name))
+}
+
+/// Returns an upsert up to its action on a conflict.
+fn upsert(map: &TableMap, others: &[Column], source: &str) -> String {
     let (table, columns, keys) = (table(map), listed(map.columns.iter()), listed(map.key_columns()));
     let row = row(map, "came", sources(others));
-    let set: Vec<String> = others.iter().map(|column| format!("{0} = excluded.{0}", quoted(column.name))).collect();
-    let then = if set.is_empty() { "NOTHING".to_owned() } else { format!("UPDATE SET {}", set.join(", ")) };
     let values: Vec<String> = map.columns.iter().map(|name| format!("made.{}", quoted(name))).collect();
     let (values, pattern) = (values.join(", "), pattern(map));
     format!(
-        "INSERT INTO {table} ({columns}) OVERRIDING SYSTEM VALUE SELECT {values} FROM {came}, LATERAL {row} AS made
-            WHERE came.key ~ {pattern} ON CONFLICT ({keys}) DO {then}"
+        "INSERT INTO {table} ({columns}) OVERRIDING SYSTEM VALUE SELECT {values}
+            FROM (SELECT * FROM {source}) AS came, LATERAL {row} AS made
+            WHERE came.key ~ {pattern} ON CONFLICT ({keys}) DO"
     )
 }
 
 /// Returns each column with the expression for its value in the row `came`.
-pub(super) fn sources<'a>(others: &[Column<'a>]) -> impl Iterator<Item = (&'a String, String)> {
+pub(super) fn sources(others: &[Column]) -> impl Iterator<Item = (&String, String)> {
     sources_as(others, "jsonb")
 }
 
 /// As [`sources`], with this type for JSON.
 pub(super) fn sources_as<'a>(
-    others: &[Column<'a>],
+    others: &'a [Column],
     json_type: &'static str,
 ) -> impl Iterator<Item = (&'a String, String)> {
     others.iter().map(move |Column { name, is_json, is_binary }| {
@@ -133,11 +193,13 @@ pub(super) fn sources_as<'a>(
         let hex = r"E'\\x' || encode(coalesce(came.bytes, convert_to(came.value, 'UTF8')), 'hex')";
         let string = if *is_binary { hex } else { "came.value" };
         let source = if others.len() == 1 { format!("coalesce({field}, {string})") } else { field };
-        (*name, if *is_json { format!("({source})::{json_type}") } else { source })
+        (name, if *is_json { format!("({source})::{json_type}") } else { source })
     })
 }
 
 /// Returns the trigger body that deletes a row. A key that predates the map may not fit the columns; it has no row.
+///
+/// A trigger of the table may keep the row, to mark it as deleted. Row security may not.
 fn delete_body(map: &TableMap) -> String {
     let (table, row, pattern) = (table(map), row(map, "old", std::iter::empty()), pattern(map));
     let is_it = map.key_columns().map(|name| format!("held.{0} = made.{0}", quoted(name)));
@@ -146,8 +208,11 @@ fn delete_body(map: &TableMap) -> String {
         "BEGIN IF old.key !~ {pattern} THEN RETURN NULL; END IF;
         BEGIN PERFORM FROM {table} AS held, {row} AS made WHERE {is_it};
             EXCEPTION WHEN data_exception OR check_violation THEN RETURN NULL; END;
-        IF FOUND THEN DELETE FROM {table} AS held USING {row} AS made WHERE {is_it}; END IF;
-        RETURN NULL; END"
+        IF NOT FOUND THEN RETURN NULL; END IF;
+        DELETE FROM {table} AS held USING {row} AS made WHERE {is_it};
+        IF NOT FOUND AND row_security_active({}) THEN RAISE data_exception USING MESSAGE = {DELETE_SKIPPED}; END IF;
+        RETURN NULL; END",
+        literal(&table)
     )
 }
 

@@ -1,0 +1,76 @@
+//! Finds the parts of pinned keys that one command writes.
+//!
+//! Setting the value that a copy already has is a write, because the row may have another. Removing what is not there, a failed
+//! condition, an error and a change of the expiry are none.
+
+use super::write_set::Part;
+use super::{PinTable, changes_only_copy};
+use crate::base::ids::Slot;
+use crate::machine::command::{Change, Command, Flags, Op, items};
+use crate::machine::extension::transaction;
+use crate::machine::keys::kv::{Item, Kv, Value};
+
+/// What a command will write, unless it fails.
+#[derive(Debug)]
+pub(in crate::machine) struct Writes<'a> {
+    change_count: u64,
+    expected: Vec<Write<'a>>,
+}
+
+#[derive(Debug)]
+struct Write<'a> {
+    /// In its transaction.
+    position: usize,
+    key: &'a [u8],
+    parts: Vec<Part<'a>>,
+}
+
+impl<'a> Writes<'a> {
+    /// Looks at a command that is about to run on `kv`.
+    pub(in crate::machine) fn before(kv: &Kv, pins: &PinTable, slot: Slot, command: &Command<'a>) -> Self {
+        let mut expected = Vec::new();
+        let mut add = |position: usize, write: &Command<'a>| {
+            write.for_each_leaf(&mut |leaf| {
+                leaf.changes(|change| {
+                    // A snapshot that has not reached a key brings its pin again.
+                    if let Change::Key(key) = change
+                        && pins.is_written(slot, key)
+                        && kv.covers(key)
+                    {
+                        expected.push(Write { position, key, parts: parts_of(leaf, kv.item(key)) });
+                    }
+                });
+            });
+        };
+        match transaction::within(command) {
+            Some(transaction) => transaction.commands().enumerate().for_each(|(position, it)| add(position, &it)),
+            None => add(0, &command.executed()),
+        }
+        Self { change_count: kv.change_count(), expected }
+    }
+
+    /// Returns the keys and parts that it has written, once it has run.
+    pub(in crate::machine) fn after(&self, kv: &Kv) -> impl Iterator<Item = (&'a [u8], &[Part<'a>])> {
+        let (has_run, idle) = (kv.change_count() != self.change_count, &kv.history().details().idle_writes);
+        let run = self.expected.iter().filter(move |write| has_run && idle.binary_search(&write.position).is_err());
+        run.filter(|write| !write.parts.is_empty()).map(|write| (write.key, write.parts.as_slice()))
+    }
+}
+
+/// `item` is the key before the entry. Where an earlier write of the entry has changed that, it has written the same part.
+#[expect(clippy::wildcard_enum_match_arm, reason = "all others replace or remove the value")]
+fn parts_of<'a>(leaf: &Command<'a>, item: Option<&Item>) -> Vec<Part<'a>> {
+    let has =
+        |field: &[u8]| matches!(item.map(Item::value), Some(Value::Hash(fields)) if fields.value(field).is_some());
+    match leaf.op {
+        Op::HashSet | Op::HashIncrementFloat => {
+            let is_kept = |field: &[u8]| leaf.op == Op::HashSet && leaf.flags.has(Flags::IF_ABSENT) && has(field);
+            items(leaf.value).step_by(2).filter(|field| !is_kept(field)).map(Part::Field).collect()
+        }
+        Op::HashIncrement => vec![Part::Field(leaf.value)],
+        Op::HashDelete => items(leaf.value).filter(|field| has(field)).map(Part::Field).collect(),
+        Op::Delete if item.is_none() => Vec::new(),
+        _ if changes_only_copy(leaf) => Vec::new(),
+        _ => vec![Part::Whole],
+    }
+}

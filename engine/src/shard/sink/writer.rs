@@ -1,0 +1,81 @@
+//! Collects the rows of a batch.
+
+use std::collections::BTreeSet;
+
+use super::first_mark::FirstMark;
+use super::read_through::{is_deleted_if_absent, pin_of, write_set_of};
+use super::rewrites::Rewrites;
+use super::{LargeValues, Row, Settings};
+use crate::base::ids::GroupId;
+use crate::base::slots::slot_of;
+use crate::engine::Engine;
+use crate::machine::keys::kv::{Captured, CapturedEffect};
+use crate::machine::read_through::Pin;
+
+pub(super) struct Writer<'a> {
+    pub(super) settings: &'a Settings,
+    pub(super) engine: &'a Engine,
+    pub(super) group: GroupId,
+    pub(super) rows: Vec<Row>,
+    pub(super) large: &'a mut LargeValues,
+    pub(super) skipped_count: &'a mut u64,
+    pub(super) bytes: usize,
+    pub(super) is_damaged: bool,
+    /// The unpinned read-through keys among the rows, if a full copy includes those.
+    pub(super) copies: Option<BTreeSet<Box<[u8]>>>,
+    pub(super) rewrites: &'a mut Rewrites,
+    pub(super) first_mark: &'a mut FirstMark,
+}
+
+impl Writer<'_> {
+    pub(super) fn has_room(&self) -> bool {
+        self.rows.len() < self.settings.batch_rows_max && self.bytes < self.settings.batch_bytes_max
+    }
+
+    /// Whether a key that a full copy finds in memory needs a row in this batch.
+    pub(super) fn try_include(&mut self, key: &[u8]) -> bool {
+        if !self.engine.is_read_through(key) {
+            return true;
+        }
+        let Some(copies) = &mut self.copies else { return false };
+        if write_set_of(self.engine, self.group, key).is_some() {
+            self.first_mark.record_refused(key);
+            self.rewrites.record_unstored(key);
+        }
+        // It may have been pinned after the copy passed the pins of its slot.
+        if pin_of(self.engine, self.group, key).is_some() {
+            return self.rows.iter().all(|row| row.key != key);
+        }
+        copies.insert(key.into())
+    }
+
+    /// Whether a key is only a copy of its row, which another program may have changed since.
+    fn is_copy(&self, key: &[u8]) -> bool {
+        self.engine.is_read_through(key)
+            && pin_of(self.engine, self.group, key).is_none_or(|pin| pin == Pin::Missing)
+            && !self.rewrites.has(key)
+            && self.copies.as_ref().is_none_or(|copies| !copies.contains(key))
+    }
+
+    pub(super) fn push(&mut self, key: &[u8]) {
+        let Some((kv, Ok(value))) = self.engine.whole_keys(self.group).map(|(kv, clock)| (kv, kv.capture(key, clock)))
+        else {
+            self.is_damaged = true;
+            return;
+        };
+        if self.is_copy(key) || (value.is_none() && !is_deleted_if_absent(self.engine, self.group, key)) {
+            return self.rewrites.forget(key);
+        }
+        // A collection is written as a deletion, which removes the row of a string that it has replaced.
+        *self.skipped_count += u64::from(value.is_none() && kv.item(key).is_some());
+        self.add((key.to_vec(), value));
+    }
+
+    /// Adds a row; returns whether there is room for another one.
+    pub(super) fn add(&mut self, (key, value): CapturedEffect) -> bool {
+        self.bytes += key.len() + value.as_ref().map_or(0, Captured::len_bytes);
+        let stored = value.and_then(|value| self.large.take_or_defer(self.rows.len(), value));
+        self.rows.push(Row { slot: slot_of(&key), key, stored });
+        self.has_room()
+    }
+}

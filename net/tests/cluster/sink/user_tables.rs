@@ -1,0 +1,219 @@
+//! Mapped tables stay as their owner wants them, through stray clusters, changes of the schema, triggers and row security.
+
+use super::*;
+use crate::stopping::ask;
+
+const TABLES: [&str; 2] = ["cached", "mirrored"];
+
+#[test]
+fn only_the_owner_and_its_commands_change_tables() {
+    on_one_server(&[
+        a_stray_cluster_runs_no_ddl,
+        dropped_triggers_are_back_before_the_next_write,
+        a_command_without_effect_writes_nothing,
+        a_write_names_only_its_columns,
+        only_a_new_map_or_an_overwrite_stores_unchanged_keys,
+        a_refused_row_keeps_its_unstored_columns_through_a_restart,
+        the_write_sets_of_unpinned_keys_are_deleted,
+    ]);
+}
+
+#[test]
+fn ordinary_schemas_work() {
+    on_one_server(&[
+        a_column_may_change_its_type_under_a_running_node,
+        a_trigger_may_skip_a_redundant_update,
+        a_write_that_row_security_skips_is_refused,
+    ]);
+}
+
+/// Creates a read-through and a mirrored table with these text columns, and returns a node that writes them in `sync` mode.
+fn mapped(database: &Database, columns: &[&str]) -> Shape {
+    in_both(database, &format!("CREATE TABLE @ (id integer PRIMARY KEY, {} text)", columns.join(" text, ")));
+    let maps = TABLES.map(|table| format!("{table}:<id> -> {table}(id, {})", columns.join(", ")));
+    let shape = alone(&database.address()).set("sink", "tables", format!("{maps:?}"));
+    shape.set("sink", "read_through", "['cached:*']").set("sink", "sync", "['cached:*', 'mirrored:*']")
+}
+
+/// Runs statements for each table, whose name replaces `@`.
+fn in_both(database: &Database, sql: &str) -> Vec<Vec<String>> {
+    database.ask(&TABLES.map(|table| sql.replace('@', table)).join("; "))
+}
+
+/// The same for a command.
+#[track_caller]
+fn assert_both(cluster: &Cluster, line: &str, expected: &Reply) {
+    for table in TABLES {
+        assert_eq!(ask(cluster, 1, &line.replace('@', table)), *expected, "{table}: {line}");
+    }
+}
+
+fn catch_up(cluster: &Cluster) {
+    assert_eq!(ask(cluster, 1, "SET other 1 ACK SINK"), Reply::ok());
+}
+
+fn stock(database: &Database) -> Cluster {
+    database.ask("CREATE TABLE stock (id integer PRIMARY KEY, count integer CHECK (count >= 0))");
+    let shape = alone(&database.address()).set("sink", "tables", "['stock:<id> -> stock(id, count)']");
+    let owner = Cluster::start(&shape.set_text("sink", "mode", "sync"));
+    assert_eq!(ask(&owner, 1, "SET stock:1 1"), Reply::ok());
+    owner
+}
+
+fn a_stray_cluster_runs_no_ddl(database: &Database) {
+    let owner = stock(database);
+    database.ask(
+        "CREATE TABLE ddl (tag text);
+        CREATE FUNCTION note() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN INSERT INTO ddl VALUES (tg_tag); END $$;
+        CREATE EVENT TRIGGER note ON ddl_command_start EXECUTE FUNCTION note()",
+    );
+    // Most of its partitions have neither rows nor records of the owner.
+    for shape in [alone(&database.address()), alone(&database.address()).set("sink", "read_through", "['n:*']")] {
+        let stray = Cluster::start(&shape.partitions(4));
+        wait_for_state(&stray, "sink load");
+        until("all have claimed", || (database.ask("TABLE quorate.groups").len() == 4).then_some(()));
+    }
+    assert_eq!(database.ask("SELECT count(*) FROM ddl; DROP EVENT TRIGGER note"), [["0"]]);
+    assert!(ask(&owner, 1, "SET stock:1 -1").is_error("SINKREFUSED"));
+}
+
+/// A stray cluster of an earlier release does this.
+fn dropped_triggers_are_back_before_the_next_write(database: &Database) {
+    let owner = stock(database);
+    database.ask("DROP FUNCTION quorate.map_0, quorate.map_0_delete CASCADE; DELETE FROM quorate.maps");
+    assert!(ask(&owner, 1, "SET stock:1 -1").is_error("SINKREFUSED"));
+    assert_eq!(ask(&owner, 1, "SET stock:1 2"), Reply::ok());
+    assert_eq!(database.ask("TABLE stock"), [["1", "2"]]);
+}
+
+fn a_command_without_effect_writes_nothing(database: &Database) {
+    let cluster = Cluster::start(&mapped(database, &["body"]));
+    ["SET @:1 old", "SET @:2 old"].iter().for_each(|line| assert_both(&cluster, line, &Reply::ok()));
+    in_both(database, "UPDATE @ SET body = 'sql'; DELETE FROM @ WHERE id = 2; ALTER TABLE @ ADD CHECK (body <> 'bad')");
+    for key in ["cached:1", "cached:2", "mirrored:1", "mirrored:2"] {
+        for line in
+            ["EXPIRE @ 9999", "GETEX @ PERSIST", "SET @ x NX", "DELIFEQ @ x", "INCR @", "SET @ bad", "SINK RETRY"]
+        {
+            ask(&cluster, 1, &line.replace('@', key));
+            catch_up(&cluster);
+            assert_eq!(in_both(database, "TABLE @"), [["1", "sql"]; 2], "{key}: {line}");
+        }
+    }
+    assert_eq!(ask(&cluster, 1, "SET cached:1 old"), Reply::ok());
+    assert_eq!(database.ask("TABLE cached"), [["1", "old"]], "a write counts although the copy had its value");
+}
+
+fn a_write_names_only_its_columns(database: &Database) {
+    let cluster = Cluster::start(&mapped(database, &["name", "city"]).set("sink", "sync", "['none']"));
+    database.ask("CREATE FUNCTION veto() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'veto'; END $$");
+    in_both(
+        database,
+        "INSERT INTO @ VALUES (1, '0', 'Ulm'); CREATE TRIGGER veto AFTER UPDATE OF city ON @ EXECUTE FUNCTION veto()",
+    );
+    assert_both(&cluster, "HINCRBYFLOAT @:1 name 1.5", &Reply::bulk("1.5"));
+    catch_up(&cluster);
+    assert_eq!(in_both(database, "TABLE @"), [["1", "1.5", "Ulm"]; 2]);
+    assert_both(&cluster, "EVAL return(redis.call('HSET',KEYS[1],'name','Ann')) 1 @:1", &Reply::Int(0));
+    catch_up(&cluster);
+    assert_eq!(in_both(database, "TABLE @"), [["1", "Ann", "Ulm"]; 2]);
+}
+
+fn only_a_new_map_or_an_overwrite_stores_unchanged_keys(database: &Database) {
+    let mut cluster = Cluster::start(&mapped(database, &["body"]));
+    assert_both(&cluster, "SET @:1 old", &Reply::ok());
+    assert_eq!(ask(&cluster, 1, "SET late:1 old ACK SINK"), Reply::ok());
+    in_both(database, "UPDATE @ SET body = 'sql'");
+    database.ask("CREATE TABLE late (id integer PRIMARY KEY, body text CONSTRAINT never CHECK (false))");
+    terminate(&mut cluster, &[1]);
+    let file = cluster.folder().join("node-1.toml");
+    let config = std::fs::read_to_string(&file).expect("it was written");
+    std::fs::write(&file, config.replace("tables = [", "tables = ['late:<id> -> late(id, body)', ")).expect("our file");
+    start(&mut cluster, &[1]);
+    catch_up(&cluster);
+    database.ask("ALTER TABLE late DROP CONSTRAINT never");
+    until("the refused row fills the new table", || {
+        ask(&cluster, 1, "SINK RETRY");
+        (database.ask("TABLE late") == [["1", "old"]]).then_some(())
+    });
+    assert_eq!(in_both(database, "TABLE @"), [["1", "sql"]; 2]);
+    ask(&cluster, 1, "SINK OVERWRITE");
+    until("the mirror is repaired", || (database.ask("TABLE mirrored") == [["1", "old"]]).then_some(()));
+    catch_up(&cluster);
+    assert_eq!(database.ask("TABLE cached"), [["1", "sql"]]);
+}
+
+fn a_refused_row_keeps_its_unstored_columns_through_a_restart(database: &Database) {
+    let mut cluster = Cluster::start(&mapped(database, &["name", "city"]).set("sink", "sync", "['none']"));
+    database
+        .ask("INSERT INTO cached VALUES (1, 'Ann', 'Ulm'); ALTER TABLE cached ADD CONSTRAINT ann CHECK (name = 'Ann')");
+    assert_eq!(ask(&cluster, 1, "HSET cached:1 name Bob"), Reply::Int(0));
+    catch_up(&cluster);
+    terminate(&mut cluster, &[1]);
+    database.ask("ALTER TABLE cached DROP CONSTRAINT ann; UPDATE cached SET city = 'Rome'");
+    start(&mut cluster, &[1]);
+    catch_up(&cluster);
+    assert_eq!(database.ask("TABLE cached"), [["1", "Bob", "Rome"]]);
+}
+
+fn the_write_sets_of_unpinned_keys_are_deleted(database: &Database) {
+    let cluster = Cluster::start(&alone(&database.address()).set("sink", "read_through", "['key:*']"));
+    let mut client = cluster.connect(1);
+    for _ in 0..3 {
+        fill(&mut client, 300);
+        wait_for_reply(&mut client, "FLUSHALL", &Reply::ok());
+    }
+    assert!((1..=300).contains(&database.ask("TABLE quorate.write_sets").len()));
+}
+
+fn a_column_may_change_its_type_under_a_running_node(database: &Database) {
+    let cluster = Cluster::start(&mapped(database, &["body"]));
+    let reload = || {
+        assert_eq!(ask(&cluster, 1, "CACHE.EVICT cached:1"), Reply::Int(1));
+        ask(&cluster, 1, "GET cached:1")
+    };
+    database.ask("CREATE DOMAIN blob AS bytea");
+    for (change, written, printed) in [
+        ("text", "1", "1"),
+        ("jsonb USING body::jsonb", r#"{"a":2}"#, r#"{"a": 2}"#),
+        ("text", "{no", "{no"),
+        ("blob USING body::bytea", r"\x41", r"\x5c783431"),
+    ] {
+        in_both(database, &format!("ALTER TABLE @ ALTER body TYPE {change}"));
+        assert_both(&cluster, &format!("SET @:1 {written}"), &Reply::ok());
+        assert_eq!(in_both(database, "SELECT body FROM @"), [[printed]; 2]);
+        assert_eq!(reload(), Reply::bulk(if change.starts_with("blob") { written } else { printed }));
+    }
+}
+
+fn a_trigger_may_skip_a_redundant_update(database: &Database) {
+    let cluster = Cluster::start(&mapped(database, &["body"]));
+    in_both(
+        database,
+        "INSERT INTO @ VALUES (1, 'same');
+        CREATE TRIGGER skip BEFORE UPDATE ON @ FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()",
+    );
+    for value in ["same", "same", "other"] {
+        assert_both(&cluster, &format!("SET @:1 {value}"), &Reply::ok());
+        assert_eq!(in_both(database, "SELECT body FROM @"), [[value]; 2]);
+    }
+}
+
+fn a_write_that_row_security_skips_is_refused(database: &Database) {
+    let shape = mapped(database, &["body"]);
+    database.ask("CREATE ROLE limited LOGIN; CREATE SCHEMA quorate AUTHORIZATION limited; GRANT USAGE ON SCHEMA public TO limited");
+    in_both(
+        database,
+        "GRANT ALL ON @ TO limited; ALTER TABLE @ ENABLE ROW LEVEL SECURITY; CREATE POLICY open ON @ USING (id = 2);
+        CREATE POLICY reads ON @ FOR SELECT USING (true); CREATE POLICY inserts ON @ FOR INSERT WITH CHECK (true)",
+    );
+    let cluster =
+        Cluster::start(&shape.set_text("sink", "database", &database.address().replace("prices@", "limited@")));
+    ["SET @:1 kept", "SET @:2 deleted"].iter().for_each(|line| assert_both(&cluster, line, &Reply::ok()));
+    for line in ["DEL cached:1", "DEL mirrored:1", "SET cached:1 new", "SET mirrored:1 new"] {
+        let reply = ask(&cluster, 1, line);
+        assert!(reply.is_error("SINKREFUSED") && reply.error().contains("security"), "{line}: {reply:?}");
+    }
+    assert_both(&cluster, "GET @:1", &Reply::bulk("kept"));
+    assert_both(&cluster, "DEL @:2", &Reply::Int(1));
+    assert_eq!(in_both(database, "TABLE @"), [["1", "kept"]; 2]);
+}
