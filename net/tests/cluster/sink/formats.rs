@@ -1,6 +1,7 @@
-//! Stored formats: version 1 opens whole; newer or damaged data is refused and kept.
+//! Stored formats: those of earlier releases open whole; newer or damaged data is refused and kept.
 //!
-//! A node of commit aae8265 with two partitions wrote the fixtures. `sink.sql` is the output of `pg_dump --inserts`.
+//! A node of commit aae8265 with two partitions wrote the fixtures in `v1`, and one of a579eaa4 that in `v4`.
+//! `sink.sql` is the output of `pg_dump --inserts`.
 
 use std::fs;
 use std::io::Read as _;
@@ -95,6 +96,7 @@ fn a_version_1_file_loads_becomes_private_and_gets_an_audit_table() {
 fn stored_schemas_are_loaded_or_refused() {
     on_one_server(&[
         a_version_1_schema_loads_and_gets_the_current_triggers_and_an_audit_table,
+        a_version_4_schema_loads_with_its_read_through_rows_and_changes_none,
         a_newer_or_unreadable_schema_is_refused_until_it_is_corrected,
         an_unfinished_copy_is_loaded_and_reported,
     ]);
@@ -110,6 +112,26 @@ fn a_version_1_schema_loads_and_gets_the_current_triggers_and_an_audit_table(dat
     assert_eq!(database.ask("TABLE matches"), [["7", "3-0"]]);
     let maps = database.ask("TABLE quorate.maps");
     assert_eq!(maps, [["0", "match:<id> -> matches(id, score)"]], "older nodes reinstall their triggers otherwise");
+}
+
+fn a_version_4_schema_loads_with_its_read_through_rows_and_changes_none(database: &Database) {
+    database.ask(include_str!("../../fixtures/v4/sink.sql"));
+    let versions = || database.ask("SELECT xmin FROM users; SELECT xmin FROM matches; TABLE quorate.read_through");
+    let (before, shape) = (versions(), alone(&database.address()).partitions(2));
+    let maps = "['match:<id> -> matches(id, score)', 'user:<id> -> users(id, name, city)']";
+    let cluster =
+        Cluster::start(&shape.set("sink", "tables", maps).set("sink", "read_through", "['user:*', 'page:*']"));
+    assert_loads(&cluster, 6);
+    assert_eq!(versions(), before);
+    assert_loads_fixture(&cluster);
+    let mut client = cluster.connect(1);
+    assert_eq!(client.ask(&["GET", "page:home"]), Reply::bulk("welcome"));
+    assert_eq!(client.ask(&["HMGET", "user:1", "name", "city"]), Reply::Array(["Ann", "Ulm"].map(Reply::bulk).into()));
+    assert_eq!(client.ask(&["HSET", "user:1", "city", "Rome"]), Reply::Int(0));
+    wait_for_reply(&mut client, "CACHE.EVICT user:1", &Reply::Int(1));
+    assert_eq!(database.ask("TABLE users"), [["1", "Ann", "Rome", "unmapped"]]);
+    assert_eq!(database.ask("TABLE matches"), [["7", "3-0"]]);
+    assert_eq!(database.ask("TABLE quorate.format"), [["2"]], "older nodes share the database during an upgrade");
 }
 
 #[test]
