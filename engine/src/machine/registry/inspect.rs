@@ -9,6 +9,7 @@ use crate::base::slots::slot_of;
 use crate::machine::application::ApplicationId;
 use crate::machine::collections;
 use crate::machine::command::{Change, Command, CommandError, Flags, Op, count_items, items};
+use crate::machine::confirmed_mark;
 use crate::machine::database;
 use crate::machine::descriptor::{Access, Keys, Right};
 use crate::machine::extension::{Extension, evaluation, transaction};
@@ -207,6 +208,7 @@ impl<'a> Command<'a> {
         let command = self.executed();
         command.op.is_keyless()
             || (slot_of(command.routing_key()) == slot && (!command.may_name_several() || command.others_lie_in(slot)))
+            || (self.is_extension() && self.module() == confirmed_mark::MODULE)
     }
 
     /// Whether all keys of the command lie in one slot.
