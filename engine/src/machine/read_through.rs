@@ -95,6 +95,17 @@ struct Pinned {
     write_set: Option<WriteSet>,
 }
 
+impl Pinned {
+    /// Returns the write set of a key that `entry` pins. Under an `earlier` pin without one, anything may have been written.
+    fn write_set_after(earlier: Option<Self>, entry: LogIndex) -> WriteSet {
+        let mut new = WriteSet::new(entry);
+        if earlier.is_some() {
+            new.record(Part::Whole, entry);
+        }
+        earlier.and_then(|earlier| earlier.write_set).unwrap_or(new)
+    }
+}
+
 impl Record for Pinned {
     const KIND: u8 = 46;
 
@@ -179,7 +190,7 @@ impl ModuleState for PinTable {
             PIN => self.0.change(slot, key, |it| *it = Pin::decode(value).map(|pin| Pinned { pin, write_set: None })),
             TRACK => self.0.change(slot, key, |pinned| {
                 let earlier = pinned.take().filter(|earlier| earlier.pin != Pin::Missing);
-                let write_set = earlier.map_or(Some(WriteSet::new(context.at.id.index)), |earlier| earlier.write_set);
+                let write_set = Some(Pinned::write_set_after(earlier, context.at.id.index));
                 *pinned = Pin::decode(value).map(|pin| Pinned { pin, write_set });
             }),
             UNPIN => self.0.change(slot, key, |pin| *pin = None),
@@ -198,7 +209,7 @@ impl ModuleState for PinTable {
     }
 }
 
-/// Builds the entry that pins a key with a write set. A key that is pinned for a write keeps the one that it has, or lacks.
+/// Builds the entry that pins a key with a write set. A key that is pinned for a write keeps the one that it has.
 pub(crate) fn tracking(key: &[u8], pin: Pin) -> Encoded {
     Encoded::new([MODULE, TRACK], key, &[pin as u8], None)
 }

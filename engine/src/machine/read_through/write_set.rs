@@ -81,7 +81,8 @@ impl WriteSet {
 
     /// Compares it with the set that was last stored for its key. That one may have a proposed write which has not run, and
     /// which is then undone.
-    pub(crate) fn unstored(&self, stored: Option<&Self>) -> Unstored {
+    #[must_use]
+    pub fn unstored(&self, stored: Option<&Self>) -> Unstored {
         let empty = Self::new(self.pinned_at);
         let stored = stored.filter(|stored| stored.pinned_at == self.pinned_at).unwrap_or(&empty);
         let fields = self.fields.keys().chain(stored.fields.keys()).copied();

@@ -17,7 +17,7 @@ pub enum Rewrite {
     /// Nowhere.
     #[default]
     None,
-    /// In the tables that have not had a full copy.
+    /// In the tables that have not had a full copy under its map or read-through pattern.
     NewTables,
     /// Everywhere.
     All,
@@ -58,7 +58,7 @@ impl Rewrites {
 
     /// Records a read-through key that may be from before its pattern.
     pub(super) fn record_unstored(&mut self, key: &[u8]) {
-        self.keys.insert(key.into(), Rewrite::All.into());
+        self.keys.entry(key.into()).or_insert(Rewrite::NewTables.into());
     }
 
     /// Forgets the writes that were not lost after all.

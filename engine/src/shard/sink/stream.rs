@@ -333,7 +333,11 @@ impl Stream {
                         && changes_row(engine, entry, key)
                     {
                         self.pinned_write = self.pinned_write.max(entry.id().index);
-                        if has_changed && !is_pinned_for(engine, self.group, key, entry.id().index) {
+                        // Earlier releases unpin a proposed write before the mark has passed its settlement.
+                        if has_changed
+                            && note_proposal(entry).is_none()
+                            && !is_pinned_for(engine, self.group, key, entry.id().index)
+                        {
                             self.rewrites.record_lost(key, entry.id().index);
                         }
                     }
@@ -504,6 +508,7 @@ impl Stream {
             Answer::Claimed { term, mark } => self.on_claimed(settings, engine, term, mark),
             Answer::Written => {
                 self.rewrites.on_written(&self.guard, refused);
+                self.first_mark.on_written(&self.rewrites, refused);
                 self.since = through.unwrap_or(self.since);
                 self.guard.previous = mark;
                 audited.or(mark.map(|mark| mark.through)).inspect(|through| self.audit.advance(*through));

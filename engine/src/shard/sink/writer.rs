@@ -39,7 +39,7 @@ impl Writer<'_> {
         }
         let Some(copies) = &mut self.copies else { return false };
         if write_set_of(self.engine, self.group, key).is_some() {
-            self.first_mark.record_refused(key);
+            self.first_mark.record_unanswered(key);
             self.rewrites.record_unstored(key);
         }
         // It may have been pinned after the copy passed the pins of its slot.

@@ -5,6 +5,7 @@
 //!                   slot, history, loss_gen, at                  which cluster wrote the row, and at which entry
 //!  quorate.groups   grp, history, wanted, loss_gen, epoch, term, through, latest
 //!  quorate.maps     place, map                                   the installed table maps
+//!  quorate.filled_maps   map                                     those whose tables have had a full copy
 //!  quorate.format   version
 //!  quorate.read_through  pattern, regex, wanted, is_stored      the keys of which the cluster is only a cache
 //!  quorate.write_sets    slot, pinned_at, writes                 which writes to pinned keys their rows have
@@ -292,8 +293,7 @@ impl Session {
         self.client.batch_execute(BEGIN).await?;
         let mut done = self.decide(requests).await?;
         let has_claim = done.answers.iter().any(|answer| matches!(answer, Answer::Claimed { .. }));
-        if has_claim || done.answers.contains(&Answer::Written) {
-            self.installation.install(&self.client, &mut self.read_through).await?;
+        if done.answers.contains(&Answer::Written) {
             (done.rows, done.refused) = self.write(requests, &done.answers, strategy).await?;
         }
         if has_claim {
@@ -327,9 +327,10 @@ impl Session {
         Ok(written)
     }
 
-    /// Accepts or refuses each request, and updates the records of their groups.
+    /// Accepts or refuses each request, and updates the records of their groups. Installs the maps if it accepts any.
     async fn decide(&mut self, requests: &[Request]) -> Result<Done, Error> {
         let mut groups = self.lock_groups(requests).await?;
+        self.installation.lock(&self.client).await?;
         let (mut answers, mut changed) = (Vec::with_capacity(requests.len()), BTreeMap::new());
         let mut unrelated = Vec::new();
         for (index, Request { ask, guard, .. }) in requests.iter().enumerate() {
@@ -359,9 +360,6 @@ impl Session {
                     if answer == Answer::Foreign && !is_own && self.lacks_patterns(ask.group, &ranges).await? {
                         unrelated.push(index);
                     }
-                    if let Answer::Claimed { mark: None, .. } = answer {
-                        self.installation.find_filled(&self.client, ask.group, *slots, &ranges).await?;
-                    }
                     if let Answer::Claimed { .. } = answer {
                         self.put_successor(ask.group, *slots).await?;
                         groups.extend(
@@ -381,6 +379,13 @@ impl Session {
                 changed.insert(ask.group, group.kept);
             }
             answers.push(answer);
+        }
+        if !changed.is_empty() {
+            self.installation.install(&self.client, &mut self.read_through).await?;
+        }
+        if answers.iter().any(|answer| matches!(answer, Answer::Claimed { mark: None, .. })) {
+            let has_marks = self.has_all_marks(installation::HAS_MAP).await?;
+            self.installation.find_filled(&self.client, &has_marks).await?;
         }
         self.put_groups(&Vec::from_iter(changed)).await?;
         Ok(Done { answers, rows: 0, refused: Vec::new(), unrelated })

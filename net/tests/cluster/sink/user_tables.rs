@@ -49,7 +49,10 @@ fn assert_both(cluster: &Cluster, line: &str, expected: &Reply) {
 }
 
 fn catch_up(cluster: &Cluster) {
-    assert_eq!(ask(cluster, 1, "SET other 1 ACK SINK"), Reply::ok());
+    // One key for each half of the slots.
+    for line in ["SET {a} 1 ACK SINK", "SET {b} 1 ACK SINK"] {
+        assert_eq!(ask(cluster, 1, line), Reply::ok());
+    }
 }
 
 fn stock(database: &Database) -> Cluster {
@@ -116,19 +119,35 @@ fn a_write_names_only_its_columns(database: &Database) {
     assert_both(&cluster, "EVAL return(redis.call('HSET',KEYS[1],'name','Ann')) 1 @:1", &Reply::Int(0));
     catch_up(&cluster);
     assert_eq!(in_both(database, "TABLE @"), [["1", "Ann", "Ulm"]; 2]);
+    database.ask("DROP TRIGGER veto ON cached");
+    assert_eq!(ask(&cluster, 1, "HSET cached:2 name Bob"), Reply::Int(1));
+    catch_up(&cluster);
+    database.ask("UPDATE cached SET city = 'Rome'");
+    assert_eq!(ask(&cluster, 1, "HDEL cached:1 name city"), Reply::Int(2));
+    assert_eq!(ask(&cluster, 1, "HDEL cached:2 name"), Reply::Int(1));
+    catch_up(&cluster);
+    assert_eq!(database.ask("TABLE cached"), [["2", "(null)", "Rome"]], "only the copy has lost its last field");
 }
 
 fn only_a_new_map_or_an_overwrite_stores_unchanged_keys(database: &Database) {
-    let mut cluster = Cluster::start(&mapped(database, &["body"]));
+    let mut cluster = Cluster::start(&mapped(database, &["body"]).set("sink", "sync", "['none']"));
     assert_both(&cluster, "SET @:1 old", &Reply::ok());
     assert_eq!(ask(&cluster, 1, "SET late:1 old ACK SINK"), Reply::ok());
+    crate::operator::retry_cli(&cluster, 1, "partition split 0 --wait");
+    catch_up(&cluster);
     in_both(database, "UPDATE @ SET body = 'sql'");
     database.ask("CREATE TABLE late (id integer PRIMARY KEY, body text CONSTRAINT never CHECK (false))");
     terminate(&mut cluster, &[1]);
     let file = cluster.folder().join("node-1.toml");
     let config = std::fs::read_to_string(&file).expect("it was written");
     std::fs::write(&file, config.replace("tables = [", "tables = ['late:<id> -> late(id, body)', ")).expect("our file");
+    // The full copy is interrupted, and then finds a key that is pinned but not written.
+    database.ask("BEGIN; SELECT FROM quorate.keys FOR UPDATE; PREPARE TRANSACTION 'held'");
     start(&mut cluster, &[1]);
+    until("the copy waits", || (!database.ask("SELECT pid FROM pg_locks WHERE NOT granted").is_empty()).then_some(()));
+    assert_eq!(ask(&cluster, 1, "EXPIRE cached:1 9999"), Reply::Int(1));
+    database.ask(RECONNECT);
+    database.ask("COMMIT PREPARED 'held'");
     catch_up(&cluster);
     database.ask("ALTER TABLE late DROP CONSTRAINT never");
     until("the refused row fills the new table", || {

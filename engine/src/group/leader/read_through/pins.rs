@@ -143,8 +143,8 @@ impl Leading<'_> {
                 (Need::Value, Some(Pin::Vacant)) if !self.may_have_created(key) => Pin::Vacant,
                 (Need::Value, _) | (Need::Nothing, Some(Pin::Missing | Pin::Known | Pin::Vacant)) => Pin::Known,
             };
-            if before != Some(pin) {
-                let is_tracked = shared.feature_version >= FeatureVersion::V5;
+            let is_tracked = shared.feature_version >= FeatureVersion::V5;
+            if before != Some(pin) || (is_tracked && self.needs_write_set(key)) {
                 let entry = if is_tracked { tracking(key, pin) } else { pinning(key, Some(pin)) };
                 self.append(shared, now, &NewEntry::command(slot_of(key), &[entry.as_bytes()], 0))?;
                 shared.read_through.groups.insert(self.config.group);
@@ -159,6 +159,12 @@ impl Leading<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Whether a key is pinned without a write set. A hot key keeps its pin, and would be stored whole for ever.
+    fn needs_write_set(&self, key: &[u8]) -> bool {
+        let (pins, slot) = (self.replica.state.pins(), slot_of(key));
+        self.leader.read_through.check.is_done && pins.write_set(slot, key).is_none() && pins.is_written(slot, key)
     }
 
     /// Whether the writes under its pin may have created a key, so that the next may have a row to delete.

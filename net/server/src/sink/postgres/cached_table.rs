@@ -5,7 +5,7 @@
 
 use quorate_engine::machine::stored::StoredValue;
 use quorate_engine::sink::Unstored;
-use tokio_postgres::types::Type;
+use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Error};
 
 use super::tables::{
@@ -31,10 +31,8 @@ pub(super) struct CachedTable {
     /// Takes keys, and returns each with its string as `bytea` or its hash as JSON text.
     pub(super) select: String,
     columns: Vec<Column>,
-    /// Takes keys. It spares a row without a value, whose key is absent already.
-    delete: String,
-    /// Takes the same keys, and fails if one could still be loaded.
-    require_absent: String,
+    /// The end of a query that takes keys, and matches their rows as `held`.
+    of_keys: String,
 }
 
 impl CachedTable {
@@ -43,17 +41,9 @@ impl CachedTable {
         let id = object(map, "came", std::iter::empty());
         let keys = format!("unnest($1) AS came(key), quorate.try_populate({}, {id}) AS made", empty_row(map));
         let is_its_row = format!("{} AND came.key = {}", is_same_row(map), printed(map, "held"));
-        let (value, has_value) = (value(&columns), has_value(&columns));
-        Ok(Self {
-            map: map.clone(),
-            select: format!("SELECT came.key, {value} FROM {keys}, {table} AS held WHERE {is_its_row}"),
-            delete: format!("DELETE FROM {table} AS held USING {keys} WHERE {is_its_row} AND {has_value}"),
-            require_absent: format!(
-                "SELECT quorate.require(false, {DELETE_SKIPPED}) FROM {keys}, {table} AS held
-                WHERE {is_its_row} AND {has_value}"
-            ),
-            columns,
-        })
+        let of_keys = format!("{keys} WHERE {is_its_row}");
+        let select = format!("SELECT came.key, {} FROM {table} AS held, {of_keys}", value(&columns));
+        Ok(Self { map: map.clone(), select, columns, of_keys })
     }
 
     /// Returns the positions of the columns to write.
@@ -67,9 +57,28 @@ impl CachedTable {
         put(&self.map, &self.columns, written)
     }
 
-    pub(super) async fn delete(&self, client: &Client, keys: &[&str]) -> Result<(), Error> {
-        if client.execute_typed(&self.delete, &[(&keys, Type::TEXT_ARRAY)]).await? < keys.len() as u64 {
-            client.query_typed(&self.require_absent, &[(&keys, Type::TEXT_ARRAY)]).await?;
+    /// Deletes the rows of keys that have lost the columns at these positions, and have none left. A row in which another program
+    /// has set another column only loses those. A row without a value stays, since its key is absent already.
+    pub(super) async fn remove(&self, client: &Client, keys: &[&str], written: &[usize]) -> Result<(), Error> {
+        let (table, of_keys) = (tables::table(&self.map), &self.of_keys);
+        let names = |is_written: bool| -> Vec<String> {
+            let positions = (0..self.columns.len()).filter(|at| written.contains(at) == is_written);
+            positions.map(|at| quoted(&self.columns[at].name)).collect()
+        };
+        let (removed, has_others) = (names(true), has_value(&names(false)));
+        let has_removed = if self.columns.is_empty() { String::from("true") } else { has_value(&removed) };
+        let rows = format!("{of_keys} AND {has_removed}");
+        let values: [(&(dyn ToSql + Sync), Type); 1] = [(&keys, Type::TEXT_ARRAY)];
+        let delete = format!("DELETE FROM {table} AS held USING {rows} AND NOT {has_others}");
+        let mut count = client.execute_typed(&delete, &values).await?;
+        if count < keys.len() as u64 && (1..self.columns.len()).contains(&removed.len()) {
+            let set = removed.join(" = NULL, ");
+            let update = format!("UPDATE {table} AS held SET {set} = NULL FROM {rows} AND {has_others}");
+            count += client.execute_typed(&update, &values).await?;
+        }
+        if count < keys.len() as u64 {
+            let refuse = format!("SELECT quorate.require(false, {DELETE_SKIPPED}) FROM {table} AS held, {rows}");
+            client.query_typed(&refuse, &values).await?;
         }
         Ok(())
     }
@@ -93,10 +102,9 @@ fn is_same_row(map: &TableMap) -> String {
     columns.collect::<Vec<_>>().join(" AND ")
 }
 
-fn has_value(columns: &[Column]) -> String {
-    let tests: Vec<String> =
-        columns.iter().map(|column| format!("held.{}::text IS NOT NULL", quoted(&column.name))).collect();
-    if tests.is_empty() { String::from("true") } else { format!("({})", tests.join(" OR ")) }
+fn has_value(quoted_names: &[String]) -> String {
+    let tests: Vec<String> = quoted_names.iter().map(|name| format!(" OR held.{name}::text IS NOT NULL")).collect();
+    format!("(false{})", tests.concat())
 }
 
 /// Returns the expressions for the string and the hash of the row `held`. One of them is NULL. They hold for columns of any type.

@@ -4,15 +4,12 @@
 //! transaction compares the catalogue after its writes, when it holds the locks that keep `ALTER TABLE` out. If a column or a
 //! trigger has changed, it is rolled back, and the next attempt installs them again.
 
-use std::collections::BTreeMap;
-
-use quorate_engine::ids::GroupId;
 use quorate_engine::sink::Rewrite;
-use quorate_engine::slots::SlotRange;
 use tokio_postgres::Client;
-use tokio_postgres::types::{ToSql, Type};
+use tokio_postgres::types::Type;
 
 use super::read_through::ReadThrough;
+use super::tables::OtherMaps;
 use super::{Error, column, schema, tables};
 use crate::config::table_map::TableMap;
 
@@ -21,11 +18,10 @@ const CATALOGUE: &str = "SELECT
         WHERE attrelid = ANY(ARRAY(SELECT to_regclass(unnest($1))::oid)) ORDER BY attrelid, attnum)::text,
     ARRAY(SELECT (SELECT p.xmin::text FROM pg_proc p WHERE p.oid = tgfoid) FROM pg_trigger
         WHERE tgrelid = 'quorate.keys'::regclass ORDER BY tgname)::text";
-/// A mark says that every row was written under the settings in `wanted`.
-const FILLED: &str = "SELECT array_to_string(ARRAY(SELECT n - 1 FROM unnest($1) WITH ORDINALITY AS m(map, n)
-    WHERE NOT EXISTS (SELECT FROM quorate.keys WHERE slot BETWEEN $3 AND $4)
-        OR (SELECT bool_and(through IS NOT NULL AND strpos(wanted, '; ' || map) > 0)
-            FROM quorate.groups WHERE grp = ANY($2) AND term > 0)), ',')";
+const FILLED: &str =
+    "SELECT array_to_string(ARRAY(SELECT place FROM quorate.maps JOIN quorate.filled_maps USING (map)), ',')";
+/// Whether the record `g` was written under settings with the map `m`.
+pub(super) const HAS_MAP: &str = "strpos(g.wanted, '; ' || m.map) > 0";
 
 #[derive(Debug)]
 pub(super) struct Installation {
@@ -33,9 +29,9 @@ pub(super) struct Installation {
     /// What the statements and triggers were made for.
     catalogue: Option<Catalogue>,
     is_committed: bool,
-    all_places: String,
-    /// For each group that is copied in full, the places of the maps that had its rows before.
-    filled: BTreeMap<GroupId, String>,
+    others: OtherMaps,
+    /// The places of the maps that a full copy need not fill.
+    filled: String,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -46,15 +42,28 @@ struct Catalogue {
 
 impl Installation {
     pub(super) fn new(maps: &[TableMap]) -> Self {
-        let all_places = (0..maps.len()).map(|place| place.to_string()).collect::<Vec<_>>().join(",");
-        Self { maps: maps.to_vec(), catalogue: None, is_committed: false, all_places, filled: BTreeMap::new() }
+        Self {
+            maps: maps.to_vec(),
+            catalogue: None,
+            is_committed: false,
+            others: OtherMaps::Replace,
+            filled: String::new(),
+        }
+    }
+
+    /// Takes the lock for [`Self::install`]. Waiting for it after a read of `quorate.keys` would deadlock with its holder's DDL.
+    pub(super) async fn lock(&self, client: &Client) -> Result<(), Error> {
+        if !self.is_committed {
+            client.batch_execute(schema::LOCK).await?;
+        }
+        Ok(())
     }
 
     /// Creates what the settings need, unless that is done. The transaction has had a claim or a batch accepted.
     pub(super) async fn install(&mut self, client: &Client, read_through: &mut ReadThrough) -> Result<(), Error> {
         if !self.is_committed {
             let columns = self.read_catalogue(client).await?.columns;
-            schema::install(client, &self.maps, read_through).await?;
+            schema::install(client, &self.maps, self.others, read_through).await?;
             read_through.describe(client, &self.maps).await?;
             self.catalogue = Some(Catalogue { columns, ..self.read_catalogue(client).await? });
         }
@@ -72,40 +81,34 @@ impl Installation {
 
     pub(super) fn on_commit(&mut self) {
         self.is_committed = self.catalogue.is_some();
+        if self.is_committed {
+            self.others = OtherMaps::Keep;
+        }
     }
 
     pub(super) fn on_rollback(&mut self) {
         self.catalogue.take_if(|_| !self.is_committed);
     }
 
-    /// Finds the tables that a group's full copy need not fill, before its claim replaces the records that tell.
-    pub(super) async fn find_filled(
-        &mut self,
-        client: &Client,
-        group: GroupId,
-        slots: SlotRange,
-        overlapping: &[(GroupId, SlotRange)],
-    ) -> Result<(), Error> {
-        if self.maps.is_empty() {
-            return Ok(());
+    /// Records the maps whose tables have had all keys, before a claim voids the marks that tell. `has_marks` is the condition
+    /// that every slot has one that [`HAS_MAP`].
+    pub(super) async fn find_filled(&mut self, client: &Client, has_marks: &str) -> Result<(), Error> {
+        if !self.maps.is_empty() {
+            let record = format!(
+                "INSERT INTO quorate.filled_maps SELECT map FROM (SELECT map FROM quorate.maps EXCEPT TABLE quorate.filled_maps) m
+                WHERE NOT EXISTS (SELECT FROM quorate.keys) OR {has_marks} ORDER BY map ON CONFLICT DO NOTHING"
+            );
+            client.batch_execute(&record).await?;
+            self.filled = client.query_typed_one(FILLED, &[]).await?.try_get(0)?;
         }
-        let mut groups = column(overlapping, |(other, _)| i64::from(other.0));
-        groups.push(group.0.into());
-        let values: [(&(dyn ToSql + Sync), Type); 4] = [
-            (&column(&self.maps, ToString::to_string), Type::TEXT_ARRAY),
-            (&groups, Type::INT8_ARRAY),
-            (&i32::from(slots.first.0), Type::INT4),
-            (&i32::from(slots.last.0), Type::INT4),
-        ];
-        self.filled.insert(group, client.query_typed_one(FILLED, &values).await?.try_get(0)?);
         Ok(())
     }
 
     /// Returns the places of the maps that get only the changed columns of a row, separated by commas.
-    pub(super) fn filled(&self, group: GroupId, rewrite: Rewrite) -> &str {
+    pub(super) fn filled(&self, rewrite: Rewrite) -> &str {
         match rewrite {
-            Rewrite::None => &self.all_places,
-            Rewrite::NewTables => self.filled.get(&group).map_or("", String::as_str),
+            Rewrite::None => "all",
+            Rewrite::NewTables => &self.filled,
             Rewrite::All => "",
         }
     }

@@ -168,19 +168,10 @@ impl Session {
         if self.read_through.patterns.is_empty() {
             return Ok(());
         }
-        let ranges = (0..self.partitions.partition_count()).map(|group| self.partitions.slots_of(GroupId(group)));
-        let (firsts, lasts): (Vec<i32>, Vec<i32>) =
-            ranges.map(|slots| (i32::from(slots.first.0), i32::from(slots.last.0))).unzip();
-        let successors = if self.has_successors().await? { "UNION ALL TABLE quorate.successors" } else { "" };
-        let query = format!(
-            "SELECT pattern FROM quorate.read_through p WHERE is_stored OR (wanted <> $1 AND (
-                SELECT count(DISTINCT slot) = $3[cardinality($3)] + 1
-                FROM (SELECT n - 1, a, b FROM unnest($2, $3) WITH ORDINALITY AS f(a, b, n) {successors}) AS r(grp, a, b)
-                    JOIN quorate.groups g USING (grp), generate_series(a, b) AS slot
-                WHERE g.wanted = p.wanted AND g.through IS NOT NULL))"
-        );
-        let values: [(&(dyn ToSql + Sync), Type); 3] =
-            [(&self.wanted, Type::TEXT), (&firsts, Type::INT4_ARRAY), (&lasts, Type::INT4_ARRAY)];
+        let has_marks = self.has_all_marks("g.wanted = p.wanted").await?;
+        let query =
+            format!("SELECT pattern FROM quorate.read_through p WHERE is_stored OR (wanted <> $1 AND {has_marks})");
+        let values: [(&(dyn ToSql + Sync), Type); 1] = [(&self.wanted, Type::TEXT)];
         let rows = self.in_transaction(async { Ok(self.client.query_typed(&query, &values).await?) }).await?;
         for row in rows {
             self.read_through.old_patterns.push(row.try_get(0)?);

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use quorate_engine::machine::stored::StoredValue;
-use quorate_engine::sink::{Batch, Guard, Row};
+use quorate_engine::sink::{Batch, Guard, Rewrite, Row};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Error};
@@ -134,10 +134,14 @@ impl<'a> Rows<'a> {
                     (columns.slot, columns.ends_at_us) = (NO_SLOT, None);
                 }
                 let write_set = NewSet::of(asked, row);
-                let unstored = guard.unstored(&row.key, write_set.and_then(|new| sets.before(new)));
+                let (rewrite, before) = (guard.rewrite(&row.key), write_set.and_then(|new| sets.before(new)));
+                let unstored = match guard.write_set(&row.key) {
+                    Some(set) if rewrite == Rewrite::NewTables && read_through.had(&row.key) => set.unstored(before),
+                    _ => guard.unstored(&row.key, before),
+                };
                 let target = match table {
                     Some(index) => Target::Table { index, written: read_through.tables()[index].positions(&unstored) },
-                    None => Target::Keys { filled: self.installation.filled(asked.ask.group, guard.rewrite(&row.key)) },
+                    None => Target::Keys { filled: self.installation.filled(rewrite) },
                 };
                 Ok((!unstored.is_empty()).then_some(Change { request, key, target, columns, write_set }))
             });
@@ -276,17 +280,17 @@ impl<'a> Rows<'a> {
         if !keys.is_empty() {
             self.delete(&keys).await?;
         }
-        for (place, table) in self.read_through.tables().iter().enumerate() {
-            let own = deletes().filter(|change| matches!(change.target, Target::Table { index, .. } if index == place));
-            let keys: Vec<&str> = own.map(|change| change.key).collect();
-            if !keys.is_empty() {
-                table.delete(self.client, &keys).await?;
-            }
-        }
+        let mut removals: BTreeMap<&Target<'_>, Vec<&str>> = BTreeMap::new();
         let mut puts: BTreeMap<&Target<'_>, Vec<(&str, &Columns<'_>)>> = BTreeMap::new();
         for change in changes() {
-            if let Some(columns) = &change.columns {
-                puts.entry(&change.target).or_default().push((change.key, columns));
+            match &change.columns {
+                Some(columns) => puts.entry(&change.target).or_default().push((change.key, columns)),
+                None => removals.entry(&change.target).or_default().push(change.key),
+            }
+        }
+        for (target, keys) in removals {
+            if let Target::Table { index, written } = target {
+                self.read_through.tables()[*index].remove(self.client, &keys, written).await?;
             }
         }
         for (target, rows) in puts {

@@ -98,14 +98,24 @@ pub(super) async fn prepare_claims(client: &Client, read_through: &ReadThrough) 
     Ok(found)
 }
 
-/// Creates what depends on the settings. Runs inside a transaction of the database's owner.
-pub(super) async fn install(client: &Client, maps: &[TableMap], read_through: &ReadThrough) -> Result<(), Error> {
-    client.batch_execute(LOCK).await?;
+/// Creates what depends on the settings. Runs inside a transaction of the database's owner, under [`LOCK`].
+pub(super) async fn install(
+    client: &Client,
+    maps: &[TableMap],
+    others: tables::OtherMaps,
+    read_through: &ReadThrough,
+) -> Result<(), Error> {
     let found = check(client, read_through).await?;
     let patterns = format!("{}; {FUNCTIONS}", patterns_table());
     let objects = [("read_through", patterns.as_str()), ("write_sets", write_sets::CREATE)];
     for (_, create) in objects.iter().filter(|(name, _)| read_through.regex().is_some() && !found.has(name)) {
         client.batch_execute(create).await?;
     }
-    Ok(tables::set_up(client, maps).await?)
+    tables::set_up(client, maps, others).await?;
+    if found.has("filled_maps") {
+        client.batch_execute("DELETE FROM quorate.filled_maps WHERE map NOT IN (SELECT map FROM quorate.maps)").await?;
+    } else if !maps.is_empty() {
+        client.batch_execute("CREATE TABLE quorate.filled_maps (map text PRIMARY KEY)").await?;
+    }
+    Ok(())
 }

@@ -60,6 +60,20 @@ impl Session {
         Ok(())
     }
 
+    /// Returns the SQL condition that every slot has a mark in a record `g` that satisfies `condition`.
+    pub(super) async fn has_all_marks(&self, condition: &str) -> Result<String, Error> {
+        let ranges = (0..self.partitions.partition_count()).map(|group| self.partitions.slots_of(GroupId(group)));
+        let (firsts, lasts): (Vec<u16>, Vec<u16>) = ranges.map(|slots| (slots.first.0, slots.last.0)).unzip();
+        let slot_count = lasts.last().map_or(0, |last| last + 1);
+        let successors = if self.has_successors().await? { "UNION ALL TABLE quorate.successors" } else { "" };
+        Ok(format!(
+            "(SELECT count(DISTINCT slot) = {slot_count}
+            FROM (SELECT n - 1, a, b FROM unnest(ARRAY{firsts:?}, ARRAY{lasts:?}) WITH ORDINALITY AS f(a, b, n) {successors})
+                AS r(grp, a, b) JOIN quorate.groups g USING (grp), generate_series(a, b) AS slot
+            WHERE {condition} AND g.through IS NOT NULL)"
+        ))
+    }
+
     pub(super) async fn has_successors(&self) -> Result<bool, Error> {
         Ok(self.client.query_typed_one(EXISTS, &[]).await?.get(0))
     }

@@ -4,7 +4,7 @@
 //! refused row is refused as a whole. Columns may have any type; the database parses the text as in an import.
 //!
 //! The old row of `quorate.keys` tells which columns have changed. Only those are written if the setting `quorate.filled` lists the
-//! place of the map. Otherwise all are: for a new map, for `SINK OVERWRITE`, and for the nodes of earlier releases.
+//! place of the map, or is `all`. Otherwise every column is: for a new map, for `SINK OVERWRITE`, and for the nodes of earlier releases.
 
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Error};
@@ -31,14 +31,25 @@ pub(super) struct Column {
     pub(super) is_binary: bool,
 }
 
+/// What to do if the database has other maps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum OtherMaps {
+    Replace,
+    /// They are those of a node that has connected later, as during a rolling change of the settings.
+    Keep,
+}
+
 /// Installs the triggers. Runs no DDL if they are current.
 ///
 /// Nodes of earlier releases work with these functions. When they connect they may install their own, which work with these triggers.
-pub(super) async fn set_up(client: &Client, maps: &[TableMap]) -> Result<(), Error> {
+pub(super) async fn set_up(client: &Client, maps: &[TableMap], others: OtherMaps) -> Result<(), Error> {
     let known = client.query_typed("SELECT map FROM quorate.maps ORDER BY place", &[]).await?;
     let known = known.iter().map(|row| row.try_get(0)).collect::<Result<Vec<String>, _>>()?;
     let wanted: Vec<String> = maps.iter().map(ToString::to_string).collect();
     if known != wanted {
+        if others == OtherMaps::Keep && !known.is_empty() {
+            return Ok(());
+        }
         for place in 0..known.len() {
             let functions = format!("quorate.map_{place}(), quorate.map_{place}_delete()");
             client.batch_execute(&format!("DROP FUNCTION IF EXISTS {functions} CASCADE")).await?;
@@ -112,7 +123,8 @@ fn put_body(map: &TableMap, columns: &[Column], place: usize) -> String {
     // is planned again when the table is altered.
     format!(
         r#"DECLARE "first fault" text; "same columns" record;
-            "is whole" boolean := '{place}' <> ALL(string_to_array(coalesce(current_setting('quorate.filled', true), ''), ','));
+            "is whole" boolean := NOT ARRAY['all', '{place}']
+                && string_to_array(coalesce(current_setting('quorate.filled', true), ''), ',');
         BEGIN IF NOT EXISTS (SELECT FROM came WHERE came.key ~ {pattern}) THEN RETURN NULL; END IF;
         WITH put AS ({put})
         SELECT min(CASE {unstorable} WHEN (TG_OP = 'INSERT' AND ({is_respelled})) OR {is_alias}
