@@ -84,7 +84,7 @@ async fn install(client: &Client, map: &TableMap, place: usize) -> Result<(), Er
         let installed = client.query_typed_opt(SOURCE, &[(function, Type::TEXT)]).await?;
         if installed.is_none_or(|row| row.get::<_, &str>(0) != body) {
             // Fails at once if the table is missing or does not fit.
-            client.batch_execute(&put(map, &columns, "quorate.keys WHERE false")).await?;
+            client.batch_execute(&format!("EXPLAIN {}", put(map, &columns, "quorate.keys"))).await?;
             let create = format!("CREATE OR REPLACE FUNCTION {function} RETURNS trigger LANGUAGE plpgsql");
             client.batch_execute(&format!("{create} AS {}", literal(&body))).await?;
         }
@@ -112,26 +112,26 @@ fn put_body(map: &TableMap, columns: &[Column], place: usize) -> String {
         [_] => "WHEN came.bytes IS NOT NULL THEN 'the value is not UTF-8 or contains NUL; map it to a bytea column'",
         _ => "WHEN came.fields IS NULL THEN 'a string cannot fill several mapped columns; write a hash'",
     };
-    let (put, put_changed) = (put(map, columns, r#"came WHERE "is whole""#), put_changed(map, columns));
-    let (key, pattern) = (row(map, "came", std::iter::empty()), pattern(map));
+    let (put, put_changed) = (put(map, columns, "came"), put_changed(map, columns));
+    let (table, key, pattern) = (table(map), row(map, "came", std::iter::empty()), pattern(map));
     // Numbers in new keys must survive a round trip. Other types have spellings that are as usual as the printed one.
     let is_respelled = key_parts(map, "came").map(|(name, part)| {
         format!("jsonb_typeof(to_jsonb(made.{0})) = 'number' AND made.{0}::text COLLATE \"C\" <> {part}", quoted(name))
     });
     let (is_respelled, is_alias) = (is_respelled.collect::<Vec<_>>().join(" OR "), is_alias(map, "came"));
-    // The variables' names cannot be those of mapped columns. The check shares a statement with the insert so that it
-    // is planned again when the table is altered.
+    // The variables' names cannot be those of mapped columns. The check names the table so that it is planned
+    // again when that is altered.
     format!(
         r#"DECLARE "first fault" text; "same columns" record;
             "is whole" boolean := NOT ARRAY['all', '{place}']
                 && string_to_array(coalesce(current_setting('quorate.filled', true), ''), ',');
         BEGIN IF NOT EXISTS (SELECT FROM came WHERE came.key ~ {pattern}) THEN RETURN NULL; END IF;
-        WITH put AS ({put})
         SELECT min(CASE {unstorable} WHEN (TG_OP = 'INSERT' AND ({is_respelled})) OR {is_alias}
             THEN 'the key changes when cast to its column; spell it as PostgreSQL prints it, such as 7 for 007' END)
-            INTO "first fault" FROM came, LATERAL {key} AS made WHERE came.key ~ {pattern};
+            INTO "first fault" FROM came, LATERAL {key} AS made
+            WHERE came.key ~ {pattern} AND NOT EXISTS (SELECT FROM {table} WHERE false);
         IF "first fault" IS NOT NULL THEN RAISE data_exception USING MESSAGE = "first fault"; END IF;
-        IF NOT "is whole" THEN {put_changed} END IF;
+        IF "is whole" THEN {put}; ELSE {put_changed} END IF;
         RETURN NULL; END"#
     )
 }
