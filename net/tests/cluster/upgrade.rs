@@ -1,7 +1,7 @@
 //! Rolling upgrades from each release. `bash .ci/run upgrade` builds the releases and runs the ignored tests.
 
 mod from_version_2;
-mod from_version_3;
+mod since_version_3;
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

@@ -1,7 +1,7 @@
-//! Upgrades of a `sync` cluster at feature version 3.
+//! Upgrades of a `sync` cluster at feature version 3 or later.
 //!
-//! The order book example of commit 06b8921e wrote the fixtures: three joined nodes took the requests of `writes.txt`, a backup and a
-//! clean stop, took those requests again under another tag, and were killed.
+//! The order book example of each release wrote its fixtures: three joined nodes took the requests of `writes.txt` up to that
+//! version, a backup and a clean stop, took those requests again under another tag, and were killed.
 
 use std::fs;
 
@@ -20,8 +20,32 @@ use crate::resp::Reply;
 use crate::stopping::{ask, ask_with, assert_everything, saved, start, unpack, write_everything};
 use crate::transactions::show;
 
-/// Names a binary of feature version 3.
-const RELEASE: &str = "QUORATE_THIRD_RELEASE";
+#[derive(Clone, Copy)]
+struct Release {
+    version: u8,
+    /// The environment variable that names its binary.
+    variable: &'static str,
+    writes: &'static str,
+    cursor: &'static str,
+}
+
+/// Commit 06b8921e.
+const VERSION_3: Release = Release {
+    version: 3,
+    variable: "QUORATE_THIRD_RELEASE",
+    writes: include_str!("../../fixtures/v3/writes.txt"),
+    cursor: include_str!("../../fixtures/v3/cursor"),
+};
+
+/// Commit a579eaa4.
+const VERSION_4: Release = Release {
+    version: 4,
+    variable: "QUORATE_FOURTH_RELEASE",
+    writes: concat!(include_str!("../../fixtures/v3/writes.txt"), include_str!("../../fixtures/v4/writes.txt")),
+    cursor: include_str!("../../fixtures/v4/cursor"),
+};
+
+const COUNTING_SCRIPT: &str = "return redis.call('INCR', KEYS[1])";
 
 const NEEDS_VERSION_4: [&str; 9] = [
     "SETBIT {n}bits 1 1",
@@ -36,15 +60,15 @@ const NEEDS_VERSION_4: [&str; 9] = [
 ];
 
 /// Sends the requests that the fixtures hold, with `@` as the tag.
-fn write(cluster: &Cluster, tag: &str) {
-    for line in include_str!("../../fixtures/v3/writes.txt").replace('@', tag).lines() {
+fn write(cluster: &Cluster, release: Release, tag: &str) {
+    for line in release.writes.replace('@', tag).lines() {
         let request: Vec<String> = serde_json::from_str(line).expect("a list of arguments");
         let reply = cluster.connect(2).ask(&request.iter().map(String::as_str).collect::<Vec<_>>());
         assert!(!matches!(reply, Reply::Error(_)), "{line}: {reply:?}");
     }
 }
 
-fn assert_written(cluster: &Cluster, tag: &str) {
+fn assert_written(cluster: &Cluster, release: Release, tag: &str) {
     ask(cluster, 1, "DBSIZE");
     // After a restart the leaders still move, which may refuse a write.
     for (requests, replies) in [
@@ -60,8 +84,13 @@ fn assert_written(cluster: &Cluster, tag: &str) {
         assert_eq!(shown.join(" "), replies, "{requests}");
     }
     let key = format!("{tag}runs");
-    let retry = ["REQUEST.RUN", &key, "ID", "order-2", "DO", "EVAL", "return redis.call('INCR', KEYS[1])", "1", &key];
+    let retry = ["REQUEST.RUN", &key, "ID", "order-2", "DO", "EVAL", COUNTING_SCRIPT, "1", &key];
     assert_eq!(ask_with(cluster, 1, &retry), Reply::Int(1));
+    if release.version >= 4 {
+        for (request, count) in [("BITCOUNT @bits", 2), ("BITCOUNT @inverted", 1007), ("PFCOUNT @merged", 3)] {
+            assert_eq!(ask(cluster, 1, &request.replace('@', tag)), Reply::Int(count), "{request}");
+        }
+    }
 }
 
 fn next_cursor(cluster: &Cluster, node: u16) -> String {
@@ -77,21 +106,27 @@ fn assert_cursor_continues(cluster: &Cluster, [from, to]: [u16; 2]) {
     assert_eq!(events.iter().map(|event| text(&field(event, "event"))).collect::<Vec<_>>(), ["set"]);
 }
 
-fn assert_fixture(cluster: &Cluster, tag: &str) {
-    assert_written(cluster, tag);
+fn assert_fixture(cluster: &Cluster, release: Release, tag: &str) {
+    assert_written(cluster, release, tag);
     let position = cluster.connect(1).ask(&["MACHINE.QUERY", &format!("{tag}book"), "book", "POSITION 7"]);
     assert_eq!((position, ask(cluster, 1, "AUTH desk pw")), (Reply::bulk("3"), Reply::ok()));
     assert!(until("the core answers", || cli(cluster, 1, &["core", "get", "venue"]).ok()).starts_with("Köln\n"));
+    if release.version >= 4 {
+        assert_eq!(ask(cluster, 1, &format!("GET {{db3}}{tag}plain")), Reply::bulk("v"));
+        let key = format!("{tag}own");
+        let retry = ["REQUEST.RUN", &key, "ID", "order-3", "DO", "EVAL", COUNTING_SCRIPT, "1", &key];
+        assert!(matches!(ask_with(cluster, 1, &retry), Reply::Error(_)), "the stored reply belongs to another user");
+        assert_eq!(ask(cluster, 1, &format!("GET {key}")), Reply::bulk("1"));
+    }
 }
 
-#[test]
-fn the_disks_of_joined_nodes_open_whole_before_and_after_finalizing() {
+fn open_disks_and_finalize(release: Release) {
     let shape = Shape::joining(3).partitions(2).suspicion("1 s").set_text("node", "durability", "sync");
     let mut cluster = Cluster::launch(&shape.set_text("cluster", "id", "fixture"), &[false; 3]);
     for node in ALL {
         let data = cluster.folder().join(format!("data-{node}"));
-        unpack(&format!("v3/data-{node}"), &data);
-        unpack(&format!("v3/saved-{node}"), &saved(&cluster, node));
+        unpack(&format!("v{}/data-{node}", release.version), &data);
+        unpack(&format!("v{}/saved-{node}", release.version), &saved(&cluster, node));
         // The nodes have other ports now.
         let record = fs::read_to_string(data.join("cluster.json")).unwrap();
         let moved = |record: String, other| {
@@ -102,16 +137,18 @@ fn the_disks_of_joined_nodes_open_whole_before_and_after_finalizing() {
     }
     let assert_whole = |cluster: &Cluster, version| {
         wait_for_status(cluster, 1, version, &json!({"1": 5, "2": 5, "3": 5}));
-        ["{a}", "{b}"].into_iter().for_each(|tag| assert_fixture(cluster, tag));
+        ["{a}", "{b}"].into_iter().for_each(|tag| assert_fixture(cluster, release, tag));
     };
     start(&mut cluster, &ALL);
-    assert_whole(&cluster, 3);
-    let written = include_str!("../../fixtures/v3/cursor").trim();
+    assert_whole(&cluster, release.version);
+    let written = release.cursor.trim();
     let (cursor, now) = (Cursor::parse(written.as_bytes()).unwrap(), next_cursor(&cluster, 1));
     let now = Cursor::parse(now.as_bytes()).unwrap();
     assert!(cursor.to_string() == written && now.has_reached(&cursor) && !cursor.has_reached(&now));
-    for line in NEEDS_VERSION_4 {
-        assert!(ask(&cluster, 1, line).error().contains("upgrade finalize"), "{line}");
+    if release.version < 4 {
+        for line in NEEDS_VERSION_4 {
+            assert!(ask(&cluster, 1, line).error().contains("upgrade finalize"), "{line}");
+        }
     }
     assert_eq!(ask(&cluster, 1, "EXISTS {n}bits {n}sketch"), Reply::Int(0));
     cli(&cluster, 1, &["upgrade", "finalize"]).unwrap();
@@ -123,34 +160,31 @@ fn the_disks_of_joined_nodes_open_whole_before_and_after_finalizing() {
     }
 }
 
-#[test]
-fn a_backup_is_restored_whole() {
+fn restore_backup(release: Release) {
     let mut cluster = Cluster::launch(&Shape::one().partitions(2), &[false]);
     cluster.node_mut(1).binary = Some(crate::order_book::program());
     start(&mut cluster, &[1]);
     ask(&cluster, 1, "DBSIZE");
     let backup = cluster.folder().join("backup");
-    unpack("v3/backup", &backup);
+    unpack(&format!("v{}/backup", release.version), &backup);
     recreate(&mut cluster, &[1], &backup, "restored");
-    assert_fixture(&cluster, "{a}");
+    assert_fixture(&cluster, release, "{a}");
 }
 
-#[test]
-#[ignore = "needs the released binary"]
-fn a_sync_cluster_is_upgraded_under_load() {
+fn upgrade_under_load(release: Release) {
     // The released binary is not optimised, so its scripts need a long budget.
     let shape = Shape::three().core(&ALL).suspicion("5 s").set_text("node", "durability", "sync");
     let mut cluster =
         Cluster::launch(&shape.set_text("limits", "script_time", "1 s").partitions(64).joiners(1), &[false; 4]);
-    (1..=4).for_each(|node| cluster.node_mut(node).binary = Some(binary_of(RELEASE)));
+    (1..=4).for_each(|node| cluster.node_mut(node).binary = Some(binary_of(release.variable)));
     start(&mut cluster, &ALL);
     wait_for_full_membership(&cluster);
     let written = write_everything(&cluster);
-    write(&cluster, "{0}");
+    write(&cluster, release, "{0}");
 
     // Old and new leaders must log what the other build applies in the same way.
-    upgrade_two_nodes(&mut cluster, RELEASE, |cluster, step| {
-        write(cluster, &format!("{{{step}}}"));
+    upgrade_two_nodes(&mut cluster, release.variable, |cluster, step| {
+        write(cluster, release, &format!("{{{step}}}"));
         ALL.into_iter().for_each(|node| run_key_commands(cluster, node, step));
         cluster.assert_equal(&ALL);
         [[3, 1], [1, 3]].into_iter().for_each(|nodes| assert_cursor_continues(cluster, nodes));
@@ -159,8 +193,40 @@ fn a_sync_cluster_is_upgraded_under_load() {
     kill_and_start(&mut cluster);
     load.stop().assert_held(&cluster, 3);
     assert_everything(&cluster, &written);
-    (0..=4).for_each(|step| assert_written(&cluster, &format!("{{{step}}}")));
+    (0..=4).for_each(|step| assert_written(&cluster, release, &format!("{{{step}}}")));
     assert_eq!(cluster.loss_gen_of_a_reply(1), 0);
 
-    assert_release_is_refused(&mut cluster, RELEASE, "has format 7");
+    assert_release_is_refused(&mut cluster, release.variable, "has format 7");
+}
+
+#[test]
+fn disks_of_version_3_open_whole_before_and_after_finalizing() {
+    open_disks_and_finalize(VERSION_3);
+}
+
+#[test]
+fn a_backup_of_version_3_is_restored_whole() {
+    restore_backup(VERSION_3);
+}
+
+#[test]
+#[ignore = "needs the released binary"]
+fn a_sync_cluster_of_version_3_is_upgraded_under_load() {
+    upgrade_under_load(VERSION_3);
+}
+
+#[test]
+fn disks_of_version_4_open_whole_before_and_after_finalizing() {
+    open_disks_and_finalize(VERSION_4);
+}
+
+#[test]
+fn a_backup_of_version_4_is_restored_whole() {
+    restore_backup(VERSION_4);
+}
+
+#[test]
+#[ignore = "needs the released binary"]
+fn a_sync_cluster_of_version_4_is_upgraded_under_load() {
+    upgrade_under_load(VERSION_4);
 }
