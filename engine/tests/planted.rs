@@ -26,16 +26,22 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use itertools::Itertools as _;
+use quorate_engine::GroupState;
 use quorate_engine::changes::{ChangeId, Wanted};
-use quorate_engine::ids::{EntryId, NodeId};
+use quorate_engine::ids::{EntryId, Epoch, LogIndex, NodeId};
 use quorate_engine::machine::command::{Command, Op};
+use quorate_engine::machine::kv::Damage;
+use quorate_engine::message::Message;
 use quorate_engine::planted::collections as bugs;
 use quorate_engine::planted::{
     FEED_SKIPS_AN_EVENT, OLD_VOTERS_GO_ON, UNDAMPED_RECOVERY, WATCH_RESUMES_AT_THE_END, choose, coherence, common,
     durability, eviction, is_listed, machines, moves, ordering, quorum, resuming, router, rule, versions,
 };
+use quorate_engine::serving::{Changed, Tracker};
+use quorate_engine::slots::{SlotRange, slot_of};
 use quorate_engine::sync::lines::LineWriter;
 use quorate_engine::sync::lines::leased::LeasedWriter;
+use quorate_engine::testing::cluster::End;
 use quorate_engine::testing::sim::{
     Mode, PLAN_PERIOD, STORM_SEEDS, a_late_copy_of_a_resent_write_is_refused, a_pipeline_outlives_its_leader,
     a_read_at_the_leaders_node_keeps_its_place_without_an_entry,
@@ -54,86 +60,94 @@ const SEEDS: usize = 1_000;
 type Search = (u32, u64, &'static [&'static str]);
 
 const SEARCHES: &[Search] = &[
-    (common::READ_WITHOUT_LEASE, 100_000_209, &["sparse"]),
-    (common::READ_BEFORE_VIEW, 100_000_164, &["sparse"]),
-    (common::UNCOMMITTED_READ, 100_000_735, &["sparse"]),
-    (common::LOWER_EPOCH_PROMISED, 100_000_911, &["sparse"]),
-    (common::INCARNATION_REUSED, 100_000_015, &["sparse"]),
-    (common::EPOCH_REUSED, 100_000_015, &["sparse"]),
-    (common::LOST_QUORUM_UNREPORTED, 100_000_148, &["sparse"]),
-    (common::QUORUM_TOO_SMALL, 100_000_039, &["sparse"]),
-    (common::CONFIRMED_BY_INDEX, 100_000_035, &["sparse"]),
-    (common::ACTIVATED_EARLY, 100_000_359, &["sparse"]),
-    (common::GAP_AFTER_SNAPSHOT, 100_000_359, &["sparse"]),
-    (common::PARTIAL_SNAPSHOT_SEALED, 100_000_292, &["sparse"]),
-    (common::SNAPSHOTS_MIXED, 100_000_292, &["sparse"]),
-    (common::OLD_LEADER_FOLLOWED, 100_000_199, &["sparse"]),
-    (common::STALE_TOKEN_ACCEPTED, 100_000_797, &["leases", "sparse"]),
-    (common::RENEWED_LEASE_EXPIRED, 100_000_109, &["leases", "lease races"]),
-    (common::CLOCK_JUMPS_AT_TAKEOVER, 100_000_209, &["leases", "sparse"]),
-    (common::APPLIED_BY_OWN_CLOCK, 100_000_035, &["leases", "sparse"]),
-    (common::IDLE_SOURCE_COUNTED, 100_000_014, &["delay buffers"]),
-    (common::REQUEST_ID_IGNORED, 100_000_002, &["collections"]),
-    (common::TIMEOUT_AS_REFUSAL, 100_000_015, &["sparse"]),
-    (common::SINK_MARK_EARLY, 100_000_015, &["database", "sparse"]),
-    (common::SINK_NOT_RECLAIMED, 100_000_402, &["database", "sparse"]),
-    (common::OVERTAKEN_ANSWER_CACHED, 100_000_140, &["local reads", "caches"]),
-    (common::CACHE_WITHOUT_LEASE, 100_002_160, &["local reads", "caches", "sparse"]),
-    (common::CHANGE_GAP_IGNORED, 100_000_699, &["change streams", "sparse"]),
-    (common::DIVERGENCE_IGNORED, 100_000_402, &["flips", "sparse"]),
-    (coherence::WRITERS_WAIT, 100_000_563, &["local reads", "sparse"]),
-    (coherence::LEADER_WAITS, 100_002_459, &["local reads", "sparse"]),
-    (coherence::PENDING_WAITS, 100_000_289, &["local reads", "sparse"]),
-    (coherence::FROM_ASKED, 100_000_189, &["local reads", "lease races"]),
-    (coherence::UPTO, 100_000_563, &["local reads", "sparse"]),
-    (coherence::KEPT, 100_000_119, &["local reads", "sparse"]),
-    (coherence::READERS_WAIT, 100_000_140, &["local reads"]),
-    (coherence::TO_THE_END, 100_000_140, &["local reads"]),
-    (coherence::UPTO_ALWAYS, 100_000_563, &["local reads", "sparse"]),
-    (coherence::LINES_MARKED, 100_000_111, &["local reads", "published values", "sparse"]),
-    (versions::ACTOR_REUSED, 100_001_786, &["version vectors"]),
-    (versions::TOMBSTONE_DROPPED, 100_000_018, &["version vectors"]),
-    (versions::OPERATION_QUEUED, 100_000_010, &["version vectors", "collections"]),
-    (quorum::NO_LEASE, 100_000_133, &["wild clocks", "lease races"]),
-    (router::WRITE_RESENT, 100_000_001, &["pipelines"]),
-    (router::READ_IGNORES_WRITES, 100_000_010, &["pipelines"]),
-    (router::READ_INDEX_IGNORED, 100_000_011, &["pipelines"]),
-    (router::WRITE_NOT_COHERENT, 100_002_249, &["pipelines", "local reads"]),
-    (router::CHANGE_DURING_READ_IGNORED, 100_000_263, &["pipelines"]),
-    (router::ORPHAN_KEPT, 100_000_022, &["pipelines", "no faults"]),
-    (router::WRITE_OVERTAKES_READ, 100_000_001, &["pipelines"]),
-    (bugs::CLAIM_RENUMBERED, 100_000_016, &["collections"]),
-    (bugs::NOT_GIVEN_BACK, 100_000_002, &["collections"]),
-    (bugs::GIVEN_BACK_TWICE, 100_000_002, &["collections"]),
-    (bugs::TWO_CLAIMS, 100_000_047, &["collections"]),
-    (bugs::STREAM_ID_OF_CLOCK, 100_000_002, &["collections"]),
-    (bugs::MOVE_LOGGED_AS_SENT, 100_000_115, &["collections"]),
-    (machines::REPLACED_TIMER_FIRES, 100_000_007, &["machines"]),
-    (machines::CLOCK_JUMPS_AT_MERGE, 100_001_192, &["machines", "cutovers"]),
-    (machines::VERSION_OF_BINARY, 100_000_007, &["machines"]),
-    (eviction::ANY_KEY, 200_000_000, &["eviction"]),
-    (moves::RELEASED_EARLY, 100_000_009, &["moves"]),
-    (moves::NEVER_RELEASED, 100_000_018, &["moves"]),
-    (moves::CLOSED_GROUP_WRITES, 100_000_026, &["moves", "cutovers"]),
-    (durability::ACK_BEFORE_SYNC, 100_000_361, &["write-ahead log"]),
-    (durability::FSYNC_RETRIED, 100_000_266, &["write-ahead log"]),
-    (durability::LEADER_NOT_SYNCED, 100_000_038, &["write-ahead log"]),
-    (durability::PAGE_CACHE_TRUSTED, 100_000_345, &["write-ahead log"]),
-    (WATCH_RESUMES_AT_THE_END, 100_000_029, &["relays", "moves"]),
-    (FEED_SKIPS_AN_EVENT, 100_000_015, &["feed", "sparse"]),
-    (quorate_engine::planted::STALE_LOAD, 200_000_409, &["read-through"]),
-    (quorate_engine::planted::UNWRITTEN_KEY_EVICTED, 200_000_018, &["read-through"]),
-    (common::REPAIR_IGNORES_OWN_COMMIT, 100_000_000, &["flips", "takeovers", "sparse"]),
-    (common::LOADED_VERSIONS_UNSENT, 100_000_000, &["version vectors", "write-ahead log"]),
-    (common::VERSIONED_ANSWERED_TWICE, 100_000_000, &["version vectors", "panics"]),
+    (common::UNCOMMITTED_READ, 100000006, &["sparse"]),
+    (common::INCARNATION_REUSED, 100000036, &["sparse", "crashes"]),
+    (common::EPOCH_REUSED, 100000006, &["sparse", "takeovers"]),
+    (common::LOST_QUORUM_UNREPORTED, 100000020, &["sparse", "cuts", "crashes"]),
+    (common::QUORUM_TOO_SMALL, 100000026, &["sparse"]),
+    (common::CONFIRMED_BY_INDEX, 100000124, &["sparse", "takeovers", "partitions"]),
+    (common::ACTIVATED_EARLY, 101000026, &["sparse", "member changes", "takeovers"]),
+    (common::GAP_AFTER_SNAPSHOT, 100000027, &["sparse"]),
+    (common::PARTIAL_SNAPSHOT_SEALED, 100000006, &["sparse", "takeovers", "crashes"]),
+    (common::SNAPSHOTS_MIXED, 100000020, &["sparse", "reordering", "crashes"]),
+    (common::OLD_LEADER_FOLLOWED, 100000006, &["sparse", "takeovers"]),
+    (common::STALE_TOKEN_ACCEPTED, 100001411, &["sparse", "leases", "lease races"]),
+    (common::RENEWED_LEASE_EXPIRED, 100000464, &["sparse", "leases", "lease races"]),
+    (common::CLOCK_JUMPS_AT_TAKEOVER, 100000360, &["sparse", "leases", "takeovers", "!losses"]),
+    (common::APPLIED_BY_OWN_CLOCK, 100000006, &["leases", "sparse"]),
+    (common::IDLE_SOURCE_COUNTED, 100000430, &["delay buffers"]),
+    (common::REQUEST_ID_IGNORED, 100000088, &["collections"]),
+    (common::TIMEOUT_AS_REFUSAL, 100000006, &["sparse"]),
+    (common::SINK_MARK_EARLY, 100000006, &["database", "sparse"]),
+    (common::SINK_NOT_RECLAIMED, 100000006, &["database", "sparse"]),
+    (common::OVERTAKEN_ANSWER_CACHED, 100002237, &["sparse", "caches", "joins", "lease races", "!forwarding"]),
+    (common::CACHE_WITHOUT_LEASE, 100002237, &["sparse", "caches", "joins", "!forwarding"]),
+    (common::CHANGE_GAP_IGNORED, 100000216, &["sparse", "change streams", "losses"]),
+    (common::DIVERGENCE_IGNORED, 100000020, &["flips", "sparse"]),
+    (coherence::WRITERS_WAIT, 100000342, &["sparse", "local reads", "lease races"]),
+    (coherence::LEADER_WAITS, 100000733, &["sparse", "local reads", "lease races"]),
+    (coherence::PENDING_WAITS, 100000193, &["sparse", "local reads", "lease races"]),
+    (coherence::FROM_ASKED, 100000342, &["sparse", "local reads", "lease races"]),
+    (coherence::UPTO, 100000342, &["sparse", "local reads", "lease races"]),
+    (coherence::KEPT, 100002411, &["sparse", "local reads", "lease races"]),
+    (coherence::TO_THE_END, 101001821, &["sparse", "local reads", "lease races"]),
+    (coherence::UPTO_ALWAYS, 100000342, &["sparse", "local reads", "lease races"]),
+    (coherence::LINES_MARKED, 100000342, &["sparse", "published values", "lease races"]),
+    (versions::ACTOR_REUSED, 100003518, &["version vectors", "crashes"]),
+    (versions::TOMBSTONE_DROPPED, 100000428, &["version vectors", "cuts"]),
+    (versions::OPERATION_QUEUED, 100002428, &["version vectors", "collections"]),
+    (quorum::NO_LEASE, 100013596, &["wild clocks", "lease races"]),
+    (router::WRITE_RESENT, 100016686, &["pipelines", "!resending", "disconnects"]),
+    (router::READ_IGNORES_WRITES, 100000010, &["pipelines"]),
+    (router::READ_INDEX_IGNORED, 100000010, &["pipelines"]),
+    (router::ORPHAN_KEPT, 100000010, &["pipelines", "no faults"]),
+    (router::WRITE_OVERTAKES_READ, 100000010, &["pipelines"]),
+    (bugs::CLAIM_RENUMBERED, 101007359, &["collections", "!resending", "disconnects"]),
+    (bugs::NOT_GIVEN_BACK, 100000402, &["collections"]),
+    (bugs::GIVEN_BACK_TWICE, 100000402, &["collections"]),
+    (bugs::TWO_CLAIMS, 100001013, &["collections"]),
+    (bugs::STREAM_ID_OF_CLOCK, 100000088, &["collections"]),
+    (bugs::MOVE_LOGGED_AS_SENT, 100155175, &["collections", "moves", "!takeovers", "!cuts", "!pauses", "!partitions"]),
+    (machines::REPLACED_TIMER_FIRES, 100000469, &["machines"]),
+    (
+        machines::CLOCK_JUMPS_AT_MERGE,
+        100090993,
+        &["machines", "cutovers", "takeovers", "!quorums", "!reordering", "!five nodes"],
+    ),
+    (machines::VERSION_OF_BINARY, 100000469, &["machines"]),
+    (eviction::ANY_KEY, 100001155, &["eviction"]),
+    (moves::RELEASED_EARLY, 100000004, &["moves"]),
+    (moves::NEVER_RELEASED, 100000004, &["moves"]),
+    (durability::ACK_BEFORE_SYNC, 100000101, &["write-ahead log", "!losses", "!cuts", "!pauses", "!partitions"]),
+    (
+        durability::FSYNC_RETRIED,
+        100157830,
+        &["write-ahead log", "!losses", "!moves", "!reordering", "!takeovers", "!cuts", "!pauses", "!partitions"],
+    ),
+    (durability::LEADER_NOT_SYNCED, 100000101, &["write-ahead log", "!losses", "!cuts", "!pauses", "!partitions"]),
+    (durability::PAGE_CACHE_TRUSTED, 101003710, &["write-ahead log", "!losses"]),
+    (WATCH_RESUMES_AT_THE_END, 100001216, &["relays", "moves"]),
+    (FEED_SKIPS_AN_EVENT, 100000124, &["feed", "sparse"]),
+    (quorate_engine::planted::STALE_LOAD, 100000419, &["read-through"]),
+    (quorate_engine::planted::UNWRITTEN_KEY_EVICTED, 100000942, &["read-through"]),
+    (common::LOADED_VERSIONS_UNSENT, 101020620, &["version vectors", "async log"]),
+    (common::VERSIONED_ANSWERED_TWICE, 100000310, &["version vectors", "panics"]),
     // Also while groups move, and while they split and fail over.
-    (router::WRITE_OVERTAKES_READ, 100_000_036, &["pipelines", "moves"]),
-    (router::WRITE_OVERTAKES_READ, 100_000_036, &["pipelines", "cutovers"]),
+    (router::WRITE_OVERTAKES_READ, 100000010, &["pipelines", "moves"]),
+    (router::WRITE_OVERTAKES_READ, 100000010, &["pipelines", "cutovers"]),
 ];
 
 /// Bugs that a scenario finds: it must pass without the bug and fail with it.
 const SCENARIOS: &[(u32, fn())] = &[
     (common::LEASE_FROM_RECEIPT, a_late_acknowledgement_renews_no_read_lease),
+    (common::READ_WITHOUT_LEASE, a_late_acknowledgement_renews_no_read_lease),
+    (common::READ_BEFORE_VIEW, a_new_leader_reads_only_after_the_entries_that_it_inherits),
+    (common::REPAIR_IGNORES_OWN_COMMIT, a_leader_with_a_lower_commit_index_repairs_a_replica),
+    (coherence::READERS_WAIT, a_reader_shows_no_write_that_another_reader_lacks),
+    (common::LOWER_EPOCH_PROMISED, a_late_seal_of_an_earlier_epoch_is_refused),
+    (router::WRITE_NOT_COHERENT, quorate_engine::testing::sim::a_local_read_sees_every_acknowledged_write),
+    (router::CHANGE_DURING_READ_IGNORED, a_change_that_overtakes_a_tracked_read_invalidates_it),
+    (moves::CLOSED_GROUP_WRITES, cutovers::a_group_takes_no_write_after_its_last_entry),
     (common::LEARNER_COUNTED, a_learner_does_not_count_for_commit),
     (coherence::EACH_LEASE, a_renewal_does_not_cancel_the_earlier_reader_lease),
     (coherence::ACKNOWLEDGED_ANEW, a_reader_must_acknowledge_again_after_a_change),
@@ -203,6 +217,81 @@ fn a_late_acknowledgement_renews_no_read_lease() {
     let read = cluster.get(b"k");
     cluster.end_turn(leader);
     assert_eq!(cluster.end(read), None, "another leader may be active by now");
+}
+
+/// The successor holds an acknowledged write, and does not know that it is committed.
+fn a_new_leader_reads_only_after_the_entries_that_it_inherits() {
+    let [leader, next] = [1, 2].map(NodeId);
+    let mut cluster = three();
+    let write = cluster.set(b"k", b"1");
+    cluster.exchange(leader, next);
+    cluster.assert_done(write);
+    cluster.isolate(leader);
+    cluster.take_over(G, next);
+    let mut reads = Vec::new();
+    for _ in 0..60 {
+        reads.push(cluster.submit_to(next, Command::new(Op::Get, b"k")));
+        cluster.run_for(5);
+    }
+    reads.retain(|read| matches!(cluster.end(*read), Some(End::Done { .. })));
+    assert_eq!(Vec::from_iter(reads.into_iter().map(|read| cluster.told(read)).dedup()), ["1"]);
+}
+
+/// With W = N, the successor needs no seal but its own, and can commit nothing without the damaged replica.
+fn a_leader_with_a_lower_commit_index_repairs_a_replica() {
+    let [leader, damaged, next] = [1, 2, 3].map(NodeId);
+    let mut cluster = start(3, 3, 3, config());
+    cluster.set(b"k", b"1");
+    cluster.exchange(leader, next);
+    cluster.pause(next);
+    cluster.run_for(20);
+    cluster.drop_messages(leader, next);
+    cluster.crash(leader);
+    assert!(cluster.engine_mut(damaged).corrupt(G, b"k", Damage::Byte));
+    cluster.resume(next);
+    cluster.run_for(1_000);
+    assert!(cluster.status(next, G).commit < cluster.status(damaged, G).commit);
+    cluster.take_over(G, next);
+    cluster.run_for(500);
+    assert_eq!(cluster.peek(damaged, b"k"), b"1");
+}
+
+fn a_reader_shows_no_write_that_another_reader_lacks() {
+    let readers @ [quick, paused] = [2, 3].map(NodeId);
+    let mut cluster = three();
+    assert_eq!(readers.map(|reader| cluster.read_at(reader, b"match")), [None, None], "they request leases");
+    cluster.settle();
+    cluster.pause(paused);
+    cluster.submit_coherent(set(b"match", b"2-0"));
+    cluster.run_for(20);
+    assert_eq!(cluster.read_at(paused, b"match").as_deref(), Some("nil"));
+    assert_eq!(cluster.read_at(quick, b"match"), None);
+}
+
+fn a_late_seal_of_an_earlier_epoch_is_refused() {
+    let [last, earlier, follower] = [1, 2, 3].map(NodeId);
+    let mut cluster = three();
+    cluster.pause(follower);
+    cluster.take_over(G, earlier);
+    cluster.run_for(300);
+    assert!(cluster.keep(earlier, follower, |message| matches!(message, Message::Seal)));
+    cluster.resume(follower);
+    cluster.take_over(G, last);
+    cluster.run_for(300);
+    cluster.repeat_kept(earlier, follower);
+    cluster.deliver_at_once(earlier, follower);
+    assert_eq!(cluster.status(follower, G).state, GroupState::Following { leader: cluster.core().current(last) });
+}
+
+fn a_change_that_overtakes_a_tracked_read_invalidates_it() {
+    let (mut tracker, key) = (Tracker::<usize>::default(), &b"k"[..]);
+    let slots = SlotRange { first: slot_of(key), last: slot_of(key) };
+    let changed =
+        Changed { slots, key: Some(key), at: (G, EntryId { epoch: Epoch(1), index: LogIndex(2) }), event: "" };
+    tracker.begin_read(1, key, |_| true);
+    tracker.record_change(Instant(0), &changed, |_| false, |_| 0);
+    tracker.end_read(Instant(0), (1, key), Some(LogIndex(1)), true);
+    assert_eq!(tracker.take_due(Instant(1_000_000_000), |_| Some(1)).len(), 1);
 }
 
 fn a_learner_does_not_count_for_commit() {
@@ -453,10 +542,27 @@ fn each_planted_bug_is_found_and_nothing_else_is() {
     let fails = |scenario: &dyn Fn()| catch_unwind(AssertUnwindSafe(scenario)).is_err();
     let fails_with = |seed: u64| fails(&|| drop(run(seed, Mode::Core)));
     let mut wrong = Vec::new();
+    let only = std::env::var("QUORATE_BUGS").ok();
+    let is_skipped =
+        |bug: u32| only.as_ref().is_some_and(|only| !only.split(',').any(|number| number.parse() == Ok(bug)));
     // The expected panics are not printed.
     std::panic::set_hook(Box::new(|_| ()));
+    for &(bug, scenario) in SCENARIOS.iter().filter(|(bug, _)| !is_skipped(*bug)) {
+        choose(bug);
+        let has_found = fails(&scenario);
+        choose(0);
+        if !has_found {
+            wrong.push(format!("{bug} is not found any more"));
+        } else if fails(&scenario) {
+            wrong.push(format!("the scenario for {bug} fails without it"));
+        }
+    }
     let (mut hints, mut sound) = (Vec::new(), BTreeSet::new());
     for &(bug, hint, needs) in SEARCHES {
+        if is_skipped(bug) {
+            hints.push(hint);
+            continue;
+        }
         choose(bug);
         let found = candidates(hint, needs).take(SEEDS).find_position(|seed| fails_with(*seed));
         choose(0);
@@ -468,16 +574,6 @@ fn each_planted_bug_is_found_and_nothing_else_is() {
             }
             Some((missed, seed)) if seed != hint => println!("new hint for {bug}: {seed}, after {missed} other seeds"),
             Some(_) => {}
-        }
-    }
-    for &(bug, scenario) in SCENARIOS {
-        choose(bug);
-        let has_found = fails(&scenario);
-        choose(0);
-        if !has_found {
-            wrong.push(format!("{bug} is not found any more"));
-        } else if fails(&scenario) {
-            wrong.push(format!("the scenario for {bug} fails without it"));
         }
     }
     drop(std::panic::take_hook());

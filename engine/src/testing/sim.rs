@@ -101,8 +101,8 @@ pub use workloads::moves::MOVE_SEEDS;
 use workloads::pipelines;
 pub use workloads::pipelines::ROUTER_SEEDS;
 pub use workloads::pipelines::failovers::{
-    a_late_copy_of_a_resent_write_is_refused, a_pipeline_outlives_its_leader,
-    a_read_at_the_leaders_node_keeps_its_place_without_an_entry,
+    a_late_copy_of_a_resent_write_is_refused, a_local_read_sees_every_acknowledged_write,
+    a_pipeline_outlives_its_leader, a_read_at_the_leaders_node_keeps_its_place_without_an_entry,
     a_read_keeps_its_place_between_writes_through_a_failover,
 };
 pub use workloads::quorums::QUORUM_SEEDS;

@@ -6,10 +6,34 @@ use quorate_engine::testing::sim::{self, Drill, Layout, Mode, STORM_SEEDS, SWARM
 
 /// Coverage points that few seeds reach, each with the features that make it likely.
 const RARE_POINTS: &[(&str, &[&str])] = &[
-    ("a leader followed its clients", &["moves", "forwarding"]),
-    ("a read was confirmed by a round", &["distances", "strings"]),
-    ("a leader moved because of a cut link", &["partial partitions"]),
-    ("the leader of the core was replaced", &["consensus"]),
+    ("a leader followed its clients", &["moves", "forwarding", "no faults"]),
+    ("a cutover ended without any fault", &["cutovers", "no faults"]),
+    ("two groups were merged", &["cutovers", "no faults"]),
+    ("a read was confirmed by a round", &["distances", "strings", "!local reads", "!quorums", "!consensus"]),
+    ("a leader moved because of a cut link", &["partial partitions", "!consensus"]),
+    ("a row was loaded", &["evicted copies"]),
+    ("a request needed the database in vain", &["evicted copies"]),
+    ("a cache answered a read", &["sparse", "caches", "joins", "lease races", "!forwarding"]),
+    ("another thread answered a read", &["sparse", "published values", "lease races"]),
+    ("a holder put off its renewal", &["sparse", "leases", "lease races"]),
+    ("the clock of a stalled leader slowed down", &["wild clocks", "lease races"]),
+    ("a command was refused before an upgrade", &["upgrade", "flushes"]),
+    ("a request found the memory full", &["full nodes"]),
+    ("a leader had a full member", &["full nodes"]),
+    ("a bit flipped in the last batch", &["write-ahead log"]),
+    ("a loss was accepted with survivors", &["sparse", "losses", "database"]),
+    ("a database had what the cluster has lost", &["sparse", "losses", "database"]),
+    ("a read waited for its lease in vain", &["sparse", "local reads", "reordering"]),
+];
+
+/// The points that take too many seeds for this test. `.ci/run long_seeds` requires them.
+const RAREST_POINTS: &[&str] = &[
+    "a batch was torn",
+    "a candidate asked the replica with the log to take over",
+    "a node started during a checkpoint",
+    "a reader of events was reset",
+    "a replica gave up what was lost",
+    "pending writes were at their limit",
 ];
 
 /// Runs seeds with these features, and removes the points that they reach, until `is_done`.
@@ -24,9 +48,10 @@ fn search(features: &[&str], missing: &mut BTreeSet<&str>, is_done: impl Fn(&BTr
 }
 
 #[test]
-fn seeds_reach_every_coverage_point() {
+fn seeds_reach_all_but_the_rarest_coverage_points() {
     let mut missing = BTreeSet::from_iter(sim::sometimes_in_swarm());
     assert!(RARE_POINTS.iter().all(|(point, _)| missing.contains(point)));
+    assert!(RAREST_POINTS.iter().all(|point| missing.remove(point)));
     for (point, features) in RARE_POINTS {
         search(features, &mut missing, |missing| !missing.contains(point));
     }

@@ -3,6 +3,7 @@
 use quorate_engine::config::Config;
 use quorate_engine::ids::{GroupId, NodeId, Slot};
 use quorate_engine::machine::command::{Command, Flags, Op};
+use quorate_engine::testing::cluster::End;
 
 use crate::support::{Calls, D, G, config, set, start, three};
 
@@ -61,4 +62,15 @@ pub(crate) fn a_cutover_waits_for_every_member() {
     cluster.resume(late);
     cluster.run_for(10);
     assert_eq!((cluster.group_of(MIDDLE), cluster.peek(late, b"a")), (GroupId(2), b"1".to_vec()));
+}
+
+#[test]
+pub(crate) fn a_group_takes_no_write_after_its_last_entry() {
+    let (mut cluster, late) = (three(), NodeId(3));
+    cluster.pause(late);
+    cluster.split(G, MIDDLE);
+    cluster.run_for(10);
+    let write = cluster.set(b"a", b"1");
+    cluster.run_for(10);
+    assert!(matches!(cluster.end(write), Some(End::Refused(_))));
 }

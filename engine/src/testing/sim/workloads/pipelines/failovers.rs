@@ -161,6 +161,25 @@ pub fn a_read_at_the_leaders_node_keeps_its_place_without_an_entry() {
     assert_eq!(story.sim.pipelines.clients[0].failed_reads, 0);
 }
 
+/// A follower with a lease for local reads receives a write late.
+///
+/// # Panics
+/// If it misses the write after that was acknowledged.
+#[doc(hidden)]
+pub fn a_local_read_sees_every_acknowledged_write() {
+    let mut story = Story::at_follower_of(quiet_cluster(&[Feature::LocalReads]));
+    for _ in 0..3 {
+        story.send(0);
+        story.wait(10 * MS);
+    }
+    assert!(story.has_reached("a follower answered a read"));
+    let reader = core::mem::replace(&mut story.node, story.leader);
+    story.sim.links.stall(story.leader, reader, story.sim.now + 50 * MS);
+    story.send(100);
+    story.node = reader;
+    story.assert_each_write_ran_once();
+}
+
 /// A write is held up in a connection that breaks. It reaches the leader after it has been resent.
 ///
 /// # Panics
