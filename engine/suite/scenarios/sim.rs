@@ -11,6 +11,7 @@ const RARE_POINTS: &[(&str, &[&str])] = &[
     ("two groups were merged", &["cutovers", "no faults"]),
     ("a read was confirmed by a round", &["distances", "strings", "!local reads", "!quorums", "!consensus"]),
     ("a leader moved because of a cut link", &["partial partitions", "!consensus"]),
+    ("an actor was retired", &["version vectors", "crashes"]),
     ("a row was loaded", &["evicted copies"]),
     ("a request needed the database in vain", &["evicted copies"]),
     ("a cache answered a read", &["sparse", "caches", "joins", "lease races", "!forwarding"]),

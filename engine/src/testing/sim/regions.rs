@@ -74,6 +74,9 @@ impl Plan {
         self.suspicion_ns += round_trip;
         self.config.request_timeout += Duration::from_nanos(6 * round_trip);
         self.config.probe_after += Duration::from_nanos(2 * round_trip);
+        if self.distances.shortest() >= 30 * MS && rng.bool() {
+            self.config.read_lease = Duration::from_nanos(rng.u64(10 * MS..self.distances.shortest()));
+        }
         // Copies and the final reads take a bounded number of round trips.
         (self.config.chunk_bytes, self.config.chunks_in_flight) = (512, 16);
         self.config.window_bytes = self.config.window_bytes.max(16 << 10);
