@@ -31,6 +31,8 @@ mod registry;
 pub mod state;
 mod table;
 pub(crate) mod versions;
+#[doc(hidden)]
+pub mod watches;
 
 pub(crate) use descriptor::growth;
 #[doc(hidden)]

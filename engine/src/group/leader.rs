@@ -33,6 +33,7 @@ pub(super) mod renewals;
 pub(super) mod requests;
 pub(super) mod sending;
 pub(super) mod wait_queues;
+mod watches;
 
 use crate::base::ids::{Epoch, GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
 use crate::base::planted::{self, rule};
@@ -389,9 +390,8 @@ impl Leader {
         }
         let is_expiring =
             self.expiring > replica.applied.index || self.is_closing || matches!(self.status, Status::Adopted { .. });
-        // Without deadlines, no ticks are needed either.
-        let due = replica.state.next_deadline().filter(|_| !is_expiring);
-        let expiry = due.and_then(|at| earlier(self.instant_of(at), self.next_tick(replica)));
+        let due = replica.state.next_deadline().and_then(|at| self.instant_of(at));
+        let expiry = earlier(due, self.next_tick(replica)).filter(|_| !is_expiring);
         let expiry = expiry.map(|at| at.max(self.expire_from));
         earliest([
             expiry,

@@ -63,7 +63,7 @@ pub use command::{Call, InvalidId, Maintenance};
 pub(super) use command::{MODULE, describe};
 pub(crate) use command::{Versioned, is_call};
 pub use context::Context;
-pub(crate) use instance::OVERHEAD_BYTES;
+pub(crate) use instance::{OVERHEAD_BYTES, TimerBacklog};
 pub use instances::InstanceCounts;
 pub(crate) use instances::{Chore, Instances};
 

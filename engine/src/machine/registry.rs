@@ -19,6 +19,7 @@ use super::idempotency::floor;
 use super::module::{Append, Context, ModuleState, find_state};
 use super::read_through::{self, PinTable};
 use super::table::{AnyTable, Changed, Divisible, Push, Totals};
+use super::watches::{self, WatchTable};
 use super::{
     automaton, collections, custom, events, hosted, idempotency, keys, leases, listing, pending, proposed, versions,
 };
@@ -77,6 +78,7 @@ const FAMILIES: &[Family] = &[
     Family::of_envelopes(database::MODULE, FeatureVersion::V4, database::describe, Target::Keys),
     Family::of_envelopes(eviction::MODULE, FeatureVersion::V4, eviction::describe, Target::Keys),
     Family::of_envelopes(inspection::MODULE, FeatureVersion::V4, inspection::describe, Target::Keys),
+    Family::of_envelopes(watches::MODULE, FeatureVersion::V5, watches::describe, Target::module::<WatchTable>()),
     #[cfg(feature = "testing")]
     Family::of_envelopes(example::MODULE, FeatureVersion::V3, example::describe, Target::Keys),
 ];
@@ -217,8 +219,7 @@ impl Modules {
 
     /// Gives the application's machines to the module that runs them.
     pub(super) fn set_machines(&mut self, machines: &custom::Machines) {
-        let states = self.states.iter_mut().filter_map(|state| (&mut **state as &mut dyn Any).downcast_mut());
-        states.for_each(|instances: &mut custom::Instances| instances.set_machines(machines));
+        self.edit_one(|instances: &mut custom::Instances| instances.set_machines(machines));
     }
 
     /// Returns the state of the module that a command belongs to.
@@ -247,6 +248,11 @@ impl Modules {
         let result = edit(&mut self.states);
         self.totals = self.sum();
         result
+    }
+
+    /// As [`Modules::edit`], for the state of one module.
+    pub(super) fn edit_one<S: Any>(&mut self, edit: impl FnOnce(&mut S)) {
+        self.edit(|states| states.iter_mut().find_map(|state| (&mut **state as &mut dyn Any).downcast_mut()).map(edit));
     }
 
     /// See [`ModuleState::inherit`].

@@ -16,6 +16,7 @@ mod evaluation;
 mod parts;
 mod pins;
 mod receipts;
+mod watches;
 
 use core::any::Any;
 use core::hash::{Hash, Hasher};
@@ -51,6 +52,7 @@ use crate::base::slots::{SlotRange, slot_of};
 use crate::base::time::{LogTime, earlier};
 use crate::util::lazy_box::LazyBox;
 use crate::util::sync::lines::{LineReader, LineWriter};
+use watches::WatchedKeys;
 
 pub use super::module::News;
 pub(crate) use access::key_end;
@@ -193,7 +195,7 @@ impl State {
     }
 
     /// Returns the longest allowed interval between logged timestamps, if any. A failover can extend deadlines by that
-    /// much, so it is shorter for leases and pending requests than for keys.
+    /// much, so it is shorter for leases, pending requests and machines than for keys.
     #[must_use]
     pub fn tick(&self) -> Option<Duration> {
         if self.lease_count() + self.modules.totals().running > 0 {
@@ -314,10 +316,25 @@ impl State {
         command: &Command<'_>,
         answer: &mut AnswerSink<'_>,
     ) {
+        if self.modules.totals().has_watches {
+            return self.apply_watched(At { id, slot, time }, command, answer);
+        }
+        self.apply_at(At { id, slot, time }, command, answer);
+    }
+
+    #[inline(never)]
+    fn apply_watched(&mut self, at: At, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+        let watched = WatchedKeys::before(self, at.slot, command);
+        self.apply_at(at, command, answer);
+        watched.invalidate_changed(self);
+    }
+
+    #[inline(always)]
+    fn apply_at(&mut self, at: At, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
         if self.modules.totals().has_pins {
-            self.apply_tracked(At { id, slot, time }, command, answer);
+            self.apply_tracked(at, command, answer);
         } else {
-            self.apply_untracked(At { id, slot, time }, command, answer);
+            self.apply_untracked(at, command, answer);
         }
     }
 

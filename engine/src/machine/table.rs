@@ -135,6 +135,7 @@ pub(super) struct Totals {
     pub(super) next_due: Option<LogTime>,
     /// Whether any read-through key is pinned.
     pub(super) has_pins: bool,
+    pub(super) has_watches: bool,
 }
 
 impl Totals {
@@ -145,6 +146,7 @@ impl Totals {
             running: self.running + other.running,
             next_due: self.next_due.into_iter().chain(other.next_due).min(),
             has_pins: self.has_pins || other.has_pins,
+            has_watches: self.has_watches || other.has_watches,
         }
     }
 }
@@ -244,13 +246,8 @@ impl<R> Table<R> {
 
 impl<R: Record> Table<R> {
     pub(super) fn totals(&self) -> Totals {
-        Totals {
-            digest: self.digest,
-            used_bytes: self.used_bytes,
-            running: self.running,
-            next_due: self.next_due(),
-            has_pins: false,
-        }
+        let Self { digest, used_bytes, running, .. } = *self;
+        Totals { digest, used_bytes, running, next_due: self.next_due(), ..Totals::default() }
     }
 
     pub(super) fn digest(&self) -> u64 {

@@ -11,6 +11,7 @@ use super::versions::{Submission, Versions};
 use super::{Code, Failed, Host, Intact, Response, Shard, Source, polls};
 use crate::base::ids::{CpuId, GroupId, NodeId};
 use crate::base::poison;
+use crate::base::slots::slot_of;
 use crate::base::time::Instant;
 use crate::engine::{Engine, Input};
 use crate::group::output::{Refusal, Token};
@@ -21,6 +22,7 @@ use crate::machine::custom::Chore;
 use crate::machine::extension::quorum::QuorumCommand;
 use crate::machine::extension::transaction;
 use crate::machine::leases::lease::LeaseVerb;
+use crate::machine::watches::WatchList;
 use crate::protocol::entry::BODY_BYTES_MAX;
 
 /// The longest body of a request frame. A client's request has up to 16 MiB, and nodes put a head, an id and a token around it.
@@ -53,6 +55,14 @@ impl<O: Copy> Shard<O> {
             Requester::Host(origin)
         };
         self.execute(host, requester, task);
+    }
+
+    /// Releases watches that have ended. If that fails, they expire.
+    #[doc(hidden)]
+    pub fn release_watches(&mut self, host: &mut impl Host<O>, watches: &WatchList) {
+        let release = watches.release();
+        let slot = slot_of(release.command().key);
+        self.execute(host, Requester::None, &Task::new(self.table().group_of(slot), slot, release.as_bytes()));
     }
 
     /// Executes a blocking pop or stream read, which waits up to `timeout` for a result. It has one task for each run of keys of

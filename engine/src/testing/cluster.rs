@@ -29,6 +29,7 @@ use crate::group::output::{Event, Outcome, Output, Outputs, Refusal, Token};
 use crate::group::{GroupStatus, Level, Request};
 use crate::machine::answer::{Answer, AnswerSink};
 use crate::machine::command::{Command, Op};
+use crate::machine::custom::Machines;
 use crate::protocol::message::{Envelope, Message};
 
 use super::parcel::OwnedMessage;
@@ -72,6 +73,7 @@ pub struct Cluster {
     /// Zero unless followers are lazy.
     batch_interval: Duration,
     /// The running processes, by address: the node id, or a twin's own id.
+    machines: Machines,
     nodes: BTreeMap<NodeId, (ReplicaId, Engine)>,
     stage: Stage,
     cut: BTreeSet<(NodeId, NodeId)>,
@@ -106,6 +108,7 @@ impl Cluster {
             untold: BTreeSet::new(),
             config,
             batch_interval: Duration::ZERO,
+            machines: Machines::default(),
             nodes: BTreeMap::new(),
             stage: Stage::default(),
             cut: BTreeSet::new(),
@@ -146,10 +149,33 @@ impl Cluster {
         let slots = SlotMap::new(partitions).expect("1 to 16384 partitions");
         let nodes: Vec<NodeId> = (1..=node_count).map(NodeId).collect();
         let placement = Placement::new(slots, nodes.clone(), replicas, write_quorum).expect("a valid placement");
-        let mut cluster = Self { batch_interval, ..Self::empty(placement, config) };
-        cluster.core = Some(State::new(Birth { slots, nodes: nodes.clone(), replicas, write_quorum }));
-        nodes.into_iter().for_each(|node| cluster.restart(node));
-        cluster
+        Self { batch_interval, ..Self::empty(placement, config) }.bootstrap(Birth {
+            slots,
+            nodes,
+            replicas,
+            write_quorum,
+        })
+    }
+
+    /// Starts three nodes with a core and one group, which run the application's state machines.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn start_with_machines(config: Config, machines: Machines) -> Self {
+        let (slots, nodes) = (SlotMap::new(1).expect("one partition"), Vec::from([1, 2, 3].map(NodeId)));
+        let placement = Placement::new(slots, nodes.clone(), 3, 2).expect("a valid placement");
+        Self { machines, ..Self::empty(placement, config) }.bootstrap(Birth {
+            slots,
+            nodes,
+            replicas: 3,
+            write_quorum: 2,
+        })
+    }
+
+    fn bootstrap(mut self, birth: Birth) -> Self {
+        let nodes = birth.nodes.clone();
+        self.core = Some(State::new(birth));
+        nodes.into_iter().for_each(|node| self.restart(node));
+        self
     }
 
     // ---- actions ----
@@ -575,6 +601,7 @@ impl Cluster {
         let slots = self.placement.slots();
         let groups = (0..slots.group_count()).map(GroupId);
         let settings = self.config.clone().build().expect("valid settings").with_lazy_followers(self.batch_interval);
+        let settings = settings.with_machines(self.machines.clone());
         let register = Register { node, nonce: FeatureVersion::LATEST.nonce(self.next_token), is_cache: false };
         let (me, groups) = match &mut self.core {
             Some(core) => {

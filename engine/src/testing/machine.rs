@@ -11,7 +11,7 @@ use crate::base::slots::{SlotRange, slot_of};
 use crate::base::time::LogTime;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
-use crate::machine::custom::{Call, Instances, Machine};
+use crate::machine::custom::{Call, Instances, Machine, Versioned};
 use crate::machine::snapshot::SnapshotSender;
 use crate::machine::state::{Application, State};
 
@@ -58,7 +58,9 @@ fn restore_after_each_input(subject: &Subject, seed: u64) -> Result<(), String> 
         let input = (subject.input)(rng.u64(..));
         let version = u64::from(first) + number * u64::from(last - first + 1) / INPUTS_PER_SEED;
         let call = Call::new(KEY, subject.name, &input).encode();
-        let call = Command { time: version.cast_signed(), ..call.command() };
+        let (write, _) = Versioned::of(&call.command()).expect("it is a call");
+        let stamp = write.stamp(u32::try_from(version).unwrap_or(last), FeatureVersion::LATEST);
+        let call = Command { time: stamp, ..call.command() };
         // From a microsecond to a minute, so that timers of any length are sometimes due and sometimes not.
         time = time.after(1_000 << rng.u8(..26));
         let id = EntryId { epoch: Epoch(1), index: LogIndex(number + 1) };

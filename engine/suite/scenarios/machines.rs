@@ -1,5 +1,7 @@
 //! The application's state machines: in the test helper, in an embedded cluster, and in the consistent core.
 
+mod clock;
+
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU8, Ordering};
 

@@ -1,5 +1,7 @@
 //! Transactions: atomicity, watched keys, and the rules that every write is subject to.
 
+mod watches;
+
 use quorate_engine::Level;
 use quorate_engine::changes::{ChangeId, Wanted};
 use quorate_engine::config::Config;

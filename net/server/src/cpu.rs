@@ -207,6 +207,9 @@ impl Cpu {
         has_worked |= self.wal.receive_synced(front.env.now, shard);
         has_worked |= reads::resume(shard, front);
         front.subscriptions.follow_changes(&front.env, shard);
+        if front.conns.ended_watches.has_due() {
+            front.conns.ended_watches.take_due().iter().for_each(|watches| shard.release_watches(front, watches));
+        }
         has_worked |= shard.end_turn(front, !has_worked);
         shard.handle_panics(front).into_iter().for_each(|panic| record_panic(&front.env, panic));
         if shard.is_following() {
@@ -231,7 +234,7 @@ impl Cpu {
             self.wal.write(batch);
         }
         self.front.end_turn(self.shard.remote_len());
-        has_worked
+        has_worked || self.front.conns.ended_watches.has_due()
     }
 
     /// Closes the peer connections whose packets are dropped. Cost: one comparison, except ten times a second.

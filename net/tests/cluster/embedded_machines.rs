@@ -40,6 +40,8 @@ impl<const FIRST: u32, const LAST: u32> Machine for Tally<FIRST, LAST> {
             b"panic" => panic!("as asked"),
             b"differ" => self.count += UNREPLICATED.fetch_add(1, Ordering::Relaxed),
             b"grow" => self.bytes += 1 << 30,
+            b"burst" => (0..=5000).for_each(|id| context.set_timer(id, Duration::ZERO)),
+            b"now" => return reply.extend(context.now().as_millis().to_string().bytes()),
             b"later" => context.set_timer(1000, Duration::from_millis(300)),
             _ => self.count += u64::from(context.version()),
         }
@@ -218,4 +220,30 @@ fn requests_are_pipelined_polled_awaited_and_dropped() {
     assert_eq!(runtime.block_on(handle.stopped()), None);
     assert!(handle.submit_call(&one).is_err());
     stopping.join().unwrap();
+}
+
+#[test]
+fn no_input_runs_ahead_of_a_due_timer() {
+    let (_cluster, nodes) = start_three(&tally::<1, 1>());
+    for (node, key) in nodes.iter().zip(["a", "b", "c"]) {
+        assert_eq!(input(&node.handle(), key, "burst"), Ok("0".into()));
+        assert_eq!(input(&node.handle(), key, ""), Ok(((0..=5000).sum::<u64>() + 1).to_string()));
+    }
+}
+
+#[test]
+fn an_idle_instance_keeps_its_time_when_its_leader_moves() {
+    let (cluster, nodes) = start_three(&tally::<1, 1>());
+    // Key `b` is in the first of the four partitions.
+    let group = || cluster.status(1).groups.swap_remove(0);
+    let age_ms = || input(&nodes[0].handle(), "b", "now").unwrap().parse::<u64>().unwrap();
+    assert_eq!(age_ms(), 0);
+    let before = group();
+    until("the leader has logged its clock for a while", || (group().commit >= before.commit + 30).then_some(()));
+    let next = before.leader % 3 + 1;
+    until("the leader has moved", || {
+        ask(&cluster, 1, &format!("PARTITION MOVE 0 LEADER {next}"));
+        (group().leader == next).then_some(())
+    });
+    assert!(age_ms() >= 2_000);
 }

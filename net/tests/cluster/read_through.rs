@@ -13,6 +13,7 @@ use super::leases::text;
 use super::operator::wait_for_reply;
 use super::resp::{Reply, Resp};
 use super::sink::{on_one_server, status, with_sink};
+use super::transactions::run;
 
 const LOCK_USERS: &str = "BEGIN; LOCK users; PREPARE TRANSACTION 'held'";
 const UNLOCK_USERS: &str = "COMMIT PREPARED 'held'";
@@ -65,6 +66,7 @@ fn misses_load_their_rows() {
         a_thousand_concurrent_misses_make_one_query,
         a_load_never_overwrites_a_newer_write,
         writes_transactions_and_scripts_load_first,
+        only_a_load_after_a_watch_aborts_it,
         in_group_mode_only_a_write_that_has_run_waits_for_its_row,
     ]);
 }
@@ -76,6 +78,16 @@ fn copies_are_dropped_and_rows_stay() {
         cache_evict_drops_only_copies,
         a_table_larger_than_memory_is_served_and_measured,
     ]);
+}
+
+fn only_a_load_after_a_watch_aborts_it(database: &Database) {
+    let cluster = Cluster::start(&cache_of(database, Shape::three()));
+    let client = &mut cluster.connect(2);
+    assert_eq!(run(client, "WATCH user:7; GET user:7; MULTI; SET user:7 new; EXEC"), "OK name 7 OK [OK]");
+    assert_eq!(run(client, "WATCH user:101; GET user:101"), "OK nil");
+    database.ask("INSERT INTO users VALUES (101, 'late', '')");
+    until("the row is loaded", || run(client, "CACHE.EVICT user:101; GET user:101").ends_with("late").then_some(()));
+    assert_eq!(run(client, "MULTI; SET user:101 new; EXEC"), "OK nil");
 }
 
 fn a_thousand_concurrent_misses_make_one_query(database: &Database) {

@@ -177,3 +177,52 @@ fn keys_that_expire_together_are_all_gone_at_once() {
     until("the first key expires", || (run(client, "GET {t}0") == "nil").then_some(()));
     check(client, &[("INCR {t}999; EXPIRE {t}998 100; GET {t}997; DBSIZE; KEYS *", "1 0 nil 1 [{t}999]")]);
 }
+
+#[test]
+fn a_watch_aborts_only_if_its_key_changed_although_keys_are_deleted_and_leaders_move() {
+    let mut cluster = Cluster::start(&Shape::three().core(&[1, 2, 3]).partitions(1));
+    let (other, mut watchers) = (&mut cluster.connect(2), [1, 2, 1, 2].map(|node| cluster.connect(node)));
+    for (number, watcher) in watchers.iter_mut().enumerate() {
+        assert_eq!(run(watcher, &format!("WATCH {{t}}new{number}")), "OK");
+    }
+    let keys: Vec<String> = (0..10_000).map(|number| format!("{{t}}{number}")).collect();
+    assert_eq!(run(other, &format!("MSET {} 1; DEL {}", keys.join(" 1 "), keys.join(" "))), "OK 10000");
+    check(other, &[("DEL {t}new0; FLUSHALL; SET {t}new3 1; DEL {t}new3", "0 OK OK 1")]);
+    check(&mut watchers[0], &[("SET {t}new0 1 XX; MULTI; SET {t}new0 1; EXEC", "nil OK [OK]")]);
+    until("node 3 leads", || {
+        run(other, "PARTITION MOVE 0 LEADER 3");
+        (cluster.status(3).groups[0].leader == 3).then_some(())
+    });
+    check(&mut watchers[1], &[("MULTI; SET {t}new1 1; PUBLISH news 1; EXEC", "OK [OK 0]")]);
+    cluster.node_mut(3).kill();
+    for node in [1, 2] {
+        until("another node leads", || (run(&mut cluster.connect(node), "SET k 1") == "OK").then_some(()));
+    }
+    check(&mut watchers[2], &[("MULTI; SET {t}new2 1; EXEC", "OK [OK]")]);
+    check(&mut watchers[3], &[("MULTI; SET {t}new3 1; EXEC", "OK nil")]);
+}
+
+#[test]
+fn every_end_of_a_watch_frees_its_memory() {
+    let cluster = Cluster::start(&Shape::three().cpus(&[1, 2, 1]).partitions(1));
+    let await_used = |what, is_used: bool| {
+        until(what, || (1..=3).all(|node| (cluster.status(node).groups[0].bytes > 0) == is_used).then_some(()));
+    };
+    for node in [1, 2] {
+        for end in [
+            "UNWATCH",
+            "RESET",
+            "QUIT",
+            "MULTI; DISCARD",
+            "MULTI; EXEC",
+            "MULTI; NONE; EXEC",
+            "MULTI; PUBLISH a b; EXEC",
+        ] {
+            let client = &mut cluster.connect(node);
+            check(client, &[("WATCH k {k}other; WATCH k", "OK OK")]);
+            await_used("all replicas have the watches", true);
+            run(client, end);
+            await_used(end, false);
+        }
+    }
+}

@@ -112,7 +112,7 @@ impl Leading<'_> {
     }
 
     #[cold]
-    fn check_memory(&self, shared: &Shared, growth: usize, is_draining: bool) -> Result<(), Refusal> {
+    pub(super) fn check_memory(&self, shared: &Shared, growth: usize, is_draining: bool) -> Result<(), Refusal> {
         let used = shared.used_bytes + shared.reserved_bytes;
         let limit = if is_draining { self.draining_limit(shared) } else { self.memory_limit(shared) };
         if used + growth <= limit {

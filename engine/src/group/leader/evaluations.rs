@@ -2,7 +2,7 @@
 //!
 //! A request is evaluated once every entry that affects its slot is applied, or is in the slot's [`Draft`]. The requests of one
 //! turn share drafts, so a busy slot runs one batch per commit. Commands whose time grows with their keys take the same way, for
-//! the sake of its budget.
+//! the sake of its budget. So do a transaction that watches a key with a write in flight, and a call behind a backlog of timers.
 //!
 //! # Invariants
 //! I1. Writes are appended in the order of their arrival. So is a read that must see them answered. Only the claim of a woken
@@ -24,6 +24,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use super::admission::{RETRY_AFTER, broken_limit, is_versioned_write};
+use super::read_through::loads_first;
 use crate::base::ids::{EntryId, GroupId, LogIndex, Slot};
 use crate::base::planted::{self, collections as bugs};
 use crate::base::time::Instant;
@@ -37,6 +38,7 @@ use crate::machine::extension::evaluation::{Draft, Evaluated, Evaluator, Limits,
 use crate::machine::extension::revise_collections;
 use crate::machine::extension::transaction::{self, Verdict};
 use crate::machine::keys::key_clock::KeyClock;
+use crate::machine::watches;
 use crate::protocol::entry::{BODY_BYTES_MAX, EntryKind};
 use crate::storage::replica::Replica;
 use crate::util::lazy_box::Empty;
@@ -139,7 +141,7 @@ impl Unapplied {
         replica.visit_from(&shared.pool, self.scanned.max(replica.applied.index).next(), |entry| {
             let is_local = |command: &Command<'_>| !command.changes_all() && KeyClock::of_tick(command).is_none();
             let command = Command::decode(entry.body()).ok().filter(|_| entry.kind() == EntryKind::Command);
-            if command.as_ref().is_some_and(is_versioned_write) {
+            if command.as_ref().is_some_and(|it| is_versioned_write(it) || watches::is_bookkeeping(it)) {
                 return;
             }
             let Some(command) = command.filter(is_local) else {
@@ -278,8 +280,9 @@ impl Leading<'_> {
         let is_costly = || request.level != Level::Decided && self.replica.state.cost_of(command) > COSTLY;
         let is_evaluated = command.executed().is_extension() && (command.is_evaluated() || is_costly());
         let is_held_back = self.is_held_back(shared, now, request, command);
-        let needs_keys = (is_evaluated || command.op.is_write()) && shared.read_through.concerns(command);
-        let waits = is_evaluated || needs_keys || is_held_back;
+        let needs_keys = (is_evaluated || loads_first(command)) && shared.read_through.concerns(command);
+        let waits =
+            is_evaluated || needs_keys || is_held_back || self.depends_on_entry(shared, now, request.slot, command);
         if !waits && !self.leader.wait_queues.reservations.concern(request.slot, command) {
             return Ok(false);
         }
@@ -333,6 +336,26 @@ impl Leading<'_> {
         follows || self.missing_room(shared, command).is_some()
     }
 
+    /// Whether [`Leading::await_entry`] would have a new request wait.
+    #[inline]
+    fn depends_on_entry(&self, shared: &Shared, now: Instant, slot: Slot, command: &Command<'_>) -> bool {
+        command.executed().is_extension()
+            && (self.replica.awaited_by_watches(&shared.pool, slot, command).is_some()
+                || self.timer_backlog(now, slot, command).is_some())
+    }
+
+    /// Has the first request wait for the writes in flight to the keys that it watches, or for the due timers of its instance.
+    fn await_entry(&mut self, shared: &mut Shared, now: Instant, queued: &Queued) -> Option<Step> {
+        let command = Command::decode(&queued.command).expect("checked before it was queued");
+        if let Some(index) = self.replica.awaited_by_watches(&shared.pool, queued.slot, &command) {
+            return Some(Step::Wait(Some(index)));
+        }
+        let backlog = self.timer_backlog(now, queued.slot, &command)?;
+        let wake = backlog.wake_before(self.leader.log_time(now), now.since(queued.since))?;
+        let appended = self.append_due(shared, now, (queued.slot, wake.as_bytes().to_vec()));
+        Some(appended.map_or(Step::LogFull, |index| Step::Wait(Some(index))))
+    }
+
     /// Runs queued requests until one has to wait. After [`Submitted::LogFull`], call it again with the same batch.
     pub(in crate::group) fn run_queued(&mut self, shared: &mut Shared, now: Instant, batch: &mut Batch) -> Submitted {
         while let Some(mut queued) = self.leader.evaluations.pop(shared) {
@@ -373,8 +396,10 @@ impl Leading<'_> {
             && !self.leader.is_closing
             && self.leader.wait_queues.reservations.concern(slot, &command);
         let resumed = self.resume(&mut queued.slicing, slot, batch);
-        if resumed.is_none()
-            && batch.evaluated.is_none()
+        let is_fresh = resumed.is_none() && batch.evaluated.is_none();
+        if is_fresh && let Some(step) = self.await_entry(shared, now, queued) {
+            return Ok(step);
+        } else if is_fresh
             && let Some(step) = self.await_keys(shared, now, (&request, &command), (since, queued.is_evaluated))?
         {
             return Ok(step);

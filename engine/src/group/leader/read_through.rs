@@ -53,6 +53,7 @@ use pins::Pins;
 use reads::Misses;
 pub(super) use reads::Rank;
 use writes::Unapplied;
+pub(super) use writes::loads_first;
 
 const ASKS_MAX: usize = 4096;
 /// How often a leader looks at what waits for the database, for room or for its timeout.

@@ -6,6 +6,7 @@
 use core::ops::Range;
 use core::time::Duration;
 
+use crate::base::feature::FeatureVersion;
 use crate::base::ids::{EntryId, LogIndex, ReplicaId, Slot};
 use crate::base::limits::MEMBERS_MAX;
 use crate::base::planted;
@@ -19,7 +20,7 @@ use crate::machine::command::{Command, Op, limit_at};
 use crate::machine::custom::Versioned;
 use crate::machine::extension::quorum::QuorumCommand;
 use crate::machine::extension::{self, transaction};
-use crate::machine::proposed;
+use crate::machine::{proposed, watches};
 use crate::storage::log::LogFull;
 use crate::storage::replica::Replica;
 use crate::util::sync::pool::Pool;
@@ -150,6 +151,9 @@ impl Leading<'_> {
             };
             after = after.max(ended);
         }
+        if watches::is_request(&command) && shared.feature_version >= FeatureVersion::V5 {
+            return self.submit_watch(shared, now, &Request { after, ..*request }, &command);
+        }
         if !command.op.is_write() {
             return self.submit_read(shared, now, &Request { after, ..*request }, &command);
         }
@@ -165,6 +169,9 @@ impl Leading<'_> {
             && let Some(write) = Versioned::of(&command)
         {
             return self.submit_versioned(shared, now, (request, &command), write);
+        }
+        if watches::is_bookkeeping(&command) {
+            return self.submit_release(shared, now, request, command);
         }
         if command.op == Op::SessionTime {
             return self.submit_session(shared, now, request, command);

@@ -56,6 +56,9 @@ impl Group {
         // Bootstrap first: the same update may already change the first configuration.
         self.begin_first(shared, now, &update)?;
         let is_successor = self.successor().is_some_and(|(candidate, _)| candidate == shared.me);
+        if self.successor().is_some() && !is_successor {
+            self.log_time_before_handover(shared, now);
+        }
         match &mut self.role {
             Role::Leader(leader) => {
                 leader.is_closing = self.is_closing && !is_successor;

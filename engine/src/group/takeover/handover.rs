@@ -7,7 +7,9 @@
 use crate::base::ids::{Epoch, ReplicaId};
 use crate::base::time::Instant;
 use crate::control::record::ChangeKind;
+use crate::group::leader::NewEntry;
 use crate::group::{Group, Shared};
+use crate::machine::command::{Command, Op};
 
 /// Slow start delivers the longest append in five round trips. The core waits three leases and eight for the whole change.
 const DRAIN_ROUND_TRIPS: u32 = 5;
@@ -45,6 +47,18 @@ impl Group {
             self.handover.awaited = (epoch, now.saturating_add(patience));
         }
         Some(self.handover.awaited.1).filter(|until| now < *until)
+    }
+
+    /// Has an idle leader append a tick before it drains, because its successor's clock goes on from the last entry.
+    pub(in crate::group) fn log_time_before_handover(&mut self, shared: &mut Shared, now: Instant) {
+        let Some(mut leading) = self.leading().filter(|it| !it.leader.is_closing) else { return };
+        let (leader, replica) = (&*leading.leader, &*leading.replica);
+        let is_idle = leader.is_serving(replica.commit) && leader.change.is_none() && leading.is_drained();
+        if is_idle && (replica.state.tick().is_some() || replica.state.next_deadline().is_some()) {
+            let (slot, tick) = (leading.config.slots.first, Command::new(Op::Tick, b"").head());
+            // With a full log, the clock loses what it would in a failover.
+            let _ = leading.append(shared, now, &NewEntry::command(slot, &[&tick], 0));
+        }
     }
 
     /// Promises the epoch of a handover, if this replica leads and has drained.

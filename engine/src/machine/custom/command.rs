@@ -1,12 +1,13 @@
 //! The commands on instances, and their encoding in [envelopes](crate::machine::extension).
 //!
 //! The arguments of a call, query or upgrade are the machine's name as an item, and then the input. The leader puts the
-//! version into the envelope's `time`.
+//! version into the envelope's `time`, and from feature version 5 marks a call there with [`FIRES_ALL`].
 
 use core::ops::Range;
 use core::time::Duration;
 
 use super::catalog::is_valid_name;
+use crate::base::feature::FeatureVersion;
 use crate::base::ids::{EntryId, LogIndex};
 use crate::machine::application::{ApplicationId, Contents, Lifetime};
 use crate::machine::carried::Carried;
@@ -30,6 +31,9 @@ const UPGRADE: u8 = 7;
 const WAKE: u8 = 8;
 const SEAL: u8 = 9;
 const VERIFY: u8 = 10;
+
+/// All due timers fire before the input, however many they are.
+const FIRES_ALL: i64 = 1 << 32;
 
 /// An input or a query for the instance under a key. Its answer is the machine's reply, as a byte string.
 #[derive(Clone, Copy, Debug)]
@@ -200,9 +204,10 @@ impl<'a> Request<'a> {
     pub(super) fn of(command: &Command<'a>) -> Option<Self> {
         let (subcommand, arguments) = open(command, MODULE)?;
         let named = || split_item(arguments).filter(|(machine, _)| is_valid_name(machine));
-        let versioned = |is_call| {
-            let ((machine, input), version) = (named()?, u32::try_from(command.time).ok()?);
-            Some(Versioned { machine, version, input: Some(input).filter(|_| is_call) })
+        let versioned = |is_call: bool| {
+            let mark = if is_call { command.time & FIRES_ALL } else { 0 };
+            let ((machine, input), version) = (named()?, u32::try_from(command.time & !mark).ok()?);
+            Some(Versioned { machine, version, fires_all: mark != 0, input: Some(input).filter(|_| is_call) })
         };
         Some(match (subcommand, arguments) {
             (CALL, _) => Self::Call(versioned(true)?),
@@ -231,6 +236,7 @@ impl<'a> Request<'a> {
 pub(crate) struct Versioned<'a> {
     pub(crate) machine: &'a [u8],
     pub(super) version: u32,
+    pub(super) fires_all: bool,
     /// `None` for an upgrade.
     pub(crate) input: Option<&'a [u8]>,
 }
@@ -242,6 +248,11 @@ impl<'a> Versioned<'a> {
         let (Request::Call(write) | Request::Upgrade(write)) = Request::of(&executed)? else { return None };
         let start = command.encoded_len() - executed.encoded_len();
         Some((write, start + TIME_AT..start + HEAD_BYTES))
+    }
+
+    /// Returns what the leader puts there.
+    pub(crate) fn stamp(&self, version: u32, features: FeatureVersion) -> i64 {
+        i64::from(version) | if self.input.is_some() && features >= FeatureVersion::V5 { FIRES_ALL } else { 0 }
     }
 }
 
@@ -281,8 +292,11 @@ pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Des
         fencing: Fencing::Exempt,
         ..Descriptor::write("machine.resume", Keys::Name, |_| 0)
     };
+    const INPUT: Descriptor =
+        Descriptor { name: "machine.call", right: Right::Both, fencing: Fencing::Required, ..WRITE };
     Some(match open(command, MODULE)?.0 {
-        CALL => &Descriptor { name: "machine.call", right: Right::Both, fencing: Fencing::Required, ..WRITE },
+        CALL if command.time & FIRES_ALL != 0 => &Descriptor { since: FeatureVersion::V5, ..INPUT },
+        CALL => &INPUT,
         QUERY => &READ,
         INFO => &Descriptor { name: "machine.info", ..READ },
         DUMP => &Descriptor { name: "machine.dump", ..READ },

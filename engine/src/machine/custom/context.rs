@@ -44,6 +44,7 @@ impl<'a> Context<'a> {
     }
 
     /// Returns the age of the instance in log time, which never decreases, and pauses while its group has no leader.
+    /// After a crash of the leader it goes on from the last entry, which was at most 100 ms old.
     #[must_use]
     pub fn now(&self) -> Duration {
         Duration::from_nanos(self.now_ns)
@@ -64,8 +65,8 @@ impl<'a> Context<'a> {
 
     /// Schedules [`Machine::on_timer`](super::Machine::on_timer), replacing any timer with this id.
     ///
-    /// A timer fires once, never early, and in the order of deadline and id. Due timers fire before the next input, up to
-    /// 1,024 per entry, or else after a millisecond.
+    /// A timer fires once, never early, and in the order of deadline and id. All due timers fire before the next input,
+    /// or else after a millisecond.
     pub fn set_timer(&mut self, id: u64, after: Duration) {
         self.timers.set(id, self.now_ns.saturating_add(nanos(after).max(1)));
     }
@@ -112,6 +113,10 @@ impl Timers {
 
     pub(super) fn next_deadline(&self) -> Option<u64> {
         self.by_deadline.first().map(|(deadline, _)| *deadline)
+    }
+
+    pub(super) fn has_more_due_than(&self, count: usize, now_ns: u64) -> bool {
+        self.len() > count && self.by_deadline.range(..=(now_ns, u64::MAX)).nth(count).is_some()
     }
 
     pub(super) fn take_due(&mut self, now_ns: u64) -> Option<u64> {

@@ -3,6 +3,7 @@
 //! # Time and units
 //! Times are ages of the instance in nanoseconds: log time less `origin`. A merge moves the origin, and nothing else.
 
+use core::time::Duration;
 use std::borrow::Cow;
 
 use serde::{Deserialize, Serialize};
@@ -13,7 +14,7 @@ use super::context::{Context, Timers};
 use super::{MODULE, REPLY_BYTES_MAX};
 use crate::base::ids::LogIndex;
 use crate::base::planted;
-use crate::base::time::LogTime;
+use crate::base::time::{LogTime, nanos};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::push_item;
 use crate::machine::extension::Encoded;
@@ -25,6 +26,8 @@ use crate::machine::module::Notice;
 /// Counted for each instance beside its key, state and timers.
 pub(crate) const OVERHEAD_BYTES: usize = 768;
 const TIMERS_PER_ENTRY: usize = 1024;
+/// A request waits for the timers that come due up to this long after its arrival. Periodic timers could starve it otherwise.
+const BACKLOG_HORIZON_NS: u64 = 100_000_000;
 /// A due timer waits this long for an input to fire it, which saves a log entry of its own.
 const TIMER_SLACK_NS: u64 = 1_000_000;
 /// An audit follows a change by a second, and another for each megabyte: its snapshot pauses the CPU.
@@ -81,6 +84,28 @@ pub(super) struct Entry<'a> {
     pub(super) at: At,
     pub(super) key: &'a [u8],
     pub(super) notices: &'a mut Vec<Notice>,
+}
+
+/// What an entry has the machine do.
+#[derive(Clone, Copy)]
+struct Work<'a> {
+    timers_max: usize,
+    input: Option<&'a [u8]>,
+}
+
+/// An instance with more due timers than one entry should fire.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TimerBacklog<'a> {
+    key: &'a [u8],
+    oldest: LogTime,
+}
+
+impl TimerBacklog<'_> {
+    /// Returns the entry to apply before a request that has `waited` at `time`, or `None` if it is the request's turn.
+    pub(crate) fn wake_before(self, time: LogTime, waited: Duration) -> Option<Encoded> {
+        let arrival = LogTime(time.0.saturating_sub(nanos(waited)));
+        (self.oldest <= arrival.after(BACKLOG_HORIZON_NS)).then(|| command::wake(self.key, self.oldest.0))
+    }
 }
 
 /// Whether an instance runs.
@@ -168,14 +193,16 @@ impl Instance {
             }
             Body::Live(_) | Body::Stored(_) | Body::Lost => write.version,
         };
-        self.run(entry, version.max(self.head.version), write.input, reply)?;
+        let timers_max = if write.fires_all { usize::MAX } else { TIMERS_PER_ENTRY };
+        self.run(entry, version.max(self.head.version), Work { timers_max, input: write.input }, reply)?;
         if reply.len() > REPLY_BYTES_MAX { Err(Rejection::LongReply(reply.len())) } else { Ok(()) }
     }
 
     pub(super) fn wake(&mut self, entry: Entry<'_>) {
         if !self.is_stopped() {
             // No client waits for the result, and a fault is recorded.
-            let _ = self.run(entry, self.head.version, None, &mut Vec::new());
+            let _ =
+                self.run(entry, self.head.version, Work { timers_max: TIMERS_PER_ENTRY, input: None }, &mut Vec::new());
         }
     }
 
@@ -285,6 +312,11 @@ impl Instance {
         self.log_time(self.head.timers.next_deadline())
     }
 
+    pub(super) fn timer_backlog<'a>(&self, key: &'a [u8], time: LogTime) -> Option<TimerBacklog<'a>> {
+        let oldest = self.next_timer()?;
+        self.head.timers.has_more_due_than(TIMERS_PER_ENTRY, self.age(time)).then_some(TimerBacklog { key, oldest })
+    }
+
     /// Returns when the leader must append [`Instance::due_entry`].
     pub(super) fn due(&self) -> Option<LogTime> {
         let Head { timers, seal_at, sealed, .. } = &self.head;
@@ -341,13 +373,7 @@ impl Instance {
     }
 
     /// Fires the due timers, and then applies the input. After a fault, nothing of the entry is published.
-    fn run(
-        &mut self,
-        entry: Entry<'_>,
-        version: u32,
-        input: Option<&[u8]>,
-        reply: &mut Vec<u8>,
-    ) -> Result<(), Rejection> {
+    fn run(&mut self, entry: Entry<'_>, version: u32, work: Work<'_>, reply: &mut Vec<u8>) -> Result<(), Rejection> {
         let (published, now_ns) = (entry.notices.len(), self.age(entry.at.time));
         let result = match &mut self.body {
             Body::Live(object) if object.definition.supports(version) => {
@@ -356,7 +382,7 @@ impl Instance {
                 let (key, notices, entry) = (entry.key, &mut *entry.notices, entry.at.id);
                 let context =
                     Context { entry, key, now_ns, version, timers, outputs, notices, published_bytes: 0, draws: 0 };
-                step(object, context, &mut self.bytes, input, reply)
+                step(object, context, &mut self.bytes, work, reply)
             }
             Body::Live(_) | Body::Stored(_) | Body::Lost => Err(Rejection::Fault(self.lacks(version))),
         };
@@ -364,7 +390,7 @@ impl Instance {
             entry.notices.truncate(published);
             self.head.fault = Some(reason.clone());
         }
-        self.head.inputs += u64::from(input.is_some() && result.is_ok());
+        self.head.inputs += u64::from(work.input.is_some() && result.is_ok());
         let delay_ns = AUDIT_AFTER_NS + AUDIT_NS_PER_BYTE * self.used_bytes() as u64;
         self.head.seal_at.get_or_insert(now_ns.saturating_add(delay_ns));
         result
@@ -399,11 +425,11 @@ fn step(
     object: &mut Object,
     mut context: Context<'_>,
     bytes: &mut usize,
-    input: Option<&[u8]>,
+    Work { timers_max, input }: Work<'_>,
     reply: &mut Vec<u8>,
 ) -> Result<(), Rejection> {
     let max = object.definition.bytes_max(context.version).map_err(Rejection::Fault)?;
-    for _ in 0..TIMERS_PER_ENTRY {
+    for _ in 0..timers_max {
         let Some(id) = context.timers.take_due(context.now_ns) else { break };
         object.on_timer(&mut context, id).map_err(Rejection::Fault)?;
         measure(object, context.timers, bytes, max)?;

@@ -7,7 +7,7 @@ use core::ops::Bound;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::command::{self, Maintenance, Request, Versioned};
-use super::instance::{Entry, Instance, OVERHEAD_BYTES, Rejection, Standing};
+use super::instance::{Entry, Instance, OVERHEAD_BYTES, Rejection, Standing, TimerBacklog};
 use super::{ActiveVersions, Machines};
 use crate::base::ids::Slot;
 use crate::base::slots::{SlotRange, slot_of};
@@ -43,7 +43,6 @@ type Name = (Slot, Key);
 struct Index {
     digest: u64,
     used_bytes: usize,
-    with_timers: usize,
     slot_bytes: BTreeMap<Slot, usize>,
     due: BTreeSet<(LogTime, Name)>,
     /// No set is empty.
@@ -55,7 +54,6 @@ struct Index {
 struct Summary {
     digest: u64,
     bytes: usize,
-    has_timers: bool,
     due: Option<LogTime>,
     standing: Option<Standing>,
 }
@@ -97,6 +95,10 @@ impl Instances {
 
     pub(crate) fn contains(&self, slot: Slot, key: &[u8]) -> bool {
         self.get(slot, key).is_some()
+    }
+
+    pub(crate) fn timer_backlog<'a>(&self, slot: Slot, key: &'a [u8], time: LogTime) -> Option<TimerBacklog<'a>> {
+        self.get(slot, key)?.timer_backlog(key, time)
     }
 
     /// Iterates over the requests to freeze the instances that have a fault here.
@@ -222,14 +224,10 @@ impl ModuleState for Instances {
     }
 
     fn totals(&self) -> Totals {
-        let Index { digest, used_bytes, with_timers, ref due, .. } = self.index;
-        Totals {
-            digest,
-            used_bytes,
-            running: with_timers,
-            next_due: due.first().map(|(due, _)| *due),
-            ..Totals::default()
-        }
+        let Index { digest, used_bytes, ref due, .. } = self.index;
+        // Even without a timer, any instance may read its clock.
+        let (running, next_due) = (usize::from(!self.slots.is_empty()), due.first().map(|(due, _)| *due));
+        Totals { digest, used_bytes, running, next_due, ..Totals::default() }
     }
 
     fn inherit(&mut self, source: &mut dyn Any, slots: SlotRange, delay_ns: u64) -> Result<(), Changed> {
@@ -313,7 +311,6 @@ impl Summary {
         Self {
             digest: instance.digest(key),
             bytes: OVERHEAD_BYTES + key.len() + instance.used_bytes(),
-            has_timers: instance.next_timer().is_some(),
             due: instance.due(),
             standing: Some(instance.standing()),
         }
@@ -325,7 +322,6 @@ impl Index {
         let name = || (slot, Key::new(key));
         self.digest = self.digest.wrapping_add(new.digest).wrapping_sub(old.digest);
         self.used_bytes = self.used_bytes + new.bytes - old.bytes;
-        self.with_timers = self.with_timers + usize::from(new.has_timers) - usize::from(old.has_timers);
         let slot_bytes = self.slot_bytes.entry(slot).or_default();
         *slot_bytes = *slot_bytes + new.bytes - old.bytes;
         if *slot_bytes == 0 {

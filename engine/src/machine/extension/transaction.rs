@@ -70,7 +70,7 @@ impl Transaction {
 
     /// Aborts the transaction if `key` has changed after entry `seen`, the position in the reply to a read of it.
     pub fn watch(&mut self, key: &[u8], seen: EntryId) {
-        push_item(&mut self.watches, &[&seen.epoch.0.to_le_bytes(), &seen.index.0.to_le_bytes(), key].concat());
+        push_watch(&mut self.watches, key, seen);
     }
 
     /// Adds a command. The transaction is invalid unless it [accepts](Self::accepts) all of them.
@@ -103,7 +103,11 @@ fn first_written<'a>(mut commands: impl Iterator<Item = Command<'a>>) -> Option<
     commands.find(|command| command.op.is_write() && !command.is_slotless()).map(|write| write.routing_key())
 }
 
-fn watches_in(list: &[u8]) -> impl Iterator<Item = (&[u8], EntryId)> {
+pub(in crate::machine) fn push_watch(list: &mut Vec<u8>, key: &[u8], seen: EntryId) {
+    push_item(list, &[&seen.epoch.0.to_le_bytes(), &seen.index.0.to_le_bytes(), key].concat());
+}
+
+pub(in crate::machine) fn watches_in(list: &[u8]) -> impl Iterator<Item = (&[u8], EntryId)> {
     let watches = items(list).map_while(numbers);
     watches.map(|([epoch, index], key)| (key, EntryId { epoch: Epoch(epoch), index: LogIndex(index) }))
 }
@@ -140,6 +144,15 @@ pub(crate) fn logged_read(read: &Command<'_>) -> Encoded {
 #[inline]
 pub(crate) fn is_logged_read(command: &Command<'_>) -> bool {
     command.is_extension() && (command.module(), command.subcommand()) == (MODULE, LOGGED_READ)
+}
+
+/// Returns a `WATCH` that is answered with the entry at which it was [registered](crate::machine::watches::registered_at). It never
+/// leaves the leader: a valid read has no arguments.
+pub(crate) fn answering_with(watch: &Command<'_>, seen: EntryId) -> Encoded {
+    let mut read = Transaction::default();
+    read.watch(watch.key, seen);
+    watch.nested().for_each(|command| read.push(&command));
+    Encoded::with_list([MODULE, READ], watch.key, &read.watches, &read.commands)
 }
 
 /// Returns the keys that a command watches, each with the entry at which it was read.
@@ -236,6 +249,9 @@ fn apply(kv: &mut Kv, at: (Slot, Moment), envelope: &Command<'_>, answer: &mut A
 }
 
 fn read(kv: &Kv, moment: Moment, envelope: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    if !envelope.arguments().is_empty() {
+        return answer.bulk(envelope.arguments());
+    }
     answer.array(envelope.nested().count());
     for command in envelope.nested() {
         if answer.has_room() {

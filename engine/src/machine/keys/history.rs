@@ -3,7 +3,10 @@
 //! A key that exists carries the index of its last change. Deletions are remembered here.
 //!
 //! # Bounds
-//! Deleted keys share [`BUCKETS`] indexes by hash, so a missing key may look more recently changed than it is.
+//! Deleted keys share [`BUCKETS`] indexes by hash, so a missing key may look more recently changed than it is. Only
+//! watches that are not [registered](crate::machine::watches) depend on them.
+
+use std::collections::BTreeSet;
 
 use crate::base::ids::LogIndex;
 use crate::util::lazy_box::{Empty, LazyBox};
@@ -21,6 +24,8 @@ pub(in crate::machine) struct History {
     edit_count: usize,
     deleted: LazyBox<Vec<LogIndex>>,
     flushed: LogIndex,
+    /// The digests of the missing, watched keys that the entry names and has not created so far.
+    missing: BTreeSet<u64>,
 }
 
 /// What change feeds and key events need to know about an entry, and cannot read in it.
@@ -91,6 +96,21 @@ impl History {
         &self.details
     }
 
+    pub(in crate::machine) fn track_missing(&mut self, key_digest: u64) {
+        self.missing.insert(key_digest);
+    }
+
+    pub(in crate::machine) fn take_missing(&mut self) -> BTreeSet<u64> {
+        core::mem::take(&mut self.missing)
+    }
+
+    #[inline]
+    pub(in crate::machine) fn record_creation(&mut self, key_digest: u64) {
+        if !self.missing.is_empty() {
+            self.missing.remove(&key_digest);
+        }
+    }
+
     pub(in crate::machine) fn record_deletion(&mut self, key_digest: u64) {
         self.deleted.resize(BUCKETS, LogIndex(0));
         self.deleted[bucket(key_digest)] = self.current;
@@ -106,7 +126,7 @@ impl History {
     }
 }
 
-fn bucket(key_digest: u64) -> usize {
+pub(crate) fn bucket(key_digest: u64) -> usize {
     usize::try_from(key_digest % BUCKETS as u64).expect("below BUCKETS")
 }
 

@@ -507,6 +507,7 @@ impl Kv {
         self.used_bytes += size_of_item(&item);
         self.key_count += 1;
         self.shares.insert(key, size_of_item(&item));
+        self.history.record_creation(key_digest);
         let deadline = item.deadline();
         self.tables[position].insert(key_digest, item);
         self.move_deadline((slot, key), None, deadline, name);

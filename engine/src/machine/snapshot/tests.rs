@@ -8,6 +8,7 @@ use crate::machine::answer::AnswerSink;
 use crate::machine::carried::Carried;
 use crate::machine::command::{Command, Op, push_item};
 use crate::machine::events::{self, Heartbeat, LatePolicy, MissingPolicy, NewEvent, StreamOptions};
+use crate::machine::watches::WatchList;
 
 /// A state and its copy in progress, which apply the same entries.
 struct Pair {
@@ -239,4 +240,23 @@ fn altered_steps_are_refused_or_leave_a_consistent_state() {
         state.install(&altered, true).map(|()| state.check()).is_err()
     });
     assert!(refused.count() > 100);
+}
+
+#[test]
+fn a_copy_ends_with_the_watches_of_its_source() {
+    for seed in 0..100 {
+        let (mut pair, mut rng) = (Pair::new(), Rng::with_seed(seed));
+        let keys: Vec<_> = (0..12).map(|number| key(&number.to_string())).collect();
+        let mut write = |pair: &mut Pair, _| {
+            let (key, seen) = (&keys[rng.usize(..12)][..], EntryId { epoch: Epoch(1), index: LogIndex(pair.index) });
+            match rng.u64(..4 + seed % 4) {
+                0 => pair.delete(key),
+                1..3 => pair.set_fields(key, 0..rng.u32(1..20), b"value"),
+                _ => pair.apply(WatchList::default().with([key], seen).registration().command()),
+            }
+        };
+        (0..30).for_each(|turn| write(&mut pair, turn));
+        pair.finish(if seed % 3 == 0 { 40 } else { 300 }, |pair, _| (0..4).for_each(|turn| write(pair, turn)));
+        assert!(pair.copy.watches().keys().eq(pair.source.watches().keys()), "seed {seed}");
+    }
 }

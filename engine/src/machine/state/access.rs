@@ -12,6 +12,7 @@ use crate::machine::leases::lease::{self, LeaseVerb};
 use crate::machine::leases::lease_end;
 use crate::machine::leases::staged::{self, Staged};
 use crate::machine::proposed;
+use crate::machine::watches::WatchTable;
 
 impl State {
     /// Ends every lease as if it had expired.
@@ -31,6 +32,10 @@ impl State {
     /// Returns an index at or after the last entry that this replica has applied to `key`.
     pub(crate) fn changed_at(&self, key: &[u8]) -> LogIndex {
         self.kv.changed_at(key)
+    }
+
+    pub(crate) fn watches(&self) -> &WatchTable {
+        self.modules.get()
     }
 
     /// Whether a write to `key` needs a fencing token.

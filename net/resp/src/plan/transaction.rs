@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use quorate_engine::Level;
 use quorate_engine::ids::{EntryId, Slot};
-use quorate_engine::machine::command::{Command, Op};
+use quorate_engine::machine::command::Command;
 use quorate_engine::machine::database;
 use quorate_engine::machine::extension::transaction::Transaction;
+use quorate_engine::machine::watches;
 use quorate_engine::slots::slot_of;
 
 use super::{Parts, Plan, PlanError, Request, commit};
@@ -72,14 +73,11 @@ fn agree<T: Copy + Eq>(known: &mut Option<T>, new: Option<T>, error: PlanError) 
     if new.is_none_or(|new| *known.get_or_insert(new) == new) { Ok(()) } else { Err(error) }
 }
 
-/// Plans `WATCH` as a read that only the leader answers. The log position of its reply is what `EXEC` compares with.
+/// Plans `WATCH` as a read that only the leader answers. Its reply gives the log position that `EXEC` refers to.
 #[doc(hidden)]
 pub fn watch(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    let (mut read, mut scope) = (Transaction::default(), Scope::default());
-    for key in request.args.skip(1).iter() {
-        scope.add_key(key)?;
-        read.push(&Command::new(Op::Type, key));
-    }
-    parts.push_extension(&read.build())?;
+    let (keys, mut scope) = (request.args.skip(1), Scope::default());
+    keys.iter().try_for_each(|key| scope.add_key(key))?;
+    parts.push_extension(&watches::request(keys.iter()))?;
     Ok(commit(Shape::Done))
 }

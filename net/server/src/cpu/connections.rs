@@ -17,6 +17,7 @@ pub(super) mod table;
 pub(super) mod timing;
 pub(super) mod transaction;
 pub(super) mod view;
+mod watches;
 pub(super) mod write_options;
 
 use quorate_client::wire::{self, About, FrameReader, Role, Stage};
@@ -42,6 +43,7 @@ use resp::Resp;
 use scope::Scope;
 use table::{Conn, Conns};
 use timing::{Stamp, Timings};
+use watches::EndedWatches;
 
 #[derive(Debug)]
 pub(crate) struct Connections {
@@ -50,6 +52,7 @@ pub(crate) struct Connections {
     /// RESP connections that may go on with what they have received.
     pub(super) backlog: Backlog<ConnId>,
     pub(super) budget: Budget,
+    pub(super) ended_watches: EndedWatches,
     admission: Admission,
     corks: Corks,
     timings: Timings,
@@ -65,6 +68,7 @@ impl Connections {
             backlog: Backlog::new(),
             budget: Budget::new(transport),
             admission: Admission::new(transport.connections_max as usize),
+            ended_watches: EndedWatches::default(),
             corks: Corks::new(),
             timings: Timings::new(),
             congested_peers: Vec::new(),
@@ -117,6 +121,9 @@ impl Connections {
         self.admission.release(env, conn);
         if let Some(resp) = self.table.resp_mut(conn) {
             self.backlog.forget(conn);
+            self.ended_watches.abandon(conn, resp.transaction.cancel_watch());
+            resp.transaction.reset();
+            self.ended_watches.release(resp.transaction.take_ended_watches());
             self.budget.read_ahead(&mut resp.input.read_ahead_bytes, 0);
             env.shared.clients.remove(&env.client_id(conn));
             env.shared.client_users.remove(&env.client_id(conn));

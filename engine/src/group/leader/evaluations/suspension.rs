@@ -23,6 +23,7 @@ use crate::group::output::Refusal;
 use crate::group::{Leading, Request, Shared, Submitted};
 use crate::machine::command::Command;
 use crate::machine::extension::evaluation::{Draft, Evaluated};
+use crate::machine::watches;
 
 /// Each may hold an interpreter with all its memory.
 const SUSPENDED_MAX: usize = 4;
@@ -127,11 +128,11 @@ impl Leading<'_> {
         Step::Wait(Some(LogIndex(0)))
     }
 
-    /// Whether a read would append the end of something overdue, and so make a suspended request start again (I1).
+    /// Whether a read would append a watch or the end of something overdue, and so make a suspended request start again (I1).
     pub(super) fn disturbs_suspended(&mut self, now: Instant, slot: Slot, read: &Command<'_>) -> bool {
         self.leader.evaluations.is_suspended()
-            && self.may_have_overdue(now)
-            && !self.overdue_ends(now, slot, read).is_empty()
+            && (watches::is_request(read)
+                || (self.may_have_overdue(now) && !self.overdue_ends(now, slot, read).is_empty()))
     }
 
     /// Submits a request that does not queue behind the suspended one: a read, or an operation on a version vector (I2).

@@ -18,6 +18,7 @@ use crate::machine::database;
 use crate::machine::extension::Extension;
 use crate::machine::keys::kv::digest_of_key;
 use crate::machine::read_through::{Need, Pin, is_flush};
+use crate::machine::watches;
 use crate::storage::replica::Replica;
 use crate::util::sync::pool::Pool;
 
@@ -63,6 +64,11 @@ impl Unapplied {
     }
 }
 
+/// Whether a command is logged only once its keys are loaded. After a `WATCH`, a load is a change.
+pub(in crate::group) fn loads_first(command: &Command<'_>) -> bool {
+    command.op.is_write() || watches::is_request(command)
+}
+
 /// What keeps a request from running.
 enum Obstacle {
     /// Its error.
@@ -94,7 +100,7 @@ impl Leading<'_> {
         (request, command): (&Request<'_>, &Command<'_>),
         (since, is_evaluated): (Instant, bool),
     ) -> Result<Option<Step>, Refusal> {
-        if !(is_evaluated || command.op.is_write()) || !shared.read_through.concerns(command) {
+        if !(is_evaluated || loads_first(command)) || !shared.read_through.concerns(command) {
             return Ok(None);
         }
         let obstacle = self.find_obstacle(shared, now, (request.slot, command), (since, is_evaluated))?;

@@ -26,7 +26,8 @@ use crate::testing::sim::swarm::Feature;
 /// The seeds whose clients call an application's state machine, if there is a consistent core.
 pub const MACHINE_SEEDS: Range<u64> = 12_000_000..13_000_000;
 
-pub(in crate::testing::sim) const SOMETIMES: [&str; 2] = [FIRED, UPGRADED];
+pub(in crate::testing::sim) const SOMETIMES: [&str; 3] = [FIRED, BURST_FIRED, UPGRADED];
+const BURST_FIRED: &str = "more timers were due than one entry fires";
 const FIRED: &str = "a machine's timer fired";
 const UPGRADED: &str = "an instance changed its version";
 
@@ -115,7 +116,7 @@ pub(in crate::testing::sim) struct Caller {
 /// What an instance of [`Alarms`] must hold.
 #[derive(Debug, Default)]
 struct Model {
-    deadlines: BTreeMap<u8, u64>,
+    deadlines: BTreeMap<u64, u64>,
     fired: u64,
     version: u64,
     /// The age in the last reply, and a true time before that call.
@@ -194,16 +195,21 @@ impl Caller {
         assert!((model.version..=active.into()).contains(&version), "version {version} of {active}, {model:?}");
         let due = model.deadlines.extract_if(.., |_, deadline| *deadline <= age_ns).count() as u64;
         assert_eq!(fired, model.fired + due, "a timer fired early, twice or never: {model:?}");
-        model.deadlines.insert(id % TIMERS, age_ns + nanos(Alarms::delay(delay)));
+        model.deadlines.extend(Alarms::timers(id).map(|id| (id, age_ns + nanos(Alarms::delay(delay)))));
         let is_upgraded = model.version > 0 && version > model.version;
         (model.fired, model.version, model.last) = (fired, version, (age_ns, sent_at));
-        if is_upgraded { Some(UPGRADED) } else { (due > 0).then_some(FIRED) }
+        if is_upgraded {
+            Some(UPGRADED)
+        } else {
+            (due > 0).then_some(if due >= BURST_LEN { BURST_FIRED } else { FIRED })
+        }
     }
 }
 
-const TIMERS: u8 = 8;
+const TIMERS: u64 = 8;
+const BURST_LEN: u64 = 2_100;
 
-/// Each input sets one of a few timers. The reply is the state.
+/// Each input sets one of a few timers, or rarely a burst of them. The reply is the state.
 #[derive(Default)]
 struct Alarms {
     inputs: u64,
@@ -214,6 +220,11 @@ struct Alarms {
 }
 
 impl Alarms {
+    fn timers(input: u8) -> Range<u64> {
+        let id = u64::from(input) % TIMERS;
+        if input < 4 { TIMERS..TIMERS + BURST_LEN } else { id..id + 1 }
+    }
+
     fn delay(input: u8) -> Duration {
         Duration::from_micros(500 * (1 + u64::from(input)))
     }
@@ -233,7 +244,7 @@ impl Machine for Alarms {
     }
 
     fn apply(&mut self, context: &mut Context<'_>, input: &[u8], reply: &mut Vec<u8>) {
-        context.set_timer((input[0] % TIMERS).into(), Self::delay(input[1]));
+        Self::timers(input[0]).for_each(|id| context.set_timer(id, Self::delay(input[1])));
         (self.inputs, self.age_ns, self.version) = (self.inputs + 1, nanos(context.now()), context.version().into());
         self.query(input, reply);
     }

@@ -3,12 +3,15 @@
 //! They check that
 //! - a transaction is atomic: a group of counters that is always written together is always read equal;
 //! - no update is lost: no two transactions that watched the counters commit the same next value;
+//! - a watch of a missing key aborts exactly if that key was written;
 //! - a retry with the same request id is not executed again;
 //! - an expired key is gone: once one key of a batch has expired, every other one has too, for reads and writes;
 //! - a counter that was started on an expired key is not swept away.
 //!
 //! The judge compares digests meanwhile, which covers replicas that apply all this during a snapshot. For that they also
 //! write, delete and expire hashes that take many chunks.
+
+mod probe;
 
 use std::collections::BTreeMap;
 
@@ -22,8 +25,11 @@ use crate::machine::carried::Carried;
 use crate::machine::command::{Command, Flags, Op, push_item};
 use crate::machine::extension::conditional::Condition;
 use crate::machine::extension::transaction::Transaction;
+use crate::machine::watches;
 use crate::testing::sim::names::Names;
-use crate::testing::sim::plan::MS;
+use crate::testing::sim::plan::{MS, Plan};
+use crate::testing::sim::swarm::Feature;
+use probe::{Probe, SURVIVED};
 
 /// The last one is watched: a snapshot reaches it after the others.
 const COUNTERS: [&str; 3] = ["{x}a", "{x}m", "{x}z"];
@@ -31,7 +37,7 @@ const COUNTERS: [&str; 3] = ["{x}a", "{x}m", "{x}z"];
 const BATCH_LEN: usize = 2 * EXPIRIES_PER_TURN + 8;
 
 /// The coverage points of this workload.
-pub(in crate::testing::sim) const SOMETIMES: [&str; 4] = [COMMITTED, ABORTED, RESTARTED, PRECOPIED];
+pub(in crate::testing::sim) const SOMETIMES: [&str; 5] = [COMMITTED, ABORTED, SURVIVED, RESTARTED, PRECOPIED];
 pub(in crate::testing::sim) const PRECOPIED: &str = "a hash was copied in steps";
 const COMMITTED: &str = "a transaction committed";
 const ABORTED: &str = "a transaction was aborted by a watched key";
@@ -44,11 +50,16 @@ pub(in crate::testing::sim) struct Transactor {
     names: Names,
     step: Step,
     steps_done: u32,
+    /// Where the leader has registered the watch of the next commit.
+    registered: Option<EntryId>,
+    probe: Probe,
     rng: Rng,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
+    Probe,
+    Watch,
     Read,
     Commit {
         value: i64,
@@ -72,13 +83,16 @@ enum Step {
 pub(in crate::testing::sim) struct Commits(BTreeMap<i64, EntryId>);
 
 impl Transactor {
-    pub(in crate::testing::sim) fn new(number: u32, names: Names, rng: Rng) -> Self {
-        Self { number, names, step: Step::Read, steps_done: 0, rng }
+    pub(in crate::testing::sim) fn new(number: u32, plan: &Plan, rng: Rng) -> Self {
+        let probe = Probe::new(probe_key(number, plan.names), plan.has(Feature::DatabaseFirst));
+        Self { number, names: plan.names, step: Step::Read, steps_done: 0, registered: None, probe, rng }
     }
 
     /// Switches to new keys.
     pub(in crate::testing::sim) fn begin_era(&mut self, names: Names) {
         (self.names, self.step, self.steps_done) = (names, Step::Read, self.steps_done + 1);
+        self.registered = None;
+        self.probe.restart(probe_key(self.number, names));
     }
 
     fn batch_key(&self, position: usize) -> String {
@@ -92,6 +106,8 @@ impl Transactor {
         let (counters, mut transaction) = (COUNTERS.map(|name| self.names.key(name)), Transaction::default());
         let counters = counters.each_ref().map(String::as_bytes);
         match self.step {
+            Step::Probe => return self.encode(self.probe.next().command()),
+            Step::Watch => return self.encode(watches::request([counters[2]]).command()),
             Step::Read => counters.iter().for_each(|key| transaction.push(&Command::new(Op::Get, key))),
             Step::Commit { value, seen } => {
                 transaction.watch(counters[2], seen);
@@ -120,7 +136,7 @@ impl Transactor {
 
     fn encode(&self, command: Command<'_>) -> (String, Vec<u8>) {
         let id = format!("0-{}.{}", self.number, self.steps_done);
-        let request = command.op.is_write().then_some(id.as_bytes());
+        let request = (command.op.is_write() && !watches::is_bookkeeping(&command)).then_some(id.as_bytes());
         (String::from_utf8_lossy(command.key).into_owned(), carried(Carried { fence: None, request }, command))
     }
 
@@ -131,25 +147,40 @@ impl Transactor {
     pub(in crate::testing::sim) fn hear(
         &mut self,
         id: EntryId,
-        answer: &[u8],
+        bytes: &[u8],
         commits: &mut Commits,
     ) -> Option<&'static str> {
-        let (answer, rest) = Answer::read(answer).expect("the engine writes whole answers");
+        let (answer, rest) = Answer::read(bytes).expect("the engine writes whole answers");
         let members = core::iter::successors(Answer::read(rest), |(_, rest)| Answer::read(rest));
         let members: Vec<Answer<'_>> = members.map(|(member, _)| member).collect();
         let (next, reached) = match (self.step, answer) {
+            (Step::Probe, Answer::Array { .. } | Answer::Bulk(_) | Answer::Nil | Answer::Ok) => {
+                let reached = self.probe.hear(id, bytes, &mut self.rng);
+                (if self.probe.is_watching() { Step::Probe } else { Step::Read }, reached)
+            }
+            (Step::Watch, Answer::Array { .. } | Answer::Bulk(_)) => {
+                self.registered = watches::registered_at(bytes);
+                (Step::Read, None)
+            }
             (Step::Read, Answer::Array { count: 3, .. }) if members.iter().all(|member| *member == members[0]) => {
                 let text = if let Answer::Bulk(text) = members[0] { text } else { b"0" };
-                (Step::Commit { value: String::from_utf8_lossy(text).parse().expect("a counter"), seen: id }, None)
+                let seen = self.registered.take().unwrap_or(id);
+                (Step::Commit { value: String::from_utf8_lossy(text).parse().expect("a counter"), seen }, None)
             }
             (Step::Commit { .. }, Answer::Nil) => (Step::WriteHash { seed: self.rng.u64(..) }, Some(ABORTED)),
-            (Step::WriteHash { .. }, Answer::Array { .. }) => (Step::Read, None),
+            (Step::WriteHash { .. }, Answer::Array { .. }) => (Step::Watch, None),
             (Step::Commit { value, .. }, Answer::Array { .. }) => {
                 let next = Answer::Int(value + 1);
                 assert_eq!(members, [next, Answer::Ok, Answer::Int(0), next], "a watched key changed before {id}");
                 assert_eq!(commits.0.insert(value, id), None, "{id} commits {next:?} again");
                 let fill = Step::Fill { ttl_ns: self.rng.u64(1..20 * MS) };
-                (if self.rng.u8(..16) == 0 { fill } else { Step::Read }, Some(COMMITTED))
+                let next = match self.rng.u8(..16) {
+                    0 => fill,
+                    1..4 => Step::Probe,
+                    4..10 => Step::Watch,
+                    _ => Step::Read,
+                };
+                (next, Some(COMMITTED))
             }
             (Step::Fill { .. }, Answer::Array { .. }) | (Step::AwaitExpiry, Answer::Bulk(b"5")) => {
                 (Step::AwaitExpiry, None)
@@ -164,6 +195,10 @@ impl Transactor {
         (self.step, self.steps_done) = (next, self.steps_done + 1);
         reached
     }
+}
+
+fn probe_key(number: u32, names: Names) -> String {
+    names.key(&format!("{{x}}w{number}"))
 }
 
 /// Adds random writes to a hash that lies between the counters.

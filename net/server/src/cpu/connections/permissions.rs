@@ -47,6 +47,7 @@ pub(crate) fn deny_request(
     let resp = conns.table.client(conn);
     let context = if resp.transaction.is_open() { "multi" } else { "toplevel" };
     resp.transaction.record_denial(row, resp.input.is_pipelined);
+    conns.ended_watches.release(resp.transaction.take_ended_watches());
     // A write must not run without the id that its client has sent for it.
     resp.write_options.set_request(row.has(Property::SetsRequestId).then(Vec::new));
     let session = &mut resp.session;

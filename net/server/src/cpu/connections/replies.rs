@@ -276,6 +276,11 @@ impl Replies {
         self.first + self.queue.len() as u64 - 1
     }
 
+    /// Returns the sequence number of the next reply that is added.
+    pub(crate) fn next_sequence(&self) -> u64 {
+        self.first + self.queue.len() as u64
+    }
+
     /// Returns a buffer for a reply that has to wait for others.
     pub(crate) fn buffer(&mut self) -> Vec<u8> {
         self.spare.pop().unwrap_or_default()
@@ -382,7 +387,7 @@ impl Replies {
 
     /// Notes that the last request reads keys.
     pub(crate) fn note_keys(&mut self) {
-        self.behind_reads = self.first + self.queue.len() as u64;
+        self.behind_reads = self.next_sequence();
     }
 
     /// Returns the sequence number after the last reply that may contain a key's old value.

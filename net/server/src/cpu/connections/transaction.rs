@@ -13,8 +13,10 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use quorate_engine::ids::EntryId;
+use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::application::{ApplicationId, Contents};
 use quorate_engine::machine::extension::transaction::{COMMANDS_MAX, Transaction};
+use quorate_engine::machine::watches::{WatchList, registered_at};
 use quorate_engine::serving::Response;
 use quorate_resp::Args;
 use quorate_resp::database::Refused;
@@ -31,6 +33,8 @@ const BYTES_MAX: usize = 16 << 20;
 const KEPT_BYTES_MAX: usize = 1 << 10;
 /// A larger transaction has no [`Draft`], which would double its memory.
 const DRAFT_BYTES_MAX: usize = 16 << 10;
+/// Watches are released together, up to about this size.
+const RELEASE_BYTES: usize = 4 << 10;
 const EXEC_ABORT: &str = "EXECABORT Transaction discarded because of previous errors.";
 const WATCH_FAILED: &str =
     "EXECABORT Transaction discarded because an earlier WATCH on this connection failed; retry it";
@@ -42,6 +46,8 @@ pub(crate) struct TransactionState {
     watched: BTreeMap<Box<[u8]>, EntryId>,
     /// The keys of the `WATCH` in flight.
     watching: Vec<Box<[u8]>>,
+    /// What the leader has registered. It stays after a reset, for [`TransactionState::take_ended_watches`].
+    registered: Vec<WatchList>,
     /// Whether `MULTI` has come.
     is_open: bool,
     queue: Queue,
@@ -122,7 +128,13 @@ impl TransactionState {
     /// Ends the transaction and all watches.
     pub(crate) fn reset(&mut self) {
         self.queue.clear();
-        *self = Self { queue: core::mem::take(&mut self.queue), ..Self::default() };
+        let (queue, registered) = (core::mem::take(&mut self.queue), core::mem::take(&mut self.registered));
+        *self = Self { queue, registered, ..Self::default() };
+    }
+
+    /// Takes the watches that a reset has ended. The caller releases them.
+    pub(crate) fn take_ended_watches(&mut self) -> Vec<WatchList> {
+        if self.has_watches() { Vec::new() } else { core::mem::take(&mut self.registered) }
     }
 
     /// Whether keys are watched. Reads then go to the leader: a replica may be behind the watched position.
@@ -163,20 +175,29 @@ impl TransactionState {
     #[cold]
     pub(crate) fn finish_watch(&mut self, response: &Response<'_>) {
         let keys = core::mem::take(&mut self.watching);
-        let Response::Done(at, _) = response else {
-            if !self.has_watches() {
-                self.scope = Scope::default();
+        let (at, answer) = match response {
+            Response::Done(at, answer) if !matches!(Answer::read(answer), Some((Answer::Error(_), _))) => (at, answer),
+            _ => {
+                if !self.has_watches() {
+                    self.scope = Scope::default();
+                }
+                return self.fail();
             }
-            return self.fail();
         };
+        let registered = registered_at(answer);
+        if let Some(seen) = registered {
+            let has_room = |list: &mut WatchList| keys.len() == 1 && list.len_bytes() < RELEASE_BYTES;
+            let list = self.registered.pop_if(has_room).unwrap_or_default();
+            self.registered.push(list.with(keys.iter().map(|key| &**key), seen));
+        }
         for key in keys {
-            self.watched.entry(key).or_insert(at.id);
+            self.watched.entry(key).or_insert(registered.unwrap_or(at.id));
         }
     }
 
-    /// Takes back a `WATCH` that has to wait (I3).
-    pub(crate) fn cancel_watch(&mut self) {
-        self.watching.clear();
+    /// Takes back a `WATCH` that has to wait (I3), or whose connection has closed. Returns its keys.
+    pub(crate) fn cancel_watch(&mut self) -> Vec<Box<[u8]>> {
+        core::mem::take(&mut self.watching)
     }
 
     /// Whether `EXEC` would be logged.

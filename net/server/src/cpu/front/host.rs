@@ -309,7 +309,10 @@ impl Front {
         let reported = is_tracking.then(|| self.subscriptions.end_script(&mut self.conns, (conn, sequence), response));
         let response = reported.as_ref().and_then(Option::as_ref).unwrap_or(response);
         let bytes_max = self.conns.budget.reply_bytes_max();
-        let Some(resp) = self.conns.resp_mut(conn) else { return };
+        self.conns.ended_watches.on_response(conn, sequence);
+        let Some(resp) = self.conns.resp_mut(conn) else {
+            return self.conns.ended_watches.on_response_after_close(conn, response);
+        };
         let Some(finish) = resp.record(&self.env, (sequence, part), response) else { return };
         let is_complete = if let Finish::Feed = finish {
             return self.subscriptions.feeds.record(self.env.now, (conn, sequence), GroupId(part), response);

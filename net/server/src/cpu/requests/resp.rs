@@ -340,6 +340,8 @@ impl Handler<'_> {
         }
         if let Outcome::Reset = outcome {
             subscriptions.reset(env, conn, resp);
+            resp.transaction.reset();
+            conns.ended_watches.release(resp.transaction.take_ended_watches());
             (resp.write_options, resp.transaction) = Default::default();
             resp.is_ordered = env.facts.settings.are_clients_ordered();
         }
@@ -424,23 +426,31 @@ impl Handler<'_> {
     /// Handles a transaction command, or any command after `MULTI`.
     #[inline(never)]
     fn transact(&mut self, row: &'static CommandRow, args: Args<'_>, is_tracked: bool) -> Result<(), Stall> {
-        let (Resp { transaction, write_options, .. }, parts) =
+        let (Resp { transaction, write_options, replies, .. }, parts) =
             (self.front.conns.table.client(self.conn), &mut self.scratch.parts);
         transaction.set_options(write_options.take_request(), is_tracked);
         let is_exec = transaction.is_open() && row.control == Some(Control::Exec);
+        let sequence = replies.next_sequence();
         match transaction.handle(&self.front.env, row, args, parts) {
             Action::Run(plan) => {
                 let (request_id, is_tracked) = if is_exec { transaction.options() } else { (None, false) };
                 write_options.set_request(request_id);
                 let planned = Planned { plan, parts, row, key: b"", is_tracked, groups: None };
                 submit(self.shard, self.front, self.conn, &planned)
-                    .inspect_err(|_| self.client().transaction.cancel_watch())?;
+                    .inspect_err(|_| _ = self.client().transaction.cancel_watch())?;
             }
             Action::Reply(text) => self.context().reply(|out| out.simple(text)),
             Action::Refuse(text) => self.context().reply(|out| out.error(&text)),
         }
+        let conns = &mut self.front.conns;
+        let Resp { transaction, replies, .. } = conns.table.client(self.conn);
         if is_exec {
-            self.client().transaction.reset();
+            transaction.reset();
+        }
+        if is_exec && replies.waiting(sequence).is_some() {
+            conns.ended_watches.release_after(self.conn, sequence, transaction.take_ended_watches());
+        } else {
+            conns.ended_watches.release(transaction.take_ended_watches());
         }
         Ok(())
     }

@@ -1,0 +1,127 @@
+//! A registered watch aborts its transaction exactly if its key has changed.
+
+use quorate_engine::config::Config;
+use quorate_engine::ids::{EntryId, GroupId, Slot};
+use quorate_engine::machine::command::{Command, Flags, Op};
+use quorate_engine::machine::watches::{WatchList, registered_at, request};
+use quorate_engine::output::Refusal;
+use quorate_engine::testing::cluster::{Cluster, End};
+
+use super::{X, Y, guarded, multi};
+use crate::support::{A, B, C, Calls, D, G, config, increment, items, ns, set, short_log, start, warm};
+
+/// Has several clients watch X at once.
+fn watch<const N: usize>(cluster: &mut Cluster) -> [EntryId; N] {
+    let tokens = [(); N].map(|()| cluster.submit(request([X]).command()));
+    cluster.settle();
+    tokens.map(|token| match cluster.end(token) {
+        Some(End::Done(_, answer)) => registered_at(answer).expect("the cluster has the latest version"),
+        other => panic!("{other:?}"),
+    })
+}
+
+fn release(cluster: &mut Cluster, seen: EntryId) {
+    cluster.execute(WatchList::default().with([X], seen).release().command());
+}
+
+/// Creates and deletes so many other keys that a short log wraps, and a fixed-size history of deletions is of no use.
+fn churn(cluster: &mut Cluster) {
+    for batch in 0..60 {
+        let keys = (0..100).map(|number| format!("{{t}}{batch}.{number}"));
+        let pairs = items(keys.clone().flat_map(|key| [key, String::new()]));
+        cluster.execute(Command { value: &pairs, ..Command::new(Op::SetMany, b"") });
+        cluster.execute(Command { value: &items(keys), ..Command::new(Op::Delete, b"") });
+    }
+}
+
+#[test]
+fn only_a_change_of_the_key_aborts_wherever_the_group_has_gone() {
+    let (create, delete, flush) = (set(X, b"a"), Command::new(Op::GetDelete, X), Command::new(Op::Flush, b""));
+    let undone = multi(&[create, delete]);
+    let cases: [(_, &[Command<'_>], _); 7] = [
+        (delete, &[delete, flush], "[1]"),
+        (create, &[Command { flags: Flags::IF_ABSENT, ..create }], "[1]"),
+        (delete, &[create, delete], "nil"),
+        (delete, &[undone.command()], "nil"),
+        (create, &[create], "nil"),
+        (create, &[flush], "nil"),
+        (Command { flags: Flags::TTL, time: ns(50), ..create }, &[], "nil"),
+    ];
+    let moves: [fn(&mut Cluster); 7] = [
+        churn,
+        |cluster| cluster.take_over(G, B),
+        |cluster| cluster.place(G, &[A, B, C, D]),
+        |cluster| cluster.change_members(G, &[B, C, D]),
+        |cluster| cluster.take_over(G, D),
+        |cluster| cluster.split(G, Slot(8192)),
+        |cluster| cluster.merge(GroupId(1), GroupId(2)),
+    ];
+    for (before, between, expected) in cases {
+        let mut cluster = start(4, 3, 2, short_log(128));
+        cluster.execute(before);
+        let watchers = watch::<7>(&mut cluster);
+        between.iter().for_each(|command| cluster.execute(*command));
+        for (number, (step, seen)) in moves.into_iter().zip(watchers).enumerate() {
+            step(&mut cluster);
+            cluster.run_for(300);
+            assert_eq!(cluster.call(guarded(seen).command()), expected, "{between:?} after move {number}");
+            cluster.execute(Command::new(Op::GetDelete, Y));
+            release(&mut cluster, seen);
+        }
+        cluster.check();
+    }
+}
+
+#[test]
+fn a_transaction_waits_for_the_outcome_of_a_write_in_flight() {
+    for (flags, expected) in [(Flags::IF_PRESENT, ["[1]", "2"]), (Flags::IF_ABSENT, ["nil", "1"])] {
+        let mut cluster = warm(config());
+        let [seen] = watch(&mut cluster);
+        cluster.submit(Command { flags, ..set(X, b"a") });
+        let tokens = [cluster.submit(guarded(seen).command()), cluster.submit(increment(Y))];
+        cluster.settle();
+        assert_eq!(tokens.map(|token| cluster.told(token)), expected);
+    }
+}
+
+#[test]
+fn a_watch_of_an_existing_key_waits_for_no_commit_and_survives_the_loss_of_its_entry() {
+    let mut cluster = warm(config());
+    cluster.write(X, b"a");
+    let token = cluster.submit(request([X]).command());
+    let Some(&End::Done(seen, _)) = cluster.end(token) else { panic!("it waits") };
+    cluster.isolate(A);
+    cluster.take_over(G, B);
+    cluster.run_for(500);
+    assert_eq!(cluster.call(guarded(seen).command()), "[1]");
+}
+
+#[test]
+fn memory_follows_the_watchers_and_an_abandoned_watch_expires() {
+    let mut cluster = warm(config());
+    let [released, _abandoned] = watch(&mut cluster);
+    let used = cluster.engine(A).used_bytes();
+    assert!(used > 0);
+    churn(&mut cluster);
+    release(&mut cluster, released);
+    let applied = cluster.engine(A).applied(G);
+    release(&mut cluster, released);
+    assert_eq!((cluster.engine(A).used_bytes(), cluster.engine(A).applied(G)), (used / 2, applied));
+    cluster.tick(3_600_000);
+    cluster.run_for(50);
+    assert_eq!([A, B, C].map(|node| cluster.engine(node).used_bytes()), [0; 3]);
+}
+
+#[test]
+fn a_watch_that_does_not_fit_memory_is_refused_unless_its_keys_exist() {
+    let mut cluster = warm(Config { value_bytes_max: 64 << 10, memory_bytes_max: 256 << 10, ..config() });
+    cluster.write(X, b"a");
+    let keys: Vec<String> = (0..2_000).map(|number| format!("{{t}}{number}")).collect();
+    let is_refused = (0..100).any(|_| {
+        let token = cluster.submit(request(keys.iter().map(String::as_bytes)).command());
+        cluster.settle();
+        matches!(cluster.end(token), Some(End::Refused(Refusal::OutOfMemory { .. })))
+    });
+    assert!(is_refused);
+    (0..2_100).for_each(|_| cluster.execute(request([X]).command()));
+}
