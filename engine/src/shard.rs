@@ -27,6 +27,7 @@ mod orphans;
 mod pending;
 mod polls;
 mod relay;
+mod releases;
 mod resending;
 mod response;
 #[doc(hidden)]

@@ -20,7 +20,7 @@ use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Op, resolve_absolute};
 use crate::machine::custom::Chore;
 use crate::machine::extension::quorum::QuorumCommand;
-use crate::machine::extension::transaction;
+use crate::machine::extension::{Encoded, transaction};
 use crate::machine::leases::lease::LeaseVerb;
 use crate::machine::watches::WatchList;
 use crate::protocol::entry::BODY_BYTES_MAX;
@@ -57,12 +57,22 @@ impl<O: Copy> Shard<O> {
         self.execute(host, requester, task);
     }
 
-    /// Releases watches that have ended. If that fails, they expire.
+    /// Releases watches that have ended.
     #[doc(hidden)]
     pub fn release_watches(&mut self, host: &mut impl Host<O>, watches: &WatchList) {
-        let release = watches.release();
+        self.submit_release(host, &watches.release());
+    }
+
+    /// Repeats the releases that have failed. The host calls it periodically.
+    #[doc(hidden)]
+    pub fn retry_releases(&mut self, host: &mut impl Host<O>) {
+        self.pending.releases.take_failed(host.now()).iter().for_each(|release| self.submit_release(host, release));
+    }
+
+    fn submit_release(&mut self, host: &mut impl Host<O>, release: &Encoded) {
+        let requester = Requester::Release(self.pending.releases.begin(release.clone()));
         let slot = slot_of(release.command().key);
-        self.execute(host, Requester::None, &Task::new(self.table().group_of(slot), slot, release.as_bytes()));
+        self.execute(host, requester, &Task::new(self.table().group_of(slot), slot, release.as_bytes()));
     }
 
     /// Executes a blocking pop or stream read, which waits up to `timeout` for a result. It has one task for each run of keys of

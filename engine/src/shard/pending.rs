@@ -5,6 +5,7 @@ use super::gathers::Gathers;
 use super::held::HeldReplies;
 use super::orphans::Orphans;
 use super::polls::Polls;
+use super::releases::Releases;
 use super::router::{Connection, Effect, Executor, Failure, InFlight, Retry, Router, Task};
 use super::versions::{self, Versions};
 use super::{Failed, Host, KeyRules, Position, Response, Source, failures, logged_reads};
@@ -37,6 +38,8 @@ pub(super) enum Requester<O> {
     Inquiry(Token),
     /// The write with this token, which stays in flight while its reply waits for the database.
     Held(Token),
+    /// The release of watches with this number.
+    Release(u64),
     /// The outcome is discarded.
     None,
 }
@@ -53,7 +56,7 @@ impl<O: Copy> Requester<O> {
             Self::Host(origin) | Self::LoggedRead(origin) => host.retry_policy(origin),
             Self::Lease(number) => host.retry_policy(orphans.origin(number)),
             Self::Gather(..) => Retry::InOrder,
-            Self::None | Self::Blocking(_) => Retry::Always,
+            Self::None | Self::Blocking(_) | Self::Release(_) => Retry::Always,
             Self::Poll(_) | Self::Settlement(..) | Self::Inquiry(_) | Self::Held(_) => Retry::Never,
         }
     }
@@ -71,6 +74,7 @@ pub(super) struct Pending<O> {
     pub(super) polls: Polls<Requester<O>>,
     pub(super) held: HeldReplies<Recipient<O>>,
     pub(super) orphans: Orphans<O>,
+    pub(super) releases: Releases,
     pub(super) blocking: Blocking<O>,
     has_sink: bool,
     /// Groups whose replica has discarded its log in this turn.
@@ -89,6 +93,7 @@ impl<O: Copy> Pending<O> {
             polls: Polls::new(),
             held: HeldReplies::new(settings.request_timeout),
             orphans: Orphans::new(),
+            releases: Releases::default(),
             blocking: Blocking::new(settings),
             has_sink: rules.has_sink(),
             replaced_logs: Vec::new(),
@@ -303,6 +308,7 @@ impl<O: Copy> Pending<O> {
                     self.orphans.finish(number, response, |origin, could_wait| host.has_left(origin, could_wait));
                 host.respond(origin, effect, response);
             }
+            Requester::Release(number) => self.releases.finish(number, response),
             Requester::LoggedRead(origin) => logged_reads::respond(host, origin, response),
             Requester::Gather(number, group) => {
                 if let Some(((requester, _), failed)) = self.gathers.record(number, group, response) {

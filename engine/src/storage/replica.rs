@@ -36,6 +36,7 @@ use crate::util::sync::pool::Pool;
 use effects::Effects;
 pub(crate) use journal::Journal;
 use stopwatch::Stopwatch;
+pub(crate) use watches::Awaited;
 
 /// Entries that a read looks at for one that changes what it asks for.
 const LOOKED_AT_MAX: u64 = 256;

@@ -304,6 +304,9 @@ impl Cpu {
 
     #[inline(never)]
     fn maintain(&mut self) {
+        if !self.front.env.is_stopping {
+            self.shard.retry_releases(&mut self.front);
+        }
         self.read_wall_clock();
         let Self { shard, front, .. } = self;
         self.maintenance_at = front.env.now.saturating_add(MAINTENANCE_INTERVAL);

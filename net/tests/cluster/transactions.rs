@@ -160,6 +160,7 @@ fn a_sync_database_gets_or_refuses_a_transaction() {
         client,
         &[
             ("WATCH s{t}a; INCR s{t}a; MULTI; INCR s{t}a; EXEC", "OK 2 OK nil"),
+            ("WATCH s{t}a; SET s{t}a 9 NX; MULTI; SET s{t}a 2; EXEC", "OK nil OK [OK]"),
             ("MULTI; INCR s{t}a; INCR {t}plain; EXEC", "OK -ERR"),
             ("WATCH {t}plain; MULTI; INCR s{t}a; EXEC", "OK OK -ERR"),
             ("MULTI; INCR s{t}a; INCR s{t}bad; EXEC; GET s{t}a", "OK -SINKREFUSED 2"),

@@ -40,11 +40,13 @@ use crate::machine::extension::transaction::{self, Verdict};
 use crate::machine::keys::key_clock::KeyClock;
 use crate::machine::watches;
 use crate::protocol::entry::{BODY_BYTES_MAX, EntryKind};
-use crate::storage::replica::Replica;
+use crate::storage::replica::{Awaited, Replica};
 use crate::util::lazy_box::Empty;
 use suspension::Slicing;
 
 const TURN_TIME: Duration = Duration::from_millis(5);
+/// How long a transaction holds up later requests while the database decides on a write to a key that it watches.
+const DATABASE_WAIT_MAX: Duration = Duration::from_secs(1);
 /// A command that is estimated to take longer is evaluated.
 const COSTLY: Duration = Duration::from_micros(50);
 /// A longer reply without effects is not logged, but waits until it can be answered as a read.
@@ -280,7 +282,7 @@ impl Leading<'_> {
         let is_costly = || request.level != Level::Decided && self.replica.state.cost_of(command) > COSTLY;
         let is_evaluated = command.executed().is_extension() && (command.is_evaluated() || is_costly());
         let is_held_back = self.is_held_back(shared, now, request, command);
-        let needs_keys = (is_evaluated || loads_first(command)) && shared.read_through.concerns(command);
+        let needs_keys = (is_evaluated || loads_first(shared, command)) && shared.read_through.concerns(command);
         let waits =
             is_evaluated || needs_keys || is_held_back || self.depends_on_entry(shared, now, request.slot, command);
         if !waits && !self.leader.wait_queues.reservations.concern(request.slot, command) {
@@ -323,7 +325,7 @@ impl Leading<'_> {
     #[inline]
     fn is_held_back(&mut self, shared: &Shared, now: Instant, request: &Request<'_>, command: &Command<'_>) -> bool {
         // The first request may be waiting for this very settlement.
-        if command.op == Op::Settle && shared.read_through.is_enabled() && !self.leader.evaluations.is_suspended() {
+        if command.op == Op::Settle && !self.leader.evaluations.is_suspended() {
             return false;
         }
         let overtakes = planted::is(bugs::QUEUE_OVERTAKEN)
@@ -345,15 +347,26 @@ impl Leading<'_> {
     }
 
     /// Has the first request wait for the writes in flight to the keys that it watches, or for the due timers of its instance.
-    fn await_entry(&mut self, shared: &mut Shared, now: Instant, queued: &Queued) -> Option<Step> {
+    fn await_entry(&mut self, shared: &mut Shared, now: Instant, queued: &Queued) -> Result<Option<Step>, Refusal> {
         let command = Command::decode(&queued.command).expect("checked before it was queued");
-        if let Some(index) = self.replica.awaited_by_watches(&shared.pool, queued.slot, &command) {
-            return Some(Step::Wait(Some(index)));
+        let waited = now.since(queued.since);
+        match self.replica.awaited_by_watches(&shared.pool, queued.slot, &command) {
+            Some(Awaited::Entry(index)) => Ok(Some(Step::Wait(Some(index)))),
+            Some(Awaited::Database) if waited > DATABASE_WAIT_MAX && self.leader.evaluations.len() > 0 => {
+                Err(Refusal::Overload { what: Bottleneck::Waiters, retry_after: RETRY_AFTER })
+            }
+            Some(Awaited::Database) => {
+                // A leader that waits without a read lease would be reported as stuck.
+                self.check_lease_since(shared, now, now);
+                Ok(Some(Step::Wait(None)))
+            }
+            None => {
+                let backlog = self.timer_backlog(now, queued.slot, &command);
+                let wake = backlog.and_then(|backlog| backlog.wake_before(self.leader.log_time(now), waited));
+                let appended = wake.map(|wake| self.append_due(shared, now, (queued.slot, wake.as_bytes().to_vec())));
+                Ok(appended.map(|appended| appended.map_or(Step::LogFull, |index| Step::Wait(Some(index)))))
+            }
         }
-        let backlog = self.timer_backlog(now, queued.slot, &command)?;
-        let wake = backlog.wake_before(self.leader.log_time(now), now.since(queued.since))?;
-        let appended = self.append_due(shared, now, (queued.slot, wake.as_bytes().to_vec()));
-        Some(appended.map_or(Step::LogFull, |index| Step::Wait(Some(index))))
     }
 
     /// Runs queued requests until one has to wait. After [`Submitted::LogFull`], call it again with the same batch.
@@ -397,7 +410,7 @@ impl Leading<'_> {
             && self.leader.wait_queues.reservations.concern(slot, &command);
         let resumed = self.resume(&mut queued.slicing, slot, batch);
         let is_fresh = resumed.is_none() && batch.evaluated.is_none();
-        if is_fresh && let Some(step) = self.await_entry(shared, now, queued) {
+        if is_fresh && let Some(step) = self.await_entry(shared, now, queued)? {
             return Ok(step);
         } else if is_fresh
             && let Some(step) = self.await_keys(shared, now, (&request, &command), (since, queued.is_evaluated))?

@@ -429,8 +429,12 @@ fn step(
     reply: &mut Vec<u8>,
 ) -> Result<(), Rejection> {
     let max = object.definition.bytes_max(context.version).map_err(Rejection::Fault)?;
-    for _ in 0..timers_max {
+    for count in 0..timers_max {
         let Some(id) = context.timers.take_due(context.now_ns) else { break };
+        if count.is_multiple_of(TIMERS_PER_ENTRY) {
+            // They may publish as much as in an entry of their own.
+            context.published_bytes = 0;
+        }
         object.on_timer(&mut context, id).map_err(Rejection::Fault)?;
         measure(object, context.timers, bytes, max)?;
     }

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 use super::Replica;
 use crate::base::ids::{EntryId, LogIndex, Slot};
-use crate::machine::command::{Change, Command, Op};
+use crate::machine::command::{Change, Command, Flags, Op};
 use crate::machine::extension::transaction::{self, Verdict};
 use crate::machine::watches;
 use crate::protocol::entry::EntryKind;
@@ -18,22 +18,39 @@ use crate::util::sync::pool::Pool;
 
 const IN_FLIGHT_MAX: usize = 16_384;
 
+/// What decides whether a write in flight changes a watched key.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Awaited {
+    Entry(LogIndex),
+    Database,
+}
+
 impl Replica {
-    /// Returns the entry that must be applied before the verdict on a transaction is certain: a write may turn out to change nothing.
-    pub(crate) fn awaited_by_watches(&self, pool: &Pool, slot: Slot, command: &Command<'_>) -> Option<LogIndex> {
-        let keys = Some(watched_keys(command)).filter(|keys| !keys.is_empty())?;
-        let last = self.last_in_flight(pool, slot, |write| may_change(write, &keys))?;
-        (!self.has_changed_watch(pool, slot, command)).then_some(last)
+    /// Returns what the verdict on a transaction must wait for: a write may turn out to change nothing.
+    pub(crate) fn awaited_by_watches(&self, pool: &Pool, slot: Slot, command: &Command<'_>) -> Option<Awaited> {
+        let keys = watched_keys(command);
+        if keys.is_empty() || self.has_changed_watch(pool, slot, command) {
+            return None;
+        }
+        let (mut is_overwritten, mut may_be_fenced) = (false, false);
+        let mut conflicts = |write: &Command<'_>| {
+            let conflicts = may_change(write, &keys);
+            is_overwritten |= conflicts && self.overwrites(slot, write, &keys);
+            may_be_fenced |= write.executed().op == Op::Lease;
+            conflicts
+        };
+        let proposal = self.has_proposal(slot, &mut conflicts).then_some(Awaited::Database);
+        let awaited = self.last_in_flight(pool, slot, &mut conflicts).map(Awaited::Entry).or(proposal);
+        // The losers of a race need not hold up the group.
+        awaited.filter(|_| !is_overwritten || may_be_fenced)
     }
 
     /// Returns the verdict on a transaction that is about to be appended to this log.
     pub(crate) fn check_watches(&self, pool: &Pool, slot: Slot, command: &Command<'_>) -> Verdict {
         let keys = watched_keys(command);
-        let has_write_in_flight = || {
-            let mut proposals = self.state.proposals_in(slot).enumerate();
-            proposals.any(|(count, write)| count == IN_FLIGHT_MAX || may_change(&write, &keys))
-                || self.last_in_flight(pool, slot, |write| may_change(write, &keys)).is_some()
-        };
+        let conflicts = |write: &Command<'_>| may_change(write, &keys);
+        let has_write_in_flight =
+            || self.has_proposal(slot, conflicts) || self.last_in_flight(pool, slot, conflicts).is_some();
         // The host has routed a transaction that arrives aborted as one without effect; it must stay so.
         let aborts = transaction::within(command).is_some_and(|transaction| transaction.is_aborted())
             || (!keys.is_empty() && (self.has_changed_watch(pool, slot, command) || has_write_in_flight()));
@@ -48,8 +65,13 @@ impl Replica {
 
     /// Whether one of these watches may be registered once the log is applied.
     pub(crate) fn may_hold_watches(&self, pool: &Pool, slot: Slot, wanted: &BTreeSet<(&[u8], EntryId)>) -> bool {
+        // A change of its key follows a registration in the log.
+        let may_be_in_flight = || wanted.iter().any(|(key, seen)| self.state.changed_at(key) <= seen.index);
         wanted.iter().any(|(key, seen)| self.state.watches().contains(slot, key, *seen))
-            || self.last_in_flight(pool, slot, |it| watches::listed(it).any(|watch| wanted.contains(&watch))).is_some()
+            || (may_be_in_flight()
+                && self
+                    .last_in_flight(pool, slot, |it| watches::listed(it).any(|watch| wanted.contains(&watch)))
+                    .is_some())
     }
 
     /// Whether an applied entry may have changed a key that a transaction watches.
@@ -67,8 +89,29 @@ impl Replica {
         seen.index >= self.effects.unknown() && self.log.epoch_at(pool, index) == Some(seen.epoch)
     }
 
+    /// Whether a write is, or is a transaction with, an unconditional `SET` of one of `keys`, and no lease fences it.
+    fn overwrites(&self, slot: Slot, write: &Command<'_>, keys: &BTreeSet<&[u8]>) -> bool {
+        let sets = |it: Command<'_>| {
+            let is_unconditional = it.flags == Flags::default() || (it.flags == Flags::TTL && it.time > 0);
+            it.op == Op::Set && is_unconditional && keys.contains(it.key)
+        };
+        let is_transaction = write.op == Op::Machine && transaction::within(write).is_some_and(|it| !it.is_aborted());
+        (sets(*write) || (is_transaction && write.nested().any(sets)))
+            && !write.changed_keys().iter().any(|key| self.state.is_fenced(slot, key))
+    }
+
+    /// Whether a matching write of `slot` waits for the database, or too many do.
+    fn has_proposal(&self, slot: Slot, mut is_match: impl FnMut(&Command<'_>) -> bool) -> bool {
+        self.state.proposals_in(slot).enumerate().any(|(count, write)| count == IN_FLIGHT_MAX || is_match(&write))
+    }
+
     /// Returns the last unapplied entry with a matching command on `slot`, or the last of all if there are too many.
-    fn last_in_flight(&self, pool: &Pool, slot: Slot, is_match: impl Fn(&Command<'_>) -> bool) -> Option<LogIndex> {
+    fn last_in_flight(
+        &self,
+        pool: &Pool,
+        slot: Slot,
+        mut is_match: impl FnMut(&Command<'_>) -> bool,
+    ) -> Option<LogIndex> {
         if self.log.last().0 - self.applied.index.0 > IN_FLIGHT_MAX as u64 {
             return Some(self.log.last());
         }

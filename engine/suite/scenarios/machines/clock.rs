@@ -19,7 +19,7 @@ thread_local! {
     static FIRED: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Counts the timers that have fired.
+/// Counts the timers that have fired, and could publish that.
 struct Timers(u64);
 
 impl Machine for Timers {
@@ -40,7 +40,7 @@ impl Machine for Timers {
     }
 
     fn on_timer(&mut self, context: &mut Context<'_>, id: u64) {
-        self.0 += 1;
+        self.0 += u64::from(id >= PERIODIC || context.publish(b"expired", &[0; 150]));
         FIRED.set(FIRED.get().max(self.0));
         if id >= PERIODIC {
             context.set_timer(id, Duration::from_millis(1));

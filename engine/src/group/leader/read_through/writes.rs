@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use super::{NEEDS_UPGRADE, NOT_LOADED, is_late, load_failed};
 use crate::base::feature::FeatureVersion;
+use crate::base::feature::FeatureVersion;
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::time::Instant;
 use crate::group::leader::evaluations::Step;
@@ -65,8 +66,8 @@ impl Unapplied {
 }
 
 /// Whether a command is logged only once its keys are loaded. After a `WATCH`, a load is a change.
-pub(in crate::group) fn loads_first(command: &Command<'_>) -> bool {
-    command.op.is_write() || watches::is_request(command)
+pub(in crate::group) fn loads_first(shared: &Shared, command: &Command<'_>) -> bool {
+    command.op.is_write() || (watches::is_request(command) && shared.feature_version >= FeatureVersion::V5)
 }
 
 /// What keeps a request from running.
@@ -100,7 +101,7 @@ impl Leading<'_> {
         (request, command): (&Request<'_>, &Command<'_>),
         (since, is_evaluated): (Instant, bool),
     ) -> Result<Option<Step>, Refusal> {
-        if !(is_evaluated || loads_first(command)) || !shared.read_through.concerns(command) {
+        if !(is_evaluated || loads_first(shared, command)) || !shared.read_through.concerns(command) {
             return Ok(None);
         }
         let obstacle = self.find_obstacle(shared, now, (request.slot, command), (since, is_evaluated))?;

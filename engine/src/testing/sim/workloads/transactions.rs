@@ -27,8 +27,7 @@ use crate::machine::extension::conditional::Condition;
 use crate::machine::extension::transaction::Transaction;
 use crate::machine::watches;
 use crate::testing::sim::names::Names;
-use crate::testing::sim::plan::{MS, Plan};
-use crate::testing::sim::swarm::Feature;
+use crate::testing::sim::plan::MS;
 use probe::{Probe, SURVIVED};
 
 /// The last one is watched: a snapshot reaches it after the others.
@@ -83,16 +82,16 @@ enum Step {
 pub(in crate::testing::sim) struct Commits(BTreeMap<i64, EntryId>);
 
 impl Transactor {
-    pub(in crate::testing::sim) fn new(number: u32, plan: &Plan, rng: Rng) -> Self {
-        let probe = Probe::new(probe_key(number, plan.names), plan.has(Feature::DatabaseFirst));
-        Self { number, names: plan.names, step: Step::Read, steps_done: 0, registered: None, probe, rng }
+    pub(in crate::testing::sim) fn new(number: u32, names: Names, rng: Rng) -> Self {
+        let probe = Probe::new(probe_key(number, names));
+        Self { number, names, step: Step::Read, steps_done: 0, registered: None, probe, rng }
     }
 
     /// Switches to new keys.
     pub(in crate::testing::sim) fn begin_era(&mut self, names: Names) {
         (self.names, self.step, self.steps_done) = (names, Step::Read, self.steps_done + 1);
         self.registered = None;
-        self.probe.restart(probe_key(self.number, names));
+        self.probe = Probe::new(probe_key(self.number, names));
     }
 
     fn batch_key(&self, position: usize) -> String {

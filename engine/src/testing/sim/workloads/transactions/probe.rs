@@ -18,8 +18,6 @@ pub(super) struct Probe {
     key: String,
     /// Its deletion looks like that of `key` to a replica without the watch.
     neighbour: String,
-    /// Whether writes wait for a database. The late copy of one then aborts a transaction.
-    has_proposals: bool,
     is_registered: bool,
     is_changed: bool,
     seen: EntryId,
@@ -38,16 +36,12 @@ enum Step {
 }
 
 impl Probe {
-    pub(super) fn new(key: String, has_proposals: bool) -> Self {
+    pub(super) fn new(key: String) -> Self {
         let bucket_of = |key: &str| bucket(digest_of_key(key.as_bytes()));
         let neighbour =
             (0..u32::MAX).map(|number| format!("{key}.{number}")).find(|it| bucket_of(it) == bucket_of(&key));
         let (neighbour, seen) = (neighbour.expect("there are few buckets"), EntryId::START);
-        Self { key, neighbour, has_proposals, is_registered: false, is_changed: false, seen, step: Step::Watch }
-    }
-
-    pub(super) fn restart(&mut self, key: String) {
-        *self = Self::new(key, self.has_proposals);
+        Self { key, neighbour, is_registered: false, is_changed: false, seen, step: Step::Watch }
     }
 
     pub(super) fn is_watching(&self) -> bool {
@@ -93,7 +87,7 @@ impl Probe {
             }
             Step::Execute => {
                 let is_aborted = matches!(Answer::read(answer), Some((Answer::Nil, _)));
-                if self.is_changed || (self.is_registered && !self.has_proposals) {
+                if self.is_changed || self.is_registered {
                     assert_eq!(is_aborted, self.is_changed, "wrong verdict at {id} on {self:?}");
                 }
                 self.step = if self.is_registered { Step::Release } else { Step::Watch };

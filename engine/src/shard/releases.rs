@@ -1,0 +1,47 @@
+//! Keeps each release of [watches](crate::machine::watches) until it has succeeded.
+//!
+//! # Bounds
+//! One for each request in flight, and [`FAILED_MAX`] that wait for another attempt. The watches of others expire.
+
+use core::time::Duration;
+use std::collections::{BTreeMap, VecDeque};
+
+use super::{Code, Response};
+use crate::base::time::Instant;
+use crate::machine::extension::Encoded;
+
+const FAILED_MAX: usize = 1 << 16;
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+const RETRIES_PER_TURN: usize = 1024;
+
+#[derive(Debug, Default)]
+pub(super) struct Releases {
+    in_flight: BTreeMap<u64, Encoded>,
+    last_number: u64,
+    failed: VecDeque<Encoded>,
+    retry_at: Instant,
+}
+
+impl Releases {
+    /// Returns the number of a new attempt.
+    pub(super) fn begin(&mut self, release: Encoded) -> u64 {
+        self.last_number += 1;
+        self.in_flight.insert(self.last_number, release);
+        self.last_number
+    }
+
+    pub(super) fn finish(&mut self, number: u64, response: &Response<'_>) {
+        let release = self.in_flight.remove(&number);
+        if matches!(response, Response::Failed(it) if it.code != Code::TooLarge) && self.failed.len() < FAILED_MAX {
+            self.failed.extend(release);
+        }
+    }
+
+    pub(super) fn take_failed(&mut self, now: Instant) -> Vec<Encoded> {
+        if now < self.retry_at {
+            return Vec::new();
+        }
+        self.retry_at = now.saturating_add(RETRY_INTERVAL);
+        self.failed.drain(..self.failed.len().min(RETRIES_PER_TURN)).collect()
+    }
+}
