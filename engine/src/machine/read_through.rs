@@ -31,6 +31,7 @@ use crate::base::time::LogTime;
 use write_set::Part;
 pub use write_set::{Unstored, WriteSet};
 pub(super) use writes::Writes;
+pub(crate) use writes::record_lost;
 
 pub(super) const MODULE: u8 = 46;
 const PIN: u8 = 0;
@@ -38,6 +39,7 @@ const UNPIN: u8 = 1;
 const LOAD_TEXT: u8 = 2;
 const LOAD_HASH: u8 = 3;
 const TRACK: u8 = 4;
+const REPIN: u8 = 5;
 
 /// The code of the error for a request that needed the database in vain. It has had no effect.
 pub(crate) const LOAD_FAILED: &str = "LOADFAILED";
@@ -60,6 +62,7 @@ const COMMANDS: &[Descriptor] = &[
         ..SILENT
     },
     Descriptor { since: FeatureVersion::V5, ..PINS },
+    Descriptor { since: FeatureVersion::V5, is_valid: Some(|pin| Pinned::decode(pin.arguments()).is_some()), ..SILENT },
 ];
 
 const PINS: Descriptor = Descriptor { is_valid: Some(|pin| Pin::decode(pin.arguments()).is_some()), ..SILENT };
@@ -188,10 +191,15 @@ impl ModuleState for PinTable {
         let (slot, key, value) = (context.at.slot, command.key, command.arguments());
         match command.subcommand() {
             PIN => self.0.change(slot, key, |it| *it = Pin::decode(value).map(|pin| Pinned { pin, write_set: None })),
-            TRACK => self.0.change(slot, key, |pinned| {
+            TRACK | REPIN => self.0.change(slot, key, |pinned| {
                 let earlier = pinned.take().filter(|earlier| earlier.pin != Pin::Missing);
-                let write_set = Some(Pinned::write_set_after(earlier, context.at.id.index));
-                *pinned = Pin::decode(value).map(|pin| Pinned { pin, write_set });
+                let mut write_set = Pinned::write_set_after(earlier, context.at.id.index);
+                *pinned = Pinned::decode(value).map(|Pinned { pin, write_set: lost }| {
+                    if let Some(lost) = lost {
+                        write_set.record_all(&lost, context.at.id.index);
+                    }
+                    Pinned { pin, write_set: Some(write_set) }
+                });
             }),
             UNPIN => self.0.change(slot, key, |pin| *pin = None),
             load if context.kv.item(key).is_none() || planted::is(planted::STALE_LOAD) => {
@@ -212,6 +220,13 @@ impl ModuleState for PinTable {
 /// Builds the entry that pins a key with a write set. A key that is pinned for a write keeps the one that it has.
 pub(crate) fn tracking(key: &[u8], pin: Pin) -> Encoded {
     Encoded::new([MODULE, TRACK], key, &[pin as u8], None)
+}
+
+/// As [`tracking`], and counts the parts that the database has `lost` as written again.
+pub(crate) fn repinning(key: &[u8], pin: Pin, lost: &WriteSet) -> Encoded {
+    let mut arguments = vec![pin as u8];
+    lost.encode(&mut arguments);
+    Encoded::new([MODULE, REPIN], key, &arguments, None)
 }
 
 /// Builds the entry that pins a key without a write set, or removes its pin.
@@ -238,7 +253,7 @@ pub(crate) fn loading(key: &[u8], row: &StoredValue) -> Option<Encoded> {
     }
 }
 
-/// An entry that [`pinning`], [`tracking`] or [`loading`] has built.
+/// An entry of this module.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Internal {
     Pin(Option<Pin>),
@@ -248,8 +263,8 @@ pub(crate) enum Internal {
 impl Internal {
     pub(crate) fn of(command: &Command<'_>) -> Option<Self> {
         (command.is_extension() && command.module() == MODULE).then(|| match command.subcommand() {
-            PIN | TRACK | UNPIN => Self::Pin(Pin::decode(command.arguments())),
-            _ => Self::Load,
+            LOAD_TEXT | LOAD_HASH => Self::Load,
+            _ => Self::Pin(Pinned::decode(command.arguments()).map(|pinned| pinned.pin)),
         })
     }
 }

@@ -40,7 +40,7 @@ pub struct Unstored {
 }
 
 impl WriteSet {
-    pub(super) fn new(pinned_at: LogIndex) -> Self {
+    pub(crate) fn new(pinned_at: LogIndex) -> Self {
         Self { pinned_at, whole: 0, fields: BTreeMap::new() }
     }
 
@@ -68,6 +68,19 @@ impl WriteSet {
 
     pub(in crate::machine) fn record(&mut self, part: Part<'_>, entry: LogIndex) {
         let field = if let Part::Field(name) = part { Some(digest_of_key(name)) } else { None };
+        self.advance(field, entry);
+    }
+
+    /// Records a write to each part that `other` has.
+    pub(super) fn record_all(&mut self, other: &Self, entry: LogIndex) {
+        if other.whole != 0 {
+            self.advance(None, entry);
+        }
+        other.fields.keys().for_each(|field| self.advance(Some(*field), entry));
+    }
+
+    /// Gives a field a new version, or the whole value for `None`.
+    fn advance(&mut self, field: Option<u64>, entry: LogIndex) {
         let version = match field.filter(|field| self.fields.len() < FIELDS_MAX || self.fields.contains_key(field)) {
             Some(field) => self.fields.entry(field).or_default(),
             None => {

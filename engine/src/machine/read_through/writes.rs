@@ -3,9 +3,9 @@
 //! Setting the value that a copy already has is a write, because the row may have another. Removing what is not there, a failed
 //! condition, an error and a change of the expiry are none.
 
-use super::write_set::Part;
+use super::write_set::{Part, WriteSet};
 use super::{PinTable, changes_only_copy};
-use crate::base::ids::Slot;
+use crate::base::ids::{LogIndex, Slot};
 use crate::machine::command::{Change, Command, Flags, Op, items};
 use crate::machine::extension::transaction;
 use crate::machine::keys::kv::{Item, Kv, Value};
@@ -54,6 +54,17 @@ impl<'a> Writes<'a> {
         let (has_run, idle) = (kv.change_count() != self.change_count, &kv.history().details().idle_writes);
         let run = self.expected.iter().filter(move |write| has_run && idle.binary_search(&write.position).is_err());
         run.filter(|write| !write.parts.is_empty()).map(|write| (write.key, write.parts.as_slice()))
+    }
+}
+
+/// Adds the parts that a leaf names to `lost`. The leaf has had an effect, but what its key held before is no longer known.
+pub(crate) fn record_lost(lost: &mut WriteSet, leaf: &Command<'_>, entry: LogIndex) {
+    if leaf.op == Op::HashDelete {
+        items(leaf.value).for_each(|field| lost.record(Part::Field(field), entry));
+    } else if leaf.op == Op::Delete {
+        lost.record(Part::Whole, entry);
+    } else {
+        parts_of(leaf, None).into_iter().for_each(|part| lost.record(part, entry));
     }
 }
 

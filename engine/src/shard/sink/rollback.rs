@@ -7,7 +7,7 @@
 //! The confirmed mark is lowered last, with the report. Until then loads fail, and a new leader starts the repair over.
 //!
 //! # Bounds
-//! A turn reads [`ENTRIES_PER_TURN`] entries and corrects [`KEYS_PER_TURN`] keys. It holds only names from the log.
+//! A turn reads [`ENTRIES_PER_TURN`] entries and corrects [`KEYS_PER_TURN`] keys. It holds only the keys and fields that the log names.
 
 use core::ops::ControlFlow;
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ use crate::base::time::Instant;
 use crate::engine::Engine;
 use crate::group::{Copies, Correction};
 use crate::machine::command::{Change, Command, Op};
-use crate::machine::read_through::{Internal, Pin, changes_only_copy, drops_copy};
+use crate::machine::read_through::{Internal, Pin, WriteSet, changes_only_copy, drops_copy, record_lost};
 use crate::protocol::entry::{Entry, EntryKind};
 
 const ENTRIES_PER_TURN: u64 = 16_384;
@@ -49,7 +49,7 @@ pub(super) struct Repair {
     last: LogIndex,
     /// The last entry that removed keys without naming them.
     flushed: LogIndex,
-    keys: BTreeMap<Box<[u8]>, History>,
+    keys: BTreeMap<Box<[u8]>, Suspect>,
     repinned: Vec<Box<[u8]>>,
     /// The entry of the last correction of a key.
     corrected: LogIndex,
@@ -61,6 +61,13 @@ enum Stage {
     Pinning,
     DroppingCopies,
     Committing,
+}
+
+/// A key that the log names after the mark.
+#[derive(Debug)]
+struct Suspect {
+    history: History,
+    lost: WriteSet,
 }
 
 /// What the log says about a key since the mark.
@@ -134,7 +141,7 @@ impl Repair {
         let group = self.report.group;
         let Some(first) = engine.changes_known_from(group) else { return false };
         if self.scanned.next() < first {
-            self.keys.values_mut().for_each(History::record_drop);
+            self.keys.values_mut().for_each(|key| key.history.record_drop());
             (self.scanned, self.report.has_gap) = (first.previous(), true);
         }
         let last = applied.min(LogIndex(self.scanned.0 + ENTRIES_PER_TURN));
@@ -155,21 +162,30 @@ impl Repair {
             return;
         };
         if let Some(internal) = Internal::of(&command) {
-            return self.update(engine, command.key, |history| history.record_internal(internal));
+            return self.update(engine, command.key, |key| key.history.record_internal(internal));
         }
         engine.visit_writes(self.report.group, entry, |write| {
             write.changes(|change| match change {
-                Change::Key(key) => self.update(engine, key, |history| history.record_write(index, write)),
+                Change::Key(key) => self.update(engine, key, |key| {
+                    key.history.record_write(index, write);
+                    if key.history.is_changed() {
+                        record_lost(&mut key.lost, write, index);
+                    }
+                }),
                 Change::Slot | Change::Group => self.flushed = index,
             });
         });
     }
 
-    fn update(&mut self, engine: &Engine, key: &[u8], update: impl FnOnce(&mut History)) {
-        if let Some(history) = self.keys.get_mut(key) {
-            update(history);
+    fn update(&mut self, engine: &Engine, key: &[u8], update: impl FnOnce(&mut Suspect)) {
+        if let Some(suspect) = self.keys.get_mut(key) {
+            update(suspect);
         } else if self.scanned <= self.last && engine.is_read_through(key) {
-            update(self.keys.entry(key.into()).or_insert(History::Unchanged));
+            update(
+                self.keys
+                    .entry(key.into())
+                    .or_insert(Suspect { history: History::Unchanged, lost: WriteSet::new(self.mark) }),
+            );
         }
     }
 
@@ -177,19 +193,19 @@ impl Repair {
     fn correct_keys(&mut self, now: Instant, engine: &mut Engine) -> bool {
         let group = self.report.group;
         for _ in 0..KEYS_PER_TURN {
-            let Some((key, history)) = self.keys.pop_first() else { break };
-            let correction = match history {
+            let Some((key, suspect)) = self.keys.pop_first() else { break };
+            let correction = match suspect.history {
                 History::Unchanged | History::Vacant => Correction::Evict(&key),
-                _ if is_present(engine, group, &key) => Correction::Store(&key),
-                History::Deleted => Correction::Delete(&key),
-                History::Written(index) if index > self.flushed => Correction::Delete(&key),
+                _ if is_present(engine, group, &key) => Correction::Store(&key, &suspect.lost),
+                History::Deleted => Correction::Delete(&key, &suspect.lost),
+                History::Written(index) if index > self.flushed => Correction::Delete(&key, &suspect.lost),
                 History::Written(_) | History::Dropped => {
                     self.report.lost_keys.push(key);
                     continue;
                 }
             };
             let Some(corrected) = engine.try_correct(now, group, correction) else {
-                self.keys.insert(key, history);
+                self.keys.insert(key, suspect);
                 break;
             };
             self.corrected = corrected;

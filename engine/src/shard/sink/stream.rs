@@ -333,8 +333,10 @@ impl Stream {
                         && changes_row(engine, entry, key)
                     {
                         self.pinned_write = self.pinned_write.max(entry.id().index);
-                        // Earlier releases unpin a proposed write before the mark has passed its settlement.
+                        // With a confirmed mark, a repair has pinned the lost writes. Earlier releases unpin a proposed
+                        // write before the mark has passed its settlement.
                         if has_changed
+                            && engine.confirmed_mark(self.group) == Some(LogIndex(0))
                             && note_proposal(entry).is_none()
                             && !is_pinned_for(engine, self.group, key, entry.id().index)
                         {

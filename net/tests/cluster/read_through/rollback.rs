@@ -20,7 +20,7 @@ fn lost_writes_are_repeated_or_reported_in_every_mode() {
     let client = &mut cluster.connect(2);
     wait_until_unpinned(client);
     assert_replies(client, &[("GET user:5", Reply::bulk("name 5")), ("HGET team:a goals", Reply::bulk("3"))]);
-    database.ask("UPDATE users SET name = 'theirs' WHERE id = 5");
+    database.ask("UPDATE users SET name = 'theirs' WHERE id = 5; UPDATE teams SET city = 'Ulm'");
     database.back_up();
     let deleted = ["user:1", "user:2", "user:3"];
     deleted.iter().for_each(|key| assert_eq!(client.ask(&["DEL", key]), Reply::Int(1)));
@@ -35,7 +35,7 @@ fn lost_writes_are_repeated_or_reported_in_every_mode() {
     }
     wait_until_unpinned(client);
     assert_eq!(database.ask(NAMES), [["name 4, theirs"]]);
-    assert_eq!(database.ask("SELECT city, goals FROM teams WHERE id = 'a'"), [["Köln", "4"]]);
+    assert_eq!(database.ask("SELECT city, goals FROM teams WHERE id = 'a'"), [["Ulm", "4"]]);
     let leader = (1..=3).find(|node| status(&cluster, *node, "lossy_rollbacks") == Reply::Int(1));
     wait_for_log(&cluster, leader.expect("a node reports the loss"), "user:4");
 }

@@ -7,7 +7,7 @@
 //! # Bounds
 //! A turn looks at [`KEYS_PER_TURN`] keys, and appends no more than unpinning may.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{LogIndex, Slot};
@@ -42,13 +42,22 @@ pub(super) struct Check {
     after: Option<Box<[u8]>>,
     /// The entry that has dropped the last one.
     dropped: LogIndex,
+    /// The stale copies that were pinned. Only their written parts are stored, so they are dropped afterwards.
+    pub(super) postponed: VecDeque<Box<[u8]>>,
     /// The last entry that has removed the write set of a pin.
     repinned: LogIndex,
 }
 
 impl Check {
     pub(super) const fn new() -> Self {
-        Self { is_done: false, slot: 0, after: None, dropped: LogIndex(0), repinned: LogIndex(0) }
+        Self {
+            is_done: false,
+            slot: 0,
+            after: None,
+            dropped: LogIndex(0),
+            postponed: VecDeque::new(),
+            repinned: LogIndex(0),
+        }
     }
 }
 
@@ -109,7 +118,7 @@ impl Leading<'_> {
             } else if !self.may_append_check(shared) || unapplied.may_change(slot_of(key), key) {
                 break;
             }
-            self.repin(shared, now, key, Pin::Blind)?;
+            self.repin(shared, now, key, Pin::Blind, None)?;
         }
         Ok(())
     }
@@ -118,6 +127,25 @@ impl Leading<'_> {
         let entry = eviction::evict(key);
         let id = self.append(shared, now, &NewEntry::command(slot_of(key), &[entry.as_bytes()], 0))?;
         self.leader.read_through.check.dropped = id.index;
+        Ok(())
+    }
+
+    /// Drops the stale copies that have lost their pins.
+    pub(super) fn drop_postponed(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
+        for _ in 0..self.leader.read_through.check.postponed.len().min(KEYS_PER_TURN) {
+            let own = &mut *self.leader.read_through;
+            if own.pins.is_written(&own.check.postponed[0]) {
+                own.check.postponed.rotate_left(1);
+                continue;
+            }
+            let key = own.check.postponed[0].clone();
+            if !self.may_append_check(shared) {
+                break;
+            } else if self.is_unpinned_copy(shared, &key) {
+                self.drop_copy(shared, now, &key)?;
+            }
+            self.leader.read_through.check.postponed.pop_front();
+        }
         Ok(())
     }
 
@@ -138,6 +166,8 @@ impl Leading<'_> {
                         return Ok(false);
                     }
                     self.drop_copy(shared, now, &key)?;
+                } else if self.leader.read_through.pins.is_written(&key) {
+                    self.leader.read_through.check.postponed.push_back(key.clone());
                 }
                 self.leader.read_through.check.after = Some(key);
             }

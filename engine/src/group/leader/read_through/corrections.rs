@@ -3,11 +3,12 @@
 use super::Check;
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::LogIndex;
+use crate::base::slots::slot_of;
 use crate::base::time::Instant;
 use crate::group::leader::NewEntry;
 use crate::group::{Leading, Shared};
 use crate::machine::confirmed_mark::confirming;
-use crate::machine::read_through::Pin;
+use crate::machine::read_through::{Pin, WriteSet, repinning};
 use crate::storage::log::LogFull;
 
 /// What a sink has found out about the database.
@@ -15,10 +16,10 @@ use crate::storage::log::LogFull;
 pub(crate) enum Correction<'a> {
     /// The rows of unpinned keys are current in a database that has this mark.
     Mark(LogIndex),
-    /// The row lacks a write that the copy has.
-    Store(&'a [u8]),
-    /// The row of this absent key has to be deleted again.
-    Delete(&'a [u8]),
+    /// The row lacks these parts of the copy.
+    Store(&'a [u8], &'a WriteSet),
+    /// The row of this absent key has to be deleted again, for these writes.
+    Delete(&'a [u8], &'a WriteSet),
     /// The copy may differ from its row, although no command has changed it.
     Evict(&'a [u8]),
     /// Any copy may differ from its row, so all are unchecked again.
@@ -45,19 +46,33 @@ impl Leading<'_> {
                 }
                 self.leader.read_through.mark = through;
             }
-            Correction::Store(key) if self.is_unpinned_copy(shared, key) => self.repin(shared, now, key, Pin::Blind)?,
+            Correction::Store(key, lost) => {
+                let pin = self.leader.read_through.pins.get(key).unwrap_or(Pin::Blind);
+                self.repin(shared, now, key, pin, Some(lost))?;
+            }
             Correction::Evict(key) if self.is_unpinned_copy(shared, key) => self.drop_copy(shared, now, key)?,
-            Correction::Store(_) | Correction::Evict(_) => {}
-            Correction::Delete(key) => self.repin(shared, now, key, Pin::Known)?,
+            Correction::Evict(_) => {}
+            Correction::Delete(key, lost) => self.repin(shared, now, key, Pin::Known, Some(lost))?,
             Correction::DoubtCopies => self.leader.read_through.check = Check::new(),
         }
         shared.read_through.groups.insert(self.config.group);
         Ok(true)
     }
 
-    /// Pins a key whose write is already in the log.
-    pub(super) fn repin(&mut self, shared: &mut Shared, now: Instant, key: &[u8], pin: Pin) -> Result<(), LogFull> {
-        self.append_pin(shared, now, key, Some(pin))?;
+    /// Pins a key whose write is already in the log. The sink stores the `lost` parts, or else the whole value.
+    pub(super) fn repin(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        key: &[u8],
+        pin: Pin,
+        lost: Option<&WriteSet>,
+    ) -> Result<(), LogFull> {
+        let entry = lost.filter(|_| shared.feature_version >= FeatureVersion::V5).map(|lost| repinning(key, pin, lost));
+        match entry.filter(|entry| entry.command().value.len() <= shared.settings.value_bytes_max) {
+            Some(entry) => _ = self.append(shared, now, &NewEntry::command(slot_of(key), &[entry.as_bytes()], 0))?,
+            None => self.append_pin(shared, now, key, Some(pin))?,
+        }
         self.leader.read_through.pins.record(key, pin);
         self.leader.read_through.loads.cancel(key);
         Ok(())

@@ -189,7 +189,7 @@ impl Leading<'_> {
         if !is_unused && self.adopt_pins(shared) {
             self.check_copies(shared, now, copies)?;
         }
-        if is_unused || !self.may_have_unstored(b"") {
+        if is_unused || (!self.may_have_unstored(b"") && self.leader.read_through.check.postponed.is_empty()) {
             shared.read_through.groups.remove(&self.config.group);
             return Ok(());
         }
@@ -211,7 +211,7 @@ impl Leading<'_> {
             own.pins.written.remove(&key);
             shared.read_through.is_sink_stalled = false;
         }
-        Ok(())
+        self.drop_postponed(shared, now)
     }
 
     /// Forgets that keys have no row, once no request waits for them.

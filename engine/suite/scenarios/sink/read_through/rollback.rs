@@ -130,6 +130,34 @@ fn beyond_the_log_any_leader_drops_the_copies_and_repeats_what_is_left() {
 }
 
 #[test]
+fn only_the_lost_fields_in_the_log_are_stored_again() {
+    let hash = |values: [&str; 3]| {
+        StoredValue::Hash(
+            ["a", "b", "c"].into_iter().zip(values).map(|(field, value)| (field.into(), value.into())).collect(),
+        )
+    };
+    let [a, b] = ["a", "b"].map(|field| items([field, "new"]));
+    for (has_gap, is_pinned) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut stage = start(short_log(64));
+        stage.database.put(KEY, hash(["old"; 3]));
+        let mut standby = stage.database.clone();
+        standby.put(KEY, hash(["old", "old", "theirs"]));
+        stage.call_storing(Command { value: &a, ..Command::new(Op::HashSet, KEY) });
+        if has_gap {
+            stage.turn_log_over();
+        }
+        stage.call_loading(Command { value: &b, ..Command::new(Op::HashSet, KEY) });
+        if !is_pinned {
+            stage.store(A);
+        }
+        stage.promote(standby, A);
+        let expected = if has_gap { "old" } else { "new" };
+        assert_eq!(stage.row(KEY), Some(hash([expected, "new", "theirs"])));
+        assert_eq!(stage.call_loading(Command { value: b"a", ..Command::new(Op::HashGet, KEY) }), expected);
+    }
+}
+
+#[test]
 fn a_database_that_is_only_behind_the_log_costs_no_copy() {
     let mut stage = start(short_log(64));
     stage.call_storing(increment(KEY));
