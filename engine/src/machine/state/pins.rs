@@ -83,7 +83,11 @@ impl State {
 
     /// Returns the keys whose writes the database may lack, and [`State::remove_pins`] gives up.
     pub(crate) fn unstored_keys(&self) -> impl Iterator<Item = &[u8]> {
-        self.removable_pins().filter(|(key, pin)| *pin == Pin::Known || self.kv.item(key).is_some()).map(|(key, _)| key)
+        let written = self.removable_pins().filter(|(key, pin)| match self.pins().write_set(slot_of(key), key) {
+            Some(set) => !set.unstored(None).is_empty(),
+            None => *pin == Pin::Known || self.kv.item(key).is_some(),
+        });
+        written.map(|(key, _)| key)
     }
 
     /// A proposed write needs its pin.

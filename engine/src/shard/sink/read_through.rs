@@ -57,13 +57,16 @@ impl Sink {
         core::mem::take(&mut self.rollbacks)
     }
 
-    /// Moves the leader's confirmed mark to the database's, after a repair if that is lower. Returns whether it is there.
+    /// Moves the leader's confirmed mark to the database's, after a repair if that is lower. Returns whether keys may be unpinned.
     fn try_confirm(&mut self, now: Instant, engine: &mut Engine, group: GroupId) -> bool {
         let Some(stream) = self.streams.get_mut(&group) else { return true };
         if !stream.leads_in(engine.serves(group)) {
             return false;
         } else if stream.repair.is_none() {
-            let mark = stream.claimed_mark().filter(|mark| engine.confirmed_mark(group) != Some(*mark));
+            let confirmed = engine.confirmed_mark(group).unwrap_or_default();
+            // Only unpinning relies on a higher mark, so batches of other keys cost no entry.
+            let may_rise = confirmed == LogIndex(0) || engine.pins(group).is_none_or(|pins| !pins.is_empty());
+            let mark = stream.claimed_mark().filter(|mark| *mark < confirmed || (*mark > confirmed && may_rise));
             return mark.is_none_or(|mark| engine.try_correct(now, group, Correction::Mark(mark)).is_some());
         }
         let finished = stream.repair.take_if(|repair| repair.advance(now, engine));

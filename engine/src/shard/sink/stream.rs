@@ -55,6 +55,8 @@ pub(super) struct Stream {
     guard: Guard,
     /// Of a successor: the mark with which the database has all of its sources, and so everything through this entry.
     inherited: Option<(Mark, LogIndex)>,
+    /// Of a successor, until its first claim: the lowest mark that the database has confirmed to this sink for its sources.
+    pub(super) sources_mark: Option<LogIndex>,
     /// The entry after which the log of a successor begins, or 0.
     base: LogIndex,
     pub(super) changed: Changed,
@@ -149,6 +151,7 @@ impl Stream {
             first_mark: FirstMark::default(),
             has_stale_copies: false,
             repair: None,
+            sources_mark: None,
             audit,
             base: engine.seeded_at(group).unwrap_or_default(),
             stage: Stage::Unclaimed { may_overwrite: false },
@@ -550,10 +553,9 @@ impl Stream {
             return true;
         }
         let Some(confirmed) = engine.confirmed_mark(self.group) else { return false };
+        let sources_mark = self.sources_mark.take().unwrap_or_default();
         let is_rolled_back = match mark {
-            Some(mark) => {
-                self.inherited.take_if(|(known, _)| mark.through < known.through).is_some() || mark.through < confirmed
-            }
+            Some(mark) => mark.through < confirmed.max(sources_mark),
             // Other patterns, an accepted loss and an operator's takeover void a mark too.
             None => {
                 let is_takeover = matches!(self.stage, Stage::Unclaimed { may_overwrite: true });

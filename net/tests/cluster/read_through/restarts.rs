@@ -180,6 +180,7 @@ fn every_step_of_a_restore_names_the_unstored_writes_that_it_drops() {
     assert!(!retry_cli(&cluster, 1, "sink load").contains("warning"));
     database.ask(LOCK_USERS);
     assert_replies(client, &[("DEL user:1", Reply::Int(1)), ("SET user:3 new", Reply::ok())]);
+    assert_eq!(ask(client, "SET user:2 new NX"), Reply::Nil);
 
     let mut outputs = vec![retry_cli(&cluster, 1, &format!("backup {}", text(&backup)))];
     outputs.push(run(&["backup", "verify", text(&backup)]).1);

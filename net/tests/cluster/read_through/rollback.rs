@@ -1,7 +1,7 @@
 //! The database loses commits, as when a standby that lags is promoted.
 
 use super::*;
-use crate::operator::wait_for_log;
+use crate::operator::{retry_cli, wait_for_log};
 use crate::stopping::{start, terminate};
 
 const NAMES: &str = "SELECT string_agg(name, ', ' ORDER BY id) FROM users WHERE id < 6";
@@ -38,6 +38,24 @@ fn lost_writes_are_repeated_or_reported_in_every_mode() {
     assert_eq!(database.ask("SELECT city, goals FROM teams WHERE id = 'a'"), [["Ulm", "4"]]);
     let leader = (1..=3).find(|node| status(&cluster, *node, "lossy_rollbacks") == Reply::Int(1));
     wait_for_log(&cluster, leader.expect("a node reports the loss"), "user:4");
+}
+
+#[test]
+fn a_group_that_splits_during_the_outage_drops_its_copies() {
+    let Some(mut database) = Database::start() else { return };
+    let cluster = Cluster::start(&cache_of(&database, Shape::one()));
+    let client = &mut cluster.connect(1);
+    wait_until_unpinned(client);
+    database.back_up();
+    assert_eq!(ask(client, "HSET team:a goals 4"), Reply::Int(0));
+    wait_until_unpinned(client);
+    assert_eq!(ask(client, "SINK PAUSE"), Reply::ok());
+    assert_eq!(ask(client, "SET n:unstored 1"), Reply::ok());
+    retry_cli(&cluster, 1, "partition split 0 --wait");
+    database.restore();
+    assert_eq!(ask(client, "SINK RESUME"), Reply::ok());
+    wait_for_reply(client, "HGET team:a goals", &Reply::bulk("3"));
+    wait_for_log(&cluster, 1, "no longer in the log");
 }
 
 #[test]

@@ -51,6 +51,9 @@ impl Leading<'_> {
                 self.repin(shared, now, key, pin, Some(lost))?;
             }
             Correction::Evict(key) if self.is_unpinned_copy(shared, key) => self.drop_copy(shared, now, key)?,
+            Correction::Evict(key) if self.leader.read_through.pins.is_written(key) => {
+                self.leader.read_through.check.postponed.push_back(key.into());
+            }
             Correction::Evict(_) => {}
             Correction::Delete(key, lost) => self.repin(shared, now, key, Pin::Known, Some(lost))?,
             Correction::DoubtCopies => self.leader.read_through.check = Check::new(),

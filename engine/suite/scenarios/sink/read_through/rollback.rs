@@ -92,6 +92,7 @@ fn the_rows_of_keys_that_no_lost_command_changed_stay() {
     stage.database.put(THIRD, text("lost with the primary"));
     stage.call_storing(Command { flags: Flags::IF_ABSENT, ..set(THIRD, b"new") });
     assert_eq!(stage.call_storing(Command { value: &items([KEY, OTHER]), ..Command::new(Op::Delete, b"") }), "1");
+    stage.call_loading(Command::new(Op::Persist, THIRD));
     [OTHER, THIRD].into_iter().for_each(|key| standby.put(key, text("theirs")));
     stage.promote(standby, A);
     assert_eq!([KEY, OTHER, THIRD].map(|key| stage.call_loading(get(key))), ["nil", "theirs", "theirs"]);
