@@ -357,7 +357,7 @@ impl Leading<'_> {
             }
             Some(Awaited::Database) => {
                 // A leader that waits without a read lease would be reported as stuck.
-                self.check_lease_since(shared, now, now);
+                self.check_lease(shared, now, now);
                 Ok(Some(Step::Wait(None)))
             }
             None => {

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 
 use super::{NEEDS_UPGRADE, NOT_LOADED, is_late, load_failed};
 use crate::base::feature::FeatureVersion;
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::time::Instant;
 use crate::group::leader::evaluations::Step;
