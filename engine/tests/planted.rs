@@ -2,6 +2,8 @@
 //!
 //! The bugs' switches are global, so `--ignored` selects the two tests here, without those of the included modules.
 
+#[path = "../suite/scenarios/machines/clock.rs"]
+mod clock;
 #[path = "../suite/scenarios/collections/rules.rs"]
 mod collections;
 #[path = "../suite/scenarios/cutovers/rules.rs"]
@@ -109,11 +111,6 @@ const SEARCHES: &[Search] = &[
     (bugs::STREAM_ID_OF_CLOCK, 100000088, &["collections"]),
     (bugs::MOVE_LOGGED_AS_SENT, 100155175, &["collections", "moves", "!takeovers", "!cuts", "!pauses", "!partitions"]),
     (machines::REPLACED_TIMER_FIRES, 100000469, &["machines"]),
-    (
-        machines::CLOCK_JUMPS_AT_MERGE,
-        100090993,
-        &["machines", "cutovers", "takeovers", "!quorums", "!reordering", "!five nodes"],
-    ),
     (machines::VERSION_OF_BINARY, 100000469, &["machines"]),
     (eviction::ANY_KEY, 100001155, &["eviction"]),
     (moves::RELEASED_EARLY, 100000004, &["moves"]),
@@ -148,6 +145,7 @@ const SCENARIOS: &[(u32, fn())] = &[
     (router::WRITE_NOT_COHERENT, quorate_engine::testing::sim::a_local_read_sees_every_acknowledged_write),
     (router::CHANGE_DURING_READ_IGNORED, a_change_that_overtakes_a_tracked_read_invalidates_it),
     (moves::CLOSED_GROUP_WRITES, cutovers::a_group_takes_no_write_after_its_last_entry),
+    (machines::CLOCK_JUMPS_AT_MERGE, clock::a_merge_with_a_group_whose_clock_is_ahead_ages_no_instance),
     (common::LEARNER_COUNTED, a_learner_does_not_count_for_commit),
     (coherence::EACH_LEASE, a_renewal_does_not_cancel_the_earlier_reader_lease),
     (coherence::ACKNOWLEDGED_ANEW, a_reader_must_acknowledge_again_after_a_change),
@@ -251,7 +249,11 @@ fn a_leader_with_a_lower_commit_index_repairs_a_replica() {
     cluster.resume(next);
     cluster.run_for(1_000);
     assert!(cluster.status(next, G).commit < cluster.status(damaged, G).commit);
+    // Its answer to the seal would bring its commit index.
+    cluster.pause(damaged);
     cluster.take_over(G, next);
+    cluster.run_for(300);
+    cluster.resume(damaged);
     cluster.run_for(500);
     assert_eq!(cluster.peek(damaged, b"k"), b"1");
 }

@@ -207,7 +207,7 @@ impl Sim {
     }
 
     fn has_faults(&self) -> bool {
-        !self.is_healed && !self.plan.has(Feature::NoFaults)
+        !self.is_healed && !self.plan.is_core_reliable
     }
 
     // ---- messages to the core ----

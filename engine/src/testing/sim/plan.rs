@@ -69,6 +69,8 @@ pub(super) struct Plan {
     pub(super) patience_ns: u64,
     /// The failure detector's timeout, in nanoseconds of true time.
     pub(super) suspicion_ns: u64,
+    /// Whether the stand-in for the core loses no message, and gets no false report of an exit.
+    pub(super) is_core_reliable: bool,
     /// Whether learners that have caught up are promoted during the chaos.
     pub(super) is_promoting: bool,
     /// The initial number of members per group, if there is a core.
@@ -235,6 +237,7 @@ impl Plan {
             chaos_ns: 3_600_000 * MS,
             patience_ns: 1_000 * MS,
             suspicion_ns: 200 * MS,
+            is_core_reliable: true,
             is_promoting: true,
             operator_ns: 0,
             answer_slowdown: 1,
@@ -316,6 +319,7 @@ impl Plan {
         self.patience_ns = rng.u64(50..300) * MS + 2 * crate::base::time::nanos(self.config.read_lease);
         self.suspicion_ns = rng.u64(5..200) * MS;
         self.operator_ns = rng.u64(50..500) * MS;
+        self.is_core_reliable = self.has(Feature::NoFaults);
         self.is_promoting = rng.u8(..4) > 0;
         self.script_pause_count = [0, 0, 1, 3, 12][rng.usize(..5)];
         self.answer_slowdown = 1 << rng.u8(..7);

@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use quorate_engine::control::balance::Order;
+use quorate_engine::ids::{GroupId, Slot};
 use quorate_engine::machine::custom::{Call, Context, Machine, Machines, RestoreError};
 use quorate_engine::output::Token;
 use quorate_engine::testing::cluster::Cluster;
@@ -141,4 +142,27 @@ fn periodic_timers_do_not_starve_an_input() {
         cluster.step();
     }
     cluster.assert_done(token);
+}
+
+#[test]
+pub(crate) fn a_merge_with_a_group_whose_clock_is_ahead_ages_no_instance() {
+    let (mut cluster, [other, own]) = (start(), [1, 2].map(GroupId));
+    cluster.split(G, Slot(1));
+    cluster.run_for(200);
+    cluster.take_over(own, B);
+    cluster.run_for(200);
+    cluster.stop_clock(Some(B));
+    cluster.run_for(10_000);
+    input(&mut cluster, b"now");
+    cluster.settle();
+    cluster.take_over(own, A);
+    cluster.settle();
+    cluster.stop_clock(None);
+    cluster.run_for(300);
+    cluster.merge(other, own);
+    cluster.run_for(300);
+    assert_eq!(cluster.group_of(Slot(1)), GroupId(3));
+    let token = input(&mut cluster, b"now");
+    let age_ms = number(&mut cluster, token);
+    assert!((1..1_000).contains(&age_ms), "it is {age_ms} ms old");
 }

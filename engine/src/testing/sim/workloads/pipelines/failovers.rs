@@ -196,6 +196,7 @@ pub fn a_late_copy_of_a_resent_write_is_refused() {
     story.sim.end_connection(story.node, story.leader);
     story.assert_each_write_ran_once();
     assert!(story.has_reached(RESENT));
+    assert_eq!((late.len(), story.active().leader), (1, story.leader));
     late.into_iter().for_each(|frame| story.sim.deliver(story.leader, frame));
     story.write(1, MS);
     story.assert_each_write_ran_once();
