@@ -75,6 +75,14 @@ fn write(cpu: CpuView<'_>, scope: Scope, args: Args<'_>) -> String {
         }
         command_stats(&mut text, cpu);
     }
+    // Only by name, because clients that parse all sections split values at `,` and `=`, which a pattern may contain.
+    if wanted.iter().any(|name| name == "sink") {
+        if !text.is_empty() {
+            text.push_str("\r\n");
+        }
+        line(&mut text, format_args!("# Sink"));
+        line(&mut text, format_args!("sink_read_through:{}", serde_json::json!(cpu.env.facts.settings.read_through())));
+    }
     text
 }
 
@@ -225,6 +233,9 @@ fn core(text: &mut String, cpu: CpuView<'_>) {
     let nodes: Vec<String> = cpu.env.members.voters().iter().map(ToString::to_string).collect();
     line(text, format_args!("core_nodes:{}", nodes.join(",")));
     line(text, format_args!("core_feature_version:{}", cpu.env.shared.feature_version()));
+    let table = cpu.shard.table();
+    let loss_gens = table.groups().map(|group| table.loss_gen(group)).fold(0, u64::saturating_add);
+    line(text, format_args!("core_loss_gens:{loss_gens}"));
     let part = cpu.env.shared.exchange.core().part;
     line(text, format_args!("core_part:{}", part.word()));
     if let CoreRole::Voting(era) = part {
