@@ -1,8 +1,10 @@
 //! `quorate copy` between redis-server and Quorate. Redis's own `DEBUG DIGEST` judges what comes back.
 #![expect(clippy::unwrap_used, reason = "helpers of tests")]
 
+mod losses;
+
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
@@ -35,7 +37,7 @@ fn a_million_keys_go_to_quorate_and_back_under_writes() {
 }
 
 fn round_trip(count: u32, listener: Listener) {
-    let (Some(first), Some(last)) = (Redis::start_valkey(), Redis::start_valkey()) else { return };
+    let (Some(first), Some(last)) = (Redis::start_valkey(&[]), Redis::start_valkey(&[])) else { return };
     let quorate = standalone_cluster_with(LocalOptions { binary: Some(daemon()), ..options() }, &STEADY);
     let url_at = |node: usize| format!("redis://127.0.0.1:{}", listener.ports(&quorate)[node]);
     fill(&mut connect(&first.url), count);
@@ -75,17 +77,40 @@ fn databases_are_kept_or_must_be_chosen() {
     assert_eq!(ask::<String>(&mut connect(&url), "GET k"), "three");
 }
 
-#[test]
-fn a_redis_cluster_is_a_target_and_a_source() {
-    let buses = Ports::reserve(2).unwrap();
-    let start = |bus: u16| Redis::start(&["--cluster-enabled", "yes", "--cluster-port", &bus.to_string()]);
-    let (Some(one), Some(other)) = (start(buses.first()), start(buses.first() + 1)) else { return };
+/// Starts a cluster of two masters. The slot of `{b}` is at the first, and that of `{a}` at the second.
+fn two_masters(buses: &Ports, start: impl Fn(&[&str]) -> Option<Redis>) -> Option<[Redis; 2]> {
+    let start = |bus: u16| start(&["--cluster-enabled", "yes", "--cluster-port", &bus.to_string()]);
+    let (one, other) = (start(buses.first())?, start(buses.first() + 1)?);
     one.ask::<()>("CLUSTER ADDSLOTSRANGE 0 8000");
     other.ask::<()>("CLUSTER ADDSLOTSRANGE 8001 16383");
     other.ask::<()>(&format!("CLUSTER MEET 127.0.0.1 {} {}", one.server.port, buses.first()));
-    let is_up = |node: &Redis| node.ask::<String>("CLUSTER INFO").contains("cluster_state:ok");
-    until("the cluster", || (is_up(&one) && is_up(&other)).then_some(()));
+    one.wait_for("CLUSTER INFO", "cluster_state:ok");
+    other.wait_for("CLUSTER INFO", "cluster_state:ok");
+    Some([one, other])
+}
 
+/// Only Valkey from version 9 has several databases in a cluster. With Redis, both keys are in database 0.
+#[test]
+fn the_databases_of_every_master_are_copied() {
+    let (Some(to), buses) = (Redis::start_valkey(&[]), Ports::reserve(2).unwrap()) else { return };
+    let has_databases = !to.ask::<Vec<String>>("CONFIG GET cluster-databases").is_empty();
+    let (more, databases): (&[&str], _) =
+        if has_databases { (&["--cluster-databases", "16"], [1, 2]) } else { (&[], [0, 0]) };
+    let masters = two_masters(&buses, |options| Redis::start_valkey(&[options, more].concat())).unwrap();
+    let places = || masters.iter().zip(databases).zip(["{b}jobs", "{a}jobs"]);
+    for ((master, database), key) in places() {
+        send(&mut connect(&master.url), &[format!("SELECT {database}"), format!("RPUSH {key} 1 2 3")]);
+    }
+    succeeds(&[&masters[0].url, &to.url, "--verify"]);
+    for ((_, database), key) in places() {
+        assert_eq!(ask::<u64>(&mut connect(&format!("{}/{database}", to.url)), &format!("LLEN {key}")), 3);
+    }
+}
+
+#[test]
+fn a_redis_cluster_is_a_target_and_a_source() {
+    let buses = Ports::reserve(2).unwrap();
+    let Some([one, other]) = two_masters(&buses, Redis::start) else { return };
     let (first, last) = (Redis::start(&[]).unwrap(), Redis::start(&[]).unwrap());
     fill(&mut connect(&first.url), 200);
     succeeds(&[&first.url, &one.url, "--verify"]);
@@ -188,12 +213,8 @@ fn a_source_that_restarts_empty_does_not_empty_the_target() {
     from.ask::<()>("SET kept 1");
     let mut follower = Follower::start(&from.url, &to.url);
     follower.wait_for("Following changes");
-    assert!(command("SHUTDOWN NOSAVE").exec(&mut connect(&from.url)).is_err(), "it closes the connection");
-    let (folder, mut again) = (TempDir::new().unwrap(), needs::program("redis-server").unwrap());
-    again.args(["--port", &from.server.port.to_string(), "--bind", "127.0.0.1", "--save", ""]);
-    let _again = Child::spawn(again.current_dir(&folder), folder.path().join("log")).unwrap();
-    follower.wait_for("the source has restarted");
-    assert_eq!(until("the copy to end", || follower.child.try_status()).code(), Some(1));
+    let _again = from.restart_empty(&[]);
+    follower.ends_with(1, "the source has restarted");
     assert_eq!(to.ask::<Vec<String>>("KEYS *"), ["kept"]);
 }
 
@@ -342,7 +363,7 @@ fn finish_writes(connection: &mut Connection, (round, database): (u32, u8)) {
     send(connection, &lines);
 }
 
-/// A running `quorate copy --follow --verify`.
+/// A running `quorate copy --follow`.
 struct Follower {
     child: Child,
     folder: TempDir,
@@ -350,9 +371,13 @@ struct Follower {
 
 impl Follower {
     fn start(from: &str, to: &str) -> Self {
+        Self::start_with(&[from, to, "--verify"])
+    }
+
+    fn start_with(arguments: &[&str]) -> Self {
         let folder = TempDir::new().unwrap();
         let mut command = Command::new(daemon());
-        command.args(["copy", from, to, "--follow", "--verify"]);
+        command.args(["copy", "--follow"]).args(arguments);
         Self { child: Child::spawn(&mut command, folder.path().join("log")).unwrap(), folder }
     }
 
@@ -368,10 +393,14 @@ impl Follower {
         assert!(waited.is_ok() && self.log().contains(text), "{}", self.log());
     }
 
-    fn finish(mut self) {
+    fn finish(self) {
         self.child.signal(Signal::SIGINT);
-        self.wait_for("both sides are equal");
-        assert!(until("the copy to end", || self.child.try_status()).success(), "{}", self.log());
+        self.ends_with(0, "both sides are equal");
+    }
+
+    fn ends_with(mut self, code: i32, text: &str) {
+        self.wait_for(text);
+        assert_eq!(until("the copy to end", || self.child.try_status()).code(), Some(code), "{}", self.log());
     }
 }
 
@@ -386,18 +415,34 @@ impl Redis {
     }
 
     /// Starts Valkey if it is installed, and otherwise Redis.
-    fn start_valkey() -> Option<Self> {
+    fn start_valkey(options: &[&str]) -> Option<Self> {
         let is_installed = Command::new("valkey-server").arg("--version").output().is_ok();
-        if is_installed { Some(Self::start_as(Command::new("valkey-server"), &[])) } else { Self::start(&[]) }
+        if is_installed { Some(Self::start_as(Command::new("valkey-server"), options)) } else { Self::start(options) }
     }
 
     fn start_as(command: Command, options: &[&str]) -> Self {
-        let server = RedisServer::start_as(command, &[&["--enable-debug-command", "local"][..], options].concat());
+        let server = RedisServer::start_as(
+            command,
+            &[&["--enable-debug-command", "local", "--repl-diskless-sync-delay", "0"][..], options].concat(),
+        );
         Self { url: format!("redis://127.0.0.1:{}", server.port), server }
     }
 
     fn ask<T: FromRedisValue>(&self, line: &str) -> T {
         ask(&mut connect(&self.url), line)
+    }
+
+    /// Waits until the reply to `line` contains `text`.
+    fn wait_for(&self, line: &str, text: &str) {
+        until(text, || self.ask::<String>(line).contains(text).then_some(()));
+    }
+
+    /// Replaces the process with one that has no data, and runs until the result is dropped.
+    fn restart_empty(&self, options: &[&str]) -> (Child, TempDir) {
+        assert!(command("SHUTDOWN NOSAVE").exec(&mut connect(&self.url)).is_err(), "it closes the connection");
+        let (folder, mut again) = (TempDir::new().unwrap(), needs::program("redis-server").unwrap());
+        again.args(["--port", &self.server.port.to_string(), "--bind", "127.0.0.1", "--save", ""]).args(options);
+        (Child::spawn(again.current_dir(&folder), folder.path().join("log")).unwrap(), folder)
     }
 }
 
@@ -433,7 +478,7 @@ fn send(connection: &mut Connection, lines: &[impl AsRef<str>]) {
 }
 
 fn quorate(arguments: &[&str]) -> Finished {
-    tools::run(Path::new(env!("CARGO_BIN_EXE_quorate")), arguments, "")
+    tools::run(&daemon(), arguments, "")
 }
 
 #[track_caller]

@@ -16,6 +16,7 @@ mod coherence;
 mod collections;
 mod common_commands;
 mod consistent_core;
+mod copying;
 mod daemons;
 mod database;
 mod defaults;

@@ -6,9 +6,14 @@
 mod address;
 mod compare;
 mod fault;
+mod info;
 mod job;
+mod refusals;
 mod reply;
+mod rows;
 mod server;
+mod sink;
+mod step;
 mod stream;
 mod transfer;
 mod value;
@@ -72,13 +77,15 @@ pub(in crate::cli) fn run(arguments: &Arguments) -> Result<Exit, Failure> {
         })?;
         printed = write_output(&format!("Copied {copied} keys.\n"));
     }
-    let compared = is_verified.then(|| job.verify()).transpose().inspect_err(|_| {
-        job.report_problems();
-    })?;
-    match (job.report_problems(), compared) {
-        (0, None) => {}
-        (0, Some(count)) => write_output(&format!("Verified {count} keys: both sides are equal.\n"))?,
-        (count, _) => return Err(Fault::Fatal(format!("the target differs from the source in {count} keys")).into()),
+    let compared = if is_verified { job.verify().map(Some) } else { job.check_presence().map(|()| None) };
+    let count = job.report_problems();
+    let compared = compared?;
+    if count > 0 {
+        return Err(Fault::Fatal(format!("the target differs from the source in {count} keys")).into());
+    }
+    job.conclude()?;
+    if let Some(count) = compared {
+        write_output(&format!("Verified {count} keys: both sides are equal.\n"))?;
     }
     printed?;
     Ok(Exit::Done)

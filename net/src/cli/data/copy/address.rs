@@ -85,11 +85,12 @@ impl Address {
         match code {
             "MOVED" | "ASK" | "TRYAGAIN" | "CLUSTERDOWN" | "LOADING" | "MASTERDOWN" | "NOREPLICAS" | "BUSY"
             | "NOTLEADER" | "DIVERGED" | "UNAVAILABLE" | "NOQUORUM" | "OVERLOAD" | "UNKNOWN" | "WRONGTYPE"
-            | "NOGROUP" => Fault::Transient(text),
+            | "NOGROUP" | "SINKUNAVAILABLE" => Fault::Transient(text),
             "ERR" if details == "no such key" => Fault::Transient(text),
             "NOAUTH" => Fault::Fatal(format!("{text}; put its password in the URL")),
             "OOM" => Fault::Fatal(format!("{text}; give it more memory")),
             "READONLY" => Fault::Fatal(format!("{text}; use the URL of its primary")),
+            "SINKREFUSED" => Fault::Key(format!("{text}; correct the value, or the constraint")),
             "NOPERM" => Fault::Key(format!("{text}; grant the user this permission")),
             _ if details.contains("HPEXPIRE") || details.contains("hpexpire") => {
                 Fault::Key(format!("{text}; remove the expiry of its fields with HPERSIST"))

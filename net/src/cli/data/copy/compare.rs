@@ -6,7 +6,7 @@ use super::fault::Fault;
 use super::reply::Bytes;
 use super::server::{Request, Server};
 use super::stream::Stream;
-use super::transfer::{Findings, Route, Sides};
+use super::transfer::{Findings, Route, Sides, missing};
 use super::value::{Expiry, Head, Kind, read_heads};
 
 /// Compares the type, expiry and content of each key.
@@ -36,6 +36,22 @@ pub(super) fn find_extra(sides: &mut Sides, route: Route, keys: &[Bytes]) -> Res
         findings[index] = finding;
     }
     Ok(findings)
+}
+
+/// Fails at the first key of the source that the target lacks.
+pub(super) fn find_missing(sides: &mut Sides, route: Route, keys: &[Bytes]) -> Result<Findings, Fault> {
+    let absent = missing(&mut sides.target, route.to, keys)?;
+    let names: Vec<Bytes> = absent.into_iter().map(|index| keys[index].clone()).collect();
+    // The comparison excuses keys that expire.
+    match names.iter().zip(compare(sides, route, &names)?).find(|(_, finding)| finding.is_some()) {
+        Some((key, _)) => Err(Fault::Fatal(format!(
+            "the target lacks keys, such as \"{}\" of database {}; make sure that it has enough memory and that no client \
+             writes to either side, and copy again with --replace",
+            key.escape_ascii(),
+            route.from
+        ))),
+        None => Ok(vec![None; keys.len()]),
+    }
 }
 
 fn difference(

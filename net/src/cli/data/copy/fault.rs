@@ -25,6 +25,15 @@ pub(super) enum Fault {
 }
 
 impl Fault {
+    pub(super) fn changed() -> Self {
+        Self::Transient("a key keeps changing while it is read; stop all writes".to_owned())
+    }
+
+    /// Returns whether Quorate has refused a read for the size of its reply.
+    pub(super) fn is_too_long(&self) -> bool {
+        matches!(self, Self::Key(reason) if reason.contains("limits.output_max"))
+    }
+
     /// Returns the reason if only one key is concerned, and the fault otherwise.
     pub(super) fn of_key(self) -> Result<String, Self> {
         if let Self::Key(reason) = self { Ok(reason) } else { Err(self) }

@@ -9,10 +9,11 @@ use std::time::{Duration, Instant};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use quorate_engine::machine::database::Database;
 
-use super::compare;
 use super::fault::Fault;
+use super::refusals::{self, Refusals};
 use super::reply::{self, Bytes};
 use super::server::{Request, Server};
+use super::step::Step;
 use super::transfer::{self, Findings, Route, Sides};
 use super::watcher::Watcher;
 
@@ -23,6 +24,18 @@ pub(super) struct Job {
     watcher: Option<Watcher>,
     /// What is wrong with each key, by database of the source and name.
     problems: BTreeMap<(i64, Bytes), String>,
+    refusals: Refusals,
+    baseline: Baseline,
+    /// How many keys the last full pass wrote, unless changes were copied since.
+    written: Option<u64>,
+}
+
+/// The target's counters when the last full pass began.
+#[derive(Default)]
+struct Baseline {
+    generation: u64,
+    evicted: u64,
+    expired: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -34,26 +47,38 @@ pub(super) enum Mode {
     Compare,
 }
 
-/// What to do with a batch of keys.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Step {
-    Prune,
-    Copy,
-    Compare,
-    FindExtra,
-}
-
 impl Job {
     /// Checks that the copy may start.
-    pub(super) fn new(mut source: Server, target: Server, mode: Mode) -> Result<Self, Fault> {
-        source.pin_process();
-        let sides = Sides { source, target, streams: None };
-        let mut job = Self { sides, mode, routes: Vec::new(), watcher: None, problems: BTreeMap::new() };
+    pub(super) fn new(source: Server, target: Server, mode: Mode) -> Result<Self, Fault> {
+        let mut job = Self {
+            sides: Sides { source, target, streams: None, gone_count: 0 },
+            mode,
+            routes: Vec::new(),
+            watcher: None,
+            problems: BTreeMap::new(),
+            refusals: Refusals::default(),
+            baseline: Baseline::default(),
+            written: None,
+        };
+        job.refresh()?;
+        job.sides.source.pin();
         if job.retry(|sides| is_one_server(sides, mode))? {
             return Err(Fault::Usage("the source and the target are the same server; check both URLs".to_owned()));
         }
         job.survey()?;
         job.check_other_databases()?;
+        job.baseline = Baseline::of(&job.sides.target);
+        if job.sides.source.is_replica() {
+            eprintln!("warning: the source is a replica, so the copy lacks the writes that it has not received yet");
+        }
+        for server in [&job.sides.source, &job.sides.target] {
+            if let Some(patterns) = refusals::patterns_of(server) {
+                let side = server.address.side;
+                eprintln!(
+                    "warning: the {side} reads {patterns} through; such keys are not copied, deleted or compared"
+                );
+            }
+        }
         Ok(job)
     }
 
@@ -64,10 +89,19 @@ impl Job {
 
     /// Makes the target equal to the source, and returns how many keys were copied.
     pub(super) fn copy_all(&mut self) -> Result<u64, Fault> {
-        self.problems.clear();
-        self.sides.streams = self.watcher.is_some().then(HashSet::new);
-        self.pass(Step::Prune)?;
-        self.pass(Step::Copy)
+        for _ in 0..ATTEMPTS_MAX {
+            self.problems.clear();
+            self.sides.streams = self.watcher.is_some().then(HashSet::new);
+            self.sides.gone_count = 0;
+            self.baseline = Baseline::of(&self.sides.target);
+            self.pass(Step::Prune)?;
+            let copied = self.pass(Step::Copy)?.saturating_sub(self.sides.gone_count);
+            if !self.needs_new_pass()? {
+                self.written = Some(copied);
+                return Ok(copied);
+            }
+        }
+        Err(unstable())
     }
 
     /// Copies changes until `is_stopped` is set, and then all that were made before.
@@ -90,14 +124,20 @@ impl Job {
                 // Deliveries and acknowledgements of consumer groups are not reported.
                 changed = changed.zip(self.sides.streams.take()).map(|(keys, streams)| &keys | &streams);
             }
-            let pause = if changed.is_some() { ROUND_PAUSE } else { PASS_PAUSE };
-            if let Some(keys) = changed {
-                let keys: Vec<Bytes> = keys.into_iter().collect();
+            let mut pause = ROUND_PAUSE;
+            let changed: Option<Vec<Bytes>> = changed.map(Vec::from_iter);
+            if let Some(keys) = &changed {
                 for route in self.routes.clone() {
+                    // The last pass reports read-through keys.
+                    let is_left_out = self.sides.read_through(route);
+                    let keys: Vec<Bytes> = keys.iter().filter(move |key| !is_left_out(key)).cloned().collect();
                     self.apply(Step::Copy, route, &keys)?;
                 }
+                self.written = None;
                 bar.inc(keys.len() as u64);
-            } else {
+            }
+            if changed.is_none() || self.needs_new_pass()? {
+                pause = PASS_PAUSE;
                 bar.inc(self.copy_all()?);
             }
             if is_last {
@@ -110,8 +150,38 @@ impl Job {
 
     /// Records the keys that differ, and returns how many are equal.
     pub(super) fn verify(&mut self) -> Result<u64, Fault> {
+        self.warn_of_evictions();
         self.pass(Step::FindExtra)?;
         self.pass(Step::Compare)
+    }
+
+    /// Checks that the target still has the keys. It looks for each only if the counts leave a doubt.
+    pub(super) fn check_presence(&mut self) -> Result<(), Fault> {
+        let (expected, size) = (self.written.or_else(|| self.count(Step::Copy)), self.count(Step::Prune));
+        self.refresh()?;
+        let has_evicted = self.warn_of_evictions();
+        let target = &self.sides.target;
+        // The source's own count already lacks the keys that have expired.
+        let expired = self.written.map_or(0, |_| target.total("expired_keys").saturating_sub(self.baseline.expired));
+        let is_full = size.zip(expected).is_some_and(|(size, expected)| size.saturating_add(expired) >= expected);
+        let is_certain = is_full && !has_evicted && refusals::patterns_of(target).is_none();
+        if !is_certain && self.problems.is_empty() {
+            self.pass(Step::FindMissing)?;
+        }
+        Ok(())
+    }
+
+    /// Fails if the target may lack data although every key that was tried has arrived.
+    pub(super) fn conclude(&mut self) -> Result<(), Fault> {
+        self.refresh()?;
+        if self.sides.target.generation() != self.baseline.generation {
+            return Err(Fault::Fatal(
+                "the target has restarted or failed over while it was checked; run --verify-only".to_owned(),
+            ));
+        }
+        self.sides.source.check_replicas()?;
+        self.sides.target.check_replicas()?;
+        self.refusals.reason(&self.sides).map_or(Ok(()), |reason| Err(Fault::Fatal(reason)))
     }
 
     /// Names the keys that went wrong on standard error, and returns their number.
@@ -119,7 +189,31 @@ impl Job {
         for ((database, key), problem) in &self.problems {
             eprintln!("key \"{}\" of database {database}: {problem}", key.escape_ascii());
         }
+        self.refusals.report();
         self.problems.len()
+    }
+
+    /// Returns whether the target has evicted keys.
+    fn warn_of_evictions(&self) -> bool {
+        let count = self.sides.target.total("evicted_keys").saturating_sub(self.baseline.evicted);
+        if count > 0 {
+            eprintln!("warning: the target has evicted {count} keys during the copy; give it more memory");
+        }
+        count > 0
+    }
+
+    /// Returns whether the target may have lost writes since the last full pass began.
+    fn needs_new_pass(&mut self) -> Result<bool, Fault> {
+        self.retry(|sides| sides.target.refresh())?;
+        let is_needed = self.sides.target.generation() != self.baseline.generation;
+        if is_needed {
+            eprintln!("warning: the target has restarted or failed over; copying all keys again");
+        }
+        Ok(is_needed)
+    }
+
+    fn refresh(&mut self) -> Result<(), Fault> {
+        self.retry(|sides| sides.source.refresh().and_then(|()| sides.target.refresh()))
     }
 
     /// Refreshes the source, and adds the databases that it has begun to use.
@@ -175,16 +269,18 @@ impl Job {
     }
 
     /// Refuses a copy of a whole server that would leave a database of the target neither replaced nor compared.
-    fn check_other_databases(&self) -> Result<(), Fault> {
+    fn check_other_databases(&mut self) -> Result<(), Fault> {
         let Sides { source, target, .. } = &self.sides;
         let is_whole = source.address.database.is_none() && target.address.database.is_none();
-        let is_left = |database: &i64| is_whole && self.routes.iter().all(|route| route.to != *database);
-        match target.used_databases().into_iter().find(is_left) {
-            Some(database) => Err(Fault::Fatal(format!(
-                "database {database} has keys only in the target; empty it with FLUSHDB, or name a database in both URLs"
-            ))),
-            None => Ok(()),
+        for database in target.used_databases() {
+            let is_left = is_whole && self.routes.iter().all(|route| route.to != database);
+            if is_left && self.has_keys(Step::Prune, Route { from: database, to: database })? {
+                return Err(Fault::Fatal(format!(
+                    "database {database} has keys only in the target; empty it with FLUSHDB, or name a database in both URLs"
+                )));
+            }
         }
+        Ok(())
     }
 
     /// Returns whether the step would visit any key.
@@ -202,6 +298,7 @@ impl Job {
     fn pass(&mut self, step: Step) -> Result<u64, Fault> {
         for _ in 0..ATTEMPTS_MAX {
             let generation = step.scanned(&mut self.sides).generation();
+            self.refusals = Refusals::default();
             let (bar, mut done) = (progress(step.title(), self.count(step)), 0);
             for route in self.routes.clone() {
                 self.scan(step, route, |job, keys| {
@@ -216,23 +313,21 @@ impl Job {
                 return Ok(done);
             }
         }
-        Err(Fault::Fatal("a server keeps restarting or moving slots; wait until it is stable".to_owned()))
+        Err(unstable())
     }
 
     /// Returns how many keys a pass will visit, if the server says.
     fn count(&mut self, step: Step) -> Option<u64> {
         let (server, mut total) = (step.scanned(&mut self.sides), 0);
-        let node_count = server.hosts().len();
         for route in &self.routes {
-            for node in 0..node_count {
-                let size = server.ask(node, step.database(*route), &redis::cmd("DBSIZE")).ok()?;
-                total += u64::try_from(reply::integer(&size).ok()?).ok()?;
+            for size in server.ask_all(step.database(*route), &redis::cmd("DBSIZE")).ok()? {
+                total += u64::try_from(reply::integer(&size.ok()?).ok()?).ok()?;
             }
         }
         Some(total)
     }
 
-    /// Passes the keys of one database to `visit`, at least one at a time.
+    /// Passes the keys of one database to `visit`, at least one at a time. Leaves out the read-through ones.
     fn scan(
         &mut self,
         step: Step,
@@ -248,6 +343,11 @@ impl Job {
                 let page = self.retry(|sides| step.scanned(sides).ask(node, step.database(route), &command))?;
                 let keys;
                 (next, keys) = reply::page(page)?;
+                let is_left_out = self.sides.read_through(route);
+                let (refused, keys): (Vec<Bytes>, Vec<Bytes>) = keys.into_iter().partition(move |key| is_left_out(key));
+                for key in refused.iter().filter(|_| step.scans_source()) {
+                    self.refusals.record(route.from, key);
+                }
                 if !keys.is_empty() {
                     visit(self, &keys)?;
                 }
@@ -299,7 +399,7 @@ impl Job {
                     return Err(Fault::Disconnected(reason));
                 }
                 if step == Step::Copy {
-                    sides.target.run(route.to, &[Request::new("UNLINK", key)])?;
+                    transfer::discard(&mut sides.target, route.to, key)?;
                 }
                 Ok(Some(format!("{reason}; raise the server's size limits, or split or delete the key")))
             }
@@ -316,8 +416,12 @@ impl Job {
                     if first_failure.get_or_insert_with(Instant::now).elapsed() < RETRY_TIME =>
                 {
                     thread::sleep(ROUND_PAUSE);
-                    // If these fail, so does the next attempt.
-                    let _ = (self.sides.source.refresh(), self.sides.target.refresh());
+                    for server in [&mut self.sides.source, &mut self.sides.target] {
+                        // After another fault, the next attempt fails too.
+                        if let Err(fault @ Fault::Fatal(_)) = server.refresh() {
+                            return Err(fault);
+                        }
+                    }
                 }
                 result => return result,
             }
@@ -325,31 +429,12 @@ impl Job {
     }
 }
 
-impl Step {
-    fn run(self, sides: &mut Sides, route: Route, keys: &[Bytes]) -> Result<Findings, Fault> {
-        match self {
-            Self::Prune => transfer::prune(sides, route, keys),
-            Self::Copy => transfer::copy(sides, route, keys),
-            Self::Compare => compare::compare(sides, route, keys),
-            Self::FindExtra => compare::find_extra(sides, route, keys),
-        }
-    }
-
-    /// Returns the server whose keys the step visits.
-    fn scanned(self, sides: &mut Sides) -> &mut Server {
-        if matches!(self, Self::Copy | Self::Compare) { &mut sides.source } else { &mut sides.target }
-    }
-
-    fn database(self, route: Route) -> i64 {
-        if matches!(self, Self::Copy | Self::Compare) { route.from } else { route.to }
-    }
-
-    fn title(self) -> &'static str {
-        match self {
-            Self::Prune => "Deleting extra keys",
-            Self::Copy => "Copying",
-            Self::Compare => "Comparing",
-            Self::FindExtra => "Looking for extra keys",
+impl Baseline {
+    fn of(target: &Server) -> Self {
+        Self {
+            generation: target.generation(),
+            evicted: target.total("evicted_keys"),
+            expired: target.total("expired_keys"),
         }
     }
 }
@@ -358,7 +443,7 @@ impl Step {
 fn is_one_server(sides: &mut Sides, mode: Mode) -> Result<bool, Fault> {
     let Sides { source, target, .. } = sides;
     let is_shared = |name: &str| source.info(name).is_some() && source.info(name) == target.info(name);
-    let is_replicated = !source.is_quorate() && is_shared("master_replid") && source.info("role") == Some("slave");
+    let is_replicated = !source.is_quorate() && is_shared("master_replid") && source.is_replica();
     if source.address.host == target.address.host || (is_shared("run_id") && is_shared("process_id")) || is_replicated {
         return Ok(true);
     }
@@ -373,10 +458,18 @@ fn is_one_server(sides: &mut Sides, mode: Mode) -> Result<bool, Fault> {
         [if is_prefixed { Database::default().prefix() } else { &b""[..] }, probe.as_bytes()].concat()
     };
     let (written, read) = (name_at(target, source), name_at(source, target));
+    if target.sink().reads_through(target.prefix(0), &written) {
+        // The probe would become a row.
+        return Ok(is_shared("quorate_cluster") && source.sink() == target.sink());
+    }
     target.call(0, Request::new("SET", &written).arg("").arg("PX").arg("60000"))?;
     let found = source.call(0, Request::new("EXISTS", &read));
     target.call(0, Request::new("UNLINK", &written))?;
     Ok(reply::integer(&found?)? > 0)
+}
+
+fn unstable() -> Fault {
+    Fault::Fatal("a server keeps restarting or moving slots; wait until it is stable".to_owned())
 }
 
 fn progress(title: &'static str, total: Option<u64>) -> ProgressBar {

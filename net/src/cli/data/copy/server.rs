@@ -3,23 +3,35 @@
 //! The `redis` crate's cluster client would resend a redirected command out of order, and has no numbered databases. So this routes
 //! by slot and resends nothing: the caller refreshes the topology and starts the key again.
 
+use std::collections::BTreeSet;
+
+use quorate_engine::machine::database::Database;
 use quorate_engine::slots::{SLOT_COUNT, crc16, hash_tag};
 use redis::{Cmd, Connection, ProtocolVersion, ToRedisArgs, Value};
 
 use super::address::{Address, Host};
 use super::fault::Fault;
+use super::info::Info;
 use super::reply;
+use super::sink::Sink;
 
 pub(super) struct Server {
     pub(super) address: Address,
     nodes: Vec<Node>,
     /// The first slot of each range, in order, with its master. Empty if one node serves all keys.
     ranges: Vec<(u16, Host)>,
-    /// The latest reply to `INFO`.
-    info: String,
+    /// The latest accepted reply to `INFO` of each node. Not empty.
+    infos: Vec<Info>,
+    /// Those that had keys at the last refresh.
+    databases: BTreeSet<i64>,
+    sink: Sink,
     generation: u64,
-    /// The `run_id` that every new connection must find.
-    pinned_run: Option<String>,
+    /// The most replicas that it has had.
+    replica_count_max: usize,
+    /// Whether a possible loss of data is fatal.
+    is_pinned: bool,
+    /// Whether a connection has failed since the last refresh, so that the next may reach another process.
+    is_stale: bool,
 }
 
 struct Node {
@@ -38,11 +50,22 @@ pub(super) struct Request {
 pub(super) type Reply = Result<Value, Fault>;
 
 impl Server {
+    /// Connects to the node in the URL. The others are found by the first refresh.
     pub(super) fn connect(address: Address) -> Result<Self, Fault> {
-        let nodes = vec![Node { host: address.host.clone(), connection: None }];
-        let mut server =
-            Self { address, nodes, ranges: Vec::new(), info: String::new(), generation: 0, pinned_run: None };
-        server.refresh()?;
+        let mut server = Self {
+            nodes: vec![Node { host: address.host.clone(), connection: None }],
+            address,
+            ranges: Vec::new(),
+            infos: Vec::new(),
+            databases: BTreeSet::new(),
+            sink: Sink::default(),
+            generation: 0,
+            replica_count_max: 0,
+            is_pinned: false,
+            is_stale: false,
+        };
+        server.infos = server.read_infos()?;
+        server.sink = server.read_sink()?;
         if server.is_quorate() && server.info("cluster_enabled") == Some("1") {
             let nodes = reply::text(server.ask(0, 0, redis::cmd("CLUSTER").arg("NODES"))?)?;
             if nodes.contains("myself,master") {
@@ -55,39 +78,95 @@ impl Server {
         Ok(server)
     }
 
-    /// Makes a restart of a standalone Redis fatal. It may return empty or with old data, while the target has the only good copy.
-    pub(super) fn pin_process(&mut self) {
-        if !self.is_quorate() && self.ranges.is_empty() {
-            self.pinned_run = self.info("run_id").map(str::to_owned);
-        }
+    /// Makes every event fatal after which the server may be empty or out of date, while the target has the only good copy.
+    pub(super) fn pin(&mut self) {
+        self.is_pinned = true;
     }
 
-    /// Reads `INFO` and the topology from the first node that answers.
+    /// Reads the topology from the first node that answers, and `INFO` from all.
     pub(super) fn refresh(&mut self) -> Result<(), Fault> {
-        let mut result = Ok(());
-        for node in 0..self.nodes.len() {
-            result = self.refresh_from(node);
-            if result.is_ok() {
-                break;
+        if self.is_redis_cluster() {
+            let mut node = 0;
+            while let Err(fault) = self.read_topology(node) {
+                node += 1;
+                if node == self.nodes.len() {
+                    return Err(fault);
+                }
             }
         }
-        result
+        self.confirm()?;
+        if self.is_stale && self.read_sink()? != self.sink {
+            let side = self.address.side;
+            return Err(Fault::Fatal(format!("the {side} has restarted with other sink settings; copy again")));
+        }
+        self.is_stale = false;
+        self.databases = if self.is_standalone_quorate() {
+            // A plain `INFO` omits the databases of which this node has no replica, and may trail the others.
+            Info::new(reply::text(self.ask(0, 0, redis::cmd("INFO").arg("keyspace"))?)?).databases().collect()
+        } else {
+            self.infos.iter().flat_map(Info::databases).collect()
+        };
+        Ok(())
     }
 
-    fn refresh_from(&mut self, node: usize) -> Result<(), Fault> {
-        let run = self.info("run_id").map(str::to_owned);
-        self.info = reply::text(self.ask(node, 0, &redis::cmd("INFO"))?)?;
-        if self.is_standalone_quorate() {
-            // A plain `INFO` omits the databases of which this node has no replica, and may trail the others.
-            let counted = reply::text(self.ask(node, 0, redis::cmd("INFO").arg("keyspace"))?)?;
-            let others = self.info.lines().filter(|line| !line.starts_with("db"));
-            self.info = others.chain(counted.lines()).collect::<Vec<_>>().join("\n");
+    /// Checks that the replies so far came from the same data as at the last check. Call it between a read and acting on it.
+    pub(super) fn confirm(&mut self) -> Result<(), Fault> {
+        let (infos, side, is_cluster) = (self.read_infos()?, self.address.side, self.is_redis_cluster());
+        if is_cluster && infos.iter().any(Info::is_replica) {
+            return Err(Fault::Transient(format!(
+                "a master of the {side} has become a replica; wait for the failover"
+            )));
         }
-        // One node of Quorate serves and lists all keys, also across failovers.
-        if self.is_quorate() || self.info("cluster_enabled") != Some("1") {
-            self.generation += u64::from(self.info("run_id") != run.as_deref());
+        let event = if is_cluster {
+            let is_kept = |old: &Info| infos.iter().any(|new| new.break_since(old).is_none() || new.succeeds(old));
+            (!self.infos.iter().all(is_kept)).then_some("has a master that restarted or left no current replica")
+        } else {
+            infos[0].break_since(&self.infos[0])
+        };
+        if let Some(event) = event.filter(|_| self.is_pinned) {
+            return Err(Fault::Fatal(format!(
+                "the {side} {event}, and may have lost data; check it before you copy again"
+            )));
+        }
+        if self.is_pinned && infos[0].field("master_link_status") == Some("down") {
+            return Err(Fault::Fatal(format!(
+                "the {side} is a replica whose link is down, so it may be out of date; use the URL of its primary, or \
+                 promote it with REPLICAOF NO ONE"
+            )));
+        }
+        self.generation += u64::from(event.is_some());
+        self.replica_count_max = self.replica_count_max.max(infos[0].replica_count());
+        self.infos = infos;
+        Ok(())
+    }
+
+    /// Fails if a replica has left. After a failover by Sentinel, that is the only sign at the old primary for some seconds.
+    pub(super) fn check_replicas(&self) -> Result<(), Fault> {
+        if self.is_redis_cluster() || self.infos[0].replica_count() == self.replica_count_max {
             return Ok(());
         }
+        Err(Fault::Fatal(format!(
+            "the {} has lost a replica, which may be the primary now; find the current primary, and run --verify-only \
+             with its URL",
+            self.address.side
+        )))
+    }
+
+    fn read_infos(&mut self) -> Result<Vec<Info>, Fault> {
+        let database = self.nodes[0].connection.as_ref().map_or(0, |(_, selected)| *selected);
+        let replies = self.ask_all(database, &redis::cmd("INFO"))?.into_iter();
+        let text = |reply: Reply| reply::text(reply.map_err(|fault| Fault::Fatal(fault.to_string()))?);
+        replies.map(|reply| text(reply).map(Info::new)).collect()
+    }
+
+    fn read_sink(&mut self) -> Result<Sink, Fault> {
+        if !self.is_quorate() {
+            return Ok(Sink::default());
+        }
+        Sink::query(self.address.side, |command| self.ask(0, 0, command))
+    }
+
+    fn read_topology(&mut self, node: usize) -> Result<(), Fault> {
         let mut ranges = Vec::new();
         for range in reply::list(self.ask(node, 0, redis::cmd("CLUSTER").arg("SLOTS"))?)? {
             let [first, _, master] = reply::tuple(range)?;
@@ -113,6 +192,9 @@ impl Server {
 
     /// Sends requests in pipelines, and returns a reply for each. Those for one key run in order.
     pub(super) fn run(&mut self, database: i64, requests: &[Request]) -> Result<Vec<Reply>, Fault> {
+        if self.is_stale {
+            self.refresh()?;
+        }
         let mut replies = Vec::with_capacity(requests.len());
         let (mut pipelines, mut order) = (vec![Vec::new(); self.nodes.len()], Vec::new());
         for (index, request) in requests.iter().enumerate() {
@@ -133,8 +215,44 @@ impl Server {
         self.run(database, requests)?.into_iter().try_for_each(|reply| reply.map(drop))
     }
 
+    /// Sends requests, each with the position of its key in `findings`, and records the first refusal of each key there.
+    pub(super) fn run_for_keys(
+        &mut self,
+        database: i64,
+        requests: Vec<(usize, Request)>,
+        findings: &mut [Option<String>],
+    ) -> Result<(), Fault> {
+        let (owners, requests): (Vec<usize>, Vec<Request>) = requests.into_iter().unzip();
+        for (index, reply) in owners.into_iter().zip(self.run(database, &requests)?) {
+            if let Err(fault) = reply {
+                findings[index].get_or_insert(fault.of_key()?);
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends requests on one key as a transaction. They must all succeed.
+    pub(super) fn run_atomically(&mut self, database: i64, requests: &[Request]) -> Result<(), Fault> {
+        let bare = |name| Request { slot: requests[0].slot, command: redis::cmd(name) };
+        // By itself, because the others would take effect one by one if it were refused.
+        self.call(database, bare("MULTI"))?;
+        let executed = self.run_all(database, requests).and_then(|()| self.call(database, bare("EXEC")));
+        for reply in reply::list(executed.inspect_err(|_| self.disconnect())?)? {
+            if let Value::ServerError(error) = reply {
+                return Err(self.address.refused(&error));
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn call(&mut self, database: i64, request: Request) -> Reply {
-        self.ask(self.node_of(request.slot), database, &request.command)
+        self.run(database, &[request])?.pop().ok_or_else(reply::unexpected)?
+    }
+
+    /// Sends a command to every node.
+    pub(super) fn ask_all(&mut self, database: i64, command: &Cmd) -> Result<Vec<Reply>, Fault> {
+        let order: Vec<usize> = (0..self.nodes.len()).collect();
+        self.exchange(database, &vec![command.get_packed_command(); order.len()], &order)
     }
 
     /// Sends a command to one node.
@@ -150,30 +268,53 @@ impl Server {
     pub(super) fn has_database(&mut self, database: i64) -> Result<bool, Fault> {
         match self.open(0, database).map(drop) {
             Ok(()) => Ok(true),
-            Err(fault) => fault.of_key().map(|_| false),
+            Err(fault) => {
+                self.disconnect();
+                fault.of_key().map(|_| false)
+            }
         }
     }
 
     /// Returns the databases that had keys at the last refresh.
     pub(super) fn used_databases(&self) -> Vec<i64> {
-        self.info.lines().filter_map(|line| line.strip_prefix("db")?.split_once(':')?.0.parse().ok()).collect()
+        self.databases.iter().copied().collect()
     }
 
     /// Returns whether a field of some hash may have an expiry.
     pub(super) fn may_expire_fields(&self) -> bool {
-        let counts = ["subexpiry=", "keys_with_volatile_items="];
-        // `INFO` counts for one node of a cluster only.
-        let is_counted = |count: &str| !self.ranges.is_empty() || !count.starts_with('0');
-        counts.iter().any(|name| self.info.split(name).skip(1).any(is_counted))
+        self.infos.iter().any(Info::has_expiring_fields)
     }
 
-    /// Returns a field of `INFO`.
+    /// Returns a field of the first node's `INFO`.
     pub(super) fn info(&self, name: &str) -> Option<&str> {
-        self.info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+        self.infos[0].field(name)
+    }
+
+    /// Sums a counter of `INFO` over the nodes.
+    pub(super) fn total(&self, name: &str) -> u64 {
+        self.infos.iter().filter_map(|info| info.number(name)).fold(0, u64::saturating_add)
+    }
+
+    pub(super) fn sink(&self) -> &Sink {
+        &self.sink
+    }
+
+    /// Returns what precedes a key of the database in its stored name.
+    pub(super) fn prefix(&self, database: i64) -> &'static [u8] {
+        Database::new(database).filter(|_| self.is_standalone_quorate()).map_or(&[], Database::prefix)
     }
 
     pub(super) fn is_quorate(&self) -> bool {
-        self.info("quorate_version").is_some()
+        self.infos[0].is_quorate()
+    }
+
+    pub(super) fn is_replica(&self) -> bool {
+        self.infos[0].is_replica()
+    }
+
+    /// One node of Quorate serves and lists all keys, also across failovers.
+    fn is_redis_cluster(&self) -> bool {
+        !self.is_quorate() && self.info("cluster_enabled") == Some("1")
     }
 
     /// Returns whether it is Quorate's `listen.standalone`.
@@ -213,7 +354,7 @@ impl Server {
             Ok(replies)
         };
         // After a failure, replies may be left unread.
-        let replies = exchange().inspect_err(|_| self.nodes.iter_mut().for_each(|node| node.connection = None))?;
+        let replies = exchange().inspect_err(|_| self.disconnect())?;
         // All were read first, so that no write of this attempt is still in flight during the next.
         let sort = |reply: Reply| match reply {
             Ok(value) => Ok(Ok(value)),
@@ -222,12 +363,17 @@ impl Server {
         replies.into_iter().map(sort).collect()
     }
 
+    fn disconnect(&mut self) {
+        self.nodes.iter_mut().for_each(|node| node.connection = None);
+        self.is_stale = true;
+    }
+
     fn open(&mut self, node: usize, database: i64) -> Result<&mut Connection, Fault> {
         let Node { host, connection: kept } = &mut self.nodes[node];
         if kept.as_ref().is_none_or(|(_, selected)| *selected != database) {
             let (mut connection, selected) = match kept.take() {
                 Some(open) => open,
-                None => (connect_to_run(&self.address, host, self.pinned_run.as_deref())?, 0),
+                None => (self.address.connect(host, ProtocolVersion::RESP2)?, 0),
             };
             if selected != database {
                 let sent = connection.send_packed_command(&redis::cmd("SELECT").arg(database).get_packed_command());
@@ -240,21 +386,6 @@ impl Server {
         }
         kept.as_mut().map(|(connection, _)| connection).ok_or_else(reply::unexpected)
     }
-}
-
-/// Connects to a node, which must be the process with this `run_id` if one is given.
-fn connect_to_run(address: &Address, host: &Host, run: Option<&str>) -> Result<Connection, Fault> {
-    let mut connection = address.connect(host, ProtocolVersion::RESP2)?;
-    if let Some(run) = run {
-        let info: String = redis::cmd("INFO").query(&mut connection).map_err(|error| address.broken(host, &error))?;
-        if !info.contains(run) {
-            return Err(Fault::Fatal(format!(
-                "the {} has restarted or failed over, and may have lost data; check it before you copy again",
-                address.side
-            )));
-        }
-    }
-    Ok(connection)
 }
 
 impl Request {

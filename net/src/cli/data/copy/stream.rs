@@ -7,7 +7,7 @@ use redis::Value;
 use super::fault::Fault;
 use super::reply::{self, Bytes};
 use super::server::{Request, Server};
-use super::value::PART_LEN;
+use super::value::{PART_LEN, read_fitting};
 
 /// Everything about a stream but its entries.
 pub(super) struct Stream {
@@ -62,9 +62,9 @@ impl Stream {
     ) -> Result<(), Fault> {
         let mut next = Some(Id(0));
         while let Some(first) = next.filter(|first| *first <= self.last) {
-            let request = Request::new("XRANGE", key).arg(first.text()).arg(self.last.text()).arg("COUNT");
+            let request = || Request::new("XRANGE", key).arg(first.text()).arg(self.last.text()).arg("COUNT");
             let mut entries: Vec<Entry> = Vec::new();
-            for entry in reply::list(server.call(database, request.arg(PART_LEN))?)? {
+            for entry in reply::list(read_fitting(|len| server.call(database, request().arg(len)))?)? {
                 let [id, fields] = reply::tuple(entry)?;
                 entries.push((Id::parse(id)?, reply::strings(fields)?));
             }

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 
 use super::fault::Fault;
 use super::reply::{self, Bytes};
+use super::rows;
 use super::server::{Request, Server};
 use super::stream::Stream;
 use super::value::{Head, Kind, PART_LEN, read_heads};
@@ -13,6 +14,16 @@ pub(super) struct Sides {
     pub(super) target: Server,
     /// The names of the copied streams, or `None` if they are not tracked or too many.
     pub(super) streams: Option<HashSet<Bytes>>,
+    /// How many keys were gone from the source when their turn came.
+    pub(super) gone_count: u64,
+}
+
+impl Sides {
+    /// Returns a test for the keys that either side reads through.
+    pub(super) fn read_through(&self, route: Route) -> impl Fn(&[u8]) -> bool {
+        let (from, to) = (self.source.prefix(route.from), self.target.prefix(route.to));
+        move |key| self.source.sink().reads_through(from, key) || self.target.sink().reads_through(to, key)
+    }
 }
 
 /// A database of the source, and that of the target which it is copied to.
@@ -25,61 +36,71 @@ pub(super) struct Route {
 /// For each key of a batch, what is wrong with it.
 pub(super) type Findings = Vec<Option<String>>;
 
-/// Copies or deletes each key. One that cannot be read at all stays as it is, and one that fails later is deleted from the target.
+/// Copies or deletes each key. One that cannot be read at all stays as it is, and one that fails later is [discarded](discard).
 pub(super) fn copy(sides: &mut Sides, route: Route, keys: &[Bytes]) -> Result<Findings, Fault> {
     let mut findings: Findings = vec![None; keys.len()];
-    let (mut requests, mut owners) = (Vec::new(), Vec::new());
-    let may_expire_fields = sides.source.may_expire_fields();
+    let heads = read_heads(&mut sides.source, route.from, keys)?;
+    sides.source.confirm()?;
+    let (may_expire_fields, has_rows) = (sides.source.may_expire_fields(), sides.target.sink().has_rows());
     let is_whole = |head: &Head| {
         head.part.next.is_none() && head.kind != Kind::Stream && !(head.kind == Kind::Hash && may_expire_fields)
     };
-    let (mut large, mut unread) = (Vec::new(), Vec::new());
-    for (index, (key, head)) in keys.iter().zip(read_heads(&mut sides.source, route.from, keys)?).enumerate() {
+    let (mut requests, mut hashes, mut large, mut unread) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    for (index, (key, head)) in keys.iter().zip(heads).enumerate() {
         match head {
-            Ok(None) => requests.push(Request::new("UNLINK", key)),
-            Ok(Some(head)) if is_whole(&head) && head.kind == Kind::String => {
-                let set = Request::new("SET", key).arg(&head.part.items);
-                requests.push(match head.expiry {
-                    Some(expiry) => set.arg("PX").arg(expiry.left_ms()),
-                    None => set,
-                });
+            Ok(None) => {
+                sides.gone_count += 1;
+                requests.push((index, Request::new("UNLINK", key)));
             }
-            Ok(Some(head)) if is_whole(&head) => {
-                requests.push(Request::new("UNLINK", key));
-                requests.extend(head.kind.append(key, &head.part.items));
-                requests.extend(head.expiry.map(|expiry| Request::new("PEXPIRE", key).arg(expiry.left_ms())));
+            Ok(Some(head)) if !is_whole(&head) => large.push((index, head)),
+            Ok(Some(head)) if head.kind == Kind::String => requests.push((index, head.set(key))),
+            Ok(Some(head)) if head.kind == Kind::Hash && has_rows => hashes.push((index, key.clone(), head)),
+            Ok(Some(head)) => {
+                requests.push((index, Request::new("UNLINK", key)));
+                let expire = head.expiry.map(|expiry| Request::new("PEXPIRE", key).arg(expiry.left_ms()));
+                let writes = head.kind.append(key, &head.part.items).into_iter().chain(expire);
+                requests.extend(writes.map(|request| (index, request)));
             }
-            Ok(Some(head)) => large.push((index, head)),
             Err(fault) => unread.push((index, fault.of_key()?)),
         }
-        owners.resize(requests.len(), index);
     }
-    for (index, reply) in owners.into_iter().zip(sides.target.run(route.to, &requests)?) {
-        if let Err(fault) = reply {
-            findings[index].get_or_insert(fault.of_key()?);
-        }
+    sides.target.run_for_keys(route.to, requests, &mut findings)?;
+    let (indexes, names, heads): (Vec<usize>, Vec<Bytes>, Vec<Head>) = hashes.into_iter().collect();
+    for (index, finding) in indexes.into_iter().zip(rows::update_hashes(&mut sides.target, route.to, &names, &heads)?) {
+        findings[index] = finding;
     }
     for (index, head) in large {
-        if let Err(fault) = copy_in_parts(sides, route, &keys[index], head) {
+        let copy = if has_rows && head.kind.has_row() { copy_row } else { copy_in_parts };
+        if let Err(fault) = copy(sides, route, &keys[index], head) {
             findings[index] = Some(fault.of_key()?);
         }
     }
-    let failed = keys.iter().zip(&findings).filter(|(_, finding)| finding.is_some());
-    sides.target.run(route.to, &failed.map(|(key, _)| Request::new("UNLINK", key)).collect::<Vec<_>>())?;
+    for (key, _) in keys.iter().zip(&findings).filter(|(_, finding)| finding.is_some()) {
+        discard(&mut sides.target, route.to, key)?;
+    }
     for (index, reason) in unread {
         findings[index] = Some(reason);
     }
     Ok(findings)
 }
 
+/// Deletes what a failed copy has left of a key, unless that may delete a row.
+pub(super) fn discard(target: &mut Server, database: i64, key: &[u8]) -> Result<(), Fault> {
+    let is_kept = target.sink().has_rows()
+        && !matches!(Kind::parse(target.call(database, Request::new("TYPE", key))), Ok(Some(kind)) if !kind.has_row());
+    if !is_kept {
+        target.run(database, &[Request::new("UNLINK", key)])?;
+    }
+    Ok(())
+}
+
 /// Deletes those keys of the target that the source lacks.
 pub(super) fn prune(sides: &mut Sides, route: Route, keys: &[Bytes]) -> Result<Findings, Fault> {
     let mut findings: Findings = vec![None; keys.len()];
     let extra = missing(&mut sides.source, route.from, keys)?;
-    let requests: Vec<Request> = extra.iter().map(|&index| Request::new("UNLINK", &keys[index])).collect();
-    for (index, reply) in extra.into_iter().zip(sides.target.run(route.to, &requests)?) {
-        findings[index] = reply.err().map(Fault::of_key).transpose()?;
-    }
+    sides.source.confirm()?;
+    let requests = extra.into_iter().map(|index| (index, Request::new("UNLINK", &keys[index]))).collect();
+    sides.target.run_for_keys(route.to, requests, &mut findings)?;
     Ok(findings)
 }
 
@@ -90,9 +111,28 @@ pub(super) fn missing(server: &mut Server, database: i64, keys: &[Bytes]) -> Res
     Ok(replies.filter(|(_, reply)| matches!(reply, Ok(redis::Value::Int(0)))).map(|(index, _)| index).collect())
 }
 
+/// Copies a large string or hash to a target that has [rows].
+fn copy_row(sides: &mut Sides, route: Route, key: &[u8], head: Head) -> Result<(), Fault> {
+    let Sides { source, target, .. } = sides;
+    let head = head.complete(source, route.from, key)?;
+    source.confirm()?;
+    if head.kind == Kind::String {
+        return target.call(route.to, head.set(key)).map(drop);
+    }
+    if source.may_expire_fields() && !field_expiries(source, route.from, key, &head.part.items)?.is_empty() {
+        return Err(Fault::Key("Quorate has no expiry of fields; remove it with HPERSIST".to_owned()));
+    }
+    let finding = rows::update_hashes(target, route.to, &[key.to_vec()], &[head])?.pop().flatten();
+    finding.map_or(Ok(()), |reason| Err(Fault::Key(reason)))
+}
+
 fn copy_in_parts(sides: &mut Sides, route: Route, key: &[u8], head: Head) -> Result<(), Fault> {
-    let Sides { source, target, streams } = sides;
+    let Sides { source, target, streams, .. } = sides;
     let Head { kind, expiry, mut part } = head;
+    if part.next.is_some() || kind == Kind::Stream {
+        // The earlier keys of the batch may have taken long.
+        source.confirm()?;
+    }
     target.call(route.to, Request::new("UNLINK", key))?;
     if kind == Kind::Stream {
         streams.take_if(|names| {

@@ -37,7 +37,7 @@ pub(super) struct Part {
 pub(super) enum Cursor {
     /// The start of a string that is probably short.
     Prefix,
-    /// A byte of a string or an element of a list.
+    /// A byte of a string or an element of a list or sorted set.
     Offset(usize),
     Scan(Bytes),
 }
@@ -61,7 +61,7 @@ pub(super) fn read_heads(
     for (key, kind) in keys.iter().zip(&kinds) {
         if let Ok(Some(kind)) = kind {
             // `PTTL` is last, because it also tells an empty value from a key that has just gone.
-            requests.extend([kind.read(key, &kind.start()), Request::new("PTTL", key)]);
+            requests.extend([kind.read(key, &kind.start(), PART_LEN), Request::new("PTTL", key)]);
         }
     }
     let mut replies = server.run(database, &requests)?.into_iter();
@@ -69,7 +69,11 @@ pub(super) fn read_heads(
     let head = |kind: Result<Option<Kind>, Fault>| -> Result<Option<Head>, Fault> {
         let Some(kind) = kind? else { return Ok(None) };
         let (first, left) = replies.next().zip(replies.next()).ok_or_else(reply::unexpected)?;
-        let (part, left_ms) = (kind.part(&kind.start(), first?)?, reply::integer(&left?)?);
+        let part = match first {
+            Err(fault) if fault.is_too_long() => Part { items: Vec::new(), next: Some(kind.start()) },
+            first => kind.part(&kind.start(), first?, PART_LEN)?,
+        };
+        let left_ms = reply::integer(&left?)?;
         Ok((left_ms != -2).then_some(Head {
             kind,
             expiry: (left_ms >= 0).then_some(Expiry { left_ms, read_at }),
@@ -79,8 +83,45 @@ pub(super) fn read_heads(
     Ok(kinds.into_iter().map(head).collect())
 }
 
+/// Calls `read` with [`PART_LEN`], and then with fewer elements until the reply fits the server's limit.
+pub(super) fn read_fitting<T>(mut read: impl FnMut(usize) -> Result<T, Fault>) -> Result<T, Fault> {
+    let mut len = PART_LEN;
+    loop {
+        match read(len) {
+            Err(fault) if fault.is_too_long() && len > 1 => len = len.div_ceil(4),
+            result => return result,
+        }
+    }
+}
+
+impl Head {
+    /// Reads the rest of a string or hash.
+    pub(super) fn complete(mut self, server: &mut Server, database: i64, key: &[u8]) -> Result<Self, Fault> {
+        let mut size = 0;
+        while let Some(cursor) = self.part.next {
+            let Part { items, next } = self.kind.fetch(server, database, key, &cursor)?;
+            size += items.iter().map(Vec::len).sum::<usize>();
+            if size > WHOLE_BYTES_MAX {
+                return Err(Fault::Key("it is too large for Quorate; split or delete it".to_owned()));
+            }
+            self.part.items.extend(items);
+            self.part.next = next;
+        }
+        if self.part.items.is_empty() { Err(Fault::changed()) } else { Ok(self) }
+    }
+
+    /// Returns the request that writes a whole string.
+    pub(super) fn set(&self, key: &[u8]) -> Request {
+        let set = Request::new("SET", key).arg(self.part.items.concat());
+        match self.expiry {
+            Some(expiry) => set.arg("PX").arg(expiry.left_ms()),
+            None => set,
+        }
+    }
+}
+
 impl Kind {
-    fn parse(name: Reply) -> Result<Option<Self>, Fault> {
+    pub(super) fn parse(name: Reply) -> Result<Option<Self>, Fault> {
         Ok(Some(match reply::text(name?)?.as_str() {
             "none" => return Ok(None),
             "string" => Self::String,
@@ -100,7 +141,18 @@ impl Kind {
 
     /// Reads the part at `cursor`.
     pub(super) fn fetch(self, server: &mut Server, database: i64, key: &[u8], cursor: &Cursor) -> Result<Part, Fault> {
-        self.part(cursor, server.call(database, self.read(key, cursor))?)
+        match read_fitting(|len| self.part(cursor, server.call(database, self.read(key, cursor, len))?, len)) {
+            // A scan returns a sorted set of few members whole, whatever their size.
+            Err(fault) if fault.is_too_long() && matches!((self, cursor), (Self::SortedSet, Cursor::Scan(_))) => {
+                self.fetch(server, database, key, &Cursor::Offset(0))
+            }
+            result => result,
+        }
+    }
+
+    /// Returns whether a sink stores such a key as a row.
+    pub(super) fn has_row(self) -> bool {
+        matches!(self, Self::String | Self::Hash)
     }
 
     /// Returns the requests that add `items` to a key.
@@ -139,22 +191,23 @@ impl Kind {
         }
     }
 
-    fn read(self, key: &[u8], cursor: &Cursor) -> Request {
+    fn read(self, key: &[u8], cursor: &Cursor, len: usize) -> Request {
         let range = |name, first: usize, len: usize| Request::new(name, key).arg(first).arg(first + len - 1);
-        let scan = |name, cursor: &Bytes| Request::new(name, key).arg(cursor).arg("COUNT").arg(PART_LEN);
+        let scan = |name, cursor: &Bytes| Request::new(name, key).arg(cursor).arg("COUNT").arg(len);
         match (self, cursor) {
             (Self::Stream, _) => Request::new("XLEN", key),
             (_, Cursor::Prefix) => range("GETRANGE", 0, PREFIX_BYTES),
             (Self::String, Cursor::Offset(first)) => range("GETRANGE", *first, PART_BYTES),
-            (_, Cursor::Offset(first)) => range("LRANGE", *first, PART_LEN),
+            (Self::SortedSet, Cursor::Offset(first)) => range("ZRANGE", *first, len).arg("WITHSCORES"),
+            (_, Cursor::Offset(first)) => range("LRANGE", *first, len),
             (Self::Set, Cursor::Scan(cursor)) => scan("SSCAN", cursor),
             (Self::Hash, Cursor::Scan(cursor)) => scan("HSCAN", cursor),
             (_, Cursor::Scan(cursor)) => scan("ZSCAN", cursor),
         }
     }
 
-    fn part(self, cursor: &Cursor, value: Value) -> Result<Part, Fault> {
-        Ok(match (self, cursor) {
+    fn part(self, cursor: &Cursor, value: Value, len: usize) -> Result<Part, Fault> {
+        let mut part = match (self, cursor) {
             (Self::Stream, _) => Part::default(),
             (_, Cursor::Prefix) => match reply::bytes(value)? {
                 whole if whole.len() < PREFIX_BYTES => Part { items: vec![whole], next: None },
@@ -168,16 +221,17 @@ impl Kind {
             }
             (_, Cursor::Offset(first)) => {
                 let items = reply::strings(value)?;
-                Part { next: (items.len() == PART_LEN).then_some(Cursor::Offset(first + PART_LEN)), items }
+                Part { next: (items.len() == len * self.width()).then_some(Cursor::Offset(first + len)), items }
             }
             (_, Cursor::Scan(_)) => {
-                let (next, mut items) = reply::page(value)?;
-                if self == Self::SortedSet {
-                    items.as_chunks_mut::<2>().0.iter_mut().for_each(|pair| pair.swap(0, 1));
-                }
+                let (next, items) = reply::page(value)?;
                 Part { items, next: next.map(Cursor::Scan) }
             }
-        })
+        };
+        if self == Self::SortedSet {
+            part.items.as_chunks_mut::<2>().0.iter_mut().for_each(|pair| pair.swap(0, 1));
+        }
+        Ok(part)
     }
 }
 
@@ -194,3 +248,5 @@ pub(super) const PART_LEN: usize = 256;
 const PART_BYTES: usize = 512 << 10;
 /// A longer string is read alone, which bounds the memory of a batch.
 const PREFIX_BYTES: usize = 32 << 10;
+/// Twice Quorate's largest hash, because a scan may repeat fields.
+const WHOLE_BYTES_MAX: usize = 128 << 20;
