@@ -11,12 +11,15 @@ const CACHE: u16 = 4;
 #[test]
 fn an_inserted_row_invalidates_its_cached_absence() {
     let Some(database) = Database::start() else { return };
-    let mut cluster = Cluster::start(&cache_of(&database, Shape::three().partitions(1).core(&[1, 2, 3]).joiners(1)));
+    let mut cluster = Cluster::start(&cache_of(&database, Shape::three().partitions(4).core(&[1, 2, 3]).joiners(1)));
     cluster.node_mut(CACHE).environment.push(("QUORATE_NODE__CACHE", "user:*".to_owned()));
     cluster.node_mut(CACHE).start_with(&[]);
     until("it answers", || {
         (ask(&mut Resp::try_connect(&cluster.resp(CACHE))?, "GET user:0") == Reply::Nil).then_some(())
     });
+    // Every group replicates a confirmed mark first, whichever slot it begins with.
+    let marks = "SELECT count(through) FROM quorate.groups";
+    until("the full copy ends", || (database.ask(marks) == [["4"]]).then_some(()));
     let mut events = cluster.connect(1);
     ask(&mut events, "SUBSCRIBE __keyspace@0__:user:2001");
     let mut trackers = Vec::from([1, 2, 3, CACHE].map(|node| tracker(&cluster, node, &[])));

@@ -9,7 +9,8 @@ const NAMES: &str = "SELECT string_agg(name, ', ' ORDER BY id) FROM users WHERE 
 /// Waits until the database has every write, and no key is pinned. The cluster has one group.
 fn wait_until_unpinned(client: &mut Resp) {
     wait_for_reply(client, "SET n:last 1 ACK SINK", &Reply::ok());
-    wait_for_reply(client, "CACHE.EVICT n:last", &Reply::Int(1));
+    // A repair may drop the copy first.
+    until("it is unpinned", || matches!(ask(client, "CACHE.EVICT n:last"), Reply::Int(_)).then_some(()));
 }
 
 #[test]

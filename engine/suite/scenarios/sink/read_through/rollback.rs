@@ -154,7 +154,11 @@ fn only_the_lost_fields_in_the_log_are_stored_again() {
         stage.promote(standby, A);
         let expected = if has_gap { "old" } else { "new" };
         assert_eq!(stage.row(KEY), Some(hash([expected, "new", "theirs"])));
-        assert_eq!(stage.call_loading(Command { value: b"a", ..Command::new(Op::HashGet, KEY) }), expected);
+        let read = stage.cluster.submit(Command { value: b"a", ..Command::new(Op::HashGet, KEY) });
+        assert_eq!(stage.serve_loads(), usize::from(has_gap));
+        // A full log makes room for the row at the next alarm.
+        stage.cluster.run_for(3);
+        assert_eq!(stage.cluster.told(read), expected);
     }
 }
 
