@@ -1,6 +1,7 @@
 //! A subscriber gets every published message or `DROPPED`, through bursts, stopped nodes and cut links.
 
 use std::thread;
+use std::time::{Duration, Instant};
 
 use super::daemons::{Cluster, Shape, until};
 use super::joining::cli;
@@ -34,6 +35,15 @@ fn receive(subscriber: &mut Resp, count: usize) -> Option<Reply> {
         }
         other => Some(other),
     })
+}
+
+/// Waits until the messages of one node reach another.
+fn wait_for_path(cluster: &Cluster, from: u16, to: u16) {
+    let mut subscriber = subscribe(cluster.connect(to), &["SUBSCRIBE", "probe"]);
+    until("there is a path", || {
+        publish(&mut cluster.connect(from), "probe", 1);
+        (!subscriber.is_silent(Duration::from_millis(20))).then_some(())
+    });
 }
 
 fn assert_dropped(subscriber: &mut Resp, count: usize) {
@@ -88,6 +98,7 @@ fn a_relay_passes_a_burst_on_and_reports_what_it_cannot() {
     wait_for_status("links: 3 of 3 up");
     network.cut(2, 3);
     wait_for_status("\ncut: 2-3; ");
+    wait_for_path(&cluster, 2, 3);
     let (mut publisher, mut subscriber) = (cluster.connect(2), subscribe(cluster.connect(3), &["SUBSCRIBE", "goals"]));
     publish(&mut publisher, "goals", BURST_LEN);
     assert_eq!(receive(&mut subscriber, BURST_LEN), None);
@@ -108,9 +119,14 @@ fn a_restarted_node_keeps_its_new_subscribers_and_sends_its_first_message() {
     let (mut publisher, mut remote) = (cluster.connect(2), subscribe(cluster.connect(2), &["SUBSCRIBE", "cards"]));
     cluster.node_mut(3).kill();
     publish(&mut publisher, "goals", 3);
+    let started = Instant::now();
     cluster.node_mut(3).start();
     let client = until("it listens", || Resp::try_connect(&cluster.resp(3)));
     let mut subscriber = subscribe(client, &["SUBSCRIBE", "goals"]);
+    // On a stalled machine, the node may have given up waiting for the others.
+    if started.elapsed() >= Duration::from_secs(3) {
+        wait_for_path(&cluster, 3, 2);
+    }
     publish(&mut cluster.connect(3), "cards", 1);
     assert_eq!(receive(&mut remote, 1), None);
     publish(&mut publisher, "goals", 1);
