@@ -82,6 +82,8 @@ pub(crate) struct Shared {
     pub clients: DashMap<u64, ClientRecord>,
     /// Subscriber counts by channel.
     pub channels: Channels,
+    /// How many CPUs no longer wait for their first connections to the other nodes. Relaxed: it guards no other memory.
+    pub connected_cpus: AtomicUsize,
     /// The keyspace notifications that this node sends.
     pub key_events: AtomicCell<key_events::Selection>,
     /// The password of RESP clients.
@@ -161,6 +163,7 @@ impl Shared {
         Self {
             clients: DashMap::new(),
             channels: Channels::default(),
+            connected_cpus: AtomicUsize::new(0),
             key_events: AtomicCell::new(key_events::Selection::ALL),
             password: RwLock::new(
                 facts.settings.security().requirepass.as_ref().map(|secret| Password::new(secret.expose().as_bytes())),

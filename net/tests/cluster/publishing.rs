@@ -37,11 +37,11 @@ fn receive(subscriber: &mut Resp, count: usize) -> Option<Reply> {
     })
 }
 
-/// Waits until the messages of one node reach another.
-fn wait_for_path(cluster: &Cluster, from: u16, to: u16) {
-    let mut subscriber = subscribe(cluster.connect(to), &["SUBSCRIBE", "probe"]);
+/// Waits until the messages of one client reach another.
+fn wait_for_path(mut from: Resp, to: Resp) {
+    let mut subscriber = subscribe(to, &["SUBSCRIBE", "probe"]);
     until("there is a path", || {
-        publish(&mut cluster.connect(from), "probe", 1);
+        publish(&mut from, "probe", 1);
         (!subscriber.is_silent(Duration::from_millis(20))).then_some(())
     });
 }
@@ -98,7 +98,7 @@ fn a_relay_passes_a_burst_on_and_reports_what_it_cannot() {
     wait_for_status("links: 3 of 3 up");
     network.cut(2, 3);
     wait_for_status("\ncut: 2-3; ");
-    wait_for_path(&cluster, 2, 3);
+    wait_for_path(cluster.connect(2), cluster.connect(3));
     let (mut publisher, mut subscriber) = (cluster.connect(2), subscribe(cluster.connect(3), &["SUBSCRIBE", "goals"]));
     publish(&mut publisher, "goals", BURST_LEN);
     assert_eq!(receive(&mut subscriber, BURST_LEN), None);
@@ -115,19 +115,20 @@ fn a_relay_passes_a_burst_on_and_reports_what_it_cannot() {
 
 #[test]
 fn a_restarted_node_keeps_its_new_subscribers_and_sends_its_first_message() {
-    let mut cluster = Cluster::start(&Shape::three());
-    let (mut publisher, mut remote) = (cluster.connect(2), subscribe(cluster.connect(2), &["SUBSCRIBE", "cards"]));
+    let mut cluster = Cluster::start(&Shape::three().cpus(&[2; 3]).partitions(2));
+    let (mut publisher, mut remote) =
+        (Resp::connect(&cluster.resp_of_cpu(2, 1)), subscribe(cluster.connect(2), &["SUBSCRIBE", "cards"]));
     cluster.node_mut(3).kill();
     publish(&mut publisher, "goals", 3);
     let started = Instant::now();
     cluster.node_mut(3).start();
-    let client = until("it listens", || Resp::try_connect(&cluster.resp(3)));
+    let client = until("it listens", || Resp::try_connect(&cluster.resp_of_cpu(3, 0)));
     let mut subscriber = subscribe(client, &["SUBSCRIBE", "goals"]);
     // On a stalled machine, the node may have given up waiting for the others.
     if started.elapsed() >= Duration::from_secs(3) {
-        wait_for_path(&cluster, 3, 2);
+        wait_for_path(Resp::connect(&cluster.resp_of_cpu(3, 1)), cluster.connect(2));
     }
-    publish(&mut cluster.connect(3), "cards", 1);
+    publish(&mut Resp::connect(&cluster.resp_of_cpu(3, 1)), "cards", 1);
     assert_eq!(receive(&mut remote, 1), None);
     publish(&mut publisher, "goals", 1);
     assert_eq!(receive(&mut subscriber, 1), None);

@@ -174,7 +174,7 @@ impl Subscriptions {
     }
 
     pub(super) fn wake_at(&self, maintenance_at: Instant) -> Option<Instant> {
-        let push_at = (self.watchers.has_events_left() || self.fan_out.held_len() > 0).then_some(maintenance_at);
+        let push_at = (self.watchers.has_events_left() || self.fan_out.is_polling()).then_some(maintenance_at);
         [push_at, self.feeds.wake_at(), self.tracker.wake_at()].into_iter().flatten().min()
     }
 

@@ -7,7 +7,7 @@
 //! A ring holds [`RING_BYTES`], and a side queue [`LARGE_MAX`] records. Further records wait in a backlog, in order.
 //! Requests are refused with `OVERLOAD` once it holds another ring of requests and answers. The number of requests in
 //! flight bounds the answers, and large ones are refused while [`Link::large_bytes`] exceeds the sender's budget.
-//! Broadcasts beyond [`BROADCAST_BYTES_MAX`] are replaced by one [`RecordKind::Overflow`].
+//! Broadcasts beyond the link's share of [`BROADCAST_BYTES_MAX`] are replaced by one [`RecordKind::Overflow`].
 //!
 //! # Threads
 //! Each end of a mailbox belongs to one CPU; the doorbell is shared.
@@ -28,9 +28,11 @@ use crate::context::bell::Wakeup;
 const RING_BYTES: usize = 1 << 20;
 /// Maximum number of records in flight that are too large for the ring.
 const LARGE_MAX: usize = 256;
-/// Bytes of messages and changes that may wait for a CPU.
+/// Bytes of messages and changes that may wait for a CPU, divided among its links.
 const BROADCAST_BYTES_MAX: usize = 64 << 20;
-/// Publishers wait while more than this is outside the ring.
+/// The least that a link gets of them, so that a burst from one publisher fits.
+const BROADCAST_SHARE_MIN: usize = 16 << 20;
+/// Publishers wait while more than this of broadcasts is outside the ring.
 const CONGESTED_BYTES: usize = 64 << 10;
 /// Records taken from one CPU in one turn, so that the sockets are not forgotten.
 const RECORDS_PER_TURN: usize = 1024;
@@ -95,6 +97,7 @@ pub(crate) struct Link {
     backlog_bytes: usize,
     /// The part of them that is broadcasts.
     broadcast_bytes: usize,
+    broadcast_bytes_max: usize,
     /// Whether the backlog has an overflow record, which covers the broadcasts until it leaves.
     has_overflow: bool,
     pressure: Pressure,
@@ -109,15 +112,32 @@ pub(crate) struct Link {
 struct Queued {
     kind: RecordKind,
     bytes: Vec<u8>,
-    is_broadcast: bool,
+    class: Class,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Class {
+    Unicast,
+    Broadcast,
+}
+
+impl Queued {
+    fn broadcast_bytes(&self) -> usize {
+        match self.class {
+            Class::Unicast => 0,
+            Class::Broadcast => self.bytes.len(),
+        }
+    }
 }
 
 /// Long records in one direction.
 #[derive(Debug)]
 struct Large {
-    queue: ArrayQueue<Vec<u8>>,
+    queue: ArrayQueue<Queued>,
     /// Their total size. The sender adds to it and the receiver subtracts.
     bytes: AtomicUsize,
+    /// The part of it that is broadcasts.
+    broadcast_bytes: AtomicUsize,
 }
 
 /// There is no room; nothing was sent.
@@ -129,7 +149,13 @@ impl Link {
     pub(crate) fn pair(one: CpuId, two: CpuId, bells: [&Arc<Wakeup>; 2]) -> (Self, Self) {
         let (to_two, from_one) = mailbox::channel(RING_BYTES);
         let (to_one, from_two) = mailbox::channel(RING_BYTES);
-        let large = || Arc::new(Large { queue: ArrayQueue::new(LARGE_MAX), bytes: AtomicUsize::new(0) });
+        let large = || {
+            Arc::new(Large {
+                queue: ArrayQueue::new(LARGE_MAX),
+                bytes: AtomicUsize::new(0),
+                broadcast_bytes: AtomicUsize::new(0),
+            })
+        };
         let (large_to_two, large_to_one) = (large(), large());
         let link = |cpu, outgoing, outgoing_large, incoming, incoming_large, bell| Self {
             cpu,
@@ -138,6 +164,7 @@ impl Link {
             backlog: VecDeque::new(),
             backlog_bytes: 0,
             broadcast_bytes: 0,
+            broadcast_bytes_max: BROADCAST_BYTES_MAX,
             has_overflow: false,
             pressure: Pressure::default(),
             incoming,
@@ -152,6 +179,11 @@ impl Link {
         )
     }
 
+    /// Limits its broadcasts to the share of one of `link_count` links.
+    pub(crate) fn share_backlog(&mut self, link_count: usize) {
+        self.broadcast_bytes_max = (BROADCAST_BYTES_MAX / link_count).max(BROADCAST_SHARE_MIN);
+    }
+
     /// Sends a record, or changes nothing.
     pub(crate) fn try_send(&mut self, kind: RecordKind, bytes: &[u8]) -> Result<(), LinkFull> {
         if self.backlog_bytes - self.broadcast_bytes >= RING_BYTES {
@@ -163,34 +195,38 @@ impl Link {
 
     /// Sends a record now or as soon as there is room: answers must not be lost.
     pub(crate) fn send(&mut self, kind: RecordKind, bytes: &[u8]) {
-        if self.has_backlog() || self.push(kind, bytes).is_err() {
-            self.backlog_bytes += bytes.len();
-            self.backlog.push_back(Queued { kind, bytes: bytes.to_vec(), is_broadcast: false });
-        }
+        self.enqueue(kind, Class::Unicast, bytes);
     }
 
     /// As [`Link::send`], for a record that no request bounds. The other CPU gets either it or an overflow record.
     pub(crate) fn send_broadcast(&mut self, kind: RecordKind, bytes: &[u8]) {
         if self.has_overflow {
             return;
-        } else if self.broadcast_bytes >= BROADCAST_BYTES_MAX {
+        } else if self.broadcast_bytes >= self.broadcast_bytes_max {
             self.has_overflow = true;
             return self.send(RecordKind::Overflow, &[]);
         }
-        self.send(kind, bytes);
-        if let Some(queued) = self.backlog.back_mut() {
-            queued.is_broadcast = true;
-            self.broadcast_bytes += bytes.len();
-        }
+        self.enqueue(kind, Class::Broadcast, bytes);
     }
 
     /// Whether publishers wait for the other CPU.
     pub(crate) fn holds(&mut self, now: Instant) -> bool {
-        let congestion = Some(self.large_bytes()).filter(|bytes| *bytes > CONGESTED_BYTES);
+        // Relaxed: as in `large_bytes`.
+        let bytes = self.broadcast_bytes + self.outgoing_large.broadcast_bytes.load(Ordering::Relaxed);
+        let congestion = Some(bytes).filter(|bytes| *bytes > CONGESTED_BYTES);
         self.pressure.holds(now, congestion)
     }
 
-    fn push(&mut self, kind: RecordKind, bytes: &[u8]) -> Result<(), LinkFull> {
+    fn enqueue(&mut self, kind: RecordKind, class: Class, bytes: &[u8]) {
+        if self.has_backlog() || self.push(kind, class, bytes).is_err() {
+            let queued = Queued { kind, bytes: bytes.to_vec(), class };
+            self.backlog_bytes += bytes.len();
+            self.broadcast_bytes += queued.broadcast_bytes();
+            self.backlog.push_back(queued);
+        }
+    }
+
+    fn push(&mut self, kind: RecordKind, class: Class, bytes: &[u8]) -> Result<(), LinkFull> {
         let tag = [kind as u8];
         if bytes.len() + tag.len() <= self.outgoing.record_bytes_max() {
             self.outgoing.try_push(&[&tag, bytes]).map_err(|_| LinkFull)?;
@@ -199,10 +235,12 @@ impl Link {
                 return Err(LinkFull);
             }
             // This end is the only one that adds, so there is still room after the announcement has gone through.
-            self.outgoing.try_push(&[&[RecordKind::Large as u8, kind as u8]]).map_err(|_| LinkFull)?;
+            self.outgoing.try_push(&[&[RecordKind::Large as u8]]).map_err(|_| LinkFull)?;
             // Relaxed: a tally that nothing else depends on; the other end takes away what it finds in the queue later.
             self.outgoing_large.bytes.fetch_add(bytes.len(), Ordering::Relaxed);
-            let added = self.outgoing_large.queue.push(bytes.to_vec());
+            let large = Queued { kind, bytes: bytes.to_vec(), class };
+            self.outgoing_large.broadcast_bytes.fetch_add(large.broadcast_bytes(), Ordering::Relaxed);
+            let added = self.outgoing_large.queue.push(large);
             assert!(added.is_ok(), "only this CPU adds long records, and there was room");
         }
         self.is_unannounced = true;
@@ -219,8 +257,9 @@ impl Link {
                 // The announcement is published before the record itself is added.
                 let Some(large) = self.incoming_large.queue.pop() else { return };
                 // Relaxed: as where it was added.
-                self.incoming_large.bytes.fetch_sub(large.len(), Ordering::Relaxed);
-                into.push((kind(bytes[0]), large));
+                self.incoming_large.bytes.fetch_sub(large.bytes.len(), Ordering::Relaxed);
+                self.incoming_large.broadcast_bytes.fetch_sub(large.broadcast_bytes(), Ordering::Relaxed);
+                into.push((large.kind, large.bytes));
             } else {
                 let mut buffer = spare.pop().unwrap_or_default();
                 buffer.clear();
@@ -240,12 +279,12 @@ impl Link {
     /// Sends what waited, and rings the bell if something was sent. Once a turn.
     pub(crate) fn flush(&mut self, from: CpuId) {
         while let Some(queued) = self.backlog.pop_front() {
-            if self.push(queued.kind, &queued.bytes).is_err() {
+            if self.push(queued.kind, queued.class, &queued.bytes).is_err() {
                 self.backlog.push_front(queued);
                 break;
             }
             self.backlog_bytes -= queued.bytes.len();
-            self.broadcast_bytes -= if queued.is_broadcast { queued.bytes.len() } else { 0 };
+            self.broadcast_bytes -= queued.broadcast_bytes();
             self.has_overflow &= queued.kind != RecordKind::Overflow;
         }
         if core::mem::take(&mut self.is_unannounced) {
@@ -326,6 +365,17 @@ mod tests {
         assert!(one.holds(Instant(0)));
         assert_eq!(one.try_send(RecordKind::Status, b""), Ok(()));
         assert_eq!(drain(&mut one, &mut two), [[RecordKind::Frame; 500].as_slice(), &[RecordKind::Status]].concat());
+        assert!(!one.holds(Instant(0)));
+    }
+
+    #[test]
+    fn a_large_broadcast_holds_publishers_but_a_large_answer_does_not() {
+        let ((mut one, mut two), large) = (pair(), vec![7; RING_BYTES]);
+        one.send(RecordKind::Frame, &large);
+        assert!(!one.holds(Instant(0)));
+        one.send_broadcast(RecordKind::Frame, &large);
+        assert!(one.holds(Instant(0)));
+        assert_eq!(receive(&mut two).len(), 2);
         assert!(!one.holds(Instant(0)));
     }
 

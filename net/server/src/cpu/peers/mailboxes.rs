@@ -23,7 +23,9 @@ fn link_to(links: &mut [Link], cpu: CpuId) -> &mut Link {
 }
 
 impl Mailboxes {
-    pub(crate) fn new(own: CpuId, links: Vec<Link>) -> Self {
+    pub(crate) fn new(own: CpuId, mut links: Vec<Link>) -> Self {
+        let count = links.len();
+        links.iter_mut().for_each(|link| link.share_backlog(count));
         Self { own, links, record: Vec::new() }
     }
 

@@ -22,6 +22,7 @@ use crate::cpu::env::Env;
 use crate::cpu::front::Front;
 use crate::cpu::introspection::databases;
 use crate::cpu::origin::Shard;
+use crate::cpu::subscriptions::fan_out::FanOut;
 use crate::io::transport::ConnId;
 
 /// How long requests wait for a handover. After that they meet it as they would a failover.
@@ -129,8 +130,9 @@ fn is_held_by_stage(env: &Env, resp: &Resp, row: &CommandRow) -> bool {
 /// Decides for a command that a handler serves.
 pub(super) fn before_serving(front: &mut Front, conn: ConnId, row: &CommandRow, args: Args<'_>) -> Result<(), Stall> {
     let publishes = matches!(row.id, Some(CommandId::Publish | CommandId::Spublish));
+    let subscribes = row.has(Property::Subscribes) && args.iter().skip(1).any(|name| name != b"+switch-master");
     // Messages would not cross between a node that has just started and those that have yet to dial it.
-    if (publishes || row.has(Property::Subscribes)) && !front.subscriptions.fan_out.is_ready() {
+    if (publishes || subscribes) && !FanOut::is_ready(&front.env) {
         front.conns.backlog.pause(conn);
         return stall_if(true);
     }

@@ -6,6 +6,7 @@
 //! # Bounds
 //! Messages wait only in the connections' buffers. There is one lane for each connection that has carried any.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use quorate_client::wire::Publish;
@@ -27,7 +28,7 @@ pub(crate) const GAP: u8 = 8;
 /// A message has arrived if its connection is still open this long after the kernel took it.
 const IN_FLIGHT_MAX: Duration = NODE_SILENCE.saturating_mul(2);
 /// This much of messages may queue behind other traffic, so that a light publisher does not wait for a busy log.
-const LIGHT_BYTES_MAX: usize = 256 << 10;
+const LIGHT_BYTES_MAX: u64 = 256 << 10;
 const WARN_EVERY: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
@@ -52,8 +53,7 @@ pub(super) enum Path {
 #[derive(Debug)]
 struct Lane {
     conn: ConnId,
-    /// An upper bound.
-    queued_bytes: usize,
+    burst: Burst,
     pressure: Pressure,
     /// The channels used since `rotated_at`, and in the period before.
     recent: ChannelSet,
@@ -83,7 +83,8 @@ impl Destination {
         };
         if conns.try_send(path.conn(), encode) {
             let lane = self.lane(env.now, path.conn());
-            lane.queued_bytes = lane.queued_bytes.min(before) + conns.outbox.queued_bytes(lane.conn) - before;
+            let (sent, after) = (conns.outbox.sent_bytes(lane.conn), conns.outbox.queued_bytes(lane.conn));
+            lane.burst.add(sent, sent + before as u64..sent + after as u64);
             lane.recent.insert(publish.channel);
         } else {
             self.missed.insert(publish.channel);
@@ -142,7 +143,7 @@ impl Destination {
     fn lane(&mut self, now: Instant, conn: ConnId) -> &mut Lane {
         let index = self.lanes.iter().position(|lane| lane.conn == conn).unwrap_or_else(|| {
             let (pressure, recent, earlier) = Default::default();
-            self.lanes.push(Lane { conn, queued_bytes: 0, pressure, recent, earlier, rotated_at: now });
+            self.lanes.push(Lane { conn, burst: Burst::default(), pressure, recent, earlier, rotated_at: now });
             self.lanes.len() - 1
         });
         &mut self.lanes[index]
@@ -159,8 +160,48 @@ impl Path {
 impl Lane {
     fn holds(&mut self, now: Instant, conns: &Connections) -> bool {
         let queued = conns.outbox.queued_bytes(self.conn);
-        self.queued_bytes = self.queued_bytes.min(queued);
-        let is_heavy = self.queued_bytes > LIGHT_BYTES_MAX || conns.budget.is_nearly_full(queued);
+        let is_heavy = self.burst.is_heavy(conns.outbox.sent_bytes(self.conn)) || conns.budget.is_nearly_full(queued);
         self.pressure.holds(now, (is_heavy && conns.is_backed_up(self.conn)).then_some(queued))
+    }
+}
+
+/// The messages that were queued before the first of them left. Offsets count all bytes of the connection.
+#[derive(Debug, Default)]
+struct Burst {
+    bytes: u64,
+    /// It is over once this much is sent: its first message, or all of them if it is heavy.
+    end: u64,
+}
+
+impl Burst {
+    fn add(&mut self, sent: u64, message: Range<u64>) {
+        if sent >= self.end {
+            *self = Self { bytes: 0, end: message.end };
+        }
+        self.bytes += message.end - message.start;
+        if self.is_heavy(sent) {
+            self.end = message.end;
+        }
+    }
+
+    fn is_heavy(&self, sent: u64) -> bool {
+        self.bytes > LIGHT_BYTES_MAX && sent < self.end
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_unsent_messages_make_a_burst_heavy_behind_a_busy_log() {
+        let (mut burst, backlog) = (Burst::default(), 1_000_000);
+        for sent in (0..10_000).map(|step| step * 10_000) {
+            burst.add(sent, sent + backlog..sent + backlog + 1000);
+            assert!(!burst.is_heavy(sent));
+        }
+        let (sent, end) = (100_000_000, 102_000_000);
+        burst.add(sent, sent + backlog..end);
+        assert_eq!([sent, end - 1, end].map(|sent| burst.is_heavy(sent)), [true, true, false]);
     }
 }

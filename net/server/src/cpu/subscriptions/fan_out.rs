@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_client::wire::Publish;
@@ -33,7 +34,7 @@ pub(crate) struct FanOut {
     /// The last publisher that was released.
     released: Option<ConnId>,
     started_at: Option<Instant>,
-    is_ready: bool,
+    is_connected: bool,
     review_at: Instant,
 }
 
@@ -89,9 +90,12 @@ impl FanOut {
 
     pub(crate) fn maintain(&mut self, outlets: &mut Outlets<'_>) {
         let env = outlets.env;
-        self.is_ready = self.is_ready
-            || env.now.since(*self.started_at.get_or_insert(env.now)) >= STARTING_MAX
-            || (env.stage != Stage::Starting && outlets.peers.states().all(|(.., is_up)| is_up));
+        if !self.is_connected
+            && (env.now.since(*self.started_at.get_or_insert(env.now)) >= STARTING_MAX || outlets.reach_all())
+        {
+            self.is_connected = true;
+            env.shared.connected_cpus.fetch_add(1, Ordering::Relaxed);
+        }
         if env.now >= self.review_at {
             self.review_at = env.now.saturating_add(REVIEW_EVERY);
             self.destinations.retain(|node, _| env.members.contains(*node));
@@ -102,9 +106,14 @@ impl FanOut {
         }
     }
 
-    /// Whether all nodes have connected since this one started, or have had their time.
-    pub(crate) fn is_ready(&self) -> bool {
-        self.is_ready
+    /// Whether the other nodes have connected to every CPU since this one started, or have had their time.
+    pub(crate) fn is_ready(env: &Env) -> bool {
+        env.shared.connected_cpus.load(Ordering::Relaxed) == usize::from(env.facts.cpu_count)
+    }
+
+    /// Whether it waits for something that may cause no turn.
+    pub(crate) fn is_polling(&self) -> bool {
+        !self.is_connected || !self.held.is_empty()
     }
 
     pub(crate) fn held_len(&self) -> usize {
@@ -122,6 +131,12 @@ impl FanOut {
 }
 
 impl Outlets<'_> {
+    /// Whether every node is connected, or known to be down.
+    fn reach_all(&self) -> bool {
+        let is_down = |node: NodeId| self.env.shared.exchange.nodes().get(&node).is_some_and(|known| !known.is_up);
+        self.env.stage != Stage::Starting && self.peers.states().all(|(node, _, is_up)| is_up || is_down(node))
+    }
+
     fn path_to(&self, node: NodeId) -> Option<Path> {
         let conn_to = |node| self.peers.one_to(node);
         let relay = self.relays.choose(node, |other| conn_to(other).is_some());

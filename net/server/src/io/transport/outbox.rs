@@ -262,6 +262,11 @@ impl Outbox {
         }
     }
 
+    /// Returns how many bytes have left the buffer of `conn`, or 0 for a stale id.
+    pub(crate) fn sent_bytes(&self, conn: ConnId) -> u64 {
+        self.entries.get(conn.index()).filter(|entry| entry.generation == conn.generation).map_or(0, |entry| entry.sent)
+    }
+
     /// Whether `conn` accepts output.
     #[must_use]
     pub fn is_open(&self, conn: ConnId) -> bool {
@@ -384,7 +389,9 @@ impl Outbox {
 
     /// Notes that the kernel copied `count` bytes of [`output`](Self::output).
     pub(super) fn advance_output(&mut self, index: u32, count: usize) {
-        let wire = self.entries[index as usize].wire();
+        let entry = &mut self.entries[index as usize];
+        entry.sent += count as u64;
+        let wire = entry.wire();
         wire.advance(count);
         if wire.is_empty() {
             let (memory, _) = std::mem::take(wire).into_parts();
@@ -411,6 +418,7 @@ impl Outbox {
         // `drained`.
         entry.was_high |= entry.queued() > self.limits.high;
         entry.lent -= count;
+        entry.sent += count as u64;
     }
 
     /// Takes back a buffer.
@@ -509,6 +517,7 @@ struct Entry {
     output: SendBuffer,
     /// Bytes handed to the transport and not yet sent.
     lent: usize,
+    sent: u64,
     /// What this entry adds to the total (O3).
     counted: usize,
     /// See [`Outbox::prefer`].
@@ -528,6 +537,7 @@ impl Entry {
             was_high: false,
             output: SendBuffer::default(),
             lent: 0,
+            sent: 0,
             counted: 0,
             is_preferred: false,
             dial: None,
