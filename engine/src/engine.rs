@@ -35,6 +35,7 @@ mod inspection;
 mod load;
 mod machines;
 mod memory;
+mod messages;
 mod positions;
 mod prefetch;
 mod quorums;
@@ -197,6 +198,7 @@ impl Engine {
             notices: Notices::new(settings.commit_notice, groups.len()),
             settings,
             me,
+            outboxes: Default::default(),
             feature_version: FeatureVersion::V1,
             machine_versions: BTreeMap::new(),
             outputs: OutputQueue::default(),
@@ -351,6 +353,7 @@ impl Engine {
         while let Some(position) = self.dirty.pop() {
             self.guard(position, |group, shared| group.end_turn(shared, now));
             self.groups[position].take_garbage(&mut self.shared.garbage);
+            self.shared.outboxes.end_turn(&mut self.groups, position);
             self.set_alarm(position);
             self.may_be_stuck[position] = self.groups[position].refuse_if_stuck().is_err();
             self.review_offers_of(now, position);

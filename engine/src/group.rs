@@ -16,6 +16,7 @@ mod follower;
 mod inspection;
 mod leader;
 mod memory;
+pub(crate) mod outboxes;
 pub mod output;
 mod panics;
 mod prefetch;
@@ -88,6 +89,7 @@ pub(crate) struct Shared {
     pub(crate) me: ReplicaId,
     /// Decides which entries, messages and records this CPU may produce.
     pub(crate) feature_version: FeatureVersion,
+    pub(crate) outboxes: outboxes::Outboxes,
     pub(crate) machine_versions: ActiveVersions,
     pub(crate) wall_clock: Option<WallClock>,
     pub(crate) pool: Pool,

@@ -98,7 +98,8 @@ pub use shard::{sink, versions};
 pub mod serving {
     pub use crate::shard::{
         Arrival, Changed, Code, Failed, Frequencies, Host, Intact, Invalidation, Joined, KeyRules, NO_DATABASE, Order,
-        Position, REQUEST_BYTES_MAX, Response, Shard, SinkMode, Source, Tracker, incarnation_names, is_panic,
+        Position, Published, REQUEST_BYTES_MAX, Response, Shard, SinkMode, Source, Tracker, incarnation_names,
+        is_panic,
     };
 }
 

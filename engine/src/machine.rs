@@ -22,6 +22,7 @@ pub(crate) mod leases;
 pub mod listing;
 pub mod pending;
 pub mod proposed;
+pub(crate) mod publication;
 pub(crate) mod read_through;
 pub(crate) mod receipts;
 pub mod snapshot;

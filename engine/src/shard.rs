@@ -64,7 +64,7 @@ pub use change_scan::Changed;
 pub use dispatch::REQUEST_BYTES_MAX;
 pub use eviction::Frequencies;
 pub use failures::{incarnation_names, is_panic};
-pub use host::{Host, Source};
+pub use host::{Host, Published, Source};
 pub use levels::{KeyRules, NO_DATABASE, SinkMode};
 pub use ordering::{Arrival, Joined, Order};
 pub use response::{Code, Failed, Position, Response};
@@ -144,7 +144,13 @@ impl<O: Copy> Shard<O> {
     #[inline]
     pub fn handle(&mut self, host: &mut impl Host<O>, input: Input<'_>) {
         self.pending.perform(self.engine.handle(host.now(), input), host);
-        if let Input::PeerLost(peer) = input {
+        if self.engine.outboxes_mut().has_changed() {
+            // At once, or the writer's next plain `PUBLISH` could overtake them.
+            self.following.messages.send(host, &mut self.engine);
+        }
+        if let Input::PeerConnected(peer) = input {
+            self.following.messages.on_connected(&self.engine, peer.node);
+        } else if let Input::PeerLost(peer) = input {
             self.following.forget(peer.node);
             let failed = self.pending.router.handle_lost(host.now(), peer.node);
             self.pending.fail_all(host, failed);
@@ -187,6 +193,7 @@ impl<O: Copy> Shard<O> {
     pub fn reconfigure(&mut self, host: &mut impl Host<O>, group: GroupId) {
         self.review_resending(&*host);
         if let Some(update) = self.pending.router.table().get(group) {
+            self.following.messages.on_reconfigured(host.now(), group);
             let outputs = self.engine.handle_group_news(host.now(), group, update);
             self.pending.perform(outputs, host);
         }
@@ -270,6 +277,7 @@ impl<O: Copy> Shard<O> {
             self.risk(Intact::Groups, |shard| shard.versions.end_turn(&mut shard.engine, now));
             self.pending.perform_versions(&mut self.versions, host);
         }
+        self.following.messages.end_turn(host, &mut self.engine, self.pending.router.table());
         self.followed = self.engine.take_followed();
         let replaced = self.pending.take_replaced_logs();
         if !self.following.is_idle() {

@@ -43,6 +43,19 @@ pub const ADDED: &[u32] = &[
 /// A leader admits writes although a follower has reported that it is full.
 pub const FULL_FOLLOWER_IGNORED: u32 = 717;
 
+/// Bugs in the relay of the messages of committed entries. The simulator finds them.
+#[doc(hidden)]
+pub mod messages {
+    /// A node asks a new leader for the last entry that it has already had.
+    pub const LAST_ENTRY_REPEATED: u32 = 820;
+    /// A leader sends the messages that it has, although it lacks earlier ones.
+    pub const GAP_NOT_REPORTED: u32 = 821;
+    /// A node turns to the successors without the last messages of a retired group.
+    pub const RETIRED_GROUP_ABANDONED: u32 = 822;
+    /// All of them.
+    pub const ALL: &[u32] = &[LAST_ENTRY_REPEATED, GAP_NOT_REPORTED, RETIRED_GROUP_ABANDONED];
+}
+
 /// Rules of the replication protocol that can be taken away, as numbers above those of the bugs. `docs/replication.md` says what
 /// happens then; the model finds it (`tests/model/rows.rs`).
 pub mod rule {
@@ -471,6 +484,7 @@ pub fn is_listed(bug: u32) -> bool {
         &[UNDAMPED_RECOVERY, OLD_VOTERS_GO_ON, WATCH_RESUMES_AT_THE_END, FEED_SKIPS_AN_EVENT],
         &[STALE_LOAD, UNWRITTEN_KEY_EVICTED],
         &rule::ALL,
+        messages::ALL,
         &coherence::ALL,
         &ordering::ALL,
         quorum::ALL,

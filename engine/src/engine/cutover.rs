@@ -131,6 +131,7 @@ impl Engine {
             map.into_iter().flat_map(sources_of).find(|(source, _)| *source == group).map(|(_, epoch)| epoch);
         let source = self.groups[position].retire(&mut self.shared, final_epoch);
         self.positions.remove(group);
+        self.shared.outboxes.record_change(group);
         let successors = || {
             map.into_iter()
                 .flat_map(PartitionMap::groups)

@@ -53,6 +53,7 @@ impl Engine {
         // What has a timer says until when it waits.
         let Shared {
             feature_version: _,
+            outboxes: _,
             machine_versions: _,
             notices: _,
             fanout: _,

@@ -53,6 +53,7 @@ use crate::storage::replica::Replica;
 use crate::util::lazy_box::LazyBox;
 
 use super::divergence::{Dispute, OwnFault};
+use super::outboxes::Broadcast;
 use super::reads::readers::Coherence;
 use super::takeover::change::LiveChange;
 use super::{Leading, Shared};
@@ -130,6 +131,7 @@ pub(super) struct Leader {
     /// See [`Leader::renew_again`].
     renew_from: Instant,
     pub(super) read_through: LazyBox<ReadThrough>,
+    pub(super) broadcast: Broadcast,
 }
 
 /// The last entry and the last renewal that a leader would still have after a power cut.
@@ -174,6 +176,7 @@ impl Leader {
     /// Creates the leader of a configuration that the core has decided.
     pub(super) fn with_status(status: Status, is_sync: bool) -> Self {
         Self {
+            broadcast: Broadcast::after(if let Status::Adopted { view, .. } = status { view } else { LogIndex(0) }),
             peers: Vec::new(),
             status,
             waiting: WaitingList::default(),

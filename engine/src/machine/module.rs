@@ -22,7 +22,6 @@ use super::table::{Changed, Divisible, Table, Totals};
 use crate::base::ids::Slot;
 use crate::base::slots::SlotRange;
 use crate::base::time::LogTime;
-use crate::util::lazy_box::LazyBox;
 
 /// A family's records in one group.
 ///
@@ -72,7 +71,6 @@ pub(super) struct Context<'a> {
     pub(super) kv: &'a mut Kv,
     pub(super) leases: &'a Table<Lease>,
     pub(super) clock: KeyClock,
-    pub(super) news: &'a mut LazyBox<Vec<News>>,
     pub(super) notices: &'a mut Vec<Notice>,
     pub(super) effect: &'a mut Option<Arc<Effect>>,
     /// The modules that the registry lists before this one.
@@ -107,13 +105,13 @@ impl Context<'_> {
         *self.effect = Some(Arc::new(effect));
     }
 
-    /// Publishes a pub/sub message, at most once: only the leader sends it.
+    /// Publishes a pub/sub message. Every replica must publish the same ones.
     pub(super) fn publish(&mut self, channel: Vec<u8>, payload: Vec<u8>) {
         self.notices.push(Notice::Publish { channel, payload });
     }
 }
 
-/// What the leader does after applying an entry of a module.
+/// What follows from an entry of a module, outside the state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Notice {
     /// See [`Context::wake`].
@@ -122,7 +120,7 @@ pub(crate) enum Notice {
     Publish { channel: Vec<u8>, payload: Vec<u8> },
 }
 
-/// A notification for blocked clients and subscribers.
+/// A notification for blocked clients and subscribers. Kept for compatibility: the engine does not produce it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum News {
     /// A lease changed.
@@ -134,7 +132,7 @@ pub enum News {
         /// The transition: source state, target state, event and action.
         step: Vec<u8>,
     },
-    /// A business request has ended. Kept for compatibility: the engine does not produce it.
+    /// A business request has ended.
     Ended {
         /// The slot of its key.
         slot: Slot,

@@ -28,6 +28,7 @@ use super::carried::Carried;
 use super::collections;
 use super::command::{Change, Command, Op};
 use super::custom::Machines;
+use super::extension::evaluation::logged_messages;
 use super::extension::transaction;
 use super::hosted::{Hosted, Maker};
 use super::idempotency::source::{self, Turn};
@@ -38,12 +39,13 @@ use super::keys::kv::{Damage, Garbage, Kv};
 use super::keys::scrub::Scrubbed;
 use super::keys::stored::{Damaged, Stored};
 use super::keys::strings;
-use super::leases::lease::{self, At};
+use super::leases::lease::{self, At, LeaseNews};
 use super::leases::renewals::Renewals;
 use super::leases::{Leases, staged};
 use super::listing;
 use super::module::{Context, Effect, Notice};
 use super::proposed::{self, ACCEPTED, Proposed};
+use super::publication::Publication;
 use super::receipts::Receipts;
 use super::registry::{Modules, Target, family_of};
 use super::table::{AnyTable, Changed, Table};
@@ -87,7 +89,8 @@ pub struct State {
     /// Where other threads read the keys, if any do.
     lines: Option<Box<LineWriter>>,
     /// Notifications from the most recently applied entries.
-    news: LazyBox<Vec<News>>,
+    news: LazyBox<Vec<LeaseNews>>,
+    publications: LazyBox<Vec<Publication>>,
     notices: LazyBox<Vec<Notice>>,
     /// Of the last entry applied, until it is taken.
     effect: Option<Arc<Effect>>,
@@ -122,6 +125,7 @@ impl State {
             scrubbed: 0,
             lines: None,
             news: LazyBox::default(),
+            publications: LazyBox::default(),
             notices: LazyBox::default(),
             effect: None,
             scratch: LazyBox::default(),
@@ -220,9 +224,15 @@ impl State {
         self.notices.existing_mut().map(core::mem::take).unwrap_or_default()
     }
 
-    /// Takes what has happened to leases and state machines since it was taken last, or entries were applied again.
-    pub(crate) fn take_notifications(&mut self) -> Vec<News> {
+    /// Takes what has happened to leases since it was taken last, or entries were applied again.
+    pub(crate) fn take_notifications(&mut self) -> Vec<LeaseNews> {
         self.news.existing_mut().map(core::mem::take).unwrap_or_default()
+    }
+
+    /// Returns the messages of the entries applied last, if there are any.
+    #[inline]
+    pub(crate) fn publications_mut(&mut self) -> Option<&mut Vec<Publication>> {
+        self.publications.existing_mut().filter(|publications| !publications.is_empty())
     }
 
     /// Takes what the last entry did to a state machine or a pending request.
@@ -249,6 +259,7 @@ impl State {
     /// Drops undelivered notifications.
     pub fn forget_news(&mut self) {
         self.news.reset();
+        self.publications.reset();
         self.notices.reset();
         self.effect = None;
     }
@@ -435,15 +446,27 @@ impl State {
         // `Kv` refuses a read in the log.
         match if command.op.is_write() { family_of(command).target } else { Target::Keys } {
             Target::Keys | Target::Listing => {
+                for message in logged_messages(command) {
+                    Publication::push(&mut self.publications, at.id.index, message.into());
+                }
                 self.kv.apply_in(at.slot, self.key_clock.moment(at.time), command, answer)
             }
             Target::Module(_) => {
-                let Self { kv, leases, key_clock, news, notices, effect, modules, .. } = self;
-                let (leases, clock) = (&leases.table, *key_clock);
-                modules.apply(Context { at, kv, leases, clock, news, notices, effect, earlier: &[] }, command, answer);
+                let Self { kv, leases, key_clock, publications, notices, effect, modules, .. } = self;
+                let (leases, clock, start) = (&leases.table, *key_clock, notices.len());
+                modules.apply(Context { at, kv, leases, clock, notices, effect, earlier: &[] }, command, answer);
+                for notice in &notices[start..] {
+                    if let Notice::Publish { channel, payload } = notice {
+                        Publication::push(publications, at.id.index, [channel, payload]);
+                    }
+                }
             }
             Target::Leases => {
-                self.news.extend(self.leases.apply(&mut self.kv, (at, fence), command, answer).map(News::Lease))
+                if let Some(news) = self.leases.apply(&mut self.kv, (at, fence), command, answer) {
+                    let channel = [b"lease:", &news.resource[..]].concat();
+                    Publication::push(&mut self.publications, at.id.index, [&channel, &news.message()]);
+                    self.news.push(news);
+                }
             }
             Target::Requests => self.requests.apply(at, command, answer),
             Target::Hosted => self.hosted.apply(at, command, answer),

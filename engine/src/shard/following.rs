@@ -1,8 +1,8 @@
-//! The shard's reports of committed changes, and its queries to other nodes.
+//! The shard's reports of committed changes and messages, and its queries to other nodes.
 
 use super::change_scan::ChangeScan;
 use super::pending::Requester;
-use super::relay::{Message, Watchers, Watches};
+use super::relay::{Changes, Message, MessageRelay, Watchers, Watches};
 use super::router::Task;
 use super::{Host, Shard};
 use crate::base::feature::FeatureVersion;
@@ -19,16 +19,19 @@ pub(super) struct Following {
     /// `None` unless the host carries relay messages.
     watches: Option<Watches>,
     watchers: Watchers,
+    pub(super) messages: MessageRelay,
 }
 
 impl Following {
     pub(super) fn forget(&mut self, node: NodeId) {
         self.watchers.forget(node);
+        self.messages.forget(node);
         self.watches.iter_mut().for_each(|watches| watches.forget(node));
     }
 
     pub(super) fn wake_at(&self) -> Option<Instant> {
-        earlier(self.watchers.wake_at(), self.watches.as_ref().and_then(Watches::wake_at))
+        let of_changes = earlier(self.watchers.wake_at(), self.watches.as_ref().and_then(Watches::wake_at));
+        earlier(of_changes, self.messages.wake_at())
     }
 
     #[inline]
@@ -42,6 +45,27 @@ impl<O: Copy> Shard<O> {
     /// nodes send to [`Shard::receive_relayed`].
     pub fn relay_changes(&mut self) {
         self.following.watches = Some(Watches::default());
+    }
+
+    /// From feature version 5, has the messages of committed entries go to [`Host::deliver_message`] at the nodes that
+    /// [follow them](Shard::follow_messages), instead of becoming outputs of the leader. All nodes must do so, and pass what
+    /// others send to [`Shard::receive_relayed`].
+    pub fn relay_messages(&mut self) {
+        self.engine.enable_message_relay();
+    }
+
+    /// Starts or stops delivering the messages of this shard's groups.
+    #[inline]
+    pub fn follow_messages(&mut self, now: Instant, is_wanted: bool) {
+        if is_wanted != self.following.messages.is_subscribed() {
+            self.following.messages.set_subscribed(now, &self.engine, is_wanted);
+        }
+    }
+
+    /// Whether a first subscriber can be confirmed. Until then, [`Host::miss_messages`] may stand for messages before its time.
+    #[must_use]
+    pub fn has_begun_messages(&self, now: Instant) -> bool {
+        self.following.messages.has_begun(now, &self.engine, self.table())
     }
 
     /// Starts or stops reporting changes to [`Host::changed`].
@@ -102,6 +126,10 @@ impl<O: Copy> Shard<O> {
                 watches.handle(host, self.pending.router.table(), batches)
             }
             (Some(Message::Changes(_)), None) => {}
+            (Some(Message::WatchMessages(requests)), _) => {
+                self.following.messages.handle_watch(host.now(), &self.engine, from, requests)
+            }
+            (Some(Message::Publications(batches)), _) => self.following.messages.handle_batches(host, batches),
         }
         self.review_following();
         true
@@ -141,7 +169,7 @@ impl<O: Copy> Shard<O> {
     /// Reports and relays what was committed in this turn.
     #[inline(never)]
     pub(super) fn report_changes(&mut self, host: &mut impl Host<O>, replaced: &[GroupId]) {
-        let (can_relay, Following { scan, watches, watchers }) = (self.can_relay(), &mut self.following);
+        let (can_relay, Following { scan, watches, watchers, .. }) = (self.can_relay(), &mut self.following);
         let (engine, table) = (&self.engine, self.pending.router.table());
         if let Some(scan) = scan {
             watches.iter_mut().filter(|_| can_relay).for_each(|watches| watches.review(host, (engine, table), scan));
@@ -154,7 +182,7 @@ impl<O: Copy> Shard<O> {
             }
         }
         if !watchers.is_empty() {
-            watchers.end_turn(host, (engine, table), &self.followed);
+            watchers.end_turn(host, &Changes { engine, table }, self.pending.node(), &self.followed);
             self.review_following();
         }
     }

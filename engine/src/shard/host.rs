@@ -3,7 +3,7 @@
 use super::router::{Connection, Effect, Retry, Task};
 use super::{Changed, Response, versions};
 use crate::base::feature::FeatureVersion;
-use crate::base::ids::{CpuId, EntryId, GroupId, NodeId};
+use crate::base::ids::{CpuId, EntryId, GroupId, LogIndex, NodeId};
 use crate::base::time::Instant;
 use crate::group::output::{Output, Token};
 use crate::machine::command::Command;
@@ -71,6 +71,12 @@ pub trait Host<O> {
     /// Reports a committed change, while the shard [follows changes](super::Shard::follow_changes).
     fn changed(&mut self, changed: &Changed<'_>);
 
+    /// Delivers a message to this node's subscribers, while the shard [follows messages](super::Shard::follow_messages).
+    fn deliver_message(&mut self, _message: &Published<'_>) {}
+
+    /// Tells this node's subscribers that messages of a group may have been skipped.
+    fn miss_messages(&mut self, _group: GroupId) {}
+
     /// Counts an answer, before it is delivered.
     fn count(&mut self, source: Source);
 
@@ -109,6 +115,20 @@ pub trait Host<O> {
     fn read_published(&self, _origin: O, _task: &Task<'_>, _answer: &mut Vec<u8>) -> Option<EntryId> {
         None
     }
+}
+
+/// A pub/sub message of a committed entry.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Published<'a> {
+    /// The group of the entry.
+    pub group: GroupId,
+    /// The index of the entry.
+    pub index: LogIndex,
+    /// The channel.
+    pub channel: &'a [u8],
+    /// The message.
+    pub payload: &'a [u8],
 }
 
 /// Where an answer was made.

@@ -9,10 +9,15 @@
 //! A shard has one position per group, wherever the changes come from. It keeps that position when the leader changes, and when
 //! its node gains or loses a replica. Only keys and event names travel.
 //!
+//! The same protocol carries the [pub/sub messages](messages) of committed entries.
+//!
 //! # Invariants
 //! The changes of a key are reported in log order, each once. If entries are skipped, a `reset` of their group is reported first.
 //! The changes of a retired group precede those of its successors.
 
+mod changes;
+mod messages;
+mod subscription;
 mod watchers;
 mod watches;
 
@@ -24,17 +29,29 @@ use super::Host;
 use crate::base::ids::{Epoch, GroupId, LogIndex};
 use crate::machine::command::{Command, push_item};
 use crate::machine::extension::routing::Kind;
+use crate::machine::publication::Publication;
 
+pub(super) use changes::Changes;
+pub(super) use messages::MessageRelay;
 pub(super) use watchers::Watchers;
 pub(super) use watches::Watches;
 
 /// How often a watch is repeated.
 const RENEW_EVERY: Duration = Duration::from_millis(500);
+/// How long subscribers wait for the first replies. A group that replies later is reset.
+const BEGIN_WITHIN: Duration = Duration::from_secs(1);
+/// How long the successors of a retired group wait for its last changes.
+const END_WITHIN: Duration = Duration::from_secs(2);
+/// How soon a request without a reply is repeated.
+const RETRY_EVERY: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Message {
     Watch(Vec<Request>),
-    Changes(Vec<Batch>),
+    Changes(Vec<Batch<Item>>),
+    /// Needs feature version 5.
+    WatchMessages(Vec<Request>),
+    Publications(Vec<Batch<Publication>>),
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -47,17 +64,19 @@ pub(super) struct Request {
 
 /// Where a watch begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum Start {
+pub(super) enum Start {
     /// With the next commit.
     Now,
     /// With the first entry of a successor.
     Beginning,
     After(LogIndex),
+    /// After the last message that the leader has broadcast, or else as `Now`. Needs feature version 5.
+    Upgrade,
 }
 
-/// The changes of a range of entries.
+/// The changes or messages of a range of entries.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Batch {
+pub(super) struct Batch<T> {
     group: GroupId,
     number: u64,
     /// What it continues: the request's start, or the previous batch.
@@ -65,14 +84,14 @@ pub(super) struct Batch {
     /// Inclusive.
     last: LogIndex,
     /// `None` if they are no longer known.
-    changes: Option<Vec<Item>>,
+    items: Option<Vec<T>>,
     /// Whether the group is retired and has no more.
     is_final: bool,
 }
 
 /// A [`Changed`](super::Changed) of a known group.
 #[derive(Debug, Serialize, Deserialize)]
-struct Item {
+pub(super) struct Item {
     entry: (Epoch, LogIndex),
     slots: [u16; 2],
     #[serde(with = "serde_bytes")]

@@ -12,6 +12,7 @@
 
 mod effects;
 mod journal;
+mod outbox;
 mod stopwatch;
 mod unapplied;
 mod watches;
@@ -35,6 +36,7 @@ use crate::util::sync::pool::Pool;
 
 use effects::Effects;
 pub(crate) use journal::Journal;
+pub(crate) use outbox::Outbox;
 use stopwatch::Stopwatch;
 pub(crate) use watches::Awaited;
 
@@ -263,6 +265,9 @@ impl Replica {
                 (self.applied, self.time) = (entry.id(), entry.time());
                 self.notes.note(self.applied.index, self.state.digest());
             }
+        }
+        if let Some(publications) = self.state.publications_mut() {
+            self.effects.record_messages(publications);
         }
         if !self.state.is_whole() {
             // Of keys that the snapshot has not reached yet, they changed none here.

@@ -110,6 +110,8 @@ pub(crate) struct Shared {
     pub denials: Mutex<AclLog>,
     /// The number of clients that use client-side caching.
     pub trackers: AtomicUsize,
+    /// How many CPUs have a subscriber that committed writes can publish to.
+    pub(crate) subscribed_cpus: AtomicUsize,
     /// By first group of a partition: whether its CPU receives all its changes.
     tracked: Box<[AtomicBool]>,
     /// The successors of which that is true.
@@ -179,6 +181,7 @@ impl Shared {
             kills: Mutex::new(Vec::new()),
             kill_count: AtomicU64::new(0),
             denials: Mutex::default(),
+            subscribed_cpus: AtomicUsize::new(0),
             trackers: AtomicUsize::new(0),
             tracked: facts.groups().map(|_| AtomicBool::new(false)).collect(),
             tracked_successors: DashSet::new(),

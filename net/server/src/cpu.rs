@@ -132,6 +132,7 @@ impl Cpu {
             shard.enable_read_through(Wanted::new(move |key| matches_any(&read_through, key)));
         }
         shard.relay_changes();
+        shard.relay_messages();
         if let Some(frequencies) = &shared.frequencies {
             let patterns = facts.settings.eviction_keys().to_vec();
             let reserved_bytes = frequencies.len_bytes() / usize::from(facts.cpu_count);
@@ -210,10 +211,13 @@ impl Cpu {
         if front.conns.ended_watches.has_due() {
             front.conns.ended_watches.take_due().iter().for_each(|watches| shard.release_watches(front, watches));
         }
+        front.subscriptions.demand.review(&front.env, shard);
         has_worked |= shard.end_turn(front, !has_worked);
         shard.handle_panics(front).into_iter().for_each(|panic| record_panic(&front.env, panic));
         if shard.is_following() {
             front.subscriptions.push_invalidations(front.env.now, &mut front.conns, shard.table());
+        }
+        if shard.is_following() || front.subscriptions.demand.has_waiting() {
             queries::confirm_following(shard, front);
         }
         if let Some(database) = &mut self.database {

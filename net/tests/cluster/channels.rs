@@ -1,5 +1,7 @@
 //! Pub/sub reaches subscribers at any node and any CPU, in both versions of the protocol.
 
+mod committed;
+
 use std::time::Duration;
 
 use super::daemons::{Cluster, Shape, until};

@@ -107,7 +107,12 @@ impl Leading<'_> {
         if let Some(evaluations) = self.leader.evaluations.existing_mut() {
             evaluations.publish(shared, self.replica.applied.index);
         }
-        self.publish_effects(shared, now);
+        if !shared.relays_messages() {
+            self.leader.broadcast.advance(self.replica, &mut shared.outputs);
+        } else if self.replica.effects.outbox().last() >= Some(first) {
+            shared.outboxes.record_change(group);
+        }
+        self.wake_notified(shared, now);
         self.wake_changed(shared, now, first);
     }
 

@@ -88,7 +88,7 @@ pub(in crate::group) struct Evaluations {
     /// The entry that the first request waits for; `None` if it waits for the read lease, a reservation or memory.
     awaited: Option<LogIndex>,
     unapplied: Unapplied,
-    /// What is published when an entry is applied: channels and messages as items.
+    /// What is published when an entry is applied, below feature version 5: channels and messages as items.
     messages: VecDeque<(LogIndex, Vec<u8>)>,
 }
 
@@ -596,7 +596,7 @@ impl Leading<'_> {
         evaluated: Evaluated,
         batch: &mut Batch,
     ) -> Result<Step, Refusal> {
-        let bytes = evaluated.encode(command);
+        let bytes = evaluated.encode(command, shared.feature_version);
         let effects = Command::decode(&bytes).expect("encoded just now");
         if let Submitted::LogFull = self.submit_write(shared, now, &Request { command: &bytes, ..*request }, effects)? {
             batch.evaluated = Some(evaluated);
@@ -606,7 +606,8 @@ impl Leading<'_> {
         let (evaluations, index) = (&mut *self.leader.evaluations, self.replica.log.last());
         evaluations.unapplied.scanned = index;
         evaluations.unapplied.by_slot.insert(request.slot, index);
-        if !evaluated.messages.is_empty() {
+        let is_logged = evaluated.logs_messages(shared.feature_version) && !planted::is(bugs::PUBLISHED_EARLY);
+        if !evaluated.messages.is_empty() && !is_logged {
             evaluations.bytes += evaluated.messages.len();
             evaluations.messages.push_back((index, evaluated.messages));
             if planted::is(bugs::PUBLISHED_EARLY) {

@@ -21,7 +21,7 @@ use core::hash::{Hash, Hasher};
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::ids::{EntryId, LogIndex, Slot};
+use crate::base::ids::{LogIndex, Slot};
 use crate::base::planted;
 use crate::base::slots::slot_of;
 use crate::base::time::{Instant, earlier};
@@ -32,9 +32,8 @@ use crate::machine::carried::Carried;
 use crate::machine::collections::waiting::Holder;
 use crate::machine::command::{Change, Command, Op, changes_of};
 use crate::machine::growth::growth_max;
-use crate::machine::leases::lease::{Grant, LeaseChange, LeaseNews, LeaseVerb};
+use crate::machine::leases::lease::{LeaseChange, LeaseNews, LeaseVerb};
 use crate::machine::module::Notice;
-use crate::machine::state::News;
 use crate::storage::log::LogFull;
 use crate::util::lazy_box::Empty;
 use crate::util::wheel::TimerId;
@@ -319,27 +318,20 @@ impl Leading<'_> {
         }
     }
 
-    /// Publishes what the entries applied last have done, and answers the reads that they unblock.
-    pub(in crate::group) fn publish_effects(&mut self, shared: &mut Shared, now: Instant) {
-        for notification in self.replica.state.take_notifications() {
-            match notification {
-                News::Lease(notification) => {
-                    if let LeaseChange::Released { .. } | LeaseChange::Expired { .. } = notification.what {
-                        let what = What::Lease(notification.slot, notification.resource.clone());
-                        if self.leader.wait_queues.queues.contains_key(&what) {
-                            self.leader.wait_queues.freed.push(what);
-                        }
-                    }
-                    publish(shared, &notification);
-                }
-                News::Moved { machine, step } => shared.outputs.publish(&[b"sm:", &machine], &step),
-                News::Ended { .. } => {}
+    /// Wakes the requests that the entries applied last have unblocked.
+    pub(in crate::group) fn wake_notified(&mut self, shared: &mut Shared, now: Instant) {
+        for LeaseNews { slot, resource, what } in self.replica.state.take_notifications() {
+            let (is_freed, lease) = (
+                matches!(what, LeaseChange::Released { .. } | LeaseChange::Expired { .. }),
+                What::Lease(slot, resource),
+            );
+            if is_freed && self.leader.wait_queues.queues.contains_key(&lease) {
+                self.leader.wait_queues.freed.push(lease);
             }
         }
         for notice in self.replica.state.take_notices() {
-            match notice {
-                Notice::Publish { channel, payload } => shared.outputs.publish(&[&channel], &payload),
-                Notice::Wake { key, topic } => self.wake(shared, now, key, topic),
+            if let Notice::Wake { key, topic } = notice {
+                self.wake(shared, now, key, topic);
             }
         }
     }
@@ -499,25 +491,4 @@ impl Leading<'_> {
             shared.outputs.reply(waiter.token, Ended::Refused(refusal));
         }
     }
-}
-
-/// Publishes what has become of a lease on the channel `lease:RESOURCE`.
-fn publish(shared: &mut Shared, notification: &LeaseNews) {
-    let given = |verb: &str, grant: &Grant| {
-        let mut text = format!("{verb} {} {} ", grant.token, grant.ttl / 1000).into_bytes();
-        text.extend_from_slice(&grant.holder);
-        text
-    };
-    // How many staged writes have taken effect, or never will.
-    let ended = |verb: &str, token: &EntryId, staged: usize| match staged {
-        0 => format!("{verb} {token}").into_bytes(),
-        _ => format!("{verb} {token} {staged}").into_bytes(),
-    };
-    let text = match &notification.what {
-        LeaseChange::Granted(grant) => given("granted", grant),
-        LeaseChange::Transferred(grant) => given("transferred", grant),
-        LeaseChange::Released { token, written } => ended("released", token, *written),
-        LeaseChange::Expired { token, dropped } => ended("expired", token, *dropped),
-    };
-    shared.outputs.publish(&[b"lease:", &notification.resource], &text);
 }

@@ -8,7 +8,7 @@ use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Flags};
 use crate::machine::descriptor::{Descriptor, Fencing, Keys, Right};
 use crate::machine::growth::record_bytes;
-use crate::machine::module::{Context, ModuleState, News, find_state};
+use crate::machine::module::{Context, ModuleState, find_state};
 use crate::machine::table::{Divisible, Table, Totals};
 
 pub(in crate::machine) type Automata = Table<Automaton>;
@@ -73,7 +73,7 @@ impl ModuleState for Automata {
         if let Some(Moved { message, effect }) =
             super::apply((self, find_state(context.earlier)), context.at, command, answer)
         {
-            context.news.push(News::Moved { machine: command.key.to_vec(), step: message });
+            context.publish([b"sm:", command.key].concat(), message);
             context.record(effect);
         }
     }

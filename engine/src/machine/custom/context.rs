@@ -76,7 +76,7 @@ impl<'a> Context<'a> {
         self.timers.cancel(id)
     }
 
-    /// Publishes a pub/sub message, at most once: it is lost if the leader fails first.
+    /// Publishes a pub/sub message. A connected subscriber gets it once, also across a failover, or is disconnected.
     ///
     /// Returns `false`, and drops it, if the entry would publish more than [`REPLY_BYTES_MAX`].
     pub fn publish(&mut self, channel: &[u8], payload: &[u8]) -> bool {

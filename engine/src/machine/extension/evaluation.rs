@@ -8,7 +8,7 @@
 //!  script    items: client (from feature version 4), sha, source, caller, number of keys, keys, arguments
 //!  publish   items: channel, message; time: one more than the subscribers at the client's node, or 0
 //!  claim     one blocking command, or the write that gives its result back; time: its hints
-//!  effects   items: the request's digest, its reply; nested: the writes
+//!  effects   items: the request's digest, its reply, its messages if any (from feature version 5); nested: the writes
 //! ```
 //!
 //! A node that does not resend writes gives a claim a request id, under which its reply is kept whole. The id's contents are the
@@ -315,10 +315,22 @@ fn stored<'a>(effects: &Command<'a>) -> Option<(u64, &'a [u8])> {
     Some((u64::from_le_bytes(list.next()?.try_into().ok()?), list.next()?))
 }
 
-fn encode_effects(request: &Command<'_>, (digest, reply): (u64, &[u8]), writes: &[u8]) -> Encoded {
+/// Iterates over the channels and payloads that a command publishes, if it holds effects.
+pub(in crate::machine) fn logged_messages<'a>(command: &Command<'a>) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
+    let messages = is_effects(command).then(|| items(command.arguments()).nth(2)).flatten();
+    itertools::Itertools::tuples(items(messages.unwrap_or_default()))
+}
+
+fn encode_effects(
+    request: &Command<'_>,
+    (digest, reply): (u64, &[u8]),
+    writes: &[u8],
+    messages: Option<&[u8]>,
+) -> Encoded {
     let mut arguments = Vec::with_capacity(reply.len() + 16);
     push_item(&mut arguments, &digest.to_le_bytes());
     push_item(&mut arguments, reply);
+    messages.inspect(|messages| push_item(&mut arguments, messages));
     let id = [MODULE, if is(request, &[CLAIM]) { RECEIPT } else { EFFECTS }];
     Encoded::with_list(id, request.routing_key(), &arguments, writes)
 }

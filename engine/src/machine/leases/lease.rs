@@ -136,6 +136,28 @@ pub struct LeaseNews {
     pub what: LeaseChange,
 }
 
+impl LeaseNews {
+    /// Returns the message for the channel `lease:RESOURCE`.
+    pub(crate) fn message(&self) -> Vec<u8> {
+        let given = |verb: &str, grant: &Grant| {
+            let mut text = format!("{verb} {} {} ", grant.token, grant.ttl / 1000).into_bytes();
+            text.extend_from_slice(&grant.holder);
+            text
+        };
+        // How many staged writes have taken effect, or never will.
+        let ended = |verb: &str, token: &EntryId, staged: usize| match staged {
+            0 => format!("{verb} {token}").into_bytes(),
+            _ => format!("{verb} {token} {staged}").into_bytes(),
+        };
+        match &self.what {
+            LeaseChange::Granted(grant) => given("granted", grant),
+            LeaseChange::Transferred(grant) => given("transferred", grant),
+            LeaseChange::Released { token, written } => ended("released", token, *written),
+            LeaseChange::Expired { token, dropped } => ended("expired", token, *dropped),
+        }
+    }
+}
+
 /// A change in the ownership of a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LeaseChange {

@@ -1,26 +1,24 @@
-//! Sends the changes of this shard's groups to the nodes that watch them.
+//! Sends the changes or messages of this shard's groups to the nodes that watch them.
 //!
 //! # Bounds
 //! One position per group and node, and nothing is queued: a node that falls behind the log is told so. A turn sends about
-//! [`TURN_BYTES`], and nothing over a congested connection.
+//! [`Topic::TURN_BYTES`], and nothing over a congested connection.
 
+use core::ops::RangeInclusive;
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Batch, Item, Message, Outgoing, RENEW_EVERY, Request, Start};
-use crate::base::ids::{GroupId, NodeId};
+use super::{Batch, Message, Outgoing, RENEW_EVERY, Request, Start};
+use crate::base::ids::{GroupId, LogIndex, NodeId};
 use crate::base::planted;
 use crate::base::time::Instant;
 use crate::engine::Engine;
-use crate::shard::change_scan::{self, Coverage};
-use crate::shard::router::RoutingTable;
-use crate::shard::{Changed, Host};
+use crate::shard::Host;
 
-const BATCH_ENTRIES: u64 = 256;
-const TURN_BYTES: usize = 256 << 10;
-/// A batch with more than this is replaced by a reset.
-const BATCH_BYTES_MAX: usize = 2 << 20;
-const ITEM_BYTES: usize = 32;
+/// About what an item or a batch takes beside its texts.
+pub(super) const ITEM_BYTES: usize = 32;
+/// A larger batch travels alone, so that the largest fits a frame.
+const SHARED_BYTES_MAX: usize = 256 << 10;
 const RETRY_AFTER: Duration = Duration::from_millis(2);
 
 #[derive(Debug, Default)]
@@ -66,95 +64,102 @@ impl Watchers {
         (!self.due.is_empty()).then_some(self.retry_at)
     }
 
-    /// Sends what is new. `committed` lists the groups that may have committed something in this turn.
-    pub(in crate::shard) fn end_turn<O>(
+    /// Has each watcher of a group get a batch, even an empty one.
+    pub(super) fn reply_to_all(&mut self, now: Instant, group: GroupId) {
+        for (name, watcher) in self.all.range_mut(names_of(group)) {
+            (watcher.awaits_reply, self.retry_at) = (true, now);
+            self.due.insert(*name);
+        }
+    }
+
+    /// Sends what is new, and returns the batches for the node `own`. `committed` lists the groups that may have something new.
+    pub(in crate::shard) fn end_turn<O, T: Topic>(
         &mut self,
         host: &mut impl Host<O>,
-        (engine, table): (&Engine, &RoutingTable),
+        topic: &T,
+        own: NodeId,
         committed: &[GroupId],
-    ) {
+    ) -> Vec<Batch<T::Item>> {
         let now = host.now();
         if now >= self.expire_at {
             self.expire_at = now.saturating_add(RENEW_EVERY);
             self.all.retain(|_, watcher| now.since(watcher.renewed_at) < 6 * RENEW_EVERY);
         }
         for group in committed {
-            self.due.extend(self.all.range((*group, NodeId(0))..=(*group, NodeId(u16::MAX))).map(|(name, _)| *name));
+            self.due.extend(self.all.range(names_of(*group)).map(|(name, _)| *name));
         }
         let mut names: Vec<(GroupId, NodeId)> = self.due.iter().copied().collect();
         let served_len = names.partition_point(|name| Some(*name) <= self.served);
         names.rotate_left(served_len);
-        let (mut outgoing, mut bytes) = (Outgoing(Vec::new()), 0);
+        let (mut outgoing, mut local, mut bytes) = (Outgoing(Vec::new()), Vec::new(), 0);
         self.retry_at = now.saturating_add(RETRY_AFTER);
         for name @ (group, node) in names {
-            let Some((watcher, link)) = self.all.get_mut(&name).zip(host.link_to(node, group)) else {
+            let link = host.link_to(node, group);
+            let Some(watcher) = self.all.get_mut(&name).filter(|_| link.is_some() || node == own) else {
                 self.due.remove(&name);
                 continue;
             };
-            if bytes >= TURN_BYTES {
+            if bytes >= T::TURN_BYTES {
                 self.retry_at = now;
                 break;
-            } else if !host.is_congested(link) {
-                let batch = watcher.next_batch((engine, table), group, &mut bytes);
-                if batch.as_ref().is_some_and(|batch| Some(batch.last) < engine.told(group)) {
-                    self.retry_at = now;
-                } else {
-                    self.due.remove(&name);
-                }
-                batch.into_iter().for_each(|batch| outgoing.push(link, batch));
-                self.served = Some(name);
+            } else if link.is_some_and(|link| host.is_congested(link)) {
+                continue;
+            }
+            self.served = Some(name);
+            let skips = planted::is(planted::WATCH_RESUMES_AT_THE_END) && watcher.awaits_reply;
+            let read = topic.read(group, node, if skips { Start::Now } else { watcher.start });
+            let Some(read) = read.filter(|read| watcher.wants(read)) else {
+                self.due.remove(&name);
+                continue;
+            };
+            if read.has_more {
+                self.retry_at = now;
+            } else {
+                self.due.remove(&name);
+            }
+            bytes += ITEM_BYTES + read.bytes;
+            let Read { items, last, is_final, .. } = read;
+            let batch = Batch { group, number: watcher.number, start: watcher.start, last, items, is_final };
+            (watcher.start, watcher.awaits_reply) = (Start::After(last), false);
+            match link {
+                Some(link) if read.bytes > SHARED_BYTES_MAX => T::message(vec![batch]).send(host, link),
+                Some(link) => outgoing.push(link, batch),
+                None => local.push(batch),
             }
         }
-        outgoing.send(host, Message::Changes);
+        outgoing.send(host, T::message);
+        local
     }
 }
 
 impl Watcher {
-    /// Returns what it has to be sent, if anything, and adds its size to `bytes`.
-    fn next_batch(
-        &mut self,
-        (engine, table): (&Engine, &RoutingTable),
-        group: GroupId,
-        bytes: &mut usize,
-    ) -> Option<Batch> {
-        let is_retired = engine.successors_of(group).is_some();
-        if !is_retired && table.holders(group).all(|node| node != engine.replica_id().node) {
-            return None;
-        }
-        let (visible, before) = (change_scan::end_of(engine, group), *bytes);
-        let after = match self.start {
-            Start::After(_) if planted::is(planted::WATCH_RESUMES_AT_THE_END) && self.awaits_reply => visible,
-            Start::Now => visible,
-            Start::Beginning => engine.seeded_at(group).unwrap_or_default(),
-            Start::After(index) => index,
-        };
-        let mut items = Vec::new();
-        let last = match change_scan::coverage(engine, group, after) {
-            Coverage::None => return None,
-            Coverage::Gap => None,
-            Coverage::Whole => {
-                let mut add = |&Changed { slots, key, at: (_, id), event }: &Changed<'_>| {
-                    *bytes += ITEM_BYTES + key.map_or(0, <[u8]>::len);
-                    if *bytes - before <= BATCH_BYTES_MAX {
-                        let (slots, key) = ([slots.first.0, slots.last.0], key.map(<[u8]>::to_vec));
-                        items.push(Item { entry: (id.epoch, id.index), slots, key, event: event.to_owned() });
-                    }
-                };
-                change_scan::read((engine, table), group, (after, BATCH_ENTRIES), &mut add).map(|(last, _)| last)
-            }
-        };
-        let changes = last.filter(|_| *bytes - before <= BATCH_BYTES_MAX).map(|_| items);
-        let (start, last) = (self.start, last.unwrap_or(visible));
-        let is_final = is_retired && last >= visible;
-        self.start = Start::After(last);
-        *bytes += ITEM_BYTES;
-        (core::mem::take(&mut self.awaits_reply) || is_final || start != self.start).then_some(Batch {
-            group,
-            number: self.number,
-            start,
-            last,
-            changes,
-            is_final,
-        })
+    fn wants<T>(&self, read: &Read<T>) -> bool {
+        self.awaits_reply || read.is_final || self.start != Start::After(read.last)
     }
+}
+
+fn names_of(group: GroupId) -> RangeInclusive<(GroupId, NodeId)> {
+    (group, NodeId(0))..=(group, NodeId(u16::MAX))
+}
+
+/// What is watched.
+pub(in crate::shard) trait Topic {
+    type Item;
+
+    /// About how much a turn sends.
+    const TURN_BYTES: usize;
+
+    /// Reads the next batch for a node, unless the replica here cannot tell now.
+    fn read(&self, group: GroupId, node: NodeId, start: Start) -> Option<Read<Self::Item>>;
+
+    fn message(batches: Vec<Batch<Self::Item>>) -> Message;
+}
+
+/// The content of a [`Batch`].
+pub(in crate::shard) struct Read<T> {
+    pub(super) items: Option<Vec<T>>,
+    pub(super) bytes: usize,
+    pub(super) last: LogIndex,
+    pub(super) has_more: bool,
+    pub(super) is_final: bool,
 }

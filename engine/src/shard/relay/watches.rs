@@ -1,9 +1,8 @@
 //! Requests the changes of the groups that this node is no member of, and hands each group to and from the local scan.
 
-use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Batch, Item, Message, Outgoing, RENEW_EVERY, Request, Start};
+use super::{BEGIN_WITHIN, Batch, END_WITHIN, Item, Message, Outgoing, RENEW_EVERY, RETRY_EVERY, Request, Start};
 use crate::base::ids::{EntryId, GroupId, NodeId, Slot};
 use crate::base::slots::SlotRange;
 use crate::base::time::Instant;
@@ -11,13 +10,6 @@ use crate::engine::Engine;
 use crate::shard::change_scan::{self, ChangeScan, Coverage};
 use crate::shard::router::RoutingTable;
 use crate::shard::{Changed, Host};
-
-/// How long subscribers wait for the first replies. A group that replies later is reset.
-const BEGIN_WITHIN: Duration = Duration::from_secs(1);
-/// How long the successors of a retired group wait for its last changes.
-const END_WITHIN: Duration = Duration::from_secs(2);
-/// How soon a request without a reply is repeated.
-const RETRY_EVERY: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Watches {
@@ -78,9 +70,14 @@ impl Watches {
     }
 
     /// Reports the changes of the batches that continue their watches.
-    pub(in crate::shard) fn handle<O>(&mut self, host: &mut impl Host<O>, table: &RoutingTable, batches: Vec<Batch>) {
+    pub(in crate::shard) fn handle<O>(
+        &mut self,
+        host: &mut impl Host<O>,
+        table: &RoutingTable,
+        batches: Vec<Batch<Item>>,
+    ) {
         let now = host.now();
-        for Batch { group, number, start, last, changes, is_final } in batches {
+        for Batch { group, number, start, last, items: changes, is_final } in batches {
             let Some(watch) = self.all.get_mut(&group).filter(|watch| watch.number == number) else { continue };
             if start != watch.start {
                 (watch.number, self.review_at) = (0, now);
@@ -209,7 +206,7 @@ impl Watches {
                 (watch.retired_at, watch.send_at) = (Some(now), now);
             }
             let after = match watch.start {
-                Start::Now => change_scan::end_of(engine, group),
+                Start::Now | Start::Upgrade => change_scan::end_of(engine, group),
                 Start::Beginning => engine.seeded_at(group).unwrap_or_default(),
                 Start::After(index) => index,
             };
@@ -231,6 +228,8 @@ impl Watches {
 
 #[cfg(all(test, feature = "testing"))]
 mod tests {
+    use core::time::Duration;
+
     use super::*;
     use crate::base::slots::SlotMap;
     use crate::config::Config;

@@ -3,16 +3,19 @@
 //! The log holds commands, but change feeds need their effects, which each replica learns when it applies them.
 //!
 //! # Bounds
-//! 8 bytes for each such entry that is in the log, and 16 for each such write in a transaction. The [`Journal`] has its own.
+//! 8 bytes for each such entry that is in the log, and 16 for each such write in a transaction. The [`Journal`] and the
+//! [`Outbox`] have their own.
 
 use core::hash::{Hash, Hasher};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::journal::Journal;
+use super::outbox::Outbox;
 use crate::base::ids::LogIndex;
 use crate::machine::keys::history::Details;
 use crate::machine::module::Effect;
+use crate::machine::publication::Publication;
 use crate::storage::log::Log;
 use crate::util::lazy_box::LazyBox;
 
@@ -26,6 +29,7 @@ pub(crate) struct Effects {
     /// Entry and position of the writes that changed nothing, in transactions that changed something.
     idle_writes: LazyBox<VecDeque<(LogIndex, usize)>>,
     journal: LazyBox<Journal>,
+    outbox: LazyBox<Outbox>,
 }
 
 /// Equal logs have equal effects.
@@ -68,6 +72,22 @@ impl Effects {
         self.journal.existing_mut().into_iter().for_each(|journal| journal.trim(log));
     }
 
+    /// Takes the messages of the entries applied last.
+    pub(super) fn record_messages(&mut self, publications: &mut Vec<Publication>) {
+        self.outbox.append(publications);
+    }
+
+    #[inline]
+    pub(crate) fn outbox(&self) -> &Outbox {
+        &self.outbox
+    }
+
+    /// Returns the outbox, if it has ever had a message.
+    #[inline]
+    pub(crate) fn outbox_mut(&mut self) -> Option<&mut Outbox> {
+        self.outbox.existing_mut()
+    }
+
     pub(crate) fn journal(&self) -> &Journal {
         &self.journal
     }
@@ -82,6 +102,7 @@ impl Effects {
         self.idle.clear();
         self.idle_writes.clear();
         self.journal = LazyBox::default();
+        self.outbox = LazyBox::default();
         self.unknown = last;
     }
 

@@ -1,6 +1,6 @@
 //! Pub/sub subscriptions.
 //!
-//! Messages reach subscribers on any node at most once and are not logged. Only connected subscribers receive a
+//! Messages reach subscribers on any node at most once. Only connected subscribers receive a
 //! message, and those that may have missed one are disconnected.
 //!
 //! # Bounds
@@ -22,6 +22,14 @@ const RESERVED: &[u8] = b"__key";
 /// Whether a subscription is about key events.
 pub(crate) fn is_about_keys(name: &[u8]) -> bool {
     name.starts_with(RESERVED)
+}
+
+/// The channel on which a node plays Sentinel.
+pub(crate) const SWITCH_MASTER: &[u8] = b"+switch-master";
+
+/// Whether a subscription needs the messages of committed writes.
+pub(crate) fn is_about_writes(kind: Kind, name: &[u8]) -> bool {
+    kind != Kind::Shard && name != SWITCH_MASTER && !is_about_keys(name)
 }
 
 /// Whether `pattern` matches `channel`. Keyspace channels match only patterns with their prefix, so that `*` does not

@@ -101,6 +101,11 @@ pub(super) fn record(
         exchange.machines.record(index, machines.into(), |new| exchange.post_machine_versions(&new.active_versions()));
     }
     if let Some((index, status)) = status {
+        let before = env.shared.feature_version();
         env.shared.upgrade.record(index, status);
+        if env.shared.feature_version() > before {
+            // An idle CPU may have to ask for the messages that leaders no longer broadcast.
+            exchange.wake_cpus();
+        }
     }
 }

@@ -38,10 +38,14 @@ pub(super) fn ask(
 ) {
     if cpu == front.env.id {
         answer(shard, front, origin, (kind, task));
-    } else if let Some(token) = shard.begin(front, origin, Executor::Cpu(cpu), Effect::None)
-        && !front.mailboxes.try_send(cpu, kind, |out| frames::encode_task(out, token, task, 0))
-    {
-        shard.complete(front, token, &Failed::overload("the mailbox to the CPU that owns the group").into());
+    } else if let Some(token) = shard.begin(front, origin, Executor::Cpu(cpu), Effect::None) {
+        let encode = |out: &mut Vec<u8>| frames::encode_task(out, token, task, 0);
+        if matches!(kind, RecordKind::Follow | RecordKind::Subscribe) {
+            // The client expects no reply to these, so they cannot be refused. It sends one at a time.
+            front.mailboxes.send(cpu, kind, encode);
+        } else if !front.mailboxes.try_send(cpu, kind, encode) {
+            shard.complete(front, token, &Failed::overload("the mailbox to the CPU that owns the group").into());
+        }
     }
 }
 
@@ -67,6 +71,7 @@ pub(super) fn answer(shard: &mut Shard, front: &mut Front, origin: Origin, (kind
             databases::count_held(front.view(shard), &mut answer);
             Ok(())
         }
+        RecordKind::Subscribe => return front.subscriptions.demand.add(&front.env, shard, origin),
         RecordKind::Follow => return front.subscriptions.await_following(&front.env, shard, origin),
         _ => {
             // The reply to `CLIENT KILL` waits for this.
@@ -110,7 +115,8 @@ pub(super) fn answer_node(
 
 /// Answers the connections that wait for this CPU to follow all changes, if it does.
 pub(super) fn confirm_following(shard: &Shard, front: &mut Front) {
-    for origin in front.subscriptions.take_followers(front.env.now, shard) {
+    let subscribers = front.subscriptions.demand.take_confirmed(front.env.now, shard);
+    for origin in front.subscriptions.take_followers(front.env.now, shard).into_iter().chain(subscribers) {
         let mut answer = Vec::new();
         AnswerSink::into(&mut answer).ok();
         front.deliver(origin, &Response::of_node(&answer));

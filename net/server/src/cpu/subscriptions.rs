@@ -2,6 +2,7 @@
 
 pub(super) mod core_events;
 pub(super) mod counts;
+mod demand;
 pub(super) mod destination;
 pub(super) mod fan_out;
 pub(super) mod feeds;
@@ -40,6 +41,7 @@ const FOLLOW_FOR: Duration = Duration::from_secs(3);
 #[derive(Debug, Default)]
 pub(crate) struct Subscriptions {
     pub(super) channels: Channels,
+    pub(super) demand: demand::Demand,
     pub(super) watchers: Watchers,
     pub(super) feeds: feeds::Feeds,
     pub(super) contacts: Contacts,
@@ -174,7 +176,8 @@ impl Subscriptions {
     }
 
     pub(super) fn wake_at(&self, maintenance_at: Instant) -> Option<Instant> {
-        let push_at = (self.watchers.has_events_left() || self.fan_out.is_polling()).then_some(maintenance_at);
+        let has_waiting = self.fan_out.is_polling() || self.demand.has_waiting();
+        let push_at = (self.watchers.has_events_left() || has_waiting).then_some(maintenance_at);
         [push_at, self.feeds.wake_at(), self.tracker.wake_at()].into_iter().flatten().min()
     }
 

@@ -126,11 +126,17 @@ impl Evaluated {
         self.writes.is_empty() && self.messages.is_empty() && !self.is_recorded
     }
 
+    /// Whether its entry holds its messages. Otherwise only the leader has them.
+    pub(crate) fn logs_messages(&self, version: FeatureVersion) -> bool {
+        !self.messages.is_empty() && version >= FeatureVersion::V5
+    }
+
     /// Returns the command to log for `request`.
-    pub(crate) fn encode(&self, request: &Command<'_>) -> Vec<u8> {
+    pub(crate) fn encode(&self, request: &Command<'_>, version: FeatureVersion) -> Vec<u8> {
         let (Carried { request: id, .. }, command) = unwrapped(request);
         let digest = if self.is_recorded { command.request_digest() } else { 0 };
-        let effects = encode_effects(&command, (digest, &self.reply), &self.writes);
+        let messages = self.logs_messages(version).then_some(&self.messages[..]);
+        let effects = encode_effects(&command, (digest, &self.reply), &self.writes, messages);
         if !self.is_recorded {
             return effects.0;
         }

@@ -9,7 +9,7 @@ use quorate_engine::machine::command::Command;
 use quorate_engine::machine::extension::evaluation::Sources;
 use quorate_engine::output::{Output, Token};
 use quorate_engine::router::{Connection, Effect, Retry, Task};
-use quorate_engine::serving::{Changed, Code, Failed, Host, Joined, Response, Source};
+use quorate_engine::serving::{Changed, Code, Failed, Host, Joined, Published, Response, Source};
 use quorate_engine::time::Instant;
 use quorate_engine::{Level, versions};
 use quorate_resp::Encoder;
@@ -192,6 +192,15 @@ impl Host<Origin> for Front {
         if self.env.facts.cpu_count > 1 {
             self.mailboxes.broadcast(RecordKind::Changed, |out| frames::encode_change(out, changed));
         }
+    }
+
+    fn deliver_message(&mut self, &Published { channel, payload, .. }: &Published<'_>) {
+        self.publish_locally(&Publish { audience: Audience::Channel, channel, payload });
+    }
+
+    fn miss_messages(&mut self, _: GroupId) {
+        self.subscriptions.channels.miss_writes(&mut self.conns);
+        self.mailboxes.broadcast(RecordKind::Skipped, |_| {});
     }
 
     #[inline]

@@ -54,6 +54,10 @@ pub(crate) enum RecordKind {
     Stats,
     /// A request frame that is answered once the CPU follows the changes of all its groups.
     Follow,
+    /// The same for their messages.
+    Subscribe,
+    /// Messages of committed writes were skipped. It has no frame.
+    Skipped,
     /// A request frame for `CLIENT UNBLOCK`.
     Unblock,
     /// A request frame that asks for the sizes of the numbered databases that the CPU holds.
@@ -69,7 +73,7 @@ pub(crate) enum RecordKind {
 }
 
 impl RecordKind {
-    const ALL: [Self; 13] = [
+    const ALL: [Self; 15] = [
         Self::Frame,
         Self::Log,
         Self::Changes,
@@ -77,6 +81,8 @@ impl RecordKind {
         Self::Status,
         Self::Stats,
         Self::Follow,
+        Self::Subscribe,
+        Self::Skipped,
         Self::Unblock,
         Self::Databases,
         Self::Changed,

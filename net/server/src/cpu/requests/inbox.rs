@@ -45,6 +45,8 @@ impl Inbox {
 fn handle(shard: &mut Shard, front: &mut Front, kind: RecordKind, record: &[u8]) {
     if kind == RecordKind::Overflow {
         return front.subscriptions.record_overflow(&front.env, &mut front.conns, shard.table());
+    } else if kind == RecordKind::Skipped {
+        return front.subscriptions.channels.miss_writes(&mut front.conns);
     }
     let ((cpu, bytes), limits) = (mailboxes::sender(record), front.env.facts.body_limits());
     if kind == RecordKind::Gap {

@@ -11,7 +11,7 @@ use quorate_resp::plan::{Parts, Plan};
 use quorate_resp::table::{Barrier, CommandId, CommandRow, Control, Flags, Property};
 use quorate_resp::{Args, Protocol};
 
-use crate::context::pubsub::is_about_keys;
+use crate::context::pubsub::{Kind, is_about_keys, is_about_writes};
 use crate::context::stage::Stage;
 use crate::cpu::commands::scripts;
 use crate::cpu::connections::Connections;
@@ -79,7 +79,15 @@ pub(super) fn follows_changes(row: &CommandRow, args: Args<'_>) -> bool {
     row.has(Property::Tracks) || (row.has(Property::KeyEvents) && args.iter().skip(1).any(is_about_keys))
 }
 
-/// Holds such a request until every CPU has confirmed that it follows, so that no change after its reply is missed.
+/// Whether it makes its connection a consumer of the messages of committed writes.
+pub(super) fn follows_messages(row: &CommandRow, args: Args<'_>) -> bool {
+    if row.has(Property::KeyEvents) {
+        return args.iter().skip(1).any(|name| is_about_writes(Kind::Channel, name));
+    }
+    row.has(Property::Subscribes) && row.id != Some(CommandId::Ssubscribe)
+}
+
+/// Holds such requests until every CPU has confirmed that it follows, so that nothing after their reply is missed.
 pub(super) fn before_following(resp: &mut Resp) -> Result<(), Stall> {
     stall_if(resp.awaits_following && !resp.replies.is_empty())?;
     resp.awaits_following = false;

@@ -222,8 +222,8 @@ impl Handler<'_> {
         let resp = self.client();
         let (row, database) = (resolved.ok(), resp.session.database());
         ordering::before_session(resp, row)?;
-        if row.is_some_and(|row| ordering::follows_changes(row, args)) {
-            self.await_following()?;
+        if let Some(row) = row.filter(|row| row.has(Property::Tracks) || row.has(Property::Subscribes)) {
+            self.await_following(row, args)?;
         }
         self.scratch.parts.database = database;
         // A refusal counts only if the request is permitted and the session does not answer it.
@@ -268,13 +268,22 @@ impl Handler<'_> {
         Ok(result.inspect_err(|_| resp.session.say_again(before))?)
     }
 
-    /// Has every CPU begin to follow the groups of other nodes.
+    /// Has every CPU begin to follow the changes and messages that a request subscribes to.
     #[cold]
-    fn await_following(&mut self) -> Result<(), Stall> {
+    fn await_following(&mut self, row: &CommandRow, args: Args<'_>) -> Result<(), Stall> {
         let resp = self.client();
-        if !resp.awaits_following && resp.session.trust() == Trust::Authenticated && self.shard.needs_relay() {
-            self.client().awaits_following = true;
-            self.context().ask_all_cpus(RecordKind::Follow, |_, _, _| {}, b"");
+        if !resp.awaits_following && resp.session.trust() == Trust::Authenticated {
+            let needs_changes = ordering::follows_changes(row, args) && self.shard.needs_relay();
+            let needs_messages =
+                ordering::follows_messages(row, args) && !self.front.subscriptions.channels.follows_writes();
+            for kind in needs_changes
+                .then_some(RecordKind::Follow)
+                .into_iter()
+                .chain(needs_messages.then_some(RecordKind::Subscribe))
+            {
+                self.client().awaits_following = true;
+                self.context().ask_all_cpus(kind, |_, _, _| {}, b"");
+            }
         }
         ordering::before_following(self.client())
     }

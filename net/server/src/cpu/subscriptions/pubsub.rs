@@ -9,6 +9,7 @@
 //! A standalone connection gets only the events of its databases, each under that number and without the prefix.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 
 use quorate_client::wire::{Audience, Publish};
 use quorate_engine::machine::database::{Database, FLUSH_EVENT};
@@ -19,7 +20,7 @@ use quorate_resp::table::needs::{Need, Right};
 
 use super::gaps::ChannelSet;
 use crate::access::needs;
-use crate::context::pubsub::{Kind, SUBSCRIPTIONS_MAX, Subscriptions, is_about_keys};
+use crate::context::pubsub::{Kind, SUBSCRIPTIONS_MAX, SWITCH_MASTER, Subscriptions, is_about_keys, is_about_writes};
 use crate::cpu::connections::resp::Resp;
 use crate::cpu::connections::{Connections, clients};
 use crate::cpu::env::Env;
@@ -30,6 +31,8 @@ use crate::io::transport::ConnId;
 pub(crate) struct Channels {
     subscriptions: Subscriptions,
     has_key_events: bool,
+    /// The connections that follow the messages of committed writes.
+    write_followers: BTreeSet<ConnId>,
 }
 
 impl Channels {
@@ -49,6 +52,7 @@ impl Channels {
                 own.push((kind, name.clone()));
             }
             confirm(env, (conns, conn), (kind, "subscribe"), Some(&name));
+            self.review_writes(env, conn, conns.table.client(conn));
             self.review_key_events(env, &name);
         }
         Ok(())
@@ -73,13 +77,14 @@ impl Channels {
             self.subscriptions.remove(&env.shared.channels, kind, &name, conn);
             conns.table.client(conn).subscriptions.retain(|(known, other)| *known != kind || *other != name);
             confirm(env, (conns, conn), (kind, "unsubscribe"), Some(&name));
+            self.review_writes(env, conn, conns.table.client(conn));
             self.review_key_events(env, &name);
         }
     }
 
     /// Brings a message of Sentinel's `+switch-master` to the standalone subscribers on this CPU.
     pub(crate) fn deliver_switch(&mut self, conns: &mut Connections, text: &str) {
-        let publish = Publish { audience: Audience::Channel, channel: b"+switch-master", payload: text.as_bytes() };
+        let publish = Publish { audience: Audience::Channel, channel: SWITCH_MASTER, payload: text.as_bytes() };
         self.deliver_to(conns, &|resp: &Resp| resp.session.database().is_some(), &publish);
     }
 
@@ -88,6 +93,7 @@ impl Channels {
         let ended = core::mem::take(&mut resp.subscriptions);
         ended.iter().for_each(|(kind, name)| _ = self.subscriptions.remove(&env.shared.channels, *kind, name, conn));
         ended.iter().find(|(_, name)| is_about_keys(name)).inspect(|(_, name)| self.review_key_events(env, name));
+        self.review_writes(env, conn, resp);
         recount(env, resp);
     }
 
@@ -111,13 +117,7 @@ impl Channels {
                 }
             }
         }
-        concerned.retain(|conn| conns.outbox.is_open(*conn));
-        if !concerned.is_empty() {
-            tracing::warn!(count = concerned.len(), "disconnected subscribers that may have missed messages");
-        }
-        let why = b"-DROPPED this node fell behind or lost a connection: messages may have been lost and unanswered \
-                    requests may have taken effect; reconnect and subscribe again, or use XREAD\r\n";
-        concerned.into_iter().for_each(|conn| conns.outbox.dismiss(conn, why));
+        dismiss(conns, concerned);
     }
 
     /// Publishes the events about a key, or a whole group, to this CPU's subscribers.
@@ -177,6 +177,29 @@ impl Channels {
         });
     }
 
+    /// Whether a subscriber on this CPU has all CPUs follow the messages of committed writes.
+    pub(crate) fn follows_writes(&self) -> bool {
+        !self.write_followers.is_empty()
+    }
+
+    /// Disconnects the subscribers on this CPU that may have missed a message of a committed write.
+    pub(crate) fn miss_writes(&self, conns: &mut Connections) {
+        dismiss(conns, self.write_followers.clone());
+    }
+
+    /// The subscriptions of a connection have changed.
+    fn review_writes(&mut self, env: &Env, conn: ConnId, resp: &Resp) {
+        // Relaxed: see `Demand::review`.
+        if resp.subscriptions.iter().any(|(kind, name)| is_about_writes(*kind, name)) {
+            if self.write_followers.insert(conn) && self.write_followers.len() == 1 {
+                env.shared.subscribed_cpus.fetch_add(1, Ordering::Relaxed);
+                env.shared.exchange.wake_cpus();
+            }
+        } else if self.write_followers.remove(&conn) && self.write_followers.is_empty() {
+            env.shared.subscribed_cpus.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+
     /// Follows this node's logs while a client on this CPU subscribes to key events. The subscription to `name` has changed.
     fn review_key_events(&mut self, env: &Env, name: &[u8]) {
         if is_about_keys(name) && self.subscriptions.has_key_events() != self.has_key_events {
@@ -184,6 +207,16 @@ impl Channels {
             if self.has_key_events { env.begin_following() } else { env.end_following() }
         }
     }
+}
+
+fn dismiss(conns: &mut Connections, mut concerned: BTreeSet<ConnId>) {
+    concerned.retain(|conn| conns.outbox.is_open(*conn));
+    if !concerned.is_empty() {
+        tracing::warn!(count = concerned.len(), "disconnected subscribers that may have missed messages");
+    }
+    let why = b"-DROPPED this node fell behind or lost a connection: messages may have been lost and unanswered \
+                requests may have taken effect; reconnect and subscribe again, or use XREAD\r\n";
+    concerned.into_iter().for_each(|conn| conns.outbox.dismiss(conn, why));
 }
 
 fn is_allowed(resp: &Resp, need: Option<Need<'_>>) -> bool {
