@@ -233,6 +233,7 @@ struct Sim {
     resumed_through: BTreeMap<GroupId, LogIndex>,
     /// Half-open ranges of entries whose effects some replica does not know.
     copied: BTreeSet<(GroupId, LogIndex, LogIndex)>,
+    messages: workloads::messages::Ledger,
     /// Nodes that lost their memory: no more than every group tolerates.
     amnesiacs: BTreeSet<NodeId>,
     /// The replica that was corrupted last.
@@ -408,6 +409,7 @@ impl Sim {
             disks: BTreeMap::new(),
             resumed_through: BTreeMap::new(),
             copied: BTreeSet::new(),
+            messages: Default::default(),
             amnesiacs: BTreeSet::new(),
             damaged: None,
             is_healed: false,

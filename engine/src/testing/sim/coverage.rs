@@ -63,6 +63,7 @@ const OF_WORKLOADS: &[&[&str]] = &[
     &pipelines::SOMETIMES,
     &moves::SOMETIMES,
     &cutovers::SOMETIMES,
+    &super::workloads::messages::SOMETIMES,
     &relays::SOMETIMES,
     &stops::SOMETIMES,
     &versions::SOMETIMES,

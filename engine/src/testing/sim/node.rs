@@ -55,7 +55,7 @@ pub(super) struct Node {
     passed_on: BTreeMap<Token, Request>,
     /// Readers of published values, used by its other threads.
     lines: BTreeMap<GroupId, LeasedReader>,
-    connections: Connections,
+    pub(super) connections: Connections,
     pub(super) wal: Option<super::workloads::wal::Wal>,
 }
 
@@ -195,6 +195,7 @@ impl Sim {
         self.watch(id);
         self.observe_versions(id);
         self.observe_relays(id);
+        self.observe_messages(id);
         self.note_relayed(id, &sent);
         if let Some(batch) = batch {
             self.begin_sync(id, batch);
@@ -408,8 +409,10 @@ impl Sim {
             self.read_through.as_ref().map(super::workloads::read_through::Workload::keys),
         );
         shard.relay_changes();
+        shard.relay_messages();
         if self.plan.has(Feature::Relays) {
             shard.follow_changes(true);
+            shard.follow_messages(Instant(0), true);
         }
         let nonce = self.upgrade.build_of(id).nonce(number);
 
@@ -665,7 +668,7 @@ impl Performer<'_> {
                 });
             }
             Output::Ask { group, ask } => self.sent.push(Sent::Ask { from: self.from, group, ask }),
-            Output::Publish { .. } => {}
+            Output::Publish { channel, message } => self.connections.subscriber.record_broadcast(channel, message),
             Output::Notify(notice) => self.notices.push(notice),
         }
     }

@@ -78,7 +78,10 @@ impl Sim {
                 applied.entry(status.group).or_default().insert(status.applied);
             }
         }
-        applied.values().all(|indexes| indexes.len() == 1) && self.is_written() && self.are_versions_settled()
+        applied.values().all(|indexes| indexes.len() == 1)
+            && self.is_written()
+            && self.are_versions_settled()
+            && self.are_messages_settled()
     }
 
     /// Whether a group has lost the only leader that it can have.

@@ -18,7 +18,7 @@ use crate::group::output::{Output, Token};
 use crate::machine::collections;
 use crate::machine::command::Command;
 use crate::shard::router::{Effect, ReadQueue, Retry, Session, StoredTask, Task};
-use crate::shard::{Arrival, Changed, Failed, Host, Order, Position, Response, Shard, Source, versions};
+use crate::shard::{Arrival, Changed, Failed, Host, Order, Position, Published, Response, Shard, Source, versions};
 use crate::testing::sim::Sim;
 use crate::testing::sim::node::Inbound;
 
@@ -73,6 +73,7 @@ pub(super) struct Connections {
     opened: u64,
     caches: Caches,
     pub(super) reported: super::workloads::relays::Reported,
+    pub(super) subscriber: super::workloads::messages::Subscriber,
 }
 
 #[derive(Default)]
@@ -353,6 +354,14 @@ impl Host<Origin> for Performer<'_> {
         self.connections.caches.record_change(self.clock, changed);
         self.connections.reported.record(changed);
         self.sent.extend(changed.key.map(|_| Sent::Changed(changed.at.0)));
+    }
+
+    fn deliver_message(&mut self, message: &Published<'_>) {
+        self.connections.subscriber.record_message(message);
+    }
+
+    fn miss_messages(&mut self, group: GroupId) {
+        self.connections.subscriber.record_gap(group);
     }
 
     // Their reads make the shard publish values, which other threads then read.

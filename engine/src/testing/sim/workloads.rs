@@ -8,6 +8,7 @@ pub(super) mod feed;
 pub(super) mod flushes;
 pub(super) mod leases;
 pub(super) mod machines;
+pub(super) mod messages;
 pub(super) mod moves;
 pub(super) mod pipelines;
 pub(super) mod quorums;

@@ -247,6 +247,7 @@ impl Machine for Alarms {
         Self::timers(input[0]).for_each(|id| context.set_timer(id, Self::delay(input[1])));
         (self.inputs, self.age_ns, self.version) = (self.inputs + 1, nanos(context.now()), context.version().into());
         self.query(input, reply);
+        context.publish(b"inputs", reply);
     }
 
     fn on_timer(&mut self, _context: &mut Context<'_>, _id: u64) {
