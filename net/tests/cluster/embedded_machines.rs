@@ -39,6 +39,7 @@ impl<const FIRST: u32, const LAST: u32> Machine for Tally<FIRST, LAST> {
         match input {
             b"panic" => panic!("as asked"),
             b"differ" => self.count += UNREPLICATED.fetch_add(1, Ordering::Relaxed),
+            b"publish" => _ = context.publish(b"tally", self.count.to_string().as_bytes()),
             b"grow" => self.bytes += 1 << 30,
             b"burst" => (0..=5000).for_each(|id| context.set_timer(id, Duration::ZERO)),
             b"now" => return reply.extend(context.now().as_millis().to_string().bytes()),
@@ -132,6 +133,23 @@ fn a_machine_takes_calls_from_rust_and_resp_with_ids_fences_and_timers() {
     nodes.remove(0).stop();
     until("the timer fires", || (ask(&cluster, 2, "MACHINE.QUERY a tally x") == Reply::bulk("1003")).then_some(()));
     assert_eq!(ask(&cluster, 2, "MACHINE.DEL a"), Reply::Int(1));
+    nodes.into_iter().for_each(Node::stop);
+}
+
+#[test]
+fn a_subscriber_gets_each_message_of_a_machine_once_when_its_leader_stops() {
+    let (cluster, mut nodes) = start_three(&tally::<1, 1>());
+    let leader = crate::coherence::leader_of(&cluster, "a");
+    let mut subscriber = cluster.connect(leader % 3 + 1);
+    subscriber.ask(&["SUBSCRIBE", "tally"]);
+    let handle = nodes[usize::from(leader % 3)].handle();
+    for count in ["1", "2", "3"] {
+        assert_eq!(["", "publish"].map(|word| input(&handle, "a", word)), [Ok(count.into()), Ok(count.into())]);
+        if count == "2" {
+            nodes.remove(usize::from(leader - 1)).stop();
+        }
+        assert_eq!(subscriber.receive(), Reply::Array(["message", "tally", count].map(Reply::bulk).into()));
+    }
     nodes.into_iter().for_each(Node::stop);
 }
 
