@@ -202,6 +202,7 @@ impl<O: Copy> Shard<O> {
     /// Adapts timeouts and routes to the measured network. [`Shard::retry_parked`] should follow.
     pub fn set_topology(&mut self, topology: &Topology) {
         self.engine.set_topology(topology);
+        self.following.messages.set_topology(self.pending.node(), topology);
         let distances = self.engine.distances();
         self.pending.blocking.set_cut_off(distances.is_cut_off());
         self.pending.router.set_distances(distances);

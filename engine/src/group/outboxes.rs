@@ -32,6 +32,8 @@ pub(crate) struct Outboxes {
 #[derive(Debug)]
 struct Addition {
     position: usize,
+    /// An accepted loss reuses indexes.
+    loss_gen: u64,
     last: LogIndex,
     bytes: usize,
 }
@@ -62,7 +64,8 @@ impl Outboxes {
         let replica = &mut groups[position].replica;
         if let Some(bytes @ 1..) = replica.effects.outbox_mut().map(Outbox::take_new_bytes) {
             let last = replica.applied.index;
-            self.add(groups, Addition { position, last, bytes });
+            let loss_gen = groups[position].loss_gen;
+            self.add(groups, Addition { position, loss_gen, last, bytes });
         }
     }
 
@@ -70,7 +73,10 @@ impl Outboxes {
     fn add(&mut self, groups: &mut [Group], addition: Addition) {
         while let Some(oldest) = self.additions.pop_front_if(|_| self.bytes > self.bytes_max) {
             self.bytes -= oldest.bytes;
-            if let Some(outbox) = groups[oldest.position].replica.effects.outbox_mut() {
+            let group = &mut groups[oldest.position];
+            if group.loss_gen == oldest.loss_gen
+                && let Some(outbox) = group.replica.effects.outbox_mut()
+            {
                 outbox.discard_through(oldest.last);
             }
         }

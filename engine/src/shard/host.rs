@@ -30,6 +30,11 @@ pub trait Host<O> {
     /// Whether optional traffic should stay off a connection, which it shares with the log.
     fn is_congested(&self, link: Self::Link) -> bool;
 
+    /// Whether even published messages must wait. They may queue further than the log, which would otherwise starve them.
+    fn is_nearly_full(&self, link: Self::Link) -> bool {
+        self.is_congested(link)
+    }
+
     /// Sends a request one hop further. Returns whether there was room for it.
     fn forward(&mut self, link: Self::Link, token: Token, task: &Task<'_>) -> bool;
 

@@ -4,9 +4,9 @@ use super::watchers::{ITEM_BYTES, Read, Topic};
 use super::{Batch, Item, Message, Start};
 use crate::base::ids::{GroupId, NodeId};
 use crate::engine::Engine;
-use crate::shard::Changed;
 use crate::shard::change_scan::{self, Coverage};
 use crate::shard::router::RoutingTable;
+use crate::shard::{Changed, Host};
 
 const BATCH_ENTRIES: u64 = 256;
 /// A batch with more than this is replaced by a reset.
@@ -52,6 +52,10 @@ impl Topic for Changes<'_> {
         let (items, last) = (last.filter(|_| bytes <= BATCH_BYTES_MAX).map(|_| items), last.unwrap_or(visible));
         let has_more = Some(last) < engine.told(group);
         Some(Read { items, bytes, last, has_more, is_final: is_retired && last >= visible })
+    }
+
+    fn must_wait<O, H: Host<O>>(host: &H, link: H::Link) -> bool {
+        host.is_congested(link)
     }
 
     fn message(batches: Vec<Batch<Item>>) -> Message {

@@ -14,6 +14,7 @@ use crate::base::time::{Instant, earlier};
 use crate::engine::Engine;
 use crate::machine::publication::Publication;
 use crate::protocol::entry::BODY_BYTES_MAX;
+use crate::protocol::topology::Topology;
 use crate::shard::Host;
 use crate::shard::router::RoutingTable;
 
@@ -36,6 +37,10 @@ impl MessageRelay {
 
     pub(in crate::shard) fn on_connected(&mut self, engine: &Engine, node: NodeId) {
         self.newcomers.extend(engine.relays_messages().then_some(node));
+    }
+
+    pub(in crate::shard) fn set_topology(&mut self, own: NodeId, topology: &Topology) {
+        self.subscription.set_cut(topology.nodes().filter(|node| topology.is_cut(own, *node)).collect());
     }
 
     pub(in crate::shard) fn forget(&mut self, node: NodeId) {
@@ -144,6 +149,10 @@ impl Topic for Messages<'_> {
         }
         let has_more = last < retained.applied;
         Some(Read { items: Some(items), bytes, last, has_more, is_final: is_retired && !has_more })
+    }
+
+    fn must_wait<O, H: Host<O>>(host: &H, link: H::Link) -> bool {
+        host.is_nearly_full(link)
     }
 
     fn message(batches: Vec<Batch<Publication>>) -> Message {

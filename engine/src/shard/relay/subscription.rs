@@ -8,6 +8,7 @@
 //! # Bounds
 //! One position per group. A review looks at each group once.
 
+use core::time::Duration;
 use std::collections::BTreeMap;
 
 use super::{BEGIN_WITHIN, Batch, END_WITHIN, Message, Outgoing, RENEW_EVERY, RETRY_EVERY, Request, Start};
@@ -18,6 +19,9 @@ use crate::engine::Engine;
 use crate::machine::publication::Publication;
 use crate::shard::router::RoutingTable;
 use crate::shard::{Host, Published};
+
+/// How long a leader behind a cut link has to move, before the host is told that its messages do not come.
+const MOVE_WITHIN: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(super) struct Subscription {
@@ -31,6 +35,8 @@ pub(super) struct Subscription {
     review_at: Instant,
     renew_at: Instant,
     last_number: u64,
+    /// The running nodes to which the link is cut.
+    cut: Vec<NodeId>,
 }
 
 #[derive(Debug)]
@@ -48,6 +54,8 @@ struct Watch {
     /// When to repeat a request that has had no reply.
     retry_at: Option<Instant>,
     retired_at: Option<Instant>,
+    /// Since when its leader is behind a cut link, or when that was last reported.
+    cut_at: Option<Instant>,
     has_ended: bool,
 }
 
@@ -64,7 +72,11 @@ impl Subscription {
 
     /// Ends all watches. Their leaders drop them when they are not renewed.
     pub(super) fn end(&mut self) {
-        *self = Self { last_number: self.last_number, ..Self::default() };
+        *self = Self { last_number: self.last_number, cut: core::mem::take(&mut self.cut), ..Self::default() };
+    }
+
+    pub(super) fn set_cut(&mut self, nodes: Vec<NodeId>) {
+        self.cut = nodes;
     }
 
     /// Notes that batches from a node may have been lost.
@@ -112,6 +124,12 @@ impl Subscription {
         self.review_at = self.renew_at;
         for (&group, watch) in &mut self.watches {
             let leader = table.leader(table.group_of(watch.slot));
+            watch.cut_at = leader.filter(|node| self.cut.contains(node)).map(|_| watch.cut_at.unwrap_or(now));
+            if watch.cut_at.take_if(|at| now.since(*at) >= MOVE_WITHIN).is_some() {
+                // Later subscribers must not get what has piled up.
+                (watch.start, watch.source) = (Start::Now, None);
+                host.miss_messages(group);
+            }
             let link = leader.and_then(|node| host.link_to(node, group));
             if (link.is_none() && leader != Some(own)) || watch.predecessors.iter().any(|it| ending.contains(it)) {
                 self.review_at = self.review_at.min(retry_at);
@@ -190,7 +208,18 @@ impl Subscription {
         let (slot, (source, retry_at, retired_at)) = (table.slots_around(group).first, Default::default());
         self.watches.insert(
             group,
-            Watch { start, loss_gen, slot, predecessors, source, number: 0, retry_at, retired_at, has_ended: false },
+            Watch {
+                start,
+                loss_gen,
+                slot,
+                predecessors,
+                source,
+                number: 0,
+                retry_at,
+                retired_at,
+                cut_at: None,
+                has_ended: false,
+            },
         );
     }
 

@@ -2,7 +2,7 @@
 //!
 //! # Bounds
 //! One position per group and node, and nothing is queued: a node that falls behind the log is told so. A turn sends about
-//! [`Topic::TURN_BYTES`], and nothing over a congested connection.
+//! [`Topic::TURN_BYTES`], and nothing over a connection for which it [must wait](Topic::must_wait).
 
 use core::ops::RangeInclusive;
 use core::time::Duration;
@@ -102,7 +102,7 @@ impl Watchers {
             if bytes >= T::TURN_BYTES {
                 self.retry_at = now;
                 break;
-            } else if link.is_some_and(|link| host.is_congested(link)) {
+            } else if link.is_some_and(|link| T::must_wait::<O, _>(&*host, link)) {
                 continue;
             }
             self.served = Some(name);
@@ -151,6 +151,9 @@ pub(in crate::shard) trait Topic {
 
     /// Reads the next batch for a node, unless the replica here cannot tell now.
     fn read(&self, group: GroupId, node: NodeId, start: Start) -> Option<Read<Self::Item>>;
+
+    /// Whether a connection takes no batch now.
+    fn must_wait<O, H: Host<O>>(host: &H, link: H::Link) -> bool;
 
     fn message(batches: Vec<Batch<Self::Item>>) -> Message;
 }

@@ -27,9 +27,10 @@ pub(crate) fn is_about_keys(name: &[u8]) -> bool {
 /// The channel on which a node plays Sentinel.
 pub(crate) const SWITCH_MASTER: &[u8] = b"+switch-master";
 
-/// Whether a subscription needs the messages of committed writes.
+/// Whether a subscription is told of gaps in the messages of committed writes. Those to a node's own channels are not.
 pub(crate) fn is_about_writes(kind: Kind, name: &[u8]) -> bool {
-    kind != Kind::Shard && name != SWITCH_MASTER && !is_about_keys(name)
+    let is_key_event = [&b"__keyspace@"[..], b"__keyevent@", b"__key*"].iter().any(|start| name.starts_with(start));
+    kind != Kind::Shard && name != SWITCH_MASTER && !is_key_event
 }
 
 /// Whether `pattern` matches `channel`. Keyspace channels match only patterns with their prefix, so that `*` does not

@@ -91,7 +91,8 @@ impl MemoryWatch {
             env.shared.huge_pages.avoid(env.now);
         }
         let waste = resident.saturating_sub(used);
-        let is_high = is_short || waste > used / 4 + env.facts.settings.node().log_bytes + PROCESS_BYTES;
+        // Recent messages take up to a quarter as much as the log.
+        let is_high = is_short || waste > used / 4 + env.facts.settings.node().log_bytes / 4 * 5 + PROCESS_BYTES;
         if !is_high {
             self.round = Round::none(env.now);
         } else if used > 0 && self.round.try_advance(env.now, (waste, used), is_short) {

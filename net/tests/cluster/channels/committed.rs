@@ -158,6 +158,18 @@ fn a_plain_message_does_not_overtake_that_of_an_earlier_transaction() {
 }
 
 #[test]
+fn a_burst_of_transactions_arrives_whole_on_a_channel_named_like_key_events() {
+    let cluster = Cluster::start(&Shape::three().cpus(&[4, 1, 2]));
+    let (mut subscriber, payload) = (cluster.connect(3), "x".repeat(20_000));
+    run(&mut subscriber, "PSUBSCRIBE __keys:*");
+    let (mut writer, transaction) = (cluster.connect(1), format!("MULTI; INCR k; PUBLISH __keys:c {payload}; EXEC"));
+    run(&mut writer, &[transaction.as_str(); 500].join("; "));
+    let committed = run(&mut writer, "MULTI; GET k; PUBLISH __keys:c end; EXEC");
+    let count = std::iter::repeat_with(|| next(&mut subscriber)).take_while(|[_, got]| *got == payload).count();
+    assert_eq!(committed, format!("OK [{count} 0]"));
+}
+
+#[test]
 fn a_node_that_falls_too_far_behind_tells_its_subscribers() {
     let shape = Shape::three().cpus(&[1, 1, 2]).set_text("node", "log_memory", "20 MiB");
     let cluster = Cluster::start(&shape.set_text("limits", "output_max", "32 MiB"));

@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, LogIndex, NodeId};
 use crate::machine::publication::Publication;
 use crate::shard::Published;
@@ -34,6 +35,7 @@ pub(in crate::testing::sim) struct Subscriber {
     /// Of this turn: runs of messages, or `None` for a notice.
     received: Vec<(GroupId, Option<Vec<Publication>>)>,
     broadcast: Vec<Vec<u8>>,
+    has_broadcast_script: bool,
     positions: BTreeMap<GroupId, Position>,
     /// How far its own replicas are in the ledger.
     observed: BTreeMap<GroupId, LogIndex>,
@@ -59,6 +61,7 @@ impl Subscriber {
     }
 
     pub(in crate::testing::sim) fn record_broadcast(&mut self, channel: &[u8], payload: &[u8]) {
+        self.has_broadcast_script |= channel == b"counted";
         if payload.starts_with(b"released") || payload.starts_with(b"expired") {
             self.broadcast.push([channel, payload].concat());
         }
@@ -90,6 +93,8 @@ impl Sim {
         let Some(core) = self.core.as_ref().filter(|_| self.plan.has(Feature::Relays)) else { return };
         let (node, ledger) = (self.nodes.get_mut(&id).expect("it has had a turn"), &mut self.messages);
         let (Some(shard), subscriber) = (&node.shard, &mut node.connections.subscriber) else { return };
+        let may_broadcast = self.upgrade.first_version() < FeatureVersion::V5;
+        assert!(may_broadcast || !subscriber.has_broadcast_script, "only node {id} had the message of a script");
         ledger.broadcast.extend(subscriber.broadcast.drain(..));
         for group in shard.engine().groups().iter().map(|group| group.id()).filter(|group| !core.has_lost(*group)) {
             let Some(retained) = shard.engine().retained(group) else { continue };

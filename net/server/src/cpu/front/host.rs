@@ -65,6 +65,10 @@ impl Host<Origin> for Front {
         self.conns.is_congested(conn)
     }
 
+    fn is_nearly_full(&self, conn: ConnId) -> bool {
+        self.conns.outbox.queued_bytes(conn) > self.conns.budget.reply_bytes_max() / 2
+    }
+
     #[inline]
     fn forward(&mut self, conn: ConnId, token: Token, task: &Task<'_>) -> bool {
         if Sources::are_in(&task.command) && self.env.shared.feature_version() >= FeatureVersion::V4 {

@@ -33,6 +33,8 @@ pub(crate) struct Channels {
     has_key_events: bool,
     /// The connections that follow the messages of committed writes.
     write_followers: BTreeSet<ConnId>,
+    /// Those of them that are told of gaps.
+    guarded: BTreeSet<ConnId>,
 }
 
 impl Channels {
@@ -177,20 +179,25 @@ impl Channels {
         });
     }
 
-    /// Whether a subscriber on this CPU has all CPUs follow the messages of committed writes.
+    /// Whether a subscriber on this CPU has waited for all CPUs to follow the messages of committed writes.
     pub(crate) fn follows_writes(&self) -> bool {
-        !self.write_followers.is_empty()
+        !self.guarded.is_empty()
     }
 
     /// Disconnects the subscribers on this CPU that may have missed a message of a committed write.
     pub(crate) fn miss_writes(&self, conns: &mut Connections) {
-        dismiss(conns, self.write_followers.clone());
+        dismiss(conns, self.guarded.clone());
     }
 
     /// The subscriptions of a connection have changed.
     fn review_writes(&mut self, env: &Env, conn: ConnId, resp: &Resp) {
-        // Relaxed: see `Demand::review`.
         if resp.subscriptions.iter().any(|(kind, name)| is_about_writes(*kind, name)) {
+            self.guarded.insert(conn);
+        } else {
+            self.guarded.remove(&conn);
+        }
+        // Relaxed: see `Demand::review`.
+        if resp.subscriptions.iter().any(|(kind, _)| *kind != Kind::Shard) {
             if self.write_followers.insert(conn) && self.write_followers.len() == 1 {
                 env.shared.subscribed_cpus.fetch_add(1, Ordering::Relaxed);
                 env.shared.exchange.wake_cpus();
