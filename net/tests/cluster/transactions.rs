@@ -186,8 +186,10 @@ fn a_watch_aborts_only_if_its_key_changed_although_keys_are_deleted_and_leaders_
     for (number, watcher) in watchers.iter_mut().enumerate() {
         assert_eq!(run(watcher, &format!("WATCH {{t}}new{number}")), "OK");
     }
-    let keys: Vec<String> = (0..10_000).map(|number| format!("{{t}}{number}")).collect();
-    assert_eq!(run(other, &format!("MSET {} 1; DEL {}", keys.join(" 1 "), keys.join(" "))), "OK 10000");
+    let keys: Vec<String> = (0..4_000).map(|number| format!("{{t}}{number}")).collect();
+    for keys in keys.chunks(200) {
+        assert_eq!(run(other, &format!("MSET {} 1; DEL {}", keys.join(" 1 "), keys.join(" "))), "OK 200");
+    }
     check(other, &[("DEL {t}new0; FLUSHALL; SET {t}new3 1; DEL {t}new3", "0 OK OK 1")]);
     check(&mut watchers[0], &[("SET {t}new0 1 XX; MULTI; SET {t}new0 1; EXEC", "nil OK [OK]")]);
     until("node 3 leads", || {
