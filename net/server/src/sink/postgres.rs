@@ -174,8 +174,8 @@ impl Postgres {
         // Only writes name their cluster's history.
         self.connect(0, partitions)?;
         let maps = self.tables.clone();
-        self.run(ANSWER_WITHIN, async |session| {
-            let deadline = tokio::time::Instant::now() + timeout.min(CONNECT_WITHIN);
+        self.run(ANSWER_WITHIN.saturating_add(timeout), async |session| {
+            let deadline = tokio::time::Instant::now() + timeout;
             while !schema::check(&session.client, &session.read_through).await?.has("read_through") {
                 if deadline <= tokio::time::Instant::now() {
                     return Err(Error::Unclaimed);
