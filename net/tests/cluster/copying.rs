@@ -131,9 +131,10 @@ fn into_a_mirror(database: &Database, mode: &str) {
     let page = |id: u8, len: usize| format!("SET page:{id} {}", "x".repeat(len));
     send(&from, &["HSET user:1 name ann city Bonn", "HSET user:2 city Rome", "EXPIRE user:2 9000", &wide]);
     send(&from, &["HSET user:4 name di", &page(1, 600_000), "HSET page:2 body hash", &page(3, 5)]);
+    Copying::start(&from, &to, &[]).ends_with(1, "deletes its row");
     Copying::start(&from, &to, &["--replace", "--verify"]).ends_with(0, "Verified 7 keys");
     let assert_intact = || {
-        assert_eq!(intact_users(database, &mirror), ["ann/Bonn", "/Rome", "cy/", "di/"], "{mode}");
+        assert_eq!(intact_users(database, &mirror), ["ann/Bonn", "/Rome", "cy/", "di/Bonn"], "{mode}");
         let pages = database.ask("SELECT length(body) FROM pages WHERE author = 'kept' ORDER BY id");
         assert_eq!(pages.concat(), ["600000", "4", "5"], "{mode}");
     };
@@ -166,7 +167,7 @@ fn a_cluster_that_loses_its_data_does_not_empty_the_target() {
     copying.ends_with(1, "the source has restarted");
     assert_eq!(target.connect(1).ask(&["GET", "kept"]), Reply::bulk("1"));
     let info = || super::leases::text(&source.connect(1).ask(&["INFO", "core"]));
-    until("INFO shows the loss", || info().contains("core_loss_gens:1").then_some(()));
+    until("INFO shows the loss", || info().contains("core_loss_gens:16384").then_some(()));
 }
 
 #[test]

@@ -113,6 +113,11 @@ fn a_target_that_evicts_fails_the_copy() {
     fails(&[&from.url, &redis.url], 1, "the target lacks keys");
     let errors = fails(&[&from.url, &redis.url, "--replace", "--verify"], 1, "the target lacks it");
     assert!(errors.contains("the target has evicted"), "{errors}");
+
+    // A key that is evicted between two parts exists again after the next.
+    from.ask::<()>("FLUSHALL");
+    send(&mut connect(&from.url), &vec![format!("RPUSH long {}", "x".repeat(10_000)); 2000]);
+    fails(&[&from.url, &redis.url, "--replace"], 1, "memory");
 }
 
 #[test]

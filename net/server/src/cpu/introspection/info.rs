@@ -234,7 +234,9 @@ fn core(text: &mut String, cpu: CpuView<'_>) {
     line(text, format_args!("core_nodes:{}", nodes.join(",")));
     line(text, format_args!("core_feature_version:{}", cpu.env.shared.feature_version()));
     let table = cpu.shard.table();
-    let loss_gens = table.groups().map(|group| table.loss_gen(group)).fold(0, u64::saturating_add);
+    // By slot, so that splits and merges do not change it.
+    let by_group = table.ranges().map(|(group, slots)| table.loss_gen(group).saturating_mul(slots.len() as u64));
+    let loss_gens = by_group.fold(0, u64::saturating_add);
     line(text, format_args!("core_loss_gens:{loss_gens}"));
     let part = cpu.env.shared.exchange.core().part;
     line(text, format_args!("core_part:{}", part.word()));

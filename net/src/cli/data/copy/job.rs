@@ -65,6 +65,12 @@ impl Job {
         if job.retry(|sides| is_one_server(sides, mode))? {
             return Err(Fault::Usage("the source and the target are the same server; check both URLs".to_owned()));
         }
+        if mode != Mode::Compare && job.sides.target.sink().has_rows() {
+            eprintln!(
+                "warning: the target has a sink, so a key that expires, or that --follow or --replace deletes, also \
+                 deletes its row of a mirrored table"
+            );
+        }
         job.survey()?;
         job.check_other_databases()?;
         job.baseline = Baseline::of(&job.sides.target);
@@ -84,6 +90,9 @@ impl Job {
 
     /// Starts to collect changes for [`Self::follow`].
     pub(super) fn watch(&mut self) {
+        if self.sides.source.is_quorate() && self.sides.source.info("core_loss_gens").is_none() {
+            eprintln!("warning: the source's release does not report lost data; stop the copy before any accept-loss");
+        }
         self.watcher = Some(Watcher::start(&self.sides.source));
     }
 
@@ -167,6 +176,10 @@ impl Job {
         let is_certain = is_full && !has_evicted && refusals::patterns_of(target).is_none();
         if !is_certain && self.problems.is_empty() {
             self.pass(Step::FindMissing)?;
+            if has_evicted {
+                // A key that was evicted between two of its parts exists, but is incomplete.
+                self.pass(Step::Compare)?;
+            }
         }
         Ok(())
     }
@@ -255,8 +268,8 @@ impl Job {
         }
         if !self.has_keys(Step::Copy, route)? {
             return Err(Fault::Fatal(format!(
-                "database {from} of the source is empty and database {to} of the target is not; check the order of the URLs, \
-                 or empty the target with FLUSHDB"
+                "database {from} of the source is empty and database {to} of the target is not; check the order of the URLs{}",
+                self.flush_advice()
             )));
         }
         if self.mode == Mode::Fill {
@@ -276,11 +289,17 @@ impl Job {
             let is_left = is_whole && self.routes.iter().all(|route| route.to != database);
             if is_left && self.has_keys(Step::Prune, Route { from: database, to: database })? {
                 return Err(Fault::Fatal(format!(
-                    "database {database} has keys only in the target; empty it with FLUSHDB, or name a database in both URLs"
+                    "database {database} has keys only in the target; name a database in both URLs{}",
+                    self.flush_advice()
                 )));
             }
         }
         Ok(())
+    }
+
+    /// Returns a further remedy, unless it could delete rows.
+    fn flush_advice(&self) -> &'static str {
+        if self.sides.target.sink().has_rows() { "" } else { ", or empty that database of the target with FLUSHDB" }
     }
 
     /// Returns whether the step would visit any key.

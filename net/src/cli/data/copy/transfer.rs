@@ -129,6 +129,13 @@ fn copy_row(sides: &mut Sides, route: Route, key: &[u8], head: Head) -> Result<(
 fn copy_in_parts(sides: &mut Sides, route: Route, key: &[u8], head: Head) -> Result<(), Fault> {
     let Sides { source, target, streams, .. } = sides;
     let Head { kind, expiry, mut part } = head;
+    if let Some(cursor) = part.next.take_if(|_| kind == Kind::String) {
+        // The head of a long string is empty, and most have only one part.
+        part = kind.fetch(source, route.from, key, &cursor)?;
+        if part.items.is_empty() {
+            return Err(Fault::changed());
+        }
+    }
     if part.next.is_some() || kind == Kind::Stream {
         // The earlier keys of the batch may have taken long.
         source.confirm()?;
