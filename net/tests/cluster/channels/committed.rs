@@ -193,3 +193,14 @@ fn a_node_that_falls_too_far_behind_tells_its_subscribers() {
     }
     assert_eq!(run(&mut sharded, "PING"), "[pong ]");
 }
+
+#[test]
+fn subscribers_are_told_if_a_leader_stays_behind_a_cut_link() {
+    let (cluster, network) = crate::relays::Network::launch(Shape::three().set("cluster", "replicas", 1));
+    until("it serves", || (Resp::try_connect(&cluster.resp(3))?.ask(&["GET", "k"]) == Reply::Nil).then_some(()));
+    let (mut writer, mut subscriber) = (cluster.connect(1), subscribe(cluster.connect(3)));
+    publish(&mut writer, "k", "before");
+    assert_eq!(next(&mut subscriber), ["c", "before"]);
+    network.cut(1, 3);
+    assert!(subscriber.receive().is_error("DROPPED"));
+}
