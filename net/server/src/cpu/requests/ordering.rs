@@ -11,7 +11,7 @@ use quorate_resp::plan::{Parts, Plan};
 use quorate_resp::table::{Barrier, CommandId, CommandRow, Control, Flags, Property};
 use quorate_resp::{Args, Protocol};
 
-use crate::context::pubsub::{Kind, is_about_keys, is_about_writes};
+use crate::context::pubsub::{Kind, SWITCH_MASTER, is_about_keys, is_about_writes};
 use crate::context::stage::Stage;
 use crate::cpu::commands::scripts;
 use crate::cpu::connections::Connections;
@@ -138,7 +138,7 @@ fn is_held_by_stage(env: &Env, resp: &Resp, row: &CommandRow) -> bool {
 /// Decides for a command that a handler serves.
 pub(super) fn before_serving(front: &mut Front, conn: ConnId, row: &CommandRow, args: Args<'_>) -> Result<(), Stall> {
     let publishes = matches!(row.id, Some(CommandId::Publish | CommandId::Spublish));
-    let subscribes = row.has(Property::Subscribes) && args.iter().skip(1).any(|name| name != b"+switch-master");
+    let subscribes = row.has(Property::Subscribes) && args.iter().skip(1).any(|name| name != SWITCH_MASTER);
     // Messages would not cross between a node that has just started and those that have yet to dial it.
     if (publishes || subscribes) && !FanOut::is_ready(&front.env) {
         front.conns.backlog.pause(conn);
