@@ -29,7 +29,8 @@ impl Replica {
     /// Returns what the verdict on a transaction must wait for: a write may turn out to change nothing.
     pub(crate) fn awaited_by_watches(&self, pool: &Pool, slot: Slot, command: &Command<'_>) -> Option<Awaited> {
         let keys = watched_keys(command);
-        if keys.is_empty() || self.has_changed_watch(pool, slot, command) {
+        // A settled transaction has had its verdict, and would wait for its own proposal.
+        if keys.is_empty() || command.op == Op::Settle || self.has_changed_watch(pool, slot, command) {
             return None;
         }
         let (mut is_overwritten, mut may_be_fenced) = (false, false);
