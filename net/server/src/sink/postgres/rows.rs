@@ -272,25 +272,16 @@ impl<'a> Rows<'a> {
         }
     }
 
+    /// Deletes come last, or one would cascade to a row that a put moves to another parent.
     async fn apply(&self, units: &[Unit<'_>]) -> Result<(), Error> {
         let changes = || units.iter().copied().flatten();
         let deletes = || changes().filter(|change| change.columns.is_none());
-        // A key of a user's table may have a row here too, from before it was read-through.
-        let keys: Vec<&str> = deletes().map(|change| change.key).collect();
-        if !keys.is_empty() {
-            self.delete(&keys).await?;
-        }
         let mut removals: BTreeMap<&Target<'_>, Vec<&str>> = BTreeMap::new();
         let mut puts: BTreeMap<&Target<'_>, Vec<(&str, &Columns<'_>)>> = BTreeMap::new();
         for change in changes() {
             match &change.columns {
                 Some(columns) => puts.entry(&change.target).or_default().push((change.key, columns)),
                 None => removals.entry(&change.target).or_default().push(change.key),
-            }
-        }
-        for (target, keys) in removals {
-            if let Target::Table { index, written } = target {
-                self.read_through.tables()[*index].remove(self.client, &keys, written).await?;
             }
         }
         for (target, rows) in puts {
@@ -300,6 +291,16 @@ impl<'a> Rows<'a> {
                 }
                 Target::Keys { filled } => self.put(filled, &rows).await?,
             };
+        }
+        // A key of a user's table may have a row here too, from before it was read-through.
+        let keys: Vec<&str> = deletes().map(|change| change.key).collect();
+        if !keys.is_empty() {
+            self.delete(&keys).await?;
+        }
+        for (target, keys) in removals {
+            if let Target::Table { index, written } = target {
+                self.read_through.tables()[*index].remove(self.client, &keys, written).await?;
+            }
         }
         write_sets::put(self.client, self.history, &Vec::from_iter(changes().filter_map(|it| it.write_set))).await?;
         Ok(())
