@@ -87,6 +87,8 @@ pub(in crate::group) struct Evaluations {
     bytes: usize,
     /// The entry that the first request waits for; `None` if it waits for the read lease, a reservation or memory.
     awaited: Option<LogIndex>,
+    /// Whether a transaction has waited for [`DATABASE_WAIT_MAX`] since the last settlement. No other holds up the queue then.
+    is_database_stalled: bool,
     unapplied: Unapplied,
     /// What is published when an entry is applied, below feature version 5: channels and messages as items.
     messages: VecDeque<(LogIndex, Vec<u8>)>,
@@ -97,6 +99,7 @@ impl Empty for Evaluations {
         queue: VecDeque::new(),
         bytes: 0,
         awaited: None,
+        is_database_stalled: false,
         unapplied: Unapplied { scanned: LogIndex(0), barrier: LogIndex(0), by_slot: BTreeMap::new() },
         messages: VecDeque::new(),
     };
@@ -326,6 +329,7 @@ impl Leading<'_> {
     fn is_held_back(&mut self, shared: &Shared, now: Instant, request: &Request<'_>, command: &Command<'_>) -> bool {
         // The first request may be waiting for this very settlement.
         if command.op == Op::Settle && !self.leader.evaluations.is_suspended() {
+            self.leader.evaluations.is_database_stalled = false;
             return false;
         }
         let overtakes = planted::is(bugs::QUEUE_OVERTAKEN)
@@ -352,12 +356,12 @@ impl Leading<'_> {
         let waited = now.since(queued.since);
         match self.replica.awaited_by_watches(&shared.pool, queued.slot, &command) {
             Some(Awaited::Entry(index)) => Ok(Some(Step::Wait(Some(index)))),
-            Some(Awaited::Database) if waited > DATABASE_WAIT_MAX && self.leader.evaluations.len() > 0 => {
-                Err(Refusal::Overload { what: Bottleneck::Waiters, retry_after: RETRY_AFTER })
-            }
             Some(Awaited::Database) => {
-                // A leader that waits without a read lease would be reported as stuck.
-                self.check_lease(shared, now, now);
+                self.leader.evaluations.is_database_stalled |= waited > DATABASE_WAIT_MAX;
+                if self.leader.evaluations.is_database_stalled && self.leader.evaluations.len() > 0 {
+                    return Err(Refusal::Overload { what: Bottleneck::Waiters, retry_after: RETRY_AFTER });
+                }
+                self.keep_lease(shared, now);
                 Ok(Some(Step::Wait(None)))
             }
             None => {

@@ -1,7 +1,8 @@
 //! A registered watch aborts its transaction exactly if its key has changed.
 
+use quorate_engine::Level;
 use quorate_engine::config::Config;
-use quorate_engine::ids::{EntryId, GroupId, Slot};
+use quorate_engine::ids::{EntryId, GroupId, LogIndex, Slot};
 use quorate_engine::machine::command::{Command, Flags, Op};
 use quorate_engine::machine::watches::{WatchList, registered_at, request};
 use quorate_engine::output::Refusal;
@@ -124,4 +125,17 @@ fn a_watch_that_does_not_fit_memory_is_refused_unless_its_keys_exist() {
     });
     assert!(is_refused);
     (0..2_100).for_each(|_| cluster.execute(request([X]).command()));
+}
+
+#[test]
+fn transactions_that_wait_for_a_stalled_database_hold_up_other_writes_only_once() {
+    let mut cluster = warm(config());
+    let [seen] = watch(&mut cluster);
+    cluster.submit_at(increment(X), Level::Decided, LogIndex(0));
+    for waited_ms in [1_100, 1] {
+        let transaction = cluster.submit(guarded(seen).command());
+        cluster.run_for(waited_ms);
+        cluster.write(b"other", b"1");
+        assert!(matches!(cluster.end(transaction), Some(End::Refused(Refusal::Overload { .. }))));
+    }
 }

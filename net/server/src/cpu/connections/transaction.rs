@@ -239,6 +239,10 @@ impl TransactionState {
                 self.reset();
                 Ok(Action::Reply("OK"))
             }
+            // The leader would register them again.
+            (Some(Control::Watch), false) if args.skip(1).iter().all(|key| self.watched.contains_key(key)) => {
+                Ok(Action::Reply("OK"))
+            }
             (Some(Control::Watch), false) => {
                 row.plan(args, context, parts).and_then(|plan| self.watch(args).map(|()| Action::Run(plan)))
             }
