@@ -73,6 +73,8 @@ fn a_lease_outlasts_a_stop_whatever_the_wall_clock_shows() {
         let mut cluster = three();
         cluster.call(grant(b"z", b"A", 1_000));
         stop_for(&mut cluster, 60, error_s);
+        // The read may be answered as of its arrival.
+        cluster.run_for(1);
         assert_eq!(seconds_left(&mut cluster, b"a"), left);
         cluster.run_for(700);
         assert!(cluster.call(set(b"z", b"v")).contains("LEASEREQUIRED"));
