@@ -67,6 +67,8 @@ pub use failures::{incarnation_names, is_panic};
 pub use host::{Host, Published, Source};
 pub use levels::{KeyRules, NO_DATABASE, SinkMode};
 pub use ordering::{Arrival, Joined, Order};
+#[cfg(feature = "testing")]
+pub(crate) use relay::relay_version;
 pub use response::{Code, Failed, Position, Response};
 pub use tracking::{Invalidation, Tracker};
 

@@ -30,6 +30,7 @@ use std::thread;
 use itertools::Itertools as _;
 use quorate_engine::GroupState;
 use quorate_engine::changes::{ChangeId, Wanted};
+use quorate_engine::config::Config;
 use quorate_engine::ids::{EntryId, Epoch, LogIndex, NodeId};
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::machine::kv::Damage;
@@ -132,6 +133,7 @@ const SEARCHES: &[Search] = &[
     (quorate_engine::planted::UNWRITTEN_KEY_EVICTED, 100000942, &["read-through"]),
     (common::LOADED_VERSIONS_UNSENT, 101020620, &["version vectors", "async log"]),
     (common::VERSIONED_ANSWERED_TWICE, 100000310, &["version vectors", "panics"]),
+    (common::FEATURE_GATE_DROPPED, 100000000, &["upgrade", "transactions"]),
     // Also while groups move, and while they split and fail over.
     (router::WRITE_OVERTAKES_READ, 100000010, &["pipelines", "moves"]),
     (router::WRITE_OVERTAKES_READ, 100000010, &["pipelines", "cutovers"]),
@@ -241,7 +243,9 @@ fn a_new_leader_reads_only_after_the_entries_that_it_inherits() {
 /// With W = N, the successor needs no seal but its own, and can commit nothing without the damaged replica.
 fn a_leader_with_a_lower_commit_index_repairs_a_replica() {
     let [leader, damaged, next] = [1, 2, 3].map(NodeId);
-    let mut cluster = start(3, 3, 3, config());
+    // The snapshot takes so long that its log catches up with that of the replica.
+    let mut cluster = start(3, 3, 3, Config { chunk_bytes: 8, chunks_in_flight: 1, ..config() });
+    (0..20).for_each(|key| cluster.write(&[key], b"value"));
     cluster.set(b"k", b"1");
     cluster.exchange(leader, next);
     cluster.pause(next);

@@ -159,7 +159,12 @@ impl Tally {
     }
 
     fn missed(&self) -> BTreeSet<&'static str> {
-        let wanted = if self.draws_features() { sometimes_in_swarm() } else { sometimes(self.mode) };
+        // A workload that a range forces on excludes some others.
+        let wanted = if self.mode == Mode::Core && SWARM_SEEDS.contains(&self.first) {
+            sometimes_in_swarm()
+        } else {
+            sometimes(self.mode)
+        };
         wanted.into_iter().filter(|what| !self.sum.sometimes.contains(what)).collect()
     }
 

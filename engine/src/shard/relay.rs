@@ -112,6 +112,16 @@ impl Message {
     }
 }
 
+/// Returns the oldest feature version that has a relay message; `None` for any other command.
+#[cfg(feature = "testing")]
+pub(crate) fn relay_version(command: &Command<'_>) -> Option<crate::base::feature::FeatureVersion> {
+    use crate::base::feature::FeatureVersion;
+    Message::decode(command).map(|message| match message {
+        Message::Watch(_) | Message::Changes(_) => FeatureVersion::V3,
+        Message::WatchMessages(_) | Message::Publications(_) => FeatureVersion::V5,
+    })
+}
+
 /// The items for each connection.
 struct Outgoing<L, T>(Vec<(L, Vec<T>)>);
 

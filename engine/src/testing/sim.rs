@@ -186,7 +186,7 @@ pub(super) fn run_machine(seed: u64, subject: Subject) -> Result<(), String> {
         Collections, Cutovers, Events, Losses, Machines, Panics, Pipelines, Quorums, Stops, Transactions, Versions,
     };
     let forced: &[Feature] = if seed.is_multiple_of(2) { &[Machines] } else { &[Machines, Cutovers, Stops] };
-    let banned = [Collections, Events, Pipelines, Quorums, Transactions, Versions, Losses, Panics];
+    let banned = [Collections, Events, Pipelines, Quorums, Transactions, Versions, Losses, Panics, Feature::Upgrade];
     let plan = Plan::draw(Features::default().with(forced).draw_more(seed, &banned), seed);
     let mut sim = Sim::new(Plan { subject: Some(subject), callers: 3, ..plan }, seed);
     sim.run();
@@ -399,7 +399,8 @@ impl Sim {
             watchers_rng: Rng::with_seed(seed ^ 0x3a7c_4e25),
             outlet: plan.has(Feature::Database).then(|| Outlet::new(Rng::with_seed(seed ^ 0xda7a_ba5e))),
             read_through: workloads::read_through::Workload::new(&plan, seed),
-            judge: Judge::default(),
+            // A sparse seed has less state to check.
+            judge: Judge::new(if plan.has(Feature::Sparse) { 256 } else { 1024 }),
             upgrade: Upgrade::new(&plan, rng.fork()),
             meetings: Meetings::default(),
             full_nodes: memory::FullNodes::new(seed),

@@ -12,6 +12,9 @@ const RARE_POINTS: &[(&str, &[&str])] = &[
     ("a read was confirmed by a round", &["distances", "strings", "!local reads", "!quorums", "!consensus"]),
     ("a leader moved because of a cut link", &["partial partitions", "!consensus"]),
     ("an actor was retired", &["version vectors", "crashes"]),
+    ("a node started during a checkpoint", &["tiny log files"]),
+    ("a reader of events was reset", &["delay buffers", "consensus"]),
+    ("a candidate asked the replica with the log to take over", &["takeovers", "panics"]),
     ("a row was loaded", &["evicted copies"]),
     ("a request needed the database in vain", &["evicted copies"]),
     ("a cache answered a read", &["sparse", "caches", "joins", "lease races", "!forwarding"]),
@@ -28,14 +31,8 @@ const RARE_POINTS: &[(&str, &[&str])] = &[
 ];
 
 /// The points that take too many seeds for this test. `.ci/run long_seeds` requires them.
-const RAREST_POINTS: &[&str] = &[
-    "a batch was torn",
-    "a candidate asked the replica with the log to take over",
-    "a node started during a checkpoint",
-    "a reader of events was reset",
-    "a replica gave up what was lost",
-    "pending writes were at their limit",
-];
+const RAREST_POINTS: &[&str] =
+    &["a batch was torn", "a replica gave up what was lost", "pending writes were at their limit"];
 
 /// Runs seeds with these features, and removes the points that they reach, until `is_done`.
 fn search(features: &[&str], missing: &mut BTreeSet<&str>, is_done: impl Fn(&BTreeSet<&str>) -> bool) {
@@ -148,7 +145,7 @@ mod extended {
             };
             // One in 500 is usual.
             let undecided = Vec::from_iter((first..first + 100).filter(is_undecided));
-            assert!(undecided.len() < 4, "the histories of seeds {undecided:?} are inconclusive");
+            assert!(undecided.len() < 3, "the histories of seeds {undecided:?} are inconclusive");
         }
     }
 }

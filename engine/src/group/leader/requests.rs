@@ -151,7 +151,9 @@ impl Leading<'_> {
             };
             after = after.max(ended);
         }
-        if watches::is_request(&command) && shared.feature_version >= FeatureVersion::V5 {
+        if watches::is_request(&command)
+            && (shared.feature_version >= FeatureVersion::V5 || planted::is(planted::common::FEATURE_GATE_DROPPED))
+        {
             return self.submit_watch(shared, now, &Request { after, ..*request }, &command);
         }
         if !command.op.is_write() {

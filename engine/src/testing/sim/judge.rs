@@ -28,9 +28,6 @@ pub(super) struct History {
     pub(super) stamp: Option<Epoch>,
 }
 
-/// Turns between two runs of the expensive checks.
-const TURNS_PER_CHECK: u64 = 1024;
-
 /// Checks invariants across replicas.
 #[derive(Debug, Default)]
 pub(super) struct Judge {
@@ -44,9 +41,15 @@ pub(super) struct Judge {
     /// For each client: its last request, that request's slot, and the slot's loss generation when it was sent.
     asked: BTreeMap<usize, (Token, Slot, LossGen)>,
     turns: u64,
+    /// Turns between two runs of the expensive checks.
+    turns_per_check: u64,
 }
 
 impl Judge {
+    pub(super) fn new(turns_per_check: u64) -> Self {
+        Self { turns_per_check, ..Self::default() }
+    }
+
     /// Checks a node after its turn. `history_of` maps a group and an entry's stamp to the entry's history.
     ///
     /// # Panics
@@ -74,7 +77,7 @@ impl Judge {
             let (other, known) = *self.states.entry(place).or_insert((replica, digest));
             assert_eq!(digest, known, "Agreement: {replica:?} and {other:?} differ at {applied} of {group}");
         });
-        if self.turns.is_multiple_of(TURNS_PER_CHECK) && !is_damaged {
+        if self.turns.is_multiple_of(self.turns_per_check) && !is_damaged {
             engine.check();
         }
     }

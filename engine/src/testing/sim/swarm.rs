@@ -139,6 +139,8 @@ features! {
     AsyncLog "async log" Percent(70), needs [Wal, Losses];
     /// The checks of collections and machines rely on having room.
     FullNodes "full nodes" Percent(20), excludes [Collections, Machines];
+    /// Their checkpoints take most of a run.
+    TinyLogFiles "tiny log files" IfLight(25), needs [Wal];
 }
 
 struct Row {

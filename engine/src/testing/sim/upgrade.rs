@@ -4,7 +4,7 @@
 //! it by the [real steps](crate::control::upgrade), and each node learns of that after a delay of its own.
 //!
 //! All nodes run today's code. In place of an older build that would fail, the simulator checks that no log and no request between
-//! shards holds a command of a newer version before the finalization.
+//! shards holds a command of a newer version before the finalization. Snapshots are not inspected.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ use crate::base::feature::FeatureVersion;
 use crate::base::ids::NodeId;
 use crate::machine::command::Command;
 use crate::protocol::entry::EntryKind;
-use crate::shard::{Code, Failed, Response};
+use crate::shard::{Code, Failed, Response, relay_version};
 
 pub(super) const SOMETIMES: [&str; 2] = [FINALIZED, REFUSED];
 const FINALIZED: &str = "an upgrade was finalized under faults";
@@ -87,7 +87,8 @@ impl Upgrade {
     pub(super) fn check_understood(&self, command: &[u8]) {
         if let (None, Ok(command)) = (self.finalized_at, Command::decode(command)) {
             let version = self.first_version;
-            assert!(!command.needs_upgrade(version), "{command:?} was sent at feature version {version}");
+            let is_newer = command.needs_upgrade(version) || relay_version(&command) > Some(version);
+            assert!(!is_newer, "{command:?} was sent at feature version {version}");
         }
     }
 }

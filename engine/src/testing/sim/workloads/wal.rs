@@ -61,8 +61,7 @@ pub(in crate::testing::sim) struct Wal {
 
 impl Plan {
     pub(in crate::testing::sim) fn add_wal(&mut self, rng: &mut Rng) {
-        // The smallest files and slices are rare, because their checkpoints take most of a run.
-        let is_tiny = self.features.costly_count() <= 1 && rng.u8(..4) == 0;
+        let is_tiny = self.has(Feature::TinyLogFiles);
         let limits = Limits {
             interval: Duration::from_micros(rng.u64(1..20_000)),
             file_bytes: 1 << rng.u8(if is_tiny { 14..17 } else { 17..21 }),
