@@ -134,6 +134,9 @@ const SEARCHES: &[Search] = &[
     (common::LOADED_VERSIONS_UNSENT, 101020620, &["version vectors", "async log"]),
     (common::VERSIONED_ANSWERED_TWICE, 100000310, &["version vectors", "panics"]),
     (common::FEATURE_GATE_DROPPED, 100000000, &["upgrade", "transactions"]),
+    // These two have scenarios too. The searches show that the simulator notices stale reads.
+    (common::READ_WITHOUT_LEASE, 100051412, &["sparse", "lease races", "partitions", "!local reads", "!forwarding"]),
+    (router::CHANGE_DURING_READ_IGNORED, 100002888, &["pipelines", "lease races", "!transactions", "!collections"]),
     // Also while groups move, and while they split and fail over.
     (router::WRITE_OVERTAKES_READ, 100000010, &["pipelines", "moves"]),
     (router::WRITE_OVERTAKES_READ, 100000010, &["pipelines", "cutovers"]),
