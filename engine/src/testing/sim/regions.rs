@@ -75,7 +75,8 @@ impl Plan {
         self.config.request_timeout += Duration::from_nanos(6 * round_trip);
         self.config.probe_after += Duration::from_nanos(2 * round_trip);
         if self.distances.shortest() >= 30 * MS && rng.bool() {
-            self.config.read_lease = Duration::from_nanos(rng.u64(10 * MS..self.distances.shortest()));
+            let shorter = Duration::from_nanos(rng.u64(10 * MS..self.distances.shortest()));
+            self.config.read_lease = self.config.read_lease.min(shorter);
         }
         // Copies and the final reads take a bounded number of round trips.
         (self.config.chunk_bytes, self.config.chunks_in_flight) = (512, 16);
