@@ -126,14 +126,14 @@ const SEARCHES: &[Search] = &[
     (durability::PAGE_CACHE_TRUSTED, 101003710, &["write-ahead log", "!losses"]),
     (WATCH_RESUMES_AT_THE_END, 100001216, &["relays", "moves"]),
     (quorate_engine::planted::messages::LAST_ENTRY_REPEATED, 100_000_141, &["relays", "leases", "moves"]),
-    (quorate_engine::planted::messages::GAP_NOT_REPORTED, 100_000_089, &["relays", "leases", "stops"]),
-    (quorate_engine::planted::messages::RETIRED_GROUP_ABANDONED, 100_000_338, &["relays", "leases", "cutovers"]),
+    (quorate_engine::planted::messages::GAP_NOT_REPORTED, 100000106, &["relays", "leases", "stops"]),
+    (quorate_engine::planted::messages::RETIRED_GROUP_ABANDONED, 100000131, &["relays", "leases", "cutovers"]),
     (FEED_SKIPS_AN_EVENT, 100000124, &["feed", "sparse"]),
     (quorate_engine::planted::STALE_LOAD, 100000419, &["read-through"]),
     (quorate_engine::planted::UNWRITTEN_KEY_EVICTED, 100000942, &["read-through"]),
     (common::LOADED_VERSIONS_UNSENT, 101020620, &["version vectors", "async log"]),
     (common::VERSIONED_ANSWERED_TWICE, 100000310, &["version vectors", "panics"]),
-    (common::FEATURE_GATE_DROPPED, 100000000, &["upgrade", "transactions"]),
+    (common::FEATURE_GATE_DROPPED, 100000002, &["upgrade", "transactions"]),
     // These two have scenarios too. The searches show that the simulator notices stale reads.
     (common::READ_WITHOUT_LEASE, 100051412, &["sparse", "lease races", "partitions", "!local reads", "!forwarding"]),
     (router::CHANGE_DURING_READ_IGNORED, 100002888, &["pipelines", "lease races", "!transactions", "!collections"]),
@@ -264,7 +264,11 @@ fn a_leader_with_a_lower_commit_index_repairs_a_replica() {
     cluster.take_over(G, next);
     cluster.run_for(300);
     cluster.resume(damaged);
-    cluster.run_for(500);
+    // A refused snapshot begins again at once, so the cluster would never settle.
+    for _ in 0..500 {
+        cluster.step();
+        cluster.tick(1);
+    }
     assert_eq!(cluster.peek(damaged, b"k"), b"1");
 }
 
