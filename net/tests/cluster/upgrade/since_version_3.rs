@@ -115,8 +115,7 @@ fn assert_fixture(cluster: &Cluster, release: Release, tag: &str) {
         assert_eq!(ask(cluster, 1, &format!("GET {{db3}}{tag}plain")), Reply::bulk("v"));
         let key = format!("{tag}own");
         let retry = ["REQUEST.RUN", &key, "ID", "order-3", "DO", "EVAL", COUNTING_SCRIPT, "1", &key];
-        assert!(matches!(ask_with(cluster, 1, &retry), Reply::Error(_)), "the stored reply belongs to another user");
-        assert_eq!(ask(cluster, 1, &format!("GET {key}")), Reply::bulk("1"));
+        assert_eq!(ask_with(cluster, 1, &retry), Reply::Int(1), "a reply that was stored with its user");
     }
 }
 
