@@ -187,7 +187,8 @@ impl Replica<'_> {
     }
 }
 
-#[cfg(all(test, feature = "testing"))]
+#[cfg(test)]
+#[cfg(feature = "testing")]
 mod tests {
     use core::time::Duration;
 

@@ -1,6 +1,5 @@
 //! What the [pins](crate::machine::read_through) of read-through keys mean for the rest of the state.
 
-use core::any::Any;
 use std::collections::BTreeMap;
 
 use super::State;
@@ -36,10 +35,7 @@ impl State {
         // The database has stored a proposed write under the entry that proposed it.
         let entry = if command.op == Op::Settle { settled(command) } else { at.id };
         for (key, parts) in writes.after(&self.kv) {
-            self.modules.edit(|states| {
-                let pins = states.iter_mut().filter_map(|state| (&mut **state as &mut dyn Any).downcast_mut());
-                pins.for_each(|pins: &mut PinTable| pins.record(at.slot, key, parts, entry.index));
-            });
+            self.modules.edit_one(|pins: &mut PinTable| pins.record(at.slot, key, parts, entry.index));
         }
     }
 
