@@ -48,7 +48,8 @@ fn a_full_waiting_list_gives_overload_and_the_native_client_retries() {
 fn a_follower_throttles_long_pipelines_while_the_leader_is_paused() {
     const COUNT: usize = 8_000;
     for io in ["auto", "mio"] {
-        let shape = Shape::three().io(&[io; 3]).set("limits", "waiters_max", 9_000);
+        // A takeover would end the forwarding, and on a busy machine the pause is long.
+        let shape = Shape::three().io(&[io; 3]).suspicion("1 min").set("limits", "waiters_max", 9_000);
         let cluster = Cluster::start(&shape.set_text("limits", "request_timeout", "60 s"));
         let (address, mut modest) = (&cluster.resp(2), cluster.connect(2));
         assert_eq!(modest.ask(&["SET", "modest", "1"]), Reply::ok());
