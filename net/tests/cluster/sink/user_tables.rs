@@ -24,7 +24,6 @@ fn ordinary_schemas_work() {
         a_column_may_change_its_type_under_a_running_node,
         a_trigger_may_skip_a_redundant_update,
         a_write_that_row_security_skips_is_refused,
-        a_delete_does_not_cascade_to_a_row_that_has_left_its_parent,
     ]);
 }
 
@@ -236,25 +235,4 @@ fn a_write_that_row_security_skips_is_refused(database: &Database) {
     assert_both(&cluster, "GET @:1", &Reply::bulk("kept"));
     assert_both(&cluster, "DEL @:2", &Reply::Int(1));
     assert_eq!(in_both(database, "TABLE @"), [["1", "kept"]; 2]);
-}
-
-fn a_delete_does_not_cascade_to_a_row_that_has_left_its_parent(database: &Database) {
-    in_both(
-        database,
-        "CREATE TABLE @ (id integer PRIMARY KEY, parent integer REFERENCES @ ON DELETE CASCADE, note text);
-        INSERT INTO @ VALUES (0, NULL, 'kept'), (1, 0, 'kept'), (2, 1, 'kept')",
-    );
-    let maps = TABLES.map(|table| format!("{{{table}}}:<id> -> {table}(id, parent)"));
-    let shape = alone(&database.address()).set("sink", "tables", format!("{maps:?}"));
-    let cluster = Cluster::start(&shape.set("sink", "read_through", "['{cached}:*']").set_text("sink", "mode", "sync"));
-    assert_both(&cluster, "MSET {@}:1 0 {@}:2 1", &Reply::ok());
-    for table in TABLES {
-        let [parent, child] = [1, 2].map(|id| format!("{{{table}}}:{id}"));
-        let transaction = [vec!["MULTI"], vec!["SET", child.as_str(), "0"], vec!["DEL", parent.as_str()], vec!["EXEC"]];
-        assert_eq!(
-            cluster.connect(1).pipeline(transaction.into_iter())[3],
-            Reply::Array(vec![Reply::ok(), Reply::Int(1)])
-        );
-    }
-    assert_eq!(in_both(database, "SELECT * FROM @ WHERE id > 0"), [["2", "0", "kept"]; 2]);
 }

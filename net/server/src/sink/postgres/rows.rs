@@ -82,6 +82,16 @@ enum Target<'a> {
     Keys { filled: &'a str },
 }
 
+impl Target<'_> {
+    /// Returns the columns to write, if this is the read-through table at `position`.
+    fn columns_in(&self, position: usize) -> Option<&[usize]> {
+        match self {
+            Self::Table { index, written } if *index == position => Some(written),
+            Self::Table { .. } | Self::Keys { .. } => None,
+        }
+    }
+}
+
 #[derive(Default)]
 struct Columns<'a> {
     value: Option<&'a str>,
@@ -272,10 +282,14 @@ impl<'a> Rows<'a> {
         }
     }
 
-    /// Deletes come last, or one would cascade to a row that a put moves to another parent.
     async fn apply(&self, units: &[Unit<'_>]) -> Result<(), Error> {
         let changes = || units.iter().copied().flatten();
         let deletes = || changes().filter(|change| change.columns.is_none());
+        // A key of a user's table may have a row here too, from before it was read-through.
+        let keys: Vec<&str> = deletes().map(|change| change.key).collect();
+        if !keys.is_empty() {
+            self.delete(&keys).await?;
+        }
         let mut removals: BTreeMap<&Target<'_>, Vec<&str>> = BTreeMap::new();
         let mut puts: BTreeMap<&Target<'_>, Vec<(&str, &Columns<'_>)>> = BTreeMap::new();
         for change in changes() {
@@ -284,22 +298,20 @@ impl<'a> Rows<'a> {
                 None => removals.entry(&change.target).or_default().push(change.key),
             }
         }
+        // In the order of the maps. A table's deletes come first, because a put may reuse their unique values.
+        for (position, table) in self.read_through.tables().iter().enumerate() {
+            for (target, keys) in &removals {
+                let Some(written) = target.columns_in(position) else { continue };
+                table.remove(self.client, keys, written).await?;
+            }
+            for (target, rows) in &puts {
+                let Some(written) = target.columns_in(position) else { continue };
+                self.put_cached(&table.put(written), rows).await?;
+            }
+        }
         for (target, rows) in puts {
-            match target {
-                Target::Table { index, written } => {
-                    self.put_cached(&self.read_through.tables()[*index].put(written), &rows).await?
-                }
-                Target::Keys { filled } => self.put(filled, &rows).await?,
-            };
-        }
-        // A key of a user's table may have a row here too, from before it was read-through.
-        let keys: Vec<&str> = deletes().map(|change| change.key).collect();
-        if !keys.is_empty() {
-            self.delete(&keys).await?;
-        }
-        for (target, keys) in removals {
-            if let Target::Table { index, written } = target {
-                self.read_through.tables()[*index].remove(self.client, &keys, written).await?;
+            if let Target::Keys { filled } = target {
+                self.put(filled, &rows).await?;
             }
         }
         write_sets::put(self.client, self.history, &Vec::from_iter(changes().filter_map(|it| it.write_set))).await?;
