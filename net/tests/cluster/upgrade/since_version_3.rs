@@ -142,7 +142,7 @@ fn open_disks_and_finalize(release: Release) {
     assert_whole(&cluster, release.version);
     let written = release.cursor.trim();
     let (cursor, now) = (Cursor::parse(written.as_bytes()).unwrap(), next_cursor(&cluster, 1));
-    let now = Cursor::parse(now.as_bytes()).unwrap();
+    let now = Cursor::parse(now.as_bytes()).expect("a cursor");
     assert!(cursor.to_string() == written && now.has_reached(&cursor) && !cursor.has_reached(&now));
     if release.version < 4 {
         for line in NEEDS_VERSION_4 {
