@@ -6,9 +6,7 @@ use quorate_engine::testing::sim::{self, Drill, Layout, Mode, STORM_SEEDS, SWARM
 
 /// Coverage points that few seeds reach, each with the features that make it likely.
 const RARE_POINTS: &[(&str, &[&str])] = &[
-    ("a leader followed its clients", &["moves", "forwarding", "no faults"]),
     ("a cutover ended without any fault", &["cutovers", "no faults"]),
-    ("two groups were merged", &["cutovers", "no faults"]),
     ("a read was confirmed by a round", &["distances", "strings", "!local reads", "!quorums", "!consensus"]),
     ("a leader moved because of a cut link", &["partial partitions", "!consensus"]),
     ("an actor was retired", &["version vectors", "crashes"]),
@@ -50,10 +48,10 @@ fn seeds_reach_all_but_the_rarest_coverage_points() {
     let mut missing = BTreeSet::from_iter(sim::sometimes_in_swarm());
     assert!(RARE_POINTS.iter().all(|(point, _)| missing.contains(point)));
     assert!(RAREST_POINTS.iter().all(|point| missing.remove(point)));
+    search(&[], &mut missing, |missing| missing.iter().all(|point| RARE_POINTS.iter().any(|(rare, _)| rare == point)));
     for (point, features) in RARE_POINTS {
         search(features, &mut missing, |missing| !missing.contains(point));
     }
-    search(&[], &mut missing, |missing| missing.is_empty());
 }
 
 #[test]
