@@ -8,11 +8,11 @@
 //! I1. While a key has a record for entry `seen`, no later entry has changed it.
 //! I2. Two watchers never share a record: the leader gives them different entries.
 //!
-//! Losing a record is safe, as the leader then falls back on the [history](super::keys::history) of its replica. Records are not in
+//! Losing a record is safe, as the leader then falls back on the history of its replica. Records are not in
 //! the digest, so that a replay of the commands still gives that digest.
 //!
 //! # Bounds
-//! One record for each watcher and key, counted as used memory. One whose release was lost ends after [`LIFETIME`].
+//! One record for each watcher and key, counted as used memory. One whose release was lost ends after an hour.
 
 use core::ops::Bound;
 use core::time::Duration;
