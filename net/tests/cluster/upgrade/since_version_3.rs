@@ -127,11 +127,11 @@ fn open_disks_and_finalize(release: Release) {
         unpack(&format!("v{}/data-{node}", release.version), &data);
         unpack(&format!("v{}/saved-{node}", release.version), &saved(&cluster, node));
         // The nodes have other ports now.
-        let record = fs::read_to_string(data.join("cluster.json")).unwrap();
+        let record = fs::read_to_string(data.join("cluster.json")).expect("it was unpacked");
         let moved = |record: String, other| {
             record.replace(&format!("127.0.0.1:{}", 7580 + 20 * other), &cluster.control(other))
         };
-        fs::write(data.join("cluster.json"), ALL.into_iter().fold(record, moved)).unwrap();
+        fs::write(data.join("cluster.json"), ALL.into_iter().fold(record, moved)).expect("the folder is writable");
         cluster.node_mut(node).binary = Some(crate::order_book::program());
     }
     let assert_whole = |cluster: &Cluster, version| {
@@ -141,7 +141,7 @@ fn open_disks_and_finalize(release: Release) {
     start(&mut cluster, &ALL);
     assert_whole(&cluster, release.version);
     let written = release.cursor.trim();
-    let (cursor, now) = (Cursor::parse(written.as_bytes()).unwrap(), next_cursor(&cluster, 1));
+    let (cursor, now) = (Cursor::parse(written.as_bytes()).expect("a cursor"), next_cursor(&cluster, 1));
     let now = Cursor::parse(now.as_bytes()).expect("a cursor");
     assert!(cursor.to_string() == written && now.has_reached(&cursor) && !cursor.has_reached(&now));
     if release.version < 4 {
@@ -150,7 +150,7 @@ fn open_disks_and_finalize(release: Release) {
         }
     }
     assert_eq!(ask(&cluster, 1, "EXISTS {n}bits {n}sketch"), Reply::Int(0));
-    cli(&cluster, 1, &["upgrade", "finalize"]).unwrap();
+    cli(&cluster, 1, &["upgrade", "finalize"]).expect("all nodes are upgraded");
     kill_and_start(&mut cluster);
     assert_whole(&cluster, 5);
     for line in NEEDS_VERSION_4 {
