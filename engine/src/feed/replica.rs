@@ -187,8 +187,7 @@ impl Replica<'_> {
     }
 }
 
-#[cfg(test)]
-#[cfg(feature = "testing")]
+#[cfg(all(test, feature = "testing"))]
 mod tests {
     use core::time::Duration;
 
@@ -202,7 +201,7 @@ mod tests {
     const NODE: NodeId = NodeId(1);
 
     fn has_gap_at_start(cluster: &Cluster, group: GroupId) -> bool {
-        let mut router = Router::<()>::new(NODE, SlotMap::new(1).unwrap(), Duration::from_secs(1), 1);
+        let mut router = Router::<()>::new(NODE, SlotMap::new(1).expect("one partition"), Duration::from_secs(1), 1);
         router.update(cluster.now(), group, GroupNews::of(cluster.core(), cluster.record(group).news()), None);
         let query = Query {
             prefix: Vec::new().into(),
@@ -215,7 +214,10 @@ mod tests {
             is_retired: false,
             prefers_leader: false,
         };
-        matches!(answer(cluster.engine(NODE), router.table(), group, &query).unwrap().outcome, Outcome::Gap(..))
+        matches!(
+            answer(cluster.engine(NODE), router.table(), group, &query).expect("it serves").outcome,
+            Outcome::Gap(..)
+        )
     }
 
     #[test]
