@@ -1,5 +1,6 @@
 //! Starts and stops a node: its CPUs, control thread and listeners.
 
+mod binder;
 mod builder;
 mod cpu_thread;
 mod grace;
@@ -43,6 +44,7 @@ use crate::wal::dir::{Found, WalDir};
 use crate::wal::manifest::Manifest;
 use crate::web::{self, Service};
 
+use binder::Binder;
 use cpu_thread::CpuThread;
 use facts::{Facts, FactsError};
 use listeners::open_cpu;
@@ -202,7 +204,8 @@ pub enum Birth {
 
 impl Node {
     /// Starts a node and returns once it is listening. Its groups may still be waiting for other nodes. With `cluster.join`, the
-    /// first start waits up to a minute for a member, and `Birth::Create` counts as `Birth::Join`.
+    /// first start waits up to a minute for a member, and `Birth::Create` counts as `Birth::Join`. It waits up to three
+    /// seconds for addresses that are in use.
     ///
     /// # Errors
     /// The cause and its remedy. Nothing is left running.
@@ -250,8 +253,10 @@ impl Node {
         }
         let mut node =
             Self { facts, shared, bells, dir, threads: Vec::new(), control: None, sink: None, admin: None, http: None };
-        let started = cpus.into_iter().zip(links).try_for_each(|(cpu, links)| node.start_cpu(cpu, links));
-        let started = started.and_then(|()| node.start_others(birth, on_loaded));
+        let binder = Binder::default();
+        let started =
+            cpus.into_iter().zip(links).try_for_each(|(cpu, links)| node.start_cpu(cpu, links, binder.clone()));
+        let started = started.and_then(|()| node.start_others(birth, binder, on_loaded));
         if let Err(error) = started.and_then(|()| node.start_sink(receiver)) {
             node.shut_down(OnFailure::GiveUp);
             return Err(error);
@@ -267,15 +272,16 @@ impl Node {
     }
 
     /// Starts the non-CPU threads. All listeners are bound before the control thread creates persistent state.
-    fn start_others(&mut self, birth: Birth, on_loaded: impl FnOnce(&Self)) -> Result<(), StartError> {
-        let listener = listen_exclusively(self.facts.settings.listen().admin, "listen.admin")?;
+    fn start_others(&mut self, birth: Birth, binder: Binder, on_loaded: impl FnOnce(&Self)) -> Result<(), StartError> {
+        let listener = listen_exclusively(&binder, self.facts.settings.listen().admin, "listen.admin")?;
         let http = self.facts.settings.http();
-        let http_listener = http.as_ref().map(|http| listen_exclusively(http.address, "listen.http")).transpose()?;
+        let http_listener =
+            http.as_ref().map(|http| listen_exclusively(&binder, http.address, "listen.http")).transpose()?;
         let saved = self.load(birth)?;
         // Before the control thread, which uses up the saved data, and before any client gets an answer.
         on_loaded(self);
         let founds_alone = birth == Birth::Create && self.facts.settings.peers().is_empty() && saved.is_none();
-        self.start_control(birth, saved)?;
+        self.start_control(birth, saved, binder)?;
         if founds_alone {
             // The first clients wait in the listeners' queues. The CPUs must turn before the core suspects them.
             std::thread::sleep(FOUNDING_DELAY.min(self.facts.settings.replication().suspicion / 2));
@@ -315,13 +321,13 @@ impl Node {
         Ok(())
     }
 
-    fn start_control(&mut self, birth: Birth, saved: Option<Found>) -> Result<(), StartError> {
+    fn start_control(&mut self, birth: Birth, saved: Option<Found>, binder: Binder) -> Result<(), StartError> {
         let (facts, shared) = (Arc::clone(&self.facts), Arc::clone(&self.shared));
         let nonce = random_id().map_err(StartError::Random)?;
         let (started, has_started) = mpsc::channel();
         let thread = std::thread::Builder::new().name("control".to_owned()).spawn(move || {
             let _guard = shared.panic_guard();
-            match open_control(facts, Arc::clone(&shared), (birth, saved), nonce) {
+            match open_control(facts, Arc::clone(&shared), (birth, saved), nonce, &binder) {
                 Ok((control, transport)) => {
                     let _ = started.send(Ok(()));
                     control.run(transport)
@@ -336,11 +342,12 @@ impl Node {
         has_started.recv().unwrap_or(Ok(()))
     }
 
-    fn start_cpu(&mut self, cpu: CpuId, links: Vec<Link>) -> Result<(), StartError> {
+    fn start_cpu(&mut self, cpu: CpuId, links: Vec<Link>, binder: Binder) -> Result<(), StartError> {
         let (facts, shared) = (Arc::clone(&self.facts), Arc::clone(&self.shared));
         let bell = Arc::clone(&self.bells[usize::from(cpu.0)]);
-        self.threads
-            .push(CpuThread::start((cpu, Arc::clone(&shared)), move || open_cpu(cpu, facts, shared, links, bell))?);
+        self.threads.push(CpuThread::start((cpu, Arc::clone(&shared)), move || {
+            open_cpu(cpu, facts, shared, links, bell, &binder)
+        })?);
         Ok(())
     }
 
@@ -450,11 +457,9 @@ impl Node {
     }
 }
 
-fn listen_exclusively(address: SocketAddr, key: &'static str) -> Result<TcpListener, StartError> {
-    web::listen(address).map_err(|source| {
-        let source = transport::explain_listen(Address::Tcp(address), source);
-        StartError::Listen { address: address.to_string(), key, source }
-    })
+fn listen_exclusively(binder: &Binder, address: SocketAddr, key: &'static str) -> Result<TcpListener, StartError> {
+    let listen = || web::listen(address).map_err(|source| transport::explain_listen(Address::Tcp(address), source));
+    binder.bind(listen).map_err(|source| StartError::Listen { address: address.to_string(), key, source })
 }
 
 /// Waits up to `grace` for a thread to finish, and returns whether it did.
@@ -561,6 +566,7 @@ fn open_control(
     shared: Arc<Shared>,
     (birth, saved): (Birth, Option<Found>),
     nonce: u64,
+    binder: &Binder,
 ) -> Result<(Control, transport::AnyTransport), StartError> {
     // As many again for links, probes and reminders.
     let connections_max = u32::try_from(2 * control::INBOUND_MAX).expect("a small constant");
@@ -570,7 +576,8 @@ fn open_control(
     let listen = facts.settings.listen();
     let unix = listen.unix_socket(Door::Peer, None).map(Address::Unix);
     for address in [Address::Tcp(listen.base(Door::Peer))].into_iter().chain(unix) {
-        let listener = transport.listen(&address, ListenOptions { remote: Remote::Node, ..ListenOptions::default() });
+        let listener = binder
+            .bind(|| transport.listen(&address, ListenOptions { remote: Remote::Node, ..ListenOptions::default() }));
         listener.map_err(|source| StartError::Listen { address: address.to_string(), key: "listen.peer", source })?;
     }
     // After binding all listeners, so that a port conflict leaves nothing on disk.

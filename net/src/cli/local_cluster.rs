@@ -429,7 +429,6 @@ impl LocalCluster {
     /// If there is no such node.
     pub fn start_again(&mut self, id: u16, options: &LocalOptions) -> Result<(), LocalError> {
         let binary = options.find_binary()?;
-        self.node(id).wait_for_ports();
         self.links.iter().for_each(|links| links.record_start(id));
         let node = self.node_mut(id);
         node.child = Child::start(&binary, &node.config, Birth::Join)?;
@@ -628,14 +627,6 @@ impl LocalNode {
     #[must_use]
     pub fn standalone_address(&self) -> Option<String> {
         self.standalone_port.map(|port| address(port).to_string())
-    }
-
-    /// Waits until the ports of a killed node are free. The kernel closes the listeners in an io_uring some time after the
-    /// process has exited. If a port stays taken, the next process reports it.
-    #[doc(hidden)]
-    pub fn wait_for_ports(&self) {
-        let ports = || self.ports[..3].iter().flat_map(|base| *base..=*base + self.cpus).chain(self.standalone_port);
-        let _ = STOP.until(|| ports().all(is_free).then_some(()).ok_or(()));
     }
 
     /// Returns the URL of its feed, if it has an HTTP listener.

@@ -1,7 +1,7 @@
 //! The subcommands that need running nodes, as a user runs them. Every test has its own nodes and ports.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::{SocketAddr, TcpListener};
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use quorate::cli::status::ask::{Asker, Reply};
-use quorate::local_cluster::{LocalCluster, LocalOptions, Member, PortBase, Ports, Wait, is_free};
+use quorate::local_cluster::{LocalCluster, LocalOptions, PortBase, Ports};
 use serde_json::Value;
 
 use crate::needs::{recording, skip};
@@ -133,14 +133,6 @@ fn assert_gone(pid: u32) {
     }
 }
 
-/// Waits until the ports of a killed node with one CPU are free. The kernel closes the listeners in an io_uring some time after
-/// the process has exited.
-fn wait_for_ports(resp: &str) {
-    let bases = Member::local(resp.parse::<SocketAddr>().expect("an address").port(), 1).ports;
-    let are_free = || bases.into_iter().flat_map(|base| [base, base + 1]).all(is_free);
-    Wait::up_to(DEADLINE).until(|| are_free().then_some(()).ok_or(())).expect("its ports are free");
-}
-
 /// Returns the pid and RESP address of each node that `quorate dev` has printed.
 fn nodes_in(text: &str) -> Vec<(u32, String)> {
     let node = |line: &str| {
@@ -238,10 +230,9 @@ fn dev_keeps_running_when_all_its_nodes_are_restarted_by_hand() {
     dev.wait_for("kill -9");
     let (nodes, folder) = (nodes_in(&dev.seen), folder_in(&dev.seen));
     let mut by_hand = Vec::new();
-    for (number, (pid, resp)) in (1_usize..).zip(&nodes) {
+    for (number, (pid, _)) in (1_usize..).zip(&nodes) {
         kill(pid_of(*pid), Signal::SIGKILL).expect("it runs");
         dev.wait_for(&format!("node {number} exited"));
-        wait_for_ports(resp);
         let config = folder.join(format!("node-{number}.toml")).display().to_string();
         by_hand.push(Running::start(&["start", "--config", &config]));
         let has_restarted = |object: &Value| object["nodes"][number - 1]["incarnation"].as_u64() > Some(3);

@@ -46,7 +46,6 @@ impl Isolated {
         );
         let (id, config) = (last.id(), last.config().to_owned());
         cluster.kill(id);
-        cluster.nodes().last().expect("three nodes").wait_for_ports();
         let process = Command::new(env!("CARGO_BIN_EXE_quorate"))
             .args(["start", "--config"])
             .arg(config)

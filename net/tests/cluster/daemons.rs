@@ -534,8 +534,9 @@ impl Daemon {
         status
     }
 
-    /// The kernel closes the listeners in an io_uring some time after the process has exited.
-    pub(crate) fn wait_for_ports(&self) {
+    /// The kernel closes the listeners in an io_uring some time after the process has exited. Until then, they accept
+    /// connections that a test means for the next process, and a released build cannot start.
+    fn wait_for_ports(&self) {
         let ports = || self.ports.iter().flat_map(|base| *base..=base + CPUS_MAX).chain([self.standalone_port]);
         until("its ports are free", || ports().all(is_free).then_some(()));
     }

@@ -78,8 +78,7 @@ fn start(cluster: &Cluster, id: u16, machines: Machines, birth: Birth) -> Node {
     let config = std::fs::read_to_string(cluster.folder().join(format!("node-{id}.toml"))).expect("a temporary file");
     let config = config + "[balance]\nfollow_clients = false\n";
     let settings = Config::from_text("node.toml", &config).build().expect("valid settings");
-    // The kernel frees the ports of a stopped node a little later.
-    until("its ports are free", || Node::builder(settings.clone()).machines(machines.clone()).start(birth).ok())
+    Node::builder(settings).machines(machines).start(birth).expect("it starts")
 }
 
 fn start_three(machines: &Machines) -> (Cluster, Vec<Node>) {

@@ -82,15 +82,37 @@ fn settings_fixed_at_creation_cannot_change() {
 
 #[test]
 fn a_port_that_is_taken_is_named_with_its_key() {
-    for (index, key) in LISTENERS.into_iter().enumerate() {
-        // New ports each time: the kernel may not have closed the listeners of the last process yet.
+    let assert_named = |index: usize, key: &str| {
         let (config, addresses, _ports) = alone_on_free_ports();
         let taken = addresses[index].as_str();
         let _listener = TcpListener::bind(taken).expect("a reserved port");
         let errors = refused(&config);
         assert!(errors.contains(&format!("cannot listen at {taken} (listen.{key})")), "{errors}");
         assert!(errors.contains("is taken by another process; stop that one, or choose another address"), "{errors}");
-    }
+    };
+    // Side by side, because each node first waits for its port.
+    std::thread::scope(|scope| {
+        for (index, key) in LISTENERS.into_iter().enumerate() {
+            scope.spawn(move || assert_named(index, key));
+        }
+    });
+}
+
+#[test]
+fn a_node_waits_for_its_port_and_takes_no_clients_meanwhile() {
+    // The node gives up if this thread stalls before it frees the port.
+    until("a node outlasts the listener", || {
+        let mut cluster = Cluster::launch(&Shape::one().cpus(&[2]).partitions(2), &[false]);
+        let listener = TcpListener::bind(cluster.resp_of_cpu(1, 0)).expect("a reserved port");
+        cluster.node_mut(1).start();
+        wait_for_log(&cluster, 1, "waiting for an address that is in use");
+        assert!(Resp::try_connect(&cluster.resp(1)).is_none(), "it shares the base port too early");
+        drop(listener);
+        until("it answers or gives up", || {
+            let report = cluster.try_status(1);
+            (report.is_some() || cluster.node(1).log().contains("is taken by another process")).then_some(report)
+        })
+    });
 }
 
 #[test]
@@ -176,7 +198,6 @@ fn mismatched_nodes_log_the_difference() {
             logs.contains(expected).then_some(())
         });
         other.node_mut(2).kill();
-        one.node(2).wait_for_ports();
     };
     let elsewhere = |text: String| text.replace("/data-2", "/data-of-another");
     let renamed = |text: String| elsewhere(text).replace(&format!("\"{}\"", one.name()), "\"scores\"");

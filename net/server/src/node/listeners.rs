@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use quorate_engine::ids::CpuId;
 
+use super::binder::Binder;
 use super::facts::Facts;
 use super::{StartError, listen_exclusively};
 use crate::config::{Door, Io, Settings};
@@ -22,6 +23,7 @@ pub(super) fn open_cpu(
     shared: Arc<Shared>,
     links: Vec<Link>,
     bell: Arc<Wakeup>,
+    binder: &Binder,
 ) -> Result<Driver, StartError> {
     if let Some(number) = facts.settings.node().cpus.pinned(usize::from(cpu.0)) {
         scheduler::pin(number);
@@ -48,14 +50,16 @@ pub(super) fn open_cpu(
             addresses.iter().filter_map(|(address, _)| address.shared_path()).filter(|_| service != Door::Resp);
         for path in shared_paths {
             if facts.settings.has_shared_memory() {
-                let (address, listener) = (Address::Unix(path.clone()), transport.listen_shared(path));
+                let listener = binder.bind(|| transport.listen_shared(path.clone()));
+                let address = Address::Unix(path);
                 state.add_listener(listener.map_err(|source| failed(&address, source))?, kind, &address);
             } else {
                 transport::remove_stale_socket(&path);
             }
         }
         for (address, port) in &addresses {
-            let listener = transport.listen(address, ListenOptions { port: *port, remote, ..ListenOptions::default() });
+            let options = ListenOptions { port: *port, remote, ..ListenOptions::default() };
+            let listener = binder.bind(|| transport.listen(address, options));
             state.add_listener(listener.map_err(|source| failed(address, source))?, kind, address);
         }
     }
@@ -64,10 +68,10 @@ pub(super) fn open_cpu(
         let port = base_port_sharing(&facts);
         if port == PortSharing::Shared && cpu == CpuId(0) {
             // No exclusive port goes with this one, so another node at the same address would silently get half of the clients.
-            drop(listen_exclusively(bound, key)?);
+            drop(listen_exclusively(binder, bound, key)?);
         }
-        let listener =
-            transport.listen(&address, ListenOptions { port, remote: Remote::Client, ..ListenOptions::default() });
+        let options = ListenOptions { port, remote: Remote::Client, ..ListenOptions::default() };
+        let listener = binder.bind(|| transport.listen(&address, options));
         let listener = listener.map_err(|source| StartError::Listen { address: address.to_string(), key, source })?;
         state.add_listener(listener, ListenerKind::Resp, &address);
     }
@@ -84,6 +88,8 @@ fn addresses_of(facts: &Facts, service: Door, cpu: CpuId) -> Vec<(Address, PortS
     let base_socket = listen.unix_socket(service, None).filter(|_| has_base_socket);
     let mut addresses: Vec<(Address, PortSharing)> = base.into_iter().collect();
     addresses.push((Address::Tcp(listen.of_cpu(service, cpu)), PortSharing::Exclusive));
+    // A node that waits for the ports of a running one must not get half of its clients meanwhile.
+    addresses.sort_by_key(|(_, port)| *port == PortSharing::Shared);
     addresses.extend(base_socket.map(|path| (Address::Unix(path), PortSharing::Exclusive)));
     addresses.extend(listen.unix_socket(service, Some(cpu)).map(|path| (Address::Unix(path), PortSharing::Exclusive)));
     addresses
