@@ -1,14 +1,33 @@
 //! What RESP clients see of a planned stop, and of the start that follows.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 
 use crate::admin::{get, wait_until_ready};
 use crate::daemons::{Cluster, Shape, until};
 use crate::operator::wait_for_log;
-use crate::resp::{Reply, Resp};
+use crate::resp::{Closed, Reply, Resp};
 use crate::stopping::terminate;
+
+/// A stopping node takes a pause of this length for the end of a pipeline.
+const QUIET: Duration = Duration::from_millis(200);
+/// How long a stopping node waits for its connections to end.
+const CLOSING_MAX: Duration = Duration::from_secs(2);
+/// How long a starting node holds requests.
+const STARTING_MAX: Duration = Duration::from_secs(3);
+
+/// A run has exceeded one of the node's time limits, beyond which the node promises nothing.
+struct Stalled;
+
+fn check_within(limit: Duration, elapsed: Duration) -> Result<(), Stalled> {
+    if elapsed < limit { Ok(()) } else { Err(Stalled) }
+}
+
+/// Repeats a scenario until a run can be judged. A failed assertion is never repeated.
+fn without_stall(scenario: impl Fn() -> Result<(), Stalled>) {
+    until("a run within the node's time limits", || scenario().ok());
+}
 
 /// Three nodes whose grace period outlasts the test. Node 1 leads the only group.
 fn patient() -> Shape {
@@ -98,45 +117,62 @@ fn every_cpu_redirects_and_serves_its_subscribers_until_the_end() {
 #[test]
 fn a_pipeline_is_answered_in_full_or_not_executed() {
     const LEN: i64 = 4;
-    let mut cluster = Cluster::start(&Shape::three().set_text("node", "stop_grace", "100 ms"));
-    let (mut client, mut count) = (cluster.connect(1), 0);
-    assert_eq!(client.ask(&["SET", "n", "0"]), Reply::ok());
-    cluster.node(1).signal(Signal::SIGTERM);
-    // One write for each request, as clients send a long pipeline in pieces.
-    while (0..LEN).all(|_| client.try_send_bytes(b"*2\r\n$4\r\nINCR\r\n$1\r\nn\r\n").is_ok())
-        && let Ok(first) = client.try_receive()
-    {
-        assert_eq!(first, Reply::Int(count + 1));
-        (2..=LEN).for_each(|at| assert_eq!(client.receive(), Reply::Int(count + at)));
-        count += LEN;
-    }
-    assert!(cluster.node_mut(1).end().success());
-    assert_eq!(cluster.connect(2).ask(&["GET", "n"]), Reply::bulk(count.to_string()));
+    without_stall(|| {
+        let mut cluster = Cluster::start(&Shape::three().set_text("node", "stop_grace", "100 ms"));
+        let (mut client, mut count) = (cluster.connect(1), 0);
+        assert_eq!(client.ask(&["SET", "n", "0"]), Reply::ok());
+        cluster.node(1).signal(Signal::SIGTERM);
+        loop {
+            let began = Instant::now();
+            // One write for each request, as clients send a long pipeline in pieces.
+            let is_sent = (0..LEN).all(|_| client.try_send_bytes(b"*2\r\n$4\r\nINCR\r\n$1\r\nn\r\n").is_ok());
+            let sent_in = began.elapsed();
+            let replies: Vec<Reply> = (0..LEN).map_while(|_| client.try_receive().ok()).collect();
+            if replies != (1..=LEN).map(|at| Reply::Int(count + at)).collect::<Vec<_>>() {
+                // Half, because the node's clock may have started before this round.
+                check_within(QUIET / 2, sent_in)?;
+                check_within(CLOSING_MAX / 2, began.elapsed())?;
+                assert!(replies.is_empty(), "after {count}: {replies:?}; sent in full: {is_sent}");
+                break;
+            }
+            count += LEN;
+        }
+        assert!(cluster.node_mut(1).end().success());
+        assert_eq!(cluster.connect(2).ask(&["GET", "n"]), Reply::bulk(count.to_string()));
+        Ok(())
+    });
 }
 
 #[test]
 fn a_single_node_has_no_grace_period_but_finishes_transactions_and_blocking_commands() {
-    let mut cluster = Cluster::start(&Shape::one().set_text("node", "stop_grace", "3600 s"));
-    let (mut idle, mut open, mut blocked) = (cluster_client(&cluster, 1), cluster.connect(1), cluster.connect(1));
-    assert_eq!(open.ask(&["MULTI"]), Reply::ok());
-    assert_eq!(open.ask(&["INCR", "n"]), Reply::Word("QUEUED".into()));
-    let (mut endless, mut pipelined) = (cluster.connect(1), cluster.connect(1));
-    for client in [&mut blocked, &mut endless, &mut pipelined] {
-        assert_eq!(client.ask(&["GET", "absent"]), Reply::Nil);
-    }
-    blocked.send(&["BLPOP", "jobs", "600"]);
-    endless.send(&["BLPOP", "jobs", "0"]);
-    pipelined.send_bytes(b"INCR m\r\nBLPOP jobs 0\r\n");
-    cluster.node(1).signal(Signal::SIGTERM);
-    assert!(idle.is_closed());
-    assert_eq!(open.ask(&["EXEC"]), Reply::Array(vec![Reply::Int(1)]));
-    assert_eq!(blocked.receive(), Reply::Nil);
-    assert!(open.is_closed() && blocked.is_closed());
-    // Without a timeout there is no nil. A close inside a pipeline would have the client repeat its write.
-    assert!(endless.is_closed());
-    assert_eq!(pipelined.receive(), Reply::Int(1));
-    assert!(pipelined.receive().is_error("UNAVAILABLE"));
-    assert!(cluster.node_mut(1).end().success());
+    without_stall(|| {
+        let mut cluster = Cluster::start(&Shape::one().set_text("node", "stop_grace", "3600 s"));
+        let (mut idle, mut open, mut blocked) = (cluster_client(&cluster, 1), cluster.connect(1), cluster.connect(1));
+        assert_eq!(open.ask(&["MULTI"]), Reply::ok());
+        assert_eq!(open.ask(&["INCR", "n"]), Reply::Word("QUEUED".into()));
+        let (mut endless, mut pipelined) = (cluster.connect(1), cluster.connect(1));
+        for client in [&mut blocked, &mut endless, &mut pipelined] {
+            assert_eq!(client.ask(&["GET", "absent"]), Reply::Nil);
+        }
+        blocked.send(&["BLPOP", "jobs", "600"]);
+        endless.send(&["BLPOP", "jobs", "0"]);
+        pipelined.send_bytes(b"INCR m\r\nBLPOP jobs 0\r\n");
+        let began = Instant::now();
+        cluster.node(1).signal(Signal::SIGTERM);
+        assert!(idle.is_closed());
+        let executed = open.try_send_bytes(b"EXEC\r\n").map_err(|_| Closed).and_then(|()| open.try_receive());
+        let [blocked, endless, pipelined] = [blocked, endless, pipelined]
+            .map(|mut client| std::iter::from_fn(|| client.try_receive().ok()).collect::<Vec<_>>());
+        check_within(CLOSING_MAX, began.elapsed())?;
+        assert_eq!(executed, Ok(Reply::Array(vec![Reply::Int(1)])));
+        assert!(open.is_closed());
+        assert_eq!(blocked, [Reply::Nil]);
+        // Without a timeout there is no nil. A close inside a pipeline would have the client repeat its write.
+        assert!(endless.is_empty(), "{endless:?}");
+        assert!(matches!(&pipelined[..], [Reply::Int(1), last] if last.is_error("UNAVAILABLE")), "{pipelined:?}");
+        assert!(cluster.node_mut(1).end().success());
+        Ok(())
+    });
 }
 
 #[test]
@@ -154,19 +190,25 @@ fn the_grace_period_ends_without_clients_or_without_other_nodes() {
 
 #[test]
 fn a_starting_node_holds_requests_until_it_can_serve_them() {
-    let mut cluster = Cluster::start(&Shape::three());
-    terminate(&mut cluster, &[3]);
-    (1..=2).for_each(|node| cluster.node(node).pause());
-    cluster.node_mut(3).start();
-    until("it answers", || cluster.try_status(3));
-    let (mut writer, mut asker) = (cluster.connect(3), cluster.connect(3));
-    writer.send(&["MULTI"]);
-    writer.send(&["INCR", "n"]);
-    writer.send(&["EXEC"]);
-    asker.send(&["CLUSTER", "SLOTS"]);
-    assert!(asker.is_silent(Duration::from_millis(20)));
-    (1..=2).for_each(|node| cluster.node(node).resume());
-    let replies = [(); 3].map(|()| writer.receive());
-    assert_eq!(replies[2], Reply::Array(vec![Reply::Int(1)]), "{replies:?}");
-    assert!(matches!(asker.receive(), Reply::Array(ranges) if ranges.len() == 1));
+    without_stall(|| {
+        let mut cluster = Cluster::start(&Shape::three());
+        terminate(&mut cluster, &[3]);
+        (1..=2).for_each(|node| cluster.node(node).pause());
+        let began = Instant::now();
+        cluster.node_mut(3).start();
+        until("it answers", || cluster.try_status(3));
+        let (mut writer, mut asker) = (cluster.connect(3), cluster.connect(3));
+        writer.send(&["MULTI"]);
+        writer.send(&["INCR", "n"]);
+        writer.send(&["EXEC"]);
+        asker.send(&["CLUSTER", "SLOTS"]);
+        let is_held = asker.is_silent(Duration::from_millis(20));
+        (1..=2).for_each(|node| cluster.node(node).resume());
+        let replies = [(); 3].map(|()| writer.receive());
+        check_within(STARTING_MAX, began.elapsed())?;
+        assert!(is_held);
+        assert_eq!(replies[2], Reply::Array(vec![Reply::Int(1)]), "{replies:?}");
+        assert!(matches!(asker.receive(), Reply::Array(ranges) if ranges.len() == 1));
+        Ok(())
+    });
 }

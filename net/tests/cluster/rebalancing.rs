@@ -137,9 +137,10 @@ fn a_restarted_node_gets_its_share_of_the_leaders_back() {
     let mut cluster = Cluster::start(&three_and(0));
     cluster.node_mut(3).kill();
     cluster.node_mut(3).start();
-    until("it has lost them", || cluster.status(1).groups.iter().all(|group| group.leader != 3).then_some(()));
+    // The time in which it leads nothing can pass between two polls, but the decisions stay.
+    until("a move", || cli(&cluster, 1, "partition explain").1.contains("rebalance cause=placement").then_some(()));
+    until("a move to node 3", || rows(&cluster, "EXPLAIN").iter().any(|it| it["leader_to"] == 3).then_some(()));
     wait_until_even(&cluster, 3);
-    assert!(succeed(&cluster, "partition explain").contains("rebalance cause=placement"));
 }
 
 #[test]
