@@ -19,7 +19,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         [path, flag] if flag == "--create" => (path, Birth::Create),
         _ => return Err("usage: member CONFIG [--create]".into()),
     };
-    let settings = Config::from_text(path, &std::fs::read_to_string(path)?).build()?;
+    let settings =
+        Config::from_text(path, &std::fs::read_to_string(path)?).build().map_err(|errors| errors.to_string())?;
     let node = Node::start(settings, birth)?;
     let handle = node.handle();
 

@@ -29,10 +29,16 @@ impl fmt::Display for Place {
 }
 
 /// The name and contents of a configuration file.
-#[derive(Debug)]
 pub struct SourceText {
     name: Arc<str>,
     text: String,
+}
+
+/// Omits the text, which may contain passwords: a `main` that returns a configuration error prints it this way.
+impl fmt::Debug for SourceText {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SourceText").field("name", &self.name).finish_non_exhaustive()
+    }
 }
 
 impl SourceText {
@@ -113,6 +119,12 @@ const EXCERPT_LEN_MAX: usize = 120;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn debug_output_omits_the_text() {
+        let source = SourceText::new("a.toml", "requirepass = 'hunter2'".to_owned());
+        assert_eq!(format!("{source:?}"), r#"SourceText { name: "a.toml", .. }"#);
+    }
 
     #[test]
     fn places_count_characters_from_one() {
