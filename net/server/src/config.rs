@@ -21,6 +21,7 @@
 
 pub mod error;
 pub mod keys;
+#[cfg(not(quorate_no_postgres))]
 mod postgres_url;
 pub mod print;
 pub mod settings;

@@ -3,6 +3,14 @@
 //! Load a [`config::Config`], start a [`node::Node`], and execute commands through its [`node::Handle`]. The node can
 //! replicate your own [state machine](machine). The `quorate` crate re-exports these modules, and adds the command line
 //! and the connectors.
+//!
+//! In `RUSTFLAGS`, `--cfg quorate_no_scripts` leaves out Luau, which needs a C++ compiler, and `--cfg quorate_no_postgres` leaves
+//! out the PostgreSQL client.
+
+#![cfg_attr(
+    any(quorate_no_scripts, quorate_no_postgres),
+    allow(unused, reason = "the full build checks for unused code")
+)]
 
 // Hidden items, here and elsewhere, are shared with the `quorate` crate and are not a stable API.
 mod access;

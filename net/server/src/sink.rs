@@ -13,7 +13,9 @@
 //! One, and another that loads read-through keys. CPUs send requests through queues and receive replies in their mailboxes.
 
 mod copies;
+#[cfg(not(quorate_no_postgres))]
 mod loader;
+#[cfg(not(quorate_no_postgres))]
 mod postgres;
 mod redb;
 mod restore;
@@ -40,7 +42,9 @@ use crate::io::random::random_id;
 use self::redb::Redb;
 pub use self::redb::read_audit;
 use copies::Age;
+#[cfg(not(quorate_no_postgres))]
 use loader::Loader;
+#[cfg(not(quorate_no_postgres))]
 use postgres::{CachedKeys, Postgres};
 pub use restore::RestoreProgress;
 
@@ -99,6 +103,7 @@ struct Done {
 /// The address is invalid, or the database fails.
 pub fn is_taken(address: &str) -> Result<bool, String> {
     match DatabaseAddress::parse(address)? {
+        #[cfg(not(quorate_no_postgres))]
         DatabaseAddress::Postgres(address) => Postgres::new(*address, String::new(), Vec::new()).is_taken(),
         DatabaseAddress::Redb(path) => Ok(path.exists()),
     }
@@ -110,6 +115,7 @@ pub fn is_taken(address: &str) -> Result<bool, String> {
 /// The address is invalid, or the database fails.
 pub fn values(address: &str, keys: &[&str]) -> Result<BTreeMap<String, String>, String> {
     match DatabaseAddress::parse(address)? {
+        #[cfg(not(quorate_no_postgres))]
         DatabaseAddress::Postgres(address) => Postgres::new(*address, String::new(), Vec::new()).values(keys),
         DatabaseAddress::Redb(path) => {
             Err(format!("{} is locked by its node; use a PostgreSQL database", path.display()))
@@ -132,14 +138,16 @@ pub(crate) fn start(
     let (partitions, patterns) = (facts.placement.slots(), facts.settings.read_through().to_vec());
     // A mark then also says that the keys from before a pattern are stored.
     patterns.iter().for_each(|pattern| wanted.push_str(&format!("; read through {pattern}")));
+    #[cfg(not(quorate_no_postgres))]
     let read_through = CachedKeys { patterns, bytes_max: facts.settings.limits().value_bytes_max };
-    let loader = match &address {
+    let loader: Option<JoinHandle<()>> = match &address {
+        #[cfg(not(quorate_no_postgres))]
         DatabaseAddress::Postgres(address) if !read_through.patterns.is_empty() => {
             let database = Postgres::new((**address).clone(), wanted.clone(), tables.clone());
             let loader = Loader::new(facts, Arc::clone(&shared), database.with_read_through(read_through.clone()));
             Some(std::thread::Builder::new().name(String::from("loader")).spawn(move || loader.run())?)
         }
-        DatabaseAddress::Postgres(_) | DatabaseAddress::Redb(_) => None,
+        _ => None,
     };
     std::thread::Builder::new().name(String::from("sink")).spawn(move || {
         let _guard = shared.panic_guard();
@@ -158,6 +166,7 @@ pub(crate) fn start(
             verify_at: None,
         };
         match address {
+            #[cfg(not(quorate_no_postgres))]
             DatabaseAddress::Postgres(address) => {
                 writer.run(&mut Postgres::new(*address, wanted, tables).with_read_through(read_through));
             }

@@ -39,6 +39,7 @@ mod joining;
 mod large_database;
 mod large_replies;
 mod large_values;
+mod lean;
 mod leases;
 mod limits;
 mod load;

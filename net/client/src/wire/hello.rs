@@ -66,7 +66,8 @@ pub struct Hello<'a> {
     pub write_quorum: u16,
     /// Digest of those settings that must be equal on all nodes; 0 for a client.
     pub fingerprint: u64,
-    /// The password, at most [`PASSWORD_BYTES_MAX`] bytes; empty without one.
+    /// The password, at most [`PASSWORD_BYTES_MAX`] bytes; empty without one. With [`Role::Control`], a tag that says
+    /// whether the node uses or lacks PostgreSQL.
     pub password: &'a [u8],
 }
 

@@ -10,7 +10,7 @@ use quorate_engine::ids::NodeId;
 use super::error::{ConfigError, Conflict, Origin, Problem};
 use super::keys::{ENTRY_OVERHEAD, Fallback, KEYS, Key, KeyId, LOG_SHARE, PEERS, SECTIONS};
 use super::security::{self, Protection};
-use super::types::{DatabaseAddress, Door, Endpoint};
+use super::types::{Door, Endpoint};
 use super::value::{Raw, Value, cut};
 use super::{Config, PeerEntries, http, lookup, registry, standalone};
 
@@ -73,7 +73,7 @@ pub(super) fn leader_preference(name: &str) -> Option<Preference> {
 fn check_sink(config: &Config, errors: &mut Vec<ConfigError>) {
     let has_tables = config.value(KeyId::SinkTables).is_some();
     let has_server =
-        matches!(config.value(KeyId::SinkDatabase), Some((Value::Database(DatabaseAddress::Postgres(_)), _)));
+        matches!(config.value(KeyId::SinkDatabase), Some((Value::Database(address), _)) if address.is_postgres());
     if has_tables && !has_server {
         push(errors, config.origin(KeyId::SinkTables), Conflict::TablesWithoutServer);
     }

@@ -4,6 +4,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+#[cfg(not(quorate_no_postgres))]
 use super::postgres_url;
 
 /// A password that is hidden in `Debug` output. `matches` compares it in constant time.
@@ -150,6 +151,7 @@ impl fmt::Display for Endpoint {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DatabaseAddress {
     /// A PostgreSQL server. Its password is not shown.
+    #[cfg(not(quorate_no_postgres))]
     Postgres(Box<tokio_postgres::Config>),
     /// A local redb file. An empty path means `keys.redb` in `node.data_dir`.
     Redb(PathBuf),
@@ -170,13 +172,23 @@ impl DatabaseAddress {
         }
         let url = ["postgresql://", "postgres://"].iter().find_map(|scheme| text.strip_prefix(scheme));
         let url = url.ok_or("it does not start with postgresql:// or redb")?;
-        Ok(Self::Postgres(Box::new(postgres_url::parse(url)?)))
+        cfg_select! {
+            quorate_no_postgres => {
+                Err("this program was built without PostgreSQL; build it without --cfg quorate_no_postgres".to_owned())
+            }
+            _ => Ok(Self::Postgres(Box::new(postgres_url::parse(url)?))),
+        }
+    }
+
+    pub(crate) fn is_postgres(&self) -> bool {
+        !matches!(self, Self::Redb(_))
     }
 }
 
 impl fmt::Display for DatabaseAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            #[cfg(not(quorate_no_postgres))]
             Self::Postgres(config) => postgres_url::write(config, f),
             Self::Redb(path) if path.as_os_str().is_empty() => f.write_str("redb"),
             Self::Redb(path) => write!(f, "redb:{}", path.display()),

@@ -1,12 +1,16 @@
 //! Builds and validates the handshake of peer and native connections.
 
-use quorate_client::wire::{AddressList, Hello, RejectCode, Role, Welcome};
+use quorate_client::wire::{AddressList, Hello, Reject, RejectCode, Role, Welcome};
 use quorate_engine::ids::{CpuId, Incarnation, ReplicaId};
 use quorate_resp::session::Password;
 
 use super::facts::Facts;
 use super::members::Members;
 use crate::io::transport::{ConnId, Outbox};
+
+// A control connection has one of these tags, or none, in place of a password. Earlier releases ignore that field there.
+const USES_POSTGRES: &[u8] = b"postgres";
+const LACKS_POSTGRES: &[u8] = b"no-postgres";
 
 /// What a listener is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +42,7 @@ pub(crate) fn hello(facts: &Facts, role: Role, replica: Option<ReplicaId>, cpu: 
         replicas: u16::try_from(placement.replicas()).expect("at most 15"),
         write_quorum: u16::try_from(placement.write_quorum()).expect("at most 15"),
         fingerprint: facts.fingerprint,
-        password: b"",
+        password: if role == Role::Control { postgres_tag(facts) } else { b"" },
     }
 }
 
@@ -108,10 +112,39 @@ pub(crate) fn rejection(
         );
         return Some((RejectCode::UnknownNode, [u64::from(hello.node.0), 0], text));
     }
+    if let Some(text) = postgres_conflict(facts, hello) {
+        return Some((RejectCode::WrongSettings, [0; 2], text));
+    }
     if hello.fingerprint != facts.fingerprint {
         return Some((RejectCode::WrongSettings, [hello.fingerprint, facts.fingerprint], difference(facts, hello)));
     }
     None
+}
+
+fn postgres_tag(facts: &Facts) -> &'static [u8] {
+    match facts.settings.sink() {
+        _ if cfg!(quorate_no_postgres) => LACKS_POSTGRES,
+        Some(sink) if sink.database.is_postgres() => USES_POSTGRES,
+        _ => b"",
+    }
+}
+
+/// Any member may become a leader, and one that lacks PostgreSQL would acknowledge writes without storing them.
+fn postgres_conflict(facts: &Facts, hello: &Hello<'_>) -> Option<String> {
+    let (writer, lean) = match (postgres_tag(facts), hello.password) {
+        (USES_POSTGRES, LACKS_POSTGRES) => (facts.node, hello.node),
+        (LACKS_POSTGRES, USES_POSTGRES) => (hello.node, facts.node),
+        _ => return None,
+    };
+    Some(format!(
+        "node {writer} writes to PostgreSQL, but node {lean} was built without it; build node {lean} without \
+         --cfg quorate_no_postgres, and give it the same [sink]"
+    ))
+}
+
+/// Whether this node was rejected because its build lacks PostgreSQL. For other settings, the rejection has fingerprints.
+pub(crate) fn is_build_rejected(reject: &Reject<'_>) -> bool {
+    cfg!(quorate_no_postgres) && reject.code == RejectCode::WrongSettings && [reject.theirs, reject.ours] == [0; 2]
 }
 
 /// Names the setting that differs, as far as a handshake shows it.

@@ -62,6 +62,10 @@ impl Control {
             Body::Welcome(other) => {
                 net.handle_rejection(node, "an unexpected node answered; check [[peers]]", other.node)
             }
+            // A running member stays: one misconfigured daemon must not stop the nodes that hold the data.
+            Body::Reject(reject) if greeting::is_build_rejected(&reject) && self.registration.replica().is_none() => {
+                env.shared.fail(FailureKind::Rejected, reject.text);
+            }
             Body::Reject(reject) => {
                 let will_retry = env.shared.security.record_rejection(node, reject.code, *env.shared.password.read());
                 if !will_retry {

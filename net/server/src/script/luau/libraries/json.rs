@@ -5,8 +5,8 @@ mod decode;
 use mlua::{Error, LuaString, Result, Table, Value};
 
 use super::{Library, Text, array_shape, reserve_bytes, step_encoder};
-use crate::script::budget::Budget;
-use crate::script::number;
+use crate::script::luau::budget::Budget;
+use crate::script::luau::number;
 
 const NESTING_MAX: usize = 1000;
 

@@ -118,7 +118,7 @@ fn log(level: f64, words: &[Value]) -> Result<()> {
         text.push(b' ');
         text.truncate(LOGGED_BYTES_MAX);
     }
-    tracing::debug!(level, text = %text.trim_ascii_end().escape_ascii(), "a script has logged");
+    tracing::debug!(target: "quorate_server::script::libraries", level, text = %text.trim_ascii_end().escape_ascii(), "a script has logged");
     Ok(())
 }
 

@@ -4,8 +4,8 @@ use mlua::{Error, Lua, LuaString, MultiValue, Result, Value};
 use rmp::{Marker, encode};
 
 use super::{Library, RESULTS_MAX, array_shape, step_encoder};
-use crate::script::budget::Budget;
-use crate::script::{DEPTH_MAX, number};
+use crate::script::luau::budget::Budget;
+use crate::script::luau::{DEPTH_MAX, number};
 
 /// As in Redis, tables below this depth are packed as nil.
 const PACKED_DEPTH_MAX: usize = 16;

@@ -1,11 +1,12 @@
 use std::time::Duration;
 
 use quorate_engine::machine::extension::evaluation::Script;
-use quorate_resp::Protocol;
 use quorate_resp::render::{Shape, write_one};
 use quorate_resp::script_cache::sha_of;
+use quorate_resp::{Args, Encoder, Protocol};
 
 use super::*;
+use crate::script::{SOURCE_BYTES_MAX, STACK_BYTES};
 
 /// For scripts that are meant to end by themselves.
 const AMPLE: Duration = Duration::from_secs(60);

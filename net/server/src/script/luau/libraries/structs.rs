@@ -3,8 +3,8 @@
 use mlua::{Error, FromLua, Lua, LuaString, MultiValue, Result, Value};
 
 use super::{Library, RESULTS_MAX, Text, step_encoder};
-use crate::script::budget::Budget;
-use crate::script::number;
+use crate::script::luau::budget::Budget;
+use crate::script::luau::number;
 
 const INTEGER_BYTES_MAX: usize = 8;
 /// The value of the highest bit of 64.

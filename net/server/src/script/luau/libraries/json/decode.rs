@@ -3,7 +3,7 @@
 use mlua::{Error, Lua, Result, Value};
 
 use super::NESTING_MAX;
-use crate::script::budget::Budget;
+use crate::script::luau::budget::Budget;
 
 pub(super) fn decode(lua: &Lua, budget: &Budget, text: &[u8]) -> Result<Value> {
     if text.len() >= 2 && text[..2].contains(&0) {
