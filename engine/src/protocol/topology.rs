@@ -3,6 +3,7 @@
 //! It decides timeouts and placement, never safety: it may be stale, incomplete or wrong.
 
 mod monitor;
+mod relays;
 mod round_trip;
 
 use core::time::Duration;
@@ -13,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::ids::NodeId;
 
 pub use monitor::{Beacon, Monitor};
+pub use relays::Relays;
 
 /// A shorter round trip changes no timeout.
 const ROUND_TRIP_MIN: Duration = Duration::from_millis(1);

@@ -130,6 +130,7 @@ impl<O: Copy> Shard<O> {
                 self.following.messages.handle_watch(host.now(), &self.engine, from, requests)
             }
             (Some(Message::Publications(batches)), _) => self.following.messages.handle_batches(host, batches),
+            (Some(Message::Detour(detour)), _) => self.following.messages.handle_detour(host, &self.engine, detour),
         }
         self.review_following();
         true

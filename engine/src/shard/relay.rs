@@ -17,6 +17,7 @@
 
 mod changes;
 mod messages;
+mod path;
 mod subscription;
 mod watchers;
 mod watches;
@@ -52,6 +53,8 @@ pub(super) enum Message {
     /// Needs feature version 5.
     WatchMessages(Vec<Request>),
     Publications(Vec<Batch<Publication>>),
+    /// Carries one of the last two around a cut link.
+    Detour(path::Detour),
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -105,9 +108,13 @@ impl Message {
         postcard::from_bytes(bytes).ok()
     }
 
+    fn encode(&self) -> Vec<u8> {
+        postcard::to_allocvec(self).expect("plain data")
+    }
+
     fn send<O, H: Host<O>>(&self, host: &mut H, link: H::Link) {
         let mut value = Vec::new();
-        push_item(&mut value, &postcard::to_allocvec(self).expect("plain data"));
+        push_item(&mut value, &self.encode());
         host.send_query(link, &Kind::Relay.command(0, &value));
     }
 }
@@ -118,7 +125,7 @@ pub(crate) fn relay_version(command: &Command<'_>) -> Option<crate::base::featur
     use crate::base::feature::FeatureVersion;
     Message::decode(command).map(|message| match message {
         Message::Watch(_) | Message::Changes(_) => FeatureVersion::V3,
-        Message::WatchMessages(_) | Message::Publications(_) => FeatureVersion::V5,
+        Message::WatchMessages(_) | Message::Publications(_) | Message::Detour(_) => FeatureVersion::V5,
     })
 }
 

@@ -4,7 +4,9 @@
 //! while followers stay lazy and an entry without messages costs nothing. A leader's own node watches it without a connection.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
+use super::path::{Address, Detour, Path};
 use super::subscription::Subscription;
 use super::watchers::{ITEM_BYTES, Read, Topic, Watchers};
 use super::{Batch, Message, Request, Start};
@@ -14,7 +16,7 @@ use crate::base::time::{Instant, earlier};
 use crate::engine::Engine;
 use crate::machine::publication::Publication;
 use crate::protocol::entry::BODY_BYTES_MAX;
-use crate::protocol::topology::Topology;
+use crate::protocol::topology::{Relays, Topology};
 use crate::shard::Host;
 use crate::shard::router::RoutingTable;
 
@@ -26,6 +28,7 @@ const BATCH_BYTES: usize = 1 << 20;
 pub(in crate::shard) struct MessageRelay {
     subscription: Subscription,
     watchers: Watchers,
+    relays: Relays,
     /// The nodes that have connected since this one stopped broadcasting.
     newcomers: BTreeSet<NodeId>,
 }
@@ -40,7 +43,7 @@ impl MessageRelay {
     }
 
     pub(in crate::shard) fn set_topology(&mut self, own: NodeId, topology: &Topology) {
-        self.subscription.set_cut(topology.nodes().filter(|node| topology.is_cut(own, *node)).collect());
+        self.relays = Relays::new(own, &Arc::new(topology.clone()));
     }
 
     pub(in crate::shard) fn forget(&mut self, node: NodeId) {
@@ -70,12 +73,28 @@ impl MessageRelay {
         self.subscription.handle(host, batches);
     }
 
+    pub(in crate::shard) fn handle_detour<O>(&mut self, host: &mut impl Host<O>, engine: &Engine, detour: Detour) {
+        let Address { from, to, .. } = detour.address;
+        if to != engine.replica_id().node {
+            return detour.forward(host);
+        }
+        match detour.decode() {
+            Some(Message::WatchMessages(requests)) => {
+                // It may have restarted unnoticed.
+                self.on_connected(engine, from);
+                self.handle_watch(host.now(), engine, from, requests);
+            }
+            Some(Message::Publications(batches)) => self.handle_batches(host, batches),
+            Some(Message::Watch(_) | Message::Changes(_) | Message::Detour(_)) | None => {}
+        }
+    }
+
     /// Sends the requests and batches that are due.
     #[inline]
     pub(in crate::shard) fn end_turn<O>(&mut self, host: &mut impl Host<O>, engine: &mut Engine, table: &RoutingTable) {
         if self.is_subscribed() && engine.relays_messages() && self.subscription.is_due(host.now(), table) {
             let own = engine.replica_id().node;
-            let requests = self.subscription.review(host, own, table);
+            let requests = self.subscription.review(host, own, table, &self.relays);
             self.handle_watch(host.now(), engine, own, requests);
         }
         if engine.outboxes_mut().has_changed() || self.watchers.wake_at().is_some() {
@@ -87,7 +106,7 @@ impl MessageRelay {
     #[inline(never)]
     pub(in crate::shard) fn send<O>(&mut self, host: &mut impl Host<O>, engine: &mut Engine) {
         let changed = engine.outboxes_mut().take_changed();
-        let topic = Messages { engine, newcomers: &self.newcomers };
+        let topic = Messages { engine, relays: &self.relays, newcomers: &self.newcomers };
         let own = self.watchers.end_turn(host, &topic, engine.replica_id().node, &changed);
         self.subscription.handle(host, own);
     }
@@ -108,6 +127,7 @@ impl MessageRelay {
 
 struct Messages<'a> {
     engine: &'a Engine,
+    relays: &'a Relays,
     newcomers: &'a BTreeSet<NodeId>,
 }
 
@@ -149,6 +169,10 @@ impl Topic for Messages<'_> {
         }
         let has_more = last < retained.applied;
         Some(Read { items: Some(items), bytes, last, has_more, is_final: is_retired && !has_more })
+    }
+
+    fn path<O, H: Host<O>>(&self, host: &H, address: Address) -> Option<Path<H::Link>> {
+        Path::choose(host, self.relays, address)
     }
 
     fn must_wait<O, H: Host<O>>(host: &H, link: H::Link) -> bool {

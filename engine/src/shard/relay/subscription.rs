@@ -8,20 +8,18 @@
 //! # Bounds
 //! One position per group. A review looks at each group once.
 
-use core::time::Duration;
 use std::collections::BTreeMap;
 
+use super::path::{Address, Path};
 use super::{BEGIN_WITHIN, Batch, END_WITHIN, Message, Outgoing, RENEW_EVERY, RETRY_EVERY, Request, Start};
 use crate::base::ids::{GroupId, NodeId, Slot};
 use crate::base::planted;
 use crate::base::time::Instant;
 use crate::engine::Engine;
 use crate::machine::publication::Publication;
+use crate::protocol::topology::Relays;
 use crate::shard::router::RoutingTable;
 use crate::shard::{Host, Published};
-
-/// How long a leader behind a cut link has to move, before the host is told that its messages do not come.
-const MOVE_WITHIN: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(super) struct Subscription {
@@ -35,8 +33,6 @@ pub(super) struct Subscription {
     review_at: Instant,
     renew_at: Instant,
     last_number: u64,
-    /// The running nodes to which the link is cut.
-    cut: Vec<NodeId>,
 }
 
 #[derive(Debug)]
@@ -54,8 +50,6 @@ struct Watch {
     /// When to repeat a request that has had no reply.
     retry_at: Option<Instant>,
     retired_at: Option<Instant>,
-    /// Since when its leader is behind a cut link, or when that was last reported.
-    cut_at: Option<Instant>,
     has_ended: bool,
 }
 
@@ -72,11 +66,7 @@ impl Subscription {
 
     /// Ends all watches. Their leaders drop them when they are not renewed.
     pub(super) fn end(&mut self) {
-        *self = Self { last_number: self.last_number, cut: core::mem::take(&mut self.cut), ..Self::default() };
-    }
-
-    pub(super) fn set_cut(&mut self, nodes: Vec<NodeId>) {
-        self.cut = nodes;
+        *self = Self { last_number: self.last_number, ..Self::default() };
     }
 
     /// Notes that batches from a node may have been lost.
@@ -110,7 +100,13 @@ impl Subscription {
 
     /// Follows the routing table, and sends the requests that are due. Returns those for the node `own`.
     #[inline(never)]
-    pub(super) fn review<O>(&mut self, host: &mut impl Host<O>, own: NodeId, table: &RoutingTable) -> Vec<Request> {
+    pub(super) fn review<O>(
+        &mut self,
+        host: &mut impl Host<O>,
+        own: NodeId,
+        table: &RoutingTable,
+        relays: &Relays,
+    ) -> Vec<Request> {
         let now = host.now();
         if self.version.replace(table.version()) != Some(table.version()) {
             table.groups().for_each(|group| self.follow_group(host, table, group));
@@ -124,14 +120,8 @@ impl Subscription {
         self.review_at = self.renew_at;
         for (&group, watch) in &mut self.watches {
             let leader = table.leader(table.group_of(watch.slot));
-            watch.cut_at = leader.filter(|node| self.cut.contains(node)).map(|_| watch.cut_at.unwrap_or(now));
-            if watch.cut_at.take_if(|at| now.since(*at) >= MOVE_WITHIN).is_some() {
-                // Later subscribers must not get what has piled up.
-                (watch.start, watch.source) = (Start::Now, None);
-                host.miss_messages(group);
-            }
-            let link = leader.and_then(|node| host.link_to(node, group));
-            if (link.is_none() && leader != Some(own)) || watch.predecessors.iter().any(|it| ending.contains(it)) {
+            let path = leader.and_then(|to| Path::choose(&*host, relays, Address { from: own, to, group }));
+            if (path.is_none() && leader != Some(own)) || watch.predecessors.iter().any(|it| ending.contains(it)) {
                 self.review_at = self.review_at.min(retry_at);
                 continue;
             }
@@ -146,8 +136,9 @@ impl Subscription {
             if is_renewal || watch.retry_at.is_some_and(|at| at <= now) {
                 watch.retry_at = watch.retry_at.map(|_| retry_at);
                 let request = Request { group, number: watch.number, start: watch.start };
-                match link {
-                    Some(link) => outgoing.push(link, request),
+                match path {
+                    Some(path) if path.is_direct() => outgoing.push(path.link, request),
+                    Some(path) => path.send(host, &Message::WatchMessages(vec![request])),
                     None => local.push(request),
                 }
             }
@@ -208,18 +199,7 @@ impl Subscription {
         let (slot, (source, retry_at, retired_at)) = (table.slots_around(group).first, Default::default());
         self.watches.insert(
             group,
-            Watch {
-                start,
-                loss_gen,
-                slot,
-                predecessors,
-                source,
-                number: 0,
-                retry_at,
-                retired_at,
-                cut_at: None,
-                has_ended: false,
-            },
+            Watch { start, loss_gen, slot, predecessors, source, number: 0, retry_at, retired_at, has_ended: false },
         );
     }
 

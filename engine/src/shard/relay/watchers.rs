@@ -8,6 +8,7 @@ use core::ops::RangeInclusive;
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::path::{Address, Path};
 use super::{Batch, Message, Outgoing, RENEW_EVERY, Request, Start};
 use crate::base::ids::{GroupId, LogIndex, NodeId};
 use crate::base::planted;
@@ -94,15 +95,15 @@ impl Watchers {
         let (mut outgoing, mut local, mut bytes) = (Outgoing(Vec::new()), Vec::new(), 0);
         self.retry_at = now.saturating_add(RETRY_AFTER);
         for name @ (group, node) in names {
-            let link = host.link_to(node, group);
-            let Some(watcher) = self.all.get_mut(&name).filter(|_| link.is_some() || node == own) else {
+            let path = topic.path::<O, _>(&*host, Address { from: own, to: node, group });
+            let Some(watcher) = self.all.get_mut(&name).filter(|_| path.is_some() || node == own) else {
                 self.due.remove(&name);
                 continue;
             };
             if bytes >= T::TURN_BYTES {
                 self.retry_at = now;
                 break;
-            } else if link.is_some_and(|link| T::must_wait::<O, _>(&*host, link)) {
+            } else if path.is_some_and(|path| T::must_wait::<O, _>(&*host, path.link)) {
                 continue;
             }
             self.served = Some(name);
@@ -121,9 +122,9 @@ impl Watchers {
             let Read { items, last, is_final, .. } = read;
             let batch = Batch { group, number: watcher.number, start: watcher.start, last, items, is_final };
             (watcher.start, watcher.awaits_reply) = (Start::After(last), false);
-            match link {
-                Some(link) if read.bytes > SHARED_BYTES_MAX => T::message(vec![batch]).send(host, link),
-                Some(link) => outgoing.push(link, batch),
+            match path {
+                Some(path) if path.is_direct() && read.bytes <= SHARED_BYTES_MAX => outgoing.push(path.link, batch),
+                Some(path) => path.send(host, &T::message(vec![batch])),
                 None => local.push(batch),
             }
         }
@@ -151,6 +152,10 @@ pub(in crate::shard) trait Topic {
 
     /// Reads the next batch for a node, unless the replica here cannot tell now.
     fn read(&self, group: GroupId, node: NodeId, start: Start) -> Option<Read<Self::Item>>;
+
+    fn path<O, H: Host<O>>(&self, host: &H, address: Address) -> Option<Path<H::Link>> {
+        Path::direct(host, address)
+    }
 
     /// Whether a connection takes no batch now.
     fn must_wait<O, H: Host<O>>(host: &H, link: H::Link) -> bool;

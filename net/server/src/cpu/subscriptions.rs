@@ -8,7 +8,6 @@ pub(super) mod fan_out;
 pub(super) mod feeds;
 pub(super) mod gaps;
 mod pubsub;
-pub(super) mod relays;
 mod scripts;
 pub(super) mod streams;
 
@@ -20,6 +19,7 @@ use quorate_engine::machine::command::Command;
 use quorate_engine::router::RoutingTable;
 use quorate_engine::serving::{Changed, Invalidation, Position, Tracker};
 use quorate_engine::time::Instant;
+use quorate_engine::topology::Relays;
 use quorate_resp::database::{Database, name_of};
 use quorate_resp::session::Tracked;
 use quorate_resp::{Encoder, Protocol};
@@ -45,7 +45,7 @@ pub(crate) struct Subscriptions {
     pub(super) watchers: Watchers,
     pub(super) feeds: feeds::Feeds,
     pub(super) contacts: Contacts,
-    pub(super) relays: relays::Relays,
+    pub(super) relays: Relays,
     pub(super) fan_out: fan_out::FanOut,
     tracker: Tracker<ConnId>,
     /// The shard follows changes until then even without consumers.

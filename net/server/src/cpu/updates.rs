@@ -2,6 +2,7 @@
 
 use quorate_engine::ids::GroupId;
 use quorate_engine::serving::Response;
+use quorate_engine::topology::Relays;
 
 use super::Cpu;
 use super::commands::consistent_core;
@@ -11,7 +12,6 @@ use super::introspection::census;
 use super::origin::Shard;
 use super::peers::Change;
 use super::stages;
-use super::subscriptions::relays::Relays;
 use crate::io::clock;
 use crate::io::transport::Close;
 

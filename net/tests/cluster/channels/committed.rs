@@ -195,12 +195,20 @@ fn a_node_that_falls_too_far_behind_tells_its_subscribers() {
 }
 
 #[test]
-fn subscribers_are_told_if_a_leader_stays_behind_a_cut_link() {
+fn messages_go_around_a_cut_link_to_a_leader_that_stays() {
     let (cluster, network) = crate::relays::Network::launch(Shape::three().set("cluster", "replicas", 1));
     until("it serves", || (Resp::try_connect(&cluster.resp(3))?.ask(&["GET", "k"]) == Reply::Nil).then_some(()));
     let (mut writer, mut subscriber) = (cluster.connect(1), subscribe(cluster.connect(3)));
-    publish(&mut writer, "k", "before");
-    assert_eq!(next(&mut subscriber), ["c", "before"]);
+    let mut check = |payload: &str| {
+        publish(&mut writer, "k", payload);
+        assert_eq!(next(&mut subscriber), ["c", payload]);
+    };
+    check("before");
     network.cut(1, 3);
-    assert!(subscriber.receive().is_error("DROPPED"));
+    check("sent into the cut");
+    check("sent around it");
+    // Only the healed link is left, which may still hold an old batch.
+    network.cut(2, 3);
+    check("after");
+    check("end");
 }

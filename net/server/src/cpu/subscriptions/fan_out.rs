@@ -14,10 +14,10 @@ use std::time::Duration;
 use quorate_client::wire::Publish;
 use quorate_engine::ids::{NodeId, ReplicaId};
 use quorate_engine::time::Instant;
+use quorate_engine::topology::Relays;
 
 use super::destination::{Destination, Path};
 use super::gaps::Gap;
-use super::relays::Relays;
 use crate::context::stage::{STARTING_MAX, Stage};
 use crate::cpu::connections::Connections;
 use crate::cpu::env::Env;

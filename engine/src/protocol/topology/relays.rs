@@ -8,11 +8,12 @@
 
 use std::sync::Arc;
 
-use quorate_engine::ids::NodeId;
-use quorate_engine::topology::Topology;
+use super::Topology;
+use crate::base::ids::NodeId;
 
+/// The ways around the cut links of one node.
 #[derive(Debug, Default)]
-pub(crate) struct Relays {
+pub struct Relays {
     /// This node, and the last topology.
     known: Option<(NodeId, Arc<Topology>)>,
     /// The nodes to which this node's link is cut.
@@ -20,14 +21,16 @@ pub(crate) struct Relays {
 }
 
 impl Relays {
-    pub(crate) fn new(own: NodeId, topology: &Arc<Topology>) -> Self {
+    /// Returns those of the node `own`.
+    #[must_use]
+    pub fn new(own: NodeId, topology: &Arc<Topology>) -> Self {
         let cut = topology.nodes().filter(|node| topology.is_cut(own, *node)).collect();
         Self { known: Some((own, Arc::clone(topology))), cut }
     }
 
     /// Returns the relay to `node`, if one is needed and connected. `is_linked` tells whether this CPU has a connection to a node:
     /// one may outlast the start of a cut, and be missing for a while after its end.
-    pub(crate) fn choose(&self, node: NodeId, is_linked: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+    pub fn choose(&self, node: NodeId, is_linked: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         if !self.cut.contains(&node) && is_linked(node) {
             return None;
         }
@@ -43,9 +46,8 @@ impl Relays {
 
 #[cfg(test)]
 mod tests {
-    use quorate_engine::topology::Link;
-
     use super::*;
+    use crate::protocol::topology::Link;
 
     /// The relays of node 1 of four.
     fn relays(down: &[(u16, u16)]) -> Relays {
