@@ -159,3 +159,26 @@ fn queries_outlast_the_node_that_they_ask() {
         assert_eq!(client.receive(), Reply::Nil);
     }
 }
+
+#[test]
+fn a_subscription_that_a_cpu_cannot_confirm_is_refused_with_one_reply() {
+    let shape = Shape::three().cpus(&[1, 1, 2]).unix_sockets().set("limits", "waiters_max", 64);
+    let cluster = Cluster::start(&shape.set_text("limits", "request_timeout", "120 s"));
+    let connect = || Resp::connect(&cluster.resp_of_cpu(3, 0));
+    [1, 2].into_iter().for_each(|node| cluster.node(node).pause());
+    let mut waiting = Vec::new();
+    let mut client = until("the table of requests in flight is full", || {
+        for mut client in std::iter::repeat_with(connect).take(8) {
+            // It waits for both paused nodes.
+            client.send(&["SCRIPT", "KILL"]);
+            waiting.push(client);
+        }
+        let mut client = connect();
+        matches!(client.ask(&["SUBSCRIBE", "goals"]), Reply::Error(text) if text.contains("OVERLOAD")).then_some(client)
+    });
+    assert_eq!(client.ask(&["ECHO", "next"]), Reply::bulk("next"));
+
+    let mut victim = connect();
+    let Reply::Int(id) = victim.ask(&["CLIENT", "ID"]) else { panic!("an id is a number") };
+    assert_eq!(client.ask(&["CLIENT", "KILL", "ID", &id.to_string()]), Reply::Int(1));
+}

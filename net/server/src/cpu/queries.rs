@@ -41,7 +41,7 @@ pub(super) fn ask(
     } else if let Some(token) = shard.begin(front, origin, Executor::Cpu(cpu), Effect::None) {
         let encode = |out: &mut Vec<u8>| frames::encode_task(out, token, task, 0);
         if matches!(kind, RecordKind::Follow | RecordKind::Subscribe) {
-            // The client expects no reply to these, so they cannot be refused. It sends one at a time.
+            // A busy mailbox should not fail a subscription. A client sends one at a time.
             front.mailboxes.send(cpu, kind, encode);
         } else if !front.mailboxes.try_send(cpu, kind, encode) {
             shard.complete(front, token, &Failed::overload("the mailbox to the CPU that owns the group").into());

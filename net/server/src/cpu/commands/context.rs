@@ -142,6 +142,13 @@ impl<'a> Context<'a> {
         }
     }
 
+    /// Holds later replies until every CPU has answered a query, or has failed to. It adds no reply of its own.
+    pub(crate) fn await_all_cpus(&mut self, kind: RecordKind) {
+        let was_muted = core::mem::replace(&mut self.client().replies.is_muted, true);
+        self.ask_all_cpus(kind, |_, _, _| {}, b"");
+        self.client().replies.is_muted = was_muted;
+    }
+
     /// Has the CPU of a client end its blocking command, and replies whether there was one.
     pub(crate) fn unblock(&mut self, client: u64, reason: Reason) {
         let (cpu, query) = (self.env().cpu_of(client), queries::unblock::encode(client, reason));

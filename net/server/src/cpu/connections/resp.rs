@@ -56,8 +56,8 @@ pub(crate) struct Resp {
     pub(crate) transaction: TransactionState,
     /// Whether its latest `VV` command must be answered before the next one starts.
     pub(crate) awaits_versioned: bool,
-    /// Whether its next request waits for the CPUs to follow changes.
-    pub(crate) awaits_following: bool,
+    /// Set while its next request waits for the CPUs to follow changes or messages.
+    pub(crate) following: Option<Following>,
     /// Whether its only request in flight is a blocking command on keys, which later ones wait for.
     pub(crate) is_blocked: bool,
     pub(crate) topology: Topology,
@@ -65,6 +65,15 @@ pub(crate) struct Resp {
     /// Whether it is in the backlog's list of connections with queued reads.
     pub(crate) is_listed: bool,
     pub(crate) parting: Parting,
+}
+
+/// A wait for the CPUs to follow what a request subscribes to.
+#[derive(Debug)]
+pub(crate) struct Following {
+    /// The sequence number of its first query.
+    pub(crate) first: u64,
+    /// Why a CPU has not confirmed. It is the reply to the request.
+    pub(crate) error: Option<String>,
 }
 
 /// The requests that a connection has sent.
@@ -108,7 +117,7 @@ impl Resp {
             write_options: WriteOptions::default(),
             transaction: TransactionState::default(),
             awaits_versioned: false,
-            awaits_following: false,
+            following: None,
             is_blocked: false,
             topology: Topology::Unknown(env.handovers.count()),
             reads: ReadQueue::default(),
@@ -222,6 +231,11 @@ impl Resp {
                 Response::Accepted(_) | Response::Failed(_) => None,
             };
             self.replies.note_read(sequence, Read { keys, at });
+        }
+        if let Response::Failed(failed) = response
+            && let Some(following) = self.following.as_mut().filter(|following| sequence >= following.first)
+        {
+            following.error = Some(failed.text.clone());
         }
         response.record(self.replies.session_mut(), sequence, effect);
         if self.transaction.is_watch_in_flight() {

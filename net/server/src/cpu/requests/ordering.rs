@@ -88,10 +88,8 @@ pub(super) fn follows_messages(row: &CommandRow, args: Args<'_>) -> bool {
 }
 
 /// Holds such requests until every CPU has confirmed that it follows, so that nothing after their reply is missed.
-pub(super) fn before_following(resp: &mut Resp) -> Result<(), Stall> {
-    stall_if(resp.awaits_following && !resp.replies.is_empty())?;
-    resp.awaits_following = false;
-    Ok(())
+pub(super) fn before_following(resp: &Resp) -> Result<(), Stall> {
+    stall_if(resp.following.is_some() && !resp.replies.is_empty())
 }
 
 /// Decides by the row of a command.

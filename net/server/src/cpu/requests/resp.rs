@@ -25,7 +25,7 @@ use super::{reads, redirects};
 use crate::context::stage::Stage;
 use crate::cpu::commands::scripts::{self, Trial};
 use crate::cpu::commands::{self, CATALOG, Context, server};
-use crate::cpu::connections::resp::Resp;
+use crate::cpu::connections::resp::{Following, Resp};
 use crate::cpu::connections::scope::{self, Narrowed};
 use crate::cpu::connections::transaction::Action;
 use crate::cpu::connections::view::SessionView;
@@ -224,6 +224,10 @@ impl Handler<'_> {
         ordering::before_session(resp, row)?;
         if let Some(row) = row.filter(|row| row.has(Property::Tracks) || row.has(Property::Subscribes)) {
             self.await_following(row, args)?;
+            if let Some(error) = self.client().following.take().and_then(|following| following.error) {
+                self.refuse_before_session(&error);
+                return Ok(());
+            }
         }
         self.scratch.parts.database = database;
         // A refusal counts only if the request is permitted and the session does not answer it.
@@ -272,7 +276,8 @@ impl Handler<'_> {
     #[cold]
     fn await_following(&mut self, row: &CommandRow, args: Args<'_>) -> Result<(), Stall> {
         let resp = self.client();
-        if !resp.awaits_following && resp.session.trust() == Trust::Authenticated {
+        let first = resp.replies.next_sequence();
+        if resp.following.is_none() && resp.session.trust() == Trust::Authenticated {
             let needs_changes = ordering::follows_changes(row, args) && self.shard.needs_relay();
             let needs_messages =
                 ordering::follows_messages(row, args) && !self.front.subscriptions.channels.follows_writes();
@@ -281,8 +286,8 @@ impl Handler<'_> {
                 .into_iter()
                 .chain(needs_messages.then_some(RecordKind::Subscribe))
             {
-                self.client().awaits_following = true;
-                self.context().ask_all_cpus(kind, |_, _, _| {}, b"");
+                self.client().following.get_or_insert(Following { first, error: None });
+                self.context().await_all_cpus(kind);
             }
         }
         ordering::before_following(self.client())
@@ -323,10 +328,7 @@ impl Handler<'_> {
             && let Some(refused) = Refused::of_request(row, args)
             && self.client().session.trust() == Trust::Authenticated
         {
-            self.client().forget_request();
-            if self.client().session.skip_request() {
-                self.context().reply(|out| out.error(&refused.to_string()));
-            }
+            self.refuse_before_session(&refused.to_string());
             return true;
         }
         let is_cache = !self.front.env.facts.settings.node().cache.is_empty();
@@ -358,7 +360,7 @@ impl Handler<'_> {
             permissions::follow_login(env, conns, conn);
         } else if has(Property::KillsClients) && self.front.close_killed() && self.front.env.facts.cpu_count > 1 {
             // A CPU closes killed clients before it answers a status request, and replies leave in order.
-            self.context().ask_all_cpus(RecordKind::Status, |_, _, _| {}, b"");
+            self.context().await_all_cpus(RecordKind::Status);
         }
         if !self.scratch.reply.is_empty() {
             self.front.conns.reply_now(conn, |out| out.encoded(&self.scratch.reply));
@@ -462,6 +464,14 @@ impl Handler<'_> {
             conns.ended_watches.release(transaction.take_ended_watches());
         }
         Ok(())
+    }
+
+    #[cold]
+    fn refuse_before_session(&mut self, text: &str) {
+        self.client().forget_request();
+        if self.client().session.skip_request() {
+            self.context().reply(|out| out.error(text));
+        }
     }
 
     fn refuse(&mut self, text: &str) {
