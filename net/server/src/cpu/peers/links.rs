@@ -28,6 +28,8 @@ use crate::context::bell::Wakeup;
 const RING_BYTES: usize = 1 << 20;
 /// Maximum number of records in flight that are too large for the ring.
 const LARGE_MAX: usize = 256;
+/// Bytes of broadcasts among them. Further ones count against the backlog.
+const LARGE_BROADCAST_BYTES_MAX: usize = 8 << 20;
 /// Bytes of messages and changes that may wait for a CPU, divided among its links.
 const BROADCAST_BYTES_MAX: usize = 64 << 20;
 /// The least that a link gets of them, so that a burst from one publisher fits.
@@ -237,7 +239,10 @@ impl Link {
         if bytes.len() + tag.len() <= self.outgoing.record_bytes_max() {
             self.outgoing.try_push(&[&tag, bytes]).map_err(|_| LinkFull)?;
         } else {
-            if self.outgoing_large.queue.is_full() {
+            // Relaxed: as in `large_bytes`.
+            let is_over_budget = matches!(class, Class::Broadcast)
+                && self.outgoing_large.broadcast_bytes.load(Ordering::Relaxed) >= LARGE_BROADCAST_BYTES_MAX;
+            if is_over_budget || self.outgoing_large.queue.is_full() {
                 return Err(LinkFull);
             }
             // This end is the only one that adds, so there is still room after the announcement has gone through.
@@ -383,6 +388,14 @@ mod tests {
         assert!(one.holds(Instant(0)));
         assert_eq!(receive(&mut two).len(), 2);
         assert!(!one.holds(Instant(0)));
+    }
+
+    #[test]
+    fn large_broadcasts_are_bounded_by_their_bytes() {
+        let ((mut one, mut two), large) = (pair(), vec![7; RING_BYTES]);
+        (0..LARGE_MAX).for_each(|_| one.send_broadcast(RecordKind::Frame, &large));
+        assert_eq!(one.large_bytes(), LARGE_BROADCAST_BYTES_MAX + BROADCAST_BYTES_MAX);
+        assert!(drain(&mut one, &mut two).ends_with(&[RecordKind::Frame, RecordKind::Overflow]));
     }
 
     #[test]
