@@ -19,6 +19,7 @@
 mod audit;
 mod cached_table;
 mod connect;
+mod dependencies;
 mod installation;
 mod marks;
 mod read_through;

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::stopping::ask;
+use crate::transactions;
 
 const TABLES: [&str; 2] = ["cached", "mirrored"];
 
@@ -24,6 +25,15 @@ fn ordinary_schemas_work() {
         a_column_may_change_its_type_under_a_running_node,
         a_trigger_may_skip_a_redundant_update,
         a_write_that_row_security_skips_is_refused,
+    ]);
+}
+
+#[test]
+fn the_deletes_of_a_batch_spare_the_rows_that_it_writes() {
+    on_one_server(&[
+        moves_and_renames_share_a_batch,
+        a_delete_waits_for_a_refused_move,
+        a_row_survives_a_rename_to_another_of_its_keys,
     ]);
 }
 
@@ -235,4 +245,81 @@ fn a_write_that_row_security_skips_is_refused(database: &Database) {
     assert_both(&cluster, "GET @:1", &Reply::bulk("kept"));
     assert_both(&cluster, "DEL @:2", &Reply::Int(1));
     assert_eq!(in_both(database, "TABLE @"), [["1", "kept"]; 2]);
+}
+
+/// Starts a node with trees in both tables. Row 1 is the parent of 2, 2 of 3, 4 of 5, and 5 of 6.
+fn trees(database: &Database, mode: &str) -> Cluster {
+    in_both(
+        database,
+        "CREATE TABLE @ (id integer PRIMARY KEY, name text UNIQUE, parent integer REFERENCES @ ON DELETE CASCADE, note text);
+        INSERT INTO @ SELECT n, n, CASE WHEN n IN (2, 3, 5, 6) THEN n - 1 END, 'kept' FROM generate_series(0, 7) AS n",
+    );
+    let maps = TABLES.map(|table| format!("{{{table}}}:<id> -> {table}(id, name, parent)"));
+    let shape = alone(&database.address()).set("sink", "tables", format!("{maps:?}"));
+    let cluster = Cluster::start(&shape.set("sink", "read_through", "['{cached}:*']").set_text("sink", "mode", mode));
+    catch_up(&cluster);
+    in_one_batch(&cluster, &Vec::from_iter((0..8).map(|id| format!("HSET {{@}}:{id} name {id}"))).join("; "));
+    cluster
+}
+
+/// Runs a transaction for each table, and waits for the database.
+fn in_one_batch(cluster: &Cluster, commands: &str) {
+    for table in TABLES {
+        let reply = transactions::run(&mut cluster.connect(1), &format!("MULTI; {commands}; EXEC").replace('@', table));
+        assert!(reply.starts_with("OK [") && !reply.contains('-'), "{table}: {commands}: {reply}");
+    }
+    catch_up(cluster);
+}
+
+/// Expects each row as `id>parent`, with a `!` if its unmapped column is empty.
+#[track_caller]
+fn assert_trees(database: &Database, expected: &str) {
+    let rows =
+        "SELECT string_agg(concat(id, '>' || parent, CASE WHEN note IS NULL THEN '!' END), ' ' ORDER BY id) FROM @";
+    assert_eq!(in_both(database, rows), [[expected]; 2]);
+}
+
+fn moves_and_renames_share_a_batch(database: &Database) {
+    for mode in ["behind", "group", "sync"] {
+        reset(database);
+        let cluster = trees(database, mode);
+        for (commands, expected) in [
+            ("HSET {@}:2 parent 0; DEL {@}:1", "0 2>0 3>2 4 5>4 6>5 7"),
+            ("DEL {@}:7; HSET {@}:8 name 7", "0 2>0 3>2 4 5>4 6>5 8!"),
+            // Each command needs the one before it.
+            ("DEL {@}:8; HSET {@}:9 name 7; HSET {@}:5 parent 9; DEL {@}:4", "0 2>0 3>2 5>9 6>5 9!"),
+            // A row that stays with its parent is deleted with it.
+            ("HSET {@}:2 name x; HSET {@}:3 parent 9; DEL {@}:0", "3>9 5>9 6>5 9!"),
+        ] {
+            in_one_batch(&cluster, commands);
+            assert_trees(database, expected);
+        }
+        assert_eq!(status(&cluster, 1, "refused"), Reply::Int(0));
+    }
+}
+
+fn a_delete_waits_for_a_refused_move(database: &Database) {
+    let cluster = trees(database, "behind");
+    in_one_batch(&cluster, "HSET {@}:2 parent 8; DEL {@}:1");
+    assert_trees(database, "0 1 2>1 3>2 4 5>4 6>5 7");
+    in_both(database, "INSERT INTO @ VALUES (8)");
+    until("the delete is stored", || {
+        ask(&cluster, 1, "SINK RETRY");
+        in_both(database, "SELECT id FROM @ WHERE id = 1").is_empty().then_some(())
+    });
+    assert_trees(database, "0 2>8 3>2 4 5>4 6>5 7 8!");
+}
+
+fn a_row_survives_a_rename_to_another_of_its_keys(database: &Database) {
+    database.ask("CREATE TABLE jobs (id integer PRIMARY KEY, parent integer REFERENCES jobs ON DELETE CASCADE)");
+    let maps = "['{j}a:<id> -> jobs(id, parent)', '{j}b:<id> -> jobs(id, parent)']";
+    let cluster = Cluster::start(&alone(&database.address()).set("sink", "tables", maps));
+    assert_eq!(ask(&cluster, 1, "SET {j}a:1 1 ACK SINK"), Reply::ok());
+    // The refused row makes the node write the others one by one.
+    for commands in ["RENAME {j}a:1 {j}b:1", "SET {j}a:1 1; SET {j}a:bad 1; DEL {j}b:1"] {
+        let reply = transactions::run(&mut cluster.connect(1), &format!("MULTI; {commands}; EXEC"));
+        assert!(reply.starts_with("OK [OK"), "{reply}");
+        catch_up(&cluster);
+        assert_eq!(database.ask("TABLE jobs"), [["1", "1"]], "{commands}");
+    }
 }

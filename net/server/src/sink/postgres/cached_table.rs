@@ -38,10 +38,8 @@ pub(super) struct CachedTable {
 impl CachedTable {
     pub(super) async fn describe(client: &Client, map: &TableMap) -> Result<Self, Error> {
         let (table, columns) = (tables::table(map), tables::columns(client, map).await?);
-        let id = object(map, "came", std::iter::empty());
-        let keys = format!("unnest($1) AS came(key), quorate.try_populate({}, {id}) AS made", empty_row(map));
         let is_its_row = format!("{} AND came.key = {}", is_same_row(map), printed(map, "held"));
-        let of_keys = format!("{keys} WHERE {is_its_row}");
+        let of_keys = format!("{} WHERE {is_its_row}", typed_keys(map));
         let select = format!("SELECT came.key, {} FROM {table} AS held, {of_keys}", value(&columns));
         Ok(Self { map: map.clone(), select, columns, of_keys })
     }
@@ -97,7 +95,13 @@ impl CachedTable {
     }
 }
 
-fn is_same_row(map: &TableMap) -> String {
+/// Returns the `FROM` items that take keys as `came`, and parse their ids as `made`.
+pub(super) fn typed_keys(map: &TableMap) -> String {
+    let id = object(map, "came", std::iter::empty());
+    format!("unnest($1) AS came(key), quorate.try_populate({}, {id}) AS made", empty_row(map))
+}
+
+pub(super) fn is_same_row(map: &TableMap) -> String {
     let columns = map.key_columns().map(|name| format!("held.{0} = made.{0}", quoted(name)));
     columns.collect::<Vec<_>>().join(" AND ")
 }

@@ -51,6 +51,10 @@ impl Installation {
         }
     }
 
+    pub(super) fn maps(&self) -> &[TableMap] {
+        &self.maps
+    }
+
     /// Takes the lock for [`Self::install`]. Waiting for it after a read of `quorate.keys` would deadlock with its holder's DDL.
     pub(super) async fn lock(&self, client: &Client) -> Result<(), Error> {
         if !self.is_committed {

@@ -14,6 +14,7 @@ use tokio_postgres::{Client, Error};
 
 use crate::sink::{RefusedRow, Request};
 
+use super::dependencies::{CASCADES, Dependencies, Keys, Scope};
 use super::installation::Installation;
 use super::read_through::{KEY_BYTES, NO_SLOT, ReadThrough};
 use super::write_sets::{self, NewSet, StoredSets};
@@ -181,19 +182,28 @@ impl<'a> Rows<'a> {
         let units: Vec<Unit<'_>> = self.units.iter().map(Vec::as_slice).collect();
         let row_count = refused.len() + self.units.iter().map(Vec::len).sum::<usize>();
         if strategy == Strategy::Bulk {
-            self.apply(&units).await?;
+            self.apply(&units, &self.dependencies(Scope::Cascading).await?).await?;
         } else {
             // If the statements fail without any row, no row is at fault.
             self.delete(&[]).await?;
             self.put("", &[]).await?;
             self.client.batch_execute("SET CONSTRAINTS ALL DEFERRED").await?;
-            refused.extend(self.bisect(units).await?);
+            refused.extend(self.bisect(units, &mut self.dependencies(Scope::All).await?).await?);
         }
         let written = (row_count - refused.len()) as u64;
         for sweep in &self.sweeps {
             refused.extend(self.sweep(sweep, strategy, &refused).await?);
         }
         Ok((written, refused))
+    }
+
+    async fn dependencies(&self, scope: Scope) -> Result<Dependencies<'a>, Error> {
+        let mut keys = Keys { put: Vec::new(), deleted: Vec::new() };
+        for change in self.units.iter().flatten() {
+            let list = if change.columns.is_some() { &mut keys.put } else { &mut keys.deleted };
+            list.push(change.key);
+        }
+        Dependencies::find(self.client, self.installation.maps(), &keys, scope).await
     }
 
     /// Returns the rows that the database refuses to delete.
@@ -231,24 +241,31 @@ impl<'a> Rows<'a> {
             })
         });
         let deletes = deletes.collect::<Result<Vec<_>, Error>>()?;
-        self.bisect(deletes.chunks(1).collect()).await
+        self.bisect(deletes.chunks(1).collect(), &mut Dependencies::default()).await
     }
 
     /// Writes every unit that the database accepts, and returns the rows of the others.
-    async fn bisect(&self, mut units: Vec<Unit<'_>>) -> Result<Vec<RefusedRow>, Error> {
+    async fn bisect(
+        &self,
+        mut units: Vec<Unit<'_>>,
+        dependencies: &mut Dependencies<'_>,
+    ) -> Result<Vec<RefusedRow>, Error> {
+        units.sort_by_key(|unit| unit.iter().any(|change| dependencies.is_replacement(change.key)));
         let mut refused = Vec::new();
         for _ in 0..ROUNDS_MAX {
             refused.clear();
-            let (mut parts, mut failed) = (vec![units.as_slice()], Vec::new());
+            let (mut parts, mut failed) = (vec![units.as_mut_slice()], Vec::new());
             while let Some(part) = parts.pop().filter(|part| !part.is_empty()) {
-                let Some(why) = self.try_apply(part).await? else { continue };
+                let Some(why) = self.try_apply(part, dependencies).await? else { continue };
                 if let [unit] = *part {
-                    if unit.len() == 1 || !self.try_reordered(unit).await? {
+                    if unit.len() == 1 || !self.try_reordered(unit, dependencies).await? {
                         refused.extend(unit.iter().map(|change| (change.request, change.key.into(), why.clone())));
                         failed.push(unit);
                     }
                 } else {
-                    let (first, second) = part.split_at(part.len() / 2);
+                    let put_count = why.starts_with(CASCADES).then(|| sort_puts_first(part, dependencies));
+                    let middle = put_count.filter(|count| (1..part.len()).contains(count)).unwrap_or(part.len() / 2);
+                    let (first, second) = part.split_at_mut(middle);
                     parts.extend([second, first]);
                 }
             }
@@ -261,34 +278,45 @@ impl<'a> Rows<'a> {
     }
 
     /// Looks for an order in which all rows of a unit are accepted, as foreign keys may need. Writes all or none.
-    async fn try_reordered(&self, unit: Unit<'_>) -> Result<bool, Error> {
+    async fn try_reordered(&self, unit: Unit<'_>, dependencies: &mut Dependencies<'_>) -> Result<bool, Error> {
         self.client.batch_execute(SAVEPOINT).await?;
-        let is_accepted = Box::pin(self.bisect(unit.chunks(1).collect())).await?.is_empty();
+        let mut remaining = dependencies.clone();
+        let is_accepted = Box::pin(self.bisect(unit.chunks(1).collect(), &mut remaining)).await?.is_empty();
         self.client.batch_execute(if is_accepted { RELEASE } else { ROLLBACK }).await?;
+        if is_accepted {
+            *dependencies = remaining;
+        }
         Ok(is_accepted)
     }
 
     /// Writes all units, or none and returns the database's reason.
-    async fn try_apply(&self, units: &[Unit<'_>]) -> Result<Option<String>, Error> {
+    async fn try_apply(
+        &self,
+        units: &[Unit<'_>],
+        dependencies: &mut Dependencies<'_>,
+    ) -> Result<Option<String>, Error> {
         self.client.batch_execute(SAVEPOINT).await?;
         let applied = async {
-            self.apply(units).await?;
+            self.apply(units, dependencies).await?;
             self.client.batch_execute(RELEASE).await
         };
         match applied.await {
-            Ok(()) => Ok(None),
+            Ok(()) => {
+                units.iter().copied().flatten().for_each(|change| dependencies.record_written(change.key));
+                Ok(None)
+            }
             Err(error) if is_transient(&error) => Err(error),
             Err(error) => self.client.batch_execute(ROLLBACK).await.map(|()| Some(describe(&error))),
         }
     }
 
-    async fn apply(&self, units: &[Unit<'_>]) -> Result<(), Error> {
+    async fn apply(&self, units: &[Unit<'_>], dependencies: &Dependencies<'_>) -> Result<(), Error> {
         let changes = || units.iter().copied().flatten();
         let deletes = || changes().filter(|change| change.columns.is_none());
         // A key of a user's table may have a row here too, from before it was read-through.
         let keys: Vec<&str> = deletes().map(|change| change.key).collect();
-        if !keys.is_empty() {
-            self.delete(&keys).await?;
+        if !keys.is_empty() && self.delete(&keys).await? > 0 {
+            dependencies.check(self.client).await?;
         }
         let mut removals: BTreeMap<&Target<'_>, Vec<&str>> = BTreeMap::new();
         let mut puts: BTreeMap<&Target<'_>, Vec<(&str, &Columns<'_>)>> = BTreeMap::new();
@@ -303,6 +331,7 @@ impl<'a> Rows<'a> {
             for (target, keys) in &removals {
                 let Some(written) = target.columns_in(position) else { continue };
                 table.remove(self.client, keys, written).await?;
+                dependencies.check(self.client).await?;
             }
             for (target, rows) in &puts {
                 let Some(written) = target.columns_in(position) else { continue };
@@ -347,6 +376,13 @@ impl<'a> Rows<'a> {
         ];
         self.client.execute_typed(PUT, &values).await
     }
+}
+
+/// Moves the units that may precede every delete to the front, and returns their number.
+fn sort_puts_first(units: &mut [Unit<'_>], dependencies: &Dependencies<'_>) -> usize {
+    let is_early = |unit: &Unit<'_>| unit.iter().all(|it| it.columns.is_some() && !dependencies.is_replacement(it.key));
+    units.sort_by_key(|unit| !is_early(unit));
+    units.partition_point(is_early)
 }
 
 fn columns(row: &Row) -> Result<Option<Columns<'_>>, &'static str> {

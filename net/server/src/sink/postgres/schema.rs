@@ -116,6 +116,7 @@ pub(super) async fn install(
         client.batch_execute("DELETE FROM quorate.filled_maps WHERE map NOT IN (SELECT map FROM quorate.maps)").await?;
     } else if !maps.is_empty() {
         client.batch_execute("CREATE TABLE quorate.filled_maps (map text PRIMARY KEY)").await?;
+        client.batch_execute(FUNCTIONS).await?;
     }
     Ok(())
 }
