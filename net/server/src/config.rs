@@ -216,7 +216,8 @@ impl Config {
             _ => limit_bytes,
         };
         let Some((Value::Size(default), Origin::Default)) = self.value(KeyId::MemoryMax) else { return };
-        let fitting = (limit_bytes.saturating_sub(log + PROCESS_BYTES) / 4 * 3 / MIB).max(16) * MIB;
+        let kept_messages = log / 4;
+        let fitting = (limit_bytes.saturating_sub(log + kept_messages + PROCESS_BYTES) / 4 * 3 / MIB).max(16) * MIB;
         if fitting < default {
             let entry = Entry { value: Some(Value::Size(fitting)), origin: Origin::Default };
             self.entries.insert(Key::of(KeyId::MemoryMax).path(), entry);

@@ -556,3 +556,10 @@ fn unix_sockets_lie_in_one_directory() {
     let long = format!("[listen]\nunix = '/{}'\n", "x".repeat(92));
     assert!(refused_alone(&long).ends_with("expected a path of 1 to 92 bytes, in quotes"));
 }
+
+#[test]
+fn the_default_of_memory_max_leaves_room_for_the_log_and_its_messages() {
+    let mut config = Config::from_text("node.toml", &format!("{ALONE}log_memory = \"512 MiB\"\n"));
+    config.default_to_memory_limit(1 << 30);
+    assert_eq!(config.build().unwrap().node().memory_bytes_max >> 20, (1024 - 512 - 128 - 64) / 4 * 3);
+}

@@ -10,7 +10,7 @@ const MIB: u64 = 1 << 20;
 const RESIDENT_MAX: u64 = 256 * MIB;
 const LOG: u64 = 16 * MIB;
 /// The default that follows from those.
-const MEMORY_MAX: u64 = (RESIDENT_MAX - LOG - 64 * MIB) / 4 * 3;
+const MEMORY_MAX: u64 = (RESIDENT_MAX - LOG / 4 * 5 - 64 * MIB) / 4 * 3;
 
 #[test]
 fn a_full_follower_stops_writes_and_says_so() {
@@ -107,7 +107,7 @@ impl Limited {
         for node in 1..=3 {
             let (used, resident, bound) = until(load, || {
                 let (used, resident) = (self.used(node), self.cluster.node(node).memory_bytes("RssAnon"));
-                let bound = used * 3 / 2 + LOG + 64 * MIB + connections * (16 << 10);
+                let bound = used * 3 / 2 + LOG / 4 * 5 + 64 * MIB + connections * (16 << 10);
                 (resident <= bound).then_some((used, resident, bound))
             });
             let daemon = self.cluster.node(node);
