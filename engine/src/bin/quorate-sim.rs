@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 use clap::{Parser, Subcommand};
 use quorate_engine::testing::history::parse;
 use quorate_engine::testing::sim::{
-    Mode, RAN_NODE_DEFAULTS, Report, STORM_SEEDS, SWARM_SEEDS, features, run, seeds_with, sometimes, sometimes_in_swarm,
+    FINALIZED_UPGRADE, Mode, RAN_NODE_DEFAULTS, Report, STORM_SEEDS, SWARM_SEEDS, features, run, seeds_with, sometimes,
+    sometimes_in_swarm,
 };
 use serde_json::json;
 
@@ -182,6 +183,10 @@ impl Tally {
             (
                 self.draws_features() && 2 * self.default_seeds < self.seeds,
                 "fewer than half of the seeds ran the daemon's defaults",
+            ),
+            (
+                self.draws_features() && !self.sum.sometimes.contains(FINALIZED_UPGRADE),
+                "no seed finalized an upgrade under faults",
             ),
             (!self.missed().is_empty(), "a coverage point was never reached"),
         ];

@@ -93,6 +93,7 @@ pub use key::{Asked, Held, KeyModel, KeyOp, Seen};
 pub use regions::Layout;
 pub use storms::{Phase, STORM_SEEDS, lose_zone};
 pub use swarm::{PLAN_PERIOD, SWARM_SEEDS, features, seeds_with};
+pub use upgrade::FINALIZED_UPGRADE;
 pub use workloads::cutovers::CUTOVER_SEEDS;
 pub use workloads::machines::MACHINE_SEEDS;
 pub(super) use workloads::machines::Subject;

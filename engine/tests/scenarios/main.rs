@@ -7,6 +7,7 @@ mod linearizability;
 mod log;
 #[path = "../../../net/tests/support/needs.rs"]
 mod needs;
+mod strict;
 #[expect(dead_code, reason = "the suite uses the rest")]
 #[path = "../../suite/scenarios/support.rs"]
 mod support;

@@ -20,8 +20,10 @@ use crate::machine::command::Command;
 use crate::protocol::entry::EntryKind;
 use crate::shard::{Code, Failed, Response, relay_version};
 
-pub(super) const SOMETIMES: [&str; 2] = [FINALIZED, REFUSED];
-const FINALIZED: &str = "an upgrade was finalized under faults";
+pub(super) const SOMETIMES: [&str; 2] = [FINALIZED_UPGRADE, REFUSED];
+/// The coverage point of a run that finalized an upgrade before its faults were healed.
+#[doc(hidden)]
+pub const FINALIZED_UPGRADE: &str = "an upgrade was finalized under faults";
 const REFUSED: &str = "a command was refused before an upgrade";
 
 /// The interval between the operator's steps.
@@ -111,7 +113,7 @@ impl Sim {
             assert!(self.upgrade.outdated.is_empty(), "U1: finalized beside an older build: {:?}", self.upgrade);
             self.upgrade.finalized_at = Some(self.now);
             if !self.is_healed && self.report.faults > 0 {
-                self.note(FINALIZED);
+                self.note(FINALIZED_UPGRADE);
             }
             return;
         }
