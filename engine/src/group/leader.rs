@@ -489,9 +489,15 @@ impl Leading<'_> {
             | Message::Unfetchable => {}
         }
         // Probe again if this response did not answer the quorum probe.
-        if self.leader.is_still_asked(&self.leader.peers[position]) {
-            self.leader.wants_lease |= !was_replicating;
-            self.leader.renew_again(&shared.settings, now);
+        let peer = &self.leader.peers[position];
+        if self.leader.is_still_asked(peer) {
+            // Responses to appends from before the probe need no pacing on a short link, where they are few.
+            let is_earlier = sent.is_some_and(|sent| sent <= peer.echo_of(peer.voter));
+            if !was_replicating || (is_earlier && !shared.settings.has_distant_peer()) {
+                self.leader.wants_lease = true;
+            } else {
+                self.leader.renew_again(&shared.settings, now);
+            }
         }
     }
 

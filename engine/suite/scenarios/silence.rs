@@ -240,3 +240,20 @@ fn a_leader_stops_waiting_for_a_long_turn_when_the_notices_end_or_at_the_cap() {
         assert_eq!(cluster.end(write), Some(&End::Refused(Refusal::NoQuorum { group: G, have: 2, need: 3 })));
     }
 }
+
+#[test]
+fn responses_of_a_member_that_lost_its_vote_cause_no_further_probes() {
+    let mut cluster = Cluster::start(3, 1, 3, 2, config());
+    cluster.settle();
+    cluster.write(b"x", b"1");
+    cluster.restart(B);
+    cluster.settle();
+    cluster.pause(C);
+    cluster.tick(200);
+    let read = cluster.get(b"x");
+    assert!((0..100).any(|_| !cluster.step()), "empty appends without end");
+    assert_eq!(cluster.end(read), None);
+    cluster.resume(C);
+    cluster.settle();
+    assert_eq!(cluster.told(read), "1");
+}

@@ -112,10 +112,13 @@ impl Leader {
         }
     }
 
-    /// Whether a peer owes nothing more, and yet has echoed nothing of what was sent since the members were asked.
+    /// Whether a voter owes nothing more, and yet has echoed nothing of what was sent since the members were asked.
     pub(in crate::group) fn is_still_asked(&self, peer: &Peer) -> bool {
         let echo = peer.echo_of(peer.voter);
-        peer.is_member && !peer.owes_answer() && self.quorum_check.asked().is_some_and(|at| echo < at)
+        peer.is_member
+            && peer.is_voter_present()
+            && !peer.owes_answer()
+            && self.quorum_check.asked().is_some_and(|at| echo < at)
     }
 }
 

@@ -3,6 +3,8 @@
 //! # Time and units
 //! The leader's monotonic clock.
 
+use core::time::Duration;
+
 use super::quorum_check::QuorumCheck;
 use super::{Leader, Status};
 use crate::base::ids::{LogIndex, NodeId};
@@ -11,6 +13,8 @@ use crate::base::time::{Instant, nanos};
 use crate::config::{GroupConfig, Settings};
 use crate::group::replication::progress::{Peer, Progress};
 use crate::group::{Leading, Shared};
+
+const RENEWAL_INTERVAL_MIN: Duration = Duration::from_millis(1);
 
 impl Leading<'_> {
     /// Returns whether the read lease covers a read that arrived at `since`, and has it renewed once half of it is used.
@@ -77,13 +81,12 @@ impl Leader {
         is_asking
     }
 
-    /// Renews the lease for something that already waits. At a distance that happens at most four times per round trip: many
-    /// renewals are in flight there, and each of their responses would cause another one.
+    /// Renews the lease for something that already waits. That happens at most four times per round trip, and once a
+    /// millisecond: each response that does not complete a quorum would otherwise cause another renewal.
     pub(super) fn renew_again(&mut self, settings: &Settings, now: Instant) {
-        if !settings.has_distant_peer() {
-            self.wants_lease = true;
-        } else if self.renew_from <= now {
-            (self.wants_lease, self.renew_from) = (true, now.saturating_add(settings.round_trip() / 4));
+        if self.renew_from <= now {
+            let interval = RENEWAL_INTERVAL_MIN.max(settings.round_trip() / 4);
+            (self.wants_lease, self.renew_from) = (true, now.saturating_add(interval));
         }
     }
 }
