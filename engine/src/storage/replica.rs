@@ -38,7 +38,7 @@ use effects::Effects;
 pub(crate) use journal::Journal;
 pub(crate) use outbox::Outbox;
 use stopwatch::Stopwatch;
-pub(crate) use watches::Awaited;
+pub(crate) use watches::{Awaited, WatchScan};
 
 /// Entries that a read looks at for one that changes what it asks for.
 const LOOKED_AT_MAX: u64 = 256;

@@ -40,7 +40,7 @@ use crate::machine::extension::transaction::{self, Verdict};
 use crate::machine::keys::key_clock::KeyClock;
 use crate::machine::watches;
 use crate::protocol::entry::{BODY_BYTES_MAX, EntryKind};
-use crate::storage::replica::{Awaited, Replica};
+use crate::storage::replica::{Awaited, Replica, WatchScan};
 use crate::util::lazy_box::Empty;
 use suspension::Slicing;
 
@@ -120,6 +120,7 @@ struct Queued {
     is_read: bool,
     is_woken: bool,
     slicing: Slicing,
+    scan: WatchScan,
 }
 
 impl core::hash::Hash for Queued {
@@ -275,6 +276,7 @@ impl Leading<'_> {
         now: Instant,
         request: &Request<'_>,
         command: &Command<'_>,
+        scan: &mut WatchScan,
     ) -> Result<bool, Refusal> {
         if is_versioned_write(command) && !planted::is(planted::versions::OPERATION_QUEUED) {
             return Ok(false);
@@ -286,8 +288,10 @@ impl Leading<'_> {
         let is_evaluated = command.executed().is_extension() && (command.is_evaluated() || is_costly());
         let is_held_back = self.is_held_back(shared, now, request, command);
         let needs_keys = (is_evaluated || loads_first(shared, command)) && shared.read_through.concerns(command);
-        let waits =
-            is_evaluated || needs_keys || is_held_back || self.depends_on_entry(shared, now, request.slot, command);
+        let waits = is_evaluated
+            || needs_keys
+            || is_held_back
+            || self.depends_on_entry(shared, now, request.slot, command, scan);
         if !waits && !self.leader.wait_queues.reservations.concern(request.slot, command) {
             return Ok(false);
         }
@@ -316,6 +320,7 @@ impl Leading<'_> {
             is_read,
             is_woken,
             slicing: Slicing::default(),
+            scan: *scan,
         });
         shared.waiter_count += 1;
         if let Some(command) = concerned {
@@ -344,17 +349,24 @@ impl Leading<'_> {
 
     /// Whether [`Leading::await_entry`] would have a new request wait.
     #[inline]
-    fn depends_on_entry(&self, shared: &Shared, now: Instant, slot: Slot, command: &Command<'_>) -> bool {
+    fn depends_on_entry(
+        &self,
+        shared: &Shared,
+        now: Instant,
+        slot: Slot,
+        command: &Command<'_>,
+        scan: &mut WatchScan,
+    ) -> bool {
         command.executed().is_extension()
-            && (self.replica.awaited_by_watches(&shared.pool, slot, command).is_some()
+            && (self.replica.awaited_by_watches(&shared.pool, slot, command, scan).is_some()
                 || self.timer_backlog(now, slot, command).is_some())
     }
 
     /// Has the first request wait for the writes in flight to the keys that it watches, or for the due timers of its instance.
-    fn await_entry(&mut self, shared: &mut Shared, now: Instant, queued: &Queued) -> Result<Option<Step>, Refusal> {
+    fn await_entry(&mut self, shared: &mut Shared, now: Instant, queued: &mut Queued) -> Result<Option<Step>, Refusal> {
         let command = Command::decode(&queued.command).expect("checked before it was queued");
         let waited = now.since(queued.since);
-        match self.replica.awaited_by_watches(&shared.pool, queued.slot, &command) {
+        match self.replica.awaited_by_watches(&shared.pool, queued.slot, &command, &mut queued.scan) {
             Some(Awaited::Entry(index)) => Ok(Some(Step::Wait(Some(index)))),
             Some(Awaited::Database) => {
                 self.leader.evaluations.is_database_stalled |= waited > DATABASE_WAIT_MAX;
@@ -365,10 +377,10 @@ impl Leading<'_> {
                 Ok(Some(Step::Wait(None)))
             }
             None => {
-                let backlog = self.timer_backlog(now, queued.slot, &command);
-                let wake = backlog.and_then(|backlog| backlog.wake_before(self.leader.log_time(now), waited));
-                let appended = wake.map(|wake| self.append_due(shared, now, (queued.slot, wake.as_bytes().to_vec())));
-                Ok(appended.map(|appended| appended.map_or(Step::LogFull, |index| Step::Wait(Some(index)))))
+                let at = self.call_time(now, queued.since, queued.slot, &command);
+                let backlog = self.timer_backlog(at, queued.slot, &command);
+                let fired = backlog.map(|backlog| self.fire_timers(shared, at, queued.slot, backlog));
+                Ok(fired.map(|fired| fired.map_or(Step::LogFull, |index| Step::Wait(Some(index)))))
             }
         }
     }
@@ -406,22 +418,25 @@ impl Leading<'_> {
         batch: &mut Batch,
     ) -> Result<Step, Refusal> {
         let Queued { token, slot, level, after, since, .. } = *queued;
+        let resumed = self.resume(&mut queued.slicing, slot, batch);
+        let is_fresh = resumed.is_none() && batch.evaluated.is_none();
+        if is_fresh && let Some(step) = self.await_entry(shared, now, queued)? {
+            return Ok(step);
+        }
         let request = Request { token, group: self.config.group, slot, command: &queued.command, level, after };
         let command = Command::decode(request.command).expect("checked before it was queued");
         let may_overtake = !queued.is_woken
             && !self.leader.evaluations.is_woken_next()
             && !self.leader.is_closing
             && self.leader.wait_queues.reservations.concern(slot, &command);
-        let resumed = self.resume(&mut queued.slicing, slot, batch);
-        let is_fresh = resumed.is_none() && batch.evaluated.is_none();
-        if is_fresh && let Some(step) = self.await_entry(shared, now, queued)? {
-            return Ok(step);
-        } else if is_fresh
+        // A read needs the lease of the present.
+        let at = if command.op.is_write() { self.call_time(now, since, slot, &command) } else { now };
+        if is_fresh
             && let Some(step) = self.await_keys(shared, now, (&request, &command), (since, queued.is_evaluated))?
         {
             return Ok(step);
         } else if !queued.is_evaluated && !may_overtake {
-            return self.submit_now(shared, now, &request, command).map(Step::from);
+            return self.submit_now(shared, at, &request, command, &mut queued.scan).map(Step::from);
         } else if let Some(evaluated) = batch.evaluated.take() {
             return self.append_effects(shared, queued.slicing.began(), (&request, &command), evaluated, batch);
         } else if resumed.is_some() {
@@ -434,9 +449,9 @@ impl Leading<'_> {
             return Ok(step);
         } else if !queued.is_evaluated
             || (transaction::within(&command).is_some()
-                && self.replica.check_watches(&shared.pool, slot, &command) == Verdict::Abort)
+                && self.replica.check_watches(&shared.pool, slot, &command, &mut queued.scan) == Verdict::Abort)
         {
-            return self.submit_now(shared, now, &request, command).map(Step::from);
+            return self.submit_now(shared, at, &request, command, &mut queued.scan).map(Step::from);
         }
         let (partial, began) = (queued.slicing.begin_slice(now, resumed), queued.slicing.began());
         let draft = batch.drafts.entry(slot).or_insert_with(|| Draft::new(slot));

@@ -2,18 +2,20 @@
 //! and reserves the declared memory.
 //!
 //! No input runs ahead of a due timer. While more are due than one entry should fire, the call waits in the
-//! [queue](super::evaluations) for entries that fire them, one for each commit. Its own entry fires the rest, including those that
-//! the entries in flight will set.
+//! [queue](super::evaluations) for entries that fire them, at most two for each commit. Logged time stands still meanwhile, so
+//! the backlog ends even if timers set themselves again. The call's own entry fires the rest, including those that the entries
+//! in flight will set.
 
 use core::ops::Range;
 
 use super::NewEntry;
-use crate::base::ids::Slot;
+use crate::base::ids::{LogIndex, Slot};
 use crate::base::time::Instant;
 use crate::group::output::Refusal;
 use crate::group::{Leading, Request, Shared, Submitted};
 use crate::machine::command::Command;
 use crate::machine::custom::{Call, Instances, OVERHEAD_BYTES, TimerBacklog, Versioned};
+use crate::storage::log::LogFull;
 
 impl Leading<'_> {
     /// Returns the backlog of the instance that a command calls or queries, if it has one.
@@ -26,6 +28,31 @@ impl Leading<'_> {
         let command = command.executed();
         Call::arguments_of(&command)?;
         self.replica.state.module::<Instances>().timer_backlog(slot, command.key, self.leader.log_time(now))
+    }
+
+    /// Returns the time of the entries for a request that arrived at `since`. Behind a backlog that is the time of the last
+    /// entry, unless the request came later.
+    pub(super) fn call_time(&self, now: Instant, since: Instant, slot: Slot, command: &Command<'_>) -> Instant {
+        let stamped_at =
+            self.timer_backlog(now, slot, command).and_then(|_| self.leader.instant_of(self.leader.stamped));
+        stamped_at.filter(|at| (since..now).contains(at)).unwrap_or(now)
+    }
+
+    /// Appends the next step of a backlog, and returns the entry to wait for. It also appends whatever else is due, in place of
+    /// the alarm, which would advance logged time.
+    pub(super) fn fire_timers(
+        &mut self,
+        shared: &mut Shared,
+        at: Instant,
+        slot: Slot,
+        backlog: TimerBacklog<'_>,
+    ) -> Result<LogIndex, LogFull> {
+        if self.leader.expiring <= self.replica.applied.index {
+            self.end_due(shared, at)?;
+            let index = self.append_due(shared, at, (slot, backlog.wake().as_bytes().to_vec()))?;
+            self.leader.expiring = self.leader.expiring.max(index);
+        }
+        Ok(self.leader.expiring)
     }
 
     /// Appends a write with the active version at `version_at` of its encoding.

@@ -22,7 +22,7 @@ use crate::machine::extension::quorum::QuorumCommand;
 use crate::machine::extension::{self, transaction};
 use crate::machine::{proposed, watches};
 use crate::storage::log::LogFull;
-use crate::storage::replica::Replica;
+use crate::storage::replica::{Replica, WatchScan};
 use crate::util::sync::pool::Pool;
 
 use super::admission::{RETRY_AFTER, broken_limit};
@@ -125,12 +125,13 @@ impl Leading<'_> {
         request: &Request<'_>,
         command: Command<'_>,
     ) -> Result<Submitted, Refusal> {
-        if self.try_queue(shared, now, request, &command)? {
+        let scan = &mut WatchScan::default();
+        if self.try_queue(shared, now, request, &command, scan)? {
             return Ok(Submitted::Taken);
         } else if self.leader.evaluations.is_suspended() {
             return self.submit_beside_suspended(shared, now, request, command);
         }
-        self.submit_now(shared, now, request, command)
+        self.submit_now(shared, now, request, command, scan)
     }
 
     /// Submits a request whose turn has come.
@@ -140,6 +141,7 @@ impl Leading<'_> {
         now: Instant,
         request: &Request<'_>,
         command: Command<'_>,
+        scan: &mut WatchScan,
     ) -> Result<Submitted, Refusal> {
         if command.op == Op::WaitAcks {
             return self.submit_wait(shared, now, request.token, &command);
@@ -160,7 +162,7 @@ impl Leading<'_> {
             return self.submit_read(shared, now, &Request { after, ..*request }, &command);
         }
         if matches!(command.op, Op::Machine | Op::Carry) && transaction::within(&command).is_some() {
-            return self.submit_transaction(shared, now, request, &command);
+            return self.submit_transaction(shared, now, request, &command, scan);
         }
         if matches!(command.op, Op::Machine | Op::Carry | Op::Settle)
             && let Some(QuorumCommand::Set { quorum, .. }) = QuorumCommand::of(&command.executed())
@@ -205,8 +207,9 @@ impl Leading<'_> {
         now: Instant,
         request: &Request<'_>,
         command: &Command<'_>,
+        scan: &mut WatchScan,
     ) -> Result<Submitted, Refusal> {
-        let verdict = self.replica.check_watches(&shared.pool, request.slot, command);
+        let verdict = self.replica.check_watches(&shared.pool, request.slot, command, scan);
         let (answer_bytes_max, value_bytes_max) = (shared.settings.answer_bytes_max, shared.settings.value_bytes_max);
         let mut decided =
             transaction::decided(command, verdict, transaction::Limits { answer_bytes_max, value_bytes_max });
@@ -309,7 +312,7 @@ impl Leading<'_> {
         let mut proposal = Vec::new();
         proposed::proposing(command, &write).encode_into(&mut proposal);
         let command = Command::decode(&proposal).expect("encoded just now");
-        self.submit_now(shared, now, &Request { command: &proposal, ..*request }, command)
+        self.submit_now(shared, now, &Request { command: &proposal, ..*request }, command, &mut WatchScan::default())
     }
 
     #[inline(always)]

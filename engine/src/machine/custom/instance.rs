@@ -3,7 +3,6 @@
 //! # Time and units
 //! Times are ages of the instance in nanoseconds: log time less `origin`. A merge moves the origin, and nothing else.
 
-use core::time::Duration;
 use std::borrow::Cow;
 
 use serde::{Deserialize, Serialize};
@@ -14,7 +13,7 @@ use super::context::{Context, Timers};
 use super::{MODULE, REPLY_BYTES_MAX};
 use crate::base::ids::LogIndex;
 use crate::base::planted;
-use crate::base::time::{LogTime, nanos};
+use crate::base::time::LogTime;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::push_item;
 use crate::machine::extension::Encoded;
@@ -26,8 +25,6 @@ use crate::machine::module::Notice;
 /// Counted for each instance beside its key, state and timers.
 pub(crate) const OVERHEAD_BYTES: usize = 768;
 const TIMERS_PER_ENTRY: usize = 1024;
-/// A request waits for the timers that come due up to this long after its arrival. Periodic timers could starve it otherwise.
-const BACKLOG_HORIZON_NS: u64 = 100_000_000;
 /// A due timer waits this long for an input to fire it, which saves a log entry of its own.
 const TIMER_SLACK_NS: u64 = 1_000_000;
 /// An audit follows a change by a second, and another for each megabyte: its snapshot pauses the CPU.
@@ -101,10 +98,9 @@ pub(crate) struct TimerBacklog<'a> {
 }
 
 impl TimerBacklog<'_> {
-    /// Returns the entry to apply before a request that has `waited` at `time`, or `None` if it is the request's turn.
-    pub(crate) fn wake_before(self, time: LogTime, waited: Duration) -> Option<Encoded> {
-        let arrival = LogTime(time.0.saturating_sub(nanos(waited)));
-        (self.oldest <= arrival.after(BACKLOG_HORIZON_NS)).then(|| command::wake(self.key, self.oldest.0))
+    /// Returns the entry that fires the oldest of them.
+    pub(crate) fn wake(self) -> Encoded {
+        command::wake(self.key, self.oldest.0)
     }
 }
 

@@ -4,7 +4,8 @@
 //! and aborts in doubt. Either way, a key that was changed and changed back is a conflict.
 //!
 //! # Bounds
-//! Looks at up to [`IN_FLIGHT_MAX`] unapplied entries, and as many writes that wait for the database.
+//! Looks at up to [`IN_FLIGHT_MAX`] unapplied entries, and as many writes that wait for the database. A transaction reads each
+//! entry once, however long it waits.
 
 use std::collections::BTreeSet;
 
@@ -25,33 +26,57 @@ pub(crate) enum Awaited {
     Database,
 }
 
+/// What one transaction has found in the unapplied log so far.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct WatchScan {
+    scanned: LogIndex,
+    /// The last entry that may change a watched key.
+    conflict: LogIndex,
+    /// The last that sets one unconditionally, and that no lease can fence.
+    overwrite: LogIndex,
+    /// The last that changes a lease, and so may fence later writes.
+    lease: LogIndex,
+}
+
 impl Replica {
     /// Returns what the verdict on a transaction must wait for: a write may turn out to change nothing.
-    pub(crate) fn awaited_by_watches(&self, pool: &Pool, slot: Slot, command: &Command<'_>) -> Option<Awaited> {
-        let keys = watched_keys(command);
+    pub(crate) fn awaited_by_watches(
+        &self,
+        pool: &Pool,
+        slot: Slot,
+        command: &Command<'_>,
+        scan: &mut WatchScan,
+    ) -> Option<Awaited> {
+        let (keys, applied) = (watched_keys(command), self.applied.index);
         // A settled transaction has had its verdict, and would wait for its own proposal.
         if keys.is_empty() || command.op == Op::Settle || self.has_changed_watch(pool, slot, command) {
             return None;
         }
-        let (mut is_overwritten, mut may_be_fenced) = (false, false);
-        let mut conflicts = |write: &Command<'_>| {
+        self.advance_scan(pool, slot, &keys, scan);
+        let mut is_overwritten = scan.overwrite > applied;
+        let is_proposed = self.has_proposal(slot, |write| {
             let conflicts = may_change(write, &keys);
             is_overwritten |= conflicts && self.overwrites(slot, write, &keys);
-            may_be_fenced |= write.executed().op == Op::Lease;
             conflicts
-        };
-        let proposal = self.has_proposal(slot, &mut conflicts).then_some(Awaited::Database);
-        let awaited = self.last_in_flight(pool, slot, &mut conflicts).map(Awaited::Entry).or(proposal);
+        });
+        let entry = (scan.conflict > applied).then_some(Awaited::Entry(scan.conflict));
         // The losers of a race need not hold up the group.
-        awaited.filter(|_| !is_overwritten || may_be_fenced)
+        entry.or(is_proposed.then_some(Awaited::Database)).filter(|_| !is_overwritten || scan.lease > applied)
     }
 
     /// Returns the verdict on a transaction that is about to be appended to this log.
-    pub(crate) fn check_watches(&self, pool: &Pool, slot: Slot, command: &Command<'_>) -> Verdict {
+    pub(crate) fn check_watches(
+        &self,
+        pool: &Pool,
+        slot: Slot,
+        command: &Command<'_>,
+        scan: &mut WatchScan,
+    ) -> Verdict {
         let keys = watched_keys(command);
-        let conflicts = |write: &Command<'_>| may_change(write, &keys);
-        let has_write_in_flight =
-            || self.has_proposal(slot, conflicts) || self.last_in_flight(pool, slot, conflicts).is_some();
+        let mut has_write_in_flight = || {
+            self.advance_scan(pool, slot, &keys, scan);
+            scan.conflict > self.applied.index || self.has_proposal(slot, |write| may_change(write, &keys))
+        };
         // The host has routed a transaction that arrives aborted as one without effect; it must stay so.
         let aborts = transaction::within(command).is_some_and(|transaction| transaction.is_aborted())
             || (!keys.is_empty() && (self.has_changed_watch(pool, slot, command) || has_write_in_flight()));
@@ -60,8 +85,9 @@ impl Replica {
 
     /// Whether an unapplied entry may change one of `keys`, or its watches.
     pub(crate) fn is_any_named_in_flight(&self, pool: &Pool, slot: Slot, keys: &BTreeSet<&[u8]>) -> bool {
-        let names = |it: &Command<'_>| may_change(it, keys) || watches::listed(it).any(|(key, _)| keys.contains(key));
-        self.last_in_flight(pool, slot, names).is_some()
+        let names =
+            |_, it: &Command<'_>| may_change(it, keys) || watches::listed(it).any(|(key, _)| keys.contains(key));
+        self.last_in_flight(pool, slot, self.applied.index, names).is_some()
     }
 
     /// Whether one of these watches may be registered once the log is applied.
@@ -71,8 +97,25 @@ impl Replica {
         wanted.iter().any(|(key, seen)| self.state.watches().contains(slot, key, *seen))
             || (may_be_in_flight()
                 && self
-                    .last_in_flight(pool, slot, |it| watches::listed(it).any(|watch| wanted.contains(&watch)))
+                    .last_in_flight(pool, slot, self.applied.index, |_, it| {
+                        watches::listed(it).any(|watch| wanted.contains(&watch))
+                    })
                     .is_some())
+    }
+
+    /// Reads the unapplied entries that are new to `scan`.
+    fn advance_scan(&self, pool: &Pool, slot: Slot, keys: &BTreeSet<&[u8]>, scan: &mut WatchScan) {
+        let after = core::mem::replace(&mut scan.scanned, self.log.last()).max(self.applied.index);
+        let conflict = self.last_in_flight(pool, slot, after, |index, write| {
+            let conflicts = may_change(write, keys);
+            if write.executed().op == Op::Lease {
+                scan.lease = index;
+            } else if conflicts && scan.lease <= self.applied.index && self.overwrites(slot, write, keys) {
+                scan.overwrite = index;
+            }
+            conflicts
+        });
+        scan.conflict = conflict.unwrap_or(scan.conflict);
     }
 
     /// Whether an applied entry may have changed a key that a transaction watches.
@@ -106,23 +149,24 @@ impl Replica {
         self.state.proposals_in(slot).enumerate().any(|(count, write)| count == IN_FLIGHT_MAX || is_match(&write))
     }
 
-    /// Returns the last unapplied entry with a matching command on `slot`, or the last of all if there are too many.
+    /// Returns the last entry beyond `after` with a matching command on `slot`, or the last of all if there are too many.
     fn last_in_flight(
         &self,
         pool: &Pool,
         slot: Slot,
-        mut is_match: impl FnMut(&Command<'_>) -> bool,
+        after: LogIndex,
+        mut is_match: impl FnMut(LogIndex, &Command<'_>) -> bool,
     ) -> Option<LogIndex> {
-        if self.log.last().0 - self.applied.index.0 > IN_FLIGHT_MAX as u64 {
+        if self.log.last().0 - after.0 > IN_FLIGHT_MAX as u64 {
             return Some(self.log.last());
         }
         let mut last = None;
-        self.visit_from(pool, self.applied.index.next(), |entry| {
+        self.visit_from(pool, after.next(), |entry| {
             if entry.kind() == EntryKind::Command
                 && let Ok(command) = Command::decode(entry.body())
                 && (entry.slot() == slot || command.changes_all())
                 && let Ok(write) = if command.op == Op::Propose { Command::decode(command.value) } else { Ok(command) }
-                && is_match(&write)
+                && is_match(entry.id().index, &write)
             {
                 last = Some(entry.id().index);
             }

@@ -131,17 +131,19 @@ fn an_input_follows_the_due_timers_that_an_entry_in_flight_sets() {
 }
 
 #[test]
-fn periodic_timers_do_not_starve_an_input() {
+fn periodic_timers_neither_starve_an_input_nor_pile_up_in_its_entry() {
     let mut cluster = start();
     input(&mut cluster, b"periodic");
     cluster.settle();
     cluster.tick(5);
     let token = input(&mut cluster, b"");
     while cluster.end(token).is_none() {
+        let before = FIRED.get();
         cluster.tick(5);
         cluster.step();
+        assert!(FIRED.get() - before <= 3 * 1024, "{before} to {} in one turn", FIRED.get());
     }
-    cluster.assert_done(token);
+    assert_eq!(number(&mut cluster, token), BURST);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Read-through: the database holds the truth, and no answer or row suffers when a copy is dropped.
 
 mod rollback;
+mod watches;
 mod write_sets;
 
 use std::time::Duration;

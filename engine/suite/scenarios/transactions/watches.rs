@@ -9,7 +9,7 @@ use quorate_engine::output::Refusal;
 use quorate_engine::testing::cluster::{Cluster, End};
 
 use super::{X, Y, guarded, multi};
-use crate::support::{A, B, C, Calls, D, G, config, increment, items, ns, set, short_log, start, warm};
+use crate::support::{A, B, C, Calls, D, E, G, config, increment, items, ns, set, short_log, start, warm};
 
 /// Has several clients watch X at once.
 fn watch<const N: usize>(cluster: &mut Cluster) -> [EntryId; N] {
@@ -138,4 +138,28 @@ fn transactions_that_wait_for_a_stalled_database_hold_up_other_writes_only_once(
         cluster.write(b"other", b"1");
         assert!(matches!(cluster.end(transaction), Some(End::Refused(Refusal::Overload { .. }))));
     }
+}
+
+#[test]
+fn the_verdict_covers_an_entry_that_is_appended_after_the_scan_of_the_log() {
+    let mut cluster = warm(config());
+    cluster.execute(Command { flags: Flags::TTL, time: ns(5), ..set(X, b"a") });
+    let [seen] = watch(&mut cluster);
+    cluster.submit(increment(Y));
+    // No turn ends, so the transaction itself has the leader append the expiry.
+    cluster.tick(10);
+    assert_eq!(cluster.call(guarded(seen).command()), "nil");
+}
+
+#[test]
+fn a_waiting_transaction_does_not_renew_the_lease_at_each_response_of_a_minority() {
+    let mut cluster = start(5, 5, 3, config());
+    let [seen] = watch(&mut cluster);
+    cluster.submit_at(increment(X), Level::Decided, LogIndex(0));
+    cluster.settle();
+    [C, D, E].into_iter().for_each(|node| cluster.pause(node));
+    cluster.tick(200);
+    let transaction = cluster.submit(guarded(seen).command());
+    assert!((0..100).any(|_| !cluster.step()), "empty appends without end");
+    assert_eq!(cluster.end(transaction), None);
 }

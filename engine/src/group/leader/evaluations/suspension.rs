@@ -24,6 +24,7 @@ use crate::group::{Leading, Request, Shared, Submitted};
 use crate::machine::command::Command;
 use crate::machine::extension::evaluation::{Draft, Evaluated};
 use crate::machine::watches;
+use crate::storage::replica::WatchScan;
 
 /// Each may hold an interpreter with all its memory.
 const SUSPENDED_MAX: usize = 4;
@@ -148,9 +149,9 @@ impl Leading<'_> {
         let slicing = self.leader.evaluations.queue.front().map(|queued| &queued.slicing);
         let current = slicing.filter(|slicing| slicing.suspension.as_ref().is_some_and(|it| it.last == before));
         let Some(began) = current.map(Slicing::began).filter(|_| command.op.is_write()) else {
-            return self.submit_now(shared, now, request, command);
+            return self.submit_now(shared, now, request, command, &mut WatchScan::default());
         };
-        let submitted = self.submit_now(shared, began, request, command)?;
+        let submitted = self.submit_now(shared, began, request, command, &mut WatchScan::default())?;
         if matches!(submitted, Submitted::Taken)
             && self.replica.log.last() == before.next()
             && let Some(first) = self.leader.evaluations.queue.front_mut()

@@ -16,8 +16,10 @@ use crate::base::time::{Instant, LogTime};
 use crate::group::leader::admission::RETRY_AFTER;
 use crate::group::leader::applying::ANSWER_BYTES_PER_TURN;
 use crate::group::output::{Bottleneck, Ended, Refusal, Token};
-use crate::group::{Leading, Level, Shared};
+use crate::group::{Leading, Level, Request, Shared};
 use crate::machine::command::Command;
+use crate::machine::watches;
+use crate::storage::replica::WatchScan;
 
 const MISSES_MAX: usize = 8192;
 
@@ -140,6 +142,16 @@ impl Leading<'_> {
         }
     }
 
+    /// Queues a `WATCH` for its registration, or refuses it. Returns `false` if it is only to be answered.
+    fn try_requeue_watch(&mut self, shared: &mut Shared, now: Instant, miss: &Miss, watch: &Command<'_>) -> bool {
+        let (&Miss { token, slot, level, .. }, group) = (miss, self.config.group);
+        let request = Request { token, group, slot, command: &miss.command, level, after: LogIndex(0) };
+        self.try_queue(shared, now, &request, watch, &mut WatchScan::default()).unwrap_or_else(|refusal| {
+            shared.outputs.reply(token, Ended::Refused(refusal));
+            true
+        })
+    }
+
     fn try_end_miss(&mut self, shared: &mut Shared, now: Instant, miss: &Miss) -> bool {
         let read = Command::decode(&miss.command).expect("encoded when it was parked");
         let (mut is_known, mut failure) = (true, None);
@@ -152,6 +164,8 @@ impl Leading<'_> {
         if is_known && self.leader.may_read(self.replica.commit) {
             if miss.rank == Rank::InOrder && self.leader.read_through.misses.has_slot(miss.slot) {
                 return false;
+            } else if watches::is_request(&read) && self.try_requeue_watch(shared, now, miss, &read) {
+                return true;
             }
             // The next poll answers the others, once the host has taken these answers.
             let has_room = shared.outputs.answer_bytes() <= ANSWER_BYTES_PER_TURN;

@@ -3,10 +3,12 @@
 //! Its loads begin when it arrives, so those of a whole queue overlap. While it waits as the first, later writes of its group
 //! wait too: receipts and inquiries rely on the order of a group's writes. Reads and other groups do not. Once a wait has
 //! timed out, no request of this CPU waits for the database ahead of another, until that answers again.
+//!
+//! A `WATCH` has no place in that order. It leaves the queue to wait for a load among the [reads](super::reads), and then returns.
 
 use std::collections::BTreeMap;
 
-use super::{NEEDS_UPGRADE, NOT_LOADED, is_late, load_failed};
+use super::{NEEDS_UPGRADE, NOT_LOADED, Rank, is_late, load_failed};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::time::Instant;
@@ -110,6 +112,11 @@ impl Leading<'_> {
             Some(Obstacle::Log(step)) => return Ok(Some(step)),
             Some(Obstacle::Error(text)) => {
                 self.answer_error(shared, request.token, &text);
+                return Ok(Some(Step::Done));
+            }
+            Some(Obstacle::Load) if watches::is_request(command) && !is_overdue => {
+                let time = self.leader.log_time(now);
+                self.park_miss(shared, (now, time), (request.token, request.level), (command, Rank::Free));
                 return Ok(Some(Step::Done));
             }
             Some(Obstacle::Load) => (&mut shared.read_through.are_loads_stalled, NOT_LOADED),
