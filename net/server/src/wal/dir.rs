@@ -160,6 +160,15 @@ impl WalDir {
     }
 }
 
+impl Drop for WalDir {
+    /// Closing is not enough: a child that the host is spawning shares the lock until it executes its program.
+    fn drop(&mut self) {
+        if let Some(file) = &self.lock {
+            let _ = file.unlock();
+        }
+    }
+}
+
 impl Found {
     pub fn manifest(&self) -> &Manifest {
         &self.manifest
