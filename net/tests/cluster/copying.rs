@@ -184,11 +184,12 @@ fn collections_larger_than_a_reply_are_copied_and_verified() {
             vec!["ZADD", "ranks", &number, &value],
             vec!["XADD", "stream", &number, "field", &value],
             vec!["ZADD", "few", &number, &long],
+            vec!["SADD", "huge", &long],
         ];
-        client.pipeline(requests.into_iter().take(if n <= 100 { 6 } else { 5 }));
+        client.pipeline(requests.into_iter().take(if n <= 100 { 7 } else { 5 }));
     }
-    Copying::start(&source.resp(1), &target.resp(1), &["--verify"]).ends_with(0, "Verified 6 keys");
-    let sizes = ["LLEN list", "SCARD set", "HLEN hash", "ZCARD ranks", "XLEN stream", "ZCARD few"];
+    Copying::start(&source.resp(1), &target.resp(1), &["--verify"]).ends_with(0, "Verified 7 keys");
+    let sizes = ["LLEN list", "SCARD set", "HLEN hash", "ZCARD ranks", "XLEN stream", "ZCARD few", "SCARD huge"];
     let sizes = target.connect(1).pipeline(sizes.iter().map(|line| line.split(' ').collect()));
-    assert_eq!(sizes, [260, 260, 260, 260, 260, 100].map(Reply::Int));
+    assert_eq!(sizes, [260, 260, 260, 260, 260, 100, 100].map(Reply::Int));
 }

@@ -1,5 +1,8 @@
 //! Sources that change roles, and targets that lose keys.
 
+use std::io::Write as _;
+use std::net::{Shutdown, TcpListener, TcpStream};
+
 use super::*;
 
 /// Starts a replica, and waits until both sides see the link.
@@ -118,6 +121,57 @@ fn a_target_that_evicts_fails_the_copy() {
     from.ask::<()>("FLUSHALL");
     send(&mut connect(&from.url), &vec![format!("RPUSH long {}", "x".repeat(10_000)); 2000]);
     fails(&[&from.url, &redis.url, "--replace"], 1, "memory");
+}
+
+/// Returns the URL of a proxy for one connection, which deletes the key `big` before the second command called `name`. No
+/// counter shows that, as when a node other than the one in the URL evicts a key.
+fn losing_proxy(redis: &Redis, name: &'static str) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("redis://{}", listener.local_addr().unwrap());
+    let mut server = TcpStream::connect(("127.0.0.1", redis.server.port)).unwrap();
+    thread::spawn(move || {
+        let (client, _) = listener.accept().unwrap();
+        let [mut replies, mut back] = [&server, &client].map(|stream| {
+            stream.set_nodelay(true).unwrap();
+            stream.try_clone().unwrap()
+        });
+        thread::spawn(move || std::io::copy(&mut replies, &mut back));
+        let (mut parser, mut count) = (redis::Parser::new(), 0);
+        while let Ok(request) = parser.parse_value(&client) {
+            let words: Vec<String> = redis::from_redis_value(request).unwrap();
+            count += u32::from(words[0] == name);
+            if words[0] == name && count == 2 {
+                server.write_all(b"CLIENT REPLY SKIP\r\nDEL big\r\n").unwrap();
+            }
+            server.write_all(&redis::Cmd::new().arg(words).get_packed_command()).unwrap();
+        }
+        server.shutdown(Shutdown::Both)
+    });
+    url
+}
+
+#[test]
+fn a_key_that_either_side_loses_between_two_parts_is_not_left_truncated() {
+    let (Some(from), Some(to)) = (Redis::start(&[]), Redis::start(&[])) else { return };
+    let many = |line: &str| (1..=700).map(|n| line.replace('#', &n.to_string())).collect::<Vec<_>>();
+    for (lines, write, read) in [
+        (many("RPUSH big #"), "RPUSH", Some("LRANGE")),
+        (many("SADD big m#"), "SADD", Some("SSCAN")),
+        (many("ZADD big # m#"), "ZADD", Some("ZSCAN")),
+        (many("HSET big f# #"), "HSET", Some("HSCAN")),
+        (many("XADD big #-0 n #"), "XADD", Some("XRANGE")),
+        (vec!["SETRANGE big 700000 x".to_owned()], "APPEND", Some("GETRANGE")),
+        // One read, but two writes.
+        (vec![format!("RPUSH big {}", "x".repeat(300_000)); 3], "RPUSH", None),
+    ] {
+        send(&mut connect(&from.url), &lines);
+        fails(&[&from.url, &losing_proxy(&to, write)], 1, "the target lost a part of it");
+        assert_eq!(to.ask::<u64>("DBSIZE"), 0, "{write}");
+        if let Some(read) = read {
+            succeeds(&[&losing_proxy(&from, read), &to.url]);
+            assert_eq!(to.ask::<u64>("DBSIZE"), 0, "{read}");
+        }
+    }
 }
 
 #[test]

@@ -78,7 +78,7 @@ fn difference(
     let expiry = original.expiry;
     let is_equal =
         digest(&mut sides.source, route.from, key, original)? == digest(&mut sides.target, route.to, key, copy)?;
-    let has_expired = expiry.is_some_and(|expiry| expiry.left_ms() == 1);
+    let has_expired = expiry.is_some_and(Expiry::has_passed);
     Ok((!is_equal && !has_expired).then_some("its content differs"))
 }
 

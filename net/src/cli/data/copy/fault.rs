@@ -29,6 +29,14 @@ impl Fault {
         Self::Transient("a key keeps changing while it is read; stop all writes".to_owned())
     }
 
+    /// A key that is evicted between two writes exists again after the second, so only its length shows the loss.
+    pub(super) fn truncated() -> Self {
+        Self::Key(
+            "the target lost a part of it while it was written; give the target more memory, and stop other writes to it"
+                .to_owned(),
+        )
+    }
+
     /// Returns whether Quorate has refused a read for the size of its reply.
     pub(super) fn is_too_long(&self) -> bool {
         matches!(self, Self::Key(reason) if reason.contains("limits.output_max"))

@@ -176,10 +176,6 @@ impl Job {
         let is_certain = is_full && !has_evicted && refusals::patterns_of(target).is_none();
         if !is_certain && self.problems.is_empty() {
             self.pass(Step::FindMissing)?;
-            if has_evicted {
-                // A key that was evicted between two of its parts exists, but is incomplete.
-                self.pass(Step::Compare)?;
-            }
         }
         Ok(())
     }

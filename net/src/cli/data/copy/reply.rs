@@ -22,6 +22,10 @@ pub(super) fn integer(value: &Value) -> Result<i64, Fault> {
     if let Value::Int(number) = value { Ok(*number) } else { Err(unexpected()) }
 }
 
+pub(super) fn count(value: &Value) -> Result<usize, Fault> {
+    usize::try_from(integer(value)?).map_err(|_| unexpected())
+}
+
 pub(super) fn list(value: Value) -> Result<Vec<Value>, Fault> {
     if let Value::Array(items) = value { Ok(items) } else { Err(unexpected()) }
 }

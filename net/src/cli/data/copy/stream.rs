@@ -7,7 +7,7 @@ use redis::Value;
 use super::fault::Fault;
 use super::reply::{self, Bytes};
 use super::server::{Request, Server};
-use super::value::{PART_LEN, read_fitting};
+use super::value::{PART_LEN, check_exists, read_fitting};
 
 /// Everything about a stream but its entries.
 pub(super) struct Stream {
@@ -68,25 +68,30 @@ impl Stream {
                 let [id, fields] = reply::tuple(entry)?;
                 entries.push((Id::parse(id)?, reply::strings(fields)?));
             }
+            if entries.is_empty() {
+                check_exists(server, database, key)?;
+            }
             next = entries.last().and_then(|(id, _)| id.next());
             visit(entries)?;
         }
         Ok(())
     }
 
-    /// Writes the stream to a key that does not exist. `from` and `to` are servers with their databases.
+    /// Writes the stream to a key that does not exist, and returns its length. `from` and `to` are servers with their
+    /// databases.
     ///
     /// An entry can be pending after it was deleted or trimmed, but only an entry that exists can be claimed. So a placeholder takes
     /// its id until the groups are complete.
-    pub(super) fn copy(&self, key: &[u8], from: (&mut Server, i64), to: (&mut Server, i64)) -> Result<(), Fault> {
+    pub(super) fn copy(&self, key: &[u8], from: (&mut Server, i64), to: (&mut Server, i64)) -> Result<usize, Fault> {
         let ((source, source_database), (target, database)) = (from, to);
         let mut pending: BTreeSet<Id> = self.groups.iter().flat_map(|group| &group.pending).map(|it| it.id).collect();
-        let mut placeholders = Vec::new();
+        let (mut placeholders, mut len) = (Vec::new(), 0);
         let placeholder = |id: Id| Request::new("XADD", key).arg(id.text()).arg("deleted").arg("");
         // The only way to create a stream without an entry.
         let create = Request::new("XGROUP CREATE", key).arg("copy").arg("0").arg("MKSTREAM");
         let mut requests = vec![create, Request::new("XGROUP DESTROY", key).arg("copy")];
         self.visit_entries(source, source_database, key, |entries| {
+            len += entries.len();
             for (id, fields) in entries {
                 pending.remove(&id);
                 while let Some(deleted) = pending.first().copied().filter(|first| *first < id) {
@@ -118,7 +123,8 @@ impl Stream {
             }
             requests.push(set);
         }
-        requests.chunks(4 * PART_LEN).try_for_each(|requests| target.run_all(database, requests))
+        requests.chunks(4 * PART_LEN).try_for_each(|requests| target.run_all(database, requests))?;
+        Ok(len)
     }
 }
 

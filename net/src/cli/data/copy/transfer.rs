@@ -7,7 +7,7 @@ use super::reply::{self, Bytes};
 use super::rows;
 use super::server::{Request, Server};
 use super::stream::Stream;
-use super::value::{Head, Kind, PART_LEN, read_heads};
+use super::value::{Expiry, Head, Kind, PART_LEN, read_heads};
 
 pub(super) struct Sides {
     pub(super) source: Server,
@@ -42,16 +42,14 @@ pub(super) fn copy(sides: &mut Sides, route: Route, keys: &[Bytes]) -> Result<Fi
     let heads = read_heads(&mut sides.source, route.from, keys)?;
     sides.source.confirm()?;
     let (may_expire_fields, has_rows) = (sides.source.may_expire_fields(), sides.target.sink().has_rows());
+    let gone_count = heads.iter().filter(|head| matches!(head, Ok(None))).count();
     let is_whole = |head: &Head| {
-        head.part.next.is_none() && head.kind != Kind::Stream && !(head.kind == Kind::Hash && may_expire_fields)
+        head.part.is_last_write() && head.kind != Kind::Stream && !(head.kind == Kind::Hash && may_expire_fields)
     };
     let (mut requests, mut hashes, mut large, mut unread) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     for (index, (key, head)) in keys.iter().zip(heads).enumerate() {
         match head {
-            Ok(None) => {
-                sides.gone_count += 1;
-                requests.push((index, Request::new("UNLINK", key)));
-            }
+            Ok(None) => requests.push((index, Request::new("UNLINK", key))),
             Ok(Some(head)) if !is_whole(&head) => large.push((index, head)),
             Ok(Some(head)) if head.kind == Kind::String => requests.push((index, head.set(key))),
             Ok(Some(head)) if head.kind == Kind::Hash && has_rows => hashes.push((index, key.clone(), head)),
@@ -81,6 +79,8 @@ pub(super) fn copy(sides: &mut Sides, route: Route, keys: &[Bytes]) -> Result<Fi
     for (index, reason) in unread {
         findings[index] = Some(reason);
     }
+    // Last, because a batch that fails is repeated.
+    sides.gone_count += gone_count as u64;
     Ok(findings)
 }
 
@@ -122,8 +122,14 @@ fn copy_row(sides: &mut Sides, route: Route, key: &[u8], head: Head) -> Result<(
     if source.may_expire_fields() && !field_expiries(source, route.from, key, &head.part.items)?.is_empty() {
         return Err(Fault::Key("Quorate has no expiry of fields; remove it with HPERSIST".to_owned()));
     }
-    let finding = rows::update_hashes(target, route.to, &[key.to_vec()], &[head])?.pop().flatten();
-    finding.map_or(Ok(()), |reason| Err(Fault::Key(reason)))
+    let (len, expiry) = (head.part.items.iter().step_by(2).collect::<HashSet<_>>().len(), head.expiry);
+    if let Some(reason) = rows::update_hashes(target, route.to, &[key.to_vec()], &[head])?.pop().flatten() {
+        return Err(Fault::Key(reason));
+    }
+    if Kind::Hash.read_len(target, route.to, key)? < len && !expiry.is_some_and(Expiry::has_passed) {
+        return Err(Fault::truncated());
+    }
+    Ok(())
 }
 
 fn copy_in_parts(sides: &mut Sides, route: Route, key: &[u8], head: Head) -> Result<(), Fault> {
@@ -141,23 +147,37 @@ fn copy_in_parts(sides: &mut Sides, route: Route, key: &[u8], head: Head) -> Res
         source.confirm()?;
     }
     target.call(route.to, Request::new("UNLINK", key))?;
+    let (mut len, mut expiring) = (0, Vec::new());
     if kind == Kind::Stream {
         streams.take_if(|names| {
             names.insert(key.to_vec());
             names.len() > STREAMS_MAX
         });
-        Stream::read(source, route.from, key)?.copy(key, (&mut *source, route.from), (&mut *target, route.to))?;
+        let stream = Stream::read(source, route.from, key)?;
+        len = stream.copy(key, (&mut *source, route.from), (&mut *target, route.to))?;
     }
     loop {
         let mut requests = kind.append(key, &part.items);
+        let append_count = requests.len();
         if kind == Kind::Hash && source.may_expire_fields() {
             for (field, left_ms) in field_expiries(source, route.from, key, &part.items)? {
                 requests.push(Request::new("HPEXPIRE", key).arg(left_ms.max(1)).arg("FIELDS").arg("1").arg(field));
+                expiring.push(Expiry::after_ms(left_ms));
             }
         }
-        target.run_all(route.to, &requests)?;
+        let replies = target.run(route.to, &requests)?.into_iter().collect::<Result<Vec<_>, _>>()?;
+        len += match kind {
+            Kind::String => part.items.iter().map(Vec::len).sum::<usize>(),
+            Kind::List => part.items.len(),
+            // A scan may repeat elements, but the replies count only the new ones.
+            _ => replies[..append_count].iter().map(reply::count).sum::<Result<usize, _>>()?,
+        };
         let Some(cursor) = part.next else { break };
         part = kind.fetch(source, route.from, key, &cursor)?;
+    }
+    let kept = kind.read_len(target, route.to, key)?;
+    if kept + expiring.iter().filter(|expiry| expiry.has_passed()).count() < len {
+        return Err(Fault::truncated());
     }
     if let Some(expiry) = expiry {
         target.call(route.to, Request::new("PEXPIRE", key).arg(expiry.left_ms()))?;

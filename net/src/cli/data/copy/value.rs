@@ -1,5 +1,6 @@
 //! Reads and writes strings, lists, sets, sorted sets and hashes, in parts.
 
+use std::collections::HashSet;
 use std::time::Instant;
 
 use redis::Value;
@@ -94,6 +95,46 @@ pub(super) fn read_fitting<T>(mut read: impl FnMut(usize) -> Result<T, Fault>) -
     }
 }
 
+/// Fails if a key has gone while it was read in parts. The reply to the next read looks like its end.
+pub(super) fn check_exists(server: &mut Server, database: i64, key: &[u8]) -> Result<(), Fault> {
+    let count = reply::integer(&server.call(database, Request::new("EXISTS", key))?)?;
+    if count == 0 { Err(Fault::changed()) } else { Ok(()) }
+}
+
+/// Reads a set of few members by drawing one at a time: no other command returns a part of it. `None` if it has many.
+fn draw_members(server: &mut Server, database: i64, key: &[u8]) -> Result<Option<Part>, Fault> {
+    let len = Kind::Set.read_len(server, database, key)?;
+    if len > WHOLE_SCAN_LEN_MAX {
+        return Ok(None);
+    }
+    let mut members = HashSet::new();
+    for _ in 0..len * DRAWS_PER_MEMBER_MAX {
+        members.extend(reply::strings(server.call(database, Request::new("SRANDMEMBER", key).arg(1))?)?);
+        if members.len() == len {
+            // A member that has come and gone may have been counted in place of another.
+            for member in &members {
+                if reply::integer(&server.call(database, Request::new("SISMEMBER", key).arg(member))?)? == 0 {
+                    return Err(Fault::changed());
+                }
+            }
+            if Kind::Set.read_len(server, database, key)? != len {
+                break;
+            }
+            return Ok(Some(Part { items: members.into_iter().collect(), next: None }));
+        }
+    }
+    Err(Fault::changed())
+}
+
+impl Part {
+    /// Returns whether it is the last part, and [`Kind::append`] makes at most one request of it.
+    pub(super) fn is_last_write(&self) -> bool {
+        self.next.is_none()
+            && self.items.len() <= 2 * PART_LEN
+            && self.items.iter().map(Vec::len).sum::<usize>() < PART_BYTES
+    }
+}
+
 impl Head {
     /// Reads the rest of a string or hash.
     pub(super) fn complete(mut self, server: &mut Server, database: i64, key: &[u8]) -> Result<Self, Fault> {
@@ -142,12 +183,28 @@ impl Kind {
     /// Reads the part at `cursor`.
     pub(super) fn fetch(self, server: &mut Server, database: i64, key: &[u8], cursor: &Cursor) -> Result<Part, Fault> {
         match read_fitting(|len| self.part(cursor, server.call(database, self.read(key, cursor, len))?, len)) {
-            // A scan returns a sorted set of few members whole, whatever their size.
-            Err(fault) if fault.is_too_long() && matches!((self, cursor), (Self::SortedSet, Cursor::Scan(_))) => {
-                self.fetch(server, database, key, &Cursor::Offset(0))
-            }
+            // A scan returns a set or sorted set of few members whole, whatever their size.
+            Err(fault) if fault.is_too_long() => match (self, cursor) {
+                (Self::SortedSet, Cursor::Scan(_)) => self.fetch(server, database, key, &Cursor::Offset(0)),
+                (Self::Set, _) => draw_members(server, database, key)?.ok_or(fault),
+                _ => Err(fault),
+            },
+            Ok(part) if part.items.is_empty() => check_exists(server, database, key).map(|()| part),
             result => result,
         }
+    }
+
+    /// Returns the bytes of a string, or the elements of another value.
+    pub(super) fn read_len(self, server: &mut Server, database: i64, key: &[u8]) -> Result<usize, Fault> {
+        let name = match self {
+            Self::String => "STRLEN",
+            Self::List => "LLEN",
+            Self::Set => "SCARD",
+            Self::SortedSet => "ZCARD",
+            Self::Hash => "HLEN",
+            Self::Stream => "XLEN",
+        };
+        reply::count(&server.call(database, Request::new(name, key))?)
     }
 
     /// Returns whether a sink stores such a key as a row.
@@ -236,6 +293,14 @@ impl Kind {
 }
 
 impl Expiry {
+    pub(super) fn after_ms(left_ms: i64) -> Self {
+        Self { left_ms, read_at: Instant::now() }
+    }
+
+    pub(super) fn has_passed(self) -> bool {
+        self.left_ms() == 1
+    }
+
     /// Returns the time left, at least 1.
     pub(super) fn left_ms(self) -> i64 {
         self.left_ms.saturating_sub(i64::try_from(self.read_at.elapsed().as_millis()).unwrap_or(i64::MAX)).max(1)
@@ -244,6 +309,10 @@ impl Expiry {
 
 /// Elements in a part.
 pub(super) const PART_LEN: usize = 256;
+/// Quorate's `SSCAN` ignores `COUNT` up to this many members.
+const WHOLE_SCAN_LEN_MAX: usize = 128;
+/// About five are needed. These miss a member with a probability of e^-40.
+const DRAWS_PER_MEMBER_MAX: usize = 40;
 /// Bytes in a part of a string, and about those in one write.
 const PART_BYTES: usize = 512 << 10;
 /// A longer string is read alone, which bounds the memory of a batch.
