@@ -7,6 +7,7 @@ use crate::base::ids::{GroupId, LogIndex};
 use crate::base::time::Instant;
 use crate::group::{Copies, Correction, Load};
 use crate::machine::command::Command;
+use crate::machine::confirmed_mark::ConfirmedMark;
 use crate::machine::keys::stored::StoredValue;
 use crate::machine::read_through::PinTable;
 
@@ -16,6 +17,12 @@ impl Engine {
     #[doc(hidden)]
     pub fn set_read_through(&mut self, is_read_through: impl Fn(&[u8]) -> bool + Send + Sync + 'static) {
         self.shared.read_through.enable(Box::new(is_read_through));
+    }
+
+    /// Names the settings whose change makes the database void its marks. Under the same ones, a missing mark means lost commits.
+    #[doc(hidden)]
+    pub fn set_sink_settings(&mut self, settings: &str) {
+        self.shared.read_through.set_sink_settings(settings);
     }
 
     /// Takes the next row to read. The query must see every batch that the sink has heard to be written.
@@ -71,7 +78,13 @@ impl Engine {
 
     /// Returns the mark that the unpinned keys of a group rely on, or 0. `None` unless its leader is here and serves.
     pub(crate) fn confirmed_mark(&self, group: GroupId) -> Option<LogIndex> {
-        self.groups[self.position(group)?].confirmed_mark()
+        self.groups[self.position(group)?].confirmed_mark(&self.shared)
+    }
+
+    /// Returns the marks of its sources that the leader of a successor relies on, until it confirms one of its own.
+    pub(crate) fn inherited_marks(&self, group: GroupId) -> Vec<ConfirmedMark> {
+        let position = self.position(group).filter(|_| self.has_read_through());
+        position.map_or_else(Vec::new, |position| self.groups[position].inherited_marks(&self.shared))
     }
 
     /// Returns the first entry from which the log of a group has all entries and their effects.

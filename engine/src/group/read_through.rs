@@ -1,9 +1,11 @@
 //! The engine's access to the [read-through](super::leader::read_through) of a group that it may lead.
 
+use super::leader::read_through::Marks;
 use super::{Copies, Correction, Group, Load, Role, Shared};
 use crate::base::ids::LogIndex;
 use crate::base::time::Instant;
 use crate::machine::command::Command;
+use crate::machine::confirmed_mark::ConfirmedMark;
 use crate::machine::keys::stored::StoredValue;
 use crate::storage::log::LogFull;
 
@@ -18,10 +20,22 @@ impl Group {
         matches!(&self.role, Role::Leader(leader) if leader.read_through.has_checked_copies(&self.replica.state))
     }
 
-    pub(crate) fn confirmed_mark(&self) -> Option<LogIndex> {
+    pub(crate) fn confirmed_mark(&self, shared: &Shared) -> Option<LogIndex> {
         let Role::Leader(leader) = &self.role else { return None };
-        let logged = || leader.may_read(self.replica.commit).then(|| self.replica.state.confirmed_mark(self.id()));
-        leader.read_through.confirmed_mark().or_else(logged)
+        let logged = || leader.may_read(self.replica.commit).then(|| self.logged_marks(shared).own());
+        leader.read_through.marks().map(Marks::own).or_else(logged)
+    }
+
+    pub(crate) fn inherited_marks(&self, shared: &Shared) -> Vec<ConfirmedMark> {
+        let Role::Leader(leader) = &self.role else { return Vec::new() };
+        match leader.read_through.marks() {
+            Some(marks) => marks.inherited().to_vec(),
+            None => self.logged_marks(shared).inherited().to_vec(),
+        }
+    }
+
+    fn logged_marks(&self, shared: &Shared) -> Marks {
+        Marks::logged(&self.replica.state, &self.config, &shared.read_through)
     }
 
     pub(crate) fn try_correct(

@@ -41,6 +41,9 @@ const LOAD_HASH: u8 = 3;
 const TRACK: u8 = 4;
 const REPIN: u8 = 5;
 
+/// A flag in the byte of a pin, from feature version 5 on.
+const STALE: u8 = 0x80;
+
 /// The code of the error for a request that needed the database in vain. It has had no effect.
 pub(crate) const LOAD_FAILED: &str = "LOADFAILED";
 pub(crate) const NEEDS_UPGRADE: &str =
@@ -94,6 +97,8 @@ impl Pin {
 #[derive(Debug)]
 struct Pinned {
     pin: Pin,
+    /// Whether the unwritten parts of the copy may differ from the row. The leader then drops the copy with the pin.
+    is_stale: bool,
     /// Without one, the whole value is stored.
     write_set: Option<WriteSet>,
 }
@@ -113,14 +118,14 @@ impl Record for Pinned {
     const KIND: u8 = 46;
 
     fn encode(&self, out: &mut Vec<u8>) {
-        out.push(self.pin as u8);
+        out.push(self.pin as u8 | if self.is_stale { STALE } else { 0 });
         self.write_set.iter().for_each(|set| set.encode(out));
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let (pin, rest) = bytes.split_at_checked(1)?;
+        let (pin, rest) = bytes.split_first()?;
         let write_set = if rest.is_empty() { None } else { Some(WriteSet::decode(rest)?) };
-        Some(Self { pin: Pin::decode(pin)?, write_set })
+        Some(Self { pin: Pin::decode(&[pin & !STALE])?, is_stale: pin & STALE != 0, write_set })
     }
 
     fn due(&self) -> Option<LogTime> {
@@ -144,6 +149,10 @@ impl PinTable {
     /// Whether a key is pinned for a write.
     pub(crate) fn is_written(&self, slot: Slot, key: &[u8]) -> bool {
         self.get(slot, key).is_some_and(|pin| pin != Pin::Missing)
+    }
+
+    pub(crate) fn is_stale(&self, slot: Slot, key: &[u8]) -> bool {
+        self.0.get(slot, key).is_some_and(|pinned| pinned.is_stale)
     }
 
     pub(crate) fn write_set(&self, slot: Slot, key: &[u8]) -> Option<&WriteSet> {
@@ -190,15 +199,19 @@ impl ModuleState for PinTable {
     fn apply(&mut self, context: &mut Context<'_>, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
         let (slot, key, value) = (context.at.slot, command.key, command.arguments());
         match command.subcommand() {
-            PIN => self.0.change(slot, key, |it| *it = Pin::decode(value).map(|pin| Pinned { pin, write_set: None })),
+            PIN => self.0.change(slot, key, |pinned| {
+                let is_stale = pinned.as_ref().is_some_and(|earlier| earlier.is_stale);
+                *pinned = Pin::decode(value).map(|pin| Pinned { pin, is_stale, write_set: None });
+            }),
             TRACK | REPIN => self.0.change(slot, key, |pinned| {
                 let earlier = pinned.take().filter(|earlier| earlier.pin != Pin::Missing);
+                let was_stale = earlier.as_ref().is_some_and(|earlier| earlier.is_stale);
                 let mut write_set = Pinned::write_set_after(earlier, context.at.id.index);
-                *pinned = Pinned::decode(value).map(|Pinned { pin, write_set: lost }| {
+                *pinned = Pinned::decode(value).map(|Pinned { pin, is_stale, write_set: lost }| {
                     if let Some(lost) = lost {
                         write_set.record_all(&lost, context.at.id.index);
                     }
-                    Pinned { pin, write_set: Some(write_set) }
+                    Pinned { pin, is_stale: is_stale || was_stale, write_set: Some(write_set) }
                 });
             }),
             UNPIN => self.0.change(slot, key, |pin| *pin = None),
@@ -227,6 +240,11 @@ pub(crate) fn repinning(key: &[u8], pin: Pin, lost: &WriteSet) -> Encoded {
     let mut arguments = vec![pin as u8];
     lost.encode(&mut arguments);
     Encoded::new([MODULE, REPIN], key, &arguments, None)
+}
+
+/// As [`tracking`], and flags the copy as stale until the key is unpinned.
+pub(crate) fn pinning_stale(key: &[u8], pin: Pin) -> Encoded {
+    Encoded::new([MODULE, REPIN], key, &[pin as u8 | STALE], None)
 }
 
 /// Builds the entry that pins a key without a write set, or removes its pin.

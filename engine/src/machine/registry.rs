@@ -9,7 +9,7 @@ use super::answer::AnswerSink;
 use super::automaton::shared::{self, Definitions};
 use super::collections::inspection;
 use super::command::{Command, Op};
-use super::confirmed_mark::{self, ConfirmedMark};
+use super::confirmed_mark::{self, MarkTable};
 use super::database;
 use super::descriptor::Descriptor;
 #[cfg(feature = "testing")]
@@ -68,7 +68,7 @@ const FAMILIES: &[Family] = &[
         confirmed_mark::MODULE,
         FeatureVersion::V5,
         confirmed_mark::describe,
-        Target::module::<ConfirmedMark>(),
+        Target::module::<MarkTable>(),
     ),
     Family::of_envelopes(evaluation::MODULE, FeatureVersion::V3, evaluation::describe, Target::Keys),
     Family {

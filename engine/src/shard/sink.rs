@@ -346,10 +346,8 @@ impl Sink {
         let inherited = self.inherited(engine, group);
         let marks = engine.sources_of(group).map(|source| Some((source, self.retired.get(&source)?.mark)));
         let marks: BTreeMap<GroupId, Mark> = marks.collect::<Option<_>>().unwrap_or_default();
-        let sources_mark = marks.values().map(|mark| mark.through).min();
         let audit = Audit::new(group, applied.index, marks);
         let mut stream = Stream::new(engine, group, right, (applied.index, inherited, audit));
-        stream.sources_mark = sources_mark;
         // The mark has passed the rows that the database has refused, and only their pins remain.
         let pins = engine.pins(group).into_iter().flat_map(PinTable::iter).filter(|(_, pin)| *pin != Pin::Missing);
         pins.for_each(|(key, _)| stream.changed.add_key(&self.settings, key));

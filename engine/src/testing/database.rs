@@ -75,7 +75,7 @@ impl Database {
                 let own = self.groups.entry(ask.group).or_default();
                 let answer = claim_among((own, &mut overlaps), (ask, *slots), *may_overwrite, false);
                 self.groups.extend(overlaps.iter().map(|other| (other.group, other.kept)));
-                answer
+                guard.map_or(answer, |guard| guard.check_sources(answer, &overlaps))
             }
             Question::Write(batch) => self.write(ask, batch, guard, mark),
         }

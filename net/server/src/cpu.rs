@@ -117,6 +117,9 @@ impl Cpu {
         let mut engine = Engine::for_node(facts.engine.clone(), own, facts.groups_on(id));
         engine.set_quorum_policy(QuorumPolicy::new(facts.initial_quorums()));
         engine.contain_panics();
+        if let Some(sink) = facts.settings.sink() {
+            engine.set_sink_settings(&crate::sink::mark_settings(sink, facts.settings.read_through()));
+        }
         engine.set_evaluator(Arc::new(Interpreter::new(&shared, &facts)), facts.settings.script_time());
         if facts.cpu_count > 1 {
             for (group, reader) in engine.begin_offers(PUBLISHED_LEN) {

@@ -123,6 +123,14 @@ pub fn values(address: &str, keys: &[&str]) -> Result<BTreeMap<String, String>, 
     }
 }
 
+/// Describes the settings under which a mark holds. With others, each group makes a new full copy.
+pub(crate) fn mark_settings(settings: &SinkSettings, read_through: &[String]) -> String {
+    let mut text = settings.keys.as_ref().map_or_else(String::new, |patterns| patterns.join(" "));
+    settings.tables.iter().for_each(|table| text.push_str(&format!("; {table}")));
+    read_through.iter().for_each(|pattern| text.push_str(&format!("; read through {pattern}")));
+    text
+}
+
 /// Starts the thread that writes, and the one that loads if some keys are read-through.
 pub(crate) fn start(
     settings: &SinkSettings,
@@ -131,13 +139,9 @@ pub(crate) fn start(
     receiver: mpsc::Receiver<Job>,
 ) -> std::io::Result<JoinHandle<()>> {
     let (address, display_name) = (settings.database.clone(), settings.database.to_string());
-    let mut wanted = settings.keys.as_ref().map_or_else(String::new, |patterns| patterns.join(" "));
-    let tables = settings.tables.clone();
-    // With other tables, all rows are written once more.
-    tables.iter().for_each(|table| wanted.push_str(&format!("; {table}")));
-    let (partitions, patterns) = (facts.placement.slots(), facts.settings.read_through().to_vec());
-    // A mark then also says that the keys from before a pattern are stored.
-    patterns.iter().for_each(|pattern| wanted.push_str(&format!("; read through {pattern}")));
+    let (partitions, wanted) = (facts.placement.slots(), mark_settings(settings, facts.settings.read_through()));
+    #[cfg(not(quorate_no_postgres))]
+    let (tables, patterns) = (settings.tables.clone(), facts.settings.read_through().to_vec());
     #[cfg(not(quorate_no_postgres))]
     let read_through = CachedKeys { patterns, bytes_max: facts.settings.limits().value_bytes_max };
     let loader: Option<JoinHandle<()>> = match &address {

@@ -11,7 +11,7 @@
 //! - I1. A key is pinned from before a write to it until the database has that write. So the row of an unpinned key is current,
 //!   whichever leader or group has written it, in a database that has the confirmed mark.
 //! - I2. A load is logged only if its key has been unpinned, and has had no `CACHE.EVICT`, since the load began.
-//! - I3. No copy of a pinned key is dropped, nor one that the sink has not [checked](copies).
+//! - I3. No copy with an unstored write is dropped, nor one that the sink has not [checked](copies).
 //! - I4. No request runs on an unknown key, except to replace it.
 //!
 //! # Bounds
@@ -24,6 +24,7 @@
 mod copies;
 mod corrections;
 mod loads;
+mod marks;
 mod pins;
 mod reads;
 mod writes;
@@ -41,6 +42,7 @@ use crate::group::output::{Refusal, Token};
 use crate::group::{Leading, Shared};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Op};
+use crate::machine::keys::kv::digest_of_key;
 use crate::machine::read_through::{self, LOAD_FAILED, NEEDS_UPGRADE, Need, visit_needs};
 use crate::machine::state::State;
 use crate::storage::log::LogFull;
@@ -49,6 +51,7 @@ use copies::Check;
 pub(crate) use copies::Copies;
 pub(crate) use corrections::Correction;
 use loads::Loads;
+pub(in crate::group) use marks::Marks;
 use pins::Pins;
 use reads::Misses;
 pub(super) use reads::Rank;
@@ -74,8 +77,10 @@ pub struct Load {
     pub number: u64,
     /// The key.
     pub key: Vec<u8>,
-    /// A database whose mark for the group is lower has lost commits. The load must then fail.
+    /// A database whose mark for `mark_group` is lower has lost commits. The load must then fail.
     pub mark_min: LogIndex,
+    /// The group of the key, or the source whose mark it has inherited.
+    pub mark_group: GroupId,
 }
 
 type Filter = dyn Fn(&[u8]) -> bool + Send + Sync;
@@ -84,6 +89,7 @@ type Filter = dyn Fn(&[u8]) -> bool + Send + Sync;
 #[derive(Default)]
 pub(crate) struct SharedReadThrough {
     keys: AssertUnwindSafe<Option<Box<Filter>>>,
+    settings_digest: u64,
     asks: VecDeque<Load>,
     last_number: u64,
     miss_count: u64,
@@ -104,6 +110,10 @@ impl core::fmt::Debug for SharedReadThrough {
 impl SharedReadThrough {
     pub(crate) fn enable(&mut self, keys: Box<Filter>) {
         self.keys.0 = Some(keys);
+    }
+
+    pub(crate) fn set_sink_settings(&mut self, settings: &str) {
+        self.settings_digest = digest_of_key(settings.as_bytes());
     }
 
     #[inline(always)]
@@ -170,10 +180,12 @@ impl SharedReadThrough {
     }
 
     /// Queues a load for the host and returns its number, if there is room.
-    fn try_ask(&mut self, group: GroupId, key: &[u8], mark_min: LogIndex) -> Option<u64> {
+    fn try_ask(&mut self, group: GroupId, key: &[u8], marks: &Marks) -> Option<u64> {
+        let (mark_group, mark_min) =
+            marks.inherited_for(slot_of(key)).map_or((group, marks.own()), |mark| (mark.group, mark.through));
         (self.asks.len() < ASKS_MAX).then(|| {
             self.last_number += 1;
-            self.asks.push_back(Load { group, number: self.last_number, key: key.to_vec(), mark_min });
+            self.asks.push_back(Load { group, number: self.last_number, key: key.to_vec(), mark_min, mark_group });
             self.last_number
         })
     }
@@ -196,9 +208,9 @@ impl SharedReadThrough {
 #[derive(Debug, Default)]
 pub(in crate::group) struct ReadThrough {
     pins: Pins,
-    /// The confirmed mark, once the pins are adopted. It is logged from feature version 5 on.
-    mark: LogIndex,
-    /// The entry that has logged it.
+    /// Known once the pins are adopted. They are logged from feature version 5 on.
+    marks: Marks,
+    /// The entry that has logged the last one.
     marked_at: LogIndex,
     check: Check,
     loads: Loads,
@@ -210,7 +222,7 @@ pub(in crate::group) struct ReadThrough {
 impl Empty for ReadThrough {
     const EMPTY: &'static Self = &Self {
         pins: Pins::new(),
-        mark: LogIndex(0),
+        marks: Marks::new(LogIndex(0)),
         marked_at: LogIndex(0),
         check: Check::new(),
         loads: Loads::new(),
@@ -236,8 +248,8 @@ impl ReadThrough {
         self.check.is_done || (!self.pins.is_adopted && state.key_count() == 0)
     }
 
-    pub(in crate::group) fn confirmed_mark(&self) -> Option<LogIndex> {
-        self.pins.is_adopted.then_some(self.mark)
+    pub(in crate::group) fn marks(&self) -> Option<&Marks> {
+        self.pins.is_adopted.then_some(&self.marks)
     }
 
     /// Whether a read of the same slot is parked.

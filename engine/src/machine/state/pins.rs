@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use super::State;
-use crate::base::ids::{EntryId, GroupId, LogIndex, Slot};
+use crate::base::ids::{EntryId, Slot};
 use crate::base::slots::slot_of;
 use crate::base::time::LogTime;
 use crate::machine::answer::AnswerSink;
 use crate::machine::carried::Carried;
 use crate::machine::command::{Command, Op};
-use crate::machine::confirmed_mark::ConfirmedMark;
+use crate::machine::confirmed_mark::{ConfirmedMark, MarkTable};
 use crate::machine::keys::kv::{CapturedEffect, deadline_after};
 use crate::machine::leases::lease::{self, At};
 use crate::machine::proposed::settled;
@@ -72,9 +72,13 @@ impl State {
         self.kv.item(key).is_some() || self.pins().get(slot_of(key), key).is_some_and(|pin| pin != Pin::Blind)
     }
 
-    /// Returns the mark that the database last confirmed, or 0.
-    pub(crate) fn confirmed_mark(&self, group: GroupId) -> LogIndex {
-        self.module::<ConfirmedMark>().of(group, self.slots().first)
+    /// Iterates over the marks that the database last confirmed: the group's own, or else those of its sources.
+    pub(crate) fn confirmed_marks(&self) -> impl Iterator<Item = ConfirmedMark> {
+        self.module::<MarkTable>().iter()
+    }
+
+    pub(crate) fn has_pins_or_marks(&self) -> bool {
+        !self.pins().is_empty() || self.confirmed_marks().next().is_some()
     }
 
     /// Returns the keys whose writes the database may lack, and [`State::remove_pins`] gives up.

@@ -4,7 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::audit::Record;
 use super::rewrites::Due;
-use super::{Batch, Gap, LivePins, Mark, Rewrite, Row, Transition, Unstored, WriteSet};
+use super::{Answer, Batch, Gap, LivePins, Mark, Overlap, Rewrite, Row, Transition, Unstored, WriteSet};
+use crate::base::ids::LogIndex;
+use crate::machine::confirmed_mark::ConfirmedMark;
+
+/// The mark in the answer to a claim whose sources have lost commits. It is never stored, and no batch sets it.
+pub(super) const SOURCES_ROLLED_BACK: Mark = Mark { through: LogIndex(u64::MAX), latest: LogIndex(0) };
 
 /// Accompanies a [`Batch`]; see [`Sink::guard`](super::Sink::guard).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -17,6 +22,8 @@ pub struct Guard {
     pub(super) audit: Vec<Record>,
     pub(super) copies: BTreeSet<Box<[u8]>>,
     pub(super) has_checked_copies: bool,
+    /// Of a claim: what the database has confirmed to the sources of the group.
+    pub(super) inherited_marks: Vec<ConfirmedMark>,
     /// Has every read-through key of the batch.
     pub(super) write_sets: BTreeMap<Box<[u8]>, Option<WriteSet>>,
     pub(super) live_pins: Option<LivePins>,
@@ -85,6 +92,21 @@ impl Guard {
     #[must_use]
     pub fn has_checked_copies(&self) -> bool {
         self.has_checked_copies
+    }
+
+    /// Returns the answer to a claim, amended if a source among `overlaps` has lost commits. The group's own mark cannot show
+    /// that: after a merge it is the lowest of several, which count the entries of different logs.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn check_sources(&self, answer: Answer, overlaps: &[Overlap]) -> Answer {
+        let mark_of = |group| overlaps.iter().find(|other| other.group == group).and_then(|other| other.kept.mark);
+        let is_lost = |source: &ConfirmedMark| mark_of(source.group).is_none_or(|mark| mark.through < source.through);
+        if let Answer::Claimed { term, .. } = answer
+            && self.inherited_marks.iter().any(is_lost)
+        {
+            return Answer::Claimed { term, mark: Some(SOURCES_ROLLED_BACK) };
+        }
+        answer
     }
 
     /// Returns the keys whose rows must survive the sweep of [`Batch::whole`] although they were not rewritten: the

@@ -63,16 +63,25 @@ impl Sink {
         if !stream.leads_in(engine.serves(group)) {
             return false;
         } else if stream.repair.is_none() {
-            let confirmed = engine.confirmed_mark(group).unwrap_or_default();
-            // Only unpinning relies on a higher mark, so batches of other keys cost no entry.
-            let may_rise = confirmed == LogIndex(0) || engine.pins(group).is_none_or(|pins| !pins.is_empty());
-            let mark = stream.claimed_mark().filter(|mark| *mark < confirmed || (*mark > confirmed && may_rise));
+            let mark = stream.claimed_mark().filter(|mark| needs_confirming(engine, group, *mark));
             return mark.is_none_or(|mark| engine.try_correct(now, group, Correction::Mark(mark)).is_some());
         }
         let finished = stream.repair.take_if(|repair| repair.advance(now, engine));
         self.look_at(now.saturating_add(REPAIR_EVERY), group);
         finished.map(|repair| self.rollbacks.push(repair.finish(engine))).is_some()
     }
+}
+
+/// Whether the database's mark, or 0 for none, has to replace the confirmed ones.
+fn needs_confirming(engine: &Engine, group: GroupId, mark: LogIndex) -> bool {
+    if let Some(highest) = engine.inherited_marks(group).iter().map(|source| source.through).max() {
+        // A merged group begins with the lowest mark of its sources, which would hide a rollback of the others.
+        return mark == LogIndex(0) || mark >= highest;
+    }
+    let confirmed = engine.confirmed_mark(group).unwrap_or_default();
+    // Only unpinning relies on a higher mark, so batches of other keys cost no entry.
+    let may_rise = confirmed == LogIndex(0) || engine.pins(group).is_none_or(|pins| !pins.is_empty());
+    mark < confirmed || (mark > confirmed && may_rise)
 }
 
 /// Whether an entry that names a key may change its row.

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use super::audit::Audit;
 use super::changed::Changed;
 use super::first_mark::FirstMark;
+use super::guard::SOURCES_ROLLED_BACK;
 use super::proposals::{Proposals, Settled};
 use super::pruning::Pruning;
 use super::read_through::{changes_row, is_pinned_for, pin_of};
@@ -55,8 +56,6 @@ pub(super) struct Stream {
     guard: Guard,
     /// Of a successor: the mark with which the database has all of its sources, and so everything through this entry.
     inherited: Option<(Mark, LogIndex)>,
-    /// Of a successor, until its first claim: the lowest mark that the database has confirmed to this sink for its sources.
-    pub(super) sources_mark: Option<LogIndex>,
     /// The entry after which the log of a successor begins, or 0.
     base: LogIndex,
     pub(super) changed: Changed,
@@ -151,7 +150,6 @@ impl Stream {
             first_mark: FirstMark::default(),
             has_stale_copies: false,
             repair: None,
-            sources_mark: None,
             audit,
             base: engine.seeded_at(group).unwrap_or_default(),
             stage: Stage::Unclaimed { may_overwrite: false },
@@ -405,9 +403,9 @@ impl Stream {
         {
             return None;
         }
-        let is_checked = engine.has_checked_copies(self.group);
-        self.guard.has_checked_copies = is_checked;
-        let includes_copies = !is_checked && self.guard.previous.is_none() && !self.first_mark.is_withheld();
+        self.begin_guard(engine);
+        let is_first_copy = self.guard.previous.is_none() && !self.first_mark.is_withheld();
+        let includes_copies = is_first_copy && !self.guard.has_checked_copies;
         let (slots, is_behind) = (self.slots(engine), self.is_behind());
         let (mut through, mut mark_after, mut audited, mut large) = (None, None, None, LargeValues::default());
         let what = match &mut self.stage {
@@ -465,6 +463,13 @@ impl Stream {
         let ask = Ask { group: self.group, number, epoch, loss_gen, what };
         self.asked = Some(Asked { number, row_count: ask.row_count(), through, mark: mark_after, audited });
         Some((ask, large))
+    }
+
+    /// Tells the database what the leader knows about its read-through keys.
+    fn begin_guard(&mut self, engine: &Engine) {
+        let checks_sources = matches!(self.stage, Stage::Unclaimed { may_overwrite: false });
+        self.guard.inherited_marks = if checks_sources { engine.inherited_marks(self.group) } else { Vec::new() };
+        self.guard.has_checked_copies = engine.has_checked_copies(self.group);
     }
 
     /// Forgets the earlier refusals of the rows in a batch. Nothing else keeps an unchecked key, should it be refused again.
@@ -553,19 +558,17 @@ impl Stream {
             return true;
         }
         let Some(confirmed) = engine.confirmed_mark(self.group) else { return false };
-        let sources_mark = self.sources_mark.take().unwrap_or_default();
-        let is_rolled_back = match mark {
-            Some(mark) => mark.through < confirmed.max(sources_mark),
-            // Other patterns, an accepted loss and an operator's takeover void a mark too.
-            None => {
-                let is_takeover = matches!(self.stage, Stage::Unclaimed { may_overwrite: true });
-                confirmed > LogIndex(0) && self.guard.previous.is_some() && !is_takeover
-            }
+        let is_takeover = matches!(self.stage, Stage::Unclaimed { may_overwrite: true });
+        let intact = match mark {
+            // An earlier leader's repair was applied while the claim was in flight.
+            Some(SOURCES_ROLLED_BACK) if engine.inherited_marks(self.group).is_empty() => return false,
+            Some(SOURCES_ROLLED_BACK) => None,
+            Some(mark) if mark.through < confirmed => Some(mark.through),
+            None if confirmed > LogIndex(0) && !is_takeover => None,
+            Some(_) | None => return true,
         };
-        if is_rolled_back {
-            self.repair = Some(Box::new(Repair::new(self.group, mark.map(|mark| mark.through), self.seen)));
-        }
-        !is_rolled_back
+        self.repair = Some(Box::new(Repair::new(self.group, intact, self.seen)));
+        false
     }
 
     fn on_claimed(&mut self, settings: &Settings, engine: &Engine, term: u64, mark: Option<Mark>) -> Next {

@@ -38,7 +38,8 @@ impl Writer<'_> {
             return true;
         }
         let Some(copies) = &mut self.copies else { return false };
-        if write_set_of(self.engine, self.group, key).is_some() {
+        let is_stale = self.engine.pins(self.group).is_some_and(|pins| pins.is_stale(slot_of(key), key));
+        if !is_stale && write_set_of(self.engine, self.group, key).is_some() {
             self.first_mark.record_unanswered(key);
             self.rewrites.record_unstored(key);
         }

@@ -370,7 +370,7 @@ impl Session {
                         );
                         changed.extend(overlaps.iter().map(|other| (other.group, other.kept)));
                     }
-                    answer
+                    guard.check_sources(answer, &overlaps)
                 }
                 Question::Write(_) if group.history != self.history => Answer::Fenced,
                 Question::Write(batch) => group.kept.write_guarded(ask, batch, guard),

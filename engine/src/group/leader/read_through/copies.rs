@@ -7,7 +7,7 @@
 //! # Bounds
 //! A turn looks at [`KEYS_PER_TURN`] keys, and appends no more than unpinning may.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{LogIndex, Slot};
@@ -17,7 +17,7 @@ use crate::group::leader::NewEntry;
 use crate::group::{Leading, Shared};
 use crate::machine::extension::eviction;
 use crate::machine::keys::kv::Value;
-use crate::machine::read_through::Pin;
+use crate::machine::read_through::{Pin, pinning, pinning_stale};
 use crate::storage::log::LogFull;
 
 const KEYS_PER_TURN: usize = 4096;
@@ -40,24 +40,15 @@ pub(super) struct Check {
     /// The slot in which stale copies are dropped next, and its last key that is done.
     slot: u16,
     after: Option<Box<[u8]>>,
-    /// The entry that has dropped the last one.
+    /// The entry that has dropped or flagged the last one.
     dropped: LogIndex,
-    /// The stale copies that were pinned. Only their written parts are stored, so they are dropped afterwards.
-    pub(super) postponed: VecDeque<Box<[u8]>>,
     /// The last entry that has removed the write set of a pin.
     repinned: LogIndex,
 }
 
 impl Check {
     pub(super) const fn new() -> Self {
-        Self {
-            is_done: false,
-            slot: 0,
-            after: None,
-            dropped: LogIndex(0),
-            postponed: VecDeque::new(),
-            repinned: LogIndex(0),
-        }
+        Self { is_done: false, slot: 0, after: None, dropped: LogIndex(0), repinned: LogIndex(0) }
     }
 }
 
@@ -91,7 +82,7 @@ impl Leading<'_> {
         self.replica.state.keys().item(key).is_some_and(|item| !matches!(item.value(), Value::Collection(_)))
     }
 
-    pub(super) fn is_unpinned_copy(&self, shared: &Shared, key: &[u8]) -> bool {
+    fn is_unpinned_copy(&self, shared: &Shared, key: &[u8]) -> bool {
         shared.read_through.has(key) && self.leader.read_through.pins.get(key).is_none() && self.is_storable(key)
     }
 
@@ -123,33 +114,42 @@ impl Leading<'_> {
         Ok(())
     }
 
-    pub(super) fn drop_copy(&mut self, shared: &mut Shared, now: Instant, key: &[u8]) -> Result<(), LogFull> {
+    fn drop_copy(&mut self, shared: &mut Shared, now: Instant, key: &[u8]) -> Result<(), LogFull> {
         let entry = eviction::evict(key);
         let id = self.append(shared, now, &NewEntry::command(slot_of(key), &[entry.as_bytes()], 0))?;
         self.leader.read_through.check.dropped = id.index;
         Ok(())
     }
 
-    /// Drops the stale copies that have lost their pins.
-    pub(super) fn drop_postponed(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
-        for _ in 0..self.leader.read_through.check.postponed.len().min(KEYS_PER_TURN) {
-            let own = &mut *self.leader.read_through;
-            if own.pins.is_written(&own.check.postponed[0]) {
-                own.check.postponed.rotate_left(1);
-                continue;
-            }
-            let key = own.check.postponed[0].clone();
-            if !self.may_append_check(shared) {
-                break;
-            } else if self.is_unpinned_copy(shared, &key) {
-                self.drop_copy(shared, now, &key)?;
-            }
-            self.leader.read_through.check.postponed.pop_front();
+    /// Drops a stale copy, or flags its pin if it has writes to store first.
+    pub(super) fn invalidate(&mut self, shared: &mut Shared, now: Instant, key: &[u8]) -> Result<(), LogFull> {
+        match self.leader.read_through.pins.get(key) {
+            None if self.is_unpinned_copy(shared, key) => self.drop_copy(shared, now, key),
+            None | Some(Pin::Missing) => Ok(()),
+            Some(pin) => self.pin_stale(shared, now, key, pin),
+        }
+    }
+
+    /// Drops the copy of a key that is about to be unpinned, if it is stale. The flag outlasts the copy, so a failover between
+    /// these entries is harmless. The pin becomes blind first, or the absent key would count as deleted.
+    pub(super) fn drop_if_stale(&mut self, shared: &mut Shared, now: Instant, key: &[u8]) -> Result<(), LogFull> {
+        if self.leader.read_through.pins.is_stale(key) && shared.read_through.has(key) && self.is_storable(key) {
+            self.pin_stale(shared, now, key, Pin::Blind)?;
+            self.drop_copy(shared, now, key)?;
         }
         Ok(())
     }
 
-    /// Returns whether all have gone from the applied state, so that no later leader finds one.
+    fn pin_stale(&mut self, shared: &mut Shared, now: Instant, key: &[u8], pin: Pin) -> Result<(), LogFull> {
+        let is_logged = shared.feature_version >= FeatureVersion::V5;
+        let entry = if is_logged { pinning_stale(key, pin) } else { pinning(key, Some(pin)) };
+        let id = self.append(shared, now, &NewEntry::command(slot_of(key), &[entry.as_bytes()], 0))?;
+        self.leader.read_through.check.dropped = id.index;
+        self.leader.read_through.pins.record_stale(key, pin);
+        Ok(())
+    }
+
+    /// Returns whether all are gone or flagged in the applied state, so that no later leader trusts one.
     fn drop_copies(&mut self, shared: &mut Shared, now: Instant) -> Result<bool, LogFull> {
         let mut left = KEYS_PER_TURN;
         loop {
@@ -161,13 +161,11 @@ impl Leading<'_> {
             let keys = self.replica.state.names_behind(slot, check.after.as_deref(), left);
             left -= keys.len();
             for key in keys {
-                if self.is_unpinned_copy(shared, &key) {
+                if self.is_unpinned_copy(shared, &key) || self.leader.read_through.pins.is_written(&key) {
                     if !self.may_append_check(shared) {
                         return Ok(false);
                     }
-                    self.drop_copy(shared, now, &key)?;
-                } else if self.leader.read_through.pins.is_written(&key) {
-                    self.leader.read_through.check.postponed.push_back(key.clone());
+                    self.invalidate(shared, now, &key)?;
                 }
                 self.leader.read_through.check.after = Some(key);
             }

@@ -1,13 +1,14 @@
 //! The entries with which a sink keeps I1 true although the database can lose commits.
 
-use super::Check;
+use super::{Check, Marks};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::LogIndex;
 use crate::base::slots::slot_of;
 use crate::base::time::Instant;
+use crate::config::GroupConfig;
 use crate::group::leader::NewEntry;
 use crate::group::{Leading, Shared};
-use crate::machine::confirmed_mark::confirming;
+use crate::machine::confirmed_mark::{ConfirmedMark, confirming};
 use crate::machine::read_through::{Pin, WriteSet, repinning};
 use crate::storage::log::LogFull;
 
@@ -40,21 +41,19 @@ impl Leading<'_> {
         match correction {
             Correction::Mark(through) => {
                 if shared.feature_version >= FeatureVersion::V5 {
-                    let entry = confirming(self.config.group, through);
-                    self.append(shared, now, &NewEntry::command(self.config.slots.first, &[entry.as_bytes()], 0))?;
+                    let GroupConfig { group, slots, epoch, loss_gen, .. } = *self.config;
+                    let settings_digest = shared.read_through.settings_digest;
+                    let entry = confirming(ConfirmedMark { group, slots, epoch, loss_gen, settings_digest, through });
+                    self.append(shared, now, &NewEntry::command(slots.first, &[entry.as_bytes()], 0))?;
                     self.leader.read_through.marked_at = self.replica.log.last();
                 }
-                self.leader.read_through.mark = through;
+                self.leader.read_through.marks = Marks::new(through);
             }
             Correction::Store(key, lost) => {
                 let pin = self.leader.read_through.pins.get(key).unwrap_or(Pin::Blind);
                 self.repin(shared, now, key, pin, Some(lost))?;
             }
-            Correction::Evict(key) if self.is_unpinned_copy(shared, key) => self.drop_copy(shared, now, key)?,
-            Correction::Evict(key) if self.leader.read_through.pins.is_written(key) => {
-                self.leader.read_through.check.postponed.push_back(key.into());
-            }
-            Correction::Evict(_) => {}
+            Correction::Evict(key) => self.invalidate(shared, now, key)?,
             Correction::Delete(key, lost) => self.repin(shared, now, key, Pin::Known, Some(lost))?,
             Correction::DoubtCopies => self.leader.read_through.check = Check::new(),
         }

@@ -134,8 +134,8 @@ impl Leading<'_> {
             && shared.feature_version >= FeatureVersion::V4
             && self.replica.state.keys().item(key).is_none()
             && self.leader.read_through.pins.get(key).is_none();
-        let mark = self.leader.read_through.mark;
-        let Loads { held, asked_count, .. } = &mut self.leader.read_through.loads;
+        let own = &mut *self.leader.read_through;
+        let Loads { held, asked_count, .. } = &mut own.loads;
         if !held.contains_key(key) {
             held.insert(key.into(), Held { since, stage: Stage::Idle, failure: None });
         }
@@ -147,7 +147,7 @@ impl Leading<'_> {
         if may_load
             && matches!(held.stage, Stage::Idle)
             && *asked_count < LOADS_MAX
-            && let Some(number) = shared.read_through.try_ask(self.config.group, key, mark)
+            && let Some(number) = shared.read_through.try_ask(self.config.group, key, &own.marks)
         {
             held.stage = Stage::Asked(number, now);
             *asked_count += 1;

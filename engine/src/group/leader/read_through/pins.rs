@@ -3,7 +3,7 @@
 use core::ops::Bound;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::Copies;
+use super::{Copies, Correction, Marks};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::LogIndex;
 use crate::base::planted;
@@ -35,6 +35,17 @@ struct Written {
     is_rewritten: bool,
     /// The entry of its last write by this leader.
     last: LogIndex,
+    freshness: Freshness,
+}
+
+/// Whether the unwritten parts of a pinned copy can be trusted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Freshness {
+    Fresh,
+    /// The copy is dropped with its pin.
+    Stale,
+    /// The same, and writes wait for one round of the sink, because they have kept the key pinned.
+    Draining,
 }
 
 impl Pins {
@@ -69,15 +80,38 @@ impl Pins {
             (written.pin, written.is_rewritten) = (pin, true);
         } else {
             self.missing.remove(key);
-            self.written.insert(key.into(), Written { pin, is_rewritten: true, last: LogIndex(0) });
+            self.written.insert(
+                key.into(),
+                Written { pin, is_rewritten: true, last: LogIndex(0), freshness: Freshness::Fresh },
+            );
             self.order.push_back((LogIndex(0), key.into()));
         }
+    }
+
+    /// Records a pin that was appended for a stale copy. It is no write.
+    pub(super) fn record_stale(&mut self, key: &[u8], pin: Pin) {
+        if let Some(written) = self.written.get_mut(key) {
+            (written.pin, written.freshness) = (pin, Freshness::Stale);
+        }
+    }
+
+    pub(super) fn is_stale(&self, key: &[u8]) -> bool {
+        self.written.get(key).is_some_and(|written| written.freshness != Freshness::Fresh)
+    }
+
+    pub(super) fn is_draining(&self, key: &[u8]) -> bool {
+        self.written.get(key).is_some_and(|written| written.freshness == Freshness::Draining)
     }
 
     /// Moves the first key to the back if it must stay pinned, and returns whether it did. `last` ends the log.
     fn keep_first(&mut self, last: LogIndex, lacks: &dyn Fn(&[u8]) -> bool) -> bool {
         let Some((index, key)) = self.order.front_mut() else { return false };
         let written = self.written.get_mut(&**key).expect("both have the same keys");
+        if written.freshness != Freshness::Fresh {
+            // Index 0 is due even while the database is down. A refused row must stay writable, so that a client can correct it.
+            let is_hot = written.is_rewritten && *index > LogIndex(0);
+            written.freshness = if is_hot { Freshness::Draining } else { Freshness::Stale };
+        }
         if core::mem::take(&mut written.is_rewritten) {
             *index = last;
         } else if !lacks(key) {
@@ -93,9 +127,14 @@ impl Leading<'_> {
     pub(super) fn adopt_pins(&mut self, shared: &mut Shared) -> bool {
         if !self.leader.read_through.pins.is_adopted && self.leader.may_read(self.replica.commit) {
             let pins = &mut self.leader.read_through.pins;
-            self.replica.state.pins().iter().for_each(|(key, pin)| pins.record(key, pin));
+            for (key, pin) in self.replica.state.pins().iter() {
+                pins.record(key, pin);
+                if self.replica.state.pins().is_stale(slot_of(key), key) {
+                    pins.record_stale(key, pin);
+                }
+            }
             pins.is_adopted = true;
-            self.leader.read_through.mark = self.replica.state.confirmed_mark(self.config.group);
+            self.leader.read_through.marks = Marks::logged(&self.replica.state, self.config, &shared.read_through);
             self.leader.read_through.check.is_done =
                 !shared.read_through.is_enabled() || self.replica.state.key_count() == 0;
             shared.read_through.groups.insert(self.config.group);
@@ -184,12 +223,17 @@ impl Leading<'_> {
         lacks: &dyn Fn(&[u8]) -> bool,
         copies: Copies<'_>,
     ) -> Result<(), LogFull> {
-        // Pins outlive the setting, and are removed without it too.
-        let is_unused = !shared.read_through.is_enabled() && self.replica.state.pins().is_empty();
+        // Pins and marks outlive the setting, and are removed without it too.
+        let is_unused = !shared.read_through.is_enabled() && !self.replica.state.has_pins_or_marks();
         if !is_unused && self.adopt_pins(shared) {
+            if self.leader.read_through.marks.has_obsolete()
+                && !self.try_correct(shared, now, Correction::Mark(LogIndex(0)))?
+            {
+                return Ok(());
+            }
             self.check_copies(shared, now, copies)?;
         }
-        if is_unused || (!self.may_have_unstored(b"") && self.leader.read_through.check.postponed.is_empty()) {
+        if is_unused || !self.may_have_unstored(b"") {
             shared.read_through.groups.remove(&self.config.group);
             return Ok(());
         }
@@ -205,13 +249,14 @@ impl Leading<'_> {
                 continue;
             }
             let key = self.leader.read_through.pins.order[0].1.clone();
+            self.drop_if_stale(shared, now, &key)?;
             self.append_pin(shared, now, &key, None)?;
             let own = &mut *self.leader.read_through;
             own.pins.order.pop_front();
             own.pins.written.remove(&key);
             shared.read_through.is_sink_stalled = false;
         }
-        self.drop_postponed(shared, now)
+        Ok(())
     }
 
     /// Forgets that keys have no row, once no request waits for them.

@@ -191,7 +191,7 @@ impl Leading<'_> {
     fn prepare_value(&mut self, shared: &mut Shared, now: Instant, key: &[u8], since: Instant) -> Option<Obstacle> {
         let own = &mut *self.leader.read_through;
         if own.pins.get(key).is_some_and(|pin| pin != Pin::Blind) {
-            return None;
+            return own.pins.is_draining(key).then_some(Obstacle::Sink);
         }
         own.unapplied.scan(self.replica, &shared.pool);
         let last = own.unapplied.last_of(key).max(own.loads.logged_at(key).unwrap_or_default());

@@ -123,7 +123,7 @@ impl Sim {
         let (Some(Workload { rng, .. }), Some(outlet)) = (&mut self.read_through, &self.outlet) else { return };
         match event {
             Event::Query(load) => {
-                let mark = outlet.database.records().get(&load.group).and_then(|kept| kept.mark);
+                let mark = outlet.database.records().get(&load.mark_group).and_then(|kept| kept.mark);
                 assert!(
                     mark.map_or(LogIndex(0), |mark| mark.through) >= load.mark_min,
                     "{load:?} needs more than {mark:?}"

@@ -2,13 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use quorate_engine::sink::Rollback;
+use quorate_engine::ids::GroupId;
+use quorate_engine::sink::{Right, Rollback, Sink};
 use quorate_engine::testing::database::Database as Standby;
 
 use super::*;
 use crate::support::short_log;
 
 const THIRD: &[u8] = b"{row}3";
+const HALVES: [GroupId; 2] = [GroupId(1), GroupId(2)];
 
 impl Stage {
     /// Replaces the database, and returns the reports of the leader once it has caught up.
@@ -28,6 +30,35 @@ impl Stage {
         answer
     }
 
+    /// Stores and unpins the keys of successors, with a sink that has never seen their sources. Returns its reports.
+    fn store_successors(&mut self, groups: &[GroupId]) -> Vec<Rollback> {
+        let mut sink = Sink::new(self.settings.clone());
+        for _ in 0..10 {
+            for &group in groups {
+                self.now = self.now.saturating_add(Duration::from_secs(1));
+                let engine = self.cluster.engine(A);
+                let epoch = engine.serves(group).expect("the leader stays");
+                sink.take(self.now, engine, group, Right { epoch, loss_gen: 0, is_leader: true });
+                sink.look(self.now, engine, group);
+                while let Some(ask) = sink.next(self.now, engine) {
+                    let answer = self.database.answer_guarded(&ask, Some(&sink.guard(&ask)));
+                    sink.hear(self.now, engine, (ask.group, ask.number), (answer, &[]));
+                }
+            }
+            let now = self.cluster.now();
+            sink.unpin_stored(now, self.cluster.engine_mut(A));
+            self.cluster.settle();
+        }
+        assert!(sink.progress().all(|progress| progress.state == State::Following));
+        sink.take_rollbacks()
+    }
+
+    /// `LAST` is in the second of the `HALVES`.
+    fn split(&mut self) {
+        self.cluster.split(G, Slot(8192));
+        self.cluster.run_for(300);
+    }
+
     fn turn_log_over(&mut self) {
         (0..200).for_each(|_| self.set("plain", &"x".repeat(1000)));
     }
@@ -35,6 +66,34 @@ impl Stage {
 
 fn delete(key: &[u8]) -> Command<'_> {
     Command::new(Op::GetDelete, key)
+}
+
+fn pair(a: &str, b: &str) -> StoredValue {
+    StoredValue::Hash(vec![("a".into(), a.into()), ("b".into(), b.into())])
+}
+
+/// Returns a database that no cluster has written, with a row for `KEY`.
+fn unmarked(row: StoredValue) -> Standby {
+    let mut standby = Standby::default();
+    standby.set_read_through(Wanted::new(is_read_through));
+    standby.put(KEY, row);
+    standby
+}
+
+/// Runs a repair up to its report. Field `a` of `KEY` is stale, and a write to field `b` is not stored yet.
+fn start_with_stale_pin() -> Stage {
+    let mut stage = start(config());
+    stage.database.put(KEY, pair("old", "old"));
+    stage.store(A);
+    stage.call_loading(Command { value: &items(["b", "new"]), ..Command::new(Op::HashSet, KEY) });
+    stage.database = unmarked(pair("theirs", "old"));
+    let is_repaired = (0..8).any(|_| {
+        stage.store(A);
+        !stage.sinks.get_mut(&A).expect("one of three").take_rollbacks().is_empty()
+    });
+    assert!(is_repaired);
+    assert_eq!(stage.value(A, "{row}1").map(|copy| copy.value), Some(pair("old", "new")));
+    stage
 }
 
 #[test]
@@ -173,14 +232,100 @@ fn a_database_that_is_only_behind_the_log_costs_no_copy() {
 }
 
 #[test]
-fn a_database_without_its_mark_gets_no_old_write() {
+fn a_database_without_its_mark_gets_no_old_write_from_any_leader() {
+    for leader in [A, B] {
+        let mut stage = start(config());
+        stage.call_storing(increment(KEY));
+        if leader == B {
+            stage.fail_over(B, 500);
+        }
+        assert!(stage.promote(unmarked(text("theirs")), leader)[0].has_gap);
+        assert_eq!((stage.value(leader, "{row}1"), stage.row(KEY)), (None, Some(text("theirs"))));
+    }
+}
+
+#[test]
+fn a_mark_that_other_settings_have_voided_is_no_rollback_even_if_the_old_ones_return() {
+    for leader in [B, C] {
+        let mut stage = start(config());
+        stage.call_storing(increment(KEY));
+        stage.cluster.engine_mut(B).set_sink_settings("another pattern");
+        stage.fail_over(B, 500);
+        if leader == C {
+            let now = stage.cluster.now();
+            stage.sinks.get_mut(&B).unwrap().unpin_stored(now, stage.cluster.engine_mut(B));
+            stage.cluster.settle();
+            stage.fail_over(C, 500);
+        }
+        assert_eq!(stage.promote(unmarked(text("10")), leader), []);
+        assert_eq!(stage.row(KEY), Some(text("11")));
+    }
+}
+
+#[test]
+fn both_halves_of_a_split_notice_a_rollback_of_their_source() {
     let mut stage = start(config());
-    stage.call_storing(increment(KEY));
-    let mut standby = Standby::default();
-    standby.set_read_through(Wanted::new(is_read_through));
-    standby.put(KEY, text("theirs"));
-    assert!(stage.promote(standby, A)[0].has_gap);
-    assert_eq!(stage.call_loading(get(KEY)), "theirs");
+    stage.database.put(LAST, text("old"));
+    let standby = stage.database.clone();
+    stage.call_storing(set(LAST, b"lost"));
+    stage.split();
+    stage.cluster.get(KEY);
+    let load = stage.loads().remove(0);
+    assert_eq!((load.mark_group, load.mark_min), (G, stage.database.records()[&G].mark.unwrap().through));
+    stage.finish(&load, Err(String::from("the database has lost commits")));
+    stage.database = standby;
+    assert_eq!(stage.store_successors(&HALVES).len(), 2);
+    assert_eq!(stage.call_loading(get(LAST)), "old");
+    stage.cluster.check();
+}
+
+#[test]
+fn a_merged_group_notices_a_rollback_of_the_source_with_the_higher_mark() {
+    for (is_rolled_back, expected) in [(false, "new"), (true, "old")] {
+        let mut stage = start(config());
+        stage.store(A);
+        stage.split();
+        stage.cluster.write(LAST, b"old");
+        assert_eq!(stage.store_successors(&HALVES), []);
+        let standby = stage.database.clone();
+        stage.cluster.write(LAST, b"new");
+        assert_eq!(stage.store_successors(&HALVES), []);
+        stage.cluster.merge(HALVES[0], HALVES[1]);
+        stage.cluster.run_for(300);
+        if is_rolled_back {
+            stage.database = standby;
+        }
+        assert_eq!(stage.store_successors(&[GroupId(3)]).len(), usize::from(is_rolled_back));
+        assert_eq!(stage.call_loading(get(LAST)), expected);
+        stage.cluster.check();
+    }
+}
+
+#[test]
+fn the_next_leader_drops_a_stale_copy_once_its_write_is_stored() {
+    let mut stage = start_with_stale_pin();
+    stage.fail_over(B, 500);
+    (0..4).for_each(|_| stage.store(B));
+    assert_eq!((stage.value(B, "{row}1"), stage.row(KEY)), (None, Some(pair("theirs", "new"))));
+    stage.cluster.check();
+}
+
+#[test]
+fn constant_writes_do_not_keep_a_stale_copy() {
+    let mut stage = start_with_stale_pin();
+    let fields = items(["b", "hot"]);
+    for _ in 0..4 {
+        stage.write(A);
+        // Each write arrives between a batch and the unpinning that follows it.
+        let write = stage.cluster.submit(Command { value: &fields, ..Command::new(Op::HashSet, KEY) });
+        stage.cluster.settle();
+        let now = stage.cluster.now();
+        stage.sinks.get_mut(&A).unwrap().unpin_stored(now, stage.cluster.engine_mut(A));
+        stage.cluster.run_for(3);
+        stage.serve_loads();
+        assert_eq!(stage.cluster.told(write), "0");
+    }
+    assert_eq!(stage.value(A, "{row}1").map(|copy| copy.value), Some(pair("theirs", "hot")));
 }
 
 #[test]
