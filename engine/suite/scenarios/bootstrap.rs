@@ -68,33 +68,6 @@ fn two_processes_that_both_were_accepted_do_not_both_serve() {
     cluster.check();
 }
 
-#[test]
-fn at_most_one_process_ever_serves_in_any_order_of_messages() {
-    let mut serving_count = 0;
-    for seed in 0..SEEDS {
-        let mut random = fastrand::Rng::with_seed(seed);
-        let (node_count, write_quorum) = SIZES[random.usize(..2 * SIZES.len()).saturating_sub(SIZES.len())];
-        let mut cluster = unconnected(node_count, write_quorum);
-        let members: Vec<NodeId> = (2..=node_count).map(NodeId).collect();
-        for _ in 0..40 + random.usize(..200) {
-            let (process, member) = ([A, TWIN][random.usize(..2)], members[random.usize(..members.len())]);
-            match random.usize(..16) {
-                0..=4 => drop(cluster.deliver(process, member)),
-                5..=9 => drop(cluster.deliver(member, process)),
-                10..=13 => cluster.dial(process, member),
-                14 => cluster.run_for(if random.usize(..8) == 0 { 250 } else { 1 }),
-                _ if random.usize(..20) == 0 => cluster.restart(process),
-                _ => cluster.end_turn(process),
-            }
-            let served = served(&cluster);
-            assert!(served.len() <= 1, "seed {seed}, W = {write_quorum} of {node_count}: served by {served:?}");
-        }
-        cluster.check();
-        serving_count += u64::from(!served(&cluster).is_empty());
-    }
-    assert!(serving_count > SEEDS / 8, "a process serves in {serving_count} of {SEEDS} seeds");
-}
-
 /// An incarnation that has replicated nothing can be replaced, so a node may restart while the cluster is first
 /// started.
 #[test]
@@ -112,3 +85,35 @@ fn a_leader_that_restarts_before_its_first_entry_is_accepted() {
 const SEEDS: u64 = 1_000;
 /// Nodes and write quorum. The first is drawn as often as all others together.
 const SIZES: [(u16, usize); 7] = [(3, 2), (3, 3), (4, 2), (4, 3), (5, 2), (5, 3), (5, 4)];
+
+mod extended {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow; `.ci/run seeds` runs it"]
+    fn at_most_one_process_ever_serves_in_any_order_of_messages() {
+        let mut serving_count = 0;
+        for seed in 0..SEEDS {
+            let mut random = fastrand::Rng::with_seed(seed);
+            let (node_count, write_quorum) = SIZES[random.usize(..2 * SIZES.len()).saturating_sub(SIZES.len())];
+            let mut cluster = unconnected(node_count, write_quorum);
+            let members: Vec<NodeId> = (2..=node_count).map(NodeId).collect();
+            for _ in 0..40 + random.usize(..200) {
+                let (process, member) = ([A, TWIN][random.usize(..2)], members[random.usize(..members.len())]);
+                match random.usize(..16) {
+                    0..=4 => drop(cluster.deliver(process, member)),
+                    5..=9 => drop(cluster.deliver(member, process)),
+                    10..=13 => cluster.dial(process, member),
+                    14 => cluster.run_for(if random.usize(..8) == 0 { 250 } else { 1 }),
+                    _ if random.usize(..20) == 0 => cluster.restart(process),
+                    _ => cluster.end_turn(process),
+                }
+                let served = served(&cluster);
+                assert!(served.len() <= 1, "seed {seed}, W = {write_quorum} of {node_count}: served by {served:?}");
+            }
+            cluster.check();
+            serving_count += u64::from(!served(&cluster).is_empty());
+        }
+        assert!(serving_count > SEEDS / 8, "a process serves in {serving_count} of {SEEDS} seeds");
+    }
+}

@@ -28,7 +28,7 @@ const RARE_POINTS: &[(&str, &[&str])] = &[
     ("a read waited for its lease in vain", &["sparse", "local reads", "reordering"]),
 ];
 
-/// The points that take too many seeds for this test. `.ci/run long_seeds` requires them.
+/// The points that take too many seeds for the search below. `.ci/run long_seeds` requires them.
 const RAREST_POINTS: &[&str] =
     &["a batch was torn", "a replica gave up what was lost", "pending writes were at their limit"];
 
@@ -40,17 +40,6 @@ fn search(features: &[&str], missing: &mut BTreeSet<&str>, is_done: impl Fn(&BTr
         println!("seed {seed}, for {features:?}");
         let report = run(seed, Mode::Core);
         missing.retain(|point| !report.sometimes.contains(point));
-    }
-}
-
-#[test]
-fn seeds_reach_all_but_the_rarest_coverage_points() {
-    let mut missing = BTreeSet::from_iter(sim::sometimes_in_swarm());
-    assert!(RARE_POINTS.iter().all(|(point, _)| missing.contains(point)));
-    assert!(RAREST_POINTS.iter().all(|point| missing.remove(point)));
-    search(&[], &mut missing, |missing| missing.iter().all(|point| RARE_POINTS.iter().any(|(rare, _)| rare == point)));
-    for (point, features) in RARE_POINTS {
-        search(features, &mut missing, |missing| !missing.contains(point));
     }
 }
 
@@ -69,6 +58,26 @@ fn distant_nodes_resume_writes_in_time_after_a_kill_of_the_core_leader() {
 #[test]
 fn distant_nodes_serve_all_keys_in_time_after_a_cut() {
     assert!(sim::run_drill(Drill::CutAtCoreLeader, 3, Layout::OneFar(80), 1).operations > 0);
+}
+
+#[test]
+fn a_pipeline_outlives_its_leader() {
+    sim::a_pipeline_outlives_its_leader();
+}
+
+#[test]
+fn a_late_copy_of_a_resent_write_is_refused() {
+    sim::a_late_copy_of_a_resent_write_is_refused();
+}
+
+#[test]
+fn a_read_keeps_its_place_between_writes_through_a_failover() {
+    sim::a_read_keeps_its_place_between_writes_through_a_failover();
+}
+
+#[test]
+fn a_read_at_the_leaders_node_keeps_its_place_without_an_entry() {
+    sim::a_read_at_the_leaders_node_keeps_its_place_without_an_entry();
 }
 
 /// A node that never sleeps has a turn every microsecond.
@@ -111,6 +120,20 @@ fn fifty_nodes_with_4096_partitions_recover_from_the_loss_of_a_zone() {
 /// `.ci/run seeds` runs every test in a module of this name.
 mod extended {
     use super::*;
+
+    #[test]
+    #[ignore = "slow; `.ci/run seeds` runs it"]
+    fn seeds_reach_all_but_the_rarest_coverage_points() {
+        let mut missing = BTreeSet::from_iter(sim::sometimes_in_swarm());
+        assert!(RARE_POINTS.iter().all(|(point, _)| missing.contains(point)));
+        assert!(RAREST_POINTS.iter().all(|point| missing.remove(point)));
+        search(&[], &mut missing, |missing| {
+            missing.iter().all(|point| RARE_POINTS.iter().any(|(rare, _)| rare == point))
+        });
+        for (point, features) in RARE_POINTS {
+            search(features, &mut missing, |missing| !missing.contains(point));
+        }
+    }
 
     fn run_in_every_layout(drill: Drill) {
         for layout in [1, 30, 80, 150].map(Layout::Uniform).into_iter().chain([Layout::OneFar(80)]) {

@@ -11,7 +11,7 @@ use crate::config::registry;
 use crate::cpu::commands::CATALOG;
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
-const REGENERATE: &str = "QUORATE_UPDATE_DOCS=1 cargo test --workspace --lib manual";
+const REGENERATE: &str = "QUORATE_UPDATE_DOCS=1 cargo test --workspace --test unit_server manual";
 
 const COMMANDS_INTRO: &str = "\
 # Commands

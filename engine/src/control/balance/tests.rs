@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::base::feature::FeatureVersion;
-use crate::base::slots::SlotMap;
+use crate::base::slots::{Slot, SlotMap};
 use crate::control::detector::{Detector, Heartbeat};
 use crate::control::operation::{self, Outcome, Refusal};
 use crate::control::planner::Planner;
@@ -135,7 +135,7 @@ impl Cluster {
             let requests = self.demand[first.0 as usize] * slots.len() as u64
                 / self.state.birth().slots.slots_of(first).len() as u64;
             GroupLoad {
-                slots: slots.slots().step_by(8).collect(),
+                slots: (slots.first.0..=slots.last.0).step_by(8).map(Slot).collect(),
                 group,
                 operations: requests,
                 requests,

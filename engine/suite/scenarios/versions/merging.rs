@@ -65,25 +65,6 @@ impl Schedule {
     }
 }
 
-#[test]
-fn ten_thousand_schedules_merge_like_their_causal_histories() {
-    let mut nodes = start();
-    for first in (0..10_000).step_by(50) {
-        let schedules: Vec<_> = (first..first + 50).map(|seed| Schedule::play(&mut nodes, seed)).collect();
-        // First by anti-entropy alone, then again from the log.
-        for _ in 0..2 {
-            gossip(&mut nodes, 1);
-        }
-        assert!(nodes.stats(C).pending_writes > 0);
-        schedules.iter().for_each(|schedule| schedule.check(&mut nodes));
-        while !nodes.is_idle() {
-            nodes.run_for(1);
-        }
-        schedules.iter().for_each(|schedule| schedule.check(&mut nodes));
-    }
-    nodes.cluster().check();
-}
-
 /// The causal history of a dotted version vector set: a count per actor.
 type History = BTreeMap<String, u64>;
 
@@ -133,4 +114,28 @@ fn vectors_compare_like_those_of_the_reference_implementation() {
         }
     }
     assert!(compared >= 13);
+}
+
+mod extended {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow; `.ci/run seeds` runs it"]
+    fn ten_thousand_schedules_merge_like_their_causal_histories() {
+        let mut nodes = start();
+        for first in (0..10_000).step_by(50) {
+            let schedules: Vec<_> = (first..first + 50).map(|seed| Schedule::play(&mut nodes, seed)).collect();
+            // First by anti-entropy alone, then again from the log.
+            for _ in 0..2 {
+                gossip(&mut nodes, 1);
+            }
+            assert!(nodes.stats(C).pending_writes > 0);
+            schedules.iter().for_each(|schedule| schedule.check(&mut nodes));
+            while !nodes.is_idle() {
+                nodes.run_for(1);
+            }
+            schedules.iter().for_each(|schedule| schedule.check(&mut nodes));
+        }
+        nodes.cluster().check();
+    }
 }

@@ -507,6 +507,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(if cfg!(miri) { 20 } else { ProptestConfig::default().cases.max(20_000) }))]
 
     #[test]
+    #[ignore = "slow; `.ci/run` runs it"]
     fn no_arguments_panic_and_every_part_is_a_command(
         id in prop::sample::select(CommandId::ALL),
         args in prop::collection::vec(argument(), 0..8),

@@ -311,6 +311,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(if cfg!(miri) { 20 } else { ProptestConfig::default().cases.max(4_000) }))]
 
     #[test]
+    #[ignore = "slow; `.ci/run` runs it"]
     fn whatever_comes_back_one_whole_reply_is_written(
         answers in hostile_answers(),
         count in 0_usize..5,

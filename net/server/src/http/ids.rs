@@ -150,6 +150,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow; `.ci/run` runs it"]
     fn the_oldest_names_are_forgotten() {
         let (mut ids, cursors) = (Ids::new(), [2, 3, 4].map(|index| cursor(0..4096, 4096, index)));
         let names: Vec<Name> = cursors.iter().cycle().take(300).map(|cursor| issue(&mut ids, cursor)).collect();

@@ -113,6 +113,7 @@ fn the_index_of_pending_entries_agrees_with_the_records() {
 }
 
 #[test]
+#[ignore = "slow; `.ci/run` runs it"]
 fn only_a_revised_write_leaves_out_the_pending_entries() {
     let consumer = "c".repeat(1 << 20);
     let (mut keys, add) = (backlog(&consumer, 65), encode("xadd s * f v"));

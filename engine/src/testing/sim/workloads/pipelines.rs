@@ -324,6 +324,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow; `.ci/run` runs it"]
     fn a_mixed_pipeline_of_different_slots_takes_two_round_trips() {
         let mut sim = quiet_cluster(&[]);
         // At first no leader has a read lease, and the connection's read window is small.

@@ -300,6 +300,7 @@ fn a_store_that_was_cut_short_is_whole_or_said_to_be_damaged() {
 }
 
 #[test]
+#[ignore = "slow; `.ci/run` runs it"]
 fn a_flipped_byte_changes_nothing_or_is_found() {
     let folder = Folder::new("flip");
     let store = filled(&folder.file());

@@ -253,6 +253,7 @@ fn recursion_ends_in_an_error() {
 }
 
 #[test]
+#[ignore = "slow; `.ci/run` runs it"]
 fn garbage_and_compiled_scripts_do_not_pile_up() {
     let padding = "x".repeat(200_000);
     for round in 0..400 {

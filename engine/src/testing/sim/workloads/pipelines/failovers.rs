@@ -8,7 +8,7 @@ mod lost_replies;
 use super::ROUTER_SEEDS;
 use crate::base::ids::{GroupId, NodeId};
 use crate::base::slots::slot_of;
-use crate::config::GroupConfig;
+use crate::config::{Config, GroupConfig};
 use crate::group::Level;
 use crate::testing::sim::names::Names;
 use crate::testing::sim::node::Inbound;
@@ -23,7 +23,9 @@ pub(in crate::testing::sim) const RESENT: &str = "a write in doubt was sent agai
 /// Three nodes with the default limits, no faults and no other client. Every message takes a millisecond.
 pub(super) fn quiet_cluster(features: &[Feature]) -> Sim {
     let features = Features::default().with(&[Feature::LazyFollowers, Feature::Resending]).with(features);
-    let mut sim = Sim::new(Plan { partitions: 64, pipelines: 1, ..Plan::quiet(3, features) }, ROUTER_SEEDS.start);
+    let config = Config { log_bytes: 16 << 20, ..Config::default() };
+    let mut sim =
+        Sim::new(Plan { partitions: 64, pipelines: 1, config, ..Plan::quiet(3, features) }, ROUTER_SEEDS.start);
     sim.queue.retain(|next| !matches!(*next.0.event, Event::Pipeline(_)));
     run_until(&mut sim, |sim| sim.now > 1_000 * MS);
     sim
@@ -209,21 +211,7 @@ mod tests {
     use crate::control::state::{Command, Planned};
 
     #[test]
-    fn a_pipeline_outlives_its_leader() {
-        super::a_pipeline_outlives_its_leader();
-    }
-
-    #[test]
-    fn a_late_copy_of_a_resent_write_is_refused() {
-        super::a_late_copy_of_a_resent_write_is_refused();
-    }
-
-    #[test]
-    fn a_read_keeps_its_place_between_writes_through_a_failover() {
-        super::a_read_keeps_its_place_between_writes_through_a_failover();
-    }
-
-    #[test]
+    #[ignore = "slow; `.ci/run` runs it"]
     fn a_read_stays_behind_the_writes_of_a_broken_connection() {
         let mut story = Story::at_follower();
         story.write(20, MS / 4);
@@ -236,26 +224,24 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow; `.ci/run` runs it"]
     fn a_deposed_leader_resends_the_writes_that_only_it_has() {
         depose_own_node(Story::at_follower(), Story::write);
     }
 
     #[test]
+    #[ignore = "slow; `.ci/run` runs it"]
     fn a_deposed_leader_resends_logged_reads_among_them() {
         depose_own_node(Story::in_busy_slot(), |story, count, ns| story.write_and_read(1, count, ns));
     }
 
     #[test]
+    #[ignore = "slow; `.ci/run` runs it"]
     fn a_deposed_leader_answers_or_resends_attached_reads_with_their_entries() {
         depose_own_node(Story::in_busy_slot(), |story, count, ns| {
             // From the second millisecond on, the leader has its lease.
             story.write_and_read(0, 2 * count, ns);
         });
-    }
-
-    #[test]
-    fn a_read_at_the_leaders_node_keeps_its_place_without_an_entry() {
-        super::a_read_at_the_leaders_node_keeps_its_place_without_an_entry();
     }
 
     fn depose_own_node(mut story: Story, send: fn(&mut Story, usize, u64)) {
