@@ -6,6 +6,8 @@ mod feed;
 mod native_client;
 #[path = "../support/needs.rs"]
 mod needs;
+#[path = "../support/running.rs"]
+mod running;
 #[path = "../support/settings.rs"]
 mod settings;
 mod skips;

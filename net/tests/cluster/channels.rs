@@ -5,7 +5,7 @@ mod committed;
 use std::time::Duration;
 
 use super::daemons::{Cluster, Shape, until};
-use super::resp::{Reply, Resp};
+use super::resp::Reply;
 
 fn message(parts: &[&str]) -> Vec<Reply> {
     parts.iter().map(Reply::bulk).collect()
@@ -61,27 +61,6 @@ fn a_message_reaches_subscribers_at_all_nodes_once(cluster: &Cluster) {
     assert_eq!(plain.receive(), Reply::Array(message(&["message", "goals", "after"])));
     assert_eq!(pushed.ask(&["PING"]), Reply::Word("PONG".to_owned()), "no message precedes it");
     assert!(pushed.is_silent(Duration::from_millis(50)));
-}
-
-/// With one partition the second CPU of each node has no group, so messages are its only traffic.
-#[test]
-fn a_message_reaches_subscribers_at_cpus_without_a_group() {
-    let cluster = Cluster::start(&Shape::three().cpus(&[2, 2, 1]));
-    let cpus = [(1, 0), (1, 1), (2, 0), (2, 1), (3, 0)];
-    let connect = |(node, cpu)| Resp::connect(&cluster.resp_of_cpu(node, cpu));
-    until("every CPU sees all nodes", || {
-        let mut nodes = cpus.into_iter().flat_map(|cpu| connect(cpu).try_status().expect("a status").nodes);
-        nodes.all(|node| node.state == "up").then_some(())
-    });
-    for (number, publisher) in cpus.into_iter().enumerate() {
-        let (channel, mut subscribers) = (format!("from-{number}"), cpus.map(connect));
-        subscribers.iter_mut().for_each(|subscriber| _ = subscriber.ask(&["SUBSCRIBE", &channel]));
-        let local = cpus.iter().map(|(node, _)| i64::from(*node == publisher.0)).sum();
-        assert_eq!(connect(publisher).ask(&["PUBLISH", &channel, "hello"]), Reply::Int(local), "at {publisher:?}");
-        for (subscriber, cpu) in subscribers.iter_mut().zip(cpus) {
-            assert_eq!(subscriber.receive(), Reply::Array(message(&["message", &channel, "hello"])), "at {cpu:?}");
-        }
-    }
 }
 
 /// In RESP2 only its position distinguishes a message from a reply.

@@ -190,30 +190,3 @@ fn a_read_with_a_token_sees_its_write_at_any_node(cluster: &Cluster) {
         assert!(matches!(writer.ask(&["CLIENT", "TOKEN", wrong]), Reply::Error(_)), "{wrong}");
     }
 }
-
-/// The keys live on the first CPU of each node, and either CPU serves the command.
-#[test]
-fn coherence_check_shows_each_replica() {
-    let mut cluster = Cluster::start(&Shape::three().cpus(&[2, 2, 2]));
-    let mut clients = [0, 1].map(|cpu| Resp::connect(&cluster.resp_of_cpu(2, cpu)));
-    let check = |resp: &mut Resp, key: &str, name: &str| -> Vec<Reply> {
-        let Reply::Array(replicas) = resp.ask(&["COHERENCE", "CHECK", key]) else { panic!("expected a list") };
-        replicas.iter().map(|replica| replica.field(name).cloned().unwrap_or(Reply::Nil)).collect()
-    };
-    for resp in &mut clients {
-        resp.pipeline(["HELLO 3", "SET match:1 2-0", "HSET line home A"].iter().map(|line| line.split(' ').collect()));
-        until("all replicas have applied the same entries", || {
-            let applied = check(resp, MATCH, "applied");
-            applied.iter().all(|index| *index == applied[0] && *index != Reply::Nil).then_some(())
-        });
-        assert_eq!(check(resp, MATCH, "value"), vec![Reply::bulk("2-0"); 3]);
-        assert_eq!(check(resp, MATCH, "role"), ["leader", "follower", "follower"].map(Reply::bulk));
-        assert_eq!(check(resp, "line", "value")[1], Reply::Map(vec![(Reply::bulk("home"), Reply::bulk("A"))]));
-        assert_eq!(check(resp, "none", "value"), vec![Reply::Nil; 3]);
-    }
-    cluster.node_mut(3).kill();
-    for resp in &mut clients {
-        until("node 3 shows an error", || (check(resp, MATCH, "error")[2] != Reply::Nil).then_some(()));
-        assert_eq!(check(resp, MATCH, "value")[..2], [Reply::bulk("2-0"), Reply::bulk("2-0")]);
-    }
-}

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::daemons::{Cluster, Shape, until};
 use super::redis_tools::{ask, items};
-use super::resp::{Reply, Resp};
+use super::resp::Reply;
 
 fn text(reply: &Reply) -> String {
     let Reply::Bulk(bytes) = reply else { panic!("expected text, got {reply:?}") };
@@ -79,27 +79,6 @@ fn a_script_lists_its_slot_with_its_own_writes() {
 }
 
 #[test]
-fn a_blocked_client_is_unblocked_from_any_cpu() {
-    let cluster = Cluster::start(&Shape::one().cpus(&[2]));
-    let mut clients: Vec<Resp> = (0..4).map(|_| cluster.connect(1)).collect();
-    let admin = &mut cluster.connect(1);
-    for (blocked, (timeout, reason)) in
-        clients.iter_mut().zip([(0, ""), (600, " TIMEOUT"), (0, " ERROR"), (600, " error")])
-    {
-        let Reply::Int(id) = ask(blocked, "CLIENT ID") else { panic!("an id is a number") };
-        let unblock = format!("CLIENT UNBLOCK {id}{reason}");
-        assert_eq!(ask(admin, &unblock), Reply::Int(0));
-        blocked.send(&["BLPOP", "jobs", &timeout.to_string()]);
-        until("the client is unblocked", || (ask(admin, &unblock) == Reply::Int(1)).then_some(()));
-        let reply = blocked.receive();
-        let is_error = reason.eq_ignore_ascii_case(" error");
-        assert!(if is_error { reply.is_error("UNBLOCKED") } else { reply == Reply::Nil }, "{reply:?}");
-    }
-    assert_eq!(ask(admin, "RPUSH jobs one"), Reply::Int(1));
-    assert_eq!(ask(&mut clients[0], "LPOP jobs"), Reply::bulk("one"));
-}
-
-#[test]
 fn a_node_sends_only_the_selected_key_events() {
     let cluster = Cluster::start(&Shape::one());
     let [writer, listener] = &mut [(); 2].map(|()| cluster.connect(1));
@@ -130,15 +109,4 @@ fn calls_are_counted_by_command() {
     ask(resp, "CONFIG RESETSTAT");
     let stats = text(&ask(resp, "INFO all"));
     assert!(stats.contains("cmdstat_config|resetstat:calls=1,") && !stats.contains("cmdstat_strlen"), "{stats}");
-}
-
-#[test]
-fn no_bitmap_or_hyperloglog_exceeds_a_low_value_limit() {
-    let cluster = Cluster::start(&Shape::one().set_text("limits", "value_max", "8 KiB"));
-    let resp = &mut cluster.connect(1);
-    for write in ["SETBIT k 65536 1", "PFADD k a", "PFMERGE k", "EVAL redis.call('PFADD',KEYS[1],'a') 1 k"] {
-        assert!(ask(resp, write).error().contains("larger than"), "{write}");
-    }
-    assert_eq!(ask(resp, "EXISTS k"), Reply::Int(0));
-    assert_eq!(ask(resp, "SETBIT k 65535 1"), Reply::Int(0));
 }

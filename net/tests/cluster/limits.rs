@@ -19,8 +19,7 @@ pub(crate) fn tolerating_pauses(shape: Shape) -> Shape {
 
 /// Three nodes with a small log and small limits on keys and values.
 pub(crate) fn small() -> Shape {
-    let shape = Shape::three().set_text("node", "log_memory", "4 MiB").set_text("limits", "key_max", "1 KiB");
-    shape.set_text("limits", "value_max", "64 KiB")
+    Shape::three().small_log()
 }
 
 #[test]

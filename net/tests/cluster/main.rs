@@ -17,6 +17,7 @@ mod collections;
 mod common_commands;
 mod consistent_core;
 mod copying;
+#[path = "../support/daemons.rs"]
 mod daemons;
 mod database;
 mod defaults;
@@ -25,7 +26,6 @@ mod direct_routing;
 mod divergence;
 mod durability;
 mod embedded_machines;
-mod embedded_member;
 mod error_codes;
 mod events;
 mod eviction;
@@ -42,6 +42,7 @@ mod large_values;
 mod lean;
 mod leases;
 mod limits;
+#[path = "../support/load.rs"]
 mod load;
 mod log_read;
 mod lost_connection;
@@ -69,6 +70,7 @@ mod rebalancing;
 mod redis_tools;
 mod relays;
 mod resending;
+#[path = "../support/resp.rs"]
 mod resp;
 mod restored_core;
 mod returning;
@@ -89,6 +91,5 @@ mod takeover;
 mod tokio_client;
 mod tracking;
 mod transactions;
-mod unix_sockets;
 mod upgrade;
 mod versions;

@@ -10,7 +10,7 @@ use super::daemons::{Cluster, DEADLINE, Shape, until};
 use super::resp::{Reply, Resp};
 
 pub(crate) fn ask(resp: &mut Resp, line: &str) -> Reply {
-    resp.ask(&line.split(' ').collect::<Vec<_>>())
+    resp.ask_line(line)
 }
 
 fn text(reply: &Reply) -> String {

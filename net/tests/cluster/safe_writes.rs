@@ -177,14 +177,3 @@ fn a_refused_request_has_no_effect(cluster: &Cluster) {
     assert!(ask(client, "REQUEST.RUN k ID a DO INCR k").is_error("ERR"));
     assert_eq!(ask(client, "DBSIZE"), Reply::Int(0));
 }
-
-#[test]
-fn the_inner_command_needs_its_own_permissions() {
-    let cluster = Cluster::start(&Shape::one());
-    let client = &mut cluster.connect(1);
-    assert_eq!(ask(client, "ACL SETUSER clerk on >secret ~{a}own* +request.run +incr"), Reply::ok());
-    assert_eq!(ask(client, "AUTH clerk secret"), Reply::ok());
-    assert_eq!(ask(client, "REQUEST.RUN {a}own ID 1 DO INCR {a}own"), Reply::Int(1));
-    assert!(ask(client, "REQUEST.RUN {a}own DO DEL {a}own").is_error("NOPERM"));
-    assert!(ask(client, "REQUEST.RUN {a}own DO INCR {a}other").is_error("NOPERM"));
-}

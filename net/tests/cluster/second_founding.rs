@@ -12,7 +12,7 @@ const CONFLICT: &str = "has founded another cluster of this name";
 
 /// Returns a cluster with three replicas that has grown from node 1.
 fn grown() -> Cluster {
-    let mut cluster = Cluster::start(&Shape::one().core(&[1]).joiners(2).partitions(4).suspicion("2 s"));
+    let mut cluster = Cluster::start(&Shape::one().small_log().core(&[1]).joiners(2).partitions(4).suspicion("2 s"));
     start(&mut cluster, &[2, 3]);
     until("N is 3", || (!matches!(ask(&cluster, 1, "QUORUM CONFIG N 3 R 2 W 2"), Reply::Error(_))).then_some(()));
     until("they are members", || {
@@ -67,7 +67,7 @@ fn a_wiped_first_node_stops_and_the_two_other_replicas_recover_everything() {
     assert!(salvage(&cluster, &[3, 3]).unwrap().contains("may lack acknowledged writes"));
     assert_eq!(salvage(&cluster, &[2, 3]), None);
 
-    let restored = Shape::three().core(&[1, 2, 3]).partitions(4);
+    let restored = Shape::three().small_log().core(&[1, 2, 3]).partitions(4);
     let mut restored = Cluster::launch(&restored, &[false; 3]);
     for node in 1..=3 {
         let (backup, config) = (cluster.folder().join("backup"), restored.folder().join(format!("node-{node}.toml")));
@@ -101,7 +101,7 @@ fn members_that_start_later_keep_their_data_and_resume_when_the_disk_is_back() {
 
 #[test]
 fn a_recreated_core_of_three_and_a_former_member_ignore_each_other() {
-    let mut cluster = Cluster::start(&Shape::three().core(&[1, 2, 3]).joiners(1));
+    let mut cluster = Cluster::start(&Shape::three().small_log().core(&[1, 2, 3]).joiners(1));
     start(&mut cluster, &[4]);
     incarnation(&cluster, 4);
     for node in 1..=3 {

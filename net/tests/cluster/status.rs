@@ -8,7 +8,7 @@ use super::resp::Reply;
 
 #[test]
 fn status_shows_the_mode_of_each_node_and_the_weakest_for_the_cluster() {
-    let mut cluster = Cluster::launch(&Shape::three(), &[false, true, false]);
+    let mut cluster = Cluster::launch(&Shape::three().small_log(), &[false, true, false]);
     cluster.node_mut(1).start_with(&["--create", "--durability", "sync"]);
     cluster.node_mut(3).start_with(&["--create", "--durability", "async"]);
     let status = |arguments: &[&str]| {
@@ -28,7 +28,8 @@ fn status_shows_the_mode_of_each_node_and_the_weakest_for_the_cluster() {
 
 #[test]
 fn the_plan_counts_and_waits_for_groups_that_change_their_quorum() {
-    let mut cluster = Cluster::start(&Shape::three().partitions(4).joiners(1).set("balance", "auto", false));
+    let mut cluster =
+        Cluster::start(&Shape::three().small_log().partitions(4).joiners(1).set("balance", "auto", false));
     cluster.node_mut(4).start_with(&[]);
     let configure = |n, w| cluster.connect(1).ask(&["QUORUM", "CONFIG", "N", n, "R", "3", "W", w]);
     let plan = |flag| verb(&cluster, &["partition", "plan", flag], 1).1;
@@ -46,7 +47,7 @@ fn the_plan_counts_and_waits_for_groups_that_change_their_quorum() {
 
 #[test]
 fn refusals_name_the_core_nodes_and_the_backup_command() {
-    let cluster = Cluster::start(&Shape::three().core(&[1]));
+    let cluster = Cluster::start(&Shape::three().small_log().core(&[1]));
     let (_, text) = verb(&cluster, &["core", "replace", "2"], 1);
     assert!(text.ends_with("the core nodes are 1\n"), "{text}");
     assert!(cluster.connect(1).ask(&["BGSAVE"]).error().contains("`quorate backup`"));

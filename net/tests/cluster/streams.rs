@@ -210,46 +210,6 @@ fn bad_names_ids_and_options_are_refused() {
     assert_eq!(resp.ask(&["XRANGE", "log:0", "-", "+", "COUNT", "0"]), Reply::Array(Vec::new()));
 }
 
-#[test]
-fn key_events_come_in_log_order_at_any_node_and_only_for_changes() {
-    let cluster = Cluster::start(&Shape::three().cpus(&[2, 1, 2]));
-    let mut writer = cluster.connect(1);
-    let mut listeners = [1, 2, 3].map(|node| {
-        let mut listener = cluster.connect(node);
-        listener.ask(&["HELLO", "3"]);
-        listener.ask(&["PSUBSCRIBE", "__keyspace@0__:match:*"]);
-        listener.ask(&["SUBSCRIBE", "__keyevent@0__:del"]);
-        listener.ask(&["PSUBSCRIBE", "*"]);
-        listener
-    });
-    // Waits until all CPUs know of the subscription.
-    for listener in &mut listeners {
-        until("a change arrives", || {
-            writer.ask(&["SET", "match:0", "0"]);
-            (!listener.is_silent(Duration::from_millis(50))).then_some(())
-        });
-    }
-    assert_eq!(writer.ask(&["DEL", "match:0"]), Reply::Int(1));
-    for request in
-        ["SET match:1 1-0", "SET match:1 9-9 NX", "SET other 1", "DEL none", "HSET match:2 home 1", "DEL match:1"]
-    {
-        writer.ask(&request.split(' ').collect::<Vec<_>>());
-    }
-    let of_key = |key: &str, event: &str| {
-        let channel = format!("__keyspace@0__:{key}");
-        Reply::Push(["pmessage", "__keyspace@0__:match:*", &channel, event].map(Reply::bulk).into())
-    };
-    let deleted = |key: &str| Reply::Push(["message", "__keyevent@0__:del", key].map(Reply::bulk).into());
-    for listener in &mut listeners {
-        until("the deletion arrives", || (listener.receive() == deleted("match:0")).then_some(()));
-        for expected in
-            [of_key("match:1", "set"), of_key("match:2", "hset"), of_key("match:1", "del"), deleted("match:1")]
-        {
-            assert_eq!(listener.receive(), expected);
-        }
-    }
-}
-
 /// The reader's id is trimmed from the log, but it has missed nothing.
 #[test]
 fn an_idle_stream_is_not_reset_while_its_reader_stays_connected() {

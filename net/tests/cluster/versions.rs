@@ -51,7 +51,7 @@ fn wait_for(client: &mut Resp, key: &str, wanted: &str) {
 
 #[test]
 fn the_documented_session_runs_as_written() {
-    let cluster = Cluster::start(&Shape::three().partitions(4).cpus(&[2, 1, 2]));
+    let cluster = Cluster::start(&Shape::three().small_log().partitions(4).cpus(&[2, 1, 2]));
     let mut clients = [1, 2].map(|node| connect(&cluster, node));
     let page = include_str!("../../../docs/version-vectors.md");
     let session = page.split("```text\n").nth(1).and_then(|block| block.split("```").next()).unwrap();
@@ -67,7 +67,7 @@ fn the_documented_session_runs_as_written() {
 
 #[test]
 fn every_side_of_a_partition_accepts_writes_and_the_conflict_is_published_once() {
-    let (cluster, network) = Network::launch(Shape::three().set_text("limits", "request_timeout", "1 s"));
+    let (cluster, network) = Network::launch(Shape::three().small_log().set_text("limits", "request_timeout", "1 s"));
     let mut clients = [1, 2, 3].map(|node| connect(&cluster, node));
     let mut subscriber = cluster.connect(1);
     subscriber.ask(&["SUBSCRIBE", "vv:conflict"]);
@@ -96,7 +96,7 @@ fn every_side_of_a_partition_accepts_writes_and_the_conflict_is_published_once()
 
 #[test]
 fn an_isolated_leader_keeps_accepting_writes_through_a_failover() {
-    let shape = Shape::three().suspicion("1 s").set_text("limits", "request_timeout", "1 s");
+    let shape = Shape::three().small_log().suspicion("1 s").set_text("limits", "request_timeout", "1 s");
     let (cluster, network) = Network::launch(shape);
     let mut clients = [1, 2, 3].map(|node| connect(&cluster, node));
     network.isolate(&[1]);
@@ -114,7 +114,7 @@ fn an_isolated_leader_keeps_accepting_writes_through_a_failover() {
 
 #[test]
 fn restarts_lose_no_write_and_replaced_actors_are_retired() {
-    let mut cluster = Cluster::start(&Shape::three());
+    let mut cluster = Cluster::start(&Shape::three().small_log());
     assert_eq!(ask(&mut connect(&cluster, 2), "VV.DELTA n 1 W 2"), "[0,1,0]");
     cluster.node_mut(2).kill();
     cluster.node_mut(2).start();
@@ -135,7 +135,7 @@ fn restarts_lose_no_write_and_replaced_actors_are_retired() {
 
 #[test]
 fn a_node_without_a_replica_forwards() {
-    let mut cluster = Cluster::start(&Shape::three().joiners(1));
+    let mut cluster = Cluster::start(&Shape::three().small_log().joiners(1));
     cluster.node_mut(4).start();
     let mut client = until("the new node listens", || Resp::try_connect(&cluster.resp(4)));
     until("it reaches a replica", || (ask(&mut client, "VV SYNC") == "\"OK\"").then_some(()));
@@ -148,7 +148,7 @@ fn a_node_without_a_replica_forwards() {
 
 #[test]
 fn pipelined_commands_take_effect_in_order() {
-    let cluster = Cluster::start(&Shape::three().partitions(4).cpus(&[2, 2, 2]));
+    let cluster = Cluster::start(&Shape::three().small_log().partitions(4).cpus(&[2, 2, 2]));
     let mut client = connect(&cluster, 2);
     for key in ["a", "b", "c", "d"] {
         let lines = ["VV.DELTA _ 5", "VV.DEL _", "VV.DELTA _ 2", "VV.GET _"].map(|line| line.replace('_', key));
@@ -159,7 +159,7 @@ fn pipelined_commands_take_effect_in_order() {
 
 #[test]
 fn bad_input_is_refused_without_effect() {
-    let cluster = Cluster::start(&Shape::one());
+    let cluster = Cluster::start(&Shape::one().small_log());
     let mut client = connect(&cluster, 1);
     ask(&mut client, "VV.PUT k v W COMMIT");
     let before = client.ask(&["VV.GET", "k"]);
@@ -192,7 +192,7 @@ fn bad_input_is_refused_without_effect() {
 
 #[test]
 fn the_native_client_resolves_a_conflict_and_metrics_count_it() -> Result<(), RequestError> {
-    let cluster = Cluster::start(&Shape::three().partitions(4));
+    let cluster = Cluster::start(&Shape::three().small_log().partitions(4));
     let [mut one, mut two] = [1, 2].map(|node| Client::connect(cluster.client(node)).unwrap());
     one.vv_put(b"cart", b"tea", None, Acknowledge::Commit)?;
     assert_eq!(two.vv_put(b"cart", b"milk", None, Acknowledge::Copies(3))?.counts()[1], 1);
@@ -216,7 +216,7 @@ fn the_native_client_resolves_a_conflict_and_metrics_count_it() -> Result<(), Re
 
 #[test]
 fn a_drained_node_ends_its_pause_and_hands_over_its_writes() {
-    let cluster = Cluster::start(&Shape::three());
+    let cluster = Cluster::start(&Shape::three().small_log());
     let [mut one, mut three] = [1, 3].map(|node| connect(&cluster, node));
     assert_eq!(ask(&mut three, "VV SYNC PAUSE"), "\"OK\"");
     assert_eq!(ask(&mut three, "VV.DELTA stock 7"), "[0,0,1]");

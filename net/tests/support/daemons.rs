@@ -94,6 +94,12 @@ impl Shape {
         self.set_text("replication", "suspicion", time)
     }
 
+    /// Sets the smallest log, which starts faster, and the limits that it needs with up to four CPUs.
+    pub(crate) fn small_log(self) -> Self {
+        let limited = self.set_text("limits", "key_max", "1 KiB").set_text("limits", "value_max", "64 KiB");
+        limited.set_text("node", "log_memory", "4 MiB")
+    }
+
     /// Sets the host name that nodes use for their peers.
     pub(crate) fn peers_at(self, host: &'static str) -> Self {
         Self { host, ..self }

@@ -60,6 +60,11 @@ impl Resp {
         self.receive()
     }
 
+    /// As [`Resp::ask`], with arguments that are separated by spaces.
+    pub(crate) fn ask_line(&mut self, line: &str) -> Reply {
+        self.ask(&line.split(' ').collect::<Vec<_>>())
+    }
+
     /// Sends a request without waiting for its reply.
     pub(crate) fn send(&mut self, request: &[&str]) {
         let mut bytes = Vec::new();
