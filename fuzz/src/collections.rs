@@ -6,7 +6,10 @@
 //! 2. A command that is refused changes nothing, and none adds much more than its arguments.
 //! 3. A copy made from a snapshot has the same digest, and gives the same answers from then on.
 //! 4. A damaged snapshot is refused, or gives a state whose invariants hold.
+//!
+//! After a first byte from 0xB0 to 0xBF, the input is a stored HyperLogLog instead.
 
+mod hyperloglogs;
 mod words;
 
 use quorate_engine::ids::{EntryId, Epoch, LogIndex};
@@ -29,7 +32,11 @@ use crate::script::Script;
 /// If a check fails.
 pub fn check(data: &[u8]) {
     let mut script = Script::new(data);
-    if script.byte() >= 0xC0 {
+    let mode = script.byte();
+    if (0xB0..0xC0).contains(&mode) {
+        return hyperloglogs::check(&mut script);
+    }
+    if mode >= 0xC0 {
         let mut node = Node::new(script.byte() % 2);
         for_each_request(&mut script, |request, _| drop(node.run(&request.words())));
         return node.check();

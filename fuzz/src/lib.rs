@@ -14,8 +14,7 @@ pub mod wire_decode;
 
 /// Defines a fuzz target from a function that takes the input.
 ///
-/// An ordinary build compiles the same function into a program that replays the files it is given, so the compiler checks
-/// every target without libFuzzer.
+/// An ordinary build compiles all of it. It lacks only libFuzzer's C++ runtime, and has a `main` that replays files instead.
 #[macro_export]
 macro_rules! target {
     ($run:path) => {
@@ -23,7 +22,6 @@ macro_rules! target {
             let _ = $run(input);
         }
 
-        #[cfg(fuzzing)]
         libfuzzer_sys::fuzz_target!(|input: &[u8]| check(input));
 
         #[cfg(not(fuzzing))]

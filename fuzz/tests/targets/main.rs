@@ -44,7 +44,7 @@ fn recorded_inputs_pass() {
 
 #[test]
 fn recorded_inputs_and_damaged_copies_pass() {
-    replay_and_damage("collections", 4, collections::check);
+    replay_and_damage("collections", 8, collections::check);
     replay_and_damage("feed_input", 5, feed_input::check);
     replay_and_damage("ring_ops", 2, ring_ops::check);
     replay_and_damage("row_input", 6, row_input::check);
