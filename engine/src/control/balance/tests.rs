@@ -2,7 +2,8 @@
 
 use super::*;
 use crate::base::feature::FeatureVersion;
-use crate::base::slots::{Slot, SlotMap};
+use crate::base::ids::Slot;
+use crate::base::slots::SlotMap;
 use crate::control::detector::{Detector, Heartbeat};
 use crate::control::operation::{self, Outcome, Refusal};
 use crate::control::planner::Planner;
