@@ -106,6 +106,8 @@ pub mod serving {
 pub use storage::log;
 #[doc(hidden)]
 pub use util::unaligned::Unaligned;
+#[doc(hidden)]
+pub use util::{cold, flat};
 pub use util::{sync, wheel};
 
 /// The example in `docs/embedding.md` is compiled and run with the others.

@@ -1,5 +1,9 @@
 //! Data structures that know nothing of replication: queues, the timer wheel and lock-free primitives.
 
+#[doc(hidden)]
+pub mod cold;
+#[doc(hidden)]
+pub mod flat;
 pub(crate) mod inline_queue;
 pub(crate) mod lazy_box;
 pub(crate) mod slab;
