@@ -16,13 +16,14 @@
 //! # Time and units
 //! Log time. The table does nothing when a record is due; the leader appends a command.
 
+mod index;
 mod parts;
 
 use core::hash::{Hash, Hasher};
 use core::ops::{Bound, RangeBounds};
-use std::collections::{BTreeMap, BTreeSet};
 use std::hash::DefaultHasher;
 
+use self::index::{Index, Summary};
 use super::keys::key::Key;
 use super::keys::kv::digest_of_record;
 use super::keys::precopy::Trackers;
@@ -162,25 +163,9 @@ pub(super) fn numbers<const N: usize>(bytes: &[u8]) -> Option<([u64; N], &[u8])>
 #[derive(Debug)]
 pub(super) struct Table<R> {
     rows: Slab<Row<R>>,
-    slots: BTreeMap<Slot, Rows>,
-    due: BTreeSet<(LogTime, u32)>,
-    /// Keyed by a hash of the owner, which is smaller than the name.
-    owned: BTreeSet<(u32, u32)>,
-    digest: u64,
-    used_bytes: usize,
-    running: usize,
-    /// Where the scrub is.
-    scrubbed: Option<(Slot, Key)>,
+    index: Index,
     scratch: Vec<u8>,
     trackers: Trackers<Part, Slot>,
-}
-
-/// The records of one slot.
-#[derive(Debug, Default)]
-struct Rows {
-    names: BTreeMap<Key, u32>,
-    /// Bytes of names and records, without what is counted for each beside them.
-    bytes: usize,
 }
 
 #[derive(Debug)]
@@ -211,9 +196,16 @@ impl<R: Record> Row<R> {
         if digest == self.digest && *name == self.name { Ok(()) } else { Err(Changed) }
     }
 
-    /// Returns what it adds to [`Table::used_bytes`].
-    fn used_bytes(&self) -> usize {
-        RECORD_OVERHEAD_BYTES + self.bytes as usize + self.record.reserved_bytes()
+    fn summary(&self) -> Summary {
+        Summary {
+            slot: self.slot,
+            digest: self.digest,
+            bytes: self.bytes as usize,
+            used_bytes: RECORD_OVERHEAD_BYTES + self.bytes as usize + self.record.reserved_bytes(),
+            is_running: self.record.is_running(),
+            due: self.record.due(),
+            owner: self.record.owner().map(hash_of),
+        }
     }
 }
 
@@ -229,57 +221,44 @@ impl<R: 'static> Empty for Table<R> {
 
 impl<R> Table<R> {
     const fn new() -> Self {
-        Self {
-            rows: Slab::new(),
-            slots: BTreeMap::new(),
-            due: BTreeSet::new(),
-            owned: BTreeSet::new(),
-            digest: 0,
-            used_bytes: 0,
-            running: 0,
-            scrubbed: None,
-            scratch: Vec::new(),
-            trackers: Trackers::new(),
-        }
+        Self { rows: Slab::new(), index: Index::new(), scratch: Vec::new(), trackers: Trackers::new() }
     }
 }
 
 impl<R: Record> Table<R> {
     pub(super) fn totals(&self) -> Totals {
-        let Self { digest, used_bytes, running, .. } = *self;
-        Totals { digest, used_bytes, running, next_due: self.next_due(), ..Totals::default() }
+        self.index.totals()
     }
 
     pub(super) fn digest(&self) -> u64 {
-        self.digest
+        self.index.digest()
     }
 
     pub(super) fn used_bytes(&self) -> usize {
-        self.used_bytes
+        self.index.used_bytes()
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.slots.is_empty()
+        self.index.is_empty()
     }
 
     /// Returns how many of the records run.
     pub(super) fn running(&self) -> usize {
-        self.running
+        self.index.running()
     }
 
     /// Whether a slot has so many records that more have to wait.
     pub(super) fn is_full(&self, slot: Slot) -> bool {
-        self.slots.get(&slot).is_some_and(|rows| rows.bytes >= SLOT_BYTES_MAX)
+        self.index.bytes_of(slot) >= SLOT_BYTES_MAX
     }
 
     /// Returns how many records a slot has.
     pub(super) fn len_of(&self, slot: Slot) -> usize {
-        self.slots.get(&slot).map_or(0, |rows| rows.names.len())
+        self.index.len_of(slot)
     }
 
     pub(super) fn get(&self, slot: Slot, name: &[u8]) -> Option<&R> {
-        let number = self.slots.get(&slot)?.names.get(name)?;
-        Some(&self.row(*number).record)
+        Some(&self.row(self.index.get(slot, name)?).record)
     }
 
     fn row(&self, number: u32) -> &Row<R> {
@@ -288,13 +267,12 @@ impl<R: Record> Table<R> {
 
     /// Iterates over all records, in the order of slot and name.
     pub(super) fn iter(&self) -> impl Iterator<Item = (Slot, &[u8], &R)> {
-        let numbers = self.slots.values().flat_map(|rows| rows.names.values());
-        numbers.map(|number| self.row(*number).parts())
+        self.index.iter().map(|number| self.row(number).parts())
     }
 
     /// Iterates over the slots in a range that have records.
     pub(super) fn slots(&self, range: impl RangeBounds<Slot>) -> impl DoubleEndedIterator<Item = Slot> {
-        self.slots.range(range).map(|(slot, _)| *slot)
+        self.index.slots(range)
     }
 
     /// Iterates over the records of a slot whose names are in a range.
@@ -303,14 +281,12 @@ impl<R: Record> Table<R> {
         slot: Slot,
         names: (Bound<&[u8]>, Bound<&[u8]>),
     ) -> impl DoubleEndedIterator<Item = (&'a [u8], &'a R)> + use<'a, R> {
-        let rows = self.slots.get(&slot).map(|rows| rows.names.range::<[u8], _>(names));
-        rows.into_iter().flatten().map(|(name, number)| (name.as_bytes(), &self.row(*number).record))
+        self.index.range(slot, names).map(|(name, number)| (name.as_bytes(), &self.row(*number).record))
     }
 
     /// Iterates over what is `owner`'s, in any order.
     pub(super) fn owned_by(&self, owner: &[u8]) -> impl Iterator<Item = (Slot, &[u8], &R)> {
-        let hash = hash_of(owner);
-        let rows = self.owned.range((hash, 0)..=(hash, u32::MAX)).map(|(_, number)| self.row(*number));
+        let rows = self.index.owned_by(hash_of(owner)).map(|number| self.row(number));
         rows.filter(move |row| row.record.owner() == Some(owner)).map(Row::parts)
     }
 
@@ -321,23 +297,22 @@ impl<R: Record> Table<R> {
 
     /// Has a record be due at another time.
     pub(super) fn postpone(&mut self, slot: Slot, name: &[u8], due: LogTime) {
-        let Some(&number) = self.slots.get(&slot).and_then(|rows| rows.names.get(name)) else { return };
+        let Some(number) = self.index.get(slot, name) else { return };
         let row = self.rows.get_mut(number).expect("I3");
         if let Some(before) = row.record.due() {
-            self.due.remove(&(before, number));
             row.record.postpone(due);
-            self.due.insert((due, number));
+            self.index.postpone(number, before, due);
         }
     }
 
     /// Returns when the next record is due.
     pub(super) fn next_due(&self) -> Option<LogTime> {
-        self.due.first().map(|(at, _)| *at)
+        self.index.next_due()
     }
 
     /// Iterates over what is due at or before `time`, earliest first. On the order of what is due at one time replicas do not agree.
     pub(super) fn due(&self, time: LogTime) -> impl Iterator<Item = (LogTime, Slot, &[u8])> {
-        self.due.range(..=(time, u32::MAX)).map(|(at, number)| {
+        self.index.due(time).map(|(at, number)| {
             let (slot, name, _) = self.row(*number).parts();
             (*at, slot, name)
         })
@@ -351,17 +326,14 @@ impl<R: Record> Table<R> {
         let result = change(&mut record);
         match record {
             Some(record) => self.put(slot, name, record),
-            None if self.slots.get(&slot).is_some_and(|rows| rows.names.is_empty()) => {
-                self.slots.remove(&slot);
-            }
-            None => {}
+            None => self.index.prune(slot),
         }
         result
     }
 
     /// Has the copies in progress send a record again, or its absence.
     pub(super) fn resend(&mut self, slot: Slot, name: &[u8]) {
-        self.trackers.record(slot, name.len(), || Part::of_record(R::KIND, name));
+        self.trackers.record_row(slot, R::KIND, name, 0);
     }
 
     /// Removes all records. Copies in progress are not told, as their receivers apply the same entry.
@@ -371,38 +343,19 @@ impl<R: Record> Table<R> {
 
     /// Takes a record out, and leaves its slot (I3).
     fn remove(&mut self, slot: Slot, name: &[u8]) -> Option<R> {
-        let rows = self.slots.get_mut(&slot)?;
-        let number = rows.names.remove(name)?;
-        let row = self.rows.remove(number).expect("I3");
-        self.trackers.record(slot, name.len(), || Part::of_record(R::KIND, name));
-        rows.bytes -= row.bytes as usize;
-        self.digest = self.digest.wrapping_sub(row.digest);
-        self.used_bytes -= row.used_bytes();
-        self.running -= usize::from(row.record.is_running());
-        if let Some(owner) = row.record.owner() {
-            self.owned.remove(&(hash_of(owner), number));
-        }
-        if let Some(due) = row.record.due() {
-            self.due.remove(&(due, number));
-        }
+        let mut removed = None;
+        self.index.remove(slot, name, |number| removed.insert(self.rows.remove(number).expect("I3")).summary());
+        let row = removed?;
+        self.resend(slot, name);
         Some(row.record)
     }
 
     fn put(&mut self, slot: Slot, name: &[u8], record: R) {
         let (digest, len) = self.measure(name, &record);
         let bytes = u32::try_from(name.len() + len).expect("commands are far below 4 GiB");
-        self.trackers.record(slot, name.len() + len, || Part::of_record(R::KIND, name));
-        let (due, owner) = (record.due(), record.owner().map(hash_of));
-        self.digest = self.digest.wrapping_add(digest);
-        self.running += usize::from(record.is_running());
+        self.trackers.record_row(slot, R::KIND, name, len);
         let row = Row { slot, name: Key::new(name), record, digest, bytes };
-        self.used_bytes += row.used_bytes();
-        let number = self.rows.insert(row);
-        self.due.extend(due.map(|due| (due, number)));
-        self.owned.extend(owner.map(|owner| (owner, number)));
-        let rows = self.slots.entry(slot).or_default();
-        rows.bytes += bytes as usize;
-        rows.names.insert(Key::new(name), number);
+        self.index.insert(name, &row.summary(), self.rows.insert(row));
     }
 
     /// Returns what a record adds to the digest, and how long its bytes are.
@@ -453,12 +406,12 @@ impl<R: Record> AnyTable for Table<R> {
     }
 
     fn has(&self, slot: Slot) -> bool {
-        self.slots.contains_key(&slot)
+        self.index.len_of(slot) > 0
     }
 
     fn take(&self, slot: Slot, push: &mut Push<'_>) -> Result<(), Changed> {
         let mut bytes = Vec::new();
-        for (name, number) in self.slots.get(&slot).into_iter().flat_map(|rows| &rows.names) {
+        for (name, number) in self.index.range(slot, (Bound::Unbounded, Bound::Unbounded)) {
             self.row(*number).checked(name, &mut bytes)?;
             push(R::KIND, name.as_bytes(), &bytes);
         }
@@ -475,71 +428,30 @@ impl<R: Record> AnyTable for Table<R> {
     }
 
     fn clear(&mut self, slot: Slot) {
-        let names: Vec<Key> = self.slots.get(&slot).into_iter().flat_map(|rows| rows.names.keys().cloned()).collect();
-        names.iter().for_each(|name| self.change(slot, name.as_bytes(), |record| *record = None));
+        for (slot, name) in self.index.names(slot..=slot) {
+            self.remove(slot, name.as_bytes());
+        }
+        self.index.prune(slot);
     }
 
     fn delay(&mut self, ns: u64) {
-        for (slot, name) in self.iter().map(|(slot, name, _)| (slot, Key::new(name))).collect::<Vec<_>>() {
+        for (slot, name) in self.index.names(..) {
             self.change(slot, name.as_bytes(), |record| record.iter_mut().for_each(|record| record.delay(ns)));
         }
     }
 
     fn scrub(&mut self, budget: &mut i64) -> Result<bool, Changed> {
-        let mut bytes = core::mem::take(&mut self.scratch);
-        let from = self.scrubbed.take();
-        let first = from.as_ref().map_or(Slot(0), |(slot, _)| *slot);
-        let mut last = None;
-        let mut is_whole = true;
-        'pass: for (slot, Rows { names, .. }) in self.slots.range(first..) {
-            let after = match &from {
-                Some((at, name)) if at == slot => Bound::Excluded(name),
-                Some(_) | None => Bound::Unbounded,
-            };
-            for (name, number) in names.range::<Key, _>((after, Bound::Unbounded)) {
-                if *budget <= 0 {
-                    is_whole = false;
-                    break 'pass;
-                }
-                *budget -= 1;
-                self.row(*number).checked(name, &mut bytes)?;
-                last = Some((*slot, name));
-            }
-        }
-        if !is_whole {
-            self.scrubbed = last.map(|(slot, name)| (slot, name.clone())).or(from);
-        }
-        self.scratch = bytes;
-        Ok(is_whole)
+        self.index
+            .scrub(budget, &mut |name, number| self.rows.get(number).expect("I3").checked(name, &mut self.scratch))
     }
 
     fn check(&self) {
-        let (mut digest, mut used_bytes, mut due, mut owned, mut running) = (0_u64, 0, 0, 0, 0);
-        for (slot, Rows { names, bytes }) in &self.slots {
-            assert!(!names.is_empty(), "I3: {slot:?}");
-            let rows = || names.iter().map(|(name, number)| (name, *number, self.row(*number)));
-            assert_eq!(rows().map(|(.., row)| row.bytes as usize).sum::<usize>(), *bytes, "I3: {slot:?}");
-            for (name, number, row) in rows() {
-                assert_eq!(row.slot, *slot, "I3: {name:?}");
-                let mut bytes = Vec::new();
-                assert_eq!(row.checked(name, &mut bytes), Ok(()), "I1: {name:?}");
-                assert!(R::decode(&bytes).is_some(), "a record is what it writes: {name:?}");
-                digest = digest.wrapping_add(row.digest);
-                used_bytes += row.used_bytes();
-                running += usize::from(row.record.is_running());
-                if let Some(at) = row.record.due() {
-                    assert!(self.due.contains(&(at, number)), "I2: {name:?}");
-                    due += 1;
-                }
-                if let Some(owner) = row.record.owner() {
-                    assert!(self.owned.contains(&(hash_of(owner), number)), "I5: {name:?}");
-                    owned += 1;
-                }
-            }
-        }
-        assert_eq!((digest, used_bytes, due), (self.digest, self.used_bytes, self.due.len()), "I1, I2");
-        assert_eq!((running, owned), (self.running, self.owned.len()), "I4, I5");
-        assert_eq!(self.slots.values().map(|rows| rows.names.len()).sum::<usize>(), self.rows.len(), "I3");
+        self.index.check(self.rows.len(), &|name, number| {
+            let (row, mut bytes) = (self.row(number), Vec::new());
+            assert!(row.checked(name, &mut bytes).is_ok(), "I1: {name:?}");
+            assert!(R::decode(&bytes).is_some(), "a record is what it writes: {name:?}");
+            row.summary()
+        });
     }
 }
 
@@ -553,6 +465,6 @@ fn hash_of(owner: &[u8]) -> u32 {
 /// The digest stands for all records, as it does between replicas.
 impl<R> Hash for Table<R> {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (self.digest, self.used_bytes).hash(state);
+        (self.index.digest(), self.index.used_bytes()).hash(state);
     }
 }

@@ -6,7 +6,8 @@ use core::ops::Bound::{Excluded, Unbounded};
 use super::{AnyTable, Changed, Record, Table};
 use crate::base::ids::Slot;
 use crate::machine::keys::key::Key;
-use crate::machine::keys::precopy::{Collection, Precopy, push_item_with};
+use crate::machine::keys::precopy::{Collection, Precopy, Trackers, push_item_with};
+use crate::util::cold::ColdSort;
 
 /// Names a record, or an element of a large one. A record's elements follow it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -31,6 +32,14 @@ impl Part {
             }
             _ => None,
         }
+    }
+}
+
+impl Trackers<Part, Slot> {
+    /// Records that a record was written with `len` bytes, or removed.
+    #[inline]
+    pub(super) fn record_row(&mut self, slot: Slot, kind: u8, name: &[u8], len: usize) {
+        self.record(slot, name.len() + len, || Part::of_record(kind, name));
     }
 }
 
@@ -70,7 +79,7 @@ impl<R: Record> Divisible for Table<R> {
     }
 
     fn slot_bytes(&self, slot: Slot) -> usize {
-        self.slots.get(&slot).map_or(0, |rows| rows.bytes)
+        self.index.bytes_of(slot)
     }
 
     fn track(&mut self, slot: Slot, copy: &Precopy<Part>) {
@@ -79,14 +88,14 @@ impl<R: Record> Divisible for Table<R> {
 
     fn next_part(&self, slot: Slot, after: Option<&Part>) -> Option<Part> {
         let from = after.map_or(Unbounded, |after| Excluded(after.record.as_bytes()));
-        self.range(slot, (from, Unbounded)).next().map(|(name, _)| Part::of_record(R::KIND, name))
+        self.index.range(slot, (from, Unbounded)).next().map(|(name, _)| Part::of_record(R::KIND, name.as_bytes()))
     }
 
     fn encode_part(&self, slot: Slot, part: &Part, out: &mut Vec<u8>) -> Result<bool, Changed> {
-        let Some(number) = self.slots.get(&slot).and_then(|rows| rows.names.get(&part.record)) else {
+        let Some(number) = self.index.get(slot, part.record.as_bytes()) else {
             return Ok(false);
         };
-        let row = self.row(*number);
+        let row = self.row(number);
         let mut bytes = Vec::with_capacity(row.bytes as usize);
         row.checked(&part.record, &mut bytes)?;
         out.append(&mut bytes);
@@ -109,7 +118,7 @@ pub(in crate::machine) struct SlotRecords<'a> {
 impl<'a> SlotRecords<'a> {
     pub(in crate::machine) fn new(slot: Slot, tables: impl Iterator<Item = &'a dyn Divisible>) -> Self {
         let mut tables: Vec<_> = tables.filter(|table| table.has(slot)).collect();
-        tables.sort_unstable_by_key(|table| table.kind());
+        tables.cold_sort_by_key(|table| table.kind());
         Self { slot, tables }
     }
 

@@ -249,17 +249,28 @@ impl Item {
     pub(super) fn edit<R>(&mut self, edit: impl FnOnce(&mut OwnedValue) -> R) -> R {
         let mut value = match self.0.get_mut() {
             Pointee::Boxed(large) => return edit(&mut large.value),
-            Pointee::Bytes(flat) => match flat_value(flat) {
-                Value::Text(text) => OwnedValue::Text(text.into()),
-                Value::Hash(_) => OwnedValue::Hash(OwnedFields::from_packed(&flat[value_start(flat)..])),
-                Value::Collection(it) => OwnedValue::Collection(OwnedCollection::from_packed(it.kind(), it.packed())),
-            },
+            Pointee::Bytes(flat) => Self::unpack(flat),
         };
-        let (result, deadline) = (edit(&mut value), self.deadline());
+        let result = edit(&mut value);
+        self.repack(value);
+        result
+    }
+
+    #[inline]
+    fn unpack(flat: &[u8]) -> OwnedValue {
+        match flat_value(flat) {
+            Value::Text(text) => OwnedValue::Text(text.into()),
+            Value::Hash(_) => OwnedValue::Hash(OwnedFields::from_packed(&flat[value_start(flat)..])),
+            Value::Collection(it) => OwnedValue::Collection(OwnedCollection::from_packed(it.kind(), it.packed())),
+        }
+    }
+
+    #[inline]
+    fn repack(&mut self, value: OwnedValue) {
+        let deadline = self.deadline();
         if !self.try_overwrite(value.view(), deadline) {
             self.replace(Self::new(self.key(), value, deadline));
         }
-        result
     }
 
     #[inline]
