@@ -47,6 +47,7 @@ use crate::machine::keys::kv::Garbage;
 use crate::protocol::message::{Envelope, Message};
 use crate::storage::log::LogFull;
 use crate::storage::replica::Replica;
+use crate::util::flat::FlatSet;
 use crate::util::sync::pool::Pool;
 use crate::util::wheel::Wheel;
 
@@ -130,7 +131,7 @@ pub(crate) struct Shared {
     /// Whether the write-ahead log has taken nothing for as long as a request may wait.
     pub(crate) is_disk_stalled: bool,
     /// The groups that have drained for a handover, if the host says when they go on.
-    pub(crate) drained: Option<std::collections::BTreeSet<GroupId>>,
+    pub(crate) drained: Option<FlatSet<GroupId>>,
 }
 
 /// What a timer is about.

@@ -4,6 +4,7 @@
 pub mod cold;
 #[doc(hidden)]
 pub mod flat;
+pub(crate) mod id_map;
 pub(crate) mod inline_queue;
 pub(crate) mod lazy_box;
 pub(crate) mod slab;

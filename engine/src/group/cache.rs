@@ -28,7 +28,7 @@
 pub mod copies;
 pub mod touched;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use crate::base::ids::{EntryId, Epoch, GroupId, LogIndex, ReplicaId};
 use crate::base::planted;
@@ -40,6 +40,7 @@ use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
 use crate::machine::read_through::is_read_through_error;
 use crate::protocol::message::{Coherent, Seen, Touched};
+use crate::util::flat::FlatMap;
 
 use copies::Copies;
 use touched::{Scope, digest_of};
@@ -51,7 +52,7 @@ const PENDING_MAX: usize = 1 << 14;
 #[derive(Debug)]
 pub(crate) struct Cache {
     copies: Copies,
-    groups: BTreeMap<GroupId, Following>,
+    groups: FlatMap<GroupId, Following>,
 }
 
 /// The cache's state for one group.
@@ -80,7 +81,7 @@ impl Cache {
     /// Creates the cache of a CPU; `None` if it is to have none.
     pub(crate) fn new(settings: &Settings) -> Option<Self> {
         let copies = || Copies::new(settings.cache_bytes);
-        (settings.cache_bytes > 0).then(|| Self { copies: copies(), groups: BTreeMap::new() })
+        (settings.cache_bytes > 0).then(|| Self { copies: copies(), groups: FlatMap::new() })
     }
 
     /// Returns how many bytes are in use.

@@ -50,6 +50,7 @@ use crate::protocol::message::{Ack, ChunkAck, ChunkProgress, Envelope, Message, 
 use crate::protocol::quorum::nth_largest;
 use crate::storage::log::LogFull;
 use crate::storage::replica::Replica;
+use crate::util::cold::ColdSort;
 use crate::util::lazy_box::LazyBox;
 
 use super::divergence::{Dispute, OwnFault};
@@ -361,7 +362,7 @@ impl Leader {
         let members = config.members.iter().chain(change.iter().flat_map(|config| &config.members));
         let nodes = members.map(|member| member.node).chain(learners.iter().map(|learner| learner.node));
         let mut wanted: Vec<NodeId> = nodes.filter(|node| *node != shared.me.node).collect();
-        wanted.sort_unstable();
+        wanted.cold_sort();
         wanted.dedup();
         self.peers.retain(|peer| wanted.contains(&peer.node));
         // The peers of a thousand groups then take half as many pages of memory.

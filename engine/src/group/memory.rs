@@ -3,14 +3,13 @@
 //! A node's [report](Pressure) becomes a limit on this CPU's own count, which grows with the same writes. Only leaders read these
 //! limits, before they append, so a late or wrong report changes no entry's effect.
 
-use std::collections::BTreeMap;
-
 use super::{Group, Leading, Shared};
 use crate::base::ids::NodeId;
 use crate::base::planted;
 use crate::base::time::Instant;
 use crate::machine::keys::kv::Relocation;
 use crate::protocol::memory::Pressure;
+use crate::util::flat::FlatMap;
 
 /// Eviction keeps this fraction of `memory_bytes_max` free.
 pub(super) const SPARE: usize = 32;
@@ -27,7 +26,7 @@ pub(crate) struct MemoryLimits {
     target: usize,
     max: usize,
     has_overdraft: bool,
-    by_node: BTreeMap<NodeId, NodeLimit>,
+    by_node: FlatMap<NodeId, NodeLimit>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -38,7 +37,7 @@ struct NodeLimit {
 
 impl MemoryLimits {
     pub(crate) fn new(max: usize) -> Self {
-        Self { lowest: max, target: max - max / SPARE, max, has_overdraft: false, by_node: BTreeMap::new() }
+        Self { lowest: max, target: max - max / SPARE, max, has_overdraft: false, by_node: FlatMap::new() }
     }
 
     pub(crate) fn allow_overdraft(&mut self) {

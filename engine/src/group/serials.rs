@@ -8,13 +8,12 @@
 //! # Bounds
 //! One serial for each row of the host's table of requests, and one fence for each process that has inquired.
 
-use std::collections::BTreeMap;
-
 use super::output::{Refusal, Token};
 use super::{Group, Leading, Shared};
 use crate::base::ids::{EntryId, Epoch, GroupId, NodeId, Slot};
 use crate::base::planted;
 use crate::protocol::serial::{SERIAL_BYTES, SenderId, Serial};
+use crate::util::flat::FlatMap;
 
 /// What the groups of one CPU know about the serials of requests.
 #[derive(Debug, Default)]
@@ -33,7 +32,7 @@ struct Term {
     /// `None` if it began before this process or with the group.
     first: Option<Epoch>,
     /// The greatest number that each sender has inquired about.
-    fences: BTreeMap<SenderId, u64>,
+    fences: FlatMap<SenderId, u64>,
 }
 
 /// An unanswered write without a serial, whose entry another leader has replaced.
@@ -95,7 +94,7 @@ impl Serials {
         }
         let term = &mut self.terms[position];
         term.take_if(|term| term.group != group);
-        term.get_or_insert_with(|| Term { group, first: None, fences: BTreeMap::new() })
+        term.get_or_insert_with(|| Term { group, first: None, fences: FlatMap::new() })
     }
 }
 
@@ -110,7 +109,7 @@ impl Group {
     /// Notes that this replica takes over from another node.
     pub(super) fn begin_term(&self, shared: &mut Shared, first: Epoch) {
         let term = shared.serials.term(self.position, self.id());
-        (term.first, term.fences) = (Some(first), BTreeMap::new());
+        (term.first, term.fences) = (Some(first), FlatMap::new());
     }
 
     /// Sets the fence of an inquiry, or checks that a forwarded write is no late copy (I1).

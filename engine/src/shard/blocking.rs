@@ -48,6 +48,7 @@ use crate::machine::carried::Carried;
 use crate::machine::collections::waiting::{self, Attempt, Hints, Holder, Listed};
 use crate::machine::command::{Command, Op, push_item};
 use crate::machine::extension::Encoded;
+use crate::util::id_map::IdMap;
 use senders::{Sender, Ticket};
 
 const RENEWAL: Duration = Duration::from_secs(3);
@@ -85,7 +86,7 @@ pub(super) struct Due {
 pub(super) struct Blocking<O> {
     /// By number, in the order of arrival.
     waiters: BTreeMap<u64, Waiter<O>>,
-    queues: BTreeMap<u64, Queue>,
+    queues: IdMap<u64, Queue>,
     /// The numbers of the queues, by encoded condition.
     numbers: BTreeMap<Vec<u8>, u64>,
     last_number: u64,

@@ -2,7 +2,6 @@
 
 use core::ops::ControlFlow;
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
 
 use super::router::RoutingTable;
 use crate::base::feature::FeatureVersion;
@@ -13,6 +12,7 @@ use crate::group::changes::{ChangeId, State, Untold, Wanted, event_of};
 use crate::machine::collections::key_events::{Events, KeyEvents};
 use crate::machine::command::{Change, Command};
 use crate::machine::extension::eviction::is_eviction;
+use crate::util::flat::{FlatMap, FlatSet};
 
 /// A change that clients may have to be told of.
 #[derive(Clone, Copy, Debug)]
@@ -50,11 +50,11 @@ impl<'a> Changed<'a> {
 /// The last scanned entry of each group.
 #[derive(Debug)]
 pub(super) struct ChangeScan {
-    positions: BTreeMap<GroupId, LogIndex>,
+    positions: FlatMap<GroupId, LogIndex>,
     /// The positions at which the scan began.
-    origins: BTreeMap<GroupId, LogIndex>,
+    origins: FlatMap<GroupId, LogIndex>,
     /// The groups whose position came from another node, until the log here has reached it.
-    ahead: BTreeSet<GroupId>,
+    ahead: FlatSet<GroupId>,
 }
 
 /// Whether a replica can tell the changes after some entry.
@@ -71,8 +71,8 @@ pub(super) enum Coverage {
 impl ChangeScan {
     pub(super) fn new(engine: &Engine, table: &RoutingTable) -> Self {
         let groups = table.groups().filter(|group| engine.has_group(*group));
-        let origins: BTreeMap<GroupId, LogIndex> = groups.map(|group| (group, end_of(engine, group))).collect();
-        Self { positions: origins.clone(), origins, ahead: BTreeSet::new() }
+        let origins: FlatMap<GroupId, LogIndex> = groups.map(|group| (group, end_of(engine, group))).collect();
+        Self { positions: origins.clone(), origins, ahead: FlatSet::new() }
     }
 
     /// Reports a reset of a group whose log was replaced, and continues at the new log's commit index.

@@ -16,7 +16,6 @@ mod rounds;
 mod sampler;
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -33,6 +32,7 @@ use crate::machine::command::{Command, Op, push_item};
 use crate::machine::extension::eviction::is_eviction;
 use crate::machine::extension::routing::Kind;
 use crate::machine::keys::kv::digest_of_key;
+use crate::util::flat::{FlatMap, FlatSet};
 use rounds::Shortage;
 use sampler::{Sampler, Victims};
 
@@ -224,11 +224,11 @@ impl Eviction {
 
     /// Sends each node the hints for the groups that it holds. Its table is shared, so any of its CPUs can take them.
     fn send_hints<O>(&mut self, host: &mut impl Host<O>, own: NodeId, table: &RoutingTable) {
-        let mut batches: BTreeMap<NodeId, (GroupId, Vec<u64>)> = BTreeMap::new();
+        let mut batches: FlatMap<NodeId, (GroupId, Vec<u64>)> = FlatMap::new();
         self.hints.sort_unstable_by_key(|(group, _)| *group);
         for hints in self.hints.chunk_by(|one, other| one.0 == other.0) {
             let group = hints[0].0;
-            for node in table.holders(group).filter(|node| *node != own).collect::<BTreeSet<_>>() {
+            for node in table.holders(group).filter(|node| *node != own).collect::<FlatSet<_>>() {
                 let (_, digests) = batches.entry(node).or_insert((group, Vec::new()));
                 digests.extend(hints.iter().map(|(_, digest)| *digest));
             }

@@ -4,18 +4,18 @@
 //! As many as requests may wait; one more is refused.
 
 use core::ops::ControlFlow;
-use std::collections::BTreeMap;
 
 use super::router::{Effect, Gather, RoutingTable, StoredTask, Task};
 use super::{Code, Failed, Position, Response};
 use crate::base::ids::GroupId;
 use crate::group::Level;
 use crate::machine::command::Op;
+use crate::util::id_map::IdMap;
 
 /// `R` names a requester.
 #[derive(Debug)]
 pub(super) struct Gathers<R> {
-    open: BTreeMap<u64, Open<R>>,
+    open: IdMap<u64, Open<R>>,
     len_max: usize,
     last_number: u64,
     /// Those of which a part has ended.
@@ -32,7 +32,7 @@ struct Open<R> {
 
 impl<R: Copy> Gathers<R> {
     pub(super) fn new(len_max: usize) -> Self {
-        Self { open: BTreeMap::new(), len_max, last_number: 0, due: Vec::new() }
+        Self { open: IdMap::new(), len_max, last_number: 0, due: Vec::new() }
     }
 
     pub(super) fn begin(&mut self, requester: R, table: &RoutingTable, task: &Task<'_>) -> Result<u64, Failed> {

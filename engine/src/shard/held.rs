@@ -23,6 +23,7 @@ use crate::group::output::Token;
 use crate::machine::command::{Change, Command};
 use crate::machine::proposed;
 use crate::machine::read_through::is_read_through_error;
+use crate::util::flat::FlatMap;
 
 /// Well within the time after which the core cancels a cutover.
 const CUTOVER_WAIT_MAX: Duration = Duration::from_millis(50);
@@ -36,7 +37,7 @@ pub(super) struct HeldReplies<R> {
     written: Barrier<Held<R>>,
     settled: Barrier<Held<R>>,
     /// Cutovers that the core is not asked for yet, and until when they wait for changes that no client waits for.
-    activations: BTreeMap<GroupId, (Ask, Instant)>,
+    activations: FlatMap<GroupId, (Ask, Instant)>,
     is_sink_crowded: bool,
 }
 
@@ -115,7 +116,7 @@ impl<R> HeldReplies<R> {
             let is_written = sink.through(*group) >= engine.applied(*group).map(|applied| applied.index);
             !written.holds(*group) && (is_written || *until <= now)
         };
-        self.activations.extract_if(.., is_due).map(|(group, (ask, _))| (group, ask))
+        self.activations.extract_if(is_due).map(|(group, (ask, _))| (group, ask))
     }
 
     /// Takes the replies whose entries the database has.

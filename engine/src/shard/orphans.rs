@@ -8,8 +8,6 @@
 //! # Bounds
 //! At most one entry per request in flight.
 
-use std::collections::BTreeMap;
-
 use super::Response;
 use crate::base::ids::{EntryId, Epoch, LogIndex, Slot};
 use crate::base::planted;
@@ -19,11 +17,12 @@ use crate::machine::carried::Carried;
 use crate::machine::command::{Command, Flags, Op};
 use crate::machine::leases::lease::LeaseVerb;
 use crate::protocol::serial::{Purpose, Serial};
+use crate::util::id_map::IdMap;
 
 /// The lease requests in flight, and the grants to release.
 #[derive(Debug)]
 pub(super) struct Orphans<O> {
-    requests: BTreeMap<u64, LeaseRequest<O>>,
+    requests: IdMap<u64, LeaseRequest<O>>,
     last_number: u64,
     /// Encoded releases.
     due: Vec<(Slot, Vec<u8>, Serial)>,
@@ -39,7 +38,7 @@ struct LeaseRequest<O> {
 
 impl<O: Copy> Orphans<O> {
     pub(super) fn new() -> Self {
-        Self { requests: BTreeMap::new(), last_number: 0, due: Vec::new() }
+        Self { requests: IdMap::new(), last_number: 0, due: Vec::new() }
     }
 
     /// Returns the number of a new lease request.

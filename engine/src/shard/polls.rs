@@ -5,8 +5,6 @@
 //! poll gives its rows back, so a paused member does not fill the table. The values that open polls hold take no more memory
 //! than one connection's replies may, plus one value.
 
-use std::collections::BTreeMap;
-
 use super::{Code, Failed, Response};
 use crate::base::ids::{EntryId, GroupId, NodeId};
 use crate::config::GroupConfig;
@@ -14,6 +12,7 @@ use crate::group::output::Token;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Flags, Op};
 use crate::quorum::ReadReply;
+use crate::util::id_map::IdMap;
 
 /// Marks an [`Op::Held`] that only a sound member may answer, and as a `GET`.
 const POLL: Flags = Flags(1);
@@ -21,7 +20,7 @@ const POLL: Flags = Flags(1);
 /// The open polls of one shard. `R` names a requester.
 #[derive(Debug)]
 pub(super) struct Polls<R> {
-    open: BTreeMap<u64, Poll<R>>,
+    open: IdMap<u64, Poll<R>>,
     /// Of the values in `open`.
     held_bytes: usize,
     last_number: u64,
@@ -48,7 +47,7 @@ type Polled = ((GroupId, EntryId), Vec<u8>);
 
 impl<R> Polls<R> {
     pub(super) fn new() -> Self {
-        Self { open: BTreeMap::new(), held_bytes: 0, last_number: 0, served: 0 }
+        Self { open: IdMap::new(), held_bytes: 0, last_number: 0, served: 0 }
     }
 
     /// Returns the number of a new poll and the nodes to ask. This node is first, since its answer may be enough.

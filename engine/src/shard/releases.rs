@@ -4,11 +4,12 @@
 //! One for each request in flight, and [`FAILED_MAX`] that wait for another attempt. The watches of others expire.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use super::{Code, Response};
 use crate::base::time::Instant;
 use crate::machine::extension::Encoded;
+use crate::util::id_map::IdMap;
 
 const FAILED_MAX: usize = 1 << 16;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -16,7 +17,7 @@ const RETRIES_PER_TURN: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(super) struct Releases {
-    in_flight: BTreeMap<u64, Encoded>,
+    in_flight: IdMap<u64, Encoded>,
     last_number: u64,
     failed: VecDeque<Encoded>,
     retry_at: Instant,

@@ -34,7 +34,7 @@ mod task;
 mod written;
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::base::ids::{GroupId, NodeId, ReplicaId};
@@ -44,6 +44,7 @@ use crate::base::time::Instant;
 use crate::group::output::Token;
 use crate::group::replication::distances::Distances;
 use crate::machine::command::Op;
+use crate::util::flat::FlatMap;
 use parked::{Parked, ParkedTask, Resend};
 use read_index::ReadIndexes;
 use requests::Requests;
@@ -92,7 +93,7 @@ pub struct Router<O> {
     /// Retired groups that requests may still be in flight or parked for.
     draining: Vec<GroupId>,
     /// Until when a partition, keyed by its first group, waits for its successors' configurations.
-    successors_due: BTreeMap<GroupId, Instant>,
+    successors_due: FlatMap<GroupId, Instant>,
     /// The writes in doubt that no inquiry is in flight for, and when the next is due.
     inquiries: BTreeSet<(Instant, Token)>,
     read_indexes: ReadIndexes,
@@ -167,7 +168,7 @@ impl<O: Copy> Router<O> {
             parked: Parked::new(),
             held: Parked::new(),
             draining: Vec::new(),
-            successors_due: BTreeMap::new(),
+            successors_due: FlatMap::new(),
             inquiries: BTreeSet::new(),
             read_indexes: ReadIndexes::new(slots.group_count()),
             distances: Arc::default(),

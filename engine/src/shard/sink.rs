@@ -59,6 +59,7 @@ use crate::base::time::Instant;
 use crate::engine::Engine;
 use crate::machine::keys::stored::Stored;
 use crate::machine::read_through::{Pin, PinTable};
+use crate::util::flat::{FlatMap, FlatSet};
 
 #[doc(hidden)]
 pub use crate::group::Load;
@@ -289,7 +290,7 @@ pub enum State {
 #[derive(Debug)]
 pub struct Sink {
     settings: Settings,
-    streams: BTreeMap<GroupId, Stream>,
+    streams: FlatMap<GroupId, Box<Stream>>,
     /// When to look after which group.
     queue: BTreeSet<(Instant, GroupId)>,
     last_request_number: u64,
@@ -298,9 +299,9 @@ pub struct Sink {
     settled: Vec<Settled>,
     skipped_count: u64,
     /// The groups that were written from here until they retired.
-    retired: BTreeMap<GroupId, Retired>,
+    retired: FlatMap<GroupId, Retired>,
     /// With read-through, the groups whose leader has yet to act on the database's last answer.
-    answered: BTreeSet<GroupId>,
+    answered: FlatSet<GroupId>,
     rollbacks: Vec<Rollback>,
 }
 
@@ -323,7 +324,7 @@ impl Sink {
     /// Creates it with no groups to write.
     #[must_use]
     pub fn new(settings: Settings) -> Self {
-        let (streams, queue) = (BTreeMap::new(), BTreeSet::new());
+        let (streams, queue) = (FlatMap::new(), BTreeSet::new());
         Self {
             settings,
             streams,
@@ -332,8 +333,8 @@ impl Sink {
             rows_in_flight: 0,
             settled: Vec::new(),
             skipped_count: 0,
-            retired: BTreeMap::new(),
-            answered: BTreeSet::new(),
+            retired: FlatMap::new(),
+            answered: FlatSet::new(),
             rollbacks: Vec::new(),
         }
     }
@@ -345,13 +346,13 @@ impl Sink {
         self.leave(group);
         let inherited = self.inherited(engine, group);
         let marks = engine.sources_of(group).map(|source| Some((source, self.retired.get(&source)?.mark)));
-        let marks: BTreeMap<GroupId, Mark> = marks.collect::<Option<_>>().unwrap_or_default();
+        let marks: FlatMap<GroupId, Mark> = marks.collect::<Option<_>>().unwrap_or_default();
         let audit = Audit::new(group, applied.index, marks);
         let mut stream = Stream::new(engine, group, right, (applied.index, inherited, audit));
         // The mark has passed the rows that the database has refused, and only their pins remain.
         let pins = engine.pins(group).into_iter().flat_map(PinTable::iter).filter(|(_, pin)| *pin != Pin::Missing);
         pins.for_each(|(key, _)| stream.changed.add_key(&self.settings, key));
-        self.streams.insert(group, stream);
+        self.streams.insert(group, Box::new(stream));
         self.look_at(now, group);
     }
 
@@ -459,7 +460,7 @@ impl Sink {
     #[must_use]
     pub fn guard(&self, ask: &Ask) -> Guard {
         let stream = self.streams.get(&ask.group).filter(|stream| stream.waits_for(ask.number));
-        stream.map(Stream::guard).unwrap_or_default()
+        stream.map(|stream| stream.guard()).unwrap_or_default()
     }
 
     /// Claims every idle group again whose record in the database is missing or not as this writer left it.
@@ -548,7 +549,7 @@ impl Sink {
     /// Returns the last entry through which the database has everything; `None` if the group is not written from here.
     #[must_use]
     pub fn through(&self, group: GroupId) -> Option<LogIndex> {
-        self.streams.get(&group).map(Stream::through)
+        self.streams.get(&group).map(|stream| stream.through())
     }
 
     /// Returns when [`Sink::next`] has something to ask, as far as is known; an answer may change that.
@@ -559,7 +560,7 @@ impl Sink {
 
     /// Returns how far the database is with each group that is written from here.
     pub fn progress(&self) -> impl Iterator<Item = Progress> {
-        self.streams.values().map(Stream::progress)
+        self.streams.values().map(|stream| stream.progress())
     }
 
     /// Returns how often a batch has left out a key because it holds a set, sorted set, list or stream.

@@ -39,7 +39,7 @@ mod serving;
 mod stream;
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use crate::base::ids::{EntryId, GroupId, Incarnation, NodeId, ReplicaId};
 use crate::base::time::Instant;
@@ -49,6 +49,8 @@ use crate::machine::command::Command;
 use crate::machine::extension::Encoded;
 use crate::machine::versions::Kind;
 use crate::machine::versions::store::Store;
+use crate::util::cold::ColdCollect;
+use crate::util::flat::{FlatMap, FlatSet};
 
 pub use crate::machine::versions::rule::Rule;
 pub use crate::machine::versions::vector::{Causality, ParseError, VersionVector};
@@ -70,9 +72,9 @@ const RESEND_EVERY: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub struct Versions {
     node: Node,
-    groups: BTreeMap<GroupId, Group>,
+    groups: FlatMap<GroupId, Box<Group>>,
     /// The groups that have pending writes, waiting requests or a timer.
-    active: BTreeSet<GroupId>,
+    active: FlatSet<GroupId>,
     needs_review: bool,
     wake_at: Option<Instant>,
 }
@@ -82,9 +84,9 @@ pub struct Versions {
 struct Node {
     cluster: String,
     /// Every node of the cluster.
-    roster: BTreeSet<NodeId>,
+    roster: FlatSet<NodeId>,
     /// The latest known incarnation of each node. Earlier ones are replaced, and their messages ignored.
-    latest: BTreeMap<NodeId, Incarnation>,
+    latest: FlatMap<NodeId, Incarnation>,
     /// Each with the last arrival before it.
     outputs: VecDeque<(u64, Output)>,
     journal: Option<saving::Journal>,
@@ -173,7 +175,7 @@ impl Versions {
     #[must_use]
     pub fn new(cluster: &str) -> Self {
         let node = Node { cluster: cluster.to_owned(), ..Node::default() };
-        Self { node, groups: BTreeMap::new(), active: BTreeSet::new(), needs_review: true, wake_at: None }
+        Self { node, groups: FlatMap::new(), active: FlatSet::new(), needs_review: true, wake_at: None }
     }
 
     /// Whether a command is for [`Versions::submit`] instead of the engine.
@@ -287,13 +289,13 @@ impl Versions {
             Output::Reply { token, .. } => Some(*token),
             Output::Send { .. } => None,
         });
-        waiting.chain(decided).collect()
+        waiting.chain(decided).cold_collect()
     }
 
     fn activate(&mut self, id: GroupId) -> (&mut Group, &mut Node) {
         self.active.insert(id);
         self.wake_at = Some(Instant(0));
-        (self.groups.entry(id).or_insert_with(|| Group::new(id)), &mut self.node)
+        (self.groups.entry(id).or_insert_with(|| Box::new(Group::new(id))), &mut self.node)
     }
 
     #[inline(never)]
@@ -313,9 +315,9 @@ impl Versions {
         if !core::mem::take(&mut self.needs_review) {
             return;
         }
-        for (_, mut source) in self.groups.extract_if(.., |id, _| !engine.has_group(*id)).collect::<Vec<_>>() {
+        for (_, mut source) in self.groups.extract_if(|id, _| !engine.has_group(*id)).collect::<Vec<_>>() {
             for (id, slots) in engine.successors() {
-                self.groups.entry(id).or_insert_with(|| Group::new(id)).inherit(&mut source, slots);
+                self.groups.entry(id).or_insert_with(|| Box::new(Group::new(id))).inherit(&mut source, slots);
             }
         }
         for site in engine.sites() {
@@ -323,7 +325,7 @@ impl Versions {
         }
         for site in engine.sites() {
             let id = site.update.active.group;
-            if self.groups.entry(id).or_insert_with(|| Group::new(id)).review(&self.node, &site, now) {
+            if self.groups.entry(id).or_insert_with(|| Box::new(Group::new(id))).review(&self.node, &site, now) {
                 self.activate(id);
             }
         }

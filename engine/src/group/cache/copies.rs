@@ -6,14 +6,14 @@
 //! # Bounds
 //! One byte limit for all groups, including per-answer overhead. One key may use at most an eighth of it.
 
-use std::collections::BTreeMap;
-
 use hashlink::LinkedHashMap;
 
 use super::touched::{Scope, digest_of};
 use crate::base::ids::{EntryId, GroupId, LogIndex, Slot};
 use crate::base::slots::slot_of;
 use crate::machine::command::Command;
+use crate::util::flat::FlatMap;
+use crate::util::id_map::IdMap;
 
 /// Memory charged per answer on top of its bytes and the command's.
 const OVERHEAD_BYTES: usize = 160;
@@ -25,7 +25,7 @@ const ANSWERS_MAX: usize = 1024;
 pub struct Copies {
     bytes_max: usize,
     bytes: usize,
-    groups: BTreeMap<GroupId, Changed>,
+    groups: FlatMap<GroupId, Changed>,
     /// By group and digest of the key; what was read last comes last.
     kept: LinkedHashMap<(GroupId, u64), Kept>,
     scratch: Vec<u8>,
@@ -38,7 +38,7 @@ struct Changed {
     generation: u64,
     /// The last entry that may have changed any key; and any of a slot.
     all: LogIndex,
-    slots: BTreeMap<Slot, LogIndex>,
+    slots: IdMap<Slot, LogIndex>,
 }
 
 /// Answers about one key.

@@ -20,7 +20,7 @@ mod suspension;
 
 use core::panic::AssertUnwindSafe;
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use super::admission::{RETRY_AFTER, broken_limit, is_versioned_write};
@@ -41,6 +41,7 @@ use crate::machine::keys::key_clock::KeyClock;
 use crate::machine::watches;
 use crate::protocol::entry::{BODY_BYTES_MAX, EntryKind};
 use crate::storage::replica::{Awaited, Replica, WatchScan};
+use crate::util::id_map::IdMap;
 use crate::util::lazy_box::Empty;
 use suspension::Slicing;
 
@@ -100,7 +101,7 @@ impl Empty for Evaluations {
         bytes: 0,
         awaited: None,
         is_database_stalled: false,
-        unapplied: Unapplied { scanned: LogIndex(0), barrier: LogIndex(0), by_slot: BTreeMap::new() },
+        unapplied: Unapplied { scanned: LogIndex(0), barrier: LogIndex(0), by_slot: IdMap::new() },
         messages: VecDeque::new(),
     };
 }
@@ -135,12 +136,12 @@ struct Unapplied {
     scanned: LogIndex,
     /// The last that affects all slots.
     barrier: LogIndex,
-    by_slot: BTreeMap<Slot, LogIndex>,
+    by_slot: IdMap<Slot, LogIndex>,
 }
 
 impl Unapplied {
     /// Scans the new entries, and brings the drafts up to date or discards them.
-    fn scan(&mut self, replica: &Replica, shared: &Shared, drafts: &mut BTreeMap<Slot, Draft>) {
+    fn scan(&mut self, replica: &Replica, shared: &Shared, drafts: &mut IdMap<Slot, Draft>) {
         if self.scanned <= replica.applied.index {
             self.by_slot.clear();
         }
@@ -171,7 +172,7 @@ impl Unapplied {
 /// The state of one group's queue within one turn.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
-    drafts: BTreeMap<Slot, Draft>,
+    drafts: IdMap<Slot, Draft>,
     /// The result of the first request, while the log has no room for it.
     evaluated: Option<Evaluated>,
     /// By all groups.

@@ -32,7 +32,7 @@ mod writes;
 use core::hash::{Hash, Hasher};
 use core::panic::AssertUnwindSafe;
 use core::time::Duration;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, LogIndex};
@@ -46,6 +46,7 @@ use crate::machine::keys::kv::digest_of_key;
 use crate::machine::read_through::{self, LOAD_FAILED, NEEDS_UPGRADE, Need, visit_needs};
 use crate::machine::state::State;
 use crate::storage::log::LogFull;
+use crate::util::flat::FlatSet;
 use crate::util::lazy_box::Empty;
 use copies::Check;
 pub(crate) use copies::Copies;
@@ -98,7 +99,7 @@ pub(crate) struct SharedReadThrough {
     /// The same for the sink.
     is_sink_stalled: bool,
     /// The groups whose leader may have keys to unpin.
-    pub(crate) groups: BTreeSet<GroupId>,
+    pub(crate) groups: FlatSet<GroupId>,
 }
 
 impl core::fmt::Debug for SharedReadThrough {

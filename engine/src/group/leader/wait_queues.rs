@@ -35,6 +35,7 @@ use crate::machine::growth::growth_max;
 use crate::machine::leases::lease::{LeaseChange, LeaseNews, LeaseVerb};
 use crate::machine::module::Notice;
 use crate::storage::log::LogFull;
+use crate::util::id_map::IdMap;
 use crate::util::lazy_box::Empty;
 use crate::util::wheel::TimerId;
 
@@ -60,7 +61,7 @@ pub(in crate::group) struct WaitQueues {
     /// By number, in the order in which they came.
     waiters: BTreeMap<u64, Waiter>,
     /// Called waiters, by the index of their entry.
-    called: BTreeMap<LogIndex, (u64, Waiter)>,
+    called: IdMap<LogIndex, (u64, Waiter)>,
     /// Resources that may have become free.
     freed: Vec<What>,
     /// When to retry `freed` after the log was full.
@@ -116,7 +117,7 @@ impl Empty for WaitQueues {
     const EMPTY: &'static Self = &Self {
         queues: BTreeMap::new(),
         waiters: BTreeMap::new(),
-        called: BTreeMap::new(),
+        called: IdMap::new(),
         freed: Vec::new(),
         retry_at: None,
         full: None,

@@ -4,10 +4,10 @@
 //! Round trips are [effective](effective_round_trip) ones.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use crate::base::ids::NodeId;
 use crate::protocol::topology::{ROUND_TRIP_MAX, Topology, effective_round_trip};
+use crate::util::flat::FlatMap;
 
 /// A peer is near if another's round trip exceeds 1.5 times its own by this.
 const NEARER_BY: Duration = Duration::from_millis(2);
@@ -16,7 +16,7 @@ const NEARER_BY: Duration = Duration::from_millis(2);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Distances {
     /// Those that are not zero.
-    round_trips: BTreeMap<NodeId, Duration>,
+    round_trips: FlatMap<NodeId, Duration>,
     near: Vec<NodeId>,
     down: Vec<NodeId>,
     is_cut_off: bool,

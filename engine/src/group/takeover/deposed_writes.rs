@@ -32,6 +32,7 @@ use crate::machine::extension::transaction;
 use crate::machine::receipts::is_logged_as_sent;
 use crate::storage::log::Log;
 use crate::storage::replica::{Replica, apply};
+use crate::util::cold::ColdSort;
 
 use crate::group::{Group, Shared};
 
@@ -110,7 +111,7 @@ impl OrphanedWrites {
             self.0.push_back(OrphanedWrite { id, token, deadline, copy, read_at: Some(time) });
         }
         // Stable, so a write stays before its reads.
-        self.0.make_contiguous().sort_by_key(|left| left.id.index);
+        self.0.make_contiguous().cold_sort_by_key(|left| left.id.index);
     }
 
     /// Gives a leader the writes that are in its log, and ends the others.

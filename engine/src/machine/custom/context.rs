@@ -11,6 +11,7 @@ use crate::base::planted;
 use crate::base::time::nanos;
 use crate::machine::keys::kv::digest_of_record;
 use crate::machine::module::Notice;
+use crate::util::cold::ColdCollect;
 
 /// Counted for each timer and each published message.
 const ITEM_BYTES: usize = 64;
@@ -148,6 +149,6 @@ impl Serialize for Timers {
 impl<'de> Deserialize<'de> for Timers {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let by_id = BTreeMap::<u64, u64>::deserialize(deserializer)?;
-        Ok(Self { by_deadline: by_id.iter().map(|(id, deadline)| (*deadline, *id)).collect(), by_id })
+        Ok(Self { by_deadline: by_id.iter().map(|(id, deadline)| (*deadline, *id)).cold_collect(), by_id })
     }
 }

@@ -20,6 +20,8 @@ use crate::machine::keys::key::Key;
 use crate::machine::keys::precopy::Trackers;
 use crate::machine::module::{Append, Context, ModuleState};
 use crate::machine::table::{Changed, Divisible, Part, Totals};
+use crate::util::flat::FlatMap;
+use crate::util::id_map::IdMap;
 
 /// The reply buffer keeps no more than this between calls.
 const SCRATCH_BYTES_MAX: usize = 64 << 10;
@@ -43,10 +45,10 @@ type Name = (Slot, Key);
 struct Index {
     digest: u64,
     used_bytes: usize,
-    slot_bytes: BTreeMap<Slot, usize>,
+    slot_bytes: IdMap<Slot, usize>,
     due: BTreeSet<(LogTime, Name)>,
     /// No set is empty.
-    by_standing: BTreeMap<Standing, BTreeSet<Name>>,
+    by_standing: FlatMap<Standing, BTreeSet<Name>>,
 }
 
 /// The default stands for no instance.

@@ -22,6 +22,7 @@ use crate::machine::keys::kv::{Garbage, digest_of_record};
 use crate::machine::keys::precopy::Trackers;
 use crate::machine::module::{Append, Context, ModuleState};
 use crate::machine::table::{AnyTable, Changed, Divisible, Part, Push, SLOT_BYTES_MAX, Totals};
+use crate::util::id_map::IdMap;
 
 const KIND: u8 = 16;
 /// A stream's struct and the root nodes of its maps.
@@ -117,7 +118,7 @@ struct Summary {
 struct Sums {
     digest: u64,
     used_bytes: usize,
-    slot_bytes: BTreeMap<Slot, usize>,
+    slot_bytes: IdMap<Slot, usize>,
     due: BTreeSet<(LogTime, Name)>,
     counts: EventCounts,
 }

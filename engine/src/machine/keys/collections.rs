@@ -34,7 +34,6 @@ pub(crate) mod waiting;
 
 use core::time::Duration;
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use super::history::SideEffect;
@@ -46,6 +45,7 @@ use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, items};
 use crate::machine::descriptor::{Access, Descriptor, Keys, UNKNOWN};
 use crate::machine::extension::{Encoded, Extension};
+use crate::util::flat::FlatMap;
 use args::Args;
 use spec::{Handler, Spec};
 
@@ -86,7 +86,7 @@ fn all() -> impl Iterator<Item = (Id, &'static Spec)> {
     (MODULE..).zip(FAMILIES).flat_map(family)
 }
 
-static BY_NAME: LazyLock<BTreeMap<&str, Id>> = LazyLock::new(|| all().map(|(id, spec)| (spec.name, id)).collect());
+static BY_NAME: LazyLock<FlatMap<&str, Id>> = LazyLock::new(|| all().map(|(id, spec)| (spec.name, id)).collect());
 
 /// Finds one of [`names`].
 #[must_use]

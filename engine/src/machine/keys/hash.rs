@@ -8,6 +8,7 @@ use super::strings::{
 };
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Flags, Op, items};
+use crate::util::cold::ColdCollect;
 
 const FIELD_NOT_INTEGER: &str = "ERR hash value is not an integer";
 const FIELD_NOT_FLOAT: &str = "ERR hash value is not a float";
@@ -37,7 +38,7 @@ fn has_room_for<'a>(kv: &Kv, key: &[u8], pairs: impl Iterator<Item = (&'a [u8], 
     if len + pairs.clone().map(|(field, value)| len_of(field, value)).sum::<usize>() <= HASH_BYTES_MAX {
         return true;
     }
-    let last: BTreeMap<&[u8], &[u8]> = pairs.collect();
+    let last: BTreeMap<&[u8], &[u8]> = pairs.cold_collect();
     let freed = last.keys().filter_map(|field| fields.value(field).map(|value| len_of(field, value))).sum::<usize>();
     len - freed + last.iter().map(|(field, value)| len_of(field, value)).sum::<usize>() <= HASH_BYTES_MAX
 }

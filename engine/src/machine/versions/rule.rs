@@ -11,6 +11,7 @@ use super::key::Sibling;
 use super::vector::ParseError;
 use crate::base::ids::NodeId;
 use crate::base::limits::NODES_MAX;
+use crate::util::flat::FlatSet;
 
 /// How the value of a key is chosen among its siblings. Ties go to the higher node id, then to its later write.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,7 +38,7 @@ impl Rule {
     pub(crate) fn is_valid(&self) -> bool {
         let Self::Priority(nodes) = self else { return true };
         (1..=NODES_MAX).contains(&nodes.len())
-            && nodes.iter().collect::<BTreeSet<_>>().len() == nodes.len()
+            && nodes.iter().copied().collect::<FlatSet<_>>().len() == nodes.len()
             && !nodes.contains(&NodeId(0))
     }
 

@@ -18,7 +18,6 @@
 //! Long polls are limited to half of a CPU's limit on waiting requests. Further ones are refused.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use crate::base::ids::{GroupId, LogIndex};
 use crate::base::time::Instant;
@@ -26,11 +25,12 @@ use crate::engine::Engine;
 use crate::machine::command::Command;
 use crate::shard::Failed;
 use crate::shard::router::{StoredTask, Task};
+use crate::util::flat::FlatMap;
 
 /// The waiting long polls, by group. `R` names a requester.
 #[derive(Debug)]
 pub(in crate::shard) struct LongPolls<R> {
-    groups: BTreeMap<GroupId, Vec<LongPoll<R>>>,
+    groups: FlatMap<GroupId, Vec<LongPoll<R>>>,
     count: usize,
 }
 
@@ -45,7 +45,7 @@ struct LongPoll<R> {
 
 impl<R> LongPolls<R> {
     pub(in crate::shard) fn new() -> Self {
-        Self { groups: BTreeMap::new(), count: 0 }
+        Self { groups: FlatMap::new(), count: 0 }
     }
 
     /// Parks a long poll if its group, which is led here, has not changed yet. Returns whether it did.

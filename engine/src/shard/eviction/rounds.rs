@@ -4,12 +4,12 @@
 //! The host's monotonic clock.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use super::sampler::{Choice, Round};
 use crate::base::ids::GroupId;
 use crate::base::time::Instant;
 use crate::engine::Engine;
+use crate::util::flat::FlatMap;
 
 const INTERVAL: Duration = Duration::from_millis(1);
 /// While rounds have no effect.
@@ -29,7 +29,7 @@ pub(super) struct Shortage {
     fruitless: usize,
     /// Whether that was all of them.
     is_exhausted: bool,
-    in_flight: BTreeMap<GroupId, InFlight>,
+    in_flight: FlatMap<GroupId, InFlight>,
 }
 
 /// Victims that a leader has been given.
@@ -44,7 +44,7 @@ struct InFlight {
 impl Shortage {
     pub(super) fn new(now: Instant, engine: &Engine) -> Self {
         let progress = (now, engine.evicted_count());
-        Self { due_at: now, progress, fruitless: 0, is_exhausted: false, in_flight: BTreeMap::new() }
+        Self { due_at: now, progress, fruitless: 0, is_exhausted: false, in_flight: FlatMap::new() }
     }
 
     pub(super) fn due_at(&self) -> Instant {

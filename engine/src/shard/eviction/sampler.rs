@@ -7,8 +7,6 @@
 //! # Bounds
 //! A round looks at about [`LOOKS_MAX`] keys, and names about [`NAME_BYTES_MAX`] of them.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
@@ -17,6 +15,7 @@ use crate::base::ids::{GroupId, LogIndex};
 use crate::engine::Engine;
 use crate::group::Group;
 use crate::machine::keys::kv::{Hand, Sampled};
+use crate::util::flat::FlatMap;
 
 const LOOKS_MIN: usize = 64;
 const LOOKS_MAX: usize = 4096;
@@ -28,7 +27,7 @@ const NAME_BYTES_MAX: usize = 128 << 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Sampler {
-    hands: BTreeMap<GroupId, Hand>,
+    hands: FlatMap<GroupId, Hand>,
     /// The group that was visited last.
     last: GroupId,
     /// How many keys the next round looks at.
@@ -52,7 +51,7 @@ pub(super) enum Choice {
 #[derive(Debug, Default)]
 pub(super) struct Round {
     /// The victims of each group, and their bytes.
-    pub(super) victims: BTreeMap<GroupId, (Victims, usize)>,
+    pub(super) victims: FlatMap<GroupId, (Victims, usize)>,
     pub(super) looked: usize,
     pub(super) has_candidates: bool,
     /// All keys of the CPU, and an estimate of the evictable ones.

@@ -3,7 +3,6 @@
 //! Unlike changes, messages always come from the leader, also to a node with a replica. They so arrive one hop after the commit,
 //! while followers stay lazy and an entry without messages costs nothing. A leader's own node watches it without a connection.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::path::{Address, Detour, Path};
@@ -19,6 +18,7 @@ use crate::protocol::entry::BODY_BYTES_MAX;
 use crate::protocol::topology::{Relays, Topology};
 use crate::shard::Host;
 use crate::shard::router::RoutingTable;
+use crate::util::flat::FlatSet;
 
 /// Only a batch of one entry is larger.
 const BATCH_BYTES: usize = 1 << 20;
@@ -30,7 +30,7 @@ pub(in crate::shard) struct MessageRelay {
     watchers: Watchers,
     relays: Relays,
     /// The nodes that have connected since this one stopped broadcasting.
-    newcomers: BTreeSet<NodeId>,
+    newcomers: FlatSet<NodeId>,
 }
 
 impl MessageRelay {
@@ -128,7 +128,7 @@ impl MessageRelay {
 struct Messages<'a> {
     engine: &'a Engine,
     relays: &'a Relays,
-    newcomers: &'a BTreeSet<NodeId>,
+    newcomers: &'a FlatSet<NodeId>,
 }
 
 impl Topic for Messages<'_> {

@@ -8,8 +8,6 @@
 //! # Bounds
 //! One position per group. A review looks at each group once.
 
-use std::collections::BTreeMap;
-
 use super::path::{Address, Path};
 use super::{BEGIN_WITHIN, Batch, END_WITHIN, Message, Outgoing, RENEW_EVERY, RETRY_EVERY, Request, Start};
 use crate::base::ids::{GroupId, NodeId, Slot};
@@ -20,6 +18,7 @@ use crate::machine::publication::Publication;
 use crate::protocol::topology::Relays;
 use crate::shard::router::RoutingTable;
 use crate::shard::{Host, Published};
+use crate::util::flat::FlatMap;
 
 #[derive(Debug, Default)]
 pub(super) struct Subscription {
@@ -27,7 +26,7 @@ pub(super) struct Subscription {
     began_at: Option<Instant>,
     /// Whether it began while leaders were still broadcasting.
     spans_upgrade: bool,
-    watches: BTreeMap<GroupId, Watch>,
+    watches: FlatMap<GroupId, Watch>,
     /// The version of the routing table at the last review.
     version: Option<u64>,
     review_at: Instant,

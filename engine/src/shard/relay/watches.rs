@@ -1,7 +1,5 @@
 //! Requests the changes of the groups that this node is no member of, and hands each group to and from the local scan.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use super::{BEGIN_WITHIN, Batch, END_WITHIN, Item, Message, Outgoing, RENEW_EVERY, RETRY_EVERY, Request, Start};
 use crate::base::ids::{EntryId, GroupId, NodeId, Slot};
 use crate::base::slots::SlotRange;
@@ -10,14 +8,15 @@ use crate::engine::Engine;
 use crate::shard::change_scan::{self, ChangeScan, Coverage};
 use crate::shard::router::RoutingTable;
 use crate::shard::{Changed, Host};
+use crate::util::flat::{FlatMap, FlatSet};
 
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Watches {
-    all: BTreeMap<GroupId, Watch>,
+    all: FlatMap<GroupId, Watch>,
     /// The groups that the local scan has, with the loss generation at which it got them.
-    local: BTreeMap<GroupId, u64>,
+    local: FlatMap<GroupId, u64>,
     /// The partitions whose groups were all known at some review, by first group.
-    known: BTreeSet<GroupId>,
+    known: FlatSet<GroupId>,
     began_at: Option<Instant>,
     /// The version of the routing table at the last review.
     version: u64,
@@ -128,7 +127,7 @@ impl Watches {
         }
         self.end_watches(host, (engine, table), scan);
         let is_ending = |(group, watch): (&GroupId, &Watch)| watch.retired_at.map(|_| table.first_group(*group));
-        let ending: BTreeSet<GroupId> = self.all.iter().filter_map(is_ending).collect();
+        let ending: FlatSet<GroupId> = self.all.iter().filter_map(is_ending).collect();
         let mut outgoing = Outgoing(Vec::new());
         for (&group, watch) in &mut self.all {
             let source = table.leader(group).or(watch.source);

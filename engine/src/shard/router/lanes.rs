@@ -10,12 +10,13 @@
 //! One lane per group. A lane stays closed no longer than its requests' deadlines.
 
 use core::num::NonZeroU32;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::task::Effect;
 use crate::base::ids::{GroupId, NodeId};
 use crate::base::time::Instant;
 use crate::protocol::partition::ByGroup;
+use crate::util::id_map::IdMap;
 
 /// The lanes of one CPU, indexed by group.
 #[derive(Debug)]
@@ -64,7 +65,7 @@ impl Overtakers {
 struct Latest {
     of_all: u64,
     of_unknown: u64,
-    by_connection: BTreeMap<NonZeroU32, u64>,
+    by_connection: IdMap<NonZeroU32, u64>,
 }
 
 impl Latest {

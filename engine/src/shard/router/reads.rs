@@ -6,7 +6,7 @@
 //! The host limits a connection's requests. A read waits at most [`READ_INDEX_TIMEOUT`] for its leader.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use super::read_index::{ReadIndexes, Round, Status};
 use super::task::EVERYTHING;
@@ -16,6 +16,7 @@ use crate::base::time::Instant;
 use crate::engine::Engine;
 use crate::machine::command::Command;
 use crate::machine::extension::routing::Kind;
+use crate::util::id_map::IdMap;
 
 const READ_INDEX_TIMEOUT: Duration = Duration::from_millis(100);
 /// A farther leader gets the read itself. That takes no longer than a query, which it declines if it has no lease.
@@ -52,7 +53,7 @@ struct Missed {
     /// The sequence number of the last, or of the last queued read that may have to follow one.
     last: u64,
     /// By slot: the last request that was queued when one was routed.
-    behind: BTreeMap<Slot, u64>,
+    behind: IdMap<Slot, u64>,
 }
 
 #[derive(Clone, Copy, Debug)]

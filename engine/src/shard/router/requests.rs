@@ -19,6 +19,7 @@ use crate::base::planted;
 use crate::base::time::Instant;
 use crate::group::output::Token;
 use crate::protocol::serial::Serial;
+use crate::util::cold::ColdSort;
 use crate::util::sync::hardware::{prefetch_all_for_write, touch_all};
 
 /// Who executes a request.
@@ -230,7 +231,9 @@ impl<O: Copy> Requests<O> {
             let Wait::Local { deadline, .. } = row.wait else { return None };
             (row.request?.group == group && row.ticket.is_none()).then_some((deadline, index))
         };
-        for (deadline, index) in self.rows.iter().enumerate().filter_map(arrival).collect::<BTreeSet<_>>() {
+        let mut arrivals: Vec<_> = self.rows.iter().enumerate().filter_map(arrival).collect();
+        arrivals.cold_sort();
+        for (deadline, index) in arrivals {
             let row = &mut self.rows[index];
             row.ticket = Some(self.lanes.close_for(group, None));
             row.kept_until = row.kept_until.map(|until| until.max(deadline));

@@ -1,6 +1,6 @@
 //! The routing table: which group owns a slot, and which node leads that group, as last published by the consistent core.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::base::ids::{GroupId, NodeId, ReplicaId, Slot};
@@ -9,6 +9,7 @@ use crate::config::GroupConfig;
 use crate::control::record::News;
 use crate::protocol::partition::{ByGroup, PartitionMap, Successor, first_group};
 use crate::protocol::serial::short_epoch;
+use crate::util::flat::{FlatMap, FlatSet};
 
 pub use crate::control::update::GroupNews;
 
@@ -29,13 +30,13 @@ pub struct RoutingTable {
     version: u64,
     partitions: SlotMap,
     /// By first group: the partitions that have been split.
-    maps: BTreeMap<GroupId, Arc<PartitionMap>>,
+    maps: FlatMap<GroupId, Arc<PartitionMap>>,
     /// What every request needs, in few cache lines.
     summaries: ByGroup<Summary>,
     /// `None` until the core has formed the group.
     groups: ByGroup<Option<GroupNews>>,
     /// Groups that were assigned to this node when it was already a member of others, and that it is still copying.
-    additional: BTreeSet<GroupId>,
+    additional: FlatSet<GroupId>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -52,10 +53,10 @@ impl RoutingTable {
         Self {
             version: 0,
             partitions: slots,
-            maps: BTreeMap::new(),
+            maps: FlatMap::new(),
             summaries: ByGroup::new(slots.partition_count()),
             groups: ByGroup::new(slots.partition_count()),
-            additional: BTreeSet::new(),
+            additional: FlatSet::new(),
         }
     }
 

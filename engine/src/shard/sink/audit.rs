@@ -12,7 +12,7 @@
 //! The queue takes about [`QUEUE_BYTES_MAX`], and twice that after a claim. When it is full, transitions wait in the log.
 
 use core::ops::ControlFlow;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::{Mark, Settings, succession};
@@ -23,6 +23,7 @@ use crate::machine::automaton::TRANSITION;
 use crate::machine::command::Command;
 use crate::machine::module::Effect;
 use crate::protocol::entry::Entry;
+use crate::util::flat::FlatMap;
 
 const QUEUE_BYTES_MAX: usize = 4 << 20;
 /// What a queued record takes beside its texts.
@@ -83,7 +84,7 @@ pub(super) struct Audit {
     queue: VecDeque<Queued>,
     bytes: usize,
     /// The last known marks of all groups that this one has replaced, or of none.
-    source_marks: BTreeMap<GroupId, Mark>,
+    source_marks: FlatMap<GroupId, Mark>,
 }
 
 #[derive(Debug)]
@@ -97,7 +98,7 @@ struct Queued {
 
 impl Audit {
     /// Starts with the entries after `applied`. The first claim adds the earlier ones that the database lacks.
-    pub(super) fn new(group: GroupId, applied: LogIndex, source_marks: BTreeMap<GroupId, Mark>) -> Self {
+    pub(super) fn new(group: GroupId, applied: LogIndex, source_marks: FlatMap<GroupId, Mark>) -> Self {
         Self { group, written: applied, collected: applied, queue: VecDeque::new(), bytes: 0, source_marks }
     }
 
@@ -116,7 +117,7 @@ impl Audit {
         // A merged group inherits the lowest mark of its sources. The others hold too, unless the database has lost commits.
         let inherited = succession::oldest(self.source_marks.values().copied().map(Some));
         let is_intact = inherited.is_some_and(|known| known.through <= mark.through && known.latest <= mark.latest);
-        let source_marks = if is_intact { self.source_marks.clone() } else { BTreeMap::new() };
+        let source_marks = if is_intact { self.source_marks.clone() } else { FlatMap::new() };
         let newer = core::mem::replace(self, Self::new(self.group, mark.through, source_marks));
         if let Some(base) = engine.seeded_at(self.group).filter(|base| mark.through < *base) {
             self.inherit(settings, engine, base);

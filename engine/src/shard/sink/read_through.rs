@@ -39,13 +39,14 @@ impl Sink {
             }
         }
         for group in engine.groups_with_pins() {
-            let stream = self.streams.get(&group).filter(|stream| stream.leads_in(engine.serves(group)));
+            let stream =
+                self.streams.get(&group).map(Box::as_ref).filter(|stream| stream.leads_in(engine.serves(group)));
             let confirmed = stream.filter(|_| !self.answered.contains(&group));
             let stored = confirmed.map(Stream::settled_through).unwrap_or_default();
             let copies = stream.map_or(Copies::Unknown, Stream::copies);
             engine.unpin_stored(now, group, stored, &|key| stream.is_none_or(|stream| stream.lacks(key)), copies);
             if matches!(copies, Copies::Stale) && engine.has_checked_copies(group) {
-                self.streams.get_mut(&group).into_iter().for_each(Stream::claim_without_copies);
+                self.streams.get_mut(&group).into_iter().for_each(|stream| stream.claim_without_copies());
                 self.look_at(now, group);
             }
         }

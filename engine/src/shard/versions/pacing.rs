@@ -1,10 +1,9 @@
 //! Keeps a backlog of pending writes from crowding out the log: in each turn, and on each connection.
 
-use std::collections::BTreeMap;
-
 use super::RESEND_EVERY;
 use crate::base::ids::NodeId;
 use crate::base::time::Instant;
+use crate::util::flat::FlatMap;
 
 /// Bytes of writes that a CPU sends to one peer, or appends, in one turn. Also the size of a log entry.
 pub(super) const TURN_BYTES: usize = 256 << 10;
@@ -17,7 +16,7 @@ const WINDOW_BYTES: usize = 256 << 10;
 pub(super) struct Pacing {
     /// How many groups share the current turn.
     groups: usize,
-    windows: BTreeMap<NodeId, Window>,
+    windows: FlatMap<NodeId, Window>,
 }
 
 #[derive(Debug, Default)]

@@ -17,6 +17,7 @@ use crate::machine::versions::clock::{Actor, Clock, Dot};
 use crate::machine::versions::codec::Bytes;
 use crate::machine::versions::store::Store;
 use crate::machine::versions::write::Write;
+use crate::util::cold::ColdSort;
 
 /// The memory of a write, an overlay and a stream, beyond keys, values and clocks: queues and trees are half empty.
 const WRITE_BYTES: usize = 2 * size_of::<Held>() + 64;
@@ -132,7 +133,9 @@ impl Pending {
             .streams
             .iter()
             .flat_map(|(id, (_, stream))| stream.held().map(|held| (held.arrival, (*id, &held.write))));
-        held.collect::<BTreeMap<_, _>>().into_values().collect()
+        let mut held: Vec<_> = held.collect();
+        held.cold_sort_by_key(|(arrival, _)| *arrival);
+        held.into_iter().map(|(_, write)| write).collect()
     }
 
     /// Iterates over the clients that wait for their writes.

@@ -3,8 +3,6 @@
 //! The replica waits until the writes it held are logged, has the leader append an entry, and answers once it has
 //! applied that entry itself. The client therefore reads its own change at this node.
 
-use std::collections::BTreeMap;
-
 use super::logging::RETRY_AFTER;
 use super::message::Message;
 use super::pending::Pending;
@@ -18,6 +16,7 @@ use crate::group::output::{Refusal, Token};
 use crate::machine::answer::AnswerSink;
 use crate::machine::versions::codec::Bytes;
 use crate::machine::versions::write::Operation;
+use crate::util::flat::FlatMap;
 
 /// Most proposals of one group. Each turn looks at all of them.
 const PROPOSALS_MAX: usize = 1024;
@@ -26,7 +25,7 @@ const PROPOSALS_MAX: usize = 1024;
 pub(super) struct Proposals {
     waiting: Vec<Proposal>,
     /// The latest proposal that each node has sent here, so that a duplicated message is not appended twice.
-    received: BTreeMap<NodeId, (Incarnation, u64)>,
+    received: FlatMap<NodeId, (Incarnation, u64)>,
 }
 
 #[derive(Debug)]

@@ -4,8 +4,6 @@
 //! the cluster, since a former replica may hold some. A node first stops listening to the replaced process, and agrees
 //! once it holds none of its writes. An agreement stays true, and an unreachable node only delays the retirement.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use super::message::Message;
 use super::pending::Pending;
 use super::{Node, RESEND_EVERY, Site};
@@ -17,6 +15,7 @@ use crate::group::output::Refusal;
 use crate::machine::versions::clock::{Actor, Clock};
 use crate::machine::versions::codec;
 use crate::machine::versions::write::Operation;
+use crate::util::flat::{FlatMap, FlatSet};
 
 #[derive(Debug, Default)]
 pub(super) struct Retirement {
@@ -27,9 +26,9 @@ pub(super) struct Retirement {
     /// The entry to apply before all slots are searched again, if that is needed.
     search_after: Option<LogIndex>,
     /// Floors that the search has found a use for, and the nodes that have agreed to each.
-    rounds: BTreeMap<Actor, BTreeSet<NodeId>>,
+    rounds: FlatMap<Actor, FlatSet<NodeId>>,
     /// The floors that all nodes have agreed to.
-    agreed: BTreeSet<Actor>,
+    agreed: FlatSet<Actor>,
     due: Option<Instant>,
 }
 
@@ -131,8 +130,7 @@ impl Retirement {
         if self.rounds.is_empty() {
             return;
         }
-        let voters: BTreeSet<NodeId> =
-            node.roster.iter().copied().chain(site.named().map(|named| named.node)).collect();
+        let voters: FlatSet<NodeId> = node.roster.iter().copied().chain(site.named().map(|named| named.node)).collect();
         self.rounds.retain(|floor, agreed| {
             if is_drained(pending, site, *floor) {
                 agreed.insert(site.me.node);
@@ -140,7 +138,7 @@ impl Retirement {
             for peer in site.connected.iter().filter(|peer| !agreed.contains(&peer.node)) {
                 node.send(*peer, site.update.active.group, &Message::Retire(*floor));
             }
-            if !agreed.is_superset(&voters) {
+            if !voters.iter().all(|voter| agreed.contains(voter)) {
                 return true;
             }
             self.agreed.insert(*floor);

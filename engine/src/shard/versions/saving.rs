@@ -20,6 +20,8 @@ use crate::machine::versions::store::Store;
 use crate::machine::versions::write::Write;
 use crate::storage::wal::record::Head;
 use crate::storage::wal::{Batch, Heir, WalError};
+use crate::util::cold::ColdSort;
+use crate::util::flat::FlatMap;
 
 /// The order of the variants and of their fields is part of the format.
 #[derive(Serialize, Deserialize)]
@@ -55,7 +57,7 @@ pub(crate) struct SavedVersions {
 }
 
 /// The groups of an engine, by slot.
-struct Owners(BTreeMap<Slot, (GroupId, SlotRange)>);
+struct Owners(FlatMap<Slot, (GroupId, SlotRange)>);
 
 impl Change<&Write> {
     fn encode(&self, out: &mut Vec<u8>) {
@@ -151,14 +153,17 @@ impl Versions {
         for SavedVersions { writes, counters, incarnations, .. } in saved {
             incarnations.into_iter().for_each(|replica| self.node.note_incarnation(replica));
             for (id, count) in counters.into_iter().filter(|(id, _)| id.actor == Actor::new(me, id.actor.loss_gen)) {
-                let group =
-                    owners.get(id.slot).map(|group| self.groups.entry(group).or_insert_with(|| Group::new(group)));
+                let group = owners
+                    .get(id.slot)
+                    .map(|group| self.groups.entry(group).or_insert_with(|| Box::new(Group::new(group))));
                 group.into_iter().for_each(|group| group.counters.raise(id.slot, id.actor.loss_gen, count));
             }
             let writes = writes
                 .into_iter()
                 .flat_map(|(id, writes)| writes.into_iter().map(move |(at, write)| (at, (id, write))));
-            for (id, write) in writes.collect::<BTreeMap<_, _>>().into_values() {
+            let mut writes: Vec<_> = writes.collect();
+            writes.cold_sort_by_key(|(arrival, _)| *arrival);
+            for (_, (id, write)) in writes {
                 let Some(owner) = owners.get(id.slot) else { continue };
                 let is_pending = |store: &&Store| write.n > Logged::of(store.clock(id.slot), id.actor).last();
                 if let Some(store) = engine.versions_store(owner).filter(is_pending) {

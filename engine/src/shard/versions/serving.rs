@@ -18,6 +18,7 @@ use crate::machine::versions::codec::{self, Bytes};
 use crate::machine::versions::store::Store;
 use crate::machine::versions::vector::Counts;
 use crate::machine::versions::write::{CONTEXT_LEN_MAX, Change, Operation, VALUE_BYTES_MAX, Write};
+use crate::util::flat::FlatSet;
 
 /// A replica refuses a put that would leave more siblings. Merging a network partition can still exceed it.
 const SIBLINGS_MAX: usize = 64;
@@ -179,7 +180,7 @@ impl Group {
         match acknowledge {
             Acknowledge::Copies(1) => return Ok(()),
             Acknowledge::Copies(need) => {
-                let max = call.site.named().map(|replica| replica.node).collect::<BTreeSet<_>>().len();
+                let max = call.site.named().map(|replica| replica.node).collect::<FlatSet<_>>().len();
                 if !(1..=max).contains(&usize::from(need)) {
                     return Err(Error::Copies { max });
                 }

@@ -13,7 +13,7 @@
 mod track;
 
 use core::time::Duration;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::io;
 
 use self::track::{Change, Track};
@@ -24,6 +24,7 @@ use crate::engine::Engine;
 use crate::group::Group;
 use crate::shard::versions::Versions;
 use crate::storage::wal::record::Head;
+use crate::util::flat::FlatSet;
 
 /// How long after the last batch an empty one follows, so that damage to acknowledged data does not look like a torn tail.
 const IDLE_AFTER: Duration = Duration::from_millis(100);
@@ -55,7 +56,7 @@ pub struct Recorder {
     limits: Limits,
     tracks: Vec<Track>,
     /// The groups that have changed since they were last complete in a batch, and whether that is reason for a batch.
-    changed: BTreeSet<usize>,
+    changed: FlatSet<usize>,
     is_urgent: bool,
     is_listing_stale: bool,
     checkpoints: Checkpoints,
@@ -119,7 +120,7 @@ impl Recorder {
             mode,
             limits,
             tracks: engine.groups().iter().map(Track::new).collect(),
-            changed: BTreeSet::new(),
+            changed: FlatSet::new(),
             is_urgent: false,
             is_listing_stale: true,
             checkpoints: Checkpoints { due, replace_file: is_checkpointing, ..Checkpoints::default() },

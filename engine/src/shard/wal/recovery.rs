@@ -17,6 +17,7 @@ use crate::shard::versions::{SavedVersions, Versions};
 use crate::storage::wal::files::{Disk, End, WRONG_CHECKSUM, read_batches};
 use crate::storage::wal::record::{Head, visit_records};
 use crate::storage::wal::replay::Replayed;
+use crate::util::flat::FlatMap;
 
 /// The groups of one CPU, read and verified.
 #[derive(Debug, Default)]
@@ -51,7 +52,7 @@ struct Reading<'a, F> {
     listed: Vec<GroupId>,
     groups: BTreeMap<GroupId, Group>,
     /// With whether they continue the replica.
-    checkpoints: BTreeMap<GroupId, (Replayed, bool)>,
+    checkpoints: FlatMap<GroupId, (Replayed, bool)>,
     /// Entries that have been read since the applied ones were last counted.
     new_bytes: usize,
     versions: SavedVersions,

@@ -7,7 +7,7 @@
 //! It holds one replica of each group.
 
 use core::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 
 use super::{Batch, Disk, Recovery, Writer};
@@ -19,6 +19,8 @@ use crate::group::SavedGroup;
 use crate::machine::snapshot::SnapshotCursor;
 use crate::protocol::quorum::seal_quorum;
 use crate::storage::wal::record::{Beginning, Head};
+use crate::util::cold::ColdSort;
+use crate::util::flat::FlatSet;
 
 const CHUNK_BYTES: usize = 1 << 20;
 
@@ -35,7 +37,7 @@ pub struct Salvaged {
     /// The latest that any log has.
     update: Option<News>,
     /// The incarnations whose replicas have been compared.
-    compared: BTreeSet<ReplicaId>,
+    compared: FlatSet<ReplicaId>,
 }
 
 impl Salvage {
@@ -57,14 +59,14 @@ impl Salvage {
     #[must_use]
     pub fn into_groups(self) -> Vec<Salvaged> {
         let mut groups: Vec<Salvaged> = self.groups.into_values().collect();
-        groups.sort_by_key(|group| Reverse((group.best.replica.last(), group.best.id)));
+        groups.cold_sort_by_key(|group| Reverse((group.best.replica.last(), group.best.id)));
         let mut chosen: Vec<Salvaged> = Vec::new();
         for group in groups {
             if !chosen.iter().any(|later| later.slots().overlaps(group.slots())) {
                 chosen.push(group);
             }
         }
-        chosen.sort_by_key(|group| group.slots().first);
+        chosen.cold_sort_by_key(|group| group.slots().first);
         chosen
     }
 }

@@ -7,8 +7,6 @@
 //! | The replicas hold it | `COMMITTED`, or `ACCEPTED` if no commit was requested | `ACCEPTED`, if no commit was requested |
 //! | Timeout or loss of leadership | `UNDERREPLICATED` | `UNKNOWN` |
 
-use std::collections::BTreeMap;
-
 use super::{Queues, Waiter};
 use crate::base::ids::{LogIndex, NodeId};
 use crate::base::time::Instant;
@@ -20,6 +18,7 @@ use crate::machine::answer::{Answer, AnswerSink};
 use crate::machine::command::{Command, Op};
 use crate::machine::receipts::Verdict;
 use crate::quorum::{Copies, Goal, QuorumError, WriteQuorum, WriteReply, WriteState};
+use crate::util::flat::FlatMap;
 
 /// Appended writes, by what they wait for.
 #[derive(Debug, Default, Hash)]
@@ -119,7 +118,7 @@ impl Tally {
         if let Copies::Any(need) = copies {
             return Self { have: replicas.filter(|(_, holds)| *holds).count(), need };
         }
-        let mut zones: BTreeMap<Option<&str>, (usize, usize)> = BTreeMap::new();
+        let mut zones: FlatMap<Option<&str>, (usize, usize)> = FlatMap::new();
         for (node, holds) in replicas {
             let zone = zone_of(shared, node);
             if copies == Copies::EachMajority || zone == zone_of(shared, shared.me.node) {

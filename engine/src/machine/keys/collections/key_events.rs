@@ -35,8 +35,8 @@ pub(in crate::machine) fn label(command: &Command<'_>, step_count: usize) -> Opt
 fn read_label(step: &Command<'_>) -> Option<(&'static str, usize)> {
     spec_of(step).filter(|spec| spec.name == LABEL.name)?;
     let mut args = Args::of(step);
-    let (name, _) = BY_NAME.get_key_value(str::from_utf8(args.next()?).ok()?)?;
-    Some((*name, args.at_least(1, "").ok()?))
+    let name = BY_NAME.get(str::from_utf8(args.next()?).ok()?)?.spec().name;
+    Some((name, args.at_least(1, "").ok()?))
 }
 
 /// Names the changes of one entry.

@@ -1,10 +1,9 @@
 //! What eviction needs of a group's keys: a hand that goes round them, and the count of those that were evicted.
 
-use std::collections::BTreeMap;
-
 use super::{Item, Kv, SlotKeys, size_of_item};
 use crate::base::ids::Slot;
 use crate::base::time::LogTime;
+use crate::util::flat::FlatMap;
 
 /// A crowded slot with more than this fraction of its group's keys is large.
 const LARGE_SHARE: usize = 32;
@@ -16,7 +15,7 @@ pub(crate) struct Hand {
     skipped: usize,
     /// The position in each large slot that it has met, by table. Such a slot, for example a database, may hold no evictable
     /// key or only popular ones. It therefore has its share of each move, instead of the hand to itself for long.
-    large: BTreeMap<usize, usize>,
+    large: FlatMap<usize, usize>,
 }
 
 /// A key that the hand has passed.
