@@ -10,12 +10,13 @@ pub(crate) mod in_use;
 pub(crate) mod log;
 pub(crate) mod needs;
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use quorate_engine::control::users::{KeyRule, Rules};
+use quorate_engine::flat::FlatMap;
 use quorate_resp::catalog::Catalog;
 use quorate_resp::glob;
 use quorate_resp::session::Password;
@@ -171,7 +172,7 @@ fn covers(pattern: &str, prefix: &[u8]) -> bool {
 pub(crate) struct Users {
     /// The index of the core's next event, which orders reports from different core nodes.
     index: u64,
-    by_name: BTreeMap<String, Arc<User>>,
+    by_name: FlatMap<String, Arc<User>>,
 }
 
 impl Users {

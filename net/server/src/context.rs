@@ -6,6 +6,7 @@ pub(crate) mod bell;
 pub(crate) mod calls;
 pub(crate) mod census;
 mod client_slots;
+pub(crate) mod cold_channel;
 pub(crate) mod conflict;
 mod declines;
 pub(crate) mod discovery;

@@ -34,13 +34,12 @@ use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
-use tokio::task::spawn_local;
 use tokio::time::timeout;
 
 use crate::config::http::{HttpSettings, is_loopback_host};
 use crate::context::Shared;
 use crate::context::facts::Facts;
-use crate::web::{Acceptor, Service, tls};
+use crate::web::{self, Acceptor, Service, tls};
 use hub::Hub;
 use login::{Anonymous, Login};
 use reader::Reader;
@@ -106,7 +105,7 @@ pub(crate) fn start(
 impl Gateway {
     async fn serve(self: Rc<Self>, acceptor: Acceptor, connections_max: usize) {
         let gateway = Rc::clone(&self);
-        spawn_local(async move { gateway.hub.run().await });
+        web::spawn(async move { gateway.hub.run().await });
         let connections = Arc::new(Semaphore::new(connections_max));
         // At the limit, further connections wait in the listener's queue.
         while let Ok(permit) = Arc::clone(&connections).acquire_owned().await {
@@ -115,7 +114,7 @@ impl Gateway {
                 self.shared.http.refused.fetch_add(1, Ordering::Relaxed);
                 continue;
             }
-            spawn_local(async move {
+            web::spawn(async move {
                 gateway.answer(stream).await;
                 gateway.shared.client_slots.release();
                 drop(permit);

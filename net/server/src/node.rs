@@ -10,7 +10,6 @@ mod listeners;
 mod pending;
 mod saving;
 
-use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
@@ -20,16 +19,17 @@ use std::time::Duration;
 
 use quorate_engine::control::core;
 use quorate_engine::control::state::{Birth as Layout, State};
+use quorate_engine::flat::FlatSet;
 use quorate_engine::ids::{CpuId, NodeId};
 use quorate_engine::machine::custom::Machines;
 use thiserror::Error;
 
 use crate::admin;
 use crate::config::{DatabaseAddress, Door, Settings};
-use crate::context::Shared;
 use crate::context::bell::Wakeup;
 use crate::context::conflict::marker_path;
 use crate::context::sink_queue::{Job, SinkQueue};
+use crate::context::{Shared, cold_channel};
 use crate::control::store::{Store, StoreError, Use};
 use crate::control::{self, Control, FOUNDING_DELAY, LocalCore, Record, RecordFile, Registration, store_of};
 use crate::cpu::Link;
@@ -222,7 +222,7 @@ impl Node {
         settings: Settings,
         machines: Machines,
         birth: Birth,
-        on_loaded: impl FnOnce(&Self),
+        on_loaded: Box<dyn FnOnce(&Self) + '_>,
     ) -> Result<Self, StartError> {
         let settings = control::resolve_settings(settings)?;
         let birth = if settings.has_joined() && birth == Birth::Create { Birth::Join } else { birth };
@@ -272,7 +272,12 @@ impl Node {
     }
 
     /// Starts the non-CPU threads. All listeners are bound before the control thread creates persistent state.
-    fn start_others(&mut self, birth: Birth, binder: Binder, on_loaded: impl FnOnce(&Self)) -> Result<(), StartError> {
+    fn start_others(
+        &mut self,
+        birth: Birth,
+        binder: Binder,
+        on_loaded: Box<dyn FnOnce(&Self) + '_>,
+    ) -> Result<(), StartError> {
         let listener = listen_exclusively(&binder, self.facts.settings.listen().admin, "listen.admin")?;
         let http = self.facts.settings.http();
         let http_listener =
@@ -324,16 +329,16 @@ impl Node {
     fn start_control(&mut self, birth: Birth, saved: Option<Found>, binder: Binder) -> Result<(), StartError> {
         let (facts, shared) = (Arc::clone(&self.facts), Arc::clone(&self.shared));
         let nonce = random_id().map_err(StartError::Random)?;
-        let (started, has_started) = mpsc::channel();
+        let (started, has_started) = cold_channel::channel();
         let thread = std::thread::Builder::new().name("control".to_owned()).spawn(move || {
             let _guard = shared.panic_guard();
             match open_control(facts, Arc::clone(&shared), (birth, saved), nonce, &binder) {
                 Ok((control, transport)) => {
-                    let _ = started.send(Ok(()));
+                    started.send(Ok(()));
                     control.run(transport)
                 }
                 Err(error) => {
-                    let _ = started.send(Err(error));
+                    started.send(Err(error));
                     None
                 }
             }
@@ -514,7 +519,7 @@ fn open_core(facts: &Facts, birth: Birth, recorded: Option<&[NodeId]>) -> Result
 fn check_agreed(facts: &Facts, store: &Store) -> Result<(), StartError> {
     let Some(era) = store.era() else { return Ok(()) };
     let list = |nodes: &mut dyn Iterator<Item = NodeId>| {
-        let nodes: BTreeSet<NodeId> = nodes.collect();
+        let nodes: FlatSet<NodeId> = nodes.collect();
         nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
     };
     let state = core::known(store);

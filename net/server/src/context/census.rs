@@ -1,8 +1,8 @@
 //! The state of a CPU's groups, as reported to other threads.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
+use quorate_engine::flat::FlatMap;
 use quorate_engine::ids::{GroupId, NodeId, ReplicaId};
 use quorate_engine::machine::custom::InstanceCounts;
 use quorate_engine::machine::events::EventCounts;
@@ -38,8 +38,8 @@ impl Census {
 }
 
 /// Returns the most entries that each follower is behind `leader` in the groups `led`.
-pub(crate) fn replica_lags<'a>(led: impl Iterator<Item = &'a GroupStatus>, leader: NodeId) -> BTreeMap<NodeId, u64> {
-    let mut lags = BTreeMap::new();
+pub(crate) fn replica_lags<'a>(led: impl Iterator<Item = &'a GroupStatus>, leader: NodeId) -> FlatMap<NodeId, u64> {
+    let mut lags = FlatMap::new();
     for status in led {
         for member in status.members.iter().filter(|member| member.node != leader) {
             let lag = lags.entry(member.node).or_default();

@@ -1,9 +1,9 @@
 //! What this node has noticed of a second cluster with its name, for `status`, `/readyz` and the shutdown.
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use parking_lot::Mutex;
+use quorate_engine::flat::FlatSet;
 use quorate_engine::ids::NodeId;
 
 use crate::config::Settings;
@@ -13,7 +13,7 @@ use crate::report::CONFLICT_NOTE;
 #[derive(Debug, Default)]
 pub(crate) struct Conflict {
     /// The core nodes that last answered for another cluster.
-    foreign: Mutex<BTreeSet<NodeId>>,
+    foreign: Mutex<FlatSet<NodeId>>,
 }
 
 impl Conflict {

@@ -2,10 +2,9 @@
 //!
 //! Only core nodes receive heartbeats, so only they know what other nodes decline.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use parking_lot::Mutex;
 use quorate_engine::control::detector::Heartbeat;
+use quorate_engine::flat::{FlatMap, FlatSet};
 use quorate_engine::ids::{GroupId, NodeId, ReplicaId};
 
 /// One set of groups per node.
@@ -14,14 +13,14 @@ pub(crate) struct Declines(Mutex<Inner>);
 
 #[derive(Debug, Default)]
 struct Inner {
-    own: BTreeSet<GroupId>,
+    own: FlatSet<GroupId>,
     /// Whether `own` has changed since the last heartbeat.
     is_unsent: bool,
-    others: BTreeMap<NodeId, (ReplicaId, BTreeSet<GroupId>)>,
+    others: FlatMap<NodeId, (ReplicaId, FlatSet<GroupId>)>,
 }
 
 impl Declines {
-    pub(crate) fn set_own(&self, groups: BTreeSet<GroupId>) {
+    pub(crate) fn set_own(&self, groups: FlatSet<GroupId>) {
         let mut inner = self.0.lock();
         inner.is_unsent |= inner.own != groups;
         inner.own = groups;
@@ -37,7 +36,7 @@ impl Declines {
     }
 
     /// Returns what the next heartbeat declines, and counts it as sent.
-    pub(crate) fn for_heartbeat(&self) -> BTreeSet<GroupId> {
+    pub(crate) fn for_heartbeat(&self) -> FlatSet<GroupId> {
         let mut inner = self.0.lock();
         inner.is_unsent = false;
         inner.own.clone()

@@ -7,10 +7,10 @@
 //! # Threads
 //! The control thread writes, and the CPUs read.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use quorate_engine::flat::FlatMap;
 use quorate_engine::ids::NodeId;
 use serde::{Deserialize, Serialize};
 
@@ -42,14 +42,14 @@ pub(crate) struct Listeners {
     pub(crate) own: Listener,
     /// Whether this node has served since it started.
     pub(crate) has_served: bool,
-    pub(crate) others: BTreeMap<NodeId, Listener>,
+    pub(crate) others: FlatMap<NodeId, Listener>,
 }
 
 #[derive(Debug)]
 struct State {
     listeners: Listeners,
     /// For how many reviews each other node has been silent.
-    silences: BTreeMap<NodeId, u32>,
+    silences: FlatMap<NodeId, u32>,
     /// A listener that has stopped serving, until this node can publish that.
     lost: Option<Listener>,
     /// The latest message of `+switch-master`.
@@ -61,8 +61,8 @@ impl Discovery {
     pub(super) fn new(settings: &Settings) -> Option<Self> {
         let address = standalone_of(settings)?;
         let own = Listener { host: address.host(), port: address.port(), is_serving: false };
-        let listeners = Listeners { own, has_served: false, others: BTreeMap::new() };
-        let state = State { listeners, silences: BTreeMap::new(), lost: None, switch: String::new() };
+        let listeners = Listeners { own, has_served: false, others: FlatMap::new() };
+        let state = State { listeners, silences: FlatMap::new(), lost: None, switch: String::new() };
         Some(Self { name: settings.cluster().id.clone(), state: Mutex::new(state), switch_count: AtomicU64::new(0) })
     }
 

@@ -29,6 +29,7 @@ use quorate_engine::control::state::{MachineStatus, REPORTS_MAX};
 use quorate_engine::control::tolerance::Tolerance;
 use quorate_engine::engine::LoadSample;
 use quorate_engine::feed::{self, Batch};
+use quorate_engine::flat::{FlatMap, FlatSet};
 use quorate_engine::ids::{CpuId, GroupId, LogIndex, NodeId, ReplicaId};
 use quorate_engine::machine::custom::ActiveVersions;
 use quorate_engine::machine::stored::StoredValue;
@@ -55,7 +56,7 @@ use survey::Survey;
 #[derive(Debug)]
 pub(crate) struct Exchange {
     cpus: Vec<CachePadded<Mailbox>>,
-    asks: Mutex<BTreeMap<GroupId, Ask>>,
+    asks: Mutex<FlatMap<GroupId, Ask>>,
     /// Core operations, in order of arrival.
     operations: Mutex<VecDeque<CoreRequest>>,
     /// This node's copy of the cluster's events.
@@ -186,13 +187,13 @@ pub(crate) struct Mail {
     /// The active versions of the application's state machines, if they may have changed.
     pub(crate) machine_versions: Option<ActiveVersions>,
     /// The latest configuration update of each group.
-    pub(crate) groups: BTreeMap<GroupId, GroupNews>,
+    pub(crate) groups: FlatMap<GroupId, GroupNews>,
     /// The outcomes of this CPU's core operations.
     pub(crate) outcomes: Vec<(Token, Outcome)>,
     pub(crate) database: Vec<SinkMessage>,
     pub(crate) has_events: bool,
     /// The nodes that work through a long turn. This node stands for this CPU.
-    pub(crate) long_turns: std::collections::BTreeSet<NodeId>,
+    pub(crate) long_turns: FlatSet<NodeId>,
     /// Requests for the status of its groups.
     pub(crate) census: Vec<oneshot::Sender<Census>>,
     pub(crate) feed_requests: Vec<FeedRequest>,
@@ -362,7 +363,7 @@ impl Exchange {
         self.survey.lock().take()
     }
 
-    pub(crate) fn take_asks(&self) -> BTreeMap<GroupId, Ask> {
+    pub(crate) fn take_asks(&self) -> FlatMap<GroupId, Ask> {
         core::mem::take(&mut *self.asks.lock())
     }
 
@@ -446,7 +447,7 @@ impl Exchange {
     }
 
     /// Returns the last known state of each node.
-    pub(crate) fn nodes(&self) -> BTreeMap<NodeId, NodeIncarnation> {
+    pub(crate) fn nodes(&self) -> FlatMap<NodeId, NodeIncarnation> {
         self.summary.lock().nodes().clone()
     }
 
@@ -456,7 +457,7 @@ impl Exchange {
     }
 
     /// Returns the number of balancer decisions that this process has seen, by cause.
-    pub(crate) fn decisions(&self) -> BTreeMap<Cause, u64> {
+    pub(crate) fn decisions(&self) -> FlatMap<Cause, u64> {
         self.summary.lock().decisions().clone()
     }
 

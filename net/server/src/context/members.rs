@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use quorate_engine::control::directory::{Directory, Listing};
 use quorate_engine::control::roster::Doors;
+use quorate_engine::flat::FlatMap;
 use quorate_engine::ids::{CpuId, NodeId};
 
 use super::facts::{Facts, NodeAddresses, listener_address};
@@ -17,8 +18,8 @@ use crate::io::transport::Address;
 /// The nodes of the cluster and their addresses.
 #[derive(Clone, Debug)]
 pub(crate) struct Members {
-    nodes: BTreeMap<NodeId, NodeAddresses>,
-    announced: BTreeMap<NodeId, Listing>,
+    nodes: FlatMap<NodeId, NodeAddresses>,
+    announced: FlatMap<NodeId, Listing>,
     voters: Vec<NodeId>,
 }
 
@@ -26,8 +27,8 @@ impl Members {
     /// Returns the members listed in the configuration.
     pub(crate) fn configured(facts: &Facts) -> Self {
         Self {
-            nodes: facts.addresses.clone(),
-            announced: BTreeMap::new(),
+            nodes: configured_addresses(facts),
+            announced: FlatMap::new(),
             voters: facts.settings.core_nodes().to_vec(),
         }
     }
@@ -40,7 +41,7 @@ impl Members {
     }
 
     pub(crate) fn from_directory(facts: &Facts, directory: &Directory) -> Self {
-        let mut nodes = facts.addresses.clone();
+        let mut nodes = configured_addresses(facts);
         for (node, listing) in directory.nodes.iter().filter(|(node, _)| **node != facts.node) {
             let configured = facts.settings.peers().iter().find(|peer| peer.id == *node);
             let is_outdated = |endpoint| has_left(facts, listing, endpoint);
@@ -67,7 +68,7 @@ impl Members {
 
     /// Returns the nodes, ascending, this one among them.
     pub(crate) fn nodes(&self) -> impl ExactSizeIterator<Item = (NodeId, &NodeAddresses)> {
-        self.nodes.iter().map(|(node, addresses)| (*node, addresses))
+        self.nodes.keys().copied().zip(self.nodes.values())
     }
 
     /// Whether a node belongs to the cluster.
@@ -91,6 +92,10 @@ impl Members {
             None => facts.peer_door(node, cpu).filter(|_| self.contains(node)),
         }
     }
+}
+
+fn configured_addresses(facts: &Facts) -> FlatMap<NodeId, NodeAddresses> {
+    facts.addresses.iter().map(|(node, addresses)| (*node, addresses.clone())).collect()
 }
 
 fn has_left(facts: &Facts, listing: &Listing, configured: &Endpoint) -> bool {

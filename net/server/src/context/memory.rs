@@ -1,9 +1,9 @@
 //! What the control thread has learned about the memory of this node and of the others, for the CPUs and for operators.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use quorate_engine::flat::FlatMap;
 use quorate_engine::ids::NodeId;
 use quorate_engine::memory::Pressure;
 
@@ -18,7 +18,7 @@ const FULL: u64 = 64;
 #[derive(Debug, Default)]
 pub(crate) struct MemoryView {
     /// Each with the version that it made. `None` once it is withdrawn.
-    reports: Mutex<BTreeMap<NodeId, (u64, Option<Pressure>)>>,
+    reports: Mutex<FlatMap<NodeId, (u64, Option<Pressure>)>>,
     version: AtomicU64,
     compactions: AtomicU64,
 }

@@ -10,11 +10,12 @@ use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use std::panic::catch_unwind;
-use std::sync::{Arc, OnceLock, mpsc};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use super::cold_channel;
 use crate::config::Endpoint;
 
 const REFRESH_AFTER: Duration = Duration::from_millis(500);
@@ -25,7 +26,7 @@ pub(crate) struct Resolver {
     own: SocketAddr,
     names: Arc<Mutex<HashMap<String, Name>>>,
     /// Holds each name at most once.
-    queue: OnceLock<mpsc::Sender<String>>,
+    queue: OnceLock<cold_channel::Sender<String>>,
 }
 
 #[derive(Debug, Default)]
@@ -50,15 +51,16 @@ impl Resolver {
         let mut names = self.names.lock();
         let name = names.entry(host.clone()).or_default();
         if !name.is_queued && name.resolved_at.is_none_or(|at| at.elapsed() >= REFRESH_AFTER) {
-            name.is_queued = self.queue.get_or_init(|| self.start()).send(host.clone()).is_ok();
+            name.is_queued = true;
+            self.queue.get_or_init(|| self.start()).send(host.clone());
         }
         Some(SocketAddr::new(name.ip?, port))
     }
 
-    fn start(&self) -> mpsc::Sender<String> {
-        let ((queue, hosts), names, own) = (mpsc::channel::<String>(), Arc::clone(&self.names), self.own);
+    fn start(&self) -> cold_channel::Sender<String> {
+        let ((queue, hosts), names, own) = (cold_channel::channel::<String>(), Arc::clone(&self.names), self.own);
         let run = move || {
-            for host in hosts {
+            while let Some(host) = hosts.recv() {
                 // A lookup shares nothing, so one that panics has only failed.
                 let found = catch_unwind(|| resolve(&host, 0, own));
                 let found = found.unwrap_or_else(|_| Err(io::Error::other("the lookup has panicked")));

@@ -1,10 +1,11 @@
 //! The queue from the CPUs to the sink thread, and the status that both report.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::mpsc;
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
+use quorate_engine::flat::FlatMap;
 use quorate_engine::ids::{CpuId, GroupId, NodeId};
 use quorate_engine::sink::{self, Ask, Batch, Guard, LargeValues, Progress, Question, Row};
 use quorate_engine::slots::SlotRange;
@@ -29,7 +30,7 @@ pub(crate) struct SinkQueue {
     /// The latest report of each CPU.
     progress: Vec<Mutex<CpuProgress>>,
     /// Why loads have stopped since they were last started.
-    halts: Mutex<BTreeMap<GroupId, LoadHalt>>,
+    halts: Mutex<FlatMap<GroupId, LoadHalt>>,
     /// How many groups were loaded from an unfinished copy.
     partial: Mutex<u64>,
     /// Notified when a pause ends or the node stops.
@@ -316,13 +317,13 @@ pub(crate) enum LoadHalt {
 }
 
 /// Removes the refused rows that `requests` rewrite. Returns the retry counts of those that have not changed.
-fn forget_written(refused: &mut VecDeque<Refused>, requests: &[Request]) -> BTreeMap<Vec<u8>, usize> {
+fn forget_written(refused: &mut VecDeque<Refused>, requests: &[Request]) -> HashMap<Vec<u8>, usize> {
     if refused.is_empty() {
-        return BTreeMap::new();
+        return HashMap::new();
     }
     let batches = requests.iter().filter_map(Request::batch);
-    let written: BTreeSet<&[u8]> = batches.flat_map(|batch| &batch.rows).map(|row| &row.key[..]).collect();
-    let mut known = BTreeMap::new();
+    let written: HashSet<&[u8]> = batches.flat_map(|batch| &batch.rows).map(|row| &row.key[..]).collect();
+    let mut known = HashMap::new();
     refused.retain(|row| {
         let is_written = written.contains(&row.key[..]);
         if is_written && row.is_retrying {

@@ -3,20 +3,19 @@
 //! A core node takes node liveness from the core's state. Other nodes derive it from the events they receive, so their
 //! view is incomplete if events were discarded before delivery.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use quorate_engine::control::balance::{Cause, Decision};
 use quorate_engine::control::journal::{Event, Reason, Recorded};
+use quorate_engine::flat::{FlatMap, FlatSet};
 use quorate_engine::ids::{Incarnation, NodeId, ReplicaId};
 
 /// Node states, and counts of takeovers and balancer decisions.
 #[derive(Debug, Default)]
 pub(crate) struct EventSummary {
-    nodes: BTreeMap<NodeId, NodeIncarnation>,
-    draining: BTreeSet<NodeId>,
+    nodes: FlatMap<NodeId, NodeIncarnation>,
+    draining: FlatSet<NodeId>,
     /// Takeovers started, by cause: leader gone, down, moved.
     takeovers: [u64; 3],
-    decisions: BTreeMap<Cause, u64>,
+    decisions: FlatMap<Cause, u64>,
     /// The index of the next expected event.
     next: u64,
     /// Whether `nodes` comes from the local core, which misses nothing.
@@ -71,11 +70,11 @@ impl EventSummary {
         self.draining.contains(&node)
     }
 
-    pub(crate) fn nodes(&self) -> &BTreeMap<NodeId, NodeIncarnation> {
+    pub(crate) fn nodes(&self) -> &FlatMap<NodeId, NodeIncarnation> {
         &self.nodes
     }
 
-    pub(crate) fn decisions(&self) -> &BTreeMap<Cause, u64> {
+    pub(crate) fn decisions(&self) -> &FlatMap<Cause, u64> {
         &self.decisions
     }
 

@@ -3,15 +3,14 @@
 //! Nodes forward requests instead of redirecting them, so such a client never notices a new master, and would not enumerate its keys.
 //! It can miss a partition only if its leader was no master at some time when this CPU led it.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use quorate_engine::flat::{FlatMap, FlatSet};
 use quorate_engine::ids::{GroupId, NodeId};
 
 #[derive(Debug, Default)]
 pub(crate) struct Handovers {
     /// For each partition that was ever led here, the nodes that were masters throughout.
-    masters: BTreeMap<GroupId, BTreeSet<NodeId>>,
-    handed_over: BTreeSet<GroupId>,
+    masters: FlatMap<GroupId, FlatSet<NodeId>>,
+    handed_over: FlatSet<GroupId>,
     /// Grows whenever a partition is added to `handed_over`.
     count: u64,
 }
@@ -19,7 +18,7 @@ pub(crate) struct Handovers {
 impl Handovers {
     /// Takes the leader of each partition of this CPU.
     pub(crate) fn record(&mut self, own: NodeId, leaders: &[(GroupId, NodeId)]) {
-        let masters: BTreeSet<NodeId> = leaders.iter().map(|(_, leader)| *leader).collect();
+        let masters: FlatSet<NodeId> = leaders.iter().map(|(_, leader)| *leader).collect();
         for &(group, leader) in leaders {
             if leader == own {
                 self.masters.entry(group).or_insert_with(|| masters.clone()).retain(|node| masters.contains(node));

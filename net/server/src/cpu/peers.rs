@@ -20,6 +20,7 @@ pub(super) mod pressure;
 
 use std::time::Duration;
 
+use quorate_engine::cold::ColdSort;
 use quorate_engine::ids::{CpuId, GroupId, Incarnation, NodeId, ReplicaId};
 use quorate_engine::partition::first_group;
 use quorate_engine::slots::SlotMap;
@@ -113,7 +114,7 @@ impl Peers {
                 self.nodes.push(PeerNode::new(node, facts.node < node));
             }
         }
-        self.nodes.sort_unstable_by_key(|peer| peer.node);
+        self.nodes.cold_sort_by_key(|peer| peer.node);
         (lost, over)
     }
 

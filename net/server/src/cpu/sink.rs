@@ -6,11 +6,11 @@ mod loading;
 mod progress;
 mod read_through;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_client::wire::{Audience, Publish};
 use quorate_engine::Level;
+use quorate_engine::flat::FlatSet;
 use quorate_engine::ids::{GroupId, LogIndex};
 use quorate_engine::machine::command::Command;
 use quorate_engine::router::{Route, Task};
@@ -145,7 +145,7 @@ impl Database {
         }
         shard.expire_held(front, None, || sink_queue.reason());
         let claimed = sink.progress().filter(|one| matches!(one.state, State::Following | State::Copying));
-        let claimed: BTreeSet<GroupId> = claimed.map(|one| one.group).collect();
+        let claimed: FlatSet<GroupId> = claimed.map(|one| one.group).collect();
         // Until a claim succeeds, the contents of the database are unknown. Every new epoch starts with a claim.
         let unrestored = groups.into_iter().filter(|group| match shard.table().route(*group) {
             Route::Unformed | Route::Lost(_) => true,

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quorate_engine::cold::ColdCollect;
 use quorate_engine::ids::Slot;
 use quorate_engine::router::Route;
 use quorate_engine::serving::{Code, Failed};
@@ -90,7 +91,7 @@ fn clients(front: &Front) -> impl Iterator<Item = (ConnId, &Resp)> {
 /// Ends the blocking commands of some clients.
 fn unblock(shard: &mut Shard, front: &mut Front, is_chosen: impl Fn(&Resp) -> bool) {
     let blocked = clients(front).filter(|&(_, resp)| resp.is_blocked && is_chosen(resp));
-    let blocked: BTreeSet<ConnId> = blocked.map(|(conn, _)| conn).collect();
+    let blocked: BTreeSet<ConnId> = blocked.map(|(conn, _)| conn).cold_collect();
     if !blocked.is_empty() {
         let is_blocked = |origin: Origin| matches!(origin, Origin::Resp { conn, .. } if blocked.contains(&conn));
         for (origin, slot) in shard.unblock(front, is_blocked) {

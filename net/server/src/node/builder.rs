@@ -43,6 +43,6 @@ impl NodeBuilder {
     /// may end without losing that data.
     #[doc(hidden)]
     pub fn start_then(self, birth: Birth, on_loaded: impl FnOnce(&Node)) -> Result<Node, StartError> {
-        Node::start_with(self.settings, self.machines, birth, on_loaded)
+        Node::start_with(self.settings, self.machines, birth, Box::new(on_loaded))
     }
 }

@@ -4,12 +4,12 @@ use std::io;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use crossbeam::channel::{Receiver, Sender, bounded};
 use quorate_engine::ids::CpuId;
 use quorate_engine::wal::End;
 
 use super::StartError;
 use crate::context::Shared;
+use crate::context::cold_channel::{Receiver, Sender, channel};
 use crate::driver::Driver;
 use crate::script;
 use crate::wal::dir::{Found, LoadError};
@@ -33,39 +33,42 @@ impl CpuThread {
         (cpu, shared): (CpuId, Arc<Shared>),
         open: impl FnOnce() -> Result<Driver, StartError> + Send + 'static,
     ) -> Result<Self, StartError> {
-        // A send fails only if the other thread has ended, which the next receive shows.
-        let ((opened_tx, opened), (loaded_tx, loaded)) = (bounded(1), bounded(1));
-        let ((stopped_tx, stopped), (saved_tx, saved)) = (bounded(1), bounded(1));
-        let ((load, to_load), (save, to_save)) = (bounded(1), bounded(1));
+        let ((opened_tx, opened), (loaded_tx, loaded)) = (channel(), channel());
+        let ((stopped_tx, stopped), (saved_tx, saved)) = (channel(), channel());
+        let ((load, to_load), (save, to_save)) = (channel(), channel());
         let builder = std::thread::Builder::new().name(format!("cpu-{cpu}")).stack_size(script::STACK_BYTES);
         let thread = builder.spawn(move || {
             let _guard = shared.panic_guard();
             shared.counters(cpu).thread.attach();
             let mut driver = match open() {
                 Ok(driver) => driver,
-                Err(error) => return drop(opened_tx.send(error)),
+                Err(error) => return opened_tx.send(error),
             };
             drop(opened_tx);
-            to_load.into_iter().for_each(|found| drop(loaded_tx.send(driver.cpu_mut().load_saved(&found))));
+            while let Some(found) = to_load.recv() {
+                loaded_tx.send(driver.cpu_mut().load_saved(&found));
+            }
             let mut cpu = driver.run();
-            let _ = stopped_tx.send(());
-            to_save.into_iter().for_each(|stamp| drop(saved_tx.send(cpu.save(stamp))));
+            stopped_tx.send(());
+            while let Some(stamp) = to_save.recv() {
+                saved_tx.send(cpu.save(stamp));
+            }
         });
         let thread =
             Self { thread: thread.map_err(StartError::Thread)?, load: Some(load), loaded, stopped, save, saved };
         match opened.recv() {
-            Ok(error) => {
+            Some(error) => {
                 thread.join();
                 Err(error)
             }
-            Err(_) => Ok(thread),
+            None => Ok(thread),
         }
     }
 
     /// Makes the thread load its log. It answers no client before [`CpuThread::begin_serving`].
     pub(super) fn begin_loading(&self, found: &Found) {
         if let Some(load) = &self.load {
-            let _ = load.send(found.clone());
+            load.send(found.clone());
         }
     }
 
@@ -80,16 +83,16 @@ impl CpuThread {
 
     /// Returns when it has closed its connections.
     pub(super) fn wait_until_stopped(&self) {
-        let _ = self.stopped.recv();
+        self.stopped.recv();
     }
 
     pub(super) fn begin_saving(&self, stamp: u64) {
-        let _ = self.save.send(stamp);
+        self.save.send(stamp);
     }
 
     /// `None` if it cannot ever save; otherwise see [`Cpu::save`](crate::cpu::Cpu::save).
     pub(super) fn wait_until_saved(&self) -> Option<io::Result<Option<End>>> {
-        self.saved.recv().ok()
+        self.saved.recv()
     }
 
     pub(super) fn join(self) {

@@ -3,13 +3,13 @@
 //! # Threads
 //! All CPUs share it. Only scripts that outlast their first slice take the lock.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 
 use parking_lot::Mutex;
 
 /// The numbers of the scripts that have been suspended, and have neither ended nor been killed.
 #[derive(Debug, Default)]
-pub(crate) struct Killable(Mutex<BTreeSet<u64>>);
+pub(crate) struct Killable(Mutex<HashSet<u64>>);
 
 impl Killable {
     pub(crate) fn insert(&self, number: u64) {

@@ -1,10 +1,10 @@
 //! What the control thread knows about the whole cluster, for the console.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_engine::control::balance::Progress;
+use quorate_engine::flat::FlatMap;
 use quorate_engine::ids::{GroupId, NodeId};
 use quorate_engine::router::GroupNews;
 use serde::{Deserialize, Serialize};
@@ -18,7 +18,7 @@ pub(crate) struct Survey {
     pub(crate) members: Members,
     pub(crate) groups: Vec<GroupNews>,
     /// With the time since each arrived.
-    pub(crate) activities: BTreeMap<NodeId, (Arc<Activity>, Duration)>,
+    pub(crate) activities: FlatMap<NodeId, (Arc<Activity>, Duration)>,
     /// How long the other nodes have been asked without a break; zero if they cannot be asked.
     pub(crate) asked_for: Duration,
 }

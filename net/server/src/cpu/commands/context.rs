@@ -95,6 +95,17 @@ impl<'a> Context<'a> {
     }
 
     pub(crate) fn reply(&mut self, write: impl FnOnce(&mut Encoder<'_, Vec<u8>>)) {
+        let mut write = Some(write);
+        self.reply_dyn(&mut |out| {
+            if let Some(write) = write.take() {
+                write(out);
+            }
+        });
+    }
+
+    /// Is compiled once for all commands.
+    #[inline(never)]
+    fn reply_dyn(&mut self, write: &mut dyn FnMut(&mut Encoder<'_, Vec<u8>>)) {
         self.front.conns.reply_now(self.conn, write);
     }
 

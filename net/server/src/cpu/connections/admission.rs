@@ -1,6 +1,6 @@
 //! Accepts connections. Refuses clients before they use up the file descriptors that peers, the disk and health checks need.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
 use quorate_client::wire::{Reject, RejectCode};
@@ -29,7 +29,7 @@ pub(crate) struct Admission {
     connections_max: usize,
     /// Connections that have to finish their handshake, and by when.
     handshakes: VecDeque<(Instant, ConnId)>,
-    admitted: BTreeMap<ConnId, PeerAddr>,
+    admitted: HashMap<ConnId, PeerAddr>,
     /// Refused connections and when to close them; `None` until a turn has passed that sends the error.
     refused: VecDeque<(Option<Instant>, ConnId)>,
 }

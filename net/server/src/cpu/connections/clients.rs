@@ -1,6 +1,6 @@
 //! Keeps the node's client list current, and finds the victims of `CLIENT KILL`.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::sync::atomic::Ordering;
 
 use quorate_resp::session::{ClientRecord, Session};
@@ -33,7 +33,7 @@ impl Kills {
 fn killed(env: &Env, conns: &Conns) -> Vec<ConnId> {
     // Ids of clients that have already disconnected are taken too.
     let is_own = |id: &mut u64| env.cpu_of(*id) == env.id;
-    let killed: BTreeSet<u64> = env.shared.kills.lock().extract_if(.., is_own).collect();
+    let killed: HashSet<u64> = env.shared.kills.lock().extract_if(.., is_own).collect();
     conns.iter().map(|(conn, _)| conn).filter(|conn| killed.contains(&env.client_id(*conn))).collect()
 }
 

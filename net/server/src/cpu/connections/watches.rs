@@ -6,7 +6,7 @@
 //! # Bounds
 //! One item for each `WATCH` or `EXEC` in flight, and the ended watches, of which a turn releases [`RELEASES_PER_TURN`] lists.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use quorate_engine::machine::watches::{WatchList, registered_at};
 use quorate_engine::serving::Response;
@@ -21,7 +21,7 @@ pub(crate) struct EndedWatches {
     /// By the connection and sequence number of their `EXEC` (I1).
     executing: BTreeMap<(ConnId, u64), Vec<WatchList>>,
     /// The keys of the `WATCH` that was the only request in flight when a connection closed.
-    abandoned: BTreeMap<ConnId, Vec<Box<[u8]>>>,
+    abandoned: HashMap<ConnId, Vec<Box<[u8]>>>,
     due: VecDeque<WatchList>,
 }
 

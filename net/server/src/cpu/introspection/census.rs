@@ -1,6 +1,6 @@
 //! Summarizes the state of a CPU's groups for reporting by another thread.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 
 use quorate_engine::router::Route;
 
@@ -9,7 +9,7 @@ use crate::context::census::{Census, GroupCensus, Leadership, OtherMember};
 
 /// Returns the state of this CPU's groups. Cost: one pass over them.
 pub(crate) fn take(cpu: CpuView<'_>) -> Census {
-    let mut held: BTreeMap<_, _> =
+    let mut held: HashMap<_, _> =
         cpu.shard.engine().status().into_iter().map(|status| (status.group, status)).collect();
     let replicas = cpu.env.shared.exchange.quorums.config(&cpu.env.facts).replicas();
     let home = cpu.shard.table().groups().filter(|group| cpu.env.owns(*group));
@@ -65,5 +65,5 @@ pub(crate) fn take(cpu: CpuView<'_>) -> Census {
 /// Returns its part of `NODE STATS`.
 pub(crate) fn stats(cpu: CpuView<'_>) -> String {
     let stats = crate::context::census::stats(&take(cpu), cpu.env.counters(), cpu.env.facts.node);
-    serde_json::to_string(&stats).expect("plain data")
+    crate::json::to_string(&stats)
 }

@@ -8,9 +8,9 @@
 //!
 //! A stopping node is left out once it leads nothing, until its next process has registered. It still lists itself as `myself`.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_engine::flat::{FlatMap, FlatSet};
 use quorate_engine::ids::{CpuId, GroupId, NodeId, Slot};
 use quorate_engine::router::leaders::{self, Leader};
 use quorate_engine::slots::SlotRange;
@@ -213,8 +213,7 @@ impl Map {
     }
 
     pub(crate) fn info(&self) -> String {
-        let leaders: std::collections::BTreeSet<&NodeId> =
-            self.groups.iter().filter_map(|(.., holders)| holders.first()).collect();
+        let leaders: FlatSet<&NodeId> = self.groups.iter().filter_map(|(.., holders)| holders.first()).collect();
         let up = || {
             self.groups.iter().filter(|(.., holders)| holders.first().is_some_and(|leader| self.up.contains(leader)))
         };
@@ -266,7 +265,7 @@ pub(crate) fn leader_map(cpu: CpuView<'_>, known_version: u64) -> Vec<u8> {
         return leaders::encode_none();
     }
     let (table, own) = (cpu.shard.table(), (cpu.env.facts.node, cpu.env.id));
-    let cpu_counts: BTreeMap<NodeId, u16> = cpu.peers.cpu_counts().chain([(own.0, cpu.env.facts.cpu_count)]).collect();
+    let cpu_counts: FlatMap<NodeId, u16> = cpu.peers.cpu_counts().chain([(own.0, cpu.env.facts.cpu_count)]).collect();
     let leader_of = |group| {
         let node = table.leader(group)?;
         let leader = (node, Facts::cpu_of(table.first_group(group), *cpu_counts.get(&node)?));

@@ -30,7 +30,7 @@ pub(crate) fn serve(cx: &mut Context<'_>, args: Args<'_>) -> Served {
     let status = core_status(cx.view());
     if is_json {
         let links = links::list(&cx.env().shared.network.topology());
-        let text = serde_json::to_string(&WithLinks { status: &status, links }).expect("plain data");
+        let text = crate::json::to_string(&WithLinks { status: &status, links });
         cx.reply(|out| out.text(&text));
     } else {
         cx.reply(|out| write_value(&status, out));

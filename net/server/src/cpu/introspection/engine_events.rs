@@ -1,11 +1,11 @@
 //! Handles engine events: logs them, times takeovers, and reports to the cluster's event stream.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use quorate_engine::control::journal::{Event as Happened, Steps};
 use quorate_engine::control::record::Ask;
 use quorate_engine::engine::ContainedPanic;
+use quorate_engine::flat::FlatMap;
 use quorate_engine::ids::{GroupId, ReplicaId};
 use quorate_engine::output::Event;
 use quorate_engine::time::Instant;
@@ -53,7 +53,7 @@ impl Takeover {
 /// The takeovers of this CPU that are in progress.
 #[derive(Debug, Default)]
 pub(crate) struct EventLog {
-    takeovers: BTreeMap<GroupId, Takeover>,
+    takeovers: FlatMap<GroupId, Takeover>,
 }
 
 impl EventLog {

@@ -1,5 +1,6 @@
 //! The state of a node as JSON, and the replies that are made of it.
 
+use quorate_engine::cold::ColdSort;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{Incarnation, NodeId};
 use quorate_engine::machine::answer::Answer;
@@ -49,14 +50,14 @@ pub(crate) fn report(cpu: CpuView<'_>) -> String {
     let own = NodeEntry { note: (!notes.is_empty()).then(|| notes.join("; ")), ..own };
     let others = cpu.peers.states().map(|(node, incarnation, is_up)| entry(node.0, incarnation, is_up));
     let mut nodes: Vec<NodeEntry> = others.chain([own]).collect();
-    nodes.sort_by_key(|node| node.id);
+    nodes.cold_sort_by_key(|node| node.id);
     let groups = cpu.shard.engine().status();
     // A group that the core has not formed yet may come here.
     let groups =
         groups.iter().filter(|status| cpu.shard.table().get(status.group).is_none() || cpu.shard.holds(status.group));
     let mut groups: Vec<GroupEntry> =
         groups.map(|status| group(status, cpu.shard.table(), cpu.env.own.is_some())).collect();
-    groups.sort_by_key(|group| group.group);
+    groups.cold_sort_by_key(|group| group.group);
     let io = cpu.env.shared.io.get();
     let report = Report {
         cluster: facts.settings.cluster().id.clone(),
@@ -68,7 +69,7 @@ pub(crate) fn report(cpu: CpuView<'_>) -> String {
         nodes,
         groups,
     };
-    serde_json::to_string(&Versioned { report, feature_version: cpu.env.shared.feature_version() }).expect("plain data")
+    crate::json::to_string(&Versioned { report, feature_version: cpu.env.shared.feature_version() })
 }
 
 /// Returns a warning if the node's state in the consistent core is abnormal.
@@ -142,7 +143,7 @@ fn merge(answers: &[&[u8]]) -> Option<Report> {
     for report in reports {
         all.groups.extend(report?.groups);
     }
-    all.groups.sort_by_key(|group| group.group);
+    all.groups.cold_sort_by_key(|group| group.group);
     Some(all)
 }
 
@@ -165,7 +166,7 @@ pub(crate) fn write_stats(answers: &[&[u8]], _: &[u8], out: &mut Encoder<'_, Vec
 pub(crate) fn write_node(answers: &[&[u8]], _: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
     match answers {
         [answer] if let Some(text) = text_of(answer) => out.bulk(text),
-        _ if let Some(all) = merge(answers) => out.text(&serde_json::to_string(&all).expect("plain data")),
+        _ if let Some(all) = merge(answers) => out.text(&crate::json::to_string(&all)),
         _ => out.error(NO_REPORT),
     }
 }

@@ -87,7 +87,7 @@ fn status(cx: &mut Context<'_>, _: Args<'_>) -> Served {
 
 fn report_progress(cx: &mut Context<'_>, _: Args<'_>) -> Served {
     with_sink(cx, |cx, settings, sink_queue| {
-        let json = serde_json::to_string(&progress(&settings.database, sink_queue)).expect("plain data");
+        let json = crate::json::to_string(&progress(&settings.database, sink_queue));
         cx.reply(|out| out.text(&json));
     })
 }

@@ -8,9 +8,10 @@
 //! Each group has one page in memory and up to [`IN_FLIGHT_MAX`] writes in flight. An unreadable row stops the load,
 //! since the sink would later delete a skipped row.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
+use quorate_engine::flat::FlatMap;
 use quorate_engine::ids::GroupId;
 use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::command::{Command, Flags, Op, push_item, resolve_absolute};
@@ -34,11 +35,11 @@ const PIECE_BYTES: usize = 4 << 10;
 /// The running and suspended loads of one CPU.
 #[derive(Debug, Default)]
 pub(crate) struct Loading {
-    groups: BTreeMap<GroupId, Load>,
+    groups: FlatMap<GroupId, Load>,
     /// Groups for which this node has nothing to load, and when it last announced that.
-    announced: BTreeMap<GroupId, Instant>,
+    announced: FlatMap<GroupId, Instant>,
     /// Loads that `SINK LOAD` resumes at the page where they stopped.
-    suspended: BTreeMap<GroupId, Load>,
+    suspended: FlatMap<GroupId, Load>,
     /// Pages that were loaded.
     loaded: u64,
 }

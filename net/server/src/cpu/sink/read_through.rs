@@ -1,8 +1,8 @@
 //! Passes the engine's loads to the loader thread, and reports the commits that the database has lost.
 
-use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 
+use quorate_engine::flat::FlatSet;
 use quorate_engine::ids::GroupId;
 use quorate_engine::sink::{Rollback, Sink, State};
 
@@ -47,7 +47,7 @@ pub(super) fn submit_loads(shard: &mut Shard, sink: &Sink, env: &Env) {
         return;
     }
     // Another cluster may have a newer value than the row, and would not invalidate the copy.
-    let foreign: BTreeSet<GroupId> =
+    let foreign: FlatSet<GroupId> =
         sink.progress().filter(|it| it.state == State::Foreign).map(|it| it.group).collect();
     if !foreign.is_empty() {
         let refused: Vec<QueuedLoad>;

@@ -6,12 +6,13 @@
 //! # Bounds
 //! A held request stays in its connection's input. Held connections take turns.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_client::wire::Publish;
+use quorate_engine::flat::FlatMap;
 use quorate_engine::ids::{NodeId, ReplicaId};
 use quorate_engine::time::Instant;
 use quorate_engine::topology::Relays;
@@ -29,7 +30,7 @@ const REVIEW_EVERY: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
 pub(crate) struct FanOut {
-    destinations: BTreeMap<NodeId, Destination>,
+    destinations: FlatMap<NodeId, Destination>,
     held: BTreeSet<ConnId>,
     /// The last publisher that was released.
     released: Option<ConnId>,
@@ -68,7 +69,9 @@ impl FanOut {
     }
 
     pub(crate) fn relay_gap(&mut self, gap: &Gap) {
-        self.destinations.entry(gap.to.node).and_modify(|destination| destination.relay_gap(gap));
+        if let Some(destination) = self.destinations.get_mut(&gap.to.node) {
+            destination.relay_gap(gap);
+        }
     }
 
     /// Whether a client may publish now. If not, [`FanOut::release`] returns it later.

@@ -1,7 +1,6 @@
 //! Describes the messages that a node may have missed, so that it disconnects only the subscribers concerned.
 
-use std::collections::BTreeSet;
-
+use quorate_engine::flat::FlatSet;
 use quorate_engine::ids::ReplicaId;
 use serde::{Deserialize, Serialize};
 
@@ -30,7 +29,7 @@ impl Gap {
 /// A bounded set of channels and shard channels, which errs towards containing too many.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ChannelSet {
-    names: BTreeSet<Vec<u8>>,
+    names: FlatSet<Vec<u8>>,
     has_all: bool,
     #[serde(skip)]
     bytes: usize,
@@ -61,11 +60,11 @@ impl ChannelSet {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.names().is_some_and(BTreeSet::is_empty)
+        self.names().is_some_and(FlatSet::is_empty)
     }
 
     /// Returns `None` for all channels.
-    pub(crate) fn names(&self) -> Option<&BTreeSet<Vec<u8>>> {
+    pub(crate) fn names(&self) -> Option<&FlatSet<Vec<u8>>> {
         (!self.has_all).then_some(&self.names)
     }
 }
@@ -81,7 +80,7 @@ mod tests {
         let (mut set, mut merged) = (ChannelSet::default(), ChannelSet::default());
         (0..10_000).for_each(|_| set.insert(b"goals"));
         merged.merge(&set);
-        assert_eq!(merged.names().map(BTreeSet::len), Some(1));
+        assert_eq!(merged.names().map(FlatSet::len), Some(1));
         (0..10_000_u16).for_each(|number| set.insert(&number.to_le_bytes()));
         merged.merge(&set);
         assert!(merged.names().is_none() && !merged.is_empty());

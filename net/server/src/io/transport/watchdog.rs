@@ -7,9 +7,9 @@
 //! # Time and units
 //! Silence is added up from review to review, at most `STEP_MAX` at a time, so a stall of this machine counts little.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_engine::flat::FlatMap;
 use quorate_engine::time::Instant;
 use socket2::Socket;
 
@@ -25,7 +25,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(crate) struct Watchdog {
     review_at: Instant,
-    silent: BTreeMap<ConnId, Silence>,
+    silent: FlatMap<ConnId, Silence>,
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -6,7 +6,7 @@
 //! # Time and units
 //! This node's monotonic clock.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::time::Duration;
 
 use quorate_engine::changes::ChangeId;
@@ -46,10 +46,10 @@ pub(crate) struct Reader {
 
 /// The scan positions of the connections of one CPU.
 #[derive(Debug, Default)]
-pub(crate) struct Positions(BTreeMap<ConnId, Reached>);
+pub(crate) struct Positions(HashMap<ConnId, Reached>);
 
 /// By stream: the id last requested, and how far nothing was found after it.
-type Reached = BTreeMap<(GroupId, Box<[u8]>), (ChangeId, ChangeId)>;
+type Reached = HashMap<(GroupId, Box<[u8]>), (ChangeId, ChangeId)>;
 
 impl Reader {
     pub(super) fn new(streams: Vec<Stream>) -> Self {

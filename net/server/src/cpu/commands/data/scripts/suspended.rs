@@ -4,7 +4,7 @@
 //! An engine may move between threads and an interpreter may not, so the handle holds only a number.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ const KILLED: &str = "ERR Script killed by user with SCRIPT KILL; it had no effe
 static NEXT_NUMBER: AtomicU64 = AtomicU64::new(0);
 
 thread_local! {
-    static PAUSED: RefCell<BTreeMap<u64, Paused>> = const { RefCell::new(BTreeMap::new()) };
+    static PAUSED: RefCell<HashMap<u64, Paused>> = RefCell::default();
 }
 
 #[derive(Debug)]
