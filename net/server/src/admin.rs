@@ -27,29 +27,24 @@ mod metrics;
 mod serving;
 
 use std::collections::VecDeque;
+use std::future::ready;
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use axum::Router;
-use axum::extract::State;
-use axum::http::{StatusCode, Uri, header};
-use axum::response::{IntoResponse, Response};
-use axum::routing::get;
+use hyper::StatusCode;
 use hyper::server::conn::http1;
-use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::service::TowerToHyperService;
 use quorate_engine::ids::CpuId;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 
+use self::console::Console;
 use crate::context::Shared;
 use crate::context::census::Census;
 use crate::context::facts::Facts;
-use crate::io::security::Security;
-use crate::web::{Acceptor, Service, tls};
+use crate::web::connection::{self, Handler, Request, Response, Stream, content, method_refusal, plain};
+use crate::web::{self, Acceptor, LocalBoxFuture, Service, tls};
 
 /// Enough for a few scrapers and operators.
 const CONNECTIONS_MAX: usize = 32;
@@ -67,7 +62,8 @@ const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
 /// # Errors
 /// The thread or its runtime cannot be set up.
 pub(crate) fn start(listener: TcpListener, facts: Arc<Facts>, shared: Arc<Shared>) -> Result<Service, std::io::Error> {
-    let node = Arc::new(NodeView { facts, shared, census: Mutex::new(()), was_ready: AtomicBool::new(false) });
+    let console = Mutex::new(Console::new(Arc::clone(&facts), Arc::clone(&shared)));
+    let node = Arc::new(NodeView { facts, shared, console, census: Mutex::new(()), was_ready: AtomicBool::new(false) });
     Service::start("admin", listener, |acceptor| async move {
         let _guard = node.shared.panic_guard();
         serve(acceptor, Arc::clone(&node)).await;
@@ -99,16 +95,6 @@ pub(crate) fn is_serving(facts: &Facts, shared: &Shared, census: &[Option<Census
 }
 
 async fn serve(acceptor: Acceptor, node: Arc<NodeView>) {
-    let security = Arc::clone(&node.shared.security);
-    let router = Router::new()
-        .route("/metrics", get(metrics))
-        .route("/healthz", get(healthz))
-        .route("/readyz", get(readyz))
-        .route("/servingz", get(servingz))
-        .merge(console::routes(Arc::clone(&node.facts), Arc::clone(&node.shared)))
-        .fallback(elsewhere)
-        .method_not_allowed_fallback(only_get)
-        .with_state(node);
     let mut connections: VecDeque<tokio::task::JoinHandle<()>> = VecDeque::new();
     loop {
         let stream = acceptor.accept().await;
@@ -120,41 +106,58 @@ async fn serve(acceptor: Acceptor, node: Arc<NodeView>) {
             oldest.abort();
             let _ = oldest.await;
         }
-        connections.push_back(tokio::spawn(accept(stream, Arc::clone(&security), router.clone())));
-    }
-}
-
-async fn accept(stream: TcpStream, security: Arc<Security>, router: Router) {
-    match tls::accept(stream, &security, "admin", HEAD_TIME_MAX).await {
-        Some(tls::Accepted::Tls(stream)) => answer(stream, router).await,
-        Some(tls::Accepted::Plaintext(stream)) => answer(stream, router).await,
-        Some(tls::Accepted::Refused(stream)) => {
-            answer(stream, Router::new().fallback(async || (StatusCode::BAD_REQUEST, format!("{}\n", tls::REQUIRED))))
-                .await;
-        }
-        None => {}
+        connections.push_back(web::spawn(answer(stream, Arc::clone(&node))));
     }
 }
 
 /// Answers the one request of a connection.
-async fn answer(stream: impl AsyncRead + AsyncWrite + Unpin, router: Router) {
-    let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(HEAD_TIME_MAX);
-    http.max_buf_size(HEAD_BYTES_MAX).max_headers(HEADERS_MAX).keep_alive(false);
-    let connection = http.serve_connection(TokioIo::new(stream), TowerToHyperService::new(router));
-    // A malformed, slow or missing request needs no further handling.
-    let _ = tokio::time::timeout(CONNECTION_TIME_MAX, connection).await;
+async fn answer(stream: TcpStream, node: Arc<NodeView>) {
+    let Some(accepted) = tls::accept(stream, &node.shared.security, "admin", HEAD_TIME_MAX).await else { return };
+    let (stream, handler): (Box<dyn Stream>, &dyn Handler) = match accepted {
+        tls::Accepted::Tls(stream) => (stream, &*node),
+        tls::Accepted::Plaintext(stream) => (Box::new(stream), &*node),
+        tls::Accepted::Refused(stream) => (Box::new(stream), &TlsRequired),
+    };
+    let mut limits = http1::Builder::new();
+    limits.header_read_timeout(HEAD_TIME_MAX).max_buf_size(HEAD_BYTES_MAX).max_headers(HEADERS_MAX);
+    let _ = tokio::time::timeout(CONNECTION_TIME_MAX, connection::answer(limits, stream, handler)).await;
 }
 
-async fn metrics(State(node): State<Arc<NodeView>>) -> Response {
-    let census = node.census().await;
-    match metrics::encode(&node.facts, &node.shared, &census) {
-        Ok(text) => ([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response(),
-        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")).into_response(),
+struct TlsRequired;
+
+impl Handler for TlsRequired {
+    fn respond(&self, _: Request) -> LocalBoxFuture<'_, Response> {
+        Box::pin(ready(plain(StatusCode::BAD_REQUEST, tls::REQUIRED)))
     }
 }
 
-async fn healthz(State(node): State<Arc<NodeView>>) -> Response {
+impl Handler for NodeView {
+    fn respond(&self, request: Request) -> LocalBoxFuture<'_, Response> {
+        let response: LocalBoxFuture<'_, Response> = match request.uri().path() {
+            "/metrics" => Box::pin(metrics(self)),
+            "/healthz" => Box::pin(healthz(self)),
+            "/readyz" => Box::pin(readyz(self)),
+            "/servingz" => Box::pin(servingz(self)),
+            "/console/overview.json" => Box::pin(console::poll(&self.console)),
+            path if let Some(file) = console::file(path) => Box::pin(ready(file)),
+            path => return Box::pin(ready(not_found(path))),
+        };
+        match method_refusal(&request) {
+            Some(refusal) => Box::pin(ready(refusal)),
+            None => response,
+        }
+    }
+}
+
+async fn metrics(node: &NodeView) -> Response {
+    let census = node.census().await;
+    match metrics::encode(&node.facts, &node.shared, &census) {
+        Ok(text) => content(metrics::CONTENT_TYPE, text),
+        Err(error) => plain(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
+    }
+}
+
+async fn healthz(node: &NodeView) -> Response {
     if let Some(failure) = node.shared.termination.failure() {
         return verdict(vec![health::describe_failure(failure)]);
     }
@@ -163,7 +166,7 @@ async fn healthz(State(node): State<Arc<NodeView>>) -> Response {
     verdict(lines.collect())
 }
 
-async fn readyz(State(node): State<Arc<NodeView>>) -> Response {
+async fn readyz(node: &NodeView) -> Response {
     let census = node.census().await;
     let mut reasons = health::obstacles(&node.facts, &node.shared, &census);
     // Only at first: later, one lost follower or full disks would take all nodes out of service.
@@ -174,7 +177,7 @@ async fn readyz(State(node): State<Arc<NodeView>>) -> Response {
     verdict(reasons)
 }
 
-async fn servingz(State(node): State<Arc<NodeView>>) -> Response {
+async fn servingz(node: &NodeView) -> Response {
     let census = node.census().await;
     verdict(serving::obstacles(&node.facts, &node.shared, &census))
 }
@@ -182,27 +185,21 @@ async fn servingz(State(node): State<Arc<NodeView>>) -> Response {
 /// Responds with success, or with one failure reason per line.
 fn verdict(reasons: Vec<String>) -> Response {
     if reasons.is_empty() {
-        return "ok\n".into_response();
+        return plain(StatusCode::OK, "ok");
     }
-    (StatusCode::SERVICE_UNAVAILABLE, reasons.join("\n") + "\n").into_response()
+    plain(StatusCode::SERVICE_UNAVAILABLE, &reasons.join("\n"))
 }
 
-async fn elsewhere(uri: Uri) -> Response {
-    let text = format!(
-        "{} not found; the admin listener serves /metrics, /healthz, /readyz and /servingz, and a console at /\n",
-        uri.path()
-    );
-    (StatusCode::NOT_FOUND, text).into_response()
-}
-
-async fn only_get() -> Response {
-    (StatusCode::METHOD_NOT_ALLOWED, "method not allowed; use GET\n").into_response()
+fn not_found(path: &str) -> Response {
+    let served = "/metrics, /healthz, /readyz and /servingz, and a console at /";
+    plain(StatusCode::NOT_FOUND, &format!("{path} not found; the admin listener serves {served}"))
 }
 
 /// The state shared by the request handlers.
 struct NodeView {
     facts: Arc<Facts>,
     shared: Arc<Shared>,
+    console: Mutex<Console>,
     /// Held while one census is under way, which bounds the work of the CPUs.
     census: Mutex<()>,
     /// Whether `/readyz` has answered 200 before. Relaxed: only this thread uses it.

@@ -44,7 +44,6 @@ pub(crate) mod registry;
 pub(crate) mod security;
 mod standalone;
 
-use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 use std::sync::Arc;
@@ -57,6 +56,8 @@ pub use types::{CpuPlan, DatabaseAddress, Door, Durability, Endpoint, Io, Poll, 
 
 use file::FileLayer;
 use keys::{KeyPath, PEERS_MAX};
+use quorate_engine::cold::ColdSort as _;
+use quorate_engine::flat::FlatMap;
 use source::SourceText;
 use value::{Raw, Value, cut};
 
@@ -121,7 +122,7 @@ pub enum FlagTarget {
     Peer,
 }
 
-type Entries = BTreeMap<KeyPath, Entry>;
+type Entries = FlatMap<KeyPath, Entry>;
 
 /// The value of a key in the highest layer that sets it.
 #[derive(Clone, Debug)]
@@ -246,7 +247,7 @@ impl Config {
         let mut ours: Vec<_> =
             environment.iter().filter_map(|(name, value)| Some((setting_variable(name)?, value))).collect();
         // The environment has no order; errors should.
-        ours.sort();
+        ours.cold_sort();
         for (name, value) in ours {
             let origin = Origin::Environment(name.to_owned());
             let Some(text) = value.to_str() else {

@@ -25,6 +25,7 @@ mod driver;
 mod http;
 #[doc(hidden)]
 pub mod io;
+mod json;
 #[cfg(test)]
 mod manual;
 mod metrics;

@@ -10,8 +10,10 @@ pub mod links;
 #[doc(hidden)]
 pub mod stats;
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use quorate_engine::cold::ColdSort as _;
 use serde::{Deserialize, Serialize};
 
 /// The reply to `NODE STATUS`, or the merged report that `quorate status --json` prints.
@@ -133,7 +135,7 @@ impl Report {
     /// # Errors
     /// The text is not in the format that this release expects.
     pub fn parse(text: &str) -> Result<Self, serde_json::Error> {
-        serde_json::from_str(text)
+        serde_json::from_slice(text.as_bytes())
     }
 
     /// Merges this node's report with those of the other nodes.
@@ -161,7 +163,7 @@ impl Report {
         for group in &mut self.groups {
             let is_leader_up = self.nodes.iter().any(|node| node.id == group.leader && node.state == UP);
             for nodes in [&mut group.members, &mut group.learners, &mut group.lost, &mut group.catching_up] {
-                nodes.sort_unstable();
+                nodes.cold_sort();
             }
             // Leader 0 means that there is none, and the state already says why.
             if !is_leader_up && group.leader != 0 {
@@ -240,16 +242,16 @@ fn is_cut_off_from_leaders(node: u16, groups: &[GroupEntry]) -> bool {
 /// Takes each group from its leader, the latest one if two think that they lead it, or else from the replica that has executed
 /// the most.
 fn join_groups(reports: impl Iterator<Item = (u16, Vec<GroupEntry>)>) -> Vec<GroupEntry> {
-    let mut joined: BTreeMap<u32, ((Option<u64>, u64), GroupEntry)> = BTreeMap::new();
+    let mut all = Vec::new();
     for (node, groups) in reports {
         for group in groups {
             let rank = ((group.leader == node).then_some(group.epoch), group.applied);
-            if joined.get(&group.group).is_none_or(|(kept, _)| rank > *kept) {
-                joined.insert(group.group, (rank, group));
-            }
+            all.push((rank, group));
         }
     }
-    joined.into_values().map(|(_, group)| group).collect()
+    all.cold_sort_by_key(|(rank, group)| (group.group, Reverse(*rank)));
+    all.dedup_by_key(|(_, group)| group.group);
+    all.into_iter().map(|(_, group)| group).collect()
 }
 
 #[cfg(test)]

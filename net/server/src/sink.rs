@@ -20,12 +20,14 @@ mod postgres;
 mod redb;
 mod restore;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use quorate_engine::cold::ColdCollect as _;
 use quorate_engine::control::operation::{Operation, Outcome};
+use quorate_engine::flat::{FlatMap, FlatSet};
 use quorate_engine::ids::{CpuId, GroupId, LogIndex};
 use quorate_engine::sink::{self, Answer, Ask, Guard, Kept, Row};
 use quorate_engine::slots::{SlotMap, SlotRange};
@@ -73,7 +75,7 @@ trait Database {
     fn answer(&mut self, requests: &[Request]) -> Result<Done, String>;
 
     /// Returns the records of these groups.
-    fn records(&mut self, groups: &BTreeSet<GroupId>) -> Result<BTreeMap<GroupId, Kept>, String>;
+    fn records(&mut self, groups: &FlatSet<GroupId>) -> Result<FlatMap<GroupId, Kept>, String>;
 
     /// Returns up to [`PAGE_ROWS_MAX`] rows of some slots behind `after`, in the order of slot and key.
     fn read(&mut self, slots: SlotRange, after: Option<&Row>) -> Result<Vec<Row>, String>;
@@ -166,7 +168,7 @@ pub(crate) fn start(
             receiver,
             failures_in_a_row: 0,
             is_open: false,
-            claimed: BTreeSet::new(),
+            claimed: FlatSet::new(),
             verify_at: None,
         };
         match address {
@@ -200,13 +202,13 @@ struct Writer<'a> {
     failures_in_a_row: u32,
     is_open: bool,
     /// Groups claimed on this connection. Earlier claims are void: the database may have lost commits in between.
-    claimed: BTreeSet<GroupId>,
+    claimed: FlatSet<GroupId>,
     /// When to read the marks back; `None` before the first connection.
     verify_at: Option<Instant>,
 }
 
 impl Writer<'_> {
-    fn run(mut self, database: &mut impl Database) {
+    fn run(mut self, database: &mut dyn Database) {
         let mut history = None;
         while let Some(jobs) = self.next_requests() {
             while !self.is_open {
@@ -258,9 +260,9 @@ impl Writer<'_> {
     }
 
     /// Sends the database's records to the CPUs, which claim a group again if its record is not as they left it.
-    fn verify(&mut self, database: &mut impl Database) {
+    fn verify(&mut self, database: &mut dyn Database) {
         let records = match database.records(&self.claimed) {
-            Ok(records) => Arc::new(records),
+            Ok(records) => Arc::new(records.into_iter().cold_collect()),
             Err(why) => return self.record_failure(why),
         };
         self.verify_at = Some(clock::now().saturating_add(VERIFY_EVERY));

@@ -1,9 +1,12 @@
 //! What the HTTP listeners share: a thread with its own runtime, accepting, and TLS.
 
+pub(crate) mod connection;
+mod page;
 pub(crate) mod tls;
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
+use std::pin::Pin;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -12,6 +15,8 @@ use tokio::sync::oneshot;
 use tokio::task::LocalSet;
 
 const ACCEPT_RETRY: Duration = Duration::from_millis(5);
+
+pub(crate) type LocalBoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
 /// A handle to a thread that serves one listener.
 #[derive(Debug)]
@@ -25,11 +30,23 @@ impl Service {
     ///
     /// # Errors
     /// The thread or its runtime cannot be set up.
-    pub fn start<F: Future<Output = ()> + 'static>(
+    pub(crate) fn start<F: Future<Output = ()> + 'static>(
         name: &str,
         listener: TcpListener,
         serve: impl FnOnce(Acceptor) -> F + Send + 'static,
     ) -> io::Result<Self> {
+        Self::start_boxed(name, listener, Box::new(|acceptor| drop(spawn(serve(acceptor)))))
+    }
+
+    /// Serves `html` at `/`.
+    ///
+    /// # Errors
+    /// The thread or its runtime cannot be set up.
+    pub fn page(listener: TcpListener, html: String) -> io::Result<Self> {
+        Self::start("page", listener, |acceptor| page::serve(acceptor, html))
+    }
+
+    fn start_boxed(name: &str, listener: TcpListener, begin: Box<dyn FnOnce(Acceptor) + Send>) -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().enable_time().build()?;
         let acceptor = {
             let _context = runtime.enter();
@@ -38,9 +55,11 @@ impl Service {
         let (end, ended) = oneshot::channel();
         let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
             let tasks = LocalSet::new();
-            tasks.spawn_local(serve(acceptor));
             // Requests in flight end with the runtime.
-            let _ = tasks.block_on(&runtime, ended);
+            let _ = tasks.block_on(&runtime, async {
+                begin(acceptor);
+                ended.await
+            });
         })?;
         Ok(Self { thread, end })
     }
@@ -55,10 +74,10 @@ impl Service {
 
 /// The listener of a [`Service`].
 #[derive(Debug)]
-pub struct Acceptor(tokio::net::TcpListener);
+pub(crate) struct Acceptor(tokio::net::TcpListener);
 
 impl Acceptor {
-    pub async fn accept(&self) -> TcpStream {
+    pub(crate) async fn accept(&self) -> TcpStream {
         loop {
             match self.0.accept().await {
                 Ok((stream, _)) => return stream,
@@ -67,6 +86,11 @@ impl Acceptor {
             }
         }
     }
+}
+
+/// Spawns a task on the thread of a [`Service`]. It is boxed, so that tokio's task is compiled once.
+pub(crate) fn spawn(task: impl Future<Output = ()> + 'static) -> tokio::task::JoinHandle<()> {
+    tokio::task::spawn_local::<LocalBoxFuture<'static, ()>>(Box::pin(task))
 }
 
 /// Binds the listener of a [`Service`].

@@ -9,12 +9,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
-use axum::body::Bytes;
-use axum::extract::State;
-use axum::http::{StatusCode, header};
-use axum::response::{IntoResponse, Response};
-use axum::routing::get;
+use hyper::StatusCode;
+use hyper::header::{self, HeaderValue};
 use quorate_engine::control::journal::Recorded;
 use serde::Serialize;
 use tokio::sync::Mutex;
@@ -24,6 +20,7 @@ use crate::context::Shared;
 use crate::context::facts::Facts;
 use crate::cpu::flat_event;
 use crate::report::happenings::{Happenings, Line};
+use crate::web::connection::{Response, content, plain};
 use overview::Overview;
 
 const FRESH_FOR: Duration = Duration::from_millis(500);
@@ -42,49 +39,53 @@ const FILES: [(&str, &str, &str); 4] = [
     ("/console/icon.svg", "image/svg+xml", include_str!("console/icon.svg")),
 ];
 
-/// Returns the routes of the console.
-pub(super) fn routes<S: Clone + Send + Sync + 'static>(facts: Arc<Facts>, shared: Arc<Shared>) -> Router<S> {
-    let console = Console { facts, shared, failovers: Failovers::default(), latest: None };
-    let router = FILES.into_iter().fold(Router::new(), |router, (path, media_type, text)| {
-        router.route(path, get(move || async move { respond(media_type, Bytes::from_static(text.as_bytes())) }))
-    });
-    router.route("/console/overview.json", get(poll)).with_state(Arc::new(Mutex::new(console)))
+/// Returns the console's file at `path`.
+pub(super) fn file(path: &str) -> Option<Response> {
+    let (_, media_type, text) = FILES.into_iter().find(|(known, ..)| *known == path)?;
+    Some(respond(media_type, text.to_owned()))
 }
 
-async fn poll(State(console): State<Arc<Mutex<Console>>>) -> Response {
+pub(super) async fn poll(console: &Mutex<Console>) -> Response {
     match console.lock().await.overview().await {
         Some(json) => respond("application/json", json),
-        None => (StatusCode::SERVICE_UNAVAILABLE, "the control thread does not answer; retry\n").into_response(),
+        None => plain(StatusCode::SERVICE_UNAVAILABLE, "the control thread does not answer; retry"),
     }
 }
 
-fn respond(media_type: &'static str, body: Bytes) -> Response {
+fn respond(media_type: &'static str, body: String) -> Response {
     let headers = [
-        (header::CONTENT_TYPE, media_type),
         (header::CONTENT_SECURITY_POLICY, POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::CACHE_CONTROL, "no-store"),
     ];
-    (headers, body).into_response()
+    let mut response = content(media_type, body);
+    for (name, value) in headers {
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+    response
 }
 
-struct Console {
+pub(super) struct Console {
     facts: Arc<Facts>,
     shared: Arc<Shared>,
     failovers: Failovers,
     /// The last overview as JSON, and when it was made.
-    latest: Option<(Instant, Bytes)>,
+    latest: Option<(Instant, String)>,
 }
 
 impl Console {
-    async fn overview(&mut self) -> Option<Bytes> {
+    pub(super) fn new(facts: Arc<Facts>, shared: Arc<Shared>) -> Self {
+        Self { facts, shared, failovers: Failovers::default(), latest: None }
+    }
+
+    async fn overview(&mut self) -> Option<String> {
         self.latest.take_if(|(at, _)| at.elapsed() >= FRESH_FOR);
         if self.latest.is_none() {
             let survey = timeout(ANSWER_TIME_MAX, self.shared.exchange.request_survey()).await.ok()?.ok()?;
             self.failovers.update(&self.shared);
             let overview = Overview::new(&self.facts, &self.shared, &survey);
             let page = Page { overview, failovers: &self.failovers.lines };
-            self.latest = Some((Instant::now(), serde_json::to_vec(&page).expect("plain data").into()));
+            self.latest = Some((Instant::now(), crate::json::to_string(&page)));
         }
         self.latest.as_ref().map(|(_, json)| json.clone())
     }

@@ -1,10 +1,10 @@
 //! Liveness and readiness checks.
 
-use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_engine::GroupState;
+use quorate_engine::flat::FlatSet;
 use quorate_engine::ids::{CpuId, NodeId, ReplicaId};
 use quorate_engine::serving::incarnation_names;
 
@@ -118,7 +118,7 @@ fn unconnected_members(shared: &Shared, census: &[Option<Census>]) -> Vec<String
     };
     let members = groups(census).filter(|group| group.is_member).flat_map(|group| &group.other_members);
     let unconnected = members.filter(|member| !member.is_connected && is_up(&member.replica));
-    let unconnected: BTreeSet<NodeId> = unconnected.map(|member| member.replica.node).collect();
+    let unconnected: FlatSet<NodeId> = unconnected.map(|member| member.replica.node).collect();
     unconnected.iter().map(|node| format!("the node is not connected to node {node} yet")).collect()
 }
 

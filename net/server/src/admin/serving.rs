@@ -5,9 +5,8 @@
 //! that hold replicas, so that no other side can be larger. A group that can fail over to this side counts as usable, so an
 //! ordinary failover does not show.
 
-use std::collections::BTreeSet;
-
 use quorate_engine::GroupState;
+use quorate_engine::flat::FlatSet;
 use quorate_engine::ids::NodeId;
 use quorate_engine::topology::Topology;
 
@@ -47,7 +46,7 @@ struct Side<'a> {
 impl Side<'_> {
     fn obstacle(&self, groups: &[&GroupCensus]) -> Option<String> {
         let usable = groups.iter().filter(|group| self.is_usable(group)).count();
-        let (mut holders, mut reached) = (BTreeSet::new(), BTreeSet::new());
+        let (mut holders, mut reached) = (FlatSet::new(), FlatSet::new());
         for group in groups {
             let own = group.is_member.then_some((self.node, true));
             let others = group.other_members.iter().map(|member| (member.replica.node, self.reaches(member)));
@@ -126,7 +125,7 @@ mod tests {
 
     /// Returns the nodes that pass with W = 2, if links drop messages silently and the nodes `with_core` reach the core.
     fn passing(groups: &[[u16; 3]], with_core: &[u16], is_up: impl Fn(u16, u16) -> bool) -> Vec<u16> {
-        let nodes: BTreeSet<u16> = groups.iter().flatten().copied().collect();
+        let nodes: FlatSet<u16> = groups.iter().flatten().copied().collect();
         let mut topology = Topology::default();
         for &node in &nodes {
             let link = |peer: u16| (NodeId(peer), Link { round_trip: None, is_up: is_up(node, peer) });

@@ -3,11 +3,11 @@
 //! The parser recovers from syntax errors so that one run reports them all. Other errors on a line with a syntax error
 //! are suppressed, since they may be artefacts of the recovery.
 
-use std::collections::BTreeSet;
 use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
 
+use quorate_engine::flat::FlatSet;
 use toml::Spanned;
 use toml::de::{DeArray, DeTable, DeValue};
 
@@ -67,7 +67,7 @@ impl FileLayer {
         reader.read_root(root.get_ref());
         let mut layer = reader.layer;
 
-        let mut broken_lines = BTreeSet::new();
+        let mut broken_lines = FlatSet::new();
         let mut errors = Vec::new();
         layer.omitted += syntax_errors.len().saturating_sub(ERRORS_KEPT_MAX);
         for error in syntax_errors.into_iter().take(ERRORS_KEPT_MAX) {

@@ -3,13 +3,14 @@
 //! Only [`Config::build`](super::Config::build) creates [`Settings`], and they are immutable. The sections are plain
 //! data, so each module can take just the one it needs.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quorate_engine::cold::ColdSort as _;
 use quorate_engine::control::balance::{BalanceSettings, LeaderPolicy};
 use quorate_engine::control::roster::Doors;
+use quorate_engine::flat::FlatMap;
 use quorate_engine::ids::{CpuId, NodeId};
 use quorate_engine::wal;
 use quorate_resp::error_codes::ErrorCodes;
@@ -42,7 +43,7 @@ pub struct Settings {
     peers: Vec<PeerSettings>,
     core: Vec<NodeId>,
     notes: Vec<Note>,
-    named: BTreeMap<KeyPath, Value>,
+    named: FlatMap<KeyPath, Value>,
     durability: &'static str,
     /// What these were built from.
     entries: Entries,
@@ -409,7 +410,7 @@ impl Settings {
     #[must_use]
     pub fn node_ids(&self) -> Vec<NodeId> {
         let mut ids: Vec<NodeId> = self.peers.iter().map(|peer| peer.id).chain([self.node.id]).collect();
-        ids.sort_unstable();
+        ids.cold_sort();
         ids
     }
 

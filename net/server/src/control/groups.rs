@@ -1,13 +1,13 @@
 //! Deduplicates group configuration updates and the engines' requests for them. Keeps the maps of split partitions for
 //! a core that is restored from before a cutover.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_engine::control::balance::Order;
 use quorate_engine::control::operation::Operation;
 use quorate_engine::control::record::{Ask, ChangeKind};
 use quorate_engine::control::retries::Retries;
+use quorate_engine::flat::{FlatMap, FlatSet};
 use quorate_engine::ids::{GroupId, ReplicaId};
 use quorate_engine::partition::{ByGroup, PartitionMap, first_group};
 use quorate_engine::router::GroupNews;
@@ -23,12 +23,12 @@ pub(super) struct Groups {
     latest: ByGroup<Option<GroupNews>>,
     retries: Retries,
     /// By first group.
-    maps: BTreeMap<GroupId, Arc<PartitionMap>>,
+    maps: FlatMap<GroupId, Arc<PartitionMap>>,
     /// Those that the core may lack.
-    to_offer: BTreeSet<GroupId>,
+    to_offer: FlatSet<GroupId>,
     is_core_restored: bool,
     /// The groups that wait for `accept-loss`.
-    lost: BTreeSet<GroupId>,
+    lost: FlatSet<GroupId>,
 }
 
 impl Groups {
@@ -38,10 +38,10 @@ impl Groups {
             partitions,
             latest,
             retries: Retries::default(),
-            maps: BTreeMap::new(),
-            to_offer: BTreeSet::new(),
+            maps: FlatMap::new(),
+            to_offer: FlatSet::new(),
             is_core_restored: false,
-            lost: BTreeSet::new(),
+            lost: FlatSet::new(),
         }
     }
 
@@ -131,12 +131,14 @@ impl Groups {
     /// To be called when the core has been restored.
     pub(super) fn offer_all(&mut self) {
         self.is_core_restored = true;
-        self.to_offer.extend(self.maps.keys());
+        self.to_offer.extend(self.maps.keys().copied());
     }
 
     /// Returns the next map to give to the core.
     pub(super) fn take_offer(&mut self) -> Option<Operation> {
-        let map = self.maps.get(&self.to_offer.pop_first()?)?;
+        let first = *self.to_offer.first()?;
+        self.to_offer.remove(&first);
+        let map = self.maps.get(&first)?;
         Some(Order::Adopt(PartitionMap::clone(map)).operation())
     }
 }

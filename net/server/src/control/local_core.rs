@@ -12,7 +12,6 @@ mod restoring;
 mod topology;
 mod voters;
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::time::Duration;
 
@@ -23,6 +22,7 @@ use quorate_engine::control::operation::Operation;
 use quorate_engine::control::rates::RoundTrip;
 use quorate_engine::control::state::State;
 use quorate_engine::feature::FeatureVersion;
+use quorate_engine::flat::FlatMap;
 use quorate_engine::ids::{NodeId, ReplicaId};
 use quorate_engine::time::Instant;
 
@@ -50,7 +50,7 @@ const HEADROOM_BYTES: usize = 1 << 20;
 pub(crate) struct LocalCore {
     role: Role,
     /// The stores of other core nodes that have been logged as unable to vote.
-    unknown_stores: BTreeMap<NodeId, u64>,
+    unknown_stores: FlatMap<NodeId, u64>,
     /// The voters, as far as this node knows.
     voters: Vec<NodeId>,
     /// When to try again to create a store.

@@ -1,8 +1,8 @@
 //! Samples the resident size for each beacon, collects the reports of the other nodes, and decides when the CPUs compact.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_engine::flat::FlatMap;
 use quorate_engine::ids::NodeId;
 use quorate_engine::memory::{Gauge, Pressure};
 use quorate_engine::time::Instant;
@@ -25,7 +25,7 @@ pub(super) struct MemoryWatch {
     gauge: Option<Gauge>,
     is_full: bool,
     /// Intervals since the last report of each other node.
-    silent: BTreeMap<NodeId, u32>,
+    silent: FlatMap<NodeId, u32>,
     round: Round,
 }
 
@@ -56,7 +56,7 @@ impl Round {
 impl MemoryWatch {
     pub(super) fn new(env: &Env) -> Self {
         let gauge = env.facts.settings.resident_bytes_max().map(Gauge::new);
-        Self { gauge, is_full: false, silent: BTreeMap::new(), round: Round::none(env.now) }
+        Self { gauge, is_full: false, silent: FlatMap::new(), round: Round::none(env.now) }
     }
 
     pub(super) fn handle_report(&mut self, env: &Env, from: NodeId, pressure: Pressure) {
@@ -68,7 +68,7 @@ impl MemoryWatch {
     pub(super) fn end_interval(&mut self, env: &Env, is_connected: impl Fn(NodeId) -> bool) -> Option<Pressure> {
         let (view, node) = (&env.shared.memory, env.facts.node);
         self.silent.values_mut().for_each(|intervals| *intervals += 1);
-        let gone = self.silent.extract_if(.., |peer, silent| *silent > SILENT_INTERVALS_MAX || !is_connected(*peer));
+        let gone = self.silent.extract_if(|peer, silent| *silent > SILENT_INTERVALS_MAX || !is_connected(*peer));
         gone.for_each(|(peer, _)| view.record(peer, None));
         let (resident, used) = (unreclaimable_bytes()?, env.shared.sum(|counters| &counters.used_bytes));
         let pressure = self.gauge.as_mut().map(|gauge| gauge.sample(resident, used));

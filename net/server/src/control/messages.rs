@@ -252,7 +252,7 @@ pub(super) fn rules_of(state: &State) -> Vec<(String, String)> {
 
 pub(super) fn encode(message: &impl Serialize) -> Vec<u8> {
     let mut frame = Vec::new();
-    Control { json: &serde_json::to_string(message).expect("plain data") }.encode(&mut frame);
+    Control { json: &crate::json::to_string(message) }.encode(&mut frame);
     frame
 }
 
@@ -271,15 +271,15 @@ mod tests {
             include_str!("../../../tests/fixtures/v4/control.ndjson"),
         ];
         for line in releases.into_iter().flat_map(str::lines) {
-            let written = match serde_json::from_str::<ToCore>(line) {
-                Ok(message) => serde_json::to_value(message),
-                Err(_) => serde_json::to_value(serde_json::from_str::<FromCore>(line).expect(line)),
+            let written = match serde_json::from_slice::<ToCore>(line.as_bytes()) {
+                Ok(message) => crate::json::to_vec(&message),
+                Err(_) => crate::json::to_vec(&serde_json::from_slice::<FromCore>(line.as_bytes()).expect(line)),
             };
             let mut expected: Value = serde_json::from_str(line).unwrap();
             if let Some(store) = expected.get_mut("Store").filter(|store| store["supported"].is_null()) {
                 store["supported"] = 1.into();
             }
-            assert_eq!(written.unwrap(), expected);
+            assert_eq!(serde_json::from_slice::<Value>(&written).unwrap(), expected);
         }
     }
 }

@@ -11,7 +11,6 @@
 
 mod mesh;
 
-use std::collections::BTreeMap;
 use std::mem;
 use std::time::Duration;
 
@@ -19,6 +18,7 @@ use omnipaxos::messages::Message;
 use quorate_client::wire::{AddressList, BodyLimits, FrameReader, Hello, Reject, Role, Stage};
 use quorate_engine::control::core::{Era, Standing};
 use quorate_engine::control::founding::Founding;
+use quorate_engine::flat::FlatMap;
 use quorate_engine::ids::{CpuId, Incarnation, NodeId, ReplicaId};
 use quorate_engine::time::Instant;
 use serde::Serialize;
@@ -40,8 +40,8 @@ pub(crate) const INBOUND_MAX: usize = quorate_engine::control::roster::NODES_MAX
 
 pub(super) struct Network {
     outbox: Outbox,
-    links: BTreeMap<NodeId, Link>,
-    mesh: BTreeMap<NodeId, Link>,
+    links: FlatMap<NodeId, Link>,
+    mesh: FlatMap<NodeId, Link>,
     inbound: Vec<Inbound>,
     sent: SentCounts,
 }
@@ -89,7 +89,7 @@ pub(super) struct Peer {
 
 impl Network {
     pub(super) fn new(outbox: Outbox) -> Self {
-        Self { outbox, links: BTreeMap::new(), mesh: BTreeMap::new(), inbound: Vec::new(), sent: SentCounts::default() }
+        Self { outbox, links: FlatMap::new(), mesh: FlatMap::new(), inbound: Vec::new(), sent: SentCounts::default() }
     }
 
     pub(super) fn outbox(&mut self) -> &mut Outbox {
@@ -141,7 +141,7 @@ impl Network {
 
     /// Keeps a link to each of these nodes, and to no other.
     pub(super) fn follow_voters(&mut self, env: &Env, voters: impl Iterator<Item = NodeId> + Clone) {
-        for (_, link) in self.links.extract_if(.., |node, _| voters.clone().all(|voter| voter != *node)) {
+        for (_, link) in self.links.extract_if(|node, _| voters.clone().all(|voter| voter != *node)) {
             link.conn().into_iter().for_each(|conn| self.outbox.close(conn, Close::AfterFlush));
         }
         voters.filter(|node| *node != env.facts.node).for_each(|node| _ = self.links.entry(node).or_default());

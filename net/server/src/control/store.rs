@@ -29,7 +29,6 @@
 //! byte that selects between the last two commits.
 
 mod backend;
-mod encoding;
 
 use std::fmt;
 use std::fs;
@@ -51,10 +50,10 @@ use serde::de::DeserializeOwned;
 use thiserror::Error;
 
 use self::backend::{Backend, Fallback};
-use self::encoding::Encoding;
 use crate::config::Settings;
 use crate::context::facts::Facts;
 use crate::io::random::random_id;
+use crate::json::{self, Encoding};
 
 /// The on-disk consensus state of a core node. Clones share the same store.
 #[derive(Clone)]
@@ -198,11 +197,11 @@ impl Store {
         let database = database.map_err(|error| failed(path, error.into()))?;
         let written = transact(&database, |transaction| {
             let mut about = transaction.open_table(ABOUT)?;
-            about.insert("format", &*encode(&FORMAT))?;
-            about.insert("cluster", &*encode(&identity.cluster))?;
-            about.insert("node", &*encode(&identity.node))?;
-            about.insert("number", &*encode(&number))?;
-            about.insert("founding", &*encode(&(usage == Use::Found)))?;
+            about.insert("format", &*json::to_vec(&FORMAT))?;
+            about.insert("cluster", &*json::to_vec(&identity.cluster))?;
+            about.insert("node", &*json::to_vec(&identity.node))?;
+            about.insert("number", &*json::to_vec(&number))?;
+            about.insert("founding", &*json::to_vec(&(usage == Use::Found)))?;
             transaction.open_table(REGISTERS)?;
             transaction.open_table(LOG)?;
             Ok(())
@@ -306,7 +305,7 @@ impl Store {
 
     fn set_about(&self, key: &'static str, value: &impl Serialize) {
         self.commit(|transaction| {
-            transaction.open_table(ABOUT)?.insert(key, &*encode(value))?;
+            transaction.open_table(ABOUT)?.insert(key, &*json::to_vec(value))?;
             Ok(())
         });
     }
@@ -352,11 +351,12 @@ impl Store {
     }
 
     fn value<T: DeserializeOwned>(&self, table: Values, key: &'static str) -> Result<Option<T>, Damage> {
-        let read = || -> Result<Option<Vec<u8>>, redb::Error> {
-            let table = self.database.begin_read()?.open_table(table)?;
-            Ok(table.get(key)?.map(|value| value.value().to_vec()))
-        };
-        read()?.map(|bytes| decode(|| format!("{key:?}"), &bytes)).transpose()
+        self.bytes(table, key)?.map(|bytes| decode(|| format!("{key:?}"), &bytes)).transpose()
+    }
+
+    fn bytes(&self, table: Values, key: &'static str) -> Result<Option<Vec<u8>>, redb::Error> {
+        let table = self.database.begin_read()?.open_table(table)?;
+        Ok(table.get(key)?.map(|value| value.value().to_vec()))
     }
 
     fn image(&self) -> Result<Option<Image>, Damage> {
@@ -449,11 +449,13 @@ impl EraStore for Store {
             let mut registers = transaction.open_table(REGISTERS)?;
             let mut log = transaction.open_table(LOG)?;
             transaction.delete_table(IMAGES)?;
-            registers.retain(|_, _| false)?;
-            log.retain(|_, _| false)?;
+            for key in REGISTER_KEYS {
+                registers.remove(key)?;
+            }
+            remove_entries(&mut log, 0..u64::MAX)?;
             ops.into_iter().try_for_each(|op| perform(op, Encoding::Arrays, &mut registers, &mut log))?;
             let mut about = transaction.open_table(ABOUT)?;
-            about.insert("era", &*encode(era))?;
+            about.insert("era", &*json::to_vec(era))?;
             about.remove("pledge")?;
             Ok(())
         });
@@ -588,10 +590,10 @@ fn perform(
         StorageOp::AppendEntry(entry) => append(registers, log, encoding, vec![entry])?,
         StorageOp::AppendEntries(entries) => append(registers, log, encoding, entries)?,
         StorageOp::AppendOnPrefix(first, entries) => {
-            log.retain_in(first as u64.., |_, _| false)?;
+            remove_entries(log, first as u64..u64::MAX)?;
             append(registers, log, encoding, entries)?;
         }
-        StorageOp::Trim(end) => log.retain_in(..end as u64, |_, _| false)?,
+        StorageOp::Trim(end) => remove_entries(log, 0..end as u64)?,
         StorageOp::SetPromise(ballot) => set(registers, PROMISE, Some(ballot))?,
         StorageOp::SetAcceptedRound(ballot) => set(registers, ACCEPTED, Some(ballot))?,
         StorageOp::SetDecidedIndex(index) => set(registers, DECIDED, Some(index))?,
@@ -632,14 +634,14 @@ fn set<T: Serialize>(
     value: Option<T>,
 ) -> Result<(), redb::Error> {
     match value {
-        Some(value) => registers.insert(key, &*encode(&value))?,
+        Some(value) => registers.insert(key, &*json::to_vec(&value))?,
         None => registers.remove(key)?,
     };
     Ok(())
 }
 
-fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    Encoding::Arrays.encode(value)
+fn remove_entries(log: &mut Table<u64, &'static [u8]>, indexes: Range<u64>) -> Result<(), StorageError> {
+    log.retain_in(indexes, |_, _| false)
 }
 
 fn decode<T: DeserializeOwned>(what: impl FnOnce() -> String, bytes: &[u8]) -> Result<T, Damage> {
@@ -680,6 +682,7 @@ const DECIDED: &str = "decided";
 const COMPACTED: &str = "compacted";
 const IMAGE: &str = "image";
 const STOP: &str = "stop";
+const REGISTER_KEYS: [&str; 6] = [PROMISE, ACCEPTED, DECIDED, COMPACTED, IMAGE, STOP];
 /// The format at feature version 1, and of a new store.
 const FORMAT: u32 = 3;
 /// The format at feature version 2.

@@ -11,13 +11,13 @@
 //! # Bounds
 //! However many consoles are open, a voter asks and a node reports at most once in `ROUND_MIN`. One report per member is kept.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_engine::control::balance::Progress;
 use quorate_engine::feature::FeatureVersion;
+use quorate_engine::flat::FlatMap;
 use quorate_engine::ids::NodeId;
 use quorate_engine::time::Instant;
 
@@ -41,11 +41,11 @@ const PLAN_VALID_FOR: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub(super) struct Surveyor {
     /// The latest report of each node, and when it arrived.
-    activities: BTreeMap<NodeId, (Arc<Activity>, Instant)>,
+    activities: FlatMap<NodeId, (Arc<Activity>, Instant)>,
     /// When this node's console opened, and its last request.
     requests: Option<(Instant, Instant)>,
     /// The other nodes that have asked this voter, and when.
-    watchers: BTreeMap<NodeId, Instant>,
+    watchers: FlatMap<NodeId, Instant>,
     ask_at: Instant,
     report_at: Instant,
     /// The moves, with the core's next event and the time when they were computed.

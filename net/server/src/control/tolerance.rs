@@ -1,8 +1,7 @@
 //! Keeps this node's count of the failures that the cluster survives. A voter computes it, and the others have it from the leader.
 
-use std::collections::BTreeSet;
-
 use quorate_engine::control::tolerance::{Health, Tolerance};
+use quorate_engine::flat::FlatSet;
 use quorate_engine::ids::{NodeId, ReplicaId};
 
 use super::env::Env;
@@ -50,11 +49,11 @@ fn restarted(
     processes: impl Iterator<Item = (NodeId, Option<ReplicaId>)>,
     is_current: impl Fn(ReplicaId) -> bool,
 ) -> Vec<NodeId> {
-    let (mut current, mut others) = (BTreeSet::new(), BTreeSet::new());
+    let (mut current, mut others) = (FlatSet::new(), FlatSet::new());
     for (node, replica) in processes {
         if replica.is_some_and(&is_current) { &mut current } else { &mut others }.insert(node);
     }
-    others.difference(&current).copied().collect()
+    others.into_iter().filter(|node| !current.contains(node)).collect()
 }
 
 #[cfg(test)]

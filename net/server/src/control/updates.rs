@@ -70,14 +70,22 @@ mod tests {
         &[1, 1, 64, 0, 99, 1, 0, 3, 0],
     ];
 
+    fn read(bytes: &[u8]) -> serde_json::Result<FromCore> {
+        serde_json::from_slice(frame(bytes).to_string().as_bytes())
+    }
+
+    fn written(messages: &[FromCore]) -> Value {
+        serde_json::from_slice(&crate::json::to_vec(&messages)).expect("JSON")
+    }
+
     fn frame(bytes: &[u8]) -> Value {
         json!({ "Updates": STANDARD.encode(bytes) })
     }
 
     #[test]
     fn a_batch_keeps_its_format_and_is_sent_only_from_version_3_on() {
-        let Ok(FromCore::Updates(Batch(updates))) = serde_json::from_value(frame(&BATCH.concat())) else { panic!() };
-        assert_eq!(json!(messages(&updates, FeatureVersion::V3)), json!([frame(&BATCH.concat())]));
+        let Ok(FromCore::Updates(Batch(updates))) = read(&BATCH.concat()) else { panic!() };
+        assert_eq!(written(&messages(&updates, FeatureVersion::V3)), json!([frame(&BATCH.concat())]));
         let replica = |node, incarnation| json!({ "node": node, "incarnation": incarnation });
         let config = |epoch| {
             json!({
@@ -89,13 +97,13 @@ mod tests {
         let news = json!({ "version": 9, "active": config(4), "pending": pending, "learners": [replica(2, 8)] });
         let map = json!([{ "group": 64, "slots": [0, 99], "origin": { "sources": [[0, 3]], "loss_gen": 0 } }]);
         let single = json!({ "group": 64, "news": news, "missing": [replica(3, 6)], "is_closing": true, "map": map });
-        assert_eq!(json!(messages(&updates, FeatureVersion::V2)), json!([{ "News": single }]));
+        assert_eq!(written(&messages(&updates, FeatureVersion::V2)), json!([{ "News": single }]));
         assert_eq!(messages(&vec![updates[0].clone(); 1024], FeatureVersion::V3).len(), 4);
     }
 
     #[test]
     fn a_truncated_batch_is_refused() {
         let bytes = BATCH.concat();
-        assert!((0..bytes.len()).all(|len| serde_json::from_value::<FromCore>(frame(&bytes[..len])).is_err()));
+        assert!((0..bytes.len()).all(|len| read(&bytes[..len]).is_err()));
     }
 }

@@ -2,13 +2,12 @@
 //!
 //! The rules are in [`quorate_engine::control::upgrade`].
 
-use std::collections::BTreeSet;
-
 use quorate_client::wire::RejectCode;
 use quorate_engine::control::operation::Operation;
 use quorate_engine::control::state::{MachineStatus, State};
 use quorate_engine::control::upgrade::UpgradeStatus;
 use quorate_engine::feature::FeatureVersion;
+use quorate_engine::flat::FlatSet;
 use quorate_engine::ids::NodeId;
 use quorate_engine::quorum::QuorumPolicy;
 
@@ -29,7 +28,7 @@ pub(super) struct Upgrade {
     quorums: Option<QuorumPolicy>,
     machines: Option<MachineStatus>,
     /// Nodes whose next handshake is rejected: version 1 logs the reason only if it comes in the handshake.
-    outdated: BTreeSet<NodeId>,
+    outdated: FlatSet<NodeId>,
 }
 
 impl Upgrade {

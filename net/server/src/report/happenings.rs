@@ -1,18 +1,17 @@
 //! Events of a cluster as a few lines for people: a node that is lost may mean thousands of takeovers, and is one line.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use quorate_engine::flat::{FlatMap, FlatSet};
 use serde_json::Value;
 
 /// Puts events together, in their order.
 #[derive(Debug, Default)]
 pub struct Happenings {
     /// Runs whose groups are being taken over.
-    lost: BTreeMap<String, Lost>,
+    lost: FlatMap<String, Lost>,
     /// Runs that copy groups.
-    copying: BTreeMap<String, Copying>,
+    copying: FlatMap<String, Copying>,
     /// Nodes that went down and have not recovered.
-    failed: BTreeSet<String>,
+    failed: FlatSet<String>,
 }
 
 /// A run that is gone.
@@ -20,7 +19,7 @@ pub struct Happenings {
 struct Lost {
     at_ms: u64,
     /// Groups that others are to lead, and in which epoch.
-    begun: BTreeMap<u64, u64>,
+    begun: FlatMap<u64, u64>,
     led: usize,
     /// Whether it has failed, rather than handing its groups over.
     has_failed: bool,
@@ -34,7 +33,7 @@ struct Lost {
 #[derive(Debug)]
 struct Copying {
     since_ms: u64,
-    left: BTreeSet<u64>,
+    left: FlatSet<u64>,
     count: usize,
 }
 
@@ -185,7 +184,7 @@ impl Lost {
     fn at(at_ms: u64) -> Self {
         Self {
             at_ms,
-            begun: BTreeMap::new(),
+            begun: FlatMap::new(),
             led: 0,
             has_failed: false,
             changed_at_ms: None,
@@ -204,7 +203,7 @@ impl Lost {
 
 impl Copying {
     fn since(since_ms: u64) -> Self {
-        Self { since_ms, left: BTreeSet::new(), count: 0 }
+        Self { since_ms, left: FlatSet::new(), count: 0 }
     }
 }
 

@@ -1,7 +1,6 @@
 //! The links between the nodes, as `CORE STATUS JSON`, `quorate status` and the console list them.
 
-use std::collections::BTreeSet;
-
+use quorate_engine::flat::FlatSet;
 use quorate_engine::ids::NodeId;
 use quorate_engine::topology::Topology;
 use serde::{Deserialize, Serialize};
@@ -28,7 +27,7 @@ pub enum LinkState {
 
 /// Lists each link that either of its nodes has reported, in ascending order.
 pub(crate) fn list(topology: &Topology) -> Vec<LinkEntry> {
-    let mut pairs: BTreeSet<(NodeId, NodeId)> = BTreeSet::new();
+    let mut pairs: FlatSet<(NodeId, NodeId)> = FlatSet::new();
     for node in topology.nodes() {
         let peers = topology.links_of(node).into_iter().flat_map(|links| links.keys().copied());
         pairs.extend(peers.map(|peer| (node.min(peer), node.max(peer))));

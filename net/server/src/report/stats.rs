@@ -1,11 +1,10 @@
 //! The reply to `NODE STATS`: one object per CPU. Counters grow until the process ends.
 
-use std::collections::BTreeMap;
-
+use quorate_engine::flat::FlatMap;
 use serde::{Deserialize, Serialize};
 
 /// Counts by the upper bound of their bucket in microseconds.
-pub type Latencies = BTreeMap<u64, u64>;
+pub type Latencies = FlatMap<u64, u64>;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -21,7 +20,7 @@ pub struct Stats {
     pub leases: u64,
     pub held_events: u64,
     /// The most entries that each follower is behind.
-    pub lag: BTreeMap<u16, u64>,
+    pub lag: FlatMap<u16, u64>,
     /// Of versioned writes, applied by all its replicas.
     pub conflicts: u64,
 }

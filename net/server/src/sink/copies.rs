@@ -4,8 +4,7 @@
 //! Each node therefore reports the age of its copy to the consistent core. Once all members of a group have reported,
 //! the newest copy is loaded and the others are rewritten.
 
-use std::collections::BTreeMap;
-
+use quorate_engine::flat::FlatMap;
 use quorate_engine::ids::{LogIndex, NodeId};
 use serde::{Deserialize, Serialize};
 
@@ -17,14 +16,14 @@ pub(super) type Age = (u64, LogIndex, LogIndex);
 pub(super) const BUNDLE: u32 = 16;
 
 /// What the core knows of the copies of a bundle of groups.
-pub(super) type Bundle = BTreeMap<u32, Copies>;
+pub(super) type Bundle = FlatMap<u32, Copies>;
 
 /// What the core knows of the copies of one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Copies {
     /// The loss after which they are loaded.
     loss_gen: u64,
-    ages: BTreeMap<u16, [u64; 3]>,
+    ages: FlatMap<u16, [u64; 3]>,
     /// The age of the one that was loaded.
     loaded: Option<[u64; 3]>,
 }

@@ -29,9 +29,13 @@ mod successors;
 mod tables;
 mod write_sets;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
+use quorate_engine::flat::{FlatMap, FlatSet};
 use quorate_engine::ids::{Epoch, GroupId, LogIndex, Slot};
 use quorate_engine::machine::stored::{Stored, StoredValue};
 use quorate_engine::partition::first_group;
@@ -153,7 +157,11 @@ impl Postgres {
             let query = "SELECT key, value FROM quorate.keys WHERE key = ANY($1) AND value IS NOT NULL";
             let client = connect(&self.address).await?;
             let rows = client.query_typed(query, &[(&keys, Type::TEXT_ARRAY)]).await?;
-            rows.iter().map(|row| Ok((row.try_get(0)?, row.try_get(1)?))).collect()
+            let mut values = BTreeMap::new();
+            for row in rows {
+                values.insert(row.try_get(0)?, row.try_get(1)?);
+            }
+            Ok(values)
         })
     }
 
@@ -237,7 +245,7 @@ impl Database for Postgres {
         })
     }
 
-    fn records(&mut self, groups: &BTreeSet<GroupId>) -> Result<BTreeMap<GroupId, Kept>, String> {
+    fn records(&mut self, groups: &FlatSet<GroupId>) -> Result<FlatMap<GroupId, Kept>, String> {
         let groups = self.run(ANSWER_WITHIN, async |session| {
             session.in_transaction(session.read_groups(READ_GROUPS, groups.iter().copied())).await
         })?;
@@ -332,7 +340,7 @@ impl Session {
     async fn decide(&mut self, requests: &[Request]) -> Result<Done, Error> {
         let mut groups = self.lock_groups(requests).await?;
         self.installation.lock(&self.client).await?;
-        let (mut answers, mut changed) = (Vec::with_capacity(requests.len()), BTreeMap::new());
+        let (mut answers, mut changed) = (Vec::with_capacity(requests.len()), FlatMap::new());
         let mut unrelated = Vec::new();
         for (index, Request { ask, guard, .. }) in requests.iter().enumerate() {
             // A group whose row was deleted is claimed again.
@@ -392,7 +400,7 @@ impl Session {
         Ok(Done { answers, rows: 0, refused: Vec::new(), unrelated })
     }
 
-    async fn lock_groups(&self, requests: &[Request]) -> Result<BTreeMap<GroupId, Group>, Error> {
+    async fn lock_groups(&self, requests: &[Request]) -> Result<FlatMap<GroupId, Group>, Error> {
         let claims = || requests.iter().filter(|request| request.batch().is_none()).map(|request| request.ask.group);
         // The row of a partition's first group orders the claims of all its groups.
         let firsts = || claims().map(|group| first_group(self.partitions, group));
@@ -412,7 +420,7 @@ impl Session {
     /// Locks the records of `ranges` that `groups` lacks, and adds them.
     async fn lock_overlapping(
         &self,
-        groups: &mut BTreeMap<GroupId, Group>,
+        groups: &mut FlatMap<GroupId, Group>,
         ranges: &[(GroupId, SlotRange)],
     ) -> Result<(), Error> {
         let unread: Vec<GroupId> =
@@ -427,7 +435,7 @@ impl Session {
         &self,
         query: &str,
         groups: impl Iterator<Item = GroupId>,
-    ) -> Result<BTreeMap<GroupId, Group>, Error> {
+    ) -> Result<FlatMap<GroupId, Group>, Error> {
         let groups: Vec<i64> = groups.map(|group| group.0.into()).collect();
         let rows = self.client.query_typed(query, &[(&groups, Type::INT8_ARRAY)]).await?;
         let groups = rows.iter().map(|row| decode_group(row, &self.wanted));
@@ -484,9 +492,11 @@ fn decode_key(row: &tokio_postgres::Row) -> Option<Row> {
 }
 
 fn decode_hash(json: &str) -> Option<StoredValue> {
-    let fields: BTreeMap<String, &serde_json::value::RawValue> = serde_json::from_str(json).ok()?;
+    let fields: BTreeMap<String, &serde_json::value::RawValue> = serde_json::from_slice(json.as_bytes()).ok()?;
     // A row that was edited by hand may hold numbers, which keep their digits.
-    let bytes = |json: &str| serde_json::from_str(json).map_or_else(|_| json.as_bytes().to_vec(), String::into_bytes);
+    let bytes = |json: &str| {
+        serde_json::from_slice(json.as_bytes()).map_or_else(|_| json.as_bytes().to_vec(), String::into_bytes)
+    };
     let pairs = fields.iter().map(|(field, value)| (field.as_bytes().to_vec(), bytes(value.get())));
     (!fields.is_empty()).then(|| StoredValue::Hash(pairs.collect()))
 }
@@ -500,10 +510,17 @@ fn block_on<T>(
     timeout: Duration,
     work: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, String> {
-    match runtime.block_on(async { tokio::time::timeout(timeout, work).await }) {
-        Ok(result) => result.map_err(|error| error.to_string()),
-        Err(_) => Err(format!("the database did not answer within {} s", timeout.as_secs())),
+    let (mut work, mut result) = (pin!(work), None);
+    drive(runtime, timeout, &mut |context| work.as_mut().poll(context).map(|output| result = Some(output)));
+    match result {
+        Some(result) => result.map_err(|error| error.to_string()),
+        None => Err(format!("the database did not answer within {} s", timeout.as_secs())),
     }
+}
+
+/// Polls until ready or timed out. Not generic, so that the scheduler is compiled once.
+fn drive(runtime: &Runtime, timeout: Duration, poll: &mut dyn FnMut(&mut Context<'_>) -> Poll<()>) {
+    let _ = runtime.block_on(async { tokio::time::timeout(timeout, poll_fn(poll)).await });
 }
 
 /// Returns one column of `rows`, as an array parameter.

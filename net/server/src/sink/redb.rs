@@ -12,12 +12,13 @@
 
 mod audit;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::HashSet;
 use std::fs;
 use std::io::ErrorKind;
 use std::ops::Bound;
 use std::path::PathBuf;
 
+use quorate_engine::flat::{FlatMap, FlatSet};
 use quorate_engine::ids::{Epoch, GroupId, LogIndex, Slot};
 use quorate_engine::machine::command::{items, push_item};
 use quorate_engine::machine::stored::{Stored, StoredValue};
@@ -126,7 +127,7 @@ impl Redb {
                         if let Answer::Claimed { mark, .. } = answer {
                             if has_others && mark.is_none() && *may_overwrite {
                                 // They would look as new as those of this cluster.
-                                delete_old(&mut keys, *slots, |_, _| false)?;
+                                delete_old(&mut keys, *slots, &|_, _| false)?;
                             }
                             overlaps.iter().try_for_each(|other| {
                                 write_group(&mut groups, other.group.0, &own_name, &other.kept)
@@ -243,7 +244,7 @@ impl Database for Redb {
         self.with_file(|file| self.write(file, requests))
     }
 
-    fn records(&mut self, groups: &BTreeSet<GroupId>) -> Result<BTreeMap<GroupId, Kept>, String> {
+    fn records(&mut self, groups: &FlatSet<GroupId>) -> Result<FlatMap<GroupId, Kept>, String> {
         self.with_file(|file| {
             let table = file.begin_read()?.open_table(GROUPS)?;
             groups.iter().map(|group| Ok((*group, read_group(&table, group.0)?.1))).collect()
@@ -288,10 +289,10 @@ fn write_batch(keys: &mut Keys<'_>, loss_gen: u64, batch: &Batch, guard: &Guard)
             None => drop(keys.remove(&*place)?),
         }
     }
-    let spared: BTreeSet<&[u8]> = guard.spared().collect();
+    let spared: HashSet<&[u8]> = guard.spared().collect();
     // One sweep per range: each one reads the neighbouring row, which may be a hash too large for the cache.
     for slots in batch.whole.chunk_by(|slot, next| slot.0 + 1 == next.0) {
-        delete_old(keys, SlotRange { first: slots[0], last: slots[slots.len() - 1] }, |place, value| {
+        delete_old(keys, SlotRange { first: slots[0], last: slots[slots.len() - 1] }, &|place, value| {
             numbers(value).is_some_and(|([of, at], _)| of == loss_gen && at >= batch.fresh.0)
                 || place.get(2..).is_some_and(|key| spared.contains(key))
         })?;
@@ -303,15 +304,11 @@ fn write_batch(keys: &mut Keys<'_>, loss_gen: u64, batch: &Batch, guard: &Guard)
 fn delete_old(
     keys: &mut Keys<'_>,
     slots: SlotRange,
-    stays: impl Fn(&[u8], &[u8]) -> bool,
+    stays: &dyn Fn(&[u8], &[u8]) -> bool,
 ) -> Result<(), redb::StorageError> {
     let first = place(slots.first, b"");
-    match slots.last.0.checked_add(1) {
-        Some(behind) => {
-            keys.retain_in::<&[u8], _>(&*first..&*place(Slot(behind), b""), |place, value| stays(place, value))
-        }
-        None => keys.retain_in::<&[u8], _>(&*first.., |place, value| stays(place, value)),
-    }
+    let end = slots.last.0.checked_add(1).map_or(Bound::Unbounded, |behind| Bound::Excluded(place(Slot(behind), b"")));
+    keys.retain_in::<&[u8], _>((Bound::Included(&*first), as_slice(&end)), |place, value| stays(place, value))
 }
 
 fn has_keys(keys: &Keys<'_>, slots: SlotRange) -> Result<bool, redb::StorageError> {

@@ -1,8 +1,7 @@
 //! Reads the pages of a restore. Where each node has its own file, the consistent core first decides which is loaded.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use quorate_engine::control::operation::{Operation, Outcome};
+use quorate_engine::flat::{FlatMap, FlatSet};
 use quorate_engine::ids::CpuId;
 use quorate_engine::sink::Row;
 use serde::{Deserialize, Serialize};
@@ -24,7 +23,7 @@ pub struct RestoreProgress {
     /// Whether every replica writes its own database, rather than the leader a shared one.
     pub per_node: bool,
     /// Groups that have nothing left to load, and that this node's database follows again.
-    pub restored: BTreeSet<u32>,
+    pub restored: FlatSet<u32>,
     /// This and the next two are sums of `CpuProgress`.
     pub unrestored: u64,
     pub loaded: u64,
@@ -39,8 +38,8 @@ pub struct RestoreProgress {
 
 impl Writer<'_> {
     /// Answers every page. The groups of one bundle share their round trips to the core.
-    pub(super) fn read_pages(&mut self, database: &mut impl Database, pages: &[(CpuId, Page)]) {
-        let mut bundles: BTreeMap<u32, Vec<&(CpuId, Page)>> = BTreeMap::new();
+    pub(super) fn read_pages(&mut self, database: &mut dyn Database, pages: &[(CpuId, Page)]) {
+        let mut bundles: FlatMap<u32, Vec<&(CpuId, Page)>> = FlatMap::new();
         pages.iter().for_each(|page| bundles.entry(page.1.group.0 / BUNDLE).or_default().push(page));
         for (number, requests) in bundles {
             let pages: Vec<&Page> = requests.iter().map(|(_, page)| page).collect();
@@ -55,7 +54,7 @@ impl Writer<'_> {
 
     fn read_bundle(
         &mut self,
-        database: &mut impl Database,
+        database: &mut dyn Database,
         key: &str,
         pages: &[&Page],
     ) -> Result<Vec<Result<Vec<Row>, LoadHalt>>, LoadHalt> {
@@ -123,7 +122,7 @@ impl Writer<'_> {
             if bundle == before {
                 return Ok(bundle);
             }
-            let value = serde_json::to_vec(&bundle).expect("plain data");
+            let value = crate::json::to_vec(&bundle);
             let set = Operation::Set { key: key.to_owned(), value, version: Some(version) };
             match self.call_core(set).map_err(LoadHalt::Retry)? {
                 Outcome::Refused(refusal) if refusal.to_string().starts_with("CONFLICT") => {}

@@ -182,7 +182,7 @@ impl Found {
     pub(crate) fn read(&self, facts: &Facts, cpu: CpuId, engine: &Engine) -> Result<Recovery, LoadError> {
         let (cpus, mut recovery) = (self.manifest.cpus, Recovery::default());
         for log in (0..cpus).filter(|log| *log == cpu.0 || cpus != facts.cpu_count) {
-            self.read_log(log, &mut recovery, &facts.engine, |group| facts.home_of(group) == cpu)?;
+            self.read_log(log, &mut recovery, &facts.engine, &|group| facts.home_of(group) == cpu)?;
         }
         recovery.fit(engine).map_err(|error| self.error(&self.path, &error))?;
         Ok(recovery)
@@ -194,7 +194,7 @@ impl Found {
         log: u16,
         recovery: &mut Recovery,
         settings: &Settings,
-        is_wanted: impl Fn(GroupId) -> bool,
+        is_wanted: &dyn Fn(GroupId) -> bool,
     ) -> Result<(), LoadError> {
         let mut disk = FileDisk::new(&self.path, self.manifest.stamp, log.into());
         let expected = self.manifest.ends.get(usize::from(log));

@@ -99,7 +99,7 @@ pub fn store(dir: &Path, content: &impl Serialize) -> io::Result<()> {
     let temporary = dir.join("manifest.new");
     let mut file = private_file::open(&temporary)?;
     file.set_len(0)?;
-    file.write_all(&with_checksum(&serde_json::to_vec(&Versioned { format: FORMAT, content })?))?;
+    file.write_all(&with_checksum(&crate::json::to_vec(&Versioned { format: FORMAT, content })))?;
     file.sync_all()?;
     fs::rename(temporary, dir.join(NAME))?;
     // One that is unreadable, or on a file system without sync, was not created by this process.

@@ -1,12 +1,13 @@
 //! Decides the state of each node and group from the core's decisions and the nodes' reports. `page.js` declares the same types.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quorate_engine::cold::ColdSort as _;
 use quorate_engine::control::balance::{Progress, Reshape};
 use quorate_engine::control::record::ChangeKind;
 use quorate_engine::control::tolerance::Tolerance;
 use quorate_engine::feature::FeatureVersion;
+use quorate_engine::flat::{FlatMap, FlatSet};
 use quorate_engine::ids::{GroupId, Incarnation, NodeId};
 use quorate_engine::router::GroupNews;
 use serde::Serialize;
@@ -87,11 +88,11 @@ enum GroupState {
 
 /// The nodes, and what their fresh reports say about groups.
 struct Evidence<'a> {
-    nodes: BTreeMap<NodeId, Node<'a>>,
+    nodes: FlatMap<NodeId, Node<'a>>,
     /// This and the next are by the node that has reported them, which counts only if it is the leader.
-    loads: BTreeMap<(NodeId, GroupId), (u64, u64)>,
-    without_quorum: BTreeSet<(NodeId, GroupId)>,
-    moving: BTreeSet<GroupId>,
+    loads: FlatMap<(NodeId, GroupId), (u64, u64)>,
+    without_quorum: FlatSet<(NodeId, GroupId)>,
+    moving: FlatSet<GroupId>,
     /// N. A group has fewer members after a failover, until the old leader has caught up.
     replicas: usize,
 }
@@ -102,7 +103,7 @@ impl<'a> Overview<'a> {
         let fresh = survey.activities.iter().filter(|(_, (_, age))| *age < SILENT_AFTER);
         let is_down = |node: &NodeId| *node != facts.node && registered.get(node).is_some_and(|known| !known.is_up);
         let fresh = fresh.filter(|(node, _)| !is_down(node));
-        let reports: BTreeMap<NodeId, &Activity> = fresh.map(|(node, (it, _))| (*node, &**it)).collect();
+        let reports: FlatMap<NodeId, &Activity> = fresh.map(|(node, (it, _))| (*node, &**it)).collect();
         // A deposed leader's last report may still be fresh.
         let core_leader = reports.iter().filter(|(_, it)| it.moves.is_some()).map(|(node, _)| *node);
         let core_leader = core_leader.max_by_key(|node| Some(*node) == shared.exchange.core().leader);
@@ -134,7 +135,7 @@ impl<'a> Overview<'a> {
         let replicas = shared.exchange.quorums.config(facts).replicas();
         let evidence = Evidence::new(nodes.collect(), &reports, moves, replicas);
         let mut groups: Vec<Group> = survey.groups.iter().map(|update| evidence.group(update)).collect();
-        groups.sort_unstable_by_key(|group| group.slots);
+        groups.cold_sort_by_key(|group| group.slots);
         Self {
             cluster: &facts.settings.cluster().id,
             node: facts.node,
@@ -152,12 +153,12 @@ impl<'a> Overview<'a> {
 
 impl<'a> Evidence<'a> {
     fn new(
-        nodes: BTreeMap<NodeId, Node<'a>>,
-        reports: &BTreeMap<NodeId, &Activity>,
+        nodes: FlatMap<NodeId, Node<'a>>,
+        reports: &FlatMap<NodeId, &Activity>,
         moves: Option<&Progress>,
         replicas: usize,
     ) -> Self {
-        let (mut loads, mut without_quorum) = (BTreeMap::new(), BTreeSet::new());
+        let (mut loads, mut without_quorum) = (FlatMap::new(), FlatSet::new());
         for (node, report) in reports {
             loads.extend(report.groups.iter().map(|(group, requests, bytes)| ((*node, *group), (*requests, *bytes))));
             without_quorum.extend(report.without_quorum.iter().map(|group| (*node, *group)));

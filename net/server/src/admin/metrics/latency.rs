@@ -1,11 +1,11 @@
 //! The histograms of request latencies, over all CPUs, and of read-through loads.
 
-use std::collections::BTreeMap;
 use std::fmt;
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
+use quorate_engine::flat::FlatMap;
 
 use super::whole;
 use crate::context::Shared;
@@ -24,7 +24,7 @@ pub(super) struct Loads(Summed);
 struct Summed {
     sum_us: u64,
     /// By upper bound; the last has `u64::MAX`.
-    counts: BTreeMap<u64, u64>,
+    counts: FlatMap<u64, u64>,
 }
 
 impl Requests {

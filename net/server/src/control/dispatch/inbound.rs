@@ -46,7 +46,9 @@ impl Control {
                 Ok(Next::Established)
             }
             (Body::Control(control), None) if is_applicant => {
-                let Ok(ToCore::Join(application)) = serde_json::from_str(control.json) else { return Ok(Next::Close) };
+                let Ok(ToCore::Join(application)) = serde_json::from_slice(control.json.as_bytes()) else {
+                    return Ok(Next::Close);
+                };
                 let reply = self.members.applicants.handle(env, self.membership.cluster(), (conn, &application));
                 reply.into_iter().for_each(|reply| net.send(conn, &FromCore::Join(reply)));
                 Ok(Next::Continue)
@@ -69,7 +71,7 @@ impl Control {
                 }
                 Ok(Next::Established)
             }
-            (Body::Control(control), Some(node)) => match serde_json::from_str(control.json) {
+            (Body::Control(control), Some(node)) => match serde_json::from_slice(control.json.as_bytes()) {
                 Ok(message) => Ok(self.handle_to_core(index, node, message)),
                 Err(error) => {
                     let text = format!("a control frame that this version does not understand: {error}");

@@ -73,7 +73,7 @@ impl Control {
                 }
             }
             Body::Control(_) if net.is_foreign(node) => return Next::Continue,
-            Body::Control(control) => match serde_json::from_str(control.json) {
+            Body::Control(control) => match serde_json::from_slice(control.json.as_bytes()) {
                 Ok(FromCore::Occupied) => net.handle_occupied(env, node),
                 Ok(FromCore::Ping { sent_ns }) => {
                     net.send(conn, &ToCore::Pong { sent_ns, clock_ns: clock::now().0 });

@@ -1,9 +1,9 @@
 //! Sends the directory to members that are not connected to the core's leader, since all voters that they know may have left.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_client::wire::{Body, BodyLimits, FrameReader, Role, Stage};
+use quorate_engine::flat::FlatMap;
 use quorate_engine::ids::{CpuId, NodeId, ReplicaId};
 use quorate_engine::time::Instant;
 
@@ -20,7 +20,7 @@ const REMIND_EVERY: Duration = Duration::from_secs(1);
 /// The connections of one round. They last until the next.
 #[derive(Default)]
 pub(in crate::control) struct Reminders {
-    calls: BTreeMap<ConnId, NodeId>,
+    calls: FlatMap<ConnId, NodeId>,
     round_at: Instant,
 }
 

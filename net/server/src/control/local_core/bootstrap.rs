@@ -20,6 +20,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_engine::cold::ColdCollect as _;
 use quorate_engine::control::core::Era;
 use quorate_engine::ids::NodeId;
 
@@ -49,7 +50,7 @@ pub(super) enum Outcome {
 
 impl Bootstrap {
     pub(super) fn new(own: (NodeId, u64), nodes: &[NodeId]) -> Self {
-        Self { own, nodes: nodes.to_vec(), reported: Founders::from([own]), era: None }
+        Self { own, nodes: nodes.to_vec(), reported: std::iter::once(own).cold_collect(), era: None }
     }
 
     /// Records the store number of a node that is ready to bootstrap.

@@ -1,9 +1,8 @@
 //! Connections between nodes outside the core, which carry only beacons, notices of long turns and standalone listeners. The node
 //! with the lower id dials.
 
-use std::collections::BTreeSet;
-
 use quorate_client::wire::{Body, BodyLimits, FrameReader, Stage};
+use quorate_engine::flat::FlatSet;
 use quorate_engine::ids::NodeId;
 use quorate_engine::topology::Beacon;
 
@@ -22,7 +21,7 @@ impl Network {
         let is_wanted = |node: NodeId| {
             me < node && members.contains(node) && !voters.contains(&me) && !self.links.contains_key(&node)
         };
-        for (_, link) in self.mesh.extract_if(.., |node, _| !is_wanted(*node)) {
+        for (_, link) in self.mesh.extract_if(|node, _| !is_wanted(*node)) {
             link.conn().into_iter().for_each(|conn| self.outbox.close(conn, Close::Now));
         }
         for (node, _) in members.nodes().filter(|(node, _)| is_wanted(*node)) {
@@ -50,7 +49,7 @@ impl Network {
                 Ok(Body::Welcome(welcome)) if greeting::is_expected(&env.facts, &welcome, *node) => {}
                 Ok(Body::Control(control)) => {
                     // A node that has just become a voter sends other messages too.
-                    match serde_json::from_str(control.json) {
+                    match serde_json::from_slice(control.json.as_bytes()) {
                         Ok(FromCore::Beacon(beacon)) => beacons.push(beacon),
                         Ok(FromCore::LongTurn) => env.shared.exchange.post_long_turn(*node),
                         Ok(FromCore::Standalone(listener)) => env.shared.record_standalone(*node, listener),
@@ -96,7 +95,7 @@ impl Network {
     /// Tells every connected node, over the connection that beacons take, that a CPU works through a long turn.
     pub(in crate::control) fn announce_long_turn(&mut self) {
         let dialled = self.links.keys().chain(self.mesh.keys()).copied();
-        let nodes: BTreeSet<NodeId> = dialled.chain(self.peers().filter_map(|peer| peer.node)).collect();
+        let nodes: FlatSet<NodeId> = dialled.chain(self.peers().filter_map(|peer| peer.node)).collect();
         for node in nodes {
             if let Some(conn) = self.dialled_to(node) {
                 self.send(conn, &ToCore::LongTurn);

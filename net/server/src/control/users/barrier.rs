@@ -5,9 +5,8 @@
 //! # Bounds
 //! One outcome per node, which has one operation in flight, until the deadline of the change.
 
-use std::collections::BTreeMap;
-
 use quorate_engine::control::operation::Outcome;
+use quorate_engine::flat::FlatMap;
 use quorate_engine::ids::{NodeId, ReplicaId};
 use quorate_engine::time::Instant;
 
@@ -15,8 +14,8 @@ use quorate_engine::time::Instant;
 pub(super) struct Barrier {
     unconfirmed: Option<Change>,
     /// The index of the users that each node enforces.
-    applied: BTreeMap<NodeId, u64>,
-    delayed: BTreeMap<NodeId, (Change, Reply)>,
+    applied: FlatMap<NodeId, u64>,
+    delayed: FlatMap<NodeId, (Change, Reply)>,
 }
 
 #[derive(Clone, Copy, Debug)]

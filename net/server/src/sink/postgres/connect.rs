@@ -8,20 +8,19 @@ use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_t
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use tokio_postgres::config::SslMode;
-use tokio_postgres::tls::MakeTlsConnect;
-use tokio_postgres::{Client, Config, NoTls, Socket};
+use tokio_postgres::{Client, Config};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::Error;
 
 pub(super) async fn connect(address: &Config) -> Result<Client, Error> {
     match address.get_ssl_mode() {
-        SslMode::Disable => connect_with(address, NoTls).await,
+        SslMode::Disable => connect_unencrypted(address).await,
         // As in libpq: encrypt if the server allows it, whatever its certificate.
         SslMode::Prefer => match connect_with(address, unverified()).await {
             Ok(client) => Ok(client),
             Err(why) => {
-                let Ok(client) = connect_with(address, NoTls).await else { return Err(why) };
+                let Ok(client) = connect_unencrypted(address).await else { return Err(why) };
                 tracing::warn!(%why, "TLS to the database failed; connected unencrypted, as sslmode=prefer allows");
                 Ok(client)
             }
@@ -30,10 +29,12 @@ pub(super) async fn connect(address: &Config) -> Result<Client, Error> {
     }
 }
 
-async fn connect_with(
-    address: &Config,
-    tls: impl MakeTlsConnect<Socket, Stream: Send + 'static>,
-) -> Result<Client, Error> {
+/// The connector goes unused. `NoTls` would compile the whole client a second time.
+async fn connect_unencrypted(address: &Config) -> Result<Client, Error> {
+    connect_with(address.clone().ssl_mode(SslMode::Disable), unverified()).await
+}
+
+async fn connect_with(address: &Config, tls: MakeRustlsConnect) -> Result<Client, Error> {
     let (client, connection) = address.connect(tls).await?;
     // The task ends with the client. If it fails, so does the next query.
     tokio::spawn(connection);

@@ -1,7 +1,6 @@
 //! Keeps loads from reading a database that has lost commits, until the sink has repaired their groups.
 
-use std::collections::BTreeMap;
-
+use quorate_engine::flat::FlatMap;
 use quorate_engine::ids::{GroupId, LogIndex};
 use quorate_engine::sink::Load;
 use tokio_postgres::{Client, SimpleQueryMessage};
@@ -11,7 +10,7 @@ use super::{Error, Found};
 const ROLLED_BACK: &str = "the database has lost commits, and the node has yet to repeat them; try again";
 
 /// The marks of the groups that have finished a full copy.
-pub(super) struct Marks(BTreeMap<GroupId, LogIndex>);
+pub(super) struct Marks(FlatMap<GroupId, LogIndex>);
 
 impl Marks {
     /// Runs the statements `begin`, and reads the marks in the same round trip.

@@ -4,8 +4,9 @@
 //! copies and restores go by slot, so they pass it by without reading it, even at a node that lacks the setting. Rows from before
 //! the setting have a slot, and [`ReadThrough::regex`] excludes them.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 
+use quorate_engine::flat::FlatMap;
 use quorate_engine::ids::GroupId;
 use quorate_engine::machine::stored::StoredValue;
 use quorate_engine::slots::SlotRange;
@@ -137,12 +138,12 @@ impl ReadThrough {
 
     /// Looks keys up with one query per table. The result is in their order.
     pub(super) async fn load(&self, client: &Client, keys: &[&[u8]]) -> Result<Vec<Found>, Error> {
-        let mut by_table: BTreeMap<Option<usize>, Vec<&str>> = BTreeMap::new();
+        let mut by_table: FlatMap<Option<usize>, Vec<&str>> = FlatMap::new();
         // A key that is not text has no row.
         for key in keys.iter().filter_map(|key| text(key)) {
             by_table.entry(self.table_of(key)).or_default().push(key);
         }
-        let mut found = BTreeMap::new();
+        let mut found = HashMap::new();
         for (table, mut keys) in by_table {
             keys.sort_unstable();
             keys.dedup();

@@ -1,7 +1,6 @@
 //! `quorate.successors`: the slots of the groups that splits and merges have created. The first of them creates the table.
 
-use std::collections::BTreeMap;
-
+use quorate_engine::flat::FlatMap;
 use quorate_engine::ids::{GroupId, Slot};
 use quorate_engine::partition::first_group;
 use quorate_engine::sink::Overlap;
@@ -39,7 +38,7 @@ impl Session {
     }
 
     /// Returns the records of those among `ranges` that have claimed their slots.
-    pub(super) fn overlaps(&self, groups: &BTreeMap<GroupId, Group>, ranges: &[(GroupId, SlotRange)]) -> Vec<Overlap> {
+    pub(super) fn overlaps(&self, groups: &FlatMap<GroupId, Group>, ranges: &[(GroupId, SlotRange)]) -> Vec<Overlap> {
         let overlap = |&(group, slots): &(GroupId, SlotRange)| {
             let Group { history, kept } = groups.get(&group).filter(|known| known.kept.term > 0)?;
             Some(Overlap { group, slots, kept: *kept, is_foreign: *history != self.history })

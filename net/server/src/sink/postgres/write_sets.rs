@@ -1,6 +1,6 @@
 //! `quorate.write_sets`: which writes to each pinned read-through key its row has, so that none is stored twice.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 
 use quorate_engine::sink::{LivePins, Row, WriteSet};
 use tokio_postgres::Client;
@@ -21,7 +21,7 @@ const PRUNE: &str =
     "DELETE FROM quorate.write_sets WHERE slot BETWEEN $1 AND $2 AND pinned_at NOT IN (SELECT unnest($3))";
 
 /// The write sets that the database has for the rows of one transaction.
-pub(super) struct StoredSets(BTreeMap<PinId, WriteSet>);
+pub(super) struct StoredSets(HashMap<PinId, WriteSet>);
 
 /// The write set that comes with a row.
 #[derive(Clone, Copy)]
@@ -30,7 +30,7 @@ pub(super) struct NewSet<'a> {
     set: &'a WriteSet,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 struct PinId {
     slot: i32,
     pinned_at: i64,

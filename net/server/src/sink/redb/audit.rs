@@ -54,6 +54,10 @@ pub(super) fn write(transaction: &WriteTransaction, history: u64, guard: &Guard)
 /// # Errors
 /// The file cannot be read, or `visit` fails.
 pub fn read_audit(path: &Path, mut visit: impl FnMut(&str) -> std::io::Result<()>) -> Result<(), redb::Error> {
+    visit_rows(path, &mut visit)
+}
+
+fn visit_rows(path: &Path, visit: &mut dyn FnMut(&str) -> std::io::Result<()>) -> Result<(), redb::Error> {
     let file = ReadOnlyDatabase::open(path)?;
     let transaction = file.begin_read()?;
     for table in [TRANSITIONS, GAPS] {

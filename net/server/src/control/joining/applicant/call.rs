@@ -179,7 +179,9 @@ impl Handler for Exchange<'_> {
                 Ok(Body::Reject(reject)) => {
                     self.ending = Some(Ending::Rejected(reject.code, reject.ours, reject.text.to_owned()))
                 }
-                Ok(Body::Control(control)) if let Ok(FromCore::Join(reply)) = serde_json::from_str(control.json) => {
+                Ok(Body::Control(control))
+                    if let Ok(FromCore::Join(reply)) = serde_json::from_slice(control.json.as_bytes()) =>
+                {
                     self.ending = Some(Ending::Reply(reply));
                 }
                 _ => self.ending = Some(Ending::Malformed),
