@@ -65,6 +65,7 @@ use crate::machine::command::Command;
 use crate::machine::keys::kv::Garbage;
 use crate::machine::keys::scrub::Scrubbed;
 use crate::protocol::message::{Envelope, Message};
+use crate::util::flat::FlatMap;
 use crate::util::sync::pool::Pool;
 use crate::util::wheel::Wheel;
 
@@ -123,7 +124,7 @@ pub struct Engine {
     shared: Shared,
     groups: Vec<Group>,
     positions: Positions,
-    retired: BTreeMap<GroupId, Retired>,
+    retired: FlatMap<GroupId, Retired>,
     dirty: Vec<usize>,
     alarms: Alarms,
     /// By position: the last entry whose key was prefetched.
@@ -232,7 +233,7 @@ impl Engine {
             shared,
             cache,
             positions,
-            retired: BTreeMap::new(),
+            retired: FlatMap::new(),
             dirty: Vec::with_capacity(groups.len()),
             alarms: Alarms::new(groups.len()),
             prefetched: vec![LogIndex(0); groups.len()],

@@ -26,7 +26,6 @@ mod order;
 mod stability;
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -36,6 +35,7 @@ use crate::control::network::Reach;
 use crate::control::operation::Operation;
 use crate::control::planner::Planner;
 use crate::control::state::State;
+use crate::util::flat::FlatMap;
 
 use layout::{Holder, Placed};
 use load::{Loads, Room};
@@ -356,13 +356,13 @@ impl Balancer {
 /// The moves in progress.
 struct Pace {
     /// By target: how many replicas it copies.
-    copies: BTreeMap<NodeId, usize>,
+    copies: FlatMap<NodeId, usize>,
     transfers: usize,
 }
 
 impl Pace {
     fn of(state: &State) -> Self {
-        let mut copies: BTreeMap<NodeId, usize> = BTreeMap::new();
+        let mut copies: FlatMap<NodeId, usize> = FlatMap::new();
         state
             .groups()
             .flat_map(|record| record.learners())

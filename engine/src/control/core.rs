@@ -57,7 +57,7 @@ mod words;
 
 use core::fmt;
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use self::backlog::Backlog;
 use self::backoff::Backoff;
@@ -80,6 +80,7 @@ use crate::control::operation::Operation;
 use crate::control::rates::RoundTrip;
 use crate::control::state::{Birth, Command, State};
 use crate::control::voters::VOTERS_MAX;
+use crate::util::flat::{FlatMap, FlatSet};
 
 /// The maximum number of planning passes per round.
 const PLANS_PER_ROUND: u32 = 4;
@@ -98,7 +99,7 @@ pub struct Core<S: EraStore> {
     store_version: FeatureVersion,
     era: Era,
     /// Stores that peers have announced but that are not in this era.
-    unknown_stores: BTreeMap<NodeId, u64>,
+    unknown_stores: FlatMap<NodeId, u64>,
     candidates: Candidates,
     consensus: Consensus<S>,
     /// What the first `applied` entries of the log of this era have led to.
@@ -193,7 +194,7 @@ impl<S: EraStore> Core<S> {
     pub fn new(settings: CoreSettings, store: S, now: Instant) -> Self {
         let CoreSettings { me, nodes, suspicion, round, .. } = &settings;
         assert!(nodes.len() <= VOTERS_MAX && nodes.contains(me), "{me} of core nodes {nodes:?}");
-        assert!(BTreeSet::from_iter(nodes).len() == nodes.len() && nodes.iter().all(|node| node.0 > 0), "{nodes:?}");
+        assert!(FlatSet::from_iter(nodes).len() == nodes.len() && nodes.iter().all(|node| node.0 > 0), "{nodes:?}");
         assert!(nanos(*round) > 0, "a round of no length");
         assert!(
             nodes.iter().all(|node| settings.era.stores.contains_key(node)),
@@ -206,7 +207,7 @@ impl<S: EraStore> Core<S> {
             store,
             store_version: FeatureVersion::V1,
             era: settings.era.clone(),
-            unknown_stores: BTreeMap::new(),
+            unknown_stores: FlatMap::new(),
             candidates: Candidates::default(),
             detector: Detector::new(*suspicion, others),
             balancer: Balancer::default(),

@@ -24,6 +24,8 @@ use serde::{Deserialize, Serialize};
 use crate::base::ids::{GroupId, Incarnation, NodeId, ReplicaId};
 use crate::base::time::Instant;
 use crate::control::rates::{self, Rate, RoundTrip};
+use crate::util::cold::{ColdCollect, ColdSort};
+use crate::util::flat::FlatMap;
 
 /// How long a silent incarnation is still expected to return.
 const ABSENCE_MAX: Duration = Duration::from_secs(30);
@@ -51,7 +53,7 @@ pub struct Detector {
     backoff: u32,
     /// The other core nodes.
     observers: Vec<NodeId>,
-    nodes: BTreeMap<NodeId, Liveness>,
+    nodes: FlatMap<NodeId, Liveness>,
 }
 
 #[derive(Debug)]
@@ -100,7 +102,7 @@ impl Detector {
     /// Creates an empty detector. `observers` are the other core nodes.
     #[must_use]
     pub fn new(suspicion: Duration, observers: Vec<NodeId>) -> Self {
-        Self { suspicion, backoff: 1, observers, nodes: BTreeMap::new() }
+        Self { suspicion, backoff: 1, observers, nodes: FlatMap::new() }
     }
 
     pub(super) fn set_observers(&mut self, observers: Vec<NodeId>) {
@@ -146,7 +148,7 @@ impl Detector {
             return false;
         }
         let mut without_quorum = without_quorum.clone();
-        without_quorum.sort_unstable();
+        without_quorum.cold_sort();
         let has_changed = was_silent || heard.without_quorum != without_quorum || heard.silent != *silent;
         let before = core::mem::take(&mut heard.turns);
         let seen = |(cpu, count): (usize, &u64)| match before.get(cpu) {
@@ -275,7 +277,7 @@ impl Detector {
             Some((replica, heard.rate.ppm()?))
         });
         let rates: Vec<_> = rates.collect();
-        rates::off(&rates).collect()
+        rates::off(&rates).cold_collect()
     }
 }
 

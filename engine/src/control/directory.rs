@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::ids::NodeId;
 use crate::control::operation::Operation;
 use crate::control::roster::Doors;
+use crate::util::flat::FlatMap;
 
 pub(super) const LOCATION_KEY: &str = "quorate:location";
 pub(super) const JOIN_KEY: &str = "quorate:join";
@@ -27,7 +28,7 @@ pub struct Directory {
     /// The nodes of the consistent core, ascending.
     pub voters: Vec<NodeId>,
     /// The nodes that have announced their addresses.
-    pub nodes: BTreeMap<NodeId, Listing>,
+    pub nodes: FlatMap<NodeId, Listing>,
     /// The nodes that were removed.
     pub removed: Vec<NodeId>,
 }

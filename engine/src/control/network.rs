@@ -11,13 +11,14 @@
 //! One entry for each pair of nodes.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::base::ids::{GroupId, NodeId};
 use crate::base::time::Instant;
 use crate::control::state::State;
 use crate::protocol::topology::Topology;
+use crate::util::cold::ColdSort;
+use crate::util::flat::FlatMap;
 
 /// How long a cut must last. The links of a node that fails or starts do not all change at once.
 const CONFIRMATION: Duration = Duration::from_millis(300);
@@ -31,13 +32,13 @@ const MARGIN: Duration = Duration::from_millis(5);
 /// The ends of a link, the lower node first.
 pub(super) type Ends = (NodeId, NodeId);
 
-type RoundTrips = Arc<BTreeMap<Ends, Duration>>;
+type RoundTrips = Arc<FlatMap<Ends, Duration>>;
 
 /// The recent history of the topology.
 #[derive(Debug, Default)]
 pub(super) struct Network {
-    cut_since: BTreeMap<Ends, Instant>,
-    held_until: BTreeMap<Ends, Instant>,
+    cut_since: FlatMap<Ends, Instant>,
+    held_until: FlatMap<Ends, Instant>,
     /// The latest round trips, without small changes. They replace `settled` at `settles_at`.
     measured: RoundTrips,
     settled: RoundTrips,
@@ -48,7 +49,7 @@ impl Network {
     pub(super) fn record(&mut self, topology: &Topology, now: Instant) {
         let cuts = topology.cuts();
         self.held_until.retain(|_, until| now < *until);
-        for (ends, since) in self.cut_since.extract_if(.., |ends, _| !cuts.contains(ends)) {
+        for (ends, since) in self.cut_since.extract_if(|ends, _| !cuts.contains(ends)) {
             if now.since(since) >= CONFIRMATION || self.held_until.contains_key(&ends) {
                 self.held_until.insert(ends, now.saturating_add(HOLD));
             }
@@ -82,9 +83,9 @@ impl Network {
     }
 
     fn record_round_trips(&mut self, topology: &Topology, now: Instant) {
-        let mut measured = BTreeMap::new();
+        let mut measured = FlatMap::new();
         for node in topology.nodes() {
-            for other in topology.links_of(node).into_iter().flat_map(BTreeMap::keys) {
+            for other in topology.links_of(node).into_iter().flat_map(FlatMap::keys) {
                 let Some(latest) = topology.round_trip(node, *other) else { continue };
                 let ends = ends_of(node, *other);
                 let known = self.measured.get(&ends).copied();
@@ -157,7 +158,7 @@ impl Reach {
         let mut times: Vec<Duration> =
             others.filter_map(|other| round_trips.get(&ends_of(node, *other)).copied()).collect();
         times.push(Duration::ZERO);
-        times.sort_unstable();
+        times.cold_sort();
         times.get(state.quorum_config().write_quorum().checked_sub(1)?).copied()
     }
 

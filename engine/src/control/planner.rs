@@ -52,6 +52,9 @@ use crate::control::record::{Ask, Change, ChangeKind, Record};
 use crate::control::state::{Planned, State};
 use crate::protocol::quorum::seal_quorum;
 use crate::protocol::topology::Topology;
+use crate::util::cold::ColdSort;
+use crate::util::flat::FlatMap;
+use crate::util::id_map::IdMap;
 
 /// Decides the next configuration change of each group.
 #[derive(Debug)]
@@ -60,13 +63,13 @@ pub struct Planner {
     /// active are waited for by the next one.
     timeout: Duration,
     /// The change of each group that is pending, or was the last time.
-    seen: BTreeMap<GroupId, Seen>,
+    seen: IdMap<GroupId, Seen>,
     /// What was asked last for each group, and by whom.
-    asked: BTreeMap<GroupId, (ReplicaId, Ask)>,
+    asked: IdMap<GroupId, (ReplicaId, Ask)>,
     /// Who could not take over a group, as it lacked what has left the logs, or was too slow.
-    behind: BTreeMap<(GroupId, NodeId), Behind>,
+    behind: FlatMap<(GroupId, NodeId), Behind>,
     /// Until when no member of a group is removed, after a takeover.
-    lingers_until: BTreeMap<GroupId, Instant>,
+    lingers_until: FlatMap<GroupId, Instant>,
     /// When it last saw the cluster without groups.
     unformed_at: Option<Instant>,
     network: Network,
@@ -136,10 +139,10 @@ impl Planner {
     pub fn new(timeout: Duration) -> Self {
         Self {
             timeout,
-            seen: BTreeMap::new(),
-            asked: BTreeMap::new(),
-            behind: BTreeMap::new(),
-            lingers_until: BTreeMap::new(),
+            seen: IdMap::new(),
+            asked: IdMap::new(),
+            behind: FlatMap::new(),
+            lingers_until: FlatMap::new(),
             unformed_at: None,
             network: Network::default(),
         }
@@ -215,10 +218,12 @@ impl Planner {
         for Wanted { planned, asked, .. } in wanted {
             let is_new = !is_proposed(&planned);
             let has_slot = window.try_take(planned.kind);
-            self.asked.extend(asked.map(|asked| (planned.group, asked)));
+            if let Some(asked) = asked {
+                self.asked.insert(planned.group, asked);
+            }
             plan.extend((has_slot && is_new).then_some(planned));
         }
-        plan.sort_unstable_by_key(|planned| planned.group);
+        plan.cold_sort_by_key(|planned| planned.group);
         plan
     }
 
@@ -447,11 +452,11 @@ pub enum NotLost {
 }
 
 /// How many groups each node leads, or is to lead.
-struct Load(BTreeMap<NodeId, usize>);
+struct Load(FlatMap<NodeId, usize>);
 
 impl Load {
     fn of(state: &State) -> Self {
-        let mut load = Self(BTreeMap::new());
+        let mut load = Self(FlatMap::new());
         for record in state.groups() {
             load.add(record.pending().map_or(record.active().leader, |change| change.config.leader));
         }
@@ -723,7 +728,7 @@ impl View<'_> {
     }
 
     fn planned(&self, kind: ChangeKind, leader: NodeId, mut members: Vec<Member>) -> Planned {
-        members.sort_unstable_by_key(|member| member.node);
+        members.cold_sort_by_key(|member| member.node);
         let write_quorum = self.write_quorum().min(members.len());
         Planned {
             group: self.record.active().group,

@@ -19,6 +19,8 @@ use serde::{Deserialize, Serialize};
 use crate::base::ids::{GroupId, NodeId};
 use crate::config::GroupConfig;
 use crate::control::state::JUMP;
+use crate::util::cold::ColdSort;
+use crate::util::flat::{FlatMap, FlatSet};
 
 pub use crate::base::limits::NODES_MAX;
 
@@ -44,7 +46,7 @@ pub struct Roster {
     removed: BTreeSet<NodeId>,
     /// Nodes that hold no group and keep copies of keys.
     #[serde(default)]
-    caches: BTreeSet<NodeId>,
+    caches: FlatSet<NodeId>,
 }
 
 /// Why a registration was refused.
@@ -144,8 +146,8 @@ impl Roster {
     }
 
     /// Returns the nodes that must hold no replicas: draining nodes and caches.
-    pub(super) fn idle(&self) -> BTreeSet<NodeId> {
-        &self.draining | &self.caches
+    pub(super) fn idle(&self) -> FlatSet<NodeId> {
+        self.draining.iter().chain(&self.caches).copied().collect()
     }
 
     /// Returns the nodes that were taken out.
@@ -205,13 +207,13 @@ impl Roster {
 /// Cost: O(groups × replicas × nodes).
 pub(super) fn place(
     held: &[&[NodeId]],
-    leaving: &BTreeSet<NodeId>,
-    able: &BTreeSet<NodeId>,
+    leaving: &FlatSet<NodeId>,
+    able: &FlatSet<NodeId>,
     replicas: usize,
 ) -> Vec<Vec<NodeId>> {
     let stays = |nodes: &&[NodeId]| nodes.iter().copied().filter(|node| !leaving.contains(node)).collect();
     let mut placed: Vec<Vec<NodeId>> = held.iter().map(stays).collect();
-    let mut load: BTreeMap<NodeId, usize> = BTreeMap::new();
+    let mut load: FlatMap<NodeId, usize> = FlatMap::new();
     placed.iter().flatten().for_each(|node| *load.entry(*node).or_default() += 1);
     for nodes in &mut placed {
         while nodes.len() < replicas {
@@ -221,22 +223,24 @@ pub(super) fn place(
             *load.entry(node).or_default() += 1;
             nodes.push(node);
         }
-        nodes.sort_unstable();
+        nodes.cold_sort();
     }
     placed
 }
 
 /// Takes nodes off each group's list until `replicas` are left: first those that are down, then those that are still
 /// copying it, then those that hold the most groups. A leader that is up stays, so no takeover is needed.
-pub(super) fn shrink(groups: Vec<(&GroupConfig, &mut Vec<NodeId>)>, able: &BTreeSet<NodeId>, replicas: usize) {
-    let mut load: BTreeMap<NodeId, usize> = BTreeMap::new();
+pub(super) fn shrink(groups: Vec<(&GroupConfig, &mut Vec<NodeId>)>, able: &FlatSet<NodeId>, replicas: usize) {
+    let mut load: FlatMap<NodeId, usize> = FlatMap::new();
     groups.iter().flat_map(|(_, nodes)| nodes.iter()).for_each(|node| *load.entry(*node).or_default() += 1);
     for (active, nodes) in groups {
-        nodes.sort_by_key(|node| (!able.contains(node), !active.has_node(*node), *node != active.leader, load[node]));
+        nodes.cold_sort_by_key(|node| {
+            (!able.contains(node), !active.has_node(*node), *node != active.leader, load[node])
+        });
         for node in nodes.drain(replicas.min(nodes.len())..) {
             load.entry(node).and_modify(|held| *held -= 1);
         }
-        nodes.sort_unstable();
+        nodes.cold_sort();
     }
 }
 
@@ -250,7 +254,7 @@ mod tests {
         numbers.iter().copied().map(NodeId).collect()
     }
 
-    fn set(numbers: &[u16]) -> BTreeSet<NodeId> {
+    fn set(numbers: &[u16]) -> FlatSet<NodeId> {
         numbers.iter().copied().map(NodeId).collect()
     }
 
@@ -286,7 +290,7 @@ mod tests {
                 .collect();
             let held: Vec<&[NodeId]> = held.iter().map(Vec::as_slice).collect();
             let leaving = set(&[leaving]);
-            let able: BTreeSet<NodeId> = (1..=nodes + spare).map(NodeId).collect();
+            let able: FlatSet<NodeId> = (1..=nodes + spare).map(NodeId).collect();
             let placed = place(&held, &leaving, &able, 3);
             for (before, after) in held.iter().zip(&placed) {
                 let staying = before.iter().filter(|node| !leaving.contains(node));

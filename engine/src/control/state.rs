@@ -34,7 +34,7 @@ mod restored;
 mod resuming;
 mod versions;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -54,6 +54,7 @@ use crate::control::users;
 use crate::protocol::partition::Origin;
 use crate::protocol::quorum::seal_quorum;
 use crate::quorum::QuorumConfig;
+use crate::util::flat::FlatMap;
 
 pub use self::birth::Birth;
 pub(super) use self::founding::RESTORE_KEY;
@@ -70,7 +71,7 @@ pub use machines::{ActiveVersion, MachineError, MachineStatus};
 #[serde(remote = "Self")]
 pub struct State {
     birth: Birth,
-    nodes: BTreeMap<NodeId, Registered>,
+    nodes: FlatMap<NodeId, Registered>,
     last_incarnation: Incarnation,
     /// Unknown incarnations below this were assigned by a lost core. 0 if the core was never restored.
     horizon: Incarnation,
@@ -78,7 +79,7 @@ pub struct State {
     groups: Vec<Group>,
     keyspace: Keyspace,
     /// Each node's last operation, to deduplicate retries.
-    answered: BTreeMap<NodeId, Answered>,
+    answered: FlatMap<NodeId, Answered>,
     /// Current incarnations that are recorded as down.
     down: BTreeSet<ReplicaId>,
     /// Current incarnations that are recorded as having excessive clock drift.
@@ -96,8 +97,8 @@ pub struct State {
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     is_balancing_paused: bool,
     /// The splits and merges in progress, by the first group of their partition.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    cutovers: BTreeMap<GroupId, cutover::Cutover>,
+    #[serde(default, skip_serializing_if = "FlatMap::is_empty")]
+    cutovers: FlatMap<GroupId, cutover::Cutover>,
     /// Successors get ids from this one on: lower ones may have been given by a core that was lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     ids_from: Option<GroupId>,
@@ -291,12 +292,12 @@ impl State {
         assert!(birth.is_valid(), "the numbers do not fit together: {birth:?}");
         Self {
             birth,
-            nodes: BTreeMap::new(),
+            nodes: FlatMap::new(),
             last_incarnation: Incarnation(0),
             horizon: Incarnation(0),
             groups: Vec::new(),
             keyspace: Keyspace::default(),
-            answered: BTreeMap::new(),
+            answered: FlatMap::new(),
             down: BTreeSet::new(),
             off: BTreeSet::new(),
             journal: Journal::default(),
@@ -305,7 +306,7 @@ impl State {
             feature_version: FeatureVersion::V1,
             quorum_config: None,
             is_balancing_paused: false,
-            cutovers: BTreeMap::new(),
+            cutovers: FlatMap::new(),
             ids_from: None,
             founding: None,
             membership: membership::Membership::default(),

@@ -50,8 +50,7 @@ impl Engine {
     #[doc(hidden)]
     pub fn hand_over(&mut self, now: Instant, is_ready: impl Fn(GroupId) -> bool) -> Outputs<'_> {
         self.shared.outputs.recycle();
-        let drained =
-            self.shared.drained.iter_mut().flat_map(|drained| drained.extract_if(.., |group| is_ready(*group)));
+        let drained = self.shared.drained.iter_mut().flat_map(|drained| drained.extract_if(|group| is_ready(*group)));
         for group in drained.collect::<Vec<_>>() {
             if let Some(position) = self.position(group) {
                 self.mark_dirty(position);
@@ -155,8 +154,7 @@ impl Engine {
                         && sources_of(map).all(|(source, _)| source != *group)
                 })
         };
-        let position =
-            self.retired.extract_if(.., is_spare).next().map_or(self.groups.len(), |(_, spare)| spare.position);
+        let position = self.retired.extract_if(is_spare).next().map_or(self.groups.len(), |(_, spare)| spare.position);
         let config = GroupConfig::undecided(id, slots);
         let group = Group::new(config, position, self.shared.me.node, &self.shared.settings);
         match self.groups.get_mut(position) {

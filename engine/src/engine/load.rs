@@ -10,13 +10,14 @@
 //! Only the first [`LoadSample`] and a new group's first request allocate; another thread summarizes it.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use super::Engine;
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, LogIndex, Slot};
 use crate::base::slots::slot_of;
 use crate::protocol::load::{CpuLoad, GroupLoad};
+use crate::util::cold::ColdSort;
+use crate::util::flat::FlatMap;
 
 /// A prime, so that it does not fall into step with a pipeline.
 const SAMPLE_EVERY: u32 = 61;
@@ -75,7 +76,7 @@ impl LoadSample {
         let rate = |count: u64| per(u128::from(count) * 1_000_000_000);
         let operations = |counts: &GroupCounts| rate(counts.requests + counts.entries);
         let mut busiest: Vec<_> = self.groups.iter().enumerate().filter(|(_, counts)| operations(counts) > 0).collect();
-        busiest.sort_by_key(|(_, counts)| core::cmp::Reverse(operations(counts)));
+        busiest.cold_sort_by_key(|(_, counts)| core::cmp::Reverse(operations(counts)));
         let load = |(position, counts): (usize, &GroupCounts)| GroupLoad {
             group: counts.group,
             operations: operations(counts),
@@ -116,12 +117,12 @@ impl LoadSample {
     fn sampled_slots(&self, position: usize) -> Vec<Slot> {
         let mut slots: Vec<Slot> =
             self.keys.iter().filter(|key| key.position == position).map(|key| key.slot).collect();
-        slots.sort_unstable();
+        slots.cold_sort();
         slots
     }
 
     fn hot_key(&self, position: usize) -> Option<String> {
-        let mut counts: BTreeMap<&[u8], usize> = BTreeMap::new();
+        let mut counts: FlatMap<&[u8], usize> = FlatMap::new();
         let samples = self.keys.iter().filter(|key| key.position == position);
         samples.clone().for_each(|key| *counts.entry(&key.bytes[..key.len]).or_default() += 1);
         let (key, count) = counts.into_iter().filter(|(key, _)| !key.is_empty()).max_by_key(|(_, count)| *count)?;

@@ -8,6 +8,7 @@ use crate::group::Trigger;
 use crate::group::{Group, GroupBackup, SavedGroup, WallClock};
 use crate::storage::wal::backup::PageError;
 use crate::storage::wal::{Batch, Heir, WalError};
+use crate::util::cold::ColdSort;
 use crate::util::sync::pool::Pool;
 
 impl Engine {
@@ -56,12 +57,12 @@ impl Engine {
     /// See [`Recovery::fit`](crate::shard::wal::Recovery::fit).
     pub(crate) fn fit_saved(&self, saved: &mut [SavedGroup]) -> Result<(), WalError> {
         saved.iter().try_for_each(|group| group.replica.check_machines())?;
-        saved.sort_by_key(|group| group.replica.slots().first);
+        saved.cold_sort_by_key(|group| group.replica.slots().first);
         let mut own: Vec<&Group> = self.groups.iter().collect();
-        own.sort_by_key(|group| group.slots().first);
+        own.cold_sort_by_key(|group| group.slots().first);
         let slots = saved.iter().flat_map(|group| group.replica.slots().slots());
         let mut ids: Vec<GroupId> = saved.iter().map(|group| group.id).collect();
-        ids.sort_unstable();
+        ids.cold_sort();
         let is_placed = |group: &SavedGroup| match self.position(group.id) {
             Some(position) => self.groups[position].slots() == group.replica.slots(),
             None => group.id >= self.shared.successors_from,
@@ -89,7 +90,7 @@ impl Engine {
             return;
         }
         let mut ids: Vec<GroupId> = saved.iter().map(|group| group.id).collect();
-        ids.sort_unstable();
+        ids.cold_sort();
         let split = self.live_groups().map(Group::id).filter(|group| ids.binary_search(group).is_err());
         split.collect::<Vec<_>>().into_iter().for_each(|group| drop(self.retire(now, group, None)));
         for group in saved {

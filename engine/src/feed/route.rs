@@ -14,7 +14,6 @@
 //! One entry per node. A query takes at most one hop more than its group has members.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, NodeId};
@@ -22,6 +21,7 @@ use crate::base::time::Instant;
 use crate::engine::Engine;
 use crate::shard::router::RoutingTable;
 use crate::shard::{Code, Failed};
+use crate::util::flat::FlatMap;
 
 /// How long a message shows that its sender is there. Longer than a failover, so that readers do not notice one.
 const HEARD_FOR: Duration = Duration::from_secs(1);
@@ -32,7 +32,7 @@ const AWAITED_FOR: Duration = Duration::from_secs(5);
 #[derive(Debug, Default)]
 pub struct Contacts {
     heard_at: Vec<(NodeId, Instant)>,
-    lost_at: BTreeMap<NodeId, Instant>,
+    lost_at: FlatMap<NodeId, Instant>,
     first_heard_at: Option<Instant>,
 }
 

@@ -10,12 +10,11 @@
 //! # Source
 //! `docs/replication.md`, "Split and merge".
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 
 use crate::base::ids::{Epoch, GroupId, Slot};
 use crate::base::slots::{SlotMap, SlotRange};
+use crate::util::flat::FlatMap;
 
 /// The most groups that share one partition.
 pub const GROUPS_MAX: usize = 8;
@@ -103,18 +102,18 @@ pub fn first_group(partitions: SlotMap, group: GroupId) -> GroupId {
     if group.0 < count { group } else { GroupId(group.0 % count) }
 }
 
-/// A value for each group: an array for the first groups of the partitions, and a tree for the sparse ids of successors.
+/// A value for each group: an array for the first groups of the partitions, and a map for the sparse ids of successors.
 #[derive(Clone, Debug)]
 pub struct ByGroup<T> {
     first: Vec<T>,
-    successors: BTreeMap<GroupId, T>,
+    successors: FlatMap<GroupId, T>,
 }
 
 impl<T: Default> ByGroup<T> {
     /// Creates it with default values for the ids below `first_len`.
     #[must_use]
     pub fn new(first_len: u32) -> Self {
-        Self { first: (0..first_len).map(|_| T::default()).collect(), successors: BTreeMap::new() }
+        Self { first: (0..first_len).map(|_| T::default()).collect(), successors: FlatMap::new() }
     }
 
     /// Returns the value of a group; `None` for a successor that has none.

@@ -7,11 +7,11 @@ mod relays;
 mod round_trip;
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use crate::base::ids::NodeId;
+use crate::util::flat::FlatMap;
 
 pub use monitor::{Beacon, Monitor};
 pub use relays::Relays;
@@ -31,12 +31,12 @@ pub struct Link {
 }
 
 /// The links of one node, by the node at their other end.
-pub type Links = BTreeMap<NodeId, Link>;
+pub type Links = FlatMap<NodeId, Link>;
 
 /// The links of each node that has reported recently.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Topology {
-    reports: BTreeMap<NodeId, Links>,
+    reports: FlatMap<NodeId, Links>,
 }
 
 impl Topology {

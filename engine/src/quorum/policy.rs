@@ -1,7 +1,5 @@
 //! Resolves the R or W of a request against the cluster's configuration.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 
 use crate::base::ids::NodeId;
@@ -9,12 +7,13 @@ use crate::config::GroupConfig;
 use crate::protocol::quorum_config::{
     QuorumConfig, QuorumError, ReadOptions, ReadPlan, ReadQuorum, WriteQuorum, check_read, check_write,
 };
+use crate::util::flat::FlatMap;
 
 /// What the consistent core knows about quorums: the configuration and the zone of each node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QuorumPolicy {
     config: QuorumConfig,
-    zones: BTreeMap<NodeId, String>,
+    zones: FlatMap<NodeId, String>,
 }
 
 /// What the reply to a write waits for.
@@ -36,7 +35,7 @@ impl QuorumPolicy {
     /// Creates a policy without zones.
     #[must_use]
     pub fn new(config: QuorumConfig) -> Self {
-        Self { config, zones: BTreeMap::new() }
+        Self { config, zones: FlatMap::new() }
     }
 
     /// Sets the zone of each node.

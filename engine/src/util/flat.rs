@@ -26,11 +26,19 @@ mod tests {
         let (mut flat, mut tree) = (FlatMap::new(), BTreeMap::new());
         for value in 0..2_000_u32 {
             let key = random.u8(..24);
-            match random.u8(..8) {
+            match random.u8(..10) {
                 0..3 => assert_eq!(flat.insert(key, value), tree.insert(key, value)),
                 3..5 => assert_eq!(flat.entry(key).or_insert(value), tree.entry(key).or_insert(value)),
                 5 => assert_eq!(flat.remove(&key), tree.remove(&key)),
                 6 => assert_eq!(flat.get_mut(&key), tree.get_mut(&key)),
+                7 => assert_eq!(
+                    flat.entry(key).and_modify(|old| *old += 1).or_default(),
+                    tree.entry(key).and_modify(|old| *old += 1).or_default()
+                ),
+                8 => {
+                    let is_later = |other: &u8, _: &mut u32| *other > key;
+                    assert!(flat.extract_if(is_later).take(2).eq(tree.extract_if(.., is_later).take(2)));
+                }
                 _ => {
                     flat.retain(|other, _| other % 12 != key);
                     tree.retain(|other, _| other % 12 != key);

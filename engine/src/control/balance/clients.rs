@@ -20,6 +20,7 @@ use std::collections::BTreeMap;
 use super::load::{FRESH_FOR, LoadReport};
 use crate::base::ids::{GroupId, NodeId, ReplicaId};
 use crate::base::time::Instant;
+use crate::util::flat::FlatMap;
 
 const REPORTS_MIN: u8 = 3;
 /// With fewer requests for a group, a node's share of them may be chance.
@@ -27,12 +28,12 @@ const GROUP_RATE_MIN: u64 = 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Clients {
-    reports: BTreeMap<NodeId, Report>,
+    reports: FlatMap<NodeId, Report>,
     /// The requests in all of `reports`.
-    totals: BTreeMap<GroupId, u64>,
+    totals: FlatMap<GroupId, u64>,
     /// The node that takes nine tenths of a group's requests, and in how many reports in a row it has.
-    streaks: BTreeMap<GroupId, (NodeId, u8)>,
-    homes: BTreeMap<GroupId, Home>,
+    streaks: FlatMap<GroupId, (NodeId, u8)>,
+    homes: FlatMap<GroupId, Home>,
 }
 
 #[derive(Debug)]
@@ -85,7 +86,7 @@ impl Clients {
         }
         let (node, until) = (from.node, now.saturating_add(cool_down));
         let is_busy = groups.values().map(|(_, stationary)| stationary).sum::<u64>() >= rate_min;
-        let before: BTreeMap<GroupId, (NodeId, u8)> = self.streaks.extract_if(.., |_, (at, _)| *at == node).collect();
+        let before: FlatMap<GroupId, (NodeId, u8)> = self.streaks.extract_if(|_, (at, _)| *at == node).collect();
         for (&group, &(_, rate)) in &groups {
             let share = Share { rate, total: self.totals.get(&group).copied().unwrap_or(0) };
             if let Some(home) = self.homes.get_mut(&group).filter(|home| home.node == node && share.is_most()) {
@@ -136,7 +137,7 @@ impl Clients {
     /// Removes the last report of the node that sends another, and all that is outdated.
     fn expire(&mut self, now: Instant, from: ReplicaId) {
         let is_silent = |report: &Report| now.since(report.at) > FRESH_FOR;
-        for (node, report) in self.reports.extract_if(.., |node, report| *node == from.node || is_silent(report)) {
+        for (node, report) in self.reports.extract_if(|node, report| *node == from.node || is_silent(report)) {
             for (group, (requests, _)) in &report.groups {
                 self.totals.entry(*group).and_modify(|total| *total -= requests);
             }

@@ -16,10 +16,12 @@
 //! when no such chain is left.
 
 use core::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use super::order::{Move, Transfer};
 use crate::base::ids::{GroupId, NodeId};
+use crate::util::cold::ColdSort;
+use crate::util::flat::{FlatMap, FlatSet};
 
 /// How many groups of a node are compared to choose the one that moves.
 const CANDIDATES_MAX: usize = 64;
@@ -115,7 +117,7 @@ struct Group<'a> {
 
 struct Counts {
     of: Vec<usize>,
-    ascending: BTreeSet<(usize, usize)>,
+    ascending: FlatSet<(usize, usize)>,
 }
 
 impl Counts {
@@ -150,7 +152,7 @@ impl Counts {
 
 impl<'a> Layout<'a> {
     fn new(holders: &'a [Holder], placed: &'a [Placed]) -> Self {
-        let positions: BTreeMap<NodeId, usize> = holders.iter().map(|holder| holder.id).zip(0..).collect();
+        let positions: FlatMap<NodeId, usize> = holders.iter().map(|holder| holder.id).zip(0..).collect();
         let position = |node: &NodeId| positions.get(node).copied();
         let group = |placed: &'a Placed| {
             let nodes: Vec<usize> = placed.nodes.iter().filter_map(position).collect();
@@ -163,7 +165,7 @@ impl<'a> Layout<'a> {
             group.nodes.iter().for_each(|node| held[*node].push(number));
         }
         // A domain is named by its first node.
-        let mut first = BTreeMap::new();
+        let mut first = FlatMap::new();
         let mut domain = |node: usize, level: usize| {
             holders[node].domains[level].as_ref().map_or(node, |name| *first.entry((level, name)).or_insert(node))
         };
@@ -187,7 +189,7 @@ impl<'a> Layout<'a> {
     fn spread(&mut self) {
         let open: Vec<usize> = (0..self.holders.len()).filter(|node| self.holders[*node].takes_replicas).collect();
         // Where all nodes share a domain, or there are few domains, most groups are as good as they can be.
-        let mut settled: BTreeSet<Vec<[usize; 2]>> = BTreeSet::new();
+        let mut settled: FlatSet<Vec<[usize; 2]>> = FlatSet::new();
         for number in 0..self.groups.len() {
             while self.groups[number].placed.moves_replicas {
                 let nodes = &self.groups[number].nodes;
@@ -244,7 +246,7 @@ impl<'a> Layout<'a> {
     /// Returns the hops (group, from, to) by which `sink` gets one from a node that has two more; or else all nodes reached.
     fn find_chain(&self, unit: Unit, sink: usize, done: &[bool]) -> Result<Vec<[usize; 3]>, Vec<usize>> {
         let counts = &self.counts(unit).of;
-        let mut hops: BTreeMap<usize, [usize; 3]> = BTreeMap::new();
+        let mut hops: FlatMap<usize, [usize; 3]> = FlatMap::new();
         let mut queue = VecDeque::from([sink]);
         while let Some(to) = queue.pop_front() {
             for (from, known) in self.donors(unit, to) {
@@ -274,7 +276,7 @@ impl<'a> Layout<'a> {
             let led = movable.filter_map(|group| Some((self.groups[*group].leader?, *group)));
             let no_worse = led.filter(|(leader, group)| self.rank(*group, to) <= self.rank(*group, *leader));
             leaders.extend(no_worse.map(|(leader, group)| (leader, Some(group))));
-            leaders.sort_by_key(|(leader, _)| Reverse(self.leaders.of[*leader]));
+            leaders.cold_sort_by_key(|(leader, _)| Reverse(self.leaders.of[*leader]));
         }
         let holders = (unit != Unit::Leader).then(|| self.replicas.descending().map(|node| (node, None)));
         leaders.into_iter().chain(holders.into_iter().flatten())
@@ -372,10 +374,10 @@ fn moves_between(before: &Placed, after: &Group<'_>, holders: &[Holder]) -> Vec<
     let id = |node: &usize| holders[*node].id;
     let leader = after.leader.as_ref().map(id);
     let mut added: Vec<NodeId> = after.nodes.iter().map(id).filter(|node| !before.nodes.contains(node)).collect();
-    added.sort_by_key(|node| Some(*node) != leader);
+    added.cold_sort_by_key(|node| Some(*node) != leader);
     let is_removed = |node: &NodeId| after.nodes.iter().all(|kept| id(kept) != *node);
     let mut removed: Vec<NodeId> = before.nodes.iter().copied().filter(is_removed).collect();
-    removed.sort_by_key(|node| !before.uncopied.contains(node));
+    removed.cold_sort_by_key(|node| !before.uncopied.contains(node));
     let mut leader = before.leader.zip(leader).filter(|(from, to)| from != to).map(|(from, to)| Transfer { from, to });
     let replicas = removed.into_iter().zip(added).map(|(from, to)| Some(Transfer { from, to }));
     let mut moves: Vec<Move> = replicas.map(|replica| Move { group, replica, leader: leader.take() }).collect();

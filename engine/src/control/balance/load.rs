@@ -9,7 +9,6 @@
 //! Loads are in thousandths of one CPU. A report counts for [`FRESH_FOR`].
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +21,8 @@ use crate::base::time::Instant;
 use crate::control::network::Reach;
 use crate::control::state::State;
 use crate::protocol::load::{CpuLoad, GroupLoad};
+use crate::util::cold::ColdSort;
+use crate::util::flat::FlatMap;
 
 /// Fewer samples say too little about where the load of a part is.
 const PART_SAMPLES_MIN: usize = 8;
@@ -66,17 +67,17 @@ type Cpu = (NodeId, usize);
 #[derive(Debug, Default)]
 pub(super) struct Loads {
     pub(super) clients: Clients,
-    nodes: BTreeMap<NodeId, (ReplicaId, Instant, LoadReport)>,
+    nodes: FlatMap<NodeId, (ReplicaId, Instant, LoadReport)>,
     /// Bytes of each group, as its leader has reported last.
-    sizes: BTreeMap<GroupId, u64>,
+    sizes: FlatMap<GroupId, u64>,
     /// Since when a CPU has been above capacity without a break, or a move that concerns it.
-    overloaded_since: BTreeMap<Cpu, Instant>,
+    overloaded_since: FlatMap<Cpu, Instant>,
     /// When a CPU was last above 4/9 of its capacity: 40 % by default.
     busy_at: Instant,
     /// When no two parts were calm enough to be merged, last.
     unmergeable_at: Instant,
     /// Until when a group is neither moved nor reported for its load.
-    cools_until: BTreeMap<GroupId, Instant>,
+    cools_until: FlatMap<GroupId, Instant>,
 }
 
 impl Loads {
@@ -117,7 +118,7 @@ impl Loads {
 
     /// Returns the memory that is left, beside the groups that are being copied. Cost: one pass over the groups.
     pub(super) fn room<'a>(&'a self, state: &'a State, now: Instant) -> Room<'a> {
-        let mut room = Room { loads: self, state, now, reserved: BTreeMap::new() };
+        let mut room = Room { loads: self, state, now, reserved: FlatMap::new() };
         for record in state.groups() {
             record.learners().iter().for_each(|learner| room.reserve(record.active().group, learner.node));
         }
@@ -218,7 +219,7 @@ pub(super) struct Room<'a> {
     loads: &'a Loads,
     state: &'a State,
     now: Instant,
-    reserved: BTreeMap<Cpu, u64>,
+    reserved: FlatMap<Cpu, u64>,
 }
 
 impl Room<'_> {
@@ -274,7 +275,7 @@ impl Relief<'_> {
     fn moves(&self, may_copy: bool) -> Option<Vec<Decision>> {
         let (before, mut left) = (self.load.busy_permille, self.load.busy_permille);
         let goal = before * 9 / 10;
-        let (mut targets, mut decisions) = (BTreeMap::<Cpu, u64>::new(), Vec::new());
+        let (mut targets, mut decisions) = (FlatMap::<Cpu, u64>::new(), Vec::new());
         let mut room = may_copy.then(|| self.loads.room(self.state, self.now));
         for group in self.load.groups.iter().filter(|of| self.is_free(of.group)) {
             let options = self.holders.iter().filter_map(|holder| {
@@ -363,7 +364,7 @@ impl Relief<'_> {
             Some((self.loads.cpu_of(self.state, self.now, of.group, holder.id)?.1.busy_permille, moved, holder.id))
         };
         let mut targets: Vec<(u64, u64, NodeId)> = self.holders.iter().filter_map(target).collect();
-        targets.sort_unstable();
+        targets.cold_sort();
         let samples: Vec<Slot> = of.slots.iter().copied().filter(|slot| active.slots.contains(*slot)).collect();
         let fits = |parts: &usize| {
             targets[..parts - 1].iter().all(|(busy, moved, _)| busy + moved / (*parts as u64) < self.capacity)

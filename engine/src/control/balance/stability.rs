@@ -4,7 +4,6 @@
 //! fails to take one, it waits twice as long for the next.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
 
 use super::Move;
 use crate::base::ids::{GroupId, NodeId, ReplicaId};
@@ -12,6 +11,7 @@ use crate::base::time::Instant;
 use crate::config::GroupConfig;
 use crate::control::record::Record;
 use crate::control::state::State;
+use crate::util::flat::{FlatMap, FlatSet};
 
 const DOUBLINGS_MAX: u32 = 8;
 /// How many settling times a member has to take over.
@@ -19,23 +19,23 @@ const TRANSFER_SETTLES_MAX: u32 = 5;
 
 #[derive(Debug, Default)]
 pub(super) struct Stability {
-    up: BTreeSet<ReplicaId>,
+    up: FlatSet<ReplicaId>,
     /// By node that is down: when it counts as failed.
-    fails_at: BTreeMap<NodeId, Instant>,
+    fails_at: FlatMap<NodeId, Instant>,
     nodes_settle_at: Instant,
     leaders_settle_at: Instant,
     /// By group: its leader, and the one that it is moving to.
-    leaders: BTreeMap<GroupId, (NodeId, Option<NodeId>)>,
+    leaders: FlatMap<GroupId, (NodeId, Option<NodeId>)>,
     /// By group whose preferred leader is a member: when the transfer counts as failed.
-    transfer_fails_at: BTreeMap<GroupId, Instant>,
+    transfer_fails_at: FlatMap<GroupId, Instant>,
     /// Until when an incarnation is given no leadership, and how often that has happened.
-    backoff: BTreeMap<ReplicaId, (Instant, u32)>,
+    backoff: FlatMap<ReplicaId, (Instant, u32)>,
 }
 
 impl Stability {
     pub(super) fn observe(&mut self, state: &State, settle: Duration, now: Instant) {
         let settled_at = now.saturating_add(settle);
-        let up: BTreeSet<ReplicaId> = state.runs().filter(|replica| !state.down().contains(replica)).collect();
+        let up: FlatSet<ReplicaId> = state.runs().filter(|replica| !state.down().contains(replica)).collect();
         let down = state.holders().filter(|node| state.live_incarnation(*node).is_none());
         self.fails_at = down.map(|node| (node, self.fails_at.get(&node).copied().unwrap_or(settled_at))).collect();
         if up != self.up {

@@ -7,8 +7,6 @@
 //! requests, and elections compare candidacies, which a restart resets, rather than promises. So a node that hears from
 //! a majority but has no leader for `LEADERLESS_ROUNDS` starts a round of its own.
 
-use std::collections::BTreeSet;
-
 use omnipaxos::messages::Message;
 use omnipaxos::messages::ballot_leader_election::{BLEMessage, HeartbeatMsg};
 use omnipaxos::messages::sequence_paxos::{PaxosMessage, PaxosMsg};
@@ -20,6 +18,7 @@ use super::clipped::Clipped;
 use super::entry::{Entry, Image};
 use crate::base::ids::NodeId;
 use crate::base::time::Instant;
+use crate::util::flat::FlatSet;
 
 /// The replicated log of a single-node or multi-node core.
 pub(super) enum Consensus<S: Storage<Entry>> {
@@ -61,9 +60,9 @@ impl<S: Storage<Entry>> Consensus<S> {
             node_count,
             round_until: Instant(0),
             leaderless_rounds: 0,
-            heard: BTreeSet::new(),
+            heard: FlatSet::new(),
             election_round: 0,
-            replied: BTreeSet::new(),
+            replied: FlatSet::new(),
             withholds_promise: false,
         }))
     }
@@ -232,10 +231,10 @@ pub(super) struct Paxos<S: Storage<Entry>> {
     round_until: Instant,
     /// Consecutive rounds without a leader. `heard` lists the peers heard from in that time.
     leaderless_rounds: u64,
-    heard: BTreeSet<u64>,
+    heard: FlatSet<u64>,
     /// The number of the current round of the election, and the peers that have replied in it.
     election_round: u32,
-    replied: BTreeSet<u64>,
+    replied: FlatSet<u64>,
     /// Whether a promise among the next outgoing messages is a needless repetition.
     withholds_promise: bool,
 }

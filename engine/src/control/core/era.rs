@@ -40,6 +40,7 @@ use super::entry::Entry;
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::NodeId;
 use crate::control::state::State;
+use crate::util::cold::ColdCollect;
 
 /// A configuration of the core: its voting stores and the state from which its log starts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -121,7 +122,7 @@ impl Era {
     #[must_use]
     pub fn next(&self, end: &State) -> Option<Self> {
         let stores = match end.replaced() {
-            Some(replaced) => self.stores.clone().into_iter().chain([replaced]).collect(),
+            Some(replaced) => self.stores.clone().into_iter().chain([replaced]).cold_collect(),
             None => end.next_stores()?.clone(),
         };
         let restored_from = self.restored_from.clone();

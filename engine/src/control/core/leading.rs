@@ -1,6 +1,6 @@
 //! The duties of the core's leader (K2, K3).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::requests::Read;
 use super::{Core, CoreSettings, Entry, EraStore, Role};
@@ -10,6 +10,7 @@ use crate::control::detector::Detector;
 use crate::control::planner::Planner;
 use crate::control::record::Ask;
 use crate::control::state::{Activation, Command, Planned, State};
+use crate::util::flat::FlatMap;
 
 /// The leader's volatile state, which its successor does not need.
 pub(super) struct Leadership {
@@ -19,9 +20,9 @@ pub(super) struct Leadership {
     pub(super) proposed: BTreeSet<Proposal>,
     /// Promotion requests, batched until the round ends. Each proposal costs a commit of the core, and clients notice
     /// many of them.
-    pub(super) learners: BTreeMap<GroupId, (ReplicaId, Ask)>,
+    pub(super) learners: FlatMap<GroupId, (ReplicaId, Ask)>,
     /// Activations that wait for those in the log, so that the many of one takeover are written down together.
-    pub(super) activations: BTreeMap<GroupId, Activation>,
+    pub(super) activations: FlatMap<GroupId, Activation>,
     /// Until when the first of them waits for the others. Between distant nodes, those would lose a round trip behind it.
     pub(super) gathers_until: Option<Instant>,
     /// Reads that wait for the barrier in the log, and those that came after it was proposed.
@@ -60,7 +61,7 @@ impl<S: EraStore> Core<S> {
         planner.inherit(self.state.as_ref(), now);
         self.needs_planning = true;
         self.balancer.restart();
-        let (proposed, learners, activations) = (BTreeSet::new(), BTreeMap::new(), BTreeMap::new());
+        let (proposed, learners, activations) = (BTreeSet::new(), FlatMap::new(), FlatMap::new());
         let (gathers_until, reads) = Default::default();
         let leadership = Leadership { round, planner, proposed, learners, activations, gathers_until, reads };
         self.role = Role::Leader(Box::new(leadership));

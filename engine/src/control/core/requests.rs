@@ -2,8 +2,6 @@
 //!
 //! The leader proposes a request or answers it directly. Other core nodes drop it, and the sender retries.
 
-use std::collections::BTreeMap;
-
 use super::leading::Proposal;
 use super::voting::Ruling;
 use super::{Core, CoreOutput, EraStore, ReplaceError, Role};
@@ -20,6 +18,7 @@ use crate::control::record::Ask;
 use crate::control::roster::RosterError;
 use crate::control::state::{Activation, Command, Planned, RESTORE_KEY, Resumption, Saved, State};
 use crate::control::voters::{VOTERS_KEY, VoterChange};
+use crate::util::flat::FlatMap;
 
 /// A read of a key that the core keeps.
 pub(super) struct Read {
@@ -205,7 +204,7 @@ impl<S: EraStore> Core<S> {
 
 /// Returns the number of the store that can take the place of the one that a core node has lost. `unknown_stores`: what core nodes have
 /// shown that the era does not name.
-fn replacement(nodes: &[NodeId], unknown_stores: &BTreeMap<NodeId, u64>, node: NodeId) -> Result<u64, ReplaceError> {
+fn replacement(nodes: &[NodeId], unknown_stores: &FlatMap<NodeId, u64>, node: NodeId) -> Result<u64, ReplaceError> {
     if !nodes.contains(&node) {
         return Err(ReplaceError::NoCoreNode { node, nodes: nodes.to_vec() });
     }

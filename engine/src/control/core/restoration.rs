@@ -40,6 +40,8 @@ use super::entry::{Entry, Image};
 use super::era::{Era, EraId, Pledge};
 use crate::base::ids::NodeId;
 use crate::control::state::State;
+use crate::util::cold::ColdCollect;
+use crate::util::flat::FlatMap;
 
 /// The identity and state of a core node's store, as announced to its peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -90,7 +92,7 @@ pub struct Restoration {
     store: u64,
     era: Era,
     nodes: Vec<NodeId>,
-    heard: BTreeMap<NodeId, Standing>,
+    heard: FlatMap<NodeId, Standing>,
 }
 
 /// Whether a restore can proceed.
@@ -157,7 +159,7 @@ impl Restoration {
     /// Starts a restore on node `me`, given its store number and era. `nodes` lists all core nodes.
     #[must_use]
     pub fn new((me, store): (NodeId, u64), era: Era, nodes: &[NodeId]) -> Self {
-        Self { me, store, era, nodes: nodes.to_vec(), heard: BTreeMap::new() }
+        Self { me, store, era, nodes: nodes.to_vec(), heard: FlatMap::new() }
     }
 
     /// Records the store status that another core node announced.
@@ -199,7 +201,7 @@ impl Restoration {
             return Prospect::Waiting(waiting);
         }
         let stores = self.heard.iter().map(|(node, standing)| (*node, standing.number));
-        Prospect::Ready(stores.chain([(self.me, self.store)]).collect())
+        Prospect::Ready(stores.chain([(self.me, self.store)]).cold_collect())
     }
 
     /// Builds the restored era from `stores`, starting from the state `known`.

@@ -1,7 +1,5 @@
 //! Checks the identity, store and [`Era`] of other core nodes, and switches to newer eras.
 
-use std::collections::BTreeSet;
-
 use omnipaxos::messages::Message;
 use omnipaxos::messages::sequence_paxos::PaxosMsg;
 
@@ -9,6 +7,7 @@ use super::consensus::Consensus;
 use super::{Core, CoreOutput, Entry, Era, EraStore, Place, Role, Standing};
 use crate::base::ids::NodeId;
 use crate::control::voters::VOTERS_MAX;
+use crate::util::flat::FlatSet;
 
 impl<S: EraStore> Core<S> {
     pub(super) fn handle_store_status(&mut self, from: NodeId, Standing { number, place }: Standing) {
@@ -49,7 +48,7 @@ impl<S: EraStore> Core<S> {
             return;
         }
         self.store.begin_era(&era);
-        let informed: BTreeSet<NodeId> = self.era.stores.keys().chain(era.stores.keys()).copied().collect();
+        let informed: FlatSet<NodeId> = self.era.stores.keys().chain(era.stores.keys()).copied().collect();
         for to in informed.into_iter().filter(|node| *node != me) {
             self.outputs.push_back(CoreOutput::ShowEra { to, era: Box::new(era.clone()) });
         }

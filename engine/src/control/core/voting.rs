@@ -11,6 +11,8 @@ use crate::control::operation::{Decision, Operation, Outcome, Refusal};
 use crate::control::roster::RosterError;
 use crate::control::state::State;
 use crate::control::voters::{NextVoters, VOTERS_MAX, VoterChange, VoterError};
+use crate::util::cold::ColdSort;
+use crate::util::flat::FlatMap;
 
 /// How long a node has to offer its store, and how long an offer is trusted.
 const OFFER_WITHIN: Duration = Duration::from_secs(2);
@@ -18,7 +20,7 @@ const OFFER_WITHIN: Duration = Duration::from_secs(2);
 /// The nodes that were invited to vote.
 #[derive(Debug, Default)]
 pub(super) struct Candidates {
-    invited: BTreeMap<NodeId, Candidate>,
+    invited: FlatMap<NodeId, Candidate>,
     unsent: Vec<NodeId>,
 }
 
@@ -123,7 +125,7 @@ impl<S: EraStore> Core<S> {
                 Vec::new()
             }
         };
-        added.sort_unstable();
+        added.cold_sort();
         added.dedup();
         added.retain(|node| !stores.contains_key(node));
         if added.is_empty() && stores == self.era.stores && !grows {

@@ -24,6 +24,7 @@ use crate::control::balance::{Cause, Decision, Move, Notice, OrderError, Reshape
 use crate::control::journal::Event;
 use crate::control::record::Record;
 use crate::protocol::partition::{GROUPS_MAX, Origin, PartitionMap, Successor, first_group};
+use crate::util::cold::ColdSort;
 
 /// How many ids of each partition a restored core skips.
 const IDS_SKIPPED: u32 = 1000;
@@ -99,7 +100,7 @@ impl State {
         }
         let mut siblings: Vec<&Group> =
             self.successors().iter().filter(|other| self.first_of(other.id()) == first).collect();
-        siblings.sort_by_key(|group| group.slots().first);
+        siblings.cold_sort_by_key(|group| group.slots().first);
         siblings
     }
 
@@ -257,7 +258,7 @@ impl State {
         happened.push(notice.event());
         self.groups.retain(|group| !sources.contains(&group.id()));
         self.groups.extend(successors);
-        self.groups.sort_by_key(Group::id);
+        self.groups.cold_sort_by_key(Group::id);
     }
 
     // ---- after a restore ----

@@ -4,8 +4,6 @@
 //! in order, and the first to finish forms the groups. Nothing is served before that and later pages are ignored, so no client
 //! misses a key or sees a deleted one return. Below feature version 3 the groups are formed without waiting for the keys.
 
-use std::collections::BTreeSet;
-
 use serde::{Deserialize, Serialize};
 
 use super::State;
@@ -14,6 +12,7 @@ use crate::base::ids::{Incarnation, NodeId, ReplicaId};
 use crate::control::journal::Event;
 use crate::control::operation::{Decision, Operation};
 use crate::storage::wal::backup::Floors;
+use crate::util::flat::FlatSet;
 
 pub(in crate::control) const RESTORE_KEY: &str = "quorate:restore";
 /// A page ends with the key that takes it over this size.
@@ -25,7 +24,7 @@ pub(super) struct Founding {
     backup: u64,
     floors: Floors,
     /// Those that have restored it.
-    founders: BTreeSet<ReplicaId>,
+    founders: FlatSet<ReplicaId>,
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     has_keys: bool,
 }
@@ -66,12 +65,8 @@ impl State {
         if self.is_formed() || !self.birth.nodes.contains(&node) {
             return false;
         }
-        let founding = self.founding.get_or_insert_with(|| Founding {
-            backup,
-            floors,
-            founders: BTreeSet::new(),
-            has_keys: false,
-        });
+        let founding =
+            self.founding.get_or_insert_with(|| Founding { backup, floors, founders: FlatSet::new(), has_keys: false });
         if founding.backup != backup {
             return false;
         }

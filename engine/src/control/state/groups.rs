@@ -1,7 +1,5 @@
 //! Group formation, configuration changes, accepted losses and learners in the core's state.
 
-use std::collections::BTreeSet;
-
 use super::{Activation, Birth, Group, Holder, Hope, Planned, State};
 use crate::base::ids::{Epoch, GroupId, NodeId, ReplicaId};
 use crate::base::planted::{self, rule};
@@ -10,6 +8,8 @@ use crate::control::balance::Transfer;
 use crate::control::journal::{Event, Reason};
 use crate::control::operation::{Loss, Outcome, Refusal};
 use crate::control::record::{Change, ChangeKind, Record};
+use crate::util::cold::ColdSort;
+use crate::util::flat::FlatSet;
 
 impl State {
     /// Gives each group its first configuration. Nothing was written before, so it is active at once.
@@ -20,7 +20,7 @@ impl State {
             let first = group.0 as usize;
             let mut holders: Vec<NodeId> = (first..first + replicas).map(|place| nodes[place % nodes.len()]).collect();
             let leader = holders[0];
-            holders.sort_unstable();
+            holders.cold_sort();
             let member = |node: &NodeId| Member { node: *node, incarnation: Some(self.nodes[node].incarnation) };
             let record = Record::new(GroupConfig {
                 group,
@@ -36,13 +36,13 @@ impl State {
     }
 
     /// Returns the groups that cannot be led again.
-    pub(super) fn lost(&self) -> BTreeSet<GroupId> {
+    pub(super) fn lost(&self) -> FlatSet<GroupId> {
         let groups = self.groups.iter().map(|group| group.record.active().group);
         groups.filter(|group| self.hope(*group) != Hope::Some).collect()
     }
 
     /// Records an event for each lost group that is not in `before`.
-    pub(super) fn note_lost(&self, before: &BTreeSet<GroupId>, happened: &mut Vec<Event>) {
+    pub(super) fn note_lost(&self, before: &FlatSet<GroupId>, happened: &mut Vec<Event>) {
         for record in self.groups.iter().map(|group| &group.record) {
             let group = record.active().group;
             if let Hope::Lost { missing } = self.hope(group)
@@ -109,7 +109,7 @@ impl State {
         if *kind == ChangeKind::Salvage {
             // They may be members as well.
             missing.extend(self.nodes_of(group).iter().filter_map(|node| self.current(*node)));
-            missing.sort_unstable();
+            missing.cold_sort();
             missing.dedup();
         }
         missing.retain(|replica_id| !config.counts(*replica_id));

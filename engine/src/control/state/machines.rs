@@ -16,6 +16,7 @@ use crate::base::feature::FeatureVersion;
 use crate::base::ids::NodeId;
 use crate::control::operation::Operation;
 use crate::machine::custom::{ActiveVersions, Machines};
+use crate::util::cold::ColdCollect;
 
 const DECLARATION_PREFIX: &str = "quorate:machines:";
 const ACTIVATION_PREFIX: &str = "quorate:machine:";
@@ -72,7 +73,7 @@ impl MachineStatus {
     /// Returns the versions that leaders put into entries.
     #[must_use]
     pub fn active_versions(&self) -> ActiveVersions {
-        self.active().map(|(name, version)| (name.to_owned(), version)).collect()
+        self.active().map(|(name, version)| (name.to_owned(), version)).cold_collect()
     }
 
     /// Returns an active version that is not among `machines`.
@@ -85,7 +86,8 @@ impl MachineStatus {
     /// Returns the operation that a node with these machines has to submit: its declaration, or a first activation.
     #[must_use]
     pub fn next_step(&self, node: NodeId, machines: &Machines) -> Option<Operation> {
-        let own: Declaration = machines.versions().map(|(name, range)| (name.to_owned(), range.into_inner())).collect();
+        let own: Declaration =
+            machines.versions().map(|(name, range)| (name.to_owned(), range.into_inner())).cold_collect();
         if *self.nodes.get(&node)? != own {
             return Some(set(declaration_key(node), &own, None));
         }
@@ -150,7 +152,7 @@ impl State {
         let nodes = self.nodes.keys().filter(|node| !self.roster.is_cache(**node));
         let nodes = nodes.map(|node| (*node, declared(*node).unwrap_or_default()));
         (self.feature_version >= FeatureVersion::V3)
-            .then(|| MachineStatus { activations: activations.collect(), nodes: nodes.collect() })
+            .then(|| MachineStatus { activations: activations.cold_collect(), nodes: nodes.cold_collect() })
     }
 
     /// Checks a write to the core's keys, if it is an activation.

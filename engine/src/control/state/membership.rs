@@ -13,13 +13,14 @@ use crate::control::operation::{Decision, Outcome, Refusal};
 use crate::control::roster::{NODES_MAX, RosterError};
 use crate::control::voters::{NextVoters, VOTERS_KEY, VoterChange};
 use crate::quorum::QuorumConfig;
+use crate::util::flat::FlatMap;
 
 /// The replicas of each group, and the voters, of a cluster that has grown from one node.
 const GROWN_LEN: usize = 3;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Membership {
-    listings: BTreeMap<NodeId, Listing>,
+    listings: FlatMap<NodeId, Listing>,
     applicants: Applicants,
     /// The voters that the cluster was created with, once they have changed.
     first_voters: Option<Vec<NodeId>>,
@@ -90,7 +91,7 @@ impl State {
         if self.quorum_config.is_some() || self.birth.nodes.len() > 1 {
             return None;
         }
-        let able = &self.nodes_up() - &self.roster.idle();
+        let able = self.nodes_able();
         let has_joined = |node: &NodeId| self.location(*node).is_some_and(|location| location.has_joined);
         let joined: Vec<NodeId> = able.iter().copied().filter(has_joined).collect();
         let new = joined.iter().copied().filter(|node| !voters.contains(node));

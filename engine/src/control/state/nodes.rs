@@ -1,7 +1,5 @@
 //! Node registration, health, draining and removal in the core's state.
 
-use std::collections::BTreeSet;
-
 use super::machines::declaration_key;
 use super::quorums::zone_key;
 use super::{Holder, Registered, State};
@@ -11,6 +9,7 @@ use crate::base::planted;
 use crate::control::journal::Event;
 use crate::control::operation::Left;
 use crate::control::roster::{RosterError, Unwelcome, place};
+use crate::util::flat::FlatSet;
 
 impl State {
     pub(super) fn register(
@@ -69,13 +68,20 @@ impl State {
     }
 
     /// Returns the nodes that would hold each group if these ones held none.
-    fn placed_without(&self, leaving: &BTreeSet<NodeId>) -> Vec<Vec<NodeId>> {
+    fn placed_without(&self, leaving: &FlatSet<NodeId>) -> Vec<Vec<NodeId>> {
         let held: Vec<&[NodeId]> = self.groups.iter().map(|group| group.nodes.as_slice()).collect();
         place(&held, leaving, &self.nodes_up(), self.quorum_config().replicas())
     }
 
-    pub(super) fn nodes_up(&self) -> BTreeSet<NodeId> {
+    pub(super) fn nodes_up(&self) -> FlatSet<NodeId> {
         self.runs().filter(|replica| !self.down.contains(replica)).map(|replica| replica.node).collect()
+    }
+
+    /// Returns the nodes that are up and take replicas.
+    pub(super) fn nodes_able(&self) -> FlatSet<NodeId> {
+        let (mut nodes, idle) = (self.nodes_up(), self.roster.idle());
+        nodes.retain(|node| !idle.contains(node));
+        nodes
     }
 
     /// Starts or ends the drain of a node.

@@ -3,8 +3,6 @@
 //! Both are written to reserved keys of the core, so the log has no new kind of entry. Below feature version 2 nodes propose
 //! neither, and the key of the configuration is a key like any other.
 
-use std::collections::BTreeSet;
-
 use super::State;
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::NodeId;
@@ -59,7 +57,7 @@ impl State {
 
     /// Adopts N, R and W, and places each group on N nodes. The planner then moves the groups there.
     pub(super) fn configure(&mut self, config: QuorumConfig) -> Result<(), QuorumError> {
-        let able: BTreeSet<NodeId> = &self.nodes_up() - &self.roster.idle();
+        let able = self.nodes_able();
         // Lowering W must work while nodes are down.
         let grows = config.replicas() > self.quorum_config().replicas();
         if able.len() < if grows { config.replicas() } else { config.write_quorum() } {

@@ -7,12 +7,13 @@ use crate::base::feature::FeatureVersion;
 use crate::base::ids::NodeId;
 use crate::control::operation::Operation;
 use crate::control::upgrade::{TARGET_KEY, UpgradeStatus, VERSION_KEY, set};
+use crate::util::cold::ColdCollect;
 
 impl State {
     /// Returns the cluster's feature version and what each node supports.
     #[must_use]
     pub fn upgrade_status(&self) -> UpgradeStatus {
-        UpgradeStatus { version: self.feature_version, target: self.target(), nodes: self.supported().collect() }
+        UpgradeStatus { version: self.feature_version, target: self.target(), nodes: self.supported().cold_collect() }
     }
 
     /// Returns the version that a core store or a starting process must support.

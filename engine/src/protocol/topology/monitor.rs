@@ -19,7 +19,6 @@ mod tests;
 
 use core::mem;
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -28,6 +27,7 @@ use super::{Link, Links, Topology};
 use crate::base::ids::NodeId;
 use crate::base::time::{Instant, nanos};
 use crate::protocol::memory::Pressure;
+use crate::util::flat::FlatMap;
 
 /// An interval may end at any time between these, so that beacons can leave together with heartbeats.
 const INTERVAL_MIN: Duration = Duration::from_millis(125);
@@ -52,8 +52,8 @@ pub struct Beacon {
     /// The version of the recipient's report that the sender has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     confirmed: Option<u64>,
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    reports: BTreeMap<NodeId, Report>,
+    #[serde(default, skip_serializing_if = "FlatMap::is_empty")]
+    reports: FlatMap<NodeId, Report>,
     /// How many connections the sender has closed because their packets were dropped.
     drops: u64,
     /// Of a sender with a limit on its resident memory. The host sets and reads it.
@@ -73,7 +73,7 @@ struct Report {
 pub struct Monitor {
     me: NodeId,
     own: Report,
-    peers: BTreeMap<NodeId, Peer>,
+    peers: FlatMap<NodeId, Peer>,
     interval_began: Instant,
     published: Topology,
     may_have_changed: bool,
@@ -119,7 +119,7 @@ impl Monitor {
     /// Returns the monitor of node `me`, which knows no other node yet.
     #[must_use]
     pub fn new(me: NodeId, now: Instant) -> Self {
-        let (own, peers, published) = (Report::default(), BTreeMap::new(), Topology::default());
+        let (own, peers, published) = (Report::default(), FlatMap::new(), Topology::default());
         Self { me, own, peers, interval_began: now, published, may_have_changed: false }
     }
 

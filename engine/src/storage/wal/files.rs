@@ -18,6 +18,7 @@ use super::WalError;
 use super::batch::{BLOCK_BYTES, Batch, Header, LAYOUT_BITS, Place};
 use super::tail::{SECTOR_BYTES, Tail, is_blank};
 use crate::base::planted::{self, durability};
+use crate::util::cold::ColdSort;
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 pub(crate) const WRONG_CHECKSUM: WalError = WalError::Damaged("a checksum is wrong");
@@ -111,7 +112,7 @@ impl Writer {
         if batch.ends_checkpoint {
             let mut earlier = disk.files()?;
             earlier.retain(|file| *file < self.end.file);
-            earlier.sort_unstable();
+            earlier.cold_sort();
             earlier.into_iter().try_for_each(|file| disk.remove(file))?;
         }
         self.has_failed = false;

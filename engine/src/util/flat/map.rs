@@ -36,6 +36,11 @@ impl<K, V> FlatMap<K, V> {
         self.pairs.retain_mut(|(key, value)| keep(key, value));
     }
 
+    /// Removes the matching entries as the iterator reaches them.
+    pub fn extract_if(&mut self, mut matches: impl FnMut(&K, &mut V) -> bool) -> impl Iterator<Item = (K, V)> {
+        self.pairs.extract_if(.., move |(key, value)| matches(key, value))
+    }
+
     pub fn iter(&self) -> Iter<'_, K, V> {
         Iter(self.pairs.iter())
     }
@@ -241,13 +246,19 @@ impl<'de, K: Ord + Deserialize<'de>, V: Deserialize<'de>> Visitor<'de> for MapVi
 
 /// The place of one key, whether or not it has a value.
 #[derive(Debug)]
-#[must_use]
 pub struct Entry<'a, K, V> {
     map: &'a mut FlatMap<K, V>,
     key: K,
 }
 
 impl<'a, K: Ord, V> Entry<'a, K, V> {
+    pub fn and_modify(self, modify: impl FnOnce(&mut V)) -> Self {
+        if let Some(value) = self.map.get_mut(&self.key) {
+            modify(value);
+        }
+        self
+    }
+
     pub fn or_insert_with(self, value: impl FnOnce() -> V) -> &'a mut V {
         let at = match self.map.search(&self.key) {
             Ok(at) => at,
@@ -293,6 +304,8 @@ impl<'a, K, V> Iterator for Iter<'a, K, V> {
         self.0.size_hint()
     }
 }
+
+impl<K, V> ExactSizeIterator for Iter<'_, K, V> {}
 
 impl<K, V> DoubleEndedIterator for Iter<'_, K, V> {
     fn next_back(&mut self) -> Option<Self::Item> {

@@ -34,6 +34,11 @@ impl<T> FlatSet<T> {
         self.items.retain(keep);
     }
 
+    /// Removes the matching items as the iterator reaches them.
+    pub fn extract_if(&mut self, mut matches: impl FnMut(&T) -> bool) -> impl Iterator<Item = T> {
+        self.items.extract_if(.., move |item| matches(item))
+    }
+
     pub fn iter(&self) -> slice::Iter<'_, T> {
         self.items.iter()
     }

@@ -1,6 +1,7 @@
 use fastrand::Rng;
 
 use super::*;
+use crate::util::flat::FlatSet;
 
 fn holders(count: u16, zones: u16) -> Vec<Holder> {
     let holder = |id: u16| Holder {
@@ -116,7 +117,7 @@ fn replicas_spread_over_as_many_zones_as_there_are() {
         let mut holders = holders(founders + rng.u16(..=6), zones);
         holders.iter_mut().for_each(|holder| holder.domains[0] = Some(rng.u16(..zones).to_string()));
         let zone_count =
-            |nodes: &mut dyn Iterator<Item = &Holder>| nodes.map(|it| &it.domains).collect::<BTreeSet<_>>().len();
+            |nodes: &mut dyn Iterator<Item = &Holder>| nodes.map(|it| &it.domains).collect::<FlatSet<_>>().len();
         let mut groups = founded(founders, rng.u16(1..=40), 3);
         balance(&holders, &mut groups);
         for group in &groups {

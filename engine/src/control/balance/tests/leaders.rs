@@ -3,6 +3,7 @@ use fastrand::Rng;
 use super::*;
 use crate::control::network::topology_of;
 use crate::control::record::{Change, ChangeKind};
+use crate::util::flat::FlatMap;
 
 const COOL_DOWN_SECONDS: u32 = 60;
 
@@ -168,7 +169,7 @@ fn the_nodes_of_a_preferred_zone_share_the_leaders_until_clients_choose_one() {
 fn however_clients_move_a_leader_follows_once_per_cool_down_and_comes_to_rest() {
     for seed in 0..8 {
         let (mut cluster, mut rng) = (Cluster::following(4, &[]), Rng::with_seed(seed));
-        let mut followed_at = BTreeMap::new();
+        let mut followed_at = FlatMap::new();
         for second in 0..4 * COOL_DOWN_SECONDS {
             for rates in &mut cluster.stationary {
                 if rng.u8(..8) == 0 {

@@ -1,7 +1,7 @@
-use std::collections::BTreeSet;
 use std::ops::Range;
 
 use super::*;
+use crate::util::flat::{FlatMap, FlatSet};
 
 const SEEDS: Range<u64> = 0..4;
 const STEP_MS: u64 = 5;
@@ -10,15 +10,15 @@ const STEP_MS: u64 = 5;
 struct Cluster {
     rng: fastrand::Rng,
     now_ms: u64,
-    monitors: BTreeMap<u16, Monitor>,
-    views: BTreeMap<u16, Topology>,
+    monitors: FlatMap<u16, Monitor>,
+    views: FlatMap<u16, Topology>,
     /// By sender and recipient, each with its time of arrival.
-    queues: BTreeMap<(u16, u16), Vec<(u64, Beacon)>>,
+    queues: FlatMap<(u16, u16), Vec<(u64, Beacon)>>,
     round_trip_ms: u64,
     /// One message in five is delayed by up to this much.
     jitter_ms: u64,
-    dropped: BTreeSet<(u16, u16)>,
-    paused: BTreeSet<u16>,
+    dropped: FlatSet<(u16, u16)>,
+    paused: FlatSet<u16>,
     publications: usize,
     has_shown_cut: bool,
 }
@@ -28,13 +28,13 @@ impl Cluster {
         let mut cluster = Self {
             rng: fastrand::Rng::with_seed(seed),
             now_ms: 1_000,
-            monitors: BTreeMap::new(),
-            views: BTreeMap::new(),
-            queues: BTreeMap::new(),
+            monitors: FlatMap::new(),
+            views: FlatMap::new(),
+            queues: FlatMap::new(),
             round_trip_ms,
             jitter_ms: 0,
-            dropped: BTreeSet::new(),
-            paused: BTreeSet::new(),
+            dropped: FlatSet::new(),
+            paused: FlatSet::new(),
             publications: 0,
             has_shown_cut: false,
         };
