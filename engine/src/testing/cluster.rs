@@ -14,7 +14,7 @@ mod stops;
 mod words;
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{EntryId, Epoch, GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
@@ -31,8 +31,10 @@ use crate::machine::answer::{Answer, AnswerSink};
 use crate::machine::command::{Command, Op};
 use crate::machine::custom::Machines;
 use crate::protocol::message::{Envelope, Message};
+use crate::util::id_map::IdMap;
 
 use super::parcel::OwnedMessage;
+use crate::util::flat::{FlatMap, FlatSet};
 pub(super) use quorums::configuring;
 pub use stops::Stopped;
 use words::in_words;
@@ -68,16 +70,16 @@ pub struct Cluster {
     /// Whether learners that have caught up stay learners.
     keeps_learners: bool,
     /// Nodes that the core cannot reach.
-    untold: BTreeSet<NodeId>,
+    untold: FlatSet<NodeId>,
     config: Config,
     /// Zero unless followers are lazy.
     batch_interval: Duration,
     /// The running processes, by address: the node id, or a twin's own id.
     machines: Machines,
-    nodes: BTreeMap<NodeId, (ReplicaId, Engine)>,
+    nodes: FlatMap<NodeId, (ReplicaId, Engine)>,
     stage: Stage,
-    cut: BTreeSet<(NodeId, NodeId)>,
-    paused: BTreeSet<NodeId>,
+    cut: FlatSet<(NodeId, NodeId)>,
+    paused: FlatSet<NodeId>,
     now: Instant,
     stopped_clock: Option<(NodeId, Instant)>,
     next_token: u64,
@@ -105,14 +107,14 @@ impl Cluster {
             placement,
             core: None,
             keeps_learners: false,
-            untold: BTreeSet::new(),
+            untold: FlatSet::new(),
             config,
             batch_interval: Duration::ZERO,
             machines: Machines::default(),
-            nodes: BTreeMap::new(),
+            nodes: FlatMap::new(),
             stage: Stage::default(),
-            cut: BTreeSet::new(),
-            paused: BTreeSet::new(),
+            cut: FlatSet::new(),
+            paused: FlatSet::new(),
             now: Instant(1_000_000_000),
             stopped_clock: None,
             next_token: 1,
@@ -565,7 +567,7 @@ impl Cluster {
     /// # Panics
     /// If one does not hold.
     pub fn check(&self) {
-        let mut digests: BTreeMap<(GroupId, LogIndex), (NodeId, u64)> = BTreeMap::new();
+        let mut digests: FlatMap<(GroupId, LogIndex), (NodeId, u64)> = FlatMap::new();
         for (node, (_, engine)) in &self.nodes {
             engine.check();
             for status in engine.status() {
@@ -662,15 +664,15 @@ impl Cluster {
 #[derive(Debug, Default)]
 struct Stage {
     /// The node id of each twin, by address.
-    twins: BTreeMap<NodeId, NodeId>,
+    twins: FlatMap<NodeId, NodeId>,
     /// Messages in flight, by sender and receiver.
-    links: BTreeMap<(NodeId, NodeId), VecDeque<Parcel>>,
+    links: FlatMap<(NodeId, NodeId), VecDeque<Parcel>>,
     /// A message saved for redelivery.
     kept: Option<Parcel>,
     /// The incarnation at the other end of a process's connection to a node, as far as the process knows.
-    facing: BTreeMap<(NodeId, NodeId), ReplicaId>,
-    places: BTreeMap<ReplicaId, NodeId>,
-    ends: BTreeMap<Token, End>,
+    facing: FlatMap<(NodeId, NodeId), ReplicaId>,
+    places: FlatMap<ReplicaId, NodeId>,
+    ends: IdMap<Token, End>,
     asks: Vec<(ReplicaId, GroupId, Ask)>,
     events: Vec<(NodeId, Event)>,
     /// Channels and messages.

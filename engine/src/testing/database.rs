@@ -10,17 +10,19 @@ use crate::machine::keys::stored::{Stored, StoredValue};
 use crate::shard::sink::{
     Answer, Ask, Batch, Gap, Guard, Kept, Overlap, Question, Refused, Row, Unstored, Wanted, WriteSet, claim_among,
 };
+use crate::util::cold::ColdSort;
+use crate::util::flat::{FlatMap, FlatSet};
 
 /// An in-memory sink database that checks the writes it receives.
 #[derive(Clone, Debug, Default)]
 pub struct Database {
     rows: BTreeMap<Vec<u8>, Held>,
     groups: BTreeMap<GroupId, Kept>,
-    slots: BTreeMap<GroupId, SlotRange>,
+    slots: FlatMap<GroupId, SlotRange>,
     /// Transactions that have written something.
     writes: u64,
     /// Keys that it rejects, as a constraint would.
-    barred: BTreeSet<Vec<u8>>,
+    barred: FlatSet<Vec<u8>>,
     refused: Vec<Refused>,
     /// Every key and string value that it has ever accepted.
     taken: BTreeSet<(Vec<u8>, Vec<u8>)>,
@@ -83,7 +85,7 @@ impl Database {
 
     fn write(&mut self, ask: &Ask, batch: &Batch, guard: Option<&Guard>, mark: Mark) -> Answer {
         let Ask { group, loss_gen, .. } = *ask;
-        let mut spared: BTreeSet<&[u8]> = guard.into_iter().flat_map(Guard::spared).collect();
+        let mut spared: FlatSet<&[u8]> = guard.into_iter().flat_map(Guard::spared).collect();
         let unguarded = Guard::default();
         let given = guard.unwrap_or(&unguarded);
         let guard = guard.filter(|_| mark == Mark::Checked);
@@ -203,7 +205,7 @@ fn merged(old: Option<&Stored>, mut new: Stored, unstored: &Unstored) -> Stored 
     if let (Some(StoredValue::Hash(old)), StoredValue::Hash(fields)) = (old.map(|old| &old.value), &mut new.value) {
         fields.retain(|(field, _)| unstored.has(field));
         fields.extend(old.iter().filter(|(field, _)| !unstored.has(field)).cloned());
-        fields.sort();
+        fields.cold_sort();
     }
     new
 }

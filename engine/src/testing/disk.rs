@@ -1,17 +1,18 @@
 //! A disk in memory that loses and tears what was not synced, and whose sync can fail as that of Linux does.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 
 use fastrand::Rng;
 
 use crate::storage::wal::tail::SECTOR_BYTES;
 use crate::storage::wal::{BLOCK_BYTES, Disk};
+use crate::util::flat::FlatMap;
 
 /// An in-memory disk with injectable faults.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryDisk {
-    files: BTreeMap<u64, File>,
+    files: FlatMap<u64, File>,
     /// The number of changes left before the power fails.
     changes_left: Option<u32>,
     fails_next_sync: bool,

@@ -53,7 +53,7 @@ mod workloads;
 
 use core::cmp::Reverse;
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::collections::{BTreeSet, BinaryHeap};
 
 use fastrand::Rng;
 
@@ -68,6 +68,7 @@ use crate::group::output::{Outcome, Refusal, Token};
 use crate::machine::keys::kv::Crowding;
 use crate::protocol::topology::Topology;
 use crate::shard::sink::{Answer as DatabaseAnswer, Ask as DatabaseAsk};
+use crate::util::flat::{FlatMap, FlatSet};
 
 use client::{Client, Histories, Request};
 use consensus::{Consensus, HostEvent};
@@ -200,12 +201,12 @@ struct Sim {
     core: Option<Core>,
     consensus: Consensus,
     /// The nodes that a survey of the links has ever found running.
-    started: BTreeSet<NodeId>,
+    started: FlatSet<NodeId>,
     rng: Rng,
     now: u64,
     queue: BinaryHeap<Reverse<Scheduled>>,
     sequence: u64,
-    nodes: BTreeMap<NodeId, Node>,
+    nodes: FlatMap<NodeId, Node>,
     links: Links,
     clients: Vec<Client>,
     pipelines: pipelines::Pipelines,
@@ -229,14 +230,14 @@ struct Sim {
     report: Report,
     next_incarnation: u64,
     /// The logs of the nodes that are down.
-    disks: BTreeMap<NodeId, stops::DataDir>,
+    disks: FlatMap<NodeId, stops::DataDir>,
     /// The last entry of each group that a process has read from its log.
-    resumed_through: BTreeMap<GroupId, LogIndex>,
+    resumed_through: FlatMap<GroupId, LogIndex>,
     /// Half-open ranges of entries whose effects some replica does not know.
-    copied: BTreeSet<(GroupId, LogIndex, LogIndex)>,
+    copied: FlatSet<(GroupId, LogIndex, LogIndex)>,
     messages: workloads::messages::Ledger,
     /// Nodes that lost their memory: no more than every group tolerates.
-    amnesiacs: BTreeSet<NodeId>,
+    amnesiacs: FlatSet<NodeId>,
     /// The replica that was corrupted last.
     damaged: Option<(NodeId, GroupId)>,
     is_healed: bool,
@@ -381,11 +382,11 @@ impl Sim {
             placement,
             core,
             consensus: Consensus::default(),
-            started: BTreeSet::new(),
+            started: FlatSet::new(),
             now: 0,
             queue: BinaryHeap::new(),
             sequence: 0,
-            nodes: BTreeMap::new(),
+            nodes: FlatMap::new(),
             links,
             clients,
             pipelines: pipelines::Pipelines::new(plan.pipelines, plan.names, Rng::with_seed(seed ^ 0x919e_119e)),
@@ -408,11 +409,11 @@ impl Sim {
             era: plan.names,
             report: Report { trace: seed, ..Report::default() },
             next_incarnation: 1,
-            disks: BTreeMap::new(),
-            resumed_through: BTreeMap::new(),
-            copied: BTreeSet::new(),
+            disks: FlatMap::new(),
+            resumed_through: FlatMap::new(),
+            copied: FlatSet::new(),
             messages: Default::default(),
-            amnesiacs: BTreeSet::new(),
+            amnesiacs: FlatSet::new(),
             damaged: None,
             is_healed: false,
             undisturbed_until: 0,

@@ -1,7 +1,5 @@
 //! A [`Cluster`] whose nodes also run [`Versions`], for scenarios and fuzzing. Nothing happens unless the test says so.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use super::cluster::Cluster;
 use crate::base::ids::{GroupId, NodeId, ReplicaId};
 use crate::base::slots::{SlotMap, slot_of};
@@ -10,6 +8,8 @@ use crate::group::output::Token;
 use crate::machine::command::Command;
 use crate::machine::extension::Encoded;
 use crate::shard::versions::{Error, Output, Reading, Request, Stats, Submission, Versions};
+use crate::util::flat::{FlatMap, FlatSet};
+use crate::util::id_map::IdMap;
 
 /// A test cluster whose nodes also run [`Versions`].
 #[derive(Debug)]
@@ -17,11 +17,11 @@ pub struct VersionedCluster {
     cluster: Cluster,
     map: SlotMap,
     node_count: u16,
-    processes: BTreeMap<NodeId, (ReplicaId, Versions)>,
+    processes: FlatMap<NodeId, (ReplicaId, Versions)>,
     /// Pairs of nodes without a connection, in both directions.
-    cut: BTreeSet<(NodeId, NodeId)>,
+    cut: FlatSet<(NodeId, NodeId)>,
     in_flight: Vec<Parcel>,
-    outcomes: BTreeMap<Token, Result<Vec<u8>, Error>>,
+    outcomes: IdMap<Token, Result<Vec<u8>, Error>>,
     last_token: u64,
 }
 

@@ -1,7 +1,5 @@
 //! The consistent core of the model: the state that core nodes would agree on, as one register that never fails.
 
-use std::collections::BTreeMap;
-
 use super::bounds::Change;
 use super::interned::{Interned, Recorder};
 use super::mail::{Mail, Mails};
@@ -15,6 +13,7 @@ use crate::control::operation::{Decision, Operation};
 use crate::control::record::{ChangeKind, Record};
 use crate::control::state::{Activation, Birth, Command, Hope, Planned, State};
 use crate::control::update::GroupNews;
+use crate::util::flat::FlatMap;
 
 /// Many partitions keep the modelled group small; no node hosts the others.
 const PARTITIONS: u32 = 256;
@@ -37,7 +36,7 @@ pub(super) struct Core {
     pub(super) group: GroupId,
     /// Its configuration updates.
     pub(super) news: Vec<GroupNews>,
-    steps: BTreeMap<Word, u32>,
+    steps: FlatMap<Word, u32>,
 }
 
 /// A command to the core.
@@ -101,7 +100,7 @@ impl Cores {
             let is_sibling = |other: GroupId| tells_siblings && other.0.is_multiple_of(PARTITIONS);
             let told = groups().map(|active| active.group).filter(|other| *other == group || is_sibling(*other));
             let news = told.filter_map(|group| Some(GroupNews::of(&state, state.news(group)?))).collect();
-            Core { group, news, state, steps: BTreeMap::new() }
+            Core { group, news, state, steps: FlatMap::new() }
         })
     }
 }

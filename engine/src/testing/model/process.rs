@@ -4,7 +4,6 @@
 //! replay. Engines with the same [`Engine::fingerprint`] are in the same state, and each transition is memoized.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use rapidhash::v3::rapidhash_v3;
@@ -22,6 +21,7 @@ use crate::machine::command::{Command, Op};
 use crate::protocol::comparison::Note;
 use crate::protocol::entry::{Entry, EntryKind};
 use crate::protocol::message::{Envelope, Message};
+use crate::util::flat::FlatMap;
 
 /// The first group of the model.
 pub(super) const GROUP: GroupId = GroupId(0);
@@ -55,7 +55,7 @@ pub(super) struct Process {
     pub(super) view: View,
     /// Peers that it is connected to.
     pub(super) connected: Vec<ReplicaId>,
-    steps: BTreeMap<(Act, u64), Step>,
+    steps: FlatMap<(Act, u64), Step>,
 }
 
 /// What a process does: it handles one input and ends its turn.
@@ -317,7 +317,7 @@ impl Processes {
             before,
             view: View::of(engine, group),
             connected,
-            steps: BTreeMap::new(),
+            steps: FlatMap::new(),
         })
     }
 }

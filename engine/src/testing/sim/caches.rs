@@ -1,7 +1,6 @@
 //! The caches of a node's tracking clients. A cached value must be invalidated soon after the node's replica has a later one.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
 
 use super::routing::Origin;
 use crate::base::ids::GroupId;
@@ -11,6 +10,7 @@ use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Op};
 use crate::machine::read_through::is_read_through_error;
 use crate::shard::{Changed, Response, Shard, Tracker};
+use crate::util::flat::{FlatMap, FlatSet};
 
 /// Twice the delay of an invalidation, which may queue behind another.
 const STALE_MAX: Duration = Duration::from_millis(10);
@@ -19,10 +19,10 @@ const STALE_MAX: Duration = Duration::from_millis(10);
 pub(super) struct Caches {
     tracker: Tracker<usize>,
     /// The keys of the reads in flight, by client and sequence number.
-    reads: BTreeMap<(usize, u64), Vec<u8>>,
-    entries: BTreeMap<(usize, Vec<u8>), Cached>,
+    reads: FlatMap<(usize, u64), Vec<u8>>,
+    entries: FlatMap<(usize, Vec<u8>), Cached>,
     /// The groups whose changes the node receives.
-    followed: BTreeSet<GroupId>,
+    followed: FlatSet<GroupId>,
 }
 
 struct Cached {
@@ -56,9 +56,11 @@ impl Caches {
     }
 
     /// Returns whether an entry was invalidated.
-    pub(super) fn end_turn(&mut self, now: Instant, shard: &Shard<Origin>, followed: BTreeSet<GroupId>) -> bool {
-        for lost in &self.followed - &followed {
-            self.record_change(now, &Changed::missed(shard.table(), lost, ""));
+    pub(super) fn end_turn(&mut self, now: Instant, shard: &Shard<Origin>, followed: FlatSet<GroupId>) -> bool {
+        let mut lost = self.followed.clone();
+        lost.retain(|group| !followed.contains(group));
+        for group in lost {
+            self.record_change(now, &Changed::missed(shard.table(), group, ""));
         }
         self.followed = followed;
         let len = self.entries.len();

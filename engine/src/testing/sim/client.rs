@@ -3,8 +3,6 @@
 //! Keys are strings (`t0`, `t1`, …: set, append, delete, read) or counters (`n0`, …: increment, delete, read). Every
 //! written string is unique, so a read identifies the write that it saw.
 
-use std::collections::BTreeMap;
-
 use fastrand::Rng;
 
 use super::LossGen;
@@ -24,6 +22,7 @@ use crate::group::output::{Outcome, Token};
 use crate::machine::answer::Answer;
 use crate::machine::command::{Command, Op};
 use crate::testing::history::Operation;
+use crate::util::flat::FlatMap;
 
 /// One client.
 #[derive(Debug)]
@@ -39,7 +38,7 @@ pub(super) struct Client {
     /// The consistency level of its requests.
     level: Level,
     /// The node that last answered for each group.
-    leaders: BTreeMap<GroupId, NodeId>,
+    leaders: FlatMap<GroupId, NodeId>,
     /// Set if the client runs the lease workload instead of the key workload.
     guest: Option<Guest>,
     transactor: Option<Transactor>,
@@ -82,7 +81,7 @@ impl Request {
 }
 
 /// What all clients saw, by key.
-pub(super) type Histories = BTreeMap<String, KeyHistory>;
+pub(super) type Histories = FlatMap<String, KeyHistory>;
 
 impl Client {
     /// Creates the clients of a plan, numbered from 1.
@@ -133,7 +132,7 @@ impl Client {
             is_read_only: plan.has(Feature::LeaseRaces) && number.is_multiple_of(2),
             in_flight: None,
             level: plan.level(),
-            leaders: BTreeMap::new(),
+            leaders: FlatMap::new(),
             guest: None,
             transactor: None,
             producer: None,

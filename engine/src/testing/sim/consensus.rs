@@ -4,8 +4,6 @@
 //! A process starts its shard once the core has registered it. The [stand-in](super::control) decides nothing in these seeds. It
 //! mirrors the latest state that any core node has decided, for the clients, the faults, the balancer and the judge.
 
-use std::collections::BTreeMap;
-
 use fastrand::Rng;
 
 use super::network::pair;
@@ -20,6 +18,7 @@ use crate::control::state::Command;
 use crate::control::update::GroupNews;
 use crate::protocol::topology::Topology;
 use crate::testing::store::MemoryStore;
+use crate::util::flat::FlatMap;
 
 pub(super) const LEADER_REPLACED: &str = "the leader of the core was replaced";
 
@@ -29,13 +28,13 @@ const TURN_GAP_NS: u64 = MS / 20;
 /// The control threads and their connections. Empty in seeds without consensus.
 #[derive(Default)]
 pub(super) struct Consensus {
-    hosts: BTreeMap<NodeId, Host>,
-    stores: BTreeMap<NodeId, MemoryStore>,
+    hosts: FlatMap<NodeId, Host>,
+    stores: FlatMap<NodeId, MemoryStore>,
     /// The number of each open connection, lower id first.
-    connections: BTreeMap<(NodeId, NodeId), u64>,
+    connections: FlatMap<(NodeId, NodeId), u64>,
     connection_count: u64,
     /// The arrival time of the last message in each direction.
-    arrivals: BTreeMap<(NodeId, NodeId), u64>,
+    arrivals: FlatMap<(NodeId, NodeId), u64>,
     /// How many entries the mirrored state holds.
     applied: usize,
     last_leader: Option<NodeId>,

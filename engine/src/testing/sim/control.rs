@@ -5,7 +5,6 @@
 //! groups are moved at random.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
 
 use super::plan::MS;
 use super::regions::LEADER_MOVED;
@@ -25,6 +24,7 @@ use crate::control::state::{Activation, Applied, Birth, Command, Planned, State}
 use crate::control::update::GroupNews;
 use crate::protocol::quorum::seal_quorum;
 use crate::protocol::topology::Topology;
+use crate::util::flat::{FlatMap, FlatSet};
 
 /// The planning interval, in nanoseconds of true time.
 const LOOK_NS: u64 = 10 * MS;
@@ -43,13 +43,13 @@ pub(super) struct Core {
     /// The core is unreachable until this time.
     pub(super) out_until: u64,
     /// Nodes cut off from the core: until when, and whether their messages are delayed rather than lost.
-    cuts: BTreeMap<NodeId, (u64, bool)>,
+    cuts: FlatMap<NodeId, (u64, bool)>,
     /// Whether learners that have caught up are promoted during the chaos.
     is_promoting: bool,
     /// The loss generation of every epoch so far.
-    loss_gens: BTreeMap<(GroupId, Epoch), LossGen>,
+    loss_gens: FlatMap<(GroupId, Epoch), LossGen>,
     /// Replicas that were once left out of an active configuration. That update may arrive late.
-    left_out: BTreeSet<(ReplicaId, GroupId)>,
+    left_out: FlatSet<(ReplicaId, GroupId)>,
     /// The number of operator commands so far.
     pub(super) operations: u64,
     /// The last one that the planner was given.
@@ -59,7 +59,7 @@ pub(super) struct Core {
 impl Core {
     pub(super) fn new(birth: Birth, patience: Duration, suspicion: Duration, is_promoting: bool) -> Self {
         let (detector, planner) = (Detector::new(suspicion, Vec::new()), Planner::new(patience));
-        let (state, cuts, loss_gens) = (State::new(birth), BTreeMap::new(), BTreeMap::new());
+        let (state, cuts, loss_gens) = (State::new(birth), FlatMap::new(), FlatMap::new());
         Self {
             state,
             detector,
@@ -69,7 +69,7 @@ impl Core {
             cuts,
             is_promoting,
             loss_gens,
-            left_out: BTreeSet::new(),
+            left_out: FlatSet::new(),
             operations: 0,
             topology: Topology::default(),
         }

@@ -18,6 +18,7 @@ use super::node::client_of;
 use crate::base::ids::{Epoch, GroupId, LogIndex, ReplicaId, Slot};
 use crate::engine::Engine;
 use crate::group::output::Token;
+use crate::util::flat::FlatMap;
 
 /// Identifies a history: replicas that share it must have the same state at the same index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,13 +34,13 @@ pub(super) struct History {
 pub(super) struct Judge {
     /// The digest of each group at each index that any replica has applied, by the history it belongs to.
     states: BTreeMap<(GroupId, History, LogIndex), (ReplicaId, u64)>,
-    commits: BTreeMap<(ReplicaId, GroupId), LogIndex>,
+    commits: FlatMap<(ReplicaId, GroupId), LogIndex>,
     /// The latest loss generation of each group in which any node has answered.
-    loss_gens: BTreeMap<GroupId, LossGen>,
+    loss_gens: FlatMap<GroupId, LossGen>,
     /// The latest loss generation in which any node has answered, by slot.
-    slot_loss_gens: BTreeMap<Slot, LossGen>,
+    slot_loss_gens: FlatMap<Slot, LossGen>,
     /// For each client: its last request, that request's slot, and the slot's loss generation when it was sent.
-    asked: BTreeMap<usize, (Token, Slot, LossGen)>,
+    asked: FlatMap<usize, (Token, Slot, LossGen)>,
     turns: u64,
     /// Turns between two runs of the expensive checks.
     turns_per_check: u64,

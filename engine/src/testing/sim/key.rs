@@ -3,11 +3,10 @@
 //! After an accepted loss, a key holds whatever survived. Each loss generation is therefore checked separately. All but
 //! the first start from an unknown value ([`Held::Found`]), which the first replies reveal.
 
-use std::collections::BTreeMap;
-
 use super::LossGen;
 use crate::base::ids::LogIndex;
 use crate::testing::history::{Model, Operation};
+use crate::util::flat::FlatMap;
 
 /// A request on a key, and its reply if known.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -144,12 +143,12 @@ fn step_longer(end: &[u8], len: usize, op: &KeyOp) -> Option<Held> {
 #[derive(Debug, Default)]
 pub(super) struct KeyHistory {
     /// Completed operations by loss generation, each with the log index in its reply.
-    answered: BTreeMap<LossGen, Vec<(LogIndex, Operation<KeyOp>)>>,
+    answered: FlatMap<LossGen, Vec<(LogIndex, Operation<KeyOp>)>>,
     /// Open operations, each with the last generation in which it may take effect. In later ones, an appended write can
     /// only be part of the unknown initial value.
     open: Vec<(LossGen, Open)>,
     /// Writes that completed before a loss, and were waiting for the database again in this generation.
-    revived: BTreeMap<LossGen, Vec<Open>>,
+    revived: FlatMap<LossGen, Vec<Open>>,
 }
 
 /// An operation with an unknown outcome.

@@ -1,6 +1,5 @@
 //! Records which workloads have met: one group has served both within [`WINDOW_NS`].
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 use itertools::Itertools as _;
@@ -8,6 +7,7 @@ use itertools::Itertools as _;
 use super::plan::MS;
 use super::swarm::Feature;
 use crate::base::ids::GroupId;
+use crate::util::flat::{FlatMap, FlatSet};
 
 const WINDOW_NS: u64 = 10 * MS;
 
@@ -30,7 +30,7 @@ const WORKLOADS: [Feature; 14] = [
 ];
 
 /// The coverage point of each pair, the lesser workload first.
-static POINTS: LazyLock<BTreeMap<(Feature, Feature), String>> = LazyLock::new(|| {
+static POINTS: LazyLock<FlatMap<(Feature, Feature), String>> = LazyLock::new(|| {
     let point = |one: Feature, two: Feature| format!("{} met {} in one group", one.name(), two.name());
     WORKLOADS
         .into_iter()
@@ -47,8 +47,8 @@ pub(super) fn all_points() -> impl Iterator<Item = &'static str> {
 #[derive(Debug, Default)]
 pub(super) struct Meetings {
     /// When each group has last served each workload.
-    served: BTreeMap<GroupId, BTreeMap<Feature, u64>>,
-    met: BTreeSet<(Feature, Feature)>,
+    served: FlatMap<GroupId, FlatMap<Feature, u64>>,
+    met: FlatSet<(Feature, Feature)>,
 }
 
 impl Meetings {

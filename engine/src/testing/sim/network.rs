@@ -3,14 +3,13 @@
 //! Connections are numbered. Each end learns of a connect or disconnect through its own event, possibly long after the
 //! other end. A message is delivered only if its receiver still considers that connection open.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use fastrand::Rng;
 
 use super::plan::{MS, Network};
 use crate::base::ids::{Epoch, GroupId, NodeId, ReplicaId};
 use crate::protocol::message::{Envelope, Message};
 use crate::testing::parcel::OwnedMessage;
+use crate::util::flat::{FlatMap, FlatSet};
 
 /// A message in flight.
 #[derive(Clone, Debug)]
@@ -36,7 +35,7 @@ impl Parcel {
 
 /// The round trip between each two nodes in nanoseconds, on top of the delay that each message draws.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Distances(BTreeMap<(NodeId, NodeId), u64>);
+pub(super) struct Distances(FlatMap<(NodeId, NodeId), u64>);
 
 impl Distances {
     pub(super) fn new(node_count: u16, mut round_trip: impl FnMut(NodeId, NodeId) -> u64) -> Self {
@@ -65,23 +64,23 @@ pub(super) struct Links {
     rng: Rng,
     next_connection: u64,
     /// The open connection of each pair of nodes, lower id first.
-    standing: BTreeMap<(NodeId, NodeId), u64>,
+    standing: FlatMap<(NodeId, NodeId), u64>,
     /// Each node's view of its connection and the replica at the other end, by node and peer.
-    views: BTreeMap<(NodeId, NodeId), (u64, ReplicaId)>,
+    views: FlatMap<(NodeId, NodeId), (u64, ReplicaId)>,
     /// Closed connections whose messages in flight are lost.
-    swallowed: BTreeSet<u64>,
+    swallowed: FlatSet<u64>,
     /// Directed links that drop everything until the given time.
-    cuts: BTreeMap<(NodeId, NodeId), u64>,
+    cuts: FlatMap<(NodeId, NodeId), u64>,
     /// The same for the directions of a partial partition, which shorter cuts must not end.
-    partial: BTreeMap<(NodeId, NodeId), u64>,
+    partial: FlatMap<(NodeId, NodeId), u64>,
     /// Directed links that delay everything until the given time.
-    stalls: BTreeMap<(NodeId, NodeId), u64>,
+    stalls: FlatMap<(NodeId, NodeId), u64>,
     /// Directed links that add a delay to each message until the given time: that time, and the delay.
-    lags: BTreeMap<(NodeId, NodeId), (u64, u64)>,
+    lags: FlatMap<(NodeId, NodeId), (u64, u64)>,
     /// Directed links whose buffers are full.
-    clogs: BTreeSet<(NodeId, NodeId)>,
+    clogs: FlatSet<(NodeId, NodeId)>,
     /// The arrival time of the last message on each ordered link.
-    arrivals: BTreeMap<(NodeId, NodeId), u64>,
+    arrivals: FlatMap<(NodeId, NodeId), u64>,
 }
 
 /// Orders two nodes by id.
@@ -96,15 +95,15 @@ impl Links {
             distances,
             rng,
             next_connection: 1,
-            standing: BTreeMap::new(),
-            views: BTreeMap::new(),
-            swallowed: BTreeSet::new(),
-            cuts: BTreeMap::new(),
-            partial: BTreeMap::new(),
-            stalls: BTreeMap::new(),
-            lags: BTreeMap::new(),
-            clogs: BTreeSet::new(),
-            arrivals: BTreeMap::new(),
+            standing: FlatMap::new(),
+            views: FlatMap::new(),
+            swallowed: FlatSet::new(),
+            cuts: FlatMap::new(),
+            partial: FlatMap::new(),
+            stalls: FlatMap::new(),
+            lags: FlatMap::new(),
+            clogs: FlatSet::new(),
+            arrivals: FlatMap::new(),
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Each turn handles some queued inputs at the node's local time and dispatches the outputs.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use super::client::{Client, Request};
 use super::control::Told;
@@ -35,6 +35,7 @@ use crate::shard::sink::{Settled, Wanted};
 use crate::shard::versions::Versions;
 use crate::shard::{Code, Failed, KeyRules, Response, Shard};
 use crate::storage::wal::Batch;
+use crate::util::flat::FlatMap;
 use crate::util::sync::lines::leased::LeasedReader;
 
 pub(super) struct Node {
@@ -49,12 +50,12 @@ pub(super) struct Node {
     pub(super) paused_until: u64,
     /// The last one that its shard was sent.
     pub(super) topology: Topology,
-    heard: BTreeMap<GroupId, Heard>,
+    heard: FlatMap<GroupId, Heard>,
     deciding: Deciding,
     /// Reads forwarded by caches, by token.
-    passed_on: BTreeMap<Token, Request>,
+    passed_on: FlatMap<Token, Request>,
     /// Readers of published values, used by its other threads.
-    lines: BTreeMap<GroupId, LeasedReader>,
+    lines: FlatMap<GroupId, LeasedReader>,
     pub(super) connections: Connections,
     pub(super) wal: Option<super::workloads::wal::Wal>,
 }
@@ -65,10 +66,10 @@ struct Deciding {
     /// Each with the entry that proposed its write.
     clients: Barrier<(EntryId, Token)>,
     /// Proposed writes, by the number of the request that settles each.
-    settles: BTreeMap<u64, (GroupId, EntryId)>,
+    settles: FlatMap<u64, (GroupId, EntryId)>,
     last: u64,
     /// The group to which each client has sent its last request.
-    groups: BTreeMap<Token, GroupId>,
+    groups: FlatMap<Token, GroupId>,
 }
 
 impl Node {
@@ -85,10 +86,10 @@ impl Node {
             turn_at: None,
             paused_until: 0,
             topology: Topology::default(),
-            heard: BTreeMap::new(),
+            heard: FlatMap::new(),
             deciding: Deciding::default(),
-            passed_on: BTreeMap::new(),
-            lines: BTreeMap::new(),
+            passed_on: FlatMap::new(),
+            lines: FlatMap::new(),
             connections: Connections::default(),
             wal: None,
         }
@@ -477,9 +478,9 @@ pub(super) enum Sent {
 pub(super) struct Performer<'a> {
     pub(super) links: &'a mut Links,
     clients: &'a [Client],
-    heard: &'a mut BTreeMap<GroupId, Heard>,
+    heard: &'a mut FlatMap<GroupId, Heard>,
     deciding: &'a mut Deciding,
-    passed_on: &'a mut BTreeMap<Token, Request>,
+    passed_on: &'a mut FlatMap<Token, Request>,
     /// Whether clients' writes wait for the database.
     is_decided: bool,
     route: Route,

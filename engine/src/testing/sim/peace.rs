@@ -1,7 +1,5 @@
 //! The phase after the chaos: all faults are healed, and the cluster must converge without losing data.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use super::client::Client;
 use super::key::{Asked, Generation, KeyOp};
 use super::order::{Verdict, explain};
@@ -14,6 +12,8 @@ use crate::base::time::Instant;
 use crate::engine::Engine;
 use crate::group::{self, Level};
 use crate::testing::history::{Operation, is_linearizable};
+use crate::util::cold::ColdSort;
+use crate::util::flat::{FlatMap, FlatSet};
 
 impl Sim {
     pub(super) fn heal(&mut self) {
@@ -60,7 +60,7 @@ impl Sim {
         if !is_placed {
             return false;
         }
-        let mut applied: BTreeMap<GroupId, BTreeSet<_>> = BTreeMap::new();
+        let mut applied: FlatMap<GroupId, FlatSet<_>> = FlatMap::new();
         for (id, node) in &self.nodes {
             let Some(engine) = node.engine() else { continue };
             for status in engine.status() {
@@ -106,8 +106,8 @@ impl Sim {
         let is_read = |key: &&String| !key.starts_with("last") && !key.starts_with("flip");
         let read = self.histories.keys().filter(is_read).map(|key| (key.clone(), false));
         let is_served = |key: &str| !self.is_orphan(self.placement.slots().group_of(slot_of(key.as_bytes())));
-        let mut errands = last.chain(read).filter(|(key, _)| is_served(key));
-        let Some((key, is_write)) = errands.nth(self.errands_done) else { return true };
+        let errand = last.chain(read).filter(|(key, _)| is_served(key)).nth(self.errands_done);
+        let Some((key, is_write)) = errand else { return true };
         self.moment += 1;
         let reader = self.clients.len() - 1;
         // A deletion is never refused for want of memory.
@@ -203,6 +203,6 @@ fn is_decided(key: &str, generation: &Generation, level: Level) -> bool {
 /// Formats a history for a failure message.
 fn listing(history: &[Operation<KeyOp>]) -> String {
     let mut lines: Vec<&Operation<KeyOp>> = history.iter().collect();
-    lines.sort_by_key(|operation| operation.called);
+    lines.cold_sort_by_key(|operation| operation.called);
     lines.iter().map(|operation| format!("{operation:?}\n")).collect()
 }

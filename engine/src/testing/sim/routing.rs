@@ -2,7 +2,7 @@
 //! connections, and carries forwarded requests over the simulated connections.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use super::caches::Caches;
 use super::node::{Performer, Sent};
@@ -21,6 +21,7 @@ use crate::shard::router::{Effect, ReadQueue, Retry, Session, StoredTask, Task};
 use crate::shard::{Arrival, Changed, Failed, Host, Order, Position, Published, Response, Shard, Source, versions};
 use crate::testing::sim::Sim;
 use crate::testing::sim::node::Inbound;
+use crate::util::flat::FlatMap;
 
 /// How often a node polls waiting requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -68,8 +69,8 @@ pub(super) enum Origin {
 /// The connections of one node.
 #[derive(Default)]
 pub(super) struct Connections {
-    clients: BTreeMap<usize, Connection>,
-    peers: BTreeMap<NodeId, (ReplicaId, u64)>,
+    clients: FlatMap<usize, Connection>,
+    peers: FlatMap<NodeId, (ReplicaId, u64)>,
     opened: u64,
     caches: Caches,
     pub(super) reported: super::workloads::relays::Reported,
@@ -82,7 +83,7 @@ struct Connection {
     reads: ReadQueue<Origin>,
     input: VecDeque<Operation>,
     /// Each with the time at which it began.
-    in_flight: BTreeMap<u64, (Effect, Instant)>,
+    in_flight: FlatMap<u64, (Effect, Instant)>,
     leaves_at: Option<u64>,
 }
 

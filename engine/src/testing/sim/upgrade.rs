@@ -6,8 +6,6 @@
 //! All nodes run today's code. In place of an older build that would fail, the simulator checks that no log and no request between
 //! shards holds a command of a newer version before the finalization. Snapshots are not inspected.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use fastrand::Rng;
 
 use super::node::{Performer, Sent};
@@ -19,6 +17,7 @@ use crate::base::ids::NodeId;
 use crate::machine::command::Command;
 use crate::protocol::entry::EntryKind;
 use crate::shard::{Code, Failed, Response, relay_version};
+use crate::util::flat::{FlatMap, FlatSet};
 
 pub(super) const SOMETIMES: [&str; 2] = [FINALIZED_UPGRADE, REFUSED];
 /// The coverage point of a run that finalized an upgrade before its faults were healed.
@@ -35,11 +34,11 @@ const DELAY_MAX_NS: u64 = 256 * MS;
 pub(super) struct Upgrade {
     first_version: FeatureVersion,
     /// The nodes whose build supports no more than that.
-    outdated: BTreeSet<NodeId>,
+    outdated: FlatSet<NodeId>,
     begins_at: u64,
     finalized_at: Option<u64>,
     /// How much later each node learns of the finalization.
-    delays_ns: BTreeMap<NodeId, u64>,
+    delays_ns: FlatMap<NodeId, u64>,
 }
 
 impl Upgrade {

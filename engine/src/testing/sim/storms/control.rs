@@ -1,7 +1,6 @@
 //! A simulated control thread, and what its work costs. The costs are estimates for an optimised build on a CPU of its own.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use super::Plan;
 use super::data::DataMessage;
@@ -19,6 +18,7 @@ use crate::control::state::{Birth, Command, Resumption, State};
 use crate::control::update::GroupNews;
 use crate::protocol::topology::Topology;
 use crate::testing::store::MemoryStore;
+use crate::util::flat::FlatMap;
 
 const SUSPICION: Duration = Duration::from_millis(150);
 /// Sending or receiving a small frame.
@@ -78,8 +78,8 @@ pub(in crate::testing::sim) struct ControlThread {
     node_count: u16,
     sync_ns: u64,
     retries: Retries,
-    asks: BTreeMap<GroupId, Ask>,
-    versions: BTreeMap<GroupId, u64>,
+    asks: FlatMap<GroupId, Ask>,
+    versions: FlatMap<GroupId, u64>,
     beat_at: Instant,
     reported_silent: Vec<NodeId>,
 }

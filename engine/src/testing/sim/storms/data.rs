@@ -1,7 +1,6 @@
 //! A simulated data thread: one engine with default timeouts and no clients.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use super::control::ControlMessage;
 use super::thread::{Sent, Turn};
@@ -17,6 +16,7 @@ use crate::engine::{Engine, Input};
 use crate::group::output::{Output, Outputs};
 use crate::protocol::message::Envelope;
 use crate::testing::parcel::OwnedMessage;
+use crate::util::flat::FlatMap;
 
 /// The cost of sending or receiving a replication message.
 const MESSAGE_NS: u64 = 1_000;
@@ -41,7 +41,7 @@ pub(super) struct DataThread {
     engine: Option<(ReplicaId, Engine)>,
     /// Messages that wait for the registration.
     early: Vec<DataMessage>,
-    versions: BTreeMap<GroupId, u64>,
+    versions: FlatMap<GroupId, u64>,
     turn_count: u64,
     without_quorum: Vec<GroupId>,
     report_at: Instant,

@@ -1,15 +1,14 @@
 //! A sample application state machine that counts the inputs under each key.
 #![expect(deprecated, reason = "it must keep working")]
 
-use std::collections::BTreeMap;
-
 use crate::base::ids::Slot;
 use crate::machine::command::{items, push_item};
 use crate::machine::hosted::{Applied, StateMachine};
+use crate::util::flat::FlatMap;
 
 /// Input counts by slot and key.
 #[derive(Debug, Default)]
-pub(in crate::testing::sim) struct Counts(BTreeMap<Slot, BTreeMap<Vec<u8>, u64>>);
+pub(in crate::testing::sim) struct Counts(FlatMap<Slot, FlatMap<Vec<u8>, u64>>);
 
 impl StateMachine for Counts {
     fn apply(&mut self, at: &Applied<'_>, _input: &[u8], reply: &mut Vec<u8>) {
@@ -19,7 +18,7 @@ impl StateMachine for Counts {
     }
 
     fn ask(&self, slot: Slot, _question: &[u8], reply: &mut Vec<u8>) {
-        let all: u64 = self.0.get(&slot).into_iter().flat_map(BTreeMap::values).sum();
+        let all: u64 = self.0.get(&slot).into_iter().flat_map(FlatMap::values).sum();
         reply.extend(all.to_string().bytes());
     }
 
@@ -35,7 +34,7 @@ impl StateMachine for Counts {
         let (pairs, _) = all.as_chunks::<2>();
         let pairs =
             pairs.iter().map(|[key, count]| Some((key.to_vec(), u64::from_le_bytes((*count).try_into().ok()?))));
-        let counts: Option<BTreeMap<Vec<u8>, u64>> = pairs.collect();
+        let counts: Option<FlatMap<Vec<u8>, u64>> = pairs.collect();
         self.0.remove(&slot);
         let is_one = counts.is_some();
         self.0.extend(counts.filter(|counts| !counts.is_empty()).map(|counts| (slot, counts)));

@@ -3,7 +3,6 @@
 //! They check that a read returns the last write or one whose outcome is unknown, that an evicted value stays gone, and that
 //! only cached keys disappear. The other workloads check the same of their keys, and the readers of changes see each eviction.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use fastrand::Rng;
@@ -15,6 +14,7 @@ use crate::shard::sink::Wanted;
 use crate::shard::{Frequencies, Shard};
 use crate::testing::sim::names::Names;
 use crate::testing::sim::plan::Plan;
+use crate::util::flat::FlatSet;
 
 pub(in crate::testing::sim) const EVICTED: &str = "a key was evicted";
 
@@ -77,7 +77,7 @@ struct Known {
     /// The last value that was written or read.
     last: Option<String>,
     /// The values of unanswered writes, which may take effect at any time.
-    unanswered: BTreeSet<String>,
+    unanswered: FlatSet<String>,
 }
 
 impl CacheClient {

@@ -3,8 +3,6 @@
 //! It begins with a snapshot, and again after a `reset`. At the end its mirror must equal the state, so no change was missed or
 //! overtaken, whatever has failed, moved, split or merged. It runs between the nodes' turns and does not change their schedule.
 
-use std::collections::BTreeMap;
-
 use fastrand::Rng;
 
 use crate::base::ids::GroupId;
@@ -16,6 +14,7 @@ use crate::shard::router::RoutingTable;
 use crate::testing::sim::Sim;
 use crate::testing::sim::swarm::Feature;
 use crate::testing::sim::workloads::watchers::copy_of;
+use crate::util::flat::FlatMap;
 
 /// The reader runs once in this many node turns, on average.
 const TURNS: u32 = 128;
@@ -24,7 +23,7 @@ pub(in crate::testing::sim) struct FeedReader {
     /// `None` until a snapshot has begun.
     cursor: Option<Cursor>,
     /// `None` for a value that the feed does not carry.
-    mirror: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    mirror: FlatMap<Vec<u8>, Option<Vec<u8>>>,
     rng: Rng,
 }
 
@@ -36,7 +35,7 @@ impl Default for FeedReader {
 
 impl FeedReader {
     pub(in crate::testing::sim) fn new(seed: u64) -> Self {
-        Self { cursor: None, mirror: BTreeMap::new(), rng: Rng::with_seed(seed) }
+        Self { cursor: None, mirror: FlatMap::new(), rng: Rng::with_seed(seed) }
     }
 
     /// Reads once. Returns whether it has caught up.
@@ -133,7 +132,7 @@ impl Sim {
         let is_compared = |key: &[u8]| !key.starts_with(b"flip") && !self.is_read_through(key);
         let held = table.groups().flat_map(|group| copy_of(shard_of(group).engine(), group));
         let held = held.map(|(key, value)| (key, Some(value).filter(|value| value.len() <= VALUE_BYTES_MAX)));
-        let held: BTreeMap<_, _> = held.filter(|(key, _)| is_compared(key)).collect();
+        let held: FlatMap<_, _> = held.filter(|(key, _)| is_compared(key)).collect();
         for key in held.keys().chain(reader.mirror.keys()).filter(|key| is_compared(key)) {
             let (name, group) = (key.escape_ascii(), table.group_of(slot_of(key)));
             assert_eq!(reader.mirror.get(key), held.get(key), "the feed has led to another {name} in group {group}");

@@ -7,8 +7,6 @@
 //!
 //! The judge, the feed reader, the watchers and the sink compare their copies meanwhile.
 
-use std::collections::BTreeMap;
-
 use fastrand::Rng;
 
 use super::leases::carried;
@@ -18,6 +16,7 @@ use crate::machine::command::{Command, Flags, Op};
 use crate::machine::database::Database;
 use crate::machine::extension::transaction::Transaction;
 use crate::testing::sim::plan::MS;
+use crate::util::flat::FlatMap;
 
 pub(in crate::testing::sim) const REFILLED: &str = "a transaction flushed a filled database";
 
@@ -36,7 +35,7 @@ pub(in crate::testing::sim) struct Flusher {
     step: Step,
     steps_done: u32,
     /// The step that wrote each key.
-    written: BTreeMap<u8, u32>,
+    written: FlatMap<u8, u32>,
     may_have_expiring: bool,
     has_neighbour: bool,
     has_read_through: bool,
@@ -69,7 +68,7 @@ impl Flusher {
             era: 0,
             step: Step::Flush,
             steps_done: 0,
-            written: BTreeMap::new(),
+            written: FlatMap::new(),
             may_have_expiring: false,
             has_neighbour: false,
             has_read_through,
@@ -141,7 +140,7 @@ impl Flusher {
         let reached = (has_refilled && self.written.len() > 1).then_some(REFILLED);
         match self.step {
             Step::Refill { .. } if self.has_read_through => {}
-            Step::Flush => (self.written, self.may_have_expiring) = (BTreeMap::new(), false),
+            Step::Flush => (self.written, self.may_have_expiring) = (FlatMap::new(), false),
             Step::Refill { kept } => (self.written, self.may_have_expiring) = ([(kept, self.steps_done)].into(), false),
             Step::Fill { first, .. } => {
                 self.written.extend((first..KEYS).map(|key| (key, self.steps_done)));

@@ -14,8 +14,6 @@
 //! # Time and units
 //! True time, in nanoseconds. A holder shortens its lease by more than the drift between any two clocks.
 
-use std::collections::BTreeMap;
-
 use fastrand::Rng;
 
 use crate::base::ids::EntryId;
@@ -27,6 +25,7 @@ use crate::machine::pending::{PendingQuestion, PendingVerb, Said, Terms};
 use crate::testing::sim::names::Names;
 use crate::testing::sim::plan::{MS, Plan};
 use crate::testing::sim::swarm::Feature;
+use crate::util::flat::FlatMap;
 
 /// The number of resources, of counters and of pending-request keys.
 const NAMES: u32 = 2;
@@ -89,14 +88,14 @@ pub(in crate::testing::sim) struct GuestBook {
     /// Under wild clocks no holder knows how long its lease lasts. Fencing still holds.
     is_untimed: bool,
     /// The number of increments issued per counter; `answers` has the increment that got each reply.
-    issued: BTreeMap<u32, i64>,
-    answers: BTreeMap<(u32, i64), (u32, u32)>,
-    grants: BTreeMap<u32, Vec<EntryId>>,
-    fenced: BTreeMap<u32, Vec<(EntryId, EntryId)>>,
+    issued: FlatMap<u32, i64>,
+    answers: FlatMap<(u32, i64), (u32, u32)>,
+    grants: FlatMap<u32, Vec<EntryId>>,
+    fenced: FlatMap<u32, Vec<(EntryId, EntryId)>>,
     /// By resource and token: how many writes are known to be staged, and whether their release was requested.
-    staged: BTreeMap<(u32, EntryId), (u32, bool)>,
+    staged: FlatMap<(u32, EntryId), (u32, bool)>,
     /// By resource: the client that may believe it holds the lease, and until when.
-    holders: BTreeMap<u32, (u32, u64)>,
+    holders: FlatMap<u32, (u32, u64)>,
 }
 
 impl Guest {

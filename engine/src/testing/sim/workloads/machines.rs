@@ -7,7 +7,6 @@
 
 use core::ops::{Range, RangeInclusive};
 use core::time::Duration;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use fastrand::Rng;
@@ -22,6 +21,7 @@ use crate::testing::sim::Sim;
 use crate::testing::sim::names::Names;
 use crate::testing::sim::plan::{MS, Plan};
 use crate::testing::sim::swarm::Feature;
+use crate::util::flat::FlatMap;
 
 /// The seeds whose clients call an application's state machine, if there is a consistent core.
 pub const MACHINE_SEEDS: Range<u64> = 12_000_000..13_000_000;
@@ -84,7 +84,7 @@ impl Sim {
 
     /// Returns an instance that has a fault, or differs between replicas, and why.
     pub(in crate::testing::sim) fn find_faulty_instance(&self) -> Option<String> {
-        let mut known = BTreeMap::new();
+        let mut known = FlatMap::new();
         for (id, engine) in self.nodes.iter().filter_map(|(id, node)| Some((id, node.engine()?))) {
             let held = engine.instances().filter(|(group, _)| self.is_holder(*id, group.id()));
             for (key, fingerprint) in held.flat_map(|(_, instances)| instances.fingerprints()) {
@@ -116,7 +116,7 @@ pub(in crate::testing::sim) struct Caller {
 /// What an instance of [`Alarms`] must hold.
 #[derive(Debug, Default)]
 struct Model {
-    deadlines: BTreeMap<u64, u64>,
+    deadlines: FlatMap<u64, u64>,
     fired: u64,
     version: u64,
     /// The age in the last reply, and a true time before that call.
@@ -193,7 +193,7 @@ impl Caller {
         let age_ns_max = if self.has_wild_clocks { u64::MAX } else { model.last.0 + elapsed_ns + elapsed_ns / 50 };
         assert!((model.last.0..=age_ns_max).contains(&age_ns), "{age_ns} of {model:?}");
         assert!((model.version..=active.into()).contains(&version), "version {version} of {active}, {model:?}");
-        let due = model.deadlines.extract_if(.., |_, deadline| *deadline <= age_ns).count() as u64;
+        let due = model.deadlines.extract_if(|_, deadline| *deadline <= age_ns).count() as u64;
         assert_eq!(fired, model.fired + due, "a timer fired early, twice or never: {model:?}");
         model.deadlines.extend(Alarms::timers(id).map(|id| (id, age_ns + nanos(Alarms::delay(delay)))));
         let is_upgraded = model.version > 0 && version > model.version;

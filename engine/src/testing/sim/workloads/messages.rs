@@ -14,6 +14,7 @@ use crate::machine::publication::Publication;
 use crate::shard::Published;
 use crate::testing::sim::Sim;
 use crate::testing::sim::swarm::Feature;
+use crate::util::flat::FlatMap;
 
 const RELAYED: &str = "a subscriber got a message";
 const SKIPPED: &str = "a subscriber was told of a gap";
@@ -22,9 +23,9 @@ pub(in crate::testing::sim) const SOMETIMES: [&str; 2] = [RELAYED, SKIPPED];
 /// What the cluster has published.
 #[derive(Default)]
 pub(in crate::testing::sim) struct Ledger {
-    committed: BTreeMap<GroupId, BTreeMap<LogIndex, Publication>>,
+    committed: FlatMap<GroupId, BTreeMap<LogIndex, Publication>>,
     /// Messages through these entries were sent at most once.
-    broadcast_through: BTreeMap<GroupId, LogIndex>,
+    broadcast_through: FlatMap<GroupId, LogIndex>,
     /// The ends of leases that were broadcast. Their tokens make them unique.
     broadcast: BTreeSet<Vec<u8>>,
 }
@@ -36,9 +37,9 @@ pub(in crate::testing::sim) struct Subscriber {
     received: Vec<(GroupId, Option<Vec<Publication>>)>,
     broadcast: Vec<Vec<u8>>,
     has_broadcast_script: bool,
-    positions: BTreeMap<GroupId, Position>,
+    positions: FlatMap<GroupId, Position>,
     /// How far its own replicas are in the ledger.
-    observed: BTreeMap<GroupId, LogIndex>,
+    observed: FlatMap<GroupId, LogIndex>,
 }
 
 #[derive(Clone, Copy, Default)]

@@ -6,7 +6,7 @@
 pub(in crate::testing::sim) mod failovers;
 
 use core::time::Duration;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use fastrand::Rng;
 
@@ -23,6 +23,7 @@ use crate::testing::sim::plan::{MS, Plan};
 use crate::testing::sim::routing::{Operation, Outcome};
 use crate::testing::sim::swarm::Feature;
 use crate::testing::sim::{Event, Sim};
+use crate::util::flat::FlatMap;
 
 /// The seeds whose clients also send pipelines through the router, if there is a consistent core.
 pub const ROUTER_SEEDS: core::ops::Range<u64> = 6_000_000..7_000_000;
@@ -83,10 +84,10 @@ struct Pipeline {
     first: u64,
     pending: VecDeque<Pending>,
     /// Outcomes that wait for earlier ones.
-    outcomes: BTreeMap<u64, Outcome>,
+    outcomes: FlatMap<u64, Outcome>,
     keys: [usize; 2],
     /// What its last read of each slot has observed.
-    observed: BTreeMap<Slot, Position>,
+    observed: FlatMap<Slot, Position>,
     failed_reads: usize,
 }
 
@@ -144,9 +145,9 @@ impl Pipelines {
             connected_at: 0,
             first: 0,
             pending: VecDeque::new(),
-            outcomes: BTreeMap::new(),
+            outcomes: FlatMap::new(),
             keys: [2 * client, 2 * client + 1],
-            observed: BTreeMap::new(),
+            observed: FlatMap::new(),
             failed_reads: 0,
         });
         let keys = (0..2 * count).map(|key| KeyRecord { writer: key / 2, ..KeyRecord::default() });

@@ -3,7 +3,6 @@
 //! None of that may be visible, so the histories of these keys are checked as in any other seed. Loads fail, get lost and come late.
 
 use core::time::Duration;
-use std::collections::BTreeSet;
 
 use fastrand::Rng;
 
@@ -20,6 +19,7 @@ use crate::testing::sim::node::Inbound;
 use crate::testing::sim::plan::{MS, Plan};
 use crate::testing::sim::swarm::Feature;
 use crate::testing::sim::{self, End, Sim};
+use crate::util::flat::FlatSet;
 
 /// The coverage points of this workload.
 pub(in crate::testing::sim) const LOADED: &str = "a row was loaded";
@@ -27,7 +27,7 @@ pub(in crate::testing::sim) const FAILED: &str = "a request needed the database 
 
 #[derive(Debug)]
 pub(in crate::testing::sim) struct Workload {
-    keys: BTreeSet<Vec<u8>>,
+    keys: FlatSet<Vec<u8>>,
     rng: Rng,
 }
 

@@ -3,13 +3,13 @@
 //! Between two resets of a group, all nodes must report the same changes in the same order.
 
 use core::ops::Range;
-use std::collections::BTreeMap;
 
 use crate::base::ids::{GroupId, LogIndex, NodeId};
 use crate::shard::Changed;
 use crate::testing::sim::Sim;
 use crate::testing::sim::node::Sent;
 use crate::testing::sim::swarm::Feature;
+use crate::util::flat::FlatMap;
 
 /// The seeds in which nodes get the changes of other groups from their leaders, if there is a consistent core.
 pub const RELAY_SEEDS: Range<u64> = 11_000_000..12_000_000;
@@ -18,7 +18,7 @@ pub(in crate::testing::sim) const SOMETIMES: [&str; 1] = ["a change was relayed"
 
 /// The changes that a node has reported: for each group, those between its resets.
 #[derive(Default)]
-pub(in crate::testing::sim) struct Reported(BTreeMap<GroupId, Vec<Vec<Change>>>);
+pub(in crate::testing::sim) struct Reported(FlatMap<GroupId, Vec<Vec<Change>>>);
 
 type Change = (LogIndex, Option<Vec<u8>>);
 

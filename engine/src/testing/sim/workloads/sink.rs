@@ -16,12 +16,13 @@ use crate::testing::sim::node::Inbound;
 use crate::testing::sim::plan::MS;
 use crate::testing::sim::swarm::Feature;
 use crate::testing::sim::{Event, LossGen, Sim};
+use crate::util::flat::FlatMap;
 
 /// The simulated database and the sinks that write to it.
 pub(in crate::testing::sim) struct Outlet {
     pub(super) database: Database,
     /// Each node's sink, with the incarnation that runs it.
-    pub(super) sinks: BTreeMap<NodeId, (ReplicaId, Sink)>,
+    pub(super) sinks: FlatMap<NodeId, (ReplicaId, Sink)>,
     /// By the entry that has proposed a write: its key, and when it was called.
     proposed: BTreeMap<(GroupId, EntryId), (String, u64)>,
     /// Those entries, with each loss generation in which the database has decided on them.
@@ -41,7 +42,7 @@ impl Outlet {
         };
         Self {
             database: Database::default(),
-            sinks: BTreeMap::new(),
+            sinks: FlatMap::new(),
             proposed: BTreeMap::new(),
             decided: BTreeSet::new(),
             settings,
@@ -219,14 +220,14 @@ impl Sim {
             }
             // A collection has no row.
             let held = names.iter().filter_map(|name| Some((&**name, engine.stored(group, name).expect("sound")?)));
-            let (copies, held): (BTreeMap<_, _>, BTreeMap<_, _>) = held.partition(|(key, _)| self.is_read_through(key));
+            let (copies, held): (FlatMap<_, _>, FlatMap<_, _>) = held.partition(|(key, _)| self.is_read_through(key));
             for (key, copy) in copies {
                 let row = outlet.database.row(key).map(|row| &row.value);
                 assert_eq!(row, Some(&copy.value), "the copy of {} differs from its row", key.escape_ascii());
             }
             let rows = outlet.database.rows().filter(|(key, _)| slots.contains(crate::base::slots::slot_of(key)));
             let rows = rows.filter(|(key, _)| !self.is_read_through(key));
-            let rows: BTreeMap<_, _> = rows.map(|(key, stored)| (key, stored.clone())).collect();
+            let rows: FlatMap<_, _> = rows.map(|(key, stored)| (key, stored.clone())).collect();
             assert_eq!(rows, held, "the database differs from group {group}");
         }
     }

@@ -3,9 +3,9 @@
 //! Write `n` sets bit `n` or adds element `n`. No write may be applied twice, and at the end each acknowledged one must show.
 //! Both strings stay short, because some plans copy a few bytes at a time.
 
-use std::collections::BTreeSet;
-
 use fastrand::Rng;
+
+use crate::util::flat::FlatSet;
 
 pub(in crate::testing::sim) const WRITTEN: &str = "a bitmap or HyperLogLog was written";
 /// Ends the names of the HyperLogLogs.
@@ -20,8 +20,8 @@ pub(super) struct Sketches {
     bits_sent: u32,
     elements_sent: u32,
     /// What was acknowledged.
-    bits: BTreeSet<u32>,
-    elements: BTreeSet<u32>,
+    bits: FlatSet<u32>,
+    elements: FlatSet<u32>,
 }
 
 #[derive(Clone, Copy, Debug)]

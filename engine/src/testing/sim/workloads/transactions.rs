@@ -13,8 +13,6 @@
 
 mod probe;
 
-use std::collections::BTreeMap;
-
 use fastrand::Rng;
 
 use super::leases::carried;
@@ -28,6 +26,7 @@ use crate::machine::extension::transaction::Transaction;
 use crate::machine::watches;
 use crate::testing::sim::names::Names;
 use crate::testing::sim::plan::MS;
+use crate::util::flat::FlatMap;
 use probe::{Probe, SURVIVED};
 
 /// The last one is watched: a snapshot reaches it after the others.
@@ -79,7 +78,7 @@ enum Step {
 
 /// The transaction that committed each value of the counters.
 #[derive(Debug, Default)]
-pub(in crate::testing::sim) struct Commits(BTreeMap<i64, EntryId>);
+pub(in crate::testing::sim) struct Commits(FlatMap<i64, EntryId>);
 
 impl Transactor {
     pub(in crate::testing::sim) fn new(number: u32, names: Names, rng: Rng) -> Self {

@@ -6,8 +6,6 @@
 //! - A value that a durable write overwrote or deleted stays gone.
 //! - After the faults, all replicas answer alike, nothing is pending and every replaced actor is retired.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use fastrand::Rng;
 
 use crate::base::ids::{Epoch, GroupId, NodeId, ReplicaId};
@@ -27,6 +25,7 @@ use crate::testing::sim::plan::{MS, Route};
 use crate::testing::sim::routing::Outcome;
 use crate::testing::sim::swarm::Feature;
 use crate::testing::sim::{LossGen, Sim};
+use crate::util::flat::{FlatMap, FlatSet};
 
 /// The coverage points of this workload.
 pub(in crate::testing::sim) const SOMETIMES: [&str; 5] = [ACCEPTED_ALONE, CONFLICT, RETIRED, FULL, SYNCED];
@@ -60,14 +59,14 @@ pub(in crate::testing::sim) enum Asked {
 pub(in crate::testing::sim) struct Workload {
     rng: Rng,
     names: Names,
-    processes: BTreeMap<NodeId, ReplicaId>,
+    processes: FlatMap<NodeId, ReplicaId>,
     restarts: usize,
     /// Every write that was submitted. Its position is its token, and the value of a put.
     writes: Vec<Written>,
     /// The positions of the deltas among them.
     deltas: Vec<usize>,
     /// The latest read of each register, at any node.
-    reads: BTreeMap<&'static str, Reading>,
+    reads: FlatMap<&'static str, Reading>,
 }
 
 #[derive(Debug)]
@@ -110,9 +109,9 @@ impl Workload {
     }
 
     /// Returns the deltas that a counter's total contains, and checks that each may count and does so once.
-    fn counted(&self, counter: usize, reading: &Reading) -> BTreeSet<usize> {
+    fn counted(&self, counter: usize, reading: &Reading) -> FlatSet<usize> {
         let mut total: u64 = reading.value().map_or(0, number);
-        let mut counted = BTreeSet::new();
+        let mut counted = FlatSet::new();
         for delta in self.deltas.iter().skip(counter * DELTAS_PER_KEY).take(DELTAS_PER_KEY) {
             assert!(
                 total % 4 <= u64::from(!self.writes[*delta].is_refused()),
@@ -207,14 +206,14 @@ impl Sim {
             let reading = readings[0].as_ref().expect("every node serves");
             let loss_gen = self.core.as_ref().map_or(0, |core| core.latest_loss_gen(group));
             let workload = &*self.workload();
-            let present: BTreeSet<usize> = match counter {
+            let present: FlatSet<usize> = match counter {
                 Some(counter) => workload.counted(counter, reading),
                 None => reading.siblings().iter().map(|value| number(value)).collect(),
             };
             let writes = || workload.writes.iter().enumerate().filter(|(_, write)| write.key == key);
             let may_be_gone =
                 writes().filter(|(_, write)| !write.is_refused()).flat_map(|(_, write)| &write.overwrites);
-            let may_be_gone: BTreeSet<usize> = may_be_gone.copied().collect();
+            let may_be_gone: FlatSet<usize> = may_be_gone.copied().collect();
             for (at, write) in writes() {
                 assert!(!(write.is_refused() && present.contains(&at)), "{write:?} was refused and took effect");
                 if workload.is_durable(write, loss_gen) {

@@ -6,8 +6,6 @@
 //! Readers have their own random generator and run between the nodes' turns, so they do not change the cluster's
 //! schedule.
 
-use std::collections::BTreeMap;
-
 use super::sketches::SUFFIX;
 use crate::base::ids::{GroupId, NodeId};
 use crate::engine::Engine;
@@ -16,6 +14,7 @@ use crate::machine::database::FLUSH_EVENT;
 use crate::machine::keys::stored::StoredValue;
 use crate::testing::sim::Sim;
 use crate::testing::sim::swarm::Feature;
+use crate::util::flat::FlatMap;
 
 /// A change stream reader and its mirror of one group.
 pub(in crate::testing::sim) struct Watcher {
@@ -25,7 +24,7 @@ pub(in crate::testing::sim) struct Watcher {
 }
 
 /// Strings by their keys.
-type Copy = BTreeMap<Vec<u8>, Vec<u8>>;
+type Copy = FlatMap<Vec<u8>, Vec<u8>>;
 
 /// A watcher runs once in this many node turns, on average.
 const TURNS: u32 = 16;

@@ -9,7 +9,7 @@
 //! The judge compares digests meanwhile, which covers replicas that apply all this during a snapshot of several pages.
 
 use core::ops::Range;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use fastrand::Rng;
 
@@ -25,6 +25,7 @@ use crate::testing::sim::node::Inbound;
 use crate::testing::sim::plan::{MS, Plan};
 use crate::testing::sim::routing::{Operation, Outcome};
 use crate::testing::sim::{Event, Sim};
+use crate::util::flat::FlatMap;
 
 /// The seeds whose clients use collections, scripts and blocking pops, if there is a consistent core.
 pub const COLLECTION_SEEDS: Range<u64> = 13_000_000..14_000_000;
@@ -57,10 +58,10 @@ pub(in crate::testing::sim) struct Workers {
     delivered: BTreeSet<String>,
     /// The processes at which a pop has got no element although it may have taken one; `None` if its outcome is unknown.
     doubtful_pops: Vec<Option<Process>>,
-    ids: BTreeMap<LogIndex, Vec<u64>>,
+    ids: FlatMap<LogIndex, Vec<u64>>,
     /// The request id of the script that has returned each count, and the reverse.
-    counts: BTreeMap<i64, u64>,
-    scripts: BTreeMap<u64, i64>,
+    counts: FlatMap<i64, u64>,
+    scripts: FlatMap<u64, i64>,
     sketches: Option<Sketches>,
 }
 
@@ -70,7 +71,7 @@ type Process = (NodeId, u64);
 #[derive(Debug, Default)]
 struct Worker {
     process: Option<Process>,
-    pending: BTreeMap<u64, Pending>,
+    pending: FlatMap<u64, Pending>,
     last_script: Option<u64>,
 }
 
