@@ -33,7 +33,10 @@ fn the_deletes_of_a_batch_spare_the_rows_that_it_writes() {
     on_one_server(&[
         moves_and_renames_share_a_batch,
         a_delete_waits_for_a_refused_move,
+        a_delete_waits_for_a_move_that_the_node_refuses,
+        a_delete_does_not_wait_for_a_refused_proposal,
         a_row_survives_a_rename_to_another_of_its_keys,
+        a_renamed_row_waits_for_its_delete,
     ]);
 }
 
@@ -132,6 +135,11 @@ fn a_write_names_only_its_columns(database: &Database) {
     database.ask("DROP TRIGGER veto ON cached");
     assert_eq!(ask(&cluster, 1, "HSET cached:2 name Bob"), Reply::Int(1));
     catch_up(&cluster);
+    // As if the key had been mirrored before.
+    database.ask(
+        r#"INSERT INTO quorate.keys (key, fields, slot, history, loss_gen, at)
+        SELECT 'cached:2', '{"name": "Bob"}', slot, history, loss_gen, at FROM quorate.keys LIMIT 1"#,
+    );
     database.ask("UPDATE cached SET city = 'Rome'");
     assert_eq!(ask(&cluster, 1, "HDEL cached:1 name city"), Reply::Int(2));
     assert_eq!(ask(&cluster, 1, "HDEL cached:2 name"), Reply::Int(1));
@@ -151,6 +159,7 @@ fn only_a_new_map_or_an_overwrite_stores_unchanged_keys(database: &Database) {
     let file = cluster.folder().join("node-1.toml");
     let config = std::fs::read_to_string(&file).expect("it was written");
     std::fs::write(&file, config.replace("tables = [", "tables = ['late:<id> -> late(id, body)', ")).expect("our file");
+    database.ask("ALTER TABLE quorate.keys ADD CONSTRAINT never CHECK (key <> 'mirrored:1') NOT VALID");
     // The full copy is interrupted, and then finds a key that is pinned but not written.
     database.ask("BEGIN; SELECT FROM quorate.keys FOR UPDATE; PREPARE TRANSACTION 'held'");
     start(&mut cluster, &[1]);
@@ -164,6 +173,12 @@ fn only_a_new_map_or_an_overwrite_stores_unchanged_keys(database: &Database) {
         ask(&cluster, 1, "SINK RETRY");
         (database.ask("TABLE late") == [["1", "old"]]).then_some(())
     });
+    // The other refused row is stored by a connection that has made no full copy.
+    database.ask(RECONNECT);
+    database.ask("ALTER TABLE quorate.keys DROP CONSTRAINT never");
+    assert_eq!(ask(&cluster, 1, "EXPIRE mirrored:1 9999"), Reply::Int(1));
+    let stored = "SELECT key FROM quorate.keys WHERE key = 'mirrored:1' AND ends_at IS NOT NULL";
+    until("it is stored", || database.ask(stored).pop());
     assert_eq!(in_both(database, "TABLE @"), [["1", "sql"]; 2]);
     ask(&cluster, 1, "SINK OVERWRITE");
     until("the mirror is repaired", || (database.ask("TABLE mirrored") == [["1", "old"]]).then_some(()));
@@ -310,6 +325,23 @@ fn a_delete_waits_for_a_refused_move(database: &Database) {
     assert_trees(database, "0 2>8 3>2 4 5>4 6>5 7 8!");
 }
 
+fn a_delete_waits_for_a_move_that_the_node_refuses(database: &Database) {
+    let cluster = trees(database, "behind");
+    in_one_batch(&cluster, "HSET {@}:2 parent 0 name a\0b; DEL {@}:1");
+    assert_trees(database, "0 1 2>1 3>2 4 5>4 6>5 7");
+}
+
+fn a_delete_does_not_wait_for_a_refused_proposal(database: &Database) {
+    let cluster = trees(database, "sync");
+    ask(&cluster, 1, "SINK PAUSE");
+    let (mut mover, mut deleter) = (cluster.connect(1), cluster.connect(1));
+    mover.send(&["HSET", "{mirrored}:2", "parent", "8"]);
+    deleter.send(&["DEL", "{mirrored}:1"]);
+    until("both are proposed", || matches!(status(&cluster, 1, "waiting"), Reply::Int(2..)).then_some(()));
+    ask(&cluster, 1, "SINK RESUME");
+    until("the delete is stored", || database.ask("SELECT id FROM mirrored WHERE id = 1").is_empty().then_some(()));
+}
+
 fn a_row_survives_a_rename_to_another_of_its_keys(database: &Database) {
     database.ask("CREATE TABLE jobs (id integer PRIMARY KEY, parent integer REFERENCES jobs ON DELETE CASCADE)");
     let maps = "['{j}a:<id> -> jobs(id, parent)', '{j}b:<id> -> jobs(id, parent)']";
@@ -322,4 +354,24 @@ fn a_row_survives_a_rename_to_another_of_its_keys(database: &Database) {
         catch_up(&cluster);
         assert_eq!(database.ask("TABLE jobs"), [["1", "1"]], "{commands}");
     }
+}
+
+fn a_renamed_row_waits_for_its_delete(database: &Database) {
+    in_both(
+        database,
+        "CREATE TABLE @ (id integer PRIMARY KEY, parent integer REFERENCES @ ON DELETE CASCADE, note text);
+        INSERT INTO @ VALUES (0, NULL, 'kept'), (1, 0, 'kept'), (2, 1, 'kept')",
+    );
+    let maps = "'{@}a:<id> -> @(id, parent)', '{@}b:<id> -> public.@(id, parent)'";
+    let maps = TABLES.map(|table| maps.replace('@', table)).join(", ");
+    let shape = alone(&database.address()).set("sink", "tables", format!("[{maps}]"));
+    let cluster = Cluster::start(&shape.set("sink", "read_through", "['{cached}*']"));
+    catch_up(&cluster);
+    in_one_batch(&cluster, "SET {@}a:1 0");
+    // The delete of row 1 waits for the move, and that for the new parent, which comes later.
+    in_one_batch(&cluster, "SET {@}a:2 3; SET {@}b:3 0; RENAME {@}a:1 {@}b:1; SET {@}a:bad 0");
+    assert_trees(database, "0 1>0! 2>3 3>0!");
+    // The map of the put precedes that of the delete.
+    in_one_batch(&cluster, "RENAME {@}b:1 {@}a:1");
+    assert_trees(database, "0 1>0! 2>3 3>0!");
 }

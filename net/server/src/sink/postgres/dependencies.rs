@@ -4,7 +4,7 @@
 //! must not cascade to a row that a put has yet to move to another parent: the put would insert it again, without its unmapped
 //! columns and its children. Such a delete fails as on a constraint, and is retried after the puts.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Error};
@@ -17,6 +17,9 @@ use crate::config::table_map::TableMap;
 /// The message with which [`Dependencies::check`] fails.
 pub(super) const CASCADES: &str =
     "the delete would cascade to a row with an unstored write; correct that write, or delete the row by SQL";
+/// Why a put is refused if it [precedes a delete](Dependencies::precedes_delete).
+pub(super) const REPLACES: &str =
+    "another key of the same row has an unstored delete; correct what refuses that delete";
 const HAS_CASCADE: &str =
     "SELECT EXISTS (SELECT FROM pg_constraint WHERE conrelid = to_regclass(name) AND confdeltype = 'c')
     FROM unnest($1) WITH ORDINALITY AS t(name, place) ORDER BY place";
@@ -24,8 +27,10 @@ const HAS_CASCADE: &str =
 #[derive(Clone, Default)]
 pub(super) struct Dependencies<'a> {
     children: Vec<Children<'a>>,
-    /// Keys that put a row which another key deletes, through another map or another spelling of its id.
-    replacements: BTreeSet<String>,
+    /// Keys that put a row which another key deletes, through another map or another spelling of its id, with those keys.
+    replacements: HashMap<String, Vec<String>>,
+    /// The keys whose deletes have not run.
+    pending_deletes: HashSet<String>,
 }
 
 /// The rows of a table with `ON DELETE CASCADE` whose puts have not run.
@@ -50,9 +55,9 @@ pub(super) enum Scope {
     All,
 }
 
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct RowId {
-    table: String,
+    /// The table and the id.
+    qualified: String,
     id: String,
 }
 
@@ -72,15 +77,18 @@ impl<'a> Dependencies<'a> {
         let cascades = client.query_typed(HAS_CASCADE, &[(&column(maps, table), Type::TEXT_ARRAY)]).await?;
         let maps = maps.iter().zip(cascades.iter().map(|row| row.get::<_, bool>(0)));
         let maps = maps.filter(|(_, has_cascade)| *has_cascade || scope == Scope::All);
-        let mut deleted = BTreeSet::new();
+        let mut deleters: HashMap<String, Vec<String>> = HashMap::new();
         for (map, _) in maps.clone() {
-            deleted.extend(existing_rows(client, map, &keys.deleted).await?.into_values());
+            for (key, row) in existing_rows(client, map, &keys.deleted).await? {
+                found.pending_deletes.insert(key.clone());
+                deleters.entry(row.qualified).or_default().push(key);
+            }
         }
         for (map, has_cascade) in maps {
             let mut ids = BTreeMap::new();
             for (key, row) in existing_rows(client, map, &keys.put).await? {
-                if deleted.contains(&row) {
-                    found.replacements.insert(key);
+                if let Some(deleters) = deleters.get(&row.qualified) {
+                    found.replacements.entry(key).or_default().extend_from_slice(deleters);
                 } else if has_cascade {
                     ids.insert(key, row.id);
                 }
@@ -104,8 +112,23 @@ impl<'a> Dependencies<'a> {
         Ok(())
     }
 
-    /// Lets deletes cascade to the row of `key`.
-    pub(super) fn record_written(&mut self, key: &str) {
+    /// Whether one of `keys` puts a row that a key outside them has yet to delete.
+    pub(super) fn precedes_delete<'k>(&self, keys: impl Iterator<Item = &'k str> + Clone) -> bool {
+        let mut awaited = HashSet::new();
+        for deleter in keys.clone().filter_map(|key| self.replacements.get(key)).flatten() {
+            if self.pending_deletes.contains(deleter) {
+                awaited.insert(deleter.clone());
+            }
+        }
+        for key in keys {
+            awaited.remove(key);
+        }
+        !awaited.is_empty()
+    }
+
+    /// Ends the wait for the change of `key`, which is written or never will be.
+    pub(super) fn settle(&mut self, key: &str) {
+        self.pending_deletes.remove(key);
         for children in &mut self.children {
             children.ids.remove(key);
         }
@@ -113,14 +136,14 @@ impl<'a> Dependencies<'a> {
 
     /// Whether a later delete would remove the row that `key` puts.
     pub(super) fn is_replacement(&self, key: &str) -> bool {
-        self.replacements.contains(key)
+        self.replacements.contains_key(key)
     }
 }
 
-async fn existing_rows(client: &Client, map: &TableMap, keys: &[&str]) -> Result<BTreeMap<String, RowId>, Error> {
+async fn existing_rows(client: &Client, map: &TableMap, keys: &[&str]) -> Result<Vec<(String, RowId)>, Error> {
     let keys: Vec<&str> = keys.iter().copied().filter(|key| map.matches(key)).collect();
     if keys.is_empty() {
-        return Ok(BTreeMap::new());
+        return Ok(Vec::new());
     }
     let id: Vec<String> = map.key_columns().map(|name| format!("{}, held.{}", literal(name), quoted(name))).collect();
     let (id, table, typed_keys, is_same_row) = (id.join(", "), table(map), typed_keys(map), is_same_row(map));
@@ -129,5 +152,9 @@ async fn existing_rows(client: &Client, map: &TableMap, keys: &[&str]) -> Result
         FROM {table} AS held, {typed_keys} WHERE {is_same_row}"
     );
     let rows = client.query_typed(&query, &[(&keys, Type::TEXT_ARRAY)]).await?;
-    rows.iter().map(|row| Ok((row.try_get(0)?, RowId { table: row.try_get(1)?, id: row.try_get(2)? }))).collect()
+    let rows = rows.iter().map(|row| {
+        let (table, id): (&str, String) = (row.try_get(1)?, row.try_get(2)?);
+        Ok((row.try_get(0)?, RowId { qualified: format!("{table} {id}"), id }))
+    });
+    rows.collect()
 }

@@ -69,6 +69,8 @@ impl Installation {
             let columns = self.read_catalogue(client).await?.columns;
             schema::install(client, &self.maps, self.others, read_through).await?;
             read_through.describe(client, &self.maps).await?;
+            // A row that a full copy has left over may come without another call of `find_filled`.
+            self.read_filled(client).await?;
             self.catalogue = Some(Catalogue { columns, ..self.read_catalogue(client).await? });
         }
         Ok(())
@@ -103,6 +105,12 @@ impl Installation {
                 WHERE NOT EXISTS (SELECT FROM quorate.keys) OR {has_marks} ORDER BY map ON CONFLICT DO NOTHING"
             );
             client.batch_execute(&record).await?;
+        }
+        self.read_filled(client).await
+    }
+
+    async fn read_filled(&mut self, client: &Client) -> Result<(), Error> {
+        if !self.maps.is_empty() {
             self.filled = client.query_typed_one(FILLED, &[]).await?.try_get(0)?;
         }
         Ok(())

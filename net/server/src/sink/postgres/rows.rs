@@ -4,8 +4,8 @@
 //! savepoints and the refused rows are found by bisection. The rows of one `sync` write form a *unit*, which is accepted
 //! or refused as a whole. A refused key keeps the row it had.
 
-use std::collections::BTreeMap;
-
+use quorate_engine::cold::ColdSort as _;
+use quorate_engine::flat::FlatMap;
 use quorate_engine::machine::stored::StoredValue;
 use quorate_engine::sink::{Batch, Guard, Rewrite, Row};
 use tokio_postgres::error::SqlState;
@@ -14,7 +14,7 @@ use tokio_postgres::{Client, Error};
 
 use crate::sink::{RefusedRow, Request};
 
-use super::dependencies::{CASCADES, Dependencies, Keys, Scope};
+use super::dependencies::{CASCADES, Dependencies, Keys, REPLACES, Scope};
 use super::installation::Installation;
 use super::read_through::{KEY_BYTES, NO_SLOT, ReadThrough};
 use super::write_sets::{self, NewSet, StoredSets};
@@ -62,6 +62,8 @@ pub(super) struct Rows<'a> {
     units: Vec<Vec<Change<'a>>>,
     sweeps: Vec<Sweep<'a>>,
     refused: Vec<RefusedRow>,
+    /// The keys of committed puts that the node itself has refused.
+    unstorable: Vec<&'a str>,
 }
 
 struct Change<'a> {
@@ -72,6 +74,8 @@ struct Change<'a> {
     /// `None` deletes the row.
     columns: Option<Columns<'a>>,
     write_set: Option<NewSet<'a>>,
+    /// Whether its write has no effect if it is refused.
+    is_proposed: bool,
 }
 
 /// Rows with equal targets share a statement. The statements run in this order.
@@ -114,6 +118,11 @@ struct Sweep<'a> {
 
 type Unit<'a> = &'a [Change<'a>];
 
+struct Refusal<'a> {
+    unit: Unit<'a>,
+    why: String,
+}
+
 impl<'a> Rows<'a> {
     pub(super) fn new(
         client: &'a Client,
@@ -121,13 +130,23 @@ impl<'a> Rows<'a> {
         read_through: &'a ReadThrough,
         installation: &'a Installation,
     ) -> Self {
-        Self { client, history, read_through, installation, units: Vec::new(), sweeps: Vec::new(), refused: Vec::new() }
+        Self {
+            client,
+            history,
+            read_through,
+            installation,
+            units: Vec::new(),
+            sweeps: Vec::new(),
+            refused: Vec::new(),
+            unstorable: Vec::new(),
+        }
     }
 
     pub(super) fn add(&mut self, request: usize, asked: &'a Request, sets: &StoredSets) {
         let (Some(batch), guard) = (asked.batch(), &asked.guard) else { return };
         let (loss_gen, at, read_through) = (signed(asked.ask.loss_gen), signed(batch.at.0), self.read_through);
         for (place, unit) in guard.units(batch).enumerate() {
+            let is_proposed = place < guard.proposed_count();
             let mut is_too_large = false;
             // A key that is not text has no row to delete.
             let rows = unit.iter().filter(|row| row.stored.is_some() || text(&row.key).is_some());
@@ -154,12 +173,16 @@ impl<'a> Rows<'a> {
                     Some(index) => Target::Table { index, written: read_through.tables()[index].positions(&unstored) },
                     None => Target::Keys { filled: self.installation.filled(rewrite) },
                 };
-                Ok((!unstored.is_empty()).then_some(Change { request, key, target, columns, write_set }))
+                Ok((!unstored.is_empty()).then_some(Change { request, key, target, columns, write_set, is_proposed }))
             });
             let changes: Result<Vec<Change<'a>>, &str> = changes.filter_map(Result::transpose).collect();
             let why = match changes {
-                Err(why) => why,
-                Ok(_) if is_too_large && place < guard.proposed_count() => TOO_LARGE,
+                Err(why) if is_proposed => why,
+                Err(why) => {
+                    self.unstorable.extend(unit.iter().filter_map(|row| text(&row.key)));
+                    why
+                }
+                Ok(_) if is_too_large && is_proposed => TOO_LARGE,
                 Ok(changes) => {
                     self.units.push(changes);
                     if !is_too_large {
@@ -188,7 +211,7 @@ impl<'a> Rows<'a> {
             self.delete(&[]).await?;
             self.put("", &[]).await?;
             self.client.batch_execute("SET CONSTRAINTS ALL DEFERRED").await?;
-            refused.extend(self.bisect(units, &mut self.dependencies(Scope::All).await?).await?);
+            refused.extend(self.write_accepted(units).await?);
         }
         let written = (row_count - refused.len()) as u64;
         for sweep in &self.sweeps {
@@ -197,8 +220,28 @@ impl<'a> Rows<'a> {
         Ok((written, refused))
     }
 
+    /// Returns the refused rows. Units that have waited for a refused proposal are tried again without it.
+    async fn write_accepted(&self, units: Vec<Unit<'_>>) -> Result<Vec<RefusedRow>, Error> {
+        let mut dependencies = self.dependencies(Scope::All).await?;
+        let (mut refusals, mut others) = (Vec::new(), Vec::new());
+        for refusal in self.bisect(units, &mut dependencies).await? {
+            let is_waiting = refusal.why.starts_with(CASCADES) || refusal.why == REPLACES;
+            if !is_waiting && refusal.unit.iter().all(|change| change.is_proposed) {
+                refusal.unit.iter().for_each(|change| dependencies.settle(change.key));
+                refusals.push(refusal);
+            } else {
+                others.push(refusal);
+            }
+        }
+        if !refusals.is_empty() {
+            others = self.bisect(column(&others, |refusal| refusal.unit), &mut dependencies).await?;
+        }
+        refusals.append(&mut others);
+        Ok(refused_rows(&refusals))
+    }
+
     async fn dependencies(&self, scope: Scope) -> Result<Dependencies<'a>, Error> {
-        let mut keys = Keys { put: Vec::new(), deleted: Vec::new() };
+        let mut keys = Keys { put: self.unstorable.clone(), deleted: Vec::new() };
         for change in self.units.iter().flatten() {
             let list = if change.columns.is_some() { &mut keys.put } else { &mut keys.deleted };
             list.push(change.key);
@@ -238,19 +281,20 @@ impl<'a> Rows<'a> {
                 target: Target::Keys { filled: "" },
                 columns: None,
                 write_set: None,
+                is_proposed: false,
             })
         });
         let deletes = deletes.collect::<Result<Vec<_>, Error>>()?;
-        self.bisect(deletes.chunks(1).collect(), &mut Dependencies::default()).await
+        Ok(refused_rows(&self.bisect(deletes.chunks(1).collect(), &mut Dependencies::default()).await?))
     }
 
-    /// Writes every unit that the database accepts, and returns the rows of the others.
-    async fn bisect(
+    /// Writes every unit that the database accepts, and returns the others.
+    async fn bisect<'u>(
         &self,
-        mut units: Vec<Unit<'_>>,
+        mut units: Vec<Unit<'u>>,
         dependencies: &mut Dependencies<'_>,
-    ) -> Result<Vec<RefusedRow>, Error> {
-        units.sort_by_key(|unit| unit.iter().any(|change| dependencies.is_replacement(change.key)));
+    ) -> Result<Vec<Refusal<'u>>, Error> {
+        units.cold_sort_by_key(|unit| unit.iter().any(|change| dependencies.is_replacement(change.key)));
         let mut refused = Vec::new();
         for _ in 0..ROUNDS_MAX {
             refused.clear();
@@ -259,7 +303,7 @@ impl<'a> Rows<'a> {
                 let Some(why) = self.try_apply(part, dependencies).await? else { continue };
                 if let [unit] = *part {
                     if unit.len() == 1 || !self.try_reordered(unit, dependencies).await? {
-                        refused.extend(unit.iter().map(|change| (change.request, change.key.into(), why.clone())));
+                        refused.push(Refusal { unit, why });
                         failed.push(unit);
                     }
                 } else {
@@ -289,12 +333,16 @@ impl<'a> Rows<'a> {
         Ok(is_accepted)
     }
 
-    /// Writes all units, or none and returns the database's reason.
+    /// Writes all units, or none and returns the reason.
     async fn try_apply(
         &self,
         units: &[Unit<'_>],
         dependencies: &mut Dependencies<'_>,
     ) -> Result<Option<String>, Error> {
+        let keys = units.iter().copied().flatten().map(|change| change.key);
+        if dependencies.precedes_delete(keys.clone()) {
+            return Ok(Some(REPLACES.to_owned()));
+        }
         self.client.batch_execute(SAVEPOINT).await?;
         let applied = async {
             self.apply(units, dependencies).await?;
@@ -302,7 +350,7 @@ impl<'a> Rows<'a> {
         };
         match applied.await {
             Ok(()) => {
-                units.iter().copied().flatten().for_each(|change| dependencies.record_written(change.key));
+                keys.for_each(|key| dependencies.settle(key));
                 Ok(None)
             }
             Err(error) if is_transient(&error) => Err(error),
@@ -312,26 +360,37 @@ impl<'a> Rows<'a> {
 
     async fn apply(&self, units: &[Unit<'_>], dependencies: &Dependencies<'_>) -> Result<(), Error> {
         let changes = || units.iter().copied().flatten();
-        let deletes = || changes().filter(|change| change.columns.is_none());
-        // A key of a user's table may have a row here too, from before it was read-through.
-        let keys: Vec<&str> = deletes().map(|change| change.key).collect();
+        let tables = self.read_through.tables();
+        // A key of a user's table may have a row here too, from before it was read-through. Its trigger deletes the whole mapped
+        // row, so it stays if the key loses only some columns.
+        let deletes = changes().filter(|change| change.columns.is_none()).filter(|change| match &change.target {
+            Target::Table { index, written } => written.len() == tables[*index].map.value_columns().count(),
+            Target::Keys { .. } => true,
+        });
+        let keys: Vec<&str> = deletes.map(|change| change.key).collect();
         if !keys.is_empty() && self.delete(&keys).await? > 0 {
             dependencies.check(self.client).await?;
         }
-        let mut removals: BTreeMap<&Target<'_>, Vec<&str>> = BTreeMap::new();
-        let mut puts: BTreeMap<&Target<'_>, Vec<(&str, &Columns<'_>)>> = BTreeMap::new();
+        let mut removals: FlatMap<&Target<'_>, Vec<&str>> = FlatMap::new();
+        let mut puts: FlatMap<&Target<'_>, Vec<(&str, &Columns<'_>)>> = FlatMap::new();
         for change in changes() {
             match &change.columns {
                 Some(columns) => puts.entry(&change.target).or_default().push((change.key, columns)),
                 None => removals.entry(&change.target).or_default().push(change.key),
             }
         }
-        // In the order of the maps. A table's deletes come first, because a put may reuse their unique values.
-        for (position, table) in self.read_through.tables().iter().enumerate() {
+        // Only some maps of a table may name its schema.
+        let first_map =
+            |index: usize| tables.iter().position(|it| it.map.table.last() == tables[index].map.table.last());
+        // In the order of the maps. The deletes of all maps of a table come first, because a put may reuse their unique values.
+        for (position, table) in tables.iter().enumerate() {
             for (target, keys) in &removals {
-                let Some(written) = target.columns_in(position) else { continue };
-                table.remove(self.client, keys, written).await?;
-                dependencies.check(self.client).await?;
+                if let Target::Table { index, written } = target
+                    && first_map(*index) == Some(position)
+                {
+                    tables[*index].remove(self.client, keys, written).await?;
+                    dependencies.check(self.client).await?;
+                }
             }
             for (target, rows) in &puts {
                 let Some(written) = target.columns_in(position) else { continue };
@@ -378,10 +437,18 @@ impl<'a> Rows<'a> {
     }
 }
 
+fn refused_rows(refusals: &[Refusal<'_>]) -> Vec<RefusedRow> {
+    let mut rows = Vec::new();
+    for Refusal { unit, why } in refusals {
+        rows.extend(unit.iter().map(|change| (change.request, change.key.into(), why.clone())));
+    }
+    rows
+}
+
 /// Moves the units that may precede every delete to the front, and returns their number.
 fn sort_puts_first(units: &mut [Unit<'_>], dependencies: &Dependencies<'_>) -> usize {
     let is_early = |unit: &Unit<'_>| unit.iter().all(|it| it.columns.is_some() && !dependencies.is_replacement(it.key));
-    units.sort_by_key(|unit| !is_early(unit));
+    units.cold_sort_by_key(|unit| !is_early(unit));
     units.partition_point(is_early)
 }
 
@@ -395,10 +462,12 @@ fn columns(row: &Row) -> Result<Option<Columns<'_>>, &'static str> {
             None => columns.bytes = Some(content),
         },
         StoredValue::Hash(fields) => {
-            let pairs = fields.iter().map(|(field, value)| Some((text(field)?, text(value)?)));
-            let object: Option<serde_json::Value> = pairs.collect();
             let why = "a hash field or value is not UTF-8 or contains NUL; PostgreSQL stores hashes as jsonb";
-            columns.fields = Some(object.ok_or(why)?.to_string());
+            let mut object = serde_json::Map::new();
+            for (field, value) in fields {
+                object.insert(text(field).ok_or(why)?.to_owned(), text(value).ok_or(why)?.into());
+            }
+            columns.fields = Some(serde_json::Value::Object(object).to_string());
         }
     }
     Ok(Some(columns))
