@@ -7,13 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
-use axum::Router;
-use axum::response::Html;
-use axum::routing::get;
-use hyper::server::conn::http1;
-use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::service::TowerToHyperService;
-use quorate_server::web::{self, Acceptor, Service};
+use quorate_server::web::{self, Service};
 
 use super::league::{self, Table};
 use super::recording::Recording;
@@ -39,7 +33,7 @@ pub(super) fn run(recording: &Recording, options: &LocalOptions, duration: Durat
     on_started(LocalCluster::start_with_http(options, &origins), |cluster| {
         let feeds: Vec<String> = cluster.nodes().iter().filter_map(LocalNode::feed_url).collect();
         let page = PAGE.replace("{feeds}", &feeds.join(" "));
-        let _page = Service::start("page", listener, |acceptor| serve(acceptor, page)).map_err(failed)?;
+        let _page = Service::page(listener, page).map_err(failed)?;
         let (nodes, url) = (dev::node_lines(cluster), Paint::of(Stream::Output).text(Tone::Good, &origins[0]));
         write_output(&format!("Quorate demo: scores\n\n{nodes}\nOpen {url} to watch. Press Ctrl-C to stop.\n"))?;
         if cluster.nodes().len() >= 3 {
@@ -62,15 +56,6 @@ pub(super) fn run(recording: &Recording, options: &LocalOptions, duration: Durat
 
 fn listen() -> std::io::Result<TcpListener> {
     web::listen((Ipv4Addr::LOCALHOST, USUAL_PORT).into()).or_else(|_| web::listen((Ipv4Addr::LOCALHOST, 0).into()))
-}
-
-async fn serve(acceptor: Acceptor, page: String) {
-    let router = Router::new().route("/", get(Html(page)));
-    loop {
-        let (stream, service) = (TokioIo::new(acceptor.accept().await), TowerToHyperService::new(router.clone()));
-        let mut http = http1::Builder::new();
-        tokio::task::spawn_local(http.timer(TokioTimer::new()).keep_alive(false).serve_connection(stream, service));
-    }
 }
 
 /// Writes totals and not increments, so that a retry is harmless.
