@@ -1,6 +1,5 @@
 //! `quorate cert create`: a certificate authority and node certificates.
 
-use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
 use std::io::Write as _;
 use std::net::IpAddr;
@@ -11,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use clap::{Args, Subcommand};
+use quorate_engine::flat::FlatSet;
 use quorate_engine::ids::NodeId;
 use quorate_server::io::random::random_id;
 use quorate_server::io::security::certificates::{check_validity, node_name, parse, read_identity};
@@ -88,7 +88,7 @@ pub(super) fn run(Command::Create(arguments): &Command) -> Result<Exit, Failure>
 
 /// Returns the files to write. Nothing is written before all of them are known.
 fn issue(Create { nodes, dir, days, renew }: &Create) -> anyhow::Result<Vec<NewFile>> {
-    let (mut files, mut seen) = (Vec::new(), BTreeSet::new());
+    let (mut files, mut seen) = (Vec::new(), FlatSet::new());
     ensure!(
         !renew || dir.join("ca.crt").exists(),
         "{} has no ca.crt to renew with; pass the --dir of the CA, or omit --renew to create a new CA",

@@ -68,7 +68,7 @@ fn on_nodes(
     options: &LocalOptions,
     play: impl FnOnce(&mut LocalCluster) -> Result<Exit, Failure>,
 ) -> Result<Exit, Failure> {
-    on_started(LocalCluster::start(options), |cluster| with_heartbeat(|| play(cluster)))
+    on_started(LocalCluster::start(options), |cluster| with_heartbeat(Box::new(|| play(cluster))))
 }
 
 /// Like [`on_nodes`], for a demo that injects no fault and so should meet no failover.
@@ -77,7 +77,7 @@ fn on_steady_nodes(
     growth: Option<Growth>,
     play: impl FnOnce(&mut LocalCluster) -> Result<Exit, Failure>,
 ) -> Result<Exit, Failure> {
-    on_started(LocalCluster::start_steady(options, growth), |cluster| with_heartbeat(|| play(cluster)))
+    on_started(LocalCluster::start_steady(options, growth), |cluster| with_heartbeat(Box::new(|| play(cluster))))
 }
 
 /// Like [`on_nodes`], under these conditions.
@@ -86,11 +86,11 @@ fn on_nodes_under(
     conditions: Conditions,
     play: impl FnOnce(&mut LocalCluster) -> Result<Exit, Failure>,
 ) -> Result<Exit, Failure> {
-    on_started(LocalCluster::start_under(options, conditions), |cluster| with_heartbeat(|| play(cluster)))
+    on_started(LocalCluster::start_under(options, conditions), |cluster| with_heartbeat(Box::new(|| play(cluster))))
 }
 
 /// Runs `play`, and prints the elapsed time whenever it has printed nothing for a while.
-fn with_heartbeat<T>(play: impl FnOnce() -> T) -> T {
+fn with_heartbeat(play: Box<dyn FnOnce() -> Result<Exit, Failure> + '_>) -> Result<Exit, Failure> {
     let (started, mut seen, (running, ended)) = (Instant::now(), output_count(), channel::<()>());
     thread::scope(|scope| {
         let _running = running;

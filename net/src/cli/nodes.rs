@@ -1,8 +1,8 @@
 //! Connections to all nodes of a cluster, for commands that keep running while nodes come and go.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use quorate_engine::flat::FlatMap;
 use quorate_server::report::Report;
 
 use super::endpoint::Door;
@@ -12,7 +12,7 @@ use super::resp_client::{AskError, Asker};
 const SKIP_FOR: Duration = Duration::from_secs(10);
 
 pub(super) struct Nodes<'a> {
-    by_id: BTreeMap<u16, Node<'a>>,
+    by_id: FlatMap<u16, Node<'a>>,
     /// The node that [`Nodes::ask_any`] has tried last.
     turn: u16,
     endpoint: &'a Door,
@@ -111,7 +111,7 @@ impl<'a> Node<'a> {
 pub(super) fn ask_json<T: serde::de::DeserializeOwned>(asker: &mut Asker, question: &[&[u8]]) -> Result<T, AskError> {
     let text = asker.ask_text(question)?;
     let address = asker.address().to_owned();
-    serde_json::from_str(&text)
+    serde_json::from_slice(text.as_bytes())
         .map_err(|error| AskError::Refused { address, text: format!("unreadable reply: {error}") })
 }
 

@@ -220,7 +220,7 @@ fn request(endpoint: &Door, args: &[&str]) -> Result<String, Failure> {
 }
 
 fn query<T: DeserializeOwned>(endpoint: &Door, args: &[&str]) -> Result<T, Failure> {
-    serde_json::from_str(&request(endpoint, &[args, &["JSON"]].concat())?)
+    serde_json::from_slice(request(endpoint, &[args, &["JSON"]].concat())?.as_bytes())
         .map_err(|error| Failure::new(Exit::Failed, anyhow!("cannot read the reply to PARTITION {}: {error}", args[0])))
 }
 

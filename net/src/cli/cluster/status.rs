@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use clap::Args;
+use quorate_engine::cold::ColdCollect as _;
 use quorate_engine::control::tolerance::Tolerance;
 use quorate_server::report::{Answer, Report};
 use serde_json::Value;
@@ -118,7 +119,7 @@ fn ask_nodes(endpoint: &Door) -> Result<(Report, BTreeMap<u16, Answer>), AskErro
         let joined = asked
             .into_iter()
             .map(|(id, thread)| (id, thread.join().unwrap_or_else(|_| Err("the status query panicked".to_owned()))));
-        joined.collect()
+        joined.cold_collect()
     });
     Ok((report, answers))
 }

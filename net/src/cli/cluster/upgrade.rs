@@ -53,7 +53,7 @@ fn finalize(endpoint: &Door) -> Result<UpgradeStatus, Failure> {
 
 fn status(endpoint: &Door) -> Result<UpgradeStatus, Failure> {
     let json = request(endpoint, &[b"UPGRADE", b"STATUS", b"JSON"])?;
-    serde_json::from_str(&json)
+    serde_json::from_slice(json.as_bytes())
         .map_err(|error| Failure::new(Exit::Failed, anyhow!("cannot read the reply to UPGRADE STATUS: {error}")))
 }
 

@@ -12,6 +12,7 @@ use anyhow::anyhow;
 use clap::{Args, Subcommand};
 use indicatif::ProgressBar;
 use quorate_client::clock;
+use quorate_engine::flat::FlatMap;
 use quorate_engine::slots::SLOT_COUNT;
 use quorate_server::report::{GroupEntry, Report};
 use quorate_server::sink::{RestoreProgress, read_audit};
@@ -66,7 +67,7 @@ enum Action {
 /// The state of the restore on all nodes.
 struct Survey {
     report: Report,
-    nodes: BTreeMap<u16, Result<RestoreProgress, String>>,
+    nodes: FlatMap<u16, Result<RestoreProgress, String>>,
 }
 
 pub(in crate::cli) fn run(command: &Command) -> Result<Exit, Failure> {
@@ -163,7 +164,7 @@ fn repeat_restore_warning(endpoint: &Door) {
 impl Survey {
     fn take(endpoint: &Door, action: Action) -> Result<Self, Failure> {
         let (report, progress) = poll(endpoint.address(), endpoint, action, None).map_err(failure)?;
-        let mut nodes = BTreeMap::from([(report.node, Ok(progress))]);
+        let mut nodes = FlatMap::from([(report.node, Ok(progress))]);
         let mut reports = BTreeMap::new();
         for node in report.nodes.iter().filter(|node| node.id != report.node) {
             let polled = poll(&node.address, endpoint, action, Some((&report.cluster, node.id)))
@@ -221,8 +222,8 @@ fn poll(
         }
         other => other,
     })?;
-    let progress: RestoreProgress =
-        serde_json::from_str(&progress).map_err(|error| refused(format!("unreadable progress: {error}")))?;
+    let progress: RestoreProgress = serde_json::from_slice(progress.as_bytes())
+        .map_err(|error| refused(format!("unreadable progress: {error}")))?;
     let report = ask_expected_node(&mut asker, expected)?;
     if action == Action::Load || (action == Action::Continue && progress.error.is_none()) {
         asker.ask(&[b"SINK", b"LOAD"])?;

@@ -96,7 +96,7 @@ fn grow(cluster: &mut LocalCluster, options: &LocalOptions, operator: &mut Asker
 
 pub(super) fn query<T: DeserializeOwned>(operator: &mut Asker, report: &str) -> anyhow::Result<T> {
     let json = operator.ask_text(&[b"PARTITION", report.as_bytes(), b"JSON"])?;
-    serde_json::from_str(&json).with_context(|| format!("cannot read the reply to PARTITION {report}"))
+    serde_json::from_slice(json.as_bytes()).with_context(|| format!("cannot read the reply to PARTITION {report}"))
 }
 
 fn key_of(account: usize) -> String {

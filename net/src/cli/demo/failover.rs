@@ -3,7 +3,6 @@
 //! One writer, one write at a time, over keys in many groups. Every acknowledged value is remembered; at the end each key must
 //! hold the last one, or one that was sent later and not confirmed.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -11,6 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use quorate_engine::flat::FlatMap;
 use serde_json::{Value, json};
 
 use super::{REPLY_TIMEOUT, on_started, with_heartbeat};
@@ -50,7 +50,7 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     }
     on_started(LocalCluster::start(&options), |cluster| {
         let mut demo = || play(arguments, cluster, &options, &is_interrupted);
-        if arguments.json { demo() } else { with_heartbeat(demo) }
+        if arguments.json { demo() } else { with_heartbeat(Box::new(demo)) }
     })
 }
 
@@ -85,7 +85,7 @@ fn client_options(cluster: &LocalCluster) -> ClientOptions {
 #[derive(Debug, Default)]
 struct Written {
     /// By key: the last value that was acknowledged, and the last one that was sent.
-    values: BTreeMap<u64, (u64, u64)>,
+    values: FlatMap<u64, (u64, u64)>,
     acknowledged: u64,
     unknown: u64,
     refused: u64,

@@ -3,9 +3,8 @@
 //! Confirmations arrive in any order. Some name a different price, some parties refuse, and some trades are never
 //! cleared. Each outcome is compared with one computed locally from the confirmations.
 
-use std::collections::BTreeMap;
-
 use clap::Args;
+use quorate_engine::flat::FlatMap;
 
 use super::desk::{Desk, are_equal};
 use super::{on_nodes, say, seed_or_random, summarize};
@@ -126,7 +125,7 @@ fn show_why(desk: &mut Desk, trade: u32) -> Result<(), Failure> {
 
 /// Compares what the trades ended as with what was said of them.
 fn judge(outcomes: &[&str], desk: &mut Desk, cluster: &LocalCluster) -> Result<Exit, Failure> {
-    let (trades, mut wrong, mut tally) = (outcomes.len(), Vec::new(), BTreeMap::new());
+    let (trades, mut wrong, mut tally) = (outcomes.len(), Vec::new(), FlatMap::new());
     for (trade, &expected) in (0..).zip(outcomes) {
         let state = loop {
             let state = desk.ask(&["WAITLIST.AWAIT", &key(trade), "trade", "PX", "1000"])?.field("state").text();

@@ -6,7 +6,6 @@
 
 mod traffic;
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -14,6 +13,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use quorate_engine::control::balance::{CpuReport, Progress};
+use quorate_engine::flat::FlatMap;
 use quorate_engine::slots::SlotMap;
 use serde_json::Value;
 
@@ -268,8 +268,8 @@ impl<'a> Network<'a> {
     }
 
     /// Returns the load of each node's busiest thread, in percent.
-    fn loads(&mut self) -> anyhow::Result<BTreeMap<u16, u64>> {
-        let mut loads = BTreeMap::new();
+    fn loads(&mut self) -> anyhow::Result<FlatMap<u16, u64>> {
+        let mut loads = FlatMap::new();
         for cpu in query::<Vec<CpuReport>>(&mut self.operator, "LOAD")? {
             let load = loads.entry(cpu.node.0).or_default();
             *load = cpu.busy_percent.max(*load);

@@ -10,12 +10,12 @@
 //! # Threads
 //! One thread runs all relays, until the [`Links`] are dropped.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::panic::AssertUnwindSafe;
 use std::thread;
 use std::time::Duration;
 
+use quorate_engine::flat::FlatSet;
 use quorate_server::io::reservation::{Ports, address};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
@@ -36,8 +36,8 @@ pub struct Links {
 #[derive(Debug, Default)]
 struct Faults {
     /// Has both directions of each cut link.
-    cut: BTreeSet<(u16, u16)>,
-    killed: BTreeSet<u16>,
+    cut: FlatSet<(u16, u16)>,
+    killed: FlatSet<u16>,
 }
 
 /// Carries the connections that one node opens to one port of another.

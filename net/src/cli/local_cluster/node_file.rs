@@ -1,16 +1,17 @@
 //! Writes the configuration file of a node, for local clusters, tests and the harness.
 
-use std::collections::BTreeMap;
 use std::fmt::{self, Display};
 use std::path::{Path, PathBuf};
+
+use quorate_engine::flat::FlatMap;
 
 /// The text of a configuration file, which [`Display`] writes. Sections and keys are sorted, and the peers come last.
 #[derive(Clone, Debug)]
 pub struct NodeFile {
-    sections: BTreeMap<&'static str, BTreeMap<&'static str, String>>,
+    sections: FlatMap<&'static str, FlatMap<&'static str, String>>,
     peers: Vec<Member>,
     /// By peer: the port that stands in for its peer listener.
-    relays: BTreeMap<u16, u16>,
+    relays: FlatMap<u16, u16>,
 }
 
 /// How a node is reached.
@@ -32,7 +33,7 @@ impl NodeFile {
     /// Describes the node `own`. All other `members` become its peers.
     pub fn new(cluster: &str, own: &Member, data_dir: &Path, members: impl IntoIterator<Item = Member>) -> Self {
         let peers = members.into_iter().filter(|member| member.id != own.id).collect();
-        let mut file = Self { sections: BTreeMap::new(), peers, relays: BTreeMap::new() };
+        let mut file = Self { sections: FlatMap::new(), peers, relays: FlatMap::new() };
         file.set_text("cluster", "id", cluster).set("node", "id", own.id);
         file.set_text("node", "data_dir", data_dir.display());
         for (listener, port) in ["resp", "native", "peer", "admin"].into_iter().zip(own.ports) {

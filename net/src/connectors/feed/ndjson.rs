@@ -237,8 +237,8 @@ fn inside<'a>(value: &'a str, step: &str) -> Option<&'a str> {
         let items: Vec<&'a RawValue> = serde_json::from_str(value).ok()?;
         return items.get(index).map(|item| item.get());
     }
-    let mut fields: BTreeMap<String, &'a RawValue> = serde_json::from_str(value).ok()?;
-    fields.remove(step).map(RawValue::get)
+    let fields: BTreeMap<String, &'a RawValue> = serde_json::from_str(value).ok()?;
+    fields.get(step).map(|field| field.get())
 }
 
 /// Writes a string without its quotes and anything else as it stands; `null` is no value.

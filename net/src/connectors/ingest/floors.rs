@@ -2,8 +2,7 @@
 //!
 //! Each partition is a source, so without this a topic would keep a record for every pair of a partition and a slot.
 
-use std::collections::BTreeMap;
-
+use quorate_engine::flat::FlatMap;
 use quorate_engine::ids::{GroupId, Slot};
 use quorate_engine::machine::floor;
 use quorate_engine::slots::SlotMap;
@@ -18,14 +17,14 @@ pub(super) struct Floors {
     /// `None` if the cluster takes none.
     map: Option<SlotMap>,
     /// By Kafka partition, since its floor was raised.
-    writes: BTreeMap<i32, u64>,
+    writes: FlatMap<i32, u64>,
     rounds: usize,
 }
 
 impl Floors {
     pub(super) fn new(cluster_partitions: Option<u32>) -> Self {
         let map = cluster_partitions.and_then(SlotMap::new);
-        Self { map, writes: BTreeMap::new(), rounds: 0 }
+        Self { map, writes: FlatMap::new(), rounds: 0 }
     }
 
     pub(super) fn record_write(&mut self, partition: i32) {

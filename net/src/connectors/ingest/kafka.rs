@@ -10,7 +10,6 @@
 mod cursor;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,12 +20,14 @@ use std::time::Duration;
 use futures_util::future::{Either, select, try_join_all};
 use krafka::ConsumerRecord;
 use krafka::consumer::Consumer;
+use quorate_engine::flat::FlatMap;
 use tokio::time::{Instant, sleep};
 
 use super::checkpoint::{Checkpoint, Checkpoints};
 use super::marks::{Mark, Marks, short_name};
 use super::rows::{Delivery, Mapper};
 use super::{Event, Link, Setup, spawn_reader};
+use crate::connectors::blocking::block_on;
 use crate::connectors::kafka::{self, Address, BrokerError, Layout, Topic};
 use cursor::{Cursor, Poll, Step};
 
@@ -37,7 +38,7 @@ pub(super) fn open(mut setup: Setup<'_>, address: &Address, retry_for: Duration)
     }
     let feed = feed_name(&setup.reader_name(address.topic()), address);
     let (mapper, runtime) = (Mapper::new(setup.plan)?, kafka::runtime()?);
-    let (topic, layout) = runtime.block_on(setup.wait_for(address.open(retry_for)))?;
+    let (topic, layout) = block_on(&runtime, setup.wait_for(address.open(retry_for)))?;
     layout.id.map_or(Ok(()), |id| check_topic_id(&mut setup.marks, &feed, id))?;
     let load = |number| Ok(Cursor::new(number, Checkpoint::new(&feed, Some(number)).load(&mut setup.marks)?));
     let cursors = (0..).take(layout.leaders.len()).map(load).collect::<Result<Vec<_>, String>>()?;
@@ -52,7 +53,7 @@ pub(super) fn open(mut setup: Setup<'_>, address: &Address, retry_for: Duration)
         outage: RefCell::default(),
         lag: Cell::default(),
     };
-    let ended = spawn_reader(setup.events, move || runtime.block_on(reader.run(topic)));
+    let ended = spawn_reader(setup.events, move || block_on(&runtime, reader.run(topic)));
     // Relaxed: the count guards no other data.
     let acknowledge = Box::new(move |_| _ = unacknowledged.fetch_sub(1, Ordering::Relaxed));
     Ok(Link { source: short_name(&feed), acknowledge, checkpoints: Some(Checkpoints::new(feed)), ended: Some(ended) })
@@ -80,7 +81,7 @@ struct Reader {
     address: Address,
     topic_id: Option<[u8; 16]>,
     mapper: RefCell<Mapper>,
-    cursors: RefCell<BTreeMap<i32, Cursor>>,
+    cursors: RefCell<FlatMap<i32, Cursor>>,
     events: SyncSender<Event>,
     /// Gone once the writer is.
     unacknowledged: Weak<AtomicUsize>,
@@ -141,8 +142,8 @@ impl Reader {
         }
     }
 
-    fn partitions_by_leader(&self, layout: &Layout) -> BTreeMap<i32, Vec<i32>> {
-        let (mut cursors, mut led) = (self.cursors.borrow_mut(), BTreeMap::<_, Vec<_>>::new());
+    fn partitions_by_leader(&self, layout: &Layout) -> FlatMap<i32, Vec<i32>> {
+        let (mut cursors, mut led) = (self.cursors.borrow_mut(), FlatMap::<_, Vec<_>>::new());
         for (partition, leader) in (0..).zip(&layout.leaders) {
             let cursor = cursors.entry(partition).or_insert_with(|| Cursor::added(partition));
             cursor.pause();

@@ -169,7 +169,7 @@ fn verdict(outcome: Outcome<'_>) -> Result<Answer<'_>, String> {
 fn obstacle_in(status: Outcome<'_>) -> Result<Option<&'static str>, String> {
     match status {
         Outcome::Status { json } => {
-            let report: serde_json::Value = serde_json::from_str(json).unwrap_or_default();
+            let report: serde_json::Value = serde_json::from_slice(json.as_bytes()).unwrap_or_default();
             let is_upgraded = report["feature_version"].as_u64() >= Some(FeatureVersion::V4.number().into());
             Ok((!is_upgraded).then_some("that needs feature version 4; run `quorate upgrade finalize`"))
         }

@@ -22,6 +22,7 @@ use super::checkpoint::{Checkpoint, Checkpoints};
 use super::marks::{Mark, Marks, short_name};
 use super::rows::{Delivery, Mapper};
 use super::{Event, Link, Position, Setup, spawn_reader};
+use crate::connectors::blocking::block_on;
 use consumer::Consumer;
 
 /// Connects and starts the thread that reads the stream.
@@ -29,10 +30,10 @@ pub(super) fn open(mut setup: Setup<'_>, server: &str, stream: &str) -> Result<L
     let (name, mapper) = (setup.reader_name(stream), Mapper::new(setup.plan)?.with_key_separator(b'.'));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| error.to_string())?;
-    let (client, failures) = runtime.block_on(setup.wait_for(connection::connect(server)))?;
-    let context = runtime.block_on(async { jetstream::new(client.clone()) });
-    let stream = runtime.block_on(look_up(&context, stream))?;
-    let consumer = runtime.block_on(Consumer::find(&stream, &name))?;
+    let (client, failures) = block_on(&runtime, setup.wait_for(connection::connect(server)))?;
+    let context = block_on(&runtime, async { jetstream::new(client.clone()) });
+    let stream = block_on(&runtime, look_up(&context, stream))?;
+    let consumer = block_on(&runtime, Consumer::find(&stream, &name))?;
 
     let info = stream.cached_info();
     let identity = format!("{name}\n{}\n{}", info.config.name, nanos(info.created));
@@ -73,9 +74,9 @@ pub(super) fn open(mut setup: Setup<'_>, server: &str, stream: &str) -> Result<L
         seen,
         accounted,
     };
-    let messages = runtime.block_on(reader.subscribe())?;
+    let messages = block_on(&runtime, reader.subscribe())?;
     let ended = spawn_reader(setup.events, move || {
-        runtime.block_on(async move {
+        block_on(&runtime, async move {
             reader.follow(messages).await?;
             // A lost acknowledgement only causes a redelivery.
             let _ = tokio::time::timeout(CHECK_INTERVAL, client.flush()).await;

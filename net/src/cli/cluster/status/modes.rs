@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use quorate_engine::flat::FlatMap;
 use quorate_server::report::{Answer, GroupEntry, Report};
 
 /// The `node.durability` of each node that answered.
 #[derive(Debug, Default)]
-pub(super) struct Modes(BTreeMap<u16, String>);
+pub(super) struct Modes(FlatMap<u16, String>);
 
 impl Modes {
     pub(super) fn of(asked: &Report, others: &BTreeMap<u16, Answer>) -> Self {

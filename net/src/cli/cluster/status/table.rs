@@ -1,8 +1,9 @@
 //! The state of a cluster for people: its nodes, then its groups, those with equal state in one line.
 
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use quorate_engine::cold::ColdSort as _;
+use quorate_engine::flat::FlatMap;
 use quorate_server::report::{DRAINED, DRAINING, GroupEntry, NodeEntry, Report, UP};
 
 use super::Modes;
@@ -75,7 +76,7 @@ struct Fold<'a> {
 /// Puts groups with equal state together, in the order of their first group.
 fn fold(groups: &[GroupEntry]) -> Vec<Fold<'_>> {
     let mut folds: Vec<Fold<'_>> = Vec::new();
-    let mut places = BTreeMap::new();
+    let mut places = FlatMap::new();
     for group in groups {
         let key = (&group.state, &group.members, &group.learners, &group.lost);
         let place = *places.entry(key).or_insert(folds.len());
@@ -94,7 +95,7 @@ fn fold(groups: &[GroupEntry]) -> Vec<Fold<'_>> {
 }
 
 fn group_row(mut fold: Fold<'_>) -> Line {
-    fold.leaders.sort_unstable();
+    fold.leaders.cold_sort();
     fold.leaders.dedup();
     let cells = vec![
         ranges(&fold.numbers),

@@ -1,9 +1,10 @@
 //! Polls all nodes, and turns their counters into rates and percentiles over the last interval.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use quorate_engine::control::balance::Progress;
+use quorate_engine::flat::FlatMap;
 use quorate_server::report::stats::{Latencies, Stats};
 
 use crate::cli::cluster::event_summary::{Happenings, Line};
@@ -90,7 +91,7 @@ type Counters = (Instant, Vec<Stats>);
 
 pub(super) struct Sampler<'a> {
     nodes: Nodes<'a>,
-    previous: BTreeMap<u16, Counters>,
+    previous: FlatMap<u16, Counters>,
     happenings: Happenings,
     next_event: u64,
     overview: Overview,

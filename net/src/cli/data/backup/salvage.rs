@@ -74,7 +74,7 @@ fn add(salvage: &mut Salvage, found: &Found, machines: &Machines) -> anyhow::Res
     let settings = Config::default().build().expect("the default settings").with_machines(machines.clone());
     for log in 0..found.manifest().cpus {
         let mut recovery = Recovery::default();
-        found.read_log(log, &mut recovery, &settings, |_| true).map_err(unusable)?;
+        found.read_log(log, &mut recovery, &settings, &|_| true).map_err(unusable)?;
         let is_whole = matches!(found.saved(), Saved::All | Saved::Acknowledged);
         salvage.add(recovery, is_whole.then_some(found.manifest().run));
     }

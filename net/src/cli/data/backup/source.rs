@@ -4,6 +4,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
+use quorate_engine::cold::ColdSort as _;
 use quorate_engine::control::keyspace::Page;
 use quorate_engine::ids::Slot;
 use quorate_engine::slots::SlotRange;
@@ -166,7 +167,7 @@ impl<'a> Source<'a> {
     fn ask(&mut self, address: &str, question: &[&[u8]]) -> Result<Reply, AskError> {
         self.connection_to(address)
             .and_then(|asker| asker.ask(question))
-            .inspect_err(|_| self.addresses.sort_by_key(|known| known == address))
+            .inspect_err(|_| self.addresses.cold_sort_by_key(|known| known == address))
     }
 
     fn connection_to(&mut self, address: &str) -> Result<&mut Asker, AskError> {

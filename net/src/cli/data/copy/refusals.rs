@@ -1,7 +1,6 @@
 //! Reports the [read-through keys](super::sink) that a copy leaves out.
 
-use std::collections::BTreeSet;
-
+use quorate_engine::flat::FlatSet;
 use quorate_engine::machine::database::Database;
 
 use super::server::Server;
@@ -53,7 +52,7 @@ impl Refusals {
 /// Lists the read-through patterns of the databases that a server's URL covers, if there are any.
 pub(super) fn patterns_of(server: &Server) -> Option<String> {
     let databases = server.address.database.map_or(0..=i64::from(Database::COUNT - 1), |one| one..=one);
-    let patterns: BTreeSet<&str> =
+    let patterns: FlatSet<&str> =
         databases.flat_map(|database| server.sink().patterns_under(server.prefix(database))).collect();
     let quoted: Vec<String> = patterns.into_iter().map(|pattern| format!("\"{}\"", escaped(pattern))).collect();
     (!quoted.is_empty()).then(|| quoted.join(", "))

@@ -3,8 +3,8 @@
 //! The `redis` crate's cluster client would resend a redirected command out of order, and has no numbered databases. So this routes
 //! by slot and resends nothing: the caller refreshes the topology and starts the key again.
 
-use std::collections::BTreeSet;
-
+use quorate_engine::cold::ColdSort as _;
+use quorate_engine::flat::FlatSet;
 use quorate_engine::machine::database::Database;
 use quorate_engine::slots::{SLOT_COUNT, crc16, hash_tag};
 use redis::{Cmd, Connection, ProtocolVersion, ToRedisArgs, Value};
@@ -23,7 +23,7 @@ pub(super) struct Server {
     /// The latest accepted reply to `INFO` of each node. Not empty.
     infos: Vec<Info>,
     /// Those that had keys at the last refresh.
-    databases: BTreeSet<i64>,
+    databases: FlatSet<i64>,
     sink: Sink,
     generation: u64,
     /// The most replicas that it has had.
@@ -57,7 +57,7 @@ impl Server {
             address,
             ranges: Vec::new(),
             infos: Vec::new(),
-            databases: BTreeSet::new(),
+            databases: FlatSet::new(),
             sink: Sink::default(),
             generation: 0,
             replica_count_max: 0,
@@ -178,10 +178,10 @@ impl Server {
         if ranges.is_empty() {
             return Err(Fault::Transient(format!("the {} is a cluster that serves no slots", self.address.side)));
         }
-        ranges.sort();
+        ranges.cold_sort();
         if ranges != self.ranges {
             let mut hosts: Vec<Host> = ranges.iter().map(|(_, host)| host.clone()).collect();
-            hosts.sort();
+            hosts.cold_sort();
             hosts.dedup();
             self.nodes = hosts.into_iter().map(|host| Node { host, connection: None }).collect();
             self.ranges = ranges;

@@ -25,7 +25,7 @@ impl Sink {
     ) -> Result<Self, Fault> {
         let info = Info::new(reply::text(ask(redis::cmd("INFO").arg("stats").arg("sink"))?)?);
         let read_through = match info.field("sink_read_through") {
-            Some(list) => serde_json::from_str(list).map_err(|_| reply::unexpected())?,
+            Some(list) => serde_json::from_slice(list.as_bytes()).map_err(|_| reply::unexpected())?,
             None if info.field("quorate_read_through_misses").is_none() => Vec::new(),
             None => {
                 return Err(Fault::Fatal(format!(

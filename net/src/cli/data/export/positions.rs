@@ -3,10 +3,9 @@
 //! A group that is split or merged hands its keys to groups with higher ids in the same partition. To keep the order of each key,
 //! such a group is read only once no retired group with a lower id is left unfinished in its partition.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use quorate_engine::changes::ChangeId;
 use quorate_engine::feed::Cursor;
+use quorate_engine::flat::{FlatMap, FlatSet};
 use quorate_engine::ids::GroupId;
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +16,7 @@ const START: &str = "0";
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Positions {
     /// The id of the last change that was handled, by group.
-    ids: BTreeMap<u32, String>,
+    ids: FlatMap<u32, String>,
     /// Of `FEED.READ`. It supersedes `ids`, which stay for releases that do not know it.
     cursor: Option<String>,
     /// Fixed at the first start, so that no key changes its Kafka partition.
@@ -26,11 +25,11 @@ pub(super) struct Positions {
     partitions: u32,
     /// The highest group that any map has shown, by partition.
     #[serde(skip)]
-    newest: BTreeMap<u32, u32>,
+    newest: FlatMap<u32, u32>,
     #[serde(skip)]
-    retired: BTreeSet<u32>,
+    retired: FlatSet<u32>,
     #[serde(skip)]
-    unread: BTreeSet<u32>,
+    unread: FlatSet<u32>,
 }
 
 impl Positions {
@@ -60,15 +59,15 @@ impl Positions {
     }
 
     /// Takes the live groups as some node knows them, which may be out of date. A new export starts with these.
-    pub(super) fn record_map(&mut self, partitions: u32, live: &BTreeSet<u32>) {
+    pub(super) fn record_map(&mut self, partitions: u32, live: &FlatSet<u32>) {
         self.partitions = partitions;
         if self.ids.is_empty() {
             self.start_with(live.iter().copied());
             self.unread.clone_from(live);
         }
-        let newest: BTreeMap<u32, u32> = live.iter().map(|group| (group % partitions, *group)).collect();
+        let newest: FlatMap<u32, u32> = live.iter().map(|group| (group % partitions, *group)).collect();
         let is_retired = |group: &&u32| !live.contains(group) && newest.get(&(*group % partitions)) > Some(group);
-        self.retired.extend(self.ids.keys().filter(is_retired));
+        self.retired.extend(self.ids.keys().filter(is_retired).copied());
         for (partition, group) in newest {
             self.newest.insert(partition, self.newest.get(&partition).map_or(group, |known| group.max(*known)));
         }
@@ -78,7 +77,8 @@ impl Positions {
     pub(super) fn readable(&self) -> impl Iterator<Item = (u32, &str)> {
         let is_readable = |group: u32| {
             let partition = group % self.partitions;
-            let has_predecessor = self.retired.range(..group).any(|retired| retired % self.partitions == partition);
+            let mut earlier = self.retired.iter().take_while(|retired| **retired < group);
+            let has_predecessor = earlier.any(|retired| retired % self.partitions == partition);
             !has_predecessor && self.newest.get(&partition) >= Some(&group)
         };
         self.ids.iter().map(|(group, id)| (*group, id.as_str())).filter(move |(group, _)| is_readable(*group))

@@ -19,6 +19,7 @@ use tokio::runtime::Runtime;
 
 use super::KEY_PREFIX;
 use super::source::Change;
+use crate::connectors::blocking::block_on;
 use crate::connectors::feed::error::shown;
 use crate::connectors::kafka::{self, Address, BrokerError, REQUEST_TIMEOUT, Topic};
 
@@ -56,8 +57,8 @@ impl Publisher {
         width: impl FnOnce(usize) -> usize,
     ) -> Result<Self, String> {
         let runtime = kafka::runtime()?;
-        let (topic, layout) = runtime.block_on(address.open(retry_for))?;
-        let (topic, producer) = runtime.block_on(with_producer(topic))?;
+        let (topic, layout) = block_on(&runtime, address.open(retry_for))?;
+        let (topic, producer) = block_on(&runtime, with_producer(topic))?;
         let width = width(layout.leaders.len());
         if layout.leaders.len() < width {
             return Err(RECREATED.to_owned());
@@ -103,9 +104,9 @@ impl Publisher {
     pub(super) fn flush(&mut self, report: &dyn Fn(&str)) -> Result<(), BrokerError> {
         let is_due = self.connection.is_none() || self.checked_at.elapsed() >= CHECK_INTERVAL;
         let (topic, producer) =
-            self.connection.take().map_or_else(|| self.runtime.block_on(connect(&self.address)), Ok)?;
+            self.connection.take().map_or_else(|| block_on(&self.runtime, connect(&self.address)), Ok)?;
         if is_due {
-            let layout = self.runtime.block_on(topic.layout())?;
+            let layout = block_on(&self.runtime, topic.layout())?;
             let is_same = layout.id.zip(self.topic_id).map(|(id, known)| id == known);
             match (is_same, layout.leaders.len() < self.queues.len()) {
                 (Some(false), _) | (None, true) => return Err(BrokerError::Fatal(RECREATED.to_owned())),
@@ -116,7 +117,7 @@ impl Publisher {
             self.checked_at = Instant::now();
         }
         while self.queues.iter().any(|queue| !queue.entries.is_empty()) {
-            self.runtime.block_on(send_batches(&mut self.queues, &producer, report))?;
+            block_on(&self.runtime, send_batches(&mut self.queues, &producer, report))?;
         }
         (self.connection, self.published) = (Some((topic, producer)), self.queued - self.oversized());
         Ok(())
@@ -255,7 +256,8 @@ impl Entry {
 }
 
 fn json(Change { group, id, fields }: &Change) -> Vec<u8> {
-    let mut object = Map::from_iter([("group".to_owned(), Value::from(*group))]);
+    let mut object = Map::new();
+    object.insert("group".to_owned(), Value::from(*group));
     object.extend(id.iter().map(|id| ("id".to_owned(), id.as_str().into())));
     object.extend(fields.iter().map(|(name, bytes)| match str::from_utf8(bytes) {
         Ok(text) => (name.clone(), text.into()),

@@ -7,8 +7,9 @@
 //! # Bounds
 //! A batch is one page, of at most about 256 KiB, from each of [`GROUPS_PER_BATCH`] groups.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
+
+use quorate_engine::flat::{FlatMap, FlatSet};
 
 use super::source::{Change, REFRESH_EVERY, Session, Source, fields, gap, text};
 use crate::cli::resp_client::{AskError, Asker, Reply};
@@ -23,14 +24,14 @@ fn pair(reply: Reply) -> Option<[Reply; 2]> {
 
 pub(super) struct Streams {
     retry_timeout: Duration,
-    live: BTreeSet<u32>,
+    live: FlatSet<u32>,
     partitions: u32,
     /// The node to ask next for each group.
-    sources: BTreeMap<u32, u16>,
+    sources: FlatMap<u32, u16>,
     /// Since when a group could not be read, and the nodes that do not have its log.
-    failures: BTreeMap<u32, (Instant, BTreeSet<u16>)>,
+    failures: FlatMap<u32, (Instant, FlatSet<u16>)>,
     /// The first and last slot of each group that a map has shown.
-    slots: BTreeMap<u32, [u16; 2]>,
+    slots: FlatMap<u32, [u16; 2]>,
     /// `None` asks for a new map at once.
     refreshed_at: Option<Instant>,
     /// Where the next batch begins.
@@ -48,7 +49,7 @@ impl Source for Streams {
         let mut due: Vec<(u32, String)> = due.map(|(group, id)| (group, id.to_owned())).collect();
         self.next_group = due.get(GROUPS_PER_BATCH).map_or(0, |(group, _)| *group);
         due.truncate(GROUPS_PER_BATCH);
-        let mut by_node: BTreeMap<u16, Vec<(u32, String)>> = BTreeMap::new();
+        let mut by_node: FlatMap<u16, Vec<(u32, String)>> = FlatMap::new();
         for (group, id) in due {
             by_node
                 .entry(self.sources.get(&group).copied().unwrap_or_else(|| session.nodes.after(0)))
@@ -137,11 +138,12 @@ impl Streams {
     ) -> Result<Option<Change>, BrokerError> {
         let retry_timeout = self.retry_timeout;
         self.sources.insert(group, session.nodes.after(node));
-        let (since, lacking) = self.failures.entry(group).or_insert_with(|| (Instant::now(), BTreeSet::new()));
+        let (since, lacking) = self.failures.entry(group).or_insert_with(|| (Instant::now(), FlatSet::new()));
         lacking.extend(why.starts_with("ERR").then_some(node));
         let is_gone = lacking.len() >= if since.elapsed() < retry_timeout { session.nodes.len() } else { 1 };
         // A map that is out of date shows no successors.
-        let successors = self.live.range(group + 1..).filter(|live| *live % self.partitions == group % self.partitions);
+        let successors =
+            self.live.iter().filter(|live| **live > group && *live % self.partitions == group % self.partitions);
         let successors = successors.map(|live| format!("log:{live}")).collect::<Vec<_>>().join(" ");
         if is_gone && session.positions.is_retired(group) && !successors.is_empty() {
             let fields = vec![("event".to_owned(), b"reset".to_vec()), (SUCCESSORS.to_owned(), successors.into())];

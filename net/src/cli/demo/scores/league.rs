@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::anyhow;
+use quorate_engine::cold::ColdSort as _;
 
 use super::recording::{Event, Recording};
 use crate::cli::demo::desk::Desk;
@@ -42,13 +43,13 @@ pub(super) struct Table(Vec<(String, i64)>);
 impl Table {
     /// Computes the final table from the results alone.
     pub(super) fn expected(recording: &Recording) -> Self {
-        let mut totals = BTreeMap::<&String, i64>::new();
+        let mut totals = BTreeMap::<&str, i64>::new();
         for (team, score) in recording.matches.iter().flat_map(|played| played.sides.iter().zip(scores(played.goals))) {
             *totals.entry(team).or_default() += score;
         }
         let named = totals.into_iter().filter(|(team, _)| !team.is_empty());
-        let mut rows: Vec<_> = named.map(|(team, score)| (team.clone(), score)).collect();
-        rows.sort_by_key(|(_, score)| *score);
+        let mut rows: Vec<_> = named.map(|(team, score)| (team.to_owned(), score)).collect();
+        rows.cold_sort_by_key(|(_, score)| *score);
         rows.reverse();
         Self(rows)
     }

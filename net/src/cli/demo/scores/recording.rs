@@ -1,7 +1,10 @@
 //! Recorded or generated events of simultaneous matches.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
+
+use quorate_engine::cold::ColdSort as _;
+use quorate_engine::flat::FlatSet;
 
 use crate::cli::data::replay_options::warn;
 use crate::connectors::feed::error::shown;
@@ -89,7 +92,7 @@ impl Recording {
         let mut table = Table::open(path, &COLUMNS, dialect)?;
         let [of, period, second, team, kind, tags] = COLUMNS.map(|name| table.column(name));
         let (of, period, second, team, kind, tags) = (of?, period?, second?, team?, kind?, tags?);
-        let (mut rows, mut teams) = (Vec::new(), BTreeMap::<String, BTreeSet<String>>::new());
+        let (mut rows, mut teams) = (Vec::new(), HashMap::<String, FlatSet<String>>::new());
         while table.advance()? {
             let text = table.text(period)?;
             let half = (0..).zip(PERIODS).find(|(_, name)| name.eq_ignore_ascii_case(text));
@@ -115,7 +118,7 @@ impl Recording {
         }
         anyhow::ensure!(!rows.is_empty(), "{}: no events below the header", table.place());
         warn(table.take_warnings());
-        rows.sort_by(|one, other| one.at.0.cmp(&other.at.0).then(one.at.1.total_cmp(&other.at.1)));
+        rows.cold_sort_by(|one, other| one.at.0.cmp(&other.at.0).then(one.at.1.total_cmp(&other.at.1)));
         let mut recording = Self::of(&rows);
         for side in recording.matches.iter_mut().flat_map(|played| &mut played.sides) {
             if !names.is_empty() && !side.is_empty() && !names.contains_key(side) {
@@ -127,7 +130,7 @@ impl Recording {
     }
 
     fn of(rows: &[Row]) -> Self {
-        let (mut matches, mut places, mut events) = (Vec::<Match>::new(), BTreeMap::new(), Vec::new());
+        let (mut matches, mut places, mut events) = (Vec::<Match>::new(), HashMap::new(), Vec::new());
         for row in rows {
             let of = *places.entry(&row.name).or_insert_with(|| {
                 matches.push(Match::new(&row.name));

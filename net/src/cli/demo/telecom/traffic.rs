@@ -1,9 +1,10 @@
 //! The calls and messages of the telecom demo, read or generated, and the key of each subscriber.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::path::Path;
 
 use anyhow::ensure;
+use quorate_engine::cold::ColdSort as _;
 use quorate_engine::ids::{GroupId, Slot};
 use quorate_engine::slots::{SlotMap, slot_of};
 
@@ -43,7 +44,7 @@ impl Traffic {
             }
             warn(table.take_warnings());
         }
-        events.sort_by(|one, other| one.0.total_cmp(&other.0));
+        events.cold_sort_by(|one, other| one.0.total_cmp(&other.0));
         let traffic = Self::of(events.into_iter().map(|(_, caller)| caller), partitions);
         let (count, path) = (traffic.subscribers.len(), path.display());
         ensure!(
@@ -64,7 +65,7 @@ impl Traffic {
     }
 
     fn of(callers: impl Iterator<Item = String>, partitions: SlotMap) -> Self {
-        let (mut numbers, mut counts) = (BTreeMap::new(), Vec::new());
+        let (mut numbers, mut counts) = (HashMap::new(), Vec::new());
         let mut number_of = |caller: String| {
             let number = *numbers.entry(caller).or_insert(counts.len());
             counts.resize(numbers.len(), 0);
@@ -73,7 +74,7 @@ impl Traffic {
         };
         let events: Vec<usize> = callers.map(&mut number_of).collect();
         let mut busiest: Vec<usize> = (0..counts.len()).collect();
-        busiest.sort_by_key(|number| std::cmp::Reverse(counts[*number]));
+        busiest.cold_sort_by_key(|number| std::cmp::Reverse(counts[*number]));
         let (mut subscribers, mut urban_events) = (vec![(String::new(), Slot(0)); counts.len()], 0);
         for number in busiest {
             let is_urban = 100 * urban_events < URBAN_PERCENT * events.len();

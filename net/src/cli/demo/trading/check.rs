@@ -6,11 +6,11 @@
 //! # Bounds
 //! [`SETTLE_TIME_MAX`] for the nodes to come to equal indexes; [`PROBLEMS_MAX`] problems are kept as text for each node.
 
-use std::collections::BTreeMap;
 use std::thread;
 use std::time::Duration;
 
 use quorate_client::clock;
+use quorate_engine::flat::FlatMap;
 use quorate_engine::slots::{SlotMap, slot_of};
 use serde_json::{Value, json};
 
@@ -51,7 +51,7 @@ struct NodeVerdict {
 }
 
 /// Index and digest of each group of one node.
-type Digests = BTreeMap<u32, (u64, String)>;
+type Digests = FlatMap<u32, (u64, String)>;
 
 /// Gives all nodes time to apply all there is.
 ///

@@ -1,8 +1,9 @@
 //! Reads the times of one column, row after row, and reports what it had to guess.
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::Range;
+
+use quorate_engine::flat::FlatSet;
 
 use super::{NANOS, Notation, Scale, TimeUnit, clock_nanos, compact_date, date};
 use crate::connectors::feed::DateOrder;
@@ -20,7 +21,7 @@ pub(in crate::connectors::feed) struct TimeColumn {
     /// How the first time was read.
     first: Option<Form>,
     previous_ns: i128,
-    reported: BTreeSet<&'static str>,
+    reported: FlatSet<&'static str>,
     warnings: Vec<String>,
 }
 
@@ -47,7 +48,7 @@ impl TimeColumn {
             date_order,
             first: None,
             previous_ns: 0,
-            reported: BTreeSet::new(),
+            reported: FlatSet::new(),
             warnings: Vec::new(),
         }
     }
