@@ -106,6 +106,10 @@ impl Replica {
     /// Reads the unapplied entries that are new to `scan`.
     fn advance_scan(&self, pool: &Pool, slot: Slot, keys: &BTreeSet<&[u8]>, scan: &mut WatchScan) {
         let after = core::mem::replace(&mut scan.scanned, self.log.last()).max(self.applied.index);
+        if self.log.last().0 - after.0 > IN_FLIGHT_MAX as u64 {
+            // So many are not read, and any of them may grant a lease.
+            scan.lease = self.log.last();
+        }
         let conflict = self.last_in_flight(pool, slot, after, |index, write| {
             let conflicts = may_change(write, keys);
             if write.executed().op == Op::Lease {
