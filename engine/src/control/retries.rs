@@ -7,13 +7,12 @@
 //! One request per group, and `RETRIES_MAX` retries per `PERIOD` of the node's monotonic clock.
 
 use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::ids::GroupId;
 use crate::base::planted;
 use crate::base::time::Instant;
 use crate::control::record::Ask;
-use crate::util::flat::FlatSet;
-use crate::util::id_map::IdMap;
 
 /// The default of [`Config::ask_again`](crate::config::Config::ask_again).
 const PERIOD: Duration = Duration::from_millis(20);
@@ -24,9 +23,9 @@ const RETRIES_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub struct Retries {
     /// The last request of each group since its last configuration update.
-    sent: IdMap<GroupId, Ask>,
+    sent: BTreeMap<GroupId, Ask>,
     /// The groups that have repeated it since.
-    waiting: FlatSet<GroupId>,
+    waiting: BTreeSet<GroupId>,
     /// Where the round robin continues.
     next: u32,
     period_end: Instant,
@@ -49,7 +48,7 @@ impl Retries {
             (self.period_end, self.budget) = (now.saturating_add(PERIOD), RETRIES_MAX);
         }
         while self.budget > 0
-            && let Some(&group) = self.waiting.iter().find(|group| group.0 >= self.next).or(self.waiting.first())
+            && let Some(&group) = self.waiting.range(GroupId(self.next)..).next().or(self.waiting.first())
         {
             self.waiting.remove(&group);
             (self.next, self.budget) = (group.0.wrapping_add(1), self.budget - 1);

@@ -7,6 +7,7 @@
 //! A page has at most [`COUNT_MAX`] names. The answers of all partitions take about 4 MiB, and at least one name each.
 
 use core::ops::Bound::{self, Excluded, Included, Unbounded};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -22,7 +23,6 @@ use crate::machine::events::Streams;
 use crate::machine::extension::{Encoded, open};
 use crate::machine::versions::codec;
 use crate::machine::versions::store::Store;
-use crate::util::cold::ColdSort;
 
 pub(super) const MODULE: u8 = 12;
 
@@ -84,7 +84,7 @@ impl<'a> Listing<'a> {
             let Some((Answer::Array { count, mut rest }, _)) = Answer::read(answer) else { return answer.to_vec() };
             rows.extend((0..count).map_while(|_| Row::take(&mut rest)));
         }
-        rows.cold_sort_by_key(|row| row.name);
+        rows.sort_unstable_by_key(|row| row.name);
         // Beyond the last row of a group that has more, names may be missing.
         let cut = rows.iter().position(|row| row.has_more).map(|position| position + 1);
         let page = &rows[..cut.unwrap_or(rows.len()).min(count)];
@@ -112,24 +112,20 @@ impl<'a> Listing<'a> {
         let start = self.after.filter(|after| *after >= self.prefix).map_or(Included(self.prefix), Excluded);
         let count = self.count.clamp(1, COUNT_MAX);
         // One more than a page, to know whether there are more.
-        let mut first: Vec<(&[u8], R)> = Vec::new();
+        let mut first = BTreeMap::new();
         for slot in slots.slots() {
             for (name, record) in names(slot, start).take_while(|(name, _)| name.starts_with(self.prefix)) {
-                match first.binary_search_by_key(&name, |(name, _)| name) {
-                    Ok(at) => first[at].1 = record,
-                    Err(at) if at > count => break,
-                    Err(at) => {
-                        first.truncate(count);
-                        first.insert(at, (name, record));
-                    }
+                first.insert(name, record);
+                if first.len() > count + 1 && first.pop_last().is_some_and(|(last, _)| last == name) {
+                    break;
                 }
             }
         }
         let bytes_max = (ALL_BYTES_MAX / self.partition_count.max(1)).min(GROUP_BYTES_MAX);
-        let (mut rest, mut rows, mut bytes) = (first.into_iter(), Vec::new(), 0);
+        let (mut rows, mut bytes) = (Vec::new(), 0);
         while rows.len() < count
             && bytes <= bytes_max
-            && let Some((name, record)) = rest.next()
+            && let Some((name, record)) = first.pop_first()
         {
             let mut item = Vec::new();
             write_item(record, name, &mut AnswerSink::into(&mut item));
@@ -138,7 +134,7 @@ impl<'a> Listing<'a> {
         }
         answer.array(rows.len());
         for (position, (name, item)) in rows.iter().enumerate() {
-            Row { name, has_more: position + 1 == rows.len() && rest.len() > 0, item }.write(answer);
+            Row { name, has_more: position + 1 == rows.len() && !first.is_empty(), item }.write(answer);
         }
     }
 }

@@ -6,7 +6,7 @@
 
 use core::ops::RangeInclusive;
 use core::time::Duration;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::path::{Address, Path};
 use super::{Batch, Message, Outgoing, RENEW_EVERY, Request, Start};
@@ -15,7 +15,6 @@ use crate::base::planted;
 use crate::base::time::Instant;
 use crate::engine::Engine;
 use crate::shard::Host;
-use crate::util::flat::FlatSet;
 
 /// About what an item or a batch takes beside its texts.
 pub(super) const ITEM_BYTES: usize = 32;
@@ -27,7 +26,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(2);
 pub(in crate::shard) struct Watchers {
     all: BTreeMap<(GroupId, NodeId), Watcher>,
     /// Those that may have something to get.
-    due: FlatSet<(GroupId, NodeId)>,
+    due: BTreeSet<(GroupId, NodeId)>,
     /// The last one that was served, so that a busy group starves no other.
     served: Option<(GroupId, NodeId)>,
     retry_at: Instant,

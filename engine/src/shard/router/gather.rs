@@ -12,7 +12,6 @@ use crate::base::slots::SlotRange;
 use crate::machine::answer::{Answer, AnswerSink};
 use crate::machine::command::{Command, Op};
 use crate::machine::versions::codec;
-use crate::util::cold::ColdSort;
 
 /// One command in progress.
 #[derive(Debug)]
@@ -88,7 +87,7 @@ impl Gather {
     pub fn answer(&self) -> Option<(EntryId, Vec<u8>)> {
         let parts = self.parts.iter().map(|(_, slots, answer)| Some((slots.first, slots.last, answer.as_deref()?)));
         let mut parts = parts.collect::<Option<Vec<_>>>()?;
-        parts.cold_sort();
+        parts.sort_unstable();
         let (Command { op, number, .. }, mut out) = (self.task.task().command, Vec::new());
         if op == Op::RandomKey {
             // The groups choose their keys by the low bits.

@@ -7,13 +7,12 @@
 //! [`PARKED_BYTES_MAX`] on one CPU; one more request is refused at once. Requests that were in doubt have [`DOUBTED_BYTES_MAX`]
 //! more, since new ones arrive while they wait for their verdicts.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use super::lanes::{Connection, Overtakers};
 use super::task::StoredTask;
 use crate::base::ids::GroupId;
 use crate::base::time::Instant;
-use crate::util::flat::FlatMap;
 
 const PARKED_BYTES_MAX: usize = 16 << 20;
 /// Room for all copies of requests in flight, and as much for their bookkeeping.
@@ -21,7 +20,7 @@ const DOUBTED_BYTES_MAX: usize = 32 << 20;
 
 #[derive(Debug)]
 pub(super) struct Parked<O> {
-    groups: FlatMap<GroupId, VecDeque<ParkedTask<O>>>,
+    groups: BTreeMap<GroupId, VecDeque<ParkedTask<O>>>,
     bytes: usize,
 }
 
@@ -62,7 +61,7 @@ impl<O> ParkedTask<O> {
 
 impl<O> Parked<O> {
     pub(super) fn new() -> Self {
-        Self { groups: FlatMap::new(), bytes: 0 }
+        Self { groups: BTreeMap::new(), bytes: 0 }
     }
 
     #[inline]
