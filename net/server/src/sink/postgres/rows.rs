@@ -371,6 +371,7 @@ impl<'a> Rows<'a> {
         if !keys.is_empty() && self.delete(&keys).await? > 0 {
             dependencies.check(self.client).await?;
         }
+        // Each entry costs a statement, far more than its insertion.
         let mut removals: FlatMap<&Target<'_>, Vec<&str>> = FlatMap::new();
         let mut puts: FlatMap<&Target<'_>, Vec<(&str, &Columns<'_>)>> = FlatMap::new();
         for change in changes() {
@@ -380,8 +381,10 @@ impl<'a> Rows<'a> {
             }
         }
         // Only some maps of a table may name its schema.
-        let first_map =
-            |index: usize| tables.iter().position(|it| it.map.table.last() == tables[index].map.table.last());
+        let first_map = |index: usize| {
+            let own = &tables[index].map.table;
+            tables.iter().position(|it| it.map.table.ends_with(own) || own.ends_with(&it.map.table))
+        };
         // In the order of the maps. The deletes of all maps of a table come first, because a put may reuse their unique values.
         for (position, table) in tables.iter().enumerate() {
             for (target, keys) in &removals {
