@@ -76,7 +76,7 @@ fn forwarded_commands_stay_in_order_through_moves_splits_and_merges() {
 /// A node holds fewer bytes during a move than the window of commands may have.
 #[test]
 fn large_writes_stay_in_order_through_a_move() {
-    let shape = Shape::three().set("balance", "auto", false).set_text("limits", "request_timeout", "30 s");
+    let shape = Shape::three().set("balance", "auto", false).patient();
     let cluster = Cluster::start(&shape);
     let options = ClientOptions { request_timeout: DEADLINE, ..cluster.client(3) };
     let (mut client, value) = (polling::Client::connect(options).unwrap(), vec![b'v'; 256 << 10]);

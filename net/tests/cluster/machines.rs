@@ -113,8 +113,7 @@ fn streams_and_versioned_keys_are_listed_with_their_counters() {
 
 #[test]
 fn definitions_and_listings_cover_a_partition_that_is_split() {
-    let cluster =
-        Cluster::start(&Shape::three().set("balance", "auto", false).set_text("limits", "request_timeout", "30 s"));
+    let cluster = Cluster::start(&Shape::three().set("balance", "auto", false).patient());
     let (sensors, threshold) = (sensors(50), std::cell::Cell::new(100));
     let check = || {
         let mut client = connect(&cluster, 2);

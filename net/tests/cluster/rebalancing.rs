@@ -107,7 +107,7 @@ fn a_cluster_grows_to_five_nodes_and_shrinks_again_under_load() {
 #[test]
 fn coherent_and_quorum_requests_see_no_error_while_the_leader_moves() {
     let shape = Shape::three().core(&[1, 2, 3]).set("balance", "auto", false);
-    let cluster = Cluster::start(&shape.set_text("limits", "request_timeout", "30 s"));
+    let cluster = Cluster::start(&shape.patient());
     let is_over = &AtomicBool::new(false);
     std::thread::scope(|scope| {
         for node in 1..=3 {

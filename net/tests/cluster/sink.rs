@@ -33,7 +33,7 @@ const RECONNECT: &str =
 
 /// Adds a database, and a long timeout: the sink thread has the lowest priority, so on a busy machine it is slow.
 pub(crate) fn with_sink(shape: Shape, address: &str) -> Shape {
-    shape.set_text("sink", "database", address).set_text("limits", "request_timeout", "30 s")
+    shape.set_text("sink", "database", address).patient()
 }
 
 fn alone(address: &str) -> Shape {

@@ -13,7 +13,8 @@ use super::resp::Reply;
 
 #[test]
 fn writes_through_a_handle_outlive_the_embedded_member() {
-    let cluster = Cluster::launch(&Shape::three().small_log().cpus(&[2, 1, 1]).partitions(6), &[false, true, true]);
+    let cluster =
+        Cluster::launch(&Shape::three().small_log().patient().cpus(&[2, 1, 1]).partitions(6), &[false, true, true]);
     let text = std::fs::read_to_string(cluster.folder().join("node-1.toml")).unwrap();
     let node = Node::start(Config::from_text("node.toml", &text).build().unwrap(), Birth::Create).unwrap();
     let handle = node.handle();

@@ -7,7 +7,7 @@ use super::resp::Reply;
 use super::running::quorate;
 
 fn start_with_key(shape: Shape) -> Cluster {
-    let cluster = Cluster::start(&shape.small_log().set_text("limits", "request_timeout", "30 s"));
+    let cluster = Cluster::start(&shape.small_log().patient());
     assert_eq!(cluster.connect(1).ask_line("SET k kept"), Reply::ok());
     cluster
 }

@@ -8,8 +8,9 @@ use super::load::Load;
 
 #[test]
 fn nodes_and_clients_use_unix_sockets_also_after_a_crash() {
-    let mut cluster =
-        Cluster::start(&Shape::three().small_log().io(&["mio", "auto", "auto"]).cpus(&[2, 2, 1]).unix_sockets());
+    let mut cluster = Cluster::start(
+        &Shape::three().small_log().patient().io(&["mio", "auto", "auto"]).cpus(&[2, 2, 1]).unix_sockets(),
+    );
     let options = |id: u16| {
         let address = format!("unix:{}", cluster.native_socket(id).display());
         ClientOptions { addresses: vec![address], ..cluster.client(id) }

@@ -100,6 +100,11 @@ impl Shape {
         limited.set_text("node", "log_memory", "4 MiB")
     }
 
+    /// Lets requests outlast a stall of the machine.
+    pub(crate) fn patient(self) -> Self {
+        self.set_text("limits", "request_timeout", "30 s")
+    }
+
     /// Sets the host name that nodes use for their peers.
     pub(crate) fn peers_at(self, host: &'static str) -> Self {
         Self { host, ..self }
