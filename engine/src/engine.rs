@@ -432,6 +432,7 @@ impl Engine {
     }
 
     /// Whether a request to `group` would be taken here: this replica leads it, or is about to.
+    #[inline]
     #[must_use]
     pub fn leads(&self, group: GroupId) -> bool {
         self.position(group).is_some_and(|position| self.groups[position].leads())
@@ -508,6 +509,7 @@ impl Engine {
 
     // ---- private ----
 
+    #[inline]
     fn position(&self, group: GroupId) -> Option<usize> {
         self.positions.get(group)
     }

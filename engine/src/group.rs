@@ -703,6 +703,7 @@ impl Group {
         self.diverged.is_some()
     }
 
+    #[inline]
     pub(crate) fn leads(&self) -> bool {
         matches!(self.role, Role::Leader(_))
     }

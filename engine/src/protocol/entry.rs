@@ -222,6 +222,7 @@ impl<'a> Entry<'a> {
     ///
     /// # Errors
     /// `Checksum`: header or body is not what was written.
+    #[inline]
     pub fn verify(&self) -> Result<(), EntryError> {
         let computed = checksum(&self.raw[..HEADER_BYTES + self.header.body_len as usize]);
         if computed != self.header.crc32c {
@@ -315,6 +316,7 @@ impl<'a> Entries<'a> {
 impl<'a> Iterator for Entries<'a> {
     type Item = Result<Entry<'a>, EntryError>;
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         if self.rest.is_empty() {
             return None;

@@ -274,6 +274,7 @@ impl Shared {
     }
 
     /// Whether a pause holds a command back at `now_us`, microseconds since the Unix epoch.
+    #[inline]
     #[must_use]
     pub(crate) fn pause_holds(&self, is_write: bool, now_us: u64) -> bool {
         self.pause_until_us.load(Ordering::Relaxed) > now_us

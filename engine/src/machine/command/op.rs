@@ -166,6 +166,7 @@ impl Op {
     }
 
     /// Whether the answer depends on nothing but what is kept under the keys: neither on the time nor on what stands beside them.
+    #[inline]
     #[must_use]
     pub fn reads_keys(self) -> bool {
         (Self::Get as u8..=Self::HashFieldLength as u8).contains(&(self as u8)) && self != Self::TimeToLive

@@ -388,6 +388,7 @@ impl Kv {
         &self.coverage
     }
 
+    #[inline]
     pub(crate) fn table(&self, slot: Slot) -> &SlotKeys {
         &self.tables[self.position(slot)]
     }
@@ -401,6 +402,7 @@ impl Kv {
         (self.slots.first.0..).map(Slot).zip(&self.tables)
     }
 
+    #[inline]
     fn position(&self, slot: Slot) -> usize {
         assert!(self.slots.contains(slot), "{slot:?} is outside of {:?}", self.slots);
         usize::from(slot.0 - self.slots.first.0)

@@ -148,6 +148,7 @@ impl<'a> Command<'a> {
     }
 
     /// Returns the command to execute, without its envelope.
+    #[inline]
     #[must_use]
     pub fn executed(&self) -> Self {
         self.inner().unwrap_or(*self)

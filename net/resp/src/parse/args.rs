@@ -46,6 +46,7 @@ impl<'a> Args<'a> {
     }
 
     /// Returns the argument at `index`, from 0 (the name).
+    #[inline]
     #[must_use]
     pub fn get(self, index: usize) -> Option<&'a [u8]> {
         self.ranges.get(index).map(|&range| slice(self.bytes, range))
@@ -93,6 +94,7 @@ impl std::ops::Index<usize> for Args<'_> {
     }
 }
 
+#[inline]
 fn slice(bytes: &[u8], (start, end): (u32, u32)) -> &[u8] {
     &bytes[start as usize..end as usize]
 }

@@ -71,6 +71,7 @@ impl Parts {
     }
 
     /// Resets the buffer for the next request.
+    #[inline]
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.bytes.shrink_to(KEPT_BYTES_MAX);
@@ -101,6 +102,7 @@ impl Parts {
     ///
     /// # Panics
     /// If `n` is out of range.
+    #[inline]
     #[must_use]
     pub fn get(&self, n: usize) -> Part<'_> {
         let start = n.checked_sub(1).map_or(0, |before| self.ends[before].1);

@@ -171,6 +171,7 @@ impl Facts {
     }
 
     /// Returns the CPU of a node with `cpu_count` CPUs on which `group` lives.
+    #[inline]
     #[must_use]
     pub fn cpu_of(group: GroupId, cpu_count: u16) -> CpuId {
         let cpu = group.0 % u32::from(cpu_count.max(1));

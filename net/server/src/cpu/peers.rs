@@ -223,6 +223,7 @@ impl Peers {
     }
 
     /// As [`Peers::conn_for`], but only if this incarnation is connected. Its messages must not reach a later one.
+    #[inline]
     pub(crate) fn conn_to(&self, peer: ReplicaId, group: GroupId) -> Option<ConnId> {
         let node = self.nodes.iter().find(|known| known.node == peer.node)?;
         node.known.filter(|(incarnation, _)| *incarnation == peer.incarnation)?;

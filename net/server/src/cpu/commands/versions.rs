@@ -157,6 +157,7 @@ fn show<'a>(command: &Command<'a>) -> Option<LogArgs<'a>> {
     Some(describe_entry(command)?.into_iter().map(Cow::Owned).collect())
 }
 
+#[inline]
 fn one(request: &Encoded, parts: &mut Parts) -> Result<Plan, PlanError> {
     parts.push_extension(request)?;
     Ok(Plan::Parts { level: Level::Commit, shape: Shape::Reply })

@@ -39,6 +39,7 @@ impl Meta {
     }
 
     /// Writes what goes before the reply. Cost: no allocation beside what `out` takes.
+    #[inline]
     pub(crate) fn write(self, out: &mut Encoder<'_, Vec<u8>>) {
         let Self::At(Position { group, loss_gen, id: EntryId { epoch, index } }) = self else { return };
         if out.attribute(4) {

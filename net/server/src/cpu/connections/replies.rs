@@ -249,6 +249,7 @@ impl Replies {
     }
 
     /// Returns how many bytes wait for earlier replies, or for other answers, except those of the request at `sequence`.
+    #[inline]
     pub(crate) fn held_beside(&mut self, sequence: u64) -> usize {
         let own = self.waiting(sequence).map_or(0, |waiting| waiting.parts.bytes());
         self.held.bytes - own
@@ -269,6 +270,7 @@ impl Replies {
     }
 
     /// Adds a request in flight and returns its sequence number.
+    #[inline]
     pub(crate) fn add(&mut self, mut waiting: Waiting) -> u64 {
         waiting.is_wanted &= !self.is_muted;
         self.session.begin(waiting.effect);
@@ -303,6 +305,7 @@ impl Replies {
 
     /// Takes the answer to part `part` of the request at `sequence`. Returns whether that was the last one; `None` if there is
     /// no such request. Of answers that come to more than `bytes_max` none is kept.
+    #[inline]
     pub(crate) fn record(
         &mut self,
         sequence: u64,
@@ -345,12 +348,14 @@ impl Replies {
     }
 
     /// Whether the log position of each answer to the request at `sequence` is needed.
+    #[inline]
     pub(crate) fn wants_positions(&mut self, sequence: u64) -> bool {
         self.session.has_token() || self.waiting(sequence).is_some_and(|waiting| waiting.meta != Meta::Unwanted)
     }
 
     /// Has the next response to the request at `sequence` stand for `count` parts, from its own on. If those are all, and it `fits`
     /// the limit of a reply, the reply is written from it without a copy.
+    #[inline]
     pub(crate) fn join(&mut self, sequence: u64, count: usize, fits: bool) {
         let Some(Waiting { parts, .. }) = self.waiting(sequence) else { return };
         match parts {
@@ -396,6 +401,7 @@ impl Replies {
     }
 
     /// Removes the first reply, which has just been written.
+    #[inline]
     pub(crate) fn pop_first(&mut self) {
         if let Some(reply) = self.queue.pop_front() {
             self.first += 1;
@@ -407,6 +413,7 @@ impl Replies {
     }
 
     /// Keeps a reply that is not the first.
+    #[inline]
     pub(crate) fn set_ready(&mut self, sequence: u64, bytes: Vec<u8>) {
         let Some(position) = sequence.checked_sub(self.first).and_then(|position| usize::try_from(position).ok())
         else {
@@ -423,6 +430,7 @@ impl Replies {
     }
 
     /// Takes the first reply if it is ready.
+    #[inline]
     pub(crate) fn take_ready(&mut self) -> Option<Vec<u8>> {
         if !matches!(self.queue.front(), Some(Reply::Ready(_))) {
             return None;
@@ -447,6 +455,7 @@ impl Replies {
     }
 
     /// Gives back the buffer of a reply that has left.
+    #[inline]
     pub(crate) fn recycle(&mut self, mut buffer: Vec<u8>) {
         if self.spare.len() < SPARE_MAX && buffer.capacity() <= SPARE_BYTES_MAX {
             buffer.clear();

@@ -85,6 +85,7 @@ impl Conns {
         }
     }
 
+    #[inline]
     pub(crate) fn resp_mut(&mut self, id: ConnId) -> Option<&mut Resp> {
         match self.get_mut(id) {
             Some(Conn::Resp(resp)) => Some(resp),
@@ -92,6 +93,7 @@ impl Conns {
         }
     }
 
+    #[inline]
     pub(crate) fn native_mut(&mut self, id: ConnId) -> Option<&mut Native> {
         match self.get_mut(id) {
             Some(Conn::Native(native)) => Some(native),

@@ -52,6 +52,7 @@ impl WriteOptions {
 
     /// Writes the command to `out` in an envelope with its token and request id, if it needs one. Returns whether it
     /// did. `fence` overrides the connection's token.
+    #[inline]
     pub(crate) fn wrap(&self, bytes: &[u8], fence: Option<EntryId>, request: Option<&[u8]>, out: &mut Vec<u8>) -> bool {
         if self.tokens.is_empty() && fence.is_none() && request.is_none() {
             return false;

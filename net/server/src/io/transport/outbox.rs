@@ -254,6 +254,7 @@ impl Outbox {
     }
 
     /// Returns the number of unsent bytes queued on `conn`, or 0 for a stale id.
+    #[inline]
     #[must_use]
     pub fn queued_bytes(&self, conn: ConnId) -> usize {
         match self.entries.get(conn.index()) {
@@ -545,6 +546,7 @@ impl Entry {
         }
     }
 
+    #[inline]
     fn queued(&self) -> usize {
         self.output.len() + self.lent + self.layered.as_ref().map_or(0, |layered| layered.wire.len())
     }
