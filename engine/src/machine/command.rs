@@ -209,6 +209,7 @@ impl<'a> Command<'a> {
     ///
     /// # Errors
     /// Everything but the inside of the items is checked again, because it costs next to nothing.
+    #[inline]
     pub fn decode(bytes: &'a [u8]) -> Result<Self, CommandError> {
         let Some((head, rest)) = bytes.split_at_checked(HEAD_BYTES) else {
             return Err(CommandError::Short { len: bytes.len() });

@@ -21,6 +21,7 @@ pub trait ReplyBuffer {
 }
 
 impl ReplyBuffer for Vec<u8> {
+    #[inline]
     fn extend_from_slice(&mut self, bytes: &[u8]) {
         Vec::extend_from_slice(self, bytes);
     }
@@ -174,6 +175,7 @@ impl<'a, B: ReplyBuffer + ?Sized> Encoder<'a, B> {
     }
 
     /// A bulk string.
+    #[inline]
     pub fn bulk(&mut self, value: &[u8]) {
         self.length(b'$', value.len());
         self.out.extend_from_slice(value);
@@ -295,6 +297,7 @@ impl<'a, B: ReplyBuffer + ?Sized> Encoder<'a, B> {
         self.out.extend_from_slice(reply);
     }
 
+    #[inline]
     fn length(&mut self, kind: u8, len: usize) {
         // Most are short, and a line of a fixed size is appended without a call.
         match u8::try_from(len) {

@@ -438,7 +438,12 @@ fn read_short_length(bytes: &[u8], at: usize) -> Option<(usize, usize)> {
 /// Reads a decimal number that ends with CR LF, starting at `start`. `None`: not enough bytes to tell.
 ///
 /// As Redis does, refuses a plus sign, leading zeros and an empty number, so each number has one spelling.
+#[inline(always)]
 fn read_length(bytes: &[u8], start: usize) -> Option<(Length, usize)> {
+    // Most commands have fewer than ten arguments.
+    if let Some([digit @ b'0'..=b'9', b'\r', b'\n', ..]) = bytes.get(start..) {
+        return Some((Length::Value(i64::from(digit - b'0')), start + 3));
+    }
     let mut at = start;
     let negative = *bytes.get(at)? == b'-';
     if negative {

@@ -153,7 +153,7 @@ pub type Planner = fn(&Request<'_>, &mut Parts) -> Result<Plan, PlanError>;
 
 impl CommandRow {
     /// Runs its planner; a command without one is not a data command.
-    #[inline]
+    #[inline(always)]
     pub fn plan(&'static self, args: Args<'_>, context: &Context, parts: &mut Parts) -> Result<Plan, PlanError> {
         parts.clear();
         let Some(planner) = self.planner else { return Ok(Plan::Elsewhere) };

@@ -458,6 +458,7 @@ fn live<O>(rows: &[Row<O>], token: Token) -> Option<&Row<O>> {
     rows.get(index_of(token)).filter(|row| u64::from(row.generation) == token.0 >> 32 && row.request.is_some())
 }
 
+#[inline]
 fn index_of(token: Token) -> usize {
     usize::try_from(token.0 & u64::from(u32::MAX)).expect("32 bits")
 }

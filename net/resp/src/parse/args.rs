@@ -53,6 +53,7 @@ impl<'a> Args<'a> {
     }
 
     /// Returns the name of the command.
+    #[inline]
     #[must_use]
     pub fn first(self) -> Option<&'a [u8]> {
         self.get(0)

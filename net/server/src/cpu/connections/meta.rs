@@ -41,7 +41,14 @@ impl Meta {
     /// Writes what goes before the reply. Cost: no allocation beside what `out` takes.
     #[inline]
     pub(crate) fn write(self, out: &mut Encoder<'_, Vec<u8>>) {
-        let Self::At(Position { group, loss_gen, id: EntryId { epoch, index } }) = self else { return };
+        if let Self::At(position) = self {
+            Self::write_position(position, out);
+        }
+    }
+
+    #[inline(never)]
+    fn write_position(position: Position, out: &mut Encoder<'_, Vec<u8>>) {
+        let Position { group, loss_gen, id: EntryId { epoch, index } } = position;
         if out.attribute(4) {
             for (name, value) in
                 [("group", u64::from(group.0)), ("epoch", epoch.0), ("index", index.0), ("loss_gen", loss_gen)]

@@ -104,7 +104,7 @@ pub(crate) struct Waiting {
 
 impl Waiting {
     /// Writes the reply once all answers are there.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn write_reply(
         &self,
         response: &Response<'_>,
@@ -212,6 +212,7 @@ impl Drop for Held {
 
 impl Parts {
     /// Returns the parts of a request with `count` of them, none of which has been answered.
+    #[inline]
     pub(crate) fn of(count: usize) -> Self {
         if count == 1 { Self::One } else { Self::all_of(count) }
     }
@@ -270,11 +271,10 @@ impl Replies {
     }
 
     /// Adds a request in flight and returns its sequence number.
-    #[inline]
-    pub(crate) fn add(&mut self, mut waiting: Waiting) -> u64 {
-        waiting.is_wanted &= !self.is_muted;
+    #[inline(always)]
+    pub(crate) fn add(&mut self, waiting: Waiting) -> u64 {
         self.session.begin(waiting.effect);
-        self.queue.push_back(Reply::Waiting(waiting));
+        self.queue.push_back(Reply::Waiting(Waiting { is_wanted: waiting.is_wanted && !self.is_muted, ..waiting }));
         self.first + self.queue.len() as u64 - 1
     }
 
@@ -305,7 +305,7 @@ impl Replies {
 
     /// Takes the answer to part `part` of the request at `sequence`. Returns whether that was the last one; `None` if there is
     /// no such request. Of answers that come to more than `bytes_max` none is kept.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn record(
         &mut self,
         sequence: u64,
@@ -403,46 +403,36 @@ impl Replies {
     /// Removes the first reply, which has just been written.
     #[inline]
     pub(crate) fn pop_first(&mut self) {
-        if let Some(reply) = self.queue.pop_front() {
-            self.first += 1;
-            if let Reply::Waiting(waiting) = reply {
-                self.held.remove(waiting.parts.bytes());
-                self.session.end(waiting.effect);
-            }
-        }
+        self.set_ready(self.first, Vec::new());
+        self.take_ready();
     }
 
     /// Keeps a reply that is not the first.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn set_ready(&mut self, sequence: u64, bytes: Vec<u8>) {
         let Some(position) = sequence.checked_sub(self.first).and_then(|position| usize::try_from(position).ok())
         else {
             return;
         };
-        let len = bytes.len();
-        if let Some(reply) = self.queue.get_mut(position)
-            && let Reply::Waiting(waiting) = core::mem::replace(reply, Reply::Ready(bytes))
-        {
-            self.held.add(len);
+        let Some(reply) = self.queue.get_mut(position) else { return };
+        if let Reply::Waiting(waiting) = reply {
+            self.held.add(bytes.len());
             self.held.remove(waiting.parts.bytes());
             self.session.end(waiting.effect);
         }
+        *reply = Reply::Ready(bytes);
     }
 
     /// Takes the first reply if it is ready.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn take_ready(&mut self) -> Option<Vec<u8>> {
-        if !matches!(self.queue.front(), Some(Reply::Ready(_))) {
-            return None;
-        }
+        let Some(Reply::Ready(bytes)) = self.queue.front_mut() else { return None };
+        let bytes = core::mem::take(bytes);
+        // It owns nothing now, and dropping it would first copy all of its bytes.
+        core::mem::forget(self.queue.pop_front());
         self.first += 1;
-        match self.queue.pop_front() {
-            Some(Reply::Ready(bytes)) => {
-                self.held.remove(bytes.len());
-                Some(bytes)
-            }
-            Some(Reply::Waiting(_)) | None => None,
-        }
+        self.held.remove(bytes.len());
+        Some(bytes)
     }
 
     /// Frees the spare buffers, and the capacity of a pipeline that has ended.

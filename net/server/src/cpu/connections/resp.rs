@@ -201,7 +201,7 @@ impl Resp {
     }
 
     /// Records where the response to one part of a request stands in the log. Returns how the reply is made.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn record(
         &mut self,
         env: &Env,

@@ -83,7 +83,7 @@ pub(crate) fn shard_groups(env: &Env, table: &RoutingTable) -> impl Iterator<Ite
 }
 
 /// Restricts the plan of a command to the scope of the connection.
-#[inline]
+#[inline(always)]
 pub(crate) fn narrow(
     cpu: (&Env, &RoutingTable),
     resp: &mut Resp,

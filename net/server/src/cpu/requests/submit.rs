@@ -150,7 +150,7 @@ fn block(
 }
 
 impl<'a> Planned<'a> {
-    #[inline]
+    #[inline(always)]
     fn reserve_reply(&self, now: Instant, resp: &mut Resp, effect: Effect, (finish, count): (Finish, usize)) -> u64 {
         let record = resp.session.record();
         let has_script = resp.is_tracking && self.commands().any(|command| evaluation::has_script(&command));
@@ -165,7 +165,11 @@ impl<'a> Planned<'a> {
             is_lookup: self.row.has(Property::Lookup),
             meta: Meta::begin(record.has_meta),
             started: (!self.row.flags.contains(Flags::BLOCKING)).then(|| Started::new(now, self.row, self.key)),
-            ..Waiting::new(finish, ReplyParts::of(count))
+            finish,
+            parts: ReplyParts::of(count),
+            is_wanted: true,
+            kept: Vec::new(),
+            script: None,
         });
         let reads_keys = || self.returns_values() && self.commands().any(|read| read.read_keys().next().is_some());
         if has_script || (resp.is_tracking && reads_keys()) {
