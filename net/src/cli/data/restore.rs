@@ -36,8 +36,6 @@ pub(in crate::cli) struct Arguments {
 pub(in crate::cli) fn run(machines: Machines, Arguments { dir, flags }: &Arguments) -> Result<Exit, Failure> {
     let facts = Facts::new(flags.load().build()?, clock::now()).map_err(|error| failed(error.into()))?;
     let (facts, mut catalog) = (facts.with_machines(machines), Catalog::open(dir).map_err(failed)?);
-    // The cluster of the backup may itself have been restored.
-    catalog.core_keys.retain(|(key, _)| key != unstored::WARNING_KEY);
     if let Some(warning) = catalog.warning(facts.engine.machines()).map_err(failed)? {
         unstored::warn(&warning);
         catalog.core_keys.push((unstored::WARNING_KEY.to_owned(), warning.into_bytes()));

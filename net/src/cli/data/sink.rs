@@ -109,12 +109,12 @@ fn load(Load { timeout, allow_absent, endpoint }: &Load) -> Result<Exit, Failure
         let slot_count: usize = restored.iter().map(|group| (group.slots[0]..=group.slots[1]).len()).sum();
         if slot_count == usize::from(SLOT_COUNT) && survey.sum(|node| node.unrestored) == 0 {
             bar.finish_and_clear();
+            repeat_restore_warning(endpoint);
             if survey.sum(|node| node.partial) > first.sum(|node| node.partial) {
                 let why = "all stored rows were loaded, but keys may be missing: the copy of some groups was \
                            unfinished; the nodes' logs name them";
                 return Err(Failure::new(Exit::Failed, anyhow!("{why}\n{summary}")));
             }
-            repeat_restore_warning(endpoint);
             write_output(&summary)?;
             return Ok(Exit::Done);
         }
@@ -144,19 +144,12 @@ fn load(Load { timeout, allow_absent, endpoint }: &Load) -> Result<Exit, Failure
     }
 }
 
-/// Warns, once, if the cluster was restored from a backup with writes that no load brings back.
+/// Warns if the cluster was restored from a backup with writes that no load brings back.
 fn repeat_restore_warning(endpoint: &Door) {
-    let ask = |command: &str| {
-        let query: &[&[u8]] = &[command.as_bytes(), unstored::WARNING_KEY.as_bytes()];
-        endpoint.open_for(ANSWER_WITHIN).and_then(|mut asker| asker.ask(query))
-    };
-    match ask("CORE.GET") {
+    let query: &[&[u8]] = &[b"CORE.GET", unstored::WARNING_KEY.as_bytes()];
+    match endpoint.open_for(ANSWER_WITHIN).and_then(|mut asker| asker.ask(query)) {
         Ok(Reply::Nil) => {}
-        Ok(stored) => {
-            unstored::warn(&stored.field("value").text());
-            // If this fails, the next load warns again.
-            let _ = ask("CORE.DEL");
-        }
+        Ok(stored) => unstored::warn(&stored.field("value").text()),
         Err(error) => unstored::warn(&format!("cannot tell whether a restore has dropped unstored writes: {error}")),
     }
 }

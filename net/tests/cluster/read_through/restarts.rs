@@ -194,9 +194,6 @@ fn every_step_of_a_restore_names_the_unstored_writes_that_it_drops() {
         let parts = ["warning:", "2 read-through keys", "\"user:1\"", "\"user:3\""];
         assert!(parts.iter().all(|part| output.contains(part)), "{output}");
     }
-    until("a later load has nothing to warn of", || {
-        (!retry_cli(&cluster, 1, "sink load").contains("warning")).then_some(())
-    });
 }
 
 /// The cluster has had a loss, after which the keys could be mistaken for old copies.
