@@ -118,7 +118,7 @@ impl Recovery {
         self.groups.iter().map(|group| group.replica.key_count()).sum()
     }
 
-    pub(super) fn into_groups(self) -> Vec<SavedGroup> {
+    pub(crate) fn into_groups(self) -> Vec<SavedGroup> {
         self.groups
     }
 

@@ -14,7 +14,7 @@ use crate::base::ids::{NodeId, ReplicaId};
 use crate::base::time::Instant;
 use crate::control::state::Saved;
 use crate::shard::Shard;
-use crate::shard::wal::{Batch, End, Limits, Log, Mode, Tail, Writer};
+use crate::shard::wal::{Batch, End, Limits, Log, Mode, Recovery, Tail, Writer};
 use crate::storage::wal::files::read_batches;
 use crate::storage::wal::tail::SECTOR_BYTES;
 use crate::testing::disk::MemoryDisk;
@@ -164,6 +164,7 @@ impl Sim {
         };
         let (run, nonce) = (ReplicaId { node: id, incarnation: node.incarnation }, node.nonce);
         let flipped = last.filter(|_| plan.has_flips && self.can_lose_disk(id) && self.rng.u8(..3) == 0);
+        let flipped = flipped.filter(|_| !self.is_needed_for_repair(id));
         if let Some(mut batch) = in_flight.filter(|_| flipped.is_none()) {
             let changes = self.rng.u32(..if batch.begins_file || batch.ends_checkpoint { 10 } else { 3 });
             // The first change is the write, and the second its sync.
@@ -191,8 +192,25 @@ impl Sim {
     }
 
     fn can_lose_disk(&self, id: NodeId) -> bool {
-        let is_saved = |node| self.disks.get(&node).is_some_and(|dir| dir.saved != Saved::Part);
-        let has_data = |node| self.nodes[&node].shard.is_some() || is_saved(node);
-        self.core.as_ref().is_some_and(|core| core.can_lose(id, has_data))
+        self.core.as_ref().is_some_and(|core| core.can_lose(id, |node| self.has_acknowledged_data(node)))
+    }
+
+    fn has_acknowledged_data(&self, id: NodeId) -> bool {
+        self.nodes[&id].shard.is_some() || self.disks.get(&id).is_some_and(|dir| dir.saved != Saved::Part)
+    }
+
+    /// Whether a group would depend on a corrupt replica after a power cut, if this node lost its disk.
+    fn is_needed_for_repair(&self, id: NodeId) -> bool {
+        let is_sound = |node: NodeId| self.has_acknowledged_data(node) && !self.would_resume_corrupt(node);
+        self.damaged.is_some() && self.core.as_ref().is_some_and(|core| !core.can_lose(id, is_sound))
+    }
+
+    /// A repaired replica stays corrupt on disk until its new checkpoint is synced.
+    fn would_resume_corrupt(&self, id: NodeId) -> bool {
+        let open = self.nodes[&id].wal.as_ref().map(|wal| &wal.disk);
+        let Some(mut disk) = open.or_else(|| self.disks.get(&id).map(|dir| &dir.disk)).cloned() else { return false };
+        let mut recovery = Recovery::default();
+        recovery.read_after_crash(&mut disk, &self.plan.settings(), |_| true).expect("it was written here");
+        recovery.into_groups().iter().any(|group| !group.is_sound)
     }
 }
