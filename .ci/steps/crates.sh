@@ -32,6 +32,6 @@ lean() {
     local flag
     for flag in quorate_no_scripts quorate_no_postgres; do cargo clippy -p quorate-server -- -D warnings --cfg "$flag"; done
     CXX=false RUSTFLAGS="$lean_flags" CARGO_TARGET_DIR="$builds/lean" \
-        cargo build -p quorate-server --example member --config profile.dev.package.quorate-engine.opt-level=0
+        cargo build -p quorate-server --example member
     QUORATE_LEAN_MEMBER="$builds/lean/debug/examples/member" cargo test --workspace --test cluster -- --ignored lean::
 }
