@@ -209,3 +209,7 @@ fn merged(old: Option<&Stored>, mut new: Stored, unstored: &Unstored) -> Stored 
     }
     new
 }
+
+// The key filter would take these from a public type. It is only called, so a panic cannot leave it half changed.
+impl std::panic::UnwindSafe for Database {}
+impl std::panic::RefUnwindSafe for Database {}
