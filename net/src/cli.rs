@@ -52,7 +52,7 @@ use thiserror::Error;
 
 /// A replicated in-memory store that acknowledges a write once a quorum of nodes holds it.
 #[derive(Debug, Parser)]
-#[command(name = "quorate", version, propagate_version = false, max_term_width = 100)]
+#[command(name = "quorate", version = version::BUILD.as_str(), propagate_version = false, max_term_width = 100)]
 struct Cli {
     #[command(subcommand)]
     command: Command,

@@ -63,7 +63,7 @@ impl Fingerprint {
             cpus: std::thread::available_parallelism().map_or(0, usize::from),
             kernel: read("/proc/sys/kernel/osrelease").trim().to_owned(),
             load_average: average.split_whitespace().take(3).collect::<Vec<_>>().join(" "),
-            commit: env!("QUORATE_PERF_COMMIT").to_owned(),
+            commit: quorate::cli::version::COMMIT.to_owned(),
             build: env!("QUORATE_PERF_BUILD").to_owned(),
             seed,
             command: command_line(),

@@ -67,6 +67,15 @@ fn configuration_reference_is_current() {
 }
 
 #[test]
+fn no_command_cites_a_future_release() {
+    let numbers = |version: &str| version.split('.').map(|part| part.parse().unwrap()).collect::<Vec<u32>>();
+    // Redis commands cite Redis's versions, which begin at 1.0.0.
+    for spec in CATALOG.all().filter(|spec| spec.since.starts_with("0.")) {
+        assert!(numbers(spec.since) <= numbers(crate::version::VERSION), "{} cites {}", spec.name, spec.since);
+    }
+}
+
+#[test]
 fn relative_links_resolve() {
     let docs = fs::read_dir(Path::new(ROOT).join("docs")).unwrap().map(|entry| entry.unwrap().path());
     let pages = docs.filter(|path| path.extension().is_some_and(|extension| extension == "md"));

@@ -3,8 +3,8 @@
 /// The version of this build.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// The commit this was built from: what `QUORATE_COMMIT` said at build time.
-pub const COMMIT: &str = match option_env!("QUORATE_COMMIT") {
+/// The commit of this build, with `+changes` if files were modified. `QUORATE_COMMIT` overrides it at build time.
+pub const COMMIT: &str = match option_env!("BUILT_FROM_COMMIT") {
     Some(commit) => commit,
     None => "unknown",
 };

@@ -121,7 +121,12 @@ pub(super) fn ask_json<T: serde::de::DeserializeOwned>(asker: &mut Asker, questi
 /// See [`AskError`]; [`AskError::NotResp`] for a state that is none.
 pub fn ask_node(asker: &mut Asker) -> Result<Report, AskError> {
     let text = asker.ask_text(&[b"NODE", b"STATUS"])?;
-    Report::parse(&text).map_err(|error| AskError::NotResp {
+    parse_report(&text, asker)
+}
+
+/// Reads the reply that `asker` got to `NODE STATUS`.
+pub(super) fn parse_report(text: &str, asker: &Asker) -> Result<Report, AskError> {
+    Report::parse(text).map_err(|error| AskError::NotResp {
         address: asker.address().to_owned(),
         found: format!("a status that this release cannot read: {error}"),
     })

@@ -1,11 +1,16 @@
 //! `quorate version`.
 
+use std::sync::LazyLock;
+
 use clap::Args;
 use serde_json::json;
 
 use super::terminal::write_output;
 use super::{Exit, Failure};
 pub use quorate_server::version::{COMMIT, VERSION};
+
+/// What `--version` prints after the program's name.
+pub(super) static BUILD: LazyLock<String> = LazyLock::new(|| format!("{VERSION} ({COMMIT})"));
 
 /// Arguments of `quorate version`.
 #[derive(Debug, Args)]

@@ -149,6 +149,10 @@ fn the_version_is_that_of_the_package() {
     let json = quorate(&["version", "--json"], &[]);
     let object: serde_json::Value = serde_json::from_str(&json.output).expect("JSON");
     assert_eq!((json.code, &object["version"]), (Some(0), &env!("CARGO_PKG_VERSION").into()));
+    let commit = object["commit"].as_str().expect("a commit");
+    assert_eq!(quorate(&["--version"], &[]).output, format!("quorate {} ({commit})\n", env!("CARGO_PKG_VERSION")));
+    let is_clone = std::path::Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.git")).exists();
+    assert!(!is_clone || commit != "unknown");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! What `quorate status` and `quorate partition plan` report about a cluster whose nodes or groups differ.
 
+use quorate::cli::version::{COMMIT, VERSION};
 use serde_json::Value;
 
 use super::daemons::{Cluster, Shape, until};
@@ -21,9 +22,27 @@ fn status_shows_the_mode_of_each_node_and_the_weakest_for_the_cluster() {
     assert_eq!(json["durability"], "memory");
     assert_eq!([0, 1, 2].map(|index| &json["nodes"][index]["durability"]), ["sync", "memory", "async"]);
     let text = status(&["status"]);
-    let modes: Vec<_> = text.lines().skip(2).take(4).filter_map(|line| line.split(' ').next_back()).collect();
+    let modes: Vec<_> = text.lines().skip(2).take(4).filter_map(|line| line.split_whitespace().nth(5)).collect();
     assert_eq!(modes, ["DURABILITY", "sync", "memory", "async"]);
     assert!(text.contains("durability memory,"), "{text}");
+}
+
+#[test]
+fn status_and_info_name_the_build_of_each_node() {
+    let cluster = Cluster::start(&Shape::three().small_log().patient().cpus(&[2, 1, 1]));
+    until("the table names three builds", || {
+        (verb(&cluster, &["status"], 1).1.matches(&format!("  {VERSION} ({COMMIT})\n")).count() == 3).then_some(())
+    });
+    until("the JSON names three builds", || {
+        let json: Value = serde_json::from_str(&verb(&cluster, &["status", "--json"], 2).1).ok()?;
+        let is_named = |node: &Value| node["version"] == VERSION && node["commit"] == COMMIT;
+        (0..3).all(|index| is_named(&json["nodes"][index])).then_some(())
+    });
+    let info = cluster.connect(1).ask(&["INFO", "server"]);
+    assert!(
+        super::leases::text(&info).contains(&format!("quorate_version:{VERSION}\r\nquorate_commit:{COMMIT}\r\n")),
+        "{info:?}"
+    );
 }
 
 #[test]

@@ -13,12 +13,12 @@ use crate::render::Shape;
 
 pub(super) static ROWS: &[CommandRow] = &[
     row("waitlist", -2, &[])
-        .docs("0.2.0", "see the subcommands", "A container for commands on the whole waiting list.")
+        .docs("0.1.0", "see the subcommands", "A container for commands on the whole waiting list.")
         .subcommands(&[
-            row("waitlist|help", 2, &[Flags::LOADING, Flags::STALE]).docs("0.2.0", "O(1)", super::HELP_SUMMARY),
+            row("waitlist|help", 2, &[Flags::LOADING, Flags::STALE]).docs("0.1.0", "O(1)", super::HELP_SUMMARY),
             row("waitlist|list", 2, &[Flags::READONLY])
                 .docs(
-                    "0.2.0",
+                    "0.1.0",
                     "O(N) in the requests",
                     "Lists the key, id and state of all pending and retained requests.",
                 )
@@ -28,7 +28,7 @@ pub(super) static ROWS: &[CommandRow] = &[
     row("waitlist.await", -3, &[Flags::READONLY, Flags::BLOCKING])
         .one_key(&[KeyFlags::RO, KeyFlags::ACCESS])
         .docs(
-            "0.2.0",
+            "0.1.0",
             "O(log N) in the requests",
             "Blocks until a request completes or the timeout passes, and returns its state.",
         )
@@ -38,7 +38,7 @@ pub(super) static ROWS: &[CommandRow] = &[
     row("waitlist.cancel", 3, &[Flags::WRITE])
         .one_key(&[KeyFlags::RW, KeyFlags::ACCESS, KeyFlags::UPDATE])
         .docs(
-            "0.2.0",
+            "0.1.0",
             "O(log N) in the requests",
             "Cancels a request if it is still pending, and returns its final state.",
         )
@@ -46,7 +46,7 @@ pub(super) static ROWS: &[CommandRow] = &[
         .planner(waitlist::cancel),
     row("waitlist.confirm", -4, &[Flags::WRITE])
         .one_key(&[KeyFlags::RW, KeyFlags::ACCESS, KeyFlags::UPDATE])
-        .docs("0.2.0", "O(N) in what was said of it", "Records a party's confirmation or rejection of a request.")
+        .docs("0.1.0", "O(N) in what was said of it", "Records a party's confirmation or rejection of a request.")
         .args(&[
             KEY,
             ID,
@@ -58,14 +58,14 @@ pub(super) static ROWS: &[CommandRow] = &[
         .planner(waitlist::confirm),
     row("waitlist.get", 3, &[Flags::READONLY])
         .one_key(&[KeyFlags::RO, KeyFlags::ACCESS])
-        .docs("0.2.0", "O(log N) in the requests", "Returns a request with each party's response.")
+        .docs("0.1.0", "O(log N) in the requests", "Returns a request with each party's response.")
         .args(&[KEY, ID])
         .tips(&[tips::NONDETERMINISTIC])
         .planner(|request, parts| waitlist::ask(PendingQuestion::Get, 0, request, parts)),
     row("waitlist.submit", -6, &[Flags::WRITE])
         .one_key(&[KeyFlags::RW, KeyFlags::ACCESS, KeyFlags::UPDATE])
         .docs(
-            "0.2.0",
+            "0.1.0",
             "O(log N) in the requests",
             "Submits a request that stays pending until enough parties confirm it.",
         )
@@ -89,7 +89,7 @@ pub(super) static ROWS: &[CommandRow] = &[
     row("waitlist.why", 3, &[Flags::READONLY])
         .one_key(&[KeyFlags::RO, KeyFlags::ACCESS])
         .docs(
-            "0.2.0",
+            "0.1.0",
             "O(N) in what was said of it",
             "Returns which conditions of a request are met, and which are not.",
         )

@@ -1,5 +1,6 @@
 //! `quorate status`: the state of a cluster, asked of all its nodes.
 
+mod build;
 mod links;
 mod modes;
 mod table;
@@ -8,16 +9,17 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use clap::Args;
-use quorate_engine::cold::ColdCollect as _;
 use quorate_engine::control::tolerance::Tolerance;
+use quorate_engine::flat::FlatMap;
 use quorate_server::report::{Answer, Report};
 use serde_json::Value;
 
 use crate::cli::endpoint::Door;
-use crate::cli::nodes::ask_json;
+use crate::cli::nodes::{ask_json, parse_report};
 use crate::cli::resp_client::{AskError, Asker};
 use crate::cli::terminal::{Paint, Stream, escaped, write_output};
 use crate::cli::{Exit, Failure};
+use build::Build;
 use links::Links;
 use modes::Modes;
 
@@ -40,7 +42,7 @@ pub struct Arguments {
 /// # Errors
 /// [`Exit::Unreachable`] if the node does not answer, [`Exit::Failed`] if it refuses.
 pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
-    let (asked, answers) = ask_nodes(&arguments.endpoint).map_err(failure)?;
+    let Survey { asked, answers, builds } = ask_nodes(&arguments.endpoint).map_err(failure)?;
     let modes = Modes::of(&asked, &answers);
     let mut report = asked.join(&answers);
     if let Some(weakest) = modes.weakest(&report.groups) {
@@ -55,6 +57,8 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
         let mut json = serde_json::to_value(&report).map_err(|error| Failure::new(Exit::Failed, error))?;
         for (index, node) in report.nodes.iter().enumerate() {
             json["nodes"][index]["durability"] = modes.get(node.id).into();
+            json["nodes"][index]["version"] = builds.get(&node.id).map(|build| build.version.as_str()).into();
+            json["nodes"][index]["commit"] = builds.get(&node.id).map(|build| build.commit.as_str()).into();
         }
         for name in ["tolerates", "tolerance", "core_nodes", "links"] {
             json[name] = core[name].clone();
@@ -62,7 +66,7 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
         json.to_string()
     } else {
         let paint = Paint::of(Stream::Output);
-        table::render(&report, &modes, paint) + &links.render(paint) + &tolerance(&core).unwrap_or_default()
+        table::render(&report, &modes, &builds, paint) + &links.render(paint) + &tolerance(&core).unwrap_or_default()
     };
     write_output(&text)?;
     Ok(if report.is_serving() && !links.has_cut() { Exit::Done } else { Exit::NoQuorum })
@@ -99,12 +103,19 @@ pub(in crate::cli) fn ask_expected_node(asker: &mut Asker, expected: Option<(&st
 
 /// Asks one node, then at the same time all the nodes it knows, and puts the answers together.
 pub(in crate::cli) fn ask_cluster(endpoint: &Door) -> Result<Report, AskError> {
-    ask_nodes(endpoint).map(|(report, answers)| report.join(&answers))
+    ask_nodes(endpoint).map(|survey| survey.asked.join(&survey.answers))
 }
 
-/// Returns the report of the given node, and the answers of the others.
-fn ask_nodes(endpoint: &Door) -> Result<(Report, BTreeMap<u16, Answer>), AskError> {
-    let mut report = ask_node(&mut endpoint.open()?)?;
+struct Survey {
+    /// The report of the node that the user named.
+    asked: Report,
+    /// Those of the other nodes.
+    answers: BTreeMap<u16, Answer>,
+    builds: FlatMap<u16, Build>,
+}
+
+fn ask_nodes(endpoint: &Door) -> Result<Survey, AskError> {
+    let NodeStatus { mut report, build } = ask_status(&mut endpoint.open()?)?;
     let own = report.node;
     for node in &mut report.nodes {
         if node.id == own && !is_reachable(&node.address) {
@@ -113,24 +124,40 @@ fn ask_nodes(endpoint: &Door) -> Result<(Report, BTreeMap<u16, Answer>), AskErro
     }
     let others: Vec<(u16, String)> =
         report.nodes.iter().filter(|node| node.id != own).map(|node| (node.id, node.address.clone())).collect();
-    let answers: BTreeMap<u16, Answer> = std::thread::scope(|scope| {
+    let mut builds: FlatMap<u16, Build> = build.map(|build| (own, build)).into_iter().collect();
+    let mut answers = BTreeMap::new();
+    std::thread::scope(|scope| {
         let asked: Vec<_> =
             others.iter().map(|(id, address)| (*id, scope.spawn(move || ask_other(*id, address, endpoint)))).collect();
-        let joined = asked
-            .into_iter()
-            .map(|(id, thread)| (id, thread.join().unwrap_or_else(|_| Err("the status query panicked".to_owned()))));
-        joined.cold_collect()
+        for (id, thread) in asked {
+            let mut status = thread.join().unwrap_or_else(|_| Err("the status query panicked".to_owned()));
+            if let Some(build) = status.as_mut().ok().and_then(|status| status.build.take()) {
+                builds.insert(id, build);
+            }
+            answers.insert(id, status.map(|status| status.report));
+        }
     });
-    Ok((report, answers))
+    Ok(Survey { asked: report, answers, builds })
 }
 
-fn ask_other(id: u16, address: &str, endpoint: &Door) -> Answer {
-    let asked = endpoint.open_at(address, TIMEOUT).and_then(|mut asker| ask_node(&mut asker));
-    match asked {
-        Ok(report) if report.node == id => Ok(report),
-        Ok(report) => Err(format!("{address}: node {} of cluster {} answers there", report.node, report.cluster)),
+fn ask_other(id: u16, address: &str, endpoint: &Door) -> Result<NodeStatus, String> {
+    match endpoint.open_at(address, TIMEOUT).and_then(|mut asker| ask_status(&mut asker)) {
+        Ok(status) if status.report.node == id => Ok(status),
+        Ok(NodeStatus { report, .. }) => {
+            Err(format!("{address}: node {} of cluster {} answers there", report.node, report.cluster))
+        }
         Err(error) => Err(error.to_string()),
     }
+}
+
+struct NodeStatus {
+    report: Report,
+    build: Option<Build>,
+}
+
+fn ask_status(asker: &mut Asker) -> Result<NodeStatus, AskError> {
+    let text = asker.ask_text(&[b"NODE", b"STATUS"])?;
+    Ok(NodeStatus { report: parse_report(&text, asker)?, build: Build::of(&text) })
 }
 
 /// Whether others can connect to an address: a node that listens everywhere tells no address of its own.

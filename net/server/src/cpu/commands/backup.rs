@@ -16,12 +16,12 @@ pub(super) static FAMILY: Family = Family::of(ROWS);
 
 static ROWS: &[CommandRow] = &[
     row("backup.read", -2, &[Flags::ADMIN])
-        .docs("0.2.0", "O(1)", "Returns a page of the group that holds a slot, from its leader: first slot, last slot, next cursor, bytes.")
+        .docs("0.1.0", "O(1)", "Returns a page of the group that holds a slot, from its leader: first slot, last slot, next cursor, bytes.")
         .args(&[Argument::integer("slot"), Argument::string("cursor").optional()])
         .handler(&Handler(read_page))
         .needs(|_, check| only([READ_ALL], check)),
     row("backup.keys", 2, &[Flags::ADMIN])
-        .docs("0.2.0", "O(1)", "Returns the next keys of the consistent core after this one, as JSON.")
+        .docs("0.1.0", "O(1)", "Returns the next keys of the consistent core after this one, as JSON.")
         .args(&[Argument::string("after")])
         .handler(&Handler(read_keys))
         .needs(|_, check| only([READ_ALL], check)),

@@ -17,7 +17,7 @@ static ROWS: &[CommandRow] = &[
     CommandRow::new("client|ordered", 3, Group::Quorate)
         .flags(&[Flags::LOADING, Flags::STALE])
         .category(Categories::CONNECTION.with(Categories::QUORATE))
-        .docs("0.2.0", "O(1)", "Makes each command on this connection wait until the previous one has completed.")
+        .docs("0.1.0", "O(1)", "Makes each command on this connection wait until the previous one has completed.")
         .args(&[Argument::one_of("status", &[Argument::word("on", "ON"), Argument::word("off", "OFF")])])
         .handler(&Handler(set_ordered)),
     CommandRow::new("client|unblock", -3, Group::Connection)

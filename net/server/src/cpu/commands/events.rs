@@ -28,7 +28,7 @@ pub(super) static FAMILY: Family = Family { metrics: add_metrics, log_args: show
 static ROWS: &[CommandRow] = &[
     write("event.add", -4)
         .docs(
-            "0.2.0",
+            "0.1.0",
             "O(log N) in the held events",
             "Adds an event, to be released in timestamp order after its dependencies.",
         )
@@ -48,7 +48,7 @@ static ROWS: &[CommandRow] = &[
         .properties(&[Property::Nests, Property::MayCompile]),
     write("event.config", -2)
         .docs(
-            "0.2.0",
+            "0.1.0",
             "O(N) in the events evicted",
             "Creates a stream or changes its options; without options, returns them.",
         )
@@ -67,35 +67,35 @@ static ROWS: &[CommandRow] = &[
         ])
         .planner(configure),
     write("event.drop", 2)
-        .docs("0.2.0", "O(N) in the events", "Deletes a stream with its held events.")
+        .docs("0.1.0", "O(N) in the events", "Deletes a stream with its held events.")
         .args(&[STREAM])
         .planner(|request, parts| submit(events::drop_stream(request.key()), Level::Commit, parts)),
     read("event.late", -3, &[Flags::READONLY, Flags::BLOCKING])
         .docs(
-            "0.2.0",
+            "0.1.0",
             "O(N) in the events returned",
             "Reads the side list: late events, missing dependencies and skipped gaps.",
         )
         .args(&[STREAM, CURSOR, COUNT, BLOCK])
         .planner(|request, parts| read_list(List::Side, request, parts)),
     read("event.pending", -2, &[Flags::READONLY])
-        .docs("0.2.0", "O(N log N) in the events returned", "Returns a stream's counters and its earliest held events.")
+        .docs("0.1.0", "O(N log N) in the events returned", "Returns a stream's counters and its earliest held events.")
         .args(&[STREAM, COUNT])
         .planner(pending),
     read("event.read", -3, &[Flags::READONLY, Flags::BLOCKING])
-        .docs("0.2.0", "O(N) in the events returned", "Reads released events in order.")
+        .docs("0.1.0", "O(N) in the events returned", "Reads released events in order.")
         .args(&[STREAM, CURSOR, COUNT, BLOCK])
         .planner(|request, parts| read_list(List::Applied, request, parts)),
     write("event.watermark", -2)
         .docs(
-            "0.2.0",
+            "0.1.0",
             "O(N) in the sources",
             "Returns a stream's watermark, optionally after a heartbeat from a source.",
         )
         .args(&[STREAM, Argument::block("heartbeat", &[TIMESTAMP, SOURCE]).optional()])
         .planner(watermark),
     read("event.why", -3, &[Flags::READONLY, Flags::BLOCKING])
-        .docs("0.2.0", "O(log N) in the events", "Returns an event with its state and the reason for its delay.")
+        .docs("0.1.0", "O(log N) in the events", "Returns an event with its state and the reason for its delay.")
         .args(&[STREAM, Argument::string("id"), BLOCK])
         .planner(why),
 ];

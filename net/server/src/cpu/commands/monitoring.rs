@@ -18,7 +18,7 @@ pub(super) static FAMILY: Family = Family::of(ROWS);
 static ROWS: &[CommandRow] = &[
     row("node|stats", 2, &[Flags::LOADING, Flags::STALE])
         .docs(
-            "0.2.0",
+            "0.1.0",
             "O(N) in the groups",
             "Returns the latencies, load and replica lag of each CPU of this node, as JSON.",
         )

@@ -22,54 +22,54 @@ pub(super) static FAMILY: Family = Family::of(ROWS);
 const DECISIONS_SHOWN_MAX: usize = 100;
 
 static ROWS: &[CommandRow] = &[
-    container("partition", "0.2.0", "A container for placement and rebalancing commands."),
+    container("partition", "0.1.0", "A container for placement and rebalancing commands."),
     row("partition|map", -2, LOCAL)
-        .docs("0.2.0", "O(N) in the groups", "Returns the slots, leader, members and learners of every group.")
+        .docs("0.1.0", "O(N) in the groups", "Returns the slots, leader, members and learners of every group.")
         .args(&[JSON])
         .handler(&Handler(map)),
     row("partition|of", -3, LOCAL)
-        .docs("0.2.0", "O(1)", "Returns the slot of a key, and the group that holds it.")
+        .docs("0.1.0", "O(1)", "Returns the slot of a key, and the group that holds it.")
         .args(&[Argument::string("key"), JSON])
         .handler(&Handler(locate)),
     row("partition|load", -2, LOCAL)
-        .docs("0.2.0", "O(N) in the CPUs", "Returns the busy time and memory of every CPU, with its busiest groups.")
+        .docs("0.1.0", "O(N) in the CPUs", "Returns the busy time and memory of every CPU, with its busiest groups.")
         .args(&[JSON])
         .handler(&Handler(|cx, args| query(cx, Query::Load, args))),
     row("partition|plan", -2, LOCAL)
         .docs(
-            "0.2.0",
+            "0.1.0",
             "O(N) in the groups",
             "Returns the moves, splits and merges in progress, and the moves that are left.",
         )
         .args(&[JSON])
         .handler(&Handler(|cx, args| query(cx, Query::Plan, args))),
     row("partition|explain", -2, LOCAL)
-        .docs("0.2.0", "O(N) in the events", "Returns the last 100 rebalancing decisions with their reasons.")
+        .docs("0.1.0", "O(N) in the events", "Returns the last 100 rebalancing decisions with their reasons.")
         .args(&[JSON])
         .handler(&Handler(|cx, args| report(cx, &decisions(cx.view()), args.skip(2)))),
     row("partition|move", -4, &[Flags::ADMIN])
-        .docs("0.2.0", "O(1)", "Starts moving a group's leader or one replica and pins the group; AUTO unpins it.")
+        .docs("0.1.0", "O(1)", "Starts moving a group's leader or one replica and pins the group; AUTO unpins it.")
         .args(&[Argument::integer("group"), Argument::one_of("target", TARGETS)])
         .handler(&Handler(|cx, args| order(cx, parse_move(cx.view(), args)?))),
     row("partition|split", -3, &[Flags::ADMIN])
-        .docs("0.2.0", "O(N) in the group's keys", "Starts replacing a group by several, by default by its two halves.")
+        .docs("0.1.0", "O(N) in the group's keys", "Starts replacing a group by several, by default by its two halves.")
         .args(&[Argument::integer("group"), Argument::one_of("parts", PARTS).optional()])
         .handler(&Handler(|cx, args| order(cx, Order::Reshape(parse_split(cx.view(), args)?)))),
     row("partition|merge", 4, &[Flags::ADMIN])
         .docs(
-            "0.2.0",
+            "0.1.0",
             "O(N) in the deadlines and records",
             "Starts replacing two neighboring groups by one, on the nodes of the first.",
         )
         .args(&[Argument::integer("first"), Argument::integer("second")])
         .handler(&Handler(merge)),
     row("partition|pause", 2, &[Flags::ADMIN])
-        .docs("0.2.0", "O(1)", "Stops automatic moves; those in progress finish.")
+        .docs("0.1.0", "O(1)", "Stops automatic moves; those in progress finish.")
         .handler(&Handler(|cx, _| order(cx, Order::Pause(true)))),
     row("partition|resume", 2, &[Flags::ADMIN])
-        .docs("0.2.0", "O(1)", "Resumes automatic moves.")
+        .docs("0.1.0", "O(1)", "Resumes automatic moves.")
         .handler(&Handler(|cx, _| order(cx, Order::Pause(false)))),
-    help("partition|help", "0.2.0"),
+    help("partition|help", "0.1.0"),
 ];
 
 const LOCAL: &[Flags] = &[Flags::LOADING, Flags::STALE];

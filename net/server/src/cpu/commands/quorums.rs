@@ -14,34 +14,34 @@ pub(super) static FAMILY: Family = Family { metrics: add_metrics, ..Family::of(R
 static ROWS: &[CommandRow] = &[
     row("quorum.get", -2, &[Flags::READONLY, Flags::FAST])
         .one_key(&[KeyFlags::RO, KeyFlags::ACCESS])
-        .docs("0.2.0", "O(1)", "Returns a string once R replicas have confirmed it, without relying on clocks.")
+        .docs("0.1.0", "O(1)", "Returns a string once R replicas have confirmed it, without relying on clocks.")
         .args(&[KEY, Argument::one_of("r", &[COUNT, MAJORITY, ALL]).token("R").optional(), STALE])
         .planner(quorums::get),
     row("quorum.set", -3, &[Flags::WRITE, Flags::DENYOOM])
         .one_key(&[KeyFlags::OW, KeyFlags::UPDATE])
-        .docs("0.2.0", "O(1)", "Sets a string and replies once W replicas hold it.")
+        .docs("0.1.0", "O(1)", "Sets a string and replies once W replicas hold it.")
         .args(&[
             KEY,
             Argument::string("value"),
             Argument::one_of("w", &[COUNT, MAJORITY, ALL, LOCAL, EACH]).token("W").optional(),
         ])
         .planner(quorums::set),
-    container("quorum", "0.2.0", "A container for quorum configuration commands."),
+    container("quorum", "0.1.0", "A container for quorum configuration commands."),
     // A pipelined query must see the change before it.
     row("quorum|config", -2, &[Flags::ADMIN])
-        .docs("0.2.0", "O(N) in the groups", "Returns or changes the replica count and the read and write quorums.")
+        .docs("0.1.0", "O(N) in the groups", "Returns or changes the replica count and the read and write quorums.")
         .args(&[Argument::block("config", CONFIG).optional()])
         .handler(&Handler(configure))
         .barrier(Barrier::All),
     row("quorum|advise", 2, &[Flags::LOADING, Flags::STALE])
         .docs(
-            "0.2.0",
+            "0.1.0",
             "O(N) in the latency samples",
             "Returns the measured latency and the fault tolerance of each write quorum.",
         )
         .handler(&Handler(advise))
         .barrier(Barrier::All),
-    help("quorum|help", "0.2.0"),
+    help("quorum|help", "0.1.0"),
 ];
 
 const KEY: Argument = Argument::key("key");

@@ -3,14 +3,13 @@
 //! Each node is a sentinel of one master, which has the cluster's name. See [`discovery`](crate::context::discovery) for which
 //! node that is. There are no replicas: clients check that the `ROLE` of one is `slave`, and every node answers `master`.
 
-use std::sync::atomic::Ordering;
-
 use quorate_engine::ids::NodeId;
 use quorate_resp::table::{Argument, CommandRow, Flags};
 use quorate_resp::{Args, Encoder};
 
 use super::{Context, Family, Handler, Served, container, help, row};
 use crate::context::discovery::{Listener, Listeners};
+use crate::context::stop::Phase;
 use crate::cpu::connections::scope::Scope;
 
 pub(super) static FAMILY: Family = Family::of(ROWS);
@@ -39,7 +38,7 @@ static ROWS: &[CommandRow] = &[
     about_master("sentinel|slaves", "The same as SENTINEL REPLICAS.").handler(&Handler(replicas)),
 ];
 
-const SINCE: &str = "0.4.0";
+const SINCE: &str = "0.1.0";
 const COST: &str = "O(N) for N nodes";
 const FLAGS: &[Flags] = &[Flags::LOADING, Flags::STALE];
 const NAME: &[Argument] = &[Argument::string("cluster-name")];
@@ -66,7 +65,7 @@ impl Sentinel {
             .ok_or("ERR SENTINEL is not supported on this port; connect to that of listen.standalone")?
             .listeners();
         // The control thread learns of a stop a little later.
-        let is_leaving = env.is_leaving() || env.shared.is_handing_over.load(Ordering::Relaxed);
+        let is_leaving = env.is_leaving() || env.shared.stop.phase() != Phase::Running;
         listeners.own.is_serving &= !is_leaving;
         let is_arriving = !is_leaving && !listeners.has_served && env.own.is_some();
         Ok(Self { name: env.facts.settings.cluster().id.clone(), node: env.facts.node, listeners, is_arriving })

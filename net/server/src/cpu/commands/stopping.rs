@@ -1,7 +1,5 @@
 //! `NODE.STOP`: stops the process as SIGTERM does, if it can save its data.
 
-use std::sync::atomic::Ordering;
-
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::getpid;
 use quorate_resp::Args;
@@ -10,13 +8,14 @@ use quorate_resp::table::{Argument, CommandRow, Flags};
 use rustix::fs::{Access, access, statvfs};
 
 use super::{Context, Family, Handler, Served, row};
+use crate::context::stop::StopCommand;
 use crate::cpu::env::Env;
 use crate::wal::obstacle;
 
 pub(super) static FAMILY: Family = Family::of(ROWS);
 
 static ROWS: &[CommandRow] = &[row("node.stop", -1, &[Flags::ADMIN, Flags::LOADING, Flags::STALE])
-    .docs("0.2.0", "O(1)", "Stops this node and saves its data; CHECK only tests that it could. Returns the admin port, which closes last.")
+    .docs("0.1.0", "O(1)", "Stops this node and saves its data; CHECK only tests that it could. Returns the admin port, which closes last.")
     .args(&[Argument::word("check", "CHECK").optional()])
     .handler(&Handler(stop))];
 
@@ -32,7 +31,7 @@ fn stop(cx: &mut Context<'_>, args: Args<'_>) -> Served {
         _ => format!("ERR {why}"),
     })?;
     if args.len() == 1 {
-        env.shared.is_stop_requested.store(true, Ordering::Relaxed);
+        env.shared.stop.set_command(StopCommand::Received);
         kill(getpid(), Signal::SIGTERM).map_err(|error| format!("ERR cannot signal the process: {error}"))?;
     }
     let port = env.facts.settings.listen().admin.port();
@@ -42,7 +41,7 @@ fn stop(cx: &mut Context<'_>, args: Args<'_>) -> Served {
 
 fn check(Env { facts, shared, .. }: &Env) -> Result<(), String> {
     let node = facts.settings.node();
-    if !shared.accepts_stop.load(Ordering::Relaxed) {
+    if shared.stop.command() == StopCommand::Disabled {
         return Err(String::from("this node is embedded; only its own process can stop it"));
     } else if !node.cache.is_empty() || facts.settings.wal_mode().is_some() {
         return Ok(());

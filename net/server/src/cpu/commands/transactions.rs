@@ -33,11 +33,11 @@ static ROWS: &[CommandRow] = &[
         .docs("2.2.0", "O(N) in the watched keys", "Forgets all watched keys.")
         .control(Control::Unwatch),
     delete("delifeq", 3)
-        .docs("0.2.0", "O(1)", "Deletes a key if it holds the given value.")
+        .docs("0.1.0", "O(1)", "Deletes a key if it holds the given value.")
         .args(&[KEY, Argument::string("value")])
         .planner(plan::delete_if_equal),
     delete("delex", -2)
-        .docs("0.2.0", "O(1)", "Deletes a key, optionally depending on its value.")
+        .docs("0.1.0", "O(1)", "Deletes a key, optionally depending on its value.")
         .args(&[KEY, CONDITION])
         .planner(plan::delete_if),
 ];

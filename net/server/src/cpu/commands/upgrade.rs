@@ -14,23 +14,23 @@ use crate::cpu::subscriptions::core_events::write_value;
 pub(super) static FAMILY: Family = Family::of(ROWS);
 
 static ROWS: &[CommandRow] = &[
-    container("upgrade", "0.2.0", "A container for rolling upgrade commands."),
+    container("upgrade", "0.1.0", "A container for rolling upgrade commands."),
     CommandRow::new("upgrade|status", -2, Group::Quorate)
         .flags(&[Flags::LOADING, Flags::STALE])
         .category(Categories::QUORATE)
-        .docs("0.2.0", "O(N) for N nodes", "Returns the cluster's feature version and the version each node supports.")
+        .docs("0.1.0", "O(N) for N nodes", "Returns the cluster's feature version and the version each node supports.")
         .args(&[Argument::word("json", "JSON").optional()])
         .handler(&Handler(status)),
     CommandRow::new("upgrade|finalize", 2, Group::Quorate)
         .flags(&[Flags::ADMIN])
         .category(Categories::QUORATE)
         .docs(
-            "0.2.0",
+            "0.1.0",
             "O(N) for N nodes",
             "Starts raising the feature version for good; returns 0 if there is nothing to start.",
         )
         .handler(&Handler(finalize)),
-    help("upgrade|help", "0.2.0"),
+    help("upgrade|help", "0.1.0"),
 ];
 
 fn current(cx: &Context<'_>) -> Result<UpgradeStatus, &'static str> {

@@ -22,47 +22,47 @@ pub(super) static FAMILY: Family = Family { metrics: add_metrics, log_args: show
 
 static ROWS: &[CommandRow] = &[
     write("vv.put", -3)
-        .docs("0.2.0", SIBLINGS, "Writes a versioned value at any replica, and returns the key's vector.")
+        .docs("0.1.0", SIBLINGS, "Writes a versioned value at any replica, and returns the key's vector.")
         .args(&[KEY, Argument::string("value"), CONTEXT, W])
         .planner(put)
         .barrier(IN_ORDER),
     write("vv.del", -2)
-        .docs("0.2.0", SIBLINGS, "Deletes the versioned values that were seen, or a counter.")
+        .docs("0.1.0", SIBLINGS, "Deletes the versioned values that were seen, or a counter.")
         .args(&[KEY, CONTEXT, W])
         .planner(delete)
         .barrier(ALONE),
     write("vv.delta", -3)
-        .docs("0.2.0", "O(1)", "Adds to a versioned counter at any replica, and returns the key's vector.")
+        .docs("0.1.0", "O(1)", "Adds to a versioned counter at any replica, and returns the key's vector.")
         .args(&[KEY, Argument::integer("amount"), W])
         .planner(delta)
         .barrier(IN_ORDER),
     row("vv.get", 2, &[Flags::READONLY])
         .one_key(&[KeyFlags::RO, KeyFlags::ACCESS])
-        .docs("0.2.0", SIBLINGS, "Returns a key's value, siblings, vector, conflict count and context at this node.")
+        .docs("0.1.0", SIBLINGS, "Returns a key's value, siblings, vector, conflict count and context at this node.")
         .args(&[KEY])
         .planner(|request, parts| one(&Versioned::get(request.key()), parts))
         .barrier(IN_ORDER),
     write("vv.policy", -2)
-        .docs("0.2.0", "O(1)", "Returns or sets the rule that chooses a key's value among concurrent writes.")
+        .docs("0.1.0", "O(1)", "Returns or sets the rule that chooses a key's value among concurrent writes.")
         .args(&[KEY, RULE])
         .planner(policy)
         .barrier(ALONE),
     row("vv.compare", 4, &[Flags::READONLY, Flags::FAST])
         .one_key(&[KeyFlags::RO])
-        .docs("0.2.0", "O(N) for N nodes", "Compares two vectors of a key: EQUAL, BEFORE, AFTER or CONCURRENT.")
+        .docs("0.1.0", "O(N) for N nodes", "Compares two vectors of a key: EQUAL, BEFORE, AFTER or CONCURRENT.")
         .args(&[KEY, Argument::string("vector1"), Argument::string("vector2")])
         .handler(&Handler(compare))
         .barrier(IN_ORDER),
-    container("vv", "0.2.0", "A container for commands on all versioned keys of a node."),
+    container("vv", "0.1.0", "A container for commands on all versioned keys of a node."),
     row("vv|conflicts", -2, &[Flags::READONLY])
-        .docs("0.2.0", "O(N) in the count, for each group", "Lists keys that have several siblings at this node.")
+        .docs("0.1.0", "O(N) in the count, for each group", "Lists keys that have several siblings at this node.")
         .args(&[Argument::integer("count").token("COUNT").optional()])
         .handler(&Handler(list_conflicts))
         .barrier(IN_ORDER)
         .needs(|_, check| only([READ_ALL], check)),
     row("vv|sync", -2, &[])
         .docs(
-            "0.2.0",
+            "0.1.0",
             "O(N) for N groups",
             "Waits until this node's pending writes are logged and it has caught up, or pauses or resumes sending them.",
         )
@@ -72,7 +72,7 @@ static ROWS: &[CommandRow] = &[
         .planner(sync)
         .barrier(ALONE)
         .needs(check_sync),
-    help("vv|help", "0.2.0"),
+    help("vv|help", "0.1.0"),
 ];
 
 /// For those that take effect in the order in which they are submitted.

@@ -16,13 +16,13 @@ static ROWS: &[CommandRow] = &[
     CommandRow::new("core|promote", -3, Group::Quorate)
         .flags(&[Flags::ADMIN])
         .category(Categories::QUORATE)
-        .docs("0.3.0", "O(N) for N groups", "Makes nodes voters of the consistent core.")
+        .docs("0.1.0", "O(N) for N groups", "Makes nodes voters of the consistent core.")
         .args(&[Argument::integer("node").multiple()])
         .handler(&Handler(|cx, args| change(cx, args, VoterChange::Promote))),
     CommandRow::new("core|demote", 3, Group::Quorate)
         .flags(&[Flags::ADMIN])
         .category(Categories::QUORATE)
-        .docs("0.3.0", "O(N) for N groups", "Takes a voter out of the consistent core; it keeps its groups.")
+        .docs("0.1.0", "O(N) for N groups", "Takes a voter out of the consistent core; it keeps its groups.")
         .args(&[Argument::integer("node")])
         .handler(&Handler(|cx, args| change(cx, args, |nodes| VoterChange::Demote(nodes[0])))),
 ];

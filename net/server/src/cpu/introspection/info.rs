@@ -15,7 +15,7 @@ use crate::cpu::commands::{CATALOG, Context, Served};
 use crate::cpu::connections::scope::{Scope, shard_groups};
 use crate::cpu::connections::view::SessionView;
 use crate::io::clock;
-use crate::version::VERSION;
+use crate::version::{COMMIT, VERSION};
 
 /// Writes the lines of one section.
 type Section = fn(&mut String, CpuView<'_>);
@@ -123,6 +123,7 @@ fn server_seen_from(text: &mut String, cpu: CpuView<'_>, scope: Scope) {
     let uptime = clock::now().since(facts.started).as_secs();
     line(text, format_args!("redis_version:{}", view.redis_version()));
     line(text, format_args!("quorate_version:{VERSION}"));
+    line(text, format_args!("quorate_commit:{COMMIT}"));
     line(text, format_args!("redis_mode:{}", view.mode()));
     line(text, format_args!("os:{} {}", std::env::consts::OS, std::env::consts::ARCH));
     line(text, format_args!("arch_bits:{}", usize::BITS));

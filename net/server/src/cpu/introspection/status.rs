@@ -14,13 +14,22 @@ use super::CpuView;
 use super::cluster::Map;
 use crate::context::exchange::CoreRole;
 use crate::report::{DRAIN_NOTE, GroupEntry, NodeEntry, Report, UNREACHABLE, UP};
+use crate::version::{COMMIT, VERSION};
 
-/// Tells a native client which commands every node can decode. [`Report`] is public, and cannot gain a field.
+/// [`Report`] is public, and cannot gain a field.
 #[derive(Serialize)]
 struct Versioned {
     #[serde(flatten)]
     report: Report,
-    feature_version: FeatureVersion,
+    /// Tells a native client which commands every node can decode.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    feature_version: Option<FeatureVersion>,
+    version: &'static str,
+    commit: &'static str,
+}
+
+fn to_json(report: Report, feature_version: Option<FeatureVersion>) -> String {
+    crate::json::to_string(&Versioned { report, feature_version, version: VERSION, commit: COMMIT })
 }
 
 /// Returns the node, and the groups of this CPU, as one JSON object.
@@ -69,7 +78,7 @@ pub(crate) fn report(cpu: CpuView<'_>) -> String {
         nodes,
         groups,
     };
-    crate::json::to_string(&Versioned { report, feature_version: cpu.env.shared.feature_version() })
+    to_json(report, Some(cpu.env.shared.feature_version()))
 }
 
 /// Returns a warning if the node's state in the consistent core is abnormal.
@@ -166,7 +175,7 @@ pub(crate) fn write_stats(answers: &[&[u8]], _: &[u8], out: &mut Encoder<'_, Vec
 pub(crate) fn write_node(answers: &[&[u8]], _: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
     match answers {
         [answer] if let Some(text) = text_of(answer) => out.bulk(text),
-        _ if let Some(all) = merge(answers) => out.text(&crate::json::to_string(&all)),
+        _ if let Some(all) = merge(answers) => out.text(&to_json(all, None)),
         _ => out.error(NO_REPORT),
     }
 }

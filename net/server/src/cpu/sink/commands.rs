@@ -31,7 +31,7 @@ static ROWS: &[CommandRow] = &[
     public("sink|retry").handler(&Handler(retry)),
     public("sink|status").handler(&Handler(status)),
     row("sink|progress", 2, &[Flags::ADMIN, Flags::LOADING, Flags::STALE])
-        .docs("0.2.0", "O(N) in the groups", "Returns the progress of SINK LOAD on this node, as JSON.")
+        .docs("0.1.0", "O(N) in the groups", "Returns the progress of SINK LOAD on this node, as JSON.")
         .handler(&Handler(report_progress)),
 ];
 

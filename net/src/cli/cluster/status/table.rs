@@ -6,12 +6,12 @@ use quorate_engine::cold::ColdSort as _;
 use quorate_engine::flat::FlatMap;
 use quorate_server::report::{DRAINED, DRAINING, GroupEntry, NodeEntry, Report, UP};
 
-use super::Modes;
+use super::{Build, Modes};
 use crate::cli::terminal::{Paint, Tone, escaped};
 
 /// Writes the table.
 #[must_use]
-pub(super) fn render(report: &Report, modes: &Modes, paint: Paint) -> String {
+pub(super) fn render(report: &Report, modes: &Modes, builds: &FlatMap<u16, Build>, paint: Paint) -> String {
     let mut out = String::new();
     let io = report.io_driver.as_deref().unwrap_or("-");
     // Writing to a string cannot fail, here and below.
@@ -23,8 +23,8 @@ pub(super) fn render(report: &Report, modes: &Modes, paint: Paint) -> String {
         escaped(&report.durability),
         report.loss_gen
     );
-    let nodes = report.nodes.iter().map(|node| node_row(report, node, modes));
-    push_table(&mut out, &["NODE", "STATE", "LEADS", "ADDRESS", "INCARNATION", "DURABILITY"], nodes, paint);
+    let nodes = report.nodes.iter().map(|node| node_row(report, node, modes, builds.get(&node.id)));
+    push_table(&mut out, &["NODE", "STATE", "LEADS", "ADDRESS", "INCARNATION", "DURABILITY", "BUILD"], nodes, paint);
     for node in &report.nodes {
         for text in node.error.iter().chain(&node.note) {
             let _ = writeln!(out, "{}", paint.text(Tone::Faint, &format!("node {}: {}", node.id, escaped(text))));
@@ -49,12 +49,20 @@ struct Line {
     tone: Tone,
 }
 
-fn node_row(report: &Report, node: &NodeEntry, modes: &Modes) -> Line {
+fn node_row(report: &Report, node: &NodeEntry, modes: &Modes, build: Option<&Build>) -> Line {
     let leads = report.groups.iter().filter(|group| group.leader == node.id).count();
     let incarnation = node.incarnation.map_or_else(|| "-".to_owned(), |incarnation| incarnation.to_string());
     let mode = escaped(modes.get(node.id).unwrap_or("-"));
-    let cells =
-        vec![node.id.to_string(), node.state.clone(), leads.to_string(), node.address.clone(), incarnation, mode];
+    let build = build.map_or_else(|| "-".to_owned(), |build| escaped(&format!("{} ({})", build.version, build.commit)));
+    let cells = vec![
+        node.id.to_string(),
+        node.state.clone(),
+        leads.to_string(),
+        node.address.clone(),
+        incarnation,
+        mode,
+        build,
+    ];
     let tone = match node.state.as_str() {
         UP => Tone::Good,
         DRAINED | DRAINING => Tone::Note,
@@ -212,7 +220,7 @@ mod tests {
             nodes: Vec::new(),
             groups: groups.to_vec(),
         };
-        let text = render(&report, &Modes::default(), Paint::PLAIN);
+        let text = render(&report, &Modes::default(), &FlatMap::new(), Paint::PLAIN);
         let rows: Vec<Vec<&str>> = text.lines().skip(5).map(|line| line.split_whitespace().collect()).collect();
         assert_eq!(rows[0], ["0,2-3", "serving", "1,3", "1,2,3", "-", "-", "6", "15", "12"]);
         assert_eq!(rows[1][..2], ["1", "unavailable:"]);

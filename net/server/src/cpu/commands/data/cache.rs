@@ -14,7 +14,7 @@ pub(crate) static FAMILY: Family = Family { metrics: add_metrics, log_args: show
 static ROWS: &[CommandRow] = &[row("cache.evict", 2, &[Flags::WRITE])
     .category(Categories::KEYSPACE)
     .one_key(&[KeyFlags::RM, KeyFlags::DELETE])
-    .docs("0.3.0", "O(1)", "Drops a key from memory and keeps its row, so that the next request loads it again.")
+    .docs("0.1.0", "O(1)", "Drops a key from memory and keeps its row, so that the next request loads it again.")
     .args(&[Argument::key("key")])
     .planner(|request, parts| super::plan_one(&eviction::cache_evict(request.arg(1)), parts))];
 

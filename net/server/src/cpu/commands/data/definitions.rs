@@ -18,26 +18,26 @@ pub(crate) static FAMILY: Family = Family { log_args: show, ..Family::of(ROWS) }
 /// A definition decides on the machines of any key. The writes are not planned, because a planned write may be wrapped in a
 /// request id, and would then reach only one group of a split partition.
 static ROWS: &[CommandRow] = &[
-    container("sm", "0.2.0", "A container for commands on all state machines."),
+    container("sm", "0.1.0", "A container for commands on all state machines."),
     row("sm|share", -4, &[Flags::WRITE])
-        .docs("0.2.0", "O(N^2) in the rules, for each group", "Stores a definition in TOML for SM.APPLY ... USING.")
+        .docs("0.1.0", "O(N^2) in the rules, for each group", "Stores a definition in TOML for SM.APPLY ... USING.")
         .args(&[NAME, Argument::string("toml"), Argument::word("replace", "REPLACE").optional()])
         .handler(&Handler(share))
         .barrier(Barrier::All)
         .needs(|_, check| only([WRITE_ALL], check)),
     row("sm|unshare", 3, &[Flags::WRITE])
-        .docs("0.2.0", "O(N) for N groups", "Deletes a shared definition; its machines keep their states.")
+        .docs("0.1.0", "O(N) for N groups", "Deletes a shared definition; its machines keep their states.")
         .args(&[NAME])
         .handler(&Handler(unshare))
         .barrier(Barrier::All)
         .needs(|_, check| only([WRITE_ALL], check)),
     row("sm|shared", -2, &[Flags::READONLY])
-        .docs("0.2.0", "O(N) in the reply", "Returns a shared definition as TOML, or the names of all.")
+        .docs("0.1.0", "O(N) in the reply", "Returns a shared definition as TOML, or the names of all.")
         .args(&[NAME.optional()])
         .planner(plan_read)
         .barrier(Barrier::All)
         .needs(|_, check| only([READ_ALL], check)),
-    help("sm|help", "0.2.0"),
+    help("sm|help", "0.1.0"),
 ];
 
 const NAME: Argument = Argument::string("name");

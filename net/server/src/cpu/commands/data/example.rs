@@ -17,12 +17,12 @@ pub(crate) static FAMILY: Family = Family { metrics: add_metrics, log_args: show
 static ROWS: &[CommandRow] = &[
     row("example.swap", 4, &[Flags::WRITE])
         .one_key(&[KeyFlags::RW])
-        .docs("0.3.0", "O(1)", "Replaces a string.")
+        .docs("0.1.5", "O(1)", "Replaces a string.")
         .planner(plan_swap)
         .needs(check_swap),
     row("example.count", -2, &[Flags::READONLY])
         .all_keys(&[KeyFlags::RO])
-        .docs("0.3.0", "O(N)", "Counts keys.")
+        .docs("0.1.5", "O(N)", "Counts keys.")
         .planner(|request, parts| parts.push_extension(&example::count(request.args.skip(1).iter())).map(|()| PLAN)),
 ];
 

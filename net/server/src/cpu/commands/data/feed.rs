@@ -21,7 +21,7 @@ static ROWS: &[CommandRow] = &[CommandRow::new("feed.read", -2, Group::Quorate)
     // Cluster clients refuse to route a command without a key. Any node will do, so the cursor stands in for one.
     .one_key(&[KeyFlags::NOT_KEY])
     .docs(
-        "0.3.0",
+        "0.1.0",
         "O(N) in the groups and the entries looked at",
         "Returns the cluster's changes after a cursor, and the next cursor. $ starts now; SNAPSHOT first gives the current keys.",
     )

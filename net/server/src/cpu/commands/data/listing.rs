@@ -19,8 +19,8 @@ const COUNT_DEFAULT: usize = 100;
 pub(crate) static FAMILY: Family = Family::of(ROWS);
 
 static ROWS: &[CommandRow] = &[
-    container("event", "0.2.0", "A container for commands on all streams of the delay buffer."),
-    help("event|help", "0.2.0"),
+    container("event", "0.1.0", "A container for commands on all streams of the delay buffer."),
+    help("event|help", "0.1.0"),
     list("event|list", "Lists a page of the cluster's streams by name, with their counters.")
         .handler(&Handler(|cx, args| read_page(cx, Listed::Streams, args))),
     list("machine|list", "Lists a page of the instances of the application's state machines by key.")
@@ -31,7 +31,7 @@ static ROWS: &[CommandRow] = &[
         .handler(&Handler(|cx, args| read_page(cx, Listed::VersionedKeys, args))),
     row("sm.info", 2, &[Flags::READONLY])
         .one_key(&[KeyFlags::RO, KeyFlags::ACCESS])
-        .docs("0.2.0", "O(N) in the rules", "Returns a state machine's state, and its definition as TOML.")
+        .docs("0.1.0", "O(N) in the rules", "Returns a state machine's state, and its definition as TOML.")
         .args(&[Argument::key("key")])
         .planner(plan_info)
         .handler(&Handler(serve_info))
@@ -48,7 +48,7 @@ const OPTIONS: &[Argument] = &[
 
 const fn list(name: &'static str, summary: &'static str) -> CommandRow {
     row(name, -2, &[Flags::READONLY])
-        .docs("0.2.0", "O(N) in the count, for each group", summary)
+        .docs("0.1.0", "O(N) in the count, for each group", summary)
         .args(OPTIONS)
         .barrier(Barrier::All)
         .needs(check_prefix)

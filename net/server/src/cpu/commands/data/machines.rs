@@ -21,7 +21,7 @@ use crate::metrics::{Page, Scrape, whole};
 
 pub(crate) static FAMILY: Family = Family { metrics: add_metrics, log_args: show, ..Family::of(ROWS) };
 
-const SINCE: &str = "0.3.0";
+const SINCE: &str = "0.1.0";
 const NAME: Argument = Argument::string("machine");
 const KEY: &[Argument] = &[Argument::key("key")];
 const CALL: &[Argument] = &[Argument::key("key"), NAME, Argument::string("input")];

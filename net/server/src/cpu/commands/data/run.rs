@@ -23,7 +23,7 @@ static ROWS: &[CommandRow] = &[CommandRow::new(NAME, -4, Group::Request)
     .category(Categories::QUORATE)
     .one_key(&[KeyFlags::RW, KeyFlags::ACCESS, KeyFlags::UPDATE])
     .docs(
-        "0.3.0",
+        "0.1.0",
         "That of the command",
         "Runs one write in the key's slot and returns its reply. With an id, retries are safe.",
     )
