@@ -1,6 +1,7 @@
 //! A node that runs inside the test process, next to two daemons.
 
 use std::thread;
+use std::time::Duration;
 
 use quorate::client::blocking::{RequestError, Value};
 use quorate::config::Config;
@@ -53,4 +54,21 @@ fn writes_through_a_handle_outlive_the_embedded_member() {
     for key in &keys {
         assert_eq!(resp.ask(&["GET", key]), Reply::bulk("4"));
     }
+}
+
+#[test]
+fn the_example_in_the_readme_runs() -> Result<(), Box<dyn std::error::Error>> {
+    let cluster = Cluster::launch(&Shape::three().small_log().patient(), &[false, true, true]);
+    let toml = std::fs::read_to_string(cluster.folder().join("node-1.toml"))?;
+
+    let node = Node::start(Config::from_text("node1.toml", &toml).build()?, Birth::Create)?;
+    node.wait_until_ready(Duration::from_secs(60))?;
+    node.handle().set(b"px:ACME", b"100.25")?; // returns once a quorum holds it
+
+    assert_eq!(cluster.connect(2).ask(&["GET", "px:ACME"]), Reply::bulk("100.25"));
+    node.stop();
+    let example = include_str!("../../../README.md").split("```").find_map(|block| block.strip_prefix("rust\n"));
+    let indented: Vec<String> = example.ok_or("no example")?.lines().map(|line| format!("    {line}\n")).collect();
+    assert!(include_str!("embedded_member.rs").contains(&indented.concat()), "the README has another example");
+    Ok(())
 }
