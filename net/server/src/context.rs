@@ -31,6 +31,7 @@ pub(crate) mod saturation;
 pub(crate) mod sink_queue;
 pub(crate) mod slow_log;
 pub(crate) mod stage;
+pub(crate) mod stop;
 mod summary;
 mod thread_status;
 mod upgrade;
@@ -69,7 +70,7 @@ use latency::Histogram;
 use pubsub::Channels;
 use sink_queue::SinkQueue;
 use slow_log::SlowLog;
-use stage::Stage;
+use stop::Stop;
 use thread_status::ThreadStatus;
 use upgrade::UpgradeView;
 
@@ -123,17 +124,8 @@ pub(crate) struct Shared {
     pub(crate) frequencies: Option<Arc<Frequencies>>,
     pause_until_us: AtomicU64,
     is_pause_for_writes: AtomicBool,
-    /// Set once, when the node is to stop.
-    pub is_stopping: AtomicBool,
-    /// Set while leadership and clients move to other nodes. The CPUs keep running until it is cleared.
-    pub is_handing_over: AtomicBool,
-    /// How far a planned stop has come.
-    pub stage: AtomicCell<Stage>,
-    /// Set to end the grace period of a stop. Relaxed: it guards no other memory.
-    pub is_stop_urgent: AtomicBool,
-    /// Whether `NODE.STOP` may end the process, and whether it has been used.
-    pub accepts_stop: AtomicBool,
-    pub is_stop_requested: AtomicBool,
+    /// How far the node has come in stopping.
+    pub stop: Stop,
     /// The file descriptors that clients may use.
     pub client_slots: ClientSlots,
     /// The chosen transport and the reason; set once the first CPU runs.
@@ -193,12 +185,7 @@ impl Shared {
             is_pause_for_writes: AtomicBool::new(false),
             termination: Termination::default(),
             conflict: conflict::Conflict::default(),
-            is_stopping: AtomicBool::new(false),
-            is_handing_over: AtomicBool::new(false),
-            stage: AtomicCell::new(Stage::Serving),
-            is_stop_urgent: AtomicBool::new(false),
-            accepts_stop: AtomicBool::new(false),
-            is_stop_requested: AtomicBool::new(false),
+            stop: Stop::default(),
             client_slots: ClientSlots::new(facts),
             io: std::sync::OnceLock::new(),
             upgrade: UpgradeView::new(),

@@ -9,13 +9,13 @@
 mod idle;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_engine::time::Instant;
 
 use crate::config::Poll;
 use crate::context::bell::Wakeup;
+use crate::context::stop::Phase;
 use crate::context::{STOP_GRACE, Shared};
 use crate::cpu::Cpu;
 use crate::io::clock;
@@ -75,12 +75,13 @@ impl Driver {
         }
         loop {
             let has_worked = self.turn(stop_at.is_some());
-            if self.shared.is_stopping.load(Ordering::Acquire) {
+            let phase = self.shared.stop.phase();
+            if phase.refuses_work() {
                 if self.shared.termination.is_aborted() {
                     return;
                 }
                 self.cpu.stop_accepting();
-                if self.shared.is_handing_over.load(Ordering::Acquire) {
+                if phase == Phase::Halted {
                     continue;
                 }
                 let limit = self.cpu.facts().settings.limits().request_timeout + STOP_GRACE;

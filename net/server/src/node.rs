@@ -12,7 +12,6 @@ mod saving;
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -29,6 +28,7 @@ use crate::config::{DatabaseAddress, Door, Settings};
 use crate::context::bell::Wakeup;
 use crate::context::conflict::marker_path;
 use crate::context::sink_queue::{Job, SinkQueue};
+use crate::context::stop::StopCommand;
 use crate::context::{Shared, cold_channel};
 use crate::control::store::{Store, StoreError, Use};
 use crate::control::{self, Control, FOUNDING_DELAY, LocalCore, Record, RecordFile, Registration, store_of};
@@ -359,7 +359,7 @@ impl Node {
     /// Lets clients stop this process with `NODE.STOP`, which raises SIGTERM.
     #[doc(hidden)]
     pub fn accept_stop_requests(&self) {
-        self.shared.accepts_stop.store(true, Ordering::Relaxed);
+        self.shared.stop.set_command(StopCommand::Enabled);
     }
 
     /// Reads the files of `[tls]` again, for new connections. Returns `false` if TLS is not configured.
@@ -409,8 +409,7 @@ impl Node {
     /// `node.stop_grace` and closes their connections between requests, finishes the requests in flight (for up to the request
     /// timeout), saves its data in `node.data_dir`, and ends all threads. A failure to save is logged.
     pub fn stop(mut self) {
-        // Release, here and below: pairs with the loads of the drivers.
-        self.shared.is_handing_over.store(true, Ordering::Release);
+        self.shared.stop.begin();
         let has_failed = self.shared.termination.failure().is_some();
         let is_handed_over = !has_failed && handover::run(&self.facts, &self.shared);
         if !has_failed {
@@ -421,8 +420,11 @@ impl Node {
             let _ = self.dir.lock();
         }
         // Only the daemon waits for its disk: a host process has other things to do.
-        let is_needed = !is_handed_over || self.shared.is_stop_requested.load(Ordering::Relaxed);
-        let retries = is_needed && !has_failed && self.shared.accepts_stop.load(Ordering::Relaxed);
+        let retries = match self.shared.stop.command() {
+            StopCommand::Disabled => false,
+            StopCommand::Enabled => !has_failed && !is_handed_over,
+            StopCommand::Received => !has_failed,
+        };
         self.shut_down(if retries { OnFailure::Retry } else { OnFailure::GiveUp });
     }
 
@@ -430,8 +432,7 @@ impl Node {
         if let Some(http) = self.http.take() {
             http.stop();
         }
-        self.shared.is_stopping.store(true, Ordering::Release);
-        self.shared.is_handing_over.store(false, Ordering::Release);
+        self.shared.stop.drain();
         for bell in &self.bells {
             bell.wake();
         }

@@ -1,6 +1,5 @@
 //! Liveness and readiness checks.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_engine::GroupState;
@@ -12,6 +11,7 @@ use crate::context::census::{Census, GroupCensus, Leadership};
 use crate::context::exchange::CoreRole;
 use crate::context::facts::Facts;
 use crate::context::failure::NodeFailure;
+use crate::context::stop::Phase;
 use crate::context::{Counters, Shared};
 
 /// How often the CPUs' progress is polled.
@@ -33,7 +33,7 @@ pub(super) async fn stuck_cpus(shared: &Shared, time: Duration) -> Vec<CpuId> {
 
 /// Returns why the node has stopped serving, or is about to.
 pub(super) fn stop_reason(shared: &Shared) -> Option<String> {
-    let is_stopping = shared.is_handing_over.load(Ordering::Acquire) || shared.is_stopping.load(Ordering::Acquire);
+    let is_stopping = shared.stop.phase() != Phase::Running;
     let failure = shared.termination.failure().map(describe_failure);
     failure.or_else(|| is_stopping.then(|| "the node is stopping".to_owned()))
 }

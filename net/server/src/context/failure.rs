@@ -107,8 +107,7 @@ impl Shared {
             let _ = termination.is_aborted.set(());
             self.exchange.end();
         }
-        // Release: pairs with the drivers' load.
-        self.is_stopping.store(true, Ordering::Release);
+        self.stop.fail();
         self.exchange.wake_cpus();
         termination.end();
     }

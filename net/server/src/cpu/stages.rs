@@ -37,7 +37,7 @@ pub(super) fn follow(shard: &mut Shard, front: &mut Front) {
     let env = &front.env;
     let (now, since) = (env.now, env.stage_since.unwrap_or(env.now));
     let is_starting = || env.stage == Stage::Starting && now.since(since) < STARTING_MAX && !can_route(shard, front);
-    let stage = match env.shared.stage.load() {
+    let stage = match env.shared.stop.phase().stage().unwrap_or(env.stage) {
         Stage::Serving if is_starting() => Stage::Starting,
         stage => stage,
     };

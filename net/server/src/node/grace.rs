@@ -3,7 +3,6 @@
 //! For `node.stop_grace` the node forwards their requests and redirects cluster clients, while load balancers notice its failing
 //! health checks. Then it closes each connection between two requests. Each stage ends as soon as no client needs it.
 
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::Shared;
@@ -22,7 +21,7 @@ const CENSUS_MAX: Duration = Duration::from_secs(2);
 /// `is_handed_over`: the node leads no group. Otherwise its clients have nowhere to go, and there is no grace period.
 pub(super) fn run(facts: &Facts, shared: &Shared, is_handed_over: bool) {
     let stay = |stage: Stage, limit: Duration, is_useful: &dyn Fn(&[Census]) -> bool| {
-        shared.stage.store(stage);
+        shared.stop.enter(stage);
         let until = Instant::now() + limit;
         while Instant::now() < until && shared.termination.failure().is_none() {
             let census = take_census(facts, shared, Instant::now() + CENSUS_MAX).unwrap_or_default();
@@ -35,7 +34,7 @@ pub(super) fn run(facts: &Facts, shared: &Shared, is_handed_over: bool) {
     if is_handed_over && !grace.is_zero() {
         // Nodes that stop together lose their leaders. A group that comes here as a last resort serves no other node.
         let goes_on = |census: &[Census]| {
-            !shared.is_stop_urgent.load(Ordering::Relaxed)
+            !shared.stop.skips_grace()
                 && !groups(census).any(|group| group.is_led_here)
                 && groups(census).any(|group| matches!(group.lead, Leadership::Node { is_reached: true, .. }))
         };

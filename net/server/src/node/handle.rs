@@ -2,7 +2,6 @@
 //! native client's.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use quorate_client::wire::RefusalCode;
 use quorate_engine::ids::CpuId;
@@ -114,7 +113,7 @@ impl Handle {
     /// Makes [`Node::stop`](super::Node::stop) skip what is left of `node.stop_grace`.
     #[doc(hidden)]
     pub fn end_stop_grace(&self) {
-        self.shared.is_stop_urgent.store(true, Ordering::Relaxed);
+        self.shared.stop.skip_grace();
     }
 
     fn encode(&self, submission: &Submission<'_>, frame: &mut Vec<u8>) -> CpuId {

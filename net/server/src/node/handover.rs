@@ -77,7 +77,7 @@ impl Handover<'_> {
             self.decline(&census, |group| !group.is_led_here || self.can_move(group));
             if !groups(&census).any(|group| self.can_move(group) || self.is_arriving(group)) {
                 if has_work {
-                    self.shared.stage.store(Stage::Forwarding);
+                    self.shared.stop.enter(Stage::Forwarding);
                     sleep(PROPAGATION + self.round_trip);
                 }
                 return Some(groups(&census).filter(|group| group.is_led_here).count());
@@ -86,7 +86,7 @@ impl Handover<'_> {
     }
 
     fn quiesce(&self) -> Option<()> {
-        self.shared.stage.store(Stage::HandingOver);
+        self.shared.stop.enter(Stage::HandingOver);
         let until = Instant::now() + QUIESCE_MAX + self.round_trip * QUIESCE_ROUND_TRIPS;
         while !self.census()?.iter().all(|cpu| cpu.is_quiesced) && Instant::now() < until {}
         Some(())

@@ -2,7 +2,6 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 
 use crossbeam::channel::{Receiver, Sender, bounded};
@@ -25,8 +24,7 @@ impl WriterThread {
     pub(crate) fn start(cpu: CpuId, shared: &Arc<Shared>, disk: FileDisk, end: End) -> io::Result<Self> {
         let ((batches, to_write), (tell_synced, synced)) = (bounded(1), bounded(1));
         let (shared, watcher) = (Arc::clone(shared), Arc::clone(shared));
-        // Acquire: pairs with the store in `Node::shut_down`.
-        let mut disk = disk.running(move || !watcher.is_stopping.load(Ordering::Acquire));
+        let mut disk = disk.running(move || !watcher.stop.phase().refuses_work());
         let mut writer = Writer::open(&mut disk, end)?;
         let thread = std::thread::Builder::new().name(format!("wal-{cpu}")).spawn(move || {
             let _guard = shared.panic_guard();
@@ -42,7 +40,7 @@ impl WriterThread {
                 Ok(())
             });
             if let Err(error) = &written
-                && !shared.is_stopping.load(Ordering::Acquire)
+                && !shared.stop.phase().refuses_work()
             {
                 let path = disk.path().display().to_string();
                 let message = format!(
