@@ -4,21 +4,14 @@ mod admission;
 pub(super) mod backlog;
 mod budget;
 pub(super) mod clients;
-mod corks;
-pub(super) mod finish;
-pub(super) mod meta;
 pub(super) mod native;
-pub(super) mod parting;
 pub(super) mod permissions;
-pub(super) mod replies;
 pub(super) mod resp;
 pub(super) mod scope;
 pub(super) mod table;
 pub(super) mod timing;
-pub(super) mod transaction;
 pub(super) mod view;
 mod watches;
-pub(super) mod write_options;
 
 use quorate_client::wire::{self, About, FrameReader, Role, Stage};
 use quorate_engine::ids::{CpuId, NodeId, ReplicaId};
@@ -36,10 +29,10 @@ use crate::io::transport::{Close, ConnId, ListenerId, Outbox, PeerAddr, Transpor
 use admission::Admission;
 use backlog::Backlog;
 use budget::Budget;
-use corks::{Appended, Corks};
 use native::{Native, Party};
-use parting::{Parting, Step};
 use resp::Resp;
+use resp::corks::{Appended, Corks};
+use resp::parting::{Parting, Step};
 use scope::Scope;
 use table::{Conn, Conns};
 use timing::{Stamp, Timings};
@@ -273,7 +266,7 @@ impl Connections {
         if let Some(started) = &waiting.started {
             self.timings.push((env, &self.admission), conn, waiting.effect, started);
             if matches!(response, Response::Failed(_))
-                || matches!(waiting.parts, replies::Parts::Many { error: Some(_), .. })
+                || matches!(waiting.parts, resp::replies::Parts::Many { error: Some(_), .. })
             {
                 env.count(|counters| &counters.failures);
             }

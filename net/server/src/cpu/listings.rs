@@ -22,7 +22,7 @@ use quorate_engine::router::{Floor, RoutingTable, Task};
 use quorate_engine::serving::{Code, Failed, Response};
 
 use super::connections::Connections;
-use super::connections::replies::too_long;
+use super::connections::resp::replies::too_long;
 use super::env::Env;
 use super::origin::Origin;
 use crate::io::transport::ConnId;

@@ -2,9 +2,7 @@
 
 mod handshake;
 pub(super) mod inbox;
-mod input;
 pub(super) mod native;
-mod ordering;
 pub(super) mod reads;
 pub(super) mod redirects;
 pub(super) mod resp;

@@ -11,8 +11,8 @@ use quorate_engine::ids::Slot;
 use quorate_engine::router::Route;
 use quorate_engine::serving::{Code, Failed};
 
-use super::connections::parting::Step;
 use super::connections::resp::Resp;
+use super::connections::resp::parting::Step;
 use super::connections::table::Conn;
 use super::env::STOPPING;
 use super::front::Front;

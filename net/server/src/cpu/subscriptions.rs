@@ -25,9 +25,9 @@ use quorate_resp::session::Tracked;
 use quorate_resp::{Encoder, Protocol};
 
 use super::connections::Connections;
-use super::connections::meta::Meta;
-use super::connections::replies::Read;
 use super::connections::resp::Resp;
+use super::connections::resp::meta::Meta;
+use super::connections::resp::replies::Read;
 use super::env::Env;
 use super::origin::{Origin, Shard};
 use crate::io::transport::ConnId;

@@ -10,7 +10,7 @@ use quorate_resp::table::needs::{READ_ALL, only};
 use quorate_resp::table::{Argument, CommandRow, Flags};
 
 use super::{Context, Family, Handler, Served, parse, row};
-use crate::cpu::connections::finish::Finish;
+use crate::cpu::connections::resp::finish::Finish;
 
 pub(super) static FAMILY: Family = Family::of(ROWS);
 

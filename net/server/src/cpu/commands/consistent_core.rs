@@ -15,7 +15,7 @@ use quorate_resp::table::needs::{Need, Right, only};
 use quorate_resp::table::{CommandRow, public};
 
 use super::{Context, Family, Handler, Served, parse};
-use crate::cpu::connections::finish::Finish;
+use crate::cpu::connections::resp::finish::Finish;
 use crate::cpu::introspection::core_status;
 
 pub(super) static FAMILY: Family = Family::of(ROWS);

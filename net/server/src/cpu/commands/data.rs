@@ -30,7 +30,7 @@ use quorate_resp::render::Shape;
 use quorate_resp::table::needs::{Check, Checked, Denial, Need, Right, only};
 
 use super::{Context, Served};
-use crate::cpu::connections::finish::Finish;
+use crate::cpu::connections::resp::finish::Finish;
 
 fn plan_one(command: &Encoded, parts: &mut Parts) -> Result<Plan, PlanError> {
     parts.push_extension(command)?;

@@ -13,7 +13,7 @@ use quorate_resp::{Args, Encoder};
 use serde_json::{Value, json};
 
 use super::{Context, Family, Handler, Served, container, help, parse, row};
-use crate::cpu::connections::finish::Finish;
+use crate::cpu::connections::resp::finish::Finish;
 use crate::cpu::introspection::CpuView;
 use crate::cpu::subscriptions::core_events::{flat, write_value};
 

@@ -7,7 +7,7 @@ use quorate_resp::table::{CommandRow, Property, public};
 
 use super::{Context, Family, Handler, Served};
 use crate::context::pubsub::is_about_keys;
-use crate::cpu::connections::finish::Renderer;
+use crate::cpu::connections::resp::finish::Renderer;
 use crate::cpu::env::Env;
 use crate::cpu::introspection::{coherence, info, log_read, status};
 use crate::cpu::peers::links::RecordKind;

@@ -1,4 +1,4 @@
-//! The transaction and compare-and-delete commands. `connections::transaction` handles `MULTI`, `EXEC` and `WATCH`.
+//! The transaction and compare-and-delete commands. `connections::resp::transaction` handles `MULTI`, `EXEC` and `WATCH`.
 
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::machine::extension::Extension;

@@ -8,7 +8,7 @@ use quorate_resp::table::{Argument, Categories, CommandRow, Flags, Group};
 use serde_json::json;
 
 use super::{Context, Family, Handler, Served, container, help};
-use crate::cpu::connections::finish::Finish;
+use crate::cpu::connections::resp::finish::Finish;
 use crate::cpu::subscriptions::core_events::write_value;
 
 pub(super) static FAMILY: Family = Family::of(ROWS);

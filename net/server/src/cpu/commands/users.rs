@@ -11,8 +11,8 @@ use quorate_resp::table::{Argument, Categories, CommandRow, Flags, Group, Proper
 use ring::rand::{SecureRandom as _, SystemRandom};
 
 use super::{CATALOG, Context, Family, Handler, Served, parse};
-use crate::cpu::connections::finish::Finish;
 use crate::cpu::connections::permissions;
+use crate::cpu::connections::resp::finish::Finish;
 
 pub(super) static FAMILY: Family = Family::of(ROWS);
 

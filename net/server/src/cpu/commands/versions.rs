@@ -15,7 +15,7 @@ use quorate_resp::{Args, Encoder};
 
 use super::{Context, Family, Handler, LogArgs, Served, container, help, parse, row};
 use crate::access::needs::of_pause;
-use crate::cpu::connections::finish::Finish;
+use crate::cpu::connections::resp::finish::Finish;
 use crate::metrics::{Labels, Page, Scrape, whole};
 
 pub(super) static FAMILY: Family = Family { metrics: add_metrics, log_args: show, ..Family::of(ROWS) };

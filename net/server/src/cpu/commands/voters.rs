@@ -8,7 +8,7 @@ use quorate_resp::render::Shape;
 use quorate_resp::table::{Argument, Categories, CommandRow, Flags, Group};
 
 use super::{Context, Family, Handler, Served, parse};
-use crate::cpu::connections::finish::Finish;
+use crate::cpu::connections::resp::finish::Finish;
 
 pub(super) static FAMILY: Family = Family::of(ROWS);
 

@@ -1,5 +1,15 @@
 //! The state of one RESP connection.
 
+pub(super) mod corks;
+pub(crate) mod finish;
+pub(crate) mod gates;
+pub(crate) mod input;
+pub(crate) mod meta;
+pub(crate) mod parting;
+pub(crate) mod replies;
+pub(crate) mod transaction;
+pub(crate) mod write_options;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -11,18 +21,18 @@ use quorate_resp::{Parser, Protocol};
 
 use super::backlog::Backlog;
 use super::budget::Budget;
-use super::corks::Cork;
-use super::finish::Finish;
-use super::parting::{Parting, Step};
-use super::replies::{Read, Replies, Waiting};
 use super::scope::{Scope, Topology};
-use super::transaction::TransactionState;
-use super::write_options::WriteOptions;
 use crate::access::User;
 use crate::context::pubsub::Kind;
 use crate::cpu::env::Env;
 use crate::cpu::origin::Origin;
 use crate::io::transport::ConnId;
+use corks::Cork;
+use finish::Finish;
+use parting::{Parting, Step};
+use replies::{Read, Replies, Waiting};
+use transaction::TransactionState;
+use write_options::WriteOptions;
 
 /// How many of a connection's latest writes are remembered, to suppress their invalidations.
 const OWN_WRITES_MAX: usize = 64;

@@ -16,9 +16,9 @@ use quorate_resp::Encoder;
 
 use super::Front;
 use crate::cpu::connections::Connections;
-use crate::cpu::connections::finish::Finish;
-use crate::cpu::connections::replies::{Parts, Waiting};
 use crate::cpu::connections::resp::Resp;
+use crate::cpu::connections::resp::finish::Finish;
+use crate::cpu::connections::resp::replies::{Parts, Waiting};
 use crate::cpu::connections::scope::Scope;
 use crate::cpu::connections::table::Conn;
 use crate::cpu::connections::timing::Stamp;

@@ -10,7 +10,7 @@ use quorate_resp::Encoder;
 use quorate_resp::render::{Shape, write_one};
 
 use crate::cpu::commands::{Context, Served};
-use crate::cpu::connections::finish::Finish;
+use crate::cpu::connections::resp::finish::Finish;
 
 pub(crate) fn serve(cx: &mut Context<'_>, key: &[u8]) -> Served {
     let (slot, mut names, mut commands) = (slot_of(key), Vec::new(), Vec::new());

@@ -12,7 +12,7 @@ use quorate_resp::{Args, Encoder};
 
 use super::CpuView;
 use crate::cpu::commands::{Context, Served};
-use crate::cpu::connections::finish::Finish;
+use crate::cpu::connections::resp::finish::Finish;
 use crate::cpu::peers::links::RecordKind;
 
 /// Stands for the section's lines until the counts have arrived.

@@ -18,16 +18,16 @@ use quorate_resp::session::{Forward, Outcome};
 use quorate_resp::table::{CommandRow, Control, Property};
 use quorate_resp::{Args, Parsed, Parser, Trust};
 
-use super::input::feed;
-use super::ordering::{self, Stall};
 use super::submit::{Planned, submit};
 use super::{reads, redirects};
 use crate::context::stage::Stage;
 use crate::cpu::commands::scripts::{self, Trial};
 use crate::cpu::commands::{self, CATALOG, Context, server};
+use crate::cpu::connections::resp::gates::{self, Stall};
+use crate::cpu::connections::resp::input::feed;
+use crate::cpu::connections::resp::transaction::Action;
 use crate::cpu::connections::resp::{Following, Resp};
 use crate::cpu::connections::scope::{self, Narrowed};
-use crate::cpu::connections::transaction::Action;
 use crate::cpu::connections::view::SessionView;
 use crate::cpu::connections::{clients, permissions};
 use crate::cpu::env::STOPPING;
@@ -178,7 +178,7 @@ impl Handler<'_> {
         while self.front.conns.outbox.is_open(self.conn) {
             let rest = &bytes[*start..];
             let remote_len = (!rest.is_empty()).then(|| self.shard.remote_len());
-            ordering::before_parsing(&self.front.env, &mut self.front.conns, self.conn, remote_len)?;
+            gates::before_parsing(&self.front.env, &mut self.front.conns, self.conn, remote_len)?;
             match parser.parse(rest, self.client().session.trust()) {
                 Parsed::Complete { consumed } if parser.args(rest).is_empty() => *start += consumed,
                 Parsed::Complete { consumed } => {
@@ -221,7 +221,7 @@ impl Handler<'_> {
     fn handle(&mut self, prefixer: &mut Prefixer, resolved: Resolved, args: Args<'_>) -> Result<(), Stop> {
         let resp = self.client();
         let (row, database) = (resolved.ok(), resp.session.database());
-        ordering::before_session(resp, row)?;
+        gates::before_session(resp, row)?;
         if let Some(row) = row.filter(|row| row.has(Property::Tracks) || row.has(Property::Subscribes)) {
             self.await_following(row, args)?;
             if let Some(error) = self.client().following.take().and_then(|following| following.error) {
@@ -278,9 +278,9 @@ impl Handler<'_> {
         let resp = self.client();
         let first = resp.replies.next_sequence();
         if resp.following.is_none() && resp.session.trust() == Trust::Authenticated {
-            let needs_changes = ordering::follows_changes(row, args) && self.shard.needs_relay();
+            let needs_changes = gates::follows_changes(row, args) && self.shard.needs_relay();
             let needs_messages =
-                ordering::follows_messages(row, args) && !self.front.subscriptions.channels.follows_writes();
+                gates::follows_messages(row, args) && !self.front.subscriptions.channels.follows_writes();
             for kind in needs_changes
                 .then_some(RecordKind::Follow)
                 .into_iter()
@@ -290,7 +290,7 @@ impl Handler<'_> {
                 self.context().await_all_cpus(kind);
             }
         }
-        ordering::before_following(self.client())
+        gates::before_following(self.client())
     }
 
     /// Answers a request that must not reach the session. Returns whether it is one.
@@ -371,7 +371,7 @@ impl Handler<'_> {
     /// Handles a command that is not about the connection.
     #[inline]
     fn forward(&mut self, row: &'static CommandRow, args: Args<'_>, is_tracked: bool) -> Result<(), Stall> {
-        ordering::before_planning(&self.front.env, &mut self.front.conns, self.conn, row)?;
+        gates::before_planning(&self.front.env, &mut self.front.conns, self.conn, row)?;
         if self.front.env.stage == Stage::Redirecting
             && let Some(text) = redirects::moved(self.shard, self.front, self.conn, (row, args))
         {
@@ -385,7 +385,7 @@ impl Handler<'_> {
         match row.plan(args, &env.plan_context(parts), parts) {
             _ if env.is_stopping => self.refuse(STOPPING),
             Ok(Plan::Elsewhere) => {
-                ordering::before_serving(self.front, self.conn, row, args)?;
+                gates::before_serving(self.front, self.conn, row, args)?;
                 self.client().forget_request();
                 commands::serve(&mut self.context(), row, args);
             }

@@ -16,13 +16,13 @@ use quorate_resp::plan::{Part, Parts, Plan};
 use quorate_resp::render::{Filter, Shape};
 use quorate_resp::table::{CommandRow, Flags, Property};
 
-use super::ordering::{self, Stall};
-use crate::cpu::connections::finish::Finish;
-use crate::cpu::connections::meta::Meta;
-use crate::cpu::connections::replies::{Parts as ReplyParts, Waiting};
 use crate::cpu::connections::resp::Resp;
+use crate::cpu::connections::resp::finish::Finish;
+use crate::cpu::connections::resp::gates::{self, Stall};
+use crate::cpu::connections::resp::meta::Meta;
+use crate::cpu::connections::resp::replies::{Parts as ReplyParts, Waiting};
+use crate::cpu::connections::resp::write_options::refuse_request;
 use crate::cpu::connections::timing::Started;
-use crate::cpu::connections::write_options::refuse_request;
 use crate::cpu::front::Front;
 use crate::cpu::origin::{Origin, Shard};
 use crate::io::transport::ConnId;
@@ -66,7 +66,7 @@ pub(super) fn submit(shard: &mut Shard, front: &mut Front, conn: ConnId, planned
         front.conns.reply_now(conn, |out| out.error(text));
         return Ok(());
     }
-    let order = ordering::before_submitting(shard, front, conn, (plan, parts, &first))?;
+    let order = gates::before_submitting(shard, front, conn, (plan, parts, &first))?;
 
     let resp = front.conns.table.client(conn);
     let id = resp.write_options.take_request().or_else(|| parts.request().map(<[u8]>::to_vec));
@@ -126,7 +126,7 @@ fn block(
     timeout: Duration,
 ) -> Result<(), Stall> {
     let (resp, parts) = (front.conns.table.client(conn), planned.parts);
-    ordering::before_blocking(resp)?;
+    gates::before_blocking(resp)?;
     if resp.write_options.take_request().is_some() {
         front.conns.reply_now(conn, |out| out.error(BLOCKING_WITH_ID));
         return Ok(());

@@ -7,7 +7,7 @@ use quorate_engine::serving::Response;
 
 use super::Subscriptions;
 use crate::cpu::connections::Connections;
-use crate::cpu::connections::replies::{Read, TrackedScript};
+use crate::cpu::connections::resp::replies::{Read, TrackedScript};
 use crate::io::transport::ConnId;
 
 impl Subscriptions {

@@ -30,8 +30,8 @@ use quorate_resp::Args;
 
 use super::core_events::{SYNTAX, number};
 use crate::cpu::connections::Connections;
-use crate::cpu::connections::finish::Finish;
-use crate::cpu::connections::replies::{Parts, Waiting};
+use crate::cpu::connections::resp::finish::Finish;
+use crate::cpu::connections::resp::replies::{Parts, Waiting};
 use crate::cpu::introspection::CpuView;
 use crate::cpu::origin::Shard;
 use crate::io::transport::ConnId;

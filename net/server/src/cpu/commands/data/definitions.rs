@@ -11,7 +11,7 @@ use quorate_resp::table::needs::{READ_ALL, WRITE_ALL, only};
 use quorate_resp::table::{Argument, Barrier, CommandRow, Flags};
 
 use crate::cpu::commands::{Context, Family, Handler, LogArgs, Served, container, help, row};
-use crate::cpu::connections::finish::Finish;
+use crate::cpu::connections::resp::finish::Finish;
 
 pub(crate) static FAMILY: Family = Family { log_args: show, ..Family::of(ROWS) };
 

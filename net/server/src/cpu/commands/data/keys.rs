@@ -11,7 +11,7 @@ use quorate_resp::table::needs::{Check, Checked, Denial, Need, only};
 use quorate_resp::table::{Barrier, CommandRow, public};
 
 use crate::cpu::commands::{Context, Family, Handler, LogArgs, Served, pairs, parse, text};
-use crate::cpu::connections::finish::Finish;
+use crate::cpu::connections::resp::finish::Finish;
 
 pub(crate) static STRINGS: Family = Family { log_args: show_string, ..Family::of(&[]) };
 

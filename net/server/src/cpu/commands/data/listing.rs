@@ -12,7 +12,7 @@ use quorate_resp::{Args, Encoder};
 use crate::access::User;
 use crate::access::needs::of_shared_definitions;
 use crate::cpu::commands::{CATALOG, Context, Family, Handler, Served, container, help, row};
-use crate::cpu::connections::finish::Finish;
+use crate::cpu::connections::resp::finish::Finish;
 
 const COUNT_DEFAULT: usize = 100;
 

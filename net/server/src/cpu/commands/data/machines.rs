@@ -15,7 +15,7 @@ use quorate_resp::table::{Argument, CommandRow, Flags, KeyFlags};
 use serde_json::{Value, json};
 
 use crate::cpu::commands::{Context, Family, Handler, LogArgs, Served, container, help, parse, row, text};
-use crate::cpu::connections::finish::Finish;
+use crate::cpu::connections::resp::finish::Finish;
 use crate::cpu::subscriptions::core_events::write_value;
 use crate::metrics::{Page, Scrape, whole};
 

@@ -41,7 +41,7 @@ pub(crate) enum Step {
 }
 
 impl Parting {
-    pub(super) fn new(now: Instant, is_cluster_client: bool) -> Self {
+    pub(crate) fn new(now: Instant, is_cluster_client: bool) -> Self {
         Self { is_cluster_client, batch: Batch::Served, batch_sequence: 0, step: Step::Open, active_at: now }
     }
 

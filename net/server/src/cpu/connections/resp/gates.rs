@@ -15,8 +15,8 @@ use crate::context::pubsub::{Kind, SWITCH_MASTER, is_about_keys, is_about_writes
 use crate::context::stage::Stage;
 use crate::cpu::commands::scripts;
 use crate::cpu::connections::Connections;
-use crate::cpu::connections::parting::Step;
 use crate::cpu::connections::resp::Resp;
+use crate::cpu::connections::resp::parting::Step;
 use crate::cpu::connections::scope::Scope;
 use crate::cpu::env::Env;
 use crate::cpu::front::Front;
@@ -33,7 +33,7 @@ const SLOT_MAP_HOLD: Duration = Duration::from_millis(200);
 
 /// Proof that a request has to wait.
 #[derive(Debug)]
-pub(super) struct Stall(());
+pub(crate) struct Stall(());
 
 #[inline]
 fn stall_if(must_wait: bool) -> Result<(), Stall> {
@@ -42,7 +42,7 @@ fn stall_if(must_wait: bool) -> Result<(), Stall> {
 
 /// Applies backpressure, and the turn's budget if there is input. `remote_len`: the requests at other nodes and CPUs.
 #[inline]
-pub(super) fn before_parsing(
+pub(crate) fn before_parsing(
     env: &Env,
     conns: &mut Connections,
     conn: ConnId,
@@ -59,7 +59,7 @@ pub(super) fn before_parsing(
 
 /// Decides for the state of the connection, and for the commands that change it.
 #[inline]
-pub(super) fn before_session(resp: &Resp, row: Option<&CommandRow>) -> Result<(), Stall> {
+pub(crate) fn before_session(resp: &Resp, row: Option<&CommandRow>) -> Result<(), Stall> {
     let runs_alone = || {
         resp.is_ordered
             || resp.is_blocked
@@ -75,12 +75,12 @@ pub(super) fn before_session(resp: &Resp, row: Option<&CommandRow>) -> Result<()
 
 /// Whether a request makes its connection a consumer of changes.
 #[inline]
-pub(super) fn follows_changes(row: &CommandRow, args: Args<'_>) -> bool {
+pub(crate) fn follows_changes(row: &CommandRow, args: Args<'_>) -> bool {
     row.has(Property::Tracks) || (row.has(Property::KeyEvents) && args.iter().skip(1).any(is_about_keys))
 }
 
 /// Whether it makes its connection a consumer of the messages of committed writes.
-pub(super) fn follows_messages(row: &CommandRow, args: Args<'_>) -> bool {
+pub(crate) fn follows_messages(row: &CommandRow, args: Args<'_>) -> bool {
     if row.has(Property::KeyEvents) {
         return args.iter().skip(1).any(|name| is_about_writes(Kind::Channel, name));
     }
@@ -88,13 +88,13 @@ pub(super) fn follows_messages(row: &CommandRow, args: Args<'_>) -> bool {
 }
 
 /// Holds such requests until every CPU has confirmed that it follows, so that nothing after their reply is missed.
-pub(super) fn before_following(resp: &Resp) -> Result<(), Stall> {
+pub(crate) fn before_following(resp: &Resp) -> Result<(), Stall> {
     stall_if(resp.following.is_some() && !resp.replies.is_empty())
 }
 
 /// Decides by the row of a command.
 #[inline]
-pub(super) fn before_planning(env: &Env, conns: &mut Connections, conn: ConnId, row: &CommandRow) -> Result<(), Stall> {
+pub(crate) fn before_planning(env: &Env, conns: &mut Connections, conn: ConnId, row: &CommandRow) -> Result<(), Stall> {
     let resp = conns.table.client(conn);
     let is_writing_exec = resp.transaction.may_write() && row.control == Some(Control::Exec);
     let may_write = row.flags.contains(Flags::WRITE) || scripts::may_write(row);
@@ -134,7 +134,7 @@ fn is_held_by_stage(env: &Env, resp: &Resp, row: &CommandRow) -> bool {
 }
 
 /// Decides for a command that a handler serves.
-pub(super) fn before_serving(front: &mut Front, conn: ConnId, row: &CommandRow, args: Args<'_>) -> Result<(), Stall> {
+pub(crate) fn before_serving(front: &mut Front, conn: ConnId, row: &CommandRow, args: Args<'_>) -> Result<(), Stall> {
     let publishes = matches!(row.id, Some(CommandId::Publish | CommandId::Spublish));
     let subscribes = row.has(Property::Subscribes) && args.iter().skip(1).any(|name| name != SWITCH_MASTER);
     // Messages would not cross between a node that has just started and those that have yet to dial it.
@@ -150,13 +150,13 @@ pub(super) fn before_serving(front: &mut Front, conn: ConnId, row: &CommandRow, 
 }
 
 /// A blocking command on keys runs alone: it may take effect at any later time.
-pub(super) fn before_blocking(resp: &Resp) -> Result<(), Stall> {
+pub(crate) fn before_blocking(resp: &Resp) -> Result<(), Stall> {
     stall_if(!resp.replies.is_empty())
 }
 
 /// Asks the shard about the keys of a planned request, whose `first` part is given.
 #[inline]
-pub(super) fn before_submitting(
+pub(crate) fn before_submitting(
     shard: &Shard,
     Front { env, conns, .. }: &mut Front,
     conn: ConnId,

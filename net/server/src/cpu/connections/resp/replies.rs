@@ -22,7 +22,7 @@ use quorate_resp::{Encoder, Protocol};
 
 use super::finish::{Answers, Finish};
 use super::meta::Meta;
-use super::timing::Started;
+use crate::cpu::connections::timing::Started;
 use crate::io::clock;
 
 /// The reply queue of one connection.

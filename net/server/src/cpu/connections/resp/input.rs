@@ -11,7 +11,7 @@ const FIRST_PIECE_BYTES: usize = 1 << 10;
 /// `handle` gets contiguous input, the offset of its first unhandled request, which it advances, and whether more input follows.
 /// It is not called again after an error.
 #[inline]
-pub(super) fn feed<E>(
+pub(crate) fn feed<E>(
     buffered: &mut Vec<u8>,
     handled: &mut usize,
     received: &[u8],
