@@ -379,8 +379,13 @@ impl Client {
             if self.window.lanes().is_busy(link) != is_busy || !(is_busy || target.is_check_due(now)) {
                 continue;
             }
+            if is_busy {
+                target.probe_if_silent(now);
+            }
             let is_kept = target.exchange(now, (&self.options, &cluster.name), |frame| {
-                if let Some(verdict) = Verdict::of(&frame, self.reports_sink_refusals) {
+                if let Some(verdict) = Verdict::of(&frame, self.reports_sink_refusals)
+                    && verdict.0 != QUERY_NUMBER
+                {
                     self.overload_count += settle(&mut self.window, verdict, (now, self.options.backoff), completions);
                 }
             });

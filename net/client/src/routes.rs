@@ -28,7 +28,11 @@ const LINKS_MAX: usize = 64;
 const REFRESH_EVERY: Duration = Duration::from_secs(1);
 /// A leader that is silent for so long may have been replaced.
 const SUSPECT_AFTER: Duration = Duration::from_millis(50);
-/// One that has been replaced or has let a command time out, and is silent for so long, is given up.
+/// A node that is silent for so long is probed. Its reply shows that only the commands are slow, as they are during a merge.
+const PROBE_AFTER: Duration = Duration::from_millis(100);
+/// A replaced leader gets no more probes than this, because one that is cut off from its cluster answers them too.
+const REPLACED_PROBES_MAX: u8 = 10;
+/// A leader that has been replaced or has let a command time out, and is silent for so long, is given up.
 const ABANDON_AFTER: Duration = Duration::from_millis(500);
 /// A leader that was replaced by a planned move has this long to pass on the commands that it held meanwhile.
 const REPLACED_GRACE: Duration = Duration::from_millis(100);
@@ -73,6 +77,9 @@ pub(super) struct Target {
     busy_since: Instant,
     /// When a command was sent that has timed out, if nothing has been received since.
     unanswered: Option<Instant>,
+    probed_at: Instant,
+    /// The number of probes since the map last named it.
+    probe_count: u8,
 }
 
 impl Routes {
@@ -106,8 +113,7 @@ impl Routes {
         if is_routine || self.links().any(|(link, target)| lanes.is_busy(link) && target.silence(now) >= SUSPECT_AFTER)
         {
             self.queried = (self.routable_count, now);
-            let head = RequestHead { number: QUERY_NUMBER, ..RequestHead::default() };
-            head.encode(seed, About::NOTHING, &leaders::query(self.version));
+            encode_query(seed, self.version);
         }
     }
 
@@ -143,19 +149,7 @@ impl Routes {
         let endpoint = endpoints.direct(name, cpu)?;
         let position = self.targets.iter().position(|it| it.node == node && it.endpoint.address == endpoint.address);
         if position.is_none() && self.targets.len() < LINKS_MAX {
-            let (connection, never) = (None, Instant(0));
-            self.targets.push(Target {
-                node,
-                endpoint,
-                is_leader: true,
-                led_at: never,
-                connection,
-                connect_at: never,
-                held_until: never,
-                read_at: never,
-                busy_since: never,
-                unanswered: None,
-            });
+            self.targets.push(Target::new(node, endpoint));
             return Some(Link(self.targets.len()));
         }
         self.targets[position?].is_leader = true;
@@ -230,6 +224,24 @@ impl Routes {
 }
 
 impl Target {
+    fn new(node: NodeId, endpoint: Endpoint) -> Self {
+        let never = Instant(0);
+        Self {
+            node,
+            endpoint,
+            is_leader: true,
+            led_at: never,
+            connection: None,
+            connect_at: never,
+            held_until: never,
+            read_at: never,
+            busy_since: never,
+            unanswered: None,
+            probed_at: never,
+            probe_count: 0,
+        }
+    }
+
     pub(super) fn connection(&self) -> Option<&Connection> {
         self.connection.as_ref()
     }
@@ -246,6 +258,20 @@ impl Target {
 
     pub(super) fn is_check_due(&self, now: Instant) -> bool {
         self.connection.as_ref().is_some_and(|it| !it.is_up() || now.since(self.read_at) >= CHECK_IDLE_EVERY)
+    }
+
+    /// Probes a node that has commands in flight, once per silence. The probe is a query for the map, which waits for no group.
+    pub(super) fn probe_if_silent(&mut self, now: Instant) {
+        let silence = self.silence(now);
+        if silence >= PROBE_AFTER
+            && now.since(self.probed_at) >= silence
+            && self.probe_count < REPLACED_PROBES_MAX
+            && let Some(out) = self.output()
+        {
+            encode_query(out, 0);
+            self.probed_at = now;
+            self.probe_count += 1;
+        }
     }
 
     /// Sends and receives. Returns whether the connection is to be kept.
@@ -267,7 +293,7 @@ impl Target {
         let Some(connection) = &self.connection else { return false };
         self.unanswered = self.unanswered.or(unanswered).filter(|sent| connection.received_at() <= *sent);
         if self.is_leader {
-            self.led_at = now;
+            (self.led_at, self.probe_count) = (now, 0);
         }
         if is_busy {
             (now.since(self.led_at) >= REPLACED_GRACE || self.unanswered.is_some())
@@ -285,5 +311,90 @@ impl Target {
     pub(super) fn close(&mut self, now: Instant) {
         (self.connection, self.unanswered) = (None, None);
         self.connect_at = now.saturating_add(RECONNECT_AFTER);
+    }
+}
+
+fn encode_query(out: &mut Vec<u8>, known_version: u64) {
+    let head = RequestHead { number: QUERY_NUMBER, ..RequestHead::default() };
+    head.encode(out, About::NOTHING, &leaders::query(known_version));
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read as _, Write as _};
+    use std::os::unix::net::UnixListener;
+
+    use quorate_engine::ids::{CpuId, Incarnation, LogIndex};
+    use socket2::SockAddr;
+
+    use super::*;
+    use crate::Security;
+    use crate::wire::{AddressList, Level, ReplyHead, Welcome};
+
+    const STEP: Duration = Duration::from_millis(10);
+
+    /// Returns the simulated time for which a client waits for a command at a replaced leader that answers so many probes.
+    fn patience(answer_count: u8) -> Duration {
+        // A Unix socket delivers bytes before the write returns.
+        let path = std::env::temp_dir().join(format!("quorate-probes-{}-{answer_count}", std::process::id()));
+        let listener = UnixListener::bind(&path).unwrap();
+        let endpoint =
+            Endpoint { name: String::new(), address: SockAddr::unix(&path).unwrap(), security: Security::default() };
+        let (options, mut now) = (ClientOptions::default(), Instant(0));
+        let connection = Some(Connection::open(&endpoint, &options, options.connect_timeout, now).unwrap());
+        let mut target = Target { connection, is_leader: false, ..Target::new(NodeId(1), endpoint) };
+        let (mut node, _) = listener.accept().unwrap();
+        std::fs::remove_file(path).unwrap();
+        node.set_nonblocking(true).unwrap();
+        node.write_all(&welcome()).unwrap();
+        assert!(target.exchange(now, (&options, "test"), |_| ()));
+        let (mut input, mut probe, mut reply) = ([0; 4096], Vec::new(), Vec::new());
+        assert!(node.read(&mut input).unwrap() > 0, "the client sends its handshake");
+        encode_query(&mut probe, 0);
+        let head = ReplyHead { number: QUERY_NUMBER, level: Level::Commit, index: LogIndex(0), loss_gen: 0 };
+        head.encode_with(&mut reply, About::NOTHING, |answer| answer.nil());
+        let mut probe_count = 0;
+        while !target.is_spent(now, true, None) {
+            now = now.saturating_add(STEP);
+            target.probe_if_silent(now);
+            assert!(target.exchange(now, (&options, "test"), |_| ()));
+            let Ok(len) = node.read(&mut input) else { continue };
+            assert_eq!(input[..len], probe[..]);
+            probe_count += 1;
+            if probe_count <= answer_count {
+                node.write_all(&reply).unwrap();
+            }
+        }
+        assert!(probe_count <= answer_count + 1, "only one probe is in flight");
+        now.since(Instant(0))
+    }
+
+    fn welcome() -> Vec<u8> {
+        let welcome = Welcome {
+            cluster: "test",
+            node: NodeId(1),
+            incarnation: Incarnation(1),
+            cpu: CpuId(0),
+            cpu_count: 1,
+            partitions: 1,
+            replicas: 3,
+            write_quorum: 2,
+            fingerprint: 0,
+            addresses: AddressList::new(&[]),
+        };
+        let mut out = Vec::new();
+        welcome.encode(&mut out);
+        out
+    }
+
+    #[test]
+    fn a_frozen_leader_is_abandoned_half_a_second_after_its_last_reply() {
+        assert_eq!(patience(0), Duration::from_millis(500));
+        assert_eq!(patience(1), PROBE_AFTER + STEP + Duration::from_millis(500));
+    }
+
+    #[test]
+    fn a_replaced_leader_that_answers_probes_is_kept_longer_but_not_for_ever() {
+        assert_eq!(patience(100), Duration::from_millis(1600));
     }
 }
