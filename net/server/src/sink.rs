@@ -37,7 +37,7 @@ use crate::config::{DatabaseAddress, SinkSettings};
 use crate::context::Shared;
 use crate::context::exchange::SinkMessage;
 use crate::context::facts::Facts;
-use crate::context::sink_queue::{Job, Refused, RefusedRow, Request, SinkQueue};
+use crate::context::sink_queue::{Job, Page, Refused, RefusedRow, Request, SinkQueue};
 use crate::io::clock;
 use crate::io::random::random_id;
 
@@ -80,8 +80,8 @@ trait Database {
     /// Returns up to [`PAGE_ROWS_MAX`] rows of some slots behind `after`, in the order of slot and key.
     fn read(&mut self, slots: SlotRange, after: Option<&Row>) -> Result<Vec<Row>, String>;
 
-    /// Whether a full copy of the group was begun and not finished, or the rows here may be only those of some of its successors.
-    fn is_partial(&mut self, group: GroupId, slots: SlotRange) -> Result<bool, String>;
+    /// Whether the copy that ends with `page` was never finished, or may have the rows of only some of the group's successors.
+    fn is_partial(&mut self, page: &Page) -> Result<bool, String>;
 
     /// Returns how old the rows of a group are, if other nodes have copies of their own; `None`: all write to this one.
     fn age(&self, group: GroupId, slots: SlotRange) -> Result<Option<Age>, String>;

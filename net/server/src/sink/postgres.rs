@@ -48,7 +48,7 @@ use tokio_postgres::{Client, Config};
 use crate::config::table_map::TableMap;
 
 use super::copies::Age;
-use super::{ANSWER_WITHIN, Database, Done, PAGE_ROWS_MAX, RefusedRow, Request, WRITE_WITHIN};
+use super::{ANSWER_WITHIN, Database, Done, PAGE_ROWS_MAX, Page, RefusedRow, Request, WRITE_WITHIN};
 
 use connect::connect;
 use installation::Installation;
@@ -128,6 +128,13 @@ struct Session {
 struct Group {
     history: i64,
     kept: Kept,
+}
+
+impl Group {
+    /// Whether the cluster of this history has claimed the group in this loss generation or a later one.
+    fn is_claimed_since(&self, history: i64, loss_gen: u64) -> bool {
+        self.kept.term > 0 && self.history == history && self.kept.loss_gen >= loss_gen
+    }
 }
 
 impl Postgres {
@@ -256,11 +263,16 @@ impl Database for Postgres {
         self.run(ANSWER_WITHIN, async |session| session.in_transaction(session.read(slots, after)).await)
     }
 
-    fn is_partial(&mut self, group: GroupId, slots: SlotRange) -> Result<bool, String> {
+    fn is_partial(&mut self, page: &Page) -> Result<bool, String> {
+        let Page { group, slots, loss_gen, .. } = *page;
         self.run(ANSWER_WITHIN, async |session| {
             let ranges = session.overlapping(group, slots).await?;
             let groups =
                 session.read_groups(READ_GROUPS, ranges.iter().map(|(other, _)| *other).chain([group])).await?;
+            // A deposed leader may finish loading after its successor, which has judged the old copy and is now rewriting it.
+            if groups.get(&group).is_some_and(|own| own.is_claimed_since(session.history, loss_gen)) {
+                return Ok(false);
+            }
             let own = groups.get(&group).map(|group| group.kept).unwrap_or_default();
             let overlaps = session.overlaps(&groups, &ranges);
             let is_partial = |kept: Kept| kept.term > 0 && kept.mark.is_none();
@@ -558,5 +570,14 @@ mod tests {
         let fields = [("a", "101.78999999999999"), ("b", "123456789012345678901234"), ("c", "1.50"), ("d", "x\ty")];
         let fields = fields.into_iter().map(|(field, value)| (field.as_bytes().to_vec(), value.as_bytes().to_vec()));
         assert_eq!(decode_hash(json), Some(StoredValue::Hash(fields.collect())));
+    }
+
+    #[test]
+    fn the_rewrite_after_a_load_is_told_from_an_unfinished_copy() {
+        let unmarked = |history, loss_gen, term| Group { history, kept: Kept { loss_gen, term, ..Kept::default() } };
+        assert!(unmarked(7, 1, 2).is_claimed_since(7, 1));
+        assert!(!unmarked(7, 0, 2).is_claimed_since(7, 1), "the loss interrupted this copy");
+        assert!(!unmarked(8, 1, 2).is_claimed_since(7, 0), "another cluster began this copy");
+        assert!(!unmarked(7, 0, 0).is_claimed_since(7, 0), "a refused claim left this record");
     }
 }

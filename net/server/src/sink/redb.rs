@@ -29,7 +29,7 @@ use redb::backends::FileBackend;
 use redb::{Database as File, ReadableDatabase as _, ReadableTable, Table, TableDefinition};
 
 use super::copies::Age;
-use super::{Database, Done, PAGE_ROWS_MAX, Request};
+use super::{Database, Done, PAGE_ROWS_MAX, Page, Request};
 
 pub use audit::read_audit;
 
@@ -255,8 +255,8 @@ impl Database for Redb {
         self.with_file(|file| Self::page(file, slots, after))
     }
 
-    fn is_partial(&mut self, group: GroupId, slots: SlotRange) -> Result<bool, String> {
-        let kept = self.with_file(|file| self.covering(file, group, slots))?;
+    fn is_partial(&mut self, page: &Page) -> Result<bool, String> {
+        let kept = self.with_file(|file| self.covering(file, page.group, page.slots))?;
         Ok(kept.is_none_or(|kept| kept.term > 0 && kept.mark.is_none()))
     }
 

@@ -73,7 +73,7 @@ impl Writer<'_> {
                     if rows.is_empty() && self.checked(database.age(page.group, page.slots))?.is_some() {
                         loaded.push((*page, ()));
                     }
-                    if rows.is_empty() && self.checked(database.is_partial(page.group, page.slots))? {
+                    if rows.is_empty() && self.checked(database.is_partial(page))? {
                         tracing::warn!(group = page.group.0, "loaded an unfinished copy; keys may be missing");
                         self.sink_queue().record_partial();
                     }
