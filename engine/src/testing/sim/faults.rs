@@ -213,7 +213,12 @@ impl Sim {
 
     fn may_damage(&self, id: NodeId) -> bool {
         let is_up = |node: NodeId| self.nodes[&node].shard.is_some();
-        !self.is_damaged() && is_up(id) && self.core.as_ref().is_some_and(|core| core.can_lose(id, is_up))
+        is_up(id) && self.core.as_ref().is_some_and(|core| core.can_lose(id, is_up)) && !self.is_repair_pending()
+    }
+
+    /// Whether a replica is damaged, or would be again after a power cut. No fault may destroy another copy meanwhile.
+    pub(super) fn is_repair_pending(&self) -> bool {
+        self.is_damaged() || (self.damaged.is_some() && self.nodes.keys().any(|id| self.would_resume_corrupt(*id)))
     }
 
     /// Whether a state is corrupt or torn, and is still used or not yet replaced.
@@ -261,7 +266,7 @@ impl Sim {
             Some(core) => core.can_lose(id, |node| self.nodes[&node].shard.is_some()),
             None => self.amnesiacs.contains(&id) || self.amnesiacs.len() < bearable,
         };
-        if self.nodes[&id].shard.is_some() && is_bearable && !self.is_damaged() {
+        if self.nodes[&id].shard.is_some() && is_bearable && !self.is_repair_pending() {
             self.amnesiacs.insert(id);
             self.nodes.entry(id).and_modify(|node| node.wal = None);
             self.end(id, length);

@@ -20,7 +20,7 @@ impl Sim {
     pub(super) fn lose_memory(&mut self, length: u64) {
         let group = self.any_group();
         let Some(config) = self.core.as_ref().and_then(|core| core.active(group)).cloned() else { return };
-        if self.is_damaged() {
+        if self.is_repair_pending() {
             // The surviving replica might be the corrupt one.
             return;
         }
@@ -50,7 +50,7 @@ impl Sim {
     pub(super) fn look_for_losses(&mut self) {
         let wait = self.rng.u64(self.plan.operator_ns / 2..2 * self.plan.operator_ns);
         self.schedule(self.now + wait, Event::OperatorLooks);
-        let is_impatient = self.rng.u8(..8) == 0 && !self.is_healed && !self.is_damaged();
+        let is_impatient = self.rng.u8(..8) == 0 && !self.is_healed && !self.is_repair_pending();
         let is_due = |group: &GroupId| self.is_lost(*group) && (is_impatient || !self.is_going_on(*group));
         let mut lost: Vec<GroupId> = self.groups().filter(is_due).collect();
         if self.rng.bool() {

@@ -141,8 +141,8 @@ impl Sim {
     /// An operator requests new values of N, R and W.
     pub(in crate::testing::sim) fn reconfigure(&mut self) {
         // A group that shrinks may be left with nothing but the damaged replica.
-        let is_damaged = self.is_damaged();
-        let Some(core) = self.core.as_mut().filter(|_| !is_damaged) else { return };
+        let is_repair_pending = self.is_repair_pending();
+        let Some(core) = self.core.as_mut().filter(|_| !is_repair_pending) else { return };
         let replicas = self.rng.usize(1..=self.nodes.len());
         let config = QuorumConfig::initial(replicas, self.rng.usize(1..=replicas));
         core.operations += 1;

@@ -47,6 +47,18 @@ pub(in crate::testing::sim) struct WalPlan {
     has_flips: bool,
 }
 
+#[cfg(test)]
+impl WalPlan {
+    /// Fast disks that practically never fail.
+    pub(super) const STEADY: Self = Self {
+        mode: Mode::Sync,
+        limits: Limits { interval: Duration::from_micros(100), file_bytes: 1 << 20, slice_bytes: 1 << 12 },
+        sync_ns: 10_000,
+        failure_odds: u32::MAX,
+        has_flips: false,
+    };
+}
+
 /// The log of a node that is up.
 #[derive(Debug)]
 pub(in crate::testing::sim) struct Wal {
@@ -164,7 +176,7 @@ impl Sim {
         };
         let (run, nonce) = (ReplicaId { node: id, incarnation: node.incarnation }, node.nonce);
         let flipped = last.filter(|_| plan.has_flips && self.can_lose_disk(id) && self.rng.u8(..3) == 0);
-        let flipped = flipped.filter(|_| !self.is_needed_for_repair(id));
+        let flipped = flipped.filter(|_| !self.is_repair_pending());
         if let Some(mut batch) = in_flight.filter(|_| flipped.is_none()) {
             let changes = self.rng.u32(..if batch.begins_file || batch.ends_checkpoint { 10 } else { 3 });
             // The first change is the write, and the second its sync.
@@ -199,14 +211,8 @@ impl Sim {
         self.nodes[&id].shard.is_some() || self.disks.get(&id).is_some_and(|dir| dir.saved != Saved::Part)
     }
 
-    /// Whether a group would depend on a corrupt replica after a power cut, if this node lost its disk.
-    fn is_needed_for_repair(&self, id: NodeId) -> bool {
-        let is_sound = |node: NodeId| self.has_acknowledged_data(node) && !self.would_resume_corrupt(node);
-        self.damaged.is_some() && self.core.as_ref().is_some_and(|core| !core.can_lose(id, is_sound))
-    }
-
     /// A repaired replica stays corrupt on disk until its new checkpoint is synced.
-    fn would_resume_corrupt(&self, id: NodeId) -> bool {
+    pub(in crate::testing::sim) fn would_resume_corrupt(&self, id: NodeId) -> bool {
         let open = self.nodes[&id].wal.as_ref().map(|wal| &wal.disk);
         let Some(mut disk) = open.or_else(|| self.disks.get(&id).map(|dir| &dir.disk)).cloned() else { return false };
         let mut recovery = Recovery::default();

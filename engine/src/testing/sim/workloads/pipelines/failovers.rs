@@ -3,6 +3,8 @@
 #[cfg(test)]
 mod attached_reads;
 #[cfg(test)]
+mod fault_budget;
+#[cfg(test)]
 mod lost_replies;
 
 use super::ROUTER_SEEDS;
@@ -24,8 +26,12 @@ pub(in crate::testing::sim) const RESENT: &str = "a write in doubt was sent agai
 pub(super) fn quiet_cluster(features: &[Feature]) -> Sim {
     let features = Features::default().with(&[Feature::LazyFollowers, Feature::Resending]).with(features);
     let config = Config { log_bytes: 16 << 20, ..Config::default() };
-    let mut sim =
-        Sim::new(Plan { partitions: 64, pipelines: 1, config, ..Plan::quiet(3, features) }, ROUTER_SEEDS.start);
+    start(Plan { partitions: 64, pipelines: 1, config, ..Plan::quiet(3, features) })
+}
+
+/// Forms a cluster whose pipelines send nothing by themselves.
+fn start(plan: Plan) -> Sim {
+    let mut sim = Sim::new(plan, ROUTER_SEEDS.start);
     sim.queue.retain(|next| !matches!(*next.0.event, Event::Pipeline(_)));
     run_until(&mut sim, |sim| sim.now > 1_000 * MS);
     sim

@@ -1,0 +1,28 @@
+//! The simulator destroys no copy that a repair may still depend on.
+
+use super::*;
+use crate::machine::keys::kv::Damage;
+use crate::testing::sim::workloads::wal::WalPlan;
+
+#[test]
+fn no_other_copy_is_destroyed_until_a_repair_is_on_disk() {
+    let features = Features::default().with(&[Feature::Resending, Feature::Wal]);
+    let config = Config { log_bytes: 16 << 20, ..Config::default() };
+    let plan = Plan { pipelines: 1, wal: Some(WalPlan::STEADY), config, ..Plan::quiet(3, features) };
+    let mut story = Story::at_follower_of(start(plan));
+    story.write(1, 1_000 * MS);
+    let Story { mut sim, group, leader, node } = story;
+    let key = sim.pipelines.names.key("p0");
+    assert!(sim.nodes.get_mut(&node).unwrap().engine_mut().unwrap().corrupt(group, key.as_bytes(), Damage::Byte));
+    sim.damaged = Some((node, group));
+    run_until(&mut sim, |sim| !sim.is_damaged());
+    assert!(sim.would_resume_corrupt(node), "the repair is only in memory");
+
+    sim.crash(leader, MS);
+    sim.lose_memory(MS);
+    assert!(sim.nodes.values().all(|node| node.shard.is_some()));
+
+    run_until(&mut sim, |sim| !sim.is_repair_pending());
+    sim.crash(leader, MS);
+    assert!(sim.nodes[&leader].shard.is_none());
+}
