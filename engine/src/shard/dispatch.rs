@@ -34,13 +34,19 @@ impl<O: Copy> Shard<O> {
     /// Executes a command, and delivers the outcome to `origin`.
     #[inline]
     pub fn submit(&mut self, host: &mut impl Host<O>, origin: O, task: &Task<'_>) {
+        self.record_use(host, origin, task);
+        self.submit_recorded(host, origin, task);
+    }
+
+    /// Counts the use of a request's keys for eviction, on the CPU that its client is connected to.
+    #[inline]
+    pub(super) fn record_use(&mut self, host: &impl Host<O>, origin: O, task: &Task<'_>) {
         if let Some(eviction) = &mut self.eviction
             && task.hops == 0
             && !host.is_other_cpu(origin)
         {
             eviction.record(host.now(), task.group, &task.command);
         }
-        self.submit_recorded(host, origin, task);
     }
 
     /// As [`Shard::submit`], once eviction has counted the use of the keys.

@@ -36,9 +36,7 @@ impl<O: Copy> Shard<O> {
             return false;
         }
         self.engine.record_ingress(read.group, host.is_stationary(origin));
-        if let Some(eviction) = &mut self.eviction {
-            eviction.record(now, read.group, &read.command);
-        }
+        self.record_use(host, origin, read);
         true
     }
 
