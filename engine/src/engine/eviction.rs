@@ -36,7 +36,7 @@ impl Engine {
 
     /// Whether there may soon be more keys to evict: writes are in flight, or wait for the database.
     pub(crate) fn expects_candidates(&self) -> bool {
-        let is_checking = self.has_read_through() && !self.shared.read_through.groups.is_empty();
+        let is_checking = self.has_read_through() && self.shared.read_through.has_groups();
         self.shared.reserved_bytes > 0 || is_checking || self.replicas_with_keys().any(Group::has_pins)
     }
 

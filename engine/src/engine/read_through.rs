@@ -106,7 +106,7 @@ impl Engine {
 
     /// Returns the groups that may have keys to check or to unpin.
     pub(crate) fn groups_with_pins(&self) -> Vec<GroupId> {
-        self.shared.read_through.groups.iter().copied().collect()
+        self.shared.read_through.groups()
     }
 
     /// Unpins keys of a group, of which the database has everything through entry `stored`, except the keys that it `lacks`.
@@ -119,7 +119,7 @@ impl Engine {
         copies: Copies<'_>,
     ) {
         let Some(position) = self.position(group) else {
-            self.shared.read_through.groups.remove(&group);
+            self.shared.read_through.remove_group(group);
             return;
         };
         let before = self.groups[position].last_index();

@@ -1,6 +1,6 @@
 //! The engine's access to the [read-through](super::leader::read_through) of a group that it may lead.
 
-use super::leader::read_through::Marks;
+use super::leader::read_through::{Marks, Unpinning};
 use super::{Copies, Correction, Group, Load, Role, Shared};
 use crate::base::ids::LogIndex;
 use crate::base::time::Instant;
@@ -54,8 +54,10 @@ impl Group {
         load: &Load,
         row: Result<Option<StoredValue>, String>,
     ) {
-        if let Some(mut leading) = self.leading() {
-            leading.finish_load(shared, now, load, row);
+        if let Role::Leader(leader) = &mut self.role
+            && let Some(read_through) = leader.read_through.existing_mut()
+        {
+            read_through.finish_load(&shared.settings, now, load, row);
         }
     }
 
@@ -72,11 +74,11 @@ impl Group {
         lacks: &dyn Fn(&[u8]) -> bool,
         copies: Copies<'_>,
     ) -> Result<(), LogFull> {
-        let group = self.id();
-        let Some(mut leading) = self.leading() else {
-            shared.read_through.groups.remove(&group);
+        let (group, is_unused) = (self.id(), shared.read_through.is_unused_by(&self.replica.state));
+        let Some(mut leading) = self.leading().filter(|_| !is_unused) else {
+            shared.read_through.remove_group(group);
             return Ok(());
         };
-        leading.unpin_stored(shared, now, stored, lacks, copies)
+        leading.unpin_stored(shared, now, Unpinning::new(stored, lacks, copies))
     }
 }

@@ -38,6 +38,7 @@ use effects::Effects;
 pub(crate) use journal::Journal;
 pub(crate) use outbox::Outbox;
 use stopwatch::Stopwatch;
+pub(crate) use unapplied::UnappliedWrites;
 pub(crate) use watches::{Awaited, WatchScan};
 
 /// Entries that a read looks at for one that changes what it asks for.

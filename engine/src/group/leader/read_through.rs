@@ -7,6 +7,9 @@
 //! A read that misses waits apart, in [`reads`]. A write takes its turn in the [queue](super::evaluations), which keeps the order
 //! of connections and inquiries, and waits there in [`writes`].
 //!
+//! [`ReadThrough`] takes [`Facts`] and returns decisions, which the leader's [driver](super::read_through_driver) performs. Work
+//! that needs several [`entries`] is a *pass*, which returns them one at a time.
+//!
 //! # Invariants
 //! - I1. A key is pinned from before a write to it until the database has that write. So the row of an unpinned key is current,
 //!   whichever leader or group has written it, in a database that has the confirmed mark.
@@ -23,10 +26,15 @@
 
 mod copies;
 mod corrections;
+mod entries;
+mod facts;
 mod loads;
 mod marks;
 mod pins;
 mod reads;
+#[cfg(test)]
+mod tests;
+mod unpinning;
 mod writes;
 
 use core::hash::{Hash, Hasher};
@@ -38,33 +46,34 @@ use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, LogIndex};
 use crate::base::slots::slot_of;
 use crate::base::time::{Instant, earlier};
-use crate::group::output::{Refusal, Token};
-use crate::group::{Leading, Shared};
-use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Op};
 use crate::machine::keys::kv::digest_of_key;
 use crate::machine::read_through::{self, LOAD_FAILED, NEEDS_UPGRADE, Need, visit_needs};
 use crate::machine::state::State;
-use crate::storage::log::LogFull;
 use crate::util::flat::FlatSet;
 use crate::util::lazy_box::Empty;
 use copies::Check;
 pub(crate) use copies::Copies;
+pub(super) use corrections::Corrected;
 pub(crate) use corrections::Correction;
+pub(super) use entries::Append;
+pub(super) use facts::Facts;
 use loads::Loads;
 pub(in crate::group) use marks::Marks;
+pub(super) use pins::Pinning;
 use pins::Pins;
 use reads::Misses;
-pub(super) use reads::Rank;
+pub(super) use reads::{Miss, NotParked, Rank, ReadDecision};
+pub(in crate::group) use unpinning::Unpinning;
 use writes::Unapplied;
-pub(super) use writes::loads_first;
+pub(super) use writes::{QueuedRequest, WriteDecision, loads_first};
 
 const ASKS_MAX: usize = 4096;
 /// How often a leader looks at what waits for the database, for room or for its timeout.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 const NOT_LOADED: &str = "the key is not in memory, and was not loaded in time; see SINK STATUS";
-/// It could drop the request's own writes, and its later commands would take the dropped keys for absent.
+/// A nested flush could drop the request's own writes, and its later commands would take the dropped keys for absent.
 const NESTED_FLUSH: &str =
     "ERR with sink.read_through, a transaction or script cannot flush, so nothing was done; send FLUSHDB by itself";
 
@@ -99,7 +108,7 @@ pub(crate) struct SharedReadThrough {
     /// The same for the sink.
     is_sink_stalled: bool,
     /// The groups whose leader may have keys to unpin.
-    pub(crate) groups: FlatSet<GroupId>,
+    groups: FlatSet<GroupId>,
 }
 
 impl core::fmt::Debug for SharedReadThrough {
@@ -180,6 +189,28 @@ impl SharedReadThrough {
         refusal
     }
 
+    /// Whether a group has nothing to check or to unpin. Pins and marks outlive the setting, and are removed without it too.
+    pub(in crate::group) fn is_unused_by(&self, state: &State) -> bool {
+        !self.is_enabled() && !state.has_pins_or_marks()
+    }
+
+    /// Returns the groups whose leader may have keys to check or to unpin.
+    pub(crate) fn groups(&self) -> Vec<GroupId> {
+        self.groups.iter().copied().collect()
+    }
+
+    pub(crate) fn has_groups(&self) -> bool {
+        !self.groups.is_empty()
+    }
+
+    pub(super) fn add_group(&mut self, group: GroupId) {
+        self.groups.insert(group);
+    }
+
+    pub(crate) fn remove_group(&mut self, group: GroupId) {
+        self.groups.remove(&group);
+    }
+
     /// Queues a load for the host and returns its number, if there is room.
     fn try_ask(&mut self, group: GroupId, key: &[u8], marks: &Marks) -> Option<u64> {
         let (mark_group, mark_min) =
@@ -209,9 +240,11 @@ impl SharedReadThrough {
 #[derive(Debug, Default)]
 pub(in crate::group) struct ReadThrough {
     pins: Pins,
+    /// Whether `pins` has those of earlier leaders.
+    has_adopted_pins: bool,
     /// Known once the pins are adopted. They are logged from feature version 5 on.
     marks: Marks,
-    /// The entry that has logged the last one.
+    /// The entry that has logged the last mark.
     marked_at: LogIndex,
     check: Check,
     loads: Loads,
@@ -223,6 +256,7 @@ pub(in crate::group) struct ReadThrough {
 impl Empty for ReadThrough {
     const EMPTY: &'static Self = &Self {
         pins: Pins::new(),
+        has_adopted_pins: false,
         marks: Marks::new(LogIndex(0)),
         marked_at: LogIndex(0),
         check: Check::new(),
@@ -239,103 +273,41 @@ impl Hash for ReadThrough {
 }
 
 impl ReadThrough {
-    /// Returns how many reads wait for a load.
-    pub(in crate::group) fn waiter_count(&self) -> usize {
-        self.misses.len()
+    /// Drops the loads, rows and held keys that are no longer needed. `oldest_queued` is when the first queued request arrived.
+    pub(super) fn prune(&mut self, facts: &Facts<'_>, oldest_queued: Option<Instant>) {
+        if self.poll_at.take_if(|at| *at <= facts.now).is_some() {
+            self.misses.wake();
+        }
+        let oldest = earlier(self.misses.oldest_arrival(), oldest_queued);
+        self.loads.prune(oldest, facts.replica.applied.index, facts.now, facts.settings.request_timeout);
     }
 
-    /// Whether the database has every unpinned key of `state`, as far as the leader knows.
-    pub(in crate::group) fn has_checked_copies(&self, state: &State) -> bool {
-        self.check.is_done || (!self.pins.is_adopted && state.key_count() == 0)
-    }
-
-    pub(in crate::group) fn marks(&self) -> Option<&Marks> {
-        self.pins.is_adopted.then_some(&self.marks)
-    }
-
-    /// Whether a read of the same slot is parked.
-    pub(super) fn has_miss_beside(&self, read: &Command<'_>) -> bool {
-        self.misses.len() > 0 && self.misses.has_slot(slot_of(read.routing_key()))
+    /// Sets the alarm if anything still waits at the end of a turn.
+    pub(super) fn schedule_poll(&mut self, facts: &Facts<'_>) {
+        let is_waiting =
+            facts.has_queued || !self.misses.is_empty() || !self.loads.is_empty() || self.pins.has_missing();
+        self.poll_at = self.poll_at.or(Some(facts.now.saturating_add(POLL_INTERVAL))).filter(|_| is_waiting);
     }
 
     pub(super) fn next_alarm(&self) -> Option<Instant> {
         self.poll_at
     }
 
-    pub(super) fn refuse_reads(&mut self, shared: &mut Shared, refusal: Refusal) {
-        self.misses.refuse_all(shared, refusal);
+    /// Whether the database has every unpinned key of `state`, as far as the leader knows.
+    pub(in crate::group) fn has_checked_copies(&self, state: &State) -> bool {
+        self.check.is_done() || (!self.has_adopted_pins && state.key_count() == 0)
+    }
+
+    pub(in crate::group) fn marks(&self) -> Option<&Marks> {
+        self.has_adopted_pins.then_some(&self.marks)
     }
 }
 
-impl Leading<'_> {
-    /// Logs the loaded rows, and unpins the missing keys that no request waits for.
-    ///
-    /// # Errors
-    /// The log has no room. The next alarm makes some.
-    #[inline]
-    pub(super) fn advance_loads(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
-        let Some(own) = self.leader.read_through.existing_mut() else { return Ok(()) };
-        if own.poll_at.take_if(|at| *at <= now).is_some() {
-            own.misses.wake();
-        }
-        let oldest = earlier(own.misses.oldest_arrival(), self.leader.evaluations.oldest_arrival());
-        own.loads.prune(oldest, self.replica.applied.index, now, shared.settings.request_timeout);
-        if !self.may_append_unasked() {
-            return Ok(());
-        }
-        self.append_rows(shared, now)?;
-        self.unpin_missing(shared, now)
-    }
-
-    /// Answers the reads whose keys have arrived, and sets the alarm for all that still waits.
-    #[inline]
-    pub(super) fn end_read_through_turn(&mut self, shared: &mut Shared, now: Instant) {
-        if self.leader.read_through.existing_mut().is_none() {
-            return;
-        }
-        self.resume_misses(shared, now);
-        let has_queued = self.leader.evaluations.len() > 0;
-        let own = &mut *self.leader.read_through;
-        let is_waiting = has_queued || own.misses.len() > 0 || !own.loads.is_empty() || own.pins.has_missing();
-        own.poll_at = own.poll_at.or(Some(now.saturating_add(POLL_INTERVAL))).filter(|_| is_waiting);
-    }
-
-    /// Whether the leader may append an entry of its own. One would restart a suspended script, or keep a closing group
-    /// from draining.
-    fn may_append_unasked(&self) -> bool {
-        self.leader.may_read(self.replica.commit)
-            && (!self.leader.is_closing || self.leader.evaluations.len() > 0)
-            && !self.leader.evaluations.is_suspended()
-    }
-
-    /// Answers a request that has had no effect. A [`Refusal`] could not carry the database's message.
-    fn answer_error(&self, shared: &mut Shared, token: Token, text: &str) {
-        shared.outputs.done(token, |out| {
-            AnswerSink::into(out).error(text);
-            self.replica.applied
-        });
-    }
+/// Returns the error of a request whose load has taken too long.
+pub(super) fn not_loaded() -> String {
+    load_failed(NOT_LOADED)
 }
 
 fn load_failed(reason: &str) -> String {
     format!("{LOAD_FAILED} {reason}")
-}
-
-/// Whether a request that arrived at `since` has waited for the database long enough. Those behind it have time left.
-fn is_late(shared: &Shared, now: Instant, since: Instant) -> bool {
-    since.saturating_add(shared.settings.request_timeout / 2) <= now
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::machine::database::Database;
-
-    #[test]
-    fn an_evaluated_request_may_flush_only_without_read_through() {
-        let (mut shared, flush) = (SharedReadThrough::default(), Database::default().flush());
-        assert_eq!(shared.refusal(&flush.command(), FeatureVersion::V4), None);
-        shared.enable(Box::new(|key: &[u8]| key.starts_with(b"{db0}user:")));
-        assert_eq!(shared.refusal(&flush.command(), FeatureVersion::V4), Some(NESTED_FLUSH));
-    }
 }

@@ -7,18 +7,18 @@
 //! # Bounds
 //! A turn looks at [`KEYS_PER_TURN`] keys, and appends no more than unpinning may.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque, btree_set};
 
+use super::entries::Effect;
+use super::{Append, Facts, ReadThrough, SharedReadThrough};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::slots::slot_of;
-use crate::base::time::Instant;
-use crate::group::leader::NewEntry;
-use crate::group::{Leading, Shared};
 use crate::machine::extension::eviction;
 use crate::machine::keys::kv::Value;
 use crate::machine::read_through::{Pin, pinning, pinning_stale};
-use crate::storage::log::LogFull;
+use crate::machine::state::State;
+use crate::storage::replica::UnappliedWrites;
 
 const KEYS_PER_TURN: usize = 4096;
 
@@ -36,11 +36,11 @@ pub(crate) enum Copies<'a> {
 
 #[derive(Debug, Default)]
 pub(super) struct Check {
-    pub(super) is_done: bool,
+    is_done: bool,
     /// The slot in which stale copies are dropped next, and its last key that is done.
     slot: u16,
     after: Option<Box<[u8]>>,
-    /// The entry that has dropped or flagged the last one.
+    /// The entry that has dropped or flagged the last stale copy.
     dropped: LogIndex,
     /// The last entry that has removed the write set of a pin.
     repinned: LogIndex,
@@ -50,130 +50,170 @@ impl Check {
     pub(super) const fn new() -> Self {
         Self { is_done: false, slot: 0, after: None, dropped: LogIndex(0), repinned: LogIndex(0) }
     }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.is_done
+    }
+
+    /// Ends the check of a group that has no copies.
+    pub(super) fn skip(&mut self) {
+        self.is_done = true;
+    }
+
+    pub(super) fn record_dropped(&mut self, entry: LogIndex) {
+        self.dropped = entry;
+    }
+
+    pub(super) fn record_repinned(&mut self, entry: LogIndex) {
+        self.repinned = entry;
+    }
+
+    fn finish(&mut self, cpu: &mut SharedReadThrough) {
+        (self.is_done, cpu.is_sink_stalled) = (true, false);
+    }
 }
 
-impl Leading<'_> {
-    /// Goes on with the check, unless it is done. The pins are adopted.
+/// The part of the check that one turn does, for each kind of [`Copies`].
+pub(super) enum CheckPass<'a> {
+    Wait,
+    Pin(Refused<'a>),
+    Finish,
+    Drop(Sweep),
+}
+
+pub(super) struct Refused<'a> {
+    keys: btree_set::Iter<'a, Box<[u8]>>,
+    /// The writes that were in flight before the first entry of this pass.
+    unapplied: Option<UnappliedWrites>,
+}
+
+#[derive(Default)]
+pub(super) struct Sweep {
+    listed_count: usize,
+    /// The remaining keys of the present slot, once they are listed.
+    keys: Option<VecDeque<Box<[u8]>>>,
+    /// The key of the last entry. The check moves past it only if the pass goes on, because the log may be full.
+    invalidated: Option<Box<[u8]>>,
+}
+
+impl<'a> CheckPass<'a> {
+    pub(super) fn new(copies: Copies<'a>) -> Self {
+        match copies {
+            Copies::Unknown => Self::Wait,
+            Copies::Refused(keys) if keys.is_empty() => Self::Wait,
+            Copies::Refused(keys) => Self::Pin(Refused { keys: keys.iter(), unapplied: None }),
+            Copies::Stored => Self::Finish,
+            Copies::Stale => Self::Drop(Sweep::default()),
+        }
+    }
+}
+
+impl ReadThrough {
+    /// Returns the next entry of the check, or `None` at the end of the pass. The pins must be adopted.
     pub(super) fn check_copies(
         &mut self,
-        shared: &mut Shared,
-        now: Instant,
-        copies: Copies<'_>,
-    ) -> Result<(), LogFull> {
-        if self.leader.read_through.check.is_done {
-            return Ok(());
+        cpu: &mut SharedReadThrough,
+        facts: &Facts<'_>,
+        pass: &mut CheckPass<'_>,
+    ) -> Option<Append> {
+        if self.check.is_done {
+            return None;
         }
-        let is_done = match copies {
-            Copies::Unknown => false,
-            Copies::Refused(keys) => {
-                self.pin_refused(shared, now, keys)?;
-                false
+        match pass {
+            CheckPass::Wait => None,
+            CheckPass::Pin(refused) => self.pin_refused(cpu, facts, refused),
+            CheckPass::Finish => {
+                self.check.finish(cpu);
+                None
             }
-            Copies::Stored => true,
-            Copies::Stale => self.drop_copies(shared, now)?,
-        };
-        self.leader.read_through.check.is_done = is_done;
-        shared.read_through.is_sink_stalled &= !is_done;
-        Ok(())
+            CheckPass::Drop(sweep) => self.drop_copies(cpu, facts, sweep),
+        }
     }
 
-    /// Whether a key holds what a row can hold. A collection may be from before its pattern.
-    pub(super) fn is_storable(&self, key: &[u8]) -> bool {
-        self.replica.state.keys().item(key).is_some_and(|item| !matches!(item.value(), Value::Collection(_)))
+    /// Returns the entry that drops a stale copy, or flags its pin if it has writes to store first.
+    pub(super) fn invalidate(&self, cpu: &SharedReadThrough, facts: &Facts<'_>, key: &[u8]) -> Option<Append> {
+        match self.pins.get(key) {
+            None if self.is_unpinned_copy(cpu, facts, key) => Some(drop_copy(key)),
+            None | Some(Pin::Missing) => None,
+            Some(pin) => Some(pin_stale(facts, key, pin)),
+        }
     }
 
-    fn is_unpinned_copy(&self, shared: &Shared, key: &[u8]) -> bool {
-        shared.read_through.has(key) && self.leader.read_through.pins.get(key).is_none() && self.is_storable(key)
-    }
-
-    pub(super) fn may_append_check(&self, shared: &Shared) -> bool {
-        shared.feature_version >= FeatureVersion::V4 && self.may_unpin(shared)
+    fn is_unpinned_copy(&self, cpu: &SharedReadThrough, facts: &Facts<'_>, key: &[u8]) -> bool {
+        cpu.has(key) && self.pins.get(key).is_none() && is_storable(&facts.replica.state, key)
     }
 
     /// Pins keys in order, until one has to wait.
-    fn pin_refused(&mut self, shared: &mut Shared, now: Instant, keys: &BTreeSet<Box<[u8]>>) -> Result<(), LogFull> {
-        if keys.is_empty() || self.leader.read_through.check.repinned > self.replica.applied.index {
-            return Ok(());
+    fn pin_refused(&self, cpu: &SharedReadThrough, facts: &Facts<'_>, refused: &mut Refused<'_>) -> Option<Append> {
+        let replica = facts.replica;
+        // The applied pins do not show yet which write sets an earlier pass has removed.
+        if refused.unapplied.is_none() && self.check.repinned > replica.applied.index {
+            return None;
         }
-        let unapplied = self.replica.unapplied_writes(&shared.pool);
-        for key in keys {
-            if let Some(pin) = self.leader.read_through.pins.get(key)
-                && self.replica.state.pins().write_set(slot_of(key), key).is_some()
-                && self.may_append_check(shared)
+        let unapplied = refused.unapplied.get_or_insert_with(|| replica.unapplied_writes(facts.pool));
+        for key in &mut refused.keys {
+            if let Some(pin) = self.pins.get(key)
+                && replica.state.pins().write_set(slot_of(key), key).is_some()
+                && facts.may_correct()
             {
-                self.append_pin(shared, now, key, Some(pin))?;
-                self.leader.read_through.check.repinned = self.replica.log.last();
+                return Some(Append::of_key(pinning(key, Some(pin)), Effect::RemoveWriteSet));
+            } else if self.is_unpinned_copy(cpu, facts, key) {
+                let may_pin = facts.may_correct() && !unapplied.may_change(slot_of(key), key);
+                return may_pin.then(|| Append::of_key(pinning(key, Some(Pin::Blind)), Effect::Pin(Pin::Blind)));
             }
-            if !self.is_unpinned_copy(shared, key) {
-                continue;
-            } else if !self.may_append_check(shared) || unapplied.may_change(slot_of(key), key) {
-                break;
-            }
-            self.repin(shared, now, key, Pin::Blind, None)?;
         }
-        Ok(())
+        None
     }
 
-    fn drop_copy(&mut self, shared: &mut Shared, now: Instant, key: &[u8]) -> Result<(), LogFull> {
-        let entry = eviction::evict(key);
-        let id = self.append(shared, now, &NewEntry::command(slot_of(key), &[entry.as_bytes()], 0))?;
-        self.leader.read_through.check.dropped = id.index;
-        Ok(())
-    }
-
-    /// Drops a stale copy, or flags its pin if it has writes to store first.
-    pub(super) fn invalidate(&mut self, shared: &mut Shared, now: Instant, key: &[u8]) -> Result<(), LogFull> {
-        match self.leader.read_through.pins.get(key) {
-            None if self.is_unpinned_copy(shared, key) => self.drop_copy(shared, now, key),
-            None | Some(Pin::Missing) => Ok(()),
-            Some(pin) => self.pin_stale(shared, now, key, pin),
+    /// Finishes the check once all copies are gone or flagged in the applied state, so that no later leader trusts one.
+    fn drop_copies(&mut self, cpu: &mut SharedReadThrough, facts: &Facts<'_>, sweep: &mut Sweep) -> Option<Append> {
+        if let Some(key) = sweep.invalidated.take() {
+            self.check.after = Some(key);
         }
-    }
-
-    /// Drops the copy of a key that is about to be unpinned, if it is stale. The flag outlasts the copy, so a failover between
-    /// these entries is harmless. The pin becomes blind first, or the absent key would count as deleted.
-    pub(super) fn drop_if_stale(&mut self, shared: &mut Shared, now: Instant, key: &[u8]) -> Result<(), LogFull> {
-        if self.leader.read_through.pins.is_stale(key) && shared.read_through.has(key) && self.is_storable(key) {
-            self.pin_stale(shared, now, key, Pin::Blind)?;
-            self.drop_copy(shared, now, key)?;
-        }
-        Ok(())
-    }
-
-    fn pin_stale(&mut self, shared: &mut Shared, now: Instant, key: &[u8], pin: Pin) -> Result<(), LogFull> {
-        let is_logged = shared.feature_version >= FeatureVersion::V5;
-        let entry = if is_logged { pinning_stale(key, pin) } else { pinning(key, Some(pin)) };
-        let id = self.append(shared, now, &NewEntry::command(slot_of(key), &[entry.as_bytes()], 0))?;
-        self.leader.read_through.check.dropped = id.index;
-        self.leader.read_through.pins.record_stale(key, pin);
-        Ok(())
-    }
-
-    /// Returns whether all are gone or flagged in the applied state, so that no later leader trusts one.
-    fn drop_copies(&mut self, shared: &mut Shared, now: Instant) -> Result<bool, LogFull> {
-        let mut left = KEYS_PER_TURN;
         loop {
-            let check = &self.leader.read_through.check;
-            let slot = Slot(check.slot.max(self.config.slots.first.0));
-            if slot.0 > self.config.slots.last.0 {
-                return Ok(check.dropped <= self.replica.applied.index);
-            }
-            let keys = self.replica.state.names_behind(slot, check.after.as_deref(), left);
-            left -= keys.len();
-            for key in keys {
-                if self.is_unpinned_copy(shared, &key) || self.leader.read_through.pins.is_written(&key) {
-                    if !self.may_append_check(shared) {
-                        return Ok(false);
-                    }
-                    self.invalidate(shared, now, &key)?;
+            let slot = Slot(self.check.slot.max(facts.config.slots.first.0));
+            if slot.0 > facts.config.slots.last.0 {
+                if self.check.dropped <= facts.replica.applied.index {
+                    self.check.finish(cpu);
                 }
-                self.leader.read_through.check.after = Some(key);
+                return None;
             }
-            if left == 0 {
-                return Ok(false);
+            let keys = sweep.keys.get_or_insert_with(|| {
+                let left = KEYS_PER_TURN - sweep.listed_count;
+                let keys = facts.replica.state.names_behind(slot, self.check.after.as_deref(), left);
+                sweep.listed_count += keys.len();
+                keys.into()
+            });
+            while let Some(key) = keys.pop_front() {
+                if self.is_unpinned_copy(cpu, facts, &key) || self.pins.is_written(&key) {
+                    if !facts.may_correct() {
+                        return None;
+                    } else if let Some(append) = self.invalidate(cpu, facts, &key) {
+                        sweep.invalidated = Some(key);
+                        return Some(append);
+                    }
+                }
+                self.check.after = Some(key);
             }
-            let check = &mut self.leader.read_through.check;
-            (check.slot, check.after) = (slot.0 + 1, None);
+            if sweep.listed_count == KEYS_PER_TURN {
+                return None;
+            }
+            (self.check.slot, self.check.after, sweep.keys) = (slot.0 + 1, None, None);
         }
     }
+}
+
+/// Whether a key holds what a row can hold. A collection may be from before its pattern.
+pub(super) fn is_storable(state: &State, key: &[u8]) -> bool {
+    state.keys().item(key).is_some_and(|item| !matches!(item.value(), Value::Collection(_)))
+}
+
+pub(super) fn drop_copy(key: &[u8]) -> Append {
+    Append::of_key(eviction::evict(key), Effect::DropCopy)
+}
+
+pub(super) fn pin_stale(facts: &Facts<'_>, key: &[u8], pin: Pin) -> Append {
+    let is_flag_logged = facts.version >= FeatureVersion::V5;
+    let entry = if is_flag_logged { pinning_stale(key, pin) } else { pinning(key, Some(pin)) };
+    Append::of_key(entry, Effect::PinStale(pin))
 }

@@ -1,16 +1,12 @@
 //! The entries with which a sink keeps I1 true although the database can lose commits.
 
-use super::{Check, Marks};
+use super::entries::Effect;
+use super::{Append, Check, Facts, Marks, ReadThrough, SharedReadThrough};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::LogIndex;
-use crate::base::slots::slot_of;
-use crate::base::time::Instant;
 use crate::config::GroupConfig;
-use crate::group::leader::NewEntry;
-use crate::group::{Leading, Shared};
-use crate::machine::confirmed_mark::{ConfirmedMark, confirming};
-use crate::machine::read_through::{Pin, WriteSet, repinning};
-use crate::storage::log::LogFull;
+use crate::machine::confirmed_mark::ConfirmedMark;
+use crate::machine::read_through::{Pin, WriteSet, pinning, repinning};
 
 /// What a sink has found out about the database.
 #[derive(Clone, Copy, Debug)]
@@ -27,56 +23,54 @@ pub(crate) enum Correction<'a> {
     DoubtCopies,
 }
 
-impl Leading<'_> {
-    /// Returns `false` if the correction has to wait.
-    pub(in crate::group) fn try_correct(
+/// When a correction takes effect.
+#[derive(Debug)]
+pub(in crate::group) enum Corrected {
+    /// It needs no entry.
+    Now,
+    By(Append),
+    /// The sink has to report it again.
+    Later,
+}
+
+impl ReadThrough {
+    pub(in crate::group) fn correct(
         &mut self,
-        shared: &mut Shared,
-        now: Instant,
+        cpu: &mut SharedReadThrough,
+        facts: &Facts<'_>,
         correction: Correction<'_>,
-    ) -> Result<bool, LogFull> {
-        if !self.adopt_pins(shared) || !self.may_append_check(shared) {
-            return Ok(false);
+    ) -> Corrected {
+        if !self.adopt_pins(cpu, facts) || !facts.may_correct() {
+            return Corrected::Later;
         }
         match correction {
-            Correction::Mark(through) => {
-                if shared.feature_version >= FeatureVersion::V5 {
-                    let GroupConfig { group, slots, epoch, loss_gen, .. } = *self.config;
-                    let settings_digest = shared.read_through.settings_digest;
-                    let entry = confirming(ConfirmedMark { group, slots, epoch, loss_gen, settings_digest, through });
-                    self.append(shared, now, &NewEntry::command(slots.first, &[entry.as_bytes()], 0))?;
-                    self.leader.read_through.marked_at = self.replica.log.last();
-                }
-                self.leader.read_through.marks = Marks::new(through);
+            Correction::Mark(through) if facts.version >= FeatureVersion::V5 => {
+                let GroupConfig { group, slots, epoch, loss_gen, .. } = *facts.config;
+                let settings_digest = cpu.settings_digest;
+                let mark = ConfirmedMark { group, slots, epoch, loss_gen, settings_digest, through };
+                return Corrected::By(Append::of_mark(mark));
             }
+            Correction::Mark(through) => self.marks = Marks::new(through),
             Correction::Store(key, lost) => {
-                let pin = self.leader.read_through.pins.get(key).unwrap_or(Pin::Blind);
-                self.repin(shared, now, key, pin, Some(lost))?;
+                return Corrected::By(repin(facts, key, self.pins.get(key).unwrap_or(Pin::Blind), lost));
             }
-            Correction::Evict(key) => self.invalidate(shared, now, key)?,
-            Correction::Delete(key, lost) => self.repin(shared, now, key, Pin::Known, Some(lost))?,
-            Correction::DoubtCopies => self.leader.read_through.check = Check::new(),
+            Correction::Delete(key, lost) => return Corrected::By(repin(facts, key, Pin::Known, lost)),
+            Correction::Evict(key) => {
+                if let Some(append) = self.invalidate(cpu, facts, key) {
+                    return Corrected::By(append);
+                }
+            }
+            Correction::DoubtCopies => self.check = Check::new(),
         }
-        shared.read_through.groups.insert(self.config.group);
-        Ok(true)
+        cpu.add_group(facts.config.group);
+        Corrected::Now
     }
+}
 
-    /// Pins a key whose write is already in the log. The sink stores the `lost` parts, or else the whole value.
-    pub(super) fn repin(
-        &mut self,
-        shared: &mut Shared,
-        now: Instant,
-        key: &[u8],
-        pin: Pin,
-        lost: Option<&WriteSet>,
-    ) -> Result<(), LogFull> {
-        let entry = lost.filter(|_| shared.feature_version >= FeatureVersion::V5).map(|lost| repinning(key, pin, lost));
-        match entry.filter(|entry| entry.command().value.len() <= shared.settings.value_bytes_max) {
-            Some(entry) => _ = self.append(shared, now, &NewEntry::command(slot_of(key), &[entry.as_bytes()], 0))?,
-            None => self.append_pin(shared, now, key, Some(pin))?,
-        }
-        self.leader.read_through.pins.record(key, pin);
-        self.leader.read_through.loads.cancel(key);
-        Ok(())
-    }
+/// Pins a key whose write is already in the log. The sink stores the `lost` parts, or the whole value if the entry cannot
+/// list them.
+fn repin(facts: &Facts<'_>, key: &[u8], pin: Pin, lost: &WriteSet) -> Append {
+    let entry = (facts.version >= FeatureVersion::V5).then(|| repinning(key, pin, lost));
+    let entry = entry.filter(|entry| entry.command().value.len() <= facts.settings.value_bytes_max);
+    Append::of_key(entry.unwrap_or_else(|| pinning(key, Some(pin))), Effect::Pin(pin))
 }

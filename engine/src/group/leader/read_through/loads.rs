@@ -3,22 +3,20 @@
 //! A key is *held* until all requests that arrived no later than its last one have ended. A held key is not evicted and keeps
 //! the pin that says it has no row, so each request makes progress.
 
+use core::ops::ControlFlow;
 use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
 
-use super::{Load, is_late};
+use super::{Facts, Load, ReadThrough, SharedReadThrough};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::LogIndex;
 use crate::base::planted;
-use crate::base::slots::slot_of;
 use crate::base::time::Instant;
-use crate::group::leader::NewEntry;
+use crate::config::Settings;
 use crate::group::output::Refusal;
-use crate::group::{Leading, Shared};
 use crate::machine::extension::Encoded;
 use crate::machine::keys::stored::StoredValue;
 use crate::machine::read_through::{Pin, loading, pinning};
-use crate::storage::log::LogFull;
 
 /// The loads of one group that are in flight, or wait for room.
 pub(super) const LOADS_MAX: usize = 128;
@@ -50,11 +48,18 @@ enum Stage {
 
 /// The result of a load, until it is logged.
 #[derive(Debug)]
-struct Row {
+pub(in crate::group) struct Row {
     load: Load,
     began: Instant,
-    /// `None` if the key has no row.
-    entry: Option<Encoded>,
+    entry: Encoded,
+    /// Whether the key has no row, so that the entry pins it as missing.
+    is_missing: bool,
+}
+
+impl Row {
+    pub(in crate::group) fn entry(&self) -> &Encoded {
+        &self.entry
+    }
 }
 
 impl Loads {
@@ -120,22 +125,21 @@ fn began(held: &BTreeMap<Box<[u8]>, Held>, load: &Load) -> Option<Instant> {
     (number == load.number).then_some(began)
 }
 
-impl Leading<'_> {
+impl ReadThrough {
     /// Holds a key for a request that arrived at `since`, and loads it if it is absent and unpinned. Returns why a load has
     /// failed since then.
     pub(super) fn request_key(
         &mut self,
-        shared: &mut Shared,
-        now: Instant,
+        cpu: &mut SharedReadThrough,
+        facts: &Facts<'_>,
         key: &[u8],
         since: Instant,
     ) -> Option<String> {
-        let may_load = self.adopt_pins(shared)
-            && shared.feature_version >= FeatureVersion::V4
-            && self.replica.state.keys().item(key).is_none()
-            && self.leader.read_through.pins.get(key).is_none();
-        let own = &mut *self.leader.read_through;
-        let Loads { held, asked_count, .. } = &mut own.loads;
+        let may_load = self.adopt_pins(cpu, facts)
+            && facts.version >= FeatureVersion::V4
+            && facts.replica.state.keys().item(key).is_none()
+            && self.pins.get(key).is_none();
+        let Loads { held, asked_count, .. } = &mut self.loads;
         if !held.contains_key(key) {
             held.insert(key.into(), Held { since, stage: Stage::Idle, failure: None });
         }
@@ -147,9 +151,9 @@ impl Leading<'_> {
         if may_load
             && matches!(held.stage, Stage::Idle)
             && *asked_count < LOADS_MAX
-            && let Some(number) = shared.read_through.try_ask(self.config.group, key, &own.marks)
+            && let Some(number) = cpu.try_ask(facts.config.group, key, &self.marks)
         {
-            held.stage = Stage::Asked(number, now);
+            held.stage = Stage::Asked(number, facts.now);
             *asked_count += 1;
         }
         None
@@ -158,66 +162,60 @@ impl Leading<'_> {
     /// Takes the result of a load. The end of the turn logs it.
     pub(in crate::group) fn finish_load(
         &mut self,
-        shared: &Shared,
+        settings: &Settings,
         now: Instant,
         load: &Load,
         row: Result<Option<StoredValue>, String>,
     ) {
-        let Some(own) = self.leader.read_through.existing_mut() else { return };
-        let Some(began) = began(&own.loads.held, load) else { return };
-        match row.and_then(|row| check_size(row, shared.settings.value_bytes_max)) {
+        let Some(began) = began(&self.loads.held, load) else { return };
+        match row.and_then(|row| check_size(row, settings.value_bytes_max)) {
             Ok(row) => {
                 let entry = row.and_then(|row| loading(&load.key, &row));
-                own.loads.rows.push_back(Row { load: load.clone(), began, entry });
+                let is_missing = entry.is_none();
+                let entry = entry.unwrap_or_else(|| pinning(&load.key, Some(Pin::Missing)));
+                self.loads.rows.push_back(Row { load: load.clone(), began, entry, is_missing });
             }
-            Err(reason) => {
-                own.loads.end(&load.key, Err((now, reason)));
-                own.misses.wake();
-            }
+            Err(reason) => self.end_load(&load.key, Err((now, reason))),
         }
     }
 
-    /// Logs the loaded rows in order, as far as there is room.
-    pub(super) fn append_rows(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
-        while let Some(row) = self.leader.read_through.loads.rows.pop_front() {
-            let key = &row.load.key[..];
-            let outcome = match self.append_row(shared, now, &row) {
-                Ok(Ok(index)) => Ok(index),
-                Err(refusal) if !may_find_room(shared, now, row.began, refusal) => Err((now, refusal.to_string())),
-                waits @ (Ok(Err(_)) | Err(_)) => {
-                    self.leader.read_through.loads.rows.push_front(row);
-                    return waits.map_or(Ok(()), |appended| appended.map(drop));
-                }
-            };
-            let own = &mut *self.leader.read_through;
-            if outcome.is_ok() && row.entry.is_none() {
-                own.pins.record(key, Pin::Missing);
-            }
-            own.loads.end(key, outcome);
-            own.misses.wake();
-        }
-        Ok(())
+    /// Takes the next row to log. [`ReadThrough::prune`] must have removed the rows of discarded loads (I2).
+    pub(in crate::group) fn take_row(&mut self, facts: &Facts<'_>) -> Option<Row> {
+        self.loads.rows.pop_front_if(|_| facts.may_append())
     }
 
-    /// Returns the index of its entry.
-    fn append_row(
+    pub(in crate::group) fn on_row_appended(&mut self, row: Row, index: LogIndex) {
+        if row.is_missing {
+            self.pins.record(&row.load.key, Pin::Missing);
+        }
+        self.end_load(&row.load.key, Ok(index));
+    }
+
+    /// Fails the load of a row that has no room, unless room may come. Then it breaks, because rows are logged in order.
+    pub(in crate::group) fn on_row_refused(
         &mut self,
-        shared: &mut Shared,
-        now: Instant,
-        row: &Row,
-    ) -> Result<Result<LogIndex, LogFull>, Refusal> {
-        let missing = pinning(&row.load.key, Some(Pin::Missing));
-        let entry = row.entry.as_ref().unwrap_or(&missing);
-        // A load is no waiter, and the requests that wait for it may have used up that limit.
-        let waiter_count = core::mem::take(&mut shared.waiter_count);
-        let growth = self.check_room(shared, &entry.command());
-        if growth.is_err() {
-            self.ask_for_row(shared, &entry.command());
+        facts: &Facts<'_>,
+        row: Row,
+        refusal: Refusal,
+    ) -> ControlFlow<()> {
+        let is_lasting = matches!(refusal, Refusal::CommandTooLarge { .. })
+            || (matches!(refusal, Refusal::OutOfMemory { .. }) && !facts.may_make_room);
+        if is_lasting || facts.is_late(row.began) {
+            self.end_load(&row.load.key, Err((facts.now, refusal.to_string())));
+            return ControlFlow::Continue(());
         }
-        shared.waiter_count = waiter_count;
-        let body = [entry.as_bytes()];
-        let appended = self.append(shared, now, &NewEntry::command(slot_of(&row.load.key), &body, growth?));
-        Ok(appended.map(|id| id.index))
+        self.put_back(row);
+        ControlFlow::Break(())
+    }
+
+    /// Keeps a row as the next to log.
+    pub(in crate::group) fn put_back(&mut self, row: Row) {
+        self.loads.rows.push_front(row);
+    }
+
+    fn end_load(&mut self, key: &[u8], outcome: Result<LogIndex, (Instant, String)>) {
+        self.loads.end(key, outcome);
+        self.misses.wake();
     }
 }
 
@@ -230,11 +228,4 @@ fn check_size(row: Option<StoredValue>, max: usize) -> Result<Option<StoredValue
         }
     };
     if len > max { Err(format!("the row has a value of {len} bytes; limits.value_max is {max}")) } else { Ok(row) }
-}
-
-/// Whether a row that was refused should wait.
-fn may_find_room(shared: &Shared, now: Instant, began: Instant, refusal: Refusal) -> bool {
-    let is_lasting = matches!(refusal, Refusal::CommandTooLarge { .. })
-        || (matches!(refusal, Refusal::OutOfMemory { .. }) && !shared.eviction.may_make_room());
-    !is_lasting && !is_late(shared, now, began)
 }

@@ -4,29 +4,26 @@
 //! is as good for it, as with a read index.
 //!
 //! # Bounds
-//! They count as waiters. A group parks [`MISSES_MAX`] of them, while it holds fewer keys than that.
+//! The reads themselves are in the table of waiters. A group parks up to [`MISSES_MAX`], while it holds fewer keys than that.
 
 use std::collections::{BTreeSet, VecDeque};
 
-use super::{NEEDS_UPGRADE, NOT_LOADED, is_late, load_failed};
+use super::{Facts, NEEDS_UPGRADE, NOT_LOADED, ReadThrough, SharedReadThrough, load_failed};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::slots::slot_of;
 use crate::base::time::{Instant, LogTime};
-use crate::group::leader::admission::RETRY_AFTER;
-use crate::group::leader::applying::ANSWER_BYTES_PER_TURN;
-use crate::group::output::{Bottleneck, Ended, Refusal, Token};
-use crate::group::{Leading, Level, Request, Shared};
+use crate::group::output::Refusal;
+use crate::group::waiting::{OVERLOADED, WaiterKey};
 use crate::machine::command::Command;
 use crate::machine::watches;
-use crate::storage::replica::WatchScan;
 
 const MISSES_MAX: usize = 8192;
 
-/// In the order of their arrival.
+/// The parked reads, in the order of their arrival.
 #[derive(Debug, Default)]
 pub(super) struct Misses {
-    reads: VecDeque<Miss>,
+    reads: VecDeque<(WaiterKey, Miss)>,
     bytes: usize,
     /// Their slots. During a review, only of those that were looked at and stay.
     slots: BTreeSet<Slot>,
@@ -38,20 +35,43 @@ pub(super) struct Misses {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::group) enum Rank {
     Free,
-    /// One of those may be of its connection, and would then see a later state than it.
+    /// An earlier read may be of the same connection, and must not see a later state than this one.
     InOrder,
 }
 
+/// What read-through keeps about a parked read.
 #[derive(Debug)]
-struct Miss {
-    token: Token,
+pub(in crate::group) struct Miss {
     slot: Slot,
     rank: Rank,
-    level: Level,
     since: Instant,
     /// Decides which keys have expired.
     time: LogTime,
-    command: Vec<u8>,
+    bytes: usize,
+}
+
+/// Why a read may not wait. It has had no effect.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::group) enum NotParked {
+    Error(&'static str),
+    Refused(Refusal),
+}
+
+/// How the wait of a read ends.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::group) enum ReadDecision {
+    /// It is answered as of this time.
+    Answer(LogTime),
+    /// It is a `WATCH`, and returns to the queue. If it needs no place there, it is answered, or without a time parked again.
+    Register { or_answer: Option<LogTime> },
+    /// It is answered with this error.
+    Fail(String),
+}
+
+impl Miss {
+    pub(in crate::group) fn new(read: &Command<'_>, rank: Rank, since: Instant, time: LogTime) -> Self {
+        Self { slot: slot_of(read.routing_key()), rank, since, time, bytes: read.encoded_len() }
+    }
 }
 
 impl Misses {
@@ -59,122 +79,106 @@ impl Misses {
         Self { reads: VecDeque::new(), bytes: 0, slots: BTreeSet::new(), reviewed: None }
     }
 
-    pub(super) fn len(&self) -> usize {
-        self.reads.len()
-    }
-
-    pub(super) fn has_slot(&self, slot: Slot) -> bool {
-        self.slots.contains(&slot)
+    pub(super) fn is_empty(&self) -> bool {
+        self.reads.is_empty()
     }
 
     pub(super) fn oldest_arrival(&self) -> Option<Instant> {
-        self.reads.front().map(|miss| miss.since)
+        self.reads.front().map(|(_, miss)| miss.since)
     }
 
     pub(super) fn wake(&mut self) {
         self.reviewed = None;
     }
 
-    pub(super) fn refuse_all(&mut self, shared: &mut Shared, refusal: Refusal) {
-        self.slots.clear();
-        while let Some(miss) = self.pop(shared) {
-            shared.outputs.reply(miss.token, Ended::Refused(refusal));
-        }
-    }
-
-    fn push(&mut self, shared: &mut Shared, miss: Miss) {
-        self.bytes += miss.command.len();
-        shared.waiter_count += 1;
-        self.slots.insert(miss.slot);
-        self.reads.push_back(miss);
-    }
-
-    fn pop(&mut self, shared: &mut Shared) -> Option<Miss> {
-        let miss = self.reads.pop_front()?;
-        self.bytes -= miss.command.len();
-        shared.waiter_count -= 1;
-        Some(miss)
+    fn remove(&mut self, position: usize) -> Option<(WaiterKey, Miss)> {
+        self.reads.remove(position).inspect(|(_, miss)| self.bytes -= miss.bytes)
     }
 }
 
-impl Leading<'_> {
-    /// Has a read wait until its keys are known, and its turn has come.
-    #[inline(never)]
-    pub(in crate::group) fn park_miss(
+impl ReadThrough {
+    /// Begins the loads of a read, if it may wait. `room` tells whether the table of waiters can take it.
+    pub(in crate::group) fn begin_miss(
         &mut self,
-        shared: &mut Shared,
-        (now, time): (Instant, LogTime),
-        (token, level): (Token, Level),
-        (read, rank): (&Command<'_>, Rank),
-    ) {
-        let own = &*self.leader.read_through;
-        let is_full = own.misses.len().max(own.loads.len()) >= MISSES_MAX
-            || own.misses.bytes > shared.settings.uncommitted_bytes_max()
-            || shared.waiter_count >= shared.settings.waiters_max;
-        if shared.feature_version < FeatureVersion::V4 {
-            return self.answer_error(shared, token, NEEDS_UPGRADE);
+        cpu: &mut SharedReadThrough,
+        facts: &Facts<'_>,
+        read: &Command<'_>,
+        room: Result<(), Refusal>,
+    ) -> Result<(), NotParked> {
+        let is_full = self.misses.reads.len().max(self.loads.len()) >= MISSES_MAX
+            || self.misses.bytes > facts.settings.uncommitted_bytes_max();
+        if facts.version < FeatureVersion::V4 {
+            return Err(NotParked::Error(NEEDS_UPGRADE));
         } else if is_full {
-            let refusal = Refusal::Overload { what: Bottleneck::Waiters, retry_after: RETRY_AFTER };
-            return shared.outputs.reply(token, Ended::Refused(refusal));
+            return Err(NotParked::Refused(OVERLOADED));
         }
-        self.request_keys(shared, now, read);
-        let mut command = Vec::new();
-        read.encode_into(&mut command);
-        shared.read_through.miss_count += u64::from(shared.read_through.misses(&self.replica.state, read));
-        let slot = slot_of(read.routing_key());
-        self.leader.read_through.misses.push(shared, Miss { token, slot, rank, level, since: now, time, command });
+        room.map_err(NotParked::Refused)?;
+        self.request_keys(cpu, facts, read);
+        cpu.miss_count += u64::from(cpu.misses(&facts.replica.state, read));
+        Ok(())
     }
 
-    /// Ends the parked reads that need not wait any longer.
-    pub(super) fn resume_misses(&mut self, shared: &mut Shared, now: Instant) {
-        let (applied, misses) = (self.replica.applied.index, &mut self.leader.read_through.misses);
-        if self.leader.is_closing {
-            return misses.refuse_all(shared, Refusal::NotLeader { group: self.config.group, leader: shared.me.node });
-        } else if misses.reviewed.replace(applied) == Some(applied) {
-            return;
-        }
-        misses.slots.clear();
-        for _ in 0..misses.len() {
-            let Some(miss) = self.leader.read_through.misses.pop(shared) else { break };
-            if !self.try_end_miss(shared, now, &miss) {
-                self.leader.read_through.misses.push(shared, miss);
-            }
+    /// Adds a new read, or one that stays after its review.
+    pub(in crate::group) fn park(&mut self, key: WaiterKey, miss: Miss) {
+        self.misses.bytes += miss.bytes;
+        self.misses.slots.insert(miss.slot);
+        self.misses.reads.push_back((key, miss));
+    }
+
+    /// Forgets a read that the table has ended. The next review frees its slot.
+    pub(in crate::group) fn forget_miss(&mut self, key: WaiterKey) {
+        if let Some(position) = self.misses.reads.iter().position(|(other, _)| *other == key) {
+            self.misses.remove(position);
+            self.misses.wake();
         }
     }
 
-    /// Queues a `WATCH` for its registration, or refuses it. Returns `false` if it is only to be answered.
-    fn try_requeue_watch(&mut self, shared: &mut Shared, now: Instant, miss: &Miss, watch: &Command<'_>) -> bool {
-        let (&Miss { token, slot, level, .. }, group) = (miss, self.config.group);
-        let request = Request { token, group, slot, command: &miss.command, level, after: LogIndex(0) };
-        self.try_queue(shared, now, &request, watch, &mut WatchScan::default()).unwrap_or_else(|refusal| {
-            shared.outputs.reply(token, Ended::Refused(refusal));
-            true
-        })
+    /// Returns how many reads to take and review: all or none. A closing leader refuses them instead.
+    pub(in crate::group) fn begin_miss_review(&mut self, facts: &Facts<'_>) -> usize {
+        let applied = facts.replica.applied.index;
+        if facts.is_closing || self.misses.reviewed.replace(applied) == Some(applied) {
+            return 0;
+        }
+        self.misses.slots.clear();
+        self.misses.reads.len()
     }
 
-    fn try_end_miss(&mut self, shared: &mut Shared, now: Instant, miss: &Miss) -> bool {
-        let read = Command::decode(&miss.command).expect("encoded when it was parked");
+    pub(in crate::group) fn take_miss(&mut self) -> Option<(WaiterKey, Miss)> {
+        self.misses.remove(0)
+    }
+
+    /// Returns `None` if a read has to be parked again.
+    pub(in crate::group) fn review_miss(
+        &mut self,
+        cpu: &mut SharedReadThrough,
+        facts: &Facts<'_>,
+        miss: &Miss,
+        read: &Command<'_>,
+    ) -> Option<ReadDecision> {
         let (mut is_known, mut failure) = (true, None);
-        for (key, _) in shared.read_through.needs(&read) {
-            if !self.replica.state.knows(key) {
+        for (key, _) in cpu.needs(read) {
+            if !facts.replica.state.knows(key) {
                 is_known = false;
-                failure = failure.or(self.request_key(shared, now, key, miss.since));
+                failure = failure.or(self.request_key(cpu, facts, key, miss.since));
             }
         }
-        if is_known && self.leader.may_read(self.replica.commit) {
-            if miss.rank == Rank::InOrder && self.leader.read_through.misses.has_slot(miss.slot) {
-                return false;
-            } else if watches::is_request(&read) && self.try_requeue_watch(shared, now, miss, &read) {
-                return true;
-            }
-            // The next poll answers the others, once the host has taken these answers.
-            let has_room = shared.outputs.answer_bytes() <= ANSWER_BYTES_PER_TURN;
-            if has_room {
-                self.answer_read(shared, (now, miss.time.max(self.replica.time)), miss.token, &read, miss.level);
-            }
-            return has_room;
+        if !is_known || !facts.may_read {
+            let reason = failure.as_deref().or(facts.is_late(miss.since).then_some(NOT_LOADED));
+            return reason.map(|reason| ReadDecision::Fail(load_failed(reason)));
+        } else if miss.rank == Rank::InOrder && self.misses.slots.contains(&miss.slot) {
+            return None;
         }
-        let reason = failure.as_deref().or(is_late(shared, now, miss.since).then_some(NOT_LOADED));
-        reason.inspect(|reason| self.answer_error(shared, miss.token, &load_failed(reason))).is_some()
+        // Without room, the next poll answers it, once the host has taken the answers of this turn.
+        let time = facts.has_answer_room.then(|| miss.time.max(facts.replica.time));
+        if watches::is_request(read) {
+            Some(ReadDecision::Register { or_answer: time })
+        } else {
+            time.map(ReadDecision::Answer)
+        }
+    }
+
+    /// Whether a read of the same slot is parked.
+    pub(in crate::group) fn has_miss_beside(&self, read: &Command<'_>) -> bool {
+        !self.misses.is_empty() && self.misses.slots.contains(&slot_of(read.routing_key()))
     }
 }

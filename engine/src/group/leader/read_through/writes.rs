@@ -6,15 +6,13 @@
 //!
 //! A `WATCH` has no place in that order. It leaves the queue to wait for a load among the [reads](super::reads), and then returns.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
-use super::{NEEDS_UPGRADE, NOT_LOADED, Rank, is_late, load_failed};
+use super::unpinning::unpin_missing;
+use super::{Append, Facts, NEEDS_UPGRADE, NOT_LOADED, ReadThrough, SharedReadThrough, load_failed};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::time::Instant;
-use crate::group::leader::evaluations::Step;
-use crate::group::output::Refusal;
-use crate::group::{Leading, Request, Shared};
 use crate::machine::command::{Change, Command, changes_of};
 use crate::machine::database;
 use crate::machine::extension::Extension;
@@ -32,7 +30,7 @@ const NOT_STORED: &str = "the database does not have the latest writes yet, so n
 #[derive(Debug, Default)]
 pub(super) struct Unapplied {
     scanned: LogIndex,
-    /// The last that changes keys without naming them.
+    /// The last entry that changes keys without naming them.
     barrier: LogIndex,
     /// By the digest of the key. A collision only costs a wait.
     by_key: BTreeMap<u64, LogIndex>,
@@ -67,149 +65,197 @@ impl Unapplied {
 }
 
 /// Whether a command is logged only once its keys are loaded. After a `WATCH`, a load is a change.
-pub(in crate::group) fn loads_first(shared: &Shared, command: &Command<'_>) -> bool {
-    command.op.is_write() || (watches::is_request(command) && shared.feature_version >= FeatureVersion::V5)
+pub(in crate::group) fn loads_first(version: FeatureVersion, command: &Command<'_>) -> bool {
+    command.op.is_write() || (watches::is_request(command) && version >= FeatureVersion::V5)
+}
+
+/// The first request of the queue.
+#[derive(Clone, Copy)]
+pub(in crate::group) struct QueuedRequest<'a> {
+    pub(in crate::group) slot: Slot,
+    pub(in crate::group) command: &'a Command<'a>,
+    /// When it arrived.
+    pub(in crate::group) since: Instant,
+    pub(in crate::group) is_evaluated: bool,
+}
+
+/// What becomes of the first request of the queue.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::group) enum WriteDecision {
+    Run,
+    /// It is answered with this error.
+    Fail(String),
+    /// It leaves the queue, and waits among the reads.
+    Park,
+    AwaitDatabase,
+    /// It waits until this entry is applied, or without one until the leader serves.
+    AwaitEntry(Option<LogIndex>),
+    AwaitLogRoom,
+}
+
+/// One pass over the keys of a queued request.
+pub(in crate::group) struct Preparation<'a> {
+    request: QueuedRequest<'a>,
+    needs: VecDeque<(&'a [u8], Need)>,
+    /// An error, or else the first obstacle.
+    obstacle: Option<Obstacle>,
 }
 
 /// What keeps a request from running.
 enum Obstacle {
-    /// Its error.
     Error(String),
     /// It waits for a row.
     Load,
     /// It waits until the database has the written keys.
     Sink,
-    /// It waits for the log.
-    Log(Step),
+    Entry(Option<LogIndex>),
+    LogFull,
 }
 
-impl Leading<'_> {
-    /// Holds the keys that a new request needs, and begins to load those that are absent.
-    pub(in crate::group) fn request_keys(&mut self, shared: &mut Shared, now: Instant, command: &Command<'_>) {
-        for (key, need) in shared.read_through.needs(command) {
-            if need == Need::Value {
-                self.request_key(shared, now, key, now);
-            }
-        }
+impl Preparation<'_> {
+    /// Whether there are keys to prepare. The expiry of the overdue ones must be applied first, as it makes them unknown.
+    pub(in crate::group) fn has_keys(&self) -> bool {
+        !self.needs.is_empty()
     }
 
-    /// Returns what becomes of the first queued request, which arrived at `since`, unless it may run now.
-    #[inline]
-    pub(in crate::group::leader) fn await_keys(
-        &mut self,
-        shared: &mut Shared,
-        now: Instant,
-        (request, command): (&Request<'_>, &Command<'_>),
-        (since, is_evaluated): (Instant, bool),
-    ) -> Result<Option<Step>, Refusal> {
-        if !(is_evaluated || loads_first(shared, command)) || !shared.read_through.concerns(command) {
-            return Ok(None);
-        }
-        let obstacle = self.find_obstacle(shared, now, (request.slot, command), (since, is_evaluated))?;
-        let is_overdue = is_late(shared, now, since);
-        let (is_stalled, reason) = match obstacle {
-            None => return Ok(None),
-            Some(Obstacle::Log(step)) => return Ok(Some(step)),
-            Some(Obstacle::Error(text)) => {
-                self.answer_error(shared, request.token, &text);
-                return Ok(Some(Step::Done));
+    /// Records that the last entry was not appended. This pass goes on, so that the loads of the other keys begin.
+    pub(in crate::group) fn on_log_full(&mut self) {
+        self.add(Obstacle::LogFull);
+    }
+
+    /// Decides on the request, once all its keys are prepared.
+    pub(in crate::group) fn decide(self, cpu: &mut SharedReadThrough, facts: &Facts<'_>) -> WriteDecision {
+        debug_assert!(!self.has_keys(), "I4: a key was not prepared");
+        let is_late = facts.is_late(self.request.since);
+        let (is_stalled, reason) = match self.obstacle {
+            None => return WriteDecision::Run,
+            Some(Obstacle::Entry(index)) => return WriteDecision::AwaitEntry(index),
+            Some(Obstacle::LogFull) => return WriteDecision::AwaitLogRoom,
+            Some(Obstacle::Error(text)) => return WriteDecision::Fail(text),
+            Some(Obstacle::Load) if watches::is_request(self.request.command) && !is_late => {
+                return WriteDecision::Park;
             }
-            Some(Obstacle::Load) if watches::is_request(command) && !is_overdue => {
-                let time = self.leader.log_time(now);
-                self.park_miss(shared, (now, time), (request.token, request.level), (command, Rank::Free));
-                return Ok(Some(Step::Done));
-            }
-            Some(Obstacle::Load) => (&mut shared.read_through.are_loads_stalled, NOT_LOADED),
-            Some(Obstacle::Sink) => (&mut shared.read_through.is_sink_stalled, NOT_STORED),
+            Some(Obstacle::Load) => (&mut cpu.are_loads_stalled, NOT_LOADED),
+            Some(Obstacle::Sink) => (&mut cpu.is_sink_stalled, NOT_STORED),
         };
-        *is_stalled |= is_overdue;
-        // The request itself is out of the queue while it runs.
-        if is_overdue || (*is_stalled && self.leader.evaluations.len() > 0) {
-            self.answer_error(shared, request.token, &load_failed(reason));
-            return Ok(Some(Step::Done));
+        *is_stalled |= is_late;
+        if is_late || (*is_stalled && facts.has_queued) {
+            WriteDecision::Fail(load_failed(reason))
+        } else {
+            WriteDecision::AwaitDatabase
         }
-        self.keep_lease(shared, now);
-        Ok(Some(Step::Wait(None)))
     }
 
-    fn find_obstacle(
+    fn add(&mut self, obstacle: Obstacle) {
+        if matches!(obstacle, Obstacle::Error(_)) {
+            self.needs.clear();
+            self.obstacle = Some(obstacle);
+        } else {
+            self.obstacle.get_or_insert(obstacle);
+        }
+    }
+}
+
+impl ReadThrough {
+    /// Holds the keys that a new request needs, and begins to load those that are absent.
+    pub(in crate::group) fn request_keys(
         &mut self,
-        shared: &mut Shared,
-        now: Instant,
-        (slot, command): (Slot, &Command<'_>),
-        (since, is_evaluated): (Instant, bool),
-    ) -> Result<Option<Obstacle>, Refusal> {
-        let (executed, applied) = (command.executed(), self.replica.applied.index);
-        if !self.adopt_pins(shared) {
-            let awaited = Some(applied.next()).filter(|next| *next <= self.replica.log.last());
-            return Ok(Some(Obstacle::Log(Step::Wait(awaited))));
+        cpu: &mut SharedReadThrough,
+        facts: &Facts<'_>,
+        command: &Command<'_>,
+    ) {
+        for (key, need) in cpu.needs(command) {
+            if need == Need::Value {
+                self.request_key(cpu, facts, key, facts.now);
+            }
+        }
+    }
+
+    /// Checks a request as a whole, and lists the keys that it needs.
+    pub(in crate::group) fn begin_preparation<'a>(
+        &mut self,
+        cpu: &mut SharedReadThrough,
+        facts: &Facts<'_>,
+        request: QueuedRequest<'a>,
+    ) -> Preparation<'a> {
+        let (executed, replica) = (request.command.executed(), facts.replica);
+        let mut needs = Vec::new();
+        let obstacle = if !self.adopt_pins(cpu, facts) {
+            Some(Obstacle::Entry(Some(replica.applied.index.next()).filter(|next| *next <= replica.log.last())))
         } else if is_flush(&executed) {
             let prefix = if database::is_flush(&executed) { executed.key } else { &[] };
-            return Ok(self.may_have_unstored(prefix).then_some(Obstacle::Sink));
-        } else if let Some(text) = self.refusal_of(shared, slot, command) {
-            return Ok(Some(Obstacle::Error(text.to_owned())));
-        }
-        let mut needs = shared.read_through.needs(command);
-        // An evaluation takes all its declared keys to be known.
-        needs.retain(|(_, need)| is_evaluated || *need != Need::Nothing);
-        if !needs.is_empty() && self.may_have_overdue(now) {
-            match self.end_overdue(shared, now, (slot, command))? {
-                None => return Ok(Some(Obstacle::Log(Step::LogFull))),
-                Some(end) if end > applied => return Ok(Some(Obstacle::Log(Step::Wait(Some(end))))),
-                Some(_) => {}
-            }
-        }
-        let mut first = None;
-        for (key, need) in needs {
-            let obstacle = match need {
-                Need::Stored => self.prepare_eviction(shared, now, key),
-                Need::Nothing | Need::Value => self.prepare_value(shared, now, key, since),
-            };
-            if matches!(obstacle, Some(Obstacle::Error(_))) {
-                return Ok(obstacle);
-            }
-            first = first.or(obstacle);
-        }
-        Ok(first)
+            self.may_have_unstored(prefix).then_some(Obstacle::Sink)
+        } else if let Some(text) = refusal_of(cpu, facts, request) {
+            Some(Obstacle::Error(text.to_owned()))
+        } else {
+            needs = cpu.needs(request.command);
+            // An evaluation takes all its declared keys to be known.
+            needs.retain(|(_, need)| request.is_evaluated || *need != Need::Nothing);
+            None
+        };
+        Preparation { request, needs: needs.into(), obstacle }
     }
 
-    fn refusal_of(&self, shared: &Shared, slot: Slot, command: &Command<'_>) -> Option<&'static str> {
-        let executed = command.executed();
-        // Such a write would run later, when its key may be unknown and unpinned.
-        let is_deferred = (!executed.is_leaf() && Extension::of(&executed).is_some_and(|extension| extension.defers()))
-            || self.replica.state.stages(slot, self.replica.time, command);
-        if shared.feature_version < FeatureVersion::V4 {
-            Some(NEEDS_UPGRADE)
-        } else if is_deferred {
-            Some(DEFERRED)
-        } else {
-            shared.read_through.refusal(command, shared.feature_version)
+    /// Prepares keys until one needs an entry. Returns `None` after the last key.
+    pub(in crate::group) fn prepare_keys(
+        &mut self,
+        cpu: &mut SharedReadThrough,
+        facts: &Facts<'_>,
+        pass: &mut Preparation<'_>,
+    ) -> Option<Append> {
+        while let Some((key, need)) = pass.needs.pop_front() {
+            match need {
+                Need::Stored if !self.check.is_done() || self.pins.is_written(key) => pass.add(Obstacle::Sink),
+                // A `CACHE.EVICT` also forgets all else that is known of the row (I2).
+                Need::Stored => {
+                    self.loads.cancel(key);
+                    if self.pins.is_missing(key) {
+                        return Some(unpin_missing(key));
+                    }
+                }
+                Need::Nothing | Need::Value => {
+                    if let Some(obstacle) = self.prepare_value(cpu, facts, key, pass.request.since) {
+                        pass.add(obstacle);
+                    }
+                }
+            }
         }
+        None
     }
 
     /// Returns what keeps a key from being known at the end of the log.
-    fn prepare_value(&mut self, shared: &mut Shared, now: Instant, key: &[u8], since: Instant) -> Option<Obstacle> {
-        let own = &mut *self.leader.read_through;
-        if own.pins.get(key).is_some_and(|pin| pin != Pin::Blind) {
-            return own.pins.is_draining(key).then_some(Obstacle::Sink);
+    fn prepare_value(
+        &mut self,
+        cpu: &mut SharedReadThrough,
+        facts: &Facts<'_>,
+        key: &[u8],
+        since: Instant,
+    ) -> Option<Obstacle> {
+        if self.pins.get(key).is_some_and(|pin| pin != Pin::Blind) {
+            return self.pins.is_draining(key).then_some(Obstacle::Sink);
         }
-        own.unapplied.scan(self.replica, &shared.pool);
-        let last = own.unapplied.last_of(key).max(own.loads.logged_at(key).unwrap_or_default());
-        if last > self.replica.applied.index {
-            return Some(Obstacle::Log(Step::Wait(Some(last))));
-        } else if self.replica.state.keys().item(key).is_some() {
+        self.unapplied.scan(facts.replica, facts.pool);
+        let last = self.unapplied.last_of(key).max(self.loads.logged_at(key).unwrap_or_default());
+        if last > facts.replica.applied.index {
+            return Some(Obstacle::Entry(Some(last)));
+        } else if facts.replica.state.keys().item(key).is_some() {
             return None;
         }
-        let failure = self.request_key(shared, now, key, since);
+        let failure = self.request_key(cpu, facts, key, since);
         Some(failure.map_or(Obstacle::Load, |reason| Obstacle::Error(load_failed(&reason))))
     }
+}
 
-    /// Returns what keeps a `CACHE.EVICT` from being appended. Otherwise forgets all else that is known of the row (I2).
-    fn prepare_eviction(&mut self, shared: &mut Shared, now: Instant, key: &[u8]) -> Option<Obstacle> {
-        if !self.leader.read_through.check.is_done || self.leader.read_through.pins.is_written(key) {
-            return Some(Obstacle::Sink);
-        }
-        self.leader.read_through.loads.cancel(key);
-        self.forget_missing(shared, now, key).err().map(|_| Obstacle::Log(Step::LogFull))
+fn refusal_of(cpu: &SharedReadThrough, facts: &Facts<'_>, request: QueuedRequest<'_>) -> Option<&'static str> {
+    let executed = request.command.executed();
+    // Such a write would run later, when its key may be unknown and unpinned.
+    let is_deferred = (!executed.is_leaf() && Extension::of(&executed).is_some_and(|extension| extension.defers()))
+        || facts.replica.state.stages(request.slot, facts.replica.time, request.command);
+    if facts.version < FeatureVersion::V4 {
+        Some(NEEDS_UPGRADE)
+    } else if is_deferred {
+        Some(DEFERRED)
+    } else {
+        cpu.refusal(request.command, facts.version)
     }
 }
