@@ -118,6 +118,23 @@ impl Prefixer {
         Ok(Args::new(&self.bytes, &self.ranges))
     }
 
+    /// Returns the request that [`Prefixer::apply`] has just translated, or `None` if it needed no change.
+    #[inline]
+    #[must_use]
+    pub fn translated(&self) -> Option<Args<'_>> {
+        (!self.ranges.is_empty()).then(|| Args::new(&self.bytes, &self.ranges))
+    }
+
+    /// Frees its spare capacity above `bytes_max`, unless its request is longer. Returns whether it did.
+    pub fn try_shrink_to(&mut self, bytes_max: usize) -> bool {
+        let fits = self.bytes.len() <= bytes_max;
+        if fits {
+            self.bytes.shrink_to(bytes_max);
+            self.ranges.shrink_to(bytes_max / size_of::<(u32, u32)>());
+        }
+        fits
+    }
+
     #[inline]
     fn clear(&mut self) {
         if self.bytes.capacity() + self.ranges.capacity() * size_of::<(u32, u32)>() > KEPT_BYTES_MAX {

@@ -123,6 +123,14 @@ pub enum Property {
     TargetsDatabase,
     /// A key follows the name of the subcommand. The row does not publish it, so that cluster clients do not route by it.
     UnpublishedKey,
+    /// Publishes a message, so it waits while other nodes or CPUs lag.
+    Publishes,
+    /// Its channels are shard channels, to which committed writes never publish.
+    ShardChannels,
+    /// Returns the slot map that a redirected client fetches.
+    ReportsSlots,
+    /// Counts the keys of the numbered databases if an argument is `keyspace`.
+    ReportsKeyspace,
 }
 
 impl Property {

@@ -1,4 +1,4 @@
-//! The connections of one CPU: admission, backpressure, and replies in the order of their requests.
+//! The connections of one CPU: admits them, and moves bytes between them and the transport.
 
 mod admission;
 pub(super) mod backlog;
@@ -30,9 +30,10 @@ use admission::Admission;
 use backlog::Backlog;
 use budget::Budget;
 use native::{Native, Party};
-use resp::Resp;
-use resp::corks::{Appended, Corks};
-use resp::parting::{Parting, Step};
+use resp::corks::Corks;
+use resp::output::{AfterReply, Immediate};
+use resp::replies::Parts;
+use resp::{Moment, Resp, Setup, Topology};
 use scope::Scope;
 use table::{Conn, Conns};
 use timing::{Stamp, Timings};
@@ -47,7 +48,7 @@ pub(crate) struct Connections {
     pub(super) budget: Budget,
     pub(super) ended_watches: EndedWatches,
     admission: Admission,
-    corks: Corks,
+    corks: Corks<ConnId>,
     timings: Timings,
     /// Congested peers that have not been reported to the shard yet.
     congested_peers: Vec<ConnId>,
@@ -82,8 +83,20 @@ impl Connections {
             None => {}
             Some((ListenerKind::Resp, scope)) => {
                 let session = start_session(clients::register(env, (conn, peer), scope));
-                let parting = Parting::new(env.now, scope == Scope::Shard && peer != PeerAddr::Unix);
-                self.table.insert(conn, Conn::Resp(Box::new(Resp::new(env, session, (scope, parting), &self.budget))));
+                let settings = &env.facts.settings;
+                let setup = Setup {
+                    scope,
+                    is_cluster_client: scope == Scope::Shard && peer != PeerAddr::Unix,
+                    is_ordered: settings.are_clients_ordered(),
+                    topology: Topology::Unknown(env.handovers.count()),
+                    request_limits: env.facts.resp_limits(),
+                    pipeline_len_max: settings.limits().pipeline_len_max,
+                    held_bytes_max: self.budget.high_water(),
+                    held_counter: self.budget.held_counter(),
+                    wall_clock: clock::wall_clock_ns,
+                };
+                let resp = Resp::new(env.now, session.with_error_codes(settings.error_codes()), setup);
+                self.table.insert(conn, Conn::Resp(Box::new(resp)));
             }
             Some((listener, scope)) => {
                 self.add_native(env, (conn, scope), Stage::Greeting, Party::Unidentified { listener })
@@ -129,7 +142,7 @@ impl Connections {
     pub(super) fn on_drained(&mut self, conn: ConnId) -> Option<ReplicaId> {
         match self.table.get_mut(conn)? {
             Conn::Resp(resp) => {
-                resp.is_congested = false;
+                resp.on_drained();
                 resp.schedule_reads(conn, &mut self.backlog);
                 self.backlog.push(conn);
                 None
@@ -219,19 +232,15 @@ impl Connections {
     /// Answers the RESP request that is being handled, now or as soon as those before it are answered.
     /// [`Connections::end_input`] must follow.
     pub(super) fn reply_now(&mut self, conn: ConnId, write: impl FnOnce(&mut Encoder<'_, Vec<u8>>)) {
-        let Some(resp) = self.table.resp_mut(conn).filter(|resp| !resp.replies.is_muted) else { return };
-        let (protocol, codes) = (resp.protocol, resp.session.error_codes());
-        if !resp.replies.is_empty() {
-            let mut buffer = resp.replies.buffer();
-            write(&mut Encoder::new(&mut buffer, protocol).with_error_codes(codes));
-            return resp.replies.add_ready(buffer);
-        }
-        // `EXEC` is likely to be in the same input.
-        let may_wait = resp.input.is_pipelined && resp.transaction.is_open() && !resp.is_tracking;
-        resp.input.has_unflushed |= may_wait;
-        let buffer = if may_wait { self.outbox.corked_buffer(conn) } else { self.outbox.buffer(conn) };
+        let Some(resp) = self.table.resp_mut(conn) else { return };
+        let buffer = match resp.route_immediate() {
+            Immediate::Muted => return,
+            Immediate::Held => return resp.hold_immediate(write),
+            Immediate::Corked => self.outbox.corked_buffer(conn),
+            Immediate::Flushed => self.outbox.buffer(conn),
+        };
         match buffer {
-            Ok(buffer) => write(&mut Encoder::new(buffer.as_vec(), protocol).with_error_codes(codes)),
+            Ok(buffer) => write(&mut resp.format().encoder(buffer.as_vec())),
             Err(_) => self.outbox.close(conn, Close::Now),
         }
     }
@@ -240,15 +249,8 @@ impl Connections {
     #[inline]
     pub(super) fn end_input(&mut self, now: Instant, conn: ConnId) {
         let Some(resp) = self.table.resp_mut(conn) else { return };
-        let (next, owed) = (resp.replies.first(), resp.replies.len() as u64);
-        let has_transaction = core::mem::take(&mut resp.input.has_unflushed);
-        let count = resp.cork.end_input((next, owed), has_transaction) + u64::from(has_transaction);
-        if count > 0 {
-            let output_bytes = self.outbox.queued_bytes(conn);
-            let appended = Appended { count, is_first: !resp.cork.is_corked(), output_bytes, owed, next };
-            if !self.corks.hold(now, conn, &mut resp.cork, appended) {
-                self.outbox.uncork(conn);
-            }
+        if resp.end_batch(|| self.outbox.queued_bytes(conn), |cork, new| self.corks.hold(now, conn, cork, new)) {
+            self.outbox.uncork(conn);
         }
     }
 
@@ -261,68 +263,46 @@ impl Connections {
         response: &Response<'_>,
     ) -> Option<&mut Resp> {
         let resp = self.table.resp_mut(conn)?;
-        let mut held = (sequence != resp.replies.first()).then(|| resp.replies.buffer());
         let waiting = resp.replies.waiting(sequence)?;
         if let Some(started) = &waiting.started {
             self.timings.push((env, &self.admission), conn, waiting.effect, started);
-            if matches!(response, Response::Failed(_))
-                || matches!(waiting.parts, resp::replies::Parts::Many { error: Some(_), .. })
-            {
+            if matches!(response, Response::Failed(_)) || matches!(waiting.parts, Parts::Many { error: Some(_), .. }) {
                 env.count(|counters| &counters.failures);
             }
         }
-        if let Some(mut buffer) = held.take() {
-            waiting.write_reply(response, resp.protocol, resp.session.error_codes(), &mut buffer);
-            resp.replies.set_ready(sequence, buffer);
+        if sequence != resp.replies.first() {
+            resp.hold_reply(sequence, response);
         } else if let Ok(buffer) = self.outbox.corked_buffer(conn) {
-            let is_first = buffer.is_empty();
-            waiting.write_reply(response, resp.protocol, resp.session.error_codes(), buffer.as_vec());
-            resp.replies.pop_first();
-            while let Some(ready) = resp.replies.take_ready() {
-                buffer.extend_from_slice(&ready);
-                resp.replies.recycle(ready);
-            }
-            let (next, owed) = (resp.replies.first(), resp.replies.len() as u64);
-            let appended = Appended { count: next - sequence, is_first, output_bytes: buffer.len(), owed, next };
-            // The delay of an invalidation counts from now, and assumes that the reply leaves in this turn.
-            let may_wait = !resp.is_tracking
-                && (resp.cork.try_defer(appended.count) || self.corks.hold(env.now, conn, &mut resp.cork, appended));
-            if !may_wait {
+            let (unsent, out) = (buffer.len(), buffer.as_vec());
+            if resp.write_replies(response, unsent, out, |cork, new| self.corks.hold(env.now, conn, cork, new)) {
                 self.outbox.uncork(conn);
             }
         } else {
             self.outbox.close(conn, Close::Now);
             return None;
         }
-        resp.is_blocked = false;
         resp.schedule_reads(conn, &mut self.backlog);
-        if resp.replies.is_empty() && resp.has_ended {
-            self.outbox.close(conn, Close::AfterFlush);
-        } else if resp.input.is_stalled {
-            self.backlog.push(conn);
+        match resp.end_reply() {
+            AfterReply::Nothing => {}
+            AfterReply::Resume => self.backlog.push(conn),
+            AfterReply::Close => self.outbox.close(conn, Close::AfterFlush),
         }
         Some(resp)
     }
 
-    /// Stops reading from a stalled connection, unless it is congested: many clients send a whole pipeline before they read a reply,
-    /// and would deadlock. A blocked one is read too, to notice its end, and so is one that is gathering. Their requests are
-    /// buffered, within the budget.
-    /// Returns whether all input up to its end is now handled.
+    /// Stops reading from a stalled connection, unless it reads ahead and the budget allows that. Returns whether all input up to
+    /// the end of its stream is now handled.
     pub(super) fn throttle(&mut self, conn: ConnId) -> bool {
         let is_congested = self.is_congested(conn);
-        let Some(Resp { input, is_blocked, parting, .. }) =
-            self.table.resp_mut(conn).filter(|resp| resp.input.parser.is_some())
-        else {
-            return false;
-        };
-        let buffered = if input.is_stalled { input.bytes.len() - input.handled } else { 0 };
-        let has_room = self.budget.read_ahead(&mut input.read_ahead_bytes, buffered);
-        if input.is_stalled && !((is_congested || *is_blocked || parting.step() == Step::Gathering) && has_room) {
+        let Some(resp) = self.table.resp_mut(conn) else { return false };
+        let Some(buffered) = resp.input.stalled_bytes() else { return false };
+        let has_room = self.budget.read_ahead(&mut resp.input.read_ahead_bytes, buffered);
+        if resp.input.is_stalled() && !(resp.reads_ahead(is_congested) && has_room) {
             self.outbox.pause_reading(conn);
         } else {
             self.outbox.resume_reading(conn);
         }
-        !input.is_stalled && core::mem::take(&mut input.has_read_to_end)
+        resp.input.take_end()
     }
 
     pub(super) fn record_timings(&mut self, env: &Env) {
@@ -332,7 +312,7 @@ impl Connections {
     pub(super) fn end_turn(&mut self, env: &Env, remote_len: usize) {
         self.record_timings(env);
         while let Some(conn) = self.corks.pop_due(env.now) {
-            if self.table.resp_mut(conn).is_some_and(|resp| resp.cork.expire(env.now)) {
+            if self.table.resp_mut(conn).is_some_and(|resp| resp.expire_cork(env.now)) {
                 self.outbox.uncork(conn);
             }
         }
@@ -394,5 +374,12 @@ impl Connections {
     #[inline]
     fn newly_congested(&mut self, conn: ConnId) -> Option<&mut Native> {
         self.is_congested(conn).then(|| self.table.native_mut(conn))?.filter(|native| !native.is_congested)
+    }
+}
+
+impl From<&Env> for Moment {
+    #[inline]
+    fn from(&Env { now, stage, stage_since, is_stopping, .. }: &Env) -> Self {
+        Self { now, stage, stage_since: stage_since.unwrap_or(now), is_stopping }
     }
 }

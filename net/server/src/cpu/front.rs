@@ -64,7 +64,7 @@ impl Front {
 
     /// Handles the end of a connection's input.
     pub(super) fn on_ended(&mut self, conn: ConnId) {
-        if !self.conns.resp_mut(conn).is_some_and(Resp::defer_end) {
+        if !self.conns.resp_mut(conn).is_some_and(|resp| resp.input.defer_end()) {
             self.close_after_replies(conn);
         }
     }
@@ -72,9 +72,8 @@ impl Front {
     /// Cancels a connection's blocking reads, and closes it once it has all replies.
     pub(super) fn close_after_replies(&mut self, conn: ConnId) {
         self.subscriptions.feeds.unblock(conn);
-        match self.conns.resp_mut(conn) {
-            Some(resp) if !resp.replies.is_empty() => resp.has_ended = true,
-            _ => self.conns.outbox.close(conn, Close::AfterFlush),
+        if !self.conns.resp_mut(conn).is_some_and(Resp::defer_close) {
+            self.conns.outbox.close(conn, Close::AfterFlush);
         }
     }
 

@@ -4,6 +4,5 @@ mod handshake;
 pub(super) mod inbox;
 pub(super) mod native;
 pub(super) mod reads;
-pub(super) mod redirects;
 pub(super) mod resp;
 mod submit;

@@ -11,26 +11,18 @@ use quorate_engine::ids::Slot;
 use quorate_engine::router::Route;
 use quorate_engine::serving::{Code, Failed};
 
-use super::connections::resp::Resp;
-use super::connections::resp::parting::Step;
+use super::connections::resp::{Moment, Resp};
 use super::connections::table::Conn;
-use super::env::STOPPING;
+use super::env::{Env, STOPPING};
 use super::front::Front;
+use super::introspection::{CpuView, cluster};
 use super::origin::{Origin, Shard};
-use super::requests::redirects;
+use super::peers::Peers;
 use crate::context::stage::{STARTING_MAX, Stage};
 use crate::io::transport::ConnId;
 
-/// A plain client that has sent nothing for this long does not prolong the grace period.
-const IDLE_AFTER: Duration = Duration::from_secs(1);
 /// Time for a redirected client to fetch the slot map, which node-redis does over a new connection to the same node.
 const REDISCOVERY: Duration = Duration::from_millis(500);
-/// A client that has sent nothing for this long is taken to have sent its whole pipeline.
-const QUIET: Duration = Duration::from_millis(200);
-/// Limit of gathering, for clients that do not wait for replies.
-const GATHERING_MAX: Duration = Duration::from_secs(1);
-/// Time for the last replies to arrive. Once the process has closed the socket, more input resets it and discards what is unsent.
-const LINGER: Duration = Duration::from_millis(250);
 
 /// Adopts the node's stage, and does what is due in it.
 pub(super) fn follow(shard: &mut Shard, front: &mut Front) {
@@ -44,10 +36,10 @@ pub(super) fn follow(shard: &mut Shard, front: &mut Front) {
     let since = if stage == env.stage { since } else { now };
     (front.env.stage, front.env.stage_since) = (stage, Some(since));
     match stage {
-        Stage::Redirecting => unblock(shard, front, Resp::may_be_redirected),
+        Stage::Redirecting => unblock(shard, front),
         Stage::Closing => {
-            close_quiet(front, now.since(since) >= GATHERING_MAX);
-            unblock(shard, front, |resp| resp.parting.step() == Step::Last);
+            close_quiet(front);
+            unblock(shard, front);
         }
         Stage::Starting | Stage::Serving | Stage::HandingOver | Stage::Forwarding => {}
     }
@@ -55,20 +47,24 @@ pub(super) fn follow(shard: &mut Shard, front: &mut Front) {
 
 /// Whether a client needs the current stage of a stop to go on.
 pub(super) fn awaits_clients(front: &Front) -> bool {
-    let (now, outbox) = (front.env.now, &front.conns.outbox);
+    let (now, moment) = (front.env.now, Moment::from(&front.env));
+    let is_prolonged =
+        || clients(front).any(|(conn, resp)| resp.prolongs_stage(moment, front.conns.outbox.is_open(conn)));
     let is_rediscovering = front.env.redirected_at.is_some_and(|at| now.since(at) < REDISCOVERY);
     match front.env.stage {
         Stage::Starting | Stage::Serving | Stage::HandingOver => false,
         Stage::Forwarding => is_rediscovering,
-        Stage::Redirecting => {
-            is_rediscovering
-                || clients(front)
-                    .any(|(_, resp)| resp.parting.is_cluster_client() || resp.parting.idle_time(now) < IDLE_AFTER)
-        }
-        Stage::Closing => {
-            clients(front).any(|(conn, resp)| outbox.is_open(conn) || resp.parting.idle_time(now) < LINGER)
-        }
+        Stage::Redirecting => is_rediscovering || is_prolonged(),
+        Stage::Closing => is_prolonged(),
     }
+}
+
+/// Returns the `MOVED` error for a slot that another node leads, and counts it as sent.
+#[cold]
+pub(super) fn moved(shard: &Shard, env: &mut Env, peers: &Peers, slot: Slot) -> Option<String> {
+    let master = cluster::master_elsewhere(CpuView::new(env, shard, peers), slot)?;
+    env.redirected_at = Some(env.now);
+    Some(format!("MOVED {} {master}", slot.0))
 }
 
 /// Whether the CPU knows all groups, and is connected to their leaders.
@@ -88,9 +84,9 @@ fn clients(front: &Front) -> impl Iterator<Item = (ConnId, &Resp)> {
     })
 }
 
-/// Ends the blocking commands of some clients.
-fn unblock(shard: &mut Shard, front: &mut Front, is_chosen: impl Fn(&Resp) -> bool) {
-    let blocked = clients(front).filter(|&(_, resp)| resp.is_blocked && is_chosen(resp));
+/// Ends the blocking commands that must not outlast the stage.
+fn unblock(shard: &mut Shard, front: &mut Front) {
+    let blocked = clients(front).filter(|&(_, resp)| resp.must_unblock(front.env.stage));
     let blocked: BTreeSet<ConnId> = blocked.map(|(conn, _)| conn).cold_collect();
     if !blocked.is_empty() {
         let is_blocked = |origin: Origin| matches!(origin, Origin::Resp { conn, .. } if blocked.contains(&conn));
@@ -103,39 +99,24 @@ fn unblock(shard: &mut Shard, front: &mut Front, is_chosen: impl Fn(&Resp) -> bo
 /// Ends a blocking command without a timeout, whose client does not expect nil.
 fn end_endless(shard: &Shard, front: &mut Front, origin: Origin, slot: Slot) {
     let Origin::Resp { conn, sequence, .. } = origin else { return };
-    // The client sends it again after the close. It would also repeat the rest of a pipeline, so there it gets the error.
-    if let Some(resp) = front.conns.resp_mut(conn)
-        && resp.has_ended
-        && resp.parting.is_first_of_batch(sequence)
-        && let Some(waiting) = resp.replies.waiting(sequence)
-    {
-        waiting.is_wanted = false;
+    if let Some(resp) = front.conns.resp_mut(conn) {
+        resp.interrupt(sequence);
     }
-    let moved = if front.env.stage == Stage::Redirecting { redirects::to_master(shard, front, slot) } else { None };
-    front.deliver(origin, &Failed::refused(Code::Stopping, moved.as_deref().unwrap_or(STOPPING)).into());
+    let text =
+        if front.env.stage == Stage::Redirecting { moved(shard, &mut front.env, &front.peers, slot) } else { None };
+    front.deliver(origin, &Failed::refused(Code::Stopping, text.as_deref().unwrap_or(STOPPING)).into());
 }
 
-/// Takes each connection to its next [`Step`]. `is_late`: gathering ends even if the client is not quiet.
-fn close_quiet(front: &mut Front, is_late: bool) {
-    let (now, conns, mut finished) = (front.env.now, &mut front.conns, Vec::new());
+/// Closes the connections whose clients have sent their whole pipelines.
+fn close_quiet(front: &mut Front) {
+    let (moment, conns, mut finished) = (Moment::from(&front.env), &mut front.conns, Vec::new());
     for (conn, state) in conns.table.iter_mut() {
         let Conn::Resp(resp) = state else { continue };
-        let step = match resp.parting.step() {
-            Step::Open => Step::Gathering,
-            Step::Gathering if !is_late && resp.parting.idle_time(now) < QUIET => continue,
-            Step::Gathering | Step::Last => Step::Last,
-        };
-        if step != resp.parting.step() && resp.input.is_stalled {
-            // It may only seem quiet, because it is not being read.
-            resp.parting.record_activity(now);
+        let closing = resp.advance_closing(moment, conns.outbox.queued_bytes(conn));
+        if closing.resumes {
             conns.backlog.push(conn);
         }
-        resp.parting.advance(step);
-        if step == Step::Last && (!resp.replies.is_empty() || conns.outbox.queued_bytes(conn) > 0) {
-            resp.parting.record_activity(now);
-        }
-        // Without a parser, later input is discarded.
-        if resp.input.bytes.is_empty() && resp.is_due_to_close() && resp.input.parser.take().is_some() {
+        if closing.closes {
             finished.push(conn);
         }
     }

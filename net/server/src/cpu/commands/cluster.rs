@@ -1,7 +1,7 @@
 //! `CLUSTER`: the topology, as Redis Cluster clients expect it.
 
 use quorate_engine::slots::slot_of;
-use quorate_resp::table::{CommandRow, Flags, Group, public, tips};
+use quorate_resp::table::{CommandRow, Flags, Group, Property, public, tips};
 use quorate_resp::{Args, Encoder};
 
 use super::{Context, Family, Handler, Served};
@@ -14,7 +14,7 @@ static ROWS: &[CommandRow] = &[
     public("cluster|keyslot").handler(&Handler(key_slot)),
     public("cluster|myid").handler(&Handler(|cx, _| describe(cx, |map, out| out.text(&map.own_id())))),
     public("cluster|nodes").handler(&Handler(nodes)),
-    public("cluster|slots").handler(&Handler(slots)),
+    public("cluster|slots").handler(&Handler(slots)).properties(&[Property::ReportsSlots]),
     CommandRow::new("cluster|shards", 2, Group::Cluster)
         .flags(&[Flags::LOADING, Flags::STALE])
         .docs("7.0.0", "O(N) in nodes and groups", "Returns one shard per CPU, with its slot ranges and endpoints.")

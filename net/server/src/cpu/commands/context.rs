@@ -19,12 +19,11 @@ use quorate_resp::{Args, Encoder};
 
 use crate::context::pubsub::Kind;
 use crate::cpu::connections::Connections;
-use crate::cpu::connections::resp::Resp;
 use crate::cpu::connections::resp::finish::{Finish, Renderer};
 use crate::cpu::connections::resp::meta::Meta;
 use crate::cpu::connections::resp::replies::{Parts, Waiting};
 use crate::cpu::connections::resp::write_options::WriteOptions;
-use crate::cpu::connections::scope::{Scope, Topology};
+use crate::cpu::connections::resp::{Resp, Scope, Topology};
 use crate::cpu::env::Env;
 use crate::cpu::front::Front;
 use crate::cpu::introspection::CpuView;

@@ -3,7 +3,7 @@
 use quorate_client::wire::{Audience, Publish};
 use quorate_resp::Args;
 use quorate_resp::table::needs::{Need, only};
-use quorate_resp::table::{Barrier, CommandRow, public};
+use quorate_resp::table::{Barrier, CommandRow, Property, public};
 
 use super::{Context, Family, Handler, Served};
 use crate::context::pubsub::Kind;
@@ -19,6 +19,7 @@ static ROWS: &[CommandRow] = &[
         .handler(&Handler(|cx, args| cx.subscribe(Kind::Pattern, b"", args)))
         .needs(|args, check| only(args.iter().skip(1).map(Need::ChannelPattern), check)),
     public("ssubscribe")
+        .properties(&[Property::ShardChannels])
         .handler(&Handler(|cx, args| cx.subscribe(Kind::Shard, b"", args)))
         .needs(|args, check| only(args.iter().skip(1).map(Need::Channel), check)),
     public("unsubscribe").handler(&Handler(|cx, args| unsubscribe(cx, Kind::Channel, args))),
@@ -35,7 +36,10 @@ static ROWS: &[CommandRow] = &[
 
 /// A subscriber must see the writes sent before the message.
 const fn publication(name: &str) -> CommandRow {
-    public(name).barrier(Barrier::Writes).needs(|args, check| only([Need::Channel(&args[1])], check))
+    public(name)
+        .properties(&[Property::Publishes])
+        .barrier(Barrier::Writes)
+        .needs(|args, check| only([Need::Channel(&args[1])], check))
 }
 
 fn unsubscribe(cx: &mut Context<'_>, kind: Kind, args: Args<'_>) -> Served {

@@ -15,7 +15,7 @@ use crate::cpu::peers::links::RecordKind;
 pub(super) static FAMILY: Family = Family::of(ROWS);
 
 static ROWS: &[CommandRow] = &[
-    public("info").handler(&Handler(info::serve)),
+    public("info").handler(&Handler(info::serve)).properties(&[Property::ReportsKeyspace]),
     public("node|status").handler(&Handler(node_status)),
     public("log|digest").handler(&Handler(|cx, args| report_logs(cx, status::write_digests, args))),
     public("log|read").handler(&Handler(read_log)).needs(|_, check| only([READ_ALL], check)),

@@ -46,7 +46,7 @@ pub(crate) fn deny_request(
     let Err(Denial { reason, object, text }) = checked else { return false };
     let resp = conns.table.client(conn);
     let context = if resp.transaction.is_open() { "multi" } else { "toplevel" };
-    resp.transaction.record_denial(row, resp.input.is_pipelined);
+    resp.transaction.record_denial(row, resp.input.is_pipelined());
     conns.ended_watches.release(resp.transaction.take_ended_watches());
     // A write must not run without the id that its client has sent for it.
     resp.write_options.set_request(row.has(Property::SetsRequestId).then(Vec::new));

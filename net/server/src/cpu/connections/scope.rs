@@ -14,21 +14,11 @@ use quorate_resp::plan::{Parts, Plan};
 use quorate_resp::render::Shape;
 use quorate_resp::table::{CommandRow, Property};
 
-use super::resp::Resp;
+pub(crate) use super::resp::Scope;
+use super::resp::{Resp, Topology};
 use crate::config::Door;
 use crate::cpu::env::Env;
 use crate::io::transport::Address;
-
-/// Which keys a listener is meant for. A RESP listener enumerates only those.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Scope {
-    /// All keys: the base port.
-    Cluster,
-    /// The keys of the groups that this CPU leads: a per-CPU port.
-    Shard,
-    /// The keys of the [numbered databases](quorate_resp::database): `listen.standalone`.
-    Standalone,
-}
 
 impl Scope {
     /// Returns the scope of a listener: a shard if it is a client port or socket of this CPU alone.
@@ -44,14 +34,6 @@ impl Scope {
         };
         if is_own(Door::Resp) || is_own(Door::Native) { Self::Shard } else { Self::Cluster }
     }
-}
-
-/// What a connection knows of the masters, as a count of handovers.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Topology {
-    /// It was opened or told to refresh then. Its client may have older knowledge.
-    Unknown(u64),
-    Fetched(u64),
 }
 
 /// Follows the leaders of this CPU's partitions, once all have one.

@@ -8,9 +8,9 @@ use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::machine::extension::Extension;
 use quorate_engine::router::{Effect, leaders};
 use quorate_engine::time::Instant;
-use quorate_resp::table::CommandRow;
 
 use super::admission::Admission;
+use super::resp::started::{Started, wrapped_us};
 use crate::access::needs::name_of_op;
 use crate::context::slow_log::{ShortKey, SlowRequest};
 use crate::cpu::env::Env;
@@ -19,23 +19,6 @@ use crate::io::transport::ConnId;
 
 /// Finished requests that wait for the end of the turn.
 const BATCH_LEN: usize = 256;
-
-/// A RESP request in flight.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Started {
-    at_us: u32,
-    /// The index of its command; `None` for a native request.
-    row: Option<u16>,
-    name: &'static str,
-    key: ShortKey,
-}
-
-impl Started {
-    #[inline]
-    pub(crate) fn new(now: Instant, row: &CommandRow, key: &[u8]) -> Self {
-        Self { at_us: wrapped_us(now), row: Some(row.index), name: row.name, key: ShortKey::new(key) }
-    }
-}
 
 /// A native request in flight. It travels in the request's origin, so it has no key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -136,10 +119,4 @@ fn native_name(op: Op) -> &'static str {
         Op::MachineInfo | Op::PendingInfo => "(read)",
         op => name_of_op(op),
     }
-}
-
-/// Wraps every 71 minutes, which is longer than any request that is measured.
-#[expect(clippy::cast_possible_truncation, reason = "it is meant to wrap")]
-fn wrapped_us(now: Instant) -> u32 {
-    (now.0 / 1000) as u32
 }

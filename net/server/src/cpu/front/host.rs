@@ -12,7 +12,6 @@ use quorate_engine::router::{Connection, Effect, Retry, Task};
 use quorate_engine::serving::{Changed, Code, Failed, Host, Joined, Published, Response, Source};
 use quorate_engine::time::Instant;
 use quorate_engine::{Level, versions};
-use quorate_resp::Encoder;
 
 use super::Front;
 use crate::cpu::connections::Connections;
@@ -293,7 +292,7 @@ impl Front {
         match client {
             Client::Resp => {
                 let Some(resp) = self.conns.resp(conn) else { return };
-                let out = &mut Encoder::new(&mut reply, resp.protocol).with_error_codes(resp.session.error_codes());
+                let out = &mut resp.format().encoder(&mut reply);
                 match batch {
                     Ok(batch) => feeds::write_batch(&batch, out),
                     Err(text) => out.error(&text),
@@ -326,7 +325,8 @@ impl Front {
         let Some(resp) = self.conns.resp_mut(conn) else {
             return self.conns.ended_watches.on_response_after_close(conn, response);
         };
-        let Some(finish) = resp.record(&self.env, (sequence, part), response) else { return };
+        let count_lookup = |answer: &[u8]| self.env.counters().keyspace.record_lookup(answer);
+        let Some(finish) = resp.record(sequence, part, response, count_lookup) else { return };
         let is_complete = if let Finish::Feed = finish {
             return self.subscriptions.feeds.record(self.env.now, (conn, sequence), GroupId(part), response);
         } else if let Finish::PerReplica(_) = finish {

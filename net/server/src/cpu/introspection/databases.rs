@@ -13,19 +13,15 @@ use quorate_resp::{Args, Encoder};
 use super::CpuView;
 use crate::cpu::commands::{Context, Served};
 use crate::cpu::connections::resp::finish::Finish;
+use crate::cpu::connections::resp::gates::names_keyspace;
 use crate::cpu::peers::links::RecordKind;
 
 /// Stands for the section's lines until the counts have arrived.
 pub(super) const PLACEHOLDER: char = '\0';
 
-/// Whether an `INFO` request names the section.
-pub(crate) fn is_named(args: Args<'_>) -> bool {
-    args.iter().any(|name| name.eq_ignore_ascii_case(b"keyspace"))
-}
-
 /// Replies with `text`, the other sections around [`PLACEHOLDER`].
 pub(super) fn reply_with_counts(cx: &mut Context<'_>, text: &str, args: Args<'_>) -> Served {
-    if !is_named(args) {
+    if !names_keyspace(args) {
         cx.ask_all_cpus(RecordKind::Databases, write_held, text.as_bytes());
         return Ok(());
     }

@@ -71,13 +71,13 @@ impl Pass {
     fn answer(&mut self, shard: &mut Shard, front: &mut Front, conn: ConnId) {
         let mut queue = core::mem::take(&mut front.conns.table.client(conn).reads);
         while !self.is_spent() && !front.conns.is_congested(conn) {
-            let replies = &front.conns.table.client(conn).replies;
+            let resp = front.conns.table.client(conn);
             // Answers pile up behind an earlier request. The oldest one waits for no other.
-            let is_oldest = queue.first() == Some(replies.first());
-            if !is_oldest && replies.held_bytes() > front.conns.budget.high_water() {
+            let is_oldest = queue.first() == Some(resp.replies.first());
+            if !is_oldest && resp.is_backlogged() {
                 break;
             }
-            let may_submit = is_oldest || replies.session().has_read_window(queue.len());
+            let may_submit = is_oldest || resp.replies.session().has_read_window(queue.len());
             if queue.starts_with_parts() && self.answer_parts(shard, front, conn, &mut queue) {
                 continue;
             }

@@ -16,17 +16,18 @@ use quorate_resp::render::{Shape, write_one};
 use quorate_resp::script_cache::ScriptCache;
 use quorate_resp::session::{Forward, Outcome};
 use quorate_resp::table::{CommandRow, Control, Property};
-use quorate_resp::{Args, Parsed, Parser, Trust};
+use quorate_resp::{Args, Parsed, Trust};
 
-use super::submit::{Planned, submit};
-use super::{reads, redirects};
+use super::reads;
+use super::submit::submit;
 use crate::context::stage::Stage;
 use crate::cpu::commands::scripts::{self, Trial};
 use crate::cpu::commands::{self, CATALOG, Context, server};
-use crate::cpu::connections::resp::gates::{self, Stall};
-use crate::cpu::connections::resp::input::feed;
+use crate::cpu::connections::resp::gates::{self, Messaging, Stall};
+use crate::cpu::connections::resp::input::{NextRequest, Stop, Translation};
+use crate::cpu::connections::resp::tasks::Planned;
 use crate::cpu::connections::resp::transaction::Action;
-use crate::cpu::connections::resp::{Following, Resp};
+use crate::cpu::connections::resp::{Moment, Resp};
 use crate::cpu::connections::scope::{self, Narrowed};
 use crate::cpu::connections::view::SessionView;
 use crate::cpu::connections::{clients, permissions};
@@ -34,12 +35,10 @@ use crate::cpu::env::STOPPING;
 use crate::cpu::front::{CLIENT_LOAD, Front};
 use crate::cpu::origin::Shard;
 use crate::cpu::peers::links::RecordKind;
+use crate::cpu::stages;
 use crate::cpu::subscriptions::fan_out::FanOut;
 use crate::io::clock;
 use crate::io::transport::ConnId;
-
-/// Input buffer capacity, in bytes, that a connection retains for partial requests.
-const INPUT_KEPT_MAX: usize = 256 << 10;
 
 /// Reused by all connections of a CPU.
 pub(crate) struct Buffers {
@@ -71,19 +70,6 @@ struct Handler<'a> {
     conn: ConnId,
 }
 
-/// Why a connection's input is not handled further.
-enum Stop {
-    Stall,
-    /// It is to be closed after the replies that it is owed.
-    Close,
-}
-
-impl From<Stall> for Stop {
-    fn from(_: Stall) -> Self {
-        Self::Stall
-    }
-}
-
 pub(crate) fn receive(shard: &mut Shard, front: &mut Front, buffers: &mut Buffers, conn: ConnId, bytes: &[u8]) {
     front.env.wall_now_ns = clock::wall_clock_ns();
     front.close_killed();
@@ -97,10 +83,10 @@ pub(crate) fn receive(shard: &mut Shard, front: &mut Front, buffers: &mut Buffer
     }
 }
 
-/// Handles what connections have received and could not be handled before. Returns whether there was any.
+/// Retries the stalled input of the connections in the backlog. Returns whether there was any.
 pub(crate) fn resume(shard: &mut Shard, front: &mut Front, buffers: &mut Buffers) -> bool {
     let mut has_any = false;
-    // What is resumed may stall and be resumed again; that comes in the next turn.
+    // A connection that stalls again waits for the next call.
     for _ in 0..front.conns.backlog.len() {
         let Some(conn) = front.conns.backlog.pop() else { break };
         has_any |= resume_one(shard, front, buffers, conn);
@@ -121,7 +107,7 @@ pub(crate) fn resume_publishers(shard: &mut Shard, front: &mut Front, buffers: &
 
 /// Returns whether the connection had stalled input to handle.
 fn resume_one(shard: &mut Shard, front: &mut Front, buffers: &mut Buffers, conn: ConnId) -> bool {
-    let may_go_on = front.conns.resp(conn).is_some_and(|resp| resp.input.is_stalled && !resp.is_congested);
+    let may_go_on = front.conns.resp(conn).is_some_and(Resp::may_resume);
     if may_go_on {
         receive(shard, front, buffers, conn, &[]);
     } else if front.conns.throttle(conn) {
@@ -141,55 +127,45 @@ impl Handler<'_> {
     }
 
     fn receive(&mut self, prefixer: &mut Prefixer, bytes: &[u8]) {
-        self.client().begin_input();
-        let Resp { input, session, parting, replies, .. } = self.front.conns.table.client(self.conn);
-        clients::record_activity(&self.front.env, session);
-        let Some(mut parser) = input.parser.take() else { return };
-        if !bytes.is_empty() {
-            parting.record_input(&self.front.env, input.bytes.is_empty(), replies.first());
-        }
-        input.is_stalled = false;
-        let (mut buffered, mut handled) = (core::mem::take(&mut input.bytes), input.handled);
-        let result = feed(&mut buffered, &mut handled, bytes, |bytes, start, has_more| {
-            self.handle_all((&mut parser, &mut *prefixer), bytes, start, has_more)
-        });
-        if matches!(result, Err(Stop::Close)) || (buffered.is_empty() && self.client().is_due_to_close()) {
+        let resp = self.front.conns.table.client(self.conn);
+        clients::record_activity(&self.front.env, &mut resp.session);
+        let Some(mut reader) = resp.begin_input(Moment::from(&self.front.env), bytes) else { return };
+        let result =
+            reader.feed(bytes, |next, bytes, start, has_more| self.handle_all(next, prefixer, bytes, start, has_more));
+        if !self.client().end_input(reader, result) {
             self.front.close_after_replies(self.conn);
-            if self.client().has_ended {
+            if self.client().has_ended() {
                 self.front.conns.outbox.pause_reading(self.conn);
             }
-            return;
-        } else if buffered.len() <= INPUT_KEPT_MAX {
-            buffered.shrink_to(INPUT_KEPT_MAX);
         }
-        let input = &mut self.client().input;
-        (input.parser, input.bytes, input.handled, input.is_stalled) =
-            (Some(parser), buffered, handled, result.is_err());
     }
 
     /// Handles the requests in `bytes` from `start` on, and advances that. `has_more`: further input has arrived.
     fn handle_all(
         &mut self,
-        (parser, prefixer): (&mut Parser, &mut Prefixer),
+        NextRequest { parser, translation }: &mut NextRequest,
+        prefixer: &mut Prefixer,
         bytes: &[u8],
         start: &mut usize,
         has_more: bool,
     ) -> Result<(), Stop> {
         while self.front.conns.outbox.is_open(self.conn) {
-            let rest = &bytes[*start..];
-            let remote_len = (!rest.is_empty()).then(|| self.shard.remote_len());
-            gates::before_parsing(&self.front.env, &mut self.front.conns, self.conn, remote_len)?;
-            match parser.parse(rest, self.client().session.trust()) {
+            let (rest, conns) = (&bytes[*start..], &mut self.front.conns);
+            let (is_congested, resp) = (conns.is_congested(self.conn), conns.table.client(self.conn));
+            resp.before_parsing(rest, is_congested, |owed| {
+                conns.backlog.admit(self.conn, owed, self.shard.remote_len())
+            })?;
+            match resp.parse(parser, rest, has_more) {
                 Parsed::Complete { consumed } if parser.args(rest).is_empty() => *start += consumed,
                 Parsed::Complete { consumed } => {
-                    self.client().input.is_pipelined = consumed < rest.len() || has_more;
                     let args = parser.args(rest);
-                    let resolved = self.client().session.catalog().resolve(args);
-                    match self.handle(prefixer, resolved, args) {
+                    let resolved = resp.session.catalog().resolve(args);
+                    match self.handle(translation, prefixer, resolved, args) {
                         // The request may wait only for queued reads that can be answered at once.
                         Err(Stop::Stall) if reads::answer_now(self.shard, self.front, self.conn) => {}
                         Err(Stop::Stall) => return Err(Stop::Stall),
                         result => {
+                            translation.clear();
                             self.front.env.count(|counters| &counters.commands);
                             if let Ok(row) = resolved {
                                 self.front.env.count(|counters| &counters.calls.of(row.index).count);
@@ -218,20 +194,26 @@ impl Handler<'_> {
         Ok(())
     }
 
-    fn handle(&mut self, prefixer: &mut Prefixer, resolved: Resolved, args: Args<'_>) -> Result<(), Stop> {
+    fn handle(
+        &mut self,
+        translation: &mut Translation,
+        prefixer: &mut Prefixer,
+        resolved: Resolved,
+        args: Args<'_>,
+    ) -> Result<(), Stop> {
         let resp = self.client();
         let (row, database) = (resolved.ok(), resp.session.database());
-        gates::before_session(resp, row)?;
-        if let Some(row) = row.filter(|row| row.has(Property::Tracks) || row.has(Property::Subscribes)) {
-            self.await_following(row, args)?;
-            if let Some(error) = self.client().following.take().and_then(|following| following.error) {
-                self.refuse_before_session(&error);
-                return Ok(());
-            }
+        resp.before_session(row)?;
+        if let Some(row) = row.filter(|row| row.has(Property::Tracks) || row.has(Property::Subscribes))
+            && let Some(error) = self.await_following(row, args)?
+        {
+            self.refuse_before_session(&error);
+            return Ok(());
         }
         self.scratch.parts.database = database;
         // A refusal counts only if the request is permitted and the session does not answer it.
         let stored = match (database, row) {
+            (Some(_), _) if let Some(stored) = translation.get() => Ok(stored),
             (Some(database), Some(row)) => {
                 let key_bytes_max = self.front.env.facts.settings.limits().key_bytes_max;
                 prefixer.apply((database, key_bytes_max), &CATALOG, (row, args))
@@ -269,15 +251,21 @@ impl Handler<'_> {
         }
         let resp = self.client();
         resp.replies.is_muted = false;
-        Ok(result.inspect_err(|_| resp.session.say_again(before))?)
+        let Err(stall) = result else { return Ok(()) };
+        resp.session.say_again(before);
+        if database.is_some() {
+            translation.keep(prefixer);
+        }
+        if stall.needs_polling() {
+            self.front.conns.backlog.pause(self.conn);
+        }
+        Err(stall.into())
     }
 
-    /// Has every CPU begin to follow the changes and messages that a request subscribes to.
+    /// Asks every CPU to follow the changes and messages that a request subscribes to. Returns the error of one that has failed to.
     #[cold]
-    fn await_following(&mut self, row: &CommandRow, args: Args<'_>) -> Result<(), Stall> {
-        let resp = self.client();
-        let first = resp.replies.next_sequence();
-        if resp.following.is_none() && resp.session.trust() == Trust::Authenticated {
+    fn await_following(&mut self, row: &CommandRow, args: Args<'_>) -> Result<Option<String>, Stall> {
+        if self.client().may_begin_following() {
             let needs_changes = gates::follows_changes(row, args) && self.shard.needs_relay();
             let needs_messages =
                 gates::follows_messages(row, args) && !self.front.subscriptions.channels.follows_writes();
@@ -286,11 +274,11 @@ impl Handler<'_> {
                 .into_iter()
                 .chain(needs_messages.then_some(RecordKind::Subscribe))
             {
-                self.client().following.get_or_insert(Following { first, error: None });
+                self.client().begin_following();
                 self.context().await_all_cpus(kind);
             }
         }
-        gates::before_following(self.client())
+        self.client().before_following()
     }
 
     /// Answers a request that must not reach the session. Returns whether it is one.
@@ -337,7 +325,7 @@ impl Handler<'_> {
         refusal.map(|text| self.context().reply(|out| out.error(&text))).is_some()
     }
 
-    /// Carries out what a request that the session has answered has changed.
+    /// Applies the effects of a request that the session has answered.
     #[inline(never)]
     fn follow_session(&mut self, row: Option<&CommandRow>, outcome: &Outcome) -> Result<(), Stop> {
         let (Front { env, conns, subscriptions, .. }, conn) = (&mut *self.front, self.conn);
@@ -371,21 +359,25 @@ impl Handler<'_> {
     /// Handles a command that is not about the connection.
     #[inline]
     fn forward(&mut self, row: &'static CommandRow, args: Args<'_>, is_tracked: bool) -> Result<(), Stall> {
-        gates::before_planning(&self.front.env, &mut self.front.conns, self.conn, row)?;
-        if self.front.env.stage == Stage::Redirecting
-            && let Some(text) = redirects::moved(self.shard, self.front, self.conn, (row, args))
+        let Front { env, conns, peers, .. } = &mut *self.front;
+        let resp = conns.table.client(self.conn);
+        let is_paused = |may_write| env.shared.pause_holds(may_write, env.wall_now_ns / 1000);
+        resp.before_planning(Moment::from(&*env), row, is_paused)?;
+        if env.stage == Stage::Redirecting
+            && let Some(text) = resp.redirect(row, args, |slot| stages::moved(self.shard, env, peers, slot))
         {
             self.refuse(&text);
             return Ok(());
         }
-        if row.control.is_some() || self.client().transaction.is_open() {
+        if row.control.is_some() || resp.transaction.is_open() {
             return self.transact(row, args, is_tracked);
         }
         let (Front { env, conns, .. }, parts) = (&mut *self.front, &mut self.scratch.parts);
         match row.plan(args, &env.plan_context(parts), parts) {
             _ if env.is_stopping => self.refuse(STOPPING),
             Ok(Plan::Elsewhere) => {
-                gates::before_serving(self.front, self.conn, row, args)?;
+                let messaging = self.messaging(row);
+                self.client().before_serving(row, args, messaging)?;
                 self.client().forget_request();
                 commands::serve(&mut self.context(), row, args);
             }
@@ -409,6 +401,18 @@ impl Handler<'_> {
             Err(error) => self.refuse(&error.to_string()),
         }
         Ok(())
+    }
+
+    /// Returns whether messages can be passed on. A publisher that finds congestion is queued for [`resume_publishers`].
+    fn messaging(&mut self, row: &CommandRow) -> Messaging {
+        let conn = self.conn;
+        if !FanOut::is_ready(&self.front.env) {
+            Messaging::Connecting
+        } else if row.has(Property::Publishes) && !self.front.fan_out(|fan_out, outlets| fan_out.admit(outlets, conn)) {
+            Messaging::Congested
+        } else {
+            Messaging::Ready
+        }
     }
 
     /// Runs a script that declares no keys here, until it ends or its first key shows where it belongs.
@@ -442,7 +446,12 @@ impl Handler<'_> {
         transaction.set_options(write_options.take_request(), is_tracked);
         let is_exec = transaction.is_open() && row.control == Some(Control::Exec);
         let sequence = replies.next_sequence();
-        match transaction.handle(&self.front.env, row, args, parts) {
+        let action = if self.front.env.is_stopping && transaction.fail_if_submitting(row) {
+            Action::Refuse(STOPPING.into())
+        } else {
+            transaction.handle(row, args, &self.front.env.plan_context(parts), parts)
+        };
+        match action {
             Action::Run(plan) => {
                 let (request_id, is_tracked) = if is_exec { transaction.options() } else { (None, false) };
                 write_options.set_request(request_id);

@@ -11,11 +11,10 @@
 //! [`DEADLINES_MAX`] connections are corked.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::time::Duration;
 
 use quorate_engine::time::Instant;
-
-use crate::io::transport::ConnId;
 
 const HOLD_MAX: Duration = Duration::from_millis(1);
 /// Fewer requests often arrive together by chance, from callers that share a connection and each wait for one reply.
@@ -35,8 +34,15 @@ pub(crate) struct Cork {
     until: Option<Instant>,
     /// The sequence number after its latest batch.
     batch_end: u64,
-    /// While the input of a batch is handled: how many of its requests have their replies in the output already.
-    answered: Option<u64>,
+    /// While the input of a batch is handled: the replies that are in the output already.
+    deferred: Option<Deferred>,
+}
+
+#[derive(Debug, Default)]
+struct Deferred {
+    answered: u64,
+    /// Whether there are also replies to the commands of an open transaction. They have no sequence numbers, and count as one.
+    has_transaction: bool,
 }
 
 /// Replies that were just appended to a connection's output.
@@ -54,7 +60,7 @@ pub(crate) struct Appended {
 
 /// The deadlines of the corked connections of one CPU; `C` names a connection.
 #[derive(Debug)]
-pub(crate) struct Corks<C = ConnId> {
+pub(crate) struct Corks<C> {
     /// In order. An entry stays when its connection is flushed early.
     deadlines: VecDeque<(Instant, C)>,
 }
@@ -93,21 +99,28 @@ impl Cork {
     /// Notes that input is about to be handled. `is_batch`: it may begin a batch, or is the rest of one.
     #[inline]
     pub(crate) fn begin_input(&mut self, is_batch: bool) {
-        self.answered = is_batch.then_some(0);
+        self.deferred = is_batch.then(Deferred::default);
     }
 
-    /// Has `count` replies wait for [`Cork::end_input`], if the length of their batch is not known yet. Returns whether they do.
+    /// Defers `count` replies to [`Cork::end_input`], if the length of their batch is not known yet. Returns whether it did.
     #[inline]
     pub(crate) fn try_defer(&mut self, count: u64) -> bool {
-        self.answered.as_mut().map(|answered| *answered += count).is_some()
+        self.deferred.as_mut().map(|deferred| deferred.answered += count).is_some()
     }
 
-    /// Ends the input, after which `owed` replies from sequence number `next` on are to come. Returns how many were deferred.
+    /// As [`Cork::try_defer`], for the reply to `MULTI` or to a queued command.
     #[inline]
-    pub(crate) fn end_input(&mut self, (next, owed): (u64, u64), has_transaction: bool) -> u64 {
-        let Some(answered) = self.answered.take() else { return 0 };
-        self.set_batch(next - answered, answered + owed, has_transaction);
-        answered
+    pub(crate) fn try_defer_queued(&mut self) -> bool {
+        self.deferred.as_mut().map(|deferred| deferred.has_transaction = true).is_some()
+    }
+
+    /// Ends the input, after which the replies with the `owed` sequence numbers are to come. Returns how many were deferred.
+    #[inline]
+    pub(crate) fn end_input(&mut self, owed: Range<u64>) -> u64 {
+        let Some(Deferred { answered, has_transaction }) = self.deferred.take() else { return 0 };
+        let first = owed.start - answered;
+        self.set_batch(first, owed.end - first, has_transaction);
+        answered + u64::from(has_transaction)
     }
 
     /// Makes a batch of the `len` requests from sequence number `first` on, unless they are too few or too many.
@@ -173,7 +186,7 @@ mod tests {
             cork.begin_input(true);
             assert!(cork.try_defer(1) && cork.try_defer(answered - 1));
             let next = 7 + answered;
-            assert_eq!(cork.end_input((next, owed), false), answered);
+            assert_eq!(cork.end_input(next..next + owed), answered);
             assert_eq!(corks.hold(START, 'a', &mut cork, Appended { count: answered, owed, next, ..FIRST }), is_held);
             assert!(!cork.try_defer(1));
         }
@@ -182,7 +195,10 @@ mod tests {
     #[test]
     fn a_transaction_and_the_rest_of_a_batch_need_no_least_length() {
         let mut cork = Cork::default();
-        cork.set_batch(0, 1, true);
+        cork.begin_input(true);
+        assert!(cork.try_defer_queued() && cork.try_defer_queued());
+        assert_eq!(cork.end_input(0..1), 1);
+        assert!(!cork.try_defer_queued());
         assert!(cork.is_in_batch(0) && !cork.is_in_batch(1));
         cork.set_batch(0, 2, false);
         assert!(cork.is_in_batch(1));

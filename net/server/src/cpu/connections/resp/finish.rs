@@ -9,7 +9,8 @@ use quorate_engine::serving::Response;
 use quorate_resp::Encoder;
 use quorate_resp::render::{Shape, write_many, write_one};
 
-use crate::io::clock;
+/// Returns the nanoseconds since the Unix epoch. Reading the time costs more than most replies, and few need it.
+pub(crate) type WallClock = fn() -> u64;
 
 /// Writes a reply from the answers and the request's own bytes.
 pub(crate) type Renderer = fn(&[&[u8]], &[u8], &mut Encoder<'_, Vec<u8>>);
@@ -36,27 +37,33 @@ pub(crate) enum Finish {
 
 impl Finish {
     #[inline]
-    pub(crate) fn write_one(self, answer: &[u8], pattern: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
+    pub(crate) fn write_one(self, answer: &[u8], pattern: &[u8], clock: WallClock, out: &mut Encoder<'_, Vec<u8>>) {
         match self {
             Self::Render(shape) | Self::FirstFound { shape, .. } => {
-                write_one(shape, answer, pattern, wall_clock_for(shape), out)
+                write_one(shape, answer, pattern, time_for(shape, clock), out)
             }
             Self::Encoded | Self::Feed => out.encoded(answer),
             Self::With(render) | Self::PerReplica(render) | Self::Scan(render) => render(&[answer], pattern, out),
         }
     }
 
-    pub(crate) fn write_many(self, answers: &Answers, pattern: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
+    pub(crate) fn write_many(
+        self,
+        answers: &Answers,
+        pattern: &[u8],
+        clock: WallClock,
+        out: &mut Encoder<'_, Vec<u8>>,
+    ) {
         match self {
             Self::Render(_) | Self::Encoded | Self::Feed => {
-                self.write_joined(&answers.joined(), answers.len(), pattern, out)
+                self.write_joined(&answers.joined(), answers.len(), pattern, clock, out)
             }
             Self::FirstFound { first, .. } => {
                 let answers = answers.list();
                 let (before, from) = answers.split_at((first.0 as usize).min(answers.len()));
                 let is_found = |answer: &&&[u8]| !matches!(Answer::read(answer), Some((Answer::Nil, _)));
                 match from.iter().chain(before).find(is_found) {
-                    Some(answer) => self.write_one(answer, pattern, out),
+                    Some(answer) => self.write_one(answer, pattern, clock, out),
                     None => out.null(),
                 }
             }
@@ -65,11 +72,18 @@ impl Finish {
     }
 
     /// Writes the reply from `count` answers behind each other, unless it is made of a list of them.
-    pub(crate) fn write_joined(self, answers: &[u8], count: usize, pattern: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
+    pub(crate) fn write_joined(
+        self,
+        answers: &[u8],
+        count: usize,
+        pattern: &[u8],
+        clock: WallClock,
+        out: &mut Encoder<'_, Vec<u8>>,
+    ) {
         if let Self::Render(shape) = self {
-            write_many(shape, answers, count, pattern, wall_clock_for(shape), out);
+            write_many(shape, answers, count, pattern, time_for(shape, clock), out);
         } else {
-            self.write_one(answers, pattern, out);
+            self.write_one(answers, pattern, clock, out);
         }
     }
 
@@ -138,8 +152,7 @@ impl Answers {
     }
 }
 
-/// Reading the wall clock costs more than most replies, and few need it.
 #[inline]
-fn wall_clock_for(shape: Shape) -> u64 {
-    if shape.needs_clock() { clock::wall_clock_ns() } else { 0 }
+fn time_for(shape: Shape, clock: WallClock) -> u64 {
+    if shape.needs_clock() { clock() } else { 0 }
 }

@@ -4,13 +4,29 @@
 //! the end of a pipeline, and clients write a long one in several pieces. But a client that waits for replies sends nothing. So the
 //! connection *gathers* its input without executing it until the client is quiet, executes all of that, and is closed behind the
 //! last reply. Whatever the client sends later is never executed.
+//!
+//! Before that, cluster clients are redirected to the new leaders. A transaction never is: node-redis does not follow `MOVED` in
+//! one, and watched keys belong to their connection.
 
 use std::time::Duration;
 
+use quorate_engine::ids::Slot;
+use quorate_engine::slots::slot_of;
 use quorate_engine::time::Instant;
+use quorate_resp::Args;
+use quorate_resp::table::CommandRow;
 
+use super::{Moment, Resp};
 use crate::context::stage::Stage;
-use crate::cpu::env::Env;
+
+/// A plain client that has sent nothing for this long does not prolong the grace period.
+const IDLE_AFTER: Duration = Duration::from_secs(1);
+/// A client that has sent nothing for this long is taken to have sent its whole pipeline.
+const QUIET: Duration = Duration::from_millis(200);
+/// Limit of gathering, for clients that do not wait for replies.
+const GATHERING_MAX: Duration = Duration::from_secs(1);
+/// Time for the last replies to arrive. Once the process has closed the socket, more input resets it and discards what is unsent.
+const LINGER: Duration = Duration::from_millis(250);
 
 #[derive(Debug)]
 pub(crate) struct Parting {
@@ -32,7 +48,7 @@ enum Batch {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Step {
+enum Step {
     Open,
     /// Input is read, and not executed.
     Gathering,
@@ -40,54 +56,137 @@ pub(crate) enum Step {
     Last,
 }
 
+/// What the caller does with a connection while the node closes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Closing {
+    /// Handle its stalled request again.
+    pub(crate) resumes: bool,
+    /// Close it after its last reply.
+    pub(crate) closes: bool,
+}
+
+impl Resp {
+    /// Returns the error that redirects a request, unless it is to be served here. `moved` makes that error for a slot that
+    /// another node leads.
+    #[cold]
+    pub(crate) fn redirect(
+        &mut self,
+        row: &CommandRow,
+        args: Args<'_>,
+        moved: impl FnOnce(Slot) -> Option<String>,
+    ) -> Option<String> {
+        if row.control.is_some() || self.transaction.is_open() {
+            self.parting.decide(Batch::Served);
+            return None;
+        }
+        let (_, key) = row.keys(args).next().filter(|_| row.planner.is_some())?;
+        let is_allowed = self.may_be_redirected() && self.parting.batch != Batch::Served;
+        let text = if is_allowed { moved(slot_of(key)) } else { None };
+        self.parting.decide(if text.is_some() { Batch::Redirected } else { Batch::Served });
+        text
+    }
+
+    /// Takes the next [`Step`] of [`Stage::Closing`], if it is due. `unsent`: the bytes in the connection's output.
+    pub(crate) fn advance_closing(&mut self, moment: Moment, unsent: usize) -> Closing {
+        let parting = &mut self.parting;
+        let may_send_more = moment.time_in_stage() < GATHERING_MAX && parting.idle_time(moment.now) < QUIET;
+        let step = match parting.step {
+            Step::Open => Step::Gathering,
+            Step::Gathering if may_send_more => return Closing::default(),
+            Step::Gathering | Step::Last => Step::Last,
+        };
+        let resumes = core::mem::replace(&mut parting.step, step) != step && self.input.is_stalled();
+        // A stalled client may only seem quiet, because it is not being read.
+        if resumes || (step == Step::Last && (!self.replies.is_empty() || unsent > 0)) {
+            parting.active_at = moment.now;
+        }
+        Closing { resumes, closes: self.input.is_empty() && self.is_due_to_close() && self.input.close() }
+    }
+
+    /// Prepares the end of a blocking command without a timeout. If the connection is closing, the command gets no reply, so
+    /// that the client sends it again. Within a pipeline it does get the error, or the client would repeat the other requests too.
+    pub(crate) fn interrupt(&mut self, sequence: u64) {
+        if self.has_ended
+            && self.parting.batch_sequence == sequence
+            && let Some(waiting) = self.replies.waiting(sequence)
+        {
+            waiting.is_wanted = false;
+        }
+    }
+
+    /// Whether it has a blocking command that must end in this stage.
+    pub(crate) fn must_unblock(&self, stage: Stage) -> bool {
+        match stage {
+            Stage::Redirecting => self.gates.is_blocked && self.may_be_redirected(),
+            Stage::Closing => self.gates.is_blocked && self.parting.is_last(),
+            Stage::Starting | Stage::Serving | Stage::HandingOver | Stage::Forwarding => false,
+        }
+    }
+
+    /// Whether the client needs the current stage of a stop to go on.
+    pub(crate) fn prolongs_stage(&self, moment: Moment, is_open: bool) -> bool {
+        let idle_time = self.parting.idle_time(moment.now);
+        match moment.stage {
+            Stage::Redirecting => self.parting.is_cluster_client || idle_time < IDLE_AFTER,
+            Stage::Closing => is_open || idle_time < LINGER,
+            Stage::Starting | Stage::Serving | Stage::HandingOver | Stage::Forwarding => false,
+        }
+    }
+
+    /// Whether a stop closes it once its input is handled.
+    #[inline]
+    pub(super) fn is_due_to_close(&self) -> bool {
+        self.parting.is_last() && !self.is_in_transaction()
+    }
+
+    /// Whether the client follows `MOVED`, and its next request would mean the same on another connection.
+    fn may_be_redirected(&self) -> bool {
+        self.parting.is_cluster_client
+            && !self.replies.is_muted
+            && !self.is_in_transaction()
+            && self.write_options.is_empty()
+    }
+
+    fn is_in_transaction(&self) -> bool {
+        self.transaction.is_open() || self.transaction.has_watches() || self.transaction.is_watch_in_flight()
+    }
+}
+
 impl Parting {
-    pub(crate) fn new(now: Instant, is_cluster_client: bool) -> Self {
+    pub(super) fn new(now: Instant, is_cluster_client: bool) -> Self {
         Self { is_cluster_client, batch: Batch::Served, batch_sequence: 0, step: Step::Open, active_at: now }
     }
 
     /// Notes that input has arrived. `begins_batch`: all earlier input is handled. `sequence` names the next reply to leave.
     #[inline]
-    pub(crate) fn record_input(&mut self, env: &Env, begins_batch: bool, sequence: u64) {
-        self.active_at = env.now;
+    pub(super) fn record_input(&mut self, moment: Moment, begins_batch: bool, sequence: u64) {
+        self.active_at = moment.now;
         if begins_batch {
             self.batch_sequence = sequence;
-            if env.stage == Stage::Redirecting && self.is_cluster_client {
+            if moment.stage == Stage::Redirecting && self.is_cluster_client {
                 self.batch = Batch::Undecided;
             }
         }
     }
 
-    /// Whether no request was submitted before this one in the latest batch.
-    pub(crate) fn is_first_of_batch(&self, sequence: u64) -> bool {
-        self.batch_sequence == sequence
-    }
-
-    pub(crate) fn record_activity(&mut self, now: Instant) {
-        self.active_at = now;
-    }
-
-    /// Notes what has happened to a request with a key, or to a part of a transaction.
-    pub(crate) fn record_decision(&mut self, is_redirected: bool) {
+    fn decide(&mut self, batch: Batch) {
         if self.batch == Batch::Undecided {
-            self.batch = if is_redirected { Batch::Redirected } else { Batch::Served };
+            self.batch = batch;
         }
     }
 
-    pub(crate) fn advance(&mut self, step: Step) {
-        self.step = step;
+    #[inline]
+    pub(super) fn is_gathering(&self) -> bool {
+        self.step == Step::Gathering
     }
 
     #[inline]
-    pub(crate) fn step(&self) -> Step {
-        self.step
+    pub(super) fn is_last(&self) -> bool {
+        self.step == Step::Last
     }
 
-    pub(crate) fn is_cluster_client(&self) -> bool {
+    pub(super) fn is_cluster_client(&self) -> bool {
         self.is_cluster_client
-    }
-
-    pub(crate) fn is_batch_served(&self) -> bool {
-        self.batch == Batch::Served
     }
 
     pub(crate) fn idle_time(&self, now: Instant) -> Duration {

@@ -4,7 +4,7 @@
 //! reply at the front is written straight to the connection; the others are buffered until they reach the front.
 //!
 //! # Bounds
-//! `resp` limits the number of outstanding replies. If the answers of a multi-part reply exceed their size limit, they
+//! `gates` limits the number of outstanding replies. If the answers of a multi-part reply exceed their size limit, they
 //! are dropped and the reply is an error. Buffered bytes also count toward a limit for the whole CPU; see `budget`.
 
 use std::cell::Cell;
@@ -20,10 +20,9 @@ use quorate_resp::error_codes::ErrorCodes;
 use quorate_resp::render::{QueuedReply, write_exec};
 use quorate_resp::{Encoder, Protocol};
 
-use super::finish::{Answers, Finish};
+use super::finish::{Answers, Finish, WallClock};
 use super::meta::Meta;
-use crate::cpu::connections::timing::Started;
-use crate::io::clock;
+use super::started::Started;
 
 /// The reply queue of one connection.
 #[derive(Debug, Default)]
@@ -43,7 +42,7 @@ pub(crate) struct Replies {
     pub(crate) is_muted: bool,
 }
 
-/// What was read of which keys.
+/// The keys of a tracked read, and its position in the log.
 #[derive(Debug)]
 pub(crate) struct Read {
     pub(crate) keys: Vec<Vec<u8>>,
@@ -90,7 +89,7 @@ pub(crate) struct Waiting {
     /// For `EXEC`: how each element of the reply is made.
     pub(crate) queued: Option<Arc<[QueuedReply]>>,
     pub(crate) parts: Parts,
-    /// Where in a log it stands, if the client wants to know.
+    /// Its log position, if the client has asked for it.
     pub(crate) meta: Meta,
 
     /// The tracked keys that each part reads.
@@ -98,52 +97,47 @@ pub(crate) struct Waiting {
     /// Whether it has a script of a tracking client, so that its answer may be a report.
     pub(crate) has_script: bool,
     pub(crate) script: Option<Box<TrackedScript>>,
-    /// Unless it may block, or is not about data.
+    /// `None` if it may block or is not about data, so that its latency is not measured.
     pub(crate) started: Option<Started>,
 }
 
 impl Waiting {
     /// Writes the reply once all answers are there.
     #[inline(always)]
-    pub(crate) fn write_reply(
-        &self,
-        response: &Response<'_>,
-        protocol: Protocol,
-        codes: ErrorCodes,
-        buffer: &mut Vec<u8>,
-    ) {
+    pub(crate) fn write_reply(&self, response: &Response<'_>, format: Format, buffer: &mut Vec<u8>) {
         if !self.is_wanted {
             return;
         } else if let Response::Done(_, answer) = response {
             // Growing by doubling would copy a large reply several times. RESP is a little longer than the answer.
             buffer.reserve(answer.len() + answer.len() / 4);
         }
-        let out = &mut Encoder::new(buffer, protocol).with_error_codes(codes);
+        let (out, clock) = (&mut format.encoder(buffer), format.clock);
         self.meta.write(out);
         match (&self.parts, response) {
             (Parts::Many { error: Some(text), .. }, _) => out.error(text),
             (_, Response::Accepted(..)) => out.simple("ACCEPTED"),
-            (Parts::Many { answers, .. }, _) => self.finish.write_many(answers, &self.pattern, out),
+            (Parts::Many { answers, .. }, _) => self.finish.write_many(answers, &self.pattern, clock, out),
             (Parts::One, Response::Done(_, answer)) => match &self.queued {
                 None if let Some(stripped) = self.names.and_then(|names| names.strip(answer)) => {
-                    self.finish.write_one(&stripped, &self.pattern, out)
+                    self.finish.write_one(&stripped, &self.pattern, clock, out)
                 }
-                None => self.finish.write_one(answer, &self.pattern, out),
+                None => self.finish.write_one(answer, &self.pattern, clock, out),
                 Some(replies) => {
                     let needs_clock =
                         |reply: &QueuedReply| matches!(reply, QueuedReply::Answer(shape, _) if shape.needs_clock());
-                    let wall_now_ns = if replies.iter().any(needs_clock) { clock::wall_clock_ns() } else { 0 };
+                    let wall_now_ns = if replies.iter().any(needs_clock) { clock() } else { 0 };
                     write_exec(replies, answer, wall_now_ns, out);
                 }
             },
             (Parts::Joined(count), Response::Done(_, answers)) => {
-                self.finish.write_joined(answers, *count, &self.pattern, out)
+                self.finish.write_joined(answers, *count, &self.pattern, clock, out)
             }
             (Parts::One | Parts::Joined(_), Response::Failed(failed)) => out.error(&failed.text),
         }
     }
 
     /// A request for something that the node itself answers, and that changes nothing.
+    #[inline(always)]
     pub(crate) fn new(finish: Finish, parts: Parts) -> Self {
         Self {
             finish,
@@ -162,6 +156,21 @@ impl Waiting {
             script: None,
             started: None,
         }
+    }
+}
+
+/// How a connection's replies are written.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Format {
+    pub(super) protocol: Protocol,
+    pub(super) codes: ErrorCodes,
+    pub(super) clock: WallClock,
+}
+
+impl Format {
+    #[inline]
+    pub(crate) fn encoder(self, buffer: &mut Vec<u8>) -> Encoder<'_, Vec<u8>> {
+        Encoder::new(buffer, self.protocol).with_error_codes(self.codes)
     }
 }
 
@@ -294,7 +303,7 @@ impl Replies {
         self.queue.push_back(Reply::Ready(reply));
     }
 
-    /// Returns the request at `sequence`, if it is under way.
+    /// Returns the request at `sequence`, if it is in flight.
     pub(crate) fn waiting(&mut self, sequence: u64) -> Option<&mut Waiting> {
         let position = usize::try_from(sequence.checked_sub(self.first)?).ok()?;
         match self.queue.get_mut(position)? {
@@ -509,8 +518,7 @@ mod tests {
                 if replies.record(sequence, part, &response, 100) == Some(true) {
                     replies.waiting(sequence).unwrap().write_reply(
                         &response,
-                        Protocol::V2,
-                        ErrorCodes::Quorate,
+                        Format { protocol: Protocol::V2, codes: ErrorCodes::Quorate, clock: || 0 },
                         &mut reply,
                     );
                 }

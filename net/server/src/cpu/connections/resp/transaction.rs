@@ -26,7 +26,6 @@ use quorate_resp::table::{CommandRow, Control, Property};
 
 use super::write_options::is_request_id;
 use crate::cpu::commands::scripts;
-use crate::cpu::env::{Env, STOPPING};
 
 const BYTES_MAX: usize = 16 << 20;
 /// A connection keeps this much of each buffer for its next transaction.
@@ -216,13 +215,23 @@ impl TransactionState {
         (self.request_id.clone(), self.is_tracked)
     }
 
-    pub(crate) fn handle(&mut self, env: &Env, row: &'static CommandRow, args: Args<'_>, parts: &mut Parts) -> Action {
-        let context = &env.plan_context(parts);
+    /// Fails the transaction if the command would submit a request, which a stopping node refuses. Returns whether it would.
+    pub(crate) fn fail_if_submitting(&mut self, row: &CommandRow) -> bool {
+        let submits = matches!((row.control, self.is_open()), (Some(Control::Exec), true) | (Some(Control::Watch), _));
+        if submits {
+            self.fail();
+        }
+        submits
+    }
+
+    pub(crate) fn handle(
+        &mut self,
+        row: &'static CommandRow,
+        args: Args<'_>,
+        context: &Context,
+        parts: &mut Parts,
+    ) -> Action {
         let result = match (row.control, self.is_open()) {
-            (Some(Control::Exec), true) | (Some(Control::Watch), _) if env.is_stopping => {
-                self.fail();
-                return Action::Refuse(STOPPING.into());
-            }
             (Some(Control::Multi), true) => return Action::Refuse("ERR MULTI calls can not be nested".into()),
             (Some(Control::Watch), true) => return Action::Refuse("ERR WATCH inside MULTI is not allowed".into()),
             (Some(Control::Exec), false) => return Action::Refuse("ERR EXEC without MULTI".into()),
