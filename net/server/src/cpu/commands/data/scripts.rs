@@ -7,7 +7,7 @@ mod suspended;
 
 use std::cell::Cell;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::application::Contents;
@@ -22,6 +22,7 @@ use quorate_resp::{Args, Encoder};
 use super::run;
 use crate::cpu::commands::{Context, Family, Handler, Served};
 use crate::cpu::env::Env;
+use crate::io::clock;
 use crate::script::{self, Source};
 use caller::Caller;
 
@@ -225,8 +226,8 @@ pub(crate) fn take_time_spent() -> Duration {
 }
 
 fn timed<T>(work: impl FnOnce() -> T) -> T {
-    let (began, result) = (Instant::now(), work());
-    TIME_SPENT.set(TIME_SPENT.get() + began.elapsed());
+    let (began, result) = (clock::now(), work());
+    TIME_SPENT.set(TIME_SPENT.get() + clock::now().since(began));
     result
 }
 

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_client::wire::Audience;
 use quorate_engine::Level;
@@ -95,7 +95,7 @@ impl Interpreter {
         calls: &mut dyn Calls,
         work: impl FnOnce(&mut dyn Commands) -> Result<T, Abort>,
     ) -> (Duration, Result<T, Abort>) {
-        let began = Instant::now();
+        let began = clock::now();
         let result = SCRATCH.with_borrow_mut(|scratch| {
             let Caller { database, user } = Caller::decode(caller);
             scratch.parts.database = database;
@@ -105,7 +105,7 @@ impl Interpreter {
             scratch.answers.shrink_to(KEPT_BYTES_MAX);
             result
         });
-        (began.elapsed(), result)
+        (clock::now().since(began), result)
     }
 
     pub(super) fn try_out(&self, invocation: &Invocation<'_>) -> Trial {
