@@ -484,7 +484,7 @@ pub const KEYS: &[Key] = &[
         KeyId::ReadsAny,
         ("reads", "any"),
         Kind::Patterns { len_max: 64 },
-        Fallback::Absent("reads go to the leader unless the connection sent READONLY"),
+        Fallback::Absent("the leader answers or confirms reads, unless the connection sent READONLY"),
         "key patterns that every node reads locally without READONLY; writes to them behave as with ACK COHERENT; \
          space-separated in the environment",
     ),
