@@ -2,6 +2,7 @@
 
 #[doc(hidden)]
 pub mod cold;
+pub(crate) mod command_buffer;
 #[doc(hidden)]
 pub mod flat;
 pub(crate) mod id_map;

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use crate::base::ids::{EntryId, LogIndex, Slot};
 use crate::base::time::{Instant, LogTime};
 use crate::group::output::Token;
+use crate::util::command_buffer::CommandBuffer;
 
 /// The buffer of commands keeps this capacity after a burst.
 const KEPT_BYTES_MAX: usize = 64 << 10;
@@ -24,15 +25,13 @@ pub(crate) struct AttachedRead {
 /// A leader's attached reads, in the order of their entries.
 #[derive(Debug, Default, Hash)]
 pub(crate) struct AttachedReads {
-    /// Each with the position of its command, counted from the first byte that `commands` ever held.
+    /// Each with the position of its command.
     reads: VecDeque<(AttachedRead, Range<usize>)>,
-    commands: Vec<u8>,
-    /// How many bytes have been removed from the front of `commands`.
-    removed: usize,
+    commands: CommandBuffer<KEPT_BYTES_MAX>,
 }
 
 impl AttachedReads {
-    pub(crate) const EMPTY: Self = Self { reads: VecDeque::new(), commands: Vec::new(), removed: 0 };
+    pub(crate) const EMPTY: Self = Self { reads: VecDeque::new(), commands: CommandBuffer::new() };
 
     #[inline]
     pub(crate) fn len(&self) -> usize {
@@ -41,14 +40,8 @@ impl AttachedReads {
 
     #[inline]
     pub(crate) fn push(&mut self, read: AttachedRead, command: &[u8]) {
-        let end = self.removed + self.commands.len();
-        let unused = self.reads.front().map_or(end, |(_, first)| first.start) - self.removed;
-        if unused > self.commands.len() / 2 {
-            self.commands.drain(..unused);
-            self.commands.shrink_to(KEPT_BYTES_MAX);
-            self.removed += unused;
-        }
-        self.commands.extend_from_slice(command);
+        let end = self.commands.end();
+        self.commands.push(self.reads.front().map_or(end, |(_, first)| first.start), command);
         self.reads.push_back((read, end..end + command.len()));
     }
 
@@ -56,14 +49,14 @@ impl AttachedReads {
     #[inline]
     pub(crate) fn pop_if(&mut self, is_due: impl FnOnce(&AttachedRead) -> bool) -> Option<(AttachedRead, &[u8])> {
         let (read, position) = self.reads.pop_front_if(|(read, _)| is_due(read))?;
-        Some((read, self.command_at(&position)))
+        Some((read, self.commands.get(position)))
     }
 
     /// Iterates over the slots and commands of the reads whose entries follow `after`, through `last`.
     pub(crate) fn between(&self, after: LogIndex, last: LogIndex) -> impl Iterator<Item = (Slot, &[u8])> {
         let end_of = |index| self.reads.partition_point(|(read, _)| read.id.index <= index);
         let reads = self.reads.range(end_of(after)..end_of(last.max(after)));
-        reads.map(|(read, position)| (read.slot, self.command_at(position)))
+        reads.map(|(read, position)| (read.slot, self.commands.get(position.clone())))
     }
 
     /// Returns the entry of the last read; 0 if there is none.
@@ -75,11 +68,6 @@ impl AttachedReads {
     #[inline]
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.reads.front().map(|(read, _)| read.deadline)
-    }
-
-    #[inline]
-    fn command_at(&self, position: &Range<usize>) -> &[u8] {
-        &self.commands[position.start - self.removed..position.end - self.removed]
     }
 }
 
@@ -101,7 +89,7 @@ mod tests {
             while let Some((read, command)) = reads.pop_if(|read| read.token.0 + index % 7 <= index) {
                 assert_eq!(command, command_of(read.token.0));
             }
-            assert!(reads.len() < 7 && reads.commands.len() < 200, "{reads:?}");
+            assert!(reads.len() < 7, "{reads:?}");
         }
     }
 }

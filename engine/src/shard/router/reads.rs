@@ -16,6 +16,7 @@ use crate::base::time::Instant;
 use crate::engine::Engine;
 use crate::machine::command::Command;
 use crate::machine::extension::routing::Kind;
+use crate::util::command_buffer::CommandBuffer;
 use crate::util::id_map::IdMap;
 
 const READ_INDEX_TIMEOUT: Duration = Duration::from_millis(100);
@@ -37,7 +38,7 @@ pub struct ReadQueue<O> {
     /// A request for several slots has one read for each.
     requests_len: usize,
     /// Their commands, from `start` on.
-    bytes: Vec<u8>,
+    commands: CommandBuffer<KEPT_BYTES_MAX>,
     start: usize,
     /// How many reads at the front have been prefetched.
     prefetched: usize,
@@ -82,7 +83,7 @@ impl<O> Default for ReadQueue<O> {
         Self {
             reads: VecDeque::new(),
             requests_len: 0,
-            bytes: Vec::new(),
+            commands: CommandBuffer::new(),
             start: 0,
             prefetched: 0,
             forwarded: 0,
@@ -95,7 +96,7 @@ impl<O> ReadQueue<O> {
     /// Frees its buffers if it is empty.
     pub fn release_buffers(&mut self) {
         if self.reads.is_empty() {
-            (self.reads, self.bytes, self.start) = (VecDeque::new(), Vec::new(), 0);
+            (self.reads, self.commands, self.start) = (VecDeque::new(), CommandBuffer::new(), 0);
         }
     }
 
@@ -107,7 +108,7 @@ impl<O> ReadQueue<O> {
 
     #[inline]
     pub(crate) fn has_room(&self) -> bool {
-        self.bytes.len() - self.start < QUEUED_BYTES_MAX
+        self.commands.end() - self.start < QUEUED_BYTES_MAX
     }
 
     /// Whether a read of one of these slots may be queued; `None` for any.
@@ -151,7 +152,7 @@ impl<O> ReadQueue<O> {
 
     /// Loads the keys of the first read, and of those behind it that need not wait for a leader.
     fn prefetch(&mut self, engine: &Engine, indexes: &ReadIndexes) {
-        let mut rest = &self.bytes[self.start..];
+        let mut rest = self.commands.get(self.start..self.commands.end());
         let is_ready = |read: &&Queued<O>| {
             read.round.is_none_or(|round| !matches!(indexes.status(read.group, round, self.forwarded), Status::Pending))
         };
@@ -189,15 +190,11 @@ impl<O: Copy> Router<O> {
         if queue.is_empty() {
             queue.missed.iter_mut().for_each(|missed| missed.behind.clear());
         }
-        if queue.is_empty() || queue.start > KEPT_BYTES_MAX.max(queue.bytes.len() / 2) {
-            queue.bytes.drain(..core::mem::take(&mut queue.start));
-            queue.bytes.shrink_to(KEPT_BYTES_MAX);
-        }
         let is_asked = |node: NodeId| node != self.node && self.distances.round_trip(node) <= QUERY_ROUND_TRIP_MAX;
         let follows = self.table.is_member(group) && self.table.leader(group).is_some_and(is_asked);
         let round = (follows && may_ask).then(|| self.read_indexes.want(group));
         let deadline = now.saturating_add(READ_INDEX_TIMEOUT);
-        queue.bytes.extend_from_slice(bytes);
+        queue.commands.push(queue.start, bytes);
         queue.requests_len += usize::from(queue.reads.back().is_none_or(|last| last.sequence != sequence));
         queue.reads.push_back(Queued { origin, sequence, group, slot, len: bytes.len(), round, deadline });
     }
@@ -231,7 +228,7 @@ impl<O: Copy> Router<O> {
         if queue.prefetched == 0 {
             queue.prefetch(engine, &self.read_indexes);
         }
-        let task = Task::new(group, slot, &queue.bytes[queue.start..queue.start + len]);
+        let task = Task::new(group, slot, queue.commands.get(queue.start..queue.start + len));
         let observed = index.and_then(|index| engine.read_at((group, index), (slot, &task.command), answer));
         if observed.is_none() {
             // The group may have stopped, and a routed read is an input that later reads must not overtake.
