@@ -60,7 +60,8 @@ use crate::group::replication::fanout::Fanout;
 use crate::group::replication::links::Links;
 use crate::group::replication::notices::Notices;
 use crate::group::replication::pace::Pace;
-use crate::group::{Group, GroupStatus, Offers, Request, Shared, SharedQuorums, Submitted, Timer, Trigger};
+use crate::group::waiting::{SharedWaiting, Timer};
+use crate::group::{Group, GroupStatus, Offers, Request, Shared, SharedQuorums, Submitted, Trigger};
 use crate::machine::command::Command;
 use crate::machine::keys::kv::Garbage;
 use crate::machine::keys::scrub::Scrubbed;
@@ -197,6 +198,7 @@ impl Engine {
             pace: Pace::default(),
             memory: crate::group::MemoryLimits::new(settings.memory_bytes_max),
             notices: Notices::new(settings.commit_notice, groups.len()),
+            waiting: SharedWaiting::new(settings.waiters_max, timers),
             settings,
             me,
             outboxes: Default::default(),
@@ -204,13 +206,10 @@ impl Engine {
             machine_versions: BTreeMap::new(),
             outputs: OutputQueue::default(),
             wall_clock: None,
-            waiter_count: 0,
-            parked_count: 0,
             used_bytes: 0,
             reserved_bytes: 0,
             connected: Vec::new(),
             busy: Vec::new(),
-            timers,
             quorums: SharedQuorums::default(),
             evaluations: Default::default(),
             eviction: Default::default(),
@@ -337,7 +336,7 @@ impl Engine {
         if self.alarms.next_at().is_some_and(|at| at <= now) {
             self.ring_due(now);
         }
-        while let Some(timer) = self.shared.timers.take_due(now) {
+        while let Some(timer) = self.shared.waiting.timers.take_due(now) {
             self.handle_timer(now, timer);
         }
         if self.shared.links.next_due().is_some_and(|at| at <= now) {
@@ -385,7 +384,7 @@ impl Engine {
     pub fn wakes_at(&self) -> (Option<Instant>, Option<Instant>) {
         let of_groups = self.alarms.next_at();
         let of_links = earlier(self.shared.links.next_due(), self.shared.fanout.next_at());
-        let alarm_at = earlier(earlier(of_groups, of_links), self.shared.timers.next_at());
+        let alarm_at = earlier(earlier(of_groups, of_links), self.shared.waiting.timers.next_at());
         (alarm_at, earlier(alarm_at, self.scrub.at))
     }
 
@@ -401,20 +400,20 @@ impl Engine {
 
     /// Refuses all blocked lease requests and blocking reads, so that they do not delay shutdown.
     pub fn refuse_lines(&mut self) {
-        self.groups.iter_mut().for_each(|group| group.refuse_queued(&mut self.shared));
+        self.groups.iter_mut().for_each(|group| group.refuse_blocked(&mut self.shared));
     }
 
     /// Whether any request is still unanswered.
     #[must_use]
     pub fn has_waiters(&self) -> bool {
-        self.shared.waiter_count + self.shared.parked_count > 0
+        self.shared.waiting.count() > 0
     }
 
     /// Returns how many requests wait for other replicas.
     #[doc(hidden)]
     #[must_use]
     pub fn waiter_count(&self) -> usize {
-        self.shared.waiter_count
+        self.shared.waiting.active_count()
     }
 
     /// Whether a group led here has yet to send a peer its commit index, or a lazy follower its entries. It will within the commit
@@ -498,11 +497,7 @@ impl Engine {
     pub fn check(&self) {
         self.groups.iter().for_each(Group::check);
         let waiting: usize = self.groups.iter().map(|group| group.status(&self.shared).waiter_count).sum();
-        assert_eq!(
-            waiting,
-            self.shared.waiter_count + self.shared.parked_count,
-            "Single reply: every waiter is counted once"
-        );
+        assert_eq!(waiting, self.shared.waiting.count(), "Single reply: every waiter is counted once");
         let reserved: usize = self.groups.iter().map(Group::reserved_bytes).sum();
         assert_eq!(reserved, self.shared.reserved_bytes, "what is reserved is given back once");
     }
@@ -643,7 +638,7 @@ impl Engine {
 
     #[inline(never)]
     fn handle_timer(&mut self, now: Instant, timer: Timer) {
-        let (Timer::Acks(group, _) | Timer::WaitQueue(group, _) | Timer::Chunk(group)) = timer;
+        let (Timer::Waiter(group, _) | Timer::Chunk(group)) = timer;
         if let Some(position) = self.position(group) {
             self.mark_dirty(position);
             self.guard(position, |group, shared| group.on_timer(shared, now, timer));

@@ -41,7 +41,7 @@ use crate::group::output::{Event, OutputQueue, Refusal, SmallMessage, Token};
 use crate::group::replication::fanout::Fanout;
 use crate::group::replication::links::Links;
 use crate::group::replication::pace::Pace;
-use crate::group::waiting::AckPlace;
+use crate::group::waiting::{Cause, SharedWaiting, Timer};
 use crate::machine::custom::{ActiveVersions, Instances};
 use crate::machine::keys::kv::Garbage;
 use crate::protocol::message::{Envelope, Message};
@@ -49,7 +49,6 @@ use crate::storage::log::LogFull;
 use crate::storage::replica::Replica;
 use crate::util::flat::FlatSet;
 use crate::util::sync::pool::Pool;
-use crate::util::wheel::Wheel;
 
 use divergence::Diverged;
 use follower::Follower;
@@ -82,6 +81,7 @@ pub use panics::ContainedPanic;
 pub use status::{GroupState, GroupStatus, MemberStatus, Standing};
 use takeover::handover;
 pub(crate) use versions::Site;
+pub use waiting::waiter::Level;
 
 /// What all groups of one CPU share.
 #[derive(Debug)]
@@ -95,10 +95,7 @@ pub(crate) struct Shared {
     pub(crate) wall_clock: Option<WallClock>,
     pub(crate) pool: Pool,
     pub(crate) outputs: OutputQueue,
-    /// Waiters of all groups, except those in wait queues.
-    pub(crate) waiter_count: usize,
-    /// Requests in wait queues. They have a separate limit, so that they cannot crowd out the writes that unblock them.
-    pub(crate) parked_count: usize,
+    pub(crate) waiting: SharedWaiting,
     /// Bytes of keys and values of all groups.
     pub(crate) used_bytes: usize,
     /// The most bytes by which what groups led here have appended and not applied can raise `used_bytes`.
@@ -114,8 +111,6 @@ pub(crate) struct Shared {
     pub(crate) fanout: Fanout,
     /// When the next chunk of a snapshot may leave.
     pub(crate) pace: Pace,
-    /// What is to happen at a time of its own.
-    pub(crate) timers: Wheel<Timer>,
     pub(crate) quorums: SharedQuorums,
     pub(crate) evaluations: SharedEvaluations,
     pub(crate) eviction: eviction::SharedEviction,
@@ -134,23 +129,18 @@ pub(crate) struct Shared {
     pub(crate) drained: Option<FlatSet<GroupId>>,
 }
 
-/// What a timer is about.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Timer {
-    /// A request to a group has waited long enough for followers.
-    Acks(GroupId, AckPlace),
-    /// The queued request with this number has timed out.
-    WaitQueue(GroupId, u64),
-    /// The next chunk of a snapshot may leave.
-    Chunk(GroupId),
-}
-
 impl Shared {
     /// Applies what is committed in a replica, and answers no one.
     pub(crate) fn apply_committed(&mut self, replica: &mut Replica) {
         let used_before = replica.state.used_bytes();
         replica.apply_silently(&self.pool, replica.commit);
         self.used_bytes = (self.used_bytes + replica.state.used_bytes()).saturating_sub(used_before);
+    }
+
+    /// Returns when a request that arrives at `now` times out.
+    #[inline(always)]
+    fn deadline(&self, now: Instant) -> Instant {
+        now.saturating_add(self.settings.request_timeout)
     }
 
     /// Whether leaders may hold entries back. A follower of an older release could not report its subscribers.
@@ -167,25 +157,6 @@ impl Shared {
     pub(crate) fn is_connected(&self, peer: ReplicaId) -> bool {
         self.connected.contains(&peer)
     }
-}
-
-/// How much of an acknowledgement a request waits for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Level {
-    /// The leader has appended it.
-    Accepted,
-    /// W replicas hold it, and it was executed.
-    Commit,
-    /// As `Commit`, and no replica or cache serves an older value any more: see
-    /// [`Engine::read`](crate::engine::Engine::read). Reads at the leader use this level to be consistent with those.
-    Coherent,
-    /// As `Commit`; the host keeps the answer back until a database has it: see [`sink`](crate::shard::sink).
-    Sink,
-    /// As `Commit`, for data restored from a database. The host does not wait for a sink.
-    Restored,
-    /// As `Commit`, but it takes effect only when a database has agreed, and is answered that it waits: see
-    /// [`proposed`](crate::machine::proposed).
-    Decided,
 }
 
 /// A request to one group.
@@ -414,7 +385,7 @@ impl Group {
                 }
                 Ok(())
             }
-            // To a cache, and this replica is none any more.
+            // Meant for a cache, which this replica no longer is.
             Message::Touched(_) => Ok(()),
             Message::Diverged(window) => self.handle_diverged(shared, now, envelope, *window),
             Message::Renewals(heard) => {
@@ -468,7 +439,7 @@ impl Group {
         self.apply_config_update(shared, now)
     }
 
-    /// Returns when the leases have run out that this replica has granted: to leaders, and to those who read.
+    /// Returns when the leases have run out that this replica has granted: to leaders and to readers.
     fn granted_until(&self) -> Instant {
         let readers = if planted::is(coherence::REPORTED) { Instant(0) } else { self.readers.until() };
         self.granted_until.max(readers)
@@ -489,9 +460,14 @@ impl Group {
         match &mut self.role {
             Role::Leader(deposed) => {
                 shared.outputs.notify(Event::Deposed { group: self.config.group, epoch: self.config.epoch });
-                self.left.leave(&mut deposed.waiting, &self.replica.log, shared);
-                let known = leader.map_or(self.config.leader, |leader| leader.node);
-                deposed.refuse_all(shared, self.config.group, known);
+                let group = self.config.group;
+                self.left.leave(shared, group, &mut deposed.waiting, &self.replica.log);
+                shared.reserved_bytes -= deposed.reserved_bytes();
+                let refusal =
+                    Refusal::NotLeader { group, leader: leader.map_or(self.config.leader, |leader| leader.node) };
+                if let Some(mut leading) = self.leading() {
+                    leading.fail_waiters(shared, Cause::Refused(refusal), |_| true);
+                }
                 self.role = Role::Follower(Box::new(Follower::of(leader)));
             }
             Role::Candidate(_) => self.role = Role::Follower(Box::new(Follower::of(leader))),
@@ -605,7 +581,7 @@ impl Group {
         self.resolve_orphaned_writes(shared);
     }
 
-    /// Does what time asks for: deadlines, expiries, notices, probes.
+    /// Runs the timeouts, expiries, notices and probes that are due.
     ///
     /// # Errors
     /// The log is full: the caller makes room and calls again, or leaves it for a moment.
@@ -625,8 +601,7 @@ impl Group {
     pub(crate) fn on_timer(&mut self, shared: &mut Shared, now: Instant, timer: Timer) {
         let Some(mut leading) = self.leading() else { return };
         match timer {
-            Timer::Acks(_, place) => leading.end_ack_wait(shared, place),
-            Timer::WaitQueue(_, number) => leading.time_out_waiter(shared, now, number),
+            Timer::Waiter(_, key) => leading.fail_waiter(shared, key, Cause::Timeout(now)),
             // The end of the turn sends it.
             Timer::Chunk(_) => {}
         }
@@ -645,7 +620,7 @@ impl Group {
                     alarm,
                     self.readers
                         .next_end()
-                        .filter(|_| is_unannounced || leader.is_closing || leader.coherence.held_count() > 0),
+                        .filter(|_| is_unannounced || leader.is_closing || leader.coherence.has_held()),
                 )
             }
             Role::Candidate(candidate) => Some(candidate.ask_at),
@@ -759,11 +734,11 @@ impl Group {
         }
     }
 
-    /// Refuses all requests in wait queues, for shutdown.
-    pub(crate) fn refuse_queued(&mut self, shared: &mut Shared) {
+    /// Refuses all blocked requests, for shutdown.
+    pub(crate) fn refuse_blocked(&mut self, shared: &mut Shared) {
         let refusal = Refusal::NotLeader { group: self.config.group, leader: self.config.leader };
-        if let Role::Leader(leader) = &mut self.role {
-            leader.refuse_queued(shared, refusal);
+        if let Some(mut leading) = self.leading() {
+            leading.stop_blocking(shared, refusal, |rules| rules.is_blocked);
         }
     }
 

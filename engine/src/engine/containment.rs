@@ -86,11 +86,12 @@ impl Engine {
         if !self.is_containing || self.groups[position].has_given_up() {
             resume_unwind(panic);
         }
-        self.shared.timers.check();
+        self.shared.waiting.timers.check();
         self.shared.pool.check();
         self.groups[position].check_log_end(&self.shared.pool);
         let shared = &mut self.shared;
-        (shared.waiter_count, shared.parked_count, shared.reserved_bytes, shared.used_bytes) = (0, 0, 0, 0);
+        shared.waiting.reset_counts();
+        (shared.reserved_bytes, shared.used_bytes) = (0, 0);
         shared.used_bytes += shared.eviction.metadata_bytes;
         self.groups.iter().for_each(|group| group.add_counts(shared));
         self.panics.push(self.groups[position].on_panic(shared, trigger));

@@ -50,7 +50,6 @@ impl Engine {
             panics: _,
             is_cutting_over: _,
         } = self;
-        // What has a timer says until when it waits.
         let Shared {
             feature_version: _,
             outboxes: _,
@@ -65,15 +64,13 @@ impl Engine {
             me,
             pool,
             outputs,
-            waiter_count,
-            parked_count,
+            waiting,
             used_bytes,
             reserved_bytes,
             connected,
             busy,
             links,
             pace,
-            timers: _,
             quorums: _,
             is_sync: _,
             drained: _,
@@ -85,8 +82,7 @@ impl Engine {
             wall_clock: _,
         } = shared;
         assert!(outputs.is_empty(), "outputs are taken before the next input");
-        (me, waiter_count, parked_count, used_bytes, reserved_bytes, connected, busy, links, pace, dirty, alarms)
-            .hash(hasher);
+        (me, waiting, used_bytes, reserved_bytes, connected, busy, links, pace, dirty, alarms).hash(hasher);
         for group in groups {
             group.hash(hasher);
             group.visit_entries(pool, |entry| entry.raw().hash(hasher));

@@ -3,6 +3,7 @@
 use super::{Batch, Group, Role, Shared, Submitted};
 use crate::base::time::Instant;
 use crate::group::output::Refusal;
+use crate::group::waiting::Cause;
 
 impl Group {
     pub(crate) fn has_queued(&self) -> bool {
@@ -18,8 +19,10 @@ impl Group {
     }
 
     pub(crate) fn refuse_first_queued(&mut self, shared: &mut Shared, refusal: Refusal) {
-        if let Role::Leader(leader) = &mut self.role {
-            leader.evaluations.refuse_first(shared, refusal);
+        if let Some(mut leading) = self.leading()
+            && let Some(key) = leading.leader.evaluations.first()
+        {
+            leading.fail_waiter(shared, key, Cause::Refused(refusal));
         }
     }
 }

@@ -19,6 +19,7 @@ pub(super) mod admission;
 mod alarm;
 mod append;
 pub(super) mod applying;
+mod blocking;
 mod commit;
 pub(super) mod downtime;
 pub(super) mod evaluations;
@@ -27,25 +28,28 @@ pub(super) mod expiry;
 mod lazy;
 mod machines;
 pub(super) mod quorum_check;
+mod quorum_requests;
 pub(super) mod quorums;
 mod read_lease;
 pub(super) mod read_through;
+mod read_through_driver;
 pub(super) mod renewals;
 pub(super) mod requests;
 mod responses;
 pub(super) mod sending;
 pub(super) mod wait_queues;
+mod waiters;
 mod watches;
 
-use crate::base::ids::{Epoch, GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
+use crate::base::ids::{Epoch, Incarnation, LogIndex, NodeId, ReplicaId};
 use crate::base::planted;
 use crate::base::time::{Instant, LogTime, earlier, nanos};
 use crate::config::{GroupConfig, Settings};
-use crate::group::output::{Ended, Event, Refusal, Stuck};
+use crate::group::output::{Event, Stuck};
 use crate::group::replication::founding::{Founding, Verdict, view_quorum};
 use crate::group::replication::links::Links;
 use crate::group::replication::progress::Peer;
-use crate::group::waiting::{WaitingList, earliest};
+use crate::group::waiting::{RETRY_AFTER, WaitingList, earliest};
 use crate::storage::log::LogFull;
 use crate::storage::replica::Replica;
 use crate::util::cold::ColdSort;
@@ -56,7 +60,6 @@ use super::outboxes::Broadcast;
 use super::reads::readers::Coherence;
 use super::takeover::change::LiveChange;
 use super::{Leading, Shared};
-use admission::RETRY_AFTER;
 use evaluations::Evaluations;
 use expiry::Expiry;
 use lazy::{Backlog, Turn};
@@ -81,22 +84,22 @@ pub(super) struct Leader {
     pub(super) quorums: LazyBox<QuorumRequests>,
     pub(super) evaluations: LazyBox<Evaluations>,
     pub(super) uncommitted: Uncommitted,
-    /// How far those who answer reads agree.
+    /// The coherent index, and the answers that wait for it.
     pub(super) coherence: Coherence,
     /// A change to another configuration that this leader leads too.
     pub(super) change: Option<Box<LiveChange>>,
-    /// Since when there has been something to wait for without a break: acknowledgements, a lease, or enough members.
+    /// Since when the leader has been waiting continuously for acknowledgements, a lease or a quorum.
     waits_since: Option<Instant>,
     /// Whether a write quorum answers.
     pub(super) quorum_check: QuorumCheck,
     /// The leader's clock when it took over, and logged time then.
     pub(super) began: Option<(Instant, LogTime)>,
-    /// The last stamp given.
+    /// The logged time of the last entry that it appended.
     pub(super) stamped: LogTime,
     pub(super) expiry: LazyBox<Expiry>,
-    /// What it has found out about its own state, until it steps down for it.
+    /// A fault found in the leader's own state, for which it has yet to step down.
     pub(super) own_fault: Option<Box<OwnFault>>,
-    /// What its own copy counts for. Until its epoch is on disk that is `None`, and it sends nothing.
+    /// How much of its own log counts toward a quorum. `None` until its epoch is on disk; it sends nothing until then.
     pub(super) synced: Option<Synced>,
     /// Whether the core wants to retire the group: see [`cutover`](super::takeover::cutover).
     pub(super) is_closing: bool,
@@ -114,17 +117,17 @@ pub(super) struct Leader {
     backlog: Backlog,
     /// How far renewals of leases have spread.
     pub(super) spread: Spread,
-    /// Replicas that are to be counted when they hold the log.
+    /// Replicas that become voters once they have caught up.
     pub(super) learners: Vec<ReplicaId>,
-    /// When the core is asked again for what it has not answered.
+    /// When to repeat an unanswered request to the core.
     pub(super) ask_at: Option<Instant>,
-    /// When to begin although the log had no room the last time.
+    /// When to retry the bootstrap after the log was full.
     found_at: Option<Instant>,
-    /// The last entry that ends a key: no key is looked at again before it is applied.
+    /// The last expiry that it has appended. The sweep pauses until that entry is applied.
     pub(super) expiring: LogIndex,
     /// The last eviction that it has appended.
     pub(super) evicting: LogIndex,
-    /// No key is looked at before this: the log had no room.
+    /// When the sweep resumes after the log was full.
     pub(super) expire_from: Instant,
     /// See [`Leader::renew_again`].
     renew_from: Instant,
@@ -155,7 +158,7 @@ pub(super) enum Status {
     /// Its first entry, at `view`, is not committed yet. Members may still turn to another incarnation.
     Proposing { view: LogIndex, founding: Founding },
     /// Its epoch is not active yet. W members must hold its first entry, at this index, and all read leases of earlier
-    /// leaders must have run out, or the one that is `awaited`, who led last, must have promised; then it asks for activation.
+    /// leaders must have run out, or the previous leader, `awaited`, must have promised; then it asks for activation.
     /// Nothing is committed or read before.
     Adopted { view: LogIndex, wait_until: Instant, awaited: Option<ReplicaId> },
     /// Its epoch is active. It commits, and reads, when its first entry is committed.
@@ -230,51 +233,7 @@ impl Leader {
         }
     }
 
-    /// Fails all waiting requests, except writes that await their commit.
-    pub(super) fn refuse_all(&mut self, shared: &mut Shared, group: GroupId, leader: NodeId) {
-        let never = Instant(u64::MAX);
-        let refusal = Refusal::NotLeader { group, leader };
-        while let Some(read) = self.waiting.take_late_read(never) {
-            shared.waiter_count -= 1;
-            shared.outputs.reply(read.token, Ended::Refused(refusal));
-        }
-        // The renewal may have taken effect, but a retry at the next leader is harmless.
-        while let Some(renewal) = self.waiting.take_late_renewal(never) {
-            shared.waiter_count -= 1;
-            shared.outputs.reply(renewal.token, Ended::Refused(refusal));
-        }
-        self.refuse_ack_waits(shared, refusal);
-        self.coherence.end_all(shared, refusal);
-        self.end_quorum_requests(shared, refusal);
-        self.refuse_queued(shared, refusal);
-        if let Some(read_through) = self.read_through.existing_mut() {
-            read_through.refuse_reads(shared, refusal);
-        }
-        if let Some(evaluations) = self.evaluations.existing_mut() {
-            evaluations.refuse_until(shared, never, refusal);
-        }
-        shared.reserved_bytes -= self.reserved_bytes();
-    }
-
-    /// Refuses the requests that wait for a number of followers.
-    pub(super) fn refuse_ack_waits(&mut self, shared: &mut Shared, refusal: Refusal) {
-        while let Some(waiter) = self.waiting.take_any_acks() {
-            shared.timers.cancel(waiter.timer);
-            shared.waiter_count -= 1;
-            shared.outputs.reply(waiter.token, Ended::Refused(refusal));
-        }
-    }
-
-    /// Refuses all requests in wait queues.
-    pub(super) fn refuse_queued(&mut self, shared: &mut Shared, refusal: Refusal) {
-        for (token, timer) in self.wait_queues.drain() {
-            timer.map(|timer| shared.timers.cancel(timer));
-            shared.parked_count -= 1;
-            shared.outputs.reply(token, Ended::Refused(refusal));
-        }
-    }
-
-    /// Returns what the members have said, until it serves.
+    /// Returns the members' responses to the bootstrap, while that is in progress.
     fn founding(&mut self) -> Option<&mut Founding> {
         match &mut self.status {
             Status::Founding(founding) | Status::Proposing { founding, .. } => Some(founding),
@@ -287,7 +246,7 @@ impl Leader {
     pub(super) fn verdict(&self, links: &Links, config: &GroupConfig) -> Verdict {
         let (count, write_quorum) = (config.members.len(), config.write_quorum);
         match &self.status {
-            // What it appends waits until it serves.
+            // An adopted leader accepts writes, which commit once its epoch is active.
             Status::Adopted { .. } | Status::Serving { .. } => Verdict::Founded,
             Status::Proposing { founding, .. } => {
                 let need = view_quorum(count, write_quorum);
@@ -307,7 +266,7 @@ impl Leader {
         self.uncommitted.reserved_bytes()
     }
 
-    /// Returns since when there has been something to wait for without a break.
+    /// Returns since when the leader has been waiting continuously.
     pub(super) fn waits_since(&self) -> Option<Instant> {
         self.waits_since
     }
@@ -398,7 +357,6 @@ impl Leader {
             expiry,
             earliest(self.peers.iter().map(|peer| peer.answers_by(settings.probe_after))),
             self.waiting.next_deadline(),
-            self.evaluations.next_deadline(),
             self.found_at,
             self.ask_at,
             self.next_quorum_check(config, replica, settings, set),
@@ -424,7 +382,7 @@ impl Leading<'_> {
         }
         let founding = core::mem::take(founding);
         for peer in &mut self.leader.peers {
-            // Members not heard yet acknowledged nothing: whichever incarnation comes first is the voter.
+            // A member that has not responded has acknowledged nothing, so its first incarnation becomes the voter.
             if let Some(incarnation) = peer.present {
                 peer.count(incarnation);
             }
@@ -456,7 +414,7 @@ impl Leading<'_> {
             let _ = self.try_found(shared, now);
         }
         self.anchor_key_clock(shared, now);
-        // Acknowledgements have advanced it as they came; without any, the leader's own copy may be enough.
+        // Acknowledgements advance the commit index as they arrive, but W = 1 needs none.
         if self.config.write_quorum == 1 {
             self.advance_commit(shared, now);
         }

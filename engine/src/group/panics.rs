@@ -113,9 +113,10 @@ impl Group {
 
     /// Adds its waiters and bytes to the counts of its CPU.
     pub(crate) fn add_counts(&self, shared: &mut Shared) {
-        let parked = if let Role::Leader(leader) = &self.role { leader.wait_queues.len() } else { 0 };
-        shared.waiter_count += self.status(shared).waiter_count - parked;
-        shared.parked_count += parked;
+        if let Role::Leader(leader) = &self.role {
+            leader.waiting.recount(&mut shared.waiting);
+        }
+        self.left.recount(&mut shared.waiting);
         shared.reserved_bytes += self.reserved_bytes();
         let replicas = [Some(&self.replica), self.installing()].into_iter().flatten();
         shared.used_bytes += replicas.map(|replica| replica.state.used_bytes()).sum::<usize>();

@@ -131,14 +131,7 @@ impl Group {
             key_count: self.replica.state.key_count(),
             used_bytes: self.replica.state.used_bytes(),
             waiter_count: match &self.role {
-                Role::Leader(leader) => {
-                    leader.waiting.len()
-                        + leader.wait_queues.len()
-                        + leader.coherence.held_count()
-                        + leader.quorums.len()
-                        + leader.evaluations.len()
-                        + leader.read_through.waiter_count()
-                }
+                Role::Leader(leader) => leader.waiting.len(),
                 Role::Candidate(_) | Role::Follower(_) => self.left.len(),
             },
             lease_count: self.replica.state.lease_count(),

@@ -7,10 +7,9 @@
 //! here hold stays below the [limits on memory](crate::group::memory) whatever comes together. How long a string becomes by an append of text
 //! depends on what comes before; that limit is put into the command, and decides when it is applied.
 
-use core::time::Duration;
-
 use crate::config::Settings;
 use crate::group::output::{Bottleneck, Refusal};
+use crate::group::waiting::{Limit, RETRY_AFTER};
 use crate::machine::carried::Carried;
 use crate::machine::collections::stated_len;
 use crate::machine::command::{Command, Op, items};
@@ -22,9 +21,6 @@ use crate::machine::versions::Kind;
 use crate::protocol::entry::BODY_BYTES_MAX;
 
 use crate::group::{Leading, Shared};
-
-/// When a client that was refused for want of room may try again.
-pub(in crate::group) const RETRY_AFTER: Duration = Duration::from_micros(500);
 
 /// Returns the first limit that a command breaks.
 #[inline(always)]
@@ -88,12 +84,25 @@ impl Leading<'_> {
         command: &Command<'_>,
         declared: usize,
     ) -> Result<usize, Refusal> {
-        let settings = &shared.settings;
         self.check_quorum(shared)?;
-        let overload = |what| Refusal::Overload { what, retry_after: RETRY_AFTER };
-        if shared.waiter_count >= settings.waiters_max {
-            return Err(overload(Bottleneck::Waiters));
-        }
+        shared.waiting.check(Limit::All)?;
+        self.check_bytes(shared, command, declared)
+    }
+
+    /// As [`Leading::check_room`], for an entry that is no request. The requests that need it may have used up the waiter limit.
+    pub(in crate::group) fn check_entry_room(&self, shared: &Shared, command: &Command<'_>) -> Result<usize, Refusal> {
+        self.check_quorum(shared)?;
+        self.check_bytes(shared, command, 0)
+    }
+
+    #[inline(always)]
+    pub(super) fn check_bytes(
+        &self,
+        shared: &Shared,
+        command: &Command<'_>,
+        declared: usize,
+    ) -> Result<usize, Refusal> {
+        let settings = &shared.settings;
         let (len, uncommitted_max) = (command.encoded_len(), settings.uncommitted_bytes_max());
         let body_max = BODY_BYTES_MAX - shared.serials.reserved_bytes();
         let max = uncommitted_max.min(body_max).min(settings.command_bytes_max());
@@ -102,7 +111,7 @@ impl Leading<'_> {
             return Err(Refusal::CommandTooLarge { len, max });
         }
         if self.leader.uncommitted.bytes + len > uncommitted_max {
-            return Err(overload(Bottleneck::Uncommitted));
+            return Err(Refusal::Overload { what: Bottleneck::Uncommitted, retry_after: RETRY_AFTER });
         }
         let growth = growth_max(command) + declared;
         if growth > 0 && shared.used_bytes + shared.reserved_bytes + growth > shared.memory.lowest() {

@@ -3,11 +3,8 @@
 //! # Time and units
 //! The leader's monotonic clock.
 
-use super::admission::RETRY_AFTER;
-use crate::base::ids::{EntryId, LogIndex};
-use crate::base::planted;
+use crate::base::ids::LogIndex;
 use crate::base::time::Instant;
-use crate::group::output::{Bottleneck, Ended, Refusal};
 use crate::group::replication::progress::Progress;
 use crate::group::{Leading, Shared};
 use crate::storage::log::LogFull;
@@ -22,8 +19,8 @@ impl Leading<'_> {
         if self.leader.found_at.take_if(|at| *at <= now).is_some() {
             self.try_found(shared, now)?;
         }
-        self.end_late(shared, now);
-        self.end_late_renewals(shared, now);
+        self.time_out_waiters(shared, now);
+        self.retransmit_renewals(now);
         self.listen(shared, now);
         if self.leader.ask_at.take_if(|at| *at <= now).is_some() {
             self.ask_core(shared, now);
@@ -57,44 +54,5 @@ impl Leading<'_> {
         self.end_due(shared, now)?;
         self.advance_loads(shared, now)?;
         called
-    }
-
-    /// Ends what has waited too long. A write that was appended may still commit: its outcome is unknown.
-    fn end_late(&mut self, shared: &mut Shared, now: Instant) {
-        while let Some((index, token)) = self.leader.waiting.take_late_write(now) {
-            shared.waiter_count -= 1;
-            let id = EntryId { epoch: self.replica.log.epoch_at(&shared.pool, index).unwrap_or(self.epoch()), index };
-            let (group, have, need) = (self.config.group, 0, self.config.write_quorum);
-            let refused = Ended::Refused(Refusal::NoQuorum { group, have, need });
-            shared.outputs.reply(
-                token,
-                if planted::is(planted::common::TIMEOUT_AS_REFUSAL) { refused } else { Ended::Unknown { id } },
-            );
-        }
-        while let Some((read, _)) = self.leader.waiting.take_attached(|read| read.deadline <= now) {
-            shared.waiter_count -= 1;
-            shared.outputs.reply(read.token, Ended::Unknown { id: read.id });
-        }
-        self.refuse_reads(shared, now);
-    }
-
-    /// Refuses the reads and the queued requests whose deadline is at or before `deadline`.
-    pub(in crate::group) fn refuse_reads(&mut self, shared: &mut Shared, deadline: Instant) {
-        while let Some(read) = self.leader.waiting.take_late_read(deadline) {
-            shared.waiter_count -= 1;
-            let (have, need) = (self.leader.reachable(&shared.links), self.config.write_quorum);
-            let refusal = Refusal::NoLease { group: self.config.group, have, need };
-            shared.outputs.reply(read.token, Ended::Refused(refusal));
-            self.leader.waiting.recycle(read);
-        }
-        if self.leader.evaluations.len() > 0 {
-            let (have, need) = (self.leader.reachable(&shared.links), self.config.write_quorum);
-            let refusal = if have < need {
-                Refusal::NoQuorum { group: self.config.group, have, need }
-            } else {
-                Refusal::Overload { what: Bottleneck::Waiters, retry_after: RETRY_AFTER }
-            };
-            self.leader.evaluations.refuse_until(shared, deadline, refusal);
-        }
     }
 }

@@ -18,13 +18,12 @@ use crate::protocol::entry::Entry;
 use crate::storage::log::LogFull;
 use crate::storage::replica::apply;
 
-use super::admission::RETRY_AFTER;
 use super::read_through::Rank;
 use super::{Leader, Status};
 use crate::group::output::OutputQueue;
 use crate::group::reads::readers::HeldAnswer;
-use crate::group::waiting::WaitingList;
-use crate::group::{Leading, Level, Shared, Timer};
+use crate::group::waiting::{RETRY_AFTER, SharedWaiting, WaitingList};
+use crate::group::{Leading, Level, Shared};
 
 /// Bytes of answers after which the reads that waited together wait for the next turn.
 pub(in crate::group) const ANSWER_BYTES_PER_TURN: usize = 1 << 20;
@@ -42,11 +41,11 @@ impl Leading<'_> {
         }
         while self.leader.waiting.has_reads() {
             self.serve_reads(shared, now);
-            if self.leader.waiting.has_ready_read(self.replica.applied.index) {
+            if self.leader.waiting.reads().is_first_ready(self.replica.applied.index) {
                 // No lease, or the turn's answer budget is spent. The remaining reads will see a later state.
                 break;
             }
-            let next = self.leader.waiting.next_read_after(self.replica.applied.index);
+            let next = self.leader.waiting.reads().next_after(self.replica.applied.index);
             let Some(next) = next.filter(|next| *next < self.replica.commit) else { break };
             self.apply(shared, now, next);
         }
@@ -59,16 +58,16 @@ impl Leading<'_> {
         let Leader { waiting, wait_queues, uncommitted, coherence, quorums, .. } = &mut *self.leader;
         let answer_bytes_max = shared.settings.answer_bytes_max;
         let has_readers = !self.readers.is_empty();
-        let (group, at_all) = (self.config.group, &mut *shared);
-        let Shared { pool, outputs, waiter_count, parked_count, used_bytes, reserved_bytes, timers, .. } = at_all;
+        let group = self.config.group;
+        let Shared { pool, outputs, waiting: shared_waiting, used_bytes, reserved_bytes, .. } = &mut *shared;
         self.replica.apply_through(pool, through, |state, entry| {
             if !planted::is(planted::router::ATTACHED_READ_OVERTAKEN) {
-                *waiter_count -= answer_attached(waiting, (state, entry.id().index), outputs, answer_bytes_max);
+                answer_attached(waiting, shared_waiting, (state, entry.id().index), outputs, answer_bytes_max);
             }
             *reserved_bytes -= uncommitted.take(entry.raw().len());
             let called = wait_queues.existing_mut().and_then(|wait_queues| wait_queues.take_called(entry.id().index));
-            let Some(token) = waiting.take_write(entry.id().index) else {
-                let held = quorums.existing_mut().map(|quorums| quorums.writes.answer_sink(entry.id().index));
+            let Some(token) = waiting.pop_write_at(shared_waiting, entry.id().index) else {
+                let held = quorums.existing_mut().map(|quorums| quorums.answer_sink(entry.id().index));
                 return apply(state, entry, &mut held.unwrap_or_else(AnswerSink::discard));
             };
             let is_crowded = outputs.answer_bytes() + coherence.held_bytes > answer_bytes_max;
@@ -79,17 +78,15 @@ impl Leading<'_> {
             if waiting.take_coherent(entry.id().index) && has_readers && !planted::is(coherence::WRITERS_WAIT) {
                 let mut answer = Vec::new();
                 execute(state, &mut answer);
-                return coherence.hold(HeldAnswer { token, id: entry.id(), is_write: true, answer });
+                let held = HeldAnswer { token, id: entry.id(), is_write: true, answer };
+                return coherence.hold(held, |waiter| waiting.admit(shared_waiting, group, waiter));
             }
-            *waiter_count -= 1;
             if let Some(called) = called
                 && state.is_leased_to_requester(entry.slot(), &called.command()) == Some(false)
             {
                 debug_assert!(called.is(token), "Single reply: the called request waits for the entry");
                 apply(state, entry, &mut AnswerSink::discard());
-                *parked_count += 1;
-                return wait_queues
-                    .put_back(called, |deadline, number| timers.arm(deadline, Timer::WaitQueue(group, number)));
+                return wait_queues.put_back(called, |waiter| waiting.admit(shared_waiting, group, waiter));
             }
             outputs.done(token, |out| {
                 execute(state, out);
@@ -97,7 +94,7 @@ impl Leading<'_> {
             });
         });
         let reached = (&self.replica.state, self.replica.applied.index.next());
-        *waiter_count -= answer_attached(waiting, reached, outputs, answer_bytes_max);
+        answer_attached(waiting, shared_waiting, reached, outputs, answer_bytes_max);
         *used_bytes = (*used_bytes + self.replica.state.used_bytes()).saturating_sub(used_before);
         // Lets the engine start freeing it in this turn.
         shared.garbage.append(self.replica.state.garbage_mut());
@@ -125,18 +122,18 @@ impl Leading<'_> {
         let lease_end = self.leader.lease_end(self.config, &shared.settings, now);
         let is_leased = now < lease_end || planted::is(planted::common::READ_WITHOUT_LEASE);
         let mut covered = if is_leased { Instant(u64::MAX) } else { lease_end };
-        while let Some(read) = self.leader.waiting.take_ready_read(self.replica.applied.index, covered) {
-            shared.waiter_count -= 1;
-            let command = Command::decode(&read.command).expect("checked when it was parked");
-            let level = if read.is_coherent { Level::Coherent } else { Level::Commit };
+        while let Some(read) = self.leader.waiting.reads().take_ready(self.replica.applied.index, covered) {
+            let Some(waiter) = self.take_waiter(shared, read.key) else { continue };
+            let command = waiter.decoded();
+            let level = if waiter.level == Level::Coherent { Level::Coherent } else { Level::Commit };
             // Since the lease has ended, a successor may have extended a deadline that has passed here.
-            let time = if is_leased { self.leader.log_time(now) } else { read.since.1.max(self.replica.time) };
+            let time = if is_leased { self.leader.log_time(now) } else { read.time.max(self.replica.time) };
             if read.follows_misses && self.leader.read_through.has_miss_beside(&command) {
-                self.park_miss(shared, (now, time), (read.token, level), (&command, Rank::InOrder));
+                self.park_miss(shared, (now, time), (waiter.token, level), (&command, Rank::InOrder));
             } else {
-                self.answer_read(shared, (now, time), read.token, &command, level);
+                self.answer_read(shared, (now, time), waiter.token, &command, level);
             }
-            self.leader.waiting.recycle(read);
+            self.leader.waiting.reads().recycle(waiter.command);
             if planted::is(planted::quorum::ARRIVAL_COVERED) {
                 covered = Instant(u64::MAX);
             }
@@ -189,20 +186,18 @@ impl Leading<'_> {
     }
 }
 
-/// Answers the attached reads of the entries before `next`, from the state before that entry. Returns their number.
+/// Answers the attached reads of the entries before `next`, from the state before that entry.
 #[inline(always)]
 fn answer_attached(
     waiting: &mut WaitingList,
+    shared: &mut SharedWaiting,
     (state, next): (&State, LogIndex),
     outputs: &mut OutputQueue,
     answer_bytes_max: usize,
-) -> usize {
-    let mut count = 0;
-    while let Some((read, command)) = waiting.take_attached(|read| read.id.index < next) {
+) {
+    while let Some((read, command)) = waiting.take_attached(shared, |read| read.id.index < next) {
         read.answer(command, state, outputs, answer_bytes_max);
-        count += 1;
     }
-    count
 }
 
 /// Applies an entry while too many answers are queued. A short transaction can read any amount and, unlike a read,

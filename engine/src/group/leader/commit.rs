@@ -30,7 +30,7 @@ impl Leading<'_> {
         }
     }
 
-    /// Commits what W replicas hold, applies it and answers who waited for it.
+    /// Commits what W replicas hold, applies it and answers its waiters.
     pub(in crate::group) fn advance_commit(&mut self, shared: &mut Shared, now: Instant) {
         let write_quorum = self.config.write_quorum;
         // Entries of older epochs commit only through this epoch's VIEW, its first entry.
@@ -54,7 +54,7 @@ impl Leading<'_> {
         if before < view {
             let (group, epoch) = (self.config.group, self.config.epoch);
             shared.outputs.notify(Event::Serving { group, epoch });
-            shared.read_through.groups.insert(group);
+            shared.read_through.add_group(group);
         }
         self.apply_in_order(shared, now);
     }

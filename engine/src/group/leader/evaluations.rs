@@ -23,12 +23,13 @@ use core::time::Duration;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use super::admission::{RETRY_AFTER, broken_limit, is_versioned_write};
+use super::admission::{broken_limit, is_versioned_write};
 use super::read_through::loads_first;
 use crate::base::ids::{EntryId, GroupId, LogIndex, Slot};
 use crate::base::planted::{self, collections as bugs};
 use crate::base::time::Instant;
-use crate::group::output::{Bottleneck, Ended, Refusal, Token};
+use crate::group::output::{Ended, Refusal, Token};
+use crate::group::waiting::{Kind, OVERLOADED, Waiter, WaiterKey, remove_first};
 use crate::group::{Leading, Level, Request, Shared, Submitted};
 use crate::machine::answer::Answer;
 use crate::machine::collections::stated_len;
@@ -108,14 +109,11 @@ impl Empty for Evaluations {
 
 #[derive(Debug)]
 struct Queued {
-    token: Token,
+    key: WaiterKey,
     slot: Slot,
-    command: Vec<u8>,
-    level: Level,
     after: LogIndex,
     /// When it arrived.
     since: Instant,
-    deadline: Instant,
     is_evaluated: bool,
     /// Whether it waits until it can be answered without an entry.
     is_read: bool,
@@ -126,7 +124,7 @@ struct Queued {
 
 impl core::hash::Hash for Queued {
     fn hash<H: core::hash::Hasher>(&self, state: &mut H) {
-        (self.token, &self.command, self.level as u8, self.after, self.deadline, self.is_read).hash(state);
+        (self.after, self.is_read).hash(state);
     }
 }
 
@@ -217,44 +215,38 @@ impl Evaluations {
         !self.queue.is_empty() && self.awaited.is_some_and(|awaited| awaited > LogIndex(0) && awaited <= index)
     }
 
-    pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.queue.front().map(|queued| queued.deadline)
+    pub(in crate::group) fn first(&self) -> Option<WaiterKey> {
+        self.queue.front().map(|queued| queued.key)
     }
 
     pub(super) fn oldest_arrival(&self) -> Option<Instant> {
         self.queue.front().map(|queued| queued.since)
     }
 
-    /// Adds a request behind those that go before it (I1). Deadlines stay in order.
-    fn push(&mut self, mut queued: Queued) {
+    /// Adds a request behind those that go before it (I1).
+    fn push(&mut self, queued: Queued, command_len: usize) {
         let stays_ahead = |it: &Queued| it.is_woken || it.slicing.is_suspended();
         let at = if queued.is_woken { self.queue.partition_point(stays_ahead) } else { self.queue.len() };
-        queued.deadline = self.queue.get(at).map_or(queued.deadline, |next| next.deadline);
         if at == 0 {
             self.awaited = Some(LogIndex(0));
         }
-        self.bytes += queued.command.len();
+        self.bytes += command_len;
         self.queue.insert(at, queued);
     }
 
-    fn pop(&mut self, shared: &mut Shared) -> Option<Queued> {
-        let queued = self.queue.pop_front()?;
-        (self.bytes, self.awaited) = (self.bytes - queued.command.len(), Some(LogIndex(0)));
-        shared.waiter_count -= 1;
+    /// Removes a request that has left the waiting list.
+    fn remove(&mut self, key: WaiterKey, waiter: &Waiter) -> Option<Queued> {
+        let (position, queued) = remove_first(&mut self.queue, |queued| queued.key == key)?;
+        self.bytes -= waiter.command.len();
+        if position == 0 {
+            self.awaited = Some(LogIndex(0));
+        }
         Some(queued)
     }
 
-    /// Refuses the requests whose deadline is at or before `deadline` (I2).
-    pub(super) fn refuse_until(&mut self, shared: &mut Shared, deadline: Instant, refusal: Refusal) {
-        while self.next_deadline().is_some_and(|first| first <= deadline) {
-            self.refuse_first(shared, refusal);
-        }
-    }
-
-    pub(in crate::group) fn refuse_first(&mut self, shared: &mut Shared, refusal: Refusal) {
-        if let Some(queued) = self.pop(shared) {
-            shared.outputs.reply(queued.token, Ended::Refused(refusal));
-        }
+    /// Discards a request whose wait has failed (I2).
+    pub(super) fn forget(&mut self, key: WaiterKey, waiter: &Waiter) {
+        self.remove(key, waiter);
     }
 
     /// Sends the messages of the entries through `applied`.
@@ -288,42 +280,31 @@ impl Leading<'_> {
         let is_costly = || request.level != Level::Decided && self.replica.state.cost_of(command) > COSTLY;
         let is_evaluated = command.executed().is_extension() && (command.is_evaluated() || is_costly());
         let is_held_back = self.is_held_back(shared, now, request, command);
-        let needs_keys = (is_evaluated || loads_first(shared, command)) && shared.read_through.concerns(command);
+        let needs_keys =
+            (is_evaluated || loads_first(shared.feature_version, command)) && shared.read_through.concerns(command);
         let waits = is_evaluated
             || needs_keys
             || is_held_back
             || self.depends_on_entry(shared, now, request.slot, command, scan);
-        if !waits && !self.leader.wait_queues.reservations.concern(request.slot, command) {
+        if !waits && !self.leader.wait_queues.reservations().concern(request.slot, command) {
             return Ok(false);
         }
         self.check_quorum(shared)?;
         let concerned = needs_keys.then_some(command);
-        let (evaluations, Request { token, slot, level, after, .. }) = (&mut *self.leader.evaluations, *request);
-        if shared.waiter_count >= evaluations.waiters_max(shared)
-            || evaluations.bytes > shared.settings.uncommitted_bytes_max()
-        {
-            return Err(Refusal::Overload { what: Bottleneck::Waiters, retry_after: RETRY_AFTER });
+        let (evaluations, Request { token, slot, level, after, .. }) = (&*self.leader.evaluations, *request);
+        shared.waiting.check(evaluations.limit())?;
+        if evaluations.bytes > shared.settings.uncommitted_bytes_max() {
+            return Err(OVERLOADED);
         } else if evaluations.queue.is_empty() {
             shared.evaluations.groups.push_back(self.config.group);
         }
-        let (deadline, is_read) = (now.saturating_add(shared.settings.request_timeout), !command.op.is_write());
+        let (deadline, is_read) = (shared.deadline(now), !command.op.is_write());
         let (is_woken, mut command) = (Hints::of(command).is_woken, request.command.to_vec());
         revise_collections(&mut command, shared.feature_version);
-        evaluations.push(Queued {
-            token,
-            slot,
-            command,
-            level,
-            after,
-            since: now,
-            deadline,
-            is_evaluated,
-            is_read,
-            is_woken,
-            slicing: Slicing::default(),
-            scan: *scan,
-        });
-        shared.waiter_count += 1;
+        let (command_len, slicing) = (command.len(), Slicing::default());
+        let key = self.admit(shared, Waiter::new(Kind::Queued, token, deadline).with_command(command, level));
+        let queued = Queued { key, slot, after, since: now, is_evaluated, is_read, is_woken, slicing, scan: *scan };
+        self.leader.evaluations.push(queued, command_len);
         if let Some(command) = concerned {
             self.request_keys(shared, now, command);
         }
@@ -364,15 +345,21 @@ impl Leading<'_> {
     }
 
     /// Has the first request wait for the writes in flight to the keys that it watches, or for the due timers of its instance.
-    fn await_entry(&mut self, shared: &mut Shared, now: Instant, queued: &mut Queued) -> Result<Option<Step>, Refusal> {
-        let command = Command::decode(&queued.command).expect("checked before it was queued");
+    fn await_entry(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        waiter: &Waiter,
+        queued: &mut Queued,
+    ) -> Result<Option<Step>, Refusal> {
+        let command = waiter.decoded();
         let waited = now.since(queued.since);
         match self.replica.awaited_by_watches(&shared.pool, queued.slot, &command, &mut queued.scan) {
             Some(Awaited::Entry(index)) => Ok(Some(Step::Wait(Some(index)))),
             Some(Awaited::Database) => {
                 self.leader.evaluations.is_database_stalled |= waited > DATABASE_WAIT_MAX;
                 if self.leader.evaluations.is_database_stalled && self.leader.evaluations.len() > 0 {
-                    return Err(Refusal::Overload { what: Bottleneck::Waiters, retry_after: RETRY_AFTER });
+                    return Err(OVERLOADED);
                 }
                 self.keep_lease(shared, now);
                 Ok(Some(Step::Wait(None)))
@@ -388,24 +375,27 @@ impl Leading<'_> {
 
     /// Runs queued requests until one has to wait. After [`Submitted::LogFull`], call it again with the same batch.
     pub(in crate::group) fn run_queued(&mut self, shared: &mut Shared, now: Instant, batch: &mut Batch) -> Submitted {
-        while let Some(mut queued) = self.leader.evaluations.pop(shared) {
+        while let Some(key) = self.leader.evaluations.first()
+            && let Some(waiter) = self.take_waiter(shared, key)
+            && let Some(mut queued) = self.leader.evaluations.remove(key, &waiter)
+        {
             let has_begun = batch.evaluated.is_some() || queued.slicing.is_suspended();
-            let is_held = !has_begun && self.await_room(shared, now, &queued.command);
-            let step = if is_held { Ok(Step::Wait(None)) } else { self.run(shared, now, &mut queued, batch) };
+            let is_held = !has_begun && self.await_room(shared, now, &waiter.command);
+            let step = if is_held { Ok(Step::Wait(None)) } else { self.run(shared, now, &waiter, &mut queued, batch) };
             let (awaited, submitted) = match step {
                 Ok(Step::Done) => continue,
                 Ok(Step::Wait(awaited)) => (awaited, Submitted::Taken),
                 Ok(Step::LogFull) => (Some(LogIndex(0)), Submitted::LogFull),
                 Err(refusal) => {
                     batch.drafts.remove(&queued.slot);
-                    shared.outputs.reply(queued.token, Ended::Refused(refusal));
+                    shared.outputs.reply(waiter.token, Ended::Refused(refusal));
                     continue;
                 }
             };
             let evaluations = &mut *self.leader.evaluations;
-            (evaluations.bytes, evaluations.awaited) = (evaluations.bytes + queued.command.len(), awaited);
-            evaluations.queue.push_front(queued);
-            shared.waiter_count += 1;
+            (evaluations.bytes, evaluations.awaited) = (evaluations.bytes + waiter.command.len(), awaited);
+            queued.key = self.admit(shared, waiter);
+            self.leader.evaluations.queue.push_front(queued);
             return submitted;
         }
         Submitted::Taken
@@ -415,21 +405,22 @@ impl Leading<'_> {
         &mut self,
         shared: &mut Shared,
         now: Instant,
+        waiter: &Waiter,
         queued: &mut Queued,
         batch: &mut Batch,
     ) -> Result<Step, Refusal> {
-        let Queued { token, slot, level, after, since, .. } = *queued;
+        let (&Waiter { token, level, .. }, &Queued { slot, after, since, .. }) = (waiter, &*queued);
         let resumed = self.resume(&mut queued.slicing, slot, batch);
         let is_fresh = resumed.is_none() && batch.evaluated.is_none();
-        if is_fresh && let Some(step) = self.await_entry(shared, now, queued)? {
+        if is_fresh && let Some(step) = self.await_entry(shared, now, waiter, queued)? {
             return Ok(step);
         }
-        let request = Request { token, group: self.config.group, slot, command: &queued.command, level, after };
-        let command = Command::decode(request.command).expect("checked before it was queued");
+        let request = Request { token, group: self.config.group, slot, command: &waiter.command, level, after };
+        let command = waiter.decoded();
         let may_overtake = !queued.is_woken
             && !self.leader.evaluations.is_woken_next()
             && !self.leader.is_closing
-            && self.leader.wait_queues.reservations.concern(slot, &command);
+            && self.leader.wait_queues.reservations().concern(slot, &command);
         // A read needs the lease of the present.
         let at = if command.op.is_write() { self.call_time(now, since, slot, &command) } else { now };
         if is_fresh
@@ -492,7 +483,8 @@ impl Leading<'_> {
     /// Whether a write without effect must be logged. If its reply were lost, it could not run again behind a later one of its
     /// connection.
     fn needs_receipt(&self, shared: &Shared, token: Token, command: &Command<'_>) -> bool {
-        let later = self.leader.evaluations.queue.iter().map(|queued| queued.token);
+        let token_of = |queued: &Queued| Some(self.leader.waiting.get(queued.key)?.token);
+        let later = self.leader.evaluations.queue.iter().filter_map(token_of);
         command.op.is_write() && shared.serials.is_followed(token, shared.me.node, later)
     }
 
@@ -504,15 +496,13 @@ impl Leading<'_> {
         (slot, command): (Slot, &Command<'_>),
         batch: &mut Batch,
     ) -> Option<Step> {
-        let mut reservations = core::mem::take(&mut self.leader.wait_queues.reservations);
         let (draft, mut has_expired) = (batch.drafts.entry(slot).or_insert_with(|| Draft::new(slot)), false);
-        let must_wait = reservations.delay(shared, now, (slot, command), |condition| {
-            let evaluated = self.evaluate(shared, now, draft, (condition, Evaluated::default()));
+        let must_wait = self.must_yield(shared, now, (slot, command), |leading, condition| {
+            let evaluated = leading.evaluate(shared, now, draft, (condition, Evaluated::default()));
             batch.spent += evaluated.spent;
             has_expired |= !evaluated.is_read();
             matches!(Answer::read(&evaluated.reply), Some((Answer::Int(1..), _)))
         });
-        self.leader.wait_queues.reservations = reservations;
         if has_expired {
             // The draft has removed an overdue key, and the log has not.
             batch.drafts.remove(&slot);

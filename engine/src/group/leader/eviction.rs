@@ -14,6 +14,7 @@ use crate::base::slots::slot_of;
 use crate::base::time::Instant;
 use crate::group::memory::SPARE;
 use crate::group::output::Refusal;
+use crate::group::waiting::Limit;
 use crate::group::{Leading, Shared};
 use crate::machine::command::Command;
 use crate::machine::extension::eviction;
@@ -42,7 +43,7 @@ impl Leading<'_> {
                 && state.keys().item(key).is_some()
                 && !state.is_fenced(slot, key)
                 && !unapplied.may_change(slot, key)
-                && (!shared.read_through.has(key) || self.database_has(shared, key));
+                && (!shared.read_through.has(key) || self.leader.read_through.may_evict(state, key));
             if !may_go {
                 continue;
             }
@@ -69,29 +70,35 @@ impl Leading<'_> {
     /// Returns the growth of a write that does not fit now, if eviction may make room for it.
     #[inline]
     pub(super) fn missing_room(&self, shared: &Shared, command: &Command<'_>) -> Option<usize> {
-        if !shared.eviction.may_make_room() || !command.op.is_write() {
+        self.missing_entry_room(shared, command).filter(|_| shared.waiting.check(Limit::All).is_ok())
+    }
+
+    /// As [`Leading::missing_room`], regardless of the waiter limit.
+    #[inline]
+    fn missing_entry_room(&self, shared: &Shared, command: &Command<'_>) -> Option<usize> {
+        if !shared.eviction.may_make_room() || !command.op.is_write() || self.check_quorum(shared).is_err() {
             return None;
         }
         let max = shared.settings.memory_bytes_max;
         let margin = if command.is_evaluated() { (max / EVALUATED_SHARE).min(EVALUATED_BYTES_MAX) } else { 0 };
-        let is_full = matches!(self.check_room_with(shared, command, margin), Err(Refusal::OutOfMemory { .. }));
+        let is_full = matches!(self.check_bytes(shared, command, margin), Err(Refusal::OutOfMemory { .. }));
         // A larger one could empty the cache and still not fit. With a full replica the limit is 0, whatever is evicted.
         is_full.then(|| growth_max(command) + margin).filter(|growth| *growth <= self.memory_limit(shared) / 2)
     }
 
-    /// Asks for the room that a write lacks, until the next turn. Returns whether it may come.
-    fn ask_for_room(&self, shared: &mut Shared, command: &Command<'_>) -> bool {
-        let Some(growth) = self.missing_room(shared, command) else { return false };
+    /// Asks for room for `growth` bytes, until the next turn.
+    fn ask_for_room(&self, shared: &mut Shared, growth: usize) {
         let limit = self.memory_limit(shared);
         // With some to spare, or the writes of other groups would keep taking it.
         let ceiling = limit - limit / SPARE - growth;
         shared.eviction.ceiling_bytes = Some(shared.eviction.ceiling_bytes.map_or(ceiling, |other| other.min(ceiling)));
-        true
     }
 
     /// Asks for the room that a loaded row lacks. The group then has each turn, in which the row asks again.
     pub(super) fn ask_for_row(&self, shared: &mut Shared, row: &Command<'_>) {
-        if self.ask_for_room(shared, row) && !shared.evaluations.groups.contains(&self.config.group) {
+        let Some(growth) = self.missing_entry_room(shared, row) else { return };
+        self.ask_for_room(shared, growth);
+        if !shared.evaluations.groups.contains(&self.config.group) {
             shared.evaluations.groups.push_back(self.config.group);
         }
     }
@@ -99,9 +106,8 @@ impl Leading<'_> {
     /// Asks for the room that a queued request lacks. Returns whether it has to wait.
     pub(super) fn await_room(&mut self, shared: &mut Shared, now: Instant, request: &[u8]) -> bool {
         let command = shared.eviction.may_make_room().then(|| Command::decode(request).ok()).flatten();
-        if !command.is_some_and(|command| self.ask_for_room(shared, &command)) {
-            return false;
-        }
+        let Some(growth) = command.and_then(|command| self.missing_room(shared, &command)) else { return false };
+        self.ask_for_room(shared, growth);
         self.keep_lease(shared, now);
         true
     }

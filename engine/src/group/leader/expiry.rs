@@ -13,11 +13,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::admission::RETRY_AFTER;
 use super::{NewEntry, Status};
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::time::{Instant, LogTime};
 use crate::group::output::{Bottleneck, Refusal};
+use crate::group::waiting::RETRY_AFTER;
 use crate::group::{Leading, Shared};
 use crate::machine::command::{Command, Flags, Op};
 use crate::machine::extension::{Extension, set_value_limit};

@@ -92,7 +92,7 @@ impl Leading<'_> {
             backlog.stage = Stage::Idle;
         }
         // Attached reads add nothing to an append.
-        let waiter_count = shared.waiter_count.saturating_sub(self.leader.waiting.attached().len());
+        let waiter_count = shared.waiting.active_count().saturating_sub(self.leader.waiting.attached().len());
         let is_urgent = shared.fanout.record_load(waiter_count, now) || turn.has_readers || self.needs_all();
         let prompt_min = if is_urgent { 0 } else { self.prompt_score_min(shared, now) };
         let (commit, last) = (self.replica.commit, self.replica.log.last());

@@ -31,6 +31,7 @@ use crate::protocol::quorum::nth_largest;
 use crate::storage::replica::Replica;
 
 use super::Leader;
+use crate::group::waiting::Cause;
 use crate::group::{Leading, Shared};
 
 /// What a leader knows of its write quorum.
@@ -183,7 +184,7 @@ impl Leading<'_> {
             QuorumCheck::Probing { at, .. } | QuorumCheck::Silent { at, .. } => {
                 let again = now.saturating_add(shared.settings.probe_after);
                 self.leader.quorum_check = QuorumCheck::Silent { at, again };
-                self.refuse_reads(shared, Instant(u64::MAX));
+                self.fail_waiters(shared, Cause::Timeout(now), |rules| rules.ends_on_quorum_loss);
             }
         }
         self.leader.wants_lease = true;

@@ -15,16 +15,18 @@
 //! [`Config::probe_after`]: crate::config::Config::probe_after
 
 use core::time::Duration;
+use std::collections::VecDeque;
 
 use crate::base::ids::{Epoch, Incarnation, ReplicaId};
 use crate::base::time::Instant;
 use crate::config::GroupConfig;
-use crate::group::output::{Ended, Event, Refusal, SmallMessage, Token};
+use crate::group::output::{Event, SmallMessage, Token};
 use crate::group::replication::progress::{Peer, Progress, Tally};
-use crate::group::waiting::RenewalWaiter;
+use crate::group::waiting::{Kind, Waiter, WaiterKey, remove_first};
 use crate::machine::answer::AnswerSink;
 use crate::protocol::message::Renewals;
 use crate::protocol::quorum::nth_largest;
+use crate::util::lazy_box::LazyBox;
 
 use super::Leader;
 use crate::group::{Group, Leading, Role, Shared};
@@ -41,16 +43,31 @@ pub(in crate::group) struct Spread {
     again_at: Option<Instant>,
     /// When holders without leases may be looked for again.
     clear_from: Instant,
+    /// In the order of their numbers.
+    unconfirmed: LazyBox<VecDeque<Unconfirmed>>,
+}
+
+/// A renewal that waits for a write quorum. It may take effect even if it is refused, but a retry is harmless.
+#[derive(Debug, Hash)]
+struct Unconfirmed {
+    key: WaiterKey,
+    number: u64,
+    /// The answer: how many leases were renewed.
+    count: usize,
 }
 
 impl Spread {
-    /// Creates that of a leader who knows `last` renewals from before.
+    /// Starts after the `last` renewal of earlier leaders.
     pub(in crate::group) fn through(last: u64) -> Self {
         Self { confirmed: last, ..Self::default() }
     }
 
     pub(in crate::group) fn next_alarm(&self) -> Option<Instant> {
         self.again_at
+    }
+
+    pub(super) fn forget(&mut self, key: WaiterKey) {
+        remove_first(&mut *self.unconfirmed, |renewal| renewal.key == key);
     }
 }
 
@@ -81,9 +98,9 @@ impl Leading<'_> {
         }
         let time = self.leader.log_time(now);
         let Some((number, count)) = self.replica.state.renew(time, holder) else { return false };
-        let deadline = now.saturating_add(shared.settings.request_timeout);
-        self.leader.waiting.add_renewal(RenewalWaiter { number, token, deadline, count });
-        shared.waiter_count += 1;
+        let waiter = Waiter::new(Kind::Renewal, token, shared.deadline(now));
+        let key = self.admit(shared, waiter);
+        self.leader.spread.unconfirmed.push_back(Unconfirmed { key, number, count });
         true
     }
 
@@ -117,18 +134,18 @@ impl Leading<'_> {
 
     /// Answers holders whose renewals enough members know.
     fn confirm_renewals(&mut self, shared: &mut Shared) {
-        if !self.leader.waiting.has_renewals() || !self.leader.may_read(self.replica.commit) {
+        if self.leader.spread.unconfirmed.is_empty() || !self.leader.may_read(self.replica.commit) {
             return;
         }
         let last = self.replica.state.renewals().last();
         let active = self.leader.renewals_known(self.config, last, |peer| peer.voter);
         let asked = self.leader.change.as_ref().filter(|change| change.is_asked());
         let next = asked.map_or(last, |next| self.leader.renewals_known(&next.config, last, |peer| peer.next_voter));
-        while let Some(waiter) = self.leader.waiting.take_known_renewal(active.min(next)) {
-            self.leader.spread.confirmed = waiter.number;
-            shared.waiter_count -= 1;
+        while let Some(renewal) = self.leader.spread.unconfirmed.pop_front_if(|it| it.number <= active.min(next)) {
+            let Some(waiter) = self.take_waiter(shared, renewal.key) else { continue };
+            self.leader.spread.confirmed = renewal.number;
             shared.outputs.done(waiter.token, |out| {
-                AnswerSink::into(out).count(waiter.count);
+                AnswerSink::into(out).count(renewal.count);
                 self.replica.applied
             });
         }
@@ -164,15 +181,8 @@ impl Leading<'_> {
         }
     }
 
-    /// Times out renewals, and schedules retransmissions for the end of the turn.
-    pub(in crate::group) fn end_late_renewals(&mut self, shared: &mut Shared, now: Instant) {
-        while let Some(waiter) = self.leader.waiting.take_late_renewal(now) {
-            shared.waiter_count -= 1;
-            // The renewal may have taken effect, but a retry is harmless.
-            let (group, have, need) =
-                (self.config.group, self.leader.reachable(&shared.links), self.config.write_quorum);
-            shared.outputs.reply(waiter.token, Ended::Refused(Refusal::NoQuorum { group, have, need }));
-        }
+    /// Has the end of the turn resend unacknowledged renewals, if that is due.
+    pub(super) fn retransmit_renewals(&mut self, now: Instant) {
         if self.leader.spread.again_at.take_if(|at| *at <= now).is_some() {
             self.leader.peers.iter_mut().for_each(Peer::resend_renewals);
         }

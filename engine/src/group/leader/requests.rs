@@ -11,10 +11,10 @@ use crate::base::ids::{EntryId, LogIndex, ReplicaId, Slot};
 use crate::base::limits::MEMBERS_MAX;
 use crate::base::planted;
 use crate::base::time::{Instant, LogTime};
-use crate::group::output::{Bottleneck, Ended, Refusal, Token};
+use crate::group::output::{Ended, Refusal, Token};
 use crate::group::replication::founding::Verdict;
 use crate::group::replication::progress::Peer;
-use crate::group::waiting::{AckPlace, AckWaiter, ReadWaiter};
+use crate::group::waiting::{AckPlace, Cause, Kind, Limit, Reply, Waiter, WaitingRead};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Op, limit_at};
 use crate::machine::custom::Versioned;
@@ -25,13 +25,13 @@ use crate::storage::log::LogFull;
 use crate::storage::replica::{Replica, WatchScan};
 use crate::util::sync::pool::Pool;
 
-use super::admission::{RETRY_AFTER, broken_limit};
+use super::admission::broken_limit;
 use super::expiry::Expiry;
 use super::read_through::Rank;
 use super::wait_queues::gives_up_lease;
 use super::{Leader, NewEntry};
 use crate::group::reads::caches;
-use crate::group::{Leading, Level, Request, Shared, Submitted, Timer};
+use crate::group::{Leading, Level, Request, Shared, Submitted};
 
 impl Leading<'_> {
     #[inline(always)]
@@ -68,7 +68,7 @@ impl Leading<'_> {
         request.level != Level::Decided
             && command.op.writes_keys()
             && command.op != Op::Append
-            && (command.is_plain_set() || !self.leader.wait_queues.reservations.concern(request.slot, command))
+            && (command.is_plain_set() || !self.leader.wait_queues.reservations().concern(request.slot, command))
     }
 
     /// Appends a plain `SET` from its parts, as [`Leading::submit`] would from its encoding. `None` has no effect.
@@ -285,12 +285,10 @@ impl Leading<'_> {
         match level {
             Level::Accepted => shared.outputs.reply(token, Ended::Accepted { id }),
             Level::Commit | Level::Coherent | Level::Sink | Level::Restored | Level::Decided => {
-                let deadline = now.saturating_add(shared.settings.request_timeout);
-                self.leader.waiting.add_write(id.index, token, deadline);
+                self.await_commit(shared, now, id.index, token);
                 if level == Level::Coherent {
                     self.leader.waiting.mark_coherent();
                 }
-                shared.waiter_count += 1;
             }
         }
         Ok(id)
@@ -346,24 +344,22 @@ impl Leading<'_> {
             return Ok(Submitted::Taken);
         }
         self.check_quorum(shared)?;
-        if shared.waiter_count >= shared.settings.waiters_max {
-            return Err(Refusal::Overload { what: Bottleneck::Waiters, retry_after: RETRY_AFTER });
-        }
-        let deadline = now.saturating_add(shared.settings.request_timeout);
-        let command = self.leader.waiting.copy(request.command);
-        let (token, is_coherent) = (request.token, request.level == Level::Coherent);
-        let since = (now, self.leader.log_time(now));
-        self.leader.waiting.add_read(ReadWaiter {
-            after,
-            token,
-            since,
-            deadline,
-            command,
-            is_coherent,
-            follows_misses,
-        });
-        shared.waiter_count += 1;
+        shared.waiting.check(Limit::All)?;
+        let command = self.leader.waiting.reads().copy(request.command);
+        let waiter = Waiter::new(Kind::Read, request.token, shared.deadline(now)).with_command(command, request.level);
+        let (key, time) = (self.admit(shared, waiter), self.leader.log_time(now));
+        self.leader.waiting.reads().push(WaitingRead { key, after, since: now, time, follows_misses });
         Ok(Submitted::Taken)
+    }
+
+    /// Leaves a woken read to the next turns, because this one has produced enough answers.
+    pub(in crate::group) fn defer_read(&mut self, shared: &mut Shared, now: Instant, woken: Waiter) {
+        let waiter =
+            Waiter::new(Kind::Read, woken.token, shared.deadline(now)).with_command(woken.command, woken.level);
+        let (key, time) = (self.admit(shared, waiter), self.leader.log_time(now));
+        let read = WaitingRead { key, after: LogIndex(0), since: now, time, follows_misses: false };
+        self.leader.waiting.reads().push(read);
+        self.leader.has_ready_reads = true;
     }
 
     /// Answers a read from the applied state. `time` decides which keys have expired.
@@ -432,23 +428,17 @@ impl Leading<'_> {
         token: Token,
         command: &Command<'_>,
     ) -> Result<Submitted, Refusal> {
-        if shared.waiter_count >= shared.settings.waiters_max {
-            return Err(Refusal::Overload { what: Bottleneck::Waiters, retry_after: RETRY_AFTER });
-        }
+        shared.waiting.check(Limit::All)?;
         let index = LogIndex(u64::try_from(command.time).unwrap_or(0)).min(self.replica.log.last());
-        // More than there can be are never reached, however many are asked for.
+        // No group has `MEMBERS_MAX` followers, so all larger numbers behave alike.
         let need = usize::try_from(command.number).unwrap_or(0).min(MEMBERS_MAX);
+        let need = u8::try_from(need).unwrap_or(u8::MAX);
         // The timeout stands in the value: 8 bytes, nanoseconds; 0 waits as long as any request may.
         let timeout = command.value.first_chunk::<8>().map_or(0, |bytes| u64::from_le_bytes(*bytes));
         let longest = shared.settings.request_timeout;
         let timeout = if timeout == 0 { longest } else { Duration::from_nanos(timeout).min(longest) };
-        let deadline = now.saturating_add(timeout);
-        let group = self.config.group;
-        self.leader.waiting.add_acks(index, need, |place| {
-            let timer = shared.timers.arm(deadline, Timer::Acks(group, place));
-            AckWaiter { token, deadline, timer }
-        });
-        shared.waiter_count += 1;
+        let key = self.admit(shared, Waiter::new(Kind::Acks { need, index }, token, now.saturating_add(timeout)));
+        self.leader.waiting.acks().insert(AckPlace::new(need, index, key), key);
         self.complete_ack_waits(shared);
         Ok(Submitted::Taken)
     }
@@ -457,21 +447,28 @@ impl Leading<'_> {
     pub(in crate::group) fn complete_ack_waits(&mut self, shared: &mut Shared) {
         loop {
             let Leader { waiting, peers, .. } = &mut *self.leader;
-            let Some((place, waiter)) = waiting.take_acked(|index| holders(peers, index)) else { return };
-            shared.timers.cancel(waiter.timer);
-            self.answer_holders(shared, place, waiter.token);
+            let Some((place, key)) = waiting.acks().take_acked(|index| holders(peers, index)) else { return };
+            if let Some(waiter) = self.take_waiter(shared, key) {
+                self.answer_holders(shared, place, waiter.token);
+            }
         }
     }
 
-    /// Answers a request that has waited long enough for followers, if it still waits.
-    pub(in crate::group) fn end_ack_wait(&mut self, shared: &mut Shared, place: AckPlace) {
-        if let Some(waiter) = self.leader.waiting.take_late_acks(place) {
-            self.answer_holders(shared, place, waiter.token);
-        }
+    /// A timeout is no error: the answer says how many followers hold the entry.
+    pub(super) fn on_acks_failed(
+        &mut self,
+        shared: &mut Shared,
+        place: AckPlace,
+        waiter: &Waiter,
+        cause: Cause,
+    ) -> Reply {
+        self.leader.waiting.acks().remove(place);
+        let Cause::Timeout(_) = cause else { return Reply::Default };
+        self.answer_holders(shared, place, waiter.token);
+        Reply::Sent
     }
 
     fn answer_holders(&self, shared: &mut Shared, place: AckPlace, token: Token) {
-        shared.waiter_count -= 1;
         let count = holders(&self.leader.peers, place.index);
         shared.outputs.done(token, |out| {
             AnswerSink::into(out).count(count);

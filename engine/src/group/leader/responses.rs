@@ -111,7 +111,7 @@ impl Leading<'_> {
             return peer.on_snapshot_ack(&ack, now);
         }
         if !self.compare(shared, position, &ack) {
-            // It may have been repaired since, and can say so only behind the entries that it lacks.
+            // The peer may have been repaired since, but can report that only once it has the missing entries.
             if tally != Tally::Before {
                 self.leader.peers[position].go_on(ack.matched, now);
             }
@@ -211,7 +211,7 @@ impl Leading<'_> {
                     Tally::Current | Tally::Next => peer.progress = Progress::Replicate { next },
                     Tally::Before => peer.begin_probe(last.next(), now),
                 }
-                // Whatever its state was before, it is this one now.
+                // The snapshot has replaced the state that was compared.
                 peer.compared.forget();
                 // Not an answer to an append: it echoes nothing.
                 peer.on_ack(tally, matched, Instant(0), now);

@@ -13,7 +13,8 @@ use crate::protocol::message::StreamId;
 
 use super::Status;
 use crate::group::divergence::OwnFault;
-use crate::group::{Leading, Shared, Timer};
+use crate::group::waiting::Timer;
+use crate::group::{Leading, Shared};
 
 #[cfg(feature = "embed")]
 impl crate::group::Group {
@@ -223,7 +224,7 @@ impl Leading<'_> {
 pub(in crate::group) fn next_chunk_at(shared: &mut Shared, group: GroupId, bytes: usize, now: Instant) -> Instant {
     let at = shared.pace.reserve(&shared.settings, bytes, now);
     if at > now {
-        shared.timers.arm(at, Timer::Chunk(group));
+        shared.waiting.timers.arm(at, Timer::Chunk(group));
     }
     at
 }

@@ -13,7 +13,7 @@
 use crate::base::time::Instant;
 use crate::group::leader::applying::BRIEF_BYTES_MAX;
 use crate::group::output::OutputQueue;
-use crate::group::waiting::AttachedRead;
+use crate::group::waiting::{AttachedRead, Limit};
 use crate::group::{Group, Request, Shared};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
@@ -50,13 +50,12 @@ impl Group {
         let (Some(mut leading), Request { token, slot, .. }) = (self.leading(), *request) else { return false };
         let id = leading.replica.log.last_id();
         let may_attach = id.index > index.commit
-            && shared.waiter_count < shared.settings.waiters_max
+            && shared.waiting.check(Limit::All).is_ok()
             && leading.is_last_entry_current(now, slot, command);
         if may_attach {
-            let deadline = now.saturating_add(shared.settings.request_timeout);
+            let deadline = shared.deadline(now);
             let read = AttachedRead { id, token, slot, time: index.time, deadline };
-            leading.leader.waiting.attach(read, request.command);
-            shared.waiter_count += 1;
+            leading.leader.waiting.attach(&mut shared.waiting, read, request.command);
         }
         may_attach
     }

@@ -34,14 +34,14 @@ use crate::base::ids::{EntryId, LogIndex, NodeId, ReplicaId};
 use crate::base::planted::{self, coherence};
 use crate::base::slots::slot_of;
 use crate::base::time::{Instant, nanos};
-use crate::group::output::{Bottleneck, Ended, Refusal, SmallMessage, Token};
+use crate::group::output::{Ended, SmallMessage, Token};
 use crate::machine::command::Command;
 use crate::protocol::message::{Coherent, ReaderLease};
 use crate::util::lazy_box::LazyBox;
 
 use super::caches::Cached;
 use crate::group::leader::Leader;
-use crate::group::leader::admission::RETRY_AFTER;
+use crate::group::waiting::{Kind, Limit, OVERLOADED, Waiter, WaiterKey, remove_first};
 use crate::group::{Leading, Shared};
 
 /// The reader leases that a replica has granted, as the leader of whichever epochs.
@@ -145,7 +145,7 @@ pub(in crate::group) struct Coherence {
     /// Pending lease requests.
     lease_requests: LazyBox<Vec<LeaseRequest>>,
     /// Answers that wait until what they show is coherent, in that order.
-    held: LazyBox<VecDeque<HeldAnswer>>,
+    held: LazyBox<VecDeque<Held>>,
     pub(in crate::group) held_bytes: usize,
 }
 
@@ -161,8 +161,15 @@ struct LeaseRequest {
     seen: Option<LogIndex>,
 }
 
-/// An answer that is held until its entry is coherent.
 #[derive(Debug, Hash)]
+struct Held {
+    key: WaiterKey,
+    id: EntryId,
+    answer: Vec<u8>,
+}
+
+/// An answer to hold until its entry is coherent.
+#[derive(Debug)]
 pub(in crate::group) struct HeldAnswer {
     pub(in crate::group) token: Token,
     /// What it shows: a write, or the last entry that a read has seen.
@@ -177,9 +184,15 @@ impl Coherence {
         Self { through: view, ..Self::default() }
     }
 
-    pub(in crate::group) fn hold(&mut self, held: HeldAnswer) {
-        self.held_bytes += held.answer.len();
-        self.held.push_back(held);
+    /// Holds an answer; `admit` adds its request to the waiting list. A deposed leader cannot tell when a write becomes coherent, so
+    /// its outcome is then unknown.
+    #[inline(never)]
+    pub(in crate::group) fn hold(&mut self, held: HeldAnswer, admit: impl FnOnce(Waiter) -> WaiterKey) {
+        let HeldAnswer { token, id, is_write, answer } = held;
+        let waiter = Waiter::new(Kind::Held, token, Instant(u64::MAX));
+        let key = admit(if is_write { waiter.with_entry(id) } else { waiter });
+        self.held_bytes += answer.len();
+        self.held.push_back(Held { key, id, answer });
     }
 
     /// Returns the last coherent entry.
@@ -197,17 +210,13 @@ impl Coherence {
         !self.lease_requests.is_empty()
     }
 
-    /// Returns how many wait.
-    pub(in crate::group) fn held_count(&self) -> usize {
-        self.held.len()
+    pub(in crate::group) fn has_held(&self) -> bool {
+        !self.held.is_empty()
     }
 
-    /// Fails all held answers: a deposed leader cannot tell when they become coherent.
-    pub(in crate::group) fn end_all(&mut self, shared: &mut Shared, refusal: Refusal) {
-        self.held_bytes = 0;
-        for HeldAnswer { token, id, is_write, .. } in core::mem::take(&mut *self.held) {
-            shared.waiter_count -= 1;
-            shared.outputs.reply(token, if is_write { Ended::Unknown { id } } else { Ended::Refused(refusal) });
+    pub(in crate::group) fn forget(&mut self, key: WaiterKey) {
+        if let Some((_, held)) = remove_first(&mut *self.held, |held| held.key == key) {
+            self.held_bytes -= held.answer.len();
         }
     }
 }
@@ -256,11 +265,11 @@ impl Leading<'_> {
             });
             coherence.through = coherence.through.max(bound.min(commit));
         }
-        let Leader { coherence, .. } = &mut *self.leader;
+        let Leader { coherence, waiting, .. } = &mut *self.leader;
         while let Some(held) = coherence.held.pop_front_if(|held| held.id.index <= coherence.through) {
-            shared.waiter_count -= 1;
             coherence.held_bytes -= held.answer.len();
-            shared.outputs.done(held.token, |out| {
+            let Some(waiter) = waiting.take(&mut shared.waiting, held.key) else { continue };
+            shared.outputs.done(waiter.token, |out| {
                 out.extend_from_slice(&held.answer);
                 held.id
             });
@@ -354,12 +363,15 @@ impl Leading<'_> {
     /// Has the answer to a read wait until what it shows is coherent, if there is room for that.
     pub(in crate::group) fn hold_read(&mut self, shared: &mut Shared, token: Token, answer: Vec<u8>) {
         let held_bytes = self.leader.coherence.held_bytes + answer.len();
-        if shared.waiter_count >= shared.settings.waiters_max || held_bytes > shared.settings.uncommitted_bytes_max() {
-            let refusal = Refusal::Overload { what: Bottleneck::Waiters, retry_after: RETRY_AFTER };
-            return shared.outputs.reply(token, Ended::Refused(refusal));
+        if shared.waiting.check(Limit::All).is_err() || held_bytes > shared.settings.uncommitted_bytes_max() {
+            return shared.outputs.reply(token, Ended::Refused(OVERLOADED));
         }
-        let id = self.replica.applied;
-        self.leader.coherence.hold(HeldAnswer { token, id, is_write: false, answer });
-        shared.waiter_count += 1;
+        self.hold_answer(shared, HeldAnswer { token, id: self.replica.applied, is_write: false, answer });
+    }
+
+    /// Has an answer wait until its entry is coherent, without checking a limit.
+    pub(in crate::group) fn hold_answer(&mut self, shared: &mut Shared, held: HeldAnswer) {
+        let (group, Leader { coherence, waiting, .. }) = (self.config.group, &mut *self.leader);
+        coherence.hold(held, |waiter| waiting.admit(&mut shared.waiting, group, waiter));
     }
 }

@@ -27,8 +27,8 @@ use crate::protocol::quorum::nth_largest;
 use crate::storage::log::LogFull;
 
 use crate::group::leader::Status;
-use crate::group::leader::admission::RETRY_AFTER;
 use crate::group::reads::readers::Readers;
+use crate::group::waiting::RETRY_AFTER;
 use crate::group::{Leading, Shared};
 
 /// A configuration change that keeps the same leader.

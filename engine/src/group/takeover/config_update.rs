@@ -6,10 +6,10 @@ use crate::control::record::{Change, ChangeKind, News};
 use crate::group::output::Event;
 use crate::storage::log::LogFull;
 
-use crate::group::leader::admission::RETRY_AFTER;
 use crate::group::leader::renewals::Spread;
 use crate::group::leader::{Leader, Status};
 use crate::group::reads::readers::Coherence;
+use crate::group::waiting::RETRY_AFTER;
 use crate::group::{Group, Leading, Role, Shared};
 
 /// A group's latest configuration update. It is boxed, with inline copies of the fields that appends and reads need.

@@ -88,8 +88,7 @@ impl Leading<'_> {
     pub(in crate::group) fn is_drained(&self) -> bool {
         let (leader, last) = (&*self.leader, self.replica.log.last());
         self.replica.commit == last
-            && leader.waiting.len() + leader.coherence.held_count() + leader.quorums.len() + leader.evaluations.len()
-                == 0
+            && leader.waiting.is_empty()
             && (self.readers.is_empty() || leader.coherence.through() == last)
             && self.replica.state.proposals().next().is_none()
     }
@@ -100,12 +99,12 @@ impl Group {
     #[cold]
     pub(in crate::group) fn advance_closing(&mut self, shared: &mut Shared, now: Instant) {
         let refusal = Refusal::NotLeader { group: self.id(), leader: shared.me.node };
-        let Some(leading) = self.leading().filter(|leading| leading.leader.is_closing && !leading.leader.is_closed())
+        let Some(mut leading) =
+            self.leading().filter(|leading| leading.leader.is_closing && !leading.leader.is_closed())
         else {
             return;
         };
-        leading.leader.refuse_queued(shared, refusal);
-        leading.leader.refuse_ack_waits(shared, refusal);
+        leading.stop_blocking(shared, refusal, |rules| rules.ends_on_closing);
         if !leading.is_drained() {
             return;
         }

@@ -20,12 +20,12 @@
 
 use std::collections::VecDeque;
 
-use crate::base::ids::{EntryId, Slot};
+use crate::base::ids::{EntryId, GroupId, Slot};
 use crate::base::planted;
 use crate::base::time::{Instant, LogTime};
-use crate::group::output::{Ended, OutputQueue, Token};
+use crate::group::output::{Ended, OutputQueue};
 use crate::group::serials::{Serials, Superseded};
-use crate::group::waiting::{AttachedRead, WaitingList};
+use crate::group::waiting::{AttachedRead, Kind, SharedWaiting, Table, Waiter, WaiterKey, WaitingList, WriteWaiter};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
 use crate::machine::extension::transaction;
@@ -33,42 +33,52 @@ use crate::machine::receipts::is_logged_as_sent;
 use crate::storage::log::Log;
 use crate::storage::replica::{Replica, apply};
 use crate::util::cold::ColdSort;
+use crate::util::lazy_box::LazyBox;
 
-use crate::group::{Group, Shared};
+use crate::group::{Group, Level, Shared};
 
-/// A deposed leader's unanswered writes, in log order, each before the reads that are attached to it.
+/// A deposed leader's unanswered writes and attached reads.
 #[derive(Debug, Default, Hash)]
-pub(in crate::group) struct OrphanedWrites(VecDeque<OrphanedWrite>);
-
-#[derive(Debug, Hash)]
-struct OrphanedWrite {
-    id: EntryId,
-    token: Token,
-    deadline: Instant,
-    /// Its command, if that may be resent.
-    copy: Option<(Slot, Vec<u8>)>,
-    /// When it arrived, if it is an attached read. That always has a copy.
-    read_at: Option<LogTime>,
+pub(in crate::group) struct OrphanedWrites {
+    /// In log order, each write before the reads that are attached to it.
+    order: VecDeque<Orphan>,
+    table: LazyBox<Table>,
 }
 
-impl OrphanedWrite {
-    fn as_read(&self) -> Option<(AttachedRead, &[u8])> {
-        let (Self { id, token, deadline, .. }, time) = (self, self.read_at?);
-        let (slot, command) = self.copy.as_ref()?;
-        Some((AttachedRead { id: *id, token: *token, slot: *slot, time, deadline: *deadline }, command))
+#[derive(Clone, Copy, Debug, Hash)]
+struct Orphan {
+    key: WaiterKey,
+    id: EntryId,
+    origin: Origin,
+}
+
+#[derive(Clone, Copy, Debug, Hash)]
+enum Origin {
+    /// A write that cannot be resent from here. Its command is not kept.
+    Write,
+    ResendableWrite(Slot),
+    /// An attached read, with the logged time at its arrival.
+    Read(Slot, LogTime),
+}
+
+impl Orphan {
+    fn as_read(&self, waiter: &Waiter) -> Option<AttachedRead> {
+        let Origin::Read(slot, time) = self.origin else { return None };
+        Some(AttachedRead { id: self.id, token: waiter.token, slot, time, deadline: waiter.deadline })
     }
 
-    /// Ends a write whose entry can no longer commit.
-    fn supersede(self, outputs: &mut OutputQueue, serials: &mut Serials) {
-        let Self { id, token, copy, read_at, .. } = self;
-        match copy {
-            Some((slot, read)) if read_at.is_some() => {
-                let logged = transaction::logged_read(&Command::decode(&read).expect("checked when it was attached"));
-                serials.superseded.push(Superseded { token, id, slot, command: logged.as_bytes().to_vec() });
-            }
-            Some((slot, command)) => serials.superseded.push(Superseded { token, id, slot, command }),
-            None => outputs.reply(token, Ended::Unknown { id }),
-        }
+    /// Ends a request whose entry can no longer commit.
+    fn supersede(&self, waiter: Waiter, outputs: &mut OutputQueue, serials: &mut Serials) {
+        let (slot, command) = match self.origin {
+            Origin::Write => return self.give_up(&waiter, outputs),
+            Origin::ResendableWrite(slot) => (slot, waiter.command),
+            Origin::Read(slot, _) => (slot, transaction::logged_read(&waiter.decoded()).as_bytes().to_vec()),
+        };
+        serials.superseded.push(Superseded { token: waiter.token, id: self.id, slot, command });
+    }
+
+    fn give_up(&self, waiter: &Waiter, outputs: &mut OutputQueue) {
+        outputs.reply(waiter.token, Ended::Unknown { id: self.id });
     }
 }
 
@@ -86,69 +96,80 @@ impl Group {
 
 impl OrphanedWrites {
     pub(in crate::group) fn len(&self) -> usize {
-        self.0.len()
+        self.order.len()
     }
 
-    /// Takes the writes of a leader that leads no more.
-    pub(in crate::group) fn leave(&mut self, waiting: &mut WaitingList, log: &Log, shared: &mut Shared) {
-        for write in waiting.take_writes() {
+    /// Takes the writes of a leader that was deposed.
+    pub(in crate::group) fn leave(
+        &mut self,
+        shared: &mut Shared,
+        group: GroupId,
+        waiting: &mut WaitingList,
+        log: &Log,
+    ) {
+        while let Some(write) = waiting.pop_write_due(&mut shared.waiting, Instant(u64::MAX)) {
             // Only applied entries are trimmed, and those have no waiters.
             let epoch = log.epoch_at(&shared.pool, write.index).expect("what waits is in the log");
             let id = EntryId { epoch, index: write.index };
             if waiting.take_coherent(write.index) {
                 // Only the next leader will know when it is coherent.
-                end(shared, id, write.token);
+                shared.outputs.reply(write.token, Ended::Unknown { id });
                 continue;
             }
             let entry = shared.settings.is_resending().then(|| log.entry(&shared.pool, write.index)).flatten();
-            let copy = entry
+            let (origin, command) = entry
                 .filter(|it| !it.has_serial() && Command::decode(it.body()).is_ok_and(|it| is_logged_as_sent(&it)))
-                .map(|entry| (entry.slot(), entry.body().to_vec()));
-            self.0.push_back(OrphanedWrite { id, token: write.token, deadline: write.deadline, copy, read_at: None });
+                .map_or((Origin::Write, Vec::new()), |entry| {
+                    (Origin::ResendableWrite(entry.slot()), entry.body().to_vec())
+                });
+            let waiter = Waiter::new(Kind::Orphan, write.token, write.deadline).with_command(command, Level::Commit);
+            self.order.push_back(Orphan { key: self.table.admit(&mut shared.waiting, group, waiter), id, origin });
         }
-        while let Some((AttachedRead { id, token, slot, time, deadline }, read)) = waiting.take_attached(|_| true) {
-            let copy = Some((slot, read.to_vec()));
-            self.0.push_back(OrphanedWrite { id, token, deadline, copy, read_at: Some(time) });
+        while let Some((read, command)) = waiting.take_attached(&mut shared.waiting, |_| true) {
+            let waiter =
+                Waiter::new(Kind::Orphan, read.token, read.deadline).with_command(command.to_vec(), Level::Commit);
+            let key = self.table.admit(&mut shared.waiting, group, waiter);
+            self.order.push_back(Orphan { key, id: read.id, origin: Origin::Read(read.slot, read.time) });
         }
         // Stable, so a write stays before its reads.
-        self.0.make_contiguous().cold_sort_by_key(|left| left.id.index);
+        self.order.make_contiguous().cold_sort_by_key(|left| left.id.index);
     }
 
     /// Gives a leader the writes that are in its log, and ends the others.
     pub(in crate::group) fn hand_to(&mut self, waiting: &mut WaitingList, shared: &mut Shared, replica: &Replica) {
-        for left in core::mem::take(&mut self.0) {
-            let OrphanedWrite { id, token, deadline, .. } = left;
+        while let Some((left, waiter)) = self.pop_if(&mut shared.waiting, |_| true) {
+            let (id, token, deadline) = (left.id, waiter.token, waiter.deadline);
             let is_here = id.index > replica.applied.index
                 && id.index <= replica.log.last()
                 && (planted::is(planted::common::CONFIRMED_BY_INDEX)
                     || replica.log.epoch_at(&shared.pool, id.index) == Some(id.epoch));
-            match left.as_read() {
-                _ if !is_here => end(shared, id, token),
-                Some((read, command)) => waiting.attach(read, command),
-                None => waiting.add_write(id.index, token, deadline),
+            match left.as_read(&waiter) {
+                _ if !is_here => left.give_up(&waiter, &mut shared.outputs),
+                Some(read) => waiting.attach(&mut shared.waiting, read, &waiter.command),
+                None => waiting.push_write(&mut shared.waiting, WriteWaiter { index: id.index, token, deadline }),
             }
         }
     }
 
     /// Applies committed entries and answers their waiters.
     pub(in crate::group) fn apply_committed(&mut self, shared: &mut Shared, replica: &mut Replica) {
-        if self.0.is_empty() {
+        if self.order.is_empty() {
             return shared.apply_committed(replica);
         }
         let used_before = replica.state.used_bytes();
-        let Shared { pool, outputs, waiter_count, used_bytes, serials, settings, .. } = shared;
+        let Shared { pool, outputs, waiting, used_bytes, serials, settings, .. } = shared;
         replica.apply_through(pool, replica.commit, |state, entry| {
-            // Those before were passed by a snapshot.
-            while let Some(left) = self.0.pop_front_if(|left| left.id.index < entry.id().index) {
-                *waiter_count -= 1;
-                outputs.reply(left.token, Ended::Unknown { id: left.id });
+            // A snapshot has skipped the entries of these.
+            while let Some((left, waiter)) = self.pop_if(waiting, |left| left.id.index < entry.id().index) {
+                left.give_up(&waiter, outputs);
             }
-            let is_own = |left: &mut OrphanedWrite| {
+            let is_own = |left: &Orphan| {
                 left.id == entry.id()
                     || (planted::is(planted::common::CONFIRMED_BY_INDEX) && left.id.index == entry.id().index)
             };
-            if let Some(write) = self.0.pop_front_if(|left| left.read_at.is_none() && is_own(left)) {
-                *waiter_count -= 1;
+            if let Some((_, write)) =
+                self.pop_if(waiting, |left| !matches!(left.origin, Origin::Read(..)) && is_own(left))
+            {
                 outputs.done(write.token, |out| {
                     apply(state, entry, &mut AnswerSink::into(out));
                     entry.id()
@@ -156,44 +177,51 @@ impl OrphanedWrites {
             } else {
                 apply(state, entry, &mut AnswerSink::discard());
             }
-            while let Some(left) = self.0.pop_front_if(|left| left.id.index == entry.id().index) {
-                *waiter_count -= 1;
-                match left.as_read().filter(|_| left.id == entry.id()) {
-                    Some((read, command)) => read.answer(command, state, outputs, settings.answer_bytes_max),
-                    None => left.supersede(outputs, serials),
+            while let Some((left, waiter)) = self.pop_if(waiting, |left| left.id.index == entry.id().index) {
+                match left.as_read(&waiter).filter(|_| left.id == entry.id()) {
+                    Some(read) => read.answer(&waiter.command, state, outputs, settings.answer_bytes_max),
+                    None => left.supersede(waiter, outputs, serials),
                 }
             }
         });
         // Epochs never fall along a log, so no entry of an earlier one can follow.
         let applied = replica.applied;
-        let is_over = |left: &OrphanedWrite| left.id.index <= applied.index || left.id.epoch < applied.epoch;
-        while let Some(left) = self.0.pop_front_if(|left| settings.is_resending() && is_over(left)) {
-            *waiter_count -= 1;
-            let is_passed = left.id.index <= applied.index;
-            OrphanedWrite { copy: left.copy.filter(|_| !is_passed), ..left }.supersede(outputs, serials);
+        let is_over = |left: &Orphan| left.id.index <= applied.index || left.id.epoch < applied.epoch;
+        while let Some((left, waiter)) = self.pop_if(waiting, |left| settings.is_resending() && is_over(left)) {
+            if left.id.index <= applied.index {
+                left.give_up(&waiter, outputs);
+            } else {
+                left.supersede(waiter, outputs, serials);
+            }
         }
         *used_bytes = (*used_bytes + replica.state.used_bytes()).saturating_sub(used_before);
     }
 
-    /// Ends those whose deadline has come.
+    /// Ends the requests whose deadline has come, in log order.
     pub(in crate::group) fn end_late(&mut self, shared: &mut Shared, now: Instant) {
-        while let Some(left) = self.0.pop_front_if(|left| left.deadline <= now) {
-            end(shared, left.id, left.token);
+        while self.next_deadline().is_some_and(|deadline| deadline <= now)
+            && let Some((left, waiter)) = self.pop_if(&mut shared.waiting, |_| true)
+        {
+            left.give_up(&waiter, &mut shared.outputs);
         }
     }
 
     pub(in crate::group) fn end_all(&mut self, shared: &mut Shared) {
-        for left in core::mem::take(&mut self.0) {
-            end(shared, left.id, left.token);
-        }
+        self.end_late(shared, Instant(u64::MAX));
     }
 
+    #[inline]
     pub(in crate::group) fn next_deadline(&self) -> Option<Instant> {
-        self.0.front().map(|left| left.deadline)
+        let first = self.order.front()?;
+        Some(self.table.get(first.key)?.deadline)
     }
-}
 
-fn end(shared: &mut Shared, id: EntryId, token: Token) {
-    shared.waiter_count -= 1;
-    shared.outputs.reply(token, Ended::Unknown { id });
+    pub(in crate::group) fn recount(&self, shared: &mut SharedWaiting) {
+        self.table.recount(shared);
+    }
+
+    fn pop_if(&mut self, shared: &mut SharedWaiting, is_due: impl FnOnce(&Orphan) -> bool) -> Option<(Orphan, Waiter)> {
+        let left = self.order.pop_front_if(|left| is_due(left))?;
+        Some((left, self.table.take(shared, left.key)?))
+    }
 }

@@ -20,6 +20,7 @@ use super::{Batch, Evaluations, SharedEvaluations, Step, TURN_TIME};
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::time::Instant;
 use crate::group::output::Refusal;
+use crate::group::waiting::Limit;
 use crate::group::{Leading, Request, Shared, Submitted};
 use crate::machine::command::Command;
 use crate::machine::extension::evaluation::{Draft, Evaluated};
@@ -91,10 +92,10 @@ impl Evaluations {
         self.queue.front().is_some_and(|queued| queued.is_woken)
     }
 
-    /// Returns the CPU's number of waiters from which this queue takes no more.
-    pub(super) fn waiters_max(&self, shared: &Shared) -> usize {
+    /// Returns the share of the CPU's waiters that this queue may fill.
+    pub(super) fn limit(&self) -> Limit {
         let is_long = self.queue.front().is_some_and(|queued| queued.slicing.is_long);
-        if is_long { shared.settings.waiters_max.div_ceil(2) } else { shared.settings.waiters_max }
+        if is_long { Limit::Half } else { Limit::All }
     }
 }
 

@@ -1,0 +1,116 @@
+//! How requests enter and leave the leader's [waiting list](crate::group::waiting).
+//!
+//! A feature ends a successful wait itself: it takes the waiter and replies. Every other end goes through
+//! [`Leading::fail_waiter`], which tells the feature, so that its lists hold no stale keys.
+
+#[cfg(all(test, feature = "testing"))]
+mod tests;
+
+use crate::base::ids::{EntryId, LogIndex};
+use crate::base::planted;
+use crate::base::time::Instant;
+use crate::group::output::{Ended, Refusal, Token};
+use crate::group::waiting::{AckPlace, Cause, Kind, Lack, OVERLOADED, Reply, Rules, Waiter, WaiterKey, WriteWaiter};
+use crate::group::{Leading, Shared};
+use crate::util::lazy_box::LazyBox;
+
+impl Leading<'_> {
+    /// Has a request wait. The caller has checked the limit, unless the request comes from another wait.
+    #[inline]
+    pub(in crate::group) fn admit(&mut self, shared: &mut Shared, waiter: Waiter) -> WaiterKey {
+        self.leader.waiting.admit(&mut shared.waiting, self.config.group, waiter)
+    }
+
+    /// Has a plain write wait for the commit of its entry.
+    #[inline(always)]
+    pub(in crate::group) fn await_commit(&mut self, shared: &mut Shared, now: Instant, index: LogIndex, token: Token) {
+        let deadline = shared.deadline(now);
+        self.leader.waiting.push_write(&mut shared.waiting, WriteWaiter { index, token, deadline });
+    }
+
+    /// Ends a wait; the caller owes the reply. Take a request before running it, or a panic could refuse it after its effect.
+    #[inline]
+    pub(in crate::group) fn take_waiter(&mut self, shared: &mut Shared, key: WaiterKey) -> Option<Waiter> {
+        self.leader.waiting.take(&mut shared.waiting, key)
+    }
+
+    /// Ends a wait that has not succeeded, and replies. A stale key has no effect.
+    pub(in crate::group) fn fail_waiter(&mut self, shared: &mut Shared, key: WaiterKey, cause: Cause) {
+        let Some(waiter) = self.take_waiter(shared, key) else { return };
+        if self.on_failed(shared, key, &waiter, cause) == Reply::Default {
+            let refusal = match cause {
+                Cause::Refused(refusal) => refusal,
+                Cause::Timeout(_) => self.timeout_refusal(shared, waiter.kind.rules().lack),
+            };
+            shared.outputs.reply(waiter.token, waiter.failure(refusal));
+        }
+    }
+
+    /// Fails the waiters whose rules match, oldest first. Plain writes and attached reads stay with their entries.
+    pub(in crate::group) fn fail_waiters(&mut self, shared: &mut Shared, cause: Cause, matches: fn(Rules) -> bool) {
+        for key in self.leader.waiting.table().select(matches) {
+            self.fail_waiter(shared, key, cause);
+        }
+    }
+
+    /// Refuses the waiters whose rules match, which must include all blocked ones, before a cutover or a shutdown.
+    pub(in crate::group) fn stop_blocking(
+        &mut self,
+        shared: &mut Shared,
+        refusal: Refusal,
+        matches: fn(Rules) -> bool,
+    ) {
+        self.fail_waiters(shared, Cause::Refused(refusal), matches);
+        // Otherwise a reservation could delay a request, or a lease request in the log could block again.
+        self.leader.wait_queues = LazyBox::default();
+    }
+
+    /// Ends the requests whose deadline has come. A write that was appended may still commit, so its outcome is unknown.
+    pub(super) fn time_out_waiters(&mut self, shared: &mut Shared, now: Instant) {
+        while let Some(WriteWaiter { index, token, .. }) = self.leader.waiting.pop_write_due(&mut shared.waiting, now) {
+            let id = EntryId { epoch: self.replica.log.epoch_at(&shared.pool, index).unwrap_or(self.epoch()), index };
+            let ended = if planted::is(planted::common::TIMEOUT_AS_REFUSAL) {
+                Ended::Refused(Refusal::NoQuorum { group: self.config.group, have: 0, need: self.config.write_quorum })
+            } else {
+                Ended::Unknown { id }
+            };
+            shared.outputs.reply(token, ended);
+        }
+        while let Some((read, _)) = self.leader.waiting.take_attached(&mut shared.waiting, |read| read.deadline <= now)
+        {
+            shared.outputs.reply(read.token, Ended::Unknown { id: read.id });
+        }
+        while let Some(key) = self.leader.waiting.table().first_late(now) {
+            self.fail_waiter(shared, key, Cause::Timeout(now));
+        }
+    }
+
+    /// Has a feature forget a key. It replies itself if the outcome depends on its state.
+    fn on_failed(&mut self, shared: &mut Shared, key: WaiterKey, waiter: &Waiter, cause: Cause) -> Reply {
+        match waiter.kind {
+            Kind::Read => self.leader.waiting.reads().forget(key),
+            Kind::Renewal => self.leader.spread.forget(key),
+            Kind::Queued => self.leader.evaluations.forget(key, waiter),
+            Kind::Held => self.leader.coherence.forget(key),
+            Kind::Acks { need, index } => {
+                return self.on_acks_failed(shared, AckPlace::new(need, index, key), waiter, cause);
+            }
+            Kind::Blocked => return self.on_blocked_failed(shared, key, waiter, cause),
+            Kind::QuorumRead => return self.on_quorum_read_failed(shared, key, waiter, cause),
+            Kind::QuorumWrite => return self.on_quorum_write_failed(shared, key, waiter, cause),
+            Kind::Miss => return self.on_miss_failed(shared, key, waiter, cause),
+            // A leader has none.
+            Kind::Orphan => {}
+        }
+        Reply::Default
+    }
+
+    fn timeout_refusal(&self, shared: &Shared, lack: Lack) -> Refusal {
+        let (group, have, need) = (self.config.group, self.leader.reachable(&shared.links), self.config.write_quorum);
+        match lack {
+            Lack::Lease => Refusal::NoLease { group, have, need },
+            Lack::Capacity if have >= need => OVERLOADED,
+            Lack::Capacity | Lack::Quorum => Refusal::NoQuorum { group, have, need },
+        }
+    }
+}
