@@ -86,9 +86,18 @@ impl Leading<'_> {
 
     /// Whether every request has its answer, and all readers agree on the log.
     pub(in crate::group) fn is_drained(&self) -> bool {
+        self.leader.waiting.is_empty() && self.is_log_settled()
+    }
+
+    /// Whether it would be drained without the waiters that closing refuses.
+    pub(super) fn would_drain_at_once(&self) -> bool {
+        let waiting = &self.leader.waiting;
+        self.is_log_settled() && waiting.len() == waiting.table().select(|rules| rules.ends_on_closing).len()
+    }
+
+    fn is_log_settled(&self) -> bool {
         let (leader, last) = (&*self.leader, self.replica.log.last());
         self.replica.commit == last
-            && leader.waiting.is_empty()
             && (self.readers.is_empty() || leader.coherence.through() == last)
             && self.replica.state.proposals().next().is_none()
     }

@@ -53,7 +53,7 @@ impl Group {
     pub(in crate::group) fn log_time_before_handover(&mut self, shared: &mut Shared, now: Instant) {
         let Some(mut leading) = self.leading().filter(|it| !it.leader.is_closing) else { return };
         let (leader, replica) = (&*leading.leader, &*leading.replica);
-        let is_idle = leader.is_serving(replica.commit) && leader.change.is_none() && leading.is_drained();
+        let is_idle = leader.is_serving(replica.commit) && leader.change.is_none() && leading.would_drain_at_once();
         if is_idle && (replica.state.tick().is_some() || replica.state.next_deadline().is_some()) {
             let (slot, tick) = (leading.config.slots.first, Command::new(Op::Tick, b"").head());
             // With a full log, the clock loses what it would in a failover.

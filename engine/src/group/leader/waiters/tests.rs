@@ -3,6 +3,7 @@
 use crate::base::ids::{GroupId, LogIndex, NodeId, Slot};
 use crate::base::slots::slot_of;
 use crate::config::Config;
+use crate::control::balance::Order;
 use crate::group::output::Token;
 use crate::group::{Level, Request};
 use crate::machine::command::{Command, Flags, Op};
@@ -60,6 +61,22 @@ fn the_orphans_of_a_deposed_leader_end_as_unknown_after_timeout_and_panic() {
             let outcome = outcome_of(wait, &[seal, fault], "orphan");
             assert!(outcome.contains("Unknown"), "{outcome}");
         }
+    }
+}
+
+#[test]
+fn waiters_that_a_handover_refuses_do_not_keep_the_leader_from_logging_its_time() {
+    let hand_over: Fault = |cluster| {
+        cluster.settle();
+        let last = cluster.status(A, G).last;
+        cluster.order(&Order::MoveLeader(G, B));
+        cluster.plan();
+        assert_eq!(cluster.status(A, G).last, last.next(), "a tick is appended");
+        cluster.run_for(300);
+    };
+    for wait in [blocked as Wait, miss, acks] {
+        let outcome = outcome_of(wait, &[hand_over], "handover");
+        assert!(outcome.contains("NotLeader"), "{outcome}");
     }
 }
 
