@@ -19,7 +19,7 @@ impl<const KEPT_BYTES: usize> CommandBuffer<KEPT_BYTES> {
     #[inline]
     pub(crate) fn push(&mut self, needed_from: usize, command: &[u8]) {
         let unused = needed_from - self.removed;
-        if unused == self.bytes.len() || unused > KEPT_BYTES.max(self.bytes.len() / 2) {
+        if unused > self.bytes.len() / 2 {
             self.bytes.drain(..unused);
             self.bytes.shrink_to(KEPT_BYTES);
             self.removed = needed_from;
@@ -50,7 +50,7 @@ mod tests {
             let previous = buffer.end() - 2;
             buffer.push(previous, &[number; 2]);
             assert_eq!(buffer.get(previous..buffer.end()), [number - 1, number - 1, number, number]);
-            assert!(buffer.bytes.len() <= 20, "{buffer:?}");
+            assert!(buffer.bytes.capacity() <= 16, "a short queue must not grow and shrink again: {buffer:?}");
         }
     }
 }
