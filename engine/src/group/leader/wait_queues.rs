@@ -1,4 +1,4 @@
-//! Wait queues for blocking lease requests and for blocking reads.
+//! Decides when blocked lease requests and blocked reads run. [`blocking`](super::blocking) performs the decisions.
 //!
 //! The queues are not replicated. When a lease may be free, the leader *calls* the first waiter by appending its
 //! request. If the lease turns out to be taken when that entry is applied, the waiter returns to its old position.
@@ -6,490 +6,414 @@
 //! refused without effect, and are retried at the new leader.
 //!
 //! # Invariants
-//! *Single reply*: a waiter completes exactly once: it is queued, called or gone.
+//! *Single reply*: a request is queued or called, never both. A decision that names a waiter also removes it from its queue.
 //!
 //! # Time and units
-//! The leader's monotonic clock. Each waiter has its own timeout and timer.
+//! The leader's monotonic clock.
 //!
 //! # Bounds
-//! Half of `waiters_max` over all groups. Further requests are refused with `OVERLOAD`.
+//! The [table of waiters](crate::group::waiting) limits the requests and times them out.
 
 mod reservations;
 mod shares;
 
-use core::hash::{Hash, Hasher};
-use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::ids::{LogIndex, Slot};
-use crate::base::planted;
 use crate::base::slots::slot_of;
 use crate::base::time::{Instant, earlier};
-use crate::group::output::{Bottleneck, Ended, Refusal, Token};
-use crate::group::waiting::ReadWaiter;
-use crate::machine::answer::AnswerSink;
+use crate::group::output::Token;
+use crate::group::waiting::{RETRY_AFTER, Waiter, WaiterKey};
 use crate::machine::carried::Carried;
-use crate::machine::collections::waiting::Holder;
-use crate::machine::command::{Change, Command, Op, changes_of};
-use crate::machine::growth::growth_max;
+use crate::machine::command::{Change, Command, Op};
 use crate::machine::leases::lease::{LeaseChange, LeaseNews, LeaseVerb};
-use crate::machine::module::Notice;
+use crate::machine::state::State;
 use crate::storage::log::LogFull;
 use crate::util::id_map::IdMap;
 use crate::util::lazy_box::Empty;
-use crate::util::wheel::TimerId;
-
-use super::NewEntry;
-use super::admission::RETRY_AFTER;
-use super::applying::ANSWER_BYTES_PER_TURN;
-use crate::group::{Leading, Level, Request, Shared, Submitted, Timer};
 use reservations::Reservations;
 
-/// What is waited for.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-enum What {
-    /// That a resource is free.
-    Lease(Slot, Vec<u8>),
-    /// That a module wakes a topic: key and topic.
-    Topic(Slot, Vec<u8>, Vec<u8>),
-}
+pub(super) use reservations::NodeFacts;
+pub(super) use shares::Share;
 
 /// The wait queues of one group's leader.
 #[derive(Debug, Default, Hash)]
 pub(in crate::group) struct WaitQueues {
-    queues: BTreeMap<What, WaitQueue>,
-    /// By number, in the order in which they came.
-    waiters: BTreeMap<u64, Waiter>,
-    /// Called waiters, by the index of their entry.
-    called: IdMap<LogIndex, (u64, Waiter)>,
-    /// Resources that may have become free.
-    freed: Vec<What>,
+    queues: BTreeMap<Awaited, WaitQueue>,
+    /// The queue of each waiter.
+    awaited: BTreeMap<WaiterKey, Awaited>,
+    /// By the index of their entry.
+    called: IdMap<LogIndex, Called>,
+    /// Leases that may have become free.
+    freed: Vec<Awaited>,
     /// When to retry `freed` after the log was full.
     retry_at: Option<Instant>,
-    /// The log had no room for the last one that was called.
+    /// Set if a call has found the log full since the last alarm.
     full: Option<LogFull>,
-    next: u64,
-    pub(super) reservations: Reservations,
+    reservations: Reservations,
 }
 
-/// The queue for one resource or topic. Removed when it is empty.
-#[derive(Debug, Default, Hash)]
-struct WaitQueue {
-    waiting: BTreeSet<u64>,
-    /// Called waiters whose entries are not applied yet: one, plus any repeated requests of the holder.
-    called: usize,
+impl Empty for WaitQueues {
+    const EMPTY: &'static Self = &Self {
+        queues: BTreeMap::new(),
+        awaited: BTreeMap::new(),
+        called: IdMap::new(),
+        freed: Vec::new(),
+        retry_at: None,
+        full: None,
+        reservations: Reservations::EMPTY,
+    };
 }
 
-#[derive(Debug)]
-struct Waiter {
-    what: What,
-    token: Token,
-    deadline: Instant,
-    /// Set while it is queued.
-    timer: Option<TimerId>,
-    command: Vec<u8>,
-    level: Level,
-}
+impl WaitQueues {
+    /// Queues a waiter at its position in the order of arrival.
+    pub(super) fn add(&mut self, key: WaiterKey, awaited: Awaited) {
+        self.queues.entry(awaited.clone()).or_default().waiting.insert(key);
+        self.awaited.insert(key, awaited);
+    }
 
-/// Omits the timer id: the deadline determines behaviour.
-impl Hash for Waiter {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        let Self { what, token, deadline, timer: _, command, level } = self;
-        (what, token, deadline, command, *level as u8).hash(state);
+    /// Removes a waiter from its queue, and returns what it waited for.
+    pub(super) fn remove(&mut self, key: WaiterKey) -> Option<Awaited> {
+        let awaited = self.awaited.remove(&key)?;
+        self.queues.get_mut(&awaited)?.waiting.remove(&key);
+        self.remove_if_unused(&awaited);
+        Some(awaited)
+    }
+
+    /// Whether a new request for a lease must queue. `is_requesters` is `None` while the lease is free.
+    pub(super) fn must_queue(&self, lease: &Awaited, is_requesters: Option<bool>) -> bool {
+        // The holder may have lost its token, and must not queue for its own lease.
+        is_requesters.map_or_else(|| self.queues.contains_key(lease), |is_requesters| !is_requesters)
+    }
+
+    /// Decides on the [first](Self::first) waiter for a lease that may be free. `is_fenced` says whether its sender has
+    /// already been told that the request was not executed.
+    pub(super) fn call_first(&mut self, lease: &Awaited, is_fenced: bool) -> Option<Call> {
+        let key = *self.queues.get(lease).filter(|queue| is_fenced || queue.called == 0)?.waiting.first()?;
+        self.remove(key);
+        Some(if is_fenced { Call::Refuse(key) } else { Call::Append(key) })
+    }
+
+    /// Records that a lease request has been appended at `index`.
+    pub(super) fn on_called(&mut self, index: LogIndex, lease: Awaited, waiter: Waiter) {
+        self.queues.entry(lease.clone()).or_default().called += 1;
+        self.called.insert(index, Called { lease, waiter });
+    }
+
+    /// Queues a waiter again because the log had no room for its request, and schedules a retry.
+    pub(super) fn on_log_full(&mut self, now: Instant, key: WaiterKey, lease: Awaited, full: LogFull) {
+        self.add(key, lease.clone());
+        self.freed.push(lease);
+        (self.retry_at, self.full) = (Some(now.saturating_add(RETRY_AFTER)), Some(full));
+    }
+
+    /// Takes the called request of the entry being applied.
+    pub(super) fn take_called(&mut self, index: LogIndex) -> Option<Called> {
+        if self.called.is_empty() {
+            return None;
+        }
+        let called = self.called.remove(&index)?;
+        self.queues.get_mut(&called.lease).expect("a called waiter has a queue").called -= 1;
+        self.remove_if_unused(&called.lease);
+        Some(called)
+    }
+
+    /// Returns a request that did not get the lease to its old position. `admit` enters it in the table again.
+    pub(super) fn put_back(&mut self, called: Called, admit: impl FnOnce(Waiter) -> WaiterKey) {
+        self.add(admit(called.waiter), called.lease);
+    }
+
+    /// Records an applied change of a lease.
+    pub(super) fn on_lease_changed(&mut self, news: LeaseNews) {
+        let is_freed = matches!(news.what, LeaseChange::Released { .. } | LeaseChange::Expired { .. });
+        let lease = Awaited::Lease(news.slot, news.resource);
+        if is_freed && self.queues.contains_key(&lease) {
+            self.freed.push(lease);
+        }
+    }
+
+    /// Takes the leases whose first waiters are to be called now.
+    #[inline]
+    pub(super) fn take_freed(&mut self, now: Instant) -> Vec<Awaited> {
+        if self.freed.is_empty() || self.retry_at.is_some_and(|at| at > now) {
+            return Vec::new();
+        }
+        self.retry_at = None;
+        core::mem::take(&mut self.freed)
+    }
+
+    /// Returns whether to retry the calls that found the log full. The engine may just have made room, so they do not
+    /// wait for their retry time.
+    pub(super) fn on_alarm(&mut self, now: Instant) -> bool {
+        self.reservations.on_alarm(now);
+        let was_full = self.full.take().is_some();
+        if was_full {
+            self.retry_at = None;
+        }
+        was_full
+    }
+
+    /// Takes the reads of `key` that are blocked on `topic`, or on any topic.
+    pub(super) fn take_woken(&mut self, key: &[u8], topic: Option<&[u8]>) -> Vec<WaiterKey> {
+        if self.is_empty() {
+            return Vec::new();
+        }
+        let first = Awaited::topic(key, topic.unwrap_or_default().to_vec());
+        let queues = self.queues.range(first..).take_while(|(awaited, _)| {
+            matches!(awaited, Awaited::Topic(_, own, name) if own == key && topic.is_none_or(|topic| topic == name))
+        });
+        let woken: Vec<WaiterKey> = queues.flat_map(|(_, queue)| &queue.waiting).copied().collect();
+        for waiter in &woken {
+            self.remove(*waiter);
+        }
+        woken
+    }
+
+    /// Iterates over the topics that reads wait for, of the keys that a change in `slot` may affect.
+    pub(super) fn affected_by<'a>(&'a self, slot: Slot, change: Change<'_>) -> impl Iterator<Item = &'a Awaited> {
+        let (slot, key) = match change {
+            Change::Key(key) => (Some(slot), Some(key)),
+            Change::Slot => (Some(slot), None),
+            Change::Group => (None, None),
+        };
+        let first = Awaited::Topic(slot.unwrap_or(Slot(0)), key.unwrap_or_default().to_vec(), Vec::new());
+        self.queues.range(first..).map(|(awaited, _)| awaited).take_while(move |awaited| {
+            let Awaited::Topic(own, name, _) = awaited else { return false };
+            slot.is_none_or(|slot| slot == *own) && key.is_none_or(|key| key == name)
+        })
+    }
+
+    /// Returns the oldest waiter of a queue.
+    pub(super) fn first(&self, awaited: &Awaited) -> Option<WaiterKey> {
+        self.queues.get(awaited)?.waiting.first().copied()
+    }
+
+    /// Whether no request is queued or called.
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.queues.is_empty()
+    }
+
+    #[inline]
+    pub(super) fn has_reads(&self) -> bool {
+        matches!(self.queues.last_key_value(), Some((Awaited::Topic(..), _)))
+    }
+
+    /// Returns the error of a call that has found the log full since the last alarm.
+    pub(super) fn log_full(&self) -> Option<LogFull> {
+        self.full
+    }
+
+    pub(super) fn next_alarm(&self) -> Option<Instant> {
+        earlier(self.retry_at, self.reservations.next_alarm())
+    }
+
+    #[inline]
+    pub(super) fn reservations(&self) -> &Reservations {
+        &self.reservations
+    }
+
+    pub(super) fn reservations_mut(&mut self) -> &mut Reservations {
+        &mut self.reservations
+    }
+
+    fn remove_if_unused(&mut self, awaited: &Awaited) {
+        if self.queues.get(awaited).is_some_and(|queue| queue.waiting.is_empty() && queue.called == 0) {
+            self.queues.remove(awaited);
+        }
     }
 }
 
-impl Waiter {
-    fn command(&self) -> Command<'_> {
-        Command::decode(&self.command).expect("checked before it waited")
-    }
+/// What the requests of one queue wait for. Topics sort last.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) enum Awaited {
+    /// The lease on this resource becomes free.
+    Lease(Slot, Vec<u8>),
+    /// A module wakes this key and topic.
+    Topic(Slot, Vec<u8>, Vec<u8>),
 }
 
-impl What {
-    fn slot(&self) -> Slot {
+impl Awaited {
+    pub(super) fn topic(key: &[u8], topic: Vec<u8>) -> Self {
+        Self::Topic(slot_of(key), key.to_vec(), topic)
+    }
+
+    pub(super) fn slot(&self) -> Slot {
         match self {
             Self::Lease(slot, _) | Self::Topic(slot, ..) => *slot,
         }
     }
 }
 
-impl Empty for WaitQueues {
-    const EMPTY: &'static Self = &Self {
-        queues: BTreeMap::new(),
-        waiters: BTreeMap::new(),
-        called: IdMap::new(),
-        freed: Vec::new(),
-        retry_at: None,
-        full: None,
-        next: 0,
-        reservations: Reservations::EMPTY,
-    };
+/// The queue for one lease or topic. Removed when it is empty.
+#[derive(Debug, Default, Hash)]
+struct WaitQueue {
+    waiting: BTreeSet<WaiterKey>,
+    /// Called waiters whose entries are not applied yet: one, plus any repeated requests of the holder.
+    called: usize,
 }
 
-impl WaitQueues {
-    /// Returns how many wait, those who were called not included: they wait for their entries as all writes do.
-    pub(in crate::group) fn len(&self) -> usize {
-        self.waiters.len()
-    }
-
-    pub(in crate::group) fn next_alarm(&self) -> Option<Instant> {
-        earlier(self.retry_at, self.reservations.next_alarm())
-    }
-
-    fn number(&mut self) -> u64 {
-        self.next += 1;
-        self.next
-    }
-
-    fn add(&mut self, number: u64, waiter: Waiter) {
-        self.queues.entry(waiter.what.clone()).or_default().waiting.insert(number);
-        self.waiters.insert(number, waiter);
-    }
-
-    /// Removes a waiter from its queue.
-    fn take(&mut self, number: u64) -> Option<Waiter> {
-        let waiter = self.waiters.remove(&number)?;
-        self.queues.get_mut(&waiter.what).expect("a waiter has a queue").waiting.remove(&number);
-        self.tidy(&waiter.what);
-        Some(waiter)
-    }
-
-    fn tidy(&mut self, what: &What) {
-        if self.queues.get(what).is_some_and(|queue| queue.waiting.is_empty() && queue.called == 0) {
-            self.queues.remove(what);
-        }
-    }
-
-    fn first(&self, what: &What) -> Option<u64> {
-        self.queues.get(what)?.waiting.first().copied()
-    }
-
-    fn on_called(&mut self, index: LogIndex, number: u64, waiter: Waiter) {
-        self.queues.entry(waiter.what.clone()).or_default().called += 1;
-        self.called.insert(index, (number, waiter));
-    }
-
-    /// Takes the called waiter of the entry being applied.
-    pub(in crate::group) fn take_called(&mut self, index: LogIndex) -> Option<Called> {
-        if self.called.is_empty() {
-            return None;
-        }
-        let (number, waiter) = self.called.remove(&index)?;
-        self.queues.get_mut(&waiter.what).expect("a called waiter has a queue").called -= 1;
-        self.tidy(&waiter.what);
-        Some(Called { number, waiter })
-    }
-
-    /// Returns a waiter that did not get the lease to its old position.
-    pub(in crate::group) fn put_back(&mut self, called: Called, arm: impl FnOnce(Instant, u64) -> TimerId) {
-        let Called { number, mut waiter } = called;
-        waiter.timer = Some(arm(waiter.deadline, number));
-        self.add(number, waiter);
-    }
-
-    /// Takes all queued waiters.
-    pub(in crate::group) fn drain(&mut self) -> impl Iterator<Item = (Token, Option<TimerId>)> {
-        let Self { waiters, .. } = core::mem::take(self);
-        waiters.into_values().map(|waiter| (waiter.token, waiter.timer))
-    }
+/// What to do with the first waiter for a lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Call {
+    /// Append its request, and report whether the log had room.
+    Append(WaiterKey),
+    /// Refuse it, and go on to the next.
+    Refuse(WaiterKey),
 }
 
-/// A waiter whose lease request has been appended.
-pub(in crate::group) struct Called {
-    number: u64,
+/// An appended lease request. It waits as a plain write; this record only lets it queue again.
+#[derive(Debug, Hash)]
+pub(super) struct Called {
+    lease: Awaited,
     waiter: Waiter,
 }
 
 impl Called {
-    pub(in crate::group) fn is(&self, token: Token) -> bool {
+    pub(super) fn is(&self, token: Token) -> bool {
         self.waiter.token == token
     }
 
-    pub(in crate::group) fn command(&self) -> Command<'_> {
-        self.waiter.command()
+    pub(super) fn command(&self) -> Command<'_> {
+        self.waiter.decoded()
     }
 }
 
 /// Whether a command gives up a lease if its token is right.
-pub(in crate::group) fn gives_up_lease(command: &Command<'_>) -> bool {
+pub(super) fn gives_up_lease(command: &Command<'_>) -> bool {
     let gives_up = |command: &Command<'_>| {
         command.op == Op::Lease && matches!(LeaseVerb::of(command), Some(LeaseVerb::Release | LeaseVerb::Discard))
     };
     command.op == Op::Carry && Carried::read(command).is_some_and(|(_, inner)| gives_up(&inner))
 }
 
-/// Refuses if the wait queues are full.
-fn check_queue_capacity(shared: &Shared) -> Result<(), Refusal> {
-    let has_room = shared.parked_count < shared.settings.waiters_max.div_ceil(2);
-    let refusal = Refusal::Overload { what: Bottleneck::Waiters, retry_after: RETRY_AFTER };
-    if has_room { Ok(()) } else { Err(refusal) }
+/// Whether a change of its key has unblocked a read. Other kinds of reads wake only on a notice from their module.
+pub(super) fn is_unblocked(state: &State, read: &Command<'_>) -> bool {
+    read.is_leaf() && read.is_extension() && state.blocks_on(read).is_none()
 }
 
-impl Leading<'_> {
-    /// Takes a request for a lease that waits until it is free; the log has room for it.
-    #[cold]
-    pub(in crate::group) fn submit_blocking(
-        &mut self,
-        shared: &mut Shared,
-        now: Instant,
-        request: &Request<'_>,
-        command: &Command<'_>,
-    ) -> Result<Submitted, Refusal> {
-        let what = What::Lease(request.slot, command.key.to_vec());
-        // The holder may have lost its token, and must not queue for its own lease.
-        let has_to_wait = match self.replica.state.is_leased_to_requester(request.slot, command) {
-            Some(is_his) => !is_his,
-            None => self.leader.wait_queues.queues.contains_key(&what),
-        };
-        let deadline = now.saturating_add(Duration::from_nanos(command.patience_ns()));
-        let Request { token, command, level, .. } = *request;
-        let waiter = Waiter { what, token, deadline, timer: None, command: command.to_vec(), level };
-        let number = self.leader.wait_queues.number();
-        if has_to_wait {
-            check_queue_capacity(shared)?;
-            self.park(shared, number, waiter);
-        } else if self.call(shared, now, number, waiter).is_err() {
-            return Ok(Submitted::LogFull);
-        }
-        Ok(Submitted::Taken)
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::ids::EntryId;
+    use crate::group::waiting::Kind;
+
+    const NOW: Instant = Instant(100);
+    const FULL: LogFull = LogFull { segments_needed: 1, segments_free: 0 };
+
+    fn key(number: u64) -> WaiterKey {
+        WaiterKey::for_test(number)
     }
 
-    fn park(&mut self, shared: &mut Shared, number: u64, mut waiter: Waiter) {
-        waiter.timer = Some(shared.timers.arm(waiter.deadline, Timer::WaitQueue(self.config.group, number)));
-        self.leader.wait_queues.add(number, waiter);
-        shared.parked_count += 1;
+    fn lease() -> Awaited {
+        Awaited::Lease(Slot(1), b"lock".to_vec())
     }
 
-    /// Appends a waiter's lease request.
-    fn call(
-        &mut self,
-        shared: &mut Shared,
-        now: Instant,
-        number: u64,
-        waiter: Waiter,
-    ) -> Result<(), (Waiter, LogFull)> {
-        let (slot, body) = (waiter.what.slot(), [&waiter.command[..]]);
-        let growth = growth_max(&waiter.command());
-        let entry = NewEntry::command(slot, &body, growth);
-        let id = match self.append_for(shared, now, waiter.token, &entry) {
-            Ok(id) => id,
-            Err(full) => return Err((waiter, full)),
-        };
-        let deadline = now.saturating_add(shared.settings.request_timeout);
-        self.leader.waiting.add_write(id.index, waiter.token, deadline);
-        self.leader.wait_queues.on_called(id.index, number, waiter);
-        shared.waiter_count += 1;
-        Ok(())
+    fn queued(count: u64) -> WaitQueues {
+        let mut queues = WaitQueues::default();
+        (1..=count).for_each(|number| queues.add(key(number), lease()));
+        queues
     }
 
-    /// Calls the first waiter for a resource whose lease the last appended entry ends.
-    pub(in crate::group) fn call_next(&mut self, shared: &mut Shared, now: Instant, slot: Slot, resource: &[u8]) {
-        if !self.leader.wait_queues.queues.is_empty() {
-            self.call_first(shared, now, What::Lease(slot, resource.to_vec()));
-        }
+    /// Expects this waiter to be called, and appends it at the index of the same number.
+    fn call(queues: &mut WaitQueues, number: u64) {
+        assert_eq!(queues.call_first(&lease(), false), Some(Call::Append(key(number))));
+        queues.on_called(LogIndex(number), lease(), Waiter::new(Kind::Blocked, Token(number), NOW));
     }
 
-    fn call_first(&mut self, shared: &mut Shared, now: Instant, what: What) {
-        let (group, queues) = (self.config.group, &mut self.leader.wait_queues);
-        // Their senders have been told that they were not executed.
-        while let Some(number) = queues.first(&what)
-            && shared.serials.is_fenced(group, queues.waiters[&number].token)
-            && let Some(waiter) = queues.take(number)
-        {
-            shared.parked_count -= 1;
-            waiter.timer.map(|timer| shared.timers.cancel(timer));
-            shared.outputs.reply(waiter.token, Ended::Refused(Refusal::NotLeader { group, leader: shared.me.node }));
+    #[test]
+    fn waiters_are_called_one_at_a_time_in_arrival_order() {
+        let mut queues = queued(3);
+        assert_eq!(queues.remove(key(2)), Some(lease()));
+        assert_eq!(queues.remove(key(2)), None);
+        for number in [1, 3] {
+            call(&mut queues, number);
+            assert_eq!(queues.call_first(&lease(), false), None);
+            assert!(queues.take_called(LogIndex(9)).is_none());
+            assert!(queues.take_called(LogIndex(number)).unwrap().is(Token(number)));
         }
-        if queues.queues.get(&what).is_none_or(|queue| queue.called > 0) {
-            return;
-        }
-        let Some((number, mut waiter)) = queues.first(&what).and_then(|number| Some((number, queues.take(number)?)))
-        else {
-            return;
-        };
-        shared.parked_count -= 1;
-        if let Some(timer) = waiter.timer.take() {
-            shared.timers.cancel(timer);
-        }
-        if let Err((waiter, full)) = self.call(shared, now, number, waiter) {
-            self.park(shared, number, waiter);
-            self.leader.wait_queues.freed.push(what);
-            self.leader.wait_queues.retry_at = Some(now.saturating_add(RETRY_AFTER));
-            self.leader.wait_queues.full = Some(full);
-        }
+        assert!(queues.is_empty());
     }
 
-    /// Wakes the requests that the entries applied last have unblocked.
-    pub(in crate::group) fn wake_notified(&mut self, shared: &mut Shared, now: Instant) {
-        for LeaseNews { slot, resource, what } in self.replica.state.take_notifications() {
-            let (is_freed, lease) = (
-                matches!(what, LeaseChange::Released { .. } | LeaseChange::Expired { .. }),
-                What::Lease(slot, resource),
-            );
-            if is_freed && self.leader.wait_queues.queues.contains_key(&lease) {
-                self.leader.wait_queues.freed.push(lease);
+    #[test]
+    fn a_waiter_that_finds_the_lease_taken_keeps_its_position() {
+        let mut queues = queued(2);
+        call(&mut queues, 1);
+        let called = queues.take_called(LogIndex(1)).unwrap();
+        queues.put_back(called, |waiter| key(waiter.token.0));
+        assert_eq!(queues.call_first(&lease(), false), Some(Call::Append(key(1))));
+    }
+
+    #[test]
+    fn only_the_holder_passes_the_queue() {
+        let must_queue =
+            |queues: &WaitQueues| [None, Some(false), Some(true)].map(|it| queues.must_queue(&lease(), it));
+        assert_eq!(must_queue(&queued(0)), [false, true, false]);
+        let mut queues = queued(1);
+        assert_eq!(must_queue(&queues), [true, true, false]);
+        call(&mut queues, 1);
+        assert_eq!(must_queue(&queues), [true, true, false]);
+    }
+
+    #[test]
+    fn a_fenced_waiter_is_refused_even_while_another_is_called() {
+        let mut queues = queued(4);
+        assert_eq!(queues.call_first(&lease(), true), Some(Call::Refuse(key(1))));
+        call(&mut queues, 2);
+        assert_eq!(queues.call_first(&lease(), true), Some(Call::Refuse(key(3))));
+        assert_eq!(queues.first(&lease()), Some(key(4)));
+    }
+
+    #[test]
+    fn a_release_frees_only_a_lease_with_waiters() {
+        let mut queues = queued(1);
+        for resource in [b"lock", b"else"] {
+            let what = LeaseChange::Released { token: EntryId::START, written: 0 };
+            queues.on_lease_changed(LeaseNews { slot: Slot(1), resource: resource.to_vec(), what });
+        }
+        assert_eq!(queues.take_freed(NOW), [lease()]);
+        assert!(queues.take_freed(NOW).is_empty());
+    }
+
+    #[test]
+    fn a_call_that_finds_the_log_full_is_retried_after_a_pause_or_at_an_alarm() {
+        let (mut queues, retry_at) = (queued(2), NOW.saturating_add(RETRY_AFTER));
+        for has_alarm in [false, true] {
+            assert_eq!(queues.call_first(&lease(), false), Some(Call::Append(key(1))));
+            queues.on_log_full(NOW, key(1), lease(), FULL);
+            assert_eq!((queues.next_alarm(), queues.log_full()), (Some(retry_at), Some(FULL)));
+            assert!(queues.take_freed(NOW).is_empty());
+            if has_alarm {
+                assert!(queues.on_alarm(NOW));
             }
+            assert_eq!(queues.take_freed(if has_alarm { NOW } else { retry_at }), [lease()]);
         }
-        for notice in self.replica.state.take_notices() {
-            if let Notice::Wake { key, topic } = notice {
-                self.wake(shared, now, key, topic);
-            }
-        }
+        assert_eq!((queues.next_alarm(), queues.log_full()), (None, None));
+        assert!(!queues.on_alarm(NOW));
     }
 
-    /// Answers the reads that wait for a key, if the applied entries from `first` on have brought what they wait for.
-    #[inline]
-    pub(in crate::group) fn wake_changed(&mut self, shared: &mut Shared, now: Instant, first: LogIndex) {
-        let WaitQueues { queues, waiters, .. } = &*self.leader.wait_queues;
-        if !matches!(queues.last_key_value(), Some((What::Topic(..), _))) {
-            return;
+    /// One lease request, and reads 2 to 6 of three keys in two slots.
+    fn with_reads() -> WaitQueues {
+        let mut queues = queued(1);
+        for (number, name, topic) in [(2, "a", "y"), (3, "a", "x"), (4, "a", "x"), (5, "{a}b", "x"), (6, "c", "x")] {
+            queues.add(key(number), Awaited::topic(name.as_bytes(), topic.into()));
         }
-        let (replica, mut changed) = (&*self.replica, BTreeSet::new());
-        replica.visit_until(&shared.pool, first, replica.applied.index, |entry| {
-            let is_effects = Command::decode(entry.body()).is_ok_and(|command| command.is_internal());
-            if is_effects && planted::is(planted::collections::EFFECTS_WAKE_NO_ONE) {
-                return;
-            }
-            changes_of(entry, |change| {
-                let (slot, key) = match change {
-                    Change::Key(key) => (Some(entry.slot()), Some(key)),
-                    Change::Slot => (Some(entry.slot()), None),
-                    Change::Group => (None, None),
-                };
-                let start = What::Topic(slot.unwrap_or(Slot(0)), key.unwrap_or_default().to_vec(), Vec::new());
-                let is_changed = |what: &&What| {
-                    matches!(what, What::Topic(own, name, _) if slot.is_none_or(|slot| slot == *own) && key.is_none_or(|key| key == name))
-                };
-                changed.extend(queues.range(start..).map(|(what, _)| what).take_while(is_changed));
-            });
-        });
-        let is_ready = |what: &&What| {
-            let first = queues[*what].waiting.first().map(|number| waiters[number].command());
-            first.is_some_and(|read| read.is_leaf() && read.is_extension() && replica.state.blocks_on(&read).is_none())
-        };
-        for what in changed.into_iter().filter(is_ready).cloned().collect::<Vec<_>>() {
-            if let What::Topic(_, key, topic) = what {
-                self.wake(shared, now, key, Some(topic));
-            }
-        }
+        queues
     }
 
-    /// Answers the reads of `key` that are blocked on `topic`, or on any topic.
-    fn wake(&mut self, shared: &mut Shared, now: Instant, key: Vec<u8>, topic: Option<Vec<u8>>) {
-        let queues = &self.leader.wait_queues.queues;
-        if queues.is_empty() {
-            return;
-        }
-        let first = What::Topic(slot_of(&key), key.clone(), topic.clone().unwrap_or_default());
-        let is_woken = |what: &What| matches!(what, What::Topic(_, own, name) if *own == key && topic.as_ref().is_none_or(|topic| topic == name));
-        let woken = queues.range(first..).take_while(|(what, _)| is_woken(what));
-        for number in woken.flat_map(|(_, queue)| &queue.waiting).copied().collect::<Vec<_>>() {
-            let waiter = self.leader.wait_queues.take(number).expect("it is in the line");
-            waiter.timer.map(|timer| shared.timers.cancel(timer));
-            shared.parked_count -= 1;
-            let since = (now, self.leader.log_time(now));
-            if shared.outputs.answer_bytes() <= ANSWER_BYTES_PER_TURN {
-                self.answer_read(shared, since, waiter.token, &waiter.command(), waiter.level);
-                continue;
-            }
-            // The rest are answered over the next turns, like reads that waited for a lease.
-            let (token, is_coherent) = (waiter.token, waiter.level == Level::Coherent);
-            let deadline = now.saturating_add(shared.settings.request_timeout);
-            self.leader.waiting.add_read(ReadWaiter {
-                after: LogIndex(0),
-                token,
-                since,
-                deadline,
-                command: waiter.command,
-                is_coherent,
-                follows_misses: false,
-            });
-            self.leader.has_ready_reads = true;
-            shared.waiter_count += 1;
-        }
+    #[test]
+    fn a_notice_wakes_one_topic_or_all_topics_of_its_key() {
+        assert_eq!(with_reads().take_woken(b"a", None), [3, 4, 2].map(key));
+        let mut queues = with_reads();
+        assert_eq!(queues.take_woken(b"a", Some(b"x")), [3, 4].map(key));
+        assert_eq!(queues.take_woken(b"a", None), [key(2)]);
     }
 
-    /// Blocks a read if its module has no answer yet. Returns whether it did, or has answered or refused it.
-    #[inline]
-    pub(in crate::group) fn park_read(
-        &mut self,
-        shared: &mut Shared,
-        now: Instant,
-        (token, level): (Token, Level),
-        command: &Command<'_>,
-    ) -> bool {
-        if let Some(holder) = Holder::of(command)
-            && self.try_share(shared, now, (token, level), (holder, command))
-        {
-            return true;
-        }
-        let timeout = Duration::from_nanos(command.patience_ns());
-        let Some(topic) = (!timeout.is_zero()).then(|| self.replica.state.blocks_on(command)).flatten() else {
-            return false;
-        };
-        if let Err(refusal) = check_queue_capacity(shared) {
-            shared.outputs.reply(token, Ended::Refused(refusal));
-            return true;
-        }
-        let what = What::Topic(slot_of(command.key), command.key.to_vec(), topic);
-        let mut bytes = Vec::new();
-        // It waits once.
-        Command { time: 0, ..*command }.encode_into(&mut bytes);
-        let (number, deadline) = (self.leader.wait_queues.number(), now.saturating_add(timeout));
-        self.park(shared, number, Waiter { what, token, deadline, timer: None, command: bytes, level });
-        true
-    }
-
-    /// Retries the calls that failed because the log was full.
-    ///
-    /// # Errors
-    /// There is none still: the caller makes some and calls again, or leaves it for a moment.
-    pub(in crate::group) fn call_again(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
-        if let Some(queues) = self.leader.wait_queues.existing_mut() {
-            queues.reservations.on_alarm(now);
-        }
-        if self.leader.wait_queues.full.is_some() {
-            (self.leader.wait_queues.full, self.leader.wait_queues.retry_at) = (None, None);
-            self.call_freed(shared, now);
-        }
-        self.leader.wait_queues.full.map_or(Ok(()), Err)
-    }
-
-    /// Calls the first waiter of each resource that may be free.
-    pub(in crate::group) fn call_freed(&mut self, shared: &mut Shared, now: Instant) {
-        let Some(queues) = self.leader.wait_queues.existing_mut() else { return };
-        if queues.freed.is_empty() || queues.retry_at.is_some_and(|at| at > now) {
-            return;
-        }
-        queues.retry_at = None;
-        for what in core::mem::take(&mut queues.freed) {
-            self.call_first(shared, now, what);
-        }
-    }
-
-    /// Times out a waiter.
-    pub(in crate::group) fn time_out_waiter(&mut self, shared: &mut Shared, now: Instant, number: u64) {
-        let Some(waiter) = self.leader.wait_queues.take(number) else { return };
-        shared.parked_count -= 1;
-        let command = waiter.command();
-        if let What::Lease(slot, _) = waiter.what {
-            let replica = &*self.replica;
-            return shared.outputs.done(waiter.token, |out| {
-                replica.state.refuse_lease(slot, &command, &mut AnswerSink::into(out));
-                replica.applied
-            });
-        }
-        // Answer with the current state, as an ordinary read.
-        let request = Request {
-            token: waiter.token,
-            group: self.config.group,
-            slot: waiter.what.slot(),
-            command: &waiter.command,
-            level: waiter.level,
-            after: LogIndex(0),
-        };
-        if let Err(refusal) = self.submit_read(shared, now, &request, &command) {
-            shared.outputs.reply(waiter.token, Ended::Refused(refusal));
-        }
+    #[test]
+    fn a_change_affects_the_topics_of_its_key_slot_or_group() {
+        let queues = with_reads();
+        assert!(queues.has_reads() && !queued(1).has_reads());
+        let changes = [Change::Key(b"{a}"), Change::Key(b"a"), Change::Slot, Change::Group];
+        assert_eq!(changes.map(|change| queues.affected_by(slot_of(b"a"), change).count()), [0, 2, 3, 4]);
     }
 }
