@@ -107,12 +107,7 @@ impl Listings {
 
     /// Takes the response to a step. Returns the listings that fail because of it.
     #[cold]
-    pub(crate) fn record_step(
-        &mut self,
-        env: &Env,
-        conns: &mut Connections,
-        response: &Response<'_>,
-    ) -> Vec<(Origin, Failed)> {
+    pub(crate) fn record_step(&mut self, conns: &mut Connections, response: &Response<'_>) -> Vec<(Origin, Failed)> {
         self.is_step_in_flight = false;
         let Some(listing) = self.queue.front_mut() else { return Vec::new() };
         let failed = match response {
@@ -125,7 +120,7 @@ impl Listings {
                 return affected.iter().map(|listing| (listing.origin(), failed.clone())).collect();
             }
             Response::Done(_, answer) if listing.record(answer).is_some() => {
-                conns.resp_mut(listing.conn).and_then(|resp| resp.record(env, (listing.sequence, 0), response));
+                conns.resp_mut(listing.conn).and_then(|resp| resp.record(listing.sequence, 0, response, |_| {}));
                 if listing.found.len() <= conns.budget.reply_bytes_max() {
                     return Vec::new();
                 }

@@ -266,7 +266,7 @@ impl Front {
                 self.mailboxes.send(cpu, RecordKind::Frame, |out| frames::encode_response(out, token, response))
             }
             Origin::Listing => {
-                for (origin, failed) in self.listings.record_step(&self.env, &mut self.conns, response) {
+                for (origin, failed) in self.listings.record_step(&mut self.conns, response) {
                     self.deliver(origin, &failed.into());
                 }
             }
