@@ -22,11 +22,7 @@ pub(crate) fn field(reply: &Reply, name: &str) -> Reply {
 }
 
 pub(crate) fn text(reply: &Reply) -> String {
-    match reply {
-        Reply::Bulk(text) => String::from_utf8_lossy(text).into_owned(),
-        Reply::Word(text) => text.clone(),
-        other => panic!("no text: {other:?}"),
-    }
+    reply.text()
 }
 
 pub(crate) fn granted(reply: &Reply) -> String {

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use self::client::{Client, Tally};
+use self::client::{Client, Pipeline, Tally, without_push};
 use self::grammar::Request;
 use crate::admin::{scrape, wait_until_ready};
 use crate::daemons::{Cluster, DEADLINE, Shape, until};
@@ -19,7 +19,7 @@ use crate::database::Database;
 use crate::leases::text;
 use crate::redis_tools::info;
 use crate::relays::Network;
-use crate::resp::Reply;
+use crate::resp::{Reply, Resp, push_request};
 use crate::stopping::ask;
 
 #[test]
@@ -28,10 +28,7 @@ fn three_nodes_answer_every_command_in_any_combination() {
     let is_long = std::env::var_os("QUORATE_MIXED_SECONDS").is_some();
     // With one partition all slots share a group; a long run has the default.
     let cluster = Cluster::start(&Shape::three().partitions(if is_long { 64 } else { 1 }).follow_clients());
-    let mut client = Client::new(&cluster.resp(1), seed(), 0);
-    for requests in one_of_each(&cluster).into_values() {
-        client.send_alone(&requests);
-    }
+    send_each_alone(&cluster, &cluster.resp(1));
     let tally = run_clients(&[1, 2, 3].map(|node| cluster.resp(node)), CONNECTIONS, || ());
     assert_unharmed(&cluster, 3, &tally);
 }
@@ -40,10 +37,7 @@ fn three_nodes_answer_every_command_in_any_combination() {
 fn the_standalone_listener_answers_them_beside_the_base_port() {
     println!("seed {}", seed());
     let cluster = Cluster::start(&Shape::three().standalone().partitions(2).follow_clients());
-    let mut client = Client::new(&cluster.standalone(2), seed(), 0);
-    for requests in one_of_each(&cluster).into_values() {
-        client.send_alone(&requests);
-    }
+    send_each_alone(&cluster, &cluster.standalone(2));
     let tally = run_clients(&[cluster.standalone(1), cluster.standalone(2) + "/12", cluster.resp(3)], 2, || ());
     assert_unharmed(&cluster, 3, &tally);
 }
@@ -154,6 +148,36 @@ fn overfill(cluster: &Cluster, node: u16) {
     });
 }
 
+/// Sends each command on a connection of its own.
+fn send_each_alone(cluster: &Cluster, address: &str) {
+    let mut client = Client::new(seed(), 0, "0");
+    for requests in one_of_each(cluster).into_values() {
+        let mut resp = Resp::connect(address);
+        resp.ask(&["HELLO", "3"]);
+        exchange(&mut resp, &Pipeline::last(requests), &mut client);
+    }
+}
+
+/// Sends random pipelines on a new connection.
+fn run_connection(client: &mut Client, address: &str) {
+    let mut resp = Resp::connect(address);
+    client.begin_connection();
+    while exchange(&mut resp, &client.next_pipeline(), client) {}
+}
+
+/// Sends a pipeline and checks its replies. Returns whether the connection is still open.
+fn exchange(resp: &mut Resp, pipeline: &Pipeline, client: &mut Client) -> bool {
+    resp.send_bytes(&pipeline.encode());
+    let mut replies = Vec::new();
+    while !pipeline.is_answered(&replies)
+        && let Ok(reply) = resp.try_receive()
+    {
+        replies.extend(without_push(reply));
+    }
+    client.check(pipeline, &replies);
+    pipeline.is_answered(&replies)
+}
+
 /// Returns a draw for each command that a node lists.
 fn one_of_each(cluster: &Cluster) -> BTreeMap<String, Vec<Request>> {
     let Reply::Array(listed) = ask(cluster, 1, "COMMAND LIST") else { panic!("COMMAND LIST gives an array") };
@@ -177,7 +201,8 @@ fn one_of_each(cluster: &Cluster) -> BTreeMap<String, Vec<Request>> {
     drawn
 }
 
-/// Runs two clients at each address, until `meanwhile` has returned. Each opens at least this many connections.
+/// Runs two clients at each address, until `meanwhile` has returned. Each opens at least this many connections. As in a URL, an
+/// address may end with `/` and a database.
 fn run_clients(addresses: &[String], connections: u32, meanwhile: impl FnOnce()) -> Tally {
     let end = Instant::now() + Duration::from_secs(number("QUORATE_MIXED_SECONDS").unwrap_or(0));
     // The deadline ends the clients if `meanwhile` panics.
@@ -185,9 +210,12 @@ fn run_clients(addresses: &[String], connections: u32, meanwhile: impl FnOnce())
     let is_needed = move || Instant::now() < if is_over.load(Ordering::Relaxed) { end } else { end.max(deadline) };
     thread::scope(|scope| {
         let run = |(address, index): (&String, u64)| {
-            let mut client = Client::new(address, seed(), index);
+            let (address, database) = address.split_once('/').unwrap_or((address, "0"));
+            let (mut client, address) = (Client::new(seed(), index, database), address.to_owned());
             scope.spawn(move || {
-                (0..).take_while(|count| *count < connections || is_needed()).for_each(|_| client.run_connection());
+                (0..)
+                    .take_while(|count| *count < connections || is_needed())
+                    .for_each(|_| run_connection(&mut client, &address));
                 client.into_tally()
             })
         };

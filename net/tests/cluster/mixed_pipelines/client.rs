@@ -1,123 +1,151 @@
-//! One client of the mixed pipelines, and the checks of its replies.
+//! One client of the mixed pipelines, and the checks of its replies. It has no I/O, so the tests of simulated nodes use it too.
 //!
-//! Between its random requests it increments a counter of its own, which shows a reply out of order, and a write that is lost or
-//! applied twice.
+//! Between its random requests it increments and reads a counter of its own. That shows a reply out of order, a write that is lost or
+//! applied twice, and a write that overtakes a read.
 
 use std::collections::BTreeMap;
 
 use fastrand::Rng;
 
 use super::grammar::{Grammar, Request};
-use crate::leases::text;
-use crate::resp::{Reply, Resp, push_request};
+use super::{Reply, push_request};
 
 #[derive(Debug)]
 pub(super) struct Client {
-    address: String,
     grammar: Grammar,
     rng: Rng,
+    /// The hash tag that the current connection prefers, and how many pipelines it has sent.
+    tag: &'static str,
+    pipeline_count: u32,
     counter: Counter,
     tally: Tally,
 }
 
 impl Client {
-    /// As in a URL, the address may end with `/` and a database.
-    pub(super) fn new(address: &str, seed: u64, index: u64) -> Self {
-        let (address, database) = address.split_once('/').unwrap_or((address, "0"));
+    pub(super) fn new(seed: u64, index: u64, database: &str) -> Self {
         let mut rng = Rng::with_seed(seed << 8 | index);
-        let counter = Counter { key: format!("{{a}}count:{index}"), last: 0, unknown_count: 0 };
+        let counter = Counter { key: format!("{COUNTER_PREFIX}{index}"), last: 0, unknown_count: 0 };
         let mut grammar = grammar(rng.u64(..));
         grammar.set("database", database);
-        Self { address: address.to_owned(), grammar, rng, counter, tally: Tally::default() }
+        Self { grammar, rng, tag: TAGS[0], pipeline_count: 0, counter, tally: Tally::default() }
     }
 
-    /// Sends random pipelines on a new connection.
-    pub(super) fn run_connection(&mut self) {
-        let own = TAGS[self.rng.usize(..TAGS.len())];
-        let (mut resp, first) = (Resp::connect(&self.address), self.grammar.draw("first", own));
-        self.exchange(&mut resp, &first);
-        for _ in 0..PIPELINES {
-            let mut requests = Vec::new();
-            for _ in 0..self.rng.usize(1..=STEPS_MAX) {
-                let tag = if self.rng.bool() { own } else { TAGS[self.rng.usize(..TAGS.len())] };
-                requests.extend(self.grammar.draw("step", tag));
-                requests.extend((self.rng.u8(..4) == 0).then(|| vec!["INCR".to_owned(), self.counter.key.clone()]));
-            }
-            self.exchange(&mut resp, &requests);
-        }
-        let last = self.grammar.draw("last", own);
-        self.finish(resp, &last);
+    pub(super) fn begin_connection(&mut self) {
+        (self.tag, self.pipeline_count) = (TAGS[self.rng.usize(..TAGS.len())], 0);
     }
 
-    pub(super) fn send_alone(&mut self, requests: &[Request]) {
-        let mut resp = Resp::connect(&self.address);
-        resp.ask(&["HELLO", "3"]);
-        self.finish(resp, requests);
-    }
-
-    pub(super) fn into_tally(self) -> Tally {
-        self.tally
-    }
-
-    fn exchange(&mut self, resp: &mut Resp, requests: &[Request]) {
-        self.send(resp, requests, &["ECHO", "end"]);
-        let mut next = || loop {
-            match resp.try_receive().unwrap_or_else(|_| panic!("{} closed the connection: {requests:?}", self.address))
-            {
-                Reply::Push(_) => {}
-                Reply::Attributed(_, reply) if matches!(*reply, Reply::Push(_)) => {}
-                Reply::Attributed(_, reply) => break *reply,
-                reply => break reply,
-            }
+    /// Draws the next pipeline of the current connection.
+    pub(super) fn next_pipeline(&mut self) -> Pipeline {
+        let pipeline = match self.pipeline_count {
+            0 => Pipeline { requests: self.grammar.draw("first", self.tag), is_last: false },
+            1..=PIPELINES => Pipeline { requests: self.draw_steps(), is_last: false },
+            _ => Pipeline::last(self.grammar.draw("last", self.tag)),
         };
-        let replies: Vec<Reply> = requests.iter().map(|_| next()).collect();
-        assert_eq!(next(), Reply::bulk("end"), "{:?}", requests.iter().zip(&replies).collect::<Vec<_>>());
-        for (request, reply) in requests.iter().zip(&replies) {
+        self.pipeline_count += 1;
+        self.tally.flush_count +=
+            pipeline.requests.iter().filter(|request| request[0].starts_with("FLUSH")).count() as u64;
+        pipeline
+    }
+
+    /// Checks the replies to a pipeline, once it is answered or its connection has ended.
+    pub(super) fn check(&mut self, pipeline: &Pipeline, replies: &[Reply]) {
+        let is_complete = replies.get(pipeline.requests.len()..) == Some(&[Reply::bulk("end")]);
+        assert!(pipeline.is_last || is_complete, "not one reply for each request: {pipeline:?} got {replies:?}");
+        self.check_interrupted(pipeline, replies);
+    }
+
+    /// As [`Client::check`], but requests at the end may be unanswered, and may still take effect.
+    pub(super) fn check_interrupted(&mut self, Pipeline { requests, is_last }: &Pipeline, replies: &[Reply]) {
+        if *is_last {
+            return replies.iter().for_each(|reply| assert_understood(requests, reply));
+        }
+        let unknown = Reply::Error("UNKNOWN".into());
+        for (request, reply) in requests.iter().zip(replies.iter().chain(std::iter::repeat(&unknown))) {
             self.tally.record(request, reply);
-            if request.get(1) == Some(&self.counter.key) {
+            if *request == ["INCR", &self.counter.key] {
                 self.tally.unknown_increments += u64::from(reply.is_error("UNKNOWN"));
                 self.tally.reset_count += self.counter.record(reply);
+            } else if *request == ["GET", &self.counter.key] {
+                self.counter.check_read(reply);
             } else if !matches!(reply, Reply::Error(_)) && *reply != Reply::Word("QUEUED".into()) {
                 self.learn(request, reply);
             }
         }
     }
 
-    /// Sends requests that may not get one reply each, and reads until the connection ends.
-    fn finish(&mut self, mut resp: Resp, requests: &[Request]) {
-        self.send(&mut resp, requests, &["QUIT"]);
-        while let Ok(reply) = resp.try_receive() {
-            assert_understood(&requests, &reply);
-        }
+    pub(super) fn into_tally(self) -> Tally {
+        self.tally
     }
 
-    fn send(&mut self, resp: &mut Resp, requests: &[Request], end: &[&str]) {
-        let mut bytes = Vec::new();
-        for request in requests {
-            self.tally.flush_count += u64::from(request[0].starts_with("FLUSH"));
-            push_request(&mut bytes, &request.iter().map(String::as_str).collect::<Vec<_>>());
+    fn draw_steps(&mut self) -> Vec<Request> {
+        let mut requests = Vec::new();
+        for _ in 0..self.rng.usize(1..=STEPS_MAX) {
+            let tag = if self.rng.bool() { self.tag } else { TAGS[self.rng.usize(..TAGS.len())] };
+            requests.extend(self.grammar.draw("step", tag));
+            let on_counter: &[&str] = match self.rng.u8(..8) {
+                0 => &["INCR"],
+                1 => &["GET", "INCR"],
+                _ => &[],
+            };
+            requests.extend(on_counter.iter().map(|&name| vec![name.to_owned(), self.counter.key.clone()]));
         }
-        push_request(&mut bytes, end);
-        resp.send_bytes(&bytes);
+        requests
     }
 
     /// Keeps what later requests refer to.
     fn learn(&mut self, request: &Request, reply: &Reply) {
-        let field = |name| reply.field(name).map(text).unwrap_or_default();
+        let field = |name| reply.field(name).map(Reply::text).unwrap_or_default();
         match (&*request[0], request.get(1).map(String::as_str)) {
-            ("SCRIPT", Some("LOAD")) => self.grammar.set("digest", &text(reply)),
-            ("REQUEST.SESSION", _) => self.grammar.set("session", &text(reply)),
+            ("SCRIPT", Some("LOAD")) => self.grammar.set("digest", &reply.text()),
+            ("REQUEST.SESSION", _) => self.grammar.set("session", &reply.text()),
             ("LEASE.GRANT", _) => self.grammar.set("token", &field("token")),
             ("FEED.READ", _) => self.grammar.set("cursor", &field("next")),
             ("VV.GET", Some(key)) if key.ends_with("}v") => self.grammar.set("context", &field("context")),
             ("PARTITION", Some("OF")) if request.len() == 4 => {
-                let place: serde_json::Value = serde_json::from_str(&text(reply)).expect("it is JSON");
+                let place: serde_json::Value = serde_json::from_str(&reply.text()).expect("it is JSON");
                 let group = place["group"].as_u64().unwrap_or_else(|| panic!("no group in {place}"));
                 self.grammar.set("group", &group.to_string());
                 self.grammar.set("neighbor", &(group + 1).to_string());
             }
             _ => {}
         }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Pipeline {
+    requests: Vec<Request>,
+    is_last: bool,
+}
+
+impl Pipeline {
+    /// Makes a pipeline that ends its connection. Its requests need not get one reply each.
+    pub(super) fn last(requests: Vec<Request>) -> Self {
+        Self { requests, is_last: true }
+    }
+
+    /// Returns the requests, followed by one that marks the end.
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        for request in &self.requests {
+            push_request(&mut bytes, &request.iter().map(String::as_str).collect::<Vec<_>>());
+        }
+        push_request(&mut bytes, if self.is_last { &["QUIT"] } else { &["ECHO", "end"] });
+        bytes
+    }
+
+    /// Whether the next pipeline can follow. After the last one, the caller reads until the connection ends.
+    pub(super) fn is_answered(&self, replies: &[Reply]) -> bool {
+        !self.is_last && replies.len() > self.requests.len()
+    }
+}
+
+/// Returns a reply without its attributes, or `None` if it is a push message.
+pub(super) fn without_push(reply: Reply) -> Option<Reply> {
+    match reply {
+        Reply::Push(_) => None,
+        Reply::Attributed(_, reply) => without_push(*reply),
+        reply => Some(reply),
     }
 }
 
@@ -149,6 +177,14 @@ struct Counter {
 }
 
 impl Counter {
+    /// Checks that a read has seen no later increment. A flush may explain any lower value.
+    fn check_read(&self, reply: &Reply) {
+        if let Reply::Bulk(_) = reply {
+            let value: i64 = reply.text().parse().expect("the counter is a number");
+            assert!(value <= self.last + self.unknown_count, "{self:?} was read as {value}");
+        }
+    }
+
     /// Checks the reply to an increment. Returns 1 if only a flush explains it.
     fn record(&mut self, reply: &Reply) -> u64 {
         let Reply::Int(value) = *reply else {
@@ -210,6 +246,7 @@ impl Tally {
     }
 }
 
+pub(super) const COUNTER_PREFIX: &str = "{a}count:";
 const TAGS: [&str; 3] = ["a", "b", "c"];
 /// On one connection.
 const PIPELINES: u32 = 10;
