@@ -11,6 +11,8 @@
 //! # Threads
 //! Both can be called from any thread, and cost one vDSO call of about 26 ns.
 
+use std::cell::Cell;
+
 use nix::time::{ClockId, clock_gettime};
 use quorate_engine::time::Instant;
 
@@ -20,6 +22,12 @@ const MONOTONIC: ClockId = ClockId::CLOCK_BOOTTIME;
 const MONOTONIC: ClockId = ClockId::CLOCK_MONOTONIC;
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
+/// How far a simulated wall clock is ahead of the monotonic one.
+const SIMULATED_EPOCH_NS: u64 = 1_800_000_000 * NANOS_PER_SECOND;
+
+thread_local! {
+    static SIMULATED: Cell<Option<Instant>> = const { Cell::new(None) };
+}
 
 /// Reads the monotonic clock. Call it after the bytes it is to be compared with were received, never before.
 #[must_use]
@@ -48,7 +56,16 @@ pub fn thread_time() -> std::time::Duration {
     std::time::Duration::from_nanos(read_ns(ClockId::CLOCK_THREAD_CPUTIME_ID))
 }
 
+/// Makes all clocks of the calling thread stand at `now`. `None` restores those of the operating system.
+#[doc(hidden)]
+pub fn simulate(now: Option<Instant>) {
+    SIMULATED.set(now);
+}
+
 fn read_ns(clock: ClockId) -> u64 {
+    if let Some(Instant(now)) = SIMULATED.get() {
+        return if clock == ClockId::CLOCK_REALTIME { now.saturating_add(SIMULATED_EPOCH_NS) } else { now };
+    }
     let time = clock_gettime(clock).expect("the clock exists on every system this is compiled for");
     let seconds = u64::try_from(time.tv_sec()).unwrap_or(0);
     let nanos = u64::try_from(time.tv_nsec()).unwrap_or(0);

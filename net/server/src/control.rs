@@ -155,18 +155,32 @@ impl Control {
 
     fn serve(&mut self, transport: &mut AnyTransport) {
         while !self.env.shared.exchange.is_closed() {
-            self.env.now = clock::now();
-            self.tick();
-            self.topology.tick(&self.env, &mut self.net, self.membership.members(), transport);
-            let mut wait = Wait::Until(Some(self.wake_at()));
-            if self.core.voter().is_some_and(Core::has_backlog) {
+            let mut wait = Wait::Until(Some(self.begin_turn(Some(transport))));
+            if self.has_backlog() {
                 wait = Wait::No;
                 transport.turn(self, wait);
-                self.core.drive(&self.env, &mut self.net, |core| core.handle_backlog(clock::now()));
-                self.perform();
+                self.handle_backlog();
             }
             transport.turn(self, wait);
         }
+    }
+
+    /// Does the work that is due, and returns when more will be. A simulated node has no `transport` whose sockets it could watch.
+    pub(crate) fn begin_turn(&mut self, transport: Option<&AnyTransport>) -> Instant {
+        self.env.now = clock::now();
+        self.tick();
+        self.topology.tick(&self.env, &mut self.net, self.membership.members(), transport);
+        self.wake_at()
+    }
+
+    /// Whether the core has deferred work so that heartbeats can go first.
+    pub(crate) fn has_backlog(&self) -> bool {
+        self.core.voter().is_some_and(Core::has_backlog)
+    }
+
+    pub(crate) fn handle_backlog(&mut self) {
+        self.core.drive(&self.env, &mut self.net, |core| core.handle_backlog(clock::now()));
+        self.perform();
     }
 
     /// After a failure, nothing may leave this thread: it may depend on a write that has failed.

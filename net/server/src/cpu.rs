@@ -75,6 +75,8 @@ use requests::{native, reads, resp};
 use saving::Wal;
 use sink::Database;
 
+#[cfg(test)]
+pub(crate) use connections::resp::gates::Gate;
 pub(crate) use front::CLIENT_LOAD;
 pub(crate) use peers::links::Link;
 pub(crate) use subscriptions::core_events::flat as flat_event;

@@ -9,6 +9,8 @@ mod handover;
 mod listeners;
 mod pending;
 mod saving;
+#[doc(hidden)]
+pub mod simulation;
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
@@ -411,9 +413,9 @@ impl Node {
     pub fn stop(mut self) {
         self.shared.stop.begin();
         let has_failed = self.shared.termination.failure().is_some();
-        let is_handed_over = !has_failed && handover::run(&self.facts, &self.shared);
+        let is_handed_over = !has_failed && handover::run(&self.facts, &self.shared, &std::thread::sleep);
         if !has_failed {
-            grace::run(&self.facts, &self.shared, is_handed_over);
+            grace::run(&self.facts, &self.shared, is_handed_over, &std::thread::sleep);
         }
         if saving::is_due(&self.facts, &self.shared) {
             // Before the ports are free for the next process. A failure is reported when it saves.
@@ -586,11 +588,22 @@ fn open_control(
             .bind(|| transport.listen(&address, ListenOptions { remote: Remote::Node, ..ListenOptions::default() }));
         listener.map_err(|source| StartError::Listen { address: address.to_string(), key: "listen.peer", source })?;
     }
+    let _ = shared.exchange.waker.set(transport.waker());
     // After binding all listeners, so that a port conflict leaves nothing on disk.
+    Ok((load_control(facts, shared, (birth, saved), nonce, Outbox::new(&settings))?, transport))
+}
+
+/// Builds the state of the control thread from the node's files, which it creates if necessary.
+fn load_control(
+    facts: Arc<Facts>,
+    shared: Arc<Shared>,
+    (birth, saved): (Birth, Option<Found>),
+    nonce: u64,
+    outbox: Outbox,
+) -> Result<Control, StartError> {
     let record = load_record(&facts, birth)?;
     let voters = record.as_ref().map(|record| &record.cluster.directory.voters[..]);
     let core = open_core(&facts, birth, voters)?;
     let registration = Registration::new(nonce, saved)?;
-    let _ = shared.exchange.waker.set(transport.waker());
-    Ok((Control::new(facts, shared, core, (registration, record), Outbox::new(&settings)), transport))
+    Ok(Control::new(facts, shared, core, (registration, record), outbox))
 }

@@ -62,9 +62,9 @@ impl TopologyFeed {
         self.monitor.wake_at()
     }
 
-    pub(super) fn tick(&mut self, env: &Env, net: &mut Network, members: &Members, transport: &AnyTransport) {
+    pub(super) fn tick(&mut self, env: &Env, net: &mut Network, members: &Members, transport: Option<&AnyTransport>) {
         if self.watchdog.is_due(env.now) {
-            let sockets = net.conns().filter_map(|conn| Some((conn, transport.socket(conn)?)));
+            let sockets = net.conns().filter_map(|conn| Some((conn, transport?.socket(conn)?)));
             for conn in self.watchdog.review(env.now, env.shared.network.longest_round_trip(), sockets) {
                 net.outbox().close(conn, Close::Now);
             }
@@ -82,10 +82,10 @@ impl TopologyFeed {
         }
     }
 
-    fn end_interval(&mut self, env: &Env, net: &mut Network, members: &Members, transport: &AnyTransport) {
+    fn end_interval(&mut self, env: &Env, net: &mut Network, members: &Members, transport: Option<&AnyTransport>) {
         self.monitor.set_nodes(members.nodes().map(|(node, _)| node));
         for (node, _) in members.nodes() {
-            let socket = net.conn_to(node).and_then(|conn| transport.socket(conn));
+            let socket = net.conn_to(node).and_then(|conn| transport?.socket(conn));
             if let Some(round_trip) = socket.and_then(shortest_round_trip) {
                 self.monitor.record_handshake(node, round_trip);
             }

@@ -37,6 +37,7 @@ use thiserror::Error;
 mod address;
 mod buffer;
 mod layer;
+pub(crate) mod memory;
 mod mio;
 mod outbox;
 mod pending;

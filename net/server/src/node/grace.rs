@@ -3,13 +3,14 @@
 //! For `node.stop_grace` the node forwards their requests and redirects cluster clients, while load balancers notice its failing
 //! health checks. Then it closes each connection between two requests. Each stage ends as soon as no client needs it.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::Shared;
 use super::facts::Facts;
-use super::handover::{groups, take_census};
+use super::handover::{Sleep, groups, take_census};
 use crate::context::census::{Census, Leadership};
 use crate::context::stage::Stage;
+use crate::io::clock;
 
 /// Limit of the wait for redirected clients to fetch the slot map.
 const REDISCOVERY_MAX: Duration = Duration::from_secs(1);
@@ -19,12 +20,12 @@ const CLOSING_MAX: Duration = Duration::from_secs(2);
 const CENSUS_MAX: Duration = Duration::from_secs(2);
 
 /// `is_handed_over`: the node leads no group. Otherwise its clients have nowhere to go, and there is no grace period.
-pub(super) fn run(facts: &Facts, shared: &Shared, is_handed_over: bool) {
+pub(super) fn run(facts: &Facts, shared: &Shared, is_handed_over: bool, sleep: Sleep<'_>) {
     let stay = |stage: Stage, limit: Duration, is_useful: &dyn Fn(&[Census]) -> bool| {
         shared.stop.enter(stage);
-        let until = Instant::now() + limit;
-        while Instant::now() < until && shared.termination.failure().is_none() {
-            let census = take_census(facts, shared, Instant::now() + CENSUS_MAX).unwrap_or_default();
+        let until = clock::now().saturating_add(limit);
+        while clock::now() < until && shared.termination.failure().is_none() {
+            let census = take_census(facts, shared, sleep, clock::now().saturating_add(CENSUS_MAX)).unwrap_or_default();
             if !census.iter().any(|cpu| cpu.awaits_clients) || !is_useful(&census) {
                 break;
             }

@@ -11,16 +11,17 @@
 //!
 //! Only availability depends on this: an unfinished handover ends as an ordinary failover.
 
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_engine::control::timing::Timing;
 use quorate_engine::ids::{CpuId, GroupId};
+use quorate_engine::time::Instant;
 
 use super::Shared;
 use super::facts::Facts;
 use crate::context::census::{Census, GroupCensus, Leadership};
 use crate::context::stage::Stage;
+use crate::io::clock;
 
 /// Limit of the whole handover: half of the 10 s that Docker allows before SIGKILL.
 const HANDOVER_MAX: Duration = Duration::from_secs(5);
@@ -34,10 +35,13 @@ const ROUND_TRIP_MAX: Duration = Duration::from_millis(400);
 const PROPAGATION: Duration = Duration::from_millis(100);
 const POLL_EVERY: Duration = Duration::from_millis(5);
 
+/// Lets time pass. The daemon sleeps, and a simulation runs its nodes.
+pub(super) type Sleep<'a> = &'a dyn Fn(Duration);
+
 /// Returns when no more groups can be handed over, or after [`HANDOVER_MAX`]; `true` if the cluster goes on without this node.
-pub(super) fn run(facts: &Facts, shared: &Shared) -> bool {
+pub(super) fn run(facts: &Facts, shared: &Shared, sleep: Sleep<'_>) -> bool {
     let round_trip = Timing::of(&shared.network.topology()).round_trip().min(ROUND_TRIP_MAX);
-    let left = Handover { facts, shared, round_trip, deadline: Instant::now() + HANDOVER_MAX }.run();
+    let left = Handover { facts, shared, sleep, round_trip, deadline: clock::now().saturating_add(HANDOVER_MAX) }.run();
     match (left, crate::wal::obstacle(facts, shared)) {
         (Some(0), _) => tracing::info!("handover complete: this node leads no group"),
         (Some(groups), None) => {
@@ -58,6 +62,7 @@ pub(super) fn run(facts: &Facts, shared: &Shared) -> bool {
 struct Handover<'a> {
     facts: &'a Facts,
     shared: &'a Shared,
+    sleep: Sleep<'a>,
     round_trip: Duration,
     deadline: Instant,
 }
@@ -69,7 +74,7 @@ impl Handover<'_> {
         self.decline(&census, |group| !group.is_led_here);
         let has_work = groups(&census).any(|group| self.can_move(group));
         if has_work {
-            sleep(PROPAGATION + self.round_trip);
+            (self.sleep)(PROPAGATION + self.round_trip);
             self.quiesce()?;
         }
         loop {
@@ -78,7 +83,7 @@ impl Handover<'_> {
             if !groups(&census).any(|group| self.can_move(group) || self.is_arriving(group)) {
                 if has_work {
                     self.shared.stop.enter(Stage::Forwarding);
-                    sleep(PROPAGATION + self.round_trip);
+                    (self.sleep)(PROPAGATION + self.round_trip);
                 }
                 return Some(groups(&census).filter(|group| group.is_led_here).count());
             }
@@ -87,8 +92,8 @@ impl Handover<'_> {
 
     fn quiesce(&self) -> Option<()> {
         self.shared.stop.enter(Stage::HandingOver);
-        let until = Instant::now() + QUIESCE_MAX + self.round_trip * QUIESCE_ROUND_TRIPS;
-        while !self.census()?.iter().all(|cpu| cpu.is_quiesced) && Instant::now() < until {}
+        let until = clock::now().saturating_add(QUIESCE_MAX + self.round_trip * QUIESCE_ROUND_TRIPS);
+        while !self.census()?.iter().all(|cpu| cpu.is_quiesced) && clock::now() < until {}
         Some(())
     }
 
@@ -114,17 +119,17 @@ impl Handover<'_> {
     }
 
     fn census(&self) -> Option<Vec<Census>> {
-        take_census(self.facts, self.shared, self.deadline)
+        take_census(self.facts, self.shared, self.sleep, self.deadline)
     }
 }
 
 /// Polls all CPUs; takes at least [`POLL_EVERY`]. Returns `None` at the deadline.
-pub(super) fn take_census(facts: &Facts, shared: &Shared, deadline: Instant) -> Option<Vec<Census>> {
+pub(super) fn take_census(facts: &Facts, shared: &Shared, sleep: Sleep<'_>, deadline: Instant) -> Option<Vec<Census>> {
     let cpus = (0..facts.cpu_count).map(CpuId);
     let mut pending: Vec<_> = cpus.map(|cpu| shared.exchange.request_census(cpu)).collect();
     let mut census = Vec::new();
     while !pending.is_empty() {
-        if Instant::now() >= deadline {
+        if clock::now() >= deadline {
             return None;
         }
         sleep(POLL_EVERY);

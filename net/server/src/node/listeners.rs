@@ -100,7 +100,7 @@ fn base_port_sharing(facts: &Facts) -> PortSharing {
     if facts.cpu_count == 1 { PortSharing::Exclusive } else { PortSharing::Shared }
 }
 
-fn transport_settings(settings: &Settings) -> TransportSettings {
+pub(super) fn transport_settings(settings: &Settings) -> TransportSettings {
     let clients = u32::try_from(settings.limits().clients_len_max).unwrap_or(u32::MAX);
     let output = settings.limits().output_bytes_max;
     let default = TransportSettings::default();

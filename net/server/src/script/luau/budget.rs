@@ -5,13 +5,14 @@
 //! system call, so the monotonic clock decides when to look, and a script that ends within one [`SLICE_TIME`] never does.
 
 use std::cell::{Cell, RefCell};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use mlua::{Error, Result};
-use nix::time::{ClockId, clock_gettime};
 use quorate_engine::machine::extension::evaluation::Abort;
+use quorate_engine::time::Instant;
 
 use super::{MEMORY_BYTES_MAX, SLICE_TIME};
+use crate::io::clock;
 
 /// Steps between two readings of the clock, as long as steps are short.
 const STRIDE: u32 = 16;
@@ -39,7 +40,7 @@ impl Budget {
         self.limit.set(limit);
         self.used.set(SLICE_TIME);
         self.is_sliced.set(is_sliced);
-        self.due.set(Some(Instant::now() + SLICE_TIME.min(limit)));
+        self.due.set(Some(clock::now().saturating_add(SLICE_TIME.min(limit))));
         self.baseline.take();
         self.stride.set(STRIDE);
         self.steps_left.set(STRIDE);
@@ -64,8 +65,9 @@ impl Budget {
     }
 
     pub(super) fn resume(&self) {
-        self.baseline.set(Some(thread_cpu_time()));
-        self.due.set(Some(Instant::now() + SLICE_TIME.min(self.limit.get().saturating_sub(self.used.get()))));
+        self.baseline.set(Some(clock::thread_time()));
+        self.due
+            .set(Some(clock::now().saturating_add(SLICE_TIME.min(self.limit.get().saturating_sub(self.used.get())))));
     }
 
     /// Accounts for a short piece of work.
@@ -82,7 +84,7 @@ impl Budget {
             return Err(aborted());
         }
         self.steps_left.set(self.stride.get());
-        let now = Instant::now();
+        let now = clock::now();
         if self.due.get().is_none_or(|due| now < due) {
             return Ok(());
         }
@@ -91,7 +93,7 @@ impl Budget {
         self.expect_long_steps();
         if used < limit {
             self.is_slice_over.set(self.is_sliced.get());
-            self.due.set(Some(now + limit.saturating_sub(used)));
+            self.due.set(Some(now.saturating_add(limit.saturating_sub(used))));
             return Ok(());
         }
         Err(self.abort(Abort(format!(
@@ -121,7 +123,7 @@ impl Budget {
 
     /// Returns the CPU time of all slices.
     fn measure(&self) -> Duration {
-        let cpu_time = thread_cpu_time();
+        let cpu_time = clock::thread_time();
         let baseline = self.baseline.get().unwrap_or(cpu_time);
         self.baseline.set(Some(baseline));
         self.used.get() + cpu_time.saturating_sub(baseline)
@@ -140,8 +142,4 @@ pub(super) fn out_of_memory() -> Abort {
 
 fn aborted() -> Error {
     Error::runtime("the script was aborted")
-}
-
-fn thread_cpu_time() -> Duration {
-    clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).expect("every supported system has this clock").into()
 }
