@@ -211,9 +211,12 @@ impl Sim {
         self.want_turn(id, self.now);
     }
 
-    fn may_damage(&self, id: NodeId) -> bool {
+    pub(super) fn may_damage(&self, id: NodeId) -> bool {
         let is_up = |node: NodeId| self.nodes[&node].shard.is_some();
-        is_up(id) && self.core.as_ref().is_some_and(|core| core.can_lose(id, is_up)) && !self.is_repair_pending()
+        let Some(core) = &self.core else { return false };
+        // A group that has yet to shrink to one replica may keep the damaged one.
+        let keeps_a_copy = core.state.quorum_config().replicas() > 1;
+        is_up(id) && keeps_a_copy && core.can_lose(id, is_up) && !self.is_repair_pending()
     }
 
     /// Whether a replica is damaged, or would be again after a power cut. No fault may destroy another copy meanwhile.

@@ -26,3 +26,13 @@ fn no_other_copy_is_destroyed_until_a_repair_is_on_disk() {
     sim.crash(leader, MS);
     assert!(sim.nodes[&leader].shard.is_none());
 }
+
+#[test]
+fn no_replica_is_damaged_while_its_group_has_yet_to_shrink_to_one() {
+    let mut sim = start(Plan { pipelines: 1, ..Plan::quiet(3, Features::default().with(&[Feature::Resending])) });
+    assert!(sim.nodes.keys().all(|id| sim.may_damage(*id)));
+    while sim.core.as_ref().unwrap().state.quorum_config().replicas() > 1 {
+        sim.reconfigure();
+    }
+    assert!(sim.nodes.keys().all(|id| !sim.may_damage(*id)));
+}
