@@ -42,6 +42,7 @@ mod quorums;
 mod read_index;
 mod read_through;
 mod recording;
+mod requests;
 mod saving;
 mod serials;
 mod versions;
@@ -50,19 +51,17 @@ use std::collections::BTreeMap;
 
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, Incarnation, LogIndex, ReplicaId};
-use crate::base::poison;
 use crate::base::time::{Instant, earlier};
 use crate::config::{GroupConfig, Settings};
 use crate::control::record::News;
 use crate::group::cache::Cache;
-use crate::group::output::{Bottleneck, Ended, OutputQueue, Outputs, Refusal};
+use crate::group::output::{OutputQueue, Outputs, Refusal};
 use crate::group::replication::fanout::Fanout;
 use crate::group::replication::links::Links;
 use crate::group::replication::notices::Notices;
 use crate::group::replication::pace::Pace;
 use crate::group::waiting::{SharedWaiting, Timer};
-use crate::group::{Group, GroupStatus, Offers, Request, Shared, SharedQuorums, Submitted, Trigger};
-use crate::machine::command::Command;
+use crate::group::{Group, GroupStatus, Offers, Request, Shared, SharedQuorums};
 use crate::machine::keys::kv::Garbage;
 use crate::machine::keys::scrub::Scrubbed;
 use crate::protocol::message::{Envelope, Message};
@@ -87,9 +86,6 @@ pub use memory::Compaction;
 use positions::Positions;
 #[doc(hidden)]
 pub use prefetch::Upcoming;
-
-/// When a request that found the log full may be tried again.
-const LOG_RETRY_AFTER: core::time::Duration = core::time::Duration::from_millis(1);
 
 /// An event that the host passes to the engine.
 #[derive(Clone, Copy, Debug)]
@@ -530,31 +526,6 @@ impl Engine {
     fn review_offers_of(&mut self, now: Instant, position: usize) {
         if let Some(offers) = self.offers.get_mut(position) {
             offers.review(&self.shared, now, &self.groups[position]);
-        }
-    }
-
-    #[inline(never)]
-    fn handle_request(&mut self, now: Instant, request: &Request<'_>) {
-        let Some(position) = self.position(request.group) else {
-            let refusal = Refusal::NotHere { group: request.group };
-            return self.shared.outputs.reply(request.token, Ended::Refused(refusal));
-        };
-        self.meter.record(position, || Command::key_in(request.command).unwrap_or_default());
-        loop {
-            let submitted = self.guard_for(Trigger::Request, position, |group, shared| {
-                poison::check("panic:request", || Command::key_in(request.command).unwrap_or_default());
-                group.submit(shared, now, request)
-            });
-            let Some(submitted) = submitted else { return };
-            match submitted {
-                Ok(Submitted::Taken) => return self.mark_dirty(position),
-                Ok(Submitted::LogFull) if self.release_oldest() => {}
-                Ok(Submitted::LogFull) => {
-                    let refusal = Refusal::Overload { what: Bottleneck::Log, retry_after: LOG_RETRY_AFTER };
-                    return self.shared.outputs.reply(request.token, Ended::Refused(refusal));
-                }
-                Err(refusal) => return self.shared.outputs.reply(request.token, Ended::Refused(refusal)),
-            }
         }
     }
 

@@ -1,0 +1,38 @@
+//! Passes a client's request to its group.
+
+use super::Engine;
+use crate::base::poison;
+use crate::base::time::Instant;
+use crate::group::output::{Bottleneck, Ended, Refusal};
+use crate::group::{Request, Submitted, Trigger};
+use crate::machine::command::Command;
+
+/// When a request that found the log full may be tried again.
+const LOG_RETRY_AFTER: core::time::Duration = core::time::Duration::from_millis(1);
+
+impl Engine {
+    #[inline(never)]
+    pub(super) fn handle_request(&mut self, now: Instant, request: &Request<'_>) {
+        let Some(position) = self.position(request.group) else {
+            let refusal = Refusal::NotHere { group: request.group };
+            return self.shared.outputs.reply(request.token, Ended::Refused(refusal));
+        };
+        self.meter.record(position, || Command::key_in(request.command).unwrap_or_default());
+        loop {
+            let submitted = self.guard_for(Trigger::Request, position, |group, shared| {
+                poison::check("panic:request", || Command::key_in(request.command).unwrap_or_default());
+                group.submit(shared, now, request)
+            });
+            let Some(submitted) = submitted else { return };
+            match submitted {
+                Ok(Submitted::Taken) => return self.mark_dirty(position),
+                Ok(Submitted::LogFull) if self.release_oldest() => {}
+                Ok(Submitted::LogFull) => {
+                    let refusal = Refusal::Overload { what: Bottleneck::Log, retry_after: LOG_RETRY_AFTER };
+                    return self.shared.outputs.reply(request.token, Ended::Refused(refusal));
+                }
+                Err(refusal) => return self.shared.outputs.reply(request.token, Ended::Refused(refusal)),
+            }
+        }
+    }
+}
