@@ -87,6 +87,9 @@ use positions::Positions;
 #[doc(hidden)]
 pub use prefetch::Upcoming;
 
+/// When a request that found the log full may be tried again.
+const LOG_RETRY_AFTER: core::time::Duration = core::time::Duration::from_millis(1);
+
 /// An event that the host passes to the engine.
 #[derive(Clone, Copy, Debug)]
 pub enum Input<'a> {

@@ -1,14 +1,11 @@
 //! Passes a client's request to its group.
 
-use super::Engine;
+use super::{Engine, LOG_RETRY_AFTER};
 use crate::base::poison;
 use crate::base::time::Instant;
 use crate::group::output::{Bottleneck, Ended, Refusal};
 use crate::group::{Request, Submitted, Trigger};
 use crate::machine::command::Command;
-
-/// When a request that found the log full may be tried again.
-const LOG_RETRY_AFTER: core::time::Duration = core::time::Duration::from_millis(1);
 
 impl Engine {
     #[inline(never)]
