@@ -53,14 +53,17 @@ impl Leading<'_> {
         }
     }
 
-    /// Refuses the waiters whose rules match, which must include all blocked ones, before a cutover or a shutdown.
+    /// Refuses the waiters whose rules match, before a cutover or a shutdown. All blocked ones must match, and only ones that
+    /// end on closing.
     pub(in crate::group) fn stop_blocking(
         &mut self,
         shared: &mut Shared,
         refusal: Refusal,
         matches: fn(Rules) -> bool,
     ) {
-        self.fail_waiters(shared, Cause::Refused(refusal), matches);
+        if self.leader.waiting.table().ends_on_closing_len() > 0 {
+            self.fail_waiters(shared, Cause::Refused(refusal), matches);
+        }
         // Otherwise a reservation could delay a request, or a lease request in the log could block again.
         self.leader.wait_queues = LazyBox::default();
     }

@@ -92,7 +92,7 @@ impl Leading<'_> {
     /// Whether it would be drained without the waiters that closing refuses.
     pub(super) fn would_drain_at_once(&self) -> bool {
         let waiting = &self.leader.waiting;
-        self.is_log_settled() && waiting.len() == waiting.table().select(|rules| rules.ends_on_closing).len()
+        self.is_log_settled() && waiting.len() == waiting.table().ends_on_closing_len()
     }
 
     fn is_log_settled(&self) -> bool {

@@ -48,6 +48,7 @@ pub(crate) struct Table {
     /// Those that the group's alarm watches.
     deadlines: VecDeque<(Instant, WaiterKey)>,
     last_number: u64,
+    ends_on_closing_len: usize,
 }
 
 #[derive(Debug)]
@@ -58,7 +59,13 @@ struct Row {
 
 impl Table {
     pub(super) const fn new() -> Self {
-        Self { rows: Vec::new(), vacant: Vec::new(), deadlines: VecDeque::new(), last_number: 0 }
+        Self {
+            rows: Vec::new(),
+            vacant: Vec::new(),
+            deadlines: VecDeque::new(),
+            last_number: 0,
+            ends_on_closing_len: 0,
+        }
     }
 
     /// Adds a waiter. One that was here before keeps its rank, but may get another key.
@@ -79,6 +86,7 @@ impl Table {
             Clock::None => {}
         }
         self.rows[row] = Some(Row { waiter, timer });
+        self.ends_on_closing_len += usize::from(rules.ends_on_closing);
         shared.enter(class_of(rules));
         key
     }
@@ -87,7 +95,9 @@ impl Table {
     pub(crate) fn take(&mut self, shared: &mut SharedWaiting, key: WaiterKey) -> Option<Waiter> {
         let Row { waiter, timer } = self.rows.get_mut(key.row)?.take_if(|row| row.waiter.number == key.number)?;
         self.vacant.push(key.row);
-        shared.leave(class_of(waiter.kind.rules()));
+        let rules = waiter.kind.rules();
+        self.ends_on_closing_len -= usize::from(rules.ends_on_closing);
+        shared.leave(class_of(rules));
         if let Some(timer) = timer {
             shared.timers.cancel(timer);
         }
@@ -106,6 +116,11 @@ impl Table {
     #[inline]
     pub(crate) fn len(&self) -> usize {
         self.rows.len() - self.vacant.len()
+    }
+
+    /// Returns how many waiters end when their group closes. They include all blocked ones.
+    pub(crate) fn ends_on_closing_len(&self) -> usize {
+        self.ends_on_closing_len
     }
 
     /// Returns the earliest deadline that has no timer, and whose it is.
@@ -195,7 +210,7 @@ mod tests {
         let old = table.admit(shared, G, waiter(Kind::Read, 1));
         assert_eq!(table.take(shared, old).unwrap().token, Token(1));
         let new = table.admit(shared, G, waiter(Kind::Read, 2));
-        assert_eq!(old.row, new.row);
+        assert_eq!((old.row, table.ends_on_closing_len()), (new.row, 0));
         assert!(table.get(old).is_none() && table.take(shared, old).is_none());
         assert_eq!((shared.count(), table.first_deadline()), (1, Some((Instant(2), new))));
     }
@@ -220,6 +235,7 @@ mod tests {
         assert!(shared.check(Limit::Blocked).is_err() && shared.check(Limit::Half).is_ok());
         assert_eq!(table.first_deadline(), None);
         table.take(shared, first);
+        assert_eq!(table.ends_on_closing_len(), 1);
         assert!(shared.check(Limit::Blocked).is_ok());
         assert_eq!(shared.timers.take_due(Instant(2)), Some(Timer::Waiter(G, second)));
         assert!(shared.timers.is_empty());
