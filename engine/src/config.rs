@@ -87,9 +87,8 @@ pub struct Config {
     /// Whether a diverged replica copies its leader's state. Otherwise it stays out of service until an operator acts.
     pub repair: bool,
     /// Keys checked per scrub step, over all groups; 0 disables the scrub, so that simulations can go idle. Each
-    /// kilobyte and each hash field counts as a key. The budget halves after the first hundred steps of a pass. The
-    /// defaults check 44,000 small keys in the first second and 22,000 per second after that: under 1% of a CPU even if
-    /// every key costs a cache miss of about 0.4 µs.
+    /// kilobyte and each hash field counts as a key. The budget shrinks after the first hundred steps of a pass. The
+    /// defaults check 44,000 small keys in the first second and 6,400 per second after that.
     pub scrub_keys: usize,
     /// Interval between scrub steps.
     pub scrub_period: Duration,

@@ -75,7 +75,7 @@ fn a_quiet_engine_wakes_less_often_for_the_scrub() {
         }
         wakeups
     });
-    assert!(quiet > 0 && 2 * quiet < usual, "{quiet} wakeups instead of {usual}");
+    assert!(2 * quiet < usual, "{quiet} wakeups instead of {usual}");
 }
 
 #[test]
@@ -85,13 +85,25 @@ fn a_scrub_step_spans_several_turns() {
         cluster.write(format!("key{number}").as_bytes(), b"value");
     }
     cluster.run_for(10);
+    let (mut now, mut turns) = (cluster.now(), Vec::new());
     let engine = cluster.engine_mut(B);
-    let due = engine.wake_at().expect("the next step");
-    let turns = (1..10).find(|_| {
-        let _ = engine.end_turn(due);
-        engine.wake_at() > Some(due)
-    });
-    assert!(turns > Some(1), "300 keys were scrubbed in one turn");
+    for _ in 0..200 {
+        now = now.max(engine.wake_at().expect("the next step"));
+        let _ = engine.end_turn(now);
+        turns.push(now);
+    }
+    let slices = turns.chunk_by(|one, next| one == next).map(<[_]>::len).max();
+    assert!(slices >= Some(9), "300 keys were scrubbed in {slices:?} turns");
+}
+
+#[test]
+fn the_scrub_of_a_quiet_engine_finds_a_flipped_byte() {
+    let mut cluster = with_keys(3, short_log(64));
+    cluster.engine_mut(B).set_quiet(true);
+    cluster.run_for(100);
+    damage(&mut cluster, B, b"key7", Damage::Byte);
+    cluster.run_for(1_000);
+    assert_eq!(repairs(&cluster), (vec![B], vec![B]));
 }
 
 #[test]

@@ -93,21 +93,18 @@ impl Kv {
         let (first, digest) = (self.slots().first, self.digest());
         let (tables, cursor, deadlines) = self.scrubbed();
         let mut last = None;
-        for (position, table) in tables.iter().enumerate().skip(cursor.position) {
+        for (position, table) in tables.iter().enumerate().skip(cursor.position).filter(|(_, table)| table.len() > 0) {
             let after = cursor.after.as_ref().filter(|_| position == cursor.position).map(Key::as_bytes);
             let slot = Slot(first.0 + u16::try_from(position).expect("a slot of the group"));
-            if after.is_none() && table.len() > 0 {
+            if after.is_none() {
                 if *budget <= 0 {
                     (cursor.position, cursor.after) = (position, None);
                     return Scrubbed::Partly;
                 }
                 if let Some(cost) = cost_at_once(table) {
                     *budget -= cost;
-                    let sum = table.iter().try_fold(cursor.sum, |sum, item| {
-                        Some(sum.wrapping_add(item.checked_digest()?).wrapping_add(name_digest(item, slot, deadlines)?))
-                    });
-                    let Some(sum) = sum else { return Scrubbed::Damaged };
-                    (cursor.position, cursor.after, cursor.sum) = (position + 1, None, sum);
+                    let Some(sum) = digest_at_once(table, slot, deadlines) else { return Scrubbed::Damaged };
+                    (cursor.position, cursor.after, cursor.sum) = (position + 1, None, cursor.sum.wrapping_add(sum));
                     last = None;
                     continue;
                 }
@@ -138,6 +135,14 @@ fn name_digest(item: &Item, slot: Slot, deadlines: &Deadlines) -> Option<u64> {
     deadlines.name_of(slot, item).map(|name| digest_of_name(item.key(), name))
 }
 
+/// Returns what a slot adds to the digest; `None` if it is damaged.
+fn digest_at_once(table: &SlotKeys, slot: Slot, deadlines: &Deadlines) -> Option<u64> {
+    // In a loop of their own, the cache misses in the index of deadlines overlap.
+    let names =
+        table.iter().try_fold(0_u64, |sum, item| Some(sum.wrapping_add(name_digest(item, slot, deadlines)?)))?;
+    table.iter().try_fold(names, |sum, item| Some(sum.wrapping_add(item.checked_digest()?)))
+}
+
 /// Loads a slot into the cache, and returns how much of a budget it takes; `None` if that is too much for one turn.
 fn cost_at_once(table: &SlotKeys) -> Option<i64> {
     if matches!(table, SlotKeys::Sorted(_)) {
@@ -145,7 +150,10 @@ fn cost_at_once(table: &SlotKeys) -> Option<i64> {
     }
     table.prefetch_items();
     let extra = table.iter().try_fold(0_i64, |extra, item| {
-        let cost = item.divisible().is_none().then(|| cost_of_item(item))?;
+        let cost = match item.value() {
+            Value::Text(text) => cost_of(0, text.len()),
+            Value::Hash(_) | Value::Collection(_) => item.divisible().is_none().then(|| cost_of_item(item))?,
+        };
         Some(extra.saturating_add(cost - 1)).filter(|extra| *extra <= SLOT_EXTRA_MAX)
     })?;
     Some(extra + i64::try_from(table.len()).ok()?)

@@ -1,0 +1,129 @@
+//! Paces the [scan for memory corruption](crate::machine::keys::scrub) over the groups of one CPU.
+//!
+//! A *step* grants a budget of keys, which is spent in slices of one turn each. A slice waits for a turn in which no group has
+//! work, but for at most one period. A quiet engine takes several steps at once, preferably when its host is awake anyway.
+//!
+//! # Bounds
+//! A slice visits at most [`SLICE_GROUPS`] groups, and ends with the key, page or slot that exhausts [`SLICE_KEYS`].
+
+use super::Engine;
+use crate::base::time::Instant;
+use crate::config::Settings;
+use crate::machine::keys::scrub::Scrubbed;
+
+/// Later steps of a pass are smaller. Such a large state is in no cache, so scanning it is slow and evicts what requests need.
+const QUICK_STEPS: u32 = 100;
+/// A later step is an eighth of a quick one, or up to a half to reach this many keys.
+const SLOW_KEYS_MIN: usize = 64;
+const SLICE_KEYS: i64 = 32;
+/// Empty slots take time but no budget.
+const SLICE_GROUPS: usize = 4;
+/// How many steps a quiet engine takes at once.
+const QUIET_STEPS: u32 = 10;
+/// For how many periods they wait for another reason to wake.
+const QUIET_SLACK: u32 = 6;
+
+/// The schedule and position of the scrub.
+#[derive(Debug, Default)]
+pub(super) struct Scrub {
+    /// When the current or next step is due; `None` while there is no key.
+    at: Option<Instant>,
+    /// The same, with the slack of a quiet engine.
+    wake_at: Option<Instant>,
+    /// Until when the current step gives way to other work.
+    yields_until: Instant,
+    /// The group.
+    position: usize,
+    /// What is left of this step; negative after an overrun.
+    budget: i64,
+    pass_began: Instant,
+    /// How many steps this pass has taken.
+    steps: u32,
+    /// How many steps the budget was granted for.
+    joined: u32,
+    is_quiet: bool,
+}
+
+impl Scrub {
+    #[inline]
+    pub(super) fn wake_at(&self) -> Option<Instant> {
+        self.wake_at
+    }
+
+    fn schedule(&mut self, settings: &Settings, at: Instant) {
+        let slack = settings.scrub_period * if self.is_quiet { QUIET_SLACK } else { 0 };
+        (self.at, self.wake_at) = (Some(at), Some(at.saturating_add(slack)));
+    }
+
+    fn begin_step(&mut self, settings: &Settings, now: Instant) {
+        self.joined = if self.is_quiet { QUIET_STEPS } else { 1 };
+        let quick = settings.scrub_keys;
+        let keys = if self.steps < QUICK_STEPS { quick } else { SLOW_KEYS_MIN.clamp(quick / 8, quick.div_ceil(2)) };
+        self.budget += i64::try_from(keys).expect("at most 2^20") * i64::from(self.joined);
+        self.steps = self.steps.saturating_add(self.joined);
+        (self.wake_at, self.yields_until) = (Some(now), now.saturating_add(settings.scrub_period));
+    }
+
+    fn end_pass(&mut self, settings: &Settings, now: Instant) {
+        let earliest = now.saturating_add(settings.scrub_period);
+        self.pass_began = self.pass_began.saturating_add(settings.scrub_pass).max(earliest);
+        (self.steps, self.budget) = (0, 0);
+        self.schedule(settings, self.pass_began);
+    }
+}
+
+impl Engine {
+    /// Sets whether the host has next to no load. The scrub then checks as many keys a second with fewer wakeups.
+    #[doc(hidden)]
+    pub fn set_quiet(&mut self, is_quiet: bool) {
+        self.scrub.is_quiet = is_quiet;
+    }
+
+    /// Checks a slice of keys if that is due.
+    #[inline]
+    pub(super) fn scrub(&mut self, now: Instant) {
+        let (shared, scrub) = (&self.shared, &mut self.scrub);
+        match scrub.at {
+            _ if shared.used_bytes <= shared.eviction.metadata_bytes || shared.settings.scrub_keys == 0 => {
+                (scrub.at, scrub.wake_at) = (None, None);
+            }
+            None => scrub.schedule(&shared.settings, now.saturating_add(shared.settings.scrub_period)),
+            Some(at) if at <= now => self.scrub_slice(now, at),
+            Some(_) => {}
+        }
+    }
+
+    /// Continues the step that was due `at`.
+    #[inline(never)]
+    fn scrub_slice(&mut self, now: Instant, at: Instant) {
+        if self.scrub.budget <= 0 {
+            self.scrub.begin_step(&self.shared.settings, now);
+        }
+        if self.scrub.budget > 0 && !self.dirty.is_empty() && now < self.scrub.yields_until {
+            return;
+        }
+        let mut slice = self.scrub.budget.min(SLICE_KEYS);
+        let rest = self.scrub.budget - slice;
+        for _ in 0..SLICE_GROUPS {
+            if slice <= 0 {
+                break;
+            }
+            let position = self.scrub.position;
+            match self.guard(position, |group, shared| group.scrub(shared, &mut slice)).unwrap_or(Scrubbed::Damaged) {
+                Scrubbed::Partly => break,
+                Scrubbed::Whole => {}
+                Scrubbed::Damaged => self.mark_dirty(position),
+            }
+            self.scrub.position = (position + 1) % self.groups.len();
+            if self.scrub.position == 0 {
+                return self.scrub.end_pass(&self.shared.settings, now);
+            }
+        }
+        self.scrub.budget = rest + slice;
+        if self.scrub.budget <= 0 {
+            // From when it was due, so that late steps do not make a pass longer.
+            let next = at.saturating_add(self.shared.settings.scrub_period * self.scrub.joined).max(now);
+            self.scrub.schedule(&self.shared.settings, next);
+        }
+    }
+}
