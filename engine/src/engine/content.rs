@@ -110,12 +110,16 @@ impl Engine {
     }
 
     /// Returns the groups that may have committed something since the last call, each once.
+    #[inline]
     pub fn take_followed(&mut self) -> Vec<GroupId> {
-        let Some(followed) = &mut self.followed else { return Vec::new() };
-        let mut positions = core::mem::take(followed);
+        if self.followed.as_ref().is_none_or(Vec::is_empty) { Vec::new() } else { self.drain_followed() }
+    }
+
+    fn drain_followed(&mut self) -> Vec<GroupId> {
+        let Some(positions) = &mut self.followed else { return Vec::new() };
         positions.sort_unstable();
         positions.dedup();
-        positions.into_iter().map(|position| self.groups[position].id()).collect()
+        positions.drain(..).map(|position| self.groups[position].id()).collect()
     }
 
     /// Whether an entry may have changed a key. False only if it is known to have changed none, for example because its

@@ -197,6 +197,14 @@ impl Engine {
         }
     }
 
+    /// Whether a group led here waits for other replicas. Otherwise none is [unled](Engine::unled) for lack of a quorum within the
+    /// next read lease. Cost: one pass over the groups.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_waiting_leader(&self) -> bool {
+        self.groups.iter().any(|group| group.is_waiting_leader())
+    }
+
     /// Overwrites `sample` with the counts since the last call, which was `elapsed` ago; the host had work for `busy` of that
     /// time.
     ///

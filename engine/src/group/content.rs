@@ -108,6 +108,10 @@ impl Group {
         is_heard && !is_learner && self.diverged.is_none()
     }
 
+    pub(crate) fn is_waiting_leader(&self) -> bool {
+        matches!(&self.role, Role::Leader(leader) if leader.waits_since().is_some())
+    }
+
     /// Returns the id at the end of the change feed; `None` if this replica does not know it.
     pub(crate) fn last_change(&self, pool: &Pool) -> Option<ChangeId> {
         let (applied, visible) = (self.replica.applied, self.visible_index());

@@ -29,6 +29,7 @@ impl Following {
         self.watches.iter_mut().for_each(|watches| watches.forget(node));
     }
 
+    #[inline]
     pub(super) fn wake_at(&self) -> Option<Instant> {
         let of_changes = earlier(self.watchers.wake_at(), self.watches.as_ref().and_then(Watches::wake_at));
         earlier(of_changes, self.messages.wake_at())
@@ -106,13 +107,13 @@ impl<O: Copy> Shard<O> {
     pub fn receives_changes(&self, host: &impl Host<O>, group: GroupId) -> bool {
         let Some(config) = self.table().active(group) else { return false };
         let is_reached = |node| node == self.pending.node() || host.link_to(node, group).is_some();
-        let reached = config.members.iter().filter(|member| is_reached(member.node)).count();
+        let reached = || config.members.iter().filter(|member| is_reached(member.node)).count();
         let has_source = match self.following.watches.as_ref().filter(|watches| watches.contains(group)) {
             // A cache answers from copies, which a change may not have reached yet.
             Some(watches) => watches.is_continuous(group) && !self.rules.is_cache(),
             None => self.holds(group) && self.engine.hears(group),
         };
-        has_source && is_reached(config.leader) && reached >= config.write_quorum
+        has_source && is_reached(config.leader) && reached() >= config.write_quorum
     }
 
     /// Handles a command from another node if it is a relay or eviction message. Returns whether it is.

@@ -9,7 +9,7 @@
 //! `requests` decodes input into tasks. The `Shard` decides what becomes of them, and `Front` performs its outputs.
 //!
 //! # Time and units
-//! The clock is read once after each batch of input from the kernel, and again at the end of the turn.
+//! The clock is read once after each batch of input from the kernel, and again before and after the rest of the turn.
 //!
 //! # Threads
 //! Single owner. Other CPUs reach it only through its mailboxes and its doorbell, and read its published values.
@@ -34,10 +34,10 @@ mod sink;
 mod sources;
 mod stages;
 mod subscriptions;
+mod turns;
 mod updates;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use quorate_engine::engine::{Engine, Input};
 use quorate_engine::ids::{CpuId, Incarnation, ReplicaId};
@@ -53,6 +53,7 @@ use crate::config::SinkMode;
 use crate::context::Shared;
 use crate::context::facts::Facts;
 use crate::context::greeting::ListenerKind;
+use crate::context::stage::Stage;
 use crate::io::clock;
 use crate::io::transport::{
     Address, AnyTransport, CloseReason, ConnId, Handler, ListenerId, Outbox, PeerAddr, TransportSettings,
@@ -74,6 +75,7 @@ use requests::inbox::Inbox;
 use requests::{native, reads, resp};
 use saving::Wal;
 use sink::Database;
+use turns::Turns;
 
 #[cfg(test)]
 pub(crate) use connections::resp::gates::Gate;
@@ -81,8 +83,6 @@ pub(crate) use front::CLIENT_LOAD;
 pub(crate) use peers::links::Link;
 pub(crate) use subscriptions::core_events::flat as flat_event;
 
-/// How often a CPU dials peers, and closes or resumes clients.
-const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(1);
 /// A turn with less load is light. A full read of 4 KiB values has a fifth of this, and one of 64-byte values more than twice as much.
 const LIGHT_LOAD_MAX: usize = 8 * CLIENT_LOAD;
 /// Each CPU of a node with several publishes this many values, or up to twice as many, for the others to read. They take 4 MiB.
@@ -102,7 +102,9 @@ pub(crate) struct Cpu {
     upkeep: memory::Upkeep,
     drops: Drops,
     peer_timeouts: PeerTimeouts,
-    maintenance_at: Instant,
+    turns: Turns,
+    /// Whether changes were followed at the last review of the feeds.
+    was_following: bool,
     has_panicked: bool,
 }
 
@@ -156,7 +158,8 @@ impl Cpu {
             upkeep: memory::Upkeep::default(),
             drops: Drops::default(),
             peer_timeouts: PeerTimeouts::default(),
-            maintenance_at: Instant(0),
+            turns: Turns::default(),
+            was_following: false,
             has_panicked: false,
         }
     }
@@ -198,8 +201,12 @@ impl Cpu {
         front.follow_users();
         shard.engine_mut().advance_feature_version(front.env.shared.feature_version());
         let mut has_worked = self.inbox.receive(shard, front) || has_received;
-        has_worked |= resp::resume(shard, front, &mut self.buffers);
+        if !front.conns.backlog.is_empty() {
+            self.turns.begin(clock::now());
+            has_worked |= resp::resume(shard, front, &mut self.buffers);
+        }
         front.env.now = clock::now();
+        self.turns.begin(front.env.now);
         if front.env.shared.exchange.has_mail(front.env.id) {
             has_worked = true;
             self.receive_updates();
@@ -230,19 +237,22 @@ impl Cpu {
         }
         has_worked |= queries::resume_feeds(shard, front);
         // What was answered just now may let a connection go on.
-        has_worked |= resp::resume(shard, front, &mut self.buffers);
+        has_worked |= !front.conns.backlog.is_empty() && resp::resume(shard, front, &mut self.buffers);
         // Last, so that the shard is first to use a connection that has drained.
         has_worked |= resp::resume_publishers(shard, front, &mut self.buffers);
         while let Some(peer) = front.conns.pop_congested_peer() {
             shard.handle(front, Input::PeerBusy(peer));
         }
-        if front.env.now >= self.maintenance_at {
+        if self.turns.take_maintenance(front.env.now, has_worked) {
             self.maintain();
         }
         if let Some(batch) = self.shard.flush(&mut self.front) {
             self.wal.write(batch);
         }
         self.front.end_turn(self.shard.remote_len());
+        if let Some(length_us) = self.turns.end(clock::now(), has_worked) {
+            self.front.env.counters().turn_lengths.record(length_us, 1);
+        }
         has_worked || self.front.conns.ended_watches.has_due()
     }
 
@@ -281,10 +291,17 @@ impl Cpu {
         if self.shard.has_work() || self.front.has_work() || self.wal.has_synced() {
             return None;
         }
+        let front = &mut self.front;
+        if front.events.take_new() || front.env.stage != Stage::Serving || self.shard.is_following() {
+            self.meter.expect_change();
+        }
+        let maintenance_at = self.turns.maintenance_at();
+        let of_upkeep =
+            if self.upkeep.is_compacting() { maintenance_at } else { self.meter.wake_at(self.shard.engine()) };
         let of_database = self.database.as_ref().and_then(Database::wake_at);
-        let of_front = self.front.wake_at(self.maintenance_at);
-        let of_compaction = self.upkeep.is_compacting().then_some(self.maintenance_at);
-        Some([self.shard.wake_at(), of_front, of_database, of_compaction].into_iter().flatten().min())
+        let others = [self.shard.wake_at(), front.wake_at(maintenance_at), of_database, self.drops.wake_at()];
+        let until = others.into_iter().flatten().fold(of_upkeep.max(maintenance_at), Instant::min);
+        (until > front.env.now).then_some(Some(until))
     }
 
     /// Whether nothing is in flight, so that the thread may exit.
@@ -318,14 +335,17 @@ impl Cpu {
         }
         self.read_wall_clock();
         let Self { shard, front, .. } = self;
-        self.maintenance_at = front.env.now.saturating_add(MAINTENANCE_INTERVAL);
         stages::follow(shard, front);
         front.maintain();
         self.upkeep.maintain(shard.engine_mut(), front);
         if self.meter.publish(&front.env, shard) {
             self.database.iter_mut().for_each(|database| database.follow_leaders(shard, front));
             // One more connection to a node that is connected is no change by itself.
-            front.review_change_feeds(shard, shard.table().groups());
+            if core::mem::replace(&mut self.was_following, shard.is_following()) || shard.is_following() {
+                front.review_change_feeds(shard, shard.table().groups());
+            } else {
+                front.review_broken_feeds(shard);
+            }
         }
     }
 
@@ -358,6 +378,7 @@ impl Handler for Cpu {
     }
 
     fn received(&mut self, conn: ConnId, bytes: &[u8]) {
+        self.turns.begin(self.front.env.now);
         let Self { shard, front, .. } = self;
         front.follow_users();
         match front.conns.table.get(conn) {

@@ -44,7 +44,7 @@ pub(crate) struct Front {
     pub(super) loading: Loading,
     /// Recent input, for the idle policy, in pipelined requests.
     pub(super) load: usize,
-    events: EventLog,
+    pub(super) events: EventLog,
     kills: Kills,
     /// How many switches of the master its subscribers have been told of.
     switch_count: u64,
@@ -124,6 +124,15 @@ impl Front {
             if self.env.shared.set_followed(group, is_received) && !is_received && shard.is_following() {
                 // No key event: the log will supply them later.
                 Host::changed(self, &Changed::missed(shard.table(), group, ""));
+            }
+        }
+    }
+
+    /// Rechecks only the groups whose changes were not all received. That is enough while no client follows changes.
+    pub(super) fn review_broken_feeds(&mut self, shard: &Shard) {
+        for group in shard.table().groups() {
+            if !self.env.shared.is_followed(group) {
+                self.review_change_feeds(shard, [group]);
             }
         }
     }

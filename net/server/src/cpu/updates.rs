@@ -59,6 +59,7 @@ impl Cpu {
         groups.retain(|group| front.env.own.is_some() && front.env.owns(*group));
         groups.into_iter().for_each(|group| reconfigure(shard, front, group));
         if is_reconfigured {
+            self.meter.expect_change();
             scope::record_leaders(&mut front.env, shard.table());
             // At once: a replica that was freed must not be written to the sink.
             self.database.iter_mut().for_each(|database| database.follow_leaders(shard, front));

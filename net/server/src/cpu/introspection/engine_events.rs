@@ -54,9 +54,15 @@ impl Takeover {
 #[derive(Debug, Default)]
 pub(crate) struct EventLog {
     takeovers: FlatMap<GroupId, Takeover>,
+    has_new: bool,
 }
 
 impl EventLog {
+    /// Returns whether there was an event since the last call.
+    pub(crate) fn take_new(&mut self) -> bool {
+        core::mem::take(&mut self.has_new)
+    }
+
     pub(crate) fn record_ask(&mut self, group: GroupId, ask: Ask) {
         if let Ask::Activate { .. } = ask {
             self.on_takeover(group, |takeover, now| _ = takeover.asked_at.get_or_insert(now));
@@ -65,6 +71,7 @@ impl EventLog {
 
     #[cold]
     pub(crate) fn record(&mut self, env: &Env, event: &Event) {
+        self.has_new = true;
         let cpu = env.id.0;
         match event {
             Event::Founded { group } => tracing::debug!(cpu, group = group.0, "group founded"),

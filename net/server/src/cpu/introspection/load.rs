@@ -2,6 +2,10 @@
 //!
 //! Busy time is the duration of the turns that had work, so polling does not count. It is capped by the thread's processor time,
 //! so time lost to other processes does not count either.
+//!
+//! # Time and units
+//! Counters are published with the first maintenance after [`PUBLISH_EVERY`]. A sleeping CPU wakes for that only if they are likely
+//! to have changed. Otherwise it sleeps for a little longer than the interval between probes, which usually wake it first.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -19,13 +23,23 @@ const PUBLISH_EVERY: Duration = Duration::from_millis(20);
 /// Publishing visits every group, so it takes one period for this many of them, up to a limit.
 const GROUPS_PER_PERIOD: u32 = 256;
 const PERIODS_MAX: u32 = 4;
+/// Key statistics seldom change unless the bytes in use do.
+const COUNT_KEYS_EVERY: Duration = Duration::from_millis(200);
+const SLEEP_MAX: Duration = Duration::from_millis(60);
+/// A CPU that is less busy than this is quiet.
+const QUIET_PERCENT: u128 = 2;
 
 #[derive(Debug, Default)]
 pub(crate) struct Meter {
     /// When the last sample was taken, and the thread's processor time then.
     sampled: (Instant, Duration),
     busy: Duration,
-    published_at: Instant,
+    publish_at: Instant,
+    /// When to publish if nothing seems to change.
+    idle_publish_at: Instant,
+    count_keys_at: Instant,
+    /// As last published.
+    used_bytes: usize,
 }
 
 impl Meter {
@@ -36,21 +50,40 @@ impl Meter {
     /// Publishes what is due. Returns whether the counters were.
     pub(crate) fn publish(&mut self, env: &Env, shard: &mut Shard) -> bool {
         self.sample(env, shard.engine_mut());
-        let periods = (env.facts.placement.slots().group_count() / GROUPS_PER_PERIOD).clamp(1, PERIODS_MAX);
-        if env.now < self.published_at.saturating_add(PUBLISH_EVERY * periods) {
+        if env.now < self.publish_at {
             return false;
         }
-        self.published_at = env.now;
         let (counters, engine) = (env.counters(), shard.engine());
-        let used_bytes = engine.used_bytes() as u64;
-        counters.used_bytes.store(used_bytes, Ordering::Relaxed);
-        counters.used_bytes_peak.fetch_max(used_bytes, Ordering::Relaxed);
-        counters.under_way.store(shard.in_flight_len() as u64, Ordering::Relaxed);
-        counters.keys.store(engine.key_count() as u64, Ordering::Relaxed);
-        env.shared.exchange.set_without_quorum(env.id, engine.unled(env.now).collect());
-        publish_key_stats(env, shard);
+        let (used_bytes, in_flight) = (engine.used_bytes(), shard.in_flight_len() as u64);
+        if core::mem::replace(&mut self.used_bytes, used_bytes) != used_bytes || env.now >= self.count_keys_at {
+            self.count_keys_at = env.now.saturating_add(COUNT_KEYS_EVERY);
+            counters.used_bytes.store(used_bytes as u64, Ordering::Relaxed);
+            counters.used_bytes_peak.fetch_max(used_bytes as u64, Ordering::Relaxed);
+            counters.keys.store(engine.key_count() as u64, Ordering::Relaxed);
+            publish_key_stats(env, shard);
+        }
+        counters.under_way.store(in_flight, Ordering::Relaxed);
+        let unled: Vec<_> = engine.unled(env.now).collect();
+        let is_settled = unled.is_empty() && !engine.has_waiting_leader();
+        env.shared.exchange.set_without_quorum(env.id, unled);
         publish_quorums(env, shard);
+
+        let facts = &env.facts;
+        let period = PUBLISH_EVERY * (facts.placement.slots().group_count() / GROUPS_PER_PERIOD).clamp(1, PERIODS_MAX);
+        let sleep = (facts.settings.replication().suspicion * 3 / 8).min(facts.engine.read_lease).min(SLEEP_MAX);
+        self.publish_at = env.now.saturating_add(period);
+        self.idle_publish_at = env.now.saturating_add(if is_settled { sleep.max(period) } else { period });
         true
+    }
+
+    /// Has a sleeping CPU wake as soon as the counters are due.
+    pub(crate) fn expect_change(&mut self) {
+        self.idle_publish_at = self.publish_at;
+    }
+
+    /// Returns when a sleeping CPU must wake to publish.
+    pub(crate) fn wake_at(&self, engine: &Engine) -> Instant {
+        if engine.used_bytes() == self.used_bytes { self.idle_publish_at } else { self.publish_at }
     }
 
     /// Leaves a sample for the control thread, if one is due.
@@ -63,7 +96,7 @@ impl Meter {
             let busy = core::mem::take(&mut self.busy).min(self.sampled.1.saturating_sub(used_before));
             engine.sample_load(elapsed, busy, &mut sample);
             let busy_percent = busy.as_micros() * 100 / elapsed.as_micros();
-            engine.set_quiet(busy_percent == 0);
+            engine.set_quiet(busy_percent < QUIET_PERCENT);
             env.shared.saturation.record(env.id, usize::try_from(busy_percent).unwrap_or(100).min(100));
             env.counters().busy_us.fetch_add(u64::try_from(busy.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
         }

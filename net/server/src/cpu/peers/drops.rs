@@ -3,6 +3,8 @@
 //! Only an end that sends can notice, and idle connections carry nothing. So a node counts its drops in its beacons, and the others
 //! then send a probe on each connection. It is answered with a reset or not at all if that connection is the one.
 
+use std::time::Duration;
+
 use quorate_engine::time::Instant;
 
 use super::Peers;
@@ -11,11 +13,15 @@ use crate::cpu::env::Env;
 use crate::cpu::frames;
 use crate::io::transport::{AnyTransport, Close, Watchdog};
 
+/// A little more than the watchdog's interval, so that a CPU seldom wakes only for a review.
+const REVIEW_WITHIN: Duration = Duration::from_millis(120);
+
 #[derive(Debug, Default)]
 pub(crate) struct Drops {
     watchdog: Watchdog,
     /// How many drops of other nodes have been followed up.
     remote_drops: u64,
+    wake_at: Option<Instant>,
 }
 
 impl Drops {
@@ -24,8 +30,13 @@ impl Drops {
         self.watchdog.is_due(now)
     }
 
+    pub(crate) fn wake_at(&self) -> Option<Instant> {
+        self.wake_at
+    }
+
     #[cold]
     pub(crate) fn review(&mut self, env: &Env, conns: &mut Connections, peers: &mut Peers, transport: &AnyTransport) {
+        self.wake_at = Some(env.now.saturating_add(REVIEW_WITHIN));
         let network = &env.shared.network;
         let sockets = peers.conns().chain(peers.dialling()).filter_map(|conn| Some((conn, transport.socket(conn)?)));
         let dropped = self.watchdog.review(env.now, network.longest_round_trip(), sockets);
