@@ -18,6 +18,7 @@ fn requests_are_counted_by_latency_and_slow_ones_are_logged() {
     let samples = scrape(&cluster.admin(2));
     let count = |kind| samples[&format!("quorate_request_duration_seconds_count{{kind=\"{kind}\"}}")];
     assert_eq!([count("write"), count("read")], [100.0, 200.0]);
+    assert!(samples["quorate_turn_duration_seconds_count"] > 0.0);
 
     assert_eq!(resp.ask(&["CONFIG", "SET", "slowlog-log-slower-than", "0"]), Reply::ok());
     resp.ask(&["HSET", "slow", "field", "private"]);

@@ -51,8 +51,9 @@ pub(super) fn encode(facts: &Facts, shared: &Shared, census: &[Option<Census>]) 
     let mut registry = Registry::with_prefix("quorate");
     registry.register_collector(Box::new(page));
     registry.register_collector(Box::new(latency::Requests::of(shared)));
+    registry.register_collector(Box::new(latency::Unlabelled::turns(shared)));
     if let Some(counters) = shared.load_counters(facts) {
-        registry.register_collector(Box::new(latency::Loads::of(&counters.latency)));
+        registry.register_collector(Box::new(latency::Unlabelled::loads(&counters.latency)));
     }
     let mut out = String::new();
     text::encode(&mut out, &registry)?;
@@ -146,7 +147,7 @@ impl Page {
         self.counter("turns", "Event loop iterations", of_each(|counters| &counters.turns));
         let busy = of_each(|counters| &counters.busy_us).into_iter().map(|(labels, us)| (labels, us / 1e6));
         self.counter("busy_seconds", "Time that a data thread had work, without idle polling", busy);
-        self.gauge("keys", "Keys held, brought up to date every 20 ms", of_each(|counters| &counters.keys));
+        self.gauge("keys", "Keys held, brought up to date several times a second", of_each(|counters| &counters.keys));
         let used = of_each(|counters| &counters.used_bytes);
         self.gauge("memory_used_bytes", "Bytes of keys and values, with overhead", used);
         let under_way = of_each(|counters| &counters.under_way);

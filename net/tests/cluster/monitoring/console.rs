@@ -41,6 +41,8 @@ fn a_node_outside_the_core_shows_the_whole_cluster_and_no_keys() {
             && seen["tolerance"]["groups"] == 1
     });
     assert_eq!(items(&seen, "nodes").map(writes).collect::<Vec<_>>(), [0, 0, 0, 100, 0]);
+    let has_turns = |node: &Value| node["counters"]["turns"].as_object().is_some_and(|turns| !turns.is_empty());
+    assert!(items(&seen, "nodes").all(has_turns), "{seen}");
     assert_eq!(items(&seen, "nodes").filter(|node| node["is_voter"] == true).count(), 3);
     assert_eq!(seen["nodes"][3]["address"], cluster.resp(4));
 
@@ -107,6 +109,8 @@ fn the_page_shows_a_failover_and_then_the_loss_of_its_own_node() {
     until("a healthy cluster", || (browser.texts("#health") == ["Healthy"]).then_some(()));
     assert_eq!((browser.texts("#nodes tr").len(), browser.texts("#map .cell").len()), (3, 3));
     until("the links", || (browser.texts("#links .good").len() == 3).then_some(()));
+    let legend = until("turns", || Some(browser.texts("#turns-tail .legend").concat()).filter(|it| it.ends_with('s')));
+    assert!(legend.contains("p99.9") && legend.contains("max"), "{legend}");
     let parse_markup = "try { document.body.innerHTML = '<b></b>' } catch (error) { error.name }";
     assert_eq!(browser.evaluate(parse_markup), "TypeError");
 

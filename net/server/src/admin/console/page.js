@@ -5,7 +5,7 @@
  * @typedef {Record<string, number>} Latencies Counts by the upper bound of their bucket in microseconds.
  * @typedef {{lookups: number, misses: number, evictions: number, loads: Latencies}} CacheCounters
  * @typedef {{started_ms: number, uptime_ms: number, cache: CacheCounters, reads: Latencies, writes: Latencies, failures: number,
- *   busy_permille: number, used_bytes: number, memory_max: number, full?: string, clients: number}} Counters
+ *   turns: Latencies, busy_permille: number, used_bytes: number, memory_max: number, full?: string, clients: number}} Counters
  * @typedef {{id: number, address: string, state: keyof typeof NODE_STATES, is_voter: boolean, core_role: string | null,
  *   leads_core: boolean, counters: Counters | null}} Member
  * @typedef {{id: number, slots: [number, number], state: keyof typeof GROUP_STATES, leader: number, members: number[],
@@ -21,7 +21,7 @@
  *   links: Link[], groups: Group[], failovers: Failover[]}} Overview
  * @typedef {{rate: number, latencies: Latencies}} Traffic The requests of one interval.
  * @typedef {{lookups: number, misses: number, evictions: number, loads: Traffic}} CacheRates Per second.
- * @typedef {{reads: Traffic, writes: Traffic, failureRate: number, cache: CacheRates}} Interval
+ * @typedef {{reads: Traffic, writes: Traffic, turns: Traffic, failureRate: number, cache: CacheRates}} Interval
  * @typedef {Interval & {at: number, hasFailure: boolean}} Point
  */
 
@@ -145,6 +145,7 @@ function between(now, before) {
   return {
     reads: traffic(now.reads, before.reads),
     writes: traffic(now.writes, before.writes),
+    turns: traffic(now.turns, before.turns),
     failureRate: (1000 * (now.failures - before.failures)) / ms,
     cache: { lookups: rate("lookups"), misses: rate("misses"), evictions: rate("evictions"), loads: traffic(now.cache.loads, before.cache.loads) },
   };
@@ -181,7 +182,8 @@ function record(overview, at) {
     /** @param {"lookups" | "misses" | "evictions"} name */
     const rate = (name) => sum(intervals.map((it) => it.cache[name]));
     const cache = { lookups: rate("lookups"), misses: rate("misses"), evictions: rate("evictions"), loads: total(intervals.map((it) => it.cache.loads)) };
-    points.push({ at, hasFailure, cache, reads, writes, failureRate: sum(intervals.map((it) => it.failureRate)) });
+    const turns = total(intervals.map((it) => it.turns));
+    points.push({ at, hasFailure, cache, reads, writes, turns, failureRate: sum(intervals.map((it) => it.failureRate)) });
   }
 }
 
@@ -283,6 +285,9 @@ function drawCharts() {
   drawChart("#rates", count, { reads: (it) => it.reads.rate, writes: (it) => it.writes.rate });
   for (const kind of /** @type {const} */ (["writes", "reads"])) {
     drawChart(`#${kind}`, duration, { p50: (it) => quantile(it[kind], 0.5), p99: (it) => quantile(it[kind], 0.99) });
+  }
+  for (const kind of /** @type {const} */ (["turns", "writes", "reads"])) {
+    drawChart(`#${kind}-tail`, duration, { "p99.9": (it) => quantile(it[kind], 0.999), max: (it) => quantile(it[kind], 1) });
   }
   const isCache = [...samples.values()].some(({ counters: { cache } }) => cache.evictions + sum(Object.values(cache.loads)) > 0);
   find("#cache").hidden = !isCache;

@@ -1,4 +1,4 @@
-//! The histograms of request latencies, over all CPUs, and of read-through loads.
+//! The histograms of request latencies and turn lengths, over all CPUs, and of read-through loads.
 
 use std::fmt;
 
@@ -18,7 +18,11 @@ const BOUNDS_US: (u64, u64) = (1 << 4, 1 << 23);
 pub(super) struct Requests([(&'static str, Summed); 2]);
 
 #[derive(Debug)]
-pub(super) struct Loads(Summed);
+pub(super) struct Unlabelled {
+    name: &'static str,
+    help: &'static str,
+    summed: Summed,
+}
 
 #[derive(Debug, Default)]
 struct Summed {
@@ -35,9 +39,16 @@ impl Requests {
     }
 }
 
-impl Loads {
-    pub(super) fn of(histogram: &Histogram) -> Self {
-        Self(Summed::default().with(histogram))
+impl Unlabelled {
+    pub(super) fn loads(histogram: &Histogram) -> Self {
+        let help = "Time from the miss of a read-through key until the database has returned its row, or none";
+        Self { name: "load_duration_seconds", help, summed: Summed::default().with(histogram) }
+    }
+
+    pub(super) fn turns(shared: &Shared) -> Self {
+        let help = "Length of the event loop iterations that had requests, messages or background work";
+        let summed = shared.all_counters().map(|counters| &counters.turn_lengths).fold(Summed::default(), Summed::with);
+        Self { name: "turn_duration_seconds", help, summed }
     }
 }
 
@@ -72,9 +83,8 @@ impl Collector for Requests {
     }
 }
 
-impl Collector for Loads {
+impl Collector for Unlabelled {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let help = "Time from the miss of a read-through key until the database has returned its row, or none";
-        self.0.encode(&mut encoder.encode_descriptor("load_duration_seconds", help, None, MetricType::Histogram)?)
+        self.summed.encode(&mut encoder.encode_descriptor(self.name, self.help, None, MetricType::Histogram)?)
     }
 }
