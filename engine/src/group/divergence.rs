@@ -252,9 +252,11 @@ impl Group {
     }
 
     /// Refuses if a divergence needs an operator.
+    #[inline(always)]
     pub(crate) fn refuse_if_stuck(&self) -> Result<(), Refusal> {
-        let group = self.config.group;
-        self.stuck().map_or(Ok(()), |why| Err(Refusal::Diverged { group, why }))
+        // `map_or` builds the result in memory, and reading it back waits for all earlier stores.
+        let Some(why) = self.stuck() else { return Ok(()) };
+        Err(Refusal::Diverged { group: self.config.group, why })
     }
 
     /// Returns when the leader is to be told.
