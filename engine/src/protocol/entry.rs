@@ -133,6 +133,7 @@ impl EntryHeader {
     ///
     /// # Errors
     /// As [`Entry::parse`], except that the body is not looked at.
+    #[inline]
     pub fn parse(bytes: &[u8; HEADER_BYTES]) -> Result<Self, EntryError> {
         let header = Self {
             crc32c: u32_at(bytes, 0),
@@ -165,7 +166,8 @@ impl EntryHeader {
 /// One entry, read in place.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Entry<'a> {
-    header: EntryHeader,
+    /// The start of `raw`, which has been parsed.
+    head: &'a [u8; HEADER_BYTES],
     raw: &'a [u8],
 }
 
@@ -179,6 +181,7 @@ impl<'a> Entry<'a> {
     /// # Errors
     /// `Truncated`: `bytes` ends before the entry does. `TooLong`, `UnknownKind`, `NoIndex`, `NoSuchSlot`, `NotZero`: no
     /// entry of this version looks like this. Do not retry: the sender is faulty.
+    #[inline]
     pub fn parse(bytes: &'a [u8]) -> Result<(Self, usize), EntryError> {
         let Some(head) = bytes.first_chunk::<HEADER_BYTES>() else {
             return Err(EntryError::Truncated { needed: HEADER_BYTES, have: bytes.len() });
@@ -193,7 +196,7 @@ impl<'a> Entry<'a> {
             let position = raw[body_end..].iter().position(|&byte| byte != 0).expect("one of them is not zero");
             return Err(EntryError::NotZero { offset: body_end + position });
         }
-        Ok((Self { header, raw }, needed))
+        Ok((Self { head, raw }, needed))
     }
 
     /// Reads the entry at the beginning of `bytes`, which was parsed before, where it came into the log.
@@ -201,19 +204,11 @@ impl<'a> Entry<'a> {
     /// Cost: as little as reading the header.
     ///
     /// # Panics
-    /// If `bytes` ends before the entry does, or its kind is none.
+    /// If `bytes` ends before the entry does.
     #[inline]
     pub(crate) fn stored(bytes: &'a [u8]) -> Self {
         let head = bytes.first_chunk::<HEADER_BYTES>().expect("stored entries are whole");
-        let header = EntryHeader {
-            crc32c: u32_at(head, 0),
-            body_len: u32_at(head, 4),
-            id: EntryId { epoch: Epoch(u64_at(head, 8)), index: LogIndex(u64_at(head, 16)) },
-            time: LogTime(u64_at(head, 24)),
-            kind: EntryKind::try_from(head[32]).expect("stored entries have a kind"),
-            slot: Slot(u16::from_le_bytes([head[34], head[35]])),
-        };
-        Self { header, raw: &bytes[..padded_len(header.body_len as usize)] }
+        Self { head, raw: &bytes[..padded_len(u32_at(head, 4) as usize)] }
     }
 
     /// Checks the checksum.
@@ -224,41 +219,52 @@ impl<'a> Entry<'a> {
     /// `Checksum`: header or body is not what was written.
     #[inline]
     pub fn verify(&self) -> Result<(), EntryError> {
-        let computed = checksum(&self.raw[..HEADER_BYTES + self.header.body_len as usize]);
-        if computed != self.header.crc32c {
-            return Err(EntryError::Checksum { id: self.id(), stored: self.header.crc32c, computed });
+        let stored = u32_at(self.head, 0);
+        let computed = checksum(&self.raw[..HEADER_BYTES + self.body_len()]);
+        if computed != stored {
+            return Err(EntryError::Checksum { id: self.id(), stored, computed });
         }
         Ok(())
     }
 
     /// Returns the header.
     #[must_use]
+    #[inline]
     pub const fn header(&self) -> EntryHeader {
-        self.header
+        let (crc32c, body_len) = (u32_at(self.head, 0), u32_at(self.head, 4));
+        EntryHeader { crc32c, body_len, id: self.id(), time: self.time(), kind: self.kind(), slot: self.slot() }
     }
 
     /// Returns the entry's id.
     #[must_use]
+    #[inline]
     pub const fn id(&self) -> EntryId {
-        self.header.id
+        EntryId { epoch: Epoch(u64_at(self.head, 8)), index: LogIndex(u64_at(self.head, 16)) }
     }
 
     /// Returns the group's clock when the leader appended it.
     #[must_use]
+    #[inline]
     pub const fn time(&self) -> LogTime {
-        self.header.time
+        LogTime(u64_at(self.head, 24))
     }
 
     /// Returns what the entry is for.
     #[must_use]
+    #[inline]
     pub const fn kind(&self) -> EntryKind {
-        self.header.kind
+        match self.head[32] {
+            1 => EntryKind::View,
+            2 => EntryKind::Command,
+            _ => panic!("stored entries have a kind"),
+        }
     }
 
     /// Returns the slot it concerns.
     #[must_use]
+    #[inline]
     pub const fn slot(&self) -> Slot {
-        self.header.slot
+        Slot(u16::from_le_bytes([self.head[34], self.head[35]]))
     }
 
     /// Returns the body, without the serial by which a node may have numbered the write.
@@ -266,17 +272,22 @@ impl<'a> Entry<'a> {
     #[must_use]
     pub fn body(&self) -> &'a [u8] {
         let serial_bytes = if self.has_serial() { SERIAL_BYTES } else { 0 };
-        &self.raw[HEADER_BYTES..HEADER_BYTES + self.header.body_len as usize - serial_bytes]
+        &self.raw[HEADER_BYTES..HEADER_BYTES + self.body_len() - serial_bytes]
+    }
+
+    #[inline]
+    const fn body_len(&self) -> usize {
+        u32_at(self.head, 4) as usize
     }
 
     #[inline]
     pub(crate) fn has_serial(&self) -> bool {
-        self.raw[FLAGS_AT] & HAS_SERIAL != 0
+        self.head[FLAGS_AT] & HAS_SERIAL != 0
     }
 
     #[inline]
     pub(crate) fn serial(&self) -> Serial {
-        let bytes = self.raw[..HEADER_BYTES + self.header.body_len as usize].last_chunk();
+        let bytes = self.raw[..HEADER_BYTES + self.body_len()].last_chunk();
         bytes.filter(|_| self.has_serial()).map_or(Serial::NONE, Serial::from_bytes)
     }
 
@@ -289,7 +300,7 @@ impl<'a> Entry<'a> {
 
 impl core::fmt::Debug for Entry<'_> {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.debug_struct("Entry").field("header", &self.header).field("body_len", &self.body().len()).finish()
+        f.debug_struct("Entry").field("header", &self.header()).field("body_len", &self.body().len()).finish()
     }
 }
 
@@ -441,12 +452,14 @@ fn ends_in_zeros(raw: &[u8], count: usize) -> bool {
     u128::from_le_bytes(*tail) >> 8 >> ((ENTRY_ALIGN - 1 - count) * 8) == 0
 }
 
-fn u32_at(bytes: &[u8; HEADER_BYTES], at: usize) -> u32 {
-    u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
+#[inline(always)]
+const fn u32_at(bytes: &[u8; HEADER_BYTES], at: usize) -> u32 {
+    u32::from_le_bytes(*bytes.split_at(at).1.first_chunk().expect("a field of the header"))
 }
 
-fn u64_at(bytes: &[u8; HEADER_BYTES], at: usize) -> u64 {
-    u64::from(u32_at(bytes, at)) | u64::from(u32_at(bytes, at + 4)) << 32
+#[inline(always)]
+const fn u64_at(bytes: &[u8; HEADER_BYTES], at: usize) -> u64 {
+    u64::from_le_bytes(*bytes.split_at(at).1.first_chunk().expect("a field of the header"))
 }
 
 #[cfg(test)]
@@ -487,13 +500,14 @@ mod tests {
 
     #[test]
     fn what_was_written_is_read_back() {
-        for body_len in 0..40 {
+        for body_len in 0..40_u8 {
             let body: Vec<u8> = (1..=body_len).collect();
             let mut bytes = encoded(&body);
             let len = bytes.len();
             bytes.extend_from_slice(b"next");
             let (entry, taken) = Entry::parse(&bytes).unwrap();
             assert_eq!(taken, len);
+            assert_eq!(entry.header(), header(body_len.into()).sealed(&[&body]));
             assert_eq!(entry.body(), body);
             assert_eq!(entry.raw(), &bytes[..len]);
             assert_eq!(entry.kind(), EntryKind::Command);
