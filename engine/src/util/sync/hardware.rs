@@ -95,28 +95,76 @@ fn touch_at<T: ?Sized>(value: &T, offset: usize) {
 
 /// Returns the CRC-32C of `bytes`.
 ///
-/// Most frames and entries are a few dozen bytes, for which the crate's alignment and interleaving cost more than the sum.
+/// The crate's alignment costs more than the sum of a typical entry, and on long inputs it makes a call for every three words.
 #[inline(always)]
 #[must_use]
 pub fn crc32c(bytes: &[u8]) -> u32 {
     #[cfg(target_arch = "x86_64")]
     if bytes.len() < 1024 && std::arch::is_x86_feature_detected!("sse4.2") {
         // SAFETY: the processor has SSE 4.2.
-        return unsafe { short_crc32c(bytes) };
+        return unsafe { short_crc32c(u32::MAX, bytes) };
+    }
+    long_crc32c(bytes)
+}
+
+fn long_crc32c(bytes: &[u8]) -> u32 {
+    #[cfg(target_arch = "x86_64")]
+    if std::arch::is_x86_feature_detected!("sse4.2") && std::arch::is_x86_feature_detected!("pclmulqdq") {
+        // SAFETY: the processor has both features.
+        return unsafe { interleaved_crc32c(bytes) };
     }
     crc32c::crc32c(bytes)
 }
 
+/// Sums three lanes at once, because the instruction takes three cycles and can start in each.
+#[cfg(target_arch = "x86_64")]
+#[target_feature(enable = "sse4.2,pclmulqdq")]
+fn interleaved_crc32c(bytes: &[u8]) -> u32 {
+    use core::arch::x86_64::{_mm_clmulepi64_si128, _mm_crc32_u64, _mm_cvtsi64_si128, _mm_cvtsi128_si64};
+    const LANE_BYTES: usize = 128;
+    const FACTORS: [i64; 2] = [shift_factor(2 * LANE_BYTES), shift_factor(LANE_BYTES)];
+    let multiply = |sum: u64, factor: i64| {
+        let product = _mm_clmulepi64_si128::<0>(_mm_cvtsi64_si128(sum.cast_signed()), _mm_cvtsi64_si128(factor));
+        _mm_cvtsi128_si64(product).cast_unsigned()
+    };
+    let (blocks, rest) = bytes.as_chunks::<{ 3 * LANE_BYTES }>();
+    let mut sum = u64::from(u32::MAX);
+    for block in blocks {
+        let (words, lane_len) = (block.as_chunks::<8>().0, LANE_BYTES / 8);
+        let (mut second, mut third) = (0, 0);
+        for at in 0..lane_len {
+            sum = _mm_crc32_u64(sum, u64::from_le_bytes(words[at]));
+            second = _mm_crc32_u64(second, u64::from_le_bytes(words[lane_len + at]));
+            third = _mm_crc32_u64(third, u64::from_le_bytes(words[2 * lane_len + at]));
+        }
+        sum = _mm_crc32_u64(0, multiply(sum, FACTORS[0]) ^ multiply(second, FACTORS[1])) ^ third;
+    }
+    #[expect(clippy::cast_possible_truncation, reason = "the instruction clears the upper half")]
+    let sum = sum as u32;
+    short_crc32c(sum, rest)
+}
+
+/// Returns the factor that moves a sum past `bytes` zeros: x^(8 · bytes − 33) modulo the polynomial, with its bits reversed.
+/// Multiplying and reducing add the other 33 powers.
+#[cfg(target_arch = "x86_64")]
+const fn shift_factor(bytes: usize) -> i64 {
+    const POLYNOMIAL: i64 = 0x82f6_3b78;
+    let (mut factor, mut power) = (1_i64 << 31, 33);
+    while power < 8 * bytes {
+        factor = (factor >> 1) ^ ((factor & 1) * POLYNOMIAL);
+        power += 1;
+    }
+    factor
+}
+
 #[cfg(target_arch = "x86_64")]
 #[target_feature(enable = "sse4.2")]
-fn short_crc32c(bytes: &[u8]) -> u32 {
+fn short_crc32c(start: u32, bytes: &[u8]) -> u32 {
     use core::arch::x86_64::{_mm_crc32_u8, _mm_crc32_u32, _mm_crc32_u64};
     // An entry is summed from its fifth byte, right after it was stored. A load that spans two stores would wait for both.
     let (start, bytes) = match bytes.split_first_chunk() {
-        Some((half, rest)) if bytes.as_ptr().addr() % 8 == 4 => {
-            (_mm_crc32_u32(u32::MAX, u32::from_le_bytes(*half)), rest)
-        }
-        _ => (u32::MAX, bytes),
+        Some((half, rest)) if bytes.as_ptr().addr() % 8 == 4 => (_mm_crc32_u32(start, u32::from_le_bytes(*half)), rest),
+        _ => (start, bytes),
     };
     let (words, mut rest) = bytes.as_chunks();
     let sum = words.iter().fold(u64::from(start), |sum, word| _mm_crc32_u64(sum, u64::from_le_bytes(*word)));
@@ -132,7 +180,7 @@ fn short_crc32c(bytes: &[u8]) -> u32 {
 mod tests {
     #[test]
     fn the_checksum_equals_the_crates_at_every_length_and_alignment() {
-        let bytes: Vec<u8> = (0..=u8::MAX).cycle().map(|byte| byte.wrapping_mul(151)).take(1100).collect();
+        let bytes: Vec<u8> = (0..=u8::MAX).cycle().map(|byte| byte.wrapping_mul(151)).take(1600).collect();
         for (start, end) in (0..8).flat_map(|start| (start..bytes.len()).map(move |end| (start, end))) {
             assert_eq!(super::crc32c(&bytes[start..end]), crc32c::crc32c(&bytes[start..end]), "{start}..{end}");
         }
