@@ -121,6 +121,10 @@ impl SlotKeys {
         debug_assert!(self.get(hash, item.key()).is_none(), "I1: {} was there already", item.key().escape_ascii());
         match self {
             Self::Hashed(table) if table.len() < hashed_len_max() => {
+                if table.len() == table.capacity() {
+                    // Growing hashes every key again. In a loop of their own, the cache misses overlap.
+                    table.iter().for_each(Item::prefetch_head);
+                }
                 table.insert_unique(hash, item, hash_of);
             }
             Self::Hashed(table) => {
