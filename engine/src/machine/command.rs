@@ -236,6 +236,7 @@ impl<'a> Command<'a> {
     ///
     /// # Errors
     /// What is wrong with the bytes; nothing was read beyond them.
+    #[inline]
     pub fn check(bytes: &'a [u8]) -> Result<Self, CommandError> {
         let command = Self::decode(bytes)?;
         command.validate()?;
@@ -295,6 +296,12 @@ impl<'a> Command<'a> {
         bytes.get(HEAD_BYTES..)?.get(..len as usize)
     }
 
+    /// Whether an encoded command has a time to live.
+    #[inline]
+    pub(crate) fn has_ttl_in(bytes: &[u8]) -> bool {
+        bytes.get(FLAGS_AT).is_some_and(|flags| Flags(*flags).has(Flags::TTL))
+    }
+
     /// Whether an encoded command asks one replica what it holds, and no other one can answer for it.
     #[inline]
     #[must_use]
@@ -321,6 +328,7 @@ impl<'a> Command<'a> {
 ///
 /// # Panics
 /// If the item is longer than 32 bits say; limits are checked long before.
+#[inline]
 pub fn push_item(out: &mut Vec<u8>, item: &[u8]) {
     let len = u32::try_from(item.len()).expect("limits keep items below 4 GiB");
     out.extend_from_slice(&len.to_le_bytes());
@@ -342,6 +350,7 @@ pub fn items(bytes: &[u8]) -> Items<'_> {
 impl<'a> Iterator for Items<'a> {
     type Item = &'a [u8];
 
+    #[inline]
     fn next(&mut self) -> Option<&'a [u8]> {
         let (len, rest) = self.rest.split_first_chunk::<4>()?;
         let (item, rest) = rest.split_at_checked(u32::from_le_bytes(*len) as usize)?;

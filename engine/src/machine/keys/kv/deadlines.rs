@@ -16,6 +16,7 @@ use crate::machine::keys::key::Key;
 impl Kv {
     /// Returns the earliest deadline of any key.
     #[must_use]
+    #[inline]
     pub fn next_deadline(&self) -> Option<LogTime> {
         self.deadlines.earliest()
     }

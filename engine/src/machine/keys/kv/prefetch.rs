@@ -3,7 +3,7 @@
 //! A look-up in a large store misses four times in a row: the slot's table, the bucket, the item's head and its rest.
 //! Taking each step for a whole batch before the next lets the misses of different keys overlap.
 
-use super::{Item, Kv, OwnedCollection, SlotKeys, digest_of_key};
+use super::{Deadlines, Item, Kv, OwnedCollection, SlotKeys, digest_of_key};
 use crate::base::ids::Slot;
 use crate::util::sync::hardware::prefetch;
 
@@ -29,11 +29,20 @@ impl Kv {
 pub(crate) struct KeyPrefetcher<'a> {
     batch: [Option<(&'a SlotKeys, u64)>; BATCH_LEN],
     len: usize,
+    /// For the keys of `batch` that get a deadline, if any does.
+    deadlines: Option<[Option<&'a Deadlines>; BATCH_LEN]>,
 }
 
 impl<'a> KeyPrefetcher<'a> {
+    #[inline]
     pub(crate) fn new() -> Self {
-        Self { batch: [None; BATCH_LEN], len: 0 }
+        Self { batch: [None; BATCH_LEN], len: 0, deadlines: None }
+    }
+
+    /// Announces that the next key gets a deadline in `kv`.
+    #[inline]
+    pub(crate) fn expect_deadline(&mut self, kv: &'a Kv) {
+        self.deadlines.get_or_insert_default()[self.len] = Some(&kv.deadlines);
     }
 
     #[inline]
@@ -47,21 +56,30 @@ impl<'a> KeyPrefetcher<'a> {
         }
     }
 
+    #[inline]
     pub(crate) fn flush(&mut self) {
-        let batch = &self.batch[..core::mem::take(&mut self.len)];
         // A single key has nothing to overlap with.
-        if batch.len() < 2 {
-            return;
+        if self.len > 1 {
+            self.load();
         }
+        self.len = 0;
+        self.deadlines = None;
+    }
+
+    fn load(&self) {
+        let batch = &self.batch[..self.len];
         batch.iter().flatten().for_each(|(table, hash)| table.prefetch_bucket(*hash));
         let mut items: [Option<&Item>; BATCH_LEN] = [None; BATCH_LEN];
         for (item, (table, hash)) in items.iter_mut().zip(batch.iter().flatten()) {
             *item = table.candidate(*hash);
         }
-        let items = items[..batch.len()].iter().flatten();
-        items.clone().for_each(|item| item.prefetch_head());
-        items.clone().for_each(|item| item.prefetch_rest());
-        let collections = items.filter_map(|item| item.owned_collection());
+        let found = items[..batch.len()].iter().flatten();
+        found.clone().for_each(|item| item.prefetch_head());
+        found.clone().for_each(|item| item.prefetch_rest());
+        if let Some(deadlines) = &self.deadlines {
+            Deadlines::prefetch(deadlines.iter().zip(&items).filter_map(|(index, item)| Some(((*index)?, *item))));
+        }
+        let collections = found.filter_map(|item| item.owned_collection());
         if collections.clone().next().is_some() {
             OwnedCollection::prefetch(collections);
         }

@@ -219,6 +219,7 @@ fn deadlines_come_due_in_the_order_of_a_sorted_map() {
                 model.insert(key, (deadline, step));
             }
         }
+        assert_eq!(kv.next_deadline().is_some(), !model.is_empty());
         if step % 5_000 == 0 {
             // A split, and a merge of its halves.
             let mut merged = empty();
@@ -656,4 +657,21 @@ fn the_digest_of_a_text_is_the_same_hash_at_every_length() {
         let expected = mix(mix(1, rapidhash_v3_seeded(text, &DIGEST_SECRETS)), 0);
         assert_eq!(digest_of_parts(1, Value::Text(text), Fields::digest, None), expected, "{} bytes", text.len());
     }
+}
+
+#[test]
+fn prefetching_deadlines_takes_new_plain_and_expiring_keys() {
+    let mut kv = empty();
+    let keys: Vec<_> = (0..70).map(|number| format!("{}{number}", ["", "{db1}"][number % 2]).into_bytes()).collect();
+    for (number, key) in (0_u64..).zip(&keys) {
+        let mut prefetcher = KeyPrefetcher::new();
+        for key in &keys {
+            prefetcher.expect_deadline(&kv);
+            prefetcher.push(&kv, slot_of(key), key);
+        }
+        prefetcher.flush();
+        kv.put_text(key, b"v", number.is_multiple_of(3).then_some(LogTime(100 - number)));
+        assert_eq!(kv.next_deadline(), Some(LogTime(100 - number / 3 * 3)));
+    }
+    kv.check();
 }

@@ -43,8 +43,25 @@ impl Deadlines {
         self.heaps().map(Heap::len).sum()
     }
 
+    #[inline]
     pub(super) fn earliest(&self) -> Option<LogTime> {
+        if self.databases.is_empty() { self.others.earliest() } else { self.earliest_of_all() }
+    }
+
+    #[inline(never)]
+    fn earliest_of_all(&self) -> Option<LogTime> {
         self.heaps().filter_map(Heap::earliest).min()
+    }
+
+    /// Loads what setting the deadlines of some keys touches. Their items, if they have any, are loaded already.
+    #[inline(never)]
+    pub(in crate::machine) fn prefetch<'a>(keys: impl Iterator<Item = (&'a Self, Option<&'a Item>)> + Clone) {
+        let places = keys.filter_map(|(deadlines, item)| {
+            let heap = deadlines.heap(item.and_then(|item| Database::of_key(item.key())))?;
+            Some((heap, item.and_then(Item::indexed).map(|(_, handle)| handle)))
+        });
+        places.clone().for_each(|(heap, handle)| heap.prefetch_entry(handle));
+        places.for_each(|(heap, handle)| heap.prefetch_nodes(handle));
     }
 
     /// Returns the name of an item's deadline; `None` if it has no deadline, or the index disagrees with it.

@@ -6,6 +6,7 @@
 //! # Invariants
 //! - H1. No node precedes its parent.
 //! - H2. There are as many nodes as entries, and `entries[nodes[at].handle].at == at`.
+//! - H3. `earliest` is the deadline of the first node.
 
 use core::cmp::Reverse;
 use core::ops::Range;
@@ -15,6 +16,7 @@ use super::chunks::Chunks;
 use crate::base::ids::Slot;
 use crate::base::time::LogTime;
 use crate::machine::keys::key::Key;
+use crate::util::sync::hardware::touch_all;
 
 /// Children per node. Together they take 64 bytes.
 const ARITY: usize = 4;
@@ -24,6 +26,8 @@ pub(in crate::machine) type Handle = u32;
 
 #[derive(Debug, Default)]
 pub(super) struct Heap {
+    /// Every request needs it, and the first node is two cache misses away.
+    earliest: Option<LogTime>,
     nodes: Chunks<Node>,
     entries: Chunks<Entry>,
 }
@@ -49,8 +53,25 @@ impl Heap {
         self.nodes.len()
     }
 
+    #[inline]
     pub(super) fn earliest(&self) -> Option<LogTime> {
-        self.nodes.get(0).map(|node| node.deadline)
+        debug_assert_eq!(self.earliest, self.nodes.get(0).map(|node| node.deadline), "H3");
+        self.earliest
+    }
+
+    /// Loads the entry of a handle. `None` stands for a new key, which is added after the last entry.
+    pub(super) fn prefetch_entry(&self, handle: Option<Handle>) {
+        let at = handle.map_or_else(|| self.entries.len().saturating_sub(1), |handle| handle as usize);
+        self.entries.get(at).into_iter().for_each(touch_all);
+    }
+
+    /// Loads the nodes that a new or later deadline is compared with, once the entry is there.
+    pub(super) fn prefetch_nodes(&self, handle: Option<Handle>) {
+        let positions = match handle.and_then(|handle| self.entries.get(handle as usize)) {
+            Some(&Entry { at, .. }) => [at, at * ARITY + 1],
+            None => [self.len().saturating_sub(1), self.len().saturating_sub(1) / ARITY],
+        };
+        positions.into_iter().filter_map(|at| self.nodes.get(at)).for_each(touch_all);
     }
 
     /// Returns the name in an entry, if that has the expected deadline, slot and key.
@@ -107,13 +128,13 @@ impl Heap {
         entry.name = name;
         let at = entry.at;
         let node = Node { deadline, ..self.nodes[at] };
-        self.sift(at, node);
+        if deadline >= self.nodes[at].deadline { self.sink(at, node) } else { self.sift(at, node) }
     }
 
     /// Removes an entry. The last one takes over its handle.
     pub(super) fn remove(&mut self, handle: Handle) {
         let at = self.entries[handle as usize].at;
-        if let Some(last) = self.nodes.pop()
+        if let Some(last) = self.pop_node()
             && last.handle != handle
         {
             self.sift(at, last);
@@ -129,16 +150,23 @@ impl Heap {
     /// Frees one entry of an index that is garbage. Returns whether there was one.
     pub(super) fn discard_one(&mut self) -> bool {
         self.entries.pop();
-        self.nodes.pop().is_some()
+        self.pop_node().is_some()
     }
 
     /// Returns handle, deadline, slot, key and name of all entries, in the order of their handles.
     pub(super) fn into_entries(self) -> impl Iterator<Item = (Handle, LogTime, Slot, Key, i64)> {
-        let Self { nodes, entries } = self;
+        let Self { nodes, entries, earliest: _ } = self;
         entries.into_elements().map(move |Entry { key, name, at }| {
             let Node { deadline, slot, handle } = nodes[at];
             (handle, deadline, slot, key, name)
         })
+    }
+
+    fn pop_node(&mut self) -> Option<Node> {
+        if self.len() == 1 {
+            self.earliest = None;
+        }
+        self.nodes.pop()
     }
 
     /// Puts `node` in place of the one at `at`, and moves it up or down until H1 holds.
@@ -152,6 +180,11 @@ impl Heap {
             self.place(at, parent);
             at = above;
         }
+        self.sink(at, node);
+    }
+
+    /// As [`Heap::sift`], for a node that does not precede its parent.
+    fn sink(&mut self, mut at: usize, node: Node) {
         while let Some((below, child)) = self.first_child(at)
             && self.precedes(child, node)
         {
@@ -172,6 +205,9 @@ impl Heap {
     }
 
     fn place(&mut self, at: usize, node: Node) {
+        if at == 0 {
+            self.earliest = Some(node.deadline);
+        }
         self.nodes[at] = node;
         self.entries[node.handle as usize].at = at;
     }
