@@ -78,6 +78,11 @@ impl Group {
         let done = done.min(log.last()).max(applied.index);
         let last = commit.unwrap_or(self.replica.commit).min(log.last()).min(LogIndex(done.0 + ENTRIES_MAX));
         if done < last {
+            self.replica.notes.prefetch(done.next(), last);
+            if let Role::Leader(leader) = &self.role {
+                leader.waiting.prefetch_writes();
+                leader.uncommitted.prefetch();
+            }
             let mut has_serial = false;
             for slice in log.slices(pool, done.next()..=last, usize::MAX) {
                 // Each header tells where the next one is, so the walk would miss the cache once per entry.
@@ -85,6 +90,9 @@ impl Group {
                 for entry in StoredEntries::new(slice) {
                     if entry.has_serial() && !core::mem::replace(&mut has_serial, true) {
                         self.replica.state.prefetch_senders();
+                    }
+                    if Command::has_ttl_in(entry.body()) {
+                        keys.expect_deadline(self.replica.state.keys());
                     }
                     Command::key_in(entry.body()).inspect(|key| self.prefetch_key(entry.slot(), key, keys));
                     if entry.body().first() == Some(&(Op::Machine as u8)) {

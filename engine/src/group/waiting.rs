@@ -200,8 +200,16 @@ impl WaitingList {
 
     #[inline(always)]
     pub(crate) fn push_write(&mut self, shared: &mut SharedWaiting, write: WriteWaiter) {
-        self.add_write(write.index, write.token, write.deadline);
+        // The log has just assigned the index, and the last write is rarely cached.
+        debug_assert!(self.writes.back().is_none_or(|last| last.index < write.index), "Single reply: {write:?}");
+        self.writes.push_back(write);
         shared.enter(Class::Active);
+    }
+
+    /// Starts loading the writes that are answered next.
+    #[inline]
+    pub(crate) fn prefetch_writes(&self) {
+        self.writes.prefetch();
     }
 
     /// Takes the write of the entry at `index`, if it has one. Entries must be asked for in order.

@@ -17,6 +17,7 @@ use core::hash::{Hash, Hasher};
 
 use crate::base::ids::{Incarnation, LogIndex};
 use crate::base::limits::MEMBERS_MAX;
+use crate::util::sync::hardware::prefetch_for_write;
 
 const NOTES: usize = 64;
 /// The notes of one cache line.
@@ -70,6 +71,17 @@ impl Notes {
         }
         if applied.0.is_multiple_of(STRIDE) {
             (self.spaced[place(applied.0 / STRIDE)], self.last_spaced) = (note, note);
+        }
+    }
+
+    /// Starts loading the first two lines that noting the entries `first ..= last` stores to.
+    #[inline]
+    pub(crate) fn prefetch(&self, first: LogIndex, last: LogIndex) {
+        let line_end = first.0 | (LINE as u64 - 1);
+        for index in [line_end, line_end + LINE as u64] {
+            if index <= last.0 {
+                prefetch_for_write(&self.recent[place(index)]);
+            }
         }
     }
 

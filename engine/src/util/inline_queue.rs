@@ -2,30 +2,47 @@
 //!
 //! Where writes are spread over many groups, most queues of a group hold one element at most. A buffer on the heap would cost each
 //! write a cache miss and a TLB miss per queue.
+//!
+//! The other elements are in a ring that starts over whenever it is empty, so a short queue keeps using the same cache lines.
+//! A `VecDeque` would cycle through its whole capacity, and its `push_back` is not inlined.
 
-use std::collections::VecDeque;
+use core::hash::{Hash, Hasher};
 
-#[derive(Debug, Hash)]
+use crate::util::sync::hardware::prefetch;
+
+const RING_LEN_MIN: usize = 4;
+
+#[derive(Debug)]
 pub(crate) struct InlineQueue<T> {
     /// `None` only if the queue is empty.
     front: Option<T>,
-    rest: VecDeque<T>,
+    /// Its length is 0 or a power of two. It holds `rest_len` elements from `start` on.
+    ring: Vec<T>,
+    start: usize,
+    rest_len: usize,
 }
 
-impl<T> Default for InlineQueue<T> {
+impl<T: Copy> Default for InlineQueue<T> {
     fn default() -> Self {
         Self::with_capacity(0)
     }
 }
 
-impl<T> InlineQueue<T> {
+impl<T: Copy + Hash> Hash for InlineQueue<T> {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.len().hash(state);
+        self.iter().for_each(|element| element.hash(state));
+    }
+}
+
+impl<T: Copy> InlineQueue<T> {
     pub(crate) fn with_capacity(capacity: usize) -> Self {
-        Self { front: None, rest: VecDeque::with_capacity(capacity) }
+        Self { front: None, ring: Vec::with_capacity(capacity), start: 0, rest_len: 0 }
     }
 
     #[inline]
     pub(crate) fn len(&self) -> usize {
-        usize::from(self.front.is_some()) + self.rest.len()
+        usize::from(self.front.is_some()) + self.rest_len
     }
 
     #[inline]
@@ -40,24 +57,46 @@ impl<T> InlineQueue<T> {
 
     #[inline]
     pub(crate) fn back(&self) -> Option<&T> {
-        self.rest.back().or(self.front())
+        self.rest_len.checked_sub(1).map(|last| &self.ring[self.position(last)]).or(self.front())
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &T> {
-        self.front.iter().chain(&self.rest)
+        self.front.iter().chain((0..self.rest_len).map(move |offset| &self.ring[self.position(offset)]))
     }
 
-    #[inline(always)]
-    pub(crate) fn push_back(&mut self, element: T) {
-        match self.front {
-            None => self.front = Some(element),
-            Some(_) => self.rest.push_back(element),
+    /// Starts loading the next few elements after the first.
+    #[inline]
+    pub(crate) fn prefetch(&self) {
+        if let Some(last) = self.rest_len.checked_sub(1) {
+            for offset in [0, last.min(3), last.min(6)] {
+                prefetch(self.ring.as_ptr().wrapping_add(self.position(offset)));
+            }
         }
     }
 
     #[inline(always)]
+    pub(crate) fn push_back(&mut self, element: T) {
+        if self.front.is_none() {
+            self.front = Some(element);
+            return;
+        }
+        if self.rest_len == self.ring.len() {
+            self.grow();
+        }
+        let position = self.position(self.rest_len);
+        self.ring[position] = element;
+        self.rest_len += 1;
+    }
+
+    #[inline(always)]
     pub(crate) fn pop_front(&mut self) -> Option<T> {
-        core::mem::replace(&mut self.front, self.rest.pop_front())
+        let popped = self.front.take();
+        if self.rest_len > 0 {
+            self.front = Some(self.ring[self.start]);
+            self.rest_len -= 1;
+            self.start = if self.rest_len == 0 { 0 } else { self.position(1) };
+        }
+        popped
     }
 
     #[inline(always)]
@@ -66,14 +105,42 @@ impl<T> InlineQueue<T> {
     }
 
     pub(crate) fn clear(&mut self) {
-        self.front = None;
-        self.rest.clear();
+        (self.front, self.start, self.rest_len) = (None, 0, 0);
+    }
+
+    #[inline(always)]
+    fn position(&self, offset: usize) -> usize {
+        (self.start + offset) & (self.ring.len() - 1)
+    }
+
+    /// Doubles a full ring. With two copies side by side, the elements that had wrapped around follow the others.
+    #[cold]
+    fn grow(&mut self) {
+        if self.ring.is_empty() {
+            self.ring.resize(RING_LEN_MIN, self.front.expect("the ring holds what follows the front"));
+        } else {
+            self.ring.extend_from_within(..);
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::VecDeque;
+
     use super::*;
+
+    #[test]
+    fn a_wrapped_ring_grows_in_order_and_an_empty_one_starts_over() {
+        let mut queue = InlineQueue::default();
+        for step in 0..50 {
+            queue.push_back(2 * step);
+            queue.push_back(2 * step + 1);
+            assert_eq!(queue.pop_front(), Some(step));
+        }
+        assert!(core::iter::from_fn(|| queue.pop_front()).eq(50..100));
+        assert_eq!(queue.start, 0);
+    }
 
     #[test]
     fn it_behaves_like_a_deque() {

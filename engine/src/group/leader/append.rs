@@ -27,6 +27,12 @@ impl Uncommitted {
         self.reserved.push_back(growth);
     }
 
+    /// Starts loading what [`Uncommitted::take`] reads next.
+    #[inline]
+    pub(in crate::group) fn prefetch(&self) {
+        self.reserved.prefetch();
+    }
+
     pub(super) fn reserved_bytes(&self) -> usize {
         self.reserved.iter().sum()
     }
