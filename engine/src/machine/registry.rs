@@ -165,7 +165,10 @@ impl Command<'_> {
 }
 
 fn describe(command: &Command<'_>) -> &'static Descriptor {
-    (family_of(command).describe)(command).unwrap_or(&Descriptor::UNKNOWN)
+    // A request is described many times, so the largest families are spared the indirect call.
+    let common =
+        if command.is_extension() { collections::describe(command) } else { keys::commands::describe(command) };
+    common.or_else(|| (family_of(command).describe)(command)).unwrap_or(&Descriptor::UNKNOWN)
 }
 
 #[inline]

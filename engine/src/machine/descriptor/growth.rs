@@ -7,13 +7,19 @@ use crate::machine::collections::is_delivery;
 use crate::machine::command::{Command, Op};
 use crate::machine::extension::evaluation::is_receipt;
 use crate::machine::idempotency::floor;
-use crate::machine::keys::commands::text_bytes;
+use crate::machine::keys::commands::{counter_bytes, text_bytes};
 use crate::machine::table::RECORD_OVERHEAD_BYTES;
 
 /// Returns the most bytes by which applying `command` can raise [`Kv::used_bytes`](crate::machine::keys::kv::Kv::used_bytes).
 #[inline(always)]
 pub(crate) fn growth_max(command: &Command<'_>) -> usize {
-    if command.op == Op::Set { text_bytes(command) } else { growth_of_any(command) }
+    if command.op == Op::Set {
+        text_bytes(command)
+    } else if command.op == Op::Increment {
+        counter_bytes(command)
+    } else {
+        growth_of_any(command)
+    }
 }
 
 fn growth_of_any(command: &Command<'_>) -> usize {

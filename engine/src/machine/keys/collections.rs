@@ -36,8 +36,10 @@ use core::time::Duration;
 use std::borrow::Cow;
 use std::sync::LazyLock;
 
+use hashbrown::HashTable;
+
 use super::history::SideEffect;
-use super::kv::{Collection, Kind, Kv, Moment, OwnedCollection};
+use super::kv::{Collection, Kind, Kv, Moment, OwnedCollection, digest_of_key};
 use super::strings::{STRING_BYTES_MAX, WRONG_TYPE, change_text, text_of};
 use crate::base::ids::Slot;
 use crate::base::slots::slot_of;
@@ -45,7 +47,6 @@ use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, items};
 use crate::machine::descriptor::{Access, Descriptor, Keys, UNKNOWN};
 use crate::machine::extension::{Encoded, Extension};
-use crate::util::flat::FlatMap;
 use args::Args;
 use spec::{Handler, Spec};
 
@@ -86,12 +87,23 @@ fn all() -> impl Iterator<Item = (Id, &'static Spec)> {
     (MODULE..).zip(FAMILIES).flat_map(family)
 }
 
-static BY_NAME: LazyLock<FlatMap<&str, Id>> = LazyLock::new(|| all().map(|(id, spec)| (spec.name, id)).collect());
+static BY_NAME: LazyLock<HashTable<Id>> = LazyLock::new(|| {
+    let (mut table, hash) = (HashTable::new(), |id: &Id| digest_of_key(id.spec().name.as_bytes()));
+    for (id, spec) in all() {
+        table.entry(hash(&id), |other: &Id| other.spec().name == spec.name, hash).insert(id);
+    }
+    table
+});
+
+/// Finds a public or internal command.
+fn id_of(name: &str) -> Option<Id> {
+    BY_NAME.find(digest_of_key(name.as_bytes()), |id| id.spec().name == name).copied()
+}
 
 /// Finds one of [`names`].
 #[must_use]
 pub fn find(name: &str) -> Option<Id> {
-    BY_NAME.get(name).copied().filter(|id| id.spec().is_public())
+    id_of(name).filter(|id| id.spec().is_public())
 }
 
 /// Iterates over the lower-case names of the commands, such as `zadd` and `xgroup|create`.
@@ -120,7 +132,7 @@ impl Id {
 
 /// Builds a command of this module.
 fn build<'a>(name: &str, args: impl IntoIterator<Item = &'a [u8], IntoIter: Clone>) -> Encoded {
-    BY_NAME[name].encode(args.into_iter(), 0)
+    id_of(name).expect("a command of this module").encode(args.into_iter(), 0)
 }
 
 #[inline]
@@ -129,6 +141,7 @@ fn spec_of(command: &Command<'_>) -> Option<&'static Spec> {
     FAMILIES.get(family)?.get(usize::from(command.subcommand()))
 }
 
+#[inline]
 pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
     #[cfg(feature = "planted")]
     if crate::base::planted::is(crate::base::planted::collections::KEY_NOT_DESCRIBED)

@@ -8,9 +8,13 @@ use crate::machine::command::{Command, Flags, Op, items};
 use crate::machine::descriptor::{Descriptor, Keys, NamedKeys, Right};
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "the others belong to other families")]
+#[inline]
 pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
+    if command.op == Op::Set && command.flags.has(Flags::GET) {
+        return Some(&Descriptor { right: Right::Both, ..SET });
+    }
+    // Without guards, this is a table.
     Some(match command.op {
-        Op::Set if command.flags.has(Flags::GET) => &Descriptor { right: Right::Both, ..SET },
         Op::Set => &SET,
         Op::SetMany => &SET_MANY,
         Op::SetRange => &SET_RANGE,
@@ -87,7 +91,7 @@ const APPEND: Descriptor = Descriptor {
 const INCREMENT: Descriptor = Descriptor {
     right: Right::Both,
     records: |add, emit| emit(Some(add.key), vec![("by", text(add.number))]),
-    ..Descriptor::write("incrby", Keys::One, |add| key_bytes(add) + INTEGER_TEXT_BYTES_MAX)
+    ..Descriptor::write("incrby", Keys::One, counter_bytes)
 };
 const INCREMENT_FLOAT: Descriptor = Descriptor {
     right: Right::Both,
@@ -150,6 +154,12 @@ fn key_bytes(command: &Command<'_>) -> usize {
 #[inline]
 pub(in crate::machine) fn text_bytes(command: &Command<'_>) -> usize {
     KEY_OVERHEAD_BYTES + command.key.len() + command.value.len()
+}
+
+/// Returns the most bytes that are counted for an integer under the command's key.
+#[inline]
+pub(in crate::machine) fn counter_bytes(command: &Command<'_>) -> usize {
+    key_bytes(command) + INTEGER_TEXT_BYTES_MAX
 }
 
 /// Returns the bytes of a list of names and values, with `overhead` for each pair.

@@ -22,7 +22,13 @@ impl<'a> Command<'a> {
     ///
     /// # Errors
     /// `Items`: they are not.
+    #[inline]
     pub fn validate(&self) -> Result<(), CommandError> {
+        // These take any key and value.
+        if matches!(self.op, Op::Get | Op::Set | Op::Increment) { Ok(()) } else { self.validate_items() }
+    }
+
+    fn validate_items(&self) -> Result<(), CommandError> {
         let descriptor = self.descriptor();
         let is_list = |count: usize| count > 0 && count.is_multiple_of(descriptor.group_len);
         let is_valid = (descriptor.group_len == 0 || count_items(self.arguments()).is_some_and(is_list))
@@ -64,7 +70,18 @@ impl<'a> Command<'a> {
     /// Whether it, or what it carries, has an expiry in Unix time or needs the wall clock otherwise: see
     /// [`resolve_absolute`](crate::machine::command::resolve_absolute).
     #[must_use]
+    #[inline]
     pub fn is_absolute(&self) -> bool {
+        if self.may_wrap() { self.wraps_absolute() } else { self.flags.has(Flags::ABSOLUTE) }
+    }
+
+    /// Whether its operation is one that can hold other commands.
+    #[inline]
+    fn may_wrap(&self) -> bool {
+        matches!(self.op, Op::Carry | Op::Settle | Op::Machine | Op::MachineInfo)
+    }
+
+    fn wraps_absolute(&self) -> bool {
         let has_it = |command: &Self| match Extension::of(command) {
             Some(extension) => command.lacks_wall_clock() || extension.commands().any(|nested| nested.is_absolute()),
             None => command.op != Op::Carry && command.flags.has(Flags::ABSOLUTE),
@@ -75,7 +92,12 @@ impl<'a> Command<'a> {
     /// Whether the leader runs it, or what it carries, and logs the effects.
     #[doc(hidden)]
     #[must_use]
+    #[inline]
     pub fn is_evaluated(&self) -> bool {
+        self.may_wrap() && self.wraps_evaluated()
+    }
+
+    fn wraps_evaluated(&self) -> bool {
         let command = self.executed();
         let needs_leader = |it: Self| it.descriptor().is_evaluated || database::is_whole(&it);
         command.descriptor().is_evaluated
@@ -113,8 +135,9 @@ impl<'a> Command<'a> {
 
     /// Returns the timeout of a blocking command in nanoseconds, or 0 for any other.
     #[must_use]
+    #[inline]
     pub fn patience_ns(&self) -> u64 {
-        if self.descriptor().blocks { u64::try_from(self.time).unwrap_or(0) } else { 0 }
+        if self.time > 0 && self.descriptor().blocks { u64::try_from(self.time).unwrap_or(0) } else { 0 }
     }
 
     /// Returns the command that this one wraps or settles.
@@ -206,6 +229,9 @@ impl<'a> Command<'a> {
     /// Cost: a checksum of each key.
     #[must_use]
     pub fn lies_in(&self, slot: Slot) -> bool {
+        if !self.may_wrap() && !self.op.keys_are_items() {
+            return self.op.is_keyless() || slot_of(self.key) == slot;
+        }
         let command = self.executed();
         command.op.is_keyless()
             || (slot_of(command.routing_key()) == slot && (!command.may_name_several() || command.others_lie_in(slot)))
@@ -216,7 +242,12 @@ impl<'a> Command<'a> {
     ///
     /// Cost: a checksum of each key if it can name several, else nothing.
     #[must_use]
+    #[inline]
     pub fn is_together(&self) -> bool {
+        !(self.may_wrap() || self.op.keys_are_items()) || self.are_keys_together()
+    }
+
+    fn are_keys_together(&self) -> bool {
         let command = self.executed();
         !command.may_name_several() || command.others_lie_in(slot_of(command.routing_key()))
     }
@@ -236,11 +267,17 @@ impl<'a> Command<'a> {
 
     /// Returns the key that decides the slot: `key`, or the first item.
     #[must_use]
+    #[inline]
     pub fn routing_key(&self) -> &'a [u8] {
-        if let Some(inner) = self.inner() {
-            return inner.routing_key();
+        if matches!(self.op, Op::Carry | Op::Settle) {
+            return self.inner_routing_key();
         }
         if self.op.keys_are_items() { items(self.value).next().unwrap_or_default() } else { self.key }
+    }
+
+    #[inline(never)]
+    fn inner_routing_key(&self) -> &'a [u8] {
+        self.inner().map_or(self.key, |inner| inner.routing_key())
     }
 
     /// Whether it is a plain operation, or an envelope that accesses values itself and so has no nested commands.

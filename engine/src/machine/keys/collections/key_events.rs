@@ -6,7 +6,7 @@
 
 use super::args::Args;
 use super::spec::Spec;
-use super::{BY_NAME, build, is_write, sorted_sets, spec_of};
+use super::{build, id_of, is_write, sorted_sets, spec_of};
 use crate::base::feature::FeatureVersion;
 use crate::machine::command::{Change, Command, Flags, Op};
 use crate::machine::descriptor::Keys;
@@ -35,7 +35,7 @@ pub(in crate::machine) fn label(command: &Command<'_>, step_count: usize) -> Opt
 fn read_label(step: &Command<'_>) -> Option<(&'static str, usize)> {
     spec_of(step).filter(|spec| spec.name == LABEL.name)?;
     let mut args = Args::of(step);
-    let name = BY_NAME.get(str::from_utf8(args.next()?).ok()?)?.spec().name;
+    let name = id_of(str::from_utf8(args.next()?).ok()?)?.spec().name;
     Some((name, args.at_least(1, "").ok()?))
 }
 
