@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use super::kv::{FIELD_OVERHEAD_BYTES, Fields, Item, Kv, Moment, OwnedFields, OwnedValue, Value, deadline_after};
+use super::kv::{Fields, Item, Kv, Moment, OwnedFields, OwnedValue, Value, deadline_after};
 use super::strings::{
     ExactSum, NOT_FINITE, OVERFLOW, STRING_BYTES_MAX, WRONG_TYPE, float_text, parse_float, parse_integer, with_decimal,
 };
+use crate::base::ids::Slot;
+use crate::base::slots::slot_of;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Flags, Op, items};
 use crate::util::cold::ColdCollect;
@@ -20,21 +22,25 @@ const HASH_BYTES_MAX: usize = STRING_BYTES_MAX;
 
 /// Returns the fields under `key`; `Ok(None)` if there is no such key.
 pub(super) fn fields<'a>(kv: &'a Kv, key: &[u8]) -> Result<Option<Fields<'a>>, &'static str> {
-    match kv.item(key).map(Item::value) {
+    fields_in(kv, slot_of(key), key)
+}
+
+/// As [`fields`], for a key in `slot`.
+fn fields_in<'a>(kv: &'a Kv, slot: Slot, key: &[u8]) -> Result<Option<Fields<'a>>, &'static str> {
+    match kv.item_in(slot, key).map(Item::value) {
         None => Ok(None),
         Some(Value::Hash(fields)) => Ok(Some(fields)),
         Some(Value::Text(_) | Value::Collection(_)) => Err(WRONG_TYPE),
     }
 }
 
-/// Whether the hash under `key` has room for these fields, which may be there and are set in their order.
+/// Whether a hash has room for these fields, which may be there and are set in their order.
 ///
 /// Cost: a look at the lengths, as long as the hash is far from full.
-fn has_room_for<'a>(kv: &Kv, key: &[u8], pairs: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone) -> bool {
-    // A key of another type is refused later, with `WRONGTYPE`.
-    let Ok(fields) = fields(kv, key).map(Option::unwrap_or_default) else { return true };
+fn has_room_for<'a>(fields: Fields<'_>, pairs: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone) -> bool {
     let len_of = |field: &[u8], value: &[u8]| 2 * size_of::<u32>() + field.len() + value.len();
-    let len = fields.len_bytes() - (FIELD_OVERHEAD_BYTES - 2 * size_of::<u32>()) * fields.len();
+    let size = fields.size();
+    let len = 2 * size_of::<u32>() * size.fields + size.name_bytes + size.value_bytes;
     if len + pairs.clone().map(|(field, value)| len_of(field, value)).sum::<usize>() <= HASH_BYTES_MAX {
         return true;
     }
@@ -43,36 +49,40 @@ fn has_room_for<'a>(kv: &Kv, key: &[u8], pairs: impl Iterator<Item = (&'a [u8], 
     len - freed + last.iter().map(|(field, value)| len_of(field, value)).sum::<usize>() <= HASH_BYTES_MAX
 }
 
-/// Changes the fields under `key`, which is created if need be and removed if it ends up empty.
-fn change<R>(kv: &mut Kv, key: &[u8], change: impl FnOnce(&mut OwnedFields) -> R) -> Result<R, &'static str> {
-    if fields(kv, key)?.is_none() {
-        let mut fields = OwnedFields::default();
-        let result = change(&mut fields);
-        if fields.view().len() > 0 {
-            kv.insert(key, OwnedValue::Hash(fields));
+/// The key of a write, which holds a hash or nothing.
+#[derive(Clone, Copy)]
+struct Target<'a> {
+    slot: Slot,
+    key: &'a [u8],
+    exists: bool,
+}
+
+impl<'a> Target<'a> {
+    fn find<'k>(kv: &'k Kv, slot: Slot, key: &'a [u8]) -> Result<(Self, Fields<'k>), &'static str> {
+        let fields = fields_in(kv, slot, key)?;
+        Ok((Self { slot, key, exists: fields.is_some() }, fields.unwrap_or_default()))
+    }
+
+    /// Changes the fields. The key is created if need be, and removed if it ends up empty.
+    fn change<R>(self, kv: &mut Kv, change: impl FnOnce(&mut OwnedFields) -> R) -> R {
+        let Self { slot, key, exists } = self;
+        if !exists {
+            let mut fields = OwnedFields::default();
+            let result = change(&mut fields);
+            if fields.view().len() > 0 && kv.covers(key) {
+                kv.insert_in(slot, key, Item::new(key, OwnedValue::Hash(fields), None), None);
+            }
+            return result;
         }
-        return Ok(result);
+        let (result, is_empty) = kv.edit_in(slot, key, |value| {
+            let OwnedValue::Hash(fields) = value else { unreachable!("`find` has checked the type") };
+            (change(fields), fields.view().len() == 0)
+        });
+        if is_empty {
+            kv.remove(key);
+        }
+        result
     }
-    let (result, is_empty) = kv.edit(key, |value| {
-        let OwnedValue::Hash(fields) = value else { unreachable!("the type is checked above") };
-        (change(fields), fields.view().len() == 0)
-    });
-    if is_empty {
-        kv.remove(key);
-    }
-    Ok(result)
-}
-
-fn answer_count(count: Result<usize, &'static str>, answer: &mut AnswerSink<'_>) {
-    match count {
-        Ok(count) => answer.count(count),
-        Err(text) => answer.error(text),
-    }
-}
-
-/// Whether `key` is a hash that satisfies `is_true`. Used to skip no-op writes, which must not be reported as changes.
-fn holds(kv: &Kv, key: &[u8], is_true: impl Fn(Fields<'_>) -> bool) -> bool {
-    matches!(fields(kv, key), Ok(Some(fields)) if is_true(fields))
 }
 
 /// Returns the fields and values of a packed list.
@@ -81,18 +91,22 @@ fn pairs(list: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> + Clone {
     core::iter::from_fn(move || list.next().zip(list.next()))
 }
 
-pub(in crate::machine) fn set(kv: &mut Kv, moment: Moment, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
-    if !has_room_for(kv, command.key, pairs(command.value)) {
+pub(in crate::machine) fn set(
+    kv: &mut Kv,
+    (slot, moment): (Slot, Moment),
+    command: &Command<'_>,
+    answer: &mut AnswerSink<'_>,
+) {
+    let Ok((target, fields)) = Target::find(kv, slot, command.key) else { return answer.error(WRONG_TYPE) };
+    if !has_room_for(fields, pairs(command.value)) {
         return answer.error(TOO_LONG);
     }
     let only_absent = command.flags.has(Flags::IF_ABSENT);
-    if only_absent
-        && holds(kv, command.key, |fields| pairs(command.value).all(|(field, _)| fields.value(field).is_some()))
-    {
+    // A write without effect must not be reported as a change.
+    if only_absent && pairs(command.value).all(|(field, _)| fields.value(field).is_some()) {
         return answer.count(0);
     }
-    let begins_to_end = command.flags.has(Flags::TTL) && kv.item(command.key).is_none();
-    let count = change(kv, command.key, |fields| {
+    let count = target.change(kv, |fields| {
         let mut created = 0;
         for (field, value) in pairs(command.value) {
             let is_refused = only_absent && fields.view().value(field).is_some();
@@ -100,37 +114,33 @@ pub(in crate::machine) fn set(kv: &mut Kv, moment: Moment, command: &Command<'_>
         }
         created
     });
-    if begins_to_end {
+    if command.flags.has(Flags::TTL) && !target.exists {
         kv.put_or_end(moment, command, deadline_after(moment, command.time));
     }
-    answer_count(count, answer);
+    answer.count(count);
 }
 
-pub(in crate::machine) fn delete(kv: &mut Kv, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
-    if holds(kv, command.key, |fields| items(command.value).all(|field| fields.value(field).is_none())) {
+pub(in crate::machine) fn delete(kv: &mut Kv, slot: Slot, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    let Ok((target, fields)) = Target::find(kv, slot, command.key) else { return answer.error(WRONG_TYPE) };
+    if items(command.value).all(|field| fields.value(field).is_none()) {
         return answer.count(0);
     }
     let before = kv.counts();
-    let count = change(kv, command.key, |fields| items(command.value).filter(|field| fields.remove(field)).count());
+    let count = target.change(kv, |fields| items(command.value).filter(|field| fields.remove(field)).count());
     kv.record_edit(before, None);
-    answer_count(count, answer);
+    answer.count(count);
 }
 
-pub(in crate::machine) fn increment(kv: &mut Kv, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+pub(in crate::machine) fn increment(kv: &mut Kv, slot: Slot, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
     let field = command.value;
-    let sum = fields(kv, command.key).and_then(|fields| {
-        let before = match fields.and_then(|fields| fields.value(field)) {
-            None => 0,
-            Some(text) => parse_integer(text).ok_or(FIELD_NOT_INTEGER)?,
-        };
-        before.checked_add(command.number).ok_or(OVERFLOW)
-    });
-    let has_room = |sum| with_decimal(sum, |text| has_room_for(kv, command.key, [(field, text)].into_iter()));
+    let Ok((target, fields)) = Target::find(kv, slot, command.key) else { return answer.error(WRONG_TYPE) };
+    let before = fields.value(field).map_or(Some(0), parse_integer).ok_or(FIELD_NOT_INTEGER);
+    let sum = before.and_then(|before| before.checked_add(command.number).ok_or(OVERFLOW));
+    let has_room = |sum| with_decimal(sum, |text| has_room_for(fields, [(field, text)].into_iter()));
     let sum = sum.and_then(|sum| if has_room(sum) { Ok(sum) } else { Err(TOO_LONG) });
     match sum {
         Ok(sum) => {
-            change(kv, command.key, |fields| with_decimal(sum, |text| fields.put(field, text)))
-                .expect("the type was checked above");
+            target.change(kv, |fields| with_decimal(sum, |text| fields.put(field, text)));
             answer.int(sum);
         }
         Err(text) => answer.error(text),
@@ -145,16 +155,16 @@ pub(in crate::machine) fn increment_float(
 ) {
     let mut list = items(command.value);
     let (Some(field), Some(delta)) = (list.next(), list.next()) else { return answer.error(NOT_FLOAT) };
-    let sum = fields(kv, command.key).and_then(|fields| {
-        let before = fields.and_then(|fields| fields.value(field)).unwrap_or(b"0");
+    let sum = Target::find(kv, slot_of(command.key), command.key).and_then(|(target, fields)| {
+        let before = fields.value(field).unwrap_or(b"0");
         let sum = parse_float(delta).ok_or(NOT_FLOAT)? + parse_float(before).ok_or(FIELD_NOT_FLOAT)?;
         let text =
             sum.is_finite().then(|| exact(before, delta).unwrap_or_else(|| float_text(sum))).ok_or(NOT_FINITE)?;
-        if has_room_for(kv, command.key, [(field, text.as_bytes())].into_iter()) { Ok(text) } else { Err(TOO_LONG) }
+        if has_room_for(fields, [(field, text.as_bytes())].into_iter()) { Ok((target, text)) } else { Err(TOO_LONG) }
     });
     match sum {
-        Ok(text) => {
-            change(kv, command.key, |fields| fields.put(field, text.as_bytes())).expect("the type was checked above");
+        Ok((target, text)) => {
+            target.change(kv, |fields| fields.put(field, text.as_bytes()));
             answer.bulk(text.as_bytes());
         }
         Err(text) => answer.error(text),

@@ -249,6 +249,8 @@ impl Kv {
     pub(crate) fn apply_in(&mut self, slot: Slot, moment: Moment, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
         if command.is_plain_set() {
             strings::set_plain(self, slot, command, answer);
+        } else if command.op == Op::Increment {
+            strings::increment(self, slot, command, answer);
         } else {
             self.apply_other(slot, moment, command, answer);
         }
@@ -261,16 +263,15 @@ impl Kv {
             Op::SetMany => strings::set_many(self, command, answer),
             Op::SetRange => strings::set_range(self, command, answer),
             Op::Append => strings::append(self, command, answer),
-            Op::Increment => strings::increment(self, slot, command, answer),
             Op::IncrementFloat => strings::increment_float(self, command, |_, _| None, answer),
             Op::GetDelete => strings::get_delete(self, command, answer),
             Op::GetExpire => strings::get_expire(self, moment, command, answer),
             Op::Delete => self.delete_many(command, answer),
             Op::Expire => self.expire(moment, command, answer),
             Op::Persist => self.persist(command, answer),
-            Op::HashSet => hash::set(self, moment, command, answer),
-            Op::HashDelete => hash::delete(self, command, answer),
-            Op::HashIncrement => hash::increment(self, command, answer),
+            Op::HashSet => hash::set(self, (slot, moment), command, answer),
+            Op::HashDelete => hash::delete(self, slot, command, answer),
+            Op::HashIncrement => hash::increment(self, slot, command, answer),
             Op::HashIncrementFloat => hash::increment_float(self, command, |_, _| None, answer),
             Op::Flush => self.flush(answer),
             Op::Expired => self.expired(command, answer),
@@ -425,17 +426,6 @@ impl Kv {
         self.tables[position].get_mut(digest_of_key(key), key)
     }
 
-    /// Changes the value of a key that is there, and keeps its deadline.
-    pub(in crate::machine) fn edit<R>(&mut self, key: &[u8], edit: impl FnOnce(&mut OwnedValue) -> R) -> R {
-        let (position, key_digest) = (self.position(slot_of(key)), digest_of_key(key));
-        let item = self.tables[position].get_mut(key_digest, key).expect("the caller has looked it up");
-        let (before, result, after) = (size_of_item(item), item.edit(edit), size_of_item(item));
-        self.used_bytes = self.used_bytes - before + after;
-        self.shares.resize(key, before, after);
-        self.settle_at((position, key_digest), key);
-        result
-    }
-
     /// Adds the wrapping change in a key's digest to the total.
     fn add_to_digest(&mut self, position: usize, key: &[u8], change: u64) {
         self.digest = self.digest.wrapping_add(change);
@@ -564,11 +554,12 @@ impl Kv {
 
     fn put_named_deadline(&mut self, key: &[u8], deadline: Option<LogTime>, name: Option<i64>) {
         let slot = slot_of(key);
-        let Some(item) = self.item_mut(key) else { return };
+        let at @ (position, key_digest) = (self.position(slot), digest_of_key(key));
+        let Some(item) = self.tables[position].get_mut(key_digest, key) else { return };
         let before = item.indexed();
         item.set_deadline(deadline);
         self.move_deadline((slot, key), before, deadline, name);
-        self.settle(key);
+        self.settle_at(at, key);
     }
 
     /// Deletes all keys but those that stay; returns how many do.

@@ -23,33 +23,21 @@ pub(super) const TOO_LONG: &str = "ERR string exceeds maximum allowed size (64 M
 
 /// Calls `use_text` with the decimal text of `number`, without allocating.
 pub(in crate::machine) fn with_decimal<R>(number: i64, use_text: impl FnOnce(&[u8]) -> R) -> R {
-    use_text(Decimal::new(number).as_ref())
+    use_text(write_decimal(number, &mut [0; INTEGER_TEXT_BYTES_MAX]))
 }
 
-/// The text of an integer.
-struct Decimal {
-    bytes: [u8; INTEGER_TEXT_BYTES_MAX],
-    start: usize,
-}
-
-impl Decimal {
-    fn new(number: i64) -> Self {
-        let (mut bytes, mut start) = ([b'-'; INTEGER_TEXT_BYTES_MAX], INTEGER_TEXT_BYTES_MAX);
-        let mut rest = number.unsigned_abs();
-        loop {
-            start -= 1;
-            bytes[start] = b'0' + (rest % 10) as u8;
-            rest /= 10;
-            if rest == 0 {
-                return Self { bytes, start: start - usize::from(number < 0) };
-            }
+/// Writes the text of an integer at the end of `buffer`. Returning it by value would wait for the stores of its digits.
+#[inline]
+fn write_decimal(number: i64, buffer: &mut [u8; INTEGER_TEXT_BYTES_MAX]) -> &[u8] {
+    buffer.fill(b'-');
+    let (mut rest, mut start) = (number.unsigned_abs(), INTEGER_TEXT_BYTES_MAX);
+    loop {
+        start -= 1;
+        buffer[start] = b'0' + (rest % 10) as u8;
+        rest /= 10;
+        if rest == 0 {
+            return &buffer[start - usize::from(number < 0)..];
         }
-    }
-}
-
-impl AsRef<[u8]> for Decimal {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes[self.start..]
     }
 }
 
@@ -274,7 +262,9 @@ fn text_len(kv: &Kv, key: &[u8]) -> usize {
     text_of(kv.item(key)).ok().flatten().map_or(0, <[u8]>::len)
 }
 
+#[inline(never)]
 pub(in crate::machine) fn increment(kv: &mut Kv, slot: Slot, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    let mut digits = [0; INTEGER_TEXT_BYTES_MAX];
     kv.update_text(slot, command.key, |item| {
         let sum = text_of(item).map_err(|()| WRONG_TYPE).and_then(|text| {
             let before = text.map_or(Some(0), parse_integer).ok_or(NOT_INTEGER)?;
@@ -282,7 +272,7 @@ pub(in crate::machine) fn increment(kv: &mut Kv, slot: Slot, command: &Command<'
         });
         let sum = sum.inspect_err(|text| answer.error(text)).ok()?;
         answer.int(sum);
-        Some(NewText { text: Decimal::new(sum), deadline: item.and_then(Item::deadline), name: None })
+        Some(NewText { text: write_decimal(sum, &mut digits), deadline: item.and_then(Item::deadline), name: None })
     });
 }
 

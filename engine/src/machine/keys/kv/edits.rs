@@ -1,6 +1,8 @@
-//! Notes the [side effects](SideEffect) of deletions, and of writes to collections and hashes.
+//! Changes values in place, and notes the [side effects](SideEffect) of deletions, and of writes to collections and hashes.
 
-use super::Kv;
+use super::{Kv, OwnedValue, digest_of_key, size_of_item};
+use crate::base::ids::Slot;
+use crate::base::slots::slot_of;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, items};
 use crate::machine::keys::history::SideEffect;
@@ -13,6 +15,27 @@ pub(in crate::machine) struct Counts {
 }
 
 impl Kv {
+    /// Changes the value of a key that is there, and keeps its deadline.
+    pub(in crate::machine) fn edit<R>(&mut self, key: &[u8], edit: impl FnOnce(&mut OwnedValue) -> R) -> R {
+        self.edit_in(slot_of(key), key, edit)
+    }
+
+    /// As [`Kv::edit`], for a key that is known to be in `slot`.
+    pub(in crate::machine) fn edit_in<R>(
+        &mut self,
+        slot: Slot,
+        key: &[u8],
+        edit: impl FnOnce(&mut OwnedValue) -> R,
+    ) -> R {
+        let (position, key_digest) = (self.position(slot), digest_of_key(key));
+        let item = self.tables[position].get_mut(key_digest, key).expect("the caller has looked it up");
+        let (before, result, after) = (size_of_item(item), item.edit(edit), size_of_item(item));
+        self.used_bytes = self.used_bytes - before + after;
+        self.shares.resize(key, before, after);
+        self.settle_at((position, key_digest), key);
+        result
+    }
+
     pub(in crate::machine) fn counts(&self) -> Counts {
         Counts { changes: self.change_count(), keys: self.key_count() }
     }

@@ -44,6 +44,17 @@ fn locate(packed: &[u8], field: &[u8]) -> core::ops::Range<usize> {
     start..start + unpack(&packed[start..]).next().filter(|(other, _)| *other == field).map_or(0, packed_len)
 }
 
+/// Makes a range `len` bytes long by moving what follows it, and returns it to be overwritten.
+fn resize_range(packed: &mut Vec<u8>, old: core::ops::Range<usize>, len: usize) -> &mut [u8] {
+    if old.len() != len {
+        let (before, after) = (packed.len(), packed.len() - old.len() + len);
+        packed.resize(before.max(after), 0);
+        packed.copy_within(old.end..before, old.start + len);
+        packed.truncate(after);
+    }
+    &mut packed[old.start..old.start + len]
+}
+
 impl Default for Fields<'_> {
     fn default() -> Self {
         Self::Packed(&[])
@@ -173,7 +184,10 @@ impl OwnedFields {
             *self = Self::Paged(paged);
         } else {
             let lengths = [field, value].map(|bytes| u16::try_from(bytes.len()).expect("at most 2 KiB").to_le_bytes());
-            packed.splice(old, lengths.as_flattened().iter().chain(field).chain(value).copied());
+            let mut rest = resize_range(packed, old, packed_len((field, value)));
+            for part in [lengths.as_flattened(), field, value] {
+                rest.split_off_mut(..part.len()).expect("resized for all parts").copy_from_slice(part);
+            }
         }
         is_new
     }
