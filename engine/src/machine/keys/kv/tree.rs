@@ -269,10 +269,18 @@ const FULL: usize = PAGE_BYTES_MAX * CHILDREN_MAX;
 /// Returns the index of the child that holds a position, and the position within it.
 #[inline]
 fn select<'a>(children: &[Child], at: At<'a>) -> (usize, At<'a>) {
+    // Lists and streams change at their ends.
+    let starts_by = |child: &Child, name: &[u8]| compare(child.bound.as_bytes(), name).is_le();
+    match (at, children) {
+        (At::Rank(0), _) => return (0, at),
+        (At::Name(name), [_, second, ..]) if !starts_by(second, name) => return (0, at),
+        (At::Name(name), [_, .., last]) if starts_by(last, name) => return (children.len() - 1, at),
+        (At::Name(_) | At::Rank(_), _) => {}
+    }
     // A search would miss the cache line by line; this way the misses overlap. The same goes for pages.
     touch_all(children);
     match at {
-        At::Name(name) => (children[1..].partition_point(|child| compare(child.bound.as_bytes(), name).is_le()), at),
+        At::Name(name) => (children[1..].partition_point(|child| starts_by(child, name)), at),
         At::Rank(mut rank) => {
             let mut index = 0;
             while index + 1 < children.len() && rank >= children[index].len {
