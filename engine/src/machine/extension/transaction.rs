@@ -184,8 +184,10 @@ pub(crate) fn decided(command: &Command<'_>, verdict: Verdict, limits: Limits) -
         Verdict::Abort => ABORTED,
     };
     envelope[TIME_AT..HEAD_BYTES].copy_from_slice(&time.to_le_bytes());
-    set_value_limit(envelope, limits.value_bytes_max);
-    set_reply_limit(envelope, limits.answer_bytes_max / 2);
+    if command.executed().nested().any(|nested| nested.op == Op::Append || nested.is_extension()) {
+        set_value_limit(envelope, limits.value_bytes_max);
+        set_reply_limit(envelope, limits.answer_bytes_max / 2);
+    }
     bytes
 }
 
@@ -217,7 +219,7 @@ fn is_valid(envelope: &Command<'_>) -> bool {
         }
         count += 1;
         scans += usize::from(command.op == Op::HashScan);
-        listed += listed_count(command);
+        listed += listed_count(&command);
         has_write |= command.op.is_write();
         written = written.or_else(|| first_written([command].into_iter()));
     }
@@ -234,7 +236,7 @@ fn is_valid_logged_read(envelope: &Command<'_>) -> bool {
     envelope.arguments().is_empty() && only_nested(envelope).is_some_and(|read| can_log(&read))
 }
 
-fn listed_count(command: Command<'_>) -> usize {
+fn listed_count(command: &Command<'_>) -> usize {
     if command.descriptor().has_listed_arguments { items(command.arguments()).count() } else { 0 }
 }
 
@@ -261,7 +263,7 @@ fn read(kv: &Kv, moment: Moment, envelope: &Command<'_>, answer: &mut AnswerSink
 }
 
 fn execute(kv: &mut Kv, (slot, moment): (Slot, Moment), envelope: &Command<'_>, answer: &mut AnswerSink<'_>) {
-    if envelope.subcommand() != LOGGED_READ {
+    if envelope.subcommand() != LOGGED_READ && answer.is_wanted() {
         answer.array(envelope.nested().count());
     }
     for (position, command) in envelope.nested().enumerate() {
