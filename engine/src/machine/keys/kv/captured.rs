@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use super::{Item, Kv, Paged, Value, digest_of_key};
-use crate::base::ids::Slot;
+use super::{Item, Kv, Paged, SlotKeys, Value, digest_of_key};
+use crate::base::ids::{LogIndex, Slot};
 use crate::base::slots::SlotRange;
 use crate::machine::keys::key_clock::KeyClock;
 use crate::machine::keys::stored::{Damaged, Stored};
@@ -76,6 +76,24 @@ impl Kv {
         let mut copy = Kv::new(SlotRange { first: slot, last: slot });
         keys.iter().for_each(|key| copy.copy_key(self, slot, key));
         copy
+    }
+
+    /// Empties such a copy for reuse. It keeps its table if that has the smallest size.
+    pub(in crate::machine) fn clear_copy(&mut self) {
+        match &mut self.tables[0] {
+            SlotKeys::Hashed(table) if table.num_buckets() <= 4 => table.clear(),
+            table @ (SlotKeys::Hashed(_) | SlotKeys::Sorted(_)) => *table = SlotKeys::default(),
+        }
+        while self.deadlines.discard_one() {}
+        (self.digest, self.key_count, self.used_bytes, self.deadline_sum_ns) = (0, 0, 0, 0);
+        (self.shares, self.garbage, self.unsettled) = Default::default();
+        self.history.begin_entry(LogIndex(0));
+    }
+
+    /// Assigns an empty copy to another slot.
+    pub(in crate::machine) fn move_to(&mut self, slot: Slot) {
+        debug_assert_eq!((self.key_count, self.tables.len()), (0, 1));
+        self.slots = SlotRange { first: slot, last: slot };
     }
 
     /// Returns what such a copy holds under these keys.
