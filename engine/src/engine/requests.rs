@@ -22,7 +22,8 @@ impl Engine {
             });
             let Some(submitted) = submitted else { return };
             match submitted {
-                Ok(Submitted::Taken) => return self.mark_dirty(position),
+                Ok(Submitted::Answered) if !self.groups[position].wants_lease() => return,
+                Ok(Submitted::Taken | Submitted::Answered) => return self.mark_dirty(position),
                 Ok(Submitted::LogFull) if self.release_oldest() => {}
                 Ok(Submitted::LogFull) => {
                     let refusal = Refusal::Overload { what: Bottleneck::Log, retry_after: LOG_RETRY_AFTER };

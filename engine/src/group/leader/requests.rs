@@ -114,7 +114,8 @@ impl Leading<'_> {
         if self.leader.is_closing {
             self.check_closing(shared, command)?;
         }
-        broken_limit(&shared.settings, command).map_or(Ok(()), Err)
+        let Some(refusal) = broken_limit(&shared.settings, command) else { return Ok(()) };
+        Err(refusal)
     }
 
     /// Submits a request that may need more than to be appended.
@@ -131,7 +132,14 @@ impl Leading<'_> {
         } else if self.leader.evaluations.is_suspended() {
             return self.submit_beside_suspended(shared, now, request, command);
         }
-        self.submit_now(shared, now, request, command, scan)
+        if !command.op.reads_keys() || request.level == Level::Coherent || shared.read_through.is_enabled() {
+            return self.submit_now(shared, now, request, command, scan);
+        }
+        // A plain read leaves work behind only if it waits, which it also does for the expiries that it appends.
+        let waiting = shared.waiting.count();
+        let submitted = self.submit_now(shared, now, request, command, scan)?;
+        let is_answered = matches!(submitted, Submitted::Taken) && shared.waiting.count() == waiting;
+        Ok(if is_answered { Submitted::Answered } else { submitted })
     }
 
     /// Submits a request whose turn has come.
