@@ -332,6 +332,8 @@ pub(crate) struct Counters {
     pub thread: ThreadStatus,
     /// Microseconds of turns with work.
     pub busy_us: AtomicU64,
+    /// How long the turns with work took.
+    pub turn_lengths: Histogram,
     /// How long reads of clients took.
     pub reads: Histogram,
     /// How long their writes took.

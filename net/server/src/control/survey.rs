@@ -161,6 +161,7 @@ fn counters(env: &Env) -> NodeCounters {
         cache: cache_counters(env),
         reads: latencies(|counters| &counters.reads),
         writes: latencies(|counters| &counters.writes),
+        turns: latencies(|counters| &counters.turn_lengths),
         failures: env.shared.sum(|counters| &counters.failures),
         busy_permille: 0,
         used_bytes: env.shared.sum(|counters| &counters.used_bytes),

@@ -48,6 +48,7 @@ pub(crate) struct NodeCounters {
     pub(crate) cache: CacheCounters,
     pub(crate) reads: Latencies,
     pub(crate) writes: Latencies,
+    pub(crate) turns: Latencies,
     pub(crate) failures: u64,
     /// Of the busiest CPU, over about a second.
     pub(crate) busy_permille: u64,
