@@ -20,6 +20,7 @@ mod read;
 mod replica;
 mod request;
 mod route;
+mod shared;
 mod values;
 
 pub use cursor::Cursor;
@@ -37,6 +38,8 @@ pub use replica::answer;
 pub use request::Request;
 #[doc(hidden)]
 pub use route::{Contacts, Finding, Hop, Route};
+#[doc(hidden)]
+pub use shared::{Delivery, RESCAN_EVERY, SharedReads, Work};
 
 /// The largest value that an event carries, in bytes.
 pub const VALUE_BYTES_MAX: usize = 4096;

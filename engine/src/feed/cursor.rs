@@ -88,6 +88,11 @@ impl Cursor {
         self.positions.get(&group).is_some_and(|position| position.place.id() >= change)
     }
 
+    /// Whether it means the same position whenever it is read.
+    pub(super) fn is_fixed(&self) -> bool {
+        self.positions.values().all(|position| matches!(position.place, Place::After(..)))
+    }
+
     /// Returns how many groups it names.
     #[doc(hidden)]
     #[must_use]

@@ -31,7 +31,9 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 /// How long a snapshot goes on without finding a key. It takes a round trip for each group, and clients have timeouts.
 const SEARCH_FOR: Duration = Duration::from_secs(2);
 /// How long events wait for more, or for a slow replica of another group.
-const GATHER_FOR: Duration = Duration::from_millis(100);
+pub(super) const GATHER_FOR: Duration = Duration::from_millis(100);
+/// A shared read keeps its prefix after its requests have ended.
+const SHARED_PREFIX_BYTES_MAX: usize = 4096;
 
 /// Where a read begins.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
@@ -48,7 +50,7 @@ pub enum Start {
 }
 
 /// What a read returns.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Options {
     /// Only keys that begin with this.
     pub prefix: Vec<u8>,
@@ -149,7 +151,7 @@ impl Read {
             reply_at: None,
             search_until: None,
         };
-        read.add_missing_groups(table).into_iter().for_each(|slots| read.push_reset(slots));
+        read.reset_missing_groups(table);
         read
     }
 
@@ -254,16 +256,74 @@ impl Read {
     /// Ends the read after [`Step::Done`] or [`Step::CaughtUp`].
     #[must_use]
     pub fn finish(mut self) -> Batch {
-        self.skip_all_quiet();
-        let is_known = |group: &GroupId| self.cursor.positions.contains_key(group);
-        let has_more = self.cursor.snapshot.is_some()
-            || !self.failures.is_empty()
-            || self.unread.iter().chain(&self.in_flight).any(is_known);
-        Batch { next: self.cursor, events: self.events, has_more }
+        Batch { events: self.take_events(), has_more: self.has_more(), next: self.cursor }
     }
 
-    fn skip_all_quiet(&mut self) {
-        let runs: Vec<(GroupId, Quiet)> = self.quiet.iter().flatten().map(|(group, quiet)| (*group, *quiet)).collect();
+    /// Whether several requests may share it. One that does not block must get every write that was acknowledged before it.
+    #[must_use]
+    pub fn is_shareable(&self) -> bool {
+        let Options { prefix, is_blocking, is_capped, .. } = &self.options;
+        *is_blocking && !is_capped && prefix.len() <= SHARED_PREFIX_BYTES_MAX && self.cursor.snapshot.is_none()
+    }
+
+    /// Takes the events up to the cursor. The read can then go on, unless it [is waiting](Read::is_waiting).
+    pub(super) fn take_events(&mut self) -> Vec<Event> {
+        self.skip_all_quiet();
+        (self.bytes, self.reply_at, self.retry_at) = (0, None, None);
+        core::mem::take(&mut self.events)
+    }
+
+    /// Moves to the later of two cursors in each group. They must name the same groups, and have no event between them.
+    pub(super) fn skip_to(&mut self, other: &Cursor) {
+        for (own, other) in self.cursor.positions.values_mut().zip(other.positions.values()) {
+            own.shown = own.shown.max(other.shown);
+            if other.place.id() > own.place.id() {
+                own.place = other.place;
+            }
+        }
+    }
+
+    /// Adds the groups that the cursor lacks, each with a `reset`.
+    pub(super) fn reset_missing_groups(&mut self, table: &RoutingTable) {
+        self.add_missing_groups(table).into_iter().for_each(|slots| self.push_reset(slots));
+    }
+
+    pub(super) fn cursor(&self) -> &Cursor {
+        &self.cursor
+    }
+
+    pub(super) fn options(&self) -> &Options {
+        &self.options
+    }
+
+    pub(super) fn has_events(&self) -> bool {
+        !self.events.is_empty()
+    }
+
+    pub(super) fn has_failures(&self) -> bool {
+        !self.failures.is_empty()
+    }
+
+    /// Whether a group has yet to answer, or must be retried.
+    pub(super) fn is_waiting(&self) -> bool {
+        self.has_failures() || !self.in_flight.is_empty()
+    }
+
+    /// Whether groups have changed that the current batch may leave out.
+    pub(super) fn has_changes(&self) -> bool {
+        !self.changed.is_empty()
+    }
+
+    pub(super) fn has_more(&self) -> bool {
+        let is_known = |group: &GroupId| self.cursor.positions.contains_key(group);
+        self.cursor.snapshot.is_some()
+            || !self.failures.is_empty()
+            || self.unread.iter().chain(&self.in_flight).any(is_known)
+    }
+
+    pub(super) fn skip_all_quiet(&mut self) {
+        let running = self.quiet.iter().flatten().filter(|(_, quiet)| quiet.is_running());
+        let runs: Vec<(GroupId, Quiet)> = running.map(|(group, quiet)| (*group, *quiet)).collect();
         runs.into_iter().for_each(|(group, quiet)| self.skip_quiet(group, quiet));
     }
 

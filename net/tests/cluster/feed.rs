@@ -1,5 +1,6 @@
 //! `FEED.READ`: one cursor over the changes of the whole cluster.
 
+mod many_readers;
 mod staleness;
 
 use std::collections::BTreeMap;

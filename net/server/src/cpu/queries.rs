@@ -3,6 +3,7 @@
 pub(super) mod unblock;
 
 use quorate_engine::control::operation::Operation;
+use quorate_engine::feed::{Delivery, Query};
 use quorate_engine::ids::{CpuId, GroupId};
 use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::machine::command::{Command, Op};
@@ -10,6 +11,7 @@ use quorate_engine::machine::extension::quorum::QuorumCommand;
 use quorate_engine::quorum::{Advice, ConfigStatus};
 use quorate_engine::router::{Effect, Executor, Task};
 use quorate_engine::serving::{Code, Failed, Host, Response};
+use quorate_resp::{Encoder, Protocol};
 
 use super::frames;
 use super::front::Front;
@@ -20,7 +22,7 @@ use super::origin::{Origin, Shard};
 use super::peers::links::RecordKind;
 use super::subscriptions::counts;
 use super::subscriptions::destination::GAP;
-use super::subscriptions::feeds::Action;
+use super::subscriptions::feeds::{self, Action, Client, SHARED_SEQUENCE, Sharer};
 use crate::context::exchange::CoreRole;
 use crate::io::transport::ConnId;
 
@@ -126,22 +128,72 @@ pub(super) fn confirm_following(shard: &Shard, front: &mut Front) {
 /// Steps the reads of changes that are due. Returns whether there were any.
 #[inline]
 pub(super) fn resume_feeds(shard: &mut Shard, front: &mut Front) -> bool {
-    let due = front.subscriptions.feeds.take_due(front.env.now);
-    due.iter().for_each(|name| step_feed(shard, front, *name));
-    !due.is_empty()
+    let feeds = &front.subscriptions.feeds;
+    let is_due = feeds.has_due() || feeds.wake_at().is_some_and(|at| at <= front.env.now);
+    if is_due {
+        step_due_feeds(shard, front);
+    }
+    is_due
+}
+
+#[inline(never)]
+fn step_due_feeds(shard: &mut Shard, front: &mut Front) {
+    for name in front.subscriptions.feeds.take_due(front.env.now) {
+        step_feed(shard, front, name);
+    }
+    for number in front.subscriptions.feeds.shared.take_due(front.env.now) {
+        let work = front.subscriptions.feeds.step_shared(&front.env, shard.table(), number);
+        let origin = |group| Origin::Feed { conn: ConnId::NONE, sequence: SHARED_SEQUENCE + number, group };
+        ask_for_pages(shard, front, work.queries, &origin);
+        work.replies.iter().for_each(|(reply, sharers)| reply_to_all(front, reply, sharers));
+    }
+}
+
+fn ask_for_pages(
+    shard: &mut Shard,
+    front: &mut Front,
+    queries: Vec<(GroupId, Query)>,
+    origin: &dyn Fn(GroupId) -> Origin,
+) {
+    front.subscriptions.follow_changes(&front.env, shard);
+    for (group, query) in queries {
+        let mut bytes = Vec::new();
+        Command { value: &query.encode(), ..Command::new(Op::Get, b"") }.encode_into(&mut bytes);
+        ask_replica(shard, front, origin(group), (group, RecordKind::Feed, &bytes));
+    }
+}
+
+/// Sends the reply of a shared read, which is encoded once for each version of RESP.
+fn reply_to_all(front: &mut Front, reply: &Result<Delivery, String>, sharers: &[Sharer]) {
+    let mut encoded = [Vec::new(), Vec::new()];
+    for &(name @ (conn, sequence), native) in sharers {
+        match (reply, native) {
+            (Err(error), _) => front.end_feed(name, native.map_or(Client::Resp, Client::Native), Err(error.clone())),
+            (Ok(delivery), Some(number)) => {
+                let batch = delivery.to_batch().ok_or_else(|| "ERR the cursor names too many groups".to_owned());
+                front.end_feed(name, Client::Native(number), batch);
+            }
+            (Ok(delivery), None) => {
+                let Some(resp) = front.conns.resp(conn) else { continue };
+                let protocol = resp.format().encoder(&mut encoded[0]).protocol();
+                let bytes = &mut encoded[usize::from(protocol == Protocol::V3)];
+                if bytes.is_empty() {
+                    feeds::write_delivery(delivery, &mut Encoder::new(bytes, protocol));
+                }
+                front.reply(conn, sequence, &Response::of_node(bytes));
+            }
+        }
+    }
 }
 
 #[inline(never)]
 pub(super) fn step_feed(shard: &mut Shard, front: &mut Front, (conn, sequence): (ConnId, u64)) {
     match front.subscriptions.feeds.step(&front.env, shard.table(), (conn, sequence)) {
-        Some(Action::Ask { queries, is_resp }) => {
-            front.subscriptions.follow_changes(&front.env, shard);
-            for (group, query) in queries {
-                let (resp, mut bytes) = (Origin::Resp { conn, sequence, part: group.0 }, Vec::new());
-                let origin = if is_resp { resp } else { Origin::Feed { conn, sequence, group } };
-                Command { value: &query.encode(), ..Command::new(Op::Get, b"") }.encode_into(&mut bytes);
-                ask_replica(shard, front, origin, (group, RecordKind::Feed, &bytes));
-            }
+        Some(Action::Ask { queries, is_resp: true }) => {
+            ask_for_pages(shard, front, queries, &|group| Origin::Resp { conn, sequence, part: group.0 });
+        }
+        Some(Action::Ask { queries, is_resp: false }) => {
+            ask_for_pages(shard, front, queries, &|group| Origin::Feed { conn, sequence, group });
         }
         Some(Action::Scan(queries)) => {
             front.subscriptions.follow_changes(&front.env, shard);

@@ -2,14 +2,19 @@
 //!
 //! It begins with a snapshot, and again after a `reset`. At the end its mirror must equal the state, so no change was missed or
 //! overtaken, whatever has failed, moved, split or merged. It runs between the nodes' turns and does not change their schedule.
+//!
+//! A crowd of blocking readers follows it through shared reads. Each begins as a copy of it, and must reach the same state.
+
+use core::time::Duration;
 
 use fastrand::Rng;
 
 use crate::base::ids::GroupId;
 use crate::base::slots::slot_of;
 use crate::base::time::Instant;
-use crate::feed::{Batch, Cursor, Options, Page, Query, Read, Start, Step, VALUE_BYTES_MAX, answer};
+use crate::feed::{Batch, Cursor, Options, Page, Query, Read, SharedReads, Start, Step, VALUE_BYTES_MAX, answer};
 use crate::machine::database::{Database, FLUSH_EVENT};
+use crate::shard::Changed;
 use crate::shard::router::RoutingTable;
 use crate::testing::sim::Sim;
 use crate::testing::sim::swarm::Feature;
@@ -18,8 +23,27 @@ use crate::util::flat::FlatMap;
 
 /// The reader runs once in this many node turns, on average.
 const TURNS: u32 = 128;
+const CROWD_LEN: usize = 3;
+
+/// Has a replica answer a query.
+type Ask<'a> = &'a mut dyn FnMut(&mut Rng, GroupId, &Query) -> Option<Page>;
 
 pub(in crate::testing::sim) struct FeedReader {
+    first: Reader,
+    crowd: Crowd,
+}
+
+struct Crowd {
+    readers: Vec<Reader>,
+    reads: SharedReads<usize>,
+    options: Options,
+    /// Runs faster than the simulation, so that rescans and timeouts are frequent.
+    now: Instant,
+    rng: Rng,
+}
+
+#[derive(Clone)]
+struct Reader {
     /// `None` until a snapshot has begun.
     cursor: Option<Cursor>,
     /// `None` for a value that the feed does not carry.
@@ -35,9 +59,60 @@ impl Default for FeedReader {
 
 impl FeedReader {
     pub(in crate::testing::sim) fn new(seed: u64) -> Self {
-        Self { cursor: None, mirror: FlatMap::new(), rng: Rng::with_seed(seed) }
+        let first = Reader { cursor: None, mirror: FlatMap::new(), rng: Rng::with_seed(seed) };
+        let mut rng = Rng::with_seed(!seed);
+        let options = Options { count: 1 << rng.u8(1..9), is_blocking: true, ..Options::default() };
+        Self {
+            first,
+            crowd: Crowd { readers: Vec::new(), reads: SharedReads::default(), options, now: Instant(1), rng },
+        }
     }
+}
 
+impl Crowd {
+    /// Sends some requests, and takes a few steps, so that later requests find reads in any state.
+    fn read(&mut self, first: &Reader, table: &RoutingTable, ask: Ask<'_>) {
+        self.now = self.now.saturating_add(Duration::from_millis(self.rng.u64(..150)));
+        self.readers.resize_with(CROWD_LEN, || first.clone());
+        for (key, reader) in self.readers.iter_mut().enumerate() {
+            if self.rng.bool() || self.reads.count(key..=key) > 0 {
+                continue;
+            }
+            let start = reader.cursor.clone().map_or(Start::Snapshot, Start::At);
+            let read = Read::new(start, self.options.clone(), table);
+            if read.is_shareable() {
+                let until = self.now.saturating_add(Duration::from_millis(self.rng.u64(..1000)));
+                self.reads.add(self.now, read, (key, until));
+            } else {
+                reader.clone_from(first);
+            }
+        }
+        for group in table.groups().filter(|_| self.rng.bool()) {
+            self.reads.record_change(&Changed::missed(table, group, ""));
+        }
+        for _ in 0..self.rng.u8(1..6) {
+            for number in self.reads.take_due(self.now) {
+                let work = self.reads.step(self.now, table, number);
+                for (group, query) in work.queries {
+                    self.reads.record(
+                        self.now,
+                        number,
+                        group,
+                        ask(&mut self.rng, group, &query).ok_or_else(String::new),
+                    );
+                }
+                for (reply, keys) in work.replies {
+                    let Ok(delivery) = reply else { continue };
+                    for key in keys {
+                        self.readers[key].follow(delivery.to_batch().expect("a cursor survives its text"));
+                    }
+                }
+            }
+        }
+    }
+}
+
+impl Reader {
     /// Reads once. Returns whether it has caught up.
     fn read(
         &mut self,
@@ -93,20 +168,22 @@ impl Sim {
         let mut reader = core::mem::take(&mut self.feed);
         let mut served = Vec::new();
         let shards: Vec<_> = self.nodes.values().filter_map(|node| node.shard.as_ref()).collect();
-        if let Some(shard) = reader.rng.choice(&shards) {
-            reader.read(self, shard.table(), |rng, group, query| {
+        if let Some(shard) = reader.first.rng.choice(&shards) {
+            let mut ask = |rng: &mut Rng, group: GroupId, query: &Query| {
                 let first = rng.usize(..shards.len());
                 let ring = shards[first..].iter().chain(&shards[..first]);
                 let members = ring.filter(|shard| shard.table().is_member(group) || shard.table().is_retired(group));
                 let pages = members.filter_map(|shard| answer(shard.engine(), shard.table(), group, query).ok());
                 pages.min_by_key(|page| !page.is_final()).inspect(|_| served.push(group))
-            });
+            };
+            reader.first.read(self, shard.table(), &mut ask);
+            reader.crowd.read(&reader.first, shards[0].table(), &mut ask);
         }
         served.into_iter().for_each(|group| self.meetings.record(self.now, group, Feature::Feed));
         self.feed = reader;
     }
 
-    /// Reads the feed to its end, and compares the mirror with the leaders.
+    /// Reads the feed to its end, and compares the mirrors with the leaders.
     ///
     /// # Panics
     /// If they differ.
@@ -114,7 +191,16 @@ impl Sim {
         if !self.plan.has(Feature::Feed) {
             return;
         }
-        let mut reader = core::mem::take(&mut self.feed);
+        let FeedReader { first, crowd } = core::mem::take(&mut self.feed);
+        self.check_feed_reader(first);
+        crowd
+            .readers
+            .into_iter()
+            .filter(|reader| reader.cursor.is_some())
+            .for_each(|reader| self.check_feed_reader(reader));
+    }
+
+    fn check_feed_reader(&self, mut reader: Reader) {
         let shard_of = |group| self.nodes[&self.leader_of(group)].shard.as_ref().expect("all nodes are up");
         let table = shard_of(self.groups().next().expect("there is a group")).table();
         // Without a core, nodes have no routing table.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_client::wire::Publish;
 use quorate_engine::control::operation::Operation;
 use quorate_engine::feature::FeatureVersion;
-use quorate_engine::feed::Read;
+use quorate_engine::feed::{self, Read};
 use quorate_engine::ids::{CpuId, EntryId, GroupId, LogIndex, Slot};
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::machine::extension::quorum::QuorumCommand;
@@ -137,9 +137,31 @@ impl<'a> Context<'a> {
 
     /// Runs a read of the feed, which waits up to `block` for a change.
     pub(crate) fn read_feed(&mut self, read: Read, block: Duration) {
-        let sequence = self.client().expect(Waiting::new(Finish::Feed, Parts::One));
-        let until = self.env().now.saturating_add(block);
-        self.front.subscriptions.feeds.add((self.conn, sequence), Reading::Feed(Box::new(read), Client::Resp), until);
+        let is_shared = read.is_shareable() && self.may_share_feed();
+        let name = (self.conn, self.client().expect(Waiting::new(Finish::Feed, Parts::One)));
+        let (now, feeds) = (self.front.env.now, &mut self.front.subscriptions.feeds);
+        if is_shared {
+            feeds.shared.add(now, read, ((name, None), now.saturating_add(block)));
+        } else {
+            feeds.add(name, Reading::Feed(Box::new(read), Client::Resp), now.saturating_add(block));
+        }
+    }
+
+    /// Joins the shared read that has issued `cursor`. Returns `false` if there is none.
+    pub(crate) fn join_feed(&mut self, cursor: &[u8], options: &feed::Options, block: Duration) -> bool {
+        let (now, name) = (self.front.env.now, (self.conn, self.client().replies.next_sequence()));
+        let request = ((name, None), now.saturating_add(block));
+        let has_joined =
+            self.may_share_feed() && self.front.subscriptions.feeds.shared.join(now, cursor, options, request);
+        if has_joined {
+            self.client().expect(Waiting::new(Finish::Feed, Parts::One));
+        }
+        has_joined
+    }
+
+    /// A shared read ignores the backpressure of single connections, so each may wait for only one of its replies.
+    fn may_share_feed(&mut self) -> bool {
+        self.client().replies.is_empty()
     }
 
     /// Asks every CPU of this node for a report; this one comes last.

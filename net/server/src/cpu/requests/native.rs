@@ -242,7 +242,7 @@ fn read_feed(shard: &Shard, front: &mut Front, origin: Origin, request: feed::Re
     }
     let (options, until) = (request.options(), front.env.now.saturating_add(request.block.min(FEED_BLOCK_MAX)));
     let read = feed::Read::new(request.start, options, shard.table());
-    front.subscriptions.feeds.add_native((conn, number), read, until).then_some(()).ok_or_else(|| {
+    front.subscriptions.feeds.add_native(front.env.now, (conn, number), read, until).then_some(()).ok_or_else(|| {
         let text = format!("ERR a connection may read at most {NATIVE_READS_MAX} feeds at once; use another client");
         Failed::refused(Code::NotBuilt, text)
     })

@@ -1,6 +1,7 @@
 //! The reads of changes in progress on one CPU, of the feed and of single logs: when each steps, blocks and ends.
 //!
 //! Before a request blocks, it subscribes to the node's changes and asks all groups once more, so it misses nothing in between.
+//! Most blocking requests for the feed go to the engine's [`SharedReads`] instead of getting a read of their own.
 //!
 //! # Time and units
 //! This node's monotonic clock.
@@ -10,9 +11,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
-use std::time::Duration;
 
-use quorate_engine::feed::{Batch, Page, Query, Read, Step};
+use quorate_engine::feed::{Batch, Delivery, Event, Page, Query, RESCAN_EVERY, Read, SharedReads, Step, Work};
 use quorate_engine::ids::GroupId;
 use quorate_engine::machine::answer::Answer;
 use quorate_engine::router::RoutingTable;
@@ -26,17 +26,21 @@ use crate::context::exchange::FeedRequest;
 use crate::cpu::env::{Env, STOPPING};
 use crate::io::transport::ConnId;
 
-/// How often blocked reads ask all groups, which shows whether this node is still current, and moves quiet positions on before
-/// they are trimmed from the log.
-const RESCAN_EVERY: Duration = Duration::from_secs(1);
+/// The queries of a shared read have [`ConnId::NONE`], and its number plus this as their sequence number.
+pub(crate) const SHARED_SEQUENCE: u64 = 1 << 63;
 
 pub(crate) const NATIVE_READS_MAX: usize = 64;
 
 /// A request's connection and sequence number. Those of other threads have [`ConnId::NONE`].
 type Name = (ConnId, u64);
+/// A request that shares a read, with its number if it is native.
+pub(crate) type Sharer = (Name, Option<u64>);
 
 #[derive(Debug, Default)]
 pub(crate) struct Feeds {
+    pub(crate) shared: SharedReads<Sharer>,
+    /// Whether the shared reads have subscribed to changes.
+    is_shared_following: bool,
     all: BTreeMap<Name, Feed>,
     due: BTreeSet<Name>,
     timers: BTreeSet<(Instant, Name)>,
@@ -94,12 +98,23 @@ impl Feeds {
     }
 
     /// Returns `false` if the connection has too many.
-    pub(crate) fn add_native(&mut self, (conn, number): (ConnId, u64), read: Read, until: Instant) -> bool {
-        if self.all.range(names_of(conn)).count() >= NATIVE_READS_MAX {
+    pub(crate) fn add_native(
+        &mut self,
+        now: Instant,
+        (conn, number): (ConnId, u64),
+        read: Read,
+        until: Instant,
+    ) -> bool {
+        if self.all.range(names_of(conn)).count() + self.shared.count(sharers_of(conn)) >= NATIVE_READS_MAX {
             return false;
         }
         self.last_sequence += 1;
-        self.add((conn, self.last_sequence), Reading::Feed(Box::new(read), Client::Native(number)), until);
+        let name = (conn, self.last_sequence);
+        if read.is_shareable() {
+            self.shared.add(now, read, ((name, Some(number)), until));
+        } else {
+            self.add(name, Reading::Feed(Box::new(read), Client::Native(number)), until);
+        }
         true
     }
 
@@ -122,9 +137,8 @@ impl Feeds {
     }
 
     /// Takes the reads that must step.
-    #[inline]
     pub(crate) fn take_due(&mut self, now: Instant) -> BTreeSet<Name> {
-        while self.wake_at().is_some_and(|at| at <= now) {
+        while self.timers.first().is_some_and(|(at, _)| *at <= now) {
             self.due.extend(self.timers.pop_first().map(|(_, name)| name));
         }
         core::mem::take(&mut self.due)
@@ -171,6 +185,18 @@ impl Feeds {
         Some(Action::Reply(client, error.map_or_else(|| Ok(read.finish()), Err)))
     }
 
+    /// Steps a shared read. The first one subscribes to changes before its queries are sent.
+    pub(crate) fn step_shared(&mut self, env: &Env, table: &RoutingTable, number: u64) -> Work<Sharer> {
+        let work = self.shared.step(env.now, table, number);
+        let is_wanted = !self.shared.is_empty();
+        match (core::mem::replace(&mut self.is_shared_following, is_wanted), is_wanted) {
+            (false, true) => env.begin_following(),
+            (true, false) => env.end_following(),
+            _ => {}
+        }
+        work
+    }
+
     /// Takes the answers of a scan, or its error. Returns whether the read continues, and so gets no reply yet.
     pub(crate) fn record_scan(&mut self, env: &Env, name: Name, answers: Result<Vec<&[u8]>, &str>) -> bool {
         let Some(Feed { reading: Reading::Streams(reader), until, .. }) = self.all.get_mut(&name) else { return false };
@@ -200,7 +226,9 @@ impl Feeds {
                 Err(format!("ERR a replica of group {group} sent a malformed page"))
             }
         };
-        if let Some(Feed { reading: Reading::Feed(read, _), .. }) = self.all.get_mut(&name)
+        if let Some(number) = name.1.checked_sub(SHARED_SEQUENCE) {
+            self.shared.record(now, number, group, page);
+        } else if let Some(Feed { reading: Reading::Feed(read, _), .. }) = self.all.get_mut(&name)
             && read.record(now, group, page)
         {
             self.due.insert(name);
@@ -211,10 +239,12 @@ impl Feeds {
     pub(crate) fn on_change(&mut self, changed: &Changed<'_>) {
         let concerned = self.all.iter_mut().filter_map(|(name, feed)| feed.record_change(changed).then_some(*name));
         self.due.extend(concerned);
+        self.shared.record_change(changed);
     }
 
     /// Has the reads of a connection stop waiting for changes.
     pub(crate) fn unblock(&mut self, conn: ConnId) {
+        self.shared.unblock(sharers_of(conn));
         for (name, feed) in self.all.range_mut(names_of(conn)) {
             feed.until = Instant(0);
             self.due.insert(*name);
@@ -226,16 +256,18 @@ impl Feeds {
         while let Some((name, _)) = self.all.range(names_of(conn)).next() {
             self.remove(env, *name);
         }
+        self.shared.forget(&sharers_of(conn));
         self.positions.forget(conn);
     }
 
+    #[inline]
     pub(crate) fn has_due(&self) -> bool {
-        !self.due.is_empty()
+        !self.due.is_empty() || self.shared.has_due()
     }
 
     #[inline]
     pub(crate) fn wake_at(&self) -> Option<Instant> {
-        self.timers.first().map(|(at, _)| *at)
+        self.timers.first().map(|(at, _)| *at).into_iter().chain(self.shared.wake_at()).min()
     }
 
     pub(crate) fn positions(&self) -> &Positions {
@@ -288,14 +320,31 @@ fn names_of(conn: ConnId) -> RangeInclusive<Name> {
     (conn, 0)..=(conn, u64::MAX)
 }
 
+fn sharers_of(conn: ConnId) -> RangeInclusive<Sharer> {
+    ((conn, 0), None)..=((conn, u64::MAX), None)
+}
+
 /// Writes the reply to `FEED.READ`.
 pub(crate) fn write_batch(batch: &Batch, out: &mut Encoder<'_, Vec<u8>>) {
+    write_reply((&batch.next.to_string(), batch.has_more), &mut batch.events.iter(), out);
+}
+
+/// As [`write_batch`], for a shared read.
+pub(crate) fn write_delivery(delivery: &Delivery, out: &mut Encoder<'_, Vec<u8>>) {
+    write_reply((&delivery.next, delivery.has_more), &mut delivery.events.iter().map(|event| &**event), out);
+}
+
+fn write_reply(
+    (next, has_more): (&str, bool),
+    events: &mut dyn ExactSizeIterator<Item = &Event>,
+    out: &mut Encoder<'_, Vec<u8>>,
+) {
     out.map(3);
     out.text("next");
-    out.text(&batch.next.to_string());
+    out.text(next);
     out.text("events");
-    out.array(batch.events.len());
-    for event in &batch.events {
+    out.array(events.len());
+    for event in events {
         out.map(event.fields().len());
         for (name, value) in event.fields() {
             out.text(name);
@@ -303,5 +352,5 @@ pub(crate) fn write_batch(batch: &Batch, out: &mut Encoder<'_, Vec<u8>>) {
         }
     }
     out.text("more");
-    out.integer(batch.has_more.into());
+    out.integer(has_more.into());
 }

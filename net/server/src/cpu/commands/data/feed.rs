@@ -46,7 +46,11 @@ fn check_prefix(args: Args<'_>, check: Check<'_>) -> Result<Checked, Denial> {
 }
 
 fn read(cx: &mut Context<'_>, args: Args<'_>) -> Served {
-    let (start, (options, block)) = (start(&args[1])?, options(args)?);
+    let options = options(args);
+    if options.as_ref().is_ok_and(|(options, block)| cx.join_feed(&args[1], options, *block)) {
+        return Ok(());
+    }
+    let (start, (options, block)) = (start(&args[1])?, options?);
     cx.env().check_feed()?;
     let read = Read::new(start, options, cx.table());
     cx.read_feed(read, block);
