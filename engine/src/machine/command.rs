@@ -1,7 +1,7 @@
 //! The encoding of commands. A command is encoded once and validated once on entering a node. The same bytes are then
 //! logged, replicated and read in place by the state machine.
 //!
-//! It consists of a fixed archived header ([`Op`], flags, two numbers, two lengths), followed by `key` and `value`. It
+//! It consists of a fixed little-endian header ([`Op`], flags, two numbers, two lengths), followed by `key` and `value`. It
 //! contains no pointers, and the header's lengths are checked against the total. Multiple arguments are packed into
 //! `value` as [`items`], each a 32-bit little-endian length followed by the bytes.
 //!
@@ -26,11 +26,8 @@ mod op;
 
 use core::ops::Range;
 
-use rkyv::{Archive, Serialize};
-
 use crate::base::ids::LogIndex;
 use crate::protocol::entry::{Entry, EntryKind};
-use crate::util::unaligned::Unaligned;
 
 pub use op::Op;
 
@@ -83,33 +80,13 @@ impl Flags {
 /// Marks an [extension envelope](super::extension). Must include neither [`Flags::TTL`] nor [`Flags::ABSOLUTE`].
 pub(super) const ENVELOPE: Flags = Flags(0x80);
 
-/// The archived head of a command.
-#[derive(Clone, Copy, Debug, Archive, Serialize)]
-struct Head {
-    op: Op,
-    flags: u8,
-    #[rkyv(with = Unaligned)]
-    zero: u16,
-    #[rkyv(with = Unaligned)]
-    key_len: u32,
-    #[rkyv(with = Unaligned)]
-    value_len: u32,
-    #[rkyv(with = Unaligned)]
-    zero_too: u32,
-    #[rkyv(with = Unaligned)]
-    number: i64,
-    #[rkyv(with = Unaligned)]
-    time: i64,
-}
-
 /// Bytes in front of the key.
 pub const HEAD_BYTES: usize = 32;
 const FLAGS_AT: usize = 1;
 const KEY_LEN_AT: usize = 4;
+const VALUE_LEN_AT: usize = 8;
 pub(super) const NUMBER_AT: usize = 16;
 pub(super) const TIME_AT: usize = 24;
-const _: () = assert!(size_of::<ArchivedHead>() == HEAD_BYTES, "the head is part of the log format");
-const _: () = assert!(align_of::<ArchivedHead>() == 1, "a command can start at any address");
 
 /// One command, decoded. `key` and `value` borrow from the bytes it was read from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -138,7 +115,7 @@ pub enum CommandError {
         /// Bytes given.
         len: usize,
     },
-    /// The head is not a valid archive: unknown operation.
+    /// The head has an unknown operation.
     #[error("the head of the command is malformed: operation {op}")]
     Malformed {
         /// The first byte.
@@ -173,26 +150,21 @@ impl<'a> Command<'a> {
         HEAD_BYTES + self.key.len() + self.value.len()
     }
 
-    /// Returns the archived head. `key` and `value` go behind it, in this order.
+    /// Returns the encoded head. `key` and `value` go behind it, in this order.
     ///
     /// # Panics
     /// If key or value is longer than 32 bits say; limits are checked long before.
     #[must_use]
     #[inline(always)]
     pub fn head(&self) -> [u8; HEAD_BYTES] {
-        let head = Head {
-            op: self.op,
-            flags: self.flags.0,
-            zero: 0,
-            key_len: u32::try_from(self.key.len()).expect("limits keep keys below 4 GiB"),
-            value_len: u32::try_from(self.value.len()).expect("limits keep values below 4 GiB"),
-            zero_too: 0,
-            number: self.number,
-            time: self.time,
-        };
+        let key_len = u32::try_from(self.key.len()).expect("limits keep keys below 4 GiB");
+        let value_len = u32::try_from(self.value.len()).expect("limits keep values below 4 GiB");
+        let first = self.op as u64 | u64::from(self.flags.0) << (8 * FLAGS_AT) | u64::from(key_len) << (8 * KEY_LEN_AT);
         let mut bytes = [0; HEAD_BYTES];
-        rkyv::api::serialize_using::<_, rkyv::rancor::Failure>(&head, &mut rkyv::ser::writer::Buffer::from(&mut bytes))
-            .expect("the buffer has the size of the archived head");
+        bytes[..VALUE_LEN_AT].copy_from_slice(&first.to_le_bytes());
+        bytes[VALUE_LEN_AT..NUMBER_AT].copy_from_slice(&u64::from(value_len).to_le_bytes());
+        bytes[NUMBER_AT..TIME_AT].copy_from_slice(&self.number.to_le_bytes());
+        bytes[TIME_AT..].copy_from_slice(&self.time.to_le_bytes());
         bytes
     }
 
@@ -211,22 +183,23 @@ impl<'a> Command<'a> {
     /// Everything but the inside of the items is checked again, because it costs next to nothing.
     #[inline]
     pub fn decode(bytes: &'a [u8]) -> Result<Self, CommandError> {
-        let Some((head, rest)) = bytes.split_at_checked(HEAD_BYTES) else {
+        let Some((head, rest)) = bytes.split_first_chunk::<HEAD_BYTES>() else {
             return Err(CommandError::Short { len: bytes.len() });
         };
-        let head = rkyv::access::<ArchivedHead, rkyv::rancor::Failure>(head)
+        let op = *rkyv::access::<Op, rkyv::rancor::Failure>(&head[..FLAGS_AT])
             .map_err(|_| CommandError::Malformed { op: head[0] })?;
-        let (key_len, value_len) = (head.key_len.to_native() as usize, head.value_len.to_native() as usize);
+        let key_len = u32::from_le_bytes(field(head, KEY_LEN_AT)) as usize;
+        let value_len = u32::from_le_bytes(field(head, VALUE_LEN_AT)) as usize;
         if rest.len() != key_len + value_len {
             let said = (HEAD_BYTES + key_len + value_len) as u64;
             return Err(CommandError::Length { said, len: bytes.len() });
         }
         let (key, value) = rest.split_at(key_len);
         Ok(Self {
-            op: head.op,
-            flags: Flags(head.flags),
-            number: head.number.to_native(),
-            time: head.time.to_native(),
+            op,
+            flags: Flags(head[FLAGS_AT]),
+            number: i64::from_le_bytes(field(head, NUMBER_AT)),
+            time: i64::from_le_bytes(field(head, TIME_AT)),
             key,
             value,
         })
@@ -322,6 +295,11 @@ impl<'a> Command<'a> {
     pub fn asks_for_changes(bytes: &[u8]) -> bool {
         bytes.first() == Some(&(Op::Touched as u8))
     }
+}
+
+#[inline(always)]
+fn field<const N: usize>(head: &[u8; HEAD_BYTES], at: usize) -> [u8; N] {
+    *head[at..].first_chunk().expect("a field of the head")
 }
 
 /// Appends one item to a packed list.
