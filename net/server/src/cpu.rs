@@ -197,6 +197,7 @@ impl Cpu {
         let Self { shard, front, .. } = self;
         // For the failure detector: a stuck CPU loses its leaderships.
         front.env.count(|counters| &counters.turns);
+        front.env.counters().thread.set_idle(false);
         front.conns.backlog.end_receiving();
         front.follow_users();
         shard.engine_mut().advance_feature_version(front.env.shared.feature_version());
@@ -301,7 +302,9 @@ impl Cpu {
         let of_database = self.database.as_ref().and_then(Database::wake_at);
         let others = [self.shard.wake_at(), front.wake_at(maintenance_at), of_database, self.drops.wake_at()];
         let until = others.into_iter().flatten().fold(of_upkeep.max(maintenance_at), Instant::min);
-        (until > front.env.now).then_some(Some(until))
+        let sleeps = until > front.env.now;
+        front.env.counters().thread.set_idle(sleeps);
+        sleeps.then_some(Some(until.min(front.env.now.saturating_add(front.env.sleep_max))))
     }
 
     /// Whether nothing is in flight, so that the thread may exit.
@@ -357,6 +360,7 @@ impl Cpu {
 
 impl Handler for Cpu {
     fn fetched(&mut self) {
+        self.front.env.counters().thread.set_idle(false);
         self.front.env.now = clock::now();
     }
 

@@ -21,6 +21,8 @@ use crate::io::clock;
 use crate::io::transport::ConnId;
 
 pub(crate) const STOPPING: &str = "UNAVAILABLE this node is shutting down; connect to another node";
+/// A little more than the default interval between probes.
+const SLEEP_MAX: Duration = Duration::from_millis(60);
 
 #[derive(Debug)]
 pub(crate) struct Env {
@@ -45,6 +47,8 @@ pub(crate) struct Env {
     pub(super) redirected_at: Option<Instant>,
     /// `balance.follow_clients`.
     pub(super) follows_clients: bool,
+    /// The longest sleep. The failure detector relies on turns this often.
+    pub(super) sleep_max: Duration,
     id_retention: Duration,
     random: Cell<u64>,
 }
@@ -56,6 +60,7 @@ impl Env {
         Self {
             id,
             follows_clients: facts.settings.leader_policy().follow_rate_min.is_some(),
+            sleep_max: SLEEP_MAX.min(facts.settings.replication().suspicion * 3 / 8),
             id_retention: facts.settings.id_retention(),
             facts,
             shared,

@@ -25,7 +25,6 @@ const GROUPS_PER_PERIOD: u32 = 256;
 const PERIODS_MAX: u32 = 4;
 /// Key statistics seldom change unless the bytes in use do.
 const COUNT_KEYS_EVERY: Duration = Duration::from_millis(200);
-const SLEEP_MAX: Duration = Duration::from_millis(60);
 /// A CPU that is less busy than this is quiet.
 const QUIET_PERCENT: u128 = 2;
 
@@ -70,7 +69,7 @@ impl Meter {
 
         let facts = &env.facts;
         let period = PUBLISH_EVERY * (facts.placement.slots().group_count() / GROUPS_PER_PERIOD).clamp(1, PERIODS_MAX);
-        let sleep = (facts.settings.replication().suspicion * 3 / 8).min(facts.engine.read_lease).min(SLEEP_MAX);
+        let sleep = env.sleep_max.min(facts.engine.read_lease);
         self.publish_at = env.now.saturating_add(period);
         self.idle_publish_at = env.now.saturating_add(if is_settled { sleep.max(period) } else { period });
         true
