@@ -1,60 +1,13 @@
 //! The daemon and its command line: arguments, run, exit code.
 
-use std::alloc::{GlobalAlloc, Layout};
+mod allocator;
+
 use std::process::ExitCode;
 
-use libmimalloc_sys::{mi_malloc, mi_realloc};
-use mimalloc::MiMalloc;
-
-/// Allocations of the daemon: sizes and lifetimes vary while it starts and while clients come and go, and mimalloc
-/// keeps both the time and the memory of that low.
 #[global_allocator]
-static ALLOCATOR: Allocator = Allocator;
-
-/// [`MiMalloc`] always asks for aligned memory, which pads most sizes into the next size class: a key of 96 bytes takes 112.
-struct Allocator;
-
-/// Every block of mimalloc is aligned to a word.
-const NATURAL_ALIGN: usize = size_of::<usize>();
-
-#[expect(unsafe_code, reason = "an allocator")]
-// SAFETY: every block comes from mimalloc with at least the alignment asked for, and mimalloc frees all its blocks alike.
-unsafe impl GlobalAlloc for Allocator {
-    #[inline]
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        if layout.align() <= NATURAL_ALIGN {
-            // SAFETY: it takes any size.
-            unsafe { mi_malloc(layout.size()).cast() }
-        } else {
-            // SAFETY: the caller's promises are passed on.
-            unsafe { MiMalloc.alloc(layout) }
-        }
-    }
-
-    #[inline]
-    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: the caller's promises are passed on.
-        unsafe { MiMalloc.alloc_zeroed(layout) }
-    }
-
-    #[inline]
-    unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        if layout.align() <= NATURAL_ALIGN {
-            // SAFETY: the pointer is a live block of mimalloc.
-            unsafe { mi_realloc(pointer.cast(), size).cast() }
-        } else {
-            // SAFETY: the caller's promises are passed on.
-            unsafe { MiMalloc.realloc(pointer, layout, size) }
-        }
-    }
-
-    #[inline]
-    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        // SAFETY: the caller's promises are passed on.
-        unsafe { MiMalloc.dealloc(pointer, layout) }
-    }
-}
+static ALLOCATOR: allocator::Allocator = allocator::Allocator::new();
 
 fn main() -> ExitCode {
+    ALLOCATOR.separate_buffers();
     quorate::cli::run(std::env::args_os()).into()
 }
