@@ -117,8 +117,10 @@ impl Driver {
         }
         let has_worked = self.cpu.end_turn(stats.events > 0);
         self.cpu.close_dropped(&self.transport);
-        if has_worked {
-            self.adaptive.record_work(self.cpu.now(), self.cpu.take_load());
+        let load = self.cpu.take_load();
+        // The CPU's own background work is no sign of more input.
+        if stats.events > 0 || load > 0 {
+            self.adaptive.record_work(self.cpu.now(), load);
         }
         // The turn after one with work sends its output.
         if has_worked || self.idle.is_none() {
