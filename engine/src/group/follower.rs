@@ -60,7 +60,7 @@ struct OwedAck {
     stream: StreamId,
     matched: LogIndex,
     sent: Instant,
-    /// Whether it covers new entries, so that a client may be waiting. Otherwise it is sent after applying, to carry
+    /// Whether it covers uncommitted entries, so that a client may be waiting. Otherwise it is sent after applying, to carry
     /// the latest digest.
     is_urgent: bool,
 }
@@ -335,7 +335,7 @@ impl Group {
                 let matched = if planted::is(rule::ACK_WHAT_MATCHES) { replica.log.last() } else { matched };
                 // One acknowledgement for all appends of a turn: they come in order, so the last one says it all.
                 let before = follower.ack.filter(|ack| (ack.to, ack.epoch, ack.stream) == (from, epoch, stream));
-                let is_urgent = !append.entries.is_empty() || before.is_some_and(|ack| ack.is_urgent);
+                let is_urgent = is_awaited(shared, append, matched) || before.is_some_and(|ack| ack.is_urgent);
                 let sent = append.sent;
                 follower.ack = Some(OwedAck { to: from, epoch, stream, matched, sent, is_urgent });
                 self.advance_install(shared, from, stream);
@@ -530,4 +530,12 @@ impl Group {
             Role::Leader(_) | Role::Candidate(_) => unreachable!("a replica that accepts a chunk follows its sender"),
         }
     }
+}
+
+/// Whether to acknowledge an append before applying. No commit waits for the committed entries of a lazy follower's batch, so one
+/// acknowledgement afterwards is enough.
+#[inline]
+fn is_awaited(shared: &Shared, append: &Append<'_>, matched: LogIndex) -> bool {
+    let is_committed = append.commit >= matched && append.stream == StreamId::LIVE && shared.has_lazy_followers();
+    !append.entries.is_empty() && !is_committed
 }
