@@ -44,6 +44,7 @@ mod read_through;
 mod recording;
 mod requests;
 mod saving;
+mod scrub;
 mod serials;
 mod versions;
 
@@ -63,7 +64,6 @@ use crate::group::replication::pace::Pace;
 use crate::group::waiting::{SharedWaiting, Timer};
 use crate::group::{Group, GroupStatus, Offers, Request, Shared, SharedQuorums};
 use crate::machine::keys::kv::Garbage;
-use crate::machine::keys::scrub::Scrubbed;
 use crate::protocol::message::{Envelope, Message};
 use crate::util::flat::FlatMap;
 use crate::util::sync::pool::Pool;
@@ -86,6 +86,7 @@ pub use memory::Compaction;
 use positions::Positions;
 #[doc(hidden)]
 pub use prefetch::Upcoming;
+use scrub::Scrub;
 
 /// When a request that found the log full may be tried again.
 const LOG_RETRY_AFTER: core::time::Duration = core::time::Duration::from_millis(1);
@@ -148,32 +149,6 @@ pub struct Engine {
     /// Stays set if a cutover panics, when some slots may be in no group.
     is_cutting_over: bool,
 }
-
-/// Schedule and position of the background scan for memory corruption.
-#[derive(Debug, Default)]
-struct Scrub {
-    /// When the next step is due; `None` while there is no key.
-    at: Option<Instant>,
-    /// The group.
-    position: usize,
-    /// What is left of this step; less than 0 if the last ones took more than they might.
-    budget: i64,
-    pass_began: Instant,
-    /// How many steps this pass has taken.
-    steps: u32,
-    /// How many steps the budget was granted for.
-    joined: u32,
-    /// See [`Engine::set_quiet`].
-    is_quiet: bool,
-}
-
-/// After so many steps of a pass the next ones go through half as many keys: a state that takes longer is in no cache, and each key
-/// of it takes at least twice the time.
-const QUICK_STEPS: u32 = 100;
-/// What a turn takes of a step at most, so that requests wait for some 50 µs of it and not for all.
-const SCRUBBED_AT_ONCE: i64 = 128;
-/// How many steps a quiet engine takes in a row.
-const QUIET_STEPS: u32 = 4;
 
 impl Engine {
     /// Creates the engine of one CPU with the groups that live on it.
@@ -332,7 +307,8 @@ impl Engine {
         self.shared.notices.begin_turn(self.dirty.len());
         self.reschedule_applying(now);
         self.prefetch_committed();
-        if self.alarms.next_at().is_some_and(|at| at <= now) {
+        let has_rung = self.alarms.next_at().is_some_and(|at| at <= now);
+        if has_rung {
             self.ring_due(now);
         }
         while let Some(timer) = self.shared.waiting.timers.take_due(now) {
@@ -341,7 +317,8 @@ impl Engine {
         if self.shared.links.next_due().is_some_and(|at| at <= now) {
             self.probe_peers(now);
         }
-        if self.shared.fanout.next_at().is_some_and(|at| at <= now) {
+        let has_batch = self.shared.fanout.next_at().is_some_and(|at| at <= now);
+        if has_batch {
             self.release_batch(now);
         }
         self.scrub(now);
@@ -354,18 +331,17 @@ impl Engine {
             self.groups[position].take_garbage(&mut self.shared.garbage);
             self.shared.outboxes.end_turn(&mut self.groups, position);
             self.set_alarm(position);
+            if self.shared.links.is_paused() && self.groups[position].leads() {
+                self.shared.links.resume(now);
+            }
             self.may_be_stuck[position] = self.groups[position].refuse_if_stuck().is_err();
             self.review_offers_of(now, position);
             self.followed.iter_mut().chain(&mut self.turned).for_each(|list| list.push(position));
         }
+        if self.shared.has_lazy_followers() && (has_rung || has_batch) {
+            self.alarms.prune();
+        }
         Outputs::new(&mut self.shared.outputs, &self.groups, &self.shared.pool)
-    }
-
-    /// Sets whether the host has next to no load. The scrub then takes several steps in a row and pauses for as many periods, so it
-    /// checks as many keys a second with fewer wakeups.
-    #[doc(hidden)]
-    pub fn set_quiet(&mut self, is_quiet: bool) {
-        self.scrub.is_quiet = is_quiet;
     }
 
     // ---- queries ----
@@ -384,7 +360,7 @@ impl Engine {
         let of_groups = self.alarms.next_at();
         let of_links = earlier(self.shared.links.next_due(), self.shared.fanout.next_at());
         let alarm_at = earlier(earlier(of_groups, of_links), self.shared.waiting.timers.next_at());
-        (alarm_at, earlier(alarm_at, self.scrub.at))
+        (alarm_at, earlier(alarm_at, self.scrub.wake_at()))
     }
 
     /// Whether `end_turn` has work to do.
@@ -541,6 +517,13 @@ impl Engine {
         if self.is_for_cache(now, position, envelope) {
             return;
         }
+        if let Message::Ack(ack) = &envelope.message
+            && self.guard(position, |group, shared| group.try_record_ack(shared, now, envelope, ack)) != Some(false)
+        {
+            // It may have renewed a lease that a change feed waits for.
+            self.followed.iter_mut().for_each(|list| list.push(position));
+            return;
+        }
         self.mark_dirty(position);
         self.prefetch_applied_by(position, &envelope.message);
         // What does not fit is not acknowledged; the leader sends it again.
@@ -652,54 +635,8 @@ impl Engine {
                 None => self.shared.links.leave(node, now),
             }
         }
-    }
-
-    /// Goes through some keys if that is due.
-    fn scrub(&mut self, now: Instant) {
-        let Shared { settings, used_bytes, eviction, .. } = &self.shared;
-        match self.scrub.at {
-            _ if *used_bytes <= eviction.metadata_bytes || settings.scrub_keys == 0 => self.scrub.at = None,
-            None => self.scrub.at = Some(now.saturating_add(settings.scrub_period)),
-            Some(at) if at <= now => self.scrub_some(now, at),
-            Some(_) => {}
-        }
-    }
-
-    /// Goes through the keys of a step that was due `at`, or as many of them as have time in one turn.
-    #[inline(never)]
-    fn scrub_some(&mut self, now: Instant, at: Instant) {
-        let settings = &self.shared.settings;
-        let (period, pass) = (settings.scrub_period, settings.scrub_pass);
-        if self.scrub.budget <= 0 {
-            self.scrub.joined = if self.scrub.is_quiet { QUIET_STEPS } else { 1 };
-            let is_quick = self.scrub.steps < QUICK_STEPS;
-            let keys = if is_quick { settings.scrub_keys } else { settings.scrub_keys.div_ceil(2) };
-            let keys = i64::try_from(keys).expect("at most 2^20") * i64::from(self.scrub.joined);
-            self.scrub.steps += self.scrub.joined;
-            self.scrub.budget = (self.scrub.budget + keys).min(keys);
-        }
-        let mut at_once = self.scrub.budget.min(SCRUBBED_AT_ONCE);
-        let rest = self.scrub.budget - at_once;
-        while at_once > 0 {
-            let position = self.scrub.position;
-            match self.guard(position, |group, shared| group.scrub(shared, &mut at_once)).unwrap_or(Scrubbed::Damaged) {
-                Scrubbed::Partly => break,
-                Scrubbed::Whole => {}
-                Scrubbed::Damaged => self.mark_dirty(position),
-            }
-            self.scrub.position = (position + 1) % self.groups.len();
-            if self.scrub.position == 0 {
-                self.scrub.pass_began = self.scrub.pass_began.saturating_add(pass).max(now.saturating_add(period));
-                self.scrub.at = Some(self.scrub.pass_began);
-                (self.scrub.steps, self.scrub.budget) = (0, 0);
-                return;
-            }
-        }
-        self.scrub.budget = rest + at_once;
-        // What is left of the step is for the next turn.
-        if self.scrub.budget <= 0 {
-            // From when it was due, so that steps which come late do not make a pass longer.
-            self.scrub.at = Some(at.saturating_add(period * self.scrub.joined).max(now));
+        if !self.groups.iter().any(Group::leads) {
+            self.shared.links.pause();
         }
     }
 

@@ -62,6 +62,7 @@ use takeover::release::Tenure;
 pub(crate) use durability::saving::{Description, Marks, SavedGroup};
 pub(crate) use leader::downtime::WallClock;
 pub(crate) use leader::evaluations::{Batch, Guard, SharedEvaluations};
+pub(crate) use leader::lazy::Released;
 pub(crate) use leader::quorums::SharedQuorums;
 pub(crate) use leader::read_through::SharedReadThrough;
 pub(crate) use memory::MemoryLimits;
@@ -145,7 +146,7 @@ impl Shared {
 
     /// Whether leaders may hold entries back. A follower of an older release could not report its subscribers.
     #[inline]
-    fn has_lazy_followers(&self) -> bool {
+    pub(crate) fn has_lazy_followers(&self) -> bool {
         self.fanout.is_enabled() && self.feature_version >= FeatureVersion::V4
     }
 
@@ -180,6 +181,8 @@ pub struct Request<'a> {
 pub(crate) enum Submitted {
     /// The request is on its way, or was answered.
     Taken,
+    /// A read was answered, and changed nothing. The group needs a turn only if it [wants a lease](Group::wants_lease).
+    Answered,
     /// Nothing happened: the log needs room first.
     LogFull,
 }

@@ -7,7 +7,10 @@ use core::cmp::Reverse;
 use core::hash::{Hash, Hasher};
 use std::collections::BinaryHeap;
 
-use crate::base::time::Instant;
+use crate::base::time::{Instant, earlier};
+
+/// How many outdated entries one turn removes ahead of time.
+const PRUNED_LEN_MAX: usize = 32;
 
 #[derive(Debug)]
 pub(super) struct Alarms {
@@ -65,6 +68,28 @@ impl Alarms {
         }
     }
 
+    /// Has the alarm of a group come up no later than `at`.
+    #[inline]
+    pub(super) fn set_no_later(&mut self, position: usize, at: Instant) {
+        self.set(position, earlier(self.by_position[position].wanted, Some(at)));
+    }
+
+    /// Removes the next entries if their alarms were cancelled or moved. Each would wake the host for nothing.
+    pub(super) fn prune(&mut self) {
+        for _ in 0..PRUNED_LEN_MAX {
+            let Some(&Reverse((at, position))) = self.heap.peek() else { return };
+            let Alarm { queued, wanted } = self.by_position[position];
+            if queued == Some(at) && wanted == queued {
+                return;
+            }
+            self.heap.pop();
+            if queued == Some(at) {
+                self.by_position[position].queued = None;
+                self.set(position, wanted);
+            }
+        }
+    }
+
     /// Takes a group whose alarm is due.
     pub(super) fn take_due(&mut self, now: Instant) -> Option<usize> {
         while self.next_at()? <= now {
@@ -97,5 +122,17 @@ mod tests {
             due.extend(core::iter::from_fn(|| alarms.take_due(now)).map(|position| (now, position)));
         }
         assert_eq!(due, [(Instant(10), 1), (Instant(30), 0)]);
+    }
+
+    #[test]
+    fn pruning_leaves_no_wakeup_before_the_first_alarm_that_is_wanted() {
+        let mut alarms = Alarms::new(2);
+        for (position, at) in [(0, Some(20)), (0, Some(10)), (0, None), (1, Some(15)), (1, Some(30))] {
+            alarms.set(position, at.map(Instant));
+        }
+        alarms.prune();
+        assert_eq!(alarms.next_at(), Some(Instant(30)));
+        assert_eq!(alarms.take_due(Instant(30)), Some(1));
+        assert_eq!(alarms.next_at(), None);
     }
 }

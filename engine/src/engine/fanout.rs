@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::Engine;
 use crate::base::ids::NodeId;
 use crate::base::time::Instant;
+use crate::group::Released;
 use crate::group::output::Outputs;
 use crate::group::replication::distances::Distances;
 use crate::protocol::topology::Topology;
@@ -66,13 +67,17 @@ impl Engine {
         self.shared.fanout.hedge_count()
     }
 
-    /// Has the groups in the batch send at the end of this turn.
+    /// Has the groups in the batch send, now or at the end of this turn.
     #[inline(never)]
     pub(super) fn release_batch(&mut self, now: Instant) {
         self.shared.fanout.begin_batch(now);
+        let answered_by = now.saturating_add(self.shared.settings.probe_after);
         while let Some(position) = self.shared.fanout.pop() {
-            self.groups[position].release_backlog();
-            self.mark_dirty(position);
+            match self.guard(position, |group, shared| group.release_backlog(shared, now)) {
+                Some(Released::Entries) => self.alarms.set_no_later(position, answered_by),
+                Some(Released::Notices) => {}
+                Some(Released::Later) | None => self.mark_dirty(position),
+            }
         }
     }
 }

@@ -25,7 +25,7 @@ pub(super) mod downtime;
 pub(super) mod evaluations;
 mod eviction;
 pub(super) mod expiry;
-mod lazy;
+pub(super) mod lazy;
 mod machines;
 pub(super) mod quorum_check;
 mod quorum_requests;
@@ -37,6 +37,7 @@ pub(super) mod renewals;
 pub(super) mod requests;
 mod responses;
 pub(super) mod sending;
+mod steady;
 pub(super) mod wait_queues;
 mod waiters;
 mod watches;
@@ -48,6 +49,7 @@ use crate::config::{GroupConfig, Settings};
 use crate::group::output::{Event, Stuck};
 use crate::group::replication::founding::{Founding, Verdict, view_quorum};
 use crate::group::replication::links::Links;
+use crate::group::replication::notices::Urgency;
 use crate::group::replication::progress::Peer;
 use crate::group::waiting::{RETRY_AFTER, WaitingList, earliest};
 use crate::storage::log::LogFull;
@@ -65,6 +67,7 @@ use expiry::Expiry;
 use lazy::{Backlog, Turn};
 use quorum_check::QuorumCheck;
 use quorums::QuorumRequests;
+use read_lease::PlannedRenewal;
 use read_through::ReadThrough;
 use renewals::Spread;
 use wait_queues::WaitQueues;
@@ -113,6 +116,8 @@ pub(super) struct Leader {
     pub(super) has_ready_reads: bool,
     /// When peers that do not know the commit index yet must be told.
     pub(super) notice_due: Option<Instant>,
+    /// A renewal of the read lease that waits for those of other groups.
+    pub(super) renewal: PlannedRenewal,
     /// What waits for the batch of the lazy followers.
     backlog: Backlog,
     /// How far renewals of leases have spread.
@@ -204,6 +209,7 @@ impl Leader {
             renew_from: Instant(0),
             read_through: LazyBox::default(),
             notice_due: None,
+            renewal: PlannedRenewal::None,
             backlog: Backlog::default(),
             wants_lease: false,
             dispute: Dispute::None,
@@ -365,6 +371,7 @@ impl Leader {
             self.read_through.next_alarm(),
             self.quorums.next_alarm(settings),
             self.notice_due,
+            self.renewal.due(),
         ])
     }
 }
@@ -409,6 +416,12 @@ impl Leading<'_> {
         self.leader.change.as_ref().map_or(self.config.epoch, |change| change.config.epoch)
     }
 
+    /// Whether the coherent index is needed: by readers, or by change feeds.
+    #[inline]
+    fn has_readers(&self, shared: &Shared) -> bool {
+        !self.readers.is_empty() || self.leader.coherence.has_lease_requests() || shared.settings.tells_agreed
+    }
+
     pub(super) fn end_turn(&mut self, shared: &mut Shared, now: Instant, position: usize) {
         if let Status::Founding(_) = self.leader.status {
             let _ = self.try_found(shared, now);
@@ -426,20 +439,21 @@ impl Leading<'_> {
         if self.config.write_quorum == 1 {
             self.advance_commit(shared, now);
         }
-        // Change feeds need the coherent index too.
-        let has_readers =
-            !self.readers.is_empty() || self.leader.coherence.has_lease_requests() || shared.settings.tells_agreed;
+        let has_readers = self.has_readers(shared);
         if has_readers {
             self.advance_coherent(shared, now);
         }
-        self.serve_reads(shared, now);
+        if self.leader.has_ready_reads || self.leader.waiting.has_reads() {
+            self.serve_reads(shared, now);
+        }
         self.end_read_through_turn(shared, now);
         let awaits_confirmation = self.advance_quorums(shared, now);
         let wants_lease = core::mem::take(&mut self.leader.wants_lease);
-        let is_behind = if shared.has_lazy_followers() {
+        self.leader.renewal.arm();
+        let urgency = if shared.has_lazy_followers() {
             self.send_lazily(shared, now, position, Turn { wants_lease, has_readers })
         } else {
-            self.send_appends(shared, now, position, wants_lease)
+            self.send_appends(shared, now, position, wants_lease).then_some(Urgency::Normal)
         };
         if has_readers {
             self.notify_readers(shared, now);
@@ -447,11 +461,8 @@ impl Leading<'_> {
         if self.replica.state.renewals().last() > 0 {
             self.spread_renewals(shared, now);
         }
-        if !is_behind {
-            self.leader.notice_due = None;
-        } else if self.leader.notice_due.is_none() {
-            self.leader.notice_due = Some(shared.notices.schedule(now));
-        }
+        let due = self.leader.notice_due;
+        self.leader.notice_due = urgency.map(|urgency| due.unwrap_or_else(|| shared.notices.schedule(now, urgency)));
         // A leader without a quorum has no waiters, as it refuses requests, but must still count as waiting.
         let is_waiting = self.replica.commit < self.replica.log.last()
             || self.leader.waiting.has_reads()

@@ -75,6 +75,75 @@ fn a_stream_of_writes_to_many_groups_reaches_the_lazy_follower_once_per_interval
 }
 
 #[test]
+fn in_a_long_stream_the_next_write_replaces_the_commit_notice() {
+    let (mut cluster, keys) = start((3, 2), 64, config());
+    let is_notice = |message: &Message<'_>| matches!(message, Message::Append(append) if append.entries.is_empty());
+    let mut notices = 0;
+    for (ms, key) in (0..200).zip(keys[..10].iter().cycle()) {
+        cluster.tick(1);
+        cluster.set(key, ms.to_string().as_bytes());
+        cluster.end_turn(A);
+        notices += u32::from(ms >= 120 && cluster.keep(A, B, is_notice));
+        cluster.settle();
+    }
+    assert!(notices <= 2, "at most two timed rounds, but {notices} notices");
+    cluster.run_for(22);
+    assert_eq!(cluster.peek(B, &keys[9]), b"199");
+}
+
+#[test]
+fn a_batch_of_committed_entries_is_acknowledged_once() {
+    let mut cluster = three();
+    cluster.write(b"x", b"1");
+    cluster.tick(1);
+    cluster.end_turn(A);
+    cluster.deliver_at_once(A, C);
+    assert!(cluster.keep(C, A, |message| matches!(message, Message::Ack(ack) if ack.state.applied == ack.matched)));
+    assert_eq!([cluster.deliver(C, A), cluster.deliver(C, A)], [true, false]);
+}
+
+#[test]
+fn a_lost_batch_is_sent_again() {
+    let (mut cluster, keys) = start((3, 2), 64, config());
+    // Probes go through the first group, and would reveal a gap there.
+    cluster.write(&keys[1], b"v");
+    cluster.tick(1);
+    cluster.end_turn(A);
+    assert!(cluster.keep(A, C, |message| matches!(message, Message::Append(_))));
+    cluster.drop_messages(A, C);
+    cluster.run_for(220);
+    assert_eq!(cluster.peek(C, &keys[1]), b"v");
+}
+
+#[test]
+fn groups_renew_their_leases_together_and_no_read_waits() {
+    let (mut cluster, keys) = start((3, 2), 64, config());
+    for key in &keys {
+        cluster.write(key, b"v");
+        cluster.run_for(2);
+    }
+    let mut sends = 0;
+    for _ in 0..200 {
+        cluster.tick(1);
+        for key in &keys {
+            let read = cluster.get(key);
+            cluster.assert_done(read);
+        }
+        cluster.end_turn(A);
+        sends += u32::from(cluster.keep(A, B, |message| matches!(message, Message::Append(_))));
+        cluster.settle();
+    }
+    assert!(sends <= 20, "at most 16 batches and four probes, but {sends} sends");
+}
+
+#[test]
+fn a_node_that_leads_nothing_has_no_timer() {
+    let mut cluster = three();
+    cluster.run_for(100);
+    assert_eq!(cluster.engine(B).wakes_at().0, None);
+}
+
+#[test]
 fn a_stopped_follower_delays_one_write_of_all_groups() {
     let (mut cluster, keys) = start((3, 2), 64, config());
     cluster.pause(B);

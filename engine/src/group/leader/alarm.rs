@@ -16,6 +16,7 @@ impl Leading<'_> {
     /// The log has no room for the group's first entry or the end of a key: the caller makes room and calls again, or leaves
     /// it for a moment.
     pub(in crate::group) fn on_alarm(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
+        self.renew_as_planned(shared, now);
         if self.leader.found_at.take_if(|at| *at <= now).is_some() {
             self.try_found(shared, now)?;
         }

@@ -10,6 +10,7 @@
 use crate::base::ids::{LogIndex, NodeId};
 use crate::base::time::{Instant, earlier};
 use crate::group::divergence::Dispute;
+use crate::group::replication::notices::Urgency;
 use crate::group::replication::progress::{Peer, Progress};
 use crate::group::{Group, Leading, Role, Shared};
 use crate::protocol::quorum::nth_largest;
@@ -24,6 +25,8 @@ pub(in crate::group) struct Backlog {
     stage: Stage,
     /// The entries after this one are held back from some follower.
     held_after: Option<LogIndex>,
+    /// The last entry for which it has chosen the lazy followers.
+    ranked_through: LogIndex,
     /// Whether the commit notice is due for the followers that do not get it with the batch.
     wants_notice: bool,
 }
@@ -47,18 +50,37 @@ pub(in crate::group) struct Turn {
     pub(in crate::group) has_readers: bool,
 }
 
+/// What a group has sent for the batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Released {
+    /// Entries are in flight, so its alarm must come up when their acknowledgement times out.
+    Entries,
+    /// At most commit notices, which have no timeout.
+    Notices,
+    /// The end of its turn sends the rest.
+    Later,
+}
+
 impl Backlog {
     pub(super) fn request_notice(&mut self) {
         self.wants_notice = true;
     }
+
+    pub(super) fn is_queued(&self) -> bool {
+        self.stage == Stage::Queued
+    }
 }
 
 impl Group {
-    /// Has the end of the turn send what this replica has held back as leader.
-    pub(crate) fn release_backlog(&mut self) {
+    /// Sends what this replica has held back as leader.
+    pub(crate) fn release_backlog(&mut self, shared: &mut Shared, now: Instant) -> Released {
+        let position = self.position;
+        let steady = if self.is_dirty { None } else { self.steady(shared, now) };
+        let released = steady.map_or(Released::Later, |mut leading| leading.send_backlog(shared, now, position));
         if let Role::Leader(leader) = &mut self.role {
-            leader.backlog.stage = Stage::Due;
+            leader.backlog.stage = if released == Released::Later { Stage::Due } else { Stage::Idle };
         }
+        released
     }
 
     /// Sends one node its entries before the end of the turn.
@@ -78,14 +100,15 @@ impl Group {
 }
 
 impl Leading<'_> {
-    /// As [`Leading::send_appends`], but leaves what can wait to the batch. Returns whether a peer needs a commit notice of its own.
+    /// As [`Leading::send_appends`], but leaves what can wait to the batch. Returns how soon a peer needs a commit notice of
+    /// its own, if one does.
     pub(in crate::group) fn send_lazily(
         &mut self,
         shared: &mut Shared,
         now: Instant,
         position: usize,
         turn: Turn,
-    ) -> bool {
+    ) -> Option<Urgency> {
         let backlog = &mut self.leader.backlog;
         let (is_due, wants_notice) = (backlog.stage == Stage::Due, core::mem::take(&mut backlog.wants_notice));
         if is_due {
@@ -94,23 +117,27 @@ impl Leading<'_> {
         // Attached reads add nothing to an append.
         let waiter_count = shared.waiting.active_count().saturating_sub(self.leader.waiting.attached().len());
         let is_urgent = shared.fanout.record_load(waiter_count, now) || turn.has_readers || self.needs_all();
-        let prompt_min = if is_urgent { 0 } else { self.prompt_score_min(shared, now) };
         let (commit, last) = (self.replica.commit, self.replica.log.last());
-        let (mut held_after, mut owes_notice, mut is_behind) = (None, false, false);
+        // The choice stands while there is no new entry, and no commit depends on it.
+        let is_ranked = core::mem::replace(&mut self.leader.backlog.ranked_through, last) == last && commit == last;
+        let prompt_min = if is_urgent || is_ranked { 0 } else { self.prompt_score_min(shared, now) };
+        let (mut held_after, mut owes_notice, mut urgency) = (None, false, None);
         for index in 0..self.leader.peers.len() {
             let peer = &self.leader.peers[index];
             let may_wait = !is_urgent && !shared.fanout.is_reading(peer.node, now);
             let is_prompt = prompt_min > 0 && score(shared, now, peer) >= prompt_min;
             let is_spare = prompt_min > 0 && !is_prompt && !shared.fanout.is_near(peer.node);
-            let is_lazy = may_wait && is_spare && self.may_hold_back(shared, peer);
+            let stays_lazy = is_ranked && peer.is_lazy && is_replicating_voter(peer);
+            let is_lazy = may_wait && (stays_lazy || (is_spare && self.may_hold_back(shared, peer)));
             // Paced notices are a batch already, which waits longer on a busy CPU.
             let is_batched = is_lazy || (may_wait && !shared.notices.is_paced());
             let is_held = is_lazy && !is_due && !turn.wants_lease;
-            if !is_held {
-                let is_notified = peer.sent_commit < commit && (if is_batched { is_due } else { wants_notice });
+            let is_notified = peer.sent_commit < commit && (if is_batched { is_due } else { wants_notice });
+            if !is_held && (turn.wants_lease || is_notified || !is_sent_through(peer, last)) {
                 self.send_to(shared, now, position, index, turn.wants_lease || is_notified);
             }
-            let peer = &self.leader.peers[index];
+            let peer = &mut self.leader.peers[index];
+            peer.is_lazy = is_lazy;
             let Progress::Replicate { next } = peer.progress else { continue };
             if is_held && next <= last {
                 held_after = earlier(held_after, Some(next.previous()));
@@ -120,7 +147,8 @@ impl Leading<'_> {
             }
             if peer.sent_commit < commit {
                 owes_notice |= is_batched;
-                is_behind |= !is_batched;
+                let own = if may_wait { Urgency::Low } else { Urgency::Normal };
+                urgency = urgency.max((!is_batched).then_some(own));
             }
         }
         self.leader.backlog.held_after = held_after;
@@ -134,12 +162,30 @@ impl Leading<'_> {
             self.leader.backlog.stage = Stage::Queued;
             shared.fanout.add(position);
         }
-        is_behind
+        urgency
+    }
+
+    /// Sends what the last turn has left to the batch.
+    fn send_backlog(&mut self, shared: &mut Shared, now: Instant, position: usize) -> Released {
+        let (commit, last) = (self.replica.commit, self.replica.log.last());
+        for index in 0..self.leader.peers.len() {
+            let peer = &self.leader.peers[index];
+            if peer.is_lazy || !shared.notices.is_paced() {
+                let is_notified = peer.sent_commit < commit;
+                self.send_to(shared, now, position, index, is_notified);
+                let peer = &self.leader.peers[index];
+                if !is_sent_through(peer, last) || peer.sent_commit < commit {
+                    return Released::Later;
+                }
+            }
+        }
+        self.leader.backlog.held_after = None;
+        if self.leader.peers.iter().any(Peer::owes_answer) { Released::Entries } else { Released::Notices }
     }
 
     /// Whether something may wait for more followers than a commit does.
     #[inline]
-    fn needs_all(&self) -> bool {
+    pub(super) fn needs_all(&self) -> bool {
         let leader = &*self.leader;
         !leader.is_serving(self.replica.commit)
             || leader.change.is_some()
@@ -174,11 +220,21 @@ impl Leading<'_> {
 /// Returns how good a prompt follower a peer is; 0 if a commit must not rely on it.
 #[inline]
 fn score(shared: &Shared, now: Instant, peer: &Peer) -> u64 {
-    let is_ready = matches!(peer.progress, Progress::Replicate { .. }) && !shared.busy.contains(&peer.node);
-    if is_ready && is_sound_voter(peer) { shared.fanout.score(peer.node, peer.owes_since(), now) } else { 0 }
+    let is_ready = is_replicating_voter(peer) && !shared.busy.contains(&peer.node);
+    if is_ready { shared.fanout.score(peer.node, peer.owes_since(), now) } else { 0 }
 }
 
 #[inline]
-fn is_sound_voter(peer: &Peer) -> bool {
+fn is_sent_through(peer: &Peer, last: LogIndex) -> bool {
+    matches!(peer.progress, Progress::Replicate { next } if next > last)
+}
+
+#[inline]
+fn is_replicating_voter(peer: &Peer) -> bool {
+    matches!(peer.progress, Progress::Replicate { .. }) && is_sound_voter(peer)
+}
+
+#[inline]
+pub(super) fn is_sound_voter(peer: &Peer) -> bool {
     peer.is_member && peer.is_voter_present() && !peer.compared.is_wrong
 }

@@ -146,6 +146,7 @@ impl Leading<'_> {
     }
 
     /// Notes that a write quorum is heard, if it is.
+    #[inline]
     pub(in crate::group) fn note_echoes(&mut self, now: Instant) {
         let Some(at) = self.leader.quorum_check.asked() else { return };
         if self.leader.confirmed(self.config, now) >= at {

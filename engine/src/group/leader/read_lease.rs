@@ -15,6 +15,39 @@ use crate::group::replication::progress::{Peer, Progress};
 use crate::group::{Leading, Shared};
 
 const RENEWAL_INTERVAL_MIN: Duration = Duration::from_millis(1);
+/// How many times in the length of a lease the planned renewals of a CPU leave.
+const BATCHES_PER_LEASE: u64 = 8;
+
+/// A renewal that no read waits for. It is due at an instant that all groups share, so each follower wakes once for all of them.
+#[derive(Clone, Copy, Debug, Hash, PartialEq, Eq)]
+pub(in crate::group) enum PlannedRenewal {
+    None,
+    /// The group must end a turn to set its alarm.
+    Wanted(Instant),
+    Armed(Instant),
+}
+
+impl PlannedRenewal {
+    #[inline]
+    pub(in crate::group) fn is_wanted(self) -> bool {
+        matches!(self, Self::Wanted(_))
+    }
+
+    #[inline]
+    pub(super) fn arm(&mut self) {
+        if let Self::Wanted(at) = *self {
+            *self = Self::Armed(at);
+        }
+    }
+
+    #[inline]
+    pub(super) fn due(self) -> Option<Instant> {
+        match self {
+            Self::None => None,
+            Self::Wanted(at) | Self::Armed(at) => Some(at),
+        }
+    }
+}
 
 impl Leading<'_> {
     /// Returns whether the read lease covers a read that arrived at `since`, and has it renewed once half of it is used.
@@ -27,12 +60,38 @@ impl Leading<'_> {
         if lease_end < renewal_horizon(&shared.settings, now) {
             if since < now {
                 self.leader.renew_again(&shared.settings, now);
-            } else {
+            } else if !self.try_plan_renewal(shared, now, lease_end) {
                 // The renewals in flight may all be too old for a new read.
                 self.leader.wants_lease = true;
             }
         }
         since < lease_end || planted::is(planted::common::READ_WITHOUT_LEASE)
+    }
+
+    /// Leaves a renewal to the next batch, if a quarter of the lease is left then. Returns whether none is needed now.
+    fn try_plan_renewal(&mut self, shared: &Shared, now: Instant, lease_end: Instant) -> bool {
+        if !shared.has_lazy_followers() || shared.settings.has_distant_peer() || self.has_readers(shared) {
+            return false;
+        }
+        if now < self.leader.renew_from.min(lease_end) {
+            // One has just been sent.
+            return true;
+        }
+        let lease_ns = nanos(shared.settings.read_lease);
+        let at = now.0.checked_next_multiple_of(lease_ns / BATCHES_PER_LEASE);
+        let Some(at) = at.filter(|at| at.saturating_add(lease_ns / 4) < lease_end.0) else { return false };
+        if self.leader.renewal == PlannedRenewal::None {
+            self.leader.renewal = PlannedRenewal::Wanted(Instant(at));
+        }
+        true
+    }
+
+    /// Runs the planned renewal if it is due, unless a write has renewed the lease meanwhile.
+    pub(super) fn renew_as_planned(&mut self, shared: &Shared, now: Instant) {
+        if self.leader.renewal.due().is_some_and(|at| at <= now) {
+            self.leader.renewal = PlannedRenewal::None;
+            self.keep_lease(shared, now);
+        }
     }
 
     /// Renews the read lease while a request waits for something else. Without a lease, the leader would be reported as stuck.

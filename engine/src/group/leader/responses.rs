@@ -118,8 +118,7 @@ impl Leading<'_> {
             return;
         }
         let peer = &mut self.leader.peers[position];
-        let sent = if planted::is(planted::common::LEASE_FROM_RECEIPT) { now } else { ack.sent };
-        peer.on_ack(tally, ack.matched, sent, now);
+        peer.on_ack(tally, ack.matched, lease_start(&ack, now), now);
         if let (Status::Founding(founding), Some(replica)) = (&mut self.leader.status, peer.replica()) {
             founding.record_accepted(replica);
             // If there is no room, the alarm is set.
@@ -130,7 +129,9 @@ impl Leading<'_> {
         if self.is_asking(position) {
             self.ask_core(shared, now);
         }
-        self.serve_reads(shared, now);
+        if self.leader.waiting.has_reads() {
+            self.serve_reads(shared, now);
+        }
         if self.leader.waiting.has_acks() {
             self.complete_ack_waits(shared);
         }
@@ -251,4 +252,10 @@ impl Leading<'_> {
             shared.outputs.notify(Event::Unavailable { group: self.config.group, missing: earlier });
         }
     }
+}
+
+/// Returns the time from which an acknowledgement grants the read lease.
+#[inline]
+pub(super) fn lease_start(ack: &Ack, now: Instant) -> Instant {
+    if planted::is(planted::common::LEASE_FROM_RECEIPT) { now } else { ack.sent }
 }

@@ -35,10 +35,10 @@ impl Group {
         may_read.then(|| ReadIndex { epoch: leading.epoch(), commit, time: leading.leader.log_time(now) })
     }
 
-    /// Whether the end of the turn has a lease to renew.
+    /// Whether the end of the turn has a lease to renew, or a renewal to schedule.
     #[inline]
     pub(crate) fn wants_lease(&self) -> bool {
-        matches!(&self.role, Role::Leader(leader) if leader.wants_lease)
+        matches!(&self.role, Role::Leader(leader) if leader.wants_lease || leader.renewal.is_wanted())
     }
 
     /// Applies the log through a read index, if this follower shares that much with the leader. Returns whether it had to.

@@ -65,6 +65,10 @@ pub(crate) struct Fanout {
 struct Ranked {
     node: NodeId,
     times: Option<AckTimes>,
+    /// What the topology says of it; see [`Ranked::locate`].
+    timeout_ns_min: u64,
+    is_near: bool,
+    is_down: bool,
     /// The latest send time, and the latest that it has echoed.
     sent: Instant,
     echoed: Instant,
@@ -107,6 +111,7 @@ impl Fanout {
     // ---- the ranking ----
 
     pub(crate) fn set_distances(&mut self, distances: Distances) {
+        self.ranking.iter_mut().for_each(|ranked| ranked.locate(&distances));
         self.distances = Arc::new(distances);
     }
 
@@ -117,7 +122,7 @@ impl Fanout {
     /// Whether a node must not be lazy, because a write could then wait for a much farther one.
     #[inline]
     pub(crate) fn is_near(&self, node: NodeId) -> bool {
-        self.distances.is_near(node)
+        self.ranking.iter().any(|ranked| ranked.is_near && ranked.node == node)
     }
 
     /// Ranks a node last.
@@ -125,15 +130,20 @@ impl Fanout {
         self.lost(node);
         if self.is_enabled() {
             let (sent, echoed, reads_until) = (Instant(0), Instant(0), Instant(0));
-            self.ranking.push(Ranked {
+            let mut ranked = Ranked {
                 node,
                 times: None,
+                timeout_ns_min: 0,
+                is_near: false,
+                is_down: false,
                 sent,
                 echoed,
                 late_at: None,
                 is_awaited: false,
                 reads_until,
-            });
+            };
+            ranked.locate(&self.distances);
+            self.ranking.push(ranked);
         }
     }
 
@@ -146,7 +156,7 @@ impl Fanout {
     pub(crate) fn record_sent(&mut self, node: NodeId, now: Instant) {
         if let Some(ranked) = self.ranking.iter_mut().find(|ranked| ranked.node == node) {
             ranked.sent = now;
-            ranked.late_at = ranked.late_at.or_else(|| Some(now.saturating_add(ranked.timeout(&self.distances))));
+            ranked.late_at = ranked.late_at.or_else(|| Some(ranked.deadline(now)));
         }
     }
 
@@ -165,7 +175,7 @@ impl Fanout {
         if sent >= ranked.sent {
             (ranked.late_at, ranked.is_awaited) = (None, false);
         } else if is_sample {
-            ranked.late_at = Some(now.saturating_add(ranked.timeout(&self.distances)));
+            ranked.late_at = Some(ranked.deadline(now));
         }
         let rest = &mut self.ranking[rank..];
         if is_sample && let Some(faster) = rest.iter().rposition(|other| rest[0].is_much_slower_than(other)) {
@@ -187,11 +197,11 @@ impl Fanout {
     /// is about one group, whose replica may fail alone.
     #[inline]
     pub(crate) fn score(&self, node: NodeId, owes_since: Option<Instant>, now: Instant) -> u64 {
-        let Some(rank) = self.rank_of(node).filter(|_| !self.distances.is_down(node)) else { return 0 };
+        let Some(rank) = self.rank_of(node) else { return 0 };
         let ranked = &self.ranking[rank];
-        let late_at =
-            earlier(ranked.late_at, owes_since.map(|since| since.saturating_add(ranked.timeout(&self.distances))));
-        if late_at.is_some_and(|at| at <= now) { 0 } else { (self.ranking.len() - rank) as u64 }
+        let is_late =
+            ranked.late_at.is_some_and(|at| at <= now) || owes_since.is_some_and(|since| ranked.deadline(since) <= now);
+        if is_late || ranked.is_down { 0 } else { (self.ranking.len() - rank) as u64 }
     }
 
     // ---- who cannot wait ----
@@ -245,7 +255,7 @@ impl Fanout {
     /// Has the batch leave soon after a commit, but only once per interval in a long stream of them.
     #[inline]
     pub(crate) fn schedule_notice(&mut self, now: Instant) {
-        let burst_ns = nanos(self.interval.saturating_mul(BURST_LEN));
+        let burst_ns = nanos(self.interval).saturating_mul(BURST_LEN.into());
         let at = now.saturating_add(self.commit_notice).max(Instant(self.paced_until.0.saturating_sub(burst_ns)));
         self.batch_at = earlier(self.batch_at, Some(at));
     }
@@ -304,14 +314,20 @@ impl Fanout {
 }
 
 impl Ranked {
-    /// Returns how long an acknowledgement may take.
+    /// Copies its part of the topology, which every write would otherwise look up.
+    fn locate(&mut self, distances: &Distances) {
+        (self.is_near, self.is_down) = (distances.is_near(self.node), distances.is_down(self.node));
+        // The jitter of a long path is far above the margin, and a steady run of samples hides it.
+        let delay = reply_delay(distances.round_trip(self.node));
+        self.timeout_ns_min = if distances.has_distant_peer() { nanos(delay) } else { 0 };
+    }
+
+    /// Returns when an acknowledgement that it owes from `since` on is late.
     #[inline]
-    fn timeout(&self, distances: &Distances) -> Duration {
+    fn deadline(&self, since: Instant) -> Instant {
         let (mean_ns, deviation_ns) = self.times.map_or((0, 0), |times| (times.mean_ns, times.deviation_ns));
         let usual_ns = mean_ns.saturating_add(deviation_ns.saturating_mul(4).max(MARGIN_NS_MIN));
-        // The jitter of a long path is far above the margin, and a steady run of samples hides it.
-        let usual = Duration::from_nanos(usual_ns);
-        if distances.has_distant_peer() { usual.max(reply_delay(distances.round_trip(self.node))) } else { usual }
+        Instant(since.0.saturating_add(usual_ns.max(self.timeout_ns_min)))
     }
 
     #[inline]

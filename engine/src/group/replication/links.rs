@@ -23,9 +23,12 @@
 use core::time::Duration;
 
 use crate::base::ids::NodeId;
-use crate::base::time::Instant;
+use crate::base::time::{Instant, nanos};
 use crate::config::Settings;
 use crate::control::long_turns::TURN_MAX;
+
+/// How much too early a node is probed together with another. Their responses to one probe arrive at slightly different times.
+const EARLY_MAX: Duration = Duration::from_micros(500);
 
 /// The liveness of each connected node.
 #[derive(Debug, Hash)]
@@ -33,6 +36,8 @@ pub(crate) struct Links {
     links: Vec<Link>,
     /// Time without a response before a node is probed.
     ask_after: Duration,
+    /// Whether the timer is off, because no group is led here.
+    is_paused: bool,
 }
 
 #[derive(Debug, Hash)]
@@ -56,7 +61,7 @@ enum Liveness {
 
 impl Links {
     pub(crate) fn new(settings: &Settings) -> Self {
-        Self { links: Vec::new(), ask_after: settings.quorum_silence / 3 }
+        Self { links: Vec::new(), ask_after: settings.quorum_silence / 3, is_paused: false }
     }
 
     /// Follows a change of the quorum silence, from each node's next transition on.
@@ -117,13 +122,35 @@ impl Links {
     /// Returns when to call [`Links::take_due`] next.
     #[inline]
     pub(crate) fn next_due(&self) -> Option<Instant> {
-        self.links.iter().map(|link| link.due).min()
+        if self.is_paused { None } else { self.links.iter().map(|link| link.due).min() }
+    }
+
+    /// Stops the timer of a CPU that leads no group, unless a node is being probed or is silent.
+    pub(crate) fn pause(&mut self) {
+        self.is_paused = self.links.iter().all(|link| link.state == Liveness::Alive);
+    }
+
+    #[inline]
+    pub(crate) fn is_paused(&self) -> bool {
+        self.is_paused
+    }
+
+    /// Starts the timer again. Each node is probed when it would have been without the pause.
+    #[cold]
+    pub(crate) fn resume(&mut self, now: Instant) {
+        self.is_paused = false;
+        let period_ns = nanos(self.ask_after).max(1);
+        for link in self.links.iter_mut().filter(|link| link.due <= now) {
+            link.due = Instant(now.0.saturating_add(period_ns - (now.0 - link.due.0) % period_ns));
+        }
     }
 
     /// Returns the next node to probe now, and marks those that timed out as silent.
     #[inline]
     pub(crate) fn take_due(&mut self, settings: &Settings, busy: &[NodeId], now: Instant) -> Option<NodeId> {
-        let mut due = self.links.iter_mut().filter(|link| link.due <= now);
+        let soon = now.saturating_add(EARLY_MAX.min(self.ask_after / 2));
+        let mut due =
+            self.links.iter_mut().filter(|link| link.due <= if link.state == Liveness::Alive { soon } else { now });
         due.find_map(|link| link.go_on(settings, busy, now).then_some(link.node))
     }
 
@@ -157,5 +184,27 @@ impl Link {
         };
         (self.state, self.due) = (state, now.saturating_add(after));
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Config;
+
+    #[test]
+    fn nodes_that_responded_together_are_probed_together_even_after_a_pause() {
+        let settings = Config::default().build().unwrap();
+        let mut links = Links::new(&settings);
+        for (node, micros) in [(2, 0), (3, 40), (4, 1_000)] {
+            links.connected(NodeId(node), Instant(micros * 1000));
+        }
+        links.pause();
+        assert_eq!(links.next_due(), None);
+        links.resume(Instant(170_000_000));
+        let due = Instant(200_000_000);
+        assert_eq!(links.next_due(), Some(due));
+        let probed: Vec<_> = core::iter::from_fn(|| links.take_due(&settings, &[], due)).collect();
+        assert_eq!(probed, [NodeId(2), NodeId(3)]);
     }
 }

@@ -34,6 +34,8 @@ pub(crate) struct Peer {
     pub(crate) node: NodeId,
     /// Whether the node is a member in the current epoch, rather than a learner or only a proposed member.
     pub(crate) is_member: bool,
+    /// Whether the last turn left its entries and commit notices to the batch.
+    pub(crate) is_lazy: bool,
     /// The incarnation that counts in quorums, once it is fixed. Another one of the same node is a learner.
     pub(crate) voter: Option<Incarnation>,
     /// The incarnation at the other end of the connection.
@@ -143,6 +145,7 @@ impl Peer {
         Self {
             node,
             is_member: true,
+            is_lazy: false,
             voter: None,
             present: None,
             voted: LogIndex(0),
@@ -210,6 +213,7 @@ impl Peer {
 
     pub(crate) fn begin_probe(&mut self, next: LogIndex, now: Instant) {
         self.progress = Progress::Probe { next, is_sent: false };
+        self.is_lazy = false;
         (self.sent_commit, self.sent_coherent) = (LogIndex(0), LogIndex(0));
         self.heard = now;
         self.clear_window();
@@ -260,6 +264,7 @@ impl Peer {
     }
 
     /// Notes an acknowledgement of the live log, given in the epoch that `tally` names.
+    #[inline]
     pub(crate) fn on_ack(&mut self, tally: Tally, matched: LogIndex, sent: Instant, now: Instant) {
         self.heard = now;
         if self.present != self.echoed_by {
@@ -301,6 +306,7 @@ impl Peer {
     }
 
     /// Continues replication after `matched`.
+    #[inline]
     pub(crate) fn go_on(&mut self, matched: LogIndex, now: Instant) {
         self.heard = now;
         self.shrink_window(matched);
@@ -312,6 +318,7 @@ impl Peer {
     }
 
     /// Notes entries sent, to be acknowledged up to `last`.
+    #[inline]
     pub(crate) fn on_sent(&mut self, last: LogIndex, bytes: usize, now: Instant) {
         if self.window.is_empty() {
             self.heard = now;
@@ -320,6 +327,7 @@ impl Peer {
         self.window_bytes += bytes;
     }
 
+    #[inline]
     pub(crate) fn shrink_window(&mut self, matched: LogIndex) {
         while let Some((_, bytes)) = self.window.pop_front_if(|(last, _)| *last <= matched) {
             self.window_bytes -= bytes;
@@ -337,6 +345,7 @@ impl Peer {
     }
 
     /// Returns since when it has owed an answer to what it was sent.
+    #[inline]
     pub(crate) fn owes_since(&self) -> Option<Instant> {
         let is_waiting = match &self.progress {
             // It may have answered all that was sent, and wait for its next chunk.
@@ -348,6 +357,7 @@ impl Peer {
 
     /// Returns when an outstanding response times out: after `probe_after`, or much later during a snapshot, which is
     /// costly to restart and may have large chunks.
+    #[inline]
     pub(crate) fn answers_by(&self, probe_after: Duration) -> Option<Instant> {
         let since = self.owes_since()?;
         Some(match &self.progress {
@@ -360,6 +370,7 @@ impl Peer {
     }
 
     /// Whether it owes an answer.
+    #[inline]
     pub(crate) fn owes_answer(&self) -> bool {
         match &self.progress {
             Progress::Lost => false,
