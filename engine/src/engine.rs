@@ -416,6 +416,7 @@ impl Engine {
     ///
     /// # Errors
     /// [`Refusal::Diverged`]: the replica is or may be corrupt, and needs an operator.
+    #[inline]
     pub fn check_sound(&self, group: GroupId) -> Result<(), Refusal> {
         let position = self.position(group).filter(|position| self.may_be_stuck[*position]);
         position.map_or(Ok(()), |position| self.groups[position].refuse_if_stuck())
