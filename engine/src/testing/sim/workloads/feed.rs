@@ -162,7 +162,7 @@ impl Reader {
 impl Sim {
     /// Reads the feed now and then, from any members.
     pub(in crate::testing::sim) fn read_feed(&mut self) {
-        if !self.plan.has(Feature::Feed) || self.feed.rng.u32(..TURNS) != 0 {
+        if !self.plan.has(Feature::Feed) || self.feed.first.rng.u32(..TURNS) != 0 {
             return;
         }
         let mut reader = core::mem::take(&mut self.feed);
