@@ -59,6 +59,11 @@ pub fn crc16(bytes: &[u8]) -> u16 {
         let tail = at(5, chunk[2]) ^ at(4, chunk[3]) ^ at(3, chunk[4]) ^ at(2, chunk[5]) ^ at(1, chunk[6]);
         head ^ tail ^ at(0, chunk[7])
     });
+    let (halves, rest) = rest.as_chunks::<4>();
+    let crc = halves.first().map_or(crc, |half| {
+        let [upper, lower] = crc.to_be_bytes();
+        at(3, half[0] ^ upper) ^ at(2, half[1] ^ lower) ^ at(1, half[2]) ^ at(0, half[3])
+    });
     rest.iter().fold(crc, |crc, &byte| (crc << 8) ^ at(0, crc.to_be_bytes()[0] ^ byte))
 }
 

@@ -100,6 +100,28 @@ impl Parser {
     ///
     /// Cost: O(bytes not seen before), no allocation once the list of ranges has its working size.
     pub fn parse(&mut self, bytes: &[u8], trust: Trust) -> Parsed {
+        if self.is_idle()
+            && trust == Trust::Authenticated
+            && self.ranges.capacity() <= RANGES_KEPT
+            && let Some(consumed) = read_short_request(&self.limits, bytes, &mut self.ranges)
+        {
+            self.source = Source::Received;
+            return Parsed::Complete { consumed };
+        }
+        self.parse_in_stages(bytes, trust)
+    }
+
+    /// Parses a later request of an authenticated connection, if that is complete and short. Returns its length, and its
+    /// arguments, which are not empty.
+    #[doc(hidden)]
+    #[inline]
+    pub fn peek<'a>(&self, bytes: &'a [u8], ranges: &'a mut Vec<(u32, u32)>) -> Option<(usize, Args<'a>)> {
+        let len = read_short_request(&self.limits, bytes, ranges)?;
+        Some((len, Args::new(bytes, ranges)))
+    }
+
+    #[inline(never)]
+    fn parse_in_stages(&mut self, bytes: &[u8], trust: Trust) -> Parsed {
         if matches!(self.stage, Stage::Start) {
             let Some(&first) = bytes.first() else {
                 return Parsed::Incomplete { consumed: 0, wanted: 1 };
@@ -117,6 +139,7 @@ impl Parser {
     }
 
     /// Returns the arguments of the request that [`Parser::parse`] has just completed. `bytes`: the slice given to that call.
+    #[inline]
     #[must_use]
     pub fn args<'a>(&'a self, bytes: &'a [u8]) -> Args<'a> {
         let bytes = match self.source {
@@ -230,14 +253,8 @@ impl Parser {
     /// Fast path for arguments that are complete, well formed and below 1,000 bytes. Stops at the first other argument,
     /// leaving it to the general path.
     fn read_short_arguments(&mut self, bytes: &[u8]) {
-        let length_max = self.limits.bulk_bytes_max as usize;
-        let end_max = self.limits.request_bytes_max as usize;
         while self.remaining > 0 {
-            let Some((length, start)) = read_short_length(bytes, self.position) else { return };
-            let end = start + length;
-            if length > length_max || end > end_max || bytes.get(end..end + 2) != Some(b"\r\n") {
-                return;
-            }
+            let Some((start, end)) = read_short_argument(&self.limits, bytes, self.position) else { return };
             self.ranges.push((offset(start), offset(end)));
             self.position = end + 2;
             self.remaining -= 1;
@@ -421,14 +438,41 @@ enum Length {
     Malformed,
 }
 
-/// Reads a header of one to three digits in canonical form; returns the length and where the argument starts.
+/// Reads a whole request of short arguments into `ranges`, and returns its length. `None` leaves the decision to the stages.
 #[inline]
-fn read_short_length(bytes: &[u8], at: usize) -> Option<(usize, usize)> {
+fn read_short_request(limits: &Limits, bytes: &[u8], ranges: &mut Vec<(u32, u32)>) -> Option<usize> {
+    let (count, mut position) = read_short_length(bytes, b'*', 0)?;
+    if count == 0 || count > limits.args_max as usize {
+        return None;
+    }
+    ranges.clear();
+    for _ in 0..count {
+        let (start, end) = read_short_argument(limits, bytes, position)?;
+        ranges.push((offset(start), offset(end)));
+        position = end + 2;
+    }
+    Some(position)
+}
+
+/// Returns the start and end of an argument that is complete, well formed, within the limits and below 1,000 bytes.
+#[inline(always)]
+fn read_short_argument(limits: &Limits, bytes: &[u8], at: usize) -> Option<(usize, usize)> {
+    let (length, start) = read_short_length(bytes, b'$', at)?;
+    let end = start + length;
+    let fits = length <= limits.bulk_bytes_max as usize && end <= limits.request_bytes_max as usize;
+    (fits && bytes.get(end..end + 2) == Some(b"\r\n")).then_some((start, end))
+}
+
+/// Reads a header of one to three digits in canonical form; returns the length and where the header ends.
+#[inline(always)]
+fn read_short_length(bytes: &[u8], kind: u8, at: usize) -> Option<(usize, usize)> {
     let digit = |byte: u8| usize::from(byte - b'0');
-    match *bytes.get(at..)? {
-        [b'$', a @ b'0'..=b'9', b'\r', b'\n', ..] => Some((digit(a), at + 4)),
-        [b'$', a @ b'1'..=b'9', b @ b'0'..=b'9', b'\r', b'\n', ..] => Some((digit(a) * 10 + digit(b), at + 5)),
-        [b'$', a @ b'1'..=b'9', b @ b'0'..=b'9', c @ b'0'..=b'9', b'\r', b'\n', ..] => {
+    let (first, rest) = bytes.get(at..)?.split_first()?;
+    match *rest {
+        _ if *first != kind => None,
+        [a @ b'0'..=b'9', b'\r', b'\n', ..] => Some((digit(a), at + 4)),
+        [a @ b'1'..=b'9', b @ b'0'..=b'9', b'\r', b'\n', ..] => Some((digit(a) * 10 + digit(b), at + 5)),
+        [a @ b'1'..=b'9', b @ b'0'..=b'9', c @ b'0'..=b'9', b'\r', b'\n', ..] => {
             Some((digit(a) * 100 + digit(b) * 10 + digit(c), at + 6))
         }
         _ => None,
@@ -470,6 +514,7 @@ fn read_length(bytes: &[u8], start: usize) -> Option<(Length, usize)> {
     Some((Length::Value(if negative { -value } else { value }), at + 2))
 }
 
+#[inline]
 fn offset(position: usize) -> u32 {
     u32::try_from(position).expect("I2: a request is shorter than 4 GiB")
 }

@@ -246,6 +246,25 @@ impl Session {
         outcome.map_or(forward, ControlFlow::Break)
     }
 
+    /// Whether a command that the session does not answer is forwarded as it is, untracked and with its reply wanted. Then
+    /// [`Session::record_forwarded`] may replace its dispatch.
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_plain(&self) -> bool {
+        self.is_authenticated
+            && self.replies == Replies::Wanted
+            && self.database.is_none()
+            && self.record.tracking.is_none()
+            && !self.is_confined_to_subscriptions()
+    }
+
+    /// Records the last command; `None` inside a transaction.
+    #[doc(hidden)]
+    #[inline]
+    pub fn record_forwarded(&mut self, id: Option<CommandId>) {
+        self.record.last_command = id;
+    }
+
     #[doc(hidden)]
     pub fn catalog(&self) -> &'static Catalog {
         self.catalog

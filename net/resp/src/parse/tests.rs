@@ -229,3 +229,21 @@ fn long_list_of_ranges_is_given_back() {
     assert_eq!(parser.parse(b"PING\r\n", AUTHENTICATED), Parsed::Complete { consumed: 6 });
     assert!(parser.ranges.capacity() <= RANGES_KEPT);
 }
+
+#[test]
+fn a_short_request_is_read_as_the_stages_read_it() {
+    let limits = Limits { args_max: 2, bulk_bytes_max: 10, ..Limits::default() };
+    let (request, mut ranges, mut accepted) = (*b"*2\r\n$3\r\nGET\r\n$10\r\n0123456789\r\n$0\r\n\r\n", Vec::new(), 0);
+    for (at, byte) in (0..request.len()).flat_map(|at| b"0123$*-\r\n".map(|byte| (at, byte))) {
+        let mut changed = request;
+        changed[at] = byte;
+        for bytes in [&changed[..], &changed[..at]] {
+            let mut parser = Parser::new(limits);
+            let Some((consumed, args)) = parser.peek(bytes, &mut ranges) else { continue };
+            assert_eq!(parser.parse_in_stages(bytes, AUTHENTICATED), Parsed::Complete { consumed });
+            assert!(!args.is_empty() && args.iter().eq(parser.args(bytes).iter()), "{}", bytes.escape_ascii());
+            accepted += 1;
+        }
+    }
+    assert!(accepted > 100, "{accepted}");
+}

@@ -74,16 +74,31 @@ impl Parts {
     #[inline]
     pub fn clear(&mut self) {
         self.bytes.clear();
-        self.bytes.shrink_to(KEPT_BYTES_MAX);
         self.ends.clear();
-        self.ends.shrink_to(KEPT_PARTS_MAX);
         self.pattern.clear();
-        self.pattern.shrink_to(KEPT_BYTES_MAX);
+        if self.bytes.capacity().max(self.pattern.capacity()) > KEPT_BYTES_MAX || self.ends.capacity() > KEPT_PARTS_MAX
+        {
+            self.shrink();
+        }
         self.has_writes = false;
         self.has_illegal = false;
         self.fence = None;
         self.request.clear();
         self.queued = None;
+    }
+
+    #[cold]
+    fn shrink(&mut self) {
+        self.bytes.shrink_to(KEPT_BYTES_MAX);
+        self.ends.shrink_to(KEPT_PARTS_MAX);
+        self.pattern.shrink_to(KEPT_BYTES_MAX);
+    }
+
+    /// Whether it holds nothing but commands.
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_plain(&self) -> bool {
+        self.pattern.is_empty() && self.fence.is_none() && self.request.is_empty() && self.queued.is_none()
     }
 
     /// Returns the number of parts.

@@ -326,6 +326,16 @@ impl CommandRow {
         self.properties & (1 << property as u32) != 0
     }
 
+    /// Whether it is `MULTI` or a data command, and a node need not act on anything else in its row.
+    #[inline]
+    pub fn is_plain(&self) -> bool {
+        self.control.map_or(self.planner.is_some(), |control| control == Control::Multi)
+            && matches!(self.barrier, Barrier::None)
+            && self.answer.is_none()
+            && self.properties & !(1 << Property::Lookup as u32) == 0
+            && !self.flags.contains(Flags::BLOCKING)
+    }
+
     /// Returns the name of its container, or its own if it has none.
     pub(crate) fn container(&self) -> &'static str {
         self.name.split_once('|').map_or(self.name, |(container, _)| container)
