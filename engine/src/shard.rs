@@ -25,6 +25,7 @@ mod logged_reads;
 mod ordering;
 mod orphans;
 mod pending;
+mod plain;
 mod polls;
 mod relay;
 mod releases;

@@ -658,6 +658,11 @@ impl<'a> Iterator for Outputs<'a> {
 }
 
 impl<'a> Outputs<'a> {
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
     /// Returns the tokens of the answers that are still to come.
     #[inline]
     pub(crate) fn answered(&self) -> impl Iterator<Item = Token> {

@@ -57,6 +57,8 @@ impl<O: Copy> Shard<O> {
             Requester::Lease(self.pending.orphans.watch(origin, &task.command, task.serial))
         } else if task.hops == 0 && transaction::is_logged_read(&task.command) {
             Requester::LoggedRead(origin)
+        } else if self.try_write_here(host, origin, task) {
+            return;
         } else {
             Requester::Host(origin)
         };

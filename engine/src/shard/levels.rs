@@ -85,6 +85,12 @@ impl KeyRules {
         Ok((level, until))
     }
 
+    /// Whether every task at [`Level::Commit`] runs at that level, and its reply waits for nothing else.
+    #[inline]
+    pub(super) fn keeps_levels(&self) -> bool {
+        self.read_anywhere.is_none() && self.strictest() <= Some(SinkMode::Behind)
+    }
+
     /// Whether a replica may answer a read without asking the leader.
     #[inline]
     pub(super) fn may_read_locally(&self, task: &Task<'_>) -> bool {

@@ -84,7 +84,8 @@ impl<O: Copy> Shard<O> {
         first: &Task<'_>,
         parts: impl ExactSizeIterator<Item = (Slot, &'a [u8])> + Clone,
     ) -> Option<Order> {
-        let (effect, op, reads_keys) = (first.effect(), first.command.op, first.command.reads_keys());
+        let (effect, op) = (first.effect(), first.command.op);
+        let reads_keys = effect == Effect::None && first.command.reads_keys();
         // Other reads may block or look beyond their slot.
         let is_plain =
             if effect == Effect::Write { !first.is_group_wide() } else { reads_keys || op == Op::TimeToLive };

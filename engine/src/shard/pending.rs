@@ -142,12 +142,38 @@ impl<O: Copy> Pending<O> {
     /// Registers a read that is to be [attached](logged_reads), unless a write would have to wait or go elsewhere.
     #[inline]
     pub(super) fn begin_attached(&mut self, now: Instant, origin: O, group: GroupId) -> Option<Token> {
-        self.router.begin_attached(now, Requester::LoggedRead(origin), group)
+        self.router.begin_plain(now, Requester::LoggedRead(origin), group)
     }
 
+    #[inline]
     pub(super) fn perform(&mut self, outputs: Outputs<'_>, host: &mut impl Host<O>) {
+        if !outputs.is_empty() {
+            self.perform_all(outputs, host);
+        }
+    }
+
+    /// Delivers the answers at the front of `outputs`, unless one of them may have to wait for the database.
+    #[inline]
+    fn deliver_answers(&mut self, outputs: &mut Outputs<'_>, host: &mut impl Host<O>) {
+        while !self.held.is_expecting()
+            && let Some((token, id, answer)) = outputs.take_answer()
+        {
+            if let Some(InFlight { origin, effect, group, .. }) = self.router.complete(token) {
+                host.count(Source::Leader);
+                let at = Position::new(self.router.table(), group, id);
+                self.finish(host, (origin, effect), &Response::Done(at, answer));
+            } else {
+                host.perform(Output::Reply { token, outcome: Outcome::Done { id, answer } });
+            }
+        }
+    }
+
+    #[inline(never)]
+    fn perform_all(&mut self, mut outputs: Outputs<'_>, host: &mut impl Host<O>) {
         self.router.prefetch(outputs.answered());
-        for output in outputs {
+        loop {
+            self.deliver_answers(&mut outputs, host);
+            let Some(output) = outputs.next() else { return };
             match output {
                 Output::Reply { token, outcome: Outcome::Refused(ref refusal @ Refusal::NotLeader { .. }) }
                     if self.router.forwarded(token).is_some() =>

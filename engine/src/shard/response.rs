@@ -93,7 +93,7 @@ impl<'a> Response<'a> {
     }
 
     /// Tells a session how its request with this sequence number has ended.
-    #[inline]
+    #[inline(always)]
     pub fn record(&self, session: &mut Session, sequence: u64, effect: Effect) {
         let Some(Position { group, loss_gen, id }) = self.position() else { return };
         let answer = if let Self::Done(_, answer) = self { Some(answer) } else { None };

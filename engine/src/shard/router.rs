@@ -245,17 +245,23 @@ impl<O: Copy> Router<O> {
         }
     }
 
-    /// Names a read that the local engine answers as if it were a plain write; `None` unless a write would run here at once.
+    /// Names a plain write for the local engine, or a read that it answers like one; `None` unless a write may run here at once.
     #[inline]
-    pub(crate) fn begin_attached(&mut self, now: Instant, origin: O, group: GroupId) -> Option<Token> {
-        let is_led_here = self.table.leader(group) == Some(self.node) && !self.is_between_groups(group);
-        if !is_led_here || !self.is_next(group, self.node, now) {
+    pub(crate) fn begin_plain(&mut self, now: Instant, origin: O, group: GroupId) -> Option<Token> {
+        let is_led_here = self.table.leader(group) == Some(self.node) && !self.table.is_closing(group);
+        if !is_led_here || self.is_held_up(group) || !self.requests.lanes().is_idle(group) {
             return None;
         }
         let token = self.begin(now, InFlight { origin, executor: Executor::Here, effect: Effect::Write, group })?;
         let deadline = self.take_deadline(now);
         self.requests.record_arrival(token, deadline, true);
         Some(token)
+    }
+
+    /// Whether requests for a group wait for its leader, or for the end of a cutover.
+    #[inline]
+    pub(crate) fn is_held_up(&self, group: GroupId) -> bool {
+        self.parked.first(group).is_some() || self.is_between_groups(group)
     }
 
     /// Returns the deadline of a request that arrives now.
@@ -307,6 +313,9 @@ impl<O: Copy> Router<O> {
     ) -> Vec<(O, StoredTask, Action<L>)> {
         let mut unparked = Vec::new();
         self.successors_due.retain(|_, due| now < *due);
+        if !self.has_parked() && self.draining.is_empty() {
+            return unparked;
+        }
         let (retired, live): (Vec<_>, _) =
             self.parked.groups().into_iter().partition(|group| self.table.is_retired(*group));
         self.unpark_retired(now, &retired, &mut unparked);
@@ -374,9 +383,9 @@ impl<O: Copy> Router<O> {
     }
 
     /// Takes a request that has its answer; `None` if it has ended before (R1).
-    #[inline]
+    #[inline(always)]
     pub fn complete(&mut self, token: Token) -> Option<InFlight<O>> {
-        self.requests.take(token)
+        self.requests.take_answered(token)
     }
 
     /// As [`Router::complete`]. `overtaken` returns the connection whose earlier writes it may have overtaken, if there is one.

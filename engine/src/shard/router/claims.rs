@@ -13,6 +13,8 @@ use crate::base::ids::Slot;
 #[derive(Debug, Default)]
 pub(super) struct Claims {
     in_flight: usize,
+    /// One entry, with its sequence number, so that a connection without a pipeline never touches the queues.
+    first: Option<(u64, Slot)>,
     slots: VecDeque<u16>,
     /// The sequence number of each entry's request.
     sequences: VecDeque<u64>,
@@ -41,8 +43,12 @@ impl Claims {
     pub(super) fn add(&mut self, sequence: u64, slots: Option<impl Iterator<Item = Slot>>) {
         let Some(slots) = slots else { return self.wide_end = sequence + 1 };
         for slot in slots {
-            self.slots.push_back(slot.0);
-            self.sequences.push_back(sequence);
+            if self.first.is_none() {
+                self.first = Some((sequence, slot));
+            } else {
+                self.slots.push_back(slot.0);
+                self.sequences.push_back(sequence);
+            }
         }
     }
 
@@ -52,8 +58,11 @@ impl Claims {
         if self.in_flight == 0 {
             self.slots.clear();
             self.sequences.clear();
+            (self.first, self.wide_end) = (None, 0);
+            return;
         }
-        if self.in_flight == 0 || self.wide_end <= oldest {
+        self.first.take_if(|(sequence, _)| *sequence < oldest);
+        if self.wide_end <= oldest {
             self.wide_end = 0;
         }
         while self.sequences.pop_front_if(|sequence| *sequence < oldest).is_some() {
@@ -63,7 +72,7 @@ impl Claims {
 
     #[inline]
     pub(super) fn overlap(&self, slots: Option<impl Iterator<Item = Slot>>) -> bool {
-        self.in_flight > 0
-            && (self.wide_end > 0 || slots.is_none_or(|mut slots| slots.any(|slot| self.slots.contains(&slot.0))))
+        let has = |slot: Slot| self.first.is_some_and(|(_, first)| first == slot) || self.slots.contains(&slot.0);
+        self.in_flight > 0 && (self.wide_end > 0 || slots.is_none_or(|mut slots| slots.any(has)))
     }
 }

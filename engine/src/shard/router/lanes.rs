@@ -20,7 +20,11 @@ use crate::util::id_map::IdMap;
 
 /// The lanes of one CPU, indexed by group.
 #[derive(Debug)]
-pub(super) struct Lanes(ByGroup<Lane>);
+pub(super) struct Lanes {
+    lanes: ByGroup<Lane>,
+    /// At least the sum over all lanes. While it is 0, a leader need not load a lane for its own clients.
+    in_flight: usize,
+}
 
 #[derive(Clone, Debug, Default)]
 struct Lane {
@@ -94,25 +98,28 @@ pub(super) struct Ticket {
 
 impl Lanes {
     pub(super) fn new(partition_count: u32) -> Self {
-        Self(ByGroup::new(partition_count))
+        Self { lanes: ByGroup::new(partition_count), in_flight: 0 }
     }
 
     /// Whether no answer is awaited.
+    #[inline]
     pub(super) fn is_idle(&self, group: GroupId) -> bool {
-        self.0.get(group).is_none_or(|lane| lane.in_flight == 0)
+        let in_lane = || self.lanes.get(group).map_or(0, |lane| lane.in_flight);
+        debug_assert!(in_lane() <= self.in_flight);
+        self.in_flight == 0 || in_lane() == 0
     }
 
     /// Forgets the idle lane of a retired group, unless a blocking write is still in it.
     pub(super) fn retire(&mut self, group: GroupId) {
-        if self.0.get(group).is_some_and(|lane| lane.blocking.is_empty()) {
-            self.0.remove(group);
+        if self.lanes.get(group).is_some_and(|lane| lane.blocking.is_empty()) {
+            self.lanes.remove(group);
         }
     }
 
     /// Whether a request for `group` may go to `leader` now. That may be this node.
     #[inline]
     pub(super) fn is_open(&self, group: GroupId, leader: NodeId, now: Instant) -> bool {
-        self.0.get(group).is_none_or(|lane| {
+        self.lanes.get(group).is_none_or(|lane| {
             if lane.node == Some(leader) {
                 !lane.is_draining && lane.retry_at.is_none_or(|at| at <= now)
             } else {
@@ -123,21 +130,21 @@ impl Lanes {
 
     /// Returns the latest request that may have been executed. Resending an earlier write would reorder the two.
     pub(super) fn executed(&self, group: GroupId) -> u64 {
-        self.0.get(group).map_or(0, |lane| lane.executed.max(lane.blocking.last().copied().unwrap_or(0)))
+        self.lanes.get(group).map_or(0, |lane| lane.executed.max(lane.blocking.last().copied().unwrap_or(0)))
     }
 
     /// Returns the latest request that may have been executed, of those that the lane does not wait for.
     pub(super) fn unawaited(&self, group: GroupId) -> u64 {
-        self.0.get(group).map_or(0, |lane| lane.abandoned.max(lane.blocking.last().copied().unwrap_or(0)))
+        self.lanes.get(group).map_or(0, |lane| lane.abandoned.max(lane.blocking.last().copied().unwrap_or(0)))
     }
 
     pub(super) fn overtakers(&self, group: GroupId) -> Option<&Overtakers> {
-        self.0.get(group).map(|lane| &lane.overtakers)
+        self.lanes.get(group).map(|lane| &lane.overtakers)
     }
 
     /// Frees what an open lane knows of connections. No write to resend may still be parked.
     pub(super) fn forget_connections(&mut self, group: GroupId) {
-        if let Some(lane) = self.0.get_mut(group) {
+        if let Some(lane) = self.lanes.get_mut(group) {
             lane.overtakers.unanswered.by_connection.clear();
             lane.overtakers.answered.by_connection.clear();
         }
@@ -151,6 +158,7 @@ impl Lanes {
         lane.blocking.remove(&sequence);
         lane.in_flight += usize::from(!is_awaited);
         (lane.last, lane.is_draining) = (lane.last.max(sequence), true);
+        self.in_flight += usize::from(!is_awaited);
         Ticket { sequence, is_awaited: true }
     }
 
@@ -171,6 +179,7 @@ impl Lanes {
     }
 
     pub(super) fn record_sent(&mut self, group: GroupId, node: NodeId) -> Ticket {
+        self.in_flight += 1;
         let lane = self.lane(group);
         (lane.node, lane.retry_at) = (Some(node), None);
         lane.in_flight += 1;
@@ -190,7 +199,8 @@ impl Lanes {
     pub(super) fn record_ended(&mut self, group: GroupId, ticket: Ticket) {
         let Some(lane) = self.lane_of(group, ticket) else { return };
         lane.executed = lane.executed.max(ticket.sequence);
-        lane.release(ticket);
+        let was_awaited = lane.release(ticket);
+        self.in_flight -= usize::from(was_awaited);
     }
 
     /// Records that a request was refused by a node that does not lead the group.
@@ -199,24 +209,27 @@ impl Lanes {
         if lane.awaits(ticket) {
             (lane.is_draining, lane.retry_at) = (true, Some(retry_at));
         }
-        lane.release(ticket);
+        let was_awaited = lane.release(ticket);
+        self.in_flight -= usize::from(was_awaited);
     }
 
     /// Stops waiting for a leader that has failed.
     pub(super) fn abandon(&mut self, group: GroupId) {
         let lane = self.lane(group);
-        if lane.in_flight > 0 {
+        let abandoned = lane.in_flight;
+        if abandoned > 0 {
             *lane = Lane { last: lane.last, abandoned: lane.last, executed: lane.last, ..Lane::default() };
+            self.in_flight -= abandoned;
         }
     }
 
     fn lane(&mut self, group: GroupId) -> &mut Lane {
-        self.0.entry(group)
+        self.lanes.entry(group)
     }
 
     /// An abandoned request can outlive the lane of a retired group.
     fn lane_of(&mut self, group: GroupId, ticket: Ticket) -> Option<&mut Lane> {
-        self.0.get_mut(group).filter(|lane| ticket.sequence <= lane.last)
+        self.lanes.get_mut(group).filter(|lane| ticket.sequence <= lane.last)
     }
 }
 
@@ -225,12 +238,14 @@ impl Lane {
         ticket.is_awaited && ticket.sequence > self.abandoned
     }
 
-    fn release(&mut self, ticket: Ticket) {
+    /// Returns whether the request was awaited.
+    fn release(&mut self, ticket: Ticket) -> bool {
         if !ticket.is_awaited {
             self.blocking.remove(&ticket.sequence);
         }
         self.in_flight -= usize::from(self.awaits(ticket));
         self.is_draining &= self.in_flight > 0;
+        self.awaits(ticket)
     }
 }
 

@@ -219,7 +219,7 @@ impl<O: Copy> Router<O> {
         let is_behind_miss =
             queue.missed.as_ref().and_then(|missed| missed.behind.get(&slot)).is_some_and(|last| sequence <= *last);
         let index = match round.map(|round| self.read_indexes.status(group, round, queue.forwarded)) {
-            _ if is_behind_miss || self.parked.first(group).is_some() || self.is_between_groups(group) => None,
+            _ if is_behind_miss || self.is_held_up(group) => None,
             None => self.read_indexes.own(engine, now, group),
             Some(Status::Granted(index)) => Some(index),
             Some(Status::Pending) if now < deadline => return None,

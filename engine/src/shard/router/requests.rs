@@ -366,6 +366,26 @@ impl<O: Copy> Requests<O> {
         self.take_for(token, |_| Some(None))
     }
 
+    /// As [`Requests::take`], and cheaper for a request of the local engine that has no copy and is in no lane.
+    #[inline(always)]
+    pub(super) fn take_answered(&mut self, token: Token) -> Option<InFlight<O>> {
+        let row = live(&self.rows, token)?;
+        let request = row.request?;
+        if request.executor == Executor::Here && row.kept_until.is_none() && row.ticket.is_none() {
+            self.vacate(token);
+        } else {
+            self.take(token);
+        }
+        Some(request)
+    }
+
+    #[inline(always)]
+    fn vacate(&mut self, token: Token) {
+        let row = &mut self.rows[index_of(token)];
+        (row.request, row.wait, row.generation) = (None, Wait::Ordinary, row.generation.wrapping_add(1).max(1));
+        self.vacant.push(u32::try_from(index_of(token)).expect("masked"));
+    }
+
     /// As [`Requests::take`]. `overtaken` returns the connection whose earlier writes it may have overtaken, if there is one.
     #[inline]
     pub(super) fn take_for(
@@ -374,7 +394,7 @@ impl<O: Copy> Requests<O> {
         overtaken: impl FnOnce(O) -> Option<Connection>,
     ) -> Option<InFlight<O>> {
         let row = self.rows.get_mut(index_of(token)).filter(|row| u64::from(row.generation) == token.0 >> 32)?;
-        let request = row.request.take()?;
+        let request = row.request?;
         if row.kept_until.take().is_some() {
             self.kept_bytes -= row.kept.len_bytes();
             self.numbers.release(request.group, row.kept.serial());
@@ -382,21 +402,19 @@ impl<O: Copy> Requests<O> {
                 row.kept = StoredTask::EMPTY;
             }
         }
-        let wait = core::mem::replace(&mut row.wait, Wait::Ordinary);
         if let Some(ticket) = row.ticket.take() {
-            if let Wait::InDoubt { .. } = wait {
+            if let Wait::InDoubt { .. } = row.wait {
                 self.lanes.record_unanswered(request.group, ticket, None);
             } else if let Some(connection) = overtaken(request.origin) {
                 self.lanes.record_answered(request.group, ticket, request.effect, connection);
             }
             self.lanes.record_ended(request.group, ticket);
         }
-        row.generation = row.generation.wrapping_add(1).max(1);
-        self.vacant.push(u32::try_from(index_of(token)).expect("masked"));
         if request.executor != Executor::Here {
             self.remote_len -= 1;
             self.blocking_len -= usize::from(core::mem::take(&mut row.is_blocking));
         }
+        self.vacate(token);
         Some(request)
     }
 

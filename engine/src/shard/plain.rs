@@ -1,0 +1,105 @@
+//! Shortcuts for the requests of this node's clients in groups that are led on this CPU.
+//!
+//! Each does what routing would come to, if no rule applies to the request and nothing waits before it. Otherwise it declines,
+//! and the request is routed, so refusals are decided in one place.
+
+use super::pending::Requester;
+use super::router::{Floor, ReadQueue, Session, Task};
+use super::{Host, Position, Shard};
+use crate::base::ids::{GroupId, Slot};
+use crate::base::poison;
+use crate::engine::Input;
+use crate::group::Level;
+use crate::machine::command::{Command, HEAD_BYTES};
+use crate::machine::receipts::is_logged_as_sent;
+
+/// No further part of a request is read at once after this many bytes of answers.
+const JOINED_BYTES_MAX: usize = 64 << 10;
+
+impl<O: Copy> Shard<O> {
+    /// Passes a write that needs no serial to the local engine. Returns `false`, without effect, if it has to be routed.
+    pub(super) fn try_write_here(&mut self, host: &mut impl Host<O>, origin: O, task: &Task<'_>) -> bool {
+        let (now, group) = (host.now(), task.group);
+        let is_plain = (task.hops, task.level, task.resent_in) == (0, Level::Commit, None)
+            && is_logged_as_sent(&task.command)
+            && self.engine.leads(group)
+            && !task.command.is_absolute()
+            && self.rules.keeps_levels()
+            && self.pending.router.is_resending()
+            && !self.engine.may_queue_writes()
+            && !self.table().is_split(group)
+            && host.other_owner(group).is_none()
+            && self.engine.check_sound(group).is_ok();
+        if !is_plain {
+            return false;
+        }
+        let Some(token) = self.pending.router.begin_plain(now, Requester::Host(origin), group) else { return false };
+        self.engine.record_ingress(group, host.is_stationary(origin));
+        self.engine.clear_serial(token);
+        self.pending.perform(self.engine.handle(now, Input::Request(task.request(token))), host);
+        true
+    }
+
+    /// Whether a connection's next reads at [`Level::Commit`] may use [`Shard::read_now`].
+    #[inline]
+    #[must_use]
+    pub fn may_read_now(&self, session: &Session) -> bool {
+        !session.has_writes()
+            && !session.has_reads()
+            // A token needs the position of every part.
+            && !session.has_token()
+            && session.floor(false, false, false) == Floor::None
+            && self.rules.keeps_levels()
+            && !self.engine.has_read_through()
+// The leader decides what may be read beside a running script.
+&& !self.engine.may_queue_writes()
+    }
+
+    /// Returns the group of a read, unless that is led elsewhere or the read is too long for [`Shard::read_now`].
+    #[inline]
+    #[must_use]
+    pub fn own_group(&self, slot: Slot, read: &[u8]) -> Option<GroupId> {
+        let is_short = ReadQueue::<O>::takes(read) && read.len() <= HEAD_BYTES + self.engine.settings().key_bytes_max;
+        Some(self.table().group_of(slot)).filter(|group| is_short && self.engine.leads(*group))
+    }
+
+    /// Loads the keys of reads, so that their cache misses overlap.
+    #[inline]
+    pub fn prefetch_reads<'a>(&self, reads: impl Iterator<Item = (GroupId, Slot, &'a [u8])>) {
+        self.engine.prefetch_keys(reads.filter_map(|(group, slot, read)| Some((group, slot, Command::key_in(read)?))));
+    }
+
+    /// Answers the parts of one read as a read queue would, under the leases of their groups. Returns the position of the last
+    /// part and all answers, or `None` if the request has to be submitted.
+    #[inline]
+    pub fn read_now<'a>(
+        &mut self,
+        host: &impl Host<O>,
+        origin: O,
+        parts: impl Iterator<Item = (GroupId, Slot, &'a [u8])>,
+    ) -> Option<(Position, &[u8])> {
+        let (now, is_stationary, mut last) = (host.now(), host.is_stationary(origin), None);
+        self.scratch.clear();
+        for (group, slot, bytes) in parts {
+            let read = Command::decode(bytes).ok()?;
+            if !read.reads_keys()
+                || self.scratch.len() > JOINED_BYTES_MAX
+                || self.pending.router.is_held_up(group)
+                || poison::is_poisoned("panic:", || read.routing_key())
+            {
+                return None;
+            }
+            let index = self.engine.read_index(now, group)?;
+            let id = self.engine.read_at((group, index), (slot, &read), &mut self.scratch)?;
+            if last.replace((group, id)).is_some() && self.scratch.len() > host.answer_bytes_max() {
+                return None;
+            }
+            self.engine.record_ingress(group, is_stationary);
+            if let Some(eviction) = &mut self.eviction {
+                eviction.record(now, group, &read);
+            }
+        }
+        let (group, id) = last?;
+        Some((Position::new(self.table(), group, id), &self.scratch))
+    }
+}
