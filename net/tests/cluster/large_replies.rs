@@ -69,6 +69,29 @@ fn large_reads_beside_blocked_commands_get_every_value(cluster: &Cluster) {
     }
 }
 
+/// Each pipeline begins with reads that the leader answers at once, and has one request that it cannot.
+#[test]
+fn a_batch_of_reads_can_end_at_any_request() {
+    let cluster = Cluster::start(&Shape::one().partitions(4));
+    let (mut resp, large) = (cluster.connect(1), "x".repeat(70_000));
+    assert_eq!([resp.ask(&["SET", "a", "1"]), resp.ask(&["SET", "b", &large])], [Reply::ok(), Reply::ok()]);
+    let others = [
+        (vec!["MGET", "b", "a"], Reply::Array(vec![Reply::bulk(&large), Reply::bulk("1")])),
+        (vec!["TTL", "a"], Reply::Int(-1)),
+        (vec!["ECHO", "e"], Reply::bulk("e")),
+        (vec!["SET", "a", "1"], Reply::ok()),
+    ];
+    let reads = [(vec!["GET", "a"], Reply::bulk("1")), (vec!["EXISTS", "a", "c", "b"], Reply::Int(2))];
+    for other in others {
+        for at in [0, 1, 15, 16, 17, 40] {
+            let mut pipeline: Vec<_> = reads.iter().cycle().take(40).collect();
+            pipeline.insert(at, &other);
+            let replies = resp.pipeline(pipeline.iter().map(|(request, _)| request.clone()));
+            assert!(replies.iter().eq(pipeline.iter().map(|(_, reply)| reply)), "{:?} at {at}", other.0);
+        }
+    }
+}
+
 #[test]
 fn keys_is_limited_by_what_matches_and_keeps_its_place_in_a_pipeline() {
     let shape = Shape::three().cpus(&[2, 1, 1]).partitions(2);

@@ -32,6 +32,7 @@ use budget::Budget;
 use native::{Native, Party};
 use resp::corks::Corks;
 use resp::output::{AfterReply, Immediate};
+use resp::plain::Short;
 use resp::replies::Parts;
 use resp::{Moment, Resp, Setup, Topology};
 use scope::Scope;
@@ -245,6 +246,17 @@ impl Connections {
         }
     }
 
+    /// As [`Connections::reply_now`].
+    #[inline]
+    pub(super) fn reply_short(&mut self, conn: ConnId, reply: Short) {
+        let replies = &mut self.table.client(conn).replies;
+        if replies.is_muted || replies.is_empty() {
+            self.reply_now(conn, |out| reply.write(out));
+        } else {
+            replies.add_short(reply);
+        }
+    }
+
     /// Decides when the replies to the RESP input that was just handled leave.
     #[inline]
     pub(super) fn end_input(&mut self, now: Instant, conn: ConnId) {
@@ -281,13 +293,35 @@ impl Connections {
             self.outbox.close(conn, Close::Now);
             return None;
         }
-        resp.schedule_reads(conn, &mut self.backlog);
-        match resp.end_reply() {
-            AfterReply::Nothing => {}
-            AfterReply::Resume => self.backlog.push(conn),
-            AfterReply::Close => self.outbox.close(conn, Close::AfterFlush),
-        }
+        end_reply(conn, resp, &mut self.backlog, &mut self.outbox);
         Some(resp)
+    }
+
+    /// Records the response to a plain request and writes its reply. Returns `false`, without effect, for any other request, and
+    /// for one that has failed.
+    pub(super) fn try_reply_plain(&mut self, env: &Env, conn: ConnId, sequence: u64, response: &Response<'_>) -> bool {
+        let &Response::Done(_, answers) = response else { return false };
+        let Some(resp) = self.table.resp_mut(conn).filter(|resp| !resp.is_tracking) else { return false };
+        let Some(plain) = resp.replies.plain(sequence) else { return false };
+        let (form, effect) = (plain.form, plain.effect);
+        self.timings.push((env, &self.admission), conn, effect, &plain.started);
+        if plain.is_lookup {
+            env.counters().keyspace.record_lookup(answers);
+        }
+        response.record(resp.replies.session_mut(), sequence, effect);
+        if sequence != resp.replies.first() {
+            resp.hold_plain(sequence, form, answers);
+        } else if let Ok(buffer) = self.outbox.corked_buffer(conn) {
+            let (unsent, out) = (buffer.len(), buffer.as_vec());
+            if resp.write_plain((form, answers), unsent, out, |cork, new| self.corks.hold(env.now, conn, cork, new)) {
+                self.outbox.uncork(conn);
+            }
+        } else {
+            self.outbox.close(conn, Close::Now);
+            return true;
+        }
+        end_reply(conn, resp, &mut self.backlog, &mut self.outbox);
+        true
     }
 
     /// Stops reading from a stalled connection, unless it reads ahead and the budget allows that. Returns whether all input up to
@@ -374,6 +408,17 @@ impl Connections {
     #[inline]
     fn newly_congested(&mut self, conn: ConnId) -> Option<&mut Native> {
         self.is_congested(conn).then(|| self.table.native_mut(conn))?.filter(|native| !native.is_congested)
+    }
+}
+
+/// Schedules what has waited for a reply.
+#[inline(always)]
+fn end_reply(conn: ConnId, resp: &mut Resp, backlog: &mut Backlog<ConnId>, outbox: &mut Outbox) {
+    resp.schedule_reads(conn, backlog);
+    match resp.end_reply() {
+        AfterReply::Nothing => {}
+        AfterReply::Resume => backlog.push(conn),
+        AfterReply::Close => outbox.close(conn, Close::AfterFlush),
     }
 }
 

@@ -8,8 +8,8 @@
 //! # Bounds
 //! Each connection is queued at most once. A turn handles [`REQUESTS_PER_TURN`] requests, or up to half as many again
 //! if connections are queued. While [`ELSEWHERE_MAX`] requests are in flight to other nodes and CPUs, each connection
-//! is limited to [`CROWDED_PIPELINE_MAX`]. A request counts once however many groups it spans, and a large reply counts
-//! by its length. Native clients are bounded only by their windows.
+//! is limited to [`CROWDED_PIPELINE_MAX`]. A submitted request counts once however many groups it spans, and a large
+//! reply counts by its length. Native clients are bounded only by their windows.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -116,6 +116,12 @@ impl<C: Copy + Ord> Backlog<C> {
         self.requests_left = self.requests_left.saturating_sub(requests);
         self.reply_bytes += bytes;
         self.reply_bytes <= REPLY_BYTES_PER_TURN_MAX
+    }
+
+    /// Charges the parts of a read that was answered at once. Two take about as long as a request.
+    #[inline]
+    pub(crate) fn charge_parts(&mut self, count: u8) {
+        self.requests_left = self.requests_left.saturating_sub(u32::from(count / 2));
     }
 
     /// Charges work that was timed to this turn.

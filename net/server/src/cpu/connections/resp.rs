@@ -16,6 +16,7 @@ pub(crate) mod input;
 pub(crate) mod meta;
 pub(super) mod output;
 mod parting;
+pub(crate) mod plain;
 pub(crate) mod replies;
 pub(super) mod started;
 pub(crate) mod tasks;

@@ -71,6 +71,7 @@ impl Conns {
         self.rows[id.index()] = Some((id, conn));
     }
 
+    #[inline]
     pub(crate) fn get(&self, id: ConnId) -> Option<&Conn> {
         match self.rows.get(id.index()) {
             Some(Some((named, conn))) if *named == id => Some(conn),
@@ -78,6 +79,7 @@ impl Conns {
         }
     }
 
+    #[inline]
     pub(crate) fn get_mut(&mut self, id: ConnId) -> Option<&mut Conn> {
         match self.rows.get_mut(id.index()) {
             Some(Some((named, conn))) if *named == id => Some(conn),
@@ -110,7 +112,7 @@ impl Conns {
     }
 
     /// Returns the RESP connection whose request is being handled.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn client(&mut self, id: ConnId) -> &mut Resp {
         self.resp_mut(id).expect("the transport reports a close only between inputs")
     }

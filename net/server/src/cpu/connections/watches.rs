@@ -26,8 +26,11 @@ pub(crate) struct EndedWatches {
 }
 
 impl EndedWatches {
+    #[inline]
     pub(crate) fn release(&mut self, lists: Vec<WatchList>) {
-        self.due.extend(lists);
+        if !lists.is_empty() {
+            self.due.extend(lists);
+        }
     }
 
     pub(crate) fn release_after(&mut self, conn: ConnId, sequence: u64, lists: Vec<WatchList>) {

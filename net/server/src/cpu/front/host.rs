@@ -122,6 +122,8 @@ impl Host<Origin> for Front {
             Response::Done(_, answer) if answer.len() > REFUSAL_BYTES && !self.admit_answer(origin, answer.len()) => {
                 self.deliver(origin, &output_full(effect).into());
             }
+            _ if let Origin::Resp { conn, sequence, .. } = origin
+                && self.conns.try_reply_plain(&self.env, conn, sequence, response) => {}
             _ => self.deliver(origin, response),
         }
     }

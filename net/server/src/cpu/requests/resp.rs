@@ -6,6 +6,8 @@
 //! deadlock. A connection that lets `limits.output_max` of output pile up (subscribers can) is closed, and a longer reply is
 //! refused; see `budget`. Connections with long pipelines take turns; see `backlog`.
 
+mod plain;
+
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -39,6 +41,7 @@ use crate::cpu::stages;
 use crate::cpu::subscriptions::fan_out::FanOut;
 use crate::io::clock;
 use crate::io::transport::ConnId;
+use plain::ReadBatch;
 
 /// Reused by all connections of a CPU.
 pub(crate) struct Buffers {
@@ -52,13 +55,19 @@ struct Scratch {
     parts: Parts,
     /// The session's own reply.
     reply: Vec<u8>,
+    reads: ReadBatch,
+    /// The arguments of a request that may join `reads`.
+    ranges: Vec<(u32, u32)>,
 }
 
 impl Buffers {
     pub(crate) fn new(scripts: Arc<ScriptCache>) -> Self {
         let mut parts = Parts::default();
         parts.scripting.cache = Some(scripts);
-        Self { scratch: Scratch { parts, reply: Vec::new() }, prefixer: Prefixer::default() }
+        Self {
+            scratch: Scratch { parts, reply: Vec::new(), reads: ReadBatch::default(), ranges: Vec::new() },
+            prefixer: Prefixer::default(),
+        }
     }
 }
 
@@ -149,28 +158,43 @@ impl Handler<'_> {
         start: &mut usize,
         has_more: bool,
     ) -> Result<(), Stop> {
+        // Whether the connection is plain is known until the next command that is not.
+        let (mut is_plain, mut may_batch) = (None, true);
         while self.front.conns.outbox.is_open(self.conn) {
-            let (rest, conns) = (&bytes[*start..], &mut self.front.conns);
-            let (is_congested, resp) = (conns.is_congested(self.conn), conns.table.client(self.conn));
-            resp.before_parsing(rest, is_congested, |owed| {
-                conns.backlog.admit(self.conn, owed, self.shard.remote_len())
-            })?;
+            let rest = &bytes[*start..];
+            let resp = admit(self.shard, self.front, self.conn, rest)?;
+            if rest.is_empty() {
+                return Ok(());
+            }
             match resp.parse(parser, rest, has_more) {
                 Parsed::Complete { consumed } if parser.args(rest).is_empty() => *start += consumed,
                 Parsed::Complete { consumed } => {
                     let args = parser.args(rest);
                     let resolved = resp.session.catalog().resolve(args);
-                    match self.handle(translation, prefixer, resolved, args) {
+                    let plain = resolved
+                        .ok()
+                        .filter(|row| row.is_plain() && *is_plain.get_or_insert_with(|| self.begin_plain()));
+                    if let Some(row) = plain.filter(|row| may_batch && self.may_read_now(row)) {
+                        let answered_bytes = self.read_now(parser, rest, (row, args, consumed));
+                        *start += answered_bytes;
+                        may_batch = answered_bytes > 0;
+                        if may_batch {
+                            continue;
+                        }
+                    }
+                    let result = if let Some(result) = plain.and_then(|row| self.handle_plain(row, args)) {
+                        result.map_err(Stop::from)
+                    } else {
+                        is_plain = None;
+                        self.handle(translation, prefixer, resolved, args)
+                    };
+                    match result {
                         // The request may wait only for queued reads that can be answered at once.
                         Err(Stop::Stall) if reads::answer_now(self.shard, self.front, self.conn) => {}
                         Err(Stop::Stall) => return Err(Stop::Stall),
                         result => {
                             translation.clear();
-                            self.front.env.count(|counters| &counters.commands);
-                            if let Ok(row) = resolved {
-                                self.front.env.count(|counters| &counters.calls.of(row.index).count);
-                            }
-                            self.front.load += 1;
+                            count_command(self.front, resolved.ok());
                             *start += consumed;
                             result?;
                         }
@@ -194,6 +218,7 @@ impl Handler<'_> {
         Ok(())
     }
 
+    #[inline(never)]
     fn handle(
         &mut self,
         translation: &mut Translation,
@@ -292,14 +317,7 @@ impl Handler<'_> {
         let Front { env, conns, .. } = &mut *self.front;
         let resp = conns.table.client(self.conn);
         let is_runnable = resp.session.trust() == Trust::Authenticated && !resp.transaction.is_open();
-        let scripting = &mut self.scratch.parts.scripting;
-        let caller = resp.user.as_ref().map(|user| user.caller());
-        // All CPUs share its reference count.
-        if !scripting.caller.as_ref().zip(caller).is_some_and(|(last, caller)| Arc::ptr_eq(last, caller)) {
-            scripting.caller = caller.cloned();
-        }
-        scripting.reads_all = resp.user.as_ref().is_none_or(|user| user.reads_all());
-        scripting.is_tracking = resp.is_tracking;
+        set_caller(&mut self.scratch.parts, resp);
         if let Some(user) = resp.user.clone() {
             let to_plan = (stored, &mut self.scratch.parts);
             if row.is_some_and(|row| permissions::deny_request(env, conns, (self.conn, &user), (row, args), to_plan)) {
@@ -391,8 +409,7 @@ impl Handler<'_> {
                         self.context().reply(|out| out.encoded(reply.as_bytes()));
                     }
                     Narrowed::Run(plan, groups) => {
-                        let key = row.keys.and_then(|keys| args.get(keys.first.into()));
-                        let key = key.or_else(|| row.keys(args).next().map(|(_, key)| key)).unwrap_or_default();
+                        let key = first_key(row, args);
                         let planned = Planned { plan, parts, row, key, is_tracked, groups: groups.as_deref() };
                         submit(self.shard, self.front, self.conn, &planned)?;
                     }
@@ -459,7 +476,7 @@ impl Handler<'_> {
                 submit(self.shard, self.front, self.conn, &planned)
                     .inspect_err(|_| _ = self.client().transaction.cancel_watch())?;
             }
-            Action::Reply(text) => self.context().reply(|out| out.simple(text)),
+            Action::Reply(reply) => self.front.conns.reply_short(self.conn, reply),
             Action::Refuse(text) => self.context().reply(|out| out.error(&text)),
         }
         let conns = &mut self.front.conns;
@@ -487,4 +504,48 @@ impl Handler<'_> {
         self.client().forget_request();
         self.context().reply(|out| out.error(text));
     }
+}
+
+/// Takes the next request of `input` through the first gate. Returns its connection.
+#[inline(always)]
+fn admit<'a>(shard: &Shard, front: &'a mut Front, conn: ConnId, input: &[u8]) -> Result<&'a mut Resp, Stall> {
+    let conns = &mut front.conns;
+    let (is_congested, resp) = (conns.is_congested(conn), conns.table.client(conn));
+    resp.before_parsing(input, is_congested, |owed| conns.backlog.admit(conn, owed, shard.remote_len()))?;
+    Ok(resp)
+}
+
+#[inline]
+fn count_command(front: &mut Front, row: Option<&CommandRow>) {
+    front.env.count(|counters| &counters.commands);
+    if let Some(row) = row {
+        front.env.count(|counters| &counters.calls.of(row.index).count);
+    }
+    front.load += 1;
+}
+
+/// Tells the planners whose requests follow.
+#[inline]
+fn set_caller(Parts { scripting, .. }: &mut Parts, resp: &Resp) {
+    let caller = resp.user.as_ref().map(|user| user.caller());
+    // All CPUs share its reference count.
+    if !scripting.caller.as_ref().zip(caller).is_some_and(|(last, caller)| Arc::ptr_eq(last, caller)) {
+        scripting.caller = caller.cloned();
+    }
+    scripting.reads_all = resp.user.as_ref().is_none_or(|user| user.reads_all());
+    scripting.is_tracking = resp.is_tracking;
+}
+
+/// Returns the key that the slow log shows.
+#[inline(always)]
+fn first_key<'a>(row: &CommandRow, args: Args<'a>) -> &'a [u8] {
+    match row.keys.and_then(|keys| args.get(keys.first.into())) {
+        Some(key) => key,
+        None => search_key(row, args),
+    }
+}
+
+#[inline(never)]
+fn search_key<'a>(row: &CommandRow, args: Args<'a>) -> &'a [u8] {
+    row.keys(args).next().map(|(_, key)| key).unwrap_or_default()
 }

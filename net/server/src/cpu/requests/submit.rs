@@ -14,6 +14,26 @@ use crate::cpu::origin::{Origin, Shard};
 use crate::io::transport::ConnId;
 
 pub(super) fn submit(shard: &mut Shard, front: &mut Front, conn: ConnId, planned: &Planned<'_>) -> Result<(), Stall> {
+    let (now, resp) = (front.env.now, front.conns.table.client(conn));
+    let mut plain = if resp.has_no_options() { planned.plain_task(shard.table()) } else { None };
+    let Some((task, shape)) = &mut plain else { return submit_parts(shard, front, conn, planned) };
+    let is_home = front.env.owns(task.group);
+    let (sequence, order) = resp.start_plain((now, &*shard), planned, (&mut *task, *shape), is_home)?;
+    let origin = Origin::Resp { conn, sequence, part: 0 };
+    match order {
+        Order::Submit(_) => shard.submit(front, origin, task),
+        Order::Log => shard.submit_logged(front, origin, task),
+        Order::Queue => {
+            shard.queue_read(now, &mut resp.reads, (origin, sequence), (task.slot, task.bytes), is_home);
+            resp.schedule_reads(conn, &mut front.conns.backlog);
+        }
+    }
+    Ok(())
+}
+
+/// Submits a request that has several parts, or options.
+#[inline(never)]
+fn submit_parts(shard: &mut Shard, front: &mut Front, conn: ConnId, planned: &Planned<'_>) -> Result<(), Stall> {
     let (Planned { plan, parts, groups, .. }, slots) = (*planned, front.env.facts.placement.slots());
     let mut request = Submission::new(planned, shard.table(), slots);
     if let Some(timeout) = request.timeout() {

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use quorate_engine::ids::Slot;
 use quorate_engine::router::{Floor, Task};
 use quorate_engine::serving::{Arrival, Order, Response};
 use quorate_resp::plan::Plan;
@@ -101,9 +102,7 @@ impl Resp {
     pub(crate) fn before_session(&self, row: Option<&CommandRow>) -> Result<(), Stall> {
         let has = |property| row.is_some_and(|row| row.has(property));
         let runs_alone = || {
-            self.is_ordered
-                || self.gates.is_blocked
-                || self.transaction.is_watch_in_flight()
+            self.runs_each_alone()
                 || has(Property::RunsAlone)
                 // Requests of different databases would not conflict, and so overtake each other.
                 || (self.session.database().is_some() && has(Property::SelectsDatabase))
@@ -111,6 +110,19 @@ impl Resp {
                 || (self.protocol == Protocol::V2 && has(Property::Subscribes))
         };
         Gate::Session.stall_if(!self.replies.is_empty() && runs_alone())
+    }
+
+    #[inline]
+    fn runs_each_alone(&self) -> bool {
+        self.is_ordered || self.gates.is_blocked || self.transaction.is_watch_in_flight()
+    }
+
+    /// Whether a [plain](CommandRow::is_plain) command is permitted, and passes every gate up to [`Gate::Submitting`] unless
+    /// clients are paused. No plain command changes that.
+    #[inline]
+    pub(crate) fn is_plain(&self, moment: Moment) -> bool {
+        let is_serving = moment.stage == Stage::Serving && !moment.is_stopping;
+        is_serving && self.user.is_none() && self.session.is_plain() && !self.runs_each_alone()
     }
 
     /// Whether the next request may ask the CPUs to follow changes or messages, and has not done so yet.
@@ -178,11 +190,11 @@ impl Resp {
 
     /// Asks the shard whether the keys of a request conflict with those in flight. `is_home`: its `first` part is for this CPU.
     #[inline]
-    pub(super) fn before_submitting(
+    pub(super) fn before_submitting<'a>(
         &mut self,
         shard: &Shard,
         &Planned { plan, parts, .. }: &Planned<'_>,
-        first: &Task<'_>,
+        (first, all): (&Task<'_>, impl ExactSizeIterator<Item = (Slot, &'a [u8])> + Clone),
         is_home: bool,
     ) -> Result<Order, Stall> {
         let is_plain = !self.is_tracking && self.write_options.request().is_none();
@@ -192,14 +204,13 @@ impl Resp {
             len_bytes: parts.len_bytes(),
             is_fan_out: !matches!(plan, Plan::Parts { .. }),
             is_pipelined: self.input.is_pipelined(),
-            is_direct: !is_plain || (parts.len() == 1 && !is_home),
+            is_direct: !is_plain || (all.len() == 1 && !is_home),
             reads_here: self.session.record().reads_here,
             has_watches: self.transaction.has_watches(),
             is_backlogged: self.is_backlogged(),
             may_log: self.scope == Scope::Standalone && is_plain,
         };
-        let parts = (0..parts.len()).map(|at| parts.get(at)).map(|part| (part.slot, part.command));
-        let order = shard.order((self.replies.session_mut(), &self.reads), &arrival, first, parts);
+        let order = shard.order((self.replies.session_mut(), &self.reads), &arrival, first, all);
         Gate::Submitting.stall_if(order.is_none())?;
         // There is an order, unless a test has removed the gate.
         Ok(order.unwrap_or(Order::Submit(Floor::None)))

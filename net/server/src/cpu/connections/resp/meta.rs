@@ -28,6 +28,7 @@ impl Meta {
     }
 
     /// Adds an answer.
+    #[inline]
     pub(crate) fn note(&mut self, response: &Response<'_>) {
         let at = response.position().filter(|at| *at != Position::NONE);
         *self = match (*self, at) {

@@ -8,6 +8,7 @@ use quorate_resp::Encoder;
 use super::Resp;
 use super::corks::{Appended, Cork};
 use super::finish::Finish;
+use super::plain::Form;
 use super::replies::{Format, Read};
 
 /// How many of a connection's latest writes are remembered, to suppress their invalidations.
@@ -122,11 +123,44 @@ impl Resp {
         let (format, oldest, sent) = (self.format(), self.replies.first(), out.len() - unsent);
         let Some(waiting) = self.replies.waiting(oldest) else { return false };
         waiting.write_reply(response, format, out);
-        self.replies.pop_first();
-        while let Some(ready) = self.replies.take_ready() {
-            out.extend_from_slice(&ready);
-            self.replies.recycle(ready);
+        self.write_held((sent, unsent), out, hold)
+    }
+
+    /// As [`Resp::hold_reply`], for a plain request.
+    #[inline]
+    pub(crate) fn hold_plain(&mut self, sequence: u64, form: Form, answers: &[u8]) {
+        if let Some(short) = form.shorten(answers) {
+            return self.replies.set_short(sequence, short);
         }
+        let mut buffer = self.replies.buffer();
+        self.format().write_plain(form, answers, &mut buffer);
+        self.replies.set_ready(sequence, buffer);
+    }
+
+    /// As [`Resp::write_replies`], for a plain request.
+    #[inline]
+    pub(crate) fn write_plain(
+        &mut self,
+        (form, answers): (Form, &[u8]),
+        unsent: usize,
+        out: &mut Vec<u8>,
+        hold: impl FnOnce(&mut Cork, Appended) -> bool,
+    ) -> bool {
+        let sent = out.len() - unsent;
+        self.format().write_plain(form, answers, out);
+        self.write_held((sent, unsent), out, hold)
+    }
+
+    /// Follows the reply to the oldest request. `sent` and `unsent` are the bytes that `out` had before that.
+    #[inline]
+    fn write_held(
+        &mut self,
+        (sent, unsent): (usize, usize),
+        out: &mut Vec<u8>,
+        hold: impl FnOnce(&mut Cork, Appended) -> bool,
+    ) -> bool {
+        let oldest = self.replies.first();
+        self.replies.pop_first(out);
         let (next, owed) = (self.replies.first(), self.replies.len() as u64);
         let appended =
             Appended { count: next - oldest, is_first: unsent == 0, output_bytes: out.len() - sent, owed, next };

@@ -22,6 +22,7 @@ use quorate_resp::{Encoder, Protocol};
 
 use super::finish::{Answers, Finish, WallClock};
 use super::meta::Meta;
+use super::plain::{Form, Plain, Short};
 use super::started::Started;
 
 /// The reply queue of one connection.
@@ -34,6 +35,9 @@ pub(crate) struct Replies {
     /// Bytes of the replies that are ready, and of the answers that wait for others.
     held: Held,
     spare: Vec<Vec<u8>>,
+    /// The boxes of requests that have ended; at most as many as were in flight together.
+    #[expect(clippy::vec_box, reason = "the allocations are what is kept")]
+    boxes: Vec<Box<Waiting>>,
     /// Tracked reads that are answered but perhaps not sent, by sequence number.
     read: Vec<(u64, Read)>,
     /// The sequence number after the last request that reads keys.
@@ -62,12 +66,14 @@ pub(crate) struct TrackedScript {
 
 /// One reply.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "boxing would allocate for every request")]
-pub(crate) enum Reply {
+enum Reply {
     /// It can leave as soon as it is the first.
     Ready(Vec<u8>),
+    Short(Short),
     /// Its request is in flight.
-    Waiting(Waiting),
+    Waiting(Box<Waiting>),
+    /// The same, until [`Replies::waiting`] needs the full form.
+    Plain(Plain),
 }
 
 /// A request in flight.
@@ -108,8 +114,7 @@ impl Waiting {
         if !self.is_wanted {
             return;
         } else if let Response::Done(_, answer) = response {
-            // Growing by doubling would copy a large reply several times. RESP is a little longer than the answer.
-            buffer.reserve(answer.len() + answer.len() / 4);
+            reserve_for(answer, buffer);
         }
         let (out, clock) = (&mut format.encoder(buffer), format.clock);
         self.meta.write(out);
@@ -159,6 +164,13 @@ impl Waiting {
     }
 }
 
+impl From<Plain> for Waiting {
+    fn from(Plain { started, form, effect, is_lookup }: Plain) -> Self {
+        let parts = if form.part_count == 1 { Parts::One } else { Parts::Joined(form.part_count.into()) };
+        Self { effect, is_lookup, started: Some(started), ..Self::new(Finish::Render(form.shape), parts) }
+    }
+}
+
 /// How a connection's replies are written.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Format {
@@ -172,6 +184,18 @@ impl Format {
     pub(crate) fn encoder(self, buffer: &mut Vec<u8>) -> Encoder<'_, Vec<u8>> {
         Encoder::new(buffer, self.protocol).with_error_codes(self.codes)
     }
+
+    #[inline]
+    pub(super) fn write_plain(self, form: Form, answers: &[u8], buffer: &mut Vec<u8>) {
+        reserve_for(answers, buffer);
+        form.write(answers, self.clock, &mut self.encoder(buffer));
+    }
+}
+
+/// Growing by doubling would copy a large reply several times. RESP is a little longer than the answer.
+#[inline]
+fn reserve_for(answer: &[u8], buffer: &mut Vec<u8>) {
+    buffer.reserve(answer.len() + answer.len() / 4);
 }
 
 /// How many answers a reply is made of.
@@ -261,7 +285,7 @@ impl Replies {
     /// Returns how many bytes wait for earlier replies, or for other answers, except those of the request at `sequence`.
     #[inline]
     pub(crate) fn held_beside(&mut self, sequence: u64) -> usize {
-        let own = self.waiting(sequence).map_or(0, |waiting| waiting.parts.bytes());
+        let own = if let Some(Reply::Waiting(waiting)) = self.get_mut(sequence) { waiting.parts.bytes() } else { 0 };
         self.held.bytes - own
     }
 
@@ -283,8 +307,26 @@ impl Replies {
     #[inline(always)]
     pub(crate) fn add(&mut self, waiting: Waiting) -> u64 {
         self.session.begin(waiting.effect);
-        self.queue.push_back(Reply::Waiting(Waiting { is_wanted: waiting.is_wanted && !self.is_muted, ..waiting }));
-        self.first + self.queue.len() as u64 - 1
+        let mut waiting = self.boxed(waiting);
+        waiting.is_wanted &= !self.is_muted;
+        self.queue.push_back(Reply::Waiting(waiting));
+        self.next_sequence() - 1
+    }
+
+    /// As [`Replies::add`], for a request whose reply is wanted.
+    #[inline(always)]
+    pub(crate) fn add_plain(&mut self, plain: Plain) -> u64 {
+        debug_assert!(!self.is_muted);
+        self.session.begin(plain.effect);
+        self.queue.push_back(Reply::Plain(plain));
+        self.next_sequence() - 1
+    }
+
+    #[inline(always)]
+    fn boxed(&mut self, waiting: Waiting) -> Box<Waiting> {
+        let Some(mut spare) = self.boxes.pop() else { return Box::new(waiting) };
+        *spare = waiting;
+        spare
     }
 
     /// Returns the sequence number of the next reply that is added.
@@ -303,13 +345,43 @@ impl Replies {
         self.queue.push_back(Reply::Ready(reply));
     }
 
-    /// Returns the request at `sequence`, if it is in flight.
+    #[inline]
+    pub(crate) fn add_short(&mut self, reply: Short) {
+        self.queue.push_back(Reply::Short(reply));
+    }
+
+    /// Returns the request at `sequence`, if it is in flight. It is no longer plain then.
+    #[inline]
     pub(crate) fn waiting(&mut self, sequence: u64) -> Option<&mut Waiting> {
-        let position = usize::try_from(sequence.checked_sub(self.first)?).ok()?;
-        match self.queue.get_mut(position)? {
-            Reply::Waiting(waiting) => Some(waiting),
-            Reply::Ready(_) => None,
+        if self.plain(sequence).is_some() {
+            self.expand(sequence)?;
         }
+        if let Reply::Waiting(waiting) = self.get_mut(sequence)? { Some(waiting) } else { None }
+    }
+
+    #[cold]
+    fn expand(&mut self, sequence: u64) -> Option<()> {
+        let waiting = Waiting::from(*self.plain(sequence)?);
+        let waiting = self.boxed(waiting);
+        *self.get_mut(sequence)? = Reply::Waiting(waiting);
+        Some(())
+    }
+
+    /// Returns the request at `sequence`, if it is in flight and plain.
+    #[inline]
+    pub(crate) fn plain(&self, sequence: u64) -> Option<&Plain> {
+        if let Reply::Plain(plain) = self.queue.get(self.position(sequence)?)? { Some(plain) } else { None }
+    }
+
+    #[inline]
+    fn get_mut(&mut self, sequence: u64) -> Option<&mut Reply> {
+        let position = self.position(sequence)?;
+        self.queue.get_mut(position)
+    }
+
+    #[inline]
+    fn position(&self, sequence: u64) -> Option<usize> {
+        usize::try_from(sequence.checked_sub(self.first)?).ok()
     }
 
     /// Takes the answer to part `part` of the request at `sequence`. Returns whether that was the last one; `None` if there is
@@ -322,8 +394,12 @@ impl Replies {
         response: &Response<'_>,
         bytes_max: usize,
     ) -> Option<bool> {
-        let position = usize::try_from(sequence.checked_sub(self.first)?).ok()?;
-        let Some(Reply::Waiting(waiting)) = self.queue.get_mut(position) else { return None };
+        let position = self.position(sequence)?;
+        let waiting = match self.queue.get_mut(position)? {
+            Reply::Waiting(waiting) => &mut **waiting,
+            Reply::Plain(_) => return Some(true),
+            Reply::Ready(_) | Reply::Short(_) => return None,
+        };
         let Parts::Many { missing, answers, error, is_begun } = &mut waiting.parts else { return Some(true) };
         *missing -= 1;
         *is_begun |= !response.is_refusal();
@@ -409,44 +485,62 @@ impl Replies {
         self.behind_reads
     }
 
-    /// Removes the first reply, which has just been written.
+    /// Removes the first request, whose reply has just been written to `out`, and appends the replies that waited for it.
     #[inline]
-    pub(crate) fn pop_first(&mut self) {
-        self.set_ready(self.first, Vec::new());
-        self.take_ready();
-    }
-
-    /// Keeps a reply that is not the first.
-    #[inline(always)]
-    pub(crate) fn set_ready(&mut self, sequence: u64, bytes: Vec<u8>) {
-        let Some(position) = sequence.checked_sub(self.first).and_then(|position| usize::try_from(position).ok())
-        else {
-            return;
-        };
-        let Some(reply) = self.queue.get_mut(position) else { return };
-        if let Reply::Waiting(waiting) = reply {
-            self.held.add(bytes.len());
-            self.held.remove(waiting.parts.bytes());
-            self.session.end(waiting.effect);
-        }
-        *reply = Reply::Ready(bytes);
-    }
-
-    /// Takes the first reply if it is ready.
-    #[inline(always)]
-    pub(crate) fn take_ready(&mut self) -> Option<Vec<u8>> {
-        let Some(Reply::Ready(bytes)) = self.queue.front_mut() else { return None };
-        let bytes = core::mem::take(bytes);
-        // It owns nothing now, and dropping it would first copy all of its bytes.
-        core::mem::forget(self.queue.pop_front());
+    pub(crate) fn pop_first(&mut self, out: &mut Vec<u8>) {
+        let Some(request) = self.queue.pop_front() else { return };
+        self.end(request);
         self.first += 1;
-        self.held.remove(bytes.len());
-        Some(bytes)
+        while let Some(reply) = self.queue.pop_front_if(|reply| matches!(reply, Reply::Ready(_) | Reply::Short(_))) {
+            self.first += 1;
+            if let Reply::Short(short) = reply {
+                short.write(&mut Encoder::new(out, Protocol::V2));
+            } else if let Reply::Ready(bytes) = reply {
+                out.extend_from_slice(&bytes);
+                self.held.remove(bytes.len());
+                self.recycle(bytes);
+            }
+        }
+    }
+
+    /// Keeps the reply to a request in flight that is not the first.
+    #[inline]
+    pub(crate) fn set_ready(&mut self, sequence: u64, bytes: Vec<u8>) {
+        let (len, Some(reply)) = (bytes.len(), self.get_mut(sequence)) else { return };
+        let request = core::mem::replace(reply, Reply::Ready(bytes));
+        self.held.add(len);
+        self.end(request);
+    }
+
+    /// As [`Replies::set_ready`].
+    #[inline]
+    pub(crate) fn set_short(&mut self, sequence: u64, short: Short) {
+        let Some(reply) = self.get_mut(sequence) else { return };
+        let request = core::mem::replace(reply, Reply::Short(short));
+        self.end(request);
+    }
+
+    #[inline(always)]
+    fn end(&mut self, request: Reply) {
+        match request {
+            Reply::Plain(plain) => self.session.end(plain.effect),
+            Reply::Waiting(waiting) => self.end_waiting(waiting),
+            Reply::Ready(_) | Reply::Short(_) => debug_assert!(false, "a request ends once"),
+        }
+    }
+
+    #[inline(never)]
+    fn end_waiting(&mut self, mut waiting: Box<Waiting>) {
+        self.held.remove(waiting.parts.bytes());
+        self.session.end(waiting.effect);
+        // Frees what it owns.
+        *waiting = Waiting::new(Finish::Encoded, Parts::One);
+        self.boxes.push(waiting);
     }
 
     /// Frees the spare buffers, and the capacity of a pipeline that has ended.
     pub(crate) fn release_buffers(&mut self) {
-        self.spare = Vec::new();
+        (self.spare, self.boxes) = (Vec::new(), Vec::new());
         self.read.shrink_to_fit();
         if self.queue.capacity() > 4 * self.queue.len().max(1) {
             self.queue.shrink_to_fit();
@@ -455,7 +549,7 @@ impl Replies {
 
     /// Gives back the buffer of a reply that has left.
     #[inline]
-    pub(crate) fn recycle(&mut self, mut buffer: Vec<u8>) {
+    fn recycle(&mut self, mut buffer: Vec<u8>) {
         if self.spare.len() < SPARE_MAX && buffer.capacity() <= SPARE_BYTES_MAX {
             buffer.clear();
             self.spare.push(buffer);
@@ -491,13 +585,31 @@ mod tests {
         replies.set_ready(two, b"two".to_vec());
         assert_eq!(replies.held.bytes, 8);
         assert!(!replies.session.has_reads() && replies.session.has_writes());
-        assert_eq!(replies.take_ready(), None);
-        replies.pop_first();
-        assert_eq!(replies.take_ready(), Some(b"two".to_vec()));
-        assert_eq!(replies.take_ready(), Some(b"three".to_vec()));
+        let mut out = b"one".to_vec();
+        replies.pop_first(&mut out);
+        assert_eq!(out, b"onetwothree");
         assert!(replies.is_empty() && !replies.session.has_writes());
         assert_eq!(replies.held.bytes, 0);
         assert!(replies.waiting(one).is_none());
+    }
+
+    #[test]
+    fn plain_requests_take_no_buffer_and_expand_on_demand() {
+        let (mut replies, mut out) = (Replies::default(), Vec::new());
+        let started = Started { at_us: 0, row: None, name: "incr", key: Default::default() };
+        let form = Form { shape: Shape::Reply, part_count: 1 };
+        let plain = Plain { started, form, effect: Effect::Write, is_lookup: false };
+        let [_, second, third] = [plain; 3].map(|plain| replies.add_plain(plain));
+        replies.add_short(Short::Queued);
+        replies.set_short(second, Short::Integer(-7));
+        replies.pop_first(&mut out);
+        assert_eq!((replies.first(), replies.held_beside(third), replies.spare.len()), (third, 0, 0));
+        assert!(replies.plain(third).is_some() && replies.boxes.is_empty());
+        assert_eq!(replies.waiting(third).unwrap().effect, Effect::Write);
+        assert!(replies.plain(third).is_none() && replies.session.has_writes());
+        replies.pop_first(&mut out);
+        assert_eq!(out, b":-7\r\n+QUEUED\r\n");
+        assert!(replies.is_empty() && !replies.session.has_writes() && replies.boxes.len() == 1);
     }
 
     #[test]
@@ -524,7 +636,7 @@ mod tests {
                 }
             }
             assert_eq!(reply, b"*4\r\n:0\r\n:1\r\n:2\r\n:3\r\n", "{responses:?}");
-            replies.pop_first();
+            replies.pop_first(&mut Vec::new());
             assert_eq!(replies.held_bytes(), 0);
         }
     }
@@ -574,7 +686,7 @@ mod tests {
         let text = "ERR the reply is longer than 8 bytes (limits.output_max): ask for fewer keys at a time";
         assert!(error.as_ref().is_some_and(|error| error.starts_with(text)), "{error:?}");
         assert_eq!(replies.record(short, 0, &done(b"12345"), 8), Some(true));
-        replies.pop_first();
+        replies.pop_first(&mut Vec::new());
         assert_eq!(all.get(), 5);
         drop(others);
         assert_eq!(all.get(), 0);

@@ -20,6 +20,7 @@ use super::Resp;
 use super::finish::Finish;
 use super::gates::Stall;
 use super::meta::Meta;
+use super::plain::{Form, Plain};
 use super::replies::{Parts as ReplyParts, Waiting};
 use super::started::Started;
 use super::write_options::refuse_request;
@@ -62,6 +63,35 @@ pub(crate) enum NotStarted {
 }
 
 impl Resp {
+    /// Whether the connection adds nothing to the tasks of its next request, nor to the reply.
+    #[inline]
+    pub(crate) fn has_no_options(&self) -> bool {
+        let record = self.session.record();
+        !(self.is_tracking || self.replies.is_muted || record.has_meta || record.reads_here)
+            && record.tracking.is_none()
+            && self.write_options.is_empty()
+    }
+
+    /// As [`Resp::start`], for a [plain task](Planned::plain_task) of a connection that has no options.
+    #[inline(always)]
+    pub(crate) fn start_plain(
+        &mut self,
+        (now, shard): (Instant, &Shard),
+        planned: &Planned<'_>,
+        (task, shape): (&mut Task<'_>, Shape),
+        is_home: bool,
+    ) -> Result<(u64, Order), Stall> {
+        let order =
+            self.before_submitting(shard, planned, (&*task, core::iter::once((task.slot, task.bytes))), is_home)?;
+        if let Order::Submit(floor) = order
+            && floor != Floor::None
+        {
+            task.after = self.replies.session().read_after(floor, shard.table(), task.group);
+        }
+        let plain = Plain::new(now, (planned.row, planned.key), Form { shape, part_count: 1 }, task.effect());
+        Ok((self.replies.add_plain(plain), order))
+    }
+
     /// Starts a request that does not block. Returns its sequence number, and how the caller must pass its parts to the shard.
     /// `is_home`: the first part is for this CPU.
     #[inline(always)]
@@ -78,8 +108,10 @@ impl Resp {
             self.write_options.take_request();
             return Err(NotStarted::Refused(text));
         }
-        let order =
-            self.before_submitting(shard, request.planned, &request.first, is_home).map_err(NotStarted::Stalled)?;
+        let all = (0..parts.len()).map(|at| parts.get(at)).map(|part| (part.slot, part.command));
+        let order = self
+            .before_submitting(shard, request.planned, (&request.first, all), is_home)
+            .map_err(NotStarted::Stalled)?;
         request.request_id = self.write_options.take_request().or_else(|| parts.request().map(<[u8]>::to_vec));
         if let Order::Submit(floor) = order {
             request.floor = floor;
@@ -227,6 +259,19 @@ impl<'a> Submission<'a> {
 }
 
 impl<'a> Planned<'a> {
+    /// Returns its task and shape, if those say all about it.
+    #[inline(always)]
+    pub(crate) fn plain_task(&self, table: &RoutingTable) -> Option<(Task<'a>, Shape)> {
+        let Self { plan: Plan::Parts { level: Level::Commit, shape }, parts, row, .. } = *self else { return None };
+        if parts.len() != 1 || !parts.is_plain() || row.control.is_some() || row.flags.contains(Flags::BLOCKING) {
+            return None;
+        }
+        let Part { slot, command } = parts.get(0);
+        let task = Task::new(table.group_of(slot), slot, command);
+        let has_names = parts.database.is_some_and(|database| Names::of(database, &task.command).is_some());
+        if has_names || (table.is_split(task.group) && task.is_group_wide()) { None } else { Some((task, shape)) }
+    }
+
     /// Whether it is a read or a transaction.
     fn returns_values(&self) -> bool {
         !self.parts.has_writes() || self.parts.queued().is_some()

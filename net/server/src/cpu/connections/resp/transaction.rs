@@ -24,6 +24,7 @@ use quorate_resp::plan::{Context, Parts, Plan, PlanError, Scope, contents_of};
 use quorate_resp::render::QueuedReply;
 use quorate_resp::table::{CommandRow, Control, Property};
 
+use super::plain::Short;
 use super::write_options::is_request_id;
 use crate::cpu::commands::scripts;
 
@@ -114,7 +115,7 @@ enum Queued {
 
 /// What a command of a transaction leads to.
 pub(crate) enum Action {
-    Reply(&'static str),
+    Reply(Short),
     Refuse(String),
     Run(Plan),
 }
@@ -126,9 +127,26 @@ impl TransactionState {
 
     /// Ends the transaction and all watches.
     pub(crate) fn reset(&mut self) {
-        self.queue.clear();
-        let (queue, registered) = (core::mem::take(&mut self.queue), core::mem::take(&mut self.registered));
-        *self = Self { queue, registered, ..Self::default() };
+        let Self {
+            watched,
+            watching,
+            registered: _,
+            is_open,
+            queue,
+            scope,
+            bytes,
+            request_id,
+            application_id,
+            is_tracked,
+            has_writes,
+            failure,
+        } = self;
+        queue.clear();
+        if !watched.is_empty() {
+            watched.clear();
+        }
+        (*watching, *is_open, *scope, *bytes, *request_id, *application_id) = Default::default();
+        (*is_tracked, *has_writes, *failure) = Default::default();
     }
 
     /// Takes the watches that a reset has ended. The caller releases them.
@@ -242,20 +260,20 @@ impl TransactionState {
             },
             (Some(Control::Multi), false) => {
                 self.is_open = true;
-                Ok(Action::Reply("OK"))
+                Ok(Action::Reply(Short::Ok))
             }
             (Some(Control::Discard), true) | (Some(Control::Unwatch), false) => {
                 self.reset();
-                Ok(Action::Reply("OK"))
+                Ok(Action::Reply(Short::Ok))
             }
             // The leader would register them again.
             (Some(Control::Watch), false) if args.skip(1).iter().all(|key| self.watched.contains_key(key)) => {
-                Ok(Action::Reply("OK"))
+                Ok(Action::Reply(Short::Ok))
             }
             (Some(Control::Watch), false) => {
                 row.plan(args, context, parts).and_then(|plan| self.watch(args).map(|()| Action::Run(plan)))
             }
-            _ => self.enqueue(row, args, context, parts).map(|()| Action::Reply("QUEUED")),
+            _ => self.enqueue(row, args, context, parts).map(|()| Action::Reply(Short::Queued)),
         };
         if result.is_err() {
             self.fail();
