@@ -114,7 +114,14 @@ impl<K: Copy + Ord> Tail<K> {
         if self.has_requests() {
             self.used_at = now;
             self.history.reserve_for(self.blocked.len() + self.behind.len());
-            self.advance(now, table, work);
+            // Reading ahead for slow readers alone would push the cursors of the others out of the history.
+            if !self.blocked.is_empty() || !self.is_resting() || now >= self.rescan_at {
+                self.advance(now, table, work);
+            }
+            self.has_late_request &= self.read.has_changes();
+            if work.queries.is_empty() {
+                self.answer_behind(work);
+            }
         }
         if self.behind.is_empty() {
             self.history.trim();
@@ -173,9 +180,7 @@ impl<K: Copy + Ord> Tail<K> {
             self.scan_count += 1;
             self.rescan_at = now.saturating_add(RESCAN_EVERY);
         }
-        let step = self.read.step(now, table);
-        self.has_late_request &= self.read.has_changes();
-        match step {
+        match self.read.step(now, table) {
             Step::Ask(queries) => {
                 (work.queries, self.asked_at) = (queries, Some(now));
                 return;
@@ -192,6 +197,9 @@ impl<K: Copy + Ord> Tail<K> {
             Step::Failed(error) => work.replies.push((Err(error), self.take_blocked())),
         }
         self.asked_at = self.read.is_waiting().then(|| self.asked_at.unwrap_or(now));
+    }
+
+    fn answer_behind(&mut self, work: &mut Work<K>) {
         for (next, keys) in take(&mut self.behind).into_iter().filter(|(_, keys)| !keys.is_empty()) {
             let mut delivery = self.history.deliver(next, self.options().count);
             delivery.has_more |= self.has_late_request || !self.is_resting() || self.read.has_more();

@@ -128,6 +128,20 @@ fn a_slow_reader_catches_up_without_queries_and_within_its_count() {
 }
 
 #[test]
+fn a_slow_reader_does_not_move_the_read_on() {
+    let mut host = Host::with_readers(2);
+    host.write(1, "k1");
+    host.request(0, LONG_MS);
+    assert_eq!(host.run(1), ["1: k1"]);
+    host.write(2, "k2");
+    host.request(1, LONG_MS);
+    assert_eq!(host.run(1), ["1: k1 +"]);
+    assert_eq!(host.query_count, 1);
+    (0..2).for_each(|reader| host.request(reader, LONG_MS));
+    assert_eq!(host.run(1), ["2: k2"]);
+}
+
+#[test]
 fn a_reader_beyond_the_history_reads_alone_and_then_rejoins() {
     let mut host = Host::with_readers(2);
     for _ in 0..100 {
