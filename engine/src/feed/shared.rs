@@ -37,7 +37,8 @@ pub use history::Delivery;
 use tail::Tail;
 pub use tail::{RESCAN_EVERY, Work};
 
-const IDLE_MAX: usize = 256;
+/// Small, because a reader that never returns with its cursor leaves a read behind with each request.
+const IDLE_MAX: usize = 16;
 /// How many of the oldest reads with its options a read tries to merge with.
 const CANDIDATES_MAX: usize = 4;
 

@@ -245,3 +245,16 @@ fn nothing_is_left_after_the_readers_have_gone() {
     assert!(host.reads.is_empty() && host.reads.by_options.is_empty());
     assert_eq!((host.reads.wake_at(), host.reads.count(0..=1)), (None, 0));
 }
+
+#[test]
+fn readers_that_never_return_leave_few_reads_behind() {
+    let mut host = Host::new();
+    for reader in 0..100 {
+        host.request(reader, LONG_MS);
+        host.write(0, "k0");
+        assert!(host.run(1).is_empty());
+        host.write(0, "k1");
+        assert_eq!(host.run(1), ["1: k1"]);
+    }
+    assert_eq!(host.reads.tails.len(), IDLE_MAX + 1);
+}
