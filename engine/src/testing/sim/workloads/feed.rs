@@ -24,6 +24,8 @@ use crate::util::flat::FlatMap;
 /// The reader runs once in this many node turns, on average.
 const TURNS: u32 = 128;
 const CROWD_LEN: usize = 3;
+/// The crowd is empty in all but one of this many seeds, because it costs several times as much as the first reader.
+const CROWD_SEEDS: u8 = 4;
 
 /// Has a replica answer a query.
 type Ask<'a> = &'a mut dyn FnMut(&mut Rng, GroupId, &Query) -> Option<Page>;
@@ -34,6 +36,7 @@ pub(in crate::testing::sim) struct FeedReader {
 }
 
 struct Crowd {
+    len: usize,
     readers: Vec<Reader>,
     reads: SharedReads<usize>,
     options: Options,
@@ -62,9 +65,10 @@ impl FeedReader {
         let first = Reader { cursor: None, mirror: FlatMap::new(), rng: Rng::with_seed(seed) };
         let mut rng = Rng::with_seed(!seed);
         let options = Options { count: 1 << rng.u8(1..9), is_blocking: true, ..Options::default() };
+        let len = if rng.u8(..CROWD_SEEDS) == 0 { CROWD_LEN } else { 0 };
         Self {
             first,
-            crowd: Crowd { readers: Vec::new(), reads: SharedReads::default(), options, now: Instant(1), rng },
+            crowd: Crowd { len, readers: Vec::new(), reads: SharedReads::default(), options, now: Instant(1), rng },
         }
     }
 }
@@ -73,7 +77,7 @@ impl Crowd {
     /// Sends some requests, and takes a few steps, so that later requests find reads in any state.
     fn read(&mut self, first: &Reader, table: &RoutingTable, ask: Ask<'_>) {
         self.now = self.now.saturating_add(Duration::from_millis(self.rng.u64(..150)));
-        self.readers.resize_with(CROWD_LEN, || first.clone());
+        self.readers.resize_with(self.len, || first.clone());
         for (key, reader) in self.readers.iter_mut().enumerate() {
             if self.rng.bool() || self.reads.count(key..=key) > 0 {
                 continue;
