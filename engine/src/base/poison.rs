@@ -23,19 +23,12 @@ pub fn set_enabled(is_enabled: bool) {
     IS_ENABLED.set(is_enabled);
 }
 
-#[inline(always)]
-pub(crate) fn check<'a>(prefix: &str, key: impl FnOnce() -> &'a [u8]) {
-    assert!(!is_poisoned(prefix, key), "injected by {prefix}");
-}
-
 #[cfg(feature = "testing")]
 #[inline(always)]
-pub(crate) fn is_poisoned<'a>(prefix: &str, key: impl FnOnce() -> &'a [u8]) -> bool {
-    IS_ENABLED.get() && key().starts_with(prefix.as_bytes())
+pub(crate) fn check<'a>(prefix: &str, key: impl FnOnce() -> &'a [u8]) {
+    assert!(!(IS_ENABLED.get() && key().starts_with(prefix.as_bytes())), "injected by {prefix}");
 }
 
 #[cfg(not(feature = "testing"))]
 #[inline(always)]
-pub(crate) fn is_poisoned<'a>(_: &str, _: impl FnOnce() -> &'a [u8]) -> bool {
-    false
-}
+pub(crate) fn check<'a>(_: &str, _: impl FnOnce() -> &'a [u8]) {}

@@ -2,6 +2,7 @@
 
 use super::Engine;
 use crate::base::ids::{EntryId, GroupId, Slot};
+use crate::base::poison;
 use crate::base::time::Instant;
 use crate::group::{Group, ReadIndex, Request, Shared, Trigger};
 use crate::machine::answer::AnswerSink;
@@ -33,6 +34,12 @@ impl Engine {
         is_attached
     }
 
+    /// Returns how many contained panics the host has yet to take.
+    #[inline]
+    pub(crate) fn panic_count(&self) -> usize {
+        self.panics.len()
+    }
+
     /// Appends to `answer` the answer to a read of keys that began before `index` was given. `None`: the leader has to.
     #[inline]
     pub(crate) fn read_at(
@@ -48,6 +55,7 @@ impl Engine {
         self.meter.record(position, || command.key);
         let (mut id, len) = (None, answer.len());
         let read = self.guard_for(Trigger::Request, position, |group, shared| {
+            poison::check("panic:request", || command.routing_key());
             if group.misses(shared, command) {
                 return;
             }

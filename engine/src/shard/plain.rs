@@ -4,8 +4,8 @@
 //! and the request is routed, so refusals are decided in one place.
 
 use super::pending::Requester;
-use super::router::{Floor, ReadQueue, Session, Task};
-use super::{Host, Position, Shard};
+use super::router::{Effect, Floor, ReadQueue, Session, Task};
+use super::{Host, Position, Response, Shard, failures};
 use crate::base::ids::{GroupId, Slot};
 use crate::base::poison;
 use crate::engine::Input;
@@ -13,8 +13,8 @@ use crate::group::Level;
 use crate::machine::command::{Command, HEAD_BYTES};
 use crate::machine::receipts::is_logged_as_sent;
 
-/// No further part of a request is read at once after this many bytes of answers.
-const JOINED_BYTES_MAX: usize = 64 << 10;
+/// No further part of a request is read at once after this many bytes of answers. All parts are then read again.
+const JOINED_BYTES_MAX: usize = 512 << 10;
 
 impl<O: Copy> Shard<O> {
     /// Passes a write that needs no serial to the local engine. Returns `false`, without effect, if it has to be routed.
@@ -51,8 +51,8 @@ impl<O: Copy> Shard<O> {
             && session.floor(false, false, false) == Floor::None
             && self.rules.keeps_levels()
             && !self.engine.has_read_through()
-// The leader decides what may be read beside a running script.
-&& !self.engine.may_queue_writes()
+            // The leader decides what may be read beside a running script.
+            && !self.engine.may_queue_writes()
     }
 
     /// Returns the group of a read, unless that is led elsewhere or the read is too long for [`Shard::read_now`].
@@ -69,28 +69,31 @@ impl<O: Copy> Shard<O> {
         self.engine.prefetch_keys(reads.filter_map(|(group, slot, read)| Some((group, slot, Command::key_in(read)?))));
     }
 
-    /// Answers the parts of one read as a read queue would, under the leases of their groups. Returns the position of the last
-    /// part and all answers, or `None` if the request has to be submitted.
+    /// Answers the parts of one read as a read queue would, under the leases of their groups. The response has the position of
+    /// the last part and all answers. Returns `None` if the request has to be submitted.
     #[inline]
     pub fn read_now<'a>(
         &mut self,
         host: &impl Host<O>,
         origin: O,
         parts: impl Iterator<Item = (GroupId, Slot, &'a [u8])>,
-    ) -> Option<(Position, &[u8])> {
+    ) -> Option<Response<'_>> {
         let (now, is_stationary, mut last) = (host.now(), host.is_stationary(origin), None);
+        let panic_count = self.engine.panic_count();
         self.scratch.clear();
         for (group, slot, bytes) in parts {
             let read = Command::decode(bytes).ok()?;
-            if !read.reads_keys()
-                || self.scratch.len() > JOINED_BYTES_MAX
-                || self.pending.router.is_held_up(group)
-                || poison::is_poisoned("panic:", || read.routing_key())
-            {
+            if !read.reads_keys() || self.scratch.len() > JOINED_BYTES_MAX || self.pending.router.is_held_up(group) {
                 return None;
             }
+            poison::check("panic:shard", || read.routing_key());
             let index = self.engine.read_index(now, group)?;
-            let id = self.engine.read_at((group, index), (slot, &read), &mut self.scratch)?;
+            let Some(id) = self.engine.read_at((group, index), (slot, &read), &mut self.scratch) else {
+                // If it were submitted, the next leader would panic too.
+                let has_panicked = self.engine.panic_count() > panic_count;
+                return has_panicked
+                    .then(|| Response::Failed(failures::panicked(self.pending.node(), group, Effect::None)));
+            };
             if last.replace((group, id)).is_some() && self.scratch.len() > host.answer_bytes_max() {
                 return None;
             }
@@ -100,6 +103,6 @@ impl<O: Copy> Shard<O> {
             }
         }
         let (group, id) = last?;
-        Some((Position::new(self.table(), group, id), &self.scratch))
+        Some(Response::Done(Position::new(self.table(), group, id), &self.scratch))
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::coherence::leader_of;
 use super::daemons::{Cluster, Shape, until};
 use super::limits::tolerating_pauses;
+use super::redis_tools::info;
 use super::resp::{Reply, Resp, push_request};
 
 #[test]
@@ -73,7 +74,7 @@ fn large_reads_beside_blocked_commands_get_every_value(cluster: &Cluster) {
 #[test]
 fn a_batch_of_reads_can_end_at_any_request() {
     let cluster = Cluster::start(&Shape::one().partitions(4));
-    let (mut resp, large) = (cluster.connect(1), "x".repeat(70_000));
+    let (mut resp, large) = (cluster.connect(1), "x".repeat(600_000));
     assert_eq!([resp.ask(&["SET", "a", "1"]), resp.ask(&["SET", "b", &large])], [Reply::ok(), Reply::ok()]);
     let others = [
         (vec!["MGET", "b", "a"], Reply::Array(vec![Reply::bulk(&large), Reply::bulk("1")])),
@@ -90,6 +91,16 @@ fn a_batch_of_reads_can_end_at_any_request() {
             assert!(replies.iter().eq(pipeline.iter().map(|(_, reply)| reply)), "{:?} at {at}", other.0);
         }
     }
+}
+
+#[test]
+fn only_a_lone_read_counts_as_a_reply_of_the_engine() {
+    let cluster = Cluster::start(&Shape::one());
+    let mut resp = cluster.connect(1);
+    assert_eq!([resp.ask(&["SET", "a", "1"]), resp.ask(&["CONFIG", "RESETSTAT"])], [Reply::ok(), Reply::ok()]);
+    assert_eq!(resp.pipeline((0..8).map(|_| vec!["GET", "a"])), vec![Reply::bulk("1"); 8]);
+    assert_eq!(resp.ask(&["GET", "a"]), Reply::bulk("1"));
+    assert_eq!(info(&mut resp, "quorate_engine_replies"), "1");
 }
 
 #[test]

@@ -184,7 +184,30 @@ impl Performer<'_> {
     }
 
     fn serve(&mut self, shard: &mut Shard<Origin>, client: usize) {
-        while self.begin_next(shard, client).is_some() || self.answer_reads(shard, client) {}
+        while self.read_now(shard, client).is_some()
+            || self.begin_next(shard, client).is_some()
+            || self.answer_reads(shard, client)
+        {}
+    }
+
+    /// Answers a connection's next request at once, if it is a plain read at its leader and no reply is owed.
+    fn read_now(&mut self, shard: &mut Shard<Origin>, client: usize) -> Option<()> {
+        let Connection { session, input, in_flight, .. } = self.connections.clients.get(&client)?;
+        let read = input.front().filter(|read| read.level == Level::Commit && !read.is_tracked)?;
+        if in_flight.keys().next().is_some() || !shard.may_read_now(session) {
+            return None;
+        }
+        let (sequence, origin) = (read.sequence, Origin::Client(client, read.sequence));
+        let slot = slot_of(Command::decode(&read.bytes).expect("a command").routing_key());
+        let part = (shard.own_group(slot, &read.bytes)?, slot, &read.bytes[..]);
+        let response = shard.read_now(&*self, origin, core::iter::once(part))?;
+        let Connection { session, input, in_flight, .. } = self.connections.client(client);
+        input.pop_front();
+        session.begin(Effect::None);
+        in_flight.insert(sequence, (Effect::None, self.clock));
+        self.respond(origin, Effect::None, &response);
+        self.note("a leader answered a read at once");
+        Some(())
     }
 
     /// Begins a connection's next request, unless it has to wait.

@@ -384,6 +384,12 @@ impl Connections {
         self.outbox.queued_bytes(conn) > self.budget.high_water()
     }
 
+    /// Whether a large answer would be refused on a connection that holds back no reply.
+    #[inline]
+    pub(super) fn is_crowded(&self, conn: ConnId) -> bool {
+        self.budget.is_crowded(self.outbox.queued_bytes(conn), self.outbox.queued_bytes_total())
+    }
+
     /// Whether a connection to a peer is nearly congested, or the log waits for it to drain.
     pub(super) fn is_backed_up(&self, conn: ConnId) -> bool {
         self.outbox.queued_bytes(conn) > self.budget.high_water() / 4 * 3

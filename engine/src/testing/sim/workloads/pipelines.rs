@@ -28,10 +28,11 @@ use crate::util::flat::FlatMap;
 /// The seeds whose clients also send pipelines through the router, if there is a consistent core.
 pub const ROUTER_SEEDS: core::ops::Range<u64> = 6_000_000..7_000_000;
 
-pub(in crate::testing::sim) const SOMETIMES: [&str; 5] = [
+pub(in crate::testing::sim) const SOMETIMES: [&str; 6] = [
     "a client's cache was invalidated",
     "a follower answered by read index",
     "a forwarded write was not answered",
+    "a leader answered a read at once",
     "a read saw a write that was in flight when it was sent",
     "a refused request was parked",
 ];

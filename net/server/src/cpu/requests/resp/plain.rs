@@ -12,7 +12,7 @@ use std::ops::Range;
 use quorate_engine::Level;
 use quorate_engine::ids::{GroupId, Slot};
 use quorate_engine::router::Effect;
-use quorate_engine::serving::{Host, Response, Source};
+use quorate_engine::serving::{Host, Source};
 use quorate_engine::slots::slot_of;
 use quorate_resp::plan::{Part, Parts, Plan};
 use quorate_resp::table::{CommandRow, Flags};
@@ -89,14 +89,21 @@ impl Handler<'_> {
             }
             let (origin, part_count) = (Origin::Resp { conn, sequence, part: 0 }, read.plain.form.part_count);
             parts = parts.end..parts.end + usize::from(part_count);
-            let Some((at, answers)) = shard.read_now(&*front, origin, batch.parts(parts.clone())) else { break };
+            // Together its answers might be refused, whereas the queue admits each by its own size.
+            if part_count > 1 && front.conns.is_crowded(conn) {
+                break;
+            }
+            let Some(response) = shard.read_now(&*front, origin, batch.parts(parts.clone())) else { break };
             let resp = front.conns.table.client(conn);
             resp.session.record_forwarded(read.row.id);
             resp.replies.add_plain(read.plain);
+            // The others replace queued reads, which are not counted.
+            if part_count == 1 && !resp.input.is_pipelined() {
+                Host::count(front, Source::Leader);
+            }
             front.conns.backlog.charge_parts(part_count);
             count_command(front, Some(read.row));
-            Host::count(front, Source::Leader);
-            front.respond(origin, Effect::None, &Response::Done(at, answers));
+            front.respond(origin, Effect::None, &response);
             answered_bytes += read.len_bytes;
         }
         answered_bytes
