@@ -79,6 +79,23 @@ fn all_requests(resp: &mut Resp) -> Vec<Vec<String>> {
 }
 
 #[test]
+fn each_read_of_a_batch_is_checked() {
+    let cluster = Cluster::start(&Shape::one());
+    create(&cluster, "reader", "~own:* +get +mget +set");
+    let mut resp = log_in(&cluster, 1, "reader");
+    assert_eq!(resp.ask(&["SET", "own:a", "1"]), Reply::ok());
+    for denied in [vec!["GET", FORBIDDEN], vec!["MGET", "own:a", FORBIDDEN], vec!["STRLEN", "own:a"]] {
+        for at in [0, 1, 31, 32, 40] {
+            let mut requests = vec![vec!["GET", "own:a"]; 40];
+            requests.insert(at, denied.clone());
+            let mut replies = resp.pipeline(requests.into_iter());
+            assert!(replies.remove(at).is_error("NOPERM"), "{denied:?} at {at}");
+            assert_eq!(replies, vec![Reply::bulk("1"); 40]);
+        }
+    }
+}
+
+#[test]
 fn every_command_is_refused_to_a_user_without_permission() {
     let cluster = Cluster::start(&Shape::one());
     create(&cluster, "no-commands", "~* &* -@all");

@@ -28,6 +28,23 @@ use crate::cpu::subscriptions::streams::is_change_stream;
 use crate::io::clock;
 use crate::io::transport::{Close, ConnId};
 
+/// Whether a connection without a database may make a request. [`deny_request`] reports a denial. It may overwrite `parts`.
+#[inline]
+pub(crate) fn permits(
+    env: &Env,
+    conns: &mut Connections,
+    conn: ConnId,
+    (row, args): (&'static CommandRow, Args<'_>),
+    parts: &mut Parts,
+) -> bool {
+    // A clone would write to a reference count that all CPUs share.
+    let Some(user) = conns.table.client(conn).user.take() else { return true };
+    let rights = &mut conns.table.admitted(conn).rights;
+    let is_permitted = check_request(env, (&*user, rights), (row, args), (Ok(args), parts)).is_ok();
+    conns.table.client(conn).user = Some(user);
+    is_permitted
+}
+
 /// Refuses a RESP request that `user` may not make. Returns whether it did.
 #[inline(never)]
 pub(crate) fn deny_request(

@@ -117,12 +117,12 @@ impl Resp {
         self.is_ordered || self.gates.is_blocked || self.transaction.is_watch_in_flight()
     }
 
-    /// Whether a [plain](CommandRow::is_plain) command is permitted, and passes every gate up to [`Gate::Submitting`] unless
+    /// Whether a [plain](CommandRow::is_plain) command passes every gate up to [`Gate::Submitting`] unless
     /// clients are paused. No plain command changes that.
     #[inline]
     pub(crate) fn is_plain(&self, moment: Moment) -> bool {
         let is_serving = moment.stage == Stage::Serving && !moment.is_stopping;
-        is_serving && self.user.is_none() && self.session.is_plain() && !self.runs_each_alone()
+        is_serving && self.session.is_plain() && !self.runs_each_alone()
     }
 
     /// Whether the next request may ask the CPUs to follow changes or messages, and has not done so yet.

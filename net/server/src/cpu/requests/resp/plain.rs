@@ -1,4 +1,5 @@
 //! Handles the [plain](CommandRow::is_plain) commands of a connection in its default state, which is checked once for a pipeline.
+//! The permissions of a named user are checked for each request.
 //!
 //! While the connection is owed no reply, its reads of the groups that this CPU leads are answered at once. They are planned
 //! ahead as a batch, so that their keys load together. Planning has no effect: a read that cannot be answered stays in the input,
@@ -19,6 +20,7 @@ use quorate_resp::table::{CommandRow, Flags};
 use quorate_resp::{Args, Parser};
 
 use super::{Handler, Scratch, admit, count_command, first_key, set_caller};
+use crate::cpu::connections::permissions::permits;
 use crate::cpu::connections::resp::Moment;
 use crate::cpu::connections::resp::gates::Stall;
 use crate::cpu::connections::resp::plain::{Form, Plain};
@@ -46,9 +48,12 @@ impl Handler<'_> {
             && env.facts.settings.node().cache.is_empty()
     }
 
-    /// Queues or submits a plain command. Returns `None`, without effect, if its plan is not a list of parts.
+    /// Queues or submits a plain command. Returns `None`, without effect, if it is denied or its plan is not a list of parts.
     #[inline]
     pub(super) fn handle_plain(&mut self, row: &'static CommandRow, args: Args<'_>) -> Option<Result<(), Stall>> {
+        if !permits(&self.front.env, &mut self.front.conns, self.conn, (row, args), &mut self.scratch.parts) {
+            return None;
+        }
         let (env, resp) = (&self.front.env, self.front.conns.table.client(self.conn));
         let is_queued = resp.transaction.is_open();
         resp.session.record_forwarded(row.id.filter(|_| !is_queued));
@@ -118,9 +123,13 @@ impl Handler<'_> {
         if args.len() > 2 && self.shard.own_group(slot_of(&args[1]), b"").is_none() {
             return;
         }
-        while batch.try_add((&self.front.env, &*self.shard), (row, args, len), parts).is_some()
-            && batch.parts.len() < BATCH_PARTS
-        {
+        while batch.try_add((&self.front.env, &*self.shard), (row, args, len), parts).is_some() {
+            if !permits(&self.front.env, &mut self.front.conns, self.conn, (row, args), parts) {
+                batch.reads.pop();
+                return;
+            } else if batch.parts.len() >= BATCH_PARTS {
+                return;
+            }
             input = &input[len..];
             let Some(next) = parser.peek(input, ranges) else { return };
             (len, args) = next;
