@@ -9,6 +9,10 @@ use crate::protocol::entry::Entry;
 use super::Engine;
 
 impl Engine {
+    pub(crate) fn has_delayed_notice(&self) -> bool {
+        self.shared.notices.has_delayed()
+    }
+
     /// Whether a snapshot is in the middle of a large value.
     pub(crate) fn is_receiving_value(&self) -> bool {
         self.groups.iter().filter_map(Group::installing).any(|replica| replica.state.keys().incoming_key().is_some())

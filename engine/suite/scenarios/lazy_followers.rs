@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_engine::config::Config;
-use quorate_engine::ids::NodeId;
+use quorate_engine::ids::{GroupId, NodeId};
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::message::Message;
 use quorate_engine::output::{Event, Output};
@@ -89,6 +89,40 @@ fn in_a_long_stream_the_next_write_replaces_the_commit_notice() {
     assert!(notices <= 2, "at most two timed rounds, but {notices} notices");
     cluster.run_for(22);
     assert_eq!(cluster.peek(B, &keys[9]), b"199");
+}
+
+/// Writes a key once a millisecond.
+fn write_for(cluster: &mut Cluster, key: &[u8], milliseconds: u32) {
+    for _ in 0..milliseconds {
+        cluster.run_for(1);
+        cluster.write(key, b"v");
+    }
+}
+
+#[test]
+fn a_delayed_commit_notice_leaves_early_for_a_new_reader() {
+    let (mut cluster, keys) = start((3, 2), 64, config());
+    write_for(&mut cluster, &keys[0], 120);
+    cluster.write(&keys[1], b"last");
+    let now = cluster.now();
+    assert_eq!(cluster.engine_mut(A).catch_up_reader(now, B).unwrap().count(), 0);
+    cluster.run_for(4);
+    assert_eq!(cluster.peek(B, &keys[1]), b"last");
+}
+
+#[test]
+fn a_long_stream_does_not_delay_the_first_commit_notice_after_a_takeover() {
+    let (mut cluster, keys) = start((3, 2), 64, config());
+    let group = (0..64).map(GroupId).find(|group| cluster.record(*group).active().leader == C).unwrap();
+    write_for(&mut cluster, &keys[0], 120);
+    let before = cluster.status(A, group).last;
+    cluster.take_over(group, A);
+    assert!((0..500).any(|_| {
+        write_for(&mut cluster, &keys[0], 1);
+        cluster.status(A, group).commit > before
+    }));
+    write_for(&mut cluster, &keys[0], 3);
+    assert!(cluster.status(B, group).applied > before);
 }
 
 #[test]

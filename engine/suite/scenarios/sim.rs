@@ -9,6 +9,7 @@ const RARE_POINTS: &[(&str, &[&str])] = &[
     ("a cutover ended without any fault", &["cutovers", "no faults"]),
     ("a read was confirmed by a round", &["distances", "strings", "!local reads", "!quorums", "!consensus"]),
     ("a leader moved because of a cut link", &["partial partitions", "!consensus"]),
+    ("a stream of commits delayed a notice", &["many groups", "sparse"]),
     ("an actor was retired", &["version vectors", "crashes"]),
     ("a node started during a checkpoint", &["tiny log files"]),
     ("a reader of events was reset", &["delay buffers", "consensus"]),
@@ -48,6 +49,12 @@ fn real_consensus_finalizes_an_upgrade_under_faults() {
     search(&["upgrade", "consensus"], &mut ["an upgrade was finalized under faults"].into(), |missing| {
         missing.is_empty()
     });
+}
+
+#[test]
+fn many_groups_delay_their_commit_notices_at_the_daemons_defaults() {
+    let features = ["many groups", "sparse", "takeovers", "resending", "!batch intervals", "!upgrade"];
+    search(&features, &mut ["a stream of commits delayed a notice"].into(), |missing| missing.is_empty());
 }
 
 #[test]

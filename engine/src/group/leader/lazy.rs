@@ -7,6 +7,7 @@
 //! # Source
 //! `docs/replication.md`, "Lazy followers".
 
+use super::Status;
 use crate::base::ids::{LogIndex, NodeId};
 use crate::base::time::{Instant, earlier};
 use crate::group::divergence::Dispute;
@@ -29,6 +30,8 @@ pub(in crate::group) struct Backlog {
     ranked_through: LogIndex,
     /// Whether the commit notice is due for the followers that do not get it with the batch.
     wants_notice: bool,
+    /// The urgency of that notice in the last turn.
+    urgency: Option<Urgency>,
 }
 
 #[derive(Clone, Copy, Debug, Default, Hash, PartialEq, Eq)]
@@ -147,7 +150,9 @@ impl Leading<'_> {
             }
             if peer.sent_commit < commit {
                 owes_notice |= is_batched;
-                let own = if may_wait { Urgency::Low } else { Urgency::Normal };
+                // A deposed leader answers its last writes once it knows that this epoch has committed.
+                let knows_epoch = matches!(self.leader.status, Status::Serving { view } if view <= peer.sent_commit);
+                let own = if may_wait && knows_epoch { Urgency::Low } else { Urgency::Normal };
                 urgency = urgency.max((!is_batched).then_some(own));
             }
         }
@@ -161,6 +166,11 @@ impl Leading<'_> {
         if (held_after.is_some() || owes_notice) && self.leader.backlog.stage == Stage::Idle {
             self.leader.backlog.stage = Stage::Queued;
             shared.fanout.add(position);
+        }
+        if core::mem::replace(&mut self.leader.backlog.urgency, urgency) < urgency
+            && let Some(due) = &mut self.leader.notice_due
+        {
+            *due = shared.notices.schedule(now, Urgency::Normal).min(*due);
         }
         urgency
     }

@@ -21,7 +21,7 @@ const STREAM_FACTOR_MIN: u64 = 1_000;
 const GAP_FACTOR_MAX: u64 = 100;
 
 /// How soon a follower needs a notice.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Hash, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Urgency {
     /// No reader, subscriber or request is known to depend on it.
     Low,
@@ -66,6 +66,12 @@ impl Notices {
     #[inline]
     pub(crate) fn is_paced(&self) -> bool {
         self.batch_at.is_some()
+    }
+
+    /// Whether a stream of commits has ever delayed a notice.
+    #[cfg(feature = "testing")]
+    pub(crate) fn has_delayed(&self) -> bool {
+        self.slow_batch_at > Instant(0)
     }
 
     /// Returns when to announce an index that has just been committed.

@@ -38,6 +38,7 @@ const SINGLE_POINTS: &[&str] = &[
     super::workloads::sketches::WRITTEN,
     "a follower reported its subscribers",
     "a late acknowledgement was hedged",
+    "a stream of commits delayed a notice",
     "a script was suspended",
     super::workloads::read_through::LOADED,
     super::workloads::read_through::FAILED,

@@ -215,6 +215,9 @@ impl Sim {
     fn note_engine(&mut self, id: NodeId) {
         let Some(engine) = self.nodes[&id].engine() else { return };
         let (has_hedged, has_suspended) = (engine.hedge_count() > 0, engine.has_suspended_request());
+        if engine.has_delayed_notice() {
+            self.note("a stream of commits delayed a notice");
+        }
         if has_hedged {
             self.note("a late acknowledgement was hedged");
         }

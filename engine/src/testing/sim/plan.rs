@@ -187,6 +187,7 @@ impl Plan {
             (Feature::Eviction, Plan::add_eviction),
             (Feature::ReadThrough, |plan, _| plan.add_read_through()),
             (Feature::EvictedCopies, Plan::evict_copies),
+            (Feature::ManyGroups, Plan::add_groups),
             // The final reads of all keys run alone and have a time limit.
             (Feature::FixedLeaders, |plan, _| plan.keys = plan.keys.min(6)),
         ];
@@ -337,6 +338,13 @@ impl Plan {
         self.config.value_bytes_max = 4 << 10;
         self.config.log_bytes = self.config.segment_bytes * rng.usize(256..=384);
         self.require_memory(1 << 17);
+    }
+
+    /// Adds groups, and room for their logs. Their commit notices have the daemon's timing.
+    fn add_groups(&mut self, rng: &mut Rng) {
+        self.partitions = rng.u32(16..=20);
+        self.config.log_bytes *= 5;
+        self.config.commit_notice = Config::default().commit_notice;
     }
 
     fn add_scrub(&mut self, rng: &mut Rng) {

@@ -141,6 +141,8 @@ features! {
     FullNodes "full nodes" Percent(20), excludes [Collections, Machines];
     /// Their checkpoints take most of a run.
     TinyLogFiles "tiny log files" IfLight(25), needs [Wal];
+    /// Enough groups that their commit notices leave together.
+    ManyGroups "many groups" IfLight(15), needs [LazyFollowers], excludes [Moves, LeaseRaces, TinyLogFiles];
 }
 
 struct Row {
