@@ -27,6 +27,7 @@
 //! silent, or something has changed: while nothing does, core nodes wake as rarely as that allows. When the process that led is known to
 //! be over, the next rounds are short. While many groups change at once, all other timeouts are longer (`backoff`).
 //! They also grow with the measured round trip, and a leader with a cut link is replaced (`network`).
+//! While nothing changes, heartbeats stand in for most rounds (`rest`).
 //!
 //! # Bounds
 //! The log is compacted into a snapshot every 1,024 entries. Undecided entries are bounded by the distinct requests of
@@ -50,6 +51,7 @@ mod era;
 mod leading;
 mod network;
 mod requests;
+mod rest;
 mod restoration;
 mod standing;
 mod voting;
@@ -68,6 +70,7 @@ use self::leading::Leadership;
 #[cfg(feature = "testing")]
 pub(crate) use self::leading::observe;
 use self::network::Network;
+use self::rest::Rest;
 pub use self::restoration::{NotRestored, Place, Prospect, Restoration, Standing, known};
 use self::voting::Candidates;
 pub use self::words::{CoreInput, CoreOutput};
@@ -116,6 +119,7 @@ pub struct Core<S: EraStore> {
     next_round: Instant,
     /// Remaining short rounds after the leader's exit.
     short_rounds: u32,
+    rest: Rest,
     /// When it looked last at who is silent and, if it leads, at what is to be done.
     looked_at: Instant,
     /// Whether something has changed since.
@@ -217,6 +221,7 @@ impl<S: EraStore> Core<S> {
             round_began: now,
             next_round: now.saturating_add(*round),
             short_rounds: 0,
+            rest: Rest::default(),
             looked_at: now,
             needs_planning: false,
             wall: WallClock { ahead_ms: 0 },
@@ -240,6 +245,7 @@ impl<S: EraStore> Core<S> {
         if self.role.has_left() {
             return;
         }
+        self.record_activity(&input);
         match input {
             CoreInput::Message { from, era, message } if era == self.era.id() && self.is_acceptable(from, &message) => {
                 self.consensus.handle(*message);
@@ -325,7 +331,7 @@ impl<S: EraStore> Core<S> {
             self.detector.stood_still(now);
         }
         if now >= self.next_round {
-            let round = nanos(self.settings.round);
+            let (round, late) = (nanos(self.settings.round), now.since(self.next_round));
             let is_short = self.short_rounds > 0;
             if is_short {
                 self.short_rounds -= 1;
@@ -337,11 +343,10 @@ impl<S: EraStore> Core<S> {
             self.round_began = now;
             // Skip the rounds missed during a pause, in which no peer could be heard.
             if is_short {
+                self.rest = Rest::default();
                 self.try_end_round(now, Duration::ZERO);
             } else if self.consensus.may_end_round(now) {
-                // A round that begins late must still leave time for the replies of healthy nodes.
-                let length_min = self.settings.round * self.backoff.factor(now) - self.settings.round / 2;
-                self.try_end_round(now, length_min);
+                self.end_round_or_rest(now, late);
             }
             self.replace_cut_leader(now);
             self.note_learners();
@@ -352,9 +357,10 @@ impl<S: EraStore> Core<S> {
             self.begin_activations(now);
         }
         self.advance(now);
-        (self.looked_at, self.needs_planning) = (now, false);
-        self.plan_groups(now);
-        self.advance(now);
+        self.looked_at = now;
+        if self.plan_groups(now) {
+            self.advance(now);
+        }
     }
 
     /// Returns the balancer, for its progress.

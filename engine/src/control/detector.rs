@@ -150,12 +150,10 @@ impl Detector {
         let mut without_quorum = without_quorum.clone();
         without_quorum.cold_sort();
         let has_changed = was_silent || heard.without_quorum != without_quorum || heard.silent != *silent;
-        let before = core::mem::take(&mut heard.turns);
-        let seen = |(cpu, count): (usize, &u64)| match before.get(cpu) {
-            Some((known, at)) if known == count => (*count, *at),
-            Some(_) | None => (*count, now),
-        };
-        heard.turns = turns.iter().enumerate().map(seen).collect();
+        heard.turns.resize(turns.len(), (0, now));
+        for (known, count) in heard.turns.iter_mut().zip(turns).filter(|(known, count)| known.0 != **count) {
+            *known = (*count, now);
+        }
         (heard.at, heard.last_beat, heard.gone_at) = (now, Some(now), None);
         heard.set_timeout(self.suspicion.saturating_mul(self.backoff), now);
         // During a back-off the heartbeat may have waited in a queue.

@@ -65,6 +65,11 @@ impl Network {
         self.held_until.extend(cuts.iter().map(|ends| (*ends, now.saturating_add(HOLD))));
     }
 
+    /// Whether a link is cut, even if that does not count yet.
+    pub(super) fn has_cuts(&self) -> bool {
+        !self.cut_since.is_empty()
+    }
+
     /// Returns what counts now. A link to a node that is down is not cut.
     pub(super) fn reach(&self, state: &State, now: Instant) -> Reach {
         let is_live = |ends: &Ends| [ends.0, ends.1].iter().all(|node| state.live_incarnation(*node).is_some());

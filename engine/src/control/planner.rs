@@ -185,6 +185,24 @@ impl Planner {
         self.asked.insert(group, (from, ask));
     }
 
+    pub(super) fn has_requests(&self) -> bool {
+        !self.asked.is_empty()
+    }
+
+    /// Whether every group is as it should be, so that the passing of time alone leads to no change.
+    pub(super) fn is_settled(&self, state: &State, detector: &Detector) -> bool {
+        let (write_quorum, off) = (state.quorum_config().write_quorum(), BTreeMap::new());
+        let is_settled = |record: &Record| {
+            let active = record.active();
+            record.pending().is_none()
+                && active.write_quorum == write_quorum
+                && state.preferred_leader(active.group).is_none()
+                && active.members.iter().all(|member| state.nodes_of(active.group).contains(&member.node))
+                && active.leader_replica().is_some_and(|leader| !detector.is_unable(leader, active.group, &off))
+        };
+        state.is_formed() && state.off().is_empty() && !self.network.has_cuts() && state.groups().all(is_settled)
+    }
+
     /// Returns what shall change, by what is known now.
     ///
     /// Cost: O(groups × members).

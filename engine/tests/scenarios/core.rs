@@ -107,6 +107,32 @@ fn in_steady_state_core_nodes_wake_once_a_round_and_all_at_one_time() {
 }
 
 #[test]
+fn in_steady_state_heartbeats_replace_most_election_messages() {
+    let mut stage = settled(3, 3);
+    let sent = |stage: &Stage| stage.nodes.values().map(|node| node.message_count).sum::<u64>();
+    stage.run_for(1_000);
+    let before = sent(&stage);
+    stage.run_for(10_000);
+    // Once a second, each follower exchanges a request and a reply with both peers.
+    let count = sent(&stage) - before;
+    assert!((72..=88).contains(&count), "{count} messages in 250 rounds");
+}
+
+#[test]
+fn a_leader_that_falls_silent_while_elections_rest_is_replaced_within_the_suspicion_time() {
+    for offset_ms in (0..1_000).step_by(29) {
+        let mut stage = settled(3, 3);
+        stage.run_for(1_000 + offset_ms);
+        assert!(stage.cores().all(|core| core.is_resting()));
+        let leader = stage.leader().expect("settled");
+        let others: Vec<NodeId> = [A, B, C].into_iter().filter(|node| *node != leader).collect();
+        stage.isolate(leader);
+        stage.run_for(SUSPICION_MS);
+        assert!(others.iter().any(|node| stage.core(*node).is_leader()), "after {offset_ms} ms");
+    }
+}
+
+#[test]
 fn the_groups_of_a_silent_node_are_taken_over() {
     let mut stage = settled(3, 4);
     assert_eq!(state(&stage, A).group(GroupId(3)).expect("formed").active().leader, D);

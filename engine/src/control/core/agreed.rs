@@ -1,5 +1,7 @@
 //! Applies decided entries and announces their effects to the nodes (K1).
 
+use omnipaxos::messages::Message;
+
 use super::consensus::Decided;
 use super::leading::Proposal;
 use super::{Core, CoreOutput, Entry, EraStore, Image, Role};
@@ -30,6 +32,9 @@ impl<S: EraStore> Core<S> {
         let mut messages = Vec::new();
         self.consensus.take_messages(&mut messages);
         for message in messages {
+            if matches!(message, Message::SequencePaxos(_)) {
+                self.rest.interrupt();
+            }
             // The receiver id may come from an invalid message, so drop anything not addressed to a peer.
             let to = u16::try_from(message.get_receiver()).map(NodeId).ok().filter(|to| self.is_peer(*to));
             if let Some(to) = to {
@@ -120,7 +125,7 @@ impl<S: EraStore> Core<S> {
     fn install(&mut self, applied: usize, image: Image, now: Instant) {
         let Image::State(state) = image else { panic!("K3: the log begins with the birth, not with {image:?}") };
         let before = self.state.replace(*state);
-        self.applied = applied;
+        (self.applied, self.needs_planning) = (applied, true);
         let state = self.state.as_ref().expect("it was put there");
         state.runs().for_each(|replica| self.detector.expect(replica, now));
         let version = |state: &State, group| state.group(group).map(|record| record.version());

@@ -63,6 +63,7 @@ impl<S: Storage<Entry>> Consensus<S> {
             heard: FlatSet::new(),
             election_round: 0,
             replied: FlatSet::new(),
+            has_dissent: false,
             withholds_promise: false,
         }))
     }
@@ -83,6 +84,7 @@ impl<S: Storage<Entry>> Consensus<S> {
                 && reply.round == paxos.election_round
             {
                 paxos.replied.insert(*from);
+                paxos.has_dissent |= !reply.happy || reply.leader != paxos.node.get_promise();
             }
             paxos.node.handle_incoming(message);
         }
@@ -128,6 +130,12 @@ impl<S: Storage<Entry>> Consensus<S> {
             paxos.replied.contains(&leader)
         };
         u16::try_from(leader).ok().filter(|_| !is_confirmed).map(NodeId)
+    }
+
+    /// Whether all other core nodes have confirmed the leader in this round of the election.
+    pub(super) fn is_unanimous(&self) -> bool {
+        let Self::Paxos(paxos) = self else { return false };
+        paxos.replied.len() + 1 == paxos.node_count && !paxos.has_dissent && paxos.leader().is_some()
     }
 
     /// Tries to replace the leader, even one that has a majority.
@@ -235,6 +243,8 @@ pub(super) struct Paxos<S: Storage<Entry>> {
     /// The number of the current round of the election, and the peers that have replied in it.
     election_round: u32,
     replied: FlatSet<u64>,
+    /// Whether one of them follows another leader, or doubts this one.
+    has_dissent: bool,
     /// Whether a promise among the next outgoing messages is a needless repetition.
     withholds_promise: bool,
 }
@@ -248,6 +258,7 @@ impl<S: Storage<Entry>> Paxos<S> {
     fn end_round(&mut self) {
         self.node.tick();
         self.replied.clear();
+        self.has_dissent = false;
         self.leaderless_rounds += 1;
         let is_leaderless = self.leader().is_none();
         if is_leaderless && self.leaderless_rounds < LEADERLESS_ROUNDS {

@@ -16,6 +16,8 @@ use crate::util::flat::FlatMap;
 pub(super) struct Leadership {
     pub(super) round: u32,
     pub(super) planner: Planner,
+    /// Whether the last plan was empty, and the next will be too unless one of its inputs changes.
+    is_settled: bool,
     /// What lies undecided in its log (K2).
     pub(super) proposed: BTreeSet<Proposal>,
     /// Promotion requests, batched until the round ends. Each proposal costs a commit of the core, and clients notice
@@ -63,7 +65,8 @@ impl<S: EraStore> Core<S> {
         self.balancer.restart();
         let (proposed, learners, activations) = (BTreeSet::new(), FlatMap::new(), FlatMap::new());
         let (gathers_until, reads) = Default::default();
-        let leadership = Leadership { round, planner, proposed, learners, activations, gathers_until, reads };
+        let leadership =
+            Leadership { round, planner, is_settled: false, proposed, learners, activations, gathers_until, reads };
         self.role = Role::Leader(Box::new(leadership));
         self.inform_planner();
         if let Some(state) = &self.state {
@@ -91,23 +94,31 @@ impl<S: EraStore> Core<S> {
         }
     }
 
-    /// Proposes what the planner wants changed, if this core node leads.
-    pub(super) fn plan_groups(&mut self, now: Instant) {
-        if !self.hears_majority(now) {
-            return;
+    /// Proposes what the planner wants changed, if this core node leads. Returns whether it has planned.
+    pub(super) fn plan_groups(&mut self, now: Instant) -> bool {
+        let (has_changed, hears_majority) = (core::mem::take(&mut self.needs_planning), self.hears_majority(now));
+        let (Role::Leader(leadership), Some(state)) = (&mut self.role, &self.state) else { return false };
+        let Leadership { planner, proposed, is_settled, .. } = &mut **leadership;
+        *is_settled &= !has_changed && !planner.has_requests();
+        if !hears_majority {
+            return false;
         }
-        let (Role::Leader(leadership), Some(state)) = (&mut self.role, &self.state) else { return };
-        let Leadership { planner, proposed, .. } = &mut **leadership;
         let observed = observe(state, &self.detector, now);
+        if *is_settled && observed.is_none() {
+            debug_assert!(planner.is_settled(state, &self.detector), "a change has not set `needs_planning`");
+            return false;
+        }
         if let Some(observed) = observed.filter(|_| proposed.insert(Proposal::Observation)) {
             self.consensus.propose(self.wall.stamp(now, observed));
         }
         let is_proposed = |planned: &Planned| proposed.contains(&Proposal::Change(planned.group, planned.version));
         let plan = planner.plan_except(state, &self.detector, now, is_proposed);
         proposed.extend(plan.iter().map(|planned| Proposal::Change(planned.group, planned.version)));
+        *is_settled = proposed.is_empty() && planner.is_settled(state, &self.detector);
         if !plan.is_empty() {
             self.consensus.propose(self.wall.stamp(now, Command::Change(plan)));
         }
+        true
     }
 
     /// Whether this node hears from a majority of the core, itself included. After a partition, a node can become
@@ -123,10 +134,8 @@ impl<S: EraStore> Core<S> {
 /// Returns what has changed about who is down, and whose clock is off, if anything.
 pub(crate) fn observe(state: &State, detector: &Detector, now: Instant) -> Option<Command> {
     let is_down = |replica: &ReplicaId| state.down().contains(replica);
-    let (suspected, well): (Vec<ReplicaId>, Vec<ReplicaId>) =
-        state.runs().partition(|replica| detector.is_suspected(*replica, now));
-    let down: Vec<ReplicaId> = suspected.into_iter().filter(|replica| !is_down(replica)).collect();
-    let back: Vec<ReplicaId> = well.into_iter().filter(is_down).collect();
+    let changed = state.runs().filter(|replica| detector.is_suspected(*replica, now) != is_down(replica));
+    let (back, down): (Vec<ReplicaId>, Vec<ReplicaId>) = changed.partition(is_down);
     let clocks = detector.clocks_off(now);
     // Of one that is not heard, nothing is known about its clock.
     let right =

@@ -547,3 +547,20 @@ fn a_candidate_that_names_itself_gets_a_new_epoch_once() {
 }
 
 mod network;
+
+#[test]
+fn groups_are_settled_only_while_no_change_can_become_due() {
+    let is_settled = |stage: &Stage| stage.planner.is_settled(&stage.state, &stage.detector);
+    let mut stage = Stage::new();
+    assert!(is_settled(&stage) && stage.pass(60_000, &[1, 2, 3]).is_none());
+    stage.hear(1, vec![G]);
+    assert!(!is_settled(&stage), "the leader has no quorum");
+    stage.plan().expect("a takeover");
+    stage.hear(1, Vec::new());
+    assert!(!is_settled(&stage), "the takeover can become late");
+    stage.activate();
+    assert!(is_settled(&stage));
+    stage.start(4);
+    stage.place(&[2, 3, 4]);
+    assert!(!is_settled(&stage), "a member is to leave");
+}

@@ -117,6 +117,8 @@ pub(crate) struct Node {
     alarm_at: u64,
     /// The times at which it woke.
     pub(crate) alarms: Vec<u64>,
+    /// The log and election messages that it has sent.
+    pub(crate) message_count: u64,
 }
 
 impl Stage {

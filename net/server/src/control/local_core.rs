@@ -106,7 +106,12 @@ impl LocalCore {
                 return self.drive(env, net, |core| core.handle_resumption(env.now, saved));
             }
             ToCore::Register { nonce, is_cache, .. } => CoreInput::Register { node, nonce, is_cache },
-            ToCore::Heartbeat(heartbeat) => CoreInput::Heartbeat(heartbeat),
+            ToCore::Heartbeat(heartbeat) => {
+                return self.drive(env, net, |core| {
+                    core.align_round(node, env.now);
+                    core.handle(env.now, CoreInput::Heartbeat(heartbeat));
+                });
+            }
             ToCore::Ask { from, group, ask } => CoreInput::Ask { from, group, ask },
             ToCore::Operate { from, number, operation } => CoreInput::Operate { from, number, operation },
             ToCore::Consensus { era, message } => CoreInput::Message { from: node, era, message },

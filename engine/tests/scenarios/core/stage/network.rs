@@ -84,6 +84,7 @@ impl Stage {
     }
 
     pub(super) fn send(&mut self, from: NodeId, to: NodeId, payload: Payload) {
+        self.node_mut(from).message_count += u64::from(matches!(payload, Payload::Input(CoreInput::Message { .. })));
         let (link, is_up) = self.links.get(&ends(from, to)).copied().unwrap_or_default();
         if from != to && !is_up {
             return;
