@@ -3,26 +3,41 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_engine::control::long_turns::ThreadState;
 
 /// The file stays open, so that it can be read when the process has run out of descriptors.
 #[derive(Debug, Default)]
-pub(crate) struct ThreadStatus(OnceLock<File>);
+pub(crate) struct ThreadStatus {
+    file: OnceLock<File>,
+    /// Relaxed: it only decides whether the file is worth reading.
+    is_idle: AtomicBool,
+}
 
 impl ThreadStatus {
     /// Makes it report on the calling thread.
     pub(crate) fn attach(&self) {
         match File::open("/proc/thread-self/stat") {
-            Ok(file) => drop(self.0.set(file)),
+            Ok(file) => drop(self.file.set(file)),
             Err(error) => tracing::debug!(%error, "cannot read /proc, so a long command may look like a stalled CPU"),
         }
+    }
+
+    /// Records whether the thread is about to sleep, or has work.
+    #[inline]
+    pub(crate) fn set_idle(&self, is_idle: bool) {
+        self.is_idle.store(is_idle, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
+        self.is_idle.load(Ordering::Relaxed)
     }
 
     /// Returns `None` if the system does not tell. Cost: one system call, and nothing for the thread.
     pub(crate) fn read(&self) -> Option<ThreadState> {
         let mut line = [0; 512];
-        let len = self.0.get()?.read_at(&mut line, 0).ok()?;
+        let len = self.file.get()?.read_at(&mut line, 0).ok()?;
         parse(&line[..len])
     }
 }

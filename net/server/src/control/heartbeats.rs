@@ -20,6 +20,10 @@ use crate::context::Counters;
 use crate::io::clock;
 
 const REPORT_LOAD_EVERY: Duration = Duration::from_secs(1);
+/// How often a core node reads the clock of each node: four times in each window over which rates are compared.
+const READ_CLOCKS_EVERY: Duration = Duration::from_millis(500);
+/// How much sooner a heartbeat may leave, to go with an election round.
+const EARLY_MAX: Duration = Duration::from_millis(10);
 
 #[derive(Default)]
 pub(super) struct Heartbeats {
@@ -37,8 +41,9 @@ impl Heartbeats {
 
     /// Aligns the next heartbeat with imminent core traffic, so that peers wake once for both.
     pub(super) fn wake_at(&self, env: &Env, core: &LocalCore) -> Instant {
-        let latest = self.send_at.saturating_add(env.facts.settings.replication().suspicion / 15);
-        core.voter().map(Core::next_round).filter(|at| (self.send_at..=latest).contains(at)).unwrap_or(self.send_at)
+        let slack = env.facts.settings.replication().suspicion / 15;
+        let is_near = |at: &Instant| at.since(self.send_at) <= slack && self.send_at.since(*at) <= slack.min(EARLY_MAX);
+        core.voter().map(Core::next_round).filter(is_near).unwrap_or(self.send_at)
     }
 
     /// Returns when to look for long turns, if no heartbeat is due before.
@@ -65,13 +70,11 @@ impl Heartbeats {
             self.silent = silent.unwrap_or_default();
             let (without_quorum, silent) = (declined.into_iter().collect(), self.silent.clone());
             let heartbeat = Heartbeat { from, turns, without_quorum, silent, clock_ns: clock::now().0 };
-            // An idle CPU must show progress in the next heartbeat.
-            exchange.wake_cpus();
             core.submit(env, net, ToCore::Heartbeat(heartbeat));
         }
         if core.voter().is_some() && env.shared.feature_version() >= FeatureVersion::V3 {
             let now = clock::now();
-            net.ping(now, |peer| peer.replica.is_some());
+            net.ping(now, READ_CLOCKS_EVERY, |peer| peer.replica.is_some());
             core.record_pong(own, [now.0; 2]);
         }
         true

@@ -12,6 +12,8 @@ use crate::context::memory::unreclaimable_bytes;
 
 /// A report is withdrawn after so many of this node's intervals without a new one, so that a dead node blocks no write.
 const SILENT_INTERVALS_MAX: u32 = 6;
+/// How often the resident size is read while it has no limit and the size of the data is unchanged.
+const IDLE_SAMPLE_EVERY: Duration = Duration::from_secs(1);
 /// What a process may take beside its data and its log before it compacts.
 const PROCESS_BYTES: u64 = 48 << 20;
 /// The least change of the waste that is worth another round.
@@ -27,6 +29,8 @@ pub(super) struct MemoryWatch {
     /// Intervals since the last report of each other node.
     silent: FlatMap<NodeId, u32>,
     round: Round,
+    /// The time of the last sample, and the counted bytes then.
+    sampled: (Instant, u64),
 }
 
 /// The round of compaction that was requested last.
@@ -56,7 +60,7 @@ impl Round {
 impl MemoryWatch {
     pub(super) fn new(env: &Env) -> Self {
         let gauge = env.facts.settings.resident_bytes_max().map(Gauge::new);
-        Self { gauge, is_full: false, silent: FlatMap::new(), round: Round::none(env.now) }
+        Self { gauge, is_full: false, silent: FlatMap::new(), round: Round::none(env.now), sampled: (env.now, 0) }
     }
 
     pub(super) fn handle_report(&mut self, env: &Env, from: NodeId, pressure: Pressure) {
@@ -70,7 +74,12 @@ impl MemoryWatch {
         self.silent.values_mut().for_each(|intervals| *intervals += 1);
         let gone = self.silent.extract_if(|peer, silent| *silent > SILENT_INTERVALS_MAX || !is_connected(*peer));
         gone.for_each(|(peer, _)| view.record(peer, None));
-        let (resident, used) = (unreclaimable_bytes()?, env.shared.sum(|counters| &counters.used_bytes));
+        let used = env.shared.sum(|counters| &counters.used_bytes);
+        if self.gauge.is_none() && used == self.sampled.1 && env.now.since(self.sampled.0) < IDLE_SAMPLE_EVERY {
+            return None;
+        }
+        self.sampled = (env.now, used);
+        let resident = unreclaimable_bytes()?;
         let pressure = self.gauge.as_mut().map(|gauge| gauge.sample(resident, used));
         self.review_waste(env, resident, used);
         let is_full = pressure?.room_bytes == 0;

@@ -251,7 +251,8 @@ pub(super) fn rules_of(state: &State) -> Vec<(String, String)> {
 }
 
 pub(super) fn encode(message: &impl Serialize) -> Vec<u8> {
-    let mut frame = Vec::new();
+    // Enough for a heartbeat.
+    let mut frame = Vec::with_capacity(256);
     Control { json: &crate::json::to_string(message) }.encode(&mut frame);
     frame
 }

@@ -33,8 +33,6 @@ use crate::io::transport::{Close, ConnId, Outbox, PeerAddr};
 
 const REDIAL_EVERY: Duration = Duration::from_millis(50);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often a core node reads the clock of each node.
-const PING_EVERY: Duration = Duration::from_millis(250);
 /// Every node, and some earlier incarnations and applicants.
 pub(crate) const INBOUND_MAX: usize = quorate_engine::control::roster::NODES_MAX + 256;
 
@@ -331,10 +329,10 @@ impl Network {
         index.into_iter().for_each(|index| self.peer(index).replica = Some(replica));
     }
 
-    /// Pings the selected peers whose clocks are due to be read.
-    pub(super) fn ping(&mut self, now: Instant, is_selected: impl Fn(&Peer) -> bool) {
+    /// Pings the selected peers that have had no ping for `interval`.
+    pub(super) fn ping(&mut self, now: Instant, interval: Duration, is_selected: impl Fn(&Peer) -> bool) {
         for inbound in &mut self.inbound {
-            if is_selected(&inbound.peer) && now.since(inbound.pinged_at) >= PING_EVERY {
+            if is_selected(&inbound.peer) && now.since(inbound.pinged_at) >= interval {
                 inbound.pinged_at = now;
                 send(&mut self.outbox, inbound.conn, &encode(&FromCore::Ping { sent_ns: now.0 }));
             }

@@ -113,7 +113,7 @@ impl Operations {
     /// Returns the operation that declares this node's state machines or activates a new one, if one is due.
     pub(super) fn take_machine_step(&mut self, env: &Env) -> Option<Operation> {
         let step =
-            env.shared.exchange.machines.read(Clone::clone)?.next_step(env.facts.node, env.facts.engine.machines())?;
+            env.shared.exchange.machines.read(|it| it.next_step(env.facts.node, env.facts.engine.machines()))??;
         self.machine_step.as_ref().is_none_or(|(last, repeat_at)| *last != step || *repeat_at <= env.now).then(|| {
             self.machine_step = Some((step.clone(), env.now.saturating_add(REPEAT_MACHINE_STEP_AFTER)));
             step

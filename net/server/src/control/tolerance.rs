@@ -23,6 +23,10 @@ impl ToleranceFeed {
 
     pub(super) fn publish(&mut self, env: &Env, net: &mut Network, core: &LocalCore, own: Option<ReplicaId>) {
         let Some((core, state)) = core.voter().zip(core.state()) else { return };
+        let was_healthy = self.inputs.as_ref().is_some_and(|(_, health, _)| health.silent.is_empty());
+        if was_healthy && core.is_resting() && core.silent(env.now).is_empty() {
+            return;
+        }
         let era = core.era();
         let votes =
             |node| net.peers().any(|it| it.node == Some(node) && it.store.is_some_and(|it| era.names(node, it.number)));

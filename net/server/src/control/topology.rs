@@ -17,6 +17,9 @@ use crate::context::members::Members;
 use crate::io::clock;
 use crate::io::transport::{AnyTransport, Close, Watchdog, shortest_round_trip};
 
+/// How often round trips are measured while there are no beacons.
+const PING_EVERY: Duration = Duration::from_millis(250);
+
 pub(super) struct TopologyFeed {
     monitor: Monitor,
     watchdog: Watchdog,
@@ -69,12 +72,9 @@ impl TopologyFeed {
                 net.outbox().close(conn, Close::Now);
             }
         }
-        if std::mem::take(&mut self.has_heartbeat) && self.monitor.is_due(env.now) {
+        let goes_with_heartbeat = std::mem::take(&mut self.has_heartbeat) && self.monitor.is_due(env.now);
+        if goes_with_heartbeat || self.monitor.wake_at() <= env.now {
             self.end_interval(env, net, members, transport);
-        } else if self.monitor.wake_at() <= env.now {
-            self.end_interval(env, net, members, transport);
-            // Heartbeats are too rare to wake the CPUs for their watchdogs.
-            env.shared.exchange.wake_cpus();
         }
         if let Some(topology) = self.monitor.take_topology().map(Arc::new) {
             env.shared.network.set_topology(Arc::clone(&topology));
@@ -94,7 +94,7 @@ impl TopologyFeed {
         let (version, now) = (env.shared.feature_version(), clock::now());
         if version < FeatureVersion::V3 {
             // A core that has not formed knows no version, and its elections need the round trip, also through a proxy.
-            net.ping(now, |peer| peer.is_current_build && !peer.is_ignored);
+            net.ping(now, PING_EVERY, |peer| peer.is_current_build && !peer.is_ignored);
         }
         if version < FeatureVersion::V4 {
             return self.monitor.end_interval_without_beacons(now, |node| net.conn_to(node).is_some());

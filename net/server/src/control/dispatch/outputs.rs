@@ -64,7 +64,8 @@ impl Control {
     /// Publishes the core's identity, feature version and users, which nodes must know before they act on its decisions.
     fn publish_state(&mut self) {
         self.core.suspend_if_store_failed(&self.env, &mut self.net);
-        if self.core.voter().map(|core| Founding::of(core.era())).is_some_and(|own| self.advance_founding(own)) {
+        let founding = self.core.voter().filter(|core| !core.is_resting()).map(|core| Founding::of(core.era()));
+        if founding.is_some_and(|own| self.advance_founding(own)) {
             let count = self.net.peers().len();
             (0..count).for_each(|index| check_peer(&self.env, &mut self.net, &self.core, index));
         }
