@@ -41,6 +41,7 @@ use crate::io::random::random_id;
 use crate::io::transport::{
     self, Address, Choice, IoChoice, ListenError, ListenOptions, OpenError, Outbox, Remote, TransportSettings,
 };
+use crate::scheduler;
 use crate::sink;
 use crate::wal::dir::{Found, WalDir};
 use crate::wal::manifest::Manifest;
@@ -227,6 +228,7 @@ impl Node {
         on_loaded: Box<dyn FnOnce(&Self) + '_>,
     ) -> Result<Self, StartError> {
         let settings = control::resolve_settings(settings)?;
+        scheduler::reserve(&settings.node().cpus);
         let birth = if settings.has_joined() && birth == Birth::Create { Birth::Join } else { birth };
         Self::check_founding(&settings)?;
         let facts = Arc::new(Facts::new(settings, clock::now())?.with_machines(machines));
@@ -332,7 +334,7 @@ impl Node {
         let (facts, shared) = (Arc::clone(&self.facts), Arc::clone(&self.shared));
         let nonce = random_id().map_err(StartError::Random)?;
         let (started, has_started) = cold_channel::channel();
-        let thread = std::thread::Builder::new().name("control".to_owned()).spawn(move || {
+        let thread = scheduler::spawn("control", move || {
             let _guard = shared.panic_guard();
             match open_control(facts, Arc::clone(&shared), (birth, saved), nonce, &binder) {
                 Ok((control, transport)) => {
@@ -356,6 +358,12 @@ impl Node {
             open_cpu(cpu, facts, shared, links, bell, &binder)
         })?);
         Ok(())
+    }
+
+    /// Moves the calling thread, and those that it starts later, off the processors of pinned data threads.
+    #[doc(hidden)]
+    pub fn avoid_data_processors(&self) {
+        scheduler::avoid(&self.facts.settings.node().cpus);
     }
 
     /// Lets clients stop this process with `NODE.STOP`, which raises SIGTERM.

@@ -40,6 +40,7 @@ use crate::context::facts::Facts;
 use crate::context::sink_queue::{Job, Page, Refused, RefusedRow, Request, SinkQueue};
 use crate::io::clock;
 use crate::io::random::random_id;
+use crate::scheduler;
 
 use self::redb::Redb;
 pub use self::redb::read_audit;
@@ -151,11 +152,11 @@ pub(crate) fn start(
         DatabaseAddress::Postgres(address) if !read_through.patterns.is_empty() => {
             let database = Postgres::new((**address).clone(), wanted.clone(), tables.clone());
             let loader = Loader::new(facts, Arc::clone(&shared), database.with_read_through(read_through.clone()));
-            Some(std::thread::Builder::new().name(String::from("loader")).spawn(move || loader.run())?)
+            Some(scheduler::spawn("loader", move || loader.run())?)
         }
         _ => None,
     };
-    std::thread::Builder::new().name(String::from("sink")).spawn(move || {
+    scheduler::spawn("sink", move || {
         let _guard = shared.panic_guard();
         // A read-through key can be evicted only once it is written, so clients may be waiting for this thread.
         if loader.is_none() {

@@ -14,6 +14,8 @@ use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio::task::LocalSet;
 
+use crate::scheduler;
+
 const ACCEPT_RETRY: Duration = Duration::from_millis(5);
 
 pub(crate) type LocalBoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
@@ -53,7 +55,7 @@ impl Service {
             Acceptor(tokio::net::TcpListener::from_std(listener)?)
         };
         let (end, ended) = oneshot::channel();
-        let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
+        let thread = scheduler::spawn(name, move || {
             let tasks = LocalSet::new();
             // Requests in flight end with the runtime.
             let _ = tasks.block_on(&runtime, async {

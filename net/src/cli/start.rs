@@ -74,6 +74,7 @@ pub(super) fn run_with(machines: Machines, arguments: &Arguments) -> Result<Exit
         node.accept_stop_requests();
     });
     let node = node.map_err(|error| Failure::new(Exit::Failed, error))?;
+    node.avoid_data_processors();
     announce(&node, &settings);
     let handle = node.handle();
     stop_on_failure(handle.clone()).map_err(|error| Failure::new(Exit::Failed, error))?;

@@ -6,6 +6,7 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::Duration;
 
+use nix::sched::{CpuSet, sched_getaffinity};
 use nix::sys::ptrace;
 use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::Pid;
@@ -239,6 +240,27 @@ fn without_a_quorum_readiness_lists_the_affected_groups() {
     assert!(!lines.is_empty() && lines.iter().all(|line| line.starts_with("group ")), "{}", response.body);
     assert_eq!(get(&cluster.admin(1), "/healthz").status, 200);
     wait_for_servingz(&cluster, 1, 503);
+}
+
+#[test]
+fn other_threads_keep_off_the_processor_of_a_pinned_data_thread() {
+    let processors = |thread: i32| -> Option<Vec<usize>> {
+        let set = sched_getaffinity(Pid::from_raw(thread)).ok()?;
+        Some((0..CpuSet::count()).filter(|it| set.is_set(*it) == Ok(true)).collect())
+    };
+    let all = processors(0).expect("this thread exists");
+    let (pinned, spare) = (&all[..1], if all.len() > 1 { &all[1..] } else { &all[..] });
+    let shape = Shape::one().set("node", "cpus", format!("{pinned:?}")).set_text("node", "durability", "sync");
+    let cluster = Cluster::start(&shape);
+    for name in ["cpu-0", "control", "admin", "wal-0", "purge"] {
+        until(&format!("{name} is on its processors"), || {
+            let mut tasks = fs::read_dir(format!("/proc/{}/task", cluster.node(1).pid())).ok()?.filter_map(Result::ok);
+            let task =
+                tasks.find(|task| fs::read_to_string(task.path().join("comm")).is_ok_and(|it| it.trim() == name))?;
+            let expected = if name == "cpu-0" { pinned } else { spare };
+            (processors(task.file_name().to_str()?.parse().ok()?)? == expected).then_some(())
+        });
+    }
 }
 
 /// Stops one thread with ptrace.

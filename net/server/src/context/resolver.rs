@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 
 use super::cold_channel;
 use crate::config::Endpoint;
+use crate::scheduler;
 
 const REFRESH_AFTER: Duration = Duration::from_millis(500);
 
@@ -67,7 +68,7 @@ impl Resolver {
                 names.lock().entry(host.clone()).or_default().record(&host, found);
             }
         };
-        if let Err(error) = std::thread::Builder::new().name("names".to_owned()).spawn(run) {
+        if let Err(error) = scheduler::spawn("names", run) {
             tracing::error!(%error, "cannot start the thread that resolves host names; restart this node");
         }
         queue

@@ -27,6 +27,7 @@ pub(super) fn open_cpu(
     binder: &Binder,
 ) -> Result<Driver, StartError> {
     if let Some(number) = facts.settings.node().cpus.pinned(usize::from(cpu.0)) {
+        scheduler::reserve(&facts.settings.node().cpus);
         scheduler::pin(number);
     }
     let settings = transport_settings(&facts.settings);

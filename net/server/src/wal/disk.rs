@@ -166,7 +166,7 @@ impl Disk for FileDisk {
         let last_use = File::open(self.path())?;
         fs::remove_file(self.path())?;
         sync_dir(&self.dir)?;
-        drop(std::thread::Builder::new().spawn(move || drop(last_use)));
+        drop(crate::scheduler::spawn("unlink", move || drop(last_use)));
         Ok(())
     }
 }

@@ -11,6 +11,7 @@ use quorate_engine::wal::{Batch, End, Writer};
 use super::disk::FileDisk;
 use crate::context::Shared;
 use crate::context::failure::FailureKind;
+use crate::scheduler;
 
 /// It takes one batch at a time. A failure fails the node, unless the node is stopping.
 pub(crate) struct WriterThread {
@@ -26,7 +27,7 @@ impl WriterThread {
         let (shared, watcher) = (Arc::clone(shared), Arc::clone(shared));
         let mut disk = disk.running(move || !watcher.stop.phase().refuses_work());
         let mut writer = Writer::open(&mut disk, end)?;
-        let thread = std::thread::Builder::new().name(format!("wal-{cpu}")).spawn(move || {
+        let thread = scheduler::spawn(&format!("wal-{cpu}"), move || {
             let _guard = shared.panic_guard();
             let written = to_write.into_iter().try_for_each(|mut batch: Batch| {
                 let has_records = !batch.records().is_empty();
