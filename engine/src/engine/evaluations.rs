@@ -10,6 +10,9 @@ use crate::group::output::{Bottleneck, Refusal};
 use crate::group::{Batch, Guard, Submitted};
 use crate::machine::extension::evaluation::Evaluator;
 
+/// The most keys that a turn loads ahead of its evaluations.
+const PREFETCHED_KEYS_MAX: usize = 128;
+
 impl Engine {
     /// Sets what runs scripts, and the time that one evaluated request may take.
     #[doc(hidden)]
@@ -37,15 +40,22 @@ impl Engine {
     pub(super) fn run_evaluations(&mut self, now: Instant) {
         // The writes that still wait for room ask again.
         self.shared.eviction.ceiling_bytes = None;
-        let mut next = Some(Batch::default());
+        let positions = self.shared.evaluations.groups.iter().filter_map(|group| self.position(*group));
+        self.prefetch_keys(
+            positions.flat_map(|position| self.groups[position].queued_keys()).take(PREFETCHED_KEYS_MAX),
+        );
+        let mut batch = core::mem::take(&mut *self.shared.evaluations.batch);
+        batch.begin_turn();
         for _ in 0..self.shared.evaluations.groups.len() {
-            let Some(mut batch) = next else { return };
             let group = self.shared.evaluations.groups.pop_front();
             if let Some(position) = group.and_then(|group| self.position(group)) {
                 self.run_batch(now, position, &mut batch);
             }
-            next = batch.next();
+            if !batch.end_group() {
+                break;
+            }
         }
+        *self.shared.evaluations.batch = batch;
     }
 
     fn run_batch(&mut self, now: Instant, position: usize, batch: &mut Batch) {

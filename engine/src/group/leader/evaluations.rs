@@ -16,6 +16,7 @@
 //! Queued requests count as waiters, and have as many bytes as the group's uncommitted entries may have. A turn begins no
 //! evaluation after [`TURN_TIME`]. A long request runs in slices: see [`suspension`].
 
+mod buffers;
 mod suspension;
 
 use core::panic::AssertUnwindSafe;
@@ -35,7 +36,7 @@ use crate::machine::answer::Answer;
 use crate::machine::collections::stated_len;
 use crate::machine::collections::waiting::{Attempt, Hints, Holder, is_give_back};
 use crate::machine::command::{Command, Op, items};
-use crate::machine::extension::evaluation::{Draft, Evaluated, Evaluator, Limits, Scope};
+use crate::machine::extension::evaluation::{Draft, Drafts, Evaluated, Evaluator, Limits, Scope};
 use crate::machine::extension::revise_collections;
 use crate::machine::extension::transaction::{self, Verdict};
 use crate::machine::keys::key_clock::KeyClock;
@@ -44,6 +45,7 @@ use crate::protocol::entry::{BODY_BYTES_MAX, EntryKind};
 use crate::storage::replica::{Awaited, Replica, WatchScan};
 use crate::util::id_map::IdMap;
 use crate::util::lazy_box::Empty;
+use buffers::Buffers;
 use suspension::Slicing;
 
 const TURN_TIME: Duration = Duration::from_millis(5);
@@ -67,12 +69,15 @@ pub(crate) struct SharedEvaluations {
     pub(crate) groups: VecDeque<GroupId>,
     /// Each suspended request holds a clone, however it ends.
     permits: Arc<()>,
+    /// Empty between turns, and kept for its memory.
+    pub(crate) batch: AssertUnwindSafe<Batch>,
+    buffers: Buffers,
 }
 
 impl Default for SharedEvaluations {
     fn default() -> Self {
-        let (evaluator, guard, groups, permits) = Default::default();
-        Self { evaluator, guard, time: Duration::from_millis(20), groups, permits }
+        let (evaluator, guard, groups, permits, batch, buffers) = Default::default();
+        Self { evaluator, guard, time: Duration::from_millis(20), groups, permits, batch, buffers }
     }
 }
 
@@ -102,7 +107,7 @@ impl Empty for Evaluations {
         bytes: 0,
         awaited: None,
         is_database_stalled: false,
-        unapplied: Unapplied { scanned: LogIndex(0), barrier: LogIndex(0), by_slot: IdMap::new() },
+        unapplied: Unapplied { scanned: LogIndex(0), barrier: LogIndex(0), newest: None, by_slot: IdMap::new() },
         messages: VecDeque::new(),
     };
 }
@@ -134,13 +139,16 @@ struct Unapplied {
     scanned: LogIndex,
     /// The last that affects all slots.
     barrier: LogIndex,
+    /// Overrides `by_slot`, so that a group with one busy slot needs no table.
+    newest: Option<(Slot, LogIndex)>,
     by_slot: IdMap<Slot, LogIndex>,
 }
 
 impl Unapplied {
     /// Scans the new entries, and brings the drafts up to date or discards them.
-    fn scan(&mut self, replica: &Replica, shared: &Shared, drafts: &mut IdMap<Slot, Draft>) {
+    fn scan(&mut self, replica: &Replica, shared: &Shared, drafts: &mut Drafts) {
         if self.scanned <= replica.applied.index {
+            self.newest = None;
             self.by_slot.clear();
         }
         replica.visit_from(&shared.pool, self.scanned.max(replica.applied.index).next(), |entry| {
@@ -153,24 +161,32 @@ impl Unapplied {
                 self.barrier = entry.id().index;
                 return drafts.clear();
             };
-            self.by_slot.insert(entry.slot(), entry.id().index);
-            if drafts.get_mut(&entry.slot()).is_some_and(|draft| !draft.replay(&replica.state, entry.time(), &command))
-            {
-                drafts.remove(&entry.slot());
+            self.record(entry.slot(), entry.id().index);
+            if drafts.get_mut(entry.slot()).is_some_and(|draft| !draft.replay(&replica.state, entry.time(), &command)) {
+                drafts.remove(entry.slot());
             }
         });
         self.scanned = replica.log.last();
     }
 
+    fn record(&mut self, slot: Slot, index: LogIndex) {
+        if let Some((other, last)) = self.newest.replace((slot, index))
+            && other != slot
+        {
+            self.by_slot.insert(other, last);
+        }
+    }
+
     fn last_of(&self, slot: Slot) -> LogIndex {
-        self.by_slot.get(&slot).copied().unwrap_or_default().max(self.barrier)
+        let newest = self.newest.filter(|(newest, _)| *newest == slot).map(|(_, index)| index);
+        newest.or_else(|| self.by_slot.get(&slot).copied()).unwrap_or_default().max(self.barrier)
     }
 }
 
 /// The state of one group's queue within one turn.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
-    drafts: IdMap<Slot, Draft>,
+    drafts: Drafts,
     /// The result of the first request, while the log has no room for it.
     evaluated: Option<Evaluated>,
     /// By all groups.
@@ -178,9 +194,15 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
-    /// Returns the batch of the next group, if the turn has time for one.
-    pub(crate) fn next(self) -> Option<Self> {
-        (self.spent < TURN_TIME).then(|| Self { spent: self.spent, ..Self::default() })
+    pub(crate) fn begin_turn(&mut self) {
+        self.spent = Duration::ZERO;
+    }
+
+    /// Discards what one group has left. Returns whether the turn has time for another.
+    pub(crate) fn end_group(&mut self) -> bool {
+        self.drafts.clear();
+        self.evaluated = None;
+        self.spent < TURN_TIME
     }
 }
 
@@ -217,6 +239,11 @@ impl Evaluations {
 
     pub(in crate::group) fn first(&self) -> Option<WaiterKey> {
         self.queue.front().map(|queued| queued.key)
+    }
+
+    /// Iterates over the queued requests, first to last.
+    pub(in crate::group) fn requests(&self) -> impl Iterator<Item = (Slot, WaiterKey)> {
+        self.queue.iter().map(|queued| (queued.slot, queued.key))
     }
 
     pub(super) fn oldest_arrival(&self) -> Option<Instant> {
@@ -299,7 +326,8 @@ impl Leading<'_> {
             shared.evaluations.groups.push_back(self.config.group);
         }
         let (deadline, is_read) = (shared.deadline(now), !command.op.is_write());
-        let (is_woken, mut command) = (Hints::of(command).is_woken, request.command.to_vec());
+        let (is_woken, mut command) = (Hints::of(command).is_woken, shared.evaluations.buffers.take());
+        command.extend_from_slice(request.command);
         revise_collections(&mut command, shared.feature_version);
         let (command_len, slicing) = (command.len(), Slicing::default());
         let key = self.admit(shared, Waiter::new(Kind::Queued, token, deadline).with_command(command, level));
@@ -383,11 +411,14 @@ impl Leading<'_> {
             let is_held = !has_begun && self.await_room(shared, now, &waiter.command);
             let step = if is_held { Ok(Step::Wait(None)) } else { self.run(shared, now, &waiter, &mut queued, batch) };
             let (awaited, submitted) = match step {
-                Ok(Step::Done) => continue,
+                Ok(Step::Done) => {
+                    shared.evaluations.buffers.recycle([waiter.command]);
+                    continue;
+                }
                 Ok(Step::Wait(awaited)) => (awaited, Submitted::Taken),
                 Ok(Step::LogFull) => (Some(LogIndex(0)), Submitted::LogFull),
                 Err(refusal) => {
-                    batch.drafts.remove(&queued.slot);
+                    batch.drafts.remove(queued.slot);
                     shared.outputs.reply(waiter.token, Ended::Refused(refusal));
                     continue;
                 }
@@ -445,8 +476,8 @@ impl Leading<'_> {
         {
             return self.submit_now(shared, at, &request, command, &mut queued.scan).map(Step::from);
         }
-        let (partial, began) = (queued.slicing.begin_slice(now, resumed), queued.slicing.began());
-        let draft = batch.drafts.entry(slot).or_insert_with(|| Draft::new(slot));
+        let partial = queued.slicing.begin_slice(now, resumed, &mut shared.evaluations.buffers);
+        let (draft, began) = (batch.drafts.open(slot), queued.slicing.began());
         let evaluated = self.evaluate(shared, began, draft, (&command, partial));
         if evaluated.is_unfinished() {
             self.suspend(shared, &mut queued.slicing, (slot, batch), evaluated);
@@ -457,14 +488,14 @@ impl Leading<'_> {
         let is_empty_claim =
             Hints::of(&command).is_only_copy && matches!(Attempt::of(&evaluated.reply), Attempt::Nothing);
         if evaluated.spoils_draft || is_empty_claim {
-            batch.drafts.remove(&slot);
+            batch.drafts.remove(slot);
         }
         let is_settled = self.last_awaited(slot) <= self.replica.applied.index;
         let is_read = evaluated.is_read() || is_empty_claim;
         let is_long = evaluated.reply.len() > LOGGED_READ_BYTES_MAX.min(shared.settings.value_bytes_max);
         let may_answer = is_read && (is_empty_claim || is_long || !self.needs_receipt(shared, token, &command));
         if may_answer && ((is_settled && self.check_lease(shared, now, since)) || planted::is(bugs::ANSWERED_EARLY)) {
-            self.answer_evaluated(shared, &request, &command, evaluated.reply);
+            self.answer_evaluated(shared, &request, &command, evaluated);
         } else if is_empty_claim || (is_read && is_long) {
             queued.is_read = true;
             return Ok(Step::Wait(Some(LogIndex(0))));
@@ -496,7 +527,7 @@ impl Leading<'_> {
         (slot, command): (Slot, &Command<'_>),
         batch: &mut Batch,
     ) -> Option<Step> {
-        let (draft, mut has_expired) = (batch.drafts.entry(slot).or_insert_with(|| Draft::new(slot)), false);
+        let (draft, mut has_expired) = (batch.drafts.open(slot), false);
         let must_wait = self.must_yield(shared, now, (slot, command), |leading, condition| {
             let evaluated = leading.evaluate(shared, now, draft, (condition, Evaluated::default()));
             batch.spent += evaluated.spent;
@@ -505,7 +536,7 @@ impl Leading<'_> {
         });
         if has_expired {
             // The draft has removed an overdue key, and the log has not.
-            batch.drafts.remove(&slot);
+            batch.drafts.remove(slot);
             return Some(Step::Wait(Some(LogIndex(0))));
         }
         must_wait.then_some(Step::Wait(None))
@@ -532,7 +563,7 @@ impl Leading<'_> {
         }
         self.leader.evaluations.unapplied.scan(self.replica, shared, &mut batch.drafts);
         let last = self.last_awaited(request.slot);
-        let is_drafted = !is_read && batch.drafts.get(&request.slot).is_some_and(|draft| !draft.has_id_of(command));
+        let is_drafted = !is_read && batch.drafts.get_mut(request.slot).is_some_and(|draft| !draft.has_id_of(command));
         if last > applied && !is_drafted && !planted::is(bugs::SLOT_NOT_DRAINED) {
             return Ok(Some(Step::Wait(Some(last))));
         } else if is_read && !self.check_lease(shared, now, since) {
@@ -588,14 +619,21 @@ impl Leading<'_> {
         draft.evaluate(&scope, command, partial)
     }
 
-    fn answer_evaluated(&mut self, shared: &mut Shared, request: &Request<'_>, command: &Command<'_>, reply: Vec<u8>) {
+    fn answer_evaluated(
+        &mut self,
+        shared: &mut Shared,
+        request: &Request<'_>,
+        command: &Command<'_>,
+        evaluated: Evaluated,
+    ) {
         if request.level == Level::Coherent && self.is_ahead(shared, command) {
-            return self.hold_read(shared, request.token, reply);
+            return self.hold_read(shared, request.token, evaluated.reply);
         }
         shared.outputs.done(request.token, |out| {
-            out.extend_from_slice(&reply);
+            out.extend_from_slice(&evaluated.reply);
             self.replica.applied
         });
+        shared.evaluations.buffers.recycle(evaluated.into_buffers());
     }
 
     fn append_effects(
@@ -603,10 +641,10 @@ impl Leading<'_> {
         shared: &mut Shared,
         now: Instant,
         (request, command): (&Request<'_>, &Command<'_>),
-        evaluated: Evaluated,
+        mut evaluated: Evaluated,
         batch: &mut Batch,
     ) -> Result<Step, Refusal> {
-        let bytes = evaluated.encode(command, shared.feature_version);
+        let bytes = evaluated.encode(command, shared.feature_version, shared.evaluations.buffers.take());
         let effects = Command::decode(&bytes).expect("encoded just now");
         if let Submitted::LogFull = self.submit_write(shared, now, &Request { command: &bytes, ..*request }, effects)? {
             batch.evaluated = Some(evaluated);
@@ -615,15 +653,17 @@ impl Leading<'_> {
         // The draft has these writes already.
         let (evaluations, index) = (&mut *self.leader.evaluations, self.replica.log.last());
         evaluations.unapplied.scanned = index;
-        evaluations.unapplied.by_slot.insert(request.slot, index);
+        evaluations.unapplied.record(request.slot, index);
         let is_logged = evaluated.logs_messages(shared.feature_version) && !planted::is(bugs::PUBLISHED_EARLY);
         if !evaluated.messages.is_empty() && !is_logged {
             evaluations.bytes += evaluated.messages.len();
-            evaluations.messages.push_back((index, evaluated.messages));
+            evaluations.messages.push_back((index, core::mem::take(&mut evaluated.messages)));
             if planted::is(bugs::PUBLISHED_EARLY) {
                 evaluations.publish(shared, index);
             }
         }
+        shared.evaluations.buffers.recycle([bytes]);
+        shared.evaluations.buffers.recycle(evaluated.into_buffers());
         Ok(Step::Done)
     }
 }

@@ -15,6 +15,7 @@
 //! claim's number, and a greater number replaces that reply.
 
 mod draft;
+mod drafts;
 mod listing;
 #[cfg(feature = "planted")]
 mod planted;
@@ -23,18 +24,20 @@ mod sources;
 
 use core::fmt::Debug;
 use core::time::Duration;
+use std::borrow::Cow;
 
 use super::transaction::Transaction;
-use super::{Encoded, only_nested, open};
+use super::{Encoded, envelope, only_nested, open};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::Slot;
 use crate::machine::answer::{Answer, AnswerSink};
-use crate::machine::command::{Command, Op, count_items, items, push_item};
+use crate::machine::command::{Command, HEAD_BYTES, Items, Op, count_items, items, push_item};
 use crate::machine::database;
 use crate::machine::descriptor::{Access, Descriptor, Fencing, INTERNAL, Keys, Layout, Right, Run};
 use crate::machine::keys::kv::{Kv, Moment, digest_of_record};
 
 pub(crate) use draft::{Draft, Evaluated, Limits, Scope};
+pub(crate) use drafts::Drafts;
 pub use listing::{fixes_slot, is_listing};
 pub use report::Report;
 pub use sources::Sources;
@@ -54,6 +57,8 @@ const CLIENT_SCRIPT: u8 = 6;
 const READ_ONLY_CLIENT_SCRIPT: u8 = 7;
 /// The position of a script's number of keys.
 const KEY_COUNT_AT: u8 = 3;
+/// For this many writes, [`Kv::batch`] costs more than it saves.
+const UNBATCHED_WRITES_MAX: usize = 4;
 
 /// By subcommand. Scripts have no name of a command: their caller is trusted, so no named user may send one.
 const COMMANDS: &[Descriptor] = &[
@@ -76,7 +81,7 @@ const COMMANDS: &[Descriptor] = &[
 
 const RUNS_SCRIPT: Descriptor = Descriptor {
     has_listed_arguments: true,
-    is_valid: Some(|script| Invocation::of(script, Duration::ZERO).is_some()),
+    is_valid: Some(|script| split_script(script).is_some_and(|(_, key_count, rest)| rest.count() >= key_count)),
     ..Descriptor::evaluated(INTERNAL, Keys::Listed(Layout::Counted(KEY_COUNT_AT)))
 };
 
@@ -185,7 +190,7 @@ impl Script<'_> {
         args: impl Iterator<Item = &'a [u8]> + Clone,
     ) -> Encoded {
         let key = Some(args.clone().nth(Layout::Counted(0).first(args.clone()))).flatten().unwrap_or(route);
-        let client = client.map(|client| [&[u8::from(client.wants_report)][..], client.subscribers].concat());
+        let client = client.map(Client::encode);
         let subcommands =
             if client.is_some() { [CLIENT_SCRIPT, READ_ONLY_CLIENT_SCRIPT] } else { [SCRIPT, READ_ONLY_SCRIPT] };
         let head = client.as_deref().into_iter().chain([self.sha, self.source, self.caller]);
@@ -204,6 +209,11 @@ pub struct Client<'a> {
 }
 
 impl<'a> Client<'a> {
+    fn encode(self) -> Cow<'static, [u8]> {
+        let flags: &'static [u8] = if self.wants_report { &[1] } else { &[0] };
+        if self.subscribers.is_empty() { flags.into() } else { [flags, self.subscribers].concat().into() }
+    }
+
     fn of(script: &Command<'a>) -> Option<Self> {
         let (CLIENT_SCRIPT | READ_ONLY_CLIENT_SCRIPT, arguments) = open(script, MODULE)? else { return None };
         let (flags, subscribers) = items(arguments).next()?.split_first()?;
@@ -234,14 +244,23 @@ pub struct Invocation<'a> {
 
 impl<'a> Invocation<'a> {
     fn of(command: &Command<'a>, budget: Duration) -> Option<Self> {
-        let (subcommand, arguments) = open(command, MODULE).filter(|_| is_script(command))?;
-        let mut list = items(arguments).skip(matches!(subcommand, CLIENT_SCRIPT | READ_ONLY_CLIENT_SCRIPT).into());
-        let is_read_only = matches!(subcommand, READ_ONLY_SCRIPT | READ_ONLY_CLIENT_SCRIPT);
-        let script = Script { sha: list.next()?, source: list.next()?, caller: list.next()?, is_read_only };
-        let key_count = usize::try_from(crate::machine::keys::strings::parse_integer(list.next()?)?).ok()?;
+        let (script, key_count, mut list) = split_script(command)?;
         let keys: Vec<_> = list.by_ref().take(key_count).collect();
         (keys.len() == key_count).then(|| Self { script, keys, args: list.collect(), budget })
     }
+}
+
+/// Returns the script of a command, its stated number of keys, and its keys and arguments.
+fn split_script<'a>(command: &Command<'a>) -> Option<(Script<'a>, usize, Items<'a>)> {
+    let (subcommand, arguments) = open(command, MODULE).filter(|_| is_script(command))?;
+    let mut list = items(arguments);
+    if matches!(subcommand, CLIENT_SCRIPT | READ_ONLY_CLIENT_SCRIPT) {
+        list.next()?;
+    }
+    let is_read_only = matches!(subcommand, READ_ONLY_SCRIPT | READ_ONLY_CLIENT_SCRIPT);
+    let script = Script { sha: list.next()?, source: list.next()?, caller: list.next()?, is_read_only };
+    let key_count = usize::try_from(crate::machine::keys::strings::parse_integer(list.next()?)?).ok()?;
+    Some((script, key_count, list))
 }
 
 /// Builds a `PUBLISH` for a script or transaction. The message is sent once their entry is applied.
@@ -321,18 +340,18 @@ pub(in crate::machine) fn logged_messages<'a>(command: &Command<'a>) -> impl Ite
     itertools::Itertools::tuples(items(messages.unwrap_or_default()))
 }
 
-fn encode_effects(
-    request: &Command<'_>,
-    (digest, reply): (u64, &[u8]),
-    writes: &[u8],
-    messages: Option<&[u8]>,
-) -> Encoded {
-    let mut arguments = Vec::with_capacity(reply.len() + 16);
-    push_item(&mut arguments, &digest.to_le_bytes());
-    push_item(&mut arguments, reply);
-    messages.inspect(|messages| push_item(&mut arguments, messages));
-    let id = [MODULE, if is(request, &[CLAIM]) { RECEIPT } else { EFFECTS }];
-    Encoded::with_list(id, request.routing_key(), &arguments, writes)
+/// Encodes the effects of `request` into an empty buffer.
+fn encode_effects(request: &Command<'_>, arguments: &[&[u8]], writes: &[u8], bytes: &mut Vec<u8>) {
+    let (id, key) = ([MODULE, if is_claim(request) { RECEIPT } else { EFFECTS }], request.routing_key());
+    let (start, len) = (HEAD_BYTES + key.len(), arguments.iter().map(|it| size_of::<u32>() + it.len()).sum::<usize>());
+    bytes.reserve(start + size_of::<u32>() + len + writes.len());
+    bytes.extend_from_slice(&[0; HEAD_BYTES]);
+    bytes.extend_from_slice(key);
+    bytes.extend_from_slice(&u32::try_from(len).expect("the effects fit one entry").to_le_bytes());
+    arguments.iter().for_each(|item| push_item(bytes, item));
+    bytes.extend_from_slice(writes);
+    let head = envelope(id, key, &bytes[start..]).head();
+    bytes[..HEAD_BYTES].copy_from_slice(&head);
 }
 
 fn are_effects_valid(effects: &Command<'_>) -> bool {
@@ -355,7 +374,11 @@ fn apply(kv: &mut Kv, (slot, moment): (Slot, Moment), effects: &Command<'_>, ans
             kv.apply_in(slot, moment, &write, &mut AnswerSink::discard());
         }
     };
-    kv.batch(apply_all);
+    if items(effects.value).nth(1 + UNBATCHED_WRITES_MAX).is_some() {
+        kv.batch(apply_all);
+    } else {
+        apply_all(kv);
+    }
     answer.whole(stored(effects).map_or(&[], |(_, reply)| reply));
 }
 

@@ -16,6 +16,7 @@
 use core::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
+use super::buffers::Buffers;
 use super::{Batch, Evaluations, SharedEvaluations, Step, TURN_TIME};
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::time::Instant;
@@ -61,11 +62,11 @@ impl Slicing {
     }
 
     /// Returns the result so far, which is empty unless the request is `resumed`.
-    pub(super) fn begin_slice(&mut self, now: Instant, resumed: Option<Evaluated>) -> Evaluated {
+    pub(super) fn begin_slice(&mut self, now: Instant, resumed: Option<Evaluated>, buffers: &mut Buffers) -> Evaluated {
         if resumed.is_none() {
             self.began = now;
         }
-        resumed.unwrap_or_default()
+        resumed.unwrap_or_else(|| Evaluated::with_buffers([buffers.take(), buffers.take()]))
     }
 
     /// Whether it would only be discarded again after its first slice.
@@ -106,7 +107,7 @@ impl Leading<'_> {
         if last != self.replica.log.last() || !self.leader.may_read(self.replica.commit) {
             return None;
         }
-        batch.drafts.insert(slot, draft);
+        *batch.drafts.open(slot) = draft;
         // Even if this slice is its last: the sweep must get a turn before the next long request.
         batch.spent = batch.spent.max(TURN_TIME);
         Some(partial.0)
@@ -115,7 +116,7 @@ impl Leading<'_> {
     /// Keeps an unfinished request for the next turn, if there is room.
     pub(super) fn suspend(&self, shared: &Shared, slicing: &mut Slicing, at: (Slot, &mut Batch), partial: Evaluated) {
         let (slot, batch) = at;
-        let draft = batch.drafts.remove(&slot).expect("the slice has run on it");
+        let draft = *batch.drafts.remove(slot).expect("the slice has run on it");
         (slicing.is_long, batch.spent) = (true, batch.spent.max(TURN_TIME));
         if !slicing.lacks_room(&shared.evaluations) {
             let (last, permit) = (self.replica.log.last(), Arc::clone(&shared.evaluations.permits));

@@ -23,8 +23,9 @@ use crate::base::time::LogTime;
 use crate::machine::answer::{Answer, AnswerSink};
 use crate::machine::carried::Carried;
 use crate::machine::collections::{self, Outcome, Steps, key_events};
-use crate::machine::command::{Change, Command, Op, items, push_item, resolve_absolute};
+use crate::machine::command::{Change, Command, Op, items, limit_at, push_item, resolve_absolute};
 use crate::machine::database::{self, Database};
+use crate::machine::descriptor::Keys;
 use crate::machine::extension::transaction::{self, Transaction};
 use crate::machine::extension::{push_command, revise_collections, set_reply_limit, set_value_limit};
 use crate::machine::growth::{growth_max, only_drains};
@@ -49,6 +50,7 @@ const UNDECLARED: &str = "ERR the script used a key that matches sink.read_throu
 const CALL_TIME: Duration = Duration::from_micros(1);
 /// The time for which a listing looks at one key.
 const LISTED_KEY_TIME: Duration = Duration::from_nanos(50);
+const KEPT_BYTES_MAX: usize = 4 << 10;
 
 /// What one request may use.
 #[derive(Clone, Copy, Debug)]
@@ -116,6 +118,15 @@ struct Progress {
 }
 
 impl Evaluated {
+    /// Returns an empty result that uses these empty buffers.
+    pub(crate) fn with_buffers([reply, writes]: [Vec<u8>; 2]) -> Self {
+        Self { reply, writes, ..Self::default() }
+    }
+
+    pub(crate) fn into_buffers(self) -> [Vec<u8>; 2] {
+        [self.writes, self.reply]
+    }
+
     /// Whether it must be passed to [`Draft::evaluate`] again, with the same draft, request and time.
     pub(crate) fn is_unfinished(&self) -> bool {
         self.progress.is_some()
@@ -131,17 +142,18 @@ impl Evaluated {
         !self.messages.is_empty() && version >= FeatureVersion::V5
     }
 
-    /// Returns the command to log for `request`.
-    pub(crate) fn encode(&self, request: &Command<'_>, version: FeatureVersion) -> Vec<u8> {
+    /// Returns the command to log for `request`. `effects` is an empty buffer.
+    pub(crate) fn encode(&self, request: &Command<'_>, version: FeatureVersion, mut effects: Vec<u8>) -> Vec<u8> {
         let (Carried { request: id, .. }, command) = unwrapped(request);
         let digest = if self.is_recorded { command.request_digest() } else { 0 };
-        let messages = self.logs_messages(version).then_some(&self.messages[..]);
-        let effects = encode_effects(&command, (digest, &self.reply), &self.writes, messages);
+        let arguments: [&[u8]; 3] = [&digest.to_le_bytes(), &self.reply, &self.messages];
+        let len = if self.logs_messages(version) { 3 } else { 2 };
+        encode_effects(&command, &arguments[..len], &self.writes, &mut effects);
         if !self.is_recorded {
-            return effects.0;
+            return effects;
         }
         let mut bytes = Vec::new();
-        Carried { fence: None, request: id }.around(&effects.0).encode_into(&mut bytes);
+        Carried { fence: None, request: id }.around(&effects).encode_into(&mut bytes);
         bytes
     }
 }
@@ -169,6 +181,8 @@ pub(crate) struct Draft {
     flushed: Option<Database>,
     /// The request ids that it has used.
     ids: BTreeSet<Key>,
+    /// The buffer of the write that is being executed.
+    stamped: Vec<u8>,
 }
 
 impl Draft {
@@ -179,7 +193,23 @@ impl Draft {
             copied: BTreeSet::new(),
             flushed: None,
             ids: BTreeSet::new(),
+            stamped: Vec::new(),
         }
+    }
+
+    /// Discards all its writes, and keeps a little memory.
+    pub(super) fn clear(&mut self) {
+        self.keys.clear_copy();
+        // Unlike `clear`, this keeps the root node.
+        while self.copied.pop_last().is_some() {}
+        while self.ids.pop_last().is_some() {}
+        self.flushed = None;
+    }
+
+    /// Assigns an empty draft to a slot.
+    pub(super) fn move_to(&mut self, slot: Slot) {
+        self.slot = slot;
+        self.keys.move_to(slot);
     }
 
     /// Whether a request may be a retry of one that is only in this draft. It must wait until that is applied.
@@ -258,7 +288,7 @@ impl Draft {
     }
 
     fn decides(&self, key: &[u8]) -> bool {
-        (!self.copied.is_empty() && self.copied.contains(&Key::new(key))) || self.is_flushed(key)
+        self.copied.contains(key) || self.is_flushed(key)
     }
 
     fn is_flushed(&self, key: &[u8]) -> bool {
@@ -343,14 +373,22 @@ impl Evaluation<'_> {
         } else if database::is_flush(command) {
             return self.flush(command, answer);
         }
-        let (state, mut key_count) = (self.scope.state, 0);
-        state.visit_keys(self.at.slot, command, |key| {
+        let (state, slot, mut key_count) = (self.scope.state, self.at.slot, 0);
+        let mut prepare = |key: &[u8]| {
             key_count += 1;
             self.expire(key);
-        });
+            if command.op.is_write() && self.abort.is_none() {
+                self.draft.copy(state, key);
+            }
+        };
+        if command.descriptor().keys == Keys::One {
+            prepare(command.key);
+        } else {
+            state.visit_keys(slot, command, prepare);
+        }
         if self.abort.is_some() {
             return;
-        } else if command.op.is_write() || key_count > 1 {
+        } else if !command.op.is_write() && key_count > 1 {
             state.visit_keys(self.at.slot, command, |key| self.draft.copy(state, key));
         }
         let keys = if key_count == 0 { &self.draft.keys } else { self.draft.store_of(state, command.routing_key()) };
@@ -362,7 +400,7 @@ impl Evaluation<'_> {
         self.result.spent += cost + CALL_TIME;
         if !command.op.is_write() {
             self.progress.read_keys.iter_mut().for_each(|read| read.extend(command.read_keys().map(Key::new)));
-            let stamped = command.is_absolute().then(|| self.stamped(command));
+            let stamped = command.is_absolute().then(|| self.stamped(command, Vec::new()));
             keys.read(
                 self.moment,
                 &stamped.as_deref().and_then(|it| Command::decode(it).ok()).unwrap_or(*command),
@@ -376,10 +414,16 @@ impl Evaluation<'_> {
     fn run_write(&mut self, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
         let start = self.result.writes.len();
         if collections::evaluate(self, command, answer).is_none() {
-            let mut stamped = self.stamped(command);
-            set_reply_limit(&mut stamped, self.room_bytes() / 2);
-            revise_collections(&mut stamped, self.scope.version);
+            let buffer = core::mem::take(&mut self.draft.stamped);
+            let mut stamped = self.stamped(command, buffer);
+            if command.is_extension() {
+                set_reply_limit(&mut stamped, self.room_bytes() / 2);
+                revise_collections(&mut stamped, self.scope.version);
+            }
             self.execute(&stamped, answer);
+            if stamped.capacity() <= KEPT_BYTES_MAX {
+                self.draft.stamped = stamped;
+            }
         } else if self.scope.version >= FeatureVersion::V4
             && let Some(label) = key_events::label(command, items(&self.result.writes[start..]).count())
             && size_of::<u32>() + label.as_bytes().len() <= self.room_bytes()
@@ -469,7 +513,8 @@ impl Evaluation<'_> {
         if slot_of(key) != self.at.slot {
             return self.abort(CROSS_SLOT);
         }
-        let deadline = self.draft.store_of(self.scope.state, key).item(key).map(|item| item.deadline());
+        let deadline =
+            self.draft.store_of(self.scope.state, key).item_in(self.at.slot, key).map(|item| item.deadline());
         let due = deadline.flatten().filter(|at| *at <= self.moment.time);
         if (deadline.is_none() || due.is_some()) && (self.scope.may_be_unloaded)(key) {
             self.abort(UNDECLARED);
@@ -481,11 +526,13 @@ impl Evaluation<'_> {
     }
 
     /// Encodes a command with what the leader and its host put into one that is sent alone.
-    fn stamped(&self, command: &Command<'_>) -> Vec<u8> {
-        let mut bytes = Vec::new();
+    fn stamped(&self, command: &Command<'_>, mut bytes: Vec<u8>) -> Vec<u8> {
+        bytes.clear();
         command.encode_into(&mut bytes);
-        resolve_absolute(&mut bytes, self.scope.wall_clock_ns);
-        set_value_limit(&mut bytes, self.scope.limits.value_bytes);
+        if command.is_extension() || command.is_absolute() || limit_at(command).is_some() {
+            resolve_absolute(&mut bytes, self.scope.wall_clock_ns);
+            set_value_limit(&mut bytes, self.scope.limits.value_bytes);
+        }
         bytes
     }
 
@@ -545,7 +592,7 @@ impl Steps for Evaluation<'_> {
 
     fn write(&mut self, write: &Command<'_>) -> Outcome<Vec<u8>> {
         let mut answer = Vec::new();
-        self.execute(&self.stamped(write), &mut AnswerSink::into(&mut answer));
+        self.execute(&self.stamped(write, Vec::new()), &mut AnswerSink::into(&mut answer));
         match (&self.abort, Answer::read(&answer)) {
             (Some(Abort(text)), _) => Err(text.clone().into()),
             (None, Some((Answer::Error(text), _))) => Err(String::from_utf8_lossy(text).into_owned().into()),
@@ -581,6 +628,23 @@ impl Calls for Evaluation<'_> {
 mod tests {
     use super::*;
     use crate::machine::extension::transaction::Verdict;
+
+    #[test]
+    fn a_reused_draft_has_nothing_of_its_last_batch() {
+        let (state, mut draft) = (State::new(SlotRange { first: Slot(0), last: Slot(16383) }), Draft::new(Slot(0)));
+        for key in [b"a", b"b", b"a"] {
+            draft.move_to(slot_of(key));
+            let increment = Command { number: 1, ..Command::new(Op::Increment, key) };
+            let expire = Command { time: 1000, ..Command::new(Op::Expire, key) };
+            assert!([increment, expire].iter().all(|write| draft.replay(&state, LogTime(0), write)));
+            draft.store_of(&state, key).with_text(key, |found| assert_eq!(found, Ok(Some(&b"1"[..]))));
+            assert!(draft.keys.next_deadline().is_some());
+            draft.keys.check();
+            draft.clear();
+            assert!(!draft.decides(key));
+            assert_eq!((draft.keys.key_count(), draft.keys.next_deadline()), (0, None));
+        }
+    }
 
     #[test]
     fn a_draft_executes_a_logged_transaction_by_its_verdict() {
