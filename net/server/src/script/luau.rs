@@ -18,6 +18,7 @@
 mod budget;
 mod checkpoints;
 mod dialect;
+mod headroom;
 mod libraries;
 mod number;
 mod reply;
@@ -25,6 +26,7 @@ mod result;
 mod vm;
 
 use std::cell::RefCell;
+use std::collections::VecDeque;
 
 use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::machine::extension::evaluation::{Abort, Invocation};
@@ -38,7 +40,8 @@ const MEMORY_BYTES_MAX: usize = 64 << 20;
 const DEPTH_MAX: usize = 128;
 
 thread_local! {
-    static IDLE: RefCell<Vec<Vm>> = const { RefCell::new(Vec::new()) };
+    /// Boxed, so that taking one copies only a pointer.
+    static IDLE: RefCell<VecDeque<Box<Vm>>> = const { RefCell::new(VecDeque::new()) };
 }
 
 /// Runs a script, and writes its result or its error unless it aborts.
@@ -69,7 +72,7 @@ impl Paused {
         commands: &mut dyn Commands,
         answer: &mut AnswerSink<'_>,
     ) -> Result<Option<Self>, Abort> {
-        advance(*self.0, |vm| vm.resume(commands, answer))
+        advance(self.0, |vm| vm.resume(commands, answer))
     }
 }
 
@@ -78,23 +81,23 @@ pub(crate) fn compile(sha: &Sha, source: &[u8]) -> Result<(), Abort> {
     advance(take_vm()?, |vm| vm.compile(sha, source).map(|_| Outcome::Answered)).map(drop)
 }
 
-fn take_vm() -> Result<Vm, Abort> {
+fn take_vm() -> Result<Box<Vm>, Abort> {
     // Luau raises errors as C++ exceptions, which pass through Rust frames.
     if cfg!(panic = "abort") {
         return Err(Abort("ERR this program cannot run scripts; build it with panic = \"unwind\"".to_owned()));
     }
-    let create = || Vm::new().map_err(|error| Abort(format!("ERR cannot start Lua: {error}")));
-    IDLE.with_borrow_mut(Vec::pop).map_or_else(create, Ok)
+    let create = || Vm::new().map(Box::new).map_err(|error| Abort(format!("ERR cannot start Lua: {error}")));
+    IDLE.with_borrow_mut(VecDeque::pop_back).map_or_else(create, Ok)
 }
 
 /// A panic drops the interpreter, with whatever the script has left behind.
-fn advance(mut vm: Vm, work: impl FnOnce(&mut Vm) -> Result<Outcome, Abort>) -> Result<Option<Paused>, Abort> {
+fn advance(mut vm: Box<Vm>, work: impl FnOnce(&mut Vm) -> Result<Outcome, Abort>) -> Result<Option<Paused>, Abort> {
     let outcome = work(&mut vm);
     if outcome == Ok(Outcome::Suspended) {
-        return Ok(Some(Paused(Box::new(vm))));
+        return Ok(Some(Paused(vm)));
     }
     vm.collect_garbage();
-    IDLE.with_borrow_mut(|idle| idle.push(vm));
+    IDLE.with_borrow_mut(|idle| idle.push_back(vm));
     outcome.map(|_| None)
 }
 

@@ -1,6 +1,6 @@
 -- Completes the environment of `standard.lua`. Returns it, the functions that run and forget a script, and `dispatch`.
 
-local env, reset, libraries, caught = ...
+local env, generator, libraries, caught = ...
 local error, pcall, xpcall, rawget, tostring, type, info = error, pcall, xpcall, rawget, tostring, type, debug.info
 
 -- Errors. `caught` turns those of Rust into strings, and aborts the script if memory has run out.
@@ -90,7 +90,7 @@ end
 -- Returns the script's result, or its error and the line of that.
 local function run(script, commands, keys, args)
     dispatch.__call, line, arguments.KEYS, arguments.ARGV = commands, 0, keys, args
-    reset()
+    generator.is_seeded = false
     local ok, result = xpcall(script, locate)
     if ok then
         return result

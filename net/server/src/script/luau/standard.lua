@@ -1,4 +1,4 @@
--- Lua 5.1's standard library as Valkey has it on x86-64, made of Luau's. Returns it, and the function to call before each script.
+-- Lua 5.1's standard library as Valkey has it on x86-64, made of Luau's. Returns it, and the random `generator`.
 --
 -- Luau differs in how arguments become integers and text, in patterns and replacements, and in its random numbers. Its native
 -- functions cannot be interrupted, so those whose time does not follow from the memory that they allocate call `reserve`.
@@ -386,10 +386,10 @@ function env.math.ldexp(mantissa, exponent)
 end
 
 -- The halves of the 48-bit state of POSIX's `lrand48`, once the script has set a seed.
-local high, low
+local generator, high, low = { is_seeded = false }, 0, 0
 
 local function draw()
-    if not high then
+    if not generator.is_seeded then
         return math.random()
     end
     local product = low * 0xECE66D + 0xB
@@ -400,7 +400,7 @@ end
 
 function env.math.randomseed(seed)
     seed = whole(seed, "randomseed") % 2 ^ 32
-    high, low = floor(seed / 2 ^ 8), seed % 2 ^ 8 * 2 ^ 16 + 0x330E
+    generator.is_seeded, high, low = true, floor(seed / 2 ^ 8), seed % 2 ^ 8 * 2 ^ 16 + 0x330E
 end
 
 function env.math.random(...)
@@ -419,8 +419,4 @@ function env.math.random(...)
     return floor(fraction * int(last - first + 1)) + first
 end
 
-local function reset()
-    high, low = nil, nil
-end
-
-return env, reset
+return env, generator

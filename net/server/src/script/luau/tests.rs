@@ -211,6 +211,7 @@ fn running_out_of_memory_aborts() {
     let many = "local text = ('x'):rep(1e6) local t = {} for i = 1, 100 do t[i] = text end ";
     let sources = [
         format!("{grow} grow()"),
+        "redis.call('status') local s = 'x' for i = 1, 27 do s = s .. s end".to_owned(),
         format!("{grow} pcall(grow) return 1"),
         format!("{grow} xpcall(grow, tostring) return 1"),
         format!("{grow} xpcall(error, grow) return 1"),
@@ -369,4 +370,17 @@ fn the_budget_spans_the_slices_and_what_cannot_yield() {
 #[should_panic(expected = "a bug in a command")]
 fn panic_in_a_later_slice_cannot_be_caught() {
     eval_in_slices(AMPLE, "pcall(function() for i = 1, 1e6 do end redis.call('panic') end) return 1");
+}
+
+#[test]
+fn binary_and_long_arguments_arrive_unchanged() {
+    let source = b"return redis.call('echo', ARGV[2])[1]";
+    let script = Script { sha: &sha_of(source), source, caller: b"", is_read_only: false };
+    for arg in [b"a\0b".to_vec(), vec![0xff, 0], vec![b'x'; 1 << 20]] {
+        let invocation = Invocation { script, keys: Vec::new(), args: vec![&b"first"[..], &arg[..]], budget: AMPLE };
+        let (mut answer, mut expected) = (Vec::new(), Vec::new());
+        run(&invocation, &mut Samples, &mut AnswerSink::into(&mut answer)).unwrap();
+        AnswerSink::into(&mut expected).bulk(&arg);
+        assert_eq!(answer, expected);
+    }
 }

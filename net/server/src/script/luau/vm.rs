@@ -1,7 +1,7 @@
 //! An interpreter, with its compiled scripts. It runs one script at a time, on a coroutine that it reuses.
 
 use std::cell::Cell;
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use mlua::chunk::Compiler;
@@ -12,6 +12,7 @@ use quorate_resp::script_cache::{Sha, parse_sha, sha_of};
 use quorate_resp::{Args, Encoder, Protocol};
 
 use super::budget::{Budget, out_of_memory};
+use super::headroom::Headroom;
 use super::reply::Reader;
 use super::result::Converter;
 use super::{Commands, MEMORY_BYTES_MAX, Source, dialect, libraries, number};
@@ -38,7 +39,7 @@ pub(super) struct Vm {
     budget: Rc<Budget>,
     /// Set by `redis.setresp`.
     protocol: Rc<Cell<Protocol>>,
-    compiled: HashMap<Sha, Function>,
+    compiled: BTreeMap<Sha, Function>,
     compiled_bytes: usize,
     collect_at_bytes: usize,
     call: Call,
@@ -52,8 +53,12 @@ pub(super) enum Outcome {
     Suspended,
 }
 
-/// The script, its keys and its arguments.
-type Start = (Function, Table, Table);
+/// What the first slice of a script needs.
+struct Start<'a> {
+    script: Function,
+    invocation: &'a Invocation<'a>,
+    is_sliced: bool,
+}
 
 /// The buffers of `redis.call`.
 #[derive(Default)]
@@ -76,10 +81,10 @@ impl Vm {
         lua.globals().set_safeenv(true);
         let reserve = lua.create_function(move |_, work| for_natives.reserve(work))?;
         let standard = lua.load(include_str!("standard.lua")).set_name("=builtin");
-        let (standard, reset): (Table, Function) = standard.call((reserve, Value::NULL))?;
+        let (standard, generator): (Table, Table) = standard.call((reserve, Value::NULL))?;
         let prelude = (
             standard,
-            reset,
+            generator,
             libraries::create(&lua, &budget, &protocol)?,
             lua.create_function(move |lua, error| caught(lua, &for_errors, error))?,
         );
@@ -145,10 +150,8 @@ impl Vm {
         let script = self.compile(&sha, invocation.script.source)?;
         self.sha = sha;
         self.protocol.set(Protocol::V2);
-        let result = self.prepare(script, invocation).and_then(|start| {
-            self.budget.begin(invocation.budget, is_sliced);
-            self.execute(Some(start), commands)
-        });
+        let start = Start { script, invocation, is_sliced };
+        let result = self.prepare().and_then(|()| self.execute(Some(start), commands));
         let outcome = self.end_slice(result, answer);
         if outcome == Ok(Outcome::Suspended) {
             // A long script would fill its memory with garbage. It has this interpreter to itself, and pays only for its own.
@@ -184,29 +187,37 @@ impl Vm {
         self.collect_at_bytes = if is_collected { limit } else { 0 };
     }
 
-    fn prepare(&mut self, script: Function, invocation: &Invocation<'_>) -> Result<Start> {
+    fn prepare(&mut self) -> Result<()> {
         match &self.coroutine {
             Some(coroutine) => coroutine.reset(self.run.clone())?,
             None => self.coroutine = Some(self.lua.create_thread(self.run.clone())?),
         }
-        let list = |items: &[&[u8]]| self.lua.create_sequence_from(items.iter().map(LuaString::wrap));
-        Ok((script, list(&invocation.keys)?, list(&invocation.args)?))
+        Ok(())
     }
 
     /// Runs a slice. If the script ends, leaves its result or its error in the converter.
-    fn execute(&mut self, start: Option<Start>, commands: &mut dyn Commands) -> Result<Outcome> {
+    fn execute(&mut self, start: Option<Start<'_>>, commands: &mut dyn Commands) -> Result<Outcome> {
         let Self { lua, dispatch, coroutine, sha, budget, protocol, call, converter, .. } = self;
         let coroutine = coroutine.as_ref().expect("`prepare` has run");
+        let lua = &*lua;
         let (value, line): (Value, Option<i64>) = lua.scope(|scope| {
-            let commands = scope.create_function_mut(|lua, (_, args): (Value, MultiValue)| {
+            let headroom = Headroom::try_new(lua, start.as_ref().map_or(0, |start| encoded_bytes(start.invocation)));
+            // The first argument is the table that was called. Reading it as a boolean takes no reference.
+            let commands = scope.create_function_mut(|lua, (_, args): (bool, MultiValue)| {
                 call.execute(&args, protocol.get(), commands).map_err(|abort| budget.abort(abort))?;
                 budget.check()?;
+                let is_integer = call.reply.starts_with(b":");
+                let _headroom = if is_integer { None } else { Headroom::try_new(lua, call.reply.len()) };
                 Ok((Reader { lua, budget, rest: &call.reply }.value()?, call.reply.starts_with(b"-")))
             })?;
-            match start {
-                Some((script, keys, args)) => coroutine.resume((script, commands, keys, args)),
-                None => dispatch.raw_set("__call", commands).and_then(|()| coroutine.resume(())),
-            }
+            let Some(Start { script, invocation, is_sliced }) = start else {
+                drop(headroom);
+                return dispatch.raw_set("__call", commands).and_then(|()| coroutine.resume(()));
+            };
+            let (keys, args) = (list_of(lua, &invocation.keys)?, list_of(lua, &invocation.args)?);
+            drop(headroom);
+            budget.begin(invocation.budget, is_sliced);
+            coroutine.resume((&script, &commands, &keys, &args))
         })?;
         if budget.is_slice_over() && coroutine.is_resumable() {
             return Ok(Outcome::Suspended);
@@ -282,6 +293,20 @@ impl Call {
             buffer.clear();
             buffer.shrink_to(KEPT_BYTES_MAX);
         }
+    }
+}
+
+/// Returns about how long the keys and arguments are in RESP.
+fn encoded_bytes(invocation: &Invocation<'_>) -> usize {
+    invocation.keys.iter().chain(&invocation.args).map(|item| item.len() + b"$0\r\n\r\n".len()).sum()
+}
+
+fn list_of(lua: &Lua, items: &[&[u8]]) -> Result<Table> {
+    // mlua pushes a `str` directly, and takes a reference to any other string first.
+    if items.iter().all(|item| item.is_ascii()) {
+        lua.create_sequence_from(items.iter().map(|item| str::from_utf8(item).expect("it is ASCII")))
+    } else {
+        lua.create_sequence_from(items.iter().map(LuaString::wrap))
     }
 }
 
