@@ -6,7 +6,7 @@
 //! `LOADED_BYTES_MAX` of scripts from `SCRIPT LOAD` and `EVALUATED_BYTES_MAX` of those from `EVAL`, so that scripts which run
 //! once evict no loaded one. Beyond that, each kind is evicted by the second-chance algorithm.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Debug;
 use std::panic::RefUnwindSafe;
 use std::sync::Arc;
@@ -86,7 +86,7 @@ impl RefUnwindSafe for ScriptCache {}
 
 #[derive(Debug, Default)]
 struct Entries {
-    by_sha: HashMap<Sha, Entry>,
+    by_sha: BTreeMap<Sha, Entry>,
     /// The next candidate for eviction comes first.
     order: VecDeque<Sha>,
     bytes: usize,

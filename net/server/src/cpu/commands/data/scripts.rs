@@ -5,7 +5,7 @@ mod evaluator;
 mod subscribers;
 mod suspended;
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,6 +36,8 @@ pub(crate) const LOAD: &str = "script|load";
 
 thread_local! {
     static TIME_SPENT: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    /// The last source that was hashed, and its digest.
+    static LAST_HASHED: RefCell<(Vec<u8>, Sha)> = RefCell::new((Vec::new(), sha_of(b"")));
 }
 
 const DEPENDS: &str = "Depends on the script.";
@@ -173,7 +175,14 @@ pub(crate) fn load(cache: Option<&ScriptCache>, source: &[u8]) -> Result<Sha, Pl
 
 /// Compiles a script unless it is cached, and caches it. [`Source::parse`] must have accepted it.
 fn compile(cache: Option<&ScriptCache>, source: &[u8], sent_by: SentBy) -> Result<(Sha, Arc<Cached>), PlanError> {
-    let sha = sha_of(source);
+    // Clients that use `EVAL` repeat their script, and comparing is much faster than hashing.
+    let sha = LAST_HASHED.with_borrow_mut(|(last, sha)| {
+        if last.as_slice() != source {
+            source.clone_into(last);
+            *sha = sha_of(source);
+        }
+        *sha
+    });
     let script = match cache.and_then(|cache| cache.get(&sha)) {
         Some(script) if sent_by == SentBy::Eval => return Ok((sha, script)),
         Some(script) => script,
