@@ -37,6 +37,24 @@ unsafe extern "C" {
     fn mi_heap_realloc(heap: *mut c_void, block: *mut c_void, size: usize) -> *mut c_void;
 }
 
+/// Where huge pages are set to `always`, not asking for them is not enough. A kernel without them refuses the advice.
+///
+/// # Safety
+/// The arena exists.
+#[cfg(target_os = "linux")]
+unsafe fn forbid_huge_pages(arena: *mut c_void) {
+    const MADV_NOHUGEPAGE: c_int = 15;
+    unsafe extern "C" {
+        fn mi_arena_area(arena: *mut c_void, size: *mut usize) -> *mut c_void;
+        fn madvise(start: *mut c_void, size: usize, advice: c_int) -> c_int;
+    }
+    let mut size = 0;
+    // SAFETY: the arena exists, and only `size` is written.
+    let start = unsafe { mi_arena_area(arena, &raw mut size) };
+    // SAFETY: this advice changes no contents.
+    unsafe { madvise(start, size, MADV_NOHUGEPAGE) };
+}
+
 pub(crate) struct Allocator {
     /// The heap with small pages, or null. It is never deleted.
     buffers: AtomicPtr<c_void>,
@@ -60,6 +78,11 @@ impl Allocator {
         let mut arena = null_mut();
         // SAFETY: it takes any size, and writes only `arena`.
         if unsafe { mi_reserve_os_memory_ex(bytes, false, false, true, &raw mut arena) } == 0 {
+            #[cfg(target_os = "linux")]
+            // SAFETY: the arena exists.
+            unsafe {
+                forbid_huge_pages(arena);
+            }
             // SAFETY: the arena exists.
             self.buffers.store(unsafe { mi_heap_new_in_arena(arena) }, Ordering::Release);
         }
@@ -144,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_buffer_that_grows_asks_for_no_huge_pages() {
+    fn a_buffer_that_grows_gets_no_huge_pages() {
         let allocator = Allocator::new();
         allocator.separate_buffers();
         let address = grow(&allocator);
@@ -152,7 +175,9 @@ mod tests {
         let end =
             |line: &str| usize::from_str_radix(line.split(['-', ' ']).nth(1).filter(|_| line.contains('-'))?, 16).ok();
         let mut mapping = maps.lines().skip_while(|line| end(line).is_none_or(|end| end <= address));
-        assert!(!mapping.find(|line| line.starts_with("VmFlags")).unwrap().contains(" hg"));
+        let flags = mapping.find(|line| line.starts_with("VmFlags")).unwrap();
+        let has_huge_pages = std::path::Path::new("/sys/kernel/mm/transparent_hugepage").exists();
+        assert!(flags.contains(" nh") || !has_huge_pages, "{flags}");
     }
 
     #[test]
