@@ -7,7 +7,7 @@ use quorate_engine::machine::extension::example;
 use quorate_engine::machine::pending::{PendingQuestion, PendingVerb, Terms};
 use quorate_engine::testing::cluster::Cluster;
 
-use crate::support::{Calls, config, get, grant, increment, set, warm};
+use crate::support::{A, Calls, config, get, grant, increment, set, warm};
 
 const TTL_NS: i64 = 10_000_000;
 const EXPIRING: Command<'_> = Command { flags: Flags::TTL, time: TTL_NS, value: b"5", ..Command::new(Op::Set, b"z") };
@@ -43,6 +43,31 @@ fn an_expired_key_is_gone_before_it_is_swept() {
         assert_eq!(cluster.call(get(b"z")), afterwards, "{command:?}");
         cluster.check();
     }
+}
+
+#[test]
+fn a_read_leaves_work_only_to_expire_its_key_or_renew_the_lease() {
+    let leaves_work = |cluster: &mut Cluster| {
+        let read = cluster.get(b"other");
+        cluster.assert_done(read);
+        cluster.engine(A).has_work()
+    };
+    let mut cluster = warm(config());
+    cluster.call(EXPIRING);
+    cluster.tick(15);
+    assert!(!leaves_work(&mut cluster));
+
+    let expired = cluster.get(b"z");
+    assert!(cluster.engine(A).has_work());
+    cluster.settle();
+    cluster.assert_done(expired);
+
+    assert!(!leaves_work(&mut cluster));
+    let renews_in_time = (0..1000).any(|_| {
+        cluster.tick(1);
+        leaves_work(&mut cluster)
+    });
+    assert!(renews_in_time);
 }
 
 #[test]
