@@ -57,6 +57,9 @@ impl CommandSender {
             self.tally.overloads = self.lanes.overload_count();
             if let Some(stall) = self.lanes.stalls().find(|stall| now.since(stall.since) > GIVE_UP_AFTER) {
                 if !stall.why.starts_with("OVERLOAD") {
+                    for pending in self.rows.values() {
+                        (0..pending.writes_left).for_each(|_| self.tally.record_wait(pending.due, now));
+                    }
                     return Ok(Finished::Unreachable(stall.why.clone()));
                 }
                 let (count, why) = (self.tally.acknowledged, &stall.why);
@@ -120,7 +123,10 @@ impl CommandSender {
             Some(index) => format!("row {}: {}", row.number, row.commands()[index].explain(&why)),
             None => format!("row {}, key {}: {why}", row.number, shown(&row.writes()[index].key)),
         };
-        pending.has_failed |= !matches!(verdict, Verdict::Written | Verdict::Duplicate);
+        if !matches!(verdict, Verdict::Written | Verdict::Duplicate) {
+            pending.has_failed = true;
+            self.tally.record_wait(pending.due, clock::now());
+        }
         match verdict {
             Verdict::Written | Verdict::Duplicate => self.tally.record_acknowledged(pending.due, clock::now()),
             Verdict::Refused(why) | Verdict::Unsupported(why) => self.tally.record_error(|| describe(why)),

@@ -138,6 +138,9 @@ impl Sender {
             let ended = self.poll(watcher);
             let now = clock::now();
             if self.has_lost_connection(now) {
+                for flight in self.ledger.flights.values().filter(|flight| flight.row.is_some()) {
+                    self.ledger.tally.record_wait(flight.from, now);
+                }
                 let error = self.client.last_error().map_or_else(String::new, ToString::to_string);
                 return Ok(Finished::Unreachable(error));
             }
@@ -310,6 +313,9 @@ impl Ledger {
             self.repairs.push_back((flight.key.clone(), value));
         }
         if let Some(row) = flight.row {
+            if index.is_none() {
+                self.tally.record_wait(flight.from, clock::now());
+            }
             self.tally.rows_acknowledged += self.rows.end_write(row, index.is_some());
         }
         self.spare.push(flight);

@@ -141,6 +141,15 @@ struct Flight {
     send_at: Instant,
 }
 
+impl Flight {
+    /// Adds an event that was due, and will not be acknowledged, to the latencies.
+    fn record_failure(&self, tally: &mut Tally, now: Instant) {
+        if self.line != END && self.due <= now {
+            tally.record_wait(self.due, now);
+        }
+    }
+}
+
 impl<'a> StreamSender<'a> {
     pub(super) fn new(client: Client, flags: &'a StreamFlags) -> Self {
         let (now, queued, in_flight) = (clock::now(), BTreeMap::new(), HashMap::new());
@@ -161,7 +170,9 @@ impl<'a> StreamSender<'a> {
             self.client.poll(|completion| self.ledger.complete(completion.ticket, &completion.outcome));
             let now = clock::now();
             if watcher.tick(now, &mut self.ledger.tally, self.ledger.in_flight.len())? == Flow::Finish {
-                self.ledger.queued.clear();
+                for flight in std::mem::take(&mut self.ledger.queued).into_values() {
+                    flight.record_failure(&mut self.ledger.tally, now);
+                }
                 finished = Some(Finished::Stopped);
             }
             self.keep_active(now);
@@ -188,6 +199,9 @@ impl<'a> StreamSender<'a> {
                 }
                 self.ledger.progress_at = now;
             } else if now.since(self.ledger.progress_at) > GIVE_UP_AFTER {
+                for flight in self.ledger.queued.values().chain(self.ledger.in_flight.values()) {
+                    flight.record_failure(&mut self.ledger.tally, now);
+                }
                 return self.give_up();
             }
             let until_next = next.map(|flight| flight.send_at.since(now)).filter(|wait| !wait.is_zero());
@@ -315,6 +329,7 @@ impl Ledger {
                 (by.text.to_owned(), transient.contains(&by.code))
             }
             Outcome::Unknown(cause) if !flight.is_idempotent => {
+                flight.record_failure(&mut self.tally, now);
                 return self.tally.record_unknown(|| format!("row {line}: outcome unknown: {cause}"));
             }
             Outcome::Unknown(cause) => {
@@ -327,6 +342,7 @@ impl Ledger {
             self.last_refusal = Some(text);
             self.queued.insert(line, Flight { send_at: now.saturating_add(RETRY_AFTER), ..flight });
         } else {
+            flight.record_failure(&mut self.tally, now);
             self.tally.record_error(|| format!("row {line}: {text}"));
             self.progress_at = now;
         }

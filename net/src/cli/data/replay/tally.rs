@@ -2,7 +2,7 @@
 //!
 //! # Time and units
 //! Latency runs from when a row was due (at maximum speed, from its submission) until a write of it is acknowledged. A
-//! stall therefore shows in every row that it delayed.
+//! stall therefore shows in every row that it delayed. A write that fails or gets no answer counts with the time that it waited.
 //!
 //! # Bounds
 //! Latencies up to an hour with three digits; [`PROBLEMS_MAX`] problems are kept as text, the rest is counted.
@@ -40,6 +40,7 @@ pub struct Tally {
     total: Histogram<u64>,
     interval: Histogram<u64>,
     interval_started: Instant,
+    interval_acknowledged: u64,
 }
 
 /// What happened since the last look.
@@ -49,7 +50,7 @@ pub struct Interval {
     pub elapsed_s: f64,
     /// Writes acknowledged a second.
     pub per_second: f64,
-    /// Latencies, if anything was acknowledged.
+    /// Latencies, if any write has ended.
     pub latency: Option<Latency>,
 }
 
@@ -86,16 +87,23 @@ impl Tally {
             total: histogram(),
             interval: histogram(),
             interval_started: now,
+            interval_acknowledged: 0,
         }
     }
 
     /// Counts one write that is acknowledged at `now`.
     pub fn record_acknowledged(&mut self, from: Instant, now: Instant) {
+        self.record_wait(from, now);
+        self.acknowledged += 1;
+        self.interval_acknowledged += 1;
+        self.ended = now;
+    }
+
+    /// Adds a write to the latencies, also if it has failed or is given up at `now`.
+    pub(super) fn record_wait(&mut self, from: Instant, now: Instant) {
         let latency_ns = nanos(now.since(from));
         self.total.saturating_record(latency_ns);
         self.interval.saturating_record(latency_ns);
-        self.acknowledged += 1;
-        self.ended = now;
     }
 
     /// Counts something that went wrong.
@@ -127,10 +135,11 @@ impl Tally {
         let length = now.since(self.interval_started).max(Duration::from_millis(1));
         let interval = Interval {
             elapsed_s: now.since(self.started).as_secs_f64(),
-            per_second: self.interval.len() as f64 / length.as_secs_f64(),
+            per_second: self.interval_acknowledged as f64 / length.as_secs_f64(),
             latency: latency(&self.interval),
         };
         self.interval.reset();
+        self.interval_acknowledged = 0;
         self.interval_started = now;
         interval
     }
@@ -329,6 +338,16 @@ mod tests {
         tally.record_acknowledged(at(1_500), at(2_000));
         assert_eq!((tally.acknowledged, tally.elapsed()), (3, Duration::from_secs(2)));
         assert!(tally.latency().expect("three writes").max_ns >= 500_000_000);
+    }
+
+    #[test]
+    fn an_unanswered_write_counts_in_the_latencies_but_not_in_the_rate() {
+        let (mut tally, end) = (Tally::new(Instant(0)), Instant(5_000_000_000));
+        tally.record_acknowledged(Instant(0), Instant(1_000));
+        tally.record_wait(Instant(0), end);
+        let interval = tally.take_interval(end);
+        assert_eq!((interval.per_second, tally.acknowledged, interval.latency), (0.2, 1, tally.latency()));
+        assert!(tally.latency().expect("two writes").p99_ns >= end.0);
     }
 
     #[test]
