@@ -12,18 +12,20 @@ use crate::benchmarks::core_commits::Trial;
 use crate::benchmarks::embed::EmbedRun;
 use crate::benchmarks::sweep::{self, Sweep};
 use crate::benchmarks::{coherence, fanout, leases, quorum_reads, rejoin, sink, versions};
+use crate::clients::connection::Address;
 use crate::clock::OsClock;
 use crate::faults::clients::Commands;
 use crate::faults::delay::Layout;
 use crate::faults::nodes::{Nodes, Shape};
 use crate::faults::plan::Selection;
 use crate::faults::{Limit, ROUND_TRIP_MS_MAX, Run};
-use crate::load::{Arrival, Spacing};
+use crate::load::{Arrival, Generator, Spacing};
 use crate::machine::Fingerprint;
-use crate::measure::{LimitArgs, LoadArgs, measure, seconds};
+use crate::measure::{LimitArgs, LoadArgs, measure, measure_with, seconds};
 use crate::plot::Chart;
 use crate::report::{Report, Style};
-use crate::systems::floor::{FollowerOptions, LeaderOptions, follow, lead};
+use crate::steal::StealLimit;
+use crate::systems::floor::{self, FollowerOptions, LeaderOptions, follow, lead};
 use crate::systems::nodes::{CORE_NODES, NODES_MAX};
 use crate::systems::peers::{self, Contest};
 use crate::systems::process::exec_child;
@@ -52,12 +54,17 @@ struct OutputArgs {
     /// Random seed for arrival times, keys and fault schedules
     #[arg(long, global = true, default_value_t = 24_301)]
     seed: u64,
+    #[command(flatten)]
+    steal_limit: StealLimit,
 }
 
 #[derive(Debug, Subcommand)]
 enum Action {
     /// Measure the kernel baseline: the same processes and sockets, forwarding only
     Floor(FloorArgs),
+    /// Run one node of the floor on this host, for one run of floor --connect
+    #[command(subcommand)]
+    FloorNode(FloorNode),
     /// Measure quorum writes against real daemons
     Quorum(QuorumArgs),
     /// Measure append-to-commit latency of three replicas embedded in one process
@@ -68,9 +75,9 @@ enum Action {
     Workloads(crate::benchmarks::workloads::Trial),
     /// Compare SET and GET rates and memory per key with Valkey, through redis-benchmark
     Throughput(crate::benchmarks::throughput::Trial),
-    /// Compare the native client's latency with the floor and with one follower stopped, and its rate with Valkey SET + WAIT
+    /// Compare the native client's latency with the floor and with one follower stopped, and its rate with Valkey SET + WAIT; or measure your own cluster
     Latency(crate::benchmarks::latency::Trial),
-    /// Compare latency against load with Valkey and the floor, with Poisson and recorded arrivals
+    /// Compare latency against load with Valkey and the floor, with Poisson and recorded arrivals; or measure your own cluster
     Curve(crate::benchmarks::curve::Trial),
     /// Run the benchmarks of docs/performance.md, and save their results in one file
     Record(crate::record::Record),
@@ -114,6 +121,8 @@ enum Action {
     Sink(SinkArgs),
     /// Measure pub/sub fan-out throughput, compared with Redis
     Fanout(FanoutArgs),
+    /// Compare the processor time per FEED.READ delivery to blocked readers with Valkey's XREAD
+    Feed(crate::benchmarks::feed::Trial),
     /// Measure the latency of version vector writes and reads, relative to SET
     Versions(RoundsArgs),
     /// Plot saved histograms as SVG percentile curves
@@ -125,8 +134,6 @@ enum Action {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<OsString>,
     },
-    #[command(hide = true, subcommand)]
-    FloorNode(FloorNode),
     #[command(hide = true)]
     Start {
         #[arg(allow_hyphen_values = true)]
@@ -136,6 +143,9 @@ enum Action {
 
 #[derive(Debug, Args)]
 struct FloorArgs {
+    /// Measure the floor whose leader, started with floor-node lead, listens here
+    #[arg(long, value_name = "IP:PORT", conflicts_with_all = ["nodes", "socket"])]
+    connect: Option<Address>,
     #[command(flatten)]
     load: LoadArgs,
     #[command(flatten)]
@@ -375,7 +385,9 @@ struct ShapeArgs {
 
 #[derive(Debug, Subcommand)]
 enum FloorNode {
+    /// Forward one client's requests to the followers, which must be listening
     Lead(LeaderOptions),
+    /// Answer one leader
     Follow(FollowerOptions),
 }
 
@@ -386,9 +398,7 @@ enum FloorNode {
 pub fn run(cli: Cli) -> Result<bool> {
     let output = cli.output;
     match cli.action {
-        Action::Floor(FloorArgs { load, shape }) => {
-            run_one(&output, System::Floor, &shape.setup(load.window(), DaemonArgs::default())?, &load)
-        }
+        Action::Floor(arguments) => run_floor(&output, &arguments),
         Action::Quorum(arguments) => run_quorum(&output, &arguments),
         Action::Embed(arguments) => run_embed(&output, &arguments),
         Action::Peers(arguments) => run_peers(&output, &arguments),
@@ -419,7 +429,8 @@ pub fn run(cli: Cli) -> Result<bool> {
         Action::Start { arguments } => Ok(crate::benchmarks::local::start_node(arguments)),
         Action::Latency(trial) => run_trial(&output, |harness, report| trial.run(harness, output.seed, report)),
         Action::Curve(trial) => run_trial(&output, |harness, report| trial.run(harness, output.seed, report)),
-        Action::Record(record) => record.run(&find_harness()?, output.seed).map(|()| true),
+        Action::Feed(trial) => run_trial(&output, |harness, report| trial.run(harness, output.seed, report)),
+        Action::Record(record) => record.run(&find_harness()?, output.seed, output.steal_limit).map(|()| true),
         Action::Page(page) => page.write().map(|()| true),
         Action::Durability(trial) => run_trial(&output, |harness, report| trial.run(harness, report)),
         Action::Events(trial) => run_events(&output, &trial),
@@ -453,6 +464,16 @@ pub fn run(cli: Cli) -> Result<bool> {
         Action::FloorNode(FloorNode::Lead(options)) => lead(&options).map(|()| true),
         Action::FloorNode(FloorNode::Follow(options)) => follow(&options).map(|()| true),
     }
+}
+
+fn run_floor(output: &OutputArgs, FloorArgs { connect, load, shape }: &FloorArgs) -> Result<bool> {
+    let setup = shape.setup(load.window(), DaemonArgs::default())?;
+    let Some(address) = connect else { return run_one(output, System::Floor, &setup, load) };
+    run_trial(output, |_, report| {
+        let mut generator = Generator::new(floor::connect(address, setup.value_bytes)?, OsClock::start());
+        let measured = measure_with(&mut generator, &System::Floor.subject(&setup), &load.plan(output.seed), [""; 2]);
+        report.record(&measured.line, &measured.figures, "")
+    })
 }
 
 fn run_quorum(output: &OutputArgs, arguments: &QuorumArgs) -> Result<bool> {
@@ -582,7 +603,7 @@ impl OutputArgs {
     fn begin(&self) -> Result<Report> {
         let style = if self.json { Style::Json } else { Style::Table };
         let fingerprint = Fingerprint::take(self.seed, &OsClock::start());
-        Report::begin(style, self.out.clone(), fingerprint)
+        Ok(Report::begin(style, self.out.clone(), fingerprint)?.with_steal_limit(self.steal_limit))
     }
 }
 

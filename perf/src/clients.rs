@@ -4,3 +4,4 @@ pub mod connection;
 pub(crate) mod eager;
 pub mod native;
 pub mod resp;
+pub(crate) mod subscriber;

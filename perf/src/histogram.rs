@@ -31,6 +31,13 @@ impl Latencies {
         self.histogram.saturating_record(latency_ns);
     }
 
+    /// Records `count` latencies that rank last: as long as the largest so far, and at least `latency_ns_min`.
+    pub(crate) fn record_longest(&mut self, count: u64, latency_ns_min: u64) {
+        if count > 0 {
+            self.histogram.saturating_record_n(latency_ns_min.max(self.histogram.max()), count);
+        }
+    }
+
     /// Adds every latency of `other`.
     pub fn merge(&mut self, other: &Self) {
         self.histogram.add(&other.histogram).expect("both histograms have the same bounds");

@@ -22,6 +22,7 @@ pub mod plot;
 mod record;
 pub mod report;
 mod rounds;
+mod steal;
 mod systems;
 mod workers;
 

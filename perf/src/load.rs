@@ -9,8 +9,10 @@
 //!
 //! # Invariants
 //! L1. Every request sent is answered exactly once, or the run is invalid.
-//! L2. A refusal (error reply) is counted in `errors` and never in `count` or in a histogram.
+//! L2. A refusal (error reply) is counted in `errors` and never in `count`.
 //! L3. In an open loop less than 99 % of the offered rate is invalid.
+//! L4. A request that fell due and was refused, not answered or never sent enters the histograms with the longest wait of
+//!     its run, so a failure cannot improve a percentile.
 //!
 //! # Time and units
 //! Nanoseconds of the given [`Clock`], read once per turn after the receive that fetched the turn's replies.
@@ -211,20 +213,20 @@ impl<C: Clock> Generator<C> {
 
     /// As [`Self::run`], but no request falls due once `is_over` holds. It is checked every turn.
     pub fn run_until(&mut self, plan: &Plan, is_over: impl Fn() -> bool) -> Figures {
-        self.run_session(Session::new(plan, self.next, &self.clock), is_over)
+        self.replay_until(plan, None, is_over)
     }
 
-    /// Sends `count` requests with the gaps of a recording, scaled to a mean rate. Fails unless all succeed.
-    pub(crate) fn replay(&mut self, recording: &Recording, per_second: u64, count: u64) -> anyhow::Result<Figures> {
-        let arrival = Arrival::Rate { per_second, spacing: Spacing::Even };
-        let plan = Plan { arrival, count_max: count, duration_ns_max: u64::MAX };
-        let mut session = Session::new(&plan, self.next, &self.clock);
-        session.schedule = Schedule::Paced { pacer: Pacer::replaying(session.start_ns, per_second, recording) };
-        let figures = self.run_session(session, || false);
-        self.check(figures)
-    }
-
-    fn run_session(&mut self, mut session: Session, is_over: impl Fn() -> bool) -> Figures {
+    /// As [`Self::run_until`]. Given a recording, an open loop has its gaps, scaled to the plan's mean rate.
+    pub(crate) fn replay_until(
+        &mut self,
+        plan: &Plan,
+        recording: Option<&Recording>,
+        is_over: impl Fn() -> bool,
+    ) -> Figures {
+        let mut session = Session::new(plan, self.next, &self.clock);
+        if let (Some(recording), Arrival::Rate { per_second, .. }) = (recording, plan.arrival) {
+            session.schedule = Schedule::Paced { pacer: Pacer::replaying(session.start_ns, per_second, recording) };
+        }
         let mut now_ns = session.start_ns;
         let mut failure = None;
         while !session.is_finished(now_ns) {
@@ -234,27 +236,31 @@ impl<C: Clock> Generator<C> {
             match session.turn(self.driver.as_mut(), &self.clock, now_ns) {
                 Ok(later_ns) => now_ns = later_ns,
                 Err(error) => {
+                    now_ns = self.clock.now_ns();
+                    session.record_completions(now_ns);
                     failure = Some(error);
                     break;
                 }
             }
         }
         self.next = session.next;
-        session.into_figures(failure)
+        session.into_figures(failure, now_ns)
     }
 
     /// As [`Self::run`], but fails unless every request that was sent succeeds.
     pub(crate) fn run_checked(&mut self, plan: &Plan) -> anyhow::Result<Figures> {
         let figures = self.run(plan);
-        self.check(figures)
+        self.check(&figures)?;
+        Ok(figures)
     }
 
-    fn check(&self, figures: Figures) -> anyhow::Result<Figures> {
-        let Figures { sent, count, failure, .. } = &figures;
+    /// Fails unless every request that was sent has succeeded.
+    pub(crate) fn check(&self, figures: &Figures) -> anyhow::Result<()> {
+        let Figures { sent, count, failure, .. } = figures;
         let cause = failure.as_ref().map(ToString::to_string);
         let cause = cause.as_deref().or(self.first_refusal()).unwrap_or("no reply");
         anyhow::ensure!(failure.is_none() && count == sent, "{count} of {sent} requests succeeded: {cause}");
-        Ok(figures)
+        Ok(())
     }
 
     /// Returns the text of the first error reply.
@@ -285,6 +291,23 @@ impl Figures {
         let reply = request();
         self.note(clock.now_ns());
         reply
+    }
+
+    /// Adds a later run, except for its latencies from the send time.
+    pub(crate) fn merge(&mut self, other: Self) {
+        self.sent += other.sent;
+        self.count += other.count;
+        self.errors += other.errors;
+        self.unexpected += other.unexpected;
+        self.elapsed_ns += other.elapsed_ns;
+        self.offered_ns += other.offered_ns;
+        self.latencies.merge(&other.latencies);
+        self.failure = self.failure.take().or(other.failure);
+    }
+
+    /// Returns how many requests fell due and did not succeed (L4).
+    pub(crate) fn failed_count(&self) -> u64 {
+        self.latencies.count() - self.count
     }
 
     /// Returns requests done per second, 0 if there were none.
@@ -342,6 +365,7 @@ struct Session {
     in_flight: InFlight,
     completions: Vec<Completion>,
     progress_ns: u64,
+    refused: LongestWait,
     figures: Figures,
 }
 
@@ -373,6 +397,7 @@ impl Session {
             in_flight,
             completions,
             progress_ns: start_ns,
+            refused: LongestWait::default(),
             figures,
         }
     }
@@ -439,7 +464,10 @@ impl Session {
                 continue;
             };
             match completion.outcome {
-                Outcome::Refused => self.figures.errors += 1,
+                Outcome::Refused => {
+                    self.figures.errors += 1;
+                    self.refused.record(times, now_ns);
+                }
                 Outcome::Done => {
                     self.figures.count += 1;
                     self.figures.latencies.record(now_ns - times.due_ns);
@@ -462,8 +490,38 @@ impl Session {
         silent || (self.in_flight.open == 0 && !self.wants_more(now_ns))
     }
 
-    fn into_figures(self, failure: Option<DriverError>) -> Figures {
-        Figures { failure, ..self.figures }
+    /// Ends the run, and records the requests that did not succeed (L4).
+    fn into_figures(self, failure: Option<DriverError>, now_ns: u64) -> Figures {
+        let (mut figures, mut wait) = (Figures { failure, ..self.figures }, self.refused);
+        self.in_flight.slots.iter().flatten().for_each(|&(_, times)| wait.record(times, now_ns));
+        let mut due_count = figures.sent;
+        if let Schedule::Paced { mut pacer } = self.schedule {
+            let end_ns = now_ns.min(self.start_ns.saturating_add(self.plan.duration_ns_max));
+            while due_count < self.plan.count_max && pacer.due_ns() < end_ns {
+                wait.record(Times { due_ns: pacer.due_ns(), sent_ns: now_ns }, now_ns);
+                due_count += 1;
+                pacer.advance();
+            }
+        }
+        figures.latencies.record_longest(due_count - figures.count, wait.since_due_ns);
+        if let Some(from_send) = &mut figures.from_send {
+            from_send.record_longest(figures.sent - figures.count, wait.since_sent_ns);
+        }
+        figures
+    }
+}
+
+/// The longest wait of some requests.
+#[derive(Default)]
+struct LongestWait {
+    since_due_ns: u64,
+    since_sent_ns: u64,
+}
+
+impl LongestWait {
+    fn record(&mut self, times: Times, now_ns: u64) {
+        self.since_due_ns = self.since_due_ns.max(now_ns - times.due_ns);
+        self.since_sent_ns = self.since_sent_ns.max(now_ns - times.sent_ns);
     }
 }
 

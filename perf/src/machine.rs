@@ -69,7 +69,7 @@ impl Fingerprint {
             command: command_line(),
             hiccup: hiccup(clock),
             steal_percent: None,
-            times_at_start: CpuTimes::parse(&read("/proc/stat")),
+            times_at_start: CpuTimes::read(),
         }
     }
 
@@ -81,8 +81,7 @@ impl Fingerprint {
 
     /// Notes the steal time since the start.
     pub fn finish(&mut self) {
-        let now = fs::read_to_string("/proc/stat").ok().and_then(|stat| CpuTimes::parse(&stat));
-        if let (Some(start), Some(now)) = (self.times_at_start, now) {
+        if let (Some(start), Some(now)) = (self.times_at_start, CpuTimes::read()) {
             self.steal_percent = Some(now.steal_percent_since(start));
         }
     }
@@ -140,21 +139,25 @@ fn cpu_model(cpuinfo: &str) -> Option<&str> {
 
 /// Ticks of all CPUs together, from the first line of /proc/stat.
 #[derive(Clone, Copy, Debug, PartialEq)]
-struct CpuTimes {
+pub(crate) struct CpuTimes {
     total: u64,
     steal: u64,
 }
 
 impl CpuTimes {
+    pub(crate) fn read() -> Option<Self> {
+        Self::parse(&fs::read_to_string("/proc/stat").ok()?)
+    }
+
     /// Source: proc_stat(5): user nice system idle iowait irq softirq steal guest guest_nice; the last two are
     /// contained in the first two.
-    fn parse(stat: &str) -> Option<Self> {
+    pub(crate) fn parse(stat: &str) -> Option<Self> {
         let line = stat.lines().next()?.strip_prefix("cpu ")?;
         let ticks: Vec<u64> = line.split_whitespace().map_while(|word| word.parse().ok()).collect();
         Some(Self { total: ticks.iter().take(8).sum(), steal: *ticks.get(7)? })
     }
 
-    fn steal_percent_since(self, start: Self) -> f64 {
+    pub(crate) fn steal_percent_since(self, start: Self) -> f64 {
         let total = self.total.saturating_sub(start.total);
         let steal = self.steal.saturating_sub(start.steal);
         if total == 0 { 0.0 } else { 100.0 * steal as f64 / total as f64 }

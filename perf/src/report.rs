@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::histogram::{CurvePoint, Latencies};
 use crate::load::{Arrival, Figures, Plan, Spacing};
-use crate::machine::Fingerprint;
+use crate::machine::{CpuTimes, Fingerprint};
+use crate::steal::StealLimit;
 
 /// One result.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -153,6 +154,7 @@ pub struct Report {
     rows: usize,
     notes: Footnotes,
     all_valid: bool,
+    steal_limit: Option<StealLimit>,
 }
 
 /// A result that becomes two files at the end.
@@ -193,7 +195,18 @@ impl Report {
             Style::Json => writeln!(io::stderr(), "{}", serde_json::to_string(&fingerprint)?)?,
             Style::Table => writeln!(io::stdout(), "{fingerprint}\n")?,
         }
-        Ok(Self { style, folder, fingerprint, kept: Vec::new(), rows: 0, notes: Footnotes::default(), all_valid: true })
+        let (kept, notes) = (Vec::new(), Footnotes::default());
+        Ok(Self { style, folder, fingerprint, kept, rows: 0, notes, all_valid: true, steal_limit: None })
+    }
+
+    pub(crate) fn with_steal_limit(self, limit: StealLimit) -> Self {
+        Self { steal_limit: Some(limit), ..self }
+    }
+
+    /// Runs a round, and again if it had much steal time. An error is never retried.
+    pub(crate) fn repeat_if_stolen<T>(&self, mut round: impl FnMut() -> Result<T>) -> Result<T> {
+        let Some(limit) = self.steal_limit else { return round() };
+        limit.run(CpuTimes::read, |text| self.remark(text), round)
     }
 
     /// Shows one line.

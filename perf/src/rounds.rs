@@ -41,7 +41,8 @@ impl<const N: usize> Rounds<N> {
         run_one()?;
         for round in 1..=self.count {
             let note = format!("round {round} of {}", self.count);
-            for ((kind, figures), samples) in self.kinds.iter().zip(run_one()?).zip(&mut samples) {
+            let measured = report.repeat_if_stolen(&mut run_one)?;
+            for ((kind, figures), samples) in self.kinds.iter().zip(measured).zip(&mut samples) {
                 let protocol = if kind.ends_with("-native") { "native" } else { "resp" };
                 let subject = Subject { system: kind, protocol, value_bytes: VALUE.len() };
                 let line = ResultLine::new(&subject, &plan, &figures, &[&note]);
@@ -96,9 +97,13 @@ impl Comparison {
         let mut rounds = Vec::new();
         for round in 1..=self.rounds {
             eprintln!("round {round} of {}", self.rounds);
-            rounds.push(measure(round)?);
+            rounds.push(report.repeat_if_stolen(|| measure(round))?);
         }
         report_rows(&rounds, report)
+    }
+
+    pub(crate) fn rounds(&self) -> u32 {
+        self.rounds
     }
 
     pub(crate) fn plan(&self, arrival: Arrival) -> Plan {

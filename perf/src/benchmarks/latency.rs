@@ -1,15 +1,18 @@
 //! The native client at the default configuration, beside the floor and Valkey with `WAIT`, and with a follower stopped.
 //!
 //! Each round starts every system anew. Quorate is loaded with all keys first; Valkey writes a thousand keys in turn.
+//! With `--connect` it measures a running cluster instead, and has no baseline.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::Result;
 
 use crate::benchmarks::moves::move_leaders;
-use crate::load::{Arrival, Spacing};
+use crate::benchmarks::remote::{Remote, RemoteArgs};
+use crate::load::{Arrival, Figures, Spacing};
 use crate::measure::warm_up;
-use crate::report::Report;
+use crate::report::{Report, ResultLine};
 use crate::rounds::{Comparison, Row, Valkey};
 use crate::systems::nodes::{Nodes, Options};
 use crate::systems::peers::redis::{self, Way};
@@ -20,7 +23,7 @@ use crate::systems::system::{Setup, System};
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Trial {
     /// Partitions
-    #[arg(long, default_value_t = 64)]
+    #[arg(long, default_value_t = 64, conflicts_with = "connect")]
     partitions: u32,
     /// Distinct keys
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
@@ -32,13 +35,46 @@ pub(crate) struct Trial {
     comparison: Comparison,
     #[command(flatten)]
     valkey: Valkey,
+    #[command(flatten)]
+    remote: RemoteArgs,
 }
 
 const WINDOW: u32 = 512;
 
 impl Trial {
     pub(crate) fn run(&self, harness: &Path, seed: u64, report: &mut Report) -> Result<()> {
-        self.comparison.run(report, |round| self.run_round(harness, seed + u64::from(round)))
+        let Some(mut remote) = self.remote.open(self.keys)? else {
+            return self.comparison.run(report, |round| self.run_round(harness, seed + u64::from(round)));
+        };
+        let measured = self.run_remote(&mut remote, seed, report);
+        remote.finish(measured)
+    }
+
+    /// Reports each kind of request in a closed and an open loop, over all rounds, or as far as they got.
+    fn run_remote(&self, remote: &mut Remote<'_>, seed: u64, report: &mut Report) -> Result<()> {
+        let plans = |round: u32| {
+            let spacing = Spacing::Poisson { seed: seed.wrapping_add(round.into()) };
+            [Arrival::Window(1), Arrival::Rate { per_second: self.rate, spacing }]
+                .map(|arrival| self.comparison.plan(arrival))
+        };
+        let (rounds, mut totals) = (self.comparison.rounds(), BTreeMap::<_, Figures>::new());
+        let measured = (1..=rounds).try_for_each(|round| {
+            report.remark(&format!("round {round} of {rounds}"))?;
+            for kind in remote.kinds() {
+                for (index, plan) in plans(round).iter().enumerate() {
+                    let figures = remote.measure(kind, (plan, None), report)?;
+                    totals.entry((kind, index)).or_default().merge(figures);
+                }
+            }
+            Ok(())
+        });
+        for ((kind, index), figures) in totals {
+            let line = ResultLine::new(&kind.subject(), &plans(0)[index], &figures, &[]);
+            // Only a failed request fails the command. A short run to a distant cluster always misses its rate.
+            report.show_probe(&line)?;
+            report.keep(&line, &figures.latencies, "");
+        }
+        measured
     }
 
     fn run_round(&self, harness: &Path, seed: u64) -> Result<Vec<Row>> {

@@ -1,4 +1,5 @@
-//! One non-blocking byte stream with its two buffers, over TCP or a Unix socket. A socket named `*.shm` sets up shared memory.
+//! One non-blocking byte stream with its two buffers, over TCP, TLS or a Unix socket. A socket named `*.shm` sets up
+//! shared memory.
 //!
 //! Every driver and every node of the floor uses it, so that all systems are reached through the same calls: what was
 //! queued leaves in one `write`, what is there comes in one `read`, and nothing waits.
@@ -12,12 +13,15 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
+use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use nix::errno::Errno;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
+use quorate::client::Security;
 use quorate::client::shm::{self, Channel};
+use quorate::client::tls::{Session, explained, server_name};
 use socket2::Socket;
 use thiserror::Error;
 
@@ -34,6 +38,16 @@ pub struct Connection {
     outbox: Vec<u8>,
     /// `outbox[written..]` is still to be written.
     written: usize,
+    /// With TLS, the inbox holds plaintext and the outbox ciphertext.
+    tls: Option<Box<Tls>>,
+}
+
+#[derive(Debug)]
+struct Tls {
+    session: AssertUnwindSafe<Session>,
+    /// Queued and not encrypted yet.
+    plain: Vec<u8>,
+    decrypted: Vec<u8>,
 }
 
 impl Connection {
@@ -58,6 +72,17 @@ impl Connection {
         Self::new(Stream::Tcp(TcpStream::connect(address)?))
     }
 
+    /// As [`Connection::connect_to_host`], with TLS if `security` has it. Flushing and filling drive the handshake.
+    pub(crate) fn connect_with(address: &str, security: &Security) -> io::Result<Self> {
+        let mut connection = Self::connect_to_host(address)?;
+        if let Some(config) = security.tls() {
+            let session = server_name(address).and_then(|name| Session::client(config, name)).map_err(explained)?;
+            let tls = Tls { session: AssertUnwindSafe(session), plain: Vec::new(), decrypted: Vec::new() };
+            connection.tls = Some(Box::new(tls));
+        }
+        Ok(connection)
+    }
+
     fn new(stream: Stream) -> io::Result<Self> {
         match &stream {
             Stream::Tcp(stream) => {
@@ -74,12 +99,13 @@ impl Connection {
             end: 0,
             outbox: Vec::with_capacity(OUTBOX_BYTES),
             written: 0,
+            tls: None,
         })
     }
 
     /// Adds bytes to what the next flush writes.
     pub fn queue(&mut self, bytes: &[u8]) {
-        self.outbox.extend_from_slice(bytes);
+        self.tls.as_mut().map_or(&mut self.outbox, |tls| &mut tls.plain).extend_from_slice(bytes);
     }
 
     /// Whether another message may be queued.
@@ -91,7 +117,7 @@ impl Connection {
     /// Returns how many bytes are queued and not written.
     #[must_use]
     pub fn queued_bytes(&self) -> usize {
-        self.outbox.len() - self.written
+        self.outbox.len() - self.written + self.tls.as_ref().map_or(0, |tls| tls.plain.len())
     }
 
     /// Writes what is queued, as much as the socket takes, in one call.
@@ -99,7 +125,12 @@ impl Connection {
     /// # Errors
     /// The connection is lost.
     pub fn flush(&mut self) -> Result<(), DriverError> {
-        if self.queued_bytes() == 0 {
+        if let Some(tls) = self.tls.as_deref_mut()
+            && tls.session.send(&tls.plain, &mut self.outbox)
+        {
+            tls.plain.clear();
+        }
+        if self.written == self.outbox.len() {
             return Ok(());
         }
         self.written += self.stream.try_write(&self.outbox[self.written..])?;
@@ -115,7 +146,7 @@ impl Connection {
     /// # Errors
     /// The connection is lost.
     pub fn send(&mut self, bytes: &[u8]) -> Result<(), DriverError> {
-        if self.queued_bytes() > 0 {
+        if self.queued_bytes() > 0 || self.tls.is_some() {
             self.queue(bytes);
             return self.flush();
         }
@@ -129,15 +160,24 @@ impl Connection {
     /// # Errors
     /// The connection is closed or lost, or a message is longer than the inbox.
     pub fn fill(&mut self) -> Result<usize, DriverError> {
-        if self.end == self.inbox.len() {
+        // A read may complete a record that an earlier one began, so its plaintext can be longer than the read.
+        let limit = self.inbox.len() - if self.tls.is_some() { TLS_RECORD_BYTES } else { 0 };
+        if self.end >= limit {
             self.inbox.copy_within(self.start..self.end, 0);
             self.end -= self.start;
             self.start = 0;
         }
-        if self.end == self.inbox.len() {
+        if self.end >= limit {
             return Err(DriverError::Malformed { protocol: "stream", what: "message larger than the receive buffer" });
         }
-        let read = self.stream.try_read(&mut self.inbox[self.end..])?;
+        let mut read = self.stream.try_read(&mut self.inbox[self.end..limit])?;
+        if let Some(tls) = self.tls.as_deref_mut() {
+            let free = &mut self.inbox[self.end..];
+            tls.decrypted.clear();
+            tls.session.receive(&free[..read], &mut tls.decrypted, &mut self.outbox).map_err(explained)?;
+            read = tls.decrypted.len();
+            free[..read].copy_from_slice(&tls.decrypted);
+        }
         self.end += read;
         Ok(read)
     }
@@ -339,6 +379,8 @@ fn is_retry(error: &io::Error) -> bool {
 pub const INBOX_BYTES: usize = 256 << 10;
 /// Bytes queued above which nothing is added.
 pub const OUTBOX_BYTES: usize = 1 << 20;
+/// The most plaintext in one record.
+const TLS_RECORD_BYTES: usize = 16 << 10;
 const UNIX_PREFIX: &str = "unix:";
 
 #[cfg(test)]

@@ -62,7 +62,18 @@ impl RespDriver {
             Promise::Reply => Vec::new(),
             Promise::WaitEach(replicas) | Promise::WaitBatch(replicas) => encode(&["WAIT", &replicas.to_string(), "0"]),
         };
-        Ok(Self { connections, readiness, set: SetCommand::new(value), wait, promise, next: 0, refusal: None })
+        Ok(Self { connections, readiness, set: SetCommand::new("", value), wait, promise, next: 0, refusal: None })
+    }
+
+    /// Writes keys that begin with `prefix` over a connection that has logged in.
+    pub(crate) fn over(connection: Connection, prefix: &str, value: &[u8]) -> Self {
+        let (connections, set) = (vec![Pipeline::new(connection)], SetCommand::new(prefix, value));
+        Self { connections, readiness: None, set, wait: Vec::new(), promise: Promise::Reply, next: 0, refusal: None }
+    }
+
+    /// Returns the number at the end of the key that a request writes.
+    pub(crate) fn key_number(&self, request: RequestId) -> u64 {
+        request.0 % self.set.keys
     }
 
     /// Writes this many keys in turn, at least one, instead of a thousand.
@@ -218,8 +229,8 @@ struct SetCommand {
 }
 
 impl SetCommand {
-    fn new(value: &[u8]) -> Self {
-        let mut bytes = format!("*3\r\n$3\r\nSET\r\n${KEY_BYTES}\r\n").into_bytes();
+    fn new(prefix: &str, value: &[u8]) -> Self {
+        let mut bytes = format!("*3\r\n$3\r\nSET\r\n${}\r\n{prefix}", prefix.len() + KEY_BYTES).into_bytes();
         let key_at = bytes.len();
         bytes.extend_from_slice(&[0; KEY_BYTES]);
         bytes.extend_from_slice(format!("\r\n${}\r\n", value.len()).as_bytes());
@@ -276,6 +287,21 @@ pub fn parse(bytes: &[u8]) -> Result<Option<(Reply<'_>, usize)>, DriverError> {
     })
 }
 
+/// As [`parse`], but also takes a short flat array, such as a pub/sub message, and returns its last two items. Any other
+/// reply comes second, after a null.
+pub(crate) fn parse_last_two(bytes: &[u8]) -> Result<Option<([Reply<'_>; 2], usize)>, DriverError> {
+    let (count, mut len) = match bytes {
+        [b'*', digit @ b'1'..=b'9', b'\r', b'\n', ..] => (digit - b'0', 4),
+        _ => (1, 0),
+    };
+    let mut items = [Reply::Null; 2];
+    for _ in 0..count {
+        let Some((item, item_len)) = parse(&bytes[len..])? else { return Ok(None) };
+        (items, len) = ([items[1], item], len + item_len);
+    }
+    Ok(Some((items, len)))
+}
+
 /// Encodes a command as an array of bulk strings.
 #[must_use]
 pub fn encode(words: &[&str]) -> Vec<u8> {
@@ -291,23 +317,29 @@ pub fn encode(words: &[&str]) -> Vec<u8> {
 /// # Errors
 /// No connection, an error reply, or no reply within [`CALL_WITHIN`].
 pub fn call(address: &Address, words: &[&str]) -> Result<String> {
-    let mut connection = Connection::connect(address)?;
+    call_on(&mut Connection::connect(address)?, words, CALL_WITHIN)
+}
+
+/// As [`call`], on an idle connection. An error quotes no argument, since one may be a password.
+pub(crate) fn call_on(connection: &mut Connection, words: &[&str], timeout: Duration) -> Result<String> {
     connection.queue(&encode(words));
-    let deadline = Instant::now() + CALL_WITHIN;
+    let deadline = Instant::now() + timeout;
     while Instant::now() < deadline {
         connection.flush()?;
         connection.fill()?;
-        if let Some((reply, _)) = parse(connection.received())? {
-            return match reply {
-                Reply::Simple(text) | Reply::Bulk(text) => Ok(String::from_utf8_lossy(text).into_owned()),
-                Reply::Integer(value) => Ok(value.to_string()),
-                Reply::Null => Ok(String::new()),
-                Reply::Error(text) => bail!("{}: {}", words[0], String::from_utf8_lossy(text)),
+        if let Some(([_, reply], len)) = parse_last_two(connection.received())? {
+            let text = match reply {
+                Reply::Simple(text) | Reply::Bulk(text) => String::from_utf8_lossy(text).into_owned(),
+                Reply::Integer(value) => value.to_string(),
+                Reply::Null => String::new(),
+                Reply::Error(text) => bail!("{}: {}", words[0], String::from_utf8_lossy(text).escape_debug()),
             };
+            connection.consume(len);
+            return Ok(text);
         }
         std::thread::yield_now();
     }
-    bail!("no reply to {} within {CALL_WITHIN:?}", words[0])
+    bail!("no reply to {} within {timeout:?}", words[0])
 }
 
 const PROTOCOL: &str = "RESP";

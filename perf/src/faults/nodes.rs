@@ -64,6 +64,14 @@ impl Nodes {
         Self::start_with(shape, false, &Layout::default())
     }
 
+    /// As [`Nodes::start`], with TLS on all ports. Also returns the file of the certificate authority.
+    #[doc(hidden)]
+    pub fn start_with_tls(shape: Shape) -> Result<(Self, PathBuf)> {
+        let nodes = Self::start_with(shape, true, &Layout::default())?;
+        let ca = nodes.certificates.as_ref().expect("started with TLS").ca();
+        Ok((nodes, ca))
+    }
+
     /// As [`Nodes::start`], optionally with TLS on all ports, and with distances between the nodes.
     pub(crate) fn start_with(shape: Shape, has_tls: bool, layout: &Layout) -> Result<Self> {
         ensure!(shape.nodes == 3 || shape.nodes == 5, "{} nodes: choose 3 or 5", shape.nodes);

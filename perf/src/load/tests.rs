@@ -152,7 +152,7 @@ fn hopelessly_late_run_ends() {
 fn error_replies_are_errors_and_not_requests() {
     let figures = run(&closed_loop(8, 1_000), |s| s.refuse_every = Some(10));
     assert_eq!((figures.sent, figures.count, figures.errors), (1_000, 900, 100));
-    assert_eq!(figures.latencies.count(), 900);
+    assert_eq!((figures.latencies.count(), figures.failed_count()), (1_000, 100));
     assert_eq!(figures.faults(), []);
 
     let figures = run(&closed_loop(8, 1_000), |s| s.refuse_every = Some(1));
@@ -174,6 +174,29 @@ fn lost_reply_is_invalid() {
     // With one request in flight nothing is sent after it; the run still ends.
     let figures = run(&closed_loop(1, 100), |s| s.lose = Some(RequestId(50)));
     assert_eq!(figures.faults(), [Invalid::Lost { sent: 51, received: 50 }]);
+}
+
+#[test]
+fn unanswered_and_unsent_requests_count_in_the_percentiles() {
+    // The system stops with request 400 in flight, and the connection breaks a second after the last one was due.
+    let figures = run(&open_loop(1_000, Spacing::Even, 1), |s| {
+        s.stall_ns = 400_010_000..u64::MAX;
+        s.break_at_ns = Some(2_000_000_000);
+    });
+    assert_eq!((figures.sent, figures.count, figures.failed_count()), (401, 400, 600));
+    assert!(figures.latencies.quantile_us(0.39) < 100.0);
+    assert!(figures.latencies.quantile_us(0.5) >= 1_600_000.0);
+    assert!(figures.from_send.unwrap().max_us() >= 1_600_000.0);
+}
+
+#[test]
+fn quick_refusals_rank_last() {
+    let figures = run(&closed_loop(1, 100), |s| {
+        s.stall_ns = 60_000..1_000_000;
+        s.refuse_every = Some(10);
+    });
+    assert!(figures.latencies.quantile_us(0.85) < 100.0);
+    assert!(figures.latencies.quantile_us(0.95) > 900.0);
 }
 
 #[test]

@@ -15,6 +15,9 @@ pub(crate) struct Point {
     pub(crate) rate: u64,
     pub(crate) p50_us: Ratio,
     pub(crate) p99_us: Ratio,
+    /// Requests that were refused or not answered. They count in the percentiles.
+    #[serde(default)]
+    pub(crate) failed: u64,
 }
 
 impl Point {
@@ -87,10 +90,12 @@ fn draw_panel(out: &mut Svg, points: &[Point], (left, right): (f64, f64), up: &L
     }
 }
 
-/// The same colours as in the percentile charts.
+/// Quorate and the floor have the same colours as in the percentile charts.
 fn colour(system: &str) -> &'static str {
     match system {
-        "Quorate" => "#D55E00",
+        "Quorate" | "native" => "#D55E00",
+        "baseline" | "machine" => "#009E73",
+        "subscriber" => "#CC79A7",
         "floor" => "#777777",
         _ => "#0072B2",
     }

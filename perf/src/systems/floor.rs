@@ -17,12 +17,12 @@
 
 mod node;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use crate::clients::connection::{Address, Connection};
 use crate::load::{Admission, Completion, Driver, DriverError, Outcome, RequestId};
 use crate::systems::process::{Process, Program, TempFolder};
-use crate::systems::system::{Running, Setup, Transport};
+use crate::systems::system::{Running, Setup, Transport, VALUE_BYTES_MAX};
 pub use node::{FollowerOptions, LeaderOptions, follow, lead};
 
 /// Starts the processes and connects the client.
@@ -57,10 +57,16 @@ fn start_with(setup: &Setup, extension: &str) -> Result<Running> {
     let (process, address) = Process::start_announcing(&setup.harness, "leader", &leader, folder.path())?;
     processes.push(process);
     let address: Address = address.parse().context("the leader's first line is not an address")?;
-    let connection = Connection::connect(&address).context("cannot connect to the leader")?;
-    let driver = FloorDriver { connection, request: vec![0x5A; request_bytes], sent: 0, answered: 0 };
     let note = format!("{request_bytes} B requests, 32 B cumulative answers");
-    Ok(Running::new(Box::new(driver), processes, folder, note))
+    Ok(Running::new(connect(&address, setup.value_bytes)?, processes, folder, note))
+}
+
+/// Connects to a leader, which may be on another host.
+pub(crate) fn connect(address: &Address, value_bytes: usize) -> Result<Box<dyn Driver>> {
+    ensure!(value_bytes <= VALUE_BYTES_MAX, "value of {value_bytes} bytes: at most {VALUE_BYTES_MAX}");
+    let connection =
+        Connection::connect(address).with_context(|| format!("cannot connect to the leader at {address}"))?;
+    Ok(Box::new(FloorDriver { connection, request: vec![0x5A; HEADER_BYTES + value_bytes], sent: 0, answered: 0 }))
 }
 
 fn listen_address(setup: &Setup, folder: &TempFolder, index: u16, extension: &str) -> String {

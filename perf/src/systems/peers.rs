@@ -87,7 +87,8 @@ impl Entrant {
         let mut running = self.system.start(&contest.setup)?;
         let subject = self.system.subject(&contest.setup);
         let note = format!("round {round} of {}", contest.rounds);
-        let Measured { figures, line } = measure(&mut running, &subject, &contest.plan, &note);
+        let Measured { figures, line } =
+            report.repeat_if_stolen(|| Ok(measure(&mut running, &subject, &contest.plan, &note)))?;
         report.record(&line, &figures, &format!("-round{round}"))?;
         self.latencies.merge(&figures.latencies);
         self.rounds.push(line);

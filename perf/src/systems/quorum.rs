@@ -107,7 +107,7 @@ fn choice(key: &str, value: Option<impl ValueEnum>) -> String {
 }
 
 /// The native client's window in an open loop: as many requests as a daemon accepts from one connection.
-const OPEN_LOOP_WINDOW: u32 = 16_384;
+pub(crate) const OPEN_LOOP_WINDOW: u32 = 16_384;
 
 #[cfg(test)]
 mod tests {

@@ -51,15 +51,16 @@ fn latency_is_compared_with_the_floor_and_with_a_stopped_follower() {
 
 #[test]
 fn latency_is_drawn_against_poisson_and_recorded_load() -> Result<()> {
-    let Some(_machine) = share_machine() else { return Ok(()) };
+    let Some((_machine, daemon)) = share_machine() else { return Ok(()) };
     let folder = TempFolder::new()?;
     let file = folder.path().join("arrivals.csv");
     fs::write(&file, "time\n0\n1\n2\n3000000000\n")?;
     let mut command = steady("--json curve --rates 1000,2000 --keys 100 --rounds 1 --seconds 0.01 --warm-up 0.01");
+    command.arg("--baseline").arg(daemon);
     let curve = json_lines(&run(command.arg("--replay").arg(file).arg("--out").arg(folder.path()))).remove(0);
     assert_eq!(curve["recording"], serde_json::json!([4, 3.0]));
     let points = curve["points"].as_array().unwrap();
-    for system in ["Quorate", "floor"] {
+    for system in ["Quorate", "baseline", "floor"] {
         let is_measured = |point: &&Value| point["system"] == system && is_positive(&point["p99_us"]["median"]);
         assert_eq!(points.iter().filter(is_measured).count(), 4, "{curve}");
     }
@@ -98,4 +99,11 @@ fn throughput_is_compared_across_partition_counts() {
     let lines = json_lines(&run(&mut steady(arguments)));
     let ours = lines.iter().filter(|line| line["system"].as_str().is_some_and(|system| system.ends_with("partitions")));
     assert_eq!(ours.filter(|line| line["figure"] == "GET/s" && is_positive(&line["value"]["median"])).count(), 2);
+}
+
+#[test]
+fn feed_deliveries_are_compared_with_xread() {
+    let Some(server) = needs::require("redis-server") else { return };
+    let arguments = format!("feed --readers 5 --count 50 --rounds 1 --valkey {}", server.display());
+    assert_reports(&arguments, &["/ratio/median"]);
 }

@@ -27,7 +27,7 @@ use crate::programs::{self, HARNESS, harness, is_positive, json_lines, take_mach
 const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Takes the machine and returns what to start, unless the test cannot run here.
-fn shape(nodes: u16, partitions: u32) -> Option<(RwLockWriteGuard<'static, ()>, Shape)> {
+pub(crate) fn shape(nodes: u16, partitions: u32) -> Option<(RwLockWriteGuard<'static, ()>, Shape)> {
     if !nix::unistd::geteuid().is_root() {
         needs::skip("creating network namespaces requires root");
         return None;

@@ -7,5 +7,6 @@ mod faults;
 #[path = "../../../net/tests/support/needs.rs"]
 mod needs;
 mod programs;
+mod remote;
 mod systems;
 mod workloads;

@@ -4,9 +4,9 @@
 //! A follower that does not read lets the leader hold at most `BACKLOG_BYTES_MAX` for it, then the leader stops
 //! reading from its client.
 
-use std::io::{Write, stdout};
+use std::io::{ErrorKind, Write, stdout};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use super::{answer, take_last_answer};
 use crate::clients::connection::{Address, Connection, Listener};
@@ -16,16 +16,16 @@ use crate::load::DriverError;
 #[derive(Clone, Debug, clap::Args)]
 pub struct LeaderOptions {
     /// Where to listen for the client.
-    #[arg(long)]
+    #[arg(long, value_name = "IP:PORT")]
     pub listen: Address,
     /// Where each follower listens.
-    #[arg(long = "follower")]
+    #[arg(long = "follower", value_name = "IP:PORT")]
     pub followers: Vec<Address>,
     /// Nodes that must hold a request before it is answered, this one included.
-    #[arg(long)]
+    #[arg(long, default_value_t = 2)]
     pub write_quorum: usize,
-    /// Bytes of each request.
-    #[arg(long)]
+    /// Bytes of each request: 32 more than the client's --value.
+    #[arg(long, default_value_t = REQUEST_BYTES, value_parser = clap::value_parser!(u64).range(1..))]
     pub request_bytes: u64,
 }
 
@@ -33,10 +33,10 @@ pub struct LeaderOptions {
 #[derive(Clone, Debug, clap::Args)]
 pub struct FollowerOptions {
     /// Where to listen for the leader.
-    #[arg(long)]
+    #[arg(long, value_name = "IP:PORT")]
     pub listen: Address,
-    /// Bytes of each request.
-    #[arg(long)]
+    /// Bytes of each request: 32 more than the client's --value.
+    #[arg(long, default_value_t = REQUEST_BYTES, value_parser = clap::value_parser!(u64).range(1..))]
     pub request_bytes: u64,
 }
 
@@ -45,6 +45,10 @@ pub struct FollowerOptions {
 /// # Errors
 /// A socket cannot be opened, or fails.
 pub fn lead(options: &LeaderOptions) -> Result<()> {
+    ensure!(
+        (2..=options.followers.len() + 1).contains(&options.write_quorum),
+        "the write quorum must be from 2 to the number of nodes; add --follower, or change --write-quorum"
+    );
     let followers = options
         .followers
         .iter()
@@ -54,7 +58,6 @@ pub fn lead(options: &LeaderOptions) -> Result<()> {
             Ok(Follower { connection, answered: 0 })
         })
         .collect::<Result<Vec<_>>>()?;
-    assert!((2..=followers.len() + 1).contains(&options.write_quorum), "write quorum of {}", options.write_quorum);
     let client = accept_one(&options.listen)?;
     let ranked = vec![0; followers.len()];
     let mut leader = Leader { client, followers, ranked, quorum: options.write_quorum - 1, answered: 0 };
@@ -148,10 +151,18 @@ fn run_until_closed(mut turn: impl FnMut() -> Result<bool, DriverError>) -> Resu
             Ok(true) => {}
             Ok(false) => std::thread::yield_now(),
             Err(DriverError::Closed) => return Ok(()),
+            // The other side has closed with answers unread.
+            Err(DriverError::Io(error))
+                if matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::BrokenPipe) =>
+            {
+                return Ok(());
+            }
             Err(error) => return Err(error.into()),
         }
     }
 }
 
+/// A header and the default value.
+const REQUEST_BYTES: u64 = 96;
 /// Bytes held for one follower.
 const BACKLOG_BYTES_MAX: usize = 64 << 20;
