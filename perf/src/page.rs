@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result};
 use serde::Deserialize;
 
 use crate::benchmarks::curve::Curve;
-use crate::benchmarks::workloads::results::{Figure, Row, Summary, label};
+use crate::benchmarks::workloads::results::{Figure, Row, Summary, geometric_mean, label};
 use crate::benchmarks::workloads::{BASELINE, QUORATE};
 use crate::plot::{LoadChart, Point, duration};
 use crate::record::About;
@@ -47,6 +47,8 @@ struct Results {
     warm_up: f64,
     curve: Curve,
     latency: Vec<Compared>,
+    local: Vec<Compared>,
+    feed: Compared,
     fifteen: Workloads,
     others: Workloads,
 }
@@ -59,7 +61,7 @@ impl Results {
             format!("{} at p50 and {} at p99", duration(point.p50_us.median), duration(point.p99_us.median))
         };
         let (machine, (arrivals, recorded)) = (&self.fifteen.machine, self.curve.recording?);
-        let collections = self.others.rates().filter(|row| row.cpus.is_none());
+        let collections = self.others.rates().filter(|row| label(&row.name).is_none());
         Some(format!(
             include_str!("page.md"),
             mean = geometric_mean,
@@ -86,7 +88,12 @@ impl Results {
                 "Workload | Quorate/s | Valkey/s | To Valkey",
                 collections.map(|row| Some(format!("`{}` | {}", row.name, rates(row, valkey)?)))
             )?,
-            latency = table("Figure | Quorate | Baseline | Ratio", self.latency.iter().map(|row| Some(row.cells())))?,
+            latency = Compared::table(self.latency.iter())?,
+            local = Compared::table(self.local.iter().filter(|row| !row.figure.contains("p99.9")))?,
+            leader = self.leader_table(valkey)?,
+            delivery = duration(self.feed.value.median / 1e3),
+            delivery_ratio = self.feed.ratio,
+            baseline = self.about.baseline_name,
             resources = self.resources_table(valkey)?,
         ))
     }
@@ -104,38 +111,44 @@ impl Results {
     }
 
     fn fifteen_table(&self, valkey: &str) -> Option<String> {
-        let Workloads { summaries, spread_summaries, .. } = &self.fifteen;
-        let rows = self.fifteen.rates().filter(|row| row.values.contains_key(valkey)).map(|row| {
-            let spread =
-                self.fifteen.rates().find(|other| other.name.strip_prefix("spread-") == Some(row.name.as_str()))?;
-            let (one, spread) = (row.ratios.get(BASELINE)?.median, spread.ratios.get(BASELINE)?.median);
-            Some(format!("{} | {} | {one:.2} | {spread:.2}", label(&row.name)?, rates(row, valkey)?))
+        let (everyday, spread): (Vec<_>, Vec<_>) =
+            self.fifteen.rates().partition(|row| row.values.contains_key(valkey));
+        let everyday = everyday.iter().map(|row| {
+            Some(format!("{} | {} | {}", label(&row.name)?, rates(row, valkey)?, row.ratios.get(BASELINE)?))
         });
-        let means =
-            summaries.iter().chain(spread_summaries).map(|summary| format!("**{:.2}**", summary.geometric_mean));
+        let means = self.fifteen.summaries.iter().map(|summary| format!("**{:.2}**", summary.geometric_mean));
         let means = format!("Geometric mean | | | {}", means.collect::<Vec<_>>().join(" | "));
-        let baseline = &self.about.baseline_name;
-        let heading =
-            format!("Workload | Quorate/s | Valkey/s | To Valkey | To {baseline} | To {baseline}, through all nodes");
-        table(&heading, rows.chain([Some(means)]))
+        let spread = spread.iter().map(|row| {
+            let (rate, ratio) = (thousands(row.values.get(QUORATE)?.median), row.ratios.get(BASELINE)?);
+            Some(format!("{}, through all nodes | {rate} | | | {ratio}", label(&row.name)?))
+        });
+        let heading = format!("Workload | Quorate/s | Valkey/s | To Valkey | To {}", self.about.baseline_name);
+        table(&heading, everyday.chain([Some(means)]).chain(spread))
+    }
+
+    fn leader_table(&self, valkey: &str) -> Option<String> {
+        let loads = || self.others.figures(Figure::BusiestUs).filter(|row| row.name.starts_with("leader-"));
+        let ratios: Vec<f64> = loads().map(|row| Some(row.ratios.get(valkey)?.median)).collect::<Option<_>>()?;
+        let mean = format!("Geometric mean | | | **{:.2}**", geometric_mean(ratios.into_iter()));
+        let rows = loads().map(|row| {
+            let (ours, theirs) = (row.values.get(QUORATE)?.median, row.values.get(valkey)?.median);
+            Some(format!("{} | {ours:.1} µs | {theirs:.1} µs | {}", label(&row.name)?, row.ratios.get(valkey)?))
+        });
+        table("Load | Quorate's leader | Valkey's primary | Ratio", rows.chain([Some(mean)]))
     }
 
     fn resources_table(&self, valkey: &str) -> Option<String> {
-        let rows = self.others.rows.iter().filter_map(|row| {
-            let (ours, theirs) = (row.values.get(QUORATE)?, row.values.get(valkey));
-            match row.figure {
-                Figure::ServerTimeToOneCpu => {
-                    let command = row.name.strip_prefix("cpus-")?.to_uppercase();
-                    Some(format!("Processor time per `{command}` with {} threads, to 1 | {ours} |", row.cpus?))
-                }
-                Figure::BytesPerKey => {
-                    Some(format!("Resident bytes per key | {:.0} | {:.0}", ours.median, theirs?.median))
-                }
-                Figure::IdlePercent => Some(format!("Idle, % of a CPU | {:.2} | {:.2}", ours.median, theirs?.median)),
-                _ => None,
-            }
+        let threads = self.others.figures(Figure::ServerTimeToOneCpu).map(|row| {
+            let (command, ratio) = (row.name.strip_prefix("cpus-")?.to_uppercase(), row.values.get(QUORATE)?);
+            Some(format!("Processor time per `{command}` with {} threads, to 1 | {ratio} | |", row.cpus?))
         });
-        table("Figure | Quorate | Valkey", rows.map(Some))
+        let memory = [(Figure::BytesPerKey, "Resident bytes per key", 0), (Figure::IdlePercent, "Idle, % of a CPU", 2)];
+        let memory = memory.map(|(figure, name, decimals)| {
+            let row = self.fifteen.figures(figure).next()?;
+            let cell = |system| Some(format!("{:.decimals$}", row.values.get(system)?.median));
+            Some(format!("{name} | {} | {} | {}", cell(QUORATE)?, cell(valkey)?, cell(BASELINE)?))
+        });
+        table(&format!("Figure | Quorate | Valkey | {}", self.about.baseline_name), threads.chain(memory))
     }
 }
 
@@ -145,13 +158,16 @@ struct Workloads {
     rows: Vec<Row>,
     /// To Valkey, and then to the baseline.
     summaries: Vec<Summary>,
-    spread_summaries: Vec<Summary>,
     machine: Machine,
 }
 
 impl Workloads {
     fn rates(&self) -> impl Iterator<Item = &Row> {
-        self.rows.iter().filter(|row| row.figure == Figure::PerSecond)
+        self.figures(Figure::PerSecond)
+    }
+
+    fn figures(&self, figure: Figure) -> impl Iterator<Item = &Row> {
+        self.rows.iter().filter(move |row| row.figure == figure)
     }
 }
 
@@ -164,7 +180,7 @@ struct Machine {
     build: String,
 }
 
-/// A line of the output of `latency`.
+/// A line of the output of `latency`, `local` or `feed`.
 #[derive(Deserialize)]
 struct Compared {
     figure: String,
@@ -175,6 +191,10 @@ struct Compared {
 }
 
 impl Compared {
+    fn table<'a>(rows: impl Iterator<Item = &'a Self>) -> Option<String> {
+        table("Figure | Quorate | Baseline | Ratio", rows.map(|row| Some(row.cells())))
+    }
+
     fn cells(&self) -> String {
         let Self { figure, value, baseline, baseline_value, ratio } = self;
         let show = if figure.ends_with(" us") { duration } else { thousands };

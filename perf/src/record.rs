@@ -2,7 +2,7 @@
 //!
 //! Each benchmark is a command of this program, so it can be repeated alone. The file keeps their JSON output.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use crate::measure::seconds;
 use crate::rounds::{Valkey, WarmUp};
+use crate::steal::StealLimit;
 use crate::systems::quorum::find_daemon;
 
 /// What to run.
@@ -29,8 +30,8 @@ pub(crate) struct Record {
     /// Arrivals to replay: a CSV file with times in nanoseconds in its first column
     #[arg(long, value_name = "FILE")]
     replay: PathBuf,
-    /// Seconds for each workload, system and round; curve gets twice as many and latency four times
-    #[arg(long, default_value = "0.3", value_parser = seconds)]
+    /// Seconds for each workload, system and round
+    #[arg(long, default_value = "1", value_parser = seconds)]
     seconds: Duration,
     #[command(flatten)]
     warm_up: WarmUp,
@@ -59,7 +60,7 @@ pub(crate) struct About {
 }
 
 impl Record {
-    pub(crate) fn run(&self, harness: &Path, seed: u64) -> Result<()> {
+    pub(crate) fn run(&self, harness: &Path, seed: u64, steal_limit: StealLimit) -> Result<()> {
         // Whatever can be wrong with the flags is found before the long run; `curve` begins by reading its file.
         let (daemon, baseline) =
             (find_daemon(harness, self.quorate.as_ref())?, find_daemon(harness, Some(&self.baseline))?);
@@ -68,23 +69,27 @@ impl Record {
         let is_writable = folder.is_some_and(|folder| tempfile::tempfile_in(folder).is_ok()) && !self.results.is_dir();
         ensure!(is_writable, "cannot write {}; name a file in a writable directory", self.results.display());
 
-        let run = |words: &str, times: u32, more: &[OsString]| {
-            let (rounds, seconds) = (self.about.rounds, (times * self.seconds).as_secs_f64());
-            let words = format!("{words} --rounds {rounds} --seconds {seconds} --seed {seed}");
+        let run = |words: &str, more: &[&OsString]| {
+            let (rounds, seconds) = (self.about.rounds, self.seconds.as_secs_f64());
+            let words = format!("{words} --rounds {rounds} --seconds {seconds} --seed {seed} {}", steal_limit.flags());
             let mut command = Command::new(harness);
-            command.args(words.split(' ')).args(more).arg("--quorate").arg(&daemon).arg("--valkey").arg(&valkey);
+            command.args(words.split(' ')).args(more).arg("--quorate").arg(&daemon);
             eprintln!("running {words}");
             objects(&mut command).with_context(|| format!("{words} has failed"))
         };
-        let warm_up = OsString::from(format!("--warm-up={}", self.warm_up.time.as_secs_f64()));
-        let curve = run("curve", 2, &[warm_up.clone(), "--replay".into(), self.replay.clone().into()])?.pop();
-        let latency = run("latency", 4, &[])?;
-        let fifteen =
-            run("workloads --only everyday,spread", 1, &[warm_up.clone(), "--baseline".into(), baseline.into()])?.pop();
-        let others = run("workloads --only cpus,memory,collections", 1, &[warm_up])?.pop();
+        let warm_up = &OsString::from(format!("--warm-up={}", self.warm_up.time.as_secs_f64()));
+        let [valkey, baseline, replay] =
+            &[("--valkey=", &valkey), ("--baseline=", &baseline), ("--replay=", &self.replay)]
+                .map(|(flag, path)| OsString::from_iter([OsStr::new(flag), path.as_os_str()]));
+        let fifteen = "workloads --only everyday,spread-set,spread-get,memory";
         let results = json!({
             "about": self.about, "seconds": self.seconds.as_secs_f64(), "warm_up": self.warm_up.time.as_secs_f64(),
-            "curve": curve, "latency": latency, "fifteen": fifteen, "others": others,
+            "curve": run("curve --rates 10000,50000,200000", &[warm_up, valkey, baseline, replay])?.pop(),
+            "latency": run("latency", &[valkey])?,
+            "local": run("local", &[])?,
+            "feed": run("feed", &[valkey])?.pop(),
+            "fifteen": run(fifteen, &[warm_up, valkey, baseline])?.pop(),
+            "others": run("workloads --only leader,cpus,collections", &[warm_up, valkey])?.pop(),
         });
         fs::write(&self.results, format!("{results}\n"))
             .with_context(|| format!("cannot write {}", self.results.display()))

@@ -6,9 +6,10 @@
 mod catalog;
 mod collections;
 mod generator;
+mod leader;
 pub(crate) mod requests;
 pub(crate) mod results;
-mod target;
+pub(super) mod target;
 
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
@@ -29,6 +30,7 @@ use crate::systems::quorum::find_daemon;
 use catalog::{CLUSTERS, MEMORY, REMOTE, Section, WARM_UP, Workload};
 use collections::{ELEMENTS, FOOTPRINTS, Footprint};
 use generator::{Batch, Entry, Generator, Shape, Source};
+use leader::LEADER;
 use requests::{Dataset, Requests};
 use results::{Figure, Results, Sample};
 use target::{Login, Target};
@@ -64,7 +66,7 @@ pub(crate) struct Trial {
     /// Measure neither Valkey nor Redis, which otherwise stands in if Valkey is not installed
     #[arg(long, conflicts_with = "valkey")]
     no_valkey: bool,
-    /// Saturate a running cluster instead, without TLS, under a new key prefix that is removed afterwards
+    /// Saturate a running cluster instead, under a new key prefix that is removed afterwards
     #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["quorate", "baseline", "valkey"])]
     connect: Option<String>,
     #[command(flatten)]
@@ -76,6 +78,15 @@ pub(super) enum System {
     /// Quorate, through its standalone listeners.
     Standalone(PathBuf),
     Valkey(PathBuf),
+}
+
+/// What a workload runs against, and where it reports a repeated round.
+#[derive(Clone, Copy)]
+struct Setting<'a> {
+    target: &'a Target,
+    /// Empty for a cluster that the harness has not started.
+    servers: &'a [Process],
+    report: &'a Report,
 }
 
 impl Trial {
@@ -96,7 +107,7 @@ impl Trial {
         for round in 0..self.rounds {
             eprintln!("round {} of {}", round + 1, self.rounds);
             for (index, system) in systems.iter().enumerate().cycle().skip(round as usize).take(systems.len()) {
-                let samples = self.measure_system(system, harness, seed.wrapping_add(round.into()));
+                let samples = self.measure_system(system, harness, report, seed.wrapping_add(round.into()));
                 results.record(index, samples.with_context(|| names[index].clone())?);
             }
         }
@@ -108,25 +119,23 @@ impl Trial {
             !self.only.iter().any(|name| catalog::is_local(name)),
             "only everyday, zipfian and routed workloads run on a given cluster; remove the others from --only, or omit --connect"
         );
-        let prefix = format!("quorate-perf:{:012x}:", quorate::local_cluster::random_number() >> 16);
-        let target = Target::remote(address, self.login.clone(), &prefix)?;
-        eprintln!("writing keys that begin with {prefix}");
-        let mut dataset = Dataset::new(&prefix, self.keys);
+        let target = Target::remote(address, self.login.clone())?;
+        let mut dataset = Dataset::new(target.prefix(), self.keys);
         let mut results = Results::new(vec![address.to_owned()]);
         let measured = (1..=self.rounds).try_for_each(|round| {
             // On a closed output `eprintln!` would panic, and leave the keys behind.
             report.remark(&format!("round {round} of {}", self.rounds))?;
-            let samples =
-                self.measure((&REMOTE, None), (&target, &[]), &mut dataset, seed.wrapping_add(round.into()))?;
+            let samples = self.measure(
+                (&REMOTE, None),
+                Setting { target: &target, servers: &[], report },
+                &mut dataset,
+                seed.wrapping_add(round.into()),
+            )?;
             results.record(0, samples);
             Ok(())
         });
         let measured = measured.and_then(|()| results.report(report));
-        target.delete(dataset.keys()).with_context(|| {
-            let first = measured.as_ref().err().map_or_else(String::new, |error| format!("{error:#}\n"));
-            format!("{first}keys may remain; delete those that match {prefix}*")
-        })?;
-        measured
+        target.clean_up(dataset.keys(), measured)
     }
 
     /// Returns the systems with their names, the subject first.
@@ -165,8 +174,12 @@ impl Trial {
         collections::WORKLOADS.iter().filter(|workload| self.selects(workload.name) || self.selects(workload.section()))
     }
 
+    fn leader_loads(&self) -> impl Iterator<Item = &'static leader::Load> {
+        leader::LOADS.iter().filter(|load| self.selects(load.name) || self.selects(LEADER))
+    }
+
     /// Runs one system's turn of a round.
-    fn measure_system(&self, system: &System, harness: &Path, seed: u64) -> Result<Vec<Sample>> {
+    fn measure_system(&self, system: &System, harness: &Path, report: &Report, seed: u64) -> Result<Vec<Sample>> {
         let mut samples = Vec::new();
         for (sections, cpus) in CLUSTERS {
             // Valkey has one primary and one thread for commands.
@@ -176,11 +189,23 @@ impl Trial {
                 samples.extend(system.serve(harness, cpus, |addresses, servers| {
                     let target = Target::local(addresses);
                     if sections[0].entry() == Entry::FirstNode {
-                        self.attract_leaders(&target)?;
+                        self.attract_leaders(system, &target)?;
                     }
-                    self.measure((sections, cpus), (&target, servers), &mut Dataset::new("bench:", self.keys), seed)
+                    self.measure(
+                        (sections, cpus),
+                        Setting { target: &target, servers, report },
+                        &mut Dataset::new("bench:", self.keys),
+                        seed,
+                    )
                 })?);
             }
+        }
+        if self.leader_loads().next().is_some() {
+            samples.extend(system.serve(harness, Some(1), |addresses, servers| {
+                let target = Target::local(addresses);
+                self.attract_leaders(system, &target)?;
+                self.measure_leader(Setting { target: &target, servers, report }, seed)
+            })?);
         }
         if self.selects(MEMORY) {
             samples.extend(
@@ -190,8 +215,8 @@ impl Trial {
         if self.collection_workloads().next().is_some() {
             samples.extend(system.serve(harness, None, |addresses, servers| {
                 let target = Target::local(addresses);
-                self.attract_leaders(&target)?;
-                self.measure_collections(&target, servers, seed)
+                self.attract_leaders(system, &target)?;
+                self.measure_collections(Setting { target: &target, servers, report }, seed)
             })?);
         }
         // New servers each time, or one type would fill the memory that another has freed.
@@ -204,17 +229,18 @@ impl Trial {
     }
 
     /// Writes to all groups through the first node, for long enough that their leaders can move there.
-    fn attract_leaders(&self, target: &Target) -> Result<()> {
+    fn attract_leaders(&self, system: &System, target: &Target) -> Result<()> {
         let mut dataset = Dataset::new("warm-up:", WARM_UP_KEYS);
         let mut requests = Requests::random(&WARM_UP, &mut dataset, 0);
-        Generator::connect(target, WARM_UP.shape(None))?.run(&mut requests, self.warm_up.time).context(WARM_UP.name)?;
+        let time = system.warm_up(self.warm_up.time);
+        Generator::connect(target, WARM_UP.shape(None))?.run(&mut requests, time).context(WARM_UP.name)?;
         Ok(())
     }
 
     fn measure(
         &self,
         (sections, cpus): (&[Section], Option<u16>),
-        (target, servers): (&Target, &[Process]),
+        setting @ Setting { target, .. }: Setting<'_>,
         dataset: &mut Dataset,
         seed: u64,
     ) -> Result<Vec<Sample>> {
@@ -226,23 +252,34 @@ impl Trial {
                 loaded.with_context(|| format!("preloading for {}", workload.name))?;
             }
             let mut requests = Requests::random(workload, dataset, seed);
-            let figures = self.time((target, servers), workload.shape(cpus), &mut requests).context(workload.name)?;
+            let figures = self.time(setting, workload.shape(cpus), &mut requests).context(workload.name)?;
             samples.extend(figures.map(|(figure, value)| Sample { figure, name: workload.name, cpus, value }));
         }
         Ok(samples)
     }
 
-    fn measure_collections(&self, target: &Target, servers: &[Process], seed: u64) -> Result<Vec<Sample>> {
+    fn measure_collections(&self, setting: Setting<'_>, seed: u64) -> Result<Vec<Sample>> {
         let mut samples = Vec::new();
         for workload in self.collection_workloads() {
             let name = workload.name;
             let mut append =
-                workload.prepare(target, self.keys, seed).with_context(|| format!("preloading for {name}"))?;
+                workload.prepare(setting.target, self.keys, seed).with_context(|| format!("preloading for {name}"))?;
             let mut requests = |batch: &mut Batch| {
                 append(batch);
                 true
             };
-            let figures = self.time((target, servers), workload.shape, &mut requests).context(name)?;
+            let figures = self.time(setting, workload.shape, &mut requests).context(name)?;
+            samples.extend(figures.map(|(figure, value)| Sample { figure, name, cpus: None, value }));
+        }
+        Ok(samples)
+    }
+
+    fn measure_leader(&self, setting: Setting<'_>, seed: u64) -> Result<Vec<Sample>> {
+        leader::preload(setting.target, self.keys).context("preloading for the leader section")?;
+        let mut samples = Vec::new();
+        for load in self.leader_loads() {
+            let (name, mut requests) = (load.name, load.requests(self.keys, seed));
+            let figures = self.time(setting, load.shape, &mut requests).context(name)?;
             samples.extend(figures.map(|(figure, value)| Sample { figure, name, cpus: None, value }));
         }
         Ok(samples)
@@ -251,23 +288,25 @@ impl Trial {
     /// Warms up, and then measures the rate and the processor time of requests.
     fn time<S: Source>(
         &self,
-        (target, servers): (&Target, &[Process]),
+        Setting { target, servers, report }: Setting<'_>,
         shape: Shape,
         requests: &mut S,
     ) -> Result<impl Iterator<Item = (Figure, f64)> + use<S>> {
         let times = || -> Result<_> {
-            let servers = servers.iter().map(Process::processor_time).sum::<Result<Duration>>()?;
+            let servers = servers.iter().map(Process::processor_time).collect::<Result<Vec<_>>>()?;
             Ok((Instant::now(), servers, Duration::from(ClockId::CLOCK_THREAD_CPUTIME_ID.now()?)))
         };
         let mut generator = Generator::connect(target, shape)?;
         generator.run(requests, self.seconds / WARM_UP_DIVISOR)?;
-        let before = times()?;
-        let count = generator.run(requests, self.seconds)? as f64;
-        let after = times()?;
+        let (before, count, after) =
+            report.repeat_if_stolen(|| Ok((times()?, generator.run(requests, self.seconds)? as f64, times()?)))?;
+        let per_request = |time: Duration| 1e6 * time.as_secs_f64() / count;
+        let spent = || after.1.iter().zip(&before.1).map(|(after, before)| *after - *before);
         let figures = [
             Some((Figure::PerSecond, count / (after.0 - before.0).as_secs_f64())),
-            (!servers.is_empty()).then(|| (Figure::ServerUs, 1e6 * (after.1 - before.1).as_secs_f64() / count)),
-            Some((Figure::ClientUs, 1e6 * (after.2 - before.2).as_secs_f64() / count)),
+            (!servers.is_empty()).then(|| (Figure::ServerUs, per_request(spent().sum()))),
+            spent().max().map(|time| (Figure::BusiestUs, per_request(time))),
+            Some((Figure::ClientUs, per_request(after.2 - before.2))),
         ];
         Ok(figures.into_iter().flatten())
     }
@@ -293,6 +332,11 @@ impl Trial {
 }
 
 impl System {
+    /// Returns how much of `--warm-up` it needs. Valkey has no leaders to move.
+    pub(super) fn warm_up(&self, time: Duration) -> Duration {
+        if matches!(self, Self::Valkey(_)) { time / WARM_UP_DIVISOR } else { time }
+    }
+
     /// Runs three servers while `measure` uses the addresses of those that accept writes.
     pub(super) fn serve<T>(
         &self,

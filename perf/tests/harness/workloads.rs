@@ -29,13 +29,13 @@ fn rows<'a>(result: &'a Value, figure: &str) -> Vec<&'a Value> {
     result["rows"].as_array().expect("a list").iter().filter(|row| row["figure"] == figure).collect()
 }
 
-fn assert_fails(output: &Output, cause: &str) {
+pub(crate) fn assert_fails(output: &Output, cause: &str) {
     let text = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.code() == Some(1) && output.stdout.is_empty() && text.contains(cause), "{output:?}");
     assert!(!text.contains("s3cret"), "{text}");
 }
 
-fn ask(client: &mut Asker, line: &str) -> Result<Reply> {
+pub(crate) fn ask(client: &mut Asker, line: &str) -> Result<Reply> {
     Ok(client.ask(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())?)
 }
 
@@ -80,7 +80,8 @@ fn all_sections_are_reported_and_the_fifteen_are_summarised_and_drawn() -> Resul
     let Some((_machine, daemon)) = share_machine() else { return Ok(()) };
     let folder = TempFolder::new()?;
     // Each footprint needs new servers, so there is only one of each type.
-    let only = "everyday,zipfian,routed,cpus,memory,collections,rank,set-of-20,zset-of-1000,list-of-20,stream-of-1000";
+    let only =
+        "everyday,zipfian,routed,cpus,leader,memory,collections,rank,set-of-20,zset-of-1000,list-of-20,stream-of-1000";
     let mut command = workloads(&format!("--rounds=1 --seconds=0.01 --only={only}"));
     let name = match find_program("valkey-server").or_else(|| find_program("redis-server")) {
         Some(server) => String::from_utf8(Command::new(server).arg("--version").output()?.stdout)?,
@@ -92,7 +93,12 @@ fn all_sections_are_reported_and_the_fifteen_are_summarised_and_drawn() -> Resul
     let result = result(&command.arg("--out").arg(folder.path()).output()?);
     let figures =
         ["per_second", "server_us", "server_time_to_one_cpu", "bytes_per_key", "idle_percent", "bytes_per_element"];
-    assert_eq!(figures.map(|figure| rows(&result, figure).len()), [40, 40, 4, 1, 1, 4]);
+    assert_eq!(figures.map(|figure| rows(&result, figure).len()), [46, 46, 4, 1, 1, 4]);
+    assert_eq!(rows(&result, "busiest_us").len(), 46);
+    for (busiest, all) in rows(&result, "busiest_us").into_iter().zip(rows(&result, "server_us")) {
+        let [busiest, all] = [busiest, all].map(|row| row["values"]["Quorate"]["median"].as_f64().unwrap());
+        assert!((all / 3.1..=all).contains(&busiest), "{busiest} of {all}");
+    }
 
     let summary = &result["summaries"][0];
     let reference = summary["reference"].as_str().unwrap();

@@ -2,6 +2,7 @@
 
 use super::collections::{self, COLLECTIONS, ELEMENTS, FOOTPRINTS, RANK};
 use super::generator::{Entry, Shape};
+use super::leader::{LEADER, LOADS};
 
 use Operation::{Get, Hset, Incr, Mget, Mixed, Multi, Set, SetExpiring, SetLarge};
 use Section::{Cpus, Everyday, Routed, Spread, Zipfian};
@@ -94,8 +95,8 @@ pub(super) enum Operation {
 /// Returns the names of all sections and workloads.
 pub(super) fn names() -> impl Iterator<Item = &'static str> {
     let sections = [Everyday, Zipfian, Spread, Routed, Cpus].map(Section::name);
-    let sections = sections.into_iter().chain([MEMORY, COLLECTIONS, RANK, ELEMENTS]);
-    let workloads = workloads().map(|workload| workload.name);
+    let sections = sections.into_iter().chain([LEADER, MEMORY, COLLECTIONS, RANK, ELEMENTS]);
+    let workloads = workloads().map(|workload| workload.name).chain(LOADS.iter().map(|load| load.name));
     let on_collections = collections::WORKLOADS.iter().map(|workload| workload.name);
     sections.chain(workloads).chain(on_collections).chain(FOOTPRINTS.iter().map(|footprint| footprint.name))
 }

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use nix::errno::Errno;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 
@@ -34,12 +34,10 @@ impl<'a> Generator<'a> {
         let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
         let mut links = Vec::new();
         for (token, address) in (0..).zip((0..shape.clients).flat_map(|_| &routes.addresses)) {
-            let connection = Connection::connect_to_host(address);
-            let connection = connection.with_context(|| format!("cannot connect to {}", address.escape_debug()))?;
+            let connection = target.open(address)?;
             let interest = EpollEvent::new(EpollFlags::EPOLLIN, token);
             epoll.add(&connection, interest)?;
-            let login = target.auth_request().map(|requests| Batch { requests, replies: OK.into() });
-            links.push(Link { connection, interest, batch: login.unwrap_or_default(), checked_bytes: 0 });
+            links.push(Link { connection, interest, batch: Batch::default(), checked_bytes: 0 });
         }
         Ok(Self { target, shape, routes, links, epoll, turn: 0 })
     }

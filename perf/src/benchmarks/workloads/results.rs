@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::catalog::{self, Section, Workload};
+use super::leader::{LOADS, Load};
 use crate::plot::RatioChart;
 use crate::report::Report;
 use crate::systems::peers::ratios::Ratio;
@@ -112,6 +113,8 @@ pub(crate) enum Figure {
     /// Processor time per request, summed over the three servers.
     ServerUs,
     ServerTimeToOneCpu,
+    /// Processor time per request of the server that took the most.
+    BusiestUs,
     ClientUs,
     BytesPerKey,
     BytesPerElement,
@@ -124,6 +127,7 @@ impl Figure {
             Self::PerSecond => ("requests per second", 0),
             Self::ServerUs => ("server CPU us per request", 2),
             Self::ServerTimeToOneCpu => ("the same, to node.cpus = 1", 2),
+            Self::BusiestUs => ("busiest server's CPU us per request", 2),
             Self::ClientUs => ("load generator CPU us per request", 2),
             Self::BytesPerKey => ("resident bytes per key", 0),
             Self::BytesPerElement => ("resident bytes per element", 1),
@@ -158,7 +162,7 @@ impl Summary {
         let ratios: Vec<_> =
             rates(rows, section, reference).map(|(workload, ratio)| (workload.name, ratio.median)).collect();
         let &(worst, worst_ratio) = ratios.iter().min_by(|a, b| a.1.total_cmp(&b.1))?;
-        let geometric_mean = (ratios.iter().map(|(_, ratio)| ratio.ln()).sum::<f64>() / ratios.len() as f64).exp();
+        let geometric_mean = geometric_mean(ratios.iter().map(|&(_, ratio)| ratio));
         let [section, reference, worst] = [section.name(), reference, worst].map(str::to_owned);
         Some(Self { section, reference, workloads: ratios.len(), geometric_mean, worst, worst_ratio })
     }
@@ -173,7 +177,12 @@ impl Summary {
 
 /// Returns what a workload sends, and its connections × pipeline.
 pub(crate) fn label(name: &str) -> Option<String> {
-    catalog::find(name).map(Workload::label)
+    catalog::find(name).map(Workload::label).or_else(|| LOADS.iter().find(|load| load.name == name).map(Load::label))
+}
+
+pub(crate) fn geometric_mean(values: impl ExactSizeIterator<Item = f64>) -> f64 {
+    let count = values.len() as f64;
+    (values.map(f64::ln).sum::<f64>() / count).exp()
 }
 
 /// Returns the ratio of the rate of each workload in a section to that of `reference`.
