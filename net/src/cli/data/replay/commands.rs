@@ -58,7 +58,7 @@ impl CommandSender {
             if let Some(stall) = self.lanes.stalls().find(|stall| now.since(stall.since) > GIVE_UP_AFTER) {
                 if !stall.why.starts_with("OVERLOAD") {
                     for pending in self.rows.values() {
-                        (0..pending.writes_left).for_each(|_| self.tally.record_wait(pending.due, now));
+                        (0..pending.writes_left).for_each(|_| self.tally.record_failed_wait(pending.due, now));
                     }
                     return Ok(Finished::Unreachable(stall.why.clone()));
                 }
@@ -125,7 +125,7 @@ impl CommandSender {
         };
         if !matches!(verdict, Verdict::Written | Verdict::Duplicate) {
             pending.has_failed = true;
-            self.tally.record_wait(pending.due, clock::now());
+            self.tally.record_failed_wait(pending.due, clock::now());
         }
         match verdict {
             Verdict::Written | Verdict::Duplicate => self.tally.record_acknowledged(pending.due, clock::now()),

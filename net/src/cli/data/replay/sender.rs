@@ -139,7 +139,7 @@ impl Sender {
             let now = clock::now();
             if self.has_lost_connection(now) {
                 for flight in self.ledger.flights.values().filter(|flight| flight.row.is_some()) {
-                    self.ledger.tally.record_wait(flight.from, now);
+                    self.ledger.tally.record_failed_wait(flight.from, now);
                 }
                 let error = self.client.last_error().map_or_else(String::new, ToString::to_string);
                 return Ok(Finished::Unreachable(error));
@@ -314,7 +314,7 @@ impl Ledger {
         }
         if let Some(row) = flight.row {
             if index.is_none() {
-                self.tally.record_wait(flight.from, clock::now());
+                self.tally.record_failed_wait(flight.from, clock::now());
             }
             self.tally.rows_acknowledged += self.rows.end_write(row, index.is_some());
         }

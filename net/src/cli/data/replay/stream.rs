@@ -145,7 +145,7 @@ impl Flight {
     /// Adds an event that was due, and will not be acknowledged, to the latencies.
     fn record_failure(&self, tally: &mut Tally, now: Instant) {
         if self.line != END && self.due <= now {
-            tally.record_wait(self.due, now);
+            tally.record_failed_wait(self.due, now);
         }
     }
 }

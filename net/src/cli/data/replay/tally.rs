@@ -2,7 +2,8 @@
 //!
 //! # Time and units
 //! Latency runs from when a row was due (at maximum speed, from its submission) until a write of it is acknowledged. A
-//! stall therefore shows in every row that it delayed. A write that fails or gets no answer counts with the time that it waited.
+//! stall therefore shows in every row that it delayed. A write that fails or gets no answer counts with the longest wait
+//! of any write, so that quick refusals cannot improve a percentile.
 //!
 //! # Bounds
 //! Latencies up to an hour with three digits; [`PROBLEMS_MAX`] problems are kept as text, the rest is counted.
@@ -37,10 +38,9 @@ pub struct Tally {
     problems: Vec<String>,
     started: Instant,
     ended: Instant,
-    total: Histogram<u64>,
-    interval: Histogram<u64>,
+    total: Waits,
+    interval: Waits,
     interval_started: Instant,
-    interval_acknowledged: u64,
 }
 
 /// What happened since the last look.
@@ -71,7 +71,6 @@ impl Tally {
     /// Starts at `now`.
     #[must_use]
     pub fn new(now: Instant) -> Self {
-        let histogram = || Histogram::new_with_bounds(LATENCY_MIN_NS, LATENCY_MAX_NS, 3).expect("bounds in order");
         Self {
             rows: 0,
             rows_acknowledged: 0,
@@ -84,26 +83,27 @@ impl Tally {
             problems: Vec::new(),
             started: now,
             ended: now,
-            total: histogram(),
-            interval: histogram(),
+            total: Waits::new(),
+            interval: Waits::new(),
             interval_started: now,
-            interval_acknowledged: 0,
         }
     }
 
     /// Counts one write that is acknowledged at `now`.
     pub fn record_acknowledged(&mut self, from: Instant, now: Instant) {
-        self.record_wait(from, now);
+        let latency_ns = nanos(now.since(from));
+        self.total.acknowledged.saturating_record(latency_ns);
+        self.interval.acknowledged.saturating_record(latency_ns);
         self.acknowledged += 1;
-        self.interval_acknowledged += 1;
         self.ended = now;
     }
 
-    /// Adds a write to the latencies, also if it has failed or is given up at `now`.
-    pub(super) fn record_wait(&mut self, from: Instant, now: Instant) {
-        let latency_ns = nanos(now.since(from));
-        self.total.saturating_record(latency_ns);
-        self.interval.saturating_record(latency_ns);
+    /// Adds a write that has failed, or is given up at `now`, to the latencies.
+    pub(super) fn record_failed_wait(&mut self, from: Instant, now: Instant) {
+        for waits in [&mut self.total, &mut self.interval] {
+            waits.failed_count += 1;
+            waits.failed_ns_max = waits.failed_ns_max.max(nanos(now.since(from)));
+        }
     }
 
     /// Counts something that went wrong.
@@ -135,11 +135,10 @@ impl Tally {
         let length = now.since(self.interval_started).max(Duration::from_millis(1));
         let interval = Interval {
             elapsed_s: now.since(self.started).as_secs_f64(),
-            per_second: self.interval_acknowledged as f64 / length.as_secs_f64(),
-            latency: latency(&self.interval),
+            per_second: self.interval.acknowledged.len() as f64 / length.as_secs_f64(),
+            latency: self.interval.latency(),
         };
         self.interval.reset();
-        self.interval_acknowledged = 0;
         self.interval_started = now;
         interval
     }
@@ -147,7 +146,7 @@ impl Tally {
     /// Returns the latencies of all writes.
     #[must_use]
     pub fn latency(&self) -> Option<Latency> {
-        latency(&self.total)
+        self.total.latency()
     }
 
     /// Returns how long it took from the start to the last acknowledgement.
@@ -276,13 +275,34 @@ impl Interval {
     }
 }
 
-fn latency(histogram: &Histogram<u64>) -> Option<Latency> {
-    (!histogram.is_empty()).then(|| Latency {
-        p50_ns: histogram.value_at_quantile(0.5),
-        p99_ns: histogram.value_at_quantile(0.99),
-        p999_ns: histogram.value_at_quantile(0.999),
-        max_ns: histogram.max(),
-    })
+/// The latencies of the writes that ended in some period.
+#[derive(Debug)]
+struct Waits {
+    acknowledged: Histogram<u64>,
+    failed_count: u64,
+    failed_ns_max: u64,
+}
+
+impl Waits {
+    fn new() -> Self {
+        let acknowledged = Histogram::new_with_bounds(LATENCY_MIN_NS, LATENCY_MAX_NS, 3).expect("bounds in order");
+        Self { acknowledged, failed_count: 0, failed_ns_max: 0 }
+    }
+
+    fn reset(&mut self) {
+        self.acknowledged.reset();
+        (self.failed_count, self.failed_ns_max) = (0, 0);
+    }
+
+    fn latency(&self) -> Option<Latency> {
+        let count = self.acknowledged.len() + self.failed_count;
+        let share = self.acknowledged.len() as f64 / count as f64;
+        let max_ns = self.acknowledged.max().max(self.failed_ns_max);
+        let at = |quantile: f64| {
+            if quantile <= share { self.acknowledged.value_at_quantile(quantile / share) } else { max_ns }
+        };
+        (count > 0).then(|| Latency { p50_ns: at(0.5), p99_ns: at(0.99), p999_ns: at(0.999), max_ns })
+    }
 }
 
 /// Writes a time in microseconds, with a decimal as long as it says something.
@@ -344,10 +364,18 @@ mod tests {
     fn an_unanswered_write_counts_in_the_latencies_but_not_in_the_rate() {
         let (mut tally, end) = (Tally::new(Instant(0)), Instant(5_000_000_000));
         tally.record_acknowledged(Instant(0), Instant(1_000));
-        tally.record_wait(Instant(0), end);
+        tally.record_failed_wait(Instant(0), end);
         let interval = tally.take_interval(end);
         assert_eq!((interval.per_second, tally.acknowledged, interval.latency), (0.2, 1, tally.latency()));
         assert!(tally.latency().expect("two writes").p99_ns >= end.0);
+    }
+
+    #[test]
+    fn quick_refusals_do_not_improve_the_median() {
+        let mut tally = Tally::new(Instant(0));
+        (0..9).for_each(|_| tally.record_failed_wait(Instant(0), Instant(1_000)));
+        tally.record_acknowledged(Instant(0), Instant(5_000_000));
+        assert!(tally.latency().expect("ten writes").p50_ns >= 5_000_000);
     }
 
     #[test]
