@@ -12,6 +12,7 @@ use anyhow::{Context as _, Result, ensure};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use crate::load::Recording;
 use crate::measure::seconds;
 use crate::rounds::{Valkey, WarmUp};
 use crate::steal::StealLimit;
@@ -61,7 +62,8 @@ pub(crate) struct About {
 
 impl Record {
     pub(crate) fn run(&self, harness: &Path, seed: u64, steal_limit: StealLimit) -> Result<()> {
-        // Whatever can be wrong with the flags is found before the long run; `curve` begins by reading its file.
+        // Whatever can be wrong with the flags is found before the long run.
+        Recording::read(&self.replay)?;
         let (daemon, baseline) =
             (find_daemon(harness, self.quorate.as_ref())?, find_daemon(harness, Some(&self.baseline))?);
         let valkey = self.valkey.find().context("valkey-server is not installed; install it, or pass --valkey")?;
@@ -81,18 +83,32 @@ impl Record {
         let [valkey, baseline, replay] =
             &[("--valkey=", &valkey), ("--baseline=", &baseline), ("--replay=", &self.replay)]
                 .map(|(flag, path)| OsString::from_iter([OsStr::new(flag), path.as_os_str()]));
-        let fifteen = "workloads --only everyday,spread-set,spread-get,memory";
-        let results = json!({
+        let benchmarks: [(&str, &str, &[&OsString]); 6] = [
+            ("curve", "curve --rates 10000,50000,200000", &[warm_up, valkey, baseline, replay]),
+            ("latency", "latency", &[valkey]),
+            ("local", "local", &[]),
+            ("feed", "feed", &[valkey]),
+            ("fifteen", "workloads --only everyday,spread-set,spread-get,memory", &[warm_up, valkey, baseline]),
+            ("others", "workloads --only leader,cpus,collections", &[warm_up, valkey]),
+        ];
+        let mut results = json!({
             "about": self.about, "seconds": self.seconds.as_secs_f64(), "warm_up": self.warm_up.time.as_secs_f64(),
-            "curve": run("curve --rates 10000,50000,200000", &[warm_up, valkey, baseline, replay])?.pop(),
-            "latency": run("latency", &[valkey])?,
-            "local": run("local", &[])?,
-            "feed": run("feed", &[valkey])?.pop(),
-            "fifteen": run(fifteen, &[warm_up, valkey, baseline])?.pop(),
-            "others": run("workloads --only leader,cpus,collections", &[warm_up, valkey])?.pop(),
         });
-        fs::write(&self.results, format!("{results}\n"))
-            .with_context(|| format!("cannot write {}", self.results.display()))
+        // A failure or an interruption loses neither the other benchmarks nor the previous file.
+        let (partial, mut failed) = (self.results.with_extension("partial"), Vec::new());
+        for (name, words, more) in benchmarks {
+            match run(words, more) {
+                Ok(mut lines) => results[name] = if lines.len() == 1 { lines.remove(0) } else { Value::Array(lines) },
+                Err(error) => {
+                    eprintln!("{error:#}");
+                    failed.push(name);
+                }
+            }
+            fs::write(&partial, format!("{results}\n"))
+                .with_context(|| format!("cannot write {}", partial.display()))?;
+        }
+        ensure!(failed.is_empty(), "{} lacks the benchmarks that failed: {}", partial.display(), failed.join(", "));
+        fs::rename(&partial, &self.results).with_context(|| format!("cannot write {}", self.results.display()))
     }
 }
 

@@ -81,6 +81,22 @@ fn the_published_figures_are_those_of_the_committed_results() -> Result<()> {
 }
 
 #[test]
+fn record_has_valid_command_lines_and_continues_after_a_failure() -> Result<()> {
+    let (_machine, folder) = (share_machine(), TempFolder::new()?);
+    fs::write(folder.path().join("arrivals.csv"), "0\n1000\n2000\n")?;
+    let mut command = harness(
+        "record results.json --machine m --baseline-name b --replay arrivals.csv --replay-credit c --rounds 1 \
+         --seconds 0.01 --quorate /bin/false --baseline /bin/false --valkey /bin/false",
+    );
+    let output = command.current_dir(folder.path()).output()?;
+    // A usage error would exit with 2.
+    let failed_count = String::from_utf8_lossy(&output.stderr).matches("has failed: exit status: 1\n").count();
+    assert_eq!((output.status.code(), failed_count), (Some(1), 6), "{output:?}");
+    assert_eq!(["results.json", "results.partial"].map(|name| folder.path().join(name).exists()), [false, true]);
+    Ok(())
+}
+
+#[test]
 fn usage_errors_exit_with_2_and_failures_with_1_and_a_remedy() -> Result<()> {
     for (arguments, code, remedy) in [
         ("floor --window 0", 2, ""),
