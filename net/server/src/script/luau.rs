@@ -16,6 +16,7 @@
 //! number. The thread needs a stack of [`super::STACK_BYTES`].
 
 mod budget;
+mod call;
 mod checkpoints;
 mod dialect;
 mod headroom;
@@ -23,6 +24,7 @@ mod libraries;
 mod number;
 mod reply;
 mod result;
+mod stack;
 mod vm;
 
 use std::cell::RefCell;
