@@ -41,7 +41,7 @@ impl Engine {
         // The writes that still wait for room ask again.
         self.shared.eviction.ceiling_bytes = None;
         let positions = self.shared.evaluations.groups.iter().filter_map(|group| self.position(*group));
-        self.prefetch_keys(
+        self.prefetch_copied(
             positions.flat_map(|position| self.groups[position].queued_keys()).take(PREFETCHED_KEYS_MAX),
         );
         let mut batch = core::mem::take(&mut *self.shared.evaluations.batch);

@@ -8,7 +8,7 @@
 use super::Engine;
 use crate::base::ids::{GroupId, LogIndex, Slot};
 use crate::group::Group;
-use crate::machine::keys::kv::KeyPrefetcher;
+use crate::machine::keys::kv::{KeyPrefetcher, Kv};
 use crate::protocol::message::Message;
 use crate::util::sync::hardware::touch_all;
 
@@ -150,6 +150,20 @@ impl Engine {
             let mut prefetcher = KeyPrefetcher::new();
             for (group, slot, key) in keys {
                 self.position(group).inspect(|at| self.groups[*at].prefetch_key(slot, key, &mut prefetcher));
+            }
+            prefetcher.flush();
+        }
+    }
+
+    /// Loads keys that are about to be copied, with their deadlines.
+    pub(super) fn prefetch_copied<'a>(&self, keys: impl Iterator<Item = (&'a Kv, Slot, &'a [u8])>) {
+        if self.has_large_store() {
+            let mut prefetcher = KeyPrefetcher::new();
+            for (kv, slot, key) in keys {
+                if kv.next_deadline().is_some() {
+                    prefetcher.expect_deadline(kv);
+                }
+                prefetcher.push(kv, slot, key);
             }
             prefetcher.flush();
         }

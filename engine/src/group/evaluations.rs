@@ -1,10 +1,11 @@
 //! The engine's access to the queue of [evaluated requests](super::leader::evaluations) of a group that it may lead.
 
 use super::{Batch, Group, Role, Shared, Submitted};
-use crate::base::ids::{GroupId, Slot};
+use crate::base::ids::Slot;
 use crate::base::time::Instant;
 use crate::group::output::Refusal;
 use crate::group::waiting::Cause;
+use crate::machine::keys::kv::Kv;
 
 impl Group {
     pub(crate) fn has_queued(&self) -> bool {
@@ -16,12 +17,12 @@ impl Group {
     }
 
     /// Iterates over the first key of each queued request, unless the queue has to wait.
-    pub(crate) fn queued_keys(&self) -> impl Iterator<Item = (GroupId, Slot, &[u8])> {
+    pub(crate) fn queued_keys(&self) -> impl Iterator<Item = (&Kv, Slot, &[u8])> {
         let leader = if let Role::Leader(leader) = &self.role { Some(leader) } else { None };
         leader.filter(|_| self.has_ready_evaluation()).into_iter().flat_map(move |leader| {
             let requests = leader.evaluations.requests();
             requests.filter_map(move |(slot, key)| {
-                Some((self.id(), slot, leader.waiting.get(key)?.decoded().routing_key()))
+                Some((self.replica.state.keys(), slot, leader.waiting.get(key)?.decoded().routing_key()))
             })
         })
     }

@@ -67,7 +67,8 @@ impl Kv {
     /// Inserts what `source` holds under a key that is not here. Pages are shared.
     pub(in crate::machine) fn copy_key(&mut self, source: &Self, slot: Slot, key: &[u8]) {
         if let Some(item) = source.item_in(slot, key) {
-            self.insert_in(slot, key, item.clone(), item.deadline().map(|at| source.deadline_name(slot, key, at)));
+            let name = item.deadline().map(|_| source.deadlines.name_of(slot, item).unwrap_or(0));
+            self.insert_in(slot, key, item.clone(), name);
         }
     }
 

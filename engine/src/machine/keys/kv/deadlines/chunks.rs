@@ -3,8 +3,10 @@
 use core::ops::{Index, IndexMut};
 
 const CHUNK_LEN: usize = 1024;
+/// An only chunk of at most this capacity stays when it becomes empty.
+const KEPT_LEN_MAX: usize = 4;
 
-/// No chunk is empty, and all but the last are full.
+/// All chunks but the last are full. Only the first can be empty.
 #[derive(Debug)]
 pub(super) struct Chunks<T>(Vec<Vec<T>>);
 
@@ -32,7 +34,9 @@ impl<T> Chunks<T> {
 
     pub(super) fn pop(&mut self) -> Option<T> {
         let element = self.0.last_mut()?.pop();
-        self.0.pop_if(|last| last.is_empty());
+        // A draft adds and removes a deadline for each request.
+        let is_kept = matches!(&self.0[..], [only] if only.capacity() <= KEPT_LEN_MAX);
+        self.0.pop_if(|last| last.is_empty() && !is_kept);
         element
     }
 
@@ -52,5 +56,20 @@ impl<T> Index<usize> for Chunks<T> {
 impl<T> IndexMut<usize> for Chunks<T> {
     fn index_mut(&mut self, at: usize) -> &mut T {
         &mut self.0[at / CHUNK_LEN][at % CHUNK_LEN]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_small_chunk_is_kept_when_empty() {
+        let mut chunks = Chunks::default();
+        for (len, kept) in [(1, 1), (2, 1), (CHUNK_LEN + 1, 0)] {
+            (0..len).for_each(|element| chunks.push(element));
+            assert!(core::iter::from_fn(|| chunks.pop()).eq((0..len).rev()));
+            assert_eq!((chunks.len(), chunks.0.len()), (0, kept));
+        }
     }
 }
