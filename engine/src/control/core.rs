@@ -245,7 +245,7 @@ impl<S: EraStore> Core<S> {
         if self.role.has_left() {
             return;
         }
-        self.record_activity(&input);
+        self.record_activity(&input, now);
         match input {
             CoreInput::Message { from, era, message } if era == self.era.id() && self.is_acceptable(from, &message) => {
                 self.consensus.handle(*message);

@@ -133,6 +133,24 @@ fn a_leader_that_falls_silent_while_elections_rest_is_replaced_within_the_suspic
 }
 
 #[test]
+fn a_request_of_the_leader_or_a_closed_connection_ends_the_rest_at_once() {
+    let mut stage = settled(3, 3);
+    let leader = stage.leader().expect("settled");
+    let follower = if leader == A { B } else { A };
+    stage.run_for(1_000);
+    stage.node_mut(follower).core.as_mut().expect("a core node").end_rest();
+    assert!(!stage.core(follower).is_resting());
+    stage.run_until("resting", |stage| stage.core(follower).is_resting());
+
+    let (now, msg) = (Instant(stage.now), HeartbeatMsg::Request(HeartbeatRequest { round: 1 }));
+    let message = Box::new(Message::BLE(BLEMessage { from: leader.0.into(), to: follower.0.into(), msg }));
+    let core = stage.node_mut(follower).core.as_mut().expect("a core node");
+    core.handle(now, CoreInput::Message { from: leader, era: FIRST_ERA, message });
+    core.on_alarm(now);
+    assert!(!core.is_resting());
+}
+
+#[test]
 fn the_groups_of_a_silent_node_are_taken_over() {
     let mut stage = settled(3, 4);
     assert_eq!(state(&stage, A).group(GroupId(3)).expect("formed").active().leader, D);

@@ -296,6 +296,7 @@ impl Handler for Control {
         if let Some((node, _)) = net.take_link(conn) {
             tracing::debug!(node = node.0, %reason, "no connection to a core node");
             core.forget(node);
+            core.drive(env, net, Core::end_rest);
         }
         net.forget_mesh(conn);
         self.members.applicants.forget(conn);

@@ -54,11 +54,21 @@ impl<S: EraStore> Core<S> {
         }
     }
 
-    pub(super) fn record_activity(&mut self, input: &CoreInput) {
+    /// Resumes the rounds after a connection to a voter has closed. It may have stopped voting and still send heartbeats.
+    #[doc(hidden)]
+    pub fn end_rest(&mut self) {
+        self.rest.interrupt();
+    }
+
+    pub(super) fn record_activity(&mut self, input: &CoreInput, now: Instant) {
         match input {
             CoreInput::Message { from, message, .. } => match **message {
-                Message::BLE(BLEMessage { msg: HeartbeatMsg::Request(_), .. }) => {
-                    self.rest.is_leader_awake |= self.leader() == Some(*from);
+                Message::BLE(BLEMessage { msg: HeartbeatMsg::Request(_), .. }) if self.leader() == Some(*from) => {
+                    self.rest.is_leader_awake = true;
+                    // If the leader cannot receive, it has already taken a round to notice.
+                    if self.rest.is_skipped && self.is_resting() {
+                        self.next_round = self.next_round.min(now);
+                    }
                 }
                 Message::BLE(_) => {}
                 Message::SequencePaxos(_) => self.rest.interrupt(),
@@ -80,7 +90,9 @@ impl<S: EraStore> Core<S> {
         let is_heard = |node: &NodeId| *node == self.settings.me || self.detector.is_heard_after(*node, since);
         let hears_all = self.settings.nodes.iter().all(is_heard);
         let is_leader_awake = core::mem::take(&mut self.rest.is_leader_awake);
-        let has_usual_rounds = backoff == 1 && self.round_delay().is_zero();
+        // With a long suspicion time, healthy nodes send no heartbeat in some rounds.
+        let has_frequent_heartbeats = self.settings.suspicion / 4 <= round;
+        let has_usual_rounds = has_frequent_heartbeats && backoff == 1 && self.round_delay().is_zero();
         // After a late alarm, the missing heartbeats may only be unread.
         if !has_usual_rounds || late > round / 4 {
             self.rest.half_rounds = 0;
