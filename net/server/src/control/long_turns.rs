@@ -3,7 +3,8 @@
 //! A long turn counts as progress in heartbeats and health checks. The leaders on other nodes wait for this one's replicas, and the
 //! CPU itself learns afterwards that the silence of its followers was its own.
 //!
-//! No CPU is woken for this: an idle one sleeps for less than two heartbeats.
+//! An idle CPU sleeps for less than two heartbeats, and is woken only if it oversleeps. A virtual processor that its host has
+//! descheduled fires no timers, so its thread would look blocked. Once woken, it counts as waiting for a processor.
 
 use std::sync::atomic::Ordering;
 
@@ -41,6 +42,9 @@ impl LongTurns {
                 is_any_long = true;
             }
         }
+        if self.watches.iter().any(|watch| watch.has_overslept) {
+            env.shared.exchange.wake_cpus();
+        }
         if is_any_long && env.shared.feature_version() >= FeatureVersion::V4 {
             net.announce_long_turn();
         }
@@ -59,6 +63,7 @@ struct CpuWatch {
     last: Sample,
     /// Whether `last` has been the same for two looks.
     is_still: bool,
+    has_overslept: bool,
 }
 
 impl CpuWatch {
@@ -67,6 +72,7 @@ impl CpuWatch {
         // An idle thread is examined only once its timer should have woken it.
         let is_examined = !sample.is_idle || self.is_still;
         self.is_still = std::mem::replace(&mut self.last, sample) == sample;
+        self.has_overslept = sample.is_idle && is_examined && self.is_still;
         // Leaving a sleep begins a new turn.
         let count = 2 * sample.turns + u64::from(sample.is_idle);
         self.turn.look(now, count, || is_examined.then(thread).flatten())
@@ -85,6 +91,16 @@ mod tests {
             long.extend(watch.look(Instant(look * 40_000_000), Sample { turns, is_idle }, thread).then_some(look));
         }
         long
+    }
+
+    #[test]
+    fn only_a_sleep_that_spans_three_looks_needs_a_wakeup() {
+        let mut watch = CpuWatch::default();
+        let overslept = [1, 1, 2, 2, 2, 3].map(|turns| {
+            watch.look(Instant(0), Sample { turns, is_idle: true }, || None);
+            watch.has_overslept
+        });
+        assert_eq!(overslept, [false, false, false, false, true, false]);
     }
 
     #[test]
