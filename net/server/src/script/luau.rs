@@ -16,7 +16,6 @@
 //! number. The thread needs a stack of [`super::STACK_BYTES`].
 
 mod budget;
-mod call;
 mod checkpoints;
 mod dialect;
 mod headroom;
@@ -24,7 +23,6 @@ mod libraries;
 mod number;
 mod reply;
 mod result;
-mod stack;
 mod vm;
 
 use std::cell::RefCell;

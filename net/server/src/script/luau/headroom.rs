@@ -15,18 +15,13 @@ use super::MEMORY_BYTES_MAX;
 /// No value takes 64 times as much memory in Lua as in RESP.
 const ENCODED_BYTES_MAX: usize = MEMORY_BYTES_MAX / 4 / 64;
 
-/// Whether values that take `encoded_bytes` in RESP cannot reach the limit (I2).
-pub(super) fn has_room(lua: &Lua, encoded_bytes: usize) -> bool {
-    encoded_bytes <= ENCODED_BYTES_MAX && lua.used_memory() <= MEMORY_BYTES_MAX / 2
-}
-
 /// Restores the limit when it is dropped.
 pub(super) struct Headroom<'a>(&'a Lua);
 
 impl<'a> Headroom<'a> {
     /// Lifts the limit for values that take `encoded_bytes` in RESP, unless they might reach it (I2).
     pub(super) fn try_new(lua: &'a Lua, encoded_bytes: usize) -> Option<Self> {
-        if !has_room(lua, encoded_bytes) {
+        if encoded_bytes > ENCODED_BYTES_MAX || lua.used_memory() > MEMORY_BYTES_MAX / 2 {
             return None;
         }
         lua.set_memory_limit(0).ok()?;

@@ -1,6 +1,6 @@
--- Completes the environment of `standard.lua`. Returns it, and the functions that run and forget a script.
+-- Completes the environment of `standard.lua`. Returns it, the functions that run and forget a script, and `dispatch`.
 
-local env, generator, libraries, caught, execute, last_reply = ...
+local env, generator, libraries, caught = ...
 local error, pcall, xpcall, rawget, tostring, type, info = error, pcall, xpcall, rawget, tostring, type, debug.info
 
 -- Errors. `caught` turns those of Rust into strings, and aborts the script if memory has run out.
@@ -30,16 +30,15 @@ function env.xpcall(body, handler, ...)
     return handle(handler, pcall(body, ...))
 end
 
--- Commands. `execute` returns only scalar replies. `last_reply` returns any reply, and whether it is an error.
+-- Commands. `call` returns the reply, and whether it is an error. Each slice has its own `dispatch.__call`: a script may be
+-- suspended with `call` already in a register, and Luau looks the metamethod up only after that.
 
+local dispatch = {}
+local call = setmetatable({}, dispatch)
 local redis = libraries.redis
 
 function redis.call(...)
-    local scalar = execute(...)
-    if scalar ~= nil then
-        return scalar
-    end
-    local reply, has_failed = last_reply()
+    local reply, has_failed = call(...)
     if has_failed then
         error(reply)
     end
@@ -47,11 +46,7 @@ function redis.call(...)
 end
 
 function redis.pcall(...)
-    local scalar = execute(...)
-    if scalar ~= nil then
-        return scalar
-    end
-    return (last_reply())
+    return (call(...))
 end
 
 -- Everything that a script can reach is frozen, except its arguments.
@@ -93,8 +88,8 @@ local function locate(err)
 end
 
 -- Returns the script's result, or its error and the line of that.
-local function run(keys, args, script)
-    line, arguments.KEYS, arguments.ARGV = 0, keys, args
+local function run(script, commands, keys, args)
+    dispatch.__call, line, arguments.KEYS, arguments.ARGV = commands, 0, keys, args
     generator.is_seeded = false
     local ok, result = xpcall(script, locate)
     if ok then
@@ -104,7 +99,7 @@ local function run(keys, args, script)
 end
 
 local function forget()
-    arguments.KEYS, arguments.ARGV = nil, nil
+    dispatch.__call, arguments.KEYS, arguments.ARGV = nil, nil, nil
 end
 
-return env, run, forget
+return env, run, forget, dispatch

@@ -1,31 +1,8 @@
 //! Converts the RESP reply of a command into a Lua value, by Redis's rules.
 
 use mlua::{Error, IntoLua, Lua, Result, Table, Value};
-use quorate_engine::machine::strings::parse_integer;
 
 use super::budget::Budget;
-
-/// A common reply that needs no [`Reader`].
-pub(super) enum Scalar<'a> {
-    Number(f64),
-    False,
-    Bulk(&'a [u8]),
-    Status(&'a [u8]),
-}
-
-impl<'a> Scalar<'a> {
-    /// Reads exactly one reply of this node's own encoder.
-    pub(super) fn of(reply: &'a [u8]) -> Option<Self> {
-        let (&kind, rest) = reply.strip_suffix(b"\r\n")?.split_first()?;
-        match kind {
-            b':' => parse_integer(rest).map(|number| Self::Number(number as f64)),
-            b'+' => Some(Self::Status(rest)),
-            b'$' if rest == b"-1" => Some(Self::False),
-            b'$' => rest.get(rest.iter().position(|byte| *byte == b'\n')? + 1..).map(Self::Bulk),
-            _ => None,
-        }
-    }
-}
 
 /// A cursor over a reply of this node's own encoder.
 pub(super) struct Reader<'a> {

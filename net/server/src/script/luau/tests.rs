@@ -22,8 +22,6 @@ impl Commands for Samples {
             b"panic" => panic!("a bug in a command"),
             b"error" => reply.error("WRONGTYPE no"),
             b"status" => reply.simple("PONG"),
-            b"bulk" => reply.bulk(&args[1]),
-            b"integer" => reply.integer(-7),
             b"null" => reply.null(),
             b"double" => reply.double(1.5),
             b"map" => {
@@ -213,14 +211,12 @@ fn running_out_of_memory_aborts() {
     let many = "local text = ('x'):rep(1e6) local t = {} for i = 1, 100 do t[i] = text end ";
     let sources = [
         format!("{grow} grow()"),
-        "redis.call('map') local s = 'x' for i = 1, 27 do s = s .. s end".to_owned(),
+        "redis.call('status') local s = 'x' for i = 1, 27 do s = s .. s end".to_owned(),
         format!("{grow} pcall(grow) return 1"),
         format!("{grow} xpcall(grow, tostring) return 1"),
         format!("{grow} xpcall(error, grow) return 1"),
         "local t while true do t = {t} end".to_owned(),
         "while true do pcall(cjson.decode, '[[],[],[],[],[],[],[],[]]') end".to_owned(),
-        "local s, t = ('x'):rep(1.6e7), {} for i = 1, 2 do t[i] = s .. i end while true do t = {t, redis.call('status')} end"
-            .to_owned(),
         format!("{many} return t"),
         format!("{many} pcall(cmsgpack.pack, t)"),
     ];
@@ -387,15 +383,4 @@ fn binary_and_long_arguments_arrive_unchanged() {
         AnswerSink::into(&mut expected).bulk(&arg);
         assert_eq!(answer, expected);
     }
-}
-
-#[test]
-fn scalar_replies_are_the_same_when_memory_is_short() {
-    let check = r"for _, call in ipairs({redis.call, redis.pcall}) do
-        for _, text in ipairs({'', '-1', 'a\r\n\0', ('x'):rep(3e5)}) do assert(call('bulk', text) == text) end
-        assert(call('integer') == -7 and call('null') == false and call('status').ok == 'PONG')
-        assert(call('status') ~= call('status') and select('#', call('null')) == 1)
-    end return 1";
-    assert_eq!(eval(check), ":1");
-    assert_eq!(eval(&format!("local t = {{}} for i = 1, 4 do t[i] = ('x'):rep(9e6 + i) end {check}")), ":1");
 }
