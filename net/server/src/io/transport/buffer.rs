@@ -129,13 +129,11 @@ pub(super) struct BufferPool {
 impl BufferPool {
     /// Takes an empty buffer, allocating only if none is idle.
     pub(super) fn take(&mut self) -> Vec<u8> {
-        match self.idle.pop() {
-            Some(buffer) => {
-                self.idle_bytes -= buffer.capacity();
-                buffer
-            }
-            None => Vec::with_capacity(NEW_BUFFER_BYTES),
-        }
+        self.take_idle().unwrap_or_else(|| Vec::with_capacity(NEW_BUFFER_BYTES))
+    }
+
+    pub(super) fn take_idle(&mut self) -> Option<Vec<u8>> {
+        self.idle.pop().inspect(|buffer| self.idle_bytes -= buffer.capacity())
     }
 
     /// Takes back `buffer`, or frees it if enough is idle.

@@ -78,6 +78,8 @@ pub struct Outbox {
     /// See [`Outbox::flush_first`].
     first: Option<u32>,
     pool: BufferPool,
+    /// Peers send far more than clients. In one pool, every buffer would grow to their size and be cold when they get it.
+    peer_pool: BufferPool,
     limits: Limits,
     /// Bytes queued on all connections (O3).
     total: usize,
@@ -94,6 +96,7 @@ impl Outbox {
             touched: Vec::new(),
             first: None,
             pool: BufferPool::default(),
+            peer_pool: BufferPool::default(),
             limits: Limits {
                 connections: settings.connections_max,
                 high: settings.send_high_bytes,
@@ -149,7 +152,8 @@ impl Outbox {
             self.touched.push(conn.index);
         }
         if !entry.output.has_memory() {
-            entry.output = SendBuffer::from_vec(self.pool.take());
+            let warm = if entry.uses_peer_pool() { self.peer_pool.take_idle() } else { None };
+            entry.output = SendBuffer::from_vec(warm.unwrap_or_else(|| self.pool.take()));
         }
         Ok(&mut entry.output)
     }
@@ -396,7 +400,8 @@ impl Outbox {
         wire.advance(count);
         if wire.is_empty() {
             let (memory, _) = std::mem::take(wire).into_parts();
-            self.pool.put(memory);
+            let pool = if entry.uses_peer_pool() { &mut self.peer_pool } else { &mut self.pool };
+            pool.put(memory);
         }
     }
 
@@ -551,6 +556,12 @@ impl Entry {
         self.output.len() + self.lent + self.layered.as_ref().map_or(0, |layered| layered.wire.len())
     }
 
+    /// A layer takes its buffers from the common pool, so they return there.
+    #[inline]
+    fn uses_peer_pool(&self) -> bool {
+        self.is_preferred && self.layered.is_none()
+    }
+
     /// Returns the buffer that the socket is written from.
     fn wire(&mut self) -> &mut SendBuffer {
         self.layered.as_mut().map_or(&mut self.output, |layered| &mut layered.wire)
@@ -599,6 +610,17 @@ mod tests {
         outbox.close(first, Close::Now);
         assert!(outbox.is_open(second));
         assert!(!outbox.retire(first), "closed would be heard twice");
+    }
+
+    #[test]
+    fn a_peer_gets_its_large_buffer_back() {
+        let mut outbox = outbox(2);
+        let [peer, client] = [(); 2].map(|()| outbox.open(Carrier::Socket).unwrap());
+        outbox.prefer(peer);
+        outbox.send(peer, &[0; 10_000]).unwrap();
+        outbox.advance_output(peer.index, 10_000);
+        assert!(outbox.buffer(client).unwrap().as_vec().capacity() < 10_000);
+        assert!(outbox.buffer(peer).unwrap().as_vec().capacity() >= 10_000);
     }
 
     #[test]

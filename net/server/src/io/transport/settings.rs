@@ -2,7 +2,7 @@
 //!
 //! # Bounds
 //! Per CPU at the defaults: the receive buffers are reserved at start and become resident only as far as they are used;
-//! send buffers lie in a pool that keeps at most [`POOL_BYTES_MAX`] while idle.
+//! send buffers lie in two pools that each keep at most [`POOL_BYTES_MAX`] while idle.
 
 use thiserror::Error;
 
