@@ -170,7 +170,10 @@ impl Log {
             writer.bytes(key);
             writer.bytes(value);
         } else {
-            body.iter().for_each(|part| writer.bytes(part));
+            // A closure would not be inlined, and would move the writer from registers to memory.
+            for part in body {
+                writer.bytes(part);
+            }
         }
         if let Some(serial) = serial {
             writer.bytes(serial);

@@ -20,6 +20,10 @@ pub(super) const WORD_BYTES: usize = 8;
 /// Words of a cache line; the block begins at a line.
 const LINE_WORDS: usize = 8;
 
+/// How far a long copy loads its destination ahead. Stores of single words fill the processor's queue within a few lines.
+#[cfg(not(loom))]
+const PREFETCH_LEAD_LINES: usize = 12;
+
 /// Bytes of the smallest page: one store to each of them makes the kernel provide the memory.
 #[cfg(not(loom))]
 const PAGE_BYTES: usize = 4096;
@@ -317,7 +321,10 @@ impl WordWriter<'_> {
         // Line by line: the compiler does not unroll loops over atomics by itself.
         let (lines, last_words) = words.as_chunks::<LINE_WORDS>();
         let (line_chunks, last_chunks) = chunks.as_chunks::<LINE_WORDS>();
-        for (line, chunks) in lines.iter().zip(line_chunks) {
+        for (at, (line, chunks)) in lines.iter().zip(line_chunks).enumerate() {
+            if let Some(ahead) = lines.get(at + PREFETCH_LEAD_LINES) {
+                super::hardware::prefetch_for_write(ahead.as_ptr());
+            }
             for (word, chunk) in line.iter().zip(chunks) {
                 word.store(u64::from_ne_bytes(*chunk), Ordering::Relaxed);
             }
