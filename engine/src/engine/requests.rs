@@ -18,18 +18,19 @@ impl Engine {
         loop {
             let submitted = self.guard_for(Trigger::Request, position, |group, shared| {
                 poison::check("panic:request", || Command::key_in(request.command).unwrap_or_default());
-                group.submit(shared, now, request)
+                // A refusal stays inside: copying so large a result would wait for the stores to the log.
+                let submitted = group.submit(shared, now, request);
+                submitted.map_err(|refusal| shared.outputs.reply(request.token, Ended::Refused(refusal))).ok()
             });
-            let Some(submitted) = submitted else { return };
+            let Some(submitted) = submitted.flatten() else { return };
             match submitted {
-                Ok(Submitted::Answered) if !self.groups[position].wants_lease() => return,
-                Ok(Submitted::Taken | Submitted::Answered) => return self.mark_dirty(position),
-                Ok(Submitted::LogFull) if self.release_oldest() => {}
-                Ok(Submitted::LogFull) => {
+                Submitted::Answered if !self.groups[position].wants_lease() => return,
+                Submitted::Taken | Submitted::Answered => return self.mark_dirty(position),
+                Submitted::LogFull if self.release_oldest() => {}
+                Submitted::LogFull => {
                     let refusal = Refusal::Overload { what: Bottleneck::Log, retry_after: LOG_RETRY_AFTER };
                     return self.shared.outputs.reply(request.token, Ended::Refused(refusal));
                 }
-                Err(refusal) => return self.shared.outputs.reply(request.token, Ended::Refused(refusal)),
             }
         }
     }

@@ -29,7 +29,7 @@ use super::admission::broken_limit;
 use super::expiry::Expiry;
 use super::read_through::Rank;
 use super::wait_queues::gives_up_lease;
-use super::{Leader, NewEntry};
+use super::{Leader, NewEntry, Status};
 use crate::group::reads::caches;
 use crate::group::{Leading, Level, Request, Shared, Submitted};
 
@@ -323,6 +323,9 @@ impl Leading<'_> {
 
     #[inline(always)]
     fn check_serving(&self, shared: &Shared) -> Result<(), Refusal> {
+        if matches!(self.leader.status, Status::Serving { .. }) {
+            return Ok(());
+        }
         let group = self.config.group;
         match self.leader.verdict(&shared.links, self.config) {
             Verdict::Founded => Ok(()),
