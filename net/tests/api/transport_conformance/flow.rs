@@ -25,6 +25,7 @@ on_both_transports!(
     a_park_ends_for_bytes,
     a_park_ends_at_its_time_and_not_before,
     an_empty_turn_is_empty,
+    many_short_sends_share_a_system_call_and_precede_long_ones,
 );
 
 fn a_slow_reader_fills_its_buffer_and_drains_once(backend: Backend) {
@@ -292,5 +293,18 @@ fn an_empty_turn_is_empty(backend: Backend) {
         assert_eq!((stats.events, stats.bytes, stats.bytes_sent), (0, 0, 0));
         assert!(stats.syscalls <= if backend.is_uring() { 0 } else { 2 }, "{stats:?}");
     }
+    pair.finish();
+}
+
+fn many_short_sends_share_a_system_call_and_precede_long_ones(backend: Backend) {
+    let mut pair = Pair::new(backend, &TransportSettings::default(), Manner::Keep);
+    let conns: Vec<_> = (0..16).map(|_| pair.connect()).collect();
+    pair.run_a_while();
+    let sent = pattern(1, 10_000);
+    conns.iter().for_each(|&(conn, _)| pair.client.app.outbox.send(conn, &sent[..10]).unwrap());
+    let stats = pair.client.turn(Wait::No);
+    assert!(!backend.is_uring() || backend.is_shared() || stats.syscalls < 8, "{stats:?}");
+    conns.iter().for_each(|&(conn, _)| pair.client.app.outbox.send(conn, &sent[10..]).unwrap());
+    pair.run_until("all bytes", |pair| conns.iter().all(|&(_, conn)| pair.server.record(conn).received == sent));
     pair.finish();
 }

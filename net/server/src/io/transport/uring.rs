@@ -2,8 +2,8 @@
 //!
 //! Each thread has one ring. Receives and accepts are multishot, and data arrives in a ring of provided buffers. A turn
 //! enters the kernel to fetch only while a shared flag shows pending work; it may do so repeatedly, because one call
-//! processes only about twenty completions. Output leaves at the end of the turn, in one plain `send` per connection,
-//! which measured faster than submitting it (see `review_output`). Only output that would block goes through the ring.
+//! processes only about twenty completions. Output leaves at the end of the turn, in one plain `send` per connection.
+//! It goes through the ring if it would block, or if many connections can share the system call.
 //!
 //! The kernel owns a submission's resources until its final completion. `KernelSend` and `ReceiveBuffers` track buffer
 //! ownership, and a closed connection keeps its index and descriptor until all its submissions have completed (S1).
@@ -80,6 +80,8 @@ pub struct UringTransport {
     grace: Grace,
     /// Submissions that await their final completion (U2).
     in_flight: u64,
+    /// Whether the flush in progress submits its sends together.
+    is_batching: bool,
     settings: TransportSettings,
     stats: TurnStats,
 }
@@ -102,6 +104,7 @@ impl UringTransport {
             pending: Pending::default(),
             grace: Grace::default(),
             in_flight: 0,
+            is_batching: false,
             settings: settings.clone(),
             stats: TurnStats::default(),
         })

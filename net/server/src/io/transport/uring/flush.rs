@@ -23,6 +23,10 @@ use crate::io::clock;
 
 /// Report a closed peer as an error instead of raising `SIGPIPE`.
 const SEND_FLAGS: i32 = libc::MSG_NOSIGNAL;
+/// With fewer connections to flush, plain sends are faster than submissions and their completions.
+const BATCH_LEN_MIN: usize = 6;
+/// For longer output the system call is little of the cost, and a plain send frees the buffer sooner.
+const BATCHED_BYTES_MAX: usize = 4 << 10;
 
 impl UringTransport {
     /// Fills the submission queue with what is wanted.
@@ -30,9 +34,11 @@ impl UringTransport {
         if !outbox.is_idle() {
             let mut list = std::mem::take(&mut self.lists.scratch);
             outbox.take_touched(Carrier::Socket, &mut list);
+            self.is_batching = list.len() >= BATCH_LEN_MIN;
             for &index in &list {
                 self.review(index, outbox);
             }
+            self.is_batching = false;
             list.clear();
             self.lists.scratch = list;
         }
@@ -94,14 +100,13 @@ impl UringTransport {
         }
     }
 
-    /// Sends queued output with a plain `send`. On loopback this made writes 5% faster end to end than a submission,
-    /// and no slower with 256 connections per turn. Any remainder is submitted to the ring.
+    /// Sends queued output with a plain `send`, unless it joins a batch. Any remainder is submitted to the ring.
     fn review_output(&mut self, index: u32, outbox: &mut Outbox) {
         outbox.encode(index);
         outbox.note_high(index);
         let slot = &mut self.slots[index as usize];
         if slot.send.is_free()
-            && !outbox.output(index).is_empty()
+            && outbox.output(index).len() > if self.is_batching { BATCHED_BYTES_MAX } else { 0 }
             && let Some(socket) = &slot.socket
         {
             self.stats.syscalls += 1;
