@@ -162,15 +162,22 @@ impl Keys {
     /// Iterates over the keys that `command` names.
     #[inline]
     pub fn of<'a>(self, command: &Command<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-        let single =
+        let mut single =
             matches!(self, Self::One | Self::Name | Self::Listed(Layout::OneAndCounted)).then_some(command.key);
-        let (list, positions) = match self {
+        let (list, mut positions) = match self {
             Self::Items | Self::Pairs => (command.arguments(), 0..usize::MAX),
             Self::Listed(layout) => (command.arguments(), layout.positions(items(command.arguments()))),
             Self::One | Self::Name | Self::All | Self::None => (&[][..], 0..0),
         };
-        let listed = items(list).take(positions.end).skip(positions.start);
-        single.into_iter().chain(listed.step_by(if self == Self::Pairs { 2 } else { 1 }))
+        let (mut list, mut skipped, gap) = (items(list), positions.start, usize::from(self == Self::Pairs));
+        // A chain of adapters takes longer to build than most commands take to list their keys.
+        core::iter::from_fn(move || {
+            if single.is_some() {
+                return single.take();
+            }
+            positions.next()?;
+            list.nth(core::mem::replace(&mut skipped, gap))
+        })
     }
 
     pub(crate) const fn are_values(self) -> bool {

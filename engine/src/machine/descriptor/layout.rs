@@ -32,20 +32,27 @@ impl Layout {
 
     /// Leaves out the first key of [`Layout::OneAndCounted`].
     pub(super) fn positions<'a>(self, mut args: impl Iterator<Item = &'a [u8]> + Clone) -> Range<usize> {
-        let len = args.clone().count();
-        let positions = match self {
-            Self::Two => Some(0..2),
-            Self::All => Some(0..len),
-            Self::AllButFirst => Some(len.min(1)..len),
-            Self::AllButLast => Some(0..len.saturating_sub(1)),
-            Self::OneAndCounted => return Self::Counted(1).positions(args),
+        match self {
+            Self::Two => args.nth(1).map_or(0..0, |_| 0..2),
+            Self::All => 0..args.count(),
+            Self::AllButFirst => {
+                let len = args.count();
+                len.min(1)..len
+            }
+            Self::AllButLast => 0..args.count().saturating_sub(1),
+            Self::OneAndCounted => Self::Counted(1).positions(args),
             Self::Counted(at) => {
                 let (count, start) = (args.nth(at.into()).and_then(parse_integer), usize::from(at) + 1);
-                count.and_then(|count| Some(start..start.checked_add(count.try_into().ok()?)?))
+                match count.map(usize::try_from) {
+                    Some(Ok(count)) => {
+                        let present = args.take(count).count();
+                        if present == count { start..start + count } else { 0..0 }
+                    }
+                    Some(Err(_)) | None => 0..0,
+                }
             }
-            Self::Streams => streams_at(args).map(|start| start..start.midpoint(len)),
-        };
-        positions.filter(|positions| positions.end <= len).unwrap_or_default()
+            Self::Streams => streams_at(args.clone()).map_or(0..0, |start| start..start.midpoint(args.count())),
+        }
     }
 }
 
@@ -58,6 +65,25 @@ fn streams_at<'a>(args: impl Iterator<Item = &'a [u8]>) -> Option<usize> {
             return Some(at + 1);
         } else if !word.eq_ignore_ascii_case(b"noack") {
             args.nth(word.eq_ignore_ascii_case(b"group").into());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_never_lie_beyond_the_arguments() {
+        for (layout, args, positions) in [
+            (Layout::Two, "a", 0..0),
+            (Layout::Two, "a b c", 0..2),
+            (Layout::Counted(1), "x 2 a b c", 2..4),
+            (Layout::Counted(1), "x 2 a", 0..0),
+            (Layout::Counted(0), "-1 a", 0..0),
+            (Layout::Streams, "streams a b 0 0", 1..3),
+        ] {
+            assert_eq!(layout.positions(args.split(' ').map(str::as_bytes)), positions, "{layout:?}: {args}");
         }
     }
 }

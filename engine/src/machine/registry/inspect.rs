@@ -234,7 +234,8 @@ impl<'a> Command<'a> {
         }
         let command = self.executed();
         command.op.is_keyless()
-            || (slot_of(command.routing_key()) == slot && (!command.may_name_several() || command.others_lie_in(slot)))
+            || (slot_of(command.routing_key()) == slot
+                && (!command.may_name_several() || command.others_lie_in(Some(slot))))
             || (self.is_extension() && self.module() == confirmed_mark::MODULE)
     }
 
@@ -249,20 +250,23 @@ impl<'a> Command<'a> {
 
     fn are_keys_together(&self) -> bool {
         let command = self.executed();
-        !command.may_name_several() || command.others_lie_in(slot_of(command.routing_key()))
+        !command.may_name_several() || command.others_lie_in(None)
     }
 
     fn may_name_several(&self) -> bool {
         self.is_extension() || self.op.keys_are_items()
     }
 
-    /// Whether the keys of an executed command, other than its routing key, lie in `slot`.
+    /// Whether the keys of an executed command, other than its routing key, lie in the slot of that, which may be `known`.
     #[inline(never)]
-    fn others_lie_in(&self, slot: Slot) -> bool {
+    fn others_lie_in(&self, mut known: Option<Slot>) -> bool {
+        let first = self.routing_key();
+        let mut slot = || *known.get_or_insert_with(|| slot_of(first));
+        let is_on_first = |it: &Self| !it.may_wrap() && !it.op.keys_are_items() && it.key == first;
         let watched = transaction::watches(self).map(|(key, _)| key);
         // The first key is the routing key.
-        self.own_keys().skip(1).chain(watched).all(|key| slot_of(key) == slot)
-            && self.nested().all(|nested| nested.is_slotless() || nested.lies_in(slot))
+        self.own_keys().skip(1).chain(watched).all(|key| slot_of(key) == slot())
+            && self.nested().all(|nested| is_on_first(&nested) || nested.is_slotless() || nested.lies_in(slot()))
     }
 
     /// Returns the key that decides the slot: `key`, or the first item.
