@@ -19,6 +19,7 @@
 mod buffers;
 mod suspension;
 
+use core::cell::LazyCell;
 use core::panic::AssertUnwindSafe;
 use core::time::Duration;
 use std::collections::{BTreeSet, VecDeque};
@@ -603,7 +604,9 @@ impl Leading<'_> {
             let refused = || shared.read_through.refusal(write, shared.feature_version).or_else(guarded);
             too_large.or_else(|| refused().map(str::to_owned))
         };
-        let declared: BTreeSet<&[u8]> = shared.read_through.needs(command).into_iter().map(|(key, _)| key).collect();
+        let declared = LazyCell::new(|| {
+            shared.read_through.needs(command).into_iter().map(|(key, _)| key).collect::<BTreeSet<_>>()
+        });
         let may_be_unloaded = |key: &[u8]| shared.read_through.has(key) && !declared.contains(key);
         let scope = Scope {
             state: &self.replica.state,

@@ -47,6 +47,7 @@ impl Replica {
         command: &Command<'_>,
         scan: &mut WatchScan,
     ) -> Option<Awaited> {
+        transaction::within(command)?;
         let (keys, applied) = (watched_keys(command), self.applied.index);
         // A settled transaction has had its verdict, and would wait for its own proposal.
         if keys.is_empty() || command.op == Op::Settle || self.has_changed_watch(pool, slot, command) {
