@@ -525,6 +525,10 @@ impl Engine {
             self.followed.iter_mut().for_each(|list| list.push(position));
             return;
         }
+        if matches!(&envelope.message, Message::Append(append) if append.entries.is_empty()) && self.scrub.is_quiet() {
+            // Idle nodes fall into step, so each wakes once for the probes of all.
+            self.shared.links.probe_early(now);
+        }
         self.mark_dirty(position);
         self.prefetch_applied_by(position, &envelope.message);
         // What does not fit is not acknowledged; the leader sends it again.

@@ -50,6 +50,10 @@ impl Scrub {
         self.wake_at
     }
 
+    pub(super) fn is_quiet(&self) -> bool {
+        self.is_quiet
+    }
+
     fn schedule(&mut self, settings: &Settings, at: Instant) {
         let slack = settings.scrub_period * if self.is_quiet { QUIET_SLACK } else { 0 };
         (self.at, self.wake_at) = (Some(at), Some(at.saturating_add(slack)));
@@ -73,7 +77,7 @@ impl Scrub {
 }
 
 impl Engine {
-    /// Sets whether the host has next to no load. The scrub then checks as many keys a second with fewer wakeups.
+    /// Sets whether the host has next to no load. The scrub and the probes of peers then need fewer wakeups.
     #[doc(hidden)]
     pub fn set_quiet(&mut self, is_quiet: bool) {
         self.scrub.is_quiet = is_quiet;

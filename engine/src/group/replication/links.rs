@@ -145,6 +145,17 @@ impl Links {
         }
     }
 
+    /// Makes the probes due now that would be within half an interval. They keep their full timeout.
+    pub(crate) fn probe_early(&mut self, now: Instant) {
+        if self.is_paused {
+            return;
+        }
+        let soon = now.saturating_add(self.ask_after / 2);
+        for link in self.links.iter_mut().filter(|link| link.state == Liveness::Alive && link.due <= soon) {
+            link.due = link.due.min(now);
+        }
+    }
+
     /// Returns the next node to probe now, and marks those that timed out as silent.
     #[inline]
     pub(crate) fn take_due(&mut self, settings: &Settings, busy: &[NodeId], now: Instant) -> Option<NodeId> {
@@ -191,6 +202,19 @@ impl Link {
 mod tests {
     use super::*;
     use crate::config::Config;
+
+    #[test]
+    fn a_probe_leaves_at_most_half_an_interval_early_and_keeps_its_timeout() {
+        let settings = Config::default().build().unwrap();
+        let mut links = Links::new(&settings);
+        links.connected(NodeId(2), Instant(0));
+        for (now_ms, probed, due_ms) in [(24, None, 50), (25, Some(NodeId(2)), 125), (120, None, 125)] {
+            let now = Instant(now_ms * 1_000_000);
+            links.probe_early(now);
+            assert_eq!(links.take_due(&settings, &[], now), probed);
+            assert_eq!(links.next_due(), Some(Instant(due_ms * 1_000_000)));
+        }
+    }
 
     #[test]
     fn nodes_that_responded_together_are_probed_together_even_after_a_pause() {
