@@ -132,6 +132,8 @@ pub struct Engine {
     prefetched: Vec<LogIndex>,
     /// By position: `false` only if the replica is not stuck. Forwarding a request then need not touch its group.
     may_be_stuck: Vec<bool>,
+    /// By position: whether the group has had a turn since [`Engine::review_leaders`] last found nothing to report.
+    needs_review: Vec<bool>,
     deferred: Option<Deferred>,
     meter: Meter,
     scrub: Scrub,
@@ -211,6 +213,7 @@ impl Engine {
             alarms: Alarms::new(groups.len()),
             prefetched: vec![LogIndex(0); groups.len()],
             may_be_stuck: vec![true; groups.len()],
+            needs_review: vec![true; groups.len()],
             deferred: None,
             meter: Meter::new(groups.len()),
             groups,
@@ -335,6 +338,7 @@ impl Engine {
                 self.shared.links.resume(now);
             }
             self.may_be_stuck[position] = self.groups[position].refuse_if_stuck().is_err();
+            self.needs_review[position] = true;
             self.review_offers_of(now, position);
             self.followed.iter_mut().chain(&mut self.turned).for_each(|list| list.push(position));
         }

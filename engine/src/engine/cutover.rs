@@ -164,6 +164,7 @@ impl Engine {
         let len = self.groups.len();
         self.alarms.grow(len);
         self.may_be_stuck.resize(len, true);
+        self.needs_review.resize(len, true);
         self.prefetched.resize(len, LogIndex(0));
         self.prefetched[position] = LogIndex(0);
         self.deferred.iter_mut().for_each(|deferred| deferred.grow(len));

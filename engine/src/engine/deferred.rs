@@ -74,11 +74,14 @@ impl Engine {
     /// Takes the followers that can wait off the list of dirty groups, and puts those on it that have waited.
     #[inline]
     pub(super) fn reschedule_applying(&mut self, now: Instant) {
-        let Self { groups, shared, dirty, deferred: Some(deferred), may_be_stuck, .. } = self else { return };
+        let Self { groups, shared, dirty, deferred: Some(deferred), may_be_stuck, needs_review, .. } = self else {
+            return;
+        };
         dirty.retain(|&position| {
             let is_deferred = groups[position].try_defer(shared, now);
             if is_deferred {
                 may_be_stuck[position] = false;
+                needs_review[position] = true;
                 deferred.push(now, position);
             }
             !is_deferred

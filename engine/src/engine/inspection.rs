@@ -46,6 +46,7 @@ impl Engine {
             meter: _,
             deferred: _,
             may_be_stuck: _,
+            needs_review: _,
             cache: _,
             followed: _,
             turned: _,

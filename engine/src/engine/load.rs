@@ -15,6 +15,7 @@ use super::Engine;
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, LogIndex, Slot};
 use crate::base::slots::slot_of;
+use crate::base::time::Instant;
 use crate::protocol::load::{CpuLoad, GroupLoad};
 use crate::util::cold::ColdSort;
 use crate::util::flat::FlatMap;
@@ -197,12 +198,28 @@ impl Engine {
         }
     }
 
-    /// Whether a group led here waits for other replicas. Otherwise none is [unled](Engine::unled) for lack of a quorum within the
-    /// next read lease. Cost: one pass over the groups.
+    /// Returns the [unled](Engine::unled) groups, and whether all are settled: none is unled, and no leader here waits for other
+    /// replicas. Then none becomes unled for lack of a quorum within the next read lease.
+    ///
+    /// Cost: visits only the groups that were unsettled at the last call, or have had a turn since.
     #[doc(hidden)]
-    #[must_use]
-    pub fn has_waiting_leader(&self) -> bool {
-        self.groups.iter().any(|group| group.is_waiting_leader())
+    pub fn review_leaders(&mut self, now: Instant) -> (Vec<GroupId>, bool) {
+        if self.shared.is_disk_stalled {
+            self.needs_review.fill(true);
+        }
+        for &position in &self.dirty {
+            self.needs_review[position] = true;
+        }
+        let mut unled = Vec::new();
+        for (group, needs_review) in self.groups.iter().zip(&mut self.needs_review).filter(|(_, needs)| **needs) {
+            if group.is_unled(&self.shared, now) {
+                unled.push(group.id());
+            } else {
+                *needs_review = group.is_waiting_leader();
+            }
+        }
+        debug_assert!(self.unled(now).eq(unled.iter().copied()), "a group has become unled without a turn");
+        (unled, !self.needs_review.contains(&true))
     }
 
     /// Overwrites `sample` with the counts since the last call, which was `elapsed` ago; the host had work for `busy` of that

@@ -315,6 +315,18 @@ fn an_idle_leader_that_gets_a_write_has_not_lost_its_quorum() {
 }
 
 #[test]
+fn a_settled_group_is_reviewed_again_when_it_loses_its_quorum() {
+    let mut cluster = three();
+    cluster.write(b"x", b"1");
+    for expected in [(vec![], true), (vec![G], false)] {
+        let now = cluster.now();
+        assert_eq!(cluster.engine_mut(A).review_leaders(now), expected);
+        cluster.isolate(A);
+        cluster.run_for(300);
+    }
+}
+
+#[test]
 fn a_leader_that_reaches_too_few_members_reports_it() {
     let mut cluster = three();
     cluster.write(b"x", b"1");

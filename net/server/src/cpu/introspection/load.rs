@@ -62,8 +62,7 @@ impl Meter {
             publish_key_stats(env, shard);
         }
         counters.under_way.store(in_flight, Ordering::Relaxed);
-        let unled: Vec<_> = engine.unled(env.now).collect();
-        let is_settled = unled.is_empty() && !engine.has_waiting_leader();
+        let (unled, is_settled) = shard.engine_mut().review_leaders(env.now);
         env.shared.exchange.set_without_quorum(env.id, unled);
         publish_quorums(env, shard);
 
