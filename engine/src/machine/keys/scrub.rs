@@ -137,10 +137,10 @@ fn name_digest(item: &Item, slot: Slot, deadlines: &Deadlines) -> Option<u64> {
 
 /// Returns what a slot adds to the digest; `None` if it is damaged.
 fn digest_at_once(table: &SlotKeys, slot: Slot, deadlines: &Deadlines) -> Option<u64> {
-    // In a loop of their own, the cache misses in the index of deadlines overlap.
-    let names =
-        table.iter().try_fold(0_u64, |sum, item| Some(sum.wrapping_add(name_digest(item, slot, deadlines)?)))?;
-    table.iter().try_fold(names, |sum, item| Some(sum.wrapping_add(item.checked_digest()?)))
+    deadlines.prefetch_names(table);
+    table.iter().try_fold(0_u64, |sum, item| {
+        Some(sum.wrapping_add(name_digest(item, slot, deadlines)?).wrapping_add(item.checked_digest()?))
+    })
 }
 
 /// Loads a slot into the cache, and returns how much of a budget it takes; `None` if that is too much for one turn.

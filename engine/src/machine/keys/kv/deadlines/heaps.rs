@@ -9,7 +9,7 @@ use crate::base::ids::Slot;
 use crate::base::time::LogTime;
 use crate::machine::database::Database;
 use crate::machine::keys::key::Key;
-use crate::machine::keys::kv::Item;
+use crate::machine::keys::kv::{Item, SlotKeys};
 
 /// A [`Handle`] is valid in the heap of its key.
 #[derive(Debug, Default)]
@@ -62,6 +62,19 @@ impl Deadlines {
         });
         places.clone().for_each(|(heap, handle)| heap.prefetch_entry(handle));
         places.for_each(|(heap, handle)| heap.prefetch_nodes(handle));
+    }
+
+    /// Loads what [`Deadlines::name_of`] reads for a slot whose items are loaded. The loops are short, so many misses overlap.
+    pub(in crate::machine) fn prefetch_names(&self, table: &SlotKeys) {
+        if self.earliest().is_none() {
+            return;
+        }
+        let place = |item: &Item| {
+            let (_, handle) = item.indexed()?;
+            Some((self.heap(Database::of_key(item.key()))?, handle))
+        };
+        table.iter().filter_map(place).for_each(|(heap, handle)| heap.prefetch_entry(Some(handle)));
+        table.iter().filter_map(place).for_each(|(heap, handle)| heap.prefetch_own_node(handle));
     }
 
     /// Returns the name of an item's deadline; `None` if it has no deadline, or the index disagrees with it.

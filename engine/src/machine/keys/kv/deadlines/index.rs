@@ -74,6 +74,11 @@ impl Heap {
         positions.into_iter().filter_map(|at| self.nodes.get(at)).for_each(touch_all);
     }
 
+    /// Loads the node of a handle, once the entry is there.
+    pub(super) fn prefetch_own_node(&self, handle: Handle) {
+        self.entries.get(handle as usize).and_then(|entry| self.nodes.get(entry.at)).into_iter().for_each(touch_all);
+    }
+
     /// Returns the name in an entry, if that has the expected deadline, slot and key.
     pub(super) fn name(&self, handle: Handle, expected: (LogTime, Slot, &[u8])) -> Option<i64> {
         let entry = self.entries.get(handle as usize)?;
