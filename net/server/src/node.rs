@@ -586,8 +586,8 @@ fn open_control(
 ) -> Result<(Control, transport::AnyTransport), StartError> {
     // As many again for links, probes and reminders.
     let connections_max = u32::try_from(2 * control::INBOUND_MAX).expect("a small constant");
-    // The control thread is mostly idle, so mio is enough.
-    let settings = TransportSettings { connections_max, ..TransportSettings::default() };
+    // The control thread is mostly idle, so mio is enough, and reads without polling would find nothing.
+    let settings = TransportSettings { connections_max, direct_reads_max: 0, ..TransportSettings::default() };
     let (mut transport, _) = transport::open(IoChoice::Mio, &settings)?;
     let listen = facts.settings.listen();
     let unix = listen.unix_socket(Door::Peer, None).map(Address::Unix);
