@@ -165,8 +165,9 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let mut event_reader = EventReader::default();
     // How it began is known.
     event_reader.take(&cluster);
-    while !is_interrupted.load(Ordering::Relaxed) {
-        for line in event_reader.take(&cluster).iter().filter_map(|event| happenings.take(event)) {
+    for look in (0..LOOKS_PER_READ).cycle().take_while(|_| !is_interrupted.load(Ordering::Relaxed)) {
+        let recent = if look == 0 { event_reader.take(&cluster) } else { Vec::new() };
+        for line in recent.iter().filter_map(|event| happenings.take(event)) {
             write_output(&render_line(&line, Paint::of(Stream::Output)))?;
         }
         if let Some((id, ended)) = cluster.try_ended() {
@@ -342,3 +343,5 @@ fn obituary(node: &LocalNode, ended: &str, paint: Paint) -> String {
 
 /// How often to look after the nodes.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+/// Events are read less often, because that wakes a node.
+const LOOKS_PER_READ: u32 = 5;
