@@ -492,6 +492,7 @@ impl Session {
 
     /// Ends the run, and records the requests that did not succeed (L4).
     fn into_figures(self, failure: Option<DriverError>, now_ns: u64) -> Figures {
+        let is_cut_short = failure.is_some() && self.wants_more(now_ns);
         let (mut figures, mut wait) = (Figures { failure, ..self.figures }, self.refused);
         self.in_flight.slots.iter().flatten().for_each(|&(_, times)| wait.record(times, now_ns));
         let mut due_count = figures.sent;
@@ -502,6 +503,10 @@ impl Session {
                 due_count += 1;
                 pacer.advance();
             }
+        }
+        if is_cut_short {
+            // A connection that breaks between two requests fails the next one.
+            due_count = due_count.max(figures.count + 1);
         }
         figures.latencies.record_longest(due_count - figures.count, wait.since_due_ns);
         if let Some(from_send) = &mut figures.from_send {

@@ -190,6 +190,12 @@ fn unanswered_and_unsent_requests_count_in_the_percentiles() {
 }
 
 #[test]
+fn a_connection_that_breaks_between_two_requests_fails_the_next() {
+    let figures = run(&open_loop(1_000, Spacing::Even, 1), |s| s.break_at_ns = Some(10_500_000));
+    assert_eq!((figures.sent, figures.count, figures.failed_count()), (11, 11, 1));
+}
+
+#[test]
 fn quick_refusals_rank_last() {
     let figures = run(&closed_loop(1, 100), |s| {
         s.stall_ns = 60_000..1_000_000;
