@@ -310,6 +310,11 @@ impl Figures {
         self.latencies.count() - self.count
     }
 
+    /// Whether a request or the connection failed, or a reply was unsolicited.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.failed_count() > 0 || self.failure.is_some() || self.unexpected > 0
+    }
+
     /// Returns requests done per second, 0 if there were none.
     #[must_use]
     pub fn per_second(&self) -> f64 {

@@ -204,9 +204,18 @@ impl Report {
     }
 
     /// Runs a round, and again if it had much steal time. An error is never retried.
-    pub(crate) fn repeat_if_stolen<T>(&self, mut round: impl FnMut() -> Result<T>) -> Result<T> {
+    pub(crate) fn repeat_if_stolen<T>(&self, round: impl FnMut() -> Result<T>) -> Result<T> {
+        self.repeat_unless(|_| false, round)
+    }
+
+    /// As [`Self::repeat_if_stolen`], for a round that returns its failed requests as figures. Such an attempt counts.
+    pub(crate) fn repeat_unless<T>(
+        &self,
+        has_failed: impl Fn(&T) -> bool,
+        mut round: impl FnMut() -> Result<T>,
+    ) -> Result<T> {
         let Some(limit) = self.steal_limit else { return round() };
-        limit.run(CpuTimes::read, |text| self.remark(text), round)
+        limit.run(CpuTimes::read, |text| self.remark(text), has_failed, round)
     }
 
     /// Shows one line.

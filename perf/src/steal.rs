@@ -1,6 +1,7 @@
 //! Repeats a round during which the hypervisor gave much of this machine's processor time to others.
 //!
-//! Only steal time decides which attempt counts, never its result, so repeating favours no system.
+//! Steal time decides which attempt counts, never its speed, so repeating favours no system. An attempt with failed
+//! requests always counts, or a repeat would hide them.
 
 use anyhow::Result;
 
@@ -23,18 +24,19 @@ impl StealLimit {
         format!("--steal-max {} --repeats {}", self.steal_max, self.repeats)
     }
 
-    /// Runs `round` until an attempt is within the limit or no repeat is left. Reports every attempt above the limit.
+    /// Runs `round` until an attempt is within the limit or has failed, or no repeat is left. Reports every repeat.
     pub(crate) fn run<T>(
         self,
         mut read_times: impl FnMut() -> Option<CpuTimes>,
         mut remark: impl FnMut(&str) -> Result<()>,
+        has_failed: impl Fn(&T) -> bool,
         mut round: impl FnMut() -> Result<T>,
     ) -> Result<T> {
         let (mut best, mut repeats_left) = (None::<(f64, T)>, self.repeats);
         loop {
             let (before, result) = (read_times(), round()?);
             let percent = read_times().zip(before).map_or(0.0, |(after, before)| after.steal_percent_since(before));
-            if percent <= f64::from(self.steal_max) {
+            if percent <= f64::from(self.steal_max) || has_failed(&result) {
                 return Ok(result);
             }
             let (least, result) = best.filter(|(least, _)| *least <= percent).unwrap_or((percent, result));
@@ -57,6 +59,10 @@ mod tests {
 
     /// Returns the attempt that counts and the remarks, given the steal time of each attempt in per cent.
     fn run(percents: &[u64]) -> (u32, Vec<String>) {
+        run_failing(percents, None)
+    }
+
+    fn run_failing(percents: &[u64], failing: Option<u32>) -> (u32, Vec<String>) {
         let stat = |busy: u64, steal: u64| CpuTimes::parse(&format!("cpu {busy} 0 0 0 0 0 0 {steal}"));
         let mut times = percents.iter().flat_map(|&percent| [stat(0, 0), stat(100 - percent, percent)]);
         let (mut attempts, mut remarks) = (1.., Vec::new());
@@ -65,7 +71,8 @@ mod tests {
             Ok(())
         };
         let limit = StealLimit { steal_max: 3, repeats: 2 };
-        let kept = limit.run(|| times.next().flatten(), remark, || Ok(attempts.next().unwrap())).unwrap();
+        let has_failed = |attempt: &u32| failing == Some(*attempt);
+        let kept = limit.run(|| times.next().flatten(), remark, has_failed, || Ok(attempts.next().unwrap())).unwrap();
         (kept, remarks)
     }
 
@@ -74,6 +81,12 @@ mod tests {
         assert_eq!(run(&[3]), (1, vec![]));
         assert_eq!(run(&[]), (1, vec![]), "the steal time is unknown");
         assert_eq!(run(&[4, 0]), (2, vec!["steal    4.0 % in this round; repeating it".to_owned()]));
+    }
+
+    #[test]
+    fn an_attempt_with_failed_requests_is_never_dropped() {
+        assert_eq!(run_failing(&[20, 0], Some(1)).0, 1);
+        assert_eq!(run_failing(&[5, 20, 9], Some(2)).0, 2);
     }
 
     #[test]

@@ -91,7 +91,7 @@ impl Remote<'_> {
         (plan, recording): (&Plan, Option<&Recording>),
         report: &Report,
     ) -> Result<Figures> {
-        report.repeat_if_stolen(|| self.attempt(kind, (plan, recording), report)).context(kind.name())
+        report.repeat_unless(Figures::has_failed, || self.attempt(kind, (plan, recording), report)).context(kind.name())
     }
 
     /// Removes the keys, and fails if `measured` or any request did.

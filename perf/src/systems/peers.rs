@@ -87,8 +87,9 @@ impl Entrant {
         let mut running = self.system.start(&contest.setup)?;
         let subject = self.system.subject(&contest.setup);
         let note = format!("round {round} of {}", contest.rounds);
+        let has_failed = |measured: &Measured| measured.figures.has_failed();
         let Measured { figures, line } =
-            report.repeat_if_stolen(|| Ok(measure(&mut running, &subject, &contest.plan, &note)))?;
+            report.repeat_unless(has_failed, || Ok(measure(&mut running, &subject, &contest.plan, &note)))?;
         report.record(&line, &figures, &format!("-round{round}"))?;
         self.latencies.merge(&figures.latencies);
         self.rounds.push(line);
