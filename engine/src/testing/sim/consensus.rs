@@ -211,11 +211,12 @@ impl Sim {
         if self.is_paused(id) {
             return self.want_host_turn(id, self.nodes[&id].paused_until);
         }
-        let (clock, engine) = (self.clock(id), self.nodes[&id].engine());
+        let clock = self.clock(id);
+        let engine = self.nodes.get_mut(&id).and_then(|node| node.engine_mut());
         let host = self.consensus.hosts.get_mut(&id).expect("its process runs");
         // Work takes no time here.
         let mut turn = Turn::new(clock.0, 0);
-        let report = || (vec![clock.0], engine.map(|engine| engine.unled(clock).collect()).unwrap_or_default());
+        let report = || (vec![clock.0], engine.map(|engine| engine.review_leaders(clock).0).unwrap_or_default());
         let applied_before = host.thread.core().map(|core| core.applied());
         host.thread.turn(&mut turn, core::mem::take(&mut host.inbox), report);
         let (wake_at, has_applied) =

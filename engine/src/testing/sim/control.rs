@@ -257,9 +257,8 @@ impl Sim {
     /// Sends a node's heartbeat and schedules the next.
     pub(super) fn beat(&mut self, run: ReplicaId, number: u64) {
         let now = self.clock(run.node);
-        let node = &self.nodes[&run.node];
-        let Some(engine) = node.engine().filter(|_| node.incarnation == run.incarnation) else { return };
-        let without_quorum = engine.unled(now).collect();
+        let Some(node) = self.nodes.get_mut(&run.node).filter(|it| it.incarnation == run.incarnation) else { return };
+        let Some((without_quorum, _)) = node.engine_mut().map(|engine| engine.review_leaders(now)) else { return };
         let is_still = node.paused_until > self.now;
         self.schedule(self.now + self.plan.suspicion_ns / 4 + 1, Event::Beat(run, number + 1));
         let at = self.core_delay(run.node).filter(|_| !is_still);

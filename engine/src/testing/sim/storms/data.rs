@@ -71,7 +71,7 @@ impl DataThread {
         let now = turn.now();
         perform(turn, *me, engine.end_turn(now));
         if now >= self.report_at {
-            (self.without_quorum, self.report_at) = (engine.unled(now).collect(), now.saturating_add(REPORT_EVERY));
+            (self.without_quorum, self.report_at) = (engine.review_leaders(now).0, now.saturating_add(REPORT_EVERY));
         }
     }
 
