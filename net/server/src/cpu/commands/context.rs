@@ -159,7 +159,7 @@ impl<'a> Context<'a> {
         has_joined
     }
 
-    /// A shared read ignores the backpressure of single connections, so each may wait for only one of its replies.
+    /// A shared read ignores the backpressure of single connections, so a RESP connection may wait for only one of its replies.
     fn may_share_feed(&mut self) -> bool {
         self.client().replies.is_empty()
     }

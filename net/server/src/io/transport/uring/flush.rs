@@ -104,9 +104,11 @@ impl UringTransport {
     fn review_output(&mut self, index: u32, outbox: &mut Outbox) {
         outbox.encode(index);
         outbox.note_high(index);
+        // A batch leaves after the plain sends, and a commit waits for the peers.
+        let may_batch = self.is_batching && !outbox.is_preferred(index);
         let slot = &mut self.slots[index as usize];
         if slot.send.is_free()
-            && outbox.output(index).len() > if self.is_batching { BATCHED_BYTES_MAX } else { 0 }
+            && outbox.output(index).len() > if may_batch { BATCHED_BYTES_MAX } else { 0 }
             && let Some(socket) = &slot.socket
         {
             self.stats.syscalls += 1;
