@@ -151,6 +151,23 @@ fn a_request_of_the_leader_or_a_closed_connection_ends_the_rest_at_once() {
 }
 
 #[test]
+fn a_heartbeat_of_another_voter_ends_only_a_resting_round_in_its_second_half() {
+    let cases = [(B, 10, true, true), (B, 30, true, false), (A, 10, true, false), (B, 10, false, false)];
+    for (from, left_ms, is_resting, ends_early) in cases {
+        let mut stage = settled(3, 3);
+        stage.run_for(1_000);
+        let core = stage.node_mut(A).core.as_mut().expect("a core node");
+        if !is_resting {
+            core.end_rest();
+        }
+        let planned = core.next_round();
+        let now = Instant(planned.0 - left_ms * MS);
+        core.align_round(from, now);
+        assert_eq!(core.next_round(), if ends_early { now } else { planned }, "from {from}, {left_ms} ms early");
+    }
+}
+
+#[test]
 fn the_groups_of_a_silent_node_are_taken_over() {
     let mut stage = settled(3, 4);
     assert_eq!(state(&stage, A).group(GroupId(3)).expect("formed").active().leader, D);
