@@ -13,6 +13,8 @@ layers() {
     # Cargo passes these features on to a host, where they would change its own formats or logging.
     tree="$(cargo tree -p quorate --edges normal --prefix none --format '{p} {f}')"
     if grep -E '^rkyv .*(aligned|_endian|pointer_width)|preserve_order|arbitrary_precision|float_roundtrip|max_level_' <<<"$tree"; then return 1; fi
+    # See "Build time" in docs/testing.md.
+    if grep '^icu_' <<<"$tree"; then return 1; fi
 }
 
 # The client as its users build it, without the features that the daemon enables in its dependencies.
