@@ -81,7 +81,7 @@ impl Sim {
         applied.values().all(|indexes| indexes.len() == 1)
             && self.is_written()
             && self.are_versions_settled()
-            && self.are_messages_settled()
+            && self.owed_messages().next().is_none()
     }
 
     /// Whether a group has lost the only leader that it can have.
@@ -175,6 +175,11 @@ impl Sim {
         );
         lines.extend(self.pipelines.describe());
         lines.push(format!("errands done: {}; the database has everything: {}", self.errands_done, self.is_written()));
+        let (workers, versions) = (self.are_workers_settled(), self.are_versions_settled());
+        lines.push(format!("settled: workers {workers}, versions {versions}"));
+        for (node, group, index) in self.owed_messages() {
+            lines.push(format!("node {node} is owed the messages of entry {index} of group {group}"));
+        }
         let shards = self.nodes.values().flat_map(|node| &node.shard).filter(|_| self.versions.is_some());
         lines.extend(shards.map(|shard| format!("{:?}", shard.versions())));
         let busy = self.clients.iter().filter(|client| !client.is_idle());

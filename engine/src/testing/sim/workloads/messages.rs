@@ -12,6 +12,7 @@ use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, LogIndex, NodeId};
 use crate::machine::publication::Publication;
 use crate::shard::Published;
+use crate::shard::router::RoutingTable;
 use crate::testing::sim::Sim;
 use crate::testing::sim::swarm::Feature;
 use crate::util::flat::FlatMap;
@@ -131,12 +132,25 @@ impl Sim {
         notes.into_iter().for_each(|note| self.note(note));
     }
 
-    /// Whether every node has had the last messages, or a notice.
-    pub(in crate::testing::sim) fn are_messages_settled(&self) -> bool {
+    /// Returns the entries for which a node has had neither the messages nor a notice.
+    pub(in crate::testing::sim) fn owed_messages(&self) -> impl Iterator<Item = (NodeId, GroupId, LogIndex)> {
         let is_checked = |group: &&GroupId| self.core.as_ref().is_some_and(|core| !core.has_lost(**group));
-        self.messages.committed.keys().filter(is_checked).all(|group| {
-            let mut positions = self.nodes.values().map(|node| node.connections.subscriber.positions.get(group));
-            positions.all(|position| self.messages.owed(*group, position.copied().unwrap_or_default()).is_none())
+        self.messages.committed.keys().filter(is_checked).flat_map(move |group| {
+            self.nodes.iter().filter_map(move |(id, node)| {
+                let position = node.connections.subscriber.positions.get(group).copied();
+                if position.is_none() && self.is_forgotten(node.shard.as_ref()?.table(), *group) {
+                    return None;
+                }
+                Some((*id, *group, self.messages.owed(*group, position.unwrap_or_default())?))
+            })
         })
+    }
+
+    /// Whether a group has retired, and an accepted loss may have erased its messages from its successors. They then send no
+    /// notice to a process that has never watched it.
+    fn is_forgotten(&self, table: &RoutingTable, group: GroupId) -> bool {
+        let is_later = |other: &GroupId| *other > group && table.first_group(*other) == table.first_group(group);
+        let has_lost = |other| self.core.as_ref().is_some_and(|core| core.has_lost(other));
+        table.is_retired(group) && table.groups().filter(is_later).any(has_lost)
     }
 }
