@@ -203,7 +203,7 @@ impl Control {
             Some(self.topology.wake_at()),
             Some(self.heartbeats.look_at()),
         ];
-        timers.into_iter().flatten().fold(self.heartbeats.wake_at(&self.env, &self.core), Instant::min)
+        timers.into_iter().flatten().fold(self.heartbeats.wake_at(&self.core), Instant::min)
     }
 
     /// Does the work that is due.

@@ -20,6 +20,8 @@ use crate::base::time::{Instant, nanos};
 const QUIET_ROUNDS: u64 = 10;
 /// A resting follower still holds one round in so many, because a node can send heartbeats without voting.
 const CHECK_EVERY_ROUNDS: u64 = 25;
+/// How much sooner a heartbeat may leave, to go with an election round.
+const EARLY_MAX: Duration = Duration::from_millis(10);
 
 #[derive(Debug, Default)]
 pub(super) struct Rest {
@@ -52,6 +54,14 @@ impl<S: EraStore> Core<S> {
         if self.is_resting() && self.is_peer(from) && now.since(self.round_began) > self.settings.round / 2 {
             self.next_round = self.next_round.min(now);
         }
+    }
+
+    /// Returns when to send a heartbeat that is `due`: with the next round if that is near, so that peers wake once for both.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn align_heartbeat(&self, due: Instant) -> Instant {
+        let (at, slack) = (self.next_round, self.settings.suspicion / 15);
+        if at.since(due) <= slack && due.since(at) <= slack.min(EARLY_MAX) { at } else { due }
     }
 
     /// Resumes the rounds after a connection to a voter has closed. It may have stopped voting and still send heartbeats.

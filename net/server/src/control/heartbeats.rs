@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use quorate_engine::control::core::Core;
 use quorate_engine::control::detector::Heartbeat;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{NodeId, ReplicaId};
@@ -22,8 +21,6 @@ use crate::io::clock;
 const REPORT_LOAD_EVERY: Duration = Duration::from_secs(1);
 /// How often a core node reads the clock of each node: four times in each window over which rates are compared.
 const READ_CLOCKS_EVERY: Duration = Duration::from_millis(500);
-/// How much sooner a heartbeat may leave, to go with an election round.
-const EARLY_MAX: Duration = Duration::from_millis(10);
 
 #[derive(Default)]
 pub(super) struct Heartbeats {
@@ -39,11 +36,8 @@ impl Heartbeats {
         self.send_at = now;
     }
 
-    /// Aligns the next heartbeat with imminent core traffic, so that peers wake once for both.
-    pub(super) fn wake_at(&self, env: &Env, core: &LocalCore) -> Instant {
-        let slack = env.facts.settings.replication().suspicion / 15;
-        let is_near = |at: &Instant| at.since(self.send_at) <= slack && self.send_at.since(*at) <= slack.min(EARLY_MAX);
-        core.voter().map(Core::next_round).filter(is_near).unwrap_or(self.send_at)
+    pub(super) fn wake_at(&self, core: &LocalCore) -> Instant {
+        core.voter().map_or(self.send_at, |core| core.align_heartbeat(self.send_at))
     }
 
     /// Returns when to look for long turns, if no heartbeat is due before.
@@ -55,7 +49,7 @@ impl Heartbeats {
     pub(super) fn tick(&mut self, env: &Env, net: &mut Network, core: &mut LocalCore, own: Option<ReplicaId>) -> bool {
         let (exchange, silent) = (&env.shared.exchange, core.voter().map(|core| core.silent(env.now)));
         let has_changed = silent.as_ref().is_some_and(|silent| *silent != self.silent) || exchange.declines.is_unsent();
-        let is_due = has_changed || env.now >= self.wake_at(env, core);
+        let is_due = has_changed || env.now >= self.wake_at(core);
         if is_due || env.now >= self.look_at() {
             self.long_turns.look(env, net);
         }

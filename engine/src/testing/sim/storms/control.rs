@@ -134,7 +134,7 @@ impl ControlThread {
         inbox.into_iter().for_each(|message| self.handle(turn, message));
         let now = turn.now();
         let silent = self.core.as_ref().map(|core| core.silent(now)).unwrap_or_default();
-        if now >= self.beat_at || silent != self.reported_silent {
+        if now >= self.aligned_beat_at() || silent != self.reported_silent {
             (self.beat_at, self.reported_silent) = (now.saturating_add(SUSPICION / 4), silent);
             self.beat(turn, report());
         }
@@ -152,7 +152,7 @@ impl ControlThread {
 
     pub(in crate::testing::sim) fn wake_at(&self) -> Instant {
         let core_at = self.core.as_ref().map(|core| if core.has_backlog() { Instant(0) } else { core.wake_at() });
-        core_at.map_or(self.beat_at, |at| at.min(self.beat_at))
+        core_at.map_or(self.beat_at, |at| at.min(self.aligned_beat_at()))
     }
 
     pub(in crate::testing::sim) fn core(&self) -> Option<&Core<MemoryStore>> {
@@ -163,12 +163,21 @@ impl ControlThread {
         self.core.as_ref()?.state()
     }
 
+    fn aligned_beat_at(&self) -> Instant {
+        self.core.as_ref().map_or(self.beat_at, |core| core.align_heartbeat(self.beat_at))
+    }
+
     fn handle(&mut self, turn: &mut Turn, message: ControlMessage) {
         turn.compute(usize::from(!matches!(message, ControlMessage::Ask(..))), FRAME_NS);
         match message {
             ControlMessage::Input(input, size_bytes) => {
                 turn.compute(size_bytes, JSON_BYTE_NS);
-                self.drive(turn, |core, now| core.enqueue(now, *input));
+                self.drive(turn, |core, now| {
+                    if let CoreInput::Heartbeat(heartbeat) = &*input {
+                        core.align_round(heartbeat.from.node, now);
+                    }
+                    core.enqueue(now, *input);
+                });
             }
             ControlMessage::Ask(group, ask) => drop(self.asks.insert(group, ask)),
             ControlMessage::Connected(peer) => {
@@ -273,4 +282,51 @@ impl ControlThread {
 
 fn update_ns() -> u64 {
     UPDATE_NS[usize::from(planted::is(planted::UNDAMPED_RECOVERY))]
+}
+
+#[cfg(test)]
+mod tests {
+    use fastrand::Rng;
+
+    use super::super::{Cluster, MS, Plan};
+    use super::{ControlMessage, CoreInput, Heartbeat, Turn};
+    use crate::base::slots::SlotMap;
+
+    fn resting_cluster() -> Cluster {
+        let mut rng = Rng::with_seed(1);
+        let mut plan = Plan { core_count: 5, slowdown: 1, ..Plan::draw(&mut rng) };
+        plan.birth.slots = SlotMap::new(4).unwrap();
+        let mut cluster = Cluster::new(plan, rng);
+        cluster.run_for(2_000 * MS);
+        cluster
+    }
+
+    #[test]
+    fn a_heartbeat_ends_a_resting_round() {
+        let mut cluster = resting_cluster();
+        let from = cluster.nodes[1].control.1.me.unwrap();
+        let control = &mut cluster.nodes[0].control.1;
+        let now = control.core().unwrap().next_round().0 - 1;
+        let (turns, without_quorum, silent) = (vec![0], Vec::new(), Vec::new());
+        let input = CoreInput::Heartbeat(Heartbeat { from, turns, without_quorum, silent, clock_ns: now });
+        control.handle(&mut Turn::new(now, 0), ControlMessage::Input(Box::new(input), 0));
+        assert_eq!(control.core().unwrap().next_round().0, now);
+    }
+
+    #[test]
+    fn resting_voters_send_their_heartbeats_together_after_a_pause() {
+        let mut cluster = resting_cluster();
+        let (thread, control) = &mut cluster.nodes[0].control;
+        thread.pause_until(control.beat_at.0 + 18 * MS);
+        cluster.run_for(2_000 * MS);
+        let next_beats =
+            |cluster: &Cluster| cluster.nodes.iter().map(|node| node.control.1.beat_at.0).collect::<Vec<_>>();
+        // At any one moment, only some of them may have sent theirs.
+        let are_together = (0..4).any(|_| {
+            cluster.run_for(10 * MS);
+            let beats = next_beats(&cluster);
+            beats.iter().all(|at| at.abs_diff(beats[0]) < 2 * MS)
+        });
+        assert!(are_together, "{:?}", next_beats(&cluster));
+    }
 }
