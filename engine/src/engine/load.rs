@@ -33,6 +33,8 @@ const INGRESS_GROUPS_MAX: usize = 4096;
 const CUTOVER_KEYS_MAX: u64 = 400_000;
 /// A deadline is indexed anew, which is estimated to take as long as so many keys.
 const KEYS_PER_DEADLINE: u64 = 7;
+/// A host that is less busy than this is quiet.
+const QUIET_PERCENT: u32 = 2;
 
 /// The counts of one CPU over some time, from which a [`CpuLoad`] is computed.
 #[derive(Debug, Default)]
@@ -220,6 +222,16 @@ impl Engine {
         }
         debug_assert!(self.unled(now).eq(unled.iter().copied()), "a group has become unled without a turn");
         (unled, !self.needs_review.contains(&true))
+    }
+
+    /// How often a host measures its load.
+    #[doc(hidden)]
+    pub const LOAD_PERIOD: Duration = Duration::from_secs(1);
+
+    /// Decides whether the host is [quiet](Self::set_quiet), given that it had work for `busy` of the last `elapsed`.
+    #[doc(hidden)]
+    pub fn record_busy_time(&mut self, elapsed: Duration, busy: Duration) {
+        self.set_quiet(busy * 100 < elapsed * QUIET_PERCENT);
     }
 
     /// Overwrites `sample` with the counts since the last call, which was `elapsed` ago; the host had work for `busy` of that

@@ -36,6 +36,7 @@ mod key;
 mod loss;
 mod meetings;
 mod memory;
+mod meter;
 mod names;
 mod network;
 mod node;

@@ -2,11 +2,13 @@
 //!
 //! Each turn handles some queued inputs at the node's local time and dispatches the outputs.
 
+use core::time::Duration;
 use std::collections::VecDeque;
 
 use super::client::{Client, Request};
 use super::control::Told;
 use super::judge::History;
+use super::meter::Meter;
 use super::network::{Links, Parcel};
 use super::plan::Route;
 use super::routing::{self, Connections, Origin};
@@ -58,6 +60,7 @@ pub(super) struct Node {
     lines: FlatMap<GroupId, LeasedReader>,
     pub(super) connections: Connections,
     pub(super) wal: Option<super::workloads::wal::Wal>,
+    meter: Meter,
 }
 
 /// The clients that wait for the database in database-first seeds.
@@ -92,6 +95,7 @@ impl Node {
             lines: FlatMap::new(),
             connections: Connections::default(),
             wal: None,
+            meter: Meter::default(),
         }
     }
 
@@ -156,9 +160,8 @@ impl Sim {
         let replica = ReplicaId { node: id, incarnation: node.incarnation };
         let Some(shard) = &mut node.shard else { return };
         if node.paused_until > self.now {
-            node.turn_at = Some(node.paused_until);
             let at = node.paused_until;
-            return self.schedule(at, Event::Turn(id));
+            return self.want_turn(id, at);
         }
         let count = rng.usize(..=node.inbox.len()).max(1).min(node.inbox.len());
         let roster = || self.core.iter().flat_map(|core| core.state.runs()).map(|replica| replica.node);
@@ -189,6 +192,7 @@ impl Sim {
             }
         }
         let batch = performer.end_turn(shard, count == 0, rng.bool());
+        node.meter.record_turn(shard.engine_mut(), clock, Duration::ZERO);
         let wants_turn = !node.inbox.is_empty() || shard.has_work();
         let wake_at = earlier(shard.wake_at(), node.connections.wake_at(clock));
         self.note_engine(id);
@@ -488,7 +492,7 @@ pub(super) struct Performer<'a> {
     is_decided: bool,
     route: Route,
     pub(super) feature_version: FeatureVersion,
-    pub(super) outage_min: Option<core::time::Duration>,
+    pub(super) outage_min: Option<Duration>,
     pub(super) now: u64,
     pub(super) from: ReplicaId,
     pub(super) sent: &'a mut Vec<Sent>,

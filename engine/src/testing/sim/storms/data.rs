@@ -16,6 +16,7 @@ use crate::engine::{Engine, Input};
 use crate::group::output::{Output, Outputs};
 use crate::protocol::message::Envelope;
 use crate::testing::parcel::OwnedMessage;
+use crate::testing::sim::meter::Meter;
 use crate::util::flat::FlatMap;
 
 /// The cost of sending or receiving a replication message.
@@ -45,6 +46,7 @@ pub(super) struct DataThread {
     turn_count: u64,
     without_quorum: Vec<GroupId>,
     report_at: Instant,
+    meter: Meter,
 }
 
 impl DataThread {
@@ -61,15 +63,18 @@ impl DataThread {
             turn_count: 0,
             without_quorum,
             report_at: Instant(0),
+            meter: Meter::default(),
         }
     }
 
     pub(super) fn turn(&mut self, turn: &mut Turn, inbox: Vec<DataMessage>) {
         self.turn_count += 1;
+        let began = turn.now();
         inbox.into_iter().for_each(|message| self.handle(turn, message));
         let Some((me, engine)) = &mut self.engine else { return };
         let now = turn.now();
         perform(turn, *me, engine.end_turn(now));
+        self.meter.record_turn(engine, turn.now(), turn.now().since(began));
         if now >= self.report_at {
             (self.without_quorum, self.report_at) = (engine.review_leaders(now).0, now.saturating_add(REPORT_EVERY));
         }

@@ -18,15 +18,12 @@ use crate::cpu::env::Env;
 use crate::cpu::origin::Shard;
 use crate::io::clock;
 
-const SAMPLE_EVERY: Duration = Duration::from_secs(1);
 const PUBLISH_EVERY: Duration = Duration::from_millis(20);
 /// Publishing visits every group, so it takes one period for this many of them, up to a limit.
 const GROUPS_PER_PERIOD: u32 = 256;
 const PERIODS_MAX: u32 = 4;
 /// Key statistics seldom change unless the bytes in use do.
 const COUNT_KEYS_EVERY: Duration = Duration::from_millis(200);
-/// A CPU that is less busy than this is quiet.
-const QUIET_PERCENT: u128 = 2;
 
 #[derive(Debug, Default)]
 pub(crate) struct Meter {
@@ -87,14 +84,14 @@ impl Meter {
     /// Leaves a sample for the control thread, if one is due.
     fn sample(&mut self, env: &Env, engine: &mut Engine) {
         let (elapsed, used_before) = (env.now.since(self.sampled.0), self.sampled.1);
-        if elapsed >= SAMPLE_EVERY
+        if elapsed >= Engine::LOAD_PERIOD
             && let Some(mut sample) = env.shared.exchange.try_lock_load(env.id)
         {
             self.sampled = (env.now, clock::thread_time());
             let busy = core::mem::take(&mut self.busy).min(self.sampled.1.saturating_sub(used_before));
             engine.sample_load(elapsed, busy, &mut sample);
+            engine.record_busy_time(elapsed, busy);
             let busy_percent = busy.as_micros() * 100 / elapsed.as_micros();
-            engine.set_quiet(busy_percent < QUIET_PERCENT);
             env.shared.saturation.record(env.id, usize::try_from(busy_percent).unwrap_or(100).min(100));
             env.counters().busy_us.fetch_add(u64::try_from(busy.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
         }
