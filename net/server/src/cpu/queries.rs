@@ -14,7 +14,7 @@ use quorate_engine::serving::{Code, Failed, Host, Response};
 use quorate_resp::{Encoder, Protocol};
 
 use super::frames;
-use super::front::Front;
+use super::front::{Front, REPLY_SMALL_BYTES};
 use super::introspection::status::{self};
 use super::introspection::{census, databases, load, log_read};
 use super::log_queries::{self, CHANGES, FEED, LogQuery, RELAYED};
@@ -166,7 +166,7 @@ fn ask_for_pages(
 /// Sends the reply of a shared read, which is encoded once for each version of RESP.
 fn reply_to_all(front: &mut Front, reply: &Result<Delivery, String>, sharers: &[Sharer]) {
     let mut encoded = [Vec::new(), Vec::new()];
-    for &(name @ (conn, sequence), native) in sharers {
+    for &(name @ (conn, _), native) in sharers {
         match (reply, native) {
             (Err(error), _) => front.end_feed(name, native.map_or(Client::Resp, Client::Native), Err(error.clone())),
             (Ok(delivery), Some(number)) => {
@@ -180,8 +180,12 @@ fn reply_to_all(front: &mut Front, reply: &Result<Delivery, String>, sharers: &[
                 if bytes.is_empty() {
                     feeds::write_delivery(delivery, &mut Encoder::new(bytes, protocol));
                 }
-                front.reply(conn, sequence, &Response::of_node(bytes));
+                front.end_shared_feed(name, bytes);
             }
+        }
+        // All copies are made before the next flush, so the budget must see each at once.
+        if front.conns.outbox.queued_bytes(conn) > REPLY_SMALL_BYTES {
+            front.conns.outbox.count_queued(conn);
         }
     }
 }

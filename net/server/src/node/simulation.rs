@@ -26,6 +26,7 @@ use quorate_engine::time::Instant;
 
 use super::Birth;
 use super::facts::Facts;
+use super::listeners::transport_settings;
 use crate::config::Config;
 use crate::context::census::{Census, GroupCensus};
 use crate::io::clock;
@@ -58,6 +59,8 @@ struct Options {
     step: Duration,
     delay_max: Duration,
     has_scrub: bool,
+    /// The output budget of each CPU, which has no configuration key; `None` for the daemon's.
+    send_total_bytes_max: Option<usize>,
     /// Returns the further settings of a node, as TOML with dotted keys.
     settings: fn(u8) -> String,
 }
@@ -70,6 +73,7 @@ impl Simulation {
             step: Duration::from_micros(50),
             delay_max: Duration::ZERO,
             has_scrub: false,
+            send_total_bytes_max: None,
             settings: |_| "balance.leaders = ['1']".to_owned(),
         });
         simulation.settle("node 1 leads", |nodes| nodes[0].groups.iter().all(|group| group.is_led_here));
@@ -120,7 +124,9 @@ impl Simulation {
             let engine = EngineConfig { scrub_keys: 0, ..EngineConfig::clone(&facts.engine) }.build();
             facts.engine = engine.expect("the scrub is optional").with_node_defaults();
         }
-        *self.slot(node) = Some(Process::start(facts, birth, &mut self.network));
+        let mut transport = transport_settings(&facts.settings);
+        transport.send_total_bytes_max = self.options.send_total_bytes_max.unwrap_or(transport.send_total_bytes_max);
+        *self.slot(node) = Some(Process::start(facts, birth, &transport, &mut self.network));
     }
 
     fn connect_to(&mut self, node: u8, port: u16) -> Socket {

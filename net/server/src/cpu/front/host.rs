@@ -316,6 +316,13 @@ impl Front {
         }
     }
 
+    /// Gives a RESP request its copy of a shared read's reply, or an error if there is no buffer space.
+    pub(crate) fn end_shared_feed(&mut self, (conn, sequence): (ConnId, u64), reply: &[u8]) {
+        let is_admitted = self.admit_answer(Origin::Resp { conn, sequence, part: 0 }, reply.len());
+        let response = if is_admitted { Response::of_node(reply) } else { output_full(Effect::None).into() };
+        self.reply(conn, sequence, &response);
+    }
+
     /// Takes the response to part of a RESP request, and replies once all parts have theirs.
     #[inline]
     fn deliver_part(&mut self, conn: ConnId, sequence: u64, part: u32, response: &Response<'_>) {

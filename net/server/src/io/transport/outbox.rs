@@ -251,6 +251,13 @@ impl Outbox {
         self.set_reading(conn, Reading::On);
     }
 
+    /// Counts the output of `conn` toward the total now, instead of after the next flush.
+    pub(crate) fn count_queued(&mut self, conn: ConnId) {
+        if self.named(conn).is_some() {
+            self.recount(conn.index);
+        }
+    }
+
     /// Returns how many bytes are queued on all connections that have a backlog.
     #[must_use]
     pub fn queued_bytes_total(&self) -> usize {
@@ -440,15 +447,23 @@ impl Outbox {
 
     /// Updates the backlog count after a send. Returns whether the handler is due a `drained` call.
     pub(super) fn note_queued(&mut self, index: u32) -> bool {
+        let queued = self.recount(index);
         let entry = &mut self.entries[index as usize];
-        let queued = entry.queued();
-        self.total = self.total - entry.counted + queued;
-        entry.counted = queued;
         let is_drained = entry.was_high && queued <= self.limits.low;
         if is_drained {
             entry.was_high = false;
         }
         is_drained && entry.phase == Phase::Live
+    }
+
+    /// Measures the backlog at `index`, and returns it (O3).
+    #[inline]
+    fn recount(&mut self, index: u32) -> usize {
+        let entry = &mut self.entries[index as usize];
+        let queued = entry.queued();
+        self.total = self.total - entry.counted + queued;
+        entry.counted = queued;
+        queued
     }
 
     /// Invalidates `conn` just before `closed` is delivered. Returns `false` if it was already retired.

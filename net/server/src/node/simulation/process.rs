@@ -17,7 +17,6 @@ use crate::cpu::Cpu;
 use crate::io::clock;
 use crate::io::transport::memory::{MemoryTransport, Network};
 use crate::io::transport::{Address, Handler as _, Outbox, TransportSettings};
-use crate::node::listeners::transport_settings;
 use crate::node::{Birth, load_control};
 
 /// Nothing wakes a simulated control thread for the requests of its CPU, so it polls for them.
@@ -36,11 +35,11 @@ pub(super) struct Process {
 }
 
 impl Process {
-    pub(super) fn start(facts: Facts, birth: Birth, network: &mut Network) -> Self {
+    pub(super) fn start(facts: Facts, birth: Birth, settings: &TransportSettings, network: &mut Network) -> Self {
         let (facts, bell, now) = (Arc::new(facts), Wakeup::new(), clock::now());
         let shared = Arc::new(Shared::new(&facts, std::slice::from_ref(&bell), None));
-        let (listen, settings) = (facts.settings.listen(), transport_settings(&facts.settings));
-        let mut cpu = Cpu::new(CpuId(0), Arc::clone(&facts), Arc::clone(&shared), Vec::new(), &settings);
+        let listen = facts.settings.listen();
+        let mut cpu = Cpu::new(CpuId(0), Arc::clone(&facts), Arc::clone(&shared), Vec::new(), settings);
         let mut cpu_transport = MemoryTransport::default();
         for (kind, address) in [
             (ListenerKind::Resp, Some(listen.resp)),

@@ -4,6 +4,7 @@
 #[path = "../../../../tests/cluster/mixed_pipelines/client.rs"]
 mod client;
 mod connection;
+mod feed;
 #[path = "../../../../tests/cluster/mixed_pipelines/grammar.rs"]
 mod grammar;
 #[expect(unreachable_pub, reason = "it is public in the `quorate` crate")]
@@ -110,6 +111,7 @@ impl Run {
             step: Duration::from_micros(500),
             delay_max: Duration::from_micros(1500),
             has_scrub: true,
+            send_total_bytes_max: None,
             settings: |node| format!("listen.standalone = '{}'", address(node, STANDALONE_PORT)),
         });
         simulation.settle("the cluster has formed", |_| true);
