@@ -111,11 +111,10 @@ impl Sim {
         let mut notes = Vec::new();
         for (group, run) in subscriber.received.drain(..) {
             let table = shard.table();
-            let is_before = |other: &GroupId| *other < group && table.first_group(*other) == table.first_group(group);
             let Some(run) = run else {
                 notes.extend(subscriber.positions.get(&group).filter(|it| !it.may_skip).map(|_| SKIPPED));
                 // It also stands for the retired groups that the node has never watched.
-                let retired = ledger.committed.keys().copied().filter(|it| is_before(it) && table.is_retired(*it));
+                let retired = ledger.committed.keys().copied().filter(|it| has_retired_before(table, *it, group));
                 retired.chain([group]).for_each(|it| subscriber.positions.entry(it).or_default().may_skip = true);
                 continue;
             };
@@ -149,8 +148,12 @@ impl Sim {
     /// Whether a group has retired, and an accepted loss may have erased its messages from its successors. They then send no
     /// notice to a process that has never watched it.
     fn is_forgotten(&self, table: &RoutingTable, group: GroupId) -> bool {
-        let is_later = |other: &GroupId| *other > group && table.first_group(*other) == table.first_group(group);
         let has_lost = |other| self.core.as_ref().is_some_and(|core| core.has_lost(other));
-        table.is_retired(group) && table.groups().filter(is_later).any(has_lost)
+        table.groups().filter(|later| has_retired_before(table, group, *later)).any(has_lost)
     }
+}
+
+/// Whether `group` has retired, and `later` is a younger group of its partition, whose notices then stand for it.
+fn has_retired_before(table: &RoutingTable, group: GroupId, later: GroupId) -> bool {
+    group < later && table.first_group(group) == table.first_group(later) && table.is_retired(group)
 }

@@ -6,6 +6,8 @@ mod attached_reads;
 mod fault_budget;
 #[cfg(test)]
 mod lost_replies;
+#[cfg(test)]
+mod retired_messages;
 
 use super::ROUTER_SEEDS;
 use crate::base::ids::{GroupId, NodeId};
