@@ -26,6 +26,7 @@ on_both_transports!(
     a_park_ends_at_its_time_and_not_before,
     an_empty_turn_is_empty,
     many_short_sends_share_a_system_call_and_precede_long_ones,
+    preferred_connections_do_not_wait_for_a_batch_of_short_sends,
 );
 
 fn a_slow_reader_fills_its_buffer_and_drains_once(backend: Backend) {
@@ -305,6 +306,20 @@ fn many_short_sends_share_a_system_call_and_precede_long_ones(backend: Backend) 
     let stats = pair.client.turn(Wait::No);
     assert!(!backend.is_uring() || backend.is_shared() || stats.syscalls < 8, "{stats:?}");
     conns.iter().for_each(|&(conn, _)| pair.client.app.outbox.send(conn, &sent[10..]).unwrap());
+    pair.run_until("all bytes", |pair| conns.iter().all(|&(_, conn)| pair.server.record(conn).received == sent));
+    pair.finish();
+}
+
+/// A batch leaves after all plain sends, and each of those takes a system call.
+fn preferred_connections_do_not_wait_for_a_batch_of_short_sends(backend: Backend) {
+    let mut pair = Pair::new(backend, &TransportSettings::default(), Manner::Keep);
+    let conns: Vec<_> = (0..24).map(|_| pair.connect()).collect();
+    conns[16..].iter().for_each(|&(conn, _)| pair.client.app.outbox.prefer(conn));
+    pair.run_a_while();
+    let sent = pattern(1, 10);
+    conns.iter().for_each(|&(conn, _)| pair.client.app.outbox.send(conn, &sent).unwrap());
+    let stats = pair.client.turn(Wait::No);
+    assert!(backend != Backend::Uring || (8..16).contains(&stats.syscalls), "{stats:?}");
     pair.run_until("all bytes", |pair| conns.iter().all(|&(_, conn)| pair.server.record(conn).received == sent));
     pair.finish();
 }
