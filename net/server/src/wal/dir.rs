@@ -267,7 +267,7 @@ impl Found {
         if is_accepted {
             // That can take seconds. What is left goes at the next stop.
             let files: Vec<PathBuf> = logs(&self.path).filter(|path| has_stamp(path, self.manifest.stamp)).collect();
-            drop(std::thread::Builder::new().spawn(move || files.iter().try_for_each(fs::remove_file)));
+            drop(crate::scheduler::spawn("unlink", move || files.iter().try_for_each(fs::remove_file)));
         }
         Ok(())
     }
