@@ -26,6 +26,9 @@ mod op;
 
 use core::ops::Range;
 
+use rkyv::rancor::Failure;
+use rkyv::validation::archive::ArchiveValidator;
+
 use crate::base::ids::LogIndex;
 use crate::protocol::entry::{Entry, EntryKind};
 
@@ -186,7 +189,9 @@ impl<'a> Command<'a> {
         let Some((head, rest)) = bytes.split_first_chunk::<HEAD_BYTES>() else {
             return Err(CommandError::Short { len: bytes.len() });
         };
-        let op = *rkyv::access::<Op, rkyv::rancor::Failure>(&head[..FLAGS_AT])
+        // `rkyv::access` would create and drop a table of shared pointers, in a call that is not inlined.
+        let tag = &head[..FLAGS_AT];
+        let op = *rkyv::api::access_with_context::<Op, _, Failure>(tag, &mut ArchiveValidator::new(tag))
             .map_err(|_| CommandError::Malformed { op: head[0] })?;
         let key_len = u32::from_le_bytes(field(head, KEY_LEN_AT)) as usize;
         let value_len = u32::from_le_bytes(field(head, VALUE_LEN_AT)) as usize;
@@ -255,8 +260,12 @@ impl<'a> Command<'a> {
 
     /// Returns the commands nested in an envelope, in execution order.
     #[doc(hidden)]
+    #[inline]
     pub fn nested(&self) -> impl Iterator<Item = Command<'a>> + use<'a> {
-        items(if self.is_extension() { self.value } else { &[] }).skip(1).map_while(|bytes| Command::decode(bytes).ok())
+        let mut list = items(if self.is_extension() { self.value } else { &[] });
+        // The arguments. `skip` would check for them at every step.
+        list.next();
+        list.map_while(|bytes| Command::decode(bytes).ok())
     }
 
     /// Returns the first key of an encoded command without decoding the rest. It is empty if there is none.
