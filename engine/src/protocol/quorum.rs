@@ -10,25 +10,22 @@ use crate::base::limits::MEMBERS_MAX;
 ///
 /// `values`: one per voter, any order, 1 to [`MEMBERS_MAX`] of them.
 ///
-/// Cost: sorts a copy on the stack, no allocation.
+/// Cost: keeps the `nth` largest on the stack, no allocation.
 ///
 /// # Panics
 /// If there are too many values, or fewer than `nth`, or `nth` is 0.
 #[must_use]
 pub fn nth_largest(values: impl IntoIterator<Item = u64>, nth: usize) -> u64 {
-    // Insertion sort, descending: cheaper than a general sort for so few values.
+    // Descending. Which follower is ahead is unpredictable, so no branch depends on a value.
     let mut sorted = [0; MEMBERS_MAX];
     let mut len = 0;
-    for value in values {
-        assert!(len < MEMBERS_MAX, "more than {MEMBERS_MAX} voters");
-        let mut place = len;
-        while place > 0 && sorted[place - 1] < value {
-            sorted[place] = sorted[place - 1];
-            place -= 1;
+    values.into_iter().for_each(|mut value| {
+        for kept in sorted.iter_mut().take(nth) {
+            (*kept, value) = (value.max(*kept), value.min(*kept));
         }
-        sorted[place] = value;
         len += 1;
-    }
+    });
+    assert!(len <= MEMBERS_MAX, "more than {MEMBERS_MAX} voters");
     assert!((1..=len).contains(&nth), "value {nth} of {len}");
     sorted[nth - 1]
 }
