@@ -4,7 +4,8 @@
 //! work, but for at most one period. A quiet engine takes several steps at once, preferably when its host is awake anyway.
 //!
 //! # Bounds
-//! A slice visits at most [`SLICE_GROUPS`] groups, and ends with the key, page or slot that exhausts [`SLICE_KEYS`].
+//! A slice visits at most [`SLICE_GROUPS`] groups, and ends with the key, page or slot that exhausts [`SLICE_KEYS`], or
+//! [`QUIET_SLICE_KEYS`].
 
 use super::Engine;
 use crate::base::time::Instant;
@@ -16,6 +17,8 @@ const QUICK_STEPS: u32 = 100;
 /// A later step is an eighth of a quick one, or up to a half to reach this many keys.
 const SLOW_KEYS_MIN: usize = 64;
 const SLICE_KEYS: i64 = 32;
+/// About as long as waking a quiet host takes. With short slices, their turns cost nearly as much as the keys.
+const QUIET_SLICE_KEYS: i64 = 192;
 /// Empty slots take time but no budget.
 const SLICE_GROUPS: usize = 4;
 /// How many steps a quiet engine takes at once.
@@ -106,7 +109,7 @@ impl Engine {
         if self.scrub.budget > 0 && !self.dirty.is_empty() && now < self.scrub.yields_until {
             return;
         }
-        let mut slice = self.scrub.budget.min(SLICE_KEYS);
+        let mut slice = self.scrub.budget.min(if self.scrub.is_quiet { QUIET_SLICE_KEYS } else { SLICE_KEYS });
         let rest = self.scrub.budget - slice;
         for _ in 0..SLICE_GROUPS {
             if slice <= 0 {

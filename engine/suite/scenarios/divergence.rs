@@ -79,7 +79,12 @@ fn a_quiet_engine_wakes_less_often_for_the_scrub() {
 }
 
 #[test]
-fn a_scrub_step_spans_several_turns() {
+fn a_scrub_step_spans_several_turns_and_fewer_in_a_quiet_engine() {
+    let [usual, quiet] = [false, true].map(scrub_turns_of_300_keys);
+    assert!(usual >= 9 && (2..=3).contains(&quiet), "{usual} and {quiet} turns");
+}
+
+fn scrub_turns_of_300_keys(is_quiet: bool) -> usize {
     let mut cluster = with_keys(3, Config { scrub_keys: 1_000, log_bytes: 1 << 20, ..short_log(64) });
     for number in 20..300 {
         cluster.write(format!("key{number}").as_bytes(), b"value");
@@ -87,13 +92,13 @@ fn a_scrub_step_spans_several_turns() {
     cluster.run_for(10);
     let (mut now, mut turns) = (cluster.now(), Vec::new());
     let engine = cluster.engine_mut(B);
+    engine.set_quiet(is_quiet);
     for _ in 0..200 {
         now = now.max(engine.wake_at().expect("the next step"));
         let _ = engine.end_turn(now);
         turns.push(now);
     }
-    let slices = turns.chunk_by(|one, next| one == next).map(<[_]>::len).max();
-    assert!(slices >= Some(9), "300 keys were scrubbed in {slices:?} turns");
+    turns.chunk_by(|one, next| one == next).map(<[_]>::len).max().unwrap_or(0)
 }
 
 #[test]
