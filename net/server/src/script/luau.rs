@@ -16,6 +16,7 @@
 //! number. The thread needs a stack of [`super::STACK_BYTES`].
 
 mod budget;
+mod call;
 mod checkpoints;
 mod dialect;
 mod headroom;

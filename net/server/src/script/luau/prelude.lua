@@ -1,6 +1,6 @@
--- Completes the environment of `standard.lua`. Returns it, the functions that run and forget a script, and `dispatch`.
+-- Completes the environment of `standard.lua`. Returns it, and the functions that run and forget a script.
 
-local env, generator, libraries, caught = ...
+local env, generator, libraries, caught, call = ...
 local error, pcall, xpcall, rawget, tostring, type, info = error, pcall, xpcall, rawget, tostring, type, debug.info
 
 -- Errors. `caught` turns those of Rust into strings, and aborts the script if memory has run out.
@@ -30,11 +30,8 @@ function env.xpcall(body, handler, ...)
     return handle(handler, pcall(body, ...))
 end
 
--- Commands. `call` returns the reply, and whether it is an error. Each slice has its own `dispatch.__call`: a script may be
--- suspended with `call` already in a register, and Luau looks the metamethod up only after that.
+-- Commands. `call` returns the reply, and whether it is an error.
 
-local dispatch = {}
-local call = setmetatable({}, dispatch)
 local redis = libraries.redis
 
 function redis.call(...)
@@ -88,8 +85,8 @@ local function locate(err)
 end
 
 -- Returns the script's result, or its error and the line of that.
-local function run(script, commands, keys, args)
-    dispatch.__call, line, arguments.KEYS, arguments.ARGV = commands, 0, keys, args
+local function run(script, keys, args)
+    line, arguments.KEYS, arguments.ARGV = 0, keys, args
     generator.is_seeded = false
     local ok, result = xpcall(script, locate)
     if ok then
@@ -99,7 +96,7 @@ local function run(script, commands, keys, args)
 end
 
 local function forget()
-    dispatch.__call, arguments.KEYS, arguments.ARGV = nil, nil, nil
+    arguments.KEYS, arguments.ARGV = nil, nil
 end
 
-return env, run, forget, dispatch
+return env, run, forget

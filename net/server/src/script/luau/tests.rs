@@ -224,6 +224,14 @@ fn running_out_of_memory_aborts() {
 }
 
 #[test]
+fn commands_work_where_a_script_cannot_yield() {
+    assert_holds(&[
+        "string.gsub('ab', '.', function(it) return redis.call('echo', it .. it)[1] end) == 'aabb'",
+        "setmetatable({}, {__index = function(_, name) return redis.call('echo', name)[1] end}).x == 'x'",
+    ]);
+}
+
+#[test]
 fn abort_of_a_command_cannot_be_caught() {
     let sources = ["redis.pcall('abort') return 1", "pcall(redis.call, 'abort') redis.call('panic')"];
     assert_aborted(AMPLE, "OOM full", &sources);

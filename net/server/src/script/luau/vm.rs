@@ -5,25 +5,22 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use mlua::chunk::Compiler;
-use mlua::{Error, Function, Lua, LuaOptions, LuaString, MultiValue, Result, StdLib, Table, Thread, Value, VmState};
+use mlua::{Error, Function, Lua, LuaOptions, LuaString, Result, StdLib, Table, Thread, Value, VmState};
 use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::machine::extension::evaluation::{Abort, Invocation};
+use quorate_resp::Protocol;
 use quorate_resp::script_cache::{Sha, parse_sha, sha_of};
-use quorate_resp::{Args, Encoder, Protocol};
 
 use super::budget::{Budget, out_of_memory};
+use super::call::Call;
 use super::headroom::Headroom;
-use super::reply::Reader;
 use super::result::Converter;
-use super::{Commands, MEMORY_BYTES_MAX, Source, dialect, libraries, number};
+use super::{Commands, MEMORY_BYTES_MAX, Source, dialect, libraries};
 
 /// Memory of compiled scripts at which all are dropped, to be compiled again when they are used.
 const COMPILED_BYTES_MAX: usize = 8 << 20;
 /// Garbage that is worth a collection, unless more than this is alive.
 const GARBAGE_BYTES_MIN: usize = 1 << 20;
-/// The arguments of one command, together: the most that a log entry holds.
-const COMMAND_BYTES_MAX: usize = 16 << 20;
-const KEPT_BYTES_MAX: usize = 64 << 10;
 
 pub(super) struct Vm {
     lua: Lua,
@@ -31,7 +28,6 @@ pub(super) struct Vm {
     environment: Table,
     run: Function,
     forget: Function,
-    dispatch: Table,
     /// Finished, or suspended in a script. One that has failed is dropped: resetting it could run out of memory unprotected.
     coroutine: Option<Thread>,
     /// Of the current script.
@@ -60,14 +56,6 @@ struct Start<'a> {
     is_sliced: bool,
 }
 
-/// The buffers of `redis.call`.
-#[derive(Default)]
-struct Call {
-    bytes: Vec<u8>,
-    ranges: Vec<(u32, u32)>,
-    reply: Vec<u8>,
-}
-
 impl Vm {
     pub(super) fn new() -> Result<Self> {
         // Otherwise mlua replaces `pcall` by one that cannot yield. Converting the argument of `caught` resumes a panic.
@@ -87,9 +75,9 @@ impl Vm {
             generator,
             libraries::create(&lua, &budget, &protocol)?,
             lua.create_function(move |lua, error| caught(lua, &for_errors, error))?,
+            Call::create_function(&lua, Rc::clone(&budget), Rc::clone(&protocol))?,
         );
-        let (environment, run, forget, dispatch) =
-            lua.load(include_str!("prelude.lua")).set_name("=builtin").call(prelude)?;
+        let (environment, run, forget) = lua.load(include_str!("prelude.lua")).set_name("=builtin").call(prelude)?;
         let converter = Converter::new(&lua)?;
         // Within a native function or a metamethod, mlua ignores the yield.
         lua.set_interrupt(move |_| {
@@ -103,7 +91,6 @@ impl Vm {
             environment,
             run,
             forget,
-            dispatch,
             coroutine: None,
             sha: [0; 40],
             budget,
@@ -197,27 +184,15 @@ impl Vm {
 
     /// Runs a slice. If the script ends, leaves its result or its error in the converter.
     fn execute(&mut self, start: Option<Start<'_>>, commands: &mut dyn Commands) -> Result<Outcome> {
-        let Self { lua, dispatch, coroutine, sha, budget, protocol, call, converter, .. } = self;
+        let Self { lua, coroutine, sha, budget, protocol, call, converter, .. } = self;
         let coroutine = coroutine.as_ref().expect("`prepare` has run");
-        let lua = &*lua;
-        let (value, line): (Value, Option<i64>) = lua.scope(|scope| {
-            let headroom = Headroom::try_new(lua, start.as_ref().map_or(0, |start| encoded_bytes(start.invocation)));
-            // The first argument is the table that was called. Reading it as a boolean takes no reference.
-            let commands = scope.create_function_mut(|lua, (_, args): (bool, MultiValue)| {
-                call.execute(&args, protocol.get(), commands).map_err(|abort| budget.abort(abort))?;
-                budget.check()?;
-                let is_integer = call.reply.starts_with(b":");
-                let _headroom = if is_integer { None } else { Headroom::try_new(lua, call.reply.len()) };
-                Ok((Reader { lua, budget, rest: &call.reply }.value()?, call.reply.starts_with(b"-")))
-            })?;
-            let Some(Start { script, invocation, is_sliced }) = start else {
-                drop(headroom);
-                return dispatch.raw_set("__call", commands).and_then(|()| coroutine.resume(()));
-            };
+        let (value, line): (Value, Option<i64>) = call.serve(commands, || {
+            let Some(Start { script, invocation, is_sliced }) = start else { return coroutine.resume(()) };
+            let headroom = Headroom::try_new(lua, encoded_bytes(invocation));
             let (keys, args) = (list_of(lua, &invocation.keys)?, list_of(lua, &invocation.args)?);
             drop(headroom);
             budget.begin(invocation.budget, is_sliced);
-            coroutine.resume((&script, &commands, &keys, &args))
+            coroutine.resume((&script, &keys, &args))
         })?;
         if budget.is_slice_over() && coroutine.is_resumable() {
             return Ok(Outcome::Suspended);
@@ -251,48 +226,6 @@ impl Vm {
         self.converter.clear();
         self.call.shrink();
         outcome
-    }
-}
-
-impl Call {
-    fn execute(
-        &mut self,
-        args: &MultiValue,
-        protocol: Protocol,
-        commands: &mut dyn Commands,
-    ) -> std::result::Result<(), Abort> {
-        self.reply.clear();
-        let gathered = self.gather(args);
-        let reply = &mut Encoder::new(&mut self.reply, protocol);
-        match gathered {
-            Ok(()) => commands.call(Args::new(&self.bytes, &self.ranges), reply)?,
-            Err(text) => reply.error(text),
-        }
-        Ok(())
-    }
-
-    fn gather(&mut self, args: &MultiValue) -> std::result::Result<(), &'static str> {
-        self.bytes.clear();
-        self.ranges.clear();
-        let mut start = 0;
-        for arg in args {
-            match (arg, number::of(arg)) {
-                (Value::String(text), _) => self.bytes.extend_from_slice(&text.as_bytes()),
-                (_, Some(number)) => number::write_shortest(number, &mut self.bytes),
-                _ => return Err("ERR Lua redis lib command arguments must be strings or integers"),
-            }
-            let end = u32::try_from(self.bytes.len()).ok().filter(|end| *end as usize <= COMMAND_BYTES_MAX);
-            let end = end.ok_or("ERR the arguments of this call exceed 16 MiB; split it")?;
-            self.ranges.push((core::mem::replace(&mut start, end), end));
-        }
-        if args.is_empty() { Err("ERR Please specify at least one argument for this redis lib call") } else { Ok(()) }
-    }
-
-    fn shrink(&mut self) {
-        for buffer in [&mut self.bytes, &mut self.reply] {
-            buffer.clear();
-            buffer.shrink_to(KEPT_BYTES_MAX);
-        }
     }
 }
 
