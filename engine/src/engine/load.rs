@@ -16,6 +16,7 @@ use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, LogIndex, Slot};
 use crate::base::slots::slot_of;
 use crate::base::time::Instant;
+use crate::machine::command::Command;
 use crate::protocol::load::{CpuLoad, GroupLoad};
 use crate::util::cold::ColdSort;
 use crate::util::flat::FlatMap;
@@ -187,6 +188,14 @@ impl Meter {
 }
 
 impl Engine {
+    /// Counts an encoded read that [`Engine::read_at`] has answered.
+    #[inline]
+    pub(crate) fn record_read(&mut self, group: GroupId, read: &[u8]) {
+        if let Some(position) = self.position(group) {
+            self.meter.record(position, || Command::key_in(read).unwrap_or_default());
+        }
+    }
+
     /// Counts a request that has entered the cluster at this node; see [`Host::is_stationary`](crate::shard::Host::is_stationary).
     #[inline]
     pub(crate) fn record_ingress(&mut self, group: GroupId, is_stationary: bool) {

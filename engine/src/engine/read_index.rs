@@ -41,6 +41,7 @@ impl Engine {
     }
 
     /// Appends to `answer` the answer to a read of keys that began before `index` was given. `None`: the leader has to.
+    /// A caller that uses the answer [counts](Engine::record_read) it.
     #[inline]
     pub(crate) fn read_at(
         &mut self,
@@ -52,7 +53,6 @@ impl Engine {
         if self.guard(position, |group, shared| group.catch_up(shared, index))? {
             self.mark_dirty(position);
         }
-        self.meter.record(position, || command.key);
         let (mut id, len) = (None, answer.len());
         let read = self.guard_for(Trigger::Request, position, |group, shared| {
             poison::check("panic:request", || command.routing_key());

@@ -76,12 +76,12 @@ impl<O: Copy> Shard<O> {
         &mut self,
         host: &impl Host<O>,
         origin: O,
-        parts: impl Iterator<Item = (GroupId, Slot, &'a [u8])>,
+        parts: impl Iterator<Item = (GroupId, Slot, &'a [u8])> + Clone,
     ) -> Option<Response<'_>> {
         let (now, is_stationary, mut last) = (host.now(), host.is_stationary(origin), None);
         let panic_count = self.engine.panic_count();
         self.scratch.clear();
-        for (group, slot, bytes) in parts {
+        for (group, slot, bytes) in parts.clone() {
             let read = Command::decode(bytes).ok()?;
             if !read.reads_keys() || self.scratch.len() > JOINED_BYTES_MAX || self.pending.router.is_held_up(group) {
                 return None;
@@ -97,8 +97,14 @@ impl<O: Copy> Shard<O> {
             if last.replace((group, id)).is_some() && self.scratch.len() > host.answer_bytes_max() {
                 return None;
             }
+        }
+        // Only now, because a request that is submitted counts there.
+        for (group, _, bytes) in parts {
+            self.engine.record_read(group, bytes);
             self.engine.record_ingress(group, is_stationary);
-            if let Some(eviction) = &mut self.eviction {
+            if let Some(eviction) = &mut self.eviction
+                && let Ok(read) = Command::decode(bytes)
+            {
                 eviction.record(now, group, &read);
             }
         }

@@ -235,7 +235,10 @@ impl<O: Copy> Router<O> {
             self.begin_reads();
         }
         let read = match observed {
-            Some(id) => Read::Answered(origin, group, id),
+            Some(id) => {
+                engine.record_read(group, task.bytes);
+                Read::Answered(origin, group, id)
+            }
             None if may_route => {
                 queue.forwarded = self.read_indexes.record_forwarded(self.table.group_of(slot));
                 if is_behind_miss || engine.may_miss(&task.command) {

@@ -15,6 +15,7 @@ mod order;
 #[expect(dead_code, reason = "the tests with processes use the rest")]
 #[path = "../../../../tests/support/reply.rs"]
 mod reply;
+mod statistics;
 
 use std::cell::RefCell;
 use std::panic::catch_unwind;

@@ -189,7 +189,7 @@ impl ReadBatch {
     }
 
     #[inline]
-    fn parts(&self, range: Range<usize>) -> impl Iterator<Item = (GroupId, Slot, &[u8])> {
+    fn parts(&self, range: Range<usize>) -> impl Iterator<Item = (GroupId, Slot, &[u8])> + Clone {
         self.parts[range].iter().map(|(group, slot, command)| (*group, *slot, &self.commands[command.clone()]))
     }
 }
