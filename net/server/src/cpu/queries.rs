@@ -14,7 +14,7 @@ use quorate_engine::serving::{Code, Failed, Host, Response};
 use quorate_resp::{Encoder, Protocol};
 
 use super::frames;
-use super::front::{Front, REPLY_SMALL_BYTES};
+use super::front::Front;
 use super::introspection::status::{self};
 use super::introspection::{census, databases, load, log_read};
 use super::log_queries::{self, CHANGES, FEED, LogQuery, RELAYED};
@@ -180,12 +180,8 @@ fn reply_to_all(front: &mut Front, reply: &Result<Delivery, String>, sharers: &[
                 if bytes.is_empty() {
                     feeds::write_delivery(delivery, &mut Encoder::new(bytes, protocol));
                 }
-                front.end_shared_feed(name, bytes);
+                front.end_resp_feed(name, bytes);
             }
-        }
-        // All copies are made before the next flush, so the budget must see each at once.
-        if front.conns.outbox.queued_bytes(conn) > REPLY_SMALL_BYTES {
-            front.conns.outbox.count_queued(conn);
         }
     }
 }

@@ -299,7 +299,7 @@ impl Front {
                     Ok(batch) => feeds::write_batch(&batch, out),
                     Err(text) => out.error(&text),
                 }
-                self.reply(conn, sequence, &Response::of_node(&reply));
+                self.end_resp_feed((conn, sequence), &reply);
             }
             Client::Native(number) => {
                 let origin = Origin::Native { conn, number, stamp: Stamp::NONE };
@@ -310,17 +310,26 @@ impl Front {
                     Err(text) => return self.deliver(origin, &Failed::refused(Code::Unavailable, text).into()),
                 }
                 self.respond(origin, Effect::None, &Response::of_node(&reply));
+                self.count_feed_output(conn);
             }
             // It may have stopped waiting.
             Client::Thread(sender) => _ = sender.send(batch),
         }
     }
 
-    /// Gives a RESP request its copy of a shared read's reply, or an error if there is no buffer space.
-    pub(crate) fn end_shared_feed(&mut self, (conn, sequence): (ConnId, u64), reply: &[u8]) {
+    /// Gives a RESP read of the feed its encoded reply, or an error if there is no buffer space.
+    pub(crate) fn end_resp_feed(&mut self, (conn, sequence): (ConnId, u64), reply: &[u8]) {
         let is_admitted = self.admit_answer(Origin::Resp { conn, sequence, part: 0 }, reply.len());
         let response = if is_admitted { Response::of_node(reply) } else { output_full(Effect::None).into() };
         self.reply(conn, sequence, &response);
+        self.count_feed_output(conn);
+    }
+
+    /// One change answers all its readers before the next flush, so the budget must see each reply at once.
+    fn count_feed_output(&mut self, conn: ConnId) {
+        if self.conns.outbox.queued_bytes(conn) > REPLY_SMALL_BYTES {
+            self.conns.outbox.count_queued(conn);
+        }
     }
 
     /// Takes the response to part of a RESP request, and replies once all parts have theirs.

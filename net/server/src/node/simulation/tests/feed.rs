@@ -12,6 +12,15 @@ const COPIES_MAX: usize = 16;
 
 #[test]
 fn shared_feed_replies_keep_to_the_output_budget_and_refused_readers_can_retry() {
+    assert_replies_keep_to_the_budget("k");
+}
+
+#[test]
+fn so_do_those_whose_prefix_is_too_long_to_be_shared() {
+    assert_replies_keep_to_the_budget(&"k".repeat(4097));
+}
+
+fn assert_replies_keep_to_the_budget(key: &str) {
     let simulation = &mut Simulation::new(Options {
         seed: 1,
         step: Duration::from_micros(500),
@@ -23,13 +32,13 @@ fn shared_feed_replies_keep_to_the_output_budget_and_refused_readers_can_retry()
     simulation.settle("the cluster has formed", |_| true);
     let mut writer = Connection::new(simulation.connect(1));
     let start = writer.ask(simulation, "FEED.READ $").remove(0);
-    let request = format!("FEED.READ {} RAW BLOCK 0", items(&start)[1].text());
+    let request = format!("FEED.READ {} PREFIX {key} RAW BLOCK 0", items(&start)[1].text());
     let mut readers: Vec<_> = (0..2 * COPIES_MAX).map(|_| Connection::new(simulation.connect(1))).collect();
     readers.iter_mut().for_each(|reader| reader.send(&request));
     simulation.run_for(Duration::from_millis(200));
 
     let value = "v".repeat(VALUE_BYTES);
-    assert_eq!(writer.ask(simulation, &format!("SET k {value}")), [Reply::ok()]);
+    assert_eq!(writer.ask(simulation, &format!("SET {key} {value}")), [Reply::ok()]);
     simulation.run_for(Duration::from_millis(200));
     let mut served_count = 0;
     for reader in &mut readers {
