@@ -130,6 +130,13 @@ impl<O: Copy> Shard<O> {
         {
             return self.pending.retry(host, token, &Failed { code: Code::NotLeader, ..failed.clone() }.into());
         }
+        if let Response::Failed(Failed { may_have_run: false, code: Code::NoQuorum, details: [_, need], .. }) = response
+        {
+            let is_connected = |node, group| host.link_to(node, group).is_some();
+            if self.pending.router.may_await_successor(host.now(), token, *need, is_connected) {
+                return self.pending.retry(host, token, response);
+            }
+        }
         if self.rules.is_cache()
             && let (Response::Done(at, answer), Some(task)) = (response, self.pending.router.forwarded(token))
             && (task.level, task.effect()) == (Level::Coherent, Effect::None)

@@ -411,6 +411,25 @@ impl<O: Copy> Router<O> {
         self.requeue((now, now.saturating_add(backoff)), (token, connection), None, retry_of)
     }
 
+    /// Whether a request that its leader has refused for lack of `need` replicas should be sent again: it has time left, and this
+    /// node reaches that many other members.
+    #[cold]
+    pub(crate) fn may_await_successor(
+        &self,
+        now: Instant,
+        token: Token,
+        need: u64,
+        is_connected: impl Fn(NodeId, GroupId) -> bool,
+    ) -> bool {
+        let Some(&InFlight { executor: Executor::Node(leader), group, .. }) = self.requests.get(token) else {
+            return false;
+        };
+        let members = self.table.active(group).into_iter().flat_map(|active| &active.members);
+        let is_reached = |node| node == self.node || (is_connected(node, group) && !self.distances.is_down(node));
+        let have = members.filter(|member| member.node != leader && is_reached(member.node)).count();
+        self.is_resending() && have as u64 >= need && self.requests.kept_until(token).is_some_and(|until| now < until)
+    }
+
     /// Parks a request that was not executed in its old place, or returns it to be ended. Its lane stays closed to the same node
     /// until `retry_at`. `unexecuted_in`: the loss generation of the verdict, if it was in doubt.
     fn requeue(
