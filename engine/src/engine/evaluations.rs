@@ -24,6 +24,14 @@ impl Engine {
         *self.shared.evaluations.guard = Some(guard);
     }
 
+    pub(crate) fn script_time(&self) -> Duration {
+        self.shared.evaluations.time
+    }
+
+    pub(crate) fn suspended_count(&self) -> usize {
+        self.shared.evaluations.suspended_count()
+    }
+
     #[cfg(feature = "testing")]
     pub(crate) fn has_suspended_request(&self) -> bool {
         self.shared.evaluations.suspended_count() > 0

@@ -175,7 +175,7 @@ impl Eviction {
         if self.hints.len() >= HINTS_PER_BATCH || self.hints_due_at.is_some_and(|at| at <= now) {
             self.send_hints(host, engine.replica_id().node, table);
         }
-        if self.shortage.as_ref().is_some_and(|shortage| shortage.due_at() > now) {
+        if self.shortage.as_ref().is_some_and(|shortage| !shortage.is_due(now, engine)) {
             return;
         }
         if engine.eviction_demand() > 0 {
@@ -204,7 +204,7 @@ impl Eviction {
         let (keys, frequencies, replicas) = (&self.keys, &self.frequencies, &*engine);
         let count_of = |key: &[u8]| keys.has(replicas, key).then(|| frequencies.count(digest_of_key(key)));
         let round = self.sampler.round(replicas, wanted, count_of, |group| shortage.is_busy(group));
-        shortage.record_sample(engine, &round);
+        shortage.record_sample(now, engine, &round);
         let key_count = round.evictable_count as u64;
         self.frequencies.add_keys(key_count.wrapping_sub(core::mem::replace(&mut self.key_count, key_count)));
         for (group, (victims, bytes)) in round.victims {

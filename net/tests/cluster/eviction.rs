@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::time::Duration;
 
 use super::daemons::{Cluster, Shape, until};
 use super::redis_tools::info;
@@ -159,4 +160,20 @@ fn one_database_is_a_cache_beside_another_of_its_group() {
     assert!(matches!(cache.ask(&["DBSIZE"]), Reply::Int(1_000..2_500)), "the cache has the rest");
     let Reply::Array(message) = subscriber.receive() else { panic!("a message is an array") };
     assert!(keys.iter().any(|key| message[2] == Reply::bulk(key)), "{message:?}");
+}
+
+#[test]
+fn writes_of_another_partition_wait_for_a_long_script_in_a_full_cache() {
+    let shape = caching(Shape::three().partitions(2)).set_text("limits", "script_time", "60 s");
+    let cluster = Cluster::start(&shape.set_text("limits", "request_timeout", "120 s"));
+    let [mut killer, mut busy, mut writer] = ALL.map(|node| cluster.connect(node));
+    // The slots of `a` and `b` are 15495 and 3300.
+    fill(&mut busy, &names("cache:{a}", 0..5_000));
+    busy.send(&["EVAL", "while true do end", "1", "a"]);
+    assert!(busy.is_silent(Duration::from_millis(500)));
+    // It exceeds the room that eviction keeps free.
+    writer.send(&["SET", "b", &"v".repeat(MEMORY_BYTES / 16)]);
+    assert!(busy.is_silent(Duration::from_secs(2)));
+    until("the script is killed", || (killer.ask(&["SCRIPT", "KILL"]) == Reply::ok()).then_some(()));
+    assert_eq!(writer.receive(), Reply::ok());
 }

@@ -16,7 +16,7 @@ const INTERVAL: Duration = Duration::from_millis(1);
 const STALLED_INTERVAL: Duration = Duration::from_millis(10);
 /// With two round trips: how long a leader may take to evict victims.
 const PATIENCE: Duration = Duration::from_millis(50);
-/// After so long without an eviction, or half the request timeout, writes that do not fit are refused.
+/// After so long without an eviction, or half the request timeout, writes that do not fit are refused, unless there are victims.
 const STALL: Duration = Duration::from_secs(1);
 
 /// One shortage, from its first round until there is room.
@@ -29,6 +29,10 @@ pub(super) struct Shortage {
     fruitless: usize,
     /// Whether that was all of them.
     is_exhausted: bool,
+    /// When a round last chose victims.
+    chosen_at: Option<Instant>,
+    /// How many scripts were suspended on this CPU in the last round.
+    suspended_count: usize,
     in_flight: FlatMap<GroupId, InFlight>,
 }
 
@@ -44,11 +48,24 @@ struct InFlight {
 impl Shortage {
     pub(super) fn new(now: Instant, engine: &Engine) -> Self {
         let progress = (now, engine.evicted_count());
-        Self { due_at: now, progress, fruitless: 0, is_exhausted: false, in_flight: FlatMap::new() }
+        Self {
+            due_at: now,
+            progress,
+            fruitless: 0,
+            is_exhausted: false,
+            chosen_at: None,
+            suspended_count: 0,
+            in_flight: FlatMap::new(),
+        }
     }
 
     pub(super) fn due_at(&self) -> Instant {
         self.due_at
+    }
+
+    /// A round is due early when a script has ended, because the next one would hold up its group's evictions again.
+    pub(super) fn is_due(&self, now: Instant, engine: &Engine) -> bool {
+        self.due_at <= now || engine.suspended_count() < self.suspended_count
     }
 
     /// Begins a round. Returns how many bytes it should choose, and how.
@@ -75,7 +92,10 @@ impl Shortage {
         self.in_flight.contains_key(&group)
     }
 
-    pub(super) fn record_sample(&mut self, engine: &Engine, round: &Round) {
+    pub(super) fn record_sample(&mut self, now: Instant, engine: &Engine, round: &Round) {
+        if !round.victims.is_empty() {
+            self.chosen_at = Some(now);
+        }
         let may_find_more = round.has_candidates || engine.expects_candidates();
         self.fruitless = if may_find_more { 0 } else { self.fruitless.saturating_add(round.looked) };
         self.is_exhausted = !may_find_more && self.fruitless >= round.key_count;
@@ -88,10 +108,16 @@ impl Shortage {
 
     /// Schedules the next round. Returns whether writes should still wait for room.
     pub(super) fn end_round(&mut self, now: Instant, engine: &Engine) -> bool {
-        let stall = STALL.min(engine.settings().request_timeout / 2);
-        let has_hope = !self.is_exhausted && now.since(self.progress.0) < stall;
-        self.due_at = now.saturating_add(if has_hope { INTERVAL } else { STALLED_INTERVAL });
-        has_hope
+        let (timeout, waited) = (engine.settings().request_timeout, now.since(self.progress.0));
+        let stall = STALL.min(timeout / 2);
+        let is_stalled = self.is_exhausted || waited >= stall;
+        self.due_at = now.saturating_add(if is_stalled { STALLED_INTERVAL } else { INTERVAL });
+        self.suspended_count = engine.suspended_count();
+        // The leader of the victims may be running a script, which other nodes cannot see. Its budget counts only processor
+        // time. The wait ends before the request timeout, so that the refusal names the cause.
+        let script_wait = stall.saturating_add(engine.script_time().saturating_mul(2)).min(timeout / 10 * 9);
+        let has_victims = !self.is_exhausted && self.chosen_at.is_some_and(|at| now.since(at) < stall);
+        !is_stalled || (has_victims && waited < script_wait)
     }
 }
 
