@@ -193,7 +193,7 @@ impl Engine {
             read_through: Default::default(),
             is_sync: false,
             drained: None,
-            is_disk_stalled: false,
+            disk: Default::default(),
         };
         let mut positions = Positions::new(successors_from);
         for (position, &GroupConfig { group, .. }) in groups.iter().enumerate() {
@@ -404,7 +404,7 @@ impl Engine {
 
     /// Returns the groups that this node cannot lead. Either the core believes that it leads them, but it was deposed
     /// or has lacked a quorum for a read lease while requests wait or members are unreachable; or, in any role, its
-    /// replica has diverged or its disk has stalled.
+    /// replica has diverged or its disk is stalled, full or far slower than those of the other members.
     pub fn unled(&self, now: Instant) -> impl Iterator<Item = GroupId> {
         self.groups.iter().filter(move |group| group.is_unled(&self.shared, now)).map(Group::id)
     }

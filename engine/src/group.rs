@@ -124,8 +124,7 @@ pub(crate) struct Shared {
     pub(crate) successors_from: GroupId,
     /// Whether a leader counts its own copy only when the write-ahead log has it.
     pub(crate) is_sync: bool,
-    /// Whether the write-ahead log has taken nothing for as long as a request may wait.
-    pub(crate) is_disk_stalled: bool,
+    pub(crate) disk: durability::disk::DiskHealth,
     /// The groups that have drained for a handover, if the host says when they go on.
     pub(crate) drained: Option<FlatSet<GroupId>>,
 }
@@ -655,7 +654,7 @@ impl Group {
     /// See [`Engine::unled`](crate::engine::Engine::unled).
     pub(crate) fn is_unled(&self, shared: &Shared, now: Instant) -> bool {
         let Some(update) = self.update.get() else { return false };
-        if self.diverged.is_some() || shared.is_disk_stalled {
+        if self.diverged.is_some() || self.declines_for_disk(shared, now) {
             return true;
         }
         if update.active.leader_replica() != Some(shared.me) || planted::is(planted::common::LOST_QUORUM_UNREPORTED) {

@@ -79,7 +79,7 @@ impl Engine {
             quorums: _,
             is_sync: _,
             drained: _,
-            is_disk_stalled: _,
+            disk: _,
             evaluations: _,
             serials: _,
             eviction: _,

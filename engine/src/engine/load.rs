@@ -215,7 +215,7 @@ impl Engine {
     /// Cost: visits only the groups that were unsettled at the last call, or have had a turn since.
     #[doc(hidden)]
     pub fn review_leaders(&mut self, now: Instant) -> (Vec<GroupId>, bool) {
-        if self.shared.is_disk_stalled {
+        if self.shared.disk.is_unfit(now) {
             self.needs_review.fill(true);
         }
         for &position in &self.dirty {

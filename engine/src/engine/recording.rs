@@ -12,6 +12,21 @@ impl Engine {
         (self.deferred, self.turned) = (None, Some((0..self.groups.len()).collect()));
     }
 
+    /// Sets whether the write-ahead log is waiting for free space.
+    #[doc(hidden)]
+    #[inline]
+    pub fn set_disk_full(&mut self, is_full: bool) {
+        self.shared.disk.set_full(is_full);
+    }
+
+    /// Whether this CPU declines to lead because its write-ahead log lags behind those of other nodes.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn is_disk_slow(&self, now: Instant) -> bool {
+        self.shared.disk.is_slow(now)
+    }
+
     /// Returns all groups, including retired ones.
     pub(crate) fn groups(&self) -> &[Group] {
         &self.groups

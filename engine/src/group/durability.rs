@@ -2,4 +2,5 @@
 
 pub(super) mod backup;
 pub(super) mod backup_senders;
+pub(super) mod disk;
 pub(super) mod saving;

@@ -130,6 +130,21 @@ fn a_full_disk_holds_up_writes_until_there_is_space() {
 }
 
 #[test]
+fn a_leader_with_a_full_disk_is_replaced_and_no_write_fails() {
+    let shape = Shape::three().core(&[2]).set_text("limits", "request_timeout", "20 s");
+    let cluster = Cluster::start(&with("sync", shape));
+    ask(&cluster, 2, "SET k v");
+    cluster.assert_equal(&ALL);
+    assert_eq!(cluster.status(2).groups[0].leader, 1);
+    limit_file_size(&cluster, 1, Some(8 << 20));
+    let (mut resp, value) = (cluster.connect(2), "v".repeat(500_000));
+    (0..20).for_each(|_| assert_eq!(resp.ask(&["SET", "k", &value]), Reply::ok()));
+    assert_ne!(cluster.status(2).groups[0].leader, 1);
+    limit_file_size(&cluster, 1, None);
+    cluster.assert_equal(&ALL);
+}
+
+#[test]
 fn a_failed_write_ends_the_process_without_an_acknowledgement() {
     let mut cluster = Cluster::start(&with("sync", Shape::three().core(&[1]).partitions(1)));
     ask(&cluster, 1, "SET k old");

@@ -10,16 +10,18 @@
 //! A file is replaced when it exceeds [`Limits::file_bytes`] and twice the state. Its checkpoint is written a slice each turn, at least
 //! as fast as the entries are.
 
+mod lag;
 mod track;
 
 use core::time::Duration;
 use std::collections::VecDeque;
 use std::io;
 
+use self::lag::LagMeter;
 use self::track::{Change, Track};
 use super::{Batch, Disk, End, Log, Mode, Writer};
 use crate::base::planted::{self, durability};
-use crate::base::time::Instant;
+use crate::base::time::{Instant, earlier};
 use crate::engine::Engine;
 use crate::group::Group;
 use crate::shard::versions::Versions;
@@ -62,6 +64,7 @@ pub struct Recorder {
     checkpoints: Checkpoints,
     next: Batch,
     flight: Flight,
+    lag: LagMeter,
     /// How much of the last file counts toward its replacement.
     file_bytes: u64,
 }
@@ -126,6 +129,7 @@ impl Recorder {
             checkpoints: Checkpoints { due, replace_file: is_checkpointing, ..Checkpoints::default() },
             next,
             flight: Flight::Idle { since: Instant(0), spare: Batch::default(), had_records: false },
+            lag: LagMeter::default(),
             file_bytes: end.offset(),
         }
     }
@@ -143,7 +147,8 @@ impl Recorder {
     /// To be called after each turn of the engine and of `versions`, and at [`Recorder::wake_at`]. Returns a batch to be
     /// [appended](Writer::append) and then handed to [`Recorder::on_synced`]. The engine may have work afterwards.
     pub fn end_turn(&mut self, engine: &mut Engine, versions: &mut Versions, now: Instant) -> Option<Batch> {
-        self.review(engine);
+        self.lag.advance(now, engine);
+        self.review(engine, now);
         if self.has_slice() {
             self.continue_checkpoints(engine, now);
         }
@@ -154,7 +159,7 @@ impl Recorder {
             }
             Flight::Writing { since, .. } => {
                 let shared = engine.shared_mut();
-                shared.is_disk_stalled = now.since(since) > shared.settings.request_timeout;
+                shared.disk.set_stalled(now.since(since) > shared.settings.request_timeout);
                 None
             }
         }
@@ -176,7 +181,7 @@ impl Recorder {
             }
         }
         versions.on_synced(engine);
-        engine.shared_mut().is_disk_stalled = false;
+        engine.shared_mut().disk.record_sync(now, now.since(*since));
         batch.clear(SPARE_BYTES_MAX);
         self.flight = Flight::Idle { since: *since, spare: batch, had_records: *had_records };
     }
@@ -184,7 +189,7 @@ impl Recorder {
     /// Returns when [`Recorder::end_turn`] must be called if nothing else happens.
     #[must_use]
     pub fn wake_at(&self, versions: &Versions) -> Option<Instant> {
-        if self.has_slice() { Some(Instant(0)) } else { self.batch_at(versions) }
+        if self.has_slice() { Some(Instant(0)) } else { earlier(self.batch_at(versions), self.lag.wake_at()) }
     }
 
     /// Writes the rest of an engine that will send nothing any more. No batch may be in flight.
@@ -199,7 +204,7 @@ impl Recorder {
         (writer, disk): (&mut Writer, &mut impl Disk),
     ) -> io::Result<End> {
         (self.mode, self.limits.slice_bytes, self.limits.file_bytes) = (Mode::Async, 1 << 20, u64::MAX);
-        self.review(engine);
+        self.review(engine, now);
         loop {
             // A checkpoint that only replaces a file is left to the next process.
             let is_missing = |recorder: &Self| recorder.changed.iter().any(|at| !recorder.tracks[*at].is_complete());
@@ -215,13 +220,13 @@ impl Recorder {
         }
     }
 
-    fn review(&mut self, engine: &mut Engine) {
+    fn review(&mut self, engine: &mut Engine, now: Instant) {
         let (groups, changed) = engine.take_changed();
-        changed.chain(self.tracks.len()..groups.len()).for_each(|position| self.review_group(groups, position));
+        changed.chain(self.tracks.len()..groups.len()).for_each(|position| self.review_group(groups, position, now));
         engine.review_withheld(|position, message| self.tracks[position].withhold(message));
     }
 
-    fn review_group(&mut self, groups: &[Group], position: usize) {
+    fn review_group(&mut self, groups: &[Group], position: usize, now: Instant) {
         let group = &groups[position];
         self.tracks.extend(groups.iter().skip(self.tracks.len()).map(Track::new));
         let track = &mut self.tracks[position];
@@ -231,6 +236,9 @@ impl Recorder {
         if group.is_retired() {
             self.changed.remove(&position);
             return self.checkpoints.due.retain(|due| *due != position);
+        }
+        if !track.awaits_batch() && track.is_complete() && group.has_unrecorded_entries() {
+            self.lag.offer(now, position, group);
         }
         let change = track.review(group);
         if change == Change::Replaced && self.checkpoints.due.front() != Some(&position) {

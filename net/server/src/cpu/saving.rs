@@ -60,10 +60,12 @@ impl Wal {
         matches!(self, Self::Recording(thread) if thread.has_synced())
     }
 
-    /// Tells the shard if its batch is synced. Returns whether it is.
+    /// Tells the shard if its disk is full or its batch is synced. Returns whether the batch is.
     #[inline]
     pub(crate) fn receive_synced(&mut self, now: Instant, shard: &mut Shard) -> bool {
         let Self::Recording(thread) = self else { return false };
+        shard.engine_mut().set_disk_full(thread.is_full());
+        thread.record_slow(shard.engine().is_disk_slow(now));
         thread.take_synced().map(|batch| shard.handle_synced(now, batch)).is_some()
     }
 

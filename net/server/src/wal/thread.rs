@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
 use crossbeam::channel::{Receiver, Sender, bounded};
@@ -17,6 +18,10 @@ use crate::scheduler;
 pub(crate) struct WriterThread {
     batches: Sender<Batch>,
     synced: Receiver<Batch>,
+    /// Whether the batch in flight waits for free space. Relaxed, because it publishes no other data.
+    is_full: Arc<AtomicBool>,
+    /// What was last logged about the disk.
+    is_slow: bool,
     thread: JoinHandle<io::Result<(Writer, FileDisk)>>,
 }
 
@@ -25,7 +30,13 @@ impl WriterThread {
     pub(crate) fn start(cpu: CpuId, shared: &Arc<Shared>, disk: FileDisk, end: End) -> io::Result<Self> {
         let ((batches, to_write), (tell_synced, synced)) = (bounded(1), bounded(1));
         let (shared, watcher) = (Arc::clone(shared), Arc::clone(shared));
-        let mut disk = disk.running(move || !watcher.stop.phase().refuses_work());
+        let is_full = Arc::new(AtomicBool::new(false));
+        let (to_set, to_clear) = (Arc::clone(&is_full), Arc::clone(&is_full));
+        let mut disk = disk.running(move || {
+            to_set.store(true, Ordering::Relaxed);
+            watcher.exchange.wake_cpu(cpu);
+            !watcher.stop.phase().refuses_work()
+        });
         let mut writer = Writer::open(&mut disk, end)?;
         let thread = scheduler::spawn(&format!("wal-{cpu}"), move || {
             let _guard = shared.panic_guard();
@@ -35,6 +46,7 @@ impl WriterThread {
                 if has_records {
                     writer.confirm(&mut disk)?;
                 }
+                to_clear.store(false, Ordering::Relaxed);
                 // It fails only once the CPU has ended.
                 let _ = tell_synced.send(batch);
                 shared.exchange.wake_cpu(cpu);
@@ -51,12 +63,27 @@ impl WriterThread {
             }
             written.map(|()| (writer, disk))
         })?;
-        Ok(Self { batches, synced, thread })
+        Ok(Self { batches, synced, is_full, is_slow: false, thread })
     }
 
     pub(crate) fn send(&self, batch: Batch) {
         // A writer that has ended confirms nothing more, and its error fails the node or `finish`.
         let _ = self.batches.send(batch);
+    }
+
+    /// Logs when the disk becomes slow, and when that ends.
+    pub(crate) fn record_slow(&mut self, is_slow: bool) {
+        match (core::mem::replace(&mut self.is_slow, is_slow), is_slow) {
+            (false, true) => tracing::warn!(
+                "the write-ahead log lags far behind those of other nodes, so they take over; check the disk of node.data_dir"
+            ),
+            (true, false) => tracing::info!("the write-ahead log has had no slow sync lately"),
+            (false, false) | (true, true) => {}
+        }
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.is_full.load(Ordering::Relaxed)
     }
 
     pub(crate) fn has_synced(&self) -> bool {

@@ -71,6 +71,11 @@ impl Track {
         self.is_listed && self.replica == Recorded::Current
     }
 
+    /// Whether an earlier review has found a change that waits for the next batch.
+    pub(super) fn awaits_batch(&self) -> bool {
+        self.next.is_some()
+    }
+
     /// To be called after each change of the group, before anything is recorded.
     pub(super) fn review(&mut self, group: &Group) -> Change {
         let marks = group.marks();

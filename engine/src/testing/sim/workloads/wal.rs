@@ -69,6 +69,8 @@ pub(in crate::testing::sim) struct Wal {
     last: Option<(End, usize)>,
     /// Whether the power is cut during the next batch of several sectors, which a cut at a random moment seldom hits.
     pub(in crate::testing::sim) is_doomed: bool,
+    /// What a slow disk adds to each sync, until the faults end.
+    pub(super) delay_ns: u64,
 }
 
 impl Plan {
@@ -115,7 +117,7 @@ impl Sim {
         let node = self.nodes.get_mut(&id).expect("a node of the plan");
         node.shard.as_mut().expect("it has started").start_recording(mode, limits, log);
         let writer = Writer::open(&mut disk, log.end).expect("memory takes all");
-        node.wal = Some(Wal { writer, disk, in_flight: None, last: None, is_doomed: false });
+        node.wal = Some(Wal { writer, disk, in_flight: None, last: None, is_doomed: false, delay_ns: 0 });
     }
 
     /// Starts writing a batch to a node's disk.
@@ -124,7 +126,8 @@ impl Sim {
         let (Some(wal), Some(plan), nonce) = (&mut node.wal, self.plan.wal, node.nonce) else { return };
         wal.in_flight = Some(batch);
         let is_stalled = !self.is_healed && self.rng.u16(..500) == 0;
-        let at = self.now + self.rng.u64(..if is_stalled { 600 * MS } else { plan.sync_ns });
+        let took_ns = self.rng.u64(..if is_stalled { 600 * MS } else { plan.sync_ns });
+        let at = self.now + took_ns + if self.is_healed { 0 } else { wal.delay_ns };
         self.schedule(at, Event::Synced(id, nonce));
     }
 
@@ -169,7 +172,7 @@ impl Sim {
     /// Leaves the log of a process that ends without a clean stop to the next one.
     pub(in crate::testing::sim) fn keep_wal(&mut self, id: NodeId, is_power_cut: bool) {
         let node = self.nodes.get_mut(&id).expect("a node of the plan");
-        let (Some(Wal { mut writer, mut disk, in_flight, last, is_doomed }), Some(plan)) =
+        let (Some(Wal { mut writer, mut disk, in_flight, last, is_doomed, .. }), Some(plan)) =
             (node.wal.take(), self.plan.wal)
         else {
             return;

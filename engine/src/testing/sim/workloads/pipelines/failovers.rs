@@ -10,6 +10,8 @@ mod lost_quorum;
 mod lost_replies;
 #[cfg(test)]
 mod retired_messages;
+#[cfg(test)]
+mod slow_disks;
 
 use super::ROUTER_SEEDS;
 use crate::base::ids::{GroupId, NodeId};
