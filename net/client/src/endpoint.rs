@@ -84,6 +84,17 @@ impl Endpoints {
         (now >= self.not_before).then(|| &self.endpoints[self.next])
     }
 
+    /// Returns one of the addresses that follow the one in use, and its index; `None` if all of them are skipped.
+    pub(super) fn alternative(&self, skipped_count: usize) -> Option<(usize, &Endpoint)> {
+        let index = (self.next + 1 + skipped_count) % self.endpoints.len();
+        (skipped_count + 1 < self.endpoints.len()).then(|| (index, &self.endpoints[index]))
+    }
+
+    /// Makes an [alternative](Self::alternative) the address in use.
+    pub(super) fn select(&mut self, index: usize) {
+        self.next = index;
+    }
+
     /// Returns the timeout of one attempt. `timeout` is divided among the addresses so that an unresponsive one cannot
     /// use it all. The share doubles in each round, to allow for slow networks.
     pub(super) fn share_of(&self, timeout: Duration) -> Duration {

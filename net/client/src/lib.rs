@@ -67,6 +67,7 @@ pub mod wording;
 mod backoff;
 mod connection;
 mod endpoint;
+mod failover;
 mod lanes;
 mod routes;
 mod security;

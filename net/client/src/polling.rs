@@ -5,15 +5,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use quorate_engine::ids::GroupId;
+use quorate_engine::ids::{GroupId, NodeId};
 use quorate_engine::machine::command::Command;
 use quorate_engine::slots::SlotMap;
 use quorate_engine::time::Instant;
 
 use super::connection::Connection;
 use super::endpoint::Endpoints;
+use super::failover::{Failover, INQUIRY_NUMBER, RACE_AFTER};
 use super::lanes::Link;
-use super::routes::{CHECK_IDLE_EVERY, QUERY_NUMBER, Routes};
+use super::routes::{CHECK_IDLE_EVERY, QUERY_NUMBER, Routes, SUSPECT_AFTER};
 use super::verdict::Verdict;
 use super::window::{Completions, Window};
 use super::{
@@ -56,6 +57,7 @@ pub struct Client {
     map: Option<SlotMap>,
     window: Window,
     routes: Routes,
+    failover: Failover,
     /// Whether the next command waits for others to end, or because of a direct connection.
     is_blocked: bool,
     overload_count: u64,
@@ -91,6 +93,7 @@ impl Client {
             map: None,
             window: Window::new(options.window),
             routes: Routes::default(),
+            failover: Failover::default(),
             is_blocked: false,
             overload_count: 0,
             reports_sink_refusals: false,
@@ -174,11 +177,10 @@ impl Client {
         self.window.advance(now, &mut completions);
         self.exchange_direct(now, false, &mut completions);
         if let Err(error) = self.exchange(now, &mut completions) {
-            self.connection = None;
-            self.endpoints.record_end(now, error, &self.options.backoff);
-            self.window.lose_connection(Link::SEED, &mut completions);
+            self.close_seed(now, error, &mut completions);
         }
         self.exchange_direct(now, true, &mut completions);
+        self.fail_over(now, &mut completions);
         if self.is_blocked {
             // What blocked the queue may have drained, and `wait` must know.
             self.send_queued(now);
@@ -204,13 +206,15 @@ impl Client {
         let direct = self.routes.links().filter_map(|(link, target)| {
             target.connection().filter(|connection| self.window.lanes().is_busy(link) || !connection.is_up())
         });
-        let connections = self.connection.iter().chain(direct).map(|it| Some((it, it.prepare_wait()?)));
+        let connections = self.connection.iter().chain(direct).chain(self.failover.awaited());
+        let connections = connections.map(|it| Some((it, it.prepare_wait()?)));
         Some(Sleep { timeout, connections: connections.collect::<Option<_>>()? })
     }
 
     #[cfg(feature = "tokio")]
     pub(super) fn connections(&self) -> impl Iterator<Item = &Connection> {
-        self.connection.iter().chain(self.routes.links().filter_map(|(_, target)| target.connection()))
+        let direct = self.routes.links().filter_map(|(_, target)| target.connection());
+        self.connection.iter().chain(direct).chain(self.failover.awaited())
     }
 
     /// Turns direct routing on or off. It is on by default.
@@ -268,8 +272,7 @@ impl Client {
     /// Drops an unresponsive seed connection, so that the next attempt uses the next address.
     pub(super) fn leave(&mut self) {
         if let Some(connection) = self.connection.take() {
-            self.endpoints.record_end(now(), connection.silence(self.options.request_timeout), &self.options.backoff);
-            self.window.lose_connection(Link::SEED, &mut |_| ());
+            self.close_seed(now(), connection.silence(self.options.request_timeout), &mut |_| ());
         }
     }
 
@@ -295,10 +298,12 @@ impl Client {
 
     fn wake_at(&self) -> Option<Instant> {
         let attempt = self.connection.as_ref().map_or_else(|| Some(self.endpoints.due_at()), Connection::ends_at);
+        let check = (attempt.is_some() || self.window.has_prompt()).then(|| self.failover.check_at());
         self.window
             .wake_at()
             .into_iter()
             .chain(attempt)
+            .chain(check)
             .chain(self.routes.wake_at(now(), self.window.lanes(), self.is_blocked))
             .min()
     }
@@ -327,6 +332,7 @@ impl Client {
                 (Some((QUERY_NUMBER, Verdict::Ended(outcome))), Some(cluster)) => {
                     self.routes.record_map(outcome, cluster, &self.endpoints);
                 }
+                (Some((INQUIRY_NUMBER, verdict)), _) => self.failover.record_seed_reply(now, &verdict),
                 (Some((QUERY_NUMBER, _)) | None, _) => (),
                 (Some(verdict), _) => {
                     self.overload_count += settle(&mut self.window, verdict, (now, self.options.backoff), completions);
@@ -334,12 +340,9 @@ impl Client {
             }
         })?;
         if let Some(cluster) = greeted {
-            // Checked where it was decoded: 1 to 16384 partitions.
-            self.map = SlotMap::new(cluster.partitions);
-            self.routes.reset(&cluster, &self.endpoints);
-            self.cluster = Some(cluster);
-            self.endpoints.record_success();
+            self.record_handshake(cluster);
         }
+        let Some(connection) = &self.connection else { return Ok(()) };
         // Checked after the read, because any reply shows that the node is alive.
         if connection.is_silent(now, self.options.connect_timeout) {
             return Err(connection.silence(self.options.connect_timeout));
@@ -348,6 +351,78 @@ impl Client {
             return Err(error);
         }
         Ok(())
+    }
+
+    fn record_handshake(&mut self, cluster: Cluster) {
+        // Checked where it was decoded: 1 to 16384 partitions.
+        self.map = SlotMap::new(cluster.partitions);
+        self.routes.reset(&cluster, &self.endpoints);
+        self.cluster = Some(cluster);
+        self.endpoints.record_success();
+    }
+
+    fn close_seed(&mut self, now: Instant, error: ConnectError, completions: Completions<'_>) {
+        self.connection = None;
+        self.endpoints.record_end(now, error, &self.options.backoff);
+        self.window.lose_connection(Link::SEED, completions);
+        self.failover.forget_seed();
+    }
+
+    /// Whether there is a seed connection that has completed its handshake.
+    fn has_seed(&self) -> bool {
+        self.connection.as_ref().is_some_and(|seed| seed.ends_at().is_none())
+    }
+
+    /// Leaves the nodes that have failed, and replaces a missing seed connection with the standby.
+    fn fail_over(&mut self, now: Instant, completions: Completions<'_>) {
+        if self.failover.try_begin_check(now) {
+            self.ask_if_overdue(now);
+        }
+        let seed = self.cluster.as_ref().filter(|_| self.has_seed());
+        self.failover.exchange(now, (&self.endpoints, &self.options), seed);
+        while let Some(node) = self.failover.take_failed() {
+            self.abandon(now, node, completions);
+        }
+        if !self.has_seed()
+            && let Some((connection, cluster)) = self.failover.try_promote(now, &mut self.endpoints)
+        {
+            self.connection = Some(connection);
+            self.record_handshake(cluster);
+        }
+    }
+
+    fn ask_if_overdue(&mut self, now: Instant) {
+        let is_overdue = self.window.take_outage() || self.window.has_overdue(now, SUSPECT_AFTER);
+        let Some(seed) = &mut self.connection else { return };
+        if is_overdue && self.routes.links().any(|(_, target)| target.connection().is_some()) {
+            self.failover.ask_seed(now, seed);
+        }
+        let needs_standby = if seed.ends_at().is_some() {
+            now.since(seed.received_at()) >= RACE_AFTER
+        } else {
+            is_overdue && self.cluster.as_ref().is_some_and(|cluster| cluster.addresses.len() > 1)
+        };
+        if needs_standby {
+            self.failover.ask_standby(now, &self.endpoints, &self.options);
+        }
+    }
+
+    /// Closes the connections to a node that the cluster has failed over, unless later writes would overtake a forwarded one.
+    fn abandon(&mut self, now: Instant, node: NodeId, completions: Completions<'_>) {
+        let is_seed = self.has_seed() && self.cluster.as_ref().is_some_and(|cluster| cluster.node == node);
+        if is_seed && let Some((seed, map)) = self.connection.as_ref().zip(self.map) {
+            if self.window.has_forwarded_write(|slot| self.routes.is_led_by_seed(node, map.group_of(slot), slot)) {
+                return;
+            }
+            let error = seed.silence(now.since(seed.received_at()).max(SUSPECT_AFTER));
+            self.close_seed(now, error, completions);
+        }
+        for (link, target) in self.routes.links_mut() {
+            if target.node() == node && target.connection().is_some() {
+                target.close(now);
+                self.window.lose_connection(link, completions);
+            }
+        }
     }
 
     /// Moves queued commands into the output buffers, in order, until one finds no room.

@@ -27,12 +27,13 @@ const WARM_UP_COMMANDS: u64 = 64;
 const LINKS_MAX: usize = 64;
 const REFRESH_EVERY: Duration = Duration::from_secs(1);
 /// A leader that is silent for so long may have been replaced.
-const SUSPECT_AFTER: Duration = Duration::from_millis(50);
+pub(super) const SUSPECT_AFTER: Duration = Duration::from_millis(50);
 /// A node that is silent for so long is probed. Its reply shows that only the commands are slow, as they are during a merge.
 const PROBE_AFTER: Duration = Duration::from_millis(100);
 /// A replaced leader gets no more probes than this, because one that is cut off from its cluster answers them too.
 const REPLACED_PROBES_MAX: u8 = 10;
-/// A leader that has been replaced or has let a command time out, and is silent for so long, is given up.
+/// A leader that has been replaced or has let a command time out, and is silent for so long, is given up even if no node
+/// [reports it as failed](super::failover).
 const ABANDON_AFTER: Duration = Duration::from_millis(500);
 /// A leader that was replaced by a planned move has this long to pass on the commands that it held meanwhile.
 const REPLACED_GRACE: Duration = Duration::from_millis(100);
@@ -48,6 +49,8 @@ pub(super) struct Routes {
     is_disabled: bool,
     /// Whether the seed node gives a map, and its addresses are valid here.
     is_offered: bool,
+    /// Whether the client can fail over. It then needs the map from its first command, for [`Routes::is_led_by_seed`].
+    has_alternative: bool,
     routable_count: u64,
     /// `routable_count` and the time at the last query.
     queried: (u64, Instant),
@@ -93,6 +96,7 @@ impl Routes {
     pub(super) fn reset(&mut self, cluster: &Cluster, endpoints: &Endpoints) {
         self.is_offered =
             cluster.addresses.iter().any(|(node, name)| *node == cluster.node && endpoints.is_current(name));
+        self.has_alternative = endpoints.alternative(0).is_some();
         self.forget_map();
     }
 
@@ -106,7 +110,8 @@ impl Routes {
     /// Appends a query for the map, if one is due.
     pub(super) fn query(&mut self, now: Instant, lanes: &Lanes, seed: &mut Vec<u8>) {
         let age = now.since(self.queried.1);
-        if self.is_disabled || !self.is_offered || self.routable_count < WARM_UP_COMMANDS || age < SUSPECT_AFTER {
+        let is_needed = self.has_alternative || self.routable_count >= WARM_UP_COMMANDS;
+        if self.is_disabled || !self.is_offered || !is_needed || age < SUSPECT_AFTER {
             return;
         }
         let is_routine = age >= REFRESH_EVERY && self.routable_count > self.queried.0;
@@ -185,12 +190,20 @@ impl Routes {
         (part.map(|(_, link)| link).or(self.by_group.get(group.0 as usize)).copied(), part.map(|(slots, _)| *slots))
     }
 
+    /// Whether a complete map says that some CPU of the seed node leads a slot.
+    pub(super) fn is_led_by_seed(&self, seed: NodeId, group: GroupId, slot: Slot) -> bool {
+        let (leader, _) = self.leader_of(group, slot);
+        let is_other_cpu = self.links().any(|(link, target)| leader == Some(link) && target.node == seed);
+        self.version > 0 && (leader == Some(Link::SEED) || is_other_cpu)
+    }
+
     /// Returns `link` if it is up, and otherwise starts to open it.
     fn usable(&mut self, link: Link, lanes: &Lanes, options: &ClientOptions, now: Instant) -> Option<Link> {
         if link == Link::SEED {
             return Some(link);
         }
-        let target = self.target(link)?;
+        let is_warm = self.routable_count >= WARM_UP_COMMANDS;
+        let target = self.target(link).filter(|_| is_warm)?;
         if target.connection.is_none() && now >= target.connect_at {
             target.connection = Connection::open(&target.endpoint, options, options.connect_timeout, now).ok();
             target.connect_at = now.saturating_add(RECONNECT_AFTER);
@@ -240,6 +253,10 @@ impl Target {
             probed_at: never,
             probe_count: 0,
         }
+    }
+
+    pub(super) fn node(&self) -> NodeId {
+        self.node
     }
 
     pub(super) fn connection(&self) -> Option<&Connection> {

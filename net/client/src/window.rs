@@ -15,12 +15,14 @@ use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::time::Duration;
 
 use quorate_engine::ids::{GroupId, Slot};
+use quorate_engine::machine::carried::Carried;
+use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::slots::{SlotMap, slot_of};
 use quorate_engine::time::{Instant, nanos};
 
 use super::lanes::{Lane, Lanes, Link};
 use super::{Completion, Outcome, RefusedBy, Submission, SubmitError, Ticket, Token, UnknownCause, request_head};
-use crate::wire::{Level, RequestHead, StatusRequest, encode_request_bytes};
+use crate::wire::{Level, RefusalCode, RequestHead, StatusRequest, encode_request_bytes};
 
 /// Buffer capacity that an entry retains for reuse, in bytes. Larger commands allocate.
 const COMMAND_KEPT_BYTES: usize = 16 << 10;
@@ -53,6 +55,10 @@ pub(super) struct Window {
     sweep_at: Instant,
     /// By connection: when the last command was sent that has timed out since this was taken.
     unanswered: BTreeMap<usize, Instant>,
+    /// How many commands are `is_prompt`.
+    prompt_count: usize,
+    /// Whether a node has failed a command, as one that is cut off does, since this was taken.
+    has_outage: bool,
 }
 
 #[derive(Debug, Default)]
@@ -64,6 +70,10 @@ struct Place {
     command: Vec<u8>,
     /// Its length if it is a write, unless it blocks: it may then wait for a later command.
     counted_bytes: usize,
+    /// Whether its reply is expected at once. Long polls block, or name a group.
+    is_prompt: bool,
+    /// The first poll after its submission.
+    began: Instant,
     /// How long it may take; counted from the first poll, which turns it into the deadline.
     timeout: Duration,
     deadline: Instant,
@@ -136,12 +146,40 @@ impl Window {
             sent_bytes: 0,
             sweep_at: Instant(0),
             unanswered: BTreeMap::new(),
+            prompt_count: 0,
+            has_outage: false,
         }
     }
 
     /// Returns the send time of the latest command that timed out on `link` since the previous call.
     pub(super) fn take_unanswered(&mut self, link: Link) -> Option<Instant> {
         self.unanswered.remove(&link.0)
+    }
+
+    /// Returns whether a command has failed for lack of a leader or a quorum since the previous call.
+    pub(super) fn take_outage(&mut self) -> bool {
+        std::mem::take(&mut self.has_outage)
+    }
+
+    /// Whether a command is outstanding whose reply is expected at once.
+    pub(super) fn has_prompt(&self) -> bool {
+        self.prompt_count > 0
+    }
+
+    /// Whether such a command has been outstanding for `age`.
+    pub(super) fn has_overdue(&self, now: Instant, age: Duration) -> bool {
+        self.has_prompt() && self.places.iter().any(|place| place.is_prompt && now.since(place.began) >= age)
+    }
+
+    /// Whether the seed node holds a write that it would forward if it came back, and that could then overwrite a later one.
+    /// `is_led_there` tells which slots it does not forward.
+    pub(super) fn has_forwarded_write(&self, is_led_there: impl Fn(Slot) -> bool) -> bool {
+        let mut sent = self.places.iter().filter(|place| place.phase == Phase::Sent && place.lane.link == Link::SEED);
+        sent.any(|place| match place.task {
+            Task::Command { route: Route::Slot(slot), .. } if is_led_there(slot) => false,
+            Task::Command { is_write, .. } => is_write && !place.may_arrive_late(),
+            Task::Status => false,
+        })
     }
 
     /// Returns how many commands are outstanding.
@@ -176,8 +214,13 @@ impl Window {
         };
         let (ticket, place) = self.allocate_entry(task, timeout)?;
         submission.command.encode_into(&mut place.command);
-        if submission.command.op.is_write() && submission.command.patience_ns() == 0 {
+        let blocks = submission.command.patience_ns() > 0;
+        if submission.command.op.is_write() && !blocks {
             place.counted_bytes = place.command.len();
+        }
+        if !blocks && submission.group.is_none() {
+            place.is_prompt = true;
+            self.prompt_count += 1;
         }
         Ok(ticket)
     }
@@ -201,6 +244,8 @@ impl Window {
             task,
             command: std::mem::take(&mut place.command),
             counted_bytes: 0,
+            is_prompt: false,
+            began: Instant(0),
             timeout,
             deadline: Instant(u64::MAX),
             sent: Instant(0),
@@ -240,6 +285,11 @@ impl Window {
         let is_awaited =
             |place: &mut Place| place.phase == Phase::Sent && (!is_status || matches!(place.task, Task::Status));
         if self.find(number).is_some_and(is_awaited) {
+            self.has_outage |= matches!(
+                outcome,
+                Outcome::Unknown(_)
+                    | Outcome::Refused(RefusedBy { code: RefusalCode::NoQuorum | RefusalCode::Unavailable, .. })
+            );
             self.release(number);
             completions(Completion { ticket: Ticket(number), outcome });
         }
@@ -281,7 +331,7 @@ impl Window {
     pub(super) fn advance(&mut self, now: Instant, completions: Completions<'_>) {
         for index in self.fresh.drain(..) {
             let place = &mut self.places[index as usize];
-            place.deadline = now.saturating_add(place.timeout);
+            (place.began, place.deadline) = (now, now.saturating_add(place.timeout));
         }
         while let Some(&Reverse((_, number))) = self.pauses.peek().filter(|Reverse((until, _))| *until <= now) {
             self.pauses.pop();
@@ -357,6 +407,7 @@ impl Window {
         debug_assert!(place.phase != Phase::Free && place.number == number, "W1: {number} released twice");
         place.phase = Phase::Free;
         place.number = 0;
+        self.prompt_count -= usize::from(std::mem::take(&mut place.is_prompt));
         place.command.clear();
         if place.command.capacity() > COMMAND_KEPT_BYTES {
             place.command = Vec::new();
@@ -374,6 +425,14 @@ fn index_of(number: u64) -> usize {
 }
 
 impl Place {
+    /// Whether it is a write that changes no key, or whose request id lets a retry take its place.
+    fn may_arrive_late(&self) -> bool {
+        Command::decode(&self.command).is_ok_and(|command| match command.op {
+            Op::Carry => Carried::read(&command).is_some_and(|(carried, _)| carried.request.is_some()),
+            op => matches!(op, Op::SessionTime | Op::Lease | Op::LeaseRenew),
+        })
+    }
+
     fn encode(&self, out: &mut Vec<u8>, map: SlotMap, now: Instant) {
         let number = self.number;
         let Task::Command { level, route, read_after, .. } = self.task else {

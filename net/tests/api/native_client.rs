@@ -470,6 +470,18 @@ fn a_client_does_not_stay_with_a_node_that_hangs() {
 }
 
 #[test]
+fn a_silent_handshake_is_raced_by_the_next_address() {
+    let frozen = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (mut options, server) = node(answer_one);
+    options.addresses.insert(0, frozen.local_addr().unwrap().to_string());
+    let mut client = Client::connect(ClientOptions { connect_timeout: Duration::from_secs(60), ..options }).unwrap();
+    assert!(client.last_error().is_none(), "the first attempt has not timed out");
+    client.submit(&set(b"k")).unwrap();
+    assert!(matches!(&finish(&mut client, 1)[..], [(_, Ended::Done(..))]));
+    server.join().unwrap();
+}
+
+#[test]
 fn without_a_connection_a_command_is_refused_for_certain_at_its_deadline() {
     let closed = Ports::reserve(1).unwrap();
     let mut client = Client::start(ClientOptions {

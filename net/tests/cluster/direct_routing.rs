@@ -1,5 +1,7 @@
 //! The native client sends each command to its leader's CPU.
 
+mod failover;
+
 use std::collections::HashMap;
 
 use quorate::client::blocking::{self, RequestError};

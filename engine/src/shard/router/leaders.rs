@@ -2,11 +2,17 @@
 //!
 //! The answer is an array of the routing table's version and one string, with the first slot, node and CPU of each live group in
 //! slot order, as 16 bits each, little-endian. It is `OK` if the client's version is current, and nil if the node gives no map.
+//!
+//! The answer to a query for [`FAILED_NODES`] is one string of node ids in the same encoding, or nil if the node cannot tell.
 
 use crate::base::ids::{CpuId, NodeId, Slot};
 use crate::machine::answer::{Answer, AnswerSink};
 use crate::machine::command::Command;
 use crate::machine::extension::routing::Kind;
+
+/// In place of a version, asks for the nodes that are down and lead no group. Earlier releases answer with their map.
+#[doc(hidden)]
+pub const FAILED_NODES: u64 = u64::MAX >> 1;
 
 /// Where the commands of a group go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,6 +78,23 @@ pub fn decode(answer: Answer<'_>) -> Option<(u64, impl Iterator<Item = (Slot, Le
     Some((version.cast_unsigned(), bytes.as_chunks().0.iter().map(group)))
 }
 
+/// Returns the answer to a query for [`FAILED_NODES`].
+#[doc(hidden)]
+pub fn encode_failed(nodes: impl Iterator<Item = NodeId>) -> Vec<u8> {
+    let bytes: Vec<u8> = nodes.flat_map(|node| node.0.to_le_bytes()).collect();
+    let mut out = Vec::new();
+    AnswerSink::into(&mut out).bulk(&bytes);
+    out
+}
+
+/// Returns the failed nodes, if `answer` lists them.
+#[doc(hidden)]
+#[must_use]
+pub fn decode_failed(answer: Answer<'_>) -> Option<Vec<NodeId>> {
+    let Answer::Bulk(bytes) = answer else { return None };
+    Some(bytes.as_chunks::<2>().0.iter().map(|id| NodeId(u16::from_le_bytes(*id))).collect())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -88,6 +111,14 @@ mod tests {
         assert_eq!(Answer::read(&encode(7, 7, known.into_iter())), Some((Answer::Ok, &[][..])));
         assert_eq!(decoded(&encode(7, 0, [(Slot(0), None), known[1]].into_iter())), Some((0, leaders.to_vec())));
         assert_eq!(decoded(&encode_none()), None);
+    }
+
+    #[test]
+    fn the_map_of_an_earlier_release_is_not_taken_for_failed_nodes() {
+        let failed = |bytes: &[u8]| decode_failed(Answer::read(bytes)?.0);
+        let nodes = [NodeId(1), NodeId(300)];
+        assert_eq!(failed(&encode_failed(nodes.into_iter())), Some(nodes.to_vec()));
+        assert_eq!(failed(&encode(7, FAILED_NODES, [(Slot(0), Some(Leader::Here))].into_iter())), None);
     }
 
     #[test]

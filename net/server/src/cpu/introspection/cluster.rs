@@ -258,8 +258,24 @@ fn id(place: &Place) -> String {
     format!("{:036x}{:04x}", u32::from(place.node.0), cpu)
 }
 
-/// Answers a client that asks which CPU of which node leads each group.
+/// Lists the nodes that are down and have been replaced as leaders, so that they can commit nothing more.
+fn failed_nodes(cpu: CpuView<'_>) -> Vec<u8> {
+    // What a node that is cut off has last heard of the core may be old.
+    if 2 * (cpu.peers.cpu_counts().count() + 1) < cpu.env.members.nodes().len() {
+        return leaders::encode_none();
+    }
+    let (table, known) = (cpu.shard.table(), cpu.env.shared.exchange.nodes());
+    let has_failed = |node: &NodeId| {
+        known.get(node).is_some_and(|it| !it.is_up) && table.groups().all(|group| table.leader(group) != Some(*node))
+    };
+    leaders::encode_failed(cpu.peers.states().map(|(node, ..)| node).filter(has_failed))
+}
+
+/// Answers a client that asks which CPU of which node leads each group, or which nodes have failed.
 pub(crate) fn leader_map(cpu: CpuView<'_>, known_version: u64) -> Vec<u8> {
+    if known_version == leaders::FAILED_NODES {
+        return failed_nodes(cpu);
+    }
     // A node that answers reads from its own memory is where its clients want to be.
     if !cpu.env.facts.settings.reads_any().is_empty() {
         return leaders::encode_none();

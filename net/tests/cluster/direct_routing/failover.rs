@@ -1,0 +1,71 @@
+//! The native client leaves a node that the cluster has failed over, without waiting for a timeout.
+#![expect(clippy::unwrap_used, reason = "helpers of tests")]
+
+use std::time::Duration;
+
+use quorate::client::blocking::{Client, RequestError};
+use quorate::client::{ClientOptions, Submission, UnknownCause};
+use quorate_engine::machine::command::{Command, Op};
+
+use crate::daemons::{Cluster, Shape, until};
+use crate::relays::Network;
+
+fn shape() -> Shape {
+    Shape::three().suspicion("1 s").patient()
+}
+
+fn options(cluster: &Cluster, nodes: [u16; 3]) -> ClientOptions {
+    ClientOptions { addresses: nodes.map(|node| cluster.native(node)).to_vec(), ..cluster.client(1) }
+}
+
+fn node_of(client: &Client) -> u16 {
+    client.polling().cluster().unwrap().node.0
+}
+
+/// Connects to the first of `nodes`, which can lose the race on a busy machine, and writes once.
+fn connect(cluster: &Cluster, nodes: [u16; 3]) -> Client {
+    until("the first address serves", || {
+        let mut client = Client::connect(options(cluster, nodes)).ok()?;
+        (client.set(b"k", b"first").is_ok() && node_of(&client) == nodes[0]).then_some(client)
+    })
+}
+
+#[tokio::test]
+async fn a_frozen_leader_at_the_first_address_is_left_before_any_timeout() {
+    let cluster = Cluster::start(&shape());
+    let [mut writer, mut reader] = [(); 2].map(|()| connect(&cluster, [1, 2, 3]));
+    let counter = quorate::client::tokio::Client::connect(options(&cluster, [1, 2, 3])).await.unwrap();
+    assert_eq!(counter.incr(b"count", 1).await, Ok(1));
+
+    cluster.node(1).pause();
+    assert_eq!(writer.set(b"other", b"x"), Err(RequestError::Unknown(UnknownCause::ConnectionLost)));
+    assert_eq!(counter.incr(b"count", 1).await, Ok(2));
+    writer.set(b"k", b"second").unwrap();
+    assert_eq!(reader.get(b"k"), Ok(Some(b"second".to_vec())));
+
+    cluster.node(1).resume();
+    cluster.wait_for_member(cluster.status(2).groups[0].leader, 1);
+    assert_eq!(counter.incr(b"count", 1).await, Ok(3));
+}
+
+#[test]
+fn a_leader_that_answers_but_is_cut_off_from_its_peers_is_left() {
+    let (cluster, network) = Network::launch(shape());
+    let mut client = connect(&cluster, [1, 2, 3]);
+    cluster.wait_for_member(1, 2);
+    cluster.wait_for_member(1, 3);
+    network.isolate(&[1]);
+    until("another node takes the write", || client.set(b"k", b"second").ok());
+    assert_ne!(node_of(&client), 1);
+}
+
+#[test]
+fn a_frozen_follower_is_left_for_a_read_but_not_with_a_write_that_it_would_forward() {
+    let cluster = Cluster::start(&shape());
+    let [mut writer, mut reader] = [(); 2].map(|()| connect(&cluster, [3, 1, 2]));
+    cluster.node(3).pause();
+    assert_eq!(reader.get(b"k"), Ok(Some(b"first".to_vec())));
+    let write =
+        Submission { timeout: Some(Duration::from_millis(500)), ..Submission::new(Command::new(Op::Set, b"k")) };
+    assert_eq!(writer.execute_with(&write), Err(RequestError::Unknown(UnknownCause::Deadline)));
+}
