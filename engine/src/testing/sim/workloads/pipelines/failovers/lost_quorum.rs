@@ -1,6 +1,7 @@
 //! Stories in which a leader that the client's node still reaches has no write quorum.
 
 use super::*;
+use crate::base::ids::ReplicaId;
 use crate::machine::command::{Command, Op};
 use crate::shard::{Code, Failed};
 
@@ -28,12 +29,11 @@ fn a_pipeline_waits_for_the_successor_of_a_leader_that_hears_no_follower() {
 fn the_refusal_is_passed_on_if_no_successor_would_have_a_quorum() {
     let mut story = with_write_quorum(3);
     let (key, third) = (story.key(), NodeId(story.node.0 % 3 + 1));
-    // Only these two hear nothing of each other, and the core has no time to react.
-    story.sim.links.cut(story.leader, third, u64::MAX);
-    story.sim.links.cut(third, story.leader, u64::MAX);
-    story.sim.end_connection(story.leader, third);
-    story.wait(20 * MS);
+    let lost = ReplicaId { node: third, incarnation: story.sim.nodes[&third].incarnation };
+    story.sim.deliver(story.leader, Inbound::Lost(lost));
+    let sent_at = story.sim.now;
     story.submit(&Command { value: b"v", ..Command::new(Op::Set, key.as_bytes()) });
     let outcome = story.outcome(0);
     assert!(matches!(outcome, Outcome::Failed(Failed { code: Code::NoQuorum, .. })), "{outcome:?}");
+    assert!(story.sim.now < sent_at + 20 * MS, "it was held");
 }
