@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
 
 use crate::clock::OsClock;
@@ -110,11 +110,12 @@ impl Comparison {
         self.limit.plan(arrival)
     }
 
-    /// Warms up and measures. Any error reply is a failure.
+    /// Warms up and measures. Any refused or unanswered request is a failure.
     pub(crate) fn measure(&self, generator: &mut Generator<OsClock>, arrival: Arrival) -> Result<ResultLine> {
-        let line = measure_with(generator, &UNNAMED, &self.plan(arrival), [""; 2]).line;
-        ensure!(line.errors == 0 && line.count > 0, "a request failed: {}", line.note);
-        Ok(line)
+        let measured = measure_with(generator, &UNNAMED, &self.plan(arrival), [""; 2]);
+        generator.check(&measured.figures).context("a request failed")?;
+        ensure!(measured.line.count > 0, "no request was due; measure for longer");
+        Ok(measured.line)
     }
 
     pub(crate) fn daemon(&self, harness: &Path) -> Result<PathBuf> {

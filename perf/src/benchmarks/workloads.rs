@@ -209,7 +209,9 @@ impl Trial {
         }
         if self.selects(MEMORY) {
             samples.extend(
-                system.serve(harness, None, |addresses, servers| self.measure_memory(&addresses[0], &servers[0]))?,
+                system.serve(harness, None, |addresses, servers| {
+                    self.measure_memory(&addresses[0], &servers[0], report)
+                })?,
             );
         }
         if self.collection_workloads().next().is_some() {
@@ -319,13 +321,15 @@ impl Trial {
         Ok(vec![Sample { figure: Figure::BytesPerElement, name: footprint.name, cpus: None, value }])
     }
 
-    fn measure_memory(&self, address: &str, server: &Process) -> Result<Vec<Sample>> {
+    fn measure_memory(&self, address: &str, server: &Process, report: &Report) -> Result<Vec<Sample>> {
         let bytes = bytes_per_key(address, server, 5 * u64::from(self.keys), 50 * u64::from(self.keys))?;
         // Let the work that the load left behind finish first, including moves of leaders.
         sleep(self.seconds.max(self.warm_up.time / 4));
-        let (start, before) = (Instant::now(), server.processor_time()?);
-        sleep(3 * self.seconds);
-        let idle = 100.0 * (server.processor_time()? - before).div_duration_f64(start.elapsed());
+        let idle = report.repeat_if_stolen(|| {
+            let (start, before) = (Instant::now(), server.processor_time()?);
+            sleep(3 * self.seconds);
+            Ok(100.0 * (server.processor_time()? - before).div_duration_f64(start.elapsed()))
+        })?;
         let figures = [(Figure::BytesPerKey, bytes), (Figure::IdlePercent, idle)];
         Ok(figures.map(|(figure, value)| Sample { figure, name: MEMORY, cpus: None, value }).into())
     }
