@@ -234,7 +234,7 @@ impl Sender {
             match self.client.submit(&Command { value: &write.value, ..Command::new(Op::Set, &write.key) }) {
                 Ok(ticket) => self.ledger.begin(ticket.0, Some(row), self.row.number, from, (&write.key, &write.value)),
                 Err(SubmitError::Full { .. }) => return false,
-                Err(error) => self.ledger.refuse(row, self.row.number, &error),
+                Err(error) => self.ledger.refuse(row, self.row.number, from, &error),
             }
             self.next_write = self.next_write.map(|next| next + 1);
         }
@@ -299,8 +299,9 @@ impl Ledger {
     }
 
     /// Counts a write that the client did not even take.
-    fn refuse(&mut self, row: u64, line: u64, error: &SubmitError) {
+    fn refuse(&mut self, row: u64, line: u64, from: Instant, error: &SubmitError) {
         self.tally.writes += 1;
+        self.tally.record_failed_wait(from, clock::now());
         self.tally.record_error(|| format!("row {line}: {error}"));
         self.rows.end_write(row, false);
     }
