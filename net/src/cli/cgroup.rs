@@ -16,7 +16,7 @@ pub(super) fn warn_of_limits(settings: &Settings) {
         let [data, log, limit] = [node.memory_bytes_max, node.log_bytes, limit].map(format_size);
         tracing::warn!(
             "node.memory_max ({data}) and node.log_memory ({log}) exceed the cgroup's memory limit ({limit}), so the \
-             kernel may kill this node before it refuses writes; lower them or raise the limit"
+             kernel may throttle or kill this node before it refuses writes; lower them or raise the limit"
         );
     }
     let cpus = node.cpus.count();
@@ -47,6 +47,8 @@ impl Limits {
                 let read = |name| read_file(&Path::new("/sys/fs/cgroup").join(controllers).join(group).join(name));
                 let number = |name, index| read(name)?.split_whitespace().nth(index)?.parse::<u64>().ok();
                 memory.extend(number("memory.max", 0).or_else(|| number("memory.limit_in_bytes", 0)));
+                // Beyond this one the kernel throttles the process, so that other nodes take it for failed.
+                memory.extend(number("memory.high", 0));
                 let quota = number("cpu.max", 0).or_else(|| number("cpu.cfs_quota_us", 0));
                 let period = number("cpu.max", 1).or_else(|| number("cpu.cfs_period_us", 0));
                 cpus.extend(
@@ -79,6 +81,13 @@ mod tests {
             Err(_) => Some(memberships.to_owned()),
         });
         (limits.memory_bytes, limits.millicpus)
+    }
+
+    #[test]
+    fn the_throttling_limit_counts_if_it_is_lower() {
+        for (high, max, expected) in [("400", "max", 400), ("400", "900", 400), ("max", "900", 900)] {
+            assert_eq!(limits("0::/a/b\n", &[("a/memory.high", high), ("a/b/memory.max", max)]).0, Some(expected));
+        }
     }
 
     #[test]
