@@ -74,6 +74,8 @@ spec:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: QUORATE_NODE__CPUS, value: auto}
+            # A service sends new connections to a terminating pod until every proxy has heard of it.
+            - {name: QUORATE_NODE__STOP_GRACE, value: 10 s}
             - {name: QUORATE_CLUSTER__SECRET, valueFrom: {secretKeyRef: {name: quorate, key: cluster-secret}}}
             - {name: QUORATE_SECURITY__REQUIREPASS, valueFrom: {secretKeyRef: {name: quorate, key: client-password}}}
             # For `kubectl exec quorate-0 -- quorate status`.

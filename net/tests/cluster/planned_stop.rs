@@ -176,8 +176,14 @@ fn a_single_node_has_no_grace_period_but_finishes_transactions_and_blocking_comm
 }
 
 #[test]
-fn the_grace_period_ends_without_clients_or_without_other_nodes() {
+fn a_grace_period_that_was_set_lasts_without_clients_but_not_without_other_nodes() {
     let mut cluster = Cluster::start(&patient());
+    (1..=3).for_each(|node| wait_until_ready(&cluster, node));
+    cluster.node(3).signal(Signal::SIGTERM);
+    wait_for_log(&cluster, 3, "handover complete");
+    // Time to exit, for a node that would not wait.
+    std::thread::sleep(CLOSING_MAX);
+    assert_eq!(cluster.connect(3).ask(&["GET", "absent"]), Reply::Nil);
     terminate(&mut cluster, &[3]);
     cluster.node_mut(3).start();
     wait_until_ready(&cluster, 3);

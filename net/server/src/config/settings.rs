@@ -257,6 +257,11 @@ impl Settings {
         if let Some(Value::Span(span)) = self.named(&registry::NODE_STOP_GRACE) { *span } else { Duration::ZERO }
     }
 
+    /// Whether the operator has set `node.stop_grace`.
+    pub(crate) fn has_explicit_stop_grace(&self) -> bool {
+        self.entries.get(&registry::NODE_STOP_GRACE.path()).is_some_and(|entry| entry.origin != Origin::Default)
+    }
+
     pub(crate) fn resident_bytes_max(&self) -> Option<u64> {
         if let Value::Size(bytes) = self.named(&registry::NODE_RESIDENT_MAX)? { Some(*bytes) } else { None }
     }

@@ -1,7 +1,8 @@
 //! Lets the RESP clients of a stopping node leave without an error, after the handover.
 //!
 //! For `node.stop_grace` the node forwards their requests and redirects cluster clients, while load balancers notice its failing
-//! health checks. Then it closes each connection between two requests. Each stage ends as soon as no client needs it.
+//! health checks. Then it closes each connection between two requests. Each stage ends as soon as no client needs it, except for
+//! a grace period that the operator has set: a slow load balancer may still send new clients to a quiet node.
 
 use std::time::Duration;
 
@@ -24,9 +25,11 @@ pub(super) fn run(facts: &Facts, shared: &Shared, is_handed_over: bool, sleep: S
     let stay = |stage: Stage, limit: Duration, is_useful: &dyn Fn(&[Census]) -> bool| {
         shared.stop.enter(stage);
         let until = clock::now().saturating_add(limit);
+        let expects_clients = stage == Stage::Redirecting && facts.settings.has_explicit_stop_grace();
         while clock::now() < until && shared.termination.failure().is_none() {
             let census = take_census(facts, shared, sleep, clock::now().saturating_add(CENSUS_MAX)).unwrap_or_default();
-            if !census.iter().any(|cpu| cpu.awaits_clients) || !is_useful(&census) {
+            let is_needed = expects_clients || census.iter().any(|cpu| cpu.awaits_clients);
+            if !is_needed || !is_useful(&census) {
                 break;
             }
         }
