@@ -3,8 +3,8 @@
 use crate::admin::scrape;
 use crate::daemons::{Cluster, Shape, until};
 use crate::membership::verb;
-use crate::operator::wait_for_reply;
-use crate::resp::{Reply, Resp};
+use crate::operator::{wait_for_log, wait_for_reply};
+use crate::resp::{Reply, Resp, push_request};
 
 const MIB: u64 = 1 << 20;
 const RESIDENT_MAX: u64 = 256 * MIB;
@@ -56,6 +56,42 @@ fn a_full_node_hands_its_groups_to_another() {
         (members == [1, 2, 4]).then_some(())
     });
     wait_for_reply(&mut cluster.connect(4), "GET old", &Reply::bulk("1"));
+}
+
+fn limited_cache() -> Cluster {
+    let shape = Shape::one().set_text("node", "memory_max", "64 MiB").set_text("node", "log_memory", "16 MiB");
+    Cluster::start(&shape.set_text("node", "resident_max", "256 MiB").set("eviction", "keys", "['*']"))
+}
+
+#[test]
+fn stalled_subscribers_are_closed_before_a_key_is_evicted() {
+    let (cluster, value) = (limited_cache(), "x".repeat(100_000));
+    let mut client = cluster.connect(1);
+    (0..200).for_each(|key| assert_eq!(client.ask(&["SET", &format!("key:{key}"), &value]), Reply::ok()));
+    let mut subscribers = [1; 13].map(|node| cluster.connect(node));
+    for subscriber in &mut subscribers {
+        subscriber.ask(&["SUBSCRIBE", "news"]);
+    }
+    let message = Reply::Array(Vec::from(["message", "news", value.as_str()].map(Reply::bulk)));
+    for _ in 0..250 {
+        client.ask(&["PUBLISH", "news", &value]);
+        assert!(subscribers[0].receive() == message, "the one that reads misses nothing");
+    }
+    assert_eq!(client.ask(&["SET", "last", "1"]), Reply::ok());
+    assert_eq!(client.ask(&["DBSIZE"]), Reply::Int(201));
+    wait_for_log(&cluster, 1, "disconnected the clients with the largest buffers");
+}
+
+#[test]
+fn abandoned_transactions_count_as_buffers() {
+    let (cluster, value) = (limited_cache(), "x".repeat(500_000));
+    let mut requests = b"MULTI\r\n".to_vec();
+    (0..16).for_each(|_| push_request(&mut requests, &["SET", "k", value.as_str()]));
+    let mut clients = [1; 8].map(|node| cluster.connect(node));
+    // One may be closed while it sends.
+    clients.iter_mut().for_each(|client| _ = client.try_send_bytes(&requests));
+    wait_for_log(&cluster, 1, "disconnected the clients with the largest buffers");
+    assert_eq!(cluster.connect(1).ask(&["GET", "k"]), Reply::Nil);
 }
 
 /// Three nodes that are limited as in a container.

@@ -1,11 +1,13 @@
 //! What the control thread has learned about the memory of this node and of the others, for the CPUs and for operators.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_engine::flat::FlatMap;
 use quorate_engine::ids::NodeId;
 use quorate_engine::memory::Pressure;
+use quorate_engine::time::Instant;
 
 use super::Shared;
 use super::facts::Facts;
@@ -13,6 +15,8 @@ use crate::config::units::format_size;
 
 /// A CPU counts as full when less than this fraction of its share is free. Eviction keeps twice as much free.
 const FULL: u64 = 64;
+/// How long freed buffers may stay resident. The daemon returns them to the system once a second.
+const PURGE_TIME: Duration = Duration::from_secs(2);
 
 /// The latest report of each node that has made one. The atomics are relaxed: the lock guards the reports.
 #[derive(Debug, Default)]
@@ -21,6 +25,10 @@ pub(crate) struct MemoryView {
     reports: Mutex<FlatMap<NodeId, (u64, Option<Pressure>)>>,
     version: AtomicU64,
     compactions: AtomicU64,
+    /// What the buffers of all clients may take; 0 without a limit.
+    allowance_bytes: AtomicU64,
+    /// The time until which the resident size may include the buffers of closed clients.
+    purged_at: AtomicU64,
 }
 
 impl MemoryView {
@@ -38,6 +46,27 @@ impl MemoryView {
             }
             *seen = self.version.load(Ordering::Relaxed);
         }
+    }
+
+    /// Allows clients a quarter of what is free below the start of eviction, since a growing buffer leaves copies behind.
+    pub(crate) fn review_allowance(&self, resident_bytes: u64, limit_bytes: u64) {
+        let free_bytes = (limit_bytes / 16 * 13).saturating_sub(resident_bytes);
+        self.allowance_bytes.store((free_bytes / 4).max(limit_bytes / 32), Ordering::Relaxed);
+    }
+
+    /// Returns what the buffers of all clients may take, if the node has a resident limit.
+    pub(crate) fn allowance_bytes(&self) -> Option<u64> {
+        Some(self.allowance_bytes.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
+    }
+
+    /// Records that clients were closed to free their buffers.
+    pub(crate) fn record_closed(&self, now: Instant) {
+        self.purged_at.fetch_max(now.saturating_add(PURGE_TIME).0, Ordering::Relaxed);
+    }
+
+    /// Whether the resident size is about to fall for that reason.
+    pub(crate) fn awaits_purge(&self, now: Instant) -> bool {
+        now.0 < self.purged_at.load(Ordering::Relaxed)
     }
 
     pub(crate) fn request_compaction(&self) {

@@ -82,6 +82,9 @@ impl MemoryWatch {
         let resident = unreclaimable_bytes()?;
         let pressure = self.gauge.as_mut().map(|gauge| gauge.sample(resident, used));
         self.review_waste(env, resident, used);
+        if let Some(limit) = env.facts.settings.resident_bytes_max() {
+            view.review_allowance(resident, limit);
+        }
         let is_full = pressure?.room_bytes == 0;
         view.record(node, pressure);
         match (std::mem::replace(&mut self.is_full, is_full), is_full) {

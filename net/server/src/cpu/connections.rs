@@ -13,6 +13,8 @@ pub(super) mod timing;
 pub(super) mod view;
 mod watches;
 
+use std::time::Duration;
+
 use quorate_client::wire::{self, About, FrameReader, Role, Stage};
 use quorate_engine::ids::{CpuId, NodeId, ReplicaId};
 use quorate_engine::message::Message;
@@ -28,7 +30,7 @@ use crate::io::clock;
 use crate::io::transport::{Close, ConnId, ListenerId, Outbox, PeerAddr, TransportSettings};
 use admission::Admission;
 use backlog::Backlog;
-use budget::Budget;
+use budget::{Budget, Usage};
 use native::{Native, Party};
 use resp::corks::Corks;
 use resp::output::{AfterReply, Immediate};
@@ -39,6 +41,9 @@ use scope::Scope;
 use table::{Conn, Conns};
 use timing::{Stamp, Timings};
 use watches::EndedWatches;
+
+/// A client that has sent nothing for this long is not expected to free its buffers soon.
+const PASSIVE_AFTER: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(crate) struct Connections {
@@ -337,6 +342,34 @@ impl Connections {
             self.outbox.resume_reading(conn);
         }
         resp.input.take_end()
+    }
+
+    /// Closes the clients that exceed the budget. Returns whether there were any. Cost: one pass over the connections.
+    pub(super) fn close_largest(&mut self, now: Instant) -> bool {
+        let clients = self.table.iter().filter_map(|(conn, state)| {
+            let (bytes, is_passive) = match state {
+                Conn::Resp(resp) => {
+                    let gets_pushes = resp.is_tracking || !resp.subscriptions.is_empty();
+                    (resp.buffered_bytes(), gets_pushes || resp.parting.idle_time(now) >= PASSIVE_AFTER)
+                }
+                Conn::Native(native) if native.party == Party::Client => {
+                    let bytes = native.reader.as_ref().map_or(0, FrameReader::remainder_bytes);
+                    (bytes, now.since(native.active_at) >= PASSIVE_AFTER)
+                }
+                Conn::Native(_) => return None,
+            };
+            let bytes = bytes + self.outbox.backlog_bytes(conn);
+            (bytes > 0).then_some(Usage { bytes, is_passive, conn })
+        });
+        let victims = self.budget.victims(clients);
+        if victims.is_empty() {
+            return false;
+        }
+        // No last message: it would wait behind the output that is to be freed.
+        victims.iter().for_each(|client| self.outbox.close(client.conn, Close::Now));
+        let (count, bytes) = (victims.len(), victims.iter().map(|client| client.bytes).sum::<usize>());
+        tracing::warn!(count, bytes, "disconnected the clients with the largest buffers; see node.resident_max");
+        true
     }
 
     pub(super) fn record_timings(&mut self, env: &Env) {

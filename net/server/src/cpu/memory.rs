@@ -1,18 +1,25 @@
-//! Hands the nodes' memory reports to the engine, runs its compaction, and frees the buffers of idle connections.
+//! Hands the nodes' memory reports to the engine, runs its compaction, and frees the buffers of idle connections. Clients that
+//! exceed their budget are closed before a report can evict a key.
 //!
 //! # Bounds
-//! Each maintenance loads two atomics and takes at most one step of compaction. Once a second it visits the connections and groups.
+//! Each maintenance loads three atomics and takes at most one step of compaction. Once a second it visits the connections and groups.
+//! It visits the connections more often while they may exceed their budget, and for each report that asks for eviction.
 
 use std::time::Duration;
 
 use quorate_engine::engine::{Compaction, Engine};
+use quorate_engine::memory::Pressure;
 use quorate_engine::time::Instant;
 
+use super::connections::Connections;
 use super::connections::table::Conn;
+use super::env::Env;
 use super::front::Front;
 
 /// How often buffers are looked at, and for how long a connection must have sent nothing to lose them.
 const IDLE_AFTER: Duration = Duration::from_secs(1);
+/// How often the buffers are added up while they may exceed their budget.
+const CROWDED_REVIEW_EVERY: Duration = Duration::from_millis(5);
 
 #[derive(Debug, Default)]
 pub(super) struct Upkeep {
@@ -22,12 +29,24 @@ pub(super) struct Upkeep {
     compactions: u64,
     compaction: Compaction,
     released_at: Instant,
+    reviewed_at: Instant,
 }
 
 impl Upkeep {
     pub(super) fn maintain(&mut self, engine: &mut Engine, Front { env, conns, .. }: &mut Front) {
         let (view, cpus) = (&env.shared.memory, u64::from(env.facts.cpu_count));
-        view.read_new(&mut self.seen, |node, report| engine.set_memory_pressure(node, report.map(|it| it.share(cpus))));
+        let mut own = None;
+        view.read_new(&mut self.seen, |node, report| match report.map(|it| it.share(cpus)) {
+            Some(report) if node == env.facts.node => own = Some(report),
+            report => engine.set_memory_pressure(node, report),
+        });
+        self.review_clients(env, conns, own);
+        if let Some(mut own) = own {
+            if view.awaits_purge(env.now) {
+                own.excess_bytes = 0;
+            }
+            engine.set_memory_pressure(env.facts.node, Some(own));
+        }
         let requested = view.compactions();
         if std::mem::replace(&mut self.compactions, requested) != requested {
             self.compaction.begin();
@@ -50,5 +69,19 @@ impl Upkeep {
     /// Whether the next maintenance has work.
     pub(super) fn is_compacting(&self) -> bool {
         self.compaction.is_running()
+    }
+
+    /// Keeps the clients within their budget. `report`: this node's, if it is new.
+    fn review_clients(&mut self, env: &Env, conns: &mut Connections, report: Option<Pressure>) {
+        let Some(allowance) = env.shared.memory.allowance_bytes() else { return };
+        conns.budget.set_allowance(allowance / u64::from(env.facts.cpu_count));
+        let is_crowded = conns.budget.may_be_exceeded(conns.outbox.queued_bytes_total());
+        let interval = if is_crowded { CROWDED_REVIEW_EVERY } else { IDLE_AFTER };
+        if env.now.since(self.reviewed_at) >= interval || report.is_some_and(|report| report.excess_bytes > 0) {
+            self.reviewed_at = env.now;
+            if conns.close_largest(env.now) {
+                env.shared.memory.record_closed(env.now);
+            }
+        }
     }
 }

@@ -1,9 +1,16 @@
 //! How much one CPU buffers for its connections.
+//!
+//! Under `node.resident_max`, clients also share an *allowance*, which shrinks with the free memory. Beyond it, congested clients
+//! get no large replies, and the largest of those that backpressure does not reach are closed.
 
 use std::cell::Cell;
+use std::collections::BinaryHeap;
 use std::rc::Rc;
 
 use crate::io::transport::TransportSettings;
+
+/// Room for a few of the largest values, however little memory is free.
+const ALLOWANCE_BYTES_MIN: usize = 4 << 20;
 
 #[derive(Debug)]
 pub(crate) struct Budget {
@@ -11,6 +18,7 @@ pub(crate) struct Budget {
     /// `limits.output_max`.
     each_max: usize,
     total_max: usize,
+    allowance: usize,
     /// Replies that wait for earlier ones, on all RESP connections.
     held_bytes: Rc<Cell<usize>>,
     /// Requests that were read ahead, on all RESP connections.
@@ -23,6 +31,7 @@ impl Budget {
             high_water: transport.send_high_bytes,
             each_max: transport.send_bytes_max,
             total_max: transport.send_total_bytes_max,
+            allowance: usize::MAX,
             held_bytes: Rc::default(),
             read_ahead_bytes: 0,
         }
@@ -47,7 +56,29 @@ impl Budget {
     /// all sockets. A client that reads its replies does not suffer from those that do not.
     pub(crate) fn is_crowded(&self, own: usize, queued: usize) -> bool {
         let (total, room) = (queued + self.held_bytes.get(), self.total_max / 2);
-        own > self.each_max / 2 || total > room + room / 2 || (own > 0 && total > room)
+        own > self.each_max / 2
+            || total > room + room / 2
+            || (own > 0 && total > room)
+            || (own > self.high_water && total > self.allowance)
+    }
+
+    pub(crate) fn set_allowance(&mut self, bytes: u64) {
+        self.allowance = usize::try_from(bytes).unwrap_or(usize::MAX).max(ALLOWANCE_BYTES_MIN);
+    }
+
+    /// Whether the running totals exceed the allowance. They include peers, and lack incomplete requests and transactions.
+    pub(crate) fn may_be_exceeded(&self, queued: usize) -> bool {
+        queued + self.held_bytes.get() + self.read_ahead_bytes > self.allowance
+    }
+
+    /// Returns the clients to close, so that the passive ones fit the allowance, and all fit twice that and the longest reply.
+    pub(super) fn victims<C: Ord>(&self, clients: impl Iterator<Item = Usage<C>>) -> Vec<Usage<C>> {
+        let (mut kept, active): (BinaryHeap<Usage<C>>, BinaryHeap<Usage<C>>) =
+            clients.partition(|client| client.is_passive);
+        let mut victims = take_largest(&mut kept, self.allowance);
+        kept.extend(active);
+        victims.extend(take_largest(&mut kept, self.allowance.saturating_mul(2).saturating_add(self.each_max)));
+        victims
     }
 
     /// As [`Budget::is_crowded`], for the link to another CPU.
@@ -64,5 +95,60 @@ impl Budget {
     pub(crate) fn read_ahead(&mut self, share: &mut usize, bytes: usize) -> bool {
         self.read_ahead_bytes = self.read_ahead_bytes - core::mem::replace(share, bytes) + bytes;
         bytes < self.each_max && self.read_ahead_bytes < 2 * self.each_max
+    }
+}
+
+/// What is buffered for one client. Ordered by size.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Usage<C> {
+    pub(super) bytes: usize,
+    /// Whether it gets messages that it has not asked for one by one, or has stopped sending.
+    pub(super) is_passive: bool,
+    pub(super) conn: C,
+}
+
+/// Removes the largest clients until the rest take at most `bytes_max`.
+fn take_largest<C: Ord>(clients: &mut BinaryHeap<Usage<C>>, bytes_max: usize) -> Vec<Usage<C>> {
+    let (mut total, mut taken) = (clients.iter().map(|client| client.bytes).sum::<usize>(), Vec::new());
+    while total > bytes_max
+        && let Some(client) = clients.pop()
+    {
+        total -= client.bytes;
+        taken.push(client);
+    }
+    taken
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn budget() -> Budget {
+        let mut budget = Budget::new(&TransportSettings::default());
+        budget.set_allowance(10 << 20);
+        budget
+    }
+
+    /// Each client is named by its size in MiB.
+    fn victims(passive: &[usize], active: &[usize]) -> Vec<usize> {
+        let usage = |mib: &usize| Usage { bytes: *mib << 20, is_passive: passive.contains(mib), conn: *mib };
+        budget().victims(passive.iter().chain(active).map(usage)).iter().map(|client| client.conn).collect()
+    }
+
+    #[test]
+    fn the_largest_passive_clients_are_closed_until_the_rest_fit() {
+        assert_eq!(victims(&[3, 9, 1, 7, 6], &[32]), [9, 7]);
+    }
+
+    #[test]
+    fn active_clients_have_a_higher_limit_and_cost_no_subscriber_its_connection() {
+        assert!(victims(&[1], &[32, 19]).is_empty());
+        assert_eq!(victims(&[1], &[32, 20]), [32]);
+    }
+
+    #[test]
+    fn beyond_the_allowance_only_congested_clients_are_refused() {
+        let cases = [(2 << 20, 9 << 20), (2 << 20, 11 << 20), (1000, 11 << 20)];
+        assert_eq!(cases.map(|(own, queued)| budget().is_crowded(own, queued)), [false, true, false]);
     }
 }

@@ -137,6 +137,11 @@ impl Resp {
         self.reads.release_buffers();
     }
 
+    /// Returns the size of its unhandled input, its open transaction and the replies that it holds back.
+    pub(super) fn buffered_bytes(&self) -> usize {
+        self.input.buffered_bytes() + self.transaction.queued_bytes() + self.replies.held_bytes()
+    }
+
     /// Ends the connection. Returns whether the close has to wait for outstanding replies.
     pub(crate) fn defer_close(&mut self) -> bool {
         self.has_ended |= !self.replies.is_empty();

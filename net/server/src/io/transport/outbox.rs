@@ -274,6 +274,11 @@ impl Outbox {
         }
     }
 
+    /// As [`queued_bytes`](Self::queued_bytes), without what is not counted toward the total yet (O3).
+    pub(crate) fn backlog_bytes(&self, conn: ConnId) -> usize {
+        self.entries.get(conn.index()).map_or(0, |entry| entry.counted.min(self.queued_bytes(conn)))
+    }
+
     /// Returns how many bytes have left the buffer of `conn`, or 0 for a stale id.
     pub(crate) fn sent_bytes(&self, conn: ConnId) -> u64 {
         self.entries.get(conn.index()).filter(|entry| entry.generation == conn.generation).map_or(0, |entry| entry.sent)

@@ -146,6 +146,10 @@ impl Input {
         reader.next.translation = Translation::default();
     }
 
+    pub(super) fn buffered_bytes(&self) -> usize {
+        self.reader.as_ref().map_or(0, |reader| reader.bytes.len())
+    }
+
     /// Returns how many bytes wait at a gate, or `None` if input is discarded.
     #[inline]
     pub(crate) fn stalled_bytes(&self) -> Option<usize> {

@@ -121,6 +121,11 @@ pub(crate) enum Action {
 }
 
 impl TransactionState {
+    /// Returns the size of the queued commands.
+    pub(super) fn queued_bytes(&self) -> usize {
+        self.queue.bytes.len()
+    }
+
     pub(crate) fn is_open(&self) -> bool {
         self.is_open
     }
