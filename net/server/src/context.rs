@@ -126,6 +126,8 @@ pub(crate) struct Shared {
     is_pause_for_writes: AtomicBool,
     /// How far the node has come in stopping.
     pub stop: Stop,
+    /// Whether it has not served for some seconds, while another node was out of reach. Relaxed: it guards no other memory.
+    pub is_cut_off: AtomicBool,
     /// The file descriptors that clients may use.
     pub client_slots: ClientSlots,
     /// The chosen transport and the reason; set once the first CPU runs.
@@ -186,6 +188,7 @@ impl Shared {
             termination: Termination::default(),
             conflict: conflict::Conflict::default(),
             stop: Stop::default(),
+            is_cut_off: AtomicBool::new(false),
             client_slots: ClientSlots::new(facts),
             io: std::sync::OnceLock::new(),
             upgrade: UpgradeView::new(),

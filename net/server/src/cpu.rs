@@ -100,6 +100,7 @@ pub(crate) struct Cpu {
     inbox: Inbox,
     meter: Meter,
     upkeep: memory::Upkeep,
+    departures: stages::Departures,
     drops: Drops,
     peer_timeouts: PeerTimeouts,
     turns: Turns,
@@ -156,6 +157,7 @@ impl Cpu {
             inbox: Inbox::default(),
             meter: Meter::default(),
             upkeep: memory::Upkeep::default(),
+            departures: stages::Departures::default(),
             drops: Drops::default(),
             peer_timeouts: PeerTimeouts::default(),
             turns: Turns::default(),
@@ -339,6 +341,7 @@ impl Cpu {
         self.read_wall_clock();
         let Self { shard, front, .. } = self;
         stages::follow(shard, front);
+        self.departures.maintain(shard, front);
         front.maintain();
         self.upkeep.maintain(shard.engine_mut(), front);
         if self.meter.publish(&front.env, shard) {

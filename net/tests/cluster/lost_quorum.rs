@@ -3,8 +3,11 @@
 
 use std::time::Duration;
 
+use super::admin::wait_until_ready;
 use super::daemons::{Cluster, Shape, until};
 use super::load::Load;
+use super::operator::wait_for_reply;
+use super::relays::Network;
 use super::resp::Reply;
 
 #[test]
@@ -92,4 +95,34 @@ fn a_briefly_paused_leader_continues_without_an_error() {
     assert_eq!(resp.receive(), Reply::ok());
     load.advance(2_000);
     load.assert_undisturbed(&cluster, &[1, 2, 3]);
+}
+
+#[test]
+fn a_node_that_is_cut_off_closes_only_the_clients_that_it_cannot_serve() {
+    let (cluster, network) =
+        Network::launch(Shape::three().suspicion("2 s").set_text("limits", "request_timeout", "1 s"));
+    (1..=3).for_each(|node| wait_until_ready(&cluster, node));
+    let [mut writer, mut subscriber, mut worker, mut stale, mut operator] = [3; 5].map(|node| cluster.connect(node));
+    let mut elsewhere = cluster.connect(1);
+    wait_for_reply(&mut writer, "SET k v", &Reply::ok());
+    subscriber.ask(&["SUBSCRIBE", "news"]);
+    worker.send(&["BLPOP", "jobs", "0"]);
+    until("the worker waits", || operator.ask(&["INFO", "clients"]).text().contains("blocked_clients:1").then_some(()));
+    let is_error = |reply: Reply| matches!(reply, Reply::Error(_));
+    until("stale reads work", || (!is_error(stale.ask_line("QUORUM.GET k R 1 STALE"))).then_some(()));
+
+    network.isolate(&[3]);
+    until("a write fails", || is_error(stale.ask_line("SET k w")).then_some(()));
+    assert!(is_error(operator.ask_line("CORE.SET k w")));
+    until("the writer is closed", || {
+        (writer.try_send_bytes(b"SET k w\r\n").is_err() || writer.is_closed()).then_some(())
+    });
+    until("the subscriber is closed", || subscriber.is_closed().then_some(()));
+    assert!(worker.is_closed());
+    assert!(!is_error(stale.ask_line("QUORUM.GET k R 1 STALE")));
+    assert!(operator.try_status().is_some() && cluster.try_status(3).is_some());
+    wait_for_reply(&mut elsewhere, "SET k x", &Reply::ok());
+
+    network.isolate(&[]);
+    wait_for_reply(&mut stale, "SET k y", &Reply::ok());
 }

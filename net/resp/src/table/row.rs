@@ -131,6 +131,8 @@ pub enum Property {
     ReportsSlots,
     /// Counts the keys of the numbered databases if an argument is `keyspace`.
     ReportsKeyspace,
+    /// Can return a stale value without a quorum, so its client has a use for a node that is cut off.
+    MayReadStale,
 }
 
 impl Property {

@@ -1,16 +1,21 @@
-//! Takes a CPU and its RESP connections through the [`Stage`]s of a start and of a planned stop.
+//! Takes a CPU and its RESP connections through the [`Stage`]s of a start and of a planned stop, and sends clients away from a node
+//! that is cut off.
 //!
 //! # Bounds
-//! While the node redirects or closes, each maintenance makes one pass over the connections. A serving CPU loads one atomic.
+//! While the node redirects or closes, each maintenance makes one pass over the connections. While it is cut off, ten passes
+//! a second are made. A serving CPU loads two atomics.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_engine::cold::ColdCollect;
 use quorate_engine::ids::Slot;
 use quorate_engine::router::Route;
 use quorate_engine::serving::{Code, Failed};
+use quorate_engine::time::Instant;
 
+use super::connections::resp::parting::{Closing, Outage};
 use super::connections::resp::{Moment, Resp};
 use super::connections::table::Conn;
 use super::env::{Env, STOPPING};
@@ -23,6 +28,39 @@ use crate::io::transport::ConnId;
 
 /// Time for a redirected client to fetch the slot map, which node-redis does over a new connection to the same node.
 const REDISCOVERY: Duration = Duration::from_millis(500);
+const DEPARTURES_EVERY: Duration = Duration::from_millis(100);
+const CUT_OFF: &str = "UNAVAILABLE this node cannot reach most others; connect to another node";
+
+/// Closes the connections of clients that would be better served by another node.
+#[derive(Debug, Default)]
+pub(super) struct Departures {
+    /// As of the last pass.
+    outage: Outage,
+    has_leaving: bool,
+    due_at: Instant,
+}
+
+impl Departures {
+    pub(super) fn maintain(&mut self, shard: &mut Shard, front: &mut Front) {
+        if front.env.now < self.due_at || front.env.stage == Stage::Closing {
+            return;
+        }
+        self.due_at = front.env.now.saturating_add(DEPARTURES_EVERY);
+        self.outage = match self.outage {
+            _ if !front.env.shared.is_cut_off.load(Ordering::Relaxed) => Outage::None,
+            Outage::None => Outage::New,
+            Outage::New | Outage::Lasting => Outage::Lasting,
+        };
+        if core::mem::take(&mut self.has_leaving) || self.outage != Outage::None {
+            close_quiet(front, |resp, moment, unsent| {
+                let closing = resp.advance_leaving(moment, self.outage, unsent);
+                self.has_leaving |= closing.is_some();
+                closing.unwrap_or_default()
+            });
+            unblock(shard, front);
+        }
+    }
+}
 
 /// Adopts the node's stage, and does what is due in it.
 pub(super) fn follow(shard: &mut Shard, front: &mut Front) {
@@ -38,7 +76,7 @@ pub(super) fn follow(shard: &mut Shard, front: &mut Front) {
     match stage {
         Stage::Redirecting => unblock(shard, front),
         Stage::Closing => {
-            close_quiet(front);
+            close_quiet(front, Resp::advance_closing);
             unblock(shard, front);
         }
         Stage::Starting | Stage::Serving | Stage::HandingOver | Stage::Forwarding => {}
@@ -104,15 +142,16 @@ fn end_endless(shard: &Shard, front: &mut Front, origin: Origin, slot: Slot) {
     }
     let text =
         if front.env.stage == Stage::Redirecting { moved(shard, &mut front.env, &front.peers, slot) } else { None };
-    front.deliver(origin, &Failed::refused(Code::Stopping, text.as_deref().unwrap_or(STOPPING)).into());
+    let reason = if front.env.is_leaving() { STOPPING } else { CUT_OFF };
+    front.deliver(origin, &Failed::refused(Code::Stopping, text.as_deref().unwrap_or(reason)).into());
 }
 
-/// Closes the connections whose clients have sent their whole pipelines.
-fn close_quiet(front: &mut Front) {
+/// Closes the connections whose clients have sent their whole pipelines. `advance` also gets the unsent bytes.
+fn close_quiet(front: &mut Front, mut advance: impl FnMut(&mut Resp, Moment, usize) -> Closing) {
     let (moment, conns, mut finished) = (Moment::from(&front.env), &mut front.conns, Vec::new());
     for (conn, state) in conns.table.iter_mut() {
         let Conn::Resp(resp) = state else { continue };
-        let closing = resp.advance_closing(moment, conns.outbox.queued_bytes(conn));
+        let closing = advance(resp, moment, conns.outbox.queued_bytes(conn));
         if closing.resumes {
             conns.backlog.push(conn);
         }

@@ -4,7 +4,7 @@ use quorate_engine::machine::extension::quorum::QuorumCommand;
 use quorate_resp::Args;
 use quorate_resp::plan::quorums;
 use quorate_resp::render::Shape;
-use quorate_resp::table::{Argument, Barrier, CommandRow, Flags, KeyFlags};
+use quorate_resp::table::{Argument, Barrier, CommandRow, Flags, KeyFlags, Property};
 
 use super::{Context, Family, Handler, Served, container, help, row};
 use crate::metrics::{Labels, Page, Scrape, labelled, whole};
@@ -16,6 +16,7 @@ static ROWS: &[CommandRow] = &[
         .one_key(&[KeyFlags::RO, KeyFlags::ACCESS])
         .docs("0.1.0", "O(1)", "Returns a string once R replicas have confirmed it, without relying on clocks.")
         .args(&[KEY, Argument::one_of("r", &[COUNT, MAJORITY, ALL]).token("R").optional(), STALE])
+        .properties(&[Property::MayReadStale])
         .planner(quorums::get),
     row("quorum.set", -3, &[Flags::WRITE, Flags::DENYOOM])
         .one_key(&[KeyFlags::OW, KeyFlags::UPDATE])

@@ -15,7 +15,7 @@ pub(crate) mod gates;
 pub(crate) mod input;
 pub(crate) mod meta;
 pub(super) mod output;
-mod parting;
+pub(crate) mod parting;
 pub(crate) mod plain;
 pub(crate) mod replies;
 pub(super) mod started;

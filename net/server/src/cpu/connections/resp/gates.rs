@@ -155,6 +155,9 @@ impl Resp {
         let may_write = row.flags.contains(Flags::WRITE) || scripts::may_write(row);
         let is_held = moment.stage != Stage::Serving && self.is_held_by_stage(moment, row);
         gate.poll_if(is_held || is_paused(may_write || is_writing_exec))?;
+        if row.has(Property::MayReadStale) || matches!(row.barrier, Barrier::Versioned { .. }) {
+            self.parting.record_use_without_quorum();
+        }
         match row.barrier {
             // Planning a large transaction again and again would be expensive.
             _ if self.transaction.is_open() => gate.stall_if(is_writing_exec && self.replies.session().has_reads()),

@@ -49,6 +49,12 @@ impl Resp {
         let waiting = self.replies.waiting(sequence)?;
         let (finish, effect) = (waiting.finish, waiting.effect);
         waiting.meta.note(response);
+        // Only data commands are timed or block.
+        if let Response::Failed(failed) = response
+            && (waiting.started.is_some() || self.gates.is_blocked)
+        {
+            self.parting.record_failure(failed.code);
+        }
         if waiting.is_lookup
             && let Response::Done(_, answer) = response
         {

@@ -1,4 +1,4 @@
-//! How one RESP connection leaves a node that is stopping.
+//! How one RESP connection leaves a node that is stopping or cut off.
 //!
 //! A client that loses its connection may send its whole pipeline again, so a close must not fall inside one. RESP does not mark
 //! the end of a pipeline, and clients write a long one in several pieces. But a client that waits for replies sends nothing. So the
@@ -7,16 +7,21 @@
 //!
 //! Before that, cluster clients are redirected to the new leaders. A transaction never is: node-redis does not follow `MOVED` in
 //! one, and watched keys belong to their connection.
+//!
+//! A node that is cut off closes connections in the same way, but only those that it fails. An operator's connection stays, and so does
+//! one that uses the commands which need no quorum.
 
 use std::time::Duration;
 
 use quorate_engine::ids::Slot;
+use quorate_engine::serving::Code;
 use quorate_engine::slots::slot_of;
 use quorate_engine::time::Instant;
 use quorate_resp::Args;
 use quorate_resp::table::CommandRow;
 
 use super::{Moment, Resp};
+use crate::context::pubsub::SWITCH_MASTER;
 use crate::context::stage::Stage;
 
 /// A plain client that has sent nothing for this long does not prolong the grace period.
@@ -27,6 +32,8 @@ const QUIET: Duration = Duration::from_millis(200);
 const GATHERING_MAX: Duration = Duration::from_secs(1);
 /// Time for the last replies to arrive. Once the process has closed the socket, more input resets it and discards what is unsent.
 const LINGER: Duration = Duration::from_millis(250);
+/// Subscribers to these channels have a reason to stay at a node that is cut off.
+const PARTITION_CHANNELS: [&[u8]; 2] = [SWITCH_MASTER, b"vv:conflict"];
 
 #[derive(Debug)]
 pub(crate) struct Parting {
@@ -37,6 +44,29 @@ pub(crate) struct Parting {
     batch_sequence: u64,
     step: Step,
     active_at: Instant,
+    service: Service,
+    /// When it began to leave a node that is cut off.
+    leaving_since: Option<Instant>,
+}
+
+/// What a connection's requests have shown of its need for other nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Service {
+    Unaffected,
+    /// A data command has failed for want of a leader or a quorum.
+    Failed,
+    /// It has used stale reads or versioned keys.
+    NeedsNoQuorum,
+}
+
+/// Whether the node is cut off.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Outage {
+    #[default]
+    None,
+    /// Clients that wait in silence leave only now. If they come back, they have found no better node.
+    New,
+    Lasting,
 }
 
 /// What happens to the requests that arrive together. The first one with a key decides, so that a pipeline stays whole.
@@ -103,6 +133,21 @@ impl Resp {
         Closing { resumes, closes: self.input.is_empty() && self.is_due_to_close() && self.input.close() }
     }
 
+    /// As [`Resp::advance_closing`], for a client that should look for another node. Returns `None` if it stays. Once it has begun to
+    /// leave, it does so even if the outage ends.
+    pub(crate) fn advance_leaving(&mut self, moment: Moment, outage: Outage, unsent: usize) -> Option<Closing> {
+        let is_subscribed =
+            || self.subscriptions.iter().any(|(_, name)| !PARTITION_CHANNELS.contains(&name.as_slice()));
+        let is_stranded = match self.parting.service {
+            Service::Unaffected => outage == Outage::New && (self.gates.is_blocked || is_subscribed()),
+            Service::Failed => outage != Outage::None,
+            Service::NeedsNoQuorum => false,
+        };
+        self.parting.leaving_since = self.parting.leaving_since.or(is_stranded.then_some(moment.now));
+        let stage_since = self.parting.leaving_since?;
+        Some(self.advance_closing(Moment { stage_since, ..moment }, unsent))
+    }
+
     /// Prepares the end of a blocking command without a timeout. If the connection is closing, the command gets no reply, so
     /// that the client sends it again. Within a pipeline it does get the error, or the client would repeat the other requests too.
     pub(crate) fn interrupt(&mut self, sequence: u64) {
@@ -116,11 +161,7 @@ impl Resp {
 
     /// Whether it has a blocking command that must end in this stage.
     pub(crate) fn must_unblock(&self, stage: Stage) -> bool {
-        match stage {
-            Stage::Redirecting => self.gates.is_blocked && self.may_be_redirected(),
-            Stage::Closing => self.gates.is_blocked && self.parting.is_last(),
-            Stage::Starting | Stage::Serving | Stage::HandingOver | Stage::Forwarding => false,
-        }
+        self.gates.is_blocked && (self.parting.is_last() || (stage == Stage::Redirecting && self.may_be_redirected()))
     }
 
     /// Whether the client needs the current stage of a stop to go on.
@@ -154,7 +195,15 @@ impl Resp {
 
 impl Parting {
     pub(super) fn new(now: Instant, is_cluster_client: bool) -> Self {
-        Self { is_cluster_client, batch: Batch::Served, batch_sequence: 0, step: Step::Open, active_at: now }
+        Self {
+            is_cluster_client,
+            batch: Batch::Served,
+            batch_sequence: 0,
+            step: Step::Open,
+            active_at: now,
+            service: Service::Unaffected,
+            leaving_since: None,
+        }
     }
 
     /// Notes that input has arrived. `begins_batch`: all earlier input is handled. `sequence` names the next reply to leave.
@@ -167,6 +216,19 @@ impl Parting {
                 self.batch = Batch::Undecided;
             }
         }
+    }
+
+    /// Notes that a data command has failed.
+    pub(super) fn record_failure(&mut self, code: Code) {
+        let lacks_nodes =
+            matches!(code, Code::NoQuorum | Code::NotLeader | Code::Unavailable | Code::Timeout | Code::LeaderLost);
+        if lacks_nodes && self.service == Service::Unaffected {
+            self.service = Service::Failed;
+        }
+    }
+
+    pub(super) fn record_use_without_quorum(&mut self) {
+        self.service = Service::NeedsNoQuorum;
     }
 
     fn decide(&mut self, batch: Batch) {
