@@ -308,7 +308,11 @@ impl Item {
         let is_done = match &mut large.value {
             OwnedValue::Text(text) => {
                 if stripes.selects(text) {
-                    *text = text.clone();
+                    // A smaller block would not fit the holes that earlier copies have left, and their pages stay resident
+                    // until the pass ends.
+                    let mut moved = Vec::with_capacity(text.capacity());
+                    moved.extend_from_slice(text);
+                    *text = moved;
                 }
                 true
             }

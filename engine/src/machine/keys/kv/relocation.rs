@@ -137,6 +137,25 @@ mod tests {
     }
 
     #[test]
+    fn an_appended_string_moves_to_a_block_of_the_same_size() {
+        let (mut kv, mut walk) = (empty(), Relocation::default());
+        for (op, len) in [(Op::Set, 4000), (Op::Append, 1)] {
+            apply(&mut kv, &Command { value: &vec![7; len], ..Command::new(op, b"k") });
+        }
+        let capacity = |kv: &mut Kv| {
+            kv.edit(b"k", |value| {
+                let OwnedValue::Text(text) = value else { unreachable!() };
+                text.capacity()
+            })
+        };
+        let before = capacity(&mut kv);
+        while !kv.relocate(&mut walk) {
+            walk.begin_step(1, 0);
+        }
+        assert_eq!(capacity(&mut kv), before);
+    }
+
+    #[test]
     fn a_string_has_little_spare_capacity_however_it_grows() {
         let mut kv = empty();
         for (op, len) in [(Op::Set, 4000), (Op::Append, 1), (Op::Append, 900), (Op::Set, 6000), (Op::Set, 3500)] {
