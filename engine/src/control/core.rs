@@ -20,6 +20,7 @@
 //!   activations is undecided, batching those that waited for the previous one.
 //! - K3. The first entry bootstraps the cluster, and is proposed by the leader of an empty log.
 //! - K4. Nothing is proposed in steady state.
+//! - K5. A vote counts only once it is durable, also if the store writes in the background (`gate`).
 //!
 //! # Time and units
 //! The host's monotonic clock. Elections go in rounds; after a pause at most one of them is caught up on. A round is ended together
@@ -44,10 +45,13 @@
 mod agreed;
 mod backlog;
 mod backoff;
+mod buffered;
 mod clipped;
 mod consensus;
+mod contents;
 mod entry;
 mod era;
+mod gate;
 mod leading;
 mod network;
 mod requests;
@@ -63,9 +67,16 @@ use std::collections::VecDeque;
 
 use self::backlog::Backlog;
 use self::backoff::Backoff;
+#[doc(hidden)]
+pub use self::buffered::{BatchWriter, BufferedStore};
 use self::consensus::Consensus;
+#[cfg(feature = "testing")]
+pub(crate) use self::contents::Contents;
 pub use self::entry::{Entry, Image};
 pub use self::era::{Era, EraId, EraStore, Pledge, ReplaceError};
+#[doc(hidden)]
+pub use self::gate::Durable;
+use self::gate::Gate;
 use self::leading::Leadership;
 #[cfg(feature = "testing")]
 pub(crate) use self::leading::observe;
@@ -105,6 +116,7 @@ pub struct Core<S: EraStore> {
     unknown_stores: FlatMap<NodeId, u64>,
     candidates: Candidates,
     consensus: Consensus<S>,
+    gate: Gate,
     /// What the first `applied` entries of the log of this era have led to.
     state: Option<State>,
     applied: usize,
@@ -208,6 +220,7 @@ impl<S: EraStore> Core<S> {
         let others = nodes.iter().copied().filter(|node| node != me).collect();
         let mut core = Self {
             consensus: Consensus::new(*me, nodes, store.clone()),
+            gate: Gate::default(),
             store,
             store_version: FeatureVersion::V1,
             era: settings.era.clone(),
@@ -248,13 +261,15 @@ impl<S: EraStore> Core<S> {
         self.record_activity(&input, now);
         match input {
             CoreInput::Message { from, era, message } if era == self.era.id() && self.is_acceptable(from, &message) => {
-                self.consensus.handle(*message);
+                if let Some(message) = self.gate.admit(*message) {
+                    self.consensus.handle(message);
+                }
                 self.end_round_with_others(now);
             }
             CoreInput::Message { .. } => return,
             CoreInput::Standing { from, standing } => self.handle_store_status(from, standing),
             CoreInput::Era { from, era } => self.handle_era(from, *era),
-            CoreInput::Connected(node) if self.is_peer(node) => self.consensus.on_connected(node),
+            CoreInput::Connected(node) if self.is_peer(node) => self.on_connected(node),
             CoreInput::Connected(_) => return,
             CoreInput::Gone(replica) => {
                 self.detector.gone(replica, now);
@@ -485,6 +500,22 @@ impl<S: EraStore> Core<S> {
     /// Whether the alarm is so late that this node must have been paused.
     fn was_paused(&self, now: Instant) -> bool {
         now.since(self.next_round) > self.settings.suspicion / 2
+    }
+}
+
+#[doc(hidden)]
+impl<S: EraStore> Core<BufferedStore<S>> {
+    /// Goes on with what has waited for the batch in flight, if that has ended.
+    pub fn poll_store(&mut self, now: Instant) {
+        if self.store.try_finish(now) {
+            self.advance(now);
+        }
+    }
+
+    /// Returns the store, for the host to flush.
+    #[must_use]
+    pub fn store(&self) -> &BufferedStore<S> {
+        &self.store
     }
 }
 

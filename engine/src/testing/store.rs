@@ -8,7 +8,7 @@ use std::rc::Rc;
 use omnipaxos::ballot_leader_election::Ballot;
 use omnipaxos::storage::{StopSign, Storage, StorageOp, StorageResult};
 
-use crate::control::core::{Entry, Era, EraStore, Image, Pledge};
+use crate::control::core::{Contents, Entry, Era, EraStore, Image, Pledge};
 
 /// An in-memory core store. Clones share their contents.
 #[derive(Clone, Debug, Default)]
@@ -18,16 +18,9 @@ pub struct MemoryStore(Rc<RefCell<Content>>);
 struct Content {
     era: Option<Era>,
     pledge: Option<Pledge>,
-    promise: Option<Ballot>,
-    accepted_round: Option<Ballot>,
-    /// From `compacted` on.
-    log: Vec<Entry>,
-    compacted: usize,
-    decided: usize,
+    paxos: Contents,
     /// The decided index as of the last write of another field.
     decided_on_disk: usize,
-    image: Option<Image>,
-    stop_sign: Option<StopSign>,
     writes: u64,
 }
 
@@ -52,7 +45,7 @@ impl MemoryStore {
     /// Simulates a crash of its node, which loses the unsynced decided index.
     pub fn crash(&self) {
         let mut content = self.0.borrow_mut();
-        content.decided = content.decided_on_disk;
+        content.paxos.decided = content.decided_on_disk;
     }
 
     /// Returns the number of writes that needed a sync.
@@ -64,14 +57,13 @@ impl MemoryStore {
     /// Returns the log, without what is in the image.
     #[must_use]
     pub fn log(&self) -> Vec<Entry> {
-        self.0.borrow().log.clone()
+        self.0.borrow().paxos.log.clone()
     }
 
     /// Returns how many entries the log has, those in the image included.
     #[must_use]
     pub fn len(&self) -> usize {
-        let content = self.0.borrow();
-        content.compacted + content.log.len()
+        self.0.borrow().paxos.end()
     }
 
     /// Whether nothing was ever written to the log.
@@ -83,26 +75,10 @@ impl MemoryStore {
 
 impl Content {
     fn write(&mut self, op: StorageOp<Entry>) {
-        match op {
-            StorageOp::AppendEntry(entry) => self.log.push(entry),
-            StorageOp::AppendEntries(entries) => self.log.extend(entries),
-            StorageOp::AppendOnPrefix(first, entries) => {
-                assert!(first >= self.compacted && first - self.compacted <= self.log.len(), "a gap in the log");
-                self.log.truncate(first - self.compacted);
-                self.log.extend(entries);
-            }
-            StorageOp::SetPromise(ballot) => self.promise = Some(ballot),
-            StorageOp::SetDecidedIndex(index) => self.decided = index,
-            StorageOp::SetAcceptedRound(ballot) => self.accepted_round = Some(ballot),
-            // `SetCompactedIdx` follows in the same write, and moves the start of the log.
-            StorageOp::Trim(index) => {
-                let gone = index.saturating_sub(self.compacted).min(self.log.len());
-                self.log.drain(..gone);
-            }
-            StorageOp::SetCompactedIdx(index) => self.compacted = index,
-            StorageOp::SetStopsign(stop_sign) => self.stop_sign = stop_sign,
-            StorageOp::SetSnapshot(image) => self.image = image,
+        if let StorageOp::AppendOnPrefix(first, _) = &op {
+            assert!((self.paxos.compacted..=self.paxos.end()).contains(first), "a gap in the log");
         }
+        self.paxos.write(&op);
     }
 }
 
@@ -110,12 +86,11 @@ impl EraStore for MemoryStore {
     fn begin_era(&mut self, era: &Era) {
         let mut content = self.0.borrow_mut();
         let base = usize::from(era.start.is_some());
+        let image = era.start.clone().map(|state| Image::State(Box::new(state)));
         *content = Content {
             era: Some(era.clone()),
-            compacted: base,
-            decided: base,
+            paxos: Contents { compacted: base, decided: base, image, ..Contents::default() },
             decided_on_disk: base,
-            image: era.start.clone().map(|state| Image::State(Box::new(state))),
             writes: content.writes + 1,
             ..Content::default()
         };
@@ -126,7 +101,7 @@ impl Storage<Entry> for MemoryStore {
     fn write_atomically(&mut self, ops: Vec<StorageOp<Entry>>) -> StorageResult<()> {
         let mut content = self.0.borrow_mut();
         ops.into_iter().for_each(|op| content.write(op));
-        content.decided_on_disk = content.decided;
+        content.decided_on_disk = content.paxos.decided;
         content.writes += 1;
         Ok(())
     }
@@ -148,12 +123,12 @@ impl Storage<Entry> for MemoryStore {
     }
 
     fn set_decided_idx(&mut self, ld: usize) -> StorageResult<()> {
-        self.0.borrow_mut().decided = ld;
+        self.0.borrow_mut().paxos.decided = ld;
         Ok(())
     }
 
     fn get_decided_idx(&self) -> StorageResult<usize> {
-        Ok(self.0.borrow().decided)
+        Ok(self.0.borrow().paxos.decided)
     }
 
     fn set_accepted_round(&mut self, na: Ballot) -> StorageResult<()> {
@@ -161,18 +136,15 @@ impl Storage<Entry> for MemoryStore {
     }
 
     fn get_accepted_round(&self) -> StorageResult<Option<Ballot>> {
-        Ok(self.0.borrow().accepted_round)
+        Ok(self.0.borrow().paxos.accepted_round)
     }
 
     fn get_entries(&self, from: usize, to: usize) -> StorageResult<Vec<Entry>> {
-        let content = self.0.borrow();
-        let range = from.checked_sub(content.compacted).zip(to.checked_sub(content.compacted));
-        let entries = range.and_then(|(start, end)| content.log.get(start..end));
-        Ok(entries.unwrap_or_default().to_vec())
+        Ok(self.0.borrow().paxos.entries(from, to))
     }
 
     fn get_log_len(&self) -> StorageResult<usize> {
-        Ok(self.0.borrow().log.len())
+        Ok(self.0.borrow().paxos.log.len())
     }
 
     fn get_suffix(&self, from: usize) -> StorageResult<Vec<Entry>> {
@@ -181,7 +153,7 @@ impl Storage<Entry> for MemoryStore {
     }
 
     fn get_promise(&self) -> StorageResult<Option<Ballot>> {
-        Ok(self.0.borrow().promise)
+        Ok(self.0.borrow().paxos.promise)
     }
 
     fn set_stopsign(&mut self, s: Option<StopSign>) -> StorageResult<()> {
@@ -189,7 +161,7 @@ impl Storage<Entry> for MemoryStore {
     }
 
     fn get_stopsign(&self) -> StorageResult<Option<StopSign>> {
-        Ok(self.0.borrow().stop_sign.clone())
+        Ok(self.0.borrow().paxos.stop_sign.clone())
     }
 
     fn trim(&mut self, idx: usize) -> StorageResult<()> {
@@ -201,7 +173,7 @@ impl Storage<Entry> for MemoryStore {
     }
 
     fn get_compacted_idx(&self) -> StorageResult<usize> {
-        Ok(self.0.borrow().compacted)
+        Ok(self.0.borrow().paxos.compacted)
     }
 
     fn set_snapshot(&mut self, snapshot: Option<Image>) -> StorageResult<()> {
@@ -209,6 +181,6 @@ impl Storage<Entry> for MemoryStore {
     }
 
     fn get_snapshot(&self) -> StorageResult<Option<Image>> {
-        Ok(self.0.borrow().image.clone())
+        Ok(self.0.borrow().paxos.image.clone())
     }
 }

@@ -3,6 +3,7 @@
 mod distance;
 mod replaced;
 mod restored;
+mod slow_disks;
 mod stage;
 mod voters;
 

@@ -14,9 +14,12 @@ use crate::control::state::{Command, Resumption, State};
 impl<S: EraStore> Core<S> {
     /// Applies new decisions, updates the role and queues outgoing messages.
     pub(super) fn advance(&mut self, now: Instant) {
+        while let Some(vote) = self.gate.pop_incoming(self.store.durable_part()) {
+            self.consensus.handle(vote);
+        }
         self.apply_decided(now);
         self.advance_role(now);
-        // A single-node core decides its proposals immediately.
+        // A single-node core decides its proposals as soon as they are durable.
         self.apply_decided(now);
         if self.role.has_left() {
             return;
@@ -28,10 +31,14 @@ impl<S: EraStore> Core<S> {
             self.store.require(required);
             self.store_version = required;
         }
-        self.consensus.compact();
+        self.consensus.compact(self.applied);
         let mut messages = Vec::new();
         self.consensus.take_messages(&mut messages);
-        for message in messages {
+        if self.store.has_stalled(now) {
+            // It could decide nothing as leader, so the others must elect one without it.
+            messages.retain(|message| !matches!(message, Message::BLE(_)));
+        }
+        for message in self.gate.release(messages, self.store.durable_part()) {
             if matches!(message, Message::SequencePaxos(_)) {
                 self.rest.interrupt();
             }
@@ -47,7 +54,7 @@ impl<S: EraStore> Core<S> {
         if self.role.has_left() {
             return;
         }
-        for part in self.consensus.decided_from(self.applied) {
+        for part in self.consensus.decided_from(self.applied, self.store.durable_part()) {
             match part {
                 Decided::Entry(entry) => self.apply(&entry, now),
                 Decided::Image(applied, image) => self.install(applied, image, now),

@@ -1,6 +1,6 @@
 //! Queues the inputs that write to the core's store, so that heartbeats and election messages overtake them.
 //!
-//! A core node that was paused finds many log messages in one read, and each costs a disk sync. Its host handles one per turn, and
+//! A core node that was paused finds many log messages in one read, and each costs a write or a pass over the groups. Its host handles one per turn, and
 //! sends and reads heartbeats in between.
 //!
 //! # Invariants

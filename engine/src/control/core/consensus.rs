@@ -1,11 +1,14 @@
 //! Consensus on the core's log, using OmniPaxos.
 //!
-//! OmniPaxos needs at least two nodes, so a single-node core simply treats every stored entry as decided.
+//! OmniPaxos needs at least two nodes, so a single-node core simply treats every durable entry as decided.
 //!
 //! # Stranded nodes
 //! A node is stranded if it promised a later round than the current leader's and then restarted. The leader ignores its
 //! requests, and elections compare candidacies, which a restart resets, rather than promises. So a node that hears from
-//! a majority but has no leader for `LEADERLESS_ROUNDS` starts a round of its own.
+//! a majority but has no leader for `LEADERLESS_ROUNDS` starts a round of its own. That must not interrupt every election
+//! among slow disks, so the wait begins after the node's own writes, and doubles with each attempt.
+
+use core::ops::Range;
 
 use omnipaxos::messages::Message;
 use omnipaxos::messages::ballot_leader_election::{BLEMessage, HeartbeatMsg};
@@ -16,6 +19,7 @@ use omnipaxos::{ClusterConfig, OmniPaxos, OmniPaxosConfig, ServerConfig};
 
 use super::clipped::Clipped;
 use super::entry::{Entry, Image};
+use super::gate::Durable;
 use crate::base::ids::NodeId;
 use crate::base::time::Instant;
 use crate::util::flat::FlatSet;
@@ -60,6 +64,7 @@ impl<S: Storage<Entry>> Consensus<S> {
             node_count,
             round_until: Instant(0),
             leaderless_rounds: 0,
+            attempt_count: 0,
             heard: FlatSet::new(),
             election_round: 0,
             replied: FlatSet::new(),
@@ -93,6 +98,7 @@ impl<S: Storage<Entry>> Consensus<S> {
     /// A connection to another core node is new: what was on its way may be lost.
     pub(super) fn on_connected(&mut self, node: NodeId) {
         if let Self::Paxos(paxos) = self {
+            paxos.attempt_count = 0;
             paxos.node.reconnected(u64::from(node.0));
         }
     }
@@ -103,6 +109,13 @@ impl<S: Storage<Entry>> Consensus<S> {
         if let Self::Paxos(paxos) = self {
             paxos.round_until = next_until;
             paxos.end_round();
+        }
+    }
+
+    /// Restarts the wait after which a node without a leader starts a round of its own.
+    pub(super) fn postpone_candidacy(&mut self) {
+        if let Self::Paxos(paxos) = self {
+            paxos.leaderless_rounds = 0;
         }
     }
 
@@ -145,10 +158,10 @@ impl<S: Storage<Entry>> Consensus<S> {
         }
     }
 
-    /// Compacts the decided entries into a snapshot once there are enough.
-    pub(super) fn compact(&mut self) {
+    /// Compacts the decided entries into a snapshot once there are enough. The first `applied` are known to be decided.
+    pub(super) fn compact(&mut self, applied: usize) {
         match self {
-            Self::Alone(alone) => alone.compact(),
+            Self::Alone(alone) => alone.compact(applied),
             Self::Paxos(paxos) => {
                 if paxos.node.get_decided_idx() - paxos.node.get_compacted_idx() >= COMPACTION_ENTRIES {
                     paxos.node.snapshot(None, true).expect("what is decided can be compacted");
@@ -174,9 +187,9 @@ impl<S: Storage<Entry>> Consensus<S> {
     }
 
     /// Returns what is decided from this index on, which counts from 0; an image first if that part is compacted.
-    pub(super) fn decided_from(&self, index: usize) -> Vec<Decided> {
+    pub(super) fn decided_from(&self, index: usize, durable: Option<Durable>) -> Vec<Decided> {
         match self {
-            Self::Alone(alone) => alone.decided_from(index),
+            Self::Alone(alone) => alone.entries(index..durable.map_or(alone.len, |durable| durable.end)),
             Self::Paxos(paxos) => {
                 let entries = paxos.node.read_decided_suffix(index).unwrap_or_default();
                 entries.into_iter().map(Decided::from).collect()
@@ -212,7 +225,7 @@ impl<S: Storage<Entry>> Consensus<S> {
     /// Whether the log holds nothing at all, decided or not.
     pub(super) fn is_empty(&self) -> bool {
         match self {
-            Self::Alone(alone) => alone.decided == 0,
+            Self::Alone(alone) => alone.len == 0,
             Self::Paxos(paxos) => paxos.node.get_accepted_idx() == 0,
         }
     }
@@ -240,6 +253,8 @@ pub(super) struct Paxos<S: Storage<Entry>> {
     /// Consecutive rounds without a leader. `heard` lists the peers heard from in that time.
     leaderless_rounds: u64,
     heard: FlatSet<u64>,
+    /// The rounds of its own that it has started since it last had a leader or a new connection.
+    attempt_count: u32,
     /// The number of the current round of the election, and the peers that have replied in it.
     election_round: u32,
     replied: FlatSet<u64>,
@@ -261,10 +276,13 @@ impl<S: Storage<Entry>> Paxos<S> {
         self.has_dissent = false;
         self.leaderless_rounds += 1;
         let is_leaderless = self.leader().is_none();
-        if is_leaderless && self.leaderless_rounds < LEADERLESS_ROUNDS {
+        if is_leaderless && self.leaderless_rounds < (LEADERLESS_ROUNDS << self.attempt_count) {
             return;
         }
-        if is_leaderless && 2 * (self.heard.len() + 1) > self.node_count {
+        if !is_leaderless {
+            self.attempt_count = 0;
+        } else if 2 * (self.heard.len() + 1) > self.node_count {
+            self.attempt_count = DOUBLINGS_MAX.min(self.attempt_count + 1);
             self.node.try_become_leader();
         }
         self.leaderless_rounds = 0;
@@ -276,35 +294,35 @@ impl<S: Storage<Entry>> Paxos<S> {
 pub(super) struct Alone<S> {
     store: S,
     /// How many entries there are, and where those that are no part of an image begin.
-    decided: usize,
+    len: usize,
     compacted: usize,
 }
 
 impl<S: Storage<Entry>> Alone<S> {
     fn new(store: S) -> Self {
         let compacted = must(store.get_compacted_idx());
-        let decided = compacted + must(store.get_log_len());
-        Self { store, decided, compacted }
+        let len = compacted + must(store.get_log_len());
+        Self { store, len, compacted }
     }
 
     fn append(&mut self, entry: Entry) {
-        self.decided += 1;
-        let ops = vec![StorageOp::AppendEntry(entry), StorageOp::SetDecidedIndex(self.decided)];
+        self.len += 1;
+        let ops = vec![StorageOp::AppendEntry(entry), StorageOp::SetDecidedIndex(self.len)];
         must(self.store.write_atomically(ops));
     }
 
-    fn decided_from(&self, index: usize) -> Vec<Decided> {
-        let first = index.max(self.compacted);
-        let image = (index < self.compacted).then(|| Decided::Image(self.compacted, self.image()));
-        let entries = if first < self.decided { must(self.store.get_entries(first, self.decided)) } else { Vec::new() };
+    fn entries(&self, Range { start, end }: Range<usize>) -> Vec<Decided> {
+        let first = start.max(self.compacted);
+        let image = (start < self.compacted).then(|| Decided::Image(self.compacted, self.image()));
+        let entries = if first < end { must(self.store.get_entries(first, end)) } else { Vec::new() };
         image.into_iter().chain(entries.into_iter().map(Decided::Entry)).collect()
     }
 
-    fn compact(&mut self) {
-        if self.decided - self.compacted < COMPACTION_ENTRIES {
+    fn compact(&mut self, end: usize) {
+        if end.saturating_sub(self.compacted) < COMPACTION_ENTRIES {
             return;
         }
-        let added = Image::create(&must(self.store.get_entries(self.compacted, self.decided)));
+        let added = Image::create(&must(self.store.get_entries(self.compacted, end)));
         let image = match self.compacted {
             0 => added,
             _ => {
@@ -313,7 +331,7 @@ impl<S: Storage<Entry>> Alone<S> {
                 image
             }
         };
-        self.compacted = self.decided;
+        self.compacted = end;
         let ops = vec![
             StorageOp::Trim(self.compacted),
             StorageOp::SetCompactedIdx(self.compacted),
@@ -328,7 +346,7 @@ impl<S: Storage<Entry>> Alone<S> {
 }
 
 /// OmniPaxos panics as well if its store fails: what was promised must be on disk before anything else happens.
-fn must<T>(result: StorageResult<T>) -> T {
+pub(super) fn must<T>(result: StorageResult<T>) -> T {
     result.unwrap_or_else(|error| panic!("the store of the consistent core: {error}"))
 }
 
@@ -336,5 +354,7 @@ fn must<T>(result: StorageResult<T>) -> T {
 const RESEND_ROUNDS: u64 = 5;
 /// So many rounds a core node waits for one that it can follow.
 const LEADERLESS_ROUNDS: u64 = 25;
+/// So often that wait doubles, to a quarter of an hour.
+const DOUBLINGS_MAX: u32 = 10;
 /// So many decided entries are replaced by an image. What a core node is told that is further behind is an image too.
 const COMPACTION_ENTRIES: usize = 1_024;

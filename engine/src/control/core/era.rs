@@ -37,8 +37,10 @@ use omnipaxos::storage::Storage;
 use serde::{Deserialize, Serialize};
 
 use super::entry::Entry;
+use super::gate::Durable;
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::NodeId;
+use crate::base::time::Instant;
 use crate::control::state::State;
 use crate::util::cold::ColdCollect;
 
@@ -83,6 +85,18 @@ pub trait EraStore: Storage<Entry> + Clone {
     /// Durably marks the store so that builds below `version` refuse to open it. The default, for stores that do not
     /// outlive their process, does nothing.
     fn require(&mut self, _version: FeatureVersion) {}
+
+    /// Returns what is durable, or `None` if every write is.
+    #[doc(hidden)]
+    fn durable_part(&self) -> Option<Durable> {
+        None
+    }
+
+    /// Whether a write in the background is taking far longer than usual.
+    #[doc(hidden)]
+    fn has_stalled(&self, _now: Instant) -> bool {
+        false
+    }
 }
 
 /// Why a store was not replaced. The text begins with the code that users see.

@@ -86,6 +86,9 @@ impl<S: EraStore> Core<S> {
         if now < self.network.replies_until && self.consensus.unconfirmed_leader().is_some_and(is_alive) {
             return;
         }
+        if self.store.durable_part().is_some() {
+            self.consensus.postpone_candidacy();
+        }
         let delay = self.round_delay();
         self.consensus.end_round(now.saturating_add(length_min + delay));
         if !delay.is_zero() {

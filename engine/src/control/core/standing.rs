@@ -4,6 +4,7 @@ use omnipaxos::messages::Message;
 use omnipaxos::messages::sequence_paxos::PaxosMsg;
 
 use super::consensus::Consensus;
+use super::gate::Gate;
 use super::{Core, CoreOutput, Entry, Era, EraStore, Place, Role, Standing};
 use crate::base::ids::NodeId;
 use crate::control::voters::VOTERS_MAX;
@@ -36,8 +37,13 @@ impl<S: EraStore> Core<S> {
         }
         if id == self.era.id() && self.is_peer(from) && !self.role.has_left() {
             // The peer's earlier messages in this era arrived too soon, so treat it as newly connected.
-            self.consensus.on_connected(from);
+            self.on_connected(from);
         }
+    }
+
+    pub(super) fn on_connected(&mut self, node: NodeId) {
+        self.gate.on_connected(node);
+        self.consensus.on_connected(node);
     }
 
     pub(super) fn begin_era(&mut self, era: Era) {
@@ -48,6 +54,7 @@ impl<S: EraStore> Core<S> {
             return;
         }
         self.store.begin_era(&era);
+        self.gate = Gate::default();
         let informed: FlatSet<NodeId> = self.era.stores.keys().chain(era.stores.keys()).copied().collect();
         for to in informed.into_iter().filter(|node| *node != me) {
             self.outputs.push_back(CoreOutput::ShowEra { to, era: Box::new(era.clone()) });

@@ -11,6 +11,7 @@
 //! Checked at each step: core nodes with the same applied index agree (`seen`), each version of a group has one update
 //! (`published`), and each incarnation has one process (`named`).
 
+mod disk;
 mod network;
 mod processes;
 
@@ -19,8 +20,8 @@ use std::time::Duration;
 
 use omnipaxos::messages::Message;
 use quorate_engine::control::core::{
-    Core, CoreInput, CoreOutput, CoreSettings, Entry, Era, EraId, EraStore as _, NotRestored, Place, Pledge, Prospect,
-    Restoration, Standing, known,
+    BufferedStore, Core, CoreInput, CoreOutput, CoreSettings, Entry, Era, EraId, EraStore as _, NotRestored, Place,
+    Pledge, Prospect, Restoration, Standing, known,
 };
 use quorate_engine::control::operation::{Decision, Operation, Outcome};
 use quorate_engine::control::record::News;
@@ -31,6 +32,7 @@ use quorate_engine::slots::SlotMap;
 use quorate_engine::testing::store::MemoryStore;
 use quorate_engine::time::Instant;
 
+use disk::Disk;
 use network::{Event, Payload, ends};
 
 pub(crate) const MS: u64 = 1_000_000;
@@ -39,6 +41,8 @@ pub(crate) const GROUPS: u32 = 4;
 const BEAT_MS: u64 = 37;
 const ASK_MS: u64 = 20;
 const RESEND_MS: u64 = 100;
+
+pub(crate) type Voter = Core<BufferedStore<MemoryStore>>;
 
 /// Core nodes on a simulated network.
 pub(crate) struct Stage {
@@ -89,8 +93,11 @@ pub(crate) enum Rules {
 #[derive(Default)]
 pub(crate) struct Node {
     /// `None` while the node is down or no configuration names its store.
-    pub(crate) core: Option<Core<MemoryStore>>,
+    pub(crate) core: Option<Voter>,
     pub(crate) store: MemoryStore,
+    /// How long a batch of writes takes. With `None`, writes are not buffered.
+    pub(crate) commit_ms: Option<u64>,
+    disk: Option<Disk>,
     /// A restore in progress.
     restoration: Option<Restoration>,
     /// Why the last restore failed.
@@ -223,7 +230,8 @@ impl Stage {
         let suspicion = Duration::from_millis(SUSPICION_MS);
         let settings = CoreSettings::new(node, era, self.bootstrap.clone(), suspicion);
         let host = self.node_mut(node);
-        host.core = Some(Core::new(settings, host.store.clone(), now));
+        host.core = Some(Core::new(settings, BufferedStore::new(host.store.clone()), now));
+        host.disk = None;
         host.alarm_at = u64::MAX;
         self.after(node);
     }
@@ -423,9 +431,24 @@ impl Stage {
         }
     }
 
+    /// Begins the next batch of a core node with a slow disk.
+    fn flush(&mut self, node: NodeId) {
+        let now = Instant(self.now);
+        let host = self.node_mut(node);
+        let (Some(core), Some(commit_ms)) = (&host.core, host.commit_ms) else { return };
+        if host.disk.is_none() {
+            core.store().set_writer(Box::new(host.disk.insert(Disk::new(host.store.clone())).clone()));
+        }
+        if core.store().flush(now) {
+            let start = host.nonce;
+            self.schedule(commit_ms * MS, Event::Commit(node, start));
+        }
+    }
+
     /// Performs the outputs of a core node, and checks its state.
     fn after(&mut self, node: NodeId) {
         self.set_alarm(node);
+        self.flush(node);
         let Some(core) = self.nodes.get_mut(&node).and_then(|node| node.core.as_mut()) else { return };
         let outputs: Vec<CoreOutput> = core.drain_outputs().collect();
         let (invited, is_demoted) = (core.take_invitations(), core.is_demoted());
@@ -496,11 +519,11 @@ impl Stage {
             .all(|era| 2 * self.core_nodes.iter().filter(|other| is_left(era, other)).count() > self.core_nodes.len())
     }
 
-    pub(crate) fn cores(&self) -> impl Iterator<Item = &Core<MemoryStore>> {
+    pub(crate) fn cores(&self) -> impl Iterator<Item = &Voter> {
         self.nodes.values().filter_map(|node| node.core.as_ref())
     }
 
-    pub(crate) fn core(&self, node: NodeId) -> &Core<MemoryStore> {
+    pub(crate) fn core(&self, node: NodeId) -> &Voter {
         self.nodes[&node].core.as_ref().expect("a core node that is up")
     }
 
@@ -521,7 +544,7 @@ impl Stage {
         let Some(state) = self.core(leader).state() else { return false };
         let is_up =
             |replica: ReplicaId| self.nodes[&replica.node].replica == Some(replica) && state.is_current(replica);
-        let position = |core: &Core<MemoryStore>| (core.era().number, core.applied());
+        let position = |core: &Voter| (core.era().number, core.applied());
         let is_alike = self.cores().all(|core| position(core) == position(self.core(leader)));
         let replicas = self.bootstrap.replicas;
         is_alike

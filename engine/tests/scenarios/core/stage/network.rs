@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_engine::control::core::CoreInput;
+use quorate_engine::control::core::{BatchWriter as _, CoreInput};
 use quorate_engine::control::operation::Outcome;
 use quorate_engine::control::record::News;
 use quorate_engine::ids::{GroupId, NodeId, ReplicaId};
@@ -16,6 +16,8 @@ pub(super) enum Event {
     Alarm(NodeId, u64),
     Beat(NodeId, u64),
     Ask(NodeId, u64),
+    /// The end of a batch of writes.
+    Commit(NodeId, u64),
     /// A message, with the generation of its connection.
     Arrival(NodeId, NodeId, u64, Payload),
 }
@@ -102,9 +104,22 @@ impl Stage {
         self.events.insert((self.now + after_ns, self.event_count), event);
     }
 
+    fn commit(&mut self, node: NodeId) {
+        let now = Instant(self.now);
+        let host = self.node_mut(node);
+        if let (Some(disk), Some(core)) = (&mut host.disk, &mut host.core) {
+            disk.finish();
+            core.poll_store(now);
+        }
+        self.after(node);
+    }
+
     pub(super) fn dispatch(&mut self, event: Event) {
         let (node, start) = match &event {
-            Event::Alarm(node, start) | Event::Beat(node, start) | Event::Ask(node, start) => (*node, Some(*start)),
+            Event::Alarm(node, start)
+            | Event::Beat(node, start)
+            | Event::Ask(node, start)
+            | Event::Commit(node, start) => (*node, Some(*start)),
             Event::Arrival(_, node, ..) => (*node, None),
         };
         let host = &self.nodes[&node];
@@ -127,6 +142,7 @@ impl Stage {
                 host.core.iter_mut().for_each(|core| core.on_alarm(now));
                 self.after(node);
             }
+            Event::Commit(node, _) => self.commit(node),
             Event::Beat(node, start) => {
                 self.schedule(BEAT_MS * MS, Event::Beat(node, start));
                 self.beat(node);
