@@ -19,7 +19,7 @@
 //! are sent and read between any two messages of the core's log.
 //!
 //! # Threads
-//! One, named `control`. It communicates with the CPUs only through the exchange.
+//! One, named `control`. It communicates with the CPUs only through the exchange. A voter writes its store on another.
 
 mod dispatch;
 mod env;
@@ -170,6 +170,7 @@ impl Control {
         self.env.now = clock::now();
         self.tick();
         self.topology.tick(&self.env, &mut self.net, self.membership.members(), transport);
+        self.core.flush_store(&self.env);
         self.wake_at()
     }
 

@@ -1,7 +1,8 @@
-//! The consistent core: what works without it, and how it treats lost disks and duplicate node ids.
+//! The consistent core: what works without it, and how it treats slow or lost disks and duplicate node ids.
 
 use std::fs;
 
+use super::admin::wait_until_ready;
 use super::daemons::{Cluster, Shape, until};
 use super::leases::text;
 use super::load::Load;
@@ -39,6 +40,35 @@ fn requests_need_no_core_but_a_failover_does() {
     until("another node leads", || (resp.ask(&["SET", "k", "v"]) == Reply::ok()).then_some(()));
     written.assert_held(&cluster, 3);
     cluster.assert_equal(&[2, 3]);
+}
+
+#[test]
+fn slow_disks_are_reported_and_do_not_prevent_a_failover() {
+    let Some(mut compiler) = crate::needs::program("cc") else { return };
+    let mut cluster = Cluster::launch(&Shape::three().small_log().suspicion("1 s"), &[false; 3]);
+    let [source, library, switch] = ["slow_sync.c", "slow_sync.so", "slow"].map(|name| cluster.folder().join(name));
+    fs::write(&source, include_str!("consistent_core/slow_sync.c")).unwrap();
+    assert!(compiler.args(["-shared", "-fPIC", "-o"]).arg(&library).arg(&source).status().unwrap().success());
+    for id in 1..=3 {
+        cluster.node_mut(id).environment =
+            vec![("LD_PRELOAD", library.display().to_string()), ("SLOW_SYNC_FILE", switch.display().to_string())];
+        cluster.node_mut(id).start();
+    }
+    (1..=3).for_each(|id| wait_until_ready(&cluster, id));
+    let mut resp = cluster.connect(2);
+    wait_for_reply(&mut resp, "SET before 1", &Reply::ok());
+
+    fs::write(&switch, "").unwrap();
+    cluster.node_mut(1).kill();
+    until("another node leads", || (resp.ask(&["SET", "after", "1"]) == Reply::ok()).then_some(()));
+    assert_eq!(resp.ask(&["GET", "before"]), Reply::bulk("1"));
+    let mut is_reported = || {
+        let _ = resp.ask(&["CORE.SET", "k", "v"]);
+        verb(&cluster, &["status"], 2).1.contains("slow disk")
+    };
+    until("status names a slow disk", || is_reported().then_some(()));
+    fs::remove_file(&switch).unwrap();
+    until("the disks are fast again", || (!is_reported()).then_some(()));
 }
 
 #[test]

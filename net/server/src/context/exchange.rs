@@ -121,6 +121,8 @@ pub(crate) struct CoreView {
     /// Present if it votes.
     pub(crate) log: Option<CoreLog>,
     pub(crate) sent: SentCounts,
+    /// How long a write to its core store takes, if that is slow.
+    pub(crate) slow_write: Option<Duration>,
 }
 
 /// The consensus progress of a core node.

@@ -13,10 +13,11 @@ mod topology;
 mod voters;
 
 use std::fs;
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_engine::control::core::{
-    Core, CoreInput, CoreOutput, CoreSettings, Era, EraId, EraStore as _, Place, Standing, known,
+    BufferedStore, Core, CoreInput, CoreOutput, CoreSettings, Era, EraId, EraStore as _, Place, Standing, known,
 };
 use quorate_engine::control::operation::Operation;
 use quorate_engine::control::rates::RoundTrip;
@@ -29,6 +30,7 @@ use quorate_engine::time::Instant;
 use super::env::Env;
 use super::messages::{FromCore, StoreInfo, ToCore};
 use super::network::{Network, Peer};
+use super::store::writer::Writer;
 use super::store::{Store, Use, store_of, store_path};
 use crate::config::keys::KeyId;
 use crate::context::exchange::{CoreLog, CoreRole, CoreView};
@@ -44,6 +46,10 @@ const ROUND_MAX: Duration = Duration::from_millis(40);
 const RESUME_EVERY: Duration = Duration::from_secs(1);
 /// Free space needed to resume, so that the next write does not fail again.
 const HEADROOM_BYTES: usize = 1 << 20;
+/// From this time per write, the six of a failover take about half a second.
+const SLOW_WRITE: Duration = Duration::from_millis(80);
+
+type Voter = Core<BufferedStore<Store>>;
 
 /// The default is a node outside the core.
 #[derive(Default)]
@@ -56,6 +62,8 @@ pub(crate) struct LocalCore {
     /// When to try again to create a store.
     create_at: Instant,
     topology: TopologyFeed,
+    /// Whether the disk has been logged as slow.
+    is_disk_slow: bool,
 }
 
 /// See [`CoreRole`].
@@ -69,7 +77,7 @@ enum Role {
     /// With the configuration that has no store of this node.
     Demoted(Store, Box<Era>),
     Restoring(Box<Restoring>),
-    Voting(Box<Core<Store>>, Store),
+    Voting(Box<Voter>, Store),
     /// With the time of the next attempt to resume.
     Suspended(Instant),
 }
@@ -142,6 +150,7 @@ impl LocalCore {
     pub(super) fn tick(&mut self, env: &Env, net: &mut Network) {
         self.follow_topology(env);
         self.drive(env, net, |core| {
+            core.poll_store(env.now);
             if core.wake_at() <= env.now {
                 core.set_wall_clock(env.now, clock::wall_clock_ns() / 1_000_000);
                 core.on_alarm(env.now);
@@ -149,8 +158,36 @@ impl LocalCore {
         });
     }
 
+    /// Passes this turn's writes to the store's thread. A node without one, such as a simulated node, has written them itself.
+    pub(super) fn flush_store(&mut self, env: &Env) {
+        let Role::Voting(core, store) = &self.role else { return };
+        if let Some(waker) = env.shared.exchange.waker.get().filter(|_| !core.store().has_writer()) {
+            match Writer::start(store.clone(), Arc::clone(&env.shared), waker.clone()) {
+                Ok(writer) => core.store().set_writer(Box::new(writer)),
+                Err(error) => tracing::debug!(%error, "cannot start the thread of the core store"),
+            }
+        }
+        // With a backlog the next turn follows at once, and its writes can share the commit.
+        if !core.has_backlog() {
+            core.store().flush(env.now);
+        }
+        let slow_write = self.slow_write(env.now);
+        if let Some(write_time) = slow_write.filter(|_| !self.is_disk_slow) {
+            tracing::warn!(
+                path = %store_path(&env.facts.settings).display(),
+                ?write_time,
+                "the disk of the core store is slow, which delays failovers; put node.data_dir on a faster one"
+            );
+        }
+        self.is_disk_slow = slow_write.is_some();
+    }
+
+    fn slow_write(&self, now: Instant) -> Option<Duration> {
+        self.voter().map(|core| core.store().write_time(now)).filter(|time| *time >= SLOW_WRITE)
+    }
+
     /// Runs a step that may write to the store, if this node votes. Its outputs survive only if the write does.
-    pub(super) fn drive(&mut self, env: &Env, net: &mut Network, step: impl FnOnce(&mut Core<Store>)) {
+    pub(super) fn drive(&mut self, env: &Env, net: &mut Network, step: impl FnOnce(&mut Voter)) {
         if let Role::Voting(core, _) = &mut self.role {
             step(core);
             self.suspend_if_store_failed(env, net);
@@ -176,7 +213,7 @@ impl LocalCore {
         if let Role::Suspended(retry_at) = self.role { Some(retry_at) } else { self.voter().map(Core::wake_at) }
     }
 
-    pub(super) fn voter(&self) -> Option<&Core<Store>> {
+    pub(super) fn voter(&self) -> Option<&Voter> {
         if let Role::Voting(core, _) = &self.role { Some(core) } else { None }
     }
 
@@ -205,9 +242,9 @@ impl LocalCore {
 
     /// Also reads the store, because the applied state lags behind it after a restart.
     pub(super) fn has_registered(&self, node: NodeId) -> bool {
-        let Role::Voting(core, store) = &self.role else { return false };
+        let Some(core) = self.voter() else { return false };
         let knows = |state: &State| state.latest(node).is_some() || state.roster().removed().contains(&node);
-        core.state().is_some_and(knows) || known(store).as_ref().is_some_and(knows)
+        core.state().is_some_and(knows) || known(core.store()).as_ref().is_some_and(knows)
     }
 
     /// Whether `peer` has an unknown store while another process of its node seems alive. Either a second process was
@@ -255,7 +292,8 @@ impl LocalCore {
             applied: core.applied() as u64,
             hears_majority: core.hears_majority(env.now),
         });
-        CoreView { part, reaches_majority, leader: voter.and_then(Core::leader), log, sent: net.sent() }
+        let slow_write = self.slow_write(env.now);
+        CoreView { part, reaches_majority, leader: voter.and_then(Core::leader), log, sent: net.sent(), slow_write }
     }
 }
 
@@ -493,7 +531,7 @@ impl Role {
         let round = (suspicion * 4 / 15).min(ROUND_MAX);
         let settings = CoreSettings { me, nodes, era, birth, suspicion, patience, round };
         store.survive_write_failures();
-        let mut core = Core::new(settings, store.clone(), clock::now());
+        let mut core = Core::new(settings, BufferedStore::new(store.clone()), clock::now());
         if facts.settings.is_explicit(KeyId::Suspicion) {
             core.fix_suspicion();
         }

@@ -6,6 +6,8 @@
 //! synced; the next durable write persists it. If lost, it is relearned from other nodes or, in a core of one, from the
 //! log. Published decisions depend only on the entries, which a majority has on disk.
 //!
+//! A voter reads the file once, and leaves its writes to a thread: see `writer`.
+//!
 //! A failed read or write [fails the store](Store::failure) and with it the node, because a node that is unsure of its promises
 //! could break them. A running node survives a failed write by leaving the core instead: see `backend`.
 //!
@@ -29,6 +31,7 @@
 //! byte that selects between the last two commits.
 
 mod backend;
+pub(super) mod writer;
 
 use std::fmt;
 use std::fs;

@@ -16,7 +16,7 @@ use redb::{BackendError, DatabaseError, StorageBackend};
 /// Off until enabled: a failed write is then an ordinary error.
 #[derive(Debug, Default)]
 pub(super) struct Fallback {
-    /// Relaxed: one thread uses the store.
+    /// Relaxed: it is set before the writer's thread starts.
     is_enabled: AtomicBool,
     taken: OnceLock<(String, InMemoryBackend)>,
 }

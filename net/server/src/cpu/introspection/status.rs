@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use super::CpuView;
 use super::cluster::Map;
-use crate::context::exchange::CoreRole;
+use crate::context::exchange::{CoreRole, CoreView};
 use crate::report::{DRAIN_NOTE, GroupEntry, NodeEntry, Report, UNREACHABLE, UP};
 use crate::version::{COMMIT, VERSION};
 
@@ -52,7 +52,7 @@ pub(crate) fn report(cpu: CpuView<'_>) -> String {
     let saturation = cpu.env.shared.saturation.describe();
     let full = crate::context::memory::describe_full(facts, &cpu.env.shared);
     let notes: Vec<String> =
-        [cpu.env.shared.conflict.describe(), drain, cached, note(exchange.core().part, facts.node), full, saturation]
+        [cpu.env.shared.conflict.describe(), drain, cached, note(exchange.core(), facts.node), full, saturation]
             .into_iter()
             .flatten()
             .collect();
@@ -82,9 +82,15 @@ pub(crate) fn report(cpu: CpuView<'_>) -> String {
 }
 
 /// Returns a warning if the node's state in the consistent core is abnormal.
-fn note(part: CoreRole, node: NodeId) -> Option<String> {
-    match part {
-        CoreRole::None | CoreRole::Voting(_) => None,
+fn note(core: CoreView, node: NodeId) -> Option<String> {
+    match core.part {
+        CoreRole::None => None,
+        CoreRole::Voting(_) => core.slow_write.map(|time| {
+            format!(
+                "slow disk: a write to its core store takes {} ms, which delays failovers; put node.data_dir on a faster one",
+                time.as_millis()
+            )
+        }),
         CoreRole::Bootstrapping => Some(String::from("waiting for all core nodes to create the cluster")),
         CoreRole::Joining => Some(format!(
             "does not vote in the consistent core, as it has lost its disk; run `quorate core replace {node}`"
