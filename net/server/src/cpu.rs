@@ -203,7 +203,11 @@ impl Cpu {
         front.conns.backlog.end_receiving();
         front.follow_users();
         shard.engine_mut().advance_feature_version(front.env.shared.feature_version());
-        let mut has_worked = self.inbox.receive(shard, front) || has_received;
+        let mut has_worked = self.inbox.receive(shard, front);
+        if has_worked {
+            self.turns.begin(front.env.now);
+        }
+        has_worked |= has_received;
         if !front.conns.backlog.is_empty() {
             self.turns.begin(clock::now());
             has_worked |= resp::resume(shard, front, &mut self.buffers);
