@@ -37,7 +37,7 @@ fn requests_need_no_core_but_a_failover_does() {
     assert!(reply.is_error("UNAVAILABLE") || reply.is_error("UNKNOWN"), "the core has no majority: {reply:?}");
     cluster.node_mut(5).start();
     until("the core has a majority", || (!is_suspended(&cluster)).then_some(()));
-    until("another node leads", || (resp.ask(&["SET", "k", "v"]) == Reply::ok()).then_some(()));
+    until("another node leads", || (cluster.connect(2).ask(&["SET", "k", "v"]) == Reply::ok()).then_some(()));
     written.assert_held(&cluster, 3);
     cluster.assert_equal(&[2, 3]);
 }
@@ -60,7 +60,7 @@ fn slow_disks_are_reported_and_do_not_prevent_a_failover() {
 
     fs::write(&switch, "").unwrap();
     cluster.node_mut(1).kill();
-    until("another node leads", || (resp.ask(&["SET", "after", "1"]) == Reply::ok()).then_some(()));
+    until("another node leads", || (cluster.connect(2).ask(&["SET", "after", "1"]) == Reply::ok()).then_some(()));
     assert_eq!(resp.ask(&["GET", "before"]), Reply::bulk("1"));
     let mut is_reported = || {
         let _ = resp.ask(&["CORE.SET", "k", "v"]);
@@ -96,7 +96,7 @@ fn a_core_node_that_lost_its_disk_creates_no_cluster_and_does_not_vote() {
     let (_, output) = verb(&cluster, &["status"], 2);
     assert!(output.contains("node 2: does not vote in the consistent core, as it has lost its disk"), "{output}");
     cluster.node_mut(1).start();
-    until("another node leads", || (resp.ask(&["SET", "k", "2"]) == Reply::ok()).then_some(()));
+    until("another node leads", || (cluster.connect(2).ask(&["SET", "k", "2"]) == Reply::ok()).then_some(()));
 }
 
 #[test]
