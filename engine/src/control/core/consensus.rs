@@ -354,7 +354,7 @@ pub(super) fn must<T>(result: StorageResult<T>) -> T {
 const RESEND_ROUNDS: u64 = 5;
 /// So many rounds a core node waits for one that it can follow.
 const LEADERLESS_ROUNDS: u64 = 25;
-/// So often that wait doubles, to a quarter of an hour.
-const DOUBLINGS_MAX: u32 = 10;
+/// That wait doubles at most this often, to about half a minute. It must outlast two writes of another node.
+const DOUBLINGS_MAX: u32 = 5;
 /// So many decided entries are replaced by an image. What a core node is told that is further behind is an image too.
 const COMPACTION_ENTRIES: usize = 1_024;

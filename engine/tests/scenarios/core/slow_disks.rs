@@ -46,7 +46,7 @@ fn a_failover_takes_at_most_half_a_second_and_fifteen_syncs() {
 }
 
 #[test]
-fn an_election_ends_however_slow_the_disks_are() {
+fn an_election_ends_although_a_write_takes_seconds() {
     for commits_ms in [[5_000, 5_000], [1, 5_000], [5_000, 1]] {
         let mut stage = settled(3, 3);
         let leader = stage.leader().expect("settled");
