@@ -505,11 +505,13 @@ impl<S: EraStore> Core<S> {
 
 #[doc(hidden)]
 impl<S: EraStore> Core<BufferedStore<S>> {
-    /// Goes on with what has waited for the batch in flight, if that has ended.
-    pub fn poll_store(&mut self, now: Instant) {
-        if self.store.try_finish(now) {
+    /// Goes on with what has waited for the batch in flight, if that has ended. Returns whether it has.
+    pub fn poll_store(&mut self, now: Instant) -> bool {
+        let has_ended = self.store.try_finish(now);
+        if has_ended {
             self.advance(now);
         }
+        has_ended
     }
 
     /// Returns the store, for the host to flush.

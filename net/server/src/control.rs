@@ -168,6 +168,10 @@ impl Control {
     /// Does the work that is due, and returns when more will be. A simulated node has no `transport` whose sockets it could watch.
     pub(crate) fn begin_turn(&mut self, transport: Option<&AnyTransport>) -> Instant {
         self.env.now = clock::now();
+        // First, like a received message: an outcome starts the next operation, whose outputs the tick must perform.
+        if self.core.poll_store(&self.env, &mut self.net) {
+            self.perform();
+        }
         self.tick();
         self.topology.tick(&self.env, &mut self.net, self.membership.members(), transport);
         self.core.flush_store(&self.env);

@@ -150,12 +150,18 @@ impl LocalCore {
     pub(super) fn tick(&mut self, env: &Env, net: &mut Network) {
         self.follow_topology(env);
         self.drive(env, net, |core| {
-            core.poll_store(env.now);
             if core.wake_at() <= env.now {
                 core.set_wall_clock(env.now, clock::wall_clock_ns() / 1_000_000);
                 core.on_alarm(env.now);
             }
         });
+    }
+
+    /// Handles the end of a write on the store's thread. Returns whether one has ended.
+    pub(super) fn poll_store(&mut self, env: &Env, net: &mut Network) -> bool {
+        let mut has_ended = false;
+        self.drive(env, net, |core| has_ended = core.poll_store(env.now));
+        has_ended
     }
 
     /// Passes this turn's writes to the store's thread. A node without one, such as a simulated node, has written them itself.
@@ -167,10 +173,7 @@ impl LocalCore {
                 Err(error) => tracing::debug!(%error, "cannot start the thread of the core store"),
             }
         }
-        // With a backlog the next turn follows at once, and its writes can share the commit.
-        if !core.has_backlog() {
-            core.store().flush(env.now);
-        }
+        core.store().flush(env.now);
         let slow_write = self.slow_write(env.now);
         if let Some(write_time) = slow_write.filter(|_| !self.is_disk_slow) {
             tracing::warn!(
