@@ -13,8 +13,6 @@ pub(super) mod timing;
 pub(super) mod view;
 mod watches;
 
-use std::time::Duration;
-
 use quorate_client::wire::{self, About, FrameReader, Role, Stage};
 use quorate_engine::ids::{CpuId, NodeId, ReplicaId};
 use quorate_engine::message::Message;
@@ -30,7 +28,7 @@ use crate::io::clock;
 use crate::io::transport::{Close, ConnId, ListenerId, Outbox, PeerAddr, TransportSettings};
 use admission::Admission;
 use backlog::Backlog;
-use budget::{Budget, Usage};
+use budget::{Budget, Progress, Usage};
 use native::{Native, Party};
 use resp::corks::Corks;
 use resp::output::{AfterReply, Immediate};
@@ -42,9 +40,6 @@ use table::{Conn, Conns};
 use timing::{Stamp, Timings};
 use watches::EndedWatches;
 
-/// A client that has sent nothing for this long is not expected to free its buffers soon.
-const PASSIVE_AFTER: Duration = Duration::from_secs(1);
-
 #[derive(Debug)]
 pub(crate) struct Connections {
     pub(super) table: Conns,
@@ -53,6 +48,7 @@ pub(crate) struct Connections {
     pub(super) backlog: Backlog<ConnId>,
     pub(super) budget: Budget,
     pub(super) ended_watches: EndedWatches,
+    progress: Progress<ConnId>,
     admission: Admission,
     corks: Corks<ConnId>,
     timings: Timings,
@@ -67,6 +63,7 @@ impl Connections {
             outbox: Outbox::new(transport),
             backlog: Backlog::new(),
             budget: Budget::new(transport),
+            progress: Progress::new(),
             admission: Admission::new(transport.connections_max as usize),
             ended_watches: EndedWatches::default(),
             corks: Corks::new(),
@@ -347,21 +344,25 @@ impl Connections {
     /// Closes the clients that exceed the budget. Returns whether there were any. Cost: one pass over the connections.
     pub(super) fn close_largest(&mut self, now: Instant) -> bool {
         let clients = self.table.iter().filter_map(|(conn, state)| {
-            let (bytes, is_passive) = match state {
+            let (bytes, idle_time, is_subscriber) = match state {
                 Conn::Resp(resp) => {
-                    let gets_pushes = resp.is_tracking || !resp.subscriptions.is_empty();
-                    (resp.buffered_bytes(), gets_pushes || resp.parting.idle_time(now) >= PASSIVE_AFTER)
+                    (resp.buffered_bytes(), resp.parting.idle_time(now), !resp.subscriptions.is_empty())
                 }
                 Conn::Native(native) if native.party == Party::Client => {
                     let bytes = native.reader.as_ref().map_or(0, FrameReader::remainder_bytes);
-                    (bytes, now.since(native.active_at) >= PASSIVE_AFTER)
+                    (bytes, now.since(native.active_at), false)
                 }
                 Conn::Native(_) => return None,
             };
             let bytes = bytes + self.outbox.backlog_bytes(conn);
-            (bytes > 0).then_some(Usage { bytes, is_passive, conn })
+            if bytes == 0 {
+                return None;
+            }
+            let is_stalled = self.progress.observe(now, conn, self.outbox.sent_bytes(conn), idle_time);
+            Some(Usage { bytes, is_passive: is_subscriber || is_stalled, conn })
         });
         let victims = self.budget.victims(clients);
+        self.progress.end_pass();
         if victims.is_empty() {
             return false;
         }

@@ -4,13 +4,18 @@
 //! get no large replies, and the largest of those that backpressure does not reach are closed.
 
 use std::cell::Cell;
-use std::collections::BinaryHeap;
+use std::collections::{BTreeMap, BinaryHeap};
 use std::rc::Rc;
+use std::time::Duration;
+
+use quorate_engine::time::Instant;
 
 use crate::io::transport::TransportSettings;
 
 /// Room for a few of the largest values, however little memory is free.
 const ALLOWANCE_BYTES_MIN: usize = 4 << 20;
+/// A client that has neither sent nor read for this long is not expected to free its buffers soon.
+const STALLED_AFTER: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(crate) struct Budget {
@@ -102,9 +107,35 @@ impl Budget {
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Usage<C> {
     pub(super) bytes: usize,
-    /// Whether it gets messages that it has not asked for one by one, or has stopped sending.
+    /// Whether it is a subscriber, or has stalled.
     pub(super) is_passive: bool,
     pub(super) conn: C,
+}
+
+/// Tells a stalled client from one that takes long to read a large reply.
+#[derive(Debug)]
+pub(super) struct Progress<C> {
+    /// For each client that had buffers in the last pass: the bytes sent to it, and when a pass first saw that number.
+    previous: BTreeMap<C, (u64, Instant)>,
+    current: BTreeMap<C, (u64, Instant)>,
+}
+
+impl<C: Ord> Progress<C> {
+    pub(super) fn new() -> Self {
+        Self { previous: BTreeMap::new(), current: BTreeMap::new() }
+    }
+
+    /// Records a client that has buffers, and returns whether it has stalled. `idle_time`: since its last input.
+    pub(super) fn observe(&mut self, now: Instant, conn: C, sent_bytes: u64, idle_time: Duration) -> bool {
+        let since = self.previous.get(&conn).filter(|(bytes, _)| *bytes == sent_bytes).map_or(now, |(_, at)| *at);
+        self.current.insert(conn, (sent_bytes, since));
+        idle_time.min(now.since(since)) >= STALLED_AFTER
+    }
+
+    /// Forgets the clients that this pass has not observed.
+    pub(super) fn end_pass(&mut self) {
+        self.previous = std::mem::take(&mut self.current);
+    }
 }
 
 /// Removes the largest clients until the rest take at most `bytes_max`.
@@ -144,6 +175,21 @@ mod tests {
     fn active_clients_have_a_higher_limit_and_cost_no_subscriber_its_connection() {
         assert!(victims(&[1], &[32, 19]).is_empty());
         assert_eq!(victims(&[1], &[32, 20]), [32]);
+    }
+
+    #[test]
+    fn a_client_has_stalled_only_if_it_neither_reads_nor_sends() {
+        let mut progress = Progress::new();
+        let mut pass = |second: u64, sent_bytes: u64, idle_seconds: u64| {
+            let (now, idle_time) = (Instant(second * 1_000_000_000), Duration::from_secs(idle_seconds));
+            let is_stalled = progress.observe(now, "client", sent_bytes, idle_time);
+            progress.end_pass();
+            is_stalled
+        };
+        assert!(!pass(10, 0, 10), "it was blocked, and its reply is new");
+        assert!(!pass(11, 500, 11), "it reads");
+        assert!(!pass(12, 500, 0), "it sends");
+        assert!(pass(13, 500, 1));
     }
 
     #[test]
