@@ -20,6 +20,8 @@ use super::front::Front;
 const IDLE_AFTER: Duration = Duration::from_secs(1);
 /// How often the buffers are added up while they may exceed their budget.
 const CROWDED_REVIEW_EVERY: Duration = Duration::from_millis(5);
+/// How long eviction waits for the buffers of closed clients, who may keep coming back.
+const DEFERRAL_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
 pub(super) struct Upkeep {
@@ -30,6 +32,8 @@ pub(super) struct Upkeep {
     compaction: Compaction,
     released_at: Instant,
     reviewed_at: Instant,
+    /// Since when every report of this node has asked for eviction.
+    excess_since: Option<Instant>,
 }
 
 impl Upkeep {
@@ -42,7 +46,7 @@ impl Upkeep {
         });
         self.review_clients(env, conns, own);
         if let Some(mut own) = own {
-            if view.awaits_purge(env.now) {
+            if self.record_excess(env.now, own.excess_bytes) && view.awaits_purge(env.now) {
                 own.excess_bytes = 0;
             }
             engine.set_memory_pressure(env.facts.node, Some(own));
@@ -71,6 +75,12 @@ impl Upkeep {
         self.compaction.is_running()
     }
 
+    /// Records what a report of this node asks to evict. Returns whether there is an excess that may still wait.
+    fn record_excess(&mut self, now: Instant, bytes: u64) -> bool {
+        self.excess_since = (bytes > 0).then_some(self.excess_since.unwrap_or(now));
+        self.excess_since.is_some_and(|since| now.since(since) < DEFERRAL_MAX)
+    }
+
     /// Keeps the clients within their budget. `report`: this node's, if it is new.
     fn review_clients(&mut self, env: &Env, conns: &mut Connections, report: Option<Pressure>) {
         let Some(allowance) = env.shared.memory.allowance_bytes() else { return };
@@ -83,5 +93,19 @@ impl Upkeep {
                 env.shared.memory.record_closed(env.now);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lasting_excess_stops_waiting() {
+        let mut upkeep = Upkeep::default();
+        let reports = [(0, 9), (2, 9), (3, 9), (60, 9), (61, 0), (62, 9)];
+        let may_wait =
+            reports.map(|(second, bytes): (u64, u64)| upkeep.record_excess(Instant(second * 1_000_000_000), bytes));
+        assert_eq!(may_wait, [true, true, false, false, false, true]);
     }
 }
