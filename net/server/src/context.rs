@@ -126,7 +126,7 @@ pub(crate) struct Shared {
     is_pause_for_writes: AtomicBool,
     /// How far the node has come in stopping.
     pub stop: Stop,
-    /// Whether it has not served for some seconds, while another node was out of reach. Relaxed: it guards no other memory.
+    /// Whether it has not served for some seconds, while it reached no majority. Relaxed: it guards no other memory.
     pub is_cut_off: AtomicBool,
     /// The file descriptors that clients may use.
     pub client_slots: ClientSlots,

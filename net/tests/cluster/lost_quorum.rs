@@ -36,7 +36,11 @@ fn with_both_followers_paused_appended_writes_are_unknown_and_later_ones_refused
     }
 
     (2..=3).for_each(|node| cluster.node(node).resume());
-    until("writes are acknowledged again", || (resp.ask(&["SET", "after", "1"]) == Reply::ok()).then_some(()));
+    // A long outage closes the connections that it has failed.
+    let mut resp = until("writes are acknowledged again", || {
+        let mut resp = cluster.connect(1);
+        (resp.ask(&["SET", "after", "1"]) == Reply::ok()).then_some(resp)
+    });
     assert_eq!(resp.ask(&["GET", "k"]), Reply::bulk("unknown 2"), "it precedes the acknowledged write in the log");
     cluster.assert_equal(&[1, 2, 3]);
 }
@@ -118,11 +122,24 @@ fn a_node_that_is_cut_off_closes_only_the_clients_that_it_cannot_serve() {
         (writer.try_send_bytes(b"SET k w\r\n").is_err() || writer.is_closed()).then_some(())
     });
     until("the subscriber is closed", || subscriber.is_closed().then_some(()));
-    assert!(worker.is_closed());
+    until("the worker is closed", || worker.is_closed().then_some(()));
     assert!(!is_error(stale.ask_line("QUORUM.GET k R 1 STALE")));
     assert!(operator.try_status().is_some() && cluster.try_status(3).is_some());
     wait_for_reply(&mut elsewhere, "SET k x", &Reply::ok());
 
     network.isolate(&[]);
     wait_for_reply(&mut stale, "SET k y", &Reply::ok());
+}
+
+#[test]
+fn a_node_that_reaches_most_others_keeps_its_clients_though_no_group_serves() {
+    let mut cluster = Cluster::start(&Shape::three().core(&[1]).set_text("limits", "request_timeout", "1 s"));
+    let mut client = cluster.connect(2);
+    wait_for_reply(&mut client, "SET k v", &Reply::ok());
+    // The leader is the only voter of the core, so nothing fails over.
+    cluster.node_mut(1).kill();
+    assert!(matches!(client.ask_line("SET k w"), Reply::Error(_)));
+    // Longer than a node that is cut off would wait.
+    assert!(client.is_silent(Duration::from_secs(6)));
+    assert_eq!(client.ask_line("ECHO open"), Reply::bulk("open"));
 }

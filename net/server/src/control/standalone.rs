@@ -1,5 +1,5 @@
 //! Checks whether this node serves. Tells the other nodes, with the address of its standalone listener, and tells its CPUs when it is
-//! cut off. A node without that listener checks only while another is out of reach.
+//! cut off. A node without that listener checks only while it reaches no majority.
 //!
 //! The announcements take the connections of beacons, not the core's log: they matter most while the core is out of reach.
 
@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_engine::feature::FeatureVersion;
-use quorate_engine::ids::CpuId;
+use quorate_engine::ids::{CpuId, NodeId};
 use quorate_engine::time::Instant;
 use tokio::sync::oneshot;
 
@@ -48,15 +48,17 @@ impl Announcer {
         let silence = env.facts.settings.replication().suspicion.max(SILENCE_MIN);
         let silence_max = u32::try_from(silence.as_millis() / INTERVAL.as_millis()).unwrap_or(u32::MAX);
         let (me, topology) = (env.facts.node, env.shared.network.topology());
-        let misses_node =
-            members.nodes().any(|(node, _)| node != me && (net.conn_to(node).is_none() || topology.is_down(me, node)));
-        if misses_node || env.shared.discovery.is_some() {
+        let is_missed = |node: NodeId| node != me && (net.conn_to(node).is_none() || topology.is_down(me, node));
+        let missed_count = members.nodes().filter(|(node, _)| is_missed(*node)).count();
+        let lacks_majority = missed_count > 0 && 2 * missed_count >= members.nodes().len();
+        if lacks_majority || env.shared.discovery.is_some() {
             self.check_serving(env, silence_max);
         } else {
             self.census.clear();
         }
-        // If it reaches all nodes, none of them serves any better.
-        let is_out = misses_node && self.is_registered && !self.is_serving && env.shared.stop.phase() == Phase::Running;
+        // If it reaches most nodes, its clients are unlikely to find a better one.
+        let is_out =
+            lacks_majority && self.is_registered && !self.is_serving && env.shared.stop.phase() == Phase::Running;
         self.outage_since = is_out.then_some(self.outage_since.unwrap_or(env.now));
         self.publish_outage(env);
         let Some(discovery) = &env.shared.discovery else { return };
