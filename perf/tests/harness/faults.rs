@@ -172,6 +172,11 @@ fn acknowledged_writes_reach_all_replicas_and_refused_ones_reach_none() -> Resul
                     Ok(()) => Reply::Bulk("shutdown".into()),
                     Err(AskError::Refused { text, .. }) if text.starts_with("UNKNOWN") => continue,
                     Err(AskError::Refused { .. }) => Reply::Nil,
+                    // A node that is cut off closes between requests, so this one has no effect.
+                    Err(AskError::Lost { .. }) if through == isolated => {
+                        asker = connect(through)?;
+                        Reply::Nil
+                    }
                     Err(error) => return Err(error.into()),
                 };
                 acknowledged.fetch_add((expected != Reply::Nil).into(), Ordering::Relaxed);
@@ -278,7 +283,7 @@ fn refuse_though_idle(nodes: &mut Nodes, leader: u16, paused: &[u16]) -> Result<
     await_lost_quorum(leader)?;
     ensure_no_quorum(&ask(&mut asker, "INCR never"))?;
     paused.iter().try_for_each(|id| nodes.resume(*id))?;
-    until("it serves again", || (ask(&mut asker, "GET never").ok()? == Reply::Nil).then_some(()))
+    until("it serves again", || (ask(&mut connect(leader).ok()?, "GET never").ok()? == Reply::Nil).then_some(()))
 }
 
 /// Pauses nodes so that two are left, with a write in flight. Afterwards `x` has that write's value, or `before`.
@@ -300,8 +305,8 @@ fn refuse_while_paused(nodes: &mut Nodes, leader: u16, paused: &[u16], before: &
 
     paused.iter().try_for_each(|id| nodes.resume(*id))?;
     // The core, which is back as well, may replace the leader that had no quorum.
-    until("it serves again", || set(&mut asker, "y", "healed").ok())?;
-    let mut read = |line: &str| until("it is read", || ask(&mut asker, line).ok());
+    until("it serves again", || set(&mut connect(leader).ok()?, "y", "healed").ok())?;
+    let read = |line: &str| until("it is read", || ask(&mut connect(leader).ok()?, line).ok());
     let value = read("GET x")?;
     ensure!(["appended", before].map(|text| Reply::Bulk(text.into())).contains(&value), "read {value:?}");
     ensure!(read("GET never")? == Reply::Nil, "a refused write took effect");
