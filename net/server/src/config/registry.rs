@@ -258,7 +258,7 @@ pub(super) static NODE_STOP_GRACE: Key = named(
     ("node", "stop_grace"),
     Kind::Span { min: Duration::ZERO, max: Duration::from_secs(3600) },
     Fallback::Text("3 s"),
-    "how long a stopping node keeps serving its RESP clients while load balancers and cluster clients move to other nodes",
+    "how long a stopping node keeps serving its RESP clients while load balancers and cluster clients move to other nodes; unless this is set, a quiet node stops sooner",
 );
 
 pub(crate) static NODE_ZONE: Key = named(
