@@ -234,6 +234,12 @@ impl Connection {
         Ok(cluster)
     }
 
+    /// Closes it so that the kernel stops retransmitting, and a frozen node discards what it has not read. Writes that were given
+    /// up could otherwise take effect after later ones.
+    pub(super) fn reset(self) {
+        self.stream.reset();
+    }
+
     /// Records that a command sent at `sent` has timed out.
     pub(super) fn note_unanswered(&mut self, sent: Instant) {
         self.unanswered = self.unanswered.or(Some(sent));

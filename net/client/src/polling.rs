@@ -271,8 +271,9 @@ impl Client {
 
     /// Drops an unresponsive seed connection, so that the next attempt uses the next address.
     pub(super) fn leave(&mut self) {
-        if let Some(connection) = self.connection.take() {
-            self.close_seed(now(), connection.silence(self.options.request_timeout), &mut |_| ());
+        if let Some(connection) = &self.connection {
+            let error = connection.silence(self.options.request_timeout);
+            self.close_seed(now(), error, &mut |_| ());
         }
     }
 
@@ -362,7 +363,9 @@ impl Client {
     }
 
     fn close_seed(&mut self, now: Instant, error: ConnectError, completions: Completions<'_>) {
-        self.connection = None;
+        if let (Some(connection), ConnectError::Silent { .. }) = (self.connection.take(), &error) {
+            connection.reset();
+        }
         self.endpoints.record_end(now, error, &self.options.backoff);
         self.window.lose_connection(Link::SEED, completions);
         self.failover.forget_seed();

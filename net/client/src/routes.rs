@@ -326,7 +326,10 @@ impl Target {
     }
 
     pub(super) fn close(&mut self, now: Instant) {
-        (self.connection, self.unanswered) = (None, None);
+        if let Some(connection) = self.connection.take() {
+            connection.reset();
+        }
+        self.unanswered = None;
         self.connect_at = now.saturating_add(RECONNECT_AFTER);
     }
 }

@@ -60,6 +60,12 @@ impl Stream {
         }
     }
 
+    /// Closes it, with a reset if it is TCP.
+    pub(super) fn reset(self) {
+        // At worst it is closed in the ordinary way.
+        let _ = self.socket.set_linger(Some(Duration::ZERO));
+    }
+
     pub(super) fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let Some(channel) = self.shared.as_mut().and_then(|shared| shared.channel.as_mut()) else {
             return self.socket.write(bytes);

@@ -379,6 +379,10 @@ impl Handler for Cpu {
         (1..LIGHT_LOAD_MAX).contains(&self.front.load)
     }
 
+    fn discards_if_reset(&self, conn: ConnId) -> bool {
+        matches!(self.front.conns.table.get(conn), Some(Conn::Native(native)) if native.may_have_left(self.now()))
+    }
+
     fn accepted(&mut self, listener: ListenerId, conn: ConnId, peer: PeerAddr) {
         let Front { env, conns, peers, .. } = &mut self.front;
         conns.accept(env, (listener, conn, peer), |record| commands::session(record, &SessionView::new(env, peers)));

@@ -107,6 +107,13 @@ pub trait Handler {
         false
     }
 
+    /// Whether the input that is about to be delivered should be discarded, and `conn` closed, if the peer has reset it meanwhile.
+    /// Finding that out takes a system call.
+    #[doc(hidden)]
+    fn discards_if_reset(&self, _conn: ConnId) -> bool {
+        false
+    }
+
     /// A peer has connected to `listener`.
     fn accepted(&mut self, listener: ListenerId, conn: ConnId, peer: PeerAddr);
 

@@ -60,6 +60,27 @@ fn a_leader_that_answers_but_is_cut_off_from_its_peers_is_left() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn a_resumed_node_discards_the_unread_write_of_a_client_that_has_left() {
+    for frozen in [1, 3] {
+        let cluster = Cluster::start(&shape());
+        let mut writer = connect(&cluster, [frozen, 2, 4 - frozen]);
+        cluster.wait_for_member(1, 2);
+        cluster.wait_for_member(1, 3);
+        cluster.node(frozen).pause();
+        let stale = Submission::new(Command { value: b"stale", ..Command::new(Op::Set, b"k") });
+        let result = writer.execute_with(&Submission { timeout: Some(Duration::from_secs(3)), ..stale });
+        assert!(matches!(result, Err(RequestError::Unknown(_))), "{result:?}");
+        until("another node takes the write", || writer.set(b"k", b"later").ok());
+
+        cluster.node(frozen).resume();
+        // This write follows whatever the node has forwarded.
+        until("the node serves", || Client::connect(cluster.client(frozen)).ok()?.set(b"{k}other", b"x").ok());
+        assert_eq!(writer.get(b"k"), Ok(Some(b"later".to_vec())));
+    }
+}
+
+#[test]
 fn a_frozen_follower_is_left_for_a_read_but_not_with_a_write_that_it_would_forward() {
     let cluster = Cluster::start(&shape());
     let [mut writer, mut reader] = [(); 2].map(|()| connect(&cluster, [3, 1, 2]));

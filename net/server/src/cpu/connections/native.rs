@@ -15,6 +15,8 @@ use crate::context::greeting::ListenerKind;
 /// A stopping node keeps a client's connection open for this long after the last request that it accepted. A busy client then gets
 /// a refusal and leaves. If the connection closed first, the outcome of its writes in transit would be unknown.
 const LINGER: Duration = Duration::from_millis(250);
+/// A client waits at least this long for a reply before it fails over.
+const CLIENT_PATIENCE: Duration = Duration::from_millis(50);
 
 /// One connection.
 #[derive(Debug)]
@@ -75,6 +77,11 @@ impl Native {
     /// Whether this is a client that probably has requests in transit.
     pub(crate) fn is_busy_client(&self, now: Instant) -> bool {
         self.party == Party::Client && now.since(self.active_at) < LINGER
+    }
+
+    /// Whether this is a client whose input may have waited until it failed over. Those writes would undo its later ones.
+    pub(crate) fn may_have_left(&self, now: Instant) -> bool {
+        self.party == Party::Client && now.since(self.active_at) >= CLIENT_PATIENCE
     }
 
     /// Returns the replica at the other end, if it is a node.

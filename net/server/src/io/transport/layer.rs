@@ -3,11 +3,14 @@
 //! Output waits in the outbox, under its limits, until the handshake is over. A connection without a layer pays one branch.
 
 use std::fmt::Debug;
+use std::io::ErrorKind;
 
 use quorate_engine::ids::NodeId;
+use socket2::Socket;
 
 use super::Handler;
 use super::address::ConnId;
+use super::outbox::Close;
 
 /// Transforms the bytes of one connection. `wire` takes what is to be sent to the socket.
 pub(crate) trait Layer: Debug + Send + Sync {
@@ -36,6 +39,21 @@ pub(crate) enum Progress {
     Remove,
     /// The connection is closed once `wire` is sent.
     Fail,
+}
+
+/// As [`deliver`], subject to [`Handler::discards_if_reset`]. A read reports a reset only after the bytes that came before it.
+#[inline]
+pub(super) fn deliver_unless_reset<H: Handler>(handler: &mut H, conn: ConnId, socket: Option<&Socket>, bytes: &[u8]) {
+    if handler.discards_if_reset(conn) && socket.is_some_and(is_reset) {
+        handler.outbox().close(conn, Close::Now);
+    } else {
+        deliver(handler, conn, bytes);
+    }
+}
+
+#[cold]
+fn is_reset(socket: &Socket) -> bool {
+    socket.peer_addr().is_err_and(|error| error.kind() == ErrorKind::NotConnected)
 }
 
 /// Passes bytes from a socket to the handler.

@@ -135,7 +135,7 @@ impl MioTransport {
                     self.stats.events += 1;
                     self.stats.bytes += count as u64;
                     handler.fetched();
-                    layer::deliver(handler, conn.id, &self.buffer[..count]);
+                    layer::deliver_unless_reset(handler, conn.id, Some(socket), &self.buffer[..count]);
                 }
                 return count == self.buffer.len() || conn.has_ended;
             }

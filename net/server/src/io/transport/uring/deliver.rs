@@ -78,7 +78,7 @@ impl UringTransport {
         if !held.bytes.is_empty() {
             self.stats.events += 1;
             self.stats.bytes += held.bytes.len() as u64;
-            layer::deliver(handler, id, &held.bytes);
+            layer::deliver_unless_reset(handler, id, slot.socket.as_ref(), &held.bytes);
             held.bytes.clear();
         }
         if held.has_ended {
@@ -139,7 +139,7 @@ impl UringTransport {
             Delivery::Deliver => {
                 self.stats.events += 1;
                 self.stats.bytes += len as u64;
-                layer::deliver(handler, slot.id, self.receive.filled(buffer, len));
+                layer::deliver_unless_reset(handler, slot.id, slot.socket.as_ref(), self.receive.filled(buffer, len));
             }
             Delivery::Hold => {
                 let held = slot.held.get_or_insert_with(|| Box::new(Held::default()));
