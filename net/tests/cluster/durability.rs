@@ -138,7 +138,13 @@ fn a_leader_with_a_full_disk_is_replaced_and_no_write_fails() {
     assert_eq!(cluster.status(2).groups[0].leader, 1);
     limit_file_size(&cluster, 1, Some(8 << 20));
     let (mut resp, value) = (cluster.connect(2), "v".repeat(500_000));
-    (0..20).for_each(|_| assert_eq!(resp.ask(&["SET", "k", &value]), Reply::ok()));
+    let mut is_named = false;
+    for _ in 0..20 {
+        assert_eq!(resp.ask(&["SET", "k", &value]), Reply::ok());
+        let nodes = cluster.status(1).nodes;
+        is_named |= nodes.iter().flat_map(|node| &node.note).any(|note| note.contains("slow disk: its write-ahead"));
+    }
+    assert!(is_named);
     assert_ne!(cluster.status(2).groups[0].leader, 1);
     limit_file_size(&cluster, 1, None);
     cluster.assert_equal(&ALL);

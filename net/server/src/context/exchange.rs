@@ -156,6 +156,8 @@ struct Mailbox {
     mail: Mutex<Mail>,
     /// Groups that are led here and have no quorum.
     without_quorum: Mutex<Vec<GroupId>>,
+    /// Relaxed: it guards no other memory.
+    is_log_slow: AtomicBool,
     load: Mutex<LoadSample>,
     bell: Arc<Wakeup>,
 }
@@ -263,6 +265,7 @@ impl Exchange {
                 has_mail: AtomicBool::new(false),
                 mail: Mutex::default(),
                 without_quorum: Mutex::default(),
+                is_log_slow: AtomicBool::new(false),
                 load: Mutex::default(),
                 bell: Arc::clone(bell),
             })
@@ -563,6 +566,15 @@ impl Exchange {
         drop(operations);
         self.wake_control();
         true
+    }
+
+    pub(crate) fn set_log_slow(&self, cpu: CpuId, is_slow: bool) {
+        self.mailbox(cpu).is_log_slow.store(is_slow, Ordering::Relaxed);
+    }
+
+    /// Whether the write-ahead log of any CPU lags far behind those of other nodes.
+    pub(crate) fn has_slow_log(&self) -> bool {
+        self.cpus.iter().any(|mailbox| mailbox.is_log_slow.load(Ordering::Relaxed))
     }
 
     /// Sets the groups that a CPU leads without a quorum, for the next heartbeat.

@@ -16,6 +16,9 @@ use crate::context::exchange::{CoreRole, CoreView};
 use crate::report::{DRAIN_NOTE, GroupEntry, NodeEntry, Report, UNREACHABLE, UP};
 use crate::version::{COMMIT, VERSION};
 
+const SLOW_LOG_NOTE: &str =
+    "slow disk: its write-ahead log lags far behind those of other nodes, so they lead; check node.data_dir";
+
 /// [`Report`] is public, and cannot gain a field.
 #[derive(Serialize)]
 struct Versioned {
@@ -51,11 +54,12 @@ pub(crate) fn report(cpu: CpuView<'_>) -> String {
     let drain = exchange.is_draining(facts.node).then(|| DRAIN_NOTE.to_owned());
     let saturation = cpu.env.shared.saturation.describe();
     let full = crate::context::memory::describe_full(facts, &cpu.env.shared);
-    let notes: Vec<String> =
-        [cpu.env.shared.conflict.describe(), drain, cached, note(exchange.core(), facts.node), full, saturation]
-            .into_iter()
-            .flatten()
-            .collect();
+    let core = note(exchange.core(), facts.node);
+    let slow_log = exchange.has_slow_log().then(|| SLOW_LOG_NOTE.to_owned());
+    let notes: Vec<String> = [cpu.env.shared.conflict.describe(), drain, cached, core, slow_log, full, saturation]
+        .into_iter()
+        .flatten()
+        .collect();
     let own = NodeEntry { note: (!notes.is_empty()).then(|| notes.join("; ")), ..own };
     let others = cpu.peers.states().map(|(node, incarnation, is_up)| entry(node.0, incarnation, is_up));
     let mut nodes: Vec<NodeEntry> = others.chain([own]).collect();
