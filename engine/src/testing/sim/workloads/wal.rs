@@ -128,8 +128,8 @@ impl Sim {
         let is_stalled = !self.is_healed && self.rng.u16(..500) == 0;
         let took_ns = self.rng.u64(..if is_stalled { 600 * MS } else { plan.sync_ns });
         let at = self.now + took_ns + if self.is_healed { 0 } else { wal.delay_ns };
-        // Some stalls leave the disk slow.
-        if is_stalled && took_ns.is_multiple_of(8) {
+        // Some stalls leave the disk slow, unless it is meant never to fail.
+        if is_stalled && plan.failure_odds < u32::MAX && took_ns.is_multiple_of(8) {
             wal.delay_ns = took_ns;
         }
         self.schedule(at, Event::Synced(id, nonce));
