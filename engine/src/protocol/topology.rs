@@ -2,6 +2,7 @@
 //!
 //! It decides timeouts and placement, never safety: it may be stale, incomplete or wrong.
 
+pub(crate) mod data_path;
 mod monitor;
 mod relays;
 mod round_trip;

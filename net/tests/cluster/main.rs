@@ -8,6 +8,7 @@ mod acl;
 mod admin;
 mod applications;
 mod backup;
+mod blocked_links;
 mod browsers;
 mod caches;
 mod channels;

@@ -5,7 +5,8 @@
 //! report until the recipient confirms it, and the reports of the nodes that the recipient has lost and the sender still hears.
 //!
 //! A link appears as down only if both ends say so, or if one end does and the other has no fresh report. A node that is dead, paused
-//! or starting never says so, and hence never causes a cut.
+//! or starting never says so, and hence never causes a cut. Both ends also report a link as down while either finds its
+//! [`DataPath`] blocked.
 //!
 //! # Time and units
 //! Silence is counted in intervals of bounded length, so a stall of this node does not count against the others. All times grow with
@@ -22,6 +23,7 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::data_path::{DataPath, Interval};
 use super::round_trip::{ROUND_TRIP_MAX, RoundTrip};
 use super::{Link, Links, Topology};
 use crate::base::ids::NodeId;
@@ -56,6 +58,9 @@ pub struct Beacon {
     reports: FlatMap<NodeId, Report>,
     /// How many connections the sender has closed because their packets were dropped.
     drops: u64,
+    /// Whether the sender's data connections to the recipient keep being dropped.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    is_blocked: bool,
     /// Of a sender with a limit on its resident memory. The host sets and reads it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory: Option<Pressure>,
@@ -90,6 +95,7 @@ struct Peer {
     to_echo: Option<(u64, Instant)>,
     confirmed: Option<u64>,
     drops: u64,
+    data_path: DataPath,
     held: Option<Held>,
 }
 
@@ -151,11 +157,20 @@ impl Monitor {
         }
     }
 
+    /// Records that a data connection or a dial to a node was given up because its packets were dropped. Needs feature version 5.
+    #[doc(hidden)]
+    pub fn record_drop(&mut self, node: NodeId) {
+        if let Some(peer) = self.peers.get_mut(&node) {
+            peer.data_path.record_drop();
+        }
+    }
+
     /// Handles a beacon. Returns whether its sender has closed a connection of which this end may not know.
     pub fn handle_beacon(&mut self, now: Instant, from: NodeId, beacon: Beacon) -> bool {
         let Some(peer) = self.peers.get_mut(&from) else { return false };
         (peer.to_echo, peer.confirmed) = (Some((beacon.sent_ns, now)), beacon.confirmed);
         peer.heard = peer.heard.max(Heard::Beacon);
+        peer.data_path.set_blocked_there(beacon.is_blocked);
         if let Some(echo_ns) = beacon.echo_ns {
             peer.heard = Heard::Echo;
             peer.round_trip.record(now.since(Instant(echo_ns)));
@@ -259,6 +274,7 @@ impl Monitor {
             confirmed: to.held.as_ref().map(|held| held.report.version),
             reports: relayed.take(RELAYED_MAX).chain(own).collect(),
             drops,
+            is_blocked: to.data_path.is_blocked_here(),
             memory: None,
         }
     }
@@ -282,7 +298,7 @@ impl Monitor {
 
 impl Peer {
     fn link(&self) -> Option<Link> {
-        Some(Link { round_trip: self.round_trip.estimate(), is_up: self.is_up? })
+        Some(Link { round_trip: self.round_trip.estimate(), is_up: self.is_up? && !self.data_path.is_blocked() })
     }
 
     fn review_link(&mut self, step: Duration) {
@@ -293,9 +309,11 @@ impl Peer {
             Heard::Nothing | Heard::Beacon => self.unanswered += step,
         }
         let floor = if self.is_up.is_some() { SILENCE } else { CONNECTING };
-        if self.unanswered > floor + self.round_trip.estimate().unwrap_or_default() * 2 {
+        let round_trip = self.round_trip.estimate().unwrap_or_default();
+        if self.unanswered > floor + round_trip * 2 {
             self.is_up = Some(false);
         }
+        self.data_path.review(Interval { length: step, round_trip, is_heard: self.heard > Heard::Nothing });
     }
 
     fn review_report(&mut self, step: Duration, longest_round_trip: Duration) {

@@ -5,6 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate_engine::flat::FlatSet;
+use quorate_engine::ids::NodeId;
 use quorate_engine::time::nanos;
 use quorate_engine::topology::Topology;
 
@@ -17,6 +19,7 @@ pub(crate) struct NetworkView {
     longest_round_trip_ns: AtomicU64,
     own_drops: AtomicU64,
     remote_drops: AtomicU64,
+    unanswered: Mutex<FlatSet<NodeId>>,
 }
 
 impl NetworkView {
@@ -32,6 +35,16 @@ impl NetworkView {
     /// As [`Topology::longest_round_trip`]. Cost: one load.
     pub(crate) fn longest_round_trip(&self) -> Duration {
         Duration::from_nanos(self.longest_round_trip_ns.load(Ordering::Relaxed))
+    }
+
+    /// Records that a CPU has given up a connection or a dial to `node`, whose host did not acknowledge it.
+    pub(crate) fn record_unanswered(&self, node: NodeId) {
+        self.unanswered.lock().insert(node);
+    }
+
+    /// Returns the nodes so recorded since the last call.
+    pub(crate) fn take_unanswered(&self) -> FlatSet<NodeId> {
+        std::mem::take(&mut *self.unanswered.lock())
     }
 
     /// Records that a CPU has closed a peer connection whose packets were dropped.

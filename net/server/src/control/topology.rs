@@ -99,6 +99,9 @@ impl TopologyFeed {
         if version < FeatureVersion::V4 {
             return self.monitor.end_interval_without_beacons(now, |node| net.conn_to(node).is_some());
         }
+        if version >= FeatureVersion::V5 {
+            env.shared.network.take_unanswered().iter().for_each(|node| self.monitor.record_drop(*node));
+        }
         net.follow_mesh(env, members);
         for (node, mut beacon) in self.monitor.end_interval(now, env.shared.network.own_drops()) {
             beacon.memory = memory;

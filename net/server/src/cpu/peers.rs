@@ -52,6 +52,8 @@ struct PeerNode {
     dialling: Vec<(CpuId, ConnId)>,
     /// Whether it was reported to the engine as connected.
     is_up: bool,
+    /// Whether a connection to it was ever given up because its packets were dropped.
+    has_dropped: bool,
     /// When the last handshake completed.
     greeted_at: Instant,
     retry_at: Instant,
@@ -63,6 +65,7 @@ struct PeerNode {
 struct PeerLink {
     cpu: CpuId,
     conn: ConnId,
+    needs_test: bool,
 }
 
 /// A connection that has completed its handshake.
@@ -145,11 +148,24 @@ impl Peers {
     }
 
     /// Notes that a connection is given up because the network drops its packets. If it was being dialled, the wait for an answer
-    /// has taken the place of the back-off.
-    fn on_dropped(&mut self, conn: ConnId) {
-        for node in self.nodes.iter_mut().filter(|node| node.dialling.iter().any(|(_, dialled)| *dialled == conn)) {
-            node.retry_after = RETRY_FIRST;
+    /// has taken the place of the back-off. Returns the node at its other end.
+    fn on_dropped(&mut self, conn: ConnId) -> Option<NodeId> {
+        for node in &mut self.nodes {
+            if node.dialling.iter().any(|(_, dialled)| *dialled == conn) {
+                node.retry_after = RETRY_FIRST;
+            } else if node.links.iter().all(|link| link.conn != conn) {
+                continue;
+            }
+            node.has_dropped = true;
+            return Some(node.node);
         }
+        None
+    }
+
+    /// Returns each connection once that was established after a drop of one to the same node.
+    fn take_untested(&mut self) -> impl Iterator<Item = ConnId> {
+        let links = self.nodes.iter_mut().flat_map(|node| &mut node.links);
+        links.filter_map(|link| core::mem::take(&mut link.needs_test).then_some(link.conn))
     }
 
     /// Notes that a node cannot be dialled now.
@@ -181,7 +197,7 @@ impl Peers {
             lost = node.mark_down();
         }
         if facts.are_connected(own, cpu, cpu_count) {
-            node.links.push(PeerLink { cpu, conn });
+            node.links.push(PeerLink { cpu, conn, needs_test: node.has_dropped });
         } else {
             // It was dialled only to learn the CPU count.
             replaced.push(conn);
@@ -273,6 +289,7 @@ impl PeerNode {
             links: Vec::new(),
             dialling: Vec::new(),
             is_up: false,
+            has_dropped: false,
             greeted_at: Instant(0),
             retry_at: Instant(0),
             retry_after: RETRY_FIRST,
@@ -384,6 +401,18 @@ mod tests {
         assert_eq!(peers.to_dial(&facts, CPU, Instant(0)), [(NodeId(4), CPU)]);
         assert_eq!(peers.on_closed(NodeId(2), stands, Instant(0)), Change::None);
         assert_eq!(peers.follow(&facts, &members), (vec![], vec![]));
+    }
+
+    #[test]
+    fn only_a_connection_that_follows_a_drop_is_tested() {
+        let (facts, mut peers, mut conn) = node_1();
+        let (first, second) = (conn(), conn());
+        peers.on_greeted(&facts, CPU, greeted(10, first, Instant(0)));
+        assert_eq!(peers.take_untested().count(), 0);
+        assert_eq!(peers.on_dropped(first), Some(NodeId(2)));
+        peers.on_greeted(&facts, CPU, greeted(10, second, Instant(0)));
+        assert_eq!(peers.take_untested().collect::<Vec<_>>(), [second]);
+        assert_eq!(peers.take_untested().count(), 0);
     }
 
     #[test]

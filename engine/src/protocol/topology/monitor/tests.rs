@@ -259,3 +259,45 @@ fn a_dropped_connection_is_announced_once() {
     assert!(recipient.handle_beacon(now, NodeId(1), beacon.clone()));
     assert!(!recipient.handle_beacon(now, NodeId(1), beacon));
 }
+
+/// Node 1 closes data connections to node 2 at this interval.
+fn drop_data(cluster: &mut Cluster, count: usize, interval_ms: u64) {
+    for _ in 0..count {
+        cluster.monitors.get_mut(&1).unwrap().record_drop(NodeId(2));
+        cluster.run(interval_ms);
+    }
+}
+
+#[test]
+fn a_link_is_cut_for_as_long_as_one_end_finds_its_data_dropped() {
+    for seed in SEEDS {
+        for round_trip_ms in [0, 150] {
+            let mut cluster = Cluster::start(seed, 3, round_trip_ms);
+            drop_data(&mut cluster, 10, 1_000);
+            assert!(cluster.views.values().all(|view| view.cuts() == [(NodeId(1), NodeId(2))]), "seed {seed}");
+            cluster.publications = 0;
+            drop_data(&mut cluster, 4, 2_500 + 10 * round_trip_ms);
+            assert_eq!(cluster.publications, 0, "seed {seed}");
+            cluster.run(5_000);
+            cluster.assert_whole();
+        }
+    }
+}
+
+#[test]
+fn drops_that_are_rare_or_simultaneous_or_of_a_silent_host_cut_no_link() {
+    for seed in SEEDS {
+        let mut cluster = Cluster::start(seed, 3, 0);
+        drop_data(&mut cluster, 4, 5_000);
+        drop_data(&mut cluster, 20, 20);
+        cluster.run(500);
+        cluster.paused.insert(2);
+        cluster.run(500);
+        drop_data(&mut cluster, 8, 500);
+        cluster.paused.clear();
+        drop_data(&mut cluster, 2, 500);
+        cluster.run(2_000);
+        cluster.assert_whole();
+        assert!(!cluster.has_shown_cut, "seed {seed}");
+    }
+}

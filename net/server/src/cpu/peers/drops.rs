@@ -2,9 +2,13 @@
 //!
 //! Only an end that sends can notice, and idle connections carry nothing. So a node counts its drops in its beacons, and the others
 //! then send a probe on each connection. It is answered with a reset or not at all if that connection is the one.
+//!
+//! A link whose drops recur counts as cut. A handshake is too small to meet a wrong MTU, so a connection that follows a drop is tested
+//! with full-sized packets.
 
 use std::time::Duration;
 
+use quorate_engine::feature::FeatureVersion;
 use quorate_engine::time::Instant;
 
 use super::Peers;
@@ -15,6 +19,8 @@ use crate::io::transport::{AnyTransport, Close, Watchdog};
 
 /// A little more than the watchdog's interval, so that a CPU seldom wakes only for a review.
 const REVIEW_WITHIN: Duration = Duration::from_millis(120);
+/// More than a jumbo frame.
+const TEST_BYTES: usize = 10_000;
 
 #[derive(Debug, Default)]
 pub(crate) struct Drops {
@@ -44,8 +50,16 @@ impl Drops {
             if peers.conns().any(|established| established == conn) {
                 network.record_own_drop();
             }
-            peers.on_dropped(conn);
+            if let Some(node) = peers.on_dropped(conn) {
+                network.record_unanswered(node);
+            }
             conns.outbox.close(conn, Close::Now);
+        }
+        if env.shared.feature_version() >= FeatureVersion::V5 {
+            for conn in peers.take_untested() {
+                // A full buffer is a test too.
+                _ = conns.try_send(conn, encode_test);
+            }
         }
         let remote_drops = network.remote_drops();
         if std::mem::replace(&mut self.remote_drops, remote_drops) != remote_drops {
@@ -54,5 +68,12 @@ impl Drops {
                 _ = conns.try_send(conn, frames::encode_probe);
             }
         }
+    }
+}
+
+fn encode_test(out: &mut Vec<u8>) {
+    let end = out.len() + TEST_BYTES;
+    while out.len() < end {
+        frames::encode_probe(out);
     }
 }

@@ -4,6 +4,8 @@
 //! connections, even with a full window, which a shorter `TCP_USER_TIMEOUT` would not allow. An unanswered dial is closed too, since
 //! a new one is faster than the kernel's back-off. Only Linux tells all this.
 //!
+//! If only large packets are dropped, acknowledgements still arrive, but cover nothing new. Such a stall may last twice as long.
+//!
 //! # Time and units
 //! Silence is added up from review to review, at most `STEP_MAX` at a time, so a stall of this machine counts little.
 
@@ -26,6 +28,15 @@ const PATIENCE: Duration = Duration::from_secs(1);
 pub(crate) struct Watchdog {
     review_at: Instant,
     silent: FlatMap<ConnId, Silence>,
+    stalled: FlatMap<ConnId, Stall>,
+}
+
+/// A time in which the remote host has acknowledged none of the bytes that it owes.
+#[derive(Clone, Copy, Debug)]
+struct Stall {
+    length: Duration,
+    /// Half of the kernel's count, which is enough to see it change.
+    acked_bytes: u32,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -50,17 +61,23 @@ impl Watchdog {
         let step = (REVIEW_EVERY + now.since(self.review_at)).min(STEP_MAX);
         self.review_at = now.saturating_add(REVIEW_EVERY);
         let (earlier, mut dropped) = (std::mem::take(&mut self.silent), Vec::new());
+        let stalled = std::mem::take(&mut self.stalled);
         for (conn, socket) in sockets {
-            let Some(info) = TcpInfo::of(socket).filter(TcpInfo::is_unanswered) else { continue };
-            let patience = if fastrand::u8(..4) == 0 { PATIENCE } else { Duration::ZERO };
-            let first = Silence { length: REVIEW_EVERY, patience };
-            let silence = earlier.get(&conn).map_or(first, |it| Silence { length: it.length + step, ..*it });
-            if info.is_dropped(silence, round_trip) {
+            let Some(info) = TcpInfo::of(socket) else { continue };
+            let stall = info.stall(stalled.get(&conn).copied(), step);
+            let silence = info.is_unanswered().then(|| {
+                let patience = if fastrand::u8(..4) == 0 { PATIENCE } else { Duration::ZERO };
+                let first = Silence { length: REVIEW_EVERY, patience };
+                earlier.get(&conn).map_or(first, |it| Silence { length: it.length + step, ..*it })
+            });
+            let is_stuck = stall.is_some_and(|stall| stall.length >= info.silence_max() * 2);
+            if is_stuck || silence.is_some_and(|silence| info.is_dropped(silence, round_trip)) {
                 // What is unsent must not arrive after the connection's successor. At worst it does, as after any close.
                 let _ = socket.set_linger(Some(Duration::ZERO));
                 dropped.push(conn);
             } else {
-                self.silent.insert(conn, silence);
+                self.silent.extend(silence.map(|silence| (conn, silence)));
+                self.stalled.extend(stall.map(|stall| (conn, stall)));
             }
         }
         dropped
@@ -82,6 +99,8 @@ impl TcpInfo {
     const UNACKED: usize = 24;
     const LAST_ACK_RECV_MS: usize = 56;
     const RTT_US: usize = 68;
+    /// The low half.
+    const BYTES_ACKED: usize = if cfg!(target_endian = "little") { 120 } else { 124 };
     const NOTSENT_BYTES: usize = 144;
     const MIN_RTT_US: usize = 148;
     const SND_WND: usize = 228;
@@ -119,18 +138,33 @@ impl TcpInfo {
 
     /// Whether the remote host owes an acknowledgement, and has sent none since about the last review.
     fn is_unanswered(&self) -> bool {
+        self.is_dialling() || (self.is_ack_owed() && self.since_ack() >= REVIEW_EVERY)
+    }
+
+    fn is_ack_owed(&self) -> bool {
         let window = self.field(Self::SND_WND);
         let is_in_flight = self.field(Self::UNACKED) > 0 && window > 0;
         // A packet that this host's own firewall drops counts as unsent.
         let is_held_back = self.field(Self::NOTSENT_BYTES) > 0 && window >= self.field(Self::SND_MSS).max(1);
-        self.is_dialling() || ((is_in_flight || is_held_back) && self.since_ack() >= REVIEW_EVERY)
+        is_in_flight || is_held_back
+    }
+
+    /// Returns the stall of an established connection, given that of `step` ago.
+    fn stall(&self, earlier: Option<Stall>, step: Duration) -> Option<Stall> {
+        let acked_bytes = self.field(Self::BYTES_ACKED);
+        let length = earlier.filter(|it| it.acked_bytes == acked_bytes).map_or(Duration::ZERO, |it| it.length + step);
+        (self.is_ack_owed() && !self.is_dialling()).then_some(Stall { length, acked_bytes })
+    }
+
+    fn silence_max(&self) -> Duration {
+        SILENCE + Duration::from_micros(self.field(Self::RTT_US).into()) * 4
     }
 
     fn is_dropped(&self, silence: Silence, round_trip: Duration) -> bool {
         if self.is_dialling() {
             return silence.length > SILENCE + round_trip * 2 + silence.patience;
         }
-        let limit = SILENCE + Duration::from_micros(self.field(Self::RTT_US).into()) * 4;
+        let limit = self.silence_max();
         silence.length >= limit && self.since_ack() >= limit
     }
 }
@@ -157,6 +191,18 @@ mod tests {
         assert!(!is_unanswered(0, 0, 60_000));
         assert!(!is_unanswered(1, 9_000, 0));
         assert!(!is_unanswered(0, 9_000, 500));
+    }
+
+    #[test]
+    fn a_stall_ends_with_progress_or_a_full_window_and_not_with_any_acknowledgement() {
+        let length = |acked_bytes, window| {
+            let fields = [(TcpInfo::UNACKED, 1), (TcpInfo::BYTES_ACKED, acked_bytes), (TcpInfo::SND_WND, window)];
+            let earlier = Stall { length: SILENCE, acked_bytes: 7 };
+            info(&fields).stall(Some(earlier), REVIEW_EVERY).map(|stall| stall.length)
+        };
+        assert_eq!(length(7, 60_000), Some(SILENCE + REVIEW_EVERY));
+        assert_eq!(length(8, 60_000), Some(Duration::ZERO));
+        assert_eq!(length(7, 0), None);
     }
 
     #[test]
