@@ -62,6 +62,10 @@ impl OwnedMessage {
         }
     }
 
+    pub(super) fn payload_bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
     /// Describes the message in one line.
     pub(super) fn brief(&self) -> String {
         let ids = |entries| StoredEntries::new(entries).map(|entry| entry.id()).collect::<Vec<_>>();

@@ -3,13 +3,19 @@
 //! Connections are numbered. Each end learns of a connect or disconnect through its own event, possibly long after the
 //! other end. A message is delivered only if its receiver still considers that connection open.
 
+mod narrow;
+
+use core::time::Duration;
+
 use fastrand::Rng;
 
 use super::plan::{MS, Network};
 use crate::base::ids::{Epoch, GroupId, NodeId, ReplicaId};
 use crate::protocol::message::{Envelope, Message};
+use crate::protocol::topology::data_path::Interval;
 use crate::testing::parcel::OwnedMessage;
 use crate::util::flat::{FlatMap, FlatSet};
+use narrow::Narrow;
 
 /// A message in flight.
 #[derive(Clone, Debug)]
@@ -79,6 +85,7 @@ pub(super) struct Links {
     lags: FlatMap<(NodeId, NodeId), (u64, u64)>,
     /// Directed links whose buffers are full.
     clogs: FlatSet<(NodeId, NodeId)>,
+    narrow: Narrow,
     /// The arrival time of the last message on each ordered link.
     arrivals: FlatMap<(NodeId, NodeId), u64>,
 }
@@ -103,6 +110,7 @@ impl Links {
             stalls: FlatMap::new(),
             lags: FlatMap::new(),
             clogs: FlatSet::new(),
+            narrow: Narrow::default(),
             arrivals: FlatMap::new(),
         }
     }
@@ -231,6 +239,25 @@ impl Links {
         self.clogs.remove(&(from, to));
     }
 
+    /// Drops the large packets of one link until the network heals. The plan must hand out topologies.
+    #[cfg(test)]
+    pub(super) fn drop_large_packets(&mut self, one: NodeId, two: NodeId) {
+        self.narrow = Narrow::between(pair(one, two));
+    }
+
+    /// Lets `length` pass on a link that drops large packets. Returns its ends if they close their connection.
+    pub(super) fn review_narrow(&mut self, now: u64, length: Duration) -> Option<(NodeId, NodeId)> {
+        let (one, two) = self.narrow.ends()?;
+        let round_trip = Duration::from_nanos(self.distances.round_trip(one, two));
+        let interval = Interval { length, round_trip, is_heard: self.is_passable(one, two, now) };
+        self.narrow.review(self.standing.get(&(one, two)).copied(), interval).then_some((one, two))
+    }
+
+    /// Whether the ends of a link would report it as up.
+    pub(super) fn is_up(&self, one: NodeId, two: NodeId, now: u64) -> bool {
+        self.is_passable(one, two, now) && !self.narrow.is_blocked(pair(one, two))
+    }
+
     pub(super) fn remove_distances(&mut self) {
         self.distances = Distances::default();
     }
@@ -241,6 +268,7 @@ impl Links {
         self.partial.clear();
         self.stalls.clear();
         self.lags.clear();
+        self.narrow.heal();
         let delay_ns = self.network.delay_ns;
         self.network = Network {
             delay_ns,
@@ -264,7 +292,10 @@ impl Links {
         message: &Message<'_>,
     ) -> Option<(Parcel, Vec<u64>)> {
         let (connection, arrivals) = self.carry(now, from, to)?;
-        Some((Parcel { from, to, connection, group, epoch, message: OwnedMessage::from(message) }, arrivals))
+        let message = OwnedMessage::from(message);
+        self.narrow.record_sent(pair(from.node, to.node), connection, message.payload_bytes());
+        let parcel = Parcel { from, to, connection, group, epoch, message };
+        (!self.narrow.is_stalled(connection)).then_some((parcel, arrivals))
     }
 
     /// Returns the connection that carries a message between two replicas, and the arrival time of each copy.
@@ -272,7 +303,7 @@ impl Links {
         // The node may not have handled a disconnect or reconnect yet.
         let (connection, _) = *self.views.get(&(from.node, to.node)).filter(|(_, believed)| *believed == to)?;
         let is_lost = self.rng.u32(..1000) < self.network.loss_permille;
-        let is_cut = self.is_cut(from.node, to.node, now);
+        let is_cut = self.is_cut(from.node, to.node, now) || self.narrow.is_stalled(connection);
         let stands = self.standing.get(&pair(from.node, to.node)) == Some(&connection);
         if is_lost || is_cut || !stands || self.clogs.contains(&(from.node, to.node)) {
             return None;

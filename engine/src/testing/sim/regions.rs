@@ -108,6 +108,9 @@ impl Sim {
 
     /// Records the state of the links, to be handed out later.
     pub(super) fn survey(&mut self) {
+        if let Some((one, two)) = self.links.review_narrow(self.now, Duration::from_nanos(SURVEY_NS)) {
+            self.end_connection(one, two);
+        }
         let is_running = |node: NodeId| self.nodes[&node].shard.is_some() || self.consensus.is_running(node);
         self.started.extend(self.nodes.keys().copied().filter(|node| is_running(*node)));
         let mut topology = Topology::default();
@@ -116,7 +119,7 @@ impl Sim {
                 round_trip: Some(Duration::from_nanos(
                     self.plan.distances.round_trip(node, peer) + self.plan.network.delay_ns,
                 )),
-                is_up: is_running(peer) && self.links.is_passable(node, peer, self.now),
+                is_up: is_running(peer) && self.links.is_up(node, peer, self.now),
             };
             let peers = self.started.iter().copied().filter(|peer| *peer != node);
             topology.record(node, peers.map(|peer| (peer, link(peer))).collect());

@@ -5,6 +5,8 @@ mod attached_reads;
 #[cfg(test)]
 mod fault_budget;
 #[cfg(test)]
+mod large_packets;
+#[cfg(test)]
 mod lost_quorum;
 #[cfg(test)]
 mod lost_replies;
