@@ -592,6 +592,7 @@ impl Group {
         let followed = self.apply_config_update(shared, now);
         self.left.end_late(shared, now);
         self.report_diverged(shared, now);
+        self.on_snapshot_alarm(shared, now);
         match self.leading() {
             Some(mut leading) => leading.on_alarm(shared, now)?,
             None => self.on_candidate_alarm(shared, now)?,
@@ -626,7 +627,7 @@ impl Group {
                 )
             }
             Role::Candidate(candidate) => Some(candidate.ask_at),
-            Role::Follower(_) => self.next_divergence_report(),
+            Role::Follower(follower) => earlier(follower.paused_until(), self.next_divergence_report()),
         };
         earlier(earlier(alarm, self.left.next_deadline()), self.update_retry_at)
     }

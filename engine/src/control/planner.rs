@@ -4,7 +4,7 @@
 //!
 //! | Pending change | Active leader healthy | Action |
 //! |---|---|---|
-//! | none | yes | Hand over to a member that more nodes reach, if a link is cut; promote a learner or renew the epoch on request; hand over to the preferred leader; remove leaving members once their replacements have joined, moving the leadership first; then apply the configured W |
+//! | none | yes | Hand over to a member that more nodes reach, if a link is cut; promote a learner, demote a member or renew the epoch on request; hand over to the preferred leader; remove leaving members once their replacements have joined, moving the leadership first; then apply the configured W |
 //! | none | no | A healthy member takes over |
 //! | on time, with a healthy leader | | Wait |
 //! | late, or its leader is suspected | yes | The active leader continues in a new epoch, unless its link is cut |
@@ -182,7 +182,10 @@ impl Planner {
 
     /// Records a replica's request for the next plan. Activations are handled elsewhere.
     pub fn note(&mut self, from: ReplicaId, group: GroupId, ask: Ask) {
-        self.asked.insert(group, (from, ask));
+        // A demotion that is refused again and again must not displace the leader's requests.
+        if !ask.is_demotion(from) || !self.asked.contains_key(&group) {
+            self.asked.insert(group, (from, ask));
+        }
     }
 
     pub(super) fn has_requests(&self) -> bool {
@@ -300,14 +303,12 @@ impl Planner {
                 Some(_) if has_healthy_leader => {
                     view.avoid_cut(&load, is_behind).or_else(|| view.change_live(view.members(record.active().leader)))
                 }
-                None if has_healthy_leader || leads_by_bad_clock => {
-                    let asked = asked.filter(|(from, _)| leader == Some(*from));
-                    view.avoid_cut(&load, is_behind)
-                        .or_else(|| asked.and_then(|(_, ask)| view.answer(ask)))
-                        .or_else(|| view.relocate(&load, is_behind))
-                        .filter(|planned| !lingers || !view.removes_healthy_member(planned))
-                        .or_else(|| view.change_write_quorum())
-                }
+                None if has_healthy_leader || leads_by_bad_clock => view
+                    .avoid_cut(&load, is_behind)
+                    .or_else(|| asked.and_then(|(from, ask)| view.answer(from, ask)))
+                    .or_else(|| view.relocate(&load, is_behind))
+                    .filter(|planned| !lingers || !view.removes_healthy_member(planned))
+                    .or_else(|| view.change_write_quorum()),
                 Some(_) | None => view.fail_over(&load),
             });
             if let Some(planned) = planned.filter(|planned| !view.is_pending(planned) || view.is_abandoned(asked)) {
@@ -709,9 +710,24 @@ impl View<'_> {
         }
     }
 
-    /// Does what the leader asks for.
-    fn answer(&self, ask: Ask) -> Option<Planned> {
+    /// Makes a follower a learner, if the other healthy members are a write quorum.
+    fn demote(&self, replica: ReplicaId) -> Option<Planned> {
         let active = self.record.active();
+        let stays = |member: &Member| member.node != replica.node;
+        let able_count = self.well().into_iter().filter(|member| stays(member) && self.is_able(member.node)).count();
+        if !active.counts(replica) || able_count < active.write_quorum {
+            return None;
+        }
+        self.change_live(active.members.iter().copied().filter(stays).collect())
+    }
+
+    /// Does what the leader asks for. A follower can ask only for its own demotion.
+    fn answer(&self, from: ReplicaId, ask: Ask) -> Option<Planned> {
+        let active = self.record.active();
+        if active.leader_replica() != Some(from) {
+            let demotion = Ask::Promote { epoch: active.epoch, learner: from };
+            return if ask == demotion { self.demote(from) } else { None };
+        }
         match ask {
             Ask::Renew { epoch } if epoch == active.epoch => self.change_live(active.members.clone()),
             Ask::Promote { epoch, learner } if epoch == active.epoch && self.record.learners().contains(&learner) => {

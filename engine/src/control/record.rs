@@ -94,6 +94,7 @@ pub enum Ask {
     /// A learner has caught up: make it a member, replacing any other incarnation of its node.
     ///
     /// With the epoch of a pending takeover, it only reports that its leader is still sending that member a snapshot.
+    /// From feature version 5, a member that names itself asks to become a learner, so that it may free its replica.
     Promote {
         /// The epoch that the sender leads.
         epoch: Epoch,
@@ -150,6 +151,13 @@ pub enum ChangeError {
         /// The proposed leader.
         leader: NodeId,
     },
+}
+
+impl Ask {
+    /// Whether its sender asks to become a learner.
+    pub(crate) fn is_demotion(self, from: ReplicaId) -> bool {
+        matches!(self, Self::Promote { learner, .. } if learner == from)
+    }
 }
 
 impl News {

@@ -61,6 +61,12 @@ impl Engine {
         self.shared.bytes_to_free()
     }
 
+    /// Whether a learner has freed its replica to make room for a snapshot.
+    #[cfg(feature = "testing")]
+    pub(crate) fn has_emptied_replica(&self) -> bool {
+        self.groups.iter().any(crate::group::Group::is_emptied)
+    }
+
     /// Takes one step of compaction, if that is running. Cost: a few hundred keys, or a megabyte.
     #[doc(hidden)]
     pub fn compact(&mut self, compaction: &mut Compaction) {

@@ -1,5 +1,5 @@
 //! The follower role: accepts appends from one leader, acknowledges the matching prefix, and installs snapshots beside
-//! the live log.
+//! the live log. `overlap` makes room for them.
 //!
 //! # Invariants
 //! *One leader*: a replica acknowledges only the leader that it is bound to.
@@ -8,7 +8,7 @@
 //! After an accepted loss, the leader may lack entries that are committed here. The replica then takes a snapshot from
 //! it, but keeps its own data until the snapshot is complete, in case that leader is lost too. This requires a higher
 //! loss generation from the core, and logs that conflict or cannot be compared because this one is trimmed. Otherwise
-//! committed entries are never discarded.
+//! a member never discards committed entries.
 //!
 //! A conflicting leader gets no response until the core has announced its epoch. The log adopts the leader's loss
 //! generation only once that is active, because an operator may accept a different loss instead.
@@ -16,6 +16,8 @@
 //! # Source
 //! `docs/replication.md`, "Followers" and "Accepted loss". `replication::founding` decides which incarnation of a
 //! leader is accepted.
+
+mod overlap;
 
 use crate::base::ids::{Epoch, GroupId, LogIndex, NodeId, ReplicaId};
 use crate::base::planted::{self, rule};
@@ -31,6 +33,7 @@ use crate::util::sync::pool::Pool;
 use super::replication::fanout::{NO_LEASE, READING_FOR};
 use super::replication::reading::Reading;
 use super::{Group, Role, Shared};
+use overlap::Overlap;
 
 /// The state of a follower beside its replica.
 #[derive(Debug, Hash, Default)]
@@ -85,6 +88,7 @@ struct Copy {
     /// Whether all chunks are here. It replaces the replica once entries behind them have made it hold what that must not lose.
     is_complete: bool,
     replica: Replica,
+    overlap: Overlap,
 }
 
 impl Follower {
@@ -102,6 +106,7 @@ impl Follower {
     /// Gives up what was installed for a leader that is not followed any more.
     pub(super) fn drop_install(&mut self, shared: &mut Shared) {
         if let Install::UnderWay(mut copy) = core::mem::take(&mut self.install) {
+            copy.overlap.set_bytes(shared, 0);
             shared.used_bytes = shared.used_bytes.saturating_sub(copy.replica.state.used_bytes());
             copy.replica.log.clear(&mut shared.pool);
             shared.garbage.append(&mut copy.replica.state.into_garbage());
@@ -235,7 +240,7 @@ impl Group {
         match &envelope.message {
             Message::Append(append) => self.handle_append(shared, now, (from, epoch), append),
             Message::Chunk(chunk) => {
-                self.handle_chunk(shared, envelope.from, chunk);
+                self.handle_chunk(shared, now, envelope.from, chunk);
                 Ok(())
             }
             Message::Ack(_)
@@ -381,10 +386,12 @@ impl Group {
     }
 
     #[cold]
-    fn handle_chunk(&mut self, shared: &mut Shared, from: ReplicaId, chunk: &Chunk<'_>) {
+    fn handle_chunk(&mut self, shared: &mut Shared, now: Instant, from: ReplicaId, chunk: &Chunk<'_>) {
         let progress = self.install_chunk(shared, chunk);
-        if progress == ChunkProgress::Broken {
-            self.follower_mut().drop_install(shared);
+        match progress {
+            ChunkProgress::Received { .. } if !self.try_make_room(shared, now) => return,
+            ChunkProgress::Broken => self.follower_mut().drop_install(shared),
+            ChunkProgress::Received { .. } | ChunkProgress::Installed { .. } => {}
         }
         let ack = SmallMessage::ChunkAck(ChunkAck { stream: chunk.stream, progress });
         shared.outputs.small(from, self.config.group, self.promise, ack);
@@ -397,7 +404,8 @@ impl Group {
             let owner = u32::try_from(self.position).expect("checked when the group was made");
             let application = shared.settings.application();
             let replica = Replica::behind(owner, self.config.slots, application, chunk.base, chunk.time);
-            let copy = Copy { stream: chunk.stream, next_sequence: 0, is_complete: false, replica };
+            let overlap = Overlap::default();
+            let copy = Copy { stream: chunk.stream, next_sequence: 0, is_complete: false, replica, overlap };
             self.follower_mut().install = Install::UnderWay(Box::new(copy));
         }
         let Install::UnderWay(copy) = &mut self.follower_mut().install else { return ChunkProgress::Broken };
@@ -477,6 +485,7 @@ impl Group {
         if holds_end && self.replica.log.last() > end.index {
             // The log has everything that the snapshot stands for. What follows may have been acknowledged to an earlier
             // leader, and be needed by a later one.
+            copy.overlap.set_bytes(shared, 0);
             let Copy { stream, replica: mut rest, .. } = *copy;
             if self.diverged.is_some() && rest.applied.index >= self.replica.log.base().index {
                 rest = self.replica.take_state(rest);
@@ -506,6 +515,7 @@ impl Group {
             follower.install = Install::UnderWay(copy);
             return ChunkProgress::Broken;
         }
+        copy.overlap.set_bytes(shared, 0);
         let Copy { stream, replica, .. } = *copy;
         let mut old = core::mem::replace(&mut self.replica, replica);
         self.replica.keep_renewals(&mut old);

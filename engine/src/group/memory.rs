@@ -1,7 +1,7 @@
 //! How many bytes the leaders of one CPU may let it hold: `memory_bytes_max`, or less while a replica is short of memory.
 //!
-//! A node's [report](Pressure) becomes a limit on this CPU's own count, which grows with the same writes. Only leaders read these
-//! limits, before they append, so a late or wrong report changes no entry's effect.
+//! A node's [report](Pressure) becomes a limit on this CPU's own count, which grows with the same writes. Leaders check these
+//! limits before they append, so a late or wrong report changes no entry's effect.
 
 use super::{Group, Leading, Shared};
 use crate::base::ids::NodeId;
@@ -13,6 +13,8 @@ use crate::util::flat::FlatMap;
 
 /// Eviction keeps this fraction of `memory_bytes_max` free.
 pub(super) const SPARE: usize = 32;
+/// A snapshot beside its replica must leave this fraction free, for writes and for chunks in flight.
+const SNAPSHOT_SPARE: usize = 4;
 /// Writes that drain may exceed `memory_bytes_max` by this fraction of it, or by the largest deliveries of a few consumers.
 const OVERDRAFT: usize = 8;
 const OVERDRAFT_BYTES_MIN: usize = 4 << 20;
@@ -24,6 +26,8 @@ pub(crate) struct MemoryLimits {
     lowest: usize,
     /// Eviction frees what exceeds it.
     target: usize,
+    /// Used bytes that will be freed when snapshots replace their replicas. Eviction ignores them.
+    pub(crate) duplicate_bytes: usize,
     max: usize,
     has_overdraft: bool,
     by_node: FlatMap<NodeId, NodeLimit>,
@@ -37,7 +41,8 @@ struct NodeLimit {
 
 impl MemoryLimits {
     pub(crate) fn new(max: usize) -> Self {
-        Self { lowest: max, target: max - max / SPARE, max, has_overdraft: false, by_node: FlatMap::new() }
+        let target = max - max / SPARE;
+        Self { lowest: max, target, duplicate_bytes: 0, max, has_overdraft: false, by_node: FlatMap::new() }
     }
 
     pub(crate) fn allow_overdraft(&mut self) {
@@ -73,7 +78,15 @@ impl Shared {
     /// Returns how many bytes the leaders of this CPU should free now.
     #[inline]
     pub(crate) fn bytes_to_free(&self) -> usize {
-        (self.used_bytes + self.reserved_bytes).saturating_sub(self.memory.target)
+        let excess_bytes = (self.used_bytes + self.reserved_bytes).saturating_sub(self.memory.target);
+        excess_bytes.saturating_sub(self.memory.duplicate_bytes)
+    }
+
+    /// Whether a snapshot may grow by `bytes` beside the replica that it replaces.
+    pub(super) fn has_room_for_snapshot(&self, bytes: usize) -> bool {
+        let MemoryLimits { max, target, .. } = self.memory;
+        let limit = self.memory.of(core::iter::once(self.me.node)).min(target).min(max - max / SNAPSHOT_SPARE);
+        self.used_bytes + self.reserved_bytes + bytes <= limit
     }
 
     /// Whether this node has reported that it has no room.

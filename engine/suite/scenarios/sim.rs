@@ -23,6 +23,8 @@ const RARE_POINTS: &[(&str, &[&str])] = &[
     ("a command was refused before an upgrade", &["upgrade", "flushes"]),
     ("a request found the memory full", &["full nodes"]),
     ("a leader had a full member", &["full nodes"]),
+    ("a member had no room for a snapshot", &["full nodes", "!consensus"]),
+    ("a learner freed its replica for a snapshot", &["full nodes"]),
     ("a bit flipped in the last batch", &["write-ahead log"]),
     ("a loss was accepted with survivors", &["sparse", "losses", "database"]),
     ("a database had what the cluster has lost", &["sparse", "losses", "database"]),
@@ -55,6 +57,13 @@ fn real_consensus_finalizes_an_upgrade_under_faults() {
 fn many_groups_delay_their_commit_notices_at_the_daemons_defaults() {
     let features = ["many groups", "sparse", "takeovers", "resending", "!batch intervals", "!upgrade"];
     search(&features, &mut ["a stream of commits delayed a notice"].into(), |missing| missing.is_empty());
+}
+
+#[test]
+fn replicas_make_room_for_snapshots_at_the_daemons_defaults() {
+    let features = ["full nodes", "cuts", "lazy followers", "resending", "!batch intervals", "!upgrade", "!consensus"];
+    let points = ["a member had no room for a snapshot", "a learner freed its replica for a snapshot"];
+    search(&features, &mut points.into(), |missing| missing.is_empty());
 }
 
 #[test]

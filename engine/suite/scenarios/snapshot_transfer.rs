@@ -1,4 +1,4 @@
-//! Snapshot transfers whose messages are lost or delayed.
+//! Snapshot transfers whose messages are lost or delayed, or whose receiver is short of memory.
 
 use core::time::Duration;
 
@@ -9,7 +9,7 @@ use quorate_engine::output::Event;
 use quorate_engine::testing::cluster::Cluster;
 use quorate_engine::{GroupState, Standing};
 
-use crate::support::{A, C, Calls, G, short_log, start};
+use crate::support::{A, B, C, Calls, G, short_log, start};
 
 /// How long the leader waits for the answer to a chunk: 15 times `probe_after`.
 const TIMEOUT_MS: u64 = 300;
@@ -118,5 +118,69 @@ fn an_abandoned_snapshot_is_dropped_when_replication_goes_on() {
     assert_eq!(cluster.status(C, G).state, GroupState::Installing);
     cluster.write(b"x", b"1");
     cluster.run_for(10);
+    assert_caught_up(&cluster);
+}
+
+/// Holds the keys of [`with_stale_follower`] once, but not twice.
+const MEMORY_BYTES: usize = 160 << 10;
+
+/// Returns a group of three in which C has an old value of every key, and is behind the start of the leader's log.
+fn with_stale_follower(memory_bytes_max: usize) -> Cluster {
+    let probe_after = Duration::from_millis(TIMEOUT_MS / 15);
+    let config = Config { memory_bytes_max, chunk_bytes: 2 << 10, chunks_in_flight: 2, probe_after, ..short_log(64) };
+    let mut cluster = start(3, 3, 2, config);
+    (0..120_u8).for_each(|number| cluster.write(&[b'k', number], &[b'u'; 900]));
+    cluster.run_for(5);
+    cluster.pause(C);
+    (0..120_u8).for_each(|number| cluster.write(&[b'k', number], &[b'v'; 900]));
+    cluster.drop_messages(A, C);
+    cluster.resume(C);
+    cluster
+}
+
+/// Returns the least and the most bytes that C holds during this time. It must never want to evict.
+fn watch_memory(cluster: &mut Cluster, milliseconds: u64) -> (usize, usize) {
+    let (mut least, mut most) = (usize::MAX, 0);
+    for _ in 0..milliseconds {
+        cluster.tick(1);
+        while cluster.step() {
+            let engine = cluster.engine(C);
+            (least, most) = (least.min(engine.used_bytes()), most.max(engine.used_bytes()));
+            assert_eq!(engine.bytes_to_free(), 0);
+        }
+    }
+    (least, most)
+}
+
+#[test]
+fn a_member_catches_up_as_a_learner_only_if_two_copies_do_not_fit() {
+    for limit in [MEMORY_BYTES, 4 * MEMORY_BYTES] {
+        let mut cluster = with_stale_follower(limit);
+        let epoch = cluster.record(G).active().epoch;
+        let (_, most) = watch_memory(&mut cluster, 2 * TIMEOUT_MS);
+        assert!(most <= limit, "{most} bytes");
+        assert_eq!(cluster.record(G).active().epoch > epoch, limit == MEMORY_BYTES);
+        assert_caught_up(&cluster);
+        assert_eq!(cluster.engine(C).applied(G), cluster.engine(A).applied(G));
+    }
+}
+
+#[test]
+fn a_member_that_is_not_demoted_keeps_its_replica_and_still_catches_up() {
+    let mut cluster = with_stale_follower(MEMORY_BYTES);
+    cluster.keep_learners();
+    assert!(watch_memory(&mut cluster, TIMEOUT_MS / 2).1 <= MEMORY_BYTES, "the transfer pauses");
+    assert!(watch_memory(&mut cluster, 2 * TIMEOUT_MS).0 >= 120 * 900);
+    assert_caught_up(&cluster);
+}
+
+#[test]
+fn a_member_keeps_its_replica_until_its_demotion_is_active() {
+    let mut cluster = with_stale_follower(MEMORY_BYTES);
+    cluster.pause(B);
+    assert!(watch_memory(&mut cluster, TIMEOUT_MS / 2).0 >= 120 * 900);
+    assert!(cluster.record(G).pending().is_some());
+    cluster.resume(B);
+    assert!(watch_memory(&mut cluster, 2 * TIMEOUT_MS).1 <= MEMORY_BYTES);
     assert_caught_up(&cluster);
 }

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
+use nix::sys::signal::Signal;
+
 use super::daemons::{Cluster, Shape, until};
 use super::redis_tools::info;
 use super::resp::{Reply, Resp};
@@ -71,6 +73,24 @@ fn a_cache_makes_room_beside_a_lock_and_a_queue_through_a_failover_and_a_restart
         assert_eq!(info(resp, "maxmemory_policy"), "noeviction");
     }
     cluster.assert_equal(&ALL);
+}
+
+#[test]
+fn catching_up_after_a_clean_restart_stays_within_the_limit_and_evicts_nothing() {
+    let mut cluster = Cluster::start(&caching(Shape::three().small_log().patient()));
+    let (resp, cached) = (&mut cluster.connect(1), names("cache:", 0..2_800));
+    fill(resp, &cached);
+    cluster.assert_equal(&ALL);
+    cluster.node(3).signal(Signal::SIGTERM);
+    assert!(cluster.node_mut(3).end().success());
+    // Twice the log, in batches that reserve little memory.
+    (0..80).for_each(|_| fill(resp, &cached[..100]));
+    cluster.node_mut(3).start();
+    cluster.wait_for_member(1, 3);
+    cluster.assert_equal(&ALL);
+    assert_eq!(count_hits(resp, &cached), cached.len());
+    let peak = number(&mut cluster.connect(3), "used_memory_peak");
+    assert!(peak <= MEMORY_BYTES, "{peak} bytes");
 }
 
 #[test]

@@ -75,7 +75,7 @@ impl<S: EraStore> Core<S> {
             leadership.activations.insert(group, Activation { group, epoch, caller: from });
             return leadership.planner.record_ready(group, epoch, now);
         }
-        if let Ask::Promote { .. } = ask {
+        if matches!(ask, Ask::Promote { .. }) && !ask.is_demotion(from) {
             leadership.learners.insert(group, (from, ask));
             return;
         }

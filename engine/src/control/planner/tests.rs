@@ -98,6 +98,24 @@ fn nodes(members: &[Member]) -> Vec<u16> {
 }
 
 #[test]
+fn a_follower_is_demoted_only_if_the_others_are_a_healthy_write_quorum() {
+    let demote = |stage: &mut Stage, epoch: Epoch, heard: &[u16]| {
+        let learner = stage.replica(3);
+        stage.planner.note(learner, G, Ask::Promote { epoch, learner });
+        stage.pass(151, heard).map(|planned| (planned.kind, nodes(&planned.members), planned.write_quorum))
+    };
+    let mut stage = Stage::new();
+    let epoch = stage.epoch();
+    assert_eq!(demote(&mut Stage::with_write_quorum(3), epoch, &[1, 2, 3]), None);
+    assert_eq!(demote(&mut Stage::new(), epoch, &[1, 3]), None);
+    assert_eq!(demote(&mut stage, epoch, &[1, 2, 3]), Some((ChangeKind::Live, vec![1, 2], 2)));
+    stage.activate();
+    assert_eq!(stage.pass(1, &[1, 2, 3]), None);
+    stage.promote(3, &[1, 2, 3]);
+    assert_eq!(demote(&mut stage, epoch, &[1, 2, 3]), None, "a late copy of the request");
+}
+
+#[test]
 fn while_all_is_well_nothing_is_planned() {
     let mut stage = Stage::new();
     for _ in 0..10 {

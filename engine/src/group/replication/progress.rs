@@ -25,7 +25,7 @@ use crate::protocol::message::{Ack, StreamId};
 use crate::util::inline_queue::InlineQueue;
 
 /// How much longer than for other answers a leader waits for that to a chunk: with the defaults, as long as for a connection.
-const SNAPSHOT_TIMEOUT_FACTOR: u32 = 15;
+pub(crate) const SNAPSHOT_TIMEOUT_FACTOR: u32 = 15;
 
 /// One other member of a group, as its leader sees it. The fields that every write touches come first.
 #[derive(Debug, Hash)]

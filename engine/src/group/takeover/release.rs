@@ -23,12 +23,14 @@ impl Group {
         }
     }
 
-    /// Frees the replica if it is not needed. Its keys are left as garbage, for the engine to free in slices.
+    /// Frees the replica if it is not needed.
     pub(in crate::group) fn release_if_removed(&mut self, shared: &mut Shared) {
         let Some(update) = self.update.get() else { return };
         let is_leaving = || update.pending.as_ref().is_some_and(|change| !change.config.counts(shared.me));
         if self.is_named(shared.me) && !(planted::is(moves::RELEASED_EARLY) && is_leaving()) {
-            self.tenure = Tenure::Holds;
+            if self.tenure != Tenure::Emptied || update.active.counts(shared.me) {
+                self.tenure = Tenure::Holds;
+            }
             return;
         }
         if self.tenure == Tenure::Inherited && update.names_node(shared.me.node) {
@@ -36,16 +38,22 @@ impl Group {
         }
         let Role::Follower(follower) = &mut self.role else { return };
         // The update that listed it may have been lost, so check its log too.
-        let has_held =
-            self.tenure == Tenure::Holds || self.replica.log.last() > LogIndex(0) || follower.installing().is_some();
+        let has_held = matches!(self.tenure, Tenure::Holds | Tenure::Emptied)
+            || self.replica.log.last() > LogIndex(0)
+            || follower.installing().is_some();
         // No leader would repair it.
         let has_held = has_held || self.diverged.is_some();
         if !has_held || self.promise > update.active.epoch || planted::is(moves::NEVER_RELEASED) {
             return;
         }
-        (self.tenure, self.seeded_at) = (Tenure::Released, None);
         follower.drop_install(shared);
         follower.follow(follower.leader());
+        self.free_replica(shared, Tenure::Released);
+    }
+
+    /// Empties a replica that no quorum counts. Its keys are left as garbage, for the engine to free in slices.
+    pub(in crate::group) fn free_replica(&mut self, shared: &mut Shared, tenure: Tenure) {
+        (self.tenure, self.seeded_at) = (tenure, None);
         self.left.end_all(shared);
         let empty = Replica::new(self.replica.log.owner(), self.config.slots, shared.settings.application());
         let mut old = core::mem::replace(&mut self.replica, empty);
@@ -54,6 +62,11 @@ impl Group {
         old.log.clear(&mut shared.pool);
         self.replica.state.garbage_mut().append(&mut old.state.into_garbage());
         (self.diverged, self.repaired, self.scrubbed) = Default::default();
+    }
+
+    #[cfg(feature = "testing")]
+    pub(crate) fn is_emptied(&self) -> bool {
+        self.tenure == Tenure::Emptied
     }
 }
 
@@ -64,6 +77,8 @@ pub(in crate::group) enum Tenure {
     /// It has resumed from a log. Updates from before its registration may still list an earlier incarnation.
     Inherited,
     Holds,
+    /// A learner has freed its replica to make room for a snapshot. Its state is not used until it is a member.
+    Emptied,
     Released,
     /// Successors have replaced the group. The log stays for those who read changes, if it is complete.
     Retired {

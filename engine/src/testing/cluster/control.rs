@@ -71,7 +71,7 @@ impl Cluster {
         self.tell();
     }
 
-    /// Stops promoting learners, even those that have caught up.
+    /// Stops promoting learners, even those that have caught up, and demoting members.
     pub fn keep_learners(&mut self) {
         self.keeps_learners = true;
     }
@@ -118,7 +118,8 @@ impl Cluster {
                 }
                 Ask::Promote { learner, .. } if !self.keeps_learners && self.record(group).pending().is_none() => {
                     let others = active.members.iter().copied().filter(|member| member.node != learner.node);
-                    let members = others.chain([Member::from(learner)]).collect();
+                    let promoted = Some(Member::from(learner)).filter(|_| !ask.is_demotion(*caller));
+                    let members = others.chain(promoted).collect();
                     self.change(group, ChangeKind::Live, active.leader, members);
                 }
                 Ask::Renew { .. } => self.change(group, ChangeKind::Live, active.leader, active.members),

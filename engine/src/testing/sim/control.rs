@@ -245,6 +245,7 @@ impl Sim {
                 // Resend the configuration even if unchanged: the last update may have been lost.
                 return self.tell_group(group);
             }
+            Ask::Promote { .. } if ask.is_demotion(from) => super::memory::DEMOTION_ASKED,
             Ask::Promote { .. } if !core.is_promoting && !self.is_healed => return,
             Ask::Promote { .. } => "a leader asked to count a learner",
             Ask::Renew { .. } => "a leader asked for a new epoch",

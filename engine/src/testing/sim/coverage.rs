@@ -44,6 +44,8 @@ const SINGLE_POINTS: &[&str] = &[
     super::workloads::read_through::FAILED,
     super::workloads::flushes::REFILLED,
     super::memory::LED_WITH_FULL_MEMBER,
+    super::memory::DEMOTION_ASKED,
+    super::memory::EMPTIED,
     super::workloads::eviction::EVICTED,
     regions::READ_CONFIRMED,
     regions::LEADER_MOVED,

@@ -17,6 +17,8 @@ use crate::protocol::entry::EntryKind;
 use crate::protocol::memory::Pressure;
 
 pub(super) const LED_WITH_FULL_MEMBER: &str = "a leader had a full member";
+pub(super) const DEMOTION_ASKED: &str = "a member had no room for a snapshot";
+pub(super) const EMPTIED: &str = "a learner freed its replica for a snapshot";
 
 /// What is true, and what each engine has been told.
 pub(super) struct FullNodes {
