@@ -45,6 +45,7 @@ pub(crate) enum Progress {
 #[inline]
 pub(super) fn deliver_unless_reset<H: Handler>(handler: &mut H, conn: ConnId, socket: Option<&Socket>, bytes: &[u8]) {
     if handler.discards_if_reset(conn) && socket.is_some_and(is_reset) {
+        tracing::info!("discarded the unread requests of a client that has reset its connection");
         handler.outbox().close(conn, Close::Now);
     } else {
         deliver(handler, conn, bytes);
