@@ -50,7 +50,9 @@ describe_api() {
 
 # No breaking change in a library crate since the last two releases.
 semver() {
-    cargo semver-checks --version 2>/dev/null || cargo install --locked --debug --root "$builds/tools" cargo-semver-checks
+    # Its own debug profile would optimise 400 dependencies.
+    cargo semver-checks --version 2>/dev/null ||
+        cargo install --locked --debug --config 'profile.dev.package."*".opt-level=0' --root "$builds/tools" cargo-semver-checks
     local current="$builds/released/current" release baseline recipe status=0
     # Only rustdoc sees RUSTC_BOOTSTRAP: in cargo's environment it would rebuild the dependencies.
     RUSTDOC="$(script rustdoc-json 'RUSTC_BOOTSTRAP=1 exec rustdoc "$@"')"
