@@ -60,13 +60,6 @@ fn many_groups_delay_their_commit_notices_at_the_daemons_defaults() {
 }
 
 #[test]
-fn replicas_make_room_for_snapshots_at_the_daemons_defaults() {
-    let features = ["full nodes", "cuts", "lazy followers", "resending", "!batch intervals", "!upgrade", "!consensus"];
-    let points = ["a member had no room for a snapshot", "a learner freed its replica for a snapshot"];
-    search(&features, &mut points.into(), |missing| missing.is_empty());
-}
-
-#[test]
 fn distant_nodes_resume_writes_in_time_after_a_kill_of_the_core_leader() {
     assert!(sim::run_drill(Drill::KillCoreLeader, 3, Layout::Uniform(150), 1).operations > 0);
 }
@@ -149,6 +142,15 @@ mod extended {
         for (point, features) in RARE_POINTS {
             search(features, &mut missing, |missing| !missing.contains(point));
         }
+    }
+
+    #[test]
+    #[ignore = "slow; `.ci/run seeds` runs it"]
+    fn replicas_make_room_for_snapshots_at_the_daemons_defaults() {
+        let features =
+            ["full nodes", "cuts", "lazy followers", "resending", "!batch intervals", "!upgrade", "!consensus"];
+        let points = ["a member had no room for a snapshot", "a learner freed its replica for a snapshot"];
+        search(&features, &mut points.into(), |missing| missing.is_empty());
     }
 
     fn run_in_every_layout(drill: Drill) {
