@@ -29,7 +29,10 @@ fn a_core_commit_takes_as_many_messages_with_twelve_nodes_as_with_three() -> Res
         assert_eq!((side.nodes, side.count, side.errors, side.entries), (nodes, writes, 0, writes), "{side:?}");
         assert!(side.p50_us > 0.0 && side.p50_us <= side.p99_us && side.p99_us <= side.max_us, "{side:?}");
         // Each follower gets the entry, acknowledges it, learns of the commit, and notifies the requesting node.
-        assert_eq!((side.log_messages, side.news_messages), (6 * writes, 2 * writes), "{side:?}");
+        assert_eq!(side.news_messages, 2 * writes, "{side:?}");
+        // The slower follower may apply an entry before it has synced and acknowledged it. So a round can miss those
+        // acknowledgements, and count those of earlier entries.
+        assert!((5 * writes..7 * writes).contains(&side.log_messages), "{side:?}");
         // Events are batched: each core node sends each other node at most fifty messages a second, and one more per round.
         let events_max = f64::from(3 * (nodes - 1)) * (50.0 * side.seconds + f64::from(ROUNDS));
         assert!(side.event_messages as f64 <= events_max, "at most {events_max} event messages: {side:?}");
