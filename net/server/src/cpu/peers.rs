@@ -11,7 +11,7 @@
 //! # Time and units
 //! Reconnects back off from 20 ms, doubling up to 1 s, counted from the last failure on this node's monotonic clock. A
 //! connection that lasts under a second counts as a failure. Otherwise two processes with the same node id would
-//! displace each other's connections in a tight loop.
+//! displace each other's connections in a tight loop. A new incarnation that the core makes a learner is dialled at once.
 
 pub(super) mod drops;
 pub(super) mod links;
@@ -48,6 +48,8 @@ struct PeerNode {
     is_dialled: bool,
     /// Its incarnation and CPU count, from the last handshake.
     known: Option<(Incarnation, u16)>,
+    /// Its latest incarnation that the core has made a learner.
+    learner: Option<Incarnation>,
     links: Vec<PeerLink>,
     dialling: Vec<(CpuId, ConnId)>,
     /// Whether it was reported to the engine as connected.
@@ -136,6 +138,13 @@ impl Peers {
     pub(crate) fn on_dialling(&mut self, node: NodeId, cpu: CpuId, conn: ConnId) {
         if let Some(node) = self.find(node) {
             node.dialling.push((cpu, conn));
+        }
+    }
+
+    /// Ends the wait for the next dial, once per incarnation: a node that has become a learner is running again.
+    pub(crate) fn on_learner(&mut self, learner: ReplicaId) {
+        if let Some(node) = self.find(learner.node).filter(|node| node.learner < Some(learner.incarnation)) {
+            (node.learner, node.retry_at) = (Some(learner.incarnation), Instant(0));
         }
     }
 
@@ -286,6 +295,7 @@ impl PeerNode {
             node,
             is_dialled,
             known: None,
+            learner: None,
             links: Vec::new(),
             dialling: Vec::new(),
             is_up: false,
@@ -401,6 +411,16 @@ mod tests {
         assert_eq!(peers.to_dial(&facts, CPU, Instant(0)), [(NodeId(4), CPU)]);
         assert_eq!(peers.on_closed(NodeId(2), stands, Instant(0)), Change::None);
         assert_eq!(peers.follow(&facts, &members), (vec![], vec![]));
+    }
+
+    #[test]
+    fn a_new_learner_is_dialled_at_once_but_only_once() {
+        let (facts, mut peers, _) = node_1();
+        for (incarnation, is_dialled) in [(10, true), (10, false), (9, false), (11, true)] {
+            peers.on_not_dialled(NodeId(2), Instant(0));
+            peers.on_learner(replica(incarnation));
+            assert_eq!(peers.to_dial(&facts, CPU, Instant(0)).contains(&(NodeId(2), CPU)), is_dialled);
+        }
     }
 
     #[test]

@@ -90,7 +90,8 @@ impl Cpu {
 }
 
 fn reconfigure(shard: &mut Shard, front: &mut Front, group: GroupId) {
-    if shard.table().news(group).is_some_and(|update| !update.learners.is_empty()) {
+    if let Some(update) = shard.table().news(group).filter(|update| !update.learners.is_empty()) {
+        update.learners.iter().for_each(|learner| front.peers.on_learner(*learner));
         front.env.shared.huge_pages.avoid(front.env.now);
     }
     shard.reconfigure(front, group);
