@@ -173,6 +173,7 @@ pub struct Settings {
     batch_interval: Duration,
     configured: BaseTimeouts,
     is_resending: bool,
+    has_adaptive_copy_rate: bool,
     round_trip: Duration,
 }
 
@@ -236,6 +237,7 @@ impl Config {
             machines: Machines::default(),
             batch_interval: Duration::ZERO,
             is_resending: false,
+            has_adaptive_copy_rate: false,
         })
     }
 }
@@ -245,7 +247,7 @@ impl Settings {
     #[doc(hidden)]
     #[must_use]
     pub fn with_node_defaults(self) -> Self {
-        self.with_lazy_followers(Duration::from_millis(2)).with_resending(true)
+        self.with_lazy_followers(Duration::from_millis(2)).with_resending(true).with_adaptive_copy_rate(true)
     }
 
     /// Sets the application's state machines. They take calls after [`Engine::set_machine_versions`](crate::engine::Engine::set_machine_versions).
@@ -315,6 +317,17 @@ impl Settings {
     #[inline]
     pub(crate) fn is_resending(&self) -> bool {
         self.is_resending
+    }
+
+    /// Lets snapshots exceed `copy_rate` while this CPU serves no clients.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_adaptive_copy_rate(self, has_adaptive_copy_rate: bool) -> Self {
+        Self { has_adaptive_copy_rate, ..self }
+    }
+
+    pub(crate) fn has_adaptive_copy_rate(&self) -> bool {
+        self.has_adaptive_copy_rate
     }
 
     /// Stretches `quorum_silence`, `probe_after`, `ask_again` and `chunks_in_flight` for the round trip to the farthest peer.

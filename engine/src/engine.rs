@@ -324,6 +324,9 @@ impl Engine {
         if has_batch {
             self.release_batch(now);
         }
+        if self.shared.pace.is_review_due(now) {
+            self.review_pace(now);
+        }
         self.scrub(now);
         self.shared.backups.expire(now);
         if !self.shared.garbage.is_empty() {

@@ -5,6 +5,7 @@ use core::ops::ControlFlow;
 use crate::base::ids::{EntryId, GroupId, LogIndex};
 use crate::base::time::LogTime;
 use crate::group::changes::{ChangeId, Proof};
+use crate::group::replication::progress::Progress;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
 use crate::machine::events::{EventCounts, Streams};
@@ -12,6 +13,7 @@ use crate::machine::extension::Extension;
 use crate::machine::keys::kv::{Damage, Garbage};
 use crate::machine::state::State;
 use crate::protocol::entry::{Entry, EntryKind};
+use crate::protocol::message::StreamId;
 use crate::storage::replica::{Journal, Replica};
 use crate::util::sync::lines::LineReader;
 use crate::util::sync::pool::Pool;
@@ -128,6 +130,17 @@ impl Group {
     /// Returns the last entry applied and the bytes of the state.
     pub(crate) fn footprint(&self) -> (LogIndex, usize) {
         (self.replica.applied.index, self.replica.state.used_bytes())
+    }
+
+    /// Returns a number that changes with each applied entry, except the `VIEW` of the next epoch, which no client has caused.
+    pub(crate) fn write_count(&self) -> u64 {
+        self.replica.applied.index.0.wrapping_sub(self.replica.applied.epoch.0)
+    }
+
+    /// Whether it leads, and this transfer is in progress.
+    pub(crate) fn is_sending_snapshot(&self, stream: StreamId) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        leader.peers.iter().any(|peer| matches!(&peer.progress, Progress::Snapshot(send) if send.stream == stream))
     }
 
     pub(crate) fn key_count(&self) -> usize {

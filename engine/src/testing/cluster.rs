@@ -74,6 +74,7 @@ pub struct Cluster {
     config: Config,
     /// Zero unless followers are lazy.
     batch_interval: Duration,
+    has_adaptive_copy_rate: bool,
     /// The running processes, by address: the node id, or a twin's own id.
     machines: Machines,
     nodes: FlatMap<NodeId, (ReplicaId, Engine)>,
@@ -110,6 +111,7 @@ impl Cluster {
             untold: FlatSet::new(),
             config,
             batch_interval: Duration::ZERO,
+            has_adaptive_copy_rate: false,
             machines: Machines::default(),
             nodes: FlatMap::new(),
             stage: Stage::default(),
@@ -171,6 +173,17 @@ impl Cluster {
             replicas: 3,
             write_quorum: 2,
         })
+    }
+
+    /// Starts three nodes with one group and no core, whose snapshots exceed `copy_rate` while clients are idle.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn start_with_adaptive_copy_rate(config: Config) -> Self {
+        let (slots, nodes) = (SlotMap::new(1).expect("one partition"), [1, 2, 3].map(NodeId));
+        let placement = Placement::new(slots, nodes.to_vec(), 3, 2).expect("a valid placement");
+        let mut cluster = Self { has_adaptive_copy_rate: true, ..Self::empty(placement, config) };
+        nodes.into_iter().for_each(|node| cluster.restart(node));
+        cluster
     }
 
     fn bootstrap(mut self, birth: Birth) -> Self {
@@ -603,6 +616,7 @@ impl Cluster {
         let slots = self.placement.slots();
         let groups = (0..slots.group_count()).map(GroupId);
         let settings = self.config.clone().build().expect("valid settings").with_lazy_followers(self.batch_interval);
+        let settings = settings.with_adaptive_copy_rate(self.has_adaptive_copy_rate);
         let settings = settings.with_machines(self.machines.clone());
         let register = Register { node, nonce: FeatureVersion::LATEST.nonce(self.next_token), is_cache: false };
         let (me, groups) = match &mut self.core {

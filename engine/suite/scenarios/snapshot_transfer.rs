@@ -184,3 +184,53 @@ fn a_member_keeps_its_replica_until_its_demotion_is_active() {
     assert!(watch_memory(&mut cluster, 2 * TIMEOUT_MS).1 <= MEMORY_BYTES);
     assert_caught_up(&cluster);
 }
+
+/// Returns a group in which C has just connected, and needs a snapshot that takes 1.7 s at `copy_rate`.
+fn with_adaptive_transfer() -> Cluster {
+    let config = Config { chunk_bytes: 512, chunks_in_flight: 32, copy_rate: 64 << 10, ..short_log(64) };
+    let mut cluster = Cluster::start_with_adaptive_copy_rate(config);
+    cluster.settle();
+    cluster.isolate(C);
+    for number in 0..120_u8 {
+        cluster.write(&[b'k', number], &[b'v'; 900]);
+    }
+    cluster.heal();
+    cluster.settle();
+    cluster
+}
+
+fn has_installed_snapshot(cluster: &Cluster) -> bool {
+    !cluster.reporters(|event| matches!(event, Event::SnapshotInstalled { .. })).is_empty()
+}
+
+#[test]
+fn a_snapshot_exceeds_the_copy_rate_only_once_clients_are_idle() {
+    for is_writing in [false, true] {
+        let mut cluster = with_adaptive_transfer();
+        for _ in 0..100 {
+            let request = if is_writing { cluster.set(b"x", b"1") } else { cluster.get(b"x") };
+            cluster.run_for(5);
+            cluster.assert_done(request);
+        }
+        assert!(!has_installed_snapshot(&cluster));
+        cluster.run_for(300);
+        assert!(has_installed_snapshot(&cluster));
+        assert_eq!(cluster.status(C, G).digest, cluster.status(A, G).digest);
+        cluster.check();
+    }
+}
+
+#[test]
+fn an_abandoned_transfer_does_not_slow_the_next_one() {
+    let mut cluster = with_adaptive_transfer();
+    cluster.pause(C);
+    cluster.run_for(100);
+    cluster.isolate(C);
+    cluster.resume(C);
+    cluster.settle();
+    assert!(!has_installed_snapshot(&cluster));
+    cluster.heal();
+    cluster.run_for(300);
+    assert!(has_installed_snapshot(&cluster));
+    cluster.check();
+}

@@ -202,6 +202,9 @@ impl Leading<'_> {
             return;
         }
         (peer.heard, send.progressed_at) = (now, now);
+        let through = if let ChunkProgress::Received { sequence } = ack.progress { sequence } else { u32::MAX };
+        let transfer = (self.config.group, ack.stream);
+        shared.pace.retain_extra(|chunk| (chunk.group, chunk.stream) != transfer || chunk.sequence > through);
         match ack.progress {
             ChunkProgress::Received { sequence } => {
                 send.acked = send.acked.max(sequence.saturating_add(1)).min(send.sent)

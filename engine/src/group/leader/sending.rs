@@ -7,6 +7,7 @@ use crate::base::ids::{EntryId, GroupId, LogIndex, ReplicaId};
 use crate::base::planted;
 use crate::base::time::Instant;
 use crate::group::output::{AppendFrame, ChunkHead};
+use crate::group::replication::pace::ExtraChunk;
 use crate::group::replication::progress::{Peer, Progress};
 use crate::machine::snapshot::Damaged;
 use crate::protocol::message::StreamId;
@@ -196,7 +197,9 @@ impl Leading<'_> {
         let peer = &mut self.leader.peers[peer];
         let owes_since = peer.owes_since();
         let Progress::Snapshot(send) = &mut peer.progress else { return false };
-        if send.is_complete || send.sent - send.acked >= in_flight || now < send.next_at {
+        let is_extra = now < send.next_at;
+        let must_wait = is_extra && !shared.pace.allows_extra(&shared.settings);
+        if send.is_complete || send.sent - send.acked >= in_flight || must_wait {
             return false;
         }
         let state = &mut self.replica.state;
@@ -215,7 +218,12 @@ impl Leading<'_> {
         }
         peer.heard = owes_since.unwrap_or(now);
         // An oversized chunk delays the next one.
-        send.next_at = next_chunk_at(shared, self.config.group, bytes.max(chunk_bytes), now);
+        let (group, bytes) = (self.config.group, bytes.max(chunk_bytes));
+        if is_extra {
+            shared.pace.record_extra(ExtraChunk { group, stream: send.stream, sequence: send.sent - 1, bytes });
+        } else {
+            send.next_at = next_chunk_at(shared, group, bytes, now);
+        }
         true
     }
 }

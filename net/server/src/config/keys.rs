@@ -454,7 +454,7 @@ pub const KEYS: &[Key] = &[
         Kind::Size { min: 64 * KIB, max: 1024 * GIB },
         Fallback::Text("12 MiB"),
         "bytes per second that each CPU sends to replicas that are catching up; a higher rate shortens recovery and \
-         raises client latency",
+         raises client latency; unless it is set, a CPU whose clients are idle sends faster",
     ),
     key(
         KeyId::ReadLease,

@@ -19,7 +19,7 @@ use quorate_resp as resp;
 
 use super::location::location_of;
 use super::resolver::Resolver;
-use crate::config::{Door, Endpoint, Settings};
+use crate::config::{Door, Endpoint, KeyId, Settings};
 use crate::io::transport::Address;
 
 /// A node's identity and settings, and the cluster layout at bootstrap. Only resolved peer addresses change later.
@@ -126,6 +126,7 @@ impl Facts {
             .with_node_defaults();
         let engine = if settings.has_lazy_followers() { engine } else { engine.with_lazy_followers(Duration::ZERO) };
         let engine = if settings.is_resending() { engine } else { engine.with_resending(false) };
+        let engine = engine.with_adaptive_copy_rate(!settings.is_explicit(KeyId::CopyRate));
         let node = settings.node().id;
         let fingerprint = fingerprint(&settings);
         let (location, resolver) = (location_of(&settings), Resolver::new(settings.listen().peer));
