@@ -9,7 +9,6 @@ use crate::group::{Group, GroupBackup, SavedGroup, WallClock};
 use crate::storage::wal::backup::PageError;
 use crate::storage::wal::{Batch, Heir, WalError};
 use crate::util::cold::ColdSort;
-use crate::util::sync::pool::Pool;
 
 impl Engine {
     /// Records what the wall clock shows at `now`, in nanoseconds since the Unix epoch. Call it regularly, and before the first
@@ -71,11 +70,9 @@ impl Engine {
         if !(is_whole && ids.is_sorted_by(|one, other| one < other) && saved.iter().all(is_placed)) {
             return Err(WalError::Damaged("its groups are not those of this node"));
         }
-        let fits = |saved: &[SavedGroup]| {
-            let mut pool = Pool::new(self.shared.settings.pool_size(self.groups.len()));
-            saved.iter().all(|group| group.replica.build_log(0, &mut pool).is_ok())
-        };
-        while !fits(saved) {
+        // A new pool hands out its segments without gaps.
+        let size = self.shared.settings.pool_size(self.groups.len());
+        while saved.iter().map(|group| group.replica.count_segments(size)).sum::<usize>() > size.segments as usize {
             if saved.iter().all(|group| group.replica.applied_bytes() == 0) {
                 return Err(WalError::LogTooSmall);
             }

@@ -45,6 +45,7 @@ mod published;
 pub mod reader;
 mod slices;
 
+pub(crate) use page::count_segments;
 pub use reader::{LogReader, Read};
 pub use slices::Slices;
 

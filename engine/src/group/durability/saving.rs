@@ -171,7 +171,11 @@ impl Group {
         let base = if is_continuation { applied } else { self.replica.log.base() };
         let [base, applied] = [base, applied].map(|id| (id.epoch, id.index));
         let beginning = Beginning { slots: self.slots(), base, applied, time, commit, is_continuation };
-        batch.push(&Head::Begin(self.id(), beginning), |out| self.copy_entries(pool, base.1, out));
+        batch.push(&Head::Begin(self.id(), beginning), |out| {
+            // Growing would copy the buffer. The second half is for the records that follow, and is not resident until then.
+            out.reserve(2 * self.replica.log.bytes_after(pool, base.1));
+            self.copy_entries(pool, base.1, out);
+        });
         self.set_recorded(true);
     }
 
@@ -210,7 +214,7 @@ impl Group {
     /// Makes a new group the saved one.
     ///
     /// # Panics
-    /// If the log has no room: see [`Replayed::build_log`].
+    /// If the log has no room: see [`Replayed::count_segments`].
     pub(crate) fn resume(&mut self, shared: &mut Shared, now: Instant, saved: SavedGroup, heir: Heir) {
         let SavedGroup { description: Description { terms, update, granted }, replica, is_sound, .. } = saved;
         self.replica = replica.into_replica(self.replica.log.owner(), &mut shared.pool).expect("it was fitted");

@@ -1,10 +1,13 @@
 //! Reads a log, and puts what it holds into a new engine.
 //!
 //! # Bounds
-//! Beside the state it holds one batch, the checkpoints in progress, and as many applied entries as fit the engine's log.
+//! Beside one state of each group it holds one batch, and about as many applied entries as fit the engine's log.
+
+mod survey;
 
 use std::collections::BTreeMap;
 
+use self::survey::Survey;
 use super::{Heir, Tail, WalError};
 use crate::base::ids::GroupId;
 use crate::base::time::Instant;
@@ -51,8 +54,11 @@ struct Reading<'a, F> {
     is_wanted: F,
     listed: Vec<GroupId>,
     groups: BTreeMap<GroupId, Group>,
-    /// With whether they continue the replica.
-    checkpoints: FlatMap<GroupId, (Replayed, bool)>,
+    survey: Survey,
+    /// How many checkpoints have begun.
+    begun_count: u64,
+    /// Those in progress, with whether they continue the replica. `None` if one is skipped.
+    checkpoints: FlatMap<GroupId, (Option<Replayed>, bool)>,
     /// Entries that have been read since the applied ones were last counted.
     new_bytes: usize,
     versions: SavedVersions,
@@ -91,8 +97,19 @@ impl Recovery {
         settings: &Settings,
         is_wanted: impl Fn(GroupId) -> bool,
     ) -> Result<(End, Tail), WalError> {
+        let survey = Survey::read(disk)?;
         let (listed, groups, checkpoints, versions) = Default::default();
-        let mut log = Reading { settings, is_wanted, listed, groups, checkpoints, new_bytes: 0, versions };
+        let mut log = Reading {
+            settings,
+            is_wanted,
+            listed,
+            groups,
+            survey,
+            begun_count: 0,
+            checkpoints,
+            new_bytes: 0,
+            versions,
+        };
         let (end, has_two_files, tail) =
             read_batches(disk, |records| visit_records(records, |head, body| log.handle(head, body)))?;
         for id in log.listed.iter().filter(|id| (log.is_wanted)(**id)) {
@@ -149,16 +166,18 @@ impl<F: Fn(GroupId) -> bool> Reading<'_, F> {
                 self.checkpoints.retain(|id, _| listed.contains(id));
                 self.listed = listed;
             }
-            Head::Begin(id, beginning) if (self.is_wanted)(id) => {
-                let replica = Replayed::begin(beginning, body, self.settings)?;
+            Head::Begin(id, beginning) => {
+                self.begun_count += 1;
+                let is_needed = (self.is_wanted)(id) && self.survey.last_of(id) == Some(self.begun_count);
+                let replica = is_needed.then(|| Replayed::begin(beginning, body, self.settings)).transpose()?;
                 self.checkpoints.insert(id, (replica, beginning.is_continuation));
             }
-            Head::Begin(..) => {}
             Head::Chunk { group, at } => {
-                self.checkpoints.get_mut(&group).map_or(Ok(()), |(replica, _)| replica.install(at, body))?;
+                let Some((Some(replica), _)) = self.checkpoints.get_mut(&group) else { return Ok(()) };
+                replica.install(at, body)?;
             }
             Head::End { group, digest } => {
-                let Some((mut replica, _)) = self.checkpoints.remove(&group) else { return Ok(()) };
+                let Some((Some(mut replica), _)) = self.checkpoints.remove(&group) else { return Ok(()) };
                 let found = replica.finish()?;
                 replica.apply_committed();
                 let has_digest = digest.map(|digest| digest == found);
@@ -168,7 +187,9 @@ impl<F: Fn(GroupId) -> bool> Reading<'_, F> {
             Head::Entries { group, after, commit } => {
                 let checkpoint = self.checkpoints.get_mut(&group);
                 let is_continued = checkpoint.as_ref().is_none_or(|(_, is_continuation)| *is_continuation);
-                checkpoint.map_or(Ok(()), |(replica, _)| replica.extend(after, body, commit))?;
+                if let Some((Some(replica), _)) = checkpoint {
+                    replica.extend(after, body, commit)?;
+                }
                 if let Some(Group { replica, .. }) = self.groups.get_mut(&group).filter(|_| is_continued) {
                     replica.extend(after, body, commit)?;
                     replica.apply_committed();
@@ -192,13 +213,18 @@ impl<F: Fn(GroupId) -> bool> Reading<'_, F> {
 
     fn trim(&mut self, new_bytes: usize) {
         self.new_bytes += new_bytes;
-        if self.new_bytes > self.settings.log_bytes / 2 {
+        if self.new_bytes > self.settings.log_bytes / 8 {
             self.new_bytes = 0;
-            if self.groups.values().map(|group| group.replica.applied_bytes()).sum::<usize>() > self.settings.log_bytes
-            {
-                self.groups.values_mut().for_each(|group| group.replica.trim());
+            let applied_bytes: usize = self.replicas_mut().map(|replica| replica.applied_bytes()).sum();
+            if applied_bytes > self.settings.log_bytes {
+                self.replicas_mut().for_each(Replayed::trim);
             }
         }
+    }
+
+    fn replicas_mut(&mut self) -> impl Iterator<Item = &mut Replayed> {
+        let unfinished = self.checkpoints.values_mut().filter_map(|(replica, _)| replica.as_mut());
+        self.groups.values_mut().map(|group| &mut group.replica).chain(unfinished)
     }
 }
 

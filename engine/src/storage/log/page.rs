@@ -12,7 +12,7 @@ use core::hash::{Hash, Hasher};
 use crate::base::ids::{Epoch, LogIndex};
 use crate::util::sync::AtomicU64;
 use crate::util::sync::hardware::{prefetch_for_write, touch};
-use crate::util::sync::pool::{Pool, Run};
+use crate::util::sync::pool::{Pool, PoolSize, Run};
 
 /// Bytes of a word.
 const WORD_BYTES: usize = 8;
@@ -218,6 +218,20 @@ impl Hash for Page {
         let Self { run: Run { head: _, segments }, first, count, used, recent: _ } = self;
         (segments, first, count, used).hash(state);
     }
+}
+
+/// Returns how many segments a new log takes for entries of these lengths.
+pub(crate) fn count_segments(size: PoolSize, lens: impl Iterator<Item = usize>) -> usize {
+    let segment_bytes = size.segment_bytes as usize;
+    let (mut segments, mut free_bytes, mut count) = (0, 0, 0);
+    for len in lens {
+        if len + offsets_bytes(count + 1) > free_bytes {
+            let run = (len + offsets_bytes(1)).div_ceil(segment_bytes);
+            (segments, free_bytes, count) = (segments + run, run * segment_bytes, 0);
+        }
+        (free_bytes, count) = (free_bytes - len, count + 1);
+    }
+    segments
 }
 
 /// Returns the bytes that the offsets of `count` entries take.

@@ -187,3 +187,14 @@ fn two_threads_agree_on_what_was_written() {
         assert!(read > 0, "nothing was read at all");
     });
 }
+
+#[test]
+fn counted_segments_are_those_that_a_log_takes() {
+    let (mut pool, mut log, mut lens) = (pool(1000), Log::new(0), Vec::new());
+    for number in 0..300_usize {
+        let body = vec![0_u8; number * 37 % [700, 30, 90, 30, 220][number % 5]];
+        let id = log.append(&mut pool, stamp(1), &[&body[..]]).unwrap();
+        lens.push(log.entry(&pool, id.index).unwrap().raw().len());
+        assert_eq!(count_segments(pool.size(), lens.iter().copied()), 1000 - pool.free_segments() as usize);
+    }
+}

@@ -21,6 +21,8 @@ use crate::base::planted::{self, durability};
 use crate::util::cold::ColdSort;
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
+/// What a reader keeps of its buffer. The first batch of a checkpoint can hold a whole log.
+const BUFFER_BYTES_MAX: usize = 12 << 20;
 pub(crate) const WRONG_CHECKSUM: WalError = WalError::Damaged("a checksum is wrong");
 
 /// The numbered files of one log. All changes but [`Disk::write`] are durable when they return.
@@ -283,6 +285,9 @@ impl<'a, D: Disk> FileReader<'a, D> {
     fn read_patched(&mut self, offset: u64, patch: impl FnOnce(&mut [u8])) -> Result<Option<Header>, WalError> {
         if offset + BLOCK > self.len {
             return Ok(None);
+        }
+        if self.batch.len() > BUFFER_BYTES_MAX {
+            self.batch = Vec::new();
         }
         self.batch.resize(BLOCK_BYTES, 0);
         self.disk.read(self.file, offset, &mut self.batch)?;

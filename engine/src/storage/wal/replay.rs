@@ -10,13 +10,15 @@ use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
 use crate::machine::custom::Instances;
 use crate::machine::state::State;
-use crate::protocol::entry::{Entries, EntryKind, StoredEntries};
-use crate::storage::log::{Log, LogFull};
+use crate::protocol::entry::{Entries, Entry, EntryKind, StoredEntries};
+use crate::storage::log::{Log, LogFull, count_segments};
 use crate::storage::replica::{Replica, apply};
-use crate::util::sync::pool::Pool;
+use crate::util::sync::pool::{Pool, PoolSize};
 
 const BAD_LOG: WalError = WalError::Damaged("a log is malformed");
 const BAD_STATE: WalError = WalError::Damaged("a part of the state is malformed");
+/// So many bytes of applied entries become a block.
+const BLOCK_BYTES_MIN: usize = 256 << 10;
 
 #[derive(Debug)]
 pub(crate) struct Replayed {
@@ -27,6 +29,8 @@ pub(crate) struct Replayed {
     base: EntryId,
     applied: EntryId,
     last: EntryId,
+    /// The applied entries before `entries`, oldest first. A single buffer would be copied whenever it grows or is trimmed.
+    blocks: Vec<Vec<u8>>,
     entries: Vec<u8>,
     /// Where the entries begin that are not applied.
     applied_bytes: usize,
@@ -47,6 +51,7 @@ impl Replayed {
             base,
             applied: base,
             last: base,
+            blocks: Vec::new(),
             entries: entries_kept,
             applied_bytes: 0,
         };
@@ -54,6 +59,7 @@ impl Replayed {
         for entry in StoredEntries::new(entries).take_while(|entry| entry.id().index <= applied.1) {
             (replica.applied, replica.applied_bytes) = (entry.id(), replica.applied_bytes + entry.raw().len());
         }
+        replica.close_block();
         if replica.applied == entry_id(applied) { Ok(replica) } else { Err(BAD_LOG) }
     }
 
@@ -103,20 +109,17 @@ impl Replayed {
 
     /// Returns how many bytes of its entries only spare a peer the copy of the state.
     pub(crate) fn applied_bytes(&self) -> usize {
-        self.applied_bytes
+        self.blocks.iter().map(Vec::len).sum::<usize>() + self.applied_bytes
     }
 
     /// Drops the older half of those.
     pub(crate) fn trim(&mut self) {
-        let mut len = 0;
-        for entry in StoredEntries::new(&self.entries) {
-            if 2 * len >= self.applied_bytes {
-                break;
-            }
-            (self.base, len) = (entry.id(), len + entry.raw().len());
+        let mut excess = self.applied_bytes().div_ceil(2);
+        for block in &mut self.blocks {
+            excess = excess.saturating_sub(drop_oldest(block, excess, &mut self.base));
         }
-        self.entries = self.entries.split_off(len);
-        self.applied_bytes -= len;
+        self.blocks.retain(|block| !block.is_empty());
+        self.applied_bytes -= drop_oldest(&mut self.entries, excess, &mut self.base);
     }
 
     pub(crate) fn slots(&self) -> SlotRange {
@@ -146,15 +149,14 @@ impl Replayed {
         self.state.key_count()
     }
 
-    /// The same calls have the same results on two new pools of one size.
-    pub(crate) fn build_log(&self, owner: u32, pool: &mut Pool) -> Result<Log, LogFull> {
-        let mut log = Log::starting_after(owner, self.base);
-        StoredEntries::new(&self.entries).try_for_each(|entry| log.append_entry(pool, &entry))?;
-        Ok(log)
+    /// Returns how many segments its log will take in a pool of this size.
+    pub(crate) fn count_segments(&self, size: PoolSize) -> usize {
+        count_segments(size, self.all_entries().map(|entry| entry.raw().len()))
     }
 
     pub(crate) fn into_replica(self, owner: u32, pool: &mut Pool) -> Result<Replica, LogFull> {
-        let mut log = self.build_log(owner, pool)?;
+        let mut log = Log::starting_after(owner, self.base);
+        self.all_entries().try_for_each(|entry| log.append_entry(pool, &entry))?;
         log.publish(self.commit);
         Ok(Replica { log, commit: self.commit, ..Replica::seeded(owner, self.state, self.applied, self.time) })
     }
@@ -172,5 +174,37 @@ impl Replayed {
         }
         self.state.forget_news();
         drop(core::mem::take(self.state.garbage_mut()));
+        self.close_block();
     }
+
+    fn all_entries(&self) -> impl Iterator<Item = Entry<'_>> {
+        self.blocks.iter().chain([&self.entries]).map(Vec::as_slice).flat_map(StoredEntries::new)
+    }
+
+    /// Moves the applied entries to a block, if there are enough of them.
+    fn close_block(&mut self) {
+        if self.applied_bytes < BLOCK_BYTES_MIN.max(self.entries.len() / 2) {
+            return;
+        }
+        let unapplied = self.entries.split_off(core::mem::take(&mut self.applied_bytes));
+        let block = core::mem::replace(&mut self.entries, unapplied);
+        // An allocator may ignore a request to shrink by less than half.
+        let is_tight = block.capacity() - block.len() <= block.len() / 8;
+        self.blocks.push(if is_tight { block } else { Vec::from(block.as_slice()) });
+    }
+}
+
+/// Drops whole entries until `bytes` are gone or none is left, and advances `base`. Returns how many bytes they had.
+fn drop_oldest(entries: &mut Vec<u8>, bytes: usize, base: &mut EntryId) -> usize {
+    let mut len = 0;
+    for entry in StoredEntries::new(entries) {
+        if len >= bytes {
+            break;
+        }
+        (*base, len) = (entry.id(), len + entry.raw().len());
+    }
+    if len > 0 {
+        *entries = entries.split_off(len);
+    }
+    len
 }
