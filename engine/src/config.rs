@@ -1,5 +1,6 @@
 //! The engine's limits and defaults. A host fills in a [`Config`] and validates it into [`Settings`].
 
+mod lease;
 mod timing;
 
 use core::time::Duration;
@@ -14,9 +15,11 @@ use crate::machine::hosted::Maker;
 use crate::machine::state::Application;
 use crate::util::cold::ColdSort;
 use crate::util::sync::pool::PoolSize;
+use lease::ShortLease;
 use timing::BaseTimeouts;
 
 pub use crate::base::limits::MEMBERS_MAX;
+pub(crate) use lease::LeaseLength;
 
 /// Longest read lease a node can be configured to grant.
 pub const READ_LEASE_MAX: Duration = Duration::from_secs(10);
@@ -175,6 +178,8 @@ pub struct Settings {
     is_resending: bool,
     has_adaptive_copy_rate: bool,
     round_trip: Duration,
+    is_lease_adaptive: bool,
+    short_lease: ShortLease,
 }
 
 impl core::ops::Deref for Settings {
@@ -233,6 +238,8 @@ impl Config {
         Ok(Settings {
             configured: BaseTimeouts::of(&self),
             round_trip: Duration::ZERO,
+            is_lease_adaptive: false,
+            short_lease: ShortLease::new(1, self.read_lease),
             config: self,
             machines: Machines::default(),
             batch_interval: Duration::ZERO,
@@ -247,7 +254,10 @@ impl Settings {
     #[doc(hidden)]
     #[must_use]
     pub fn with_node_defaults(self) -> Self {
-        self.with_lazy_followers(Duration::from_millis(2)).with_resending(true).with_adaptive_copy_rate(true)
+        self.with_lazy_followers(Duration::from_millis(2))
+            .with_resending(true)
+            .with_adaptive_lease(true)
+            .with_adaptive_copy_rate(true)
     }
 
     /// Sets the application's state machines. They take calls after [`Engine::set_machine_versions`](crate::engine::Engine::set_machine_versions).
@@ -330,9 +340,33 @@ impl Settings {
         self.has_adaptive_copy_rate
     }
 
+    /// Makes `read_lease` an upper bound: from feature version 5, leaders ask only for the lease that their reads need.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_adaptive_lease(self, is_lease_adaptive: bool) -> Self {
+        Self { is_lease_adaptive, ..self }
+    }
+
+    #[inline]
+    pub(crate) fn is_lease_adaptive(&self) -> bool {
+        self.is_lease_adaptive
+    }
+
+    /// Fits the short lease to the number of groups that a CPU starts with.
+    pub(crate) fn with_group_count(self, group_count: usize) -> Self {
+        Self { short_lease: ShortLease::new(group_count, self.read_lease), ..self }
+    }
+
+    /// Returns the length of an adaptive lease for plain reads.
+    #[inline]
+    pub(crate) fn short_lease(&self) -> LeaseLength {
+        self.short_lease.length()
+    }
+
     /// Stretches `quorum_silence`, `probe_after`, `ask_again` and `chunks_in_flight` for the round trip to the farthest peer.
     pub(crate) fn set_round_trip(&mut self, round_trip: Duration) {
         self.round_trip = round_trip;
+        self.short_lease.set_round_trip(round_trip, self.config.read_lease);
         self.configured.stretch(round_trip, &mut self.config);
     }
 
@@ -345,11 +379,6 @@ impl Settings {
     #[inline]
     pub(crate) fn has_distant_peer(&self) -> bool {
         !self.round_trip.is_zero()
-    }
-
-    /// Returns how long a read lease lasts for its holder, in nanoseconds: shorter than granted by the clock drift.
-    pub(crate) fn lease_held_ns(&self) -> u64 {
-        nanos(self.held(self.read_lease))
     }
 
     /// Returns how long something that was granted for this time lasts for its holder.

@@ -175,7 +175,7 @@ impl Engine {
             memory: crate::group::MemoryLimits::new(settings.memory_bytes_max),
             notices: Notices::new(settings.commit_notice, groups.len()),
             waiting: SharedWaiting::new(settings.waiters_max, timers),
-            settings,
+            settings: settings.with_group_count(groups.len()),
             me,
             outboxes: Default::default(),
             feature_version: FeatureVersion::V1,

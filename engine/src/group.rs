@@ -339,6 +339,9 @@ impl Group {
     }
 
     pub(crate) fn on_peer_lost(&mut self, node: NodeId, incarnation: Incarnation) {
+        if planted::is(planted::read_lease::ENDED_BY_CLOSE) {
+            self.granted_until = Instant(0);
+        }
         match &mut self.role {
             Role::Leader(leader) => leader.on_peer_lost(node, incarnation),
             // It may have waited for that one.

@@ -609,5 +609,6 @@ fn every_bug_is_accounted_for() {
     let listed = SEARCHES.iter().map(|(bug, ..)| *bug).chain(SCENARIOS.iter().map(|(bug, _)| *bug)).chain([TRANSPORT]);
     // The model and loom find these.
     let listed = listed.chain(rule::ALL).chain(ordering::ALL);
+    let listed = listed.chain(quorate_engine::planted::read_lease::ALL.iter().copied());
     assert_eq!(BTreeSet::from_iter(listed), (0..10_000).filter(|bug| is_listed(*bug)).collect());
 }

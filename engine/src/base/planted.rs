@@ -43,6 +43,20 @@ pub const ADDED: &[u32] = &[
 /// A leader admits writes although a follower has reported that it is full.
 pub const FULL_FOLLOWER_IGNORED: u32 = 717;
 
+/// Bugs in read leases of varying length. The model finds them.
+#[doc(hidden)]
+pub mod read_lease {
+    /// A short grant replaces an earlier one that ends later.
+    pub const GRANT_LOWERED: u32 = 116;
+    /// A leader holds the configured lease, whatever it has asked for.
+    pub const HELD_IN_FULL: u32 = 117;
+    /// A follower forgets its grant when a connection closes.
+    pub const ENDED_BY_CLOSE: u32 = 118;
+
+    /// All of them.
+    pub const ALL: &[u32] = &[GRANT_LOWERED, HELD_IN_FULL, ENDED_BY_CLOSE];
+}
+
 /// Bugs in the relay of the messages of committed entries. The simulator finds them.
 #[doc(hidden)]
 pub mod messages {
@@ -484,6 +498,7 @@ pub fn is_listed(bug: u32) -> bool {
         &[UNDAMPED_RECOVERY, OLD_VOTERS_GO_ON, WATCH_RESUMES_AT_THE_END, FEED_SKIPS_AN_EVENT],
         &[STALE_LOAD, UNWRITTEN_KEY_EVICTED],
         &rule::ALL,
+        read_lease::ALL,
         messages::ALL,
         &coherence::ALL,
         &ordering::ALL,

@@ -233,7 +233,7 @@ impl Group {
             return Ok(());
         }
         self.recheck_unnamed_copy(shared, now);
-        self.granted_until = self.granted_until.max(now.saturating_add(shared.settings.read_lease));
+        self.grant_lease(&shared.settings, now, &envelope.message);
         if shared.fanout.has_subscribers() && shared.has_lazy_followers() {
             self.report_subscribers(shared, now, from);
         }

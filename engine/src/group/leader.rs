@@ -8,9 +8,8 @@
 //! - *Single reply*: a waiter completes exactly once.
 //!
 //! # Time and units
-//! All times are the leader's monotonic clock. The read lease ends at the W-th newest echoed send time + L(1 − ρ), its
-//! own clock counting as its own echo. Logged time is the last stamp, or what the leader's clock has added since it took
-//! over, whichever is later.
+//! All times are the leader's monotonic clock. Logged time is the last stamp, or what the leader's clock has added since it
+//! took over, whichever is later.
 //!
 //! # Source
 //! `docs/replication.md`, "Leaders".
@@ -26,6 +25,7 @@ pub(super) mod evaluations;
 mod eviction;
 pub(super) mod expiry;
 pub(super) mod lazy;
+pub(super) mod lease_demand;
 mod machines;
 pub(super) mod quorum_check;
 mod quorum_requests;
@@ -65,6 +65,7 @@ use super::{Leading, Shared};
 use evaluations::Evaluations;
 use expiry::Expiry;
 use lazy::{Backlog, Turn};
+use lease_demand::LeaseDemand;
 use quorum_check::QuorumCheck;
 use quorums::QuorumRequests;
 use read_lease::PlannedRenewal;
@@ -118,6 +119,7 @@ pub(super) struct Leader {
     pub(super) notice_due: Option<Instant>,
     /// A renewal of the read lease that waits for those of other groups.
     pub(super) renewal: PlannedRenewal,
+    pub(super) demand: LeaseDemand,
     /// What waits for the batch of the lazy followers.
     backlog: Backlog,
     /// How far renewals of leases have spread.
@@ -210,6 +212,7 @@ impl Leader {
             read_through: LazyBox::default(),
             notice_due: None,
             renewal: PlannedRenewal::None,
+            demand: LeaseDemand::default(),
             backlog: Backlog::default(),
             wants_lease: false,
             dispute: Dispute::None,

@@ -126,7 +126,7 @@ pub struct Append<'a> {
     pub prev: EntryId,
     /// The sender's commit index.
     pub commit: LogIndex,
-    /// The sender's clock when it sent; the answer echoes it.
+    /// The sender's clock when it sent; the answer echoes it. Between daemons, the top bits may ask for a shorter read lease.
     pub sent: Instant,
     /// Whole entries in log format, including header and padding. May be empty. The host must check on receipt that
     /// they follow `prev` without a gap, that epochs do not decrease, that checksums match, and that commands pass

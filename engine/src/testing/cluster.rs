@@ -74,6 +74,8 @@ pub struct Cluster {
     config: Config,
     /// Zero unless followers are lazy.
     batch_interval: Duration,
+    /// The nodes whose read lease is adaptive.
+    adaptive: Vec<NodeId>,
     has_adaptive_copy_rate: bool,
     /// The running processes, by address: the node id, or a twin's own id.
     machines: Machines,
@@ -111,6 +113,7 @@ impl Cluster {
             untold: FlatSet::new(),
             config,
             batch_interval: Duration::ZERO,
+            adaptive: Vec::new(),
             has_adaptive_copy_rate: false,
             machines: Machines::default(),
             nodes: FlatMap::new(),
@@ -184,6 +187,16 @@ impl Cluster {
         let mut cluster = Self { has_adaptive_copy_rate: true, ..Self::empty(placement, config) };
         nodes.into_iter().for_each(|node| cluster.restart(node));
         cluster
+    }
+
+    /// Starts three nodes with a core and one group. The listed ones have an adaptive read lease.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn start_with_adaptive_lease(config: Config, adaptive: &[NodeId]) -> Self {
+        let (slots, nodes) = (SlotMap::new(1).expect("one partition"), Vec::from([1, 2, 3].map(NodeId)));
+        let placement = Placement::new(slots, nodes.clone(), 3, 2).expect("a valid placement");
+        let birth = Birth { slots, nodes, replicas: 3, write_quorum: 2 };
+        Self { adaptive: adaptive.to_vec(), ..Self::empty(placement, config) }.bootstrap(birth)
     }
 
     fn bootstrap(mut self, birth: Birth) -> Self {
@@ -617,7 +630,7 @@ impl Cluster {
         let groups = (0..slots.group_count()).map(GroupId);
         let settings = self.config.clone().build().expect("valid settings").with_lazy_followers(self.batch_interval);
         let settings = settings.with_adaptive_copy_rate(self.has_adaptive_copy_rate);
-        let settings = settings.with_machines(self.machines.clone());
+        let settings = settings.with_machines(self.machines.clone()).with_adaptive_lease(self.adaptive.contains(&node));
         let register = Register { node, nonce: FeatureVersion::LATEST.nonce(self.next_token), is_cache: false };
         let (me, groups) = match &mut self.core {
             Some(core) => {

@@ -105,6 +105,15 @@ impl Model {
         Self { bounds, cutover, tables: Mutex::new(tables) }
     }
 
+    /// Has leaders ask only for the leases that their reads need, which end at the next tick. The followers begin with a new
+    /// connection to the leader.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_adaptive_lease(self) -> Self {
+        self.tables().processes.adapt_leases();
+        self
+    }
+
     /// Returns the initial state.
     #[must_use]
     pub fn start(&self) -> World {

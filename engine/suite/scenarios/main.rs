@@ -17,6 +17,7 @@ mod exactly_once;
 mod expiry;
 mod hosted;
 mod lazy_followers;
+mod lease_lengths;
 mod leases;
 mod limits;
 mod machines;

@@ -10,6 +10,7 @@ use stateright::{Checker as _, HasDiscoveries, Model as Checked, Property};
 
 #[cfg(not(planted))]
 mod cutovers;
+mod lease_lengths;
 #[cfg(planted)]
 mod rows;
 #[cfg(not(planted))]
@@ -52,11 +53,15 @@ fn checked(name: &str, bounds: Bounds) -> Option<Fault> {
     checked_with(name, bounds, None)
 }
 
+fn checked_with(name: &str, bounds: Bounds, cutover: Option<Cutover>) -> Option<Fault> {
+    let shown = format!("{bounds:?}");
+    find_fault(name, &shown, Explored(Model::with_cutover(bounds, cutover), cutover))
+}
+
 /// Explores a model until it is exhausted or a violation is found. Prints its size, and the path to the violation.
 #[expect(clippy::disallowed_methods, reason = "the duration is only printed")]
-fn checked_with(name: &str, bounds: Bounds, cutover: Option<Cutover>) -> Option<Fault> {
-    let (began, shown) = (Instant::now(), format!("{bounds:?}"));
-    let explored = Explored(Model::with_cutover(bounds, cutover), cutover);
+fn find_fault(name: &str, shown: &str, explored: Explored) -> Option<Fault> {
+    let (began, cutover) = (Instant::now(), explored.1);
     let checker = explored.checker().finish_when(HasDiscoveries::AnyFailures).spawn_bfs().join();
     println!(
         "{name}: {} unique states, {} generated, depth {}, {:.1} s; {:?}; {shown}",

@@ -5,10 +5,10 @@
 
 use std::collections::BTreeSet;
 
-use quorate_engine::planted::{choose, moves, rule};
+use quorate_engine::planted::{choose, moves, read_lease, rule};
 use quorate_engine::testing::model::{Bounds, Cutover, Fault};
 
-use super::{checked, checked_with, live, takeover};
+use super::{checked, checked_with, lease_lengths, live, takeover};
 
 /// A rule of the replication protocol, by its name in `docs/replication.md`.
 struct Row {
@@ -88,6 +88,16 @@ fn removing_each_rule_causes_its_violation() {
         let found = checked(name, bounds);
         choose(0);
         assert_eq!(found, Some(fault), "{name}");
+    }
+    for (name, switch, takeovers) in [
+        ("lease-lowered", read_lease::GRANT_LOWERED, 2),
+        ("lease-held-in-full", read_lease::HELD_IN_FULL, 1),
+        ("lease-closed", read_lease::ENDED_BY_CLOSE, 1),
+    ] {
+        choose(switch);
+        let found = lease_lengths::checked(name, lease_lengths::pair(takeovers));
+        choose(0);
+        assert_eq!(found, Some(Fault::Stale), "{name}");
     }
     for (name, switch, fault) in [
         ("closed-writes", moves::CLOSED_GROUP_WRITES, Fault::Misattributed),

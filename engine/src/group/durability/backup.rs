@@ -67,6 +67,7 @@ impl Group {
             Some(cursor) => self.parse_cursor(shared, cursor).ok_or(PageError::Cursor)?,
             // A deposed leader would lack what has been acknowledged since.
             None if since >= leading.leader.lease_end(leading.config, &shared.settings, now) => {
+                leading.leader.demand.record_backup(shared, now);
                 leading.ask(shared, now);
                 // A retry might never find a lease that still holds, so an empty page keeps the time of this request.
                 let waits = 2 * shared.settings.round_trip() > shared.settings.read_lease

@@ -144,6 +144,7 @@ impl Leading<'_> {
             }
         }
         if !is_leased && self.leader.waiting.has_reads() {
+            self.leader.demand.record_read(shared, now);
             self.ask(shared, now);
         }
     }

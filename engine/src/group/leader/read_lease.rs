@@ -10,12 +10,12 @@ use super::{Leader, Status};
 use crate::base::ids::{LogIndex, NodeId};
 use crate::base::planted;
 use crate::base::time::{Instant, nanos};
-use crate::config::{GroupConfig, Settings};
+use crate::config::{GroupConfig, LeaseLength, Settings};
 use crate::group::replication::progress::{Peer, Progress};
 use crate::group::{Leading, Shared};
 
 const RENEWAL_INTERVAL_MIN: Duration = Duration::from_millis(1);
-/// How many times in the length of a lease the planned renewals of a CPU leave.
+/// How many times in the length of a full lease the planned renewals of a CPU leave.
 const BATCHES_PER_LEASE: u64 = 8;
 
 /// A renewal that no read waits for. It is due at an instant that all groups share, so each follower wakes once for all of them.
@@ -50,14 +50,27 @@ impl PlannedRenewal {
 }
 
 impl Leading<'_> {
-    /// Returns whether the read lease covers a read that arrived at `since`, and has it renewed once half of it is used.
+    /// Returns the lease that an append asks for now. Reader leases must fit within it.
+    #[inline]
+    pub(super) fn wanted_lease(&self, shared: &Shared, now: Instant) -> LeaseLength {
+        let is_shared = !self.readers.is_empty() || self.leader.coherence.has_lease_requests();
+        if is_shared { LeaseLength::FULL } else { self.leader.demand.length(shared, now) }
+    }
+
+    /// Returns whether the read lease covers a read that arrived at `since`, and has it renewed in time.
     ///
     /// A lease that has ended meanwhile still proves that no successor was active at the read's arrival, so the applied state has
     /// every write that was acknowledged by then.
     #[inline]
     pub(in crate::group) fn check_lease(&mut self, shared: &Shared, now: Instant, since: Instant) -> bool {
         let lease_end = self.leader.lease_end(self.config, &shared.settings, now);
-        if lease_end < renewal_horizon(&shared.settings, now) {
+        self.leader.demand.record_read(shared, now);
+        let length = self.wanted_lease(shared, now);
+        if length != LeaseLength::FULL && now < lease_end {
+            if self.leader.renewal == PlannedRenewal::None {
+                self.plan_short_renewals(shared, now, length, lease_end);
+            }
+        } else if lease_end < renewal_horizon(&shared.settings, now) {
             if since < now {
                 self.leader.renew_again(&shared.settings, now);
             } else if !self.try_plan_renewal(shared, now, lease_end) {
@@ -68,7 +81,20 @@ impl Leading<'_> {
         since < lease_end || planted::is(planted::common::READ_WITHOUT_LEASE)
     }
 
-    /// Leaves a renewal to the next batch, if a quarter of the lease is left then. Returns whether none is needed now.
+    /// Begins to renew a short lease with every batch, once a quarter of it is used. The reads of one group among many are too far
+    /// apart to trigger each renewal in time.
+    fn plan_short_renewals(&mut self, shared: &Shared, now: Instant, length: LeaseLength, lease_end: Instant) {
+        let lease_ns = length.granted_ns(&shared.settings);
+        if lease_end < short_horizon(lease_ns, now) {
+            let at = next_short_batch(lease_ns, now);
+            self.leader.renewal = PlannedRenewal::Wanted(at);
+            if lease_end.0 < at.0.saturating_add(lease_ns / 8) {
+                self.leader.renew_again(&shared.settings, now);
+            }
+        }
+    }
+
+    /// Leaves the renewal of a full lease to the next batch, if a quarter of the lease is left then. Returns whether none is needed now.
     fn try_plan_renewal(&mut self, shared: &Shared, now: Instant, lease_end: Instant) -> bool {
         if !shared.has_lazy_followers() || shared.settings.has_distant_peer() || self.has_readers(shared) {
             return false;
@@ -88,24 +114,44 @@ impl Leading<'_> {
 
     /// Runs the planned renewal if it is due, unless a write has renewed the lease meanwhile.
     pub(super) fn renew_as_planned(&mut self, shared: &Shared, now: Instant) {
-        if self.leader.renewal.due().is_some_and(|at| at <= now) {
-            self.leader.renewal = PlannedRenewal::None;
-            self.keep_lease(shared, now);
+        if self.leader.renewal.due().is_none_or(|at| now < at) {
+            return;
+        }
+        self.leader.renewal = PlannedRenewal::None;
+        let (settings, length) = (&shared.settings, self.wanted_lease(shared, now));
+        let (is_short, lease_ns) = (length != LeaseLength::FULL, length.granted_ns(settings));
+        let horizon = if is_short { short_horizon(lease_ns, now) } else { renewal_horizon(settings, now) };
+        if self.leader.lease_end(self.config, settings, now) < horizon {
+            self.leader.renew_again(settings, now);
+        }
+        if is_short && self.leader.demand.has_read_within(lease_ns, now) {
+            self.leader.renewal = PlannedRenewal::Wanted(next_short_batch(lease_ns, now));
         }
     }
 
-    /// Renews the read lease while a request waits for something else. Without a lease, the leader would be reported as stuck.
+    /// Stays in contact with the quorum while a request waits for something else. Otherwise the leader would be reported as stuck.
     pub(super) fn keep_lease(&mut self, shared: &Shared, now: Instant) {
-        if self.leader.lease_end(self.config, &shared.settings, now) < renewal_horizon(&shared.settings, now) {
+        if self.leader.contact_end(self.config, &shared.settings, now) < renewal_horizon(&shared.settings, now) {
             self.leader.renew_again(&shared.settings, now);
         }
     }
 }
 
-/// Returns the time until which a lease must last to need no renewal yet.
+/// Returns the time until which a full lease must last to need no renewal yet.
 #[inline]
 fn renewal_horizon(settings: &Settings, now: Instant) -> Instant {
     Instant(now.0.saturating_add(nanos(settings.read_lease) / 2))
+}
+
+/// As [`renewal_horizon`], for a short lease: a quarter must be left at the next batch.
+#[inline]
+fn short_horizon(lease_ns: u64, now: Instant) -> Instant {
+    Instant(now.0.saturating_add(lease_ns / 4 * 3))
+}
+
+/// Returns the first instant after `now` at which short leases are renewed: twice in their length.
+fn next_short_batch(lease_ns: u64, now: Instant) -> Instant {
+    Instant(now.0.saturating_add(1).checked_next_multiple_of(lease_ns / 2).unwrap_or(u64::MAX))
 }
 
 impl Leader {
@@ -121,13 +167,13 @@ impl Leader {
         }
     }
 
-    /// Whether it has been waiting without a lease for a whole lease length, and until a probe would have begun. False while
+    /// Whether it has been waiting out of contact for a full lease length, and until a probe would have begun. False while
     /// a probe is outstanding, because another leader would wait for the same members.
     pub(in crate::group) fn is_stuck(&self, config: &GroupConfig, settings: &Settings, now: Instant) -> bool {
         let is_asking = matches!(self.quorum_check, QuorumCheck::Probing { .. });
         let Some(since) = self.waits_since.filter(|_| !is_asking) else { return false };
         let patience = settings.read_lease + 4 * settings.round_trip();
-        since.max(self.lease_end(config, settings, now)).saturating_add(patience) < now
+        since.max(self.contact_end(config, settings, now)).saturating_add(patience) < now
     }
 
     /// Asks its members for an answer, if `node` is a voter that can be asked. Returns whether it is.

@@ -5,6 +5,7 @@ use super::sending::next_chunk_at;
 use crate::base::ids::ReplicaId;
 use crate::base::planted;
 use crate::base::time::Instant;
+use crate::config::{LeaseLength, Settings};
 use crate::group::output::Event;
 use crate::group::replication::fanout::NO_LEASE;
 use crate::group::replication::founding::Verdict;
@@ -51,6 +52,7 @@ impl Leading<'_> {
             return;
         }
         let ack = if let Message::Ack(ack) = envelope.message { Some(ack) } else { None };
+        let ack = ack.map(|ack| decode_echo(&ack, &shared.settings).0);
         let sent = ack.filter(|ack| ack.stream == StreamId::LIVE && ack.sent <= now).map(|ack| ack.sent);
         shared.links.record_reply(envelope.from.node, sent, now);
         if let Some(sent) = sent {
@@ -100,6 +102,7 @@ impl Leading<'_> {
     }
 
     fn handle_ack(&mut self, shared: &mut Shared, now: Instant, position: usize, tally: Tally, ack: Ack) {
+        let (ack, length) = decode_echo(&ack, &shared.settings);
         let last = self.replica.log.last();
         let peer = &mut self.leader.peers[position];
         if ack.matched > last || ack.sent > now {
@@ -119,6 +122,7 @@ impl Leading<'_> {
         }
         let peer = &mut self.leader.peers[position];
         peer.on_ack(tally, ack.matched, lease_start(&ack, now), now);
+        peer.record_grant(length.held_until(lease_start(&ack, now), &shared.settings));
         if let (Status::Founding(founding), Some(replica)) = (&mut self.leader.status, peer.replica()) {
             founding.record_accepted(replica);
             // If there is no room, the alarm is set.
@@ -255,6 +259,13 @@ impl Leading<'_> {
             shared.outputs.notify(Event::Unavailable { group: self.config.group, missing: earlier });
         }
     }
+}
+
+/// Returns an acknowledgement with its plain send time, and the lease that it grants.
+#[inline]
+pub(super) fn decode_echo(ack: &Ack, settings: &Settings) -> (Ack, LeaseLength) {
+    let (sent, length) = LeaseLength::decode(ack.sent, settings);
+    (Ack { sent, ..*ack }, if planted::is(planted::read_lease::HELD_IN_FULL) { LeaseLength::FULL } else { length })
 }
 
 /// Returns the time from which an acknowledgement grants the read lease.

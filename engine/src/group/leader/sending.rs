@@ -85,13 +85,13 @@ impl Leading<'_> {
             // What it would have to be asked about has left the log.
             return self.begin_snapshot(shared, peer, now);
         };
-        let message_epoch = self.epoch();
+        let (message_epoch, sent) = (self.epoch(), self.wanted_lease(shared, now).encode(now));
         let peer = &mut self.leader.peers[peer];
         let Some(to) = peer.replica() else { return };
         let prev = EntryId { epoch, index: prev };
         // The commit index counts as far as the logs match, which the receiver finds out. It must be here: a follower whose
         // log is full has room again only once it may apply.
-        let frame = AppendFrame { prev, commit: self.replica.commit, sent: now, last: prev.index };
+        let frame = AppendFrame { prev, commit: self.replica.commit, sent, last: prev.index };
         shared.outputs.append(to, position, message_epoch, StreamId::LIVE, frame);
         peer.progress = Progress::Probe { next, is_sent: true };
         peer.heard = now;
@@ -99,13 +99,13 @@ impl Leading<'_> {
 
     /// Sends an append without entries: it carries the commit index and renews the lease.
     fn send_empty(&mut self, shared: &mut Shared, now: Instant, position: usize, peer: usize) {
-        let message_epoch = self.epoch();
+        let (message_epoch, sent) = (self.epoch(), self.wanted_lease(shared, now).encode(now));
         let peer = &mut self.leader.peers[peer];
         let (Some(to), Progress::Replicate { next }) = (peer.replica(), &peer.progress) else { return };
         let prev = next.previous();
         let Some(epoch) = self.replica.log.epoch_at(&shared.pool, prev) else { return };
         let prev = EntryId { epoch, index: prev };
-        let frame = AppendFrame { prev, commit: self.replica.commit, sent: now, last: prev.index };
+        let frame = AppendFrame { prev, commit: self.replica.commit, sent, last: prev.index };
         shared.outputs.append(to, position, message_epoch, StreamId::LIVE, frame);
         shared.fanout.record_sent(to.node, now);
         peer.sent_commit = self.replica.commit;
@@ -125,6 +125,7 @@ impl Leading<'_> {
             Progress::Lost | Progress::Probe { .. } | Progress::Replicate { .. } => StreamId::LIVE,
         };
         let (message_epoch, commit) = (self.epoch(), self.replica.commit);
+        let sent = self.wanted_lease(shared, now).encode(now);
         let (mut next, mut sent_bytes) = (next, 0);
         let last = self.replica.log.last();
         while next <= last {
@@ -138,7 +139,7 @@ impl Leading<'_> {
             let (Some(to), true) = (peer.replica(), window > 0) else { break };
             let (through, bytes) = self.replica.log.piece(&shared.pool, next..=last, window);
             let prev = EntryId { epoch, index: next.previous() };
-            let frame = AppendFrame { prev, commit, sent: now, last: through };
+            let frame = AppendFrame { prev, commit, sent, last: through };
             shared.outputs.append(to, position, message_epoch, stream, frame);
             if stream == StreamId::LIVE {
                 shared.fanout.record_sent(to.node, now);

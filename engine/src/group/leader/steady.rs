@@ -5,7 +5,7 @@
 
 use super::lazy::is_sound_voter;
 use super::quorum_check::QuorumCheck;
-use super::responses::lease_start;
+use super::responses::{decode_echo, lease_start};
 use crate::base::time::Instant;
 use crate::group::replication::progress::{Progress, Tally};
 use crate::group::{Group, Leading, Shared};
@@ -48,6 +48,7 @@ impl Leading<'_> {
     }
 
     fn try_record_ack(&mut self, shared: &mut Shared, now: Instant, envelope: &Envelope<'_>, ack: &Ack) -> bool {
+        let (ack, length) = decode_echo(ack, &shared.settings);
         let leader = &mut *self.leader;
         let Some(peer) = leader.peers.iter_mut().find(|peer| peer.replica() == Some(envelope.from)) else {
             return false;
@@ -67,7 +68,8 @@ impl Leading<'_> {
         if digest.is_some() {
             peer.compared.note(ack.state.applied, 0);
         }
-        peer.on_ack(Tally::Current, ack.matched, lease_start(ack, now), now);
+        peer.on_ack(Tally::Current, ack.matched, lease_start(&ack, now), now);
+        peer.record_grant(length.held_until(lease_start(&ack, now), &shared.settings));
         true
     }
 }

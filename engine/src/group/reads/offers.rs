@@ -24,11 +24,13 @@ use core::time::Duration;
 use crate::base::ids::{EntryId, Epoch, LogIndex};
 use crate::base::planted::{self, coherence};
 use crate::base::slots::slot_of;
-use crate::base::time::{Instant, nanos};
+use crate::base::time::Instant;
+use crate::config::LeaseLength;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Change, changes_of};
 use crate::util::sync::lines::leased::{LINE_BYTES, LeasedReader, LeasedWriter};
 
+use crate::group::leader::lease_demand::length_for_reads;
 use crate::group::{Group, Role, Shared};
 
 /// The answers that one group has published to other threads.
@@ -132,7 +134,8 @@ impl Group {
             }
             Role::Leader(_) | Role::Follower(_) | Role::Candidate(_) => return None,
         };
-        let until = Instant(end.0.saturating_sub(nanos(shared.settings.read_lease) / 4));
+        let length = if self.leads() && self.readers.is_empty() { length_for_reads(shared) } else { LeaseLength::FULL };
+        let until = Instant(end.0.saturating_sub(length.granted_ns(&shared.settings) / 4));
         Some(Warrant { through: coherent.min(applied), until })
     }
 }

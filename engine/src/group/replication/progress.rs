@@ -56,6 +56,8 @@ pub(crate) struct Peer {
     /// Latest send time that an incarnation has echoed, in any epoch of this leader, and which one.
     echo: Instant,
     echoed_by: Option<Incarnation>,
+    /// When the read leases that this incarnation has granted end.
+    grant_end: Instant,
     /// As `voter` and `voted`, in the epoch of a change that is under way.
     pub(crate) next_voter: Option<Incarnation>,
     pub(crate) next_voted: LogIndex,
@@ -154,6 +156,7 @@ impl Peer {
             matched: LogIndex(0),
             echo: Instant(0),
             echoed_by: None,
+            grant_end: Instant(0),
             sent_commit: LogIndex(0),
             sent_coherent: LogIndex(0),
             sent_renewals: 0,
@@ -247,6 +250,17 @@ impl Peer {
         if voter.is_some() && voter == self.echoed_by { self.echo } else { Instant(0) }
     }
 
+    /// Returns when the read leases that `voter` has granted end.
+    pub(crate) fn grant_of(&self, voter: Option<Incarnation>) -> Instant {
+        if voter.is_some() && voter == self.echoed_by { self.grant_end } else { Instant(0) }
+    }
+
+    /// Notes the read lease of the acknowledgement that [`Peer::on_ack`] has just got.
+    #[inline]
+    pub(crate) fn record_grant(&mut self, end: Instant) {
+        self.grant_end = self.grant_end.max(end);
+    }
+
     /// Returns the last renewal that `voter` has said it knows.
     pub(crate) fn renewals_of(&self, voter: Option<Incarnation>) -> u64 {
         if voter.is_some() && voter == self.renewals_known_by { self.renewals } else { 0 }
@@ -268,7 +282,7 @@ impl Peer {
     pub(crate) fn on_ack(&mut self, tally: Tally, matched: LogIndex, sent: Instant, now: Instant) {
         self.heard = now;
         if self.present != self.echoed_by {
-            (self.echo, self.echoed_by) = (Instant(0), self.present);
+            (self.echo, self.grant_end, self.echoed_by) = (Instant(0), Instant(0), self.present);
         }
         self.echo = self.echo.max(sent);
         // Voters only: nothing counts that a replica outside the configuration has said.

@@ -10,6 +10,7 @@ use rapidhash::v3::rapidhash_v3;
 
 use super::interned::{Interned, Recorder};
 use super::mail::{Mail, Mails};
+use crate::base::feature::FeatureVersion;
 use crate::base::ids::{EntryId, Epoch, GroupId, LogIndex, ReplicaId, Slot};
 use crate::base::slots::SlotRange;
 use crate::base::time::Instant;
@@ -151,6 +152,15 @@ impl Processes {
         Self { settings, slots, key: key(slots), states: Interned::new(), steps: 0 }
     }
 
+    /// Call before any process starts.
+    pub(super) fn adapt_leases(&mut self) {
+        self.settings = self.settings.clone().with_adaptive_lease(true);
+    }
+
+    pub(super) fn is_lease_adaptive(&self) -> bool {
+        self.settings.is_lease_adaptive()
+    }
+
     pub(super) fn get(&self, state: u32) -> &Process {
         self.states.get(state)
     }
@@ -235,7 +245,11 @@ impl Processes {
     }
 
     fn engine(&self, me: ReplicaId) -> Engine {
-        Engine::new(self.settings.clone(), me, vec![GroupConfig::undecided(GROUP, self.slots)])
+        let mut engine = Engine::new(self.settings.clone(), me, vec![GroupConfig::undecided(GROUP, self.slots)]);
+        if self.is_lease_adaptive() {
+            engine.advance_feature_version(FeatureVersion::V5);
+        }
+        engine
     }
 
     /// Rebuilds an engine in this state by replay.

@@ -170,6 +170,12 @@ impl Tables {
         // A read that is parked renews the commit index of the others as well as the lease.
         self.act(&mut world, 1, Act::Get(LogIndex(0)));
         self.settle(&mut world, bounds);
+        if self.processes.is_lease_adaptive() {
+            for node in 2..=bounds.nodes {
+                self.act(&mut world, node, Act::Lose(runs[0]));
+                self.act(&mut world, node, Act::Connect(runs[0]));
+            }
+        }
         world.clocks.fill(first_tick(bounds));
         world.mail.clear();
         for news in self.cores.get(world.core).news.clone() {

@@ -267,12 +267,16 @@ impl Plan {
         if !self.has(Feature::Resending) {
             settings = settings.with_resending(false);
         }
+        if self.has(Feature::WildClocks) && self.has(Feature::LeaseRaces) {
+            // The lease of a stalled leader must outlast a takeover.
+            settings = settings.with_adaptive_lease(false);
+        }
         settings.with_machines(machines)
     }
 
     /// Whether the engines differ from those of a new cluster of daemons only in their limits and timeouts.
     pub(super) fn has_node_defaults(&self) -> bool {
-        let switches = |settings: Settings| (settings.batch_interval(), settings.is_resending());
+        let switches = |it: Settings| (it.batch_interval(), it.is_resending(), it.is_lease_adaptive());
         switches(self.settings()) == switches(self.settings().with_node_defaults()) && !self.has(Feature::Upgrade)
     }
 

@@ -461,8 +461,9 @@ pub const KEYS: &[Key] = &[
         ("replication", "read_lease"),
         Kind::Span { min: Duration::from_millis(10), max: Duration::from_secs(10) },
         Fallback::Text("100 ms"),
-        "how long a leader may serve reads after its quorum last responded; failover waits for it to expire; it \
-         does not follow the round trip, and must exceed it to be of use; the same on every node",
+        "how long a leader may serve reads after its quorum last responded; failover waits for it to expire; \
+         unless it is set, this is an upper bound, and the lease follows the round trip and the reads; the same on \
+         every node",
     ),
     key(
         KeyId::Suspicion,

@@ -230,6 +230,10 @@ impl Settings {
         self.entries.get(&Key::of(id).path()).is_some_and(|entry| entry.origin != Origin::Default)
     }
 
+    pub(crate) fn has_fixed_lease(&self) -> bool {
+        self.is_explicit(KeyId::ReadLease)
+    }
+
     pub(crate) fn id_retention(&self) -> Duration {
         if let Some(Value::Span(span)) = self.named(&registry::CLIENTS_ID_RETENTION) { *span } else { Duration::MAX }
     }

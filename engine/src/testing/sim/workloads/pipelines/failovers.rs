@@ -166,7 +166,9 @@ pub fn a_read_keeps_its_place_between_writes_through_a_failover() {
 pub fn a_read_at_the_leaders_node_keeps_its_place_without_an_entry() {
     let mut story = Story::in_busy_slot();
     story.node = story.leader;
-    // The acknowledgements of this write bring the read lease.
+    // This read brings the read lease, and the write renews it.
+    story.send(0);
+    story.wait(5 * MS);
     story.write(1, 5 * MS);
     story.write_and_read(0, 8, MS / 2);
     story.assert_each_write_ran_once();

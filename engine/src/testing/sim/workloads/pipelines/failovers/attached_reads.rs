@@ -14,7 +14,9 @@ use crate::testing::sim::routing::Outcome;
 fn a_script_without_effect_is_not_answered_before_an_attached_read() {
     let mut story = Story::in_busy_slot();
     story.node = story.leader;
-    // The acknowledgements of this write bring the read lease.
+    // This read brings the read lease, and the write renews it.
+    story.send(0);
+    story.wait(5 * MS);
     story.write(1, 5 * MS);
     let (key, slots) = (story.key(), story.sim.placement.slots().slots_of(story.group));
     let is_beside = |other: &String| {
