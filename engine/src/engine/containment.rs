@@ -91,7 +91,7 @@ impl Engine {
         self.groups[position].check_log_end(&self.shared.pool);
         let shared = &mut self.shared;
         shared.waiting.reset_counts();
-        (shared.reserved_bytes, shared.used_bytes, shared.memory.duplicate_bytes) = (0, 0, 0);
+        (shared.reserved_bytes, shared.used_bytes, shared.memory.snapshot_count) = (0, 0, 0);
         shared.used_bytes += shared.eviction.metadata_bytes;
         self.groups.iter().for_each(|group| group.add_counts(shared));
         self.panics.push(self.groups[position].on_panic(shared, trigger));

@@ -61,6 +61,13 @@ impl Engine {
         self.shared.bytes_to_free()
     }
 
+    /// Whether a replica of this CPU is receiving a snapshot.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_installing_snapshot(&self) -> bool {
+        self.shared.memory.snapshot_count > 0
+    }
+
     /// Whether a learner has freed its replica to make room for a snapshot.
     #[cfg(feature = "testing")]
     pub(crate) fn has_emptied_replica(&self) -> bool {

@@ -106,7 +106,7 @@ impl Follower {
     /// Gives up what was installed for a leader that is not followed any more.
     pub(super) fn drop_install(&mut self, shared: &mut Shared) {
         if let Install::UnderWay(mut copy) = core::mem::take(&mut self.install) {
-            copy.overlap.set_bytes(shared, 0);
+            copy.overlap.set_counted(shared, false);
             shared.used_bytes = shared.used_bytes.saturating_sub(copy.replica.state.used_bytes());
             copy.replica.log.clear(&mut shared.pool);
             shared.garbage.append(&mut copy.replica.state.into_garbage());
@@ -422,6 +422,7 @@ impl Group {
         let installed = replica.state.install(chunk.body, chunk.is_last);
         shared.used_bytes = (shared.used_bytes + replica.state.used_bytes()).saturating_sub(used_before);
         shared.garbage.append(replica.state.garbage_mut());
+        shared.memory.exempt(replica.state.used_bytes().saturating_sub(used_before));
         if installed.is_err() {
             return ChunkProgress::Broken;
         }
@@ -485,7 +486,7 @@ impl Group {
         if holds_end && self.replica.log.last() > end.index {
             // The log has everything that the snapshot stands for. What follows may have been acknowledged to an earlier
             // leader, and be needed by a later one.
-            copy.overlap.set_bytes(shared, 0);
+            copy.overlap.set_counted(shared, false);
             let Copy { stream, replica: mut rest, .. } = *copy;
             if self.diverged.is_some() && rest.applied.index >= self.replica.log.base().index {
                 rest = self.replica.take_state(rest);
@@ -515,7 +516,7 @@ impl Group {
             follower.install = Install::UnderWay(copy);
             return ChunkProgress::Broken;
         }
-        copy.overlap.set_bytes(shared, 0);
+        copy.overlap.set_counted(shared, false);
         let Copy { stream, replica, .. } = *copy;
         let mut old = core::mem::replace(&mut self.replica, replica);
         self.replica.keep_renewals(&mut old);

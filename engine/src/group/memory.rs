@@ -3,6 +3,7 @@
 //! A node's [report](Pressure) becomes a limit on this CPU's own count, which grows with the same writes. Leaders check these
 //! limits before they append, so a late or wrong report changes no entry's effect.
 
+use super::replication::progress::{Peer, Progress};
 use super::{Group, Leading, Shared};
 use crate::base::ids::NodeId;
 use crate::base::planted;
@@ -26,8 +27,8 @@ pub(crate) struct MemoryLimits {
     lowest: usize,
     /// Eviction frees what exceeds it.
     target: usize,
-    /// Used bytes that will be freed when snapshots replace their replicas. Eviction ignores them.
-    pub(crate) duplicate_bytes: usize,
+    /// How many snapshots are being received. Stale replicas may be among the used bytes meanwhile.
+    pub(crate) snapshot_count: usize,
     max: usize,
     has_overdraft: bool,
     by_node: FlatMap<NodeId, NodeLimit>,
@@ -42,7 +43,7 @@ struct NodeLimit {
 impl MemoryLimits {
     pub(crate) fn new(max: usize) -> Self {
         let target = max - max / SPARE;
-        Self { lowest: max, target, duplicate_bytes: 0, max, has_overdraft: false, by_node: FlatMap::new() }
+        Self { lowest: max, target, snapshot_count: 0, max, has_overdraft: false, by_node: FlatMap::new() }
     }
 
     pub(crate) fn allow_overdraft(&mut self) {
@@ -58,6 +59,19 @@ impl MemoryLimits {
             let target = if excess == 0 { usize::MAX } else { used_bytes.saturating_sub(excess) };
             self.by_node.insert(node, NodeLimit { limit, target });
         }
+        self.update_lowest();
+    }
+
+    /// Keeps bytes that were loaded or copied from using up the room that the reports grant to writes.
+    pub(super) fn exempt(&mut self, bytes: usize) {
+        for NodeLimit { limit, target } in self.by_node.values_mut() {
+            *limit = if *limit == 0 { 0 } else { limit.saturating_add(bytes) };
+            *target = target.saturating_add(bytes);
+        }
+        self.update_lowest();
+    }
+
+    fn update_lowest(&mut self) {
         self.lowest = self.by_node.values().map(|node| node.limit).fold(self.max, usize::min);
         self.target = self.by_node.values().map(|node| node.target).fold(self.max - self.max / SPARE, usize::min);
     }
@@ -79,7 +93,7 @@ impl Shared {
     #[inline]
     pub(crate) fn bytes_to_free(&self) -> usize {
         let excess_bytes = (self.used_bytes + self.reserved_bytes).saturating_sub(self.memory.target);
-        excess_bytes.saturating_sub(self.memory.duplicate_bytes)
+        if self.memory.snapshot_count == 0 { excess_bytes } else { 0 }
     }
 
     /// Whether a snapshot may grow by `bytes` beside the replica that it replaces.
@@ -99,7 +113,7 @@ impl Leading<'_> {
     /// Returns the limit for writes to this group.
     pub(super) fn memory_limit(&self, shared: &Shared) -> usize {
         let peers = self.leader.peers.iter().filter(|_| !planted::is(planted::FULL_FOLLOWER_IGNORED));
-        shared.memory.of(peers.map(|peer| peer.node).chain([shared.me.node]))
+        shared.memory.of(peers.filter(|peer| limits_writes(peer)).map(|peer| peer.node).chain([shared.me.node]))
     }
 
     /// Returns the limit for writes that [only drain](crate::machine::growth::only_drains) it.
@@ -124,5 +138,27 @@ impl Group {
 
     pub(crate) fn release_idle_receipts(&mut self, now: Instant) {
         self.replica.state.release_idle_receipts(now);
+    }
+}
+
+/// Whether the report of a peer applies to its group. It does not while that replica is starting or being copied.
+fn limits_writes(peer: &Peer) -> bool {
+    let follows_log = matches!(peer.progress, Progress::Probe { .. } | Progress::Replicate { .. });
+    follows_log && peer.is_member && !peer.is_learner_present()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copied_bytes_neither_use_up_room_nor_make_any() {
+        let mut limits = MemoryLimits::new(3200);
+        limits.record(NodeId(1), Some(Pressure { room_bytes: 100, excess_bytes: 10 }), 50);
+        limits.exempt(1000);
+        assert_eq!((limits.lowest, limits.target), (1150, 1040));
+        limits.record(NodeId(2), Some(Pressure { room_bytes: 0, excess_bytes: 0 }), 1050);
+        limits.exempt(1000);
+        assert_eq!(limits.lowest, 0);
     }
 }

@@ -84,6 +84,15 @@ impl Gauge {
         Pressure { room_bytes, excess_bytes }
     }
 
+    /// As [`Gauge::sample`], while the resident size includes memory that is about to be returned. The node asks for no eviction,
+    /// and has room up to 15/16. What it loads or copies meanwhile does not count as growth afterwards.
+    #[doc(hidden)]
+    pub fn sample_unsettled(&mut self, resident_bytes: u64, used_bytes: u64) -> Pressure {
+        let [short, end] = [13, 15].map(|sixteenths| self.limit_bytes / 16 * sixteenths);
+        (self.anchor_bytes, self.full_bytes) = ((resident_bytes >= short).then_some(used_bytes), None);
+        Pressure { room_bytes: end.saturating_sub(resident_bytes) / 2, excess_bytes: 0 }
+    }
+
     /// Whether the last sample was near the limit.
     #[must_use]
     pub fn is_short(&self) -> bool {
@@ -117,6 +126,15 @@ mod tests {
         let mut gauge = Gauge::new(1600);
         let samples = [(1200, 900), (1310, 1000), (1310, 990), (1310, 995), (1330, 990)];
         assert_eq!(samples.map(|(resident, used)| gauge.sample(resident, used).excess_bytes), [0, 10, 0, 5, 20]);
+    }
+
+    #[test]
+    fn a_peak_while_catching_up_evicts_nothing_and_is_forgotten() {
+        let mut gauge = Gauge::new(1600);
+        for (resident, used, room_bytes) in [(1450, 0, 25), (1500, 400, 0), (1450, 900, 25)] {
+            assert_eq!(gauge.sample_unsettled(resident, used), Pressure { room_bytes, excess_bytes: 0 });
+        }
+        assert_eq!(gauge.sample(1310, 900), Pressure { room_bytes: 95, excess_bytes: 10 });
     }
 
     #[test]

@@ -4,6 +4,7 @@ use core::time::Duration;
 
 use quorate_engine::config::Config;
 use quorate_engine::ids::NodeId;
+use quorate_engine::memory::Pressure;
 use quorate_engine::message::{ChunkAck, ChunkProgress, Message};
 use quorate_engine::output::Event;
 use quorate_engine::testing::cluster::Cluster;
@@ -233,4 +234,19 @@ fn an_abandoned_transfer_does_not_slow_the_next_one() {
     cluster.run_for(300);
     assert!(has_installed_snapshot(&cluster));
     cluster.check();
+}
+
+#[test]
+fn a_full_node_that_receives_a_snapshot_stops_no_write_and_evicts_nothing() {
+    let mut cluster = with_stale_follower(MEMORY_BYTES);
+    cluster.keep_learners();
+    cluster.run_for(TIMEOUT_MS / 2);
+    assert!(cluster.engine(C).is_installing_snapshot());
+    for node in [A, C] {
+        cluster.engine_mut(node).set_memory_pressure(C, Some(Pressure { room_bytes: 0, excess_bytes: 50_000 }));
+    }
+    let write = cluster.set(b"new", b"value");
+    cluster.run_for(10);
+    cluster.assert_done(write);
+    assert_eq!(cluster.engine(C).bytes_to_free(), 0);
 }

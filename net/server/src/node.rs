@@ -57,6 +57,8 @@ pub use crate::client::TlsError;
 pub use crate::context::failure::{FailureKind, NodeFailure};
 #[doc(hidden)]
 pub use crate::context::huge_pages::manage_huge_pages;
+#[doc(hidden)]
+pub use crate::context::memory::set_purge_thread;
 pub use crate::context::{STOP_GRACE, facts};
 pub use crate::control::JoinError;
 #[doc(hidden)]

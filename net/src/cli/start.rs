@@ -120,10 +120,11 @@ fn stop_on_failure(handle: Handle) -> std::io::Result<()> {
 /// Returns freed memory to the system. The allocator does so only while a thread allocates or frees, so an idle node would keep it.
 #[expect(unsafe_code, reason = "the allocator has no safe wrapper for this")]
 fn purge_memory() {
+    quorate_server::node::set_purge_thread(std::thread::current());
     loop {
-        std::thread::sleep(std::time::Duration::from_secs(1));
         // SAFETY: any thread may call it at any time.
         unsafe { libmimalloc_sys::mi_collect(true) };
+        std::thread::park_timeout(std::time::Duration::from_secs(1));
     }
 }
 

@@ -1,5 +1,7 @@
 //! The resident memory of every replica stays within the bounds of the manual, and a full node says so.
 
+use nix::sys::signal::Signal;
+
 use crate::admin::scrape;
 use crate::daemons::{Cluster, Shape, until};
 use crate::membership::verb;
@@ -92,6 +94,30 @@ fn abandoned_transactions_count_as_buffers() {
     clients.iter_mut().for_each(|client| _ = client.try_send_bytes(&requests));
     wait_for_log(&cluster, 1, "disconnected the clients with the largest buffers");
     assert_eq!(cluster.connect(1).ask(&["GET", "k"]), Reply::Nil);
+}
+
+#[test]
+#[ignore = "fills three nodes"]
+fn a_nearly_full_node_restarts_without_an_error_or_an_eviction() {
+    /// With values of 10 kB, 85% of the default `memory_max`.
+    const KEY_COUNT: i64 = 10_000;
+    let shape = Shape::three().partitions(1).patient().set_text("node", "log_memory", "32 MiB");
+    let shape = shape.set_text("node", "resident_max", &format!("{RESIDENT_MAX} B")).set("eviction", "keys", "['*']");
+    let (mut cluster, value) = (Cluster::start(&shape), "x".repeat(10_000));
+    let mut client = cluster.connect(1);
+    let mut set = |key: i64| assert_eq!(client.ask(&["SET", &format!("key:{key}"), &value]), Reply::ok());
+    (0..KEY_COUNT).for_each(&mut set);
+    cluster.node(3).signal(Signal::SIGTERM);
+    assert!(cluster.node_mut(3).end().success());
+    // More than the log.
+    (0..4_000).for_each(|number| set(number % 100));
+    cluster.node_mut(3).start();
+    (0..4_000).for_each(|number| set(number % 100));
+    cluster.wait_for_member(1, 3);
+    cluster.assert_equal(&[1, 2, 3]);
+    assert_eq!(client.ask(&["DBSIZE"]), Reply::Int(KEY_COUNT));
+    let peak = cluster.node(3).memory_bytes("VmHWM") - cluster.node(3).memory_bytes("RssFile");
+    assert!(peak <= RESIDENT_MAX / 8 * 7, "{peak} bytes");
 }
 
 /// Three nodes that are limited as in a container.

@@ -219,6 +219,7 @@ impl Group {
         let SavedGroup { description: Description { terms, update, granted }, replica, is_sound, .. } = saved;
         self.replica = replica.into_replica(self.replica.log.owner(), &mut shared.pool).expect("it was fitted");
         shared.used_bytes += self.replica.state.used_bytes();
+        shared.memory.exempt(self.replica.state.used_bytes());
         if heir.is_same_incarnation {
             if let Some(update) = &update {
                 self.config = update.active.clone();

@@ -23,11 +23,11 @@ use crate::protocol::message::{ChunkAck, ChunkProgress, StreamId};
 /// The longest pause, in probe timeouts.
 const PAUSE_FACTOR: u32 = SNAPSHOT_TIMEOUT_FACTOR * 2 / 3;
 
-/// The memory that one snapshot duplicates, and the pause of its transfer.
+/// What the memory limit needs to know of one snapshot, and the pause of its transfer.
 #[derive(Debug, Default, Hash)]
 pub(super) struct Overlap {
-    /// The size of the snapshot so far or of the replica, whichever is less.
-    bytes: usize,
+    /// Whether it is in the CPU's count of snapshots.
+    is_counted: bool,
     is_paused: bool,
     /// Set by the first pause.
     resume_by: Option<Instant>,
@@ -45,10 +45,10 @@ enum Step {
 }
 
 impl Overlap {
-    /// Updates the count of its CPU. Set it to 0 when the snapshot is installed or dropped.
-    pub(super) fn set_bytes(&mut self, shared: &mut Shared, bytes: usize) {
-        let before = core::mem::replace(&mut self.bytes, bytes);
-        shared.memory.duplicate_bytes = shared.memory.duplicate_bytes.saturating_sub(before) + bytes;
+    /// Updates the count of its CPU. Clear it when the snapshot is installed or dropped.
+    pub(super) fn set_counted(&mut self, shared: &mut Shared, is_counted: bool) {
+        let before = usize::from(core::mem::replace(&mut self.is_counted, is_counted));
+        shared.memory.snapshot_count = shared.memory.snapshot_count.saturating_sub(before) + usize::from(is_counted);
     }
 
     /// Pauses or resumes. Returns the request that is due.
@@ -101,8 +101,11 @@ impl Group {
         }
         let Role::Follower(follower) = &mut self.role else { return true };
         let Install::UnderWay(copy) = &mut follower.install else { return true };
-        let bytes = self.replica.state.used_bytes().min(copy.replica.state.used_bytes());
-        copy.overlap.set_bytes(shared, bytes);
+        copy.overlap.set_counted(shared, true);
+        if !shared.garbage.is_empty() {
+            // A turn frees one slice, and may bring many chunks.
+            shared.garbage.free_slice();
+        }
         if let Some(ask) = copy.overlap.advance(shared, now, step) {
             shared.outputs.ask(self.config.group, ask);
         }

@@ -1,7 +1,7 @@
 //! The swarm's `full nodes`: a node reports that it is near its resident limit, to some engines early and to others late.
 //!
-//! A leader that has the report must append no `SET` to a group of which that node is a member. Engines also compact meanwhile,
-//! which must change no digest.
+//! A leader that has the report must append no `SET` to a group of which that node is an up-to-date member. Engines also compact
+//! meanwhile, which must change no digest.
 
 use fastrand::Rng;
 
@@ -10,7 +10,7 @@ use super::swarm::Feature;
 use super::{End, Event, Sim};
 use crate::base::ids::{Epoch, GroupId, LogIndex, NodeId};
 use crate::engine::Compaction;
-use crate::group::GroupState;
+use crate::group::{GroupState, MemberStatus, Standing};
 use crate::machine::answer::Answer;
 use crate::machine::command::{Command, Op};
 use crate::protocol::entry::EntryKind;
@@ -96,7 +96,8 @@ impl Sim {
         let told = self.full_nodes.told.iter().find(|(other, ..)| *other == id);
         let Some((&(.., full), engine)) = told.zip(self.nodes[&id].engine()) else { return Closed::new() };
         let led = engine.status().into_iter().filter(|status| status.state == GroupState::Serving);
-        led.filter(|status| status.members.iter().any(|member| member.node == full && member.counts))
+        let is_full = |it: &MemberStatus| it.node == full && matches!(it.standing, Standing::Leader | Standing::Voter);
+        led.filter(|status| status.members.iter().any(is_full))
             .map(|status| (status.group, status.epoch, status.last))
             .collect()
     }

@@ -1,6 +1,8 @@
 //! What the control thread has learned about the memory of this node and of the others, for the CPUs and for operators.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread::Thread;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -17,6 +19,11 @@ use crate::config::units::format_size;
 const FULL: u64 = 64;
 /// How long freed buffers may stay resident. The daemon returns them to the system once a second.
 const PURGE_TIME: Duration = Duration::from_secs(2);
+/// How long a node may take to free, compact and return what loading or a snapshot has left behind.
+const SETTLE_TIME: Duration = Duration::from_secs(5);
+
+/// An embedded node has none.
+static PURGE_THREAD: OnceLock<Thread> = OnceLock::new();
 
 /// The latest report of each node that has made one. The atomics are relaxed: the lock guards the reports.
 #[derive(Debug, Default)]
@@ -29,6 +36,8 @@ pub(crate) struct MemoryView {
     allowance_bytes: AtomicU64,
     /// The time until which the resident size may include the buffers of closed clients.
     purged_at: AtomicU64,
+    /// The time until which it may include what loading or a snapshot has left behind.
+    settled_at: AtomicU64,
 }
 
 impl MemoryView {
@@ -69,6 +78,16 @@ impl MemoryView {
         now.0 < self.purged_at.load(Ordering::Relaxed)
     }
 
+    /// Records that a CPU is loading saved data or receiving a snapshot.
+    pub(crate) fn record_catching_up(&self, now: Instant) {
+        self.settled_at.fetch_max(now.saturating_add(SETTLE_TIME).0, Ordering::Relaxed);
+    }
+
+    /// Whether the resident size has had time to fall since then.
+    pub(crate) fn is_settled(&self, now: Instant) -> bool {
+        now.0 >= self.settled_at.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn request_compaction(&self) {
         self.compactions.fetch_add(1, Ordering::Relaxed);
     }
@@ -80,6 +99,17 @@ impl MemoryView {
 
     fn is_full(&self, node: NodeId) -> bool {
         self.reports.lock().get(&node).and_then(|(_, pressure)| *pressure).is_some_and(|it| it.room_bytes == 0)
+    }
+}
+
+/// Names the thread that returns freed memory to the system whenever it is unparked.
+pub fn set_purge_thread(thread: Thread) {
+    let _ = PURGE_THREAD.set(thread);
+}
+
+pub(crate) fn request_purge() {
+    if let Some(thread) = PURGE_THREAD.get() {
+        thread.unpark();
     }
 }
 

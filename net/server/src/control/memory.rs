@@ -8,7 +8,7 @@ use quorate_engine::memory::{Gauge, Pressure};
 use quorate_engine::time::Instant;
 
 use super::env::Env;
-use crate::context::memory::unreclaimable_bytes;
+use crate::context::memory::{request_purge, unreclaimable_bytes};
 
 /// A report is withdrawn after so many of this node's intervals without a new one, so that a dead node blocks no write.
 const SILENT_INTERVALS_MAX: u32 = 6;
@@ -80,10 +80,16 @@ impl MemoryWatch {
         }
         self.sampled = (env.now, used);
         let resident = unreclaimable_bytes()?;
-        let pressure = self.gauge.as_mut().map(|gauge| gauge.sample(resident, used));
+        // Loaded data is resident, but not counted, until the core has said whether it may be used.
+        let is_settled = env.shared.wal.get().is_some() && view.is_settled(env.now);
+        let sample = if is_settled { Gauge::sample } else { Gauge::sample_unsettled };
+        let pressure = self.gauge.as_mut().map(|gauge| sample(gauge, resident, used));
         self.review_waste(env, resident, used);
         if let Some(limit) = env.facts.settings.resident_bytes_max() {
             view.review_allowance(resident, limit);
+            if !is_settled && resident > limit / 4 * 3 {
+                request_purge();
+            }
         }
         let is_full = pressure?.room_bytes == 0;
         view.record(node, pressure);

@@ -39,6 +39,9 @@ pub(super) struct Upkeep {
 impl Upkeep {
     pub(super) fn maintain(&mut self, engine: &mut Engine, Front { env, conns, .. }: &mut Front) {
         let (view, cpus) = (&env.shared.memory, u64::from(env.facts.cpu_count));
+        if engine.is_installing_snapshot() {
+            view.record_catching_up(env.now);
+        }
         let mut own = None;
         view.read_new(&mut self.seen, |node, report| match report.map(|it| it.share(cpus)) {
             Some(report) if node == env.facts.node => own = Some(report),

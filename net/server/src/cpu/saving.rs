@@ -10,6 +10,7 @@ use super::env::Env;
 use super::origin::Shard;
 use crate::context::Verdict;
 use crate::context::failure::FailureKind;
+use crate::context::memory::request_purge;
 use crate::io::clock;
 use crate::wal::dir::{Found, LoadError, path_of};
 use crate::wal::disk::FileDisk;
@@ -30,6 +31,7 @@ impl Wal {
     pub(crate) fn load(&mut self, env: &Env, shard: &Shard, found: &Found) -> Result<usize, LoadError> {
         let recovery = found.read(&env.facts, env.id, shard.engine())?;
         let keys = recovery.key_count();
+        env.shared.memory.record_catching_up(clock::now());
         *self = Self::Loaded(Box::new(recovery));
         Ok(keys)
     }
@@ -38,10 +40,14 @@ impl Wal {
     pub(crate) fn resume(&mut self, env: &Env, shard: &mut Shard) {
         let Verdict { heir, stamp } = *env.shared.wal.get().expect("it is set before the CPUs hear of the incarnation");
         let mut log = Log::default();
+        if matches!(self, Self::Loaded(_)) {
+            env.shared.memory.record_catching_up(clock::now());
+        }
         if let (Wal::Loaded(loaded), Some(heir)) = (core::mem::take(self), heir) {
             log = loaded.log();
             shard.resume(env.now, *loaded, heir);
         }
+        request_purge();
         let Some(mode) = env.facts.settings.wal_mode() else { return };
         match WriterThread::start(env.id, &env.shared, disk(env, stamp), log.end) {
             Ok(thread) => {
