@@ -25,8 +25,8 @@
 //! # Time and units
 //! The host's monotonic clock. Elections go in rounds; after a pause at most one of them is caught up on. A round is ended together
 //! with that of another core node if it would soon end anyway, and the leader looks after groups when a round ends, a node falls
-//! silent, or something has changed: while nothing does, core nodes wake as rarely as that allows. When the process that led is known to
-//! be over, the next rounds are short. While many groups change at once, all other timeouts are longer (`backoff`).
+//! silent, or something has changed: while nothing does, core nodes wake as rarely as that allows. A known exit is acted on
+//! at once (`exits`). While many groups change at once, all other timeouts are longer (`backoff`).
 //! They also grow with the measured round trip, and a leader with a cut link is replaced (`network`).
 //! While nothing changes, heartbeats stand in for most rounds (`rest`).
 //!
@@ -51,6 +51,7 @@ mod consensus;
 mod contents;
 mod entry;
 mod era;
+mod exits;
 mod gate;
 mod leading;
 mod network;
@@ -98,12 +99,6 @@ use crate::util::flat::{FlatMap, FlatSet};
 
 /// The maximum number of planning passes per round.
 const PLANS_PER_ROUND: u32 = 4;
-/// Rounds needed to replace a leader: the last with its heartbeat, one without, one for the election, and one more
-/// because the nodes' rounds are not aligned.
-const ELECTION_ROUNDS: u32 = 4;
-/// The factor by which rounds are shortened after the leader has exited. If peers cannot reply that fast, the normal
-/// rounds that follow decide the election.
-const SHORT_ROUNDS_PER_ROUND: u32 = 8;
 
 /// One member of the consistent core, driven by its host through inputs, alarms and outputs.
 pub struct Core<S: EraStore> {
@@ -261,8 +256,12 @@ impl<S: EraStore> Core<S> {
         self.record_activity(&input, now);
         match input {
             CoreInput::Message { from, era, message } if era == self.era.id() && self.is_acceptable(from, &message) => {
+                let round = self.round();
                 if let Some(message) = self.gate.admit(*message) {
                     self.consensus.handle(message);
+                }
+                if self.round() != round {
+                    self.end_short_rounds(now);
                 }
                 self.end_round_with_others(now);
             }
@@ -271,12 +270,7 @@ impl<S: EraStore> Core<S> {
             CoreInput::Era { from, era } => self.handle_era(from, *era),
             CoreInput::Connected(node) if self.is_peer(node) => self.on_connected(node),
             CoreInput::Connected(_) => return,
-            CoreInput::Gone(replica) => {
-                self.detector.gone(replica, now);
-                if self.leader() == Some(replica.node) {
-                    (self.next_round, self.short_rounds) = (now, ELECTION_ROUNDS);
-                }
-            }
+            CoreInput::Gone(replica) => self.handle_exit(replica, now),
             CoreInput::Register { node, nonce, is_cache } => {
                 self.handle_registration(now, (node, nonce), is_cache, None)
             }
@@ -293,7 +287,7 @@ impl<S: EraStore> Core<S> {
                 }
                 let latest = state.stranger(heartbeat.from);
                 self.outputs.extend(latest.map(|latest| CoreOutput::Buried { latest }));
-                return;
+                return self.replace_exited_leader(now);
             }
         }
         self.advance(now);
@@ -350,7 +344,7 @@ impl<S: EraStore> Core<S> {
             let is_short = self.short_rounds > 0;
             if is_short {
                 self.short_rounds -= 1;
-                self.next_round = now.saturating_add(self.settings.round / SHORT_ROUNDS_PER_ROUND + self.round_delay());
+                self.next_round = now.saturating_add(self.short_round() + self.round_delay());
             } else {
                 let passed = 1 + (now.0 - self.next_round.0) / round;
                 self.next_round = Instant(self.next_round.0.saturating_add(passed.saturating_mul(round)));
@@ -369,6 +363,7 @@ impl<S: EraStore> Core<S> {
         if let Role::Leader(leadership) = &mut self.role
             && leadership.gathers_until.take_if(|until| *until <= now).is_some()
         {
+            leadership.awaited.clear();
             self.begin_activations(now);
         }
         self.advance(now);
@@ -406,7 +401,8 @@ impl<S: EraStore> Core<S> {
     /// Returns when [`Self::on_alarm`] is due.
     #[must_use]
     pub fn wake_at(&self) -> Instant {
-        let look_at = match self.role {
+        let look_at = match &self.role {
+            Role::Leader(leadership) if self.needs_planning && self.has_unplanned_exit(leadership) => self.looked_at,
             Role::Leader(_) if self.needs_planning => {
                 self.looked_at.saturating_add(self.settings.round / PLANS_PER_ROUND)
             }

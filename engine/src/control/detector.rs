@@ -216,6 +216,16 @@ impl Detector {
         self.nodes.get(&node).is_some_and(|heard| !heard.is_silent(now))
     }
 
+    /// Whether a node's process was reported to have exited, and has not been heard since.
+    pub(super) fn has_exited(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|heard| heard.gone_at.is_some())
+    }
+
+    /// Whether the last heartbeat of `observer` has reported `node` as silent.
+    pub(super) fn is_missed_by(&self, node: NodeId, observer: NodeId) -> bool {
+        self.nodes.get(&observer).is_some_and(|heard| heard.silent.contains(&node))
+    }
+
     /// Whether a heartbeat of a node has arrived after `time`.
     pub(super) fn is_heard_after(&self, node: NodeId, time: Instant) -> bool {
         self.nodes.get(&node).and_then(|heard| heard.last_beat).is_some_and(|at| at > time)

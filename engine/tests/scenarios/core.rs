@@ -1,6 +1,7 @@
 //! The consistent core: its nodes agree over a network that loses connections, and resume from their stores.
 
 mod distance;
+mod exits;
 mod replaced;
 mod restored;
 mod slow_disks;

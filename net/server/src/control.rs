@@ -174,7 +174,10 @@ impl Control {
         }
         self.tick();
         self.topology.tick(&self.env, &mut self.net, self.membership.members(), transport);
-        self.core.flush_store(&self.env);
+        // Log messages that have arrived together share a write. The thread does not sleep before it has handled them.
+        if !self.has_backlog() {
+            self.core.flush_store(&self.env);
+        }
         self.wake_at()
     }
 
@@ -184,7 +187,13 @@ impl Control {
     }
 
     pub(crate) fn handle_backlog(&mut self) {
+        let was_leader = self.core.voter().is_some_and(Core::is_leader);
         self.core.drive(&self.env, &mut self.net, |core| core.handle_backlog(clock::now()));
+        if !was_leader && self.core.voter().is_some_and(Core::is_leader) {
+            // Its first plan then leaves with the log that it has adopted, and followers write both at once.
+            self.env.now = clock::now();
+            self.core.tick(&self.env, &mut self.net);
+        }
         self.perform();
     }
 

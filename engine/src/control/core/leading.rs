@@ -25,8 +25,10 @@ pub(super) struct Leadership {
     pub(super) learners: FlatMap<GroupId, (ReplicaId, Ask)>,
     /// Activations that wait for those in the log, so that the many of one takeover are written down together.
     pub(super) activations: FlatMap<GroupId, Activation>,
-    /// Until when the first of them waits for the others. Between distant nodes, those would lose a round trip behind it.
+    /// Until when the first of them waits for the others. Those would lose a round trip and a write behind it.
     pub(super) gathers_until: Option<Instant>,
+    /// The groups whose leader has exited, and whose candidates are about to request activation.
+    pub(super) awaited: BTreeSet<GroupId>,
     /// Reads that wait for the barrier in the log, and those that came after it was proposed.
     pub(super) reads: [Vec<Read>; 2],
 }
@@ -64,9 +66,18 @@ impl<S: EraStore> Core<S> {
         self.needs_planning = true;
         self.balancer.restart();
         let (proposed, learners, activations) = (BTreeSet::new(), FlatMap::new(), FlatMap::new());
-        let (gathers_until, reads) = Default::default();
-        let leadership =
-            Leadership { round, planner, is_settled: false, proposed, learners, activations, gathers_until, reads };
+        let (gathers_until, awaited, reads) = Default::default();
+        let leadership = Leadership {
+            round,
+            planner,
+            is_settled: false,
+            proposed,
+            learners,
+            activations,
+            gathers_until,
+            awaited,
+            reads,
+        };
         self.role = Role::Leader(Box::new(leadership));
         self.inform_planner();
         if let Some(state) = &self.state {
@@ -98,7 +109,7 @@ impl<S: EraStore> Core<S> {
     pub(super) fn plan_groups(&mut self, now: Instant) -> bool {
         let (has_changed, hears_majority) = (core::mem::take(&mut self.needs_planning), self.hears_majority(now));
         let (Role::Leader(leadership), Some(state)) = (&mut self.role, &self.state) else { return false };
-        let Leadership { planner, proposed, is_settled, .. } = &mut **leadership;
+        let Leadership { planner, proposed, is_settled, awaited, .. } = &mut **leadership;
         *is_settled &= !has_changed && !planner.has_requests();
         if !hears_majority {
             return false;
@@ -114,6 +125,10 @@ impl<S: EraStore> Core<S> {
         let is_proposed = |planned: &Planned| proposed.contains(&Proposal::Change(planned.group, planned.version));
         let plan = planner.plan_except(state, &self.detector, now, is_proposed);
         proposed.extend(plan.iter().map(|planned| Proposal::Change(planned.group, planned.version)));
+        let has_lost_leader = |group: &GroupId| {
+            state.group(*group).is_some_and(|record| self.detector.has_exited(record.active().leader))
+        };
+        awaited.extend(plan.iter().map(|planned| planned.group).filter(has_lost_leader));
         *is_settled = proposed.is_empty() && planner.is_settled(state, &self.detector);
         if !plan.is_empty() {
             self.consensus.propose(self.wall.stamp(now, Command::Change(plan)));

@@ -83,9 +83,13 @@ impl<S: EraStore> Core<S> {
     /// Ends an election round unless it waits for late replies. The next lasts at least `length_min` and the round's delay.
     pub(super) fn try_end_round(&mut self, now: Instant, length_min: Duration) {
         let is_alive = |leader: NodeId| leader == self.settings.me || self.detector.is_heard(leader, now);
-        if now < self.network.replies_until && self.consensus.unconfirmed_leader().is_some_and(is_alive) {
-            return;
+        if now >= self.network.replies_until || !self.consensus.unconfirmed_leader().is_some_and(is_alive) {
+            self.end_round(now, length_min);
         }
+    }
+
+    /// As [`Self::try_end_round`], without waiting.
+    pub(super) fn end_round(&mut self, now: Instant, length_min: Duration) {
         if self.store.durable_part().is_some() {
             self.consensus.postpone_candidacy();
         }

@@ -63,13 +63,17 @@ impl<S: EraStore> Core<S> {
 
     /// Records a request for the next entry of activations, or for the next plan.
     pub(super) fn record_ask(&mut self, now: Instant, from: ReplicaId, group: GroupId, ask: Ask) {
-        let gathering = self.gathering_time();
+        let (gathering, short_round) = (self.gathering_time(), self.short_round());
         let (Role::Leader(leadership), Some(state)) = (&mut self.role, &self.state) else { return };
         if state.group(group).is_none() {
             return;
         }
         if let Ask::Activate { epoch } = ask {
-            if leadership.activations.is_empty() && !gathering.is_zero() {
+            let was_awaited = leadership.awaited.remove(&group);
+            let gathering = if was_awaited { gathering.max(short_round) } else { gathering };
+            if was_awaited && leadership.awaited.is_empty() {
+                leadership.gathers_until = None;
+            } else if leadership.activations.is_empty() && !gathering.is_zero() {
                 leadership.gathers_until = Some(now.saturating_add(gathering));
             }
             leadership.activations.insert(group, Activation { group, epoch, caller: from });

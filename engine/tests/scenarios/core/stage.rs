@@ -272,6 +272,7 @@ impl Stage {
             self.cut(node, other);
             if let Some(gone) = gone.filter(|_| was_connected) {
                 self.input(other, CoreInput::Gone(gone));
+                self.beat(other);
             }
         }
     }
