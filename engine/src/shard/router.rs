@@ -96,6 +96,8 @@ pub struct Router<O> {
     successors_due: FlatMap<GroupId, Instant>,
     /// The writes in doubt that no inquiry is in flight for, and when the next is due.
     inquiries: BTreeSet<(Instant, Token)>,
+    /// Whether a group has changed its leader since they were last looked at, which makes all of them due.
+    has_new_leader: bool,
     read_indexes: ReadIndexes,
     distances: Arc<Distances>,
 }
@@ -170,6 +172,7 @@ impl<O: Copy> Router<O> {
             draining: Vec::new(),
             successors_due: FlatMap::new(),
             inquiries: BTreeSet::new(),
+            has_new_leader: false,
             read_indexes: ReadIndexes::new(slots.group_count()),
             distances: Arc::default(),
         }
@@ -201,6 +204,7 @@ impl<O: Copy> Router<O> {
         if let Some((before, active)) = before.zip(self.table.active(group))
             && active.leader != before
         {
+            self.has_new_leader = true;
             // A former leader that is still a member was healthy when it stepped down, and will answer.
             let is_healthy = active.has_node(before);
             if !is_healthy && !self.is_resending() {

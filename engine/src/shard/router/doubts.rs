@@ -116,6 +116,12 @@ impl<O: Copy> Router<O> {
         now: Instant,
         path_to: impl Fn(NodeId, GroupId) -> Option<Path<L>>,
     ) -> Option<(Token, Inquiry<L>)> {
+        if core::mem::take(&mut self.has_new_leader) {
+            while let Some((_, token)) = self.inquiries.last().copied().filter(|(at, _)| *at > now) {
+                self.inquiries.pop_last();
+                self.inquiries.insert((now, token));
+            }
+        }
         let (_, token) = self.inquiries.first().copied().filter(|(at, _)| *at <= now)?;
         self.inquiries.pop_first();
         let Some((task, until)) = self.forwarded(token).zip(self.requests.doubted_until(token)) else {
@@ -246,6 +252,22 @@ mod tests {
         let task = Task { hops: 1, ..Task::new(group, Slot(0), &write) };
         let path_to = |node| Some(if node == own { Path::Local } else { Path::Remote(()) });
         assert_eq!(router.route(cluster.now(), (), &task, path_to), Some(Action::Execute));
+    }
+
+    #[test]
+    #[cfg(feature = "testing")]
+    fn a_new_leader_ends_the_pause_between_inquiries() {
+        let config = crate::config::Config { log_bytes: 4 << 20, value_bytes_max: 256 << 10, ..Default::default() };
+        let cluster = crate::testing::cluster::Cluster::start_with_core(3, 1, 3, 2, config);
+        let ((mut router, write), now, group) = (just_started(), cluster.now(), GroupId(0));
+        let token = router.begin_task(now, (), Executor::Node(NodeId(2)), &Task::new(group, Slot(0), &write)).unwrap();
+        router.inquire_again(now, token);
+        let mut news = cluster.record(group).news();
+        for (leader, is_due) in [(2, false), (2, false), (3, true)] {
+            (news.version, news.active.leader) = (news.version + 1, NodeId(leader));
+            router.update(now, group, crate::shard::router::GroupNews::of(cluster.core(), news.clone()), None);
+            assert_eq!(router.next_inquiry(now, |_, _| None::<Path<()>>).is_some(), is_due);
+        }
     }
 
     #[test]
