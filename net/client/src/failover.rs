@@ -15,6 +15,7 @@ use quorate_engine::time::Instant;
 
 use super::connection::Connection;
 use super::endpoint::Endpoints;
+use super::routes::SUSPECT_AFTER;
 use super::verdict::Verdict;
 use super::{ClientOptions, Cluster, Outcome};
 use crate::wire::{About, RequestHead};
@@ -28,6 +29,8 @@ const CHECK_EVERY: Duration = Duration::from_millis(20);
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 /// The pause after every other address has failed as a standby.
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
+/// A seed node gets no new commands for so long after each report of its failure.
+const DRAIN_FOR: Duration = Duration::from_millis(250);
 const CLOSE_UNUSED_AFTER: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
@@ -36,6 +39,7 @@ pub(super) struct Failover {
     /// The nodes that were reported as failed, until the client takes them.
     failed: Vec<NodeId>,
     seed_inquiry: Inquiry,
+    drains_until: Option<Instant>,
     standby: Option<Standby>,
     /// How many addresses after the seed's have failed as a standby in this round.
     skipped_count: usize,
@@ -49,13 +53,28 @@ impl Failover {
         let is_due = now >= self.check_at;
         if is_due {
             self.check_at = now.saturating_add(CHECK_EVERY);
+            self.drains_until = self.drains_until.filter(|until| now < *until);
         }
         is_due
     }
 
     /// Starts over with a new seed connection.
     pub(super) fn forget_seed(&mut self) {
-        (self.seed_inquiry, self.skipped_count) = (Inquiry::default(), 0);
+        (self.seed_inquiry, self.drains_until, self.skipped_count) = (Inquiry::default(), None, 0);
+    }
+
+    /// Holds new commands back from a failed seed node. A busy client would otherwise always have a write there, and never leave.
+    pub(super) fn drain_seed(&mut self, now: Instant) {
+        self.drains_until = Some(now.saturating_add(DRAIN_FOR));
+    }
+
+    pub(super) fn is_draining(&self) -> bool {
+        self.drains_until.is_some()
+    }
+
+    /// Whether the seed node has stopped reading. One that is only cut off from its peers answers a query at once.
+    pub(super) fn is_frozen(&self, now: Instant, seed: &Connection) -> bool {
+        self.seed_inquiry.sent_at.is_some_and(|sent_at| now.since(sent_at.max(seed.received_at())) >= SUSPECT_AFTER)
     }
 
     pub(super) fn ask_seed(&mut self, now: Instant, seed: &mut Connection) {

@@ -397,7 +397,8 @@ impl Client {
     fn ask_if_overdue(&mut self, now: Instant) {
         let is_overdue = self.window.take_outage() || self.window.has_overdue(now, SUSPECT_AFTER);
         let Some(seed) = &mut self.connection else { return };
-        if is_overdue && self.routes.links().any(|(_, target)| target.connection().is_some()) {
+        let has_direct = self.routes.links().any(|(_, target)| target.connection().is_some());
+        if is_overdue && (has_direct || self.routes.can_reset_seed()) {
             self.failover.ask_seed(now, seed);
         }
         let needs_standby = if seed.ends_at().is_some() {
@@ -410,12 +411,15 @@ impl Client {
         }
     }
 
-    /// Closes the connections to a node that the cluster has failed over, unless later writes would overtake a forwarded one.
+    /// Closes the connections to a node that the cluster has failed over. If it may have read a write that it must forward, it is
+    /// drained first, or later writes would overtake that one.
     fn abandon(&mut self, now: Instant, node: NodeId, completions: Completions<'_>) {
         let is_seed = self.has_seed() && self.cluster.as_ref().is_some_and(|cluster| cluster.node == node);
         if is_seed && let Some((seed, map)) = self.connection.as_ref().zip(self.map) {
-            if self.window.has_forwarded_write(|slot| self.routes.is_led_by_seed(node, map.group_of(slot), slot)) {
-                return;
+            let is_led_there = |slot| self.routes.is_led_by_seed(node, map.group_of(slot), slot);
+            let discards_input = self.routes.can_reset_seed() && self.failover.is_frozen(now, seed);
+            if !discards_input && self.window.has_forwarded_write(is_led_there) {
+                return self.failover.drain_seed(now);
             }
             let error = seed.silence(now.since(seed.received_at()).max(SUSPECT_AFTER));
             self.close_seed(now, error, completions);
@@ -435,6 +439,7 @@ impl Client {
         while let Some(next) = self.window.peek(map) {
             let may_send = !self.window.is_congested();
             let lane = may_send.then(|| self.routes.choose(next, self.window.lanes(), &self.options, now)).flatten();
+            let lane = lane.filter(|lane| lane.link != Link::SEED || !self.failover.is_draining());
             let out = lane.and_then(|lane| match self.routes.target(lane.link) {
                 Some(target) => target.output(),
                 None => seed.output(),

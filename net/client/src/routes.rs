@@ -190,6 +190,11 @@ impl Routes {
         (part.map(|(_, link)| link).or(self.by_group.get(group.0 as usize)).copied(), part.map(|(slots, _)| *slots))
     }
 
+    /// Whether the client has another address, and no proxy or Unix socket keeps a reset from reaching the seed node.
+    pub(super) fn can_reset_seed(&self) -> bool {
+        self.has_alternative && self.is_offered
+    }
+
     /// Whether a complete map says that some CPU of the seed node leads a slot.
     pub(super) fn is_led_by_seed(&self, seed: NodeId, group: GroupId, slot: Slot) -> bool {
         let (leader, _) = self.leader_of(group, slot);

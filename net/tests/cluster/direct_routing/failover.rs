@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quorate::client::blocking::{Client, RequestError};
 use quorate::client::{ClientOptions, Submission, UnknownCause};
+use quorate::report::GroupEntry;
 use quorate_engine::machine::command::{Command, Op};
 
 use crate::daemons::{Cluster, Shape, until};
@@ -30,6 +31,16 @@ fn connect(cluster: &Cluster, nodes: [u16; 3]) -> Client {
     })
 }
 
+/// Waits until any node can fail. A busy machine may have moved the leader.
+fn wait_for_members(cluster: &Cluster) {
+    let is_whole = |group: &GroupEntry| {
+        group.state == "serving" && group.members.len() == 3 && group.lost.is_empty() && group.catching_up.is_empty()
+    };
+    until("all nodes are members", || {
+        (1..=3).filter_map(|node| cluster.try_status(node)).find(|report| report.groups.iter().any(is_whole))
+    });
+}
+
 #[tokio::test]
 async fn a_frozen_leader_at_the_first_address_is_left_before_any_timeout() {
     let cluster = Cluster::start(&shape());
@@ -37,6 +48,7 @@ async fn a_frozen_leader_at_the_first_address_is_left_before_any_timeout() {
     let counter = quorate::client::tokio::Client::connect(options(&cluster, [1, 2, 3])).await.unwrap();
     assert_eq!(counter.incr(b"count", 1).await, Ok(1));
 
+    wait_for_members(&cluster);
     cluster.node(1).pause();
     assert_eq!(writer.set(b"other", b"x"), Err(RequestError::Unknown(UnknownCause::ConnectionLost)));
     assert_eq!(counter.incr(b"count", 1).await, Ok(2));
@@ -44,19 +56,19 @@ async fn a_frozen_leader_at_the_first_address_is_left_before_any_timeout() {
     assert_eq!(reader.get(b"k"), Ok(Some(b"second".to_vec())));
 
     cluster.node(1).resume();
-    cluster.wait_for_member(cluster.status(2).groups[0].leader, 1);
+    wait_for_members(&cluster);
     assert_eq!(counter.incr(b"count", 1).await, Ok(3));
 }
 
 #[test]
-fn a_leader_that_answers_but_is_cut_off_from_its_peers_is_left() {
-    let (cluster, network) = Network::launch(shape());
-    let mut client = connect(&cluster, [1, 2, 3]);
-    cluster.wait_for_member(1, 2);
-    cluster.wait_for_member(1, 3);
-    network.isolate(&[1]);
-    until("another node takes the write", || client.set(b"k", b"second").ok());
-    assert_ne!(node_of(&client), 1);
+fn a_node_that_answers_but_is_cut_off_from_its_peers_is_left() {
+    for isolated in [1, 3] {
+        let (cluster, network) = Network::launch(shape().set_text("limits", "request_timeout", "3 s"));
+        let mut client = connect(&cluster, [isolated, 2, 4 - isolated]);
+        wait_for_members(&cluster);
+        network.isolate(&[isolated]);
+        until("another node takes the write", || client.set(b"k", b"second").ok());
+    }
 }
 
 #[test]
@@ -65,8 +77,7 @@ fn a_resumed_node_discards_the_unread_write_of_a_client_that_has_left() {
     for frozen in [1, 3] {
         let cluster = Cluster::start(&shape());
         let mut writer = connect(&cluster, [frozen, 2, 4 - frozen]);
-        cluster.wait_for_member(1, 2);
-        cluster.wait_for_member(1, 3);
+        wait_for_members(&cluster);
         cluster.node(frozen).pause();
         let stale = Submission::new(Command { value: b"stale", ..Command::new(Op::Set, b"k") });
         let result = writer.execute_with(&Submission { timeout: Some(Duration::from_secs(3)), ..stale });
@@ -81,12 +92,12 @@ fn a_resumed_node_discards_the_unread_write_of_a_client_that_has_left() {
 }
 
 #[test]
-fn a_frozen_follower_is_left_for_a_read_but_not_with_a_write_that_it_would_forward() {
+fn a_frozen_follower_is_left_before_any_timeout() {
     let cluster = Cluster::start(&shape());
     let [mut writer, mut reader] = [(); 2].map(|()| connect(&cluster, [3, 1, 2]));
+    wait_for_members(&cluster);
     cluster.node(3).pause();
     assert_eq!(reader.get(b"k"), Ok(Some(b"first".to_vec())));
-    let write =
-        Submission { timeout: Some(Duration::from_millis(500)), ..Submission::new(Command::new(Op::Set, b"k")) };
-    assert_eq!(writer.execute_with(&write), Err(RequestError::Unknown(UnknownCause::Deadline)));
+    assert_eq!(writer.set(b"k", b"second"), Err(RequestError::Unknown(UnknownCause::ConnectionLost)));
+    until("another node takes the write", || writer.set(b"k", b"second").ok());
 }
