@@ -42,7 +42,7 @@ struct Sample {
 }
 
 impl LagMeter {
-    /// Offers the last entry of a group, which must have been appended in this turn.
+    /// Offers the last entry of a group, which must have been appended in this turn unless the disk is full.
     pub(super) fn offer(&mut self, now: Instant, position: usize, group: &Group) {
         if self.sample.is_none()
             && group.serves().is_some()
@@ -55,6 +55,10 @@ impl LagMeter {
 
     /// Checks the sampled entry, and tells the engine if its disk is slow. A full disk gets no patience.
     pub(super) fn advance(&mut self, now: Instant, engine: &mut Engine) {
+        if self.sample.is_none() && engine.shared_mut().disk.is_full() {
+            // Every client may be waiting already, so that no new entry is offered.
+            engine.groups().iter().enumerate().for_each(|(position, group)| self.offer(now, position, group));
+        }
         let Some(sample) = &mut self.sample else { return };
         let (group, shared) = engine.group_mut(sample.position);
         if (group.id(), group.serves()) != sample.leader {
