@@ -114,8 +114,8 @@ impl Shortage {
         self.due_at = now.saturating_add(if is_stalled { STALLED_INTERVAL } else { INTERVAL });
         self.suspended_count = engine.suspended_count();
         // The leader of the victims may be running a script, which other nodes cannot see. Its budget counts only processor
-        // time. The wait ends before the request timeout, so that the refusal names the cause.
-        let script_wait = stall.saturating_add(engine.script_time().saturating_mul(2)).min(timeout / 10 * 9);
+        // time, so on a busy machine it can last until its request times out.
+        let script_wait = stall.saturating_add(engine.script_time().saturating_mul(2)).min(timeout);
         let has_victims = !self.is_exhausted && self.chosen_at.is_some_and(|at| now.since(at) < stall);
         !is_stalled || (has_victims && waited < script_wait)
     }
