@@ -121,6 +121,10 @@ fn a_node_that_is_cut_off_closes_only_the_clients_that_it_cannot_serve() {
     until("the writer is closed", || {
         (writer.try_send_bytes(b"SET k w\r\n").is_err() || writer.is_closed()).then_some(())
     });
+    let mut feed = cluster.connect(3);
+    until("the reader of the feed is closed", || {
+        (feed.try_send_bytes(b"FEED.READ $\r\n").is_err() || feed.is_closed()).then_some(())
+    });
     until("the subscriber is closed", || subscriber.is_closed().then_some(()));
     until("the worker is closed", || worker.is_closed().then_some(()));
     assert!(!is_error(stale.ask_line("QUORUM.GET k R 1 STALE")));

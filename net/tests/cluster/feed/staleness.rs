@@ -102,7 +102,16 @@ async fn an_isolated_node_fails_its_readers_until_it_is_back() {
     lines.map(send).collect::<Vec<_>>().iter_mut().for_each(|client| is_retryable(client.receive()));
 
     network.isolate(&[]);
-    assert_eq!(show(&reader.drain(&mut client), &["event", "key"]), ["set missed"]);
+    // A long outage closes the connections that it has failed.
+    let mut events = Vec::new();
+    until("the feed has caught up", || {
+        let client = &mut cluster.connect(3);
+        reader.send(client, &[]);
+        let (found, has_more) = reader.receive(client)?;
+        events.extend(found);
+        (!has_more).then_some(())
+    });
+    assert_eq!(show(&events, &["event", "key"]), ["set missed"]);
     let event = loop {
         if let Ok(event) = native.next().await.expect("it does not end") {
             break event;

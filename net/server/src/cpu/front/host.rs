@@ -293,7 +293,10 @@ impl Front {
         let mut reply = Vec::new();
         match client {
             Client::Resp => {
-                let Some(resp) = self.conns.resp(conn) else { return };
+                let Some(resp) = self.conns.resp_mut(conn) else { return };
+                if batch.as_ref().is_err_and(|text| !text.starts_with("ERR")) {
+                    resp.parting.record_failure(Code::Unavailable);
+                }
                 let out = &mut resp.format().encoder(&mut reply);
                 match batch {
                     Ok(batch) => feeds::write_batch(&batch, out),

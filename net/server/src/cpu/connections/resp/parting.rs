@@ -218,8 +218,8 @@ impl Parting {
         }
     }
 
-    /// Notes that a data command has failed.
-    pub(super) fn record_failure(&mut self, code: Code) {
+    /// Notes that a data command or a read of the feed has failed.
+    pub(crate) fn record_failure(&mut self, code: Code) {
         let lacks_nodes =
             matches!(code, Code::NoQuorum | Code::NotLeader | Code::Unavailable | Code::Timeout | Code::LeaderLost);
         if lacks_nodes && self.service == Service::Unaffected {
