@@ -405,13 +405,8 @@ fn core_nodes_agree_under_random_faults_and_forget_no_decision() {
             let pause = 1 + stage.random.below(100);
             stage.run_for(pause);
         }
-        stage.heal();
-        stage.run_for(1_000);
-        stage.is_operating = false;
-        let is_quiet = |stage: &Stage| stage.is_settled() && stage.nodes.values().all(|node| node.pending.is_none());
-        stage.run_until(&format!("settled with seed {seed}"), is_quiet);
+        heal_and_check(&mut stage, seed);
         operations += stage.operation_count;
-        stage.check();
         let state = state(&stage, A);
         lost += state.groups().filter(|record| state.hope(record.active().group) != Hope::Some).count();
         takeovers += state.groups().filter(|record| record.active().epoch.0 > 1).count();
@@ -421,6 +416,16 @@ fn core_nodes_agree_under_random_faults_and_forget_no_decision() {
     }
     assert!(takeovers > 800 && lost < 100, "{takeovers} groups have changed, {lost} are lost");
     assert!(operations > 10_000, "{operations} operations have ended");
+}
+
+/// Ends the faults and then the operations, and checks the core once it has settled.
+fn heal_and_check(stage: &mut Stage, seed: u64) {
+    stage.heal();
+    stage.run_for(1_000);
+    stage.is_operating = false;
+    let is_quiet = |stage: &Stage| stage.is_settled() && stage.nodes.values().all(|node| node.pending.is_none());
+    stage.run_until(&format!("settled with seed {seed}"), is_quiet);
+    stage.check();
 }
 
 fn inject_fault(stage: &mut Stage, nodes: &[NodeId]) {

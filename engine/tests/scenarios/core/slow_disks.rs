@@ -4,7 +4,7 @@ use quorate_engine::control::core::CoreInput;
 use quorate_engine::ids::NodeId;
 
 use super::stage::{MS, Stage};
-use super::{inject_fault, registrations, settled, state};
+use super::{heal_and_check, inject_fault, registrations, settled, state};
 use crate::support::{A, B, C};
 
 const NEW: NodeId = NodeId(99);
@@ -130,11 +130,6 @@ fn crashes_that_lose_unsynced_writes_lose_no_decision() {
             let pause = 1 + stage.random.below(300);
             stage.run_for(pause);
         }
-        stage.heal();
-        stage.run_for(1_000);
-        stage.is_operating = false;
-        let is_quiet = |stage: &Stage| stage.is_settled() && stage.nodes.values().all(|node| node.pending.is_none());
-        stage.run_until(&format!("settled with seed {seed}"), is_quiet);
-        stage.check();
+        heal_and_check(&mut stage, seed);
     }
 }
