@@ -47,6 +47,7 @@ mod races;
 mod regions;
 mod routing;
 mod scheduled;
+mod stale;
 mod storms;
 mod swarm;
 mod upgrade;
@@ -340,6 +341,7 @@ enum Event {
     Host(HostEvent),
     Survey,
     Memory,
+    Trim,
     Upgrade,
     Surveyed(Topology),
     Fault(Fault),
@@ -483,6 +485,9 @@ impl Sim {
         if self.plan.has(Feature::FullNodes) {
             self.schedule(0, Event::Memory);
         }
+        if self.plan.has(Feature::StaleReplicas) {
+            self.schedule(0, Event::Trim);
+        }
         if self.plan.has(Feature::Upgrade) {
             self.schedule(0, Event::Upgrade);
         }
@@ -561,6 +566,7 @@ impl Sim {
             Event::Survey => self.survey(),
             Event::Upgrade => self.advance_upgrade(),
             Event::Memory => self.report_memory(),
+            Event::Trim => self.make_replicas_stale(),
             Event::Surveyed(topology) => self.spread_topology(&topology),
             Event::Fault(fault) => self.fail(fault),
             Event::Heal => self.heal(),

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use omnipaxos::ballot_leader_election::Ballot;
 use omnipaxos::storage::{StopSign, Storage, StorageOp, StorageResult};
 
-use crate::control::core::{Contents, Entry, Era, EraStore, Image, Pledge};
+use crate::control::core::{BatchWriter, Contents, Entry, Era, EraStore, Image, Pledge};
 
 /// An in-memory core store. Clones share their contents.
 #[derive(Clone, Debug, Default)]
@@ -71,6 +71,43 @@ impl MemoryStore {
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
+}
+
+/// A slow disk. A batch reaches the store only when the test calls [`BatchWriter::finish`], so a crash before that loses it.
+/// Clones share the batch in flight.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct SlowDisk {
+    store: MemoryStore,
+    batch: Rc<RefCell<Vec<StorageOp<Entry>>>>,
+}
+
+impl SlowDisk {
+    /// Creates the disk of a store.
+    #[must_use]
+    pub fn new(store: MemoryStore) -> Self {
+        Self { store, batch: Rc::default() }
+    }
+
+    pub(super) fn is_writing(&self) -> bool {
+        !self.batch.borrow().is_empty()
+    }
+}
+
+impl BatchWriter for SlowDisk {
+    fn begin(&mut self, batch: Vec<StorageOp<Entry>>) {
+        assert!(self.batch.replace(batch).is_empty(), "two batches are in flight");
+    }
+
+    fn try_finish(&mut self) -> bool {
+        !self.is_writing()
+    }
+
+    fn finish(&mut self) {
+        self.store.write_atomically(self.batch.take()).expect("it is in memory");
+    }
+
+    fn close(self: Box<Self>, _lost: Vec<StorageOp<Entry>>) {}
 }
 
 impl Content {

@@ -23,8 +23,10 @@ const RARE_POINTS: &[(&str, &[&str])] = &[
     ("a command was refused before an upgrade", &["upgrade", "flushes"]),
     ("a request found the memory full", &["full nodes"]),
     ("a leader had a full member", &["full nodes"]),
-    ("a member had no room for a snapshot", &["full nodes", "!consensus"]),
-    ("a learner freed its replica for a snapshot", &["full nodes"]),
+    ("a member had no room for a snapshot", &["stale replicas"]),
+    ("a learner freed its replica for a snapshot", &["stale replicas"]),
+    ("a core node lost unsynced writes", &["slow core disks", "stops"]),
+    ("a link that dropped large packets counted as cut", &["wrong MTU"]),
     ("a bit flipped in the last batch", &["write-ahead log"]),
     ("a loss was accepted with survivors", &["sparse", "losses", "database"]),
     ("a database had what the cluster has lost", &["sparse", "losses", "database"]),
@@ -148,9 +150,11 @@ mod extended {
     #[ignore = "slow; `.ci/run seeds` runs it"]
     fn replicas_make_room_for_snapshots_at_the_daemons_defaults() {
         let features =
-            ["full nodes", "cuts", "lazy followers", "resending", "!batch intervals", "!upgrade", "!consensus"];
+            ["stale replicas", "strings", "cuts", "lazy followers", "resending", "!batch intervals", "!upgrade"];
         let points = ["a member had no room for a snapshot", "a learner freed its replica for a snapshot"];
-        search(&features, &mut points.into(), |missing| missing.is_empty());
+        let reports = sim::seeds_with(SWARM_SEEDS.start, &features).take(50).map(|seed| run(seed, Mode::Core));
+        let reaching = reports.filter(|report| points.iter().all(|point| report.sometimes.contains(point)));
+        assert_eq!(reaching.take(5).count(), 5, "fewer than one seed in ten");
     }
 
     fn run_in_every_layout(drill: Drill) {

@@ -1,5 +1,6 @@
 //! The swarm's `consensus`: every process runs the [control thread of the storms](super::storms), with a real core on each initial
 //! node. Their messages cross the simulated links, and they pause and die with their nodes. Only a core's store survives.
+//! With `slow core disks` it is written in the background, as in the daemon, and a crash loses what is not synced.
 //!
 //! A process starts its shard once the core has registered it. The [stand-in](super::control) decides nothing in these seeds. It
 //! mirrors the latest state that any core node has decided, for the clients, the faults, the balancer and the judge.
@@ -10,20 +11,24 @@ use super::network::pair;
 use super::node::Inbound;
 use super::plan::{MS, Plan};
 use super::storms::{ControlMessage, ControlThread, DataMessage, Sent, Setup, Turn};
+use super::swarm::Feature;
 use super::{Event, Sim};
 use crate::base::ids::{NodeId, ReplicaId};
-use crate::control::core::CoreInput;
+use crate::control::core::{BatchWriter as _, CoreInput};
 use crate::control::operation::Operation;
 use crate::control::state::Command;
 use crate::control::update::GroupNews;
 use crate::protocol::topology::Topology;
-use crate::testing::store::MemoryStore;
+use crate::testing::store::{MemoryStore, SlowDisk};
 use crate::util::flat::FlatMap;
 
 pub(super) const LEADER_REPLACED: &str = "the leader of the core was replaced";
+pub(super) const WRITES_LOST: &str = "a core node lost unsynced writes";
 
 /// The least time between two turns that no message causes.
 const TURN_GAP_NS: u64 = MS / 20;
+/// Long enough that a core node takes its disk for stalled.
+const STALL_NS: u64 = 1_500 * MS;
 
 /// The control threads and their connections. Empty in seeds without consensus.
 #[derive(Default)]
@@ -52,6 +57,9 @@ struct Host {
     /// Configuration updates that the shard has yet to receive.
     updates: Vec<GroupNews>,
     topology: Topology,
+    disk: SlowDisk,
+    /// What its disk currently adds to each batch.
+    disk_delay_ns: u64,
 }
 
 pub(super) enum HostEvent {
@@ -64,6 +72,8 @@ pub(super) enum HostEvent {
     },
     /// A node finds that another's process has exited.
     Gone(NodeId, ReplicaId),
+    /// The disk of the process with this number has written its batch.
+    Stored(NodeId, u64),
 }
 
 impl Consensus {
@@ -112,6 +122,12 @@ impl Sim {
                     self.tell_host(to, message);
                 }
             }
+            HostEvent::Stored(id, number) => {
+                if let Some(host) = self.consensus.hosts.get_mut(&id).filter(|host| host.number == number) {
+                    host.disk.finish();
+                    self.tell_host(id, ControlMessage::Stored);
+                }
+            }
             HostEvent::Gone(id, run) => self.tell_host(id, ControlMessage::Input(Box::new(CoreInput::Gone(run)), 0)),
         }
     }
@@ -138,16 +154,24 @@ impl Sim {
             resumption: self.resumption(id, number),
         };
         let store = self.consensus.stores.entry(id).or_default().clone();
+        let disk = SlowDisk::new(store.clone());
         let thread = ControlThread::start(id, &setup, store, self.clock(id));
-        let (inbox, turn_at, updates, topology) = Default::default();
-        self.consensus.hosts.insert(id, Host { thread, number, inbox, turn_at, updates, topology });
+        if let Some(core) = thread.core().filter(|_| self.plan.has(Feature::SlowCoreDisks)) {
+            core.store().set_writer(Box::new(disk.clone()));
+        }
+        let (inbox, turn_at, updates, topology, disk_delay_ns) = Default::default();
+        self.consensus
+            .hosts
+            .insert(id, Host { thread, number, inbox, turn_at, updates, topology, disk, disk_delay_ns });
         self.want_host_turn(id, self.now);
     }
 
     /// Kills a control thread. `is_noticed`: its machine lives on, and refuses the next connection.
     pub(super) fn end_host(&mut self, run: ReplicaId, is_noticed: bool) {
         let id = run.node;
-        self.consensus.hosts.remove(&id);
+        if self.consensus.hosts.remove(&id).is_some_and(|host| host.disk.is_writing()) {
+            self.note(WRITES_LOST);
+        }
         self.consensus.stores[&id].crash();
         self.consensus.connections.retain(|(one, two), _| *one != id && *two != id);
         for other in self.other_nodes(id) {
@@ -222,6 +246,7 @@ impl Sim {
         let (wake_at, has_applied) =
             (host.thread.wake_at(), host.thread.core().map(|core| core.applied()) != applied_before);
         self.trace(8, u64::from(id.0), clock.0);
+        self.flush_store(id);
         if has_applied {
             self.mirror(id);
         }
@@ -236,6 +261,23 @@ impl Sim {
         }
         let at = self.true_time(id, wake_at).max(self.now + TURN_GAP_NS);
         self.want_host_turn(id, at);
+    }
+
+    /// Begins a core node's next batch, if one is due. Disks are slow only from the bootstrap to the end of the chaos.
+    fn flush_store(&mut self, id: NodeId) {
+        let clock = self.clock(id);
+        let host = self.consensus.hosts.get_mut(&id).expect("its process runs");
+        if !host.thread.core().is_some_and(|core| core.store().flush(clock)) {
+            return;
+        }
+        let is_formed = self.core.as_ref().is_some_and(|core| core.state.is_formed());
+        if is_formed && self.rng.u8(..4) == 0 {
+            host.disk_delay_ns = if self.rng.bool() { MS << self.rng.u8(2..9) } else { 0 };
+        }
+        let delay_ns = if is_formed && self.rng.u8(..100) == 0 { STALL_NS } else { host.disk_delay_ns };
+        let at = self.now + self.rng.u64(..MS) + delay_ns.min(self.plan.chaos_ns.saturating_sub(self.now));
+        let event = HostEvent::Stored(id, host.number);
+        self.schedule(at, Event::Host(event));
     }
 
     /// Checks what a core node has decided against the mirrored state, or advances that.

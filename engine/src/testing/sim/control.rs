@@ -227,6 +227,9 @@ impl Sim {
 
     /// Sends a replica's request to the core.
     pub(super) fn ask(&mut self, from: ReplicaId, group: GroupId, ask: Ask) {
+        if ask.is_demotion(from) {
+            self.note(super::stale::DEMOTION_ASKED);
+        }
         if self.plan.has(Feature::Consensus) {
             return self.tell_host(from.node, ControlMessage::Ask(group, ask));
         }
@@ -245,7 +248,7 @@ impl Sim {
                 // Resend the configuration even if unchanged: the last update may have been lost.
                 return self.tell_group(group);
             }
-            Ask::Promote { .. } if ask.is_demotion(from) => super::memory::DEMOTION_ASKED,
+            Ask::Promote { .. } if ask.is_demotion(from) => return core.planner.note(from, group, ask),
             Ask::Promote { .. } if !core.is_promoting && !self.is_healed => return,
             Ask::Promote { .. } => "a leader asked to count a learner",
             Ask::Renew { .. } => "a leader asked for a new epoch",

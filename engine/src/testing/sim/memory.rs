@@ -17,8 +17,6 @@ use crate::protocol::entry::EntryKind;
 use crate::protocol::memory::Pressure;
 
 pub(super) const LED_WITH_FULL_MEMBER: &str = "a leader had a full member";
-pub(super) const DEMOTION_ASKED: &str = "a member had no room for a snapshot";
-pub(super) const EMPTIED: &str = "a learner freed its replica for a snapshot";
 
 /// What is true, and what each engine has been told.
 pub(super) struct FullNodes {
@@ -36,6 +34,11 @@ impl FullNodes {
     pub(super) fn new(seed: u64) -> Self {
         let rng = Rng::with_seed(seed ^ 0xf011_0de5);
         Self { rng, full: None, told: Vec::new(), compaction: Compaction::default() }
+    }
+
+    /// Whether an engine has been told that its own node is full.
+    pub(super) fn is_known_full(&self, id: NodeId) -> bool {
+        self.told.contains(&(id, id))
     }
 }
 

@@ -240,9 +240,14 @@ impl Links {
     }
 
     /// Drops the large packets of one link until the network heals. The plan must hand out topologies.
-    #[cfg(test)]
-    pub(super) fn drop_large_packets(&mut self, one: NodeId, two: NodeId) {
-        self.narrow = Narrow::between(pair(one, two));
+    /// Call it at most once, or a stalled connection would deliver again after a gap.
+    pub(super) fn drop_large_packets(&mut self, one: NodeId, two: NodeId, packet_bytes_max: usize) {
+        self.narrow = Narrow::between(pair(one, two), packet_bytes_max);
+    }
+
+    /// Returns the ends of the link that drops large packets, or did.
+    pub(super) fn narrow_ends(&self) -> Option<(NodeId, NodeId)> {
+        self.narrow.ends()
     }
 
     /// Lets `length` pass on a link that drops large packets. Returns its ends if they close their connection.

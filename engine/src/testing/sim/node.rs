@@ -248,7 +248,7 @@ impl Sim {
         let engine = self.nodes[&replica.node].engine().expect("it has had a turn");
         self.judge.look(replica, engine, history_of, may_release, is_damaged);
         if engine.has_emptied_replica() {
-            self.note(super::memory::EMPTIED);
+            self.note(super::stale::EMPTIED);
         }
     }
 

@@ -155,6 +155,7 @@ impl Plan {
     pub(super) fn draw(features: Features, seed: u64) -> Self {
         type Step = fn(&mut Plan, &mut Rng);
         const STEPS: &[(Feature, Step)] = &[
+            (Feature::StaleReplicas, |plan, _| plan.allow_demotions()),
             (Feature::Joins, |plan, rng| plan.joiners = rng.u16(1..=2)),
             (Feature::Caches, |plan, rng| plan.config.cache_bytes = 1 << rng.u8(10..16)),
             (Feature::PublishedValues, |plan, rng| plan.lines_len = Some(1 << rng.u8(2..9))),
@@ -184,6 +185,7 @@ impl Plan {
             (Feature::Distances, Plan::add_distances),
             (Feature::PartialPartitions, Plan::add_partial_partitions),
             (Feature::Consensus, Plan::add_consensus),
+            (Feature::WrongMtu, Plan::add_topology),
             (Feature::Eviction, Plan::add_eviction),
             (Feature::ReadThrough, |plan, _| plan.add_read_through()),
             (Feature::EvictedCopies, Plan::evict_copies),

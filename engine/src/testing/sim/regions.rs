@@ -1,5 +1,5 @@
 //! The swarm's networks of several zones and regions: `distances` between nodes, and `partial partitions`, in which one link fails
-//! while all others work.
+//! while all others work. With a `wrong MTU`, one link drops only large packets.
 //!
 //! The simulator does not run the daemon's measurements. It derives a [`Topology`] from its own links and hands it out late. During
 //! the chaos, some nodes get a wrong one, because safety must not depend on it.
@@ -19,11 +19,14 @@ use crate::protocol::topology::{Link, Links, Topology};
 
 pub(super) const READ_CONFIRMED: &str = "a read was confirmed by a round";
 pub(super) const LEADER_MOVED: &str = "a leader moved because of a cut link";
+pub(super) const LINK_BLOCKED: &str = "a link that dropped large packets counted as cut";
 
 /// The interval between two surveys of the links. Each is handed out this long and two round trips later.
 const SURVEY_NS: u64 = 50 * MS;
 /// A partial partition lasts at least this long and 15 round trips, unless the chaos ends.
 const PARTIAL_MIN_NS: u64 = 1_500 * MS;
+/// Divides the daemon's timeouts for a `wrong MTU`. Its verdict takes three seconds, which is longer than most runs.
+const MTU_SPEEDUP: u64 = 6;
 const ROUND_TRIPS_MS: [u64; 4] = [1, 30, 80, 150];
 
 /// Where the nodes are.
@@ -92,11 +95,7 @@ impl Sim {
         if self.links.partial(self.now).is_some() {
             return;
         }
-        let group = self.any_group();
-        let leader = self.leader_of(group);
-        let peer =
-            self.rng.choice((1..=self.plan.nodes).map(NodeId).filter(|node| *node != leader).collect::<Vec<_>>());
-        let peer = peer.expect("a plan has at least three nodes");
+        let (leader, peer) = self.any_link_of_leader();
         let until = self.now + PARTIAL_MIN_NS + self.rng.u64(..1_000 * MS) + 15 * self.plan.distances.longest();
         let links = [(leader, peer), (peer, leader)];
         let directions = [&links[..1], &links[1..], &links[..]][self.rng.usize(..3)];
@@ -106,11 +105,37 @@ impl Sim {
         }
     }
 
-    /// Records the state of the links, to be handed out later.
-    pub(super) fn survey(&mut self) {
-        if let Some((one, two)) = self.links.review_narrow(self.now, Duration::from_nanos(SURVEY_NS)) {
+    fn any_link_of_leader(&mut self) -> (NodeId, NodeId) {
+        let group = self.any_group();
+        let leader = self.leader_of(group);
+        let peer =
+            self.rng.choice((1..=self.plan.nodes).map(NodeId).filter(|node| *node != leader).collect::<Vec<_>>());
+        (leader, peer.expect("a plan has at least three nodes"))
+    }
+
+    /// Sometimes begins the `wrong MTU`, and judges its link. A connection that has stalled is closed after the chaos too.
+    fn review_mtu(&mut self) {
+        let is_drawn = self.plan.has(Feature::WrongMtu);
+        let Some((one, two)) = self.links.narrow_ends() else {
+            if is_drawn && !self.is_healed && self.rng.u8(..4) == 0 {
+                let (leader, peer) = self.any_link_of_leader();
+                self.links.drop_large_packets(leader, peer, 16 << self.rng.u8(..4));
+                self.report.faults += 1;
+            }
+            return;
+        };
+        let length = Duration::from_nanos(if is_drawn { MTU_SPEEDUP * SURVEY_NS } else { SURVEY_NS });
+        if self.links.review_narrow(self.now, length).is_some() {
             self.end_connection(one, two);
         }
+        if self.links.is_passable(one, two, self.now) && !self.links.is_up(one, two, self.now) {
+            self.note(LINK_BLOCKED);
+        }
+    }
+
+    /// Records the state of the links, to be handed out later.
+    pub(super) fn survey(&mut self) {
+        self.review_mtu();
         let is_running = |node: NodeId| self.nodes[&node].shard.is_some() || self.consensus.is_running(node);
         self.started.extend(self.nodes.keys().copied().filter(|node| is_running(*node)));
         let mut topology = Topology::default();

@@ -143,6 +143,11 @@ features! {
     TinyLogFiles "tiny log files" IfLight(25), needs [Wal];
     /// Enough groups that their commit notices leave together.
     ManyGroups "many groups" IfLight(15), needs [LazyFollowers], excludes [Moves, LeaseRaces, TinyLogFiles];
+    /// Its reports would evict every cached key.
+    StaleReplicas "stale replicas" Percent(40), excludes [Sparse, NoFaults, LeaseRaces, Collections, Machines, Eviction,
+        EvictedCopies];
+    SlowCoreDisks "slow core disks" Percent(60), needs [Consensus];
+    WrongMtu "wrong MTU" Percent(15), excludes [Sparse, NoFaults, WildClocks, LeaseRaces, Flips];
 }
 
 struct Row {

@@ -11,7 +11,6 @@
 //! Checked at each step: core nodes with the same applied index agree (`seen`), each version of a group has one update
 //! (`published`), and each incarnation has one process (`named`).
 
-mod disk;
 mod network;
 mod processes;
 
@@ -29,10 +28,9 @@ use quorate_engine::control::state::{Birth, Command, Hope, State};
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{GroupId, NodeId, ReplicaId};
 use quorate_engine::slots::SlotMap;
-use quorate_engine::testing::store::MemoryStore;
+use quorate_engine::testing::store::{MemoryStore, SlowDisk};
 use quorate_engine::time::Instant;
 
-use disk::Disk;
 use network::{Event, Payload, ends};
 
 pub(crate) const MS: u64 = 1_000_000;
@@ -97,7 +95,7 @@ pub(crate) struct Node {
     pub(crate) store: MemoryStore,
     /// How long a batch of writes takes. With `None`, writes are not buffered.
     pub(crate) commit_ms: Option<u64>,
-    disk: Option<Disk>,
+    disk: Option<SlowDisk>,
     /// A restore in progress.
     restoration: Option<Restoration>,
     /// Why the last restore failed.
@@ -438,7 +436,7 @@ impl Stage {
         let host = self.node_mut(node);
         let (Some(core), Some(commit_ms)) = (&host.core, host.commit_ms) else { return };
         if host.disk.is_none() {
-            core.store().set_writer(Box::new(host.disk.insert(Disk::new(host.store.clone())).clone()));
+            core.store().set_writer(Box::new(host.disk.insert(SlowDisk::new(host.store.clone())).clone()));
         }
         if core.store().flush(now) {
             let start = host.nonce;

@@ -8,7 +8,6 @@ use core::time::Duration;
 use crate::base::ids::NodeId;
 use crate::protocol::topology::data_path::{DataPath, Interval};
 
-const PACKET_BYTES_MAX: usize = 1_400;
 /// When the daemon closes a connection that makes no progress.
 const STALL_MAX: Duration = Duration::from_millis(900);
 
@@ -16,6 +15,7 @@ const STALL_MAX: Duration = Duration::from_millis(900);
 pub(super) struct Narrow {
     /// The lower id first.
     ends: Option<(NodeId, NodeId)>,
+    packet_bytes_max: usize,
     is_dropping: bool,
     /// The connection that has lost a packet, and how long ago.
     stalled: Option<(u64, Duration)>,
@@ -25,9 +25,8 @@ pub(super) struct Narrow {
 }
 
 impl Narrow {
-    #[cfg(test)]
-    pub(super) fn between(ends: (NodeId, NodeId)) -> Self {
-        Self { ends: Some(ends), is_dropping: true, ..Self::default() }
+    pub(super) fn between(ends: (NodeId, NodeId), packet_bytes_max: usize) -> Self {
+        Self { ends: Some(ends), packet_bytes_max, is_dropping: true, ..Self::default() }
     }
 
     pub(super) fn heal(&mut self) {
@@ -35,7 +34,7 @@ impl Narrow {
     }
 
     pub(super) fn record_sent(&mut self, ends: (NodeId, NodeId), connection: u64, len_bytes: usize) {
-        if self.ends == Some(ends) && len_bytes > PACKET_BYTES_MAX {
+        if self.ends == Some(ends) && len_bytes > self.packet_bytes_max {
             self.send_large(connection);
         }
     }

@@ -9,7 +9,7 @@ use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, NodeId, ReplicaId};
 use crate::base::planted;
 use crate::base::time::Instant;
-use crate::control::core::{Core, CoreInput, CoreOutput, CoreSettings, Era, EraStore as _};
+use crate::control::core::{BufferedStore, Core, CoreInput, CoreOutput, CoreSettings, Era, EraStore as _};
 use crate::control::detector::Heartbeat;
 use crate::control::rates::RoundTrip;
 use crate::control::record::Ask;
@@ -19,6 +19,9 @@ use crate::control::update::GroupNews;
 use crate::protocol::topology::Topology;
 use crate::testing::store::MemoryStore;
 use crate::util::flat::FlatMap;
+
+/// Its writes block until its store is given a writer.
+type Voter = Core<BufferedStore<MemoryStore>>;
 
 const SUSPICION: Duration = Duration::from_millis(150);
 /// Sending or receiving a small frame.
@@ -42,6 +45,8 @@ pub(in crate::testing::sim) enum ControlMessage {
     /// A connection to this node was established.
     Connected(NodeId),
     Topology(Topology),
+    /// The core's store has written a batch.
+    Stored,
     /// From a fault or an operator.
     Propose(Box<Command>),
     Updates(Vec<GroupNews>),
@@ -72,7 +77,7 @@ pub(in crate::testing::sim) struct ControlThread {
     nonce: u64,
     resumption: Option<Resumption>,
     me: Option<ReplicaId>,
-    core: Option<Core<MemoryStore>>,
+    core: Option<Voter>,
     store: MemoryStore,
     core_count: u16,
     node_count: u16,
@@ -103,7 +108,7 @@ impl ControlThread {
             }
             let mut settings = CoreSettings::new(node, era, setup.birth.clone(), SUSPICION);
             settings.patience = settings.patience.max(setup.patience_min);
-            Core::new(settings, store.clone(), now)
+            Core::new(settings, BufferedStore::new(store.clone()), now)
         });
         let (retries, asks, versions, beat_at, reported_silent) = Default::default();
         Self {
@@ -155,7 +160,7 @@ impl ControlThread {
         core_at.map_or(self.beat_at, |at| at.min(self.aligned_beat_at()))
     }
 
-    pub(in crate::testing::sim) fn core(&self) -> Option<&Core<MemoryStore>> {
+    pub(in crate::testing::sim) fn core(&self) -> Option<&Voter> {
         self.core.as_ref()
     }
 
@@ -188,6 +193,7 @@ impl ControlThread {
                 turn.send(Sent::Control(peer, ControlMessage::Updates(updates)));
             }
             ControlMessage::Topology(topology) => self.drive(turn, |core, now| core.set_topology(&topology, now)),
+            ControlMessage::Stored => self.drive(turn, |core, now| _ = core.poll_store(now)),
             ControlMessage::Propose(command) => self.drive(turn, |core, now| core.inject(now, *command)),
             ControlMessage::Resume(resumption) => self.drive(turn, |core, now| core.handle_resumption(now, resumption)),
             ControlMessage::Registered(me, nonce) => {
@@ -246,7 +252,7 @@ impl ControlThread {
     }
 
     /// Calls the core, pays for what it has written and applied, and performs its outputs.
-    fn drive(&mut self, turn: &mut Turn, call: impl FnOnce(&mut Core<MemoryStore>, Instant)) {
+    fn drive(&mut self, turn: &mut Turn, call: impl FnOnce(&mut Voter, Instant)) {
         let Some(core) = &mut self.core else { return };
         let (writes, applied) = (self.store.writes(), core.applied());
         call(core, turn.now());

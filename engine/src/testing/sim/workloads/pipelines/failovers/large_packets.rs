@@ -12,7 +12,7 @@ fn leaders_leave_a_link_that_drops_large_packets_and_it_stays_cut_until_it_heals
     let mut story = Story::at_follower_of(start(plan));
     let (key, leader, between, far) = (story.key(), story.leader, story.node, NodeId(story.node.0 % 3 + 1));
     let is_cut = |story: &Story| story.sim.nodes[&between].topology.is_cut(leader, far);
-    story.sim.links.drop_large_packets(leader, far);
+    story.sim.links.drop_large_packets(leader, far, 1_400);
     story.submit(&Command { value: &[b'v'; 2_000], ..Command::new(Op::Set, key.as_bytes()) });
     assert!(matches!(story.outcome(0), Outcome::Done(..)));
     story.wait(6_000 * MS);
