@@ -383,8 +383,7 @@ impl Settings {
 
     /// Returns how long something that was granted for this time lasts for its holder.
     pub(crate) fn held(&self, granted: Duration) -> Duration {
-        let granted = nanos(granted);
-        Duration::from_nanos(granted.saturating_sub(granted.div_ceil(1_000_000) * CLOCK_DRIFT_PPM))
+        Duration::from_nanos(lease::held_ns(nanos(granted)))
     }
 
     /// Returns the size of the log's pool, for so many groups.

@@ -13,7 +13,7 @@
 
 use core::time::Duration;
 
-use super::Settings;
+use super::{CLOCK_DRIFT_PPM, Settings};
 use crate::base::time::{Instant, nanos};
 
 /// The shortest lease for reads. A failover waits this long, and reads wait for followers that stall for half of it.
@@ -70,9 +70,14 @@ impl LeaseLength {
     /// Returns when it ends for a leader that asked at `sent`, exclusive. Time 0 means no echo and no lease.
     #[inline]
     pub(crate) fn held_until(self, sent: Instant, settings: &Settings) -> Instant {
-        let held = settings.held(Duration::from_nanos(self.granted_ns(settings)));
-        if sent.0 == 0 { sent } else { sent.saturating_add(held) }
+        if sent.0 == 0 { sent } else { Instant(sent.0.saturating_add(held_ns(self.granted_ns(settings)))) }
     }
+}
+
+/// Shortens a grant by the clock drift.
+#[inline]
+pub(super) fn held_ns(granted_ns: u64) -> u64 {
+    granted_ns.saturating_sub(granted_ns.div_ceil(1_000_000) * CLOCK_DRIFT_PPM)
 }
 
 /// Chooses the length of the lease for plain reads.
