@@ -58,8 +58,20 @@ fn five_nodes_answer_them_across_a_restart() {
 
 #[test]
 fn survivors_answer_them_across_a_leader_kill() {
+    run_across_leader_kill(Shape::three());
+}
+
+mod defaults {
+    #[test]
+    #[ignore = "needs an idle machine; `.ci/run defaults` runs it"]
+    fn survivors_answer_them_with_the_adaptive_lease() {
+        super::run_across_leader_kill(super::Shape::three().adaptive_lease());
+    }
+}
+
+fn run_across_leader_kill(shape: Shape) {
     println!("seed {}", seed());
-    let shape = Shape::three().cpus(&[1, 2, 1]).set_text("limits", "request_timeout", "60 s");
+    let shape = shape.cpus(&[1, 2, 1]).set_text("limits", "request_timeout", "60 s");
     // All keys but the counters can be evicted. The stored replies of a long run need more memory.
     let is_long = std::env::var_os("QUORATE_MIXED_SECONDS").is_some();
     let shape = shape.set("eviction", "keys", r#"["{?}[^c]*"]"#);

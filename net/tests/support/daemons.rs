@@ -89,6 +89,12 @@ impl Shape {
         self.follow_clients()
     }
 
+    /// Leaves the read lease to the daemon. On a busy machine, a leader may then consider its followers unreachable.
+    pub(crate) fn adaptive_lease(mut self) -> Self {
+        self.settings.retain(|(_, key, _)| *key != "read_lease");
+        self
+    }
+
     /// Sets how long a node may be silent. The default is too long for a busy machine to cause a failover.
     pub(crate) fn suspicion(self, time: &str) -> Self {
         self.set_text("replication", "suspicion", time)
