@@ -124,3 +124,26 @@ impl Shortage {
 fn patience(engine: &Engine) -> Duration {
     PATIENCE + 2 * engine.settings().round_trip()
 }
+
+#[cfg(all(test, feature = "testing"))]
+mod tests {
+    use super::*;
+    use crate::base::ids::NodeId;
+    use crate::config::Config;
+    use crate::testing::cluster::Cluster;
+
+    #[test]
+    fn writes_wait_for_victims_until_a_script_must_have_timed_out() {
+        let config = Config { log_bytes: 4 << 20, value_bytes_max: 4 << 10, ..Config::default() };
+        let mut cluster = Cluster::start(1, 1, 1, 1, config);
+        let engine = cluster.engine_mut(NodeId(1));
+        let timeout = engine.settings().request_timeout;
+        engine.shared_mut().evaluations.time = timeout / 2;
+        let mut shortage = Shortage::new(Instant(0), engine);
+        for (waited, should_wait) in [(timeout / 100 * 99, true), (timeout, false)] {
+            let now = Instant(0).saturating_add(waited);
+            shortage.chosen_at = Some(now);
+            assert_eq!(shortage.end_round(now, engine), should_wait);
+        }
+    }
+}

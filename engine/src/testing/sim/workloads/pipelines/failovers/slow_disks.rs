@@ -60,3 +60,18 @@ fn a_leader_with_a_full_disk_is_replaced_at_once() {
     assert_ne!(story.active().leader, full);
     story.assert_each_write_ran_once();
 }
+
+#[test]
+fn a_full_disk_is_noticed_without_a_new_write() {
+    let mut story = Story::with_disks();
+    let full = story.leader;
+    // The second write arrives while the first is sampled, and its sync never ends.
+    story.delay_syncs(full, 150 * MS);
+    story.write(2, 30 * MS);
+    story.delay_syncs(full, 60_000 * MS);
+    story.wait(200 * MS);
+    story.sim.nodes.get_mut(&full).unwrap().engine_mut().unwrap().set_disk_full(true);
+    story.wait(900 * MS);
+    assert!(story.has_slow_disk(full));
+    assert_ne!(story.active().leader, full);
+}
