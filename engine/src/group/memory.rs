@@ -143,8 +143,12 @@ impl Group {
 
 /// Whether the report of a peer applies to its group. It does not while that replica is starting or being copied.
 fn limits_writes(peer: &Peer) -> bool {
-    let follows_log = matches!(peer.progress, Progress::Probe { .. } | Progress::Replicate { .. });
-    follows_log && peer.is_member && !peer.is_learner_present()
+    match peer.progress {
+        // A learner grows with every write too, and may wait long for its promotion.
+        Progress::Replicate { .. } => true,
+        Progress::Probe { .. } => peer.is_member && !peer.is_learner_present(),
+        Progress::Lost | Progress::Snapshot(_) => false,
+    }
 }
 
 #[cfg(test)]

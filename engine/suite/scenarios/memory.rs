@@ -46,6 +46,18 @@ pub(crate) fn a_full_follower_stops_writes_that_add_data_until_it_has_room() {
 }
 
 #[test]
+fn a_full_learner_that_follows_the_log_stops_writes() {
+    let mut cluster = warm(config());
+    cluster.keep_learners();
+    cluster.crash(C);
+    cluster.restart(C);
+    cluster.run_for(500);
+    assert!(fits(&mut cluster, |it| it.set(b"a", b"1")));
+    report(&mut cluster, C, 0, 0);
+    assert!(!fits(&mut cluster, |it| it.set(b"b", b"1")));
+}
+
+#[test]
 fn a_node_is_to_free_only_its_own_excess() {
     let mut cluster = warm(config());
     assert!(fits(&mut cluster, |it| it.set(b"a", &[0; 500])));
