@@ -174,10 +174,7 @@ impl Control {
         }
         self.tick();
         self.topology.tick(&self.env, &mut self.net, self.membership.members(), transport);
-        // Log messages that have arrived together share a write. The thread does not sleep before it has handled them.
-        if !self.has_backlog() {
-            self.core.flush_store(&self.env);
-        }
+        self.core.flush_store(&self.env);
         self.wake_at()
     }
 

@@ -267,7 +267,10 @@ impl Sim {
     fn flush_store(&mut self, id: NodeId) {
         let clock = self.clock(id);
         let host = self.consensus.hosts.get_mut(&id).expect("its process runs");
-        if !host.thread.core().is_some_and(|core| core.store().flush(clock)) {
+        let Some(core) = host.thread.core() else { return };
+        // As in the daemon, a backlog puts the batch off for a few turns.
+        let is_deferred = core.store().has_writer() && core.has_backlog() && self.rng.u8(..5) != 0;
+        if is_deferred || !core.store().flush(clock) {
             return;
         }
         let is_formed = self.core.as_ref().is_some_and(|core| core.state.is_formed());

@@ -48,6 +48,8 @@ const RESUME_EVERY: Duration = Duration::from_secs(1);
 const HEADROOM_BYTES: usize = 1 << 20;
 /// From this time per write, the six of a failover take about half a second.
 const SLOW_WRITE: Duration = Duration::from_millis(80);
+/// How many turns in a row a backlog may put off the store's writes.
+const DEFERRED_FLUSHES_MAX: u8 = 4;
 
 type Voter = Core<BufferedStore<Store>>;
 
@@ -64,6 +66,7 @@ pub(crate) struct LocalCore {
     topology: TopologyFeed,
     /// Whether the disk has been logged as slow.
     is_disk_slow: bool,
+    deferred_flush_count: u8,
 }
 
 /// See [`CoreRole`].
@@ -173,6 +176,12 @@ impl LocalCore {
                 Err(error) => tracing::debug!(%error, "cannot start the thread of the core store"),
             }
         }
+        // With a backlog the next turn follows at once, so log messages that have arrived together can share a write.
+        if core.has_backlog() && self.deferred_flush_count < DEFERRED_FLUSHES_MAX {
+            self.deferred_flush_count += 1;
+            return;
+        }
+        self.deferred_flush_count = 0;
         core.store().flush(env.now);
         let slow_write = self.slow_write(env.now);
         if let Some(write_time) = slow_write.filter(|_| !self.is_disk_slow) {
