@@ -9,7 +9,7 @@ const BATCH_LEN: usize = 1_000;
 
 /// Three nodes with the default timeouts. Their one leader does not follow its clients, so only a failure changes the epoch.
 fn start() -> Cluster {
-    let shape = Shape::three().suspicion("150 ms").set_text("replication", "read_lease", "100 ms");
+    let shape = Shape::three().suspicion("150 ms").adaptive_lease();
     Cluster::start(&shape.set_text("limits", "script_time", "30 ms"))
 }
 
