@@ -66,7 +66,19 @@ pub(crate) struct LocalCore {
     topology: TopologyFeed,
     /// Whether the disk has been logged as slow.
     is_disk_slow: bool,
-    deferred_flush_count: u8,
+    deferrals: Deferrals,
+}
+
+/// Counts the turns in a row that have put off the store's writes.
+#[derive(Default)]
+struct Deferrals(u8);
+
+impl Deferrals {
+    /// Returns whether this turn puts them off too.
+    fn try_defer(&mut self, has_backlog: bool) -> bool {
+        self.0 = if has_backlog && self.0 < DEFERRED_FLUSHES_MAX { self.0 + 1 } else { 0 };
+        self.0 > 0
+    }
 }
 
 /// See [`CoreRole`].
@@ -177,11 +189,9 @@ impl LocalCore {
             }
         }
         // With a backlog the next turn follows at once, so log messages that have arrived together can share a write.
-        if core.has_backlog() && self.deferred_flush_count < DEFERRED_FLUSHES_MAX {
-            self.deferred_flush_count += 1;
+        if self.deferrals.try_defer(core.has_backlog()) {
             return;
         }
-        self.deferred_flush_count = 0;
         core.store().flush(env.now);
         let slow_write = self.slow_write(env.now);
         if let Some(write_time) = slow_write.filter(|_| !self.is_disk_slow) {
@@ -558,4 +568,16 @@ fn reopen(facts: &Facts) -> Option<Store> {
     let probe = path.with_extension("probe");
     fs::write(&probe, vec![0xA5; HEADROOM_BYTES]).and(fs::remove_file(&probe)).ok()?;
     Store::open(&path, &identity).inspect_err(|error| tracing::warn!(%error, "cannot reopen the core store")).ok()?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Deferrals;
+
+    #[test]
+    fn a_lasting_backlog_is_flushed_in_every_fifth_turn() {
+        let mut deferrals = Deferrals::default();
+        let flushed: Vec<u8> = (1..=13).filter(|turn| !deferrals.try_defer(*turn != 3)).collect();
+        assert_eq!(flushed, [3, 8, 13], "only turn 3 has no backlog");
+    }
 }
