@@ -227,7 +227,11 @@ impl Settings {
 
     /// Whether a key is set on this node or inherited from its cluster, even if to its default.
     pub(crate) fn is_explicit(&self, id: KeyId) -> bool {
-        self.entries.get(&Key::of(id).path()).is_some_and(|entry| entry.origin != Origin::Default)
+        self.is_key_explicit(Key::of(id))
+    }
+
+    fn is_key_explicit(&self, key: &Key) -> bool {
+        self.entries.get(&key.path()).is_some_and(|entry| entry.origin != Origin::Default)
     }
 
     pub(crate) fn has_fixed_lease(&self) -> bool {
@@ -263,7 +267,7 @@ impl Settings {
 
     /// Whether the operator has set `node.stop_grace`.
     pub(crate) fn has_explicit_stop_grace(&self) -> bool {
-        self.entries.get(&registry::NODE_STOP_GRACE.path()).is_some_and(|entry| entry.origin != Origin::Default)
+        self.is_key_explicit(&registry::NODE_STOP_GRACE)
     }
 
     pub(crate) fn resident_bytes_max(&self) -> Option<u64> {
