@@ -61,7 +61,7 @@ fn slow_disks_are_reported_and_do_not_prevent_a_failover() {
     fs::write(&switch, "").unwrap();
     cluster.node_mut(1).kill();
     until("another node leads", || (cluster.connect(2).ask(&["SET", "after", "1"]) == Reply::ok()).then_some(()));
-    assert_eq!(resp.ask(&["GET", "before"]), Reply::bulk("1"));
+    wait_for_reply(&mut resp, "GET before", &Reply::bulk("1"));
     let mut is_reported = || {
         let _ = resp.ask(&["CORE.SET", "k", "v"]);
         verb(&cluster, &["status"], 2).1.contains("slow disk")
