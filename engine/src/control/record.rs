@@ -83,7 +83,7 @@ pub struct News {
     pub learners: Vec<ReplicaId>,
 }
 
-/// A request to the core from a group's current or incoming leader, retried until [`News`] answers it.
+/// A request to the core from a replica, usually the current or incoming leader, retried until [`News`] answers it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Ask {
     /// Enough members hold the log: activate the change to this epoch.
