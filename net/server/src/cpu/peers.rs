@@ -141,10 +141,11 @@ impl Peers {
         }
     }
 
-    /// Ends the wait for the next dial, once per incarnation: a node that has become a learner is running again.
+    /// Restarts the back-off, once per incarnation: a node that has become a learner is running again. It may still refuse the
+    /// first dial, if it has not heard of its registration.
     pub(crate) fn on_learner(&mut self, learner: ReplicaId) {
         if let Some(node) = self.find(learner.node).filter(|node| node.learner < Some(learner.incarnation)) {
-            (node.learner, node.retry_at) = (Some(learner.incarnation), Instant(0));
+            (node.learner, node.retry_at, node.retry_after) = (Some(learner.incarnation), Instant(0), RETRY_FIRST);
         }
     }
 
@@ -421,6 +422,8 @@ mod tests {
             peers.on_learner(replica(incarnation));
             assert_eq!(peers.to_dial(&facts, CPU, Instant(0)).contains(&(NodeId(2), CPU)), is_dialled);
         }
+        peers.on_not_dialled(NodeId(2), Instant(0));
+        assert!(peers.to_dial(&facts, CPU, Instant(0).saturating_add(RETRY_FIRST)).contains(&(NodeId(2), CPU)));
     }
 
     #[test]
