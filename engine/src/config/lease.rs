@@ -17,7 +17,8 @@ use super::{CLOCK_DRIFT_PPM, Settings};
 use crate::base::time::{Instant, nanos};
 
 /// The shortest lease for reads. A failover waits this long, and reads wait for followers that stall for half of it.
-const LEASE_MIN: Duration = Duration::from_millis(15);
+/// At 15 ms, the renewals of 64 groups cost about 5% of the read rate.
+const LEASE_MIN: Duration = Duration::from_millis(25);
 /// A renewal may leave with only an eighth of the lease left.
 const LEASE_ROUND_TRIPS: u32 = 8;
 /// Limits a CPU to about 13,000 planned renewals per second, until the lease reaches L.

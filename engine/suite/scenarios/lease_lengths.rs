@@ -45,7 +45,7 @@ fn a_group_that_is_no_longer_read_fails_over_without_a_wait() {
 fn a_short_lease_outlives_its_connections() {
     let mut cluster = written(&[A, B, C]);
     assert_eq!(cluster.read(b"k"), "1");
-    assert!((8..30).contains(&fail_over(&mut cluster)));
+    assert!((15..35).contains(&fail_over(&mut cluster)));
     assert!(!has_lease(&mut cluster));
 }
 

@@ -63,11 +63,16 @@ impl Leading<'_> {
     /// every write that was acknowledged by then.
     #[inline]
     pub(in crate::group) fn check_lease(&mut self, shared: &Shared, now: Instant, since: Instant) -> bool {
-        let lease_end = self.leader.lease_end(self.config, &shared.settings, now);
         self.leader.demand.record_read(shared, now);
         let length = self.wanted_lease(shared, now);
+        let is_renewing = length != LeaseLength::FULL && self.leader.renewal != PlannedRenewal::None;
+        if is_renewing && self.leader.has_steady_lease(self.config, now) {
+            debug_assert!(since < self.leader.lease_end(self.config, &shared.settings, now));
+            return true;
+        }
+        let lease_end = self.leader.lease_end(self.config, &shared.settings, now);
         if length != LeaseLength::FULL && now < lease_end {
-            if self.leader.renewal == PlannedRenewal::None {
+            if !is_renewing {
                 self.plan_short_renewals(shared, now, length, lease_end);
             }
         } else if lease_end < renewal_horizon(&shared.settings, now) {

@@ -39,6 +39,14 @@ impl Leader {
         if planted::is(rule::LEASE_OF_BOTH) { next } else { active.min(next) }
     }
 
+    /// Whether the lease holds and no change is under way. This is cheaper than [`Leader::lease_end`].
+    #[inline]
+    pub(in crate::group) fn has_steady_lease(&self, config: &GroupConfig, now: Instant) -> bool {
+        let needed_count = config.write_quorum - 1;
+        let grants = self.peers.iter().filter(|peer| peer.is_member && now < peer.grant_of(peer.voter));
+        self.change.is_none() && grants.take(needed_count).count() == needed_count
+    }
+
     /// Returns the end of the read lease that the active members have granted.
     fn active_lease_end(&self, config: &GroupConfig, settings: &Settings, now: Instant) -> Instant {
         let counts_all = planted::is(rule::LEASE_OF_MEMBERS);
