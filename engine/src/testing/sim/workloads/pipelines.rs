@@ -329,8 +329,8 @@ mod tests {
     #[ignore = "slow; `.ci/run` runs it"]
     fn a_mixed_pipeline_of_different_slots_takes_two_round_trips() {
         let mut sim = quiet_cluster(&[]);
-        // At first no leader has a read lease, and the connection's read window is small.
+        // At first the read window of the connection is small. No leader has a read lease, and only a read makes it ask for one.
         let (cold, warm) = (round_trips(&mut sim), round_trips(&mut sim));
-        assert!(cold <= 3 && warm == 2, "{cold}, then {warm}");
+        assert!(cold <= 4 && warm == 2, "{cold}, then {warm}");
     }
 }
