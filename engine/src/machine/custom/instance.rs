@@ -3,10 +3,13 @@
 //! # Time and units
 //! Times are ages of the instance in nanoseconds: log time less `origin`. A merge moves the origin, and nothing else.
 
+mod extension;
+
 use std::borrow::Cow;
 
 use serde::{Deserialize, Serialize};
 
+use self::extension::Extension;
 use super::catalog::{Machines, Object, printable};
 use super::command::{self, Versioned};
 use super::context::{Context, Timers};
@@ -34,6 +37,7 @@ const AUDIT_NS_PER_BYTE: u64 = 1_000;
 #[derive(Debug)]
 pub(in crate::machine) struct Instance {
     head: Head,
+    extension: Extension,
     body: Body,
     /// Of the body, as of its last change.
     bytes: usize,
@@ -146,7 +150,8 @@ impl Instance {
             origin_ns: at.time.0,
             ..Head::default()
         };
-        let mut instance = Self { head, body: Body::Lost, bytes: 0, missing_version: None };
+        let extension = Extension::default();
+        let mut instance = Self { head, extension, body: Body::Lost, bytes: 0, missing_version: None };
         match machines.get(machine).filter(|definition| definition.supports(version)) {
             Some(definition) => instance.adopt(definition.create(version)),
             None => instance.head.fault = Some(instance.lacks(version)),
@@ -157,10 +162,11 @@ impl Instance {
     /// Reads what [`Instance::encode`] has written.
     pub(super) fn decode(machines: &Machines, bytes: &[u8]) -> Option<Self> {
         let (snapshot, rest) = split_item(bytes)?;
-        let (mut head, lost): (Head, Option<String>) = postcard::from_bytes(rest).ok()?;
+        let ((mut head, lost), rest) = postcard::take_from_bytes::<(Head, Option<String>)>(rest).ok()?;
+        let extension = Extension::decode(rest)?;
         let body = if lost.is_some() { Body::Lost } else { Body::Stored(snapshot.to_vec()) };
         head.fault = head.fault.or(lost);
-        let mut instance = Self { head, body, bytes: snapshot.len(), missing_version: None };
+        let mut instance = Self { head, extension, body, bytes: snapshot.len(), missing_version: None };
         let Self { head: Head { machine, version, .. }, body, .. } = &instance;
         let definition = machines.get(machine.as_bytes()).filter(|definition| definition.supports(*version));
         if let (Some(definition), Body::Stored(_)) = (definition, body) {
@@ -173,6 +179,7 @@ impl Instance {
         let snapshot = self.snapshot();
         push_item(out, snapshot.as_deref().unwrap_or_default());
         out.extend(postcard::to_allocvec(&(&self.head, snapshot.err())).expect("plain data"));
+        self.extension.encode(out);
     }
 
     /// Applies a call, or an upgrade, which leaves `reply` empty.
@@ -265,7 +272,8 @@ impl Instance {
     /// Returns the digest that an audit compares.
     pub(super) fn fingerprint(&self) -> Result<u64, String> {
         let Head { version, timers, inputs, outputs, .. } = &self.head;
-        let head = postcard::to_allocvec(&(version, timers, inputs, outputs)).expect("plain data");
+        let mut head = postcard::to_allocvec(&(version, timers, inputs, outputs)).expect("plain data");
+        self.extension.encode(&mut head);
         Ok(digest_of_record(MODULE, &head, &self.snapshot()?))
     }
 
