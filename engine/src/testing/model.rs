@@ -16,7 +16,8 @@
 //!   are also dropped if they carry nothing new for the receiver. A late acknowledgement could end a leader's search
 //!   for the point where two logs match, but so does the reply to its probe.
 //! - *Refusals* are not sent. They only make a leader request a change, and the core may make any change at any time.
-//! - *Connections* last while both processes live, since reconnecting affects only how a leader resumes sending. Peers
+//! - *Connections* last while both processes live, since reconnecting affects only how a leader resumes sending. A
+//!   candidate waits longer for a leader that is connected, so a model may also begin with that link cut. Peers
 //!   connect to a new process independently, and until then read its predecessor's messages.
 //! - *Turns* have one input. A turn with several equals several turns, except for intermediate messages, which may be
 //!   lost anyway.
@@ -68,6 +69,8 @@ use crate::control::update::GroupNews;
 pub struct Model {
     bounds: Bounds,
     cutover: Option<Cutover>,
+    /// The node that has no link to the first leader.
+    cut_node: Option<u16>,
     tables: Mutex<Tables>,
 }
 
@@ -102,7 +105,7 @@ impl Model {
             is_timed: bounds.ticks > 0,
             links: bounds.links,
         };
-        Self { bounds, cutover, tables: Mutex::new(tables) }
+        Self { bounds, cutover, cut_node: None, tables: Mutex::new(tables) }
     }
 
     /// Has leaders ask only for the leases that their reads need, which end at the next tick. The followers begin with a new
@@ -114,10 +117,21 @@ impl Model {
         self
     }
 
+    /// Cuts the link between `node` and the first leader. As a candidate, that node then adopts a log while leases still run.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_cut_link(self, node: u16) -> Self {
+        Self { cut_node: Some(node), ..self }
+    }
+
     /// Returns the initial state.
     #[must_use]
     pub fn start(&self) -> World {
-        self.tables().start(&self.bounds, self.cutover)
+        let mut world = self.tables().start(&self.bounds, self.cutover);
+        if let Some(node) = self.cut_node {
+            self.tables().cut_link(&mut world, node);
+        }
+        world
     }
 
     /// Returns the enabled actions that change a state; none once there is a fault.

@@ -4,9 +4,17 @@ use quorate_engine::testing::model::{Bounds, Fault, Model};
 
 use super::{Explored, find_fault, takeover};
 
-pub(super) fn checked(name: &str, bounds: Bounds) -> Option<Fault> {
+#[cfg(not(planted))]
+fn checked(name: &str, bounds: Bounds) -> Option<Fault> {
     let shown = format!("{bounds:?}");
     find_fault(name, &shown, Explored(Model::new(bounds).with_adaptive_lease(), None))
+}
+
+/// Node 3 cannot reach the first leader, so it sends appends while that leader's lease still runs. They ask for no lease, and a
+/// second takeover must still learn of the first leader's.
+pub(super) fn checked_with_cut_link(name: &str, bounds: Bounds) -> Option<Fault> {
+    let shown = format!("{bounds:?}");
+    find_fault(name, &shown, Explored(Model::new(bounds).with_adaptive_lease().with_cut_link(3), None))
 }
 
 /// A learner replaces the leader of a pair, in so many attempts. The tick ends a short lease, but would not end a full one.
@@ -20,6 +28,7 @@ pub(super) fn pair(takeovers: usize) -> Bounds {
 fn no_read_is_stale() {
     assert_eq!(checked("short leases, a pair", pair(1)), None);
     assert_eq!(checked("short leases, a pair, a write", Bounds { renewals: 0, writes: 1, ..pair(1) }), None);
+    assert_eq!(checked_with_cut_link("short leases, a cut link", pair(1)), None);
 }
 
 #[cfg(not(planted))]
@@ -30,6 +39,7 @@ mod extended {
     #[ignore = "slow; `.ci/run seeds` runs it"]
     fn two_takeovers_or_three_members() {
         assert_eq!(checked("short leases, two takeovers", pair(2)), None);
+        assert_eq!(checked_with_cut_link("short leases, two takeovers, a cut link", pair(2)), None);
         let three = Bounds { members: 3, changes: vec![takeover(2, &[1, 2, 3])], ..pair(1) };
         assert_eq!(checked("short leases, three members", three), None);
     }

@@ -2,6 +2,8 @@
 //!
 //! Of the other cases in `docs/replication.md`, `joint-all` is `early-ack-new` with equal members in both configurations, and
 //! `lease-sticky` and `loss-alive` are in `sizes.rs`.
+//!
+//! `QUORATE_MODEL_ROWS=wipe,lease-closed` runs only those rows. They share one test, because the planted switch is global.
 
 use std::collections::BTreeSet;
 
@@ -81,34 +83,42 @@ fn rows() -> Vec<Row> {
 
 #[test]
 fn removing_each_rule_causes_its_violation() {
+    let names = std::env::var("QUORATE_MODEL_ROWS").unwrap_or_default();
+    let mut unmatched: BTreeSet<&str> = names.split_terminator(',').collect();
+    let mut misses = Vec::new();
+    let mut check = |name: &'static str, switch: u32, fault: Fault, explore: &dyn Fn() -> Option<Fault>| {
+        if names.is_empty() || unmatched.remove(name) {
+            choose(switch);
+            let found = explore();
+            choose(0);
+            if found.as_ref() != Some(&fault) {
+                misses.push(format!("{name}: expected {fault:?}, found {found:?}"));
+            }
+        }
+    };
     // The expected panics are not printed.
     std::panic::set_hook(Box::new(|_| ()));
     for Row { name, switch, bounds, fault } in rows() {
-        choose(switch);
-        let found = checked(name, bounds);
-        choose(0);
-        assert_eq!(found, Some(fault), "{name}");
+        check(name, switch, fault, &|| checked(name, bounds.clone()));
     }
     for (name, switch, takeovers) in [
         ("lease-lowered", read_lease::GRANT_LOWERED, 2),
         ("lease-held-in-full", read_lease::HELD_IN_FULL, 1),
         ("lease-closed", read_lease::ENDED_BY_CLOSE, 1),
     ] {
-        choose(switch);
-        let found = lease_lengths::checked(name, lease_lengths::pair(takeovers));
-        choose(0);
-        assert_eq!(found, Some(Fault::Stale), "{name}");
+        let explore = || lease_lengths::checked_with_cut_link(name, lease_lengths::pair(takeovers));
+        check(name, switch, Fault::Stale, &explore);
     }
     for (name, switch, fault) in [
         ("closed-writes", moves::CLOSED_GROUP_WRITES, Fault::Misattributed),
         ("cutover-by-quorum", moves::CUTOVER_BY_QUORUM, Fault::Uncommitted),
     ] {
         let pair = Bounds { nodes: 2, members: 2, write_quorum: 1, writes: 1, ..Bounds::default() };
-        choose(switch);
-        let found = checked_with(name, pair, Some(Cutover::Split));
-        choose(0);
-        assert_eq!(found, Some(fault), "{name}");
+        check(name, switch, fault, &|| checked_with(name, pair.clone(), Some(Cutover::Split)));
     }
+    drop(std::panic::take_hook());
+    assert!(unmatched.is_empty(), "no such rows: {unmatched:?}");
+    assert!(misses.is_empty(), "{misses:#?}");
 }
 
 #[test]

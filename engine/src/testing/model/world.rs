@@ -190,6 +190,14 @@ impl Tables {
         world
     }
 
+    /// Closes the connection between a node and node 1 for good.
+    pub(super) fn cut_link(&mut self, world: &mut World, node: u16) {
+        for (own, other) in [(node, 1), (1, node)] {
+            let peer = self.processes.get(world.process(other)).me;
+            self.act(world, own, Act::Lose(peer));
+        }
+    }
+
     /// Delivers everything once, until nothing is left.
     fn settle(&mut self, world: &mut World, bounds: &Bounds) {
         let mut came = Vec::new();
