@@ -10,8 +10,9 @@ use std::time::Duration;
 use quorate_engine::machine::application::{ApplicationId, Lifetime};
 use quorate_engine::machine::carried::Carried;
 use quorate_engine::machine::command::{Command, Op};
+use quorate_engine::machine::request::session_of;
 use quorate_engine::serving::is_panic;
-use quorate_engine::time::Instant;
+use quorate_engine::time::{Instant, LogTime};
 
 use crate::blocking::{RequestError, Response, refused};
 use crate::wire::RefusalCode;
@@ -125,6 +126,16 @@ pub(crate) fn is_transient(code: RefusalCode) -> bool {
 /// Whether the request id has expired, or is unknown after an accepted data loss. A request that ends so has had no effect (P2).
 pub(crate) fn is_forgotten(error: &RequestError) -> bool {
     matches!(error, RequestError::Answer { text } if text.starts_with("FORGOTTEN") || text.starts_with("NOSESSION"))
+}
+
+/// Whether a node may have refused a write for its lane, because it has yet to learn of an upgrade. It has had no effect (P2).
+pub(crate) fn may_lack_lanes(error: &RequestError) -> bool {
+    matches!(error, RequestError::Refused { code: RefusalCode::NotBuilt, .. })
+}
+
+/// Returns when the session of this name was opened.
+pub(crate) fn session_time(name: &[u8]) -> Result<LogTime, RequestError> {
+    session_of(name).map(|ms| LogTime(ms.saturating_mul(1_000_000))).ok_or(RequestError::Unexpected)
 }
 
 /// Returns the name in the reply to [`Op::SessionTime`]. The write that needs it has not been sent, so its outcome is not unknown.

@@ -16,6 +16,7 @@ use crate::group::replication::founding::Verdict;
 use crate::group::replication::progress::Peer;
 use crate::group::waiting::{AckPlace, Cause, Kind, Limit, Reply, Waiter, WaitingRead};
 use crate::machine::answer::AnswerSink;
+use crate::machine::application::lane;
 use crate::machine::command::{Command, Op, limit_at};
 use crate::machine::custom::Versioned;
 use crate::machine::extension::quorum::QuorumCommand;
@@ -201,8 +202,9 @@ impl Leading<'_> {
         command: Command<'_>,
     ) -> Result<Submitted, Refusal> {
         let successor = Some(self.config.group).filter(|group| *group >= shared.successors_from);
-        let (command, mut bytes) =
-            (Command { number: successor.map_or(0, |group| group.0.into()), ..command }, Vec::new());
+        let group = successor.map_or(0, |group| group.0.into());
+        let number = lane::session_suffix(&command, group, shared.feature_version);
+        let (command, mut bytes) = (Command { number, ..command }, Vec::new());
         command.encode_into(&mut bytes);
         self.submit_write(shared, now, &Request { command: &bytes, ..*request }, command)
     }

@@ -16,6 +16,9 @@
 //! # Time and units
 //! Logged time, which pauses while a group has no leader.
 
+#[doc(hidden)]
+pub mod lane;
+
 use core::num::NonZeroU32;
 use core::time::Duration;
 
@@ -139,7 +142,8 @@ impl<'a> ApplicationId<'a> {
             _ => return None,
         };
         let (contents, name) = rest.split_first_chunk()?;
-        let is_valid = name.first() == Some(&0) && Self::is_valid(name.get(SCOPE_BYTES..)?);
+        let is_lane = name.first() == Some(&lane::MARKER) && owner.is_none() && matches!(lifetime, Lifetime::Until(_));
+        let is_valid = (name.first() == Some(&0) || is_lane) && Self::is_valid(name.get(SCOPE_BYTES..)?);
         is_valid.then_some(Self { lifetime, contents: Contents(u64::from_le_bytes(*contents)), name, owner })
     }
 
@@ -187,7 +191,16 @@ impl<'a> ApplicationId<'a> {
     }
 
     pub(in crate::machine) fn min_version(&self) -> FeatureVersion {
-        if self.owner.is_some() { FeatureVersion::V4 } else { FeatureVersion::V3 }
+        match self.owner {
+            Some(_) => FeatureVersion::V4,
+            None if self.is_in_lane() => FeatureVersion::V5,
+            None => FeatureVersion::V3,
+        }
+    }
+
+    /// Whether its name is that of a lane, and its digest a sequence number.
+    pub(super) fn is_in_lane(&self) -> bool {
+        self.name[0] == lane::MARKER
     }
 
     /// Whether it is [for a user](Self::for_user), which only a node may claim.
@@ -251,10 +264,10 @@ mod tests {
     use crate::machine::command::{Command, Op};
     use crate::machine::state::State;
 
-    const SECOND_NS: u64 = 1_000_000_000;
+    pub(super) const SECOND_NS: u64 = 1_000_000_000;
 
-    struct Replica {
-        state: State,
+    pub(super) struct Replica {
+        pub(super) state: State,
         index: u64,
     }
 
@@ -268,12 +281,12 @@ mod tests {
     }
 
     impl Replica {
-        fn new() -> Self {
+        pub(super) fn new() -> Self {
             Self { state: State::new(SlotMap::new(1).unwrap().slots_of(GroupId(0))), index: 0 }
         }
 
         /// Returns the number, or the error's code.
-        fn apply(&mut self, second: u64, bytes: &[u8]) -> String {
+        pub(super) fn apply(&mut self, second: u64, bytes: &[u8]) -> String {
             self.index += 1;
             let (command, mut answer) = (Command::check(bytes).unwrap(), Vec::new());
             let (id, slot) = (EntryId { epoch: Epoch(1), index: LogIndex(self.index) }, slot_of(command.routing_key()));

@@ -163,7 +163,7 @@ pub(in crate::machine) enum Verdict<'a> {
     New,
     /// It was, or never will be.
     Known(&'a Answered),
-    /// Its session is over: it may have been executed, and will not be any more.
+    /// Its session is over, or its client has released it: it may have been executed, and will not be any more.
     Over,
     /// It has no session, or one that is still to come.
     NoSession,
@@ -178,7 +178,11 @@ pub(super) fn verdict<'a>(answered: &'a Table<Answered>, slot: Slot, time: LogTi
         let known = answered
             .get(slot, id.name())
             .filter(|known| time < known.until && !planted::is(planted::common::REQUEST_ID_IGNORED));
-        return known.map_or(Verdict::New, Verdict::Known);
+        return match known {
+            Some(last) if id.is_in_lane() && last.command < id.digest() => Verdict::New,
+            Some(last) if id.is_in_lane() && last.command > id.digest() => Verdict::Over,
+            _ => known.map_or(Verdict::New, Verdict::Known),
+        };
     }
     let Some(session_ms) = session_of(name) else { return Verdict::NoSession };
     if session_ms.saturating_mul(1_000_000) > time.0 {
@@ -213,7 +217,7 @@ pub(super) fn keep(answered: &mut Table<Answered>, at: At, name: &[u8], command:
         return put(answered, (at.slot, at.id), name, command.request_digest(), kept);
     };
     // An application cannot choose a new id for its next attempt, so these refusals do not use it up.
-    if is_receipt || (kept != Kept::Aborted && !refusal(answer).is_some_and(is_passing)) {
+    if is_receipt || id.is_in_lane() || (kept != Kept::Aborted && !refusal(answer).is_some_and(is_passing)) {
         let record = Answered {
             id: at.id,
             until: id.until(at.time),
@@ -222,7 +226,12 @@ pub(super) fn keep(answered: &mut Table<Answered>, at: At, name: &[u8], command:
             is_application: true,
             user: id.user(),
         };
-        answered.change(at.slot, id.name(), |known| *known = Some(record));
+        answered.change(at.slot, id.name(), |known| {
+            // The record of a lane must outlast every request that it has replaced.
+            let replaced = known.as_ref().filter(|_| id.is_in_lane());
+            let until = replaced.map_or(record.until, |replaced| replaced.until.max(record.until));
+            *known = Some(Answered { until, ..record });
+        });
     }
 }
 

@@ -8,26 +8,29 @@
 //! A session's age is measured on the client's monotonic clock, from just before it was requested.
 //!
 //! # Bounds
-//! One session per group used. The cluster keeps each reply in memory for ten minutes, so use this for writes that must
-//! not repeat, such as payments, and not for price updates.
+//! One session per group used. If the cluster has lanes, a write releases the reply to the one before it in its slot. Other
+//! replies stay in the cluster's memory until their session ends.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_engine::ids::GroupId;
+use quorate_engine::machine::application::lane;
 use quorate_engine::machine::carried::Carried;
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::machine::request::SESSION_NS;
 use quorate_engine::time::Instant;
 
 use super::{Client, RequestError, Response};
-use crate::retry::{Repeat, Retry, is_forgotten, session_name};
+use crate::retry::{Repeat, Retry, is_forgotten, may_lack_lanes, session_name, session_time};
 use crate::{Submission, SubmitError, now};
 
 /// Sessions of one client.
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
     count: u64,
+    /// Changes after each failed write.
+    lane: u64,
     open: BTreeMap<GroupId, Session>,
 }
 
@@ -41,7 +44,8 @@ impl Client {
     /// Executes a write at most once, retrying until [`request_timeout`](crate::ClientOptions::request_timeout) while a
     /// connection, a leader or a quorum is missing.
     ///
-    /// Cost: a few more bytes on the wire and in the log, and cluster memory for ten minutes.
+    /// Cost: a few more bytes on the wire and in the log, and cluster memory for up to ten minutes. From feature
+    /// version 5, the next write to the same slot frees that.
     ///
     /// # Errors
     /// As [`Client::execute`]. Reads, keyless commands and lease commands are rejected without being sent.
@@ -52,10 +56,22 @@ impl Client {
         let mut bytes = Vec::new();
         command.encode_into(&mut bytes);
         let deadline = now().saturating_add(self.polling().request_timeout());
+        let mut wants_lane = true;
         loop {
-            let (group, id) = self.next_id(command, deadline)?;
-            match self.repeat(Carried { fence: None, request: Some(&id) }.around(&bytes), deadline) {
+            let (group, session) = self.current_session(command.routing_key(), deadline)?;
+            let has_lane = wants_lane && lane::is_offered(&session);
+            self.sessions.count += 1;
+            let id = if has_lane {
+                let name = [&session[..], &self.sessions.lane.to_le_bytes()].concat();
+                lane::encode(&name, self.sessions.count, session_time(&session)?.after(SESSION_NS))
+            } else {
+                [&session[..], format!("-{}", self.sessions.count).as_bytes()].concat()
+            };
+            let result = self.repeat(Carried { fence: None, request: Some(&id) }.around(&bytes), deadline);
+            self.sessions.lane += u64::from(result.is_err());
+            match result {
                 Err(error) if is_forgotten(&error) && now() < deadline => drop(self.sessions.open.remove(&group)),
+                Err(error) if has_lane && may_lack_lanes(&error) && now() < deadline => wants_lane = false,
                 ended => return ended,
             }
         }
@@ -73,20 +89,16 @@ impl Client {
         }
     }
 
-    /// Returns a fresh request id in a session of the group that owns the key.
-    fn next_id(&mut self, command: &Command<'_>, deadline: Instant) -> Result<(GroupId, Vec<u8>), RequestError> {
-        let key = command.routing_key();
+    /// Returns the group that owns the key, and the name of a session there.
+    fn current_session(&mut self, key: &[u8], deadline: Instant) -> Result<(GroupId, Vec<u8>), RequestError> {
         let group = self.polling().group_of(key).unwrap_or_default();
         let is_young = |session: &Session| now().since(session.requested_at) < Duration::from_nanos(SESSION_NS / 2);
         if !self.sessions.open.get(&group).is_some_and(is_young) {
             let requested_at = now();
             // Safe to retry: each attempt opens a separate session.
-            let name = session_name(self.repeat(Command::new(Op::SessionTime, key), deadline))?;
+            let name = session_name(self.repeat(lane::open_session(key), deadline))?;
             self.sessions.open.insert(group, Session { name, requested_at });
         }
-        self.sessions.count += 1;
-        let mut id = self.sessions.open[&group].name.clone();
-        id.extend_from_slice(format!("-{}", self.sessions.count).as_bytes());
-        Ok((group, id))
+        Ok((group, self.sessions.open[&group].name.clone()))
     }
 }
