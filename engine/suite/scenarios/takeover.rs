@@ -15,6 +15,7 @@ use quorate_engine::{GroupState, Standing};
 use crate::support::{A, B, C, Calls, G, get, set, short_log, start};
 
 mod losses;
+mod round_trips;
 mod snapshots;
 
 fn three() -> Cluster {

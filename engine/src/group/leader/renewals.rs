@@ -117,6 +117,9 @@ impl Leading<'_> {
     /// Sends new renewals to the peers, and confirms those that have a quorum.
     #[cold]
     pub(in crate::group) fn spread_renewals(&mut self, shared: &mut Shared, now: Instant) {
+        if self.leader.synced.is_none() {
+            return;
+        }
         let renewals = self.replica.state.renewals();
         let (group, epoch, last) = (self.config.group, self.epoch(), renewals.last());
         for peer in &mut self.leader.peers {

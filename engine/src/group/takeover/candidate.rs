@@ -44,6 +44,7 @@ use crate::util::cold::ColdSort;
 use crate::group::leader::renewals::Spread;
 use crate::group::leader::{Leader, Status};
 use crate::group::reads::readers::Coherence;
+use crate::group::replication::progress::Progress;
 use crate::group::{Group, Leading, Role, Shared};
 
 /// The state of a candidate beside its replica.
@@ -198,9 +199,30 @@ impl Candidate {
 }
 
 impl Leading<'_> {
-    /// Handles a late promise from the previous leader. It has stopped serving reads, so its own lease no longer
-    /// matters.
+    /// Begins to replicate the adopted log. No peer holds `view` yet, so a probe asks for the entry before it.
+    fn begin_replication(&mut self, shared: &Shared, now: Instant, view: LogIndex, answers: &[Answer]) {
+        for peer in self.leader.peers.iter_mut().filter(|peer| peer.present.is_some()) {
+            peer.begin_probe(view, now);
+        }
+        for answer in answers {
+            self.skip_probe(shared, answer.from, answer.tail);
+        }
+    }
+
+    /// Sends a sealed member the entries after its `tail` at once, if that is in the adopted log. Only its acknowledgement counts.
+    fn skip_probe(&mut self, shared: &Shared, member: ReplicaId, tail: EntryId) {
+        let Status::Adopted { view, .. } = self.leader.status else { return };
+        let Some(peer) = self.leader.peers.iter_mut().find(|peer| peer.replica() == Some(member)) else { return };
+        let is_prefix = tail.index < view && self.replica.log.epoch_at(&shared.pool, tail.index) == Some(tail.epoch);
+        if is_prefix && peer.is_voter_present() && matches!(peer.progress, Progress::Probe { .. }) {
+            peer.progress = Progress::Replicate { next: tail.index.next() };
+        }
+    }
+
+    /// Handles a promise that arrives after the log was adopted. If it is the previous leader's, that has stopped serving reads, so
+    /// its own lease no longer matters.
     fn handle_late_promise(&mut self, shared: &mut Shared, now: Instant, from: ReplicaId, sealed: Sealed<'_>) {
+        self.skip_probe(shared, from, sealed.tail);
         let Status::Adopted { wait_until, awaited, .. } = &mut self.leader.status else { return };
         if awaited.take_if(|leader| *leader == from).is_some() {
             *wait_until = (*wait_until).min(now.saturating_add(sealed.grant_left));
@@ -453,6 +475,7 @@ impl Group {
         if let Some(update) = self.update.get() {
             leading.set_peers(shared, now, update);
         }
+        leading.begin_replication(shared, now, view, &candidate.answers);
         let (group, epoch) = (leading.config.group, leading.config.epoch);
         shared.outputs.notify(Event::Adopted { group, epoch });
         leading.ask_core(shared, now);
