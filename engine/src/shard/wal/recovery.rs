@@ -52,7 +52,6 @@ impl Default for Log {
 struct Reading<'a, F> {
     settings: &'a Settings,
     is_wanted: F,
-    listed: Vec<GroupId>,
     groups: BTreeMap<GroupId, Group>,
     survey: Survey,
     /// How many checkpoints have begun.
@@ -98,21 +97,12 @@ impl Recovery {
         is_wanted: impl Fn(GroupId) -> bool,
     ) -> Result<(End, Tail), WalError> {
         let survey = Survey::read(disk)?;
-        let (listed, groups, checkpoints, versions) = Default::default();
-        let mut log = Reading {
-            settings,
-            is_wanted,
-            listed,
-            groups,
-            survey,
-            begun_count: 0,
-            checkpoints,
-            new_bytes: 0,
-            versions,
-        };
+        let (groups, checkpoints, versions) = Default::default();
+        let mut log =
+            Reading { settings, is_wanted, groups, survey, begun_count: 0, checkpoints, new_bytes: 0, versions };
         let (end, has_two_files, tail) =
             read_batches(disk, |records| visit_records(records, |head, body| log.handle(head, body)))?;
-        for id in log.listed.iter().filter(|id| (log.is_wanted)(**id)) {
+        for id in log.survey.listed().iter().filter(|id| (log.is_wanted)(**id)) {
             let group = log.groups.remove(id).ok_or(WalError::Damaged("the file before it is missing"))?;
             self.groups.push(group.finish(*id, settings)?);
         }
@@ -157,15 +147,9 @@ impl<F: Fn(GroupId) -> bool> Reading<'_, F> {
     /// Records about a group that has no checkpoint yet are skipped: a later one has their effect.
     fn handle(&mut self, head: Head, body: &[u8]) -> Result<(), WalError> {
         match head {
-            Head::Start => {
-                self.checkpoints.clear();
-                self.groups.retain(|id, _| self.listed.contains(id));
-            }
-            Head::Groups(listed) => {
-                self.groups.retain(|id, _| listed.contains(id));
-                self.checkpoints.retain(|id, _| listed.contains(id));
-                self.listed = listed;
-            }
+            Head::Start => self.checkpoints.clear(),
+            // The survey has left out the checkpoints that a list makes obsolete.
+            Head::Groups(_) => {}
             Head::Begin(id, beginning) => {
                 self.begun_count += 1;
                 let is_needed = (self.is_wanted)(id) && self.survey.last_of(id) == Some(self.begun_count);

@@ -31,6 +31,11 @@ impl Survey {
         Ok(survey)
     }
 
+    /// Returns the groups that the log ends with.
+    pub(super) fn listed(&self) -> &[GroupId] {
+        &self.listed
+    }
+
     /// Returns the checkpoint from which a group resumes.
     pub(super) fn last_of(&self, group: GroupId) -> Option<u64> {
         self.complete.get(&group).copied()
