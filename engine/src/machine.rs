@@ -5,6 +5,8 @@
 
 pub mod answer;
 pub mod automaton;
+#[doc(hidden)]
+pub mod caller;
 pub mod carried;
 pub mod command;
 pub(crate) mod confirmed_mark;

@@ -55,6 +55,7 @@ mod command;
 mod context;
 mod instance;
 mod instances;
+mod user;
 
 use core::ops::RangeInclusive;
 
@@ -66,6 +67,7 @@ pub use context::Context;
 pub(crate) use instance::{OVERHEAD_BYTES, TimerBacklog};
 pub use instances::InstanceCounts;
 pub(crate) use instances::{Chore, Instances};
+pub(super) use user::{user_of, value_for};
 
 /// The most that [`Machine::bytes_max`] may allow, and the longest snapshot. It is taken and sent in one piece.
 pub const INSTANCE_BYTES_MAX: usize = 64 << 20;

@@ -22,6 +22,7 @@
 //! `WAITING_PER_SLOT_MAX` requests per slot, and `PARTIES_MAX` parties per request, whether named in advance or not.
 
 mod module;
+mod user;
 
 use std::borrow::Cow;
 
@@ -34,6 +35,7 @@ use crate::base::ids::{EntryId, Epoch, LogIndex, Slot};
 use crate::base::time::LogTime;
 
 pub(super) use module::{OPS, WaitingList, describe};
+pub(super) use user::{user_of, value_for};
 
 /// Most requests that wait, or are kept, in one slot.
 pub const WAITING_PER_SLOT_MAX: usize = 100_000;
@@ -144,7 +146,8 @@ impl<'a> Terms<'a> {
             matching: list.next()?,
             fields: list.next()?,
         };
-        (list.next().is_none() && terms.fault().is_none()).then_some(terms)
+        let is_mark_valid = list.next().is_none_or(<[u8]>::is_empty);
+        (is_mark_valid && list.next().is_none() && terms.fault().is_none()).then_some(terms)
     }
 
     /// Returns why the terms are invalid, if they are.
@@ -193,7 +196,8 @@ impl<'a> Said<'a> {
         let mut list = items(value);
         let (id, by) = (list.next()?, list.next()?);
         let (refuses, reason, fields) = (list.next()?, list.next()?, list.next()?);
-        let is_whole = list.next().is_none() && !by.is_empty() && matches!(refuses, [] | [1]);
+        let is_user_valid = list.next().is_none_or(|user| str::from_utf8(user).is_ok());
+        let is_whole = is_user_valid && list.next().is_none() && !by.is_empty() && matches!(refuses, [] | [1]);
         let is_whole = is_whole && items(fields).count() <= 2 * PARTIES_MAX;
         is_whole.then_some(Self { id, by, refusal: (refuses == [1]).then_some(reason), fields })
     }
@@ -387,7 +391,7 @@ fn apply<'a>(
             items(command.value).next().filter(|_| waiting.len_of(at.slot) > len_before)
         }
         Some(PendingVerb::Confirm) => match Said::read(command.value) {
-            Some(said) => confirm(waiting, at, command.key, &said, answer).then_some(said.id),
+            Some(said) => confirm(waiting, at, command, &said, answer).then_some(said.id),
             None => {
                 answer.error("ERR this is no confirmation");
                 None
@@ -464,13 +468,19 @@ fn cancel(waiting: &mut Table<Pending>, at: At, command: &Command<'_>, answer: &
     })
 }
 
-fn confirm(waiting: &mut Table<Pending>, at: At, key: &[u8], said: &Said<'_>, answer: &mut AnswerSink<'_>) -> bool {
-    let name = name_of(key, said.id);
+fn confirm(
+    waiting: &mut Table<Pending>,
+    at: At,
+    command: &Command<'_>,
+    said: &Said<'_>,
+    answer: &mut AnswerSink<'_>,
+) -> bool {
+    let name = name_of(command.key, said.id);
     let Some(pending) = waiting.get(at.slot, &name) else {
-        refuse_unknown(key, said.id, answer);
+        refuse_unknown(command.key, said.id, answer);
         return false;
     };
-    if let Some(refusal) = pending.refuse(said) {
+    if let Some(refusal) = user::refuse(&pending.terms, command, said).or_else(|| pending.refuse(said)) {
         answer.error_with(|| refusal);
         return false;
     }

@@ -1,6 +1,7 @@
 //! Users: every command is checked, on both protocols and on all nodes, wherever it names a key.
 #![expect(clippy::unwrap_used, reason = "helpers of tests")]
 
+mod callers;
 mod revocation;
 
 use nix::sys::signal::Signal;

@@ -7,6 +7,7 @@ use core::ops::Range;
 use core::time::Duration;
 
 use super::catalog::is_valid_name;
+use super::user;
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{EntryId, LogIndex};
 use crate::machine::application::{ApplicationId, Contents, Lifetime};
@@ -131,7 +132,7 @@ impl<'a> Call<'a> {
     #[must_use]
     pub fn arguments_of(command: &Command<'a>) -> Option<(&'a [u8], &'a [u8])> {
         let (CALL | QUERY, arguments) = open(command, MODULE)? else { return None };
-        split_item(arguments)
+        user::split(arguments).map(|(machine, _, input)| (machine, input))
     }
 
     fn push_arguments(&self, out: &mut Vec<u8>) {
@@ -206,8 +207,10 @@ impl<'a> Request<'a> {
         let named = || split_item(arguments).filter(|(machine, _)| is_valid_name(machine));
         let versioned = |is_call: bool| {
             let mark = if is_call { command.time & FIRES_ALL } else { 0 };
-            let ((machine, input), version) = (named()?, u32::try_from(command.time & !mark).ok()?);
-            Some(Versioned { machine, version, fires_all: mark != 0, input: Some(input).filter(|_| is_call) })
+            let version = u32::try_from(command.time & !mark).ok()?;
+            let (machine, user, input) = user::split(arguments)
+                .filter(|(machine, user, _)| is_valid_name(machine) && (is_call || user.is_none()))?;
+            Some(Versioned { machine, user, version, fires_all: mark != 0, input: Some(input).filter(|_| is_call) })
         };
         Some(match (subcommand, arguments) {
             (CALL, _) => Self::Call(versioned(true)?),
@@ -235,6 +238,7 @@ impl<'a> Request<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Versioned<'a> {
     pub(crate) machine: &'a [u8],
+    pub(super) user: Option<&'a str>,
     pub(super) version: u32,
     pub(super) fires_all: bool,
     /// `None` for an upgrade.
@@ -295,7 +299,9 @@ pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Des
     const INPUT: Descriptor =
         Descriptor { name: "machine.call", right: Right::Both, fencing: Fencing::Required, ..WRITE };
     Some(match open(command, MODULE)?.0 {
-        CALL if command.time & FIRES_ALL != 0 => &Descriptor { since: FeatureVersion::V5, ..INPUT },
+        CALL if command.time & FIRES_ALL != 0 || user::user_of(command).is_some() => {
+            &Descriptor { since: FeatureVersion::V5, ..INPUT }
+        }
         CALL => &INPUT,
         QUERY => &READ,
         INFO => &Descriptor { name: "machine.info", ..READ },

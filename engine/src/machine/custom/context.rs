@@ -21,6 +21,7 @@ const ITEM_BYTES: usize = 64;
 pub struct Context<'a> {
     pub(super) entry: EntryId,
     pub(super) key: &'a [u8],
+    pub(super) user: Option<&'a str>,
     pub(super) now_ns: u64,
     pub(super) version: u32,
     pub(super) timers: &'a mut Timers,
@@ -49,6 +50,15 @@ impl<'a> Context<'a> {
     #[must_use]
     pub fn now(&self) -> Duration {
         Duration::from_nanos(self.now_ns)
+    }
+
+    /// Returns the named user who has sent the input, as authenticated by the node that received it.
+    ///
+    /// It is `None` outside [`Machine::apply`](super::Machine::apply), for the user `default`, for an embedding process, and for
+    /// every client below feature version 5. So `None` should carry no privileges.
+    #[must_use]
+    pub fn user(&self) -> Option<&'a str> {
+        self.user
     }
 
     /// Returns the version whose behaviour applies.

@@ -92,6 +92,7 @@ pub(super) struct Entry<'a> {
 struct Work<'a> {
     timers_max: usize,
     input: Option<&'a [u8]>,
+    user: Option<&'a str>,
 }
 
 /// An instance with more due timers than one entry should fire.
@@ -197,15 +198,24 @@ impl Instance {
             Body::Live(_) | Body::Stored(_) | Body::Lost => write.version,
         };
         let timers_max = if write.fires_all { usize::MAX } else { TIMERS_PER_ENTRY };
-        self.run(entry, version.max(self.head.version), Work { timers_max, input: write.input }, reply)?;
+        self.run(
+            entry,
+            version.max(self.head.version),
+            Work { timers_max, input: write.input, user: write.user },
+            reply,
+        )?;
         if reply.len() > REPLY_BYTES_MAX { Err(Rejection::LongReply(reply.len())) } else { Ok(()) }
     }
 
     pub(super) fn wake(&mut self, entry: Entry<'_>) {
         if !self.is_stopped() {
             // No client waits for the result, and a fault is recorded.
-            let _ =
-                self.run(entry, self.head.version, Work { timers_max: TIMERS_PER_ENTRY, input: None }, &mut Vec::new());
+            let _ = self.run(
+                entry,
+                self.head.version,
+                Work { timers_max: TIMERS_PER_ENTRY, input: None, user: None },
+                &mut Vec::new(),
+            );
         }
     }
 
@@ -384,8 +394,18 @@ impl Instance {
                 let Head { version: own_version, timers, outputs, .. } = &mut self.head;
                 *own_version = version;
                 let (key, notices, entry) = (entry.key, &mut *entry.notices, entry.at.id);
-                let context =
-                    Context { entry, key, now_ns, version, timers, outputs, notices, published_bytes: 0, draws: 0 };
+                let context = Context {
+                    entry,
+                    key,
+                    now_ns,
+                    version,
+                    timers,
+                    outputs,
+                    notices,
+                    user: None,
+                    published_bytes: 0,
+                    draws: 0,
+                };
                 step(object, context, &mut self.bytes, work, reply)
             }
             Body::Live(_) | Body::Stored(_) | Body::Lost => Err(Rejection::Fault(self.lacks(version))),
@@ -429,7 +449,7 @@ fn step(
     object: &mut Object,
     mut context: Context<'_>,
     bytes: &mut usize,
-    Work { timers_max, input }: Work<'_>,
+    Work { timers_max, input, user }: Work<'_>,
     reply: &mut Vec<u8>,
 ) -> Result<(), Rejection> {
     let max = object.definition.bytes_max(context.version).map_err(Rejection::Fault)?;
@@ -448,6 +468,7 @@ fn step(
     if growth > 0 && used + growth > max {
         return Err(Rejection::Full { used, max, growth });
     }
+    let mut context = Context { user, ..context };
     object.apply(&mut context, input, reply).map_err(Rejection::Fault)?;
     context.record_output(reply);
     measure(object, context.timers, bytes, max)

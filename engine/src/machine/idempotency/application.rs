@@ -190,6 +190,13 @@ impl<'a> ApplicationId<'a> {
         Self { owner: Some(owner), ..*self }.with_contents(contents)
     }
 
+    /// Encodes the same id for a write whose effect depends on its user, so that no other user's request is a retry of it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn only_for(&self, user: &str) -> Vec<u8> {
+        self.for_user((user.as_bytes(), false), self.contents)
+    }
+
     pub(in crate::machine) fn min_version(&self) -> FeatureVersion {
         match self.owner {
             Some(_) => FeatureVersion::V4,

@@ -28,6 +28,7 @@ use crate::base::ids::{EntryId, Epoch, LogIndex, Slot};
 use crate::base::planted;
 use crate::base::time::LogTime;
 use crate::machine::answer::{Answer, AnswerSink};
+use crate::machine::caller::digest_without_user;
 use crate::machine::command::{Command, Op};
 use crate::machine::custom::is_call;
 use crate::machine::extension::{Extension, evaluation, transaction};
@@ -259,8 +260,10 @@ impl Answered {
 
     /// Answers a request again.
     pub(super) fn repeat(&self, id: &[u8], command: &Command<'_>, answer: &mut AnswerSink<'_>) {
-        let is_same = ApplicationId::decode(id)
-            .map_or_else(|| self.command == command.request_digest(), |id| id.repeats(self.command, self.user));
+        let is_same = ApplicationId::decode(id).map_or_else(
+            || self.command == command.request_digest() || Some(self.command) == digest_without_user(command),
+            |id| id.repeats(self.command, self.user),
+        );
         match &self.kept {
             Kept::Answer(_) | Kept::TooLong | Kept::Aborted | Kept::OfMachine(_) if !is_same => {
                 answer.error_with(|| {

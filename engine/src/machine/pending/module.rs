@@ -1,6 +1,7 @@
 //! The descriptors of the waiting list, and its module.
 
-use super::{PENDING_ID_BYTES_MAX, Pending, PendingQuestion, PendingVerb};
+use super::{PENDING_ID_BYTES_MAX, Pending, PendingQuestion, PendingVerb, Terms, user_of};
+use crate::base::feature::FeatureVersion;
 use crate::base::ids::Slot;
 use crate::base::slots::slot_of;
 use crate::base::time::LogTime;
@@ -25,8 +26,12 @@ pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Des
         Op::PendingInfo if asks(PendingQuestion::Await) => &Descriptor { name: "waitlist.await", blocks: true, ..GET },
         Op::PendingInfo => &GET,
         _ => match PendingVerb::of(command)? {
+            PendingVerb::Submit if Terms::is_authenticated(command.value) => {
+                &Descriptor { since: FeatureVersion::V5, ..SUBMIT }
+            }
             PendingVerb::Submit => &SUBMIT,
-            PendingVerb::Confirm => &Descriptor { name: "waitlist.confirm", ..SUBMIT },
+            PendingVerb::Confirm if user_of(command).is_some() => &Descriptor { since: FeatureVersion::V5, ..CONFIRM },
+            PendingVerb::Confirm => &CONFIRM,
             PendingVerb::Cancel => &Descriptor { name: "waitlist.cancel", ..SUBMIT },
             PendingVerb::End => &Descriptor { name: INTERNAL, access: Access::Internal, ..SUBMIT },
         },
@@ -39,6 +44,8 @@ const SUBMIT: Descriptor = Descriptor {
     records: |command, emit| emit(Some(command.key), super::details_of(command)),
     ..Descriptor::write("waitlist.submit", Keys::Name, record_bytes)
 };
+
+const CONFIRM: Descriptor = Descriptor { name: "waitlist.confirm", ..SUBMIT };
 
 const GET: Descriptor = Descriptor {
     // A blocked read keeps its key and id in memory.

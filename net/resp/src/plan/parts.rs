@@ -6,6 +6,7 @@ use std::time::Duration;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{EntryId, Slot};
 use quorate_engine::machine::application::{ApplicationId, Contents};
+use quorate_engine::machine::caller;
 use quorate_engine::machine::command::{Command, HEAD_BYTES, push_item};
 use quorate_engine::machine::extension::{Encoded, decimal};
 use quorate_engine::slots::slot_of;
@@ -174,7 +175,29 @@ impl Parts {
         let encoded = ApplicationId::encode(key, id, contents, self.id_retention.unwrap_or(ID_RETENTION_DEFAULT));
         self.request =
             encoded.ok_or(PlanError::Terms { fault: "an ID has 1 to 64 bytes; use a hash of a longer one" })?;
+        let user = self.only_command().and_then(|write| caller::user_of(&write));
+        if let Some((user, id)) = user.zip(ApplicationId::decode(&self.request)) {
+            self.request = id.only_for(user);
+        }
         Ok(())
+    }
+
+    /// Puts the name of the client's user into the planned command, if that takes one and the feature version allows.
+    #[doc(hidden)]
+    pub fn attribute_to_user(&mut self) {
+        let user = self.user().filter(|_| self.version >= FeatureVersion::V5);
+        if let Some(bytes) = user.and_then(|user| caller::attribute(&self.only_command()?, user)) {
+            self.bytes.clone_from(&bytes);
+            self.ends[0].1 = bytes.len();
+        }
+    }
+
+    fn user(&self) -> Option<&str> {
+        self.scripting.caller.as_deref()?.split(' ').next()
+    }
+
+    fn only_command(&self) -> Option<Command<'_>> {
+        Command::decode(&self.bytes).ok().filter(|_| self.len() == 1)
     }
 
     /// Returns the subscribers at the planning node, if every leader can be told about the client of a script.
@@ -186,10 +209,9 @@ impl Parts {
     /// Reserves the reply to a request with scripts for its user. `contents` name each script by its digest.
     #[doc(hidden)]
     pub fn bind_id_to_user(&mut self, contents: Contents) {
-        let Scripting { caller, reads_all, .. } = &self.scripting;
-        let name = caller.as_deref().and_then(|caller| caller.split(' ').next()).unwrap_or_default();
+        let name = self.user().unwrap_or_default();
         if let Some(id) = ApplicationId::decode(&self.request).filter(|_| self.subscribers().is_some()) {
-            self.request = id.for_user((name.as_bytes(), *reads_all), contents);
+            self.request = id.for_user((name.as_bytes(), self.scripting.reads_all), contents);
         }
     }
 
@@ -221,9 +243,7 @@ impl Parts {
     #[doc(hidden)]
     pub fn push_extension(&mut self, extension: &Encoded) -> Result<(), PlanError> {
         let command = extension.command();
-        if command.needs_upgrade(self.version) {
-            return Err(PlanError::below_version(command.min_version(), self.is_starting));
-        }
+        self.check_allowed(&command)?;
         if command.encoded_len() > EXTENSION_BYTES_MAX || command.validate().is_err() {
             return Err(PlanError::TooLarge);
         }
@@ -237,6 +257,15 @@ impl Parts {
     /// Whether every node understands a command.
     pub(super) fn allows(&self, command: &Command<'_>) -> bool {
         !command.needs_upgrade(self.version)
+    }
+
+    #[inline]
+    pub(super) fn check_allowed(&self, command: &Command<'_>) -> Result<(), PlanError> {
+        if self.allows(command) {
+            Ok(())
+        } else {
+            Err(PlanError::below_version(command.min_version(), self.is_starting))
+        }
     }
 
     /// Appends a floating-point increment, in decimal arithmetic if the feature version allows.

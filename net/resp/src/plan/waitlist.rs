@@ -39,13 +39,15 @@ pub(crate) fn submit(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, P
         return Err(PlanError::Terms { fault });
     }
     let mut value = Vec::new();
-    terms.encode(&mut value);
+    if options.is_authenticated {
+        terms.encode_authenticated(&mut value);
+    } else {
+        terms.encode(&mut value);
+    }
     let flags = Flags(PendingVerb::Submit as u8);
-    request.one(
-        Command { flags, time: options.ttl, value: &value, ..request.command(Op::Pending) },
-        Shape::Reply,
-        parts,
-    )
+    let command = Command { flags, time: options.ttl, value: &value, ..request.command(Op::Pending) };
+    parts.check_allowed(&command)?;
+    request.one(command, Shape::Reply, parts)
 }
 
 pub(crate) fn confirm(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
@@ -68,7 +70,9 @@ pub(crate) fn confirm(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, 
     if command.validate().is_err() {
         return Err(PlanError::Terms { fault: "a confirmation needs a party name and at most 64 fields" });
     }
-    request.one(command, Shape::Reply, parts)
+    let plan = request.one(command, Shape::Reply, parts)?;
+    parts.attribute_to_user();
+    Ok(plan)
 }
 
 pub(crate) fn cancel(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
@@ -116,19 +120,24 @@ struct Submitted {
     fields: Vec<u8>,
     ttl: i64,
     keep: u64,
+    is_authenticated: bool,
 }
 
 impl Submitted {
     fn read(request: &Request<'_>) -> Result<Self, PlanError> {
         let (none, mut ttl, mut keep, mut need, mut party_count) = (Vec::new, 0, KEEP_NS, None, 0);
         let (mut parties, mut must, mut matching, mut fields) = (none(), none(), none(), none());
+        let mut is_authenticated = false;
         let mut args = request.args.skip(4).iter();
         while let Some(text) = args.next() {
-            let known = "NEED, OF, MUST, MATCH, FIELD name value, PX and KEEP";
+            let known = "NEED, OF, MUST, MATCH, FIELD name value, PX, KEEP and AUTHENTICATED";
             let unknown = || PlanError::Word { word: RejectedWord::new(text), known };
             let word = Word::new(text);
             if word.as_bytes() == b"FIELD" {
                 read_field(&mut args, &mut fields).ok_or_else(unknown)?;
+                continue;
+            } else if text.eq_ignore_ascii_case(b"AUTHENTICATED") {
+                is_authenticated = true;
                 continue;
             }
             let value = args.next().ok_or_else(unknown)?;
@@ -150,7 +159,7 @@ impl Submitted {
         }
         let fault = "missing NEED; give a count, ALL or MAJORITY";
         let need = need.ok_or(PlanError::Terms { fault })?;
-        Ok(Self { need, party_count, parties, must, matching, fields, ttl, keep })
+        Ok(Self { need, party_count, parties, must, matching, fields, ttl, keep, is_authenticated })
     }
 }
 

@@ -84,6 +84,7 @@ pub(super) static ROWS: &[CommandRow] = &[
             FIELDS,
             Argument::integer("milliseconds").token("PX").optional(),
             Argument::integer("milliseconds").token("KEEP").optional(),
+            Argument::word("authenticated", "AUTHENTICATED").optional(),
         ])
         .planner(waitlist::submit),
     row("waitlist.why", 3, &[Flags::READONLY])

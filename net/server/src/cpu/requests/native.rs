@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use quorate_client::wire::{self, About, Body, DecodeError, Frame, FrameReader, Request, Stage, StatusReply};
 use quorate_engine::engine::{Engine, Input, Upcoming};
+use quorate_engine::feature::FeatureVersion;
 use quorate_engine::feed;
 use quorate_engine::ids::{Epoch, GroupId, ReplicaId};
+use quorate_engine::machine::caller;
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::machine::extension::evaluation::Sources;
 use quorate_engine::machine::extension::quorum::QuorumCommand;
@@ -16,6 +18,7 @@ use quorate_engine::versions::Versions;
 use quorate_resp::plan::PlanError;
 
 use super::handshake;
+use crate::access::User;
 use crate::context::exchange::calls::CallId;
 use crate::cpu::connections::native::Party;
 use crate::cpu::connections::permissions;
@@ -71,7 +74,7 @@ fn handle_call(shard: &mut Shard, front: &mut Front, id: CallId, frame: &[u8]) {
     let origin = Origin::Handle(id);
     match wire::decode(frame, Stage::Client, &front.env.facts.body_limits()) {
         Ok((Frame { about, body: Body::Request(request), .. }, _)) => {
-            serve_client(shard, front, origin, (about.group, &request))
+            serve_client(shard, front, (origin, None), (about.group, &request))
         }
         Ok((frame, _)) => unreachable!("a handle sends only requests, not {frame:?}"),
         Err(error) => {
@@ -117,7 +120,10 @@ impl Handler<'_> {
         let (About { group, epoch }, conn, front) = (frame.about, self.conn, &mut *self.front);
         let native = front.conns.table.native_mut(conn)?;
         let (party, user) = (native.party, native.user.clone());
-        if user.is_some_and(|user| permissions::deny_frame(&front.env, &mut front.conns, (conn, &user), frame)) {
+        if user
+            .as_deref()
+            .is_some_and(|user| permissions::deny_frame(&front.env, &mut front.conns, (conn, user), frame))
+        {
             return Some(());
         }
         match (&frame.body, party) {
@@ -138,7 +144,8 @@ impl Handler<'_> {
             }
             (Body::Request(request), Party::Client) => {
                 let (number, stamp) = (request.head.number, Stamp::of(&request.command, front.env.now));
-                serve_client(self.shard, front, Origin::Native { conn, number, stamp }, (group, request));
+                let origin = Origin::Native { conn, number, stamp };
+                serve_client(self.shard, front, (origin, user.as_deref()), (group, request));
             }
             (Body::Status(request), Party::Client) => {
                 let json = &status::report(front.view(self.shard));
@@ -214,7 +221,12 @@ impl Handler<'_> {
     }
 }
 
-fn serve_client(shard: &mut Shard, front: &mut Front, origin: Origin, (group, request): (GroupId, &Request<'_>)) {
+fn serve_client(
+    shard: &mut Shard,
+    front: &mut Front,
+    (origin, user): (Origin, Option<&User>),
+    (group, request): (GroupId, &Request<'_>),
+) {
     let failed = if let Some(known) = leaders::known_version(&request.command) {
         return front.deliver(origin, &Response::of_node(&cluster::leader_map(front.view(shard), known)));
     } else if request.command.needs_upgrade(front.env.shared.feature_version()) {
@@ -226,6 +238,15 @@ fn serve_client(shard: &mut Shard, front: &mut Front, origin: Origin, (group, re
         failed
     } else if shard.table().is_unknown(group) {
         Failed::refused(Code::NotLeader, "NOTLEADER there is no such group; refresh the slot map")
+    } else if caller::user_of(&request.command).is_some() {
+        Failed::refused(Code::NotBuilt, "NOPERM a request cannot state its user; log in as that user")
+    } else if let Some(user) = user
+        && front.env.shared.feature_version() >= FeatureVersion::V5
+        && let Some(encoded) = caller::attribute(&request.command, user.name())
+    {
+        let command = Command::decode(&encoded).expect("encoded just now");
+        let request = Request { head: request.head, command, encoded: &encoded };
+        return serve(shard, front, origin, (About { group, epoch: Epoch(0) }, &request));
     } else {
         return serve(shard, front, origin, (About { group, epoch: Epoch(0) }, request));
     };

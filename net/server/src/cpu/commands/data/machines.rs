@@ -142,7 +142,9 @@ fn call<'a>(
     request: &Request<'a>,
     parts: &mut Parts,
 ) -> Result<Plan, PlanError> {
-    super::plan_one(&new(request.key(), machine_name(request.arg(2))?, request.arg(3)).encode(), parts)
+    let plan = super::plan_one(&new(request.key(), machine_name(request.arg(2))?, request.arg(3)).encode(), parts)?;
+    parts.attribute_to_user();
+    Ok(plan)
 }
 
 fn machine_name(name: &[u8]) -> Result<&str, PlanError> {

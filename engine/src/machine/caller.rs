@@ -1,0 +1,128 @@
+//! The authenticated user of a write whose effect may depend on it: a call to a machine, or a party's response in the waiting list.
+//!
+//! The node that has authenticated a client writes the user's name into the command, so that it is forwarded and logged with it. Such
+//! a command needs feature version 5. Those of `default` and of an embedding process name no user.
+//!
+//! # Invariants
+//! I1. A host refuses a client's command that already [names a user](user_of).
+//! I2. No extension envelope may contain one of these writes, so at most a [`Carried`] is around it.
+
+use super::application::ApplicationId;
+use super::carried::Carried;
+use super::command::{Command, Op};
+use super::{custom, pending};
+
+/// Returns the user that a valid command names, carried or not.
+#[inline]
+#[must_use]
+pub fn user_of<'a>(command: &Command<'a>) -> Option<&'a str> {
+    let write = command.executed();
+    if write.op == Op::Pending { pending::user_of(&write) } else { custom::user_of(&write) }
+}
+
+/// Encodes a valid command, carried or not, as sent by `user`, for whom it also reserves the request id. Returns `None` if the
+/// command takes no user.
+///
+/// Cost: it copies a command that takes a user.
+#[must_use]
+pub fn attribute(command: &Command<'_>, user: &str) -> Option<Vec<u8>> {
+    if command.op != Op::Carry {
+        return Some(encode(&Command { value: &value_for(command, Some(user))?, ..*command }));
+    }
+    let (carried, write) = Carried::read(command)?;
+    let write = attribute(&write, user)?;
+    let id = carried.request.and_then(ApplicationId::decode).map(|id| id.only_for(user));
+    Some(encode(&Carried { fence: carried.fence, request: id.as_deref().or(carried.request) }.around(&write)))
+}
+
+/// Returns the request digest that a write would have had below feature version 5, if it names a user.
+pub(super) fn digest_without_user(write: &Command<'_>) -> Option<u64> {
+    let value = user_of(write).and_then(|_| value_for(write, None))?;
+    Some(Command { value: &value, ..*write }.request_digest())
+}
+
+fn value_for(write: &Command<'_>, user: Option<&str>) -> Option<Vec<u8>> {
+    if write.op == Op::Pending { pending::value_for(write, user) } else { custom::value_for(write, user) }
+}
+
+fn encode(command: &Command<'_>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    command.encode_into(&mut bytes);
+    bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use core::time::Duration;
+
+    use super::*;
+    use crate::base::feature::FeatureVersion;
+    use crate::base::ids::EntryId;
+    use crate::machine::command::Flags;
+    use crate::machine::custom::Call;
+    use crate::machine::extension::transaction::Transaction;
+    use crate::machine::pending::{PendingVerb, Said, Terms};
+
+    fn confirmation(trailing: &[u8]) -> Vec<u8> {
+        let mut value = Vec::new();
+        Said { id: b"1", by: b"bob", refusal: None, fields: b"" }.encode(&mut value);
+        value.extend_from_slice(trailing);
+        encode(&Command { flags: Flags(PendingVerb::Confirm as u8), value: &value, ..Command::new(Op::Pending, b"k") })
+    }
+
+    #[test]
+    fn a_write_with_a_user_needs_version_5_and_is_still_a_retry_of_one_without() {
+        for sent in [confirmation(b""), encode(&Call::new(b"k", "book", b"buy 1").encode().command())] {
+            let sent = Command::check(&sent).unwrap();
+            let logged = attribute(&sent, "ann").unwrap();
+            let logged = Command::check(&logged).unwrap();
+            assert_eq!([user_of(&sent), user_of(&logged)], [None, Some("ann")]);
+            assert_eq!([sent, logged].map(|it| it.needs_upgrade(FeatureVersion::V4)), [false, true]);
+            assert_eq!(Call::arguments_of(&logged), Call::arguments_of(&sent));
+            assert_ne!(logged.request_digest(), sent.request_digest());
+            assert_eq!(digest_without_user(&logged), Some(sent.request_digest()));
+            assert!(!Transaction::accepts(&logged), "I2");
+        }
+    }
+
+    #[test]
+    fn a_carried_call_keeps_its_token_and_reserves_its_id() {
+        let call = Call::new(b"k", "book", b"").with_fence(EntryId::START);
+        let call = call.with_id(b"7", Duration::from_secs(1)).unwrap();
+        let logged = attribute(&call.command(&mut Vec::new()), "ann").unwrap();
+        let logged = Command::check(&logged).unwrap();
+        assert_eq!(user_of(&logged), Some("ann"));
+        assert_eq!(Carried::read(&logged).unwrap().0.fence, Some(EntryId::START));
+        assert!(ApplicationId::decode(logged.key).is_some_and(|id| id.has_owner() && id.id() == b"7"));
+    }
+
+    #[test]
+    fn bytes_behind_a_confirmation_do_not_become_part_of_its_user() {
+        let sent = confirmation(&[10, 0, 0, 0, b'b', b'o', b'b']);
+        let logged = attribute(&Command::check(&sent).unwrap(), "ann").unwrap();
+        assert_eq!(user_of(&Command::check(&logged).unwrap()), Some("ann"));
+    }
+
+    #[test]
+    fn other_commands_take_no_user() {
+        assert_eq!(attribute(&Command::new(Op::Set, b"k"), "ann"), None);
+        assert_eq!(attribute(&Call::query(b"k", "book", b"").encode().command(), "ann"), None);
+    }
+
+    #[test]
+    fn a_machine_name_cannot_state_a_user() {
+        for name in ["book ann", "book\u{ff}ann"] {
+            assert!(Call::new(b"k", name, b"").encode().command().validate().is_err());
+        }
+    }
+
+    #[test]
+    fn authenticated_terms_need_version_5() {
+        let terms =
+            Terms { id: b"1", payload: b"", need: 1, keep: 1, parties: b"", must: b"", matching: b"", fields: b"" };
+        let mut value = Vec::new();
+        terms.encode_authenticated(&mut value);
+        assert_eq!(Terms::read(&value), Some(terms));
+        assert_eq!(Command { value: &value, ..Command::new(Op::Pending, b"k") }.min_version(), FeatureVersion::V5);
+    }
+}

@@ -1,0 +1,37 @@
+//! Where a call names its [user](crate::machine::caller): in the item with the machine's name, behind [`SEPARATOR`].
+
+use super::command::is_call;
+use crate::machine::command::Command;
+use crate::machine::keys::precopy::{push_item_with, split_item};
+
+/// No UTF-8 text contains it.
+const SEPARATOR: u8 = 0xff;
+
+/// Splits the arguments of a call into machine, user and input.
+pub(super) fn split(arguments: &[u8]) -> Option<(&[u8], Option<&str>, &[u8])> {
+    let (names, input) = split_item(arguments)?;
+    let Some(at) = names.iter().position(|byte| *byte == SEPARATOR) else { return Some((names, None, input)) };
+    Some((&names[..at], Some(str::from_utf8(&names[at + 1..]).ok()?), input))
+}
+
+#[inline]
+pub(in crate::machine) fn user_of<'a>(command: &Command<'a>) -> Option<&'a str> {
+    if is_call(command) { split(command.arguments())?.1 } else { None }
+}
+
+/// Returns the value of a call as sent by `user`; `None` for any other command.
+pub(in crate::machine) fn value_for(command: &Command<'_>, user: Option<&str>) -> Option<Vec<u8>> {
+    let (machine, _, input) = is_call(command).then(|| command.arguments()).and_then(split)?;
+    let mut value = Vec::with_capacity(command.value.len() + user.map_or(0, |user| 1 + user.len()));
+    push_item_with(&mut value, |arguments| {
+        push_item_with(arguments, |names| {
+            names.extend_from_slice(machine);
+            if let Some(user) = user {
+                names.push(SEPARATOR);
+                names.extend_from_slice(user.as_bytes());
+            }
+        });
+        arguments.extend_from_slice(input);
+    });
+    Some(value)
+}
