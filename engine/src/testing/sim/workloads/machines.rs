@@ -12,9 +12,9 @@ use std::sync::Arc;
 use fastrand::Rng;
 
 use crate::base::ids::NodeId;
-use crate::base::time::nanos;
+use crate::base::time::{LogTime, nanos};
 use crate::machine::answer::Answer;
-use crate::machine::application::{ApplicationId, Contents};
+use crate::machine::application::{ApplicationId, Contents, lane};
 use crate::machine::carried::Carried;
 use crate::machine::custom::{Call, Context, Machine, Machines, Maintenance, RestoreError};
 use crate::testing::sim::Sim;
@@ -109,6 +109,10 @@ pub(in crate::testing::sim) struct Caller {
     /// `None` for a query.
     input: Option<Vec<u8>>,
     calls: u64,
+    /// Whether each call releases the id of the one before.
+    has_lane: bool,
+    /// The number of a released call to send again before the next request, as a delayed copy would be.
+    released: Option<u64>,
     has_wild_clocks: bool,
     model: Model,
 }
@@ -135,6 +139,8 @@ impl Caller {
             rng,
             input,
             calls: 0,
+            has_lane: number % 2 == 1 && !plan.has(Feature::Upgrade),
+            released: None,
             has_wild_clocks: plan.has(Feature::WildClocks),
             model: Model::default(),
         })
@@ -142,6 +148,7 @@ impl Caller {
 
     /// Switches to a new instance.
     pub(in crate::testing::sim) fn begin_era(&mut self, number: u32, names: Names) {
+        self.released = None;
         (self.key, self.calls, self.model) = (names.key(&format!("m{number}")), 0, Model::default());
         self.input = Some((self.subject.input)(self.rng.u64(..)));
     }
@@ -149,7 +156,8 @@ impl Caller {
     /// Returns the routing key and the command of the current request.
     pub(in crate::testing::sim) fn next(&self) -> (String, Vec<u8>) {
         let (key, name, mut command) = (self.key.as_bytes(), self.subject.name, Vec::new());
-        let Some(input) = &self.input else {
+        let copy = self.released.map(|number| (self.subject.input)(number));
+        let Some(input) = copy.as_ref().or(self.input.as_ref()) else {
             // Only its own queries are known to be valid.
             let query =
                 if name == Alarms::NAME { Call::query(key, name, b"").encode() } else { Maintenance::Info.encode(key) };
@@ -159,7 +167,11 @@ impl Caller {
         Call::new(key, name, input).encode().command().encode_into(&mut command);
         // Keys with one hash tag share their request ids.
         let id = [&self.calls.to_le_bytes()[..], if key.starts_with(b"{") { key } else { &[] }].concat();
-        let id = ApplicationId::encode(key, &id, Contents::default(), Duration::from_secs(3600));
+        let id = if self.has_lane {
+            Some(lane::encode(key, self.released.unwrap_or(self.calls), LANE_DEADLINE))
+        } else {
+            ApplicationId::encode(key, &id, Contents::default(), Duration::from_secs(3600))
+        };
         let mut carried = Vec::new();
         Carried { fence: None, request: id.as_deref() }.around(&command).encode_into(&mut carried);
         (self.key.clone(), carried)
@@ -171,6 +183,13 @@ impl Caller {
     /// # Panics
     /// If the answer breaks one of the rules above.
     pub(in crate::testing::sim) fn hear(&mut self, (now, active): (u64, u32), answer: &[u8]) -> Option<&'static str> {
+        if let Some(number) = self.released.take() {
+            let is_refused = matches!(Answer::read(answer), Some((Answer::Error(it), _)) if it.starts_with(b"FORGOTTEN"));
+            assert!(is_refused, "the released call {number} of {} got {:?}", self.key, Answer::read(answer));
+            return None;
+        }
+        // The current request may be a query, so the reply to the last call may still be stored.
+        self.released = self.calls.checked_sub(2).filter(|_| self.has_lane && self.rng.u8(..16) == 0);
         let next = (self.rng.u8(..6) == 0).then(|| (self.subject.input)(self.rng.u64(..)));
         let input = core::mem::replace(&mut self.input, next);
         self.calls += u64::from(input.is_some());
@@ -206,6 +225,8 @@ impl Caller {
     }
 }
 
+/// No run lasts a day.
+const LANE_DEADLINE: LogTime = LogTime(86_400_000 * MS);
 const TIMERS: u64 = 8;
 const BURST_LEN: u64 = 2_100;
 
