@@ -70,6 +70,7 @@ mod read_through;
 mod rebalancing;
 mod redis_tools;
 mod relays;
+mod released_ids;
 mod resending;
 #[path = "../support/resp.rs"]
 mod resp;

@@ -28,7 +28,7 @@ pub(crate) fn program() -> PathBuf {
     path
 }
 
-fn start_exchange(shape: &Shape) -> Cluster {
+pub(crate) fn start_exchange(shape: &Shape) -> Cluster {
     let mut cluster = Cluster::launch(shape, &vec![false; shape.founder_count().into()]);
     for node in 1..=shape.founder_count() {
         cluster.node_mut(node).binary = Some(program());
