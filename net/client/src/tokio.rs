@@ -91,7 +91,7 @@ impl Client {
     /// Executes one command, and retries it within [`ClientOptions::request_timeout`] while that is safe.
     ///
     /// A write gets a request id, so it takes effect at most once however often it is sent. The cluster keeps its reply for two
-    /// timeouts. Keyless, lease and versioned writes cannot have one.
+    /// timeouts, or from feature version 5 until a later write releases it. Keyless, lease and versioned writes cannot have one.
     ///
     /// # Errors
     /// See [`RequestError`]. A write has happened after `Executed`, and may have after `Unknown`.
