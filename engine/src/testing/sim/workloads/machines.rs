@@ -184,7 +184,8 @@ impl Caller {
     /// If the answer breaks one of the rules above.
     pub(in crate::testing::sim) fn hear(&mut self, (now, active): (u64, u32), answer: &[u8]) -> Option<&'static str> {
         if let Some(number) = self.released.take() {
-            let is_refused = matches!(Answer::read(answer), Some((Answer::Error(it), _)) if it.starts_with(b"FORGOTTEN"));
+            let is_refused =
+                matches!(Answer::read(answer), Some((Answer::Error(it), _)) if it.starts_with(b"FORGOTTEN"));
             assert!(is_refused, "the released call {number} of {} got {:?}", self.key, Answer::read(answer));
             return None;
         }
