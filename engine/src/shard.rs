@@ -261,6 +261,9 @@ impl<O: Copy> Shard<O> {
         }
         if is_due(self.chores.due_at()) {
             self.submit_chores(host);
+            if let Some(recorder) = &mut self.recorder {
+                recorder.release_machine_versions(&self.engine);
+            }
         }
         if let Some(eviction) = &mut self.eviction {
             eviction.advance(host, &mut self.engine, self.pending.router.table());

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use super::Engine;
 use crate::base::time::Instant;
 use crate::group::Group;
-use crate::machine::custom::{ActiveVersions, Chore, InstanceCounts, Instances};
+use crate::machine::custom::{ActiveVersions, Chore, InstanceCounts, Instances, MachineReport};
 
 const ROUND: Duration = Duration::from_millis(50);
 const FAULTS_MAX: usize = 32;
@@ -27,6 +27,34 @@ impl Engine {
         let mut counts = InstanceCounts::default();
         self.instances().for_each(|(_, instances)| instances.add_counts(&mut counts));
         counts
+    }
+
+    /// Counts the frozen instances of the groups that are led here.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn frozen_instance_count(&self) -> usize {
+        let mut counts = InstanceCounts::default();
+        if !self.settings().machines().is_empty() {
+            self.instances().filter(|(group, _)| group.leads()).for_each(|(_, it)| it.add_counts(&mut counts));
+        }
+        counts.frozen
+    }
+
+    /// Returns that count, and the versions that the replicas here need.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn machine_report(&self) -> MachineReport {
+        let mut report = MachineReport { frozen: self.frozen_instance_count(), ..MachineReport::default() };
+        for (group, instances) in self.instances() {
+            let logged = instances.logged_versions().filter(|_| group.is_recorded());
+            instances.versions().chain(logged).for_each(|version| report.record(version));
+        }
+        report.oldest_versions.retain(|machine, _| self.machine_versions().contains_key(machine));
+        report
+    }
+
+    pub(crate) fn machine_versions(&self) -> &ActiveVersions {
+        &self.shared.machine_versions
     }
 
     pub(crate) fn instances(&self) -> impl Iterator<Item = (&Group, &Instances)> {

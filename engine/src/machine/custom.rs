@@ -66,6 +66,8 @@ pub(crate) use command::{Versioned, is_call};
 pub use context::Context;
 pub(crate) use instance::{OVERHEAD_BYTES, TimerBacklog};
 pub use instances::InstanceCounts;
+#[doc(hidden)]
+pub use instances::versions::MachineReport;
 pub(crate) use instances::{Chore, Instances};
 pub(super) use user::{user_of, value_for};
 

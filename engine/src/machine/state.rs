@@ -315,6 +315,11 @@ impl State {
         self.modules.get()
     }
 
+    /// Changes what a module keeps for this replica alone.
+    pub(crate) fn edit_module<S: Any>(&mut self, edit: impl FnOnce(&mut S)) {
+        self.modules.edit_one(edit);
+    }
+
     // ---- commands ----
 
     /// Applies the committed write of entry `id`, which concerns `slot`.

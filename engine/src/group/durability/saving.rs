@@ -17,6 +17,7 @@ use crate::group::divergence::Condition;
 use crate::group::follower::Follower;
 use crate::group::leader::Synced;
 use crate::group::{Group, Role, Shared, Tenure};
+use crate::machine::custom::Instances;
 use crate::machine::snapshot::{Damaged, SnapshotSender};
 use crate::storage::wal::backup::Floors;
 use crate::storage::wal::record::{Beginning, Head};
@@ -176,6 +177,7 @@ impl Group {
             out.reserve(2 * self.replica.log.bytes_after(pool, base.1));
             self.copy_entries(pool, base.1, out);
         });
+        self.replica.state.edit_module(Instances::on_checkpoint_begun);
         self.set_recorded(true);
     }
 
@@ -198,6 +200,7 @@ impl Group {
         if is_last {
             let digest = (!self.has_wrong_state()).then(|| self.replica.state.digest());
             batch.push(&Head::End { group, digest }, |_| ());
+            self.replica.state.edit_module(Instances::on_checkpoint_complete);
         }
         Ok(is_last)
     }

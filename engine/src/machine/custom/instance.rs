@@ -307,6 +307,12 @@ impl Instance {
         }
     }
 
+    /// Returns its machine and version, if this process has restored its state.
+    pub(super) fn live_version(&self) -> Option<(&'static str, u32)> {
+        let Body::Live(object) = &self.body else { return None };
+        Some((object.definition.name, self.head.version))
+    }
+
     /// Returns why it is frozen, or else why it has stopped on this replica.
     pub(super) fn problem(&self) -> Option<&str> {
         self.head.frozen.as_deref().or(self.head.fault.as_deref())

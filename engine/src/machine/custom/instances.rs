@@ -1,6 +1,7 @@
 //! All instances of a group, as the state of a module.
 
 mod transfer;
+pub(super) mod versions;
 
 use core::any::Any;
 use core::ops::Bound;
@@ -34,6 +35,7 @@ pub(crate) struct Instances {
     /// No slot is empty.
     slots: BTreeMap<Slot, BTreeMap<Key, Box<Instance>>>,
     index: Index,
+    history: versions::VersionHistory,
     reply: Vec<u8>,
     trackers: Trackers<Part, Slot>,
 }
@@ -172,6 +174,9 @@ impl Instances {
 
     fn insert(&mut self, slot: Slot, key: &[u8], instance: Instance) {
         self.remove(slot, key);
+        if let Some(version) = instance.live_version() {
+            self.history.record(version);
+        }
         self.index.replace((slot, key), Summary::default(), Summary::of(key, &instance));
         self.slots.entry(slot).or_default().insert(Key::new(key), Box::new(instance));
     }

@@ -165,6 +165,11 @@ impl Recorder {
         }
     }
 
+    /// Schedules a checkpoint of each group whose log needs an old version of a state machine that its instances have left.
+    pub(crate) fn release_machine_versions(&mut self, engine: &Engine) {
+        self.schedule(engine, |group| group.instances().has_obsolete_version(engine.machine_versions()));
+    }
+
     /// The batch in flight is durable. The engine and `versions` have work afterwards.
     ///
     /// # Panics
@@ -205,9 +210,15 @@ impl Recorder {
     ) -> io::Result<End> {
         (self.mode, self.limits.slice_bytes, self.limits.file_bytes) = (Mode::Async, 1 << 20, u64::MAX);
         self.review(engine, now);
+        // The next program may lack a version that is not active.
+        let must_finish =
+            self.schedule(engine, |group| group.instances().has_inactive_version(engine.machine_versions()));
         loop {
             // A checkpoint that only replaces a file is left to the next process.
-            let is_missing = |recorder: &Self| recorder.changed.iter().any(|at| !recorder.tracks[*at].is_complete());
+            let is_missing = |recorder: &Self| {
+                (must_finish && !recorder.checkpoints.due.is_empty() && !recorder.checkpoints.are_blocked)
+                    || recorder.changed.iter().any(|at| !recorder.tracks[*at].is_complete())
+            };
             while self.has_slice() && is_missing(&self) {
                 self.continue_checkpoints(engine, now);
             }
@@ -218,6 +229,22 @@ impl Recorder {
                 return writer.append(disk, &mut Batch::default()).map(|()| writer.end());
             }
         }
+    }
+
+    /// Makes a checkpoint due for each recorded group that wants one. Returns whether any does.
+    fn schedule(&mut self, engine: &Engine, wants_checkpoint: impl Fn(&Group) -> bool) -> bool {
+        let mut is_wanted = false;
+        for (position, (track, group)) in self.tracks.iter().zip(engine.groups()).enumerate() {
+            let is_recorded = track.id() == group.id() && track.is_complete() && !group.is_retired();
+            if is_recorded && !track.must_keep_checkpoint(group) && wants_checkpoint(group) {
+                is_wanted = true;
+                if !self.checkpoints.due.contains(&position) {
+                    self.checkpoints.due.push_back(position);
+                    self.checkpoints.are_blocked = false;
+                }
+            }
+        }
+        is_wanted
     }
 
     fn review(&mut self, engine: &mut Engine, now: Instant) {
