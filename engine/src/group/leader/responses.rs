@@ -11,6 +11,7 @@ use crate::group::replication::fanout::NO_LEASE;
 use crate::group::replication::founding::Verdict;
 use crate::group::replication::progress::{Progress, SnapshotSend, Tally};
 use crate::group::{Leading, Shared};
+use crate::machine::custom::Instances;
 use crate::machine::snapshot::SnapshotSender;
 use crate::protocol::message::{Ack, ChunkAck, ChunkProgress, Envelope, Message, Mismatch, Refused, StreamId};
 
@@ -163,7 +164,10 @@ impl Leading<'_> {
             peer.matched = peer.matched.min(mismatch.hint);
         }
         let hint = mismatch.hint.max(peer.matched).min(last);
-        if hint < self.replica.log.base().index {
+        // An empty peer may lack the version of a state machine with which the log begins.
+        let is_upgraded =
+            hint.0 == 0 && self.replica.state.module::<Instances>().versions().any(|(_, version)| version > 1);
+        if hint < self.replica.log.base().index || is_upgraded {
             self.begin_snapshot(shared, position, now);
         } else {
             peer.begin_probe(hint.next(), now);
