@@ -28,6 +28,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} is full, so writes that add data get OOM. See quorate status for the remedy."
+      - alert: QuorateInstanceFrozen
+        expr: max by (job) (quorate_machine_instances_frozen) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A state machine of {{ $labels.job }} has frozen instances. MACHINE LIST shows their keys and reasons."
       - alert: QuorateThreadStuck
         expr: quorate_cpus_unresponsive > 0
         for: 1m

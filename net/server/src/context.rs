@@ -324,6 +324,8 @@ pub(crate) struct Counters {
     pub used_bytes: AtomicU64,
     /// The most that has been published as `used_bytes`.
     pub used_bytes_peak: AtomicU64,
+    /// The frozen instances of state machines in the groups that it leads.
+    pub frozen_instances: AtomicU64,
     /// Requests in flight.
     pub under_way: AtomicU64,
     /// Turns of the loop.

@@ -1,5 +1,7 @@
 //! Nodes inside the test process that run state machines of its own.
 
+mod operations;
+
 use std::ops::RangeInclusive;
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -168,6 +168,7 @@ fn counters(env: &Env) -> NodeCounters {
         memory_max: env.facts.settings.node().memory_bytes_max,
         full: crate::context::memory::describe_full(&env.facts, &env.shared),
         clients: env.shared.clients.len(),
+        frozen_instances: env.shared.sum(|counters| &counters.frozen_instances),
     }
 }
 

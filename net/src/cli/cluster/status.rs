@@ -2,6 +2,7 @@
 
 mod build;
 mod links;
+mod machines;
 mod modes;
 mod table;
 
@@ -11,6 +12,7 @@ use std::net::{IpAddr, SocketAddr};
 use clap::Args;
 use quorate_engine::control::tolerance::Tolerance;
 use quorate_engine::flat::FlatMap;
+use quorate_engine::machine::custom::MachineReport;
 use quorate_server::report::{Answer, Report};
 use serde_json::Value;
 
@@ -42,7 +44,7 @@ pub struct Arguments {
 /// # Errors
 /// [`Exit::Unreachable`] if the node does not answer, [`Exit::Failed`] if it refuses.
 pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
-    let Survey { asked, answers, builds } = ask_nodes(&arguments.endpoint).map_err(failure)?;
+    let Survey { asked, answers, builds, machines } = ask_nodes(&arguments.endpoint).map_err(failure)?;
     let modes = Modes::of(&asked, &answers);
     let mut report = asked.join(&answers);
     if let Some(weakest) = modes.weakest(&report.groups) {
@@ -63,10 +65,14 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
         for name in ["tolerates", "tolerance", "core_nodes", "links"] {
             json[name] = core[name].clone();
         }
+        json["machines"] = serde_json::json!(machines);
         json.to_string()
     } else {
         let paint = Paint::of(Stream::Output);
-        table::render(&report, &modes, &builds, paint) + &links.render(paint) + &tolerance(&core).unwrap_or_default()
+        table::render(&report, &modes, &builds, paint)
+            + &links.render(paint)
+            + &machines::render(&machines, paint)
+            + &tolerance(&core).unwrap_or_default()
     };
     write_output(&text)?;
     Ok(if report.is_serving() && !links.has_cut() { Exit::Done } else { Exit::NoQuorum })
@@ -112,10 +118,12 @@ struct Survey {
     /// Those of the other nodes.
     answers: BTreeMap<u16, Answer>,
     builds: FlatMap<u16, Build>,
+    /// Of all nodes that have answered.
+    machines: MachineReport,
 }
 
 fn ask_nodes(endpoint: &Door) -> Result<Survey, AskError> {
-    let NodeStatus { mut report, build } = ask_status(&mut endpoint.open()?)?;
+    let NodeStatus { mut report, build, mut machines } = ask_status(&mut endpoint.open()?)?;
     let own = report.node;
     for node in &mut report.nodes {
         if node.id == own && !is_reachable(&node.address) {
@@ -134,10 +142,13 @@ fn ask_nodes(endpoint: &Door) -> Result<Survey, AskError> {
             if let Some(build) = status.as_mut().ok().and_then(|status| status.build.take()) {
                 builds.insert(id, build);
             }
+            if let Ok(status) = &mut status {
+                machines.add(std::mem::take(&mut status.machines));
+            }
             answers.insert(id, status.map(|status| status.report));
         }
     });
-    Ok(Survey { asked: report, answers, builds })
+    Ok(Survey { asked: report, answers, builds, machines })
 }
 
 fn ask_other(id: u16, address: &str, endpoint: &Door) -> Result<NodeStatus, String> {
@@ -153,11 +164,12 @@ fn ask_other(id: u16, address: &str, endpoint: &Door) -> Result<NodeStatus, Stri
 struct NodeStatus {
     report: Report,
     build: Option<Build>,
+    machines: MachineReport,
 }
 
 fn ask_status(asker: &mut Asker) -> Result<NodeStatus, AskError> {
     let text = asker.ask_text(&[b"NODE", b"STATUS"])?;
-    Ok(NodeStatus { report: parse_report(&text, asker)?, build: Build::of(&text) })
+    Ok(NodeStatus { report: parse_report(&text, asker)?, build: Build::of(&text), machines: machines::parse(&text) })
 }
 
 /// Whether others can connect to an address: a node that listens everywhere tells no address of its own.

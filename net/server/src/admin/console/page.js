@@ -5,7 +5,8 @@
  * @typedef {Record<string, number>} Latencies Counts by the upper bound of their bucket in microseconds.
  * @typedef {{lookups: number, misses: number, evictions: number, loads: Latencies}} CacheCounters
  * @typedef {{started_ms: number, uptime_ms: number, cache: CacheCounters, reads: Latencies, writes: Latencies, failures: number,
- *   turns: Latencies, busy_permille: number, used_bytes: number, memory_max: number, full?: string, clients: number}} Counters
+ *   turns: Latencies, busy_permille: number, used_bytes: number, memory_max: number, full?: string, clients: number,
+ *   frozen_instances: number}} Counters
  * @typedef {{id: number, address: string, state: keyof typeof NODE_STATES, is_voter: boolean, core_role: string | null,
  *   leads_core: boolean, counters: Counters | null}} Member
  * @typedef {{id: number, slots: [number, number], state: keyof typeof GROUP_STATES, leader: number, members: number[],
@@ -210,6 +211,7 @@ function drawSummary({ cluster, node, version, nodes, links, groups, tolerance, 
   const up = nodes.filter(({ state }) => state === "up" || state === "draining").length;
   const cuts = links.filter(({ state }) => state === "cut").length;
   const full = nodes.find(({ counters }) => counters?.full);
+  const frozen = nodes.reduce((count, { counters }) => count + (counters?.frozen_instances ?? 0), 0);
   const partial = is_upgraded ? "" : `Load and latency are those of node ${node} alone until the cluster is upgraded to feature version 3.`;
   if (!reaches_core) {
     drawHealth("bad", "No core majority", `Node ${node} cannot reach a majority of the consistent core. Its view may be out of date.`);
@@ -217,6 +219,7 @@ function drawSummary({ cluster, node, version, nodes, links, groups, tolerance, 
   else if (unavailable > 0) drawHealth("bad", `${plural(unavailable, "group")} unavailable`, partial);
   else if (cuts > 0) drawHealth("bad", `${plural(cuts, "link")} cut`, partial);
   else if (full) drawHealth("bad", "Memory full", `Node ${full.id}: ${full.counters?.full}.`);
+  else if (frozen > 0) drawHealth("bad", `${plural(frozen, "instance")} frozen`, "MACHINE LIST shows the keys and reasons.");
   else if (absent.length + degraded + unknown > 0) drawHealth("warn", "Degraded", partial);
   else drawHealth("good", "Healthy", partial);
   fill("#cluster", [cluster]);

@@ -58,6 +58,8 @@ pub(crate) struct NodeCounters {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) full: Option<String>,
     pub(crate) clients: usize,
+    /// In the groups that it leads.
+    pub(crate) frozen_instances: u64,
 }
 
 /// How well a node serves as a cache.

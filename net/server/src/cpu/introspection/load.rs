@@ -56,6 +56,7 @@ impl Meter {
             counters.used_bytes.store(used_bytes as u64, Ordering::Relaxed);
             counters.used_bytes_peak.fetch_max(used_bytes as u64, Ordering::Relaxed);
             counters.keys.store(engine.key_count() as u64, Ordering::Relaxed);
+            counters.frozen_instances.store(engine.frozen_instance_count() as u64, Ordering::Relaxed);
             publish_key_stats(env, shard);
         }
         counters.under_way.store(in_flight, Ordering::Relaxed);

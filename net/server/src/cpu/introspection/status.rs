@@ -4,11 +4,12 @@ use quorate_engine::cold::ColdSort;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{Incarnation, NodeId};
 use quorate_engine::machine::answer::Answer;
+use quorate_engine::machine::custom::MachineReport;
 use quorate_engine::router::{Route, RoutingTable};
 use quorate_engine::serving::incarnation_names;
 use quorate_engine::{GroupState, GroupStatus, MemberStatus, Standing};
 use quorate_resp::Encoder;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::CpuView;
 use super::cluster::Map;
@@ -29,10 +30,12 @@ struct Versioned {
     feature_version: Option<FeatureVersion>,
     version: &'static str,
     commit: &'static str,
+    #[serde(skip_serializing_if = "MachineReport::is_empty")]
+    machines: MachineReport,
 }
 
-fn to_json(report: Report, feature_version: Option<FeatureVersion>) -> String {
-    crate::json::to_string(&Versioned { report, feature_version, version: VERSION, commit: COMMIT })
+fn to_json(report: Report, feature_version: Option<FeatureVersion>, machines: MachineReport) -> String {
+    crate::json::to_string(&Versioned { report, feature_version, version: VERSION, commit: COMMIT, machines })
 }
 
 /// Returns the node, and the groups of this CPU, as one JSON object.
@@ -82,7 +85,7 @@ pub(crate) fn report(cpu: CpuView<'_>) -> String {
         nodes,
         groups,
     };
-    to_json(report, Some(cpu.env.shared.feature_version()))
+    to_json(report, Some(cpu.env.shared.feature_version()), cpu.shard.engine().machine_report())
 }
 
 /// Returns a warning if the node's state in the consistent core is abnormal.
@@ -166,6 +169,17 @@ fn merge(answers: &[&[u8]]) -> Option<Report> {
     Some(all)
 }
 
+fn merge_machines(answers: &[&[u8]]) -> MachineReport {
+    #[derive(Deserialize)]
+    struct Part {
+        machines: MachineReport,
+    }
+    let mut all = MachineReport::default();
+    let parts = answers.iter().filter_map(|answer| serde_json::from_slice::<Part>(text_of(answer)?).ok());
+    parts.for_each(|part| all.add(part.machines));
+    all
+}
+
 fn text_of(answer: &[u8]) -> Option<&[u8]> {
     match Answer::read(answer) {
         Some((Answer::Bulk(text), _)) => Some(text),
@@ -185,7 +199,7 @@ pub(crate) fn write_stats(answers: &[&[u8]], _: &[u8], out: &mut Encoder<'_, Vec
 pub(crate) fn write_node(answers: &[&[u8]], _: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
     match answers {
         [answer] if let Some(text) = text_of(answer) => out.bulk(text),
-        _ if let Some(all) = merge(answers) => out.text(&to_json(all, None)),
+        _ if let Some(all) = merge(answers) => out.text(&to_json(all, None, merge_machines(answers))),
         _ => out.error(NO_REPORT),
     }
 }
