@@ -133,13 +133,14 @@ impl Caller {
     pub(in crate::testing::sim) fn new(number: u32, plan: &Plan, mut rng: Rng) -> Option<Self> {
         let (key, subject) = (plan.names.key(&format!("m{number}")), plan.subject.clone()?);
         let input = Some((subject.input)(rng.u64(..)));
+        let has_lane = number % 2 == 1 && subject.name == Alarms::NAME && !plan.has(Feature::Upgrade);
         Some(Self {
             key,
             subject,
             rng,
             input,
             calls: 0,
-            has_lane: number % 2 == 1 && !plan.has(Feature::Upgrade),
+            has_lane,
             released: None,
             has_wild_clocks: plan.has(Feature::WildClocks),
             model: Model::default(),
