@@ -58,6 +58,8 @@ mod tests {
     use super::*;
     use crate::base::feature::FeatureVersion;
     use crate::base::ids::EntryId;
+    use crate::base::time::LogTime;
+    use crate::machine::application::lane;
     use crate::machine::command::Flags;
     use crate::machine::custom::Call;
     use crate::machine::extension::transaction::Transaction;
@@ -94,6 +96,13 @@ mod tests {
         assert_eq!(user_of(&logged), Some("ann"));
         assert_eq!(Carried::read(&logged).unwrap().0.fence, Some(EntryId::START));
         assert!(ApplicationId::decode(logged.key).is_some_and(|id| id.has_owner() && id.id() == b"7"));
+    }
+
+    #[test]
+    fn the_id_of_a_lane_is_reserved_too() {
+        let (id, write) = (lane::encode(b"a", 1, LogTime(1)), confirmation(b""));
+        let logged = attribute(&Carried { fence: None, request: Some(&id) }.around(&write), "ann").unwrap();
+        assert!(ApplicationId::decode(Command::check(&logged).unwrap().key).is_some_and(|id| id.has_owner()));
     }
 
     #[test]

@@ -142,7 +142,7 @@ impl<'a> ApplicationId<'a> {
             _ => return None,
         };
         let (contents, name) = rest.split_first_chunk()?;
-        let is_lane = name.first() == Some(&lane::MARKER) && owner.is_none() && matches!(lifetime, Lifetime::Until(_));
+        let is_lane = name.first() == Some(&lane::MARKER) && matches!(lifetime, Lifetime::Until(_));
         let is_valid = (name.first() == Some(&0) || is_lane) && Self::is_valid(name.get(SCOPE_BYTES..)?);
         is_valid.then_some(Self { lifetime, contents: Contents(u64::from_le_bytes(*contents)), name, owner })
     }
@@ -199,8 +199,8 @@ impl<'a> ApplicationId<'a> {
 
     pub(in crate::machine) fn min_version(&self) -> FeatureVersion {
         match self.owner {
+            _ if self.is_in_lane() => FeatureVersion::V5,
             Some(_) => FeatureVersion::V4,
-            None if self.is_in_lane() => FeatureVersion::V5,
             None => FeatureVersion::V3,
         }
     }
