@@ -200,9 +200,13 @@ impl Group {
         if is_last {
             let digest = (!self.has_wrong_state()).then(|| self.replica.state.digest());
             batch.push(&Head::End { group, digest }, |_| ());
-            self.replica.state.edit_module(Instances::on_checkpoint_complete);
         }
         Ok(is_last)
+    }
+
+    /// The last chunk of a checkpoint is recorded, so a recovery runs no earlier entry.
+    pub(crate) fn on_checkpoint_complete(&mut self) {
+        self.replica.state.edit_module(Instances::on_checkpoint_complete);
     }
 
     /// The disk holds the group as it was at `marks`. A leader counts its own copy from now on.

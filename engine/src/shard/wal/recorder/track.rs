@@ -141,6 +141,7 @@ impl Track {
         });
         let is_done = group.record_chunk(shared, (cursor, bytes), batch) == Ok(true);
         if is_done {
+            group.on_checkpoint_complete();
             (self.replica, self.cursor, self.marks) = (Recorded::Current, None, None);
             self.record(group, shared, now, batch);
         }

@@ -19,7 +19,7 @@ pub(super) fn render(report: &MachineReport, paint: Paint) -> String {
         versions.map(|(name, version)| format!("state machine {} needs version {version}", escaped(name))).collect();
     if report.frozen > 0 {
         let text = format!("frozen instances: {}; MACHINE LIST shows their keys and reasons", report.frozen);
-        lines.push(paint.text(Tone::Bad, &text));
+        lines.push(paint.text(Tone::Bad, &text).to_string());
     }
     if lines.is_empty() { String::new() } else { format!("\n{}\n", lines.join("\n")) }
 }
