@@ -18,6 +18,7 @@ use super::{
     ClientOptions, Completion, ConnectError, CopyCounts, CopyOptions, Outcome, Security, Submission, SubmitError,
     Ticket, Token, UnknownCause, now, polling,
 };
+use crate::follow::{FollowError, StreamCursor, StreamEntry};
 use crate::wire::{Level, RefusalCode};
 use cache::Cache;
 use once::Sessions;
@@ -239,6 +240,15 @@ impl Client {
     fn execute_there(&mut self, submission: &Submission<'_>) -> Result<Response, RequestError> {
         let ticket = self.inner.submit_with(submission)?;
         self.wait_for(ticket, response_of)
+    }
+
+    /// Returns the next entry of a [stream](crate::follow), or `None` if none is added within `wait`.
+    ///
+    /// # Errors
+    /// See [`FollowError`]. A read is retried for [`ClientOptions::request_timeout`], even if `wait` is shorter.
+    pub fn follow(&mut self, cursor: &mut StreamCursor, wait: Duration) -> Result<Option<StreamEntry>, FollowError> {
+        let timeout = self.inner.request_timeout();
+        cursor.wait_for_entry((wait, timeout), |read| self.repeat(read, now().saturating_add(timeout)))
     }
 
     /// Returns the status of the connected node as a JSON object.

@@ -45,6 +45,7 @@
 
 pub mod blocking;
 pub mod clock;
+pub mod follow;
 pub mod polling;
 #[cfg(feature = "tokio")]
 pub mod tokio;

@@ -27,6 +27,7 @@
 
 mod driver;
 mod feed;
+mod follower;
 mod lease;
 mod retry;
 
@@ -37,9 +38,11 @@ use quorate_engine::ids::EntryId;
 use quorate_engine::machine::command::Command;
 
 use crate::blocking::{RequestError, Response};
+use crate::follow::StreamCursor;
 use crate::{ClientOptions, ConnectError, Security, Submission, polling};
 use driver::Driver;
 pub use feed::Feed;
+pub use follower::Follower;
 pub use lease::Lease;
 pub use quorate_engine::feed::{Cursor, Event, Start};
 use retry::RequestIds;
@@ -122,5 +125,11 @@ impl Client {
     /// As [`Client::execute`].
     pub async fn feed(&self, start: Start, prefix: &[u8]) -> Result<Feed, RequestError> {
         Feed::open(self.driver.clone(), start, prefix).await
+    }
+
+    /// Follows a [stream](crate::follow) from `cursor`. Nothing is read before the first [`Follower::recv`].
+    #[must_use]
+    pub fn follow(&self, cursor: StreamCursor) -> Follower {
+        Follower::new(self.driver.clone(), cursor)
     }
 }

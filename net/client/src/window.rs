@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use quorate_engine::ids::{GroupId, Slot};
 use quorate_engine::machine::carried::Carried;
+use quorate_engine::machine::collections::following;
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::slots::{SlotMap, slot_of};
 use quorate_engine::time::{Instant, nanos};
@@ -33,6 +34,8 @@ const SENT_BYTES_MAX: usize = 2 << 20;
 const SWEEP_INTERVAL: Duration = Duration::from_millis(1);
 /// Maximum margin taken off the timeout sent to the node, so that its timeout reply arrives before our deadline.
 const ANSWER_TIME_MAX: Duration = Duration::from_millis(100);
+/// How long the reply to a read that follows a stream may take beyond its wait, before it is overdue.
+const FOLLOW_GRACE: Duration = Duration::from_millis(50);
 
 /// The completion callback.
 pub(super) type Completions<'f> = &'f mut dyn FnMut(Completion<'_>);
@@ -72,6 +75,8 @@ struct Place {
     counted_bytes: usize,
     /// Whether its reply is expected at once. Long polls block, or name a group.
     is_prompt: bool,
+    /// When it becomes prompt, if it waits for the entries of a stream.
+    prompt_at: Option<Instant>,
     /// The first poll after its submission.
     began: Instant,
     /// How long it may take; counted from the first poll, which turns it into the deadline.
@@ -110,13 +115,15 @@ enum Task {
 #[derive(Clone, Copy, Debug)]
 enum Route {
     Slot(Slot),
+    /// As `Slot`, but outside the lane of its group, whose commands would wait for it to change connections.
+    Unordered(Slot),
     Group(GroupId),
 }
 
 impl Route {
     fn group(self, map: SlotMap) -> GroupId {
         match self {
-            Self::Slot(slot) => map.group_of(slot),
+            Self::Slot(slot) | Self::Unordered(slot) => map.group_of(slot),
             Self::Group(group) => group,
         }
     }
@@ -203,18 +210,23 @@ impl Window {
 
     /// Queues a command whose sizes the caller has checked.
     pub(super) fn submit(&mut self, submission: &Submission<'_>, timeout: Duration) -> Result<Ticket, SubmitError> {
+        let wait_ns = submission.command.patience_ns();
+        let blocks = wait_ns > 0;
+        let follows = blocks && following::is_request(&submission.command);
         let task = Task::Command {
             level: submission.level,
             is_write: submission.command.op.is_write(),
             is_routable: submission.is_routable(),
-            route: submission
-                .group
-                .map_or_else(|| Route::Slot(slot_of(submission.command.routing_key())), Route::Group),
+            route: match submission.group {
+                Some(group) => Route::Group(group),
+                None if follows => Route::Unordered(slot_of(submission.command.key)),
+                None => Route::Slot(slot_of(submission.command.routing_key())),
+            },
             read_after: submission.read_after,
         };
         let (ticket, place) = self.allocate_entry(task, timeout)?;
         submission.command.encode_into(&mut place.command);
-        let blocks = submission.command.patience_ns() > 0;
+        place.prompt_at = follows.then(|| super::now().saturating_add(Duration::from_nanos(wait_ns) + FOLLOW_GRACE));
         if submission.command.op.is_write() && !blocks {
             place.counted_bytes = place.command.len();
         }
@@ -245,6 +257,7 @@ impl Window {
             command: std::mem::take(&mut place.command),
             counted_bytes: 0,
             is_prompt: false,
+            prompt_at: None,
             began: Instant(0),
             timeout,
             deadline: Instant(u64::MAX),
@@ -259,12 +272,14 @@ impl Window {
         loop {
             let number = *self.queue.front()?;
             match self.find(number).filter(|place| place.phase == Phase::Queued).map(|place| place.task) {
+                Some(Task::Status | Task::Command { route: Route::Unordered(_), .. }) => {
+                    return Some(Next { group: None, routable: None });
+                }
                 Some(Task::Command { route, is_routable, .. }) => {
                     let group = Some(route.group(map)).filter(|group| group.0 < map.group_count());
                     let slot = if let Route::Slot(slot) = route { Some(slot) } else { None };
                     return Some(Next { group, routable: slot.filter(|_| is_routable) });
                 }
-                Some(Task::Status) => return Some(Next { group: None, routable: None }),
                 None => self.queue.pop_front(),
             };
         }
@@ -351,7 +366,11 @@ impl Window {
         }
         let mut queue_has_stale = false;
         for index in 0..self.places.len() {
-            let place = &self.places[index];
+            let place = &mut self.places[index];
+            if place.phase != Phase::Free && place.prompt_at.take_if(|at| *at <= now).is_some() {
+                place.is_prompt = true;
+                self.prompt_count += 1;
+            }
             if place.phase == Phase::Free || now < place.deadline {
                 continue;
             }
@@ -383,7 +402,7 @@ impl Window {
             return Some(Instant(0));
         }
         let pause = self.pauses.peek().map(|Reverse((until, _))| *until);
-        let deadline = self.places.iter().filter(|place| place.phase != Phase::Free).map(|place| place.deadline).min();
+        let deadline = self.places.iter().filter(|place| place.phase != Phase::Free).map(Place::wake_at).min();
         pause.into_iter().chain(deadline).min()
     }
 
@@ -425,6 +444,10 @@ fn index_of(number: u64) -> usize {
 }
 
 impl Place {
+    fn wake_at(&self) -> Instant {
+        self.prompt_at.map_or(self.deadline, |at| at.min(self.deadline))
+    }
+
     /// Whether it is a write that changes no key, or whose request id lets a retry take its place.
     fn may_arrive_late(&self) -> bool {
         Command::decode(&self.command).is_ok_and(|command| match command.op {

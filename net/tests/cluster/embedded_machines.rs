@@ -83,7 +83,7 @@ fn start(cluster: &Cluster, id: u16, machines: Machines, birth: Birth) -> Node {
     Node::builder(settings).machines(machines).start(birth).expect("it starts")
 }
 
-fn start_three(machines: &Machines) -> (Cluster, Vec<Node>) {
+pub(super) fn start_three(machines: &Machines) -> (Cluster, Vec<Node>) {
     let cluster = Cluster::launch(&Shape::three().core(&[1, 2, 3]).cpus(&[2, 1, 1]).partitions(4), &[false; 3]);
     let nodes: Vec<Node> = (1..=3).map(|id| start(&cluster, id, machines.clone(), Birth::Create)).collect();
     nodes.iter().for_each(|node| node.wait_until_ready(DEADLINE).expect("all nodes run"));

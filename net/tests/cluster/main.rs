@@ -32,6 +32,7 @@ mod events;
 mod eviction;
 mod exhaustion;
 mod feed;
+mod following;
 mod graceful_stop;
 mod grown;
 mod hostile_bytes;

@@ -17,6 +17,7 @@ mod algebra;
 mod args;
 mod bitmaps;
 mod consumer_groups;
+pub mod following;
 mod hyperloglogs;
 pub mod inspection;
 pub(crate) mod key_events;

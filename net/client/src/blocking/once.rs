@@ -78,7 +78,7 @@ impl Client {
     }
 
     /// Sends a command that is safe to repeat until its outcome is final or the deadline passes.
-    fn repeat(&mut self, command: Command<'_>, deadline: Instant) -> Result<Response, RequestError> {
+    pub(super) fn repeat(&mut self, command: Command<'_>, deadline: Instant) -> Result<Response, RequestError> {
         let mut retry = Retry::new(Repeat::Safe, deadline);
         loop {
             let timeout = Some(retry.attempt_timeout(now(), &command, self.polling().request_timeout()));

@@ -2,6 +2,7 @@
 //! native client's.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_client::wire::RefusalCode;
 use quorate_engine::ids::CpuId;
@@ -12,6 +13,7 @@ use quorate_engine::slots::slot_of;
 use super::NodeFailure;
 use super::pending::{self, Pending, Reply};
 use crate::client::blocking::{RequestError, Response};
+use crate::client::follow::{FollowError, StreamCursor, StreamEntry};
 use crate::client::retry::{Repeat, Retry};
 use crate::client::{Submission, Token};
 use crate::context::Shared;
@@ -94,6 +96,14 @@ impl Handle {
         self.request(submission)?.to_response()
     }
 
+    /// Returns the next entry of a [stream](crate::client::follow), or `None` if none is added within `wait`.
+    ///
+    /// # Errors
+    /// See [`FollowError`]. A read is retried as by [`Handle::execute`], even if `wait` is over.
+    pub fn follow(&self, cursor: &mut StreamCursor, wait: Duration) -> Result<Option<StreamEntry>, FollowError> {
+        cursor.wait_for_entry((wait, self.facts.settings.limits().request_timeout), |read| self.execute(&read))
+    }
+
     /// Returns why the node has stopped serving by itself, if it has.
     #[must_use]
     pub fn failure(&self) -> Option<&NodeFailure> {
@@ -150,7 +160,6 @@ mod tests {
     use std::io::{Read as _, Write as _};
     use std::net::TcpListener;
     use std::thread;
-    use std::time::Duration;
 
     use quorate_client::wire::{
         self, AddressList, Body, BodyLimits, Certainty, Frame, FrameReader, Refusal, ReplyHead, Stage, Welcome,

@@ -10,7 +10,7 @@ use super::moves::Pop;
 use super::spec::Spec;
 use super::streams::records::Stream;
 use super::streams::{FIRST_READ, StreamId};
-use super::{Outcome, Source, build, collection_of, spec_of};
+use super::{Outcome, Source, build, collection_of, following, spec_of};
 use crate::base::ids::{CpuId, NodeId};
 use crate::machine::answer::typed::{Token, Tokens};
 use crate::machine::answer::{Answer, AnswerSink};
@@ -18,7 +18,7 @@ use crate::machine::command::{Change, Command};
 use crate::machine::extension::{Encoded, evaluation};
 use crate::machine::keys::kv::{Kind, Kv};
 
-pub(super) const SPECS: &[Spec] = &[CONDITION];
+pub(super) const SPECS: &[Spec] = &[CONDITION, following::SPEC];
 
 /// Takes the name of a type, or else `after` and an id, or `group` and its name. A [`Holder`] may follow, with its [`Listed`] waiters.
 const CONDITION: Spec = {
@@ -311,7 +311,10 @@ pub(crate) fn is_give_back(request: &Command<'_>) -> bool {
 /// Returns what a condition waits for, if it does not hold now.
 pub(in crate::machine) fn blocks_on(keys: &Kv, command: &Command<'_>) -> Option<Vec<u8>> {
     spec_of(command).filter(|spec| spec.descriptor.blocks)?;
-    (ready_count(Source { keys, command }) == Ok(0)).then(|| topic_of(command))
+    let source = Source { keys, command };
+    let must_wait =
+        if following::is_request(command) { following::must_wait(source) } else { ready_count(source) == Ok(0) };
+    must_wait.then(|| topic_of(command))
 }
 
 fn ready(source: Source<'_>, _: Args<'_>, answer: &mut AnswerSink<'_>) -> Outcome {

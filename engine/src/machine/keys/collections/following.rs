@@ -1,0 +1,116 @@
+//! The blocking read with which native clients follow a stream. Unlike `XREAD`, it tells whether unread entries were removed.
+//!
+//! A stream does not record the ids that it has trimmed, but it counts the entries ever added. Those that a reader has *passed* are
+//! all but the ones still stored after its id. If they are more than the reader has counted, it has missed the difference.
+//!
+//! # Format
+//! The arguments are an id and the reader's count, which is empty if it has none yet. The answer is an array of the entries
+//! passed, the entries missed (nil if that is unknown), and then each entry as in `XRANGE`.
+//!
+//! # Bounds
+//! An answer has at most `BATCH_LEN` entries. If they are several, they take at most `BATCH_BYTES` in the stream.
+
+use core::time::Duration;
+
+use super::args::Args;
+use super::spec::Spec;
+use super::streams::records::{Counters, Stream};
+use super::streams::{KIND, StreamId};
+use super::{Outcome, Source, build, poppable, spec_of};
+use crate::base::feature::FeatureVersion;
+use crate::machine::answer::AnswerSink;
+use crate::machine::command::{Command, count_items};
+use crate::machine::extension::Encoded;
+
+pub(super) const SPEC: Spec = {
+    let mut spec = Spec::read(NAME, read).internal();
+    // The name under which permissions are checked.
+    spec.descriptor.name = "xread";
+    spec.descriptor.since = FeatureVersion::V5;
+    spec.descriptor.blocks = true;
+    spec.descriptor.is_valid = Some(is_valid);
+    spec
+};
+const NAME: &str = "xread-following";
+const BATCH_LEN: usize = 512;
+const BATCH_BYTES: usize = 64 << 10;
+const REPLACED: &str = "ERR the stream was deleted or replaced, or has never reached this id; follow it from 0-0";
+
+/// Builds a read of the entries after an id. If there is nothing to tell, it blocks for up to `wait`.
+#[must_use]
+pub fn request(key: &[u8], after: &str, passed_count: Option<u64>, wait: Duration) -> Encoded {
+    let count = passed_count.map(|count| count.to_string()).unwrap_or_default();
+    build(NAME, [key, after.as_bytes(), count.as_bytes()]).with_time(i64::try_from(wait.as_nanos()).unwrap_or(i64::MAX))
+}
+
+/// Whether a command is a [`request`].
+#[must_use]
+pub fn is_request(command: &Command<'_>) -> bool {
+    spec_of(command).is_some_and(|spec| spec.name == NAME)
+}
+
+/// Whether the answer would tell the reader nothing new. One without a count needs it before more is trimmed.
+pub(super) fn must_wait(source: Source<'_>) -> bool {
+    Position::of(source).is_ok_and(|it| it.counted == Some(it.passed) && it.stream.entries_after(it.after).is_empty())
+}
+
+/// A third argument would be taken for the holder of a reservation.
+fn is_valid(command: &Command<'_>) -> bool {
+    count_items(command.arguments()) == Some(2)
+}
+
+fn read(source: Source<'_>, _: Args<'_>, answer: &mut AnswerSink<'_>) -> Outcome {
+    let position = Position::of(source)?;
+    let stream = position.stream;
+    let unread = || stream.records.range(stream.entries_after(position.after));
+    let len = poppable(unread().take(BATCH_LEN).map(|(_, value)| value.len()), BATCH_BYTES);
+    answer.array(2 + len);
+    answer.count(position.passed);
+    match position.missed_count() {
+        Some(count) => answer.count(count),
+        None => answer.nil(),
+    }
+    answer.each(unread().take(len), |answer, (name, value)| stream.write_entry(StreamId::of_name(name), value, answer));
+    Ok(())
+}
+
+/// Where a reader stands in its stream.
+struct Position<'a> {
+    stream: Stream<'a>,
+    after: StreamId,
+    passed: usize,
+    /// What the reader expects `passed` to be, which is never more.
+    counted: Option<usize>,
+}
+
+impl<'a> Position<'a> {
+    fn of(source: Source<'a>) -> Outcome<Self> {
+        let (mut args, stream) = (Args::of(source.command), Stream::of(source.get(KIND)?));
+        let after = StreamId::parse(args.value()?)?;
+        let counted = if args.peek().is_some_and(<[u8]>::is_empty) { None } else { args.optional_count()? };
+        let added = usize::try_from(stream.counters.added).unwrap_or(0);
+        let passed = added.saturating_sub(stream.entries_after(after).len());
+        if after > stream.counters.last || counted.is_some_and(|counted| counted > passed) {
+            return Err(REPLACED.into());
+        }
+        Ok(Self { stream, after, passed, counted })
+    }
+
+    /// Returns how many unread entries were removed, or `None` if the id alone does not tell.
+    fn missed_count(&self) -> Option<usize> {
+        let Self { stream, after, passed, counted } = *self;
+        if let Some(counted) = counted {
+            return Some(passed - counted);
+        }
+        let Counters { last, deleted, added } = stream.counters;
+        // Trimming removes the oldest entries first.
+        let has_older = stream.outermost_ids().is_some_and(|[first, _]| first <= after);
+        if passed == 0 || after == last || (has_older && deleted <= after) {
+            return Some(0);
+        }
+        // Among the ids 1-0, 2-0 and so on, each is its own count.
+        let is_numbered = last.0 == u128::from(added.unsigned_abs()) << 64 && after.0.trailing_zeros() >= 64;
+        let counted = usize::try_from(after.0 >> 64).ok().filter(|_| is_numbered || after == StreamId::ZERO)?;
+        passed.checked_sub(counted)
+    }
+}

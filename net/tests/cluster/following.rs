@@ -1,0 +1,139 @@
+//! Native clients and handles follow a stream.
+#![expect(clippy::unwrap_used, reason = "helpers of tests")]
+
+use std::time::Duration;
+
+use quorate::client::blocking::Client;
+use quorate::client::follow::{FollowError, StreamCursor, StreamId};
+use quorate::client::{ClientOptions, Security};
+use quorate::machine::Machines;
+use quorate::node::Node;
+
+use crate::coherence::leader_of;
+use crate::daemons::{Cluster, DEADLINE, Shape, until};
+use crate::embedded_machines::start_three;
+use crate::resp::Reply;
+use crate::stopping::ask;
+
+/// Adds the entry `number-0` to the stream `s`, exactly once.
+fn add(cluster: &Cluster, node: u16, number: u64) {
+    until("the entry is added", || {
+        let reply = ask(cluster, node, &format!("XADD s {number}-0 n {number}"));
+        (reply == Reply::bulk(format!("{number}-0")) || reply.is_error("ERR")).then_some(())
+    });
+}
+
+fn after(number: u64) -> StreamCursor {
+    StreamCursor::new(b"s", StreamId(number, 0))
+}
+
+/// Returns the numbers of the entries and the sizes of the gaps, up to the end of the stream.
+fn drain(client: &mut Client, cursor: &mut StreamCursor) -> Vec<Result<u64, Option<u64>>> {
+    let next = || match client.follow(cursor, Duration::from_millis(10)) {
+        Err(FollowError::Gap { count }) => Some(Err(count)),
+        result => result.unwrap().map(|entry| Ok(entry.id.0)),
+    };
+    std::iter::from_fn(next).collect()
+}
+
+fn assert_fails(client: &mut Client, mut cursor: StreamCursor, start: &str) {
+    let text = client.follow(&mut cursor, DEADLINE).unwrap_err().to_string();
+    assert!(text.starts_with(start), "{text}");
+}
+
+#[test]
+fn removed_entries_are_reported_unless_they_were_read() {
+    let cluster = Cluster::start(&Shape::one());
+    let (client, mut cursor) = (&mut Client::connect(cluster.client(1)).unwrap(), after(0));
+    assert!(drain(client, &mut cursor).is_empty());
+    (1..=5).for_each(|number| add(&cluster, 1, number));
+    ask(&cluster, 1, "XTRIM s MAXLEN 2");
+    assert_eq!(drain(client, &mut cursor), [Err(Some(3)), Ok(4), Ok(5)]);
+    assert_eq!(drain(client, &mut after(2)), [Err(Some(1)), Ok(4), Ok(5)]);
+    assert_eq!(drain(client, &mut after(3)), [Ok(4), Ok(5)]);
+
+    // From here on, ids do not show what is missing.
+    ask(&cluster, 1, "XADD s MAXLEN 1 10-0 n 10");
+    assert_eq!(drain(client, &mut cursor), [Ok(10)]);
+    assert_eq!(drain(client, &mut after(5)), [Err(None), Ok(10)]);
+    (20..=21).for_each(|number| add(&cluster, 1, number));
+    assert_eq!(drain(client, &mut after(10)), [Ok(20), Ok(21)]);
+    ask(&cluster, 1, "XDEL s 20-0");
+    assert_eq!(drain(client, &mut cursor), [Err(Some(1)), Ok(21)]);
+    ask(&cluster, 1, "XADD s MAXLEN 0 30-0 n 30");
+    assert_eq!(drain(client, &mut cursor), [Err(Some(1))]);
+
+    assert_fails(client, after(31), "ERR the stream");
+    ask(&cluster, 1, "DEL s");
+    add(&cluster, 1, 40);
+    assert_fails(client, cursor, "ERR the stream");
+    ask(&cluster, 1, "SET s text");
+    assert_fails(client, after(0), "WRONGTYPE");
+}
+
+#[test]
+fn a_backlog_arrives_whole_and_needs_the_permissions_of_xread() {
+    let cluster = Cluster::start(&Shape::one());
+    let (ids, large) = ((1..=1200).map(|number| format!("{number}-0")).collect::<Vec<_>>(), "x".repeat(100_000));
+    let value = |id: &str| if id == "700-0" { large.as_str() } else { "x" };
+    cluster.connect(1).pipeline(ids.iter().map(|id| vec!["XADD", "s", id.as_str(), "n", value(id)]));
+    let [mut reader, mut other] = [("reader", "+xread"), ("other", "+get")].map(|(user, rule)| {
+        assert_eq!(ask(&cluster, 1, &format!("ACL SETUSER {user} on >secret ~s {rule}")), Reply::ok());
+        until("the user exists", || (ask(&cluster, 1, &format!("AUTH {user} secret")) == Reply::ok()).then_some(()));
+        let options = ClientOptions { password: "secret".into(), ..cluster.client(1) };
+        Client::connect_with(options, &Security::default().with_user(user)).unwrap()
+    });
+    assert_eq!(drain(&mut reader, &mut after(0)), (1..=1200).map(Ok).collect::<Vec<_>>());
+    assert_fails(&mut reader, StreamCursor::new(b"private", StreamId::ZERO), "NOPERM");
+    assert_fails(&mut other, after(0), "NOPERM");
+}
+
+#[tokio::test]
+async fn a_follower_survives_cancellation_and_a_frozen_or_killed_leader() {
+    for is_killed in [false, true] {
+        let mut cluster = Cluster::start(&Shape::three().core(&[1, 2, 3]).suspicion("1 s"));
+        let leader = leader_of(&cluster, "s");
+        let other = leader % 3 + 1;
+        // No timeout comes to its help, and one leaked read would fill its window.
+        let (addresses, request_timeout) = (vec![cluster.native(leader), cluster.native(other)], DEADLINE * 10);
+        let options = ClientOptions { addresses, request_timeout, window: 2, ..cluster.client(leader) };
+        let client = quorate::client::tokio::Client::connect(options).await.unwrap();
+        let mut follower = client.follow(after(0));
+        for number in 1..=4 {
+            for _ in 0..30 {
+                assert!(futures_util::poll!(Box::pin(follower.recv())).is_pending());
+                assert_eq!(client.get(b"{s}other").await, Ok(None));
+            }
+            match number {
+                3 if is_killed => cluster.node_mut(leader).kill(),
+                3 => cluster.node(leader).pause(),
+                _ => {}
+            }
+            add(&cluster, other, number);
+            let entry = tokio::time::timeout(DEADLINE, follower.recv()).await.unwrap().unwrap();
+            assert_eq!(entry.field("n"), Some(number.to_string().as_bytes()));
+            assert_eq!(follower.position(), StreamId(number, 0));
+        }
+    }
+}
+
+#[test]
+fn a_handle_follows_while_the_leader_stops() {
+    let (cluster, mut nodes) = start_three(&Machines::default());
+    let leader = leader_of(&cluster, "s");
+    let handle = nodes[usize::from(leader % 3)].handle();
+    let reader = std::thread::spawn(move || {
+        let mut cursor = after(0);
+        for number in 1..=20 {
+            assert_eq!(handle.follow(&mut cursor, DEADLINE).unwrap().unwrap().id, StreamId(number, 0));
+        }
+        (handle, cursor)
+    });
+    (1..=10).for_each(|number| add(&cluster, leader, number));
+    nodes.remove(usize::from(leader - 1)).stop();
+    (11..=20).for_each(|number| add(&cluster, leader % 3 + 1, number));
+    let (handle, mut cursor) = reader.join().unwrap();
+    assert_eq!(handle.follow(&mut cursor, Duration::ZERO), Ok(None));
+    nodes.into_iter().for_each(Node::stop);
+    assert!(handle.follow(&mut cursor, DEADLINE).is_err());
+}
