@@ -18,6 +18,7 @@ pub(crate) mod huge_pages;
 pub(crate) mod key_counters;
 pub(crate) mod key_events;
 pub(crate) mod latency;
+mod led_slots;
 pub(crate) mod load_queue;
 pub(crate) mod location;
 pub(crate) mod members;
@@ -136,6 +137,7 @@ pub(crate) struct Shared {
     pub exchange: Exchange,
     /// Whether the node has failed or has been stopped.
     pub termination: Termination,
+    pub led_slots: led_slots::LedSlots,
     /// Whether a second cluster of this name has been noticed.
     pub conflict: conflict::Conflict,
     /// The cluster's feature version and upgrade progress.
@@ -186,6 +188,7 @@ impl Shared {
             pause_until_us: AtomicU64::new(0),
             is_pause_for_writes: AtomicBool::new(false),
             termination: Termination::default(),
+            led_slots: led_slots::LedSlots::default(),
             conflict: conflict::Conflict::default(),
             stop: Stop::default(),
             is_cut_off: AtomicBool::new(false),

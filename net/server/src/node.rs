@@ -6,6 +6,7 @@ mod cpu_thread;
 mod grace;
 mod handle;
 mod handover;
+mod leadership;
 mod listeners;
 mod pending;
 mod saving;
@@ -66,6 +67,7 @@ pub use crate::http::request::respond_to_http;
 pub use crate::wal::dir::LoadError;
 pub use builder::NodeBuilder;
 pub use handle::Handle;
+pub use leadership::Leadership;
 pub use pending::{Pending, Reply};
 
 /// How long a stop waits for the sink to close its file. That thread has the lowest priority.
@@ -453,6 +455,7 @@ impl Node {
         if let Some(sink_queue) = &self.shared.sink_queue {
             sink_queue.end();
         }
+        self.shared.led_slots.end();
         // After the CPUs, which may need a leader to finish the requests in flight.
         self.shared.exchange.end();
         let manifest = self.control.and_then(|thread| thread.join().ok()?);

@@ -41,6 +41,7 @@ mod joining;
 mod large_database;
 mod large_replies;
 mod large_values;
+mod leadership;
 mod lean;
 mod leases;
 mod limits;

@@ -109,6 +109,7 @@ impl Shared {
         }
         self.stop.fail();
         self.exchange.wake_cpus();
+        self.led_slots.end();
         termination.end();
     }
 

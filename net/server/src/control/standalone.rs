@@ -77,6 +77,9 @@ impl Announcer {
     fn publish_outage(&self, env: &Env) {
         let is_cut_off = self.outage_since.is_some_and(|since| env.now.since(since) >= CUT_OFF_AFTER);
         let was_cut_off = env.shared.is_cut_off.swap(is_cut_off, Ordering::Relaxed);
+        if is_cut_off != was_cut_off {
+            env.shared.led_slots.set_cut_off(is_cut_off);
+        }
         if is_cut_off && !was_cut_off {
             tracing::warn!(
                 "this node is cut off: disconnecting the clients that it cannot serve; see `quorate status`"

@@ -61,6 +61,7 @@ impl Cpu {
         if is_reconfigured {
             self.meter.expect_change();
             scope::record_leaders(&mut front.env, shard.table());
+            record_led_slots(shard, front);
             // At once: a replica that was freed must not be written to the sink.
             self.database.iter_mut().for_each(|database| database.follow_leaders(shard, front));
             shard.review_nodes(front.env.members.nodes().map(|(node, _)| node));
@@ -87,6 +88,19 @@ impl Cpu {
         }
         self.shard.retry_parked(&mut self.front);
     }
+}
+
+/// The slots of a successor keep their state until its configuration arrives, so a split alone changes nothing.
+fn record_led_slots(shard: &Shard, front: &Front) {
+    let (env, table) = (&front.env, shard.table());
+    let Some(own) = env.own else { return };
+    let ranges = table.ranges().filter(|(group, _)| env.owns(*group)).filter_map(|(group, slots)| {
+        // After a crash, the configuration may still name an earlier incarnation of this node.
+        let member = table.active(group)?.members.iter().find(|member| member.node == own.node);
+        let is_member = member.is_some_and(|member| member.replica().is_none_or(|replica| replica == own));
+        Some((slots, is_member && table.leader(group) == Some(own.node)))
+    });
+    env.shared.led_slots.record(ranges);
 }
 
 fn reconfigure(shard: &mut Shard, front: &mut Front, group: GroupId) {

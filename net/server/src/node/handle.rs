@@ -11,6 +11,7 @@ use quorate_engine::machine::custom::Call;
 use quorate_engine::slots::slot_of;
 
 use super::NodeFailure;
+use super::leadership::Leadership;
 use super::pending::{self, Pending, Reply};
 use crate::client::blocking::{RequestError, Response};
 use crate::client::follow::{FollowError, StreamCursor, StreamEntry};
@@ -102,6 +103,12 @@ impl Handle {
     /// See [`FollowError`]. A read is retried as by [`Handle::execute`], even if `wait` is over.
     pub fn follow(&self, cursor: &mut StreamCursor, wait: Duration) -> Result<Option<StreamEntry>, FollowError> {
         cursor.wait_for_entry((wait, self.facts.settings.limits().request_timeout), |read| self.execute(&read))
+    }
+
+    /// Watches whether this node leads `key`, which need not exist.
+    #[must_use]
+    pub fn leadership(&self, key: &[u8]) -> Leadership {
+        Leadership::new(Arc::clone(&self.shared), slot_of(key))
     }
 
     /// Returns why the node has stopped serving by itself, if it has.
