@@ -290,6 +290,9 @@ impl Builder {
         let mut engine = Engine::new(settings, leader, groups);
         engine.advance_feature_version(FeatureVersion::LATEST);
         engine.set_machine_versions(self.machines.versions().map(|(name, all)| (name.into(), *all.end())).collect());
+        if !self.machines.is_empty() {
+            engine.set_wall_clock(super::clock::now(), super::clock::wall_ns().unsigned_abs());
+        }
         let lines = (0..connector.map.group_count()).map(GroupId).filter(|_| self.lines_max > 0);
         let lines: Vec<LineReader> = lines.filter_map(|group| engine.share(group, self.lines_max)).collect();
         let reader = Reader::new(connector.map, lines);

@@ -55,7 +55,11 @@ mod command;
 mod context;
 mod instance;
 mod instances;
+mod lease_watches;
+mod outside;
+mod timers;
 mod user;
+mod wall_time;
 
 use core::ops::RangeInclusive;
 
@@ -69,6 +73,7 @@ pub use instances::InstanceCounts;
 #[doc(hidden)]
 pub use instances::versions::MachineReport;
 pub(crate) use instances::{Chore, Instances};
+pub use lease_watches::{WatchError, lease_name};
 pub(super) use user::{user_of, value_for};
 
 /// The most that [`Machine::bytes_max`] may allow, and the longest snapshot. It is taken and sent in one piece.
@@ -100,14 +105,26 @@ pub trait Machine: Send + Sync + Sized + 'static {
     /// instead of panicking.
     fn apply(&mut self, context: &mut Context<'_>, input: &[u8], reply: &mut Vec<u8>);
 
-    /// Handles a timer that was set with [`Context::set_timer`].
+    /// Handles a timer that was set with [`Context::set_timer`] or [`Context::set_timer_at`].
     fn on_timer(&mut self, _context: &mut Context<'_>, _id: u64) {}
+
+    /// Handles the end of a lease that was watched with [`Context::watch_lease`]: it has expired, or was released,
+    /// transferred or granted anew. This runs once per watch, before any later timer, input or query.
+    fn on_lease_end(&mut self, _context: &mut Context<'_>, _name: &[u8]) {}
 
     /// Answers a linearizable read. It runs on the leader only.
     fn query(&self, input: &[u8], reply: &mut Vec<u8>);
 
     /// Writes the whole state to the empty buffer, in the format of `version`. Equal states must give equal bytes.
     fn snapshot(&self, version: u32, out: &mut Vec<u8>);
+
+    /// Returns a digest of the whole state in constant time, such as a running sum of the hashes of its items.
+    ///
+    /// Audits then compare it, and take no snapshot. It must be the same after a restore. Adding or changing it needs a new
+    /// version.
+    fn state_digest(&self, _version: u32) -> Option<u64> {
+        None
+    }
 
     /// Rebuilds the state from a snapshot.
     ///

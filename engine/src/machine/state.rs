@@ -27,7 +27,7 @@ use super::answer::AnswerSink;
 use super::carried::Carried;
 use super::collections;
 use super::command::{Change, Command, Op};
-use super::custom::Machines;
+use super::custom::{Instances, Machines};
 use super::extension::evaluation::logged_messages;
 use super::extension::transaction;
 use super::hosted::{Hosted, Maker};
@@ -470,6 +470,10 @@ impl State {
                 if let Some(news) = self.leases.apply(&mut self.kv, (at, fence), command, answer) {
                     let channel = [b"lease:", &news.resource[..]].concat();
                     Publication::push(&mut self.publications, at.id.index, [&channel, &news.message()]);
+                    // Every change ends the previous token.
+                    if self.module::<Instances>().watches_leases() {
+                        self.modules.edit_one(|all: &mut Instances| all.on_lease_end(at.slot, &news.resource));
+                    }
                     self.news.push(news);
                 }
             }
@@ -490,7 +494,9 @@ impl State {
                 }
             }
             Op::Tick => {
-                self.key_clock = KeyClock::of_tick(command).unwrap_or(self.key_clock);
+                if let Some(clock) = KeyClock::of_tick(command) {
+                    self.set_key_clock(clock);
+                }
                 answer.ok();
             }
             Op::Propose => self.propose(at, command, answer),

@@ -31,8 +31,8 @@ pub struct Finding {
 
 /// Runs a machine through two tests per seed. `input` makes an input of up to 4,000 bytes from a random number.
 ///
-/// 1. Two replicas apply 200 inputs, and one is restored from its snapshot after each. Their replies, snapshots, sizes and
-///    timers must stay equal.
+/// 1. Two replicas apply 200 inputs, and one is restored from its snapshot after each. Their replies, snapshots, sizes,
+///    timers and [`Machine::state_digest`] must stay equal.
 /// 2. A simulated cluster runs several instances through crashes, network faults, moves, splits, merges and restarts. No
 ///    instance may have a fault, and its replicas must end equal.
 ///
@@ -80,7 +80,7 @@ fn restore_after_each_input(subject: &Subject, seed: u64) -> Result<(), String> 
         let differing = if one == other { "states or timers" } else { "replies" };
         compare(&restored, &format!("two replicas have different {differing}; {CAUSES}"))?;
         restored = copy_of(&mut restored, application);
-        compare(&restored, "a restored state has another snapshot than the original")?;
+        compare(&restored, "a restored state has another snapshot or state_digest than the original")?;
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! How leaders keep the [key clock](crate::machine::keys::key_clock) in step with real time.
 //!
-//! 1. Once a key has a deadline, the leader logs which Unix time the key clock shows, and again whenever its wall clock has jumped.
-//!    That ages no key.
+//! 1. Once a key has a deadline or a state machine is called, the leader logs which Unix time the key clock shows, and again
+//!    whenever its wall clock has jumped. That ages no key.
 //! 2. A new leader counts as downtime what the key clock is behind its own wall clock. The new clock is the body of its VIEW, so it
 //!    commits before anything is served.
 //! 3. If it has seen the group running, it counts no more than its monotonic clock has measured since. So only a process that has
@@ -17,6 +17,7 @@ use crate::control::record::News;
 use crate::group::{Group, Leading, Shared};
 use crate::machine::command::Command;
 use crate::machine::keys::key_clock::KeyClock;
+use crate::storage::log::LogFull;
 use crate::util::sync::pool::Pool;
 
 /// A smaller jump of the wall clock is not logged.
@@ -59,18 +60,25 @@ impl Leading<'_> {
     pub(in crate::group) fn anchor_key_clock(&mut self, shared: &mut Shared, now: Instant) {
         let clock = self.key_clock();
         let has_deadlines = || self.replica.state.keys().next_deadline().or(self.leader.expiry.earliest()).is_some();
-        let is_needed = clock.is_set() || (has_deadlines() && shared.feature_version >= FeatureVersion::V3);
-        let Some(wall_clock) = shared.wall_clock.filter(|_| is_needed) else { return };
-        let (time, unix_ns) = (self.leader.log_time(now), wall_clock.unix_ns(now));
+        if clock.is_set() || (has_deadlines() && shared.feature_version >= FeatureVersion::V3) {
+            let _ = self.log_wall_clock(shared, now);
+        }
+    }
+
+    /// Logs the wall clock, unless the key clock is in step with it. Needs feature version 3.
+    #[inline]
+    pub(super) fn log_wall_clock(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
+        let Some(wall_clock) = shared.wall_clock else { return Ok(()) };
+        let (clock, time, unix_ns) = (self.key_clock(), self.leader.log_time(now), wall_clock.unix_ns(now));
         let is_in_step = clock.lag_ns(time, unix_ns).is_some_and(|lag_ns| lag_ns.unsigned_abs() < nanos(JUMP_MIN));
         if is_in_step || self.leader.is_closing || matches!(self.leader.status, Status::Founding(_)) {
-            return;
+            return Ok(());
         }
         let clock = clock.anchored(time, unix_ns);
         let tick = clock.tick(self.key_clock());
-        if self.append(shared, now, &NewEntry::command(self.config.slots.first, &[&tick], 0)).is_ok() {
-            self.leader.expiry.record_key_clock(clock);
-        }
+        self.append(shared, now, &NewEntry::command(self.config.slots.first, &[&tick], 0))?;
+        self.leader.expiry.record_key_clock(clock);
+        Ok(())
     }
 }
 

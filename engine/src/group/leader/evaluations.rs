@@ -370,6 +370,7 @@ impl Leading<'_> {
     ) -> bool {
         command.executed().is_extension()
             && (self.replica.awaited_by_watches(&shared.pool, slot, command, scan).is_some()
+                || self.awaited_clock(command).is_some()
                 || self.timer_backlog(now, slot, command).is_some())
     }
 
@@ -394,6 +395,9 @@ impl Leading<'_> {
                 Ok(Some(Step::Wait(None)))
             }
             None => {
+                if let Some(index) = self.awaited_clock(&command) {
+                    return Ok(Some(Step::Wait(Some(index))));
+                }
                 let at = self.call_time(now, queued.since, queued.slot, &command);
                 let backlog = self.timer_backlog(at, queued.slot, &command);
                 let fired = backlog.map(|backlog| self.fire_timers(shared, at, queued.slot, backlog));

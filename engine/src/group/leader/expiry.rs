@@ -20,6 +20,7 @@ use crate::group::output::{Bottleneck, Refusal};
 use crate::group::waiting::RETRY_AFTER;
 use crate::group::{Leading, Shared};
 use crate::machine::command::{Command, Flags, Op};
+use crate::machine::custom::Call;
 use crate::machine::extension::{Extension, set_value_limit};
 use crate::machine::keys::key_clock::KeyClock;
 use crate::machine::keys::kv::digest_of_key;
@@ -203,8 +204,9 @@ impl Leading<'_> {
                 end(slot, &key_end(key, due));
             }
         });
-        // Like the sweep, a leader ends no lease before its epoch is active.
-        if !matches!(self.leader.status, Status::Adopted { .. }) {
+        // Like the sweep, a leader ends no lease before its epoch is active. A machine's query only fires timers.
+        let is_query = !command.op.is_write() && Call::arguments_of(&command).is_some();
+        if is_query || !matches!(self.leader.status, Status::Adopted { .. }) {
             state.end_overdue_records((slot, time), &command, end);
         }
         ends

@@ -18,6 +18,18 @@ use crate::machine::custom::{Call, Instances, OVERHEAD_BYTES, TimerBacklog, Vers
 use crate::storage::log::LogFull;
 
 impl Leading<'_> {
+    /// Returns the entry that a call or query must wait for because a step of the key clock is not applied yet, such as
+    /// the downtime in a new leader's VIEW. Until then the state cannot tell which absolute timers are due.
+    pub(super) fn awaited_clock(&self, command: &Command<'_>) -> Option<LogIndex> {
+        let (state, last) = (&self.replica.state, self.replica.log.last());
+        if self.key_clock() == state.key_clock() || last <= self.replica.applied.index {
+            return None;
+        }
+        Call::arguments_of(&command.executed())?;
+        // A call fires the timers that unapplied entries set, but a query cannot.
+        (!command.op.is_write() || state.module::<Instances>().has_wall_timers()).then_some(last)
+    }
+
     /// Returns the backlog of the instance that a command calls or queries, if it has one.
     pub(super) fn timer_backlog<'a>(
         &self,
@@ -73,6 +85,9 @@ impl Leading<'_> {
             machine.growth(version, input).unwrap_or(0) + if is_new { OVERHEAD_BYTES + key.len() } else { 0 }
         });
         let growth = self.check_room_with(shared, command, declared)?;
+        if self.log_wall_clock(shared, now).is_err() {
+            return Ok(Submitted::LogFull);
+        }
         let version = write.stamp(version, shared.feature_version).to_le_bytes();
         let body = [&request.command[..version_at.start], &version, &request.command[version_at.end..]];
         let entry = NewEntry::command(request.slot, &body, growth);

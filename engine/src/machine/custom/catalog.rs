@@ -127,6 +127,14 @@ impl Object {
         guard("on_timer", || self.state.iter_mut().for_each(|state| state.on_timer(context, id)))
     }
 
+    pub(super) fn on_lease_end(&mut self, context: &mut Context<'_>, name: &[u8]) -> Result<(), String> {
+        guard("on_lease_end", || self.state.iter_mut().for_each(|state| state.on_lease_end(context, name)))
+    }
+
+    pub(super) fn state_digest(&self, version: u32) -> Result<Option<u64>, String> {
+        guard("state_digest", || self.state.as_ref().and_then(|state| state.state_digest(version)))
+    }
+
     pub(super) fn query(&self, input: &[u8]) -> Result<Vec<u8>, String> {
         let mut reply = Vec::new();
         guard("query", || self.state.iter().for_each(|state| state.query(input, &mut reply))).map(|()| reply)
@@ -164,6 +172,8 @@ impl fmt::Debug for Object {
 trait Erased: Send + Sync {
     fn apply(&mut self, context: &mut Context<'_>, input: &[u8], reply: &mut Vec<u8>);
     fn on_timer(&mut self, context: &mut Context<'_>, id: u64);
+    fn on_lease_end(&mut self, context: &mut Context<'_>, name: &[u8]);
+    fn state_digest(&self, version: u32) -> Option<u64>;
     fn query(&self, input: &[u8], reply: &mut Vec<u8>);
     fn snapshot(&self, version: u32, out: &mut Vec<u8>);
     fn used_bytes(&self) -> usize;
@@ -176,6 +186,14 @@ impl<M: Machine> Erased for M {
 
     fn on_timer(&mut self, context: &mut Context<'_>, id: u64) {
         Machine::on_timer(self, context, id);
+    }
+
+    fn on_lease_end(&mut self, context: &mut Context<'_>, name: &[u8]) {
+        Machine::on_lease_end(self, context, name);
+    }
+
+    fn state_digest(&self, version: u32) -> Option<u64> {
+        Machine::state_digest(self, version)
     }
 
     fn query(&self, input: &[u8], reply: &mut Vec<u8>) {

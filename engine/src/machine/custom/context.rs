@@ -1,19 +1,19 @@
 //! What a machine can see and do while it handles a log entry.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
+use super::lease_watches::{LeaseWatches, WatchError};
+use super::outside::Outside;
+use super::timers::Timers;
+use super::wall_time::WallTime;
 use super::{MODULE, REPLY_BYTES_MAX};
 use crate::base::ids::EntryId;
-use crate::base::planted;
-use crate::base::time::nanos;
+use crate::base::slots::slot_of;
+use crate::base::time::{earlier, nanos};
 use crate::machine::keys::kv::digest_of_record;
 use crate::machine::module::Notice;
-use crate::util::cold::ColdCollect;
 
-/// Counted for each timer and each published message.
+/// Counted for each published message.
 const ITEM_BYTES: usize = 64;
 
 /// The log entry that a [`Machine`](super::Machine) is handling. It is the same on every replica.
@@ -25,6 +25,9 @@ pub struct Context<'a> {
     pub(super) now_ns: u64,
     pub(super) version: u32,
     pub(super) timers: &'a mut Timers,
+    pub(super) outside: Outside<'a>,
+    pub(super) wall: &'a mut WallTime,
+    pub(super) leases: &'a mut LeaseWatches,
     /// The digest of the instance's outputs so far.
     pub(super) outputs: &'a mut u64,
     pub(super) notices: &'a mut Vec<Notice>,
@@ -61,6 +64,15 @@ impl<'a> Context<'a> {
         self.user
     }
 
+    /// Returns the time since the Unix epoch, by the leader's clock. It includes the time in which the group was down.
+    ///
+    /// It never decreases for this instance: if the clock steps back, or a new leader's is behind, it stands still until
+    /// that clock has caught up.
+    #[must_use]
+    pub fn wall_time(&self) -> Duration {
+        Duration::from_nanos(self.wall.read(self.outside.wall_ns))
+    }
+
     /// Returns the version whose behaviour applies.
     #[must_use]
     pub fn version(&self) -> u32 {
@@ -79,12 +91,36 @@ impl<'a> Context<'a> {
     /// A timer fires once, never early, and in the order of deadline and id. All due timers fire before the next input,
     /// or else after a millisecond.
     pub fn set_timer(&mut self, id: u64, after: Duration) {
+        self.wall.timers.cancel(id);
         self.timers.set(id, self.now_ns.saturating_add(nanos(after).max(1)));
+    }
+
+    /// As [`Context::set_timer`], for the moment at which [`Context::wall_time`] reaches `wall_time`.
+    ///
+    /// No input or query runs ahead of it, even after the cluster was stopped. A time that has already been reached counts
+    /// as a delay of zero.
+    pub fn set_timer_at(&mut self, id: u64, wall_time: Duration) {
+        if nanos(wall_time) <= self.wall.read(self.outside.wall_ns) {
+            // A timer that was due at once could set itself again for ever within one entry.
+            self.set_timer(id, Duration::ZERO);
+        } else {
+            self.timers.cancel(id);
+            self.wall.timers.set(id, nanos(wall_time));
+        }
     }
 
     /// Cancels a timer. Returns whether it was set.
     pub fn cancel_timer(&mut self, id: u64) -> bool {
-        self.timers.cancel(id)
+        self.timers.cancel(id) || self.wall.timers.cancel(id)
+    }
+
+    /// Asks for one call of [`Machine::on_lease_end`](super::Machine::on_lease_end) when the current grant of a lease ends.
+    /// Asking again before that has no effect.
+    ///
+    /// # Errors
+    /// See [`WatchError`].
+    pub fn watch_lease(&mut self, name: &[u8]) -> Result<(), WatchError> {
+        self.leases.watch(self.outside.leases, slot_of(self.key), name)
     }
 
     /// Publishes a pub/sub message. A connected subscriber gets it once, also across a failover, or is disconnected.
@@ -101,64 +137,20 @@ impl<'a> Context<'a> {
         bytes <= REPLY_BYTES_MAX
     }
 
+    /// Removes the timer of either kind that has been due for longest, and returns its id.
+    pub(super) fn take_due_timer(&mut self) -> Option<u64> {
+        let absolute = self.wall.timers.first_due(self.wall.peek(self.outside.wall_ns));
+        let relative = self.timers.first_due(self.now_ns);
+        let first = earlier(absolute, relative)?;
+        if absolute == Some(first) { self.wall.timers.pop() } else { self.timers.pop() }
+    }
+
+    /// Returns the memory of the timers and watches.
+    pub(super) fn trigger_bytes(&self) -> usize {
+        self.timers.used_bytes() + self.wall.timers.used_bytes() + self.leases.used_bytes()
+    }
+
     pub(super) fn record_output(&mut self, bytes: &[u8]) {
         *self.outputs = digest_of_record(MODULE, &self.outputs.to_le_bytes(), bytes);
-    }
-}
-
-/// The timers of one instance. Deadlines are ages of the instance, in nanoseconds.
-#[derive(Debug, Default)]
-pub(super) struct Timers {
-    by_id: BTreeMap<u64, u64>,
-    by_deadline: BTreeSet<(u64, u64)>,
-}
-
-impl Timers {
-    pub(super) fn len(&self) -> usize {
-        self.by_id.len()
-    }
-
-    pub(super) fn used_bytes(&self) -> usize {
-        self.len() * ITEM_BYTES
-    }
-
-    pub(super) fn next_deadline(&self) -> Option<u64> {
-        self.by_deadline.first().map(|(deadline, _)| *deadline)
-    }
-
-    pub(super) fn has_more_due_than(&self, count: usize, now_ns: u64) -> bool {
-        self.len() > count && self.by_deadline.range(..=(now_ns, u64::MAX)).nth(count).is_some()
-    }
-
-    pub(super) fn take_due(&mut self, now_ns: u64) -> Option<u64> {
-        self.next_deadline().filter(|deadline| *deadline <= now_ns)?;
-        let (_, id) = self.by_deadline.pop_first()?;
-        self.by_id.remove(&id);
-        Some(id)
-    }
-
-    fn set(&mut self, id: u64, deadline: u64) {
-        if !planted::is(planted::machines::REPLACED_TIMER_FIRES) {
-            self.cancel(id);
-        }
-        self.by_id.insert(id, deadline);
-        self.by_deadline.insert((deadline, id));
-    }
-
-    fn cancel(&mut self, id: u64) -> bool {
-        self.by_id.remove(&id).is_some_and(|deadline| self.by_deadline.remove(&(deadline, id)))
-    }
-}
-
-impl Serialize for Timers {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.by_id.serialize(serializer)
-    }
-}
-
-impl<'de> Deserialize<'de> for Timers {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let by_id = BTreeMap::<u64, u64>::deserialize(deserializer)?;
-        Ok(Self { by_deadline: by_id.iter().map(|(id, deadline)| (*deadline, *id)).cold_collect(), by_id })
     }
 }

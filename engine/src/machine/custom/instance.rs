@@ -12,14 +12,18 @@ use serde::{Deserialize, Serialize};
 use self::extension::Extension;
 use super::catalog::{Machines, Object, printable};
 use super::command::{self, Versioned};
-use super::context::{Context, Timers};
+use super::context::Context;
+use super::lease_watches::LeaseWatches;
+use super::outside::Outside;
+use super::timers::Timers;
 use super::{MODULE, REPLY_BYTES_MAX};
 use crate::base::ids::LogIndex;
 use crate::base::planted;
-use crate::base::time::LogTime;
+use crate::base::time::{LogTime, earlier};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::push_item;
 use crate::machine::extension::Encoded;
+use crate::machine::keys::key_clock::KeyClock;
 use crate::machine::keys::kv::digest_of_record;
 use crate::machine::keys::precopy::split_item;
 use crate::machine::leases::lease::At;
@@ -85,6 +89,7 @@ pub(super) struct Entry<'a> {
     pub(super) at: At,
     pub(super) key: &'a [u8],
     pub(super) notices: &'a mut Vec<Notice>,
+    pub(super) outside: Outside<'a>,
 }
 
 /// What an entry has the machine do.
@@ -282,9 +287,14 @@ impl Instance {
     /// Returns the digest that an audit compares.
     pub(super) fn fingerprint(&self) -> Result<u64, String> {
         let Head { version, timers, inputs, outputs, .. } = &self.head;
-        let mut head = postcard::to_allocvec(&(version, timers, inputs, outputs)).expect("plain data");
-        self.extension.encode(&mut head);
-        Ok(digest_of_record(MODULE, &head, &self.snapshot()?))
+        let own = if let Body::Live(object) = &self.body { object.state_digest(*version)? } else { None };
+        let (head, snapshot) = match own {
+            None => (postcard::to_allocvec(&(version, timers, inputs, outputs)), self.snapshot()?),
+            Some(own) => (postcard::to_allocvec(&(version, timers.digest(), inputs, outputs, own)), Cow::default()),
+        };
+        let mut head = head.expect("plain data");
+        self.extension.encode_audited(&mut head);
+        Ok(digest_of_record(MODULE, &head, &snapshot))
     }
 
     /// Returns its part of the group's digest (I1).
@@ -295,7 +305,10 @@ impl Instance {
     }
 
     pub(super) fn used_bytes(&self) -> usize {
-        self.bytes + self.head.timers.used_bytes()
+        self.bytes
+            + self.head.timers.used_bytes()
+            + self.extension.wall.timers.used_bytes()
+            + self.watches().used_bytes()
     }
 
     pub(super) fn standing(&self) -> Standing {
@@ -327,20 +340,39 @@ impl Instance {
         self.missing_version.map(|version| (&*self.head.machine, version))
     }
 
-    /// Returns when the next timer fires.
-    pub(super) fn next_timer(&self) -> Option<LogTime> {
-        self.log_time(self.head.timers.next_deadline())
+    pub(super) fn watches(&self) -> &LeaseWatches {
+        &self.extension.leases
     }
 
-    pub(super) fn timer_backlog<'a>(&self, key: &'a [u8], time: LogTime) -> Option<TimerBacklog<'a>> {
-        let oldest = self.next_timer()?;
-        self.head.timers.has_more_due_than(TIMERS_PER_ENTRY, self.age(time)).then_some(TimerBacklog { key, oldest })
+    pub(super) fn watches_mut(&mut self) -> &mut LeaseWatches {
+        &mut self.extension.leases
+    }
+
+    /// Returns what the key clock must show for the next absolute timer to fire.
+    pub(super) fn wall_due(&self) -> Option<u64> {
+        self.extension.wall.due().filter(|_| matches!(self.standing(), Standing::Running { .. }))
+    }
+
+    /// Returns the entry that must precede a query at `time`, if a timer is due or a lease has ended.
+    pub(super) fn overdue_wake(&self, key: &[u8], time: LogTime, clock: KeyClock) -> Option<Encoded> {
+        let first = self.next_wake(clock).filter(|due| *due <= time)?;
+        let wall = &self.extension.wall;
+        // An entry in flight does not fire the timers that have come due since it was appended.
+        let last = wall.timers.due(wall.peek(clock.wall_ns(time))).next_back();
+        Some(command::wake(key, last.unwrap_or(first.0)))
+    }
+
+    pub(super) fn timer_backlog<'a>(&self, key: &'a [u8], time: LogTime, clock: KeyClock) -> Option<TimerBacklog<'a>> {
+        let (oldest, wall) = (self.next_wake(clock).filter(|due| *due <= time)?, &self.extension.wall);
+        let mut due = self.head.timers.due(self.age(time)).chain(wall.timers.due(wall.peek(clock.wall_ns(time))));
+        due.nth(TIMERS_PER_ENTRY).map(|_| TimerBacklog { key, oldest })
     }
 
     /// Returns when the leader must append [`Instance::due_entry`].
     pub(super) fn due(&self) -> Option<LogTime> {
         let Head { timers, seal_at, sealed, .. } = &self.head;
         let wake_at = timers.next_deadline().map(|deadline| deadline.saturating_add(TIMER_SLACK_NS));
+        let wake_at = self.lease_end_due().or(wake_at);
         self.log_time([wake_at, *seal_at, sealed.map(|seal| seal.at)].into_iter().flatten().min())
     }
 
@@ -370,13 +402,25 @@ impl Instance {
             Some(reason) => answer.bulk(reason.as_bytes()),
             None => answer.nil(),
         }
-        let (timers, bytes) = (self.head.timers.len() as u64, self.used_bytes() as u64);
+        let timers = (self.head.timers.len() + self.extension.wall.timers.len()) as u64;
+        let bytes = self.used_bytes() as u64;
         for (name, number) in
             [("version", self.head.version.into()), ("inputs", self.head.inputs), ("timers", timers), ("bytes", bytes)]
         {
             answer.word(name);
             answer.int(number.cast_signed());
         }
+    }
+
+    /// Returns when the machine must next run without an input.
+    fn next_wake(&self, clock: KeyClock) -> Option<LogTime> {
+        let by_age = self.log_time(self.lease_end_due().or(self.head.timers.next_deadline()));
+        earlier(by_age, self.wall_due().map(|wall_ns| clock.log_time_at(wall_ns)))
+    }
+
+    /// The end of a lease is due at any age.
+    fn lease_end_due(&self) -> Option<u64> {
+        self.watches().ended().first().map(|_| 0)
     }
 
     fn is_stopped(&self) -> bool {
@@ -399,6 +443,7 @@ impl Instance {
             Body::Live(object) if object.definition.supports(version) => {
                 let Head { version: own_version, timers, outputs, .. } = &mut self.head;
                 *own_version = version;
+                let (outside, wall, leases) = (entry.outside, &mut self.extension.wall, &mut self.extension.leases);
                 let (key, notices, entry) = (entry.key, &mut *entry.notices, entry.at.id);
                 let context = Context {
                     entry,
@@ -409,6 +454,9 @@ impl Instance {
                     outputs,
                     notices,
                     user: None,
+                    outside,
+                    wall,
+                    leases,
                     published_bytes: 0,
                     draws: 0,
                 };
@@ -459,32 +507,50 @@ fn step(
     reply: &mut Vec<u8>,
 ) -> Result<(), Rejection> {
     let max = object.definition.bytes_max(context.version).map_err(Rejection::Fault)?;
+    context.wall.advance(context.outside.wall_ns);
+    context.leases.forget_added();
+    if !context.leases.ended().is_empty() {
+        deliver_lease_ends(object, &mut context)?;
+        measure(object, &context, bytes, max)?;
+    }
     for count in 0..timers_max {
-        let Some(id) = context.timers.take_due(context.now_ns) else { break };
+        let Some(id) = context.take_due_timer() else { break };
         if count.is_multiple_of(TIMERS_PER_ENTRY) {
             // They may publish as much as in an entry of their own.
             context.published_bytes = 0;
         }
         object.on_timer(&mut context, id).map_err(Rejection::Fault)?;
-        measure(object, context.timers, bytes, max)?;
+        measure(object, &context, bytes, max)?;
     }
     let Some(input) = input else { return Ok(()) };
     let growth = object.definition.growth(context.version, input).map_err(Rejection::Fault)?;
-    let used = *bytes + context.timers.used_bytes();
+    let used = *bytes + context.trigger_bytes();
     if growth > 0 && used + growth > max {
         return Err(Rejection::Full { used, max, growth });
     }
     let mut context = Context { user, ..context };
     object.apply(&mut context, input, reply).map_err(Rejection::Fault)?;
     context.record_output(reply);
-    measure(object, context.timers, bytes, max)
+    measure(object, &context, bytes, max)
 }
 
-/// Updates `bytes`. Timers are not part of the declared growth, so they have a limit of their own.
-fn measure(object: &Object, timers: &Timers, bytes: &mut usize, max: usize) -> Result<(), Rejection> {
+/// Tells the machine of the leases that have ended. After a panic, the later ones wait until it is resumed.
+#[cold]
+fn deliver_lease_ends(object: &mut Object, context: &mut Context<'_>) -> Result<(), Rejection> {
+    let (names, mut count) = (context.leases.ended().to_vec(), 0);
+    let result = names.iter().try_for_each(|name| {
+        count += 1;
+        object.on_lease_end(context, name)
+    });
+    context.leases.record_delivered(count);
+    result.map_err(Rejection::Fault)
+}
+
+/// Updates `bytes`. Timers and watches are not part of the declared growth, so they have a limit of their own.
+fn measure(object: &Object, context: &Context<'_>, bytes: &mut usize, max: usize) -> Result<(), Rejection> {
     let before = core::mem::replace(bytes, object.used_bytes().map_err(Rejection::Fault)?);
-    if *bytes > max.max(before) || timers.used_bytes() > max {
-        let used = *bytes + timers.used_bytes();
+    if *bytes > max.max(before) || context.trigger_bytes() > max {
+        let used = *bytes + context.trigger_bytes();
         return Err(Rejection::Fault(format!("it has grown to {used} bytes, beyond its limit of {max}")));
     }
     Ok(())

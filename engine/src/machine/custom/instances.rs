@@ -9,15 +9,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::command::{self, Maintenance, Request, Versioned};
 use super::instance::{Entry, Instance, OVERHEAD_BYTES, Rejection, Standing, TimerBacklog};
+use super::lease_watches::Watchers;
+use super::outside::Outside;
 use super::{ActiveVersions, Machines};
 use crate::base::ids::Slot;
 use crate::base::slots::{SlotRange, slot_of};
-use crate::base::time::LogTime;
+use crate::base::time::{LogTime, earlier};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
 use crate::machine::descriptor::UNKNOWN;
 use crate::machine::extension::Encoded;
 use crate::machine::keys::key::Key;
+use crate::machine::keys::key_clock::KeyClock;
 use crate::machine::keys::precopy::Trackers;
 use crate::machine::module::{Append, Context, ModuleState};
 use crate::machine::table::{Changed, Divisible, Part, Totals};
@@ -35,6 +38,9 @@ pub(crate) struct Instances {
     /// No slot is empty.
     slots: BTreeMap<Slot, BTreeMap<Key, Box<Instance>>>,
     index: Index,
+    watchers: Watchers,
+    /// A copy of the group's.
+    clock: KeyClock,
     history: versions::VersionHistory,
     reply: Vec<u8>,
     trackers: Trackers<Part, Slot>,
@@ -49,6 +55,8 @@ struct Index {
     used_bytes: usize,
     slot_bytes: IdMap<Slot, usize>,
     due: BTreeSet<(LogTime, Name)>,
+    /// In Unix time, so that a step of the clock changes nothing here.
+    wall_due: BTreeSet<(u64, Name)>,
     /// No set is empty.
     by_standing: FlatMap<Standing, BTreeSet<Name>>,
 }
@@ -59,6 +67,7 @@ struct Summary {
     digest: u64,
     bytes: usize,
     due: Option<LogTime>,
+    wall_due: Option<u64>,
     standing: Option<Standing>,
 }
 
@@ -97,12 +106,32 @@ impl Instances {
         self.machines = machines.clone();
     }
 
+    pub(in crate::machine) fn set_clock(&mut self, clock: KeyClock) {
+        self.clock = clock;
+    }
+
+    /// Queues the end of a lease in the instances that watch it.
+    pub(in crate::machine) fn on_lease_end(&mut self, slot: Slot, name: &[u8]) {
+        while let Some(key) = self.watchers.pop(name) {
+            self.change(slot, key.as_bytes(), |instance, _| instance.watches_mut().end(name));
+            self.report_change(slot, key.as_bytes());
+        }
+    }
+
+    pub(in crate::machine) fn watches_leases(&self) -> bool {
+        !self.watchers.is_empty()
+    }
+
+    pub(crate) fn has_wall_timers(&self) -> bool {
+        !self.index.wall_due.is_empty()
+    }
+
     pub(crate) fn contains(&self, slot: Slot, key: &[u8]) -> bool {
         self.get(slot, key).is_some()
     }
 
     pub(crate) fn timer_backlog<'a>(&self, slot: Slot, key: &'a [u8], time: LogTime) -> Option<TimerBacklog<'a>> {
-        self.get(slot, key)?.timer_backlog(key, time)
+        self.get(slot, key)?.timer_backlog(key, time, self.clock)
     }
 
     /// Iterates over the requests to freeze the instances that have a fault here.
@@ -149,7 +178,12 @@ impl Instances {
     pub(crate) fn fingerprints(&self) -> impl Iterator<Item = (&[u8], Result<(u64, usize), String>)> {
         self.slots.values().flatten().map(|(key, instance)| {
             let digest = instance.problem().map_or_else(|| instance.fingerprint(), |problem| Err(problem.to_owned()));
-            (key.as_bytes(), digest.map(|digest| (digest, instance.used_bytes())))
+            // A machine's own digest may leave something out.
+            let with_snapshot = |digest: u64| {
+                let snapshot = instance.snapshot();
+                snapshot.map(|bytes| crate::machine::keys::kv::digest_of_record(0, &digest.to_le_bytes(), &bytes))
+            };
+            (key.as_bytes(), digest.and_then(with_snapshot).map(|digest| (digest, instance.used_bytes())))
         })
     }
 
@@ -178,6 +212,7 @@ impl Instances {
             self.history.record(version);
         }
         self.index.replace((slot, key), Summary::default(), Summary::of(key, &instance));
+        self.watchers.insert(key, instance.watches());
         self.slots.entry(slot).or_default().insert(Key::new(key), Box::new(instance));
     }
 
@@ -188,6 +223,7 @@ impl Instances {
             self.slots.remove(&slot);
         }
         self.index.replace((slot, key), Summary::of(key, &instance), Summary::default());
+        self.watchers.remove(key, instance.watches());
         Some(instance)
     }
 
@@ -203,6 +239,7 @@ impl Instances {
         self.reply.clear();
         self.reply.shrink_to(SCRATCH_BYTES_MAX);
         let result = change(instance, &mut self.reply);
+        self.watchers.update(key, instance.watches_mut());
         self.index.replace((slot, key), before, Summary::of(key, instance));
         Some(result)
     }
@@ -234,6 +271,7 @@ impl ModuleState for Instances {
         let Index { digest, used_bytes, ref due, .. } = self.index;
         // Even without a timer, any instance may read its clock.
         let (running, next_due) = (usize::from(!self.slots.is_empty()), due.first().map(|(due, _)| *due));
+        let next_due = earlier(next_due, self.index.wall_due.first().map(|(due, _)| self.clock.log_time_at(*due)));
         Totals { digest, used_bytes, running, next_due, ..Totals::default() }
     }
 
@@ -243,6 +281,7 @@ impl ModuleState for Instances {
             for (key, mut instance) in instances {
                 let key = key.as_bytes();
                 source.index.replace((slot, key), Summary::of(key, &instance), Summary::default());
+                source.watchers.remove(key, instance.watches());
                 instance.delay(delay_ns);
                 self.insert(slot, key, *instance);
             }
@@ -252,7 +291,7 @@ impl ModuleState for Instances {
 
     fn apply(&mut self, context: &mut Context<'_>, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
         let (at, key) = (context.at, command.key);
-        let entry = Entry { at, key, notices: context.notices };
+        let entry = Entry { at, key, outside: Outside::of(context), notices: context.notices };
         let mut update = |change: &mut dyn FnMut(&mut Instance) -> bool| {
             answer.int((self.change(at.slot, key, |instance, _| change(instance)) == Some(true)).into());
         };
@@ -291,7 +330,10 @@ impl ModuleState for Instances {
 
     fn due(&self, time: LogTime, max: usize, append: &mut Append<'_>) {
         let mut audited_bytes = 0;
-        for (_, (slot, key)) in self.index.due.iter().take_while(|(due, _)| *due <= time).take(max) {
+        let by_age = self.index.due.iter().take_while(|(due, _)| *due <= time).map(|(_, name)| name);
+        let by_wall = self.index.wall_due.iter().take_while(|(due, _)| self.clock.log_time_at(*due) <= time);
+        // The leader appends the entry only once for an instance that is in both.
+        for (slot, key) in by_age.chain(by_wall.map(|(_, name)| name)).take(max) {
             let instance = &self.slots[slot][key];
             let entry = instance.due_entry(key.as_bytes(), time);
             append(*slot, &entry.command());
@@ -306,9 +348,9 @@ impl ModuleState for Instances {
 
     /// A call fires the due timers itself.
     fn overdue(&self, (slot, time): (Slot, LogTime), command: &Command<'_>, append: &mut Append<'_>) {
-        let timer = self.get(slot, command.key).filter(|_| !command.op.is_write()).and_then(Instance::next_timer);
-        if let Some(due) = timer.filter(|due| *due <= time) {
-            append(slot, &command::wake(command.key, due.0).command());
+        let queried = self.get(slot, command.key).filter(|_| !command.op.is_write());
+        if let Some(wake) = queried.and_then(|instance| instance.overdue_wake(command.key, time, self.clock)) {
+            append(slot, &wake.command());
         }
     }
 }
@@ -319,6 +361,7 @@ impl Summary {
             digest: instance.digest(key),
             bytes: OVERHEAD_BYTES + key.len() + instance.used_bytes(),
             due: instance.due(),
+            wall_due: instance.wall_due(),
             standing: Some(instance.standing()),
         }
     }
@@ -337,6 +380,10 @@ impl Index {
         if old.due != new.due {
             old.due.map(|due| self.due.remove(&(due, name())));
             new.due.map(|due| self.due.insert((due, name())));
+        }
+        if old.wall_due != new.wall_due {
+            old.wall_due.map(|due| self.wall_due.remove(&(due, name())));
+            new.wall_due.map(|due| self.wall_due.insert((due, name())));
         }
         if old.standing != new.standing {
             old.standing.and_then(|standing| self.by_standing.get_mut(&standing)).map(|names| names.remove(&name()));

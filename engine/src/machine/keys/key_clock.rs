@@ -93,6 +93,16 @@ impl KeyClock {
         self.is_set().then(|| self.origin_ns.saturating_add_unsigned(key_time.0))
     }
 
+    /// Returns the Unix time at logged time `time`. A clock that is not set counts from the Unix epoch.
+    pub(in crate::machine) fn wall_ns(self, time: LogTime) -> u64 {
+        self.key_time(time).0.saturating_add_signed(self.origin_ns)
+    }
+
+    /// Returns the logged time at which [`KeyClock::wall_ns`] reaches `wall_ns`.
+    pub(in crate::machine) fn log_time_at(self, wall_ns: u64) -> LogTime {
+        self.log_time(LogTime(wall_ns.saturating_add_signed(self.origin_ns.saturating_neg())))
+    }
+
     /// Returns how far it is behind `unix_ns` at logged time `time`; negative if it is ahead.
     pub(crate) fn lag_ns(self, time: LogTime, unix_ns: i64) -> Option<i64> {
         Some(unix_ns.saturating_sub(self.unix_ns(self.key_time(time))?))

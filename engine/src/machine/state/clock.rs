@@ -3,6 +3,7 @@
 use super::State;
 use crate::base::slots::slot_of;
 use crate::base::time::LogTime;
+use crate::machine::custom::Instances;
 use crate::machine::keys::key_clock::KeyClock;
 
 impl State {
@@ -13,6 +14,7 @@ impl State {
 
     pub(crate) fn set_key_clock(&mut self, clock: KeyClock) {
         self.key_clock = clock;
+        self.modules.edit_one(|instances: &mut Instances| instances.set_clock(clock));
     }
 
     /// Sets the clock of a state from before feature version 3, such that no key expires before the Unix time stored with it.
@@ -28,7 +30,7 @@ impl State {
             origin_ns = origin_ns.max((unix_ns != 0).then(|| unix_ns.saturating_sub_unsigned(deadline.0)));
         });
         if let Some(origin_ns) = origin_ns {
-            self.key_clock = self.key_clock.anchored(LogTime(0), origin_ns);
+            self.set_key_clock(self.key_clock.anchored(LogTime(0), origin_ns));
         }
     }
 }

@@ -2,19 +2,41 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::machine::custom::lease_watches::LeaseWatches;
+use crate::machine::custom::timers::Timers;
+use crate::machine::custom::wall_time::WallTime;
+
 /// It follows the other fields in a snapshot, and is part of an audit. The order of its fields is part of both formats.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Extension {}
+pub(super) struct Extension {
+    /// Encoded last, because an audit takes only the digest of its timers.
+    #[serde(skip)]
+    pub(super) wall: WallTime,
+    pub(super) leases: LeaseWatches,
+}
 
 impl Extension {
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        if bytes.is_empty() { Some(Self::default()) } else { postcard::from_bytes(bytes).ok() }
+        if bytes.is_empty() {
+            return Some(Self::default());
+        }
+        let (others, seen_ns, timers): (Self, u64, Timers) = postcard::from_bytes(bytes).ok()?;
+        Some(Self { wall: WallTime::new(seen_ns, timers), ..others })
     }
 
     /// The default adds nothing, so that older releases agree on the instances that they can run.
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         if *self != Self::default() {
-            out.extend(postcard::to_allocvec(self).expect("plain data"));
+            out.extend(postcard::to_allocvec(&(self, self.wall.seen_ns(), &self.wall.timers)).expect("plain data"));
+        }
+    }
+
+    /// As [`Extension::encode`], for an audit.
+    pub(super) fn encode_audited(&self, out: &mut Vec<u8>) {
+        let encode = |it: &Self| postcard::to_allocvec(&(it, it.wall.timers.digest())).expect("plain data");
+        let bytes = encode(self);
+        if bytes != encode(&Self::default()) {
+            out.extend(bytes);
         }
     }
 }
