@@ -1,6 +1,7 @@
 //! The application's state machines: in the test helper, in an embedded cluster, and in the consistent core.
 
 mod clock;
+mod wall_time;
 
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -19,6 +20,8 @@ const FORGETFUL: u8 = 2;
 const GLOBAL: u8 = 3;
 const CAPACITY: u8 = 4;
 const PANICKING: u8 = 5;
+const STALE_DIGEST: u8 = 6;
+const BLIND_DIGEST: u8 = 7;
 
 /// A list of bytes, with one of the mistakes above.
 #[derive(Default)]
@@ -43,7 +46,7 @@ impl<const MISTAKE: u8, const LAST: u32> Machine for List<MISTAKE, LAST> {
         match MISTAKE {
             HASH_ORDER => reply.extend(self.bytes.iter().collect::<std::collections::HashSet<_>>()),
             FORGETFUL => reply.push(self.inputs),
-            GLOBAL => self.bytes.push(CALLS.fetch_add(1, Ordering::Relaxed)),
+            GLOBAL | BLIND_DIGEST => self.bytes.push(CALLS.fetch_add(1, Ordering::Relaxed)),
             PANICKING => assert!(self.bytes.len() < 10, "too long"),
             _ => reply.extend(self.bytes.len().to_le_bytes()),
         }
@@ -53,6 +56,14 @@ impl<const MISTAKE: u8, const LAST: u32> Machine for List<MISTAKE, LAST> {
 
     fn snapshot(&self, _version: u32, out: &mut Vec<u8>) {
         out.extend(&self.bytes);
+    }
+
+    fn state_digest(&self, _version: u32) -> Option<u64> {
+        match MISTAKE {
+            STALE_DIGEST => Some(self.inputs.into()),
+            BLIND_DIGEST => Some(0),
+            _ => None,
+        }
     }
 
     fn restore(_version: u32, snapshot: &[u8]) -> Result<Self, RestoreError> {
@@ -78,6 +89,8 @@ fn the_helper_passes_a_sound_machine_and_names_each_mistake() {
         (finding::<GLOBAL>(), "different states"),
         (finding::<CAPACITY>(), "used_bytes differs"),
         (finding::<PANICKING>(), "apply panicked: too long"),
+        (finding::<STALE_DIGEST>(), "state_digest"),
+        (finding::<BLIND_DIGEST>(), "different states"),
     ] {
         assert!(finding.starts_with("at input ") && finding.contains(expected), "{finding}");
     }

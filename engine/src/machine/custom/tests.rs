@@ -1,3 +1,5 @@
+mod triggers;
+
 use core::time::Duration;
 
 use super::*;

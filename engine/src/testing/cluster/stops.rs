@@ -43,6 +43,7 @@ impl Cluster {
     /// If the core refuses the incarnation.
     pub fn start_from(&mut self, Stopped { disk, run, nonce: old }: &Stopped) -> Result<(), WalError> {
         let (slots, settings) = (self.placement.slots(), self.config.clone().build().expect("valid settings"));
+        let settings = settings.with_machines(self.machines.clone());
         let mut recovery = Recovery::default();
         recovery.read(&mut disk.clone(), &settings, |_| true)?;
         let groups =
