@@ -4,20 +4,28 @@
 //! |---|---|
 //! | `BUY account price quantity [ttl_ms]`, `SELL ...` | `ID NANOSECONDS ACCEPTED`, and `ORDER:PRICE:QUANTITY` for each fill |
 //! | `CANCEL account order` | `ID NANOSECONDS CANCELLED` |
-//! | either, if refused | `ID NANOSECONDS REJECTED reason` |
+//! | `OPEN account` | `ID NANOSECONDS OPENED`: only the calling user may use this new account |
+//! | `WATCH account` | `ID NANOSECONDS WATCHING`: the end of the lease `KEY:session:ACCOUNT` cancels its orders, and refuses more until the next `WATCH` |
+//! | any, if refused | `ID NANOSECONDS REJECTED reason` |
 //! | the query `POSITION account` | what it has bought less what it has sold |
 //!
-//! The book numbers its inputs, and that number is the id of the order.
+//! The book numbers its inputs, and that number is the id of the order. If its key has a hash tag, it appends each fill to
+//! the stream `KEY:fills`: the ids of the `buy` and `sell` orders, the `price` and the `quantity`.
+//!
+//! Times are wall time. Version 1 used the age of the book instead, and had no stream, `OPEN` or `WATCH`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use quorate::machine::{Context, Machine, RestoreError};
+use quorate::machine::{Context, Machine, OutputStream, RestoreError};
 use serde::{Deserialize, Serialize};
 
 /// No account may exceed this position, long or short, even if all its orders are filled.
 const POSITION_LIMIT: i64 = 1000;
+/// How far a consumer may fall behind.
+const FILLS_KEPT: u64 = 100_000;
 
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Book {
@@ -26,6 +34,23 @@ pub(crate) struct Book {
     /// The resting orders of each side, best first.
     queues: [BTreeSet<(i64, u64)>; 2],
     accounts: BTreeMap<u32, Account>,
+    /// A snapshot of version 2 has it after the fields of version 1.
+    #[serde(skip)]
+    access: Access,
+    /// The resting orders by account. Rebuilt by `restore`.
+    #[serde(skip)]
+    by_account: BTreeSet<(u32, u64)>,
+    /// Rebuilt by `restore`.
+    #[serde(skip)]
+    digest: Digest,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Access {
+    /// Anybody may use an account that is not here.
+    owners: BTreeMap<u32, String>,
+    /// The accounts whose lease has ended.
+    disconnected: BTreeSet<u32>,
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -51,18 +76,28 @@ struct Account {
 
 impl Machine for Book {
     const NAME: &'static str = "book";
+    const VERSIONS: RangeInclusive<u32> = 1..=2;
 
     fn create(_version: u32) -> Self {
         Self::default()
     }
 
+    fn output_streams(version: u32, key: &[u8]) -> Vec<OutputStream> {
+        Vec::from_iter(has_stream(version, key).then(|| OutputStream::new([key, b":fills"].concat(), FILLS_KEPT)))
+    }
+
     fn apply(&mut self, context: &mut Context<'_>, input: &[u8], reply: &mut Vec<u8>) {
         self.last_id += 1;
-        let _ = write!(reply, "{} {}", self.last_id, context.now().as_nanos());
+        let version = context.version();
+        let time = if version == 1 { context.now() } else { context.wall_time() };
+        let _ = write!(reply, "{} {}", self.last_id, time.as_nanos());
         let outcome = match parse(input) {
+            Some((_, [Some(account), ..])) if !self.may_use(context.user(), account) => Err("owner"),
             Some((b"BUY", numbers)) => self.place(context, Side::Buy, numbers, reply),
             Some((b"SELL", numbers)) => self.place(context, Side::Sell, numbers, reply),
             Some((b"CANCEL", [Some(account), Some(id), None, None])) => self.cancel(context, account, id, reply),
+            Some((b"OPEN", [Some(account), None, ..])) if version >= 2 => self.open(context.user(), account, reply),
+            Some((b"WATCH", [Some(account), None, ..])) if version >= 2 => self.watch(context, account, reply),
             _ => Err("syntax"),
         };
         if let Err(reason) = outcome {
@@ -72,6 +107,17 @@ impl Machine for Book {
 
     fn on_timer(&mut self, context: &mut Context<'_>, id: u64) {
         self.reduce(context, id, self.orders[&id].quantity);
+    }
+
+    fn on_lease_end(&mut self, context: &mut Context<'_>, name: &[u8]) {
+        let account = String::from_utf8_lossy(name).rsplit(':').next().and_then(|number| number.parse().ok());
+        let account: u32 = account.expect("`watch` has named the lease");
+        while let Some(&(_, id)) = self.by_account.range((account, 0)..=(account, u64::MAX)).next() {
+            self.reduce(context, id, self.orders[&id].quantity);
+        }
+        if self.access.disconnected.insert(account) {
+            self.digest.add(Item::Disconnected(account), 1);
+        }
     }
 
     fn query(&self, input: &[u8], reply: &mut Vec<u8>) {
@@ -84,16 +130,37 @@ impl Machine for Book {
         };
     }
 
-    fn snapshot(&self, _version: u32, out: &mut Vec<u8>) {
+    fn snapshot(&self, version: u32, out: &mut Vec<u8>) {
         *out = postcard::to_allocvec(self).expect("a book is plain data");
+        if version >= 2 {
+            out.extend(postcard::to_allocvec(&self.access).expect("a book is plain data"));
+        }
     }
 
-    fn restore(_version: u32, snapshot: &[u8]) -> Result<Self, RestoreError> {
-        Ok(postcard::from_bytes(snapshot)?)
+    fn restore(version: u32, snapshot: &[u8]) -> Result<Self, RestoreError> {
+        let (mut book, rest) = postcard::take_from_bytes::<Self>(snapshot)?;
+        if version >= 2 {
+            book.access = postcard::from_bytes(rest)?;
+        }
+        let Self { orders, accounts, access, by_account, digest, .. } = &mut book;
+        *by_account = orders.iter().map(|(id, order)| (order.account, *id)).collect();
+        orders.iter().for_each(|(id, order)| digest.add(Item::Order(*id, *order), order.quantity.into()));
+        accounts.iter().for_each(|(id, account)| digest.add(Item::Position(*id), account.position));
+        access.owners.iter().for_each(|(id, user)| digest.add(Item::Owner(*id, user), 1));
+        access.disconnected.iter().for_each(|id| digest.add(Item::Disconnected(*id), 1));
+        Ok(book)
+    }
+
+    fn state_digest(&self, version: u32) -> Option<u64> {
+        (version >= 2).then_some(self.digest.0 ^ self.last_id)
     }
 
     fn used_bytes(&self) -> usize {
-        80 * self.orders.len() + 48 * self.accounts.len()
+        80 * self.orders.len() + 48 * self.accounts.len() + 128 * self.access.owners.len()
+    }
+
+    fn bytes_max(version: u32) -> usize {
+        if version == 1 { 16 << 20 } else { 32 << 20 }
     }
 
     /// A full book still takes cancellations.
@@ -108,6 +175,9 @@ impl Book {
         let (Some(account), Some(price), Some(quantity @ 1..)) = (account, price, quantity) else {
             return Err("syntax");
         };
+        if self.access.disconnected.contains(&account) {
+            return Err("disconnected");
+        }
         let mut exposure = self.accounts.get(&account).copied().unwrap_or_default();
         exposure.open[side as usize] += i64::from(quantity);
         if side.sign() * exposure.position + exposure.open[side as usize] > POSITION_LIMIT {
@@ -117,8 +187,12 @@ impl Book {
         self.accounts.insert(account, exposure);
         self.orders.insert(id, order);
         self.queues[side as usize].insert((order.rank(), id));
-        if let Some(ttl_ms) = numbers[3] {
-            context.set_timer(id, Duration::from_millis(ttl_ms));
+        self.by_account.insert((account, id));
+        self.digest.add(Item::Order(id, order), quantity.into());
+        match numbers[3].map(Duration::from_millis) {
+            Some(ttl) if context.version() == 1 => context.set_timer(id, ttl),
+            Some(ttl) => context.set_timer_at(id, context.wall_time() + ttl),
+            None => {}
         }
         reply.extend(b" ACCEPTED");
         // The book was not crossed before, so the new order is one of every pair.
@@ -127,10 +201,16 @@ impl Book {
         {
             let resting = buyer.min(seller);
             let quantity = self.orders[&buyer].quantity.min(self.orders[&seller].quantity);
-            let _ = write!(reply, " {resting}:{}:{quantity}", self.orders[&resting].price);
+            let price = self.orders[&resting].price;
+            let _ = write!(reply, " {resting}:{price}:{quantity}");
+            if has_stream(context.version(), context.key()) {
+                append_fill(context, [buyer, seller, price.into(), quantity.into()]);
+            }
             for id in [buyer, seller] {
                 let Order { side, account, .. } = self.reduce(context, id, quantity);
-                self.accounts.entry(account).or_default().position += side.sign() * i64::from(quantity);
+                let bought = side.sign() * i64::from(quantity);
+                self.accounts.entry(account).or_default().position += bought;
+                self.digest.add(Item::Position(account), bought);
             }
         }
         Ok(())
@@ -143,13 +223,44 @@ impl Book {
         Ok(())
     }
 
+    fn open(&mut self, user: Option<&str>, account: u64, reply: &mut Vec<u8>) -> Outcome {
+        let (user, account) = (user.ok_or("anonymous")?, u32::try_from(account).map_err(|_| "syntax")?);
+        if self.accounts.contains_key(&account) {
+            return Err("exists");
+        }
+        self.accounts.insert(account, Account::default());
+        self.access.owners.insert(account, user.to_owned());
+        self.digest.add(Item::Owner(account, user), 1);
+        reply.extend(b" OPENED");
+        Ok(())
+    }
+
+    fn watch(&mut self, context: &mut Context<'_>, account: u64, reply: &mut Vec<u8>) -> Outcome {
+        let account = u32::try_from(account).map_err(|_| "syntax")?;
+        let lease = [context.key(), format!(":session:{account}").as_bytes()].concat();
+        context.watch_lease(&lease).map_err(|_| "lease")?;
+        self.accounts.entry(account).or_default();
+        if self.access.disconnected.remove(&account) {
+            self.digest.add(Item::Disconnected(account), -1);
+        }
+        reply.extend(b" WATCHING");
+        Ok(())
+    }
+
+    fn may_use(&self, user: Option<&str>, account: u64) -> bool {
+        let owner = u32::try_from(account).ok().and_then(|account| self.access.owners.get(&account));
+        owner.is_none_or(|owner| user == Some(owner.as_str()))
+    }
+
     /// Takes `quantity` off a resting order, and removes the order if nothing is left.
     fn reduce(&mut self, context: &mut Context<'_>, id: u64, quantity: u32) -> Order {
         let resting = self.orders.get_mut(&id).expect("the order rests");
         resting.quantity -= quantity;
         let order = *resting;
         self.accounts.entry(order.account).or_default().open[order.side as usize] -= i64::from(quantity);
+        self.digest.add(Item::Order(id, order), -i64::from(quantity));
         if order.quantity == 0 {
+            self.by_account.remove(&(order.account, id));
             self.orders.remove(&id);
             self.queues[order.side as usize].remove(&(order.rank(), id));
             context.cancel_timer(id);
@@ -172,6 +283,49 @@ impl Order {
     fn rank(&self) -> i64 {
         -self.side.sign() * i64::from(self.price)
     }
+}
+
+/// The sum of each item's hash times its amount, so that a change costs the same in a book of any size.
+#[derive(Default)]
+struct Digest(u64);
+
+enum Item<'a> {
+    Order(u64, Order),
+    Position(u32),
+    Owner(u32, &'a str),
+    Disconnected(u32),
+}
+
+impl Digest {
+    fn add(&mut self, item: Item<'_>, amount: i64) {
+        // Not the standard library's hasher, which may differ between builds.
+        let mix = |hash: u64, word: u64| (hash ^ word).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(29);
+        let words: [u64; 4] = match item {
+            Item::Order(id, order) => [1 + order.side as u64, order.account.into(), id, order.price.into()],
+            Item::Position(account) => [3, account.into(), 0, 0],
+            Item::Owner(account, user) => [4, account.into(), user.bytes().map(u64::from).fold(0, mix), 0],
+            Item::Disconnected(account) => [5, account.into(), 0, 0],
+        };
+        self.0 = self.0.wrapping_add(words.into_iter().fold(0, mix).wrapping_mul(amount.cast_unsigned()));
+    }
+}
+
+/// Only a hash tag puts `KEY:fills` into the slot of the book.
+fn has_stream(version: u32, key: &[u8]) -> bool {
+    let from_brace = key.iter().skip_while(|byte| **byte != b'{');
+    version >= 2 && from_brace.skip(1).position(|byte| *byte == b'}').is_some_and(|length| length > 0)
+}
+
+fn append_fill(context: &mut Context<'_>, numbers: [u64; 4]) {
+    let mut fields = ["buy", "sell", "price", "quantity"].map(|name| (name.as_bytes(), &b""[..]));
+    let mut buffers = [[0_u8; 20]; 4];
+    for ((field, buffer), number) in fields.iter_mut().zip(&mut buffers).zip(numbers) {
+        let mut free = &mut buffer[..];
+        let _ = write!(free, "{number}");
+        let length = 20 - free.len();
+        field.1 = &buffer[..length];
+    }
+    context.append(0, &fields);
 }
 
 type Numbers = [Option<u64>; 4];

@@ -3,7 +3,8 @@
 //! ```sh
 //! order_book start --create --config node1.toml   # and likewise nodes 2 and 3
 //! order_book trade 10000 127.0.0.1:7500
-//! redis-cli -p 7400 MACHINE.CALL ACME book "BUY 7 101 5"
+//! redis-cli -p 7400 MACHINE.CALL '{ACME}' book "BUY 7 101 5"
+//! redis-cli -p 7400 XREAD STREAMS '{ACME}:fills' 0
 //! ```
 
 mod book;
@@ -48,7 +49,7 @@ async fn trade_for(client: Client, account: u64, count: u64) -> Result<(), Box<d
             1..5 => format!("{side} {account} {price} {quantity} {}", rng.u32(1..50)),
             _ => format!("{side} {account} {price} {quantity}"),
         };
-        let reply = String::from_utf8(client.call(b"ACME", Book::NAME, input.as_bytes()).await?)?;
+        let reply = String::from_utf8(client.call(b"{ACME}", Book::NAME, input.as_bytes()).await?)?;
         last_id = reply.split(' ').next().unwrap_or_default().parse()?;
         println!("{input} => {reply}");
     }

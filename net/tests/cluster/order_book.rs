@@ -46,7 +46,7 @@ fn send(cluster: &Cluster, node: u16, command: &str, key: &str, input: &str) -> 
 }
 
 fn group_of_book(partitions: u32) -> u32 {
-    SlotMap::new(partitions).expect("in range").group_of(slot_of(b"ACME")).0
+    SlotMap::new(partitions).expect("in range").group_of(slot_of(b"{ACME}")).0
 }
 
 fn leader_of(cluster: &Cluster, group: u32) -> u16 {
@@ -140,7 +140,7 @@ impl Reference {
 
     fn assert_held(&self, cluster: &Cluster, node: u16) {
         for account in 0..8 {
-            let position = send(cluster, node, "MACHINE.QUERY", "ACME", &format!("POSITION {account}"));
+            let position = send(cluster, node, "MACHINE.QUERY", "{ACME}", &format!("POSITION {account}"));
             assert_eq!(position, Reply::bulk(self.position(account).to_string()), "account {account}");
         }
     }
@@ -166,7 +166,7 @@ fn fills_equal_the_reference_after_the_leader_and_then_all_nodes_are_killed() {
         _ => {}
     });
     reference.assert_held(&cluster, 2);
-    assert_eq!(field(&ask(&cluster, 3, "MACHINE.INFO ACME"), "inputs"), Reply::Int(5000));
+    assert_eq!(field(&ask(&cluster, 3, "MACHINE.INFO {ACME}"), "inputs"), Reply::Int(5000));
 }
 
 #[test]
@@ -198,7 +198,7 @@ fn the_book_survives_a_split_and_a_drain_over_shared_memory_and_a_restore() {
     nodes.iter().for_each(|node| cluster.node_mut(*node).start_with(&["--create", "--cluster-id", "restored"]));
     reference.assert_held(&cluster, 4);
     let next = until("it is active", || {
-        Some(send(&cluster, 4, "MACHINE.CALL", "ACME", "x")).filter(|it| !it.is_error("NOMACHINE"))
+        Some(send(&cluster, 4, "MACHINE.CALL", "{ACME}", "x")).filter(|it| !it.is_error("NOMACHINE"))
     });
     assert!(crate::leases::text(&next).starts_with("6001 "), "{next:?}");
 }
@@ -206,16 +206,16 @@ fn the_book_survives_a_split_and_a_drain_over_shared_memory_and_a_restore() {
 #[test]
 fn a_daemon_without_the_book_exits_with_the_reason_and_keeps_its_data() {
     let mut cluster = start_exchange(&Shape::three().core(&ALL));
-    assert!(crate::leases::text(&send(&cluster, 1, "MACHINE.CALL", "ACME", "BUY 1 100 5")).ends_with(" ACCEPTED"));
+    assert!(crate::leases::text(&send(&cluster, 1, "MACHINE.CALL", "{ACME}", "BUY 1 100 5")).ends_with(" ACCEPTED"));
     terminate(&mut cluster, &ALL);
     start(&mut cluster, &[2, 3]);
     cluster.node_mut(1).binary = None;
     cluster.node_mut(1).start();
-    assert_exits(&mut cluster, 1, "version 1 of state machine book, which this program lacks");
+    assert_exits(&mut cluster, 1, "version 2 of state machine book, which this program lacks");
 
     cluster.node_mut(1).binary = Some(program());
     cluster.node_mut(1).start();
-    let filled = send(&cluster, 1, "MACHINE.CALL", "ACME", "SELL 2 99 3");
+    let filled = send(&cluster, 1, "MACHINE.CALL", "{ACME}", "SELL 2 99 3");
     assert!(crate::leases::text(&filled).ends_with(" ACCEPTED 1:100:3"));
 }
 
