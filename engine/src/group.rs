@@ -658,7 +658,7 @@ impl Group {
     /// See [`Engine::unled`](crate::engine::Engine::unled).
     pub(crate) fn is_unled(&self, shared: &Shared, now: Instant) -> bool {
         let Some(update) = self.update.get() else { return false };
-        if self.diverged.is_some() || self.declines_for_disk(shared, now) {
+        if self.diverged.is_some() || self.declines_for_disk(shared, now) || self.has_outvoted_instance(shared) {
             return true;
         }
         if update.active.leader_replica() != Some(shared.me) || planted::is(planted::common::LOST_QUORUM_UNREPORTED) {

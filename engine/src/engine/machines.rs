@@ -1,12 +1,17 @@
 //! What the engine offers to the host of the application's [state machines](crate::machine::custom).
 //!
 //! # Bounds
-//! One round of chores has at most [`FAULTS_MAX`] reports and [`UPGRADES_MAX`] upgrades.
+//! One round of chores has at most [`FAULTS_MAX`] reports and [`UPGRADES_MAX`] upgrades. From feature version 5 the reports
+//! are bounded for each group instead, by [`Instances::disputes`].
+
+mod disputes;
 
 use core::time::Duration;
 use std::collections::BTreeSet;
 
+use self::disputes::Disputes;
 use super::Engine;
+use crate::base::feature::FeatureVersion;
 use crate::base::time::Instant;
 use crate::group::Group;
 use crate::machine::custom::{ActiveVersions, Chore, InstanceCounts, Instances, MachineReport};
@@ -69,11 +74,16 @@ pub(crate) struct Chores {
     due_at: Option<Instant>,
     /// The keys whose faults were reported in the last round.
     reported: BTreeSet<Vec<u8>>,
+    disputes: Disputes,
 }
 
 impl Chores {
     pub(crate) fn new(engine: &Engine) -> Self {
-        Self { due_at: (!engine.settings().machines().is_empty()).then_some(Instant(0)), reported: BTreeSet::new() }
+        Self {
+            due_at: (!engine.settings().machines().is_empty()).then_some(Instant(0)),
+            reported: BTreeSet::new(),
+            disputes: Disputes::default(),
+        }
     }
 
     #[inline]
@@ -81,9 +91,21 @@ impl Chores {
         self.due_at
     }
 
-    /// Begins a round. Only the first report of a fault carries its reason.
-    pub(crate) fn take(&mut self, engine: &Engine, now: Instant) -> Vec<Chore> {
+    /// Begins a round. Only the first report of a fault carries its reason. `on_repair` gets the key of each instance that has been
+    /// repaired here.
+    pub(crate) fn take(&mut self, engine: &mut Engine, now: Instant, on_repair: impl FnMut(&[u8])) -> Vec<Chore> {
         self.due_at = Some(now.saturating_add(ROUND));
+        let mut chores = if engine.feature_version() >= FeatureVersion::V5 {
+            self.disputes.advance(engine, now, on_repair)
+        } else {
+            self.freezes(engine)
+        };
+        let led = engine.instances().filter(|(group, _)| group.leads());
+        chores.extend(led.flat_map(|(_, it)| it.upgrades(&engine.shared.machine_versions)).take(UPGRADES_MAX));
+        chores
+    }
+
+    fn freezes(&mut self, engine: &Engine) -> Vec<Chore> {
         let faults = engine.instances().flat_map(|(_, instances)| instances.faults());
         let mut chores: Vec<Chore> = faults.take(FAULTS_MAX).collect();
         let known = core::mem::take(&mut self.reported);
@@ -92,8 +114,6 @@ impl Chores {
             fault.take_if(|_| known.contains(key));
             self.reported.insert(key.to_vec());
         }
-        let led = engine.instances().filter(|(group, _)| group.leads());
-        chores.extend(led.flat_map(|(_, it)| it.upgrades(&engine.shared.machine_versions)).take(UPGRADES_MAX));
         chores
     }
 }

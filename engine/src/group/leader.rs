@@ -24,6 +24,7 @@ pub(super) mod downtime;
 pub(super) mod evaluations;
 mod eviction;
 pub(super) mod expiry;
+mod instance_repair;
 pub(super) mod lazy;
 pub(super) mod lease_demand;
 mod machines;

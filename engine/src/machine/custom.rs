@@ -44,8 +44,9 @@
 //! I2. An instance's version never decreases, and comes from the log, never from the binary.
 //!
 //! # Faults
-//! A replica has a *fault* when the machine panics, outgrows its limit, cannot be restored, or differs from the leader in
-//! an audit. It then stops running that instance, and asks the leader to *freeze* it on all replicas.
+//! A replica has a *fault* when the machine panics, outgrows its limit, or cannot be restored. It then stops running that
+//! instance. After a fault or a failed audit the members vote: a minority is repaired, or else the instance is *frozen* on all
+//! replicas. Below feature version 5 it is always frozen.
 //!
 //! An audit is two entries. At the first, every replica digests its snapshot, timers and past replies. The second carries
 //! the leader's digest.
@@ -56,7 +57,9 @@ mod context;
 mod instance;
 mod instances;
 mod lease_watches;
+mod load;
 mod outside;
+mod poll;
 mod timers;
 mod user;
 mod wall_time;
@@ -66,7 +69,7 @@ use core::ops::RangeInclusive;
 pub use catalog::{ActiveVersions, Machines};
 pub use command::{Call, InvalidId, Maintenance};
 pub(super) use command::{MODULE, describe};
-pub(crate) use command::{Versioned, is_call};
+pub(crate) use command::{Versioned, is_answered_by_machine, mark_audit};
 pub use context::Context;
 pub(crate) use instance::{OVERHEAD_BYTES, TimerBacklog};
 pub use instances::InstanceCounts;
@@ -74,6 +77,9 @@ pub use instances::InstanceCounts;
 pub use instances::versions::MachineReport;
 pub(crate) use instances::{Chore, Instances};
 pub use lease_watches::{WatchError, lease_name};
+#[doc(hidden)]
+pub use load::SnapshotPart;
+pub(crate) use poll::{Dispute, Verdict};
 pub(super) use user::{user_of, value_for};
 
 /// The most that [`Machine::bytes_max`] may allow, and the longest snapshot. It is taken and sent in one piece.

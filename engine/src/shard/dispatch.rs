@@ -468,7 +468,9 @@ impl<O: Copy> Shard<O> {
     /// Reports the faults of the application's machines, and upgrades their idle instances.
     #[inline(never)]
     pub(super) fn submit_chores(&mut self, host: &mut impl Host<O>) {
-        for Chore { slot, write, fault } in self.chores.take(&self.engine, host.now()) {
+        let now = host.now();
+        let chores = self.chores.take(&mut self.engine, now, |key| host.report_repair(key));
+        for Chore { slot, write, fault } in chores {
             let (command, mut bytes) = (write.command(), Vec::new());
             fault.inspect(|reason| host.report_fault(command.key, reason));
             command.encode_into(&mut bytes);

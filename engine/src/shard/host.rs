@@ -88,8 +88,11 @@ pub trait Host<O> {
     /// Counts a write that its leader left unanswered. If it `was_executed`, a receipt answers it; otherwise it runs again.
     fn count_resent(&mut self, _was_executed: bool) {}
 
-    /// Reports that the instance of a state machine under `key` has a fault on this replica, and is about to be frozen.
+    /// Reports that the instance of a state machine under `key` has a fault, and is about to be repaired or frozen.
     fn report_fault(&mut self, _key: &[u8], _reason: &str) {}
+
+    /// Reports that the instance under `key` has been replaced here by that of its leader.
+    fn report_repair(&mut self, _key: &[u8]) {}
 
     /// Returns the version that every other node understands.
     fn feature_version(&self) -> FeatureVersion {

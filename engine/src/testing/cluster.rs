@@ -6,6 +6,7 @@
 //! daemon, a process has one connection per node. When another incarnation connects, the previous connection is closed,
 //! which its peer notices after reading the messages already sent.
 
+mod chores;
 mod control;
 mod cutovers;
 mod effects;

@@ -317,6 +317,8 @@ pub(crate) struct Counters {
     pub line_reads: AtomicU64,
     /// Writes that a leader left unanswered, and that were resent or answered from a receipt.
     pub resent_writes: AtomicU64,
+    /// Instances of state machines that were repaired here.
+    pub machine_repairs: AtomicU64,
     /// Connections of RESP clients accepted.
     pub connections: AtomicU64,
     /// Hits, misses and expiry.

@@ -2,6 +2,8 @@
 
 mod operations;
 
+mod repair;
+
 use std::ops::RangeInclusive;
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -20,7 +20,7 @@ use crate::group::output::{Bottleneck, Refusal};
 use crate::group::waiting::RETRY_AFTER;
 use crate::group::{Leading, Shared};
 use crate::machine::command::{Command, Flags, Op};
-use crate::machine::custom::Call;
+use crate::machine::custom::{Call, mark_audit};
 use crate::machine::extension::{Extension, set_value_limit};
 use crate::machine::keys::key_clock::KeyClock;
 use crate::machine::keys::kv::digest_of_key;
@@ -167,6 +167,7 @@ impl Leading<'_> {
         (slot, mut bytes): End,
     ) -> Result<LogIndex, LogFull> {
         set_value_limit(&mut bytes, shared.settings.value_bytes_max);
+        mark_audit(&mut bytes, shared.feature_version);
         let command = Command::decode(&bytes).expect("encoded by the state");
         if Extension::of(&command).is_none_or(|extension| extension.commands().next().is_none()) {
             return self.append_end(shared, now, (slot, bytes));

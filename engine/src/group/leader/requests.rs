@@ -18,7 +18,7 @@ use crate::group::waiting::{AckPlace, Cause, Kind, Limit, Reply, Waiter, Waiting
 use crate::machine::answer::AnswerSink;
 use crate::machine::application::lane;
 use crate::machine::command::{Command, Op, limit_at};
-use crate::machine::custom::Versioned;
+use crate::machine::custom::{SnapshotPart, Versioned};
 use crate::machine::extension::quorum::QuorumCommand;
 use crate::machine::extension::{self, transaction};
 use crate::machine::{proposed, watches};
@@ -182,6 +182,11 @@ impl Leading<'_> {
             && let Some(write) = Versioned::of(&command)
         {
             return self.submit_versioned(shared, now, (request, &command), write);
+        }
+        if matches!(command.op, Op::Machine | Op::Carry)
+            && let Some(part) = SnapshotPart::of(&command.executed())
+        {
+            return self.submit_snapshot_part(shared, now, (request, &command), part);
         }
         if watches::is_bookkeeping(&command) {
             return self.submit_release(shared, now, request, command);

@@ -7,6 +7,8 @@ use core::ops::Range;
 use core::time::Duration;
 
 use super::catalog::is_valid_name;
+use super::load::SnapshotPart;
+use super::poll::Motion;
 use super::user;
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{EntryId, LogIndex};
@@ -32,7 +34,11 @@ const UPGRADE: u8 = 7;
 const WAKE: u8 = 8;
 const SEAL: u8 = 9;
 const VERIFY: u8 = 10;
+pub(super) const POLL: u8 = 16;
+pub(super) const LOAD: u8 = 17;
 
+/// In the `time` of the second entry of an audit: a difference leads to a [poll](super::poll), and is no fault.
+const POLLS: i64 = 1;
 /// All due timers fire before the input, however many they are.
 const FIRES_ALL: i64 = 1 << 32;
 
@@ -199,6 +205,10 @@ pub(super) enum Request<'a> {
         sealed: LogIndex,
         digest: u64,
     },
+    /// The same, marked with [`POLLS`].
+    Compare(LogIndex, u64),
+    Poll(LogIndex, Motion<'a>),
+    Load(SnapshotPart<'a>),
 }
 
 impl<'a> Request<'a> {
@@ -226,6 +236,11 @@ impl<'a> Request<'a> {
             }
             (WAKE, _) => Self::Wake,
             (SEAL, []) => Self::Seal,
+            (POLL, _) => postcard::from_bytes(arguments).ok().map(|(since, motion)| Self::Poll(since, motion))?,
+            (LOAD, _) => Self::Load(SnapshotPart::of(command)?),
+            (VERIFY, _) if command.time == POLLS => {
+                numbers(arguments).map(|([index, digest], _)| Self::Compare(LogIndex(index), digest))?
+            }
             (VERIFY, _) => {
                 numbers(arguments).map(|([index, digest], _)| Self::Verify { sealed: LogIndex(index), digest })?
             }
@@ -261,6 +276,18 @@ impl<'a> Versioned<'a> {
 }
 
 /// Whether the answer to a command comes from a machine.
+pub(crate) fn is_answered_by_machine(command: &Command<'_>) -> bool {
+    matches!(open(command, MODULE), Some((CALL | LOAD, _)))
+}
+
+/// Marks an encoded command with [`POLLS`], if it ends an audit and every node can poll.
+pub(crate) fn mark_audit(bytes: &mut [u8], features: FeatureVersion) {
+    let is_verify = Command::decode(bytes).is_ok_and(|command| matches!(open(&command, MODULE), Some((VERIFY, _))));
+    if is_verify && features >= FeatureVersion::V5 {
+        bytes[TIME_AT..HEAD_BYTES].copy_from_slice(&POLLS.to_le_bytes());
+    }
+}
+
 pub(crate) fn is_call(command: &Command<'_>) -> bool {
     matches!(open(command, MODULE), Some((CALL, _)))
 }
@@ -311,6 +338,17 @@ pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Des
         RESUME => &WRITE,
         // Not internal, because a node submits it like a client's write.
         UPGRADE => &Descriptor { name: "machine|activate", ..WRITE },
+        POLL => &Descriptor { name: "machine|activate", since: FeatureVersion::V5, ..WRITE },
+        LOAD => &Descriptor {
+            name: "machine.load",
+            since: FeatureVersion::V5,
+            fencing: Fencing::Required,
+            has_listed_arguments: true,
+            ..WRITE
+        },
+        VERIFY if command.time == POLLS => {
+            &const { Descriptor { is_valid: IS_VALID, since: FeatureVersion::V5, ..Descriptor::internal(Keys::Name) } }
+        }
         WAKE | SEAL | VERIFY => &const { Descriptor { is_valid: IS_VALID, ..Descriptor::internal(Keys::Name) } },
         _ => return None,
     })

@@ -4,6 +4,7 @@
 //! Times are ages of the instance in nanoseconds: log time less `origin`. A merge moves the origin, and nothing else.
 
 mod extension;
+mod repair;
 
 use std::borrow::Cow;
 
@@ -257,6 +258,7 @@ impl Instance {
             (self.head.generation, self.head.sealed) = (at.id.index, None);
             self.head.seal_at = Some(self.age(at.time));
             self.head.fault.take_if(|_| matches!(self.body, Body::Live(_)));
+            self.poll_after_freeze(at);
         }
         was_frozen
     }
@@ -309,6 +311,7 @@ impl Instance {
             + self.head.timers.used_bytes()
             + self.extension.wall.timers.used_bytes()
             + self.watches().used_bytes()
+            + self.extension.repair.as_ref().map_or(0, |repair| repair.used_bytes())
     }
 
     pub(super) fn standing(&self) -> Standing {

@@ -1,5 +1,6 @@
 //! All instances of a group, as the state of a module.
 
+mod repair;
 mod transfer;
 pub(super) mod versions;
 
@@ -59,6 +60,7 @@ struct Index {
     wall_due: BTreeSet<(u64, Name)>,
     /// No set is empty.
     by_standing: FlatMap<Standing, BTreeSet<Name>>,
+    disputed: BTreeSet<Name>,
 }
 
 /// The default stands for no instance.
@@ -69,6 +71,7 @@ struct Summary {
     due: Option<LogTime>,
     wall_due: Option<u64>,
     standing: Option<Standing>,
+    is_disputed: bool,
 }
 
 /// How many instances there are.
@@ -96,7 +99,7 @@ impl InstanceCounts {
 pub(crate) struct Chore {
     pub(crate) slot: Slot,
     pub(crate) write: Encoded,
-    /// The fault that it reports, if it is no upgrade.
+    /// The fault that it reports, if any.
     pub(crate) fault: Option<String>,
 }
 
@@ -177,7 +180,8 @@ impl Instances {
     #[cfg(any(test, feature = "testing", feature = "embed"))]
     pub(crate) fn fingerprints(&self) -> impl Iterator<Item = (&[u8], Result<(u64, usize), String>)> {
         self.slots.values().flatten().map(|(key, instance)| {
-            let digest = instance.problem().map_or_else(|| instance.fingerprint(), |problem| Err(problem.to_owned()));
+            let digest =
+                instance.any_problem().map_or_else(|| instance.fingerprint(), |problem| Err(problem.to_owned()));
             // A machine's own digest may leave something out.
             let with_snapshot = |digest: u64| {
                 let snapshot = instance.snapshot();
@@ -301,7 +305,13 @@ impl ModuleState for Instances {
             Some(Request::Maintain(Maintenance::Resume)) => update(&mut |instance| instance.resume(at)),
             Some(Request::Maintain(Maintenance::Freeze)) => update(&mut |it| it.freeze(None, b"by MACHINE.FREEZE")),
             Some(Request::Fault { generation, reason }) => update(&mut |it| it.freeze(Some(generation), reason)),
+            Some(Request::Load(part)) => self.load((at.slot, key), part, answer),
+            Some(Request::Poll(since, motion)) => {
+                self.change(at.slot, key, |instance, _| instance.apply_motion(at, since, motion));
+                answer.ok();
+            }
             // No client waits for these.
+            Some(Request::Compare(sealed, digest)) => _ = self.change(at.slot, key, |it, _| it.compare(sealed, digest)),
             Some(Request::Wake) => _ = self.change(at.slot, key, |instance, _| instance.wake(entry)),
             Some(Request::Seal) => _ = self.change(at.slot, key, |instance, _| instance.seal(at)),
             Some(Request::Verify { sealed, digest }) => {
@@ -363,6 +373,7 @@ impl Summary {
             due: instance.due(),
             wall_due: instance.wall_due(),
             standing: Some(instance.standing()),
+            is_disputed: instance.is_disputed(),
         }
     }
 }
@@ -384,6 +395,11 @@ impl Index {
         if old.wall_due != new.wall_due {
             old.wall_due.map(|due| self.wall_due.remove(&(due, name())));
             new.wall_due.map(|due| self.wall_due.insert((due, name())));
+        }
+        if new.is_disputed && !old.is_disputed {
+            self.disputed.insert(name());
+        } else if old.is_disputed && !new.is_disputed {
+            self.disputed.remove(&name());
         }
         if old.standing != new.standing {
             old.standing.and_then(|standing| self.by_standing.get_mut(&standing)).map(|names| names.remove(&name()));

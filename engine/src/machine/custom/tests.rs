@@ -1,5 +1,7 @@
 mod triggers;
 
+mod repair;
+
 use core::time::Duration;
 
 use super::*;

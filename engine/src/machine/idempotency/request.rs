@@ -30,7 +30,7 @@ use crate::base::time::LogTime;
 use crate::machine::answer::{Answer, AnswerSink};
 use crate::machine::caller::digest_without_user;
 use crate::machine::command::{Command, Op};
-use crate::machine::custom::is_call;
+use crate::machine::custom::is_answered_by_machine;
 use crate::machine::extension::{Extension, evaluation, transaction};
 use crate::machine::leases::lease::At;
 use crate::machine::table::{Record, SLOT_BYTES_MAX, Table, numbers};
@@ -210,7 +210,9 @@ pub(super) fn keep(answered: &mut Table<Answered>, at: At, name: &[u8], command:
     let kept = match (transaction, refusal(answer)) {
         (Some(transaction), None) if transaction.is_aborted() => Kept::Aborted,
         (Some(_), Some(error)) if error == transaction::REPLY_DROPPED.as_bytes() => Kept::TooLong,
-        _ if is_call(command) => Kept::OfMachine(if answer.len() > ANSWER_BYTES_MAX { &[] } else { answer }.into()),
+        _ if is_answered_by_machine(command) => {
+            Kept::OfMachine(if answer.len() > ANSWER_BYTES_MAX { &[] } else { answer }.into())
+        }
         _ if answer.len() > ANSWER_BYTES_MAX && !is_receipt => Kept::TooLong,
         _ => Kept::Answer(answer.into()),
     };

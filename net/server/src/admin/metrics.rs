@@ -139,6 +139,7 @@ impl Page {
             "Writes that a leader left unanswered, and this node resent or recovered",
             resent,
         );
+        self.counter("machine_repairs", "Instances of state machines repaired here", of_each(|c| &c.machine_repairs));
         self.counter("connections", "Connections of RESP clients accepted", of_each(|c| &c.connections));
         let (hits, misses) = (of_each(|c| c.keyspace.hits()), of_each(|c| c.keyspace.misses()));
         self.counter("keyspace_hits", "Values that the lookups of RESP clients have found", hits);

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::repair::Repair;
 use crate::machine::custom::lease_watches::LeaseWatches;
 use crate::machine::custom::timers::Timers;
 use crate::machine::custom::wall_time::WallTime;
@@ -12,6 +13,9 @@ pub(super) struct Extension {
     /// Encoded last, because an audit takes only the digest of its timers.
     #[serde(skip)]
     pub(super) wall: WallTime,
+    /// Follows `wall`, and is not audited.
+    #[serde(skip)]
+    pub(super) repair: Option<Box<Repair>>,
     pub(super) leases: LeaseWatches,
 }
 
@@ -20,14 +24,17 @@ impl Extension {
         if bytes.is_empty() {
             return Some(Self::default());
         }
-        let (others, seen_ns, timers): (Self, u64, Timers) = postcard::from_bytes(bytes).ok()?;
-        Some(Self { wall: WallTime::new(seen_ns, timers), ..others })
+        let (others, seen_ns, timers, repair): (Self, u64, Timers, _) = postcard::from_bytes(bytes).ok()?;
+        Some(Self { wall: WallTime::new(seen_ns, timers), repair, ..others })
     }
 
     /// The default adds nothing, so that older releases agree on the instances that they can run.
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         if *self != Self::default() {
-            out.extend(postcard::to_allocvec(&(self, self.wall.seen_ns(), &self.wall.timers)).expect("plain data"));
+            out.extend(
+                postcard::to_allocvec(&(self, self.wall.seen_ns(), &self.wall.timers, &self.repair))
+                    .expect("plain data"),
+            );
         }
     }
 

@@ -222,7 +222,12 @@ impl Host<Origin> for Front {
     }
 
     fn report_fault(&mut self, key: &[u8], reason: &str) {
-        tracing::error!(key = %key.escape_ascii(), reason, "freezing the instance of a state machine; see MACHINE.INFO");
+        tracing::error!(key = %key.escape_ascii(), reason, "repairing or freezing the instance of a state machine; see MACHINE.INFO");
+    }
+
+    fn report_repair(&mut self, key: &[u8]) {
+        tracing::warn!(key = %key.escape_ascii(), "repaired the instance of a state machine, which differed on this node");
+        self.env.count(|counters| &counters.machine_repairs);
     }
 
     #[inline]

@@ -6,7 +6,7 @@ use quorate_engine::cold::ColdCollect;
 use quorate_engine::control::state::MachineStatus;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::machine::command::Command;
-use quorate_engine::machine::custom::{Call, InstanceCounts, Maintenance};
+use quorate_engine::machine::custom::{Call, InstanceCounts, Maintenance, SnapshotPart};
 use quorate_resp::Args;
 use quorate_resp::plan::{Parts, Plan, PlanError, Request};
 use quorate_resp::render::Shape;
@@ -25,6 +25,8 @@ const SINCE: &str = "0.1.0";
 const NAME: Argument = Argument::string("machine");
 const KEY: &[Argument] = &[Argument::key("key")];
 const CALL: &[Argument] = &[Argument::key("key"), NAME, Argument::string("input")];
+const PART: Argument = Argument::block("part", RANGE).token("PART").optional();
+const RANGE: &[Argument] = &[Argument::integer("offset"), Argument::integer("total")];
 const READS: &[KeyFlags] = &[KeyFlags::RO, KeyFlags::ACCESS];
 const UPDATES: &[KeyFlags] = &[KeyFlags::RW, KeyFlags::UPDATE];
 
@@ -49,6 +51,11 @@ static ROWS: &[CommandRow] = &[
         .docs(SINCE, "O(N) in the snapshot", "Returns an instance's snapshot, even if it is frozen.")
         .args(KEY)
         .planner(|request, parts| super::plan_one(&Maintenance::Dump.encode(request.key()), parts)),
+    row("machine.load", -3, &[Flags::WRITE, Flags::DENYOOM])
+        .one_key(UPDATES)
+        .docs(SINCE, "O(N) in the snapshot", "Replaces a frozen instance's state with a snapshot, whole or in parts.")
+        .args(&[Argument::key("key"), PART, Argument::string("snapshot")])
+        .planner(load),
     row("machine.del", 2, &[Flags::WRITE])
         .one_key(&[KeyFlags::RM, KeyFlags::DELETE])
         .docs(SINCE, "O(N) in the instance", "Deletes an instance and its timers.")
@@ -128,6 +135,11 @@ fn show<'a>(command: &Command<'a>) -> Option<LogArgs<'a>> {
     if let Some((machine, input)) = Call::arguments_of(command) {
         return Some(vec![text("MACHINE.CALL"), command.key.into(), machine.into(), input.into()]);
     }
+    if let Some(SnapshotPart { offset, total, bytes }) = SnapshotPart::of(command) {
+        let [offset, total] = [offset, total].map(|number| number.to_string().into_bytes());
+        let (name, key) = (text("MACHINE.LOAD"), command.key.into());
+        return Some(vec![name, key, text("PART"), offset.into(), total.into(), bytes.into()]);
+    }
     let name = match Maintenance::of(command)? {
         Maintenance::Delete => "MACHINE.DEL",
         Maintenance::Freeze => "MACHINE.FREEZE",
@@ -145,6 +157,18 @@ fn call<'a>(
     let plan = super::plan_one(&new(request.key(), machine_name(request.arg(2))?, request.arg(3)).encode(), parts)?;
     parts.attribute_to_user();
     Ok(plan)
+}
+
+fn load(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+    let bytes = request.arg(request.args.len() - 1);
+    let range = match request.args.len() {
+        3 => Some((0, bytes.len() as u64)),
+        6 if request.arg(2).eq_ignore_ascii_case(b"PART") => parse(request.arg(3)).zip(parse(request.arg(4))),
+        _ => None,
+    };
+    let fault = "syntax error; use MACHINE.LOAD key [PART offset total] snapshot";
+    let (offset, total) = range.ok_or(PlanError::Terms { fault })?;
+    super::plan_one(&SnapshotPart { offset, total, bytes }.encode(request.key()), parts)
 }
 
 fn machine_name(name: &[u8]) -> Result<&str, PlanError> {

@@ -1,0 +1,144 @@
+//! Takes each disputed instance to a repair or a freeze: members report and vote, and the leader acts on the verdict.
+//!
+//! # Time and units
+//! Rounds of chores in which this replica leads, so neither a pause nor a failover uses up a poll's time.
+
+use std::collections::BTreeMap;
+
+use crate::base::ids::{LogIndex, NodeId};
+use crate::base::time::Instant;
+use crate::engine::Engine;
+use crate::group::Group;
+use crate::machine::custom::{Chore, Dispute, Verdict};
+use crate::machine::extension::Encoded;
+
+/// Ten seconds without a verdict or a copy.
+const IDLE_ROUNDS_MAX: u32 = 200;
+/// The time that a member has to vote again after a copy.
+const VOTE_ROUNDS: u32 = 40;
+/// For each member and poll.
+const COPIES_MAX: usize = 3;
+
+/// What this node remembers of the disputes of the last round, by key.
+#[derive(Debug, Default)]
+pub(super) struct Disputes(BTreeMap<Vec<u8>, Case>);
+
+#[derive(Debug, Default)]
+struct Case {
+    since: LogIndex,
+    is_fault_reported: bool,
+    is_repair_reported: bool,
+    is_freeze_reported: bool,
+    idle_rounds: u32,
+    /// Whether a member has been sent a snapshot during this poll, for whatever reason.
+    has_copied: bool,
+    /// The receiver of each snapshot that was begun for this poll.
+    copies: Vec<NodeId>,
+    /// That of the one in progress.
+    receiver: Option<NodeId>,
+}
+
+/// What a leader does about a dispute in one round.
+enum Action {
+    Wait,
+    Copy(Vec<NodeId>),
+    Close,
+    Freeze(&'static str),
+}
+
+impl Disputes {
+    /// Runs a round. Returns the writes to submit.
+    pub(super) fn advance(
+        &mut self,
+        engine: &mut Engine,
+        now: Instant,
+        mut on_repair: impl FnMut(&[u8]),
+    ) -> Vec<Chore> {
+        let (mut known, me) = (core::mem::take(&mut self.0), engine.replica_id());
+        let (mut chores, mut copies) = (Vec::new(), Vec::new());
+        for (position, group) in engine.groups().iter().enumerate().filter(|(_, group)| !group.is_retired()) {
+            for (slot, dispute) in group.instances().disputes().filter(|_| group.is_sound_member(me)) {
+                let mut case = known.remove(dispute.key).unwrap_or_default().continued(&dispute);
+                let mut submit = |write: Encoded, fault: Option<String>| chores.push(Chore { slot, write, fault });
+                if let Some(report) = dispute.report(me.node) {
+                    let fault = dispute.complaint().filter(|_| is_first(&mut case.is_fault_reported));
+                    submit(report, fault.map(str::to_owned));
+                }
+                if dispute.is_repaired(me.node) && is_first(&mut case.is_repair_reported) {
+                    on_repair(dispute.key);
+                }
+                match case.decide(engine, group, &dispute) {
+                    Action::Wait => {}
+                    Action::Copy(odd) => copies.push((position, dispute.key.to_vec(), odd)),
+                    Action::Close => submit(dispute.close(), None),
+                    Action::Freeze(why) => {
+                        let reason = dispute.explain(&group.polled_nodes(), why);
+                        let is_news = dispute.complaint() != Some(&*reason) && is_first(&mut case.is_freeze_reported);
+                        submit(dispute.freeze(&reason), is_news.then_some(reason));
+                    }
+                }
+                self.0.insert(dispute.key.to_vec(), case);
+            }
+        }
+        for (position, key, odd) in copies {
+            if self.0.get_mut(&key).is_some_and(|case| case.advance_copy(engine, now, position, &odd)) {
+                engine.mark_dirty(position);
+            }
+        }
+        chores
+    }
+}
+
+impl Case {
+    /// Starts afresh for a new poll, but does not report the fault that has led to it again.
+    fn continued(self, dispute: &Dispute<'_>) -> Self {
+        let is_fault_reported = self.is_fault_reported && dispute.complaint().is_some();
+        let case = if self.since == dispute.since { self } else { Self::default() };
+        Self { since: dispute.since, is_fault_reported, ..case }
+    }
+
+    fn decide(&mut self, engine: &Engine, group: &Group, dispute: &Dispute<'_>) -> Action {
+        if group.serves().is_none() {
+            return Action::Wait;
+        }
+        self.idle_rounds = self.idle_rounds.saturating_add(1);
+        let is_late = self.idle_rounds > IDLE_ROUNDS_MAX;
+        let shared = &engine.shared;
+        let is_absent = |node: &NodeId| shared.connected(*node).is_none() || shared.links.is_silent(*node);
+        match dispute.verdict(&group.polled_nodes()) {
+            Verdict::Failed(why) => Action::Freeze(why),
+            Verdict::Agreed { is_complete } if is_complete || is_late => Action::Close,
+            Verdict::Repair(_) | Verdict::Outvoted if !engine.settings().repair => Action::Freeze("repair is off"),
+            Verdict::Pending if is_late => Action::Freeze("no majority has voted"),
+            Verdict::Outvoted if is_late => Action::Freeze("no other node took the lead"),
+            // A member that has gone away needs no repair until it complains again.
+            Verdict::Repair(odd) if odd.iter().all(is_absent) && is_late => Action::Close,
+            Verdict::Repair(_) if is_late && self.has_copied => Action::Freeze("copies did not repair it"),
+            Verdict::Repair(_) if is_late => Action::Freeze("no member could be spared for a repair"),
+            Verdict::Repair(odd) => Action::Copy(odd),
+            Verdict::Agreed { .. } | Verdict::Pending | Verdict::Outvoted => Action::Wait,
+        }
+    }
+
+    /// Begins or cancels a snapshot, for one member at a time. Returns whether it has.
+    fn advance_copy(&mut self, engine: &mut Engine, now: Instant, position: usize, odd: &[NodeId]) -> bool {
+        let (group, shared) = engine.group_mut(position);
+        self.receiver = self.receiver.filter(|node| group.is_copying_to(*node));
+        if odd.iter().any(|node| group.is_copying_to(*node)) {
+            (self.idle_rounds, self.has_copied) = (0, true);
+            return self.receiver.take_if(|node| group.try_cancel_copy(shared, now, *node)).is_some();
+        } else if self.has_copied && self.idle_rounds < VOTE_ROUNDS {
+            return false;
+        }
+        let may_retry = |node: NodeId| self.copies.iter().filter(|it| **it == node).count() < COPIES_MAX;
+        let begun = odd.iter().copied().find(|node| may_retry(*node) && group.try_copy_to(shared, now, *node));
+        let Some(node) = begun else { return false };
+        self.copies.push(node);
+        (self.idle_rounds, self.has_copied, self.receiver) = (0, true, begun);
+        true
+    }
+}
+
+fn is_first(is_done: &mut bool) -> bool {
+    !core::mem::replace(is_done, true)
+}

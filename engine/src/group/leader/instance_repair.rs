@@ -1,0 +1,90 @@
+//! The leader's part in repairing an instance of a [state machine](crate::machine::custom).
+//!
+//! An outvoted member gets an ordinary snapshot, which also replaces the replies that it has stored for request ids. The rest of its
+//! state is sound, so unlike a [diverged](crate::group::divergence) replica it stays in service. But it acknowledges no new entries
+//! during the transfer, which therefore runs only while the others are a write quorum.
+
+use super::NewEntry;
+use crate::base::ids::NodeId;
+use crate::base::time::Instant;
+use crate::group::output::Refusal;
+use crate::group::replication::progress::{Peer, Progress};
+use crate::group::{Group, Leading, Request, Role, Shared, Submitted};
+use crate::machine::command::Command;
+use crate::machine::custom::{Instances, SnapshotPart, Verdict};
+
+impl Group {
+    /// Returns the nodes that vote in a poll.
+    pub(crate) fn polled_nodes(&self) -> Vec<NodeId> {
+        let config = self.update.get().map_or(&self.config, |update| &update.active);
+        config.members.iter().map(|member| member.node).collect()
+    }
+
+    /// Whether this replica should neither lead nor be copied.
+    pub(crate) fn has_outvoted_instance(&self, shared: &Shared) -> bool {
+        !shared.settings.machines().is_empty()
+            && self.instances().disputes().any(|(_, it)| it.verdict(&self.polled_nodes()) == Verdict::Outvoted)
+    }
+
+    /// Whether this replica leads, and is sending `node` a snapshot.
+    pub(crate) fn is_copying_to(&self, node: NodeId) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        leader.peers.iter().any(|peer| peer.node == node && matches!(peer.progress, Progress::Snapshot(_)))
+    }
+
+    /// Begins a snapshot for a member that can be spared. `false` has no effect.
+    pub(crate) fn try_copy_to(&mut self, shared: &mut Shared, now: Instant, node: NodeId) -> bool {
+        let may_copy = self.may_copy_to(shared, node);
+        let Some(mut leading) = self.leading().filter(|it| may_copy && it.leader.change.is_none()) else {
+            return false;
+        };
+        let found = leading.leader.peers.iter().position(|peer| peer.node == node && is_acknowledging(shared, peer));
+        let Some(position) = found else { return false };
+        leading.leader.peers[position].is_lazy = false;
+        leading.begin_snapshot(shared, position, now);
+        true
+    }
+
+    /// Returns to ordinary replication if the member can no longer be spared. `false` has no effect.
+    pub(crate) fn try_cancel_copy(&mut self, shared: &Shared, now: Instant, node: NodeId) -> bool {
+        let (must_cancel, next) = (!self.may_copy_to(shared, node), self.replica.log.last().next());
+        let Role::Leader(leader) = &mut self.role else { return false };
+        let Some(peer) = leader.peers.iter_mut().find(|peer| must_cancel && peer.node == node) else { return false };
+        // Behind the log, it would only need another snapshot.
+        let can_follow = peer.is_member && peer.matched >= self.replica.log.base().index;
+        if can_follow {
+            peer.begin_probe(next, now);
+        }
+        can_follow
+    }
+
+    fn may_copy_to(&self, shared: &Shared, node: NodeId) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        let others = leader.peers.iter().filter(|peer| peer.node != node && is_acknowledging(shared, peer));
+        others.count() + 1 >= self.config.write_quorum && !self.is_closing && !self.has_outvoted_instance(shared)
+    }
+}
+
+impl Leading<'_> {
+    /// Appends a `MACHINE.LOAD`, and reserves the memory that its state may take.
+    #[cold]
+    pub(super) fn submit_snapshot_part(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        (request, command): (&Request<'_>, &Command<'_>),
+        part: SnapshotPart<'_>,
+    ) -> Result<Submitted, Refusal> {
+        let declared = self.replica.state.module::<Instances>().load_growth(request.slot, command.routing_key(), part);
+        let (growth, body) = (self.check_room_with(shared, command, declared)?, [request.command]);
+        let entry = NewEntry::command(request.slot, &body, growth);
+        let appended = self.append_write(shared, now, (request.token, request.level), &entry);
+        Ok(appended.map_or(Submitted::LogFull, |_| Submitted::Taken))
+    }
+}
+
+fn is_acknowledging(shared: &Shared, peer: &Peer) -> bool {
+    super::lazy::is_sound_voter(peer)
+        && matches!(peer.progress, Progress::Replicate { .. })
+        && !shared.links.is_silent(peer.node)
+}

@@ -1,0 +1,33 @@
+//! The polls and loads of a group's instances.
+
+use super::Instances;
+use crate::base::ids::Slot;
+use crate::machine::answer::AnswerSink;
+use crate::machine::custom::load::{LoadError, SnapshotPart};
+use crate::machine::custom::poll::Dispute;
+
+/// Further disputes of a group wait for these to end. The replicas come to agree on them, as each opens polls for its own.
+const DISPUTES_MAX: usize = 32;
+
+impl Instances {
+    /// Iterates over the first instances that have an open poll, or need one.
+    pub(crate) fn disputes(&self) -> impl Iterator<Item = (Slot, Dispute<'_>)> {
+        let names = self.index.disputed.iter().take(DISPUTES_MAX);
+        names.map(|(slot, key)| (*slot, self.slots[slot][key].dispute(key.as_bytes())))
+    }
+
+    /// Returns the most that loading a part can add.
+    pub(crate) fn load_growth(&self, slot: Slot, key: &[u8], part: SnapshotPart<'_>) -> usize {
+        let replaced = self.get(slot, key).filter(|_| part.is_last());
+        replaced.map_or(part.bytes.len(), |instance| instance.headroom(&self.machines))
+    }
+
+    pub(super) fn load(&mut self, (slot, key): (Slot, &[u8]), part: SnapshotPart<'_>, answer: &mut AnswerSink<'_>) {
+        let machines = self.machines.clone();
+        match self.change(slot, key, |instance, _| instance.load(&machines, part)).unwrap_or(Err(LoadError::NotFrozen))
+        {
+            Ok(()) => answer.ok(),
+            Err(error) => answer.error_with(|| error.to_string()),
+        }
+    }
+}
