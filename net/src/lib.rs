@@ -30,6 +30,9 @@
 //! | io_uring, epoll and clocks | [`transport`], [`clock`] |
 //! | The `quorate` command | [`cli`] |
 
+// The exchange demo includes the example book, which imports from this crate by name.
+extern crate self as quorate;
+
 pub mod cli;
 mod connectors;
 mod program;

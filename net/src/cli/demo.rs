@@ -3,6 +3,7 @@
 mod bank;
 mod clinic;
 mod desk;
+mod exchange;
 pub mod factory;
 pub mod failover;
 pub mod insurer;
@@ -41,8 +42,13 @@ pub struct Arguments {
 enum Demo {
     /// Grow a bank from three nodes to five under load, and compare what moves with hashing modulo the node count
     Bank(bank::Arguments),
+    /// The nodes of the exchange demo
+    #[command(subcommand, hide = true)]
+    Book(exchange::NodeCommand),
     /// Share patient records by quorum: five nodes work with two down and refuse with three
     Clinic(clinic::Arguments),
+    /// Kill the leader of an order book, and check every fill at a consumer that reconnects
+    Exchange(exchange::Arguments),
     /// A replicated state machine shuts down an overheating machine
     Factory(factory::Arguments),
     /// Kill leaders under write load, time each failover and check that no acknowledged write is lost
@@ -158,7 +164,9 @@ fn write_verdict(summary: &str, checked: Result<(), String>, passed: &str) -> Re
 pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     match &arguments.demo {
         Demo::Bank(arguments) => bank::run(arguments),
+        Demo::Book(command) => exchange::run_node(command),
         Demo::Clinic(arguments) => clinic::run(arguments),
+        Demo::Exchange(arguments) => exchange::run(arguments),
         Demo::Factory(arguments) => factory::run(arguments),
         Demo::Failover(arguments) => failover::run(arguments),
         Demo::Insurer(arguments) => insurer::run(arguments),

@@ -116,6 +116,8 @@ pub(crate) struct Conditions {
     /// If set, the links between the nodes have this round trip, and can be cut.
     pub(crate) round_trip: Option<Duration>,
     pub(crate) read_through: Option<ReadThrough>,
+    /// The words before `start` in the command line of a node.
+    pub(crate) command_prefix: &'static [&'static str],
 }
 
 /// Makes a cluster a small cache of its database.
@@ -233,6 +235,7 @@ pub struct LocalCluster {
     /// Also has the nodes that [`Self::grow`] starts.
     plan: PortPlan,
     links: Option<Links>,
+    command_prefix: &'static [&'static str],
     /// How long it took until all groups were served.
     ready_after: Duration,
     /// The selected transport and the reason for it.
@@ -428,10 +431,10 @@ impl LocalCluster {
     /// # Panics
     /// If there is no such node.
     pub fn start_again(&mut self, id: u16, options: &LocalOptions) -> Result<(), LocalError> {
-        let binary = options.find_binary()?;
+        let (binary, prefix) = (options.find_binary()?, self.command_prefix);
         self.links.iter().for_each(|links| links.record_start(id));
         let node = self.node_mut(id);
-        node.child = Child::start(&binary, &node.config, Birth::Join)?;
+        node.child = Child::start(&binary, prefix, &node.config, Birth::Join)?;
         Ok(())
     }
 
@@ -480,7 +483,8 @@ impl LocalCluster {
         let links = conditions.round_trip.map(|round_trip| Links::start(&peer_ports, plan.cpu_count(), round_trip));
         let links = links.transpose().map_err(|error| LocalError::Links { error })?;
         let (nodes, ready_after, io) = Default::default();
-        let mut cluster = Self { name, nodes, plan, links, ready_after, io, folder, is_interrupted };
+        let command_prefix = conditions.command_prefix;
+        let mut cluster = Self { name, nodes, plan, links, command_prefix, ready_after, io, folder, is_interrupted };
         for id in 1..=count {
             let config = cluster.config_path(id);
             let mut file = cluster.plan.config(&cluster.name, id, cluster.folder(), options, growth);
@@ -513,7 +517,7 @@ impl LocalCluster {
     fn spawn(&mut self, id: u16, options: &LocalOptions, birth: Birth) -> Result<(), LocalError> {
         let (config, ports, http_port) = (self.config_path(id), self.plan.ports(id), self.plan.http_port(id));
         let is_cache = !options.cache.is_empty() && matches!(birth, Birth::Join);
-        let child = Child::start(&options.find_binary()?, &config, birth)?;
+        let child = Child::start(&options.find_binary()?, self.command_prefix, &config, birth)?;
         let standalone_port = self.plan.standalone_port(id);
         self.nodes.push(LocalNode {
             id,

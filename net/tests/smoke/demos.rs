@@ -90,6 +90,11 @@ fn the_factory_demo_shuts_the_machine_down_by_its_rule() {
 }
 
 #[test]
+fn the_exchange_demo_delivers_every_fill_across_a_failover() {
+    demo("exchange --orders 400 --seed 7", &[], &["which led the book", "resumes after fill 100"]);
+}
+
+#[test]
 fn the_insurer_demo_raises_every_premium_once() {
     demo("insurer --policies 200 --seed 7", &[], &["tries to write a policy: OPLEASEHELD", "200 policies, 0 wrong"]);
 }

@@ -49,7 +49,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<Exit, Failure> {
         return Err(Failure::new(Exit::Usage, anyhow::anyhow!("this demo runs {NODES} nodes; omit --nodes")));
     }
     let seed = seed_or_random(arguments.seed);
-    let conditions = Conditions { is_steady: false, round_trip: Some(ROUND_TRIP), read_through: None };
+    let conditions = Conditions { is_steady: false, round_trip: Some(ROUND_TRIP), ..Conditions::default() };
     on_nodes_under(&options, conditions, |cluster| play(arguments.patients, seed, cluster, &options))
 }
 

@@ -52,7 +52,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let seed = seed_or_random(arguments.seed);
     on_nodes_under(
         &options,
-        Conditions { is_steady: true, round_trip: Some(ROUND_TRIP), read_through: None },
+        Conditions { is_steady: true, round_trip: Some(ROUND_TRIP), ..Conditions::default() },
         |cluster| {
             let (nodes, movements) = (dev::node_lines(cluster), arguments.movements);
             write_output(&format!(

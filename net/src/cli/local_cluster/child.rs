@@ -68,7 +68,7 @@ impl Child {
     }
 
     /// Starts a node of a local cluster.
-    pub(super) fn start(binary: &Path, config: &Path, birth: Birth) -> Result<Self, LocalError> {
+    pub(super) fn start(binary: &Path, prefix: &[&str], config: &Path, birth: Birth) -> Result<Self, LocalError> {
         let mut command = Command::new(binary);
         // Inherited settings are meant for manually started nodes.
         for (name, _) in std::env::vars_os() {
@@ -77,7 +77,7 @@ impl Child {
             }
         }
         // Keep terminal signals such as Ctrl-C from the nodes; the parent stops them.
-        command.process_group(0);
+        command.args(prefix).process_group(0);
         spawn_node(command, config, (birth == Birth::Create).then_some("--create").as_slice())
             .map_err(|error| LocalError::Spawn { binary: binary.to_owned(), error })
     }
