@@ -460,12 +460,12 @@ impl Group {
     /// Replaces the replica by the copy, at once, unless it holds all that the copy does.
     pub(super) fn finish_install(&mut self, shared: &mut Shared) -> ChunkProgress {
         let is_later = self.loss_gen_of(self.promise).is_some_and(|loss_gen| loss_gen > self.loss_gen);
-        let active_gen = self.active_gen(self.promise);
+        let (active_gen, repair_end) = (self.active_gen(self.promise), self.instance_repair_end());
         let Role::Follower(follower) = &mut self.role else { return ChunkProgress::Broken };
         let Install::UnderWay(mut copy) = core::mem::take(&mut follower.install) else { return ChunkProgress::Broken };
         let end = copy.replica.log.last_id();
         let contradicted = follower.contradicted;
-        if contradicted.is_some_and(|contradicted| end.index < contradicted) {
+        if contradicted.is_some_and(|contradicted| end.index < contradicted) || end.index < repair_end {
             let sequence = copy.next_sequence.saturating_sub(1);
             follower.install = Install::UnderWay(copy);
             return ChunkProgress::Received { sequence };
@@ -533,6 +533,13 @@ impl Group {
         }
         self.on_repaired(shared);
         ChunkProgress::Installed { matched }
+    }
+
+    /// Returns the entry that a copy must reach to repair an instance, or 0. A shorter one would be dropped for the replica.
+    fn instance_repair_end(&self) -> LogIndex {
+        let Role::Follower(follower) = &self.role else { return LogIndex(0) };
+        let is_disputed = self.diverged.is_none() && self.instances().disputes().next().is_some();
+        if is_disputed { follower.matched } else { LogIndex(0) }
     }
 
     fn follower_mut(&mut self) -> &mut Follower {
