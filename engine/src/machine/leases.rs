@@ -11,6 +11,7 @@ use super::growth::record_bytes;
 use super::keys::key::Key;
 use super::keys::kv::{Kv, Moment};
 use super::table::Table;
+use crate::base::feature::FeatureVersion;
 use crate::base::ids::{EntryId, Slot};
 use crate::base::slots::slot_of;
 use crate::base::time::LogTime;
@@ -28,8 +29,9 @@ pub(super) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
         Op::LeaseInfo => &const { Descriptor::read("lease.ttl", Keys::Name) },
         Op::LeaseList => &const { Descriptor::read("lease|list", Keys::All) },
         Op::LeaseRenew => &RENEW,
+        _ if command.flags == lease::GRANT_SESSION => &Descriptor { since: FeatureVersion::V5, ..GRANT },
         _ => match LeaseVerb::of(command)? {
-            LeaseVerb::Grant | LeaseVerb::Stage => &Descriptor { name: "lease.grant", blocks: true, ..PROTECT },
+            LeaseVerb::Grant | LeaseVerb::Stage => &GRANT,
             LeaseVerb::KeepAlive => &Descriptor { name: "lease.keepalive", ..RELEASE },
             LeaseVerb::Release | LeaseVerb::Discard => &RELEASE,
             LeaseVerb::Transfer => &TRANSFER,
@@ -49,6 +51,7 @@ const RELEASE: Descriptor = Descriptor {
     ..Descriptor::write("lease.release", Keys::Name, |_| 0)
 };
 const PROTECT: Descriptor = Descriptor { name: "lease.protect", growth: record_bytes, ..RELEASE };
+const GRANT: Descriptor = Descriptor { name: "lease.grant", blocks: true, ..PROTECT };
 const TRANSFER: Descriptor = Descriptor { name: "lease.transfer", growth: |transfer| transfer.value.len(), ..RELEASE };
 const RENEW: Descriptor = Descriptor {
     is_valid: Some(|renew| (1..=HOLDER_BYTES_MAX).contains(&renew.value.len())),

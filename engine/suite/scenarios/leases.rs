@@ -1,10 +1,11 @@
 //! Leases: fencing, renewal, expiry and the wait queue.
 
 use quorate_engine::config::Config;
+use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{EntryId, LogIndex};
 use quorate_engine::machine::automaton::{MachineVerb, Occurrence};
 use quorate_engine::machine::command::{Command, Flags, Op};
-use quorate_engine::machine::lease::LeaseVerb;
+use quorate_engine::machine::lease::{GRANT_SESSION, LeaseVerb};
 use quorate_engine::machine::pending::{PendingVerb, Said};
 use quorate_engine::machine::renewals::RENEWALS_MAX;
 use quorate_engine::output::{Refusal, Token};
@@ -50,6 +51,26 @@ fn a_lease_refuses_other_writers_but_not_readers() {
     assert_eq!(cluster.call_fenced(token, set(PX, b"100")), "OK");
     assert_eq!(cluster.call_fenced(token, set(b"{px:ACME}:bid", b"99")), "OK");
     assert_eq!(cluster.read(PX), "100");
+    cluster.check();
+}
+
+#[test]
+fn a_session_lease_protects_no_key_and_passes_to_a_waiter_when_it_expires() {
+    const NAME: &[u8] = b"{px:ACME}:alice";
+    let mut cluster = three();
+    let session = Command { flags: GRANT_SESSION, ..grant(NAME, b"A", 100) };
+    assert!(session.validate().is_ok() && session.needs_upgrade(FeatureVersion::V4));
+    let token = fencing_token(&cluster.call(session)).expect("the lease is free");
+    for key in [PX, NAME] {
+        assert_eq!(cluster.call(set(key, b"1")), "OK");
+        assert_starts(&cluster.call_fenced(token, set(key, b"2")), "FENCED");
+    }
+    assert_eq!(cluster.call(Command::new(Op::Flush, b"")), "OK");
+    assert_starts(&cluster.call(Command { value: b"B", ..session }), "LEASEHELD");
+    let waiter = cluster.submit(Command { value: b"B", time: ns(1_000), ..session });
+    cluster.run_for(150);
+    assert!(granted(&cluster, waiter) > token);
+    assert_starts(&cluster.call(Command::new(Op::LeaseInfo, NAME)), "{holder: B");
     cluster.check();
 }
 
@@ -509,6 +530,7 @@ fn invalid_leases_are_refused_before_they_are_logged() {
         Command { flags: Flags(7), ..Command::new(Op::Lease, PX) },
         Command { value: b"A", number: ns(10), ..lease(LeaseVerb::Grant, b"{px}:1") },
         lease(LeaseVerb::Protect, b"{px}:1"),
+        Command { flags: GRANT_SESSION, ..grant(b"A", ns(10)) },
         Command { value: b"A", number: 1, ..lease(LeaseVerb::Transfer, PX) },
     ] {
         assert!(command.validate().is_err(), "{command:?}");

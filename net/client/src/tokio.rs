@@ -35,7 +35,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_engine::ids::EntryId;
-use quorate_engine::machine::command::Command;
+use quorate_engine::machine::command::{Command, Flags};
+use quorate_engine::machine::lease::{GRANT_SESSION, LeaseVerb};
 
 use crate::blocking::{RequestError, Response};
 use crate::follow::StreamCursor;
@@ -115,7 +116,21 @@ impl Client {
     /// # Errors
     /// As [`Client::execute`]; an `Answer` that begins with `LEASEHELD` if another holder has it.
     pub async fn acquire_lease(&self, resource: &[u8], holder: &[u8], ttl: Duration) -> Result<Lease, RequestError> {
-        Lease::acquire(&self.driver, resource, holder, ttl).await
+        Lease::acquire(&self.driver, (Flags(LeaseVerb::Grant as u8), resource), holder, ttl).await
+    }
+
+    /// As [`Client::acquire_lease`], for a lease that only shows that its holder is alive. `name` must have a hash tag. The lease
+    /// protects no key, so do not pass its token to [`Client::fenced`]. Needs feature version 5.
+    ///
+    /// # Errors
+    /// As [`Client::acquire_lease`].
+    pub async fn acquire_session_lease(
+        &self,
+        name: &[u8],
+        holder: &[u8],
+        ttl: Duration,
+    ) -> Result<Lease, RequestError> {
+        Lease::acquire(&self.driver, (GRANT_SESSION, name), holder, ttl).await
     }
 
     /// Returns the changes of the keys that begin with `prefix`, as `FEED.READ` does. The position of [`Start::Now`] is fixed by the

@@ -38,6 +38,7 @@ fn leases_on_three_nodes() {
     a_transfer_leaves_no_gap_and_fences_the_old_token(&cluster);
     ten_thousand_staged_writes_appear_together_or_not_at_all(&cluster);
     a_lease_granted_to_a_disconnected_client_is_released(&cluster);
+    a_session_lease_has_its_own_token_beside_that_of_its_tag(&cluster);
     cluster.assert_equal(&[1, 2, 3]);
 }
 
@@ -48,6 +49,26 @@ fn waiting_lists_and_state_machines_on_three_nodes() {
     a_state_machine_takes_each_transition_once_and_publishes_it(&cluster);
     a_transition_without_a_time_gets_that_of_its_first_attempt(&cluster);
     cluster.assert_equal(&[1, 2, 3]);
+}
+
+fn a_session_lease_has_its_own_token_beside_that_of_its_tag(cluster: &Cluster) {
+    let client = &mut cluster.connect(2);
+    for line in [
+        "LEASE.GRANT book S EX 600 SESSION",
+        "LEASE.GRANT {book}:a S EX 600 SESSION PREFIX",
+        "LEASE.KEEPALIVE {book}:a SESSION",
+    ] {
+        assert!(ask(client, line).is_error("ERR"), "{line}");
+    }
+    for (name, option) in [("book", ""), ("{book}:a", " SESSION")] {
+        let token = granted(&ask(client, &format!("LEASE.GRANT {name} S EX 600{option}")));
+        assert_eq!(client.ask(&["LEASE.USE", name, &token]), Reply::ok());
+        assert_eq!(granted(&client.ask(&["LEASE.KEEPALIVE", name])), token);
+    }
+    assert_eq!(ask(client, "SET {book}:a 1"), Reply::ok());
+    assert_eq!(ask(client, "LEASE KEEPALIVE S"), Reply::Int(2));
+    assert_eq!(ask(client, "LEASE.RELEASE {book}:a"), Reply::Int(1));
+    assert_eq!(ask(client, "LEASE.RELEASE book"), Reply::Int(1));
 }
 
 fn only_the_holder_writes_and_watchers_see_each_change(cluster: &Cluster) {

@@ -110,6 +110,11 @@ async fn a_lease_renews_itself_and_reports_its_loss(cluster: &Cluster) {
     let acquire = async { while client.acquire_lease(b"desk", b"fourth", ttl).await.is_err() {} };
     tokio::time::timeout(DEADLINE, acquire).await.unwrap();
     assert!(begins(&client.acquire_lease(b"{desk}", b"", ttl).await.unwrap_err(), "ERR"));
+
+    let session = client.acquire_session_lease(b"{book}:a", b"first", Duration::from_secs(600)).await.unwrap();
+    assert!(begins(&client.acquire_session_lease(b"{book}:a", b"second", ttl).await.unwrap_err(), "LEASEHELD"));
+    session.release().await.unwrap();
+    drop(client.acquire_session_lease(b"{book}:a", b"second", ttl).await.unwrap());
 }
 
 #[tokio::test]

@@ -8,6 +8,8 @@
 //! With [`LeaseVerb::Stage`], the holder's writes are buffered and applied atomically on release; see
 //! [`staged`](super::staged).
 //!
+//! The name of a *session lease* has a hash tag. Such a name is never the tag of a key, so the lease protects nothing.
+//!
 //! # Invariants
 //! Fencing: an accepted fenced write carries the largest token ever granted for its resource: it matches the current lease,
 //! which any later grant would have replaced.
@@ -30,7 +32,7 @@ use crate::base::planted;
 use crate::base::slots::hash_tag;
 use crate::base::time::{LogTime, nanos};
 use crate::machine::answer::AnswerSink;
-use crate::machine::command::{Command, Op};
+use crate::machine::command::{Command, Flags, Op};
 use crate::machine::database;
 use crate::machine::descriptor::Fencing;
 use crate::machine::keys::key::Key;
@@ -44,6 +46,10 @@ pub const LEASE_TTL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 pub const NAME_BYTES_MAX: usize = 1024;
 /// Longest name of a holder, in bytes.
 pub const HOLDER_BYTES_MAX: usize = 128;
+
+/// The flags of a [`LeaseVerb::Grant`] of a session lease, whose name must have a hash tag. It lives in that slot and protects no
+/// key. Needs feature version 5.
+pub const GRANT_SESSION: Flags = Flags(9);
 
 /// Parts per thousand by which the rates of two clocks may differ.
 const CLOCK_BOUND_PERMILLE: u64 = 20;
@@ -87,7 +93,7 @@ impl LeaseVerb {
             LeaseVerb::Stage,
             LeaseVerb::Discard,
         ];
-        ALL.get(usize::from(command.flags.0)).copied()
+        ALL.get(usize::from(command.flags.0)).copied().or((command.flags == GRANT_SESSION).then_some(Self::Grant))
     }
 
     /// Whether `command` asks for a lease.
@@ -293,6 +299,13 @@ pub(in crate::machine) fn shown(name: &[u8]) -> String {
     String::from_utf8_lossy(&name[..name.len().min(SHOWN_BYTES_MAX)]).into_owned()
 }
 
+/// Returns the name of the lease that a command is about, or that protects its first key.
+#[doc(hidden)]
+#[must_use]
+pub fn resource_of<'a>(command: &Command<'a>) -> &'a [u8] {
+    if matches!(command.op, Op::Lease | Op::LeaseInfo) { command.key } else { hash_tag(command.routing_key()) }
+}
+
 /// Checks that `fence` authorizes writing every key of `command`.
 pub(in crate::machine) fn check(
     leases: &Table<Lease>,
@@ -373,8 +386,9 @@ pub(super) fn is_valid(command: &Command<'_>) -> bool {
     let ttl_range = nanos(LEASE_TTL_MIN)..=nanos(LEASE_TTL_MAX);
     let is_ttl = u64::try_from(command.number).is_ok_and(|ttl| ttl_range.contains(&ttl));
     let is_holder = (1..=HOLDER_BYTES_MAX).contains(&command.value.len());
-    // A lease covers a whole tag. A separate lease on one tagged key would give that key two writers.
-    let is_resource = hash_tag(command.key) == command.key && command.key.len() <= NAME_BYTES_MAX;
+    // A lease on a tagged name protects nothing, so the client must say that it wants that.
+    let has_tag = hash_tag(command.key) != command.key;
+    let is_resource = has_tag == (command.flags == GRANT_SESSION) && command.key.len() <= NAME_BYTES_MAX;
     match LeaseVerb::of(command) {
         Some(LeaseVerb::Grant | LeaseVerb::Stage) => is_resource && is_ttl && is_holder,
         Some(LeaseVerb::KeepAlive) => (is_ttl || command.number == 0) && command.value.is_empty(),

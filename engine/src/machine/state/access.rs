@@ -121,7 +121,7 @@ impl State {
             if command.op == Op::LeaseRenew {
                 self.leases.table.owned_by(command.value).for_each(|(slot, resource, _)| end_lease(slot, resource));
             } else if command.op == Op::LeaseInfo || (command.op.is_write() && !command.op.is_keyless()) {
-                end_lease(slot, hash_tag(command.routing_key()));
+                end_lease(slot, lease::resource_of(command));
                 self.visit_keys(slot, command, |key| end_lease(slot, hash_tag(key)));
             }
         }

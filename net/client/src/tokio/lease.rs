@@ -41,11 +41,11 @@ pub struct Lease {
 impl Lease {
     pub(super) async fn acquire(
         driver: &Driver,
-        resource: &[u8],
+        (flags, resource): (Flags, &[u8]),
         holder: &[u8],
         ttl: Duration,
     ) -> Result<Self, RequestError> {
-        let grant = Command { number: ttl_ns(ttl), value: holder, ..command(LeaseVerb::Grant, resource) };
+        let grant = Command { flags, number: ttl_ns(ttl), value: holder, ..Command::new(Op::Lease, resource) };
         grant.validate().map_err(|_| RequestError::Answer { text: INVALID.into() })?;
         let deadline = now().saturating_add(driver.timeout());
         let (token, until) = loop {
@@ -137,8 +137,8 @@ impl Renewer {
     }
 }
 
-const INVALID: &str = "ERR a lease needs a resource of up to 1024 bytes without braces, a holder of 1 to 128 bytes, and a time to \
-    live of 10 ms to 24 h";
+const INVALID: &str = "ERR a lease needs a resource of up to 1024 bytes without a hash tag (with one for a session \
+    lease), a holder of 1 to 128 bytes, and a time to live of 10 ms to 24 h";
 
 fn command(verb: LeaseVerb, resource: &[u8]) -> Command<'_> {
     Command { flags: Flags(verb as u8), ..Command::new(Op::Lease, resource) }

@@ -1,7 +1,9 @@
 //! Commands about leases.
 
 use quorate_engine::machine::command::{Command, Flags, Op};
-use quorate_engine::machine::lease::{HOLDER_BYTES_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, LeaseVerb, NAME_BYTES_MAX};
+use quorate_engine::machine::lease::{
+    GRANT_SESSION, HOLDER_BYTES_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, LeaseVerb, NAME_BYTES_MAX,
+};
 use quorate_engine::slots::hash_tag;
 
 use super::error::RejectedWord;
@@ -17,9 +19,15 @@ pub(crate) fn grant(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, Pl
         let fault = "missing duration; use LEASE.GRANT resource holder PX milliseconds [WAIT milliseconds] [PREFIX]";
         return Err(PlanError::Terms { fault });
     }
-    check_resource(request.key())?;
     let command = lease(request, if options.is_staging { LeaseVerb::Stage } else { LeaseVerb::Grant });
-    let command = Command { value: request.arg(2), number: options.ttl, time: options.wait, ..command };
+    let mut command = Command { value: request.arg(2), number: options.ttl, time: options.wait, ..command };
+    if options.is_session {
+        check_session(command.key, &options)?;
+        command.flags = GRANT_SESSION;
+        parts.check_allowed(&command)?;
+    } else {
+        check_resource(command.key)?;
+    }
     plan(command, &options, request, parts)
 }
 
@@ -77,6 +85,17 @@ fn check_resource(key: &[u8]) -> Result<(), PlanError> {
     if tag == key { Ok(()) } else { Err(PlanError::LeaseTag { tag: String::from_utf8_lossy(tag).into_owned() }) }
 }
 
+fn check_session(name: &[u8], options: &Options<'_>) -> Result<(), PlanError> {
+    let fault = if options.is_staging {
+        "a session lease protects no keys, so it cannot stage writes; use either SESSION or PREFIX"
+    } else if hash_tag(name) == name || name.len() > NAME_BYTES_MAX {
+        "a session lease needs a name of at most 1024 bytes with a hash tag, such as {tag}:name"
+    } else {
+        return Ok(());
+    };
+    Err(PlanError::Terms { fault })
+}
+
 fn lease<'a>(request: &Request<'a>, verb: LeaseVerb) -> Command<'a> {
     Command { flags: Flags(verb as u8), ..request.command(Op::Lease) }
 }
@@ -104,6 +123,7 @@ struct Options<'a> {
     holder: Option<&'a [u8]>,
     fence: Option<&'a [u8]>,
     is_staging: bool,
+    is_session: bool,
     is_discarding: bool,
 }
 
@@ -112,12 +132,16 @@ impl<'a> Options<'a> {
         let mut options = Self::default();
         let mut args = request.args.skip(first).iter();
         while let Some(word) = args.next() {
-            let known =
-                if first == 3 { "EX, PX, WAIT and PREFIX" } else { "EX, PX, TO, FENCE and DISCARD; see HELP @lease" };
+            let known = if first == 3 {
+                "EX, PX, WAIT, PREFIX and SESSION"
+            } else {
+                "EX, PX, TO, FENCE and DISCARD; see HELP @lease"
+            };
             let unknown = || PlanError::Word { word: RejectedWord::new(word), known };
             let mut value = || args.next().ok_or_else(unknown);
             match Word::new(word).as_bytes() {
                 b"PREFIX" => options.is_staging = true,
+                b"SESSION" if first == 3 => options.is_session = true,
                 b"DISCARD" => options.is_discarding = true,
                 b"EX" if options.ttl == 0 => options.ttl = ttl(TimeForm::SECONDS, value()?, request)?,
                 b"PX" if options.ttl == 0 => options.ttl = ttl(TimeForm::MILLISECONDS, value()?, request)?,

@@ -31,7 +31,8 @@ pub(super) static ROWS: &[CommandRow] = &[
             "0.1.0",
             "O(log N) in the leases",
             "Acquires exclusive write access to a key and the keys tagged with it, and returns a fencing token. \
-             WAIT queues for a held lease. PREFIX stages the holder's writes and applies them atomically on release.",
+             WAIT queues for a held lease. PREFIX stages the holder's writes and applies them atomically on release. \
+             SESSION grants a lease that protects no key, under a name with a hash tag.",
         )
         .args(&[
             KEY,
@@ -39,6 +40,7 @@ pub(super) static ROWS: &[CommandRow] = &[
             TTL,
             Argument::integer("milliseconds").token("WAIT").optional(),
             Argument::word("prefix", "PREFIX").optional(),
+            Argument::word("session", "SESSION").optional(),
         ])
         .planner(leases::grant),
     row("lease.keepalive", -2, &[Flags::WRITE])

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use quorate_engine::machine::command::{Command, Op};
-use quorate_engine::machine::lease::LeaseVerb;
+use quorate_engine::machine::lease::{GRANT_SESSION, LeaseVerb};
 use quorate_resp::Args;
 use quorate_resp::table::{CommandRow, public};
 
@@ -38,6 +38,7 @@ fn show<'a>(command: &Command<'a>) -> Option<LogArgs<'a>> {
     }
     let ttl = [text("PX"), text(command.number / 1_000_000)];
     let mut args = match LeaseVerb::of(command)? {
+        LeaseVerb::Grant if command.flags == GRANT_SESSION => vec![text("LEASE.GRANT"), key, value, text("SESSION")],
         LeaseVerb::Grant => vec![text("LEASE.GRANT"), key, value],
         LeaseVerb::Stage => vec![text("LEASE.GRANT"), key, value, text("PREFIX")],
         LeaseVerb::KeepAlive => vec![text("LEASE.KEEPALIVE"), key],

@@ -7,10 +7,9 @@ use quorate_engine::ids::EntryId;
 use quorate_engine::machine::application::ApplicationId;
 use quorate_engine::machine::carried::Carried;
 use quorate_engine::machine::command::{Command, Op};
-use quorate_engine::machine::lease::LeaseVerb;
+use quorate_engine::machine::lease::{LeaseVerb, resource_of};
 use quorate_engine::machine::request::session_of;
 use quorate_engine::machine::source::source_of;
-use quorate_engine::slots::hash_tag;
 use quorate_resp::plan::{Parts, PlanError, token};
 
 /// Maximum number of fencing tokens per connection.
@@ -42,11 +41,11 @@ impl WriteOptions {
         self.request = id;
     }
 
-    /// Returns the token of the lease on the hash tag of the command's first key. A request for a lease gets none.
+    /// Returns the token of the command's lease. A request for a lease gets none.
     fn token_for(&self, command: &Command<'_>) -> Option<EntryId> {
         let asks = LeaseVerb::asks(command);
-        let tag = hash_tag(command.routing_key());
-        let known = self.tokens.iter().find(|(resource, _)| !asks && resource == tag);
+        let name = resource_of(command);
+        let known = self.tokens.iter().find(|(resource, _)| !asks && resource == name);
         known.map(|(_, token)| *token)
     }
 
