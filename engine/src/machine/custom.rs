@@ -76,7 +76,7 @@ pub use instances::InstanceCounts;
 #[doc(hidden)]
 pub use instances::versions::MachineReport;
 pub(crate) use instances::{Chore, Instances};
-pub use lease_watches::{WatchError, lease_name};
+pub use lease_watches::WatchError;
 #[doc(hidden)]
 pub use load::SnapshotPart;
 pub(crate) use poll::{Dispute, Verdict};

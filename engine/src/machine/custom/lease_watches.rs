@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::outside::HeldLeases;
 use crate::base::ids::Slot;
-use crate::base::slots::{hash_tag, slot_of};
+use crate::base::slots::slot_of;
 use crate::machine::keys::key::Key;
 use crate::machine::leases::lease::NAME_BYTES_MAX;
 
@@ -118,8 +118,8 @@ impl Watchers {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WatchError {
-    /// The lease is not in the slot of the instance. See [`lease_name`].
-    #[error("the lease is in another slot than the instance; choose a name in the same slot")]
+    /// The lease is not in the slot of the instance. Grant it with `SESSION`, under a name with the same hash tag.
+    #[error("the lease is in another slot than the instance; grant it with SESSION and the same hash tag")]
     OtherSlot,
     /// The lease was never granted, or has ended.
     #[error("nobody holds the lease; acquire it first with LEASE.GRANT")]
@@ -127,36 +127,4 @@ pub enum WatchError {
     /// The instance watches 4,096 leases already.
     #[error("the instance already watches {WATCHES_MAX} leases; release one first")]
     TooMany,
-}
-
-/// Returns a name for a lease in the slot of `key`: the prefix, a colon, and the first four lower-case letters that fit.
-///
-/// The name of a lease cannot have a hash tag, and a lease on the tag itself would keep other callers out of the instance.
-/// Returns `None` if the prefix has a hash tag, or is too long for a lease.
-///
-/// Cost: it hashes some tens of thousands of names, so compute it once, in the client.
-///
-/// ```
-/// use quorate_engine::{machine::custom::lease_name, slots::slot_of};
-///
-/// let name = lease_name(b"{ACME}:book", "alice").unwrap();
-/// assert_eq!(slot_of(name.as_bytes()), slot_of(b"ACME"));
-/// ```
-#[must_use]
-pub fn lease_name(key: &[u8], prefix: &str) -> Option<String> {
-    const LETTERS: &[u8; 26] = b"abcdefghijklmnopqrstuvwxyz";
-    let (slot, mut name) = (slot_of(key), format!("{prefix}:aaaa").into_bytes());
-    if name.len() > NAME_BYTES_MAX || hash_tag(&name).len() < name.len() {
-        return None;
-    }
-    // Four letters reach every slot, whatever the prefix.
-    for mut number in 0..LETTERS.len().pow(4) {
-        for letter in name.iter_mut().rev().take(4) {
-            (*letter, number) = (LETTERS[number % LETTERS.len()], number / LETTERS.len());
-        }
-        if slot_of(&name) == slot {
-            return String::from_utf8(name).ok();
-        }
-    }
-    None
 }

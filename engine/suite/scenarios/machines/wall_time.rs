@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use quorate_engine::ids::{GroupId, NodeId, Slot};
-use quorate_engine::machine::custom::{Call, Context, Machine, Machines, RestoreError, lease_name};
+use quorate_engine::machine::command::Command;
+use quorate_engine::machine::custom::{Call, Context, Machine, Machines, RestoreError};
+use quorate_engine::machine::lease::GRANT_SESSION;
 use quorate_engine::testing::cluster::Cluster;
 
 use crate::support::{A, B, C, Calls, G, config, grant};
@@ -114,8 +116,8 @@ fn wall_time_waits_for_a_new_leader_whose_clock_is_behind() {
 
 #[test]
 fn a_watch_and_an_absolute_timer_survive_a_split_and_a_merge() {
-    let (mut cluster, name) = (start(), lease_name(b"k", "alice").expect("the prefix is valid"));
-    cluster.call(grant(name.as_bytes(), b"alice", 2_000));
+    let (mut cluster, name) = (start(), "{k}:alice");
+    cluster.call(Command { flags: GRANT_SESSION, ..grant(name.as_bytes(), b"alice", 2_000) });
     call(&mut cluster, &format!("watch {name}"));
     call(&mut cluster, "timers 1");
     cluster.split(G, Slot(1));

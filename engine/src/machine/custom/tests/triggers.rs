@@ -2,12 +2,12 @@
 
 use core::time::Duration;
 
-use super::{KEY, Replica, SECOND_NS};
+use super::{Replica, SECOND_NS};
 use crate::base::ids::{EntryId, Epoch, LogIndex};
 use crate::machine::carried::Carried;
 use crate::machine::command::{Command, Flags, Op};
-use crate::machine::custom::{Context, Machine, Machines, Maintenance, RestoreError, lease_name};
-use crate::machine::leases::lease::LeaseVerb;
+use crate::machine::custom::{Context, Machine, Machines, Maintenance, RestoreError};
+use crate::machine::leases::lease::{GRANT_SESSION, LeaseVerb};
 
 /// Records its callbacks. Its digest covers only their length.
 struct Events(String);
@@ -72,13 +72,13 @@ fn set_clock(replica: &mut Replica, second: u64) {
 }
 
 fn lease<'a>(verb: LeaseVerb, name: &'a str, holder: &'a [u8]) -> Command<'a> {
-    let (flags, number) = (Flags(verb as u8), SECOND_NS.cast_signed());
-    Command { flags, number, value: holder, ..Command::new(Op::Lease, name.as_bytes()) }
+    let flags = if verb == LeaseVerb::Grant { GRANT_SESSION } else { Flags(verb as u8) };
+    Command { flags, number: SECOND_NS.cast_signed(), value: holder, ..Command::new(Op::Lease, name.as_bytes()) }
 }
 
 /// Grants a lease for a second, and watches it. Returns its name and token.
 fn watch(replica: &mut Replica, prefix: &str) -> (String, EntryId) {
-    let name = lease_name(KEY, prefix).unwrap();
+    let name = format!("{prefix}:{{k}}");
     replica.apply(&lease(LeaseVerb::Grant, &name, b"holder"));
     let token = EntryId { epoch: Epoch(1), index: LogIndex(replica.index) };
     for _ in 0..2 {
@@ -156,7 +156,6 @@ fn only_a_held_lease_of_the_slot_can_be_watched_and_a_deleted_instance_watches_n
     let mut replica = Replica::new(&machines());
     assert_eq!(replica.call("watch elsewhere"), "Err(OtherSlot)");
     assert_eq!(replica.call("watch k"), "Err(NotHeld)");
-    assert_eq!(lease_name(KEY, "{k}"), None);
     watch(&mut replica, "a");
     replica.maintain(Maintenance::Delete);
     assert!(!replica.instances().watches_leases());
