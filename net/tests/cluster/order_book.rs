@@ -2,6 +2,8 @@
 
 #[path = "../../examples/order_book/book.rs"]
 mod book;
+mod consumer;
+mod fills;
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader};
@@ -16,6 +18,7 @@ use crate::daemons::{Cluster, Shape, quorate, until};
 use crate::leases::field;
 use crate::membership::verb;
 use crate::operator::{assert_exits, kill, retry_cli};
+use crate::redis_tools::items;
 use crate::resp::Reply;
 use crate::stopping::{ask, start, terminate};
 
@@ -73,13 +76,19 @@ fn trade(
     }
     assert!(trader.wait().expect("it is ours").success());
     assert!(by_id.keys().copied().eq((1..).take(count)), "an input was lost or applied twice");
-    let mut reference = Reference::default();
-    for (id, (input, reply)) in by_id {
-        let now = numbers(&reply)[1];
-        assert_eq!(reply, format!("{id} {now} {}", reference.apply(id, now, &input)), "{input}");
-    }
-    assert!(reference.fills > count / 10 && reference.expiries > 0, "the trader must cause both");
+    let reference = Reference::checking(by_id);
+    assert!(reference.fills.len() > count / 10 && reference.expiries > 0, "the trader must cause both");
     reference
+}
+
+fn stored_fills(cluster: &Cluster, node: u16) -> Vec<String> {
+    fills_in(&ask(cluster, node, "XRANGE {ACME}:fills - +"))
+}
+
+/// Joins the values of each stream entry with colons.
+fn fills_in(entries: &Reply) -> Vec<String> {
+    let values = |entry: &Reply| ["buy", "sell", "price", "quantity"].map(|name| field(&items(entry)[1], name).text());
+    items(entries).iter().map(|entry| values(entry).join(":")).collect()
 }
 
 fn numbers(text: &str) -> Vec<i64> {
@@ -91,7 +100,8 @@ fn numbers(text: &str) -> Vec<i64> {
 struct Reference {
     resting: Vec<Resting>,
     positions: BTreeMap<i64, i64>,
-    fills: usize,
+    /// As `BUY:SELL:PRICE:QUANTITY`.
+    fills: Vec<String>,
     expiries: usize,
 }
 
@@ -106,6 +116,16 @@ struct Resting {
 }
 
 impl Reference {
+    /// Applies inputs in the order of their ids, and checks their replies.
+    fn checking(by_id: BTreeMap<i64, (String, String)>) -> Self {
+        let mut reference = Self::default();
+        for (id, (input, reply)) in by_id {
+            let now = numbers(&reply)[1];
+            assert_eq!(reply, format!("{id} {now} {}", reference.apply(id, now, &input)), "{input}");
+        }
+        reference
+    }
+
     fn apply(&mut self, id: i64, now: i64, input: &str) -> String {
         self.expiries += self.resting.extract_if(.., |order| order.until <= now).count();
         let (sign, numbers) = (if input.starts_with("BUY") { 1 } else { -1 }, numbers(input));
@@ -123,7 +143,9 @@ impl Reference {
                 self.resting.iter_mut().filter(|order| order.sign != sign && sign * order.price <= sign * price);
             let Some(best) = crossing.min_by_key(|order| (sign * order.price, order.id)) else { break };
             let filled = quantity.min(best.quantity);
-            (quantity, best.quantity, self.fills) = (quantity - filled, best.quantity - filled, self.fills + 1);
+            (quantity, best.quantity) = (quantity - filled, best.quantity - filled);
+            let (buy, sell) = if sign == 1 { (id, best.id) } else { (best.id, id) };
+            self.fills.push(format!("{buy}:{sell}:{}:{filled}", best.price));
             *self.positions.entry(account).or_default() += sign * filled;
             *self.positions.entry(best.account).or_default() -= sign * filled;
             reply += &format!(" {}:{}:{filled}", best.id, best.price);
@@ -143,6 +165,9 @@ impl Reference {
             let position = send(cluster, node, "MACHINE.QUERY", "{ACME}", &format!("POSITION {account}"));
             assert_eq!(position, Reply::bulk(self.position(account).to_string()), "account {account}");
         }
+        let stored = stored_fills(cluster, node);
+        assert_eq!(stored.len(), self.fills.len().min(100_000));
+        assert!(self.fills.ends_with(&stored), "the stream differs from the replies");
     }
 }
 

@@ -44,7 +44,7 @@ impl<S: Read + Write> Source<S> {
         std::iter::from_fn(|| self.message()).collect()
     }
 
-    pub(super) fn next(&mut self) -> Value {
+    pub(crate) fn next(&mut self) -> Value {
         std::iter::repeat_with(|| self.message()).flatten().next().unwrap()
     }
 
