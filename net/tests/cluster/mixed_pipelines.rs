@@ -16,7 +16,8 @@ use self::grammar::Request;
 use crate::admin::{scrape, wait_until_ready};
 use crate::daemons::{Cluster, DEADLINE, Shape, until};
 use crate::database::Database;
-use crate::leases::text;
+use crate::leases::{field, text};
+use crate::order_book::start_exchange;
 use crate::redis_tools::info;
 use crate::relays::Network;
 use crate::resp::{Reply, Resp, push_request};
@@ -40,6 +41,16 @@ fn the_standalone_listener_answers_them_beside_the_base_port() {
     send_each_alone(&cluster, &cluster.standalone(2));
     let tally = run_clients(&[cluster.standalone(1), cluster.standalone(2) + "/12", cluster.resp(3)], 2, || ());
     assert_unharmed(&cluster, 3, &tally);
+}
+
+#[test]
+fn order_books_and_their_streams_answer_among_them() {
+    println!("seed {}", seed());
+    let cluster = start_exchange(&Shape::three().follow_clients());
+    (1..=3).for_each(|node| wait_until_ready(&cluster, node));
+    let tally = run_clients(&[1, 2, 3].map(|node| cluster.resp(node)), CONNECTIONS, || ());
+    assert_unharmed(&cluster, 3, &tally);
+    assert_eq!(text(&field(&ask(&cluster, 1, "MACHINE.INFO {a}j"), "state")), "running");
 }
 
 #[test]
