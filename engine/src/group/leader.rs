@@ -21,6 +21,7 @@ pub(super) mod applying;
 mod blocking;
 mod commit;
 pub(super) mod downtime;
+mod emissions;
 pub(super) mod evaluations;
 mod eviction;
 pub(super) mod expiry;
@@ -63,6 +64,7 @@ use super::outboxes::Broadcast;
 use super::reads::readers::Coherence;
 use super::takeover::change::LiveChange;
 use super::{Leading, Shared};
+use emissions::Emissions;
 use evaluations::Evaluations;
 use expiry::Expiry;
 use lazy::{Backlog, Turn};
@@ -102,6 +104,7 @@ pub(super) struct Leader {
     /// The logged time of the last entry that it appended.
     pub(super) stamped: LogTime,
     pub(super) expiry: LazyBox<Expiry>,
+    emissions: LazyBox<Emissions>,
     /// A fault found in the leader's own state, for which it has yet to step down.
     pub(super) own_fault: Option<Box<OwnFault>>,
     /// How much of its own log counts toward a quorum. `None` until its epoch is on disk; it sends nothing until then.
@@ -208,6 +211,7 @@ impl Leader {
             expiring: LogIndex(0),
             evicting: LogIndex(0),
             expiry: LazyBox::default(),
+            emissions: LazyBox::default(),
             expire_from: Instant(0),
             renew_from: Instant(0),
             read_through: LazyBox::default(),
@@ -371,6 +375,7 @@ impl Leader {
             self.ask_at,
             self.next_quorum_check(config, replica, settings, set),
             self.wait_queues.next_alarm(),
+            self.emissions.next_alarm(),
             self.spread.next_alarm(),
             self.read_through.next_alarm(),
             self.quorums.next_alarm(settings),
@@ -439,7 +444,8 @@ impl Leading<'_> {
         self.call_freed(shared, now);
         // If the log is full, the alarm makes room.
         let _ = self.advance_loads(shared, now);
-        // Commit the lease requests that were just appended.
+        let _ = self.emit_due(shared, now);
+        // Commit the lease requests and events that were just appended.
         if self.config.write_quorum == 1 {
             self.advance_commit(shared, now);
         }

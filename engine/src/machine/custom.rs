@@ -54,10 +54,12 @@
 mod catalog;
 mod command;
 mod context;
+mod emitter;
 mod instance;
 mod instances;
 mod lease_watches;
 mod load;
+mod outbox;
 mod outside;
 mod poll;
 mod timers;
@@ -69,8 +71,9 @@ use core::ops::RangeInclusive;
 pub use catalog::{ActiveVersions, Machines};
 pub use command::{Call, InvalidId, Maintenance};
 pub(super) use command::{MODULE, describe};
-pub(crate) use command::{Versioned, is_answered_by_machine, mark_audit};
+pub(crate) use command::{Versioned, is_answered_by_machine, is_delete, mark_audit};
 pub use context::Context;
+pub(crate) use emitter::{EmitScope, Emitter, Obstacle, may_add_events};
 pub(crate) use instance::{OVERHEAD_BYTES, TimerBacklog};
 pub use instances::InstanceCounts;
 #[doc(hidden)]
@@ -79,6 +82,7 @@ pub(crate) use instances::{Chore, Instances};
 pub use lease_watches::WatchError;
 #[doc(hidden)]
 pub use load::SnapshotPart;
+pub use outbox::OutputStream;
 pub(crate) use poll::{Dispute, Verdict};
 pub(super) use user::{user_of, value_for};
 
@@ -86,6 +90,8 @@ pub(super) use user::{user_of, value_for};
 pub const INSTANCE_BYTES_MAX: usize = 64 << 20;
 /// The longest reply, and the most that one log entry may publish.
 pub const REPLY_BYTES_MAX: usize = 1 << 20;
+/// The most bytes of one event: its names and values, and 8 for each field.
+pub const EVENT_BYTES_MAX: usize = 64 << 10;
 
 /// Why [`Machine::restore`] rejects a snapshot.
 pub type RestoreError = Box<dyn core::error::Error + Send + Sync>;
@@ -147,6 +153,13 @@ pub trait Machine: Send + Sync + Sized + 'static {
     /// only remove, so that a full instance can be emptied.
     fn growth(_version: u32, input: &[u8]) -> usize {
         256 + input.len()
+    }
+
+    /// Declares up to 16 streams for [`Context::append`], in the slot of the instance's `key`. Needs feature version 5.
+    ///
+    /// An input is refused if one of them is in another slot or holds another type. Changing them needs a new version.
+    fn output_streams(_version: u32, _key: &[u8]) -> Vec<OutputStream> {
+        Vec::new()
     }
 
     /// Returns the memory limit of one instance with its timers, up to [`INSTANCE_BYTES_MAX`].

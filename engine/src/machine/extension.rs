@@ -128,6 +128,16 @@ fn envelope<'a>(id: [u8; 2], key: &'a [u8], value: &'a [u8]) -> Command<'a> {
     Command { op: if write.descriptor().access == Access::Read { Op::MachineInfo } else { Op::Machine }, ..write }
 }
 
+/// Appends an envelope whose value, the arguments and nested commands as items, `push_value` appends.
+pub(super) fn push_envelope(out: &mut Vec<u8>, id: [u8; 2], key: &[u8], push_value: impl FnOnce(&mut Vec<u8>)) {
+    let start = out.len();
+    out.resize(start + HEAD_BYTES, 0);
+    out.extend_from_slice(key);
+    push_value(out);
+    let head = envelope(id, key, &out[start + HEAD_BYTES + key.len()..]).head();
+    out[start..start + HEAD_BYTES].copy_from_slice(&head);
+}
+
 fn push_command(list: &mut Vec<u8>, command: &Command<'_>) {
     let len = u32::try_from(command.encoded_len()).expect("limits keep commands below 4 GiB");
     list.reserve(size_of::<u32>() + command.encoded_len());

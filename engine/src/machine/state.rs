@@ -13,6 +13,7 @@
 mod access;
 mod clock;
 mod evaluation;
+mod output;
 mod parts;
 mod pins;
 mod receipts;

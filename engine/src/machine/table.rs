@@ -137,6 +137,8 @@ pub(super) struct Totals {
     /// Whether any read-through key is pinned.
     pub(super) has_pins: bool,
     pub(super) has_watches: bool,
+    /// Whether any instance of a machine has pending events.
+    pub(super) has_events: bool,
 }
 
 impl Totals {
@@ -148,6 +150,7 @@ impl Totals {
             next_due: self.next_due.into_iter().chain(other.next_due).min(),
             has_pins: self.has_pins || other.has_pins,
             has_watches: self.has_watches || other.has_watches,
+            has_events: self.has_events || other.has_events,
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The application's state machines: in the test helper, in an embedded cluster, and in the consistent core.
 
 mod clock;
+mod output;
 mod repair;
 mod wall_time;
 

@@ -52,8 +52,9 @@ impl Leading<'_> {
             }
         }
         let called = self.call_again(shared, now);
+        let emitted = self.emit_due(shared, now);
         self.end_due(shared, now)?;
         self.advance_loads(shared, now)?;
-        called
+        called.and(emitted)
     }
 }

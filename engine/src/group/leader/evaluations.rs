@@ -313,6 +313,7 @@ impl Leading<'_> {
         let waits = is_evaluated
             || needs_keys
             || is_held_back
+            || self.await_events(shared, now, (request.slot, request.after), command).is_some()
             || self.depends_on_entry(shared, now, request.slot, command, scan);
         if !waits && !self.leader.wait_queues.reservations().concern(request.slot, command) {
             return Ok(false);
@@ -383,6 +384,9 @@ impl Leading<'_> {
         queued: &mut Queued,
     ) -> Result<Option<Step>, Refusal> {
         let command = waiter.decoded();
+        if let Some(step) = self.await_events(shared, now, (queued.slot, queued.after), &command) {
+            return Ok(Some(step));
+        }
         let waited = now.since(queued.since);
         match self.replica.awaited_by_watches(&shared.pool, queued.slot, &command, &mut queued.scan) {
             Some(Awaited::Entry(index)) => Ok(Some(Step::Wait(Some(index)))),

@@ -91,16 +91,18 @@ impl Leading<'_> {
 
     #[inline(always)]
     fn may_append_at_once(&self, now: Instant) -> bool {
-        self.leader.evaluations.len() == 0 && !self.may_have_overdue(now)
+        self.leader.evaluations.len() == 0 && !self.may_have_overdue(now) && !self.replica.state.has_events()
     }
 
     /// Whether the state after the last entry is what a logged read would see: no request is queued ahead of it, and no key of
-    /// it has expired.
+    /// it has expired or lacks events.
     #[inline]
     pub(in crate::group) fn is_last_entry_current(&mut self, now: Instant, slot: Slot, read: &Command<'_>) -> bool {
         self.config.slots.contains(slot)
             && !self.leader.is_closing
             && self.leader.evaluations.len() == 0
+            && !self.replica.state.misses_events(slot, read)
+            && !self.follows_call(slot, read)
             && (!self.may_have_overdue(now) || self.overdue_ends(now, slot, read).is_empty())
     }
 
@@ -156,6 +158,13 @@ impl Leading<'_> {
             return self.submit_wait(shared, now, request.token, &command);
         }
         let mut after = request.after;
+        if self.replica.state.has_events() {
+            if let Err(obstacle) = self.check_deletion(shared, request.slot, &command) {
+                return Ok(self.answer_obstacle(shared, request.token, &obstacle));
+            } else if self.replica.state.misses_events(request.slot, &command) {
+                after = after.max(self.leader.emissions.last());
+            }
+        }
         if self.may_have_overdue(now) {
             let Some(ended) = self.end_overdue(shared, now, (request.slot, &command))? else {
                 return Ok(Submitted::LogFull);

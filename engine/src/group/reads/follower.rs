@@ -69,11 +69,14 @@ impl Group {
         // The leader removes an expired key before it answers.
         let is_overdue =
             state.has_overdue_keys(*time) && command.read_keys().any(|key| state.overdue_key(key, *time).is_some());
-        (may_answer && !is_overdue && applied.index >= after && !shared.read_through.misses(state, command)).then(
-            || {
-                state.read(*time, command, answer);
-                *applied
-            },
-        )
+        (may_answer
+            && !is_overdue
+            && !state.misses_events(slot, command)
+            && applied.index >= after
+            && !shared.read_through.misses(state, command))
+        .then(|| {
+            state.read(*time, command, answer);
+            *applied
+        })
     }
 }

@@ -75,7 +75,7 @@ impl Group {
         // The leader logs the end of an expired key before it answers.
         let is_expired =
             || state.has_overdue_keys(time) && command.read_keys().any(|key| state.overdue_key(key, time).is_some());
-        ((is_own || self.shares(index)) && !is_expired()).then(|| {
+        ((is_own || self.shares(index)) && !is_expired() && !state.misses_events(slot, command)).then(|| {
             state.read_in(slot, time, command, answer);
             self.replica.applied
         })

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::panic::catch_unwind;
 use std::sync::Arc;
 
+use super::outbox::{Declare, OutputStream, STREAMS_MAX};
 use super::{Context, INSTANCE_BYTES_MAX, Machine, RestoreError};
 
 /// With [`NAME_BYTES_MAX`], keeps a node's list of them within one value of the consistent core.
@@ -42,6 +43,7 @@ impl Machines {
             restore: |version, snapshot| Ok(Box::new(M::restore(version, snapshot)?)),
             growth: M::growth,
             bytes_max: M::bytes_max,
+            declare: M::output_streams,
         });
         self
     }
@@ -80,6 +82,8 @@ pub(crate) struct Definition {
     restore: Restore,
     growth: fn(u32, &[u8]) -> usize,
     bytes_max: fn(u32) -> usize,
+    /// Unguarded, for use within a callback.
+    pub(super) declare: Declare,
 }
 
 type Restore = fn(u32, &[u8]) -> Result<Box<dyn Erased>, RestoreError>;
@@ -102,6 +106,13 @@ impl Definition {
         guard("growth", || (self.growth)(version, input).min(INSTANCE_BYTES_MAX))
     }
 
+    /// A panic happens again when the machine appends, and is reported then.
+    pub(crate) fn output_streams(&self, version: u32, key: &[u8]) -> Vec<OutputStream> {
+        let mut streams = guard("output_streams", || (self.declare)(version, key)).unwrap_or_default();
+        streams.truncate(STREAMS_MAX);
+        streams
+    }
+
     pub(super) fn bytes_max(&self, version: u32) -> Result<usize, String> {
         guard("bytes_max", || (self.bytes_max)(version).min(INSTANCE_BYTES_MAX))
     }
@@ -120,15 +131,19 @@ pub(super) struct Object {
 
 impl Object {
     pub(super) fn apply(&mut self, context: &mut Context<'_>, input: &[u8], reply: &mut Vec<u8>) -> Result<(), String> {
-        guard("apply", || self.state.iter_mut().for_each(|state| state.apply(context, input, reply)))
+        let result = guard("apply", || self.state.iter_mut().for_each(|state| state.apply(context, input, reply)));
+        context.output.settle(result)
     }
 
     pub(super) fn on_timer(&mut self, context: &mut Context<'_>, id: u64) -> Result<(), String> {
-        guard("on_timer", || self.state.iter_mut().for_each(|state| state.on_timer(context, id)))
+        let result = guard("on_timer", || self.state.iter_mut().for_each(|state| state.on_timer(context, id)));
+        context.output.settle(result)
     }
 
     pub(super) fn on_lease_end(&mut self, context: &mut Context<'_>, name: &[u8]) -> Result<(), String> {
-        guard("on_lease_end", || self.state.iter_mut().for_each(|state| state.on_lease_end(context, name)))
+        let result =
+            guard("on_lease_end", || self.state.iter_mut().for_each(|state| state.on_lease_end(context, name)));
+        context.output.settle(result)
     }
 
     pub(super) fn state_digest(&self, version: u32) -> Result<Option<u64>, String> {

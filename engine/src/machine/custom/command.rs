@@ -7,6 +7,7 @@ use core::ops::Range;
 use core::time::Duration;
 
 use super::catalog::is_valid_name;
+use super::emitter::{self, EMIT};
 use super::load::SnapshotPart;
 use super::poll::Motion;
 use super::user;
@@ -292,6 +293,11 @@ pub(crate) fn is_call(command: &Command<'_>) -> bool {
     matches!(open(command, MODULE), Some((CALL, _)))
 }
 
+/// Whether a command, carried or not, deletes an instance.
+pub(crate) fn is_delete(command: &Command<'_>) -> bool {
+    matches!(open(&command.executed(), MODULE), Some((DELETE, _)))
+}
+
 pub(super) fn fault(key: &[u8], generation: LogIndex, reason: &str) -> Encoded {
     Encoded::new([MODULE, FREEZE], key, &[&generation.0.to_le_bytes(), reason.as_bytes()].concat(), None)
 }
@@ -330,6 +336,7 @@ pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Des
             &Descriptor { since: FeatureVersion::V5, ..INPUT }
         }
         CALL => &INPUT,
+        EMIT => &emitter::DESCRIPTOR,
         QUERY => &READ,
         INFO => &Descriptor { name: "machine.info", ..READ },
         DUMP => &Descriptor { name: "machine.dump", ..READ },

@@ -3,6 +3,7 @@
 use core::time::Duration;
 
 use super::lease_watches::{LeaseWatches, WatchError};
+use super::outbox::Output;
 use super::outside::Outside;
 use super::timers::Timers;
 use super::wall_time::WallTime;
@@ -31,6 +32,7 @@ pub struct Context<'a> {
     /// The digest of the instance's outputs so far.
     pub(super) outputs: &'a mut u64,
     pub(super) notices: &'a mut Vec<Notice>,
+    pub(super) output: Output<'a>,
     pub(super) published_bytes: usize,
     pub(super) draws: u64,
 }
@@ -121,6 +123,17 @@ impl<'a> Context<'a> {
     /// See [`WatchError`].
     pub fn watch_lease(&mut self, name: &[u8]) -> Result<(), WatchError> {
         self.leases.watch(self.outside.leases, slot_of(self.key), name)
+    }
+
+    /// Appends an event with these names and values to the stream at index `stream` of
+    /// [`Machine::output_streams`](super::Machine::output_streams). Events get consecutive ids: `1-0`, `2-0` and so on.
+    ///
+    /// The event is as durable as the input, is added exactly once, and is seen by every linearizable command that follows the reply.
+    ///
+    /// An undeclared stream, no fields or more than [`EVENT_BYTES_MAX`](super::EVENT_BYTES_MAX) freeze the instance, as a panic
+    /// does. So do 32 MiB of events that are not in their streams yet. The running method then appends nothing.
+    pub fn append(&mut self, stream: usize, fields: &[(&[u8], &[u8])]) {
+        self.output.append((self.version, self.key), stream, fields);
     }
 
     /// Publishes a pub/sub message. A connected subscriber gets it once, also across a failover, or is disconnected.

@@ -14,7 +14,9 @@ use self::extension::Extension;
 use super::catalog::{Machines, Object, printable};
 use super::command::{self, Versioned};
 use super::context::Context;
+use super::emitter::Emit;
 use super::lease_watches::LeaseWatches;
+use super::outbox::{Outbox, Output};
 use super::outside::Outside;
 use super::timers::Timers;
 use super::{MODULE, REPLY_BYTES_MAX};
@@ -242,6 +244,14 @@ impl Instance {
         }
     }
 
+    /// Drops the events that the leader has logged. `ids` has the stream and the id of each.
+    pub(super) fn on_emitted<'a>(&mut self, emit: Emit, ids: impl Iterator<Item = (&'a [u8], u64)>) {
+        ids.for_each(|(stream, id)| self.extension.outbox.record_id(stream, id));
+        if self.extension.outbox.drain(emit.end) != emit.digest && !self.is_stopped() {
+            self.head.fault = Some("its replicas differ in their events, so the machine is not deterministic".into());
+        }
+    }
+
     /// Returns whether it was not frozen before. A request from an earlier `generation` has no effect.
     pub(super) fn freeze(&mut self, generation: Option<LogIndex>, reason: &[u8]) -> bool {
         let is_new = self.head.frozen.is_none() && generation.is_none_or(|index| index == self.head.generation);
@@ -311,6 +321,7 @@ impl Instance {
             + self.head.timers.used_bytes()
             + self.extension.wall.timers.used_bytes()
             + self.watches().used_bytes()
+            + self.outbox().used_bytes()
             + self.extension.repair.as_ref().map_or(0, |repair| repair.used_bytes())
     }
 
@@ -341,6 +352,10 @@ impl Instance {
     /// Returns the machine and version for lack of which this process has skipped entries.
     pub(super) fn missing(&self) -> Option<(&str, u32)> {
         self.missing_version.map(|version| (&*self.head.machine, version))
+    }
+
+    pub(super) fn outbox(&self) -> &Outbox {
+        &self.extension.outbox
     }
 
     pub(super) fn watches(&self) -> &LeaseWatches {
@@ -460,6 +475,7 @@ impl Instance {
                     outside,
                     wall,
                     leases,
+                    output: Output::new(&mut self.extension.outbox, object.definition.declare),
                     published_bytes: 0,
                     draws: 0,
                 };

@@ -1,5 +1,6 @@
 //! All instances of a group, as the state of a module.
 
+mod output;
 mod repair;
 mod transfer;
 pub(super) mod versions;
@@ -9,6 +10,7 @@ use core::ops::Bound;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::command::{self, Maintenance, Request, Versioned};
+use super::emitter::Emit;
 use super::instance::{Entry, Instance, OVERHEAD_BYTES, Rejection, Standing, TimerBacklog};
 use super::lease_watches::Watchers;
 use super::outside::Outside;
@@ -58,6 +60,7 @@ struct Index {
     due: BTreeSet<(LogTime, Name)>,
     /// In Unix time, so that a step of the clock changes nothing here.
     wall_due: BTreeSet<(u64, Name)>,
+    with_events: BTreeSet<Name>,
     /// No set is empty.
     by_standing: FlatMap<Standing, BTreeSet<Name>>,
     disputed: BTreeSet<Name>,
@@ -70,6 +73,7 @@ struct Summary {
     bytes: usize,
     due: Option<LogTime>,
     wall_due: Option<u64>,
+    has_events: bool,
     standing: Option<Standing>,
     is_disputed: bool,
 }
@@ -276,7 +280,14 @@ impl ModuleState for Instances {
         // Even without a timer, any instance may read its clock.
         let (running, next_due) = (usize::from(!self.slots.is_empty()), due.first().map(|(due, _)| *due));
         let next_due = earlier(next_due, self.index.wall_due.first().map(|(due, _)| self.clock.log_time_at(*due)));
-        Totals { digest, used_bytes, running, next_due, ..Totals::default() }
+        Totals {
+            digest,
+            used_bytes,
+            running,
+            next_due,
+            has_events: !self.index.with_events.is_empty(),
+            ..Totals::default()
+        }
     }
 
     fn inherit(&mut self, source: &mut dyn Any, slots: SlotRange, delay_ns: u64) -> Result<(), Changed> {
@@ -294,6 +305,9 @@ impl ModuleState for Instances {
     }
 
     fn apply(&mut self, context: &mut Context<'_>, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+        if let Some(emit) = Emit::of(command) {
+            return self.emit(context, command, emit);
+        }
         let (at, key) = (context.at, command.key);
         let entry = Entry { at, key, outside: Outside::of(context), notices: context.notices };
         let mut update = |change: &mut dyn FnMut(&mut Instance) -> bool| {
@@ -372,6 +386,7 @@ impl Summary {
             bytes: OVERHEAD_BYTES + key.len() + instance.used_bytes(),
             due: instance.due(),
             wall_due: instance.wall_due(),
+            has_events: !instance.outbox().is_empty(),
             standing: Some(instance.standing()),
             is_disputed: instance.is_disputed(),
         }
@@ -400,6 +415,11 @@ impl Index {
             self.disputed.insert(name());
         } else if old.is_disputed && !new.is_disputed {
             self.disputed.remove(&name());
+        }
+        if new.has_events && !old.has_events {
+            self.with_events.insert(name());
+        } else if old.has_events && !new.has_events {
+            self.with_events.remove(&name());
         }
         if old.standing != new.standing {
             old.standing.and_then(|standing| self.by_standing.get_mut(&standing)).map(|names| names.remove(&name()));

@@ -52,6 +52,7 @@ use args::Args;
 use spec::{Handler, Spec};
 
 pub(crate) use score::Score;
+pub(in crate::machine) use streams::output;
 pub use waiting::timeout_of;
 
 /// The module id of the first of [`FAMILIES`].

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::repair::Repair;
 use crate::machine::custom::lease_watches::LeaseWatches;
+use crate::machine::custom::outbox::Outbox;
 use crate::machine::custom::timers::Timers;
 use crate::machine::custom::wall_time::WallTime;
 
@@ -17,6 +18,7 @@ pub(super) struct Extension {
     #[serde(skip)]
     pub(super) repair: Option<Box<Repair>>,
     pub(super) leases: LeaseWatches,
+    pub(super) outbox: Outbox,
 }
 
 impl Extension {

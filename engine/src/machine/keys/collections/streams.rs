@@ -3,6 +3,7 @@
 //! An automatic id is the greater of the leader's wall clock and the last id plus one, so ids rise through any failover.
 
 mod id;
+pub(in crate::machine) mod output;
 pub(super) mod records;
 
 use super::args::{Args, End, NO_SUCH_KEY, SYNTAX, arity};

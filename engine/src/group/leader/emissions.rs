@@ -1,0 +1,292 @@
+//! When the leader logs the events of [state machines](crate::machine::custom), and which requests wait for them.
+//!
+//! A call is answered when its own entry is applied. Its events follow in an emit entry: with the group's next entries, at once if
+//! a read is blocked, and otherwise after [`SLACK`]. A request for their stream is ordered behind that entry, so it cannot tell.
+//! While the entry cannot be appended, the request waits in the [queue](super::evaluations).
+
+use core::time::Duration;
+
+use super::evaluations::Step;
+use super::{NewEntry, Status};
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::{LogIndex, Slot};
+use crate::base::slots::slot_of;
+use crate::base::time::Instant;
+use crate::group::output::{Bottleneck, Refusal, Token};
+use crate::group::waiting::RETRY_AFTER;
+use crate::group::{Leading, Shared, Submitted};
+use crate::machine::answer::AnswerSink;
+use crate::machine::command::{Command, Op};
+use crate::machine::custom::{EmitScope, Emitter, Instances, Obstacle, OutputStream, is_delete, may_add_events};
+use crate::machine::extension::transaction::is_logged_read;
+use crate::machine::growth::growth_max;
+use crate::machine::state::State;
+use crate::protocol::entry::BODY_BYTES_MAX;
+use crate::storage::log::LogFull;
+use crate::util::lazy_box::Empty;
+
+/// Events wait this long for another entry, which saves a round of their own.
+const SLACK: Duration = Duration::from_millis(1);
+/// An instance with more pending events gets no inputs.
+const PENDING_BYTES_MAX: usize = 1 << 20;
+/// The leader emits about this much at a time.
+const BURST_BYTES_MAX: usize = 1 << 20;
+/// Reserved for each stream of a call, beside the length of the input.
+const EVENT_BYTES: usize = 512;
+
+#[derive(Debug, Default, Hash)]
+pub(in crate::group) struct Emissions {
+    emitter: Emitter,
+    /// The applied index when nothing was left to emit.
+    complete_at: LogIndex,
+    /// The last emit entry.
+    last: LogIndex,
+    /// The last call that may have events.
+    last_call: LogIndex,
+    /// When the slack ends, and the last entry when it began.
+    slack: Option<(Instant, LogIndex)>,
+    retry_at: Option<Instant>,
+    /// Kept for its memory.
+    buffer: Vec<u8>,
+}
+
+impl Empty for Emissions {
+    const EMPTY: &'static Self = &Self {
+        emitter: Emitter::EMPTY,
+        complete_at: LogIndex(0),
+        last: LogIndex(0),
+        last_call: LogIndex(0),
+        slack: None,
+        retry_at: None,
+        buffer: Vec::new(),
+    };
+}
+
+impl Emissions {
+    pub(super) fn record_call(&mut self, applied: LogIndex, (index, streams): (LogIndex, &[OutputStream])) {
+        self.emitter.advance(applied);
+        streams.iter().for_each(|stream| self.emitter.record_call(index, &stream.key));
+        self.last_call = index;
+    }
+
+    pub(super) fn last(&self) -> LogIndex {
+        self.last
+    }
+
+    #[inline]
+    pub(super) fn next_alarm(&self) -> Option<Instant> {
+        self.slack.and_then(|(end, _)| self.retry_at.max(Some(end)))
+    }
+}
+
+/// Why events are left for later.
+enum Delay {
+    /// Entries in flight have to be applied first.
+    Busy,
+    LogFull(LogFull),
+}
+
+impl Leading<'_> {
+    /// Emits the events whose slack has ended. Those with an [`Obstacle`] are tried again after the next entry, if only a tick.
+    #[inline]
+    pub(super) fn emit_due(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
+        if !self.replica.state.has_events() && self.leader.emissions.slack.is_none() {
+            return Ok(());
+        }
+        let (applied, last) = (self.replica.applied.index, self.replica.log.last());
+        let is_paused =
+            !self.leader.may_read(applied) || self.leader.is_closing || self.leader.evaluations.is_suspended();
+        if is_paused || !self.has_unlogged_events(shared) {
+            self.leader.emissions.slack = None;
+            return Ok(());
+        }
+        let (end, seen) = *self.leader.emissions.slack.get_or_insert((now.saturating_add(SLACK), last));
+        if now < end && last == seen && !self.leader.wait_queues.has_reads() {
+            return Ok(());
+        }
+        let Err(delay) = self.emit(shared, now) else { return Ok(()) };
+        self.leader.emissions.retry_at = Some(now.saturating_add(SLACK));
+        if let Delay::LogFull(full) = delay { Err(full) } else { Ok(()) }
+    }
+
+    /// Emits the events that a request must follow, or returns what it has to wait for. `after` is that of the request.
+    #[inline]
+    pub(super) fn await_events(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        (slot, after): (Slot, LogIndex),
+        command: &Command<'_>,
+    ) -> Option<Step> {
+        let (state, applied) = (&self.replica.state, self.replica.applied.index);
+        // The first queued request may be waiting for this very settlement.
+        let is_exempt = shared.feature_version < FeatureVersion::V5 || command.op == Op::Settle;
+        if (shared.settings.machines().is_empty() && !state.has_events()) || is_exempt {
+            return None;
+        }
+        let (wait, deletes) = (Step::Wait(Some(applied.next())), is_delete(command));
+        if !self.leader.may_read(applied) {
+            let depends = deletes || (state.may_access(slot, command, &|_| true) && self.may_inherit_events(shared));
+            return depends.then_some(wait);
+        }
+        let is_pipelined_read = is_logged_read(command) || (after > applied && !command.op.is_write());
+        if (is_pipelined_read && self.follows_call(slot, command))
+            || (deletes && self.has_unapplied_input(shared, self.replica.log.last(), Some(command.routing_key())))
+        {
+            return Some(wait);
+        } else if !self.has_unlogged_events(shared) || !(deletes || state.misses_events(slot, command)) {
+            return None;
+        } else if self.leader.evaluations.is_suspended() {
+            return Some(wait);
+        }
+        self.emit(shared, now).err().map(|delay| if let Delay::Busy = delay { wait } else { Step::LogFull })
+    }
+
+    /// Whether an unapplied call may have events for a stream that `read` accesses.
+    #[inline]
+    pub(super) fn follows_call(&self, slot: Slot, read: &Command<'_>) -> bool {
+        let (emissions, applied) = (&*self.leader.emissions, self.replica.applied.index);
+        emissions.last_call > applied
+            && self.replica.state.may_access(slot, read, &|key| emissions.emitter.last_call(key) > applied)
+    }
+
+    /// Checks that the streams of a call can take its events. Replicas cannot: one that installs a snapshot lacks some keys.
+    pub(super) fn check_streams(
+        &self,
+        shared: &Shared,
+        (slot, key): (Slot, &[u8]),
+        streams: &[OutputStream],
+    ) -> Result<(), Obstacle> {
+        let scope = scope_of(&self.replica.state, shared);
+        let checked = streams.iter().try_for_each(|stream| match &stream.key {
+            _ if shared.feature_version < FeatureVersion::V5 => Err(Obstacle::OldCluster),
+            stream if slot_of(stream) != slot => Err(Obstacle::OtherSlot(stream.clone())),
+            stream if shared.read_through.has(stream) => Err(Obstacle::ReadThrough(stream.clone())),
+            stream => scope.check_stream(slot, stream),
+        });
+        match checked.and_then(|()| scope.check_pending(slot, key, 1)) {
+            // That write may delete it. If not, the events wait.
+            Err(Obstacle::WrongType(key)) if self.replica.unapplied_writes(&shared.pool).may_change(slot, &key) => {
+                Ok(())
+            }
+            checked => checked,
+        }
+    }
+
+    /// Checks that a command deletes no instance whose events are still to be logged.
+    pub(super) fn check_deletion(&self, shared: &Shared, slot: Slot, command: &Command<'_>) -> Result<(), Obstacle> {
+        if !is_delete(command) {
+            return Ok(());
+        }
+        scope_of(&self.replica.state, shared).check_pending(slot, command.routing_key(), usize::MAX)
+    }
+
+    /// Returns the growth of a call with its events. One that has `declared` none may use the overdraft, to empty a full node.
+    pub(super) fn growth_with_events(
+        &self,
+        shared: &Shared,
+        (slot, call): (Slot, &Command<'_>),
+        streams: &[OutputStream],
+        declared: usize,
+    ) -> Result<usize, Refusal> {
+        if self.replica.state.module::<Instances>().pending_bytes(slot, call.routing_key()) > PENDING_BYTES_MAX {
+            return Err(Refusal::Overload { what: Bottleneck::Uncommitted, retry_after: RETRY_AFTER });
+        }
+        let event_bytes = streams.len() * (EVENT_BYTES + call.value.len());
+        if declared == 0 {
+            return self.check_memory(shared, event_bytes, true).map(|()| 0);
+        }
+        Ok(declared + event_bytes)
+    }
+
+    #[cold]
+    pub(super) fn answer_obstacle(&self, shared: &mut Shared, token: Token, obstacle: &Obstacle) -> Submitted {
+        shared.outputs.done(token, |out| {
+            AnswerSink::into(out).error(&obstacle.to_string());
+            self.replica.applied
+        });
+        Submitted::Taken
+    }
+
+    fn has_unlogged_events(&self, shared: &Shared) -> bool {
+        self.replica.state.has_events()
+            && self.leader.emissions.complete_at != self.replica.applied.index
+            && shared.feature_version >= FeatureVersion::V5
+    }
+
+    /// Whether an earlier leader may have answered a call whose events are not in their stream.
+    #[cold]
+    fn may_inherit_events(&self, shared: &Shared) -> bool {
+        let (Status::Adopted { view, .. } | Status::Serving { view }) = self.leader.status else { return false };
+        self.replica.state.has_events() || self.has_unapplied_input(shared, view, None)
+    }
+
+    /// Whether an unapplied entry through `last` may add events to the instance under `key`, or to any.
+    #[cold]
+    fn has_unapplied_input(&self, shared: &Shared, last: LogIndex, key: Option<&[u8]>) -> bool {
+        let (first, mut found) = (self.replica.applied.index.next(), false);
+        self.replica.visit_until(&shared.pool, first, last.min(self.replica.log.last()), |entry| {
+            let is_input = |it: Command<'_>| may_add_events(&it) && key.is_none_or(|key| key == it.routing_key());
+            found = found || Command::decode(entry.body()).is_ok_and(is_input);
+        });
+        found
+    }
+
+    /// Appends emit entries for all events that have no obstacle.
+    #[inline(never)]
+    fn emit(&mut self, shared: &mut Shared, now: Instant) -> Result<(), Delay> {
+        // Logged time stands still while a call waits for a backlog of timers.
+        let stamped_at = self.leader.instant_of(self.leader.stamped).filter(|_| self.leader.evaluations.len() > 0);
+        let (at, applied) = (stamped_at.unwrap_or(now), self.replica.applied.index);
+        let (mut entry, mut burst_bytes) = (core::mem::take(&mut self.leader.emissions.buffer), 0);
+        self.leader.emissions.emitter.advance(applied);
+        while let Some(slot) =
+            self.leader.emissions.emitter.next_entry(scope_of(&self.replica.state, shared), &mut entry)
+        {
+            let is_full = self.leader.uncommitted.bytes + entry.len() > shared.settings.uncommitted_bytes_max();
+            if is_full || burst_bytes > BURST_BYTES_MAX {
+                return Err(Delay::Busy);
+            }
+            self.append_events(shared, at, slot, &entry)?;
+            burst_bytes += entry.len();
+        }
+        entry.clear();
+        entry.shrink_to(8 * EVENT_BYTES);
+        let emissions = &mut *self.leader.emissions;
+        (emissions.buffer, emissions.complete_at, emissions.slack) = (entry, applied, None);
+        Ok(())
+    }
+
+    fn append_events(&mut self, shared: &mut Shared, now: Instant, slot: Slot, entry: &[u8]) -> Result<(), Delay> {
+        let command = Command::decode(entry).expect("encoded just now");
+        if self.is_contested(shared, slot, &command) {
+            return Err(Delay::Busy);
+        }
+        if self.may_have_overdue(now) {
+            for end in self.overdue_ends(now, slot, &command) {
+                self.append_due(shared, now, end).map_err(Delay::LogFull)?;
+            }
+        }
+        let body = [entry];
+        let id =
+            self.append(shared, now, &NewEntry::command(slot, &body, growth_max(&command))).map_err(Delay::LogFull)?;
+        self.leader.emissions.emitter.record_entry(id.index, &command);
+        self.leader.emissions.last = id.index;
+        Ok(())
+    }
+
+    /// Whether an emit entry would create a stream whose key an unapplied write may take first.
+    fn is_contested(&self, shared: &Shared, slot: Slot, emit: &Command<'_>) -> bool {
+        let (keys, emitter) = (self.replica.state.keys(), &self.leader.emissions.emitter);
+        let unapplied = core::cell::LazyCell::new(|| self.replica.unapplied_writes(&shared.pool));
+        emit.nested().any(|add| {
+            !emitter.is_emitting_to(add.key) && keys.item(add.key).is_none() && unapplied.may_change(slot, add.key)
+        })
+    }
+}
+
+fn scope_of<'a>(state: &'a State, shared: &Shared) -> EmitScope<'a> {
+    let settings = &shared.settings;
+    let entry_bytes_max = settings.command_bytes_max().min(settings.uncommitted_bytes_max()).min(BODY_BYTES_MAX);
+    EmitScope { instances: state.module(), keys: state.keys(), entry_bytes_max }
+}

@@ -1,0 +1,194 @@
+//! Emit entries, which move events from the [outbox](super::outbox) of an instance to its streams.
+//!
+//! An emit entry holds one `XADD` per event, so feeds, caches and watches learn of them as of any write. Every replica applies
+//! them, whatever its own outbox holds (I1).
+//!
+//! # Invariants
+//! *Emitted once*: a leader emits only after it has applied the entries of all earlier leaders, and skips the events that its
+//! unapplied entries hold.
+
+use core::ops::Bound;
+use std::collections::BTreeMap;
+
+use super::MODULE;
+use super::instances::Instances;
+use super::outbox::{Event, Outbox};
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::{LogIndex, Slot};
+use crate::machine::collections::output::{Add, added_id, last_id};
+use crate::machine::command::Command;
+use crate::machine::descriptor::{Descriptor, Keys};
+use crate::machine::extension::{open, push_envelope};
+use crate::machine::keys::key::Key;
+use crate::machine::keys::kv::Kv;
+use crate::machine::keys::precopy::push_item_with;
+use crate::machine::table::numbers;
+
+pub(super) const EMIT: u8 = 11;
+pub(super) const DESCRIPTOR: Descriptor = Descriptor {
+    since: FeatureVersion::V5,
+    is_valid: Some(|emit| Emit::of(emit).is_some() && emit.nested().all(|add| added_id(&add).is_some())),
+    ..Descriptor::internal(Keys::Name)
+};
+
+/// An entry takes no further event beyond this, because applying it delays other requests.
+const ENTRY_BYTES: usize = 32 << 10;
+/// Bounds the heads, lengths and numbers around the keys and fields of an entry with one event.
+const FRAMING_BYTES: usize = 192;
+
+/// The arguments of an emit entry.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Emit {
+    /// The number of the event after its last.
+    pub(super) end: u64,
+    pub(super) digest: u64,
+}
+
+impl Emit {
+    #[inline]
+    pub(super) fn of(command: &Command<'_>) -> Option<Self> {
+        let (EMIT, arguments) = open(command, MODULE)? else { return None };
+        numbers(arguments).map(|([end, digest], _)| Self { end, digest })
+    }
+}
+
+/// Whether applying a command may add events to an outbox.
+pub(crate) fn may_add_events(command: &Command<'_>) -> bool {
+    open(&command.executed(), MODULE).is_some_and(|(subcommand, _)| subcommand != EMIT)
+}
+
+/// The applied state, and the longest entry that the leader may append.
+#[derive(Clone, Copy)]
+pub(crate) struct EmitScope<'a> {
+    pub(crate) instances: &'a Instances,
+    pub(crate) keys: &'a Kv,
+    pub(crate) entry_bytes_max: usize,
+}
+
+/// Why a stream cannot take the events of an instance.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Obstacle {
+    #[error("CROSSSLOT output stream {} is not in the slot of the instance; give both one hash tag", .0.escape_ascii())]
+    OtherSlot(Vec<u8>),
+    #[error("WRONGTYPE output stream {} holds another type or has no ids left; delete or rename it", .0.escape_ascii())]
+    WrongType(Vec<u8>),
+    #[error("ERR output stream {} is a read-through key; use another key", .0.escape_ascii())]
+    ReadThrough(Vec<u8>),
+    #[error("ERR an event of the instance needs a log entry of {0} bytes; raise limits.value_max")]
+    LongEvent(usize),
+    #[error("ERR output streams need feature version 5; run `quorate upgrade finalize`")]
+    OldCluster,
+}
+
+impl EmitScope<'_> {
+    pub(crate) fn check_stream(&self, slot: Slot, stream: &[u8]) -> Result<(), Obstacle> {
+        last_id(self.keys, slot, stream).map(|_| ()).ok_or_else(|| Obstacle::WrongType(stream.to_vec()))
+    }
+
+    /// Checks that the first `count` pending events of an instance can be emitted.
+    pub(crate) fn check_pending(&self, slot: Slot, key: &[u8], count: usize) -> Result<(), Obstacle> {
+        let Some(outbox) = self.instances.outbox(slot, key) else { return Ok(()) };
+        outbox.events().take(count).try_for_each(|event| match entry_bytes(key, &event) {
+            bytes if bytes > self.entry_bytes_max => Err(Obstacle::LongEvent(bytes)),
+            _ => self.check_stream(slot, event.stream),
+        })
+    }
+}
+
+fn entry_bytes(key: &[u8], event: &Event<'_>) -> usize {
+    FRAMING_BYTES + key.len() + event.stream.len() + event.items.len()
+}
+
+/// Builds the emit entries of one leader, and knows what its unapplied entries do to streams.
+#[derive(Debug, Default, Hash)]
+pub(crate) struct Emitter {
+    applied: LogIndex,
+    /// By instance: its last emit entry, and the `end` of that.
+    ends: BTreeMap<Key, (LogIndex, u64)>,
+    /// By stream: its last emit entry, and the last id in that.
+    ids: BTreeMap<Key, (LogIndex, u64)>,
+    /// By stream: the last call that may have events for it.
+    calls: BTreeMap<Key, LogIndex>,
+    /// The instances before this one have nothing to emit until another entry is applied.
+    cursor: Option<(Slot, Key)>,
+}
+
+impl Emitter {
+    pub(crate) const EMPTY: Self = Self {
+        applied: LogIndex(0),
+        ends: BTreeMap::new(),
+        ids: BTreeMap::new(),
+        calls: BTreeMap::new(),
+        cursor: None,
+    };
+
+    /// Forgets the entries through `applied`.
+    pub(crate) fn advance(&mut self, applied: LogIndex) {
+        if core::mem::replace(&mut self.applied, applied) != applied {
+            self.ends.retain(|_, (index, _)| *index > applied);
+            self.ids.retain(|_, (index, _)| *index > applied);
+            self.calls.retain(|_, index| *index > applied);
+            self.cursor = None;
+        }
+    }
+
+    pub(crate) fn record_call(&mut self, index: LogIndex, stream: &[u8]) {
+        self.calls.insert(Key::new(stream), index);
+    }
+
+    /// Records that the result of [`Emitter::next_entry`] is in the log.
+    pub(crate) fn record_entry(&mut self, index: LogIndex, entry: &Command<'_>) {
+        self.ends.extend(Emit::of(entry).map(|emit| (Key::new(entry.key), (index, emit.end))));
+        self.ids.extend(entry.nested().filter_map(|add| Some((Key::new(add.key), (index, added_id(&add)?)))));
+    }
+
+    /// Replaces `out` with the next emit entry, if there is one, and returns its slot.
+    pub(crate) fn next_entry(&mut self, scope: EmitScope<'_>, out: &mut Vec<u8>) -> Option<Slot> {
+        let mut pending = scope.instances.outboxes_from(self.cursor.clone().map_or(Bound::Unbounded, Bound::Included));
+        let (slot, key, _) = pending.find(|&(slot, key, outbox)| self.encode(scope, (slot, key), outbox, out))?;
+        self.cursor = Some((slot, Key::new(key)));
+        Some(slot)
+    }
+
+    pub(crate) fn last_call(&self, stream: &[u8]) -> LogIndex {
+        self.calls.get(stream).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn is_emitting_to(&self, stream: &[u8]) -> bool {
+        self.ids.contains_key(stream)
+    }
+
+    /// Encodes the next events of one instance, up to the first that has an [`Obstacle`]. Returns whether there are any.
+    fn encode(&self, scope: EmitScope<'_>, (slot, key): (Slot, &[u8]), outbox: &Outbox, out: &mut Vec<u8>) -> bool {
+        let start = self.ends.get(key).map_or(outbox.start(), |(_, end)| *end);
+        let (mut emit, mut ids) = (Emit { end: start, digest: 0 }, Vec::<(&[u8], u64)>::new());
+        let events = (outbox.start()..u64::MAX).zip(outbox.events()).skip_while(|(number, _)| *number < start);
+        out.clear();
+        push_envelope(out, [MODULE, EMIT], key, |out| {
+            push_item_with(out, |arguments| arguments.extend([0_u8; 16]));
+            let adds_at = out.len();
+            for (number, event) in events {
+                let (Event { stream, length_max, items: fields }, bytes) = (event, out.len() - adds_at);
+                if bytes > ENTRY_BYTES || bytes + entry_bytes(key, &event) > scope.entry_bytes_max {
+                    break;
+                }
+                let known = ids.iter().position(|(known, _)| *known == stream).map(|at| ids.swap_remove(at).1);
+                let Some(last) = known.or_else(|| self.last_id(scope, (slot, stream), outbox)) else { break };
+                let id = last.saturating_add(1);
+                ids.push((stream, id));
+                push_item_with(out, |add| Add { stream, length_max, id, fields }.encode_into(add));
+                emit = Emit { end: number + 1, digest: event.digest(emit.digest) };
+            }
+            out[adds_at - 16..adds_at].copy_from_slice([emit.end, emit.digest].map(u64::to_le_bytes).as_flattened());
+        });
+        emit.end > start
+    }
+
+    fn last_id(&self, scope: EmitScope<'_>, (slot, stream): (Slot, &[u8]), outbox: &Outbox) -> Option<u64> {
+        let stored = last_id(scope.keys, slot, stream)?;
+        Some(stored).max(outbox.last_id(stream)).max(self.ids.get(stream).map(|(_, id)| *id))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,50 @@
+//! The outboxes of all instances of a group.
+
+use core::ops::Bound;
+
+use super::{Instance, Instances, Name};
+use crate::base::ids::Slot;
+use crate::machine::collections::output;
+use crate::machine::command::Command;
+use crate::machine::custom::emitter::Emit;
+use crate::machine::custom::outbox::Outbox;
+use crate::machine::keys::key::Key;
+use crate::machine::module::Context;
+
+impl Instances {
+    /// Whether some outbox may have events for `stream`.
+    pub(in crate::machine) fn has_events_for(&self, slot: Slot, stream: &[u8]) -> bool {
+        let outboxes = self.outboxes_from(Bound::Included((slot, Key::new(b""))));
+        outboxes.take_while(|(of, ..)| *of == slot).any(|(.., outbox)| outbox.knows(stream))
+    }
+
+    pub(crate) fn pending_bytes(&self, slot: Slot, key: &[u8]) -> usize {
+        self.outbox(slot, key).map_or(0, Outbox::used_bytes)
+    }
+
+    pub(in crate::machine::custom) fn outbox(&self, slot: Slot, key: &[u8]) -> Option<&Outbox> {
+        self.get(slot, key).map(Instance::outbox)
+    }
+
+    /// Iterates in order over the outboxes that have events, with the slot and key of each.
+    pub(in crate::machine::custom) fn outboxes_from(
+        &self,
+        start: Bound<Name>,
+    ) -> impl Iterator<Item = (Slot, &[u8], &Outbox)> {
+        let names = self.index.with_events.range((start, Bound::Unbounded));
+        names.map(|(slot, key)| (*slot, key.as_bytes(), self.slots[slot][key].outbox()))
+    }
+
+    /// Applies an emit entry. Leases do not fence it, as they have fenced the inputs.
+    pub(super) fn emit(&mut self, context: &mut Context<'_>, command: &Command<'_>, emit: Emit) {
+        let slot = context.at.slot;
+        for (position, add) in command.nested().enumerate() {
+            if output::apply(context.kv, slot, &add).is_none() {
+                context.kv.history_mut().record_idle_write(position);
+            }
+        }
+        let ids = command.nested().filter_map(|add| Some((add.key, output::added_id(&add)?)));
+        self.change(slot, command.key, |instance, _| instance.on_emitted(emit, ids));
+        self.report_change(slot, command.key);
+    }
+}

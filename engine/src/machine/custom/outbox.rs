@@ -1,0 +1,200 @@
+//! The events of an instance that are not in their streams yet.
+//!
+//! No key may depend on what a machine does on one replica (I1). So events wait here, as part of the instance, until the leader
+//! logs its own copy of them in an [emit entry](super::emitter).
+//!
+//! # Bounds
+//! The leader refuses inputs long before [`PENDING_BYTES_MAX`]. Timers cannot be refused, so reaching that is a fault.
+
+use serde::{Deserialize, Serialize};
+
+use super::{EVENT_BYTES_MAX, MODULE};
+use crate::base::slots::slot_of;
+use crate::machine::command::{items, push_item};
+use crate::machine::keys::kv::digest_of_record;
+use crate::machine::keys::precopy::{push_item_with, split_item};
+use crate::machine::table::numbers;
+
+const PENDING_BYTES_MAX: usize = 32 << 20;
+/// The capacity that an empty outbox keeps.
+const KEPT_BYTES_MAX: usize = 1024;
+pub(super) const STREAMS_MAX: usize = 16;
+/// Versions and journals may name other streams over time.
+const KNOWN_STREAMS_MAX: usize = 4 * STREAMS_MAX;
+
+/// A stream that a machine appends events to. See [`Machine::output_streams`](super::Machine::output_streams).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OutputStream {
+    pub(crate) key: Vec<u8>,
+    pub(super) length_max: u64,
+}
+
+impl OutputStream {
+    /// Describes the stream under `key`. It keeps the newest `length_max` events, at least one and at most 64 MiB of them.
+    #[must_use]
+    pub fn new(key: impl Into<Vec<u8>>, length_max: u64) -> Self {
+        Self { key: key.into(), length_max: length_max.clamp(1, u32::MAX.into()) }
+    }
+}
+
+/// Events are numbered from 0, across all streams of the instance.
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Outbox {
+    /// The number of the first event here.
+    start: u64,
+    /// One item per event: its stream as an item, that stream's length limit, and its fields.
+    events: Vec<u8>,
+    /// The streams that it has had events for, each with the last id emitted. Ids thus outlast a deleted stream.
+    streams: Vec<(Vec<u8>, u64)>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Event<'a> {
+    pub(super) stream: &'a [u8],
+    pub(super) length_max: u64,
+    /// Names and values, as items.
+    pub(super) items: &'a [u8],
+}
+
+impl<'a> Event<'a> {
+    pub(super) fn fields(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
+        itertools::Itertools::tuples(items(self.items))
+    }
+
+    /// Extends the digest of the events before it.
+    pub(super) fn digest(&self, earlier: u64) -> u64 {
+        digest_of_record(MODULE, self.stream, self.items).wrapping_add(earlier.wrapping_mul(31))
+    }
+
+    fn decode(bytes: &'a [u8]) -> Option<Self> {
+        let (stream, rest) = split_item(bytes)?;
+        numbers(rest).map(|([length_max], items)| Self { stream, length_max, items })
+    }
+}
+
+impl Outbox {
+    pub(super) fn push(&mut self, stream: &OutputStream, fields: &[(&[u8], &[u8])]) {
+        if !self.knows(&stream.key) {
+            self.streams.push((stream.key.clone(), 0));
+        }
+        push_item_with(&mut self.events, |event| {
+            push_item(event, &stream.key);
+            event.extend_from_slice(&stream.length_max.to_le_bytes());
+            for (name, value) in fields {
+                push_item(event, name);
+                push_item(event, value);
+            }
+        });
+    }
+
+    /// Removes the events before number `end`, and returns their digest.
+    pub(super) fn drain(&mut self, end: u64) -> u64 {
+        let (mut digest, mut bytes) = (0, 0);
+        for (_, item) in (self.start..end).zip(items(&self.events)) {
+            digest = Event::decode(item).map_or(digest, |event| event.digest(digest));
+            bytes += size_of::<u32>() + item.len();
+        }
+        self.start = end;
+        self.events.drain(..bytes);
+        if self.is_empty() {
+            self.clear();
+        }
+        digest
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.events.clear();
+        self.events.shrink_to(KEPT_BYTES_MAX);
+        self.streams.drain(..self.streams.len().saturating_sub(KNOWN_STREAMS_MAX));
+    }
+
+    pub(super) fn record_id(&mut self, stream: &[u8], id: u64) {
+        match self.streams.iter_mut().find(|(key, _)| key == stream) {
+            Some((_, last)) => *last = id,
+            None => self.streams.push((stream.to_vec(), id)),
+        }
+    }
+
+    pub(super) fn last_id(&self, stream: &[u8]) -> Option<u64> {
+        self.streams.iter().find(|(key, _)| key == stream).map(|(_, id)| *id)
+    }
+
+    /// Whether any event may be for this stream.
+    pub(super) fn knows(&self, stream: &[u8]) -> bool {
+        self.last_id(stream).is_some()
+    }
+
+    pub(super) fn start(&self) -> u64 {
+        self.start
+    }
+
+    pub(super) fn events(&self) -> impl Iterator<Item = Event<'_>> {
+        items(&self.events).map_while(Event::decode)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.events.is_empty()
+    }
+
+    pub(super) fn used_bytes(&self) -> usize {
+        self.events.len()
+    }
+}
+
+/// A machine's access to its outbox during one entry.
+#[derive(Debug)]
+pub(super) struct Output<'a> {
+    outbox: &'a mut Outbox,
+    declare: Declare,
+    /// Empty until the first event.
+    streams: Vec<OutputStream>,
+    /// The bytes of the outbox before the running callback.
+    settled_bytes: usize,
+    misuse: Option<Misuse>,
+}
+
+/// [`Machine::output_streams`](super::Machine::output_streams).
+pub(super) type Declare = fn(u32, &[u8]) -> Vec<OutputStream>;
+
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+enum Misuse {
+    #[error("it appended to stream {0}, which is not among the first {STREAMS_MAX} that output_streams declares")]
+    Undeclared(usize),
+    #[error("it appended to stream {0}, which is in another slot")]
+    OtherSlot(usize),
+    #[error("it appended an event of {0} bytes; an event needs a field, and has at most {EVENT_BYTES_MAX} bytes")]
+    Size(usize),
+    #[error("more than {PENDING_BYTES_MAX} bytes of its events are not in their streams yet")]
+    Backlog,
+}
+
+impl<'a> Output<'a> {
+    pub(super) fn new(outbox: &'a mut Outbox, declare: Declare) -> Self {
+        Self { settled_bytes: outbox.used_bytes(), outbox, declare, streams: Vec::new(), misuse: None }
+    }
+
+    pub(super) fn append(&mut self, (version, key): (u32, &[u8]), index: usize, fields: &[(&[u8], &[u8])]) {
+        if self.streams.is_empty() {
+            self.streams = (self.declare)(version, key);
+        }
+        let bytes: usize = fields.iter().map(|(name, value)| 2 * size_of::<u32>() + name.len() + value.len()).sum();
+        let misuse = match self.streams.get(index).filter(|_| index < STREAMS_MAX) {
+            None => Misuse::Undeclared(index),
+            Some(stream) if slot_of(&stream.key) != slot_of(key) => Misuse::OtherSlot(index),
+            Some(_) if !(1..=EVENT_BYTES_MAX).contains(&bytes) => Misuse::Size(bytes),
+            Some(_) if self.outbox.used_bytes() > PENDING_BYTES_MAX => Misuse::Backlog,
+            Some(stream) => return self.outbox.push(stream, fields),
+        };
+        self.misuse.get_or_insert(misuse);
+    }
+
+    /// Ends a callback. It keeps all of its events, or has a fault and keeps none.
+    pub(super) fn settle(&mut self, result: Result<(), String>) -> Result<(), String> {
+        let result = self.misuse.take().map_or(result, |misuse| Err(misuse.to_string()));
+        if result.is_err() {
+            self.outbox.events.truncate(self.settled_bytes);
+        }
+        self.settled_bytes = self.outbox.used_bytes();
+        result
+    }
+}

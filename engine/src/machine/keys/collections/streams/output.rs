@@ -1,0 +1,82 @@
+//! The `XADD` of an event of a [state machine](crate::machine::custom). Its input is already applied, so it must not fail.
+
+use std::io::Write;
+
+use super::records::{self, Stream};
+use super::{Additions, KIND, StreamId, Threshold, check_room};
+use crate::base::ids::Slot;
+use crate::machine::command::{Command, items, push_item};
+use crate::machine::extension::push_envelope;
+use crate::machine::keys::collections::args::Args;
+use crate::machine::keys::collections::{check_size, collection_in, id_of, spec_of};
+use crate::machine::keys::history::SideEffect;
+use crate::machine::keys::kv::{Kv, OwnedCollection};
+use crate::machine::keys::precopy::push_item_with;
+use crate::machine::keys::strings::STRING_BYTES_MAX;
+
+const NAME: &str = "xadd";
+/// Leaves more ids than a machine can use.
+const ID_MAX: u64 = u64::MAX / 2;
+
+/// `XADD stream MAXLEN length_max id-0 fields`.
+pub(in crate::machine) struct Add<'a> {
+    pub(in crate::machine) stream: &'a [u8],
+    pub(in crate::machine) length_max: u64,
+    pub(in crate::machine) id: u64,
+    /// Names and values, as items.
+    pub(in crate::machine) fields: &'a [u8],
+}
+
+impl Add<'_> {
+    pub(in crate::machine) fn encode_into(&self, out: &mut Vec<u8>) {
+        push_envelope(out, id_of(NAME).expect("a stream command").0, self.stream, |value| {
+            push_item_with(value, |args| {
+                push_item(args, b"MAXLEN");
+                push_item_with(args, |arg| write!(arg, "{}", self.length_max)).expect("a vector takes it");
+                push_item_with(args, |arg| write!(arg, "{}-0", self.id)).expect("a vector takes it");
+                args.extend_from_slice(self.fields);
+            });
+        });
+    }
+}
+
+/// Returns the id in an encoded [`Add`].
+pub(in crate::machine) fn added_id(add: &Command<'_>) -> Option<u64> {
+    spec_of(add).filter(|spec| spec.name == NAME)?;
+    Some(StreamId::parse(items(add.arguments()).nth(2)?).ok()?.halves()[0])
+}
+
+/// Returns the first half of a stream's last id, or `None` if the key can take no events.
+pub(in crate::machine) fn last_id(keys: &Kv, slot: Slot, stream: &[u8]) -> Option<u64> {
+    let last = Stream::of(collection_in(keys, (slot, stream), KIND).ok()?).counters.last.halves()[0];
+    (last < ID_MAX).then_some(last)
+}
+
+/// Applies an [`Add`]. It raises an id that a client's write has overtaken, and trims a stream that has reached the size limit.
+/// Returns `None` if a client's write has replaced the stream.
+pub(in crate::machine) fn apply(keys: &mut Kv, slot: Slot, add: &Command<'_>) -> Option<()> {
+    let (before, mut args) = (keys.counts(), Args::of(add));
+    let options = Additions::parse(&mut args).ok()?;
+    let wanted = StreamId::parse(args.next()?).ok()?;
+    let trimmed_count = keys.edit_collection((slot, add.key), KIND, |stream| {
+        let id = wanted.max(Stream::of(stream.view()).counters.last.next()?);
+        let trimmed_count = make_room(stream, add);
+        records::append(stream, id, itertools::Itertools::tuples(args));
+        Some(trimmed_count + options.trim(stream))
+    })??;
+    keys.record_edit(before, (trimmed_count > 0).then_some(SideEffect::Trimmed));
+    Some(())
+}
+
+/// Returns how many entries it has removed.
+fn make_room(stream: &mut OwnedCollection, add: &Command<'_>) -> usize {
+    let oldest = Additions { threshold: Some(Threshold::Len(0)), limit: Some(1), needs_stream: false };
+    let mut count = 0;
+    while check_room(stream, add).is_err()
+        && check_size(stream, add.value.len(), STRING_BYTES_MAX + stream.view().pending_bytes()).is_err()
+        && oldest.trim(stream) > 0
+    {
+        count += 1;
+    }
+    count
+}

@@ -1,0 +1,34 @@
+//! Which commands must follow the pending events of [state machines](crate::machine::custom).
+
+use super::State;
+use crate::base::ids::Slot;
+use crate::machine::command::{Command, Op};
+use crate::machine::custom::Instances;
+use crate::machine::database;
+use crate::machine::extension::evaluation::has_script;
+
+impl State {
+    /// Whether an instance has events that are not in their stream yet.
+    #[inline(always)]
+    pub(crate) fn has_events(&self) -> bool {
+        self.modules.totals().has_events
+    }
+
+    /// Whether a command may access a stream that lacks events.
+    #[inline(always)]
+    pub(crate) fn misses_events(&self, slot: Slot, command: &Command<'_>) -> bool {
+        self.has_events() && self.may_access(slot, command, &|key| self.module::<Instances>().has_events_for(slot, key))
+    }
+
+    /// Whether a command accesses a key that `is_wanted`, or keys that it does not name.
+    #[inline(never)]
+    pub(crate) fn may_access(&self, slot: Slot, command: &Command<'_>, is_wanted: &dyn Fn(&[u8]) -> bool) -> bool {
+        let command = command.executed();
+        let is_unnamed = |it: Command<'_>| {
+            matches!(it.op, Op::Scan | Op::Keys | Op::Count | Op::RandomKey | Op::Flush) || database::is_flush(&it)
+        };
+        let mut found = is_unnamed(command) || command.nested().any(is_unnamed) || has_script(&command);
+        self.visit_keys(slot, &command, |key| found = found || is_wanted(key));
+        found
+    }
+}

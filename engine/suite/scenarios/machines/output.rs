@@ -1,0 +1,205 @@
+//! The output streams of an instance.
+
+use std::time::Duration;
+
+use quorate_engine::Level;
+use quorate_engine::ids::{GroupId, LogIndex, Slot};
+use quorate_engine::machine::collections;
+use quorate_engine::machine::command::{Command, Op};
+use quorate_engine::machine::custom::{Call, Context, Machine, Machines, Maintenance, OutputStream, RestoreError};
+use quorate_engine::output::Token;
+use quorate_engine::testing::cluster::Cluster;
+
+use crate::support::{A, B, C, G, config};
+
+const KEY: &[u8] = b"{k}";
+const STREAM: &[u8] = b"{k}:out";
+const LEN: &str = "xlen {k}:out";
+
+/// Appends as many events as its input says, or one with a timer.
+struct Source;
+
+impl Machine for Source {
+    const NAME: &'static str = "source";
+
+    fn create(_version: u32) -> Self {
+        Self
+    }
+
+    fn output_streams(_version: u32, key: &[u8]) -> Vec<OutputStream> {
+        vec![OutputStream::new([key, b":out"].concat(), 100)]
+    }
+
+    fn apply(&mut self, context: &mut Context<'_>, input: &[u8], reply: &mut Vec<u8>) {
+        match String::from_utf8_lossy(input).parse::<u64>() {
+            Ok(count) => (0..count).for_each(|id| self.on_timer(context, id)),
+            Err(_) => context.set_timer(0, Duration::from_millis(10)),
+        }
+        reply.extend(b"done");
+    }
+
+    fn on_timer(&mut self, context: &mut Context<'_>, _id: u64) {
+        context.append(0, &[(b"f", &[b'v'; 1_000])]);
+    }
+
+    fn query(&self, _input: &[u8], _reply: &mut Vec<u8>) {}
+
+    fn snapshot(&self, _version: u32, _out: &mut Vec<u8>) {}
+
+    fn restore(_version: u32, _snapshot: &[u8]) -> Result<Self, RestoreError> {
+        Ok(Self)
+    }
+
+    fn used_bytes(&self) -> usize {
+        0
+    }
+}
+
+fn start() -> Cluster {
+    let mut cluster = Cluster::start_with_machines(config(), Machines::default().with::<Source>());
+    for node in [A, B, C] {
+        cluster.engine_mut(node).set_machine_versions([(Source::NAME.to_owned(), 1)].into());
+    }
+    cluster.run_for(5);
+    cluster
+}
+
+fn input(cluster: &mut Cluster, input: &str) -> Token {
+    cluster.submit(Call::new(KEY, Source::NAME, input.as_bytes()).command(&mut Vec::new()))
+}
+
+fn send(cluster: &mut Cluster, line: &str, after: LogIndex) -> Token {
+    let (name, args) = line.split_once(' ').expect("it has arguments");
+    let encoded = collections::find(name).expect("a stream command").encode(args.split(' ').map(str::as_bytes), 0);
+    cluster.submit_at(encoded.command(), Level::Commit, after)
+}
+
+/// No time passes, so only a request can have pending events emitted.
+fn reply(cluster: &mut Cluster, submit: impl FnOnce(&mut Cluster) -> Token) -> String {
+    let token = submit(cluster);
+    cluster.settle();
+    cluster.told(token)
+}
+
+fn call(cluster: &mut Cluster, text: &str) -> String {
+    reply(cluster, |cluster| input(cluster, text))
+}
+
+fn run(cluster: &mut Cluster, line: &str) -> String {
+    reply(cluster, |cluster| send(cluster, line, LogIndex(0)))
+}
+
+#[track_caller]
+fn assert_stream(cluster: &mut Cluster, len: usize, last_id: &str) {
+    assert_eq!(run(cluster, LEN), len.to_string());
+    let last = run(cluster, "xrevrange {k}:out + - COUNT 1");
+    assert!(last.contains(last_id), "{last}");
+    cluster.check();
+}
+
+#[test]
+fn events_go_with_the_next_entry_or_after_a_millisecond() {
+    let mut cluster = start();
+    call(&mut cluster, "0");
+    let first = cluster.status(A, G).last.0;
+    assert_eq!(call(&mut cluster, "1"), "done");
+    assert_eq!(cluster.status(A, G).last.0, first + 1);
+    input(&mut cluster, "1");
+    cluster.end_turn(A);
+    assert_eq!(cluster.status(A, G).last.0, first + 3);
+    cluster.run_for(5);
+    assert_eq!(cluster.status(A, G).last.0, first + 4);
+    assert_stream(&mut cluster, 2, "2-0");
+}
+
+#[test]
+fn commands_see_the_events_of_an_answered_or_pipelined_input() {
+    let mut cluster = start();
+    call(&mut cluster, "2");
+    assert_stream(&mut cluster, 2, "2-0");
+    call(&mut cluster, "1");
+    assert_eq!(run(&mut cluster, "xdel {k}:out 3-0"), "1");
+    input(&mut cluster, "5");
+    assert_eq!(reply(&mut cluster, |cluster| send(cluster, LEN, LogIndex(u64::MAX))), "7");
+}
+
+#[test]
+fn a_new_leader_emits_each_event_once_and_before_its_first_read() {
+    for is_logged in [false, true] {
+        let mut cluster = start();
+        call(&mut cluster, "3");
+        if is_logged {
+            send(&mut cluster, LEN, LogIndex(0));
+            cluster.end_turn(A);
+            while cluster.deliver(A, B) {}
+        }
+        cluster.isolate(A);
+        cluster.take_over(G, B);
+        cluster.settle();
+        let len = collections::find("xlen").unwrap().encode([STREAM].into_iter(), 0);
+        let read = cluster.submit_to(B, len.command());
+        cluster.run_for(1_000);
+        assert_eq!(cluster.told(read), "3");
+        call(&mut cluster, "1");
+        assert_stream(&mut cluster, 4, "4-0");
+    }
+}
+
+#[test]
+fn pending_events_survive_a_split_and_a_merge() {
+    let mut cluster = start();
+    call(&mut cluster, "2");
+    cluster.split(G, Slot(1));
+    cluster.settle();
+    cluster.run_for(300);
+    call(&mut cluster, "2");
+    cluster.merge(GroupId(1), GroupId(2));
+    cluster.settle();
+    cluster.run_for(300);
+    assert_stream(&mut cluster, 4, "4-0");
+}
+
+#[test]
+fn deleting_or_freezing_an_instance_loses_no_event() {
+    let mut cluster = start();
+    for what in [Maintenance::Delete, Maintenance::Freeze] {
+        input(&mut cluster, "2");
+        cluster.submit(what.encode(KEY).command());
+    }
+    cluster.settle();
+    assert_stream(&mut cluster, 4, "4-0");
+}
+
+#[test]
+fn an_unusable_stream_refuses_inputs_and_holds_the_events_of_timers() {
+    let mut cluster = start();
+    let untagged = Call::new(b"k", Source::NAME, b"1").encode();
+    assert!(reply(&mut cluster, |cluster| cluster.submit(untagged.command())).contains("CROSSSLOT"));
+    call(&mut cluster, "later");
+    call(&mut cluster, "2");
+    cluster.set(STREAM, b"text");
+    cluster.run_for(300);
+    assert!(call(&mut cluster, "1").contains("WRONGTYPE"));
+    let delete = Maintenance::Delete.encode(KEY);
+    assert!(reply(&mut cluster, |cluster| cluster.submit(delete.command())).contains("WRONGTYPE"));
+    cluster.submit(Command::new(Op::GetDelete, STREAM));
+    assert_eq!(call(&mut cluster, "1"), "done");
+    assert_stream(&mut cluster, 2, "4-0");
+}
+
+#[test]
+fn ids_continue_above_an_entry_of_a_client() {
+    let mut cluster = start();
+    input(&mut cluster, "1");
+    run(&mut cluster, "xadd {k}:out 50-3 f v");
+    assert_stream(&mut cluster, 2, "51-0");
+}
+
+#[test]
+fn a_backlog_of_events_refuses_inputs_and_delays_reads() {
+    let mut cluster = start();
+    call(&mut cluster, "3000");
+    assert!(call(&mut cluster, "1").contains("OVERLOAD"));
+    assert_stream(&mut cluster, 100, "3000-0");
+    assert_eq!(call(&mut cluster, "1"), "done");
+}
