@@ -4,6 +4,7 @@ use quorate_engine::config::EXPIRIES_PER_TURN;
 use quorate_engine::ids::NodeId;
 use quorate_engine::machine::command::{Command, Flags, Op};
 use quorate_engine::machine::extension::example;
+use quorate_engine::machine::lease::GRANT_SESSION;
 use quorate_engine::machine::pending::{PendingQuestion, PendingVerb, Terms};
 use quorate_engine::testing::cluster::Cluster;
 
@@ -16,7 +17,8 @@ const EXPIRING: Command<'_> = Command { flags: Flags::TTL, time: TTL_NS, value: 
 fn overdue(create: Command<'_>) -> Cluster {
     let mut cluster = warm(config());
     for number in 0..4 * EXPIRIES_PER_TURN {
-        cluster.submit(Command { key: format!("k{number}").as_bytes(), ..create });
+        let key = [format!("k{number}").as_bytes(), create.key].concat();
+        cluster.submit(Command { key: &key, ..create });
     }
     cluster.run_for(1);
     cluster.call(create);
@@ -109,6 +111,7 @@ fn a_leaf_envelope_sees_no_expired_key_and_its_own_deadline_counts_before_it_com
 #[test]
 fn expired_leases_and_pending_requests_end_before_they_are_swept() {
     let grant = grant(b"z", b"A", 10);
+    let session = Command { flags: GRANT_SESSION, key: b"{z}a", ..grant };
     let mut terms = Vec::new();
     Terms { id: b"r", payload: b"", need: 1, keep: 1 << 40, parties: b"", must: b"", matching: b"", fields: b"" }
         .encode(&mut terms);
@@ -120,6 +123,8 @@ fn expired_leases_and_pending_requests_end_before_they_are_swept() {
         (grant, Command::new(Op::LeaseInfo, b"z"), "nil"),
         (grant, Command::new(Op::LeaseList, b""), "[]"),
         (grant, Command { value: b"A", ..Command::new(Op::LeaseRenew, b"") }, "0"),
+        (session, Command { value: b"B", ..session }, "{token:"),
+        (session, Command::new(Op::LeaseInfo, session.key), "nil"),
         (submit, about_request(Op::Pending, PendingVerb::Cancel as u8), "{state: EXPIRED"),
         (submit, about_request(Op::PendingInfo, PendingQuestion::Get as u8), "{state: EXPIRED"),
     ] {

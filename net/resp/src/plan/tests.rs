@@ -544,3 +544,9 @@ proptest! {
 fn is_plain_getex(id: CommandId, command: &Command<'_>) -> bool {
     id == CommandId::Getex && command.op == Op::Get
 }
+
+#[test]
+fn a_session_lease_is_refused_below_its_feature_version() {
+    let refusal = PlanError::below_version(quorate_engine::feature::FeatureVersion::V5, false);
+    assert_eq!(planned("LEASE.GRANT {k}:a me EX 1 SESSION").0.err(), Some(refusal.to_string()));
+}
