@@ -9,12 +9,13 @@ mod drivers;
 use std::ffi::OsString;
 use std::path::Path;
 
-use anyhow::Result;
-use quorate::machine::Machines;
+use anyhow::{Result, ensure};
+use quorate::cli::status::ask::Reply;
+use quorate::machine::{Machine as _, Machines};
 use quorate_engine::machine::command::{Command, Op};
 
 use crate::clock::OsClock;
-use crate::load::{Arrival, Driver, Generator};
+use crate::load::{Arrival, Driver, Generator, Spacing};
 use crate::report::{Report, ResultLine};
 use crate::rounds::{Comparison, Row};
 use crate::systems::floor;
@@ -27,6 +28,9 @@ use drivers::{Client, Member};
 pub(crate) struct Trial {
     #[command(flatten)]
     comparison: Comparison,
+    /// Instead, compare a book of this many resting orders with one of 1,000, at 5,000 orders per second
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=200_000))]
+    resting: Option<u32>,
 }
 
 /// The names of the rows for p50, p99 and p99.9.
@@ -44,7 +48,31 @@ pub(crate) fn start_node(arguments: Vec<OsString>) -> bool {
 
 impl Trial {
     pub(crate) fn run(&self, harness: &Path, report: &mut Report) -> Result<()> {
-        self.comparison.run(report, |_| self.run_round(harness))
+        self.comparison.run(report, |_| match self.resting {
+            Some(resting) => self.compare_books(harness, resting),
+            None => self.run_round(harness),
+        })
+    }
+
+    /// The loop is open, so that a stall counts for every order that falls due during it.
+    fn compare_books(&self, harness: &Path, resting: u32) -> Result<Vec<Row>> {
+        const BASELINE: &str = "1,000 orders";
+        let measure = |resting| {
+            let (nodes, key) = start_book(harness, resting)?;
+            self.measure_fills(&nodes, &key, Arrival::Rate { per_second: 5_000, spacing: Spacing::Even })
+        };
+        let (large, small) = (measure(resting)?, measure(1_000)?);
+        let mut rows = rows(figures!("large book"), &large, BASELINE, &small).to_vec();
+        rows.push(("large book, max us", large.max_us, BASELINE, small.max_us));
+        Ok(rows)
+    }
+
+    fn measure_fills(&self, nodes: &Nodes, key: &str, arrival: Arrival) -> Result<ResultLine> {
+        let client = Client::connect(nodes.native(1), drivers::fills(key.as_bytes()))?;
+        let line = self.comparison.measure(&mut Generator::new(Box::new(client), OsClock::start()), arrival)?;
+        let length = nodes.connect(1)?.ask(&[b"XLEN", format!("{key}:fills").as_bytes()])?;
+        ensure!(matches!(length, Reply::Int(1..)), "the book wrote no fills: XLEN returned {length:?}");
+        Ok(line)
     }
 
     fn run_round(&self, harness: &Path) -> Result<Vec<Row>> {
@@ -81,8 +109,26 @@ impl Trial {
             let book = Client::connect(nodes.native(1), drivers::orders(&key))?.when_active()?;
             rows.extend(self::rows(names, &measure(Box::new(book))?, "SET", &one_key(&nodes, &key)?));
         }
+        let (nodes, key) = start_book(harness, 0)?;
+        let fills = self.measure_fills(&nodes, &key, Arrival::Window(1))?;
+        rows.extend(self::rows(figures!("order with a fill, TCP"), &fills, "SET", &one_key(&nodes, key.as_bytes())?));
         Ok(rows)
     }
+}
+
+/// Starts nodes with a book of `resting` orders that never trade. Node 1 leads its key, whose hash tag gives it a stream.
+fn start_book(harness: &Path, resting: u32) -> Result<(Nodes, String)> {
+    let nodes = Nodes::start_with((harness, harness), Options { link: Link::Tcp, ..Options::default() })?;
+    let key = format!("{{{}}}", nodes.key_led_by(1)?);
+    Client::connect(nodes.native(1), vec![drivers::call(key.as_bytes(), "CANCEL 0 0")])?.when_active()?;
+    let mut asker = nodes.connect(1)?;
+    for number in 0..resting {
+        // Many accounts, because each has a position limit.
+        let order = format!("SELL {} {} 1", 10 + number / 500, 200 + number % 1_000);
+        let reply = asker.ask(&[b"MACHINE.CALL", key.as_bytes(), book::Book::NAME.as_bytes(), order.as_bytes()])?;
+        ensure!(matches!(&reply, Reply::Bulk(text) if text.ends_with(b"ACCEPTED")), "{order} returned {reply:?}");
+    }
+    Ok((nodes, key))
 }
 
 fn set(key: &[u8]) -> Vec<u8> {

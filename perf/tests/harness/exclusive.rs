@@ -74,7 +74,9 @@ fn one_group_starts_and_accepts_a_client_over_tcp_and_unix_sockets() -> Result<(
 fn shared_memory_an_embedded_leader_and_the_order_book_are_compared() {
     let Some(_machine) = take_machine() else { return };
     let lines = json_lines(&run(&mut harness("--json local --count 200 --rounds 1")));
-    assert_eq!(lines.iter().filter(|line| is_positive(&line["ratio"]["median"])).count(), 15);
+    assert_eq!(lines.iter().filter(|line| is_positive(&line["ratio"]["median"])).count(), 18);
+    let mut books = harness("--json local --resting 1500 --count 200 --rounds 1");
+    assert_eq!(count_ratios(&mut books, "baseline", "1,000 orders"), 4);
 }
 
 /// A recovery can wait for the suspicion timeout.

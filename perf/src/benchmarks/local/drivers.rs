@@ -34,11 +34,25 @@ pub(super) fn orders(key: &[u8]) -> Vec<Vec<u8>> {
     let mut rng = fastrand::Rng::with_seed(1);
     let order = |number: usize| {
         let (side, account) = (["BUY", "SELL"][number % 2], number / 2 % 500);
-        let (input, mut encoded) = (format!("{side} {account} {} 1 100", rng.u32(95..=105)), Vec::new());
-        Call::new(key, Book::NAME, input.as_bytes()).command(&mut Vec::new()).encode_into(&mut encoded);
-        encoded
+        call(key, &format!("{side} {account} {} 1 100", rng.u32(95..=105)))
     };
     (0..10_000).map(order).collect()
+}
+
+/// Returns a cycle in which two accounts take turns to offer a lot, which the other buys one by one. Each purchase is one fill.
+pub(super) fn fills(key: &[u8]) -> Vec<Vec<u8>> {
+    let mut cycle = Vec::new();
+    for (seller, buyer) in [(1, 2), (2, 1)] {
+        cycle.push(call(key, &format!("SELL {seller} 100 500")));
+        cycle.extend(std::iter::repeat_n(call(key, &format!("BUY {buyer} 100 1")), 500));
+    }
+    cycle
+}
+
+pub(super) fn call(key: &[u8], input: &str) -> Vec<u8> {
+    let mut encoded = Vec::new();
+    Call::new(key, Book::NAME, input.as_bytes()).command(&mut Vec::new()).encode_into(&mut encoded);
+    encoded
 }
 
 impl Client {
