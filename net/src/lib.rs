@@ -50,6 +50,11 @@ pub use quorate_resp as resp;
 #[doc(inline)]
 pub use quorate_server::{config, control, node, report, transport};
 
+/// Compiles the client in `docs/rust-machines.md`.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/rust-machines.md")]
+mod machines_page {}
+
 /// The command families, for the fuzz targets. Not a stable API.
 #[doc(hidden)]
 pub mod families {

@@ -26,17 +26,11 @@ const EDITS: &[(&str, &str, &str)] = &[
     ("databases.md", "# returns when a quorum", "# ERR \"no database is configured\" returns when a quorum"),
     ("databases.md", "SINK STATUS\n```", "SINK STATUS  # ERR \"no database is configured\"\n```"),
     ("databases.md", "psql \"$DATABASE\" -c \"SELECT key, value FROM quorate.keys\"\n", ""),
-    // The daemon lacks the order book, which has tests of its own.
-    ("rust-machines.md", "cargo build --release -p quorate --example order_book\n", ""),
-    (
-        "rust-machines.md",
-        "for n in 1 2 3; do target/release/examples/order_book start --create --config node$n.toml & done\n",
-        "",
-    ),
-    ("rust-machines.md", "target/release/examples/order_book trade 10000 127.0.0.1:7500 127.0.0.1:7520\n", ""),
-    ("rust-machines.md", "# \"1 0 ACCEPTED\"", "# NOMACHINE"),
-    ("rust-machines.md", "# \"2 ... ACCEPTED 1:101:3\"", "# NOMACHINE"),
-    ("rust-machines.md", "# \"3\"", "# nil"),
+    // The daemon lacks the auction, which has a test of its own.
+    ("rust-machines.md", "# \"ACCEPTED\"", "# NOMACHINE"),
+    ("rust-machines.md", "# \"REJECTED\"", "# NOMACHINE"),
+    ("rust-machines.md", "# \"100\"", "# nil"),
+    ("rust-machines.md", "# \"1-0\", \"bid\", \"100\"", "# empty"),
     // A local cluster has no TLS.
     ("security.md", "redis-cli --tls --cacert certs/ca.crt", "redis-cli"),
     ("security.md", "quorate status --tls-ca certs/ca.crt", ""),

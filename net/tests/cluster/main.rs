@@ -52,6 +52,7 @@ mod lost_connection;
 mod lost_follower;
 mod lost_memory;
 mod lost_quorum;
+mod machine_guide;
 mod machines;
 mod many_cpus;
 mod membership;
