@@ -15,7 +15,8 @@ use crate::machine::custom::{Call, Instances, Machine, Versioned};
 use crate::machine::snapshot::SnapshotSender;
 use crate::machine::state::{Application, State};
 
-const KEY: &[u8] = b"instance";
+/// The hash tag lets a machine name streams in its slot.
+const KEY: &[u8] = b"{instance}";
 const INPUTS_PER_SEED: u64 = 200;
 
 /// What [`check`] has found.
