@@ -40,6 +40,7 @@ pub use cluster::{core, drain, events, status};
 use data::backup;
 use data::copy;
 use data::export;
+use data::machine;
 use data::restore;
 use data::sink;
 pub use data::{ingest, replay, replay_options};
@@ -97,6 +98,9 @@ enum Command {
     /// Restore the cluster from its database, or print the transitions in a database file
     #[command(subcommand)]
     Sink(sink::Command),
+    /// Save an instance of a state machine and its journal, and replay them against this build
+    #[command(subcommand)]
+    Machine(machine::Command),
     /// Create a certificate authority and node certificates for TLS
     #[command(subcommand)]
     Cert(cert::Command),
@@ -225,6 +229,7 @@ pub fn run_with(machines: Machines, arguments: impl IntoIterator<Item = OsString
         Command::Replay(arguments) => replay::run(&arguments),
         Command::Ingest(arguments) => ingest::run(&arguments),
         Command::Sink(command) => sink::run(&command),
+        Command::Machine(command) => machine::run(&machines, &command),
         Command::Cert(command) => cert::run(&command),
         Command::Config(arguments) => config::run(&arguments),
         Command::Upgrade(command) => upgrade::run(&command),

@@ -57,6 +57,8 @@ mod context;
 mod emitter;
 mod instance;
 mod instances;
+#[doc(hidden)]
+pub mod journal;
 mod lease_watches;
 mod load;
 mod outbox;

@@ -4,6 +4,7 @@
 mod book;
 mod consumer;
 mod fills;
+mod replay;
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader};

@@ -79,7 +79,11 @@ impl Leading<'_> {
         let active = shared.machine_versions.get(machine.name).copied();
         let version = active.filter(|version| machine.supports(*version)).ok_or(Refusal::MachineInactive)?;
         let key = command.routing_key();
-        let streams = write.input.map(|_| machine.output_streams(version, key)).unwrap_or_default();
+        let mut streams = Vec::new();
+        if write.input.is_some() {
+            streams = machine.output_streams(version, key);
+            streams.extend(self.replica.state.module::<Instances>().journal_stream(request.slot, key).cloned());
+        }
         let mut declared = write.input.map_or(0, |input| {
             let is_new = !self.replica.state.module::<Instances>().contains(request.slot, key);
             // A panic happens again when the entry is applied, and is reported then.

@@ -18,6 +18,7 @@ use crate::group::waiting::{AckPlace, Cause, Kind, Limit, Reply, Waiter, Waiting
 use crate::machine::answer::AnswerSink;
 use crate::machine::application::lane;
 use crate::machine::command::{Command, Op, limit_at};
+use crate::machine::custom::journal::Switch;
 use crate::machine::custom::{SnapshotPart, Versioned};
 use crate::machine::extension::quorum::QuorumCommand;
 use crate::machine::extension::{self, transaction};
@@ -196,6 +197,12 @@ impl Leading<'_> {
             && let Some(part) = SnapshotPart::of(&command.executed())
         {
             return self.submit_snapshot_part(shared, now, (request, &command), part);
+        }
+        if matches!(command.op, Op::Machine | Op::Carry)
+            && let Some(journal) = Switch::of(&command.executed()).and_then(Switch::started)
+            && let Err(obstacle) = self.check_streams(shared, (request.slot, command.routing_key()), &[journal])
+        {
+            return Ok(self.answer_obstacle(shared, request.token, &obstacle));
         }
         if watches::is_bookkeeping(&command) {
             return self.submit_release(shared, now, request, command);

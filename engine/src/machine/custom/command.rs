@@ -8,6 +8,7 @@ use core::time::Duration;
 
 use super::catalog::is_valid_name;
 use super::emitter::{self, EMIT};
+use super::journal::{self, Switch};
 use super::load::SnapshotPart;
 use super::poll::Motion;
 use super::user;
@@ -210,6 +211,8 @@ pub(super) enum Request<'a> {
     Compare(LogIndex, u64),
     Poll(LogIndex, Motion<'a>),
     Load(SnapshotPart<'a>),
+    Journal(Switch<'a>),
+    DumpForReplay,
 }
 
 impl<'a> Request<'a> {
@@ -238,6 +241,8 @@ impl<'a> Request<'a> {
             (WAKE, _) => Self::Wake,
             (SEAL, []) => Self::Seal,
             (POLL, _) => postcard::from_bytes(arguments).ok().map(|(since, motion)| Self::Poll(since, motion))?,
+            (journal::SWITCH, _) => Self::Journal(Switch::of(command)?),
+            (journal::DUMP, []) => Self::DumpForReplay,
             (LOAD, _) => Self::Load(SnapshotPart::of(command)?),
             (VERIFY, _) if command.time == POLLS => {
                 numbers(arguments).map(|([index, digest], _)| Self::Compare(LogIndex(index), digest))?
@@ -342,6 +347,11 @@ pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Des
         DUMP => &Descriptor { name: "machine.dump", ..READ },
         DELETE => &Descriptor { name: "machine.del", fencing: Fencing::Required, ..WRITE },
         FREEZE => &Descriptor { name: "machine.freeze", ..WRITE },
+        journal::DUMP => &Descriptor { name: "machine.dump", since: FeatureVersion::V5, ..READ },
+        // A journal shows the inputs and replies.
+        journal::SWITCH => {
+            &Descriptor { name: "machine.journal", since: FeatureVersion::V5, right: Right::Both, ..WRITE }
+        }
         RESUME => &WRITE,
         // Not internal, because a node submits it like a client's write.
         UPGRADE => &Descriptor { name: "machine|activate", ..WRITE },

@@ -4,6 +4,7 @@
 //! Times are ages of the instance in nanoseconds: log time less `origin`. A merge moves the origin, and nothing else.
 
 mod extension;
+mod journal;
 mod repair;
 
 use std::borrow::Cow;
@@ -148,6 +149,10 @@ pub(super) enum Rejection {
     Full { used: usize, max: usize, growth: usize },
     #[error("EXECUTED the input was applied, but its reply of {0} bytes exceeds the limit of {REPLY_BYTES_MAX}")]
     LongReply(usize),
+    #[error("ERR the instance has no journal; start one with MACHINE.JOURNAL")]
+    NoJournal,
+    #[error("ERR the instance has a journal in {0}; switch that OFF first")]
+    OtherJournal(String),
 }
 
 impl Instance {
@@ -454,8 +459,21 @@ impl Instance {
         }
     }
 
-    /// Fires the due timers, and then applies the input. After a fault, nothing of the entry is published.
     fn run(&mut self, entry: Entry<'_>, version: u32, work: Work<'_>, reply: &mut Vec<u8>) -> Result<(), Rejection> {
+        if self.extension.journal.is_some() {
+            return self.execute_journalled(entry, version, work, reply);
+        }
+        self.execute(entry, version, work, reply)
+    }
+
+    /// Fires the due timers, and then applies the input. After a fault, nothing of the entry is published.
+    fn execute(
+        &mut self,
+        entry: Entry<'_>,
+        version: u32,
+        work: Work<'_>,
+        reply: &mut Vec<u8>,
+    ) -> Result<(), Rejection> {
         let (published, now_ns) = (entry.notices.len(), self.age(entry.at.time));
         let result = match &mut self.body {
             Body::Live(object) if object.definition.supports(version) => {

@@ -1,5 +1,6 @@
 //! All instances of a group, as the state of a module.
 
+mod journal;
 mod output;
 mod repair;
 mod transfer;
@@ -319,6 +320,7 @@ impl ModuleState for Instances {
             Some(Request::Maintain(Maintenance::Resume)) => update(&mut |instance| instance.resume(at)),
             Some(Request::Maintain(Maintenance::Freeze)) => update(&mut |it| it.freeze(None, b"by MACHINE.FREEZE")),
             Some(Request::Fault { generation, reason }) => update(&mut |it| it.freeze(Some(generation), reason)),
+            Some(Request::Journal(switch)) => self.switch_journal((at, key), switch, answer),
             Some(Request::Load(part)) => self.load((at.slot, key), part, answer),
             Some(Request::Poll(since, motion)) => {
                 self.change(at.slot, key, |instance, _| instance.apply_motion(at, since, motion));
@@ -331,7 +333,12 @@ impl ModuleState for Instances {
             Some(Request::Verify { sealed, digest }) => {
                 _ = self.change(at.slot, key, |it, _| it.verify(sealed, digest))
             }
-            Some(Request::Query { .. } | Request::Maintain(Maintenance::Info | Maintenance::Dump)) | None => {
+            Some(
+                Request::Query { .. }
+                | Request::DumpForReplay
+                | Request::Maintain(Maintenance::Info | Maintenance::Dump),
+            )
+            | None => {
                 answer.error(UNKNOWN);
             }
         }
@@ -343,6 +350,7 @@ impl ModuleState for Instances {
         let reply = match Request::of(command) {
             Some(Request::Query { machine, input }) => instance.query(machine, input).map(Into::into),
             Some(Request::Maintain(Maintenance::Dump)) => instance.snapshot().map_err(Rejection::Read),
+            Some(Request::DumpForReplay) => instance.dump_for_replay(command.key).map(Into::into),
             Some(Request::Maintain(Maintenance::Info)) => return instance.answer_info(command.key, answer),
             Some(_) | None => return answer.error(UNKNOWN),
         };

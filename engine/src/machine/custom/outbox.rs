@@ -129,7 +129,12 @@ impl Outbox {
     }
 
     pub(super) fn events(&self) -> impl Iterator<Item = Event<'_>> {
-        items(&self.events).map_while(Event::decode)
+        self.events_after(0)
+    }
+
+    /// Iterates over the events that were pushed since [`Outbox::used_bytes`] returned `bytes`.
+    pub(super) fn events_after(&self, bytes: usize) -> impl Iterator<Item = Event<'_>> {
+        items(&self.events[bytes..]).map_while(Event::decode)
     }
 
     pub(super) fn is_empty(&self) -> bool {

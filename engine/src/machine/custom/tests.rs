@@ -1,6 +1,7 @@
 mod triggers;
 
 mod repair;
+mod replay;
 
 use core::time::Duration;
 

@@ -6,6 +6,7 @@
 use quorate_engine::feed;
 use quorate_engine::machine::application::ApplicationId;
 use quorate_engine::machine::command::{Command, Op};
+use quorate_engine::machine::custom::journal::Switch;
 use quorate_engine::machine::descriptor::Keys;
 use quorate_engine::machine::extension::{evaluation, transaction};
 use quorate_resp::database::name_of;
@@ -53,6 +54,7 @@ pub(crate) fn of_command(command: &Command<'_>, check: Check<'_>) -> Result<(), 
         of_shared_definitions(check)?;
     }
     command.key_rights().try_for_each(|(key, right)| check(Need::Key(key, right)))?;
+    Switch::of(command).into_iter().try_for_each(|journal| check(Need::Key(journal.stream, Right::Write)))?;
     evaluation::channel_of(command).into_iter().try_for_each(|channel| check(Need::Channel(channel)))?;
     transaction::watches(command).try_for_each(|(key, _)| check(Need::Key(key, Right::Read)))?;
     command.nested().try_for_each(|nested| of_command(&nested, check))

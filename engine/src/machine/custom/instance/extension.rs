@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::repair::Repair;
+use crate::machine::custom::journal::Journal;
 use crate::machine::custom::lease_watches::LeaseWatches;
 use crate::machine::custom::outbox::Outbox;
 use crate::machine::custom::timers::Timers;
@@ -19,6 +20,7 @@ pub(super) struct Extension {
     pub(super) repair: Option<Box<Repair>>,
     pub(super) leases: LeaseWatches,
     pub(super) outbox: Outbox,
+    pub(super) journal: Option<Box<Journal>>,
 }
 
 impl Extension {

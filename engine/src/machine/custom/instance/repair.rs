@@ -79,6 +79,9 @@ impl Instance {
             return Err(LoadError::Full { used, max });
         }
         repair.next_rule = Some(Rule::Leader);
+        if let Some(journal) = &mut self.extension.journal {
+            journal.interrupt();
+        }
         // Replies that have differed no longer count.
         (self.body, self.bytes, self.head.outputs) = (Body::Live(object), used, 0);
         Ok(())

@@ -6,7 +6,9 @@ use quorate_engine::cold::ColdCollect;
 use quorate_engine::control::state::MachineStatus;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::machine::command::Command;
+use quorate_engine::machine::custom::journal::{self, Switch};
 use quorate_engine::machine::custom::{Call, InstanceCounts, Maintenance, SnapshotPart};
+use quorate_engine::slots::slot_of;
 use quorate_resp::Args;
 use quorate_resp::plan::{Parts, Plan, PlanError, Request};
 use quorate_resp::render::Shape;
@@ -27,6 +29,7 @@ const KEY: &[Argument] = &[Argument::key("key")];
 const CALL: &[Argument] = &[Argument::key("key"), NAME, Argument::string("input")];
 const PART: Argument = Argument::block("part", RANGE).token("PART").optional();
 const RANGE: &[Argument] = &[Argument::integer("offset"), Argument::integer("total")];
+const LENGTH: &[Argument] = &[Argument::integer("count").token("MAXLEN"), Argument::word("off", "OFF")];
 const READS: &[KeyFlags] = &[KeyFlags::RO, KeyFlags::ACCESS];
 const UPDATES: &[KeyFlags] = &[KeyFlags::RW, KeyFlags::UPDATE];
 
@@ -46,11 +49,21 @@ static ROWS: &[CommandRow] = &[
         .docs(SINCE, "O(1)", "Returns an instance's machine, version, state, memory and timers.")
         .args(KEY)
         .planner(|request, parts| super::plan_one(&Maintenance::Info.encode(request.key()), parts)),
-    row("machine.dump", 2, &[Flags::READONLY])
+    row("machine.dump", -2, &[Flags::READONLY])
         .one_key(READS)
-        .docs(SINCE, "O(N) in the snapshot", "Returns an instance's snapshot, even if it is frozen.")
-        .args(KEY)
-        .planner(|request, parts| super::plan_one(&Maintenance::Dump.encode(request.key()), parts)),
+        .docs(
+            SINCE,
+            "O(N) in the snapshot",
+            "Returns an instance's snapshot, even if it is frozen. REPLAY returns the dump that a replay starts from.",
+        )
+        .args(&[Argument::key("key"), Argument::word("replay", "REPLAY").optional()])
+        .planner(dump),
+    row("machine.journal", -4, &[Flags::WRITE])
+        .key_range(1, 1, &[KeyFlags::RW, KeyFlags::ACCESS, KeyFlags::UPDATE])
+        .later_keys(UPDATES)
+        .docs(SINCE, "O(1)", "Starts or stops recording an instance's inputs in a stream of its slot.")
+        .args(&[Argument::key("key"), Argument::second_key("stream"), Argument::one_of("length", LENGTH)])
+        .planner(switch_journal),
     row("machine.load", -3, &[Flags::WRITE, Flags::DENYOOM])
         .one_key(UPDATES)
         .docs(SINCE, "O(N) in the snapshot", "Replaces a frozen instance's state with a snapshot, whole or in parts.")
@@ -140,6 +153,13 @@ fn show<'a>(command: &Command<'a>) -> Option<LogArgs<'a>> {
         let (name, key) = (text("MACHINE.LOAD"), command.key.into());
         return Some(vec![name, key, text("PART"), offset.into(), total.into(), bytes.into()]);
     }
+    if let Some(Switch { stream, length_max }) = Switch::of(command) {
+        let (name, key) = (text("MACHINE.JOURNAL"), command.key.into());
+        return Some(match length_max {
+            0 => vec![name, key, stream.into(), text("OFF")],
+            _ => vec![name, key, stream.into(), text("MAXLEN"), length_max.to_string().into_bytes().into()],
+        });
+    }
     let name = match Maintenance::of(command)? {
         Maintenance::Delete => "MACHINE.DEL",
         Maintenance::Freeze => "MACHINE.FREEZE",
@@ -169,6 +189,30 @@ fn load(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     let fault = "syntax error; use MACHINE.LOAD key [PART offset total] snapshot";
     let (offset, total) = range.ok_or(PlanError::Terms { fault })?;
     super::plan_one(&SnapshotPart { offset, total, bytes }.encode(request.key()), parts)
+}
+
+fn dump(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+    match request.args.len() {
+        2 => super::plan_one(&Maintenance::Dump.encode(request.key()), parts),
+        3 if request.arg(2).eq_ignore_ascii_case(b"REPLAY") => super::plan_one(&journal::dump(request.key()), parts),
+        _ => Err(PlanError::Syntax),
+    }
+}
+
+fn switch_journal(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+    let length_max = match request.args.len() {
+        4 if request.arg(3).eq_ignore_ascii_case(b"OFF") => Some(0),
+        5 if request.arg(3).eq_ignore_ascii_case(b"MAXLEN") => parse::<u64>(request.arg(4)).filter(|count| *count > 0),
+        _ => None,
+    };
+    let fault = "syntax error; after the stream, give MAXLEN and a positive count, or OFF";
+    let (stream, length_max) = (request.arg(2), length_max.ok_or(PlanError::Terms { fault })?);
+    if slot_of(stream) != slot_of(request.key()) {
+        return Err(PlanError::CrossSlot);
+    } else if stream.len() > journal::STREAM_BYTES_MAX {
+        return Err(PlanError::Terms { fault: "the key of a journal may have at most 1024 bytes" });
+    }
+    super::plan_one(&Switch { stream, length_max }.encode(request.key()), parts)
 }
 
 fn machine_name(name: &[u8]) -> Result<&str, PlanError> {

@@ -1,0 +1,126 @@
+//! How an instance writes its [journal](crate::machine::custom::journal), and how a replay drives it.
+
+use super::{Entry, Instance, Rejection, Work};
+use crate::base::slots::slot_of;
+use crate::base::time::LogTime;
+use crate::machine::command::push_item;
+use crate::machine::custom::journal::outcome::Outcome;
+use crate::machine::custom::journal::record::{Position, Record};
+use crate::machine::custom::journal::{Journal, Switch, dump_file_of};
+use crate::machine::custom::outbox::OutputStream;
+use crate::machine::custom::outside::{HeldLeases, Outside};
+use crate::machine::leases::lease::At;
+use crate::machine::module::Notice;
+
+impl Instance {
+    /// Starts, resizes or stops its journal. The result depends on the log alone (I1).
+    pub(in crate::machine::custom) fn switch_journal(&mut self, at: At, switch: Switch<'_>) -> Result<(), Rejection> {
+        if let Some(other) = self.journal_stream().filter(|stream| stream.key != switch.stream) {
+            return Err(Rejection::OtherJournal(other.key.escape_ascii().to_string()));
+        }
+        // The age tells it from an instance of another cluster.
+        let start = Position { entry: (at.id.epoch, at.id.index), digest: self.age(at.time) };
+        let position = self.extension.journal.as_ref().map_or(start, |journal| journal.position());
+        self.extension.journal = switch.started().map(|stream| Box::new(Journal::new(stream, position)));
+        Ok(())
+    }
+
+    pub(in crate::machine::custom) fn journal_stream(&self) -> Option<&OutputStream> {
+        self.extension.journal.as_ref().map(|journal| &journal.stream)
+    }
+
+    pub(in crate::machine::custom) fn dump_for_replay(&self, key: &[u8]) -> Result<Vec<u8>, Rejection> {
+        self.journal_stream().ok_or(Rejection::NoJournal)?;
+        let mut image = Vec::new();
+        push_item(&mut image, key);
+        self.encode(&mut image);
+        Ok(dump_file_of(&image))
+    }
+
+    /// Returns the name and version of its machine.
+    pub(in crate::machine::custom) fn machine(&self) -> (&str, u32) {
+        (&self.head.machine, self.head.version)
+    }
+
+    /// Detaches a dumped instance from its group, so that log time is its age. Returns the position of the dump.
+    pub(in crate::machine::custom) fn begin_replay(&mut self) -> Option<Position> {
+        (self.head.origin_ns, self.head.inputs, self.head.frozen) = (0, 0, None);
+        self.extension.journal.take().map(|journal| journal.position())
+    }
+
+    pub(in crate::machine::custom) fn replay(&mut self, record: &Record<'_>, version: u32) -> Outcome {
+        // A record after a fault shows that the instance was resumed.
+        self.head.fault = None;
+        self.extension.outbox.clear();
+        record.ended_leases.iter().for_each(|name| self.extension.leases.end(name));
+        let mut notices = Vec::new();
+        let entry = Entry {
+            at: At { id: record.entry(), slot: slot_of(record.key), time: LogTime(record.age_ns) },
+            key: record.key,
+            notices: &mut notices,
+            outside: Outside { wall_ns: record.wall_ns, leases: HeldLeases::Listed(&record.held_leases) },
+        };
+        let input = record.has_input.then_some(record.input);
+        let work = Work { timers_max: record.timers_max, input, user: record.user };
+        self.observe(entry, version, work, &mut Vec::new()).0
+    }
+
+    /// As [`Instance::execute`], and adds a record to the journal.
+    #[inline(never)]
+    pub(super) fn execute_journalled(
+        &mut self,
+        entry: Entry<'_>,
+        version: u32,
+        work: Work<'_>,
+        reply: &mut Vec<u8>,
+    ) -> Result<(), Rejection> {
+        let (at, key, wall_ns) = (entry.at, entry.key, entry.outside.wall_ns);
+        let (age_ns, ended_leases) = (self.age(at.time), self.extension.leases.ended().to_vec());
+        let (outcome, result) = self.observe(entry, version, work, reply);
+        if let Some(journal) = &mut self.extension.journal {
+            let record = Record {
+                key,
+                previous: journal.position(),
+                entry: (at.id.epoch, at.id.index),
+                age_ns,
+                wall_ns,
+                version,
+                timers_max: work.timers_max,
+                user: work.user,
+                ended_leases,
+                held_leases: self.extension.leases.added().to_vec(),
+                outcome,
+                has_input: work.input.is_some(),
+                input: work.input.unwrap_or_default(),
+            };
+            journal.append(&record, &mut self.extension.outbox);
+        }
+        result
+    }
+
+    /// As [`Instance::execute`], and collects the outputs.
+    fn observe(
+        &mut self,
+        entry: Entry<'_>,
+        version: u32,
+        work: Work<'_>,
+        reply: &mut Vec<u8>,
+    ) -> (Outcome, Result<(), Rejection>) {
+        let Entry { at, key, notices, outside } = entry;
+        let (published, pending_bytes) = (notices.len(), self.extension.outbox.used_bytes());
+        let result = self.execute(Entry { at, key, notices: &mut *notices, outside }, version, work, reply);
+        let mut outcome = Outcome::default();
+        match &result {
+            Ok(()) => outcome.record_reply(reply),
+            Err(Rejection::Full { .. }) => outcome.record_full(),
+            Err(_) => outcome.record_fault(),
+        }
+        self.extension.outbox.events_after(pending_bytes).for_each(|event| outcome.record_event(event));
+        for notice in &notices[published..] {
+            if let Notice::Publish { channel, payload } = notice {
+                outcome.record_message(channel, payload);
+            }
+        }
+        (outcome, result)
+    }
+}
