@@ -186,10 +186,15 @@ pub fn reserve(blocking: &Encoded, node: NodeId, waited: &[Duration]) -> Vec<u8>
 /// Returns the strings and scores in an answer, front to back.
 #[must_use]
 pub fn texts(answer: &[u8]) -> Vec<String> {
+    byte_strings(answer).into_iter().map(|text| String::from_utf8_lossy(text).into_owned()).collect()
+}
+
+/// As [`texts`], for any bytes.
+pub(super) fn byte_strings(answer: &[u8]) -> Vec<&[u8]> {
     let plain = core::iter::successors(Answer::read(answer), |(_, rest)| Answer::read(rest));
     let tokens: Vec<_> =
         Tokens::of(answer).map_or_else(|| plain.map(|(it, _)| Token::Plain(it)).collect(), Iterator::collect);
     let text =
         |token| if let Token::Plain(Answer::Bulk(text)) | Token::Double(text) = token { Some(text) } else { None };
-    tokens.into_iter().filter_map(text).map(|text| String::from_utf8_lossy(text).into_owned()).collect()
+    tokens.into_iter().filter_map(text).collect()
 }

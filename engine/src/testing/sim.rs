@@ -87,6 +87,7 @@ use swarm::{Feature, Features};
 use upgrade::Upgrade;
 use workloads::feed::FeedReader;
 use workloads::leases::GuestBook;
+use workloads::machines::deviation::Deviant;
 use workloads::sink::Outlet;
 use workloads::watchers::Watcher;
 
@@ -190,7 +191,18 @@ pub(super) fn run_machine(seed: u64, subject: Subject) -> Result<(), String> {
         Collections, Cutovers, Events, Losses, Machines, Panics, Pipelines, Quorums, Stops, Transactions, Versions,
     };
     let forced: &[Feature] = if seed.is_multiple_of(2) { &[Machines] } else { &[Machines, Cutovers, Stops] };
-    let banned = [Collections, Events, Pipelines, Quorums, Transactions, Versions, Losses, Panics, Feature::Upgrade];
+    let banned = [
+        Collections,
+        Events,
+        Pipelines,
+        Quorums,
+        Transactions,
+        Versions,
+        Losses,
+        Panics,
+        Feature::Upgrade,
+        Feature::MachineStreams,
+    ];
     let plan = Plan::draw(Features::default().with(forced).draw_more(seed, &banned), seed);
     let mut sim = Sim::new(Plan { subject: Some(subject), callers: 3, ..plan }, seed);
     sim.run();
@@ -242,6 +254,7 @@ struct Sim {
     amnesiacs: FlatSet<NodeId>,
     /// The replica that was corrupted last.
     damaged: Option<(NodeId, GroupId)>,
+    deviant: Deviant,
     is_healed: bool,
     /// Until this time, sending a snapshot does not get a leader deposed.
     undisturbed_until: u64,
@@ -418,6 +431,7 @@ impl Sim {
             messages: Default::default(),
             amnesiacs: FlatSet::new(),
             damaged: None,
+            deviant: Deviant::new(&plan, seed),
             is_healed: false,
             undisturbed_until: 0,
             lagging_until: 0,
@@ -515,7 +529,7 @@ impl Sim {
     fn happen(&mut self, event: Event) {
         match event {
             Event::Arrive(parcel) => self.arrive(parcel),
-            Event::Turn(node) => self.turn_within_memory(node),
+            Event::Turn(node) => self.turn_with_deviation(node),
             Event::Connected { node, peer, connection } => {
                 self.trace(2, u64::from(node.0), connection);
                 if self.links.learn(node, peer, connection) {

@@ -14,6 +14,8 @@ const RARE_POINTS: &[(&str, &[&str])] = &[
     ("a node started during a checkpoint", &["tiny log files"]),
     ("a reader of events was reset", &["delay buffers", "consensus"]),
     ("a candidate asked the replica with the log to take over", &["takeovers", "panics"]),
+    ("a deviating instance was repaired", &["deviating instances"]),
+    ("a deviating instance was frozen", &["deviating instances"]),
     ("a row was loaded", &["evicted copies"]),
     ("a request needed the database in vain", &["evicted copies"]),
     ("a cache answered a read", &["sparse", "caches", "joins", "lease races", "!forwarding"]),
@@ -59,6 +61,13 @@ fn real_consensus_finalizes_an_upgrade_under_faults() {
 fn many_groups_delay_their_commit_notices_at_the_daemons_defaults() {
     let features = ["many groups", "sparse", "takeovers", "resending", "!batch intervals", "!upgrade"];
     search(&features, &mut ["a stream of commits delayed a notice"].into(), |missing| missing.is_empty());
+}
+
+#[test]
+fn a_machine_with_a_stream_is_replayed_and_repaired_at_the_daemons_defaults() {
+    let features = ["deviating instances", "lazy followers", "resending", "!batch intervals"];
+    let points = ["a consumer resumed an output stream", "a journal was replayed", "a deviating instance was repaired"];
+    search(&features, &mut points.into(), |missing| missing.is_empty());
 }
 
 #[test]

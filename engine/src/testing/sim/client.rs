@@ -15,6 +15,7 @@ use super::workloads::eviction::CacheClient;
 use super::workloads::flushes::Flusher;
 use super::workloads::leases::{Guest, GuestBook};
 use super::workloads::machines::Caller;
+use super::workloads::machines::trader::Trader;
 use super::workloads::transactions::{Commits, Transactor};
 use crate::base::ids::{GroupId, LogIndex, NodeId};
 use crate::group::Level;
@@ -44,6 +45,7 @@ pub(super) struct Client {
     transactor: Option<Transactor>,
     producer: Option<Producer>,
     caller: Option<Caller>,
+    trader: Option<Trader>,
     cache: Option<CacheClient>,
     flusher: Option<Flusher>,
 }
@@ -119,6 +121,11 @@ impl Client {
             let flusher = Some(Flusher::new(number, position, plan.has(Feature::ReadThrough), rng.fork()));
             all.push(Self { flusher, ..Self::new(number, plan, rng) });
         }
+        for position in 0..plan.traders {
+            let (number, mut rng) = (next(&all), own_rng(next(&all)));
+            let trader = Some(Trader::new(position, plan, names, rng.fork()));
+            all.push(Self { trader, ..Self::new(number, plan, rng) });
+        }
         all
     }
 
@@ -137,13 +144,14 @@ impl Client {
             transactor: None,
             producer: None,
             caller: None,
+            trader: None,
             cache: None,
             flusher: None,
         }
     }
 
     /// Switches to new keys, if it models them. Returns whether that abandoned a request.
-    pub(super) fn begin_era(&mut self, names: Names) -> bool {
+    pub(super) fn begin_era(&mut self, plan: &Plan, names: Names) -> bool {
         match (&mut self.transactor, &mut self.producer, &mut self.caller) {
             (Some(transactor), ..) => transactor.begin_era(names),
             (_, Some(producer), _) => *producer = Producer::new(self.number, names, self.rng.fork()),
@@ -152,6 +160,7 @@ impl Client {
                 *cache = CacheClient::new(self.number, names, self.rng.fork());
             }
             (None, None, None) if let Some(flusher) = &mut self.flusher => flusher.begin_era(),
+            (None, None, None) if let Some(trader) = &mut self.trader => trader.begin_era(plan, names),
             (None, None, None) => return false,
         }
         self.in_flight.take().is_some()
@@ -164,6 +173,7 @@ impl Client {
             (.., Some(_), _) => Feature::Events,
             (.., Some(_)) => Feature::Machines,
             (None, None, None, None) if self.flusher.is_some() => Feature::Transactions,
+            (None, None, None, None) if self.trader.is_some() => Feature::Machines,
             (None, None, None, None) => Feature::Strings,
         }
     }
@@ -173,7 +183,7 @@ impl Client {
         self.in_flight.as_ref().is_some_and(|in_flight| in_flight.is_read)
     }
 
-    /// Passes an outcome to the transactor, producer, caller or flusher, if it is one; returns the coverage point that it reaches.
+    /// Passes an outcome to the transactor, producer, caller, trader or flusher, if it is one; returns the coverage point that it reaches.
     /// `at`: the true time, and the machine's version then.
     pub(super) fn check_answer(
         &mut self,
@@ -194,6 +204,9 @@ impl Client {
         if let Some(flusher) = &mut self.flusher {
             return flusher.hear(answer);
         }
+        if let Some(trader) = &mut self.trader {
+            return trader.hear(at.0, *id, answer);
+        }
         self.transactor.as_mut()?.hear(*id, answer, commits)
     }
 
@@ -208,6 +221,7 @@ impl Client {
             || self.transactor.is_some()
             || self.producer.is_some()
             || self.caller.is_some()
+            || self.trader.is_some()
             || self.cache.is_some()
             || self.flusher.is_some()
     }
@@ -249,6 +263,7 @@ impl Client {
             (Some(transactor), _) => transactor.next(),
             (None, Some(producer)) => producer.next(),
             (None, None) if let Some(caller) = &self.caller => caller.next(),
+            (None, None) if let Some(trader) = &self.trader => trader.next(),
             (None, None) if let Some(cache) = &mut self.cache => cache.begin(),
             (None, None) if let Some(flusher) = &self.flusher => flusher.next(),
             (None, None) => self.guest.as_mut().expect("only guests visit").next(&mut self.rng, self.number, now, book),

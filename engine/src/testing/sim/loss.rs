@@ -82,7 +82,7 @@ impl Sim {
         self.pipelines.begin_era();
         self.workers.begin_era(self.era);
         for client in 0..self.clients.len() {
-            if self.clients[client].begin_era(self.era) {
+            if self.clients[client].begin_era(&self.plan, self.era) {
                 self.next_operation(client);
             }
         }

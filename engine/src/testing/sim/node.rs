@@ -401,7 +401,7 @@ impl Sim {
         self.forget_memory_reports(id);
         engine.advance_feature_version(self.upgrade.known_at(id, self.now));
         // Wall clocks differ by up to 60 ms, also between two starts of a node.
-        engine.set_wall_clock(self.clock(id), (1 << 60) + self.now + number % 4 * 20_000_000);
+        engine.set_wall_clock(self.clock(id), WALL_START_NS + self.now + number % 4 * 20_000_000);
         crate::testing::collections::suspend_scripts(&mut engine, self.plan.script_pause_count);
         let lines = self.plan.lines_len.into_iter().flat_map(|len| engine.begin_offers(len)).collect();
         let rules = KeyRules {
@@ -726,6 +726,8 @@ fn unknown_entry(text: &str) -> Option<EntryId> {
     Some(EntryId { epoch: Epoch(numbers.next()?.parse().ok()?), index: LogIndex(numbers.next()?.parse().ok()?) })
 }
 
+/// The Unix time at which a run begins.
+pub(super) const WALL_START_NS: u64 = 1 << 60;
 /// Marks the numbers of requests that settle writes.
 const SETTLES: u64 = 1 << 63;
 /// Marks the requests of clients that choose a leader themselves and go straight to its engine.

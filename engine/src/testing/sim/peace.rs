@@ -82,6 +82,7 @@ impl Sim {
             && self.is_written()
             && self.are_versions_settled()
             && self.owed_messages().next().is_none()
+            && self.are_books_settled()
     }
 
     /// Whether a group has lost the only leader that it can have.
@@ -174,6 +175,7 @@ impl Sim {
             self.core.iter().map(|core| format!("{:?}", core.balancer.progress(&core.state, Instant(self.now)))),
         );
         lines.extend(self.pipelines.describe());
+        lines.extend(self.describe_instances());
         lines.push(format!("errands done: {}; the database has everything: {}", self.errands_done, self.is_written()));
         let (workers, versions) = (self.are_workers_settled(), self.are_versions_settled());
         lines.push(format!("settled: workers {workers}, versions {versions}"));

@@ -39,6 +39,8 @@ pub(super) struct Plan {
     /// Clients that call the instances of `subject`.
     pub(super) callers: u32,
     pub(super) subject: Option<super::Subject>,
+    /// Clients that call a machine with an output stream, and read that.
+    pub(super) traders: u32,
     /// Clients that send pipelines through the router.
     pub(super) pipelines: usize,
     /// Clients that use collections, scripts and blocking pops through the router.
@@ -190,6 +192,7 @@ impl Plan {
             (Feature::ReadThrough, |plan, _| plan.add_read_through()),
             (Feature::EvictedCopies, Plan::evict_copies),
             (Feature::ManyGroups, Plan::add_groups),
+            (Feature::MachineStreams, |plan, rng| plan.traders = rng.u32(1..=2)),
             // The final reads of all keys run alone and have a time limit.
             (Feature::FixedLeaders, |plan, _| plan.keys = plan.keys.min(6)),
         ];
@@ -222,6 +225,7 @@ impl Plan {
             producers: 0,
             callers: 0,
             subject: None,
+            traders: 0,
             pipelines: 0,
             workers: 0,
             eviction: None,
@@ -259,7 +263,6 @@ impl Plan {
 
     /// Returns the settings of every engine.
     pub(super) fn settings(&self) -> Settings {
-        let machines = self.subject.as_ref().map(|subject| subject.machines.clone()).unwrap_or_default();
         let mut settings = self.config.clone().build().expect("plans keep within the limits").with_node_defaults();
         if let Some(interval) =
             if self.has(Feature::LazyFollowers) { self.batch_interval } else { Some(Duration::ZERO) }
@@ -273,7 +276,7 @@ impl Plan {
             // The lease of a stalled leader must outlast a takeover.
             settings = settings.with_adaptive_lease(false);
         }
-        settings.with_machines(machines)
+        settings.with_machines(self.machines())
     }
 
     /// Whether the engines differ from those of a new cluster of daemons only in their limits and timeouts.

@@ -148,6 +148,9 @@ features! {
         EvictedCopies];
     SlowCoreDisks "slow core disks" Percent(60), needs [Consensus];
     WrongMtu "wrong MTU" Percent(15), excludes [Sparse, NoFaults, WildClocks, LeaseRaces, Flips];
+    MachineStreams "machine streams" Percent(75), needs [Machines];
+    /// A repair may move a leader, and needs feature version 5 and a member beyond the write quorum.
+    DeviatingInstances "deviating instances" Percent(40), needs [MachineStreams], excludes [NoFaults, Upgrade, Quorums];
 }
 
 struct Row {

@@ -4,6 +4,15 @@
 //!
 //! With the built-in [`Alarms`], a client also checks that each input is applied once, that each timer fires exactly when it is
 //! due, that the instance never ages faster than true time, and that its version is an activated one and never falls.
+//! [Traders](trader) check the features that need version 5.
+
+mod book;
+mod consumer;
+mod deadlines;
+pub(in crate::testing::sim) mod deviation;
+mod replayer;
+mod session;
+pub(in crate::testing::sim) mod trader;
 
 use core::ops::{Range, RangeInclusive};
 use core::time::Duration;
@@ -11,7 +20,9 @@ use std::sync::Arc;
 
 use fastrand::Rng;
 
+use self::book::Book;
 use crate::base::ids::NodeId;
+use crate::base::slots::slot_of;
 use crate::base::time::{LogTime, nanos};
 use crate::machine::answer::Answer;
 use crate::machine::application::{ApplicationId, Contents, lane};
@@ -26,7 +37,18 @@ use crate::util::flat::FlatMap;
 /// The seeds whose clients call an application's state machine, if there is a consistent core.
 pub const MACHINE_SEEDS: Range<u64> = 12_000_000..13_000_000;
 
-pub(in crate::testing::sim) const SOMETIMES: [&str; 3] = [FIRED, BURST_FIRED, UPGRADED];
+pub(in crate::testing::sim) const SOMETIMES: [&str; 10] = [
+    FIRED,
+    BURST_FIRED,
+    UPGRADED,
+    consumer::RESUMED,
+    consumer::TRIMMED,
+    deadlines::FIRED,
+    session::ENDED,
+    replayer::REPLAYED,
+    deviation::REPAIRED,
+    deviation::FROZEN,
+];
 const BURST_FIRED: &str = "more timers were due than one entry fires";
 const FIRED: &str = "a machine's timer fired";
 const UPGRADED: &str = "an instance changed its version";
@@ -63,6 +85,12 @@ impl Plan {
         self.make_room();
     }
 
+    /// Returns the machines of every node.
+    pub(in crate::testing::sim) fn machines(&self) -> Machines {
+        let machines = self.subject.as_ref().map(|subject| subject.machines.clone()).unwrap_or_default();
+        if self.traders > 0 { machines.with::<Book>() } else { machines }
+    }
+
     /// Returns the version that is active at a true time: they follow each other during the chaos.
     pub(in crate::testing::sim) fn machine_version(&self, now: u64) -> u32 {
         let (first, last) = self.subject.as_ref().map_or((0, 0), |subject| subject.versions.clone().into_inner());
@@ -78,8 +106,29 @@ impl Sim {
         if let Some((subject, engine)) =
             self.plan.subject.as_ref().zip(self.nodes.get_mut(&id).and_then(|it| it.engine_mut()))
         {
-            engine.set_machine_versions([(subject.name.to_owned(), version)].into());
+            let book = (self.plan.traders > 0).then(|| (Book::NAME.to_owned(), 1));
+            engine.set_machine_versions(book.into_iter().chain([(subject.name.to_owned(), version)]).collect());
         }
+    }
+
+    /// Whether no repair or event is outstanding. The cluster must otherwise be at rest.
+    pub(in crate::testing::sim) fn are_books_settled(&mut self) -> bool {
+        self.is_deviation_settled() && self.are_events_emitted()
+    }
+
+    /// Returns the state and the pending events of each replica of an instance, for a failure message.
+    pub(in crate::testing::sim) fn describe_instances(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        for (id, engine) in self.nodes.iter().filter_map(|(id, node)| Some((id, node.engine()?))) {
+            for (_, instances) in engine.instances() {
+                lines.extend(instances.disputes().map(|(_, dispute)| format!("node {id}: {dispute:?}")));
+                lines.extend(instances.fingerprints().map(|(key, fingerprint)| {
+                    let bytes = instances.pending_bytes(slot_of(key), key);
+                    format!("node {id}: {}: {fingerprint:?}, {bytes} bytes to emit", key.escape_ascii())
+                }));
+            }
+        }
+        lines
     }
 
     /// Returns an instance that has a fault, or differs between replicas, and why.
@@ -89,6 +138,7 @@ impl Sim {
             let held = engine.instances().filter(|(group, _)| self.is_holder(*id, group.id()));
             for (key, fingerprint) in held.flat_map(|(_, instances)| instances.fingerprints()) {
                 let problem = match fingerprint {
+                    _ if self.deviant.has_key(key) => continue,
                     Ok(own) if *known.entry(key).or_insert(own) == own => continue,
                     Ok(_) => String::from("its replicas differ at the end, so the machine is not deterministic"),
                     Err(problem) => problem,

@@ -281,7 +281,7 @@ impl Sim {
     }
 
     /// Runs a read at the leader of the key's slot.
-    fn peek_at_leader(&self, key: &str, read: &Encoded) -> Vec<u8> {
+    pub(super) fn peek_at_leader(&self, key: &str, read: &Encoded) -> Vec<u8> {
         let (group, mut answer) = (self.owner_of(key.as_bytes()), Vec::new());
         let engine = self.nodes[&self.leader_of(group)].engine().expect("all nodes are up");
         engine.peek(group, &read.command(), &mut AnswerSink::into(&mut answer));
