@@ -356,9 +356,22 @@ pub mod machines {
     pub const CLOCK_JUMPS_AT_MERGE: u32 = 1602;
     /// An input is applied by the newest version of the binary instead of the entry's.
     pub const VERSION_OF_BINARY: u32 = 1603;
+    /// A leader forgets its unapplied emit entries, and emits their events again.
+    pub const EVENTS_EMITTED_TWICE: u32 = 1604;
+    /// A read of an output stream does not wait for pending events.
+    pub const READ_OVERTAKES_EVENTS: u32 = 1605;
+    /// An instance that was copied or moved is not told of the leases that it watches.
+    pub const LEASE_END_LOST: u32 = 1606;
 
     /// All of them.
-    pub const ALL: &[u32] = &[REPLACED_TIMER_FIRES, CLOCK_JUMPS_AT_MERGE, VERSION_OF_BINARY];
+    pub const ALL: &[u32] = &[
+        REPLACED_TIMER_FIRES,
+        CLOCK_JUMPS_AT_MERGE,
+        VERSION_OF_BINARY,
+        EVENTS_EMITTED_TWICE,
+        READ_OVERTAKES_EVENTS,
+        LEASE_END_LOST,
+    ];
 }
 
 /// Bugs of eviction. The simulator finds each (`tests/planted.rs`).

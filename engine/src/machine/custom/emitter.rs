@@ -15,6 +15,7 @@ use super::instances::Instances;
 use super::outbox::{Event, Outbox};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{LogIndex, Slot};
+use crate::base::planted;
 use crate::machine::collections::output::{Add, added_id, last_id};
 use crate::machine::command::Command;
 use crate::machine::descriptor::{Descriptor, Keys};
@@ -125,7 +126,7 @@ impl Emitter {
     /// Forgets the entries through `applied`.
     pub(crate) fn advance(&mut self, applied: LogIndex) {
         if core::mem::replace(&mut self.applied, applied) != applied {
-            self.ends.retain(|_, (index, _)| *index > applied);
+            self.ends.retain(|_, (index, _)| *index > applied && !planted::is(planted::machines::EVENTS_EMITTED_TWICE));
             self.ids.retain(|_, (index, _)| *index > applied);
             self.calls.retain(|_, index| *index > applied);
             self.cursor = None;

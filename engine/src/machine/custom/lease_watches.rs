@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::outside::HeldLeases;
 use crate::base::ids::Slot;
+use crate::base::planted;
 use crate::base::slots::slot_of;
 use crate::machine::keys::key::Key;
 use crate::machine::leases::lease::NAME_BYTES_MAX;
@@ -85,7 +86,9 @@ pub(super) struct Watchers(BTreeSet<(Key, Key)>);
 
 impl Watchers {
     pub(super) fn insert(&mut self, key: &[u8], watches: &LeaseWatches) {
-        self.0.extend(watches.held.iter().map(|name| (Key::new(name), Key::new(key))));
+        if !planted::is(planted::machines::LEASE_END_LOST) {
+            self.0.extend(watches.held.iter().map(|name| (Key::new(name), Key::new(key))));
+        }
     }
 
     /// Records the watches that an entry has added.

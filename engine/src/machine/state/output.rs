@@ -2,6 +2,7 @@
 
 use super::State;
 use crate::base::ids::Slot;
+use crate::base::planted;
 use crate::machine::command::{Command, Op};
 use crate::machine::custom::Instances;
 use crate::machine::database;
@@ -17,7 +18,9 @@ impl State {
     /// Whether a command may access a stream that lacks events.
     #[inline(always)]
     pub(crate) fn misses_events(&self, slot: Slot, command: &Command<'_>) -> bool {
-        self.has_events() && self.may_access(slot, command, &|key| self.module::<Instances>().has_events_for(slot, key))
+        self.has_events()
+            && !planted::is(planted::machines::READ_OVERTAKES_EVENTS)
+            && self.may_access(slot, command, &|key| self.module::<Instances>().has_events_for(slot, key))
     }
 
     /// Whether a command accesses a key that `is_wanted`, or keys that it does not name.
