@@ -11,7 +11,7 @@ use crate::base::slots::{SlotRange, slot_of};
 use crate::base::time::LogTime;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
-use crate::machine::custom::{Call, Instances, Machine, Versioned};
+use crate::machine::custom::{Call, EmitScope, Emitter, Instances, Machine, Versioned};
 use crate::machine::snapshot::SnapshotSender;
 use crate::machine::state::{Application, State};
 
@@ -33,11 +33,14 @@ pub struct Finding {
 /// Runs a machine through two tests per seed. `input` makes an input of up to 4,000 bytes from a random number.
 ///
 /// 1. Two replicas apply 200 inputs, and one is restored from its snapshot after each. Their replies, snapshots, sizes,
-///    timers and [`Machine::state_digest`] must stay equal.
+///    timers, events and [`Machine::state_digest`] must stay equal.
 /// 2. A simulated cluster runs several instances through crashes, network faults, moves, splits, merges and restarts. No
 ///    instance may have a fault, and its replicas must end equal.
 ///
 /// Both go through all [`Machine::VERSIONS`]. A seed takes a second or two in an optimised build.
+///
+/// The keys of the instances have various hash tags, so [`Machine::output_streams`] must derive its keys from them. The simulated
+/// cluster takes events of up to 15,000 bytes. Inputs have no user, and no lease is granted for them.
 ///
 /// # Errors
 /// The first non-determinism, panic, failed restore or exceeded limit.
@@ -78,12 +81,28 @@ fn restore_after_each_input(subject: &Subject, seed: u64) -> Result<(), String> 
             (_, bytes) if bytes != fingerprint.1 => Err(located("used_bytes differs after a restore".into())),
             _ => Ok(()),
         };
-        let differing = if one == other { "states or timers" } else { "replies" };
+        let differing = if one == other { "states, timers or events" } else { "replies" };
         compare(&restored, &format!("two replicas have different {differing}; {CAUSES}"))?;
         restored = copy_of(&mut restored, application);
         compare(&restored, "a restored state has another snapshot or state_digest than the original")?;
+        emit_events([&mut kept, &mut restored], id, time);
     }
     Ok(())
+}
+
+/// Moves the pending events of the first replica to the streams of both, as a leader does.
+fn emit_events(mut replicas: [&mut State; 2], id: EntryId, time: LogTime) {
+    let mut entry = Vec::new();
+    loop {
+        let scope =
+            EmitScope { instances: replicas[0].module(), keys: replicas[0].keys(), entry_bytes_max: usize::MAX };
+        let Some(slot) = Emitter::default().next_entry(scope, &mut entry) else { return };
+        let command = Command::decode(&entry).expect("encoded just now");
+        for state in &mut replicas {
+            state.apply(id, slot, time, &command, &mut AnswerSink::discard());
+            state.forget_news();
+        }
+    }
 }
 
 const CAUSES: &str = "the machine is not deterministic, or its snapshot leaves something out";
