@@ -13,6 +13,7 @@
 mod events;
 mod extensions;
 mod hostile;
+mod instances;
 mod records;
 mod versions;
 
@@ -26,6 +27,7 @@ use quorate_engine::entry::Entries;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{Epoch, GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
 use quorate_engine::machine::answer::Answer;
+use quorate_engine::machine::custom::{Machine, Machines};
 use quorate_engine::message::{Ack, ChunkAck, ChunkProgress, Message};
 use quorate_engine::output::{Outcome, Output, Outputs, Token};
 use quorate_engine::replication::comparison::Note;
@@ -33,6 +35,7 @@ use quorate_engine::slots::SlotMap;
 use quorate_engine::time::Instant;
 use quorate_engine::{Level, Request};
 
+use self::instances::Echo;
 use crate::script::Script;
 
 /// Runs all checks.
@@ -86,7 +89,9 @@ impl Host {
         let nodes = vec![PEERS[0], ME, PEERS[1]];
         let placement = Placement::new(slots, nodes, 3, 2).expect("three nodes hold three replicas");
         let groups = (0..GROUPS).map(|group| placement.group(group_id(group))).collect();
-        let engine = Engine::new(config().build().expect("small and valid"), me, groups);
+        let settings = config().build().expect("small and valid").with_machines(Machines::default().with::<Echo>());
+        let mut engine = Engine::new(settings, me, groups);
+        engine.set_machine_versions([(Echo::NAME.to_owned(), 1)].into());
         let now = Instant(1_000_000_000);
         let mut host = Self { engine, now, connected: [None; PEERS.len()], incarnation: 1, ledger: Ledger::default() };
         host.turn();

@@ -15,12 +15,16 @@ use crate::script::Script;
 
 /// Returns an envelope on `keys`, sometimes with a request id or a damaged byte. It need not be valid.
 pub(super) fn command(script: &mut Script<'_>, keys: &[&[u8]]) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    let event = script.byte().is_multiple_of(2).then(|| {
+    let (choice, mut bytes) = (script.byte(), Vec::new());
+    let event = choice.is_multiple_of(2).then(|| {
         let write = plain(script, keys);
         super::events::command(script, write.key, write)
     });
-    event.flatten().unwrap_or_else(|| envelope(script, keys, 2)).command().encode_into(&mut bytes);
+    match event.flatten() {
+        Some(event) => event.command().encode_into(&mut bytes),
+        None if choice >= 160 => bytes = super::instances::command(script, keys),
+        None => envelope(script, keys, 2).command().encode_into(&mut bytes),
+    }
     match script.byte() % 8 {
         1 => {
             let at = script.below(bytes.len());

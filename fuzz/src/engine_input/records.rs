@@ -15,7 +15,7 @@ pub(super) fn push_command(script: &mut Script<'_>, key: &[u8], out: &mut Vec<u8
     let (op, flags) = match script.byte() % 8 {
         0..=2 => {
             value.extend_from_slice(name(script));
-            (Op::Lease, script.byte() % 8)
+            (Op::Lease, script.byte() % 10)
         }
         3 => {
             terms(script, &mut value);
@@ -58,10 +58,12 @@ pub(super) fn push_command(script: &mut Script<'_>, key: &[u8], out: &mut Vec<u8
 fn terms(script: &mut Script<'_>, out: &mut Vec<u8>) {
     let parties = names(script);
     let (must, matching, fields) = (names(script), names(script), fields(script));
-    let need = u32::from(script.byte() % 4);
+    let choice = script.byte();
+    let need = u32::from(choice % 4);
     let keep = script.near(1_000);
     let (id, payload) = (name(script), name(script));
-    Terms { id, payload, need, keep, parties: &parties, must: &must, matching: &matching, fields: &fields }.encode(out);
+    let terms = Terms { id, payload, need, keep, parties: &parties, must: &must, matching: &matching, fields: &fields };
+    if choice >= 192 { terms.encode_authenticated(out) } else { terms.encode(out) }
 }
 
 fn rule(script: &mut Script<'_>) -> Rule<'static> {
