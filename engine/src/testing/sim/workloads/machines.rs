@@ -181,7 +181,8 @@ struct Model {
 
 impl Caller {
     pub(in crate::testing::sim) fn new(number: u32, plan: &Plan, mut rng: Rng) -> Option<Self> {
-        let (key, subject) = (plan.names.key(&format!("m{number}")), plan.subject.clone()?);
+        let subject = plan.subject.clone()?;
+        let key = Self::key_of(&subject, plan.names, number);
         let input = Some((subject.input)(rng.u64(..)));
         let has_lane = number % 2 == 1 && subject.name == Alarms::NAME && !plan.has(Feature::Upgrade);
         Some(Self {
@@ -197,10 +198,16 @@ impl Caller {
         })
     }
 
+    /// An application's machine always gets a hash tag, which its streams need.
+    fn key_of(subject: &Subject, names: Names, number: u32) -> String {
+        let key = names.key(&format!("m{number}"));
+        if subject.name == Alarms::NAME || key.starts_with('{') { key } else { format!("{{{key}}}") }
+    }
+
     /// Switches to a new instance.
     pub(in crate::testing::sim) fn begin_era(&mut self, number: u32, names: Names) {
         self.released = None;
-        (self.key, self.calls, self.model) = (names.key(&format!("m{number}")), 0, Model::default());
+        (self.key, self.calls, self.model) = (Self::key_of(&self.subject, names, number), 0, Model::default());
         self.input = Some((self.subject.input)(self.rng.u64(..)));
     }
 
