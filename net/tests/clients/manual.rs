@@ -26,6 +26,8 @@ const EDITS: &[(&str, &str, &str)] = &[
     ("databases.md", "# returns when a quorum", "# ERR \"no database is configured\" returns when a quorum"),
     ("databases.md", "SINK STATUS\n```", "SINK STATUS  # ERR \"no database is configured\"\n```"),
     ("databases.md", "psql \"$DATABASE\" -c \"SELECT key, value FROM quorate.keys\"\n", ""),
+    // The block needs a program with a machine. Without the client's name, it is not run.
+    ("machine-replay.md", "redis-cli -p 7400 MACHINE.JOURNAL", "MACHINE.JOURNAL"),
     // The daemon lacks the auction, which has a test of its own.
     ("rust-machines.md", "# \"ACCEPTED\"", "# NOMACHINE"),
     ("rust-machines.md", "# \"REJECTED\"", "# NOMACHINE"),
