@@ -12,6 +12,7 @@
 //! replies stay in the cluster's memory until their session ends.
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
 use quorate_engine::ids::GroupId;
@@ -31,6 +32,8 @@ pub(super) struct Sessions {
     count: u64,
     /// Changes after each failed write.
     lane: u64,
+    /// Keeps other users from guessing the name of a lane.
+    secret: RandomState,
     open: BTreeMap<GroupId, Session>,
 }
 
@@ -62,7 +65,7 @@ impl Client {
             let has_lane = wants_lane && lane::is_offered(&session);
             self.sessions.count += 1;
             let id = if has_lane {
-                let name = [&session[..], &self.sessions.lane.to_le_bytes()].concat();
+                let name = [&session[..], &self.sessions.secret.hash_one(self.sessions.lane).to_le_bytes()].concat();
                 lane::encode(&name, self.sessions.count, session_time(&session)?.after(SESSION_NS))
             } else {
                 [&session[..], format!("-{}", self.sessions.count).as_bytes()].concat()

@@ -24,7 +24,8 @@ pub(super) const MARKER: u8 = 1;
 /// Older releases ignore the value of [`Op::SessionTime`].
 const WANTED: &[u8] = b"lanes";
 
-/// Encodes the id of a lane's write. `name` has 1 to 64 bytes, and is unique in the slot.
+/// Encodes the id of a lane's write. `name` has 1 to 64 bytes, and is unique in the slot. It must be hard to guess,
+/// because a write to any key of the slot with the same name and number gets the stored reply.
 #[must_use]
 pub fn encode(name: &[u8], number: u64, deadline: LogTime) -> Vec<u8> {
     let mut id = Vec::with_capacity(32 + name.len());
