@@ -37,8 +37,8 @@ const BLOCK_MAX: Duration = Duration::from_millis(250);
 pub struct StreamCursor {
     key: Vec<u8>,
     position: StreamId,
-    /// How many entries were ever added, through the last of `unread`. `None` before the first reply.
-    passed_count: Option<u64>,
+    /// From the last reply. It lets the leader detect a gap or a replaced stream.
+    mark: Vec<u8>,
     unread: std::vec::IntoIter<StreamEntry>,
 }
 
@@ -46,7 +46,7 @@ impl StreamCursor {
     /// Starts after the entry `after`. With [`StreamId::ZERO`], the stream need not exist yet.
     #[must_use]
     pub fn new(key: &[u8], after: StreamId) -> Self {
-        Self { key: key.to_vec(), position: after, passed_count: None, unread: Vec::new().into_iter() }
+        Self { key: key.to_vec(), position: after, mark: Vec::new(), unread: Vec::new().into_iter() }
     }
 
     /// Returns the id of the last entry returned, after which a new cursor can resume.
@@ -79,17 +79,17 @@ impl StreamCursor {
 
     /// Returns the read of the next batch. All entries must have been taken.
     pub(crate) fn request(&self, block: Duration) -> Encoded {
-        following::request(&self.key, &self.position.to_string(), self.passed_count, block)
+        following::request(&self.key, &self.position.to_string(), &self.mark, block)
     }
 
     /// Takes the reply to that read. Its entries are kept also if it reports a gap.
     pub(crate) fn record(&mut self, response: Response) -> Result<(), FollowError> {
         let Some(Value::Array(values)) = response.value else { return Err(RequestError::Unexpected.into()) };
         let mut values = values.into_iter();
-        let passed = values.next().and_then(count_of).ok_or(RequestError::Unexpected)?;
+        let Some(Value::Bulk(mark)) = values.next() else { return Err(RequestError::Unexpected.into()) };
         let missed = values.next().and_then(count_of);
         let entries = values.map(StreamEntry::decode).collect::<Option<Vec<_>>>().ok_or(RequestError::Unexpected)?;
-        self.passed_count = Some(passed + entries.len() as u64);
+        self.mark = mark;
         self.unread = entries.into_iter();
         if missed == Some(0) { Ok(()) } else { Err(FollowError::Gap { count: missed }) }
     }

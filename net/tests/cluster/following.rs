@@ -8,6 +8,7 @@ use quorate::client::follow::{FollowError, StreamCursor, StreamId};
 use quorate::client::{ClientOptions, Security};
 use quorate::machine::Machines;
 use quorate::node::Node;
+use quorate_engine::slots::slot_of;
 
 use crate::coherence::leader_of;
 use crate::daemons::{Cluster, DEADLINE, Shape, until};
@@ -69,6 +70,43 @@ fn removed_entries_are_reported_unless_they_were_read() {
     assert_fails(client, cursor, "ERR the stream");
     ask(&cluster, 1, "SET s text");
     assert_fails(client, after(0), "WRONGTYPE");
+}
+
+#[test]
+fn a_new_stream_that_has_passed_the_cursor_is_not_taken_for_the_old_one() {
+    let cluster = Cluster::start(&Shape::one());
+    let (client, mut cursor) = (&mut Client::connect(cluster.client(1)).unwrap(), after(0));
+    ask(&cluster, 1, "XADD s 1-0 n old");
+    assert_eq!(drain(client, &mut cursor), [Ok(1)]);
+    ask(&cluster, 1, "DEL s");
+    (1..=2).for_each(|number| add(&cluster, 1, number));
+    assert_fails(client, cursor, "ERR the stream");
+}
+
+#[test]
+fn a_client_follows_through_a_split() {
+    let cluster = Cluster::start(&Shape::three().core(&[1, 2, 3]).partitions(4));
+    let group = || {
+        let find =
+            || cluster.status(1).groups.into_iter().find(|it| (it.slots[0]..=it.slots[1]).contains(&slot_of(b"s").0));
+        until("the key has a group", find).group
+    };
+    let mut client = Client::connect(ClientOptions { request_timeout: DEADLINE, ..cluster.client(2) }).unwrap();
+    let (source, mut cursor) = (group(), after(0));
+    add(&cluster, 1, 1);
+    assert_eq!(drain(&mut client, &mut cursor), [Ok(1)]);
+    let reader = std::thread::spawn(move || {
+        for number in 2..=20 {
+            assert_eq!(client.follow(&mut cursor, DEADLINE).unwrap().unwrap().id, StreamId(number, 0));
+        }
+    });
+    (2..=10).for_each(|number| add(&cluster, 1, number));
+    until("the partition is split", || {
+        ask(&cluster, 1, &format!("PARTITION SPLIT {source}"));
+        (group() != source).then_some(())
+    });
+    (11..=20).for_each(|number| add(&cluster, 1, number));
+    reader.join().unwrap();
 }
 
 #[test]

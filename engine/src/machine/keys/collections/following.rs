@@ -3,16 +3,18 @@
 //! A stream does not record the ids that it has trimmed, but it counts the entries ever added. Those that a reader has *passed* are
 //! all but the ones still stored after its id. If they are more than the reader has counted, it has missed the difference.
 //!
+//! A stream has no identity either. It counts as replaced if it contradicts the reader's count or its last entry.
+//!
 //! # Format
-//! The arguments are an id and the reader's count, which is empty if it has none yet. The answer is an array of the entries
-//! passed, the entries missed (nil if that is unknown), and then each entry as in `XRANGE`.
+//! The arguments are an id and the reader's *mark*, which is empty at first: its count, and the digest of the entry with that id
+//! or 0. The answer is an array of the next mark, the entries missed (nil if that is unknown), and then each entry as in `XRANGE`.
 //!
 //! # Bounds
 //! An answer has at most `BATCH_LEN` entries. If they are several, they take at most `BATCH_BYTES` in the stream.
 
 use core::time::Duration;
 
-use super::args::Args;
+use super::args::{Args, SYNTAX};
 use super::spec::Spec;
 use super::streams::records::{Counters, Stream};
 use super::streams::{KIND, StreamId};
@@ -21,6 +23,8 @@ use crate::base::feature::FeatureVersion;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, count_items};
 use crate::machine::extension::Encoded;
+use crate::machine::keys::kv::digest_of_record;
+use crate::machine::table::numbers;
 
 pub(super) const SPEC: Spec = {
     let mut spec = Spec::read(NAME, read).internal();
@@ -38,9 +42,8 @@ const REPLACED: &str = "ERR the stream was deleted or replaced, or has never rea
 
 /// Builds a read of the entries after an id. If there is nothing to tell, it blocks for up to `wait`.
 #[must_use]
-pub fn request(key: &[u8], after: &str, passed_count: Option<u64>, wait: Duration) -> Encoded {
-    let count = passed_count.map(|count| count.to_string()).unwrap_or_default();
-    build(NAME, [key, after.as_bytes(), count.as_bytes()]).with_time(i64::try_from(wait.as_nanos()).unwrap_or(i64::MAX))
+pub fn request(key: &[u8], after: &str, mark: &[u8], wait: Duration) -> Encoded {
+    build(NAME, [key, after.as_bytes(), mark]).with_time(i64::try_from(wait.as_nanos()).unwrap_or(i64::MAX))
 }
 
 /// Whether a command is a [`request`].
@@ -64,14 +67,20 @@ fn read(source: Source<'_>, _: Args<'_>, answer: &mut AnswerSink<'_>) -> Outcome
     let stream = position.stream;
     let unread = || stream.records.range(stream.entries_after(position.after));
     let len = poppable(unread().take(BATCH_LEN).map(|(_, value)| value.len()), BATCH_BYTES);
+    let last = unread().take(len).last().map(|(_, value)| value).or_else(|| stream.entry(position.after));
+    let mark = [(position.passed + len) as u64, last.map_or(0, digest_of)].map(u64::to_le_bytes);
     answer.array(2 + len);
-    answer.count(position.passed);
+    answer.bulk(mark.as_flattened());
     match position.missed_count() {
         Some(count) => answer.count(count),
         None => answer.nil(),
     }
     answer.each(unread().take(len), |answer, (name, value)| stream.write_entry(StreamId::of_name(name), value, answer));
     Ok(())
+}
+
+fn digest_of(entry: &[u8]) -> u64 {
+    digest_of_record(0, b"", entry)
 }
 
 /// Where a reader stands in its stream.
@@ -87,10 +96,16 @@ impl<'a> Position<'a> {
     fn of(source: Source<'a>) -> Outcome<Self> {
         let (mut args, stream) = (Args::of(source.command), Stream::of(source.get(KIND)?));
         let after = StreamId::parse(args.value()?)?;
-        let counted = if args.peek().is_some_and(<[u8]>::is_empty) { None } else { args.optional_count()? };
+        let mark = args.value()?;
+        let (counted, digest) = match numbers(mark) {
+            Some(([count, digest], [])) => (usize::try_from(count).ok(), digest),
+            _ if mark.is_empty() => (None, 0),
+            _ => return Err(SYNTAX.into()),
+        };
         let added = usize::try_from(stream.counters.added).unwrap_or(0);
         let passed = added.saturating_sub(stream.entries_after(after).len());
-        if after > stream.counters.last || counted.is_some_and(|counted| counted > passed) {
+        let has_other_entry = digest != 0 && stream.entry(after).is_some_and(|entry| digest_of(entry) != digest);
+        if has_other_entry || after > stream.counters.last || counted.is_some_and(|counted| counted > passed) {
             return Err(REPLACED.into());
         }
         Ok(Self { stream, after, passed, counted })
