@@ -13,6 +13,7 @@ use quorate_engine::slots::slot_of;
 use crate::coherence::leader_of;
 use crate::daemons::{Cluster, DEADLINE, Shape, until};
 use crate::embedded_machines::start_three;
+use crate::order_book::start_exchange;
 use crate::resp::Reply;
 use crate::stopping::ask;
 
@@ -107,6 +108,28 @@ fn a_client_follows_through_a_split() {
     });
     (11..=20).for_each(|number| add(&cluster, 1, number));
     reader.join().unwrap();
+}
+
+#[test]
+fn the_events_in_a_deleted_stream_of_a_machine_count_as_trimmed() {
+    let cluster = start_exchange(&Shape::one());
+    let trade = || {
+        for order in ["SELL 1 100 1", "BUY 2 100 1"] {
+            assert!(cluster.connect(1).ask(&["MACHINE.CALL", "{ACME}", "book", order]).text().contains("ACCEPTED"));
+        }
+    };
+    let fills_after = |number| StreamCursor::new(b"{ACME}:fills", StreamId(number, 0));
+    let (client, mut cursor) = (&mut Client::connect(cluster.client(1)).unwrap(), fills_after(0));
+    trade();
+    assert_eq!(drain(client, &mut cursor), [Ok(1)]);
+    trade();
+    assert_eq!(ask(&cluster, 1, "DEL {ACME}:fills"), Reply::Int(1));
+    trade();
+    assert_eq!(drain(client, &mut cursor), [Err(Some(1)), Ok(3)]);
+    assert_eq!(drain(client, &mut fills_after(1)), [Err(Some(1)), Ok(3)]);
+    trade();
+    ask(&cluster, 1, "XTRIM {ACME}:fills MAXLEN 1");
+    assert_eq!(drain(client, &mut fills_after(3)), [Ok(4)]);
 }
 
 #[test]

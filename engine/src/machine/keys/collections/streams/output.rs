@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use super::records::{self, Stream};
+use super::records::{self, Counters, Stream};
 use super::{Additions, KIND, StreamId, Threshold, check_room};
 use crate::base::ids::Slot;
 use crate::machine::command::{Command, items, push_item};
@@ -59,7 +59,12 @@ pub(in crate::machine) fn apply(keys: &mut Kv, slot: Slot, add: &Command<'_>) ->
     let options = Additions::parse(&mut args).ok()?;
     let wanted = StreamId::parse(args.next()?).ok()?;
     let trimmed_count = keys.edit_collection((slot, add.key), KIND, |stream| {
-        let id = wanted.max(Stream::of(stream.view()).counters.last.next()?);
+        let counters = Stream::of(stream.view()).counters;
+        let id = wanted.max(counters.last.next()?);
+        if counters.last == StreamId::ZERO {
+            // The ids continue those of a deleted stream. So must the count, from which readers learn what they have missed.
+            Counters { added: i64::try_from(id.halves()[0].saturating_sub(1)).unwrap_or(0), ..counters }.save(stream);
+        }
         let trimmed_count = make_room(stream, add);
         records::append(stream, id, itertools::Itertools::tuples(args));
         Some(trimmed_count + options.trim(stream))
