@@ -51,7 +51,7 @@ impl Engine {
     pub fn machine_report(&self) -> MachineReport {
         let mut report = MachineReport { frozen: self.frozen_instance_count(), ..MachineReport::default() };
         for (group, instances) in self.instances() {
-            let logged = instances.logged_versions().filter(|_| group.is_recorded());
+            let logged = instances.durable_versions().filter(|_| group.is_recorded());
             instances.versions().chain(logged).for_each(|version| report.record(version));
         }
         report.oldest_versions.retain(|machine, _| self.machine_versions().contains_key(machine));

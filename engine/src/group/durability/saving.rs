@@ -177,7 +177,6 @@ impl Group {
             out.reserve(2 * self.replica.log.bytes_after(pool, base.1));
             self.copy_entries(pool, base.1, out);
         });
-        self.replica.state.edit_module(Instances::on_checkpoint_begun);
         self.set_recorded(true);
     }
 
@@ -204,9 +203,9 @@ impl Group {
         Ok(is_last)
     }
 
-    /// The last chunk of a checkpoint is recorded, so a recovery runs no earlier entry.
-    pub(crate) fn on_checkpoint_complete(&mut self) {
-        self.replica.state.edit_module(Instances::on_checkpoint_complete);
+    /// Tells the instances of a step in a checkpoint of the write-ahead log.
+    pub(crate) fn report_checkpoint(&mut self, on_step: fn(&mut Instances)) {
+        self.replica.state.edit_module(on_step);
     }
 
     /// The disk holds the group as it was at `marks`. A leader counts its own copy from now on.

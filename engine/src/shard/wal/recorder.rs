@@ -24,6 +24,7 @@ use crate::base::planted::{self, durability};
 use crate::base::time::{Instant, earlier};
 use crate::engine::Engine;
 use crate::group::Group;
+use crate::machine::custom::Instances;
 use crate::shard::versions::Versions;
 use crate::storage::wal::record::Head;
 use crate::util::flat::FlatSet;
@@ -73,6 +74,8 @@ pub struct Recorder {
 struct Checkpoints {
     /// The groups that need one, in the order in which they get it.
     due: VecDeque<usize>,
+    /// The groups whose complete checkpoint may not be synced yet.
+    unsynced: Vec<usize>,
     /// Whether an earlier file is removed once they all have.
     replace_file: bool,
     /// Whether the groups that are due must keep the checkpoint that they have.
@@ -183,6 +186,12 @@ impl Recorder {
             if self.mode == Mode::Sync && track.id() == engine.groups()[position].id() {
                 engine.guard(position, |group, shared| track.on_synced(group, shared, now));
                 engine.mark_dirty(position);
+            }
+        }
+        // Otherwise the end of a checkpoint may be in the next batch.
+        if self.checkpoints.bytes == 0 {
+            for position in self.checkpoints.unsynced.drain(..) {
+                engine.group_mut(position).0.report_checkpoint(Instances::on_checkpoint_durable);
             }
         }
         versions.on_synced(engine);
@@ -299,6 +308,9 @@ impl Recorder {
             let (track, (group, shared)) = (&mut self.tracks[position], engine.group_mut(position));
             if track.continue_checkpoint((group, shared), (now, budget), &mut self.next) {
                 checkpoints.due.remove(rank);
+                if !checkpoints.unsynced.contains(&position) {
+                    checkpoints.unsynced.push(position);
+                }
             } else if group.is_corrupt() {
                 engine.mark_dirty(position);
             }

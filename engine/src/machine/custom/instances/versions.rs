@@ -16,6 +16,7 @@ type Version = (&'static str, u32);
 /// The oldest version of each machine since a checkpoint began. It is local to a replica.
 #[derive(Debug, Default)]
 pub(super) struct VersionHistory {
+    since_durable: BTreeMap<&'static str, u32>,
     since_complete: BTreeMap<&'static str, u32>,
     /// Since the latest checkpoint, which may still be in progress.
     since_begun: BTreeMap<&'static str, u32>,
@@ -23,6 +24,7 @@ pub(super) struct VersionHistory {
 
 impl VersionHistory {
     pub(super) fn record(&mut self, (machine, version): Version) {
+        lower(&mut self.since_durable, machine, version);
         lower(&mut self.since_complete, machine, version);
         lower(&mut self.since_begun, machine, version);
     }
@@ -73,8 +75,13 @@ impl Instances {
         running.chain(stopped.filter_map(|(.., instance)| instance.live_version()))
     }
 
-    /// Iterates over the oldest versions that a recovery from the last complete checkpoint would run.
-    pub(crate) fn logged_versions(&self) -> impl Iterator<Item = Version> {
+    /// Iterates over the oldest versions that a recovery would run after a crash now.
+    pub(crate) fn durable_versions(&self) -> impl Iterator<Item = Version> {
+        self.history.since_durable.iter().map(|(machine, version)| (*machine, *version))
+    }
+
+    /// The same, once the last complete checkpoint is synced.
+    fn logged_versions(&self) -> impl Iterator<Item = Version> {
         self.history.since_complete.iter().map(|(machine, version)| (*machine, *version))
     }
 
@@ -99,9 +106,30 @@ impl Instances {
     pub(crate) fn on_checkpoint_complete(&mut self) {
         self.history.since_complete.clone_from(&self.history.since_begun);
     }
+
+    pub(crate) fn on_checkpoint_durable(&mut self) {
+        self.history.since_durable.clone_from(&self.history.since_complete);
+    }
 }
 
 fn lower<K: Ord>(oldest: &mut BTreeMap<K, u32>, machine: K, version: u32) {
     let known = oldest.entry(machine).or_insert(version);
     *known = version.min(*known);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_version_is_needed_until_a_checkpoint_without_it_is_durable() {
+        let mut instances = Instances::default();
+        instances.history.record(("book", 1));
+        instances.on_checkpoint_begun();
+        instances.on_checkpoint_complete();
+        assert_eq!(instances.logged_versions().next(), None, "no second checkpoint is due");
+        assert_eq!(instances.durable_versions().next(), Some(("book", 1)));
+        instances.on_checkpoint_durable();
+        assert_eq!(instances.durable_versions().next(), None);
+    }
 }

@@ -4,6 +4,7 @@ use crate::base::ids::GroupId;
 use crate::base::time::Instant;
 use crate::group::output::Withheld;
 use crate::group::{Group, Marks, Shared};
+use crate::machine::custom::Instances;
 use crate::machine::leases::renewals;
 use crate::machine::snapshot::SnapshotSender;
 use crate::storage::wal::Batch;
@@ -137,11 +138,12 @@ impl Track {
         self.record(group, shared, now, batch);
         let cursor = self.cursor.get_or_insert_with(|| {
             group.begin_checkpoint(&shared.pool, self.replica == Recorded::Current, batch);
+            group.report_checkpoint(Instances::on_checkpoint_begun);
             SnapshotSender::start()
         });
         let is_done = group.record_chunk(shared, (cursor, bytes), batch) == Ok(true);
         if is_done {
-            group.on_checkpoint_complete();
+            group.report_checkpoint(Instances::on_checkpoint_complete);
             (self.replica, self.cursor, self.marks) = (Recorded::Current, None, None);
             self.record(group, shared, now, batch);
         }
