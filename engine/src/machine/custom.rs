@@ -72,7 +72,7 @@ use core::ops::RangeInclusive;
 
 pub use catalog::{ActiveVersions, Machines};
 pub use command::{Call, InvalidId, Maintenance};
-pub(super) use command::{MODULE, describe};
+pub(super) use command::{MODULE, describe, has_revision};
 pub(crate) use command::{Versioned, is_answered_by_machine, is_delete, mark_audit};
 pub use context::Context;
 pub(crate) use emitter::{EmitScope, Emitter, Obstacle, may_add_events};

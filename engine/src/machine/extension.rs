@@ -42,7 +42,8 @@ use super::descriptor::{Access, Descriptor, Keys, UNKNOWN};
 use super::keys::kv::digest_of_record;
 use crate::base::feature::FeatureVersion;
 
-/// The bit of `number` that selects the corrected rules: those of feature version 4 for collections, and otherwise of 3.
+/// The bit of `number` that selects the corrected rules: those of feature version 4 for collections, of 5 for instances,
+/// and otherwise of 3.
 const REVISED: i64 = 1 << 16;
 
 /// An encoded extension command, as the builders of the modules return it.
@@ -216,6 +217,7 @@ pub(crate) fn revision(command: &Command<'_>, version: FeatureVersion) -> Option
     Extension::of(&executed).filter(|_| {
         (version >= FeatureVersion::V3 && executed.descriptor().has_revision)
             || (version >= FeatureVersion::V4 && collections::has_revision(&executed))
+            || (version >= FeatureVersion::V5 && super::custom::has_revision(&executed))
     })?;
     let start = command.encoded_len() - executed.encoded_len();
     Some((start + NUMBER_AT..start + TIME_AT, (executed.number | REVISED).to_le_bytes()))

@@ -18,7 +18,7 @@ use crate::machine::application::{ApplicationId, Contents, Lifetime};
 use crate::machine::carried::Carried;
 use crate::machine::command::{Command, ENVELOPE, HEAD_BYTES, Op, TIME_AT, push_item};
 use crate::machine::descriptor::{Descriptor, Fencing, Keys, Right};
-use crate::machine::extension::{Encoded, open};
+use crate::machine::extension::{Encoded, Extension, open};
 use crate::machine::keys::precopy::{push_item_with, split_item};
 use crate::machine::request::REQUEST_ID_BYTES_MAX;
 use crate::machine::table::numbers;
@@ -294,6 +294,15 @@ pub(crate) fn mark_audit(bytes: &mut [u8], features: FeatureVersion) {
     }
 }
 
+/// From feature version 5, the leader marks a resumption as revised. It then always opens a [poll](super::poll).
+pub(in crate::machine) fn has_revision(command: &Command<'_>) -> bool {
+    matches!(open(command, MODULE), Some((RESUME, _)))
+}
+
+pub(super) fn is_revised(command: &Command<'_>) -> bool {
+    Extension::of(command).is_some_and(|extension| extension.is_revised())
+}
+
 pub(crate) fn is_call(command: &Command<'_>) -> bool {
     matches!(open(command, MODULE), Some((CALL, _)))
 }
@@ -352,6 +361,7 @@ pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Des
         journal::SWITCH => {
             &Descriptor { name: "machine.journal", since: FeatureVersion::V5, right: Right::Both, ..WRITE }
         }
+        RESUME if is_revised(command) => &Descriptor { since: FeatureVersion::V5, has_revision: true, ..WRITE },
         RESUME => &WRITE,
         // Not internal, because a node submits it like a client's write.
         UPGRADE => &Descriptor { name: "machine|activate", ..WRITE },

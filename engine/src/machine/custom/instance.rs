@@ -19,6 +19,7 @@ use super::emitter::Emit;
 use super::lease_watches::LeaseWatches;
 use super::outbox::{Outbox, Output};
 use super::outside::Outside;
+use super::poll::Rule;
 use super::timers::Timers;
 use super::{MODULE, REPLY_BYTES_MAX};
 use crate::base::ids::LogIndex;
@@ -267,13 +268,13 @@ impl Instance {
     }
 
     /// Returns whether it was frozen. The replicas may have stopped at different entries, so an audit follows at once.
-    pub(super) fn resume(&mut self, at: At) -> bool {
+    pub(super) fn resume(&mut self, at: At, rule: Option<Rule>) -> bool {
         let was_frozen = self.head.frozen.take().is_some();
         if was_frozen {
             (self.head.generation, self.head.sealed) = (at.id.index, None);
             self.head.seal_at = Some(self.age(at.time));
             self.head.fault.take_if(|_| matches!(self.body, Body::Live(_)));
-            self.poll_after_freeze(at);
+            self.poll_after_freeze(at, rule);
         }
         was_frozen
     }

@@ -15,6 +15,7 @@ use super::emitter::Emit;
 use super::instance::{Entry, Instance, OVERHEAD_BYTES, Rejection, Standing, TimerBacklog};
 use super::lease_watches::Watchers;
 use super::outside::Outside;
+use super::poll::Rule;
 use super::{ActiveVersions, Machines};
 use crate::base::ids::Slot;
 use crate::base::slots::{SlotRange, slot_of};
@@ -317,7 +318,10 @@ impl ModuleState for Instances {
         match Request::of(command) {
             Some(Request::Call(write) | Request::Upgrade(write)) => self.call(entry, write, answer),
             Some(Request::Maintain(Maintenance::Delete)) => answer.int(self.remove(at.slot, key).is_some().into()),
-            Some(Request::Maintain(Maintenance::Resume)) => update(&mut |instance| instance.resume(at)),
+            Some(Request::Maintain(Maintenance::Resume)) => {
+                let rule = command::is_revised(command).then_some(Rule::All);
+                update(&mut |instance| instance.resume(at, rule));
+            }
             Some(Request::Maintain(Maintenance::Freeze)) => update(&mut |it| it.freeze(None, b"by MACHINE.FREEZE")),
             Some(Request::Fault { generation, reason }) => update(&mut |it| it.freeze(Some(generation), reason)),
             Some(Request::Journal(switch)) => self.switch_journal((at, key), switch, answer),

@@ -180,3 +180,12 @@ fn a_load_reserves_what_the_state_may_take() {
     cluster.run_for(5);
     assert!(cluster.told(token).starts_with("OOM"), "{}", cluster.told(token));
 }
+
+#[test]
+fn a_majority_that_stopped_before_a_freeze_does_not_undo_answered_inputs() {
+    let mut cluster = start(config());
+    assert_eq!(input(&mut cluster, "1!!"), "1");
+    cluster.submit(Maintenance::Freeze.encode(KEY).command());
+    cluster.submit(Maintenance::Resume.encode(KEY).command());
+    assert_freezes(&mut cluster, "cannot be resumed");
+}

@@ -53,10 +53,10 @@ impl Instance {
         }
     }
 
-    /// Drops an unfinished load, and has the replicas compared if there has been a poll or a load.
-    pub(super) fn poll_after_freeze(&mut self, at: At) {
-        let Some(repair) = self.extension.repair.take() else { return };
-        if let Some(rule) = repair.next_rule.or(repair.poll.is_some().then_some(Rule::All)) {
+    /// Drops an unfinished load, and has the replicas compared. `rule` applies if there has been no poll or load.
+    pub(super) fn poll_after_freeze(&mut self, at: At, rule: Option<Rule>) {
+        let repair = self.extension.repair.take().unwrap_or_default();
+        if let Some(rule) = repair.next_rule.or(repair.poll.is_some().then_some(Rule::All)).or(rule) {
             self.begin_poll(at, rule);
         }
     }
