@@ -138,6 +138,14 @@ impl<'a> Dispute<'a> {
         self.own().zip(self.vote_of(node)).is_some_and(|(own, logged)| own.is_ok() && own != logged)
     }
 
+    /// Whether a majority has logged a digest that differs from the vote of `node`.
+    pub(crate) fn outvotes(&self, node: NodeId, members: &[NodeId]) -> bool {
+        let Some(own) = self.vote_of(node) else { return false };
+        let votes = self.votes(members);
+        let is_majority = |digest: u64| votes.iter().filter(|(_, it)| *it == Ok(digest)).count() > members.len() / 2;
+        votes.iter().any(|(_, vote)| *vote != own && vote.is_ok_and(is_majority))
+    }
+
     pub(crate) fn verdict(&self, members: &[NodeId]) -> Verdict {
         let Some((poll, own)) = self.poll.zip(self.own()) else { return Verdict::Pending };
         let votes = self.votes(members);
@@ -192,6 +200,12 @@ impl<'a> Dispute<'a> {
 
     pub(crate) fn freeze(&self, reason: &str) -> Encoded {
         command::fault(self.key, self.generation, reason)
+    }
+
+    /// Returns what the member on `node` logs instead of opening a poll, once it has lost too many.
+    pub(crate) fn freeze_without_poll(&self, node: NodeId) -> Option<Encoded> {
+        let complaint = self.complaint().filter(|_| self.poll.is_none())?;
+        Some(self.freeze(&format!("{complaint:.100}; node {node} has needed too many repairs")))
     }
 
     fn own(&self) -> Option<Vote<&'a str>> {

@@ -189,3 +189,29 @@ fn a_majority_that_stopped_before_a_freeze_does_not_undo_answered_inputs() {
     cluster.submit(Maintenance::Resume.encode(KEY).command());
     assert_freezes(&mut cluster, "cannot be resumed");
 }
+
+#[test]
+fn new_instances_do_not_cause_snapshots_for_ever() {
+    let (mut cluster, mut round, mut was_frozen) = (start(config()), 0_u32, false);
+    let repairs = cluster.run_chores(ALL, 600, |cluster| {
+        if round.is_multiple_of(20) {
+            was_frozen |= input(cluster, "0").contains("too many repairs");
+            cluster.submit(Maintenance::Delete.encode(KEY).command());
+            input(cluster, "11!");
+        }
+        round += 1;
+    });
+    assert!(was_frozen && (12..=24).contains(&repairs.len()), "{repairs:?}");
+}
+
+#[test]
+fn a_leader_stays_if_every_member_is_outvoted_on_some_instance() {
+    let mut cluster = start(config());
+    for (key, steps) in [("{k}b", "1!1"), ("{k}c", "11!"), ("{k}", "!11")] {
+        cluster.submit(Call::new(key.as_bytes(), Sum::NAME, steps.as_bytes()).command(&mut Vec::new()));
+        cluster.run_for(5);
+    }
+    assert_eq!(cluster.run_chores(ALL, 40, |_| {}).len(), 2);
+    assert!(cluster.unled(A).is_empty());
+    assert!(input(&mut cluster, "0").contains("every member needs a repair"));
+}
