@@ -131,3 +131,25 @@ pub enum WatchError {
     #[error("the instance already watches {WATCHES_MAX} leases; release one first")]
     TooMany,
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn watch(watches: &mut LeaseWatches, number: usize) -> Result<(), WatchError> {
+        let names = [format!("{{k}}{number}").into_bytes()];
+        watches.watch(HeldLeases::Listed(&names), slot_of(b"k"), &names[0])
+    }
+
+    #[test]
+    fn a_watch_beyond_the_limit_is_refused_until_a_lease_ends() {
+        let mut watches = LeaseWatches::default();
+        (0..WATCHES_MAX).for_each(|number| watch(&mut watches, number).unwrap());
+        let used = watches.used_bytes();
+        assert_eq!(watch(&mut watches, WATCHES_MAX), Err(WatchError::TooMany));
+        assert_eq!(watch(&mut watches, 0), Ok(()));
+        assert_eq!(watches.used_bytes(), used);
+        watches.end(b"{k}0");
+        assert_eq!(watch(&mut watches, WATCHES_MAX), Ok(()));
+    }
+}

@@ -8,6 +8,7 @@ use quorate_engine::ids::NodeId;
 use quorate_engine::machine::custom::{
     Call, Context, Machine, Machines, Maintenance, OutputStream, RestoreError, SnapshotPart,
 };
+use quorate_engine::output::Event;
 use quorate_engine::testing::cluster::Cluster;
 
 use crate::support::{A, B, C, G, config};
@@ -214,4 +215,27 @@ fn a_leader_stays_if_every_member_is_outvoted_on_some_instance() {
     assert_eq!(cluster.run_chores(ALL, 40, |_| {}).len(), 2);
     assert!(cluster.unled(A).is_empty());
     assert!(input(&mut cluster, "0").contains("every member needs a repair"));
+}
+
+#[test]
+fn a_repair_is_cancelled_when_the_write_quorum_needs_its_receiver() {
+    let mut cluster = start(Config { copy_rate: 128 << 10, ..config() });
+    for key in 0..100_u8 {
+        cluster.set(&[key], &[0; 16_000]);
+        cluster.run_for(1);
+    }
+    input(&mut cluster, "11!");
+    let mut is_cut = false;
+    let repairs = cluster.run_chores(ALL, 60, |cluster| {
+        let receiver = cluster
+            .events()
+            .iter()
+            .find_map(|(_, event)| if let Event::SnapshotStarted { to, .. } = event { Some(to.node) } else { None });
+        if let Some(receiver) = receiver.filter(|_| !is_cut) {
+            cluster.isolate(if receiver == B { C } else { B });
+            is_cut = true;
+        }
+    });
+    assert!(is_cut && repairs.is_empty(), "{repairs:?}");
+    assert_eq!(input(&mut cluster, "1"), "2");
 }

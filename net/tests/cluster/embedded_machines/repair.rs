@@ -115,3 +115,23 @@ fn a_snapshot_of_several_megabytes_is_loaded_into_a_frozen_instance() {
     assert_eq!(ask(&cluster, 1, "MACHINE.CALL k text a"), Reply::bulk("6291457"));
     nodes.into_iter().for_each(Node::stop);
 }
+
+#[test]
+fn a_load_needs_its_command_and_write_access_to_the_key() {
+    let (cluster, nodes) = start_three();
+    assert_eq!(ask(&cluster, 1, "MACHINE.CALL k text a"), Reply::bulk("1"));
+    assert_eq!(ask(&cluster, 1, "MACHINE.FREEZE k"), Reply::Int(1));
+    for (user, rules, state) in [
+        ("caller", "~k +@all -machine.load", "a"),
+        ("reader", "%R~k +@all", "a"),
+        ("stranger", "~other +@all", "a"),
+        ("operator", "~k +machine.load", "b"),
+    ] {
+        assert_eq!(ask(&cluster, 1, &format!("ACL SETUSER {user} on >secret {rules}")), Reply::ok());
+        let mut client = cluster.connect(1);
+        until("the node knows the user", || (client.ask(&["AUTH", user, "secret"]) == Reply::ok()).then_some(()));
+        assert_eq!(client.ask(&["MACHINE.LOAD", "k", "b"]).is_error("NOPERM"), state == "a", "{user}");
+        assert_eq!(ask(&cluster, 1, "MACHINE.DUMP k"), Reply::bulk(state), "{user}");
+    }
+    nodes.into_iter().for_each(Node::stop);
+}
