@@ -66,7 +66,7 @@ impl Poll {
     pub(super) fn record(&mut self, node: NodeId, vote: Vote<&str>) {
         self.votes.retain(|(voter, _)| *voter != node);
         if self.votes.len() == VOTES_MAX {
-            self.votes.remove(0);
+            self.votes.drain(..1);
         }
         self.votes.push((node, vote.map_err(printable)));
     }

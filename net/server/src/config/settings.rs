@@ -26,7 +26,7 @@ use super::security::Protection;
 use super::table_map::TableMap;
 use super::types::{CpuPlan, DatabaseAddress, Door, Durability, Endpoint, Io, Poll, Secret, SinkMode};
 use super::value::Value;
-use super::{Entries, registry};
+use super::{Entries, lookup, registry};
 
 pub use super::note::Note;
 
