@@ -78,23 +78,20 @@ impl Leading<'_> {
         let machine = shared.settings.machines().get(write.machine).ok_or(Refusal::NoMachine)?;
         let active = shared.machine_versions.get(machine.name).copied();
         let version = active.filter(|version| machine.supports(*version)).ok_or(Refusal::MachineInactive)?;
-        let key = command.routing_key();
-        let mut streams = Vec::new();
-        if write.input.is_some() {
-            streams = machine.output_streams(version, key);
-            streams.extend(self.replica.state.module::<Instances>().journal_stream(request.slot, key).cloned());
-        }
+        let (key, instances) = (command.routing_key(), self.replica.state.module::<Instances>());
+        let streams = write.input.map(|_| instances.streams((request.slot, key), machine, version));
+        let streams: &[_] = streams.as_deref().unwrap_or_default();
         let mut declared = write.input.map_or(0, |input| {
-            let is_new = !self.replica.state.module::<Instances>().contains(request.slot, key);
+            let is_new = !instances.contains(request.slot, key);
             // A panic happens again when the entry is applied, and is reported then.
             machine.growth(version, input).unwrap_or(0) + if is_new { OVERHEAD_BYTES + key.len() } else { 0 }
         });
         if !streams.is_empty() {
             self.check_quorum(shared)?;
-            if let Err(obstacle) = self.check_streams(shared, (request.slot, key), &streams) {
+            if let Err(obstacle) = self.check_streams(shared, (request.slot, key), streams) {
                 return Ok(self.answer_obstacle(shared, request.token, &obstacle));
             }
-            declared = self.growth_with_events(shared, (request.slot, command), &streams, declared)?;
+            declared = self.growth_with_events(shared, (request.slot, command), streams, declared)?;
         }
         let growth = self.check_room_with(shared, command, declared)?;
         if self.log_wall_clock(shared, now).is_err() {
@@ -107,7 +104,7 @@ impl Leading<'_> {
         if let Ok(id) = &appended
             && !streams.is_empty()
         {
-            self.leader.emissions.record_call(self.replica.applied.index, (id.index, &streams[..]));
+            self.leader.emissions.record_call(self.replica.applied.index, (id.index, streams));
         }
         Ok(appended.map_or(Submitted::LogFull, |_| Submitted::Taken))
     }

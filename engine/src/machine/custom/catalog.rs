@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::panic::catch_unwind;
 use std::sync::Arc;
 
-use super::outbox::{Declare, OutputStream, STREAMS_MAX};
+use super::outbox::{OutputStream, STREAMS_MAX};
 use super::{Context, INSTANCE_BYTES_MAX, Machine, RestoreError};
 
 /// With [`NAME_BYTES_MAX`], keeps a node's list of them within one value of the consistent core.
@@ -82,8 +82,7 @@ pub(crate) struct Definition {
     restore: Restore,
     growth: fn(u32, &[u8]) -> usize,
     bytes_max: fn(u32) -> usize,
-    /// Unguarded, for use within a callback.
-    pub(super) declare: Declare,
+    declare: fn(u32, &[u8]) -> Vec<OutputStream>,
 }
 
 type Restore = fn(u32, &[u8]) -> Result<Box<dyn Erased>, RestoreError>;
@@ -106,11 +105,11 @@ impl Definition {
         guard("growth", || (self.growth)(version, input).min(INSTANCE_BYTES_MAX))
     }
 
-    /// A panic happens again when the machine appends, and is reported then.
-    pub(crate) fn output_streams(&self, version: u32, key: &[u8]) -> Vec<OutputStream> {
+    /// After a panic there are none, so appending is a fault.
+    pub(super) fn output_streams(&self, version: u32, key: &[u8]) -> Arc<[OutputStream]> {
         let mut streams = guard("output_streams", || (self.declare)(version, key)).unwrap_or_default();
         streams.truncate(STREAMS_MAX);
-        streams
+        streams.into()
     }
 
     pub(super) fn bytes_max(&self, version: u32) -> Result<usize, String> {

@@ -8,6 +8,7 @@ mod journal;
 mod repair;
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +18,7 @@ use super::command::{self, Versioned};
 use super::context::Context;
 use super::emitter::Emit;
 use super::lease_watches::LeaseWatches;
-use super::outbox::{Outbox, Output};
+use super::outbox::{Outbox, Output, OutputStream};
 use super::outside::Outside;
 use super::poll::Rule;
 use super::timers::Timers;
@@ -52,6 +53,8 @@ pub(in crate::machine) struct Instance {
     bytes: usize,
     /// The version that an entry needed and this process lacks.
     missing_version: Option<u32>,
+    /// The version that ran last, and the streams that it declares.
+    streams: Option<(u32, Arc<[OutputStream]>)>,
 }
 
 /// The order of its fields is part of the snapshot format. Only the first three are independent of the machine (I1).
@@ -166,7 +169,7 @@ impl Instance {
             ..Head::default()
         };
         let extension = Extension::default();
-        let mut instance = Self { head, extension, body: Body::Lost, bytes: 0, missing_version: None };
+        let mut instance = Self { head, extension, body: Body::Lost, bytes: 0, missing_version: None, streams: None };
         match machines.get(machine).filter(|definition| definition.supports(version)) {
             Some(definition) => instance.adopt(definition.create(version)),
             None => instance.head.fault = Some(instance.lacks(version)),
@@ -181,7 +184,7 @@ impl Instance {
         let extension = Extension::decode(rest)?;
         let body = if lost.is_some() { Body::Lost } else { Body::Stored(snapshot.to_vec()) };
         head.fault = head.fault.or(lost);
-        let mut instance = Self { head, extension, body, bytes: snapshot.len(), missing_version: None };
+        let mut instance = Self { head, extension, body, bytes: snapshot.len(), missing_version: None, streams: None };
         let Self { head: Head { machine, version, .. }, body, .. } = &instance;
         let definition = machines.get(machine.as_bytes()).filter(|definition| definition.supports(*version));
         if let (Some(definition), Body::Stored(_)) = (definition, body) {
@@ -360,6 +363,11 @@ impl Instance {
         self.missing_version.map(|version| (&*self.head.machine, version))
     }
 
+    pub(super) fn cached_streams(&self, machine: &str, version: u32) -> Option<Arc<[OutputStream]>> {
+        let (cached, streams) = self.streams.as_ref()?;
+        (*cached == version && self.head.machine == machine).then(|| Arc::clone(streams))
+    }
+
     pub(super) fn outbox(&self) -> &Outbox {
         &self.extension.outbox
     }
@@ -482,6 +490,9 @@ impl Instance {
                 *own_version = version;
                 let (outside, wall, leases) = (entry.outside, &mut self.extension.wall, &mut self.extension.leases);
                 let (key, notices, entry) = (entry.key, &mut *entry.notices, entry.at.id);
+                self.streams.take_if(|(cached, _)| *cached != version);
+                let (_, streams) =
+                    self.streams.get_or_insert_with(|| (version, object.definition.output_streams(version, key)));
                 let context = Context {
                     entry,
                     key,
@@ -494,7 +505,7 @@ impl Instance {
                     outside,
                     wall,
                     leases,
-                    output: Output::new(&mut self.extension.outbox, object.definition.declare),
+                    output: Output::new(&mut self.extension.outbox, &streams[..]),
                     published_bytes: 0,
                     draws: 0,
                 };

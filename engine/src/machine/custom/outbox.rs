@@ -150,16 +150,11 @@ impl Outbox {
 #[derive(Debug)]
 pub(super) struct Output<'a> {
     outbox: &'a mut Outbox,
-    declare: Declare,
-    /// Empty until the first event.
-    streams: Vec<OutputStream>,
+    streams: &'a [OutputStream],
     /// The bytes of the outbox before the running callback.
     settled_bytes: usize,
     misuse: Option<Misuse>,
 }
-
-/// [`Machine::output_streams`](super::Machine::output_streams).
-pub(super) type Declare = fn(u32, &[u8]) -> Vec<OutputStream>;
 
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 enum Misuse {
@@ -174,16 +169,13 @@ enum Misuse {
 }
 
 impl<'a> Output<'a> {
-    pub(super) fn new(outbox: &'a mut Outbox, declare: Declare) -> Self {
-        Self { settled_bytes: outbox.used_bytes(), outbox, declare, streams: Vec::new(), misuse: None }
+    pub(super) fn new(outbox: &'a mut Outbox, streams: &'a [OutputStream]) -> Self {
+        Self { settled_bytes: outbox.used_bytes(), outbox, streams, misuse: None }
     }
 
-    pub(super) fn append(&mut self, (version, key): (u32, &[u8]), index: usize, fields: &[(&[u8], &[u8])]) {
-        if self.streams.is_empty() {
-            self.streams = (self.declare)(version, key);
-        }
+    pub(super) fn append(&mut self, key: &[u8], index: usize, fields: &[(&[u8], &[u8])]) {
         let bytes: usize = fields.iter().map(|(name, value)| 2 * size_of::<u32>() + name.len() + value.len()).sum();
-        let misuse = match self.streams.get(index).filter(|_| index < STREAMS_MAX) {
+        let misuse = match self.streams.get(index) {
             None => Misuse::Undeclared(index),
             Some(stream) if slot_of(&stream.key) != slot_of(key) => Misuse::OtherSlot(index),
             Some(_) if !(1..=EVENT_BYTES_MAX).contains(&bytes) => Misuse::Size(bytes),

@@ -1,17 +1,11 @@
 //! The journals of all instances of a group.
 
 use super::Instances;
-use crate::base::ids::Slot;
 use crate::machine::answer::AnswerSink;
-use crate::machine::custom::OutputStream;
 use crate::machine::custom::journal::Switch;
 use crate::machine::leases::lease::At;
 
 impl Instances {
-    pub(crate) fn journal_stream(&self, slot: Slot, key: &[u8]) -> Option<&OutputStream> {
-        self.get(slot, key)?.journal_stream()
-    }
-
     pub(super) fn switch_journal(&mut self, (at, key): (At, &[u8]), switch: Switch<'_>, answer: &mut AnswerSink<'_>) {
         match self.change(at.slot, key, |instance, _| instance.switch_journal(at, switch)) {
             Some(Ok(())) => answer.ok(),

@@ -1,17 +1,33 @@
 //! The outboxes of all instances of a group.
 
 use core::ops::Bound;
+use std::sync::Arc;
 
 use super::{Instance, Instances, Name};
 use crate::base::ids::Slot;
 use crate::machine::collections::output;
 use crate::machine::command::Command;
+use crate::machine::custom::catalog::Definition;
 use crate::machine::custom::emitter::Emit;
-use crate::machine::custom::outbox::Outbox;
+use crate::machine::custom::outbox::{Outbox, OutputStream};
 use crate::machine::keys::key::Key;
 use crate::machine::module::Context;
 
 impl Instances {
+    /// Returns the streams that a call may append to. Allocates only for a journal, or before the instance has run that version.
+    pub(crate) fn streams(
+        &self,
+        (slot, key): (Slot, &[u8]),
+        machine: &Definition,
+        version: u32,
+    ) -> Arc<[OutputStream]> {
+        let instance = self.get(slot, key);
+        let cached = instance.and_then(|instance| instance.cached_streams(machine.name, version));
+        let declared = cached.unwrap_or_else(|| machine.output_streams(version, key));
+        let Some(journal) = instance.and_then(Instance::journal_stream) else { return declared };
+        declared.iter().chain([journal]).cloned().collect()
+    }
+
     /// Whether some outbox may have events for `stream`.
     pub(in crate::machine) fn has_events_for(&self, slot: Slot, stream: &[u8]) -> bool {
         let outboxes = self.outboxes_from(Bound::Included((slot, Key::new(b""))));
