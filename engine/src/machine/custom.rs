@@ -71,9 +71,9 @@ mod wall_time;
 use core::ops::RangeInclusive;
 
 pub use catalog::{ActiveVersions, Machines};
+pub(crate) use command::{BLOCKED, Versioned, is_answered_by_machine, is_delete, mark_audit};
 pub use command::{Call, InvalidId, Maintenance};
 pub(super) use command::{MODULE, describe, has_revision};
-pub(crate) use command::{Versioned, is_answered_by_machine, is_delete, mark_audit};
 pub use context::Context;
 pub(crate) use emitter::{EmitScope, Emitter, Obstacle, may_add_events};
 pub(crate) use instance::{OVERHEAD_BYTES, TimerBacklog};

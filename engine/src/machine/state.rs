@@ -321,6 +321,14 @@ impl State {
         self.modules.edit_one(edit);
     }
 
+    /// Whether the request id of a write would keep it from executing at `time`.
+    pub(crate) fn is_spent(&self, slot: Slot, time: LogTime, command: &Command<'_>) -> bool {
+        let carried = if command.op == Op::Carry { Carried::read(command) } else { None };
+        let Some((Carried { request: Some(id), .. }, write)) = carried else { return false };
+        let (at, first) = (At { id: EntryId::START, slot, time }, self.kv.slots().first);
+        !self.requests.is_new(&Attempt { at, turn: self.turn_in(slot), first, id, write })
+    }
+
     // ---- commands ----
 
     /// Applies the committed write of entry `id`, which concerns `slot`.

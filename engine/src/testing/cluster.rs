@@ -78,6 +78,7 @@ pub struct Cluster {
     /// The nodes whose read lease is adaptive.
     adaptive: Vec<NodeId>,
     has_adaptive_copy_rate: bool,
+    feature_version: FeatureVersion,
     /// The running processes, by address: the node id, or a twin's own id.
     machines: Machines,
     nodes: FlatMap<NodeId, (ReplicaId, Engine)>,
@@ -116,6 +117,7 @@ impl Cluster {
             batch_interval: Duration::ZERO,
             adaptive: Vec::new(),
             has_adaptive_copy_rate: false,
+            feature_version: FeatureVersion::LATEST,
             machines: Machines::default(),
             nodes: FlatMap::new(),
             stage: Stage::default(),
@@ -169,9 +171,16 @@ impl Cluster {
     #[doc(hidden)]
     #[must_use]
     pub fn start_with_machines(config: Config, machines: Machines) -> Self {
+        Self::start_at_version(config, machines, FeatureVersion::LATEST)
+    }
+
+    /// As [`Cluster::start_with_machines`], with engines at that feature version.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn start_at_version(config: Config, machines: Machines, feature_version: FeatureVersion) -> Self {
         let (slots, nodes) = (SlotMap::new(1).expect("one partition"), Vec::from([1, 2, 3].map(NodeId)));
         let placement = Placement::new(slots, nodes.clone(), 3, 2).expect("a valid placement");
-        Self { machines, ..Self::empty(placement, config) }.bootstrap(Birth {
+        Self { machines, feature_version, ..Self::empty(placement, config) }.bootstrap(Birth {
             slots,
             nodes,
             replicas: 3,
@@ -645,7 +654,7 @@ impl Cluster {
             }
         };
         let mut engine = Engine::new(settings, me, groups);
-        engine.advance_feature_version(FeatureVersion::LATEST);
+        engine.advance_feature_version(self.feature_version);
         super::collections::Scripts::install(&mut engine);
         self.nodes.insert(place, (me, engine));
         self.stage.places.insert(me, place);

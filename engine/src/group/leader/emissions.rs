@@ -79,6 +79,14 @@ impl Emissions {
     }
 }
 
+/// What the leader does with a call. The numbers are the bytes to reserve.
+pub(super) enum Admission {
+    Run(usize),
+    /// It is logged as [blocked](crate::machine::custom::BLOCKED), since only the log can tell whether another attempt has run.
+    Block(usize),
+    Reject(Obstacle),
+}
+
 /// Why events are left for later.
 enum Delay {
     /// Entries in flight have to be applied first.
@@ -150,6 +158,34 @@ impl Leading<'_> {
             && self.replica.state.may_access(slot, read, &|key| emissions.emitter.last_call(key) > applied)
     }
 
+    /// Decides on a call that has streams. The retry of an applied call needs neither them nor memory.
+    pub(super) fn admit_call(
+        &self,
+        shared: &Shared,
+        now: Instant,
+        (slot, call): (Slot, &Command<'_>),
+        (streams, declared): (&[OutputStream], usize),
+    ) -> Result<Admission, Refusal> {
+        self.check_quorum(shared)?;
+        let admission = match self.check_streams(shared, (slot, call.routing_key()), streams) {
+            Ok(()) => self
+                .growth_with_events(shared, (slot, call), streams, declared)
+                .and_then(|growth| self.check_room_with(shared, call, growth))
+                .map(Admission::Run),
+            Err(Obstacle::WrongType(_)) => self.check_room(shared, call).map(Admission::Block),
+            Err(obstacle) => Ok(Admission::Reject(obstacle)),
+        };
+        if matches!(admission, Ok(Admission::Run(_) | Admission::Reject(Obstacle::OldCluster)))
+            || !self.replica.state.is_spent(slot, self.leader.log_time(now), call)
+        {
+            return admission;
+        }
+        match self.check_room(shared, call) {
+            Ok(_) | Err(Refusal::OutOfMemory { .. }) => Ok(Admission::Block(0)),
+            Err(refusal) => Err(refusal),
+        }
+    }
+
     /// Checks that the streams of a call can take its events. Replicas cannot: one that installs a snapshot lacks some keys.
     pub(super) fn check_streams(
         &self,
@@ -182,7 +218,7 @@ impl Leading<'_> {
     }
 
     /// Returns the growth of a call with its events. One that has `declared` none may use the overdraft, to empty a full node.
-    pub(super) fn growth_with_events(
+    fn growth_with_events(
         &self,
         shared: &Shared,
         (slot, call): (Slot, &Command<'_>),

@@ -9,12 +9,13 @@
 use core::ops::Range;
 
 use super::NewEntry;
+use super::emissions::Admission;
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::time::Instant;
 use crate::group::output::Refusal;
 use crate::group::{Leading, Request, Shared, Submitted};
 use crate::machine::command::Command;
-use crate::machine::custom::{Call, Instances, OVERHEAD_BYTES, TimerBacklog, Versioned};
+use crate::machine::custom::{BLOCKED, Call, Instances, OVERHEAD_BYTES, TimerBacklog, Versioned};
 use crate::storage::log::LogFull;
 
 impl Leading<'_> {
@@ -81,23 +82,25 @@ impl Leading<'_> {
         let (key, instances) = (command.routing_key(), self.replica.state.module::<Instances>());
         let streams = write.input.map(|_| instances.streams((request.slot, key), machine, version));
         let streams: &[_] = streams.as_deref().unwrap_or_default();
-        let mut declared = write.input.map_or(0, |input| {
+        let declared = write.input.map_or(0, |input| {
             let is_new = !instances.contains(request.slot, key);
             // A panic happens again when the entry is applied, and is reported then.
             machine.growth(version, input).unwrap_or(0) + if is_new { OVERHEAD_BYTES + key.len() } else { 0 }
         });
-        if !streams.is_empty() {
-            self.check_quorum(shared)?;
-            if let Err(obstacle) = self.check_streams(shared, (request.slot, key), streams) {
-                return Ok(self.answer_obstacle(shared, request.token, &obstacle));
-            }
-            declared = self.growth_with_events(shared, (request.slot, command), streams, declared)?;
-        }
-        let growth = self.check_room_with(shared, command, declared)?;
+        let admission = if streams.is_empty() {
+            Admission::Run(self.check_room_with(shared, command, declared)?)
+        } else {
+            self.admit_call(shared, now, (request.slot, command), (streams, declared))?
+        };
+        let (growth, mark) = match admission {
+            Admission::Run(growth) => (growth, 0),
+            Admission::Block(growth) => (growth, BLOCKED),
+            Admission::Reject(obstacle) => return Ok(self.answer_obstacle(shared, request.token, &obstacle)),
+        };
         if self.log_wall_clock(shared, now).is_err() {
             return Ok(Submitted::LogFull);
         }
-        let version = write.stamp(version, shared.feature_version).to_le_bytes();
+        let version = (write.stamp(version, shared.feature_version) | mark).to_le_bytes();
         let body = [&request.command[..version_at.start], &version, &request.command[version_at.end..]];
         let entry = NewEntry::command(request.slot, &body, growth);
         let appended = self.append_write(shared, now, (request.token, request.level), &entry);

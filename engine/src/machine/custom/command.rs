@@ -43,6 +43,9 @@ pub(super) const LOAD: u8 = 17;
 const POLLS: i64 = 1;
 /// All due timers fire before the input, however many they are.
 const FIRES_ALL: i64 = 1 << 32;
+/// The machine does not run. The call gets the reply that is stored for its id, or else `WRONGTYPE` for its stream.
+pub(crate) const BLOCKED: i64 = 1 << 33;
+const MARKS: i64 = FIRES_ALL | BLOCKED;
 
 /// An input or a query for the instance under a key. Its answer is the machine's reply, as a byte string.
 #[derive(Clone, Copy, Debug)]
@@ -220,7 +223,7 @@ impl<'a> Request<'a> {
         let (subcommand, arguments) = open(command, MODULE)?;
         let named = || split_item(arguments).filter(|(machine, _)| is_valid_name(machine));
         let versioned = |is_call: bool| {
-            let mark = if is_call { command.time & FIRES_ALL } else { 0 };
+            let mark = if is_call { command.time & MARKS } else { 0 };
             let version = u32::try_from(command.time & !mark).ok()?;
             let (machine, user, input) = user::split(arguments)
                 .filter(|(machine, user, _)| is_valid_name(machine) && (is_call || user.is_none()))?;
@@ -346,7 +349,7 @@ pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Des
     const INPUT: Descriptor =
         Descriptor { name: "machine.call", right: Right::Both, fencing: Fencing::Required, ..WRITE };
     Some(match open(command, MODULE)?.0 {
-        CALL if command.time & FIRES_ALL != 0 || user::user_of(command).is_some() => {
+        CALL if command.time & MARKS != 0 || user::user_of(command).is_some() => {
             &Descriptor { since: FeatureVersion::V5, ..INPUT }
         }
         CALL => &INPUT,

@@ -316,6 +316,9 @@ impl ModuleState for Instances {
             answer.int((self.change(at.slot, key, |instance, _| change(instance)) == Some(true)).into());
         };
         match Request::of(command) {
+            Some(Request::Call(write)) if command.time & command::BLOCKED != 0 => {
+                return self.answer_blocked(context.kv, (at.slot, key), write, answer);
+            }
             Some(Request::Call(write) | Request::Upgrade(write)) => self.call(entry, write, answer),
             Some(Request::Maintain(Maintenance::Delete)) => answer.int(self.remove(at.slot, key).is_some().into()),
             Some(Request::Maintain(Maintenance::Resume)) => {

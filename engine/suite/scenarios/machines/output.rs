@@ -3,14 +3,18 @@
 use std::time::Duration;
 
 use quorate_engine::Level;
+use quorate_engine::config::Config;
+use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{GroupId, LogIndex, Slot};
 use quorate_engine::machine::collections;
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::machine::custom::{Call, Context, Machine, Machines, Maintenance, OutputStream, RestoreError};
+use quorate_engine::machine::extension::transaction::Transaction;
+use quorate_engine::machine::watches;
 use quorate_engine::output::Token;
-use quorate_engine::testing::cluster::Cluster;
+use quorate_engine::testing::cluster::{Cluster, End};
 
-use crate::support::{A, B, C, G, config};
+use crate::support::{A, B, C, G, config, increment};
 
 const KEY: &[u8] = b"{k}";
 const STREAM: &[u8] = b"{k}:out";
@@ -56,7 +60,11 @@ impl Machine for Source {
 }
 
 fn start() -> Cluster {
-    let mut cluster = Cluster::start_with_machines(config(), Machines::default().with::<Source>());
+    start_with(config(), FeatureVersion::LATEST)
+}
+
+fn start_with(config: Config, version: FeatureVersion) -> Cluster {
+    let mut cluster = Cluster::start_at_version(config, Machines::default().with::<Source>(), version);
     for node in [A, B, C] {
         cluster.engine_mut(node).set_machine_versions([(Source::NAME.to_owned(), 1)].into());
     }
@@ -83,6 +91,12 @@ fn reply(cluster: &mut Cluster, submit: impl FnOnce(&mut Cluster) -> Token) -> S
 
 fn call(cluster: &mut Cluster, text: &str) -> String {
     reply(cluster, |cluster| input(cluster, text))
+}
+
+/// The input is also the request id.
+fn call_once(cluster: &mut Cluster, text: &str) -> String {
+    let call = Call::new(KEY, Source::NAME, text.as_bytes()).with_id(text.as_bytes(), Duration::from_secs(60));
+    reply(cluster, |cluster| cluster.submit(call.expect("a valid id").command(&mut Vec::new())))
 }
 
 fn run(cluster: &mut Cluster, line: &str) -> String {
@@ -202,4 +216,73 @@ fn a_backlog_of_events_refuses_inputs_and_delays_reads() {
     assert!(call(&mut cluster, "1").contains("OVERLOAD"));
     assert_stream(&mut cluster, 100, "3000-0");
     assert_eq!(call(&mut cluster, "1"), "done");
+}
+
+#[test]
+fn a_retry_gets_its_first_reply_whatever_has_become_of_the_stream() {
+    let mut cluster = start();
+    assert_eq!(call_once(&mut cluster, "3000"), "done");
+    assert_eq!(call_once(&mut cluster, "3000"), "done", "despite the backlog");
+    assert_stream(&mut cluster, 100, "3000-0");
+    reply(&mut cluster, |cluster| cluster.set(STREAM, b"text"));
+    assert_eq!(call_once(&mut cluster, "3000"), "done");
+    let error = call_once(&mut cluster, "1");
+    assert!(error.contains("WRONGTYPE output stream {k}:out"), "{error}");
+    cluster.submit(Command::new(Op::Flush, b""));
+    assert_eq!(call_once(&mut cluster, "1"), error);
+    assert_eq!(call_once(&mut cluster, "2"), "done");
+    assert_stream(&mut cluster, 2, "3002-0");
+}
+
+#[test]
+fn a_full_node_keeps_all_events_and_refuses_only_new_inputs() {
+    let mut cluster = start_with(Config { memory_bytes_max: 64 << 10, ..config() }, FeatureVersion::LATEST);
+    assert_eq!(call_once(&mut cluster, "90"), "done");
+    cluster.run_for(5);
+    assert!(call_once(&mut cluster, "1").contains("OOM"));
+    assert_eq!(call_once(&mut cluster, "90"), "done");
+    assert_stream(&mut cluster, 90, "90-0");
+}
+
+#[test]
+fn a_machine_with_a_stream_runs_only_from_feature_version_5() {
+    let mut cluster = start_with(config(), FeatureVersion::V4);
+    let last = cluster.status(A, G).last;
+    assert!(call_once(&mut cluster, "1").contains("feature version 5"));
+    assert_eq!(cluster.status(A, G).last, last);
+    for node in [A, B, C] {
+        cluster.engine_mut(node).advance_feature_version(FeatureVersion::V5);
+    }
+    assert_eq!(call_once(&mut cluster, "1"), "done");
+    assert_stream(&mut cluster, 1, "1-0");
+}
+
+#[test]
+fn a_watch_on_the_stream_conflicts_only_with_the_events_of_later_inputs() {
+    let mut cluster = start();
+    for (later, expected) in [("0", "[1]"), ("1", "nil"), ("0", "[2]")] {
+        call(&mut cluster, "1");
+        let watch = cluster.submit(watches::request([STREAM]).command());
+        cluster.settle();
+        let Some(End::Done(_, answer)) = cluster.end(watch) else { panic!("the watch failed") };
+        let mut transaction = Transaction::default();
+        transaction.watch(STREAM, watches::registered_at(answer).unwrap());
+        transaction.push(&increment(b"{k}:count"));
+        call(&mut cluster, later);
+        assert_eq!(reply(&mut cluster, |cluster| cluster.submit(transaction.build().command())), expected);
+    }
+    assert_stream(&mut cluster, 4, "4-0");
+}
+
+#[test]
+fn a_follower_does_not_read_a_stream_that_lacks_events() {
+    let mut cluster = start();
+    cluster.read_at(B, STREAM);
+    cluster.settle();
+    call(&mut cluster, "1");
+    assert_eq!(cluster.read_at(B, b"{k}:other").as_deref(), Some("nil"));
+    assert_eq!(cluster.read_at(B, STREAM), None);
+    cluster.run_for(2);
+    assert!(cluster.read_at(B, STREAM).unwrap().contains("WRONGTYPE"), "GET finds the stream");
+    cluster.check();
 }

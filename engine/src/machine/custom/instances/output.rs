@@ -5,12 +5,16 @@ use std::sync::Arc;
 
 use super::{Instance, Instances, Name};
 use crate::base::ids::Slot;
+use crate::base::slots::slot_of;
+use crate::machine::answer::AnswerSink;
 use crate::machine::collections::output;
 use crate::machine::command::Command;
 use crate::machine::custom::catalog::Definition;
-use crate::machine::custom::emitter::Emit;
+use crate::machine::custom::command::Versioned;
+use crate::machine::custom::emitter::{Emit, Obstacle};
 use crate::machine::custom::outbox::{Outbox, OutputStream};
 use crate::machine::keys::key::Key;
+use crate::machine::keys::kv::Kv;
 use crate::machine::module::Context;
 
 impl Instances {
@@ -49,6 +53,23 @@ impl Instances {
     ) -> impl Iterator<Item = (Slot, &[u8], &Outbox)> {
         let names = self.index.with_events.range((start, Bound::Unbounded));
         names.map(|(slot, key)| (*slot, key.as_bytes(), self.slots[slot][key].outbox()))
+    }
+
+    /// Answers a call that the leader has blocked. Only the name in the error depends on this replica.
+    #[cold]
+    pub(super) fn answer_blocked(
+        &self,
+        keys: &Kv,
+        (slot, key): (Slot, &[u8]),
+        call: Versioned<'_>,
+        answer: &mut AnswerSink<'_>,
+    ) {
+        let streams = self.machines.get(call.machine).map(|machine| self.streams((slot, key), machine, call.version));
+        let declared = streams.as_deref().unwrap_or_default().iter().map(|stream| &stream.key[..]);
+        let pending = self.outbox(slot, key).and_then(|outbox| outbox.events().next()).map(|event| event.stream);
+        let mut candidates = declared.chain(pending).filter(|stream| slot_of(stream) == slot);
+        let stream = candidates.find(|stream| output::last_id(keys, slot, stream).is_none());
+        answer.error_with(|| Obstacle::WrongType(stream.unwrap_or_default().to_vec()).to_string());
     }
 
     /// Applies an emit entry. Leases do not fence it, as they have fenced the inputs.
