@@ -75,7 +75,7 @@ pub(crate) use command::{BLOCKED, Versioned, is_answered_by_machine, is_delete, 
 pub use command::{Call, InvalidId, Maintenance};
 pub(super) use command::{MODULE, describe, has_revision};
 pub use context::Context;
-pub(crate) use emitter::{EmitScope, Emitter, Obstacle, may_add_events};
+pub(crate) use emitter::{EmitScope, Emitter, Obstacle, is_emit, may_add_events};
 pub(crate) use instance::{OVERHEAD_BYTES, TimerBacklog};
 pub use instances::InstanceCounts;
 #[doc(hidden)]

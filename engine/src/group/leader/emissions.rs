@@ -4,6 +4,8 @@
 //! a read is blocked, and otherwise after [`SLACK`]. A request for their stream is ordered behind that entry, so it cannot tell.
 //! While the entry cannot be appended, the request waits in the [queue](super::evaluations).
 
+mod rivals;
+
 use core::time::Duration;
 
 use super::evaluations::Step;
@@ -24,6 +26,7 @@ use crate::machine::state::State;
 use crate::protocol::entry::BODY_BYTES_MAX;
 use crate::storage::log::LogFull;
 use crate::util::lazy_box::Empty;
+use rivals::Rivals;
 
 /// Events wait this long for another entry, which saves a round of their own.
 const SLACK: Duration = Duration::from_millis(1);
@@ -37,6 +40,7 @@ const EVENT_BYTES: usize = 512;
 #[derive(Debug, Default, Hash)]
 pub(in crate::group) struct Emissions {
     emitter: Emitter,
+    rivals: Rivals,
     /// The applied index when nothing was left to emit.
     complete_at: LogIndex,
     /// The last emit entry.
@@ -53,6 +57,7 @@ pub(in crate::group) struct Emissions {
 impl Empty for Emissions {
     const EMPTY: &'static Self = &Self {
         emitter: Emitter::EMPTY,
+        rivals: Rivals::EMPTY,
         complete_at: LogIndex(0),
         last: LogIndex(0),
         last_call: LogIndex(0),
@@ -276,6 +281,7 @@ impl Leading<'_> {
         let (at, applied) = (stamped_at.unwrap_or(now), self.replica.applied.index);
         let (mut entry, mut burst_bytes) = (core::mem::take(&mut self.leader.emissions.buffer), 0);
         self.leader.emissions.emitter.advance(applied);
+        self.leader.emissions.rivals.scan(self.replica, &shared.pool);
         while let Some(slot) =
             self.leader.emissions.emitter.next_entry(scope_of(&self.replica.state, shared), &mut entry)
         {
@@ -295,7 +301,7 @@ impl Leading<'_> {
 
     fn append_events(&mut self, shared: &mut Shared, now: Instant, slot: Slot, entry: &[u8]) -> Result<(), Delay> {
         let command = Command::decode(entry).expect("encoded just now");
-        if self.is_contested(shared, slot, &command) {
+        if self.leader.emissions.rivals.contest(&command) {
             return Err(Delay::Busy);
         }
         if self.may_have_overdue(now) {
@@ -309,15 +315,6 @@ impl Leading<'_> {
         self.leader.emissions.emitter.record_entry(id.index, &command);
         self.leader.emissions.last = id.index;
         Ok(())
-    }
-
-    /// Whether an emit entry would create a stream whose key an unapplied write may take first.
-    fn is_contested(&self, shared: &Shared, slot: Slot, emit: &Command<'_>) -> bool {
-        let (keys, emitter) = (self.replica.state.keys(), &self.leader.emissions.emitter);
-        let unapplied = core::cell::LazyCell::new(|| self.replica.unapplied_writes(&shared.pool));
-        emit.nested().any(|add| {
-            !emitter.is_emitting_to(add.key) && keys.item(add.key).is_none() && unapplied.may_change(slot, add.key)
-        })
     }
 }
 

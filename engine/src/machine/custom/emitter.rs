@@ -53,6 +53,10 @@ impl Emit {
     }
 }
 
+pub(crate) fn is_emit(command: &Command<'_>) -> bool {
+    matches!(open(command, MODULE), Some((EMIT, _)))
+}
+
 /// Whether applying a command may add events to an outbox.
 pub(crate) fn may_add_events(command: &Command<'_>) -> bool {
     open(&command.executed(), MODULE).is_some_and(|(subcommand, _)| subcommand != EMIT)
@@ -153,10 +157,6 @@ impl Emitter {
 
     pub(crate) fn last_call(&self, stream: &[u8]) -> LogIndex {
         self.calls.get(stream).copied().unwrap_or_default()
-    }
-
-    pub(crate) fn is_emitting_to(&self, stream: &[u8]) -> bool {
-        self.ids.contains_key(stream)
     }
 
     /// Encodes the next events of one instance, up to the first that has an [`Obstacle`]. Returns whether there are any.

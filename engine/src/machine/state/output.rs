@@ -3,7 +3,8 @@
 use super::State;
 use crate::base::ids::Slot;
 use crate::base::planted;
-use crate::machine::command::{Command, Op};
+use crate::machine::collections::output::is_of_consumer_group;
+use crate::machine::command::{Change, Command, Op};
 use crate::machine::custom::Instances;
 use crate::machine::database;
 use crate::machine::extension::evaluation::has_script;
@@ -21,6 +22,18 @@ impl State {
         self.has_events()
             && !planted::is(planted::machines::READ_OVERTAKES_EVENTS)
             && self.may_access(slot, command, &|key| self.module::<Instances>().has_events_for(slot, key))
+    }
+
+    /// Calls `visit` for each key that a logged write may give another type or, as a stream, a greater last id.
+    pub(crate) fn visit_contested_keys(&self, slot: Slot, write: &Command<'_>, mut visit: impl FnMut(&[u8])) {
+        write.executed().for_each_leaf(&mut |leaf| {
+            leaf.changes(|change| match change {
+                Change::Key(_) if is_of_consumer_group(leaf) => {}
+                Change::Key(key) => visit(key),
+                // A flush only deletes, but the release of a lease applies its staged writes.
+                Change::Slot | Change::Group => self.visit_keys(slot, leaf, &mut visit),
+            });
+        });
     }
 
     /// Whether a command accesses a key that `is_wanted`, or keys that it does not name.

@@ -286,3 +286,23 @@ fn a_follower_does_not_read_a_stream_that_lacks_events() {
     assert!(cluster.read_at(B, STREAM).unwrap().contains("WRONGTYPE"), "GET finds the stream");
     cluster.check();
 }
+
+/// The call is applied while the write is in flight. A read then asks for the events.
+#[test]
+fn events_wait_for_a_write_in_flight_unless_it_is_of_a_consumer_group() {
+    for (write, emits, len, last_id) in [("xadd {k}:out 50-3 f v", 0, 3, "51-0"), ("xack {k}:out g 1-0", 1, 2, "2-0")] {
+        let mut cluster = start();
+        call(&mut cluster, "1");
+        cluster.run_for(5);
+        let token = input(&mut cluster, "1");
+        cluster.end_turn(A);
+        cluster.deliver_at_once(A, B);
+        send(&mut cluster, write, LogIndex(0));
+        let last = cluster.status(A, G).last.0;
+        cluster.deliver_at_once(B, A);
+        cluster.assert_done(token);
+        send(&mut cluster, LEN, LogIndex(0));
+        assert_eq!(cluster.status(A, G).last.0, last + emits, "{write}");
+        assert_stream(&mut cluster, len, last_id);
+    }
+}

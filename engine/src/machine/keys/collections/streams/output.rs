@@ -8,7 +8,7 @@ use crate::base::ids::Slot;
 use crate::machine::command::{Command, items, push_item};
 use crate::machine::extension::push_envelope;
 use crate::machine::keys::collections::args::Args;
-use crate::machine::keys::collections::{check_size, collection_in, id_of, spec_of};
+use crate::machine::keys::collections::{check_size, collection_in, consumer_groups, id_of, spec_of};
 use crate::machine::keys::history::SideEffect;
 use crate::machine::keys::kv::{Kv, OwnedCollection};
 use crate::machine::keys::precopy::push_item_with;
@@ -46,14 +46,18 @@ pub(in crate::machine) fn added_id(add: &Command<'_>) -> Option<u64> {
     Some(StreamId::parse(items(add.arguments()).nth(2)?).ok()?.halves()[0])
 }
 
+pub(in crate::machine) fn is_of_consumer_group(command: &Command<'_>) -> bool {
+    spec_of(command).is_some_and(|spec| consumer_groups::SPECS.iter().any(|other| other.name == spec.name))
+}
+
 /// Returns the first half of a stream's last id, or `None` if the key can take no events.
 pub(in crate::machine) fn last_id(keys: &Kv, slot: Slot, stream: &[u8]) -> Option<u64> {
     let last = Stream::of(collection_in(keys, (slot, stream), KIND).ok()?).counters.last.halves()[0];
     (last < ID_MAX).then_some(last)
 }
 
-/// Applies an [`Add`]. It raises an id that a client's write has overtaken, and trims a stream that has reached the size limit.
-/// Returns `None` if a client's write has replaced the stream.
+/// Applies an [`Add`], and trims a stream that has reached the size limit. The leader has checked the id and the type. Should the
+/// log say otherwise, it raises the id or returns `None`.
 pub(in crate::machine) fn apply(keys: &mut Kv, slot: Slot, add: &Command<'_>) -> Option<()> {
     let (before, mut args) = (keys.counts(), Args::of(add));
     let options = Additions::parse(&mut args).ok()?;
