@@ -6,7 +6,7 @@
 //! # Bounds
 //! The leader refuses inputs long before [`PENDING_BYTES_MAX`]. Timers cannot be refused, so reaching that is a fault.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use super::{EVENT_BYTES_MAX, MODULE};
 use crate::base::slots::slot_of;
@@ -43,7 +43,7 @@ pub(super) struct Outbox {
     /// The number of the first event here.
     start: u64,
     /// One item per event: its stream as an item, that stream's length limit, and its fields.
-    events: Vec<u8>,
+    events: ByteQueue,
     /// The streams that it has had events for, each with the last id emitted. Ids thus outlast a deleted stream.
     streams: Vec<(Vec<u8>, u64)>,
 }
@@ -77,7 +77,7 @@ impl Outbox {
         if !self.knows(&stream.key) {
             self.streams.push((stream.key.clone(), 0));
         }
-        push_item_with(&mut self.events, |event| {
+        push_item_with(&mut self.events.bytes, |event| {
             push_item(event, &stream.key);
             event.extend_from_slice(&stream.length_max.to_le_bytes());
             for (name, value) in fields {
@@ -90,12 +90,12 @@ impl Outbox {
     /// Removes the events before number `end`, and returns their digest.
     pub(super) fn drain(&mut self, end: u64) -> u64 {
         let (mut digest, mut bytes) = (0, 0);
-        for (_, item) in (self.start..end).zip(items(&self.events)) {
+        for (_, item) in (self.start..end).zip(items(self.events.pending())) {
             digest = Event::decode(item).map_or(digest, |event| event.digest(digest));
             bytes += size_of::<u32>() + item.len();
         }
         self.start = end;
-        self.events.drain(..bytes);
+        self.events.consume(bytes);
         if self.is_empty() {
             self.clear();
         }
@@ -103,8 +103,8 @@ impl Outbox {
     }
 
     pub(super) fn clear(&mut self) {
-        self.events.clear();
-        self.events.shrink_to(KEPT_BYTES_MAX);
+        self.events.consume(self.used_bytes());
+        self.events.bytes.shrink_to(KEPT_BYTES_MAX);
         self.streams.drain(..self.streams.len().saturating_sub(KNOWN_STREAMS_MAX));
     }
 
@@ -134,15 +134,48 @@ impl Outbox {
 
     /// Iterates over the events that were pushed since [`Outbox::used_bytes`] returned `bytes`.
     pub(super) fn events_after(&self, bytes: usize) -> impl Iterator<Item = Event<'_>> {
-        items(&self.events[bytes..]).map_while(Event::decode)
+        items(&self.events.pending()[bytes..]).map_while(Event::decode)
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.events.is_empty()
+        self.events.pending().is_empty()
     }
 
     pub(super) fn used_bytes(&self) -> usize {
-        self.events.len()
+        self.events.pending().len()
+    }
+}
+
+/// Consuming a long backlog in small steps takes linear time. Only the pending bytes are compared and stored.
+#[derive(Debug, Default, Deserialize)]
+struct ByteQueue {
+    bytes: Vec<u8>,
+    #[serde(skip)]
+    consumed: usize,
+}
+
+impl ByteQueue {
+    fn consume(&mut self, len: usize) {
+        self.consumed += len;
+        if self.consumed >= self.pending().len() {
+            self.bytes.drain(..core::mem::take(&mut self.consumed));
+        }
+    }
+
+    fn pending(&self) -> &[u8] {
+        &self.bytes[self.consumed..]
+    }
+}
+
+impl PartialEq for ByteQueue {
+    fn eq(&self, other: &Self) -> bool {
+        self.pending() == other.pending()
+    }
+}
+
+impl Serialize for ByteQueue {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(self.pending())
     }
 }
 
@@ -189,7 +222,7 @@ impl<'a> Output<'a> {
     pub(super) fn settle(&mut self, result: Result<(), String>) -> Result<(), String> {
         let result = self.misuse.take().map_or(result, |misuse| Err(misuse.to_string()));
         if result.is_err() {
-            self.outbox.events.truncate(self.settled_bytes);
+            self.outbox.events.bytes.truncate(self.outbox.events.consumed + self.settled_bytes);
         }
         self.settled_bytes = self.outbox.used_bytes();
         result

@@ -116,6 +116,8 @@ fn pending_events_survive_a_snapshot_and_wait_for_an_entry_that_fits() {
     for len in [300, 300, 300, 2_000, 1] {
         call(&mut state, &vec![0; len]);
     }
+    let first = entries(&state, 1_000).remove(0);
+    apply(&mut state, &first);
     let mut sender = SnapshotSender::start();
     while !copy.is_whole() {
         let mut chunk = Vec::new();
