@@ -93,10 +93,15 @@ impl EmitScope<'_> {
     /// Checks that the first `count` pending events of an instance can be emitted.
     pub(crate) fn check_pending(&self, slot: Slot, key: &[u8], count: usize) -> Result<(), Obstacle> {
         let Some(outbox) = self.instances.outbox(slot, key) else { return Ok(()) };
-        outbox.events().take(count).try_for_each(|event| match entry_bytes(key, &event) {
+        outbox.events().take(count).try_for_each(|event| match entry_bytes(key, &self.fitted(key, event)) {
             bytes if bytes > self.entry_bytes_max => Err(Obstacle::LongEvent(bytes)),
             _ => self.check_stream(slot, event.stream),
         })
+    }
+
+    /// Returns what is logged of an event. A record that fits no entry leaves a gap in the journal, or it would block the instance.
+    fn fitted<'e>(&self, key: &[u8], event: Event<'e>) -> Event<'e> {
+        if entry_bytes(key, &event) <= self.entry_bytes_max { event } else { event.shortened().unwrap_or(event) }
     }
 }
 
@@ -169,8 +174,9 @@ impl Emitter {
             push_item_with(out, |arguments| arguments.extend([0_u8; 16]));
             let adds_at = out.len();
             for (number, event) in events {
-                let (Event { stream, length_max, items: fields }, bytes) = (event, out.len() - adds_at);
-                if bytes > ENTRY_BYTES || bytes + entry_bytes(key, &event) > scope.entry_bytes_max {
+                let logged = scope.fitted(key, event);
+                let (Event { stream, length_max, items: fields, .. }, bytes) = (logged, out.len() - adds_at);
+                if bytes > ENTRY_BYTES || bytes + entry_bytes(key, &logged) > scope.entry_bytes_max {
                     break;
                 }
                 let known = ids.iter().position(|(known, _)| *known == stream).map(|at| ids.swap_remove(at).1);

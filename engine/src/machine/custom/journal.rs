@@ -59,7 +59,7 @@ impl Journal {
                 (FIELDS[1], record.input),
                 (FIELDS[0], encoded.as_slice()),
             ];
-            outbox.push(&self.stream, &fields.map(|(name, value)| (name.as_bytes(), value)));
+            outbox.push_record(&self.stream, &fields.map(|(name, value)| (name.as_bytes(), value)));
         }
     }
 }

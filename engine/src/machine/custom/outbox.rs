@@ -21,6 +21,8 @@ const KEPT_BYTES_MAX: usize = 1024;
 pub(super) const STREAMS_MAX: usize = 16;
 /// Versions and journals may name other streams over time.
 const KNOWN_STREAMS_MAX: usize = 4 * STREAMS_MAX;
+/// Set in the length limit of an event that is a record of the journal.
+const RECORD: u64 = 1 << 63;
 
 /// A stream that a machine appends events to. See [`Machine::output_streams`](super::Machine::output_streams).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,6 +56,7 @@ pub(super) struct Event<'a> {
     pub(super) length_max: u64,
     /// Names and values, as items.
     pub(super) items: &'a [u8],
+    is_record: bool,
 }
 
 impl<'a> Event<'a> {
@@ -66,20 +69,35 @@ impl<'a> Event<'a> {
         digest_of_record(MODULE, self.stream, self.items).wrapping_add(earlier.wrapping_mul(31))
     }
 
+    /// Returns a record of the journal with only its entry and time. Any other event has to stay whole.
+    pub(super) fn shortened(self) -> Option<Self> {
+        let len: usize = items(self.items).take(4).map(|item| size_of::<u32>() + item.len()).sum();
+        self.is_record.then_some(Self { items: &self.items[..len], ..self })
+    }
+
     fn decode(bytes: &'a [u8]) -> Option<Self> {
         let (stream, rest) = split_item(bytes)?;
-        numbers(rest).map(|([length_max], items)| Self { stream, length_max, items })
+        let ([limit], items) = numbers(rest)?;
+        Some(Self { stream, length_max: limit & !RECORD, items, is_record: limit & RECORD != 0 })
     }
 }
 
 impl Outbox {
     pub(super) fn push(&mut self, stream: &OutputStream, fields: &[(&[u8], &[u8])]) {
+        self.push_marked(stream, 0, fields);
+    }
+
+    pub(super) fn push_record(&mut self, stream: &OutputStream, fields: &[(&[u8], &[u8])]) {
+        self.push_marked(stream, RECORD, fields);
+    }
+
+    fn push_marked(&mut self, stream: &OutputStream, mark: u64, fields: &[(&[u8], &[u8])]) {
         if !self.knows(&stream.key) {
             self.streams.push((stream.key.clone(), 0));
         }
         push_item_with(&mut self.events.bytes, |event| {
             push_item(event, &stream.key);
-            event.extend_from_slice(&stream.length_max.to_le_bytes());
+            event.extend_from_slice(&(stream.length_max | mark).to_le_bytes());
             for (name, value) in fields {
                 push_item(event, name);
                 push_item(event, value);

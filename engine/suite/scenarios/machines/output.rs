@@ -8,6 +8,7 @@ use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{GroupId, LogIndex, Slot};
 use quorate_engine::machine::collections;
 use quorate_engine::machine::command::{Command, Op};
+use quorate_engine::machine::custom::journal::Switch;
 use quorate_engine::machine::custom::{Call, Context, Machine, Machines, Maintenance, OutputStream, RestoreError};
 use quorate_engine::machine::extension::transaction::Transaction;
 use quorate_engine::machine::watches;
@@ -305,4 +306,19 @@ fn events_wait_for_a_write_in_flight_unless_it_is_of_a_consumer_group() {
         assert_eq!(cluster.status(A, G).last.0, last + emits, "{write}");
         assert_stream(&mut cluster, len, last_id);
     }
+}
+
+#[test]
+fn a_journal_record_that_fits_no_entry_does_not_block_the_instance() {
+    let small = Config { key_bytes_max: 256, value_bytes_max: 1 << 10, ..config() };
+    let mut cluster = start_with(small, FeatureVersion::LATEST);
+    call(&mut cluster, "0");
+    cluster.submit(Switch { stream: b"{k}:journal", length_max: 9 }.encode(KEY).command());
+    for (count, is_whole) in [("50", false), ("1", true)] {
+        assert_eq!(call(&mut cluster, count), "done");
+        cluster.run_for(5);
+        let last = run(&mut cluster, "xrevrange {k}:journal + - COUNT 1");
+        assert!(last.contains("time") && last.contains("record") == is_whole, "{last}");
+    }
+    assert_stream(&mut cluster, 51, "51-0");
 }

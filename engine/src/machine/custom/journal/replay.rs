@@ -49,8 +49,8 @@ pub enum ReplayError {
     Empty(EntryId),
     /// The chain of records is broken.
     #[error(
-        "the journal has a gap between entry {0} and record {1} (entry {2}): it was trimmed or switched off, or the instance \
-         was loaded, repaired or replaced; take a new dump"
+        "the journal has a gap between entry {0} and record {1} (entry {2}): it was trimmed or switched off, a record \
+         was too long, or the instance was loaded, repaired or replaced; take a new dump"
     )]
     Gap(EntryId, usize, EntryId),
     /// The first record with another outcome, and the lines that describe it.
