@@ -8,7 +8,7 @@
 //! frozen without a poll, however many different ones they are.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::ids::{GroupId, LogIndex, NodeId};
 use crate::base::time::Instant;
@@ -34,6 +34,8 @@ pub(super) struct Disputes {
     cases: BTreeMap<Vec<u8>, Case>,
     /// In how many rounds each replica here has lost a poll, and the time of the last.
     defeats: BTreeMap<GroupId, (u32, Instant)>,
+    /// Of the snapshots in progress, which may outlast their cases.
+    receivers: BTreeSet<(GroupId, NodeId)>,
 }
 
 #[derive(Debug, Default)]
@@ -48,8 +50,6 @@ struct Case {
     has_copied: bool,
     /// The receiver of each snapshot that was begun for this poll, or for another with the same odd member.
     copies: Vec<NodeId>,
-    /// That of the one in progress.
-    receiver: Option<NodeId>,
 }
 
 /// What a leader does about a dispute in one round.
@@ -100,18 +100,34 @@ impl Disputes {
                 self.cases.insert(dispute.key.to_vec(), case);
             }
         }
+        self.cancel_copies(engine, now);
         for (position, key, odd) in &copies {
             let begun = self.cases.get_mut(key).and_then(|case| case.advance_copy(engine, now, *position, odd));
             let Some(node) = begun else { continue };
+            self.receivers.insert((engine.groups()[*position].id(), node));
             // One snapshot serves every instance of the group.
             for (_, key, _) in copies.iter().filter(|(other, _, odd)| other == position && odd.contains(&node)) {
                 if let Some(case) = self.cases.get_mut(key) {
                     case.copies.push(node);
-                    (case.idle_rounds, case.has_copied, case.receiver) = (0, true, begun);
+                    (case.idle_rounds, case.has_copied) = (0, true);
                 }
             }
         }
         chores
+    }
+
+    /// Cancels the snapshots that have no purpose any more, or whose receiver the write quorum needs.
+    fn cancel_copies(&mut self, engine: &mut Engine, now: Instant) {
+        self.receivers.retain(|&(id, node)| {
+            let found = engine.groups().iter().position(|group| group.id() == id && group.is_copying_to(node));
+            let Some(position) = found else { return false };
+            let (group, shared) = engine.group_mut(position);
+            let is_cancelled = group.try_cancel_copy(shared, now, node);
+            if is_cancelled {
+                engine.mark_dirty(position);
+            }
+            !is_cancelled
+        });
     }
 }
 
@@ -151,15 +167,11 @@ impl Case {
         }
     }
 
-    /// Begins or cancels a snapshot, for one member at a time. Returns the receiver of a new one.
+    /// Begins a snapshot, for one member at a time. Returns the receiver of a new one.
     fn advance_copy(&mut self, engine: &mut Engine, now: Instant, position: usize, odd: &[NodeId]) -> Option<NodeId> {
         let (group, shared) = engine.group_mut(position);
-        self.receiver = self.receiver.filter(|node| group.is_copying_to(*node));
         if odd.iter().any(|node| group.is_copying_to(*node)) {
             (self.idle_rounds, self.has_copied) = (0, true);
-            if self.receiver.take_if(|node| group.try_cancel_copy(shared, now, *node)).is_some() {
-                engine.mark_dirty(position);
-            }
             return None;
         } else if self.has_copied && self.idle_rounds < VOTE_ROUNDS {
             return None;

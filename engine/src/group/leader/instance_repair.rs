@@ -45,9 +45,10 @@ impl Group {
         true
     }
 
-    /// Returns to ordinary replication if the member can no longer be spared. `false` has no effect.
+    /// Returns to ordinary replication if the member can no longer be spared, or no instance is disputed. `false` has no effect.
     pub(crate) fn try_cancel_copy(&mut self, shared: &Shared, now: Instant, node: NodeId) -> bool {
-        let (must_cancel, next) = (!self.may_copy_to(shared, node), self.replica.log.last().next());
+        let must_cancel = !self.may_copy_to(shared, node) || self.instances().disputes().next().is_none();
+        let next = self.replica.log.last().next();
         let Role::Leader(leader) = &mut self.role else { return false };
         let Some(peer) = leader.peers.iter_mut().find(|peer| must_cancel && peer.node == node) else { return false };
         // Behind the log, it would only need another snapshot.

@@ -219,6 +219,17 @@ fn a_leader_stays_if_every_member_is_outvoted_on_some_instance() {
 
 #[test]
 fn a_repair_is_cancelled_when_the_write_quorum_needs_its_receiver() {
+    assert_eq!(input(&mut interrupt_repair(None), "1"), "2");
+}
+
+#[test]
+fn a_repair_is_cancelled_when_its_instance_is_frozen_or_deleted() {
+    assert!(input(&mut interrupt_repair(Some(Maintenance::Freeze)), "1").contains("FROZEN"));
+    assert_eq!(input(&mut interrupt_repair(Some(Maintenance::Delete)), "1"), "1");
+}
+
+/// Once a slow repair has begun, applies `maintenance` and cuts off the sound follower.
+fn interrupt_repair(maintenance: Option<Maintenance>) -> Cluster {
     let mut cluster = start(Config { copy_rate: 128 << 10, ..config() });
     for key in 0..100_u8 {
         cluster.set(&[key], &[0; 16_000]);
@@ -232,10 +243,14 @@ fn a_repair_is_cancelled_when_the_write_quorum_needs_its_receiver() {
             .iter()
             .find_map(|(_, event)| if let Event::SnapshotStarted { to, .. } = event { Some(to.node) } else { None });
         if let Some(receiver) = receiver.filter(|_| !is_cut) {
+            if let Some(maintenance) = maintenance {
+                cluster.submit(maintenance.encode(KEY).command());
+                cluster.run_for(20);
+            }
             cluster.isolate(if receiver == B { C } else { B });
             is_cut = true;
         }
     });
     assert!(is_cut && repairs.is_empty(), "{repairs:?}");
-    assert_eq!(input(&mut cluster, "1"), "2");
+    cluster
 }
