@@ -180,6 +180,7 @@ impl Engine {
             outboxes: Default::default(),
             feature_version: FeatureVersion::V1,
             machine_versions: BTreeMap::new(),
+            runs_chores: true,
             outputs: OutputQueue::default(),
             wall_clock: None,
             used_bytes: 0,

@@ -93,6 +93,8 @@ pub(crate) struct Shared {
     pub(crate) feature_version: FeatureVersion,
     pub(crate) outboxes: outboxes::Outboxes,
     pub(crate) machine_versions: ActiveVersions,
+    /// Whether the host submits chores, without which no poll on an instance begins or ends.
+    pub(crate) runs_chores: bool,
     pub(crate) wall_clock: Option<WallClock>,
     pub(crate) pool: Pool,
     pub(crate) outputs: OutputQueue,

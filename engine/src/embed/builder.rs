@@ -289,6 +289,7 @@ impl Builder {
         let followers = Worker { inbox: followers_inbox, stop: || followers::Ask::Stop, thread: Some(thread) };
         let mut engine = Engine::new(settings, leader, groups);
         engine.advance_feature_version(FeatureVersion::LATEST);
+        engine.disable_chores();
         engine.set_machine_versions(self.machines.versions().map(|(name, all)| (name.into(), *all.end())).collect());
         if !self.machines.is_empty() {
             engine.set_wall_clock(super::clock::now(), super::clock::wall_ns().unsigned_abs());

@@ -59,6 +59,7 @@ impl Engine {
             feature_version: _,
             outboxes: _,
             machine_versions: _,
+            runs_chores: _,
             notices: _,
             fanout: _,
             garbage: _,

@@ -26,6 +26,12 @@ impl Engine {
         self.shared.machine_versions = versions;
     }
 
+    /// Declares that the host repairs and freezes no instances. A follower that fails an audit of this leader then stops its own.
+    #[doc(hidden)]
+    pub fn disable_chores(&mut self) {
+        self.shared.runs_chores = false;
+    }
+
     /// Counts the instances of all replicas here.
     #[must_use]
     pub fn instance_counts(&self) -> InstanceCounts {

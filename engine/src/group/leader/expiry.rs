@@ -167,7 +167,9 @@ impl Leading<'_> {
         (slot, mut bytes): End,
     ) -> Result<LogIndex, LogFull> {
         set_value_limit(&mut bytes, shared.settings.value_bytes_max);
-        mark_audit(&mut bytes, shared.feature_version);
+        if shared.runs_chores {
+            mark_audit(&mut bytes, shared.feature_version);
+        }
         let command = Command::decode(&bytes).expect("encoded by the state");
         if Extension::of(&command).is_none_or(|extension| extension.commands().next().is_none()) {
             return self.append_end(shared, now, (slot, bytes));

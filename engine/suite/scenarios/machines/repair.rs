@@ -163,6 +163,15 @@ fn an_instance_is_frozen_if_repair_is_off() {
 }
 
 #[test]
+fn without_chores_a_follower_that_fails_an_audit_stops_its_instance() {
+    let mut cluster = start(config());
+    cluster.engine_mut(A).disable_chores();
+    input(&mut cluster, "122");
+    cluster.run_for(1_500);
+    assert_eq!([A, B, C].map(|node| cluster.engine(node).instance_counts().frozen), [0, 1, 1]);
+}
+
+#[test]
 fn two_members_that_differ_do_not_wait_for_the_third_for_ever() {
     let mut cluster = start(config());
     cluster.isolate(C);
