@@ -110,6 +110,8 @@ pub enum RequestError {
     #[error("outcome unknown: {0}")]
     Unknown(UnknownCause),
     /// The state machine returned an error, such as a wrong type or an overflow, and changed nothing.
+    ///
+    /// After the code `MACHINEFAULT`, however, the outcome is unknown: the other replicas may have applied the input.
     #[error("{text}")]
     Answer {
         /// The error message, which starts with an upper-case code.

@@ -141,7 +141,7 @@ pub(super) enum Standing {
 pub(super) enum Rejection {
     #[error("FROZEN the instance is frozen: {0}; inspect it with MACHINE.DUMP, then use MACHINE.RESUME or MACHINE.DEL")]
     Frozen(String),
-    #[error("MACHINEFAULT {0}; the instance is being frozen, and keeps its state")]
+    #[error("MACHINEFAULT {0}; an input may have taken effect, and the instance is being repaired or frozen")]
     Fault(String),
     #[error("MACHINEFAULT {0}")]
     Read(String),

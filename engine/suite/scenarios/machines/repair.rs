@@ -111,7 +111,7 @@ fn a_follower_that_differs_or_panics_is_repaired_while_clients_go_on() {
 fn an_outvoted_leader_gives_up_the_lead_and_is_repaired() {
     for steps in ["211", "!11"] {
         let mut cluster = start(config());
-        input(&mut cluster, steps);
+        assert_eq!(input(&mut cluster, steps).contains("may have taken effect"), steps == "!11");
         assert!(cluster.run_chores(ALL, 40, |_| {}).is_empty());
         assert_eq!([A, B, C].map(|node| cluster.unled(node).len()), [1, 0, 0]);
         input(&mut cluster, "4");
