@@ -106,7 +106,10 @@ impl Machine for Book {
     }
 
     fn on_timer(&mut self, context: &mut Context<'_>, id: u64) {
-        self.reduce(context, id, self.orders[&id].quantity);
+        // `MACHINE.LOAD` keeps the timers of the orders that it removes.
+        if let Some(&Order { quantity, .. }) = self.orders.get(&id) {
+            self.reduce(context, id, quantity);
+        }
     }
 
     fn on_lease_end(&mut self, context: &mut Context<'_>, name: &[u8]) {

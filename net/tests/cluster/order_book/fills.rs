@@ -178,3 +178,18 @@ fn the_end_of_a_session_cancels_its_orders_even_after_a_failover() {
     assert_reply(client, "WATCH 7", "WATCHING");
     assert_reply(client, "SELL 7 100 5", "ACCEPTED");
 }
+
+#[test]
+fn a_book_survives_the_timer_of_an_order_that_a_load_has_removed() {
+    const EMPTY_AFTER_ONE_INPUT: &str = "\x01\0\0\0\0\0\0";
+    let cluster = start_exchange(&Shape::one());
+    let client = &mut cluster.connect(1);
+    assert_reply(client, "SELL 1 101 5 500", "ACCEPTED");
+    assert_eq!(client.ask_line("MACHINE.FREEZE {ACME}"), Reply::Int(1));
+    assert_eq!(client.ask(&["MACHINE.LOAD", "{ACME}", EMPTY_AFTER_ONE_INPUT]), Reply::ok());
+    assert_eq!(client.ask_line("MACHINE.RESUME {ACME}"), Reply::Int(1));
+    until("the timer has fired", || {
+        (field(&client.ask_line("MACHINE.INFO {ACME}"), "timers") == Reply::Int(0)).then_some(())
+    });
+    assert_reply(client, "BUY 2 101 1", "ACCEPTED");
+}
