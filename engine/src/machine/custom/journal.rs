@@ -20,6 +20,8 @@ use super::outbox::{Outbox, OutputStream};
 
 /// The fields of a stream entry whose values, joined, are a record. The others repeat parts of it as text.
 pub const FIELDS: [&str; 2] = ["record", "input"];
+/// Stands in a file for a record that was too long for the log. Its stream entry lacks the [`FIELDS`].
+pub const SHORTENED: &[u8] = b"-";
 
 /// The leader refuses inputs while the stream takes no records, but timers go on. Beyond this they leave a gap.
 const PENDING_BYTES_MAX: usize = 16 << 20;

@@ -104,6 +104,8 @@ fn fetch_records(asker: &mut Asker, stream: &str) -> Result<Vec<Vec<u8>>, AskErr
             oldest = Some(id);
             if let [Reply::Bulk(record), Reply::Bulk(input)] = journal::FIELDS.map(|name| fields.field(name)) {
                 records.push([record.as_slice(), input.as_slice()].concat());
+            } else if matches!(fields.field("entry"), Reply::Bulk(_)) {
+                records.push(journal::SHORTENED.to_vec());
             }
         }
         let Some(oldest) = oldest else { break };

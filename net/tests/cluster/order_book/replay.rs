@@ -41,6 +41,9 @@ fn a_saved_journal_replays_offline_and_a_trimmed_one_is_refused() {
         assert!(client.ask(&["MACHINE.CALL", "{ACME}", "book", "BUY 2 101 1"]).text().contains("ACCEPTED"));
     }
     save("journal {ACME}:journal whole", 0, "saved 300 records");
+    // What remains of a record that is too long.
+    assert_eq!(ask(&cluster, 1, "XADD {ACME}:journal 9000-0 entry 1-9000 time 1"), Reply::bulk("9000-0"));
+    save("journal {ACME}:journal shortened", 0, "saved 301 records");
     assert_eq!(ask(&cluster, 3, "MACHINE.JOURNAL {ACME} {ACME}:journal MAXLEN 290"), Reply::ok());
     order(&cluster, "BUY 2 101 1");
     save("journal {ACME}:journal trimmed", 0, "saved 290 records");
@@ -48,6 +51,7 @@ fn a_saved_journal_replays_offline_and_a_trimmed_one_is_refused() {
     kill(&mut cluster, &ALL);
     assert_machine(&cluster, "replay book.dump whole", 0, "replayed 300 records");
     assert_machine(&cluster, "replay book.dump trimmed", 1, "has a gap between entry");
+    assert_machine(&cluster, "replay book.dump shortened", 1, "ends with a gap: record 301");
     assert_machine(&cluster, "replay book.dump whole --as-version 9", 1, "lacks version 9");
     assert_machine(&cluster, "replay whole book.dump", 1, "at byte 0");
     assert_machine(&cluster, "replay book.dump absent", 1, "cannot read absent");

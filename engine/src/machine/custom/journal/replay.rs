@@ -1,5 +1,6 @@
 //! Runs the records of a journal on the instance in a dump, and compares what comes of them.
 
+use super::SHORTENED;
 use super::file::{FileError, FileKind};
 use super::outcome::quoted;
 use super::record::{Position, Record};
@@ -53,6 +54,9 @@ pub enum ReplayError {
          was too long, or the instance was loaded, repaired or replaced; take a new dump"
     )]
     Gap(EntryId, usize, EntryId),
+    /// This record was shortened, and no whole one follows it.
+    #[error("the journal ends with a gap: record {0} was too long; raise limits.value_max and take a new dump")]
+    Shortened(usize),
     /// The first record with another outcome, and the lines that describe it.
     #[error("record {0} (entry {1}) differs\n{2}")]
     Differs(usize, EntryId, String),
@@ -100,17 +104,25 @@ impl<'a> Replay<'a> {
 
     /// Returns the records that continue a dump: at least one, and without a gap.
     fn records_after(self, key: &[u8], start: Position) -> Result<Vec<Numbered<'a>>, ReplayError> {
-        let (mut records, mut other) = (Vec::<Numbered<'a>>::new(), None);
+        let (mut records, mut other, mut shortened) = (Vec::<Numbered<'a>>::new(), None, None);
         for (number, bytes) in (1..).zip(FileKind::Journal.read(self.journal)?) {
+            if bytes == SHORTENED {
+                shortened = shortened.or(Some(number));
+                continue;
+            }
             let (record, after) = Record::decode(bytes).ok_or(ReplayError::Damaged(number))?;
             if record.key == key {
                 records.push((number, record, after));
+                // The chain shows whether an earlier gap lies after the dump.
+                shortened = None;
             } else {
                 other = other.or(Some(record.key));
             }
         }
         if let Some(other) = other.filter(|_| records.is_empty()) {
             return Err(ReplayError::OtherInstance(quoted(key), quoted(other)));
+        } else if let Some(number) = shortened {
+            return Err(ReplayError::Shortened(number));
         }
         let first = records.iter().position(|(_, record, _)| record.previous == start);
         let first =

@@ -207,6 +207,18 @@ fn every_gap_is_refused_with_its_position() {
 }
 
 #[test]
+fn a_shortened_record_is_a_gap_unless_it_precedes_the_dump() {
+    let (mut replica, dump) = journalled();
+    replica.call("a");
+    replica.call("b");
+    for (index, part) in [(0, "2 equal"), (1, "gap between entry 1-3 and record 3"), (2, "ends with a gap: record 3")] {
+        let mut records = records_of(&replica);
+        records[index] = journal::SHORTENED.to_vec();
+        assert_replay::<0>(&dump, &records, part);
+    }
+}
+
+#[test]
 fn damaged_truncated_and_foreign_files_are_refused() {
     let (mut replica, dump) = journalled();
     replica.call("a");
