@@ -140,7 +140,11 @@ impl Replica {
         self.time = LogTime(second * SECOND_NS);
         while self.state.next_deadline().is_some_and(|due| due <= self.time) {
             let mut entry = Vec::new();
-            self.state.ends_due(self.time, 1, |_, command| command.encode_into(&mut entry));
+            self.state.ends_due(self.time, 1, |_, command| {
+                if entry.is_empty() {
+                    command.encode_into(&mut entry);
+                }
+            });
             self.apply(&Command::decode(&entry).unwrap());
             for other in others.iter_mut() {
                 other.time = self.time;
