@@ -138,10 +138,12 @@ impl Group {
 
     /// Asks for a new epoch if a panic has ended this replica's takeover, and the core can give that to no other member.
     pub(super) fn ask_to_take_over_again(&self, shared: &mut Shared) {
-        let Some(change) = self.update.get().and_then(|update| update.pending.as_ref()) else { return };
+        let Some(update) = self.update.get() else { return };
+        let Some(change) = &update.pending else { return };
         let mut members = change.config.members.iter().filter_map(|member| member.replica());
         let has_no_rival = match change.kind {
-            ChangeKind::Takeover => !members.any(|member| shared.is_connected(member)),
+            // Only an active member can take over, not one that this change adds.
+            ChangeKind::Takeover => !members.any(|member| update.active.counts(member) && shared.is_connected(member)),
             ChangeKind::Loss | ChangeKind::Salvage => true,
             ChangeKind::Live => false,
         };

@@ -197,6 +197,20 @@ fn a_single_node_returns_with_an_intact_state_even_from_a_takeover_and_refuses_w
 }
 
 #[test]
+fn the_last_member_repeats_a_takeover_that_adds_members_after_a_panic() {
+    let mut cluster = containing(&ALL);
+    cluster.change_members(G, &[A, B]);
+    cluster.run_for(500);
+    cluster.restart(A);
+    cluster.take_over_with(G, B, &[A, B]);
+    let pending = cluster.record(G).pending().unwrap().config.epoch;
+    assert!(cluster.engine_mut(B).inject_panic(G, false));
+    cluster.run_for(1_000);
+    assert!(cluster.record(G).active().epoch > pending);
+    assert_recovered(&mut cluster, &[A, B]);
+}
+
+#[test]
 fn a_torn_replica_needs_no_operator_if_the_only_member_is_another_node() {
     let mut cluster = start(3, 1, 1, short_log(64));
     let other = ALL.into_iter().find(|node| !cluster.engine(*node).leads(G)).unwrap();

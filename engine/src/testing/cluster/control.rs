@@ -19,6 +19,13 @@ impl Cluster {
         self.change(group, ChangeKind::Takeover, leader, members);
     }
 
+    /// Has a member of `group` take over, with the current incarnations of `nodes` as the members.
+    #[doc(hidden)]
+    pub fn take_over_with(&mut self, group: GroupId, leader: NodeId, nodes: &[NodeId]) {
+        let members = nodes.iter().filter_map(|node| self.core().current(*node)).map(Member::from).collect();
+        self.change(group, ChangeKind::Takeover, leader, members);
+    }
+
     /// Places `group` on these nodes, and has its leader make their current incarnations the members.
     ///
     /// # Panics
@@ -126,8 +133,8 @@ impl Cluster {
                 Ask::HandOver { to, .. } => {
                     let pending = self.record(group).pending().cloned();
                     let is_of_loss = |kind| matches!(kind, ChangeKind::Loss | ChangeKind::Salvage);
-                    if let Some(lost) = pending.filter(|change| is_of_loss(change.kind)) {
-                        self.change(group, lost.kind, to, lost.config.members);
+                    if let Some(kept) = pending.filter(|change| is_of_loss(change.kind) || to == caller.node) {
+                        self.change(group, kept.kind, to, kept.config.members);
                     } else {
                         self.take_over(group, to);
                     }
