@@ -123,6 +123,7 @@ impl Leading<'_> {
     }
 
     /// Emits the events that a request must follow, or returns what it has to wait for. `after` is that of the request.
+    /// `Wait(None)` is for feature version 5, which an earlier leader may have learned of first.
     #[inline]
     pub(super) fn await_events(
         &mut self,
@@ -133,8 +134,7 @@ impl Leading<'_> {
     ) -> Option<Step> {
         let (state, applied) = (&self.replica.state, self.replica.applied.index);
         // The first queued request may be waiting for this very settlement.
-        let is_exempt = shared.feature_version < FeatureVersion::V5 || command.op == Op::Settle;
-        if (shared.settings.machines().is_empty() && !state.has_events()) || is_exempt {
+        if (shared.settings.machines().is_empty() && !state.has_events()) || command.op == Op::Settle {
             return None;
         }
         let (wait, deletes) = (Step::Wait(Some(applied.next())), is_delete(command));
@@ -147,6 +147,9 @@ impl Leading<'_> {
             || (deletes && self.has_unapplied_input(shared, self.replica.log.last(), Some(command.routing_key())))
         {
             return Some(wait);
+        } else if shared.feature_version < FeatureVersion::V5 {
+            let drops_events = deletes && state.module::<Instances>().pending_bytes(slot, command.routing_key()) > 0;
+            return (drops_events || state.misses_events(slot, command)).then_some(Step::Wait(None));
         } else if !self.has_unlogged_events(shared) || !(deletes || state.misses_events(slot, command)) {
             return None;
         } else if self.leader.evaluations.is_suspended() {

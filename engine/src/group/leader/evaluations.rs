@@ -93,7 +93,7 @@ pub(in crate::group) struct Evaluations {
     queue: VecDeque<Queued>,
     /// Of the queue and the messages.
     bytes: usize,
-    /// The entry that the first request waits for; `None` if it waits for the read lease, a reservation or memory.
+    /// The entry that the first request waits for; `None` if it waits for the read lease, a reservation, memory or an upgrade.
     awaited: Option<LogIndex>,
     /// Whether a transaction has waited for [`DATABASE_WAIT_MAX`] since the last settlement. No other holds up the queue then.
     is_database_stalled: bool,
@@ -385,7 +385,9 @@ impl Leading<'_> {
     ) -> Result<Option<Step>, Refusal> {
         let command = waiter.decoded();
         if let Some(step) = self.await_events(shared, now, (queued.slot, queued.after), &command) {
-            return Ok(Some(step));
+            // A timer can add events before the upgrade is finalized, so that wait must not hold up other requests.
+            let is_in_the_way = matches!(step, Step::Wait(None)) && self.leader.evaluations.len() > 0;
+            return if is_in_the_way { Err(OVERLOADED) } else { Ok(Some(step)) };
         }
         let waited = now.since(queued.since);
         match self.replica.awaited_by_watches(&shared.pool, queued.slot, &command, &mut queued.scan) {

@@ -94,8 +94,8 @@ impl Trader {
         if self.must_retry(answer) {
             return None;
         }
-        // A new leader emits nothing before it has learned of the upgrade, and lacks events if its own instance has a fault.
-        let may_lag = self.has_upgrade || self.may_deviate;
+        // A new leader lacks events if its own instance has a fault.
+        let may_lag = self.may_deviate;
         let reached = match &self.request {
             Request::Order(order, user) => {
                 let new = totals_of(answer);
