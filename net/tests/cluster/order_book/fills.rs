@@ -97,7 +97,7 @@ fn an_order_has_no_effect_while_the_key_of_the_stream_has_another_type() {
 
 #[test]
 fn a_node_that_fills_up_refuses_orders_and_has_the_fills_of_all_others() {
-    let cluster = start_exchange(&Shape::one().set_text("node", "memory_max", "1 MiB"));
+    let cluster = start_exchange(&Shape::one().set_text("node", "memory_max", "2 MiB"));
     let (client, value) = (&mut cluster.connect(1), "x".repeat(5_000));
     (1..=10).for_each(|account| assert_reply(client, &format!("SELL {account} 100 1000"), "ACCEPTED"));
     assert!((0..1000).any(|number| client.ask(&["SET", &format!("k{number}"), &value]).is_error("OOM")));
