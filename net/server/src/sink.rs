@@ -75,6 +75,11 @@ trait Database {
     /// reopened.
     fn answer(&mut self, requests: &[Request]) -> Result<Done, String>;
 
+    /// Returns some of the keys that are set aside, to be written again.
+    fn retries(&mut self) -> Result<Retries, String> {
+        Ok(Retries::default())
+    }
+
     /// Returns the records of these groups.
     fn records(&mut self, groups: &FlatSet<GroupId>) -> Result<FlatMap<GroupId, Kept>, String>;
 
@@ -98,6 +103,16 @@ struct Done {
     /// The claims that were refused because of another cluster that has had none of the read-through patterns, by the index of
     /// their request.
     unrelated: Vec<usize>,
+}
+
+/// A sample of the keys that are set aside in this node's groups.
+#[derive(Debug, Default)]
+struct Retries {
+    keys: Vec<(CpuId, GroupId, Vec<u8>)>,
+    /// How many there are in all.
+    count: u64,
+    /// The reason for one of them.
+    why: String,
 }
 
 /// Whether a database already holds rows, which a new cluster must load or overwrite.
@@ -266,6 +281,14 @@ impl Writer<'_> {
             Ok(records) => Arc::new(records.into_iter().cold_collect()),
             Err(why) => return self.record_failure(why),
         };
+        let Retries { keys, count, why } = match database.retries() {
+            Ok(retries) => retries,
+            Err(why) => return self.record_failure(why),
+        };
+        self.sink_queue().record_set_aside(count, why);
+        for (cpu, group, key) in keys {
+            self.shared.exchange.post_sink_message(cpu, SinkMessage::Again { group, key });
+        }
         self.verify_at = Some(clock::now().saturating_add(VERIFY_EVERY));
         for cpu in (0..).map(CpuId).take(self.shared.all_counters().count()) {
             self.shared.exchange.post_sink_message(cpu, SinkMessage::Records(Arc::clone(&records)));

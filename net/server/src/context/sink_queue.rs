@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 use quorate_engine::flat::FlatMap;
-use quorate_engine::ids::{CpuId, GroupId, NodeId};
+use quorate_engine::ids::{CpuId, GroupId, LogIndex, NodeId};
 use quorate_engine::sink::{self, Ask, Batch, Guard, LargeValues, Progress, Question, Row};
 use quorate_engine::slots::SlotRange;
 use quorate_engine::time::Instant;
@@ -19,6 +19,10 @@ const RETRY_AFTER: [Duration; 4] =
     [Duration::from_secs(1), Duration::from_secs(4), Duration::from_secs(16), Duration::from_secs(64)];
 /// Refused rows that are remembered, to be written again: some 20 MiB. If there are more, the oldest are forgotten.
 const REFUSED_MAX: usize = 64 << 10;
+/// Begins the reason for a row that the database has listed for retries.
+pub(crate) const SET_ASIDE: &str = "set aside for a retry: ";
+/// A longer lag is reported as trouble.
+const LAG_MAX: Duration = Duration::from_secs(30);
 const PAUSED: &str = "the sink is paused; run SINK RESUME";
 
 /// The sink's request queue and shared status.
@@ -29,6 +33,7 @@ pub(crate) struct SinkQueue {
     board: Mutex<SinkStatus>,
     /// The latest report of each CPU.
     progress: Vec<Mutex<CpuProgress>>,
+    lags: Vec<Mutex<Vec<Lag>>>,
     /// Why loads have stopped since they were last started.
     halts: Mutex<FlatMap<GroupId, LoadHalt>>,
     /// How many groups were loaded from an unfinished copy.
@@ -49,6 +54,14 @@ pub(crate) struct CpuProgress {
     pub(crate) rewritten: u64,
     /// Keys that batches have left out because they hold collections.
     pub(crate) skipped: u64,
+}
+
+/// An entry that the database lacks, and when a CPU first reported it.
+#[derive(Clone, Copy, Debug)]
+struct Lag {
+    group: GroupId,
+    entry: LogIndex,
+    since: Instant,
 }
 
 /// A claim or a batch.
@@ -101,6 +114,9 @@ pub(crate) struct SinkStatus {
     pub(crate) failures: u64,
     pub(crate) refused: VecDeque<Refused>,
     pub(crate) refused_count: u64,
+    /// How many rows are set aside now, and why one of them is.
+    pub(crate) set_aside_count: u64,
+    pub(crate) set_aside_why: String,
 }
 
 /// Whether the database answers.
@@ -139,7 +155,8 @@ impl SinkQueue {
             |_| Mutex::new(CpuProgress { groups: Vec::new(), unrestored: 1, loaded: 0, rewritten: 0, skipped: 0 });
         let progress = (0..cpu_count).map(unknown).collect();
         let (loads, board, halts, partial, changed) = Default::default();
-        (Self { jobs, loads, board, progress, halts, partial, changed }, receiver)
+        let lags = (0..cpu_count).map(|_| Mutex::default()).collect();
+        (Self { jobs, loads, board, progress, lags, halts, partial, changed }, receiver)
     }
 
     /// Queues a claim or a batch.
@@ -188,7 +205,33 @@ impl SinkQueue {
     }
 
     pub(crate) fn set_progress(&self, cpu: CpuId, progress: CpuProgress) {
+        let mut lags = self.lags[usize::from(cpu.0)].lock();
+        let earlier = core::mem::take(&mut *lags);
+        for one in progress.groups.iter().filter(|one| one.through < one.seen) {
+            let known = earlier.iter().find(|lag| lag.group == one.group && one.through < lag.entry).copied();
+            lags.push(known.unwrap_or_else(|| Lag { group: one.group, entry: one.seen, since: clock::now() }));
+        }
         *self.progress[usize::from(cpu.0)].lock() = progress;
+    }
+
+    /// Returns how long the database has lacked some entry, at least.
+    pub(crate) fn lag(&self) -> Duration {
+        let oldest = self.lags.iter().filter_map(|lags| lags.lock().iter().map(|lag| lag.since).min()).min();
+        oldest.map_or(Duration::ZERO, |since| clock::now().since(since))
+    }
+
+    /// Returns what an operator should know. It leaves out the database's messages, which may quote keys and values.
+    pub(crate) fn trouble(&self) -> Option<String> {
+        let lag = self.lag();
+        let board = self.board.lock();
+        let what = match board.state {
+            _ if board.is_paused => return Some(String::from(PAUSED)),
+            State::Failing { since, .. } => format!("has been failing for {} s", clock::now().since(since).as_secs()),
+            _ if lag > LAG_MAX => format!("is {} s behind", lag.as_secs()),
+            _ if board.set_aside_count > 0 => format!("has rows set aside: {}", board.set_aside_count),
+            State::Idle | State::Connected => return None,
+        };
+        Some(format!("the sink {what}; see SINK STATUS"))
     }
 
     /// Pauses or resumes the sink.
@@ -257,6 +300,14 @@ impl SinkQueue {
         self.board.lock().state = State::Connected;
     }
 
+    pub(crate) fn record_set_aside(&self, count: u64, why: String) {
+        let mut board = self.board.lock();
+        if board.set_aside_count == 0 && count > 0 {
+            tracing::warn!(count, why, "rows are set aside and will be retried; quorate.set_aside lists them");
+        }
+        (board.set_aside_count, board.set_aside_why) = (count, why);
+    }
+
     pub(crate) fn record_partial(&self) {
         *self.partial.lock() += 1;
     }
@@ -275,6 +326,10 @@ impl SinkQueue {
         board.rows += rows;
         let mut known = forget_written(&mut board.refused, requests);
         for (index, key, why) in rejected {
+            if why.starts_with(SET_ASIDE) {
+                refused[index].push(sink::Refused { key, why });
+                continue;
+            }
             let tries = known.remove(&key).map_or(0, |tries| tries + 1);
             if tries == 0 {
                 tracing::warn!(key = %key.escape_ascii(), why, "the database refused a row");

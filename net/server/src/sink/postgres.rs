@@ -9,6 +9,7 @@
 //!  quorate.format   version
 //!  quorate.read_through  pattern, regex, wanted, is_stored      the keys of which the cluster is only a cache
 //!  quorate.write_sets    slot, pinned_at, writes                 which writes to pinned keys their rows have
+//!  quorate.set_aside     key, slot, why                          the keys whose rows are to be written again
 //!  quorate.transitions, quorate.transition_gaps                 the audit table of state machines
 //! ```
 //!
@@ -22,9 +23,11 @@ mod connect;
 mod dependencies;
 mod installation;
 mod marks;
+mod obstacles;
 mod read_through;
 mod rows;
 mod schema;
+mod set_aside;
 mod successors;
 mod tables;
 mod write_sets;
@@ -39,7 +42,7 @@ use quorate_engine::flat::{FlatMap, FlatSet};
 use quorate_engine::ids::{Epoch, GroupId, LogIndex, Slot};
 use quorate_engine::machine::stored::{Stored, StoredValue};
 use quorate_engine::partition::first_group;
-use quorate_engine::sink::{Answer, Kept, Load, Mark, Question, Row, claim_among, covering};
+use quorate_engine::sink::{Answer, Kept, Load, Mark, Question, Rewrite, Row, claim_among, covering};
 use quorate_engine::slots::{SlotMap, SlotRange};
 use tokio::runtime::Runtime;
 use tokio_postgres::types::{ToSql, Type};
@@ -48,13 +51,14 @@ use tokio_postgres::{Client, Config};
 use crate::config::table_map::TableMap;
 
 use super::copies::Age;
-use super::{ANSWER_WITHIN, Database, Done, PAGE_ROWS_MAX, Page, RefusedRow, Request, WRITE_WITHIN};
+use super::{ANSWER_WITHIN, Database, Done, PAGE_ROWS_MAX, Page, RefusedRow, Request, Retries, WRITE_WITHIN};
 
 use connect::connect;
 use installation::Installation;
 pub(super) use read_through::{CachedKeys, Found};
 use read_through::{KEY_BYTES, ReadThrough};
-use rows::{Rows, Strategy, is_transient};
+use rows::{Rows, Strategy, is_blocked, is_transient};
+use set_aside::SetAside;
 use write_sets::StoredSets;
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(5);
@@ -121,6 +125,7 @@ struct Session {
     partitions: SlotMap,
     read_through: ReadThrough,
     installation: Installation,
+    set_aside: SetAside,
 }
 
 /// One row of `quorate.groups`.
@@ -208,7 +213,10 @@ impl Postgres {
         let client = block_on(&runtime, ANSWER_WITHIN, connect(&self.address))?;
         let (wanted, installation) = (self.wanted.clone(), Installation::new(&self.tables));
         let read_through = ReadThrough::new(&self.read_through, &wanted);
-        self.connection = Some((Session { client, history, wanted, partitions, read_through, installation }, runtime));
+        self.connection = Some((
+            Session { client, history, wanted, partitions, read_through, installation, set_aside: SetAside::default() },
+            runtime,
+        ));
         Ok(())
     }
 
@@ -239,7 +247,10 @@ impl Database for Postgres {
             let mut strategy = Strategy::Bulk;
             loop {
                 let error = match session.answer(requests, strategy).await {
-                    Err(Error::Client(error)) if strategy == Strategy::Bulk && !is_transient(&error) => {
+                    Err(Error::Client(error))
+                        if strategy == Strategy::Bulk && (is_blocked(&error) || !is_transient(&error)) =>
+                    {
+                        session.set_aside.record_error(&error);
                         strategy = Strategy::Bisect;
                         Error::Client(error)
                     }
@@ -250,6 +261,10 @@ impl Database for Postgres {
                 session.installation.on_rollback();
             }
         })
+    }
+
+    fn retries(&mut self) -> Result<Retries, String> {
+        self.run(ANSWER_WITHIN, async |session| Ok(session.set_aside.poll(&session.client).await?))
     }
 
     fn records(&mut self, groups: &FlatSet<GroupId>) -> Result<FlatMap<GroupId, Kept>, String> {
@@ -314,8 +329,12 @@ impl Session {
         self.client.batch_execute(BEGIN).await?;
         let mut done = self.decide(requests).await?;
         let has_claim = done.answers.iter().any(|answer| matches!(answer, Answer::Claimed { .. }));
+        if has_claim {
+            self.set_aside.claim(&self.client, requests, &done.answers).await?;
+        }
         if done.answers.contains(&Answer::Written) {
             (done.rows, done.refused) = self.write(requests, &done.answers, strategy).await?;
+            self.set_aside.record(&self.client, (requests, done.answers.as_slice()), &mut done.refused).await?;
         }
         if has_claim {
             self.read_through.record(&self.client).await?;
@@ -335,7 +354,14 @@ impl Session {
         let indexed = || requests.iter().enumerate().filter(|(index, _)| answers[*index] == Answer::Written);
         let accepted = || indexed().map(|(_, request)| request);
         let stored = StoredSets::read(&self.client, self.history, accepted()).await?;
-        let mut rows = Rows::new(&self.client, self.history, &self.read_through, &self.installation);
+        // The next leader would not know that a row which is set aside has to be written although it is unchanged.
+        let has_rewrites = accepted().any(|request| {
+            request
+                .batch()
+                .is_some_and(|batch| batch.rows.iter().any(|row| request.guard.rewrite(&row.key) != Rewrite::None))
+        });
+        let set_aside = (!has_rewrites).then_some(&self.set_aside);
+        let mut rows = Rows::new(&self.client, self.history, &self.read_through, &self.installation, set_aside);
         indexed().for_each(|(index, request)| rows.add(index, request, &stored));
         let written = rows.write(strategy).await?;
         for live in accepted().filter_map(|request| request.guard.live_pins()) {

@@ -99,6 +99,8 @@ fn add_metrics(scrape: &Scrape<'_>, page: &mut Page) {
     page.one("sink_queue_entries", "Keys that the database has still to get from this node", whole(waiting));
     let is_stuck = f64::from(u8::from(sink_queue.is_stuck()));
     page.one("sink_stuck", "Whether nothing can be written to the database: it fails, or that is paused", is_stuck);
+    page.one("sink_lag_seconds", "How long the database has lacked some change", sink_queue.lag().as_secs_f64());
+    page.one("sink_set_aside_rows", "Rows that wait for a lock, a privilege or a table", whole(board.set_aside_count));
     for (name, help, count) in [
         ("sink_transactions", "Transactions of this node that the database has committed", board.transactions),
         ("sink_rows", "Rows written in them", board.rows),
@@ -171,6 +173,7 @@ fn state_of(board: &SinkStatus, groups: &[Progress]) -> String {
             "holds rows of {foreign} groups that this cluster has lost or never had: restore them with `quorate sink \
              load`, or discard them with SINK OVERWRITE"
         ),
+        _ if board.set_aside_count > 0 => format!("{} set aside: {}", board.set_aside_count, board.set_aside_why),
         State::Idle => String::from("idle"),
         State::Connected => String::from("connected"),
     }

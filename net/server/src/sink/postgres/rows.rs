@@ -3,6 +3,8 @@
 //! Rows travel as arrays, so a thousand of them are one statement. If that fails, the transaction is repeated with
 //! savepoints and the refused rows are found by bisection. The rows of one `sync` write form a *unit*, which is accepted
 //! or refused as a whole. A refused key keeps the row it had.
+//!
+//! A *blocked* row is one that is locked or forbidden, or whose table no longer fits. It is refused too, and then set aside.
 
 use quorate_engine::cold::ColdSort as _;
 use quorate_engine::flat::FlatMap;
@@ -16,7 +18,10 @@ use crate::sink::{RefusedRow, Request};
 
 use super::dependencies::{CASCADES, Dependencies, Keys, REPLACES, Scope};
 use super::installation::Installation;
+use super::obstacles::{Action, Obstacles};
 use super::read_through::{KEY_BYTES, NO_SLOT, ReadThrough};
+use super::set_aside::{BLOCKED, SetAside};
+use super::tables;
 use super::write_sets::{self, NewSet, StoredSets};
 use super::{column, describe, signed, text};
 
@@ -64,6 +69,9 @@ pub(super) struct Rows<'a> {
     refused: Vec<RefusedRow>,
     /// The keys of committed puts that the node itself has refused.
     unstorable: Vec<&'a str>,
+    /// `None` makes a blocked row fail the transaction.
+    set_aside: Option<&'a SetAside>,
+    obstacles: Obstacles<'a>,
 }
 
 struct Change<'a> {
@@ -76,6 +84,12 @@ struct Change<'a> {
     write_set: Option<NewSet<'a>>,
     /// Whether its write has no effect if it is refused.
     is_proposed: bool,
+}
+
+impl Change<'_> {
+    fn action(&self) -> Action {
+        if self.columns.is_some() { Action::Put } else { Action::Delete }
+    }
 }
 
 /// Rows with equal targets share a statement. The statements run in this order.
@@ -129,6 +143,7 @@ impl<'a> Rows<'a> {
         history: i64,
         read_through: &'a ReadThrough,
         installation: &'a Installation,
+        set_aside: Option<&'a SetAside>,
     ) -> Self {
         Self {
             client,
@@ -139,6 +154,8 @@ impl<'a> Rows<'a> {
             sweeps: Vec::new(),
             refused: Vec::new(),
             unstorable: Vec::new(),
+            set_aside,
+            obstacles: Obstacles::new(installation.maps()),
         }
     }
 
@@ -205,19 +222,62 @@ impl<'a> Rows<'a> {
         let units: Vec<Unit<'_>> = self.units.iter().map(Vec::as_slice).collect();
         let row_count = refused.len() + self.units.iter().map(Vec::len).sum::<usize>();
         if strategy == Strategy::Bulk {
+            self.limit_wait().await?;
             self.apply(&units, &self.dependencies(Scope::Cascading).await?).await?;
         } else {
             // If the statements fail without any row, no row is at fault.
             self.delete(&[]).await?;
             self.put("", &[]).await?;
             self.client.batch_execute("SET CONSTRAINTS ALL DEFERRED").await?;
+            self.limit_wait().await?;
+            self.probe_tables().await?;
             refused.extend(self.write_accepted(units).await?);
         }
         let written = (row_count - refused.len()) as u64;
         for sweep in &self.sweeps {
             refused.extend(self.sweep(sweep, strategy, &refused).await?);
         }
+        if strategy == Strategy::Bisect {
+            self.client.batch_execute("SET LOCAL lock_timeout = '15s'").await?;
+        }
         Ok((written, refused))
+    }
+
+    async fn limit_wait(&self) -> Result<(), Error> {
+        let Some(set_aside) = self.set_aside else { return Ok(()) };
+        set_aside.limit_wait(self.client).await
+    }
+
+    /// Finds the tables that cannot even be read.
+    async fn probe_tables(&self) -> Result<(), Error> {
+        for (place, map) in self.installation.maps().iter().enumerate() {
+            let mut keys = self.units.iter().flatten().map(|change| change.key).chain(self.unstorable.iter().copied());
+            if keys.any(|key| map.matches(key)) {
+                let (ids, table) = (tables::listed(map.key_columns()), tables::table(map));
+                let probe = format!("{SAVEPOINT}; SELECT {ids} FROM {table} LIMIT 0; RELEASE part");
+                if let Err(error) = self.client.batch_execute(&probe).await {
+                    self.obstacles.record_table(place, &self.roll_back(error).await?);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns to the savepoint and describes the error, unless it is an outage.
+    async fn roll_back(&self, error: Error) -> Result<String, Error> {
+        let set_aside = self.set_aside.filter(|_| is_blocked(&error));
+        if set_aside.is_none() && is_transient(&error) {
+            return Err(error);
+        }
+        self.client.batch_execute(ROLLBACK).await?;
+        let Some(set_aside) = set_aside else { return Ok(describe(&error)) };
+        set_aside.record_error(&error);
+        set_aside.limit_wait(self.client).await?;
+        Ok(format!("{BLOCKED}{}", describe(&error)))
+    }
+
+    fn obstacle(&self, unit: Unit<'_>) -> Option<String> {
+        unit.iter().find_map(|change| self.obstacles.find(change.key, change.action()))
     }
 
     /// Returns the refused rows. Units that have waited for a refused proposal are tried again without it.
@@ -246,6 +306,8 @@ impl<'a> Rows<'a> {
             let list = if change.columns.is_some() { &mut keys.put } else { &mut keys.deleted };
             list.push(change.key);
         }
+        keys.put.retain(|key| self.obstacles.find(key, Action::Put).is_none());
+        keys.deleted.retain(|key| self.obstacles.find(key, Action::Delete).is_none());
         Dependencies::find(self.client, self.installation.maps(), &keys, scope).await
     }
 
@@ -294,15 +356,32 @@ impl<'a> Rows<'a> {
         mut units: Vec<Unit<'u>>,
         dependencies: &mut Dependencies<'_>,
     ) -> Result<Vec<Refusal<'u>>, Error> {
-        units.cold_sort_by_key(|unit| unit.iter().any(|change| dependencies.is_replacement(change.key)));
-        let mut refused = Vec::new();
+        // Rows that were blocked before come late, so that they do not use up the tries of new ones.
+        let is_retry = |change: &Change<'_>| self.set_aside.is_some_and(|set_aside| set_aside.is_offered(change.key));
+        units.cold_sort_by_key(|unit| {
+            (unit.iter().any(|change| dependencies.is_replacement(change.key)), unit.iter().any(is_retry))
+        });
+        let (mut refused, mut blocked) = (Vec::new(), Vec::new());
         for _ in 0..ROUNDS_MAX {
             refused.clear();
             let (mut parts, mut failed) = (vec![units.as_mut_slice()], Vec::new());
             while let Some(part) = parts.pop().filter(|part| !part.is_empty()) {
+                let open_count = part.iter().filter(|unit| self.obstacle(unit).is_none()).count();
+                if open_count < part.len() {
+                    part.cold_sort_by_key(|unit| self.obstacle(unit).is_some());
+                    let (open, closed) = part.split_at_mut(open_count);
+                    blocked.extend(closed.iter().filter_map(|&unit| Some(Refusal { unit, why: self.obstacle(unit)? })));
+                    parts.extend((open_count > 0).then_some(open));
+                    continue;
+                }
                 let Some(why) = self.try_apply(part, dependencies).await? else { continue };
                 if let [unit] = *part {
-                    if unit.len() == 1 || !self.try_reordered(unit, dependencies).await? {
+                    if let [change] = unit
+                        && why.starts_with(BLOCKED)
+                    {
+                        self.obstacles.record_row(change.key, change.action(), &why);
+                        blocked.push(Refusal { unit, why });
+                    } else if unit.len() == 1 || !self.try_reordered(unit, dependencies).await? {
                         refused.push(Refusal { unit, why });
                         failed.push(unit);
                     }
@@ -318,6 +397,7 @@ impl<'a> Rows<'a> {
             }
             units = failed;
         }
+        refused.append(&mut blocked);
         Ok(refused)
     }
 
@@ -353,8 +433,7 @@ impl<'a> Rows<'a> {
                 keys.for_each(|key| dependencies.settle(key));
                 Ok(None)
             }
-            Err(error) if is_transient(&error) => Err(error),
-            Err(error) => self.client.batch_execute(ROLLBACK).await.map(|()| Some(describe(&error))),
+            Err(error) => self.roll_back(error).await.map(Some),
         }
     }
 
@@ -474,6 +553,12 @@ fn columns(row: &Row) -> Result<Option<Columns<'_>>, &'static str> {
         }
     }
     Ok(Some(columns))
+}
+
+/// Whether a transient error may concern only some rows: a lock timeout, or a missing object or privilege.
+pub(super) fn is_blocked(error: &Error) -> bool {
+    let code = error.code().map_or("", SqlState::code);
+    is_transient(error) && ["3F", "42", "55P03"].iter().any(|prefix| code.starts_with(prefix))
 }
 
 /// Whether an error is about the server, the schema or the connection, so that the same rows may succeed later.
