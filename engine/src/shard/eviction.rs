@@ -46,7 +46,7 @@ const HINTS_MAX: usize = 8192;
 const HINTS_PER_BATCH: usize = 1024;
 const HINT_DELAY: Duration = Duration::from_millis(10);
 /// The table's clock is shared, so it is advanced once for so many increments.
-const INCREMENTS_PER_TICK: u32 = 256;
+const INCREMENTS_PER_STEP: u32 = 64;
 
 /// The eviction state of one CPU.
 #[derive(Debug)]
@@ -127,13 +127,12 @@ impl<O: Copy> Shard<O> {
 }
 
 impl Eviction {
-    /// Counts the keys that a client's command uses. To overwrite or delete a key is no use: the fill after a miss would
-    /// count that miss twice.
+    /// Counts the keys that a client's command uses. To delete a key is no use.
     #[inline(never)]
     pub(super) fn record(&mut self, now: Instant, group: GroupId, command: &Command<'_>) {
         command.executed().for_each_leaf(&mut |leaf| {
             let keys = leaf.descriptor().keys;
-            if !keys.are_values() || matches!(leaf.op, Op::Set | Op::SetMany | Op::Delete) {
+            if !keys.are_values() || leaf.op == Op::Delete {
                 return;
             }
             for key in keys.of(leaf) {
@@ -150,7 +149,7 @@ impl Eviction {
     fn increment(&mut self, digest: u64) -> bool {
         let has_counted = self.frequencies.increment(digest);
         self.increments += u32::from(has_counted);
-        if self.increments == INCREMENTS_PER_TICK {
+        if self.increments == INCREMENTS_PER_STEP {
             self.frequencies.age(core::mem::take(&mut self.increments));
         }
         has_counted
@@ -202,8 +201,8 @@ impl Eviction {
             return;
         }
         let (keys, frequencies, replicas) = (&self.keys, &self.frequencies, &*engine);
-        let count_of = |key: &[u8]| keys.has(replicas, key).then(|| frequencies.count(digest_of_key(key)));
-        let round = self.sampler.round(replicas, wanted, count_of, |group| shortage.is_busy(group));
+        let count_of = |key: &[u8]| keys.has(replicas, key).then(|| frequencies.rank(digest_of_key(key)));
+        let round = self.sampler.round((now, replicas), wanted, count_of, |group| shortage.is_busy(group));
         shortage.record_sample(now, engine, &round);
         let key_count = round.evictable_count as u64;
         self.frequencies.add_keys(key_count.wrapping_sub(core::mem::replace(&mut self.key_count, key_count)));

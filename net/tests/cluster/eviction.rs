@@ -197,3 +197,33 @@ fn writes_of_another_partition_wait_for_a_long_script_in_a_full_cache() {
     until("the script is killed", || (killer.ask(&["SCRIPT", "KILL"]) == Reply::ok()).then_some(()));
     assert_eq!(writer.receive(), Reply::ok());
 }
+
+#[test]
+fn keys_that_are_only_overwritten_outlast_pages_that_are_read_once() {
+    let cluster = Cluster::start(&caching(Shape::three()));
+    let (resp, prices) = (&mut cluster.connect(2), names("cache:price", 0..200));
+    let mut lost = 0;
+    for step in 0..40 {
+        let replies = resp.pipeline(prices.iter().map(|key| vec!["SET", key, "1", "GET"]));
+        lost += replies.iter().filter(|reply| step > 0 && **reply == Reply::Nil).count();
+        let pages = names("cache:page", step * 200..(step + 1) * 200);
+        count_hits(resp, &pages);
+        fill(resp, &pages);
+    }
+    // A stalled machine may cost a few.
+    assert!(lost < 100, "prices were evicted {lost} times");
+}
+
+#[test]
+fn new_keys_last_until_their_first_read() {
+    let cluster = Cluster::start(&caching(Shape::three()));
+    let (resp, sessions) = (&mut cluster.connect(2), |step: u32| names("cache:", step * 50..(step + 1) * 50));
+    let mut lost = 0;
+    fill(resp, &names("cache:", 0..100));
+    for step in 0..200 {
+        fill(resp, &sessions(step + 2));
+        let hits = [(); 3].map(|()| count_hits(resp, &sessions(step)));
+        lost += 50 - hits[0];
+    }
+    assert!(lost < 300, "{lost} of 10,000 sessions were evicted unread");
+}

@@ -7,11 +7,14 @@
 //! # Bounds
 //! A round looks at about [`LOOKS_MAX`] keys, and names about [`NAME_BYTES_MAX`] of them.
 
+use core::time::Duration;
+
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::frequencies::COUNT_MAX;
+use super::frequencies::{COUNT_MAX, RECENT_RANK};
 use crate::base::ids::{GroupId, LogIndex};
+use crate::base::time::Instant;
 use crate::engine::Engine;
 use crate::group::Group;
 use crate::machine::keys::kv::{Hand, Sampled};
@@ -24,10 +27,12 @@ const VISIT_LOOKS_MIN: usize = 8;
 /// The number of candidates for each victim that rounds aim at.
 const CANDIDATES_PER_VICTIM: usize = 8;
 const NAME_BYTES_MAX: usize = 128 << 10;
+/// How much later than a write its hint may arrive.
+const HINT_LAG: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Default)]
 pub(super) struct Sampler {
-    hands: FlatMap<GroupId, Hand>,
+    hands: FlatMap<GroupId, (Hand, Hinted)>,
     /// The group that was visited last.
     last: GroupId,
     /// How many keys the next round looks at.
@@ -35,6 +40,29 @@ pub(super) struct Sampler {
     /// Of about the last lap: the candidates by count, and all keys.
     histogram: [usize; COUNT_MAX + 1],
     looked: usize,
+}
+
+/// Follows a replica's applied index at a distance of at least [`HINT_LAG`].
+#[derive(Debug)]
+struct Hinted {
+    /// The uses of the entries through this one have been counted.
+    through: LogIndex,
+    next: LogIndex,
+    next_since: Instant,
+}
+
+impl Hinted {
+    fn new(now: Instant, applied: LogIndex) -> Self {
+        Self { through: applied, next: applied, next_since: now }
+    }
+
+    /// Returns how many of the last entries may not have been counted.
+    fn advance(&mut self, now: Instant, applied: LogIndex) -> u64 {
+        if self.next_since.saturating_add(HINT_LAG) <= now {
+            *self = Self { through: self.next, next: applied, next_since: now };
+        }
+        applied.0.saturating_sub(self.through.0)
+    }
 }
 
 /// How selective a round is. Leaders may refuse victims, so rounds without effect become less so.
@@ -78,13 +106,13 @@ impl Sampler {
     /// are `busy` get no victims, but their keys compete: otherwise the others would lose better ones in their place.
     pub(super) fn round(
         &mut self,
-        engine: &Engine,
+        (now, engine): (Instant, &Engine),
         (bytes, choice): (usize, Choice),
         count_of: impl Fn(&[u8]) -> Option<usize>,
         is_busy: impl Fn(GroupId) -> bool,
     ) -> Round {
         let mut round = Round::default();
-        let mut candidates = self.sample(engine, count_of, &mut round);
+        let mut candidates = self.sample(now, engine, count_of, &mut round);
         if choice != Choice::Any {
             candidates.sort_by_key(|candidate| (candidate.count, core::cmp::Reverse(candidate.sampled.age)));
         }
@@ -113,6 +141,7 @@ impl Sampler {
     /// Moves the hands of the next groups on, and returns the evictable keys that they pass.
     fn sample<'a>(
         &mut self,
+        now: Instant,
         engine: &'a Engine,
         count_of: impl Fn(&[u8]) -> Option<usize>,
         round: &mut Round,
@@ -128,8 +157,13 @@ impl Sampler {
         for group in groups {
             // In proportion to its keys, so that all hands take about as long for a lap.
             let share = (self.looks * group.key_count()).div_ceil(round.key_count).max(VISIT_LOOKS_MIN);
-            round.looked += group.sample(self.hands.entry(group.id()).or_default(), share, |sampled| {
-                candidates.extend(count_of(sampled.key).map(|count| Candidate { group, count, sampled }));
+            let applied = group.footprint().0;
+            let (hand, hinted) =
+                self.hands.entry(group.id()).or_insert_with(|| (Hand::default(), Hinted::new(now, applied)));
+            let uncounted = hinted.advance(now, applied);
+            round.looked += group.sample(hand, share, |sampled| {
+                let protect = |count: usize| if count == 0 && sampled.age < uncounted { RECENT_RANK } else { count };
+                candidates.extend(count_of(sampled.key).map(protect).map(|count| Candidate { group, count, sampled }));
             });
             self.last = group.id();
             if round.looked >= self.looks {
