@@ -227,3 +227,35 @@ fn new_keys_last_until_their_first_read() {
     }
     assert!(lost < 300, "{lost} of 10,000 sessions were evicted unread");
 }
+
+#[test]
+fn a_script_waits_for_all_the_room_that_it_needs_and_takes_effect_once() {
+    const SCRIPT: &str =
+        "for i = 1, 500 do redis.call('SET', 'cache:{a}' .. i, ARGV[1]) end return redis.call('INCR', 'a')";
+    let cluster = Cluster::start(&caching(Shape::three()));
+    let (resp, value) = (&mut cluster.connect(2), "v".repeat(VALUE_BYTES));
+    fill(resp, &names("cache:", 0..5_000));
+    // As in `fill`, a stall may cost a try.
+    let reply = (0..3).map(|_| resp.ask(&["EVAL", SCRIPT, "1", "a", &value])).find(|reply| !reply.is_error("OOM"));
+    assert_eq!(reply, Some(Reply::Int(1)));
+    cluster.assert_equal(&ALL);
+}
+
+#[test]
+fn a_script_drains_a_queue_on_a_full_node_but_adds_no_job() {
+    const TAKE: &str = "redis.call('RPOPLPUSH', 'q', '{q}active') return redis.call('SET', '{q}lock', ARGV[1])";
+    const FINISH: &str = "redis.call('LPOP', '{q}active') return redis.call('SET', '{q}result', ARGV[1])";
+    const ADD: &str = "redis.call('DEL', '{q}missing') return redis.call('LPUSH', 'q', ARGV[1])";
+    let cluster = Cluster::start(&Shape::three().set_text("node", "memory_max", "4 MiB"));
+    let (resp, value) = (&mut cluster.connect(2), "v".repeat(4 * VALUE_BYTES));
+    assert_eq!(resp.ask(&["RPUSH", "q", "a", "b"]), Reply::Int(2));
+    try_fill(resp, &names("{q}kept", 0..4_000));
+    assert!((0..2_000).any(|number| resp.ask(&["SET", &format!("{{q}}{number}"), &value]).is_error("OOM")));
+    assert!(resp.ask(&["EVAL", TAKE, "1", "q", &value.repeat(20)]).is_error("OOM"));
+    for script in [TAKE, FINISH, TAKE, FINISH] {
+        assert_eq!(resp.ask(&["EVAL", script, "1", "q", &value]), Reply::ok());
+    }
+    assert!(resp.ask(&["EVAL", ADD, "1", "q", &value]).is_error("OOM"));
+    assert_eq!(resp.ask(&["EXISTS", "q", "{q}active"]), Reply::Int(0));
+    cluster.assert_equal(&ALL);
+}

@@ -124,6 +124,8 @@ struct Queued {
     /// Whether it waits until it can be answered without an entry.
     is_read: bool,
     is_woken: bool,
+    /// The room that it needed when it last ran.
+    growth: usize,
     slicing: Slicing,
     scan: WatchScan,
 }
@@ -333,7 +335,8 @@ impl Leading<'_> {
         revise_collections(&mut command, shared.feature_version);
         let (command_len, slicing) = (command.len(), Slicing::default());
         let key = self.admit(shared, Waiter::new(Kind::Queued, token, deadline).with_command(command, level));
-        let queued = Queued { key, slot, after, since: now, is_evaluated, is_read, is_woken, slicing, scan: *scan };
+        let queued =
+            Queued { key, slot, after, since: now, is_evaluated, is_read, is_woken, growth: 0, slicing, scan: *scan };
         self.leader.evaluations.push(queued, command_len);
         if let Some(command) = concerned {
             self.request_keys(shared, now, command);
@@ -419,7 +422,8 @@ impl Leading<'_> {
             && let Some(mut queued) = self.leader.evaluations.remove(key, &waiter)
         {
             let has_begun = batch.evaluated.is_some() || queued.slicing.is_suspended();
-            let is_held = !has_begun && self.await_room(shared, now, &waiter.command);
+            let is_held = !has_begun
+                && (self.await_growth(shared, now, queued.growth) || self.await_room(shared, now, &waiter.command));
             let step = if is_held { Ok(Step::Wait(None)) } else { self.run(shared, now, &waiter, &mut queued, batch) };
             let (awaited, submitted) = match step {
                 Ok(Step::Done) => {
@@ -496,6 +500,11 @@ impl Leading<'_> {
         }
         // A byte of the reply takes about a nanosecond.
         batch.spent += evaluated.spent + Duration::from_nanos(evaluated.reply.len() as u64);
+        queued.growth = self.growth_to_await(shared, &evaluated);
+        if self.await_growth(shared, now, queued.growth) {
+            batch.drafts.remove(slot);
+            return Ok(Step::Wait(None));
+        }
         let is_empty_claim =
             Hints::of(&command).is_only_copy && matches!(Attempt::of(&evaluated.reply), Attempt::Nothing);
         if evaluated.spoils_draft || is_empty_claim {
@@ -601,7 +610,7 @@ impl Leading<'_> {
         let limits = Limits {
             time: evaluations.time,
             entry_bytes: entry_bytes_max.saturating_sub(framing_bytes),
-            growth_bytes: memory_limit.saturating_sub(used),
+            growth_bytes: memory_limit.saturating_sub(used).max(self.obtainable_bytes(shared)),
             draining_bytes: draining.saturating_sub(used),
             answer_bytes: settings.answer_bytes_max,
             value_bytes: settings.value_bytes_max,

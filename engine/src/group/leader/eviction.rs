@@ -17,13 +17,17 @@ use crate::group::output::Refusal;
 use crate::group::waiting::Limit;
 use crate::group::{Leading, Shared};
 use crate::machine::command::Command;
+use crate::machine::extension::evaluation::Evaluated;
 use crate::machine::extension::eviction;
 use crate::machine::growth::growth_max;
 use crate::storage::log::LogFull;
 
-/// The growth of an evaluated write is unknown until it runs. It waits for this share of the limit, within a maximum.
+/// The growth of an evaluated write is unknown until it runs. It waits for this share of the limit, within a maximum. If it
+/// then needs more, its result is discarded, and it waits for that much.
 const EVALUATED_SHARE: usize = 128;
 const EVALUATED_BYTES_MAX: usize = 1 << 20;
+/// What the record of a request id takes beside the reply.
+const RECORD_BYTES: usize = 1 << 10;
 
 impl Leading<'_> {
     /// See [`Group::evict`](crate::group::Group::evict).
@@ -101,6 +105,34 @@ impl Leading<'_> {
         if !shared.evaluations.groups.contains(&self.config.group) {
             shared.evaluations.groups.push_back(self.config.group);
         }
+    }
+
+    /// Returns how much an evaluation may add although there is no room yet. [`Leading::await_growth`] must follow it.
+    pub(super) fn obtainable_bytes(&self, shared: &Shared) -> usize {
+        if shared.eviction.may_make_room() { self.memory_limit(shared) / 2 } else { 0 }
+    }
+
+    /// Returns the room that an evaluated request should wait for.
+    #[inline]
+    pub(super) fn growth_to_await(&self, shared: &Shared, evaluated: &Evaluated) -> usize {
+        if evaluated.growth == 0 {
+            0
+        } else {
+            (evaluated.growth + evaluated.reply.len() + RECORD_BYTES).min(self.obtainable_bytes(shared))
+        }
+    }
+
+    /// Asks for room for `growth` bytes, if it is missing and may come. Returns whether the request has to wait.
+    #[inline]
+    pub(super) fn await_growth(&mut self, shared: &mut Shared, now: Instant, growth: usize) -> bool {
+        let must_wait = growth > 0
+            && growth <= self.obtainable_bytes(shared)
+            && shared.used_bytes + shared.reserved_bytes + growth > self.memory_limit(shared);
+        if must_wait {
+            self.ask_for_room(shared, growth);
+            self.keep_lease(shared, now);
+        }
+        must_wait
     }
 
     /// Asks for the room that a queued request lacks. Returns whether it has to wait.

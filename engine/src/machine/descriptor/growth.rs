@@ -5,7 +5,7 @@
 
 use crate::machine::collections::is_delivery;
 use crate::machine::command::{Command, Op};
-use crate::machine::extension::evaluation::is_receipt;
+use crate::machine::extension::evaluation::{is_effects, is_receipt};
 use crate::machine::idempotency::floor;
 use crate::machine::keys::commands::{counter_bytes, text_bytes};
 use crate::machine::table::RECORD_OVERHEAD_BYTES;
@@ -32,10 +32,11 @@ fn growth_of_any(command: &Command<'_>) -> usize {
 /// Whether all that a command adds are records of deliveries, a floor and its own reply. A client needs those to empty a full node.
 ///
 /// The effects of a claim count too: they may give a popped element back, and their evaluation has applied the limit that holds for them.
+/// The same goes for other effects that may remove something, such as those of a script that takes a job.
 #[cold]
 pub(crate) fn only_drains(command: &Command<'_>) -> bool {
     let command = command.executed();
-    if is_receipt(&command) {
+    if is_receipt(&command) || (is_effects(&command) && command.nested().any(|nested| growth_max(&nested) == 0)) {
         return true;
     }
     ((command.descriptor().growth)(&command) == 0 || is_delivery(&command) || floor::is_command(&command))

@@ -50,6 +50,8 @@ const UNDECLARED: &str = "ERR the script used a key that matches sink.read_throu
 const CALL_TIME: Duration = Duration::from_micros(1);
 /// The time for which a listing looks at one key.
 const LISTED_KEY_TIME: Duration = Duration::from_nanos(50);
+/// On a full node, a script may add this much more than it has removed: the locks and events of the jobs that it takes.
+const BOOKKEEPING_BYTES: usize = 64 << 10;
 const KEPT_BYTES_MAX: usize = 4 << 10;
 
 /// What one request may use.
@@ -93,6 +95,8 @@ pub(crate) struct Evaluated {
     /// Items: channel, message, and so on.
     pub(crate) messages: Vec<u8>,
     pub(crate) spent: Duration,
+    /// The most bytes that its writes add, once it has ended.
+    pub(crate) growth: usize,
     /// Whether the draft has writes that are not to be logged.
     pub(crate) spoils_draft: bool,
     /// Items, each a command.
@@ -110,6 +114,10 @@ struct Progress {
     next: usize,
     script: Option<Box<dyn Suspended>>,
     growth: usize,
+    /// The bytes that it has removed or moved since its first script began.
+    removed: Option<usize>,
+    /// Whether the running command moves an element. It adds that before it removes it.
+    is_moving: bool,
     is_read_only: bool,
     /// The [`Client::subscribers`] of the running script.
     subscribers: Vec<u8>,
@@ -259,6 +267,7 @@ impl Draft {
         } else if reply.len() > run.room_bytes() && (id.is_some() || !run.result.is_read()) {
             run.abort(TOO_LARGE);
         }
+        run.result.growth = run.progress.growth;
         let Evaluation { mut result, abort, .. } = run;
         if let Some(Abort(text)) = &abort {
             let spoils_draft = !result.writes.is_empty() && !planted::is(bugs::ABORT_NOT_UNDONE);
@@ -413,6 +422,8 @@ impl Evaluation<'_> {
 
     fn run_write(&mut self, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
         let start = self.result.writes.len();
+        self.progress.is_moving = command.is_extension()
+            && matches!(command.descriptor().name, "lmove" | "blmove" | "rpoplpush" | "brpoplpush" | "smove");
         if collections::evaluate(self, command, answer).is_none() {
             let buffer = core::mem::take(&mut self.draft.stamped);
             let mut stamped = self.stamped(command, buffer);
@@ -458,6 +469,7 @@ impl Evaluation<'_> {
         };
         self.progress.subscribers = Client::of(command).unwrap_or_default().subscribers.to_vec();
         self.progress.is_read_only = invocation.script.is_read_only;
+        self.progress.removed.get_or_insert(0);
         evaluator.start(&invocation, self, answer)
     }
 
@@ -549,19 +561,33 @@ impl Evaluation<'_> {
             return self.abort(TOO_LARGE);
         } else if growth > 0
             && self.progress.growth + growth > self.scope.limits.growth_bytes
-            && (self.progress.growth + growth > self.scope.limits.draining_bytes || !only_drains(&write))
+            && (self.progress.growth + growth > self.scope.limits.draining_bytes || !self.drains(&write, growth))
         {
             return self.abort(OUT_OF_MEMORY);
         }
         let (before, present) = (self.draft.keys.change_count(), self.present_keys(&write));
+        let used_bytes = self.draft.keys.used_bytes();
         self.draft.keys.apply_in(self.at.slot, self.moment, &write, answer);
         if self.draft.keys.change_count() != before {
             self.progress.growth += growth;
+            if growth == 0
+                && let Some(removed) = &mut self.progress.removed
+            {
+                *removed += used_bytes.saturating_sub(self.draft.keys.used_bytes());
+            }
             match &present {
                 Some(keys) => push_command(&mut self.result.writes, &Command { value: keys, ..write }),
                 None => push_item(&mut self.result.writes, stamped),
             }
         }
+    }
+
+    /// Whether a write that adds `growth` bytes may run on a full node.
+    #[cold]
+    fn drains(&self, write: &Command<'_>, growth: usize) -> bool {
+        let added = self.progress.growth + growth;
+        let covers = |removed: usize| self.progress.is_moving || (removed > 0 && added <= removed + BOOKKEEPING_BYTES);
+        only_drains(write) || self.progress.removed.is_some_and(covers)
     }
 
     /// Returns the keys of a `DEL` that exist, as items. Job queues delete six keys per job, of which one exists, and a long
