@@ -4,6 +4,7 @@ mod acceptance;
 mod invalidation;
 mod restarts;
 mod rollback;
+mod shared_database;
 mod tables;
 
 use super::admin::{get, scrape};
@@ -116,12 +117,12 @@ fn a_load_never_overwrites_a_newer_write(database: &Database) {
     assert_eq!(ask(&mut writer, "SET n:ready 1 ACK SINK"), Reply::ok());
     database.ask(LOCK_USERS);
     reader.send(&["GET", "user:1"]);
-    let waiting = "SELECT pid FROM pg_locks WHERE NOT granted";
-    until("the query waits", || (!database.ask(waiting).is_empty()).then_some(()));
+    until("the load waits", || (info(&cluster, &[1], "quorate_load_queries") > 0).then_some(()));
     assert_eq!(ask(&mut writer, "SET user:1 newer"), Reply::ok());
     database.ask(UNLOCK_USERS);
     assert!([Reply::bulk("name 1"), Reply::bulk("newer")].contains(&reader.receive()));
-    // Loads end in order, so the first has ended too.
+    let ended = || info(&cluster, &[1], "quorate_loads") + info(&cluster, &[1], "quorate_load_failures");
+    until("the load ends", || (ended() > 0).then_some(()));
     assert_replies(&mut reader, &[("GET user:2", Reply::bulk("name 2")), ("GET user:1", Reply::bulk("newer"))]);
     flush(&mut writer);
     assert_eq!(database.ask("SELECT name, email FROM users WHERE id = 1"), [["newer", "kept"]]);

@@ -1,11 +1,15 @@
 //! The thread that loads the rows of read-through keys.
 //!
 //! It has its own connection, so no load waits behind a write. Loads that arrive during one query are batched into the next.
-//! After a failure, loads are refused at once until the thread has connected again, because a write that waits for one holds up
+//! An error in one table fails only its loads, and those of a locked table wait in [`blocked`].
+//!
+//! After any other failure, loads are refused at once until the thread has connected again, because a write that waits for one holds up
 //! the later writes of its group.
 //!
 //! # Bounds
 //! One batch is in flight, for at most as long as a request waits for its load.
+
+mod blocked;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -22,7 +26,9 @@ use crate::context::facts::Facts;
 use crate::context::load_queue::QueuedLoad;
 use crate::context::sink_queue::SinkQueue;
 use crate::io::clock;
+use blocked::Blocked;
 
+const LOCKED: &str = "its table is locked; try again";
 const BATCH_LEN_MAX: usize = 256;
 /// The first and the longest wait before an attempt to connect again.
 const RETRY_AFTER: [Duration; 2] = [Duration::from_millis(25), Duration::from_millis(400)];
@@ -32,12 +38,13 @@ pub(super) struct Loader {
     database: Postgres,
     partitions: SlotMap,
     timeout: Duration,
+    blocked: Blocked,
 }
 
 impl Loader {
     pub(super) fn new(facts: &Facts, shared: Arc<Shared>, database: Postgres) -> Self {
         let timeout = facts.settings.limits().request_timeout / 2;
-        Self { shared, database, partitions: facts.placement.slots(), timeout }
+        Self { shared, database, partitions: facts.placement.slots(), timeout, blocked: Blocked::default() }
     }
 
     pub(super) fn run(mut self) {
@@ -46,7 +53,7 @@ impl Loader {
         let mut batch = Vec::new();
         while !self.queue().is_closed() {
             if batch.is_empty() {
-                batch = self.queue().loads.take(BATCH_LEN_MAX, POLL_EVERY);
+                batch = self.next_batch();
             } else if let Some(why) = self.queue().pause_reason() {
                 self.queue().loads.fail(&shared.exchange, std::mem::take(&mut batch), &why);
             } else {
@@ -56,6 +63,14 @@ impl Loader {
                 }
             }
         }
+    }
+
+    fn next_batch(&mut self) -> Vec<QueuedLoad> {
+        let wait = self.blocked.due_in(clock::now()).unwrap_or(POLL_EVERY);
+        let mut batch = self.queue().loads.take(BATCH_LEN_MAX, wait);
+        let now = clock::now();
+        batch.extend(std::iter::from_fn(|| self.blocked.pop_due(now)).take(BATCH_LEN_MAX));
+        batch
     }
 
     fn query(&mut self, batch: &[QueuedLoad]) -> Result<Vec<Found>, String> {
@@ -73,18 +88,26 @@ impl Loader {
     }
 
     /// Returns the loads that need another query.
-    fn answer(&self, batch: Vec<QueuedLoad>, found: Vec<Found>) -> Vec<QueuedLoad> {
-        let (now, counters, mut postponed) = (clock::now(), &self.queue().loads.counters, Vec::new());
+    fn answer(&mut self, batch: Vec<QueuedLoad>, found: Vec<Found>) -> Vec<QueuedLoad> {
+        let (now, mut postponed) = (clock::now(), Vec::new());
         for (queued, found) in batch.into_iter().zip(found) {
             let row = match found {
                 Found::Value(value) => Ok(Some(value)),
                 Found::Nothing => Ok(None),
                 Found::Unusable(why) => Err(why),
+                Found::Locked
+                    if now.since(queued.since) < self.timeout && self.blocked.has_room(now, queued.load.group) =>
+                {
+                    self.blocked.push(now, queued);
+                    continue;
+                }
+                Found::Locked => Err(String::from(LOCKED)),
                 Found::Postponed => {
                     postponed.push(queued);
                     continue;
                 }
             };
+            let counters = &self.queue().loads.counters;
             if row.is_ok() {
                 counters.latency.record(u64::try_from(now.since(queued.since).as_micros()).unwrap_or_default(), 1);
             } else {
@@ -99,6 +122,7 @@ impl Loader {
     /// Fails all loads until the database accepts a connection, or the node stops.
     fn reconnect(&mut self, mut failed: Vec<QueuedLoad>, mut why: String) {
         tracing::warn!(why, "cannot load from the database; misses of read-through keys fail until it answers");
+        failed.extend(std::iter::from_fn(|| self.blocked.pop()));
         let [mut wait, wait_max] = RETRY_AFTER;
         loop {
             let reason = format!("the database is unavailable: {why}");

@@ -55,7 +55,7 @@ use super::{ANSWER_WITHIN, Database, Done, PAGE_ROWS_MAX, Page, RefusedRow, Requ
 
 use connect::connect;
 use installation::Installation;
-pub(super) use read_through::{CachedKeys, Found};
+pub(super) use read_through::{CachedKeys, Found, LOCK_POLL_EVERY};
 use read_through::{KEY_BYTES, ReadThrough};
 use rows::{Rows, Strategy, is_blocked, is_transient};
 use set_aside::SetAside;

@@ -5,6 +5,7 @@ use quorate_engine::ids::{GroupId, LogIndex};
 use quorate_engine::sink::Load;
 use tokio_postgres::{Client, SimpleQueryMessage};
 
+use super::read_through::BEGIN_TABLES;
 use super::{Error, Found};
 
 const ROLLED_BACK: &str = "the database has lost commits, and the node has yet to repeat them; try again";
@@ -13,11 +14,13 @@ const ROLLED_BACK: &str = "the database has lost commits, and the node has yet t
 pub(super) struct Marks(FlatMap<GroupId, LogIndex>);
 
 impl Marks {
-    /// Runs the statements `begin`, and reads the marks in the same round trip.
+    /// Runs the statements `begin`, reads the marks, and runs [`BEGIN_TABLES`], in one round trip.
     pub(super) async fn read_after(begin: &str, client: &Client, loads: &[&Load]) -> Result<Self, Error> {
         let groups: Vec<String> = loads.iter().map(|load| load.mark_group.0.to_string()).collect();
-        let query =
-            format!("{begin}; SELECT grp, through FROM quorate.groups WHERE grp = ANY('{{{}}}')", groups.join(","));
+        let query = format!(
+            "{begin}; SELECT grp, through FROM quorate.groups WHERE grp = ANY('{{{}}}'); {BEGIN_TABLES}",
+            groups.join(",")
+        );
         let decode = |message: &SimpleQueryMessage| {
             let SimpleQueryMessage::Row(row) = message else { return None };
             Some((GroupId(row.get(0)?.parse().ok()?), LogIndex(row.get(1)?.parse().ok()?)))

@@ -5,13 +5,16 @@
 //! the setting have a slot, and [`ReadThrough::regex`] excludes them.
 
 use std::collections::HashMap;
+use std::time::Duration;
 
 use quorate_engine::flat::FlatMap;
 use quorate_engine::ids::GroupId;
 use quorate_engine::machine::stored::StoredValue;
 use quorate_engine::slots::SlotRange;
 use quorate_resp::glob;
+use tokio::time::Instant;
 use tokio_postgres::Client;
+use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
 
 use super::cached_table::CachedTable;
@@ -22,6 +25,11 @@ use crate::config::table_map::TableMap;
 pub(super) const NO_SLOT: i32 = -1;
 /// The key with one character per byte, as globs see it.
 pub(super) const KEY_BYTES: &str = "convert_from(convert_to(key, 'UTF8'), 'LATIN1')";
+
+/// Precedes [`ReadThrough::load`], so that the transaction waits for no table and survives its errors.
+pub(super) const BEGIN_TABLES: &str = "SET LOCAL lock_timeout = 2; SAVEPOINT loads";
+/// How often loads try a locked table.
+pub(in crate::sink) const LOCK_POLL_EVERY: Duration = Duration::from_millis(50);
 
 const SELECT_KEYS: &str =
     "SELECT key, coalesce(convert_to(value, 'UTF8'), bytes), fields::text FROM quorate.keys WHERE key = ANY($1)";
@@ -50,6 +58,8 @@ pub(super) struct ReadThrough {
     bytes_max: usize,
     regex: Option<String>,
     tables: Vec<CachedTable>,
+    /// When a load last found each [table](Self::table_of) locked.
+    locked_at: FlatMap<Option<usize>, Instant>,
 }
 
 /// What the database has under a key.
@@ -61,13 +71,23 @@ pub(in crate::sink) enum Found {
     Unusable(String),
     /// The other rows have filled the reply, so this one needs another query.
     Postponed,
+    /// Another transaction has locked its table.
+    Locked,
 }
 
 impl ReadThrough {
     pub(super) fn new(keys: &CachedKeys, wanted: &str) -> Self {
         let CachedKeys { patterns, bytes_max } = keys.clone();
         let regex = (!patterns.is_empty()).then(|| regex_of(&patterns));
-        Self { patterns, wanted: wanted.to_owned(), old_patterns: Vec::new(), bytes_max, regex, tables: Vec::new() }
+        Self {
+            patterns,
+            wanted: wanted.to_owned(),
+            old_patterns: Vec::new(),
+            bytes_max,
+            regex,
+            tables: Vec::new(),
+            locked_at: FlatMap::new(),
+        }
     }
 
     /// Reads the column types of the mapped tables. It must precede loads and writes.
@@ -137,26 +157,55 @@ impl ReadThrough {
     }
 
     /// Looks keys up with one query per table. The result is in their order.
-    pub(super) async fn load(&self, client: &Client, keys: &[&[u8]]) -> Result<Vec<Found>, Error> {
+    pub(super) async fn load(&mut self, client: &Client, keys: &[&[u8]]) -> Result<Vec<Found>, Error> {
         let mut by_table: FlatMap<Option<usize>, Vec<&str>> = FlatMap::new();
         // A key that is not text has no row.
         for key in keys.iter().filter_map(|key| text(key)) {
             by_table.entry(self.table_of(key)).or_default().push(key);
         }
-        let mut found = HashMap::new();
+        let (mut found, mut failed) = (HashMap::new(), HashMap::new());
         for (table, mut keys) in by_table {
+            if self.locked_at.get(&table).is_some_and(|at| at.elapsed() < LOCK_POLL_EVERY) {
+                failed.extend(keys.iter().map(|key| (key.as_bytes().to_vec(), Found::Locked)));
+                continue;
+            }
             keys.sort_unstable();
             keys.dedup();
             let query = bounded(table.map_or(SELECT_KEYS, |table| self.tables[table].select.as_str()));
             let values: [(&(dyn ToSql + Sync), Type); 2] =
                 [(&keys, Type::TEXT_ARRAY), (&signed(self.bytes_max as u64), Type::INT8)];
-            for row in client.query_typed(&query, &values).await? {
+            let rows = match client.query_typed(&query, &values).await {
+                Ok(rows) => rows,
+                Err(error) => {
+                    let failure = self.recover(client, table, error).await?;
+                    failed.extend(keys.iter().map(|key| (key.as_bytes().to_vec(), failure.clone())));
+                    continue;
+                }
+            };
+            for row in rows {
                 found.insert(row.try_get::<_, String>(0)?.into_bytes(), decode(&row, self.bytes_max)?);
             }
         }
         // A key that occurs twice is loaded again.
         let mut take = |key: &[u8]| found.get_mut(key).map(|it| std::mem::replace(it, Found::Postponed));
-        Ok(keys.iter().map(|key| take(key).unwrap_or(Found::Nothing)).collect())
+        Ok(keys.iter().map(|key| take(key).or_else(|| failed.get(*key).cloned()).unwrap_or(Found::Nothing)).collect())
+    }
+
+    /// Returns what the keys of a failed query get, or its error if the connection is lost.
+    async fn recover(
+        &mut self,
+        client: &Client,
+        table: Option<usize>,
+        error: tokio_postgres::Error,
+    ) -> Result<Found, Error> {
+        if client.batch_execute("ROLLBACK TO loads").await.is_err() {
+            Err(error.into())
+        } else if error.code() == Some(&SqlState::LOCK_NOT_AVAILABLE) {
+            self.locked_at.insert(table, Instant::now());
+            Ok(Found::Locked)
+        } else {
+            Ok(Found::Unusable(format!("its table cannot be read: {}", super::describe(&error))))
+        }
     }
 }
 
