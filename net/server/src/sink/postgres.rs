@@ -21,6 +21,7 @@ mod audit;
 mod cached_table;
 mod connect;
 mod dependencies;
+mod hosts;
 mod installation;
 mod marks;
 mod obstacles;
@@ -53,7 +54,7 @@ use crate::config::table_map::TableMap;
 use super::copies::Age;
 use super::{ANSWER_WITHIN, Database, Done, PAGE_ROWS_MAX, Page, RefusedRow, Request, Retries, WRITE_WITHIN};
 
-use connect::connect;
+use hosts::connect;
 use installation::Installation;
 pub(super) use read_through::{CachedKeys, Found, LOCK_POLL_EVERY};
 use read_through::{KEY_BYTES, ReadThrough};
@@ -87,6 +88,8 @@ enum Error {
     Client(#[from] tokio_postgres::Error),
     #[error("no trusted root certificates were found; install them, or set SSL_CERT_FILE to a PEM file")]
     NoRootCertificates,
+    #[error("the database did not answer within {} s", .0.as_secs())]
+    ConnectTimeout(Duration),
     #[error(
         "the quorate schema has format {found} but this release supports {}, and {} with read-through; upgrade Quorate",
         schema::FORMAT,
@@ -145,9 +148,6 @@ impl Group {
 impl Postgres {
     pub(super) fn new(mut address: Config, wanted: String, tables: Vec<TableMap>) -> Self {
         address.application_name("quorate");
-        if address.get_connect_timeout().is_none() {
-            address.connect_timeout(CONNECT_WITHIN);
-        }
         Self { address, wanted, tables, read_through: CachedKeys::default(), connection: None }
     }
 
@@ -157,7 +157,7 @@ impl Postgres {
 
     /// Whether a cluster has written to it before.
     pub(super) fn is_taken(&self) -> Result<bool, String> {
-        block_on(&runtime()?, ANSWER_WITHIN, async {
+        block_on(&runtime()?, hosts::total_timeout(&self.address), async {
             let client = connect(&self.address).await?;
             Ok(client.query_typed_one("SELECT to_regclass('quorate.groups') IS NOT NULL", &[]).await?.get(0))
         })
@@ -165,7 +165,7 @@ impl Postgres {
 
     /// Returns the strings under some keys.
     pub(super) fn values(&self, keys: &[&str]) -> Result<BTreeMap<String, String>, String> {
-        block_on(&runtime()?, ANSWER_WITHIN, async {
+        block_on(&runtime()?, hosts::total_timeout(&self.address), async {
             let query = "SELECT key, value FROM quorate.keys WHERE key = ANY($1) AND value IS NOT NULL";
             let client = connect(&self.address).await?;
             let rows = client.query_typed(query, &[(&keys, Type::TEXT_ARRAY)]).await?;
@@ -210,7 +210,7 @@ impl Postgres {
     fn connect(&mut self, history: i64, partitions: SlotMap) -> Result<(), String> {
         self.connection = None;
         let runtime = runtime()?;
-        let client = block_on(&runtime, ANSWER_WITHIN, connect(&self.address))?;
+        let client = block_on(&runtime, hosts::total_timeout(&self.address), connect(&self.address))?;
         let (wanted, installation) = (self.wanted.clone(), Installation::new(&self.tables));
         let read_through = ReadThrough::new(&self.read_through, &wanted);
         self.connection = Some((

@@ -23,3 +23,13 @@ fn a_table_that_cannot_be_read_fails_only_its_own_misses() {
     database.ask("ALTER TABLE users RENAME title TO name");
     assert_eq!(ask(&mut client, "GET user:2"), Reply::bulk("name 2"));
 }
+
+#[test]
+fn a_host_that_hangs_is_passed_over() {
+    let Some(database) = Database::start() else { return };
+    let hung = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let hosts = database.address().replace('@', &format!("@{},", hung.local_addr().unwrap()));
+    let shape = with_sink(Shape::one(), &format!("{hosts}?connect_timeout=2&target_session_attrs=read-write"));
+    let cluster = Cluster::start(&shape.set("sink", "read_through", "['n:*']"));
+    wait_for_reply(&mut cluster.connect(1), "GET n:absent", &Reply::Nil);
+}
