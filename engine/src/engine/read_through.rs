@@ -19,6 +19,20 @@ impl Engine {
         self.shared.read_through.enable(Box::new(is_read_through));
     }
 
+    /// Refuses writes to these read-through keys, and lets `DEL` drop only their copies. They must have no sink mode.
+    #[doc(hidden)]
+    pub fn set_read_only_keys(&mut self, is_read_only: impl Fn(&[u8]) -> bool + Send + Sync + 'static) {
+        self.shared.read_through.set_read_only(Box::new(is_read_only));
+    }
+
+    pub(crate) fn has_read_only_keys(&self) -> bool {
+        self.shared.read_through.has_read_only()
+    }
+
+    pub(crate) fn is_read_only_key(&self, key: &[u8]) -> bool {
+        self.shared.read_through.is_read_only(key)
+    }
+
     /// Names the settings whose change makes the database void its marks. Under the same ones, a missing mark means lost commits.
     #[doc(hidden)]
     pub fn set_sink_settings(&mut self, settings: &str) {

@@ -325,6 +325,15 @@ fn need_of(leaf: &Command<'_>) -> Need {
     }
 }
 
+/// Whether an executed command is a `DEL`, or a transaction of nothing else.
+pub(crate) fn only_deletes(command: &Command<'_>) -> bool {
+    if command.is_leaf() {
+        command.op == Op::Delete
+    } else {
+        command.module() != conditional::MODULE && command.nested().all(|nested| only_deletes(&nested))
+    }
+}
+
 /// Returns why a leaf may not write a read-through key.
 pub(crate) fn refusal(leaf: &Command<'_>) -> Option<&'static str> {
     if collections::writes_collection(leaf) {

@@ -196,6 +196,15 @@ pub(super) fn read(
             {
                 // There was no copy, but a client may have cached that the row is missing.
                 report(&Changed { slots: slot, key: Some(command.executed().key), at: (group, entry.id()), event: "" });
+            } else if engine.has_read_only_keys() {
+                // The same goes for their `DEL`.
+                command.changes(|change| {
+                    if let Change::Key(key) = change
+                        && engine.is_read_only_key(key)
+                    {
+                        report(&Changed { slots: slot, key: Some(key), at: (group, entry.id()), event: "" });
+                    }
+                });
             }
         }
         if effects.next_if(|(index, _)| *index == entry.id().index).is_some() {

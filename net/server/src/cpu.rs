@@ -125,6 +125,10 @@ impl Cpu {
         if let Some(sink) = facts.settings.sink() {
             engine.set_sink_settings(&crate::sink::mark_settings(sink, facts.settings.read_through()));
         }
+        let read_only = facts.settings.read_only().to_vec();
+        if !read_only.is_empty() {
+            engine.set_read_only_keys(move |key| matches_any(&read_only, key));
+        }
         engine.set_evaluator(Arc::new(Interpreter::new(&shared, &facts)), facts.settings.script_time());
         if facts.cpu_count > 1 {
             for (group, reader) in engine.begin_offers(PUBLISHED_LEN) {
@@ -438,6 +442,10 @@ fn key_rules(settings: &crate::config::Settings) -> KeyRules {
     let sink = settings.sink().into_iter().flat_map(|sink| {
         let stricter = sink.stricter.iter().map(|(mode, patterns)| (mode_of(*mode), matching(patterns)));
         stricter.chain([(mode_of(sink.mode), sink.keys.as_deref().map_or_else(Wanted::all, matching))])
+    });
+    let sink = sink.map(|(mode, keys)| match if_any(settings.read_only()) {
+        Some(read_only) => (mode, Wanted::new(move |key| keys.has(key) && !read_only.has(key))),
+        None => (mode, keys),
     });
     KeyRules {
         read_anywhere: if_any(settings.reads_any()),

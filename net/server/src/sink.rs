@@ -171,6 +171,8 @@ pub(crate) fn start(
         }
         _ => None,
     };
+    #[cfg(not(quorate_no_postgres))]
+    let tables: Vec<_> = tables.into_iter().filter(|map| !map.is_within(facts.settings.read_only())).collect();
     scheduler::spawn("sink", move || {
         let _guard = shared.panic_guard();
         // A read-through key can be evicted only once it is written, so clients may be waiting for this thread.

@@ -16,6 +16,7 @@
 //! - I2. A load is logged only if its key has been unpinned, and has had no `CACHE.EVICT`, since the load began.
 //! - I3. No copy with an unstored write is dropped, nor one that the sink has not [checked](copies).
 //! - I4. No request runs on an unknown key, except to replace it.
+//! - I5. A read-only key is never stored. Its `DEL` needs no load and no pin, and counts as a `CACHE.EVICT` for I2.
 //!
 //! # Bounds
 //! A request waits for the database for half the request timeout. A group has [`loads::LOADS_MAX`] loads in flight, and a CPU
@@ -46,7 +47,7 @@ use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, LogIndex};
 use crate::base::slots::slot_of;
 use crate::base::time::{Instant, earlier};
-use crate::machine::command::{Command, Op};
+use crate::machine::command::{Change, Command, Op};
 use crate::machine::keys::kv::digest_of_key;
 use crate::machine::read_through::{self, LOAD_FAILED, NEEDS_UPGRADE, Need, visit_needs};
 use crate::machine::state::State;
@@ -73,6 +74,7 @@ const ASKS_MAX: usize = 4096;
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 const NOT_LOADED: &str = "the key is not in memory, and was not loaded in time; see SINK STATUS";
+const READ_ONLY: &str = "ERR this key matches sink.read_only; change its row by SQL, and drop the copy with DEL";
 /// A nested flush could drop the request's own writes, and its later commands would take the dropped keys for absent.
 const NESTED_FLUSH: &str =
     "ERR with sink.read_through, a transaction or script cannot flush, so nothing was done; send FLUSHDB by itself";
@@ -99,6 +101,7 @@ type Filter = dyn Fn(&[u8]) -> bool + Send + Sync;
 #[derive(Default)]
 pub(crate) struct SharedReadThrough {
     keys: AssertUnwindSafe<Option<Box<Filter>>>,
+    read_only: AssertUnwindSafe<Option<Box<Filter>>>,
     settings_digest: u64,
     asks: VecDeque<Load>,
     last_number: u64,
@@ -120,6 +123,27 @@ impl core::fmt::Debug for SharedReadThrough {
 impl SharedReadThrough {
     pub(crate) fn enable(&mut self, keys: Box<Filter>) {
         self.keys.0 = Some(keys);
+    }
+
+    pub(crate) fn set_read_only(&mut self, keys: Box<Filter>) {
+        self.read_only.0 = Some(keys);
+    }
+
+    pub(crate) fn has_read_only(&self) -> bool {
+        self.read_only.0.is_some()
+    }
+
+    pub(crate) fn is_read_only(&self, key: &[u8]) -> bool {
+        self.read_only.0.as_ref().is_some_and(|has| has(key))
+    }
+
+    /// Whether a leaf would change the value of a read-only key (I5).
+    fn writes_read_only(&self, leaf: &Command<'_>) -> bool {
+        let mut is_found = false;
+        if self.has_read_only() && leaf.op != Op::Delete && !read_through::changes_only_copy(leaf) {
+            leaf.changes(|change| is_found |= matches!(change, Change::Key(key) if self.is_read_only(key)));
+        }
+        is_found
     }
 
     pub(crate) fn set_sink_settings(&mut self, settings: &str) {
@@ -166,9 +190,12 @@ impl SharedReadThrough {
 
     /// Returns the read-through keys of a command.
     pub(super) fn needs<'a>(&self, command: &Command<'a>) -> Vec<(&'a [u8], Need)> {
-        let mut needs = Vec::new();
+        let mut needs: Vec<(&'a [u8], Need)> = Vec::new();
         if self.is_enabled() {
             visit_needs(&command.executed(), &mut |key, need| needs.extend(self.has(key).then_some((key, need))));
+            if self.has_read_only() && read_through::only_deletes(&command.executed()) {
+                needs.iter_mut().filter(|(key, _)| self.is_read_only(key)).for_each(|(_, need)| *need = Need::Nothing);
+            }
         }
         needs
     }
@@ -180,6 +207,8 @@ impl SharedReadThrough {
             write.executed().for_each_leaf(&mut |leaf| {
                 if read_through::is_flush(leaf) {
                     refusal = Some(NESTED_FLUSH);
+                } else if self.writes_read_only(leaf) {
+                    refusal = Some(READ_ONLY);
                 } else if refusal.is_none() && self.has_key(leaf, &|_| true) {
                     refusal =
                         if version < FeatureVersion::V4 { Some(NEEDS_UPGRADE) } else { read_through::refusal(leaf) };

@@ -87,6 +87,9 @@ fn needs_confirming(engine: &Engine, group: GroupId, mark: LogIndex) -> bool {
 
 /// Whether an entry that names a key may change its row.
 pub(super) fn changes_row(engine: &Engine, entry: &Entry<'_>, key: &[u8]) -> bool {
+    if engine.is_read_only_key(key) {
+        return false;
+    }
     !engine.is_read_through(key) || !Command::decode(entry.body()).is_ok_and(|it| changes_only_copy(&it.executed()))
 }
 

@@ -166,6 +166,7 @@ impl Repair {
         }
         engine.visit_writes(self.report.group, entry, |write| {
             write.changes(|change| match change {
+                Change::Key(key) if engine.is_read_only_key(key) => {}
                 Change::Key(key) => self.update(engine, key, |key| {
                     key.history.record_write(index, write);
                     if key.history.is_changed() {

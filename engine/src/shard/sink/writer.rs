@@ -52,6 +52,9 @@ impl Writer<'_> {
 
     /// Whether a key is only a copy of its row, which another program may have changed since.
     fn is_copy(&self, key: &[u8]) -> bool {
+        if self.engine.is_read_only_key(key) {
+            return true;
+        }
         self.engine.is_read_through(key)
             && pin_of(self.engine, self.group, key).is_none_or(|pin| pin == Pin::Missing)
             && !self.rewrites.has(key)

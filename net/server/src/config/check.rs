@@ -81,6 +81,12 @@ fn check_sink(config: &Config, errors: &mut Vec<ConfigError>) {
     if let Some((_, origin)) = lookup(&config.entries, &registry::SINK_READ_THROUGH).filter(|_| !has_server) {
         push(errors, origin, Conflict::ReadThroughWithoutServer);
     }
+    if let Some((Value::Patterns(read_only), origin)) = lookup(&config.entries, &registry::SINK_READ_ONLY) {
+        let cached = lookup(&config.entries, &registry::SINK_READ_THROUGH);
+        if !matches!(cached, Some((Value::Patterns(cached), _)) if read_only.iter().all(|it| cached.contains(it))) {
+            push(errors, origin, Conflict::ReadOnlyWithoutReadThrough);
+        }
+    }
     for id in [KeyId::SinkGroup, KeyId::SinkSync] {
         if config.value(id).is_some() && config.value(KeyId::SinkDatabase).is_none() {
             push(errors, config.origin(id), Conflict::ModeWithoutDatabase);

@@ -468,6 +468,9 @@ pub enum Conflict {
          became a replica; set sink.database to a PostgreSQL URL, or remove sink.read_through"
     )]
     ReadThroughWithoutServer,
+    /// `sink.read_only` has a pattern that `sink.read_through` lacks.
+    #[error("`sink.read_only` has a pattern that `sink.read_through` lacks; list it in both")]
+    ReadOnlyWithoutReadThrough,
 }
 
 /// A suggestion for an unknown key.

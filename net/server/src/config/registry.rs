@@ -43,6 +43,7 @@ pub(super) static NAMED: &[&Key] = &[
     &NODE_STOP_GRACE,
     &NODE_ZONE,
     &REPLICATION_LAZY_FOLLOWERS,
+    &SINK_READ_ONLY,
     &SINK_READ_THROUGH,
     &TLS_CERT,
     &TLS_KEY,
@@ -266,6 +267,14 @@ pub(crate) static NODE_ZONE: Key = named(
     Kind::Name { len_max: 64 },
     Fallback::Absent("no zone"),
     "the failure domain of this node, such as a data center; QUORUM.SET with W LOCAL or W EACH needs one on every node",
+);
+
+pub(super) static SINK_READ_ONLY: Key = named(
+    ("sink", "read_only"),
+    Kind::Patterns { len_max: 64 },
+    Fallback::Absent("all keys can be written"),
+    "those patterns of sink.read_through whose rows are only read: DEL drops the copy, and other writes are refused; \
+     must be equal on all nodes",
 );
 
 pub(super) static SINK_READ_THROUGH: Key = named(

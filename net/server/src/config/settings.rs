@@ -371,6 +371,11 @@ impl Settings {
         self.sink.as_ref()
     }
 
+    /// Returns the read-through patterns whose rows are never written.
+    pub(crate) fn read_only(&self) -> &[String] {
+        if let Some(Value::Patterns(patterns)) = self.named(&registry::SINK_READ_ONLY) { patterns } else { &[] }
+    }
+
     /// Returns the patterns of the keys that are a cache of the database.
     pub(crate) fn read_through(&self) -> &[String] {
         if let Some(Value::Patterns(patterns)) = self.named(&registry::SINK_READ_THROUGH) { patterns } else { &[] }

@@ -70,7 +70,7 @@ impl TableMap {
     }
 
     /// Whether one of the globs matches every key of this map. It errs towards `false`.
-    pub(super) fn is_within(&self, globs: &[String]) -> bool {
+    pub(crate) fn is_within(&self, globs: &[String]) -> bool {
         // Without `?` and classes, only a star matches a NUL that stands for a placeholder.
         let sample = self.keys.iter().map(|piece| if let Piece::Text(text) = piece { text.as_str() } else { "\0" });
         let sample: String = sample.collect();

@@ -324,6 +324,10 @@ fn fingerprint(settings: &Settings) -> u64 {
     {
         text.push_str(&format!("|table {map}"));
     }
+    // A node without these would delete a row where the others drop a copy.
+    for pattern in settings.read_only() {
+        text.push_str(&format!("|read only {pattern}"));
+    }
     let low = u64::from(crc32c::crc32c(text.as_bytes()));
     text.push('!');
     low | u64::from(crc32c::crc32c(text.as_bytes())) << 32

@@ -33,3 +33,35 @@ fn a_host_that_hangs_is_passed_over() {
     let cluster = Cluster::start(&shape.set("sink", "read_through", "['n:*']"));
     wait_for_reply(&mut cluster.connect(1), "GET n:absent", &Reply::Nil);
 }
+
+#[test]
+fn read_only_maps_need_only_a_select_grant() {
+    let Some(database) = Database::start() else { return };
+    database.ask(
+        "CREATE ROLE reader LOGIN; CREATE SCHEMA quorate AUTHORIZATION reader;
+        CREATE TABLE t (id integer PRIMARY KEY, n integer, twice integer GENERATED ALWAYS AS (2 * n) STORED);
+        CREATE VIEW v AS SELECT id, a.n, b.twice FROM t a JOIN t b USING (id);
+        INSERT INTO t VALUES (1, 1), (2, 2); GRANT SELECT ON t, v TO reader",
+    );
+    let shape = with_sink(Shape::one(), &database.address().replace("prices@", "reader@"))
+        .set_text("sink", "mode", "sync")
+        .set("sink", "read_through", "['t:*', 'v:*']")
+        .set("sink", "read_only", "['t:*', 'v:*']")
+        .set("sink", "tables", "['t:<id> -> t(id, twice)', 'v:<id> -> v(id, n, twice)']");
+    let cluster = Cluster::start(&shape);
+    let client = &mut cluster.connect(1);
+    wait_for_reply(client, "GET t:1", &Reply::bulk("2"));
+    for line in ["SET t:1 5", "INCR t:1", "GETDEL t:1", "HSET v:1 n 5", "HDEL v:1 n"] {
+        assert!(ask(client, line).error().contains("sink.read_only"), "{line}");
+    }
+    assert!(client.ask(&["EVAL", "return redis.call('SET', KEYS[1], 5)", "1", "t:1"]).error().contains("read_only"));
+    assert_eq!(run(client, "HGET v:1 twice; EXPIRE t:1 1000"), "2 1");
+    database.ask("UPDATE t SET n = 4");
+    assert_eq!(run(client, "GET t:1; DEL t:1; DEL t:1; GET t:1"), "2 1 0 8");
+    assert_eq!(run(client, "MULTI; DEL v:1; EXEC; HGET v:1 twice; SET other 1"), "OK [1] 8 OK");
+
+    database.ask("REVOKE SELECT ON v FROM reader");
+    assert!(ask(client, "HGET v:2 n").error().contains("42501"));
+    assert_eq!(run(client, "GET t:2"), "8");
+    flush(client);
+}

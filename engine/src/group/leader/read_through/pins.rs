@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::copies::is_storable;
 use super::entries::Effect;
+use super::unpinning::unpin_missing;
 use super::{Append, Facts, Marks, ReadThrough, SharedReadThrough};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::LogIndex;
@@ -152,6 +153,7 @@ impl Pins {
 pub(in crate::group) struct Pinning<'a> {
     needs: Vec<(&'a [u8], Need)>,
     next: usize,
+    is_proposed: bool,
 }
 
 impl<'a> Pinning<'a> {
@@ -168,7 +170,7 @@ impl<'a> Pinning<'a> {
             write.changes(|change| changed.extend(if let Change::Key(key) = change { Some(key) } else { None }));
             needs.retain(|(key, _)| changed.contains(key));
         }
-        (!needs.is_empty()).then_some(Self { needs, next: 0 })
+        (!needs.is_empty()).then_some(Self { needs, next: 0, is_proposed: proposed.is_some() })
     }
 }
 
@@ -184,8 +186,16 @@ impl ReadThrough {
         while let Some(&(key, need)) = pass.needs.get(pass.next) {
             pass.next += 1;
             let before = self.pins.get(key);
+            let is_copy_only = !pass.is_proposed && cpu.is_read_only(key);
             let pin = match (need, before) {
                 (Need::Stored, _) => continue,
+                // The row may have changed, so an absent key must be unknown after the write (I5).
+                (_, None) if is_copy_only => {
+                    self.loads.cancel(key);
+                    continue;
+                }
+                (_, Some(Pin::Missing)) if is_copy_only => return Some(unpin_missing(key)),
+                _ if is_copy_only => Pin::Blind,
                 (Need::Nothing, None | Some(Pin::Blind)) => Pin::Blind,
                 (Need::Value, Some(Pin::Missing)) => Pin::Vacant,
                 (Need::Value, Some(Pin::Vacant)) if !self.may_have_created(facts.replica, key) => Pin::Vacant,

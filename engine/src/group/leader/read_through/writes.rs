@@ -189,6 +189,12 @@ impl ReadThrough {
             Some(Obstacle::Error(text.to_owned()))
         } else {
             needs = cpu.needs(request.command);
+            // A proposed transaction may have pinned a read-only key, and has yet to read it.
+            for (key, need) in &mut needs {
+                if *need == Need::Nothing && cpu.is_read_only(key) && self.pins.is_written(key) {
+                    *need = Need::Stored;
+                }
+            }
             // An evaluation takes all its declared keys to be known.
             needs.retain(|(_, need)| request.is_evaluated || *need != Need::Nothing);
             None
