@@ -3,7 +3,7 @@
 use super::*;
 
 fn delete(stage: &mut Stage) -> String {
-    let keys = items(&[KEY]);
+    let keys = items([KEY]);
     stage.call_loading(Command { value: &keys, ..Command::new(Op::Delete, b"") })
 }
 
