@@ -216,7 +216,7 @@ pub(crate) fn revision(command: &Command<'_>, version: FeatureVersion) -> Option
     let executed = command.executed();
     Extension::of(&executed).filter(|_| {
         (version >= FeatureVersion::V3 && executed.descriptor().has_revision)
-            || (version >= FeatureVersion::V4 && collections::has_revision(&executed))
+            || collections::has_revision(&executed, version)
             || (version >= FeatureVersion::V5 && super::custom::has_revision(&executed))
     })?;
     let start = command.encoded_len() - executed.encoded_len();
@@ -228,7 +228,9 @@ pub(crate) fn revise_collections(bytes: &mut [u8], version: FeatureVersion) {
     let Some(command) = Command::decode(bytes).ok().filter(|_| version >= FeatureVersion::V4) else { return };
     let start = command.encoded_len() - command.executed().encoded_len();
     edit_each(&mut bytes[start..], &mut |leaf| {
-        if let Some(number) = Command::decode(leaf).ok().filter(collections::has_revision).map(|it| it.number) {
+        if let Some(number) =
+            Command::decode(leaf).ok().filter(|it| collections::has_revision(it, version)).map(|it| it.number)
+        {
             leaf[NUMBER_AT..TIME_AT].copy_from_slice(&(number | REVISED).to_le_bytes());
         }
     });

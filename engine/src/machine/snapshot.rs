@@ -82,6 +82,8 @@ const PARTS: u8 = 10;
 const PARTS_END: u8 = 11;
 /// A set, sorted set, list or stream. After [`VALUE_BEGIN`], its kind precedes the key.
 const COLLECTION: u8 = 12;
+/// As [`TEXT`], for a string that is digested in blocks. Only entries of feature version 5 leave one.
+const BITMAP: u8 = 24;
 
 impl SnapshotCursor {
     /// Creates a cursor before the first key.
@@ -171,7 +173,7 @@ impl State {
                     let slot = records_of.ok_or(InstallError::OutOfOrder)?;
                     self.install_record_at(slot, behind).ok_or(InstallError::Malformed)?
                 }
-                TEXT | HASH | COLLECTION => {
+                TEXT | BITMAP | HASH | COLLECTION => {
                     self.keys_mut().install_key(tag, behind).ok_or(InstallError::Malformed)??
                 }
                 PARTS => {
@@ -225,6 +227,9 @@ impl Kv {
         let (item, rest) = if tag == TEXT {
             let (text, rest) = split_item(rest)?;
             (Item::text(key, text, deadline), rest)
+        } else if tag == BITMAP {
+            let (text, rest) = split_item(rest)?;
+            (Item::text(key, text, deadline).into_blocks()?, rest)
         } else if tag == COLLECTION {
             let (records, rest) = split_item(rest)?;
             (Item::new(key, OwnedValue::Collection(OwnedCollection::decode(records)?), deadline), rest)

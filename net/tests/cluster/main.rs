@@ -38,6 +38,7 @@ mod grown;
 mod hostile_bytes;
 mod ingest;
 mod joining;
+mod large_bitmaps;
 mod large_database;
 mod large_replies;
 mod large_values;

@@ -42,6 +42,7 @@ use hashbrown::HashTable;
 use super::history::SideEffect;
 use super::kv::{Collection, Kind, Kv, Moment, OwnedCollection, digest_of_key};
 use super::strings::{STRING_BYTES_MAX, WRONG_TYPE, change_text, text_of};
+use crate::base::feature::FeatureVersion;
 use crate::base::ids::Slot;
 use crate::base::slots::slot_of;
 use crate::machine::answer::AnswerSink;
@@ -154,10 +155,10 @@ pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Des
     spec_of(command).map(|spec| spec.revised.as_ref().filter(|_| is_revised(command)).unwrap_or(&spec.descriptor))
 }
 
-/// Whether feature version 4 has corrected the rules of a command.
+/// Whether `version` or an earlier one has corrected the rules of a command.
 #[inline]
-pub(in crate::machine) fn has_revision(command: &Command<'_>) -> bool {
-    spec_of(command).is_some_and(|spec| spec.revised.is_some())
+pub(in crate::machine) fn has_revision(command: &Command<'_>, version: FeatureVersion) -> bool {
+    spec_of(command).is_some_and(|spec| spec.revised.as_ref().is_some_and(|revised| revised.since <= version))
 }
 
 fn is_revised(command: &Command<'_>) -> bool {

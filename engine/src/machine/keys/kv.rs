@@ -19,6 +19,7 @@
 //! Memory is limited by the leader before it appends; applying never refuses for lack of it. The length of a string is
 //! limited by the command that makes it longer and by what all builds share, never by a configuration.
 
+mod blocks;
 mod captured;
 mod collection;
 mod database;
@@ -710,7 +711,14 @@ impl Item {
     }
 
     fn digest_checked_with<'a>(&'a self, digest_of_fields: impl Fn(Fields<'a>) -> u64) -> Option<u64> {
-        let computed = digest_of_parts(digest_of_key(self.key()), self.value(), digest_of_fields, self.deadline());
+        let (key_digest, value) = (digest_of_key(self.key()), self.value());
+        let computed = if let Value::Text(text) = value
+            && self.block_sum().is_some()
+        {
+            digest_with_content(key_digest, blocks::sum_from(text, 0), self.deadline())
+        } else {
+            digest_of_parts(key_digest, value, digest_of_fields, self.deadline())
+        };
         (computed == self.digest()).then_some(computed)
     }
 }
@@ -727,6 +735,9 @@ pub(crate) fn digest_of_key(key: &[u8]) -> u64 {
 
 /// Returns what one key adds to the digest: a hash of key, type, value and deadline.
 fn digest_of(key_digest: u64, item: &Item) -> u64 {
+    if let Some(sum) = item.block_sum() {
+        return digest_with_content(key_digest, sum, item.deadline());
+    }
     digest_of_parts(key_digest, item.value(), Fields::digest, item.deadline())
 }
 
@@ -747,6 +758,11 @@ fn digest_of_parts<'a>(
         }
         Value::Collection(collection) => mix(collection.records().totals().digest, collection.kind() as u64),
     };
+    digest_with_content(key_digest, content, deadline)
+}
+
+#[inline(always)]
+fn digest_with_content(key_digest: u64, content: u64, deadline: Option<LogTime>) -> u64 {
     mix(mix(key_digest, content), deadline.map_or(0, |deadline| deadline.0))
 }
 

@@ -1,8 +1,8 @@
 //! Encodes the chunks of one snapshot, checkpoint or backup.
 
 use super::{
-    COLLECTION, Damaged, END, HASH, KEY_CLOCK, PARTS, PARTS_END, RECEIPTS, RECORD, RECORDS, SnapshotCursor, TEXT,
-    VALUE_BEGIN, VALUE_END, VALUE_GONE, VALUE_STEP,
+    BITMAP, COLLECTION, Damaged, END, HASH, KEY_CLOCK, PARTS, PARTS_END, RECEIPTS, RECORD, RECORDS, SnapshotCursor,
+    TEXT, VALUE_BEGIN, VALUE_END, VALUE_GONE, VALUE_STEP,
 };
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::Slot;
@@ -172,6 +172,7 @@ impl SnapshotSender {
     /// Appends a key with its value, or with the first step of that.
     fn push_item(&mut self, at: (&Kv, Slot), item: &Item, credit: usize, chunk: &mut Chunk<'_>) -> Result<(), Changed> {
         let (tag, kind) = match item.value() {
+            Value::Text(_) if item.block_sum().is_some() => (BITMAP, None),
             Value::Text(_) => (TEXT, None),
             Value::Hash(_) => (HASH, None),
             Value::Collection(collection) => (COLLECTION, Some(collection.kind() as u8)),

@@ -12,7 +12,8 @@ use core::ops::Range;
 use super::algebra::STORES;
 use super::args::{Args, SYNTAX};
 use super::spec::Spec;
-use super::{Outcome, Source, Steps, Target, moves, text_in};
+use super::{Outcome, Source, Steps, Target, is_revised, moves, text_in};
+use crate::base::feature::FeatureVersion::V5;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Op};
 use crate::machine::descriptor::Layout;
@@ -20,12 +21,12 @@ use crate::machine::keys::kv::KEY_OVERHEAD_BYTES;
 use crate::machine::keys::strings::{STRING_BYTES_MAX, TOO_LONG, parse_integer};
 
 pub(super) const SPECS: &[Spec] = &[
-    Spec::write("setbit", set).reveals().grows(growth).operands(&["offset", "bit"]),
+    Spec::write("setbit", set).reveals().grows(growth).operands(&["offset", "bit"]).revised_in(V5),
     Spec::read("getbit", get),
     Spec::read("bitcount", count).costs(scan_cost),
     Spec::read("bitpos", find).costs(scan_cost),
     Spec::evaluated("bitop", STORES, combine).keys(Layout::AllButFirst).costs(scan_cost),
-    Spec::write("bitfield", fields::write).reveals().grows(growth).event("setbit"),
+    Spec::write("bitfield", fields::write).reveals().grows(growth).event("setbit").revised_in(V5),
     Spec::read("bitfield_ro", fields::read),
 ];
 
@@ -77,13 +78,22 @@ fn set(target: &mut Target<'_>, args: Args<'_>, answer: &mut AnswerSink<'_>) -> 
     let old = bit_at(text, offset);
     check_len(at + 1)?;
     if old != bit || text.len() <= at {
-        target.edit_text(|text| {
-            text.resize(text.len().max(at + 1), 0);
-            text[at] ^= u8::from(old != bit) << (7 - offset % 8);
-        });
+        let byte = text.get(at).copied().unwrap_or(0) ^ (u8::from(old != bit) << (7 - offset % 8));
+        patch(target, at + 1, &[(at, byte)]);
     }
     answer.int(old.into());
     Ok(())
+}
+
+/// Pads the string to `len`, and sets bytes at offsets below that.
+fn patch(target: &mut Target<'_>, len: usize, bytes: &[(usize, u8)]) {
+    if is_revised(target.command) && target.keys.try_patch((target.slot, target.command.key), len, bytes) {
+        return;
+    }
+    target.edit_text(|text| {
+        text.resize(text.len().max(len), 0);
+        bytes.iter().for_each(|&(at, byte)| text[at] = byte);
+    });
 }
 
 fn get(source: Source<'_>, mut args: Args<'_>, answer: &mut AnswerSink<'_>) -> Outcome {

@@ -138,7 +138,12 @@ impl Spec {
 
     /// Feature version 4 has corrected its rules. Call this last.
     pub(super) const fn revised(self) -> Self {
-        Self { revised: Some(Descriptor { since: FeatureVersion::V4, has_revision: true, ..self.descriptor }), ..self }
+        self.revised_in(FeatureVersion::V4)
+    }
+
+    /// As [`Spec::revised`], for any feature version.
+    pub(super) const fn revised_in(self, since: FeatureVersion) -> Self {
+        Self { revised: Some(Descriptor { since, has_revision: true, ..self.descriptor }), ..self }
     }
 
     /// No client sends it. A write is a step of an evaluated command.

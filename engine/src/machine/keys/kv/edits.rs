@@ -29,6 +29,7 @@ impl Kv {
     ) -> R {
         let (position, key_digest) = (self.position(slot), digest_of_key(key));
         let item = self.tables[position].get_mut(key_digest, key).expect("the caller has looked it up");
+        item.set_block_sum(None);
         let (before, result, after) = (size_of_item(item), item.edit(edit), size_of_item(item));
         self.used_bytes = self.used_bytes - before + after;
         self.shares.resize(key, before, after);

@@ -47,6 +47,8 @@ struct Large {
     deadline: Option<LogTime>,
     /// Meaningless without a deadline.
     handle: Handle,
+    /// Set for a string that is digested in [blocks](super::blocks).
+    block_sum: Option<u64>,
 }
 
 /// The digest, and the low bits of the index of the last change.
@@ -163,7 +165,14 @@ impl Item {
     /// Creates an item with the digest 0.
     pub(crate) fn new(key: &[u8], value: OwnedValue, deadline: Option<LogTime>) -> Self {
         Self::flat(key, value.view(), deadline).unwrap_or_else(|| {
-            Self(Thin::boxed(Large { stamp: Stamp::default(), key: key.into(), value, deadline, handle: 0 }))
+            Self(Thin::boxed(Large {
+                stamp: Stamp::default(),
+                key: key.into(),
+                value,
+                deadline,
+                handle: 0,
+                block_sum: None,
+            }))
         })
     }
 
@@ -195,6 +204,7 @@ impl Item {
             && flat_parts(large.key.len(), Value::Text(text), deadline).is_none()
         {
             overwrite(old, text);
+            large.block_sum = None;
             large.deadline = deadline;
         } else if !self.try_overwrite(Value::Text(text), deadline) {
             self.replace(Self::text(self.key(), text, deadline));
@@ -353,7 +363,19 @@ impl Item {
         }
     }
 
+    #[inline]
+    pub(super) fn set_block_sum(&mut self, sum: Option<u64>) {
+        if let Pointee::Boxed(large) = self.0.get_mut() {
+            large.block_sum = sum;
+        }
+    }
+
     // ---- queries ----
+
+    #[inline]
+    pub(in crate::machine) fn block_sum(&self) -> Option<u64> {
+        if let Pointee::Boxed(large) = self.0.get() { large.block_sum } else { None }
+    }
 
     #[inline]
     fn stamp(&self) -> &Stamp {

@@ -153,10 +153,7 @@ pub(super) fn write(target: &mut Target<'_>, args: Args<'_>, answer: &mut Answer
     check_len(len)?;
     let changed = run(text, &steps, answer);
     if !changed.is_empty() || text.len() < len {
-        target.edit_text(|text| {
-            text.resize(text.len().max(len), 0);
-            changed.into_iter().for_each(|(at, byte)| text[at] = byte);
-        });
+        super::patch(target, len, &changed.into_iter().collect::<Vec<_>>());
     }
     Ok(())
 }
