@@ -8,8 +8,13 @@
 //! Both words are below 2^62, so they fit the fields of a request that only reads use. The *window* is the distance to the number
 //! through which the sender needs no receipt any more; 0 says nothing. In an inquiry, a window of 1 asks the leader to wait.
 //!
+//! From feature version 5 on, a forwarded write may name its client's connection. It then travels with kind 0, and with a *tag* in
+//! the high 12 bits of its number, if those are free. The tag is not logged.
+//!
 //! # Source
 //! Lee and others, "Implementing linearizability at large scale and low latency", SOSP 2015 (RIFL).
+
+use core::num::NonZeroU32;
 
 use crate::base::ids::{Epoch, NodeId};
 
@@ -21,14 +26,23 @@ const NUMBER_BITS: u32 = 52;
 const KIND_AT: u32 = 60;
 const WINDOW_LOW_BITS: u32 = 10;
 const WINDOW_BITS: u32 = 22;
+const TAG_BITS: u32 = 12;
+const TAG_AT: u32 = NUMBER_BITS - TAG_BITS;
 
 /// Names one attempt of a write among those of its partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Serial {
     words: [u64; 2],
     /// The low bits of the epoch whose leader it was sent to. Not logged. A whole word, because copies read one, and a
-    /// load that is wider than the last store stalls.
+    /// load that is wider than the last store stalls. The high half holds the tag, or 0.
     epoch: u64,
+}
+
+/// A client's connection. Two connections of one node may be equal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Client {
+    node: u64,
+    tag: u64,
 }
 
 /// What a request with a serial asks for.
@@ -81,20 +95,46 @@ impl Serial {
     #[inline]
     #[must_use]
     pub fn from_parts(words: [u64; 2], epoch: u32) -> Self {
-        Self { words: words.map(|word| low_bits(word, KIND_AT + 2)), epoch: epoch.into() }
+        let [first, second] = words.map(|word| low_bits(word, KIND_AT + 2));
+        let tag = low_bits(second >> TAG_AT, TAG_BITS);
+        if first >> KIND_AT != 0 || first == 0 || tag == 0 {
+            return Self { words: [first, second], epoch: epoch.into() };
+        }
+        let words = [(Purpose::Write as u64) << KIND_AT | first, second ^ (tag << TAG_AT)];
+        Self { words, epoch: tag << u32::BITS | u64::from(epoch) }
     }
 
     /// Returns two words below 2^62, of which the first is not 0, and the low bits of an epoch; `None` for [`Serial::NONE`].
     #[inline]
     #[must_use]
     pub fn to_parts(self) -> Option<([u64; 2], u32)> {
-        self.purpose().map(|_| (self.words, short_epoch(Epoch(self.epoch))))
+        let words = match self.client() {
+            Some(Client { tag, .. }) if self.number() >> TAG_AT == 0 => {
+                [low_bits(self.words[0], KIND_AT), self.words[1] | tag << TAG_AT]
+            }
+            Some(_) | None => self.words,
+        };
+        self.purpose().map(|_| (words, short_epoch(Epoch(self.epoch))))
+    }
+
+    /// Names the connection of a write among those of its node.
+    pub(crate) fn with_connection(self, connection: Option<NonZeroU32>) -> Self {
+        let Some(connection) = connection.filter(|_| self.is_some()) else { return self };
+        let tag = 1 + u64::from(connection.get()) % ((1 << TAG_BITS) - 1);
+        Self { epoch: tag << u32::BITS | low_bits(self.epoch, u32::BITS), ..self }
+    }
+
+    /// Returns the client of a write; `None` if it may be any.
+    #[inline]
+    pub(crate) fn client(self) -> Option<Client> {
+        let tag = self.epoch >> u32::BITS;
+        (tag != 0 && self.purpose() == Some(Purpose::Write)).then(|| Client { node: self.sender().0 >> 32, tag })
     }
 
     #[inline]
     pub(crate) fn from_bytes(bytes: &[u8; SERIAL_BYTES]) -> Self {
         let (words, _) = bytes.as_chunks::<8>();
-        Self::from_parts([words[0], words[1]].map(u64::from_le_bytes), 0)
+        Self { words: [words[0], words[1]].map(|word| low_bits(u64::from_le_bytes(word), KIND_AT + 2)), epoch: 0 }
     }
 
     #[inline]
@@ -198,6 +238,18 @@ mod tests {
             assert_eq!(logged.purpose(), Some(Purpose::Undo));
         }
         assert_eq!(Serial::NONE.with_purpose(Purpose::Inquiry).to_parts(), None);
+    }
+
+    #[test]
+    fn the_connection_travels_if_the_number_leaves_room_and_is_not_logged() {
+        for (number, has_room) in [(1, true), ((1 << TAG_AT) - 1, true), (1 << TAG_AT, false)] {
+            let plain = Serial::new(SenderId::new(NodeId(1), 0), (number, 0), u32::MAX);
+            let tagged = plain.with_connection(NonZeroU32::new(4094));
+            let (words, epoch) = tagged.to_parts().unwrap();
+            assert_eq!(Serial::from_parts(words, epoch), if has_room { tagged } else { plain });
+            assert_eq!(tagged.to_bytes(), plain.to_bytes());
+            assert!(tagged.client().is_some() && tagged.inquiry(false).client().is_none());
+        }
     }
 
     #[test]

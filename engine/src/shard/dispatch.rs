@@ -243,7 +243,7 @@ impl<O: Copy> Shard<O> {
         match action {
             Action::Execute => self.lead(host, requester, task),
             Action::Forward(link, token) => {
-                let serial = self.pending.router.serial_of(token);
+                let serial = self.with_client(&*host, requester, task, self.pending.router.serial_of(token));
                 self.forward(host, link, token, &Task { serial, ..*task });
             }
             Action::Reroute => self.execute(host, requester, task),
@@ -291,6 +291,7 @@ impl<O: Copy> Shard<O> {
         let is_absolute = task.command.is_absolute();
         let is_ordinary = matches!(level, Level::Commit | Level::Accepted) && until.is_none() && !is_absolute;
         let serial = self.serial_at_leader(token, task, is_ordinary);
+        let serial = self.with_client(&*host, requester, task, serial);
         if serial.is_some()
             && let Err(refusal) = self.engine.admit_serial(token, task.group, serial)
         {

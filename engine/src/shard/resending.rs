@@ -40,6 +40,22 @@ impl<O: Copy> Shard<O> {
         self.pending.router.track_local(token, task, is_plain)
     }
 
+    /// Adds the connection to the serial of a write, so that its leader knows which writes may pass each other.
+    #[inline]
+    pub(super) fn with_client(
+        &self,
+        host: &impl Host<O>,
+        requester: Requester<O>,
+        task: &Task<'_>,
+        serial: Serial,
+    ) -> Serial {
+        if self.engine.has_read_through() && task.hops == 0 && self.engine.feature_version() >= FeatureVersion::V5 {
+            serial.with_connection(requester.connection(host))
+        } else {
+            serial
+        }
+    }
+
     pub(super) fn send_inquiries(&mut self, host: &mut impl Host<O>) {
         for _ in 0..INQUIRIES_PER_TURN {
             let path = |leader, group| path_to(&self.engine, host, leader, group);

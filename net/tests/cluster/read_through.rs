@@ -2,6 +2,7 @@
 
 mod acceptance;
 mod invalidation;
+mod passing;
 mod restarts;
 mod rollback;
 mod shared_database;

@@ -7,7 +7,8 @@
 //! # Invariants
 //! I1. Writes are appended in the order of their arrival. So is a read that must see them answered. Only the claim of a woken
 //! waiter, whose connection has nothing else in flight, goes ahead: others may wait for its reservation. Entries of version
-//! vectors, which no evaluation can see, neither wait for one nor make it wait.
+//! vectors, which no evaluation can see, neither wait for one nor make it wait. While a write waits for a load, those of
+//! other connections may [pass](passing) it.
 //! I2. A queued request has had no effect, and can be refused.
 //! I3. A result leaves only when its entry is applied, or if it rests on nothing but applied entries and a read lease covers
 //! the arrival of its request.
@@ -17,6 +18,7 @@
 //! evaluation after [`TURN_TIME`]. A long request runs in slices: see [`suspension`].
 
 mod buffers;
+mod passing;
 mod suspension;
 
 use core::cell::LazyCell;
@@ -47,6 +49,7 @@ use crate::storage::replica::{Awaited, Replica, WatchScan};
 use crate::util::id_map::IdMap;
 use crate::util::lazy_box::Empty;
 use buffers::Buffers;
+use passing::{Order, PASSED_MAX, Passing};
 use suspension::Slicing;
 
 const TURN_TIME: Duration = Duration::from_millis(5);
@@ -214,6 +217,8 @@ pub(super) enum Step {
     Done,
     /// See [`Evaluations::awaited`].
     Wait(Option<LogIndex>),
+    /// It waits for a row, and others may pass it.
+    AwaitLoad,
     LogFull,
 }
 
@@ -250,7 +255,7 @@ impl Evaluations {
     }
 
     pub(super) fn oldest_arrival(&self) -> Option<Instant> {
-        self.queue.front().map(|queued| queued.since)
+        self.queue.iter().take(PASSED_MAX).map(|queued| queued.since).min()
     }
 
     /// Adds a request behind those that go before it (I1).
@@ -417,7 +422,8 @@ impl Leading<'_> {
 
     /// Runs queued requests until one has to wait. After [`Submitted::LogFull`], call it again with the same batch.
     pub(in crate::group) fn run_queued(&mut self, shared: &mut Shared, now: Instant, batch: &mut Batch) -> Submitted {
-        while let Some(key) = self.leader.evaluations.first()
+        let mut passing = Passing::default();
+        while let Some(key) = self.next_queued(shared, &mut passing)
             && let Some(waiter) = self.take_waiter(shared, key)
             && let Some(mut queued) = self.leader.evaluations.remove(key, &waiter)
         {
@@ -428,6 +434,15 @@ impl Leading<'_> {
             let (awaited, submitted) = match step {
                 Ok(Step::Done) => {
                     shared.evaluations.buffers.recycle([waiter.command]);
+                    continue;
+                }
+                Ok(Step::AwaitLoad) => {
+                    let (position, command_len) = (passing.position(), waiter.command.len());
+                    passing.record_waiting(order_of(shared, &waiter));
+                    queued.key = self.admit(shared, waiter);
+                    let evaluations = &mut *self.leader.evaluations;
+                    (evaluations.bytes, evaluations.awaited) = (evaluations.bytes + command_len, None);
+                    evaluations.queue.insert(position, queued);
                     continue;
                 }
                 Ok(Step::Wait(awaited)) => (awaited, Submitted::Taken),
@@ -445,6 +460,12 @@ impl Leading<'_> {
             return submitted;
         }
         Submitted::Taken
+    }
+
+    #[inline]
+    fn next_queued(&self, shared: &Shared, passing: &mut Passing) -> Option<WaiterKey> {
+        let key_at = |position: usize| self.leader.evaluations.queue.get(position).map(|queued| queued.key);
+        key_at(passing.advance(|position| Some(order_of(shared, self.leader.waiting.get(key_at(position)?)?)))?)
     }
 
     fn run(
@@ -688,4 +709,8 @@ impl Leading<'_> {
         shared.evaluations.buffers.recycle(evaluated.into_buffers());
         Ok(Step::Done)
     }
+}
+
+fn order_of(shared: &Shared, waiter: &Waiter) -> Order {
+    Order::of(shared.serials.of(waiter.token), &waiter.decoded())
 }

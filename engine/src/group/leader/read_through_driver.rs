@@ -59,6 +59,10 @@ impl Leading<'_> {
                 self.park_miss(shared, (now, time), (request.token, request.level), (command, Rank::Free));
                 Step::Done
             }
+            WriteDecision::AwaitLoad => {
+                self.keep_lease(shared, now);
+                Step::AwaitLoad
+            }
             WriteDecision::AwaitDatabase => {
                 self.keep_lease(shared, now);
                 Step::Wait(None)

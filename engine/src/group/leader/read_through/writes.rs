@@ -1,7 +1,7 @@
 //! Decides when a queued write or evaluated request may run on its read-through keys (I3, I4).
 //!
-//! Its loads begin when it arrives, so those of a whole queue overlap. While it waits as the first, later writes of its group
-//! wait too: receipts and inquiries rely on the order of a group's writes. Reads and other groups do not. Once a wait has
+//! Its loads begin when it arrives, so those of a whole queue overlap. Writes of other connections may pass it while it
+//! waits for a load, but not while it waits for the sink, because they could keep its keys pinned. Once a wait has
 //! timed out, no request of this CPU waits for the database ahead of another, until that answers again.
 //!
 //! A `WATCH` has no place in that order. It leaves the queue to wait for a load among the [reads](super::reads), and then returns.
@@ -87,6 +87,8 @@ pub(in crate::group) enum WriteDecision {
     Fail(String),
     /// It leaves the queue, and waits among the reads.
     Park,
+    AwaitLoad,
+    /// It waits until the database has the written keys.
     AwaitDatabase,
     /// It waits until this entry is applied, or without one until the leader serves.
     AwaitEntry(Option<LogIndex>),
@@ -127,7 +129,7 @@ impl Preparation<'_> {
     pub(in crate::group) fn decide(self, cpu: &mut SharedReadThrough, facts: &Facts<'_>) -> WriteDecision {
         debug_assert!(!self.has_keys(), "I4: a key was not prepared");
         let is_late = facts.is_late(self.request.since);
-        let (is_stalled, reason) = match self.obstacle {
+        let (is_stalled, reason, wait) = match self.obstacle {
             None => return WriteDecision::Run,
             Some(Obstacle::Entry(index)) => return WriteDecision::AwaitEntry(index),
             Some(Obstacle::LogFull) => return WriteDecision::AwaitLogRoom,
@@ -135,15 +137,11 @@ impl Preparation<'_> {
             Some(Obstacle::Load) if watches::is_request(self.request.command) && !is_late => {
                 return WriteDecision::Park;
             }
-            Some(Obstacle::Load) => (&mut cpu.are_loads_stalled, NOT_LOADED),
-            Some(Obstacle::Sink) => (&mut cpu.is_sink_stalled, NOT_STORED),
+            Some(Obstacle::Load) => (&mut cpu.are_loads_stalled, NOT_LOADED, WriteDecision::AwaitLoad),
+            Some(Obstacle::Sink) => (&mut cpu.is_sink_stalled, NOT_STORED, WriteDecision::AwaitDatabase),
         };
         *is_stalled |= is_late;
-        if is_late || (*is_stalled && facts.has_queued) {
-            WriteDecision::Fail(load_failed(reason))
-        } else {
-            WriteDecision::AwaitDatabase
-        }
+        if is_late || (*is_stalled && facts.has_queued) { WriteDecision::Fail(load_failed(reason)) } else { wait }
     }
 
     fn add(&mut self, obstacle: Obstacle) {
