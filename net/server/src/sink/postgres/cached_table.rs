@@ -131,6 +131,14 @@ fn value(columns: &[Column]) -> String {
     }
 }
 
+fn or_default(cell: String, column: Option<&Column>) -> String {
+    match column {
+        Some(Column { default: Some(default), is_json: true, .. }) => format!("coalesce({cell}, {default}::json)"),
+        Some(Column { default: Some(default), .. }) => format!("coalesce({cell}, {default})"),
+        _ => cell,
+    }
+}
+
 /// Updates before it inserts: an upsert would fail on an unmapped column that is `NOT NULL`, even if the row exists. Names with
 /// a space cannot be those of a mapped table or column.
 ///
@@ -151,9 +159,11 @@ fn put(map: &TableMap, columns: &[Column], written: &[usize]) -> String {
         Some(at) => format!(r#"made."json {at}""#),
         None => format!("made.{}", quoted(name)),
     };
-    let cells = map.columns.iter().map(cell).collect::<Vec<_>>().join(", ");
+    let column = |name: &String| columns.iter().find(|column| column.name == *name);
+    let updated = |name: &String| or_default(cell(name), column(name).filter(|column| column.is_required));
+    let cells = map.columns.iter().map(|name| or_default(cell(name), column(name))).collect::<Vec<_>>().join(", ");
     let written = || written.iter().map(|at| &columns[*at].name);
-    let set: Vec<String> = written().map(|name| format!("{} = {}", quoted(name), cell(name))).collect();
+    let set: Vec<String> = written().map(|name| format!("{} = {}", quoted(name), updated(name))).collect();
     let found = format!(r#"FROM {table} AS held, "new rows" AS made WHERE {is_same_row}"#);
     let existing = if set.is_empty() {
         format!(r#""old rows" AS (SELECT {checked} {found})"#)

@@ -14,7 +14,9 @@ use super::{Error, column, schema, tables};
 use crate::config::table_map::TableMap;
 
 const CATALOGUE: &str = "SELECT
-    ARRAY(SELECT attname || ' ' || atttypid FROM pg_attribute
+    ARRAY(SELECT concat_ws(' ', attname, atttypid, attnotnull,
+            (SELECT pg_get_expr(adbin, 0) FROM pg_attrdef WHERE adrelid = attrelid AND adnum = attnum AND attgenerated = ''))
+        FROM pg_attribute
         WHERE attrelid = ANY(ARRAY(SELECT to_regclass(unnest($1))::oid)) ORDER BY attrelid, attnum)::text,
     ARRAY(SELECT (SELECT p.xmin::text FROM pg_proc p WHERE p.oid = tgfoid) FROM pg_trigger
         WHERE tgrelid = 'quorate.keys'::regclass ORDER BY tgname)::text";

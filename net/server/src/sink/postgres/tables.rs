@@ -12,7 +12,11 @@ use tokio_postgres::{Client, Error};
 use crate::config::table_map::{Piece, TableMap};
 
 /// The output function identifies the base type of a column, through any domains.
-const COLUMN_TYPES: &str = "SELECT attname::text, typoutput::text FROM pg_attribute JOIN pg_type t ON t.oid = atttypid
+/// Given the table, `pg_get_expr` would lock it.
+const COLUMN_TYPES: &str = "SELECT attname::text, typoutput::text, attnotnull,
+        (SELECT format('(%s)::%s', pg_get_expr(adbin, 0), format_type(atttypid, -1)) FROM pg_attrdef
+            WHERE adrelid = attrelid AND adnum = attnum AND attgenerated = '')
+    FROM pg_attribute JOIN pg_type t ON t.oid = atttypid
     WHERE attrelid = to_regclass($1)";
 const SOURCE: &str = "SELECT prosrc FROM pg_proc WHERE oid = to_regprocedure($1)";
 /// The update triggers of earlier releases do not see the old rows.
@@ -29,6 +33,10 @@ pub(super) struct Column {
     pub(super) name: String,
     pub(super) is_json: bool,
     pub(super) is_binary: bool,
+    /// Whether it is `NOT NULL`.
+    pub(super) is_required: bool,
+    /// The expression for a missing field: in a new row, and in any if the column is required.
+    pub(super) default: Option<String>,
 }
 
 /// What to do if the database has other maps.
@@ -67,11 +75,14 @@ pub(super) async fn set_up(client: &Client, maps: &[TableMap], others: OtherMaps
 pub(super) async fn columns(client: &Client, map: &TableMap) -> Result<Vec<Column>, Error> {
     let types = client.query_typed(COLUMN_TYPES, &[(&table(map), Type::TEXT)]).await?;
     let columns = map.value_columns().map(|name| {
-        let output = types.iter().find(|row| row.get::<_, &str>(0) == name).map_or("", |row| row.get(1));
+        let found = types.iter().find(|row| row.get::<_, &str>(0) == name);
+        let output = found.map_or("", |row| row.get(1));
         Column {
             name: name.clone(),
             is_json: matches!(output, "json_out" | "jsonb_out"),
             is_binary: output == "byteaout",
+            is_required: found.is_some_and(|row| row.get(2)),
+            default: found.and_then(|row| row.get::<_, Option<String>>(3)),
         }
     });
     Ok(columns.collect())
@@ -82,9 +93,11 @@ async fn install(client: &Client, map: &TableMap, place: usize) -> Result<(), Er
     let (upsert, delete) = (format!("quorate.map_{place}()"), format!("quorate.map_{place}_delete()"));
     for (function, body) in [(&upsert, put_body(map, &columns, place)), (&delete, delete_body(map))] {
         let installed = client.query_typed_opt(SOURCE, &[(function, Type::TEXT)]).await?;
-        if installed.is_none_or(|row| row.get::<_, &str>(0) != body) {
-            // Fails at once if the table is missing or does not fit.
-            client.batch_execute(&format!("EXPLAIN {}", put(map, &columns, "quorate.keys"))).await?;
+        if installed.as_ref().is_none_or(|row| row.get::<_, &str>(0) != body) {
+            // Fails at once if the table is missing or does not fit. If it is altered later, only its rows wait.
+            if installed.is_none() {
+                client.batch_execute(&format!("EXPLAIN {}", put(map, &columns, "quorate.keys"))).await?;
+            }
             let create = format!("CREATE OR REPLACE FUNCTION {function} RETURNS trigger LANGUAGE plpgsql");
             client.batch_execute(&format!("{create} AS {}", literal(&body))).await?;
         }
@@ -181,12 +194,27 @@ fn assignment(column: &Column) -> String {
 fn upsert(map: &TableMap, others: &[Column], source: &str) -> String {
     let (table, columns, keys) = (table(map), listed(map.columns.iter()), listed(map.key_columns()));
     let row = row(map, "came", sources(others));
-    let values: Vec<String> = map.columns.iter().map(|name| format!("made.{}", quoted(name))).collect();
+    let values: Vec<String> = map.columns.iter().map(|name| cell(map, others, name)).collect();
     let (values, pattern) = (values.join(", "), pattern(map));
     format!(
         "INSERT INTO {table} ({columns}) OVERRIDING SYSTEM VALUE SELECT {values}
             FROM (SELECT * FROM {source}) AS came, LATERAL {row} AS made
             WHERE came.key ~ {pattern} ON CONFLICT ({keys}) DO"
+    )
+}
+
+/// Returns the value that an upsert gives to a column.
+fn cell(map: &TableMap, others: &[Column], name: &str) -> String {
+    let made = format!("made.{}", quoted(name));
+    let Some(Column { default: Some(default), is_required, .. }) = others.iter().find(|column| column.name == name)
+    else {
+        return made;
+    };
+    let is_it: Vec<String> = map.key_columns().map(|name| format!("held.{0} = made.{0}", quoted(name))).collect();
+    let is_new = format!("NOT EXISTS (SELECT FROM {} AS held WHERE {})", table(map), is_it.join(" AND "));
+    format!(
+        "CASE WHEN NOT came.fields ? {} AND ({is_required} OR {is_new}) THEN {default} ELSE {made} END",
+        literal(name)
     )
 }
 
@@ -200,7 +228,7 @@ pub(super) fn sources_as<'a>(
     others: &'a [Column],
     json_type: &'static str,
 ) -> impl Iterator<Item = (&'a String, String)> {
-    others.iter().map(move |Column { name, is_json, is_binary }| {
+    others.iter().map(move |Column { name, is_json, is_binary, .. }| {
         let field = format!("came.fields->>{}", literal(name));
         let hex = r"E'\\x' || encode(coalesce(came.bytes, convert_to(came.value, 'UTF8')), 'hex')";
         let string = if *is_binary { hex } else { "came.value" };
