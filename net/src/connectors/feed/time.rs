@@ -104,12 +104,14 @@ fn decimal(text: &str, exponent: usize) -> Option<i128> {
 fn date(text: &str, order: Option<DateOrder>) -> Option<i128> {
     let ordered: &[&str] = match order {
         None => &["%d.%m.%Y"],
-        Some(DateOrder::DayFirst) => &["%d.%m.%Y", "%d/%m/%Y", "%d-%m-%Y"],
-        Some(DateOrder::MonthFirst) => &["%m.%d.%Y", "%m/%d/%Y", "%m-%d-%Y"],
+        Some(DateOrder::DayFirst) => {
+            &["%d.%m.%Y", "%d/%m/%Y", "%d-%m-%Y", "%d.%m.%y", "%d/%m/%y", "%d-%m-%y", "%d-%b-%y"]
+        }
+        Some(DateOrder::MonthFirst) => &["%m.%d.%Y", "%m/%d/%Y", "%m-%d-%Y", "%m.%d.%y", "%m/%d/%y", "%m-%d-%y"],
     };
     DATE_FORMATS.iter().chain(ordered).find_map(|format| {
         let (parsed, len) = BrokenDownTime::parse_prefix(format, text).ok()?;
-        // A two-digit year could be the day.
+        // A two-digit year could be the day, so only an order admits it.
         let day = parsed.to_date().ok().filter(|day| day.year() >= 1000)?;
         let clock = match text.get(len..)? {
             "" => 0,
@@ -155,6 +157,16 @@ fn clock_nanos(text: &str) -> Option<i128> {
     is_clock.then(|| i128::from(hours * 3_600 + minutes * 60 - offset) * NANOS + seconds)
 }
 
+/// Reads `39:34:40`, with any number of hours and an optional fraction. Without seconds, the hours could be minutes.
+fn elapsed_nanos(text: &str) -> Option<i128> {
+    let (hours, rest) = text.split_once(':')?;
+    let (minutes, seconds) = rest.split_once(':')?;
+    let (hours, minutes) = (i64::from(hours.parse::<u32>().ok()?), two_digits(minutes)?);
+    let seconds = decimal(&seconds.replace(',', "."), 9)?;
+    (minutes < 60 && (0..60 * NANOS).contains(&seconds))
+        .then(|| i128::from(hours * 3_600 + minutes * 60) * NANOS + seconds)
+}
+
 /// Reads `Z`, `UTC`, `GMT`, `+02`, `+0200` or `+02:00`. Other abbreviations are ambiguous.
 fn offset_seconds(zone: &str) -> Option<i64> {
     if matches!(zone, "" | "Z" | "UTC" | "GMT") {
@@ -171,8 +183,21 @@ fn two_digits(text: &str) -> Option<i64> {
 }
 
 /// Spellings in which day and month cannot be confused.
-const DATE_FORMATS: [&str; 9] =
-    ["%Y-%m-%d", "%Y/%m/%d", "%Y.%m.%d", "%d %b %Y", "%d %B %Y", "%d-%b-%Y", "%b %d, %Y", "%B %d, %Y", "%a, %d %b %Y"];
+const DATE_FORMATS: [&str; 13] = [
+    "%Y-%m-%d",
+    "%Y/%m/%d",
+    "%Y.%m.%d",
+    "%d %b %Y",
+    "%d %B %Y",
+    "%d-%b-%Y",
+    "%b %d, %Y",
+    "%B %d, %Y",
+    "%a, %d %b %Y",
+    "%a %d %b %Y",
+    "%a %b %d %Y",
+    "%b %d %Y",
+    "%B %d %Y",
+];
 
 const NANOS: i128 = 1_000_000_000;
 

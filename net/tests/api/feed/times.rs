@@ -67,6 +67,22 @@ fn times_of_day_continue_past_midnight() {
 }
 
 #[test]
+fn elapsed_times_exceed_a_day_and_do_not_wrap() {
+    expect("t", ["39:34:40", "1:00:00", "300:00:00.5"], [142_480_000, 3_600_000, 1_080_000_500]);
+    expect("t", ["23:00:00", "25:00:00", "2:00:00"], [82_800_000, 90_000_000, 7_200_000]);
+    assert_eq!(read("t", &["39:34", "39:60:00", "39:00:60"]).0, [None; 3]);
+}
+
+#[test]
+fn a_weekday_is_read_and_a_short_year_needs_an_order() {
+    expect("t", ["Fri Aug 9 2019", "Fri 9 Aug 2019", "August 9 2019"], [1_565_308_800_000; 3]);
+    let options = mapped("@line", Some("@time_ms"), Some("t"));
+    let row = |order| read_with("id;t\n1;01/03/16 23:43:11\n", &options, |it| it.date_order = order).concat();
+    assert!(row(Some(DateOrder::MonthFirst)).ends_with("=1451864591000"));
+    assert!(row(None).contains("choose --date-order"));
+}
+
+#[test]
 fn exponents_and_decimal_commas_are_read_and_ambiguous_ones_reported() {
     expect("t_s", ["-2.5e-02", "0e0", "3.42015E+04", "34202,5"], [-25, 0, 34_201_500, 34_202_500]);
     expect("t", ["1.709544659123000000e+09"], [1_709_544_659_123]);

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use quorate_engine::flat::FlatSet;
 
-use super::{NANOS, Notation, Scale, TimeUnit, clock_nanos, compact_date, date};
+use super::{NANOS, Notation, Scale, TimeUnit, clock_nanos, compact_date, date, elapsed_nanos};
 use crate::connectors::feed::DateOrder;
 use crate::connectors::feed::error::{RowProblem, shown};
 
@@ -18,7 +18,7 @@ pub(in crate::connectors::feed) struct TimeColumn {
     /// The unit in the column's name.
     named: Option<Scale>,
     date_order: Option<DateOrder>,
-    /// How the first time was read.
+    /// How the first time was read. Times of day turn out to be elapsed times at the first of 24 hours or more.
     first: Option<Form>,
     previous_ns: i128,
     reported: FlatSet<&'static str>,
@@ -34,6 +34,8 @@ enum Form {
     CompactDate,
     Date,
     TimeOfDay,
+    /// Hours, minutes and seconds that do not start again at midnight.
+    Elapsed,
 }
 
 impl TimeColumn {
@@ -69,7 +71,9 @@ impl TimeColumn {
                 self.warnings.push(format!("{line}: {text} in `{name}` was read as {form}, {doubt}"));
             }
         }
-        self.first.get_or_insert(form);
+        if self.first.is_none() || (self.first, form) == (Some(Form::TimeOfDay), Form::Elapsed) {
+            self.first = Some(form);
+        }
         self.previous_ns = time_ns.into();
         Ok(time_ns)
     }
@@ -96,7 +100,9 @@ impl TimeColumn {
         let compact = || fit(Form::CompactDate, compact_date(text));
         let by_size = Scale::by_size(text);
         let Some(guess_ns) = by_size.read(text) else {
+            let elapsed = elapsed_nanos(text).filter(|nanos| *nanos >= DAY_NS || self.first == Some(Form::Elapsed));
             return fit(Form::Date, date(text, self.date_order).or_else(|| compact_date(text)))
+                .or_else(|| fit(Form::Elapsed, elapsed))
                 .or_else(|| fit(Form::TimeOfDay, self.time_of_day(text)));
         };
         let named = || self.named.and_then(|scale| fit(Form::Named(scale), scale.read(text)));
@@ -125,6 +131,7 @@ impl TimeColumn {
     fn doubt(&self, form: Form, time_ns: i64) -> Option<&'static str> {
         let seconds = i128::from(time_ns) / NANOS;
         match (self.first, form) {
+            (Some(Form::TimeOfDay), Form::Elapsed) if self.previous_ns < DAY_NS => None,
             (Some(first), _) if first != form => {
                 Some("unlike the first row; if the column has one unit, give it with --time COLUMN:UNIT")
             }
@@ -165,6 +172,7 @@ impl fmt::Display for Form {
             Self::CompactDate => f.write_str("a date without separators"),
             Self::Date => f.write_str("a date"),
             Self::TimeOfDay => f.write_str("a time of day"),
+            Self::Elapsed => f.write_str("an elapsed time"),
         }
     }
 }
