@@ -7,6 +7,7 @@ mod formats;
 mod refusals;
 mod restore;
 mod second_writer;
+mod set_aside;
 mod skipped;
 mod user_tables;
 

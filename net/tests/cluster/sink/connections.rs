@@ -50,13 +50,13 @@ fn owning_the_schema_is_enough_and_a_reconnect_runs_no_ddl() {
     set(&mut cluster.connect(1), "t:1", "after");
     assert_eq!(database.ask("SELECT v FROM t"), [["after"]]);
 
-    // A missing privilege is an outage, although only a row trigger meets it.
+    // A missing privilege sets the row aside, although only a row trigger meets it.
     database.ask("DROP EVENT TRIGGER veto; REVOKE DELETE ON t FROM writer");
     let mut client = cluster.connect(1);
-    client.send(&["DEL", "t:1"]);
+    assert!(client.ask(&["DEL", "t:1"]).error().contains("set aside"));
     wait_for_state(&cluster, "42501");
     database.ask("GRANT DELETE ON t TO writer");
-    assert_eq!(client.receive(), Reply::Int(1));
+    until("the row is deleted", || database.ask("TABLE t").is_empty().then_some(()));
 }
 
 #[test]
