@@ -13,6 +13,9 @@ tests:
       - {series: 'quorate_tolerated_failures{job="q", instance="a"}', values: 1x5 0x60}
       - {series: 'quorate_cpus_unresponsive{job="q", instance="a"}', values: 0x5 1x60}
       - {series: 'quorate_machine_instances_frozen{job="q", instance="a"}', values: 0x5 1x60}
+      - {series: 'quorate_sink_stuck{job="q", instance="a"}', values: 0x5 1x60}
+      - {series: 'quorate_sink_lag_seconds{job="q", instance="a"}', values: 0x5 90x60}
+      - {series: 'quorate_sink_set_aside_rows{job="q", instance="a"}', values: 0x5 1x60}
       - {series: 'quorate_loss_gen{job="q", instance="a"}', values: 0x55 1x10}
       - {series: 'quorate_replica_panics_total{job="q", instance="a"}', values: 0x55 1x10}
       - {series: 'quorate_request_duration_seconds_bucket{job="q", instance="a", kind="write", le="0.001"}', values: 0+100x5 500x60}
@@ -22,7 +25,7 @@ tests:
       - {series: 'quorate_tls_certificate_expiry_timestamp_seconds{job="q", instance="a"}', values: 1210200x65}
     promql_expr_test:
       - {expr: ALERTS, eval_time: 5m, exp_samples: []}
-      - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 60m, exp_samples: [{labels: "{}", value: 14}]}
+      - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 60m, exp_samples: [{labels: "{}", value: 17}]}
   # A cut link fires once for the cluster. The link to a dead node does not.
   - interval: 1m
     input_series:

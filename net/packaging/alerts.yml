@@ -88,6 +88,24 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.peer }} is falling behind {{ $labels.instance }}."
+      - alert: QuorateSinkFailing
+        expr: quorate_sink_stuck == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The sink of {{ $labels.instance }} is failing or paused. See SINK STATUS."
+      - alert: QuorateSinkLagging
+        expr: max_over_time(quorate_sink_lag_seconds[2m]) > 30
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The sink of {{ $labels.instance }} is more than 30 s behind. See SINK STATUS."
+      - alert: QuorateSinkRowsSetAside
+        expr: quorate_sink_set_aside_rows > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The sink of {{ $labels.instance }} has rows that are locked, forbidden or no longer fit their table. See SINK STATUS."
       - alert: QuorateDataLossAccepted
         expr: delta(quorate_loss_gen[15m]) > 0
         labels: {severity: critical}

@@ -78,7 +78,8 @@ fn the_alert_rules_pass_promtool_and_use_existing_metrics() {
     let rules = std::fs::read_to_string(format!("{packaging}/alerts.yml")).unwrap();
     let cluster = Cluster::start(&Shape::three());
     let words = rules.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
-    for name in words.filter(|word| word.starts_with("quorate_") && !word.starts_with("quorate_tls_")) {
+    let needs_settings = |word: &str| word.starts_with("quorate_tls_") || word.starts_with("quorate_sink_");
+    for name in words.filter(|word| word.starts_with("quorate_") && !needs_settings(word)) {
         let family = format!("# TYPE {} ", name.trim_end_matches("_total").trim_end_matches("_bucket"));
         // A family is left out until it has a sample, which may need a report from the consistent core.
         until(name, || get(&cluster.admin(1), "/metrics").body.contains(&family).then_some(()));

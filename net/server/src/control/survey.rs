@@ -30,6 +30,7 @@ use crate::context::Counters;
 use crate::context::exchange::survey::{Activity, CacheCounters, NodeCounters, Survey};
 use crate::context::latency::Histogram;
 use crate::context::members::Members;
+use crate::context::sink_queue::SinkQueue;
 use crate::report::stats::Latencies;
 
 const ROUND_MIN: Duration = Duration::from_millis(400);
@@ -167,6 +168,7 @@ fn counters(env: &Env) -> NodeCounters {
         used_bytes: env.shared.sum(|counters| &counters.used_bytes),
         memory_max: env.facts.settings.node().memory_bytes_max,
         full: crate::context::memory::describe_full(&env.facts, &env.shared),
+        sink_trouble: env.shared.sink_queue.as_ref().and_then(SinkQueue::trouble),
         clients: env.shared.clients.len(),
         frozen_instances: env.shared.sum(|counters| &counters.frozen_instances),
     }

@@ -4,6 +4,7 @@ mod build;
 mod links;
 mod machines;
 mod modes;
+mod sinks;
 mod table;
 
 use std::collections::BTreeMap;
@@ -44,7 +45,7 @@ pub struct Arguments {
 /// # Errors
 /// [`Exit::Unreachable`] if the node does not answer, [`Exit::Failed`] if it refuses.
 pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
-    let Survey { asked, answers, builds, machines } = ask_nodes(&arguments.endpoint).map_err(failure)?;
+    let Survey { asked, answers, builds, machines, sinks } = ask_nodes(&arguments.endpoint).map_err(failure)?;
     let modes = Modes::of(&asked, &answers);
     let mut report = asked.join(&answers);
     if let Some(weakest) = modes.weakest(&report.groups) {
@@ -66,12 +67,16 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
             json[name] = core[name].clone();
         }
         json["machines"] = serde_json::json!(machines);
+        if !sinks.is_empty() {
+            json["sink_trouble"] = serde_json::json!(sinks);
+        }
         json.to_string()
     } else {
         let paint = Paint::of(Stream::Output);
         table::render(&report, &modes, &builds, paint)
             + &links.render(paint)
             + &machines::render(&machines, paint)
+            + &sinks::render(&sinks, paint)
             + &tolerance(&core).unwrap_or_default()
     };
     write_output(&text)?;
@@ -120,10 +125,12 @@ struct Survey {
     builds: FlatMap<u16, Build>,
     /// Of all nodes that have answered.
     machines: MachineReport,
+    /// What is wrong with the sink of each node.
+    sinks: BTreeMap<u16, String>,
 }
 
 fn ask_nodes(endpoint: &Door) -> Result<Survey, AskError> {
-    let NodeStatus { mut report, build, mut machines } = ask_status(&mut endpoint.open()?)?;
+    let NodeStatus { mut report, build, mut machines, sink } = ask_status(&mut endpoint.open()?)?;
     let own = report.node;
     for node in &mut report.nodes {
         if node.id == own && !is_reachable(&node.address) {
@@ -133,6 +140,8 @@ fn ask_nodes(endpoint: &Door) -> Result<Survey, AskError> {
     let others: Vec<(u16, String)> =
         report.nodes.iter().filter(|node| node.id != own).map(|node| (node.id, node.address.clone())).collect();
     let mut builds: FlatMap<u16, Build> = build.map(|build| (own, build)).into_iter().collect();
+    let mut sinks = BTreeMap::new();
+    sinks.extend(sink.map(|trouble| (own, trouble)));
     let mut answers = BTreeMap::new();
     std::thread::scope(|scope| {
         let asked: Vec<_> =
@@ -144,11 +153,12 @@ fn ask_nodes(endpoint: &Door) -> Result<Survey, AskError> {
             }
             if let Ok(status) = &mut status {
                 machines.add(std::mem::take(&mut status.machines));
+                sinks.extend(status.sink.take().map(|trouble| (id, trouble)));
             }
             answers.insert(id, status.map(|status| status.report));
         }
     });
-    Ok(Survey { asked: report, answers, builds, machines })
+    Ok(Survey { asked: report, answers, builds, machines, sinks })
 }
 
 fn ask_other(id: u16, address: &str, endpoint: &Door) -> Result<NodeStatus, String> {
@@ -165,11 +175,17 @@ struct NodeStatus {
     report: Report,
     build: Option<Build>,
     machines: MachineReport,
+    sink: Option<String>,
 }
 
 fn ask_status(asker: &mut Asker) -> Result<NodeStatus, AskError> {
     let text = asker.ask_text(&[b"NODE", b"STATUS"])?;
-    Ok(NodeStatus { report: parse_report(&text, asker)?, build: Build::of(&text), machines: machines::parse(&text) })
+    Ok(NodeStatus {
+        report: parse_report(&text, asker)?,
+        build: Build::of(&text),
+        machines: machines::parse(&text),
+        sink: sinks::parse(&text),
+    })
 }
 
 /// Whether others can connect to an address: a node that listens everywhere tells no address of its own.

@@ -67,6 +67,8 @@ fn a_locked_row_is_shown_and_stored_after_a_failover(database: &Database) {
     let leader = until("the metric shows it", || {
         ALL.into_iter().find(|node| scrape(&cluster.admin(*node))["quorate_sink_set_aside_rows"] > 0.0)
     });
+    let metrics = scrape(&cluster.admin(leader));
+    assert!(metrics.contains_key("quorate_sink_lag_seconds") && metrics.contains_key("quorate_sink_stuck"));
     kill(&mut cluster, &[leader]);
     database.ask(UNLOCK);
     wait_until_stored(database);

@@ -6,7 +6,7 @@
  * @typedef {{lookups: number, misses: number, evictions: number, loads: Latencies}} CacheCounters
  * @typedef {{started_ms: number, uptime_ms: number, cache: CacheCounters, reads: Latencies, writes: Latencies, failures: number,
  *   turns: Latencies, busy_permille: number, used_bytes: number, memory_max: number, full?: string, clients: number,
- *   frozen_instances: number}} Counters
+ *   frozen_instances: number, sink_trouble?: string}} Counters
  * @typedef {{id: number, address: string, state: keyof typeof NODE_STATES, is_voter: boolean, core_role: string | null,
  *   leads_core: boolean, counters: Counters | null}} Member
  * @typedef {{id: number, slots: [number, number], state: keyof typeof GROUP_STATES, leader: number, members: number[],
@@ -211,6 +211,7 @@ function drawSummary({ cluster, node, version, nodes, links, groups, tolerance, 
   const up = nodes.filter(({ state }) => state === "up" || state === "draining").length;
   const cuts = links.filter(({ state }) => state === "cut").length;
   const full = nodes.find(({ counters }) => counters?.full);
+  const sink = nodes.find(({ counters }) => counters?.sink_trouble);
   const frozen = nodes.reduce((count, { counters }) => count + (counters?.frozen_instances ?? 0), 0);
   const partial = is_upgraded ? "" : `Load and latency are those of node ${node} alone until the cluster is upgraded to feature version 3.`;
   if (!reaches_core) {
@@ -220,6 +221,7 @@ function drawSummary({ cluster, node, version, nodes, links, groups, tolerance, 
   else if (cuts > 0) drawHealth("bad", `${plural(cuts, "link")} cut`, partial);
   else if (full) drawHealth("bad", "Memory full", `Node ${full.id}: ${full.counters?.full}.`);
   else if (frozen > 0) drawHealth("bad", `${plural(frozen, "instance")} frozen`, "MACHINE LIST shows the keys and reasons.");
+  else if (sink) drawHealth("bad", "Database behind", `Node ${sink.id}: ${sink.counters?.sink_trouble}.`);
   else if (absent.length + degraded + unknown > 0) drawHealth("warn", "Degraded", partial);
   else drawHealth("good", "Healthy", partial);
   fill("#cluster", [cluster]);

@@ -57,6 +57,9 @@ pub(crate) struct NodeCounters {
     /// Why it is too full for writes that add data.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) full: Option<String>,
+    /// What is wrong with its sink.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) sink_trouble: Option<String>,
     pub(crate) clients: usize,
     /// In the groups that it leads.
     pub(crate) frozen_instances: u64,

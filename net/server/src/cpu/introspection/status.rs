@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::CpuView;
 use super::cluster::Map;
 use crate::context::exchange::{CoreRole, CoreView};
+use crate::context::sink_queue::SinkQueue;
 use crate::report::{DRAIN_NOTE, GroupEntry, NodeEntry, Report, UNREACHABLE, UP};
 use crate::version::{COMMIT, VERSION};
 
@@ -32,10 +33,24 @@ struct Versioned {
     commit: &'static str,
     #[serde(skip_serializing_if = "MachineReport::is_empty")]
     machines: MachineReport,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sink_trouble: Option<String>,
 }
 
-fn to_json(report: Report, feature_version: Option<FeatureVersion>, machines: MachineReport) -> String {
-    crate::json::to_string(&Versioned { report, feature_version, version: VERSION, commit: COMMIT, machines })
+fn to_json(
+    report: Report,
+    feature_version: Option<FeatureVersion>,
+    machines: MachineReport,
+    sink_trouble: Option<String>,
+) -> String {
+    crate::json::to_string(&Versioned {
+        report,
+        feature_version,
+        version: VERSION,
+        commit: COMMIT,
+        machines,
+        sink_trouble,
+    })
 }
 
 /// Returns the node, and the groups of this CPU, as one JSON object.
@@ -85,7 +100,8 @@ pub(crate) fn report(cpu: CpuView<'_>) -> String {
         nodes,
         groups,
     };
-    to_json(report, Some(cpu.env.shared.feature_version()), cpu.shard.engine().machine_report())
+    let sink_trouble = cpu.env.shared.sink_queue.as_ref().and_then(SinkQueue::trouble);
+    to_json(report, Some(cpu.env.shared.feature_version()), cpu.shard.engine().machine_report(), sink_trouble)
 }
 
 /// Returns a warning if the node's state in the consistent core is abnormal.
@@ -180,6 +196,12 @@ fn merge_machines(answers: &[&[u8]]) -> MachineReport {
     all
 }
 
+/// Every CPU reports the same.
+fn sink_trouble_of(answers: &[&[u8]]) -> Option<String> {
+    let first: serde_json::Value = serde_json::from_slice(text_of(answers.first()?)?).ok()?;
+    first["sink_trouble"].as_str().map(String::from)
+}
+
 fn text_of(answer: &[u8]) -> Option<&[u8]> {
     match Answer::read(answer) {
         Some((Answer::Bulk(text), _)) => Some(text),
@@ -199,7 +221,9 @@ pub(crate) fn write_stats(answers: &[&[u8]], _: &[u8], out: &mut Encoder<'_, Vec
 pub(crate) fn write_node(answers: &[&[u8]], _: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
     match answers {
         [answer] if let Some(text) = text_of(answer) => out.bulk(text),
-        _ if let Some(all) = merge(answers) => out.text(&to_json(all, None, merge_machines(answers))),
+        _ if let Some(all) = merge(answers) => {
+            out.text(&to_json(all, None, merge_machines(answers), sink_trouble_of(answers)))
+        }
         _ => out.error(NO_REPORT),
     }
 }
