@@ -33,6 +33,12 @@ impl Engine {
         self.shared.read_through.is_read_only(key)
     }
 
+    /// Selects the read-through keys whose rows store their deadlines, so that an expiry ends the value.
+    #[doc(hidden)]
+    pub fn set_expiring_rows(&mut self, expires_row: impl Fn(&[u8]) -> bool + Send + Sync + 'static) {
+        self.shared.read_through.set_expiring(Box::new(expires_row));
+    }
+
     /// Names the settings whose change makes the database void its marks. Under the same ones, a missing mark means lost commits.
     #[doc(hidden)]
     pub fn set_sink_settings(&mut self, settings: &str) {
@@ -48,12 +54,24 @@ impl Engine {
     /// Handles the result of a load: the row if there is one, or the reason for the requests that fail. A turn must follow.
     #[doc(hidden)]
     pub fn finish_load(&mut self, now: Instant, load: &Load, row: Result<Option<StoredValue>, String>) {
+        self.finish_load_with_ttl(now, load, row, None);
+    }
+
+    /// As [`Engine::finish_load`]. A row whose time to live is not positive counts as absent.
+    #[doc(hidden)]
+    pub fn finish_load_with_ttl(
+        &mut self,
+        now: Instant,
+        load: &Load,
+        row: Result<Option<StoredValue>, String>,
+        ttl_ns: Option<i64>,
+    ) {
         if row.is_ok() {
             self.shared.read_through.record_loaded();
         }
         if let Some(position) = self.position(load.group) {
             self.mark_dirty(position);
-            self.guard(position, |group, shared| group.finish_load(shared, now, load, row));
+            self.guard(position, |group, shared| group.finish_load(shared, now, load, (row, ttl_ns)));
         }
     }
 
@@ -66,6 +84,10 @@ impl Engine {
     #[inline]
     pub(crate) fn is_read_through(&self, key: &[u8]) -> bool {
         self.shared.read_through.has(key)
+    }
+
+    pub(crate) fn expires_row(&self, key: &[u8]) -> bool {
+        self.shared.read_through.expires_row(key)
     }
 
     #[inline]

@@ -1,7 +1,8 @@
 //! The engine's access to the [read-through](super::leader::read_through) of a group that it may lead.
 
-use super::leader::read_through::{Marks, Unpinning};
+use super::leader::read_through::{EXPIRY_NEEDS_UPGRADE, Marks, Unpinning};
 use super::{Copies, Correction, Group, Load, Role, Shared};
+use crate::base::feature::FeatureVersion;
 use crate::base::ids::LogIndex;
 use crate::base::time::Instant;
 use crate::machine::command::Command;
@@ -52,12 +53,14 @@ impl Group {
         shared: &Shared,
         now: Instant,
         load: &Load,
-        row: Result<Option<StoredValue>, String>,
+        (row, ttl_ns): (Result<Option<StoredValue>, String>, Option<i64>),
     ) {
         if let Role::Leader(leader) = &mut self.role
             && let Some(read_through) = leader.read_through.existing_mut()
         {
-            read_through.finish_load(&shared.settings, now, load, row);
+            let is_early = ttl_ns.is_some() && shared.feature_version < FeatureVersion::V5;
+            let row = if is_early { Err(EXPIRY_NEEDS_UPGRADE.trim_start_matches("ERR ").to_owned()) } else { row };
+            read_through.finish_load(&shared.settings, now, load, (row, ttl_ns));
         }
     }
 

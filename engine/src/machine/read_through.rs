@@ -43,6 +43,8 @@ const REPIN: u8 = 5;
 
 /// A flag in the byte of a pin, from feature version 5 on.
 const STALE: u8 = 0x80;
+/// Another such flag.
+const EXPIRES_ROW: u8 = 0x40;
 
 /// The code of the error for a request that needed the database in vain. It has had no effect.
 pub(crate) const LOAD_FAILED: &str = "LOADFAILED";
@@ -99,6 +101,8 @@ struct Pinned {
     pin: Pin,
     /// Whether the unwritten parts of the copy may differ from the row. The leader then drops the copy with the pin.
     is_stale: bool,
+    /// Whether the row has the deadline of the key. A change of that is then a write, and an expiry need not wait for the sink.
+    expires_row: bool,
     /// Without one, the whole value is stored.
     write_set: Option<WriteSet>,
 }
@@ -118,14 +122,21 @@ impl Record for Pinned {
     const KIND: u8 = 46;
 
     fn encode(&self, out: &mut Vec<u8>) {
-        out.push(self.pin as u8 | if self.is_stale { STALE } else { 0 });
+        out.push(
+            self.pin as u8 | if self.is_stale { STALE } else { 0 } | if self.expires_row { EXPIRES_ROW } else { 0 },
+        );
         self.write_set.iter().for_each(|set| set.encode(out));
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
         let (pin, rest) = bytes.split_first()?;
         let write_set = if rest.is_empty() { None } else { Some(WriteSet::decode(rest)?) };
-        Some(Self { pin: Pin::decode(&[pin & !STALE])?, is_stale: pin & STALE != 0, write_set })
+        Some(Self {
+            pin: Pin::decode(&[pin & !(STALE | EXPIRES_ROW)])?,
+            is_stale: pin & STALE != 0,
+            expires_row: pin & EXPIRES_ROW != 0,
+            write_set,
+        })
     }
 
     fn due(&self) -> Option<LogTime> {
@@ -153,6 +164,15 @@ impl PinTable {
 
     pub(crate) fn is_stale(&self, slot: Slot, key: &[u8]) -> bool {
         self.0.get(slot, key).is_some_and(|pinned| pinned.is_stale)
+    }
+
+    pub(crate) fn expires_row(&self, slot: Slot, key: &[u8]) -> bool {
+        self.0.get(slot, key).is_some_and(|pinned| pinned.expires_row)
+    }
+
+    /// Whether a key must outlive its deadline. Under [`Pin::Blind`], its absence would bring back the row that it has replaced.
+    pub(super) fn postpones_expiry(&self, slot: Slot, key: &[u8]) -> bool {
+        self.0.get(slot, key).is_some_and(|pinned| !pinned.expires_row || pinned.pin == Pin::Blind)
     }
 
     pub(crate) fn write_set(&self, slot: Slot, key: &[u8]) -> Option<&WriteSet> {
@@ -198,27 +218,39 @@ impl ModuleState for PinTable {
 
     fn apply(&mut self, context: &mut Context<'_>, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
         let (slot, key, value) = (context.at.slot, command.key, command.arguments());
+        let had_flag = self.expires_row(slot, key);
         match command.subcommand() {
             PIN => self.0.change(slot, key, |pinned| {
                 let is_stale = pinned.as_ref().is_some_and(|earlier| earlier.is_stale);
-                *pinned = Pin::decode(value).map(|pin| Pinned { pin, is_stale, write_set: None });
+                *pinned =
+                    Pin::decode(value).map(|pin| Pinned { pin, is_stale, expires_row: had_flag, write_set: None });
             }),
             TRACK | REPIN => self.0.change(slot, key, |pinned| {
                 let earlier = pinned.take().filter(|earlier| earlier.pin != Pin::Missing);
                 let was_stale = earlier.as_ref().is_some_and(|earlier| earlier.is_stale);
                 let mut write_set = Pinned::write_set_after(earlier, context.at.id.index);
-                *pinned = Pinned::decode(value).map(|Pinned { pin, is_stale, write_set: lost }| {
+                *pinned = Pinned::decode(value).map(|Pinned { pin, is_stale, expires_row, write_set: lost }| {
                     if let Some(lost) = lost {
                         write_set.record_all(&lost, context.at.id.index);
                     }
-                    Pinned { pin, is_stale: is_stale || was_stale, write_set: Some(write_set) }
+                    Pinned {
+                        pin,
+                        is_stale: is_stale || was_stale,
+                        expires_row: expires_row || had_flag,
+                        write_set: Some(write_set),
+                    }
                 });
             }),
             UNPIN => self.0.change(slot, key, |pin| *pin = None),
             load if context.kv.item(key).is_none() || planted::is(planted::STALE_LOAD) => {
                 let write =
                     Command { value, ..Command::new(if load == LOAD_TEXT { Op::Set } else { Op::HashSet }, key) };
-                context.kv.apply_in(slot, context.clock.moment(context.at.time), &write, &mut AnswerSink::discard());
+                let moment = context.clock.moment(context.at.time);
+                context.kv.apply_in(slot, moment, &write, &mut AnswerSink::discard());
+                if command.time > 0 {
+                    let expire = Command { time: command.time, ..Command::new(Op::Expire, key) };
+                    context.kv.apply_in(slot, moment, &expire, &mut AnswerSink::discard());
+                }
             }
             _ => {}
         }
@@ -233,6 +265,11 @@ impl ModuleState for PinTable {
 /// Builds the entry that pins a key with a write set. A key that is pinned for a write keeps the one that it has.
 pub(crate) fn tracking(key: &[u8], pin: Pin) -> Encoded {
     Encoded::new([MODULE, TRACK], key, &[pin as u8], None)
+}
+
+/// As [`tracking`], for a key whose row expires with it.
+pub(crate) fn tracking_expiry(key: &[u8], pin: Pin) -> Encoded {
+    Encoded::new([MODULE, REPIN], key, &[pin as u8 | EXPIRES_ROW], None)
 }
 
 /// As [`tracking`], and counts the parts that the database has `lost` as written again.
@@ -255,9 +292,11 @@ pub(crate) fn pinning(key: &[u8], pin: Option<Pin>) -> Encoded {
     }
 }
 
-/// Builds the entry that inserts a row. `None` for a hash without fields, which no key can hold.
-pub(crate) fn loading(key: &[u8], row: &StoredValue) -> Option<Encoded> {
-    match row {
+/// Builds the entry that inserts a row. `None` for a hash without fields, which no key can hold, and for a row that has expired.
+/// A time to live needs feature version 5.
+pub(crate) fn loading(key: &[u8], row: &StoredValue, ttl_ns: Option<i64>) -> Option<Encoded> {
+    let entry = match row {
+        _ if ttl_ns.is_some_and(|ttl| ttl <= 0) => None,
         StoredValue::Text(text) => Some(Encoded::new([MODULE, LOAD_TEXT], key, text, None)),
         StoredValue::Hash(fields) if fields.is_empty() => None,
         StoredValue::Hash(fields) => {
@@ -268,7 +307,8 @@ pub(crate) fn loading(key: &[u8], row: &StoredValue) -> Option<Encoded> {
             }
             Some(Encoded::new([MODULE, LOAD_HASH], key, &list, None))
         }
-    }
+    };
+    entry.map(|entry| entry.with_time(ttl_ns.unwrap_or(0)))
 }
 
 /// An entry of this module.
@@ -355,6 +395,11 @@ pub(crate) fn is_flush(command: &Command<'_>) -> bool {
 /// Whether an executed command changes only how long a copy stays in memory, and no row.
 pub(crate) fn changes_only_copy(command: &Command<'_>) -> bool {
     matches!(command.op, Op::Expire | Op::Persist | Op::GetExpire) || drops_copy(command)
+}
+
+/// Whether an executed command changes a row only if that expires with its key.
+pub(crate) fn is_about_expiry(command: &Command<'_>) -> bool {
+    changes_only_copy(command) && !is_eviction(command)
 }
 
 /// Whether an executed command removes the key that it names from memory only.

@@ -47,7 +47,7 @@ use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, LogIndex};
 use crate::base::slots::slot_of;
 use crate::base::time::{Instant, earlier};
-use crate::machine::command::{Change, Command, Op};
+use crate::machine::command::{Change, Command, Flags, Op};
 use crate::machine::keys::kv::digest_of_key;
 use crate::machine::read_through::{self, LOAD_FAILED, NEEDS_UPGRADE, Need, visit_needs};
 use crate::machine::state::State;
@@ -75,6 +75,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 const NOT_LOADED: &str = "the key is not in memory, and was not loaded in time; see SINK STATUS";
 const READ_ONLY: &str = "ERR this key matches sink.read_only; change its row by SQL, and drop the copy with DEL";
+pub(in crate::group) const EXPIRY_NEEDS_UPGRADE: &str =
+    "ERR sink.expire_rows needs feature version 5; run `quorate upgrade finalize`";
 /// A nested flush could drop the request's own writes, and its later commands would take the dropped keys for absent.
 const NESTED_FLUSH: &str =
     "ERR with sink.read_through, a transaction or script cannot flush, so nothing was done; send FLUSHDB by itself";
@@ -101,6 +103,8 @@ type Filter = dyn Fn(&[u8]) -> bool + Send + Sync;
 #[derive(Default)]
 pub(crate) struct SharedReadThrough {
     keys: AssertUnwindSafe<Option<Box<Filter>>>,
+    /// Those of them whose rows expire with them.
+    expiring: AssertUnwindSafe<Option<Box<Filter>>>,
     read_only: AssertUnwindSafe<Option<Box<Filter>>>,
     settings_digest: u64,
     asks: VecDeque<Load>,
@@ -144,6 +148,15 @@ impl SharedReadThrough {
             leaf.changes(|change| is_found |= matches!(change, Change::Key(key) if self.is_read_only(key)));
         }
         is_found
+    }
+
+    pub(crate) fn set_expiring(&mut self, keys: Box<Filter>) {
+        self.expiring.0 = Some(keys);
+    }
+
+    /// Whether the row of a read-through key expires with it.
+    pub(crate) fn expires_row(&self, key: &[u8]) -> bool {
+        self.expiring.0.as_ref().is_some_and(|has| has(key))
     }
 
     pub(crate) fn set_sink_settings(&mut self, settings: &str) {
@@ -192,7 +205,15 @@ impl SharedReadThrough {
     pub(super) fn needs<'a>(&self, command: &Command<'a>) -> Vec<(&'a [u8], Need)> {
         let mut needs: Vec<(&'a [u8], Need)> = Vec::new();
         if self.is_enabled() {
-            visit_needs(&command.executed(), &mut |key, need| needs.extend(self.has(key).then_some((key, need))));
+            let executed = command.executed();
+            // A key cannot expire under a blind pin, so a write that may leave a deadline loads it first.
+            let is_lasting = matches!(executed.op, Op::Set | Op::SetMany) && executed.flags == Flags::default();
+            visit_needs(&executed, &mut |key, need| {
+                if self.has(key) {
+                    let may_expire = need == Need::Nothing && !is_lasting && self.expires_row(key);
+                    needs.push((key, if may_expire { Need::Value } else { need }));
+                }
+            });
             if self.has_read_only() && read_through::only_deletes(&command.executed()) {
                 needs.iter_mut().filter(|(key, _)| self.is_read_only(key)).for_each(|(_, need)| *need = Need::Nothing);
             }
@@ -210,8 +231,13 @@ impl SharedReadThrough {
                 } else if self.writes_read_only(leaf) {
                     refusal = Some(READ_ONLY);
                 } else if refusal.is_none() && self.has_key(leaf, &|_| true) {
-                    refusal =
-                        if version < FeatureVersion::V4 { Some(NEEDS_UPGRADE) } else { read_through::refusal(leaf) };
+                    refusal = if version < FeatureVersion::V4 {
+                        Some(NEEDS_UPGRADE)
+                    } else if version < FeatureVersion::V5 && self.has_key(leaf, &|key| self.expires_row(key)) {
+                        Some(EXPIRY_NEEDS_UPGRADE)
+                    } else {
+                        read_through::refusal(leaf)
+                    };
                 }
             });
         }

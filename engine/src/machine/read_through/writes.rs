@@ -1,10 +1,10 @@
 //! Finds the parts of pinned keys that one command writes.
 //!
 //! Setting the value that a copy already has is a write, because the row may have another. Removing what is not there, a failed
-//! condition, an error and a change of the expiry are none.
+//! condition, an error and a change of the expiry are none, unless the row expires too.
 
 use super::write_set::{Part, WriteSet};
-use super::{PinTable, changes_only_copy};
+use super::{PinTable, changes_only_copy, is_about_expiry};
 use crate::base::ids::{LogIndex, Slot};
 use crate::machine::command::{Change, Command, Flags, Op, items};
 use crate::machine::extension::transaction;
@@ -37,7 +37,9 @@ impl<'a> Writes<'a> {
                         && pins.is_written(slot, key)
                         && kv.covers(key)
                     {
-                        expected.push(Write { position, key, parts: parts_of(leaf, kv.item(key)) });
+                        let is_whole = is_about_expiry(leaf) && pins.expires_row(slot, key);
+                        let parts = if is_whole { vec![Part::Whole] } else { parts_of(leaf, kv.item(key)) };
+                        expected.push(Write { position, key, parts });
                     }
                 });
             });

@@ -111,10 +111,10 @@ impl State {
         })
     }
 
-    /// Applies an expiry by moving the deadline, if its key is pinned. Returns whether it is.
+    /// Applies an expiry by moving the deadline, if a pin keeps its key. Returns whether one does.
     #[inline(never)]
     pub(super) fn postpone_expiry(&mut self, slot: Slot, time: LogTime, expired: &Command<'_>) -> bool {
-        if self.pins().get(slot, expired.key).is_none() {
+        if !self.pins().postpones_expiry(slot, expired.key) {
             return false;
         }
         let due = LogTime(u64::try_from(expired.time).unwrap_or(0));

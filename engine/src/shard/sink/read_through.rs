@@ -11,7 +11,7 @@ use crate::base::time::Instant;
 use crate::engine::Engine;
 use crate::group::{Copies, Correction};
 use crate::machine::command::Command;
-use crate::machine::read_through::{Pin, WriteSet, changes_only_copy};
+use crate::machine::read_through::{Pin, WriteSet, changes_only_copy, is_about_expiry};
 use crate::protocol::entry::Entry;
 
 /// The longest pause between two turns of a repair.
@@ -90,7 +90,8 @@ pub(super) fn changes_row(engine: &Engine, entry: &Entry<'_>, key: &[u8]) -> boo
     if engine.is_read_only_key(key) {
         return false;
     }
-    !engine.is_read_through(key) || !Command::decode(entry.body()).is_ok_and(|it| changes_only_copy(&it.executed()))
+    let spares_row = |it: &Command<'_>| changes_only_copy(it) && !(is_about_expiry(it) && engine.expires_row(key));
+    !engine.is_read_through(key) || !Command::decode(entry.body()).is_ok_and(|it| spares_row(&it.executed()))
 }
 
 /// Whether the absence of a key means that its row is to be deleted.

@@ -167,7 +167,10 @@ impl Repair {
         engine.visit_writes(self.report.group, entry, |write| {
             write.changes(|change| match change {
                 Change::Key(key) if engine.is_read_only_key(key) => {}
-                Change::Key(key) => self.update(engine, key, |key| {
+                Change::Key(name) => self.update(engine, name, |key| {
+                    // A deadline is stored with the whole value.
+                    let is_stored = changes_only_copy(write) && !drops_copy(write) && engine.expires_row(name);
+                    let write = &if is_stored { Command::new(Op::Set, name) } else { *write };
                     key.history.record_write(index, write);
                     if key.history.is_changed() {
                         record_lost(&mut key.lost, write, index);

@@ -165,12 +165,12 @@ impl ReadThrough {
         settings: &Settings,
         now: Instant,
         load: &Load,
-        row: Result<Option<StoredValue>, String>,
+        (row, ttl_ns): (Result<Option<StoredValue>, String>, Option<i64>),
     ) {
         let Some(began) = began(&self.loads.held, load) else { return };
         match row.and_then(|row| check_size(row, settings.value_bytes_max)) {
             Ok(row) => {
-                let entry = row.and_then(|row| loading(&load.key, &row));
+                let entry = row.and_then(|row| loading(&load.key, &row, ttl_ns));
                 let is_missing = entry.is_none();
                 let entry = entry.unwrap_or_else(|| pinning(&load.key, Some(Pin::Missing)));
                 self.loads.rows.push_back(Row { load: load.clone(), began, entry, is_missing });

@@ -13,7 +13,7 @@ use crate::base::planted;
 use crate::base::slots::slot_of;
 use crate::machine::command::{Change, Command, Op};
 use crate::machine::extension::transaction;
-use crate::machine::read_through::{Need, Pin, pinning, tracking};
+use crate::machine::read_through::{Need, Pin, pinning, tracking, tracking_expiry};
 use crate::machine::state::State;
 use crate::storage::replica::Replica;
 
@@ -202,8 +202,16 @@ impl ReadThrough {
                 (Need::Value, _) | (Need::Nothing, Some(Pin::Missing | Pin::Known | Pin::Vacant)) => Pin::Known,
             };
             let is_tracked = facts.version >= FeatureVersion::V5;
-            if before != Some(pin) || (is_tracked && self.needs_write_set(&facts.replica.state, key)) {
-                let entry = if is_tracked { tracking(key, pin) } else { pinning(key, Some(pin)) };
+            let (expires_row, applied) = (is_tracked && cpu.expires_row(key), facts.replica.state.pins());
+            let lacks_flag = expires_row && !applied.expires_row(slot_of(key), key);
+            if before != Some(pin) || lacks_flag || (is_tracked && self.needs_write_set(&facts.replica.state, key)) {
+                let entry = if expires_row {
+                    tracking_expiry(key, pin)
+                } else if is_tracked {
+                    tracking(key, pin)
+                } else {
+                    pinning(key, Some(pin))
+                };
                 return Some(Append::of_key(entry, Effect::Pin(pin)));
             }
             self.record_write(key, pin);

@@ -162,7 +162,7 @@ impl Fixture {
 
     fn finish_load(&mut self, row: Option<&[u8]>) {
         let (load, row) = (self.cpu.next_load().unwrap(), row.map(|text| StoredValue::Text(text.to_vec())));
-        self.own.finish_load(&self.world.settings, self.world.now, &load, Ok(row));
+        self.own.finish_load(&self.world.settings, self.world.now, &load, (Ok(row), None));
     }
 
     fn log_row(&mut self) -> Option<LogIndex> {
