@@ -124,6 +124,9 @@ impl Cpu {
         engine.contain_panics();
         if let Some(sink) = facts.settings.sink() {
             engine.set_sink_settings(&crate::sink::mark_settings(sink, facts.settings.read_through()));
+            if facts.settings.expires_rows() {
+                engine.set_expiring_rows(crate::sink::unmapped_keys(sink));
+            }
         }
         let read_only = facts.settings.read_only().to_vec();
         if !read_only.is_empty() {

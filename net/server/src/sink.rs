@@ -149,6 +149,12 @@ pub(crate) fn mark_settings(settings: &SinkSettings, read_through: &[String]) ->
     text
 }
 
+/// Returns a filter for the keys that no mapped table holds.
+pub(crate) fn unmapped_keys(settings: &SinkSettings) -> impl Fn(&[u8]) -> bool + Send + Sync + use<> {
+    let maps = settings.tables.clone();
+    move |key: &[u8]| !std::str::from_utf8(key).is_ok_and(|key| maps.iter().any(|map| map.matches(key)))
+}
+
 /// Starts the thread that writes, and the one that loads if some keys are read-through.
 pub(crate) fn start(
     settings: &SinkSettings,
@@ -161,7 +167,11 @@ pub(crate) fn start(
     #[cfg(not(quorate_no_postgres))]
     let (tables, patterns) = (settings.tables.clone(), facts.settings.read_through().to_vec());
     #[cfg(not(quorate_no_postgres))]
-    let read_through = CachedKeys { patterns, bytes_max: facts.settings.limits().value_bytes_max };
+    let read_through = CachedKeys {
+        patterns,
+        bytes_max: facts.settings.limits().value_bytes_max,
+        expires_rows: facts.settings.expires_rows(),
+    };
     let loader: Option<JoinHandle<()>> = match &address {
         #[cfg(not(quorate_no_postgres))]
         DatabaseAddress::Postgres(address) if !read_through.patterns.is_empty() => {

@@ -67,7 +67,11 @@ impl SharedSettings {
     /// Checks a node's own settings before it first joins.
     pub(super) fn check(&self, own: &Entries) -> Result<(), InheritError> {
         let theirs = Config { entries: self.entries(), ..Config::default() };
-        for key in EQUAL.into_iter().map(Key::of).chain([&registry::SINK_READ_THROUGH, &registry::SINK_READ_ONLY]) {
+        for key in EQUAL.into_iter().map(Key::of).chain([
+            &registry::SINK_READ_THROUGH,
+            &registry::SINK_READ_ONLY,
+            &registry::SINK_EXPIRE_ROWS,
+        ]) {
             let derived = (key == Key::of(KeyId::WriteQuorum)).then(|| super::check::write_quorum(&theirs)).flatten();
             let theirs = derived.map(|(count, _)| Value::Count(count)).or(lookup(&theirs.entries, key).map(|it| it.0));
             if let Some(own) = own.get(&key.path()).and_then(|entry| entry.value.as_ref())

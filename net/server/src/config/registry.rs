@@ -43,6 +43,7 @@ pub(super) static NAMED: &[&Key] = &[
     &NODE_STOP_GRACE,
     &NODE_ZONE,
     &REPLICATION_LAZY_FOLLOWERS,
+    &SINK_EXPIRE_ROWS,
     &SINK_READ_ONLY,
     &SINK_READ_THROUGH,
     &TLS_CERT,
@@ -267,6 +268,14 @@ pub(crate) static NODE_ZONE: Key = named(
     Kind::Name { len_max: 64 },
     Fallback::Absent("no zone"),
     "the failure domain of this node, such as a data center; QUORUM.SET with W LOCAL or W EACH needs one on every node",
+);
+
+pub(super) static SINK_EXPIRE_ROWS: Key = named(
+    ("sink", "expire_rows"),
+    Kind::Flag,
+    Fallback::Text("false"),
+    "whether an expiry ends the value of a read-through key in quorate.keys, and not only its copy; must be \
+     equal on all nodes",
 );
 
 pub(super) static SINK_READ_ONLY: Key = named(

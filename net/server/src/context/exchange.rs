@@ -32,7 +32,7 @@ use quorate_engine::feed::{self, Batch};
 use quorate_engine::flat::{FlatMap, FlatSet};
 use quorate_engine::ids::{CpuId, GroupId, LogIndex, NodeId, ReplicaId};
 use quorate_engine::machine::custom::ActiveVersions;
-use quorate_engine::machine::stored::StoredValue;
+use quorate_engine::machine::stored::Stored;
 use quorate_engine::output::Token;
 use quorate_engine::quorum::QuorumPolicy;
 use quorate_engine::router::GroupNews;
@@ -229,7 +229,7 @@ pub(crate) enum SinkMessage {
     /// The next rows of a load, which are empty at its end, or why it has stopped.
     Rows { group: GroupId, rows: Result<Vec<Row>, LoadHalt> },
     /// The row of a read-through key, its absence, or why neither is known.
-    Loaded { load: Load, row: Result<Option<StoredValue>, String> },
+    Loaded { load: Load, row: Result<Option<Stored>, String> },
     /// The database's records of the groups that were claimed on the current connection.
     Records(Arc<BTreeMap<GroupId, Kept>>),
 }

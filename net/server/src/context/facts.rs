@@ -328,6 +328,10 @@ fn fingerprint(settings: &Settings) -> u64 {
     for pattern in settings.read_only() {
         text.push_str(&format!("|read only {pattern}"));
     }
+    // A node without it would load values that have ended.
+    if settings.expires_rows() {
+        text.push_str("|expire rows");
+    }
     let low = u64::from(crc32c::crc32c(text.as_bytes()));
     text.push('!');
     low | u64::from(crc32c::crc32c(text.as_bytes())) << 32

@@ -162,8 +162,8 @@ fn difference(facts: &Facts, hello: &Hello<'_>) -> String {
                 (facts.settings.replication(), facts.settings.core_nodes().iter().map(|node| node.0));
             format!(
                 "node {other} differs from node {node} in one of: core = true on nodes {:?}, replication.read_lease = {:?}, \
-                 replication.suspicion = {:?}, reads.any = {:?}, sink.read_through = {:?} and, if that is set, sink.tables \
-                 and sink.read_only",
+                 replication.suspicion = {:?}, reads.any = {:?}, sink.read_through = {:?} and, if that is set, sink.tables, \
+                 sink.expire_rows and sink.read_only",
                 core.collect::<Vec<_>>(),
                 replication.read_lease,
                 replication.suspicion,

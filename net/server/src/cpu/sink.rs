@@ -93,7 +93,7 @@ impl Database {
             }
             SinkMessage::Unrelated { group, number } => sink.hear_unrelated(now, shard.engine(), (group, number)),
             SinkMessage::Again { group, key } => sink.write_again(now, group, &key),
-            SinkMessage::Loaded { load, row } => shard.engine_mut().finish_load(now, &load, row),
+            SinkMessage::Loaded { load, row } => read_through::finish_load(shard, now, &load, row),
             SinkMessage::Overwrite => sink.overwrite_tables(now, shard.engine()),
             SinkMessage::Records(records) => sink.verify(now, &records),
             SinkMessage::Load => {

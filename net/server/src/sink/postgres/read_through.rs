@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quorate_engine::flat::FlatMap;
 use quorate_engine::ids::GroupId;
-use quorate_engine::machine::stored::StoredValue;
+use quorate_engine::machine::stored::{Stored, StoredValue};
 use quorate_engine::slots::SlotRange;
 use quorate_resp::glob;
 use tokio::time::Instant;
@@ -33,6 +33,8 @@ pub(in crate::sink) const LOCK_POLL_EVERY: Duration = Duration::from_millis(50);
 
 const SELECT_KEYS: &str =
     "SELECT key, coalesce(convert_to(value, 'UTF8'), bytes), fields::text FROM quorate.keys WHERE key = ANY($1)";
+const ENDS_AT_US: &str = "(SELECT (extract(epoch FROM ends_at) * 1000000)::bigint FROM quorate.keys k
+    WHERE k.key = loaded.key AND isfinite(ends_at))";
 const RECORD_PATTERNS: &str = "INSERT INTO quorate.read_through AS p
     SELECT DISTINCT pattern, regex, $3, pattern = ANY($4) FROM unnest($1, $2) AS r(pattern, regex) ORDER BY pattern
     ON CONFLICT (pattern) DO UPDATE SET wanted = $3, is_stored = p.is_stored OR excluded.is_stored WHERE p.wanted <> $3";
@@ -45,6 +47,8 @@ pub(in crate::sink) struct CachedKeys {
     pub(in crate::sink) patterns: Vec<String>,
     /// The largest row that is loaded. A hash counts as its JSON text.
     pub(in crate::sink) bytes_max: usize,
+    /// Whether rows of `quorate.keys` have the deadlines of their keys.
+    pub(in crate::sink) expires_rows: bool,
 }
 
 /// The read-through keys and their tables, as one connection has found them.
@@ -56,6 +60,7 @@ pub(super) struct ReadThrough {
     /// The patterns that had a complete full copy under earlier settings.
     old_patterns: Vec<String>,
     bytes_max: usize,
+    expires_rows: bool,
     regex: Option<String>,
     tables: Vec<CachedTable>,
     /// When a load last found each [table](Self::table_of) locked.
@@ -65,7 +70,7 @@ pub(super) struct ReadThrough {
 /// What the database has under a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::sink) enum Found {
-    Value(StoredValue),
+    Value(Stored),
     Nothing,
     /// The row cannot be loaded, for this reason.
     Unusable(String),
@@ -77,13 +82,14 @@ pub(in crate::sink) enum Found {
 
 impl ReadThrough {
     pub(super) fn new(keys: &CachedKeys, wanted: &str) -> Self {
-        let CachedKeys { patterns, bytes_max } = keys.clone();
+        let CachedKeys { patterns, bytes_max, expires_rows } = keys.clone();
         let regex = (!patterns.is_empty()).then(|| regex_of(&patterns));
         Self {
             patterns,
             wanted: wanted.to_owned(),
             old_patterns: Vec::new(),
             bytes_max,
+            expires_rows,
             regex,
             tables: Vec::new(),
             locked_at: FlatMap::new(),
@@ -149,6 +155,11 @@ impl ReadThrough {
         self.tables.iter().position(|table| table.map.matches(key)).filter(|_| self.has(key))
     }
 
+    /// Whether the rows of a [table](Self::table_of) expire with their keys.
+    pub(super) fn expires_rows(&self, table: Option<usize>) -> bool {
+        self.expires_rows && table.is_none()
+    }
+
     /// Whether a value could not be loaded again for its size. `json` is the compact text of a hash.
     pub(super) fn is_too_large(&self, value: &StoredValue, json: Option<&str>) -> bool {
         let (StoredValue::Hash(fields), Some(json)) = (value, json) else { return false };
@@ -172,6 +183,8 @@ impl ReadThrough {
             keys.sort_unstable();
             keys.dedup();
             let query = bounded(table.map_or(SELECT_KEYS, |table| self.tables[table].select.as_str()));
+            let ends_at = if self.expires_rows(table) { ENDS_AT_US } else { "NULL::bigint" };
+            let query = format!("SELECT *, {ends_at} FROM ({query}) AS loaded");
             let values: [(&(dyn ToSql + Sync), Type); 2] =
                 [(&keys, Type::TEXT_ARRAY), (&signed(self.bytes_max as u64), Type::INT8)];
             let rows = match client.query_typed(&query, &values).await {
@@ -312,8 +325,9 @@ fn bounded(select: &str) -> String {
 fn decode(row: &tokio_postgres::Row, bytes_max: usize) -> Result<Found, Error> {
     let (size, is_sent): (i64, bool) = (row.try_get(1)?, row.try_get(2)?);
     let (string, fields): (Option<Vec<u8>>, Option<&str>) = (row.try_get(3)?, row.try_get(4)?);
+    let ends_at_ns = row.try_get::<_, Option<i64>>(5)?.map(|us| us.saturating_mul(1000));
     Ok(match string.map(StoredValue::Text).or_else(|| decode_hash(fields?)) {
-        Some(value) => Found::Value(value),
+        Some(value) => Found::Value(Stored { value, ends_at_ns }),
         None if is_sent => {
             Found::Unusable(String::from("its fields are not a JSON object with members; correct the row"))
         }

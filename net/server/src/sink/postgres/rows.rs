@@ -177,8 +177,8 @@ impl<'a> Rows<'a> {
                 {
                     table.map_or(Ok(()), |table| read_through.tables()[table].check(&stored.value))?;
                     is_too_large |= read_through.is_too_large(&stored.value, columns.fields.as_deref());
-                    // Only the copy expires.
-                    (columns.slot, columns.ends_at_us) = (NO_SLOT, None);
+                    columns.slot = NO_SLOT;
+                    columns.ends_at_us = columns.ends_at_us.filter(|_| read_through.expires_rows(table));
                 }
                 let write_set = NewSet::of(asked, row);
                 let (rewrite, before) = (guard.rewrite(&row.key), write_set.and_then(|new| sets.before(new)));
