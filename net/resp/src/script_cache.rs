@@ -1,6 +1,6 @@
 //! The scripts that a node knows by their SHA-1 digests.
 //!
-//! Only the node that receives `EVALSHA` consults its cache. The source travels with the request, so nothing is replicated.
+//! Only the node that receives `EVALSHA` consults its cache. The source travels with the request, so the caches need not agree.
 //!
 //! # Bounds
 //! `LOADED_BYTES_MAX` of scripts from `SCRIPT LOAD` and `EVALUATED_BYTES_MAX` of those from `EVAL`, so that scripts which run
@@ -128,6 +128,17 @@ impl ScriptCache {
         }
         by_sha.insert(sha, Entry { script: Arc::clone(script), is_used: AtomicBool::new(false) });
         order.push_back(sha);
+    }
+
+    /// Returns up to `len_max` of the latest loaded scripts, with at most `bytes_max` of source together.
+    pub fn latest_loaded(&self, len_max: usize, bytes_max: usize) -> Vec<Arc<Cached>> {
+        let (entries, mut bytes) = (self.loaded.read(), 0);
+        let scripts = entries.order.iter().rev().take(len_max).map(|sha| Arc::clone(&entries.by_sha[sha].script));
+        let fitting = scripts.take_while(|script| {
+            bytes += script.source.len();
+            bytes <= bytes_max
+        });
+        fitting.collect()
     }
 
     pub fn clear(&self) {

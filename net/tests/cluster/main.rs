@@ -63,6 +63,7 @@ mod mixed_pipelines;
 mod monitoring;
 #[path = "../support/needs.rs"]
 mod needs;
+mod one_server;
 mod operator;
 mod order_book;
 mod panics;

@@ -4,7 +4,8 @@ mod host;
 
 use quorate_client::wire::Publish;
 use quorate_engine::engine::Input;
-use quorate_engine::ids::GroupId;
+use quorate_engine::feature::FeatureVersion;
+use quorate_engine::ids::{GroupId, NodeId};
 use quorate_engine::serving::{Changed, Host};
 use quorate_engine::time::Instant;
 
@@ -12,16 +13,18 @@ use super::connections::clients::Kills;
 use super::connections::native::Party;
 use super::connections::resp::Resp;
 use super::connections::table::Conn;
+use super::connections::timing::Stamp;
 use super::connections::{Connections, permissions};
 use super::env::Env;
 use super::introspection::CpuView;
 use super::introspection::engine_events::EventLog;
 use super::listings::Listings;
-use super::origin::Shard;
+use super::origin::{Origin, Shard};
 use super::peers::links::{Link, RecordKind};
 use super::peers::mailboxes::Mailboxes;
 use super::peers::{Change, Peers};
 use super::sink::Loading;
+use super::sources;
 use super::subscriptions::Subscriptions;
 use super::subscriptions::fan_out::{FanOut, Outlets};
 use super::subscriptions::gaps::Gap;
@@ -107,9 +110,20 @@ impl Front {
             self.subscriptions.fan_out.on_connected(connected);
             shard.handle(self, Input::PeerConnected(connected));
             shard.review_nodes(self.env.members.nodes().map(|(node, _)| node));
+            self.offer_scripts(shard, connected.node);
         }
         if change != Change::None {
             self.review_change_feeds(shard, shard.table().groups());
+        }
+    }
+
+    /// Has the first CPU send the loaded scripts to a node that may have missed them. Nobody waits for the answers.
+    fn offer_scripts(&mut self, shard: &mut Shard, node: NodeId) {
+        if self.env.id.0 == 0 && self.env.shared.feature_version() >= FeatureVersion::V5 {
+            for (number, script) in (0..).zip(sources::offered(&self.env.shared.scripts)) {
+                let nobody = Origin::Native { conn: ConnId::NONE, number, stamp: Stamp::NONE };
+                shard.ask_node(self, nobody, (node, GroupId(0)), (sources::LOAD_SCRIPT, &script.source[..]));
+            }
         }
     }
 

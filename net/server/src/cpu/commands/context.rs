@@ -7,7 +7,7 @@ use quorate_client::wire::Publish;
 use quorate_engine::control::operation::Operation;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::feed::{self, Read};
-use quorate_engine::ids::{CpuId, EntryId, GroupId, LogIndex, Slot};
+use quorate_engine::ids::{CpuId, EntryId, GroupId, LogIndex, NodeId, Slot};
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::machine::extension::quorum::QuorumCommand;
 use quorate_engine::machine::kv::Damage;
@@ -254,36 +254,51 @@ impl<'a> Context<'a> {
 
     /// Answers a `PUBSUB` query: on the base port for all connected nodes, and on a CPU's own port for this one.
     pub(crate) fn count_subscriptions(&mut self, query: &[u8]) {
-        let scope = self.scope();
-        let Front { env, peers, .. } = &*self.front;
-        let asks_others = scope != Scope::Shard && env.shared.feature_version() >= FeatureVersion::V3;
-        let others: Vec<_> = peers.cpu_counts().filter(|_| asks_others).map(|(node, _)| node).collect();
-        // A CPU without groups is connected to the first CPU of each node.
-        let group = env.facts.groups().nth(env.id.0.into()).unwrap_or(GroupId(0));
-        let origin = self.expect(Finish::PerReplica(counts::write), query, others.len() + 1);
-        for (part, node) in (1..).zip(others) {
-            self.shard.ask_node(self.front, origin(part), (node, group), (queries::SUBSCRIPTIONS, query));
-        }
-        queries::answer_node(self.shard, self.front, origin(0), group, (queries::SUBSCRIPTIONS, query));
+        let others = self.others_in_scope(FeatureVersion::V3);
+        self.ask_nodes(others, (queries::SUBSCRIPTIONS, query), counts::write, query);
     }
 
     /// Kills the suspended scripts of this node and, from feature version 4, of all connected ones.
     pub(crate) fn kill_scripts(&mut self, render: Renderer) {
-        let Front { env, peers, .. } = &*self.front;
-        let asks_others = env.shared.feature_version() >= FeatureVersion::V4;
-        let others: Vec<_> = peers.cpu_counts().filter(|_| asks_others).map(|(node, _)| node).collect();
-        let group = env.facts.groups().nth(env.id.0.into()).unwrap_or(GroupId(0));
-        let origin = self.expect(Finish::PerReplica(render), b"", others.len() + 1);
-        for (part, node) in (1..).zip(others) {
-            self.shard.ask_node(self.front, origin(part), (node, group), (queries::KILL_SCRIPTS, &[]));
-        }
-        queries::answer_node(self.shard, self.front, origin(0), group, (queries::KILL_SCRIPTS, &[]));
+        let others = self.others(FeatureVersion::V4);
+        self.ask_nodes(others, (queries::KILL_SCRIPTS, &[]), render, b"");
+    }
+
+    /// Changes the script cache of this node and, except on a CPU's own port, of those that it reaches. `render` gets `pattern`.
+    pub(crate) fn change_scripts(&mut self, query: (u8, &[u8]), render: Renderer, pattern: &[u8]) {
+        let (own, topology) = (self.env().facts.node, self.env().shared.network.topology());
+        let mut others = self.others_in_scope(FeatureVersion::V5);
+        // A frozen node keeps its connections, and would delay every reply.
+        others.retain(|node| !topology.is_down(own, *node));
+        self.ask_nodes(others, query, render, pattern);
     }
 
     /// Notes that the client has the current masters.
     pub(crate) fn record_topology_sent(&mut self) {
         let count = self.env().handovers.count();
         self.client().topology = Topology::Fetched(count);
+    }
+
+    /// Returns the connected nodes, if the cluster has the feature version `since`.
+    fn others(&self, since: FeatureVersion) -> Vec<NodeId> {
+        let is_supported = self.env().shared.feature_version() >= since;
+        self.front.peers.cpu_counts().filter(|_| is_supported).map(|(node, _)| node).collect()
+    }
+
+    /// The same, but none on a CPU's own port, whose clients ask every node themselves.
+    fn others_in_scope(&mut self, since: FeatureVersion) -> Vec<NodeId> {
+        if self.scope() == Scope::Shard { Vec::new() } else { self.others(since) }
+    }
+
+    /// Replies once this node and each of `others` has answered a query, or has failed to.
+    fn ask_nodes(&mut self, others: Vec<NodeId>, query: (u8, &[u8]), render: Renderer, pattern: &[u8]) {
+        // A CPU without groups is connected to the first CPU of each node.
+        let group = self.env().facts.groups().nth(self.env().id.0.into()).unwrap_or(GroupId(0));
+        let origin = self.expect(Finish::PerReplica(render), pattern, others.len() + 1);
+        for (part, node) in (1..).zip(others) {
+            self.shard.ask_node(self.front, origin(part), (node, group), query);
+        }
+        queries::answer_node(self.shard, self.front, origin(0), group, query);
     }
 
     fn client(&mut self) -> &mut Resp {

@@ -22,6 +22,7 @@ use quorate_resp::{Args, Encoder};
 use super::run;
 use crate::cpu::commands::{Context, Family, Handler, Served};
 use crate::cpu::env::Env;
+use crate::cpu::sources::{FLUSH_SCRIPTS, LOAD_SCRIPT};
 use crate::io::clock;
 use crate::script::{self, Source};
 use caller::Caller;
@@ -68,7 +69,7 @@ static ROWS: &[CommandRow] = &[
     CommandRow::new("script", -2, Group::Generic).docs(
         "2.6.0",
         "Depends on subcommand.",
-        "A container for commands on this node's script cache.",
+        "A container for commands on the script cache.",
     ),
     row("script|exists", -3, &[Flags::NOSCRIPT])
         .docs("2.6.0", "O(N) in the digests", "Tells which scripts this node has cached.")
@@ -76,7 +77,7 @@ static ROWS: &[CommandRow] = &[
         .tips(&["request_policy:all_shards", "response_policy:agg_logical_and"])
         .handler(&Handler(exists)),
     row("script|flush", -2, &[Flags::NOSCRIPT])
-        .docs("2.6.0", "O(N) in the cached scripts", "Empties this node's script cache.")
+        .docs("2.6.0", "O(N) in the cached scripts", "Empties the script cache.")
         .args(&[Argument::one_of("flush-type", FLUSH_MODES).optional()])
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .handler(&Handler(flush)),
@@ -86,7 +87,7 @@ static ROWS: &[CommandRow] = &[
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
         .handler(&Handler(kill)),
     row(LOAD, 3, &[Flags::NOSCRIPT, Flags::STALE])
-        .docs("2.6.0", "O(N) in the script", "Compiles a script, caches it on this node and returns its digest.")
+        .docs("2.6.0", "O(N) in the script", "Compiles a script, caches it and returns its digest.")
         .args(&[SOURCE])
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .handler(&Handler(serve_load))
@@ -119,7 +120,7 @@ fn check_keys(right: Right, args: Args<'_>, check: Check<'_>) -> Result<Checked,
 
 fn serve_load(cx: &mut Context<'_>, args: Args<'_>) -> Served {
     let sha = load(Some(&cx.env().shared.scripts), &args[2])?;
-    cx.reply(|out| out.bulk(&sha));
+    cx.change_scripts((LOAD_SCRIPT, &args[2]), |_, sha, out| out.bulk(sha), &sha);
     Ok(())
 }
 
@@ -137,8 +138,7 @@ fn flush(cx: &mut Context<'_>, args: Args<'_>) -> Served {
     if args.len() > 3 || !args.get(2).is_none_or(is_mode) {
         return Err("ERR SCRIPT FLUSH only support SYNC|ASYNC option".into());
     }
-    cx.env().shared.scripts.clear();
-    cx.reply(|out| out.ok());
+    cx.change_scripts((FLUSH_SCRIPTS, &[]), |_, _, out| out.ok(), b"");
     Ok(())
 }
 

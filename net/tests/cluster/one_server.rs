@@ -1,0 +1,29 @@
+//! Clients that a load balancer spreads over the nodes see one server.
+
+use crate::daemons::{Cluster, Shape, until};
+use crate::resp::Resp;
+use crate::transactions::{check, run};
+
+fn standalone(cluster: &Cluster, node: u16) -> Resp {
+    until("it listens", || Resp::try_connect(&cluster.standalone(node)))
+}
+
+#[test]
+fn a_loaded_script_is_known_at_every_node_until_it_is_flushed() {
+    let mut cluster = Cluster::start(&Shape::three().standalone());
+    let mut client = standalone(&cluster, 1);
+    let sha = run(&mut client, "SCRIPT LOAD return(7)");
+    let exists = |cluster: &Cluster, node| run(&mut standalone(cluster, node), &format!("SCRIPT EXISTS {sha}"));
+    // On a loaded host a link may count as down for a moment.
+    until("all nodes run it", || {
+        run(&mut client, "SCRIPT LOAD return(7)");
+        (1..=3).all(|node| run(&mut standalone(&cluster, node), &format!("EVALSHA {sha} 0")) == "7").then_some(())
+    });
+    cluster.node_mut(3).kill();
+    cluster.node_mut(3).start();
+    until("the restarted node has it", || (exists(&cluster, 3) == "[1]").then_some(()));
+    until("no node has it", || {
+        check(&mut client, &[("SCRIPT FLUSH", "OK")]);
+        (1..=3).all(|node| exists(&cluster, node) == "[0]").then_some(())
+    });
+}
