@@ -33,6 +33,7 @@ pub(crate) mod sink_queue;
 pub(crate) mod slow_log;
 pub(crate) mod stage;
 pub(crate) mod stop;
+pub(crate) mod subscribers;
 mod summary;
 mod thread_status;
 mod upgrade;
@@ -45,6 +46,7 @@ use crossbeam::atomic::AtomicCell;
 use crossbeam::utils::CachePadded;
 use dashmap::{DashMap, DashSet};
 use parking_lot::{Mutex, RwLock};
+use quorate_client::wire::Audience;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{CpuId, GroupId, NodeId};
 use quorate_engine::serving::Frequencies;
@@ -85,6 +87,7 @@ pub(crate) struct Shared {
     pub clients: DashMap<u64, ClientRecord>,
     /// Subscriber counts by channel.
     pub channels: Channels,
+    pub remote_subscribers: subscribers::RemoteSubscribers,
     /// How many CPUs no longer wait for their first connections to the other nodes. Relaxed: it guards no other memory.
     pub connected_cpus: AtomicUsize,
     /// The keyspace notifications that this node sends.
@@ -162,6 +165,7 @@ impl Shared {
         Self {
             clients: DashMap::new(),
             channels: Channels::default(),
+            remote_subscribers: subscribers::RemoteSubscribers::default(),
             connected_cpus: AtomicUsize::new(0),
             key_events: AtomicCell::new(key_events::Selection::ALL),
             password: RwLock::new(
@@ -211,6 +215,11 @@ impl Shared {
     /// Returns the cluster's feature version as known here. It gates what this node proposes and sends.
     pub(crate) fn feature_version(&self) -> FeatureVersion {
         self.upgrade.version()
+    }
+
+    /// Returns how many connections of the cluster a message reaches, as far as this node knows.
+    pub(crate) fn audience(&self, audience: Audience, channel: &[u8]) -> usize {
+        self.channels.audience(audience, channel) + self.remote_subscribers.audience(audience, channel)
     }
 
     /// Records the standalone listener that another node has announced.

@@ -38,6 +38,7 @@ mod probes;
 mod registration;
 mod standalone;
 pub mod store;
+mod subscribers;
 mod survey;
 mod tolerance;
 mod topology;
@@ -68,6 +69,7 @@ use network::Network;
 use operations::Operations;
 use probes::{Finding, Probes};
 use standalone::Announcer;
+use subscribers::SubscriberFeed;
 use survey::Surveyor;
 use tolerance::ToleranceFeed;
 use topology::TopologyFeed;
@@ -113,6 +115,7 @@ struct MemberServices {
     tolerance: ToleranceFeed,
     surveyor: Surveyor,
     standalone: Announcer,
+    subscribers: SubscriberFeed,
 }
 
 impl Control {
@@ -233,6 +236,7 @@ impl Control {
         }
         self.members.surveyor.tick(env, net, core, (self.membership.members(), &self.groups));
         self.members.standalone.tick(env, net, self.membership.members());
+        self.members.subscribers.tick(env, net, self.membership.members());
         self.members.probes.expire(env.now, net.outbox());
         if let Some(from) = own {
             self.heartbeats.report_load(env, net, core, from);

@@ -32,8 +32,8 @@ fn a_message_reaches_subscribers_at_all_nodes_once(cluster: &Cluster) {
     let mut sharded = cluster.connect(3);
     assert_eq!(sharded.ask(&["SSUBSCRIBE", "goals"]), Reply::Array(confirmation("ssubscribe", "goals", 1)));
 
-    let mut publisher = cluster.connect(1);
-    // Only those at the publisher's own node are counted.
+    let mut publisher = crate::resp::Resp::connect(&cluster.resp_of_cpu(1, 0));
+    // A per-CPU port counts only the subscribers of its own node.
     assert_eq!(publisher.ask(&["PUBLISH", "goals", "first"]), Reply::Int(0));
     assert_eq!(publisher.ask(&["PUBLISH", "goal", "for the pattern"]), Reply::Int(0));
     assert_eq!(publisher.ask(&["PUBLISH", "other", "unmatched"]), Reply::Int(0));
@@ -102,7 +102,7 @@ fn a_slow_subscriber_gets_an_error_after_its_last_message() {
 
 /// One of the nodes leads the key, and the others do not.
 #[test]
-fn publish_in_a_script_or_transaction_counts_the_subscribers_at_the_clients_node() {
+fn publish_counts_the_subscribers_of_all_nodes() {
     let cluster = Cluster::start(&Shape::three().set_text("limits", "script_time", "500 ms"));
     let subscribe = |node, request: &[&str]| {
         let mut subscriber = cluster.connect(node);
@@ -110,29 +110,33 @@ fn publish_in_a_script_or_transaction_counts_the_subscribers_at_the_clients_node
         request[1..].iter().for_each(|_| _ = subscriber.receive());
         subscriber
     };
-    let _subscribers = [
+    let subscribers = [
         subscribe(2, &["SUBSCRIBE", "goals:1"]),
         subscribe(3, &["SUBSCRIBE", "goals:1"]),
         subscribe(3, &["PSUBSCRIBE", "g*"]),
     ];
     let requests = [
+        ("PUBLISH goals:1 1", "N"),
         ("EVAL return(redis.call('PUBLISH',ARGV[1],1)) 1 k goals:1", "N"),
         ("EVAL return(redis.call(ARGV[1],ARGV[2],1)) 1 k publish goals:1", "N"),
         ("MULTI; SET k 1; PUBLISH goals:1 1; EXEC", "OK [OK N]"),
         ("EVAL return(redis.call('publish','goals:'..ARGV[1],1)) 1 k 1", "N"),
         ("MULTI; EVAL return(redis.call('PUBLISH','goals:1',1)) 1 k; EXEC", "OK [N]"),
     ];
-    let check = |requests: &[(&str, &str)]| {
-        for (node, count) in [(1, "0"), (2, "1"), (3, "2")] {
+    let check = |count: &str| {
+        for node in 1..=3 {
+            let mut client = cluster.connect(node);
             for (request, reply) in requests {
-                let replies = crate::transactions::run(&mut cluster.connect(node), request);
-                assert_eq!(replies, reply.replace('N', count), "{request} at node {node}");
+                let expected = reply.replace('N', count);
+                until(request, || (crate::transactions::run(&mut client, request) == expected).then_some(()));
             }
         }
     };
-    check(&requests);
+    check("3");
     let names: Vec<String> = (0..3000).map(|number| format!("user:{number}")).collect();
     let many: Vec<&str> = ["SUBSCRIBE"].into_iter().chain(names.iter().map(String::as_str)).collect();
     let _many = [2, 3].map(|node| subscribe(node, &many));
-    check(&requests[..3]);
+    check("3");
+    drop(subscribers);
+    check("0");
 }

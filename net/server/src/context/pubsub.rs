@@ -8,6 +8,7 @@
 //! buffer fills is disconnected, with an error after its last message.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use dashmap::DashMap;
 use dashmap::mapref::multiple::RefMulti;
@@ -59,6 +60,8 @@ pub(crate) struct Channels {
     channels: DashMap<Vec<u8>, usize>,
     shards: DashMap<Vec<u8>, usize>,
     patterns: DashMap<Vec<u8>, usize>,
+    /// Release after each change, and Acquire in [`Channels::change_count`]: whoever sees the count sees the change.
+    change_count: AtomicU64,
 }
 
 impl Channels {
@@ -73,6 +76,11 @@ impl Channels {
     /// Returns how many connections subscribe to `name`.
     pub(crate) fn count(&self, kind: Kind, name: &[u8]) -> usize {
         self.of(kind).get(name).map_or(0, |count| *count)
+    }
+
+    /// Returns how many subscriptions have begun or ended.
+    pub(crate) fn change_count(&self) -> u64 {
+        self.change_count.load(Ordering::Acquire)
     }
 
     /// Returns how many different names there are.
@@ -96,6 +104,7 @@ impl Channels {
 
     pub(crate) fn add(&self, kind: Kind, name: &[u8]) {
         *self.of(kind).entry(name.to_vec()).or_insert(0) += 1;
+        self.change_count.fetch_add(1, Ordering::Release);
     }
 
     fn remove(&self, kind: Kind, name: &[u8]) {
@@ -103,6 +112,7 @@ impl Channels {
             *count = count.saturating_sub(1);
         }
         self.of(kind).remove_if(name, |_, count| *count == 0);
+        self.change_count.fetch_add(1, Ordering::Release);
     }
 
     /// Returns how many connections of the node a message reaches.

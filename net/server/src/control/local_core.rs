@@ -147,6 +147,7 @@ impl LocalCore {
             | ToCore::Beacon(_)
             | ToCore::LongTurn
             | ToCore::Standalone(_)
+            | ToCore::Subscribers(_)
             | ToCore::Events { .. }
             | ToCore::UsersApplied { .. }
             | ToCore::Survey

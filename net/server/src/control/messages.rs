@@ -54,6 +54,8 @@ pub(super) enum ToCore {
     LongTurn,
     /// The sender's standalone listener. Repeated to every node. Needs feature version 4.
     Standalone(Listener),
+    /// The sender's [subscriptions](crate::context::subscribers), to every node. Needs feature version 5.
+    Subscribers(String),
     /// Requests a decision about a group.
     Ask { from: ReplicaId, group: GroupId, ask: Ask },
     /// Subscribes to the events from index `next` on.
@@ -170,6 +172,8 @@ pub(super) enum FromCore {
     LongTurn,
     /// As [`ToCore::Standalone`], from the node that has accepted the connection.
     Standalone(Listener),
+    /// As [`ToCore::Subscribers`], from the node that has accepted the connection.
+    Subscribers(String),
     /// Requests the recipient's activity. Needs feature version 3.
     Survey,
     /// Answers [`ToCore::Survey`], once for each node.

@@ -120,6 +120,7 @@ impl Control {
             ToCore::Beacon(beacon) => self.topology.handle_beacon(env, from, beacon),
             ToCore::LongTurn => env.shared.exchange.post_long_turn(from),
             ToCore::Standalone(listener) => env.shared.record_standalone(from, listener),
+            ToCore::Subscribers(report) => env.shared.remote_subscribers.record(from, &report),
             ToCore::Join(_) => return Next::Close,
             // A core node that is being created cannot tell whether a voter that links to it is of its cluster.
             ToCore::Directory(_) if net.peer(index).next_event.is_some() && self.membership.founding().is_none() => {}

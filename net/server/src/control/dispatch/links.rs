@@ -158,6 +158,7 @@ impl Control {
             FromCore::Beacon(beacon) => self.topology.handle_beacon(env, from, beacon),
             FromCore::LongTurn => env.shared.exchange.post_long_turn(from),
             FromCore::Standalone(listener) => env.shared.record_standalone(from, listener),
+            FromCore::Subscribers(report) => env.shared.remote_subscribers.record(from, &report),
             // A voter has its own count, and the others concern only their link.
             FromCore::Tolerance(_)
             | FromCore::Occupied

@@ -1,5 +1,5 @@
-//! Connections between nodes outside the core, which carry only beacons, notices of long turns and standalone listeners. The node
-//! with the lower id dials.
+//! Connections between nodes outside the core, which carry only beacons, notices of long turns, standalone listeners and subscriber
+//! counts. The node with the lower id dials.
 
 use quorate_client::wire::{Body, BodyLimits, FrameReader, Stage};
 use quorate_engine::flat::FlatSet;
@@ -53,6 +53,7 @@ impl Network {
                         Ok(FromCore::Beacon(beacon)) => beacons.push(beacon),
                         Ok(FromCore::LongTurn) => env.shared.exchange.post_long_turn(*node),
                         Ok(FromCore::Standalone(listener)) => env.shared.record_standalone(*node, listener),
+                        Ok(FromCore::Subscribers(report)) => env.shared.remote_subscribers.record(*node, &report),
                         _ => {}
                     }
                     continue;
@@ -89,6 +90,15 @@ impl Network {
             self.send(conn, &ToCore::Standalone(listener));
         } else if let Some(conn) = self.accepted_from(node) {
             self.send(conn, &FromCore::Standalone(listener));
+        }
+    }
+
+    /// Reports this node's subscriptions over the connection that beacons take.
+    pub(in crate::control) fn send_subscribers(&mut self, node: NodeId, report: String) {
+        if let Some(conn) = self.dialled_to(node) {
+            self.send(conn, &ToCore::Subscribers(report));
+        } else if let Some(conn) = self.accepted_from(node) {
+            self.send(conn, &FromCore::Subscribers(report));
         }
     }
 

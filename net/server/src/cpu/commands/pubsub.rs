@@ -7,6 +7,7 @@ use quorate_resp::table::{Barrier, CommandRow, Property, public};
 
 use super::{Context, Family, Handler, Served};
 use crate::context::pubsub::Kind;
+use crate::cpu::connections::scope::Scope;
 use crate::cpu::subscriptions::counts::Query;
 
 pub(super) static FAMILY: Family = Family::of(ROWS);
@@ -48,10 +49,13 @@ fn unsubscribe(cx: &mut Context<'_>, kind: Kind, args: Args<'_>) -> Served {
 }
 
 fn publish(cx: &mut Context<'_>, audience: Audience, args: Args<'_>) -> Served {
-    // Counts this node's subscribers only, to avoid waiting for other nodes.
-    let count = cx.env().shared.channels.audience(audience, &args[1]) as u64;
+    let count = match cx.scope() {
+        // As in Redis Cluster.
+        Scope::Shard => cx.env().shared.channels.audience(audience, &args[1]),
+        Scope::Cluster | Scope::Standalone => cx.env().shared.audience(audience, &args[1]),
+    };
     cx.publish(&Publish { audience, channel: &args[1], payload: &args[2] });
-    cx.reply(|out| out.count(count));
+    cx.reply(|out| out.count(count as u64));
     Ok(())
 }
 

@@ -150,7 +150,7 @@ impl Evaluator for Interpreter {
     }
 
     fn subscriber_count(&self, channel: &[u8]) -> usize {
-        self.shared.as_ref().map_or(0, |shared| shared.channels.audience(Audience::Channel, channel))
+        self.shared.as_ref().map_or(0, |shared| shared.audience(Audience::Channel, channel))
     }
 
     fn subscriber_count_in(&self, subscribers: &[u8], channel: &[u8]) -> Option<usize> {

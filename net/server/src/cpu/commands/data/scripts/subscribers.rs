@@ -1,8 +1,8 @@
-//! Lets `PUBLISH` in a script count the subscribers at the client's node, as a plain one does, although the leader runs it.
+//! Lets `PUBLISH` in a script count the subscribers that the client's node knows of, as a plain one does, although the leader runs it.
 //!
 //! # Bounds
-//! A script that may publish carries a summary of at most [`BYTES_MAX`]: all subscriptions of the node if they fit, and otherwise
-//! the counts for its first [`ARGUMENTS_MAX`] keys and arguments. For any other channel the leader counts its own subscribers.
+//! A script that may publish carries a summary of at most [`BYTES_MAX`]: all those subscriptions if they fit, and otherwise
+//! the counts for its first [`ARGUMENTS_MAX`] keys and arguments. For any other channel the leader counts those that it knows of.
 
 use std::cell::RefCell;
 use std::panic::AssertUnwindSafe;
@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::context::Shared;
 use crate::context::pubsub::{Channels, Kind, matches};
+use crate::context::subscribers::RemoteSubscribers;
 use crate::cpu::env::Env;
 
 const BYTES_MAX: usize = 16 << 10;
@@ -51,20 +52,22 @@ pub(crate) fn subscribers_of(env: &Env) -> Arc<dyn Subscribers> {
 }
 
 /// Encodes a [`Summary::All`] without copying each name first. Returns `None` if it takes more than `room`.
-fn encode_all(subscriptions: &Channels, mut room: usize) -> Option<Vec<u8>> {
+fn encode_all(subscriptions: &Channels, remote: &RemoteSubscribers, mut room: usize) -> Option<Vec<u8>> {
     if (subscriptions.len(Kind::Channel) + subscriptions.len(Kind::Pattern)) * OVERHEAD_BYTES > room {
         return None;
     }
     let mut bytes = vec![ALL_TAG];
     for kind in [Kind::Channel, Kind::Pattern] {
         // Other CPUs subscribe meanwhile, so the length is known only afterwards.
-        let (mut len, mut rows) = (0_usize, Vec::new());
-        for row in subscriptions.counts(kind) {
-            if !try_reserve(&mut room, row.key()) {
-                return None;
-            }
-            (len, rows) = (len + 1, postcard::to_extend(&row.pair(), rows).expect("plain data"));
-        }
+        let (mut len, mut rows) = (0_usize, Vec::<u8>::new());
+        let mut push = |name: &[u8], count: usize| {
+            try_reserve(&mut room, name).then(|| {
+                rows = postcard::to_extend(&(name, count), core::mem::take(&mut rows)).expect("plain data");
+                len += 1;
+            })
+        };
+        subscriptions.counts(kind).try_for_each(|row| push(row.key(), *row.value()))?;
+        remote.try_for_each(kind, push)?;
         bytes = postcard::to_extend(&len, bytes).expect("plain data");
         bytes.append(&mut rows);
     }
@@ -73,11 +76,11 @@ fn encode_all(subscriptions: &Channels, mut room: usize) -> Option<Vec<u8>> {
 
 impl Subscribers for Node {
     fn count(&self, channel: &[u8]) -> usize {
-        self.shared.channels.audience(Audience::Channel, channel)
+        self.shared.audience(Audience::Channel, channel)
     }
 
     fn summary(&self, args: Args<'_>) -> Vec<u8> {
-        encode_all(&self.shared.channels, self.bytes_max).unwrap_or_else(|| {
+        encode_all(&self.shared.channels, &self.shared.remote_subscribers, self.bytes_max).unwrap_or_else(|| {
             let mut room = self.bytes_max;
             let names = args.iter().take(ARGUMENTS_MAX).filter(|name| try_reserve(&mut room, name));
             let summary = Summary::Replies(names.map(|name| (name.to_vec(), self.count(name))).collect());
@@ -107,6 +110,16 @@ impl Summary {
         let mut summary: Self = postcard::from_bytes(bytes).ok()?;
         let (Self::All { channels, .. } | Self::Replies(channels)) = &mut summary;
         channels.sort_unstable();
+        if let Self::All { channels, .. } = &mut summary {
+            // From feature version 5, a channel has a row for each node.
+            channels.dedup_by(|next, kept| {
+                let is_same = next.0 == kept.0;
+                if is_same {
+                    kept.1 = kept.1.saturating_add(next.1);
+                }
+                is_same
+            });
+        }
         Some(summary)
     }
 
@@ -133,9 +146,9 @@ mod tests {
         let subscriptions = Channels::default();
         [Kind::Channel, Kind::Channel, Kind::Pattern].into_iter().for_each(|kind| subscriptions.add(kind, b"c*"));
         let all = Summary::All { channels: counts(&[("c*", 2)]), patterns: counts(&[("c*", 1)]) };
-        let room = 2 * (2 + OVERHEAD_BYTES);
-        assert_eq!(encode_all(&subscriptions, room), Some(postcard::to_allocvec(&all).unwrap()));
-        assert_eq!(encode_all(&subscriptions, room - 1), None);
+        let (remote, room) = (RemoteSubscribers::default(), 2 * (2 + OVERHEAD_BYTES));
+        assert_eq!(encode_all(&subscriptions, &remote, room), Some(postcard::to_allocvec(&all).unwrap()));
+        assert_eq!(encode_all(&subscriptions, &remote, room - 1), None);
     }
 
     #[test]
