@@ -45,6 +45,9 @@ impl CommandRow {
         if self.id != Some(CommandId::Publish) {
             return self.plan(args, context, parts);
         }
+        if parts.database.is_some() {
+            PlanError::check_standalone_channel(&args[1])?;
+        }
         parts.clear();
         let publish = match parts.subscribers() {
             Some(subscribers) => evaluation::counted_publish(&args[1], &args[2], subscribers.count(&args[1])),
@@ -52,5 +55,14 @@ impl CommandRow {
         };
         parts.push_extension(&publish)?;
         Ok(Plan::Parts { level: Level::Commit, shape: Shape::Reply })
+    }
+}
+
+impl PlanError {
+    /// Refuses a message from a client of the standalone listener on the channel of Sentinel.
+    #[doc(hidden)]
+    pub fn check_standalone_channel(channel: &[u8]) -> Result<(), Self> {
+        let fault = "+switch-master is reserved for Sentinel; publish on another channel";
+        if channel == b"+switch-master" { Err(Self::Terms { fault }) } else { Ok(()) }
     }
 }

@@ -32,6 +32,14 @@ fn master(cluster: &Cluster, sentinel: &mut Resp) -> Option<String> {
     (!reply.is_error("IDONTKNOW")).then(|| texts(reply).join(":"))
 }
 
+/// Waits until `nodes` all name the same one of them, and returns it.
+fn agreed_master(cluster: &Cluster, nodes: &[u16]) -> u16 {
+    until("the sentinels agree", || {
+        let named: Vec<_> = nodes.iter().map(|node| master(cluster, &mut connect(cluster, *node))).collect();
+        nodes.iter().copied().find(|node| named.iter().all(|it| *it == Some(cluster.standalone(*node))))
+    })
+}
+
 /// Returns a plain `INFO`, once the node's replicas show this keyspace section.
 fn info_with(client: &mut Resp, keyspace: &str) -> String {
     let section = format!("{keyspace}\r\n");
@@ -128,13 +136,12 @@ fn info_keeps_the_peak_of_memory() {
 }
 
 #[test]
-fn each_node_names_itself_and_lists_the_others() {
+fn all_nodes_name_one_master_and_list_the_others() {
     // Nodes 2 and 3 are outside the core, and have only the mesh between them.
     let cluster = Cluster::start(&Shape::three().core(&[1]).set_text("cluster", "id", "shop").standalone());
     wait_until_all_serve(&cluster, &ALL);
     for node in ALL {
         let mut sentinel = connect(&cluster, node);
-        until("it names itself", || master(&cluster, &mut sentinel).filter(|it| *it == cluster.standalone(node)));
         until("it lists the others", || {
             let listed = items(ask(&mut sentinel, "SENTINEL SENTINELS shop")).into_iter().map(texts);
             let others = ALL.into_iter().filter(|other| *other != node).map(|other| cluster.standalone(other));
@@ -147,12 +154,12 @@ fn each_node_names_itself_and_lists_the_others() {
     assert!(ask(&mut sentinel, "SENTINEL FAILOVER shop").error().starts_with("ERR SENTINEL FAILOVER is not supported"));
     assert!(items(ask(&mut sentinel, "SENTINEL REPLICAS shop")).is_empty());
     ask(&mut sentinel, "HELLO 3");
-    until("it describes itself as the only master", || {
+    until("it describes the only master", || {
+        let id = ask(&mut connect(&cluster, agreed_master(&cluster, &ALL)), "SENTINEL MYID");
         let described = ask(&mut sentinel, "SENTINEL MASTER shop");
         let fields = ["name", "flags", "num-other-sentinels"].map(|name| text(described.field(name).unwrap()));
-        let is_own =
-            fields == ["shop", "master", "2"] && described.field("runid") == Some(&ask(&mut sentinel, "SENTINEL MYID"));
-        (is_own && items(ask(&mut sentinel, "SENTINEL MASTERS")) == [described]).then_some(())
+        let is_agreed = fields == ["shop", "master", "2"] && described.field("runid") == Some(&id);
+        (is_agreed && items(ask(&mut sentinel, "SENTINEL MASTERS")) == [described]).then_some(())
     });
 }
 
@@ -166,19 +173,31 @@ fn discovery_needs_the_password() {
 }
 
 #[test]
-fn a_survivor_publishes_a_switch_from_a_killed_node_to_itself() {
+fn a_survivor_publishes_a_switch_from_a_killed_master() {
     let mut cluster = Cluster::start(&Shape::three().standalone());
     wait_until_all_serve(&cluster, &ALL);
-    let mut subscriber = connect(&cluster, 2);
-    ask(&mut subscriber, "SUBSCRIBE +switch-master");
-    cluster.node_mut(1).kill();
-    let [old, new] = [1, 2].map(|node| cluster.standalone(node).replace(':', " "));
-    let expected = format!("{} {old} {new}", cluster.name());
-    // Node 3 may fail its check for a moment during the failover, and its switch then replaces that from node 1.
-    let message = texts(subscriber.receive());
-    assert_eq!(message[..2], ["message", "+switch-master"]);
-    let from_third = expected.replace(&old, &cluster.standalone(3).replace(':', " "));
-    assert!([expected, from_third].contains(&message[2]), "{message:?}");
+    let mut subscribers = ALL.map(|node| connect(&cluster, node));
+    subscribers.iter_mut().for_each(|subscriber| _ = ask(subscriber, "SUBSCRIBE +switch-master"));
+    let old = agreed_master(&cluster, &ALL);
+    let survivors: Vec<u16> = ALL.into_iter().filter(|node| *node != old).collect();
+    cluster.node_mut(old).kill();
+    let new = agreed_master(&cluster, &survivors);
+    // Switches from the start of the cluster may come first.
+    let subscriber = &mut subscribers[usize::from(survivors[usize::from(survivors[0] == new)]) - 1];
+    let address = cluster.standalone(new).replace(':', " ");
+    until("it names the new master", || texts(subscriber.receive())[2].ends_with(&address).then_some(()));
+}
+
+#[test]
+fn no_client_can_announce_a_switch() {
+    let cluster = Cluster::start(&Shape::one().standalone());
+    let [mut client, mut subscriber] = [1; 2].map(|node| connect(&cluster, node));
+    ask(&mut subscriber, "PSUBSCRIBE *");
+    for line in ["PUBLISH +switch-master x", "EVAL return(redis.call('PUBLISH','+switch-master','x')) 0"] {
+        assert!(ask(&mut client, line).error().contains("reserved"), "{line}");
+    }
+    crate::transactions::run(&mut cluster.connect(1), "PUBLISH +switch-master x; PUBLISH news last");
+    assert_eq!(texts(subscriber.receive())[3], "last");
 }
 
 #[test]
@@ -216,7 +235,7 @@ fn a_node_that_is_cut_off_names_no_master_until_it_is_back() {
     assert_eq!(texts(sentinel.ask(&["SENTINEL", "MASTER", cluster.name()]))[9], "master,s_down,o_down");
     wait_until_all_serve(&cluster, &[1, 2]);
     network.isolate(&[]);
-    until("it names itself", || master(&cluster, &mut sentinel).filter(|named| *named == cluster.standalone(3)));
+    agreed_master(&cluster, &ALL);
 }
 
 #[test]

@@ -1,8 +1,10 @@
 //! The standalone listeners of the cluster, from which `SENTINEL` names a master.
 //!
-//! Every node serves every key, so no agreement is needed: a node names itself while it serves, and otherwise another that does.
-//! Some clients ask only once, and then follow `+switch-master`. So when another node stops serving, this one publishes a switch
-//! from that node to itself.
+//! Each node announces since when it serves, and all name the one that has served longest, so a node that returns causes no switch.
+//! Every node serves every key, so it does no harm if they differ while a link is down. Some clients ask only once, and then follow
+//! `+switch-master`, which a node publishes when its answer changes.
+//!
+//! Below feature version 5 a node names itself while it serves, and publishes a switch to itself when another stops serving.
 //!
 //! # Threads
 //! The control thread writes, and the CPUs read.
@@ -34,6 +36,26 @@ pub(crate) struct Listener {
     pub(crate) port: u16,
     /// Whether its node passes `/servingz`.
     pub(crate) is_serving: bool,
+    /// Since when it serves, in Unix milliseconds, if it may be the master. Needs feature version 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) since_ms: Option<u64>,
+}
+
+impl Listener {
+    pub(crate) fn withdraw(&mut self) {
+        (self.is_serving, self.since_ms) = (false, None);
+    }
+
+    /// Returns its address as `+switch-master` has it.
+    fn words(&self) -> String {
+        format!("{} {}", self.host, self.port)
+    }
+}
+
+/// Returns the one of `all` that has served longest.
+pub(crate) fn senior<'a, T>(all: impl Iterator<Item = (T, &'a Listener)>) -> Option<(T, &'a Listener)> {
+    let candidates = all.filter(|(_, listener)| listener.since_ms.is_some());
+    candidates.min_by(|(_, a), (_, b)| (a.since_ms, &a.host, a.port).cmp(&(b.since_ms, &b.host, b.port)))
 }
 
 /// The listeners at one moment.
@@ -52,6 +74,8 @@ struct State {
     silences: FlatMap<NodeId, u32>,
     /// A listener that has stopped serving, until this node can publish that.
     lost: Option<Listener>,
+    /// The address that clients were last sent to; at first this node's own.
+    named: String,
     /// The latest message of `+switch-master`.
     switch: String,
 }
@@ -60,9 +84,10 @@ impl Discovery {
     /// Returns `None` without `listen.standalone`.
     pub(super) fn new(settings: &Settings) -> Option<Self> {
         let address = standalone_of(settings)?;
-        let own = Listener { host: address.host(), port: address.port(), is_serving: false };
+        let own = Listener { host: address.host(), port: address.port(), is_serving: false, since_ms: None };
+        let named = own.words();
         let listeners = Listeners { own, has_served: false, others: FlatMap::new() };
-        let state = State { listeners, silences: FlatMap::new(), lost: None, switch: String::new() };
+        let state = State { listeners, silences: FlatMap::new(), lost: None, named, switch: String::new() };
         Some(Self { name: settings.cluster().id.clone(), state: Mutex::new(state), switch_count: AtomicU64::new(0) })
     }
 
@@ -76,27 +101,47 @@ impl Discovery {
         }
     }
 
+    /// Makes this node a candidate for master, unless it is one. It comes after the known ones, whatever their clocks say.
+    pub(crate) fn stand(&self, now_ms: u64) {
+        let mut state = self.state.lock();
+        let latest = state.listeners.others.values().filter_map(|listener| listener.since_ms).max().unwrap_or(0);
+        state.listeners.own.since_ms.get_or_insert(now_ms.max(latest.saturating_add(1)));
+    }
+
+    /// Ends its candidacy.
+    pub(crate) fn withdraw(&self) {
+        self.state.lock().listeners.own.since_ms = None;
+    }
+
     /// Ends an interval, and returns this node's announcement. A node that has no connection, or has been silent for more than
     /// `silence_max` intervals, does not serve.
     pub(crate) fn review(&self, is_serving: bool, silence_max: u32, contact: impl Fn(NodeId) -> Contact) -> Listener {
         let mut state = self.state.lock();
-        let State { listeners, silences, lost, switch } = &mut *state;
+        let State { listeners, silences, lost, named, switch } = &mut *state;
         listeners.own.is_serving = is_serving;
         listeners.has_served |= is_serving;
         listeners.others.retain(|node, listener| {
             let (contact, silence) = (contact(*node), silences.entry(*node).or_default());
             *silence = silence.saturating_add(1);
-            if listener.is_serving && (contact != Contact::Connected || *silence > silence_max) {
-                listener.is_serving = false;
-                *lost = Some(listener.clone());
+            if contact != Contact::Connected || *silence > silence_max {
+                if listener.is_serving {
+                    *lost = Some(listener.clone());
+                }
+                listener.withdraw();
             }
             contact != Contact::Removed
         });
         silences.retain(|node, _| listeners.others.contains_key(node));
-        if let Some(old) = lost.take_if(|_| is_serving) {
-            let own = &listeners.own;
-            *switch = format!("{} {} {} {} {}", self.name, old.host, old.port, own.host, own.port);
-            self.switch_count.fetch_add(1, Ordering::Relaxed);
+        if is_serving {
+            let master = senior(listeners.others.values().chain([&listeners.own]).enumerate());
+            let (old, new) = match (master, lost.take()) {
+                (Some((_, master)), _) => (std::mem::replace(named, master.words()), master.words()),
+                (None, lost) => (lost.as_ref().unwrap_or(&listeners.own).words(), listeners.own.words()),
+            };
+            if old != new {
+                *switch = format!("{} {old} {new}", self.name);
+                self.switch_count.fetch_add(1, Ordering::Relaxed);
+            }
         }
         listeners.own.clone()
     }
@@ -132,9 +177,13 @@ mod tests {
         Discovery::new(&Config::from_text("a.toml", &text).build().unwrap()).unwrap()
     }
 
+    fn other(since_ms: Option<u64>) -> Listener {
+        Listener { host: "db2".to_owned(), port: 6380, is_serving: true, since_ms }
+    }
+
     fn beside_another() -> Discovery {
         let discovery = discovery("standalone = '127.0.0.1:6379'");
-        discovery.record(NodeId(2), Listener { host: "db2".to_owned(), port: 6380, is_serving: true });
+        discovery.record(NodeId(2), other(None));
         discovery
     }
 
@@ -158,6 +207,23 @@ mod tests {
             discovery.take_switch(&mut seen)
         });
         assert_eq!(switches, [None, None, Some("shop db2 6380 127.0.0.1 6379".to_owned()), None]);
+    }
+
+    #[test]
+    fn only_the_loss_of_the_longest_serving_node_changes_the_master() {
+        let (discovery, mut seen) = (beside_another(), 0);
+        let mut review = |since_ms, contact: Contact| {
+            discovery.record(NodeId(2), other(Some(since_ms)));
+            // This node's clock is behind.
+            discovery.stand(5);
+            discovery.review(true, 2, |_| contact);
+            discovery.take_switch(&mut seen)
+        };
+        assert_eq!(review(100, Contact::Connected).unwrap(), "shop 127.0.0.1 6379 db2 6380");
+        assert_eq!(review(100, Contact::Connected), None);
+        assert_eq!(review(100, Contact::Disconnected).unwrap(), "shop db2 6380 127.0.0.1 6379");
+        assert_eq!(review(200, Contact::Connected), None);
+        assert_eq!(review(200, Contact::Disconnected), None);
     }
 
     #[test]

@@ -18,6 +18,7 @@ use crate::context::census::Census;
 use crate::context::discovery::Contact;
 use crate::context::members::Members;
 use crate::context::stop::Phase;
+use crate::io::clock;
 
 /// The least length of an interval. It needs no timer, since the thread wakes for beacons.
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -30,6 +31,8 @@ const CUT_OFF_AFTER: Duration = Duration::from_secs(5);
 pub(super) struct Announcer {
     due_at: Instant,
     is_serving: bool,
+    /// When a check last passed.
+    served_at: Instant,
     /// Whether a census has shown that the core has registered this node.
     is_registered: bool,
     outage_since: Option<Instant>,
@@ -62,6 +65,15 @@ impl Announcer {
         self.outage_since = is_out.then_some(self.outage_since.unwrap_or(env.now));
         self.publish_outage(env);
         let Some(discovery) = &env.shared.discovery else { return };
+        // A master stays through the failover of a group, but not through a pause for which the others have replaced it.
+        let is_running = env.shared.stop.phase() == Phase::Running;
+        if !is_running || env.now.since(self.served_at) > silence {
+            discovery.withdraw();
+        }
+        if is_running && self.is_serving && env.shared.feature_version() >= FeatureVersion::V5 {
+            self.served_at = env.now;
+            discovery.stand(clock::wall_clock_ns() / 1_000_000);
+        }
         let own = discovery.review(self.is_serving, silence_max, |node| match net.conn_to(node) {
             _ if !members.contains(node) => Contact::Removed,
             Some(_) => Contact::Connected,

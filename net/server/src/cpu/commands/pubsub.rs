@@ -2,6 +2,7 @@
 
 use quorate_client::wire::{Audience, Publish};
 use quorate_resp::Args;
+use quorate_resp::plan::PlanError;
 use quorate_resp::table::needs::{Need, only};
 use quorate_resp::table::{Barrier, CommandRow, Property, public};
 
@@ -49,7 +50,11 @@ fn unsubscribe(cx: &mut Context<'_>, kind: Kind, args: Args<'_>) -> Served {
 }
 
 fn publish(cx: &mut Context<'_>, audience: Audience, args: Args<'_>) -> Served {
-    let count = match cx.scope() {
+    let scope = cx.scope();
+    if scope == Scope::Standalone {
+        PlanError::check_standalone_channel(&args[1])?;
+    }
+    let count = match scope {
         // As in Redis Cluster.
         Scope::Shard => cx.env().shared.channels.audience(audience, &args[1]),
         Scope::Cluster | Scope::Standalone => cx.env().shared.audience(audience, &args[1]),

@@ -8,7 +8,7 @@ use quorate_resp::table::{Argument, CommandRow, Flags};
 use quorate_resp::{Args, Encoder};
 
 use super::{Context, Family, Handler, Served, container, help, row};
-use crate::context::discovery::{Listener, Listeners};
+use crate::context::discovery::{Listener, Listeners, senior};
 use crate::context::stop::Phase;
 use crate::cpu::connections::scope::Scope;
 
@@ -20,7 +20,7 @@ static ROWS: &[CommandRow] = &[
         .handler(&Handler(check_quorum)),
     about_master(
         "sentinel|get-master-addr-by-name",
-        "Returns the standalone address of this node if it serves, or else of another.",
+        "Returns the standalone address of the node that has served longest.",
     )
     .handler(&Handler(master_address)),
     help("sentinel|help", SINCE),
@@ -66,7 +66,9 @@ impl Sentinel {
             .listeners();
         // The control thread learns of a stop a little later.
         let is_leaving = env.is_leaving() || env.shared.stop.phase() != Phase::Running;
-        listeners.own.is_serving &= !is_leaving;
+        if is_leaving {
+            listeners.own.withdraw();
+        }
         let is_arriving = !is_leaving && !listeners.has_served && env.own.is_some();
         Ok(Self { name: env.facts.settings.cluster().id.clone(), node: env.facts.node, listeners, is_arriving })
     }
@@ -94,7 +96,10 @@ impl Sentinel {
     }
 
     fn master(&self) -> Option<(NodeId, &Listener)> {
-        self.serving().next().or_else(|| self.is_arriving.then(|| self.own()))
+        match self.serving().next() {
+            Some(first) => Some(senior(self.others().chain([self.own()])).unwrap_or(first)),
+            None => self.is_arriving.then(|| self.own()),
+        }
     }
 
     fn write_master(&self, out: &mut Encoder<'_, Vec<u8>>) {

@@ -102,7 +102,10 @@ impl Channels {
     /// Brings a message to the subscribers on this CPU.
     pub(crate) fn deliver(&mut self, conns: &mut Connections, publish: &Publish<'_>) {
         let need = needs::of_message(publish.channel);
-        self.deliver_to(conns, &|resp: &Resp| is_allowed(resp, need), publish);
+        // Clients of other listeners may use that name among themselves.
+        let is_reserved = publish.channel == SWITCH_MASTER;
+        let is_meant = |resp: &Resp| is_allowed(resp, need) && (!is_reserved || resp.session.database().is_none());
+        self.deliver_to(conns, &is_meant, publish);
     }
 
     /// Disconnects the subscribers on this CPU that may have missed a message of these channels.
