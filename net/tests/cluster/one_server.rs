@@ -1,7 +1,7 @@
 //! Clients that a load balancer spreads over the nodes see one server.
 
 use crate::daemons::{Cluster, Shape, until};
-use crate::resp::Resp;
+use crate::resp::{Reply, Resp};
 use crate::transactions::{check, run};
 
 fn standalone(cluster: &Cluster, node: u16) -> Resp {
@@ -26,4 +26,20 @@ fn a_loaded_script_is_known_at_every_node_until_it_is_flushed() {
         check(&mut client, &[("SCRIPT FLUSH", "OK")]);
         (1..=3).all(|node| exists(&cluster, node) == "[0]").then_some(())
     });
+}
+
+#[test]
+fn a_user_who_removes_itself_gets_that_reply_and_no_other() {
+    let cluster = Cluster::start(&Shape::three());
+    let removals: [(&[&str], Reply); 2] =
+        [(&["ACL", "DELUSER", "me"], Reply::Int(1)), (&["ACL", "SETUSER", "me", "off"], Reply::ok())];
+    for (request, reply) in removals {
+        let mut client = cluster.connect(2);
+        check(&mut client, &[("ACL SETUSER me on >secret ~* +@all", "OK"), ("AUTH me secret", "OK")]);
+        client.send(request);
+        client.send(&["SET", "late", "1"]);
+        assert_eq!(client.receive(), reply);
+        assert!(client.is_closed());
+    }
+    check(&mut cluster.connect(2), &[("GET late", "nil")]);
 }

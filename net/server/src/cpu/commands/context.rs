@@ -125,6 +125,14 @@ impl<'a> Context<'a> {
         }
     }
 
+    /// Submits changes of users. The connection gets the reply even if its own user ends.
+    pub(crate) fn change_users(&mut self, shape: Shape, operations: Vec<Operation>) {
+        if self.client().user.is_some() {
+            self.client().begin_changing_users();
+        }
+        self.submit_to_core(Finish::Render(shape), operations);
+    }
+
     pub(crate) fn administer_quorums(&mut self, shape: Shape, command: QuorumCommand<'_>) {
         let origin = self.expect(Finish::Render(shape), b"", 1);
         queries::administer_quorums(self.shard, self.front, origin(0), command);

@@ -12,7 +12,6 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 
 use super::{CATALOG, Context, Family, Handler, Served, parse};
 use crate::cpu::connections::permissions;
-use crate::cpu::connections::resp::finish::Finish;
 
 pub(super) static FAMILY: Family = Family::of(ROWS);
 
@@ -102,7 +101,7 @@ fn submit(
 ) -> Served {
     cx.env().check_extensions()?;
     let operations = operations.into_iter().collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
-    cx.submit_to_core(Finish::Render(shape), operations);
+    cx.change_users(shape, operations);
     Ok(())
 }
 

@@ -17,6 +17,7 @@ use quorate_resp::table::needs::{Check, Denial, Need, Right};
 use quorate_resp::table::{CommandRow, KeyFlags, Property};
 
 use super::Connections;
+use super::resp::Resp;
 use crate::access::User;
 use crate::access::in_use::RightsInUse;
 use crate::access::needs;
@@ -181,7 +182,12 @@ pub(crate) fn rebind_all(env: &Env, conns: &mut Connections) {
     for (conn, before) in named.collect::<Vec<_>>() {
         match env.users.get(before.name().as_bytes()).filter(|user| user.rules().is_enabled) {
             Some(user) => rebind(conns, conn, Some(Arc::clone(user))),
-            None => conns.outbox.close(conn, Close::Now),
+            None => {
+                let resp = conns.table.resp_mut(conn).filter(|resp| resp.is_changing_users() && !holds_grant(resp));
+                if !resp.is_some_and(Resp::defer_close) {
+                    conns.outbox.close(conn, Close::Now);
+                }
+            }
         }
     }
 }
@@ -210,14 +216,17 @@ fn rebind(conns: &mut Connections, conn: ConnId, user: Option<Arc<User>>) {
     }
     let has_lost_rights = user.is_some_and(|user| before.is_none_or(|before| !user.includes(&before)));
     let Some(resp) = conns.table.resp_mut(conn) else { return };
-    let holds_grant = !resp.subscriptions.is_empty()
+    if has_lost_rights && holds_grant(resp) {
+        conns.outbox.close(conn, Close::Now);
+    }
+}
+
+fn holds_grant(resp: &Resp) -> bool {
+    !resp.subscriptions.is_empty()
         || resp.is_tracking
         || resp.transaction.is_open()
         || resp.transaction.has_watches()
-        || resp.is_watching_core;
-    if has_lost_rights && holds_grant {
-        conns.outbox.close(conn, Close::Now);
-    }
+        || resp.is_watching_core
 }
 
 fn log_record((reason, command): (&'static str, &'static str), user: &[u8], client: String) -> AclLogRecord {

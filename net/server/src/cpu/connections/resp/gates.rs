@@ -62,6 +62,8 @@ pub(super) struct Gates {
     following: Option<Following>,
     /// Whether the only request in flight is a blocking command on keys, which later ones wait for.
     pub(super) is_blocked: bool,
+    /// Whether the only request in flight changes users, which later ones wait for too.
+    pub(super) is_changing_users: bool,
 }
 
 /// A wait for the CPUs to follow what the next request subscribes to.
@@ -114,7 +116,10 @@ impl Resp {
 
     #[inline]
     fn runs_each_alone(&self) -> bool {
-        self.is_ordered || self.gates.is_blocked || self.transaction.is_watch_in_flight()
+        self.is_ordered
+            || self.gates.is_blocked
+            || self.gates.is_changing_users
+            || self.transaction.is_watch_in_flight()
     }
 
     /// Whether a [plain](CommandRow::is_plain) command passes every gate up to [`Gate::Submitting`] unless
@@ -217,6 +222,15 @@ impl Resp {
         Gate::Submitting.stall_if(order.is_none())?;
         // There is an order, unless a test has removed the gate.
         Ok(order.unwrap_or(Order::Submit(Floor::None)))
+    }
+
+    /// Holds later requests until the current one, which runs alone, is answered.
+    pub(crate) fn begin_changing_users(&mut self) {
+        self.gates.is_changing_users = true;
+    }
+
+    pub(crate) fn is_changing_users(&self) -> bool {
+        self.gates.is_changing_users
     }
 
     /// Notes that its output has drained.

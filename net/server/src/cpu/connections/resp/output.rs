@@ -177,7 +177,7 @@ impl Resp {
     /// Must follow [`Resp::hold_reply`] and [`Resp::write_replies`].
     #[inline]
     pub(crate) fn end_reply(&mut self) -> AfterReply {
-        self.gates.is_blocked = false;
+        (self.gates.is_blocked, self.gates.is_changing_users) = (false, false);
         if self.replies.is_empty() && self.has_ended {
             AfterReply::Close
         } else if self.input.is_stalled() {
