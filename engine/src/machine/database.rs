@@ -20,6 +20,10 @@ pub(super) const MODULE: u8 = 41;
 /// The keyspace event of a flush.
 pub const FLUSH_EVENT: &str = "flushdb";
 
+/// As the `number` of a count, these ask for another figure.
+pub(super) const EXPIRING: i64 = 1;
+pub(super) const MEAN_TTL_MS: i64 = 2;
+
 const PREFIXES: [&str; Database::COUNT as usize] = [
     "{db0}", "{db1}", "{db2}", "{db3}", "{db4}", "{db5}", "{db6}", "{db7}", "{db8}", "{db9}", "{db10}", "{db11}",
     "{db12}", "{db13}", "{db14}", "{db15}",
@@ -89,6 +93,13 @@ impl Database {
     #[must_use]
     pub fn count(self) -> Command<'static> {
         Command::new(Op::Count, self.prefix())
+    }
+
+    /// Returns the reads of how many keys it has, how many of them expire, and their mean time to live in milliseconds. The last two
+    /// need feature version 5.
+    #[must_use]
+    pub fn figures(self) -> [Command<'static>; 3] {
+        [0, EXPIRING, MEAN_TTL_MS].map(|number| Command { number, ..self.count() })
     }
 
     /// Builds the write that deletes its keys.

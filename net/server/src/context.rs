@@ -100,7 +100,7 @@ pub(crate) struct Shared {
     pub client_users: DashMap<u64, String>,
     /// The database of each standalone client that has changed it.
     pub client_databases: DashMap<u64, u8>,
-    /// The RESP clients that wait in a blocking pop or stream read. One that has left stays for a few seconds.
+    /// The RESP clients that wait in a blocking pop or stream read.
     pub blocked_clients: DashSet<u64>,
     pub scripts: Arc<ScriptCache>,
     pub(crate) killable_scripts: Killable,
@@ -330,6 +330,8 @@ pub(crate) struct Counters {
     pub machine_repairs: AtomicU64,
     /// Connections of RESP clients accepted.
     pub connections: AtomicU64,
+    /// Connections of clients that were refused because the node had too many.
+    pub rejected_connections: AtomicU64,
     /// Hits, misses and expiry.
     pub keyspace: KeyCounters,
     /// Keys held.

@@ -43,3 +43,15 @@ fn a_user_who_removes_itself_gets_that_reply_and_no_other() {
     }
     check(&mut cluster.connect(2), &[("GET late", "nil")]);
 }
+
+#[test]
+fn info_has_the_figures_of_redis_dashboards() {
+    let cluster = Cluster::start(&Shape::three().partitions(8).standalone());
+    let client = &mut standalone(&cluster, 2);
+    check(client, &[("SET a 1; SELECT 3; MSET a 1 b 2; SET c 3 EX 9500; LATENCY LATEST", "OK OK OK OK []")]);
+    let keyspace = "db0:keys=1,expires=0,avg_ttl=0\r\ndb3:keys=3,expires=1,avg_ttl=9";
+    assert!(run(client, "INFO keyspace").contains(keyspace));
+    for line in [keyspace, "connected_slaves:2", "used_memory_rss:", "rejected_connections:0", "aof_enabled:"] {
+        until(line, || run(client, "INFO").contains(line).then_some(()));
+    }
+}

@@ -74,8 +74,7 @@ fn the_listener_looks_like_one_redis_master_and_the_base_port_does_not() {
         assert_eq!(text(&ask(&mut connect(&cluster, node), "INFO keyspace")), keyspace);
     }
     let (info, tcp_port) = (info_with(&mut client, keyspace), format!("tcp_port:{port}"));
-    let lines =
-        ["redis_version:7.2.0", "redis_mode:standalone", "cluster_enabled:0", "role:master", "connected_slaves:0"];
+    let lines = ["redis_version:7.2.0", "redis_mode:standalone", "cluster_enabled:0", "role:master"];
     for line in lines.into_iter().chain([tcp_port.as_str()]) {
         assert!(info.contains(line), "{line} is not in {info}");
     }

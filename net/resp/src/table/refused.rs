@@ -183,6 +183,7 @@ const SUBCOMMANDS: &[(&str, &str, &str)] = &[
     ("cluster", "countkeysinslot getkeysinslot", "use SCAN with CLUSTER KEYSLOT"),
     ("command", "getkeysandflags", "use COMMAND GETKEYS and COMMAND INFO"),
     ("config", "rewrite", "edit the configuration file"),
+    ("latency", "doctor graph histogram history reset", "use SLOWLOG, /metrics or `quorate top`"),
     ("memory", "doctor malloc-stats purge stats", "use INFO memory or MEMORY USAGE"),
     ("object", "freq idletime", "reads are not recorded with a key; keep the time of last use in a sorted set"),
     ("script", "debug kill", "a script that exceeds limits.script_time is stopped and has no effect"),
@@ -269,7 +270,7 @@ pub const REFUSED: &[RefusedFamily] = &[
     },
     RefusedFamily {
         names: &["dump", "restore", "restore-asking", "migrate"],
-        instead: "use COPY or RENAME within a slot, and `quorate backup` to move data between clusters",
+        instead: "use COPY or RENAME within a slot, and `quorate copy` to move data between clusters",
     },
     RefusedFamily { names: &["substr"], instead: "use GETRANGE" },
     RefusedFamily { names: MSETNX, instead: "use SET with NX, or WATCH and MULTI for several keys of one slot" },

@@ -67,6 +67,7 @@ impl Front {
 
     /// Handles the end of a connection's input.
     pub(super) fn on_ended(&mut self, conn: ConnId) {
+        self.env.shared.blocked_clients.remove(&self.env.client_id(conn));
         if !self.conns.resp_mut(conn).is_some_and(|resp| resp.input.defer_end()) {
             self.close_after_replies(conn);
         }

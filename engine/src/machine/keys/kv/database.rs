@@ -8,7 +8,7 @@ use super::scan::Step;
 use super::{Item, Kv, Moment, SlotKeys, digest_of_key};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Op};
-use crate::machine::database::Database;
+use crate::machine::database::{Database, EXPIRING, MEAN_TTL_MS};
 use crate::machine::keys::key::Key;
 use crate::machine::keys::scrub::ScrubCursor;
 
@@ -20,7 +20,14 @@ impl Kv {
         command: &Command<'_>,
         answer: &mut AnswerSink<'_>,
     ) {
-        if command.op != Op::Scan {
+        if command.op == Op::Count && command.number == EXPIRING {
+            let due = self.deadlines.count_due_in(database, moment.time);
+            return answer.count(self.deadlines.len_in(database).saturating_sub(due));
+        } else if command.op == Op::Count && command.number == MEAN_TTL_MS {
+            let mean = self.shares.of(database).deadline_sum_ns.checked_div(self.deadlines.len_in(database) as u128);
+            let ttl_ns = mean.unwrap_or(0).saturating_sub(moment.time.0.into());
+            return answer.int(i64::try_from(ttl_ns / 1_000_000).unwrap_or(i64::MAX));
+        } else if command.op != Op::Scan {
             return self.count_or_pick(None, (database, moment), command, answer);
         } else if !self.slots.contains(database.slot()) {
             return answer.error("ERR invalid cursor");

@@ -1,4 +1,4 @@
-//! `SLOWLOG` and `NODE STATS`.
+//! `SLOWLOG`, `LATENCY LATEST` and `NODE STATS`.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::cpu::peers::links::RecordKind;
 
 pub(super) static FAMILY: Family = Family::of(ROWS);
 
-/// Each waits for the earlier requests of its connection, so that they are counted.
+/// Those with figures wait for the earlier requests of their connection, so that they are counted.
 static ROWS: &[CommandRow] = &[
     row("node|stats", 2, &[Flags::LOADING, Flags::STALE])
         .docs(
@@ -24,6 +24,20 @@ static ROWS: &[CommandRow] = &[
         )
         .handler(&Handler(stats))
         .barrier(Barrier::All),
+    CommandRow::new("latency", -2, Group::Server).docs(
+        "2.8.13",
+        "Depends on subcommand.",
+        "A container for latency monitor commands.",
+    ),
+    CommandRow::new("latency|help", 2, Group::Server).flags(&[Flags::LOADING, Flags::STALE]).docs(
+        "2.8.13",
+        "O(1)",
+        "Lists the subcommands.",
+    ),
+    admin("latency|latest", 2)
+        .docs("2.8.13", "O(1)", "Returns no events, as Redis does while its latency monitor is off.")
+        .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
+        .handler(&Handler(latest_events)),
     CommandRow::new("slowlog", -2, Group::Server).docs(
         "2.2.12",
         "Depends on subcommand.",
@@ -54,6 +68,11 @@ const COUNT_DEFAULT: i64 = 10;
 fn stats(cx: &mut Context<'_>, _: Args<'_>) -> Served {
     cx.record_timings();
     cx.ask_all_cpus(RecordKind::Stats, status::write_stats, b"");
+    Ok(())
+}
+
+fn latest_events(cx: &mut Context<'_>, _: Args<'_>) -> Served {
+    cx.reply(|out| out.array(0));
     Ok(())
 }
 

@@ -67,6 +67,7 @@ impl Admission {
                 || (kind == ListenerKind::Resp
                     && env.shared.clients.len() >= env.facts.settings.limits().clients_len_max);
             if is_full || !env.shared.client_slots.try_acquire() {
+                env.count(|counters| &counters.rejected_connections);
                 self.refuse(env, outbox, conn, kind);
                 return None;
             }

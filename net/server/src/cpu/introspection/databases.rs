@@ -19,6 +19,9 @@ use crate::cpu::peers::links::RecordKind;
 /// Stands for the section's lines until the counts have arrived.
 pub(super) const PLACEHOLDER: char = '\0';
 
+/// The length of [`Database::figures`].
+const FIGURES_LEN: usize = 3;
+
 /// Replies with `text`, the other sections around [`PLACEHOLDER`].
 pub(super) fn reply_with_counts(cx: &mut Context<'_>, text: &str, args: Args<'_>) -> Served {
     if !names_keyspace(args) {
@@ -28,22 +31,29 @@ pub(super) fn reply_with_counts(cx: &mut Context<'_>, text: &str, args: Args<'_>
     if cx.env().shared.feature_version() < FeatureVersion::V4 {
         return Err(PlanError::below_version(FeatureVersion::V4, cx.env().own.is_none()).into());
     }
-    let query = |database: Database| (cx.table().group_of(database.slot()), database.slot(), database.count());
-    let commands: Vec<_> = Database::all().map(query).collect();
+    let figures_len = if cx.env().shared.feature_version() >= FeatureVersion::V5 { FIGURES_LEN } else { 1 };
+    let mut commands = Vec::new();
+    for database in Database::all() {
+        let (group, slot) = (cx.table().group_of(database.slot()), database.slot());
+        commands.extend(database.figures().into_iter().take(figures_len).map(|read| (group, slot, read)));
+    }
     cx.submit(Finish::With(write_all), text.as_bytes(), &commands);
     Ok(())
 }
 
-/// Answers with the number of keys in each database, or nil if this CPU has no full replica of it.
+/// Answers with the figures of each database, which are nil if this CPU has no full replica of it.
 pub(crate) fn count_held(cpu: CpuView<'_>, answer: &mut Vec<u8>) {
     let table = cpu.shard.table();
-    AnswerSink::into(answer).array(Database::COUNT.into());
+    AnswerSink::into(answer).array(usize::from(Database::COUNT) * FIGURES_LEN);
     for database in Database::all() {
-        let (group, mut out) = (table.group_of(database.slot()), AnswerSink::into(answer));
+        let group = table.group_of(database.slot());
         let is_member = table.news(group).zip(cpu.env.own).is_some_and(|(update, own)| update.active.counts(own));
         let is_held = is_member && cpu.env.owns(group);
-        if !is_held || cpu.shard.engine().peek(group, &database.count(), &mut out).is_none() {
-            out.nil();
+        for read in database.figures() {
+            let mut out = AnswerSink::into(answer);
+            if !is_held || cpu.shard.engine().peek(group, &read, &mut out).is_none() {
+                out.nil();
+            }
         }
     }
 }
@@ -52,11 +62,11 @@ fn write_all(answers: &[&[u8]], text: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
     if answers.iter().any(|answer| count_in(answer).is_none()) {
         return out.error("ERR a database could not be counted; DBSIZE in it shows why");
     }
-    write(answers.iter().map(|answer| count_in(answer)), text, out);
+    write(&answers.iter().map(|answer| count_in(answer)).collect::<Vec<_>>(), text, out);
 }
 
 fn write_held(answers: &[&[u8]], text: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
-    let mut counts = vec![None; Database::COUNT.into()];
+    let mut counts = vec![None; usize::from(Database::COUNT) * FIGURES_LEN];
     for answer in answers {
         let mut rest = skip_head(answer);
         for count in &mut counts {
@@ -64,7 +74,7 @@ fn write_held(answers: &[&[u8]], text: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
             rest = skip_head(rest);
         }
     }
-    write(counts.into_iter(), text, out);
+    write(&counts, text, out);
 }
 
 fn skip_head(answer: &[u8]) -> &[u8] {
@@ -75,13 +85,15 @@ fn count_in(answer: &[u8]) -> Option<i64> {
     if let (Answer::Int(count), _) = Answer::read(answer)? { Some(count) } else { None }
 }
 
-fn write(counts: impl Iterator<Item = Option<i64>>, text: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
+/// `counts` has the same number of figures for each database.
+fn write(counts: &[Option<i64>], text: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
     let (mut lines, mut uncounted) = (String::new(), Vec::new());
-    for (number, count) in Database::all().map(Database::number).zip(counts) {
-        match count {
+    let by_database = counts.chunks((counts.len() / usize::from(Database::COUNT)).max(1));
+    for (number, figures) in Database::all().map(Database::number).zip(by_database) {
+        let [expiring, ttl_ms] = [1_usize, 2].map(|at| figures.get(at).copied().flatten().unwrap_or(0));
+        match figures[0] {
             Some(0) => {}
-            // Expiry is not counted by slot, but parsers need the fields.
-            Some(keys) => lines.push_str(&format!("db{number}:keys={keys},expires=0,avg_ttl=0\r\n")),
+            Some(keys) => lines.push_str(&format!("db{number}:keys={keys},expires={expiring},avg_ttl={ttl_ms}\r\n")),
             None => uncounted.push(number.to_string()),
         }
     }

@@ -11,6 +11,7 @@ use quorate_resp::session::ServerView as _;
 
 use super::{CpuView, databases};
 use crate::context::exchange::CoreRole;
+use crate::context::memory::resident_bytes;
 use crate::cpu::commands::{CATALOG, Context, Served};
 use crate::cpu::connections::scope::{Scope, shard_groups};
 use crate::cpu::connections::view::SessionView;
@@ -20,10 +21,11 @@ use crate::version::{COMMIT, VERSION};
 /// Writes the lines of one section.
 type Section = fn(&mut String, CpuView<'_>);
 
-const SECTIONS: [(&str, Section); 12] = [
+const SECTIONS: [(&str, Section); 13] = [
     ("Server", server),
     ("Clients", clients),
     ("Memory", memory),
+    ("Persistence", persistence),
     ("Stats", stats),
     ("Replication", replication),
     ("CPU", processor),
@@ -62,7 +64,9 @@ fn write(cpu: CpuView<'_>, scope: Scope, args: Args<'_>) -> String {
                 ("Keyspace", Scope::Shard) => shard_keyspace(&mut text, cpu),
                 ("Keyspace", Scope::Standalone) => text.push(databases::PLACEHOLDER),
                 ("Server", Scope::Standalone) => server_seen_from(&mut text, cpu, scope),
-                ("Replication", Scope::Standalone) => replication_with(&mut text, cpu, 0),
+                ("Replication", Scope::Standalone) => {
+                    replication_with(&mut text, cpu, cpu.env.quorum_config().replicas().saturating_sub(1));
+                }
                 ("Cluster", Scope::Standalone) => line(&mut text, format_args!("cluster_enabled:0")),
                 _ => section(&mut text, cpu),
             }
@@ -155,6 +159,10 @@ fn memory(text: &mut String, cpu: CpuView<'_>) {
     let peak = cpu.env.shared.sum(|counters| &counters.used_bytes_peak).max(used);
     line(text, format_args!("used_memory:{used}"));
     line(text, format_args!("used_memory_human:{}", human_size(used)));
+    if let Some(resident) = resident_bytes() {
+        line(text, format_args!("used_memory_rss:{resident}"));
+        line(text, format_args!("used_memory_rss_human:{}", human_size(resident)));
+    }
     line(text, format_args!("used_memory_peak:{peak}"));
     line(text, format_args!("used_memory_peak_human:{}", human_size(peak)));
     line(text, format_args!("used_memory_dataset:{used}"));
@@ -163,10 +171,18 @@ fn memory(text: &mut String, cpu: CpuView<'_>) {
     line(text, format_args!("quorate_log_memory:{}", cpu.env.facts.settings.node().log_bytes));
 }
 
+/// A node that loads its log holds or forwards requests, and never answers `LOADING`.
+fn persistence(text: &mut String, cpu: CpuView<'_>) {
+    line(text, format_args!("loading:0"));
+    line(text, format_args!("rdb_bgsave_in_progress:0"));
+    line(text, format_args!("aof_enabled:{}", u8::from(cpu.env.facts.settings.wal_mode().is_some())));
+}
+
 fn stats(text: &mut String, cpu: CpuView<'_>) {
     let shared = &cpu.env.shared;
     line(text, format_args!("total_connections_received:{}", shared.sum(|counters| &counters.connections)));
     line(text, format_args!("total_commands_processed:{}", shared.sum(|counters| &counters.commands)));
+    line(text, format_args!("rejected_connections:{}", shared.sum(|counters| &counters.rejected_connections)));
     for (name, value) in shared.load_counters(&cpu.env.facts).into_iter().flat_map(|counters| counters.fields()) {
         line(text, format_args!("quorate_{name}:{value}"));
     }
@@ -181,10 +197,11 @@ fn stats(text: &mut String, cpu: CpuView<'_>) {
 }
 
 fn replication(text: &mut String, cpu: CpuView<'_>) {
-    replication_with(text, cpu, cpu.peers.states().filter(|(_, _, is_up)| *is_up).count());
+    replication_with(text, cpu, usize::MAX);
 }
 
-fn replication_with(text: &mut String, cpu: CpuView<'_>, replica_count: usize) {
+fn replication_with(text: &mut String, cpu: CpuView<'_>, replicas_max: usize) {
+    let replica_count = cpu.peers.states().filter(|(_, _, is_up)| *is_up).count().min(replicas_max);
     let commit = cpu.shard.engine().status().iter().map(|group| group.commit.0).max().unwrap_or(0);
     line(text, format_args!("role:master"));
     line(text, format_args!("connected_slaves:{replica_count}"));

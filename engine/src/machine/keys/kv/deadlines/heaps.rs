@@ -43,6 +43,10 @@ impl Deadlines {
         self.heaps().map(Heap::len).sum()
     }
 
+    pub(in crate::machine) fn len_in(&self, database: Database) -> usize {
+        self.heap(Some(database)).map_or(0, Heap::len)
+    }
+
     #[inline]
     pub(super) fn earliest(&self) -> Option<LogTime> {
         if self.databases.is_empty() { self.others.earliest() } else { self.earliest_of_all() }
