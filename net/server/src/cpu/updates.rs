@@ -72,6 +72,8 @@ impl Cpu {
         if mail.has_events {
             front.subscriptions.watchers.push(&front.env, &mut front.conns);
         }
+        // A change of users applies before its reply releases the requests behind it.
+        front.follow_users();
         for (token, outcome) in &mail.outcomes {
             shard.complete(front, *token, &Response::of_node(&consistent_core::answer_of(outcome)));
         }
