@@ -22,12 +22,24 @@ use super::marks::{Mark, Marks};
 /// The checkpoints of a feed, by [`Position::partition`].
 pub(super) struct Checkpoints {
     feed: String,
+    /// Where the partitions of a topic stood when this run began.
+    stored: Vec<Position>,
     by_partition: BTreeMap<Option<i32>, Checkpoint>,
 }
 
 impl Checkpoints {
     pub(super) fn new(feed: String) -> Self {
-        Self { feed, by_partition: BTreeMap::new() }
+        Self { feed, stored: Vec::new(), by_partition: BTreeMap::new() }
+    }
+
+    pub(super) fn load(&mut self, partition: i32, marks: &mut Marks<'_>) -> Result<Option<Position>, String> {
+        let position = self.of(Some(partition)).load(marks)?;
+        self.stored.extend(position);
+        Ok(position)
+    }
+
+    pub(super) fn stored(&self) -> &[Position] {
+        &self.stored
     }
 
     pub(super) fn of(&mut self, partition: Option<i32>) -> &mut Checkpoint {

@@ -23,7 +23,7 @@ use krafka::consumer::Consumer;
 use quorate_engine::flat::FlatMap;
 use tokio::time::{Instant, sleep};
 
-use super::checkpoint::{Checkpoint, Checkpoints};
+use super::checkpoint::Checkpoints;
 use super::marks::{Mark, Marks, short_name};
 use super::rows::{Delivery, Mapper};
 use super::{Event, Link, Setup, spawn_reader};
@@ -40,7 +40,8 @@ pub(super) fn open(mut setup: Setup<'_>, address: &Address, retry_for: Duration)
     let (mapper, runtime) = (Mapper::new(setup.plan)?, kafka::runtime()?);
     let (topic, layout) = block_on(&runtime, setup.wait_for(address.open(retry_for)))?;
     layout.id.map_or(Ok(()), |id| check_topic_id(&mut setup.marks, &feed, id))?;
-    let load = |number| Ok(Cursor::new(number, Checkpoint::new(&feed, Some(number)).load(&mut setup.marks)?));
+    let mut checkpoints = Checkpoints::new(feed.clone());
+    let load = |number| Ok(Cursor::new(number, checkpoints.load(number, &mut setup.marks)?));
     let cursors = (0..).take(layout.leaders.len()).map(load).collect::<Result<Vec<_>, String>>()?;
     let unacknowledged = Arc::new(AtomicUsize::new(0));
     let reader = Reader {
@@ -56,7 +57,7 @@ pub(super) fn open(mut setup: Setup<'_>, address: &Address, retry_for: Duration)
     let ended = spawn_reader(setup.events, move || block_on(&runtime, reader.run(topic)));
     // Relaxed: the count guards no other data.
     let acknowledge = Box::new(move |_| _ = unacknowledged.fetch_sub(1, Ordering::Relaxed));
-    Ok(Link { source: short_name(&feed), acknowledge, checkpoints: Some(Checkpoints::new(feed)), ended: Some(ended) })
+    Ok(Link { source: short_name(&feed), acknowledge, checkpoints: Some(checkpoints), ended: Some(ended) })
 }
 
 /// Returns what identifies a feed. Clusters store names that derive from it, so it must never change.

@@ -135,6 +135,10 @@ impl<T> Lanes<T> {
         self.jobs.is_empty()
     }
 
+    pub(crate) fn is_busy(&self, slot: Slot) -> bool {
+        self.jobs.contains_key(&slot)
+    }
+
     pub(crate) fn stalls(&self) -> impl Iterator<Item = &Stall> {
         self.stalls.values()
     }

@@ -10,7 +10,7 @@ use quorate_engine::time::Instant;
 
 use super::attempt::{Arrival, Attempt};
 use super::checkpoint::Checkpoints;
-use super::floors::Floors;
+use super::floors::{Floors, Memory};
 use super::history::History;
 use super::lanes::{Job, Lanes, Verdict, WhenDenied};
 use super::settings::FeedKind;
@@ -64,8 +64,9 @@ impl<'a> Writer<'a> {
         (plan, has_floors): (&'a Settings, bool),
         notify: &'a mut dyn FnMut(Notice<'_>),
     ) -> Self {
+        let stored = link.checkpoints.as_ref().map(Checkpoints::stored).unwrap_or_default();
         Self {
-            floors: Floors::new(client.cluster().filter(|_| has_floors).map(|cluster| cluster.partitions)),
+            floors: Floors::new(client.cluster().filter(|_| has_floors).map(|cluster| cluster.partitions), stored),
             lanes: Lanes::new(client, WhenDenied::Wait),
             link,
             plan,
@@ -138,6 +139,9 @@ impl<'a> Writer<'a> {
                 checked_at = now;
                 (self.notify)(Notice::Progress(&self.tally));
                 self.check_outages(now, retry_for)?;
+                if end.is_none() {
+                    self.check_floors();
+                }
             }
             if is_idle {
                 self.lanes.wait(IDLE_TIME);
@@ -225,6 +229,9 @@ impl<'a> Writer<'a> {
     }
 
     fn on_ended(&mut self, owner: Owner, verdict: Verdict) -> Result<(), String> {
+        if matches!(owner, Owner::Floor) {
+            self.floors.record_ended();
+        }
         match (owner, verdict) {
             (Owner::Message(_, index), Verdict::Unsupported(why)) if self.held.is_some() || index.is_some() => {
                 return Err(why);
@@ -249,7 +256,22 @@ impl<'a> Writer<'a> {
 
     fn on_checkpoint(&mut self, partition: Option<i32>) {
         let Some((end, number)) = self.link.acknowledge_checkpoint(partition).zip(partition) else { return };
-        for (slot, command) in self.floors.on_checkpoint(number, &self.link.source_of(partition), end) {
+        if self.floors.record_checkpoint(number, end) {
+            self.raise_floor(number);
+        }
+    }
+
+    fn check_floors(&mut self) {
+        let is_full = self.lanes.stalls().any(|stall| stall.why.starts_with("OOM"));
+        for partition in self.floors.check(if is_full { Memory::Full } else { Memory::Available }) {
+            self.raise_floor(partition);
+        }
+    }
+
+    fn raise_floor(&mut self, partition: i32) {
+        let commands =
+            self.floors.raise(partition, &self.link.source_of(Some(partition)), |slot| self.lanes.is_busy(slot));
+        for (slot, command) in commands {
             let job = Job { owner: Owner::Floor, level: Level::Commit, command, unless: None, is_repeatable: false };
             self.lanes.push(slot, job);
         }

@@ -327,9 +327,8 @@ fn a_floor_frees_the_records_below_the_checkpoint_and_still_stops_their_offsets(
     until("all keys are written", || (resp.ask(&["DBSIZE"]) == Reply::Int(600)).then_some(()));
     assert!(resp.pipeline(keys.iter().map(|key| vec!["DEL", key.as_str()])).iter().all(|it| *it == Reply::Int(1)));
     let used = || cluster.status(1).sum(|group| group.bytes);
-    let records_bytes = used();
+    until("an idle feed frees its records", || (used() < 10_000).then_some(()));
     kafka.kcat("-P -p 0", &(1..=500).map(|number| super::set("last", number)).collect::<String>());
-    until("the records are freed", || (used() < records_bytes / 10).then_some(()));
     ingest.stop_at(&cluster, "last", 500).exits(0, &["duplicate writes skipped: 0, errors: 0"]);
 
     // A late copy of offset 0, and then a new record of the same key.
