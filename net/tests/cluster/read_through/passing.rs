@@ -1,6 +1,6 @@
 //! A write that waits for a load holds up only its own connection.
 
-use super::{Cluster, Database, LOCK_USERS, Reply, Shape, UNLOCK_USERS, ask, cache_of, on_one_server, until};
+use super::{Cluster, Database, LOCK_USERS, Reply, Shape, UNLOCK_USERS, ask, cache_of, info, on_one_server, until};
 
 #[test]
 fn other_connections_pass_a_write_that_waits_for_its_load() {
@@ -13,12 +13,12 @@ fn at_the_leader_and_through_followers(database: &Database) {
     for node in 1..=3 {
         let (mut waiting, mut other) = (cluster.connect(node), cluster.connect(node));
         let (user, jobs) = (format!("user:{node}"), format!("{{user:{node}}}jobs"));
+        let queries = || info(&cluster, &[1, 2, 3], "quorate_load_queries");
+        let before = queries();
         database.ask(LOCK_USERS);
         waiting.send(&["APPEND", user.as_str(), "!"]);
         waiting.send(&["RPUSH", jobs.as_str(), "second"]);
-        until("the load waits", || {
-            (!database.ask("SELECT 1 FROM pg_locks WHERE NOT granted").is_empty()).then_some(())
-        });
+        until("the load waits", || (queries() > before).then_some(()));
         assert_eq!(ask(&mut other, &format!("RPUSH {jobs} first")), Reply::Int(1));
         database.ask(UNLOCK_USERS);
         assert_eq!([waiting.receive(), waiting.receive()], [Reply::Int(7), Reply::Int(2)]);

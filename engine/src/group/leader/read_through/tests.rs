@@ -285,7 +285,7 @@ fn a_row_waits_only_for_room_that_may_come() {
 fn a_write_that_needs_the_value_runs_once_the_row_is_applied() {
     let mut it = Fixture::with_keys(&[]);
     assert_eq!(it.decide(&set(A), Instant(0)), WriteDecision::Run);
-    assert_eq!(it.decide(&increment(A), Instant(0)), WriteDecision::AwaitDatabase);
+    assert_eq!(it.decide(&increment(A), Instant(0)), WriteDecision::AwaitLoad);
     it.finish_load(Some(b"7"));
     let index = it.log_row().unwrap();
     assert_eq!(it.decide(&increment(A), Instant(0)), WriteDecision::AwaitEntry(Some(index)));
@@ -312,11 +312,11 @@ fn after_a_timeout_no_write_holds_up_another_until_the_database_answers() {
     it.world.pass_half_the_timeout();
     let now = it.world.now;
     assert_eq!(it.decide(&increment(A), Instant(0)), WriteDecision::Fail(not_loaded()));
-    assert_eq!(it.decide(&increment(B), now), WriteDecision::AwaitDatabase);
+    assert_eq!(it.decide(&increment(B), now), WriteDecision::AwaitLoad);
     it.world.adjust = |facts| facts.has_queued = true;
     assert_eq!(it.decide(&increment(B), now), WriteDecision::Fail(not_loaded()));
     it.cpu.record_loaded();
-    assert_eq!(it.decide(&increment(B), now), WriteDecision::AwaitDatabase);
+    assert_eq!(it.decide(&increment(B), now), WriteDecision::AwaitLoad);
 }
 
 #[test]
