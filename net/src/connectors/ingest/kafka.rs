@@ -1,6 +1,6 @@
 //! Reads the committed records of all partitions of a Kafka topic, each in order.
 //!
-//! Each partition is a source of its own, numbered by offset, and has its [`Checkpoint`] in the cluster; no consumer group is
+//! Each partition is a source of its own, numbered by offset, and has its [checkpoint](Checkpoints) in the cluster; no consumer group is
 //! involved. Each leading broker gets a consumer, so that one broker's long poll or outage delays no other. Consumers retry
 //! silently, so between polls the reader lists the offsets to learn of outages, retention and truncation.
 //!
