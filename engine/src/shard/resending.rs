@@ -23,6 +23,9 @@ impl<O: Copy> Shard<O> {
         {
             self.pending.router.start_resending(SenderId::new(self.pending.node(), host.wall_clock_ns()));
             self.pending.blocking.leave_resending_to_router();
+            if self.engine.has_read_through() {
+                self.pending.router.expect_passing();
+            }
         }
     }
 

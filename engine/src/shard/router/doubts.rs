@@ -43,6 +43,11 @@ impl<O: Copy> Router<O> {
         self.requests.numbers_mut().enable(sender);
     }
 
+    /// Notes that leaders may let the writes of different connections pass each other.
+    pub(crate) fn expect_passing(&mut self) {
+        self.requests.expect_passing();
+    }
+
     #[inline]
     pub(crate) fn is_resending(&self) -> bool {
         self.requests.numbers().is_enabled()

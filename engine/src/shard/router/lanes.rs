@@ -24,6 +24,8 @@ pub(super) struct Lanes {
     lanes: ByGroup<Lane>,
     /// At least the sum over all lanes. While it is 0, a leader need not load a lane for its own clients.
     in_flight: usize,
+    /// Whether a leader may answer a write while an earlier one of another connection waits for a load.
+    expects_passing: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -87,6 +89,12 @@ impl Latest {
         };
         *latest = sequence.max(*latest);
     }
+
+    /// Has all that was recorded count for every connection.
+    fn forget_connections(&mut self) {
+        self.of_unknown = self.of_all;
+        self.by_connection.clear();
+    }
 }
 
 /// A request's position in its lane.
@@ -98,7 +106,11 @@ pub(super) struct Ticket {
 
 impl Lanes {
     pub(super) fn new(partition_count: u32) -> Self {
-        Self { lanes: ByGroup::new(partition_count), in_flight: 0 }
+        Self { lanes: ByGroup::new(partition_count), in_flight: 0, expects_passing: false }
+    }
+
+    pub(super) fn expect_passing(&mut self) {
+        self.expects_passing = true;
     }
 
     /// Whether no answer is awaited.
@@ -146,7 +158,7 @@ impl Lanes {
     pub(super) fn forget_connections(&mut self, group: GroupId) {
         if let Some(lane) = self.lanes.get_mut(group) {
             lane.overtakers.unanswered.by_connection.clear();
-            lane.overtakers.answered.by_connection.clear();
+            lane.overtakers.answered.forget_connections();
         }
     }
 
@@ -170,11 +182,17 @@ impl Lanes {
     }
 
     /// Records a request that is about to end. Before any refusal, a write counts for every connection, which needs no map, and
-    /// a read for none: it is not answered ahead of a write that it must see.
+    /// a read for none: it is not answered ahead of a write that it must see. A write that may have passed another counts
+    /// only for its own connection.
     #[inline]
     pub(super) fn record_answered(&mut self, group: GroupId, ticket: Ticket, effect: Effect, connection: Connection) {
+        let expects_passing = self.expects_passing;
         if let Some(lane) = self.lane_of(group, ticket).filter(|lane| lane.is_draining || effect == Effect::Write) {
-            lane.overtakers.answered.record(ticket.sequence, connection.filter(|_| lane.is_draining));
+            let is_by_connection = lane.is_draining || (expects_passing && lane.may_have_passed(ticket));
+            lane.overtakers.answered.record(ticket.sequence, connection.filter(|_| is_by_connection));
+            if expects_passing && !is_by_connection {
+                lane.overtakers.answered.forget_connections();
+            }
         }
     }
 
@@ -238,6 +256,12 @@ impl Lane {
         ticket.is_awaited && ticket.sequence > self.abandoned
     }
 
+    /// Whether an earlier request may still be in flight.
+    fn may_have_passed(&self, ticket: Ticket) -> bool {
+        let unanswered = (self.in_flight + self.blocking.len()) as u64;
+        self.executed > ticket.sequence || unanswered > self.last - ticket.sequence + 1
+    }
+
     /// Returns whether the request was awaited.
     fn release(&mut self, ticket: Ticket) -> bool {
         if !ticket.is_awaited {
@@ -278,6 +302,21 @@ mod tests {
         lanes.record_ended(G, first);
         assert!(lanes.is_open(G, NEW, Instant(0)) && lanes.executed(G) < second.sequence);
         assert!(!lanes.is_open(G, OLD, Instant(4)) && lanes.is_open(G, OLD, Instant(5)));
+    }
+
+    #[test]
+    fn a_write_that_passes_overtakes_only_its_own_connection() {
+        let (mut lanes, [own, other]) = (Lanes::new(4), [1, 2].map(NonZeroU32::new));
+        lanes.expect_passing();
+        let [waiting, second, third] = [(); 3].map(|()| lanes.record_sent(G, OLD));
+        for ticket in [third, second] {
+            lanes.record_answered(G, ticket, Effect::Write, other);
+            lanes.record_ended(G, ticket);
+        }
+        let is_overtaken = |lanes: &Lanes, it| lanes.overtakers(G).unwrap().latest(it, false) > waiting.sequence;
+        assert_eq!([own, other, None].map(|it| is_overtaken(&lanes, it)), [false, true, true]);
+        lanes.forget_connections(G);
+        assert!(is_overtaken(&lanes, other));
     }
 
     #[test]

@@ -344,6 +344,10 @@ impl<O: Copy> Requests<O> {
         self.lanes.forget_connections(group);
     }
 
+    pub(super) fn expect_passing(&mut self) {
+        self.lanes.expect_passing();
+    }
+
     /// See [`Lanes::retire`].
     pub(super) fn retire(&mut self, group: GroupId) {
         self.lanes.retire(group);
