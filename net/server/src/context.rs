@@ -332,6 +332,10 @@ pub(crate) struct Counters {
     pub connections: AtomicU64,
     /// Connections of clients that were refused because the node had too many.
     pub rejected_connections: AtomicU64,
+    /// Bytes from clients.
+    pub received_bytes: AtomicU64,
+    /// Bytes to clients.
+    pub sent_bytes: AtomicU64,
     /// Hits, misses and expiry.
     pub keyspace: KeyCounters,
     /// Keys held.

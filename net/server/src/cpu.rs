@@ -38,6 +38,7 @@ mod turns;
 mod updates;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use quorate_engine::engine::{Engine, Input};
 use quorate_engine::ids::{CpuId, Incarnation, ReplicaId};
@@ -356,6 +357,9 @@ impl Cpu {
         front.maintain();
         self.upkeep.maintain(shard.engine_mut(), front);
         if self.meter.publish(&front.env, shard) {
+            let (traffic, counters) = (front.conns.outbox.take_client_traffic(), front.env.counters());
+            counters.received_bytes.fetch_add(traffic.received_bytes, Ordering::Relaxed);
+            counters.sent_bytes.fetch_add(traffic.sent_bytes, Ordering::Relaxed);
             self.database.iter_mut().for_each(|database| database.follow_leaders(shard, front));
             // One more connection to a node that is connected is no change by itself.
             if core::mem::replace(&mut self.was_following, shard.is_following()) || shard.is_following() {
@@ -403,6 +407,7 @@ impl Handler for Cpu {
         self.turns.begin(self.front.env.now);
         let Self { shard, front, .. } = self;
         front.follow_users();
+        front.conns.outbox.record_received(conn, bytes.len());
         match front.conns.table.get(conn) {
             _ if !front.conns.outbox.is_open(conn) => {}
             Some(Conn::Resp(_)) => resp::receive(shard, front, &mut self.buffers, conn, bytes),

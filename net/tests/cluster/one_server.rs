@@ -45,6 +45,20 @@ fn a_user_who_removes_itself_gets_that_reply_and_no_other() {
 }
 
 #[test]
+fn info_counts_the_bytes_of_clients() {
+    let cluster = Cluster::start(&Shape::one());
+    let (client, text) = (&mut cluster.connect(1), "v".repeat(500_000));
+    assert_eq!(client.ask(&["ECHO", &text]), Reply::bulk(&text));
+    for field in ["total_net_input_bytes:", "total_net_output_bytes:"] {
+        until(field, || {
+            let info = run(client, "INFO stats");
+            let bytes: usize = info.lines().find_map(|line| line.strip_prefix(field))?.parse().ok()?;
+            (bytes > text.len()).then_some(())
+        });
+    }
+}
+
+#[test]
 fn info_has_the_figures_of_redis_dashboards() {
     let cluster = Cluster::start(&Shape::three().partitions(8).standalone());
     let client = &mut standalone(&cluster, 2);

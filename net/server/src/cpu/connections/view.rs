@@ -203,7 +203,9 @@ impl ServerView for SessionView<'_> {
         for counters in self.env.shared.all_counters() {
             counters.keyspace.reset();
             counters.calls.reset();
-            counters.rejected_connections.store(0, Ordering::Relaxed);
+            for counter in [&counters.rejected_connections, &counters.received_bytes, &counters.sent_bytes] {
+                counter.store(0, Ordering::Relaxed);
+            }
             let Counters { commands, engine_replies, follower_reads, line_reads, resent_writes, connections, .. } =
                 counters;
             for counter in [commands, engine_replies, follower_reads, line_reads, resent_writes, connections] {

@@ -182,6 +182,8 @@ fn stats(text: &mut String, cpu: CpuView<'_>) {
     let shared = &cpu.env.shared;
     line(text, format_args!("total_connections_received:{}", shared.sum(|counters| &counters.connections)));
     line(text, format_args!("total_commands_processed:{}", shared.sum(|counters| &counters.commands)));
+    line(text, format_args!("total_net_input_bytes:{}", shared.sum(|counters| &counters.received_bytes)));
+    line(text, format_args!("total_net_output_bytes:{}", shared.sum(|counters| &counters.sent_bytes)));
     line(text, format_args!("rejected_connections:{}", shared.sum(|counters| &counters.rejected_connections)));
     for (name, value) in shared.load_counters(&cpu.env.facts).into_iter().flat_map(|counters| counters.fields()) {
         line(text, format_args!("quorate_{name}:{value}"));

@@ -67,6 +67,13 @@ pub enum Refused {
     },
 }
 
+/// What some connections have carried.
+#[derive(Debug, Default)]
+pub(crate) struct Traffic {
+    pub(crate) received_bytes: u64,
+    pub(crate) sent_bytes: u64,
+}
+
 /// The send buffers and pending operations of a transport's connections. The handler fills it, and each flush drains
 /// it.
 #[derive(Debug)]
@@ -84,6 +91,7 @@ pub struct Outbox {
     /// Bytes queued on all connections (O3).
     total: usize,
     has_used_rings: bool,
+    client_traffic: Traffic,
 }
 
 impl Outbox {
@@ -106,6 +114,7 @@ impl Outbox {
             },
             total: 0,
             has_used_rings: false,
+            client_traffic: Traffic::default(),
         }
     }
 
@@ -284,6 +293,19 @@ impl Outbox {
         self.entries.get(conn.index()).filter(|entry| entry.generation == conn.generation).map_or(0, |entry| entry.sent)
     }
 
+    /// Counts input for [`take_client_traffic`](Self::take_client_traffic).
+    #[inline]
+    pub(crate) fn record_received(&mut self, conn: ConnId, count: usize) {
+        if self.entries.get(conn.index()).is_some_and(|entry| !entry.is_preferred) {
+            self.client_traffic.received_bytes += count as u64;
+        }
+    }
+
+    /// Returns the traffic since the last call, without that of [preferred](Self::prefer) connections.
+    pub(crate) fn take_client_traffic(&mut self) -> Traffic {
+        std::mem::take(&mut self.client_traffic)
+    }
+
     /// Whether `conn` accepts output.
     #[must_use]
     pub fn is_open(&self, conn: ConnId) -> bool {
@@ -408,6 +430,7 @@ impl Outbox {
     pub(super) fn advance_output(&mut self, index: u32, count: usize) {
         let entry = &mut self.entries[index as usize];
         entry.sent += count as u64;
+        self.client_traffic.sent_bytes += if entry.is_preferred { 0 } else { count as u64 };
         let wire = entry.wire();
         wire.advance(count);
         if wire.is_empty() {
@@ -437,6 +460,7 @@ impl Outbox {
         entry.was_high |= entry.queued() > self.limits.high;
         entry.lent -= count;
         entry.sent += count as u64;
+        self.client_traffic.sent_bytes += if entry.is_preferred { 0 } else { count as u64 };
     }
 
     /// Takes back a buffer.
