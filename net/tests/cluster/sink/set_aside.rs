@@ -15,6 +15,7 @@ fn a_table_has_other_users() {
         a_locked_or_altered_table_holds_up_no_other,
         a_locked_row_is_shown_and_stored_after_a_failover,
         a_missing_field_gets_the_default,
+        a_sync_write_waits_for_locks_while_another_row_is_set_aside,
     ]);
 }
 
@@ -91,4 +92,20 @@ fn a_missing_field_gets_the_default(database: &Database) {
         assert_eq!(client.ask(&["HDEL", key, "tags"]), Reply::Int(1));
         assert_eq!(database.ask("SELECT at FROM a WHERE tags IS NULL"), created);
     }
+}
+
+fn a_sync_write_waits_for_locks_while_another_row_is_set_aside(database: &Database) {
+    database.ask(TABLES);
+    // Stands for a lock that outlasts the short wait.
+    database.ask(
+        "ALTER TABLE b ADD CHECK (current_setting('lock_timeout') <> '20ms')",
+    );
+    let shape = alone(&database.address()).set("sink", "tables", MAPS).set("sink", "sync", "['{t}b:*']");
+    let cluster = Cluster::start(&shape);
+    let client = &mut cluster.connect(1);
+    assert_eq!(store(client, "{t}a:1", "old"), Reply::ok());
+    database.ask(LOCK_ROWS);
+    assert!(store(client, "{t}a:1", "new").error().contains("set aside"));
+    set(client, "{t}b:1", "stored");
+    database.ask(UNLOCK);
 }

@@ -20,7 +20,7 @@ use super::dependencies::{CASCADES, Dependencies, Keys, REPLACES, Scope};
 use super::installation::Installation;
 use super::obstacles::{Action, Obstacles};
 use super::read_through::{KEY_BYTES, NO_SLOT, ReadThrough};
-use super::set_aside::{BLOCKED, SetAside};
+use super::set_aside::{BLOCKED, LONG_WAIT, SetAside};
 use super::tables;
 use super::write_sets::{self, NewSet, StoredSets};
 use super::{column, describe, signed, text};
@@ -254,13 +254,36 @@ impl<'a> Rows<'a> {
             let mut keys = self.units.iter().flatten().map(|change| change.key).chain(self.unstorable.iter().copied());
             if keys.any(|key| map.matches(key)) {
                 let (ids, table) = (tables::listed(map.key_columns()), tables::table(map));
-                let probe = format!("{SAVEPOINT}; SELECT {ids} FROM {table} LIMIT 0; RELEASE part");
-                if let Err(error) = self.client.batch_execute(&probe).await {
-                    self.obstacles.record_table(place, &self.roll_back(error).await?);
+                let probe = format!("SELECT {ids} FROM {table} LIMIT 0; RELEASE part");
+                let is_proposed = self.units.iter().flatten().any(|it| it.is_proposed && map.matches(it.key));
+                if let Some(why) = self.attempt(is_proposed, self.client.batch_execute(&probe)).await? {
+                    self.obstacles.record_table(place, &why);
                 }
             }
         }
         Ok(())
+    }
+
+    /// Runs `work` after a savepoint, which it must release. Returns the reason if it is refused.
+    async fn attempt(
+        &self,
+        is_proposed: bool,
+        work: impl Future<Output = Result<(), Error>>,
+    ) -> Result<Option<String>, Error> {
+        let patient = self.set_aside.filter(|set_aside| is_proposed && set_aside.waits_for_proposals());
+        self.client.batch_execute(SAVEPOINT).await?;
+        if patient.is_some() {
+            self.client.batch_execute(LONG_WAIT).await?;
+        }
+        let result = work.await;
+        if let Some(set_aside) = patient {
+            match &result {
+                Ok(()) => set_aside.limit_wait(self.client).await?,
+                Err(error) => set_aside.record_proposal_error(error),
+            }
+        }
+        let Err(error) = result else { return Ok(None) };
+        self.roll_back(error).await.map(Some)
     }
 
     /// Returns to the savepoint and describes the error, unless it is an outage.
@@ -423,18 +446,16 @@ impl<'a> Rows<'a> {
         if dependencies.precedes_delete(keys.clone()) {
             return Ok(Some(REPLACES.to_owned()));
         }
-        self.client.batch_execute(SAVEPOINT).await?;
+        let is_proposed = units.iter().copied().flatten().all(|change| change.is_proposed);
         let applied = async {
             self.apply(units, dependencies).await?;
             self.client.batch_execute(RELEASE).await
         };
-        match applied.await {
-            Ok(()) => {
-                keys.for_each(|key| dependencies.settle(key));
-                Ok(None)
-            }
-            Err(error) => self.roll_back(error).await.map(Some),
+        let refusal = self.attempt(is_proposed, applied).await?;
+        if refusal.is_none() {
+            keys.for_each(|key| dependencies.settle(key));
         }
+        Ok(refusal)
     }
 
     async fn apply(&self, units: &[Unit<'_>], dependencies: &Dependencies<'_>) -> Result<(), Error> {

@@ -45,6 +45,10 @@ const OFFERED_MIN: u64 = 64;
 const OFFERED_MAX: u64 = 16 << 10;
 /// How long waits stay short after one has timed out.
 const CONTENDED_FOR: Duration = Duration::from_secs(5);
+/// How long `sync` writes get no wait of their own after one has timed out.
+const IMPATIENT_FOR: Duration = Duration::from_secs(30);
+const SHORT_WAIT: &str = "SET LOCAL lock_timeout = 20";
+pub(super) const LONG_WAIT: &str = "SET LOCAL lock_timeout = '2s'";
 
 /// What one connection knows about the table.
 #[derive(Debug, Default)]
@@ -57,6 +61,7 @@ pub(super) struct SetAside {
     /// Keys that have left the table since then.
     stored_count: u64,
     timed_out_at: Cell<Option<Instant>>,
+    proposal_timed_out_at: Cell<Option<Instant>>,
 }
 
 #[derive(Debug)]
@@ -188,9 +193,18 @@ impl SetAside {
     /// Limits the wait for another program's lock, since all other rows wait too.
     pub(super) async fn limit_wait(&self, client: &Client) -> Result<(), Error> {
         let is_contended = self.timed_out_at.get().is_some_and(|at| clock::now().since(at) < CONTENDED_FOR);
-        client
-            .batch_execute(if is_contended { "SET LOCAL lock_timeout = 20" } else { "SET LOCAL lock_timeout = '2s'" })
-            .await
+        client.batch_execute(if is_contended { SHORT_WAIT } else { LONG_WAIT }).await
+    }
+
+    /// Whether a proposed write gets a [`LONG_WAIT`] of its own, since it will not be retried.
+    pub(super) fn waits_for_proposals(&self) -> bool {
+        self.proposal_timed_out_at.get().is_none_or(|at| clock::now().since(at) >= IMPATIENT_FOR)
+    }
+
+    pub(super) fn record_proposal_error(&self, error: &Error) {
+        if error.code() == Some(&SqlState::LOCK_NOT_AVAILABLE) {
+            self.proposal_timed_out_at.set(Some(clock::now()));
+        }
     }
 }
 
