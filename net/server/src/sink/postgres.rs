@@ -361,8 +361,13 @@ impl Session {
                 .is_some_and(|batch| batch.rows.iter().any(|row| request.guard.rewrite(&row.key) != Rewrite::None))
         });
         let set_aside = (!has_rewrites).then_some(&self.set_aside);
+        let has_deletes =
+            accepted().filter_map(Request::batch).any(|batch| batch.rows.iter().any(|row| row.stored.is_none()));
+        let maps = self.installation.maps();
+        let children = if has_deletes { self.set_aside.children(&self.client, maps).await? } else { Vec::new() };
         let mut rows = Rows::new(&self.client, self.history, &self.read_through, &self.installation, set_aside);
         indexed().for_each(|(index, request)| rows.add(index, request, &stored));
+        rows.protect(&children);
         let written = rows.write(strategy).await?;
         for live in accepted().filter_map(|request| request.guard.live_pins()) {
             write_sets::prune(&self.client, live).await?;

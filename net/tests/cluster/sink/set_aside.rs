@@ -15,6 +15,7 @@ fn a_table_has_other_users() {
         a_locked_or_altered_table_holds_up_no_other,
         a_locked_row_is_shown_and_stored_after_a_failover,
         a_missing_field_gets_the_default,
+        no_delete_cascades_to_a_row_that_is_set_aside,
         a_sync_write_waits_for_locks_while_another_row_is_set_aside,
     ]);
 }
@@ -97,9 +98,7 @@ fn a_missing_field_gets_the_default(database: &Database) {
 fn a_sync_write_waits_for_locks_while_another_row_is_set_aside(database: &Database) {
     database.ask(TABLES);
     // Stands for a lock that outlasts the short wait.
-    database.ask(
-        "ALTER TABLE b ADD CHECK (current_setting('lock_timeout') <> '20ms')",
-    );
+    database.ask("ALTER TABLE b ADD CHECK (current_setting('lock_timeout') <> '20ms')");
     let shape = alone(&database.address()).set("sink", "tables", MAPS).set("sink", "sync", "['{t}b:*']");
     let cluster = Cluster::start(&shape);
     let client = &mut cluster.connect(1);
@@ -108,4 +107,23 @@ fn a_sync_write_waits_for_locks_while_another_row_is_set_aside(database: &Databa
     assert!(store(client, "{t}a:1", "new").error().contains("set aside"));
     set(client, "{t}b:1", "stored");
     database.ask(UNLOCK);
+}
+
+fn no_delete_cascades_to_a_row_that_is_set_aside(database: &Database) {
+    database.ask(
+        "CREATE TABLE a (id integer PRIMARY KEY, v text);
+        CREATE TABLE b (id integer PRIMARY KEY, v integer REFERENCES a ON DELETE CASCADE, note text)",
+    );
+    let cluster =
+        Cluster::start(&alone(&database.address()).set("sink", "tables", MAPS).set_text("sink", "mode", "group"));
+    let client = &mut cluster.connect(1);
+    for key in ["{t}a:1", "{t}a:2", "{t}b:1"] {
+        set(client, key, "1");
+    }
+    database.ask("UPDATE b SET note = 'kept'; ALTER TABLE b RENAME v TO w");
+    assert!(client.ask(&["SET", "{t}b:1", "2"]).error().contains("set aside"));
+    assert!(client.ask(&["DEL", "{t}a:1"]).error().contains("set aside"));
+    database.ask("ALTER TABLE b RENAME w TO v");
+    until("the parent is deleted", || (database.ask("SELECT id FROM a") == [["2"]]).then_some(()));
+    assert_eq!(database.ask("SELECT v, note FROM b"), [["2", "kept"]]);
 }

@@ -6,6 +6,8 @@
 //!
 //! A *blocked* row is one that is locked or forbidden, or whose table no longer fits. It is refused too, and then set aside.
 
+use std::collections::HashSet;
+
 use quorate_engine::cold::ColdSort as _;
 use quorate_engine::flat::FlatMap;
 use quorate_engine::machine::stored::StoredValue;
@@ -67,7 +69,7 @@ pub(super) struct Rows<'a> {
     units: Vec<Vec<Change<'a>>>,
     sweeps: Vec<Sweep<'a>>,
     refused: Vec<RefusedRow>,
-    /// The keys of committed puts that the node itself has refused.
+    /// The keys of committed puts that the node itself has refused, and those that were set aside earlier.
     unstorable: Vec<&'a str>,
     /// `None` makes a blocked row fail the transaction.
     set_aside: Option<&'a SetAside>,
@@ -213,6 +215,14 @@ impl<'a> Rows<'a> {
         }
         if !batch.whole.is_empty() {
             self.sweeps.push(Sweep { request, loss_gen, batch, guard });
+        }
+    }
+
+    /// Keeps deletes from cascading to the rows of keys that earlier transactions have set aside. Follows [`Self::add`].
+    pub(super) fn protect(&mut self, keys: &'a [Vec<u8>]) {
+        if !keys.is_empty() {
+            let own: HashSet<&str> = self.units.iter().flatten().map(|change| change.key).collect();
+            self.unstorable.extend(keys.iter().filter_map(|key| text(key)).filter(|key| !own.contains(key)));
         }
     }
 

@@ -19,7 +19,8 @@ use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Error};
 
 use super::dependencies::{CASCADES, REPLACES};
-use super::{column, schema, signed};
+use super::{column, schema, signed, tables};
+use crate::config::table_map::TableMap;
 use crate::context::sink_queue::SET_ASIDE;
 use crate::io::clock;
 use crate::sink::{RefusedRow, Request, Retries};
@@ -40,6 +41,8 @@ const FORGET: &str = "DELETE FROM quorate.set_aside WHERE slot BETWEEN $1 AND $2
 const POLL: &str = "SELECT place, key, why, count(*) OVER ()
     FROM unnest($1, $2, $3, $4) WITH ORDINALITY AS c(grp, term, a, b, place) JOIN quorate.groups USING (grp, term)
         CROSS JOIN generate_series(a, b) AS s(slot) JOIN quorate.set_aside USING (slot) ORDER BY random() LIMIT $5";
+const CHILDREN: &str = "SELECT key FROM quorate.set_aside WHERE is_blocked AND EXISTS (SELECT FROM pg_constraint
+    WHERE confdeltype = 'c' AND conrelid = ANY(ARRAY(SELECT to_regclass(unnest($1))::oid))) LIMIT $2";
 
 const OFFERED_MIN: u64 = 64;
 const OFFERED_MAX: u64 = 16 << 10;
@@ -178,6 +181,17 @@ impl SetAside {
         self.may_have_keys = retries.count > 0;
         self.offered = retries.keys.iter().map(|(.., key)| key.clone()).collect();
         Ok(retries)
+    }
+
+    /// Returns up to [`OFFERED_MAX`] blocked keys, if a delete can cascade to a mapped table.
+    pub(super) async fn children(&self, client: &Client, maps: &[TableMap]) -> Result<Vec<Vec<u8>>, Error> {
+        if !self.may_have_keys || !exists(client).await? {
+            return Ok(Vec::new());
+        }
+        let values: [(&(dyn ToSql + Sync), Type); 2] =
+            [(&column(maps, tables::table), Type::TEXT_ARRAY), (&signed(OFFERED_MAX), Type::INT8)];
+        let rows = client.query_typed(CHILDREN, &values).await?;
+        rows.iter().map(|row| row.try_get(0)).collect()
     }
 
     pub(super) fn is_offered(&self, key: &str) -> bool {
