@@ -65,3 +65,17 @@ fn read_only_maps_need_only_a_select_grant() {
     assert_eq!(run(client, "GET t:2"), "8");
     flush(client);
 }
+
+#[test]
+fn a_new_map_without_privileges_blocks_no_other_load() {
+    let Some(database) = Database::start() else { return };
+    let shape = cache_of(&database, Shape::one());
+    database.ask(
+        "CREATE ROLE reader; CREATE SCHEMA quorate AUTHORIZATION reader; GRANT SELECT ON users TO reader;
+        ALTER ROLE prices SET role = reader",
+    );
+    let cluster = Cluster::start(&shape);
+    let client = &mut cluster.connect(1);
+    wait_for_reply(client, "GET user:1", &Reply::bulk("name 1"));
+    assert!(ask(client, "HGET team:a city").error().contains("42501"));
+}

@@ -6,6 +6,7 @@
 //! The old row of `quorate.keys` tells which columns have changed. Only those are written if the setting `quorate.filled` lists the
 //! place of the map, or is `all`. Otherwise every column is: for a new map, for `SINK OVERWRITE`, and for the nodes of earlier releases.
 
+use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Error};
 
@@ -96,7 +97,7 @@ async fn install(client: &Client, map: &TableMap, place: usize) -> Result<(), Er
         if installed.as_ref().is_none_or(|row| row.get::<_, &str>(0) != body) {
             // Fails at once if the table is missing or does not fit. If it is altered later, only its rows wait.
             if installed.is_none() {
-                client.batch_execute(&format!("EXPLAIN {}", put(map, &columns, "quorate.keys"))).await?;
+                check_fit(client, map, &columns).await?;
             }
             let create = format!("CREATE OR REPLACE FUNCTION {function} RETURNS trigger LANGUAGE plpgsql");
             client.batch_execute(&format!("{create} AS {}", literal(&body))).await?;
@@ -116,6 +117,17 @@ async fn install(client: &Client, map: &TableMap, place: usize) -> Result<(), Er
         }
     }
     Ok(())
+}
+
+/// Plans an upsert. Privileges are checked after planning, and a missing one holds up only the rows of this map.
+async fn check_fit(client: &Client, map: &TableMap, columns: &[Column]) -> Result<(), Error> {
+    let explain = format!("SAVEPOINT fit; EXPLAIN {}; RELEASE fit", put(map, columns, "quorate.keys"));
+    match client.batch_execute(&explain).await {
+        Err(error) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
+            client.batch_execute("ROLLBACK TO fit; RELEASE fit").await
+        }
+        result => result,
+    }
 }
 
 /// Returns the trigger body that upserts rows, and refuses those that the table cannot represent.
