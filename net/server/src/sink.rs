@@ -80,6 +80,11 @@ trait Database {
         Ok(Retries::default())
     }
 
+    /// Deletes some expired rows of read-through keys. A claim must have been accepted on this connection.
+    fn purge(&mut self) -> Result<(), String> {
+        Ok(())
+    }
+
     /// Returns the records of these groups.
     fn records(&mut self, groups: &FlatSet<GroupId>) -> Result<FlatMap<GroupId, Kept>, String>;
 
@@ -293,6 +298,11 @@ impl Writer<'_> {
             Ok(records) => Arc::new(records.into_iter().cold_collect()),
             Err(why) => return self.record_failure(why),
         };
+        if !self.claimed.is_empty()
+            && let Err(why) = database.purge()
+        {
+            return self.record_failure(why);
+        }
         let Retries { keys, count, why } = match database.retries() {
             Ok(retries) => retries,
             Err(why) => return self.record_failure(why),

@@ -25,6 +25,7 @@ mod hosts;
 mod installation;
 mod marks;
 mod obstacles;
+mod purge;
 mod read_through;
 mod rows;
 mod schema;
@@ -56,6 +57,7 @@ use super::{ANSWER_WITHIN, Database, Done, PAGE_ROWS_MAX, Page, RefusedRow, Requ
 
 use hosts::connect;
 use installation::Installation;
+use purge::Purge;
 pub(super) use read_through::{CachedKeys, Found, LOCK_POLL_EVERY};
 use read_through::{KEY_BYTES, ReadThrough};
 use rows::{Rows, Strategy, is_blocked, is_transient};
@@ -129,6 +131,7 @@ struct Session {
     read_through: ReadThrough,
     installation: Installation,
     set_aside: SetAside,
+    purge: Purge,
 }
 
 /// One row of `quorate.groups`.
@@ -213,8 +216,9 @@ impl Postgres {
         let client = block_on(&runtime, hosts::total_timeout(&self.address), connect(&self.address))?;
         let (wanted, installation) = (self.wanted.clone(), Installation::new(&self.tables));
         let read_through = ReadThrough::new(&self.read_through, &wanted);
+        let (set_aside, purge) = (SetAside::default(), Purge::default());
         self.connection = Some((
-            Session { client, history, wanted, partitions, read_through, installation, set_aside: SetAside::default() },
+            Session { client, history, wanted, partitions, read_through, installation, set_aside, purge },
             runtime,
         ));
         Ok(())
@@ -265,6 +269,10 @@ impl Database for Postgres {
 
     fn retries(&mut self) -> Result<Retries, String> {
         self.run(ANSWER_WITHIN, async |session| Ok(session.set_aside.poll(&session.client).await?))
+    }
+
+    fn purge(&mut self) -> Result<(), String> {
+        self.run(ANSWER_WITHIN, async |session| session.purge.step(&session.client, &session.read_through).await)
     }
 
     fn records(&mut self, groups: &FlatSet<GroupId>) -> Result<FlatMap<GroupId, Kept>, String> {

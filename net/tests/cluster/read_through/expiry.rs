@@ -1,10 +1,12 @@
 //! With `sink.expire_rows`, an expiry ends the value of a key in `quorate.keys`.
 
 use super::{Cluster, Database, Reply, Shape, ask, cache_of, flush, on_one_server, run, until, wait_for_reply};
+use crate::admin::wait_until_ready;
+use crate::stopping::{start, terminate};
 
 #[test]
 fn rows_expire_with_their_keys_on_request() {
-    on_one_server(&[deadlines_outlive_copies]);
+    on_one_server(&[deadlines_outlive_copies, deadlines_outlive_a_restart_and_expired_rows_are_purged]);
 }
 
 fn deadlines_outlive_copies(database: &Database) {
@@ -29,4 +31,22 @@ fn deadlines_outlive_copies(database: &Database) {
     database.ask("COMMIT PREPARED 'held'");
     flush(client);
     assert_eq!(run(client, "GET n:kept"), "nil");
+}
+
+fn deadlines_outlive_a_restart_and_expired_rows_are_purged(database: &Database) {
+    let mut cluster = Cluster::start(&cache_of(database, Shape::one()).set("sink", "expire_rows", "true"));
+    let client = &mut cluster.connect(1);
+    assert_eq!(ask(client, "SET n:kept 1 ACK SINK"), Reply::ok());
+    assert_eq!(run(client, "SET n:long 1 EX 9000; SET n:short 1 EX 9000"), "OK OK");
+    flush(client);
+    terminate(&mut cluster, &[1]);
+    database.ask("UPDATE quorate.keys SET ends_at = now() - interval '1 h' WHERE key = 'n:short'");
+    start(&mut cluster, &[1]);
+    wait_until_ready(&cluster, 1);
+    let client = &mut cluster.connect(1);
+    wait_for_reply(client, "GET n:long", &Reply::bulk("1"));
+    assert!(matches!(ask(client, "TTL n:long"), Reply::Int(1..=9000)));
+    wait_for_reply(client, "GET n:short", &Reply::Nil);
+    let keys = "SELECT key FROM quorate.keys ORDER BY key";
+    until("the row is purged", || (database.ask(keys) == [["n:kept"], ["n:long"]]).then_some(()));
 }
