@@ -407,7 +407,7 @@ impl Sim {
             clients,
             pipelines: pipelines::Pipelines::new(plan.pipelines, plan.names, Rng::with_seed(seed ^ 0x919e_119e)),
             workers: Workers::new(plan.workers, plan.names, Rng::with_seed(seed ^ 0x3024_e250))
-                .with_sketches(plan.has(Feature::Bitmaps)),
+                .with_sketches(plan.has(Feature::Bitmaps), plan.config.chunk_bytes),
             histories: Histories::new(),
             guests: GuestBook::new(&plan),
             commits: transactions::Commits::default(),

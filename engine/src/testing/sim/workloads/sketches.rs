@@ -1,7 +1,8 @@
 //! The part of the [workers'](super::workers) workload that writes a bitmap and a HyperLogLog.
 //!
 //! Write `n` sets bit `n` or adds element `n`. No write may be applied twice, and at the end each acknowledged one must show.
-//! Both strings stay short, because some plans copy a few bytes at a time.
+//! Both strings stay short, because some plans copy a few bytes at a time. The other plans also write a bitmap that is long
+//! enough to be digested in blocks.
 
 use fastrand::Rng;
 
@@ -12,11 +13,13 @@ pub(in crate::testing::sim) const WRITTEN: &str = "a bitmap or HyperLogLog was w
 pub(super) const SUFFIX: &str = "sketch";
 
 const BIT_COUNT: u32 = 2048;
+const LONG_BIT_LAST: u32 = 8 * 4096 - 1;
 /// The numbers below it have a register each, so their count is exact.
 const ELEMENT_COUNT: u32 = 100;
 
 #[derive(Debug, Default)]
 pub(super) struct Sketches {
+    has_long: bool,
     bits_sent: u32,
     elements_sent: u32,
     /// What was acknowledged.
@@ -31,7 +34,16 @@ pub(super) enum Write {
 }
 
 impl Sketches {
-    /// Returns a command, and its write unless it only combines keys.
+    pub(super) fn new(chunk_bytes: usize) -> Self {
+        Self { has_long: chunk_bytes >= 256, ..Self::default() }
+    }
+
+    /// Returns the same workload for new keys.
+    pub(super) fn renewed(&self) -> Self {
+        Self { has_long: self.has_long, ..Self::default() }
+    }
+
+    /// Returns a command, and its write if the reply is judged.
     pub(super) fn draw(&mut self, rng: &mut Rng) -> (String, Option<Write>) {
         match rng.u8(..8) {
             0..3 => {
@@ -43,6 +55,10 @@ impl Sketches {
                 let number = self.elements_sent;
                 self.elements_sent += 1;
                 (format!("pfadd {{q}}sketch {}", number % ELEMENT_COUNT), Some(Write::Element(number)))
+            }
+            6 | 7 if self.has_long && rng.bool() => {
+                let offset = LONG_BIT_LAST - if rng.bool() { rng.u32(..8) } else { rng.u32(..LONG_BIT_LAST) };
+                (format!("setbit {{q}}long {offset} 1"), None)
             }
             6 => ("bitop xor {q}flipped {q}flipped {q}bits".to_owned(), None),
             _ => ("pfmerge {q}merged-sketch {q}sketch".to_owned(), None),

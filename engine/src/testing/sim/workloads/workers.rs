@@ -108,8 +108,8 @@ impl Workers {
         }
     }
 
-    pub(in crate::testing::sim) fn with_sketches(self, has_sketches: bool) -> Self {
-        Self { sketches: has_sketches.then(Sketches::default), ..self }
+    pub(in crate::testing::sim) fn with_sketches(self, has_sketches: bool, chunk_bytes: usize) -> Self {
+        Self { sketches: has_sketches.then(|| Sketches::new(chunk_bytes)), ..self }
     }
 
     /// Switches to new keys.
@@ -119,8 +119,9 @@ impl Workers {
             worker.pending.values_mut().for_each(|pending| *pending = Pending::Void);
             worker.last_script = None;
         }
-        let fresh = Self::new(0, names, self.rng.fork()).with_sketches(self.sketches.is_some());
-        *self = Self { workers, next_number: self.next_number, ..fresh };
+        let fresh = Self::new(0, names, self.rng.fork());
+        let sketches = self.sketches.as_ref().map(Sketches::renewed);
+        *self = Self { workers, sketches, next_number: self.next_number, ..fresh };
     }
 
     pub(in crate::testing::sim) fn is_idle(&self) -> bool {
