@@ -77,7 +77,9 @@ fn slow_writes_fire_an_alert() {
     assert!(client.is_silent(Duration::from_millis(20)));
     (2..=3).for_each(|node| cluster.node(node).resume());
     assert_eq!(client.receive(), Reply::ok());
-    assert!(scrape(&cluster.admin(1))[r#"quorate_request_duration_seconds_bucket{le="+Inf",kind="write"}"#] > 0.0);
+    // A request is timed at the end of the turn, which may be after its reply has left.
+    let writes = r#"quorate_request_duration_seconds_bucket{le="+Inf",kind="write"}"#;
+    until("the write is timed", || (scrape(&cluster.admin(1))[writes] > 0.0).then_some(()));
     assert_firing(&cluster, [&before, &scrape_all(&cluster)], &["SlowWrites"]);
 }
 

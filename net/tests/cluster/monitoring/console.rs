@@ -36,6 +36,7 @@ fn a_node_outside_the_core_shows_the_whole_cluster_and_no_keys() {
     resp.pipeline((0..100).map(|_| vec!["SET", "private", "private"]));
     let seen = wait_for(&cluster, 5, "the reports of all nodes", |seen| {
         items(seen, "nodes").filter(|node| node["counters"].is_object()).count() == 5
+            && writes(&seen["nodes"][3]) >= 100
             && seen["moves"]["paused"] == true
             && count_in(seen, "groups", "serving") == 16
             && seen["tolerance"]["groups"] == 1
