@@ -9,6 +9,7 @@ use quorate::client::blocking::Client;
 use super::daemons::{Cluster, DEADLINE, Shape, until};
 use super::resp::{Reply, Resp};
 
+#[track_caller]
 pub(crate) fn ask(resp: &mut Resp, line: &str) -> Reply {
     resp.ask_line(line)
 }
@@ -251,10 +252,11 @@ fn a_killed_client_is_gone_when_the_reply_arrives() {
     assert_eq!(ask(admin, "GET late"), Reply::Nil);
 
     let old = &mut cluster.connect(1);
-    ask(old, "PING");
+    let (id, clients) = (text(&ask(old, "CLIENT ID")), text(&ask(admin, "CLIENT LIST")));
     assert_eq!(ask(admin, "CLIENT KILL MAXAGE 100000"), Reply::Int(0));
     assert!(ask(admin, "CLIENT KILL MAXAGE 0").is_error("ERR"));
     until("a client is one second old", || (ask(admin, "CLIENT KILL MAXAGE 1") == Reply::Int(1)).then_some(()));
+    assert_eq!(ask(admin, &format!("CLIENT LIST ID {id}")), Reply::bulk(""), "another client was killed:\n{clients}");
     assert!(old.is_closed());
 }
 

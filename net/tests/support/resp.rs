@@ -43,12 +43,14 @@ impl Resp {
     }
 
     /// Sends a request and waits for its reply.
+    #[track_caller]
     pub(crate) fn ask(&mut self, request: &[&str]) -> Reply {
         self.send(request);
         self.receive()
     }
 
     /// As [`Resp::ask`], with arguments that are separated by spaces.
+    #[track_caller]
     pub(crate) fn ask_line(&mut self, line: &str) -> Reply {
         self.ask(&line.split(' ').collect::<Vec<_>>())
     }
@@ -82,16 +84,19 @@ impl Resp {
         replies
     }
 
+    #[track_caller]
     pub(crate) fn receive(&mut self) -> Reply {
         self.try_receive().expect("a reply, not the end of the connection")
     }
 
     /// Returns the next reply, unless the connection is closed.
+    #[track_caller]
     pub(crate) fn try_receive(&mut self) -> Result<Reply, Closed> {
-        Reply::read(&mut self.stream).map_err(|error| match error.kind() {
-            ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset => Closed,
-            _ => panic!("no reply within {DEADLINE:?}: {error}"),
-        })
+        match Reply::read(&mut self.stream) {
+            Ok(reply) => Ok(reply),
+            Err(error) if matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset) => Err(Closed),
+            Err(error) => panic!("no reply within {DEADLINE:?} on {:?}: {error}", self.stream.get_ref()),
+        }
     }
 
     /// Returns the node's status report, if it sends one.
@@ -106,6 +111,7 @@ impl Resp {
     }
 
     /// Whether the node closes the connection without another reply.
+    #[track_caller]
     pub(crate) fn is_closed(&mut self) -> bool {
         self.try_receive() == Err(Closed)
     }
