@@ -13,6 +13,7 @@ use crate::base::time::nanos;
 use crate::machine::custom::Machines;
 use crate::machine::hosted::Maker;
 use crate::machine::state::Application;
+use crate::protocol::entry::{BODY_BYTES_MAX, LARGE_BODY_BYTES_MAX};
 use crate::util::cold::ColdSort;
 use crate::util::sync::pool::PoolSize;
 use lease::ShortLease;
@@ -33,6 +34,8 @@ pub const UNCOMMITTED_SHARE: usize = 8;
 pub const ENTRY_OVERHEAD_BYTES: usize = 256;
 /// Most bytes that an answer adds to one value.
 pub const ANSWER_OVERHEAD_BYTES: usize = 16;
+/// The bytes of large entries that a CPU keeps for followers, feeds and sinks: the largest one, rounded up to whole segments.
+pub(crate) const LARGE_KEPT_BYTES: usize = LARGE_BODY_BYTES_MAX + (1 << 20);
 /// Smallest segment of a log, in bytes.
 const SEGMENT_BYTES_MIN: usize = 256;
 /// Deadlines of keys that one group handles in one turn; the rest comes in the next one.
@@ -397,11 +400,16 @@ impl Settings {
         }
     }
 
-    /// Returns the largest accepted command, in bytes. It does not depend on this log's size: another member's log may
+    /// Returns the largest command that fits any log, in bytes. It does not depend on this log's size: another member's log may
     /// be far smaller, and an entry that does not fit there would block the group for ever. Every log has room for
     /// eight entries with the largest key and value.
     pub(crate) fn command_bytes_max(&self) -> usize {
         4 * (self.key_bytes_max + self.value_bytes_max + ENTRY_OVERHEAD_BYTES)
+    }
+
+    /// Returns the size above which a command needs a large entry, and so feature version 5.
+    pub(crate) fn regular_bytes_max(&self) -> usize {
+        self.command_bytes_max().min(self.uncommitted_bytes_max()).min(BODY_BYTES_MAX)
     }
 
     /// Returns how many bytes of one group may be uncommitted.

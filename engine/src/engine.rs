@@ -53,7 +53,7 @@ use std::collections::BTreeMap;
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, Incarnation, LogIndex, ReplicaId};
 use crate::base::time::{Instant, earlier};
-use crate::config::{GroupConfig, Settings};
+use crate::config::{ENTRY_OVERHEAD_BYTES, GroupConfig, LARGE_KEPT_BYTES, Settings};
 use crate::control::record::News;
 use crate::group::cache::Cache;
 use crate::group::output::{OutputQueue, Outputs, Refusal};
@@ -168,7 +168,7 @@ impl Engine {
             garbage: Garbage::default(),
             backups: Default::default(),
             successors_from,
-            pool: Pool::new(size),
+            pool: Pool::with_large_runs(size, settings.regular_bytes_max() + ENTRY_OVERHEAD_BYTES),
             links: Links::new(&settings),
             fanout: Fanout::new(&settings, groups.len()),
             pace: Pace::default(),
@@ -304,6 +304,7 @@ impl Engine {
     /// inlining it all made writes up to 10% slower.
     pub fn end_turn(&mut self, now: Instant) -> Outputs<'_> {
         self.shared.outputs.recycle();
+        while self.shared.pool.large_bytes() > LARGE_KEPT_BYTES && self.release_toward_large() {}
         // Before the leaders' own writes, which could otherwise keep a slot from ever draining.
         if !self.shared.evaluations.groups.is_empty() {
             self.run_evaluations(now);
@@ -651,6 +652,21 @@ impl Engine {
         if !self.groups.iter().any(Group::leads) {
             self.shared.links.pause();
         }
+    }
+
+    /// Frees a page of the log that has the oldest large entry and can spare one. Returns whether there was one.
+    #[cold]
+    fn release_toward_large(&mut self) -> bool {
+        let can_spare = |group: &Group| (group.can_release() || group.is_all_applied()) && !group.holds_back_oldest();
+        let owner = self.shared.pool.large_owners().find(|owner| can_spare(&self.groups[*owner as usize]));
+        let Some(owner) = owner else { return false };
+        let group = &mut self.groups[owner as usize];
+        if group.can_release() {
+            group.release_oldest(&mut self.shared.pool);
+        } else {
+            group.release_all(&mut self.shared.pool);
+        }
+        true
     }
 
     fn release_applied(&mut self, may_lose: fn(&Group) -> bool) -> bool {

@@ -71,8 +71,8 @@ impl Engine {
             return Err(WalError::Damaged("its groups are not those of this node"));
         }
         // A new pool hands out its segments without gaps.
-        let size = self.shared.settings.pool_size(self.groups.len());
-        while saved.iter().map(|group| group.replica.count_segments(size)).sum::<usize>() > size.segments as usize {
+        let (pool, size) = (&self.shared.pool, self.shared.pool.size());
+        while saved.iter().map(|group| group.replica.count_segments(pool)).sum::<usize>() > size.segments as usize {
             if saved.iter().all(|group| group.replica.applied_bytes() == 0) {
                 return Err(WalError::LogTooSmall);
             }

@@ -161,8 +161,8 @@ pub enum Refusal {
     },
     /// A command, such as one that sets many keys at once, is larger than an entry can be.
     #[error(
-        "ERR command of {len} bytes is larger than the limit of {max} for one log entry (four maximum-size keys and \
-         values, at most 16 MiB); split it or raise limits.value_max"
+        "ERR command of {len} bytes is larger than the limit of {max} for one log entry (from feature version 5, 64 MiB for \
+         writes to at most 900000 keys; otherwise about four times limits.value_max); split it"
     )]
     CommandTooLarge {
         /// Its length.

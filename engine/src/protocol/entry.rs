@@ -19,7 +19,7 @@
 //! E1. Two different entries have different bytes and one entry has one encoding: other flags, reserved field and
 //! padding are zero.
 //! # Bounds
-//! A body has at most [`BODY_BYTES_MAX`] bytes.
+//! A body has at most 64 MiB, and below feature version 5 at most [`BODY_BYTES_MAX`] bytes.
 
 use thiserror::Error;
 
@@ -33,9 +33,12 @@ pub const HEADER_BYTES: usize = 40;
 /// Entries start at multiples of this many bytes.
 pub const ENTRY_ALIGN: usize = 16;
 
-/// Largest body, in bytes: the greatest configurable value with its key and room to spare, and small enough that a
+/// Largest body below feature version 5, in bytes: the greatest configurable value with its key and room to spare, and small enough that a
 /// whole entry stays within 16 MiB.
 pub const BODY_BYTES_MAX: usize = 16 * 1024 * 1024 - 64;
+
+/// Largest body from feature version 5, in bytes: a sorted set of a million members of 50 bytes fits.
+pub(crate) const LARGE_BODY_BYTES_MAX: usize = 64 << 20;
 
 const FLAGS_AT: usize = 33;
 const HAS_SERIAL: u8 = 0x80;
@@ -45,7 +48,7 @@ pub(crate) const HAS_SERIAL_IN_WORD: u64 = (HAS_SERIAL as u64) << 8;
 /// Slots are 0 up to and excluding this.
 const SLOT_COUNT: u16 = 16_384;
 
-const _: () = assert!(padded_len(BODY_BYTES_MAX) <= 16 * 1024 * 1024, "offsets inside a run must fit 32 bits");
+const _: () = assert!(padded_len(LARGE_BODY_BYTES_MAX) <= 1 << 31, "offsets inside a run must fit 32 bits");
 
 /// Returns how many bytes an entry with a body of `body_len` bytes takes, header and padding included.
 #[must_use]
@@ -80,7 +83,7 @@ impl TryFrom<u8> for EntryKind {
 pub struct EntryHeader {
     /// Checksum over the rest of the header and the body.
     pub crc32c: u32,
-    /// Length of the body in bytes, at most [`BODY_BYTES_MAX`].
+    /// Length of the body in bytes, at most 64 MiB.
     pub body_len: u32,
     /// Names the entry.
     pub id: EntryId,
@@ -143,7 +146,7 @@ impl EntryHeader {
             kind: EntryKind::try_from(bytes[32])?,
             slot: Slot(u16::from_le_bytes([bytes[34], bytes[35]])),
         };
-        if header.body_len as usize > BODY_BYTES_MAX {
+        if header.body_len as usize > LARGE_BODY_BYTES_MAX {
             return Err(EntryError::TooLong { body_len: header.body_len });
         }
         if header.id.index == LogIndex(0) {
@@ -399,7 +402,7 @@ pub enum EntryError {
         have: usize,
     },
     /// The body is longer than any entry's may be.
-    #[error("body of {body_len} bytes is longer than {BODY_BYTES_MAX}")]
+    #[error("body of {body_len} bytes is longer than {LARGE_BODY_BYTES_MAX}")]
     TooLong {
         /// The length that the header states.
         body_len: u32,
@@ -557,7 +560,7 @@ mod tests {
         assert_eq!(set(38, 1), EntryError::NotZero { offset: 38 });
         assert_eq!(set(47, 1), EntryError::NotZero { offset: 47 });
         assert_eq!(set(35, 0x40), EntryError::NoSuchSlot { slot: Slot(0x4034) });
-        assert_eq!(set(7, 0x01), EntryError::TooLong { body_len: 0x0100_0001 });
+        assert_eq!(set(7, 0x04), EntryError::TooLong { body_len: 0x0400_0001 });
     }
 
     #[test]

@@ -34,7 +34,7 @@ use thiserror::Error;
 use crate::base::ids::{EntryId, Epoch, LogIndex, Slot};
 use crate::base::time::LogTime;
 use crate::protocol::entry::{
-    BODY_BYTES_MAX, ENTRY_ALIGN, Entry, EntryHeader, EntryKind, HEADER_BYTES, StoredEntries, checksum, padded_len,
+    ENTRY_ALIGN, Entry, EntryHeader, EntryKind, HEADER_BYTES, LARGE_BODY_BYTES_MAX, StoredEntries, checksum, padded_len,
 };
 use crate::util::sync::hardware::prefetch_for_write;
 use crate::util::sync::pool::{Link, Pool, Run};
@@ -131,7 +131,7 @@ impl Log {
     /// [`LogFull`]: the pool has no room; nothing was changed. Release something, here or in another log, or refuse.
     ///
     /// # Panics
-    /// If the epoch is below the last entry's (L2), or the body longer than [`BODY_BYTES_MAX`].
+    /// If the epoch is below the last entry's (L2), or the body longer than 64 MiB.
     #[inline(always)]
     pub fn append(&mut self, pool: &mut Pool, stamp: EntryStamp, body: &[&[u8]]) -> Result<EntryId, LogFull> {
         self.append_with(pool, stamp, body, None)
@@ -147,13 +147,13 @@ impl Log {
         serial: Option<&[u8]>,
     ) -> Result<EntryId, LogFull> {
         let body_len = body.iter().map(|part| part.len()).sum::<usize>() + serial.map_or(0, <[u8]>::len);
-        assert!(body_len <= BODY_BYTES_MAX, "a body of {body_len} bytes is above {BODY_BYTES_MAX}");
+        assert!(body_len <= LARGE_BODY_BYTES_MAX, "a body of {body_len} bytes is above {LARGE_BODY_BYTES_MAX}");
         let id = EntryId { epoch: stamp.epoch, index: self.last.index.next() };
         let len = padded_len(body_len);
         let (run, offset) = self.place(pool, id, len)?;
         let header = EntryHeader {
             crc32c: 0,
-            body_len: u32::try_from(body_len).expect("BODY_BYTES_MAX fits 32 bits"),
+            body_len: u32::try_from(body_len).expect("LARGE_BODY_BYTES_MAX fits 32 bits"),
             id,
             time: stamp.time,
             kind: stamp.kind,
@@ -422,6 +422,13 @@ impl Log {
             bytes += page.used_bytes() - page.offset(pool, index.next().max(page.first()));
         }
         bytes
+    }
+
+    /// Returns the part of [`Log::bytes_after`] that lies in large runs.
+    pub(crate) fn large_bytes_after(&self, pool: &Pool, index: LogIndex) -> usize {
+        let pages = self.pages.iter().rev().take_while(|page| page.last() > index);
+        let large = pages.filter(|page| pool.is_large(page.run().segments));
+        large.map(|page| page.used_bytes() - page.offset(pool, index.next().max(page.first()))).sum()
     }
 
     /// Returns whether [`Log::release_oldest`] would give something back.

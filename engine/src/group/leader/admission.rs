@@ -7,20 +7,27 @@
 //! here hold stays below the [limits on memory](crate::group::memory) whatever comes together. How long a string becomes by an append of text
 //! depends on what comes before; that limit is put into the command, and decides when it is applied.
 
-use crate::config::Settings;
+use crate::base::feature::FeatureVersion;
+use crate::config::{ENTRY_OVERHEAD_BYTES, LARGE_KEPT_BYTES, Settings};
 use crate::group::output::{Bottleneck, Refusal};
 use crate::group::waiting::{Limit, RETRY_AFTER};
 use crate::machine::carried::Carried;
-use crate::machine::collections::stated_len;
+use crate::machine::collections::{self, stated_len};
 use crate::machine::command::{Command, Op, items};
 use crate::machine::descriptor::Keys;
-use crate::machine::extension::transaction;
+use crate::machine::extension::{evaluation, transaction};
 use crate::machine::growth::{growth_max, only_drains};
 use crate::machine::keys::strings::range_end;
 use crate::machine::versions::Kind;
-use crate::protocol::entry::BODY_BYTES_MAX;
+use crate::protocol::entry::{BODY_BYTES_MAX, LARGE_BODY_BYTES_MAX};
 
 use crate::group::{Leading, Shared};
+
+/// The longest command of a large entry, which leaves room for a serial.
+pub(super) const LARGE_COMMAND_BYTES_MAX: usize = LARGE_BODY_BYTES_MAX - ENTRY_OVERHEAD_BYTES;
+/// The ids of a feed tell fewer than a million changes of one entry apart.
+const LARGE_CHANGES_MAX: usize = 900_000;
+const UNCOMMITTED_FULL: Refusal = Refusal::Overload { what: Bottleneck::Uncommitted, retry_after: RETRY_AFTER };
 
 /// Returns the first limit that a command breaks.
 #[inline(always)]
@@ -107,17 +114,42 @@ impl Leading<'_> {
         let body_max = BODY_BYTES_MAX - shared.serials.reserved_bytes();
         let max = uncommitted_max.min(body_max).min(settings.command_bytes_max());
         if len > max && !(is_versioned_write(command) && len <= uncommitted_max.min(BODY_BYTES_MAX)) {
-            // No waiting would make room for it.
-            return Err(Refusal::CommandTooLarge { len, max });
-        }
-        if self.leader.uncommitted.bytes + len > uncommitted_max {
-            return Err(Refusal::Overload { what: Bottleneck::Uncommitted, retry_after: RETRY_AFTER });
+            self.check_large(shared, command, max)?;
+        } else if self.exceeds_share(shared, len) {
+            return Err(UNCOMMITTED_FULL);
         }
         let growth = growth_max(command) + declared;
         if growth > 0 && shared.used_bytes + shared.reserved_bytes + growth > shared.memory.lowest() {
             self.check_memory(shared, growth, declared == 0 && only_drains(command))?;
         }
         Ok(growth)
+    }
+
+    /// Whether `len` more bytes would exceed the group's share of the log. Large entries lie outside it.
+    #[inline(always)]
+    pub(super) fn exceeds_share(&self, shared: &Shared, len: usize) -> bool {
+        let (bytes, max) = (self.leader.uncommitted.bytes + len, shared.settings.uncommitted_bytes_max());
+        bytes > max && bytes > max + self.unapplied_large_bytes(shared)
+    }
+
+    #[cold]
+    fn unapplied_large_bytes(&self, shared: &Shared) -> usize {
+        let (pool, applied) = (&shared.pool, self.replica.applied.index);
+        if pool.large_bytes() == 0 { 0 } else { self.replica.log.large_bytes_after(pool, applied) }
+    }
+
+    /// Checks a command of more than `regular_max` bytes. Only leaders bound large entries: if followers did, two leaders could
+    /// each wait for the memory that the other's entry holds.
+    #[cold]
+    fn check_large(&self, shared: &Shared, command: &Command<'_>, regular_max: usize) -> Result<(), Refusal> {
+        let is_allowed = shared.feature_version >= FeatureVersion::V5 && may_be_large(&command.executed());
+        let (len, max) = (command.encoded_len(), if is_allowed { LARGE_COMMAND_BYTES_MAX } else { regular_max });
+        if len > max {
+            // No waiting would make room for it.
+            return Err(Refusal::CommandTooLarge { len, max });
+        }
+        let is_full = self.exceeds_share(shared, 0) || shared.pool.large_bytes() > 2 * LARGE_KEPT_BYTES;
+        if is_full { Err(UNCOMMITTED_FULL) } else { Ok(()) }
     }
 
     #[cold]
@@ -129,6 +161,18 @@ impl Leading<'_> {
         }
         Err(Refusal::out_of_memory(used, growth, shared.settings.memory_bytes_max))
     }
+}
+
+/// Whether a command may have a large entry: it writes only keys, and not too many.
+fn may_be_large(command: &Command<'_>) -> bool {
+    let writes_keys = command.op.writes_keys()
+        || collections::is_write(command)
+        || command.is_evaluated()
+        || transaction::within(command).is_some()
+        || evaluation::is_effects(command);
+    let mut change_count = 0;
+    command.changes(|_| change_count += 1);
+    writes_keys && change_count <= LARGE_CHANGES_MAX
 }
 
 /// Whether it is an operation on a version vector. Another node, whose limits may be higher, has already acknowledged it.

@@ -23,7 +23,6 @@ use crate::machine::custom::{EmitScope, Emitter, Instances, Obstacle, OutputStre
 use crate::machine::extension::transaction::is_logged_read;
 use crate::machine::growth::growth_max;
 use crate::machine::state::State;
-use crate::protocol::entry::BODY_BYTES_MAX;
 use crate::storage::log::LogFull;
 use crate::util::lazy_box::Empty;
 use rivals::Rivals;
@@ -323,6 +322,6 @@ impl Leading<'_> {
 
 fn scope_of<'a>(state: &'a State, shared: &Shared) -> EmitScope<'a> {
     let settings = &shared.settings;
-    let entry_bytes_max = settings.command_bytes_max().min(settings.uncommitted_bytes_max()).min(BODY_BYTES_MAX);
+    let entry_bytes_max = settings.regular_bytes_max();
     EmitScope { instances: state.module(), keys: state.keys(), entry_bytes_max }
 }

@@ -12,7 +12,7 @@ use core::hash::{Hash, Hasher};
 use crate::base::ids::{Epoch, LogIndex};
 use crate::util::sync::AtomicU64;
 use crate::util::sync::hardware::{prefetch_for_write, touch};
-use crate::util::sync::pool::{Pool, PoolSize, Run};
+use crate::util::sync::pool::{Pool, Run};
 
 /// Bytes of a word.
 const WORD_BYTES: usize = 8;
@@ -44,7 +44,7 @@ impl Page {
     /// Returns how many segments a page needs to hold one entry of `len` bytes.
     pub(super) fn segments_for(pool: &Pool, len: usize) -> u32 {
         let segments = (len + offsets_bytes(1)).div_ceil(pool.size().segment_bytes as usize);
-        u32::try_from(segments).expect("an entry is at most 16 MiB")
+        u32::try_from(segments).expect("an entry is at most 64 MiB")
     }
 
     pub(super) const fn run(&self) -> Run {
@@ -88,7 +88,7 @@ impl Page {
                 pool.set_word(self.run, first - before, u64::from(*low) | u64::from(*high) << 32);
             }
         }
-        self.used += u32::try_from(len).expect("a page is at most a little over 16 MiB");
+        self.used += u32::try_from(len).expect("a page is at most a little over 64 MiB");
         offset as usize
     }
 
@@ -221,13 +221,13 @@ impl Hash for Page {
 }
 
 /// Returns how many segments a new log takes for entries of these lengths.
-pub(crate) fn count_segments(size: PoolSize, lens: impl Iterator<Item = usize>) -> usize {
-    let segment_bytes = size.segment_bytes as usize;
+pub(crate) fn count_segments(pool: &Pool, lens: impl Iterator<Item = usize>) -> usize {
+    let segment_bytes = pool.size().segment_bytes as usize;
     let (mut segments, mut free_bytes, mut count) = (0, 0, 0);
     for len in lens {
         if len + offsets_bytes(count + 1) > free_bytes {
-            let run = (len + offsets_bytes(1)).div_ceil(segment_bytes);
-            (segments, free_bytes, count) = (segments + run, run * segment_bytes, 0);
+            let run = Page::segments_for(pool, len);
+            (segments, free_bytes, count) = (segments + pool.taken_by(run) as usize, run as usize * segment_bytes, 0);
         }
         (free_bytes, count) = (free_bytes - len, count + 1);
     }

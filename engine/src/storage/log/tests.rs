@@ -195,6 +195,6 @@ fn counted_segments_are_those_that_a_log_takes() {
         let body = vec![0_u8; number * 37 % [700, 30, 90, 30, 220][number % 5]];
         let id = log.append(&mut pool, stamp(1), &[&body[..]]).unwrap();
         lens.push(log.entry(&pool, id.index).unwrap().raw().len());
-        assert_eq!(count_segments(pool.size(), lens.iter().copied()), 1000 - pool.free_segments() as usize);
+        assert_eq!(count_segments(&pool, lens.iter().copied()), 1000 - pool.free_segments() as usize);
     }
 }

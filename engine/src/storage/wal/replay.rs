@@ -13,7 +13,7 @@ use crate::machine::state::State;
 use crate::protocol::entry::{Entries, Entry, EntryKind, StoredEntries};
 use crate::storage::log::{Log, LogFull, count_segments};
 use crate::storage::replica::{Replica, apply};
-use crate::util::sync::pool::{Pool, PoolSize};
+use crate::util::sync::pool::Pool;
 
 const BAD_LOG: WalError = WalError::Damaged("a log is malformed");
 const BAD_STATE: WalError = WalError::Damaged("a part of the state is malformed");
@@ -149,9 +149,9 @@ impl Replayed {
         self.state.key_count()
     }
 
-    /// Returns how many segments its log will take in a pool of this size.
-    pub(crate) fn count_segments(&self, size: PoolSize) -> usize {
-        count_segments(size, self.all_entries().map(|entry| entry.raw().len()))
+    /// Returns how many segments its log will take in this pool.
+    pub(crate) fn count_segments(&self, pool: &Pool) -> usize {
+        count_segments(pool, self.all_entries().map(|entry| entry.raw().len()))
     }
 
     pub(crate) fn into_replica(self, owner: u32, pool: &mut Pool) -> Result<Replica, LogFull> {

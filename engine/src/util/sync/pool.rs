@@ -4,6 +4,9 @@
 //! contiguous segments: more than one only for a large entry. Free segments are found by next-fit search in a bitmap.
 //! The oldest runs are freed first, so free space tends to be contiguous and just ahead of the search.
 //!
+//! In the engine's pool, a run above a given length is *large*. It takes only its first segment, for its place in the order, and
+//! has its bytes in an allocation of its own. So a log of any size takes any entry, however fragmented the pool is.
+//!
 //! The pool records each run's owner and allocation order, so that the engine can reclaim the oldest memory. It ignores
 //! the contents, but keeps an atomic link and generation per run, with which other threads follow a log.
 //!
@@ -19,7 +22,7 @@
 //! # Invariants
 //! P1. A segment is free or in exactly one run. P2. Only the owner of the pool stores to it, and needs `&mut Pool` to.
 //! # Bounds
-//! The number of segments is fixed. If no run of the wanted length is free, the answer is `None`.
+//! The number of segments is fixed. If no run of the wanted length is free, the answer is `None`. The owner bounds the large runs.
 //! # Threads
 //! One owner; `PoolReader`s on any thread. `generation` is stored with release and followed by a release fence; readers
 //! load it with acquire, after an acquire fence if they check a copy.
@@ -72,6 +75,11 @@ pub struct Pool {
     newest: u32,
     /// Stays set if an allocation or a release panics.
     is_changing: bool,
+    /// A run of more segments is large.
+    run_segments_max: u32,
+    /// The first segment and the memory of each large run, oldest first.
+    large: Vec<(u32, Words)>,
+    large_bytes: usize,
 }
 
 /// Marks "no segment" in lists of segments.
@@ -133,7 +141,37 @@ impl Pool {
             oldest: NONE,
             newest: NONE,
             is_changing: false,
+            run_segments_max: u32::MAX,
+            large: Vec::new(),
+            large_bytes: 0,
         }
+    }
+
+    /// Returns a pool in which a run is large if it has more segments than `run_bytes_max` take. No other thread can read it.
+    pub(crate) fn with_large_runs(size: PoolSize, run_bytes_max: usize) -> Self {
+        let segments = run_bytes_max.div_ceil(size.segment_bytes as usize);
+        Self { run_segments_max: u32::try_from(segments).unwrap_or(u32::MAX), ..Self::new(size) }
+    }
+
+    /// Whether a run of so many segments is large.
+    #[inline(always)]
+    pub(crate) const fn is_large(&self, segments: u32) -> bool {
+        segments > self.run_segments_max
+    }
+
+    /// Returns how many of the pool's segments a run of this length takes.
+    pub(crate) const fn taken_by(&self, segments: u32) -> u32 {
+        if self.is_large(segments) { 1 } else { segments }
+    }
+
+    /// Returns the bytes of all large runs.
+    pub(crate) const fn large_bytes(&self) -> usize {
+        self.large_bytes
+    }
+
+    /// Returns the owner of each large run, oldest first.
+    pub(crate) fn large_owners(&self) -> impl Iterator<Item = u32> {
+        self.large.iter().map(|(head, _)| self.runs[*head as usize].owner)
     }
 
     /// Returns the number and size of the segments.
@@ -166,17 +204,24 @@ impl Pool {
 
     /// Returns a handle with which another thread can read what logs have published.
     pub(crate) fn reader(&self) -> PoolReader {
+        assert!(self.run_segments_max == u32::MAX, "other threads cannot read large runs");
         PoolReader { memory: Arc::clone(&self.memory) }
     }
 
     /// Hands out `segments` neighbouring segments to `owner`, or `None` if there is no such run.
     ///
-    /// Cost: O(1) for one segment in practice, O(segments / 64) at worst; no allocation.
+    /// Cost: O(1) for one segment in practice, O(segments / 64) at worst; allocates only for a large run.
     pub(crate) fn allocate(&mut self, owner: u32, segments: u32) -> Option<Run> {
         self.is_changing = true;
-        let head = self.free.take(segments);
+        let taken = self.taken_by(segments);
+        let head = self.free.take(taken);
         self.is_changing = head.is_some();
         let head = head?;
+        if self.is_large(segments) {
+            let bytes = self.run_bytes(Run { head, segments });
+            self.large.push((head, Words::untouched(bytes / WORD_BYTES)));
+            self.large_bytes += bytes;
+        }
         // Relaxed: readers follow a run's link only after its log publishes an entry in it.
         self.memory.shared[head as usize].link.store(0, Ordering::Relaxed);
         self.runs[head as usize] = RunState { owner, older: self.newest, newer: NONE };
@@ -200,7 +245,12 @@ impl Pool {
         // Release fence: a reader that sees a later store also sees the new generation (case 1).
         // Pairs with: Acquire fence in `PoolReader::is_still`.
         fence(Ordering::Release);
-        self.free.give_back(run);
+        let segments = self.taken_by(run.segments);
+        self.free.give_back(Run { segments, ..run });
+        if self.is_large(run.segments) {
+            self.large.retain(|(head, _)| *head != run.head);
+            self.large_bytes -= self.run_bytes(run);
+        }
         let state = self.runs[run.head as usize];
         match state.older {
             NONE => self.oldest = state.newer,
@@ -240,11 +290,12 @@ impl Pool {
     #[inline(always)]
     pub(crate) fn word(&self, run: Run, index: usize) -> u64 {
         debug_assert!(index < self.run_bytes(run) / WORD_BYTES);
+        let (words, start) = self.locate(run);
         // Relaxed: only the owner stores.
-        u64::from_le(self.memory.words.word(self.memory.start(run.head) + index).load(Ordering::Relaxed))
+        u64::from_le(words.word(start + index).load(Ordering::Relaxed))
     }
 
-    /// Returns a word of a run, or one beyond its end, for prefetching.
+    /// Returns a word of a run, for prefetching. Beyond its end, or if it is large, that is some other word.
     #[inline]
     pub(crate) fn word_near(&self, run: Run, index: usize) -> &AtomicU64 {
         self.memory.words.word((self.memory.start(run.head) + index).min(self.memory.words.len() - 1))
@@ -254,31 +305,50 @@ impl Pool {
     #[inline]
     pub(crate) fn set_word(&mut self, run: Run, index: usize, value: u64) {
         debug_assert!(index < self.run_bytes(run) / WORD_BYTES);
+        let (words, start) = self.locate(run);
         // Relaxed: published with the log's commit index.
-        self.memory.words.store(self.memory.start(run.head) + index, value.to_le(), Ordering::Relaxed);
+        words.store(start + index, value.to_le(), Ordering::Relaxed);
     }
 
     /// Returns a writer for `len` bytes of `run` from `offset` on; both multiples of 8.
     #[inline(always)]
     pub(crate) fn writer(&mut self, run: Run, offset: usize, len: usize) -> WordWriter<'_> {
         debug_assert!(offset + len <= self.run_bytes(run));
-        self.memory.words.writer(self.memory.start(run.head) + offset / WORD_BYTES, len / WORD_BYTES)
+        let (words, start) = self.locate(run);
+        words.writer(start + offset / WORD_BYTES, len / WORD_BYTES)
     }
 
     /// Returns `len` bytes of `run` from `offset` on, a multiple of 8. For the owner, in place.
     #[inline(always)]
     pub(crate) fn bytes(&self, run: Run, offset: usize, len: usize) -> &[u8] {
         assert!(offset + len <= self.run_bytes(run), "{len} bytes at {offset} are outside {run:?}");
-        let start = self.memory.start(run.head) + offset / WORD_BYTES;
+        let (words, start) = self.locate(run);
+        let start = start + offset / WORD_BYTES;
         #[cfg(loom)]
-        return self.memory.words.bytes(start, len);
+        return words.bytes(start, len);
         #[cfg(not(loom))]
         // SAFETY: 1: all stores to the words of a pool need `&mut Pool` (`set_word`, `writer`; P2), which the slice's
         // borrow of `self` excludes; `PoolReader` only loads. 2: those stores were made through `&mut Pool` before, so
         // they happened before this call even if the pool has moved between threads since.
         unsafe {
-            self.memory.words.bytes(start, len)
+            words.bytes(start, len)
         }
+    }
+
+    /// Returns the block that holds `run`, and the run's first word in it.
+    #[inline(always)]
+    fn locate(&self, run: Run) -> (&Words, usize) {
+        if self.is_large(run.segments) {
+            (self.large_block(run), 0)
+        } else {
+            (&self.memory.words, self.memory.start(run.head))
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn large_block(&self, run: Run) -> &Words {
+        &self.large.iter().rfind(|(head, _)| *head == run.head).expect("a large run has a block until it is freed").1
     }
 }
 
@@ -369,6 +439,19 @@ mod tests {
 
     fn pool(segments: u32) -> Pool {
         Pool::new(PoolSize { segments, segment_bytes: 64 })
+    }
+
+    #[test]
+    fn a_large_run_takes_one_segment_and_memory_of_its_own() {
+        let mut pool = Pool::with_large_runs(PoolSize { segments: 3, segment_bytes: 64 }, 128);
+        let (large, small) = (pool.allocate(7, 100).unwrap(), pool.allocate(5, 2).unwrap());
+        assert_eq!(pool.allocate(7, 100), None);
+        pool.set_word(small, 0, 1);
+        (0..800).for_each(|index| pool.set_word(large, index, u64::MAX));
+        assert_eq!((pool.word(small, 0), pool.bytes(large, 0, 6400)), (1, &[0xff_u8; 6400][..]));
+        assert_eq!((pool.large_bytes(), pool.large_owners().collect::<Vec<_>>()), (6400, vec![7]));
+        pool.free(large);
+        assert_eq!((pool.large_bytes(), pool.free_segments()), (0, 1));
     }
 
     #[test]

@@ -57,13 +57,18 @@ fn zeros(count: usize) -> Box<[Line]> {
 impl Words {
     /// Returns `len` words of zero, rounded up to whole cache lines, all of them backed by memory.
     pub(super) fn new(len: usize) -> Self {
-        let words = Self {
+        let words = Self::untouched(len);
+        words.prefault();
+        words
+    }
+
+    /// As [`Words::new`], for a block that is about to be filled.
+    pub(super) fn untouched(len: usize) -> Self {
+        Self {
             lines: zeros(len.div_ceil(LINE_WORDS)),
             #[cfg(loom)]
             tracks: (0..len).map(|_| loom::cell::UnsafeCell::new(())).collect(),
-        };
-        words.prefault();
-        words
+        }
     }
 
     /// Touches each page, because the kernel maps zeroed memory lazily. Yields regularly, so that other threads on this

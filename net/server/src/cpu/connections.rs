@@ -185,6 +185,7 @@ impl Connections {
         {
             native.is_congested = true;
             self.congested_peers.push(conn);
+            self.outbox.exempt_queued(conn);
         }
     }
 

@@ -140,7 +140,9 @@ impl Outbox {
             return Err(Refused::Gone);
         }
         let queued = entry.queued();
-        if queued >= self.limits.each && !quorate_engine::planted::is(quorate_engine::planted::common::OUTBOX_UNBOUNDED)
+        if queued >= self.limits.each
+            && queued - self.limits.each >= entry.exempt
+            && !quorate_engine::planted::is(quorate_engine::planted::common::OUTBOX_UNBOUNDED)
         {
             return Err(Refused::Full { queued, limit: self.limits.each });
         }
@@ -169,6 +171,14 @@ impl Outbox {
     pub fn prefer(&mut self, conn: ConnId) {
         if let Some(entry) = self.named(conn) {
             entry.is_preferred = true;
+        }
+    }
+
+    /// Lets `conn` exceed `send_bytes_max` by what it has queued now, until the next call. One large log entry then does not keep
+    /// other messages from a peer.
+    pub(crate) fn exempt_queued(&mut self, conn: ConnId) {
+        if let Some(entry) = self.named(conn) {
+            entry.exempt = entry.queued();
         }
     }
 
@@ -548,6 +558,8 @@ struct Entry {
     counted: usize,
     /// See [`Outbox::prefer`].
     is_preferred: bool,
+    /// See [`Outbox::exempt_queued`].
+    exempt: usize,
     dial: Option<Address>,
     layered: Option<Box<Layered>>,
 }
@@ -566,6 +578,7 @@ impl Entry {
             sent: 0,
             counted: 0,
             is_preferred: false,
+            exempt: 0,
             dial: None,
             layered: None,
         }
