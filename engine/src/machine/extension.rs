@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!  flags   0x80
-//!  number  revised << 16 | module id << 8 | subcommand id
+//!  number  unlimited << 17 | revised << 16 | module id << 8 | subcommand id
 //!  time    free for the module; not compared when a request is retried
 //!  key     decides the slot
 //!  value   items: the module's arguments, then any number of nested commands
@@ -17,7 +17,8 @@
 //! Replicas always decode and apply an envelope. A host must not submit one below its [`Command::min_version`].
 //!
 //! Applying an existing entry never changes. Where the next feature version corrects the rules of a command, the leader marks its
-//! entry as *revised*. Clients need not know, and a retry that spans the upgrade is still the same request.
+//! entry as *revised*. Clients need not know, and a retry that spans the upgrade is still the same request. Likewise, from
+//! version 5 it marks a write that adds to a collection as *unlimited*.
 
 pub mod conditional;
 pub mod decimal;
@@ -45,6 +46,8 @@ use crate::base::feature::FeatureVersion;
 /// The bit of `number` that selects the corrected rules: those of feature version 4 for collections, of 5 for instances,
 /// and otherwise of 3.
 const REVISED: i64 = 1 << 16;
+/// The bit of `number` that lifts the size limit of a collection.
+const UNLIMITED: i64 = 1 << 17;
 
 /// An encoded extension command, as the builders of the modules return it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -176,12 +179,18 @@ impl<'a> Extension<'a> {
         self.command.number & REVISED != 0
     }
 
+    /// Whether only memory limits the collection that it adds to.
+    pub(super) fn is_unlimited(&self) -> bool {
+        self.command.number & UNLIMITED != 0
+    }
+
     /// Checks the envelope and the nested commands, after the descriptor's own check has bounded their depth.
     pub(super) fn is_valid(&self, descriptor: &Descriptor) -> bool {
         let command = &self.command;
         let Some(nested) = count_items(command.value).and_then(|count| count.checked_sub(1)) else { return false };
         let may_lack_keys = matches!(descriptor.keys, Keys::Listed(_));
-        u16::try_from(command.number & !REVISED).is_ok()
+        u16::try_from(command.number & !(REVISED | UNLIMITED)).is_ok()
+            && (!self.is_unlimited() || collections::grows(command))
             && (!self.is_revised() || descriptor.has_revision)
             && (descriptor.access != Access::Read) == command.op.is_write()
             && (!descriptor.keys.are_values()
@@ -214,22 +223,33 @@ pub(super) fn digest_with(envelope: &Command<'_>, arguments: &[u8]) -> u64 {
 /// revision at `version`.
 pub(crate) fn revision(command: &Command<'_>, version: FeatureVersion) -> Option<(Range<usize>, [u8; 8])> {
     let executed = command.executed();
-    Extension::of(&executed).filter(|_| {
-        (version >= FeatureVersion::V3 && executed.descriptor().has_revision)
-            || (version >= FeatureVersion::V4 && collections::has_revision(&executed))
-            || (version >= FeatureVersion::V5 && super::custom::has_revision(&executed))
+    Extension::of(&executed)?;
+    let marks = collection_marks(&executed, version).or_else(|| {
+        let is_revised = (version >= FeatureVersion::V3 && executed.descriptor().has_revision)
+            || (version >= FeatureVersion::V5 && super::custom::has_revision(&executed));
+        is_revised.then_some(REVISED)
     })?;
     let start = command.encoded_len() - executed.encoded_len();
-    Some((start + NUMBER_AT..start + TIME_AT, (executed.number | REVISED).to_le_bytes()))
+    Some((start + NUMBER_AT..start + TIME_AT, (executed.number | marks).to_le_bytes()))
 }
 
-/// Marks the collection commands within an encoded command, carried or not, as revised if `version` allows.
+/// Returns the bits of `number` that a collection command gets at `version`, if any.
+#[inline]
+fn collection_marks(command: &Command<'_>, version: FeatureVersion) -> Option<i64> {
+    let revised = if version >= FeatureVersion::V4 && collections::has_revision(command) { REVISED } else { 0 };
+    let unlimited = if version >= FeatureVersion::V5 && collections::grows(command) { UNLIMITED } else { 0 };
+    Some(revised | unlimited).filter(|marks| *marks != 0)
+}
+
+/// Marks the collection commands within an encoded command, carried or not, as revised and unlimited if `version` allows.
 pub(crate) fn revise_collections(bytes: &mut [u8], version: FeatureVersion) {
     let Some(command) = Command::decode(bytes).ok().filter(|_| version >= FeatureVersion::V4) else { return };
     let start = command.encoded_len() - command.executed().encoded_len();
     edit_each(&mut bytes[start..], &mut |leaf| {
-        if let Some(number) = Command::decode(leaf).ok().filter(collections::has_revision).map(|it| it.number) {
-            leaf[NUMBER_AT..TIME_AT].copy_from_slice(&(number | REVISED).to_le_bytes());
+        if let Some(number) =
+            Command::decode(leaf).ok().and_then(|it| Some(it.number | collection_marks(&it, version)?))
+        {
+            leaf[NUMBER_AT..TIME_AT].copy_from_slice(&number.to_le_bytes());
         }
     });
 }

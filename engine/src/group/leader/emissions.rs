@@ -20,6 +20,7 @@ use crate::group::{Leading, Shared, Submitted};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Op};
 use crate::machine::custom::{EmitScope, Emitter, Instances, Obstacle, OutputStream, is_delete, may_add_events};
+use crate::machine::extension::revise_collections;
 use crate::machine::extension::transaction::is_logged_read;
 use crate::machine::growth::growth_max;
 use crate::machine::state::State;
@@ -290,6 +291,9 @@ impl Leading<'_> {
             let is_full = self.leader.uncommitted.bytes + entry.len() > shared.settings.uncommitted_bytes_max();
             if is_full || burst_bytes > BURST_BYTES_MAX {
                 return Err(Delay::Busy);
+            }
+            if shared.feature_version >= FeatureVersion::V5 {
+                revise_collections(&mut entry, shared.feature_version);
             }
             self.append_events(shared, at, slot, &entry)?;
             burst_bytes += entry.len();

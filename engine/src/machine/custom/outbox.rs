@@ -32,7 +32,7 @@ pub struct OutputStream {
 }
 
 impl OutputStream {
-    /// Describes the stream under `key`. It keeps the newest `length_max` events, at least one and at most 64 MiB of them.
+    /// Describes the stream under `key`. It keeps the newest `length_max` events, and at least one.
     #[must_use]
     pub fn new(key: impl Into<Vec<u8>>, length_max: u64) -> Self {
         Self { key: key.into(), length_max: length_max.clamp(1, u32::MAX.into()) }

@@ -11,7 +11,7 @@
 //! `time` holds the wall clock of a stream command, the seed of a random one, or the most bytes that a pop may answer.
 //!
 //! # Bounds
-//! A collection holds 64 MiB, and a command has 131,072 arguments.
+//! A collection holds what fits in memory; 64 MiB for an entry from before feature version 5. A command has 131,072 arguments.
 
 mod algebra;
 mod args;
@@ -158,6 +158,16 @@ pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Des
 #[inline]
 pub(in crate::machine) fn has_revision(command: &Command<'_>) -> bool {
     spec_of(command).is_some_and(|spec| spec.revised.is_some())
+}
+
+/// Whether it is a logged write that may add to a collection.
+#[inline]
+pub(in crate::machine) fn grows(command: &Command<'_>) -> bool {
+    spec_of(command).is_some_and(|spec| spec.grows) && command.module() < STRINGS_MODULE
+}
+
+fn is_unlimited(command: &Command<'_>) -> bool {
+    Extension::of(command).is_some_and(|extension| extension.is_unlimited())
 }
 
 fn is_revised(command: &Command<'_>) -> bool {
@@ -347,7 +357,8 @@ impl Target<'_> {
     /// As [`Target::edit`], for a change that adds the command's arguments.
     fn grow<R>(&mut self, kind: Kind, edit: impl FnOnce(&mut OwnedCollection) -> Outcome<R>) -> Outcome<R> {
         let added = self.command.value.len();
-        self.edit(kind, |collection| check_size(collection, added, STRING_BYTES_MAX).and_then(|()| edit(collection)))
+        let bytes_max = if is_unlimited(self.command) { usize::MAX } else { STRING_BYTES_MAX };
+        self.edit(kind, |collection| check_size(collection, added, bytes_max).and_then(|()| edit(collection)))
     }
 
     /// Returns the most bytes that a pop may answer.

@@ -592,7 +592,11 @@ impl Steps for Evaluation<'_> {
 
     fn write(&mut self, write: &Command<'_>) -> Outcome<Vec<u8>> {
         let mut answer = Vec::new();
-        self.execute(&self.stamped(write, Vec::new()), &mut AnswerSink::into(&mut answer));
+        let mut stamped = self.stamped(write, Vec::new());
+        if write.is_extension() {
+            revise_collections(&mut stamped, self.scope.version);
+        }
+        self.execute(&stamped, &mut AnswerSink::into(&mut answer));
         match (&self.abort, Answer::read(&answer)) {
             (Some(Abort(text)), _) => Err(text.clone().into()),
             (None, Some((Answer::Error(text), _))) => Err(String::from_utf8_lossy(text).into_owned().into()),

@@ -11,7 +11,7 @@ use super::stream_info::{self, idle_ms};
 use super::streams::records::{Counters, Group, OVERHEAD_BYTES, Pending, Stream};
 use super::streams::{KIND, StreamId, now_ms};
 use super::waiting::{Blocking, StreamRead};
-use super::{Fault, Outcome, Steps, TOO_LARGE, Target, build, check_size, collection_of, is_revised};
+use super::{Fault, Outcome, Steps, TOO_LARGE, Target, build, check_size, collection_of, is_revised, is_unlimited};
 use crate::machine::answer::AnswerSink;
 use crate::machine::answer::typed::Token;
 use crate::machine::command::Command;
@@ -96,7 +96,7 @@ pub(super) fn no_key_or_group(key: &[u8], group: &[u8], context: &str) -> Fault 
 
 /// Changes the stream, if there is room for what the command may add.
 fn edit(target: &mut Target<'_>, edit: impl FnOnce(&mut OwnedCollection) -> Outcome) -> Outcome {
-    let growth = growth_max(target.command);
+    let growth = if is_unlimited(target.command) { 0 } else { growth_max(target.command) };
     let fault = if is_revised(target.command) { TOO_MANY_PENDING } else { TOO_LARGE };
     target.edit(KIND, |stream| {
         if growth > 0 {

@@ -16,6 +16,7 @@ pub(super) struct Spec {
     /// That of an entry which the leader has marked as [revised](crate::machine::extension).
     pub(super) revised: Option<Descriptor>,
     pub(super) handler: Handler,
+    pub(super) grows: bool,
     pub(super) pops: bool,
     pub(super) is_random: bool,
     pub(super) blocking: Option<Blocking>,
@@ -45,9 +46,9 @@ impl Spec {
         let name = descriptor.name;
         let descriptor =
             Descriptor { group_len: 0, has_listed_arguments: true, is_valid: Some(is_valid), ..descriptor };
-        let (pops, is_random) = (false, false);
+        let (grows, pops, is_random) = (false, false, false);
         let (revised, blocking, cost) = (None, None, None);
-        Self { name, descriptor, revised, handler, pops, is_random, blocking, cost, event: name, operands: &[] }
+        Self { name, descriptor, revised, handler, grows, pops, is_random, blocking, cost, event: name, operands: &[] }
     }
 
     pub(super) const fn read(name: &'static str, handler: ReadHandler) -> Self {
@@ -87,6 +88,7 @@ impl Spec {
 
     pub(super) const fn grows(mut self, growth: fn(&Command<'_>) -> usize) -> Self {
         self.descriptor.growth = growth;
+        self.grows = true;
         self
     }
 

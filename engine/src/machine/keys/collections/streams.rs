@@ -9,7 +9,7 @@ pub(super) mod records;
 use super::args::{Args, End, NO_SUCH_KEY, SYNTAX, arity};
 use super::spec::{Spec, elements_bytes};
 use super::waiting::{BLOCKED, Blocking, StreamRead};
-use super::{Outcome, Source, Target, build, check_size, collection_of, is_revised, stream_info};
+use super::{Outcome, Source, Target, build, check_size, collection_of, is_revised, is_unlimited, stream_info};
 use crate::base::planted;
 use crate::machine::answer::AnswerSink;
 use crate::machine::answer::typed::Token;
@@ -169,6 +169,9 @@ fn add(target: &mut Target<'_>, mut args: Args<'_>, answer: &mut AnswerSink<'_>)
 
 /// Checks that a stream can take the entry. The revision leaves out the pending entries, which a producer cannot remove.
 fn check_room(stream: &OwnedCollection, add: &Command<'_>) -> Outcome {
+    if is_unlimited(add) {
+        return Ok(());
+    }
     check_size(stream, add.value.len(), STRING_BYTES_MAX).or_else(|_| {
         let pending_bytes = if is_revised(add) { stream.view().pending_bytes() } else { 0 };
         check_size(stream, add.value.len(), STRING_BYTES_MAX + pending_bytes)

@@ -135,3 +135,28 @@ fn a_logged_transaction_reads_the_last_entry_only_if_it_is_revised() {
         assert!(String::from_utf8_lossy(&answer).contains(part), "{version}");
     }
 }
+
+#[test]
+fn the_entry_decides_whether_a_collection_may_exceed_64_mib() {
+    let large = vec![b'v'; STRING_BYTES_MAX];
+    for (name, head) in [("xadd", "s * f"), ("rpush", "s")] {
+        let (mut keys, small) = (store(), encode(&format!("{name} {head} v")));
+        let add = build(name, head.split(' ').map(str::as_bytes).chain([&large[..]]));
+        assert!(execute(&mut keys, FeatureVersion::V5, &add).is_ok());
+        assert_eq!(execute(&mut keys, V4, &small), Err(TOO_LARGE.into()));
+        assert!(execute(&mut keys, FeatureVersion::V5, &small).is_ok());
+    }
+}
+
+#[test]
+fn an_unlimited_write_needs_feature_version_5_and_is_the_same_request() {
+    for line in ["sadd s a", "zadd s 1 a", "zincrby s 1 a", "lset s 0 a", "linsert s BEFORE a b", "xdeliver s g c > 1"]
+    {
+        let sent = encode(line);
+        let mut bytes = sent.as_bytes().to_vec();
+        revise_collections(&mut bytes, FeatureVersion::V5);
+        let logged = Command::check(&bytes).unwrap();
+        assert_eq!(logged.min_version(), FeatureVersion::V5, "{line}");
+        assert_eq!(logged.request_digest(), sent.command().request_digest());
+    }
+}
