@@ -11,12 +11,13 @@ use std::collections::BTreeMap;
 use std::io;
 
 use super::{Batch, Disk, Recovery, Writer};
+use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, ReplicaId};
 use crate::base::slots::SlotRange;
 use crate::config::GroupConfig;
 use crate::control::record::News;
 use crate::group::SavedGroup;
-use crate::machine::snapshot::SnapshotCursor;
+use crate::machine::snapshot::SnapshotSender;
 use crate::protocol::quorum::seal_quorum;
 use crate::storage::wal::record::{Beginning, Head};
 use crate::util::cold::ColdSort;
@@ -97,14 +98,16 @@ impl Salvaged {
         let SavedGroup { id: group, description, mut replica, .. } = self.best;
         replica.apply_through(replica.last().index);
         replica.check_machines().map_err(io::Error::other)?;
-        let (state, last, time) = replica.into_state();
+        let (mut state, last, time) = replica.into_state();
+        // A collection may not fit one record. Every build that knows collections reads values in steps.
+        let version = if state.keys().has_collections() { FeatureVersion::V3 } else { FeatureVersion::V1 };
         let (slots, at) = (state.slots(), (last.epoch, last.index));
         let beginning = Beginning { slots, base: at, applied: at, time: time.0, commit: at.1, is_continuation: false };
-        let (mut writer, mut batch, mut cursor) = (Writer::create(disk)?, Batch::default(), SnapshotCursor::start());
+        let (mut writer, mut batch, mut sender) = (Writer::create(disk)?, Batch::default(), SnapshotSender::start());
         batch.push(&Head::Begin(group, beginning), |_| ());
         loop {
             let mut chunk = Vec::new();
-            let is_last = cursor.take(&state, CHUNK_BYTES, &mut chunk);
+            let is_last = sender.take(&mut state, (CHUNK_BYTES, version), &mut chunk).map(|taken| taken.is_last);
             batch.push(&Head::Chunk { group, at: last.index }, |out| out.extend_from_slice(&chunk));
             if is_last.map_err(|_| io::Error::other("the state is corrupt in memory"))? {
                 break;

@@ -25,6 +25,11 @@ pub(crate) const RECORD_BYTES: usize = 8;
 /// A member's name begins with its score in a sorted set, and with its hash in a set.
 pub(crate) const SCORE_BYTES: usize = 8;
 pub(crate) const HASH_BYTES: usize = 4;
+/// A range of so many records is removed by whole pages.
+const CUT_LEN_MIN: usize = 64;
+/// The scrub adds up the page digests of a tree in one step, so only up to this size. Beyond it, a wrong sum shows in the digest of
+/// the key, or between replicas.
+const SUMMED_BYTES_MAX: usize = 16 << 20;
 
 /// The type of a collection. The numbers are part of the log and snapshot formats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -162,6 +167,8 @@ pub(crate) struct OwnedCollection {
     records: Tree,
     index: Option<Box<Tree>>,
     trackers: Trackers<Key>,
+    /// What the current edit has left to free.
+    removed: Vec<Tree>,
 }
 
 impl OwnedCollection {
@@ -170,7 +177,7 @@ impl OwnedCollection {
     }
 
     pub(super) fn from_packed(kind: Kind, packed: Option<&[u8]>) -> Self {
-        Self { kind, records: Tree::new(packed), index: None, trackers: Trackers::new() }
+        Self { kind, records: Tree::new(packed), index: None, trackers: Trackers::new(), removed: Vec::new() }
     }
 
     /// Reads what [`Collection::encode`] has written. `None` if that is malformed or empty.
@@ -275,7 +282,7 @@ impl OwnedCollection {
 
     /// Removes the records of these ranks for which `keep` returns `false`.
     pub(crate) fn retain(&mut self, ranks: Range<usize>, keep: impl Fn(Record<'_>) -> bool) {
-        let Self { kind, records, index, trackers } = self;
+        let Self { kind, records, index, trackers, .. } = self;
         records.retain(ranks, |record @ (name, _)| {
             let is_kept = keep(record);
             if !is_kept {
@@ -293,7 +300,7 @@ impl OwnedCollection {
     }
 
     pub(crate) fn remove_range(&mut self, ranks: Range<usize>) {
-        if ranks.is_empty() {
+        if ranks.is_empty() || (ranks.len() >= CUT_LEN_MIN && self.try_cut(ranks.clone())) {
             return;
         }
         // One pass over the index is quicker than so many look-ups.
@@ -307,6 +314,38 @@ impl OwnedCollection {
         }
         self.retain(ranks, |_| false);
         self.index = self.index.take().or(index);
+    }
+
+    /// Removes a range by whole pages, unless the index needs to see each record.
+    #[inline(never)]
+    fn try_cut(&mut self, ranks: Range<usize>) -> bool {
+        let records = self.records.view();
+        let kept = records.len().saturating_sub(ranks.len());
+        let suits_index = match self.kind {
+            Kind::Set | Kind::List => true,
+            Kind::SortedSet => kept < ranks.len() / 16,
+            Kind::Stream => {
+                let pending = records.ranks_under(&[pending::PENDING]);
+                pending.end <= ranks.start || ranks.end <= pending.start
+            }
+        };
+        if !suits_index || ranks.end > records.len() {
+            return false;
+        }
+        if kept < ranks.len() {
+            // Copies in progress start again, which sends less than the removed names.
+            self.trackers = Trackers::new();
+        } else if self.trackers.is_tracking(()) {
+            for (name, _) in records.range(ranks.clone()) {
+                self.trackers.record((), name.len(), || Key::new(name));
+            }
+        }
+        self.removed.push(self.records.cut(ranks));
+        if let (Kind::SortedSet, Some(index)) = (self.kind, self.index.as_deref_mut()) {
+            self.removed.push(core::mem::replace(index, Tree::new(None)));
+            self.records.view().iter().for_each(|(name, _)| add_to_index(index, name));
+        }
+        true
     }
 
     /// Loads the tops of the trees, and the ends of those that are used as queues.
@@ -339,7 +378,8 @@ impl OwnedCollection {
             }
             first += tree.len();
         }
-        if trees().all(Sorted::has_digest) { Verified::Whole } else { Verified::Damaged }
+        let adds_up = trees().all(|tree| tree.totals().bytes > SUMMED_BYTES_MAX || tree.has_digest());
+        if adds_up { Verified::Whole } else { Verified::Damaged }
     }
 
     pub(super) fn track(&mut self, copy: &Precopy<Key>) {
@@ -432,7 +472,11 @@ impl Kv {
         let (before, bytes) = (view.records().totals(), view.len_bytes());
         let result = item.edit(|value| {
             let OwnedValue::Collection(collection) = value else { unreachable!("the type is checked above") };
-            edit(collection)
+            let result = edit(collection);
+            if !collection.removed.is_empty() {
+                self.garbage.push(Tree::discard(core::mem::take(&mut collection.removed).into_iter()));
+            }
+            result
         });
         let view = item.value().collection(kind)?;
         self.used_bytes = self.used_bytes - bytes + view.len_bytes();

@@ -146,18 +146,38 @@ impl Tree {
         growth
     }
 
-    /// Splits trees into parts that are quick to free.
+    /// Removes the records of these ranks, which must exist. Returns the whole pages among them, in a tree fit only for discarding.
+    ///
+    /// Cost: a look at the head of each page.
+    pub(super) fn cut(&mut self, ranks: Range<usize>) -> Self {
+        let (mut removed, mut totals) = (Vec::new(), Totals::default());
+        // One record is left to `retain`, which also lowers the root.
+        let count = self.root.cut(ranks.start + 1..ranks.end, &mut removed);
+        let root = Node::Branch(removed);
+        root.add_to(&mut totals);
+        self.totals.len -= count;
+        self.totals.bytes -= totals.bytes;
+        self.totals.digest = self.totals.digest.wrapping_sub(totals.digest);
+        self.retain(ranks.start..ranks.end - count, |_| false);
+        Self { root, totals }
+    }
+
+    /// Turns trees into steps that each free a few nodes. Nodes that a clone shares are not visited.
     pub(super) fn discard(trees: impl Iterator<Item = Self>) -> Discarded {
-        let (mut parts, mut rest) = (Vec::new(), trees.map(|tree| Arc::new(tree.root)).collect::<Vec<_>>());
-        while let Some(node) = rest.pop() {
-            match &*node {
-                Node::Branch(children) if matches!(*children[0].node, Node::Branch(_)) => {
-                    rest.extend(children.iter().map(|child| Arc::clone(&child.node)));
-                }
-                Node::Branch(_) | Node::Leaf(_) => parts.push(node),
-            }
+        // Pages that are less than a quarter full are merged.
+        const NODES_PER_STEP: usize = 4;
+        let (mut rest, mut step_count) = (Vec::new(), 1);
+        for tree in trees {
+            step_count += tree.totals.bytes / PAGE_BYTES_MAX;
+            rest.push(Arc::new(tree.root));
         }
-        Discarded::new(parts)
+        Discarded::new((0..step_count).map(move |_| {
+            for _ in 0..NODES_PER_STEP {
+                if let Some(Node::Branch(children)) = rest.pop().and_then(Arc::into_inner) {
+                    rest.extend(children.into_iter().map(|child| child.node));
+                }
+            }
+        }))
     }
 
     /// Loads the top level.
@@ -224,6 +244,38 @@ impl Node {
             merge(children, index);
         }
         (growth, Edge::Neither)
+    }
+
+    /// Moves the subtrees that lie within `ranks` to `removed`. Returns how many records they have.
+    fn cut(&mut self, ranks: Range<usize>, removed: &mut Vec<Child>) -> usize {
+        let Self::Branch(children) = self else { return 0 };
+        let (mut first, mut count) = (0, 0);
+        for mut child in core::mem::take(children) {
+            let within = ranks.start.saturating_sub(first)..ranks.end.saturating_sub(first).min(child.len);
+            first += child.len;
+            if within.len() == child.len {
+                count += child.len;
+                removed.push(child);
+                continue;
+            }
+            if !within.is_empty() {
+                let len = Arc::make_mut(&mut child.node).cut(within, removed);
+                child.len -= len;
+                count += len;
+            }
+            children.push(child);
+        }
+        count
+    }
+
+    fn add_to(&self, sum: &mut Totals) {
+        match self {
+            Self::Leaf(page) => {
+                let Totals { len, bytes, digest } = page.view().totals();
+                *sum = Totals { len: sum.len + len, bytes: sum.bytes + bytes, digest: sum.digest.wrapping_add(digest) };
+            }
+            Self::Branch(children) => children.iter().for_each(|child| child.node.add_to(sum)),
+        }
     }
 
     /// Returns how much it holds, where [`FULL`] is the limit.
@@ -520,6 +572,23 @@ mod tests {
             tree.retain(0..usize::MAX, |_| false);
             assert_eq!((tree.totals, tree.packed().is_some()), (Totals::default(), true));
         }
+    }
+
+    #[test]
+    fn a_cut_edits_only_the_pages_at_its_ends() {
+        let (mut whole, mut rng) = (Tree::new(None), fastrand::Rng::with_seed(1));
+        let all: Model = (0..3000_u16).map(|number| (number.to_be_bytes().to_vec(), vec![7; 300])).collect();
+        all.iter().for_each(|(name, value)| _ = whole.put((&name[..], &value[..])));
+        for ranks in [0..3000, 0..2999, 1..3000, 1..2999, 700..2100, 48..96, 5..6] {
+            let (mut tree, before) = (whole.clone(), PAGES_VISITED.get());
+            drop(tree.cut(ranks.clone()));
+            assert!(PAGES_VISITED.get() - before <= 3, "{ranks:?}");
+            let kept = all.clone().into_iter().enumerate().filter(|(rank, _)| !ranks.contains(rank));
+            assert_equal(&tree, &kept.map(|(_, record)| record).collect(), &mut rng);
+            all.iter().for_each(|(name, value)| _ = tree.put((&name[..], &value[..])));
+            assert_eq!(tree.totals, whole.totals);
+        }
+        assert_equal(&whole, &all, &mut rng);
     }
 
     #[test]
