@@ -239,9 +239,12 @@ impl Kv {
         Some(self.advance_coverage(key).map(|slot| self.install_item((slot, key), item, name)).and(Ok(rest)))
     }
 
-    /// Accepts the next key, or the incoming one again. Returns its slot.
+    /// Accepts the next key, a gap, or the incoming key again. Returns its slot.
     fn advance_coverage(&mut self, key: &[u8]) -> Result<Slot, InstallError> {
         let slot = slot_of(key);
+        if self.incoming_key().is_none() && self.close_gap(key) {
+            return Ok(slot);
+        }
         match self.incoming_key() {
             Some(incoming) if incoming == key => self.discard_incoming(),
             None if self.slots().contains(slot) && !self.coverage().includes(slot, key) => {

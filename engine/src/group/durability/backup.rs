@@ -98,7 +98,7 @@ impl Group {
             return Ok(None);
         }
         let cursor = |keys| Cursor { group, entry: (last.epoch, last.index), keys };
-        let encoded = match keys.cursor() {
+        let encoded = match keys.cursor().filter(|_| !self.replica.state.keys().has_shared()) {
             Some(keys) => postcard::to_allocvec(&cursor(keys.encode())),
             None => postcard::to_allocvec(&(cursor(Vec::new()), shared.backups.park(now, (group, self.promise), keys))),
         };
@@ -126,6 +126,9 @@ impl Group {
             && self.replica.log.epoch_at(&shared.pool, entry.1) == Some(entry.0);
         let sender = if keys.is_empty() {
             shared.backups.take((group, self.promise), postcard::from_bytes(ticket).ok()?)?
+        } else if self.replica.state.keys().has_shared() {
+            // The reader starts again, and then has a parked sender throughout.
+            return None;
         } else {
             SnapshotSender::at(SnapshotCursor::decode(&keys, self.slots())?)
         };

@@ -1,4 +1,5 @@
-//! The backups that are in the middle of a large value. Everywhere else, the client's cursor is all there is of a backup.
+//! The backups that are in the middle of a large value, or of a group that has renamed or copied one.
+//! Everywhere else, the client's cursor is all there is of a backup.
 //!
 //! # Bounds
 //! [`SENDERS_MAX`] per engine, each for [`IDLE_MAX`] after its last page. A client whose sender is gone starts its group again.

@@ -25,6 +25,7 @@ mod lists;
 mod moves;
 mod score;
 mod sets;
+mod sharing;
 mod sorted_sets;
 mod spec;
 mod stream_info;
@@ -276,6 +277,11 @@ pub(in crate::machine) trait Steps {
 
     /// Returns the most bytes that the writes may still have.
     fn room_bytes(&self) -> usize;
+
+    /// Whether the cluster knows the step that shares a value between keys.
+    fn shares_values(&self) -> bool {
+        false
+    }
 
     /// Returns the time to live of a deadline in nanoseconds.
     fn remaining_ns(&self, deadline: crate::base::time::LogTime) -> i64;

@@ -36,6 +36,7 @@ mod prefetch;
 mod relocation;
 mod scan;
 mod shares;
+mod sharing;
 mod slot;
 mod sorted;
 mod tree;
@@ -75,6 +76,7 @@ pub(crate) use item::{Item, OwnedValue, Value};
 pub(crate) use paged::{Paged, Verified};
 pub(crate) use prefetch::KeyPrefetcher;
 pub(crate) use relocation::Relocation;
+pub(in crate::machine) use sharing::Frontier;
 #[cfg(feature = "testing")]
 pub(crate) use slot::Crowding;
 pub(crate) use slot::SlotKeys;
@@ -108,6 +110,7 @@ pub struct Kv {
     coverage: Coverage,
     /// The last key of `coverage`, while its value is incomplete.
     incoming: Option<Box<large::Incoming>>,
+    sharing: Option<Box<sharing::Sharing>>,
     digest: u64,
     /// How often a key was written, modulo 2⁶⁴.
     changes: u64,
@@ -172,6 +175,7 @@ impl Kv {
             evicted_count: 0,
             coverage: Coverage::All,
             incoming: None,
+            sharing: None,
             digest: 0,
             changes: 0,
             key_count: 0,
@@ -439,7 +443,9 @@ impl Kv {
     pub(crate) fn covers(&self, key: &[u8]) -> bool {
         match &self.coverage {
             Coverage::All => true,
-            coverage @ Coverage::Through(_) => coverage.includes(slot_of(key), key) && self.incoming_key() != Some(key),
+            coverage @ Coverage::Through(_) => {
+                coverage.includes(slot_of(key), key) && self.incoming_key() != Some(key) && !self.is_gap(key)
+            }
         }
     }
 
@@ -671,6 +677,7 @@ impl Hash for Kv {
             history: _,
             garbage: _,
             incoming: _,
+            sharing: _,
             unsettled: _,
         } = self;
         (slots, deadlines, coverage, digest, key_count, used_bytes).hash(state);

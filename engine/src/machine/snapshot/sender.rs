@@ -8,10 +8,13 @@ use crate::base::feature::FeatureVersion;
 use crate::base::ids::Slot;
 use crate::machine::command::push_item;
 use crate::machine::keys::key::Key;
-use crate::machine::keys::kv::{Item, Kv, Value};
+use crate::machine::keys::kv::{Frontier, Item, Kv, Value};
 use crate::machine::keys::precopy::{Precopy, Stepped, push_item_with};
 use crate::machine::state::State;
 use crate::machine::table::{Changed, Part, SlotRecords};
+
+/// The most credit for one new attempt at a value. It bounds the chunks that follow.
+const RETRY_CREDIT_MAX: usize = 64 << 20;
 
 /// A position in a state, with the pre-copies in progress there. While it has any, it is valid for that one [`State`] only.
 #[derive(Debug, Hash)]
@@ -23,6 +26,7 @@ pub(crate) struct SnapshotSender {
     is_value_new: bool,
     /// Until the end of that slot.
     records: Option<(Slot, Precopy<Part>)>,
+    frontier: Frontier,
 }
 
 /// The result of [`SnapshotSender::take`].
@@ -39,10 +43,10 @@ impl SnapshotSender {
     }
 
     pub(crate) fn at(cursor: SnapshotCursor) -> Self {
-        Self { cursor, value: None, is_value_new: false, records: None }
+        Self { cursor, value: None, is_value_new: false, records: None, frontier: Frontier::default() }
     }
 
-    /// Returns the cursor, if that is enough to resume from.
+    /// Returns the cursor, if that is enough to resume from in a state that has not [shared](Kv::has_shared) a value.
     pub(crate) fn cursor(&self) -> Option<&SnapshotCursor> {
         (self.value.is_none() && self.records.is_none()).then_some(&self.cursor)
     }
@@ -65,6 +69,10 @@ impl SnapshotSender {
         }
         if let Some((slot, copy)) = &self.records {
             state.track_records(*slot, copy);
+        }
+        if !taken.is_last {
+            let partial = self.value.as_ref().map(|(key, _)| key.clone());
+            self.frontier.advance(state.keys_mut(), self.cursor.after.clone(), partial);
         }
         Ok(taken)
     }
@@ -141,14 +149,32 @@ impl SnapshotSender {
 
     /// Appends at least one key or step, if there is one. Returns whether the slot has no more.
     fn push_keys(&mut self, kv: &Kv, slot: Slot, chunk: &mut Chunk<'_>) -> Result<bool, Changed> {
+        let retry_credit = |item: &Item| item.value().len_bytes().min(RETRY_CREDIT_MAX);
+        let mut credit = 0;
         if let Some((key, copy)) = self.value.take() {
             match kv.item(key.as_bytes()) {
-                None => chunk.out.push(VALUE_GONE),
+                None => {
+                    // It may have been renamed.
+                    credit = copy.credit();
+                    chunk.out.push(VALUE_GONE);
+                }
                 Some(item) if item.divisible().is_some_and(|value| value.is_tracked_by(&copy)) => {
                     self.continue_value((kv, slot), item, copy, chunk)?;
                 }
                 // The key has a new value. With the credit of every attempt, the copy outpaces even constant replacement.
-                Some(item) => self.push_item((kv, slot), item, copy.credit() + item.value().len_bytes(), chunk)?,
+                Some(item) => self.push_item((kv, slot), item, copy.credit() + retry_credit(item), chunk)?,
+            }
+            if self.value.is_some() || chunk.room() == 0 {
+                return Ok(false);
+            }
+        }
+        while let Some(key) = self.frontier.pop_gap() {
+            if let Some(item) = kv.item(key.as_bytes()) {
+                self.push_item((kv, slot), item, core::mem::take(&mut credit) + retry_credit(item), chunk)?;
+            } else {
+                chunk.out.extend([VALUE_BEGIN, HASH]);
+                push_item(chunk.out, key.as_bytes());
+                chunk.out.push(VALUE_GONE);
             }
             if self.value.is_some() || chunk.room() == 0 {
                 return Ok(false);

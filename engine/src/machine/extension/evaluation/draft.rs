@@ -586,6 +586,10 @@ impl Steps for Evaluation<'_> {
         self.scope.limits.entry_bytes.saturating_sub(self.result.writes.len() + self.result.messages.len())
     }
 
+    fn shares_values(&self) -> bool {
+        self.scope.version >= FeatureVersion::V5
+    }
+
     fn remaining_ns(&self, deadline: LogTime) -> i64 {
         i64::try_from(deadline.0.saturating_sub(self.moment.time.0)).unwrap_or(i64::MAX)
     }

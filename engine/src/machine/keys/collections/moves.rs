@@ -4,6 +4,7 @@
 
 use super::algebra::{MEMBER_NS, STORES};
 use super::args::{Args, End, NO_SUCH_KEY, SYNTAX, arity};
+use super::sharing::{self, Original};
 use super::sorted_sets::{Selection, write_scored};
 use super::spec::Spec;
 use super::waiting::{Blocking, parse_timeout};
@@ -40,6 +41,7 @@ pub(super) const SPECS: &[Spec] = &[
     pops_from_any("bzpopmin", Layout::AllButLast).blocks(Blocking::Pop),
     pops_from_any("bzpopmax", Layout::AllButLast).blocks(Blocking::Pop),
     super::key_events::LABEL,
+    sharing::SHARE,
 ];
 
 const fn pops_from_any(name: &'static str, layout: Layout) -> Spec {
@@ -117,12 +119,17 @@ fn copy_cost(source: Source<'_>) -> usize {
 }
 
 /// Gives `to` the value and the deadline of `from`, which exists.
-fn copy_key(steps: &mut dyn Steps, from: &[u8], to: &[u8]) -> Outcome {
+fn copy_key(steps: &mut dyn Steps, from: &[u8], to: &[u8], original: Original) -> Outcome {
     let item = steps.keys().item(from).ok_or(NO_SUCH_KEY)?;
     let expire = item.deadline().map(|deadline| {
         let (time, number) = (steps.remaining_ns(deadline), steps.keys().deadline_name(slot_of(from), from, deadline));
         Command { flags: Flags::TTL, time, number, ..Command::new(Op::Expire, to) }
     });
+    if steps.shares_values() && sharing::is_large(item, steps.room_bytes()) {
+        let step = sharing::step(item, to, original);
+        steps.write(&step.command())?;
+        return expire.map_or(Ok(()), |expire| steps.write(&expire).map(drop));
+    }
     let len_bytes = match item.value() {
         Value::Text(text) => text.len(),
         Value::Hash(fields) => fields.size().name_bytes + fields.size().value_bytes,
@@ -157,7 +164,7 @@ fn rename(steps: &mut dyn Steps, command: &Command<'_>, answer: &mut AnswerSink<
     steps.keys().item(from).ok_or(NO_SUCH_KEY)?;
     let is_moved = from != to && (replaces || steps.keys().item(to).is_none());
     if is_moved {
-        copy_key(steps, from, to)?;
+        copy_key(steps, from, to, Original::Deleted)?;
         delete(steps, from)?;
     }
     if replaces {
@@ -185,7 +192,7 @@ fn copy(steps: &mut dyn Steps, command: &Command<'_>, answer: &mut AnswerSink<'_
     }
     let is_copied = steps.keys().item(from).is_some() && (replaces || steps.keys().item(to).is_none());
     if is_copied {
-        copy_key(steps, from, to)?;
+        copy_key(steps, from, to, Original::Kept)?;
     }
     answer.int(is_copied.into());
     Ok(())

@@ -160,3 +160,42 @@ fn an_unlimited_write_needs_feature_version_5_and_is_the_same_request() {
         assert_eq!(logged.request_digest(), sent.command().request_digest());
     }
 }
+
+#[test]
+fn a_snapshot_converges_while_values_are_renamed_copied_and_trimmed() {
+    use crate::base::ids::EntryId;
+    use crate::machine::snapshot::SnapshotSender;
+    use crate::machine::state::State;
+
+    let (slots, elements) = (store().slots(), ["a-list-element"; 100].join(" "));
+    for seed in 0..60 {
+        let (mut rng, mut sender) = (fastrand::Rng::with_seed(seed), SnapshotSender::start());
+        let mut states = [State::new(slots), State::uncovered(slots)];
+        for turn in 0..10_000 {
+            let [from, to] = [(); 2].map(|()| format!("{{s}}{}", rng.u8(..6)));
+            let lines = match if turn < 12 { 0 } else { rng.u8(..6) } {
+                _ if turn > 100 => Vec::new(),
+                0..2 => vec![format!("rpush {to} {turn} {elements}")],
+                2 => vec![format!("ltrim {to} 70 -1")],
+                3 => vec![format!("share {to} {from} list 0"), format!("ltrim {from} 1 0")],
+                _ => vec![format!("share {to} {from} list 0")],
+            };
+            for write in lines.iter().map(|line| encode(line)) {
+                for state in &mut states {
+                    state.apply(EntryId::START, slots.first, LogTime(0), &write.command(), &mut AnswerSink::discard());
+                }
+            }
+            if turn >= 12 && rng.bool() {
+                let (mut chunk, wanted) = (Vec::new(), (rng.usize(1..8000), FeatureVersion::V5));
+                let is_last = sender.take(&mut states[0], wanted, &mut chunk).unwrap().is_last;
+                assert_eq!(states[1].install(&chunk, is_last), Ok(()), "seed {seed}");
+                if is_last {
+                    break;
+                }
+            }
+        }
+        assert!(states[1].is_whole(), "seed {seed}");
+        assert_eq!(states[1].digest(), states[0].digest(), "seed {seed}");
+        states[1].check();
+    }
+}
