@@ -14,6 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{NewEntry, Status};
+use crate::base::feature::FeatureVersion;
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::time::{Instant, LogTime};
 use crate::group::output::{Bottleneck, Refusal};
@@ -21,7 +22,7 @@ use crate::group::waiting::RETRY_AFTER;
 use crate::group::{Leading, Shared};
 use crate::machine::command::{Command, Flags, Op};
 use crate::machine::custom::{Call, mark_audit};
-use crate::machine::extension::{Extension, set_value_limit};
+use crate::machine::extension::{Extension, revise_collections, set_value_limit};
 use crate::machine::keys::key_clock::KeyClock;
 use crate::machine::keys::kv::digest_of_key;
 use crate::machine::state::{State, key_end};
@@ -167,6 +168,9 @@ impl Leading<'_> {
         (slot, mut bytes): End,
     ) -> Result<LogIndex, LogFull> {
         set_value_limit(&mut bytes, shared.settings.value_bytes_max);
+        if shared.feature_version >= FeatureVersion::V5 {
+            revise_collections(&mut bytes, shared.feature_version);
+        }
         if shared.runs_chores {
             mark_audit(&mut bytes, shared.feature_version);
         }
