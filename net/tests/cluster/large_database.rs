@@ -1,5 +1,7 @@
 //! One database of five million keys, and so one slot, at the default timeouts.
 
+mod collections;
+
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Instant;
