@@ -13,8 +13,8 @@
 //! the arrival of its request.
 //!
 //! # Bounds
-//! Queued requests count as waiters, and have as many bytes as the group's uncommitted entries may have. A turn begins no
-//! evaluation after [`TURN_TIME`]. A long request runs in slices: see [`suspension`].
+//! Queued requests count as waiters, and have as many bytes as the group's uncommitted entries may have, plus a large entry.
+//! A turn begins no evaluation after [`TURN_TIME`]. A long request runs in slices: see [`suspension`].
 
 mod buffers;
 mod suspension;
@@ -25,8 +25,9 @@ use core::time::Duration;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use super::admission::{broken_limit, is_versioned_write};
+use super::admission::{LARGE_COMMAND_BYTES_MAX, broken_limit, is_versioned_write};
 use super::read_through::loads_first;
+use crate::base::feature::FeatureVersion;
 use crate::base::ids::{EntryId, GroupId, LogIndex, Slot};
 use crate::base::planted::{self, collections as bugs};
 use crate::base::time::Instant;
@@ -42,7 +43,7 @@ use crate::machine::extension::revise_collections;
 use crate::machine::extension::transaction::{self, Verdict};
 use crate::machine::keys::key_clock::KeyClock;
 use crate::machine::watches;
-use crate::protocol::entry::{BODY_BYTES_MAX, EntryKind};
+use crate::protocol::entry::EntryKind;
 use crate::storage::replica::{Awaited, Replica, WatchScan};
 use crate::util::id_map::IdMap;
 use crate::util::lazy_box::Empty;
@@ -93,6 +94,8 @@ pub(in crate::group) struct Evaluations {
     queue: VecDeque<Queued>,
     /// Of the queue and the messages.
     bytes: usize,
+    /// Of the large requests since the queue was last empty. It may hold so much more, so that they crowd out no others.
+    large_bytes: usize,
     /// The entry that the first request waits for; `None` if it waits for the read lease, a reservation, memory or an upgrade.
     awaited: Option<LogIndex>,
     /// Whether a transaction has waited for [`DATABASE_WAIT_MAX`] since the last settlement. No other holds up the queue then.
@@ -106,6 +109,7 @@ impl Empty for Evaluations {
     const EMPTY: &'static Self = &Self {
         queue: VecDeque::new(),
         bytes: 0,
+        large_bytes: 0,
         awaited: None,
         is_database_stalled: false,
         unapplied: Unapplied { scanned: LogIndex(0), barrier: LogIndex(0), newest: None, by_slot: IdMap::new() },
@@ -322,7 +326,8 @@ impl Leading<'_> {
         let concerned = needs_keys.then_some(command);
         let (evaluations, Request { token, slot, level, after, .. }) = (&*self.leader.evaluations, *request);
         shared.waiting.check(evaluations.limit())?;
-        if evaluations.bytes > shared.settings.uncommitted_bytes_max() {
+        let large_bytes = if evaluations.queue.is_empty() { 0 } else { evaluations.large_bytes };
+        if evaluations.bytes > shared.settings.uncommitted_bytes_max() + large_bytes {
             return Err(OVERLOADED);
         } else if evaluations.queue.is_empty() {
             shared.evaluations.groups.push_back(self.config.group);
@@ -335,6 +340,8 @@ impl Leading<'_> {
         let key = self.admit(shared, Waiter::new(Kind::Queued, token, deadline).with_command(command, level));
         let queued = Queued { key, slot, after, since: now, is_evaluated, is_read, is_woken, slicing, scan: *scan };
         self.leader.evaluations.push(queued, command_len);
+        let added = if command_len > shared.settings.regular_bytes_max() { command_len } else { 0 };
+        self.leader.evaluations.large_bytes = (large_bytes + added).min(LARGE_COMMAND_BYTES_MAX);
         if let Some(command) = concerned {
             self.request_keys(shared, now, command);
         }
@@ -592,7 +599,9 @@ impl Leading<'_> {
         (command, partial): (&Command<'_>, Evaluated),
     ) -> Evaluated {
         let (settings, evaluations, time) = (&shared.settings, &shared.evaluations, self.leader.log_time(now));
-        let entry_bytes_max = settings.command_bytes_max().min(settings.uncommitted_bytes_max()).min(BODY_BYTES_MAX);
+        let regular_max = settings.regular_bytes_max();
+        let entry_bytes_max =
+            if shared.feature_version >= FeatureVersion::V5 { LARGE_COMMAND_BYTES_MAX } else { regular_max };
         // The key, the id and the heads around them.
         let framing_bytes = command.routing_key().len() + 256;
         let (used, draining) = (shared.used_bytes + shared.reserved_bytes, self.draining_limit(shared));
@@ -601,6 +610,7 @@ impl Leading<'_> {
         let limits = Limits {
             time: evaluations.time,
             entry_bytes: entry_bytes_max.saturating_sub(framing_bytes),
+            reply_bytes: regular_max.saturating_sub(framing_bytes),
             growth_bytes: memory_limit.saturating_sub(used),
             draining_bytes: draining.saturating_sub(used),
             answer_bytes: settings.answer_bytes_max,

@@ -278,6 +278,11 @@ pub(in crate::machine) trait Steps {
     /// Returns the most bytes that the writes may still have.
     fn room_bytes(&self) -> usize;
 
+    /// Returns how many of them a reply may have that must not be lost, such as that of a pop.
+    fn reply_room_bytes(&self) -> usize {
+        self.room_bytes()
+    }
+
     /// Whether the cluster knows the step that shares a value between keys.
     fn shares_values(&self) -> bool {
         false

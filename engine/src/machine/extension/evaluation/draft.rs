@@ -37,8 +37,8 @@ use crate::machine::state::{State, key_end};
 
 const CROSS_SLOT: &str = "CROSSSLOT the script used a key of another slot, so nothing was done; give its keys one hash tag, as \
     in {user1}:name";
-const TOO_LARGE: &str = "ERR the writes and the reply do not fit one log entry (four times limits.value_max), so nothing was \
-    done; do less at a time";
+const TOO_LARGE: &str = "ERR the writes and the reply do not fit one log entry (64 MiB; four times limits.value_max for \
+    messages, a reply with a request id, or below feature version 5), so nothing was done; do less at a time";
 const TOO_SLOW: &str = "ERR the transaction took more than twice limits.script_time, so nothing was done; split it";
 const REPLY_TOO_LONG: &str = "ERR the reply does not fit limits.output_max, so nothing was done; read less at a time";
 const OUT_OF_MEMORY: &str = "OOM the writes do not fit node.memory_max, so nothing was done; delete keys or add memory";
@@ -57,6 +57,8 @@ const KEPT_BYTES_MAX: usize = 4 << 10;
 pub(crate) struct Limits {
     pub(crate) time: Duration,
     pub(crate) entry_bytes: usize,
+    /// The part of it for what is also kept elsewhere: messages, popped elements and a reply under a request id.
+    pub(crate) reply_bytes: usize,
     pub(crate) growth_bytes: usize,
     /// The same for writes that only drain.
     pub(crate) draining_bytes: usize,
@@ -256,7 +258,9 @@ impl Draft {
         }
         if !fits || reply.len() > scope.limits.answer_bytes {
             run.abort(REPLY_TOO_LONG);
-        } else if reply.len() > run.room_bytes() && (id.is_some() || !run.result.is_read()) {
+        } else if (id.is_some() && reply.len() > run.reply_room_bytes())
+            || (reply.len() > run.room_bytes() && !run.result.is_read())
+        {
             run.abort(TOO_LARGE);
         }
         let Evaluation { mut result, abort, .. } = run;
@@ -417,7 +421,7 @@ impl Evaluation<'_> {
             let buffer = core::mem::take(&mut self.draft.stamped);
             let mut stamped = self.stamped(command, buffer);
             if command.is_extension() {
-                set_reply_limit(&mut stamped, self.room_bytes() / 2);
+                set_reply_limit(&mut stamped, self.reply_room_bytes() / 2);
                 revise_collections(&mut stamped, self.scope.version);
             }
             self.execute(&stamped, answer);
@@ -462,7 +466,7 @@ impl Evaluation<'_> {
     }
 
     fn publish(&mut self, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
-        if command.arguments().len() > self.room_bytes() {
+        if command.arguments().len() > self.reply_room_bytes() {
             return self.abort(TOO_LARGE);
         }
         items(command.arguments()).for_each(|item| push_item(&mut self.result.messages, item));
@@ -588,6 +592,10 @@ impl Steps for Evaluation<'_> {
 
     fn shares_values(&self) -> bool {
         self.scope.version >= FeatureVersion::V5
+    }
+
+    fn reply_room_bytes(&self) -> usize {
+        self.room_bytes().min(self.scope.limits.reply_bytes.saturating_sub(self.result.messages.len()))
     }
 
     fn remaining_ns(&self, deadline: LogTime) -> i64 {

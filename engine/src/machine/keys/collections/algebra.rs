@@ -1,10 +1,10 @@
 //! Unions, intersections and differences of sets and sorted sets.
 //!
 //! # Bounds
-//! A command looks at [`ELEMENTS_MAX`] members, of which a long one counts as several. It is refused if it would need more.
+//! A command looks at [`WORK_MAX`] members, of which a long one counts as several. It is refused if it would need more.
 
 use super::args::{Args, SYNTAX};
-use super::moves::{check_stored, store};
+use super::moves::{TOO_LARGE, check_stored, store};
 use super::sets::{contains, member_of, write_set};
 use super::sorted_sets::{Scored, score_of, scored, write_members};
 use super::spec::Spec;
@@ -34,7 +34,13 @@ pub(super) const SPECS: &[Spec] = &[
 pub(super) const STORES: [Right; 2] = [Right::Write, Right::Read];
 /// The time to combine one member, and to store it.
 pub(super) const MEMBER_NS: usize = 300;
-const TOO_MANY: &str = "ERR the command would look at more than 131072 members; use fewer or smaller keys, or combine \
+/// A command runs in one turn, which must end well within the timeout of the requests that wait for it.
+const WORK_MAX: usize = 1 << 22;
+const TOO_MANY: &str = "ERR the command would look at more than 4194304 members; use fewer or smaller keys, or combine \
+    them with SSCAN or ZSCAN";
+/// Replicas store the reply of a logged transaction, so its limit must be the same in all releases. A leader evaluates a
+/// transaction instead if it foresees the cost.
+const TOO_MANY_LOGGED: &str = "ERR the command would look at more than 131072 members; use fewer or smaller keys, or combine \
     them with SSCAN or ZSCAN";
 
 const NEGATIVE_LIMIT: &str = "ERR LIMIT can't be negative";
@@ -162,7 +168,7 @@ impl<'a> Combination<'a> {
     /// Returns the result in the order of a sorted set.
     fn members(&self) -> Outcome<Vec<Scored<'a>>> {
         let Some((first, others)) = self.operands.split_first() else { return Err(SYNTAX.into()) };
-        if self.work() > ELEMENTS_MAX {
+        if self.work() > WORK_MAX {
             return Err(TOO_MANY.into());
         }
         let combined = |one: Score, other: Score| {
@@ -198,11 +204,14 @@ impl<'a> Combination<'a> {
 
 fn cost(source: Source<'_>) -> usize {
     let work = Combination::parse(source.keys, source.command).map(|combination| combination.work());
-    work.ok().filter(|work| *work <= ELEMENTS_MAX).unwrap_or(0) * MEMBER_NS
+    work.ok().filter(|work| *work <= WORK_MAX).unwrap_or(0) * MEMBER_NS
 }
 
 fn read(source: Source<'_>, _: Args<'_>, answer: &mut AnswerSink<'_>) -> Outcome {
     let combination = Combination::parse(source.keys, source.command)?;
+    if source.keys.is_in_batch() && combination.work() > ELEMENTS_MAX {
+        return Err(TOO_MANY_LOGGED.into());
+    }
     let members = combination.members()?.into_iter();
     if combination.limit.is_some() {
         answer.count(members.len());
@@ -216,8 +225,14 @@ fn read(source: Source<'_>, _: Args<'_>, answer: &mut AnswerSink<'_>) -> Outcome
 
 fn write(steps: &mut dyn Steps, command: &Command<'_>, answer: &mut AnswerSink<'_>) -> Outcome {
     let combination = Combination::parse(steps.keys(), command)?;
+    if combination.operation == Operation::Union {
+        combination.operands.iter().try_for_each(|operand| check_stored(operand.0.len()))?;
+    }
     let (kind, members) = (combination.kind, combination.members()?.into_iter());
     check_stored(members.len())?;
+    if members.as_slice().iter().map(|(member, _)| member.len()).sum::<usize>() > steps.room_bytes() {
+        return Err(TOO_LARGE.into());
+    }
     let name = |(member, score): Scored<'_>| if kind == Kind::Set { hashed(member) } else { score.name(member) };
     let (mut names, mut encoded): (Vec<_>, _) = (members.map(name).collect(), vec![kind as u8]);
     // Loading is quickest in order.

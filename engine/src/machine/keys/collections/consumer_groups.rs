@@ -282,7 +282,7 @@ fn read(steps: &mut dyn Steps, command: &Command<'_>, answer: &mut AnswerSink<'_
     let (mut found, mut bytes) = (Vec::new(), 0);
     for (key, id, count) in &deliveries {
         // The entry holds the reply. Later streams wait for the next call.
-        if !found.is_empty() && bytes + DELIVERY_BYTES_MAX > steps.room_bytes() / 2 {
+        if !found.is_empty() && bytes + DELIVERY_BYTES_MAX > steps.reply_room_bytes() / 2 {
             break;
         }
         let args = [*key, name, consumer, id, count.as_bytes()]

@@ -55,9 +55,10 @@ const SET_IF_ABSENT: Spec = {
 };
 
 /// The most elements that one command stores as a whole. The leader, and then every replica, builds the key in one turn.
-const STORED_MAX: usize = 32_768;
-const TOO_MANY: &str = "ERR the destination would have more than 32768 elements; copy them in parts";
-const TOO_LARGE: &str = "ERR the value does not fit one log entry (four times limits.value_max); copy it in parts";
+const STORED_MAX: usize = 1 << 20;
+const TOO_MANY: &str = "ERR the destination would have more than 1048576 elements; copy them in parts";
+pub(super) const TOO_LARGE: &str = "ERR the value does not fit one log entry (64 MiB; below feature version 5, four \
+    times limits.value_max); copy it in parts";
 
 /// Replaces a key by an encoded collection.
 fn restore(target: &mut Target<'_>, mut args: Args<'_>, answer: &mut AnswerSink<'_>) -> Outcome {
@@ -309,7 +310,7 @@ fn pop(steps: &mut dyn Steps, command: &Command<'_>, answer: &mut AnswerSink<'_>
         return Ok(());
     };
     // The entry holds the reply.
-    let (wanted, bytes_max) = (count.unwrap_or(1), steps.room_bytes() / 2);
+    let (wanted, bytes_max) = (count.unwrap_or(1), steps.reply_room_bytes() / 2);
     let (name, popped) = answer.typed(|answer| {
         answer.array(if kind == Kind::SortedSet && count.is_none() { 3 } else { 2 });
         answer.bulk(key);

@@ -93,7 +93,7 @@ fn pop(steps: &mut dyn Steps, command: &Command<'_>, answer: &mut AnswerSink<'_>
     let wanted = i64::try_from(count.unwrap_or(1).min(PICKS_MAX)).unwrap_or(0);
     let mut picked = pick(collection_of(steps.keys(), command.key, Kind::Set)?, wanted, command.time)?;
     // The entry holds them twice, with the reply.
-    picked.truncate(poppable(picked.iter().map(|(name, _)| name.len()), steps.room_bytes() / 3));
+    picked.truncate(poppable(picked.iter().map(|(name, _)| name.len()), steps.reply_room_bytes() / 3));
     let picked = picked.into_iter().map(member_of);
     let removal = (picked.len() > 0).then(|| build("srem", [command.key].into_iter().chain(picked.clone())));
     match (count, picked.clone().next()) {
