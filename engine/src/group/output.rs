@@ -161,8 +161,8 @@ pub enum Refusal {
     },
     /// A command, such as one that sets many keys at once, is larger than an entry can be.
     #[error(
-        "ERR command of {len} bytes is larger than the limit of {max} for one log entry (from feature version 5, 64 MiB for \
-         writes to at most 900000 keys; otherwise about four times limits.value_max); split it"
+        "ERR command of {len} bytes is larger than the limit of {max} for one log entry (about four times limits.value_max; \
+         from feature version 5, 32 MiB for a request that writes at most 900000 keys); split it"
     )]
     CommandTooLarge {
         /// Its length.

@@ -9,6 +9,7 @@ use super::pending::Requester;
 use super::router::{Action, Admission, Effect, Executor, Failure, InFlight, Path, StoredTask, Task};
 use super::versions::{Submission, Versions};
 use super::{Code, Failed, Host, Intact, Response, Shard, Source, polls};
+use crate::base::feature::FeatureVersion;
 use crate::base::ids::{CpuId, GroupId, NodeId};
 use crate::base::poison;
 use crate::base::slots::slot_of;
@@ -23,12 +24,13 @@ use crate::machine::extension::quorum::QuorumCommand;
 use crate::machine::extension::{Encoded, transaction};
 use crate::machine::leases::lease::LeaseVerb;
 use crate::machine::watches::WatchList;
-use crate::protocol::entry::BODY_BYTES_MAX;
 
-/// The longest body of a request frame. A client's request has up to 16 MiB, and nodes put a head, an id and a token around it.
-pub const REQUEST_BYTES_MAX: u32 = (16 << 20) + (64 << 10);
+/// The longest body of a request frame. A client's request has up to 32 MiB, and nodes put a head, an id and a token around it.
+pub const REQUEST_BYTES_MAX: u32 = (32 << 20) + (64 << 10);
 /// The longest command that fits a frame to another CPU or node, with room for its head. Claims and envelopes may exceed it.
 const SENT_BYTES_MAX: usize = REQUEST_BYTES_MAX as usize - (1 << 10);
+/// The same below feature version 5.
+const SENT_BYTES_MAX_V4: usize = SENT_BYTES_MAX - (16 << 20);
 
 impl<O: Copy> Shard<O> {
     /// Executes a command, and delivers the outcome to `origin`.
@@ -179,7 +181,7 @@ impl<O: Copy> Shard<O> {
             host.count(Source::Published);
             self.engine.record_ingress(task.group, host.is_stationary(origin));
             self.pending.finish_read(host, requester, (task.group, id), &self.scratch);
-        } else if task.bytes.len() > SENT_BYTES_MAX {
+        } else if is_too_large(&self.engine, task) {
             self.pending.refuse(host, requester, too_large(task));
         } else if let Some(token) = self.pending.begin(host, requester, Executor::Cpu(cpu), task) {
             if matches!(requester, Requester::Blocking(_)) && task.effect() == Effect::Write {
@@ -253,7 +255,7 @@ impl<O: Copy> Shard<O> {
 
     #[inline]
     pub(super) fn forward<H: Host<O>>(&mut self, host: &mut H, link: H::Link, token: Token, task: &Task<'_>) {
-        if task.bytes.len() > SENT_BYTES_MAX {
+        if is_too_large(&self.engine, task) {
             self.pending.complete(host, token, &too_large(task).into());
         } else if !host.forward(link, token, task) {
             self.pending.complete(host, token, &Failed::overload("the connection to the leader").into());
@@ -513,7 +515,15 @@ fn is_publishable(task: &Task<'_>) -> bool {
     task.command.op == Op::Get && task.hops == 0
 }
 
+#[inline]
+fn is_too_large(engine: &Engine, task: &Task<'_>) -> bool {
+    let len = task.bytes.len();
+    len > SENT_BYTES_MAX_V4 && (len > SENT_BYTES_MAX || engine.feature_version() < FeatureVersion::V5)
+}
+
 #[cold]
 fn too_large(task: &Task<'_>) -> Failed {
-    (&Refusal::CommandTooLarge { len: task.bytes.len(), max: BODY_BYTES_MAX }).into()
+    let len = task.bytes.len();
+    let max = if len > SENT_BYTES_MAX { SENT_BYTES_MAX } else { SENT_BYTES_MAX_V4 };
+    (&Refusal::CommandTooLarge { len, max }).into()
 }

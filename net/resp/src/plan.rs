@@ -217,7 +217,17 @@ impl<'a> Request<'a> {
     /// Plans a command over several keys: one part for each run of keys of one slot, so that answers come in the order of the
     /// keys.
     pub(crate) fn many(&self, op: Op, args: Args<'_>, parts: &mut Parts) {
-        let mut keys = args.skip(1).iter().map(|key| (slot_of(key), key)).peekable();
+        let keys = args.skip(1).iter().map(|key| (slot_of(key), key));
+        if args.len() > usize::from(quorate_engine::slots::SLOT_COUNT) && op != Op::GetMany {
+            // A sum needs no order, and a part for each key could exceed the limit on waiting requests.
+            let mut keys: Vec<_> = keys.collect();
+            keys.sort_by_key(|(slot, _)| slot.0);
+            for run in keys.chunk_by(|one, next| one.0 == next.0) {
+                parts.push_list(run[0].0, Command::new(op, &[]), run.iter().map(|(_, key)| *key));
+            }
+            return;
+        }
+        let mut keys = keys.peekable();
         while let Some(&(slot, _)) = keys.peek() {
             let run = std::iter::from_fn(|| keys.next_if(|&(at, _)| at == slot).map(|(_, key)| key));
             parts.push_list(slot, Command::new(op, &[]), run);

@@ -12,7 +12,6 @@ use quorate::wire::{
     encode_message,
 };
 use quorate_engine::config::ENTRY_OVERHEAD_BYTES;
-use quorate_engine::entry::BODY_BYTES_MAX;
 use quorate_engine::ids::{CpuId, EntryId, Epoch, GroupId, Incarnation, LogIndex, NodeId};
 use quorate_engine::machine::command::{Command, Op, push_item};
 use quorate_engine::message::{Ack, Append, Message, StreamId};
@@ -62,7 +61,7 @@ fn clients_that_send_bad_bytes_disturb_no_other() {
         large_requests_are_refused_without_being_buffered(&cluster);
         resp_errors_are_answered_and_only_unparsable_connections_closed(&cluster);
         malformed_frames_are_refused_at_the_native_listener(&cluster);
-        the_greatest_number_of_arguments_is_executed(&cluster);
+        many_arguments_are_executed(&cluster);
     }
 }
 
@@ -100,12 +99,12 @@ fn no_input_is_parsed_after_a_protocol_error_while_replies_are_pending() {
 
 fn resp_errors_are_answered_and_only_unparsable_connections_closed(cluster: &Cluster) {
     let inline = [&b"SET k "[..], &vec![b'x'; 1 << 20], b"\r\n"].concat();
-    let mut many = b"*100000\r\n".to_vec();
+    let mut many = b"*2000000\r\n".to_vec();
     (0..100_000).for_each(|_| many.extend_from_slice(b"$1\r\nx\r\n"));
     let protocol_errors: [(&[u8], &str); 11] = [
         (b"*abc\r\n", "invalid multibulk length"),
-        (b"*1000000000\r\n", "invalid multibulk length: 1000000000 arguments, at most 65536"),
-        (&many, "invalid multibulk length: 100000 arguments, at most 65536"),
+        (b"*1000000000\r\n", "invalid multibulk length: 1000000000 arguments, at most 1048576 (limits.arguments_max)"),
+        (&many, "invalid multibulk length: 2000000 arguments, at most 1048576 (limits.arguments_max)"),
         (b"*99999999999999999999999\r\n", "invalid multibulk length"),
         (b"*1\r\n$-1\r\n", "invalid bulk length"),
         (b"*1\r\n$600000000\r\n", "invalid bulk length"),
@@ -150,7 +149,7 @@ fn large_requests_are_refused_without_being_buffered(cluster: &Cluster) {
         resp.send_bytes(format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n", count * piece.len()).as_bytes());
         (0..count).for_each(|_| resp.send_bytes(&piece));
         resp.send_bytes(b"\r\n");
-        let expected = "ERR argument of 67108864 bytes is larger than the limit of 1048576 bytes";
+        let expected = "ERR argument of 67108864 bytes is larger than the limit of 1048576 bytes (limits.value_max)";
         assert_eq!(resp.receive(), Reply::Error(expected.to_owned()));
         assert_eq!(resp.ask(&["EXISTS", "k"]), Reply::Int(0));
 
@@ -166,8 +165,8 @@ fn large_requests_are_refused_without_being_buffered(cluster: &Cluster) {
     });
 }
 
-fn the_greatest_number_of_arguments_is_executed(cluster: &Cluster) {
-    // Each key is a log entry and a part of the reply.
+fn many_arguments_are_executed(cluster: &Cluster) {
+    // Each slot is a log entry and a part of the reply.
     beside_a_bystander(cluster, 128 << 20, || {
         let mut resp = cluster.connect(1);
         let names: Vec<String> = (0..65_534).map(|number| format!("n{number}")).collect();
@@ -359,16 +358,14 @@ fn a_command_that_fits_a_frame_and_no_entry_is_refused() {
     let cluster = Cluster::start(&Shape::one().set_text("node", "log_memory", "144 MiB"));
     // Four of the longest keys and values, which fit the log of any node.
     let limit = 4 * ((64 << 10) + (1 << 20) + ENTRY_OVERHEAD_BYTES);
-    let largest = vec![b'x'; 1 << 20];
     let mut items = Vec::new();
-    for number in 0..16 {
-        push_item(&mut items, format!("{{t}}{number}").as_bytes());
-        let len = largest.len().min((16 << 20) - 80 - items.len());
-        push_item(&mut items, &largest[..len]);
+    // Too many keys for a large entry.
+    for _ in 0..900_001 {
+        push_item(&mut items, b"{t}0");
+        push_item(&mut items, b"x");
     }
     let command = Command { value: &items, ..Command::new(Op::SetMany, b"") };
     let len = command.encoded_len();
-    assert!((BODY_BYTES_MAX + 1..(16 << 20) - 24).contains(&len), "{len} bytes");
     let text = converse(&cluster, &request(&command), |body| match body {
         Body::Refusal(refusal) => Some(refusal.text.to_owned()),
         Body::Reply(_) => Some("done".to_owned()),

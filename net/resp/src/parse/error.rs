@@ -12,7 +12,7 @@ pub enum ProtocolError {
     #[error("ERR Protocol error: invalid multibulk length")]
     MultibulkLength,
     /// The number after `*` is beyond the limit.
-    #[error("ERR Protocol error: invalid multibulk length: {count} arguments, at most {max}")]
+    #[error("ERR Protocol error: invalid multibulk length: {count} arguments, at most {max} (limits.arguments_max)")]
     TooManyArguments {
         /// The declared count.
         count: i64,
@@ -53,7 +53,7 @@ pub enum ProtocolError {
 #[non_exhaustive]
 pub enum Refusal {
     /// One argument is larger than any value may be.
-    #[error("ERR argument of {length} bytes is larger than the limit of {max} bytes")]
+    #[error("ERR argument of {length} bytes is larger than the limit of {max} bytes (limits.value_max)")]
     ArgumentTooLarge {
         /// The declared length.
         length: u32,
@@ -61,7 +61,7 @@ pub enum Refusal {
         max: u32,
     },
     /// All arguments together are too large.
-    #[error("ERR request is larger than the limit of {max} bytes")]
+    #[error("ERR request is larger than the limit of {max} bytes; split it")]
     RequestTooLarge {
         /// [`Limits::request_bytes_max`](crate::Limits::request_bytes_max).
         max: u32,

@@ -112,8 +112,8 @@ fn broken_framing_is_named_as_redis_names_it() {
         (b"*1\rx", "invalid multibulk length"),
         (b"*1\nx", "invalid multibulk length"),
         (b"*99999999999999999999\r\n", "invalid multibulk length"),
-        (b"*65537\r\n", "invalid multibulk length: 65537 arguments, at most 65536"),
-        (b"*100000\r\n", "invalid multibulk length: 100000 arguments, at most 65536"),
+        (b"*65537\r\n", "invalid multibulk length: 65537 arguments, at most 65536 (limits.arguments_max)"),
+        (b"*100000\r\n", "invalid multibulk length: 100000 arguments, at most 65536 (limits.arguments_max)"),
         (b"*1\r\n$-1\r\n", "invalid bulk length"),
         (b"*1\r\n$536870913\r\n", "invalid bulk length"),
         (b"*1\r\n$9999999999999\r\n", "invalid bulk length"),
@@ -174,7 +174,7 @@ fn argument_beyond_the_limit_is_thrown_away_and_refused() {
     let mut parser = Parser::new(limits);
     assert_eq!(parser.parse(request, AUTHENTICATED), Parsed::Refused { consumed: end, refusal });
     assert_eq!(parser.parse(&request[end..], AUTHENTICATED), Parsed::Complete { consumed: 6 });
-    assert_eq!(refusal.to_string(), "ERR argument of 10 bytes is larger than the limit of 8 bytes");
+    assert_eq!(refusal.to_string(), "ERR argument of 10 bytes is larger than the limit of 8 bytes (limits.value_max)");
 
     // In pieces of every size: what is thrown away never has to be kept, and the next request stands where it should.
     for piece in 1..request.len() {

@@ -330,4 +330,4 @@ const ID_RETENTION_DEFAULT: Duration = Duration::from_secs(600);
 /// Parts for which there is room from one request to the next.
 const KEPT_PARTS_MAX: usize = 4096;
 /// The largest command that one node can forward to another.
-const EXTENSION_BYTES_MAX: usize = 16 << 20;
+const EXTENSION_BYTES_MAX: usize = 32 << 20;

@@ -401,7 +401,7 @@ pub const KEYS: &[Key] = &[
         KeyId::ArgumentsMax,
         ("limits", "arguments_max"),
         Kind::Count { min: 16, max: MIB },
-        Fallback::Text("65536"),
+        Fallback::Text("1048576"),
         "maximum arguments of one RESP command",
     ),
     key(

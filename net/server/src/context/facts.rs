@@ -256,6 +256,7 @@ impl Facts {
         resp::Limits {
             args_max: u32::try_from(limits.arguments_len_max).unwrap_or(u32::MAX),
             bulk_bytes_max,
+            request_bytes_max: 32 << 20,
             ..default
         }
     }

@@ -193,7 +193,7 @@ fn pending_entries_do_not_stop_the_producer() {
 #[test]
 fn a_blocking_pop_of_the_largest_size_is_refused_wherever_it_enters() {
     let cluster = Cluster::start(&Shape::three().cpus(&[2, 1, 1]).partitions(2));
-    let keys: Vec<String> = (0..15).map(|number| format!("{{t}}{number}{}", "k".repeat(1000 << 10))).collect();
+    let keys: Vec<String> = (0..31).map(|number| format!("{{t}}{number}{}", "k".repeat(1000 << 10))).collect();
     let request: Vec<&str> = ["BLPOP"].into_iter().chain(keys.iter().map(String::as_str)).chain(["0.1"]).collect();
     let ask = |(node, cpu)| Resp::connect(&cluster.resp_of_cpu(node, cpu)).ask(&request);
     let replies = [(1, 0), (1, 1), (2, 0), (3, 0)].map(ask);

@@ -28,7 +28,7 @@ use super::plain::Short;
 use super::write_options::is_request_id;
 use crate::cpu::commands::scripts;
 
-const BYTES_MAX: usize = 16 << 20;
+const BYTES_MAX: usize = 32 << 20;
 /// A connection keeps this much of each buffer for its next transaction.
 const KEPT_BYTES_MAX: usize = 1 << 10;
 /// A larger transaction has no [`Draft`], which would double its memory.
