@@ -41,6 +41,7 @@ mod joining;
 mod large_database;
 mod large_replies;
 mod large_values;
+mod large_writes;
 mod leadership;
 mod lean;
 mod leases;

@@ -4,7 +4,7 @@ use crate::daemons::{Cluster, Shape};
 use crate::resp::{Reply, Resp};
 
 const ALL: [u16; 3] = [1, 2, 3];
-const MEMBERS: usize = 600_000;
+const MEMBERS: usize = 1_000_000;
 const BATCH_LEN: usize = 1_000;
 
 /// Three nodes with the default timeouts. Their one leader does not follow its clients, so only a failure changes the epoch.
@@ -56,6 +56,22 @@ fn large_removals_cause_no_failover() {
         fill(&mut client);
         assert_eq!(ask_unnoticed(&cluster, &request.split(' ').collect::<Vec<_>>()), expected);
     }
+}
+
+#[test]
+#[ignore = "needs the machine to itself; the CI step `defaults` runs it"]
+fn large_writes_cause_no_failover() {
+    let cluster = start();
+    fill(&mut cluster.connect(1));
+    for request in ["ZUNIONSTORE {large}union 1 large", "ZRANGESTORE {large}range large 0 -1"] {
+        assert_eq!(ask_unnoticed(&cluster, &request.split(' ').collect::<Vec<_>>()), count(MEMBERS));
+    }
+    let keys: Vec<String> = (0..200_000).map(|number| format!("{{t}}{number}")).collect();
+    let value = "v".repeat(80);
+    let pairs = keys.iter().flat_map(|key| [key.as_str(), value.as_str()]);
+    assert_eq!(ask_unnoticed(&cluster, &["MSET"].into_iter().chain(pairs).collect::<Vec<_>>()), Reply::ok());
+    let delete: Vec<&str> = ["DEL"].into_iter().chain(keys.iter().map(String::as_str)).collect();
+    assert_eq!(ask_unnoticed(&cluster, &delete), count(keys.len()));
 }
 
 /// Each script is one straight line of operators on strings of 8 MiB.

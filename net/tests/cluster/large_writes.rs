@@ -1,0 +1,103 @@
+//! Atomic writes that are larger than a group's share of the log, or than the whole log.
+
+use crate::daemons::{Cluster, Shape, until};
+use crate::resp::{Reply, Resp};
+
+const ALL: [u16; 3] = [1, 2, 3];
+/// Writes `ARGV[1]` values of 50 kB.
+const FILL: &str =
+    "local v = string.rep('s', 50000) for i = 1, tonumber(ARGV[1]) do redis.call('SET', KEYS[1] .. i, v) end return 1";
+
+fn start(shape: Shape) -> Cluster {
+    Cluster::start(&shape.suspicion("3 s").patient().set_text("limits", "script_time", "15 s"))
+}
+
+fn names(prefix: &str, count: usize) -> Vec<String> {
+    (0..count).map(|number| format!("{prefix}{number}")).collect()
+}
+
+fn ask_with(client: &mut Resp, head: &[&str], names: &[String]) -> Reply {
+    client.ask(&head.iter().copied().chain(names.iter().map(String::as_str)).collect::<Vec<_>>())
+}
+
+fn set_all(client: &mut Resp, keys: &[String], value: &str) -> Reply {
+    let pairs = keys.iter().flat_map(|key| [key.as_str(), value]);
+    client.ask(&["MSET"].into_iter().chain(pairs).collect::<Vec<_>>())
+}
+
+fn items(reply: Reply) -> Vec<Reply> {
+    let Reply::Array(items) = reply else { panic!("{reply:?}") };
+    items
+}
+
+#[test]
+fn writes_of_16_mb_pass_through_every_node_and_survive_a_crash_of_all() {
+    let mut cluster = start(Shape::three().core(&ALL).small_log().set_text("node", "durability", "sync"));
+    let (keys, value) = (names("{t}transaction:", 16_000), "v".repeat(1_000));
+    assert_eq!(set_all(&mut cluster.connect(3), &names("{t}many:", 16_000), &value), Reply::ok());
+    let mut client = cluster.connect(2);
+    assert_eq!(client.ask(&["MULTI"]), Reply::ok());
+    client.pipeline(keys.iter().map(|key| vec!["SET", key.as_str(), value.as_str()]));
+    assert_eq!(items(client.ask(&["EXEC"])).len(), keys.len());
+    assert_eq!(cluster.connect(1).ask(&["EVAL", FILL, "1", "{t}script:", "320"]), Reply::Int(1));
+    cluster.assert_equal(&ALL);
+
+    ALL.into_iter().for_each(|node| cluster.node_mut(node).kill());
+    ALL.into_iter().for_each(|node| cluster.node_mut(node).start());
+    for node in ALL {
+        assert_eq!(crate::stopping::ask(&cluster, node, "DBSIZE"), Reply::Int(32_320));
+    }
+    cluster.assert_equal(&ALL);
+}
+
+#[test]
+fn large_entries_are_freed_and_one_that_is_too_large_has_no_effect() {
+    let cluster = start(Shape::one());
+    let mut client = cluster.connect(1);
+    assert!(client.ask(&["EVAL", FILL, "1", "{t}", "1400"]).error().contains("do less at a time"));
+    assert_eq!(client.ask(&["DBSIZE"]), Reply::Int(0));
+    // Together they exceed what a leader admits at a time.
+    for _ in 0..5 {
+        assert_eq!(client.ask(&["EVAL", FILL, "1", "{t}", "800"]), Reply::Int(1));
+        assert_eq!(client.ask(&["FLUSHALL"]), Reply::ok());
+    }
+}
+
+#[test]
+fn the_feed_reports_every_key_of_a_large_entry() {
+    let cluster = start(Shape::one().small_log());
+    let mut client = cluster.connect(1);
+    assert_eq!(client.ask(&["EVAL", FILL, "1", "{t}", "320"]), Reply::Int(1));
+    let (mut cursor, mut count) = ("0".to_owned(), 0);
+    until("the feed has all keys", || {
+        let page = items(client.ask(&["FEED.READ", &cursor, "PREFIX", "{t}"]));
+        let [_, Reply::Array(events), _, Reply::Bulk(next), ..] = &page[..] else { panic!("{page:?}") };
+        (cursor, count) = (String::from_utf8_lossy(next).into_owned(), count + events.len());
+        (count >= 320).then_some(())
+    });
+    assert_eq!(count, 320);
+}
+
+#[test]
+fn one_command_deletes_200_000_keys() {
+    let cluster = start(Shape::three());
+    let (mut client, keys) = (cluster.connect(2), names("{site}:cache:fragments:", 200_000));
+    assert_eq!(set_all(&mut client, &keys, "v"), Reply::ok());
+    assert_eq!(ask_with(&mut client, &["DEL"], &keys), Reply::Int(200_000));
+    assert_eq!(client.ask(&["SET", "spread:7", "v"]), Reply::ok());
+    assert_eq!(ask_with(&mut client, &["DEL"], &names("spread:", 200_000)), Reply::Int(1));
+    cluster.assert_equal(&ALL);
+}
+
+#[test]
+fn a_union_of_140_000_members_is_read_and_stored() {
+    let cluster = start(Shape::three().small_log());
+    let mut client = cluster.connect(2);
+    for key in ["{t}a", "{t}b"] {
+        assert_eq!(ask_with(&mut client, &["SADD", key], &names(key, 70_000)), Reply::Int(70_000));
+    }
+    assert_eq!(items(client.ask_line("SUNION {t}a {t}b")).len(), 140_000);
+    assert_eq!(client.ask_line("ZUNIONSTORE {t}c 2 {t}a {t}b"), Reply::Int(140_000));
+    assert_eq!(client.ask_line("ZCARD {t}c"), Reply::Int(140_000));
+    cluster.assert_equal(&ALL);
+}
