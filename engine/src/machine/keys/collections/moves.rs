@@ -116,7 +116,9 @@ fn element_count(item: &Item) -> usize {
 
 fn copy_cost(source: Source<'_>) -> usize {
     let from = source.command.descriptor().keys.of(source.command).next();
-    from.and_then(|key| source.keys.item(key)).map_or(0, element_count).min(STORED_MAX) * MEMBER_NS
+    let count = from.and_then(|key| source.keys.item(key)).map_or(0, element_count);
+    // A larger value is shared or refused.
+    if count > STORED_MAX { 0 } else { count * MEMBER_NS }
 }
 
 /// Gives `to` the value and the deadline of `from`, which exists.
