@@ -117,8 +117,8 @@ fn element_count(item: &Item) -> usize {
 fn copy_cost(source: Source<'_>) -> usize {
     let from = source.command.descriptor().keys.of(source.command).next();
     let count = from.and_then(|key| source.keys.item(key)).map_or(0, element_count);
-    // A larger value is shared or refused.
-    if count > STORED_MAX { 0 } else { count * MEMBER_NS }
+    // A larger value is shared, from feature version 5.
+    if count > sharing::LOGGED_FIELDS_MAX { 0 } else { count * MEMBER_NS }
 }
 
 /// Gives `to` the value and the deadline of `from`, which exists.

@@ -22,8 +22,9 @@ pub(super) const SHARE: Spec = {
 
 /// A smaller collection is logged whole, which never makes a snapshot send a key twice.
 const LOGGED_BYTES_MAX: usize = 4 << 10;
-/// A hash is logged whole for as long as possible, because change streams report its fields.
-const LOGGED_FIELDS_MAX: usize = 32_768;
+/// A hash is logged whole up to these sizes, because change streams report its fields.
+pub(super) const LOGGED_FIELDS_MAX: usize = 32_768;
+const LOGGED_HASH_BYTES_MAX: usize = 16 << 20;
 
 /// What the same entry does to the source.
 #[derive(Clone, Copy)]
@@ -39,7 +40,8 @@ pub(super) fn is_large(item: &Item, room_bytes: usize) -> bool {
         Value::Hash(fields) => {
             let size = fields.size();
             let bytes = size.name_bytes + size.value_bytes + 2 * size_of::<u32>() * size.fields;
-            size.fields > LOGGED_FIELDS_MAX || bytes > room_bytes.saturating_sub(LOGGED_BYTES_MAX).max(LOGGED_BYTES_MAX)
+            size.fields > LOGGED_FIELDS_MAX
+                || bytes > room_bytes.saturating_sub(LOGGED_BYTES_MAX).clamp(LOGGED_BYTES_MAX, LOGGED_HASH_BYTES_MAX)
         }
         Value::Collection(collection) => collection.len_bytes() > LOGGED_BYTES_MAX,
     }
