@@ -71,7 +71,8 @@ fn the_feed_reports_every_key_of_a_large_entry() {
     let (mut cursor, mut count) = ("0".to_owned(), 0);
     until("the feed has all keys", || {
         let page = items(client.ask(&["FEED.READ", &cursor, "PREFIX", "{t}"]));
-        let [_, Reply::Array(events), _, Reply::Bulk(next), ..] = &page[..] else { panic!("{page:?}") };
+        let events = page.iter().find(|field| matches!(field, Reply::Array(_)));
+        let (Reply::Bulk(next), Some(Reply::Array(events))) = (&page[1], events) else { panic!("{page:?}") };
         (cursor, count) = (String::from_utf8_lossy(next).into_owned(), count + events.len());
         (count >= 320).then_some(())
     });
