@@ -1,7 +1,9 @@
 //! Atomic writes that are larger than a group's share of the log, or than the whole log.
 
 use crate::daemons::{Cluster, Shape, until};
+use crate::database::Database;
 use crate::resp::{Reply, Resp};
+use crate::sink::{on_one_server, with_sink};
 
 const ALL: [u16; 3] = [1, 2, 3];
 /// Writes `ARGV[1]` values of 50 kB.
@@ -77,6 +79,44 @@ fn the_feed_reports_every_key_of_a_large_entry() {
         (count >= 320).then_some(())
     });
     assert_eq!(count, 320);
+}
+
+#[test]
+fn a_write_to_more_fields_than_the_feed_can_number_is_refused() {
+    let cluster = start(Shape::one());
+    let mut client = cluster.connect(1);
+    assert_eq!(client.ask_line("HSET hash f0 v"), Reply::Int(1));
+    assert!(ask_with(&mut client, &["HDEL", "hash"], &names("f", 1_000_001)).error().contains("split it"));
+    assert_eq!(client.ask_line("HLEN hash"), Reply::Int(1));
+}
+
+#[test]
+fn large_writes_reach_postgres_in_every_mode() {
+    on_one_server(&[
+        |database| write_beside_a_sink(database, "behind"),
+        |database| write_beside_a_sink(database, "group"),
+        |database| write_beside_a_sink(database, "sync"),
+    ]);
+}
+
+/// Each write of 5 MB is larger than the log.
+fn write_beside_a_sink(database: &Database, mode: &'static str) {
+    let cluster = start(with_sink(Shape::three().small_log(), &database.address()).set_text("sink", "mode", mode));
+    let (mut client, keys) = (cluster.connect(2), names("{t}", 1_000));
+    let wait_for_rows = |letter: &str| {
+        let query = format!("SELECT count(*) FROM quorate.keys WHERE value = repeat('{letter}', 5000)");
+        until(mode, || (database.try_ask(&query).ok()? == [["1000"]]).then_some(()));
+    };
+    until("the sink is ready", || (client.ask_line("SET {t}0 v ACK SINK") == Reply::ok()).then_some(()));
+    assert_eq!(set_all(&mut client, &keys, &"m".repeat(5_000)), Reply::ok(), "{mode}");
+    wait_for_rows("m");
+
+    let value = "t".repeat(5_000);
+    assert_eq!(client.ask(&["MULTI"]), Reply::ok());
+    client.pipeline(keys.iter().map(|key| vec!["SET", key.as_str(), value.as_str()]));
+    assert_eq!(items(client.ask(&["EXEC"])).len(), keys.len(), "{mode}");
+    wait_for_rows("t");
+    cluster.assert_equal(&ALL);
 }
 
 #[test]

@@ -9,6 +9,7 @@
 
 use crate::base::feature::FeatureVersion;
 use crate::config::{ENTRY_OVERHEAD_BYTES, LARGE_KEPT_BYTES, Settings};
+use crate::group::changes::visit_changes;
 use crate::group::output::{Bottleneck, Refusal};
 use crate::group::waiting::{Limit, RETRY_AFTER};
 use crate::machine::carried::Carried;
@@ -142,8 +143,12 @@ impl Leading<'_> {
     /// each wait for the memory that the other's entry holds.
     #[cold]
     fn check_large(&self, shared: &Shared, command: &Command<'_>, regular_max: usize) -> Result<(), Refusal> {
-        let is_allowed = shared.feature_version >= FeatureVersion::V5 && may_be_large(&command.executed());
-        let (len, max) = (command.encoded_len(), if is_allowed { LARGE_COMMAND_BYTES_MAX } else { regular_max });
+        let proposed = (command.op == Op::Propose).then(|| Command::decode(command.value).ok()).flatten();
+        let write = proposed.unwrap_or(*command).executed();
+        let is_allowed = shared.feature_version >= FeatureVersion::V5 && may_be_large(&write);
+        // The settlement of a proposal must fit too, and may name a longer key.
+        let large_max = LARGE_COMMAND_BYTES_MAX.saturating_sub(proposed.map_or(0, |_| shared.settings.key_bytes_max));
+        let (len, max) = (command.encoded_len(), if is_allowed { large_max } else { regular_max });
         if len > max {
             // No waiting would make room for it.
             return Err(Refusal::CommandTooLarge { len, max });
@@ -163,7 +168,7 @@ impl Leading<'_> {
     }
 }
 
-/// Whether a command may have a large entry: it writes only keys, and not too many.
+/// Whether a command may have a large entry: it writes only keys, and the feed can number its changes.
 fn may_be_large(command: &Command<'_>) -> bool {
     let writes_keys = command.op.writes_keys()
         || collections::is_write(command)
@@ -171,7 +176,11 @@ fn may_be_large(command: &Command<'_>) -> bool {
         || transaction::within(command).is_some()
         || evaluation::is_effects(command);
     let mut change_count = 0;
-    command.changes(|_| change_count += 1);
+    command.for_each_leaf(&mut |leaf| {
+        if writes_keys && leaf.op.is_write() {
+            visit_changes(leaf, |_| change_count += 1);
+        }
+    });
     writes_keys && change_count <= LARGE_CHANGES_MAX
 }
 

@@ -288,8 +288,7 @@ impl Leading<'_> {
         while let Some(slot) =
             self.leader.emissions.emitter.next_entry(scope_of(&self.replica.state, shared), &mut entry)
         {
-            let is_full = self.leader.uncommitted.bytes + entry.len() > shared.settings.uncommitted_bytes_max();
-            if is_full || burst_bytes > BURST_BYTES_MAX {
+            if self.exceeds_share(shared, entry.len()) || burst_bytes > BURST_BYTES_MAX {
                 return Err(Delay::Busy);
             }
             if shared.feature_version >= FeatureVersion::V5 {

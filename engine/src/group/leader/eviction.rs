@@ -49,7 +49,7 @@ impl Leading<'_> {
             }
             let entry = eviction::evict(key);
             let body = [entry.as_bytes()];
-            if self.leader.uncommitted.bytes + body[0].len() > shared.settings.uncommitted_bytes_max() {
+            if self.exceeds_share(shared, body[0].len()) {
                 break;
             }
             self.leader.evicting = self.append(shared, now, &NewEntry::command(slot, &body, 0))?.index;

@@ -15,9 +15,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::{Refused, Settings, WriteSet};
+use super::{RETRY, Refused, Settings, WriteSet};
 use crate::base::ids::{EntryId, GroupId, LogIndex, Slot};
-use crate::base::time::Instant;
+use crate::base::time::{Instant, nanos};
 use crate::engine::Engine;
 use crate::machine::command::Command;
 use crate::machine::idempotency::source::source_in;
@@ -184,7 +184,8 @@ impl Proposals {
         self.ready.remove(&id.index);
         self.settling.remove(&id.index);
         self.sent.retain(|index| *index != id.index);
-        let mut next: Vec<LogIndex> = Vec::new();
+        // A write may be next in many lines, and each look visits all of its keys.
+        let mut next = BTreeSet::<LogIndex>::new();
         for key in &proposal.keys {
             self.bytes -= key.len();
             next.extend(leave(&mut self.lines, key, id.index));
@@ -245,10 +246,14 @@ impl Proposals {
 
     /// The batch is written, but for what the database has refused.
     pub(super) fn on_written(&mut self, group: GroupId, refused: &[Refused], now: Instant, settled: &mut Vec<Settled>) {
+        let mut positions = BTreeMap::<&[u8], usize>::new();
+        for (position, row) in refused.iter().enumerate() {
+            positions.entry(&row.key[..]).or_insert(position);
+        }
         for index in core::mem::take(&mut self.sent) {
             let Some(proposal) = self.waiting.get(&index) else { continue };
-            let is_of_it = |row: &&Refused| proposal.effects.iter().any(|(key, _)| *key == row.key);
-            let why = refused.iter().find(is_of_it).map(|row| format!("SINKREFUSED {}", row.why));
+            let first = proposal.effects.iter().filter_map(|(key, _)| positions.get(&key[..]).copied()).min();
+            let why = first.map(|position| format!("SINKREFUSED {}", refused[position].why));
             self.settle(group, index, why.map_or(Ok(()), Err), now, settled);
         }
     }
@@ -279,6 +284,8 @@ impl Proposals {
     pub(super) fn repeat(&mut self, group: GroupId, before: Instant, now: Instant, settled: &mut Vec<Settled>) {
         for index in &self.settling {
             let proposal = self.waiting.get_mut(index).expect("it waits until it is settled");
+            // A large entry takes longer to commit, and each repetition would log it again.
+            let before = Instant(before.0.saturating_sub(nanos(RETRY) * (proposal.write.len() as u64 >> 20)));
             if let Some((_, submitted_at)) =
                 proposal.outcome.as_mut().filter(|(_, submitted_at)| *submitted_at <= before)
             {
