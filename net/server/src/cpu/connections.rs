@@ -180,12 +180,17 @@ impl Connections {
     /// Sends a replication message. A full buffer drops it: the protocol repeats what matters.
     #[inline]
     pub(super) fn send_message(&mut self, conn: ConnId, about: About, message: &Message<'_>) {
-        if self.try_send(conn, |out| wire::encode_message(out, about, message))
-            && let Some(native) = self.newly_congested(conn)
-        {
-            native.is_congested = true;
-            self.congested_peers.push(conn);
-            self.outbox.exempt_queued(conn);
+        let Ok(buffer) = self.outbox.buffer(conn) else { return };
+        let out = buffer.as_vec();
+        let start = out.len();
+        wire::encode_message(out, about, message);
+        let bytes = out.len() - start;
+        if self.is_congested(conn) {
+            self.outbox.exempt(conn, bytes);
+            if let Some(native) = self.newly_congested(conn) {
+                native.is_congested = true;
+                self.congested_peers.push(conn);
+            }
         }
     }
 

@@ -174,11 +174,11 @@ impl Outbox {
         }
     }
 
-    /// Lets `conn` exceed `send_bytes_max` by what it has queued now, until the next call. One large log entry then does not keep
+    /// Lets `conn` exceed `send_bytes_max` by the largest `bytes` given so far. One large log entry then does not keep
     /// other messages from a peer.
-    pub(crate) fn exempt_queued(&mut self, conn: ConnId) {
+    pub(crate) fn exempt(&mut self, conn: ConnId, bytes: usize) {
         if let Some(entry) = self.named(conn) {
-            entry.exempt = entry.queued();
+            entry.exempt = entry.exempt.max(bytes);
         }
     }
 
@@ -558,7 +558,7 @@ struct Entry {
     counted: usize,
     /// See [`Outbox::prefer`].
     is_preferred: bool,
-    /// See [`Outbox::exempt_queued`].
+    /// See [`Outbox::exempt`].
     exempt: usize,
     dial: Option<Address>,
     layered: Option<Box<Layered>>,
