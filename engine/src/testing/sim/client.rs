@@ -99,7 +99,7 @@ impl Client {
         for _ in 0..plan.transactors {
             let (number, mut rng) = (next(&all), rng.fork());
             all.push(Self {
-                transactor: Some(Transactor::new(number, names, rng.fork())),
+                transactor: Some(Transactor::new(number, plan, rng.fork())),
                 ..Self::new(number, plan, rng)
             });
         }

@@ -9,7 +9,7 @@
 //! - a counter that was started on an expired key is not swept away.
 //!
 //! The judge compares digests meanwhile, which covers replicas that apply all this during a snapshot. For that they also
-//! write, delete and expire hashes that take many chunks.
+//! write, delete and expire hashes that take many chunks. Some commits are padded so that they need a large entry.
 
 mod probe;
 
@@ -25,7 +25,8 @@ use crate::machine::extension::conditional::Condition;
 use crate::machine::extension::transaction::Transaction;
 use crate::machine::watches;
 use crate::testing::sim::names::Names;
-use crate::testing::sim::plan::MS;
+use crate::testing::sim::plan::{MS, Plan};
+use crate::testing::sim::swarm::Feature;
 use crate::util::flat::FlatMap;
 use probe::{Probe, SURVIVED};
 
@@ -35,9 +36,10 @@ const COUNTERS: [&str; 3] = ["{x}a", "{x}m", "{x}z"];
 const BATCH_LEN: usize = 2 * EXPIRIES_PER_TURN + 8;
 
 /// The coverage points of this workload.
-pub(in crate::testing::sim) const SOMETIMES: [&str; 5] = [COMMITTED, ABORTED, SURVIVED, RESTARTED, PRECOPIED];
+pub(in crate::testing::sim) const SOMETIMES: [&str; 6] = [COMMITTED, ABORTED, SURVIVED, RESTARTED, PRECOPIED, LARGE];
 pub(in crate::testing::sim) const PRECOPIED: &str = "a hash was copied in steps";
 const COMMITTED: &str = "a transaction committed";
+const LARGE: &str = "a large transaction committed";
 const ABORTED: &str = "a transaction was aborted by a watched key";
 const RESTARTED: &str = "a counter outlived a mass expiry";
 
@@ -50,6 +52,8 @@ pub(in crate::testing::sim) struct Transactor {
     steps_done: u32,
     /// Where the leader has registered the watch of the next commit.
     registered: Option<EntryId>,
+    /// The padding that makes an entry large. `None` during an upgrade, when a leader may refuse that.
+    large_bytes: Option<usize>,
     probe: Probe,
     rng: Rng,
 }
@@ -81,9 +85,12 @@ enum Step {
 pub(in crate::testing::sim) struct Commits(FlatMap<i64, EntryId>);
 
 impl Transactor {
-    pub(in crate::testing::sim) fn new(number: u32, names: Names, rng: Rng) -> Self {
+    pub(in crate::testing::sim) fn new(number: u32, plan: &Plan, rng: Rng) -> Self {
+        let (names, settings) = (plan.names, plan.config.clone().build().expect("a plan has valid limits"));
+        let large_bytes = settings.regular_bytes_max() + 2 * settings.segment_bytes;
+        let large_bytes = (!plan.has(Feature::Upgrade)).then_some(large_bytes);
         let probe = Probe::new(probe_key(number, names));
-        Self { number, names, step: Step::Read, steps_done: 0, registered: None, probe, rng }
+        Self { number, names, step: Step::Read, steps_done: 0, registered: None, large_bytes, probe, rng }
     }
 
     /// Switches to new keys.
@@ -91,6 +98,11 @@ impl Transactor {
         (self.names, self.step, self.steps_done) = (names, Step::Read, self.steps_done + 1);
         self.registered = None;
         self.probe = Probe::new(probe_key(self.number, names));
+    }
+
+    /// Returns the padding of the current commit, which is the same for its retries.
+    fn padding_bytes(&self) -> Option<usize> {
+        self.large_bytes.filter(|_| self.steps_done % 7 == 3)
     }
 
     fn batch_key(&self, position: usize) -> String {
@@ -114,7 +126,8 @@ impl Transactor {
                 transaction.push(&increment(counters[0]));
                 transaction.push(&set);
                 // Never takes effect, so readers of changes must not see it.
-                transaction.push(&Condition::Equal(b"never").delete(counters[1]).command());
+                let never = [&b"never"[..], &b".".repeat(self.padding_bytes().unwrap_or(0))[..]].concat();
+                transaction.push(&Condition::Equal(&never).delete(counters[1]).command());
                 transaction.push(&increment(counters[2]));
             }
             Step::Fill { ttl_ns } => {
@@ -178,7 +191,7 @@ impl Transactor {
                     4..10 => Step::Watch,
                     _ => Step::Read,
                 };
-                (next, Some(COMMITTED))
+                (next, Some(if self.padding_bytes().is_some() { LARGE } else { COMMITTED }))
             }
             (Step::Fill { .. }, Answer::Array { .. }) | (Step::AwaitExpiry, Answer::Bulk(b"5")) => {
                 (Step::AwaitExpiry, None)
