@@ -168,18 +168,6 @@ impl SnapshotSender {
                 return Ok(false);
             }
         }
-        while let Some(key) = self.frontier.pop_gap() {
-            if let Some(item) = kv.item(key.as_bytes()) {
-                self.push_item((kv, slot), item, core::mem::take(&mut credit) + retry_credit(item), chunk)?;
-            } else {
-                chunk.out.extend([VALUE_BEGIN, HASH]);
-                push_item(chunk.out, key.as_bytes());
-                chunk.out.push(VALUE_GONE);
-            }
-            if self.value.is_some() || chunk.room() == 0 {
-                return Ok(false);
-            }
-        }
         let (mut last, mut is_end) = (None, true);
         for item in kv.table(slot).sorted_after(self.cursor.key_in(slot)) {
             self.push_item((kv, slot), item, 0, chunk)?;
@@ -191,6 +179,19 @@ impl SnapshotSender {
         }
         if let Some(last) = last {
             self.cursor.after = Some((slot, Some(Key::new(last))));
+        }
+        // Gaps come last. Until the receiver has their sources, they could reopen faster than they are filled.
+        while is_end && let Some(key) = self.frontier.pop_gap() {
+            if let Some(item) = kv.item(key.as_bytes()) {
+                self.push_item((kv, slot), item, core::mem::take(&mut credit) + retry_credit(item), chunk)?;
+            } else {
+                chunk.out.extend([VALUE_BEGIN, HASH]);
+                push_item(chunk.out, key.as_bytes());
+                chunk.out.push(VALUE_GONE);
+            }
+            if self.value.is_some() || chunk.room() == 0 {
+                return Ok(false);
+            }
         }
         Ok(is_end)
     }

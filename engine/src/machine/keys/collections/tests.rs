@@ -199,3 +199,26 @@ fn a_snapshot_converges_while_values_are_renamed_copied_and_trimmed() {
         states[1].check();
     }
 }
+
+#[test]
+fn a_snapshot_ends_although_a_late_key_is_copied_before_every_chunk() {
+    use crate::base::ids::EntryId;
+    use crate::machine::snapshot::SnapshotSender;
+    use crate::machine::state::State;
+
+    let (slots, mut sender) = (store().slots(), SnapshotSender::start());
+    let mut states = [State::new(slots), State::uncovered(slots)];
+    let apply = |state: &mut State, line: &str| {
+        state.apply(EntryId::START, slots.first, LogTime(0), &encode(line).command(), &mut AnswerSink::discard());
+    };
+    (0..5).for_each(|number| apply(&mut states[0], &format!("rpush {{s}}{number} {number}")));
+    let has_ended = (0..50).any(|_| {
+        states.iter_mut().for_each(|state| apply(state, "share {s}0 {s}4 list 0"));
+        let mut chunk = Vec::new();
+        let is_last = sender.take(&mut states[0], (8, FeatureVersion::V5), &mut chunk).unwrap().is_last;
+        assert_eq!(states[1].install(&chunk, is_last), Ok(()));
+        is_last
+    });
+    assert!(has_ended);
+    assert_eq!(states[1].digest(), states[0].digest());
+}
