@@ -116,9 +116,12 @@ fn element_count(item: &Item) -> usize {
 
 fn copy_cost(source: Source<'_>) -> usize {
     let from = source.command.descriptor().keys.of(source.command).next();
-    let count = from.and_then(|key| source.keys.item(key)).map_or(0, element_count);
+    let Some(item) = from.and_then(|key| source.keys.item(key)) else { return 0 };
+    // The next write to a shared hash copies its list of pages.
+    let pages_ns = if matches!(item.value(), Value::Hash(_)) { item.value().len_bytes() / 32 } else { 0 };
+    let count = element_count(item);
     // A larger value is shared, from feature version 5.
-    if count > sharing::LOGGED_FIELDS_MAX { 0 } else { count * MEMBER_NS }
+    if count > sharing::LOGGED_FIELDS_MAX { pages_ns } else { pages_ns.max(count * MEMBER_NS) }
 }
 
 /// Gives `to` the value and the deadline of `from`, which exists.

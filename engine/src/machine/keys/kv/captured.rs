@@ -39,7 +39,7 @@ impl Captured {
 impl Kv {
     /// Returns `None` for a collection too.
     ///
-    /// Cost: one reference count per page of a large value; the copy and the digest of any other.
+    /// Cost: one reference count for a large value, and one per page if it is written meanwhile; the copy and the digest of any other.
     pub(crate) fn capture(&self, key: &[u8], clock: KeyClock) -> Result<Option<Captured>, Damaged> {
         let Some(item) = self.item(key) else { return Ok(None) };
         let ends_at_ns = self.ends_at_ns(item, clock);

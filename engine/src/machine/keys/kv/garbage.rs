@@ -48,7 +48,7 @@ impl Garbage {
 
     #[inline]
     fn take_pages_over(&mut self, item: &mut Item, count: usize) {
-        if let Some(pages) = item.take_pages_over(count) {
+        if let Some(pages) = item.take_pages_over(count).filter(|pages| pages.0.len() > 0) {
             self.len += pages.0.len();
             self.collections.push(pages);
         }

@@ -14,6 +14,7 @@ mod page;
 
 use core::ops::Bound::{Excluded, Included, Unbounded};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::garbage::Discarded;
 use super::scan::Buckets;
@@ -27,7 +28,8 @@ const PAGE_BYTES_MIN: usize = PAGE_BYTES_MAX / 4;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Paged {
-    pages: BTreeMap<Key, Page>,
+    /// The first write after a clone copies the map.
+    pages: Arc<BTreeMap<Key, Page>>,
     size: Size,
     /// Wrapping sum of the digests of all fields.
     digest: u64,
@@ -61,7 +63,7 @@ pub(crate) enum Verified {
 
 impl Default for Paged {
     fn default() -> Self {
-        let pages = BTreeMap::from([(Key::new(b""), Page::default())]);
+        let pages = Arc::new(BTreeMap::from([(Key::new(b""), Page::default())]));
         Self { pages, size: Size::default(), digest: 0, trackers: Trackers::new() }
     }
 }
@@ -87,7 +89,10 @@ impl Paged {
         pages.push((Key::new(key), Page::from_encoded(&bytes[start..end])));
         let digest = sum_of_digests(pages.iter().map(|(_, page)| page));
         (size.fields == count).then(|| {
-            (Self { pages: pages.into_iter().collect(), size, digest, trackers: Trackers::new() }, &bytes[end..])
+            (
+                Self { pages: Arc::new(pages.into_iter().collect()), size, digest, trackers: Trackers::new() },
+                &bytes[end..],
+            )
         })
     }
 
@@ -118,7 +123,7 @@ impl Paged {
                 None if old.start == 0 => (Key::new(page.first_name()), core::mem::take(page)),
                 None => (Key::new(name), Page::default()),
             };
-            self.pages.insert(key, upper);
+            Arc::make_mut(&mut self.pages).insert(key, upper);
         }
     }
 
@@ -136,9 +141,11 @@ impl Paged {
         self.digest = self.digest.wrapping_add(page.digest().wrapping_sub(digest));
         let is_short = page.len_bytes() < PAGE_BYTES_MIN;
         if !name.is_empty() && key.as_bytes() == name {
-            let Some(page) = self.pages.remove(name).filter(|page| page.len_bytes() > 0) else { return true };
+            let Some(page) = Arc::make_mut(&mut self.pages).remove(name).filter(|page| page.len_bytes() > 0) else {
+                return true;
+            };
             let key = Key::new(page.first_name());
-            self.pages.insert(key.clone(), page);
+            Arc::make_mut(&mut self.pages).insert(key.clone(), page);
             if is_short {
                 self.merge_around(key.as_bytes());
             }
@@ -158,13 +165,13 @@ impl Paged {
             .flatten()
             .find(|((_, lower), (_, upper))| lower.len_bytes() + upper.len_bytes() <= PAGE_BYTES_MAX);
         let Some(key) = fitting.map(|(_, (key, _))| key.clone()) else { return };
-        let upper = self.pages.remove(&key).expect("it was found just now");
+        let upper = Arc::make_mut(&mut self.pages).remove(&key).expect("it was found just now");
         page_mut(&mut self.pages, key.as_bytes()).1.append(&upper);
     }
 
-    /// Empties the hash.
+    /// Empties the hash. Nothing is left to free if a clone shares all of it.
     pub(super) fn discard(&mut self) -> Discarded {
-        Discarded::new(core::mem::take(self).pages)
+        Discarded::new(Arc::into_inner(core::mem::take(self).pages).unwrap_or_default())
     }
 
     pub(super) fn page_count(&self) -> usize {
@@ -218,7 +225,8 @@ impl Paged {
     }
 }
 
-fn page_mut<'a>(pages: &'a mut BTreeMap<Key, Page>, name: &[u8]) -> (&'a Key, &'a mut Page) {
+fn page_mut<'a>(pages: &'a mut Arc<BTreeMap<Key, Page>>, name: &[u8]) -> (&'a Key, &'a mut Page) {
+    let pages = Arc::make_mut(pages);
     pages.range_mut::<[u8], _>((Unbounded, Included(name))).next_back().expect("I1: the first page has the lowest key")
 }
 

@@ -73,7 +73,7 @@ impl Hash for Frontier {
 impl Kv {
     /// Replaces `to` by the value of `from`, without a deadline. Both are in `slot`.
     ///
-    /// Cost: constant for a collection, and one reference count per page of a hash.
+    /// Cost: constant.
     pub(in crate::machine) fn share_value(&mut self, slot: Slot, [from, to]: [&[u8]; 2]) {
         let is_gap = self.covers(to) && !self.covers(from);
         let sharing = self.sharing.get_or_insert_default();

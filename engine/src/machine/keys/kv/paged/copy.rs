@@ -1,6 +1,7 @@
 //! A large hash as the source and the target of a [pre-copy](crate::machine::keys::precopy).
 
 use core::ops::Bound::{Excluded, Included, Unbounded};
+use std::sync::Arc;
 
 use super::Paged;
 use super::page::pairs;
@@ -33,14 +34,14 @@ impl Paged {
             return None;
         }
         // The first page has no key of its own (I1), and may fit the last one here.
-        let (_, first) = next.pages.pop_first()?;
+        let (_, first) = Arc::make_mut(&mut next.pages).pop_first()?;
         for (name, value) in pairs(first.encoded()) {
             self.put(name, value);
         }
-        for (key, page) in next.pages {
+        for (key, page) in Arc::unwrap_or_clone(next.pages) {
             pairs(page.encoded()).for_each(|field| self.size.add(field));
             self.digest = self.digest.wrapping_add(page.digest());
-            self.pages.insert(key, page);
+            Arc::make_mut(&mut self.pages).insert(key, page);
         }
         Some(())
     }

@@ -109,3 +109,14 @@ fn truncated_unsorted_or_repeated_fields_are_not_decoded() {
     assert!(Paged::decode(&encoded(&[b"b", b"a"]), 2).is_none());
     assert!(Paged::decode(&encoded(&[b"a", b"a"]), 2).is_none());
 }
+
+#[test]
+fn a_clone_shares_the_map_of_pages_until_it_is_written() {
+    let mut hash = Paged::default();
+    hash.put(b"field", b"old");
+    let mut clone = hash.clone();
+    assert!(core::ptr::eq(hash.pages.as_ref(), clone.pages.as_ref()));
+    clone.put(b"field", b"new");
+    drop(hash.clone().discard());
+    assert_eq!(hash.value(b"field"), Some(&b"old"[..]));
+}
