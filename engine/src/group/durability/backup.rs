@@ -8,7 +8,10 @@ use serde::{Deserialize, Serialize};
 use crate::base::ids::{EntryId, Epoch, GroupId, LogIndex};
 use crate::base::time::Instant;
 use crate::group::{Group, SavedGroup, Shared, Source};
+use crate::machine::collections::shares_value;
+use crate::machine::command::Command;
 use crate::machine::snapshot::{SnapshotCursor, SnapshotSender};
+use crate::protocol::entry::{EntryKind, StoredEntries};
 use crate::storage::wal::Batch;
 use crate::storage::wal::backup::PageError;
 use crate::storage::wal::record::{Beginning, Head, entry_id};
@@ -86,6 +89,10 @@ impl Group {
             let (log, first) = (&self.replica.log, last.index.next());
             let (commit, _) = log.piece(&shared.pool, first..=applied.index, PAGE_BYTES);
             let entries = log.bytes(&shared.pool, first..=commit).expect("a piece is contiguous");
+            // A replica that was copied or restarted has entries that it never ran.
+            if !self.replica.state.keys().has_shared() && has_share(entries) {
+                return Err(PageError::Cursor);
+            }
             page.push(&Head::Entries { group, after: last.index, commit }, |out| out.extend_from_slice(entries));
             last = EntryId { epoch: log.epoch_at(&shared.pool, commit).expect("it is in the log"), index: commit };
         }
@@ -134,6 +141,12 @@ impl Group {
         };
         is_known.then_some((entry_id(entry), sender))
     }
+}
+
+fn has_share(entries: &[u8]) -> bool {
+    StoredEntries::new(entries)
+        .filter(|entry| entry.kind() == EntryKind::Command)
+        .any(|entry| Command::decode(entry.body()).is_ok_and(|command| shares_value(&command)))
 }
 
 #[cfg(test)]

@@ -53,6 +53,7 @@ use args::Args;
 use spec::{Handler, Spec};
 
 pub(crate) use score::Score;
+pub(crate) use sharing::shares_value;
 pub(in crate::machine) use streams::output;
 pub use waiting::timeout_of;
 

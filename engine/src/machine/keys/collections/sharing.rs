@@ -5,7 +5,7 @@
 
 use super::args::{Args, SYNTAX};
 use super::spec::Spec;
-use super::{Outcome, Target, build};
+use super::{Outcome, Target, build, spec_of};
 use crate::base::feature::FeatureVersion;
 use crate::base::slots::slot_of;
 use crate::machine::answer::AnswerSink;
@@ -54,6 +54,11 @@ pub(super) fn step(source: &Item, to: &[u8], original: Original) -> Encoded {
         Original::Deleted => to.len().saturating_sub(source.key().len()),
     };
     build(SHARE.name, [to, source.key(), source.value().type_name().as_bytes(), bytes.to_string().as_bytes()])
+}
+
+/// Whether the command of an entry has such a step.
+pub(crate) fn shares_value(entry: &Command<'_>) -> bool {
+    entry.executed().nested().any(|step| spec_of(&step).is_some_and(|spec| spec.name == SHARE.name))
 }
 
 fn share(target: &mut Target<'_>, mut args: Args<'_>, answer: &mut AnswerSink<'_>) -> Outcome {
