@@ -84,6 +84,8 @@ enum Pending {
     Append,
     Count(u64),
     Sketch(sketches::Write),
+    /// Its source may be missing, or too large for an earlier feature version.
+    Share,
     Other,
     /// It was sent before an accepted loss.
     Void,
@@ -137,6 +139,7 @@ impl Workers {
         let sketched = self.sketches.as_mut().filter(|_| rng.u8(..4) == 0).map(|sketches| sketches.draw(rng));
         let (bytes, kind) = match rng.u8(..16) {
             _ if let Some((text, write)) = &sketched => (line(text), write.map_or(Pending::Other, Pending::Sketch)),
+            _ if number.is_multiple_of(8) => (line(&draw_shared(rng)), Pending::Share),
             0..4 => {
                 let element = format!("{number}{padding}");
                 (line(&format!("rpush {} {element}", LISTS[rng.usize(..3)])), Pending::Push(element))
@@ -191,7 +194,7 @@ impl Workers {
             return None;
         };
         match (pending, Answer::read(answer).map(|(answer, _)| answer)) {
-            (Pending::Void, _) => {}
+            (Pending::Void | Pending::Share, _) => {}
             (Pending::Push(element), Some(Answer::Int(_))) => _ = self.pushed.insert(element),
             (Pending::Pop { .. }, _) if let Some(element) = texts(answer).pop() => {
                 assert!(self.delivered.insert(element), "{:?} is delivered twice", texts(answer));
@@ -219,6 +222,16 @@ impl Workers {
             (pending, answer) => panic!("{pending:?} was answered {answer:?}"),
         }
         None
+    }
+}
+
+/// Draws a write to sorted sets that, with both their members, are large enough to be renamed and copied by sharing pages.
+fn draw_shared(rng: &mut Rng) -> String {
+    let [from, to] = [(); 2].map(|()| ["{q}b", "{q}p", "{q}y"][rng.usize(..3)]);
+    match rng.u8(..5) {
+        0 | 1 => format!("zadd {to} {} {}{}", rng.u8(..), rng.u8(..2), "-".repeat(2100)),
+        2 => format!("rename {from} {to}"),
+        _ => format!("copy {from} {to} replace"),
     }
 }
 
