@@ -175,5 +175,5 @@ fn unions_of_large_sets_complete_or_are_refused_whole(client: &mut Resp) {
     assert!(client.ask(&["EVAL", script, "1", "{t}none"]).is_error("ERR"));
 
     add_many(client, "RPUSH {t}large", 6_000, |_| "v".repeat(1_000));
-    check(client, &[("RENAME {t}large {t}none; LLEN {t}large; EXISTS {t}none", "-ERR 6000 0")]);
+    check(client, &[("RENAME {t}large {t}none; LLEN {t}large; LLEN {t}none", "OK 0 6000")]);
 }
