@@ -161,8 +161,8 @@ pub enum Refusal {
     },
     /// A command, such as one that sets many keys at once, is larger than an entry can be.
     #[error(
-        "ERR command of {len} bytes is larger than the limit of {max} for one log entry (four maximum-size keys and \
-         values, at most 16 MiB); split it or raise limits.value_max"
+        "ERR command of {len} bytes is larger than the limit of {max} for one log entry (about four times limits.value_max; \
+         from feature version 5, 32 MiB for a request that writes at most 900000 keys or elements); split it"
     )]
     CommandTooLarge {
         /// Its length.

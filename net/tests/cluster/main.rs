@@ -42,6 +42,7 @@ mod large_bitmaps;
 mod large_database;
 mod large_replies;
 mod large_values;
+mod large_writes;
 mod leadership;
 mod lean;
 mod leases;

@@ -8,7 +8,10 @@ use serde::{Deserialize, Serialize};
 use crate::base::ids::{EntryId, Epoch, GroupId, LogIndex};
 use crate::base::time::Instant;
 use crate::group::{Group, SavedGroup, Shared, Source};
+use crate::machine::collections::shares_value;
+use crate::machine::command::Command;
 use crate::machine::snapshot::{SnapshotCursor, SnapshotSender};
+use crate::protocol::entry::{EntryKind, StoredEntries};
 use crate::storage::wal::Batch;
 use crate::storage::wal::backup::PageError;
 use crate::storage::wal::record::{Beginning, Head, entry_id};
@@ -86,6 +89,10 @@ impl Group {
             let (log, first) = (&self.replica.log, last.index.next());
             let (commit, _) = log.piece(&shared.pool, first..=applied.index, PAGE_BYTES);
             let entries = log.bytes(&shared.pool, first..=commit).expect("a piece is contiguous");
+            // A replica that was copied or restarted has entries that it never ran.
+            if !self.replica.state.keys().has_shared() && has_share(entries) {
+                return Err(PageError::Cursor);
+            }
             page.push(&Head::Entries { group, after: last.index, commit }, |out| out.extend_from_slice(entries));
             last = EntryId { epoch: log.epoch_at(&shared.pool, commit).expect("it is in the log"), index: commit };
         }
@@ -98,7 +105,7 @@ impl Group {
             return Ok(None);
         }
         let cursor = |keys| Cursor { group, entry: (last.epoch, last.index), keys };
-        let encoded = match keys.cursor() {
+        let encoded = match keys.cursor().filter(|_| !self.replica.state.keys().has_shared()) {
             Some(keys) => postcard::to_allocvec(&cursor(keys.encode())),
             None => postcard::to_allocvec(&(cursor(Vec::new()), shared.backups.park(now, (group, self.promise), keys))),
         };
@@ -126,11 +133,20 @@ impl Group {
             && self.replica.log.epoch_at(&shared.pool, entry.1) == Some(entry.0);
         let sender = if keys.is_empty() {
             shared.backups.take((group, self.promise), postcard::from_bytes(ticket).ok()?)?
+        } else if self.replica.state.keys().has_shared() {
+            // The reader starts again, and then has a parked sender throughout.
+            return None;
         } else {
             SnapshotSender::at(SnapshotCursor::decode(&keys, self.slots())?)
         };
         is_known.then_some((entry_id(entry), sender))
     }
+}
+
+fn has_share(entries: &[u8]) -> bool {
+    StoredEntries::new(entries)
+        .filter(|entry| entry.kind() == EntryKind::Command)
+        .any(|entry| Command::decode(entry.body()).is_ok_and(|command| shares_value(&command)))
 }
 
 #[cfg(test)]

@@ -20,10 +20,10 @@ use crate::group::{Leading, Shared, Submitted};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Op};
 use crate::machine::custom::{EmitScope, Emitter, Instances, Obstacle, OutputStream, is_delete, may_add_events};
+use crate::machine::extension::revise_collections;
 use crate::machine::extension::transaction::is_logged_read;
 use crate::machine::growth::growth_max;
 use crate::machine::state::State;
-use crate::protocol::entry::BODY_BYTES_MAX;
 use crate::storage::log::LogFull;
 use crate::util::lazy_box::Empty;
 use rivals::Rivals;
@@ -288,9 +288,11 @@ impl Leading<'_> {
         while let Some(slot) =
             self.leader.emissions.emitter.next_entry(scope_of(&self.replica.state, shared), &mut entry)
         {
-            let is_full = self.leader.uncommitted.bytes + entry.len() > shared.settings.uncommitted_bytes_max();
-            if is_full || burst_bytes > BURST_BYTES_MAX {
+            if self.exceeds_share(shared, entry.len()) || burst_bytes > BURST_BYTES_MAX {
                 return Err(Delay::Busy);
+            }
+            if shared.feature_version >= FeatureVersion::V5 {
+                revise_collections(&mut entry, shared.feature_version);
             }
             self.append_events(shared, at, slot, &entry)?;
             burst_bytes += entry.len();
@@ -323,6 +325,6 @@ impl Leading<'_> {
 
 fn scope_of<'a>(state: &'a State, shared: &Shared) -> EmitScope<'a> {
     let settings = &shared.settings;
-    let entry_bytes_max = settings.command_bytes_max().min(settings.uncommitted_bytes_max()).min(BODY_BYTES_MAX);
+    let entry_bytes_max = settings.regular_bytes_max();
     EmitScope { instances: state.module(), keys: state.keys(), entry_bytes_max }
 }

@@ -11,7 +11,7 @@
 //! `time` holds the wall clock of a stream command, the seed of a random one, or the most bytes that a pop may answer.
 //!
 //! # Bounds
-//! A collection holds 64 MiB, and a command has 131,072 arguments.
+//! A collection holds what fits in memory; 64 MiB for an entry from before feature version 5. A command has 131,072 arguments.
 
 mod algebra;
 mod args;
@@ -25,6 +25,7 @@ mod lists;
 mod moves;
 mod score;
 mod sets;
+mod sharing;
 mod sorted_sets;
 mod spec;
 mod stream_info;
@@ -53,6 +54,7 @@ use args::Args;
 use spec::{Handler, Spec};
 
 pub(crate) use score::Score;
+pub(crate) use sharing::shares_value;
 pub(in crate::machine) use streams::output;
 pub use waiting::timeout_of;
 
@@ -159,6 +161,16 @@ pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Des
 #[inline]
 pub(in crate::machine) fn has_revision(command: &Command<'_>, version: FeatureVersion) -> bool {
     spec_of(command).is_some_and(|spec| spec.revised.as_ref().is_some_and(|revised| revised.since <= version))
+}
+
+/// Whether it is a logged write that may add to a collection.
+#[inline]
+pub(in crate::machine) fn grows(command: &Command<'_>) -> bool {
+    spec_of(command).is_some_and(|spec| spec.grows) && command.module() < STRINGS_MODULE
+}
+
+fn is_unlimited(command: &Command<'_>) -> bool {
+    Extension::of(command).is_some_and(|extension| extension.is_unlimited())
 }
 
 fn is_revised(command: &Command<'_>) -> bool {
@@ -268,6 +280,16 @@ pub(in crate::machine) trait Steps {
     /// Returns the most bytes that the writes may still have.
     fn room_bytes(&self) -> usize;
 
+    /// Returns how many of them a reply may have that must not be lost, such as that of a pop.
+    fn reply_room_bytes(&self) -> usize {
+        self.room_bytes()
+    }
+
+    /// Whether the cluster knows the step that shares a value between keys.
+    fn shares_values(&self) -> bool {
+        false
+    }
+
     /// Returns the time to live of a deadline in nanoseconds.
     fn remaining_ns(&self, deadline: crate::base::time::LogTime) -> i64;
 
@@ -348,7 +370,8 @@ impl Target<'_> {
     /// As [`Target::edit`], for a change that adds the command's arguments.
     fn grow<R>(&mut self, kind: Kind, edit: impl FnOnce(&mut OwnedCollection) -> Outcome<R>) -> Outcome<R> {
         let added = self.command.value.len();
-        self.edit(kind, |collection| check_size(collection, added, STRING_BYTES_MAX).and_then(|()| edit(collection)))
+        let bytes_max = if is_unlimited(self.command) { usize::MAX } else { STRING_BYTES_MAX };
+        self.edit(kind, |collection| check_size(collection, added, bytes_max).and_then(|()| edit(collection)))
     }
 
     /// Returns the most bytes that a pop may answer.

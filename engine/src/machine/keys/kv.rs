@@ -37,6 +37,7 @@ mod prefetch;
 mod relocation;
 mod scan;
 mod shares;
+mod sharing;
 mod slot;
 mod sorted;
 mod tree;
@@ -76,6 +77,7 @@ pub(crate) use item::{Item, OwnedValue, Value};
 pub(crate) use paged::{Paged, Verified};
 pub(crate) use prefetch::KeyPrefetcher;
 pub(crate) use relocation::Relocation;
+pub(in crate::machine) use sharing::Frontier;
 #[cfg(feature = "testing")]
 pub(crate) use slot::Crowding;
 pub(crate) use slot::SlotKeys;
@@ -109,6 +111,7 @@ pub struct Kv {
     coverage: Coverage,
     /// The last key of `coverage`, while its value is incomplete.
     incoming: Option<Box<large::Incoming>>,
+    sharing: Option<Box<sharing::Sharing>>,
     digest: u64,
     /// How often a key was written, modulo 2⁶⁴.
     changes: u64,
@@ -173,6 +176,7 @@ impl Kv {
             evicted_count: 0,
             coverage: Coverage::All,
             incoming: None,
+            sharing: None,
             digest: 0,
             changes: 0,
             key_count: 0,
@@ -440,7 +444,9 @@ impl Kv {
     pub(crate) fn covers(&self, key: &[u8]) -> bool {
         match &self.coverage {
             Coverage::All => true,
-            coverage @ Coverage::Through(_) => coverage.includes(slot_of(key), key) && self.incoming_key() != Some(key),
+            coverage @ Coverage::Through(_) => {
+                coverage.includes(slot_of(key), key) && self.incoming_key() != Some(key) && !self.is_gap(key)
+            }
         }
     }
 
@@ -672,6 +678,7 @@ impl Hash for Kv {
             history: _,
             garbage: _,
             incoming: _,
+            sharing: _,
             unsettled: _,
         } = self;
         (slots, deadlines, coverage, digest, key_count, used_bytes).hash(state);

@@ -4,6 +4,7 @@
 
 use super::algebra::{MEMBER_NS, STORES};
 use super::args::{Args, End, NO_SUCH_KEY, SYNTAX, arity};
+use super::sharing::{self, Original};
 use super::sorted_sets::{Selection, write_scored};
 use super::spec::Spec;
 use super::waiting::{Blocking, parse_timeout};
@@ -40,6 +41,7 @@ pub(super) const SPECS: &[Spec] = &[
     pops_from_any("bzpopmin", Layout::AllButLast).blocks(Blocking::Pop),
     pops_from_any("bzpopmax", Layout::AllButLast).blocks(Blocking::Pop),
     super::key_events::LABEL,
+    sharing::SHARE,
 ];
 
 const fn pops_from_any(name: &'static str, layout: Layout) -> Spec {
@@ -53,9 +55,10 @@ const SET_IF_ABSENT: Spec = {
 };
 
 /// The most elements that one command stores as a whole. The leader, and then every replica, builds the key in one turn.
-const STORED_MAX: usize = 32_768;
-const TOO_MANY: &str = "ERR the destination would have more than 32768 elements; copy them in parts";
-const TOO_LARGE: &str = "ERR the value does not fit one log entry (four times limits.value_max); copy it in parts";
+const STORED_MAX: usize = 1 << 20;
+const TOO_MANY: &str = "ERR the destination would have more than 1048576 elements; copy them in parts";
+pub(super) const TOO_LARGE: &str = "ERR the value does not fit one log entry (64 MiB; below feature version 5, four \
+    times limits.value_max); copy it in parts";
 
 /// Replaces a key by an encoded collection.
 fn restore(target: &mut Target<'_>, mut args: Args<'_>, answer: &mut AnswerSink<'_>) -> Outcome {
@@ -113,16 +116,26 @@ fn element_count(item: &Item) -> usize {
 
 fn copy_cost(source: Source<'_>) -> usize {
     let from = source.command.descriptor().keys.of(source.command).next();
-    from.and_then(|key| source.keys.item(key)).map_or(0, element_count).min(STORED_MAX) * MEMBER_NS
+    let Some(item) = from.and_then(|key| source.keys.item(key)) else { return 0 };
+    // The next write to a shared hash copies its list of pages.
+    let pages_ns = if matches!(item.value(), Value::Hash(_)) { item.value().len_bytes() / 32 } else { 0 };
+    let count = element_count(item);
+    // A larger value is shared, from feature version 5.
+    if count > sharing::LOGGED_FIELDS_MAX { pages_ns } else { pages_ns.max(count * MEMBER_NS) }
 }
 
 /// Gives `to` the value and the deadline of `from`, which exists.
-fn copy_key(steps: &mut dyn Steps, from: &[u8], to: &[u8]) -> Outcome {
+fn copy_key(steps: &mut dyn Steps, from: &[u8], to: &[u8], original: Original) -> Outcome {
     let item = steps.keys().item(from).ok_or(NO_SUCH_KEY)?;
     let expire = item.deadline().map(|deadline| {
         let (time, number) = (steps.remaining_ns(deadline), steps.keys().deadline_name(slot_of(from), from, deadline));
         Command { flags: Flags::TTL, time, number, ..Command::new(Op::Expire, to) }
     });
+    if steps.shares_values() && sharing::is_large(item, steps.room_bytes()) {
+        let step = sharing::step(item, to, original);
+        steps.write(&step.command())?;
+        return expire.map_or(Ok(()), |expire| steps.write(&expire).map(drop));
+    }
     let len_bytes = match item.value() {
         Value::Text(text) => text.len(),
         Value::Hash(fields) => fields.size().name_bytes + fields.size().value_bytes,
@@ -157,7 +170,7 @@ fn rename(steps: &mut dyn Steps, command: &Command<'_>, answer: &mut AnswerSink<
     steps.keys().item(from).ok_or(NO_SUCH_KEY)?;
     let is_moved = from != to && (replaces || steps.keys().item(to).is_none());
     if is_moved {
-        copy_key(steps, from, to)?;
+        copy_key(steps, from, to, Original::Deleted)?;
         delete(steps, from)?;
     }
     if replaces {
@@ -185,7 +198,7 @@ fn copy(steps: &mut dyn Steps, command: &Command<'_>, answer: &mut AnswerSink<'_
     }
     let is_copied = steps.keys().item(from).is_some() && (replaces || steps.keys().item(to).is_none());
     if is_copied {
-        copy_key(steps, from, to)?;
+        copy_key(steps, from, to, Original::Kept)?;
     }
     answer.int(is_copied.into());
     Ok(())
@@ -302,7 +315,7 @@ fn pop(steps: &mut dyn Steps, command: &Command<'_>, answer: &mut AnswerSink<'_>
         return Ok(());
     };
     // The entry holds the reply.
-    let (wanted, bytes_max) = (count.unwrap_or(1), steps.room_bytes() / 2);
+    let (wanted, bytes_max) = (count.unwrap_or(1), steps.reply_room_bytes() / 2);
     let (name, popped) = answer.typed(|answer| {
         answer.array(if kind == Kind::SortedSet && count.is_none() { 3 } else { 2 });
         answer.bulk(key);

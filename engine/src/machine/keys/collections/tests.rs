@@ -135,3 +135,90 @@ fn a_logged_transaction_reads_the_last_entry_only_if_it_is_revised() {
         assert!(String::from_utf8_lossy(&answer).contains(part), "{version}");
     }
 }
+
+#[test]
+fn the_entry_decides_whether_a_collection_may_exceed_64_mib() {
+    let large = vec![b'v'; STRING_BYTES_MAX];
+    for (name, head) in [("xadd", "s * f"), ("rpush", "s")] {
+        let (mut keys, small) = (store(), encode(&format!("{name} {head} v")));
+        let add = build(name, head.split(' ').map(str::as_bytes).chain([&large[..]]));
+        assert!(execute(&mut keys, FeatureVersion::V5, &add).is_ok());
+        assert_eq!(execute(&mut keys, V4, &small), Err(TOO_LARGE.into()));
+        assert!(execute(&mut keys, FeatureVersion::V5, &small).is_ok());
+    }
+}
+
+#[test]
+fn an_unlimited_write_needs_feature_version_5_and_is_the_same_request() {
+    for line in ["sadd s a", "zadd s 1 a", "zincrby s 1 a", "lset s 0 a", "linsert s BEFORE a b", "xdeliver s g c > 1"]
+    {
+        let sent = encode(line);
+        let mut bytes = sent.as_bytes().to_vec();
+        revise_collections(&mut bytes, FeatureVersion::V5);
+        let logged = Command::check(&bytes).unwrap();
+        assert_eq!(logged.min_version(), FeatureVersion::V5, "{line}");
+        assert_eq!(logged.request_digest(), sent.command().request_digest());
+    }
+}
+
+#[test]
+fn a_snapshot_converges_while_values_are_renamed_copied_and_trimmed() {
+    use crate::base::ids::EntryId;
+    use crate::machine::snapshot::SnapshotSender;
+    use crate::machine::state::State;
+
+    let (slots, elements) = (store().slots(), ["a-list-element"; 100].join(" "));
+    for seed in 0..60 {
+        let (mut rng, mut sender) = (fastrand::Rng::with_seed(seed), SnapshotSender::start());
+        let mut states = [State::new(slots), State::uncovered(slots)];
+        for turn in 0..10_000 {
+            let [from, to] = [(); 2].map(|()| format!("{{s}}{}", rng.u8(..6)));
+            let lines = match if turn < 12 { 0 } else { rng.u8(..6) } {
+                _ if turn > 100 => Vec::new(),
+                0..2 => vec![format!("rpush {to} {turn} {elements}")],
+                2 => vec![format!("ltrim {to} 70 -1")],
+                3 => vec![format!("share {to} {from} list 0"), format!("ltrim {from} 1 0")],
+                _ => vec![format!("share {to} {from} list 0")],
+            };
+            for write in lines.iter().map(|line| encode(line)) {
+                for state in &mut states {
+                    state.apply(EntryId::START, slots.first, LogTime(0), &write.command(), &mut AnswerSink::discard());
+                }
+            }
+            if turn >= 12 && rng.bool() {
+                let (mut chunk, wanted) = (Vec::new(), (rng.usize(1..8000), FeatureVersion::V5));
+                let is_last = sender.take(&mut states[0], wanted, &mut chunk).unwrap().is_last;
+                assert_eq!(states[1].install(&chunk, is_last), Ok(()), "seed {seed}");
+                if is_last {
+                    break;
+                }
+            }
+        }
+        assert!(states[1].is_whole(), "seed {seed}");
+        assert_eq!(states[1].digest(), states[0].digest(), "seed {seed}");
+        states[1].check();
+    }
+}
+
+#[test]
+fn a_snapshot_ends_although_a_late_key_is_copied_before_every_chunk() {
+    use crate::base::ids::EntryId;
+    use crate::machine::snapshot::SnapshotSender;
+    use crate::machine::state::State;
+
+    let (slots, mut sender) = (store().slots(), SnapshotSender::start());
+    let mut states = [State::new(slots), State::uncovered(slots)];
+    let apply = |state: &mut State, line: &str| {
+        state.apply(EntryId::START, slots.first, LogTime(0), &encode(line).command(), &mut AnswerSink::discard());
+    };
+    (0..5).for_each(|number| apply(&mut states[0], &format!("rpush {{s}}{number} {number}")));
+    let has_ended = (0..50).any(|_| {
+        states.iter_mut().for_each(|state| apply(state, "share {s}0 {s}4 list 0"));
+        let mut chunk = Vec::new();
+        let is_last = sender.take(&mut states[0], (8, FeatureVersion::V5), &mut chunk).unwrap().is_last;
+        assert_eq!(states[1].install(&chunk, is_last), Ok(()));
+        is_last
+    });
+    assert!(has_ended);
+    assert_eq!(states[1].digest(), states[0].digest());
+}

@@ -149,7 +149,9 @@ impl Outbox {
             return Err(Refused::Gone);
         }
         let queued = entry.queued();
-        if queued >= self.limits.each && !quorate_engine::planted::is(quorate_engine::planted::common::OUTBOX_UNBOUNDED)
+        if queued >= self.limits.each
+            && queued - self.limits.each >= entry.exempt
+            && !quorate_engine::planted::is(quorate_engine::planted::common::OUTBOX_UNBOUNDED)
         {
             return Err(Refused::Full { queued, limit: self.limits.each });
         }
@@ -178,6 +180,14 @@ impl Outbox {
     pub fn prefer(&mut self, conn: ConnId) {
         if let Some(entry) = self.named(conn) {
             entry.is_preferred = true;
+        }
+    }
+
+    /// Lets `conn` exceed `send_bytes_max` by the largest `bytes` given so far. One large log entry then does not keep
+    /// other messages from a peer.
+    pub(crate) fn exempt(&mut self, conn: ConnId, bytes: usize) {
+        if let Some(entry) = self.named(conn) {
+            entry.exempt = entry.exempt.max(bytes);
         }
     }
 
@@ -572,6 +582,8 @@ struct Entry {
     counted: usize,
     /// See [`Outbox::prefer`].
     is_preferred: bool,
+    /// See [`Outbox::exempt`].
+    exempt: usize,
     dial: Option<Address>,
     layered: Option<Box<Layered>>,
 }
@@ -590,6 +602,7 @@ impl Entry {
             sent: 0,
             counted: 0,
             is_preferred: false,
+            exempt: 0,
             dial: None,
             layered: None,
         }
