@@ -1,7 +1,7 @@
 //! When the leader logs the events of [state machines](crate::machine::custom), and which requests wait for them.
 //!
-//! A call is answered when its own entry is applied. Its events follow in an emit entry: with the group's next entries, at once if
-//! a read is blocked, and otherwise after [`SLACK`]. A request for their stream is ordered behind that entry, so it cannot tell.
+//! A call is answered when its own entry is applied. Its events follow in an emit entry: at once if a read is blocked, and
+//! otherwise after [`SLACK`]. A request for their stream is ordered behind that entry, so it cannot tell.
 //! While the entry cannot be appended, the request waits in the [queue](super::evaluations).
 
 mod rivals;
@@ -28,7 +28,7 @@ use crate::storage::log::LogFull;
 use crate::util::lazy_box::Empty;
 use rivals::Rivals;
 
-/// Events wait this long for another entry, which saves a round of their own.
+/// Events gather for this long. An entry for each input would add a quarter to the latency of the next one.
 const SLACK: Duration = Duration::from_millis(1);
 /// An instance with more pending events gets no inputs.
 const PENDING_BYTES_MAX: usize = 1 << 20;
@@ -47,8 +47,8 @@ pub(in crate::group) struct Emissions {
     last: LogIndex,
     /// The last call that may have events.
     last_call: LogIndex,
-    /// When the slack ends, and the last entry when it began.
-    slack: Option<(Instant, LogIndex)>,
+    /// When the slack ends.
+    slack: Option<Instant>,
     retry_at: Option<Instant>,
     /// Kept for its memory.
     buffer: Vec<u8>,
@@ -80,7 +80,7 @@ impl Emissions {
 
     #[inline]
     pub(super) fn next_alarm(&self) -> Option<Instant> {
-        self.slack.and_then(|(end, _)| self.retry_at.max(Some(end)))
+        self.slack.and_then(|end| self.retry_at.max(Some(end)))
     }
 }
 
@@ -106,15 +106,15 @@ impl Leading<'_> {
         if !self.replica.state.has_events() && self.leader.emissions.slack.is_none() {
             return Ok(());
         }
-        let (applied, last) = (self.replica.applied.index, self.replica.log.last());
+        let applied = self.replica.applied.index;
         let is_paused =
             !self.leader.may_read(applied) || self.leader.is_closing || self.leader.evaluations.is_suspended();
         if is_paused || !self.has_unlogged_events(shared) {
             self.leader.emissions.slack = None;
             return Ok(());
         }
-        let (end, seen) = *self.leader.emissions.slack.get_or_insert((now.saturating_add(SLACK), last));
-        if now < end && last == seen && !self.leader.wait_queues.has_reads() {
+        let end = *self.leader.emissions.slack.get_or_insert(now.saturating_add(SLACK));
+        if now < end && !self.leader.wait_queues.has_reads() {
             return Ok(());
         }
         let Err(delay) = self.emit(shared, now) else { return Ok(()) };

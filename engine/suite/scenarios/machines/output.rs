@@ -113,17 +113,16 @@ fn assert_stream(cluster: &mut Cluster, len: usize, last_id: &str) {
 }
 
 #[test]
-fn events_go_with_the_next_entry_or_after_a_millisecond() {
+fn the_events_of_a_millisecond_share_an_entry() {
     let mut cluster = start();
     call(&mut cluster, "0");
     let first = cluster.status(A, G).last.0;
     assert_eq!(call(&mut cluster, "1"), "done");
     assert_eq!(cluster.status(A, G).last.0, first + 1);
-    input(&mut cluster, "1");
-    cluster.end_turn(A);
-    assert_eq!(cluster.status(A, G).last.0, first + 3);
+    call(&mut cluster, "1");
+    assert_eq!(cluster.status(A, G).last.0, first + 2);
     cluster.run_for(5);
-    assert_eq!(cluster.status(A, G).last.0, first + 4);
+    assert_eq!(cluster.status(A, G).last.0, first + 3);
     assert_stream(&mut cluster, 2, "2-0");
 }
 
