@@ -163,7 +163,7 @@ impl Sim {
             let at = node.paused_until;
             return self.want_turn(id, at);
         }
-        let count = rng.usize(..=node.inbox.len()).max(1).min(node.inbox.len());
+        let count = rng.usize(..=node.inbox.len()).max(self.plan.turn_inputs_min).min(node.inbox.len());
         let roster = || self.core.iter().flat_map(|core| core.state.runs()).map(|replica| replica.node);
         shard.engine_mut().advance_feature_version(self.upgrade.known_at(id, self.now));
         let (mut sent, mut notices) = (Vec::new(), Vec::new());

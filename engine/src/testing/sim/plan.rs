@@ -62,6 +62,8 @@ pub(super) struct Plan {
     pub(super) topology: Option<Accuracy>,
     /// How often each script is suspended.
     pub(super) script_pause_count: u32,
+    /// A turn takes a random part of the inbox, but at least this many inputs.
+    pub(super) turn_inputs_min: usize,
     pub(super) faults: Faults,
     /// Each node's clock: its drift from true time in parts per million, and its initial reading.
     pub(super) clocks: Vec<(i64, u64)>,
@@ -239,6 +241,7 @@ impl Plan {
             distances: Distances::default(),
             topology: None,
             script_pause_count: 0,
+            turn_inputs_min: 1,
             faults: Faults::default(),
             clocks: vec![(0, 1); usize::from(nodes)],
             chaos_ns: 3_600_000 * MS,

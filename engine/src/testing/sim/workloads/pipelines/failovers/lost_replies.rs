@@ -47,6 +47,7 @@ impl Story {
 
     /// Has the requests on their way reach the leader in one turn.
     fn deliver_together(&mut self) {
+        self.sim.plan.turn_inputs_min = usize::MAX;
         for next in core::mem::take(&mut self.sim.queue).into_sorted_vec().into_iter().rev() {
             if let Event::Frame(carried) = &*next.0.event {
                 self.sim.deliver(self.leader, carried.to_inbound());
