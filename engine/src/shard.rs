@@ -522,6 +522,9 @@ impl<O: Copy> Shard<O> {
         for held in self.pending.held.release(sink, self.engine.settings().waiters_max) {
             self.pending.finish(host, held.request, &held.response());
         }
+        if sink.try_resume(host.now()) {
+            self.pending.held.retry_rows(host.now(), sink);
+        }
         for (group, ask) in self.pending.held.take_activations(host.now(), &self.engine, sink) {
             host.perform(Output::Ask { group, ask });
         }

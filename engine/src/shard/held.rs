@@ -42,7 +42,12 @@ pub(super) struct HeldReplies<R> {
 }
 
 /// The keys of a write, whose rows the database may refuse.
-type Keys = Vec<Box<[u8]>>;
+#[derive(Debug, Default)]
+struct Keys {
+    names: Vec<Box<[u8]>>,
+    /// Whether it may change others too, as a flush does.
+    has_unnamed: bool,
+}
 
 #[derive(Debug)]
 pub(super) struct Held<R> {
@@ -56,6 +61,11 @@ impl<R> Held<R> {
     pub(super) fn response(&self) -> Response<'_> {
         Response::Done(self.at, &self.answer)
     }
+
+    fn waits_for_rows(&self, sink: &Sink) -> bool {
+        (self.keys.has_unnamed && sink.has_set_aside(self.at.group))
+            || self.keys.names.iter().any(|key| sink.owes(self.at.group, key))
+    }
 }
 
 impl<R> HeldReplies<R> {
@@ -66,8 +76,11 @@ impl<R> HeldReplies<R> {
 
     /// Has the reply to a write wait, once it comes.
     pub(super) fn expect(&mut self, token: Token, until: Until, command: &Command<'_>) {
-        let mut keys = Vec::new();
-        command.changes(|change| keys.extend(if let Change::Key(key) = change { Some(key.into()) } else { None }));
+        let mut keys = Keys::default();
+        command.changes(|change| match change {
+            Change::Key(key) => keys.names.push(key.into()),
+            Change::Slot | Change::Group => keys.has_unnamed = true,
+        });
         self.expected.insert(token, (until, keys));
     }
 
@@ -126,12 +139,24 @@ impl<R> HeldReplies<R> {
             return Vec::new();
         }
         let entries = |group| LogIndex(0)..=sink.through(group).unwrap_or_default();
-        sink.groups().flat_map(|group| self.written.release(group, entries(group), |_| true)).collect()
+        let is_stored = |held: &Held<R>| !held.waits_for_rows(sink);
+        sink.groups().flat_map(|group| self.written.release(group, entries(group), is_stored)).collect()
+    }
+
+    /// Has the rows that replies wait for written again.
+    pub(super) fn retry_rows(&self, now: Instant, sink: &mut Sink) {
+        for Held { keys, at, .. } in self.written.answers() {
+            for key in &keys.names {
+                if sink.owes(at.group, key) {
+                    sink.write_again(now, at.group, key);
+                }
+            }
+        }
     }
 
     /// Takes the writes of `key`, through entry `last`.
     pub(super) fn take_writers(&mut self, group: GroupId, last: LogIndex, key: &[u8]) -> Vec<Held<R>> {
-        self.written.release(group, LogIndex(0)..=last, |held| held.keys.iter().any(|own| **own == *key))
+        self.written.release(group, LogIndex(0)..=last, |held| held.keys.names.iter().any(|own| **own == *key))
     }
 
     /// Takes the write that an entry has proposed.

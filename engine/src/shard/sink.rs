@@ -44,6 +44,7 @@ mod pruning;
 mod read_through;
 mod rewrites;
 mod rollback;
+mod set_aside;
 mod stream;
 mod succession;
 mod writer;
@@ -55,7 +56,7 @@ use std::sync::Arc;
 
 use crate::base::ids::{Epoch, GroupId, LogIndex, Slot};
 use crate::base::slots::SlotRange;
-use crate::base::time::Instant;
+use crate::base::time::{Instant, earlier};
 use crate::engine::Engine;
 use crate::machine::keys::stored::Stored;
 use crate::machine::read_through::{Pin, PinTable};
@@ -78,6 +79,8 @@ pub use pruning::LivePins;
 pub use rewrites::Rewrite;
 #[doc(hidden)]
 pub use rollback::Rollback;
+#[doc(hidden)]
+pub use set_aside::{BLOCKED, SET_ASIDE};
 use stream::{Next, Stream};
 #[doc(hidden)]
 pub use succession::{Overlap, claim_among, covering};
@@ -303,6 +306,8 @@ pub struct Sink {
     /// With read-through, the groups whose leader has yet to act on the database's last answer.
     answered: FlatSet<GroupId>,
     rollbacks: Vec<Rollback>,
+    /// When the blocked rows that clients wait for are tried again.
+    retry_at: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -315,6 +320,9 @@ struct Retired {
 
 /// The retry delay for a group that another writer has claimed, or whose state cannot be read.
 const RETRY: Duration = Duration::from_millis(100);
+
+/// The retry delay for a blocked row that a client waits for. Each attempt delays the other rows a little.
+const RETRY_BLOCKED: Duration = Duration::from_millis(200);
 
 /// How often to check whether all readers have seen a held batch's changes. That happens once they are notified or
 /// their leases expire.
@@ -336,6 +344,7 @@ impl Sink {
             retired: FlatMap::new(),
             answered: FlatSet::new(),
             rollbacks: Vec::new(),
+            retry_at: None,
         }
     }
 
@@ -343,12 +352,15 @@ impl Sink {
     pub fn take(&mut self, now: Instant, engine: &Engine, group: GroupId, right: Right) {
         let is_known = self.streams.get(&group).is_some_and(|stream| stream.is_by(right));
         let Some(applied) = engine.applied(group).filter(|_| !is_known) else { return };
+        // Replies stay held if this node leads the next epoch too.
+        let set_aside = self.streams.get_mut(&group).map(|stream| core::mem::take(&mut stream.set_aside));
         self.leave(group);
         let inherited = self.inherited(engine, group);
         let marks = engine.sources_of(group).map(|source| Some((source, self.retired.get(&source)?.mark)));
         let marks: FlatMap<GroupId, Mark> = marks.collect::<Option<_>>().unwrap_or_default();
         let audit = Audit::new(group, applied.index, marks);
         let mut stream = Stream::new(engine, group, right, (applied.index, inherited, audit));
+        stream.set_aside = set_aside.unwrap_or_default();
         // The mark has passed the rows that the database has refused, and only their pins remain.
         let pins = engine.pins(group).into_iter().flat_map(PinTable::iter).filter(|(_, pin)| *pin != Pin::Missing);
         pins.for_each(|(key, _)| stream.changed.add_key(&self.settings, key));
@@ -496,6 +508,9 @@ impl Sink {
         stream.look(&self.settings, engine);
         let heard = stream.hear(&self.settings, engine, (answer, refused, now), &mut self.settled);
         self.answered.extend(engine.has_read_through().then_some(group));
+        if refused.iter().any(set_aside::is_temporary) {
+            self.retry_at.get_or_insert(now.saturating_add(RETRY_BLOCKED));
+        }
         let wait = match heard {
             _ if stream.has_proposals() => Duration::ZERO,
             Next::AtOnce => Duration::ZERO,
@@ -546,6 +561,36 @@ impl Sink {
         }
     }
 
+    /// Requeues the proposed writes that were blocked, if that is due. Returns whether it was.
+    pub(super) fn try_resume(&mut self, now: Instant) -> bool {
+        if self.retry_at.take_if(|at| *at <= now).is_none() {
+            return false;
+        }
+        for group in self.groups().collect::<Vec<_>>() {
+            if self.streams.get_mut(&group).is_some_and(|stream| stream.resume_proposals()) {
+                self.look_at(now, group);
+            }
+        }
+        true
+    }
+
+    /// Whether the row of a key may be missing although [`Sink::through`] has passed its write.
+    pub(super) fn owes(&self, group: GroupId, key: &[u8]) -> bool {
+        self.streams.get(&group).is_some_and(|stream| stream.owes(key))
+    }
+
+    pub(super) fn has_set_aside(&self, group: GroupId) -> bool {
+        self.streams.get(&group).is_some_and(|stream| !stream.set_aside.is_empty())
+    }
+
+    /// Whether the writes to a row that the database has just refused go on waiting for it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn will_retry(&self, group: GroupId, row: &Refused) -> bool {
+        let is_listed = self.streams.get(&group).is_some_and(|stream| stream.set_aside.has(&row.key));
+        is_listed || (row.why.starts_with(BLOCKED) && self.owes(group, &row.key))
+    }
+
     /// Returns the last entry through which the database has everything; `None` if the group is not written from here.
     #[must_use]
     pub fn through(&self, group: GroupId) -> Option<LogIndex> {
@@ -555,7 +600,7 @@ impl Sink {
     /// Returns when [`Sink::next`] has something to ask, as far as is known; an answer may change that.
     #[must_use]
     pub fn wakes_at(&self) -> Option<Instant> {
-        self.queue.first().map(|(at, _)| *at).filter(|_| self.has_room())
+        earlier(self.queue.first().map(|(at, _)| *at).filter(|_| self.has_room()), self.retry_at)
     }
 
     /// Returns how far the database is with each group that is written from here.

@@ -34,6 +34,10 @@ impl<T> Barrier<T> {
         self.deadlines.push_back((deadline, position));
     }
 
+    pub(crate) fn answers(&self) -> impl Iterator<Item = &T> {
+        self.held.values()
+    }
+
     /// Takes the answers for some entries of a group that `is_released` selects, in log order.
     pub fn release(
         &mut self,

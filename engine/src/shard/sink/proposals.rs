@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  proposed ──▶ ready: first in the line of each of its keys ──▶ sent with a batch ──▶ settled: an entry of the log says how
-//!                  ▲                                                  │ failed
+//!                  ▲                                                  │ failed or blocked
 //!                  └──────────────────────────────────────────────────┘
 //! ```
 //!
@@ -13,9 +13,10 @@
 //! # Bounds
 //! As many as the state of the group has.
 
+use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::{RETRY, Refused, Settings, WriteSet};
+use super::{BLOCKED, RETRY, Refused, Settings, WriteSet};
 use crate::base::ids::{EntryId, GroupId, LogIndex, Slot};
 use crate::base::time::{Instant, nanos};
 use crate::engine::Engine;
@@ -35,6 +36,8 @@ pub(super) struct Proposals {
     sources: BTreeMap<(Slot, Box<[u8]>), VecDeque<LogIndex>>,
     ready: BTreeSet<LogIndex>,
     sent: Vec<LogIndex>,
+    /// Those that wait for another attempt, because a row was locked or forbidden.
+    blocked: BTreeSet<LogIndex>,
     settling: BTreeSet<LogIndex>,
     /// Keys of which the database may have lost what it has agreed to: they are written again when that is settled.
     doubted: BTreeSet<Box<[u8]>>,
@@ -55,6 +58,8 @@ struct Proposal {
     written: BTreeMap<Box<[u8]>, Option<WriteSet>>,
     /// Whether the database may have stored an earlier attempt, with other effects.
     is_retried: bool,
+    /// From when it is refused if it is blocked. Waiting for ever would keep the keys of later writes pinned.
+    deadline: Option<Instant>,
     /// What has become of it, and when that was said last.
     outcome: Option<(Result<(), String>, Instant)>,
 }
@@ -148,6 +153,7 @@ impl Proposals {
             effects: Vec::new(),
             written: BTreeMap::new(),
             is_retried: false,
+            deadline: None,
             outcome: None,
         };
         self.waiting.insert(id.index, proposal);
@@ -161,6 +167,7 @@ impl Proposals {
         if keys.iter().all(|key| is_first(self.lines.get(key)))
             && source.as_ref().is_none_or(|source| is_first(self.sources.get(source)))
         {
+            self.blocked.remove(&index);
             self.ready.insert(index);
         }
     }
@@ -182,6 +189,7 @@ impl Proposals {
     ) -> Option<Vec<Box<[u8]>>> {
         let proposal = self.waiting.remove(&id.index)?;
         self.ready.remove(&id.index);
+        self.blocked.remove(&id.index);
         self.settling.remove(&id.index);
         self.sent.retain(|index| *index != id.index);
         // A write may be next in many lines, and each look visits all of its keys.
@@ -245,7 +253,13 @@ impl Proposals {
     }
 
     /// The batch is written, but for what the database has refused.
-    pub(super) fn on_written(&mut self, group: GroupId, refused: &[Refused], now: Instant, settled: &mut Vec<Settled>) {
+    pub(super) fn on_written(
+        &mut self,
+        group: GroupId,
+        refused: &[Refused],
+        (now, timeout): (Instant, Duration),
+        settled: &mut Vec<Settled>,
+    ) {
         let mut positions = BTreeMap::<&[u8], usize>::new();
         for (position, row) in refused.iter().enumerate() {
             positions.entry(&row.key[..]).or_insert(position);
@@ -253,9 +267,27 @@ impl Proposals {
         for index in core::mem::take(&mut self.sent) {
             let Some(proposal) = self.waiting.get(&index) else { continue };
             let first = proposal.effects.iter().filter_map(|(key, _)| positions.get(&key[..]).copied()).min();
+            if first.is_some_and(|position| refused[position].why.starts_with(BLOCKED))
+                && proposal.deadline.is_none_or(|deadline| now < deadline)
+            {
+                self.blocked.insert(index);
+                // The time of those in line behind it runs too.
+                let new = self.waiting.values_mut().rev().take_while(|it| it.deadline.is_none());
+                new.for_each(|it| it.deadline = Some(now.saturating_add(timeout)));
+                continue;
+            }
             let why = first.map(|position| format!("SINKREFUSED {}", refused[position].why));
             self.settle(group, index, why.map_or(Ok(()), Err), now, settled);
         }
+    }
+
+    /// Requeues the blocked writes.
+    pub(super) fn resume(&mut self) {
+        self.ready.extend(core::mem::take(&mut self.blocked));
+    }
+
+    pub(super) fn is_doubted(&self, key: &[u8]) -> bool {
+        self.doubted.contains(key)
     }
 
     /// Requeues the writes of a batch whose outcome is unknown.

@@ -12,6 +12,7 @@ use super::pruning::Pruning;
 use super::read_through::{changes_row, is_pinned_for, pin_of};
 use super::rewrites::{Rewrite, Rewrites};
 use super::rollback::Repair;
+use super::set_aside::SetAside;
 use super::writer::Writer;
 use super::{
     Answer, Ask, Batch, Guard, Kept, LargeValues, Mark, Progress, Question, RETRY, Refused, Right, Settings, State,
@@ -64,6 +65,9 @@ pub(super) struct Stream {
     proposals: Proposals,
     /// The pinned or unchecked keys whose latest rows the database has refused.
     refused: BTreeSet<Box<[u8]>>,
+    pub(super) set_aside: SetAside,
+    /// Whether an answer was lost since the last complete round. It may have set rows aside.
+    has_lost_answer: bool,
     first_mark: FirstMark,
     /// Whether the leader has to drop its read-through copies before the next claim.
     has_stale_copies: bool,
@@ -147,6 +151,8 @@ impl Stream {
             pruning: Pruning::default(),
             proposals: proposals_of(engine, group, right),
             refused: BTreeSet::new(),
+            set_aside: SetAside::default(),
+            has_lost_answer: false,
             first_mark: FirstMark::default(),
             has_stale_copies: false,
             repair: None,
@@ -254,11 +260,23 @@ impl Stream {
 
     /// Whether the row of a pinned key is still to be written, or was refused.
     pub(super) fn lacks(&self, key: &[u8]) -> bool {
+        self.is_dirty(key) || self.refused.contains(key) || self.first_mark.unpinned().contains(key)
+    }
+
+    /// Whether the mark may have passed a write to a key without its row.
+    pub(super) fn owes(&self, key: &[u8]) -> bool {
+        self.set_aside.has(key) || self.proposals.is_doubted(key) || (self.has_lost_answer && self.is_dirty(key))
+    }
+
+    fn is_dirty(&self, key: &[u8]) -> bool {
         let round = if let Stage::Claimed { round, .. } = &self.stage { round.as_deref() } else { None };
-        self.changed.has(key)
-            || self.refused.contains(key)
-            || self.first_mark.unpinned().contains(key)
-            || round.is_some_and(|round| round.left.has(key) || round.sent.has(key))
+        self.changed.has(key) || round.is_some_and(|round| round.left.has(key) || round.sent.has(key))
+    }
+
+    /// Requeues the blocked writes. Returns whether the database can be asked about one now.
+    pub(super) fn resume_proposals(&mut self) -> bool {
+        self.proposals.resume();
+        self.has_proposals()
     }
 
     /// A mark says that a full copy was made under the present patterns.
@@ -488,6 +506,7 @@ impl Stream {
         let spared = || round.into_iter().flat_map(|round| &round.spared);
         guard.spared = if batch.whole.is_empty() { Vec::new() } else { spared().cloned().collect() };
         guard.write_lens = self.proposals.sent_lens();
+        self.set_aside.on_sent(&batch.rows, guard.write_lens.iter().sum());
         self.rewrites.fill(guard, &batch.rows);
         spared().filter(|key| !engine.is_read_through(key)).for_each(|key| self.rewrites.postpone(key, guard.rewrite));
         let Some(pins) = engine.pins(group).filter(|_| engine.has_read_through()) else { return };
@@ -509,14 +528,16 @@ impl Stream {
             self.asked.take().map_or((None, None, None), |asked| (asked.through, asked.mark, asked.audited));
         self.guard.audit = Vec::new();
         let copies = core::mem::take(&mut self.guard.copies);
+        let timeout = engine.settings().request_timeout;
         match answer {
-            Answer::Written => self.proposals.on_written(self.group, refused, now, settled),
+            Answer::Written => self.proposals.on_written(self.group, refused, (now, timeout), settled),
             Answer::Claimed { .. } | Answer::Fenced | Answer::Foreign | Answer::Failed => self.proposals.on_failed(),
         }
         match answer {
             Answer::Claimed { mark, .. } if !self.try_accept_mark(engine, mark) => Next::Later,
             Answer::Claimed { term, mark } => self.on_claimed(settings, engine, term, mark),
             Answer::Written => {
+                self.set_aside.on_written(refused);
                 self.rewrites.on_written(&self.guard, refused);
                 self.first_mark.on_written(&self.rewrites, refused);
                 self.since = through.unwrap_or(self.since);
@@ -536,6 +557,7 @@ impl Stream {
                 self.on_written(refused)
             }
             Answer::Fenced | Answer::Failed => {
+                self.has_lost_answer |= answer == Answer::Failed;
                 self.put_back(settings);
                 if answer == Answer::Fenced || !planted::is(planted::common::SINK_NOT_RECLAIMED) {
                     self.stage = Stage::Unclaimed { may_overwrite: false };
@@ -577,6 +599,7 @@ impl Stream {
         // The database may have lost writes that it agreed to and that are not in the state yet.
         self.proposals.doubt_slots(|_| true);
         let Some(mark) = mark else {
+            self.set_aside = SetAside::default();
             self.changed.add_range(self.slots(engine));
             self.audit.resume(settings, engine, Mark { through: LogIndex(0), latest: LogIndex(0) });
             self.since = LogIndex(0);
@@ -607,6 +630,7 @@ impl Stream {
         writing.sent = Changed::default();
         if writing.left.is_empty() {
             self.since = writing.through;
+            self.has_lost_answer = false;
             if !self.changed.has_slots() {
                 self.rewrites.order(Rewrite::None);
             }

@@ -19,8 +19,6 @@ const RETRY_AFTER: [Duration; 4] =
     [Duration::from_secs(1), Duration::from_secs(4), Duration::from_secs(16), Duration::from_secs(64)];
 /// Refused rows that are remembered, to be written again: some 20 MiB. If there are more, the oldest are forgotten.
 const REFUSED_MAX: usize = 64 << 10;
-/// Begins the reason for a row that the database has listed for retries.
-pub(crate) const SET_ASIDE: &str = "set aside for a retry: ";
 /// A longer lag is reported as trouble.
 const LAG_MAX: Duration = Duration::from_secs(30);
 const PAUSED: &str = "the sink is paused; run SINK RESUME";
@@ -267,6 +265,7 @@ impl SinkQueue {
         match &board.state {
             _ if board.is_paused => String::from(PAUSED),
             State::Failing { why, .. } => why.clone(),
+            _ if board.set_aside_count > 0 => String::from("some rows are locked or forbidden, and set aside"),
             State::Idle | State::Connected => String::from("the database has not answered yet"),
         }
     }
@@ -326,7 +325,7 @@ impl SinkQueue {
         board.rows += rows;
         let mut known = forget_written(&mut board.refused, requests);
         for (index, key, why) in rejected {
-            if why.starts_with(SET_ASIDE) {
+            if why.starts_with(sink::SET_ASIDE) {
                 refused[index].push(sink::Refused { key, why });
                 continue;
             }
@@ -381,7 +380,7 @@ fn forget_written(refused: &mut VecDeque<Refused>, requests: &[Request]) -> Hash
     let mut known = HashMap::new();
     refused.retain(|row| {
         let is_written = written.contains(&row.key[..]);
-        if is_written && row.is_retrying {
+        if is_written && (row.is_retrying || row.why.starts_with(sink::BLOCKED)) {
             known.insert(row.key.clone(), row.tries);
         }
         !is_written

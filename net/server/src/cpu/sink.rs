@@ -88,7 +88,9 @@ impl Database {
                 for row in &refused {
                     let payload = &[&row.key[..], b" ", row.why.as_bytes()].concat();
                     front.publish(&Publish { audience: Audience::Channel, channel: REFUSED_CHANNEL, payload });
-                    shard.refuse_held(front, (group, at), row);
+                    if !sink.will_retry(group, row) {
+                        shard.refuse_held(front, (group, at), row);
+                    }
                 }
             }
             SinkMessage::Unrelated { group, number } => sink.hear_unrelated(now, shard.engine(), (group, number)),

@@ -53,10 +53,11 @@ fn owning_the_schema_is_enough_and_a_reconnect_runs_no_ddl() {
     // A missing privilege sets the row aside, although only a row trigger meets it.
     database.ask("DROP EVENT TRIGGER veto; REVOKE DELETE ON t FROM writer");
     let mut client = cluster.connect(1);
-    assert!(client.ask(&["DEL", "t:1"]).error().contains("set aside"));
+    client.send(&["DEL", "t:1"]);
     wait_for_state(&cluster, "42501");
     database.ask("GRANT DELETE ON t TO writer");
-    until("the row is deleted", || database.ask("TABLE t").is_empty().then_some(()));
+    assert_eq!(client.receive(), Reply::Int(1));
+    assert!(database.ask("TABLE t").is_empty());
 }
 
 #[test]

@@ -16,12 +16,20 @@ fn a_table_has_other_users() {
         a_locked_row_is_shown_and_stored_after_a_failover,
         a_missing_field_gets_the_default,
         no_delete_cascades_to_a_row_that_is_set_aside,
-        a_sync_write_waits_for_locks_while_another_row_is_set_aside,
+        a_write_waits_for_its_own_row_only,
     ]);
 }
 
 fn store(client: &mut Resp, key: &str, value: &str) -> Reply {
     client.ask(&["SET", key, value, "ACK", "SINK"])
+}
+
+fn wait_until_set_aside(cluster: &Cluster, count: usize) {
+    wait_for_state(cluster, &format!("{count} set aside"));
+}
+
+fn patient(database: &Database) -> Shape {
+    alone(&database.address()).set("sink", "tables", MAPS).set_text("limits", "request_timeout", "60 s")
 }
 
 fn wait_until_stored(database: &Database) {
@@ -30,11 +38,12 @@ fn wait_until_stored(database: &Database) {
 
 fn a_locked_or_altered_table_holds_up_no_other(database: &Database) {
     database.ask(TABLES);
-    let shape = alone(&database.address()).set("sink", "tables", MAPS).set("sink", "sync", "['{t}a:0']");
+    let shape = patient(database).set("sink", "sync", "['{t}a:0']");
     let cluster = Cluster::start(&shape.set("sink", "read_through", "['{t}a:2*']"));
     let client = &mut cluster.connect(1);
     assert_eq!(store(client, "{t}b:1", "first"), Reply::ok());
     set(client, "{t}a:0", "first");
+    let mut waiter = cluster.connect(1);
     for (fault, repair) in [
         ("BEGIN; LOCK a IN SHARE MODE; PREPARE TRANSACTION 'held'", UNLOCK),
         ("BEGIN; LOCK a; PREPARE TRANSACTION 'held'", UNLOCK),
@@ -43,15 +52,16 @@ fn a_locked_or_altered_table_holds_up_no_other(database: &Database) {
         ("ALTER TABLE a RENAME TO c", "ALTER TABLE c RENAME TO a"),
     ] {
         database.ask(fault);
+        waiter.send(&["SET", "{t}a:0", fault]);
         set(client, "{t}b:2", fault);
         (1..=30).for_each(|id| set(client, &format!("{{t}}a:{id}"), fault));
         assert_eq!(client.ask(&["DEL", "{t}b:2"]), Reply::Int(1));
         assert_eq!(store(client, "{t}b:1", fault), Reply::ok());
         assert_eq!(database.ask("SELECT v FROM b"), [[fault]]);
-        assert!(client.ask(&["SET", "{t}a:0", fault]).is_error("SINKREFUSED"), "{fault}");
         database.ask(repair);
+        assert_eq!(waiter.receive(), Reply::ok(), "{fault}");
         wait_until_stored(database);
-        assert_eq!(database.ask("SELECT v, count(*) FROM a GROUP BY v ORDER BY 2"), [["first", "1"], [fault, "30"]]);
+        assert_eq!(database.ask("SELECT v, count(*) FROM a GROUP BY v"), [[fault, "31"]]);
     }
 }
 
@@ -61,7 +71,7 @@ fn a_locked_row_is_shown_and_stored_after_a_failover(database: &Database) {
     let client = &mut cluster.connect(1);
     assert_eq!(store(client, "{t}a:1", "old"), Reply::ok());
     database.ask(LOCK_ROWS);
-    assert!(store(client, "{t}a:1", "new").error().contains("set aside"));
+    assert_ne!(store(client, "{t}a:1", "new"), Reply::ok());
     assert_eq!(store(client, "{t}a:2", "other"), Reply::ok());
     until("status shows it", || verb(&cluster, &["status"], 1).1.contains("set aside: 1").then_some(()));
     let overview = || get(&cluster.admin(1), "/console/overview.json").body;
@@ -95,18 +105,25 @@ fn a_missing_field_gets_the_default(database: &Database) {
     }
 }
 
-fn a_sync_write_waits_for_locks_while_another_row_is_set_aside(database: &Database) {
+fn a_write_waits_for_its_own_row_only(database: &Database) {
     database.ask(TABLES);
-    // Stands for a lock that outlasts the short wait.
-    database.ask("ALTER TABLE b ADD CHECK (current_setting('lock_timeout') <> '20ms')");
-    let shape = alone(&database.address()).set("sink", "tables", MAPS).set("sink", "sync", "['{t}b:*']");
-    let cluster = Cluster::start(&shape);
-    let client = &mut cluster.connect(1);
-    assert_eq!(store(client, "{t}a:1", "old"), Reply::ok());
-    database.ask(LOCK_ROWS);
-    assert!(store(client, "{t}a:1", "new").error().contains("set aside"));
-    set(client, "{t}b:1", "stored");
+    let cluster = Cluster::start(&patient(database).set("sink", "sync", "['{t}b:2']"));
+    let [mut client, mut group, mut sync] = [1; 3].map(|node| cluster.connect(node));
+    for key in ["{t}a:1", "{t}b:1", "{t}b:2"] {
+        assert_eq!(store(&mut client, key, "old"), Reply::ok());
+    }
+    database.ask("BEGIN; SELECT FROM a, b FOR UPDATE; PREPARE TRANSACTION 'held'");
+    // This row stays blocked after the others are free.
+    database.ask("CREATE FUNCTION broken() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN DELETE FROM absent; END'");
+    database.ask("CREATE TRIGGER broken AFTER UPDATE ON a FOR EACH ROW EXECUTE FUNCTION broken()");
+    set(&mut client, "{t}a:1", "new");
+    sync.send(&["SET", "{t}b:2", "new"]);
+    group.send(&["SET", "{t}b:1", "new", "ACK", "SINK"]);
+    wait_until_set_aside(&cluster, 2);
+    assert_eq!(store(&mut client, "{t}b:3", "new"), Reply::ok());
     database.ask(UNLOCK);
+    assert_eq!([group.receive(), sync.receive()], [Reply::ok(), Reply::ok()]);
+    assert_eq!(database.ask("SELECT DISTINCT a.v, b.v FROM a, b"), [["old", "new"]]);
 }
 
 fn no_delete_cascades_to_a_row_that_is_set_aside(database: &Database) {
@@ -114,15 +131,17 @@ fn no_delete_cascades_to_a_row_that_is_set_aside(database: &Database) {
         "CREATE TABLE a (id integer PRIMARY KEY, v text);
         CREATE TABLE b (id integer PRIMARY KEY, v integer REFERENCES a ON DELETE CASCADE, note text)",
     );
-    let cluster =
-        Cluster::start(&alone(&database.address()).set("sink", "tables", MAPS).set_text("sink", "mode", "group"));
+    let cluster = Cluster::start(&patient(database).set_text("sink", "mode", "group"));
     let client = &mut cluster.connect(1);
     for key in ["{t}a:1", "{t}a:2", "{t}b:1"] {
         set(client, key, "1");
     }
     database.ask("UPDATE b SET note = 'kept'; ALTER TABLE b RENAME v TO w");
-    assert!(client.ask(&["SET", "{t}b:1", "2"]).error().contains("set aside"));
-    assert!(client.ask(&["DEL", "{t}a:1"]).error().contains("set aside"));
+    client.send(&["SET", "{t}b:1", "2"]);
+    wait_until_set_aside(&cluster, 1);
+    let mut other = cluster.connect(1);
+    other.send(&["DEL", "{t}a:1"]);
+    wait_until_set_aside(&cluster, 2);
     database.ask("ALTER TABLE b RENAME w TO v");
     until("the parent is deleted", || (database.ask("SELECT id FROM a") == [["2"]]).then_some(()));
     assert_eq!(database.ask("SELECT v, note FROM b"), [["2", "kept"]]);

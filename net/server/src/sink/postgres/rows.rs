@@ -11,7 +11,7 @@ use std::collections::HashSet;
 use quorate_engine::cold::ColdSort as _;
 use quorate_engine::flat::FlatMap;
 use quorate_engine::machine::stored::StoredValue;
-use quorate_engine::sink::{Batch, Guard, Rewrite, Row};
+use quorate_engine::sink::{BLOCKED, Batch, Guard, Rewrite, Row};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Error};
@@ -22,7 +22,7 @@ use super::dependencies::{CASCADES, Dependencies, Keys, REPLACES, Scope};
 use super::installation::Installation;
 use super::obstacles::{Action, Obstacles};
 use super::read_through::{KEY_BYTES, NO_SLOT, ReadThrough};
-use super::set_aside::{BLOCKED, LONG_WAIT, SetAside};
+use super::set_aside::SetAside;
 use super::tables;
 use super::write_sets::{self, NewSet, StoredSets};
 use super::{column, describe, signed, text};
@@ -265,8 +265,7 @@ impl<'a> Rows<'a> {
             if keys.any(|key| map.matches(key)) {
                 let (ids, table) = (tables::listed(map.key_columns()), tables::table(map));
                 let probe = format!("SELECT {ids} FROM {table} LIMIT 0; RELEASE part");
-                let is_proposed = self.units.iter().flatten().any(|it| it.is_proposed && map.matches(it.key));
-                if let Some(why) = self.attempt(is_proposed, self.client.batch_execute(&probe)).await? {
+                if let Some(why) = self.attempt(self.client.batch_execute(&probe)).await? {
                     self.obstacles.record_table(place, &why);
                 }
             }
@@ -275,24 +274,9 @@ impl<'a> Rows<'a> {
     }
 
     /// Runs `work` after a savepoint, which it must release. Returns the reason if it is refused.
-    async fn attempt(
-        &self,
-        is_proposed: bool,
-        work: impl Future<Output = Result<(), Error>>,
-    ) -> Result<Option<String>, Error> {
-        let patient = self.set_aside.filter(|set_aside| is_proposed && set_aside.waits_for_proposals());
+    async fn attempt(&self, work: impl Future<Output = Result<(), Error>>) -> Result<Option<String>, Error> {
         self.client.batch_execute(SAVEPOINT).await?;
-        if patient.is_some() {
-            self.client.batch_execute(LONG_WAIT).await?;
-        }
-        let result = work.await;
-        if let Some(set_aside) = patient {
-            match &result {
-                Ok(()) => set_aside.limit_wait(self.client).await?,
-                Err(error) => set_aside.record_proposal_error(error),
-            }
-        }
-        let Err(error) = result else { return Ok(None) };
+        let Err(error) = work.await else { return Ok(None) };
         self.roll_back(error).await.map(Some)
     }
 
@@ -456,12 +440,11 @@ impl<'a> Rows<'a> {
         if dependencies.precedes_delete(keys.clone()) {
             return Ok(Some(REPLACES.to_owned()));
         }
-        let is_proposed = units.iter().copied().flatten().all(|change| change.is_proposed);
         let applied = async {
             self.apply(units, dependencies).await?;
             self.client.batch_execute(RELEASE).await
         };
-        let refusal = self.attempt(is_proposed, applied).await?;
+        let refusal = self.attempt(applied).await?;
         if refusal.is_none() {
             keys.for_each(|key| dependencies.settle(key));
         }

@@ -11,7 +11,7 @@ use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use quorate_engine::ids::{CpuId, GroupId};
-use quorate_engine::sink::{Answer, Question};
+use quorate_engine::sink::{Answer, BLOCKED, Question, SET_ASIDE};
 use quorate_engine::slots::{SlotRange, slot_of};
 use quorate_engine::time::Instant;
 use tokio_postgres::error::SqlState;
@@ -21,12 +21,8 @@ use tokio_postgres::{Client, Error};
 use super::dependencies::{CASCADES, REPLACES};
 use super::{column, schema, signed, tables};
 use crate::config::table_map::TableMap;
-use crate::context::sink_queue::SET_ASIDE;
 use crate::io::clock;
 use crate::sink::{RefusedRow, Request, Retries};
-
-/// Begins the reason for a refusal that is not the row's fault.
-pub(super) const BLOCKED: &str = "the row or its table is unavailable: ";
 
 const EXISTS: &str = "SELECT to_regclass('quorate.set_aside') IS NOT NULL";
 /// A key may be too long for an index.
@@ -48,10 +44,8 @@ const OFFERED_MIN: u64 = 64;
 const OFFERED_MAX: u64 = 16 << 10;
 /// How long waits stay short after one has timed out.
 const CONTENDED_FOR: Duration = Duration::from_secs(5);
-/// How long `sync` writes get no wait of their own after one has timed out.
-const IMPATIENT_FOR: Duration = Duration::from_secs(30);
 const SHORT_WAIT: &str = "SET LOCAL lock_timeout = 20";
-pub(super) const LONG_WAIT: &str = "SET LOCAL lock_timeout = '2s'";
+const LONG_WAIT: &str = "SET LOCAL lock_timeout = 250";
 
 /// What one connection knows about the table.
 #[derive(Debug, Default)]
@@ -64,7 +58,6 @@ pub(super) struct SetAside {
     /// Keys that have left the table since then.
     stored_count: u64,
     timed_out_at: Cell<Option<Instant>>,
-    proposal_timed_out_at: Cell<Option<Instant>>,
 }
 
 #[derive(Debug)]
@@ -208,17 +201,6 @@ impl SetAside {
     pub(super) async fn limit_wait(&self, client: &Client) -> Result<(), Error> {
         let is_contended = self.timed_out_at.get().is_some_and(|at| clock::now().since(at) < CONTENDED_FOR);
         client.batch_execute(if is_contended { SHORT_WAIT } else { LONG_WAIT }).await
-    }
-
-    /// Whether a proposed write gets a [`LONG_WAIT`] of its own, since it will not be retried.
-    pub(super) fn waits_for_proposals(&self) -> bool {
-        self.proposal_timed_out_at.get().is_none_or(|at| clock::now().since(at) >= IMPATIENT_FOR)
-    }
-
-    pub(super) fn record_proposal_error(&self, error: &Error) {
-        if error.code() == Some(&SqlState::LOCK_NOT_AVAILABLE) {
-            self.proposal_timed_out_at.set(Some(clock::now()));
-        }
     }
 }
 

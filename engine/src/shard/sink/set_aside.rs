@@ -1,0 +1,83 @@
+//! The keys whose rows the database has set aside. The mark passes them, but the replies to their writes wait.
+//!
+//! # Bounds
+//! [`BYTES_MAX`] of keys per group. The writes to further ones are answered as refused.
+
+use std::collections::BTreeSet;
+
+use super::{Refused, Row};
+use crate::util::cold::ColdCollect;
+
+/// Begins the reason for a committed row that the database has listed for retries.
+pub const SET_ASIDE: &str = "set aside for a retry: ";
+/// Begins the reason for a refusal that is not the row's fault.
+pub const BLOCKED: &str = "the row or its table is unavailable: ";
+
+const BYTES_MAX: usize = 16 << 20;
+const KEY_OVERHEAD_BYTES: usize = 64;
+
+#[derive(Debug, Default)]
+pub(super) struct SetAside {
+    keys: BTreeSet<Box<[u8]>>,
+    bytes: usize,
+    /// Those in the last batch, and whether a proposed write has put each there.
+    sent: Vec<(Box<[u8]>, bool)>,
+}
+
+impl SetAside {
+    /// Records a batch, whose first `proposed_len` rows are of proposed writes.
+    pub(super) fn on_sent(&mut self, rows: &[Row], proposed_len: usize) {
+        let own = rows.iter().enumerate().filter(|(_, row)| self.keys.contains(&row.key[..]));
+        self.sent = own.map(|(place, row)| (row.key[..].into(), place < proposed_len)).collect();
+    }
+
+    pub(super) fn on_written(&mut self, refused: &[Refused]) {
+        let refused_keys: BTreeSet<&[u8]> = refused.iter().map(|row| &row.key[..]).cold_collect();
+        for (key, is_proposed) in core::mem::take(&mut self.sent) {
+            let is_unchanged = is_proposed && refused_keys.contains(&*key);
+            if !is_unchanged && self.keys.remove(&key) {
+                self.bytes -= key.len() + KEY_OVERHEAD_BYTES;
+            }
+        }
+        for row in refused.iter().filter(|row| row.why.starts_with(SET_ASIDE)) {
+            if self.bytes < BYTES_MAX && self.keys.insert(row.key[..].into()) {
+                self.bytes += row.key.len() + KEY_OVERHEAD_BYTES;
+            }
+        }
+    }
+
+    pub(super) fn has(&self, key: &[u8]) -> bool {
+        self.keys.contains(key)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+}
+
+/// Whether a row will be tried again.
+pub(super) fn is_temporary(row: &Refused) -> bool {
+    row.why.starts_with(SET_ASIDE) || row.why.starts_with(BLOCKED)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::ids::Slot;
+
+    #[test]
+    fn a_key_stays_until_its_committed_row_is_stored_or_refused() {
+        let (mut it, rows) = (SetAside::default(), [Row { slot: Slot(0), key: b"k".to_vec(), stored: None }]);
+        for (proposed_len, why, stays) in [
+            (0, Some(SET_ASIDE), true),
+            (1, Some("invalid"), true),
+            (0, Some("invalid"), false),
+            (0, Some(SET_ASIDE), true),
+            (0, None, false),
+        ] {
+            it.on_sent(&rows, proposed_len);
+            it.on_written(why.map(|why| Refused { key: b"k".to_vec(), why: why.to_owned() }).as_slice());
+            assert_eq!((it.has(b"k"), it.bytes > 0), (stays, stays));
+        }
+    }
+}
