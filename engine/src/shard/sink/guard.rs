@@ -22,6 +22,7 @@ pub struct Guard {
     pub(super) audit: Vec<Record>,
     pub(super) copies: BTreeSet<Box<[u8]>>,
     pub(super) has_checked_copies: bool,
+    pub(super) may_set_aside: bool,
     /// Of a claim: what the database has confirmed to the sources of the group.
     pub(super) inherited_marks: Vec<ConfirmedMark>,
     /// Has every read-through key of the batch.
@@ -92,6 +93,13 @@ impl Guard {
     #[must_use]
     pub fn has_checked_copies(&self) -> bool {
         self.has_checked_copies
+    }
+
+    /// Whether every later leader will retry the rows that the database sets aside.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_set_aside(&self) -> bool {
+        self.may_set_aside
     }
 
     /// Returns the answer to a claim, amended if a source among `overlaps` has lost commits. The group's own mark cannot show

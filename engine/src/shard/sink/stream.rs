@@ -505,6 +505,7 @@ impl Stream {
         let round = if let Stage::Claimed { round, .. } = &self.stage { round.as_deref() } else { None };
         let spared = || round.into_iter().flat_map(|round| &round.spared);
         guard.spared = if batch.whole.is_empty() { Vec::new() } else { spared().cloned().collect() };
+        guard.may_set_aside = engine.feature_version() >= FeatureVersion::V5;
         guard.write_lens = self.proposals.sent_lens();
         self.set_aside.on_sent(&batch.rows, guard.write_lens.iter().sum());
         self.rewrites.fill(guard, &batch.rows);

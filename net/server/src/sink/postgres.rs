@@ -368,7 +368,8 @@ impl Session {
                 .batch()
                 .is_some_and(|batch| batch.rows.iter().any(|row| request.guard.rewrite(&row.key) != Rewrite::None))
         });
-        let set_aside = (!has_rewrites).then_some(&self.set_aside);
+        let may_set_aside = !has_rewrites && accepted().all(|request| request.guard.may_set_aside());
+        let set_aside = may_set_aside.then_some(&self.set_aside);
         let has_deletes =
             accepted().filter_map(Request::batch).any(|batch| batch.rows.iter().any(|row| row.stored.is_none()));
         let maps = self.installation.maps();
