@@ -39,6 +39,12 @@ impl Engine {
         self.shared.read_through.set_expiring(Box::new(expires_row));
     }
 
+    /// Numbers the tables that keys are loaded from, so that a locked one fails no writes to the others.
+    #[doc(hidden)]
+    pub fn set_load_tables(&mut self, table_of: impl Fn(&[u8]) -> usize + Send + Sync + 'static) {
+        self.shared.read_through.set_tables(Box::new(table_of));
+    }
+
     /// Names the settings whose change makes the database void its marks. Under the same ones, a missing mark means lost commits.
     #[doc(hidden)]
     pub fn set_sink_settings(&mut self, settings: &str) {
@@ -67,7 +73,7 @@ impl Engine {
         ttl_ns: Option<i64>,
     ) {
         if row.is_ok() {
-            self.shared.read_through.record_loaded();
+            self.shared.read_through.record_loaded(&load.key);
         }
         if let Some(position) = self.position(load.group) {
             self.mark_dirty(position);

@@ -125,6 +125,7 @@ impl Cpu {
         engine.contain_panics();
         if let Some(sink) = facts.settings.sink() {
             engine.set_sink_settings(&crate::sink::mark_settings(sink, facts.settings.read_through()));
+            engine.set_load_tables(crate::sink::table_numbers(sink));
             if facts.settings.expires_rows() {
                 engine.set_expiring_rows(crate::sink::unmapped_keys(sink));
             }

@@ -160,6 +160,14 @@ pub(crate) fn unmapped_keys(settings: &SinkSettings) -> impl Fn(&[u8]) -> bool +
     move |key: &[u8]| !std::str::from_utf8(key).is_ok_and(|key| maps.iter().any(|map| map.matches(key)))
 }
 
+/// Returns a function from a key to the position of its first map, or to the number of maps if it has none.
+pub(crate) fn table_numbers(settings: &SinkSettings) -> impl Fn(&[u8]) -> usize + Send + Sync + use<> {
+    let maps = settings.tables.clone();
+    move |key: &[u8]| {
+        str::from_utf8(key).ok().and_then(|key| maps.iter().position(|map| map.matches(key))).unwrap_or(maps.len())
+    }
+}
+
 /// Starts the thread that writes, and the one that loads if some keys are read-through.
 pub(crate) fn start(
     settings: &SinkSettings,

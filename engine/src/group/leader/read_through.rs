@@ -98,6 +98,7 @@ pub struct Load {
 }
 
 type Filter = dyn Fn(&[u8]) -> bool + Send + Sync;
+type TableOf = dyn Fn(&[u8]) -> usize + Send + Sync;
 
 /// What the groups of one CPU share for read-through.
 #[derive(Default)]
@@ -106,13 +107,14 @@ pub(crate) struct SharedReadThrough {
     /// Those of them whose rows expire with them.
     expiring: AssertUnwindSafe<Option<Box<Filter>>>,
     read_only: AssertUnwindSafe<Option<Box<Filter>>>,
+    table_of: AssertUnwindSafe<Option<Box<TableOf>>>,
     settings_digest: u64,
     asks: VecDeque<Load>,
     last_number: u64,
     miss_count: u64,
-    /// Whether a write has waited in vain for a load, and none has succeeded since.
-    are_loads_stalled: bool,
-    /// The same for the sink.
+    /// The tables for which a write has waited in vain, and from which no load has succeeded since.
+    stalled_tables: FlatSet<usize>,
+    /// Whether a write has waited in vain for the sink, which has stored nothing since.
     is_sink_stalled: bool,
     /// The groups whose leader may have keys to unpin.
     groups: FlatSet<GroupId>,
@@ -157,6 +159,14 @@ impl SharedReadThrough {
     /// Whether the row of a read-through key expires with it.
     pub(crate) fn expires_row(&self, key: &[u8]) -> bool {
         self.expiring.0.as_ref().is_some_and(|has| has(key))
+    }
+
+    pub(crate) fn set_tables(&mut self, table_of: Box<TableOf>) {
+        self.table_of.0 = Some(table_of);
+    }
+
+    fn table_of(&self, key: &[u8]) -> usize {
+        self.table_of.0.as_ref().map_or(0, |table_of| table_of(key))
     }
 
     pub(crate) fn set_sink_settings(&mut self, settings: &str) {
@@ -282,8 +292,11 @@ impl SharedReadThrough {
     }
 
     /// Records that the database has answered a load, however late.
-    pub(crate) fn record_loaded(&mut self) {
-        self.are_loads_stalled = false;
+    pub(crate) fn record_loaded(&mut self, key: &[u8]) {
+        if !self.stalled_tables.is_empty() {
+            let table = self.table_of(key);
+            self.stalled_tables.remove(&table);
+        }
     }
 
     pub(crate) fn take_miss_count(&mut self) -> u64 {

@@ -315,8 +315,21 @@ fn after_a_timeout_no_write_holds_up_another_until_the_database_answers() {
     assert_eq!(it.decide(&increment(B), now), WriteDecision::AwaitLoad);
     it.world.adjust = |facts| facts.has_queued = true;
     assert_eq!(it.decide(&increment(B), now), WriteDecision::Fail(not_loaded()));
-    it.cpu.record_loaded();
+    it.cpu.record_loaded(A);
     assert_eq!(it.decide(&increment(B), now), WriteDecision::AwaitLoad);
+}
+
+#[test]
+fn a_stalled_table_fails_no_write_to_another() {
+    let mut it = Fixture::with_keys(&[]);
+    it.cpu.set_tables(Box::new(|key: &[u8]| usize::from(key == B)));
+    it.world.adjust = |facts| facts.has_queued = true;
+    it.world.pass_half_the_timeout();
+    let now = it.world.now;
+    assert_eq!(it.decide(&increment(A), Instant(0)), WriteDecision::Fail(not_loaded()));
+    assert_eq!(it.decide(&increment(B), now), WriteDecision::AwaitLoad);
+    it.cpu.record_loaded(B);
+    assert_eq!(it.decide(&increment(A), now), WriteDecision::Fail(not_loaded()));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //!
 //! Its loads begin when it arrives, so those of a whole queue overlap. Writes of other connections may pass it while it
 //! waits for a load, but not while it waits for the sink, because they could keep its keys pinned. Once a wait has
-//! timed out, no request of this CPU waits for the database ahead of another, until that answers again.
+//! timed out, no request of this CPU waits for the same table, or for the sink, ahead of another, until that answers again.
 //!
 //! A `WATCH` has no place in that order. It leaves the queue to wait for a load among the [reads](super::reads), and then returns.
 
@@ -106,8 +106,8 @@ pub(in crate::group) struct Preparation<'a> {
 /// What keeps a request from running.
 enum Obstacle {
     Error(String),
-    /// It waits for a row.
-    Load,
+    /// It waits for a row of this table.
+    Load(usize),
     /// It waits until the database has the written keys.
     Sink,
     Entry(Option<LogIndex>),
@@ -134,14 +134,21 @@ impl Preparation<'_> {
             Some(Obstacle::Entry(index)) => return WriteDecision::AwaitEntry(index),
             Some(Obstacle::LogFull) => return WriteDecision::AwaitLogRoom,
             Some(Obstacle::Error(text)) => return WriteDecision::Fail(text),
-            Some(Obstacle::Load) if watches::is_request(self.request.command) && !is_late => {
+            Some(Obstacle::Load(_)) if watches::is_request(self.request.command) && !is_late => {
                 return WriteDecision::Park;
             }
-            Some(Obstacle::Load) => (&mut cpu.are_loads_stalled, NOT_LOADED, WriteDecision::AwaitLoad),
-            Some(Obstacle::Sink) => (&mut cpu.is_sink_stalled, NOT_STORED, WriteDecision::AwaitDatabase),
+            Some(Obstacle::Load(table)) => {
+                if is_late {
+                    cpu.stalled_tables.insert(table);
+                }
+                (cpu.stalled_tables.contains(&table), NOT_LOADED, WriteDecision::AwaitLoad)
+            }
+            Some(Obstacle::Sink) => {
+                cpu.is_sink_stalled |= is_late;
+                (cpu.is_sink_stalled, NOT_STORED, WriteDecision::AwaitDatabase)
+            }
         };
-        *is_stalled |= is_late;
-        if is_late || (*is_stalled && facts.has_queued) { WriteDecision::Fail(load_failed(reason)) } else { wait }
+        if is_late || (is_stalled && facts.has_queued) { WriteDecision::Fail(load_failed(reason)) } else { wait }
     }
 
     fn add(&mut self, obstacle: Obstacle) {
@@ -246,7 +253,7 @@ impl ReadThrough {
             return None;
         }
         let failure = self.request_key(cpu, facts, key, since);
-        Some(failure.map_or(Obstacle::Load, |reason| Obstacle::Error(load_failed(&reason))))
+        Some(failure.map_or(Obstacle::Load(cpu.table_of(key)), |reason| Obstacle::Error(load_failed(&reason))))
     }
 }
 
