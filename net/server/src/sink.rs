@@ -80,6 +80,11 @@ trait Database {
         Ok(Retries::default())
     }
 
+    /// Returns how many keys of some slots are set aside, and the names of the first few.
+    fn stale_keys(&mut self, _slots: SlotRange) -> Result<(u64, Vec<String>), String> {
+        Ok((0, Vec::new()))
+    }
+
     /// Deletes some expired rows of read-through keys. A claim must have been accepted on this connection.
     fn purge(&mut self) -> Result<(), String> {
         Ok(())

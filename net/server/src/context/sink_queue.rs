@@ -115,6 +115,8 @@ pub(crate) struct SinkStatus {
     /// How many rows are set aside now, and why one of them is.
     pub(crate) set_aside_count: u64,
     pub(crate) set_aside_why: String,
+    /// How many keys were set aside when their groups were loaded.
+    stale_count: u64,
 }
 
 /// Whether the database answers.
@@ -189,6 +191,10 @@ impl SinkQueue {
 
     pub(crate) fn partial_count(&self) -> u64 {
         *self.partial.lock()
+    }
+
+    pub(crate) fn stale_count(&self) -> u64 {
+        self.board.lock().stale_count
     }
 
     pub(crate) fn clear_halts(&self) {
@@ -305,6 +311,10 @@ impl SinkQueue {
             tracing::warn!(count, why, "rows are set aside and will be retried; quorate.set_aside lists them");
         }
         (board.set_aside_count, board.set_aside_why) = (count, why);
+    }
+
+    pub(crate) fn record_stale(&self, count: u64) {
+        self.board.lock().stale_count += count;
     }
 
     pub(crate) fn record_partial(&self) {

@@ -271,6 +271,10 @@ impl Database for Postgres {
         self.run(ANSWER_WITHIN, async |session| Ok(session.set_aside.poll(&session.client).await?))
     }
 
+    fn stale_keys(&mut self, slots: SlotRange) -> Result<(u64, Vec<String>), String> {
+        self.run(ANSWER_WITHIN, async |session| Ok(set_aside::list(&session.client, slots).await?))
+    }
+
     fn purge(&mut self) -> Result<(), String> {
         self.run(ANSWER_WITHIN, async |session| session.purge.step(&session.client, &session.read_through).await)
     }

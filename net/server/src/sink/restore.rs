@@ -30,6 +30,9 @@ pub struct RestoreProgress {
     pub rewritten: u64,
     /// How many groups were loaded from an unfinished copy.
     pub partial: u64,
+    /// How many keys were set aside when their groups were loaded.
+    #[serde(default)]
+    pub stale: u64,
     /// What the load is waiting for.
     pub waiting: Option<String>,
     /// Why it has failed.
@@ -76,6 +79,12 @@ impl Writer<'_> {
                     if rows.is_empty() && self.checked(database.is_partial(page))? {
                         tracing::warn!(group = page.group.0, "loaded an unfinished copy; keys may be missing");
                         self.sink_queue().record_partial();
+                    }
+                    if rows.is_empty()
+                        && let (count @ 1.., keys) = self.checked(database.stale_keys(page.slots))?
+                    {
+                        tracing::warn!(count, ?keys, "these keys were set aside, so their latest writes are lost");
+                        self.sink_queue().record_stale(count);
                     }
                     Ok(rows)
                 }

@@ -28,6 +28,7 @@ const POLL_EVERY: Duration = Duration::from_millis(200);
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 /// Nodes may still report a group as lost just after `accept-loss` has returned.
 const LOST_GRACE: Duration = Duration::from_secs(5);
+const STALE: &str = "some keys were set aside, so the database lacks their latest writes; the nodes' logs name them";
 
 #[derive(Debug, Subcommand)]
 pub(in crate::cli) enum Command {
@@ -100,9 +101,14 @@ fn load(Load { timeout, allow_absent, endpoint }: &Load) -> Result<Exit, Failure
     Survey::take(endpoint, Action::Load)?;
     let bar = ProgressBar::new_spinner();
     let (mut best, mut advanced_at) = ([0; 3], clock::now());
+    let mut has_warned = false;
     loop {
         std::thread::sleep(POLL_EVERY);
         let survey = Survey::take(endpoint, Action::Continue)?;
+        if !has_warned && survey.sum(|node| node.stale) > first.sum(|node| node.stale) {
+            bar.suspend(|| unstored::warn(STALE));
+            has_warned = true;
+        }
         let (groups, keys) = (&survey.report.groups, survey.report.sum(|group| group.keys));
         let restored: Vec<_> = groups.iter().filter(|group| survey.is_restored(group)).collect();
         let summary = format!("restored {} of {} groups; the cluster holds {keys} keys", restored.len(), groups.len());

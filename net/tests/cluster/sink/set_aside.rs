@@ -17,6 +17,7 @@ fn a_table_has_other_users() {
         a_missing_field_gets_the_default,
         no_delete_cascades_to_a_row_that_is_set_aside,
         a_write_waits_for_its_own_row_only,
+        a_load_warns_of_keys_that_were_set_aside,
     ]);
 }
 
@@ -145,4 +146,17 @@ fn no_delete_cascades_to_a_row_that_is_set_aside(database: &Database) {
     database.ask("ALTER TABLE b RENAME w TO v");
     until("the parent is deleted", || (database.ask("SELECT id FROM a") == [["2"]]).then_some(()));
     assert_eq!(database.ask("SELECT v, note FROM b"), [["2", "kept"]]);
+}
+
+fn a_load_warns_of_keys_that_were_set_aside(database: &Database) {
+    database.ask(TABLES);
+    let mut old = Cluster::start(&patient(database));
+    assert_eq!(store(&mut old.connect(1), "{t}a:1", "old"), Reply::ok());
+    database.ask(LOCK_ROWS);
+    set(&mut old.connect(1), "{t}a:1", "new");
+    wait_until_set_aside(&old, 1);
+    kill(&mut old, &[1]);
+    database.ask(UNLOCK);
+    let (code, output) = load(&Cluster::start(&patient(database)), "60");
+    assert!(code == 0 && output.contains("set aside"), "{output}");
 }

@@ -22,6 +22,7 @@ pub(super) fn progress(database: &DatabaseAddress, sink_queue: &SinkQueue) -> Re
         loaded: sink_queue.sum(|cpu| cpu.loaded),
         rewritten: sink_queue.sum(|cpu| cpu.rewritten),
         partial: sink_queue.partial_count(),
+        stale: sink_queue.stale_count(),
         waiting,
         error,
     }

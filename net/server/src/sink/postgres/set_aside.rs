@@ -37,6 +37,8 @@ const FORGET: &str = "DELETE FROM quorate.set_aside WHERE slot BETWEEN $1 AND $2
 const POLL: &str = "SELECT place, key, why, count(*) OVER ()
     FROM unnest($1, $2, $3, $4) WITH ORDINALITY AS c(grp, term, a, b, place) JOIN quorate.groups USING (grp, term)
         CROSS JOIN generate_series(a, b) AS s(slot) JOIN quorate.set_aside USING (slot) ORDER BY random() LIMIT $5";
+const LIST: &str = "SELECT encode(key, 'escape'), count(*) OVER () FROM quorate.set_aside
+    WHERE slot BETWEEN $1 AND $2 ORDER BY key LIMIT 100";
 const CHILDREN: &str = "SELECT key FROM quorate.set_aside WHERE is_blocked AND EXISTS (SELECT FROM pg_constraint
     WHERE confdeltype = 'c' AND conrelid = ANY(ARRAY(SELECT to_regclass(unnest($1))::oid))) LIMIT $2";
 
@@ -202,6 +204,20 @@ impl SetAside {
         let is_contended = self.timed_out_at.get().is_some_and(|at| clock::now().since(at) < CONTENDED_FOR);
         client.batch_execute(if is_contended { SHORT_WAIT } else { LONG_WAIT }).await
     }
+}
+
+/// Returns how many keys of some slots are listed, and the names of the first few.
+pub(super) async fn list(client: &Client, slots: SlotRange) -> Result<(u64, Vec<String>), Error> {
+    let (mut count, mut names) = (0, Vec::new());
+    if exists(client).await? {
+        let values: [(&(dyn ToSql + Sync), Type); 2] =
+            [(&i32::from(slots.first.0), Type::INT4), (&i32::from(slots.last.0), Type::INT4)];
+        for row in client.query_typed(LIST, &values).await? {
+            names.push(row.try_get(0)?);
+            count = row.try_get::<_, i64>(1)?.unsigned_abs();
+        }
+    }
+    Ok((count, names))
 }
 
 async fn exists(client: &Client) -> Result<bool, Error> {
