@@ -62,7 +62,7 @@ use versions::Versions;
 use wal::{Batch, Disk, End, Heir, Limits, Log, Mode, Recorder, Recovery, Writer};
 
 pub use change_scan::Changed;
-pub use dispatch::REQUEST_BYTES_MAX;
+pub use dispatch::{LARGE_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX};
 pub use eviction::Frequencies;
 pub use failures::{incarnation_names, is_panic};
 pub use host::{Host, Published, Source};

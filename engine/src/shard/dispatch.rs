@@ -25,10 +25,13 @@ use crate::machine::extension::{Encoded, transaction};
 use crate::machine::leases::lease::LeaseVerb;
 use crate::machine::watches::WatchList;
 
-/// The longest body of a request frame. A client's request has up to 32 MiB, and nodes put a head, an id and a token around it.
-pub const REQUEST_BYTES_MAX: u32 = (32 << 20) + (64 << 10);
+/// The longest body of a request frame that every release accepts: 16 MiB, and the head, id and token that nodes put around it.
+pub const REQUEST_BYTES_MAX: u32 = (16 << 20) + (64 << 10);
+/// The longest that this release accepts.
+#[doc(hidden)]
+pub const LARGE_REQUEST_BYTES_MAX: u32 = REQUEST_BYTES_MAX + (16 << 20);
 /// The longest command that fits a frame to another CPU or node, with room for its head. Claims and envelopes may exceed it.
-const SENT_BYTES_MAX: usize = REQUEST_BYTES_MAX as usize - (1 << 10);
+const SENT_BYTES_MAX: usize = LARGE_REQUEST_BYTES_MAX as usize - (1 << 10);
 /// The same below feature version 5.
 const SENT_BYTES_MAX_V4: usize = SENT_BYTES_MAX - (16 << 20);
 

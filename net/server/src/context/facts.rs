@@ -264,7 +264,8 @@ impl Facts {
     /// Returns the limits of frames.
     #[must_use]
     pub fn body_limits(&self) -> wire::BodyLimits {
-        wire::BodyLimits::DEFAULT
+        let request_bytes_max = quorate_engine::serving::LARGE_REQUEST_BYTES_MAX;
+        wire::BodyLimits { request_bytes_max, ..wire::BodyLimits::DEFAULT }
     }
 }
 
