@@ -154,12 +154,14 @@ fn unions_of_large_sets_complete_or_are_refused_whole(client: &mut Resp) {
         let outcome = run(client, &format!("{line}; DEL {{t}}to"));
         assert!(["120000 1", "-ERR 0"].contains(&outcome.as_str()), "{line}: {outcome}");
     }
+    let keys = " {t}a {t}c {t}d".repeat(1_000);
     check(
         client,
         &[
+            ("SUNIONSTORE {t}to {t}a {t}c {t}d; ZUNIONSTORE {t}to 3 {t}a {t}c {t}d", "136000 136000"),
             ("SUNIONSTORE {t}to {t}a {t}b; SCARD {t}to; SET {t}to kept", "32000 32000 OK"),
-            ("SUNIONSTORE {t}to {t}a {t}c {t}d; ZUNIONSTORE {t}to 3 {t}a {t}c {t}d; GET {t}to", "-ERR -ERR kept"),
-            (&format!("SUNION{}", " {t}a {t}c {t}d".repeat(1_000)), "-ERR"),
+            (&format!("SUNIONSTORE {{t}}to{keys}; ZUNIONSTORE {{t}}to 3000{keys}; GET {{t}}to"), "-ERR -ERR kept"),
+            (&format!("SUNION{keys}"), "-ERR"),
         ],
     );
     for (line, count) in
