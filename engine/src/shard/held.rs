@@ -8,6 +8,7 @@
 //! A reply is held for at most the request timeout after its entry commits. At most as many are held as requests may wait;
 //! further writes are refused before they execute.
 
+use core::ops::ControlFlow;
 use core::time::Duration;
 use std::collections::BTreeMap;
 
@@ -20,7 +21,7 @@ use crate::base::time::{Instant, earlier};
 use crate::control::record::Ask;
 use crate::engine::Engine;
 use crate::group::output::Token;
-use crate::machine::command::{Change, Command};
+use crate::machine::command::{Change, Command, changes_of};
 use crate::machine::proposed;
 use crate::machine::read_through::is_read_through_error;
 use crate::util::flat::FlatMap;
@@ -47,6 +48,27 @@ struct Keys {
     names: Vec<Box<[u8]>>,
     /// Whether it may change others too, as a flush does.
     has_unnamed: bool,
+}
+
+impl Keys {
+    /// Returns those of an entry, if it is still in the log.
+    fn logged(engine: &Engine, at: Position) -> Option<Self> {
+        let mut keys = None;
+        let read = engine.read_log(at.group, at.id.index, |entry| {
+            let mut found = Self::default();
+            changes_of(entry, |change| found.add(change));
+            keys = Some(found);
+            ControlFlow::Break(())
+        });
+        read.ok().and(keys)
+    }
+
+    fn add(&mut self, change: Change<'_>) {
+        match change {
+            Change::Key(key) => self.names.push(key.into()),
+            Change::Slot | Change::Group => self.has_unnamed = true,
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -77,10 +99,7 @@ impl<R> HeldReplies<R> {
     /// Has the reply to a write wait, once it comes.
     pub(super) fn expect(&mut self, token: Token, until: Until, command: &Command<'_>) {
         let mut keys = Keys::default();
-        command.changes(|change| match change {
-            Change::Key(key) => keys.names.push(key.into()),
-            Change::Slot | Change::Group => keys.has_unnamed = true,
-        });
+        command.changes(|change| keys.add(change));
         self.expected.insert(token, (until, keys));
     }
 
@@ -133,10 +152,18 @@ impl<R> HeldReplies<R> {
     }
 
     /// Takes the replies whose entries the database has.
-    pub(super) fn release(&mut self, sink: &Sink, len_max: usize) -> Vec<Held<R>> {
+    pub(super) fn release(&mut self, engine: &Engine, sink: &Sink, len_max: usize) -> Vec<Held<R>> {
         self.is_sink_crowded = sink.is_crowded(len_max);
         if self.written.held_len() == 0 {
             return Vec::new();
+        }
+        if sink.groups().any(|group| sink.has_set_aside(group)) {
+            // Only its entry tells what a script has written.
+            for held in self.written.answers_mut().filter(|held| held.keys.has_unnamed) {
+                if let Some(keys) = Keys::logged(engine, held.at) {
+                    held.keys = keys;
+                }
+            }
         }
         let entries = |group| LogIndex(0)..=sink.through(group).unwrap_or_default();
         let is_stored = |held: &Held<R>| !held.waits_for_rows(sink);
@@ -144,8 +171,8 @@ impl<R> HeldReplies<R> {
     }
 
     /// Has the rows that replies wait for written again.
-    pub(super) fn retry_rows(&self, now: Instant, sink: &mut Sink) {
-        for Held { keys, at, .. } in self.written.answers() {
+    pub(super) fn retry_rows(&mut self, now: Instant, sink: &mut Sink) {
+        for Held { keys, at, .. } in self.written.answers_mut() {
             for key in &keys.names {
                 if sink.owes(at.group, key) {
                     sink.write_again(now, at.group, key);

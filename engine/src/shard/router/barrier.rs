@@ -34,8 +34,8 @@ impl<T> Barrier<T> {
         self.deadlines.push_back((deadline, position));
     }
 
-    pub(crate) fn answers(&self) -> impl Iterator<Item = &T> {
-        self.held.values()
+    pub(crate) fn answers_mut(&mut self) -> impl Iterator<Item = &mut T> {
+        self.held.values_mut()
     }
 
     /// Takes the answers for some entries of a group that `is_released` selects, in log order.

@@ -374,9 +374,9 @@ impl<'a> Rows<'a> {
         dependencies: &mut Dependencies<'_>,
     ) -> Result<Vec<Refusal<'u>>, Error> {
         // Rows that were blocked before come late, so that they do not use up the tries of new ones.
-        let is_retry = |change: &Change<'_>| self.set_aside.is_some_and(|set_aside| set_aside.is_offered(change.key));
+        let rank = |change: &Change<'_>| self.set_aside.map(|set_aside| set_aside.rank(change.key));
         units.cold_sort_by_key(|unit| {
-            (unit.iter().any(|change| dependencies.is_replacement(change.key)), unit.iter().any(is_retry))
+            (unit.iter().any(|change| dependencies.is_replacement(change.key)), unit.iter().map(rank).max())
         });
         let (mut refused, mut blocked) = (Vec::new(), Vec::new());
         for _ in 0..ROUNDS_MAX {
@@ -397,6 +397,9 @@ impl<'a> Rows<'a> {
                         && why.starts_with(BLOCKED)
                     {
                         self.obstacles.record_row(change.key, change.action(), &why);
+                        if let Some(set_aside) = self.set_aside {
+                            set_aside.record_blocked(change.key);
+                        }
                         blocked.push(Refusal { unit, why });
                     } else if unit.len() == 1 || !self.try_reordered(unit, dependencies).await? {
                         refused.push(Refusal { unit, why });

@@ -6,7 +6,7 @@
 //! # Bounds
 //! One row per key. A poll offers few keys while none is stored, and up to [`OFFERED_MAX`].
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
@@ -60,6 +60,8 @@ pub(super) struct SetAside {
     /// Keys that have left the table since then.
     stored_count: u64,
     timed_out_at: Cell<Option<Instant>>,
+    /// When each of up to [`OFFERED_MAX`] keys was last tried in vain.
+    blocked_at: RefCell<HashMap<String, Instant>>,
 }
 
 #[derive(Debug)]
@@ -189,8 +191,17 @@ impl SetAside {
         rows.iter().map(|row| row.try_get(0)).collect()
     }
 
-    pub(super) fn is_offered(&self, key: &str) -> bool {
-        self.offered.contains(key.as_bytes())
+    /// Returns the order in which to try rows: new ones first, and then those whose last try is oldest.
+    pub(super) fn rank(&self, key: &str) -> (Option<Instant>, bool) {
+        (self.blocked_at.borrow().get(key).copied(), self.offered.contains(key.as_bytes()))
+    }
+
+    pub(super) fn record_blocked(&self, key: &str) {
+        let mut blocked_at = self.blocked_at.borrow_mut();
+        if blocked_at.len() as u64 >= OFFERED_MAX {
+            blocked_at.clear();
+        }
+        blocked_at.insert(key.to_owned(), clock::now());
     }
 
     pub(super) fn record_error(&self, error: &Error) {
