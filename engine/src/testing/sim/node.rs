@@ -132,8 +132,8 @@ pub(super) enum Inbound {
     Topology(Topology),
     /// The database has decided on a write.
     Settled(Settled),
-    /// A `CACHE.EVICT` whose reply no one waits for.
-    Eviction(GroupId, crate::machine::extension::Encoded),
+    /// An encoded write whose reply nobody awaits.
+    Unanswered(GroupId, Vec<u8>),
     /// A burst of one pipeline.
     Operations(Vec<routing::Operation>),
     Frame(ReplicaId, routing::Frame),
@@ -412,6 +412,7 @@ impl Sim {
         let mut shard = Shard::new(engine, Versions::new("simulated"), slots, rules);
         if let Some(workload) = &self.read_through {
             shard.enable_read_through(workload.keys());
+            workload.configure(shard.engine_mut());
         }
         let loaded = self.resume(me, &mut shard, number);
         self.plan.enable_eviction(
@@ -558,9 +559,9 @@ impl Performer<'_> {
                 return self.sent.push(Sent::Reply { token: *token, end: end.clone(), read_by: None });
             }
             Inbound::Request(request) => return self.receive_request(shard, placement, request),
-            Inbound::Eviction(group, eviction) => {
-                let (token, slot, command) = (Token(SETTLES), slot_of(eviction.command().key), eviction.as_bytes());
-                let (level, after) = (Level::Commit, LogIndex(0));
+            Inbound::Unanswered(group, command) => {
+                let slot = slot_of(Command::decode(command).expect("it was encoded here").routing_key());
+                let (token, level, after) = (Token(SETTLES), Level::Commit, LogIndex(0));
                 Input::Request(group::Request { token, group: *group, slot, command, level, after })
             }
             Inbound::Settled(Settled { group, slot, id, command }) => {

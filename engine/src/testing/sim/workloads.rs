@@ -13,6 +13,7 @@ pub(super) mod moves;
 pub(super) mod pipelines;
 pub(super) mod quorums;
 pub(super) mod read_through;
+mod row_rules;
 pub(super) mod relays;
 pub(super) mod sink;
 pub(super) mod sketches;

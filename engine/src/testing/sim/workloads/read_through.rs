@@ -6,6 +6,7 @@ use core::time::Duration;
 
 use fastrand::Rng;
 
+use super::row_rules::RowRules;
 use crate::base::ids::{GroupId, LogIndex, NodeId, ReplicaId};
 use crate::base::slots::slot_of;
 use crate::engine::Engine;
@@ -28,13 +29,15 @@ pub(in crate::testing::sim) const FAILED: &str = "a request needed the database 
 #[derive(Debug)]
 pub(in crate::testing::sim) struct Workload {
     keys: FlatSet<Vec<u8>>,
+    pub(super) rules: Option<RowRules>,
     rng: Rng,
 }
 
 pub(in crate::testing::sim) enum Event {
     /// A load reaches the database.
     Query(Load),
-    Result(Load, Result<Option<StoredValue>, String>),
+    /// Its row, and the time to live of that.
+    Result(Load, Result<Option<StoredValue>, String>, Option<i64>),
 }
 
 impl Plan {
@@ -50,7 +53,15 @@ impl Workload {
         let names = (0..plan.keys).flat_map(|number| [format!("t{number}"), format!("n{number}")]);
         let pipelined = (0..6 * plan.pipelines).step_by(2).map(|number| format!("p{number}"));
         let keys = names.chain(pipelined).map(|name| plan.names.key(&name).into_bytes());
-        plan.has(Feature::ReadThrough).then(|| Self { keys: keys.collect(), rng: Rng::with_seed(seed ^ 0x10ad_0001) })
+        let rules = RowRules::new(plan, seed);
+        let keys = keys.chain(rules.iter().flat_map(RowRules::keys)).collect();
+        plan.has(Feature::ReadThrough).then(|| Self { keys, rules, rng: Rng::with_seed(seed ^ 0x10ad_0001) })
+    }
+
+    pub(in crate::testing::sim) fn configure(&self, engine: &mut Engine) {
+        if let Some(rules) = &self.rules {
+            rules.configure(engine);
+        }
     }
 
     pub(in crate::testing::sim) fn keys(&self) -> Wanted {
@@ -66,7 +77,7 @@ impl Sim {
 
     /// Gives some `SET`s a short time to live.
     pub(in crate::testing::sim) fn with_expiry(&mut self, request: Request) -> Request {
-        let Some(Workload { keys, rng }) = &mut self.read_through else { return request };
+        let Some(Workload { keys, rng, .. }) = &mut self.read_through else { return request };
         let set = Command::decode(&request.command).expect("it was encoded here");
         if set.op != Op::Set || !keys.contains(set.key) || rng.bool() {
             return request;
@@ -88,7 +99,7 @@ impl Sim {
     /// Unpins what a node's sink has stored, sends its loads to the database, and may evict a key there.
     pub(super) fn turn_read_through(&mut self, run: ReplicaId) {
         let (clock, now, is_healed) = (self.clock(run.node), self.now, self.is_healed);
-        let (Some(Workload { keys, rng }), Some(outlet)) = (&mut self.read_through, &mut self.outlet) else { return };
+        let (Some(Workload { keys, rules, rng }), Some(outlet)) = (&mut self.read_through, &mut self.outlet) else { return };
         let node = self.nodes.get_mut(&run.node).expect("a node of the plan");
         let (is_paused, nonce) = (node.paused_until > now, node.nonce);
         let Some(engine) = node.engine_mut().filter(|_| !is_paused) else { return };
@@ -100,7 +111,7 @@ impl Sim {
             let at = now + rng.u64(..3 * MS);
             match if is_healed { u8::MAX } else { rng.u8(..32) } {
                 0 => {}
-                1..3 => events.push((at, Event::Result(load, Err(String::from("the database is down"))))),
+                1..3 => events.push((at, Event::Result(load, Err(String::from("the database is down")), None))),
                 _ => events.push((at, Event::Query(load))),
             }
         }
@@ -108,19 +119,22 @@ impl Sim {
         let victim = victim.and_then(|key| Some((engine.group_of(slot_of(key))?, key)));
         let victim = victim
             .filter(|(group, key)| engine.leads(*group) && may_evict(engine, sink, (*group, key.as_slice()), rng));
-        let victim = victim.map(|(group, key)| (group, cache_evict(key)));
+        let victim = victim.map(|(group, key)| (group, cache_evict(key).as_bytes().to_vec()));
+        let write = rules.as_mut().filter(|_| !is_healed).and_then(RowRules::next_write);
+        let write = write.and_then(|(key, command)| Some((engine.group_of(slot_of(&key))?, command)));
+        let write = write.filter(|(group, _)| engine.leads(*group) && engine.has_checked_copies(*group));
         if engine.has_work() {
             self.want_turn(run.node, now);
         }
-        if let Some((group, eviction)) = victim {
-            self.deliver(run.node, Inbound::Eviction(group, eviction));
+        for (group, command) in victim.into_iter().chain(write) {
+            self.deliver(run.node, Inbound::Unanswered(group, command));
         }
         events.into_iter().for_each(|(at, event)| self.schedule(at, sim::Event::Load(run.node, nonce, event)));
     }
 
     pub(in crate::testing::sim) fn handle_load(&mut self, id: NodeId, nonce: u64, event: Event) {
         let clock = self.clock(id);
-        let (Some(Workload { rng, .. }), Some(outlet)) = (&mut self.read_through, &self.outlet) else { return };
+        let (Some(Workload { rules, rng, .. }), Some(outlet)) = (&mut self.read_through, &self.outlet) else { return };
         match event {
             Event::Query(load) => {
                 let mark = outlet.database.records().get(&load.mark_group).and_then(|kept| kept.mark);
@@ -129,17 +143,18 @@ impl Sim {
                     "{load:?} needs more than {mark:?}"
                 );
                 let row = outlet.database.row(&load.key).map(|stored| stored.value.clone());
+                let ttl_ns = rules.as_mut().and_then(|rules| rules.ttl_ns(&load.key, outlet.database.row(&load.key)));
                 let delay_max = if !self.is_healed && rng.u8(..4) == 0 { 60 * MS } else { 3 * MS };
                 let at = self.now + rng.u64(..delay_max);
                 if row.is_some() {
                     self.note(LOADED);
                 }
-                self.schedule(at, sim::Event::Load(id, nonce, Event::Result(load, Ok(row))));
+                self.schedule(at, sim::Event::Load(id, nonce, Event::Result(load, Ok(row), ttl_ns)));
             }
-            Event::Result(load, row) => {
+            Event::Result(load, row, ttl_ns) => {
                 let node = self.nodes.get_mut(&id).filter(|node| node.nonce == nonce);
                 if let Some(engine) = node.and_then(|node| node.engine_mut()) {
-                    engine.finish_load(clock, &load, row);
+                    engine.finish_load_with_ttl(clock, &load, row, ttl_ns);
                     self.want_turn(id, self.now);
                 }
             }

@@ -57,6 +57,7 @@ impl Sim {
         let Some(outlet) = &mut self.outlet else { return };
         if let Some(workload) = &self.read_through {
             outlet.database.set_read_through(workload.keys());
+            workload.rules.iter().for_each(|rules| rules.fill(&mut outlet.database));
         }
         outlet.sinks.insert(run.node, (run, Sink::new(outlet.settings.clone())));
         self.schedule(self.now, Event::SinkTurn(run));
@@ -139,6 +140,9 @@ impl Sim {
         let Some(outlet) = &mut self.outlet else { return };
         // The guard's check of the mark is left out, since it would hide faults of the sink.
         let answer = outlet.database.answer_sparing(ask, Some(guard), Mark::Ignored);
+        if let Some(rules) = self.read_through.as_ref().and_then(|workload| workload.rules.as_ref()) {
+            rules.check(&outlet.database);
+        }
         self.meetings.record(self.now, ask.group, Feature::Database);
         if answer == Answer::Fenced {
             self.note("a database fenced a former leader");
