@@ -99,7 +99,9 @@ impl Sim {
     /// Unpins what a node's sink has stored, sends its loads to the database, and may evict a key there.
     pub(super) fn turn_read_through(&mut self, run: ReplicaId) {
         let (clock, now, is_healed) = (self.clock(run.node), self.now, self.is_healed);
-        let (Some(Workload { keys, rules, rng }), Some(outlet)) = (&mut self.read_through, &mut self.outlet) else { return };
+        let (Some(Workload { keys, rules, rng }), Some(outlet)) = (&mut self.read_through, &mut self.outlet) else {
+            return;
+        };
         let node = self.nodes.get_mut(&run.node).expect("a node of the plan");
         let (is_paused, nonce) = (node.paused_until > now, node.nonce);
         let Some(engine) = node.engine_mut().filter(|_| !is_paused) else { return };
