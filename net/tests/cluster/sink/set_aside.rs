@@ -68,7 +68,8 @@ fn a_locked_or_altered_table_holds_up_no_other(database: &Database) {
 
 fn a_locked_row_is_shown_and_stored_after_a_failover(database: &Database) {
     database.ask(TABLES);
-    let mut cluster = Cluster::start(&three(database).set("sink", "tables", MAPS));
+    let shape = three(database).set("sink", "tables", MAPS).set_text("limits", "request_timeout", "5 s");
+    let mut cluster = Cluster::start(&shape);
     let client = &mut cluster.connect(1);
     assert_eq!(store(client, "{t}a:1", "old"), Reply::ok());
     database.ask(LOCK_ROWS);
