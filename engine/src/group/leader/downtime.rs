@@ -60,7 +60,8 @@ impl Leading<'_> {
     pub(in crate::group) fn anchor_key_clock(&mut self, shared: &mut Shared, now: Instant) {
         let clock = self.key_clock();
         let has_deadlines = || self.replica.state.keys().next_deadline().or(self.leader.expiry.earliest()).is_some();
-        if clock.is_set() || (has_deadlines() && shared.feature_version >= FeatureVersion::V3) {
+        let is_needed = clock.is_set() || (has_deadlines() && shared.feature_version >= FeatureVersion::V3);
+        if is_needed && !self.leader.is_closing && !matches!(self.leader.status, Status::Founding(_)) {
             let _ = self.log_wall_clock(shared, now);
         }
     }
@@ -71,7 +72,7 @@ impl Leading<'_> {
         let Some(wall_clock) = shared.wall_clock else { return Ok(()) };
         let (clock, time, unix_ns) = (self.key_clock(), self.leader.log_time(now), wall_clock.unix_ns(now));
         let is_in_step = clock.lag_ns(time, unix_ns).is_some_and(|lag_ns| lag_ns.unsigned_abs() < nanos(JUMP_MIN));
-        if is_in_step || self.leader.is_closing || matches!(self.leader.status, Status::Founding(_)) {
+        if is_in_step {
             return Ok(());
         }
         let clock = clock.anchored(time, unix_ns);

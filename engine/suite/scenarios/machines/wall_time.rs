@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_engine::ids::{GroupId, NodeId, Slot};
 use quorate_engine::machine::command::Command;
-use quorate_engine::machine::custom::{Call, Context, Machine, Machines, RestoreError};
+use quorate_engine::machine::custom::{Call, Context, Machine, Machines, Maintenance, RestoreError};
 use quorate_engine::machine::lease::GRANT_SESSION;
 use quorate_engine::testing::cluster::Cluster;
 
@@ -128,5 +128,20 @@ fn a_watch_and_an_absolute_timer_survive_a_split_and_a_merge() {
         assert_eq!(call(&mut cluster, ""), count);
     }
     assert_eq!(cluster.group_of(Slot(1)), GroupId(3));
+    cluster.check();
+}
+
+/// The deletion waits for the entry before it, so the call is still queued when the split begins.
+#[test]
+fn a_first_call_that_runs_while_its_group_closes_gets_the_wall_time() {
+    let mut cluster = start();
+    for what in [Maintenance::Freeze, Maintenance::Delete] {
+        cluster.submit(what.encode(b"k").command());
+    }
+    let call = cluster.submit(Call::new(b"k", Ends::NAME, b"time").command(&mut Vec::new()));
+    cluster.split(G, Slot(1));
+    cluster.tell_news(A);
+    cluster.run_for(300);
+    assert_eq!(cluster.told(call), "1000");
     cluster.check();
 }
