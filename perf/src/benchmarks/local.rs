@@ -28,7 +28,7 @@ use drivers::{Client, Member};
 pub(crate) struct Trial {
     #[command(flatten)]
     comparison: Comparison,
-    /// Instead, compare a book of this many resting orders with one of 1,000, at 5,000 orders per second
+    /// Instead, compare a book of this many resting orders with one of 1,000, at 2,000 orders per second
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=200_000))]
     resting: Option<u32>,
 }
@@ -55,11 +55,12 @@ impl Trial {
     }
 
     /// The loop is open, so that a stall counts for every order that falls due during it.
+    /// The client has one order in flight, so the rate must stay well below one per round trip.
     fn compare_books(&self, harness: &Path, resting: u32) -> Result<Vec<Row>> {
         const BASELINE: &str = "1,000 orders";
         let measure = |resting| {
             let (nodes, key) = start_book(harness, resting)?;
-            self.measure_fills(&nodes, &key, Arrival::Rate { per_second: 5_000, spacing: Spacing::Even })
+            self.measure_fills(&nodes, &key, Arrival::Rate { per_second: 2_000, spacing: Spacing::Even })
         };
         let (large, small) = (measure(resting)?, measure(1_000)?);
         let mut rows = rows(figures!("large book"), &large, BASELINE, &small).to_vec();
