@@ -26,12 +26,17 @@ struct Workload {
 }
 
 const SET: Workload = Workload { name: "set", request: |n| vec![format!("SET key:{n:012} {VALUE}")], reply_lines: 1 };
-const WORKLOADS: [Workload; 5] = [
+const WORKLOADS: [Workload; 10] = [
     SET,
     Workload { name: "get", request: |n| vec![format!("GET key:{n:012}")], reply_lines: 2 },
     Workload { name: "incr", request: |n| vec![format!("INCR counter:{n:08}")], reply_lines: 1 },
     Workload { name: "mget", request: mget, reply_lines: 21 },
     Workload { name: "multi", request: multi, reply_lines: 6 },
+    Workload { name: "hset", request: |n| vec![format!("HSET hash:{n:08} field {VALUE}")], reply_lines: 1 },
+    Workload { name: "sadd", request: |n| vec![format!("SADD set:{} member:{n}", n % 64)], reply_lines: 1 },
+    Workload { name: "zincr", request: |n| vec![format!("ZINCRBY board:{} 1 member:{n}", n % 64)], reply_lines: 2 },
+    Workload { name: "lpush", request: |n| vec![format!("LPUSH list:{} {VALUE}", n % 64)], reply_lines: 1 },
+    Workload { name: "xadd", request: |n| vec![format!("XADD stream:{} * field {VALUE}", n % 64)], reply_lines: 2 },
 ];
 
 const VALUE: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
@@ -75,7 +80,8 @@ fn pass(simulation: &mut Simulation, sockets: &mut [Socket], workload: &Workload
         let is_answered = (0..STEPS_MAX).any(|_| {
             simulation.step(measure);
             for bytes in sockets.iter_mut().filter_map(Socket::receive) {
-                assert!(!bytes.contains(&b'-'), "an error or nil: {}", bytes.escape_ascii());
+                let is_bad = |line: &[u8]| matches!(line, [b'-', ..] | [b'$' | b'*', b'-', ..]);
+                assert!(!bytes.split(|byte| *byte == b'\n').any(is_bad), "an error or nil: {}", bytes.escape_ascii());
                 lines += bytes.iter().filter(|byte| **byte == b'\n').count();
             }
             lines == CONNECTIONS * PIPELINE * workload.reply_lines
