@@ -94,8 +94,6 @@ impl Trader {
         if self.must_retry(answer) {
             return None;
         }
-        // A new leader lacks events if its own instance has a fault.
-        let may_lag = self.may_deviate;
         let reached = match &self.request {
             Request::Order(order, user) => {
                 let new = totals_of(answer);
@@ -111,10 +109,13 @@ impl Trader {
             }
             Request::Events => {
                 let reached = self.consumer.hear(answer);
-                assert!(may_lag || !self.consumer.is_behind(&self.known), "a read missed answered events: {self:?}");
+                // A new leader lacks events if its own instance has a fault.
+                if !self.may_deviate {
+                    assert!(!self.consumer.is_behind(&self.known), "a read missed answered events: {self:?}");
+                }
                 reached
             }
-            Request::Journal => self.replayer.hear(answer, if may_lag { 0 } else { self.known.inputs }),
+            Request::Journal => self.replayer.hear(answer, if self.may_deviate { 0 } else { self.known.inputs }),
             Request::Lease(request) => {
                 self.session.hear(*request, (id, answer), &self.known);
                 None
