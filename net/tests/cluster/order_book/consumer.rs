@@ -2,7 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "helpers of tests")]
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -20,6 +20,8 @@ use crate::rebalancing::Stop;
 
 const NODES: [u16; 5] = [1, 2, 3, 4, 5];
 const FILLS_PER_CONNECTION: usize = 100;
+/// Traders wait at half of the stream's length, so that no fill is trimmed before the consumer has read it.
+const UNREAD_FILLS_MAX: i64 = 50_000;
 
 /// `QUORATE_FAULTS` is the number of faults.
 #[test]
@@ -29,10 +31,12 @@ fn no_fill_is_lost_repeated_or_reordered_by_kills_pauses_and_moves() {
     let addresses = NODES.map(|node| cluster.native(node)).to_vec();
     let options = &ClientOptions { addresses, connect_timeout: Duration::from_secs(2), ..cluster.client(1) };
     let (is_closing, is_closed, replies) = (&AtomicBool::new(false), &AtomicBool::new(false), &AtomicU64::new(0));
+    let unread = &AtomicI64::new(0);
     let (by_id, consumed) = thread::scope(|scope| {
         let (closing, closed) = (Stop(is_closing), Stop(is_closed));
-        let consumer = scope.spawn(move || consume(options.clone(), is_closed));
-        let traders = [0, 1, 2, 3].map(|account| scope.spawn(move || trade(options, account, replies, is_closing)));
+        let consumer = scope.spawn(move || consume(options.clone(), unread, is_closed));
+        let traders =
+            [0, 1, 2, 3].map(|account| scope.spawn(move || trade(options, account, (replies, unread), is_closing)));
         (0..faults).for_each(|fault| disturb(&mut cluster, fault, replies));
         wait_for_orders(replies);
         drop(closing);
@@ -96,23 +100,30 @@ fn connect(options: &ClientOptions) -> Client {
 }
 
 /// Returns its inputs with their replies.
-fn trade(options: &ClientOptions, account: u64, replies: &AtomicU64, is_closing: &AtomicBool) -> Vec<(String, String)> {
+fn trade(
+    options: &ClientOptions,
+    account: u64,
+    (replies, unread): (&AtomicU64, &AtomicI64),
+    is_closing: &AtomicBool,
+) -> Vec<(String, String)> {
     let (mut client, mut rng, mut calls) = (connect(options), fastrand::Rng::with_seed(account), Vec::new());
     while !is_closing.load(Ordering::Relaxed) {
         let side = ["BUY", "SELL"][rng.usize(..2)];
         let input = format!("{side} {account} {} {} {}", rng.u32(99..=101), rng.u32(1..=10), rng.u32(1..2000));
         let call = Call::new(b"{ACME}", "book", input.as_bytes());
         let reply = client.execute_once(&call.command(&mut Vec::new())).unwrap().into_optional().unwrap().unwrap();
-        calls.push((input, String::from_utf8(reply).unwrap()));
+        let reply = String::from_utf8(reply).unwrap();
+        let fill_count = reply.split(' ').filter(|word| word.contains(':')).count();
+        unread.fetch_add(i64::try_from(fill_count).unwrap(), Ordering::Relaxed);
+        calls.push((input, reply));
         replies.fetch_add(1, Ordering::Relaxed);
-        // Keeps a fast build from outrunning the length of the stream while the consumer waits for a paused node.
-        thread::sleep(Duration::from_micros(200));
+        until("the consumer keeps up", || (unread.load(Ordering::Relaxed) < UNREAD_FILLS_MAX).then_some(()));
     }
     calls
 }
 
 /// Each connection goes to the next node, and knows only how many fills came before.
-fn consume(mut options: ClientOptions, is_closed: &AtomicBool) -> Vec<String> {
+fn consume(mut options: ClientOptions, unread: &AtomicI64, is_closed: &AtomicBool) -> Vec<String> {
     let mut fills: Vec<String> = Vec::new();
     loop {
         options.addresses.rotate_left(1);
@@ -126,6 +137,7 @@ fn consume(mut options: ClientOptions, is_closed: &AtomicBool) -> Vec<String> {
                     let text = |name: &str| String::from_utf8_lossy(fill.field(name).unwrap()).into_owned();
                     fills.push(["buy", "sell", "price", "quantity"].map(text).join(":"));
                     assert_eq!(fill.id, StreamId(fills.len() as u64, 0));
+                    unread.fetch_sub(1, Ordering::Relaxed);
                 }
                 None if was_closed => return fills,
                 None => {}
