@@ -13,6 +13,7 @@
 use std::fmt;
 
 use crate::error_codes::{ErrorCodes, Extent, redis_code};
+use crate::error_counts;
 
 /// Where replies go: the send buffer of a connection, or a `Vec<u8>`.
 pub trait ReplyBuffer {
@@ -63,21 +64,22 @@ impl Protocol {
 pub struct Encoder<'a, B: ?Sized> {
     out: &'a mut B,
     protocol: Protocol,
-    error_codes: ErrorCodes,
+    /// `None` unless a client gets the replies.
+    error_codes: Option<ErrorCodes>,
     extent: Extent,
 }
 
 impl<'a, B: ReplyBuffer + ?Sized> Encoder<'a, B> {
     /// Makes an encoder that appends to `out`.
     pub fn new(out: &'a mut B, protocol: Protocol) -> Self {
-        Self { out, protocol, error_codes: ErrorCodes::Quorate, extent: Extent::Request }
+        Self { out, protocol, error_codes: None, extent: Extent::Request }
     }
 
-    /// Sets the codes under which errors are reported.
+    /// Sets the codes under which a client gets errors, and has those counted.
     #[doc(hidden)]
     #[must_use]
     pub fn with_error_codes(self, error_codes: ErrorCodes) -> Self {
-        Self { error_codes, ..self }
+        Self { error_codes: Some(error_codes), ..self }
     }
 
     /// Sets what the following errors stand for.
@@ -128,8 +130,10 @@ impl<'a, B: ReplyBuffer + ?Sized> Encoder<'a, B> {
 
     /// A formatted error, without allocating: `encoder.error_args(format_args!("ERR value of {n} bytes"))`.
     pub fn error_args(&mut self, text: fmt::Arguments<'_>) {
-        if self.error_codes == ErrorCodes::Redis {
+        if self.error_codes == Some(ErrorCodes::Redis) {
             return self.error(&text.to_string());
+        } else if self.error_codes.is_some() {
+            error_counts::record_args(text);
         }
         self.out.extend_from_slice(b"-");
         // `Line` itself never fails, and neither does any `Display` of ours: nothing to report.
@@ -139,7 +143,7 @@ impl<'a, B: ReplyBuffer + ?Sized> Encoder<'a, B> {
 
     /// An error whose text may hold a client's own bytes, which need not be UTF-8.
     pub fn error_bytes(&mut self, parts: &[&[u8]]) {
-        if self.error_codes == ErrorCodes::Redis {
+        if self.error_codes == Some(ErrorCodes::Redis) {
             let text = parts.concat();
             if let Some(code) = redis_code(&String::from_utf8_lossy(&text), self.extent) {
                 return self.error_verbatim(&[code.as_bytes(), b" ", &text]);
@@ -157,6 +161,9 @@ impl<'a, B: ReplyBuffer + ?Sized> Encoder<'a, B> {
 
     /// An error that keeps its code on every connection.
     pub(super) fn error_verbatim(&mut self, parts: &[&[u8]]) {
+        if self.error_codes.is_some() {
+            error_counts::record_parts(parts);
+        }
         self.out.extend_from_slice(b"-");
         for part in parts {
             self.line(part);

@@ -22,6 +22,8 @@ pub mod docs;
 pub mod encode;
 #[doc(hidden)]
 pub mod error_codes;
+#[doc(hidden)]
+pub mod error_counts;
 pub mod glob;
 mod name_map;
 pub mod parse;

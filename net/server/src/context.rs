@@ -52,6 +52,7 @@ use quorate_engine::ids::{CpuId, GroupId, NodeId};
 use quorate_engine::serving::Frequencies;
 use quorate_engine::sync::lines::leased::LeasedReader;
 use quorate_engine::wal::Heir;
+use quorate_resp::error_counts::ErrorCounts;
 use quorate_resp::script_cache::ScriptCache;
 use quorate_resp::session::{ClientRecord, Password, Pause};
 
@@ -114,6 +115,8 @@ pub(crate) struct Shared {
     pub kill_count: AtomicU64,
     /// Logins and commands that were refused, newest first.
     pub denials: Mutex<AclLog>,
+    /// The error replies to RESP clients.
+    pub errors: Mutex<ErrorCounts>,
     /// The number of clients that use client-side caching.
     pub trackers: AtomicUsize,
     /// How many CPUs have a subscriber that committed writes can publish to.
@@ -182,6 +185,7 @@ impl Shared {
             kills: Mutex::new(Vec::new()),
             kill_count: AtomicU64::new(0),
             denials: Mutex::default(),
+            errors: Mutex::new(ErrorCounts::EMPTY),
             subscribed_cpus: AtomicUsize::new(0),
             trackers: AtomicUsize::new(0),
             tracked: facts.groups().map(|_| AtomicBool::new(false)).collect(),
@@ -286,6 +290,11 @@ impl Shared {
     /// Returns the sum of one counter over all CPUs.
     pub(crate) fn sum(&self, counter: impl Fn(&Counters) -> &AtomicU64) -> u64 {
         self.all_counters().map(|counters| counter(counters).load(Ordering::Relaxed)).sum()
+    }
+
+    /// Adds the latest error replies of the calling thread to `errors`.
+    pub(crate) fn collect_errors(&self) {
+        ErrorCounts::drain_thread(|counts| self.errors.lock().merge(counts));
     }
 }
 

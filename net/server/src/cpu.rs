@@ -356,6 +356,7 @@ impl Cpu {
         stages::follow(shard, front);
         self.departures.maintain(shard, front);
         front.maintain();
+        front.env.shared.collect_errors();
         self.upkeep.maintain(shard.engine_mut(), front);
         if self.meter.publish(&front.env, shard) {
             let (traffic, counters) = (front.conns.outbox.take_client_traffic(), front.env.counters());

@@ -69,3 +69,17 @@ fn info_has_the_figures_of_redis_dashboards() {
         until(line, || run(client, "INFO").contains(line).then_some(()));
     }
 }
+
+#[test]
+fn info_counts_each_error_reply_once() {
+    let cluster = Cluster::start(&Shape::one().standalone());
+    let client = &mut standalone(&cluster, 1);
+    check(client, &[("SET a x", "OK")]);
+    for line in ["LPOP a", "EVAL return(redis.pcall('LPOP','a')) 1 a", "EVAL redis.pcall('LPOP','a') 1 a"] {
+        run(client, line);
+    }
+    let info = run(client, "INFO");
+    assert!(info.contains("errorstat_WRONGTYPE:count=2\r\n") && info.contains("total_error_replies:"), "{info}");
+    check(client, &[("CONFIG RESETSTAT", "OK")]);
+    assert!(!run(client, "INFO errorstats").contains("WRONGTYPE"));
+}

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use quorate_engine::machine::database::Database;
+use quorate_resp::error_counts::ErrorCounts;
 use quorate_resp::session::{
     AclLogEntry, AclLogRecord, ClientRecord, ConfigError, Password, Pause, REDIS_VERSION, RoleReport, ServerView,
     Settings,
@@ -200,6 +201,8 @@ impl ServerView for SessionView<'_> {
     }
 
     fn reset_statistics(&mut self) {
+        self.env.shared.collect_errors();
+        *self.env.shared.errors.lock() = ErrorCounts::EMPTY;
         for counters in self.env.shared.all_counters() {
             counters.keyspace.reset();
             counters.calls.reset();

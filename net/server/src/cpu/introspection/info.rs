@@ -21,7 +21,7 @@ use crate::version::{COMMIT, VERSION};
 /// Writes the lines of one section.
 type Section = fn(&mut String, CpuView<'_>);
 
-const SECTIONS: [(&str, Section); 13] = [
+const SECTIONS: [(&str, Section); 14] = [
     ("Server", server),
     ("Clients", clients),
     ("Memory", memory),
@@ -29,6 +29,7 @@ const SECTIONS: [(&str, Section); 13] = [
     ("Stats", stats),
     ("Replication", replication),
     ("CPU", processor),
+    ("Errorstats", error_stats),
     ("Cluster", cluster),
     ("Keyspace", keyspace),
     ("Io", io),
@@ -41,6 +42,7 @@ const SECTIONS: [(&str, Section); 13] = [
 pub(crate) fn serve(cx: &mut Context<'_>, args: Args<'_>) -> Served {
     let scope = cx.scope();
     super::load::publish_key_stats(cx.env(), cx.view().shard);
+    cx.env().shared.collect_errors();
     let text = write(cx.view(), scope, args);
     if scope == Scope::Standalone && text.contains(databases::PLACEHOLDER) {
         return databases::reply_with_counts(cx, &text, args);
@@ -184,6 +186,7 @@ fn stats(text: &mut String, cpu: CpuView<'_>) {
     line(text, format_args!("total_commands_processed:{}", shared.sum(|counters| &counters.commands)));
     line(text, format_args!("total_net_input_bytes:{}", shared.sum(|counters| &counters.received_bytes)));
     line(text, format_args!("total_net_output_bytes:{}", shared.sum(|counters| &counters.sent_bytes)));
+    line(text, format_args!("total_error_replies:{}", shared.errors.lock().total()));
     line(text, format_args!("rejected_connections:{}", shared.sum(|counters| &counters.rejected_connections)));
     for (name, value) in shared.load_counters(&cpu.env.facts).into_iter().flat_map(|counters| counters.fields()) {
         line(text, format_args!("quorate_{name}:{value}"));
@@ -216,6 +219,13 @@ fn processor(text: &mut String, _: CpuView<'_>) {
     let seconds = |time: nix::sys::time::TimeVal| format!("{}.{:06}", time.tv_sec(), time.tv_usec());
     line(text, format_args!("used_cpu_sys:{}", seconds(usage.system_time())));
     line(text, format_args!("used_cpu_user:{}", seconds(usage.user_time())));
+}
+
+fn error_stats(text: &mut String, cpu: CpuView<'_>) {
+    let errors = cpu.env.shared.errors.lock();
+    for (code, count) in errors.by_code() {
+        line(text, format_args!("errorstat_{}:count={count}", code.escape_ascii()));
+    }
 }
 
 fn cluster(text: &mut String, _: CpuView<'_>) {
