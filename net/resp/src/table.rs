@@ -177,6 +177,13 @@ impl Reject {
             Self::Unknown => write_unknown(args, out),
             Self::UnknownSubcommand(command) => write_unknown_subcommand(command.name, args, out),
             Self::Arity(spec) => write_arity(spec.group, &Syntax { name: spec.name, arguments: spec.arguments }, out),
+            // Redisson probes for it before taking a lock, and fails on any other wording.
+            Self::NotSupported(family) if args[0].eq_ignore_ascii_case(b"waitaof") => {
+                out.error_args(format_args!(
+                    "ERR unknown command 'WAITAOF', which is not supported: {}",
+                    family.instead
+                ));
+            }
             Self::NotSupported(family) => {
                 out.error_args(format_args!("ERR {} is not supported: {}", UpperBytes(&args[0]), family.instead));
             }

@@ -65,7 +65,7 @@ fn info_has_the_figures_of_redis_dashboards() {
     check(client, &[("SET a 1; SELECT 3; MSET a 1 b 2; SET c 3 EX 9500; LATENCY LATEST", "OK OK OK OK []")]);
     let keyspace = "db0:keys=1,expires=0,avg_ttl=0\r\ndb3:keys=3,expires=1,avg_ttl=9";
     assert!(run(client, "INFO keyspace").contains(keyspace));
-    for line in [keyspace, "connected_slaves:2", "used_memory_rss:", "rejected_connections:0", "aof_enabled:"] {
+    for line in [keyspace, "connected_slaves:2", "used_memory_rss:", "rejected_connections:0", "loading:0"] {
         until(line, || run(client, "INFO").contains(line).then_some(()));
     }
 }
@@ -82,4 +82,14 @@ fn info_counts_each_error_reply_once() {
     assert!(info.contains("errorstat_WRONGTYPE:count=2\r\n") && info.contains("total_error_replies:"), "{info}");
     check(client, &[("CONFIG RESETSTAT", "OK")]);
     assert!(!run(client, "INFO errorstats").contains("WRONGTYPE"));
+}
+
+#[test]
+fn the_replication_checks_of_a_redisson_lock_pass() {
+    let cluster = Cluster::start(&Shape::three().set_text("node", "durability", "async").standalone());
+    let client = &mut standalone(&cluster, 2);
+    assert!(client.ask(&["WAITAOF", "0", "0", "0"]).error().starts_with("ERR unknown command 'WAITAOF'"));
+    assert!(!run(client, "INFO all").contains("aof_enabled:1"));
+    let lock = "EVAL return(redis.call('HSETNX','lock','me',1)) 1 lock; WAIT 2 60000";
+    check(client, &[(lock, "1 2"), (lock, "0 2")]);
 }

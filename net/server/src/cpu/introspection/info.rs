@@ -177,7 +177,10 @@ fn memory(text: &mut String, cpu: CpuView<'_>) {
 fn persistence(text: &mut String, cpu: CpuView<'_>) {
     line(text, format_args!("loading:0"));
     line(text, format_args!("rdb_bgsave_in_progress:0"));
-    line(text, format_args!("aof_enabled:{}", u8::from(cpu.env.facts.settings.wal_mode().is_some())));
+    // With a log, 0 would mislead, and 1 has Redisson send `WAITAOF` with each lock.
+    if cpu.env.facts.settings.wal_mode().is_none() {
+        line(text, format_args!("aof_enabled:0"));
+    }
 }
 
 fn stats(text: &mut String, cpu: CpuView<'_>) {
