@@ -1,6 +1,7 @@
 //! Clients that a load balancer spreads over the nodes see one server.
 
 use crate::daemons::{Cluster, Shape, until};
+use crate::relays::Network;
 use crate::resp::{Reply, Resp};
 use crate::transactions::{check, run};
 
@@ -92,4 +93,18 @@ fn the_replication_checks_of_a_redisson_lock_pass() {
     assert!(!run(client, "INFO all").contains("aof_enabled:1"));
     let lock = "EVAL return(redis.call('HSETNX','lock','me',1)) 1 lock; WAIT 2 60000";
     check(client, &[(lock, "1 2"), (lock, "0 2")]);
+}
+
+#[test]
+fn a_node_that_has_missed_a_flush_brings_no_script_back() {
+    let (cluster, network) = Network::launch(Shape::three().suspicion("2 s"));
+    let old = run(&mut cluster.connect(3), "SCRIPT LOAD return(1)");
+    network.isolate(&[3]);
+    check(&mut cluster.connect(1), &[("SCRIPT FLUSH", "OK")]);
+    let new = run(&mut cluster.connect(1), "SCRIPT LOAD return(2)");
+    network.isolate(&[]);
+    for node in [3, 2, 1] {
+        let exists = || run(&mut cluster.connect(node), &format!("SCRIPT EXISTS {old} {new}"));
+        until("it has only the new script", || (exists() == "[0 1]").then_some(()));
+    }
 }

@@ -118,14 +118,18 @@ impl Front {
         }
     }
 
-    /// Has the first CPU send the loaded scripts to a node that may have missed them. Nobody waits for the answers.
+    /// Has the first CPU send the latest flush and loads of scripts to a node that may have missed them.
     fn offer_scripts(&mut self, shard: &mut Shard, node: NodeId) {
         if self.env.id.0 == 0 && self.env.shared.feature_version() >= FeatureVersion::V5 {
-            for (number, script) in (0..).zip(sources::offered(&self.env.shared.scripts)) {
-                let nobody = Origin::Native { conn: ConnId::NONE, number, stamp: Stamp::NONE };
-                shard.ask_node(self, nobody, (node, GroupId(0)), (sources::LOAD_SCRIPT, &script.source[..]));
+            for (kind, query) in sources::offered(&self.env.shared.scripts) {
+                self.tell_node(shard, (node, GroupId(0)), (kind, query.as_slice()));
             }
         }
+    }
+
+    /// Sends a query whose answer nobody waits for.
+    pub(super) fn tell_node(&mut self, shard: &mut Shard, to: (NodeId, GroupId), query: (u8, &[u8])) {
+        shard.ask_node(self, Origin::Native { conn: ConnId::NONE, number: 0, stamp: Stamp::NONE }, to, query);
     }
 
     /// Rechecks which of `groups` this CPU receives all changes of, and invalidates those that it has lost.

@@ -20,7 +20,7 @@ use super::introspection::{census, databases, load, log_read};
 use super::log_queries::{self, CHANGES, FEED, LogQuery, RELAYED};
 use super::origin::{Origin, Shard};
 use super::peers::links::RecordKind;
-use super::sources::{self, FLUSH_SCRIPTS, LOAD_SCRIPT};
+use super::sources::{self, FLUSH_SCRIPTS, LOAD_SCRIPT, PAST_FLUSH, PAST_LOAD};
 use super::subscriptions::counts;
 use super::subscriptions::destination::GAP;
 use super::subscriptions::feeds::{self, Action, Client, SHARED_SEQUENCE, Sharer};
@@ -107,14 +107,8 @@ pub(super) fn answer_node(
             AnswerSink::into(&mut answer).count(front.env.shared.killable_scripts.kill_all());
             Ok(())
         }
-        LOAD_SCRIPT => {
-            sources::load(&front.env.shared.scripts, query);
-            AnswerSink::into(&mut answer).ok();
-            Ok(())
-        }
-        FLUSH_SCRIPTS => {
-            front.env.shared.scripts.clear();
-            AnswerSink::into(&mut answer).ok();
+        LOAD_SCRIPT | FLUSH_SCRIPTS | PAST_LOAD | PAST_FLUSH => {
+            sources::change(&front.env.shared.scripts, kind, query, &mut answer);
             Ok(())
         }
         SUBSCRIPTIONS => {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::machine::command::Command;
 use quorate_engine::output::Token;
 use quorate_engine::router::Task;
@@ -13,21 +14,36 @@ use crate::io::transport::ConnId;
 
 /// A kind of query between nodes: caches a source that the sender has compiled. Needs feature version 5.
 pub(super) const LOAD_SCRIPT: u8 = 16;
-/// Another one: `SCRIPT FLUSH`. Needs feature version 5.
+/// Another one: `SCRIPT FLUSH`, with its time in eight bytes. Needs feature version 5.
 pub(super) const FLUSH_SCRIPTS: u8 = 17;
+/// An earlier load that the receiver may have missed: its time, then the source. Needs feature version 5.
+pub(super) const PAST_LOAD: u8 = 18;
+/// The same for a flush.
+pub(super) const PAST_FLUSH: u8 = 19;
 
 /// What a node is sent when it connects. The log waits behind it.
 const OFFERED_LEN_MAX: usize = 256;
 const OFFERED_BYTES_MAX: usize = 512 << 10;
 
-/// Returns the scripts for a node that has connected.
-pub(super) fn offered(cache: &ScriptCache) -> Vec<Arc<Cached>> {
-    cache.latest_loaded(OFFERED_LEN_MAX, OFFERED_BYTES_MAX)
+/// Returns the queries for a node that has connected.
+pub(super) fn offered(cache: &ScriptCache) -> Vec<(u8, Vec<u8>)> {
+    let flushed_ns = cache.flushed_ns();
+    let flush = (flushed_ns > 0).then(|| (PAST_FLUSH, flushed_ns.to_le_bytes().to_vec()));
+    let scripts = cache.latest_loaded(OFFERED_LEN_MAX, OFFERED_BYTES_MAX).into_iter().rev();
+    let loads = scripts.map(|(script, at_ns)| (PAST_LOAD, [&at_ns.to_le_bytes()[..], &script.source[..]].concat()));
+    flush.into_iter().chain(loads).collect()
 }
 
-/// Serves [`LOAD_SCRIPT`].
-pub(super) fn load(cache: &ScriptCache, source: &[u8]) {
-    cache.insert(sha_of(source), &Arc::new(Cached::new(source)), SentBy::Load);
+/// Serves a query about scripts.
+pub(super) fn change(cache: &ScriptCache, kind: u8, query: &[u8], answer: &mut Vec<u8>) {
+    match (kind, query.split_first_chunk::<8>().map(|(time, rest)| (u64::from_le_bytes(*time), rest))) {
+        (LOAD_SCRIPT, _) => cache.insert(sha_of(query), &Arc::new(Cached::new(query)), SentBy::Load),
+        (FLUSH_SCRIPTS, Some((at_ns, _))) => cache.flush(at_ns),
+        (PAST_LOAD, Some((at_ns, source))) => cache.adopt(source, at_ns),
+        (PAST_FLUSH, Some((at_ns, _))) => cache.adopt_flush(at_ns),
+        _ => return AnswerSink::into(answer).error("ERR another node sent a malformed query"),
+    }
+    AnswerSink::into(answer).ok();
 }
 
 /// Sends a request with scripts one hop further. Returns whether there was room for it.

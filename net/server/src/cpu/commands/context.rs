@@ -275,9 +275,12 @@ impl<'a> Context<'a> {
     /// Changes the script cache of this node and, except on a CPU's own port, of those that it reaches. `render` gets `pattern`.
     pub(crate) fn change_scripts(&mut self, query: (u8, &[u8]), render: Renderer, pattern: &[u8]) {
         let (own, topology) = (self.env().facts.node, self.env().shared.network.topology());
-        let mut others = self.others_in_scope(FeatureVersion::V5);
-        // A frozen node keeps its connections, and would delay every reply.
-        others.retain(|node| !topology.is_down(own, *node));
+        let (group, connected) = (self.linked_group(), self.others_in_scope(FeatureVersion::V5));
+        let (down, others): (Vec<_>, Vec<_>) = connected.into_iter().partition(|node| topology.is_down(own, *node));
+        // A frozen node would delay every reply. It keeps its connections, so no new one would bring it up to date.
+        for node in down {
+            self.front.tell_node(self.shard, (node, group), query);
+        }
         self.ask_nodes(others, query, render, pattern);
     }
 
@@ -298,10 +301,14 @@ impl<'a> Context<'a> {
         if self.scope() == Scope::Shard { Vec::new() } else { self.others(since) }
     }
 
+    /// Returns a group by which this CPU reaches other nodes. One without groups is connected to the first CPU of each.
+    fn linked_group(&self) -> GroupId {
+        self.env().facts.groups().nth(self.env().id.0.into()).unwrap_or(GroupId(0))
+    }
+
     /// Replies once this node and each of `others` has answered a query, or has failed to.
     fn ask_nodes(&mut self, others: Vec<NodeId>, query: (u8, &[u8]), render: Renderer, pattern: &[u8]) {
-        // A CPU without groups is connected to the first CPU of each node.
-        let group = self.env().facts.groups().nth(self.env().id.0.into()).unwrap_or(GroupId(0));
+        let group = self.linked_group();
         let origin = self.expect(Finish::PerReplica(render), pattern, others.len() + 1);
         for (part, node) in (1..).zip(others) {
             self.shard.ask_node(self.front, origin(part), (node, group), query);
