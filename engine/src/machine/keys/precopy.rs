@@ -9,8 +9,8 @@
 //!
 //! # Bounds
 //! Each write earns the copy as much *credit* as sending it costs, so the copy finishes at any write rate. A step spends
-//! its budget, at most as much again of the credit, and 1/[`CATCH_UP_STEPS`] of the rest; it may overrun by one element.
-//! The sender keeps only the names of the elements to resend.
+//! its budget, at most as much again of the credit, and 1/[`CATCH_UP_STEPS`] of the rest, up to [`CATCH_UP_BYTES_MAX`];
+//! it may overrun by one element. The sender keeps only the names of the elements to resend.
 //!
 //! # Threads
 //! A copy and its collection belong to one thread; the mutex is never contended, and only keeps the engine `Send`.
@@ -27,6 +27,10 @@ const LOOKUP_BYTES: usize = 128;
 const FRAMING_BYTES_MAX: usize = 32;
 /// Spreads the writes that piled up while a receiver was stalled.
 const CATCH_UP_STEPS: usize = 64;
+/// Keeps a step within one frame, even after the removal of millions of elements.
+const CATCH_UP_BYTES_MAX: usize = 16 << 20;
+/// The credit that a new attempt gets at once. It bounds the steps that follow.
+const RETRY_CREDIT_MAX: usize = 64 << 20;
 
 /// Named elements in an order. Reading fails with [`Changed`] if memory is damaged.
 pub(in crate::machine) trait Collection {
@@ -57,6 +61,8 @@ struct Progress<N> {
     /// Scanned elements that have been written or removed since they were sent.
     stale: BTreeSet<N>,
     credit: usize,
+    /// Tops up the credit to [`RETRY_CREDIT_MAX`].
+    reserve: usize,
     /// Whether the receiver has had the whole collection, and so applies entries to it.
     has_been_current: bool,
 }
@@ -77,9 +83,20 @@ pub(in crate::machine) struct Stepped {
 }
 
 impl<N: Ord> Precopy<N> {
-    pub(in crate::machine) fn new(credit: usize) -> Self {
-        let progress =
-            Progress { scanned: Scanned::Through(None), stale: BTreeSet::new(), credit, has_been_current: false };
+    pub(in crate::machine) fn new() -> Self {
+        Self::retry(0, 0)
+    }
+
+    /// Begins again, with credit for the whole collection on top of what the previous attempt has left. So the copy outpaces
+    /// even constant replacement.
+    pub(in crate::machine) fn retry(credit: usize, collection_bytes: usize) -> Self {
+        let progress = Progress {
+            scanned: Scanned::Through(None),
+            stale: BTreeSet::new(),
+            credit: credit.saturating_add(collection_bytes.min(RETRY_CREDIT_MAX)),
+            reserve: collection_bytes.saturating_sub(RETRY_CREDIT_MAX),
+            has_been_current: false,
+        };
         Self(Arc::new(Mutex::new(progress)))
     }
 
@@ -94,8 +111,11 @@ impl<N: Ord> Precopy<N> {
         budget: usize,
         out: &mut Vec<u8>,
     ) -> Result<Stepped, Changed> {
-        let Progress { scanned, stale, credit, has_been_current } = &mut *lock(&self.0);
-        let credited = budget.saturating_add(*credit / CATCH_UP_STEPS).min(*credit);
+        let Progress { scanned, stale, credit, reserve, has_been_current } = &mut *lock(&self.0);
+        let released = RETRY_CREDIT_MAX.saturating_sub(*credit).min(*reserve);
+        *reserve -= released;
+        *credit += released;
+        let credited = budget.saturating_add(CATCH_UP_BYTES_MAX.min(*credit / CATCH_UP_STEPS)).min(*credit);
         *credit -= credited;
         let (start, mut left) = (out.len(), budget.max(1).saturating_add(credited));
         push_item_with(out, |out| {
@@ -274,3 +294,40 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// Memory is damaged: a record is not what it was written to be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::machine) struct Changed;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// So many bytes, named by their offsets and never encoded.
+    struct Blank(usize);
+
+    impl Collection for Blank {
+        type Name = usize;
+
+        fn encode_name(_: &usize, _: &mut Vec<u8>) {}
+
+        fn encode_value(&self, _: &usize, _: &mut Vec<u8>) -> Result<bool, Changed> {
+            Ok(false)
+        }
+
+        fn encode_after(&self, after: Option<&usize>, bytes: usize, _: &mut Vec<u8>) -> Result<Option<usize>, Changed> {
+            let next = after.copied().unwrap_or(0) + bytes;
+            Ok((next < self.0).then_some(next))
+        }
+    }
+
+    fn steps_for_1_gib(copy: &Precopy<usize>) -> usize {
+        (1..100_000).find(|_| copy.step(&Blank(1 << 30), 16 << 10, &mut Vec::new()).unwrap().is_current).unwrap()
+    }
+
+    #[test]
+    fn a_new_attempt_takes_steps_of_about_1_mib_to_its_end() {
+        assert!((1000..1200).contains(&steps_for_1_gib(&Precopy::retry(0, 1 << 30))));
+    }
+
+    #[test]
+    fn a_step_is_bounded_whatever_the_credit() {
+        assert_eq!(steps_for_1_gib(&Precopy::retry(usize::MAX, 0)), 64);
+    }
+}

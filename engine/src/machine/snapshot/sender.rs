@@ -13,9 +13,6 @@ use crate::machine::keys::precopy::{Precopy, Stepped, push_item_with};
 use crate::machine::state::State;
 use crate::machine::table::{Changed, Part, SlotRecords};
 
-/// The most credit for one new attempt at a value. It bounds the chunks that follow.
-const RETRY_CREDIT_MAX: usize = 64 << 20;
-
 /// A position in a state, with the pre-copies in progress there. While it has any, it is valid for that one [`State`] only.
 #[derive(Debug, Hash)]
 pub(crate) struct SnapshotSender {
@@ -24,6 +21,8 @@ pub(crate) struct SnapshotSender {
     value: Option<(Key, Precopy<Key>)>,
     /// Whether that value has yet to be told to report its changes.
     is_value_new: bool,
+    /// Left by a value that was removed in mid-copy. The next large value of its slot may be the same, renamed.
+    orphaned_credit: Option<usize>,
     /// Until the end of that slot.
     records: Option<(Slot, Precopy<Part>)>,
     frontier: Frontier,
@@ -43,7 +42,14 @@ impl SnapshotSender {
     }
 
     pub(crate) fn at(cursor: SnapshotCursor) -> Self {
-        Self { cursor, value: None, is_value_new: false, records: None, frontier: Frontier::default() }
+        Self {
+            cursor,
+            value: None,
+            is_value_new: false,
+            orphaned_credit: None,
+            records: None,
+            frontier: Frontier::default(),
+        }
     }
 
     /// Returns the cursor, if that is enough to resume from in a state that has not [shared](Kv::has_shared) a value.
@@ -142,27 +148,24 @@ impl SnapshotSender {
         if self.cursor.next_slot(state.slots()) < slot.0 {
             self.push_end(Slot(slot.0 - 1), chunk);
         }
-        let (_, copy) = self.records.get_or_insert_with(|| (slot, Precopy::new(0)));
+        let (_, copy) = self.records.get_or_insert_with(|| (slot, Precopy::new()));
         chunk.push_slot(PARTS, slot);
         chunk.push_step(|room, out| copy.step(&SlotRecords::new(slot, state.divisible_tables()), room, out))
     }
 
     /// Appends at least one key or step, if there is one. Returns whether the slot has no more.
     fn push_keys(&mut self, kv: &Kv, slot: Slot, chunk: &mut Chunk<'_>) -> Result<bool, Changed> {
-        let retry_credit = |item: &Item| item.value().len_bytes().min(RETRY_CREDIT_MAX);
-        let mut credit = 0;
         if let Some((key, copy)) = self.value.take() {
             match kv.item(key.as_bytes()) {
                 None => {
-                    // It may have been renamed.
-                    credit = copy.credit();
+                    self.orphaned_credit = Some(copy.credit());
                     chunk.out.push(VALUE_GONE);
                 }
                 Some(item) if item.divisible().is_some_and(|value| value.is_tracked_by(&copy)) => {
                     self.continue_value((kv, slot), item, copy, chunk)?;
                 }
-                // The key has a new value. With the credit of every attempt, the copy outpaces even constant replacement.
-                Some(item) => self.push_item((kv, slot), item, copy.credit() + retry_credit(item), chunk)?,
+                // The key has a new value.
+                Some(item) => self.push_item((kv, slot), item, Some(copy.credit()), chunk)?,
             }
             if self.value.is_some() || chunk.room() == 0 {
                 return Ok(false);
@@ -170,7 +173,7 @@ impl SnapshotSender {
         }
         let (mut last, mut is_end) = (None, true);
         for item in kv.table(slot).sorted_after(self.cursor.key_in(slot)) {
-            self.push_item((kv, slot), item, 0, chunk)?;
+            self.push_item((kv, slot), item, None, chunk)?;
             last = Some(item.key());
             if self.value.is_some() || chunk.room() == 0 {
                 is_end = false;
@@ -183,7 +186,7 @@ impl SnapshotSender {
         // Gaps come last. Until the receiver has their sources, they could reopen faster than they are filled.
         while is_end && let Some(key) = self.frontier.pop_gap() {
             if let Some(item) = kv.item(key.as_bytes()) {
-                self.push_item((kv, slot), item, core::mem::take(&mut credit) + retry_credit(item), chunk)?;
+                self.push_item((kv, slot), item, Some(0), chunk)?;
             } else {
                 chunk.out.extend([VALUE_BEGIN, HASH]);
                 push_item(chunk.out, key.as_bytes());
@@ -193,11 +196,18 @@ impl SnapshotSender {
                 return Ok(false);
             }
         }
+        self.orphaned_credit.take_if(|_| is_end);
         Ok(is_end)
     }
 
-    /// Appends a key with its value, or with the first step of that.
-    fn push_item(&mut self, at: (&Kv, Slot), item: &Item, credit: usize, chunk: &mut Chunk<'_>) -> Result<(), Changed> {
+    /// Appends a key with its value, or with the first step of that. `credit` is set if the key has been sent before.
+    fn push_item(
+        &mut self,
+        at: (&Kv, Slot),
+        item: &Item,
+        credit: Option<usize>,
+        chunk: &mut Chunk<'_>,
+    ) -> Result<(), Changed> {
         let (tag, kind) = match item.value() {
             Value::Text(_) if item.block_sum().is_some() => (BITMAP, None),
             Value::Text(_) => (TEXT, None),
@@ -208,7 +218,9 @@ impl SnapshotSender {
             chunk.out.extend([VALUE_BEGIN, tag].into_iter().chain(kind));
             push_item(chunk.out, item.key());
             self.is_value_new = true;
-            return self.continue_value(at, item, Precopy::new(credit), chunk);
+            let credit = self.orphaned_credit.take().or(credit);
+            let copy = credit.map_or_else(Precopy::new, |credit| Precopy::retry(credit, item.value().len_bytes()));
+            return self.continue_value(at, item, copy, chunk);
         }
         item.checked_digest().ok_or(Changed)?;
         chunk.out.push(tag);

@@ -1,11 +1,14 @@
 use super::*;
 use crate::base::feature::FeatureVersion;
+use crate::base::ids::EntryId;
 use crate::base::slots::SlotRange;
 use crate::base::time::LogTime;
 use crate::machine::answer::Answer;
 use crate::machine::extension::revise_collections;
 use crate::machine::extension::transaction::Transaction;
 use crate::machine::keys::kv::PAGES_VISITED;
+use crate::machine::snapshot::SnapshotSender;
+use crate::machine::state::State;
 use streams::StreamId;
 use streams::records::{Pending, Stream};
 
@@ -163,10 +166,6 @@ fn an_unlimited_write_needs_feature_version_5_and_is_the_same_request() {
 
 #[test]
 fn a_snapshot_converges_while_values_are_renamed_copied_and_trimmed() {
-    use crate::base::ids::EntryId;
-    use crate::machine::snapshot::SnapshotSender;
-    use crate::machine::state::State;
-
     let (slots, elements) = (store().slots(), ["a-list-element"; 100].join(" "));
     for seed in 0..60 {
         let (mut rng, mut sender) = (fastrand::Rng::with_seed(seed), SnapshotSender::start());
@@ -202,10 +201,6 @@ fn a_snapshot_converges_while_values_are_renamed_copied_and_trimmed() {
 
 #[test]
 fn a_snapshot_ends_although_a_late_key_is_copied_before_every_chunk() {
-    use crate::base::ids::EntryId;
-    use crate::machine::snapshot::SnapshotSender;
-    use crate::machine::state::State;
-
     let (slots, mut sender) = (store().slots(), SnapshotSender::start());
     let mut states = [State::new(slots), State::uncovered(slots)];
     let apply = |state: &mut State, line: &str| {
@@ -216,6 +211,31 @@ fn a_snapshot_ends_although_a_late_key_is_copied_before_every_chunk() {
         states.iter_mut().for_each(|state| apply(state, "share {s}0 {s}4 list 0"));
         let mut chunk = Vec::new();
         let is_last = sender.take(&mut states[0], (8, FeatureVersion::V5), &mut chunk).unwrap().is_last;
+        assert_eq!(states[1].install(&chunk, is_last), Ok(()));
+        is_last
+    });
+    assert!(has_ended);
+    assert_eq!(states[1].digest(), states[0].digest());
+}
+
+#[test]
+fn a_snapshot_ends_although_a_value_keeps_moving_to_a_later_key() {
+    let (slots, mut sender, mut rng) = (store().slots(), SnapshotSender::start(), fastrand::Rng::with_seed(1));
+    let (mut states, mut key) = ([State::new(slots), State::uncovered(slots)], "{s}".to_owned());
+    let apply = |state: &mut State, line: &str| {
+        state.apply(EntryId::START, slots.first, LogTime(0), &encode(line).command(), &mut AnswerSink::discard());
+    };
+    apply(&mut states[0], &format!("rpush {key} {}", ["a-list-element"; 1000].join(" ")));
+    let has_ended = (0..1000).any(|_| {
+        if rng.u8(..4) == 0 {
+            for state in &mut states {
+                apply(state, &format!("share {key}+ {key} list 0"));
+                apply(state, &format!("ltrim {key} 1 0"));
+            }
+            key.push('+');
+        }
+        let mut chunk = Vec::new();
+        let is_last = sender.take(&mut states[0], (400, FeatureVersion::V5), &mut chunk).unwrap().is_last;
         assert_eq!(states[1].install(&chunk, is_last), Ok(()));
         is_last
     });
