@@ -197,7 +197,9 @@ pub(crate) fn is_write(command: &Command<'_>) -> bool {
 
 /// Whether it is a logged write to a collection, which a sink cannot store.
 pub(crate) fn writes_collection(command: &Command<'_>) -> bool {
-    is_write(command) && !(STRINGS_MODULE..STRINGS_MODULE + STRINGS_MODULE_COUNT).contains(&command.module())
+    is_write(command)
+        && !(STRINGS_MODULE..STRINGS_MODULE + STRINGS_MODULE_COUNT).contains(&command.module())
+        && !sharing::shares_hash(command)
 }
 
 /// Returns the length that `limits.value_max` must allow for a write to a bitmap or HyperLogLog.

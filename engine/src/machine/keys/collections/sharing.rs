@@ -58,7 +58,16 @@ pub(super) fn step(source: &Item, to: &[u8], original: Original) -> Encoded {
 
 /// Whether the command of an entry has such a step.
 pub(crate) fn shares_value(entry: &Command<'_>) -> bool {
-    entry.executed().nested().any(|step| spec_of(&step).is_some_and(|spec| spec.name == SHARE.name))
+    entry.executed().nested().any(|step| is_share(&step))
+}
+
+/// Whether it is such a step for a hash.
+pub(super) fn shares_hash(step: &Command<'_>) -> bool {
+    is_share(step) && matches!(Args::of(step).nth(1), Some(b"hash"))
+}
+
+fn is_share(step: &Command<'_>) -> bool {
+    spec_of(step).is_some_and(|spec| spec.name == SHARE.name)
 }
 
 fn share(target: &mut Target<'_>, mut args: Args<'_>, answer: &mut AnswerSink<'_>) -> Outcome {

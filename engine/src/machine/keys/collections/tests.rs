@@ -242,3 +242,10 @@ fn a_snapshot_ends_although_a_value_keeps_moving_to_a_later_key() {
     assert!(has_ended);
     assert_eq!(states[1].digest(), states[0].digest());
 }
+
+#[test]
+fn a_shared_hash_may_go_to_a_database() {
+    for (line, is_refused) in [("share s {s}0 hash 0", false), ("share s {s}0 zset 0", true), ("sadd s a hash", true)] {
+        assert_eq!(writes_collection(&encode(line).command()), is_refused, "{line}");
+    }
+}
