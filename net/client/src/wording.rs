@@ -124,6 +124,14 @@ const TEXTS: &[(&str, &str)] = &[
     ("ERR this is no event", "ERR malformed SM.APPLY command"),
     ("ERR there is no machine {}; SM.DEFINE makes one", "ERR there is no machine {}; create it with SM.DEFINE"),
     ("ERR this is no table of a machine", "ERR malformed state machine definition"),
+    (
+        "ERR hash exceeds maximum allowed size (64 MiB)",
+        "ERR hash exceeds maximum allowed size (64 MiB); delete fields, or spread them over several keys",
+    ),
+    (
+        "ERR collection exceeds maximum allowed size (64 MiB)",
+        "ERR collection exceeds maximum allowed size (64 MiB); trim it, or run `quorate upgrade finalize`",
+    ),
 ];
 
 #[cfg(test)]
