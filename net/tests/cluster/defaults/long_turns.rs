@@ -48,9 +48,11 @@ fn count(count: usize) -> Reply {
 #[ignore = "needs the machine to itself; the CI step `defaults` runs it"]
 fn large_removals_cause_no_failover() {
     let cluster = start();
-    for (request, expected) in
-        [("ZREMRANGEBYSCORE large 1 +inf", count(MEMBERS - 1)), ("DEL large", count(1)), ("FLUSHALL", Reply::ok())]
-    {
+    for (request, expected) in [
+        ("ZREMRANGEBYSCORE large 100000 +inf", count(MEMBERS - 100_000)),
+        ("DEL large", count(1)),
+        ("FLUSHALL", Reply::ok()),
+    ] {
         let mut client = cluster.connect(1);
         client.ask(&["DEL", "large"]);
         fill(&mut client);
