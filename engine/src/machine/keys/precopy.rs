@@ -27,7 +27,7 @@ const LOOKUP_BYTES: usize = 128;
 const FRAMING_BYTES_MAX: usize = 32;
 /// Spreads the writes that piled up while a receiver was stalled.
 const CATCH_UP_STEPS: usize = 64;
-/// Keeps a step within one frame, even after the removal of millions of elements.
+/// Bounds a step even after the removal of millions of elements.
 const CATCH_UP_BYTES_MAX: usize = 16 << 20;
 /// The credit that a new attempt gets at once. It bounds the steps that follow.
 const RETRY_CREDIT_MAX: usize = 64 << 20;

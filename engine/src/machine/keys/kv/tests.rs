@@ -550,7 +550,7 @@ fn a_large_hash_is_scrubbed_in_steps_while_it_is_written() {
         kv.item_mut(b"h").unwrap().edit(|value| {
             let OwnedValue::Hash(OwnedFields::Paged(paged)) = value else { panic!("a large hash") };
             paged.corrupt(name);
-            assert!(crate::machine::keys::precopy::Precopy::new(0).step(&*paged, usize::MAX, &mut Vec::new()).is_err());
+            assert!(crate::machine::keys::precopy::Precopy::new().step(&*paged, usize::MAX, &mut Vec::new()).is_err());
         });
         assert!(kv.capture(b"h", Default::default()).unwrap().unwrap().into_stored().is_err());
         assert_eq!(scrub(&mut kv, 100).0, Scrubbed::Damaged);
