@@ -17,8 +17,8 @@ use thiserror::Error;
 
 use crate::base::ids::{GroupId, LogIndex};
 
-pub(super) use change::visit_changes;
 pub use change::{Change, event_of};
+pub(super) use change::{split_by_change, visit_changes};
 pub use id::ChangeId;
 pub(crate) use id::Proof;
 

@@ -38,18 +38,33 @@ impl Group {
 
     /// See [`Engine::visit_writes`](crate::engine::Engine::visit_writes).
     pub(crate) fn visit_writes<'a>(&self, entry: &Entry<'a>, mut visit: impl FnMut(&Command<'a>)) {
+        self.visit_writes_while(entry, |write| {
+            visit(write);
+            true
+        });
+    }
+
+    /// As [`Group::visit_writes`], until `visit` returns false.
+    pub(crate) fn visit_writes_while<'a>(&self, entry: &Entry<'a>, mut visit: impl FnMut(&Command<'a>) -> bool) {
         let index = entry.id().index;
         if entry.kind() != EntryKind::Command || !self.may_have_changed(index) {
             return;
         }
         let command = Command::decode(entry.body()).expect("entries hold checked commands").executed();
-        let Some(extension) = Extension::of(&command).filter(|_| !command.is_leaf()) else { return visit(&command) };
+        let Some(extension) = Extension::of(&command).filter(|_| !command.is_leaf()) else {
+            visit(&command);
+            return;
+        };
         if extension.is_aborted() || extension.defers() {
             return;
         }
         for (position, nested) in extension.commands().enumerate() {
             if nested.op.is_write() && !self.replica.effects.is_idle_write(index, position) {
-                nested.for_each_leaf(&mut visit);
+                let mut wants_more = true;
+                nested.for_each_leaf(&mut |leaf| wants_more = wants_more && visit(leaf));
+                if !wants_more {
+                    return;
+                }
             }
         }
     }

@@ -4,7 +4,7 @@
 
 use std::borrow::Cow;
 
-use crate::machine::command::Command;
+use crate::machine::command::{Command, Op, items};
 
 /// One change of one key.
 #[derive(Debug, PartialEq, Eq)]
@@ -39,9 +39,26 @@ pub(in crate::group) fn visit_changes<'a>(command: &Command<'a>, mut visit: impl
     (command.descriptor().records)(command, &mut |key, details| visit(Change { event, key, details }));
 }
 
+/// Splits a write to a list of keys or fields into commands of one change each. Returns `None` for any other write.
+pub(in crate::group) fn split_by_change<'a>(
+    command: &Command<'a>,
+) -> Option<impl Iterator<Item = Command<'a>> + use<'a>> {
+    let has_pairs = matches!(command.op, Op::SetMany | Op::HashSet);
+    if !has_pairs && !matches!(command.op, Op::Delete | Op::HashDelete) {
+        return None;
+    }
+    let mut rest = *command;
+    Some(core::iter::from_fn(move || {
+        let group = items(rest.value).take(1 + usize::from(has_pairs));
+        let (value, later) = rest.value.split_at(group.map(|item| size_of::<u32>() + item.len()).sum());
+        rest.value = later;
+        (!value.is_empty()).then_some(Command { value, ..rest })
+    }))
+}
+
 #[cfg(test)]
 mod tests {
-    use crate::machine::command::{Flags, Op, push_item};
+    use crate::machine::command::{Flags, push_item};
 
     use super::*;
 
@@ -83,6 +100,9 @@ mod tests {
             (of(Op::Lease, b""), "released * tag=k"),
         ] {
             assert_eq!(changes(&command).join(", "), expected);
+            if let Some(parts) = split_by_change(&command) {
+                assert_eq!(parts.map(|part| changes(&part).concat()).collect::<Vec<_>>(), changes(&command));
+            }
         }
     }
 }

@@ -5,8 +5,10 @@ use core::ops::ControlFlow;
 use crate::base::ids::LogIndex;
 use crate::base::planted;
 use crate::group::Group;
-use crate::group::changes::{COUNT_MAX, Change, ChangeId, Progress, State, Untold, Wanted, visit_changes};
-use crate::machine::command::Command;
+use crate::group::changes::{
+    COUNT_MAX, Change, ChangeId, Progress, State, Untold, Wanted, split_by_change, visit_changes,
+};
+use crate::machine::command::{Command, Op};
 use crate::machine::module::Effect;
 use crate::protocol::entry::Entry;
 use crate::util::sync::pool::Pool;
@@ -85,9 +87,13 @@ impl<V: FnMut(ChangeId, &Change<'_>)> Scan<'_, V> {
             return ControlFlow::Break(());
         }
         self.scanned += 1;
+        let (after, start) = (self.wanted.after, ChangeId::new(entry, 0));
+        if after >= ChangeId::behind(entry) {
+            return ControlFlow::Continue(());
+        }
+        let seen = if after > start { after.rest - start.rest } else { 0 };
         let mut number = 0;
-        group
-            .visit_writes(entry, |write| visit_changes(write, |change| self.visit_change(entry, &change, &mut number)));
+        group.visit_writes_while(entry, |write| self.visit_write(entry, write, seen, &mut number));
         if let Some(effect) = effect {
             let command = Command::decode(entry.body()).expect("entries hold checked commands").executed();
             let change = Change { event: effect.event(), key: Some(command.key), details: effect.details(&command) };
@@ -98,6 +104,25 @@ impl<V: FnMut(ChangeId, &Change<'_>)> Scan<'_, V> {
         }
         self.after = self.after.max(ChangeId::behind(entry));
         ControlFlow::Continue(())
+    }
+
+    /// Returns whether the scan goes on. The reader has the first `seen` changes of the entry. A large entry takes many pages, so
+    /// those are only counted where possible.
+    fn visit_write(&mut self, entry: &Entry<'_>, write: &Command<'_>, seen: u64, number: &mut u64) -> bool {
+        let parts = split_by_change(write);
+        let is_single = parts.is_some() || write.op == Op::Set;
+        let mut visit_part = |part: &Command<'_>| {
+            if is_single && *number < seen {
+                *number += 1;
+            } else {
+                visit_changes(part, |change| self.visit_change(entry, &change, number));
+            }
+            self.state != State::BrokenOff
+        };
+        match parts {
+            Some(mut parts) => parts.all(|part| visit_part(&part)),
+            None => visit_part(write),
+        }
     }
 
     fn is_full(&self) -> bool {
