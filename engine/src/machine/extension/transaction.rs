@@ -35,8 +35,11 @@ const READ: u8 = 1;
 const LOGGED_READ: u8 = 2;
 const ABORTED: i64 = -1;
 
-/// Most commands in one transaction, and most watched keys: a replica does nothing else while it applies one.
+/// Most watched keys of one transaction, and below feature version 5 its most commands.
 pub const COMMANDS_MAX: usize = 50_000;
+/// Most commands from feature version 5. A replica does nothing else while it applies them.
+#[doc(hidden)]
+pub const LARGE_COMMANDS_MAX: usize = 250_000;
 
 /// Each scan step visits thousands of fields, however short its answer.
 const SCANS_MAX: usize = 16;
@@ -129,6 +132,12 @@ impl Extension<'_> {
 /// Returns the transaction that `command` is, carries or settles.
 pub(crate) fn within<'a>(command: &Command<'a>) -> Option<Extension<'a>> {
     Extension::of(&command.executed()).filter(Extension::is_transaction)
+}
+
+/// Whether it is a transaction with more commands than a node below feature version 5 accepts.
+pub(in crate::machine) fn is_long(command: &Command<'_>) -> bool {
+    command.value.len() > COMMANDS_MAX * HEAD_BYTES
+        && within(command).is_some_and(|transaction| transaction.commands().nth(COMMANDS_MAX).is_some())
 }
 
 /// Whether a read can be [logged](logged_read). Such a one is never costly enough to be evaluated.
@@ -225,11 +234,12 @@ fn is_valid(envelope: &Command<'_>) -> bool {
     }
     let watched = watches_in(envelope.arguments()).count();
     count_items(envelope.arguments()) == Some(watched)
-        && watched.max(count) <= COMMANDS_MAX
+        && watched <= COMMANDS_MAX
+        && count <= LARGE_COMMANDS_MAX
         && scans <= SCANS_MAX
         && written.is_none_or(|key| key == envelope.key)
         && (envelope.subcommand() == EXECUTE) == (watched > 0 || has_write)
-        && listed <= ELEMENTS_MAX + 4 * COMMANDS_MAX
+        && listed <= ELEMENTS_MAX + 4 * COMMANDS_MAX.max(count)
 }
 
 fn is_valid_logged_read(envelope: &Command<'_>) -> bool {
@@ -276,5 +286,23 @@ fn execute(kv: &mut Kv, (slot, moment): (Slot, Moment), envelope: &Command<'_>, 
         } else if answer.has_room() {
             kv.read(moment, &command, answer);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_transaction_needs_feature_version_5() {
+        let version_of = |count: usize| {
+            let mut transaction = Transaction::default();
+            (0..count).for_each(|_| transaction.push(&Command::new(Op::Set, b"k")));
+            let encoded = transaction.build();
+            encoded.command().validate().is_ok().then(|| encoded.command().min_version())
+        };
+        assert_eq!(version_of(COMMANDS_MAX), version_of(1));
+        assert_eq!(version_of(COMMANDS_MAX + 1), Some(FeatureVersion::V5));
+        assert_eq!(version_of(LARGE_COMMANDS_MAX + 1), None);
     }
 }

@@ -137,7 +137,10 @@ pub enum PlanError {
         option: &'static str,
     },
     /// A transaction or other extension command exceeds a fixed limit.
-    #[error("ERR transaction or command exceeds 32 MiB, 50000 commands, 16 HSCANs or 50000 watched keys; split it")]
+    #[error(
+        "ERR transaction or command exceeds 32 MiB, 250000 commands, 16 HSCANs, 50000 watched keys or 131072 arguments \
+         for a collection; split it"
+    )]
     TooLarge,
     /// The options of a quorum command are malformed.
     #[error("ERR syntax error; use {usage}")]

@@ -7,7 +7,7 @@
 //! I3. A command that stalls is handled again, and finds the transaction as it was.
 //!
 //! # Bounds
-//! [`COMMANDS_MAX`] queued commands, as many watched keys, and [`BYTES_MAX`] for both together.
+//! [`LARGE_COMMANDS_MAX`] queued commands, [`COMMANDS_MAX`] watched keys, and [`BYTES_MAX`] for both together.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -15,7 +15,7 @@ use std::ops::Range;
 use quorate_engine::ids::EntryId;
 use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::application::{ApplicationId, Contents};
-use quorate_engine::machine::extension::transaction::{COMMANDS_MAX, Transaction};
+use quorate_engine::machine::extension::transaction::{COMMANDS_MAX, LARGE_COMMANDS_MAX, Transaction};
 use quorate_engine::machine::watches::{WatchList, registered_at};
 use quorate_engine::serving::Response;
 use quorate_resp::Args;
@@ -292,14 +292,14 @@ impl TransactionState {
     }
 
     /// Accounts for one more request, after which there are `count` commands or watched keys.
-    fn reserve(&mut self, args: Args<'_>, count: usize) -> Result<(), PlanError> {
+    fn reserve(&mut self, args: Args<'_>, (count, count_max): (usize, usize)) -> Result<(), PlanError> {
         self.bytes += args.iter().map(|arg| arg.len() + size_of::<(u32, u32)>()).sum::<usize>();
-        if count <= COMMANDS_MAX && self.bytes <= BYTES_MAX { Ok(()) } else { Err(PlanError::TooLarge) }
+        if count <= count_max && self.bytes <= BYTES_MAX { Ok(()) } else { Err(PlanError::TooLarge) }
     }
 
     fn watch(&mut self, args: Args<'_>) -> Result<(), PlanError> {
         self.scope.add_key(&args[1])?;
-        self.reserve(args, self.watched.len() + args.len() - 1)?;
+        self.reserve(args, (self.watched.len() + args.len() - 1, COMMANDS_MAX))?;
         self.watching = args.skip(1).iter().map(Into::into).collect();
         Ok(())
     }
@@ -312,7 +312,7 @@ impl TransactionState {
         parts: &mut Parts,
     ) -> Result<(), PlanError> {
         parts.check_extensions()?;
-        self.reserve(args, self.queue.commands.len() + 1)?;
+        self.reserve(args, (self.queue.commands.len() + 1, LARGE_COMMANDS_MAX))?;
         if self.queue.commands.is_empty() {
             self.queue.draft.wall_now_ns = context.wall_now_ns;
         }
