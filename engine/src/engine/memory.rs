@@ -50,6 +50,9 @@ impl Engine {
         if let Some(pressure) = pressure.as_mut().filter(|_| node != self.shared.me.node) {
             // That node names its own victims. Each of its leaders would free the same bytes again.
             pressure.excess_bytes = 0;
+        } else if let Some(own) = pressure {
+            let kept_bytes = self.shared.memory.review_large(own, self.shared.pool.large_bytes());
+            while self.shared.pool.large_bytes() > kept_bytes && self.release_toward_large() {}
         }
         self.shared.memory.record(node, pressure, self.shared.used_bytes);
     }

@@ -20,6 +20,9 @@ const SNAPSHOT_SPARE: usize = 4;
 const OVERDRAFT: usize = 8;
 const OVERDRAFT_BYTES_MIN: usize = 4 << 20;
 
+/// For this many reports, large entries may exceed the node's room. Followers, feeds and sinks read them meanwhile.
+const CROWDED_REPORTS_MAX: u32 = 12;
+
 /// The limits on the bytes that are used or reserved.
 #[derive(Debug)]
 pub(crate) struct MemoryLimits {
@@ -31,6 +34,8 @@ pub(crate) struct MemoryLimits {
     pub(crate) snapshot_count: usize,
     max: usize,
     has_overdraft: bool,
+    /// How many reports of this node in a row have had no room for the large entries.
+    crowded_reports: u32,
     by_node: FlatMap<NodeId, NodeLimit>,
 }
 
@@ -43,7 +48,15 @@ struct NodeLimit {
 impl MemoryLimits {
     pub(crate) fn new(max: usize) -> Self {
         let target = max - max / SPARE;
-        Self { lowest: max, target, snapshot_count: 0, max, has_overdraft: false, by_node: FlatMap::new() }
+        Self {
+            lowest: max,
+            target,
+            snapshot_count: 0,
+            max,
+            has_overdraft: false,
+            crowded_reports: 0,
+            by_node: FlatMap::new(),
+        }
     }
 
     pub(crate) fn allow_overdraft(&mut self) {
@@ -60,6 +73,14 @@ impl MemoryLimits {
             self.by_node.insert(node, NodeLimit { limit, target });
         }
         self.update_lowest();
+    }
+
+    /// Takes a report of this node. Returns how many of the `large_bytes` in this CPU's logs may stay.
+    pub(crate) fn review_large(&mut self, pressure: Pressure, large_bytes: usize) -> usize {
+        let room =
+            if pressure.excess_bytes > 0 { 0 } else { usize::try_from(pressure.room_bytes).unwrap_or(usize::MAX) };
+        self.crowded_reports = if large_bytes > room { self.crowded_reports.saturating_add(1) } else { 0 };
+        if self.crowded_reports > CROWDED_REPORTS_MAX { room } else { large_bytes }
     }
 
     /// Keeps bytes that were loaded or copied from using up the room that the reports grant to writes.
@@ -154,6 +175,14 @@ fn limits_writes(peer: &Peer) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn large_entries_go_once_they_have_exceeded_the_room_for_a_while() {
+        let mut limits = MemoryLimits::new(3200);
+        let mut kept = |room_bytes, excess_bytes| limits.review_large(Pressure { room_bytes, excess_bytes }, 100);
+        assert!((0..CROWDED_REPORTS_MAX).all(|_| kept(40, 0) == 100));
+        assert_eq!([kept(40, 0), kept(500, 1), kept(100, 0), kept(0, 0)], [40, 0, 100, 100]);
+    }
 
     #[test]
     fn copied_bytes_neither_use_up_room_nor_make_any() {
