@@ -167,8 +167,8 @@ impl ScriptCache {
         self.loaded.read().flushed_ns
     }
 
-    /// Returns the time for a flush that begins at this node.
-    pub fn next_flush_ns(&self) -> u64 {
+    /// Returns the time for a flush or load that begins at this node.
+    pub fn now_ns(&self) -> u64 {
         now_after(self.flushed_ns())
     }
 

@@ -30,8 +30,17 @@ pub(super) fn offered(cache: &ScriptCache) -> Vec<(u8, Vec<u8>)> {
     let flushed_ns = cache.flushed_ns();
     let flush = (flushed_ns > 0).then(|| (PAST_FLUSH, flushed_ns.to_le_bytes().to_vec()));
     let scripts = cache.latest_loaded(OFFERED_LEN_MAX, OFFERED_BYTES_MAX).into_iter().rev();
-    let loads = scripts.map(|(script, at_ns)| (PAST_LOAD, [&at_ns.to_le_bytes()[..], &script.source[..]].concat()));
+    let loads = scripts.map(|(script, at_ns)| past_load(at_ns, &script.source));
     flush.into_iter().chain(loads).collect()
+}
+
+/// Returns [`LOAD_SCRIPT`] or [`FLUSH_SCRIPTS`] in the form that may arrive after the later ones of other nodes.
+pub(super) fn delayed(cache: &ScriptCache, (kind, query): (u8, &[u8])) -> (u8, Vec<u8>) {
+    if kind == LOAD_SCRIPT { past_load(cache.now_ns(), query) } else { (PAST_FLUSH, query.to_vec()) }
+}
+
+fn past_load(at_ns: u64, source: &[u8]) -> (u8, Vec<u8>) {
+    (PAST_LOAD, [at_ns.to_le_bytes().as_slice(), source].concat())
 }
 
 /// Serves a query about scripts.

@@ -30,6 +30,7 @@ use crate::cpu::introspection::CpuView;
 use crate::cpu::origin::{Origin, Shard};
 use crate::cpu::peers::links::RecordKind;
 use crate::cpu::queries::{self, unblock::Reason};
+use crate::cpu::sources;
 use crate::cpu::subscriptions::feeds::{Client, Reading};
 use crate::cpu::subscriptions::{counts, streams};
 use crate::io::transport::ConnId;
@@ -279,7 +280,8 @@ impl<'a> Context<'a> {
         let (down, others): (Vec<_>, Vec<_>) = connected.into_iter().partition(|node| topology.is_down(own, *node));
         // A frozen node would delay every reply. It keeps its connections, so no new one would bring it up to date.
         for node in down {
-            self.front.tell_node(self.shard, (node, group), query);
+            let (kind, bytes) = sources::delayed(&self.env().shared.scripts, query);
+            self.front.tell_node(self.shard, (node, group), (kind, bytes.as_slice()));
         }
         self.ask_nodes(others, query, render, pattern);
     }

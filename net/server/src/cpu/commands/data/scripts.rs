@@ -138,7 +138,7 @@ fn flush(cx: &mut Context<'_>, args: Args<'_>) -> Served {
     if args.len() > 3 || !args.get(2).is_none_or(is_mode) {
         return Err("ERR SCRIPT FLUSH only support SYNC|ASYNC option".into());
     }
-    let time = cx.env().shared.scripts.next_flush_ns().to_le_bytes();
+    let time = cx.env().shared.scripts.now_ns().to_le_bytes();
     cx.change_scripts((FLUSH_SCRIPTS, time.as_slice()), |_, _, out| out.ok(), b"");
     Ok(())
 }
