@@ -135,6 +135,7 @@ fn foreign_and_refused_rows_are_handled() {
         rows_of_another_cluster_stay_until_an_overwrite,
         a_refused_row_is_reported_and_blocks_no_other,
         skipped::a_collection_is_counted_and_leaves_no_stale_row,
+        skipped::a_large_renamed_hash_is_not_skipped,
     ]);
 }
 
