@@ -18,7 +18,7 @@ pub(in crate::connectors::feed) struct TimeColumn {
     /// The unit in the column's name.
     named: Option<Scale>,
     date_order: Option<DateOrder>,
-    /// How the first time was read. Times of day turn out to be elapsed times at the first of 24 hours or more.
+    /// How the first time was read. Times of day turn out to be elapsed times at the first above 24 hours.
     first: Option<Form>,
     previous_ns: i128,
     reported: FlatSet<&'static str>,
@@ -101,6 +101,11 @@ impl TimeColumn {
         let by_size = Scale::by_size(text);
         let Some(guess_ns) = by_size.read(text) else {
             let elapsed = elapsed_nanos(text).filter(|nanos| *nanos >= DAY_NS || self.first == Some(Form::Elapsed));
+            if elapsed == Some(DAY_NS) && self.first == Some(Form::TimeOfDay) {
+                // Hourly records end each day with `24:00:00`.
+                let midnight_ns = self.previous_ns + (-self.previous_ns).rem_euclid(DAY_NS);
+                return fit(Form::TimeOfDay, Some(midnight_ns.max(DAY_NS)));
+            }
             return fit(Form::Date, date(text, self.date_order).or_else(|| compact_date(text)))
                 .or_else(|| fit(Form::Elapsed, elapsed))
                 .or_else(|| fit(Form::TimeOfDay, self.time_of_day(text)));
@@ -131,7 +136,7 @@ impl TimeColumn {
     fn doubt(&self, form: Form, time_ns: i64) -> Option<&'static str> {
         let seconds = i128::from(time_ns) / NANOS;
         match (self.first, form) {
-            (Some(Form::TimeOfDay), Form::Elapsed) if self.previous_ns < DAY_NS => None,
+            (Some(Form::TimeOfDay), Form::Elapsed) if self.previous_ns <= DAY_NS => None,
             (Some(first), _) if first != form => {
                 Some("unlike the first row; if the column has one unit, give it with --time COLUMN:UNIT")
             }
