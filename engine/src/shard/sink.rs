@@ -80,7 +80,7 @@ pub use rewrites::Rewrite;
 #[doc(hidden)]
 pub use rollback::Rollback;
 #[doc(hidden)]
-pub use set_aside::{BLOCKED, SET_ASIDE};
+pub use set_aside::{BLOCKED, LISTED_MAX, SET_ASIDE};
 use stream::{Next, Stream};
 #[doc(hidden)]
 pub use succession::{Overlap, claim_among, covering};
@@ -494,7 +494,7 @@ impl Sink {
     }
 
     /// Handles the answer to a request, ignoring it if the request is obsolete. `refused` lists the rows that the
-    /// database rejected.
+    /// database rejected or, for a claim, those that it has set aside earlier.
     pub fn hear(
         &mut self,
         now: Instant,

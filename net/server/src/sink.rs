@@ -109,6 +109,7 @@ struct Done {
     /// In the order of the requests.
     answers: Vec<Answer>,
     rows: u64,
+    /// For a claim, the keys that were set aside earlier.
     refused: Vec<RefusedRow>,
     /// The claims that were refused because of another cluster that has had none of the read-through patterns, by the index of
     /// their request.
@@ -428,7 +429,8 @@ impl Writer<'_> {
         // Claims can succeed while every write fails, so they do not end the backoff.
         let written = requests.iter().zip(&done.answers).filter(|(_, answer)| **answer == Answer::Written);
         let rows = done.rows + written.map(|(request, _)| report_audit(&request.guard)).sum::<u64>();
-        if self.failures_in_a_row == 0 || rows > 0 || !done.refused.is_empty() {
+        let has_refusals = done.refused.iter().any(|(index, ..)| done.answers[*index] == Answer::Written);
+        if self.failures_in_a_row == 0 || rows > 0 || has_refusals {
             self.record_success();
         }
         let refused = self.sink_queue().record_commit(requests, rows, done.refused);

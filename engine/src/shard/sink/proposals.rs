@@ -16,7 +16,8 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::{BLOCKED, RETRY, Refused, Settings, WriteSet};
+use super::writer::Writer;
+use super::{BLOCKED, RETRY, Refused, WriteSet};
 use crate::base::ids::{EntryId, GroupId, LogIndex, Slot};
 use crate::base::time::{Instant, nanos};
 use crate::engine::Engine;
@@ -217,12 +218,8 @@ impl Proposals {
     }
 
     /// Moves ready ones into a batch, while `has_room`; those that do nothing to the database are settled at once.
-    pub(super) fn fill(
-        &mut self,
-        (settings, engine, group, now): (&Settings, &Engine, GroupId, Instant),
-        settled: &mut Vec<Settled>,
-        mut push: impl FnMut(CapturedEffect) -> bool,
-    ) {
+    pub(super) fn fill(&mut self, writer: &mut Writer<'_>, now: Instant, settled: &mut Vec<Settled>) {
+        let (settings, engine, group) = (writer.settings, writer.engine, writer.group);
         while let Some(index) = self.ready.pop_first() {
             let proposal = self.waiting.get_mut(&index).expect("it waits until it is settled");
             let Some((write, Preview { mut effects, written })) =
@@ -238,6 +235,7 @@ impl Proposals {
                 self.remove(engine, group, id, |_| false);
                 continue;
             };
+            writer.add_owed(&proposal.keys, &mut effects);
             effects.retain(|(key, _)| settings.wanted.has(key));
             (proposal.write, proposal.effects, proposal.written) = (write, effects, written);
             if proposal.effects.is_empty() {
@@ -246,7 +244,7 @@ impl Proposals {
             }
             self.sent.push(index);
             // All of one write go together.
-            if proposal.effects.iter().cloned().map(&mut push).fold(true, |_, has_room| !has_room) {
+            if proposal.effects.iter().cloned().map(|row| writer.add(row)).fold(true, |_, has_room| !has_room) {
                 return;
             }
         }

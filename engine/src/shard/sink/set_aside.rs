@@ -13,6 +13,9 @@ pub const SET_ASIDE: &str = "set aside for a retry: ";
 /// Begins the reason for a refusal that is not the row's fault.
 pub const BLOCKED: &str = "the row or its table is unavailable: ";
 
+/// How many keys the answer to a claim lists. If there are this many, the group is rewritten to find the others.
+pub const LISTED_MAX: usize = 16 << 10;
+
 const BYTES_MAX: usize = 16 << 20;
 const KEY_OVERHEAD_BYTES: usize = 64;
 
@@ -35,14 +38,24 @@ impl SetAside {
         let refused_keys: BTreeSet<&[u8]> = refused.iter().map(|row| &row.key[..]).cold_collect();
         for (key, is_proposed) in core::mem::take(&mut self.sent) {
             let is_unchanged = is_proposed && refused_keys.contains(&*key);
-            if !is_unchanged && self.keys.remove(&key) {
-                self.bytes -= key.len() + KEY_OVERHEAD_BYTES;
+            if !is_unchanged {
+                self.remove(&key);
             }
         }
         for row in refused.iter().filter(|row| row.why.starts_with(SET_ASIDE)) {
-            if self.bytes < BYTES_MAX && self.keys.insert(row.key[..].into()) {
-                self.bytes += row.key.len() + KEY_OVERHEAD_BYTES;
-            }
+            self.insert(&row.key);
+        }
+    }
+
+    pub(super) fn insert(&mut self, key: &[u8]) {
+        if self.bytes < BYTES_MAX && self.keys.insert(key.into()) {
+            self.bytes += key.len() + KEY_OVERHEAD_BYTES;
+        }
+    }
+
+    pub(super) fn remove(&mut self, key: &[u8]) {
+        if self.keys.remove(key) {
+            self.bytes -= key.len() + KEY_OVERHEAD_BYTES;
         }
     }
 

@@ -12,7 +12,7 @@ use super::pruning::Pruning;
 use super::read_through::{changes_row, is_pinned_for, pin_of};
 use super::rewrites::{Rewrite, Rewrites};
 use super::rollback::Repair;
-use super::set_aside::SetAside;
+use super::set_aside::{LISTED_MAX, SET_ASIDE, SetAside};
 use super::writer::Writer;
 use super::{
     Answer, Ask, Batch, Guard, Kept, LargeValues, Mark, Progress, Question, RETRY, Refused, Right, Settings, State,
@@ -260,7 +260,10 @@ impl Stream {
 
     /// Whether the row of a pinned key is still to be written, or was refused.
     pub(super) fn lacks(&self, key: &[u8]) -> bool {
-        self.is_dirty(key) || self.refused.contains(key) || self.first_mark.unpinned().contains(key)
+        self.is_dirty(key)
+            || self.set_aside.has(key)
+            || self.refused.contains(key)
+            || self.first_mark.unpinned().contains(key)
     }
 
     /// Whether the mark may have passed a write to a key without its row.
@@ -442,8 +445,9 @@ impl Stream {
                     copies: includes_copies.then(BTreeSet::new),
                     rewrites: &mut self.rewrites,
                     first_mark: &mut self.first_mark,
+                    set_aside: &mut self.set_aside,
                 };
-                self.proposals.fill((settings, engine, self.group, now), settled, |row| writer.add(row));
+                self.proposals.fill(&mut writer, now, settled);
                 if round.is_none() && is_behind {
                     let left = core::mem::take(&mut self.changed);
                     *round = Some(Box::new(Round { through: self.seen, left, ..Round::default() }));
@@ -534,6 +538,9 @@ impl Stream {
             Answer::Written => self.proposals.on_written(self.group, refused, (now, timeout), settled),
             Answer::Claimed { .. } | Answer::Fenced | Answer::Foreign | Answer::Failed => self.proposals.on_failed(),
         }
+        if let Answer::Claimed { .. } = answer {
+            self.inherit_set_aside(settings, engine, refused);
+        }
         match answer {
             Answer::Claimed { mark, .. } if !self.try_accept_mark(engine, mark) => Next::Later,
             Answer::Claimed { term, mark } => self.on_claimed(settings, engine, term, mark),
@@ -572,6 +579,20 @@ impl Stream {
                 self.has_stale_copies = self.right.loss_gen > 0 && !engine.has_checked_copies(self.group);
                 Next::WhenChanged
             }
+        }
+    }
+
+    /// Takes over the keys that earlier claims have set aside. Even a write that changes nothing must wait for their rows.
+    fn inherit_set_aside(&mut self, settings: &Settings, engine: &Engine, listed: &[Refused]) {
+        for Refused { key, .. } in listed.iter().filter(|row| row.why.starts_with(SET_ASIDE)) {
+            let is_pinned = engine.pins(self.group).is_some_and(|pins| pins.is_written(slot_of(key), key));
+            if is_pinned || !engine.is_read_through(key) {
+                self.set_aside.insert(key);
+                self.changed.add_key(settings, key);
+            }
+        }
+        if listed.len() >= LISTED_MAX {
+            self.changed.add_range(self.slots(engine));
         }
     }
 

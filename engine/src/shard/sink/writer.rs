@@ -5,12 +5,14 @@ use std::collections::BTreeSet;
 use super::first_mark::FirstMark;
 use super::read_through::{is_deleted_if_absent, pin_of, write_set_of};
 use super::rewrites::Rewrites;
+use super::set_aside::SetAside;
 use super::{LargeValues, Row, Settings};
 use crate::base::ids::GroupId;
 use crate::base::slots::slot_of;
 use crate::engine::Engine;
 use crate::machine::keys::kv::{Captured, CapturedEffect};
 use crate::machine::read_through::Pin;
+use crate::util::cold::ColdCollect;
 
 pub(super) struct Writer<'a> {
     pub(super) settings: &'a Settings,
@@ -25,6 +27,7 @@ pub(super) struct Writer<'a> {
     pub(super) copies: Option<BTreeSet<Box<[u8]>>>,
     pub(super) rewrites: &'a mut Rewrites,
     pub(super) first_mark: &'a mut FirstMark,
+    pub(super) set_aside: &'a mut SetAside,
 }
 
 impl Writer<'_> {
@@ -67,12 +70,37 @@ impl Writer<'_> {
             self.is_damaged = true;
             return;
         };
-        if self.is_copy(key) || (value.is_none() && !is_deleted_if_absent(self.engine, self.group, key)) {
+        if !self.needs_row(key, value.as_ref()) {
+            self.set_aside.remove(key);
             return self.rewrites.forget(key);
         }
         // A collection is written as a deletion, which removes the row of a string that it has replaced.
         *self.skipped_count += u64::from(value.is_none() && kv.item(key).is_some());
         self.add((key.to_vec(), value));
+    }
+
+    /// Adds to the `effects` of a proposed write the set-aside rows of the keys that it leaves unchanged, so that it waits for them.
+    pub(super) fn add_owed(&self, keys: &[Box<[u8]>], effects: &mut Vec<CapturedEffect>) {
+        if self.set_aside.is_empty() {
+            return;
+        }
+        let Some((kv, clock)) = self.engine.whole_keys(self.group) else { return };
+        let mut owed: BTreeSet<&[u8]> =
+            keys.iter().map(|key| &key[..]).filter(|key| self.set_aside.has(key)).cold_collect();
+        for (key, _) in effects.iter() {
+            owed.remove(key.as_slice());
+        }
+        for key in owed {
+            if let Ok(value) = kv.capture(key, clock)
+                && self.needs_row(key, value.as_ref())
+            {
+                effects.push((key.to_vec(), value));
+            }
+        }
+    }
+
+    fn needs_row(&self, key: &[u8], value: Option<&Captured>) -> bool {
+        !self.is_copy(key) && (value.is_some() || is_deleted_if_absent(self.engine, self.group, key))
     }
 
     /// Adds a row; returns whether there is room for another one.

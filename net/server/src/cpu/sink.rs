@@ -85,7 +85,7 @@ impl Database {
             SinkMessage::Answer { group, number, answer, refused, at } => {
                 self.rewritten += u64::from(answer == Answer::Written && sink.through(group) == Some(LogIndex(0)));
                 sink.hear(now, shard.engine(), (group, number), (answer, &refused));
-                for row in &refused {
+                for row in refused.iter().filter(|_| answer == Answer::Written) {
                     let payload = &[&row.key[..], b" ", row.why.as_bytes()].concat();
                     front.publish(&Publish { audience: Audience::Channel, channel: REFUSED_CHANNEL, payload });
                     if !sink.will_retry(group, row) {

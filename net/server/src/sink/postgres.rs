@@ -341,14 +341,12 @@ impl Session {
         self.client.batch_execute(BEGIN).await?;
         let mut done = self.decide(requests).await?;
         let has_claim = done.answers.iter().any(|answer| matches!(answer, Answer::Claimed { .. }));
-        if has_claim {
-            self.set_aside.claim(&self.client, requests, &done.answers).await?;
-        }
         if done.answers.contains(&Answer::Written) {
             (done.rows, done.refused) = self.write(requests, &done.answers, strategy).await?;
             self.set_aside.record(&self.client, (requests, done.answers.as_slice()), &mut done.refused).await?;
         }
         if has_claim {
+            done.refused.extend(self.set_aside.claim(&self.client, requests, &done.answers).await?);
             self.read_through.record(&self.client).await?;
         }
         self.client.batch_execute("COMMIT").await?;

@@ -84,6 +84,9 @@ fn a_locked_row_is_shown_and_stored_after_a_failover(database: &Database) {
     let metrics = scrape(&cluster.admin(leader));
     assert!(metrics.contains_key("quorate_sink_lag_seconds") && metrics.contains_key("quorate_sink_stuck"));
     kill(&mut cluster, &[leader]);
+    let client = &mut cluster.connect(leader % 3 + 1);
+    until("another node writes", || (store(client, "{t}a:2", "other") == Reply::ok()).then_some(()));
+    assert_ne!(client.ask(&["SET", "{t}a:1", "new", "NX", "ACK", "SINK"]), client.ask(&["GET", "{t}absent"]));
     database.ask(UNLOCK);
     wait_until_stored(database);
     assert_eq!(database.ask("SELECT v FROM a ORDER BY id"), [["new"], ["other"]]);

@@ -11,7 +11,7 @@ use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use quorate_engine::ids::{CpuId, GroupId};
-use quorate_engine::sink::{Answer, BLOCKED, Question, SET_ASIDE};
+use quorate_engine::sink::{Answer, BLOCKED, LISTED_MAX, Question, SET_ASIDE};
 use quorate_engine::slots::{SlotRange, slot_of};
 use quorate_engine::time::Instant;
 use tokio_postgres::error::SqlState;
@@ -34,6 +34,7 @@ const PUT: &str = "INSERT INTO quorate.set_aside SELECT sha256(key), *
 const DELETE: &str = "DELETE FROM quorate.set_aside WHERE digest = ANY(ARRAY(SELECT sha256(unnest($1))))";
 /// A full copy writes every key, and a new leader every pinned one.
 const FORGET: &str = "DELETE FROM quorate.set_aside WHERE slot BETWEEN $1 AND $2 AND ($3 OR pinned_in <> $4)";
+const INHERIT: &str = "SELECT key FROM quorate.set_aside WHERE slot BETWEEN $1 AND $2 LIMIT $3";
 const POLL: &str = "SELECT place, key, why, count(*) OVER ()
     FROM unnest($1, $2, $3, $4) WITH ORDINALITY AS c(grp, term, a, b, place) JOIN quorate.groups USING (grp, term)
         CROSS JOIN generate_series(a, b) AS s(slot) JOIN quorate.set_aside USING (slot) ORDER BY random() LIMIT $5";
@@ -73,21 +74,32 @@ struct Claim {
 }
 
 impl SetAside {
-    /// Takes over the keys of the slots that a transaction claims.
+    /// Takes over the keys of the slots that a transaction claims, and returns up to [`LISTED_MAX`] for each claim.
     pub(super) async fn claim(
         &mut self,
         client: &Client,
         requests: &[Request],
         answers: &[Answer],
-    ) -> Result<(), Error> {
+    ) -> Result<Vec<RefusedRow>, Error> {
+        let mut inherited = Vec::new();
         let has_table = exists(client).await?;
         self.may_have_keys = has_table;
-        for (Request { cpu, ask, .. }, answer) in requests.iter().zip(answers) {
+        for (index, (Request { cpu, ask, .. }, answer)) in requests.iter().zip(answers).enumerate() {
             let (&Question::Claim { slots, .. }, &Answer::Claimed { term, mark }) = (&ask.what, answer) else {
                 continue;
             };
             self.claims.retain(|claim| claim.group != ask.group);
             self.claims.push(Claim { cpu: *cpu, group: ask.group, slots, term });
+            if has_table && mark.is_some() {
+                let values: [(&(dyn ToSql + Sync), Type); 3] = [
+                    (&i32::from(slots.first.0), Type::INT4),
+                    (&i32::from(slots.last.0), Type::INT4),
+                    (&signed(LISTED_MAX as u64), Type::INT8),
+                ];
+                for row in client.query_typed(INHERIT, &values).await? {
+                    inherited.push((index, row.try_get(0)?, SET_ASIDE.to_owned()));
+                }
+            }
             if has_table {
                 let values: [(&(dyn ToSql + Sync), Type); 4] = [
                     (&i32::from(slots.first.0), Type::INT4),
@@ -98,7 +110,7 @@ impl SetAside {
                 client.execute_typed(FORGET, &values).await?;
             }
         }
-        Ok(())
+        Ok(inherited)
     }
 
     /// Updates the table for the written batches, and puts [`SET_ASIDE`] before the reasons of the rows that it has taken.
@@ -135,7 +147,9 @@ impl SetAside {
             client.batch_execute(&format!("{}; {CREATE}", schema::LOCK)).await?;
         }
         self.may_have_keys = true;
-        let tried: Vec<&[u8]> = is_proposed.into_keys().collect();
+        // The rows of a sweep are in no batch.
+        let swept = kept.iter().map(|row| row.1.clone()).filter(|key| !is_proposed.contains_key(key.as_slice()));
+        let tried: Vec<Vec<u8>> = is_proposed.keys().map(|key| key.to_vec()).chain(swept).collect();
         let deleted_count = client.execute_typed(DELETE, &[(&tried, Type::BYTEA_ARRAY)]).await?;
         self.stored_count += deleted_count.saturating_sub(kept.len() as u64);
         let pinned_in = column(&kept, |row| {
