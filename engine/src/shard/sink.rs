@@ -575,11 +575,11 @@ impl Sink {
     }
 
     /// Whether the row of a key may be missing although [`Sink::through`] has passed its write.
-    pub(super) fn owes(&self, group: GroupId, key: &[u8]) -> bool {
+    pub(crate) fn owes(&self, group: GroupId, key: &[u8]) -> bool {
         self.streams.get(&group).is_some_and(|stream| stream.owes(key))
     }
 
-    pub(super) fn has_set_aside(&self, group: GroupId) -> bool {
+    pub(crate) fn has_set_aside(&self, group: GroupId) -> bool {
         self.streams.get(&group).is_some_and(|stream| !stream.set_aside.is_empty())
     }
 

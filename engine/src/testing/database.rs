@@ -8,7 +8,8 @@ use crate::base::ids::{EntryId, GroupId, LogIndex, Slot};
 use crate::base::slots::{SlotRange, slot_of};
 use crate::machine::keys::stored::{Stored, StoredValue};
 use crate::shard::sink::{
-    Answer, Ask, Batch, Gap, Guard, Kept, Overlap, Question, Refused, Row, Unstored, Wanted, WriteSet, claim_among,
+    Answer, Ask, BLOCKED, Batch, Gap, Guard, Kept, Overlap, Question, Refused, Row, SET_ASIDE, Unstored, Wanted,
+    WriteSet, claim_among,
 };
 use crate::util::cold::ColdSort;
 use crate::util::flat::{FlatMap, FlatSet};
@@ -23,6 +24,9 @@ pub struct Database {
     writes: u64,
     /// Keys that it rejects, as a constraint would.
     barred: FlatSet<Vec<u8>>,
+    /// Keys whose rows another program has locked.
+    blocked: Vec<Vec<u8>>,
+    set_aside: BTreeSet<Vec<u8>>,
     refused: Vec<Refused>,
     /// Every key and string value that it has ever accepted.
     taken: BTreeSet<(Vec<u8>, Vec<u8>)>,
@@ -77,7 +81,13 @@ impl Database {
                 let own = self.groups.entry(ask.group).or_default();
                 let answer = claim_among((own, &mut overlaps), (ask, *slots), *may_overwrite, false);
                 self.groups.extend(overlaps.iter().map(|other| (other.group, other.kept)));
-                guard.map_or(answer, |guard| guard.check_sources(answer, &overlaps))
+                let answer = guard.map_or(answer, |guard| guard.check_sources(answer, &overlaps));
+                if let Answer::Claimed { mark, .. } = answer {
+                    self.set_aside.retain(|key| mark.is_some() || !slots.contains(slot_of(key)));
+                    let listed = self.set_aside.iter().filter(|key| slots.contains(slot_of(key)));
+                    self.refused.extend(listed.map(|key| Refused { key: key.clone(), why: SET_ASIDE.to_owned() }));
+                }
+                answer
             }
             Question::Write(batch) => self.write(ask, batch, guard, mark),
         }
@@ -98,13 +108,18 @@ impl Database {
             return answer;
         }
         let guard = guard.unwrap_or(&unguarded);
+        let blocked = self.refuse_blocked(batch, given);
+        spared.extend(blocked.iter().copied());
         let is_barred = |row: &Row| row.stored.is_some() && self.barred.contains(&row.key);
         let (refused, accepted): (Vec<_>, Vec<_>) = guard.units(batch).partition(|unit| unit.iter().any(is_barred));
         for Row { key, .. } in refused.into_iter().flatten() {
             self.refused.push(Refused { key: key.clone(), why: String::from("it is barred") });
             spared.insert(key);
         }
-        for Row { slot, key, stored } in accepted.into_iter().flatten() {
+        for Row { slot, key, stored } in
+            accepted.into_iter().flatten().filter(|row| !blocked.contains(&row.key.as_slice()))
+        {
+            self.set_aside.remove(key);
             if let Some(kept) = self.rows.get(key) {
                 assert!((kept.loss_gen, kept.at) <= (loss_gen, batch.at), "an older {} is written", key.escape_ascii());
             }
@@ -135,6 +150,33 @@ impl Database {
         self.gaps.extend(guard.gaps());
         self.writes += 1;
         Answer::Written
+    }
+
+    /// Refuses the units that have a blocked row, sets the committed ones aside, and returns their keys.
+    fn refuse_blocked<'a>(&mut self, batch: &'a Batch, guard: &Guard) -> Vec<&'a [u8]> {
+        let mut keys = Vec::new();
+        for (place, unit) in guard.units(batch).enumerate() {
+            if unit.iter().any(|row| self.blocked.contains(&row.key)) {
+                let is_committed = place >= guard.proposed_count();
+                let why = if is_committed { SET_ASIDE } else { BLOCKED };
+                for Row { key, .. } in unit {
+                    self.set_aside.extend(is_committed.then(|| key.clone()));
+                    self.refused.push(Refused { key: key.clone(), why: why.to_owned() });
+                    keys.push(key.as_slice());
+                }
+            }
+        }
+        keys
+    }
+
+    /// Locks the rows of exactly these keys, as another program would.
+    #[doc(hidden)]
+    pub fn set_blocked(&mut self, keys: Vec<Vec<u8>>) {
+        self.blocked = keys;
+    }
+
+    pub(crate) fn set_aside_keys(&self) -> &BTreeSet<Vec<u8>> {
+        &self.set_aside
     }
 
     /// Returns the record of each group, for [`Sink::verify`](crate::shard::sink::Sink::verify).

@@ -592,3 +592,26 @@ fn rewriting_a_slot_spares_refused_and_unsettled_rows() {
     let values: Vec<Stored> = stage.database.rows().map(|(_, stored)| stored.clone()).collect();
     assert_eq!(values, ["new", "old", "new", "old"].map(text));
 }
+
+#[test]
+fn a_write_without_effect_waits_for_a_row_that_an_earlier_leader_has_set_aside() {
+    let mut stage = Stage::new();
+    stage.write(A);
+    stage.database.set_blocked(vec![b"k".to_vec()]);
+    stage.set("k", "new");
+    stage.write(A);
+    stage.fail_over(B, 1000);
+    stage.write(B);
+    stage.propose(Command { value: b"new", ..Command::new(Op::Set, b"k") });
+    stage.write(B);
+    assert!(stage.settle(B).is_empty());
+
+    stage.database.set_blocked(Vec::new());
+    stage.fail_over(C, 1000);
+    for _claim_then_batch in 0..2 {
+        let ask = stage.ask(C).unwrap();
+        stage.answer(C, &ask);
+    }
+    assert_eq!(stage.settle(C).len(), 1);
+    assert_eq!(stage.database.row(b"k"), Some(&text("new")));
+}

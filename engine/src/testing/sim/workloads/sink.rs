@@ -8,9 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use fastrand::Rng;
 
+use super::blocked_rows::{BlockedRows, check_owed};
 use crate::base::ids::{EntryId, GroupId, LogIndex, NodeId, ReplicaId};
 use crate::machine::answer::Answer as Shown;
-use crate::shard::sink::{Answer, Ask, Guard, Right, Settings, Settled, Sink, State};
+use crate::shard::sink::{Answer, Ask, Guard, Refused, Right, Settings, Settled, Sink, State};
 use crate::testing::database::{Database, Mark};
 use crate::testing::sim::node::Inbound;
 use crate::testing::sim::plan::MS;
@@ -27,6 +28,9 @@ pub(in crate::testing::sim) struct Outlet {
     proposed: BTreeMap<(GroupId, EntryId), (String, u64)>,
     /// Those entries, with each loss generation in which the database has decided on them.
     decided: BTreeSet<((GroupId, EntryId), LossGen)>,
+    blocked_rows: Option<BlockedRows>,
+    /// The refused rows of the answers in flight, by node and request number.
+    refused: BTreeMap<(ReplicaId, u64), Vec<Refused>>,
     settings: Settings,
     rng: Rng,
 }
@@ -45,6 +49,8 @@ impl Outlet {
             sinks: FlatMap::new(),
             proposed: BTreeMap::new(),
             decided: BTreeSet::new(),
+            blocked_rows: BlockedRows::new(rng.get_seed()),
+            refused: BTreeMap::new(),
             settings,
             rng,
         }
@@ -126,8 +132,23 @@ impl Sim {
                 (true, _) => self.schedule(self.now + late, Event::SinkAsk { run, ask, back: None }),
             }
         }
+        self.turn_blocked_rows(run);
         self.turn_read_through(run);
         self.schedule(again_at, Event::SinkTurn(run));
+    }
+
+    fn turn_blocked_rows(&mut self, run: ReplicaId) {
+        let clock = self.clock(run.node);
+        let Some(Outlet { database, sinks, blocked_rows: Some(rows), .. }) = &mut self.outlet else { return };
+        let node = &self.nodes[&run.node];
+        let (Some(engine), Some((_, sink))) = (node.engine(), sinks.get_mut(&run.node)) else { return };
+        if node.paused_until <= self.now {
+            // The record of a group keeps its epoch when successors take its rows.
+            if !self.plan.has(Feature::Cutovers) {
+                check_owed(database, engine, sink);
+            }
+            rows.retry(clock, database, engine, sink);
+        }
     }
 
     /// Handles a request at the database. The reply takes `back` nanoseconds, or is lost if that is `None`.
@@ -138,8 +159,16 @@ impl Sim {
         back: Option<u64>,
     ) {
         let Some(outlet) = &mut self.outlet else { return };
+        if let Some(rows) = &mut outlet.blocked_rows {
+            let keys = if self.is_healed { Vec::new() } else { rows.draw(&outlet.database, guard, ask) };
+            outlet.database.set_blocked(keys);
+        }
         // The guard's check of the mark is left out, since it would hide faults of the sink.
         let answer = outlet.database.answer_sparing(ask, Some(guard), Mark::Ignored);
+        let refused = outlet.database.take_refused();
+        if back.is_some() && !refused.is_empty() {
+            outlet.refused.insert((run, ask.number), refused);
+        }
         if let Some(rules) = self.read_through.as_ref().and_then(|workload| workload.rules.as_ref()) {
             rules.check(&outlet.database);
         }
@@ -155,12 +184,13 @@ impl Sim {
     pub(in crate::testing::sim) fn hear_database(&mut self, run: ReplicaId, asked: (GroupId, u64), answer: Answer) {
         let clock = self.clock(run.node);
         let Some(outlet) = &mut self.outlet else { return };
+        let refused = outlet.refused.remove(&(run, asked.1)).unwrap_or_default();
         let (Some((writer, sink)), Some(engine)) = (outlet.sinks.get_mut(&run.node), self.nodes[&run.node].engine())
         else {
             return;
         };
         if *writer == run {
-            sink.hear(clock, engine, asked, (answer, &[]));
+            sink.hear(clock, engine, asked, (answer, &refused));
         }
     }
 
@@ -205,7 +235,8 @@ impl Sim {
             let leader = self.leader_of(group);
             let through = outlet.sinks.get(&leader).and_then(|(_, sink)| sink.through(group));
             let applied = self.nodes[&leader].engine().and_then(|engine| engine.applied(group));
-            through.is_some() && through == applied.map(|applied| applied.index)
+            let is_owed = outlet.sinks.get(&leader).is_some_and(|(_, sink)| sink.has_set_aside(group));
+            !is_owed && through.is_some() && through == applied.map(|applied| applied.index)
         }) && outlet.sinks.values().all(|(_, sink)| sink.progress().all(|progress| progress.waiting == 0))
     }
 
