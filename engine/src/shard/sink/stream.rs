@@ -509,10 +509,13 @@ impl Stream {
         let round = if let Stage::Claimed { round, .. } = &self.stage { round.as_deref() } else { None };
         let spared = || round.into_iter().flat_map(|round| &round.spared);
         guard.spared = if batch.whole.is_empty() { Vec::new() } else { spared().cloned().collect() };
-        guard.may_set_aside = engine.feature_version() >= FeatureVersion::V5;
         guard.write_lens = self.proposals.sent_lens();
         self.set_aside.on_sent(&batch.rows, guard.write_lens.iter().sum());
         self.rewrites.fill(guard, &batch.rows);
+        // No pin would keep a lost write to a read-through key for the next leader.
+        let has_lost =
+            guard.rewrites.iter().any(|(key, due)| due.rewrite == Rewrite::All && engine.is_read_through(key));
+        guard.may_set_aside = !has_lost && engine.feature_version() >= FeatureVersion::V5;
         spared().filter(|key| !engine.is_read_through(key)).for_each(|key| self.rewrites.postpone(key, guard.rewrite));
         let Some(pins) = engine.pins(group).filter(|_| engine.has_read_through()) else { return };
         let rows = batch.rows.iter().filter(|row| engine.is_read_through(&row.key));

@@ -44,7 +44,7 @@ use quorate_engine::flat::{FlatMap, FlatSet};
 use quorate_engine::ids::{Epoch, GroupId, LogIndex, Slot};
 use quorate_engine::machine::stored::{Stored, StoredValue};
 use quorate_engine::partition::first_group;
-use quorate_engine::sink::{Answer, Kept, Load, Mark, Question, Rewrite, Row, claim_among, covering};
+use quorate_engine::sink::{Answer, Kept, Load, Mark, Question, Row, claim_among, covering};
 use quorate_engine::slots::{SlotMap, SlotRange};
 use tokio::runtime::Runtime;
 use tokio_postgres::types::{ToSql, Type};
@@ -364,20 +364,15 @@ impl Session {
         let indexed = || requests.iter().enumerate().filter(|(index, _)| answers[*index] == Answer::Written);
         let accepted = || indexed().map(|(_, request)| request);
         let stored = StoredSets::read(&self.client, self.history, accepted()).await?;
-        // The next leader would not know that a row which is set aside has to be written although it is unchanged.
-        let has_rewrites = accepted().any(|request| {
-            request
-                .batch()
-                .is_some_and(|batch| batch.rows.iter().any(|row| request.guard.rewrite(&row.key) != Rewrite::None))
-        });
-        let may_set_aside = !has_rewrites && accepted().all(|request| request.guard.may_set_aside());
+        self.set_aside.read_rewrites(&self.client, requests).await?;
+        let may_set_aside = accepted().all(|request| request.guard.may_set_aside());
         let set_aside = may_set_aside.then_some(&self.set_aside);
         let has_deletes =
             accepted().filter_map(Request::batch).any(|batch| batch.rows.iter().any(|row| row.stored.is_none()));
         let maps = self.installation.maps();
         let children = if has_deletes { self.set_aside.children(&self.client, maps).await? } else { Vec::new() };
         let mut rows = Rows::new(&self.client, self.history, &self.read_through, &self.installation, set_aside);
-        indexed().for_each(|(index, request)| rows.add(index, request, &stored));
+        indexed().for_each(|(index, request)| rows.add(index, request, &stored, &self.set_aside));
         rows.protect(&children);
         let written = rows.write(strategy).await?;
         for live in accepted().filter_map(|request| request.guard.live_pins()) {
@@ -447,7 +442,8 @@ impl Session {
             self.installation.install(&self.client, &mut self.read_through).await?;
         }
         if answers.iter().any(|answer| matches!(answer, Answer::Claimed { mark: None, .. })) {
-            let has_marks = self.has_all_marks(installation::HAS_MAP).await?;
+            let mut has_marks = self.has_all_marks(installation::HAS_MAP).await?;
+            has_marks.push_str(set_aside::and_is_copied(&self.client).await?);
             self.installation.find_filled(&self.client, &has_marks).await?;
         }
         self.put_groups(&Vec::from_iter(changed)).await?;

@@ -14,6 +14,7 @@ fn a_table_has_other_users() {
     on_one_server(&[
         a_locked_or_altered_table_holds_up_no_other,
         a_locked_row_is_shown_and_stored_after_a_failover,
+        a_full_copy_passes_a_locked_row_and_the_next_leader_rewrites_it,
         a_missing_field_gets_the_default,
         no_delete_cascades_to_a_row_that_is_set_aside,
         a_write_waits_for_its_own_row_only,
@@ -90,6 +91,27 @@ fn a_locked_row_is_shown_and_stored_after_a_failover(database: &Database) {
     database.ask(UNLOCK);
     wait_until_stored(database);
     assert_eq!(database.ask("SELECT v FROM a ORDER BY id"), [["new"], ["other"]]);
+}
+
+fn a_full_copy_passes_a_locked_row_and_the_next_leader_rewrites_it(database: &Database) {
+    database.ask(TABLES);
+    let mut cluster = Cluster::start(&three(database).set("sink", "tables", MAPS).set("balance", "auto", false));
+    for key in ["{t}a:1", "{t}b:1"] {
+        assert_eq!(store(&mut cluster.connect(1), key, "ours"), Reply::ok());
+    }
+    database.ask("UPDATE a SET v = 'theirs'; UPDATE b SET v = 'theirs'");
+    database.ask(LOCK_ROWS);
+    for node in ALL {
+        assert_eq!(cluster.connect(node).ask(&["SINK", "OVERWRITE"]), Reply::ok());
+    }
+    until("the other table is rewritten", || (database.ask("SELECT v FROM b") == [["ours"]]).then_some(()));
+    let leader = until("the row is set aside", || {
+        ALL.into_iter().find(|node| scrape(&cluster.admin(*node))["quorate_sink_set_aside_rows"] > 0.0)
+    });
+    kill(&mut cluster, &[leader]);
+    database.ask(UNLOCK);
+    wait_until_stored(database);
+    assert_eq!(database.ask("SELECT v FROM a"), [["ours"]]);
 }
 
 fn a_missing_field_gets_the_default(database: &Database) {

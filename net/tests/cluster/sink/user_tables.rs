@@ -161,7 +161,12 @@ fn only_a_new_map_or_an_overwrite_stores_unchanged_keys(database: &Database) {
     std::fs::write(&file, config.replace("tables = [", "tables = ['late:<id> -> late(id, body)', ")).expect("our file");
     database.ask("ALTER TABLE quorate.keys ADD CONSTRAINT never CHECK (key <> 'mirrored:1') NOT VALID");
     // The full copy is interrupted, and then finds a key that is pinned but not written.
-    database.ask("BEGIN; SELECT FROM quorate.keys FOR UPDATE; PREPARE TRANSACTION 'held'");
+    database.ask(
+        "CREATE FUNCTION stall() RETURNS trigger LANGUAGE plpgsql SET lock_timeout = 0
+            AS 'BEGIN PERFORM pg_advisory_xact_lock_shared(7); RETURN NEW; END';
+        CREATE TRIGGER stall BEFORE UPDATE ON quorate.keys FOR EACH ROW EXECUTE FUNCTION stall()",
+    );
+    database.ask("BEGIN; SELECT pg_advisory_xact_lock(7); PREPARE TRANSACTION 'held'");
     start(&mut cluster, &[1]);
     until("the copy waits", || (!database.ask("SELECT pid FROM pg_locks WHERE NOT granted").is_empty()).then_some(()));
     assert_eq!(ask(&cluster, 1, "EXPIRE cached:1 9999"), Reply::Int(1));

@@ -161,7 +161,7 @@ impl<'a> Rows<'a> {
         }
     }
 
-    pub(super) fn add(&mut self, request: usize, asked: &'a Request, sets: &StoredSets) {
+    pub(super) fn add(&mut self, request: usize, asked: &'a Request, sets: &StoredSets, listed: &SetAside) {
         let (Some(batch), guard) = (asked.batch(), &asked.guard) else { return };
         let (loss_gen, at, read_through) = (signed(asked.ask.loss_gen), signed(batch.at.0), self.read_through);
         for (place, unit) in guard.units(batch).enumerate() {
@@ -190,7 +190,7 @@ impl<'a> Rows<'a> {
                 };
                 let target = match table {
                     Some(index) => Target::Table { index, written: read_through.tables()[index].positions(&unstored) },
-                    None => Target::Keys { filled: self.installation.filled(rewrite) },
+                    None => Target::Keys { filled: self.installation.filled(listed.rewrite(guard, &row.key)) },
                 };
                 Ok((!unstored.is_empty()).then_some(Change { request, key, target, columns, write_set, is_proposed }))
             });

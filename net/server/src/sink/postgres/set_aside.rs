@@ -1,7 +1,7 @@
 //! `quorate.set_aside`: the keys whose rows are locked or forbidden, or whose tables no longer fit. The first creates the table.
 //!
 //! The engine takes such a row as refused, so the mark passes it. The same transaction records its key here, and whichever
-//! node has claimed its slot writes it again until it is stored.
+//! node has claimed its slot writes it again until it is stored. The [`Rewrite`] of a full copy is recorded with it.
 //!
 //! # Bounds
 //! One row per key. A poll offers few keys while none is stored, and up to [`OFFERED_MAX`].
@@ -11,7 +11,7 @@ use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use quorate_engine::ids::{CpuId, GroupId};
-use quorate_engine::sink::{Answer, BLOCKED, LISTED_MAX, Question, SET_ASIDE};
+use quorate_engine::sink::{Answer, BLOCKED, Guard, LISTED_MAX, Question, Rewrite, SET_ASIDE};
 use quorate_engine::slots::{SlotRange, slot_of};
 use quorate_engine::time::Instant;
 use tokio_postgres::error::SqlState;
@@ -27,11 +27,13 @@ use crate::sink::{RefusedRow, Request, Retries};
 const EXISTS: &str = "SELECT to_regclass('quorate.set_aside') IS NOT NULL";
 /// A key may be too long for an index.
 const CREATE: &str = "CREATE TABLE IF NOT EXISTS quorate.set_aside (digest bytea PRIMARY KEY, key bytea NOT NULL,
-    slot integer NOT NULL, pinned_in bigint, is_blocked boolean NOT NULL, why text NOT NULL)";
+    slot integer NOT NULL, pinned_in bigint, is_blocked boolean NOT NULL, why text NOT NULL, rewrite smallint NOT NULL)";
 const PUT: &str = "INSERT INTO quorate.set_aside SELECT sha256(key), *
-    FROM unnest($1, $2, $3, $4, $5) AS r(key, slot, pinned_in, is_blocked, why)
+    FROM unnest($1, $2, $3, $4, $5, $6) AS r(key, slot, pinned_in, is_blocked, why, rewrite)
     WHERE true = ANY($4) OR EXISTS (SELECT FROM quorate.set_aside s WHERE s.is_blocked) ON CONFLICT DO NOTHING";
 const DELETE: &str = "DELETE FROM quorate.set_aside WHERE digest = ANY(ARRAY(SELECT sha256(unnest($1))))";
+const REWRITES: &str = "SELECT key, rewrite FROM quorate.set_aside
+    WHERE digest = ANY(ARRAY(SELECT sha256(unnest($1)))) AND rewrite > 0";
 /// A full copy writes every key, and a new leader every pinned one.
 const FORGET: &str = "DELETE FROM quorate.set_aside WHERE slot BETWEEN $1 AND $2 AND ($3 OR pinned_in <> $4)";
 const INHERIT: &str = "SELECT key FROM quorate.set_aside WHERE slot BETWEEN $1 AND $2 LIMIT $3";
@@ -60,6 +62,8 @@ pub(super) struct SetAside {
     offered: HashSet<Vec<u8>>,
     /// Keys that have left the table since then.
     stored_count: u64,
+    /// The recorded rewrites of the keys in the current transaction.
+    rewrites: HashMap<Vec<u8>, Rewrite>,
     timed_out_at: Cell<Option<Instant>>,
     /// When each of up to [`OFFERED_MAX`] keys was last tried in vain.
     blocked_at: RefCell<HashMap<String, Instant>>,
@@ -113,6 +117,25 @@ impl SetAside {
         Ok(inherited)
     }
 
+    /// Prepares [`Self::rewrite`] for a transaction.
+    pub(super) async fn read_rewrites(&mut self, client: &Client, requests: &[Request]) -> Result<(), Error> {
+        self.rewrites.clear();
+        if self.may_have_keys && exists(client).await? {
+            let rows = requests.iter().filter_map(Request::batch).flat_map(|batch| &batch.rows);
+            let keys: Vec<&[u8]> = rows.map(|row| row.key.as_slice()).collect();
+            for row in client.query_typed(REWRITES, &[(&keys, Type::BYTEA_ARRAY)]).await? {
+                let is_all = row.try_get::<_, i16>(1)? == code(Rewrite::All);
+                self.rewrites.insert(row.try_get(0)?, if is_all { Rewrite::All } else { Rewrite::NewTables });
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns where a row is written although it is unchanged. An earlier leader may have left that undone.
+    pub(super) fn rewrite(&self, guard: &Guard, key: &[u8]) -> Rewrite {
+        guard.rewrite(key).max(self.rewrites.get(key).copied().unwrap_or_default())
+    }
+
     /// Updates the table for the written batches, and puts [`SET_ASIDE`] before the reasons of the rows that it has taken.
     pub(super) async fn record(
         &mut self,
@@ -132,7 +155,12 @@ impl SetAside {
         }
         let mut kept: Vec<&mut RefusedRow> = Vec::new();
         for row in refused {
-            if is_proposed.get(row.1.as_slice()) == Some(&true) {
+            let guard = &requests[row.0].guard;
+            // A full copy passes over the key of a proposed write, which thus carries its rewrite.
+            let owes_rewrite = row.2.starts_with(BLOCKED)
+                && guard.rewrite(&row.1) != Rewrite::None
+                && guard.write_set(&row.1).is_none();
+            if is_proposed.get(row.1.as_slice()) == Some(&true) && !owes_rewrite {
                 // It has no effect, so its key stays as it is.
                 is_proposed.remove(row.1.as_slice());
             } else if may_pass(&row.2) {
@@ -156,14 +184,16 @@ impl SetAside {
             let Request { ask, guard, .. } = &requests[row.0];
             guard.write_set(&row.1).map(|_| signed(ask.epoch.0))
         });
-        let values: [(&(dyn ToSql + Sync), Type); 5] = [
+        let values: [(&(dyn ToSql + Sync), Type); 6] = [
             (&column(&kept, |row| row.1.clone()), Type::BYTEA_ARRAY),
             (&column(&kept, |row| i32::from(slot_of(&row.1).0)), Type::INT4_ARRAY),
             (&pinned_in, Type::INT8_ARRAY),
             (&is_blocked, Type::BOOL_ARRAY),
             (&column(&kept, |row| row.2.clone()), Type::TEXT_ARRAY),
+            (&column(&kept, |row| code(self.rewrite(&requests[row.0].guard, &row.1))), Type::INT2_ARRAY),
         ];
         if !kept.is_empty() && client.execute_typed(PUT, &values).await? > 0 {
+            kept.retain(|row| is_proposed.get(row.1.as_slice()) != Some(&true));
             kept.into_iter().for_each(|row| row.2.insert_str(0, SET_ASIDE));
         }
         Ok(())
@@ -243,6 +273,20 @@ pub(super) async fn list(client: &Client, slots: SlotRange) -> Result<(u64, Vec<
         }
     }
     Ok((count, names))
+}
+
+/// Returns the end of a condition: no full copy has left a row here. Until then its marks do not show that a table is filled.
+pub(super) async fn and_is_copied(client: &Client) -> Result<&'static str, Error> {
+    Ok(if exists(client).await? { " AND NOT EXISTS (SELECT FROM quorate.set_aside WHERE rewrite > 0)" } else { "" })
+}
+
+/// Returns the value of the column `rewrite`.
+fn code(rewrite: Rewrite) -> i16 {
+    match rewrite {
+        Rewrite::None => 0,
+        Rewrite::NewTables => 1,
+        Rewrite::All => 2,
+    }
 }
 
 async fn exists(client: &Client) -> Result<bool, Error> {
