@@ -361,6 +361,8 @@ impl Sink {
         let audit = Audit::new(group, applied.index, marks);
         let mut stream = Stream::new(engine, group, right, (applied.index, inherited, audit));
         stream.set_aside = set_aside.unwrap_or_default();
+        // Another leader may have stored them in between, and then no poll offers them.
+        stream.set_aside.keys().for_each(|key| stream.changed.add_key(&self.settings, key));
         // The mark has passed the rows that the database has refused, and only their pins remain.
         let pins = engine.pins(group).into_iter().flat_map(PinTable::iter).filter(|(_, pin)| *pin != Pin::Missing);
         pins.for_each(|(key, _)| stream.changed.add_key(&self.settings, key));

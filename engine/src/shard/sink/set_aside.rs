@@ -59,6 +59,10 @@ impl SetAside {
         }
     }
 
+    pub(super) fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.keys.iter().map(|key| &key[..])
+    }
+
     pub(super) fn has(&self, key: &[u8]) -> bool {
         self.keys.contains(key)
     }

@@ -102,7 +102,7 @@ fn a_full_copy_passes_a_locked_row_and_the_next_leader_rewrites_it(database: &Da
     database.ask("UPDATE a SET v = 'theirs'; UPDATE b SET v = 'theirs'");
     database.ask(LOCK_ROWS);
     for node in ALL {
-        assert_eq!(cluster.connect(node).ask(&["SINK", "OVERWRITE"]), Reply::ok());
+        assert!(matches!(cluster.connect(node).ask(&["SINK", "OVERWRITE"]), Reply::Int(_)));
     }
     until("the other table is rewritten", || (database.ask("SELECT v FROM b") == [["ours"]]).then_some(()));
     let leader = until("the row is set aside", || {
