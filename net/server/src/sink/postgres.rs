@@ -92,6 +92,8 @@ enum Error {
     NoRootCertificates,
     #[error("the database did not answer within {} s", .0.as_secs())]
     ConnectTimeout(Duration),
+    #[error("the database host has stopped answering; connecting to another")]
+    Replaced,
     #[error(
         "the quorate schema has format {found} but this release supports {}, and {} with read-through; upgrade Quorate",
         schema::FORMAT,
@@ -119,7 +121,8 @@ pub(super) struct Postgres {
     wanted: String,
     tables: Vec<TableMap>,
     read_through: CachedKeys,
-    connection: Option<(Session, Runtime)>,
+    /// With the one server of `address` that has accepted it.
+    connection: Option<(Session, Runtime, Config)>,
 }
 
 #[derive(Debug)]
@@ -161,7 +164,7 @@ impl Postgres {
     /// Whether a cluster has written to it before.
     pub(super) fn is_taken(&self) -> Result<bool, String> {
         block_on(&runtime()?, hosts::total_timeout(&self.address), async {
-            let client = connect(&self.address).await?;
+            let (client, _) = connect(&self.address, None).await?;
             Ok(client.query_typed_one("SELECT to_regclass('quorate.groups') IS NOT NULL", &[]).await?.get(0))
         })
     }
@@ -170,7 +173,7 @@ impl Postgres {
     pub(super) fn values(&self, keys: &[&str]) -> Result<BTreeMap<String, String>, String> {
         block_on(&runtime()?, hosts::total_timeout(&self.address), async {
             let query = "SELECT key, value FROM quorate.keys WHERE key = ANY($1) AND value IS NOT NULL";
-            let client = connect(&self.address).await?;
+            let (client, _) = connect(&self.address, None).await?;
             let rows = client.query_typed(query, &[(&keys, Type::TEXT_ARRAY)]).await?;
             let mut values = BTreeMap::new();
             for row in rows {
@@ -213,13 +216,14 @@ impl Postgres {
     fn connect(&mut self, history: i64, partitions: SlotMap) -> Result<(), String> {
         self.connection = None;
         let runtime = runtime()?;
-        let client = block_on(&runtime, hosts::total_timeout(&self.address), connect(&self.address))?;
+        let (client, server) = block_on(&runtime, hosts::total_timeout(&self.address), connect(&self.address, None))?;
         let (wanted, installation) = (self.wanted.clone(), Installation::new(&self.tables));
         let read_through = ReadThrough::new(&self.read_through, &wanted);
         let (set_aside, purge) = (SetAside::default(), Purge::default());
         self.connection = Some((
             Session { client, history, wanted, partitions, read_through, installation, set_aside, purge },
             runtime,
+            server,
         ));
         Ok(())
     }
@@ -230,9 +234,17 @@ impl Postgres {
         timeout: Duration,
         work: impl AsyncFnOnce(&mut Session) -> Result<T, Error>,
     ) -> Result<T, String> {
-        let (mut session, runtime) = self.connection.take().ok_or("not connected")?;
-        let result = block_on(&runtime, timeout, work(&mut session))?;
-        self.connection = Some((session, runtime));
+        let (mut session, runtime, server) = self.connection.take().ok_or("not connected")?;
+        let result = {
+            let mut work = pin!(work(&mut session));
+            let mut replaced = pin!(hosts::until_replaced(&self.address, &server));
+            let watched = poll_fn(|context| match work.as_mut().poll(context) {
+                Poll::Ready(result) => Poll::Ready(result),
+                Poll::Pending => replaced.as_mut().poll(context).map(|()| Err(Error::Replaced)),
+            });
+            block_on(&runtime, timeout, watched)?
+        };
+        self.connection = Some((session, runtime, server));
         Ok(result)
     }
 }

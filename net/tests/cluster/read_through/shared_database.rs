@@ -1,5 +1,8 @@
 //! Loads from a database that has other users.
 
+use std::io::{Read as _, Write as _};
+use std::net::{Shutdown, TcpListener, TcpStream};
+
 use super::*;
 
 #[test]
@@ -27,11 +30,37 @@ fn a_table_that_cannot_be_read_fails_only_its_own_misses() {
 #[test]
 fn a_host_that_hangs_is_passed_over() {
     let Some(database) = Database::start() else { return };
-    let hung = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let hung = TcpListener::bind("127.0.0.1:0").unwrap();
     let hosts = database.address().replace('@', &format!("@{},", hung.local_addr().unwrap()));
     let shape = with_sink(Shape::one(), &format!("{hosts}?connect_timeout=2&target_session_attrs=read-write"));
     let cluster = Cluster::start(&shape.set("sink", "read_through", "['n:*']"));
     wait_for_reply(&mut cluster.connect(1), "GET n:absent", &Reply::Nil);
+}
+
+#[test]
+fn a_write_in_flight_leaves_a_host_that_hangs() {
+    let Some(database) = Database::start() else { return };
+    let (address, first) = (database.address(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let hosts = address.replace('@', &format!("@{},", first.local_addr().unwrap()));
+    // The result keeps the sockets open.
+    let _hung = std::thread::spawn(move || {
+        let (mut node, _) = first.accept().unwrap();
+        let mut server = TcpStream::connect(address.rsplit(['@', '/']).nth(1).unwrap()).unwrap();
+        let (mut from, mut to) = (server.try_clone().unwrap(), node.try_clone().unwrap());
+        std::thread::spawn(move || std::io::copy(&mut from, &mut to));
+        let mut buffer = [0; 8192];
+        while let Ok(len @ 1..) = node.read(&mut buffer)
+            && !String::from_utf8_lossy(&buffer[..len]).contains("now it hangs")
+        {
+            server.write_all(&buffer[..len]).unwrap();
+        }
+        // A promoted standby has none of the old locks.
+        let _ = server.shutdown(Shutdown::Both);
+        (first, node)
+    });
+    let cluster = Cluster::start(&with_sink(Shape::one(), &format!("{hosts}?connect_timeout=2")));
+    assert_eq!(cluster.connect(1).ask(&["SET", "key", "now it hangs"]), Reply::ok());
+    until("the second host has the row", || database.value("key"));
 }
 
 #[test]

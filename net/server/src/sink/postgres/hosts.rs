@@ -5,7 +5,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_postgres::config::{Host, LoadBalanceHosts};
 use tokio_postgres::{Client, Config};
 
@@ -18,11 +18,28 @@ pub(super) fn total_timeout(config: &Config) -> Duration {
     config.get_hosts().iter().skip(1).fold(ANSWER_WITHIN, |sum, _| sum.saturating_add(host_timeout(config)))
 }
 
-pub(super) async fn connect(config: &Config) -> Result<Client, Error> {
+/// Completes once the server `own` answers no login and another accepts one. A server that is only slow keeps its transaction.
+pub(super) async fn until_replaced(config: &Config, own: &Config) {
+    loop {
+        sleep(host_timeout(config)).await;
+        // Boxed, because few transactions last this long.
+        if Box::pin(connect(config, Some(own))).await.is_err() {
+            continue;
+        }
+        match timeout(host_timeout(config), Box::pin(connect_one(own))).await {
+            Ok(Ok(_)) => {}
+            Ok(Err(Error::Client(error))) if error.as_db_error().is_some() => {}
+            Ok(Err(_)) | Err(_) => return,
+        }
+    }
+}
+
+/// Returns a connection to any server but `except`, and the configuration that names only that server.
+pub(super) async fn connect(config: &Config, except: Option<&Config>) -> Result<(Client, Config), Error> {
     let (hosts, ports, addresses) = (config.get_hosts(), config.get_ports(), config.get_hostaddrs());
     if ![0, 1, hosts.len()].contains(&ports.len()) || ![0, hosts.len()].contains(&addresses.len()) {
         // The driver names the mistake.
-        return connect_one(config).await;
+        return Ok((connect_one(config).await?, config.clone()));
     }
     let limit = host_timeout(config);
     let mut error = Error::ConnectTimeout(limit);
@@ -35,8 +52,11 @@ pub(super) async fn connect(config: &Config) -> Result<Client, Error> {
         };
         for address in ordered(config, candidates) {
             let single = with_host(config, host, address, port);
+            if except == Some(&single) {
+                continue;
+            }
             match timeout(limit, connect_one(&single)).await {
-                Ok(Ok(client)) => return Ok(client),
+                Ok(Ok(client)) => return Ok((client, single)),
                 Ok(Err(why)) => error = why,
                 Err(_) => error = Error::ConnectTimeout(limit),
             }
