@@ -108,3 +108,23 @@ fn a_new_map_without_privileges_blocks_no_other_load() {
     wait_for_reply(client, "GET user:1", &Reply::bulk("name 1"));
     assert!(ask(client, "HGET team:a city").error().contains("42501"));
 }
+
+#[test]
+fn a_new_map_that_does_not_fit_holds_up_no_other() {
+    let Some(database) = Database::start() else { return };
+    let shape = cache_of(&database, Shape::one());
+    database.ask("DROP TABLE users; ALTER TABLE teams RENAME city TO town");
+    let cluster = Cluster::start(&shape);
+    let client = &mut cluster.connect(1);
+    wait_for_reply(client, "GET n:absent", &Reply::Nil);
+    assert!(ask(client, "GET user:1").error().contains("42P01"));
+    assert!(ask(client, "HGET team:b city").error().contains("42703"));
+    assert_eq!(run(client, "SET n:1 1 ACK SINK; SET user:1 new; SET n:2 1 ACK SINK"), "OK OK OK");
+    database.ask("ALTER TABLE teams RENAME town TO city");
+    assert_eq!(run(client, "HGET team:b city"), "Bonn");
+
+    database.ask("CREATE TABLE users (id integer, name text); INSERT INTO users VALUES (1, 'a'), (1, 'b')");
+    until("the key is checked", || text(&status(&cluster, 1, "state")).contains("42P10").then_some(()));
+    database.ask("DELETE FROM users WHERE name = 'b'; ALTER TABLE users ADD PRIMARY KEY (id)");
+    until("the row is stored", || (database.ask("SELECT name FROM users") == [["new"]]).then_some(()));
+}

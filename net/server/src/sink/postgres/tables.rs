@@ -20,6 +20,8 @@ const COLUMN_TYPES: &str = "SELECT attname::text, typoutput::text, attnotnull,
     FROM pg_attribute JOIN pg_type t ON t.oid = atttypid
     WHERE attrelid = to_regclass($1)";
 const SOURCE: &str = "SELECT prosrc FROM pg_proc WHERE oid = to_regprocedure($1)";
+/// Begins the function of a map until [`try_check_key`] has succeeded, so that every node knows.
+const UNCHECKED: &str = "/* The key may not be unique. */ ";
 /// The update triggers of earlier releases do not see the old rows.
 const TRIGGERS: &str = "SELECT tgname::text FROM pg_trigger
     WHERE tgrelid = 'quorate.keys'::regclass AND (tgname !~ '_update$' OR tgoldtable IS NOT NULL)";
@@ -92,13 +94,14 @@ pub(super) async fn columns(client: &Client, map: &TableMap) -> Result<Vec<Colum
 async fn install(client: &Client, map: &TableMap, place: usize) -> Result<(), Error> {
     let columns = columns(client, map).await?;
     let (upsert, delete) = (format!("quorate.map_{place}()"), format!("quorate.map_{place}_delete()"));
-    for (function, body) in [(&upsert, put_body(map, &columns, place)), (&delete, delete_body(map))] {
+    for (function, mut body) in [(&upsert, put_body(map, &columns, place)), (&delete, delete_body(map))] {
         let installed = client.query_typed_opt(SOURCE, &[(function, Type::TEXT)]).await?;
-        if installed.as_ref().is_none_or(|row| row.get::<_, &str>(0) != body) {
-            // Fails at once if the table is missing or does not fit. If it is altered later, only its rows wait.
-            if installed.is_none() {
-                check_fit(client, map, &columns).await?;
-            }
+        let installed = installed.as_ref().map(|row| row.get::<_, &str>(0));
+        let needs_check = *function == upsert && installed.is_none_or(|body| body.starts_with(UNCHECKED));
+        if needs_check && !try_check_key(client, map).await? {
+            body.insert_str(0, UNCHECKED);
+        }
+        if installed != Some(body.as_str()) {
             let create = format!("CREATE OR REPLACE FUNCTION {function} RETURNS trigger LANGUAGE plpgsql");
             client.batch_execute(&format!("{create} AS {}", literal(&body))).await?;
         }
@@ -119,15 +122,25 @@ async fn install(client: &Client, map: &TableMap, place: usize) -> Result<(), Er
     Ok(())
 }
 
-/// Plans an upsert. Privileges are checked after planning, and a missing one holds up only the rows of this map.
-async fn check_fit(client: &Client, map: &TableMap, columns: &[Column]) -> Result<(), Error> {
-    let explain = format!("SAVEPOINT fit; EXPLAIN {}; RELEASE fit", put(map, columns, "quorate.keys"));
-    match client.batch_execute(&explain).await {
-        Err(error) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
-            client.batch_execute("ROLLBACK TO fit; RELEASE fit").await
-        }
-        result => result,
+/// Fails if the key columns are not unique, because one key would then change many rows.
+///
+/// Returns false if the table is missing, forbidden or not writable. That holds up only the rows of this map, and the repair of
+/// the table makes the next write install the map again.
+async fn try_check_key(client: &Client, map: &TableMap) -> Result<bool, Error> {
+    let (table, keys) = (table(map), listed(map.key_columns()));
+    let explain = format!("EXPLAIN INSERT INTO {table} DEFAULT VALUES ON CONFLICT ({keys}) DO NOTHING");
+    let Err(error) = client.batch_execute(&format!("SAVEPOINT fit; {explain}; RELEASE fit")).await else {
+        return Ok(true);
+    };
+    let code = error.code().map_or("", SqlState::code);
+    let is_about_table = ["0A", "3F", "42", "55000"].iter().any(|prefix| code.starts_with(prefix));
+    if !is_about_table || error.code() == Some(&SqlState::INVALID_COLUMN_REFERENCE) {
+        return Err(error);
     }
+    let why = super::describe(&error);
+    tracing::warn!(%map, why, "cannot write a mapped table; correct it, or list its keys in sink.read_only");
+    client.batch_execute("ROLLBACK TO fit; RELEASE fit").await?;
+    Ok(false)
 }
 
 /// Returns the trigger body that upserts rows, and refuses those that the table cannot represent.
