@@ -128,3 +128,21 @@ fn a_new_map_that_does_not_fit_holds_up_no_other() {
     database.ask("DELETE FROM users WHERE name = 'b'; ALTER TABLE users ADD PRIMARY KEY (id)");
     until("the row is stored", || (database.ask("SELECT name FROM users") == [["new"]]).then_some(()));
 }
+
+#[test]
+fn a_forbidden_schema_holds_up_no_other_table() {
+    let Some(database) = Database::start() else { return };
+    database.ask(
+        "CREATE ROLE writer LOGIN; CREATE SCHEMA quorate AUTHORIZATION writer;
+        CREATE SCHEMA s; CREATE TABLE s.t (id integer PRIMARY KEY, v text); GRANT ALL ON s.t TO writer",
+    );
+    let shape = with_sink(Shape::one(), &database.address().replace("prices@", "writer@"));
+    let shape = shape.set("sink", "read_through", "['t:*', 'n:*']");
+    let cluster = Cluster::start(&shape.set("sink", "tables", "['t:<id> -> s.t(id, v)']"));
+    let client = &mut cluster.connect(1);
+    wait_for_reply(client, "GET n:absent", &Reply::Nil);
+    assert!(ask(client, "GET t:1").error().contains("42501"));
+    assert_eq!(run(client, "SET n:1 1 ACK SINK; SET t:1 new; DEL n:1; SET n:2 1 ACK SINK"), "OK OK 1 OK");
+    database.ask("GRANT USAGE ON SCHEMA s TO writer");
+    until("the row is stored", || (database.ask("SELECT v FROM s.t") == [["new"]]).then_some(()));
+}

@@ -11,7 +11,7 @@ use tokio_postgres::{Client, Error};
 
 use super::cached_table::{is_same_row, typed_keys};
 use super::column;
-use super::tables::{empty_row, literal, quoted, table};
+use super::tables::{empty_row, literal, quoted, table, table_oid};
 use crate::config::table_map::TableMap;
 
 /// The message with which [`Dependencies::check`] fails.
@@ -20,9 +20,12 @@ pub(super) const CASCADES: &str =
 /// Why a put is refused if it [precedes a delete](Dependencies::precedes_delete).
 pub(super) const REPLACES: &str =
     "another key of the same row has an unstored delete; correct what refuses that delete";
-const HAS_CASCADE: &str =
-    "SELECT EXISTS (SELECT FROM pg_constraint WHERE conrelid = to_regclass(name) AND confdeltype = 'c')
-    FROM unnest($1) WITH ORDINALITY AS t(name, place) ORDER BY place";
+const HAS_CASCADE: &str = concat!(
+    "SELECT EXISTS (SELECT FROM pg_constraint WHERE conrelid = ",
+    table_oid!("name"),
+    " AND confdeltype = 'c')
+    FROM unnest($1) WITH ORDINALITY AS t(name, place) ORDER BY place"
+);
 
 #[derive(Clone, Default)]
 pub(super) struct Dependencies<'a> {

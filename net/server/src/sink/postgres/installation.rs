@@ -13,13 +13,13 @@ use super::tables::OtherMaps;
 use super::{Error, column, schema, tables};
 use crate::config::table_map::TableMap;
 
-const CATALOGUE: &str = "SELECT
+const CATALOGUE: &str = concat!("SELECT
     ARRAY(SELECT concat_ws(' ', attname, atttypid, attnotnull,
             (SELECT pg_get_expr(adbin, 0) FROM pg_attrdef WHERE adrelid = attrelid AND adnum = attnum AND attgenerated = ''))
         FROM pg_attribute
-        WHERE attrelid = ANY(ARRAY(SELECT to_regclass(unnest($1))::oid)) ORDER BY attrelid, attnum)::text,
+        WHERE attrelid = ANY(ARRAY(SELECT ", tables::table_oid!("name"), " FROM unnest($1) AS t(name))) ORDER BY attrelid, attnum)::text,
     ARRAY(SELECT (SELECT p.xmin::text FROM pg_proc p WHERE p.oid = tgfoid) FROM pg_trigger
-        WHERE tgrelid = 'quorate.keys'::regclass ORDER BY tgname)::text";
+        WHERE tgrelid = 'quorate.keys'::regclass ORDER BY tgname)::text");
 const FILLED: &str =
     "SELECT array_to_string(ARRAY(SELECT place FROM quorate.maps JOIN quorate.filled_maps USING (map)), ',')";
 /// Whether the record `g` was written under settings with the map `m`.

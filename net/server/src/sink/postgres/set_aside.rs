@@ -39,8 +39,12 @@ const POLL: &str = "SELECT place, key, why, count(*) OVER ()
         CROSS JOIN generate_series(a, b) AS s(slot) JOIN quorate.set_aside USING (slot) ORDER BY random() LIMIT $5";
 const LIST: &str = "SELECT encode(key, 'escape'), count(*) OVER () FROM quorate.set_aside
     WHERE slot BETWEEN $1 AND $2 ORDER BY key LIMIT 100";
-const CHILDREN: &str = "SELECT key FROM quorate.set_aside WHERE is_blocked AND EXISTS (SELECT FROM pg_constraint
-    WHERE confdeltype = 'c' AND conrelid = ANY(ARRAY(SELECT to_regclass(unnest($1))::oid))) LIMIT $2";
+const CHILDREN: &str = concat!(
+    "SELECT key FROM quorate.set_aside WHERE is_blocked AND EXISTS (SELECT FROM pg_constraint
+    WHERE confdeltype = 'c' AND conrelid = ANY(ARRAY(SELECT ",
+    tables::table_oid!("name"),
+    " FROM unnest($1) AS t(name)))) LIMIT $2"
+);
 
 const OFFERED_MIN: u64 = 64;
 const OFFERED_MAX: u64 = 16 << 10;

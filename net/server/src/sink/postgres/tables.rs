@@ -12,13 +12,30 @@ use tokio_postgres::{Client, Error};
 
 use crate::config::table_map::{Piece, TableMap};
 
+/// Returns the SQL for the OID of a table's name, or NULL. `to_regclass` alone fails if the role may not use the schema.
+macro_rules! table_oid {
+    ($name:literal) => {
+        concat!(
+            "(SELECT to_regclass(",
+            $name,
+            ")::oid WHERE NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = substring(",
+            $name,
+            r#", '"([^"]+)"[.]"[^"]+"$') AND NOT has_schema_privilege(oid, 'USAGE')))"#
+        )
+    };
+}
+pub(super) use table_oid;
+
 /// The output function identifies the base type of a column, through any domains.
 /// Given the table, `pg_get_expr` would lock it.
-const COLUMN_TYPES: &str = "SELECT attname::text, typoutput::text, attnotnull,
+const COLUMN_TYPES: &str = concat!(
+    "SELECT attname::text, typoutput::text, attnotnull,
         (SELECT format('(%s)::%s', pg_get_expr(adbin, 0), format_type(atttypid, -1)) FROM pg_attrdef
             WHERE adrelid = attrelid AND adnum = attnum AND attgenerated = '')
     FROM pg_attribute JOIN pg_type t ON t.oid = atttypid
-    WHERE attrelid = to_regclass($1)";
+    WHERE attrelid = ",
+    table_oid!("$1")
+);
 const SOURCE: &str = "SELECT prosrc FROM pg_proc WHERE oid = to_regprocedure($1)";
 /// Begins the function of a map until [`try_check_key`] has succeeded, so that every node knows.
 const UNCHECKED: &str = "/* The key may not be unique. */ ";
