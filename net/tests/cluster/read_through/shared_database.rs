@@ -1,5 +1,8 @@
 //! Loads from a database that has other users.
 
+use std::io::{Read as _, Write as _};
+use std::net::{Shutdown, TcpListener, TcpStream};
+
 use super::*;
 
 #[test]
@@ -27,11 +30,37 @@ fn a_table_that_cannot_be_read_fails_only_its_own_misses() {
 #[test]
 fn a_host_that_hangs_is_passed_over() {
     let Some(database) = Database::start() else { return };
-    let hung = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let hung = TcpListener::bind("127.0.0.1:0").unwrap();
     let hosts = database.address().replace('@', &format!("@{},", hung.local_addr().unwrap()));
     let shape = with_sink(Shape::one(), &format!("{hosts}?connect_timeout=2&target_session_attrs=read-write"));
     let cluster = Cluster::start(&shape.set("sink", "read_through", "['n:*']"));
     wait_for_reply(&mut cluster.connect(1), "GET n:absent", &Reply::Nil);
+}
+
+#[test]
+fn a_write_in_flight_leaves_a_host_that_hangs() {
+    let Some(database) = Database::start() else { return };
+    let (address, first) = (database.address(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let hosts = address.replace('@', &format!("@{},", first.local_addr().unwrap()));
+    // The result keeps the sockets open.
+    let _hung = std::thread::spawn(move || {
+        let (mut node, _) = first.accept().unwrap();
+        let mut server = TcpStream::connect(address.rsplit(['@', '/']).nth(1).unwrap()).unwrap();
+        let (mut from, mut to) = (server.try_clone().unwrap(), node.try_clone().unwrap());
+        std::thread::spawn(move || std::io::copy(&mut from, &mut to));
+        let mut buffer = [0; 8192];
+        while let Ok(len @ 1..) = node.read(&mut buffer)
+            && !String::from_utf8_lossy(&buffer[..len]).contains("now it hangs")
+        {
+            server.write_all(&buffer[..len]).unwrap();
+        }
+        // A promoted standby has none of the old locks.
+        let _ = server.shutdown(Shutdown::Both);
+        (first, node)
+    });
+    let cluster = Cluster::start(&with_sink(Shape::one(), &format!("{hosts}?connect_timeout=2")));
+    assert_eq!(cluster.connect(1).ask(&["SET", "key", "now it hangs"]), Reply::ok());
+    until("the second host has the row", || database.value("key"));
 }
 
 #[test]
@@ -78,4 +107,42 @@ fn a_new_map_without_privileges_blocks_no_other_load() {
     let client = &mut cluster.connect(1);
     wait_for_reply(client, "GET user:1", &Reply::bulk("name 1"));
     assert!(ask(client, "HGET team:a city").error().contains("42501"));
+}
+
+#[test]
+fn a_new_map_that_does_not_fit_holds_up_no_other() {
+    let Some(database) = Database::start() else { return };
+    let shape = cache_of(&database, Shape::one());
+    database.ask("DROP TABLE users; ALTER TABLE teams RENAME city TO town");
+    let cluster = Cluster::start(&shape);
+    let client = &mut cluster.connect(1);
+    wait_for_reply(client, "GET n:absent", &Reply::Nil);
+    assert!(ask(client, "GET user:1").error().contains("42P01"));
+    assert!(ask(client, "HGET team:b city").error().contains("42703"));
+    assert_eq!(run(client, "SET n:1 1 ACK SINK; SET user:1 new; SET n:2 1 ACK SINK"), "OK OK OK");
+    database.ask("ALTER TABLE teams RENAME town TO city");
+    assert_eq!(run(client, "HGET team:b city"), "Bonn");
+
+    database.ask("CREATE TABLE users (id integer, name text); INSERT INTO users VALUES (1, 'a'), (1, 'b')");
+    until("the key is checked", || text(&status(&cluster, 1, "state")).contains("42P10").then_some(()));
+    database.ask("DELETE FROM users WHERE name = 'b'; ALTER TABLE users ADD PRIMARY KEY (id)");
+    until("the row is stored", || (database.ask("SELECT name FROM users") == [["new"]]).then_some(()));
+}
+
+#[test]
+fn a_forbidden_schema_holds_up_no_other_table() {
+    let Some(database) = Database::start() else { return };
+    database.ask(
+        "CREATE ROLE writer LOGIN; CREATE SCHEMA quorate AUTHORIZATION writer;
+        CREATE SCHEMA s; CREATE TABLE s.t (id integer PRIMARY KEY, v text); GRANT ALL ON s.t TO writer",
+    );
+    let shape = with_sink(Shape::one(), &database.address().replace("prices@", "writer@"));
+    let shape = shape.set("sink", "read_through", "['t:*', 'n:*']");
+    let cluster = Cluster::start(&shape.set("sink", "tables", "['t:<id> -> s.t(id, v)']"));
+    let client = &mut cluster.connect(1);
+    wait_for_reply(client, "GET n:absent", &Reply::Nil);
+    assert!(ask(client, "GET t:1").error().contains("42501"));
+    assert_eq!(run(client, "SET n:1 1 ACK SINK; SET t:1 new; DEL n:1; SET n:2 1 ACK SINK"), "OK OK 1 OK");
+    database.ask("GRANT USAGE ON SCHEMA s TO writer");
+    until("the row is stored", || (database.ask("SELECT v FROM s.t") == [["new"]]).then_some(()));
 }
