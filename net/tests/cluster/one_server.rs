@@ -87,12 +87,15 @@ fn info_counts_each_error_reply_once() {
 
 #[test]
 fn the_replication_checks_of_a_redisson_lock_pass() {
-    let cluster = Cluster::start(&Shape::three().set_text("node", "durability", "async").standalone());
+    let cluster = Cluster::start(&Shape::three().suspicion("2 s").set_text("node", "durability", "async").standalone());
     let client = &mut standalone(&cluster, 2);
     assert!(client.ask(&["WAITAOF", "0", "0", "0"]).error().starts_with("ERR unknown command 'WAITAOF'"));
     assert!(!run(client, "INFO all").contains("aof_enabled:1"));
     let lock = "EVAL return(redis.call('HSETNX','lock','me',1)) 1 lock; WAIT 2 60000";
     check(client, &[(lock, "1 2"), (lock, "0 2")]);
+    cluster.node(3).pause();
+    until("a frozen replica is not counted", || run(client, "INFO replication").contains("slaves:1").then_some(()));
+    cluster.node(3).resume();
 }
 
 #[test]

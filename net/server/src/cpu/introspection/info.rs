@@ -209,7 +209,10 @@ fn replication(text: &mut String, cpu: CpuView<'_>) {
 }
 
 fn replication_with(text: &mut String, cpu: CpuView<'_>, replicas_max: usize) {
-    let replica_count = cpu.peers.states().filter(|(_, _, is_up)| *is_up).count().min(replicas_max);
+    // A frozen node keeps its connections, and clients would `WAIT` for it.
+    let topology = cpu.env.shared.network.topology();
+    let reached = cpu.peers.states().filter(|(node, _, is_up)| *is_up && !topology.is_down(cpu.env.facts.node, *node));
+    let replica_count = reached.count().min(replicas_max);
     let commit = cpu.shard.engine().status().iter().map(|group| group.commit.0).max().unwrap_or(0);
     line(text, format_args!("role:master"));
     line(text, format_args!("connected_slaves:{replica_count}"));
