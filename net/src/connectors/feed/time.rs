@@ -102,6 +102,8 @@ fn decimal(text: &str, exponent: usize) -> Option<i128> {
 
 /// Reads a date with an optional time of day.
 fn date(text: &str, order: Option<DateOrder>) -> Option<i128> {
+    // Web pages and some locales write no-break spaces.
+    let text = &text.replace(['\u{a0}', '\u{202f}'], " ");
     let ordered: &[&str] = match order {
         None => &["%d.%m.%Y"],
         Some(DateOrder::DayFirst) => {

@@ -76,7 +76,7 @@ fn elapsed_times_exceed_a_day_and_do_not_wrap() {
 
 #[test]
 fn a_weekday_is_read_and_a_short_year_needs_an_order() {
-    expect("t", ["Fri Aug 9 2019", "Fri 9 Aug 2019", "August 9 2019"], [1_565_308_800_000; 3]);
+    expect("t", ["Fri Aug 9 2019", "Fri\u{a0}9 Aug 2019", "August 9 2019"], [1_565_308_800_000; 3]);
     let options = mapped("@line", Some("@time_ms"), Some("t"));
     let row = |order| read_with("id;t\n1;01/03/16 23:43:11\n", &options, |it| it.date_order = order).concat();
     assert!(row(Some(DateOrder::MonthFirst)).ends_with("=1451864591000"));
