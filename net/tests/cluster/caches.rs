@@ -12,7 +12,7 @@ use super::resp::{Reply, Resp};
 
 const CACHE: u16 = 4;
 
-fn three_and_a_cache(shape: Shape) -> Cluster {
+pub(super) fn three_and_a_cache(shape: Shape) -> Cluster {
     let mut cluster = Cluster::start(&shape.core(&[1, 2, 3]).joiners(1));
     cluster.node_mut(CACHE).environment.push(("QUORATE_NODE__CACHE", "match:* px:*".to_owned()));
     cluster.node_mut(CACHE).start_with(&[]);

@@ -1,8 +1,11 @@
 //! Atomic writes that are larger than a group's share of the log, or than the whole log.
 
+use crate::caches::three_and_a_cache;
+use crate::coherence::read_until_local;
 use crate::daemons::{Cluster, Shape, until};
 use crate::database::Database;
 use crate::resp::{Reply, Resp};
+use crate::security::Authority;
 use crate::sink::{on_one_server, with_sink};
 
 const ALL: [u16; 3] = [1, 2, 3];
@@ -11,7 +14,11 @@ const FILL: &str =
     "local v = string.rep('s', 50000) for i = 1, tonumber(ARGV[1]) do redis.call('SET', KEYS[1] .. i, v) end return 1";
 
 fn start(shape: Shape) -> Cluster {
-    Cluster::start(&shape.suspicion("3 s").patient().set_text("limits", "script_time", "15 s"))
+    Cluster::start(&tolerant(shape))
+}
+
+fn tolerant(shape: Shape) -> Shape {
+    shape.suspicion("3 s").patient().set_text("limits", "script_time", "15 s")
 }
 
 fn names(prefix: &str, count: usize) -> Vec<String> {
@@ -140,5 +147,55 @@ fn a_union_of_140_000_members_is_read_and_stored() {
     assert_eq!(items(client.ask_line("SUNION {t}a {t}b")).len(), 140_000);
     assert_eq!(client.ask_line("ZUNIONSTORE {t}c 2 {t}a {t}b"), Reply::Int(140_000));
     assert_eq!(client.ask_line("ZCARD {t}c"), Reply::Int(140_000));
+    cluster.assert_equal(&ALL);
+}
+
+/// At least one of the two nodes forwards its write.
+fn assert_replicates_16_mb(cluster: &Cluster) {
+    for node in [1, 2] {
+        assert_eq!(crate::stopping::ask(cluster, node, "SET {t}0 v"), Reply::ok());
+        assert_eq!(set_all(&mut cluster.connect(node), &names("{t}", 320), &"v".repeat(50_000)), Reply::ok());
+    }
+    cluster.assert_equal(&ALL);
+}
+
+#[test]
+fn a_large_write_crosses_shared_memory() {
+    assert_replicates_16_mb(&start(Shape::three().unix_sockets().set("listen", "shared_memory", true)));
+}
+
+#[test]
+fn a_large_write_crosses_tls() {
+    let mut cluster = Cluster::launch(&tolerant(Shape::three()), &[false; 3]);
+    let authority = Authority::create(cluster.folder().join("certs"));
+    for id in ALL {
+        let node = cluster.node_mut(id);
+        node.environment = authority.variables(id);
+        node.environment.push(("QUORATE_TLS__CLIENTS", "optional".to_owned()));
+        node.start();
+    }
+    ALL.into_iter().for_each(|id| authority.set(&cluster, id, "ready"));
+    assert_replicates_16_mb(&cluster);
+}
+
+#[test]
+fn a_large_write_invalidates_a_cache_node() {
+    let cluster = three_and_a_cache(tolerant(Shape::three()));
+    let (mut writer, mut reader, keys) = (cluster.connect(4), cluster.connect(4), names("match:{t}", 16_000));
+    assert_eq!(writer.ask(&["SET", &keys[7], "1", "ACK", "coherent"]), Reply::ok());
+    assert_eq!(reader.ask(&["READONLY"]), Reply::ok());
+    read_until_local(&cluster, 4, &mut reader, &keys[7], 1);
+    let value = "v".repeat(1_000);
+    assert_eq!(set_all(&mut writer, &keys, &value), Reply::ok());
+    until("the copy is replaced", || (reader.ask(&["GET", &keys[7]]) == Reply::bulk(&value)).then_some(()));
+}
+
+#[test]
+fn a_transaction_writes_16_mb_in_small_values() {
+    let cluster = start(Shape::three());
+    let (mut client, keys, value) = (cluster.connect(2), names("{t}", 160_000), "v".repeat(100));
+    assert_eq!(client.ask(&["MULTI"]), Reply::ok());
+    client.pipeline(keys.iter().map(|key| vec!["SET", key.as_str(), value.as_str()]));
+    assert_eq!(items(client.ask(&["EXEC"])).len(), keys.len());
     cluster.assert_equal(&ALL);
 }

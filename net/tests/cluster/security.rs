@@ -54,7 +54,7 @@ impl Authority {
         (vec![certificate], PrivateKeyDer::from_pem_file(self.path(&format!("node-{id}.key"))).unwrap())
     }
 
-    fn variables(&self, id: u16) -> Variables {
+    pub(crate) fn variables(&self, id: u16) -> Variables {
         let [cert, key] = ["crt", "key"].map(|extension| self.path(&format!("node-{id}.{extension}")));
         vec![("QUORATE_TLS__CERT", cert), ("QUORATE_TLS__KEY", key), ("QUORATE_TLS__CA", self.path("ca.crt"))]
     }
