@@ -513,8 +513,7 @@ impl Stream {
         self.set_aside.on_sent(&batch.rows, guard.write_lens.iter().sum());
         self.rewrites.fill(guard, &batch.rows);
         // No pin would keep a lost write to a read-through key for the next leader.
-        let has_lost =
-            guard.rewrites.iter().any(|(key, due)| due.rewrite == Rewrite::All && engine.is_read_through(key));
+        let has_lost = guard.rewrites.iter().any(|(key, it)| it.rewrite == Rewrite::All && engine.is_read_through(key));
         guard.may_set_aside = !has_lost && engine.feature_version() >= FeatureVersion::V5;
         spared().filter(|key| !engine.is_read_through(key)).for_each(|key| self.rewrites.postpone(key, guard.rewrite));
         let Some(pins) = engine.pins(group).filter(|_| engine.has_read_through()) else { return };
