@@ -539,7 +539,7 @@ impl<O: Copy> Shard<O> {
 
     /// Fails the held writes, through entry `at`, to a row that the database has refused.
     pub fn refuse_held(&mut self, host: &mut impl Host<O>, (group, at): (GroupId, LogIndex), row: &Refused) {
-        for held in self.pending.held.take_writers(group, at, &row.key) {
+        for held in self.pending.held.take_writers(&self.engine, group, at, &row.key) {
             let text = format!("SINKREFUSED the write has taken effect, but the database refused it: {}", row.why);
             self.pending.finish(host, held.request, &Failed::unknown(Code::Unavailable, text).into());
         }

@@ -158,16 +158,20 @@ impl<R> HeldReplies<R> {
             return Vec::new();
         }
         if sink.groups().any(|group| sink.has_set_aside(group)) {
-            // Only its entry tells what a script has written.
-            for held in self.written.answers_mut().filter(|held| held.keys.has_unnamed) {
-                if let Some(keys) = Keys::logged(engine, held.at) {
-                    held.keys = keys;
-                }
-            }
+            self.name_keys(engine);
         }
         let entries = |group| LogIndex(0)..=sink.through(group).unwrap_or_default();
         let is_stored = |held: &Held<R>| !held.waits_for_rows(sink);
         sink.groups().flat_map(|group| self.written.release(group, entries(group), is_stored)).collect()
+    }
+
+    /// Finds the keys that held scripts have written, which only their entries tell.
+    fn name_keys(&mut self, engine: &Engine) {
+        for held in self.written.answers_mut().filter(|held| held.keys.has_unnamed) {
+            if let Some(keys) = Keys::logged(engine, held.at) {
+                held.keys = keys;
+            }
+        }
     }
 
     /// Has the rows that replies wait for written again.
@@ -182,7 +186,8 @@ impl<R> HeldReplies<R> {
     }
 
     /// Takes the writes of `key`, through entry `last`.
-    pub(super) fn take_writers(&mut self, group: GroupId, last: LogIndex, key: &[u8]) -> Vec<Held<R>> {
+    pub(super) fn take_writers(&mut self, engine: &Engine, group: GroupId, last: LogIndex, key: &[u8]) -> Vec<Held<R>> {
+        self.name_keys(engine);
         self.written.release(group, LogIndex(0)..=last, |held| held.keys.names.iter().any(|own| **own == *key))
     }
 

@@ -155,3 +155,16 @@ fn other_spellings_of_a_timestamp_work_unless_they_collide(database: &Database) 
     assert_eq!(client.ask(&["DEL", iso]), Reply::Int(1));
     assert_eq!(database.ask("SELECT v FROM ticks"), [["3"]]);
 }
+
+#[test]
+fn a_script_learns_that_its_row_was_refused() {
+    let Some(database) = Database::start() else { return };
+    let cluster = Cluster::start(&alone(&database.address()).set_text("sink", "mode", "group"));
+    let client = &mut cluster.connect(1);
+    set(client, "stock", "1");
+    database.ask("ALTER TABLE quorate.keys ADD CONSTRAINT in_stock CHECK (value <> '-1')");
+    let script = "return redis.call('SET', KEYS[1], ARGV[1])";
+    assert_refused(&client.ask(&["EVAL", script, "1", "stock", "-1"]), "in_stock");
+    assert_eq!(client.ask(&["EVAL", script, "1", "stock", "2"]), Reply::ok());
+    assert_eq!(database.value("stock").as_deref(), Some("2"));
+}
