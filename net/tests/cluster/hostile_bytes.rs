@@ -277,7 +277,7 @@ fn malformed_frames_are_refused_at_the_native_listener(cluster: &Cluster) {
         (&[&hello, &damaged_set], "checksum mismatch in a Request frame"),
         (
             &[&hello, &with(set.clone(), LENGTH_AT, &many)],
-            "a Request frame of 4294967295 bytes is longer than 16842752",
+            "a Request frame of 4294967295 bytes is longer than 33619968",
         ),
         (&[&hello, &with(status.clone(), LENGTH_AT, &[65])], "a Status frame of 65 bytes is longer than 64"),
         (&[&hello, &encoded(|out| push_append(out, 1))], "unexpected Append frame at connection stage Client"),
