@@ -138,8 +138,8 @@ pub enum PlanError {
     },
     /// A transaction or other extension command exceeds a fixed limit.
     #[error(
-        "ERR transaction or command exceeds 32 MiB, 250000 commands, 16 HSCANs, 50000 watched keys or 131072 arguments \
-         for a collection; split it"
+        "ERR transaction or command exceeds 32 MiB, 250000 commands, 16 HSCANs, 50000 watched keys or the limit on \
+         its arguments; split it"
     )]
     TooLarge,
     /// The options of a quorum command are malformed.
