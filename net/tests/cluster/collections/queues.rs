@@ -185,8 +185,8 @@ fn pending_entries_do_not_stop_the_producer() {
         assert!(!run(client, add).contains("-ERR"), "{add}");
     }
     check(client, &[("XLEN s", "5")]);
-    let refusal = ask(client, &format!("XAUTOCLAIM s g {} 0 0", "d".repeat(1_000_000)));
-    assert!(refusal.error().contains("XACK"), "{refusal:?}");
+    let claimed = ask(client, &format!("XAUTOCLAIM s g {} 0 0", "d".repeat(1_000_000)));
+    assert!(show(&claimed).starts_with("[0-0 "), "only memory limits them: {claimed:?}");
 }
 
 /// The claim repeats the first key, which takes it beyond what a frame to another CPU or node holds.
