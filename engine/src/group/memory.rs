@@ -137,6 +137,19 @@ impl Leading<'_> {
         shared.memory.of(peers.filter(|peer| limits_writes(peer)).map(|peer| peer.node).chain([shared.me.node]))
     }
 
+    /// Returns the resident memory that a large request may take while it runs: this CPU's share of the least that a replica has.
+    #[inline]
+    pub(super) fn working_bytes(&self, shared: &Shared) -> usize {
+        if shared.memory.by_node.values().next().is_none() {
+            return usize::MAX;
+        }
+        let nodes = self.leader.peers.iter().filter(|peer| limits_writes(peer)).map(|peer| peer.node);
+        let reports = nodes.chain([shared.me.node]).filter_map(|node| shared.memory.by_node.get(&node));
+        let limit = reports.map(|node| node.limit).fold(usize::MAX, usize::min);
+        // A report grants half of what is free.
+        limit.saturating_sub(shared.used_bytes + shared.reserved_bytes).saturating_mul(2)
+    }
+
     /// Returns the limit for writes that [only drain](crate::machine::growth::only_drains) it.
     pub(super) fn draining_limit(&self, shared: &Shared) -> usize {
         let MemoryLimits { max, has_overdraft, .. } = shared.memory;

@@ -204,7 +204,9 @@ impl Refusal {
 
 fn describe_full(used: usize, max: usize) -> String {
     if max == 0 {
-        return "OOM a replica is near node.resident_max, see `quorate status`; delete keys or add memory".to_owned();
+        return "OOM a replica is near node.resident_max, see `quorate status`; delete keys or add memory, or split a \
+                large request"
+            .to_owned();
     }
     format!(
         "OOM command not allowed when used memory > 'memory_max': {used} of {max} bytes in use on this CPU; delete keys or raise \

@@ -39,6 +39,8 @@ pub const BODY_BYTES_MAX: usize = 16 * 1024 * 1024 - 64;
 
 /// Largest body from feature version 5, in bytes: a sorted set of a million members of 50 bytes fits.
 pub(crate) const LARGE_BODY_BYTES_MAX: usize = 64 << 20;
+/// While it runs, a large write takes about this many times its size in memory.
+pub(crate) const LARGE_COPIES: usize = 6;
 
 const FLAGS_AT: usize = 33;
 const HAS_SERIAL: u8 = 0x80;

@@ -199,3 +199,35 @@ fn a_transaction_writes_16_mb_in_small_values() {
     assert_eq!(items(client.ask(&["EXEC"])).len(), keys.len());
     cluster.assert_equal(&ALL);
 }
+
+fn lacks_memory(reply: &Reply) -> bool {
+    reply.is_error("OOM") && reply.error().contains("node.resident_max")
+}
+
+#[test]
+fn a_store_or_script_that_would_exceed_resident_max_is_refused() {
+    let cluster = start(Shape::one().small_log().set_text("node", "resident_max", "256 MiB"));
+    let mut client = cluster.connect(1);
+    assert_eq!(ask_with(&mut client, &["SADD", "{t}a"], &names("m", 30_000)), Reply::Int(30_000));
+    let sources = vec!["{t}a".to_owned(); 110];
+    until("the node has measured its memory", || {
+        client.ask_line("DEL {t}b");
+        lacks_memory(&ask_with(&mut client, &["ZUNIONSTORE", "{t}b", "110"], &sources)).then_some(())
+    });
+    assert_eq!(client.ask_line("ZUNIONSTORE {t}c 2 {t}a {t}a"), Reply::Int(30_000));
+    let reply = client.ask(&["EVAL", FILL, "1", "{t}", "1000"]);
+    assert!(lacks_memory(&reply), "{reply:?}");
+    assert_eq!(client.ask(&["DBSIZE"]), Reply::Int(2));
+}
+
+#[test]
+fn a_full_follower_is_sent_no_large_entry() {
+    let mut cluster = Cluster::start(&Shape::three());
+    let (mut client, keys) = (cluster.connect(1), names(&"{t}".repeat(333), 6_000));
+    assert_eq!(client.ask(&["SET", &keys[0], "v"]), Reply::ok());
+    cluster.node_mut(3).kill();
+    cluster.node_mut(3).start_with(&["--set", "node.resident_max=1MiB"]);
+    until("the leader knows", || lacks_memory(&client.ask_line("SET {t} v")).then_some(()));
+    until("it refuses", || lacks_memory(&ask_with(&mut client, &["DEL"], &keys[1..])).then_some(()));
+    assert_eq!(client.ask(&["DEL", &keys[0]]), Reply::Int(1));
+}

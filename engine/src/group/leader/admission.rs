@@ -20,7 +20,7 @@ use crate::machine::extension::{evaluation, transaction};
 use crate::machine::growth::{growth_max, only_drains};
 use crate::machine::keys::strings::range_end;
 use crate::machine::versions::Kind;
-use crate::protocol::entry::{BODY_BYTES_MAX, LARGE_BODY_BYTES_MAX};
+use crate::protocol::entry::{BODY_BYTES_MAX, LARGE_BODY_BYTES_MAX, LARGE_COPIES};
 
 use crate::group::{Leading, Shared};
 
@@ -152,9 +152,21 @@ impl Leading<'_> {
         if len > max {
             // No waiting would make room for it.
             return Err(Refusal::CommandTooLarge { len, max });
+        } else if !self.affords_entry(shared, command) {
+            return Err(Refusal::OutOfMemory { used: shared.used_bytes + shared.reserved_bytes, max: 0 });
         }
         let is_full = self.exceeds_share(shared, 0) || shared.pool.large_bytes() > 2 * LARGE_KEPT_BYTES;
         if is_full { Err(UNCOMMITTED_FULL) } else { Ok(()) }
+    }
+
+    /// Whether the replicas have the memory to run a command. A settlement must be logged, since the database has decided.
+    #[cold]
+    pub(super) fn affords_entry(&self, shared: &Shared, command: &Command<'_>) -> bool {
+        let len = command.encoded_len();
+        len <= shared.settings.regular_bytes_max()
+            || command.op == Op::Settle
+            || is_versioned_write(command)
+            || len * LARGE_COPIES <= self.working_bytes(shared)
     }
 
     #[cold]

@@ -643,6 +643,7 @@ impl Leading<'_> {
             reply_bytes: regular_max.saturating_sub(framing_bytes),
             growth_bytes: memory_limit.saturating_sub(used).max(self.obtainable_bytes(shared)),
             draining_bytes: draining.saturating_sub(used),
+            working_bytes: self.working_bytes(shared),
             answer_bytes: settings.answer_bytes_max,
             value_bytes: settings.value_bytes_max,
         };

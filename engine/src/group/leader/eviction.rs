@@ -85,7 +85,8 @@ impl Leading<'_> {
         }
         let max = shared.settings.memory_bytes_max;
         let margin = if command.is_evaluated() { (max / EVALUATED_SHARE).min(EVALUATED_BYTES_MAX) } else { 0 };
-        let is_full = matches!(self.check_bytes(shared, command, margin), Err(Refusal::OutOfMemory { .. }));
+        let is_full = matches!(self.check_bytes(shared, command, margin), Err(Refusal::OutOfMemory { .. }))
+            && self.affords_entry(shared, command);
         // A larger one could empty the cache and still not fit. With a full replica the limit is 0, whatever is evicted.
         is_full.then(|| growth_max(command) + margin).filter(|growth| *growth <= self.memory_limit(shared) / 2)
     }

@@ -53,6 +53,7 @@ use crate::machine::extension::{Encoded, Extension};
 use args::Args;
 use spec::{Handler, Spec};
 
+pub(in crate::machine) use algebra::combining_bytes;
 pub(crate) use score::Score;
 pub(crate) use sharing::shares_value;
 pub(in crate::machine) use streams::output;
@@ -81,6 +82,8 @@ static FAMILIES: [&[Spec]; (STRINGS_MODULE + STRINGS_MODULE_COUNT - MODULE) as u
 
 /// Most arguments of a command or transaction, and most elements that one command combines or pops.
 pub const ELEMENTS_MAX: usize = 1 << 17;
+pub(in crate::machine) const NO_WORKING_MEMORY: &str = "OOM running the command would take a replica beyond \
+    node.resident_max, so nothing was done; do less at a time or add memory";
 const TOO_LARGE: &str = "ERR collection exceeds maximum allowed size (64 MiB)";
 
 /// Names a command.
@@ -285,6 +288,11 @@ pub(in crate::machine) trait Steps {
     /// Returns how many of them a reply may have that must not be lost, such as that of a pop.
     fn reply_room_bytes(&self) -> usize {
         self.room_bytes()
+    }
+
+    /// Whether there is memory to log a further write, and to build its value.
+    fn affords(&self, _write_bytes: usize, _building_bytes: usize) -> bool {
+        true
     }
 
     /// Whether the cluster knows the step that shares a value between keys.

@@ -22,7 +22,7 @@ use crate::base::slots::{SlotRange, slot_of};
 use crate::base::time::LogTime;
 use crate::machine::answer::{Answer, AnswerSink};
 use crate::machine::carried::Carried;
-use crate::machine::collections::{self, Outcome, Steps, key_events};
+use crate::machine::collections::{self, NO_WORKING_MEMORY, Outcome, Steps, key_events};
 use crate::machine::command::{Change, Command, Op, items, limit_at, push_item, resolve_absolute};
 use crate::machine::database::{self, Database};
 use crate::machine::descriptor::Keys;
@@ -34,6 +34,7 @@ use crate::machine::keys::key::Key;
 use crate::machine::keys::kv::{Kv, Moment};
 use crate::machine::leases::lease::At;
 use crate::machine::state::{State, key_end};
+use crate::protocol::entry::LARGE_COPIES;
 
 const CROSS_SLOT: &str = "CROSSSLOT the script used a key of another slot, so nothing was done; give its keys one hash tag, as \
     in {user1}:name";
@@ -64,6 +65,8 @@ pub(crate) struct Limits {
     pub(crate) growth_bytes: usize,
     /// The same for writes that only drain.
     pub(crate) draining_bytes: usize,
+    /// The memory that it may take while it runs, if it is large.
+    pub(crate) working_bytes: usize,
     pub(crate) answer_bytes: usize,
     pub(crate) value_bytes: usize,
 }
@@ -409,6 +412,8 @@ impl Evaluation<'_> {
         // A first command always runs: its own limits bound it.
         if !cost.is_zero() && self.is_out_of_time() {
             return self.abort(TOO_SLOW);
+        } else if !cost.is_zero() && collections::combining_bytes(keys, command) > self.scope.limits.working_bytes {
+            return self.abort(NO_WORKING_MEMORY);
         }
         self.result.spent += cost + CALL_TIME;
         if !command.op.is_write() {
@@ -563,6 +568,8 @@ impl Evaluation<'_> {
             return self.abort(text);
         } else if stamped.len() > self.room_bytes() {
             return self.abort(TOO_LARGE);
+        } else if !self.affords(stamped.len(), 0) {
+            return self.abort(NO_WORKING_MEMORY);
         } else if growth > 0
             && self.progress.growth + growth > self.scope.limits.growth_bytes
             && (self.progress.growth + growth > self.scope.limits.draining_bytes || !self.drains(&write, growth))
@@ -614,6 +621,13 @@ impl Steps for Evaluation<'_> {
 
     fn room_bytes(&self) -> usize {
         self.scope.limits.entry_bytes.saturating_sub(self.result.writes.len() + self.result.messages.len())
+    }
+
+    #[inline]
+    fn affords(&self, write_bytes: usize, building_bytes: usize) -> bool {
+        let (limits, entry_bytes) = (&self.scope.limits, self.result.writes.len() + write_bytes);
+        (building_bytes == 0 && entry_bytes <= limits.reply_bytes)
+            || entry_bytes * LARGE_COPIES + building_bytes <= limits.working_bytes
     }
 
     fn shares_values(&self) -> bool {

@@ -4,7 +4,7 @@
 //! A command looks at [`WORK_MAX`] members, of which a long one counts as several. It is refused if it would need more.
 
 use super::args::{Args, SYNTAX};
-use super::moves::{TOO_LARGE, check_stored, store};
+use super::moves::{building_bytes, check_room, check_stored, store};
 use super::sets::{contains, member_of, write_set};
 use super::sorted_sets::{Scored, score_of, scored, write_members};
 use super::spec::Spec;
@@ -207,6 +207,22 @@ fn cost(source: Source<'_>) -> usize {
     work.ok().filter(|work| *work <= WORK_MAX).unwrap_or(0) * MEMBER_NS
 }
 
+/// Estimates the memory that a combination of more than [`ELEMENTS_MAX`] members takes. Returns 0 for any other command.
+pub(in crate::machine) fn combining_bytes(keys: &Kv, command: &Command<'_>) -> usize {
+    // The list of members, and the room to grow and sort it.
+    const MEMBER_BYTES: usize = 2 * size_of::<Scored<'static>>();
+    let name = command.descriptor().name;
+    let parsed = SPECS.iter().find(|spec| spec.name == name).and_then(|_| Combination::parse(keys, command).ok());
+    let Some(combination) = parsed.filter(|combination| combination.work() > ELEMENTS_MAX) else { return 0 };
+    let mut counts = combination.operands.iter().map(|operand| operand.0.len());
+    if combination.operation != Operation::Union {
+        return counts.next().unwrap_or(0) * MEMBER_BYTES;
+    }
+    // Finding the duplicates would take most of the command's time.
+    let count: usize = counts.sum();
+    count * MEMBER_BYTES + if name.ends_with("store") { building_bytes(count) } else { 0 }
+}
+
 fn read(source: Source<'_>, _: Args<'_>, answer: &mut AnswerSink<'_>) -> Outcome {
     let combination = Combination::parse(source.keys, source.command)?;
     if source.keys.is_in_batch() && combination.work() > ELEMENTS_MAX {
@@ -229,10 +245,7 @@ fn write(steps: &mut dyn Steps, command: &Command<'_>, answer: &mut AnswerSink<'
         combination.operands.iter().try_for_each(|operand| check_stored(operand.0.len()))?;
     }
     let (kind, members) = (combination.kind, combination.members()?.into_iter());
-    check_stored(members.len())?;
-    if members.as_slice().iter().map(|(member, _)| member.len()).sum::<usize>() > steps.room_bytes() {
-        return Err(TOO_LARGE.into());
-    }
+    check_room(&*steps, members.len(), members.as_slice().iter().map(|(member, _)| member.len()).sum())?;
     let name = |(member, score): Scored<'_>| if kind == Kind::Set { hashed(member) } else { score.name(member) };
     let (mut names, mut encoded): (Vec<_>, _) = (members.map(name).collect(), vec![kind as u8]);
     // Loading is quickest in order.

@@ -8,7 +8,7 @@ use super::sharing::{self, Original};
 use super::sorted_sets::{Selection, write_scored};
 use super::spec::Spec;
 use super::waiting::{Blocking, parse_timeout};
-use super::{Outcome, Source, Steps, Target, build, collection_of, lists, sets, sorted_sets};
+use super::{NO_WORKING_MEMORY, Outcome, Source, Steps, Target, build, collection_of, lists, sets, sorted_sets};
 use crate::base::slots::slot_of;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Flags, Op, push_item};
@@ -57,7 +57,7 @@ const SET_IF_ABSENT: Spec = {
 /// The most elements that one command stores as a whole. The leader, and then every replica, builds the key in one turn.
 const STORED_MAX: usize = 1 << 20;
 const TOO_MANY: &str = "ERR the destination would have more than 1048576 elements; copy them in parts";
-pub(super) const TOO_LARGE: &str = "ERR the value does not fit one log entry (64 MiB; below feature version 5, four \
+const TOO_LARGE: &str = "ERR the value does not fit one log entry (64 MiB; below feature version 5, four \
     times limits.value_max); copy it in parts";
 
 /// Replaces a key by an encoded collection.
@@ -89,6 +89,22 @@ fn emit_restored<'a>(restore: &Command<'a>, emit: &mut crate::machine::descripto
 
 pub(super) fn check_stored(element_count: usize) -> Outcome {
     if element_count > STORED_MAX { Err(TOO_MANY.into()) } else { Ok(()) }
+}
+
+/// Estimates the memory that it takes to build a collection. A small one counts as nothing, so that it is never refused for it.
+pub(super) fn building_bytes(element_count: usize) -> usize {
+    const SMALL_MAX: usize = 32_768;
+    const ELEMENT_BYTES: usize = 120;
+    if element_count > SMALL_MAX { element_count.min(STORED_MAX) * ELEMENT_BYTES } else { 0 }
+}
+
+/// Checks that elements of at least `len_bytes` in all can be stored, before they are copied.
+pub(super) fn check_room(steps: &dyn Steps, element_count: usize, len_bytes: usize) -> Outcome {
+    check_stored(element_count)?;
+    if len_bytes > steps.room_bytes() {
+        return Err(TOO_LARGE.into());
+    }
+    if steps.affords(len_bytes, building_bytes(element_count)) { Ok(()) } else { Err(NO_WORKING_MEMORY.into()) }
 }
 
 /// Replaces a key by an encoded collection, or deletes it if that has no records.
@@ -141,10 +157,7 @@ fn copy_key(steps: &mut dyn Steps, from: &[u8], to: &[u8], original: Original) -
         Value::Hash(fields) => fields.size().name_bytes + fields.size().value_bytes,
         Value::Collection(collection) => collection.records().totals().bytes,
     };
-    check_stored(element_count(item))?;
-    if len_bytes > steps.room_bytes() {
-        return Err(TOO_LARGE.into());
-    }
+    check_room(&*steps, element_count(item), len_bytes)?;
     let mut value = Vec::with_capacity(len_bytes + 1);
     match item.value() {
         Value::Text(text) => {
@@ -247,11 +260,8 @@ fn range_cost(source: Source<'_>) -> usize {
 fn store_range(steps: &mut dyn Steps, command: &Command<'_>, answer: &mut AnswerSink<'_>) -> Outcome {
     let ((records, ranks), mut encoded) =
         (selected(Source { keys: steps.keys(), command })?, vec![Kind::SortedSet as u8]);
-    for record in records.range(ranks.clone()) {
-        if encoded.len() <= steps.room_bytes() {
-            push_record(&mut encoded, record);
-        }
-    }
+    check_room(&*steps, ranks.len(), records.range(ranks.clone()).map(|(name, _)| name.len()).sum())?;
+    records.range(ranks.clone()).for_each(|record| push_record(&mut encoded, record));
     store(steps, command.key, &encoded)?;
     answer.count(ranks.len());
     Ok(())
