@@ -519,7 +519,7 @@ impl<O: Copy> Shard<O> {
     /// Releases the replies, cutovers and handovers that have waited for `sink`, and logs the database's decisions.
     pub fn follow_sink(&mut self, host: &mut impl Host<O>, sink: &mut Sink) {
         sink.unpin_stored(host.now(), &mut self.engine);
-        for held in self.pending.held.release(&self.engine, sink, self.engine.settings().waiters_max) {
+        for held in self.pending.held.release(&self.engine, &self.rules, sink, self.engine.settings().waiters_max) {
             self.pending.finish(host, held.request, &held.response());
         }
         if sink.try_resume(host.now()) {

@@ -12,7 +12,7 @@ use core::ops::ControlFlow;
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use super::levels::Until;
+use super::levels::{KeyRules, Until};
 use super::router::Barrier;
 use super::sink::Sink;
 use super::{Code, Failed, Position, Response};
@@ -21,7 +21,8 @@ use crate::base::time::{Instant, earlier};
 use crate::control::record::Ask;
 use crate::engine::Engine;
 use crate::group::output::Token;
-use crate::machine::command::{Change, Command, changes_of};
+use crate::machine::command::{Change, Command, Op, changes_of};
+use crate::machine::extension::evaluation::is_effects;
 use crate::machine::proposed;
 use crate::machine::read_through::is_read_through_error;
 use crate::util::flat::FlatMap;
@@ -37,6 +38,8 @@ pub(super) struct HeldReplies<R> {
     expected: BTreeMap<Token, (Until, Keys)>,
     written: Barrier<Held<R>>,
     settled: Barrier<Held<R>>,
+    /// The entries of the scripts that were held in this turn. They may have changed no key that waits.
+    new_scripts: Vec<(GroupId, LogIndex)>,
     /// Cutovers that the core is not asked for yet, and until when they wait for changes that no client waits for.
     activations: FlatMap<GroupId, (Ask, Instant)>,
     is_sink_crowded: bool,
@@ -48,19 +51,31 @@ struct Keys {
     names: Vec<Box<[u8]>>,
     /// Whether it may change others too, as a flush does.
     has_unnamed: bool,
+    is_evaluated: bool,
+    /// The [`request_id`] of an evaluated write.
+    id: Option<[Box<[u8]>; 2]>,
 }
 
 impl Keys {
-    /// Returns those of an entry, if it is still in the log.
-    fn logged(engine: &Engine, at: Position) -> Option<Self> {
+    /// Returns those of an entry, if it is still in the log. Returns `None` for a retry that was answered at another entry.
+    fn logged(&self, engine: &Engine, at: Position) -> Option<Self> {
         let mut keys = None;
         let read = engine.read_log(at.group, at.id.index, |entry| {
             let mut found = Self::default();
             changes_of(entry, |change| found.add(change));
-            keys = Some(found);
+            let is_own = |logged: Command<'_>| request_id(&logged) == self.id && is_effects(&logged.executed());
+            keys = (self.id.is_none() || Command::decode(entry.body()).is_ok_and(is_own)).then_some(found);
             ControlFlow::Break(())
         });
         read.ok().and(keys)
+    }
+
+    /// Whether they are those of an evaluated write that neither names nor has changed a key in group or sync mode.
+    fn need_no_wait(&self, engine: &Engine, rules: &KeyRules, at: Position) -> bool {
+        let waits = |keys: &Self| keys.names.iter().any(|key| rules.waits_for_database(key));
+        self.is_evaluated
+            && !waits(self)
+            && self.logged(engine, at).is_some_and(|keys| !keys.has_unnamed && !waits(&keys))
     }
 
     fn add(&mut self, change: Change<'_>) {
@@ -69,6 +84,12 @@ impl Keys {
             Change::Slot | Change::Group => self.has_unnamed = true,
         }
     }
+}
+
+/// Returns the request id of a command, and the key to whose slot that belongs.
+fn request_id(command: &Command<'_>) -> Option<[Box<[u8]>; 2]> {
+    let has_id = command.op == Op::Carry && !command.key.is_empty();
+    has_id.then(|| [command.key.into(), command.executed().routing_key().into()])
 }
 
 #[derive(Debug)]
@@ -93,12 +114,14 @@ impl<R> Held<R> {
 impl<R> HeldReplies<R> {
     pub(super) fn new(timeout: Duration) -> Self {
         let (expected, written, settled, activations) = Default::default();
-        Self { timeout, expected, written, settled, activations, is_sink_crowded: false }
+        Self { timeout, expected, written, settled, new_scripts: Vec::new(), activations, is_sink_crowded: false }
     }
 
     /// Has the reply to a write wait, once it comes.
     pub(super) fn expect(&mut self, token: Token, until: Until, command: &Command<'_>) {
-        let mut keys = Keys::default();
+        let is_evaluated = command.is_evaluated();
+        let id = if is_evaluated { request_id(command) } else { None };
+        let mut keys = Keys { is_evaluated, id, ..Keys::default() };
         command.changes(|change| keys.add(change));
         self.expected.insert(token, (until, keys));
     }
@@ -127,6 +150,9 @@ impl<R> HeldReplies<R> {
             Until::Settled if proposed::is_queued(answer) => &mut self.settled,
             Until::Settled => return false,
         };
+        if keys.is_evaluated && keys.has_unnamed {
+            self.new_scripts.push((at.group, at.id.index));
+        }
         let held = Held { request, keys, at, answer: answer.to_vec() };
         barrier.hold((at.group, at.id.index, token), now.saturating_add(self.timeout), held);
         true
@@ -151,24 +177,31 @@ impl<R> HeldReplies<R> {
         self.activations.extract_if(is_due).map(|(group, (ask, _))| (group, ask))
     }
 
-    /// Takes the replies whose entries the database has.
-    pub(super) fn release(&mut self, engine: &Engine, sink: &Sink, len_max: usize) -> Vec<Held<R>> {
+    /// Takes the replies whose entries the database has, and those that turn out not to need it.
+    pub(super) fn release(&mut self, engine: &Engine, rules: &KeyRules, sink: &Sink, len_max: usize) -> Vec<Held<R>> {
         self.is_sink_crowded = sink.is_crowded(len_max);
+        let mut released = Vec::new();
+        self.new_scripts.dedup();
+        for (group, index) in self.new_scripts.drain(..) {
+            let is_free = |held: &Held<R>| held.keys.need_no_wait(engine, rules, held.at);
+            released.extend(self.written.release(group, index..=index, is_free));
+        }
         if self.written.held_len() == 0 {
-            return Vec::new();
+            return released;
         }
         if sink.groups().any(|group| sink.has_set_aside(group)) {
             self.name_keys(engine);
         }
         let entries = |group| LogIndex(0)..=sink.through(group).unwrap_or_default();
         let is_stored = |held: &Held<R>| !held.waits_for_rows(sink);
-        sink.groups().flat_map(|group| self.written.release(group, entries(group), is_stored)).collect()
+        released.extend(sink.groups().flat_map(|group| self.written.release(group, entries(group), is_stored)));
+        released
     }
 
     /// Finds the keys that held scripts have written, which only their entries tell.
     fn name_keys(&mut self, engine: &Engine) {
         for held in self.written.answers_mut().filter(|held| held.keys.has_unnamed) {
-            if let Some(keys) = Keys::logged(engine, held.at) {
+            if let Some(keys) = held.keys.logged(engine, held.at) {
                 held.keys = keys;
             }
         }

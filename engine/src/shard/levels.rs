@@ -129,6 +129,11 @@ impl KeyRules {
         !self.sink.is_empty()
     }
 
+    /// Whether a key is in group or sync mode.
+    pub(super) fn waits_for_database(&self, key: &[u8]) -> bool {
+        self.sink.iter().any(|(mode, keys)| *mode > SinkMode::Behind && keys.has(key))
+    }
+
     /// Whether some writes take effect later than at their entry.
     #[inline]
     pub(super) fn defers_writes(&self) -> bool {
@@ -169,7 +174,7 @@ impl KeyRules {
             // It changes no row.
             return Ok(None);
         } else if executed.is_evaluated() {
-            // The guard sees its writes.
+            // The guard sees its writes. Only a script's entry tells whether its reply has to stay held.
             return Ok((self.mode_of(&executed) > Ok(Some(SinkMode::Behind))).then_some(Until::Written));
         }
         if self.defers_writes() && executed.op == Op::Lease && LeaseVerb::of(&executed) == Some(LeaseVerb::Stage) {

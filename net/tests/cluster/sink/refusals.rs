@@ -168,3 +168,21 @@ fn a_script_learns_that_its_row_was_refused() {
     assert_eq!(client.ask(&["EVAL", script, "1", "stock", "2"]), Reply::ok());
     assert_eq!(database.value("stock").as_deref(), Some("2"));
 }
+
+#[test]
+fn a_script_waits_only_if_it_writes_a_key_in_group_mode() {
+    let shape = alone("redb").set("sink", "keys", "['behind*']").set("sink", "group", "['group*']");
+    let cluster = Cluster::start(&shape.set_text("limits", "request_timeout", "3 s"));
+    let client = &mut cluster.connect(1);
+    wait_for_reply(client, "SET group{t} 0", &Reply::ok());
+    assert_eq!(client.ask(&["SINK", "PAUSE"]), Reply::ok());
+    let script = "return redis.call('INCR', KEYS[1])";
+    let with_id = |key| ["REQUEST.RUN", key, "ID", key, "DO", "EVAL", script, "1", key];
+    // The second round retries the write to the group key, after an entry that needs no wait.
+    for key in ["behind{t}", "unstored{t}"] {
+        let reply = client.ask(&with_id("group{t}"));
+        assert!(reply.is_error("SINKUNAVAILABLE"), "{reply:?}");
+        assert_eq!(client.ask(&["EVAL", script, "1", key]), Reply::Int(1));
+        assert_eq!(client.ask(&with_id(key)), Reply::Int(2));
+    }
+}
