@@ -156,6 +156,10 @@ impl SharedReadThrough {
         self.expiring.0 = Some(keys);
     }
 
+    pub(super) fn has_expiring_rows(&self) -> bool {
+        self.expiring.0.is_some()
+    }
+
     /// Whether the row of a read-through key expires with it.
     pub(crate) fn expires_row(&self, key: &[u8]) -> bool {
         self.expiring.0.as_ref().is_some_and(|has| has(key))

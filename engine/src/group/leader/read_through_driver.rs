@@ -9,6 +9,7 @@ use super::read_through::{
     Append, Corrected, Correction, Facts, Miss, NotParked, Pinning, QueuedRequest, Rank, ReadDecision, ReadThrough,
     SharedReadThrough, Unpinning, WriteDecision, loads_first, not_loaded,
 };
+use crate::base::feature::FeatureVersion;
 use crate::base::ids::LogIndex;
 use crate::base::slots::slot_of;
 use crate::base::time::{Instant, LogTime};
@@ -78,6 +79,10 @@ impl Leading<'_> {
         if shared.read_through.is_enabled()
             && let Some(mut pass) = Pinning::of(&shared.read_through, command)
         {
+            if shared.read_through.has_expiring_rows() && shared.feature_version >= FeatureVersion::V5 {
+                // Without the key clock, a row would lose a deadline for which the write states no Unix time.
+                self.log_wall_clock(shared, now)?;
+            }
             self.append_pass(shared, now, &mut |it| it.own.next_pin(it.cpu, &it.facts, &mut pass))?;
         }
         Ok(())

@@ -285,6 +285,18 @@ fn a_settlement_passes_the_write_that_waits_for_it() {
 }
 
 #[test]
+fn the_first_deadline_of_a_group_reaches_its_row() {
+    let mut stage = start(config());
+    let now = stage.cluster.now();
+    stage.cluster.engine_mut(A).set_wall_clock(now, 1 << 60);
+    stage.cluster.engine_mut(A).set_expiring_rows(is_read_through);
+    assert_eq!(stage.call_loading(get(KEY)), "10");
+    stage.propose(Command { flags: Flags::TTL, time: ns(5000), ..set(KEY, b"brief") });
+    stage.write(A);
+    assert!(stage.database.row(KEY).unwrap().ends_at_ns > Some(1 << 60));
+}
+
+#[test]
 fn a_postponed_expiry_is_reported_once_when_it_happens() {
     let mut stage = start(config());
     let expiry_counts = |stage: &Stage| {
