@@ -166,7 +166,7 @@ fn full_memory_gives_oom_until_keys_are_deleted() {
 fn oversized_requests_are_refused() {
     let cluster = Cluster::start(&small());
     keys_and_values_over_their_limit_are_refused_with_the_limit(&cluster);
-    a_command_larger_than_the_log_gets_a_permanent_error(&cluster);
+    the_log_does_not_limit_a_command(&cluster);
 }
 
 fn keys_and_values_over_their_limit_are_refused_with_the_limit(cluster: &Cluster) {
@@ -200,18 +200,16 @@ fn keys_and_values_over_their_limit_are_refused_with_the_limit(cluster: &Cluster
     }
 }
 
-fn a_command_larger_than_the_log_gets_a_permanent_error(cluster: &Cluster) {
-    // Ten values are more than a group may have uncommitted: waiting would never help.
+fn the_log_does_not_limit_a_command(cluster: &Cluster) {
+    // Ten values are more than a group may have uncommitted.
     let value = "v".repeat(60_000);
     let names: Vec<String> = (0..10).map(|number| format!("{{t}}{number}")).collect();
     let request: Vec<&str> =
         ["MSET"].into_iter().chain(names.iter().flat_map(|name| [name.as_str(), &value])).collect();
     for id in [1, 2] {
-        let reply = cluster.connect(id).ask(&request);
-        assert!(reply.is_error("ERR"), "through node {id}: {reply:?}");
-        assert!(reply.error().contains("limit"), "{reply:?}");
+        assert_eq!(cluster.connect(id).ask(&request), Reply::ok(), "through node {id}");
+        assert_eq!(cluster.connect(3).ask(&["GETDEL", "{t}9"]), Reply::bulk(&value));
     }
-    assert_eq!(cluster.connect(1).ask(&request[..9]), Reply::ok(), "four of them fit");
 }
 
 #[test]
