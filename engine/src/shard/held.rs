@@ -22,7 +22,7 @@ use crate::control::record::Ask;
 use crate::engine::Engine;
 use crate::group::output::Token;
 use crate::machine::command::{Change, Command, Op, changes_of};
-use crate::machine::extension::evaluation::is_effects;
+use crate::machine::extension::evaluation::{has_reply, is_effects, is_script};
 use crate::machine::proposed;
 use crate::machine::read_through::is_read_through_error;
 use crate::util::flat::FlatMap;
@@ -58,11 +58,15 @@ struct Keys {
 
 impl Keys {
     /// Returns those of an entry, if it is still in the log. Returns `None` for a retry that was answered at another entry.
-    fn logged(&self, engine: &Engine, at: Position) -> Option<Self> {
+    fn logged(&self, engine: &Engine, at: Position, answer: &[u8]) -> Option<Self> {
         let mut keys = None;
         let read = engine.read_log(at.group, at.id.index, |entry| {
             let mut found = Self::default();
-            changes_of(entry, |change| found.add(change));
+            // A script that changes nothing is answered at the entry of another write.
+            let has_answer = |logged: Command<'_>| has_reply(&logged.executed(), answer);
+            if !self.is_evaluated || self.id.is_some() || Command::decode(entry.body()).is_ok_and(has_answer) {
+                changes_of(entry, |change| found.add(change));
+            }
             let is_own = |logged: Command<'_>| request_id(&logged) == self.id && is_effects(&logged.executed());
             keys = (self.id.is_none() || Command::decode(entry.body()).is_ok_and(is_own)).then_some(found);
             ControlFlow::Break(())
@@ -71,11 +75,11 @@ impl Keys {
     }
 
     /// Whether they are those of an evaluated write that neither names nor has changed a key in group or sync mode.
-    fn need_no_wait(&self, engine: &Engine, rules: &KeyRules, at: Position) -> bool {
+    fn need_no_wait(&self, engine: &Engine, rules: &KeyRules, at: Position, answer: &[u8]) -> bool {
         let waits = |keys: &Self| keys.names.iter().any(|key| rules.waits_for_database(key));
         self.is_evaluated
             && !waits(self)
-            && self.logged(engine, at).is_some_and(|keys| !keys.has_unnamed && !waits(&keys))
+            && self.logged(engine, at, answer).is_some_and(|keys| !keys.has_unnamed && !waits(&keys))
     }
 
     fn add(&mut self, change: Change<'_>) {
@@ -123,6 +127,14 @@ impl<R> HeldReplies<R> {
         let id = if is_evaluated { request_id(command) } else { None };
         let mut keys = Keys { is_evaluated, id, ..Keys::default() };
         command.changes(|change| keys.add(change));
+        if is_evaluated {
+            // A script that changes nothing may repeat a write that the database still lacks.
+            command.executed().for_each_leaf(&mut |leaf| {
+                if is_script(leaf) {
+                    leaf.descriptor().keys.of(leaf).for_each(|key| keys.add(Change::Key(key)));
+                }
+            });
+        }
         self.expected.insert(token, (until, keys));
     }
 
@@ -183,7 +195,7 @@ impl<R> HeldReplies<R> {
         let mut released = Vec::new();
         self.new_scripts.dedup();
         for (group, index) in self.new_scripts.drain(..) {
-            let is_free = |held: &Held<R>| held.keys.need_no_wait(engine, rules, held.at);
+            let is_free = |held: &Held<R>| held.keys.need_no_wait(engine, rules, held.at, &held.answer);
             released.extend(self.written.release(group, index..=index, is_free));
         }
         if self.written.held_len() == 0 {
@@ -201,7 +213,7 @@ impl<R> HeldReplies<R> {
     /// Finds the keys that held scripts have written, which only their entries tell.
     fn name_keys(&mut self, engine: &Engine) {
         for held in self.written.answers_mut().filter(|held| held.keys.has_unnamed) {
-            if let Some(keys) = held.keys.logged(engine, held.at) {
+            if let Some(keys) = held.keys.logged(engine, held.at, &held.answer) {
                 held.keys = keys;
             }
         }

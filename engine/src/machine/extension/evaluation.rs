@@ -306,7 +306,7 @@ fn is(command: &Command<'_>, subcommands: &[u8]) -> bool {
     command.is_extension() && command.module() == MODULE && subcommands.contains(&command.subcommand())
 }
 
-pub(in crate::machine) fn is_script(command: &Command<'_>) -> bool {
+pub(crate) fn is_script(command: &Command<'_>) -> bool {
     is(command, &[SCRIPT, READ_ONLY_SCRIPT, CLIENT_SCRIPT, READ_ONLY_CLIENT_SCRIPT])
 }
 
@@ -326,6 +326,11 @@ pub fn is_effects(command: &Command<'_>) -> bool {
 
 pub(in crate::machine) fn is_receipt(command: &Command<'_>) -> bool {
     is(command, &[RECEIPT])
+}
+
+/// Whether it holds the effects of a request that got this reply.
+pub(crate) fn has_reply(command: &Command<'_>, reply: &[u8]) -> bool {
+    is_effects(command) && stored(command).is_some_and(|(_, own)| own == reply)
 }
 
 /// Returns the digest of the request, and its reply.

@@ -185,4 +185,6 @@ fn a_script_waits_only_if_it_writes_a_key_in_group_mode() {
         assert_eq!(client.ask(&["EVAL", script, "1", key]), Reply::Int(1));
         assert_eq!(client.ask(&with_id(key)), Reply::Int(2));
     }
+    let reply = client.ask(&["EVAL", "return redis.call('SETNX', KEYS[1], 1)", "1", "group{t}"]);
+    assert!(reply.is_error("SINKUNAVAILABLE"), "the row is still missing: {reply:?}");
 }

@@ -169,6 +169,7 @@ fn no_delete_cascades_to_a_row_that_is_set_aside(database: &Database) {
     let mut other = cluster.connect(1);
     other.send(&["DEL", "{t}a:1"]);
     wait_until_set_aside(&cluster, 2);
+    assert_eq!(cluster.connect(1).ask(&["EVAL", "return redis.call('GET', KEYS[1])", "1", "{t}a:2"]), Reply::bulk("1"));
     let script = "return redis.call('SET', KEYS[1], 'free')";
     assert_eq!(cluster.connect(1).ask(&["EVAL", script, "1", "{t}a:2"]), Reply::ok());
     database.ask("ALTER TABLE b RENAME w TO v");
