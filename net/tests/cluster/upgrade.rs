@@ -1,6 +1,7 @@
 //! Rolling upgrades from each release. `bash .ci/run upgrade` builds the releases and runs the ignored tests.
 
 mod from_version_2;
+mod large_keys;
 mod since_version_3;
 
 use std::fs::{self, File};

@@ -9,7 +9,7 @@ use quorate_engine::feed::Cursor;
 use serde_json::json;
 
 use super::{
-    ALL, assert_release_is_refused, binary_of, cli, finish_upgrade, kill_and_start, upgrade_two_nodes,
+    ALL, assert_release_is_refused, binary_of, cli, finish_upgrade, kill_and_start, large_keys, upgrade_two_nodes,
     wait_for_full_membership, wait_for_status,
 };
 use crate::backup::recreate;
@@ -150,6 +150,7 @@ fn open_disks_and_finalize(release: Release) {
         }
     }
     assert_eq!(ask(&cluster, 1, "EXISTS {n}bits {n}sketch"), Reply::Int(0));
+    large_keys::assert_large_write_is_refused(&cluster);
     cli(&cluster, 1, &["upgrade", "finalize"]).expect("all nodes are upgraded");
     kill_and_start(&mut cluster);
     assert_whole(&cluster, 5);
@@ -185,15 +186,24 @@ fn upgrade_under_load(release: Release) {
     upgrade_two_nodes(&mut cluster, release.variable, |cluster, step| {
         write(cluster, release, &format!("{{{step}}}"));
         ALL.into_iter().for_each(|node| run_key_commands(cluster, node, step));
+        if release.version >= 4 {
+            large_keys::write(cluster, step);
+        }
         cluster.assert_equal(&ALL);
         [[3, 1], [1, 3]].into_iter().for_each(|nodes| assert_cursor_continues(cluster, nodes));
     });
+    large_keys::assert_large_write_is_refused(&cluster);
     let load = finish_upgrade(&mut cluster);
     kill_and_start(&mut cluster);
     load.stop().assert_held(&cluster, 3);
     assert_everything(&cluster, &written);
     (0..=4).for_each(|step| assert_written(&cluster, release, &format!("{{{step}}}")));
     assert_eq!(cluster.loss_gen_of_a_reply(1), 0);
+    if release.version >= 4 {
+        large_keys::write(&cluster, 5);
+    }
+    large_keys::assert_finalized(&cluster);
+    cluster.assert_equal(&ALL);
 
     assert_release_is_refused(&mut cluster, release.variable, "has format 7");
 }
