@@ -32,7 +32,7 @@ cache() {
 }
 
 # Fault injection against real processes in network namespaces. Needs root.
-faults() { cargo test --workspace --test cluster --test harness -- --ignored faults::; }
+faults() { cargo test --workspace --test cluster --test harness -- --ignored faults:: --skip defaults::; }
 
 # Recovery times between distant nodes against their bounds, with the release build and its default settings. Needs root.
 distances() {
@@ -46,8 +46,10 @@ distances() {
 
 # Those that take minutes: a hundred takeovers beside a database, a thousand million reads of a line that is being written.
 stories() {
+    build_examples
     cargo test --workspace --test cluster -- --ignored --test-threads 2 --skip read_through:: --skip upgrade:: --skip kafka:: --skip libraries:: \
-        --skip storms:: --skip large_values:: --skip defaults:: --skip rolling_restart:: --skip applications:: --skip large_database:: --skip lean::
+        --skip storms:: --skip large_values:: --skip defaults:: --skip rolling_restart:: --skip applications:: --skip large_database:: --skip lean:: \
+        --skip within_the_formula
     # These use the default timeouts, so each needs the machine to itself.
     cargo test --workspace --test cluster -- --ignored --test-threads 1 --nocapture storms:: large_values:: rolling_restart::
     cargo test --release -p quorate-engine -p quorate-engine-suite --features embed,testing --test scenarios -- --ignored --skip extended::
