@@ -164,15 +164,17 @@ async fn whole(c: &Client, p: &str) -> Checked {
 }
 
 async fn messages(port: u16, version: RespVersion) -> Checked {
+    // For a moment, `PUBLISH` still counts the subscribers that have left other nodes.
+    let channel: &str = &format!("tick:{port}");
     let listener = connect_single(port, version.clone()).await;
     let mut received = listener.message_rx();
-    listener.subscribe("tick").await?;
-    listener.psubscribe("tic?").await?;
+    listener.subscribe(channel).await?;
+    listener.psubscribe(format!("tic?:{port}")).await?;
     let publisher = connect_single(port, version).await;
-    assert_eq!(publisher.publish::<i64, _, _>("tick", "hi").await?, 2);
+    assert_eq!(publisher.publish::<i64, _, _>(channel, "hi").await?, 2);
     for _ in 0..2 {
         let message = received.recv().await.expect("two of them");
-        assert_eq!((&*message.channel, message.value.as_str().as_deref()), ("tick", Some("hi")));
+        assert_eq!((&*message.channel, message.value.as_str().as_deref()), (channel, Some("hi")));
     }
     publisher.quit().await?;
     listener.quit().await

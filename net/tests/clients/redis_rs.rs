@@ -147,17 +147,19 @@ fn whole(c: &mut Connection, p: &str) -> RedisResult<()> {
 }
 
 fn messages(port: u16, protocol: ProtocolVersion) -> RedisResult<()> {
+    // For a moment, `PUBLISH` still counts the subscribers that have left other nodes.
+    let channel: &str = &format!("tick:{port}");
     let mut listener = connect(port, protocol);
     listener.set_read_timeout(Some(DEADLINE))?;
     let mut subscription = listener.as_pubsub();
-    subscription.subscribe("tick")?;
-    subscription.psubscribe("tic?")?;
+    subscription.subscribe(channel)?;
+    subscription.psubscribe(format!("tic?:{port}"))?;
     let mut publisher = connect(port, protocol);
-    assert_eq!(publisher.publish::<_, _, i64>("tick", "hi")?, 2);
+    assert_eq!(publisher.publish::<_, _, i64>(channel, "hi")?, 2);
     let mut kinds = BTreeSet::new();
     for _ in 0..2 {
         let message = subscription.get_message()?;
-        assert_eq!((message.get_channel_name(), message.get_payload::<String>()?.as_str()), ("tick", "hi"));
+        assert_eq!((message.get_channel_name(), message.get_payload::<String>()?.as_str()), (channel, "hi"));
         kinds.insert(message.from_pattern());
     }
     assert_eq!(kinds.len(), 2);
