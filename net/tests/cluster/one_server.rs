@@ -102,7 +102,8 @@ fn the_replication_checks_of_a_redisson_lock_pass() {
 fn a_node_that_has_missed_a_flush_brings_no_script_back() {
     let (cluster, network) = Network::launch(Shape::three().suspicion("2 s"));
     for node in 1..=3 {
-        until("it serves", || (run(&mut cluster.connect(node), "SET k 1") == "OK").then_some(()));
+        let mut client = until("it listens", || Resp::try_connect(&cluster.resp(node)));
+        until("it serves", || (run(&mut client, "SET k 1") == "OK").then_some(()));
     }
     let old = run(&mut cluster.connect(3), "SCRIPT LOAD return(1)");
     network.isolate(&[3]);

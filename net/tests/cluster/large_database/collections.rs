@@ -74,7 +74,8 @@ fn hash_reply(reply: &Reply, hasher: &mut DefaultHasher) {
 
 /// Reads every entry and member, and returns their hash.
 fn contents(cluster: &Cluster, node: u16, board: &str) -> u64 {
-    let (mut client, mut hasher) = (Resp::connect(&cluster.standalone(node)), DefaultHasher::new());
+    let (mut client, mut hasher) =
+        (until("it listens", || Resp::try_connect(&cluster.standalone(node))), DefaultHasher::new());
     until("the group serves", || matches!(client.ask(&["XLEN", "ticks"]), Reply::Int(_)).then_some(()));
     let entries = (1..=ENTRY_COUNT).step_by(1000).map(|first| format!("XRANGE ticks {first} + COUNT 1000"));
     let members =

@@ -67,9 +67,12 @@ fn a_load_is_not_finished_while_the_only_file_is_unavailable() {
     let mut cluster = Cluster::start(&without_saving().set_text("sink", "database", "redb"));
     fill(&mut cluster.connect(1), 10);
     cluster.assert_equal(&[1, 2, 3]);
+    // A sink needs the consistent core to open its file.
+    let files = ALL.map(|node| cluster.folder().join(format!("data-{node}/keys.redb")));
+    until("every sink has its file", || files.iter().all(|file| file.exists()).then_some(()));
     terminate(&mut cluster, &ALL);
-    for node in [1, 2] {
-        std::fs::remove_file(cluster.folder().join(format!("data-{node}/keys.redb"))).expect("it was written");
+    for file in &files[..2] {
+        std::fs::remove_file(file).unwrap();
     }
     start_all(&mut cluster);
     assert_eq!(cluster.connect(3).ask(&["SINK", "PAUSE"]), Reply::ok());
