@@ -15,6 +15,9 @@ use crate::testing::history::{Operation, is_linearizable};
 use crate::util::cold::ColdSort;
 use crate::util::flat::{FlatMap, FlatSet};
 
+/// How many keys, fields and records the scrub may have to check before it finds a flipped byte.
+const SCRUBBED_KEYS_MAX: u64 = 10_000;
+
 impl Sim {
     pub(super) fn heal(&mut self) {
         self.trace(7, 0, self.now);
@@ -83,6 +86,17 @@ impl Sim {
             && self.are_versions_settled()
             && self.owed_messages().next().is_none()
             && self.are_books_settled()
+    }
+
+    /// Returns the extra time that a run with a damaged replica gets to settle. The slowest scrub checks 50 keys a second.
+    pub(super) fn scrub_allowance_ns(&self) -> u64 {
+        let config = &self.plan.config;
+        if self.damaged.is_none() || config.scrub_keys == 0 {
+            return 0;
+        }
+        // The later steps of a pass are smaller.
+        let step_count = SCRUBBED_KEYS_MAX / config.scrub_keys.div_ceil(2) as u64;
+        step_count * u64::try_from(config.scrub_period.as_nanos()).expect("a short period")
     }
 
     /// Whether a group has lost the only leader that it can have.
@@ -179,6 +193,9 @@ impl Sim {
         lines.push(format!("errands done: {}; the database has everything: {}", self.errands_done, self.is_written()));
         let (workers, versions) = (self.are_workers_settled(), self.are_versions_settled());
         lines.push(format!("settled: workers {workers}, versions {versions}"));
+        if let Some((node, group)) = self.damaged.filter(|_| self.is_damaged()) {
+            lines.push(format!("group {group} is still damaged on node {node}"));
+        }
         for (node, group, index) in self.owed_messages() {
             lines.push(format!("node {node} is owed the messages of entry {index} of group {group}"));
         }
