@@ -76,7 +76,7 @@ enum Install {
     None,
     /// One is being installed.
     UnderWay(Box<Copy>),
-    /// This one replaced the log; appends that still carry its stream extend the log.
+    /// This one is installed. Appends that still carry its stream extend the live log, which may be the old one.
     Finished(StreamId),
 }
 
@@ -280,9 +280,14 @@ impl Group {
         (from, epoch): (ReplicaId, Epoch),
         append: &Append<'_>,
     ) -> Result<(), LogFull> {
+        let Role::Follower(follower) = &self.role else { return Ok(()) };
+        let stream = match &follower.install {
+            Install::Finished(stream) if *stream == append.stream => StreamId::LIVE,
+            Install::None | Install::Finished(_) | Install::UnderWay(_) => append.stream,
+        };
         let loss_gen = self.loss_gen_of(epoch);
         let is_later = loss_gen.is_none_or(|loss_gen| loss_gen > self.loss_gen);
-        if is_later && append.stream == StreamId::LIVE && self.contradicts(shared, append) {
+        if is_later && stream == StreamId::LIVE && self.contradicts(shared, append) {
             if loss_gen.is_some() {
                 let last =
                     StoredEntries::new(append.entries).last().map_or(append.prev.index, |entry| entry.id().index);
@@ -293,11 +298,6 @@ impl Group {
             return Ok(());
         }
         let active_gen = if is_later { self.active_gen(epoch) } else { None };
-        let Role::Follower(follower) = &self.role else { return Ok(()) };
-        let stream = match &follower.install {
-            Install::Finished(stream) if *stream == append.stream => StreamId::LIVE,
-            Install::None | Install::Finished(_) | Install::UnderWay(_) => append.stream,
-        };
         if self.diverged.is_some() && stream == StreamId::LIVE {
             if self.stuck().is_none() {
                 self.answer_diverged(shared, from);

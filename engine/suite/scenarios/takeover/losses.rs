@@ -103,6 +103,19 @@ fn a_learner_ahead_of_the_leader_after_a_loss_discards_its_log() {
     assert_discards_and_follows(&mut cluster, E);
 }
 
+/// The snapshot ends before the conflict, so E keeps its log. The conflicting entry follows in the snapshot's stream.
+#[test]
+fn a_replica_that_is_repaired_after_a_loss_discards_its_lost_entries() {
+    let mut cluster = learner_ahead_of_a_member(1, short_log(64));
+    three_are_lost(&mut cluster);
+    assert!(cluster.engine_mut(E).inject_panic(G, false));
+    cluster.end_turn(E);
+    cluster.accept_loss(G, &[D, A, E]);
+    cluster.run_for(400);
+    assert_leads(&cluster, D);
+    assert_discards_and_follows(&mut cluster, E);
+}
+
 /// E's log begins after the end of D's, so they have no conflicting entry.
 #[test]
 fn a_snapshot_of_lost_writes_is_discarded() {
