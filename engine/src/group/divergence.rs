@@ -272,8 +272,7 @@ impl Leading<'_> {
     pub(super) fn compare(&mut self, shared: &mut Shared, position: usize, ack: &Ack) -> bool {
         let reported = ack.state;
         if self.leader.peers[position].compared.is_wrong {
-            // The notification was lost, or crossed this acknowledgement.
-            self.notify_diverged_peer(shared, position);
+            self.review_wrong_peer(shared, position);
         }
         if let Some(own) = self.replica.notes.at(reported.applied) {
             let change = reported.digest.wrapping_sub(own);
@@ -290,6 +289,20 @@ impl Leading<'_> {
             self.leader.wants_lease = true;
         }
         !self.leader.peers[position].compared.is_wrong && self.leader.own_fault.is_none()
+    }
+
+    /// Handles an acknowledgement from a peer that counts as wrong.
+    #[cold]
+    fn review_wrong_peer(&mut self, shared: &mut Shared, position: usize) {
+        let compared = &mut self.leader.peers[position].compared;
+        if compared.differs() {
+            // The notification was lost, or crossed this acknowledgement.
+            self.notify_diverged_peer(shared, position);
+        } else {
+            // Only the peer said so, and it may have restarted with an intact state, which a notification would mark as
+            // corrupt. If the acknowledgement is merely late, the peer repeats its report.
+            compared.is_wrong = false;
+        }
     }
 
     /// Decides by majority which replicas have diverged.

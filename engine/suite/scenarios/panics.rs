@@ -136,6 +136,26 @@ fn an_intact_state_is_saved_although_its_replica_is_out_of_service() {
 }
 
 #[test]
+fn a_follower_that_restarts_with_an_intact_state_counts_again_without_a_repair() {
+    let mut cluster = containing(&ALL);
+    cluster.crash(B);
+    assert!(cluster.engine_mut(C).inject_panic(G, false));
+    // With this entry uncommitted, the follower has no digest to report.
+    let write = cluster.set(&key("waiting", G), b"v");
+    while !cluster.events().iter().any(|(_, event)| matches!(event, Event::SnapshotStarted { .. })) {
+        assert!(cluster.step(), "the leader hears of the panic");
+    }
+    cluster.drop_messages(A, C);
+    let stopped = cluster.stop(C);
+    cluster.start_from(&stopped).unwrap();
+    cluster.run_for(100);
+    cluster.assert_done(write);
+    let outages = cluster.events().iter().filter(|(_, event)| matches!(event, Event::Diverged { .. }));
+    assert_eq!((outages.count(), repaired(&cluster)), (1, BTreeSet::new()));
+    assert_recovered(&mut cluster, &[A, C]);
+}
+
+#[test]
 fn an_entry_that_panics_everywhere_leaves_one_good_copy_for_a_release_that_fixes_it() {
     let (mut cluster, fatal) = (containing(&ALL), key("panic:apply", G));
     let write_token = cluster.set(&fatal, b"value");
