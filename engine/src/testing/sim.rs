@@ -517,7 +517,7 @@ impl Sim {
                 return;
             }
             let Some(Reverse(Scheduled { at, event, .. })) = self.queue.pop() else { self.give_up("nothing happens") };
-            if at > end && at > end + self.scrub_allowance_ns() {
+            if at > end && at > end + self.scrub_allowance_ns() + self.slow_clock_allowance_ns() {
                 self.give_up("the time is over");
             }
             self.now = at;

@@ -5,7 +5,7 @@ use super::key::{Asked, Generation, KeyOp};
 use super::order::{Verdict, explain};
 use super::plan::MS;
 use super::swarm::Feature;
-use super::{LossGen, Report, SEARCH_STEPS_MAX, Sim, WALK_STEPS_MAX};
+use super::{HEALED_NS, LossGen, Report, SEARCH_STEPS_MAX, Sim, WALK_STEPS_MAX, scale};
 use crate::base::ids::{GroupId, NodeId};
 use crate::base::slots::slot_of;
 use crate::base::time::Instant;
@@ -97,6 +97,13 @@ impl Sim {
         // The later steps of a pass are smaller.
         let step_count = SCRUBBED_KEYS_MAX / config.scrub_keys.div_ceil(2) as u64;
         step_count * u64::try_from(config.scrub_period.as_nanos()).expect("a short period")
+    }
+
+    /// Returns the extra time until the slowest clock has advanced by [`HEALED_NS`]. Healing leaves clock rates as they
+    /// are, and a leader paces snapshots by its own clock.
+    pub(super) fn slow_clock_allowance_ns(&self) -> u64 {
+        let rate = self.plan.clocks.iter().map(|(rate, _)| *rate).fold(0, i64::min);
+        scale(HEALED_NS, 1_000_000, 1_000_000 + rate) - HEALED_NS
     }
 
     /// Whether a group has lost the only leader that it can have.
