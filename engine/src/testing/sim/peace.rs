@@ -81,10 +81,13 @@ impl Sim {
                 applied.entry(status.group).or_default().insert(status.applied);
             }
         }
+        if self.owed_messages().next().is_some() {
+            self.wake_for_upgrade();
+            return false;
+        }
         applied.values().all(|indexes| indexes.len() == 1)
             && self.is_written()
             && self.are_versions_settled()
-            && self.owed_messages().next().is_none()
             && self.are_books_settled()
     }
 

@@ -132,6 +132,16 @@ impl Sim {
         self.schedule(self.now + STEP_NS + self.plan.distances.longest(), Event::Upgrade);
     }
 
+    /// Gives a turn to each node that has been idle since it learned of the finalization. Its engine gets the version only then.
+    pub(super) fn wake_for_upgrade(&mut self) {
+        for id in self.nodes.keys().copied().collect::<Vec<_>>() {
+            let known = self.upgrade.known_at(id, self.now);
+            if self.nodes[&id].engine().is_some_and(|engine| engine.feature_version() < known) {
+                self.want_turn(id, self.now);
+            }
+        }
+    }
+
     /// Restarts a node with the latest build, unless another initial node is down or a replica awaits its repair.
     fn replace_build(&mut self, id: NodeId) {
         if self.is_damaged() || self.nodes.range(..=NodeId(self.plan.nodes)).any(|(_, node)| node.shard.is_none()) {
