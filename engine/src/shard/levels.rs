@@ -10,6 +10,7 @@ use crate::base::planted;
 use crate::group::{Guard, Level};
 use crate::machine::collections;
 use crate::machine::command::{Change, Command, Op};
+use crate::machine::custom::may_add_events;
 use crate::machine::extension::Extension;
 use crate::machine::extension::eviction::is_eviction;
 use crate::machine::extension::transaction::watches;
@@ -224,10 +225,36 @@ fn reads_only(keys: &Wanted, read: &Command<'_>) -> bool {
 
 /// Whether a command may read or write one of `keys`.
 fn touches(keys: &Wanted, command: &Command<'_>) -> bool {
-    if !command.op.is_write() {
+    if may_add_events(command) {
+        // Only the leader knows the streams of an instance. Even a query may reveal an input whose events a later read must see.
+        return true;
+    } else if !command.op.is_write() {
         return command.op.is_keyless() || command.read_keys().any(|key| keys.has(key));
     }
     let mut has_any = false;
     command.changes(|change| has_any |= if let Change::Key(key) = change { keys.has(key) } else { true });
     has_any
+}
+
+#[cfg(test)]
+mod tests {
+    use core::time::Duration;
+
+    use super::*;
+    use crate::base::ids::{GroupId, Slot};
+    use crate::machine::custom::Call;
+
+    #[test]
+    fn a_call_is_coherent_if_any_node_may_read_its_stream() {
+        let streams = Wanted::new(|key| key.ends_with(b":events"));
+        let rules = KeyRules { read_anywhere: Some(streams), ..KeyRules::default() };
+        let input = Call::new(b"{k}", "book", b"");
+        for call in [input, input.with_id(b"id", Duration::from_secs(1)).unwrap(), Call::query(b"{k}", "book", b"")] {
+            let mut bytes = Vec::new();
+            call.command(&mut Vec::new()).encode_into(&mut bytes);
+            let task = Task::new(GroupId(0), Slot(0), &bytes);
+            assert_eq!(rules.level_of(&task), Level::Coherent);
+            assert_eq!(KeyRules::default().level_of(&task), Level::Commit);
+        }
+    }
 }
