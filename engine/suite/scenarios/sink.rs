@@ -615,3 +615,23 @@ fn a_write_without_effect_waits_for_a_row_that_an_earlier_leader_has_set_aside()
     assert_eq!(stage.settle(C).len(), 1);
     assert_eq!(stage.database.row(b"k"), Some(&text("new")));
 }
+
+#[test]
+fn the_copy_of_a_slot_retries_a_deletion_that_was_set_aside() {
+    let mut stage = Stage::with(Settings { changed_bytes_max: 0, batch_rows_max: 2, ..Settings::default() }, config());
+    stage.write(A);
+    stage.database.set_blocked(vec![b"{k}b".to_vec(), b"{k}c".to_vec()]);
+    for key in ["{k}a", "{k}b", "{k}c", "{k}d"] {
+        stage.set(key, "new");
+    }
+    stage.write(A);
+    stage.database.set_blocked(Vec::new());
+    stage.delete("{k}b");
+    stage.write(A);
+    stage.assert_equal(A);
+
+    stage.fail_over(B, 1000);
+    let claim = stage.ask(B).unwrap();
+    assert!(matches!(stage.database.answer(&claim), Answer::Claimed { .. }));
+    assert!(stage.database.take_refused().is_empty(), "a row is still set aside");
+}

@@ -3,9 +3,12 @@
 //! # Bounds
 //! [`BYTES_MAX`] of keys per group. The writes to further ones are answered as refused.
 
-use std::collections::BTreeSet;
+use core::ops::Bound;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Refused, Row};
+use crate::base::ids::Slot;
+use crate::base::slots::slot_of;
 use crate::util::cold::ColdCollect;
 
 /// Begins the reason for a committed row that the database has listed for retries.
@@ -21,7 +24,8 @@ const KEY_OVERHEAD_BYTES: usize = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct SetAside {
-    keys: BTreeSet<Box<[u8]>>,
+    /// No set is empty.
+    keys: BTreeMap<Slot, BTreeSet<Box<[u8]>>>,
     bytes: usize,
     /// Those in the last batch, and whether a proposed write has put each there.
     sent: Vec<(Box<[u8]>, bool)>,
@@ -30,7 +34,7 @@ pub(super) struct SetAside {
 impl SetAside {
     /// Records a batch, whose first `proposed_len` rows are of proposed writes.
     pub(super) fn on_sent(&mut self, rows: &[Row], proposed_len: usize) {
-        let own = rows.iter().enumerate().filter(|(_, row)| self.keys.contains(&row.key[..]));
+        let own = rows.iter().enumerate().filter(|(_, row)| self.has(&row.key));
         self.sent = own.map(|(place, row)| (row.key[..].into(), place < proposed_len)).collect();
     }
 
@@ -48,23 +52,35 @@ impl SetAside {
     }
 
     pub(super) fn insert(&mut self, key: &[u8]) {
-        if self.bytes < BYTES_MAX && self.keys.insert(key.into()) {
+        if self.bytes < BYTES_MAX && self.keys.entry(slot_of(key)).or_default().insert(key.into()) {
             self.bytes += key.len() + KEY_OVERHEAD_BYTES;
         }
     }
 
     pub(super) fn remove(&mut self, key: &[u8]) {
-        if self.keys.remove(key) {
+        let slot = slot_of(key);
+        let Some(keys) = self.keys.get_mut(&slot) else { return };
+        if keys.remove(key) {
             self.bytes -= key.len() + KEY_OVERHEAD_BYTES;
+        }
+        if keys.is_empty() {
+            self.keys.remove(&slot);
         }
     }
 
     pub(super) fn keys(&self) -> impl Iterator<Item = &[u8]> {
-        self.keys.iter().map(|key| &key[..])
+        self.keys.values().flatten().map(|key| &key[..])
+    }
+
+    /// Returns the keys of a slot that follow `after`, in order.
+    pub(super) fn keys_after(&self, slot: Slot, after: Option<&[u8]>) -> impl Iterator<Item = &[u8]> {
+        let range = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        let keys = self.keys.get(&slot).map(|keys| keys.range::<[u8], _>(range));
+        keys.unwrap_or_default().map(|key| &key[..])
     }
 
     pub(super) fn has(&self, key: &[u8]) -> bool {
-        self.keys.contains(key)
+        !self.is_empty() && self.keys.get(&slot_of(key)).is_some_and(|keys| keys.contains(key))
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -80,7 +96,6 @@ pub(super) fn is_temporary(row: &Refused) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::ids::Slot;
 
     #[test]
     fn a_key_stays_until_its_committed_row_is_stored_or_refused() {

@@ -742,7 +742,7 @@ impl Round {
                 }
                 continue;
             }
-            let names = engine.names_behind(group, slot, self.after.as_deref(), page);
+            let names = writer.keys_after(slot, self.after.as_deref(), page);
             looked_at += names.len() + 1;
             let is_end = names.len() < page;
             for name in names {

@@ -7,12 +7,12 @@ use super::read_through::{is_deleted_if_absent, pin_of, write_set_of};
 use super::rewrites::Rewrites;
 use super::set_aside::SetAside;
 use super::{LargeValues, Row, Settings};
-use crate::base::ids::GroupId;
+use crate::base::ids::{GroupId, Slot};
 use crate::base::slots::slot_of;
 use crate::engine::Engine;
 use crate::machine::keys::kv::{Captured, CapturedEffect};
 use crate::machine::read_through::Pin;
-use crate::util::cold::ColdCollect;
+use crate::util::cold::{ColdCollect, ColdSort};
 
 pub(super) struct Writer<'a> {
     pub(super) settings: &'a Settings,
@@ -33,6 +33,21 @@ pub(super) struct Writer<'a> {
 impl Writer<'_> {
     pub(super) fn has_room(&self) -> bool {
         self.rows.len() < self.settings.batch_rows_max && self.bytes < self.settings.batch_bytes_max
+    }
+
+    /// Returns the next `max` keys for the copy of a slot, in order. They include deleted keys that are set aside, because a
+    /// sweep does not release those. Read-through ones are found by their pins.
+    pub(super) fn keys_after(&self, slot: Slot, after: Option<&[u8]>, max: usize) -> Vec<Box<[u8]>> {
+        let mut keys = self.engine.names_behind(self.group, slot, after, max);
+        let live_len = keys.len();
+        let owed = self.set_aside.keys_after(slot, after).filter(|key| !self.engine.is_read_through(key));
+        keys.extend(owed.take(max).map(Box::from));
+        if keys.len() > live_len {
+            keys.cold_sort();
+            keys.dedup();
+            keys.truncate(max);
+        }
+        keys
     }
 
     /// Whether a key that a full copy finds in memory needs a row in this batch.
