@@ -4,7 +4,8 @@
 //! form is replicated state: the log alone decides it, and snapshots carry it. The sum changes by differences only, so that no
 //! patch hides damaged bytes from the scrub.
 
-use super::{Item, Kv, OwnedValue, Value, digest_of_key, mix};
+use super::digest::{digest_of_key, mix};
+use super::{Item, Kv, OwnedValue, Value};
 use crate::base::ids::Slot;
 
 /// Both are part of the format.

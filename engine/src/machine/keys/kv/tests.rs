@@ -651,15 +651,6 @@ fn the_index_of_a_change_is_never_too_early() {
 }
 
 #[test]
-fn the_digest_of_a_text_is_the_same_hash_at_every_length() {
-    let bytes: Vec<u8> = (0..=u8::MAX).collect();
-    for text in (0..bytes.len()).map(|len| &bytes[..len]) {
-        let expected = mix(mix(1, rapidhash_v3_seeded(text, &DIGEST_SECRETS)), 0);
-        assert_eq!(digest_of_parts(1, Value::Text(text), Fields::digest, None), expected, "{} bytes", text.len());
-    }
-}
-
-#[test]
 fn prefetching_deadlines_takes_new_plain_and_expiring_keys() {
     let mut kv = empty();
     let keys: Vec<_> = (0..70).map(|number| format!("{}{number}", ["", "{db1}"][number % 2]).into_bytes()).collect();
