@@ -395,7 +395,7 @@ pub const KEYS: &[Key] = &[
         Kind::Size { min: KIB, max: 14 * MIB },
         Fallback::Text("1 MiB"),
         "maximum size of a string or hash field, also after APPEND and SETRANGE; with the largest key it must fit \
-         in one 16 MiB log entry, in 1/8 of a CPU's log and in the replication window",
+         in 1/8 of a CPU's log and in the replication window",
     ),
     key(
         KeyId::ArgumentsMax,
