@@ -1,6 +1,7 @@
 //! The database sink: it writes what the cluster has committed, and only the current leader writes.
 
 mod audit;
+mod deadlines;
 mod read_through;
 
 use std::collections::BTreeMap;

@@ -11,7 +11,7 @@ use core::time::Duration;
 
 use super::{NewEntry, Status};
 use crate::base::feature::FeatureVersion;
-use crate::base::ids::LogIndex;
+use crate::base::ids::{LogIndex, Slot};
 use crate::base::time::{Instant, nanos};
 use crate::control::record::News;
 use crate::group::{Group, Leading, Shared};
@@ -64,6 +64,16 @@ impl Leading<'_> {
         if is_needed && !self.leader.is_closing && !matches!(self.leader.status, Status::Founding(_)) {
             let _ = self.log_wall_clock(shared, now);
         }
+    }
+
+    /// Whether `write` may set a deadline while the key clock is not set, although the feature version allows it.
+    pub(super) fn lacks_key_clock(&self, shared: &Shared, slot: Slot, write: &Command<'_>) -> bool {
+        let mut has_deadline = false;
+        if !self.key_clock().is_set() && shared.feature_version >= FeatureVersion::V3 {
+            let at = (slot, self.replica.time);
+            self.replica.state.visit_deadlines(at, &write.executed(), |_, _| has_deadline = true);
+        }
+        has_deadline
     }
 
     /// Logs the wall clock, unless the key clock is in step with it. Needs feature version 3.

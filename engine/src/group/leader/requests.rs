@@ -334,6 +334,13 @@ impl Leading<'_> {
         request: &Request<'_>,
         command: &Command<'_>,
     ) -> Result<Submitted, Refusal> {
+        // The database gets the row before the key has its deadline. For read-through keys, `pin_keys` sets the clock.
+        if self.lacks_key_clock(shared, request.slot, command)
+            && !shared.read_through.concerns(command)
+            && self.log_wall_clock(shared, now).is_err()
+        {
+            return Ok(Submitted::LogFull);
+        }
         let mut write = request.command.to_vec();
         if let Some((at, bytes)) = leader_patch(shared, command) {
             write[at].copy_from_slice(&bytes);

@@ -5,11 +5,18 @@ use std::collections::BTreeSet;
 use hashlink::LinkedHashSet;
 
 use super::Settings;
-use crate::base::ids::Slot;
+use crate::base::ids::{GroupId, Slot};
 use crate::base::slots::{SlotRange, slot_of};
+use crate::base::time::LogTime;
+use crate::engine::Engine;
+use crate::machine::command::Command;
+use crate::machine::keys::key_clock::KeyClock;
+use crate::protocol::entry::{Entry, EntryKind};
 
 /// Approximate memory overhead per key.
 const NAME_OVERHEAD_BYTES: usize = 80;
+/// The most deadlines visited in one turn. A group with that many is copied whole.
+const DEADLINES_MAX: usize = 16_384;
 
 /// A set of dirty keys and slots.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -58,6 +65,26 @@ impl Changed {
         }
     }
 
+    /// If `entry` first sets the key clock, adds the keys whose deadlines had no Unix time before, and so may be missing from
+    /// their rows. A read-through row that can expire needs no repair: the leader sets the clock before it pins the key.
+    pub(super) fn add_undated(&mut self, settings: &Settings, engine: &Engine, group: GroupId, entry: &Entry<'_>) {
+        if !starts_key_clock(entry) {
+            return;
+        }
+        let Some((kv, _)) = engine.whole_keys(group) else { return };
+        let mut count = 0;
+        kv.due(LogTime(u64::MAX), DEADLINES_MAX, |key, deadline| {
+            count += 1;
+            let is_undated = kv.deadline_name(slot_of(key), key, deadline) == 0;
+            if is_undated && settings.wanted.has(key) && !engine.is_read_through(key) {
+                self.add_key(settings, key);
+            }
+        });
+        if let Some(slots) = engine.slots(group).filter(|_| count == DEADLINES_MAX) {
+            self.add_range(slots);
+        }
+    }
+
     pub(super) fn add_slot(&mut self, slot: Slot) {
         self.add_slots([slot].into_iter());
     }
@@ -95,4 +122,12 @@ impl Changed {
     pub(super) fn take_slot(&mut self) {
         self.slots.pop_first();
     }
+}
+
+fn starts_key_clock(entry: &Entry<'_>) -> bool {
+    entry.kind() == EntryKind::Command
+        && Command::decode(entry.body()).is_ok_and(|tick| {
+            KeyClock::of_tick(&tick).is_some()
+                && KeyClock::decode(tick.value).is_some_and(|(earlier, _)| !earlier.is_set())
+        })
 }

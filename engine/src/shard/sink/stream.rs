@@ -347,6 +347,7 @@ impl Stream {
             if entry.id().index > last {
                 return ControlFlow::Break(());
             }
+            changed.add_undated(settings, engine, self.group, entry);
             let mut has_changed = engine.may_have_changed(self.group, entry.id().index);
             if engine.has_read_through() {
                 changes_of(entry, |change| {
