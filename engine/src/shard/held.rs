@@ -49,6 +49,8 @@ pub(super) struct HeldReplies<R> {
 #[derive(Debug, Default)]
 struct Keys {
     names: Vec<Box<[u8]>>,
+    /// Those of the request, once `names` are those of its entry. Its reply waits for their rows, but is not refused with them.
+    declared: Vec<Box<[u8]>>,
     /// Whether it may change others too, as a flush does.
     has_unnamed: bool,
     is_evaluated: bool,
@@ -109,9 +111,10 @@ impl<R> Held<R> {
         Response::Done(self.at, &self.answer)
     }
 
-    fn waits_for_rows(&self, sink: &Sink) -> bool {
+    fn waits_for_rows(&self, rules: &KeyRules, sink: &Sink) -> bool {
         (self.keys.has_unnamed && sink.has_set_aside(self.at.group))
             || self.keys.names.iter().any(|key| sink.owes(self.at.group, key))
+            || self.keys.declared.iter().any(|key| sink.owes(self.at.group, key) && rules.waits_for_database(key))
     }
 }
 
@@ -205,7 +208,7 @@ impl<R> HeldReplies<R> {
             self.name_keys(engine);
         }
         let entries = |group| LogIndex(0)..=sink.through(group).unwrap_or_default();
-        let is_stored = |held: &Held<R>| !held.waits_for_rows(sink);
+        let is_stored = |held: &Held<R>| !held.waits_for_rows(rules, sink);
         released.extend(sink.groups().flat_map(|group| self.written.release(group, entries(group), is_stored)));
         released
     }
@@ -214,7 +217,7 @@ impl<R> HeldReplies<R> {
     fn name_keys(&mut self, engine: &Engine) {
         for held in self.written.answers_mut().filter(|held| held.keys.has_unnamed) {
             if let Some(keys) = held.keys.logged(engine, held.at, &held.answer) {
-                held.keys = keys;
+                held.keys = Keys { declared: core::mem::take(&mut held.keys.names), ..keys };
             }
         }
     }
@@ -222,7 +225,7 @@ impl<R> HeldReplies<R> {
     /// Has the rows that replies wait for written again.
     pub(super) fn retry_rows(&mut self, now: Instant, sink: &mut Sink) {
         for Held { keys, at, .. } in self.written.answers_mut() {
-            for key in &keys.names {
+            for key in keys.names.iter().chain(&keys.declared) {
                 if sink.owes(at.group, key) {
                     sink.write_again(now, at.group, key);
                 }

@@ -18,6 +18,7 @@ fn a_table_has_other_users() {
         a_missing_field_gets_the_default,
         no_delete_cascades_to_a_row_that_is_set_aside,
         a_write_waits_for_its_own_row_only,
+        a_script_without_effect_waits_for_its_locked_row,
         a_load_warns_of_keys_that_were_set_aside,
     ]);
 }
@@ -151,6 +152,21 @@ fn a_write_waits_for_its_own_row_only(database: &Database) {
     database.ask(UNLOCK);
     assert_eq!([group.receive(), sync.receive()], [Reply::ok(), Reply::ok()]);
     assert_eq!(database.ask("SELECT DISTINCT a.v, b.v FROM a, b"), [["old", "new"]]);
+}
+
+fn a_script_without_effect_waits_for_its_locked_row(database: &Database) {
+    database.ask(TABLES);
+    let shape = alone(&database.address()).set("sink", "tables", MAPS).set_text("limits", "request_timeout", "5 s");
+    let cluster = Cluster::start(&shape.set_text("sink", "mode", "group"));
+    let client = &mut cluster.connect(1);
+    wait_for_reply(client, "SET {t}a:1 old", &Reply::ok());
+    database.ask(LOCK_ROWS);
+    client.send(&["SET", "{t}a:1", "new"]);
+    wait_until_set_aside(&cluster, 1);
+    let reply = cluster.connect(1).ask(&["EVAL", "return redis.call('SETNX', KEYS[1], 'new')", "1", "{t}a:1"]);
+    database.ask(UNLOCK);
+    assert!(reply.is_error("SINKUNAVAILABLE"), "{reply:?}");
+    wait_until_stored(database);
 }
 
 fn no_delete_cascades_to_a_row_that_is_set_aside(database: &Database) {
