@@ -6,6 +6,7 @@
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::slots::SLOT_COUNT;
 use crate::machine::command::{Change, Command};
+use crate::machine::custom::may_add_events;
 use crate::machine::keys::kv::digest_of_key;
 use crate::protocol::entry::{Entry, EntryKind};
 
@@ -22,13 +23,26 @@ pub enum Scope {
     Group,
 }
 
+/// Who gets the invalidations.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Audience {
+    /// A cache node, for which coherent writes wait.
+    Node,
+    /// A client, whose cache may lag.
+    Client,
+}
+
 /// Appends the invalidations for an entry. `through` is the message's last index.
-pub(crate) fn push_entry(out: &mut Vec<u8>, through: LogIndex, entry: &Entry<'_>) {
+pub(crate) fn push_entry(out: &mut Vec<u8>, through: LogIndex, entry: &Entry<'_>, audience: Audience) {
     if entry.kind() != EntryKind::Command {
         return;
     }
     let index = entry.id().index;
     match Command::decode(entry.body()) {
+        // An input is answered before the entry that names its streams.
+        Ok(command) if audience == Audience::Node && may_add_events(&command) => {
+            push(out, through, (index, Scope::Slot(entry.slot())));
+        }
         Ok(command) => command.changes(|change| {
             let scope = match change {
                 Change::Key(key) => Scope::Key(digest_of(key)),

@@ -32,6 +32,7 @@ use super::expiry::Expiry;
 use super::read_through::Rank;
 use super::wait_queues::gives_up_lease;
 use super::{Leader, NewEntry, Status};
+use crate::group::cache::touched::Audience;
 use crate::group::reads::caches;
 use crate::group::{Leading, Level, Request, Shared, Submitted};
 
@@ -537,7 +538,7 @@ fn read(replica: &Replica, pool: &Pool, time: LogTime, command: &Command<'_>, an
     let mut invalidations = Vec::new();
     let (after, applied) = (LogIndex(u64::try_from(command.number).unwrap_or(0)), replica.applied.index);
     if after != applied {
-        caches::encode_invalidations(replica, pool, (after, applied), &mut invalidations);
+        caches::encode_invalidations(replica, pool, (after, applied), Audience::Client, &mut invalidations);
     }
     answer.bulk(&invalidations);
 }

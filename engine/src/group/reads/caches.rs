@@ -12,7 +12,7 @@
 
 use crate::base::ids::{Epoch, LogIndex, ReplicaId};
 use crate::base::time::Instant;
-use crate::group::cache::touched::{self, Scope};
+use crate::group::cache::touched::{self, Audience, Scope};
 use crate::group::output::Event;
 use crate::protocol::message::Seen;
 use crate::storage::replica::Replica;
@@ -91,7 +91,7 @@ impl Leading<'_> {
             }
             let after = core::mem::replace(&mut cached.sent, last);
             outputs.touched(cache, group, epoch, (after, last), |out| {
-                encode_invalidations(self.replica, pool, (after, last), out)
+                encode_invalidations(self.replica, pool, (after, last), Audience::Node, out)
             });
         }
     }
@@ -102,6 +102,7 @@ pub(in crate::group) fn encode_invalidations(
     replica: &Replica,
     pool: &Pool,
     (after, through): (LogIndex, LogIndex),
+    audience: Audience,
     out: &mut Vec<u8>,
 ) {
     let start = out.len();
@@ -110,7 +111,7 @@ pub(in crate::group) fn encode_invalidations(
     if is_known {
         replica.visit_until(pool, after.next(), through, |entry| {
             if out.len() - start <= INVALIDATION_BYTES_MAX {
-                touched::push_entry(out, through, entry);
+                touched::push_entry(out, through, entry, audience);
             }
         });
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_engine::Level;
 use quorate_engine::config::Config;
 use quorate_engine::feature::FeatureVersion;
-use quorate_engine::ids::{GroupId, LogIndex, Slot};
+use quorate_engine::ids::{GroupId, LogIndex, NodeId, Slot};
 use quorate_engine::machine::collections;
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::machine::custom::journal::Switch;
@@ -135,6 +135,25 @@ fn commands_see_the_events_of_an_answered_or_pipelined_input() {
     assert_eq!(run(&mut cluster, "xdel {k}:out 3-0"), "1");
     input(&mut cluster, "5");
     assert_eq!(reply(&mut cluster, |cluster| send(cluster, LEN, LogIndex(u64::MAX))), "7");
+}
+
+#[test]
+fn a_cache_node_sees_the_stream_that_an_answered_input_creates() {
+    let mut cluster = start_with(Config { cache_bytes: 4096, ..config() }, FeatureVersion::LATEST);
+    let cache = NodeId(4);
+    cluster.restart(cache);
+    call(&mut cluster, "0");
+    assert_eq!(cluster.read_at(cache, STREAM), None, "it requests a lease");
+    cluster.settle();
+    for key in [STREAM, b"other"] {
+        cluster.read_through(cache, key);
+        assert_eq!(cluster.read_at(cache, key).as_deref(), Some("nil"));
+    }
+    let first = Call::new(KEY, Source::NAME, b"1").encode();
+    assert_eq!(reply(&mut cluster, |cluster| cluster.submit_at(first.command(), Level::Coherent, LogIndex(0))), "done");
+    assert_eq!(cluster.read_at(cache, STREAM), None);
+    assert_eq!(cluster.read_at(cache, b"other").as_deref(), Some("nil"));
+    assert!(cluster.read_through(cache, STREAM).starts_with("WRONGTYPE"));
 }
 
 #[test]
