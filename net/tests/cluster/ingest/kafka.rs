@@ -109,8 +109,9 @@ impl Kafka {
         records.iter().map(|record| serde_json::from_slice(record.value.as_ref().unwrap()).unwrap()).collect()
     }
 
-    fn export(&self, cluster: &Cluster) -> Ingest {
-        Ingest::spawn(quorate().args(["export", &self.url(), "--prefix", "m:", "--connect", &cluster.resp(2)]))
+    fn export(&self, cluster: &Cluster, flags: &[&str]) -> Ingest {
+        let arguments = ["export", &self.url(), "--prefix", "m:", "--connect", &cluster.resp(2)];
+        Ingest::spawn(quorate().args(arguments).args(flags))
     }
 
     fn assert_ingested_once(&self) {
@@ -205,7 +206,7 @@ fn export_without_the_feed_keeps_the_order_of_each_key_and_resumes() {
 fn export_includes_the_groups_that_its_node_does_not_hold() {
     let Some(kafka) = Kafka::mock(1) else { return };
     let cluster = Cluster::start(&Shape::five());
-    let (mut resp, exporter) = (cluster.connect(1), kafka.export(&cluster));
+    let (mut resp, exporter) = (cluster.connect(1), kafka.export(&cluster, &[]));
     (0..100).for_each(|key| assert_eq!(resp.ask(&["SET", &format!("m:{key}"), "1"]), Reply::ok()));
     until("all are exported", || (kafka.consume().len() == 100).then_some(()));
     exporter.stop().exits(0, &["changes exported: 100, gaps: 0"]);
@@ -304,7 +305,9 @@ fn with_a_real_broker() {
     kafka.assert_ingested_once();
 
     let cluster = Cluster::start(&Shape::three());
-    let (ingest, export) = (read_scores(&cluster, &[&kafka.url()]), kafka.export(&cluster));
+    // A missing topic counts as an outage.
+    let ingest = read_scores(&cluster, &[&kafka.url(), "--retry-for", "5"]);
+    let export = kafka.export(&cluster, &["--retry-for", "5"]);
     until("ingest has begun", || (cluster.connect(1).ask(&["EXISTS", "match:1"]) == Reply::Int(1)).then_some(()));
     topic("delete");
     ingest.exits(1, &["was deleted"]);
