@@ -6,8 +6,8 @@ build_fuzzers() {
     local flags=(--cfg fuzzing -Cdebug-assertions=on -Coverflow-checks=on -Ccodegen-units=16 -Cpasses=sancov-module
         -Cllvm-args=-sanitizer-coverage-{level=4,inline-8bit-counters,pc-table,trace-compares}) body
     [ "${FUZZ_SANITIZER:=address}" = none ] || flags+=("-Zsanitizer=$FUZZ_SANITIZER")
-    # Cargo's queries name no package. The targets reach little of the server and the command line.
-    body="case \$CARGO_PKG_NAME in '') exec \"\$@\" ;; quorate | quorate-server) level=0 ;; *) level=$1 ;; esac
+    # Cargo's queries name no crate, and a build script links no libFuzzer. The targets reach little of the server and the command line.
+    body="case \$CARGO_CRATE_NAME in '' | build_script_*) exec \"\$@\" ;; quorate | quorate_server) level=0 ;; *) level=$1 ;; esac
 RUSTC_BOOTSTRAP=1 exec \"\$@\" -Copt-level=\$level ${flags[*]}"
     # Cargo notices a wrapper's name, not its contents.
     RUSTC_WORKSPACE_WRAPPER="$(script "rustc-fuzz-$(sha256sum <<<"$body" | cut -c-8)" "$body")" \
