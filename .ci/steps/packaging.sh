@@ -7,7 +7,7 @@ install() {
     # The wrapper applies to our crates only, so the dependencies are those of `cargo build`.
     RUSTC_WORKSPACE_WRAPPER="$(script rustc-unoptimised 'exec "$@" ${CARGO_PKG_NAME:+-Copt-level=0 -Cdebug-assertions=off}')" \
         CARGO_TARGET_DIR="$builds" bash .ci/install
-    ORDER_BOOK="$builds/debug/exchange" cargo test --workspace --test cluster order_book::
+    ORDER_BOOK="$builds/debug/order_book" cargo test --workspace --test cluster order_book::
 }
 
 # The command lines of the container files, and a cluster that grows and shrinks, in network namespaces. Needs root.
