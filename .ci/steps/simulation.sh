@@ -31,10 +31,10 @@ planted() {
 
 # The largest of the sizes that the model explores, and rules of the protocol that are taken away: it must miss each.
 model() {
-    cargo test -p quorate-engine --features planted --test model -- --ignored --skip extended::
+    cargo test --workspace --test model -- --ignored --skip extended::
     # What RUSTFLAGS do, but for our own crates only: all others are compiled already.
     RUSTC_WORKSPACE_WRAPPER="$(script rustc-planted 'exec "$@" --cfg planted')" \
-        cargo test -p quorate-engine --features planted --test model
+        cargo test --workspace --test model
 }
 
 interleavings() {
@@ -47,5 +47,5 @@ properties() {
     echo "PROPTEST_RNG_SEED=$PROPTEST_RNG_SEED"
     cargo test --workspace --test 'unit_*' -- --include-ignored --skip a_planted_bug
     cargo test -p quorate-perf -p quorate -p quorate-net-suite --lib
-    cargo test --workspace --test scenarios --test resp -- log:: plan::
+    cargo test --workspace --test scenarios --test resp --test api -- log:: timer_wheel:: plan:: dialects::
 }
