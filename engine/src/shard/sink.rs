@@ -44,6 +44,7 @@ mod pruning;
 mod read_through;
 mod rewrites;
 mod rollback;
+mod round;
 mod set_aside;
 mod stream;
 mod succession;
