@@ -3,7 +3,7 @@
 use quorate_engine::machine::command::{Command, Flags};
 
 use super::Stage;
-use crate::support::{A, B, ns, set};
+use crate::support::{A, B, Calls, ns, set};
 
 const KEY: &[u8] = b"session:1";
 
