@@ -60,7 +60,7 @@ pub struct Config {
     /// Longest key, in bytes.
     pub key_bytes_max: usize,
     /// Largest string or field of a hash, in bytes, as written or as it becomes. Numbers that the state machine computes are
-    /// at most 327 bytes long and not limited further; how many fields a hash has is limited by memory only.
+    /// at most 327 bytes long and not limited further; a hash holds at most 64 MiB.
     pub value_bytes_max: usize,
     /// Longest answer to a read, in bytes: it is built in memory as a whole. Not less than the largest value takes.
     pub answer_bytes_max: usize,
