@@ -102,7 +102,8 @@ struct Reader {
 #[derive(Debug)]
 struct Stall {
     of: (Epoch, Option<Vec<u8>>),
-    since: Duration,
+    /// Set by the second poll. The first may precede the stream's first entry in the epoch, which restarts `IDLE` and `GAP`.
+    since: Option<Duration>,
     overdue_polls: u32,
 }
 
@@ -239,11 +240,13 @@ impl Producer {
         );
         let Some(first) = events.first() else { return Some(DRAINED) };
         let (of, held) = ((epoch, first.id.clone()), first.held.unwrap_or_default());
-        let stall = self.stall.take().filter(|stall| stall.of == of);
-        let stall = self.stall.insert(stall.unwrap_or(Stall { of, since: held, overdue_polls: 0 }));
-        // Each poll follows a committed heartbeat, so the leader has had its chances to append a tick.
-        stall.overdue_polls += u32::from(held > stall.since + 4 * TIMEOUT);
-        assert!(stall.overdue_polls < 10, "the buffer does not drain: {first:?}");
+        if let Some(stall) = self.stall.as_mut().filter(|stall| stall.of == of) {
+            // Each poll follows a committed heartbeat, so the leader has had its chances to append a tick.
+            stall.overdue_polls += u32::from(held > *stall.since.get_or_insert(held) + 4 * TIMEOUT);
+            assert!(stall.overdue_polls < 10, "the buffer does not drain: {first:?}");
+        } else {
+            self.stall = Some(Stall { of, since: None, overdue_polls: 0 });
+        }
         self.steps.push_front(Step::Drain);
         self.steps.push_front(Step::Heartbeat { source: 0, ts: self.base + ROUND_NS, sequence: self.sequences[0] });
         None
