@@ -9,7 +9,7 @@ use tokio_postgres::types::{ToSql, Type};
 use super::{Error, Session, column, schema, signed, text};
 
 const EXISTS: &str =
-    "SELECT to_regclass('quorate.transitions') IS NOT NULL AND to_regclass('quorate.transition_gaps') IS NOT NULL";
+    concat!("SELECT ", schema::has_table!("transitions"), " AND ", schema::has_table!("transition_gaps"));
 const CREATE: &str = "CREATE TABLE IF NOT EXISTS quorate.transitions (
         machine    text COLLATE \"C\" NOT NULL,
         from_state text   NOT NULL,

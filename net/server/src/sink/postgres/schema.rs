@@ -22,6 +22,19 @@ pub(super) const LOCK: &str = "SELECT pg_advisory_xact_lock(x'51756f72617465'::b
 const RELATIONS: &str = "SELECT relname::text FROM pg_namespace n LEFT JOIN pg_class ON relnamespace = n.oid
     WHERE nspname = 'quorate'";
 
+/// Returns the SQL condition that a table of the schema exists in the statement's snapshot. `to_regclass` reads the session's
+/// catalogue cache instead, and can miss a table that another node has just committed.
+macro_rules! has_table {
+    ($name:literal) => {
+        concat!(
+            "EXISTS (SELECT FROM pg_class WHERE relname = '",
+            $name,
+            "' AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = 'quorate'))"
+        )
+    };
+}
+pub(super) use has_table;
+
 const OBJECTS: [(&str, &str); 4] = [
     (
         "groups",
@@ -68,7 +81,7 @@ impl Relations {
 pub(super) async fn check(client: &Client, read_through: &ReadThrough) -> Result<Relations, Error> {
     let found = Relations(client.query_typed(RELATIONS, &[]).await?);
     if found.has("format") {
-        let query = "SELECT max(version), to_regclass('quorate.read_through') IS NOT NULL FROM quorate.format";
+        let query = concat!("SELECT max(version), ", has_table!("read_through"), " FROM quorate.format");
         let row = client.query_typed_one(query, &[]).await?;
         match row.try_get(0).map_err(|_| Error::Unreadable { table: "format" })? {
             FORMAT => {}

@@ -24,7 +24,7 @@ use crate::config::table_map::TableMap;
 use crate::io::clock;
 use crate::sink::{RefusedRow, Request, Retries};
 
-const EXISTS: &str = "SELECT to_regclass('quorate.set_aside') IS NOT NULL";
+const EXISTS: &str = concat!("SELECT ", schema::has_table!("set_aside"));
 /// A key may be too long for an index.
 const CREATE: &str = "CREATE TABLE IF NOT EXISTS quorate.set_aside (digest bytea PRIMARY KEY, key bytea NOT NULL,
     slot integer NOT NULL, pinned_in bigint, is_blocked boolean NOT NULL, why text NOT NULL, rewrite smallint NOT NULL)";

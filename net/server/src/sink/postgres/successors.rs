@@ -9,7 +9,7 @@ use tokio_postgres::types::{ToSql, Type};
 
 use super::{Error, Group, Session, schema};
 
-const EXISTS: &str = "SELECT to_regclass('quorate.successors') IS NOT NULL";
+const EXISTS: &str = concat!("SELECT ", schema::has_table!("successors"));
 const CREATE: &str = "CREATE TABLE IF NOT EXISTS quorate.successors (
     grp bigint PRIMARY KEY, first_slot integer NOT NULL, last_slot integer NOT NULL)";
 const PUT: &str = "INSERT INTO quorate.successors VALUES ($1, $2, $3)
