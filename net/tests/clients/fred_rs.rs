@@ -170,6 +170,8 @@ async fn messages(port: u16, version: RespVersion) -> Checked {
     let mut received = listener.message_rx();
     listener.subscribe(channel).await?;
     listener.psubscribe(format!("tic?:{port}")).await?;
+    // fred does not wait for the confirmation of a subscription.
+    listener.ping::<()>(None).await?;
     let publisher = connect_single(port, version).await;
     assert_eq!(publisher.publish::<i64, _, _>(channel, "hi").await?, 2);
     for _ in 0..2 {
