@@ -165,11 +165,11 @@ async fn whole(c: &Client, p: &str) -> Checked {
 
 async fn messages(port: u16, version: RespVersion) -> Checked {
     // For a moment, `PUBLISH` still counts the subscribers that have left other nodes.
-    let channel: &str = &format!("tick:{port}");
+    let channel: &str = &format!("tick:{port}:{version:?}");
     let listener = connect_single(port, version.clone()).await;
     let mut received = listener.message_rx();
     listener.subscribe(channel).await?;
-    listener.psubscribe(format!("tic?:{port}")).await?;
+    listener.psubscribe(format!("tic?:{port}:{version:?}")).await?;
     // fred does not wait for the confirmation of a subscription.
     listener.ping::<()>(None).await?;
     let publisher = connect_single(port, version).await;
