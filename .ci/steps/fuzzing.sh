@@ -31,6 +31,7 @@ fuzzing() {
     local level="${FUZZ_OPT_LEVEL:-1}" targets target
     targets="${FUZZ_TARGETS:-$(basename -s .rs fuzz/fuzz_targets/*.rs)}"
     export fuzzers="$builds/fuzzers" input_seconds=$((level == 0 ? 120 : 10)) ASAN_OPTIONS="${ASAN_OPTIONS:-detect_odr_violation=0}"
+    export LSAN_OPTIONS="${LSAN_OPTIONS:-suppressions=fuzz/lsan.supp}"
     build_fuzzers "$level"
     # An ordinary build would replace them where they are.
     mkdir -p "$fuzzers"
