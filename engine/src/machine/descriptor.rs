@@ -160,7 +160,7 @@ pub enum Keys {
 
 impl Keys {
     /// Iterates over the keys that `command` names.
-    #[inline]
+    #[inline(always)]
     pub fn of<'a>(self, command: &Command<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         let mut single =
             matches!(self, Self::One | Self::Name | Self::Listed(Layout::OneAndCounted)).then_some(command.key);

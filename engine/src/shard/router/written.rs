@@ -31,7 +31,7 @@ pub(super) struct Written {
 
 impl Writes {
     /// Notes the answer to the request at `place`.
-    #[inline]
+    #[inline(always)]
     pub(super) fn note(&mut self, place: u64, group: GroupId, written: Written) {
         let mut noted = (place, group, written);
         let last = self.last.get_or_insert(noted);
