@@ -165,7 +165,7 @@ impl Postgres {
     pub(super) fn is_taken(&self) -> Result<bool, String> {
         block_on(&runtime()?, hosts::total_timeout(&self.address), async {
             let (client, _) = connect(&self.address, None).await?;
-            Ok(client.query_typed_one("SELECT to_regclass('quorate.groups') IS NOT NULL", &[]).await?.get(0))
+            Ok(client.query_typed_one(concat!("SELECT ", schema::has_table!("groups")), &[]).await?.get(0))
         })
     }
 
