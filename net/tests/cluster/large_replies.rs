@@ -156,7 +156,7 @@ fn flushed_memory_returns_to_the_system() {
 #[test]
 fn nodes_that_owe_each_other_large_replies_do_not_wait_for_each_other() {
     for io in ["auto", "mio"] {
-        let cluster = Cluster::start(&Shape::three().io(&[io; 3]).partitions(3));
+        let cluster = Cluster::start(&Shape::three().patient().io(&[io; 3]).partitions(3));
         let large = "x".repeat(1 << 20);
         // A key for each leader; each is read through all the other nodes at once.
         let names = || (0..100).map(|number| format!("large{number}"));

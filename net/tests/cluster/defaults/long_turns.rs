@@ -17,17 +17,19 @@ fn start() -> Cluster {
 fn ask_unnoticed(cluster: &Cluster, request: &[&str]) -> Reply {
     let leadership = || ALL.map(|node| cluster.status(node).groups.first().map(|group| (group.epoch, group.leader)));
     let (before, mut client, mut other) = (leadership(), cluster.connect(2), cluster.connect(3));
+    // The events give the reason for a takeover.
+    let context = || format!("during {}: {:?}", request[0], cluster.connect(1).ask(&["CORE", "EVENTS", "FROM", "1"]));
     let reply = std::thread::scope(|scope| {
         let asking = scope.spawn(|| client.ask(request));
         let mut writes_left = 20;
         while writes_left > 0 {
             writes_left -= i32::from(asking.is_finished());
-            assert_eq!(other.ask(&["SET", "other", "1"]), Reply::ok(), "during {}", request[0]);
+            assert_eq!(other.ask(&["SET", "other", "1"]), Reply::ok(), "{}", context());
         }
         asking.join().expect("it gets a reply")
     });
     cluster.assert_equal(&ALL);
-    assert_eq!(leadership(), before, "{}", request[0]);
+    assert_eq!(leadership(), before, "{}", context());
     reply
 }
 
