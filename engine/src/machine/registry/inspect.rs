@@ -185,7 +185,8 @@ impl<'a> Command<'a> {
     }
 
     fn own_keys(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-        if self.is_leaf() { self.descriptor().keys } else { Keys::None }.of(self)
+        let keys = self.descriptor().keys;
+        if keys.are_values() || self.is_leaf() { keys } else { Keys::None }.of(self)
     }
 
     /// Returns the key of a read whose answer depends on what is kept under that key alone.
