@@ -67,7 +67,9 @@ use shares::Shares;
 
 pub(crate) use captured::{Captured, CapturedEffect};
 pub(crate) use collection::pending::{PENDING, consumer_prefix};
-pub(crate) use collection::{Collection, HASH_BYTES, Kind, OwnedCollection, RECORD_BYTES, SCORE_BYTES, hashed};
+pub(crate) use collection::{
+    Collection, HASH_BYTES, Kind, OwnedCollection, RECORD_BYTES, SCORE_BYTES, hash_of, hashed,
+};
 pub(in crate::machine) use deadlines::Deadlines;
 pub(crate) use digest::{digest_of_field, digest_of_key};
 pub(in crate::machine) use digest::{digest_of_name, digest_of_record};

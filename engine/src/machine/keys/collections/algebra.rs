@@ -12,7 +12,7 @@ use super::{ELEMENTS_MAX, Outcome, Score, Source, Steps, collection_of};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
 use crate::machine::descriptor::{Layout, Right};
-use crate::machine::keys::kv::{Collection, Kind, Kv, hashed, push_record};
+use crate::machine::keys::kv::{Collection, Kind, Kv, hash_of, hashed, push_record};
 
 pub(super) const SPECS: &[Spec] = &[
     Spec::read("sunion", read).keys(Layout::All).costs(cost),
@@ -60,11 +60,15 @@ const AGGREGATES: [(&str, Aggregate); 3] = [("sum", |one, other| one + other), (
 struct Operand<'a>(Collection<'a>, f64);
 
 impl<'a> Operand<'a> {
+    /// Iterates in the order of hashes, except over a small sorted set. Look-ups in other operands then stay in the cache.
     fn members(self) -> impl Iterator<Item = Scored<'a>> {
-        self.0.records().iter().map(move |record| {
-            let is_set = self.0.kind() == Kind::Set;
-            let (member, score) =
-                if is_set { (member_of(record), None) } else { (scored(record).0, Some(scored(record).1)) };
+        let index = self.0.index();
+        index.unwrap_or(self.0.records()).iter().map(move |record| {
+            let (member, score) = match index {
+                Some(_) => (member_of(record), Some(Score::split(record.1).1)),
+                None if self.0.kind() == Kind::Set => (member_of(record), None),
+                None => (scored(record).0, Some(scored(record).1)),
+            };
             (member, self.weighted(score))
         })
     }
@@ -165,7 +169,7 @@ impl<'a> Combination<'a> {
         }
     }
 
-    /// Returns the result in the order of a sorted set.
+    /// Returns the result in the order of its records, in which it loads quickest. What is only counted has no order.
     fn members(&self) -> Outcome<Vec<Scored<'a>>> {
         let Some((first, others)) = self.operands.split_first() else { return Err(SYNTAX.into()) };
         if self.work() > WORK_MAX {
@@ -175,7 +179,17 @@ impl<'a> Combination<'a> {
             Score::new((self.aggregate)(one.number(), other.number())).unwrap_or(Score::ZERO)
         };
         let mut members: Vec<Scored<'a>> = match self.operation {
-            Operation::Union => self.operands.iter().flat_map(|operand| operand.members()).collect(),
+            Operation::Union => {
+                let mut all = Vec::with_capacity(self.operands.iter().map(|operand| operand.0.len()).sum());
+                let members = self.operands.iter().flat_map(|operand| operand.members());
+                all.extend(members.map(|(member, score)| ((hash_of(member), member), score)));
+                // A stable sort merges the operands' runs, and keeps the order in which scores are combined.
+                all.sort_by_key(|(name, _)| *name);
+                all.dedup_by(|(name, score), (kept, sum)| {
+                    (name == kept).then(|| *sum = combined(*sum, *score)).is_some()
+                });
+                all.into_iter().map(|((_, member), score)| (member, score)).collect()
+            }
             Operation::Intersection => (first.members())
                 .filter_map(|(member, score)| {
                     let score =
@@ -189,12 +203,6 @@ impl<'a> Combination<'a> {
                 .filter(|(member, _)| others.iter().all(|other| other.score_of(member).is_none()))
                 .collect(),
         };
-        if self.operation == Operation::Union {
-            members.sort_by_key(|(member, _)| *member);
-            members.dedup_by(|(member, score), (kept, sum)| {
-                (member == kept).then(|| *sum = combined(*sum, *score)).is_some()
-            });
-        }
         if self.kind == Kind::SortedSet && self.limit.is_none() {
             members.sort_unstable_by_key(|(member, score)| (*score, *member));
         }
@@ -228,7 +236,12 @@ fn read(source: Source<'_>, _: Args<'_>, answer: &mut AnswerSink<'_>) -> Outcome
     if source.keys.is_in_batch() && combination.work() > ELEMENTS_MAX {
         return Err(TOO_MANY_LOGGED.into());
     }
-    let members = combination.members()?.into_iter();
+    let mut members = combination.members()?;
+    if (combination.kind, combination.operation) == (Kind::Set, Operation::Union) {
+        // Replicas store the reply of a logged transaction, so its order must be the same in all releases.
+        members.sort_unstable();
+    }
+    let members = members.into_iter();
     if combination.limit.is_some() {
         answer.count(members.len());
     } else if combination.kind == Kind::Set {
@@ -244,14 +257,51 @@ fn write(steps: &mut dyn Steps, command: &Command<'_>, answer: &mut AnswerSink<'
     if combination.operation == Operation::Union {
         combination.operands.iter().try_for_each(|operand| check_stored(operand.0.len()))?;
     }
-    let (kind, members) = (combination.kind, combination.members()?.into_iter());
-    check_room(&*steps, members.len(), members.as_slice().iter().map(|(member, _)| member.len()).sum())?;
+    let (kind, members) = (combination.kind, combination.members()?);
+    check_room(&*steps, members.len(), members.iter().map(|(member, _)| member.len()).sum())?;
     let name = |(member, score): Scored<'_>| if kind == Kind::Set { hashed(member) } else { score.name(member) };
-    let (mut names, mut encoded): (Vec<_>, _) = (members.map(name).collect(), vec![kind as u8]);
-    // Loading is quickest in order.
-    names.sort_unstable();
-    names.iter().for_each(|name| push_record(&mut encoded, (name, b"")));
+    let (count, mut encoded) = (members.len(), vec![kind as u8]);
+    members.into_iter().for_each(|member| push_record(&mut encoded, (&name(member), b"")));
     store(steps, command.key, &encoded)?;
-    answer.count(names.len());
+    answer.count(count);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use itertools::Itertools;
+
+    use super::*;
+    use crate::machine::keys::collections::tests::{encode, run, store};
+
+    #[test]
+    fn results_come_in_the_order_of_their_records_and_sunion_replies_by_member() {
+        let mut keys = store();
+        for (key, numbers) in [("a", 0..400), ("b", 300..600), ("c", 395..405)] {
+            run(&mut keys, &format!("sadd {{s}}{key} {}", numbers.clone().join(" "))).unwrap();
+            let pairs = numbers.map(|number| format!("{} {number}", number % 7)).join(" ");
+            run(&mut keys, &format!("zadd {{s}}z{key} {pairs}")).unwrap();
+        }
+        for (operation, numbers) in [("union", 0..600), ("inter", 395..400), ("diff", 0..300)] {
+            let names = |line: String, name: fn(Scored<'_>) -> Vec<u8>| {
+                let request = encode(&line);
+                let members = Combination::parse(&keys, &request.command()).and_then(|parsed| parsed.members());
+                members.ok().unwrap().into_iter().map(name).collect_vec()
+            };
+            let expected = numbers.clone().map(|number: i32| hashed(number.to_string().as_bytes()));
+            let line = format!("s{operation} {{s}}a {{s}}b {{s}}c");
+            assert_eq!(names(line, |(member, _)| hashed(member)), expected.sorted().collect_vec());
+
+            let expected = numbers.map(|number| {
+                let scores =
+                    [0..400, 300..600, 395..405].map(|held| if held.contains(&number) { number % 7 } else { 0 });
+                Score::new(scores.iter().sum::<i32>().into()).unwrap().name(number.to_string().as_bytes())
+            });
+            let line = format!("z{operation} 3 {{s}}za {{s}}zb {{s}}zc");
+            assert_eq!(names(line, |(member, score)| score.name(member)), expected.sorted().collect_vec());
+        }
+        let reply = run(&mut keys, "sunion {s}c {s}c").unwrap();
+        let position = |number: i32| reply.windows(3).position(|text| text == number.to_string().as_bytes()).unwrap();
+        assert!((395..405).map(position).is_sorted());
+    }
 }

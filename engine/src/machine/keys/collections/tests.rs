@@ -6,7 +6,7 @@ use crate::base::time::LogTime;
 use crate::machine::answer::Answer;
 use crate::machine::extension::revise_collections;
 use crate::machine::extension::transaction::Transaction;
-use crate::machine::keys::kv::PAGES_VISITED;
+use crate::machine::keys::kv::{PAGES_VISITED, push_record};
 use crate::machine::snapshot::SnapshotSender;
 use crate::machine::state::State;
 use streams::StreamId;
@@ -79,6 +79,30 @@ fn the_work_for_one_consumer_does_not_grow_with_the_backlog_of_another() {
         });
         // A few records may lie on either side of a page boundary.
         assert!(many <= few + 5 && high == low, "{line}: {few} and {many} pages, {low:?} and {high:?}");
+    }
+}
+
+#[test]
+fn a_sorted_set_is_decoded_in_any_order_and_in_bulk_if_ascending() {
+    let mut rng = fastrand::Rng::with_seed(1);
+    // Some members have two scores, as in a damaged snapshot.
+    let names = (0..3000_u64).map(|score| [&score.to_be_bytes()[..], &rng.u16(..).to_be_bytes()].concat());
+    let mut names: Vec<Vec<u8>> = [b"".to_vec()].into_iter().chain(names).collect();
+    for is_ascending in [true, false] {
+        let (mut expected, mut encoded) = (OwnedCollection::new(Kind::SortedSet), vec![Kind::SortedSet as u8]);
+        for name in &names {
+            expected.put(name, b"");
+            push_record(&mut encoded, (name, b""));
+        }
+        let before = PAGES_VISITED.get();
+        let decoded = OwnedCollection::decode(&encoded).unwrap();
+        assert_eq!(PAGES_VISITED.get() - before < 100, is_ascending);
+        let trees = [&decoded, &expected].map(|set| [set.view().records(), set.view().index().unwrap()]);
+        for (decoded, expected) in trees[0].into_iter().zip(trees[1]) {
+            assert!(decoded.iter().eq(expected.iter()) && decoded.totals() == expected.totals());
+        }
+        rng.shuffle(&mut names[2000..]);
+        names.insert(1000, names[999].clone());
     }
 }
 

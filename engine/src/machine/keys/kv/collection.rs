@@ -8,25 +8,30 @@
 
 pub(crate) mod pending;
 
+use core::cmp::Reverse;
 use core::ops::Range;
+
+use itertools::Itertools;
 
 use super::garbage::Discarded;
 use super::relocation::Stripes;
-use super::tree::{Record, Records, Sorted, Totals, Tree};
+use super::tree::{Builder, Record, Records, Sorted, Totals, Tree};
 use super::{Kv, OwnedValue, Verified, digest_of_key};
 use crate::base::ids::Slot;
 use crate::machine::command::push_item;
 use crate::machine::keys::key::Key;
 use crate::machine::keys::precopy::{self, Changed, Precopy, Step, Trackers};
-use crate::util::sync::hardware::touch_all;
+use crate::util::sync::hardware::{touch, touch_all};
 
 /// Bytes counted for each record beside its encoding: its share of the tree.
 pub(crate) const RECORD_BYTES: usize = 8;
 /// A member's name begins with its score in a sorted set, and with its hash in a set.
 pub(crate) const SCORE_BYTES: usize = 8;
-pub(crate) const HASH_BYTES: usize = 4;
+pub(crate) const HASH_BYTES: usize = size_of::<u32>();
 /// A range of so many records is removed by whole pages.
 const CUT_LEN_MIN: usize = 64;
+/// So many scattered names are loaded together, so that their cache misses overlap.
+const PREFETCHED_LEN: usize = 16;
 /// The scrub adds up the page digests of a tree in one step, so only up to this size. Beyond it, a wrong sum shows in the digest of
 /// the key, or between replicas.
 const SUMMED_BYTES_MAX: usize = 16 << 20;
@@ -63,7 +68,15 @@ impl Kind {
 
 /// Returns a member behind its hash. That order makes a scan cursor a number.
 pub(crate) fn hashed(member: &[u8]) -> Vec<u8> {
-    [&digest_of_key(member).to_be_bytes()[..HASH_BYTES], member].concat()
+    let mut name = Vec::with_capacity(HASH_BYTES + member.len());
+    name.extend_from_slice(&hash_of(member).to_be_bytes());
+    name.extend_from_slice(member);
+    name
+}
+
+/// Returns the number that a [`hashed`] member begins with.
+pub(crate) fn hash_of(member: &[u8]) -> u32 {
+    (digest_of_key(member) >> u32::BITS) as u32
 }
 
 pub(crate) type ScannedMember<'a> = (&'a [u8], Option<[u8; SCORE_BYTES]>);
@@ -183,13 +196,31 @@ impl OwnedCollection {
     /// Reads what [`Collection::encode`] has written. `None` if that is malformed or empty.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let (kind, records) = bytes.split_first()?;
-        let (mut collection, mut records) = (Self::new(Kind::decode(*kind)?), Records::new(records));
+        let (kind, mut records) = (Kind::decode(*kind)?, Records::new(records));
+        let (mut builder, mut last) = (Builder::default(), None);
+        records.take_while_ref(|(name, _)| last.replace(*name) < Some(*name)).for_each(|record| builder.push(record));
+        let mut collection = Self { records: builder.finish(), ..Self::new(kind) };
+        collection.build_index();
+        // The format allows any order.
         records.by_ref().for_each(|(name, value)| _ = collection.put(name, value));
         (records.rest().is_empty() && collection.view().len() > 0).then_some(collection)
     }
 
     pub(crate) fn view(&self) -> Collection<'_> {
         Collection::Owned(self)
+    }
+
+    /// Builds the index, if the records need one.
+    fn build_index(&mut self) {
+        let records = self.records.view();
+        self.index = match self.kind {
+            _ if self.records.packed().is_some() => None,
+            Kind::SortedSet => Some(Box::new(index_scores(records))),
+            Kind::Stream if !records.ranks_under(&[pending::PENDING]).is_empty() => {
+                Some(Box::new(pending::build_index(records)))
+            }
+            Kind::Set | Kind::List | Kind::Stream => None,
+        };
     }
 
     /// Copies the pages that `stripes` selects. `rank` runs through the records, then through the index. Returns whether it has
@@ -222,13 +253,8 @@ impl OwnedCollection {
                 _ = pending::indexed((name, value)).map(|(name, rest)| index.put((&name, rest)))
             }
             Some(index) => add_to_index(index, name),
-            None if is_stream && pending::is_pending(name) && self.records.packed().is_none() => {
-                self.index = Some(Box::new(pending::build_index(self.records.view())));
-            }
-            None if self.kind == Kind::SortedSet && self.records.packed().is_none() => {
-                let index = self.index.insert(Box::new(Tree::new(None)));
-                self.records.view().iter().for_each(|(name, _)| add_to_index(index, name));
-            }
+            None if self.records.packed().is_some() => {}
+            None if self.kind == Kind::SortedSet || (is_stream && pending::is_pending(name)) => self.build_index(),
             None => {}
         }
         is_new
@@ -342,8 +368,7 @@ impl OwnedCollection {
         }
         self.removed.push(self.records.cut(ranks));
         if let (Kind::SortedSet, Some(index)) = (self.kind, self.index.as_deref_mut()) {
-            self.removed.push(core::mem::replace(index, Tree::new(None)));
-            self.records.view().iter().for_each(|(name, _)| add_to_index(index, name));
+            self.removed.push(core::mem::replace(index, index_scores(self.records.view())));
         }
         true
     }
@@ -400,6 +425,22 @@ impl OwnedCollection {
             Some(())
         })
     }
+}
+
+/// Returns the index of a sorted set. Sorting first is several times quicker than inserting at random places.
+fn index_scores(records: Sorted<'_>) -> Tree {
+    let (mut names, mut builder) = (Vec::with_capacity(records.len()), Builder::default());
+    names.extend(records.iter().filter_map(|(name, _)| Some((hash_of(name.get(SCORE_BYTES..)?), name))));
+    // Of two scores for one member, the higher is kept, as if they were put in order.
+    names.sort_unstable_by_key(|&(hash, name)| (hash, &name[SCORE_BYTES..], Reverse(name)));
+    names.dedup_by_key(|&mut (hash, name)| (hash, &name[SCORE_BYTES..]));
+    for batch in names.chunks(PREFETCHED_LEN) {
+        batch.iter().for_each(|(_, name)| touch(*name));
+        for (score, member) in batch.iter().map(|(_, name)| name.split_at(SCORE_BYTES)) {
+            builder.push((&hashed(member), score));
+        }
+    }
+    builder.finish()
 }
 
 fn add_to_index(index: &mut Tree, name: &[u8]) {

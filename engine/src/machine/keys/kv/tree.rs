@@ -8,6 +8,7 @@
 //! I2. A child's `len` counts its records, and is not 0.
 //! I3. A page longer than [`PAGE_BYTES_MAX`] holds one record.
 
+mod builder;
 mod page;
 
 use core::ops::Range;
@@ -17,6 +18,7 @@ use super::garbage::Discarded;
 use super::relocation::Stripes;
 use crate::machine::keys::key::Key;
 use crate::util::sync::hardware::{touch, touch_all};
+pub(super) use builder::Builder;
 use page::{Edge, Page, PageRef, compare};
 pub(crate) use page::{Record, Records, Totals, push_record};
 
@@ -46,6 +48,25 @@ struct Child {
     bound: Key,
     len: usize,
     node: Arc<Node>,
+}
+
+impl Child {
+    fn of_leaf(bound: Key, page: Page) -> Self {
+        Self { bound, len: page.view().totals().len, node: Arc::new(Node::Leaf(page)) }
+    }
+
+    fn of_branch(children: Vec<Self>) -> Self {
+        let len = children.iter().map(|child| child.len).sum();
+        Self { bound: children[0].bound.clone(), len, node: Arc::new(Node::Branch(children)) }
+    }
+}
+
+/// Returns the shortest bound that separates two consecutive pages.
+fn bound_between(lower: &Page, upper: &Page) -> Key {
+    let (below, _) = lower.view().records().last().unwrap_or_default();
+    let (first, _) = upper.view().records().next().unwrap_or_default();
+    let common = below.iter().zip(first).take_while(|(one, other)| one == other).count();
+    Key::new(first.get(..=common).unwrap_or(first))
 }
 
 /// Selects a page.
@@ -300,17 +321,12 @@ impl Node {
                     Edge::Neither => len / 2,
                     Edge::Last => len - 1,
                 });
-                let (below, _) = page.view().records().last().unwrap_or_default();
-                let (first, _) = upper.view().records().next().unwrap_or_default();
-                let common = below.iter().zip(first).take_while(|(one, other)| one == other).count();
-                let bound = Key::new(first.get(..=common).unwrap_or(first));
-                Child { bound, len: upper.view().totals().len, node: Arc::new(Self::Leaf(upper)) }
+                Child::of_leaf(bound_between(page, &upper), upper)
             }
             Self::Branch(children) => {
                 let upper: Vec<_> = children.drain(children.len() / 2..).collect();
                 *children = core::mem::take(children).into_iter().collect::<Box<_>>().into();
-                let len = upper.iter().map(|child| child.len).sum();
-                Child { bound: upper[0].bound.clone(), len, node: Arc::new(Self::Branch(upper)) }
+                Child::of_branch(upper)
             }
         }
     }
@@ -571,6 +587,32 @@ mod tests {
             }
             tree.retain(0..usize::MAX, |_| false);
             assert_eq!((tree.totals, tree.packed().is_some()), (Totals::default(), true));
+        }
+    }
+
+    #[test]
+    fn a_built_tree_holds_its_records_and_takes_writes() {
+        let rng = &mut fastrand::Rng::with_seed(1);
+        // With one record in each page, the last branch of a level can have a single child.
+        for (len, value_lens) in [(0, 0..1), (1, 2000..2001), (33, 600..700), (1025, 600..1200), (3000, 0..200)] {
+            let record = |number: u16| ((2 * number).to_be_bytes().to_vec(), vec![7; rng.usize(value_lens.clone())]);
+            let (mut model, mut builder): (Model, _) = ((0..len).map(record).collect(), Builder::default());
+            model.iter().for_each(|(name, value)| builder.push((name, value)));
+            let mut tree = builder.finish();
+            assert_equal(&tree, &model, rng);
+            let fits = |totals: Totals| totals.bytes <= PAGE_BYTES_MAX || totals.len == 1;
+            assert!(tree.view().pages(0).all(|(page, _)| fits(page.totals())));
+            let (mut halved, half) = (tree.clone(), model.len() / 2);
+            drop(halved.cut(half..model.len()));
+            assert_equal(&halved, &model.clone().into_iter().take(half).collect(), rng);
+            for name in (0..=2 * len).rev().map(u16::to_be_bytes) {
+                if rng.bool() {
+                    assert_eq!(tree.remove(&name), model.remove(&name[..]).is_some());
+                } else {
+                    assert_eq!(tree.put((&name, b"new")), model.insert(name.into(), b"new".into()).is_none());
+                }
+            }
+            assert_equal(&tree, &model, rng);
         }
     }
 

@@ -5,8 +5,8 @@
 //!  index    group | consumer | id     delivered | deliveries
 //! ```
 //!
-//! `group` is the start that the names of a group's pending entries share. The index is built when an entry becomes pending in a
-//! stream of several pages, so a stream without one has at most a page of them.
+//! `group` is the start that the names of a group's pending entries share. The index is built when a stream of several pages gets
+//! or is loaded with a pending entry, so a stream without one has at most a page of them.
 
 use itertools::Itertools;
 

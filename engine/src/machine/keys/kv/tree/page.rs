@@ -64,6 +64,10 @@ pub(crate) fn push_record(out: &mut Vec<u8>, (name, value): Record<'_>) {
 }
 
 fn lengths_of<'b>((name, value): Record<'_>, buffer: &'b mut [u8; 20]) -> &'b [u8] {
+    if let (Ok(name @ ..0x80), Ok(value @ ..0x80)) = (u8::try_from(name.len()), u8::try_from(value.len())) {
+        (buffer[0], buffer[1]) = (name, value);
+        return &buffer[..2];
+    }
     postcard::to_slice(&(name.len(), value.len()), buffer).expect("each number takes at most 10 bytes")
 }
 
@@ -168,6 +172,13 @@ impl Page {
         let mut bytes = Vec::with_capacity(page.0.len() + GROWTH_BYTES);
         bytes.extend_from_slice(page.0);
         Self(bytes)
+    }
+
+    /// `records` are encoded and ascending, and fit a page.
+    pub(super) fn of_records(records: &[u8]) -> Self {
+        let mut page = Self([EMPTY, records].concat());
+        page.adjust(digest_of_all(records), Records(records).count().cast_signed());
+        page
     }
 
     #[inline]
