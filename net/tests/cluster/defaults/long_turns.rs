@@ -1,15 +1,15 @@
 //! Work that occupies a CPU for longer than the suspicion time deposes no leader and fails no other request.
 
-use crate::daemons::{Cluster, Shape};
+use crate::daemons::{Cluster, Shape, quorate};
 use crate::resp::{Reply, Resp};
 
 const ALL: [u16; 3] = [1, 2, 3];
 const MEMBERS: usize = 1_000_000;
 const BATCH_LEN: usize = 1_000;
 
-/// Three nodes with the default timeouts. Their one leader does not follow its clients, so only a failure changes the epoch.
+/// Three nodes with the default failure detection. Their one leader does not follow its clients, so only a failure changes the epoch.
 fn start() -> Cluster {
-    let shape = Shape::three().suspicion("150 ms").adaptive_lease();
+    let shape = Shape::three().suspicion("150 ms").adaptive_lease().patient();
     Cluster::start(&shape.set_text("limits", "script_time", "30 ms"))
 }
 
@@ -18,7 +18,8 @@ fn ask_unnoticed(cluster: &Cluster, request: &[&str]) -> Reply {
     let leadership = || ALL.map(|node| cluster.status(node).groups.first().map(|group| (group.epoch, group.leader)));
     let (before, mut client, mut other) = (leadership(), cluster.connect(2), cluster.connect(3));
     // The events give the reason for a takeover.
-    let context = || format!("during {}: {:?}", request[0], cluster.connect(1).ask(&["CORE", "EVENTS", "FROM", "1"]));
+    let context =
+        || format!("during {}: {:?}", request[0], quorate().args(["events", "--connect", &cluster.resp(1)]).output());
     let reply = std::thread::scope(|scope| {
         let asking = scope.spawn(|| client.ask(request));
         let mut writes_left = 20;
