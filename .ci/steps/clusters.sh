@@ -1,6 +1,6 @@
 # Clusters of real processes that need much time, root or an idle machine.
 
-# Failover, restart, a split, large values and scripts with no timeout or partition setting, alone on the machine.
+# Failover, restart, a split, large values and scripts with the default failure detection and partitions, alone on the machine.
 defaults() { cargo test --workspace --test cluster -- --ignored --test-threads 1 defaults::; }
 
 # Endless scripts and the like against the release build, which has its own panic strategy, with the default timeouts.

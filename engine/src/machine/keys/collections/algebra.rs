@@ -34,7 +34,7 @@ pub(super) const SPECS: &[Spec] = &[
 pub(super) const STORES: [Right; 2] = [Right::Write, Right::Read];
 /// The time to combine one member, and to store it.
 pub(super) const MEMBER_NS: usize = 300;
-/// A command runs in one turn, which must end well within the timeout of the requests that wait for it.
+/// A command runs in one turn, and other requests wait for it. This many members take a few seconds.
 const WORK_MAX: usize = 1 << 22;
 const TOO_MANY: &str = "ERR the command would look at more than 4194304 members; use fewer or smaller keys, or combine \
     them with SSCAN or ZSCAN";

@@ -21,6 +21,7 @@ use crate::base::ids::Slot;
 use crate::machine::command::push_item;
 use crate::machine::keys::key::Key;
 use crate::machine::keys::precopy::{self, Changed, Precopy, Step, Trackers};
+use crate::util::cold::ColdSort;
 use crate::util::sync::hardware::{touch, touch_all};
 
 /// Bytes counted for each record beside its encoding: its share of the tree.
@@ -417,6 +418,10 @@ impl OwnedCollection {
 
     /// Returns `None` if the step is malformed.
     pub(super) fn install(&mut self, step: Step<'_>) -> Option<()> {
+        if self.kind == Kind::SortedSet {
+            // A member can have two scores meanwhile. An index that is built later could not tell which came last.
+            self.index.get_or_insert_with(|| Box::new(index_scores(self.records.view())));
+        }
         step.try_each(|name, value| {
             match value {
                 Some(value) => self.put(name, value),
@@ -432,7 +437,10 @@ fn index_scores(records: Sorted<'_>) -> Tree {
     let (mut names, mut builder) = (Vec::with_capacity(records.len()), Builder::default());
     names.extend(records.iter().filter_map(|(name, _)| Some((hash_of(name.get(SCORE_BYTES..)?), name))));
     // Of two scores for one member, the higher is kept, as if they were put in order.
-    names.sort_unstable_by_key(|&(hash, name)| (hash, &name[SCORE_BYTES..], Reverse(name)));
+    names.sort_unstable_by_key(|(hash, _)| *hash);
+    for colliding in names.chunk_by_mut(|one, other| one.0 == other.0).filter(|names| names.len() > 1) {
+        colliding.cold_sort_by_key(|&(_, name)| (&name[SCORE_BYTES..], Reverse(name)));
+    }
     names.dedup_by_key(|&mut (hash, name)| (hash, &name[SCORE_BYTES..]));
     for batch in names.chunks(PREFETCHED_LEN) {
         batch.iter().for_each(|(_, name)| touch(*name));
@@ -528,5 +536,34 @@ impl Kv {
             self.settle_at(at, key);
         }
         Some(result)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_indexes_scores_that_change_while_it_has_one_page() {
+        for (first_bytes, score) in (1..2000).step_by(200).cartesian_product([1, 9]) {
+            let [mut sender, mut receiver] = [Kind::SortedSet; 2].map(OwnedCollection::new);
+            let set_scores = |set: &mut OwnedCollection, score: u64| {
+                (0..200_u8).for_each(|member| set.update_score(&[member], |_| Some(score.to_be_bytes())));
+            };
+            let copy = Precopy::new();
+            let mut step = |sender: &OwnedCollection, budget| {
+                let mut bytes = Vec::new();
+                let stepped = copy.step(sender, budget, &mut bytes).ok().unwrap();
+                receiver.install(Step::split(&bytes).unwrap().0).unwrap();
+                stepped.is_current
+            };
+            set_scores(&mut sender, 5);
+            sender.track(&copy);
+            assert!(!step(&sender, first_bytes));
+            set_scores(&mut sender, score);
+            while !step(&sender, 500) {}
+            let [sent, received] = [&sender, &receiver].map(|set| set.view().index().unwrap());
+            assert!(received.iter().eq(sent.iter()), "{first_bytes} bytes first, then score {score}");
+        }
     }
 }
