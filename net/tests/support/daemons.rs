@@ -445,17 +445,25 @@ impl Cluster {
 
     /// Waits until a restarted node is a voter of the only group again, and has caught up.
     pub(crate) fn wait_for_member(&self, leader: u16, node: u16) {
-        until(&format!("node {node} counts again and keeps up"), || {
-            let (leading, following) = (self.try_status(leader)?, self.try_status(node)?);
-            let group = &leading.groups[0];
-            let is_counted = group.state == "serving" && group.learners.is_empty() && group.members.contains(&node);
-            let is_even = !group.lost.contains(&node) && !group.catching_up.contains(&node);
-            let is_following = following.groups.first().is_some_and(|group| group.state == "following");
-            // The member must be the incarnation that answers.
-            let incarnation_in = |report: &Report| report.nodes.iter().find(|known| known.id == node)?.incarnation;
-            (is_counted && is_even && is_following && incarnation_in(&leading) == incarnation_in(&following))
-                .then_some(())
+        until(&format!("node {node} counts again under node {leader}"), || self.check_member(leader, node));
+    }
+
+    /// As [`Cluster::wait_for_member`], under any leader. The core may replace one that has lacked a quorum.
+    pub(crate) fn wait_for_rejoin(&self, node: u16) {
+        until(&format!("node {node} counts again"), || {
+            self.nodes.iter().find_map(|leader| self.check_member(leader.id, node))
         });
+    }
+
+    fn check_member(&self, leader: u16, node: u16) -> Option<()> {
+        let (leading, own) = (self.try_status(leader)?, self.try_status(node)?);
+        let group = leading.groups.first()?;
+        let is_counted = group.state == "serving" && group.learners.is_empty() && group.members.contains(&node);
+        let is_even = !group.lost.contains(&node) && !group.catching_up.contains(&node);
+        let is_active = node == leader || own.groups.first()?.state == "following";
+        // The member must be the incarnation that answers.
+        let incarnation_in = |report: &Report| report.nodes.iter().find(|known| known.id == node)?.incarnation;
+        (is_counted && is_even && is_active && incarnation_in(&leading) == incarnation_in(&own)).then_some(())
     }
 
     /// Waits until these nodes have executed everything that was committed, and compares their state.

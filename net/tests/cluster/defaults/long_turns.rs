@@ -1,4 +1,4 @@
-//! Work that occupies a CPU for longer than the suspicion time deposes no leader and fails no other request.
+//! Work that occupies a CPU for longer than the suspicion time deposes no leader. Other requests wait for it.
 
 use crate::daemons::{Cluster, Shape, quorate};
 use crate::resp::{Reply, Resp};
