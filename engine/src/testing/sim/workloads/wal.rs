@@ -139,6 +139,8 @@ impl Sim {
     pub(in crate::testing::sim) fn sync_wal(&mut self, id: NodeId, nonce: u64) {
         let now = self.clock(id);
         let may_fail = !self.is_healed && self.core.as_ref().is_some_and(|core| core.state.is_formed());
+        // With an `async` log, a failed sync ends the incarnation, which may hold the only sound copy.
+        let is_needed = self.plan.wal.is_some_and(|plan| plan.mode == Mode::Async) && self.is_damaged();
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.nonce == nonce) else { return };
         let (Some(shard), Some(wal), Some(plan)) = (&mut node.shard, &mut node.wal, self.plan.wal) else { return };
         if node.paused_until > self.now {
@@ -149,7 +151,7 @@ impl Sim {
         if may_fail && wal.is_doomed && is_long && self.damaged.is_none() {
             return self.end(id, DOWN_MIN_NS);
         }
-        if may_fail && self.rng.u32(..plan.failure_odds) == 0 {
+        if may_fail && self.rng.u32(..plan.failure_odds) == 0 && !is_needed {
             wal.disk.fail_next_sync();
         }
         let mut batch = wal.in_flight.take().expect("it was scheduled");
