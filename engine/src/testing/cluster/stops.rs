@@ -41,24 +41,37 @@ impl Cluster {
     ///
     /// # Panics
     /// If the core refuses the incarnation.
-    pub fn start_from(&mut self, Stopped { disk, run, nonce: old }: &Stopped) -> Result<(), WalError> {
+    pub fn start_from(&mut self, stopped: &Stopped) -> Result<(), WalError> {
+        self.start_with_log(stopped, Saved::All)
+    }
+
+    /// As [`Cluster::start_from`], as a new incarnation, like a node with an `async` log after a crash.
+    ///
+    /// # Errors
+    /// The log cannot be used; nothing has happened.
+    pub fn inherit_from(&mut self, stopped: &Stopped) -> Result<(), WalError> {
+        self.start_with_log(stopped, Saved::Part)
+    }
+
+    fn start_with_log(&mut self, Stopped { disk, run, nonce: old }: &Stopped, saved: Saved) -> Result<(), WalError> {
         let (slots, settings) = (self.placement.slots(), self.config.clone().build().expect("valid settings"));
         let settings = settings.with_machines(self.machines.clone());
         let mut recovery = Recovery::default();
         recovery.read(&mut disk.clone(), &settings, |_| true)?;
         let groups =
             (0..slots.group_count()).map(GroupId).map(|group| GroupConfig::undecided(group, slots.slots_of(group)));
-        let mut engine = Engine::new(settings.with_lazy_followers(self.batch_interval), *run, groups.collect());
+        let (mut core, start) = (self.core().clone(), self.next_token + 1);
+        let resumption = Resumption { run: *run, old: *old, new: FeatureVersion::LATEST.nonce(start), saved };
+        let me = core.apply(&resumption.command()).registered.expect("the core accepts it");
+        assert_eq!(me == *run, saved == Saved::All);
+        let mut engine = Engine::new(settings.with_lazy_followers(self.batch_interval), me, groups.collect());
         engine.advance_feature_version(FeatureVersion::LATEST);
         recovery.fit(&engine)?;
-        self.next_token += 1;
-        let new = FeatureVersion::LATEST.nonce(self.next_token);
-        let resumption = Resumption { run: *run, old: *old, new, saved: Saved::All };
-        assert_eq!(self.core.as_mut().and_then(|core| core.apply(&resumption.command()).registered), Some(*run));
-        let heir = Heir { is_same_incarnation: true, start: u32::try_from(self.next_token).expect("few requests") };
+        (self.core, self.next_token) = (Some(core), start);
+        let heir = Heir { is_same_incarnation: me == *run, start: u32::try_from(start).expect("few requests") };
         recovery.resume(&mut engine, &mut Versions::new(""), self.now, heir);
-        self.nodes.insert(run.node, (*run, engine));
-        self.stage.places.insert(*run, run.node);
+        self.nodes.insert(run.node, (me, engine));
+        self.stage.places.insert(me, run.node);
         self.tell();
         self.connect_to_all(run.node);
         Ok(())

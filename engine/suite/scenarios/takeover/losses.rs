@@ -128,6 +128,40 @@ fn a_snapshot_of_lost_writes_is_discarded() {
     assert_discards_and_follows(&mut cluster, E);
 }
 
+/// E has `count` lost writes, and restarts after so many steps of the new epoch. Then it hears from the leader before the core.
+fn restart_after_a_loss(step_count: usize, count: u8, config: Config) {
+    let mut cluster = learner_ahead_of_a_member(count, config);
+    three_are_lost(&mut cluster);
+    cluster.pause(E);
+    cluster.accept_loss(G, &[D, A, B]);
+    cluster.run_for(400);
+    cluster.resume(E);
+    (0..step_count).for_each(|_| _ = cluster.step());
+    let stopped = cluster.stop(E);
+    cluster.keep_news_from(E);
+    cluster.inherit_from(&stopped).unwrap();
+    cluster.run_for(100);
+    for _ in 0..2 * count {
+        cluster.write(b"y", b"2");
+    }
+    cluster.run_for(100);
+    cluster.tell_news(E);
+    cluster.run_for(300);
+    assert_eq!(cluster.reporters(|event| matches!(event, Event::Diverged { .. })), []);
+    assert_eq!(cluster.peek(E, b"x"), b"1");
+    assert_discards_and_follows(&mut cluster, E);
+}
+
+#[test]
+fn a_restarted_replica_waits_for_the_core_before_it_judges_a_conflict() {
+    (0..6).for_each(|steps| restart_after_a_loss(steps, 1, short_log(64)));
+}
+
+#[test]
+fn a_restarted_replica_waits_for_the_core_before_it_extends_a_snapshot() {
+    (0..6).for_each(|steps| restart_after_a_loss(steps, 60, Config { log_bytes: 16 << 10, ..short_log(64) }));
+}
+
 /// The core knows of epoch 1 only, which A leads; B leads epoch 2, and a loss was accepted before epoch 3.
 #[test]
 fn a_restored_core_adopts_the_best_log_wherever_it_is() {
