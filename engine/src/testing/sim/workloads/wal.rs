@@ -57,6 +57,9 @@ impl WalPlan {
         failure_odds: u32::MAX,
         has_flips: false,
     };
+    pub(super) const ASYNC: Self = Self { mode: Mode::Async, ..Self::STEADY };
+    /// Every sync fails that may.
+    pub(super) const FAILING_ASYNC: Self = Self { failure_odds: 1, ..Self::ASYNC };
 }
 
 /// The log of a node that is up.
@@ -139,10 +142,8 @@ impl Sim {
     pub(in crate::testing::sim) fn sync_wal(&mut self, id: NodeId, nonce: u64) {
         let now = self.clock(id);
         let may_fail = !self.is_healed && self.core.as_ref().is_some_and(|core| core.state.is_formed());
-        // With an `async` log, a failed sync ends the incarnation, which may hold the only sound copy.
-        let is_needed = self.plan.wal.is_some_and(|plan| plan.mode == Mode::Async) && self.is_damaged();
-        let Some(node) = self.nodes.get_mut(&id).filter(|node| node.nonce == nonce) else { return };
-        let (Some(shard), Some(wal), Some(plan)) = (&mut node.shard, &mut node.wal, self.plan.wal) else { return };
+        let Some(node) = self.nodes.get(&id).filter(|node| node.nonce == nonce) else { return };
+        let (Some(_), Some(wal), Some(plan)) = (&node.shard, &node.wal, self.plan.wal) else { return };
         if node.paused_until > self.now {
             let at = node.paused_until;
             return self.schedule(at, Event::Synced(id, nonce));
@@ -151,7 +152,12 @@ impl Sim {
         if may_fail && wal.is_doomed && is_long && self.damaged.is_none() {
             return self.end(id, DOWN_MIN_NS);
         }
-        if may_fail && self.rng.u32(..plan.failure_odds) == 0 && !is_needed {
+        // With an `async` log, a failed sync ends the incarnation, which may hold the only sound copy.
+        let is_drawn = may_fail && self.rng.u32(..plan.failure_odds) == 0;
+        let fails = is_drawn && !(plan.mode == Mode::Async && self.is_repair_pending());
+        let node = self.nodes.get_mut(&id).expect("a node of the plan");
+        let (shard, wal) = node.shard.as_mut().zip(node.wal.as_mut()).expect("the node is up");
+        if fails {
             wal.disk.fail_next_sync();
         }
         let mut batch = wal.in_flight.take().expect("it was scheduled");

@@ -4,17 +4,35 @@ use super::*;
 use crate::machine::keys::kv::Damage;
 use crate::testing::sim::workloads::wal::WalPlan;
 
-#[test]
-fn no_other_copy_is_destroyed_until_a_repair_is_on_disk() {
+fn with_a_damaged_follower(wal: WalPlan) -> Story {
     let features = Features::default().with(&[Feature::Resending, Feature::Wal]);
     let config = Config { log_bytes: 16 << 20, ..Config::default() };
-    let plan = Plan { pipelines: 1, wal: Some(WalPlan::STEADY), config, ..Plan::quiet(3, features) };
+    let plan = Plan { pipelines: 1, wal: Some(wal), config, ..Plan::quiet(3, features) };
     let mut story = Story::at_follower_of(start(plan));
     story.write(1, 1_000 * MS);
     let Story { mut sim, group, leader, node } = story;
     let key = sim.pipelines.names.key("p0");
     assert!(sim.nodes.get_mut(&node).unwrap().engine_mut().unwrap().corrupt(group, key.as_bytes(), Damage::Byte));
     sim.damaged = Some((node, group));
+    Story { sim, group, leader, node }
+}
+
+#[test]
+fn no_async_log_fails_until_a_repair_is_on_disk() {
+    let Story { mut sim, node, .. } = with_a_damaged_follower(WalPlan::ASYNC);
+    let is_any_down = |sim: &Sim| sim.nodes.values().any(|node| node.shard.is_none());
+    sim.plan.wal = Some(WalPlan::FAILING_ASYNC);
+    sim.is_healed = false;
+    run_until(&mut sim, |sim| is_any_down(sim) || !sim.is_damaged());
+    assert!(sim.would_resume_corrupt(node), "the repair is only in memory");
+    run_until(&mut sim, |sim| is_any_down(sim) || !sim.would_resume_corrupt(node));
+    assert!(!is_any_down(&sim));
+    run_until(&mut sim, is_any_down);
+}
+
+#[test]
+fn no_other_copy_is_destroyed_until_a_repair_is_on_disk() {
+    let Story { mut sim, leader, node, .. } = with_a_damaged_follower(WalPlan::STEADY);
     run_until(&mut sim, |sim| !sim.is_damaged());
     assert!(sim.would_resume_corrupt(node), "the repair is only in memory");
 
