@@ -522,6 +522,7 @@ impl Group {
     }
 
     /// Whether a consistent core decides who holds the group. Usually answered without reading the members.
+    /// An undecided configuration has no members, so it counts as assigned.
     #[inline]
     fn has_core(&self) -> bool {
         self.update.get().is_some() || self.config.is_assigned()
@@ -679,7 +680,7 @@ impl Group {
 
     /// Whether `me` is an active member whose state is not known to be wrong.
     pub(crate) fn is_sound_member(&self, me: ReplicaId) -> bool {
-        self.diverged.is_none() && self.update.get().is_none_or(|update| update.active.counts(me))
+        self.diverged.is_none() && self.update.get().map_or_else(|| !self.has_core(), |update| update.active.counts(me))
     }
 
     pub(crate) fn is_corrupt(&self) -> bool {

@@ -145,7 +145,8 @@ impl Engine {
     }
 
     /// Whether this replica keeps up with its group's commits: a leader must reach a write quorum, and a follower must
-    /// not be copying the state. The caller checks whether a follower is connected to its leader.
+    /// not be a learner, copy the state or await its first configuration update. The caller checks whether a follower
+    /// is connected to its leader.
     #[must_use]
     pub fn hears(&self, group: GroupId) -> bool {
         self.position(group).is_some_and(|position| self.groups[position].hears(&self.shared))

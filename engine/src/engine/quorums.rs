@@ -21,7 +21,7 @@ impl Engine {
     }
 
     /// Answers a `GET` of `key` for a stale read, from what this replica has applied. Returns the last entry applied, or
-    /// `None` if this incarnation is not a member of the group or its state is corrupt.
+    /// `None` if this incarnation is not known to be a member of the group, or its state is corrupt.
     pub fn poll(&self, group: GroupId, key: &[u8], answer: &mut AnswerSink<'_>) -> Option<EntryId> {
         let group = &self.groups[self.position(group)?];
         group.is_sound_member(self.shared.me).then(|| group.peek(&Command::new(Op::Get, key), answer))

@@ -115,14 +115,15 @@ impl Group {
 
     /// See [`Engine::hears`](crate::engine::Engine::hears).
     pub(crate) fn hears(&self, shared: &Shared) -> bool {
-        let is_learner = self.update.get().is_some_and(|update| update.learners.contains(&shared.me));
+        let may_be_learner =
+            self.update.get().map_or_else(|| self.has_core(), |update| update.learners.contains(&shared.me));
         let is_heard = match &self.role {
             Role::Leader(leader) => leader.reachable(&shared.links) >= self.config.write_quorum,
             // It finds out.
             Role::Candidate(_) => true,
             Role::Follower(follower) => follower.installing().is_none(),
         };
-        is_heard && !is_learner && self.diverged.is_none()
+        is_heard && !may_be_learner && self.diverged.is_none()
     }
 
     pub(crate) fn is_waiting_leader(&self) -> bool {

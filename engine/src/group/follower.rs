@@ -359,7 +359,7 @@ impl Group {
     /// Returns the loss generation of an epoch, if the core has told of it last.
     pub(super) fn loss_gen_of(&self, epoch: Epoch) -> Option<u64> {
         let Some((active, loss_gen)) = self.update.active() else {
-            // Without a core nothing is ever given up. A replica that has inherited a log may not have heard from it yet.
+            // Only a core accepts losses. A replica that has inherited a log may not have heard from it yet.
             return (!self.has_core()).then_some(self.loss_gen);
         };
         if active == epoch {

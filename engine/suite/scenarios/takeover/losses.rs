@@ -4,6 +4,7 @@ use quorate_engine::GroupState;
 use quorate_engine::config::Config;
 use quorate_engine::control::state::JUMP;
 use quorate_engine::ids::NodeId;
+use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::output::Event;
 use quorate_engine::testing::cluster::{Cluster, End};
 
@@ -128,8 +129,9 @@ fn a_snapshot_of_lost_writes_is_discarded() {
     assert_discards_and_follows(&mut cluster, E);
 }
 
-/// E has `count` lost writes, and restarts after so many steps of the new epoch. Then it hears from the leader before the core.
-fn restart_after_a_loss(step_count: usize, count: u8, config: Config) {
+/// E has `count` lost writes, restarts after so many steps, and then hears from the leader before the core.
+/// Returns whether it stopped in the new epoch, and still with those writes.
+fn restart_after_a_loss(step_count: usize, count: u8, config: Config) -> bool {
     let mut cluster = learner_ahead_of_a_member(count, config);
     three_are_lost(&mut cluster);
     cluster.pause(E);
@@ -137,9 +139,10 @@ fn restart_after_a_loss(step_count: usize, count: u8, config: Config) {
     cluster.run_for(400);
     cluster.resume(E);
     (0..step_count).for_each(|_| _ = cluster.step());
+    let is_exposed = cluster.status(E, G).epoch == cluster.record(G).active().epoch && cluster.peek(E, b"x").len() > 1;
     let stopped = cluster.stop(E);
     cluster.keep_news_from(E);
-    cluster.inherit_from(&stopped).unwrap();
+    cluster.inherit_from(&stopped).expect("its own log");
     cluster.run_for(100);
     for _ in 0..2 * count {
         cluster.write(b"y", b"2");
@@ -147,19 +150,43 @@ fn restart_after_a_loss(step_count: usize, count: u8, config: Config) {
     cluster.run_for(100);
     cluster.tell_news(E);
     cluster.run_for(300);
-    assert_eq!(cluster.reporters(|event| matches!(event, Event::Diverged { .. })), []);
-    assert_eq!(cluster.peek(E, b"x"), b"1");
+    assert_eq!(cluster.reporters(|event| matches!(event, Event::Diverged { .. })), [], "{step_count} steps");
+    assert_eq!(cluster.peek(E, b"x"), b"1", "{step_count} steps");
     assert_discards_and_follows(&mut cluster, E);
+    is_exposed
 }
 
 #[test]
 fn a_restarted_replica_waits_for_the_core_before_it_judges_a_conflict() {
-    (0..6).for_each(|steps| restart_after_a_loss(steps, 1, short_log(64)));
+    assert_ne!((0..6).filter(|steps| restart_after_a_loss(*steps, 1, short_log(64))).count(), 0);
 }
 
 #[test]
 fn a_restarted_replica_waits_for_the_core_before_it_extends_a_snapshot() {
-    (0..6).for_each(|steps| restart_after_a_loss(steps, 60, Config { log_bytes: 16 << 10, ..short_log(64) }));
+    let config = Config { log_bytes: 16 << 10, ..short_log(64) };
+    assert_ne!((0..6).filter(|steps| restart_after_a_loss(*steps, 60, config.clone())).count(), 0);
+}
+
+/// Its log may hold lost writes, and the new incarnation is not a member yet.
+#[test]
+fn a_restarted_replica_waits_for_the_core_before_it_serves_readers() {
+    let mut cluster = three();
+    cluster.write(b"x", b"1");
+    let stopped = cluster.stop(C);
+    cluster.keep_news_from(C);
+    cluster.inherit_from(&stopped).unwrap();
+    let served = |cluster: &mut Cluster| {
+        cluster.run_for(300);
+        // The first read requests a lease.
+        cluster.read_at(C, b"x");
+        cluster.settle();
+        let stale = cluster.engine(C).poll(G, b"x", &mut AnswerSink::into(&mut Vec::new()));
+        [cluster.read_at(C, b"x").is_some(), stale.is_some(), cluster.engine(C).hears(G)]
+    };
+    assert_eq!(served(&mut cluster), [false; 3], "coherent reads, stale reads, changes");
+    cluster.tell_news(C);
+    assert_eq!(served(&mut cluster), [true; 3]);
+    cluster.check();
 }
 
 /// The core knows of epoch 1 only, which A leads; B leads epoch 2, and a loss was accepted before epoch 3.
