@@ -63,7 +63,7 @@ const NEEDS_VERSION_4: [&str; 9] = [
 fn write(cluster: &Cluster, release: Release, tag: &str) {
     for line in release.writes.replace('@', tag).lines() {
         let request: Vec<String> = serde_json::from_str(line).expect("a list of arguments");
-        let reply = cluster.connect(2).ask(&request.iter().map(String::as_str).collect::<Vec<_>>());
+        let reply = ask_with(cluster, 2, &request.iter().map(String::as_str).collect::<Vec<_>>());
         assert!(!matches!(reply, Reply::Error(_)), "{line}: {reply:?}");
     }
 }
