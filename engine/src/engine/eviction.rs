@@ -76,6 +76,7 @@ mod tests {
     use crate::group::{Level, Request};
     use crate::machine::command::{Command, Flags, Op};
     use crate::machine::extension::evaluation::publish;
+    use crate::machine::extension::transaction::Transaction;
     use crate::machine::keys::kv::Hand;
     use crate::machine::keys::stored::StoredValue;
     use crate::machine::leases::lease::LeaseVerb;
@@ -90,16 +91,24 @@ mod tests {
 
     /// Returns the only replica of a group with the keys `a` and `b`. It commits at the end of a turn.
     fn full_engine() -> Engine {
+        full_engine_at_scale(1)
+    }
+
+    fn full_engine_at_scale(scale: usize) -> Engine {
         let node = NodeId(1);
         let placement = Placement::new(SlotMap::new(1).unwrap(), vec![node], 1, 1).unwrap();
-        let config =
-            Config { log_bytes: 4 << 20, value_bytes_max: 4 << 10, memory_bytes_max: 4 << 10, ..Config::default() };
+        let config = Config {
+            log_bytes: 4 << 20,
+            value_bytes_max: scale << 12,
+            memory_bytes_max: scale << 12,
+            ..Config::default()
+        };
         let own = ReplicaId { node, incarnation: Incarnation(1) };
         let mut engine = Engine::new(config.build().unwrap(), own, vec![placement.group(GROUP)]);
         engine.advance_feature_version(FeatureVersion::V4);
         end_turn(&mut engine);
         for key in [b"a", b"b"] {
-            submit(&mut engine, set(key, VALUE));
+            submit(&mut engine, set(key, &VALUE.repeat(scale)));
         }
         assert_eq!(end_turn(&mut engine), ["done"; 2]);
         engine
@@ -177,6 +186,21 @@ mod tests {
         assert!(submit(&mut engine, set(b"e", VALUE)).is_empty());
         engine.review_held_writes(false);
         assert_eq!(end_turn(&mut engine), ["OOM"]);
+    }
+
+    #[test]
+    fn a_proposal_waits_for_the_padding_of_each_write() {
+        let (mut engine, mut transaction) = (full_engine_at_scale(4), Transaction::default());
+        engine.review_held_writes(true);
+        for _ in 0..5 {
+            transaction.push(&Command { number: 1200, value: b"x", ..Command::new(Op::SetRange, b"c") });
+        }
+        let transaction = transaction.build();
+        let (token, slot, command) = (Token(1), slot_of(b"c"), transaction.as_bytes());
+        let request = Request { token, group: GROUP, slot, command, level: Level::Decided, after: LogIndex(0) };
+        assert!(replies(engine.handle(NOW, Input::Request(request))).is_empty());
+        assert!(end_turn(&mut engine).is_empty());
+        assert!(engine.eviction_demand() > 0);
     }
 
     #[test]

@@ -29,6 +29,7 @@ mod instance_repair;
 pub(super) mod lazy;
 pub(super) mod lease_demand;
 mod machines;
+mod padding;
 pub(super) mod quorum_check;
 mod quorum_requests;
 pub(super) mod quorums;
@@ -69,6 +70,7 @@ use evaluations::Evaluations;
 use expiry::Expiry;
 use lazy::{Backlog, Turn};
 use lease_demand::LeaseDemand;
+use padding::Paddings;
 use quorum_check::QuorumCheck;
 use quorums::QuorumRequests;
 use read_lease::PlannedRenewal;
@@ -144,6 +146,7 @@ pub(super) struct Leader {
     renew_from: Instant,
     pub(super) read_through: LazyBox<ReadThrough>,
     pub(super) broadcast: Broadcast,
+    pub(super) paddings: Paddings,
 }
 
 /// The last entry and the last renewal that a leader would still have after a power cut.
@@ -196,6 +199,7 @@ impl Leader {
             quorums: LazyBox::default(),
             evaluations: LazyBox::default(),
             uncommitted: Uncommitted::default(),
+            paddings: Paddings::default(),
             coherence: Coherence::default(),
             spread: Spread::default(),
             change: None,

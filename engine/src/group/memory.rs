@@ -103,6 +103,12 @@ impl MemoryLimits {
         self.lowest
     }
 
+    /// Returns the limit for scripts that only trim or delete before they add, as a queue's producers do. They leave half of the
+    /// overdraft to its consumers, and get none if a replica lacks resident memory.
+    pub(super) fn trimming_limit(&self, limit: usize, draining_limit: usize) -> usize {
+        if limit < self.max { limit } else { limit.midpoint(draining_limit) }
+    }
+
     /// Returns the limit of a group with replicas on these nodes.
     pub(super) fn of(&self, nodes: impl Iterator<Item = NodeId>) -> usize {
         nodes.filter_map(|node| self.by_node.get(&node)).map(|node| node.limit).fold(self.max, usize::min)

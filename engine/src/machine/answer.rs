@@ -141,7 +141,7 @@ impl<'a> AnswerSink<'a> {
             out.truncate(start);
             AnswerSink::into(out).error(&format!(
                 "ERR the answer is longer than {bytes_max} bytes (limits.output_max): ask for fewer keys or fields at a time, \
-                 or walk them with SCAN or HSCAN"
+                 or walk them with SCAN, HSCAN or COUNT"
             ));
         }
     }

@@ -60,6 +60,12 @@ impl<T: Copy> InlineQueue<T> {
         self.rest_len.checked_sub(1).map(|last| &self.ring[self.position(last)]).or(self.front())
     }
 
+    pub(crate) fn get_mut(&mut self, index: usize) -> Option<&mut T> {
+        let Some(offset) = index.checked_sub(1) else { return self.front.as_mut() };
+        let position = (offset < self.rest_len).then(|| self.position(offset))?;
+        self.ring.get_mut(position)
+    }
+
     pub(crate) fn iter(&self) -> impl Iterator<Item = &T> {
         self.front.iter().chain((0..self.rest_len).map(move |offset| &self.ring[self.position(offset)]))
     }

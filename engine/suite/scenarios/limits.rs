@@ -194,7 +194,7 @@ fn a_reply_above_the_limit_is_an_error_with_a_remedy() {
     }
     cluster.settle();
     let text = "ERR the answer is longer than 4000 bytes (limits.output_max): ask for fewer keys or fields at a time, or walk them \
-                with SCAN or HSCAN";
+                with SCAN, HSCAN or COUNT";
     let too_many = vec![&b"k"[..]; 5];
     let fields = vec![&b"a"[..]; 5];
     for command in [

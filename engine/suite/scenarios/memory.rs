@@ -4,12 +4,13 @@ use quorate_engine::config::Config;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::NodeId;
 use quorate_engine::machine::command::{Command, Op};
+use quorate_engine::machine::extension::transaction::Transaction;
 use quorate_engine::memory::Pressure;
 use quorate_engine::output::{Refusal, Token};
 use quorate_engine::testing::cluster::{Cluster, End};
 use quorate_engine::testing::collections::{claim, command};
 
-use crate::support::{A, B, C, config, items, warm};
+use crate::support::{A, B, C, G, config, items, warm};
 
 fn report(cluster: &mut Cluster, node: NodeId, room_bytes: u64, excess_bytes: u64) {
     cluster.engine_mut(A).set_memory_pressure(node, Some(Pressure { room_bytes, excess_bytes }));
@@ -67,6 +68,58 @@ fn a_node_is_to_free_only_its_own_excess() {
     assert_eq!(cluster.engine(A).bytes_to_free(), 300);
     assert!(fits(&mut cluster, |it| it.set(b"a", &[0; 300])));
     assert_eq!(cluster.engine(A).bytes_to_free(), 100);
+}
+
+#[test]
+fn writes_that_pad_a_string_reserve_its_length_once() {
+    let (set_bit, add) = (command("setbit b 400000 1"), command("pfadd h x"));
+    let set_range = Command { number: 50_000, value: b"x", ..Command::new(Op::SetRange, b"r") };
+    for write in [set_bit.command(), add.command(), set_range] {
+        let mut cluster = warm(Config { memory_bytes_max: 120_000, ..config() });
+        cluster.engine_mut(A).advance_feature_version(FeatureVersion::LATEST);
+        let mut transaction = Transaction::default();
+        (0..20).for_each(|_| transaction.push(&write));
+        let mut tokens: Vec<Token> = (0..20).map(|_| cluster.submit(write)).collect();
+        tokens.push(cluster.submit(transaction.build().command()));
+        cluster.run_for(2);
+        tokens.into_iter().for_each(|token| cluster.assert_done(token));
+        cluster.check();
+    }
+}
+
+#[test]
+fn padding_stays_reserved_until_the_last_write_is_applied() {
+    let pad = |key| Command { number: 50_000, value: b"x", ..Command::new(Op::SetRange, key) };
+    let delete = items(["a"]);
+    for step_count in 0..20 {
+        let mut cluster = warm(Config { memory_bytes_max: 90_000, ..config() });
+        cluster.submit(pad(b"a"));
+        cluster.submit(Command { value: &delete, ..Command::new(Op::Delete, b"") });
+        cluster.step();
+        let last = cluster.submit(pad(b"a"));
+        (0..step_count).for_each(|_| _ = cluster.step());
+        assert!(!fits(&mut cluster, |it| it.submit(pad(b"b"))), "{step_count} steps");
+        cluster.assert_done(last);
+        cluster.check();
+    }
+}
+
+#[test]
+fn a_new_leader_reserves_the_padding_of_inherited_writes_once() {
+    for step_count in 0..6 {
+        let mut cluster = warm(Config { memory_bytes_max: 120_000, ..config() });
+        for _ in 0..20 {
+            cluster.submit(Command { number: 50_000, value: b"x", ..Command::new(Op::SetRange, b"a") });
+        }
+        (0..step_count).for_each(|_| _ = cluster.step());
+        cluster.crash(A);
+        cluster.take_over(G, B);
+        for _ in 0..20 {
+            cluster.step();
+            assert_eq!(cluster.engine(B).bytes_to_free(), 0, "{step_count} steps");
+        }
+        cluster.check();
+    }
 }
 
 #[test]

@@ -259,3 +259,34 @@ fn a_script_drains_a_queue_on_a_full_node_but_adds_no_job() {
     assert_eq!(resp.ask(&["EXISTS", "q", "{q}active"]), Reply::Int(0));
     cluster.assert_equal(&ALL);
 }
+
+#[test]
+fn producers_that_trim_leave_room_for_the_workers() {
+    const ADD: &str =
+        "redis.call('LTRIM', '{q}log', 1, 0) redis.call('RPUSH', '{q}log', 1) redis.call('LPUSH', 'q', ARGV[1])";
+    const TAKE: &str = "redis.call('RPOPLPUSH', 'q', '{q}active') return redis.call('SET', '{q}lock', ARGV[1])";
+    let cluster = Cluster::start(&Shape::three().set_text("node", "memory_max", "4 MiB"));
+    let (resp, job) = (&mut cluster.connect(2), "v".repeat(30 * VALUE_BYTES));
+    assert!((0..400).any(|_| resp.ask(&["EVAL", ADD, "1", "q", &job]).is_error("OOM")));
+    assert_eq!(resp.ask(&["EVAL", TAKE, "1", "q", &job]), Reply::ok());
+}
+
+#[test]
+fn repeated_writes_to_one_key_evict_only_for_what_they_add() {
+    const COUNT: &str = "for i = 1, 10000 do redis.call('HINCRBY', 'n', 'f', 1) end return 1";
+    let cluster = Cluster::start(&caching(Shape::three()));
+    let (resp, keys) = (&mut cluster.connect(2), names("cache:", 0..5_000));
+    assert_eq!(resp.ask(&["SETBIT", "b", "400000", "1"]), Reply::Int(0));
+    fill(resp, &keys);
+    let bits = vec![vec!["SETBIT", "b", "399999", "1"]; 30];
+    let transaction = [vec![vec!["MULTI"]], bits.clone(), vec![vec!["EXEC"]]].concat();
+    for requests in [vec![vec!["EVAL", COUNT, "1", "n"]], transaction, bits] {
+        let before = count_hits(resp, &keys);
+        let mut first_error =
+            || resp.pipeline(requests.iter().cloned()).into_iter().find(|it| matches!(it, Reply::Error(_)));
+        // As in `fill`, a stall may cost a try.
+        assert_eq!(first_error().and_then(|_| first_error()), None);
+        let evicted = before.saturating_sub(count_hits(resp, &keys));
+        assert!(evicted < 400, "{:?} evicted {evicted} keys", requests[0]);
+    }
+}

@@ -92,15 +92,27 @@ impl Leading<'_> {
         command: &Command<'_>,
         declared: usize,
     ) -> Result<usize, Refusal> {
+        self.check_room_for(shared, command, growth_max(command), declared)
+    }
+
+    /// As [`Leading::check_room_with`], for a write that is known to add at most `growth` and `declared` bytes.
+    #[inline(always)]
+    pub(super) fn check_room_for(
+        &self,
+        shared: &Shared,
+        command: &Command<'_>,
+        growth: usize,
+        declared: usize,
+    ) -> Result<usize, Refusal> {
         self.check_quorum(shared)?;
         shared.waiting.check(Limit::All)?;
-        self.check_bytes(shared, command, declared)
+        self.check_bytes(shared, command, growth, declared)
     }
 
     /// As [`Leading::check_room`], for an entry that is no request. The requests that need it may have used up the waiter limit.
     pub(in crate::group) fn check_entry_room(&self, shared: &Shared, command: &Command<'_>) -> Result<usize, Refusal> {
         self.check_quorum(shared)?;
-        self.check_bytes(shared, command, 0)
+        self.check_bytes(shared, command, growth_max(command), 0)
     }
 
     #[inline(always)]
@@ -108,6 +120,7 @@ impl Leading<'_> {
         &self,
         shared: &Shared,
         command: &Command<'_>,
+        growth: usize,
         declared: usize,
     ) -> Result<usize, Refusal> {
         let settings = &shared.settings;
@@ -119,7 +132,7 @@ impl Leading<'_> {
         } else if self.exceeds_share(shared, len) {
             return Err(UNCOMMITTED_FULL);
         }
-        let growth = growth_max(command) + declared;
+        let growth = growth + declared;
         if growth > 0 && shared.used_bytes + shared.reserved_bytes + growth > shared.memory.lowest() {
             self.check_memory(shared, growth, declared == 0 && only_drains(command))?;
         }

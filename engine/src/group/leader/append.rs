@@ -27,6 +27,14 @@ impl Uncommitted {
         self.reserved.push_back(growth);
     }
 
+    /// Moves reserved bytes to the last entry, from the one that is `distance` before it.
+    pub(super) fn move_to_last(&mut self, distance: u64, bytes: usize) {
+        let last = self.reserved.len() - 1;
+        let from = usize::try_from(distance).ok().and_then(|distance| last.checked_sub(distance));
+        *from.and_then(|from| self.reserved.get_mut(from)).expect("it is not applied") -= bytes;
+        *self.reserved.get_mut(last).expect("within the length") += bytes;
+    }
+
     /// Starts loading what [`Uncommitted::take`] reads next.
     #[inline]
     pub(in crate::group) fn prefetch(&self) {
@@ -50,7 +58,7 @@ pub(in crate::group) struct NewEntry<'a> {
     pub(in crate::group) slot: Slot,
     /// In parts.
     pub(in crate::group) body: &'a [&'a [u8]],
-    /// The most bytes by which applying it can raise the used bytes.
+    /// The most bytes by which applying it can raise the used bytes, less the [padding](super::padding) that is reserved already.
     pub(in crate::group) growth: usize,
 }
 

@@ -371,7 +371,7 @@ impl Leading<'_> {
                 || request.after > self.replica.log.last()
                 || self.disturbs_suspended(now, request.slot, command))
             && !overtakes;
-        follows || self.missing_room(shared, command).is_some()
+        follows || self.missing_room(shared, command, request.level).is_some()
     }
 
     /// Whether [`Leading::await_entry`] would have a new request wait.
@@ -435,8 +435,8 @@ impl Leading<'_> {
             && let Some(mut queued) = self.leader.evaluations.remove(key, &waiter)
         {
             let has_begun = batch.evaluated.is_some() || queued.slicing.is_suspended();
-            let is_held = !has_begun
-                && (self.await_growth(shared, now, queued.growth) || self.await_room(shared, now, &waiter.command));
+            let is_held =
+                !has_begun && (self.await_growth(shared, now, queued.growth) || self.await_room(shared, now, &waiter));
             let step = if is_held { Ok(Step::Wait(None)) } else { self.run(shared, now, &waiter, &mut queued, batch) };
             let (awaited, submitted) = match step {
                 Ok(Step::Done) => {
@@ -643,6 +643,7 @@ impl Leading<'_> {
             reply_bytes: regular_max.saturating_sub(framing_bytes),
             growth_bytes: memory_limit.saturating_sub(used).max(self.obtainable_bytes(shared)),
             draining_bytes: draining.saturating_sub(used),
+            trimming_bytes: shared.memory.trimming_limit(memory_limit, draining).saturating_sub(used),
             working_bytes: self.working_bytes(shared),
             answer_bytes: settings.answer_bytes_max,
             value_bytes: settings.value_bytes_max,
@@ -700,7 +701,8 @@ impl Leading<'_> {
     ) -> Result<Step, Refusal> {
         let bytes = evaluated.encode(command, shared.feature_version, shared.evaluations.buffers.take());
         let effects = Command::decode(&bytes).expect("encoded just now");
-        if let Submitted::LogFull = self.submit_write(shared, now, &Request { command: &bytes, ..*request }, effects)? {
+        let (logged, growth) = (Request { command: &bytes, ..*request }, evaluated.growth_of(&effects));
+        if let Submitted::LogFull = self.submit_measured(shared, now, &logged, effects, Some(growth))? {
             batch.evaluated = Some(evaluated);
             return Ok(Step::LogFull);
         }

@@ -14,8 +14,8 @@ use crate::base::slots::slot_of;
 use crate::base::time::Instant;
 use crate::group::memory::SPARE;
 use crate::group::output::Refusal;
-use crate::group::waiting::Limit;
-use crate::group::{Leading, Shared};
+use crate::group::waiting::{Limit, Waiter};
+use crate::group::{Leading, Level, Shared};
 use crate::machine::command::Command;
 use crate::machine::extension::evaluation::Evaluated;
 use crate::machine::extension::eviction;
@@ -73,22 +73,28 @@ impl Leading<'_> {
 
     /// Returns the growth of a write that does not fit now, if eviction may make room for it.
     #[inline]
-    pub(super) fn missing_room(&self, shared: &Shared, command: &Command<'_>) -> Option<usize> {
-        self.missing_entry_room(shared, command).filter(|_| shared.waiting.check(Limit::All).is_ok())
+    pub(super) fn missing_room(&self, shared: &Shared, command: &Command<'_>, level: Level) -> Option<usize> {
+        self.missing_entry_room(shared, command, level).filter(|_| shared.waiting.check(Limit::All).is_ok())
     }
 
     /// As [`Leading::missing_room`], regardless of the waiter limit.
     #[inline]
-    fn missing_entry_room(&self, shared: &Shared, command: &Command<'_>) -> Option<usize> {
+    fn missing_entry_room(&self, shared: &Shared, command: &Command<'_>, level: Level) -> Option<usize> {
         if !shared.eviction.may_make_room() || !command.op.is_write() || self.check_quorum(shared).is_err() {
             return None;
         }
         let max = shared.settings.memory_bytes_max;
         let margin = if command.is_evaluated() { (max / EVALUATED_SHARE).min(EVALUATED_BYTES_MAX) } else { 0 };
-        let is_full = matches!(self.check_bytes(shared, command, margin), Err(Refusal::OutOfMemory { .. }))
+        // A proposal shares no padding.
+        let growth = if level == Level::Decided {
+            growth_max(command)
+        } else {
+            self.leader.paddings.growth_of(self.replica.applied.index, command).0
+        };
+        let is_full = matches!(self.check_bytes(shared, command, growth, margin), Err(Refusal::OutOfMemory { .. }))
             && self.affords_entry(shared, command);
         // A larger one could empty the cache and still not fit. With a full replica the limit is 0, whatever is evicted.
-        is_full.then(|| growth_max(command) + margin).filter(|growth| *growth <= self.memory_limit(shared) / 2)
+        is_full.then_some(growth + margin).filter(|growth| *growth <= self.memory_limit(shared) / 2)
     }
 
     /// Asks for room for `growth` bytes, until the next turn.
@@ -101,7 +107,7 @@ impl Leading<'_> {
 
     /// Asks for the room that a loaded row lacks. The group then has each turn, in which the row asks again.
     pub(super) fn ask_for_row(&self, shared: &mut Shared, row: &Command<'_>) {
-        let Some(growth) = self.missing_entry_room(shared, row) else { return };
+        let Some(growth) = self.missing_entry_room(shared, row, Level::Commit) else { return };
         self.ask_for_room(shared, growth);
         if !shared.evaluations.groups.contains(&self.config.group) {
             shared.evaluations.groups.push_back(self.config.group);
@@ -137,9 +143,11 @@ impl Leading<'_> {
     }
 
     /// Asks for the room that a queued request lacks. Returns whether it has to wait.
-    pub(super) fn await_room(&mut self, shared: &mut Shared, now: Instant, request: &[u8]) -> bool {
-        let command = shared.eviction.may_make_room().then(|| Command::decode(request).ok()).flatten();
-        let Some(growth) = command.and_then(|command| self.missing_room(shared, &command)) else { return false };
+    pub(super) fn await_room(&mut self, shared: &mut Shared, now: Instant, waiter: &Waiter) -> bool {
+        let command = shared.eviction.may_make_room().then(|| Command::decode(&waiter.command).ok()).flatten();
+        let Some(growth) = command.and_then(|command| self.missing_room(shared, &command, waiter.level)) else {
+            return false;
+        };
         self.ask_for_room(shared, growth);
         self.keep_lease(shared, now);
         true

@@ -70,7 +70,7 @@ impl Leading<'_> {
     fn is_only_appended(&self, request: &Request<'_>, command: &Command<'_>) -> bool {
         request.level != Level::Decided
             && command.op.writes_keys()
-            && command.op != Op::Append
+            && !matches!(command.op, Op::Append | Op::SetRange)
             && (command.is_plain_set() || !self.leader.wait_queues.reservations().concern(request.slot, command))
     }
 
@@ -257,10 +257,25 @@ impl Leading<'_> {
         request: &Request<'_>,
         command: Command<'_>,
     ) -> Result<Submitted, Refusal> {
+        self.submit_measured(shared, now, request, command, None)
+    }
+
+    /// As [`Leading::submit_write`]. `measured` is the growth of a write that has run on a draft.
+    pub(super) fn submit_measured(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        request: &Request<'_>,
+        command: Command<'_>,
+        measured: Option<usize>,
+    ) -> Result<Submitted, Refusal> {
         if request.level == Level::Decided && proposed::is_apt(&command) {
             return self.submit_proposal(shared, now, request, &command);
         }
-        let growth = self.check_room(shared, &command)?;
+        let applied = self.replica.applied.index;
+        let padded = || self.leader.paddings.growth_of(applied, &command);
+        let (growth, pads) = measured.map_or_else(padded, |growth| (growth, false));
+        self.check_room_for(shared, &command, growth, 0)?;
         if self.pin_keys(shared, now, &command).is_err() {
             return Ok(Submitted::LogFull);
         }
@@ -278,6 +293,10 @@ impl Leading<'_> {
         let entry = NewEntry::command(request.slot, body, growth);
         if self.append_request(shared, now, (request, &command), &entry).is_err() {
             return Ok(Submitted::LogFull);
+        }
+        if pads {
+            let Leader { paddings, uncommitted, .. } = &mut *self.leader;
+            paddings.record(uncommitted, [applied, self.replica.log.last()], &command);
         }
         if gives_up_lease(&command) {
             self.call_next(shared, now, request.slot, command.routing_key());

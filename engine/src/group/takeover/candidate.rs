@@ -34,7 +34,6 @@ use crate::config::GroupConfig;
 use crate::control::record::{Ask, Change, ChangeKind};
 use crate::group::output::{Event, SmallMessage};
 use crate::machine::command::Command;
-use crate::machine::growth::growth_max;
 use crate::protocol::message::{Append, Fetched, Sealed, StreamId};
 use crate::protocol::quorum::seal_quorum;
 use crate::storage::log::LogFull;
@@ -451,12 +450,14 @@ impl Group {
         leader.coherence = Coherence::from(view);
         leader.spread = Spread::through(self.replica.state.renewals_mut().lead());
         self.replica.visit_uncommitted(&shared.pool, |entry| {
-            let growth = Command::decode(entry.body()).map_or(0, |command| growth_max(&command));
-            if let Ok(write) = Command::decode(entry.body()) {
-                leader.expiry.record_write(&self.replica.state, entry.id().index, (entry.slot(), entry.time()), &write);
-            }
+            let (write, applied) = (Command::decode(entry.body()).ok(), self.replica.applied.index);
+            let growth = write.map_or(0, |write| leader.paddings.growth_of(applied, &write).0);
             leader.uncommitted.add(entry.raw().len(), growth);
             shared.reserved_bytes += growth;
+            if let Some(write) = write {
+                leader.paddings.record(&mut leader.uncommitted, [applied, entry.id().index], &write);
+                leader.expiry.record_write(&self.replica.state, entry.id().index, (entry.slot(), entry.time()), &write);
+            }
         });
         let before = core::mem::replace(&mut self.config, config);
         let mut leading = Leading {

@@ -1,6 +1,6 @@
 //! Upper bounds on the memory that a command can add.
 //!
-//! The leader reserves this amount for each write from append until apply, so that concurrent writes cannot together
+//! The leader reserves at most this amount for each write from append until apply, so that concurrent writes cannot together
 //! exceed a limit. The bound ignores existing values, which may change before the command is applied.
 
 use crate::machine::collections::is_delivery;

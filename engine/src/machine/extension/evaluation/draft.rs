@@ -65,6 +65,8 @@ pub(crate) struct Limits {
     pub(crate) growth_bytes: usize,
     /// The same for writes that only drain.
     pub(crate) draining_bytes: usize,
+    /// The same for a script that has removed something, but taken no element.
+    pub(crate) trimming_bytes: usize,
     /// The memory that it may take while it runs, if it is large.
     pub(crate) working_bytes: usize,
     pub(crate) answer_bytes: usize,
@@ -102,6 +104,8 @@ pub(crate) struct Evaluated {
     pub(crate) spent: Duration,
     /// The most bytes that its writes add, once it has ended.
     pub(crate) growth: usize,
+    /// By how much [`growth_max`] overestimates that.
+    overestimate: usize,
     /// Whether the draft has writes that are not to be logged.
     pub(crate) spoils_draft: bool,
     /// Items, each a command.
@@ -121,6 +125,8 @@ struct Progress {
     growth: usize,
     /// The bytes that it has removed or moved since its first script began.
     removed: Option<usize>,
+    /// Whether one of those removals [took an element](takes_element).
+    has_taken: bool,
     /// Whether the running command moves an element. It adds that before it removes it.
     is_moving: bool,
     is_read_only: bool,
@@ -155,6 +161,11 @@ impl Evaluated {
         !self.messages.is_empty() && version >= FeatureVersion::V5
     }
 
+    /// Returns the bytes to reserve for its [encoded](Evaluated::encode) effects.
+    pub(crate) fn growth_of(&self, effects: &Command<'_>) -> usize {
+        growth_max(effects).saturating_sub(self.overestimate)
+    }
+
     /// Returns the command to log for `request`. `effects` is an empty buffer.
     pub(crate) fn encode(&self, request: &Command<'_>, version: FeatureVersion, mut effects: Vec<u8>) -> Vec<u8> {
         let (Carried { request: id, .. }, command) = unwrapped(request);
@@ -182,6 +193,12 @@ fn is_plain_transaction(write: &Command<'_>) -> bool {
         write.changes(|change| is_plain &= matches!(change, Change::Key(_)));
     }
     is_plain
+}
+
+/// Whether a removal is of the kind by which a worker takes a job. A queue's producers delete keys and trim too.
+/// `ZREMRANGEBYRANK` counts, because Laravel takes its delayed jobs with it.
+fn takes_element(removal: &Command<'_>) -> bool {
+    removal.is_extension() && !matches!(removal.descriptor().name, "xtrim" | "ltrim" | "zremrangebyscore")
 }
 
 /// One slot, with the effects of requests that are not applied yet.
@@ -580,11 +597,15 @@ impl Evaluation<'_> {
         let used_bytes = self.draft.keys.used_bytes();
         self.draft.keys.apply_in(self.at.slot, self.moment, &write, answer);
         if self.draft.keys.change_count() != before {
-            self.progress.growth += growth;
+            // At least a byte, so that the entry is admitted as one that adds data.
+            let added = self.draft.keys.used_bytes().saturating_sub(used_bytes).max(1).min(growth);
+            self.progress.growth += added;
+            self.result.overestimate += growth - added;
             if growth == 0
                 && let Some(removed) = &mut self.progress.removed
             {
                 *removed += used_bytes.saturating_sub(self.draft.keys.used_bytes());
+                self.progress.has_taken |= self.progress.is_moving || takes_element(&write);
             }
             match &present {
                 Some(keys) => push_command(&mut self.result.writes, &Command { value: keys, ..write }),
@@ -597,7 +618,9 @@ impl Evaluation<'_> {
     #[cold]
     fn drains(&self, write: &Command<'_>, growth: usize) -> bool {
         let added = self.progress.growth + growth;
-        let covers = |removed: usize| self.progress.is_moving || (removed > 0 && added <= removed + BOOKKEEPING_BYTES);
+        let may_grow = self.progress.has_taken || added <= self.scope.limits.trimming_bytes;
+        let extra = if may_grow { BOOKKEEPING_BYTES } else { 0 };
+        let covers = |removed: usize| self.progress.is_moving || (removed > 0 && added <= removed + extra);
         only_drains(write) || self.progress.removed.is_some_and(covers)
     }
 
