@@ -79,7 +79,8 @@ fn a_cache_makes_room_beside_a_lock_and_a_queue_through_a_failover_and_a_restart
 fn catching_up_after_a_clean_restart_stays_within_the_limit_and_evicts_nothing() {
     let mut cluster = Cluster::start(&caching(Shape::three().small_log().patient()));
     let (resp, cached) = (&mut cluster.connect(1), names("cache:", 0..2_800));
-    fill(resp, &cached);
+    // A group may have an eighth of the log uncommitted.
+    cached.chunks(400).for_each(|keys| fill(resp, keys));
     cluster.assert_equal(&ALL);
     cluster.node(3).signal(Signal::SIGTERM);
     assert!(cluster.node_mut(3).end().success());
