@@ -513,7 +513,12 @@ impl Outbox {
         entry.layered = None;
         entry.was_high = false;
         let (memory, _) = std::mem::take(&mut entry.output).into_parts();
-        self.pool.put(memory);
+        if entry.is_preferred {
+            // Each peer's connection brings a buffer, which grows to the size of its largest backlog.
+            self.peer_pool = BufferPool::default();
+        } else {
+            self.pool.put(memory);
+        }
         true
     }
 
@@ -678,6 +683,22 @@ mod tests {
         outbox.advance_output(peer.index, 10_000);
         assert!(outbox.buffer(client).unwrap().as_vec().capacity() < 10_000);
         assert!(outbox.buffer(peer).unwrap().as_vec().capacity() >= 10_000);
+    }
+
+    /// A connection's handshake is queued before it is known as a peer's, so its buffer changes pools.
+    #[test]
+    fn a_peer_that_reconnects_leaves_no_buffers_behind() {
+        let mut outbox = outbox(1);
+        for _ in 0..10 {
+            let peer = outbox.open(Carrier::Socket).unwrap();
+            outbox.send(peer, b"hello").unwrap();
+            outbox.prefer(peer);
+            outbox.send(peer, &[0; 10_000]).unwrap();
+            outbox.advance_output(peer.index, 10_005);
+            outbox.retire(peer);
+            outbox.release(peer.index);
+        }
+        assert_eq!(std::iter::from_fn(|| outbox.peer_pool.take_idle()).count(), 0);
     }
 
     #[test]
