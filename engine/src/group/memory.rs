@@ -123,6 +123,11 @@ impl Shared {
         if self.memory.snapshot_count == 0 { excess_bytes } else { 0 }
     }
 
+    /// Returns how many more bytes this CPU may use or reserve before it should free any.
+    pub(super) fn bytes_below_target(&self) -> usize {
+        self.memory.target.min(self.memory.lowest).saturating_sub(self.used_bytes + self.reserved_bytes)
+    }
+
     /// Whether a snapshot may grow by `bytes` beside the replica that it replaces.
     pub(super) fn has_room_for_snapshot(&self, bytes: usize) -> bool {
         let MemoryLimits { max, target, .. } = self.memory;

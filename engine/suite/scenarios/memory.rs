@@ -123,6 +123,29 @@ fn a_new_leader_reserves_the_padding_of_inherited_writes_once() {
 }
 
 #[test]
+fn a_new_leader_frees_nothing_for_the_bound_of_inherited_effects() {
+    let mut cluster = warm(Config { memory_bytes_max: 50_000, ..config() });
+    for node in [A, B, C] {
+        cluster.engine_mut(node).advance_feature_version(FeatureVersion::LATEST);
+    }
+    assert!(fits(&mut cluster, |it| it.set(b"{t}a", &[0; 4_000])));
+    let (copy, mut transaction) = (command("copy {t}a {t}b replace"), Transaction::default());
+    (0..20).for_each(|_| transaction.push(&copy.command()));
+    cluster.submit(transaction.build().command());
+    cluster.end_turn(A);
+    cluster.deliver(A, B);
+    cluster.crash(A);
+    cluster.take_over(G, B);
+    for _ in 0..20 {
+        cluster.step();
+        assert_eq!(cluster.engine(B).bytes_to_free(), 0);
+    }
+    cluster.run_for(500);
+    assert_eq!(cluster.peek(B, b"{t}b"), [0; 4_000]);
+    cluster.check();
+}
+
+#[test]
 fn a_consumer_group_drains_a_full_node() {
     let mut cluster = warm(Config { memory_bytes_max: 20_000, ..config() });
     cluster.engine_mut(A).advance_feature_version(FeatureVersion::LATEST);

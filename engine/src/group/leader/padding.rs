@@ -11,9 +11,8 @@ use crate::base::ids::LogIndex;
 use crate::machine::carried::Carried;
 use crate::machine::collections::stated_len;
 use crate::machine::command::{Command, Op};
-use crate::machine::extension::{evaluation, transaction};
+use crate::machine::extension::transaction;
 use crate::machine::growth::growth_max;
-use crate::machine::keys::kv::digest_of_key;
 use crate::machine::keys::strings::range_end;
 
 /// Each write reserves a shorter padding for itself.
@@ -22,8 +21,8 @@ const SHARED_BYTES_MIN: usize = 1 << 10;
 /// The paddings that a leader's entries have reserved.
 #[derive(Debug, Default, Hash)]
 pub(in crate::group) struct Paddings {
-    /// The entry and the bytes, by the digest of the key. Those of applied entries are void.
-    by_key: BTreeMap<u64, (LogIndex, usize)>,
+    /// The entry and the bytes, by key. Those of applied entries are void.
+    by_key: BTreeMap<Box<[u8]>, (LogIndex, usize)>,
     /// The length of `by_key` from which the void ones are removed.
     prune_len: usize,
 }
@@ -48,8 +47,8 @@ impl Paddings {
         (growth, !longest.is_empty())
     }
 
-    fn held(&self, applied: LogIndex, key: u64) -> Option<(LogIndex, usize)> {
-        self.by_key.get(&key).copied().filter(|(index, _)| *index > applied)
+    fn held(&self, applied: LogIndex, key: &[u8]) -> Option<(LogIndex, usize)> {
+        self.by_key.get(key).copied().filter(|(index, _)| *index > applied)
     }
 
     /// Has the `last` entry of `uncommitted`, which has reserved [`Paddings::growth_of`] its command, take over what it shares.
@@ -59,10 +58,13 @@ impl Paddings {
         [applied, last]: [LogIndex; 2],
         command: &Command<'_>,
     ) {
+        if applied.next() == last {
+            *self = Self::default();
+        }
         visit_paddings(command, |key, bytes| {
             let (holder, held) = self.held(applied, key).unwrap_or((last, 0));
             uncommitted.move_to_last(last.0 - holder.0, held);
-            self.by_key.insert(key, (last, bytes.max(held)));
+            self.by_key.insert(key.into(), (last, bytes.max(held)));
             if self.by_key.len() > self.prune_len {
                 self.by_key.retain(|_, (index, _)| *index > applied);
                 self.prune_len = 2 * self.by_key.len();
@@ -71,21 +73,21 @@ impl Paddings {
     }
 }
 
-/// Calls `visit` with the digest of each key that a command pads, and the part of its growth that is due to that.
-fn visit_paddings(command: &Command<'_>, mut visit: impl FnMut(u64, usize)) {
+/// Calls `visit` with each key that a command pads, and the part of its growth that is due to that.
+fn visit_paddings<'a>(command: &Command<'a>, mut visit: impl FnMut(&'a [u8], usize)) {
     let command = match (command.op == Op::Carry).then(|| Carried::read(command)).flatten() {
         // A fenced write may be staged, and then keeps its own reservation.
         Some((Carried { fence: Some(_), .. }, _)) => return,
         Some((_, inner)) => inner,
         None => *command,
     };
-    let mut visit_write = |write: Command<'_>| {
+    let mut visit_write = |write: Command<'a>| {
         let len = if write.op == Op::SetRange { range_end(&write) } else { stated_len(&write) };
         if let Some(len) = len.map(|len| len.min(growth_max(&write))).filter(|len| *len >= SHARED_BYTES_MIN) {
-            visit(digest_of_key(write.key), len);
+            visit(write.key, len);
         }
     };
-    if transaction::within(&command).is_some() || evaluation::is_effects(&command) {
+    if transaction::within(&command).is_some() {
         command.nested().for_each(visit_write);
     } else {
         visit_write(command);

@@ -198,7 +198,8 @@ fn is_plain_transaction(write: &Command<'_>) -> bool {
 /// Whether a removal is of the kind by which a worker takes a job. A queue's producers delete keys and trim too.
 /// `ZREMRANGEBYRANK` counts, because Laravel takes its delayed jobs with it.
 fn takes_element(removal: &Command<'_>) -> bool {
-    removal.is_extension() && !matches!(removal.descriptor().name, "xtrim" | "ltrim" | "zremrangebyscore")
+    removal.is_extension()
+        && !matches!(removal.descriptor().name, "xtrim" | "ltrim" | "zremrangebyscore" | "zremrangebylex")
 }
 
 /// One slot, with the effects of requests that are not applied yet.
