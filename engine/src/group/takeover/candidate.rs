@@ -451,6 +451,7 @@ impl Group {
         leader.coherence = Coherence::from(view);
         leader.spread = Spread::through(self.replica.state.renewals_mut().lead());
         // Effects were admitted by their measured growth, which is not logged. Their bound may far exceed all memory.
+        // The cap may be below that growth, so other groups' writes can exceed the limit by the difference.
         let mut effects_bytes = shared.bytes_below_target() / 2;
         self.replica.visit_uncommitted(&shared.pool, |entry| {
             let (write, applied) = (Command::decode(entry.body()).ok(), self.replica.applied.index);
