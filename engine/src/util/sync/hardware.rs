@@ -22,6 +22,13 @@ pub(crate) fn prefetch<T>(address: *const T) {
     let _ = address;
 }
 
+/// Calls [`prefetch`] for about `len_bytes` from `address` on.
+#[inline(always)]
+pub(crate) fn prefetch_bytes(address: usize, len_bytes: usize) {
+    let start = core::ptr::without_provenance::<u8>(address);
+    (0..len_bytes).step_by(CACHE_LINE_BYTES).for_each(|offset| prefetch(start.wrapping_add(offset)));
+}
+
 /// As [`prefetch`], and takes the line from other processors' caches.
 #[inline(always)]
 pub(crate) fn prefetch_for_write<T>(address: *const T) {

@@ -7,6 +7,7 @@
 //! I1. A child's `bound` is above all names before it, and not above its own. That of a first child is ignored.
 //! I2. A child's `len` counts its records, and is not 0.
 //! I3. A page longer than [`PAGE_BYTES_MAX`] holds one record.
+//! I4. A child's `address` is that of its node's page or children. Only speed depends on it.
 
 mod builder;
 mod page;
@@ -17,7 +18,7 @@ use std::sync::Arc;
 use super::garbage::Discarded;
 use super::relocation::Stripes;
 use crate::machine::keys::key::Key;
-use crate::util::sync::hardware::{touch, touch_all};
+use crate::util::sync::hardware::{prefetch_bytes, touch, touch_all};
 pub(super) use builder::Builder;
 use page::{Edge, Page, PageRef, compare};
 pub(crate) use page::{Record, Records, Totals, push_record};
@@ -47,17 +48,39 @@ enum Node {
 struct Child {
     bound: Key,
     len: usize,
+    address: usize,
     node: Arc<Node>,
 }
 
 impl Child {
+    fn new(bound: Key, len: usize, node: Node) -> Self {
+        Self { bound, len, address: node.address(), node: Arc::new(node) }
+    }
+
     fn of_leaf(bound: Key, page: Page) -> Self {
-        Self { bound, len: page.view().totals().len, node: Arc::new(Node::Leaf(page)) }
+        Self::new(bound, page.view().totals().len, Node::Leaf(page))
     }
 
     fn of_branch(children: Vec<Self>) -> Self {
         let len = children.iter().map(|child| child.len).sum();
-        Self { bound: children[0].bound.clone(), len, node: Arc::new(Node::Branch(children)) }
+        Self::new(children[0].bound.clone(), len, Node::Branch(children))
+    }
+
+    /// Changes its node, which is copied first if a clone shares it.
+    #[inline]
+    fn change<R>(&mut self, change: impl FnOnce(&mut Node) -> R) -> R {
+        let node = Arc::make_mut(&mut self.node);
+        let result = change(node);
+        self.address = node.address();
+        result
+    }
+
+    /// Starts loading its node and what that points to, so that a descent waits for memory once on each level instead of twice.
+    /// The size of a page also covers a branch that is two thirds full, which is usual.
+    #[inline]
+    fn prefetch(&self) {
+        touch(&*self.node);
+        prefetch_bytes(self.address, PAGE_BYTES_MAX);
     }
 }
 
@@ -154,8 +177,8 @@ impl Tree {
             edge
         });
         if root.is_overfull() {
-            let node = Arc::new(core::mem::replace(root, Node::Branch(Vec::new())));
-            let mut children = vec![Child { bound: Key::new(b""), len: totals.len, node }];
+            let node = core::mem::replace(root, Node::Branch(Vec::new()));
+            let mut children = vec![Child::new(Key::new(b""), totals.len, node)];
             split(&mut children, 0, edge);
             *root = Node::Branch(children);
         }
@@ -242,6 +265,14 @@ impl Node {
         }
     }
 
+    #[inline]
+    fn address(&self) -> usize {
+        match self {
+            Self::Leaf(page) => page.view().as_bytes().as_ptr().addr(),
+            Self::Branch(children) => children.as_ptr().addr(),
+        }
+    }
+
     fn edit(&mut self, at: At<'_>, change: impl FnOnce(&mut Page, usize) -> Edge) -> (isize, Edge) {
         let children = match self {
             Self::Branch(children) => children,
@@ -254,7 +285,7 @@ impl Node {
         };
         let (index, at) = select(children, at);
         let (last, child) = (children.len() - 1, &mut children[index]);
-        let (growth, edge) = Arc::make_mut(&mut child.node).edit(at, change);
+        let (growth, edge) = child.change(|node| node.edit(at, change));
         child.len = child.len.saturating_add_signed(growth);
         if child.len == 0 {
             children.remove(index);
@@ -280,7 +311,7 @@ impl Node {
                 continue;
             }
             if !within.is_empty() {
-                let len = Arc::make_mut(&mut child.node).cut(within, removed);
+                let len = child.change(|node| node.cut(within, removed));
                 child.len -= len;
                 count += len;
             }
@@ -347,7 +378,7 @@ fn select<'a>(children: &[Child], at: At<'a>) -> (usize, At<'a>) {
     }
     // A search would miss the cache line by line; this way the misses overlap. The same goes for pages.
     touch_all(children);
-    match at {
+    let (index, at) = match at {
         At::Name(name) => (children[1..].partition_point(|child| starts_by(child, name)), at),
         At::Rank(mut rank) => {
             let mut index = 0;
@@ -357,13 +388,15 @@ fn select<'a>(children: &[Child], at: At<'a>) -> (usize, At<'a>) {
             }
             (index, At::Rank(rank))
         }
-    }
+    };
+    children[index].prefetch();
+    (index, at)
 }
 
 /// Splits a child until no part of it is overfull.
 fn split(children: &mut Vec<Child>, index: usize, edge: Edge) {
     if children[index].node.is_overfull() {
-        let upper = Arc::make_mut(&mut children[index].node).split_off(edge);
+        let upper = children[index].change(|node| node.split_off(edge));
         children[index].len -= upper.len;
         children.reserve_exact(1);
         children.insert(index + 1, upper);
@@ -378,16 +411,16 @@ fn merge(children: &mut Vec<Child>, index: usize) {
         (1..children.len()).contains(upper) && children[upper - 1].node.fill() + children[*upper].node.fill() <= FULL
     };
     let Some(upper) = [index, index + 1].into_iter().find(fits) else { return };
-    let (Child { bound, len, node }, lower) = (children.remove(upper), &mut children[upper - 1]);
+    let (Child { bound, len, node, .. }, lower) = (children.remove(upper), &mut children[upper - 1]);
     lower.len += len;
-    match (Arc::make_mut(&mut lower.node), Arc::unwrap_or_clone(node)) {
+    lower.change(|lower| match (lower, Arc::unwrap_or_clone(node)) {
         (Node::Leaf(page), Node::Leaf(next)) => page.append(next.view()),
         (Node::Branch(children), Node::Branch(mut next)) => {
             next[0].bound = bound;
             children.append(&mut next);
         }
         (Node::Leaf(_) | Node::Branch(_), _) => unreachable!("all leaves are at one depth"),
-    }
+    });
 }
 
 /// Read access to a [`Tree`], or to a packed page alone.
@@ -546,7 +579,13 @@ mod tests {
 
     type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
+    fn has_current_addresses(node: &Node) -> bool {
+        let Node::Branch(children) = node else { return true };
+        children.iter().all(|child| child.address == child.node.address() && has_current_addresses(&child.node))
+    }
+
     fn assert_equal(tree: &Tree, model: &Model, rng: &mut fastrand::Rng) {
+        assert!(has_current_addresses(&tree.root));
         let (view, records) = (tree.view(), || model.iter().map(|(name, value)| (&name[..], &value[..])));
         assert!(view.iter().eq(records()));
         assert_eq!((view.verify(0, |_| true), view.has_digest()), (Some(model.len()), true));
