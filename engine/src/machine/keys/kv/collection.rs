@@ -229,14 +229,11 @@ impl OwnedCollection {
     pub(super) fn relocate(&mut self, stripes: &mut Stripes, rank: &mut usize) -> bool {
         let mut first = 0;
         for tree in [&mut self.records].into_iter().chain(self.index.as_deref_mut()) {
-            let end = first + tree.view().len();
-            while *rank < end {
-                if stripes.is_spent() {
-                    return false;
-                }
-                *rank += tree.relocate(*rank - first, stripes);
+            if let Some(next) = tree.relocate(rank.saturating_sub(first), stripes) {
+                *rank = first + next;
+                return false;
             }
-            first = end;
+            first += tree.view().len();
         }
         true
     }

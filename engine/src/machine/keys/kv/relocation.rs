@@ -101,7 +101,7 @@ mod tests {
     use crate::machine::answer::AnswerSink;
     use crate::machine::collections;
     use crate::machine::command::{Command, Op};
-    use crate::machine::keys::kv::{Moment, OwnedValue, Value};
+    use crate::machine::keys::kv::{Kind, Moment, OwnedValue, Value, tree::PAGES_VISITED};
 
     fn empty() -> Kv {
         Kv::new(SlotMap::new(1).unwrap().slots_of(GroupId(0)))
@@ -133,6 +133,35 @@ mod tests {
         assert!(steps > (16_384 + 1500 + 1000) / STEP_UNITS, "{steps} steps");
         assert!(keys.iter().zip(before).all(|(key, before)| address(&kv, key) != before));
         assert_eq!(kv.digest(), digest);
+        kv.check();
+    }
+
+    #[test]
+    fn every_page_of_a_sorted_set_moves_in_bounded_steps_without_a_search() {
+        const MEMBER_COUNT: usize = 1500;
+        let (mut kv, add) = (empty(), collections::find("zadd").unwrap());
+        // Each fills a page of the records, and one of the index.
+        for member in (0..MEMBER_COUNT).map(|number| format!("{number:0600}")) {
+            apply(&mut kv, &add.encode([&b"board"[..], b"1", member.as_bytes()].into_iter(), 0).command());
+        }
+        let addresses = |kv: &Kv| {
+            let set = kv.item(b"board").unwrap().value().collection(Kind::SortedSet).unwrap();
+            let records = set.records().iter().chain(set.index().unwrap().iter());
+            records.map(|(name, _)| name.as_ptr().addr()).collect::<Vec<_>>()
+        };
+        let (digest, mut walk, mut before, mut moved) = (kv.digest(), Relocation::default(), addresses(&kv), 0);
+        let mut is_done = false;
+        while !is_done {
+            let visited = PAGES_VISITED.get();
+            walk.begin_step(1, 0);
+            is_done = kv.relocate(&mut walk);
+            assert_eq!(PAGES_VISITED.get(), visited);
+            let after = addresses(&kv);
+            let count = before.iter().zip(&after).filter(|(old, new)| old != new).count();
+            assert!(count <= STEP_UNITS, "{count} pages");
+            (before, moved) = (after, moved + count);
+        }
+        assert_eq!((moved, kv.digest()), (2 * MEMBER_COUNT, digest));
         kv.check();
     }
 

@@ -151,17 +151,10 @@ impl Tree {
         }
     }
 
-    /// Copies the page of a rank if `stripes` selects it. Returns how many records that page has from the rank on.
-    pub(super) fn relocate(&mut self, rank: usize, stripes: &mut Stripes) -> usize {
-        let mut rest = 1;
-        self.edit(At::Rank(rank), |page, within| {
-            rest = page.view().totals().len.saturating_sub(within).max(1);
-            if stripes.selects(page.view().records().rest()) {
-                *page = page.clone();
-            }
-            Edge::Neither
-        });
-        rest
+    /// Copies the pages that `stripes` selects, from that of `rank` on, and reads no other. Returns the rank at which the budget has
+    /// run out, if it has.
+    pub(super) fn relocate(&mut self, rank: usize, stripes: &mut Stripes) -> Option<usize> {
+        if rank < self.totals.len { self.root.relocate(rank, stripes) } else { None }
     }
 
     /// Changes one page, and returns by how many records the tree has grown. `change` gets the rank within the page.
@@ -296,6 +289,31 @@ impl Node {
             merge(children, index);
         }
         (growth, Edge::Neither)
+    }
+
+    /// See [`Tree::relocate`].
+    fn relocate(&mut self, rank: usize, stripes: &mut Stripes) -> Option<usize> {
+        match self {
+            _ if stripes.is_spent() => return Some(rank),
+            Self::Leaf(page) => {
+                if stripes.selects(page.view().as_bytes()) {
+                    *page = page.clone();
+                }
+            }
+            Self::Branch(children) => {
+                children.iter().for_each(|child| touch(&*child.node));
+                let mut first = 0;
+                for child in children {
+                    if rank < first + child.len
+                        && let Some(next) = child.change(|node| node.relocate(rank.saturating_sub(first), stripes))
+                    {
+                        return Some(first + next);
+                    }
+                    first += child.len;
+                }
+            }
+        }
+        None
     }
 
     /// Moves the subtrees that lie within `ranks` to `removed`. Returns how many records they have.
