@@ -23,8 +23,10 @@ impl FeatureVersion {
     pub const V4: Self = Self(4);
     /// Adds core store format 7, and the entries and messages that `docs/upgrading.md` lists.
     pub const V5: Self = Self(5);
+    /// Adds core store format 8, and the entries and messages that `docs/upgrading.md` lists.
+    pub const V6: Self = Self(6);
     /// The newest version this build supports.
-    pub const LATEST: Self = Self::V5;
+    pub const LATEST: Self = Self::V6;
 
     /// Returns the version with this number, which may be newer than [`Self::LATEST`].
     #[must_use]

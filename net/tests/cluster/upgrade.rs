@@ -25,6 +25,8 @@ use super::resp::Reply;
 use super::stopping::{ask, start};
 
 const ALL: [u16; 3] = [1, 2, 3];
+/// The feature version of this build.
+const LATEST: u8 = 6;
 /// Names a binary of feature version 1.
 const RELEASE: &str = "QUORATE_FIRST_RELEASE";
 
@@ -105,7 +107,7 @@ fn finish_upgrade(cluster: &mut Cluster) -> Load {
 /// Checks that the release can neither join as node 4 nor open the files of node 3, and that it leaves them usable.
 fn assert_release_is_refused(cluster: &mut Cluster, release: &str, store_error: &str) {
     cluster.node_mut(4).start_with(&[]);
-    wait_for_log(cluster, 4, "requires feature version 5");
+    wait_for_log(cluster, 4, &format!("requires feature version {LATEST}"));
     let daemon = cluster.node_mut(3);
     daemon.kill();
     daemon.binary = Some(binary_of(release));
@@ -122,7 +124,7 @@ fn assert_release_is_refused(cluster: &mut Cluster, release: &str, store_error: 
 #[test]
 fn a_new_cluster_starts_at_the_latest_version() {
     let cluster = Cluster::start(&Shape::three().core(&[1]));
-    wait_for_status(&cluster, 3, 5, &json!({"1": 5, "2": 5, "3": 5}));
+    wait_for_status(&cluster, 3, LATEST, &json!({"1": LATEST, "2": LATEST, "3": LATEST}));
     assert!(cli(&cluster, 3, &["upgrade", "finalize"]).unwrap().contains("up to date"));
     assert_eq!(cluster.connect(1).ask(&["CORE.GET", "quorate:upgrade"]), Reply::Nil);
 }
@@ -138,18 +140,18 @@ fn released_core_stores_open_whole_and_can_be_finalized() {
         std::io::copy(&mut GzDecoder::new(File::open(fixture).unwrap()), &mut store).unwrap();
     }
     (1..=2).for_each(|node| cluster.node_mut(node).start());
-    wait_for_status(&cluster, 1, 1, &json!({"1": 5, "2": 5, "3": 1}));
+    wait_for_status(&cluster, 1, 1, &json!({"1": LATEST, "2": LATEST, "3": 1}));
     assert!(cli(&cluster, 1, &["upgrade", "finalize"]).unwrap_err().contains("not supported by node 3"));
     super::transactions::assert_refused_before_finalize(&cluster);
     super::quorums::assert_refused_before_finalize(&cluster);
 
     cluster.node_mut(3).start();
-    let upgraded = json!({"1": 5, "2": 5, "3": 5});
+    let upgraded = json!({"1": LATEST, "2": LATEST, "3": LATEST});
     wait_for_status(&cluster, 1, 1, &upgraded);
     cli(&cluster, 1, &["upgrade", "finalize"]).unwrap();
     kill(&mut cluster, &ALL);
     start(&mut cluster, &ALL);
-    (1..=3).for_each(|node| wait_for_status(&cluster, node, 5, &upgraded));
+    (1..=3).for_each(|node| wait_for_status(&cluster, node, LATEST, &upgraded));
     let read = |key| until("the core answers", || cli(&cluster, 2, &["core", "get", key]).ok());
     assert_eq!(read("in-snapshot"), "Köln\nversion 1\n");
     assert_eq!(read("in-log"), "last\nversion 1102\n");
@@ -195,7 +197,7 @@ fn released_cluster_is_upgraded_under_load() {
     assert_eq!(ask(&cluster, "GET px:ACME"), Reply::bulk("100.25"));
     cluster.assert_equal(&[1, 2, 3]);
 
-    assert_release_is_refused(&mut cluster, RELEASE, "has format 7");
+    assert_release_is_refused(&mut cluster, RELEASE, "has format 8");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::{
-    ALL, assert_release_is_refused, binary_of, cli, finish_upgrade, kill_and_start, upgrade_two_nodes,
+    ALL, LATEST, assert_release_is_refused, binary_of, cli, finish_upgrade, kill_and_start, upgrade_two_nodes,
     wait_for_full_membership, wait_for_status,
 };
 use crate::daemons::{Cluster, Shape, until};
@@ -28,7 +28,7 @@ fn the_disks_of_a_killed_cluster_open_whole_before_and_after_finalizing() {
         unpack_fixture(&format!("cluster/saved-{node}"), &saved(&cluster, node));
     }
     let assert_whole = |cluster: &Cluster, version| {
-        wait_for_status(cluster, 1, version, &json!({"1": 5, "2": 5, "3": 5}));
+        wait_for_status(cluster, 1, version, &json!({"1": LATEST, "2": LATEST, "3": LATEST}));
         assert_eq!(ask(cluster, 1, "DBSIZE"), Reply::Int(103));
         for (read, value) in [("GET px:0", "new"), ("GET {t}a", "3.3"), ("HGET book f1999", "1999"), ("GET last", "v")]
         {
@@ -45,7 +45,7 @@ fn the_disks_of_a_killed_cluster_open_whole_before_and_after_finalizing() {
     crate::collections::assert_refused_before_finalize(&cluster);
     cli(&cluster, 1, &["upgrade", "finalize"]).unwrap();
     kill_and_start(&mut cluster);
-    assert_whole(&cluster, 5);
+    assert_whole(&cluster, LATEST);
     assert_eq!(field(&ask(&cluster, 1, "EVENT.CONFIG feed"), "lag"), Reply::Int(5000));
 }
 
@@ -84,7 +84,7 @@ fn a_released_leader_of_hundreds_of_groups_commits_with_upgraded_followers() {
     cluster.node_mut(1).binary = Some(binary_of(RELEASE));
     start(&mut cluster, &ALL);
     assert_eq!(ask(&cluster, 1, "DBSIZE"), Reply::Int(0));
-    wait_for_status(&cluster, 1, 2, &json!({"1": 2, "2": 5, "3": 5}));
+    wait_for_status(&cluster, 1, 2, &json!({"1": 2, "2": LATEST, "3": LATEST}));
     let keys: Vec<String> = (0..20_000).map(|number| number.to_string()).collect();
     for keys in keys.chunks(1_000) {
         let replies = cluster.connect(1).pipeline(keys.iter().map(|key| vec!["SET", key, key]));

@@ -9,8 +9,8 @@ use quorate_engine::feed::Cursor;
 use serde_json::json;
 
 use super::{
-    ALL, assert_release_is_refused, binary_of, cli, finish_upgrade, kill_and_start, large_keys, upgrade_two_nodes,
-    wait_for_full_membership, wait_for_status,
+    ALL, LATEST, assert_release_is_refused, binary_of, cli, finish_upgrade, kill_and_start, large_keys,
+    upgrade_two_nodes, wait_for_full_membership, wait_for_status,
 };
 use crate::backup::recreate;
 use crate::daemons::{Cluster, Shape, until};
@@ -135,7 +135,7 @@ fn open_disks_and_finalize(release: Release) {
         cluster.node_mut(node).binary = Some(crate::order_book::program());
     }
     let assert_whole = |cluster: &Cluster, version| {
-        wait_for_status(cluster, 1, version, &json!({"1": 5, "2": 5, "3": 5}));
+        wait_for_status(cluster, 1, version, &json!({"1": LATEST, "2": LATEST, "3": LATEST}));
         ["{a}", "{b}"].into_iter().for_each(|tag| assert_fixture(cluster, release, tag));
     };
     start(&mut cluster, &ALL);
@@ -153,7 +153,7 @@ fn open_disks_and_finalize(release: Release) {
     large_keys::assert_large_write_is_refused(&cluster);
     cli(&cluster, 1, &["upgrade", "finalize"]).expect("all nodes are upgraded");
     kill_and_start(&mut cluster);
-    assert_whole(&cluster, 5);
+    assert_whole(&cluster, LATEST);
     for line in NEEDS_VERSION_4 {
         let reply = ask(&cluster, 1, line);
         assert!(!matches!(reply, Reply::Error(_)), "{line}: {reply:?}");
@@ -205,7 +205,7 @@ fn upgrade_under_load(release: Release) {
     large_keys::assert_finalized(&cluster);
     cluster.assert_equal(&ALL);
 
-    assert_release_is_refused(&mut cluster, release.variable, "has format 7");
+    assert_release_is_refused(&mut cluster, release.variable, "has format 8");
 }
 
 #[test]
