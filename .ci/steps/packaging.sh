@@ -10,6 +10,14 @@ install() {
     ORDER_BOOK="$builds/debug/order_book" cargo test --workspace --test cluster order_book::
 }
 
+# The daemon as the package and the image have it, under the first tier's process tests and `defaults`.
+dist() {
+    cargo build --profile dist -p quorate
+    export QUORATE_DAEMON="$builds/dist/quorate"
+    cargo test --workspace --test smoke
+    defaults
+}
+
 # The command lines of the container files, and a cluster that grows and shrinks, in network namespaces. Needs root.
 growth() {
     "$builds/venv/bin/pip" install -q --disable-pip-version-check pyyaml

@@ -7,7 +7,7 @@ use quorate::local_cluster::Child;
 
 use super::daemons::{Cluster, Shape, quorate, until};
 use super::database::Database;
-use super::operator::{accept_loss, kill, wait_for_reply};
+use super::operator::{accept_loss, kill, wait_for_change, wait_for_reply};
 use super::resp::{Reply, Resp};
 use super::sink::{on_one_server, with_sink};
 
@@ -96,7 +96,7 @@ fn into_a_cache(database: &Database) {
 
     let copying = Copying::start(&from, &to, &["--replace", "--follow"]);
     send(&from, &["PEXPIRE user:1 1", "HSET user:2 name old", "DEL user:2", "SET plain 2"]);
-    wait_for_reply(&mut Resp::connect(&to), "GET plain", &Reply::bulk("2"));
+    wait_for_change(&mut Resp::connect(&to), "GET plain", &Reply::bulk("2"));
     copying.child.signal(Signal::SIGINT);
     copying.ends_with(0, r#"the target reads "{db0}user:*" through"#);
     assert_eq!(intact_users(database, &cache), ["ann/Bonn"; 4]);
@@ -108,7 +108,7 @@ fn out_of_a_cache(database: &Database) {
     send(&from, &["SET plain 1", "SELECT 1", "SET user:1 other"]);
     Copying::start(&from, &to, &["--verify"]).ends_with(1, r#"key "user:4" of database 0: refused"#);
     assert_eq!(target.connect(1).ask(&["DBSIZE"]), Reply::Int(2));
-    wait_for_reply(&mut Resp::connect(&from), "CACHE.EVICT user:4", &Reply::Int(0));
+    wait_for_change(&mut Resp::connect(&from), "CACHE.EVICT user:4", &Reply::Int(0));
     Copying::start(&cache.resp(1), &target.resp(1), &["--verify-only"])
         .ends_with(1, "take those rows from the database");
     Copying::start(&format!("{from}/1"), &format!("{to}/1"), &["--verify-only"]).ends_with(0, "Verified 1 keys");

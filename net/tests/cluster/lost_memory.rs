@@ -4,6 +4,7 @@
 use super::daemons::{Cluster, Shape, until};
 use super::load::Load;
 use super::membership::verb;
+use super::operator::wait_for_reply;
 use super::resp::{Reply, Resp};
 
 /// Requests to a group without a leader wait for the request timeout, so it is short.
@@ -79,7 +80,7 @@ fn after_a_restart_of_the_leader_and_a_follower_the_loss_must_be_accepted() {
     // The group continues from the data of node 3, and replies carry a new loss generation.
     let mut resp = cluster.connect(2);
     accept_loss(&mut resp, "0");
-    until("node 3 leads", || (resp.ask(&["GET", "k"]) == Reply::bulk("kept")).then_some(()));
+    wait_for_reply(&mut resp, "GET k", &Reply::bulk("kept"));
     assert_eq!(cluster.loss_gen_of_a_reply(1), 1);
     until("nothing is lost any more", || {
         let again = resp.ask(&["CORE", "ACCEPTLOSS", "0"]);
@@ -124,7 +125,7 @@ fn after_a_restart_of_all_nodes_no_empty_store_is_served() {
     assert!(resp.ask(&["SET", "k", "new"]).is_error("UNAVAILABLE"));
     // Once the loss is accepted, the group starts empty.
     accept_loss(&mut resp, "ALL");
-    until("a group is led again", || (resp.ask(&["GET", "k"]) == Reply::Nil).then_some(()));
+    wait_for_reply(&mut resp, "GET k", &Reply::Nil);
     set(&mut resp, "new");
     assert_eq!(cluster.loss_gen_of_a_reply(2), 1);
     cluster.assert_equal(&[1, 2, 3]);

@@ -14,8 +14,15 @@ pub(crate) fn retry_cli(cluster: &Cluster, node: u16, line: &str) -> String {
     until(line, || Some(cli(cluster, node, line)).filter(|(code, _)| *code == 0)).1
 }
 
-/// Repeats a request until it gets this reply.
+/// Repeats a request while it gets an error, and checks the first other reply. A wrong value is not retried.
+#[track_caller]
 pub(crate) fn wait_for_reply(client: &mut Resp, line: &str, expected: &Reply) {
+    let answer = || Some(client.ask_line(line)).filter(|reply| !matches!(reply, Reply::Error(_)));
+    assert_eq!(until(&format!("{line} is answered"), answer), *expected, "{line}");
+}
+
+/// Repeats a request until it gets this reply, for a change that no reply has acknowledged, such as an expiry.
+pub(crate) fn wait_for_change(client: &mut Resp, line: &str, expected: &Reply) {
     let request: Vec<&str> = line.split(' ').collect();
     until(&format!("{line} gives {expected:?}"), || (client.ask(&request) == *expected).then_some(()));
 }

@@ -4,7 +4,7 @@ use quorate::client::ClientOptions;
 use quorate::client::blocking::Client;
 
 use super::daemons::{Cluster, Shape, until};
-use super::operator::wait_for_reply;
+use super::operator::wait_for_change;
 use super::redis_tools::{ask, items};
 use super::resp::Reply;
 
@@ -43,7 +43,7 @@ fn keys_expire_on_all_replicas_at_the_same_entry() {
     let keys: Vec<String> = (0..500).map(|number| format!("short{number}")).collect();
     assert_eq!(resp.pipeline(keys.iter().map(|key| vec!["SET", key, "v", "PX", "200"])), vec![Reply::ok(); 500]);
     assert_eq!(resp.ask(&["SET", "long", "v", "EX", "1000"]), Reply::ok());
-    wait_for_reply(&mut resp, "DBSIZE", &Reply::Int(1));
+    wait_for_change(&mut resp, "DBSIZE", &Reply::Int(1));
     cluster.assert_equal(&[1, 2, 3]);
     for id in [1, 2, 3] {
         assert_eq!(cluster.connect(id).ask(&["CACHE.PEEK", "short0"]), Reply::Nil, "at node {id}");

@@ -8,7 +8,7 @@ use super::admin::scrape;
 use super::daemons::{Cluster, Shape, until};
 use super::load::Load;
 use super::machines::connect;
-use super::operator::wait_for_reply;
+use super::operator::{wait_for_change, wait_for_reply};
 use super::redis_tools::ask;
 use super::resp::{Reply, Resp};
 use super::sink::with_sink;
@@ -203,7 +203,7 @@ fn a_local_write_does_not_wait_for_the_other_zone() {
     expect(client, "QUORUM.SET k local W LOCAL", &write_reply("ACCEPTED", 2));
     client.send(&["QUORUM.SET", "k", "each", "W", "EACH"]);
     cluster.node(3).resume();
-    wait_for_reply(&mut cluster.connect(1), "GET k", &Reply::bulk("each"));
+    wait_for_change(&mut cluster.connect(1), "GET k", &Reply::bulk("each"));
     assert_eq!(cluster.status(1).groups[0].waiting, 1, "one copy is no majority of the east");
     cluster.node(4).resume();
     assert_eq!(json(&client.receive(), &["index", "us"]), write_reply("COMMITTED", 4));

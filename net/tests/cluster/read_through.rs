@@ -13,7 +13,7 @@ use super::admin::{get, scrape};
 use super::daemons::{Cluster, Shape, quorate, until};
 use super::database::Database;
 use super::leases::text;
-use super::operator::wait_for_reply;
+use super::operator::{wait_for_change, wait_for_reply};
 use super::resp::{Reply, Resp};
 use super::sink::{on_one_server, status, with_sink};
 use super::transactions::run;
@@ -185,7 +185,7 @@ fn only_a_delete_removes_a_row(database: &Database) {
     let client = &mut cluster.connect(2);
     for key in ["user:1", "n:1"] {
         assert_eq!(client.ask(&["SET", key, "expiring", "PX", "50"]), Reply::ok());
-        wait_for_reply(client, "DBSIZE", &Reply::Int(0));
+        wait_for_change(client, "DBSIZE", &Reply::Int(0));
         assert_eq!([client.ask(&["GET", key]), client.ask(&["TTL", key])], [Reply::bulk("expiring"), Reply::Int(-1)]);
         flush(client);
     }

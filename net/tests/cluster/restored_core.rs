@@ -2,7 +2,7 @@
 
 use super::consistent_core::core_info;
 use super::daemons::{Cluster, Shape, until};
-use super::operator::{assert_exits, cli, retry_cli, wait_for_log, wait_for_reply};
+use super::operator::{assert_exits, cli, retry_cli, wait_for_change, wait_for_log, wait_for_reply};
 use super::resp::Reply;
 
 /// Five nodes that all hold the one group, three of them the core.
@@ -20,7 +20,7 @@ fn wait_for_registration(cluster: &Cluster, node: u16, count: usize) {
 /// Waits until these nodes have applied this value of `k`.
 fn wait_for_value(cluster: &Cluster, nodes: &[u16], value: &str) {
     for node in nodes {
-        wait_for_reply(&mut cluster.connect(*node), "CACHE.PEEK k", &Reply::bulk(value));
+        wait_for_change(&mut cluster.connect(*node), "CACHE.PEEK k", &Reply::bulk(value));
     }
 }
 
@@ -121,7 +121,7 @@ fn a_core_that_is_restored_from_before_a_split_learns_of_it_from_the_nodes() {
     retry_cli(&cluster, 4, "drain 1");
     retry_cli(&cluster, 4, "partition split 0 --wait");
     assert_eq!(cluster.connect(4).ask(&["SET", "b", "2"]), Reply::ok());
-    wait_for_reply(&mut cluster.connect(4), "CACHE.PEEK b", &Reply::bulk("2"));
+    wait_for_change(&mut cluster.connect(4), "CACHE.PEEK b", &Reply::bulk("2"));
     lose(&mut cluster, &[2, 3]);
     cluster.node_mut(1).start_with(&["--restore"]);
     wait_for_restoration(&cluster);

@@ -2,7 +2,7 @@
 
 use super::daemons::{Cluster, Shape};
 use super::leases::granted;
-use super::operator::wait_for_reply;
+use super::operator::{wait_for_change, wait_for_reply};
 use super::redis_tools::ask;
 use super::resp::{Reply, Resp};
 use super::transactions::{run, show};
@@ -102,7 +102,7 @@ fn an_id_is_forgotten_after_the_configured_time() {
     let cluster = Cluster::start(&Shape::one().set_text("clients", "id_retention", "1 s"));
     let client = &mut cluster.connect(1);
     assert_eq!(ask(client, "REQUEST.RUN n ID a DO INCR n"), Reply::Int(1));
-    wait_for_reply(client, "REQUEST.RUN n ID a DO INCR n", &Reply::Int(2));
+    wait_for_change(client, "REQUEST.RUN n ID a DO INCR n", &Reply::Int(2));
 }
 
 #[test]

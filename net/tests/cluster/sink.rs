@@ -23,7 +23,7 @@ use super::coherence::leader_of;
 use super::daemons::{Cluster, Shape, quorate, until};
 use super::database::Database;
 use super::leases::text;
-use super::operator::{accept_loss, kill, wait_for_reply};
+use super::operator::{accept_loss, kill, wait_for_change, wait_for_reply};
 use super::resp::{Reply, Resp};
 use super::stopping::{start, terminate};
 
@@ -205,7 +205,7 @@ fn each_key_pattern_has_its_own_mode(database: &Database) {
     until("the trade is in the log", || matches!(status(&cluster, 1, "waiting"), Reply::Int(1..)).then_some(()));
     scores.send(&["SET", "match:1", "new"]);
     set(&mut client, "px:1", "new");
-    wait_for_reply(&mut client, "GET match:1", &Reply::bulk("new"));
+    wait_for_change(&mut client, "GET match:1", &Reply::bulk("new"));
     for waiting in [scores.receive(), trades.receive()] {
         assert!(waiting.is_error("SINKUNAVAILABLE"), "{waiting:?}");
     }
@@ -215,7 +215,7 @@ fn each_key_pattern_has_its_own_mode(database: &Database) {
         assert!(mixed.error().contains("two commands"), "{mixed:?}");
     }
     assert_eq!(client.ask(&["SINK", "RESUME"]), Reply::ok());
-    wait_for_reply(&mut client, "GET trade:1", &Reply::bulk("new"));
+    wait_for_change(&mut client, "GET trade:1", &Reply::bulk("new"));
     assert_same(&cluster, database);
 }
 
@@ -451,7 +451,7 @@ fn a_paused_sink_writes_nothing_and_a_stopping_node_flushes(database: &Database)
     set(&mut client, "match:1", "1");
     client.send(&["SET", "match:1", "2", "ACK", "SINK"]);
     let mut other = cluster.connect(1);
-    wait_for_reply(&mut other, "GET match:1", &Reply::bulk("2"));
+    wait_for_change(&mut other, "GET match:1", &Reply::bulk("2"));
     // One row or two: the first write may already be in flight.
     until("it waits", || matches!(status(&cluster, 1, "waiting"), Reply::Int(1..)).then_some(()));
     assert_eq!(database.value("match:1").as_deref(), Some("0"));

@@ -30,9 +30,10 @@ pub(crate) struct Ended {
 }
 
 impl Running {
-    /// Starts the binary without inherited `QUORATE_` variables.
+    /// Starts the binary, or the build that `QUORATE_DAEMON` names, without inherited `QUORATE_` variables.
     pub(crate) fn start(arguments: &[&str]) -> Self {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+        let binary = std::env::var_os("QUORATE_DAEMON").unwrap_or_else(|| env!("CARGO_BIN_EXE_quorate").into());
+        let mut command = Command::new(binary);
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("QUORATE_")) {
             command.env_remove(name);
         }

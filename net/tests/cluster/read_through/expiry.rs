@@ -1,6 +1,8 @@
 //! With `sink.expire_rows`, an expiry ends the value of a key in `quorate.keys`.
 
-use super::{Cluster, Database, Reply, Shape, ask, cache_of, flush, on_one_server, run, until, wait_for_reply};
+use super::{
+    Cluster, Database, Reply, Shape, ask, cache_of, flush, on_one_server, run, until, wait_for_change, wait_for_reply,
+};
 use crate::admin::wait_until_ready;
 use crate::stopping::{start, terminate};
 
@@ -22,7 +24,7 @@ fn deadlines_outlive_copies(database: &Database) {
     }
     assert_eq!(ask(client, "TTL n:kept"), Reply::Int(-1));
     assert_eq!(ask(client, "GET user:1"), Reply::bulk("name 1"), "a mapped row stays");
-    wait_for_reply(client, "SET n:short 2 NX", &Reply::ok());
+    wait_for_change(client, "SET n:short 2 NX", &Reply::ok());
 
     // The key stays pinned, because the sink cannot store it.
     database.ask("BEGIN; LOCK quorate.keys IN SHARE MODE; PREPARE TRANSACTION 'held'");

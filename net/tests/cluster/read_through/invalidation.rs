@@ -38,7 +38,7 @@ fn an_inserted_row_invalidates_its_cached_absence() {
     let writer = &mut cluster.connect(3);
     assert_eq!(ask(writer, "CACHE.EVICT user:2001"), Reply::Int(0));
     trackers.iter_mut().for_each(|tracker| assert_eq!(tracker.receive(), changed(&["user:2001"])));
-    locals.iter_mut().for_each(|local| wait_for_reply(local, "GET user:2001", &Reply::bulk("ann")));
+    locals.iter_mut().for_each(|local| wait_for_change(local, "GET user:2001", &Reply::bulk("ann")));
     assert_eq!(until("the client finds it", || native.get(b"user:2001").expect("it answers")), b"ann");
 
     assert_eq!(ask(writer, "DEL user:2001"), Reply::Int(1));

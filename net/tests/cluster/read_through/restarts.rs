@@ -158,7 +158,7 @@ fn a_restored_copy_yields_to_its_row(database: &Database) {
         assert_eq!(ask(client, line), Reply::ok());
     }
     crate::backup::recreate(&mut cluster, &[1], &backup, "restored");
-    wait_for_reply(&mut cluster.connect(1), "DBSIZE", &Reply::Int(0));
+    wait_for_change(&mut cluster.connect(1), "DBSIZE", &Reply::Int(0));
     until("it stands back", || text(&status(&cluster, 1, "state")).contains("sink load").then_some(()));
     retry_cli(&cluster, 1, "sink load");
     for line in ["GET n:stored", "GET n:pinned"] {

@@ -26,7 +26,7 @@ fn lost_writes_are_repeated_or_reported_in_every_mode() {
     let deleted = ["user:1", "user:2", "user:3"];
     deleted.iter().for_each(|key| assert_eq!(client.ask(&["DEL", key]), Reply::Int(1)));
     assert_replies(client, &[("HSET team:a goals 4", Reply::Int(0)), ("SET user:4 evicted", Reply::ok())]);
-    wait_for_reply(client, "CACHE.EVICT user:4", &Reply::Int(1));
+    wait_for_change(client, "CACHE.EVICT user:4", &Reply::Int(1));
     wait_until_unpinned(client);
 
     database.restore();
@@ -55,7 +55,7 @@ fn a_group_that_splits_during_the_outage_drops_its_copies() {
     retry_cli(&cluster, 1, "partition split 0 --wait");
     database.restore();
     assert_eq!(ask(client, "SINK RESUME"), Reply::ok());
-    wait_for_reply(client, "HGET team:a goals", &Reply::bulk("3"));
+    wait_for_change(client, "HGET team:a goals", &Reply::bulk("3"));
     wait_for_log(&cluster, 1, "no longer in the log");
 }
 

@@ -10,7 +10,7 @@ use quorate_engine::slots::slot_of;
 use super::{report, rows, succeed, under_pipelines};
 use crate::daemons::{Cluster, Shape, until};
 use crate::load::Load;
-use crate::operator::{cli, retry_cli, wait_for_reply};
+use crate::operator::{cli, retry_cli, wait_for_change, wait_for_reply};
 use crate::resp::{Reply, Resp};
 
 fn one_partition() -> Shape {
@@ -102,7 +102,7 @@ fn leases_sessions_requests_events_and_version_vectors_go_with_their_slots() {
         assert!(flat(&ask(&mut resp, &format!("WAITLIST.CONFIRM {tag}trade t1 desk"))).starts_with("state APPROVED"));
         assert_eq!(ask(&mut resp, &format!("GET {tag}released")), Reply::Nil);
         ask(&mut resp, &format!("EVENT.WATERMARK {tag}feed 2000 SOURCE web"));
-        wait_for_reply(&mut resp, &format!("GET {tag}released"), &Reply::bulk("1"));
+        wait_for_change(&mut resp, &format!("GET {tag}released"), &Reply::bulk("1"));
         assert!(flat(&ask(&mut resp, &format!("VV.GET {tag}stock"))).starts_with(&format!("value {deltas} ")));
         assert_eq!(ask(&mut resp, &format!("LEASE.RELEASE {lock} FENCE {token}")), Reply::Int(1));
     }

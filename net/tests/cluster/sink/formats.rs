@@ -128,7 +128,7 @@ fn a_version_4_schema_loads_with_its_read_through_rows_and_changes_none(database
     assert_eq!(client.ask(&["GET", "page:home"]), Reply::bulk("welcome"));
     assert_eq!(client.ask(&["HMGET", "user:1", "name", "city"]), Reply::Array(["Ann", "Ulm"].map(Reply::bulk).into()));
     assert_eq!(client.ask(&["HSET", "user:1", "city", "Rome"]), Reply::Int(0));
-    wait_for_reply(&mut client, "CACHE.EVICT user:1", &Reply::Int(1));
+    wait_for_change(&mut client, "CACHE.EVICT user:1", &Reply::Int(1));
     assert_eq!(database.ask("TABLE users"), [["1", "Ann", "Rome", "unmapped"]]);
     assert_eq!(database.ask("TABLE matches"), [["7", "3-0"]]);
     assert_eq!(database.ask("TABLE quorate.format"), [["2"]], "older nodes share the database during an upgrade");

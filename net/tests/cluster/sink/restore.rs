@@ -57,7 +57,7 @@ fn one_command_restores_a_cluster_that_was_stopped_all_at_once() {
         assert_eq!(cluster.connect(2).ask(&["GET", "key:399"]), Reply::bulk("key:399"));
         // A group counts again while a new leader's claim is unanswered.
         for node in 1..=3 {
-            wait_for_reply(&mut cluster.connect(node), "SINK LOAD", &Reply::Int(0));
+            wait_for_change(&mut cluster.connect(node), "SINK LOAD", &Reply::Int(0));
         }
     }
 }
