@@ -1,7 +1,7 @@
 # Compatibility with earlier releases.
 
 # The releases that programs and stored data must stay compatible with.
-releases=(aae8265 64c88f1 06b8921e a579eaa4)
+releases=(aae8265 64c88f1 06b8921e a579eaa4 62baa021)
 
 # Copies the source of the release in $1. With today's profiles and serde features it reuses the compiled dependencies.
 copy_release() {
@@ -90,6 +90,7 @@ upgrade() {
     done
     export QUORATE_FIRST_RELEASE="$builds/released/quorate-${releases[0]}" QUORATE_RELEASED="$builds/released/quorate-${releases[1]}"
     export QUORATE_THIRD_RELEASE="$builds/released/quorate-${releases[2]}" QUORATE_FOURTH_RELEASE="$builds/released/quorate-${releases[3]}"
+    export QUORATE_FIFTH_RELEASE="$builds/released/quorate-${releases[4]}"
     build_examples
     cargo test --workspace --test cluster -- --ignored --test-threads 2 upgrade::
 }

@@ -4,7 +4,7 @@
 mod book;
 mod consumer;
 mod fills;
-mod replay;
+pub(crate) mod replay;
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader};

@@ -2,6 +2,7 @@
 
 mod from_version_2;
 mod large_keys;
+mod machines;
 mod since_version_3;
 
 use std::fs::{self, File};

@@ -274,6 +274,7 @@ mod tests {
             include_str!("../../../tests/fixtures/v2/control.ndjson"),
             include_str!("../../../tests/fixtures/v3/control.ndjson"),
             include_str!("../../../tests/fixtures/v4/control.ndjson"),
+            include_str!("../../../tests/fixtures/v5/control.ndjson"),
         ];
         for line in releases.into_iter().flat_map(str::lines) {
             let written = match serde_json::from_slice::<ToCore>(line.as_bytes()) {

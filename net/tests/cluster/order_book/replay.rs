@@ -10,7 +10,7 @@ use crate::stopping::ask;
 
 /// Runs a subcommand of `machine` in the folder of the cluster.
 #[track_caller]
-fn assert_machine(cluster: &Cluster, line: &str, code: i32, part: &str) {
+pub(crate) fn assert_machine(cluster: &Cluster, line: &str, code: i32, part: &str) {
     let ended = Command::new(program()).current_dir(cluster.folder()).arg("machine").args(line.split(' ')).output();
     let ended = ended.expect("it was built");
     let text = String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned();

@@ -1,7 +1,7 @@
 //! Stored formats: those of earlier releases open whole; newer or damaged data is refused and kept.
 //!
-//! A node of commit aae8265 with two partitions wrote the fixtures in `v1`, and one of a579eaa4 that in `v4`.
-//! `sink.sql` is the output of `pg_dump --inserts`.
+//! A node of commit aae8265 with two partitions wrote the fixtures in `v1`, one of a579eaa4 that in `v4`, and one of 62baa021
+//! that in `v5`. `sink.sql` is the output of `pg_dump --inserts`.
 
 use std::fs;
 use std::io::Read as _;
@@ -96,7 +96,18 @@ fn a_version_1_file_loads_becomes_private_and_gets_an_audit_table() {
 fn stored_schemas_are_loaded_or_refused() {
     on_one_server(&[
         a_version_1_schema_loads_and_gets_the_current_triggers_and_an_audit_table,
-        a_version_4_schema_loads_with_its_read_through_rows_and_changes_none,
+        |database| {
+            a_schema_loads_with_its_read_through_rows_and_changes_none(
+                database,
+                include_str!("../../fixtures/v4/sink.sql"),
+            )
+        },
+        |database| {
+            a_schema_loads_with_its_read_through_rows_and_changes_none(
+                database,
+                include_str!("../../fixtures/v5/sink.sql"),
+            )
+        },
         a_newer_or_unreadable_schema_is_refused_until_it_is_corrected,
         an_unfinished_copy_is_loaded_and_reported,
     ]);
@@ -114,8 +125,8 @@ fn a_version_1_schema_loads_and_gets_the_current_triggers_and_an_audit_table(dat
     assert_eq!(maps, [["0", "match:<id> -> matches(id, score)"]], "older nodes reinstall their triggers otherwise");
 }
 
-fn a_version_4_schema_loads_with_its_read_through_rows_and_changes_none(database: &Database) {
-    database.ask(include_str!("../../fixtures/v4/sink.sql"));
+fn a_schema_loads_with_its_read_through_rows_and_changes_none(database: &Database, schema: &str) {
+    database.ask(schema);
     let versions = || database.ask("SELECT xmin FROM users; SELECT xmin FROM matches; TABLE quorate.read_through");
     let (before, shape) = (versions(), alone(&database.address()).partitions(2));
     let maps = "['match:<id> -> matches(id, score)', 'user:<id> -> users(id, name, city)']";

@@ -28,7 +28,10 @@ pub(super) fn write(cluster: &Cluster, step: u64) {
     }
 }
 
-pub(super) fn assert_large_write_is_refused(cluster: &Cluster) {
+pub(super) fn assert_large_write_is_refused_below_version_5(cluster: &Cluster, version: u8) {
+    if version >= 5 {
+        return;
+    }
     let reply = write_5_mb(cluster);
     assert!(reply.error().contains("for one log entry"), "{reply:?}");
     assert_eq!(ask(cluster, 1, "EXISTS {large}0 {large}99"), Reply::Int(0));

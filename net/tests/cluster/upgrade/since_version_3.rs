@@ -9,7 +9,7 @@ use quorate_engine::feed::Cursor;
 use serde_json::json;
 
 use super::{
-    ALL, LATEST, assert_release_is_refused, binary_of, cli, finish_upgrade, kill_and_start, large_keys,
+    ALL, LATEST, assert_release_is_refused, binary_of, cli, finish_upgrade, kill_and_start, large_keys, machines,
     upgrade_two_nodes, wait_for_full_membership, wait_for_status,
 };
 use crate::backup::recreate;
@@ -43,6 +43,18 @@ const VERSION_4: Release = Release {
     variable: "QUORATE_FOURTH_RELEASE",
     writes: concat!(include_str!("../../fixtures/v3/writes.txt"), include_str!("../../fixtures/v4/writes.txt")),
     cursor: include_str!("../../fixtures/v4/cursor"),
+};
+
+/// Commit 62baa021.
+const VERSION_5: Release = Release {
+    version: 5,
+    variable: "QUORATE_FIFTH_RELEASE",
+    writes: concat!(
+        include_str!("../../fixtures/v3/writes.txt"),
+        include_str!("../../fixtures/v4/writes.txt"),
+        include_str!("../../fixtures/v5/writes.txt")
+    ),
+    cursor: include_str!("../../fixtures/v5/cursor"),
 };
 
 const COUNTING_SCRIPT: &str = "return redis.call('INCR', KEYS[1])";
@@ -86,8 +98,15 @@ fn assert_written(cluster: &Cluster, release: Release, tag: &str) {
     let key = format!("{tag}runs");
     let retry = ["REQUEST.RUN", &key, "ID", "order-2", "DO", "EVAL", COUNTING_SCRIPT, "1", &key];
     assert_eq!(ask_with(cluster, 1, &retry), Reply::Int(1));
-    if release.version >= 4 {
-        for (request, count) in [("BITCOUNT @bits", 2), ("BITCOUNT @inverted", 1007), ("PFCOUNT @merged", 3)] {
+    for (since, request, count) in [
+        (4, "BITCOUNT @bits", 2),
+        (4, "BITCOUNT @inverted", 1007),
+        (4, "PFCOUNT @merged", 3),
+        (5, "BITCOUNT @patched", 2),
+        (5, "SCARD @renamed", 300),
+        (5, "SCARD @shared", 299),
+    ] {
+        if release.version >= since {
             assert_eq!(ask(cluster, 1, &request.replace('@', tag)), Reply::Int(count), "{request}");
         }
     }
@@ -116,6 +135,12 @@ fn assert_fixture(cluster: &Cluster, release: Release, tag: &str) {
         let key = format!("{tag}own");
         let retry = ["REQUEST.RUN", &key, "ID", "order-3", "DO", "EVAL", COUNTING_SCRIPT, "1", &key];
         assert_eq!(ask_with(cluster, 1, &retry), Reply::Int(1), "a reply that was stored with its user");
+    }
+    if release.version >= 5 {
+        assert_eq!(ask(cluster, 1, &format!("XLEN {tag}book:fills")), Reply::Int(1));
+        assert!(
+            show(&field(&ask(cluster, 1, &format!("WAITLIST.GET {tag}trade t1")), "said")).starts_with("[[by desk ")
+        );
     }
 }
 
@@ -150,10 +175,13 @@ fn open_disks_and_finalize(release: Release) {
         }
     }
     assert_eq!(ask(&cluster, 1, "EXISTS {n}bits {n}sketch"), Reply::Int(0));
-    large_keys::assert_large_write_is_refused(&cluster);
+    large_keys::assert_large_write_is_refused_below_version_5(&cluster, release.version);
     cli(&cluster, 1, &["upgrade", "finalize"]).expect("all nodes are upgraded");
     kill_and_start(&mut cluster);
     assert_whole(&cluster, LATEST);
+    if release.version >= 5 {
+        ["{a}", "{b}"].into_iter().for_each(|tag| machines::assert_session_continues(&cluster, tag));
+    }
     for line in NEEDS_VERSION_4 {
         let reply = ask(&cluster, 1, line);
         assert!(!matches!(reply, Reply::Error(_)), "{line}: {reply:?}");
@@ -169,6 +197,9 @@ fn restore_backup(release: Release) {
     unpack(&format!("v{}/backup", release.version), &backup);
     recreate(&mut cluster, &[1], &backup, "restored");
     assert_fixture(&cluster, release, "{a}");
+    if release.version >= 5 {
+        machines::assert_session_has_ended(&cluster, "{a}");
+    }
 }
 
 fn upgrade_under_load(release: Release) {
@@ -192,7 +223,7 @@ fn upgrade_under_load(release: Release) {
         cluster.assert_equal(&ALL);
         [[3, 1], [1, 3]].into_iter().for_each(|nodes| assert_cursor_continues(cluster, nodes));
     });
-    large_keys::assert_large_write_is_refused(&cluster);
+    large_keys::assert_large_write_is_refused_below_version_5(&cluster, release.version);
     let load = finish_upgrade(&mut cluster);
     kill_and_start(&mut cluster);
     load.stop().assert_held(&cluster, 3);
@@ -238,4 +269,20 @@ fn a_backup_of_version_4_is_restored_whole() {
 #[ignore = "needs the released binary"]
 fn a_sync_cluster_of_version_4_is_upgraded_under_load() {
     upgrade_under_load(VERSION_4);
+}
+
+#[test]
+fn disks_of_version_5_open_whole_before_and_after_finalizing() {
+    open_disks_and_finalize(VERSION_5);
+}
+
+#[test]
+fn a_backup_of_version_5_is_restored_whole() {
+    restore_backup(VERSION_5);
+}
+
+#[test]
+#[ignore = "needs the released binary"]
+fn a_sync_cluster_of_version_5_is_upgraded_under_load() {
+    upgrade_under_load(VERSION_5);
 }
