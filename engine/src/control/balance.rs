@@ -31,11 +31,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::ids::{GroupId, NodeId, ReplicaId};
 use crate::base::time::Instant;
+use crate::control::detector::Detector;
 use crate::control::network::Reach;
 use crate::control::operation::Operation;
 use crate::control::planner::Planner;
 use crate::control::state::State;
-use crate::util::flat::FlatMap;
+use crate::util::flat::{FlatMap, FlatSet};
 
 use layout::{Holder, Placed};
 use load::{Loads, Room};
@@ -134,6 +135,8 @@ pub struct Balancer {
     loads: Loads,
     stability: Stability,
     reach: Reach,
+    /// The groups that nodes cannot lead. A move there would fail, and lengthen the node's back-off beyond its recovery.
+    declined: FlatSet<(NodeId, GroupId)>,
     step_at: Instant,
     /// The index of the core's next event when no move could begin, and when to plan again if it is still the same. Every change
     /// of placement records an event.
@@ -154,11 +157,12 @@ impl Balancer {
         self.loads.record(&self.settings, now, from, report);
     }
 
-    /// Adopts the planner's view of the network. To be called before each [`Self::step`].
-    pub(crate) fn observe_network(&mut self, planner: &Planner, state: &State, now: Instant) {
+    /// Adopts the planner's view of the network, and the nodes' reports. To be called before each [`Self::step`].
+    pub(crate) fn observe(&mut self, planner: &Planner, detector: &Detector, state: &State, now: Instant) {
         if now < self.step_at {
             return;
         }
+        self.declined = detector.declined().collect();
         let reach = planner.reach(state, now);
         if reach != self.reach {
             self.reach = reach;
@@ -319,6 +323,8 @@ impl Balancer {
             && !self.loads.clients.has_destinations()
             && holders.iter().all(|holder| holder.takes_leaders == holder.takes_replicas);
         moves.dedup_by_key(|step| step.group);
+        let is_declined = |step: &Move| step.leader.is_some_and(|it| self.declined.contains(&(it.to, step.group)));
+        moves.retain(|step| step.replica.is_some() || !is_declined(step));
         let (mut pace, mut room) = (Pace::of(state), self.loads.room(state, now));
         let are_leaders_settled = self.stability.are_leaders_settled(now);
         let begin = |step: Move| {

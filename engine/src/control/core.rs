@@ -393,7 +393,7 @@ impl<S: EraStore> Core<S> {
     pub fn balance_step(&mut self, now: Instant) -> Option<Operation> {
         let state = self.state.as_ref().filter(|_| self.is_leader() && self.hears_majority(now))?;
         if let Role::Leader(leadership) = &self.role {
-            self.balancer.observe_network(&leadership.planner, state, now);
+            self.balancer.observe(&leadership.planner, &self.detector, state, now);
         }
         Some(self.balancer.step(state, now)?.operation())
     }

@@ -276,6 +276,11 @@ impl Detector {
         heard.is_some_and(|heard| heard.without_quorum.binary_search(&group).is_ok()) || off.contains_key(&leader)
     }
 
+    /// Iterates over the groups that nodes report being unable to lead.
+    pub(super) fn declined(&self) -> impl Iterator<Item = (NodeId, GroupId)> {
+        self.nodes.iter().flat_map(|(node, heard)| heard.without_quorum.iter().map(|group| (*node, *group)))
+    }
+
     /// Returns the incarnations with excessive clock drift, in parts per million relative to the local clock.
     #[must_use]
     pub fn clocks_off(&self, now: Instant) -> BTreeMap<ReplicaId, i64> {

@@ -217,7 +217,7 @@ impl Engine {
     /// Cost: visits only the groups that were unsettled at the last call, or have had a turn since.
     #[doc(hidden)]
     pub fn review_leaders(&mut self, now: Instant) -> (Vec<GroupId>, bool) {
-        if self.shared.disk.is_unfit(now) {
+        if self.shared.disk.is_unfit() {
             self.needs_review.fill(true);
         }
         for &position in &self.dirty {

@@ -23,8 +23,8 @@ impl Engine {
     #[doc(hidden)]
     #[inline]
     #[must_use]
-    pub fn is_disk_slow(&self, now: Instant) -> bool {
-        self.shared.disk.is_slow(now)
+    pub fn is_disk_slow(&self) -> bool {
+        self.shared.disk.is_slow()
     }
 
     /// Returns all groups, including retired ones.

@@ -68,6 +68,7 @@ impl Balancer {
         let may_lead = |&(group, Transfer { to, .. }): &(GroupId, Transfer)| {
             holder(&holders, to).is_some_and(|holder| holder.takes_leaders)
                 && !is_outranked(&holders, state.nodes_of(group), to)
+                && !self.declined.contains(&(to, group))
         };
         let decision = |(group, moved): (GroupId, Transfer)| {
             let share = clients.share(group, moved.to);

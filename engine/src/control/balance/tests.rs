@@ -110,7 +110,7 @@ impl Cluster {
                 self.balancer.record_load(self.now, from, vec![self.load_of(from.node)]);
             }
         }
-        self.balancer.observe_network(&planner, &self.state, self.now);
+        self.balancer.observe(&planner, &detector, &self.state, self.now);
         if let Some(order) = self.balancer.step(&self.state, self.now) {
             self.order(&order).unwrap();
         }
@@ -275,6 +275,16 @@ fn a_transfer_to_a_member_that_cannot_lead_is_taken_back() {
     cluster.order(&Order::MoveLeader(GroupId(0), NodeId(2))).unwrap();
     assert_eq!(cluster.run(20).iter().map(|it| it.cause).collect::<Vec<_>>(), [Cause::Revert]);
     assert!(cluster.state.is_at_rest(GroupId(0)));
+}
+
+#[test]
+fn a_node_gets_no_leaders_while_it_declines_them_and_its_share_soon_after() {
+    let mut cluster = Cluster::of_three(6);
+    cluster.unable = Some(NodeId(2));
+    assert_eq!((cluster.run(300), cluster.counts()[0]), (vec![], [0, 3, 3]));
+    cluster.unable = None;
+    cluster.run(3);
+    assert_eq!(cluster.counts()[0], [2, 2, 2]);
 }
 
 #[test]

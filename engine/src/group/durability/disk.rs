@@ -3,6 +3,9 @@
 //! A leader's own disk must be among the W, so a slow one delays every write. A replica with an unfit disk reports its group as
 //! [unled](crate::engine::Engine::unled), and the core chooses another leader. No safety rule depends on this.
 //!
+//! Time alone does not clear a slow disk, because an idle one shows nothing. Only fast syncs do, so the recorder keeps a slow disk
+//! syncing. One that is slow only under load passes that test, so each relapse doubles the time for which it must be fast.
+//!
 //! # Time and units
 //! The host's monotonic clock.
 
@@ -14,8 +17,15 @@ use crate::group::{Group, Role, Shared};
 
 /// How long leaders ask to be replaced. One that the core chooses later, as a last resort, stays until there is new evidence.
 const RESIGN_FOR: Duration = Duration::from_secs(2);
-/// How long after its last slow sync a disk counts as slow.
-const SLOW_FOR: Duration = Duration::from_secs(10);
+/// How long a slow disk must be fast before it may lead again, unless it has relapsed.
+const RECOVERY: Duration = Duration::from_secs(10);
+const DOUBLINGS_MAX: u32 = 4;
+/// A disk that is slow again within this time of its recovery has relapsed.
+const RELAPSE_WITHIN: Duration = Duration::from_secs(300);
+/// The longest time between two syncs of a slow disk.
+const PROBE_EVERY: Duration = Duration::from_millis(500);
+/// Healthy disks have outliers, so a single sync counts against a recovery only if it takes this long.
+const OUTLIER_MAX: Duration = Duration::from_secs(1);
 
 /// What the groups of one CPU know of their disk.
 #[derive(Debug, Default)]
@@ -24,9 +34,20 @@ pub(crate) struct DiskHealth {
     is_stalled: bool,
     is_full: bool,
     resigns_until: Instant,
-    slow_until: Instant,
-    /// A longer sync shows that a slow disk has not recovered.
+    slow: Option<Slow>,
+    relapses_until: Instant,
+    doublings: u32,
+}
+
+/// The progress of a slow disk toward its recovery.
+#[derive(Debug)]
+struct Slow {
+    /// A longer sync is slow.
     sync_max: Duration,
+    was_last_slow: bool,
+    /// When the last sync ended.
+    synced_at: Instant,
+    fast_for: Duration,
 }
 
 impl DiskHealth {
@@ -40,28 +61,44 @@ impl DiskHealth {
 
     /// Records that followers would commit much sooner without this disk. It stays slow while syncs exceed `sync_max`.
     pub(crate) fn record_slow(&mut self, now: Instant, sync_max: Duration) {
+        if self.slow.is_none() {
+            self.doublings = if now < self.relapses_until { DOUBLINGS_MAX.min(self.doublings + 1) } else { 0 };
+        }
         self.resigns_until = now.saturating_add(RESIGN_FOR);
-        self.slow_until = now.saturating_add(SLOW_FOR);
-        self.sync_max = sync_max;
+        self.slow = Some(Slow { sync_max, was_last_slow: true, synced_at: now, fast_for: Duration::ZERO });
     }
 
     pub(crate) fn record_sync(&mut self, now: Instant, took: Duration) {
         self.is_stalled = false;
-        if self.is_slow(now) && took > self.sync_max {
-            self.slow_until = now.saturating_add(SLOW_FOR);
+        let Some(slow) = &mut self.slow else { return };
+        let is_slow = took > slow.sync_max;
+        if !is_slow {
+            // A pause of this thread says nothing about the disk.
+            slow.fast_for += now.since(slow.synced_at).min(2 * PROBE_EVERY);
+        } else if slow.was_last_slow || took >= OUTLIER_MAX {
+            slow.fast_for = Duration::ZERO;
         }
+        (slow.was_last_slow, slow.synced_at) = (is_slow, now);
+        if slow.fast_for >= RECOVERY * (1 << self.doublings) {
+            (self.slow, self.relapses_until) = (None, now.saturating_add(RELAPSE_WITHIN));
+        }
+    }
+
+    /// Returns when a slow disk must sync next, even if there is nothing to write.
+    pub(crate) fn probe_at(&self) -> Option<Instant> {
+        self.slow.as_ref().map(|slow| slow.synced_at.saturating_add(PROBE_EVERY))
     }
 
     pub(crate) fn is_full(&self) -> bool {
         self.is_full
     }
 
-    pub(crate) fn is_slow(&self, now: Instant) -> bool {
-        now < self.slow_until
+    pub(crate) fn is_slow(&self) -> bool {
+        self.slow.is_some()
     }
 
-    pub(crate) fn is_unfit(&self, now: Instant) -> bool {
-        self.is_stalled || self.is_full || self.is_slow(now)
+    pub(crate) fn is_unfit(&self) -> bool {
+        self.is_stalled || self.is_full || self.is_slow()
     }
 }
 
@@ -75,7 +112,7 @@ impl Group {
                     || (now < disk.resigns_until && leader.reachable(&shared.links) > self.config.write_quorum)
             }
             Role::Candidate(_) => disk.is_stalled,
-            Role::Follower(_) => disk.is_unfit(now),
+            Role::Follower(_) => disk.is_unfit(),
         }
     }
 
@@ -93,5 +130,46 @@ impl Group {
     pub(crate) fn is_held_by_followers(&self, index: LogIndex) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         leader.peers.iter().filter(|peer| peer.is_member && peer.voted >= index).count() >= self.config.write_quorum
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SYNC_MAX: Duration = Duration::from_millis(12);
+
+    /// Finds the disk slow, and probes it with syncs that take these milliseconds in turn. Returns the seconds until it recovers.
+    fn recover(disk: &mut DiskHealth, now: &mut Instant, syncs_ms: &[u64]) -> Option<u64> {
+        let began = *now;
+        disk.record_slow(began, SYNC_MAX);
+        for took in syncs_ms.iter().copied().map(Duration::from_millis).cycle().take(1000) {
+            let Some(at) = disk.probe_at() else { return Some(now.since(began).as_secs()) };
+            *now = at.saturating_add(took);
+            disk.record_sync(*now, took);
+        }
+        None
+    }
+
+    #[test]
+    fn only_lasting_or_long_delays_prevent_a_recovery() {
+        let recover = |syncs_ms: &[u64]| recover(&mut DiskHealth::default(), &mut Instant(0), syncs_ms);
+        assert_eq!([recover(&[0]), recover(&[0, 0, 0, 0, 50])], [Some(10), Some(12)]);
+        assert_eq!([recover(&[100]), recover(&[0, 0, 0, 50, 50]), recover(&[0, 0, 0, 1000])], [None; 3]);
+    }
+
+    #[test]
+    fn one_fast_sync_after_a_pause_is_no_recovery() {
+        let mut disk = DiskHealth::default();
+        disk.record_slow(Instant(0), SYNC_MAX);
+        disk.record_sync(Instant(0).saturating_add(10 * RECOVERY), Duration::ZERO);
+        assert!(disk.is_slow());
+    }
+
+    #[test]
+    fn each_relapse_doubles_the_recovery() {
+        let (mut disk, mut now) = (DiskHealth::default(), Instant(0));
+        assert_eq!([(); 6].map(|()| recover(&mut disk, &mut now, &[0])), [10, 20, 40, 80, 160, 160].map(Some));
+        assert_eq!(recover(&mut disk, &mut now.saturating_add(RELAPSE_WITHIN), &[0]), Some(10));
     }
 }

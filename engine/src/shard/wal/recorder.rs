@@ -66,6 +66,8 @@ pub struct Recorder {
     next: Batch,
     flight: Flight,
     lag: LagMeter,
+    /// When a slow disk gets an empty batch, to measure it.
+    probe_at: Option<Instant>,
     /// How much of the last file counts toward its replacement.
     file_bytes: u64,
 }
@@ -133,6 +135,7 @@ impl Recorder {
             next,
             flight: Flight::Idle { since: Instant(0), spare: Batch::default(), had_records: false },
             lag: LagMeter::default(),
+            probe_at: None,
             file_bytes: end.offset(),
         }
     }
@@ -151,6 +154,7 @@ impl Recorder {
     /// [appended](Writer::append) and then handed to [`Recorder::on_synced`]. The engine may have work afterwards.
     pub fn end_turn(&mut self, engine: &mut Engine, versions: &mut Versions, now: Instant) -> Option<Batch> {
         self.lag.advance(now, engine);
+        self.probe_at = engine.shared_mut().disk.probe_at();
         self.review(engine, now);
         if self.has_slice() {
             self.continue_checkpoints(engine, now);
@@ -324,7 +328,7 @@ impl Recorder {
     fn batch_at(&self, versions: &Versions) -> Option<Instant> {
         let Flight::Idle { since, had_records, .. } = self.flight else { return None };
         if !(self.is_urgent || versions.has_unrecorded() || !self.next.records().is_empty()) {
-            return had_records.then(|| since.saturating_add(IDLE_AFTER));
+            return earlier(had_records.then(|| since.saturating_add(IDLE_AFTER)), self.probe_at);
         }
         let is_full = self.checkpoints.bytes >= SLICES_MAX * self.limits.slice_bytes;
         Some(if self.mode == Mode::Sync || is_full { since } else { since.saturating_add(self.limits.interval) })

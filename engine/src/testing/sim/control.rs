@@ -360,7 +360,7 @@ impl Sim {
             self.restore_members();
         }
         if let Some(core) = &mut self.core {
-            core.balancer.observe_network(&core.planner, &core.state, Instant(self.now));
+            core.balancer.observe(&core.planner, &core.detector, &core.state, Instant(self.now));
         }
         self.balance();
         if self.plan.has(Feature::Consensus) {

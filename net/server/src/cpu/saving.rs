@@ -71,7 +71,7 @@ impl Wal {
     pub(crate) fn receive_synced(&mut self, now: Instant, shard: &mut Shard) -> bool {
         let Self::Recording(thread) = self else { return false };
         shard.engine_mut().set_disk_full(thread.is_full());
-        thread.record_slow(shard.engine().is_disk_slow(now));
+        thread.record_slow(shard.engine().is_disk_slow());
         thread.take_synced().map(|batch| shard.handle_synced(now, batch)).is_some()
     }
 

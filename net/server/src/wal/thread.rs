@@ -77,7 +77,7 @@ impl WriterThread {
             (false, true) => tracing::warn!(
                 "the write-ahead log lags far behind those of other nodes, so they take over; check the disk of node.data_dir"
             ),
-            (true, false) => tracing::info!("the write-ahead log has had no slow sync lately"),
+            (true, false) => tracing::info!("the disk of the write-ahead log is fast again; this node may lead"),
             (false, false) | (true, true) => {}
         }
     }

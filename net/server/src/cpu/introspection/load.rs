@@ -60,7 +60,7 @@ impl Meter {
             publish_key_stats(env, shard);
         }
         counters.under_way.store(in_flight, Ordering::Relaxed);
-        env.shared.exchange.set_log_slow(env.id, engine.is_disk_slow(env.now));
+        env.shared.exchange.set_log_slow(env.id, engine.is_disk_slow());
         let (unled, is_settled) = shard.engine_mut().review_leaders(env.now);
         env.shared.exchange.set_without_quorum(env.id, unled);
         publish_quorums(env, shard);

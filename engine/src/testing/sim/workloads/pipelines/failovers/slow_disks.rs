@@ -15,9 +15,8 @@ impl Story {
         self.sim.nodes.get_mut(&node).unwrap().wal.as_mut().unwrap().delay_ns = ns;
     }
 
-    fn has_slow_disk(&mut self, node: NodeId) -> bool {
-        let now = self.sim.clock(node);
-        self.sim.nodes[&node].engine().unwrap().is_disk_slow(now)
+    fn has_slow_disk(&self, node: NodeId) -> bool {
+        self.sim.nodes[&node].engine().unwrap().is_disk_slow()
     }
 }
 
@@ -36,6 +35,24 @@ fn a_leader_with_a_slow_disk_is_replaced_until_the_disk_recovers() {
         story.wait(13_000 * MS);
         assert!(!story.has_slow_disk(slow));
     }
+}
+
+#[test]
+fn a_lull_does_not_clear_a_slow_disk_but_an_idle_disk_can_recover() {
+    let mut story = Story::with_disks();
+    let slow = story.leader;
+    let declines = |story: &mut Story| {
+        let now = story.sim.clock(slow);
+        story.sim.nodes[&slow].engine().unwrap().unled(now).any(|group| group == story.group)
+    };
+    story.delay_syncs(slow, 100 * MS);
+    story.write(25, 100 * MS);
+    story.wait(13_000 * MS);
+    assert!(declines(&mut story) && story.active().leader != slow);
+    story.delay_syncs(slow, 0);
+    story.wait(11_500 * MS);
+    assert!(!declines(&mut story));
+    story.assert_each_write_ran_once();
 }
 
 #[test]
