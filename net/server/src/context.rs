@@ -48,7 +48,7 @@ use dashmap::{DashMap, DashSet};
 use parking_lot::{Mutex, RwLock};
 use quorate_client::wire::Audience;
 use quorate_engine::feature::FeatureVersion;
-use quorate_engine::ids::{CpuId, GroupId, NodeId};
+use quorate_engine::ids::{CpuId, GroupId, NodeId, ReplicaId};
 use quorate_engine::serving::Frequencies;
 use quorate_engine::sync::lines::leased::LeasedReader;
 use quorate_engine::wal::Heir;
@@ -91,6 +91,8 @@ pub(crate) struct Shared {
     pub remote_subscribers: subscribers::RemoteSubscribers,
     /// How many CPUs no longer wait for their first connections to the other nodes. Relaxed: it guards no other memory.
     pub connected_cpus: AtomicUsize,
+    /// By node: the last incarnation that was logged as having restarted empty.
+    pub(crate) logged_restarts: DashMap<NodeId, ReplicaId>,
     /// The keyspace notifications that this node sends.
     pub key_events: AtomicCell<key_events::Selection>,
     /// The password of RESP clients.
@@ -170,6 +172,7 @@ impl Shared {
             channels: Channels::default(),
             remote_subscribers: subscribers::RemoteSubscribers::default(),
             connected_cpus: AtomicUsize::new(0),
+            logged_restarts: DashMap::new(),
             key_events: AtomicCell::new(key_events::Selection::ALL),
             password: RwLock::new(
                 facts.settings.security().requirepass.as_ref().map(|secret| Password::new(secret.expose().as_bytes())),

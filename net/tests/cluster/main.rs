@@ -50,6 +50,7 @@ mod limits;
 #[path = "../support/load.rs"]
 mod load;
 mod log_read;
+mod logs;
 mod lost_connection;
 mod lost_follower;
 mod lost_memory;

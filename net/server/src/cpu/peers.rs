@@ -17,6 +17,7 @@ pub(super) mod drops;
 pub(super) mod links;
 pub(super) mod mailboxes;
 pub(super) mod pressure;
+mod rejections;
 
 use std::time::Duration;
 
@@ -26,6 +27,7 @@ use quorate_engine::partition::first_group;
 use quorate_engine::slots::SlotMap;
 use quorate_engine::time::Instant;
 
+use self::rejections::Rejections;
 use crate::context::facts::Facts;
 use crate::context::members::Members;
 use crate::io::transport::ConnId;
@@ -60,6 +62,7 @@ struct PeerNode {
     greeted_at: Instant,
     retry_at: Instant,
     retry_after: Duration,
+    rejections: Rejections,
 }
 
 /// An established connection.
@@ -149,6 +152,12 @@ impl Peers {
         }
     }
 
+    /// Records that a node has rejected a handshake as it does while it starts. Returns whether that is now worth a warning.
+    pub(crate) fn on_too_early(&mut self, facts: &Facts, node: NodeId, now: Instant) -> bool {
+        let suspicion = facts.settings.replication().suspicion;
+        self.find(node).is_some_and(|node| node.rejections.record(now, suspicion))
+    }
+
     /// Notes an attempt that failed.
     pub(crate) fn on_failed(&mut self, node: NodeId, conn: ConnId, now: Instant) {
         if let Some(peer) = self.find(node) {
@@ -193,7 +202,7 @@ impl Peers {
         let Greeted { peer, cpu, cpu_count, conn, at } = greeted;
         let Some(node) = self.find(peer.node) else { return (Change::None, vec![conn]) };
         node.dialling.retain(|(_, dialled)| *dialled != conn);
-        (node.greeted_at, node.retry_at) = (at, Instant(0));
+        (node.greeted_at, node.retry_at, node.rejections) = (at, Instant(0), Rejections::default());
         let mut replaced = Vec::new();
         let mut lost = None;
         if node.known.is_some_and(|(incarnation, _)| incarnation != peer.incarnation) {
@@ -304,6 +313,7 @@ impl PeerNode {
             greeted_at: Instant(0),
             retry_at: Instant(0),
             retry_after: RETRY_FIRST,
+            rejections: Rejections::default(),
         }
     }
 

@@ -97,12 +97,15 @@ impl EventLog {
                 "group unavailable: replicas follow another incarnation of this node, {missing:?}; unless it just \
                  restarted, check for a duplicate node.id"
             ),
-            Event::Learner { group, replica } => tracing::warn!(
-                cpu,
-                group = group.0,
-                node = replica.node.0,
-                "node restarted empty; it is catching up and does not vote yet"
-            ),
+            Event::Learner { replica, .. } => {
+                // Every group that is led here has this event.
+                if env.shared.logged_restarts.insert(replica.node, *replica) != Some(*replica) {
+                    tracing::warn!(
+                        node = replica.node.0,
+                        "node restarted empty; it is catching up and does not vote yet"
+                    );
+                }
+            }
             Event::SnapshotStarted { group, to } => {
                 tracing::info!(cpu, group = group.0, node = to.node.0, "replica is far behind: sending a snapshot");
             }

@@ -38,8 +38,16 @@ pub(super) fn handle(shard: &mut Shard, front: &mut Front, conn: ConnId, frame: 
             }
             (node, welcome.incarnation, welcome.cpu, welcome.cpu_count)
         }
-        (Body::Reject(reject), _) => {
-            tracing::warn!(cpu = env.id.0, code = ?reject.code, text = reject.text, "peer rejected the handshake");
+        (Body::Reject(Reject { code, text, .. }), party) => {
+            let is_fault = match party {
+                Party::Dialled { node } if is_usual_at_start(*code) => peers.on_too_early(&env.facts, node, env.now),
+                _ => true,
+            };
+            if is_fault {
+                tracing::warn!(cpu = env.id.0, ?code, text, "peer rejected the handshake");
+            } else {
+                tracing::debug!(cpu = env.id.0, ?code, text, "peer is not ready for connections");
+            }
             return None;
         }
         // The stage of the reader lets nothing else through.
@@ -97,6 +105,15 @@ fn welcome(
 }
 
 fn reject(env: &Env, conns: &mut Connections, conn: ConnId, (code, [theirs, ours], text): Rejection) {
-    tracing::warn!(cpu = env.id.0, ?code, text, "connection refused");
+    if env.own.is_none() && is_usual_at_start(code) {
+        tracing::debug!(cpu = env.id.0, ?code, text, "connection refused while starting");
+    } else {
+        tracing::warn!(cpu = env.id.0, ?code, text, "connection refused");
+    }
     conns.send_frame(conn, |out| Reject { code, theirs, ours, text: &text }.encode(out));
+}
+
+/// Whether a healthy node gives this rejection until the core has sent it its registration and the member list.
+fn is_usual_at_start(code: RejectCode) -> bool {
+    matches!(code, RejectCode::NotRegistered | RejectCode::UnknownNode)
 }

@@ -1,0 +1,52 @@
+//! A warning means a fault, and one fault is one warning.
+
+use crate::admin::wait_until_ready;
+use crate::daemons::{Cluster, Shape, until};
+use crate::operator::wait_for_log;
+
+/// Returns a node's warnings and errors, except for those about the core store, whose disk other tests may slow down.
+fn warnings(cluster: &Cluster, node: u16) -> Vec<String> {
+    let is_warning =
+        |line: &&str| (line.contains(" WARN ") || line.contains(" ERROR ")) && !line.contains("core store");
+    cluster.node(node).log().lines().filter(is_warning).map(str::to_owned).collect()
+}
+
+#[test]
+fn a_healthy_start_logs_no_warning_and_an_empty_restart_one() {
+    let mut cluster = Cluster::start(&Shape::three().small_log().cpus(&[2; 3]).partitions(12));
+    assert_eq!([1, 2, 3].map(|node| warnings(&cluster, node)).concat(), [""; 0]);
+    for restart_count in 1..=2 {
+        cluster.node_mut(3).kill();
+        cluster.node_mut(3).start();
+        until("node 3 votes in every group", || {
+            let groups = cluster.try_status(3)?.groups;
+            let is_warned = [1, 2].iter().all(|node| warnings(&cluster, *node).len() >= restart_count);
+            (is_warned && groups.iter().all(|it| it.learners.is_empty() && it.members.contains(&3))).then_some(())
+        });
+        cluster.assert_equal(&[1, 2, 3]);
+        for lines in [1, 2].map(|node| warnings(&cluster, node)) {
+            let is_expected = |line: &String| line.contains("node restarted empty") && line.contains("node=3");
+            assert!(lines.len() == restart_count && lines.iter().all(is_expected), "{lines:#?}");
+        }
+        assert_eq!(warnings(&cluster, 3), [""; 0]);
+    }
+}
+
+#[test]
+fn a_healthy_join_logs_no_warning() {
+    let mut cluster = Cluster::start(&Shape::three().small_log().joiners(1));
+    cluster.node_mut(4).start_with(&[]);
+    wait_until_ready(&cluster, 4);
+    (1..=3).for_each(|node| wait_for_log(&cluster, 4, &format!("connected to node cpu=0 node={node}")));
+    assert_eq!([1, 2, 3, 4].map(|node| warnings(&cluster, node)).concat(), [""; 0]);
+}
+
+#[test]
+fn a_node_that_stays_unregistered_is_warned_about() {
+    let mut cluster = Cluster::start(&Shape::three().small_log().core(&[1]).suspicion("1 s"));
+    [1, 3].into_iter().for_each(|node| cluster.node_mut(node).kill());
+    cluster.node_mut(3).start();
+    until("node 2 warns", || {
+        warnings(&cluster, 2).iter().any(|line| line.contains("node 3 has not been registered")).then_some(())
+    });
+}
