@@ -661,7 +661,7 @@ impl Group {
     /// See [`Engine::unled`](crate::engine::Engine::unled).
     pub(crate) fn is_unled(&self, shared: &Shared, now: Instant) -> bool {
         let Some(update) = self.update.get() else { return false };
-        if self.diverged.is_some() || self.declines_for_disk(shared, now) || self.has_outvoted_instance(shared) {
+        if self.is_unfit(shared, now) {
             return true;
         }
         if update.active.leader_replica() != Some(shared.me) || planted::is(planted::common::LOST_QUORUM_UNREPORTED) {
@@ -676,6 +676,11 @@ impl Group {
             Role::Candidate(_) => false,
             Role::Follower(_) => true,
         }
+    }
+
+    /// Whether another replica should lead, even if this one has a quorum.
+    pub(crate) fn is_unfit(&self, shared: &Shared, now: Instant) -> bool {
+        self.diverged.is_some() || self.declines_for_disk(shared, now) || self.has_outvoted_instance(shared)
     }
 
     /// Whether `me` is an active member whose state is not known to be wrong.

@@ -37,7 +37,8 @@ pub struct Heartbeat {
     pub from: ReplicaId,
     /// For each of its CPUs, a count that grows with every turn, and with progress within a long one.
     pub turns: Vec<u64>,
-    /// Groups that it leads and for which it has had no quorum for the length of a read lease.
+    /// Groups that it [cannot lead](crate::engine::Engine::unled). A group is listed twice if the sender leads it and lacks only a
+    /// quorum. The core confirms such a report before it acts, since the quorum may be about to return.
     pub without_quorum: Vec<GroupId>,
     /// Nodes that the sender finds silent or knows to have exited. Set only by core nodes.
     pub silent: Vec<NodeId>,
@@ -64,6 +65,8 @@ struct Liveness {
     timeout: Duration,
     /// When the last heartbeat arrived. Unlike `at`, a pause of this core node does not move it.
     last_beat: Option<Instant>,
+    /// When a heartbeat last ended a silence, or a pause of this core node.
+    returned_at: Option<Instant>,
     /// When the process was reported to have exited, if no heartbeat has arrived since.
     gone_at: Option<Instant>,
     /// By CPU: the count, and when it was first seen.
@@ -115,9 +118,20 @@ impl Detector {
             let ReplicaId { node, incarnation } = replica;
             let (turns, without_quorum, silent) = (Vec::new(), Vec::new(), Vec::new());
             let rate = Rate::default();
-            let (last_beat, gone_at, timeout) = (None, None, self.suspicion.saturating_mul(self.backoff));
-            let heard =
-                Liveness { incarnation, at: now, timeout, last_beat, gone_at, turns, without_quorum, silent, rate };
+            let (last_beat, returned_at, gone_at) = (None, None, None);
+            let timeout = self.suspicion.saturating_mul(self.backoff);
+            let heard = Liveness {
+                incarnation,
+                at: now,
+                timeout,
+                last_beat,
+                returned_at,
+                gone_at,
+                turns,
+                without_quorum,
+                silent,
+                rate,
+            };
             self.nodes.insert(node, heard);
         }
     }
@@ -153,6 +167,9 @@ impl Detector {
         heard.turns.resize(turns.len(), (0, now));
         for (known, count) in heard.turns.iter_mut().zip(turns).filter(|(known, count)| known.0 != **count) {
             *known = (*count, now);
+        }
+        if heard.last_beat.is_some_and(|at| now.since(at) > heard.timeout) {
+            heard.returned_at = Some(now);
         }
         (heard.at, heard.last_beat, heard.gone_at) = (now, Some(now), None);
         heard.set_timeout(self.suspicion.saturating_mul(self.backoff), now);
@@ -274,6 +291,19 @@ impl Detector {
     pub fn is_unable(&self, leader: ReplicaId, group: GroupId, off: &BTreeMap<ReplicaId, i64>) -> bool {
         let heard = self.nodes.get(&leader.node).filter(|heard| heard.incarnation == leader.incarnation);
         heard.is_some_and(|heard| heard.without_quorum.binary_search(&group).is_ok()) || off.contains_key(&leader)
+    }
+
+    /// Whether a leader reports that it lacks a quorum, and nothing else.
+    pub(super) fn only_lacks_quorum(&self, leader: ReplicaId, group: GroupId) -> bool {
+        let heard = self.nodes.get(&leader.node).filter(|heard| heard.incarnation == leader.incarnation);
+        heard.is_some_and(|Liveness { without_quorum: groups, .. }| {
+            groups.get(groups.partition_point(|other| *other < group) + 1) == Some(&group)
+        })
+    }
+
+    /// Returns when a node was last heard again after a silence.
+    pub(super) fn returned_at(&self, node: NodeId) -> Option<Instant> {
+        self.nodes.get(&node)?.returned_at
     }
 
     /// Iterates over the groups that nodes report being unable to lead.

@@ -14,6 +14,7 @@
 //!
 //! The member that the most nodes reach takes over; of those one with a near quorum, and then the one that leads the fewest groups.
 //! One that reports being unable to lead, such as a diverged replica ([`Engine::unled`](crate::engine::Engine::unled)), is a last resort.
+//! A leader that lacks only a quorum stays healthy until its report is confirmed.
 //!
 //! The new members are the healthy active ones, since they hold the log. Other assigned nodes catch up as learners, and
 //! become members immediately only if the write quorum needs them. If even that is not enough, membership stays
@@ -33,6 +34,7 @@
 //! A change gives up its slot after the undoubled patience, so that groups which cannot recover do not block those which can.
 
 mod links;
+mod reports;
 mod window;
 
 use core::time::Duration;
@@ -41,6 +43,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use self::links::Handicap;
+use self::reports::{Evidence, QuorumReports};
 use self::window::Window;
 use crate::base::ids::{Epoch, GroupId, NodeId, ReplicaId};
 use crate::base::planted;
@@ -73,6 +76,7 @@ pub struct Planner {
     /// When it last saw the cluster without groups.
     unformed_at: Option<Instant>,
     network: Network,
+    reports: QuorumReports,
 }
 
 /// Backoff for a lagging member. It needs a full snapshot, which each takeover attempt would interrupt.
@@ -145,6 +149,7 @@ impl Planner {
             lingers_until: FlatMap::new(),
             unformed_at: None,
             network: Network::default(),
+            reports: QuorumReports::default(),
         }
     }
 
@@ -259,6 +264,7 @@ impl Planner {
         let is_expected = &|replica: ReplicaId| {
             state.is_current(replica) && (detector.is_expected(replica, now) || reach.is_avoided(replica.node))
         };
+        let evidence = Evidence { state, detector, well: &well, patience: self.timeout(detector), now };
         let (mut load, mut plan) = (Load::of(state), Vec::new());
         for record in state.groups() {
             let group = record.active().group;
@@ -273,8 +279,9 @@ impl Planner {
             let lingers = self.lingers(record, now);
             self.record_quorum_report(record, detector);
             let is_settling = self.is_settling(record, detector, report_delay, now);
-            let is_unable = |replica: ReplicaId| {
-                if is_settling { off.contains_key(&replica) } else { detector.is_unable(replica, group, &off) }
+            let excused = self.reports.review(&evidence, record.active());
+            let is_unable = |it: ReplicaId| {
+                off.contains_key(&it) || (!is_settling && excused != Some(it) && detector.is_unable(it, group, &off))
             };
             let view = View { state, record, reach, is_well: &is_well, is_unable: &is_unable, is_expected, is_heard };
             if let Some(seen) = self.seen.get_mut(&group).filter(|_| view.is_copying(asked)) {

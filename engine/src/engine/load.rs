@@ -214,6 +214,8 @@ impl Engine {
     /// Returns the [unled](Engine::unled) groups, and whether all are settled: none is unled, and no leader here waits for other
     /// replicas. Then none becomes unled for lack of a quorum within the next read lease.
     ///
+    /// The groups are listed as in a [heartbeat](crate::control::detector::Heartbeat::without_quorum).
+    ///
     /// Cost: visits only the groups that were unsettled at the last call, or have had a turn since.
     #[doc(hidden)]
     pub fn review_leaders(&mut self, now: Instant) -> (Vec<GroupId>, bool) {
@@ -226,12 +228,17 @@ impl Engine {
         let mut unled = Vec::new();
         for (group, needs_review) in self.groups.iter().zip(&mut self.needs_review).filter(|(_, needs)| **needs) {
             if group.is_unled(&self.shared, now) {
-                unled.push(group.id());
+                let only_lacks_quorum = group.leads() && !group.is_unfit(&self.shared, now);
+                let is_twice = only_lacks_quorum && self.shared.feature_version >= FeatureVersion::V6;
+                unled.extend(core::iter::repeat_n(group.id(), 1 + usize::from(is_twice)));
             } else {
                 *needs_review = group.is_waiting_leader();
             }
         }
-        debug_assert!(self.unled(now).eq(unled.iter().copied()), "a group has become unled without a turn");
+        debug_assert!(
+            self.unled(now).eq(unled.chunk_by(PartialEq::eq).map(|same| same[0])),
+            "a group has become unled without a turn"
+        );
         (unled, !self.needs_review.contains(&true))
     }
 

@@ -319,7 +319,7 @@ fn an_idle_leader_that_gets_a_write_has_not_lost_its_quorum() {
 fn a_settled_group_is_reviewed_again_when_it_loses_its_quorum() {
     let mut cluster = three();
     cluster.write(b"x", b"1");
-    for expected in [(vec![], true), (vec![G], false)] {
+    for expected in [(vec![], true), (vec![G, G], false)] {
         let now = cluster.now();
         assert_eq!(cluster.engine_mut(A).review_leaders(now), expected);
         cluster.isolate(A);

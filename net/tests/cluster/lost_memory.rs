@@ -42,7 +42,7 @@ fn restarting_both_followers_loses_nothing() {
     let written = load.stop();
     assert_eq!(written.problems, [""; 0]);
     restart(&mut cluster, &[2, 3]);
-    (2..=3).for_each(|id| cluster.wait_for_rejoin(id));
+    (2..=3).for_each(|id| cluster.wait_for_member(1, id));
     written.assert_held(&cluster, 3);
     let more = Load::start(cluster.client(2), 100);
     more.advance(3_000);
@@ -87,7 +87,7 @@ fn after_a_restart_of_the_leader_and_a_follower_the_loss_must_be_accepted() {
         assert!(matches!(again, Reply::Error(_)), "{again:?}");
         again.error().starts_with("ERR group 0 is not lost").then_some(())
     });
-    (1..=2).for_each(|id| cluster.wait_for_rejoin(id));
+    (1..=2).for_each(|id| cluster.wait_for_member(3, id));
     set(&mut resp, "new");
     cluster.assert_equal(&[1, 2, 3]);
 }

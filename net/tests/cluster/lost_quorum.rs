@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use super::admin::wait_until_ready;
 use super::daemons::{Cluster, Shape, until};
-use super::limits::tolerating_pauses;
 use super::load::Load;
 use super::operator::wait_for_reply;
 use super::relays::Network;
@@ -44,17 +43,13 @@ fn with_both_followers_paused_appended_writes_are_unknown_and_later_ones_refused
     });
     let value = super::stopping::ask(&cluster, 1, "GET k");
     cluster.assert_equal(&[1, 2, 3]);
-    if cluster.status(1).groups[0].epoch == epoch {
-        assert_eq!(value, Reply::bulk("unknown 2"), "it precedes the acknowledged write in the log");
-    } else {
-        // The core has replaced the leader that had no quorum, and its successor may lack unconfirmed writes.
-        assert!(["before", "unknown 0", "unknown 1", "unknown 2"].map(Reply::bulk).contains(&value), "{value:?}");
-    }
+    assert_eq!(cluster.status(1).groups[0].epoch, epoch, "the leader was not at fault");
+    assert_eq!(value, Reply::bulk("unknown 2"), "it precedes the acknowledged write in the log");
 }
 
 #[test]
 fn ack_levels_and_wait_report_only_the_replicas_that_have_a_write() {
-    let cluster = Cluster::start(&tolerating_pauses(Shape::three()));
+    let cluster = Cluster::start(&Shape::three());
     let mut resp = cluster.connect(1);
     assert_eq!(resp.ask(&["SET", "k", "before", "ACK", "commit"]), Reply::ok());
     assert_eq!(resp.ask(&["WAIT", "2", "60000"]), Reply::Int(2));

@@ -565,6 +565,7 @@ fn a_candidate_that_names_itself_gets_a_new_epoch_once() {
 }
 
 mod network;
+mod reports;
 
 #[test]
 fn groups_are_settled_only_while_no_change_can_become_due() {

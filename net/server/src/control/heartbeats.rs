@@ -59,10 +59,12 @@ impl Heartbeats {
         self.send_at = env.now.saturating_add(env.facts.settings.replication().suspicion / 4);
         if let Some(from) = own {
             let turns = env.shared.all_counters().map(Counters::progress).collect();
-            let mut declined = exchange.declines.for_heartbeat();
-            declined.extend(exchange.without_quorum());
+            let (declined, mut without_quorum) = (exchange.declines.for_heartbeat(), exchange.without_quorum());
+            // A declined group is listed once, so that the core hands it over at once.
+            without_quorum.retain(|group| !declined.contains(group));
+            without_quorum.extend(declined);
             self.silent = silent.unwrap_or_default();
-            let (without_quorum, silent) = (declined.into_iter().collect(), self.silent.clone());
+            let silent = self.silent.clone();
             let heartbeat = Heartbeat { from, turns, without_quorum, silent, clock_ns: clock::now().0 };
             core.submit(env, net, ToCore::Heartbeat(heartbeat));
         }

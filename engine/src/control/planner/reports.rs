@@ -1,0 +1,67 @@
+//! Confirms a leader's report that it has no quorum.
+//!
+//! If the other members were away, the report says nothing against the leader, and the core receives it just when they return. So it
+//! counts only after these steps:
+//!
+//! 1. The core hears from enough other nodes of the group for a write quorum. Without them, no successor would have one either.
+//! 2. The leader gets time to reach them: a third of the patience, or all of it after one was silent, as it may have to reconnect.
+//! 3. A heartbeat of the leader repeats the report.
+//!
+//! # Time and units
+//! The core node's monotonic clock.
+
+use core::time::Duration;
+
+use crate::base::ids::{Epoch, GroupId, NodeId, ReplicaId};
+use crate::base::time::Instant;
+use crate::config::GroupConfig;
+use crate::control::detector::Detector;
+use crate::control::state::State;
+use crate::util::flat::FlatMap;
+
+/// The current reports, at most one for each group.
+#[derive(Debug, Default)]
+pub(super) struct QuorumReports(FlatMap<GroupId, Report>);
+
+#[derive(Clone, Copy, Debug)]
+struct Report {
+    epoch: Epoch,
+    first_at: Instant,
+    /// A later heartbeat confirms it. `None` before step 1.
+    counts_after: Option<Instant>,
+}
+
+/// What one plan knows.
+pub(super) struct Evidence<'a> {
+    pub(super) state: &'a State,
+    pub(super) detector: &'a Detector,
+    /// The incarnations that are not suspected.
+    pub(super) well: &'a [ReplicaId],
+    pub(super) patience: Duration,
+    pub(super) now: Instant,
+}
+
+impl QuorumReports {
+    /// Returns the leader of a group if it reports no quorum, and that is not confirmed.
+    pub(super) fn review(&mut self, evidence: &Evidence<'_>, active: &GroupConfig) -> Option<ReplicaId> {
+        let &Evidence { state, detector, well, patience, now } = evidence;
+        let &GroupConfig { group, epoch, .. } = active;
+        let known = self.0.remove(&group).filter(|report| report.epoch == epoch);
+        let leader = active.leader_replica().filter(|leader| detector.only_lacks_quorum(*leader, group))?;
+        let first_at = known.map_or(now, |report| report.first_at);
+        let is_peer =
+            |node: NodeId| node != leader.node && (active.has_node(node) || state.nodes_of(group).contains(&node));
+        // A node that is silent here but not suspected is heard by the other core nodes.
+        let is_alive = |node: NodeId| detector.is_heard_after(node, first_at) || !detector.is_heard(node, now);
+        let alive = || well.iter().map(|replica| replica.node).filter(|node| is_peer(*node) && is_alive(*node));
+        let has_quorum = 1 + alive().count() >= active.write_quorum.min(state.quorum_config().write_quorum());
+        let counts_after = has_quorum.then(|| {
+            let earliest = known.and_then(|report| report.counts_after).unwrap_or(now.saturating_add(patience / 3));
+            let returns = alive().filter_map(|node| detector.returned_at(node));
+            returns.map(|at| at.saturating_add(patience)).fold(earliest, Instant::max)
+        });
+        self.0.insert(group, Report { epoch, first_at, counts_after });
+        let is_confirmed = counts_after.is_some_and(|at| detector.is_heard_after(leader.node, at));
+        (!is_confirmed).then_some(leader)
+    }
+}
