@@ -19,6 +19,8 @@ const SNAPSHOT_SPARE: usize = 4;
 /// Writes that drain may exceed `memory_bytes_max` by this fraction of it, or by the largest deliveries of a few consumers.
 const OVERDRAFT: usize = 8;
 const OVERDRAFT_BYTES_MIN: usize = 4 << 20;
+/// Requests that only trim or delete may exceed the room of a node by this much, in total until it has room again.
+const TRIMMING_BYTES: usize = 1 << 20;
 
 /// For this many reports, large entries may exceed the node's room. Followers, feeds and sinks read them meanwhile.
 const CROWDED_REPORTS_MAX: u32 = 12;
@@ -43,6 +45,7 @@ pub(crate) struct MemoryLimits {
 struct NodeLimit {
     limit: usize,
     target: usize,
+    trimming_limit: usize,
 }
 
 impl MemoryLimits {
@@ -65,12 +68,14 @@ impl MemoryLimits {
 
     /// Replaces the report of a node, which arrives when this CPU holds `used_bytes`.
     pub(crate) fn record(&mut self, node: NodeId, pressure: Option<Pressure>, used_bytes: usize) {
-        self.by_node.remove(&node);
+        let earlier = self.by_node.remove(&node).filter(|it| it.limit == 0).map_or(usize::MAX, |it| it.trimming_limit);
         if let Some(Pressure { room_bytes, excess_bytes }) = pressure {
             let [room, excess] = [room_bytes, excess_bytes].map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
             let limit = if room == 0 { 0 } else { used_bytes.saturating_add(room) };
             let target = if excess == 0 { usize::MAX } else { used_bytes.saturating_sub(excess) };
-            self.by_node.insert(node, NodeLimit { limit, target });
+            let trimming_limit = limit.max(used_bytes).saturating_add(TRIMMING_BYTES);
+            let trimming_limit = if room == 0 { trimming_limit.min(earlier) } else { trimming_limit };
+            self.by_node.insert(node, NodeLimit { limit, target, trimming_limit });
         }
         self.update_lowest();
     }
@@ -85,9 +90,10 @@ impl MemoryLimits {
 
     /// Keeps bytes that were loaded or copied from using up the room that the reports grant to writes.
     pub(super) fn exempt(&mut self, bytes: usize) {
-        for NodeLimit { limit, target } in self.by_node.values_mut() {
+        for NodeLimit { limit, target, trimming_limit } in self.by_node.values_mut() {
             *limit = if *limit == 0 { 0 } else { limit.saturating_add(bytes) };
             *target = target.saturating_add(bytes);
+            *trimming_limit = trimming_limit.saturating_add(bytes);
         }
         self.update_lowest();
     }
@@ -101,12 +107,6 @@ impl MemoryLimits {
     #[inline]
     pub(super) fn lowest(&self) -> usize {
         self.lowest
-    }
-
-    /// Returns the limit for scripts that only trim or delete before they add, as a queue's producers do. They leave half of the
-    /// overdraft to its consumers, and get none if a replica lacks resident memory.
-    pub(super) fn trimming_limit(&self, limit: usize, draining_limit: usize) -> usize {
-        if limit < self.max { limit } else { limit.midpoint(draining_limit) }
     }
 
     /// Returns the limit of a group with replicas on these nodes.
@@ -166,6 +166,16 @@ impl Leading<'_> {
         let MemoryLimits { max, has_overdraft, .. } = shared.memory;
         let overdraft = (max / OVERDRAFT).max(OVERDRAFT_BYTES_MIN);
         if has_overdraft { max.saturating_add(overdraft) } else { self.memory_limit(shared) }
+    }
+
+    /// Returns the limit for requests that add data and only trim or delete, as a queue's producers do. They leave half of the
+    /// overdraft to its consumers, and get little if a replica lacks resident memory.
+    pub(super) fn trimming_limit(&self, shared: &Shared) -> usize {
+        let nodes = self.leader.peers.iter().filter(|peer| limits_writes(peer)).map(|peer| peer.node);
+        let reports = nodes.chain([shared.me.node]).filter_map(|node| shared.memory.by_node.get(&node));
+        reports
+            .map(|node| node.trimming_limit)
+            .fold(shared.memory.max.midpoint(self.draining_limit(shared)), usize::min)
     }
 }
 

@@ -183,3 +183,64 @@ fn a_full_node_takes_a_popped_element_back_but_moves_none() {
     assert!(told("blpop {q} 0", 4).contains("job"));
     cluster.check();
 }
+
+/// Three nodes with the queues `{q}l`, `{q}z` and `{q}s` of 50 jobs each. A follower is at its resident limit.
+fn full_of_jobs() -> Cluster {
+    let mut cluster = warm(config());
+    cluster.engine_mut(A).allow_overdraft();
+    for n in 10..60 {
+        assert!(commits(
+            &mut cluster,
+            &[&format!("rpush {{q}}l j{n}"), &format!("zadd {{q}}z 0 j{n}"), &format!("xadd {{q}}s {n}-0 f v")]
+        ));
+    }
+    report(&mut cluster, C, 0, 0);
+    cluster
+}
+
+#[track_caller]
+fn commits(cluster: &mut Cluster, lines: &[&str]) -> bool {
+    let mut transaction = Transaction::default();
+    lines.iter().for_each(|line| transaction.push(&command(line).command()));
+    let token = cluster.submit(transaction.build().command());
+    let is_done = fits(cluster, |_| token);
+    assert!(!is_done || !cluster.told(token).contains("OOM"), "{lines:?} must be refused, not aborted");
+    is_done
+}
+
+/// Each with a read of the jobs that it removes, in an order in which each removes some.
+const TRIMS: [[&str; 2]; 5] = [
+    ["lrange {q}l 0 0", "ltrim {q}l 1 -1"],
+    ["xrange {q}s - + COUNT 1", "xtrim {q}s MAXLEN 49"],
+    ["zrangebylex {q}z - [j10", "zremrangebylex {q}z - [j10"],
+    ["zrange {q}z 0 0", "zremrangebyrank {q}z 0 0"],
+    ["zrangebyscore {q}z 0 0", "zremrangebyscore {q}z 0 0"],
+];
+
+#[test]
+fn a_worker_takes_jobs_by_trimming_at_the_resident_limit() {
+    const ADD: &str = "rpush {q}active a-job-with-the-name-of-its-worker-and-a-deadline";
+    for order in [&[1][..], &[0, 1], &[1, 2], &[2, 1], &[0, 1, 2], &[0, 2, 1]] {
+        let mut cluster = full_of_jobs();
+        assert!(!commits(&mut cluster, &["lrange {q}l 0 0", ADD, "ltrim {q}l 0 -1"]), "it removes nothing");
+        for [read, trim] in TRIMS {
+            let lines: Vec<&str> = order.iter().map(|at| [read, trim, ADD][*at]).collect();
+            assert!(commits(&mut cluster, &lines), "{lines:?}");
+        }
+        cluster.check();
+    }
+}
+
+#[test]
+fn producers_that_trim_get_little_at_the_resident_limit_and_stop_no_worker() {
+    let (mut cluster, add) = (full_of_jobs(), format!("rpush {{q}}more {}", "v".repeat(50_000)));
+    let mut produce = |_: &usize| {
+        report(&mut cluster, C, 0, 0);
+        commits(&mut cluster, &["ltrim {q}l 1 -1", &add])
+    };
+    assert_eq!((0..40).take_while(&mut produce).count(), 20);
+    let [read, trim] = TRIMS[0];
+    assert!(commits(&mut cluster, &[read, trim, &add]));
+    assert!(!commits(&mut cluster, &[read, trim, &add, &add]), "that is more than bookkeeping");
+    cluster.check();
+}

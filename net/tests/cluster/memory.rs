@@ -40,6 +40,39 @@ fn a_full_follower_stops_writes_and_says_so() {
 }
 
 #[test]
+fn workers_that_trim_drain_a_node_at_its_resident_limit() {
+    let mut cluster = Cluster::start(&Shape::three());
+    let mut client = cluster.connect(1);
+    for job in 1..=5 {
+        for line in
+            [format!("RPUSH {{q}}l {job}"), format!("ZADD {{q}}z {job} {job}"), format!("XADD {{q}}s {job} f v")]
+        {
+            assert!(!matches!(client.ask_line(&line), Reply::Error(_)));
+        }
+    }
+    cluster.node_mut(3).kill();
+    cluster.node_mut(3).start_with(&["--set", "node.resident_max=1MiB"]);
+    cluster.wait_for_member(1, 3);
+    until("the leader refuses", || client.ask(&["SET", "k", "v"]).is_error("OOM").then_some(()));
+    for (calls, is_served) in [
+        ("call('LRANGE', '{q}l', 0, 0) call('LTRIM', '{q}l', 1, -1) call('SET', '{q}lock1', 'me')", true),
+        ("call('RPUSH', '{q}active', call('LINDEX', '{q}l', 0)) call('LTRIM', '{q}l', 1, -1)", true),
+        ("call('ZREMRANGEBYSCORE', '{q}z', 0, 1) call('SET', '{q}lock2', 'me')", true),
+        ("call('XTRIM', '{q}s', 'MINID', 2) call('HSET', '{q}done', 'last', 1)", true),
+        ("call('LRANGE', '{q}l', 0, 0) call('RPUSH', '{q}l', 'new')", false),
+    ] {
+        let reply = client.ask(&["EVAL", &format!("local call = redis.call {calls} return 1"), "1", "{q}l"]);
+        assert!(if is_served { reply == Reply::Int(1) } else { reply.is_error("OOM") }, "{calls}: {reply:?}");
+    }
+    for line in ["MULTI", "LTRIM {q}l 1 -1", "INCR {q}count"] {
+        client.ask_line(line);
+    }
+    assert_eq!(client.ask_line("EXEC"), Reply::Array(vec![Reply::ok(), Reply::Int(1)]));
+    assert_eq!(client.ask_line("LLEN {q}l"), Reply::Int(2));
+    cluster.assert_equal(&[1, 2, 3]);
+}
+
+#[test]
 fn a_full_node_hands_its_groups_to_another() {
     let mut cluster = Cluster::start(&Shape::three().core(&[1, 2, 3]).joiners(1));
     let mut client = cluster.connect(1);

@@ -18,6 +18,7 @@
 //! A turn begins no evaluation after [`TURN_TIME`]. A long request runs in slices: see [`suspension`].
 
 mod buffers;
+mod draining;
 mod passing;
 mod suspension;
 
@@ -316,8 +317,10 @@ impl Leading<'_> {
             self.record_reservation(shared, now, (request.slot, holder), command);
             return Ok(false);
         }
-        let is_costly = || request.level != Level::Decided && self.replica.state.cost_of(command) > COSTLY;
-        let is_evaluated = command.executed().is_extension() && (command.is_evaluated() || is_costly());
+        let needs_draft =
+            || self.replica.state.cost_of(command) > COSTLY || self.check_plain_fit(shared, command).is_err();
+        let is_evaluated = command.executed().is_extension()
+            && (command.is_evaluated() || (request.level != Level::Decided && needs_draft()));
         let is_held_back = self.is_held_back(shared, now, request, command);
         let needs_keys =
             (is_evaluated || loads_first(shared.feature_version, command)) && shared.read_through.concerns(command);
@@ -528,6 +531,7 @@ impl Leading<'_> {
         }
         // A byte of the reply takes about a nanosecond.
         batch.spent += evaluated.spent + Duration::from_nanos(evaluated.reply.len() as u64);
+        self.check_drained(shared, &command, &evaluated)?;
         queued.growth = self.growth_to_await(shared, &evaluated);
         if self.await_growth(shared, now, queued.growth) {
             batch.drafts.remove(slot);
@@ -643,7 +647,7 @@ impl Leading<'_> {
             reply_bytes: regular_max.saturating_sub(framing_bytes),
             growth_bytes: memory_limit.saturating_sub(used).max(self.obtainable_bytes(shared)),
             draining_bytes: draining.saturating_sub(used),
-            trimming_bytes: shared.memory.trimming_limit(memory_limit, draining).saturating_sub(used),
+            trimming_bytes: self.trimming_limit(shared).saturating_sub(used),
             working_bytes: self.working_bytes(shared),
             answer_bytes: settings.answer_bytes_max,
             value_bytes: settings.value_bytes_max,

@@ -19,6 +19,7 @@ mod drafts;
 mod listing;
 #[cfg(feature = "planted")]
 mod planted;
+mod removals;
 mod report;
 mod sources;
 

@@ -11,6 +11,7 @@
 use core::time::Duration;
 use std::collections::BTreeSet;
 
+use super::removals::Removals;
 use super::{
     Abort, CLAIM, Calls, Client, Evaluator, Invocation, NOT_ALLOWED, Report, Slice, Suspended, encode_effects,
     fixes_slot, is, is_listing, is_publish, is_script,
@@ -51,8 +52,6 @@ const UNDECLARED: &str = "ERR the script used a key that matches sink.read_throu
 const CALL_TIME: Duration = Duration::from_micros(1);
 /// The time for which a listing looks at one key.
 const LISTED_KEY_TIME: Duration = Duration::from_nanos(50);
-/// On a full node, a script may add this much more than it has removed: the locks and events of the jobs that it takes.
-const BOOKKEEPING_BYTES: usize = 64 << 10;
 const KEPT_BYTES_MAX: usize = 4 << 10;
 
 /// What one request may use.
@@ -65,7 +64,7 @@ pub(crate) struct Limits {
     pub(crate) growth_bytes: usize,
     /// The same for writes that only drain.
     pub(crate) draining_bytes: usize,
-    /// The same for a script that has removed something, but taken no element.
+    /// The same for a script or transaction that removes something, but takes no element.
     pub(crate) trimming_bytes: usize,
     /// The memory that it may take while it runs, if it is large.
     pub(crate) working_bytes: usize,
@@ -108,6 +107,8 @@ pub(crate) struct Evaluated {
     overestimate: usize,
     /// Whether the draft has writes that are not to be logged.
     pub(crate) spoils_draft: bool,
+    /// Whether it was aborted because its writes do not fit.
+    pub(crate) is_out_of_memory: bool,
     /// Items, each a command.
     writes: Vec<u8>,
     /// Whether the reply is to be stored under the request's id.
@@ -123,10 +124,10 @@ struct Progress {
     next: usize,
     script: Option<Box<dyn Suspended>>,
     growth: usize,
-    /// The bytes that it has removed or moved since its first script began.
-    removed: Option<usize>,
-    /// Whether one of those removals [took an element](takes_element).
-    has_taken: bool,
+    /// `None` unless it is a script or a transaction.
+    removals: Option<Removals>,
+    /// Its growth through the last write that only its removals can justify.
+    overdraft: usize,
     /// Whether the running command moves an element. It adds that before it removes it.
     is_moving: bool,
     is_read_only: bool,
@@ -193,13 +194,6 @@ fn is_plain_transaction(write: &Command<'_>) -> bool {
         write.changes(|change| is_plain &= matches!(change, Change::Key(_)));
     }
     is_plain
-}
-
-/// Whether a removal is of the kind by which a worker takes a job. A queue's producers delete keys and trim too.
-/// `ZREMRANGEBYRANK` counts, because Laravel takes its delayed jobs with it.
-fn takes_element(removal: &Command<'_>) -> bool {
-    removal.is_extension()
-        && !matches!(removal.descriptor().name, "xtrim" | "ltrim" | "zremrangebyscore" | "zremrangebylex")
 }
 
 /// One slot, with the effects of requests that are not applied yet.
@@ -291,12 +285,15 @@ impl Draft {
             || (reply.len() > run.room_bytes() && !run.result.is_read())
         {
             run.abort(TOO_LARGE);
+        } else if !run.has_drained() {
+            run.abort(OUT_OF_MEMORY);
         }
         run.result.growth = run.progress.growth;
         let Evaluation { mut result, abort, .. } = run;
         if let Some(Abort(text)) = &abort {
             let spoils_draft = !result.writes.is_empty() && !planted::is(bugs::ABORT_NOT_UNDONE);
-            result = Evaluated { spent: result.spent, spoils_draft, ..Evaluated::default() };
+            let is_out_of_memory = text == OUT_OF_MEMORY;
+            result = Evaluated { spent: result.spent, spoils_draft, is_out_of_memory, ..Evaluated::default() };
             reply.clear();
             AnswerSink::into(&mut reply).error(text);
         }
@@ -360,6 +357,7 @@ impl Evaluation<'_> {
             return self.progress.script.is_none();
         } else if is_transaction && first == 0 && self.progress.script.is_none() {
             answer.array(command.nested().count());
+            self.progress.removals.get_or_insert_default();
         }
         let slice_end = self.scope.slice_time().map(|time| self.result.spent + time);
         for nested in command.nested().skip(first) {
@@ -436,6 +434,7 @@ impl Evaluation<'_> {
         self.result.spent += cost + CALL_TIME;
         if !command.op.is_write() {
             self.progress.read_keys.iter_mut().for_each(|read| read.extend(command.read_keys().map(Key::new)));
+            self.progress.removals.iter_mut().for_each(|removals| removals.record_read(command));
             let stamped = command.is_absolute().then(|| self.stamped(command, Vec::new()));
             keys.read(
                 self.moment,
@@ -496,7 +495,7 @@ impl Evaluation<'_> {
         };
         self.progress.subscribers = Client::of(command).unwrap_or_default().subscribers.to_vec();
         self.progress.is_read_only = invocation.script.is_read_only;
-        self.progress.removed.get_or_insert(0);
+        self.progress.removals.get_or_insert_default();
         evaluator.start(&invocation, self, answer)
     }
 
@@ -580,6 +579,8 @@ impl Evaluation<'_> {
         let write = Command::decode(stamped).expect("encoded by `stamped`");
         let fenced = self.scope.state.check_fence(self.at, self.fence, &write).err();
         let growth = growth_max(&write);
+        let is_over = growth > 0 && self.progress.growth + growth > self.scope.limits.growth_bytes;
+        let needs_removals = is_over && !only_drains(&write);
         if let Some(text) =
             fenced.filter(|_| !planted::is(bugs::CALL_NOT_FENCED)).or_else(|| (self.scope.refusal)(&write))
         {
@@ -588,9 +589,8 @@ impl Evaluation<'_> {
             return self.abort(TOO_LARGE);
         } else if !self.affords(stamped.len(), 0) {
             return self.abort(NO_WORKING_MEMORY);
-        } else if growth > 0
-            && self.progress.growth + growth > self.scope.limits.growth_bytes
-            && (self.progress.growth + growth > self.scope.limits.draining_bytes || !self.drains(&write, growth))
+        } else if (is_over && self.progress.growth + growth > self.scope.limits.draining_bytes)
+            || (needs_removals && self.progress.removals.is_none())
         {
             return self.abort(OUT_OF_MEMORY);
         }
@@ -602,11 +602,13 @@ impl Evaluation<'_> {
             let added = self.draft.keys.used_bytes().saturating_sub(used_bytes).max(1).min(growth);
             self.progress.growth += added;
             self.result.overestimate += growth - added;
-            if growth == 0
-                && let Some(removed) = &mut self.progress.removed
+            if needs_removals {
+                self.progress.overdraft = self.progress.growth;
+            } else if growth == 0
+                && let Some(removals) = &mut self.progress.removals
             {
-                *removed += used_bytes.saturating_sub(self.draft.keys.used_bytes());
-                self.progress.has_taken |= self.progress.is_moving || takes_element(&write);
+                removals.record(&write, used_bytes.saturating_sub(self.draft.keys.used_bytes()));
+                removals.has_taken |= self.progress.is_moving;
             }
             match &present {
                 Some(keys) => push_command(&mut self.result.writes, &Command { value: keys, ..write }),
@@ -615,14 +617,11 @@ impl Evaluation<'_> {
         }
     }
 
-    /// Whether a write that adds `growth` bytes may run on a full node.
-    #[cold]
-    fn drains(&self, write: &Command<'_>, growth: usize) -> bool {
-        let added = self.progress.growth + growth;
-        let may_grow = self.progress.has_taken || added <= self.scope.limits.trimming_bytes;
-        let extra = if may_grow { BOOKKEEPING_BYTES } else { 0 };
-        let covers = |removed: usize| self.progress.is_moving || (removed > 0 && added <= removed + extra);
-        only_drains(write) || self.progress.removed.is_some_and(covers)
+    /// Whether a request that has ended has removed enough for what it has added on a full node.
+    fn has_drained(&self) -> bool {
+        let (Progress { overdraft, removals, .. }, limits) = (&self.progress, &self.scope.limits);
+        *overdraft <= limits.growth_bytes
+            || removals.as_ref().is_some_and(|it| it.cover(*overdraft, limits.trimming_bytes))
     }
 
     /// Returns the keys of a `DEL` that exist, as items. Job queues delete six keys per job, of which one exists, and a long
