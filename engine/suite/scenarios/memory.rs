@@ -4,13 +4,14 @@ use quorate_engine::config::Config;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::NodeId;
 use quorate_engine::machine::command::{Command, Op};
+use quorate_engine::machine::custom::Machines;
 use quorate_engine::machine::extension::transaction::Transaction;
 use quorate_engine::memory::Pressure;
-use quorate_engine::output::{Refusal, Token};
+use quorate_engine::output::{Event, Refusal, Token};
 use quorate_engine::testing::cluster::{Cluster, End};
 use quorate_engine::testing::collections::{claim, command};
 
-use crate::support::{A, B, C, G, config, items, warm};
+use crate::support::{A, B, C, G, config, items, set, warm};
 
 fn report(cluster: &mut Cluster, node: NodeId, room_bytes: u64, excess_bytes: u64) {
     cluster.engine_mut(A).set_memory_pressure(node, Some(Pressure { room_bytes, excess_bytes }));
@@ -124,10 +125,13 @@ fn a_new_leader_reserves_the_padding_of_inherited_writes_once() {
 
 #[test]
 fn a_new_leader_frees_nothing_for_the_bound_of_inherited_effects() {
-    let mut cluster = warm(Config { memory_bytes_max: 50_000, ..config() });
-    for node in [A, B, C] {
-        cluster.engine_mut(node).advance_feature_version(FeatureVersion::LATEST);
-    }
+    [FeatureVersion::V5, FeatureVersion::LATEST].into_iter().for_each(inherit_effects);
+}
+
+fn inherit_effects(version: FeatureVersion) {
+    let config = Config { memory_bytes_max: 50_000, ..config() };
+    let mut cluster = Cluster::start_at_version(config, Machines::default(), version);
+    cluster.run_for(5);
     assert!(fits(&mut cluster, |it| it.set(b"{t}a", &[0; 4_000])));
     let (copy, mut transaction) = (command("copy {t}a {t}b replace"), Transaction::default());
     (0..20).for_each(|_| transaction.push(&copy.command()));
@@ -143,6 +147,41 @@ fn a_new_leader_frees_nothing_for_the_bound_of_inherited_effects() {
     cluster.run_for(500);
     assert_eq!(cluster.peek(B, b"{t}b"), [0; 4_000]);
     cluster.check();
+}
+
+/// Node B leads the group of `a`, and takes over that of `{b}` with 30,000 bytes in unapplied writes.
+#[test]
+fn a_new_leader_admits_only_what_fits_beside_its_inherited_writes() {
+    const MAX: usize = 50_000;
+    // How many copies an evaluated write makes; plain writes make the others.
+    for copy_count in 0..=3 {
+        let mut cluster = Cluster::start_with_core(3, 2, 3, 2, Config { memory_bytes_max: MAX, ..config() });
+        cluster.run_for(5);
+        assert!(fits(&mut cluster, |it| it.set(b"{b}", &[0; 10_000])));
+        cluster.run_for(5);
+        let (keys, mut transaction) = (["{b}1", "{b}2", "{b}3"], Transaction::default());
+        // The repetitions add nothing, but raise the bound.
+        for key in [keys[0]; 10].iter().chain(&keys[..copy_count]) {
+            transaction.push(&command(&format!("copy {{b}} {key} replace")).command());
+        }
+        if copy_count > 0 {
+            cluster.submit(transaction.build().command());
+        }
+        keys[copy_count..].iter().for_each(|key| _ = cluster.set(key.as_bytes(), &[0; 10_000]));
+        cluster.end_turn(A);
+        while cluster.deliver(A, B) {}
+        cluster.crash(A);
+        cluster.take_over(G, B);
+        while !cluster.events().iter().any(|it| matches!(it, (B, Event::Adopted { group: G, .. }))) {
+            assert!(cluster.step(), "B adopts the log");
+        }
+        assert!(cluster.engine(B).used_bytes() < 20_000, "they are not applied");
+        let [large, small] = [12_000, 5_000].map(|len| cluster.submit_to(B, set(b"a", &vec![0; len])));
+        cluster.run_for(500);
+        assert_eq!([large, small].map(|token| fits(&mut cluster, |_| token)), [false, true], "{copy_count} copies");
+        assert!((45_000..=MAX).contains(&cluster.engine(B).used_bytes()));
+        cluster.check();
+    }
 }
 
 #[test]

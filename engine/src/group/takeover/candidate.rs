@@ -34,7 +34,7 @@ use crate::config::GroupConfig;
 use crate::control::record::{Ask, Change, ChangeKind};
 use crate::group::output::{Event, SmallMessage};
 use crate::machine::command::Command;
-use crate::machine::extension::evaluation::is_effects;
+use crate::machine::extension::evaluation::{is_effects, overestimate_of};
 use crate::protocol::message::{Append, Fetched, Sealed, StreamId};
 use crate::protocol::quorum::seal_quorum;
 use crate::storage::log::LogFull;
@@ -450,15 +450,18 @@ impl Group {
         leader.began = Some((now, time));
         leader.coherence = Coherence::from(view);
         leader.spread = Spread::through(self.replica.state.renewals_mut().lead());
-        // Effects were admitted by their measured growth, which is not logged. Their bound may far exceed all memory.
-        // The cap may be below that growth, so other groups' writes can exceed the limit by the difference.
+        // Effects were admitted by their measured growth. Older entries lack it, and their bound may far exceed all memory.
         let mut effects_bytes = shared.bytes_below_target() / 2;
         self.replica.visit_uncommitted(&shared.pool, |entry| {
             let (write, applied) = (Command::decode(entry.body()).ok(), self.replica.applied.index);
             let (mut growth, pads) = write.map_or((0, false), |write| leader.paddings.growth_of(applied, &write));
-            if write.is_some_and(|write| is_effects(&write.executed())) {
-                growth = growth.min(effects_bytes);
-                effects_bytes -= growth;
+            match write.map(|write| write.executed()).filter(is_effects).as_ref().map(overestimate_of) {
+                Some(Some(overestimate)) => growth = growth.saturating_sub(overestimate),
+                Some(None) => {
+                    growth = growth.min(effects_bytes);
+                    effects_bytes -= growth;
+                }
+                None => {}
             }
             leader.uncommitted.add(entry.raw().len(), growth);
             shared.reserved_bytes += growth;

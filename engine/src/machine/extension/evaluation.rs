@@ -346,8 +346,18 @@ pub(in crate::machine) fn logged_messages<'a>(command: &Command<'a>) -> impl Ite
     itertools::Itertools::tuples(items(messages.unwrap_or_default()))
 }
 
-/// Encodes the effects of `request` into an empty buffer.
-fn encode_effects(request: &Command<'_>, arguments: &[&[u8]], writes: &[u8], bytes: &mut Vec<u8>) {
+/// Returns by how many bytes the bound on the growth of effects exceeds what their evaluation has measured, if they record that.
+pub(crate) fn overestimate_of(effects: &Command<'_>) -> Option<usize> {
+    usize::try_from(effects.time).ok()?.checked_sub(1)
+}
+
+/// Encodes the effects of `request` into an empty buffer. See [`overestimate_of`].
+fn encode_effects(
+    request: &Command<'_>,
+    (arguments, writes): (&[&[u8]], &[u8]),
+    overestimate: Option<usize>,
+    bytes: &mut Vec<u8>,
+) {
     let (id, key) = ([MODULE, if is_claim(request) { RECEIPT } else { EFFECTS }], request.routing_key());
     let (start, len) = (HEAD_BYTES + key.len(), arguments.iter().map(|it| size_of::<u32>() + it.len()).sum::<usize>());
     bytes.reserve(start + size_of::<u32>() + len + writes.len());
@@ -356,7 +366,8 @@ fn encode_effects(request: &Command<'_>, arguments: &[&[u8]], writes: &[u8], byt
     bytes.extend_from_slice(&u32::try_from(len).expect("the effects fit one entry").to_le_bytes());
     arguments.iter().for_each(|item| push_item(bytes, item));
     bytes.extend_from_slice(writes);
-    let head = envelope(id, key, &bytes[start..]).head();
+    let time = overestimate.and_then(|bytes| i64::try_from(bytes).ok()?.checked_add(1)).unwrap_or(0);
+    let head = Command { time, ..envelope(id, key, &bytes[start..]) }.head();
     bytes[..HEAD_BYTES].copy_from_slice(&head);
 }
 

@@ -173,7 +173,8 @@ impl Evaluated {
         let digest = if self.is_recorded { command.request_digest() } else { 0 };
         let arguments: [&[u8]; 3] = [&digest.to_le_bytes(), &self.reply, &self.messages];
         let len = if self.logs_messages(version) { 3 } else { 2 };
-        encode_effects(&command, &arguments[..len], &self.writes, &mut effects);
+        let overestimate = (version >= FeatureVersion::V6).then_some(self.overestimate);
+        encode_effects(&command, (&arguments[..len], &self.writes), overestimate, &mut effects);
         if !self.is_recorded {
             return effects;
         }
