@@ -191,11 +191,13 @@ pub(super) fn read(
             engine.visit_writes(group, entry, |write| events.add(write, event_of(write)));
             events.finish();
             if engine.has_read_through()
-                && is_eviction(&command.executed())
+                && (is_eviction(&command.executed()) || command.changes_all())
                 && !engine.may_have_changed(group, entry.id().index)
             {
                 // There was no copy, but a client may have cached that the row is missing.
-                report(&Changed { slots: slot, key: Some(command.executed().key), at: (group, entry.id()), event: "" });
+                let key = Some(command.executed().key).filter(|_| !command.changes_all());
+                let slots = if key.is_some() { slot } else { table.slots_around(group) };
+                report(&Changed { slots, key, at: (group, entry.id()), event: "" });
             } else if engine.has_read_only_keys() {
                 // The same goes for their `DEL`.
                 command.changes(|change| {
@@ -230,6 +232,8 @@ mod tests {
     use crate::base::ids::NodeId;
     use crate::base::slots::SlotMap;
     use crate::config::Config;
+    use crate::machine::command::{Flags, Op};
+    use crate::machine::leases::lease::LeaseVerb;
     use crate::shard::router::Router;
     use crate::testing::cluster::Cluster;
 
@@ -248,5 +252,25 @@ mod tests {
         scan.restart(engine, table, group, &mut |changed| events.push(changed.event.to_owned()));
         scan.advance(engine, table, group, &mut |changed| events.push(changed.event.to_owned()));
         assert_eq!(events, ["reset"]);
+    }
+
+    /// In a group with a lease, a flush deletes its keys one by one.
+    #[test]
+    fn a_flush_that_finds_no_copy_still_invalidates_missing_rows() {
+        let (node, group) = (NodeId(1), GroupId(0));
+        let config = Config { log_bytes: 4 << 20, value_bytes_max: 256 << 10, ..Config::default() };
+        let mut cluster = Cluster::start_with_core(3, 1, 3, 2, config);
+        cluster.engine_mut(node).set_read_through(|key: &[u8]| key.starts_with(b"row"));
+        cluster.run_for(5);
+        let grant = Command { flags: Flags(LeaseVerb::Grant as u8), ..Command::new(Op::Lease, b"lock") };
+        cluster.submit(Command { value: b"holder", number: 10_000_000_000, ..grant });
+        cluster.run_for(5);
+        let router = Router::<()>::new(node, SlotMap::new(1).expect("one partition"), Duration::from_secs(1), 16);
+        let (mut scan, mut changes) = (ChangeScan::new(cluster.engine(node), router.table()), Vec::new());
+        let flush = cluster.submit(Command::new(Op::Flush, b""));
+        cluster.run_for(5);
+        cluster.assert_done(flush);
+        scan.advance(cluster.engine(node), router.table(), group, &mut |it| changes.push((it.slots, it.key.is_none())));
+        assert_eq!(changes, [(router.table().slots_around(group), true)]);
     }
 }

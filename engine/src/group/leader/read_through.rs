@@ -13,7 +13,7 @@
 //! # Invariants
 //! - I1. A key is pinned from before a write to it until the database has that write. So the row of an unpinned key is current,
 //!   whichever leader or group has written it, in a database that has the confirmed mark.
-//! - I2. A load is logged only if its key has been unpinned, and has had no `CACHE.EVICT`, since the load began.
+//! - I2. A load is logged only if its key has been unpinned, and has had no `CACHE.EVICT` or flush, since the load began.
 //! - I3. No copy with an unstored write is dropped, nor one that the sink has not [checked](copies).
 //! - I4. No request runs on an unknown key, except to replace it.
 //! - I5. A read-only key is never stored. Its `DEL` needs no load and no pin, and counts as a `CACHE.EVICT` for I2.

@@ -1,5 +1,6 @@
 //! Read-through: the database holds the truth, and no answer or row suffers when a copy is dropped.
 
+mod flushes;
 mod read_only;
 mod rollback;
 mod watches;

@@ -38,6 +38,14 @@ struct Held {
     failure: Option<(Instant, String)>,
 }
 
+impl Held {
+    fn cancel(&mut self) {
+        if matches!(self.stage, Stage::Asked(..)) && !planted::is(planted::STALE_LOAD) {
+            self.stage = Stage::Idle;
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 enum Stage {
     Idle,
@@ -86,12 +94,12 @@ impl Loads {
 
     /// Discards the load of a key (I2).
     pub(super) fn cancel(&mut self, key: &[u8]) {
-        if let Some(held) = self.held.get_mut(key)
-            && matches!(held.stage, Stage::Asked(..))
-            && !planted::is(planted::STALE_LOAD)
-        {
-            held.stage = Stage::Idle;
-        }
+        self.held.get_mut(key).into_iter().for_each(Held::cancel);
+    }
+
+    /// Discards the loads of all keys that begin with `prefix` (I2).
+    pub(super) fn cancel_all(&mut self, prefix: &[u8]) {
+        self.held.iter_mut().filter(|(key, _)| key.starts_with(prefix)).for_each(|(_, held)| held.cancel());
     }
 
     /// Gives up the loads that are older than `timeout`, and the keys of requests that arrived before the `oldest` that waits.

@@ -72,6 +72,12 @@ impl Pins {
         self.missing.iter().map(|key| &**key)
     }
 
+    /// Returns the first key without a row that begins with `prefix`.
+    pub(super) fn first_missing(&self, prefix: &[u8]) -> Option<&[u8]> {
+        let mut rest = self.missing.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
+        rest.next().map(|key| &**key).filter(|key| key.starts_with(prefix))
+    }
+
     pub(super) fn is_missing(&self, key: &[u8]) -> bool {
         self.missing.contains(key)
     }

@@ -99,6 +99,8 @@ pub(in crate::group) enum WriteDecision {
 pub(in crate::group) struct Preparation<'a> {
     request: QueuedRequest<'a>,
     needs: VecDeque<(&'a [u8], Need)>,
+    /// The prefix of the keys that a flush drops, if it may run.
+    flushed: Option<&'a [u8]>,
     /// An error, or else the first obstacle.
     obstacle: Option<Obstacle>,
 }
@@ -122,6 +124,7 @@ impl Preparation<'_> {
 
     /// Records that the last entry was not appended. This pass goes on, so that the loads of the other keys begin.
     pub(in crate::group) fn on_log_full(&mut self) {
+        self.flushed = None;
         self.add(Obstacle::LogFull);
     }
 
@@ -184,12 +187,13 @@ impl ReadThrough {
         request: QueuedRequest<'a>,
     ) -> Preparation<'a> {
         let (executed, replica) = (request.command.executed(), facts.replica);
-        let mut needs = Vec::new();
+        let (mut needs, mut flushed) = (Vec::new(), None);
         let obstacle = if !self.adopt_pins(cpu, facts) {
             Some(Obstacle::Entry(Some(replica.applied.index.next()).filter(|next| *next <= replica.log.last())))
         } else if is_flush(&executed) {
             let prefix = if database::is_flush(&executed) { executed.key } else { &[] };
-            self.may_have_unstored(prefix).then_some(Obstacle::Sink)
+            flushed = Some(prefix).filter(|prefix| !self.may_have_unstored(prefix));
+            flushed.is_none().then_some(Obstacle::Sink)
         } else if let Some(text) = refusal_of(cpu, facts, request) {
             Some(Obstacle::Error(text.to_owned()))
         } else {
@@ -204,7 +208,7 @@ impl ReadThrough {
             needs.retain(|(_, need)| request.is_evaluated || *need != Need::Nothing);
             None
         };
-        Preparation { request, needs: needs.into(), obstacle }
+        Preparation { request, needs: needs.into(), flushed, obstacle }
     }
 
     /// Prepares keys until one needs an entry. Returns `None` after the last key.
@@ -214,6 +218,13 @@ impl ReadThrough {
         facts: &Facts<'_>,
         pass: &mut Preparation<'_>,
     ) -> Option<Append> {
+        // A flush counts as a `CACHE.EVICT` of each of its keys (I2).
+        if let Some(prefix) = pass.flushed {
+            if let Some(key) = self.pins.first_missing(prefix) {
+                return Some(unpin_missing(key));
+            }
+            self.loads.cancel_all(prefix);
+        }
         while let Some((key, need)) = pass.needs.pop_front() {
             match need {
                 Need::Stored if !self.check.is_done() || self.pins.is_written(key) => pass.add(Obstacle::Sink),
