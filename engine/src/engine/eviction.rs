@@ -7,10 +7,16 @@ use crate::base::time::Instant;
 use crate::group::{Group, Shared};
 
 impl Engine {
-    /// Counts the memory of the policy against the limit. Called once.
+    /// Counts the memory of the policy against the limit, and begins to record uses. Called once.
     pub(crate) fn reserve_for_eviction(&mut self, bytes: usize) {
         self.shared.eviction.metadata_bytes = bytes;
         self.shared.used_bytes += bytes;
+        self.shared.eviction.uses.enable();
+    }
+
+    /// Calls `visit` for each use of a key that no request has named, since the last call.
+    pub(crate) fn drain_uses(&mut self, visit: impl FnMut(&[u8])) {
+        self.shared.eviction.uses.drain(visit);
     }
 
     /// Returns how many bytes eviction should free, including those that it has in flight.

@@ -1,10 +1,13 @@
 //! A group's part in eviction: any replica offers candidates, and the leader logs the victims.
 
+mod uses;
+
 use super::{Group, Role, Shared};
 use crate::base::ids::LogIndex;
 use crate::base::time::Instant;
 use crate::machine::keys::kv::{Hand, Sampled};
 use crate::storage::log::LogFull;
+use uses::Uses;
 
 /// What the groups of one CPU know of eviction.
 #[derive(Debug, Default)]
@@ -14,6 +17,7 @@ pub(crate) struct SharedEviction {
     /// The used and reserved bytes at which all that is held would fit. An amount to free would outlive the evictions for it.
     pub(crate) ceiling_bytes: Option<usize>,
     pub(crate) may_make_room: bool,
+    pub(crate) uses: Uses,
 }
 
 impl SharedEviction {

@@ -383,7 +383,7 @@ impl State {
             self.apply_covered(At { id, slot, time }, self.turn_in(slot), command, answer);
         }
         if self.lines.is_some() {
-            self.publish(id, command, self.kv.change_count() != changes);
+            self.publish((id, slot), command, self.kv.change_count() != changes);
         }
     }
 
@@ -402,7 +402,7 @@ impl State {
 
     /// Tells other threads what a command has changed. `has_changed`: whether it has written any key.
     #[cold]
-    fn publish(&mut self, id: EntryId, command: &Command<'_>, has_changed: bool) {
+    fn publish(&mut self, (id, slot): (EntryId, Slot), command: &Command<'_>, has_changed: bool) {
         let Self { lines: Some(lines), kv, .. } = self else { return };
         command.changes(|change| match change {
             Change::Key(key) => kv.publish(id, key, lines),
@@ -410,6 +410,7 @@ impl State {
             Change::Slot | Change::Group if !has_changed => {}
             Change::Slot | Change::Group => lines.renew(|next| kv.publish_all(id, next)),
         });
+        self.publish_new_streams((id, slot), command);
     }
 
     fn turn_in(&self, slot: Slot) -> Turn {

@@ -3,7 +3,7 @@
 use core::ops::ControlFlow;
 use core::time::Duration;
 
-use super::blocking::Due;
+use super::blocking::{Due, Errand};
 use super::levels::Until;
 use super::pending::Requester;
 use super::router::{Action, Admission, Effect, Executor, Failure, InFlight, Path, StoredTask, Task};
@@ -108,6 +108,10 @@ impl<O: Copy> Shard<O> {
             self.pending.blocking.take_due(host, self.pending.node())
         {
             let task = Task { level, after, ..Task::new(self.table().group_of(slot), slot, &command) };
+            // A waiter uses its keys when it arrives and when it is served, which may be much later.
+            if let (Some(eviction), Errand::Attempt(_)) = (&mut self.eviction, errand) {
+                eviction.record(host.now(), task.group, &task.command);
+            }
             self.execute(host, Requester::Blocking(errand), &task);
         }
     }

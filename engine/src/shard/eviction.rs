@@ -5,8 +5,9 @@
 //!  a CPU that is short of memory ── victims ──▶ their leaders ── log ──▶ all replicas
 //! ```
 //!
-//! A use is counted once, where its request enters the cluster, so it does not matter who answers. Every replica thus knows
-//! which of its keys are popular, and a follower can name victims as well as a leader. The leader checks them again, and decides.
+//! A use is counted once, where its request enters the cluster, so it does not matter who answers. The leader counts the keys
+//! that no request names. Every replica thus knows which of its keys are popular, and a follower can name victims as well as a
+//! leader. The leader checks them again, and decides.
 //!
 //! # Bounds
 //! Both messages may be lost. At most [`HINTS_MAX`] uses wait to be sent, and further ones count only on this node.
@@ -14,6 +15,8 @@
 mod frequencies;
 mod rounds;
 mod sampler;
+#[cfg(all(test, feature = "testing"))]
+mod tests;
 
 use core::time::Duration;
 use std::sync::Arc;
@@ -26,9 +29,10 @@ use super::{Code, Failed, Host, Shard};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, NodeId};
 use crate::base::planted;
+use crate::base::slots::slot_of;
 use crate::base::time::{Instant, earlier};
 use crate::engine::Engine;
-use crate::machine::command::{Command, Op, push_item};
+use crate::machine::command::{Command, push_item};
 use crate::machine::extension::eviction::is_eviction;
 use crate::machine::extension::routing::Kind;
 use crate::machine::keys::kv::digest_of_key;
@@ -127,23 +131,20 @@ impl<O: Copy> Shard<O> {
 }
 
 impl Eviction {
-    /// Counts the keys that a client's command uses. To delete a key is no use.
+    /// Counts the keys that a client's command uses.
     #[inline(never)]
     pub(super) fn record(&mut self, now: Instant, group: GroupId, command: &Command<'_>) {
-        command.executed().for_each_leaf(&mut |leaf| {
-            let keys = leaf.descriptor().keys;
-            if !keys.are_values() || leaf.op == Op::Delete {
-                return;
-            }
-            for key in keys.of(leaf) {
-                let Some(digest) = self.keys.configured.has(key).then(|| digest_of_key(key)) else { continue };
-                // The other nodes have had the hints that made the count reach its maximum.
-                if self.increment(digest) && self.hints.len() < HINTS_MAX {
-                    self.hints.push((group, digest));
-                    self.hints_due_at.get_or_insert(now.saturating_add(HINT_DELAY));
-                }
-            }
-        });
+        command.visit_used_keys(|key| self.record_key(now, group, key));
+    }
+
+    #[inline]
+    fn record_key(&mut self, now: Instant, group: GroupId, key: &[u8]) {
+        let Some(digest) = self.keys.configured.has(key).then(|| digest_of_key(key)) else { return };
+        // The other nodes have had the hints that made the count reach its maximum.
+        if self.increment(digest) && self.hints.len() < HINTS_MAX {
+            self.hints.push((group, digest));
+            self.hints_due_at.get_or_insert(now.saturating_add(HINT_DELAY));
+        }
     }
 
     fn increment(&mut self, digest: u64) -> bool {
@@ -165,6 +166,7 @@ impl Eviction {
     #[inline(never)]
     pub(super) fn advance<O>(&mut self, host: &mut impl Host<O>, engine: &mut Engine, table: &RoutingTable) {
         let now = host.now();
+        engine.drain_uses(|key| self.record_key(now, table.group_of(slot_of(key)), key));
         if engine.feature_version() < FeatureVersion::V4 {
             self.hints_due_at = None;
             return self.hints.clear();

@@ -1,5 +1,7 @@
 //! Eviction: cached keys make room, and all others stay.
 
+mod unnamed;
+
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;

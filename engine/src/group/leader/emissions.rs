@@ -2,7 +2,7 @@
 //!
 //! A call is answered when its own entry is applied. Its events follow in an emit entry: at once if a read is blocked, and
 //! otherwise after [`SLACK`]. A request for their stream is ordered behind that entry, so it cannot tell.
-//! While the entry cannot be appended, the request waits in the [queue](super::evaluations).
+//! While the call is not applied, or the entry cannot be appended, the request waits in the [queue](super::evaluations).
 
 mod rivals;
 
@@ -18,8 +18,9 @@ use crate::group::output::{Bottleneck, Refusal, Token};
 use crate::group::waiting::RETRY_AFTER;
 use crate::group::{Leading, Shared, Submitted};
 use crate::machine::answer::AnswerSink;
+use crate::machine::collections::is_acknowledgement;
 use crate::machine::command::{Command, Op};
-use crate::machine::custom::{EmitScope, Emitter, Instances, Obstacle, OutputStream, is_delete, may_add_events};
+use crate::machine::custom::{Call, EmitScope, Emitter, Instances, Obstacle, OutputStream, is_delete, may_add_events};
 use crate::machine::extension::revise_collections;
 use crate::machine::extension::transaction::is_logged_read;
 use crate::machine::growth::growth_max;
@@ -47,6 +48,10 @@ pub(in crate::group) struct Emissions {
     last: LogIndex,
     /// The last call that may have events.
     last_call: LogIndex,
+    /// The last entry that starts a journal. Until it is applied, the streams of a call are not known.
+    last_switch: LogIndex,
+    /// A VIEW before which no unapplied entry adds events.
+    quiet_view: LogIndex,
     /// When the slack ends.
     slack: Option<Instant>,
     retry_at: Option<Instant>,
@@ -61,6 +66,8 @@ impl Empty for Emissions {
         complete_at: LogIndex(0),
         last: LogIndex(0),
         last_call: LogIndex(0),
+        last_switch: LogIndex(0),
+        quiet_view: LogIndex(0),
         slack: None,
         retry_at: None,
         buffer: Vec::new(),
@@ -72,6 +79,10 @@ impl Emissions {
         self.emitter.advance(applied);
         streams.iter().for_each(|stream| self.emitter.record_call(index, &stream.key));
         self.last_call = index;
+    }
+
+    pub(super) fn record_switch(&mut self, index: LogIndex) {
+        self.last_switch = index;
     }
 
     pub(super) fn last(&self) -> LogIndex {
@@ -142,8 +153,11 @@ impl Leading<'_> {
             let depends = deletes || (state.may_access(slot, command, &|_| true) && self.may_inherit_events(shared));
             return depends.then_some(wait);
         }
-        let is_pipelined_read = is_logged_read(command) || (after > applied && !command.op.is_write());
-        if (is_pipelined_read && self.follows_call(slot, command))
+        // An evaluation waits for the calls of its slot anyway, and no event changes what an `XACK` does.
+        let is_ordered_write = || !command.is_evaluated() && !is_acknowledgement(&command.executed());
+        let is_pipelined = || if command.op.is_write() { is_ordered_write() } else { after > applied };
+        if (self.follows_call(slot, command) && (is_logged_read(command) || is_pipelined()))
+            || (self.leader.emissions.last_switch > applied && Call::arguments_of(&command.executed()).is_some())
             || (deletes && self.has_unapplied_input(shared, self.replica.log.last(), Some(command.routing_key())))
         {
             return Some(wait);
@@ -158,12 +172,26 @@ impl Leading<'_> {
         self.emit(shared, now).err().map(|delay| if let Delay::Busy = delay { wait } else { Step::LogFull })
     }
 
-    /// Whether an unapplied call may have events for a stream that `read` accesses.
+    /// Whether [`Leading::await_events`] has to decide on a plain write.
+    #[inline(always)]
+    pub(super) fn may_follow_events(&self, shared: &Shared, slot: Slot, write: &Command<'_>) -> bool {
+        self.replica.state.has_events()
+            || (!shared.settings.machines().is_empty()
+                && (!self.leader.may_read(self.replica.applied.index) || self.follows_call(slot, write)))
+    }
+
+    /// Whether events for a key are pending, or may come from an unapplied call.
+    pub(super) fn expects_events(&self, slot: Slot, key: &[u8]) -> bool {
+        let read = Command::new(Op::Get, key);
+        self.replica.state.misses_events(slot, &read) || self.follows_call(slot, &read)
+    }
+
+    /// Whether an unapplied call may have events for a stream that `command` accesses.
     #[inline]
-    pub(super) fn follows_call(&self, slot: Slot, read: &Command<'_>) -> bool {
+    pub(super) fn follows_call(&self, slot: Slot, command: &Command<'_>) -> bool {
         let (emissions, applied) = (&*self.leader.emissions, self.replica.applied.index);
         emissions.last_call > applied
-            && self.replica.state.may_access(slot, read, &|key| emissions.emitter.last_call(key) > applied)
+            && self.replica.state.may_access(slot, command, &|key| emissions.emitter.last_call(key) > applied)
     }
 
     /// Decides on a call that has streams. The retry of an applied call needs neither them nor memory.
@@ -260,9 +288,16 @@ impl Leading<'_> {
 
     /// Whether an earlier leader may have answered a call whose events are not in their stream.
     #[cold]
-    fn may_inherit_events(&self, shared: &Shared) -> bool {
+    fn may_inherit_events(&mut self, shared: &Shared) -> bool {
         let (Status::Adopted { view, .. } | Status::Serving { view }) = self.leader.status else { return false };
-        self.replica.state.has_events() || self.has_unapplied_input(shared, view, None)
+        if self.replica.state.has_events() {
+            return true;
+        }
+        // Every write asks, so a search that finds nothing is not repeated.
+        if self.leader.emissions.quiet_view != view && !self.has_unapplied_input(shared, view, None) {
+            self.leader.emissions.quiet_view = view;
+        }
+        self.leader.emissions.quiet_view != view
     }
 
     /// Whether an unapplied entry through `last` may add events to the instance under `key`, or to any.
@@ -319,6 +354,7 @@ impl Leading<'_> {
             self.append(shared, now, &NewEntry::command(slot, &body, growth_max(&command))).map_err(Delay::LogFull)?;
         self.leader.emissions.emitter.record_entry(id.index, &command);
         self.leader.emissions.last = id.index;
+        shared.eviction.uses.record_command(&command);
         Ok(())
     }
 }

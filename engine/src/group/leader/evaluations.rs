@@ -524,11 +524,12 @@ impl Leading<'_> {
         }
         let partial = queued.slicing.begin_slice(now, resumed, &mut shared.evaluations.buffers);
         let (draft, began) = (batch.drafts.open(slot), queued.slicing.began());
-        let evaluated = self.evaluate(shared, began, draft, (&command, partial));
+        let mut evaluated = self.evaluate(shared, began, draft, (&command, partial));
         if evaluated.is_unfinished() {
             self.suspend(shared, &mut queued.slicing, (slot, batch), evaluated);
             return Ok(self.continue_later(shared, now));
         }
+        evaluated.take_undeclared_keys(&command, |key| shared.eviction.uses.record(key));
         // A byte of the reply takes about a nanosecond.
         batch.spent += evaluated.spent + Duration::from_nanos(evaluated.reply.len() as u64);
         self.check_drained(shared, &command, &evaluated)?;
@@ -674,6 +675,7 @@ impl Leading<'_> {
             evaluator: evaluations.evaluator.as_deref(),
             refusal: &refusal,
             may_be_unloaded: &may_be_unloaded,
+            counts_uses: shared.eviction.uses.is_enabled(),
         };
         draft.evaluate(&scope, command, partial)
     }

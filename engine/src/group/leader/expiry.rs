@@ -188,6 +188,7 @@ impl Leading<'_> {
         let index = self.append(shared, now, &entry)?.index;
         let at = (slot, self.leader.log_time(now));
         self.leader.expiry.record_write(&self.replica.state, index, at, &command);
+        shared.eviction.uses.record_command(&command);
         Ok(index)
     }
 

@@ -15,7 +15,7 @@ use crate::base::time::Instant;
 use crate::group::output::Refusal;
 use crate::group::{Leading, Request, Shared, Submitted};
 use crate::machine::command::Command;
-use crate::machine::custom::{BLOCKED, Call, Instances, OVERHEAD_BYTES, TimerBacklog, Versioned};
+use crate::machine::custom::{BLOCKED, Call, Instances, OVERHEAD_BYTES, OutputStream, TimerBacklog, Versioned};
 use crate::storage::log::LogFull;
 
 impl Leading<'_> {
@@ -66,6 +66,22 @@ impl Leading<'_> {
             self.leader.expiring = self.leader.expiring.max(index);
         }
         Ok(self.leader.expiring)
+    }
+
+    /// Appends the write that starts a journal, if its stream can take the records.
+    pub(super) fn submit_journal(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        (request, command): (&Request<'_>, Command<'_>),
+        journal: OutputStream,
+    ) -> Result<Submitted, Refusal> {
+        if let Err(obstacle) = self.check_streams(shared, (request.slot, command.routing_key()), &[journal]) {
+            return Ok(self.answer_obstacle(shared, request.token, &obstacle));
+        }
+        let submitted = self.submit_write(shared, now, request, command)?;
+        self.leader.emissions.record_switch(self.replica.log.last());
+        Ok(submitted)
     }
 
     /// Appends a write with the active version at `version_at` of its encoding.

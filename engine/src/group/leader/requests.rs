@@ -47,7 +47,7 @@ impl Leading<'_> {
         let command = Command::decode(request.command).expect("the host checks commands where they enter");
         self.check_acceptable(shared, request.slot, &command)?;
         if !self.is_only_appended(request, &command)
-            || !self.may_append_at_once(now)
+            || !self.may_append_at_once(shared, now, request.slot, &command)
             || shared.read_through.concerns(&command)
         {
             return self.submit_other(shared, now, request, command);
@@ -85,15 +85,17 @@ impl Leading<'_> {
         set: &Command<'_>,
     ) -> Option<EntryId> {
         debug_assert!(set.is_plain_set());
-        self.check_acceptable(shared, slot, set).ok().filter(|()| self.may_append_at_once(now))?;
+        self.check_acceptable(shared, slot, set).ok().filter(|()| self.may_append_at_once(shared, now, slot, set))?;
         let growth = self.check_room(shared, set).ok()?;
         let body = &[&set.head(), set.key, set.value];
         self.append_write(shared, now, (token, Level::Commit), &NewEntry::command(slot, body, growth)).ok()
     }
 
     #[inline(always)]
-    fn may_append_at_once(&self, now: Instant) -> bool {
-        self.leader.evaluations.len() == 0 && !self.may_have_overdue(now) && !self.replica.state.has_events()
+    fn may_append_at_once(&self, shared: &Shared, now: Instant, slot: Slot, write: &Command<'_>) -> bool {
+        self.leader.evaluations.len() == 0
+            && !self.may_have_overdue(now)
+            && !self.may_follow_events(shared, slot, write)
     }
 
     /// Whether the state after the last entry is what a logged read would see: no request is queued ahead of it, and no key of
@@ -201,9 +203,8 @@ impl Leading<'_> {
         }
         if matches!(command.op, Op::Machine | Op::Carry)
             && let Some(journal) = Switch::of(&command.executed()).and_then(Switch::started)
-            && let Err(obstacle) = self.check_streams(shared, (request.slot, command.routing_key()), &[journal])
         {
-            return Ok(self.answer_obstacle(shared, request.token, &obstacle));
+            return self.submit_journal(shared, now, (request, command), journal);
         }
         if watches::is_bookkeeping(&command) {
             return self.submit_release(shared, now, request, command);
@@ -299,6 +300,7 @@ impl Leading<'_> {
             paddings.record(uncommitted, [applied, self.replica.log.last()], &command);
         }
         if gives_up_lease(&command) {
+            shared.eviction.uses.record_staged(&self.replica.state, request.slot, &command);
             self.call_next(shared, now, request.slot, command.routing_key());
         }
         Ok(Submitted::Taken)

@@ -4,6 +4,9 @@
 //! change it reaches the log. All keys are withdrawn when the replica may no longer serve reads. Both happen before the
 //! host performs any output, so an acknowledgement or a response to a seal covers all threads.
 //!
+//! The input of a machine is answered before the entry that creates its stream. So it counts as a change of every missing key
+//! of its slot, and a stream with pending events is not offered.
+//!
 //! # Invariants
 //! No entry after the one recorded with a published value may change its key. The published lease never outlasts the
 //! replica's.
@@ -21,13 +24,15 @@
 
 use core::time::Duration;
 
-use crate::base::ids::{EntryId, Epoch, LogIndex};
+use crate::base::ids::{EntryId, Epoch, LogIndex, Slot};
 use crate::base::planted::{self, coherence};
 use crate::base::slots::slot_of;
 use crate::base::time::Instant;
 use crate::config::LeaseLength;
 use crate::machine::answer::AnswerSink;
-use crate::machine::command::{Change, changes_of};
+use crate::machine::command::{Change, Command, Op, changes_of};
+use crate::machine::custom::may_add_events;
+use crate::util::flat::FlatSet;
 use crate::util::sync::lines::leased::{LINE_BYTES, LeasedReader, LeasedWriter};
 
 use crate::group::leader::lease_demand::length_for_reads;
@@ -40,6 +45,8 @@ pub(crate) struct Offers {
     /// The last entry that was looked at, and the epoch that was promised then; of no meaning while nothing is offered.
     seen: EntryId,
     promise: Epoch,
+    /// The slots in which a missing key may be offered.
+    nil_slots: FlatSet<Slot>,
     answer: Vec<u8>,
 }
 
@@ -52,7 +59,8 @@ struct Warrant {
 
 impl Offers {
     pub(crate) fn new(lines_len: usize) -> Self {
-        Self { lines: LeasedWriter::new(lines_len), seen: EntryId::START, promise: Epoch(0), answer: Vec::new() }
+        let lines = LeasedWriter::new(lines_len);
+        Self { lines, seen: EntryId::START, promise: Epoch(0), nil_slots: FlatSet::new(), answer: Vec::new() }
     }
 
     pub(crate) fn reader(&self) -> LeasedReader {
@@ -62,8 +70,8 @@ impl Offers {
     /// See [`Engine::offer`](crate::engine::Engine::offer).
     pub(crate) fn offer(&mut self, shared: &Shared, now: Instant, group: &Group, key: &[u8]) {
         let Some(Warrant { through, until }) = group.warrant(shared, now) else { return };
-        let replica = &group.replica;
-        if until <= now || replica.changes(&shared.pool, slot_of(key), through.next(), replica.log.last()) {
+        let (replica, slot) = (&group.replica, slot_of(key));
+        if until <= now || replica.changes(&shared.pool, slot, through.next(), replica.log.last()) {
             return;
         }
         // Set the lease first: the previous one may end later, and this thread may be paused between the two steps.
@@ -72,7 +80,11 @@ impl Offers {
         replica.state.with_text(key, |text| {
             match text {
                 Ok(None) if shared.read_through.has(key) => return,
-                Ok(None) => AnswerSink::into(&mut self.answer).nil(),
+                Ok(None) if replica.state.misses_events(slot, &Command::new(Op::Get, key)) => return,
+                Ok(None) => {
+                    self.nil_slots.insert(slot);
+                    AnswerSink::into(&mut self.answer).nil();
+                }
                 Ok(Some(text)) if text.len() <= LINE_BYTES => AnswerSink::into(&mut self.answer).bulk(text),
                 Ok(Some(_)) | Err(()) => return,
             }
@@ -100,6 +112,8 @@ impl Offers {
         };
         let mut changes_many = false;
         replica.visit_from(&shared.pool, self.seen.index.next(), |entry| {
+            changes_many |= self.nil_slots.contains(&entry.slot())
+                && Command::decode(entry.body()).is_ok_and(|command| may_add_events(&command));
             changes_of(entry, |change| match change {
                 Change::Key(_) if planted::is(coherence::LINES_MARKED) => {}
                 Change::Key(key) => lines.withdraw(key),
@@ -108,6 +122,7 @@ impl Offers {
         });
         if changes_many {
             lines.withdraw_all();
+            self.nil_slots.clear();
         }
         self.seen = replica.log.last_id();
         lines.lease(lines.until().min(warrant.until));

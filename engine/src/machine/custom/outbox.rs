@@ -142,6 +142,11 @@ impl Outbox {
         self.last_id(stream).is_some()
     }
 
+    /// Iterates over the streams that it [knows](Outbox::knows).
+    pub(super) fn streams(&self) -> impl Iterator<Item = &[u8]> {
+        self.streams.iter().map(|(key, _)| &key[..])
+    }
+
     pub(super) fn start(&self) -> u64 {
         self.start
     }

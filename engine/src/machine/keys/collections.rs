@@ -57,6 +57,7 @@ pub(in crate::machine) use algebra::combining_bytes;
 pub(crate) use score::Score;
 pub(crate) use sharing::shares_value;
 pub(in crate::machine) use streams::output;
+pub(crate) use streams::output::is_acknowledgement;
 pub use waiting::timeout_of;
 
 /// The module id of the first of [`FAMILIES`].

@@ -298,6 +298,17 @@ impl<'a> Command<'a> {
         if self.is_leaf() { visit(self) } else { self.nested().for_each(|nested| nested.for_each_leaf(visit)) }
     }
 
+    /// Calls `visit` for each key that counts as used for eviction. To delete a key is no use.
+    #[inline]
+    pub(crate) fn visit_used_keys(&self, mut visit: impl FnMut(&'a [u8])) {
+        self.executed().for_each_leaf(&mut |leaf| {
+            let keys = leaf.descriptor().keys;
+            if keys.are_values() && leaf.op != Op::Delete {
+                keys.of(leaf).for_each(&mut visit);
+            }
+        });
+    }
+
     /// Whether it can be staged or proposed: a client's write to named keys.
     pub(in crate::machine) fn is_deferrable(&self) -> bool {
         let descriptor = self.descriptor();

@@ -1,11 +1,11 @@
 //! Which commands must follow the pending events of [state machines](crate::machine::custom).
 
 use super::State;
-use crate::base::ids::Slot;
+use crate::base::ids::{EntryId, Slot};
 use crate::base::planted;
 use crate::machine::collections::output::is_of_consumer_group;
 use crate::machine::command::{Change, Command, Op};
-use crate::machine::custom::Instances;
+use crate::machine::custom::{Instances, may_add_events};
 use crate::machine::database;
 use crate::machine::extension::evaluation::has_script;
 
@@ -22,6 +22,17 @@ impl State {
         self.has_events()
             && !planted::is(planted::machines::READ_OVERTAKES_EVENTS)
             && self.may_access(slot, command, &|key| self.module::<Instances>().has_events_for(slot, key))
+    }
+
+    /// Keeps other threads from finding a stream missing once an applied input has events for it. They ask the leader instead.
+    pub(super) fn publish_new_streams(&mut self, (id, slot): (EntryId, Slot), input: &Command<'_>) {
+        if self.has_events()
+            && may_add_events(input)
+            && let Some(lines) = &mut self.lines
+        {
+            let streams = self.modules.get::<Instances>().pending_streams(slot, input.routing_key());
+            streams.filter(|stream| self.kv.item(stream).is_none()).for_each(|stream| lines.put(id, stream, Err(())));
+        }
     }
 
     /// Calls `visit` for each key that a logged write may give another type or, as a stream, a greater last id.

@@ -1,5 +1,7 @@
 //! The output streams of an instance.
 
+mod order;
+
 use std::time::Duration;
 
 use quorate_engine::Level;
@@ -223,8 +225,8 @@ fn an_unusable_stream_refuses_inputs_and_holds_the_events_of_timers() {
 #[test]
 fn ids_continue_above_an_entry_of_a_client() {
     let mut cluster = start();
-    input(&mut cluster, "1");
-    run(&mut cluster, "xadd {k}:out 50-3 f v");
+    send(&mut cluster, "xadd {k}:out 50-3 f v", LogIndex(0));
+    call(&mut cluster, "1");
     assert_stream(&mut cluster, 2, "51-0");
 }
 
@@ -331,20 +333,22 @@ fn a_follower_does_not_read_a_stream_that_lacks_events() {
     cluster.check();
 }
 
-/// The call is applied while the write is in flight. A read then asks for the events.
+/// A query fires the timer, which is applied while the write is in flight. A read then asks for the events.
 #[test]
 fn events_wait_for_a_write_in_flight_unless_it_is_of_a_consumer_group() {
     for (write, emits, len, last_id) in [("xadd {k}:out 50-3 f v", 0, 3, "51-0"), ("xack {k}:out g 1-0", 1, 2, "2-0")] {
         let mut cluster = start();
         call(&mut cluster, "1");
         cluster.run_for(5);
-        let token = input(&mut cluster, "1");
+        call(&mut cluster, "later");
+        cluster.tick(12);
+        let query = cluster.submit(Call::query(KEY, Source::NAME, b"").encode().command());
         cluster.end_turn(A);
         cluster.deliver_at_once(A, B);
         send(&mut cluster, write, LogIndex(0));
         let last = cluster.status(A, G).last.0;
         cluster.deliver_at_once(B, A);
-        cluster.assert_done(token);
+        cluster.assert_done(query);
         send(&mut cluster, LEN, LogIndex(0));
         assert_eq!(cluster.status(A, G).last.0, last + emits, "{write}");
         assert_stream(&mut cluster, len, last_id);

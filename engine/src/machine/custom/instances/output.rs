@@ -38,6 +38,11 @@ impl Instances {
         outboxes.take_while(|(of, ..)| *of == slot).any(|(.., outbox)| outbox.knows(stream))
     }
 
+    /// Iterates over the streams for which an instance may have pending events.
+    pub(in crate::machine) fn pending_streams(&self, slot: Slot, key: &[u8]) -> impl Iterator<Item = &[u8]> {
+        self.outbox(slot, key).filter(|outbox| !outbox.is_empty()).into_iter().flat_map(Outbox::streams)
+    }
+
     pub(crate) fn pending_bytes(&self, slot: Slot, key: &[u8]) -> usize {
         self.outbox(slot, key).map_or(0, Outbox::used_bytes)
     }

@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use super::removals::Removals;
 use super::{
     Abort, CLAIM, Calls, Client, Evaluator, Invocation, NOT_ALLOWED, Report, Slice, Suspended, encode_effects,
-    fixes_slot, is, is_listing, is_publish, is_script,
+    fixes_slot, has_script, is, is_listing, is_publish, is_script,
 };
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{EntryId, Slot};
@@ -86,6 +86,8 @@ pub(crate) struct Scope<'a> {
     pub(crate) refusal: &'a dyn Fn(&Command<'_>) -> Option<String>,
     /// Whether a key is read-through and not declared, so that it may have a row although it is absent.
     pub(crate) may_be_unloaded: &'a dyn Fn(&[u8]) -> bool,
+    /// Whether eviction needs the [undeclared keys](Evaluated::take_undeclared_keys) of scripts.
+    pub(crate) counts_uses: bool,
 }
 
 impl Scope<'_> {
@@ -113,6 +115,8 @@ pub(crate) struct Evaluated {
     writes: Vec<u8>,
     /// Whether the reply is to be stored under the request's id.
     is_recorded: bool,
+    /// The keys that a request with a script has used, if they are wanted.
+    used_keys: Option<BTreeSet<Key>>,
     /// Set if it is unfinished.
     progress: Option<Box<Progress>>,
 }
@@ -150,6 +154,14 @@ impl Evaluated {
     /// Whether it must be passed to [`Draft::evaluate`] again, with the same draft, request and time.
     pub(crate) fn is_unfinished(&self) -> bool {
         self.progress.is_some()
+    }
+
+    /// Calls `visit` for each key that the scripts of `request` have used, and that it does not name.
+    pub(crate) fn take_undeclared_keys(&mut self, request: &Command<'_>, visit: impl FnMut(&[u8])) {
+        if let Some(mut keys) = self.used_keys.take() {
+            request.visit_used_keys(|key| _ = keys.remove(key));
+            keys.iter().map(Key::as_bytes).for_each(visit);
+        }
     }
 
     /// Whether it needs no entry.
@@ -266,6 +278,9 @@ impl Draft {
             && id.is_some_and(|id| !scope.state.admits(at, (id, is_claim), &command, &mut AnswerSink::into(&mut reply)))
         {
             return Evaluated { reply, ..Evaluated::default() };
+        }
+        if scope.counts_uses && has_script(&command) {
+            result.used_keys.get_or_insert_default();
         }
         let moment = scope.state.key_clock().moment(scope.time);
         let wants_report = |script: Command<'_>| Client::of(&script).is_some_and(|client| client.wants_report);
@@ -433,6 +448,9 @@ impl Evaluation<'_> {
             return self.abort(NO_WORKING_MEMORY);
         }
         self.result.spent += cost + CALL_TIME;
+        if let Some(used) = &mut self.result.used_keys {
+            command.visit_used_keys(|key| _ = used.insert(Key::new(key)));
+        }
         if !command.op.is_write() {
             self.progress.read_keys.iter_mut().for_each(|read| read.extend(command.read_keys().map(Key::new)));
             self.progress.removals.iter_mut().for_each(|removals| removals.record_read(command));

@@ -50,6 +50,10 @@ pub(in crate::machine) fn is_of_consumer_group(command: &Command<'_>) -> bool {
     spec_of(command).is_some_and(|spec| consumer_groups::SPECS.iter().any(|other| other.name == spec.name))
 }
 
+pub(crate) fn is_acknowledgement(command: &Command<'_>) -> bool {
+    spec_of(command).is_some_and(|spec| spec.name == "xack")
+}
+
 /// Returns the first half of a stream's last id, or `None` if the key can take no events.
 pub(in crate::machine) fn last_id(keys: &Kv, slot: Slot, stream: &[u8]) -> Option<u64> {
     let last = Stream::of(collection_in(keys, (slot, stream), KIND).ok()?).counters.last.halves()[0];
