@@ -494,7 +494,7 @@ impl<O: Copy> Shard<O> {
     /// Finishes the log that `writer` has open, or else writes a new one with all data.
     ///
     /// # Errors
-    /// Those of the disk.
+    /// Those of the disk, or [`wal::Incomplete`].
     pub fn save(&mut self, now: Instant, writer: Option<&mut Writer>, disk: &mut impl Disk) -> io::Result<End> {
         match self.recorder.take().zip(writer) {
             Some((recorder, writer)) => recorder.close(&mut self.engine, &mut self.versions, now, (writer, disk)),

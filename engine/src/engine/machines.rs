@@ -51,7 +51,14 @@ impl Engine {
         counts.frozen
     }
 
-    /// Returns that count, and the versions that the replicas here need.
+    /// Describes the first instance whose state a replica here could not receive or restore, if there is one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn instance_without_state(&self) -> Option<String> {
+        self.instances().find_map(|(_, instances)| instances.without_state().next())
+    }
+
+    /// Returns the count of frozen instances, and the versions that the replicas here need.
     #[doc(hidden)]
     #[must_use]
     pub fn machine_report(&self) -> MachineReport {
@@ -106,6 +113,7 @@ impl Chores {
         } else {
             self.freezes(engine)
         };
+        chores.extend(engine.instances().flat_map(|(_, it)| it.unsaved_freezes(FAULTS_MAX)));
         let led = engine.instances().filter(|(group, _)| group.leads());
         chores.extend(led.flat_map(|(_, it)| it.upgrades(&engine.shared.machine_versions)).take(UPGRADES_MAX));
         chores

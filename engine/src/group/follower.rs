@@ -23,6 +23,7 @@ use crate::base::ids::{Epoch, GroupId, LogIndex, NodeId, ReplicaId};
 use crate::base::planted::{self, rule};
 use crate::base::time::Instant;
 use crate::group::output::{Event, SmallMessage};
+use crate::machine::snapshot::Assembly;
 use crate::protocol::comparison::Notes;
 use crate::protocol::entry::StoredEntries;
 use crate::protocol::message::{Ack, Append, Chunk, ChunkAck, ChunkProgress, Envelope, Message, Mismatch, StreamId};
@@ -89,6 +90,7 @@ struct Copy {
     is_complete: bool,
     replica: Replica,
     overlap: Overlap,
+    assembly: Assembly,
 }
 
 impl Follower {
@@ -406,8 +408,8 @@ impl Group {
             let owner = u32::try_from(self.position).expect("checked when the group was made");
             let application = shared.settings.application();
             let replica = Replica::behind(owner, self.config.slots, application, chunk.base, chunk.time);
-            let overlap = Overlap::default();
-            let copy = Copy { stream: chunk.stream, next_sequence: 0, is_complete: false, replica, overlap };
+            let (overlap, assembly) = (Overlap::default(), Assembly::default());
+            let copy = Copy { stream: chunk.stream, next_sequence: 0, is_complete: false, replica, overlap, assembly };
             self.follower_mut().install = Install::UnderWay(Box::new(copy));
         }
         let Install::UnderWay(copy) = &mut self.follower_mut().install else { return ChunkProgress::Broken };
@@ -421,7 +423,8 @@ impl Group {
         let used_before = replica.state.used_bytes();
         replica.advance_commit(chunk.at.index);
         replica.apply_silently(&shared.pool, chunk.at.index);
-        let installed = replica.state.install(chunk.body, chunk.is_last);
+        let body = copy.assembly.add(chunk.body, chunk.is_last);
+        let installed = body.and_then(|body| replica.state.install(&body, chunk.is_last));
         shared.used_bytes = (shared.used_bytes + replica.state.used_bytes()).saturating_sub(used_before);
         shared.garbage.append(replica.state.garbage_mut());
         shared.memory.exempt(replica.state.used_bytes().saturating_sub(used_before));

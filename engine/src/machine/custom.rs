@@ -71,7 +71,7 @@ mod wall_time;
 use core::ops::RangeInclusive;
 
 pub use catalog::{ActiveVersions, Machines};
-pub(crate) use command::{BLOCKED, Versioned, is_answered_by_machine, is_delete, mark_audit};
+pub(crate) use command::{BLOCKED, Versioned, is_answered_by_machine, is_delete, is_resume, mark_audit};
 pub use command::{Call, InvalidId, Maintenance};
 pub(super) use command::{MODULE, describe, has_revision};
 pub use context::Context;
@@ -88,7 +88,8 @@ pub use outbox::OutputStream;
 pub(crate) use poll::{Dispute, Verdict};
 pub(super) use user::{user_of, value_for};
 
-/// The most that [`Machine::bytes_max`] may allow, and the longest snapshot. It is taken and sent in one piece.
+/// The most that [`Machine::bytes_max`] may allow, and the longest snapshot that `MACHINE.LOAD` takes. The snapshots that
+/// nodes save and copy may have any length.
 pub const INSTANCE_BYTES_MAX: usize = 64 << 20;
 /// The longest reply, and the most that one log entry may publish.
 pub const REPLY_BYTES_MAX: usize = 1 << 20;

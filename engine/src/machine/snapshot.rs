@@ -15,11 +15,14 @@
 //!
 //! # Bounds
 //! A chunk ends behind the string, field or record that takes it over the wanted size. Small records of one slot and the credit of
-//! pre-copies come on top. Below version 3, a value and the records of a slot are never divided.
+//! pre-copies come on top. Below version 3, a value and the records of a slot are never divided. A chunk has no upper limit:
+//! it may hold an instance of any size, or have an allowance for a slot that outruns the copy. Peers get a long one in pieces.
 //!
 //! # Source
 //! `docs/replication.md`, "Snapshots".
 
+mod allowance;
+mod pieces;
 mod sender;
 
 use crate::base::feature::FeatureVersion;
@@ -36,6 +39,7 @@ use crate::machine::state::State;
 use crate::machine::table::numbers;
 
 pub use crate::machine::keys::stored::Damaged;
+pub(crate) use pieces::{Assembly, Pieces};
 pub(crate) use sender::SnapshotSender;
 
 /// Where the next chunk starts.
@@ -84,6 +88,9 @@ const PARTS_END: u8 = 11;
 const COLLECTION: u8 = 12;
 /// As [`TEXT`], for a string that is digested in blocks. Only entries of feature version 5 leave one.
 const BITMAP: u8 = 24;
+/// The rest of the message is a [piece](pieces) of a chunk, or its last one. They need feature version 6, and are never stored.
+const PIECE: u8 = 25;
+const LAST_PIECE: u8 = 26;
 
 impl SnapshotCursor {
     /// Creates a cursor before the first key.

@@ -17,5 +17,5 @@ mod recovery;
 pub mod salvage;
 
 pub use crate::storage::wal::{BLOCK_BYTES, Batch, Disk, End, FORMAT, Heir, Mode, Tail, WalError, Writer};
-pub use recorder::{Limits, Recorder};
+pub use recorder::{Incomplete, Limits, Recorder};
 pub use recovery::{Log, Recovery};

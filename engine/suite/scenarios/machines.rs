@@ -3,6 +3,7 @@
 mod clock;
 mod output;
 mod repair;
+mod saving;
 mod wall_time;
 
 use std::ops::RangeInclusive;

@@ -72,6 +72,8 @@ pub use pending::{Pending, Reply};
 
 /// How long a stop waits for the sink to close its file. That thread has the lowest priority.
 const SINK_FILE_GRACE: Duration = Duration::from_secs(10);
+/// `quorate stop` reads a failure to save from `/healthz`, which may take a second to answer.
+const FAILURE_SHOWN_FOR: Duration = Duration::from_secs(3);
 
 /// Why a node did not start.
 #[derive(Debug, Error)]
@@ -421,7 +423,8 @@ impl Node {
 
     /// Stops the node. It hands the groups it leads to other nodes (for up to 5 s), serves its RESP clients for up to
     /// `node.stop_grace` and closes their connections between requests, finishes the requests in flight (for up to the request
-    /// timeout), saves its data in `node.data_dir`, and ends all threads. A failure to save is logged.
+    /// timeout), saves its data in `node.data_dir`, and ends all threads. A failure to save is logged, and
+    /// [`Handle::failure`] returns it afterwards.
     pub fn stop(mut self) {
         self.shared.stop.begin();
         let has_failed = self.shared.termination.failure().is_some();
@@ -460,7 +463,7 @@ impl Node {
         self.shared.exchange.end();
         let manifest = self.control.and_then(|thread| thread.join().ok()?);
         if let Some(manifest) = manifest.filter(|_| saving::is_due(&self.facts, &self.shared)) {
-            saving::save(&mut self.dir, &self.threads, &self.facts, &manifest, on_failure);
+            saving::save(&mut self.dir, &self.threads, (&self.facts, &self.shared), &manifest, on_failure);
         }
         // Do not wait for a stalled database: its server discards the unfinished work. A file has no server, and cannot be
         // read until it is closed or repaired. The save comes first, in case the process is killed meanwhile.
@@ -470,6 +473,9 @@ impl Node {
             let _ = thread.join();
         }
         self.threads.into_iter().for_each(CpuThread::join);
+        if self.shared.stop.command() == StopCommand::Received && self.shared.termination.failure().is_some() {
+            std::thread::sleep(FAILURE_SHOWN_FOR);
+        }
         // Last: `quorate stop` takes the end of this listener for the end of the save.
         if let Some(admin) = self.admin {
             admin.stop();

@@ -6,6 +6,7 @@ use clap::Args;
 
 use super::login::Login;
 use super::resp_client::{AskError, Asker};
+use crate::client::Security;
 
 /// Which node to ask.
 #[derive(Debug, Args)]
@@ -44,6 +45,10 @@ impl Door {
     /// See [`AskError`].
     pub fn open_for(&self, timeout: Duration) -> Result<Asker, AskError> {
         self.open_at(&self.connect, timeout)
+    }
+
+    pub(super) fn security(&self) -> Security {
+        self.login.security()
     }
 
     /// Connects to another node of the cluster with the same credentials.

@@ -4,11 +4,11 @@
 //! values.
 //!
 //! # Bounds
-//! A reply may be `BULK_BYTES_MAX` long, hold `ITEMS_MAX` items in one array and be nested `DEPTH_MAX` deep. Each
+//! A reply may be `BULK_BYTES_MAX` long unless that is lifted, hold `ITEMS_MAX` items in one array and be nested `DEPTH_MAX` deep. Each
 //! read and write waits no longer than the timeout given to [`Asker::connect`].
 
 mod head;
-mod stream;
+pub(super) mod stream;
 
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
 use std::net::{TcpStream, ToSocketAddrs as _};
@@ -34,6 +34,7 @@ pub struct Asker {
     stream: BufReader<Stream>,
     /// Questions that were not sent yet.
     output: Vec<u8>,
+    bulk_bytes_max: usize,
 }
 
 /// What a node replies.
@@ -179,7 +180,8 @@ impl Asker {
                     let stream = Stream::open(stream, address, security);
                     let stream = stream.map_err(|error| AskError::Tls { address: address.to_owned(), error })?;
                     let stream = BufReader::with_capacity(BUFFER_BYTES, stream);
-                    let mut asker = Self { address: address.to_owned(), timeout, stream, output: Vec::new() };
+                    let (address, bulk_bytes_max) = (address.to_owned(), BULK_BYTES_MAX);
+                    let mut asker = Self { address, timeout, stream, output: Vec::new(), bulk_bytes_max };
                     if let Some(user) = security.user() {
                         asker.ask(&[b"AUTH", user.as_bytes(), password.unwrap_or_default().as_bytes()])?;
                     } else if let Some(password) = password {
@@ -191,6 +193,11 @@ impl Asker {
             }
         }
         Err(AskError::Unreachable { address: address.to_owned(), error: failure })
+    }
+
+    /// Accepts strings of any length from now on.
+    pub(super) fn lift_length_limit(&mut self) {
+        self.bulk_bytes_max = usize::MAX;
     }
 
     /// Returns the address as it was given.
@@ -254,7 +261,7 @@ impl Asker {
             Some(Head::Error(error)) => Ok(Reply::Error(text(untranslated(error)))),
             Some(Head::Int(number)) => Ok(Reply::Int(number)),
             Some(Head::Nil) => Ok(Reply::Nil),
-            Some(Head::Bulk(length)) if length <= BULK_BYTES_MAX => self.read_bulk(length),
+            Some(Head::Bulk(length)) if length <= self.bulk_bytes_max => self.read_bulk(length),
             Some(Head::Array(count)) if count <= ITEMS_MAX && depth < DEPTH_MAX => {
                 (0..count).map(|_| self.read_reply(depth + 1)).collect::<Result<_, _>>().map(Reply::Array)
             }
@@ -274,8 +281,12 @@ impl Asker {
     }
 
     fn read_bulk(&mut self, length: usize) -> Result<Reply, AskError> {
-        let mut bytes = vec![0; length + 2];
-        self.stream.read_exact(&mut bytes).map_err(|error| self.failure(error))?;
+        // Beyond the usual limit, memory is taken only for the bytes that arrive.
+        let (mut bytes, wanted) = (Vec::with_capacity(length.min(BULK_BYTES_MAX) + 2), length.saturating_add(2));
+        let read = (&mut self.stream).take(wanted as u64).read_to_end(&mut bytes);
+        if read.map_err(|error| self.failure(error))? < wanted {
+            return Err(self.failure(ErrorKind::UnexpectedEof.into()));
+        }
         if !bytes.ends_with(b"\r\n") {
             return Err(self.not_resp("a text without its end"));
         }

@@ -3,6 +3,7 @@
 mod operations;
 
 mod repair;
+mod saving;
 
 use std::ops::RangeInclusive;
 use std::pin::pin;

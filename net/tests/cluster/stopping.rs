@@ -305,6 +305,21 @@ fn a_node_that_cannot_save_the_only_copy_retries_until_it_can() {
 }
 
 #[test]
+fn a_stop_that_cannot_finish_the_log_fails() {
+    let mut cluster = Cluster::start(&Shape::one().partitions(2).set_text("node", "durability", "async"));
+    ask(&cluster, 1, "SET k v");
+    let manifest = saved(&cluster, 1).join("manifest");
+    until("the log counts", || fs::remove_file(&manifest).ok());
+    fs::create_dir(&manifest).unwrap();
+    let (code, error) = verb(&cluster, &["stop"], 1);
+    assert!(
+        code == 1 && error.contains("node 1 has not stopped cleanly: cannot finish the write-ahead log"),
+        "{error}"
+    );
+    assert_eq!(cluster.node_mut(1).end().code(), Some(1));
+}
+
+#[test]
 fn no_node_is_stopped_if_one_would_not_save() {
     let mut cluster = Cluster::start(&Shape::three().core(&[1]).partitions(2));
     terminate(&mut cluster, &[3]);

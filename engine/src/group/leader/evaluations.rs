@@ -390,6 +390,7 @@ impl Leading<'_> {
         command.executed().is_extension()
             && (self.replica.awaited_by_watches(&shared.pool, slot, command, scan).is_some()
                 || self.awaited_clock(command).is_some()
+                || self.awaited_by_resume(shared, slot, command).is_some()
                 || self.timer_backlog(now, slot, command).is_some())
     }
 
@@ -419,7 +420,8 @@ impl Leading<'_> {
                 Ok(Some(Step::Wait(None)))
             }
             None => {
-                if let Some(index) = self.awaited_clock(&command) {
+                let awaited = self.awaited_clock(&command);
+                if let Some(index) = awaited.or_else(|| self.awaited_by_resume(shared, queued.slot, &command)) {
                     return Ok(Some(Step::Wait(Some(index))));
                 }
                 let at = self.call_time(now, queued.since, queued.slot, &command);

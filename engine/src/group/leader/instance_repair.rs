@@ -5,13 +5,14 @@
 //! during the transfer, which therefore runs only while the others are a write quorum.
 
 use super::NewEntry;
-use crate::base::ids::NodeId;
+use crate::base::ids::{LogIndex, NodeId, Slot};
 use crate::base::time::Instant;
 use crate::group::output::Refusal;
 use crate::group::replication::progress::{Peer, Progress};
 use crate::group::{Group, Leading, Request, Role, Shared, Submitted};
+use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
-use crate::machine::custom::{Instances, SnapshotPart, Verdict};
+use crate::machine::custom::{Instances, SnapshotPart, Verdict, is_delete, is_resume};
 
 impl Group {
     /// Returns the nodes that vote in a poll.
@@ -67,6 +68,39 @@ impl Group {
 }
 
 impl Leading<'_> {
+    /// Answers a `MACHINE.RESUME` with an error if the instance has no state here, as it would only be frozen again. Returns
+    /// whether it did.
+    pub(super) fn try_refuse_resume(&self, shared: &mut Shared, request: &Request<'_>, command: &Command<'_>) -> bool {
+        let Some(fault) = self.obstacle_to_resume(request.slot, command) else { return false };
+        shared.outputs.done(request.token, |out| {
+            let text = format!("ERR the instance has no state on its leader: {fault}; use MACHINE.LOAD or MACHINE.DEL");
+            AnswerSink::into(out).error(&text);
+            self.replica.applied
+        });
+        true
+    }
+
+    /// Returns the last unapplied load or deletion that decides whether a `MACHINE.RESUME` is refused.
+    pub(super) fn awaited_by_resume(&self, shared: &Shared, slot: Slot, command: &Command<'_>) -> Option<LogIndex> {
+        self.obstacle_to_resume(slot, command)?;
+        let replaces = |it: Command<'_>| {
+            (is_delete(&it) || SnapshotPart::of(&it.executed()).is_some()) && it.routing_key() == command.routing_key()
+        };
+        let (first, mut awaited) = (self.replica.applied.index.next(), None);
+        self.replica.visit_until(&shared.pool, first, self.replica.log.last(), |entry| {
+            if Command::decode(entry.body()).is_ok_and(replaces) {
+                awaited = Some(entry.id().index);
+            }
+        });
+        awaited
+    }
+
+    #[inline]
+    fn obstacle_to_resume(&self, slot: Slot, command: &Command<'_>) -> Option<&str> {
+        let key = is_resume(command).then(|| command.routing_key())?;
+        self.replica.state.module::<Instances>().lasting_fault(slot, key)
+    }
+
     /// Appends a `MACHINE.LOAD`, and reserves the memory that its state may take.
     #[cold]
     pub(super) fn submit_snapshot_part(

@@ -206,6 +206,9 @@ impl Leading<'_> {
         {
             return self.submit_journal(shared, now, (request, command), journal);
         }
+        if matches!(command.op, Op::Machine | Op::Carry) && self.try_refuse_resume(shared, request, &command) {
+            return Ok(Submitted::Taken);
+        }
         if watches::is_bookkeeping(&command) {
             return self.submit_release(shared, now, request, command);
         }

@@ -191,6 +191,7 @@ impl Leading<'_> {
             base,
             next: base.index.next(),
             cursor: SnapshotSender::start(),
+            divided: None,
             sent: 0,
             acked: 0,
             is_complete: false,

@@ -3,13 +3,15 @@
 //! # Source
 //! `docs/replication.md`, "Leaders" and "Snapshots".
 
+use core::convert::Infallible;
+
 use crate::base::ids::{EntryId, GroupId, LogIndex, ReplicaId};
 use crate::base::planted;
 use crate::base::time::Instant;
 use crate::group::output::{AppendFrame, ChunkHead};
 use crate::group::replication::pace::ExtraChunk;
-use crate::group::replication::progress::{Peer, Progress};
-use crate::machine::snapshot::Damaged;
+use crate::group::replication::progress::{DividedChunk, Peer, Progress};
+use crate::machine::snapshot::{Damaged, Pieces};
 use crate::protocol::message::StreamId;
 
 use super::Status;
@@ -170,6 +172,9 @@ impl Leading<'_> {
             self.leader.ask_at.get_or_insert(now.saturating_add(shared.settings.ask_again));
         }
         let (stream, next, sent) = (send.stream, send.next, send.sent);
+        if !self.send_pieces(shared, now, position, peer, to) {
+            return;
+        }
         // The first chunk starts the log at the other end: entries can only follow it.
         if sent > 0 {
             self.send_entries(shared, now, position, peer, next);
@@ -188,10 +193,36 @@ impl Leading<'_> {
         if send.stream != stream || send.next <= applied.index {
             return;
         }
-        while self.send_chunk(shared, now, position, peer, to) {}
+        while self.send_chunk(shared, now, position, peer, to) && self.send_pieces(shared, now, position, peer, to) {}
     }
 
-    /// Sends the next chunk, if it may leave now. Returns whether it did.
+    /// Sends what fits the window of a divided chunk, whose whole length has been paced already. Returns whether no piece is left.
+    fn send_pieces(&mut self, shared: &mut Shared, now: Instant, position: usize, peer: usize, to: ReplicaId) -> bool {
+        let message_epoch = self.epoch();
+        let Progress::Snapshot(send) = &mut self.leader.peers[peer].progress else { return true };
+        while send.sent - send.acked < shared.settings.chunks_in_flight
+            && let Some(mut divided) = send.divided.take()
+        {
+            let Ok(()) = shared.outputs.chunk::<Infallible>(to, position, message_epoch, |out| {
+                let is_whole = divided.pieces.push_next(out);
+                let (sequence, is_last) = (send.sent, is_whole && divided.is_last);
+                let head = ChunkHead {
+                    stream: send.stream,
+                    sequence,
+                    is_last,
+                    base: send.base,
+                    at: divided.at,
+                    time: divided.time,
+                };
+                send.on_chunk_sent(is_last, now);
+                send.divided = (!is_whole).then_some(divided);
+                Ok(head)
+            });
+        }
+        send.divided.is_none()
+    }
+
+    /// Sends the next chunk, or its first piece, if it may leave now. Returns whether it did.
     fn send_chunk(&mut self, shared: &mut Shared, now: Instant, position: usize, peer: usize, to: ReplicaId) -> bool {
         let (chunk_bytes, in_flight) = (shared.settings.chunk_bytes, shared.settings.chunks_in_flight);
         let (message_epoch, applied, time) = (self.epoch(), self.replica.applied, self.replica.time);
@@ -206,11 +237,14 @@ impl Leading<'_> {
         let state = &mut self.replica.state;
         let mut bytes = 0;
         let chunk = shared.outputs.chunk(to, position, message_epoch, |out| {
-            let taken = send.cursor.take(state, (chunk_bytes, shared.feature_version), out)?;
+            let (start, wanted) = (out.len(), (chunk_bytes, shared.feature_version));
+            let taken = send.cursor.take(state, wanted, out)?;
             bytes = taken.paced_bytes;
-            let (sequence, is_last) = (send.sent, taken.is_last);
-            send.on_chunk_sent(is_last, now);
             let at = applied.max(if planted::is(planted::common::GAP_AFTER_SNAPSHOT) { send.base } else { applied });
+            let pieces = Pieces::divide(out, start, wanted);
+            send.divided = pieces.map(|pieces| DividedChunk { pieces, at, time, is_last: taken.is_last });
+            let (sequence, is_last) = (send.sent, taken.is_last && send.divided.is_none());
+            send.on_chunk_sent(is_last, now);
             Ok(ChunkHead { stream: send.stream, sequence, is_last, base: send.base, at, time })
         });
         if let Err(Damaged) = chunk {

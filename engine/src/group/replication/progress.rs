@@ -18,8 +18,8 @@ use core::time::Duration;
 
 use crate::base::ids::{Incarnation, LogIndex, NodeId, ReplicaId};
 use crate::base::planted::{self, coherence, rule};
-use crate::base::time::Instant;
-use crate::machine::snapshot::SnapshotSender;
+use crate::base::time::{Instant, LogTime};
+use crate::machine::snapshot::{Pieces, SnapshotSender};
 use crate::protocol::comparison::Compared;
 use crate::protocol::message::{Ack, StreamId};
 use crate::util::inline_queue::InlineQueue;
@@ -111,6 +111,8 @@ pub(crate) struct SnapshotSend {
     /// First unsent entry after the snapshot's base.
     pub(crate) next: LogIndex,
     pub(crate) cursor: SnapshotSender,
+    /// While it is set, no entries are sent.
+    pub(crate) divided: Option<DividedChunk>,
     /// Chunks sent and chunks acknowledged.
     pub(crate) sent: u32,
     pub(crate) acked: u32,
@@ -124,6 +126,16 @@ pub(crate) struct SnapshotSend {
     /// When the transfer last made progress. Unlike [`Peer::heard`] it ignores acknowledgements of entries sent after an
     /// unanswered chunk: steady writes would keep a transfer that has lost a chunk, or its answer, from ever timing out.
     pub(crate) progressed_at: Instant,
+}
+
+/// A chunk whose first piece has been sent, and whose last one has not.
+#[derive(Debug, Hash)]
+pub(crate) struct DividedChunk {
+    pub(crate) pieces: Pieces,
+    /// The last entry that was applied when it was taken, and its time.
+    pub(crate) at: crate::base::ids::EntryId,
+    pub(crate) time: LogTime,
+    pub(crate) is_last: bool,
 }
 
 impl SnapshotSend {

@@ -156,11 +156,7 @@ impl Object {
 
     pub(super) fn snapshot(&self, version: u32) -> Result<Vec<u8>, String> {
         let mut out = Vec::new();
-        guard("snapshot", || self.state.iter().for_each(|state| state.snapshot(version, &mut out)))?;
-        if out.len() > INSTANCE_BYTES_MAX {
-            return Err(format!("its snapshot of {} bytes exceeds the limit of {INSTANCE_BYTES_MAX}", out.len()));
-        }
-        Ok(out)
+        guard("snapshot", || self.state.iter().for_each(|state| state.snapshot(version, &mut out))).map(|()| out)
     }
 
     /// Capped, so that a wrong estimate cannot use up the memory limit of the node.

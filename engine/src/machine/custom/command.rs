@@ -315,6 +315,11 @@ pub(crate) fn is_delete(command: &Command<'_>) -> bool {
     matches!(open(&command.executed(), MODULE), Some((DELETE, _)))
 }
 
+/// Whether a command, carried or not, resumes an instance.
+pub(crate) fn is_resume(command: &Command<'_>) -> bool {
+    matches!(open(&command.executed(), MODULE), Some((RESUME, _)))
+}
+
 pub(super) fn fault(key: &[u8], generation: LogIndex, reason: &str) -> Encoded {
     Encoded::new([MODULE, FREEZE], key, &[&generation.0.to_le_bytes(), reason.as_bytes()].concat(), None)
 }

@@ -27,11 +27,10 @@ use crate::base::ids::LogIndex;
 use crate::base::planted;
 use crate::base::time::{LogTime, earlier};
 use crate::machine::answer::AnswerSink;
-use crate::machine::command::push_item;
 use crate::machine::extension::Encoded;
 use crate::machine::keys::key_clock::KeyClock;
 use crate::machine::keys::kv::digest_of_record;
-use crate::machine::keys::precopy::split_item;
+use crate::machine::keys::precopy::{push_item_with, split_item};
 use crate::machine::leases::lease::At;
 use crate::machine::module::Notice;
 
@@ -86,9 +85,11 @@ struct Seal {
 #[derive(Debug)]
 enum Body {
     Live(Object),
-    /// A snapshot that this process cannot restore. It is passed on unchanged.
+    /// A snapshot whose machine or version this process lacks. It is passed on unchanged.
     Stored(Vec<u8>),
-    /// The machine could not create or snapshot its state.
+    /// A snapshot that the machine has failed to restore. It is passed on unchanged too.
+    Rejected(Vec<u8>),
+    /// The machine could not create its state, or snapshot it on the replica that this one was copied from.
     Lost,
 }
 
@@ -182,22 +183,28 @@ impl Instance {
         let (snapshot, rest) = split_item(bytes)?;
         let ((mut head, lost), rest) = postcard::take_from_bytes::<(Head, Option<String>)>(rest).ok()?;
         let extension = Extension::decode(rest)?;
-        let body = if lost.is_some() { Body::Lost } else { Body::Stored(snapshot.to_vec()) };
+        let (is_lost, body) = (lost.is_some(), Body::Lost);
         head.fault = head.fault.or(lost);
         let mut instance = Self { head, extension, body, bytes: snapshot.len(), missing_version: None, streams: None };
-        let Self { head: Head { machine, version, .. }, body, .. } = &instance;
-        let definition = machines.get(machine.as_bytes()).filter(|definition| definition.supports(*version));
-        if let (Some(definition), Body::Stored(_)) = (definition, body) {
-            instance.adopt(definition.restore(*version, snapshot));
+        match instance.definition_in(machines) {
+            _ if is_lost => {}
+            None => instance.body = Body::Stored(snapshot.to_vec()),
+            Some(definition) => {
+                instance.adopt(definition.restore(instance.head.version, snapshot));
+                if instance.live_version().is_none() {
+                    instance.body = Body::Rejected(snapshot.to_vec());
+                }
+            }
         }
         Some(instance)
     }
 
-    pub(super) fn encode(&self, out: &mut Vec<u8>) {
-        let snapshot = self.snapshot();
-        push_item(out, snapshot.as_deref().unwrap_or_default());
-        out.extend(postcard::to_allocvec(&(&self.head, snapshot.err())).expect("plain data"));
+    /// Appends its record. After an error the record is complete too, but holds the error in place of the state.
+    pub(super) fn encode(&self, out: &mut Vec<u8>) -> Result<(), String> {
+        let result = push_item_with(out, |out| self.snapshot().map(|snapshot| out.extend_from_slice(&snapshot)));
+        out.extend(postcard::to_allocvec(&(&self.head, result.as_ref().err())).expect("plain data"));
         self.extension.encode(out);
+        result
     }
 
     /// Applies a call, or an upgrade, which leaves `reply` empty.
@@ -212,7 +219,7 @@ impl Instance {
             Body::Live(object) if planted::is(planted::machines::VERSION_OF_BINARY) => {
                 write.version + u32::from(object.definition.supports(write.version + 1))
             }
-            Body::Live(_) | Body::Stored(_) | Body::Lost => write.version,
+            Body::Live(_) | Body::Stored(_) | Body::Rejected(_) | Body::Lost => write.version,
         };
         let timers_max = if write.fires_all { usize::MAX } else { TIMERS_PER_ENTRY };
         self.run(
@@ -300,7 +307,7 @@ impl Instance {
     pub(super) fn snapshot(&self) -> Result<Cow<'_, [u8]>, String> {
         match &self.body {
             Body::Live(object) => object.snapshot(self.head.version).map(Cow::Owned),
-            Body::Stored(snapshot) => Ok(Cow::Borrowed(snapshot)),
+            Body::Stored(snapshot) | Body::Rejected(snapshot) => Ok(Cow::Borrowed(snapshot)),
             Body::Lost => Err(String::from("the instance has no state")),
         }
     }
@@ -339,7 +346,7 @@ impl Instance {
             _ if self.head.frozen.is_some() => Standing::Frozen,
             _ if self.head.fault.is_some() => Standing::Faulty,
             Body::Live(object) => Standing::Running { machine: object.definition.name, version: self.head.version },
-            Body::Stored(_) | Body::Lost => Standing::Dormant,
+            Body::Stored(_) | Body::Rejected(_) | Body::Lost => Standing::Dormant,
         }
     }
 
@@ -347,6 +354,20 @@ impl Instance {
     pub(super) fn live_version(&self) -> Option<(&'static str, u32)> {
         let Body::Live(object) = &self.body else { return None };
         Some((object.definition.name, self.head.version))
+    }
+
+    /// Whether it has had a state, and this replica could not receive or restore that.
+    pub(super) fn lacks_state(&self) -> bool {
+        match self.body {
+            Body::Live(_) | Body::Stored(_) => false,
+            Body::Rejected(_) => true,
+            Body::Lost => self.head.inputs > 0,
+        }
+    }
+
+    /// Returns the fault that would outlast a resumption, because this replica has no state to run.
+    pub(super) fn lasting_fault(&self) -> Option<&str> {
+        self.head.fault.as_deref().filter(|_| self.live_version().is_none())
     }
 
     /// Returns why it is frozen, or else why it has stopped on this replica.
@@ -511,7 +532,9 @@ impl Instance {
                 };
                 step(object, context, &mut self.bytes, work, reply)
             }
-            Body::Live(_) | Body::Stored(_) | Body::Lost => Err(Rejection::Fault(self.lacks(version))),
+            Body::Live(_) | Body::Stored(_) | Body::Rejected(_) | Body::Lost => {
+                Err(Rejection::Fault(self.lacks(version)))
+            }
         };
         if let Err(Rejection::Fault(reason)) = &result {
             entry.notices.truncate(published);

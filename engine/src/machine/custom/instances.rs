@@ -4,6 +4,7 @@ mod journal;
 mod output;
 mod repair;
 mod transfer;
+mod unsaved;
 pub(super) mod versions;
 
 use core::any::Any;
@@ -49,6 +50,7 @@ pub(crate) struct Instances {
     history: versions::VersionHistory,
     reply: Vec<u8>,
     trackers: Trackers<Part, Slot>,
+    unsaved: unsaved::Failures,
 }
 
 type Name = (Slot, Key);
@@ -234,6 +236,7 @@ impl Instances {
         }
         self.index.replace((slot, key), Summary::of(key, &instance), Summary::default());
         self.watchers.remove(key, instance.watches());
+        self.unsaved.remove(slot, key);
         Some(instance)
     }
 
@@ -259,7 +262,11 @@ impl Instances {
         if write.input.is_some() && !self.contains(at.slot, key) {
             self.insert(at.slot, key, Instance::create(&self.machines, at, write));
         }
-        match self.change(at.slot, key, |instance, reply| instance.call(entry, write, reply)) {
+        let result = self.change(at.slot, key, |instance, reply| instance.call(entry, write, reply));
+        if !self.unsaved.is_empty() && matches!(result, Some(Ok(()))) {
+            self.retry_after_resumption(at.slot, key);
+        }
+        match result {
             // An upgrade's answer must not depend on the machine, as a request id would store it (I1).
             _ if write.input.is_none() => answer.ok(),
             Some(Err(rejection)) => answer.error_with(|| rejection.to_string()),

@@ -164,7 +164,8 @@ impl<'a> Dispute<'a> {
             }
         }
         let odd: Vec<NodeId> = votes.iter().filter(|(_, vote)| *vote != own).map(|(node, _)| *node).collect();
-        if own.is_err() || (poll.rule == Rule::All && !odd.is_empty()) {
+        let has_rival = votes.iter().any(|(_, vote)| *vote != own && !vote.is_err_and(is_snapshot_failure));
+        if own.is_err() || (poll.rule == Rule::All && has_rival) {
             Verdict::Failed("it cannot be resumed")
         } else if odd.is_empty() {
             Verdict::Agreed { is_complete: silent == 0 }
@@ -224,6 +225,11 @@ impl<'a> Dispute<'a> {
     fn encode(&self, motion: Motion<'_>) -> Encoded {
         Encoded::new([MODULE, POLL], self.key, &postcard::to_allocvec(&(self.since, motion)).expect("plain data"), None)
     }
+}
+
+/// A member with this fault has received no state, or cannot pass its own on. So a repair takes nothing from it.
+fn is_snapshot_failure(fault: &str) -> bool {
+    fault.starts_with("snapshot panicked")
 }
 
 fn borrow(vote: &Vote) -> Vote<&str> {

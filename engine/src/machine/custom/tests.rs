@@ -2,6 +2,7 @@ mod triggers;
 
 mod repair;
 mod replay;
+mod saving;
 
 use core::time::Duration;
 

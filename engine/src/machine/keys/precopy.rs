@@ -12,14 +12,15 @@
 //! its budget, at most as much again of the credit, and 1/[`CATCH_UP_STEPS`] of the rest, up to [`CATCH_UP_BYTES_MAX`];
 //! it may overrun by one element. The sender keeps only the names of the elements to resend.
 //!
+//! An instance of a state machine is one element of any size, so credit cannot pay for it. While such elements keep changing, a
+//! step that gets no further than its changes is followed by one of twice its size.
+//!
 //! # Threads
 //! A copy and its collection belong to one thread; the mutex is never contended, and only keeps the engine `Send`.
 
 use core::hash::{Hash, Hasher};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-
-use crate::machine::command::items;
 
 /// The lookup of a changed element, in bytes that take as long to copy.
 const LOOKUP_BYTES: usize = 128;
@@ -31,6 +32,8 @@ const CATCH_UP_STEPS: usize = 64;
 const CATCH_UP_BYTES_MAX: usize = 16 << 20;
 /// The credit that a new attempt gets at once. It bounds the steps that follow.
 const RETRY_CREDIT_MAX: usize = 64 << 20;
+/// An item of this length or more has these four bytes in place of its length, which follows in eight bytes.
+const LONG_ITEM: u32 = u32::MAX;
 
 /// Named elements in an order. Reading fails with [`Changed`] if memory is damaged.
 pub(in crate::machine) trait Collection {
@@ -65,6 +68,10 @@ struct Progress<N> {
     reserve: usize,
     /// Whether the receiver has had the whole collection, and so applies entries to it.
     has_been_current: bool,
+    /// Whether an element of any size has become stale since the last step.
+    is_overtaken: bool,
+    /// The size of the last step, if its changes have used it up.
+    exhausted_bytes: usize,
 }
 
 #[derive(Debug, Hash)]
@@ -96,6 +103,8 @@ impl<N: Ord> Precopy<N> {
             credit: credit.saturating_add(collection_bytes.min(RETRY_CREDIT_MAX)),
             reserve: collection_bytes.saturating_sub(RETRY_CREDIT_MAX),
             has_been_current: false,
+            is_overtaken: false,
+            exhausted_bytes: 0,
         };
         Self(Arc::new(Mutex::new(progress)))
     }
@@ -111,13 +120,17 @@ impl<N: Ord> Precopy<N> {
         budget: usize,
         out: &mut Vec<u8>,
     ) -> Result<Stepped, Changed> {
-        let Progress { scanned, stale, credit, reserve, has_been_current } = &mut *lock(&self.0);
+        let Progress { scanned, stale, credit, reserve, has_been_current, is_overtaken, exhausted_bytes } =
+            &mut *lock(&self.0);
         let released = RETRY_CREDIT_MAX.saturating_sub(*credit).min(*reserve);
         *reserve -= released;
         *credit += released;
         let credited = budget.saturating_add(CATCH_UP_BYTES_MAX.min(*credit / CATCH_UP_STEPS)).min(*credit);
         *credit -= credited;
-        let (start, mut left) = (out.len(), budget.max(1).saturating_add(credited));
+        let surplus = if core::mem::take(is_overtaken) { exhausted_bytes.saturating_mul(2) } else { 0 };
+        let credited = credited.saturating_add(surplus);
+        let allowed = budget.max(1).saturating_add(credited);
+        let (start, mut left) = (out.len(), allowed);
         push_item_with(out, |out| {
             while left > 0
                 && let Some(name) = stale.pop_first()
@@ -130,6 +143,7 @@ impl<N: Ord> Precopy<N> {
             }
             Ok(())
         })?;
+        *exhausted_bytes = if left == 0 { allowed.max(out.len() - start) } else { 0 };
         push_item_with(out, |out| {
             if let (Scanned::Through(after), 1..) = (&*scanned, left) {
                 let last = collection.encode_after(after.as_ref(), left, out)?;
@@ -177,14 +191,14 @@ impl<N: Ord, S: Copy + Eq> Trackers<N, S> {
     /// Records that an element was written or removed. `bytes`: of its name and its new value.
     #[inline]
     pub(in crate::machine) fn record(&mut self, scope: S, bytes: usize, name: impl Fn() -> N) {
-        self.for_each(scope, |progress| progress.record(name(), bytes));
+        self.for_each(scope, |progress| _ = progress.record(name(), bytes));
     }
 
-    /// As [`Trackers::record`], for an element that a receiver keeps up to date itself once it applies entries.
+    /// As [`Trackers::record`], for an element of any size that a receiver keeps up to date itself once it applies entries.
     pub(in crate::machine) fn record_until_current(&mut self, scope: S, bytes: usize, name: impl Fn() -> N) {
         self.for_each(scope, |progress| {
             if !progress.has_been_current {
-                progress.record(name(), bytes);
+                progress.is_overtaken |= progress.record(name(), bytes);
             }
         });
     }
@@ -215,12 +229,15 @@ impl<N, S> Clone for Trackers<N, S> {
 }
 
 impl<N: Ord> Progress<N> {
+    /// Returns whether the element must be sent again.
     #[cold]
-    fn record(&mut self, name: N, bytes: usize) {
+    fn record(&mut self, name: N, bytes: usize) -> bool {
         self.credit = self.credit.saturating_add(LOOKUP_BYTES + FRAMING_BYTES_MAX + bytes);
-        if !matches!(&self.scanned, Scanned::Through(last) if last.as_ref() < Some(&name)) {
+        let is_scanned = !matches!(&self.scanned, Scanned::Through(last) if last.as_ref() < Some(&name));
+        if is_scanned {
             self.stale.insert(name);
         }
+        is_scanned
     }
 }
 
@@ -272,19 +289,40 @@ impl<'a> Step<'a> {
     }
 }
 
-/// Appends what `write` appends as one item.
+/// Appends what `write` appends as one item, of any length.
 pub(in crate::machine) fn push_item_with<R>(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>) -> R) -> R {
     let (at, start) = (out.len(), out.len() + size_of::<u32>());
     out.resize(start, 0);
     let result = write(out);
-    let len = u32::try_from(out.len() - start).expect("limits keep collections below 4 GiB");
-    out[at..start].copy_from_slice(&len.to_le_bytes());
+    match u32::try_from(out.len() - start) {
+        Ok(len @ ..LONG_ITEM) => out[at..start].copy_from_slice(&len.to_le_bytes()),
+        Ok(LONG_ITEM) | Err(_) => insert_long_length(out, at),
+    }
     result
 }
 
+/// Completes the item that begins at `at` and ends with `out`.
+#[cold]
+fn insert_long_length(out: &mut Vec<u8>, at: usize) {
+    let start = at + size_of::<u32>();
+    let len = (out.len() - start) as u64;
+    out[at..start].copy_from_slice(&LONG_ITEM.to_le_bytes());
+    out.splice(start..start, len.to_le_bytes());
+}
+
 pub(in crate::machine) fn split_item(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
-    let item = items(bytes).next()?;
-    Some((item, &bytes[size_of::<u32>() + item.len()..]))
+    let (len, rest) = bytes.split_first_chunk()?;
+    match u32::from_le_bytes(*len) {
+        // A shorter item has only the short form, so no command can hold the long one.
+        LONG_ITEM => split_long_item(rest).filter(|(item, _)| item.len() >= LONG_ITEM as usize),
+        len => rest.split_at_checked(len as usize),
+    }
+}
+
+#[cold]
+fn split_long_item(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (len, rest) = bytes.split_first_chunk()?;
+    rest.split_at_checked(usize::try_from(u64::from_le_bytes(*len)).ok()?)
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -324,6 +362,20 @@ mod tests {
     #[test]
     fn a_new_attempt_takes_steps_of_about_1_mib_to_its_end() {
         assert!((1000..1200).contains(&steps_for_1_gib(&Precopy::retry(0, 1 << 30))));
+    }
+
+    #[test]
+    fn an_item_of_4_gib_has_a_long_length_and_a_shorter_one_must_not() {
+        let mut short = b"<....item".to_vec();
+        insert_long_length(&mut short, 1);
+        assert_eq!(short, b"<\xFF\xFF\xFF\xFF\x04\0\0\0\0\0\0\0item");
+        assert_eq!(split_item(&short[1..]), None);
+        // Pages that are never written take no memory.
+        let len = 1 << 32;
+        let mut long = vec![0; 12 + len + 1];
+        long[..12].copy_from_slice(b"\xFF\xFF\xFF\xFF\0\0\0\0\x01\0\0\0");
+        assert_eq!(split_item(&long).map(|(item, rest)| (item.len(), rest.len())), Some((len, 1)));
+        assert!(split_item(&long[..len]).is_none());
     }
 
     #[test]

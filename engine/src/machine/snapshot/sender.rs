@@ -1,5 +1,6 @@
 //! Encodes the chunks of one snapshot, checkpoint or backup.
 
+use super::allowance::Allowance;
 use super::{
     BITMAP, COLLECTION, Damaged, END, HASH, KEY_CLOCK, PARTS, PARTS_END, RECEIPTS, RECORD, RECORDS, SnapshotCursor,
     TEXT, VALUE_BEGIN, VALUE_END, VALUE_GONE, VALUE_STEP,
@@ -26,6 +27,8 @@ pub(crate) struct SnapshotSender {
     /// Until the end of that slot.
     records: Option<(Slot, Precopy<Part>)>,
     frontier: Frontier,
+    /// For the slot at the cursor.
+    allowance: Allowance,
 }
 
 /// The result of [`SnapshotSender::take`].
@@ -49,6 +52,7 @@ impl SnapshotSender {
             orphaned_credit: None,
             records: None,
             frontier: Frontier::default(),
+            allowance: Allowance::default(),
         }
     }
 
@@ -95,9 +99,11 @@ impl SnapshotSender {
             state.key_clock().encode(out);
         }
         let whole_bytes_max = if version >= FeatureVersion::V3 { wanted_bytes } else { usize::MAX };
-        let mut chunk = Chunk { free_bytes: out.len(), out, wanted_bytes, whole_bytes_max };
+        let (start, extra_bytes) = (out.len(), self.allowance.bytes());
+        let mut chunk = Chunk { free_bytes: start, out, wanted_bytes, extra_bytes, whole_bytes_max };
         for slot in (self.cursor.next_slot(state.slots())..=state.slots().last.0).map(Slot) {
             if !self.push_slot(state, slot, &mut chunk).map_err(|Changed| Damaged)? || chunk.room() == 0 {
+                self.allowance.record_chunk(chunk.out.len() - start);
                 return Ok(Taken { is_last: false, paced_bytes: chunk.paced_bytes() });
             }
         }
@@ -158,6 +164,7 @@ impl SnapshotSender {
         if let Some((key, copy)) = self.value.take() {
             match kv.item(key.as_bytes()) {
                 None => {
+                    self.on_restart(chunk);
                     self.orphaned_credit = Some(copy.credit());
                     chunk.out.push(VALUE_GONE);
                 }
@@ -165,7 +172,10 @@ impl SnapshotSender {
                     self.continue_value((kv, slot), item, copy, chunk)?;
                 }
                 // The key has a new value.
-                Some(item) => self.push_item((kv, slot), item, Some(copy.credit()), chunk)?,
+                Some(item) => {
+                    self.on_restart(chunk);
+                    self.push_item((kv, slot), item, Some(copy.credit()), chunk)?;
+                }
             }
             if self.value.is_some() || chunk.room() == 0 {
                 return Ok(false);
@@ -196,8 +206,15 @@ impl SnapshotSender {
                 return Ok(false);
             }
         }
-        self.orphaned_credit.take_if(|_| is_end);
+        if is_end {
+            (self.orphaned_credit, self.allowance) = Default::default();
+        }
         Ok(is_end)
+    }
+
+    fn on_restart(&mut self, chunk: &mut Chunk<'_>) {
+        self.allowance.record_restart();
+        chunk.extra_bytes = self.allowance.bytes();
     }
 
     /// Appends a key with its value, or with the first step of that. `credit` is set if the key has been sent before.
@@ -208,6 +225,7 @@ impl SnapshotSender {
         credit: Option<usize>,
         chunk: &mut Chunk<'_>,
     ) -> Result<(), Changed> {
+        self.allowance.record_key(at.0.table(at.1).len());
         let (tag, kind) = match item.value() {
             Value::Text(_) if item.block_sum().is_some() => (BITMAP, None),
             Value::Text(_) => (TEXT, None),
@@ -249,6 +267,7 @@ impl SnapshotSender {
         chunk.out.push(VALUE_STEP);
         let value = item.divisible().expect("the callers have checked");
         if chunk.push_step(|room, out| value.step(&copy, room, out))? {
+            self.allowance.record_complete_value();
             chunk.out.push(VALUE_END);
             chunk.push_deadline(at, item);
             chunk.out.extend_from_slice(&digest.to_le_bytes());
@@ -265,17 +284,23 @@ struct Chunk<'a> {
     /// The bytes of `out` that precede the chunk or were paid with credit.
     free_bytes: usize,
     wanted_bytes: usize,
+    /// The [`Allowance`], which comes on top.
+    extra_bytes: usize,
     /// A larger value, or a slot's records that are larger together, are sent in steps.
     whole_bytes_max: usize,
 }
 
 impl Chunk<'_> {
-    fn paced_bytes(&self) -> usize {
+    fn spent_bytes(&self) -> usize {
         self.out.len() - self.free_bytes
     }
 
+    fn paced_bytes(&self) -> usize {
+        self.spent_bytes() - self.spent_bytes().saturating_sub(self.wanted_bytes).min(self.extra_bytes)
+    }
+
     fn room(&self) -> usize {
-        self.wanted_bytes.saturating_sub(self.paced_bytes())
+        self.wanted_bytes.saturating_add(self.extra_bytes).saturating_sub(self.spent_bytes())
     }
 
     /// Returns whether the receiver's copy is current with this step.
@@ -296,7 +321,7 @@ impl Chunk<'_> {
     fn push_record(&mut self, kind: u8, name: &[u8], bytes: &[u8]) {
         self.out.extend_from_slice(&[RECORD, kind]);
         push_item(self.out, name);
-        push_item(self.out, bytes);
+        push_item_with(self.out, |out| out.extend_from_slice(bytes));
     }
 
     fn push_deadline(&mut self, (kv, slot): (&Kv, Slot), item: &Item) {

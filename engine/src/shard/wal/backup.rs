@@ -7,7 +7,7 @@ use super::{Disk, Recovery, WalError};
 use crate::base::slots::SlotRange;
 use crate::config::Config;
 use crate::group::SavedGroup;
-use crate::machine::custom::Machines;
+use crate::machine::custom::{Instances, Machines};
 
 pub use crate::group::GroupBackup;
 pub use crate::storage::wal::backup::{Floors, PageError};
@@ -58,6 +58,13 @@ impl GroupBackup {
     #[doc(hidden)]
     pub fn unstored_keys(&self) -> impl Iterator<Item = &[u8]> {
         self.0.replica.state().unstored_keys()
+    }
+
+    /// Describes the first instance whose state it lacks, or the machines that it was read with cannot restore.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn instance_without_state(&self) -> Option<String> {
+        self.0.replica.state().module::<Instances>().without_state().next()
     }
 
     /// Returns the numbers that its leader knew.

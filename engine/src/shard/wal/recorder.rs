@@ -52,6 +52,22 @@ impl Default for Limits {
     }
 }
 
+/// The payload of an [`io::Error`] after a log has been finished without the state of an instance.
+#[derive(Debug, thiserror::Error)]
+#[error("the saved data lacks the state of {instance}")]
+pub struct Incomplete {
+    end: End,
+    instance: String,
+}
+
+impl Incomplete {
+    /// Returns where the log ends. It has everything else.
+    #[must_use]
+    pub fn end(&self) -> End {
+        self.end
+    }
+}
+
 /// Collects an engine's changes into write-ahead log batches. Groups are identified by position.
 #[derive(Debug)]
 pub struct Recorder {
@@ -86,6 +102,18 @@ struct Checkpoints {
     debt: usize,
     /// How many bytes of the next batch are theirs.
     bytes: usize,
+}
+
+impl Checkpoints {
+    /// Lets a group have the checkpoint that it waits for or needs again, if nothing prevents that any longer.
+    #[cold]
+    fn retry(&mut self, position: usize, track: &Track, group: &Group) {
+        let is_due = self.due.contains(&position);
+        if (is_due || track.omitted().is_some()) && !track.must_keep_checkpoint(group) {
+            self.due.extend((!is_due).then_some(position));
+            self.are_blocked = false;
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -143,7 +171,7 @@ impl Recorder {
     /// Writes all of an engine that will send nothing any more to a new log.
     ///
     /// # Errors
-    /// Those of the disk.
+    /// Those of the disk, or [`Incomplete`].
     pub fn save(engine: &mut Engine, versions: &mut Versions, now: Instant, disk: &mut impl Disk) -> io::Result<End> {
         let mut writer = Writer::create(disk)?;
         let recorder = Self::start((engine, versions), (Mode::Async, Limits::default()), Log::default());
@@ -213,7 +241,7 @@ impl Recorder {
     /// Writes the rest of an engine that will send nothing any more. No batch may be in flight.
     ///
     /// # Errors
-    /// Those of the disk.
+    /// Those of the disk, or [`Incomplete`].
     pub fn close(
         mut self,
         engine: &mut Engine,
@@ -239,8 +267,14 @@ impl Recorder {
             writer.append(disk, &mut batch)?;
             self.on_synced(engine, versions, now, batch);
             if !is_missing(&self) {
-                return writer.append(disk, &mut Batch::default()).map(|()| writer.end());
+                break;
             }
+        }
+        writer.append(disk, &mut Batch::default())?;
+        let mut live = self.tracks.iter().zip(engine.groups()).filter(|(_, group)| !group.is_retired());
+        match live.find_map(|(track, _)| track.omitted()) {
+            Some(instance) => Err(io::Error::other(Incomplete { end: writer.end(), instance: instance.to_owned() })),
+            None => Ok(writer.end()),
         }
     }
 
@@ -289,6 +323,9 @@ impl Recorder {
         }
         let track = &self.tracks[position];
         self.checkpoints.are_blocked &= change != Change::Replaced;
+        if self.checkpoints.are_blocked || track.omitted().is_some() {
+            self.checkpoints.retry(position, track, group);
+        }
         self.is_listing_stale |= !track.has_checkpoint();
         self.is_urgent |= change == Change::Urgent && track.is_complete();
         self.changed.extend((change != Change::None).then_some(position));

@@ -76,6 +76,11 @@ impl Batch {
         &self.bytes[HEADER_BYTES..]
     }
 
+    /// Takes back the records that follow the first `records_bytes`.
+    pub(crate) fn truncate(&mut self, records_bytes: usize) {
+        self.bytes.truncate(HEADER_BYTES + records_bytes);
+    }
+
     /// Returns how many bytes it takes in a file.
     pub(crate) fn padded_len(&self) -> u64 {
         self.bytes.len().next_multiple_of(BLOCK_BYTES) as u64

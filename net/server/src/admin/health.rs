@@ -71,6 +71,10 @@ pub(super) fn obstacles(facts: &Facts, shared: &Shared, census: &[Option<Census>
     if copying > 0 {
         reasons.push(format!("the node is not a full member yet; groups left to copy: {copying}"));
     }
+    for instance in census.iter().flatten().filter_map(|census| census.instance_without_state.as_ref()) {
+        reasons
+            .push(format!("the node lacks the state of {instance}; use MACHINE.RESUME, MACHINE.LOAD or MACHINE.DEL"));
+    }
     reasons
 }
 

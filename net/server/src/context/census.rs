@@ -26,6 +26,8 @@ pub(crate) struct Census {
     /// Of the delay buffers in the groups it leads.
     pub(crate) events: EventCounts,
     pub(crate) instances: InstanceCounts,
+    /// Describes an instance whose state a replica here could not receive or restore.
+    pub(crate) instance_without_state: Option<String>,
     pub(crate) versions: quorate_engine::versions::Stats,
 }
 

@@ -28,7 +28,7 @@ pub enum FailureKind {
     Superseded,
     /// The cluster does not accept this node, its settings or its saved data.
     Rejected,
-    /// A file in `node.data_dir` cannot be read or written.
+    /// A file in `node.data_dir` cannot be read or written, or a stop has not saved all data.
     Storage,
     /// The program lacks the active version of a state machine.
     MachineMissing,
@@ -55,6 +55,12 @@ pub(crate) struct Termination {
 impl Termination {
     pub(crate) fn failure(&self) -> Option<&NodeFailure> {
         self.failure.get()
+    }
+
+    /// Records that a stop has not saved all data. What else can be saved still is.
+    pub(crate) fn record_unsaved(&self, message: String) {
+        tracing::error!("{message}");
+        let _ = self.failure.set(NodeFailure { kind: FailureKind::Storage, message });
     }
 
     pub(crate) fn is_aborted(&self) -> bool {

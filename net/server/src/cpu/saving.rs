@@ -4,7 +4,7 @@ use std::io;
 
 use quorate_engine::serving::Intact;
 use quorate_engine::time::Instant;
-use quorate_engine::wal::{End, Limits, Log, Recovery, Writer};
+use quorate_engine::wal::{End, Incomplete, Limits, Log, Recovery, Writer};
 
 use super::env::Env;
 use super::origin::Shard;
@@ -83,6 +83,10 @@ impl Wal {
 
     /// Finishes the log, or writes one with this stamp.
     pub(crate) fn finish(&mut self, env: &Env, shard: &mut Shard, stamp: u64) -> io::Result<End> {
+        accept_incomplete(env, self.write_rest(env, shard, stamp))
+    }
+
+    fn write_rest(&mut self, env: &Env, shard: &mut Shard, stamp: u64) -> io::Result<End> {
         let Self::Recording(thread) = core::mem::take(self) else {
             return shard.save(clock::now(), None, &mut disk(env, stamp));
         };
@@ -112,11 +116,22 @@ impl Wal {
         match core::mem::take(self) {
             Self::Recording(thread) => drop(thread.finish()?),
             _ if is_recording => {}
-            _ if intact == Intact::Groups => _ = shard.save(clock::now(), None, &mut disk(env, stamp))?,
+            _ if intact == Intact::Groups => {
+                accept_incomplete(env, shard.save(clock::now(), None, &mut disk(env, stamp)))?;
+            }
             _ => drop(Writer::create(&mut disk(env, stamp))?),
         }
         Ok(None)
     }
+}
+
+/// A log that lacks only an instance is kept, and the stop fails.
+fn accept_incomplete(env: &Env, saved: io::Result<End>) -> io::Result<End> {
+    saved.or_else(|error| {
+        let incomplete: Incomplete = error.downcast()?;
+        env.shared.termination.record_unsaved(format!("{incomplete}; all other data is saved"));
+        Ok(incomplete.end())
+    })
 }
 
 fn disk(env: &Env, stamp: u64) -> FileDisk {

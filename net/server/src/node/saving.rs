@@ -9,6 +9,7 @@ use quorate_engine::wal::End;
 use super::cpu_thread::CpuThread;
 use super::facts::Facts;
 use crate::context::Shared;
+use crate::context::failure::FailureKind;
 use crate::io::clock;
 use crate::wal::dir::WalDir;
 use crate::wal::manifest::Manifest;
@@ -28,22 +29,32 @@ pub(super) fn is_due(facts: &Facts, shared: &Shared) -> bool {
     obstacle(facts, shared).is_none() && facts.settings.node().cache.is_empty() && !shared.termination.forbids_saving()
 }
 
-pub(super) fn save(dir: &mut WalDir, cpus: &[CpuThread], facts: &Facts, manifest: &Manifest, on_failure: OnFailure) {
+/// What it cannot save becomes the node's failure.
+pub(super) fn save(
+    dir: &mut WalDir,
+    cpus: &[CpuThread],
+    (facts, shared): (&Facts, &Shared),
+    manifest: &Manifest,
+    on_failure: OnFailure,
+) {
     let (began, path) = (clock::now(), dir.path().display().to_string());
     while let Some(saved) = try_save(dir, cpus, facts, manifest) {
         let Err(error) = saved else {
-            return tracing::info!(
-                path,
-                ms = clock::now().since(began).as_millis(),
-                "saved the data for the next start"
-            );
+            if shared.termination.failure().is_none_or(|failure| failure.kind != FailureKind::Storage) {
+                tracing::info!(path, ms = clock::now().since(began).as_millis(), "saved the data for the next start");
+            }
+            return;
         };
         if facts.settings.wal_mode().is_some() {
-            return tracing::warn!(path, %error, "cannot finish the write-ahead log; the next start is like one after a crash");
+            return shared.termination.record_unsaved(format!(
+                "cannot finish the write-ahead log in {path}: {error}; the next start is like one after a crash"
+            ));
         }
         let _ = dir.clear();
         if on_failure == OnFailure::GiveUp {
-            return tracing::warn!(path, %error, "cannot save the data; the next start is empty, and copies what the other nodes have");
+            return shared.termination.record_unsaved(format!(
+                "cannot save the data in {path}: {error}; the next start is empty, and copies what the other nodes have"
+            ));
         }
         tracing::error!(
             path,

@@ -1,6 +1,6 @@
 //! `quorate stop`: stops a node or all of them, and waits until they have saved their data.
 
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
 use std::time::{Duration, Instant};
 
@@ -9,12 +9,15 @@ use clap::Args;
 
 use super::status::{TIMEOUT, ask_expected_node, ask_node, failure};
 use crate::cli::endpoint::Door;
+use crate::cli::resp_client::stream::Stream;
 use crate::cli::resp_client::{AskError, Asker, Reply};
-use crate::cli::terminal::write_output;
+use crate::cli::terminal::{escaped, write_output};
 use crate::cli::{Exit, Failure};
+use crate::client::Security;
 
 const POLL_EVERY: Duration = Duration::from_millis(50);
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const HEALTH_BYTES_MAX: u64 = 16 << 10;
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Arguments {
@@ -36,6 +39,14 @@ struct Ready {
     admin: Option<SocketAddr>,
 }
 
+/// How the wait for a node has ended.
+enum Outcome {
+    Stopped,
+    /// With the node's own words.
+    Failed(String),
+    Late,
+}
+
 pub(in crate::cli) fn run(Arguments { cluster, timeout, endpoint }: &Arguments) -> Result<Exit, Failure> {
     let report = endpoint.open_for(ANSWER_WITHIN).and_then(|mut asker| ask_node(&mut asker)).map_err(failure)?;
     let others = report.nodes.iter().filter(|node| *cluster && node.id != report.node);
@@ -54,22 +65,34 @@ pub(in crate::cli) fn run(Arguments { cluster, timeout, endpoint }: &Arguments) 
     // All are asked before any has exited, so that none hands its groups to another.
     let asked: Vec<_> = ready.iter_mut().map(|ready| ready.asker.ask(&[b"NODE.STOP"])).collect();
     // Closes the connections, which would prolong the grace period.
-    let stopping: Vec<_> = ready.into_iter().map(|ready| (ready.node, ready.admin)).collect();
-    let started = Instant::now();
-    for ((node, admin), asked) in stopping.into_iter().zip(asked) {
-        let is_late = || started.elapsed().as_secs() >= *timeout;
-        match asked.map(|_| admin.map(|admin| wait_until_closed(admin, is_late))) {
-            Ok(Some(true)) => write_output(&format!("node {node} has stopped"))?,
-            Ok(Some(false)) => {
-                unknown.push(format!("node {node} has not finished saving after {timeout} s; see its log"))
-            }
-            Ok(None) => unknown.push(format!(
-                "node {node} is stopping; its listen.admin cannot be reached from here, so wait for its process to exit"
-            )),
-            Err(error) => unknown.push(format!("node {node} may be running: {error}")),
+    let stopping: Vec<_> = ready.into_iter().map(|it| (it.node, it.asker.address().to_owned(), it.admin)).collect();
+    let (started, security, mut exit) = (Instant::now(), &endpoint.security(), Exit::Unreachable);
+    let is_late = || started.elapsed().as_secs() >= *timeout;
+    std::thread::scope(|scope| {
+        // A node shows its failure only briefly, so all are watched at once.
+        let mut waits = Vec::new();
+        for ((node, address, admin), asked) in stopping.iter().zip(asked) {
+            let watch = |admin| scope.spawn(move || wait_until_closed(admin, (address, security), is_late));
+            waits.push((node, asked.map(|_| admin.map(watch))));
         }
-    }
-    if unknown.is_empty() { Ok(Exit::Done) } else { Err(Failure::new(Exit::Unreachable, anyhow!(unknown.join("\n")))) }
+        for (node, wait) in waits {
+            match wait.map(|wait| wait.map(|thread| thread.join().unwrap_or(Outcome::Late))) {
+                Ok(Some(Outcome::Stopped)) => write_output(&format!("node {node} has stopped"))?,
+                Ok(Some(Outcome::Failed(why))) => {
+                    exit = Exit::Failed;
+                    unknown.push(format!("node {node} has not stopped cleanly: {}", escaped(&why)));
+                }
+                Ok(Some(Outcome::Late)) => {
+                    unknown.push(format!("node {node} has not finished saving after {timeout} s; see its log"));
+                }
+                Ok(None) => unknown.push(format!(
+                    "node {node} is stopping; its listen.admin cannot be reached from here, so wait for its process to exit"
+                )),
+                Err(error) => unknown.push(format!("node {node} may be running: {error}")),
+            }
+        }
+        if unknown.is_empty() { Ok(Exit::Done) } else { Err(Failure::new(exit, anyhow!(unknown.join("\n")))) }
+    })
 }
 
 fn check(address: &str, endpoint: &Door, (cluster, node): (&str, u16)) -> Result<Ready, AskError> {
@@ -82,15 +105,32 @@ fn check(address: &str, endpoint: &Door, (cluster, node): (&str, u16)) -> Result
     Ok(Ready { node, asker, admin })
 }
 
-/// Returns `false` if the time is over first.
-fn wait_until_closed(admin: SocketAddr, is_late: impl Fn() -> bool) -> bool {
-    while connect(admin).err().is_none_or(|error| error.kind() != ErrorKind::ConnectionRefused) {
+/// `login` has the node's RESP address, whose host its certificate names.
+fn wait_until_closed(admin: SocketAddr, login: (&str, &Security), is_late: impl Fn() -> bool) -> Outcome {
+    let mut failure = None;
+    loop {
+        match connect(admin) {
+            Err(error) if error.kind() == ErrorKind::ConnectionRefused => {
+                return failure.map_or(Outcome::Stopped, Outcome::Failed);
+            }
+            Ok(socket) if failure.is_none() => failure = ask_failure(socket, login),
+            Ok(_) | Err(_) => {}
+        }
         if is_late() {
-            return false;
+            return failure.map_or(Outcome::Late, Outcome::Failed);
         }
         std::thread::sleep(POLL_EVERY);
     }
-    true
+}
+
+/// Returns the failure that `/healthz` reports, if any.
+fn ask_failure(socket: TcpStream, (address, security): (&str, &Security)) -> Option<String> {
+    socket.set_read_timeout(Some(ANSWER_WITHIN)).ok()?;
+    let (mut stream, mut response) = (Stream::open(socket, address, security).ok()?, Vec::new());
+    stream.write_all(b"GET /healthz HTTP/1.0\r\n\r\n").ok()?;
+    // The connection may end abruptly after the response.
+    let _ = stream.take(HEALTH_BYTES_MAX).read_to_end(&mut response);
+    Some(String::from_utf8_lossy(&response).split_once("the node has stopped serving: ")?.1.trim().to_owned())
 }
 
 fn connect(address: SocketAddr) -> io::Result<TcpStream> {

@@ -56,6 +56,7 @@ pub(in crate::cli) fn run(
         (None, dir) => (create(dir.as_ref().expect("it is required"), endpoint)?, "backed up"),
     };
     catalog.warning(machines).map_err(failed)?.as_deref().into_iter().for_each(unstored::warn);
+    catalog.check_complete().map_err(failed)?;
     let (keys, cluster) = (grouped(catalog.key_count()), escaped(&catalog.cluster));
     write_output(&format!("{done} {keys} keys of cluster {cluster} as of {}", catalog.began()))?;
     Ok(Exit::Done)
@@ -97,9 +98,9 @@ fn create_empty(dir: &Path) -> anyhow::Result<()> {
 }
 
 fn verify(dir: &Path, machines: &Machines) -> anyhow::Result<Catalog> {
-    let (catalog, bar) = (Catalog::open(dir)?, progress("verifying"));
-    for slots in catalog.slots() {
-        catalog.read_group(slots, machines)?;
+    let (mut catalog, bar) = (Catalog::open(dir)?, progress("verifying"));
+    for slots in catalog.slots().collect::<Vec<_>>() {
+        catalog.check_group(slots, machines)?;
         bar.set_position(slots.last.0.into());
     }
     Ok(catalog)

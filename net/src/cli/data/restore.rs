@@ -104,6 +104,9 @@ fn write_logs(catalog: &Catalog, facts: &Facts, (dir, stamp): (&Path, u64)) -> a
                 checked.map_err(|error| {
                     anyhow!("cannot restore the backup: {error}; use the program that the cluster ran")
                 })?;
+                for instance in parts.iter().filter_map(GroupBackup::instance_without_state) {
+                    bar.suspend(|| unstored::warn(&format!("the backup lacks the state of {instance}")));
+                }
                 engine.restore(group.group, parts);
             }
         }

@@ -10,14 +10,14 @@ use crate::client::Security;
 use crate::client::tls::{explained, server_name};
 
 #[derive(Debug)]
-pub(super) enum Stream {
+pub(in crate::cli) enum Stream {
     Plain(TcpStream),
     Tls(AssertUnwindSafe<Box<StreamOwned<ClientConnection, TcpStream>>>),
 }
 
 impl Stream {
     /// Completes the handshake, if there is one. `address` is `HOST:PORT`.
-    pub(super) fn open(mut socket: TcpStream, address: &str, security: &Security) -> io::Result<Self> {
+    pub(in crate::cli) fn open(mut socket: TcpStream, address: &str, security: &Security) -> io::Result<Self> {
         let Some(config) = security.tls() else { return Ok(Self::Plain(socket)) };
         let mut connection =
             server_name(address).and_then(|name| ClientConnection::new(config, name)).map_err(explained)?;

@@ -33,7 +33,7 @@ impl Instance {
         self.journal_stream().ok_or(Rejection::NoJournal)?;
         let mut image = Vec::new();
         push_item(&mut image, key);
-        self.encode(&mut image);
+        self.encode(&mut image).map_err(Rejection::Read)?;
         Ok(dump_file_of(&image))
     }
 

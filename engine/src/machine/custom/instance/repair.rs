@@ -135,7 +135,7 @@ impl Instance {
         self.last_poll().map_or(self.head.generation, Poll::index)
     }
 
-    fn definition_in<'a>(&self, machines: &'a Machines) -> Option<&'a Definition> {
+    pub(super) fn definition_in<'a>(&self, machines: &'a Machines) -> Option<&'a Definition> {
         machines.get(self.head.machine.as_bytes()).filter(|definition| definition.supports(self.head.version))
     }
 }

@@ -22,11 +22,21 @@ impl Instances {
         replaced.map_or(part.bytes.len(), |instance| instance.headroom(&self.machines))
     }
 
+    /// Returns why an instance could not run after `MACHINE.RESUME`, if this replica knows that.
+    pub(crate) fn lasting_fault(&self, slot: Slot, key: &[u8]) -> Option<&str> {
+        self.get(slot, key)?.lasting_fault()
+    }
+
     pub(super) fn load(&mut self, (slot, key): (Slot, &[u8]), part: SnapshotPart<'_>, answer: &mut AnswerSink<'_>) {
         let machines = self.machines.clone();
         match self.change(slot, key, |instance, _| instance.load(&machines, part)).unwrap_or(Err(LoadError::NotFrozen))
         {
-            Ok(()) => answer.ok(),
+            Ok(()) => {
+                if part.is_last() {
+                    self.unsaved.remove(slot, key);
+                }
+                answer.ok();
+            }
             Err(error) => answer.error_with(|| error.to_string()),
         }
     }

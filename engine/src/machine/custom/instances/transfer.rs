@@ -42,7 +42,7 @@ impl AnyTable for Instances {
     fn take(&self, slot: Slot, push: &mut Push<'_>) -> Result<(), Changed> {
         for (key, instance) in self.range(slot, Unbounded) {
             let mut bytes = Vec::new();
-            instance.encode(&mut bytes);
+            self.encode((slot, key), instance, &mut bytes);
             push(KIND, key, &bytes);
         }
         Ok(())
@@ -98,7 +98,8 @@ impl Divisible for Instances {
     }
 
     fn encode_part(&self, slot: Slot, part: &Part, out: &mut Vec<u8>) -> Result<bool, Changed> {
-        Ok(self.get(slot, part.record.as_bytes()).map(|instance| instance.encode(out)).is_some())
+        let key = part.record.as_bytes();
+        Ok(self.get(slot, key).map(|instance| self.encode((slot, key), instance, out)).is_some())
     }
 
     fn install_part(&mut self, slot: Slot, part: &Part, bytes: Option<&[u8]>) -> Option<()> {

@@ -1,3 +1,5 @@
+mod renames;
+
 use super::*;
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::EntryId;

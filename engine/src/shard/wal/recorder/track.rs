@@ -18,6 +18,8 @@ pub(super) struct Track {
     is_listed: bool,
     /// The checkpoint in progress.
     cursor: Option<SnapshotSender>,
+    /// An instance that the replica has, but the log lacks, because its snapshot failed in the replica's first checkpoint.
+    omitted: Option<String>,
     /// The group as it was recorded last, by this process.
     marks: Option<Marks>,
     renewals: Vec<u8>,
@@ -52,7 +54,7 @@ impl Track {
     pub(super) fn new(group: &Group) -> Self {
         let (is_listed, (cursor, marks, renewals, next, in_flight)) = (group.is_recorded(), Default::default());
         let replica = if is_listed { Recorded::Current } else { Recorded::None };
-        Self { id: group.id(), replica, is_listed, cursor, marks, renewals, next, in_flight }
+        Self { id: group.id(), replica, is_listed, cursor, omitted: None, marks, renewals, next, in_flight }
     }
 
     pub(super) fn id(&self) -> GroupId {
@@ -83,7 +85,7 @@ impl Track {
         let change = match self.marks {
             _ if !group.is_recorded() => {
                 self.replica = if self.has_checkpoint() { Recorded::Earlier } else { Recorded::None };
-                (self.cursor, self.marks) = (None, None);
+                (self.cursor, self.omitted, self.marks) = (None, None, None);
                 Change::Replaced
             }
             Some(saved) if !marks.is_ahead_of(saved) && !group.has_unrecorded_entries() => {
@@ -123,9 +125,15 @@ impl Track {
         }
     }
 
-    /// Whether a checkpoint would replace the last sound state of the group.
+    /// Whether a checkpoint would replace the last sound state of the group, or the last snapshot of an instance.
     pub(super) fn must_keep_checkpoint(&self, group: &Group) -> bool {
-        self.replica == Recorded::Current && group.needs_last_checkpoint()
+        self.replica == Recorded::Current
+            && (group.needs_last_checkpoint() || group.instances().first_unsaved().is_some())
+    }
+
+    /// Describes an instance that the log lacks until the next checkpoint, if there is one.
+    pub(super) fn omitted(&self) -> Option<&str> {
+        self.omitted.as_deref()
     }
 
     /// Records about `bytes` of a checkpoint. Returns whether that completes it.
@@ -141,7 +149,21 @@ impl Track {
             group.report_checkpoint(Instances::on_checkpoint_begun);
             SnapshotSender::start()
         });
+        let (recorded_bytes, failed_count) = (batch.records().len(), group.instances().failed_snapshot_count());
         let is_done = group.record_chunk(shared, (cursor, bytes), batch) == Ok(true);
+        let has_failed = group.instances().failed_snapshot_count() > failed_count;
+        match (has_failed, self.replica) {
+            // A recovery ignores a checkpoint without an end, and runs the entries on the previous one.
+            (true, Recorded::Current) => {
+                batch.truncate(recorded_bytes);
+                self.cursor = None;
+                return false;
+            }
+            // There is no previous one, and the rest of the group must be saved.
+            (true, Recorded::None | Recorded::Earlier) => self.omitted = group.instances().first_unsaved(),
+            (false, Recorded::Current) if is_done => self.omitted = None,
+            (false, _) => {}
+        }
         if is_done {
             group.report_checkpoint(Instances::on_checkpoint_complete);
             (self.replica, self.cursor, self.marks) = (Recorded::Current, None, None);

@@ -58,6 +58,7 @@ pub(crate) fn take(cpu: CpuView<'_>) -> Census {
         awaits_clients: false,
         events: cpu.shard.engine().event_counts(),
         instances: cpu.shard.engine().instance_counts(),
+        instance_without_state: cpu.shard.engine().instance_without_state(),
         versions: cpu.shard.versions().stats(cpu.shard.engine()),
     }
 }

@@ -1,5 +1,6 @@
 //! The directory of a backup: a log for each group, named by its first slot, and a [manifest](quorate_server::wal::manifest) that is written last.
 
+use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
@@ -35,14 +36,17 @@ pub(in crate::cli) struct Catalog {
     /// One for each group. Earlier releases wrote none.
     #[serde(default)]
     unstored: Vec<Unstored>,
+    /// For each group that has been read here, by its first slot, an instance whose state it lacks.
+    #[serde(skip)]
+    lacking: BTreeMap<Slot, String>,
     floors: Floors,
     pub(in crate::cli) core_keys: Vec<(String, Vec<u8>)>,
 }
 
 impl Catalog {
     pub(super) fn new(dir: &Path, id: u64, cluster: String, partitions: u16) -> Self {
-        let (groups, unstored, floors, core_keys) = Default::default();
-        Self { dir: dir.to_owned(), id, cluster, partitions, began_ms: now_ms(), groups, unstored, floors, core_keys }
+        let (dir, (groups, unstored, lacking, floors, core_keys)) = (dir.to_owned(), Default::default());
+        Self { dir, id, cluster, partitions, began_ms: now_ms(), groups, unstored, lacking, floors, core_keys }
     }
 
     pub(in crate::cli) fn open(dir: &Path) -> anyhow::Result<Self> {
@@ -69,6 +73,7 @@ impl Catalog {
         let is_next = self.next_slot() == Some(first);
         while let Some((slots, _)) = self.groups.pop_if(|(slots, _)| slots.last >= first) {
             self.unstored.pop();
+            self.lacking.remove(&slots.first);
             self.disk(slots.first).remove(0)?;
         }
         Ok(is_next.then(|| self.disk(first)))
@@ -77,7 +82,7 @@ impl Catalog {
     /// Verifies the log that has been written for these slots, and lists it.
     pub(super) fn add_group(&mut self, slots: Option<SlotRange>) -> anyhow::Result<()> {
         let Some(slots) = slots else { return Ok(()) };
-        let group = self.read_group(slots, &Machines::default())?;
+        let group = self.check_group(slots, &Machines::default())?;
         self.floors = self.floors.max(group.floors());
         self.unstored.push(Unstored::of(&group));
         self.groups.push((slots, group.key_count() as u64));
@@ -99,6 +104,19 @@ impl Catalog {
             GroupBackup::read_with(&mut disk, machines.clone()).map_err(|error| unusable(&disk.path(), &error))?;
         ensure!(group.slots() == slots, unusable(&disk.path(), &WalError::Damaged("it holds other slots")));
         Ok(group)
+    }
+
+    /// As [`Catalog::read_group`], and remembers what the group lacks.
+    pub(super) fn check_group(&mut self, slots: SlotRange, machines: &Machines) -> anyhow::Result<GroupBackup> {
+        let group = self.read_group(slots, machines)?;
+        self.lacking.extend(group.instance_without_state().map(|instance| (slots.first, instance)));
+        Ok(group)
+    }
+
+    /// Fails if a group that was checked lacks the state of an instance.
+    pub(super) fn check_complete(&self) -> anyhow::Result<()> {
+        let Some(instance) = self.lacking.values().next() else { return Ok(()) };
+        bail!("the backup lacks the state of {instance}; all other data can be restored from {}", self.dir.display())
     }
 
     /// Returns the warning about the acknowledged writes that a restore drops, if there are any.

@@ -166,7 +166,11 @@ impl<'a> Source<'a> {
     /// An address that fails becomes the last choice.
     fn ask(&mut self, address: &str, question: &[&[u8]]) -> Result<Reply, AskError> {
         self.connection_to(address)
-            .and_then(|asker| asker.ask(question))
+            .and_then(|asker| {
+                // A page holds a whole string or instance.
+                asker.lift_length_limit();
+                asker.ask(question)
+            })
             .inspect_err(|_| self.addresses.cold_sort_by_key(|known| known == address))
     }
 
