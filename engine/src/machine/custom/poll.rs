@@ -22,6 +22,8 @@ const STREAK_MAX: u8 = 3;
 const STREAK_NS: u64 = 600_000_000_000;
 /// More than a group has members.
 const VOTES_MAX: usize = 64;
+/// Begins the vote of a member that has received no state, and so has nothing that a repair could destroy.
+const NO_STATE: &str = "a replica has no state: ";
 
 /// A replica's digest, or its fault.
 pub(super) type Vote<S = String> = Result<u64, S>;
@@ -100,6 +102,8 @@ pub(crate) struct Dispute<'a> {
     pub(super) fault: Option<&'a str>,
     /// No copy would help, as this program lacks the version.
     pub(super) is_missing: bool,
+    /// This replica was copied from one that could not snapshot the instance.
+    pub(super) is_lost: bool,
     pub(super) poll: Option<&'a Poll>,
 }
 
@@ -130,7 +134,10 @@ impl<'a> Dispute<'a> {
             return Some(self.freeze(fault));
         }
         let Some(own) = self.own() else { return Some(self.encode(Motion::Open)) };
-        (self.vote_of(node).map(Result::ok) != Some(own.ok())).then(|| self.encode(Motion::Vote(node, own)))
+        (self.vote_of(node).map(Result::ok) != Some(own.ok())).then(|| {
+            let prefix = if self.is_lost { NO_STATE } else { "" };
+            self.encode(Motion::Vote(node, borrow(&own.map_err(|fault| format!("{prefix}{fault}")))))
+        })
     }
 
     /// Whether this replica, on `node`, has been given another state since its vote.
@@ -164,7 +171,7 @@ impl<'a> Dispute<'a> {
             }
         }
         let odd: Vec<NodeId> = votes.iter().filter(|(_, vote)| *vote != own).map(|(node, _)| *node).collect();
-        let has_rival = votes.iter().any(|(_, vote)| *vote != own && !vote.is_err_and(is_snapshot_failure));
+        let has_rival = votes.iter().any(|(_, vote)| *vote != own && !vote.is_err_and(|it| it.starts_with(NO_STATE)));
         if own.is_err() || (poll.rule == Rule::All && has_rival) {
             Verdict::Failed("it cannot be resumed")
         } else if odd.is_empty() {
@@ -225,11 +232,6 @@ impl<'a> Dispute<'a> {
     fn encode(&self, motion: Motion<'_>) -> Encoded {
         Encoded::new([MODULE, POLL], self.key, &postcard::to_allocvec(&(self.since, motion)).expect("plain data"), None)
     }
-}
-
-/// A member with this fault has received no state, or cannot pass its own on. So a repair takes nothing from it.
-fn is_snapshot_failure(fault: &str) -> bool {
-    fault.starts_with("snapshot panicked")
 }
 
 fn borrow(vote: &Vote) -> Vote<&str> {

@@ -106,6 +106,7 @@ impl Instance {
             generation: self.head.generation,
             fault: self.head.fault.as_deref(),
             is_missing: self.missing_version.is_some(),
+            is_lost: matches!(self.body, Body::Lost) && self.lacks_state(),
             poll: self.open_poll(),
         }
     }
