@@ -73,7 +73,10 @@ impl Leading<'_> {
     pub(super) fn try_refuse_resume(&self, shared: &mut Shared, request: &Request<'_>, command: &Command<'_>) -> bool {
         let Some(fault) = self.obstacle_to_resume(request.slot, command) else { return false };
         shared.outputs.done(request.token, |out| {
-            let text = format!("ERR the instance has no state on its leader: {fault}; use MACHINE.LOAD or MACHINE.DEL");
+            let text = format!(
+                "ERR the instance has no state on its leader: {fault}; if another replica has the state, stop the \
+                 leader's node and retry; otherwise use MACHINE.LOAD or MACHINE.DEL"
+            );
             AnswerSink::into(out).error(&text);
             self.replica.applied
         });
