@@ -399,6 +399,7 @@ impl Node {
     }
 
     /// Blocks until all groups serve through this node and its state machines are active.
+    /// A node that lacks the state of an instance is not ready, but serves the commands that repair or delete it.
     ///
     /// # Errors
     /// That takes longer than `timeout`, or the node fails.
