@@ -96,6 +96,18 @@ fn a_failover_counts_the_outage_and_not_the_error_of_a_wall_clock() {
 }
 
 #[test]
+fn a_step_of_all_wall_clocks_that_the_leader_has_not_logged_is_not_taken_for_downtime() {
+    let mut cluster = three();
+    cluster.run_for(100);
+    cluster.crash(NODES[0]);
+    NODES[1..].iter().for_each(|node| set_wall_clock(&mut cluster, *node, 3600));
+    cluster.tick(20_000);
+    cluster.take_over(G, NODES[1]);
+    cluster.run_for(200);
+    assert_eq!(seconds_left(&mut cluster, b"a"), 79);
+}
+
+#[test]
 fn a_wall_clock_that_was_corrected_is_not_taken_for_downtime() {
     let mut cluster = three();
     NODES.into_iter().for_each(|node| set_wall_clock(&mut cluster, node, 3600));

@@ -6,6 +6,8 @@
 //!    commits before anything is served.
 //! 3. If it has seen the group running, it counts no more than its monotonic clock has measured since. So only a process that has
 //!    just started relies on its wall clock alone.
+//!
+//! The wall clock here is the [cluster time](crate::protocol::wall_clock), so no single node can make it jump.
 
 use core::time::Duration;
 
@@ -22,6 +24,8 @@ use crate::util::sync::pool::Pool;
 
 /// A smaller jump of the wall clock is not logged.
 const JUMP_MIN: Duration = Duration::from_millis(10);
+/// An entry that is closer than this to the wall clock shows that the group runs.
+const FRESH_MAX: Duration = Duration::from_secs(1);
 
 /// A reading of the host's wall clock.
 #[derive(Clone, Copy, Debug)]
@@ -107,6 +111,11 @@ impl Group {
             return;
         }
         self.replica.stopwatch.record(now, clock.key_time(self.replica.time));
+        // From then on, a step of all wall clocks cannot pass for downtime, even if the leader fails before it logs the step.
+        let lag_ns = shared.wall_clock.and_then(|wall_clock| clock.lag_ns(self.replica.time, wall_clock.unix_ns(now)));
+        if let Some(lag_ns) = lag_ns.filter(|lag_ns| lag_ns.unsigned_abs() < nanos(FRESH_MAX)) {
+            self.replica.stopwatch.trust(Instant(now.0.saturating_sub(lag_ns.max(0).unsigned_abs())));
+        }
         // A learner may be copying a group that has been down for long.
         let is_member = |update: &News| update.active.epoch == epoch && update.active.counts(shared.me);
         if self.epoch_at_start.is_some_and(|at_start| epoch > at_start) && self.update.get().is_some_and(is_member) {

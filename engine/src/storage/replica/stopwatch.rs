@@ -1,8 +1,8 @@
 //! Measures a group's downtime on the monotonic clock of one replica.
 //!
 //! A replica cannot tell whether an entry is fresh or was written before an outage. But only fresh entries keep advancing
-//! [key time](crate::machine::keys::key_clock) at the rate of its own clock, so it trusts a sample only after several have agreed, or
-//! if its epoch has begun while this process ran.
+//! [key time](crate::machine::keys::key_clock) at the rate of its own clock, so it trusts a sample only after several have agreed,
+//! if its epoch has begun while this process ran, or if the wall clock shows that it is fresh.
 
 use core::time::Duration;
 
@@ -46,7 +46,7 @@ impl Stopwatch {
         }
     }
 
-    /// Trusts the last entry applied without waiting for agreement. The least delayed sample counts.
+    /// Trusts without waiting for agreement that the last entry applied was written at `now`. The least delayed sample counts.
     pub(crate) fn trust(&mut self, now: Instant) {
         let offset = offset_ns(now, self.applied);
         self.trusted_offset_ns = Some(self.trusted_offset_ns.map_or(offset, |trusted| trusted.min(offset)));
