@@ -86,7 +86,7 @@ pub use group::{GroupState, GroupStatus, Level, MemberStatus, Request, Standing}
 pub use group::{cache, changes, output, replication, waiting};
 pub use protocol::{entry, message};
 #[doc(hidden)]
-pub use protocol::{memory, partition, topology};
+pub use protocol::{memory, partition, topology, wall_clock};
 #[doc(hidden)]
 pub use shard::router;
 #[doc(hidden)]

@@ -13,3 +13,5 @@ pub(crate) mod quorum_config;
 pub(crate) mod serial;
 #[doc(hidden)]
 pub mod topology;
+#[doc(hidden)]
+pub mod wall_clock;

@@ -26,6 +26,17 @@ tests:
     promql_expr_test:
       - {expr: ALERTS, eval_time: 5m, exp_samples: []}
       - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 60m, exp_samples: [{labels: "{}", value: 17}]}
+  # A wrong clock fires for its node, whether it is ahead or behind. A dispute fires once for the cluster.
+  - interval: 1m
+    input_series:
+      - {series: 'quorate_clock_offset_seconds{job="q", instance="a"}', values: 0.05x10 3600x10}
+      - {series: 'quorate_clock_offset_seconds{job="q", instance="b"}', values: 0x10 -2x10}
+      - {series: 'quorate_clock_disputed{job="q", instance="a"}', values: 0x10 1x10}
+      - {series: 'quorate_clock_disputed{job="q", instance="b"}', values: 0x10 1x10}
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 8m, exp_samples: []}
+      - {expr: 'count(ALERTS{alertname="QuorateClockWrong", alertstate="firing"})', eval_time: 15m, exp_samples: [{labels: "{}", value: 2}]}
+      - {expr: 'count(ALERTS{alertname="QuorateClocksDisagree", alertstate="firing"})', eval_time: 15m, exp_samples: [{labels: "{}", value: 1}]}
   # A cut link fires once for the cluster. The link to a dead node does not.
   - interval: 1m
     input_series:

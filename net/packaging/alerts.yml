@@ -52,6 +52,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Running nodes of {{ $labels.job }} cannot reach each other. quorate status names the links."
+      - alert: QuorateClockWrong
+        expr: abs(quorate_clock_offset_seconds) > 0.1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The wall clock of {{ $labels.instance }} is {{ $value | humanizeDuration }} off the cluster time. Check NTP on its host."
+      - alert: QuorateClocksDisagree
+        expr: max by (job) (quorate_clock_disputed) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No majority of the nodes of {{ $labels.job }} agrees on the wall time. Check NTP on all hosts."
       - alert: QuorateCoreWithoutMajority
         expr: quorate_core_majority_heard == 0
         for: 30s

@@ -13,6 +13,8 @@ use crate::util::cold::ColdSort;
 impl Engine {
     /// Records what the wall clock shows at `now`, in nanoseconds since the Unix epoch. Call it regularly, and before the first
     /// configuration update. Without it, keys do not age while their group has no leader.
+    ///
+    /// The engine trusts this time. The daemon passes the one that a majority of the nodes agrees on.
     pub fn set_wall_clock(&mut self, now: Instant, unix_ns: u64) {
         self.shared.wall_clock = Some(WallClock::new(now, unix_ns));
     }

@@ -5,8 +5,8 @@
 //! # Time and units
 //! [`now`] is `CLOCK_BOOTTIME` in nanoseconds. It never jumps and keeps running during suspend, so a lease cannot
 //! outlive a suspension. Systems without it use `CLOCK_MONOTONIC`, which stops during suspend. [`wall_clock_ns`] counts
-//! nanoseconds since the Unix epoch. It may jump either way, so it decides only user-facing times (`TIME`, `EXAT`) and
-//! how far keys have aged during an outage.
+//! nanoseconds since the Unix epoch. It may jump either way, so a node compares it with those of the other nodes before
+//! it decides an expiry by it.
 //!
 //! # Threads
 //! Both can be called from any thread, and cost one vDSO call of about 26 ns.

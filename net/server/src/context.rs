@@ -6,6 +6,7 @@ pub(crate) mod bell;
 pub(crate) mod calls;
 pub(crate) mod census;
 mod client_slots;
+pub(crate) mod cluster_time;
 pub(crate) mod cold_channel;
 pub(crate) mod conflict;
 mod declines;
@@ -156,6 +157,7 @@ pub(crate) struct Shared {
     pub huge_pages: HugePages,
     pub saturation: saturation::Saturation,
     pub network: network::NetworkView,
+    pub cluster_time: cluster_time::ClusterTime,
     /// The standalone listeners of the cluster, if this node has one.
     pub discovery: Option<Discovery>,
     pub memory: memory::MemoryView,
@@ -170,6 +172,7 @@ impl Shared {
         Self {
             clients: DashMap::new(),
             channels: Channels::default(),
+            cluster_time: cluster_time::ClusterTime::default(),
             remote_subscribers: subscribers::RemoteSubscribers::default(),
             connected_cpus: AtomicUsize::new(0),
             logged_restarts: DashMap::new(),

@@ -21,6 +21,7 @@
 //! # Threads
 //! One, named `control`. It communicates with the CPUs only through the exchange. A voter writes its store on another.
 
+mod cluster_time;
 mod dispatch;
 mod env;
 mod events;
@@ -49,6 +50,7 @@ mod users;
 use std::sync::Arc;
 
 use quorate_engine::control::core::{Core, CoreInput};
+use quorate_engine::router::GroupNews;
 use quorate_engine::time::Instant;
 
 use crate::context::Shared;
@@ -104,6 +106,8 @@ pub(crate) struct Control {
     upgrade: Upgrade,
     users: UserFeed,
     topology: TopologyFeed,
+    /// The configuration updates that wait for the cluster time, for two seconds at most.
+    held_updates: Vec<GroupNews>,
 }
 
 /// What a node does for the others, mostly as a voter.
@@ -142,6 +146,7 @@ impl Control {
             events: EventFeed::new(),
             users: UserFeed::default(),
             topology: TopologyFeed::new(&env),
+            held_updates: Vec::new(),
             env,
             net,
             core,
@@ -175,10 +180,24 @@ impl Control {
         if self.core.poll_store(&self.env, &mut self.net) {
             self.perform();
         }
+        self.follow_cluster_time();
         self.tick();
         self.topology.tick(&self.env, &mut self.net, self.membership.members(), transport);
         self.core.flush_store(&self.env);
         self.wake_at()
+    }
+
+    /// Reviews the cluster time, and lets the CPUs begin with their groups once there is one.
+    fn follow_cluster_time(&mut self) {
+        if !self.registration.is_in_cluster() {
+            return;
+        }
+        let was_settled = self.env.shared.cluster_time.is_settled();
+        self.topology.tick_clock(&self.env, &mut self.net, self.membership.members());
+        if !was_settled && self.env.shared.cluster_time.is_settled() {
+            let updates = std::mem::take(&mut self.held_updates);
+            self.handle_updates(updates);
+        }
     }
 
     /// Whether the core has deferred work so that heartbeats can go first.
@@ -215,6 +234,7 @@ impl Control {
             self.events.wake_at(&self.net, &self.core),
             self.users.wake_at(),
             Some(self.topology.wake_at()),
+            (self.registration.is_in_cluster() && !self.topology.has_clock_begun(&self.env)).then_some(self.env.now),
             Some(self.heartbeats.look_at()),
         ];
         timers.into_iter().flatten().fold(self.heartbeats.wake_at(&self.core), Instant::min)

@@ -373,7 +373,7 @@ impl Cpu {
     }
 
     fn read_wall_clock(&mut self) {
-        let (now, unix_ns) = clock::now_and_wall_clock_ns();
+        let (now, unix_ns) = self.front.env.shared.cluster_time.refresh();
         self.shard.engine_mut().set_wall_clock(now, unix_ns);
     }
 }

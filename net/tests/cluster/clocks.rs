@@ -1,5 +1,7 @@
 //! Clocks that jump or drift, simulated with `libfaketime`.
 
+mod majority;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 

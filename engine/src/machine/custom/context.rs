@@ -66,7 +66,7 @@ impl<'a> Context<'a> {
         self.user
     }
 
-    /// Returns the time since the Unix epoch, by the leader's clock. It includes the time in which the group was down.
+    /// Returns the time since the Unix epoch, as most nodes agree on it. It includes the time in which the group was down.
     ///
     /// It never decreases for this instance: if the clock steps back, or a new leader's is behind, it stands still until
     /// that clock has caught up.

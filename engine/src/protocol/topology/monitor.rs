@@ -29,6 +29,7 @@ use super::{Link, Links, Topology};
 use crate::base::ids::NodeId;
 use crate::base::time::{Instant, nanos};
 use crate::protocol::memory::Pressure;
+use crate::protocol::wall_clock::ClockReport;
 use crate::util::flat::FlatMap;
 
 /// An interval may end at any time between these, so that beacons can leave together with heartbeats.
@@ -64,6 +65,17 @@ pub struct Beacon {
     /// Of a sender with a limit on its resident memory. The host sets and reads it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory: Option<Pressure>,
+    /// The sender's wall clock. The host sets and reads it. Needs feature version 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clock: Option<ClockReport>,
+}
+
+impl Beacon {
+    /// Returns a time on the recipient's clock that lies one round trip before the beacon's arrival.
+    #[must_use]
+    pub fn echo(&self) -> Option<Instant> {
+        self.echo_ns.map(Instant)
+    }
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -217,6 +229,12 @@ impl Monitor {
         beacons
     }
 
+    /// Returns a beacon for one node, to be sent before the interval ends.
+    #[must_use]
+    pub fn extra_beacon(&self, now: Instant, to: NodeId, drops: u64) -> Option<Beacon> {
+        Some(self.beacon(now, self.peers.get(&to)?, drops))
+    }
+
     /// Ends an interval below feature version 4, where a link is up while it has a connection.
     pub fn end_interval_without_beacons(&mut self, now: Instant, is_connected: impl Fn(NodeId) -> bool) {
         for (node, peer) in &mut self.peers {
@@ -276,6 +294,7 @@ impl Monitor {
             drops,
             is_blocked: to.data_path.is_blocked_here(),
             memory: None,
+            clock: None,
         }
     }
 

@@ -5,7 +5,7 @@ use crate::glob;
 
 /// `TIME`: seconds and microseconds.
 pub(crate) fn time(Call { view, out, .. }: Call<'_, '_>) {
-    let now_us = view.now_us();
+    let now_us = view.host_time_us();
     out.array(2);
     out.text(&(now_us / 1_000_000).to_string());
     out.text(&(now_us % 1_000_000).to_string());

@@ -13,6 +13,11 @@ pub trait ServerView {
     /// Microseconds since the Unix epoch.
     fn now_us(&self) -> u64;
 
+    /// The same by the host's own clock, which `TIME` reports.
+    fn host_time_us(&self) -> u64 {
+        self.now_us()
+    }
+
     /// The mode that this listener reports: `cluster` on a per-CPU port, otherwise `standalone`.
     fn mode(&self) -> &'static str;
 

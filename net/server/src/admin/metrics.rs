@@ -14,6 +14,7 @@ use quorate_engine::GroupStatus;
 use quorate_engine::control::balance::Cause;
 use quorate_engine::ids::NodeId;
 use quorate_engine::topology::Topology;
+use quorate_engine::wall_clock::ClockStatus;
 
 use super::health::unavailable_groups;
 use crate::context::census::{Census, Leadership, replica_lags};
@@ -43,6 +44,7 @@ pub(super) fn encode(facts: &Facts, shared: &Shared, census: &[Option<Census>]) 
     page.cpus(shared);
     page.core(shared);
     page.links(facts.node, &shared.network.topology());
+    page.clock(shared.cluster_time.status());
     let scrape = Scrape { facts, shared, census };
     page.groups(&scrape);
     page.availability(facts, shared, census);
@@ -215,6 +217,12 @@ impl Page {
         self.gauge("link_round_trip_seconds", help, round_trips);
         let help = "Links in the cluster that are down although other links still join their ends";
         self.one("links_cut", help, whole(topology.cuts().len() as u64));
+    }
+
+    fn clock(&mut self, status: ClockStatus) {
+        self.one("clock_offset_seconds", "This node's wall clock minus the cluster time", status.error_ns as f64 / 1e9);
+        let help = "Whether this node hears a majority of the nodes, but no majority agrees on the wall time";
+        self.one("clock_disputed", help, f64::from(u8::from(status.is_disputed)));
     }
 
     fn availability(&mut self, facts: &Facts, shared: &Shared, census: &[Option<Census>]) {

@@ -66,6 +66,11 @@ impl Registration {
         self.manifest.is_some()
     }
 
+    /// Whether it is registered in a cluster that has formed its groups, and so knows the feature version and the members.
+    pub(super) fn is_in_cluster(&self) -> bool {
+        self.replica.is_some() && self.is_formed
+    }
+
     /// Whether this node has restored a backup, and the cluster is not formed yet.
     pub(super) fn is_restoring_backup(&self) -> bool {
         self.found.as_ref().is_some_and(Found::is_backup)
@@ -138,7 +143,7 @@ impl Registration {
     }
 
     /// A restored backup stays untouched until the groups are formed. Only then is it known, too, whether the cluster
-    /// can resume from a new log.
+    /// can resume from a new log. Once they are formed, the node also needs the cluster time.
     pub(super) fn try_admit(
         &mut self,
         env: &Env,
@@ -148,7 +153,7 @@ impl Registration {
     ) {
         let Some(replica) = self.replica.filter(|_| !self.is_admitted()) else { return };
         self.check_machines(env);
-        if env.shared.termination.is_aborted() {
+        if env.shared.termination.is_aborted() || (self.is_formed && !env.shared.cluster_time.is_settled()) {
             return;
         }
         let (is_backup, mode) = (self.is_restoring_backup(), env.facts.settings.wal_mode());

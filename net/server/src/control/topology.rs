@@ -10,6 +10,7 @@ use quorate_engine::ids::NodeId;
 use quorate_engine::time::Instant;
 use quorate_engine::topology::{Beacon, Monitor};
 
+use super::cluster_time::ClockWatch;
 use super::env::Env;
 use super::memory::MemoryWatch;
 use super::network::Network;
@@ -25,6 +26,8 @@ pub(super) struct TopologyFeed {
     watchdog: Watchdog,
     /// Its reports travel in the beacons.
     memory: MemoryWatch,
+    /// So do its reports.
+    clock: ClockWatch,
     /// Whether a heartbeat leaves in this turn.
     has_heartbeat: bool,
 }
@@ -35,6 +38,7 @@ impl TopologyFeed {
             monitor: Monitor::new(env.facts.node, env.now),
             watchdog: Watchdog::default(),
             memory: MemoryWatch::new(env),
+            clock: ClockWatch::default(),
             has_heartbeat: false,
         }
     }
@@ -56,13 +60,35 @@ impl TopologyFeed {
     pub(super) fn handle_beacon(&mut self, env: &Env, from: NodeId, beacon: Beacon) {
         beacon.memory.into_iter().for_each(|pressure| self.memory.handle_report(env, from, pressure));
         // The turn may have begun before the beacon arrived, and a sample that is too short would be the minimum.
-        if self.monitor.handle_beacon(clock::now(), from, beacon) {
+        let now = clock::now();
+        self.clock.handle_beacon(now, from, &beacon);
+        if self.monitor.handle_beacon(now, from, beacon) {
             env.shared.network.record_remote_drop();
         }
     }
 
     pub(super) fn wake_at(&self) -> Instant {
         self.monitor.wake_at()
+    }
+
+    pub(super) fn has_clock_begun(&self, env: &Env) -> bool {
+        self.clock.has_begun(env)
+    }
+
+    /// See [`ClockWatch::tick`].
+    pub(super) fn tick_clock(&mut self, env: &Env, net: &mut Network, members: &Members) {
+        let prompted = self.clock.tick(env, members);
+        if prompted.is_empty() {
+            return;
+        }
+        self.monitor.set_nodes(members.nodes().map(|(node, _)| node));
+        let (now, unix_ns) = clock::now_and_wall_clock_ns();
+        for node in prompted.iter().copied() {
+            if let Some(mut beacon) = self.monitor.extra_beacon(now, node, env.shared.network.own_drops()) {
+                beacon.clock = self.clock.report(node, now, unix_ns);
+                net.send_beacon(node, beacon);
+            }
+        }
     }
 
     pub(super) fn tick(&mut self, env: &Env, net: &mut Network, members: &Members, transport: Option<&AnyTransport>) {
@@ -91,7 +117,7 @@ impl TopologyFeed {
             }
         }
         let memory = self.memory.end_interval(env, |node| net.conn_to(node).is_some());
-        let (version, now) = (env.shared.feature_version(), clock::now());
+        let (version, (now, unix_ns)) = (env.shared.feature_version(), clock::now_and_wall_clock_ns());
         if version < FeatureVersion::V3 {
             // A core that has not formed knows no version, and its elections need the round trip, also through a proxy.
             net.ping(now, PING_EVERY, |peer| peer.is_current_build && !peer.is_ignored);
@@ -104,7 +130,7 @@ impl TopologyFeed {
         }
         net.follow_mesh(env, members);
         for (node, mut beacon) in self.monitor.end_interval(now, env.shared.network.own_drops()) {
-            beacon.memory = memory;
+            (beacon.memory, beacon.clock) = (memory, self.clock.report(node, now, unix_ns));
             net.send_beacon(node, beacon);
         }
     }

@@ -23,8 +23,8 @@ use quorate_resp::{Encoder, Protocol};
 
 use super::env::Env;
 use super::frames;
+use crate::context::cluster_time;
 use crate::context::greeting::{self, ListenerKind};
-use crate::io::clock;
 use crate::io::transport::{Close, ConnId, ListenerId, Outbox, PeerAddr, TransportSettings};
 use admission::Admission;
 use backlog::Backlog;
@@ -96,7 +96,7 @@ impl Connections {
                     pipeline_len_max: settings.limits().pipeline_len_max,
                     held_bytes_max: self.budget.high_water(),
                     held_counter: self.budget.held_counter(),
-                    wall_clock: clock::wall_clock_ns,
+                    wall_clock: cluster_time::now_ns,
                 };
                 let resp = Resp::new(env.now, session.with_error_codes(settings.error_codes()), setup);
                 self.table.insert(conn, Conn::Resp(Box::new(resp)));
@@ -396,7 +396,7 @@ impl Connections {
     pub(super) fn maintain(&mut self, env: &Env) {
         self.backlog.retry_reads();
         self.admission.close_late(env.now, &mut self.outbox, &mut self.table);
-        if self.backlog.has_paused() && !env.shared.pause_holds(true, clock::wall_clock_ns() / 1000) {
+        if self.backlog.has_paused() && !env.shared.pause_holds(true, cluster_time::now_ns() / 1000) {
             self.backlog.unpause();
         }
     }

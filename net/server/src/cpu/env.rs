@@ -13,11 +13,11 @@ use quorate_resp::plan::{self, Parts, PlanError};
 
 use super::handovers::Handovers;
 use crate::access::Users;
+use crate::context::cluster_time;
 use crate::context::facts::Facts;
 use crate::context::members::Members;
 use crate::context::stage::Stage;
 use crate::context::{Counters, Shared};
-use crate::io::clock;
 use crate::io::transport::ConnId;
 
 pub(crate) const STOPPING: &str = "UNAVAILABLE this node is shutting down; connect to another node";
@@ -36,7 +36,7 @@ pub(crate) struct Env {
     pub(super) handovers: Handovers,
     pub(super) users: Arc<Users>,
     pub(super) now: Instant,
-    /// The wall clock when handling of the current RESP input began, in nanoseconds since the Unix epoch.
+    /// The cluster time when handling of the current RESP input began, in nanoseconds since the Unix epoch.
     pub(super) wall_now_ns: u64,
     /// Whether all new requests are refused, at the very end of a stop or after a failure.
     pub(super) is_stopping: bool,
@@ -56,7 +56,7 @@ pub(crate) struct Env {
 impl Env {
     pub(super) fn new(id: CpuId, facts: Arc<Facts>, shared: Arc<Shared>) -> Self {
         let (members, users) = (Arc::new(Members::configured(&facts)), Arc::default());
-        let (now, wall_now_ns, random) = (Instant(0), clock::wall_clock_ns(), Cell::new(u64::from(id.0) + 1));
+        let (now, wall_now_ns, random) = (Instant(0), cluster_time::now_ns(), Cell::new(u64::from(id.0) + 1));
         Self {
             id,
             follows_clients: facts.settings.leader_policy().follow_rate_min.is_some(),

@@ -9,7 +9,6 @@ use super::request::{Credentials, Refusal};
 use crate::access::Users;
 use crate::access::in_use::RightsInUse;
 use crate::context::Shared;
-use crate::io::clock;
 
 const COMMAND: &str = "feed.read";
 const ANONYMOUS: &str = "a login is required through a proxy or with `Connection: close`, and once the cluster has users; \
@@ -77,7 +76,7 @@ impl Login {
             reason,
             object: COMMAND,
             username: String::from_utf8_lossy(user.as_deref().unwrap_or(DEFAULT_USER)).into_owned(),
-            at_us: clock::wall_clock_ns() / 1000,
+            at_us: shared.cluster_time.refresh().1 / 1000,
             client: format!("protocol=http addr={remote}"),
         };
         shared.denials.lock().record(AclLogRecord { object, ..AclLogRecord::new(entry) });

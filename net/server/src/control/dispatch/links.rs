@@ -170,10 +170,14 @@ impl Control {
     }
 
     /// Passes the configuration updates that are new to the CPUs, all at once.
-    pub(super) fn handle_updates(&mut self, mut updates: Vec<GroupNews>) {
+    pub(in crate::control) fn handle_updates(&mut self, mut updates: Vec<GroupNews>) {
         let Self { env, registration, groups, .. } = self;
         if !updates.is_empty() {
             registration.record_formed();
+        }
+        // A group may lead as soon as a CPU has both its update and the incarnation, so the later of them waits.
+        if registration.is_admitted() && !env.shared.cluster_time.is_settled() {
+            return self.held_updates.append(&mut updates);
         }
         registration.try_admit(env, self.membership.founding(), groups, &mut self.operations);
         updates.retain(|update| groups.record(update));

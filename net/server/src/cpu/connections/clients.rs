@@ -8,8 +8,8 @@ use quorate_resp::session::{ClientRecord, Session};
 use super::scope::Scope;
 use super::table::Conns;
 use crate::config::Door;
+use crate::context::cluster_time;
 use crate::cpu::env::Env;
-use crate::io::clock;
 use crate::io::transport::{ConnId, PeerAddr};
 
 /// How often a busy connection updates its row of `CLIENT LIST`, which shows idle time in seconds.
@@ -47,7 +47,7 @@ pub(super) fn register(env: &Env, (conn, peer): (ConnId, PeerAddr), scope: Scope
         Scope::Standalone => env.facts.settings.standalone().unwrap_or(listen.resp),
     };
     let local = local.to_string();
-    let record = ClientRecord::new(env.client_id(conn), peer.to_string(), local, clock::wall_clock_ns() / 1000);
+    let record = ClientRecord::new(env.client_id(conn), peer.to_string(), local, cluster_time::now_ns() / 1000);
     env.shared.clients.insert(record.id, record.clone());
     record
 }

@@ -21,12 +21,12 @@ use super::resp::Resp;
 use crate::access::User;
 use crate::access::in_use::RightsInUse;
 use crate::access::needs;
+use crate::context::cluster_time;
 use crate::context::greeting::{self, Rejection};
 use crate::cpu::commands::CATALOG;
 use crate::cpu::env::Env;
 use crate::cpu::frames;
 use crate::cpu::subscriptions::streams::is_change_stream;
-use crate::io::clock;
 use crate::io::transport::{Close, ConnId};
 
 /// Whether a connection without a database may make a request. [`deny_request`] reports a denial. It may overwrite `parts`.
@@ -69,7 +69,7 @@ pub(crate) fn deny_request(
     // A write must not run without the id that its client has sent for it.
     resp.write_options.set_request(row.has(Property::SetsRequestId).then(Vec::new));
     let session = &mut resp.session;
-    let client = session.line(clock::wall_clock_ns() / 1000);
+    let client = session.line(cluster_time::now_ns() / 1000);
     if session.skip_request() {
         conns.reply_now(conn, |out| out.error_args(format_args!("NOPERM {text}")));
     }
@@ -230,7 +230,7 @@ fn holds_grant(resp: &Resp) -> bool {
 }
 
 fn log_record((reason, command): (&'static str, &'static str), user: &[u8], client: String) -> AclLogRecord {
-    let (username, at_us) = (String::from_utf8_lossy(user).into_owned(), clock::wall_clock_ns() / 1000);
+    let (username, at_us) = (String::from_utf8_lossy(user).into_owned(), cluster_time::now_ns() / 1000);
     AclLogRecord::new(AclLogEntry { reason, object: command, username, at_us, client })
 }
 

@@ -10,6 +10,7 @@ use quorate_resp::session::{
 };
 
 use super::scope::Scope;
+use crate::context::cluster_time;
 use crate::context::key_events::Selection;
 use crate::context::{Counters, slow_log};
 use crate::cpu::env::Env;
@@ -49,6 +50,10 @@ impl<'a> SessionView<'a> {
 
 impl ServerView for SessionView<'_> {
     fn now_us(&self) -> u64 {
+        cluster_time::now_ns() / 1000
+    }
+
+    fn host_time_us(&self) -> u64 {
         clock::wall_clock_ns() / 1000
     }
 

@@ -14,6 +14,7 @@ use quorate_engine::time::Instant;
 use quorate_engine::{Level, versions};
 
 use super::Front;
+use crate::context::cluster_time;
 use crate::cpu::connections::Connections;
 use crate::cpu::connections::resp::Resp;
 use crate::cpu::connections::resp::finish::Finish;
@@ -48,7 +49,7 @@ impl Host<Origin> for Front {
     fn wall_clock_ns(&self) -> u64 {
         // However long this turn has taken, a deadline that is named twice comes out the same.
         let late = u64::try_from(clock::now().since(self.env.now).as_nanos()).unwrap_or(u64::MAX);
-        clock::wall_clock_ns().saturating_sub(late)
+        cluster_time::now_ns().saturating_sub(late)
     }
 
     fn answer_bytes_max(&self) -> usize {

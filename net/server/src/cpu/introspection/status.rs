@@ -74,10 +74,12 @@ pub(crate) fn report(cpu: CpuView<'_>) -> String {
     let full = crate::context::memory::describe_full(facts, &cpu.env.shared);
     let core = note(exchange.core(), facts.node);
     let slow_log = exchange.has_slow_log().then(|| SLOW_LOG_NOTE.to_owned());
-    let notes: Vec<String> = [cpu.env.shared.conflict.describe(), drain, cached, core, slow_log, full, saturation]
-        .into_iter()
-        .flatten()
-        .collect();
+    let clock = crate::context::cluster_time::describe(cpu.env.shared.cluster_time.status());
+    let notes: Vec<String> =
+        [cpu.env.shared.conflict.describe(), drain, cached, core, slow_log, full, saturation, clock]
+            .into_iter()
+            .flatten()
+            .collect();
     let own = NodeEntry { note: (!notes.is_empty()).then(|| notes.join("; ")), ..own };
     let others = cpu.peers.states().map(|(node, incarnation, is_up)| entry(node.0, incarnation, is_up));
     let mut nodes: Vec<NodeEntry> = others.chain([own]).collect();

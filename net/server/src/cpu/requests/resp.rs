@@ -22,6 +22,7 @@ use quorate_resp::{Args, Parsed, Trust};
 
 use super::reads;
 use super::submit::submit;
+use crate::context::cluster_time;
 use crate::context::stage::Stage;
 use crate::cpu::commands::scripts::{self, Trial};
 use crate::cpu::commands::{self, CATALOG, Context, server};
@@ -39,7 +40,6 @@ use crate::cpu::origin::Shard;
 use crate::cpu::peers::links::RecordKind;
 use crate::cpu::stages;
 use crate::cpu::subscriptions::fan_out::FanOut;
-use crate::io::clock;
 use crate::io::transport::ConnId;
 use plain::ReadBatch;
 
@@ -80,7 +80,7 @@ struct Handler<'a> {
 }
 
 pub(crate) fn receive(shard: &mut Shard, front: &mut Front, buffers: &mut Buffers, conn: ConnId, bytes: &[u8]) {
-    front.env.wall_now_ns = clock::wall_clock_ns();
+    front.env.wall_now_ns = cluster_time::now_ns();
     front.close_killed();
     front.load += CLIENT_LOAD;
     let Buffers { scratch, prefixer } = buffers;

@@ -21,9 +21,9 @@ use quorate_engine::serving::{Code, Response};
 use quorate_engine::sink::Row;
 use quorate_engine::time::Instant;
 
+use crate::context::cluster_time;
 use crate::context::sink_queue::{LoadHalt, Page};
 use crate::cpu::env::Env;
-use crate::io::clock;
 
 /// Maximum number of writes in flight per group.
 const IN_FLIGHT_MAX: usize = 32;
@@ -187,7 +187,7 @@ fn page(env: &Env, table: &RoutingTable, group: GroupId, after: Option<Row>) -> 
 
 /// Whether the time of a key has ended meanwhile.
 fn is_over(stored: &Stored) -> bool {
-    stored.ends_at_ns.is_some_and(|at| at <= i64::try_from(clock::wall_clock_ns()).unwrap_or(i64::MAX))
+    stored.ends_at_ns.is_some_and(|at| at <= i64::try_from(cluster_time::now_ns()).unwrap_or(i64::MAX))
 }
 
 /// The commands that write what is stored under a key, as far as that is not there. Each is encoded when it is due, which
@@ -236,7 +236,7 @@ impl Iterator for Writes {
         let flags = if self.ends_at_ns.is_some() { Flags::IF_ABSENT.with(Flags::ABSOLUTE) } else { Flags::IF_ABSENT };
         let (time, mut bytes) = (self.ends_at_ns.unwrap_or_default(), Vec::new());
         Command { flags, time, value: &value, ..Command::new(op, &self.key) }.encode_into(&mut bytes);
-        resolve_absolute(&mut bytes, i64::try_from(clock::wall_clock_ns()).unwrap_or(i64::MAX));
+        resolve_absolute(&mut bytes, i64::try_from(cluster_time::now_ns()).unwrap_or(i64::MAX));
         Some(bytes)
     }
 }

@@ -8,19 +8,19 @@ use quorate_engine::machine::stored::Stored;
 use quorate_engine::sink::{Load, Rollback, Sink, State};
 use quorate_engine::time::Instant;
 
+use crate::context::cluster_time;
 use crate::context::load_queue::QueuedLoad;
 use crate::cpu::env::Env;
 use crate::cpu::origin::Shard;
-use crate::io::clock;
 
 const FOREIGN: &str = "the database belongs to another cluster, or holds rows that this one has lost; see SINK STATUS";
 /// The lost keys of a group that the log names.
 const LOGGED_KEYS_MAX: usize = 64;
 
-/// This node's clock decides whether the row has expired, as it does for a client's `EXPIREAT`.
+/// The cluster time decides whether the row has expired, as it does for a client's `EXPIREAT`.
 pub(super) fn finish_load(shard: &mut Shard, now: Instant, load: &Load, row: Result<Option<Stored>, String>) {
     let ends_at_ns = row.as_ref().ok().and_then(|row| row.as_ref()?.ends_at_ns);
-    let ttl_ns = ends_at_ns.map(|at| at.saturating_sub_unsigned(clock::wall_clock_ns()));
+    let ttl_ns = ends_at_ns.map(|at| at.saturating_sub_unsigned(cluster_time::now_ns()));
     shard.engine_mut().finish_load_with_ttl(now, load, row.map(|row| row.map(|it| it.value)), ttl_ns);
 }
 

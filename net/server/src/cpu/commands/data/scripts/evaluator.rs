@@ -34,6 +34,7 @@ use super::suspended::Handle;
 use crate::access::User;
 use crate::access::needs;
 use crate::context::Shared;
+use crate::context::cluster_time;
 use crate::context::facts::Facts;
 use crate::cpu::commands::CATALOG;
 use crate::cpu::commands::data::run;
@@ -288,7 +289,7 @@ impl Dispatcher<'_> {
     /// Records a denial in `ACL LOG`, and returns its error.
     #[cold]
     fn deny(&self, user: &User, row: &CommandRow, Denial { reason, object, text }: Denial) -> String {
-        let (username, at_us) = (user.name().to_owned(), clock::wall_clock_ns() / 1000);
+        let (username, at_us) = (user.name().to_owned(), cluster_time::now_ns() / 1000);
         let entry = AclLogEntry { reason, object: row.name, username, at_us, client: "protocol=script".to_owned() };
         let record = AclLogRecord { object, context: "lua", ..AclLogRecord::new(entry) };
         if let Some(shared) = &self.interpreter.shared {
@@ -311,7 +312,7 @@ struct Probe<'a> {
 
 impl Calls for Probe<'_> {
     fn wall_clock_ns(&self) -> u64 {
-        clock::wall_clock_ns()
+        cluster_time::now_ns()
     }
 
     fn call(&mut self, command: &Command<'_>, answer: &mut Vec<u8>) -> Result<(), Abort> {

@@ -1,0 +1,95 @@
+//! Drives this node's [`ClusterClock`], publishes its time, and logs when wall clocks disagree.
+
+use std::time::Duration;
+
+use quorate_engine::feature::FeatureVersion;
+use quorate_engine::flat::FlatSet;
+use quorate_engine::ids::NodeId;
+use quorate_engine::time::Instant;
+use quorate_engine::topology::Beacon;
+use quorate_engine::wall_clock::{ClockReport, ClusterClock};
+
+use super::env::Env;
+use crate::context::cluster_time::describe;
+use crate::context::members::Members;
+use crate::io::clock;
+
+/// The least time between two reviews once the clock is settled. It needs no timer, since the thread wakes for beacons.
+const REVIEW_EVERY: Duration = Duration::from_millis(50);
+/// A shorter disagreement is not logged, because a step of all clocks causes one.
+const LOG_AFTER: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(super) struct ClockWatch {
+    /// `None` until the node is in a cluster at feature version 6.
+    clock: Option<ClusterClock>,
+    reviewed_at: Instant,
+    /// The nodes that get a beacon at once, so that a starting node need not wait for an interval.
+    prompted: FlatSet<NodeId>,
+    /// Whether the last log line said that the clock is wrong, and that the time is disputed.
+    logged: (bool, bool),
+    /// When that was last true.
+    logged_held_at: Instant,
+}
+
+impl ClockWatch {
+    /// Whether [`ClockWatch::tick`] has run.
+    pub(super) fn has_begun(&self, env: &Env) -> bool {
+        self.clock.is_some() || env.shared.cluster_time.is_settled()
+    }
+
+    pub(super) fn handle_beacon(&mut self, now: Instant, from: NodeId, beacon: &Beacon) {
+        let Some((clock, report)) = self.clock.as_mut().zip(beacon.clock) else { return };
+        if let Some(echo) = beacon.echo() {
+            clock.handle_report(now, from, report, echo);
+        }
+        if report.wants_reply {
+            self.prompted.insert(from);
+        }
+    }
+
+    /// Reviews the clock if that is due, and returns the nodes that get a beacon at once. The node must know its cluster's feature
+    /// version and members.
+    pub(super) fn tick(&mut self, env: &Env, members: &Members) -> FlatSet<NodeId> {
+        let (time, nodes) = (&env.shared.cluster_time, || members.nodes().map(|(node, _)| node));
+        if env.shared.feature_version() < FeatureVersion::V6 {
+            time.settle();
+        } else if !time.is_settled() || env.now.since(self.reviewed_at) >= REVIEW_EVERY {
+            let (now, unix_ns) = clock::now_and_wall_clock_ns();
+            let clock = self.clock.get_or_insert_with(|| {
+                self.prompted.extend(nodes());
+                self.logged_held_at = now;
+                ClusterClock::new(env.facts.node, nodes(), now, unix_ns)
+            });
+            clock.set_nodes(nodes());
+            clock.review(now, unix_ns);
+            time.publish(clock);
+            if clock.is_settled() {
+                time.settle();
+            }
+            self.reviewed_at = now;
+            self.log(env);
+        }
+        std::mem::take(&mut self.prompted)
+    }
+
+    /// Returns the report for a beacon to `to`, given what the wall clock shows at `now`.
+    pub(super) fn report(&self, to: NodeId, now: Instant, unix_ns: u64) -> Option<ClockReport> {
+        Some(self.clock.as_ref()?.report(to, now, unix_ns))
+    }
+
+    fn log(&mut self, env: &Env) {
+        let status = env.shared.cluster_time.status();
+        let current = (status.is_wrong(), status.is_disputed);
+        if current != self.logged {
+            if env.now.since(self.logged_held_at) < LOG_AFTER {
+                return;
+            }
+            match describe(status) {
+                Some(trouble) => tracing::warn!(node = env.facts.node.0, "{trouble}"),
+                None => tracing::info!(node = env.facts.node.0, "its wall clock agrees with the cluster time again"),
+            }
+        }
+        (self.logged, self.logged_held_at) = (current, env.now);
+    }
+}
