@@ -53,6 +53,7 @@ mod stale;
 mod storms;
 mod swarm;
 mod upgrade;
+mod wall_clocks;
 mod workloads;
 
 use core::cmp::Reverse;
@@ -87,6 +88,7 @@ use plan::{MS, Plan};
 use scheduled::Scheduled;
 use swarm::{Feature, Features};
 use upgrade::Upgrade;
+use wall_clocks::{ClockEvent, WallClocks};
 use workloads::feed::FeedReader;
 use workloads::leases::GuestBook;
 use workloads::machines::deviation::Deviant;
@@ -239,6 +241,7 @@ struct Sim {
     upgrade: Upgrade,
     meetings: Meetings,
     full_nodes: memory::FullNodes,
+    wall_clocks: Option<WallClocks>,
     /// The key names in use since the last accepted loss.
     era: Names,
     report: Report,
@@ -352,6 +355,7 @@ enum Event {
     /// The process with this nonce has synced its batch.
     Synced(NodeId, u64),
     Host(HostEvent),
+    Clock(ClockEvent),
     Survey,
     Memory,
     Trim,
@@ -422,6 +426,7 @@ impl Sim {
             upgrade: Upgrade::new(&plan, rng.fork()),
             meetings: Meetings::default(),
             full_nodes: memory::FullNodes::new(seed),
+            wall_clocks: WallClocks::new(&plan, seed),
             era: plan.names,
             report: Report { trace: seed, ..Report::default() },
             next_incarnation: 1,
@@ -498,6 +503,9 @@ impl Sim {
         }
         if self.plan.has(Feature::FullNodes) {
             self.schedule(0, Event::Memory);
+        }
+        if self.wall_clocks.is_some() {
+            self.schedule(0, Event::Clock(ClockEvent::Fault));
         }
         if self.plan.has(Feature::StaleReplicas) {
             self.schedule(0, Event::Trim);
@@ -577,6 +585,7 @@ impl Sim {
             Event::Versions(event) => self.handle_versions(event),
             Event::Synced(node, nonce) => self.sync_wal(node, nonce),
             Event::Host(event) => self.handle_host_event(event),
+            Event::Clock(event) => self.handle_clock_event(event),
             Event::Survey => self.survey(),
             Event::Upgrade => self.advance_upgrade(),
             Event::Memory => self.report_memory(),

@@ -207,7 +207,7 @@ impl Client {
         if let Some(trader) = &mut self.trader {
             return trader.hear(at.0, *id, answer);
         }
-        self.transactor.as_mut()?.hear(*id, answer, commits)
+        self.transactor.as_mut()?.hear(at.0, *id, answer, commits)
     }
 
     /// Whether its writes wait for the database in database-first seeds.

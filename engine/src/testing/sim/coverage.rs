@@ -44,6 +44,7 @@ const SINGLE_POINTS: &[&str] = &[
     super::workloads::read_through::FAILED,
     super::workloads::flushes::REFILLED,
     super::memory::LED_WITH_FULL_MEMBER,
+    super::wall_clocks::WRONG_CLOCK_LED,
     super::stale::DEMOTION_ASKED,
     super::stale::EMPTIED,
     super::workloads::eviction::EVICTED,

@@ -361,7 +361,11 @@ impl Sim {
         if node.shard.is_none() {
             return;
         }
-        node.inbox.push_back(inbound);
+        let inbound = match &mut self.wall_clocks {
+            Some(clocks) => clocks.admit(id, inbound),
+            None => Some(inbound),
+        };
+        node.inbox.extend(inbound);
         let at = self.now + self.rng.u64(..5_000);
         self.want_turn(id, at);
     }
@@ -400,8 +404,6 @@ impl Sim {
         let mut engine = create(settings, me, groups.collect());
         self.forget_memory_reports(id);
         engine.advance_feature_version(self.upgrade.known_at(id, self.now));
-        // Wall clocks differ by up to 60 ms, also between two starts of a node.
-        engine.set_wall_clock(self.clock(id), WALL_START_NS + self.now + number % 4 * 20_000_000);
         crate::testing::collections::suspend_scripts(&mut engine, self.plan.script_pause_count);
         let lines = self.plan.lines_len.into_iter().flat_map(|len| engine.begin_offers(len)).collect();
         let rules = KeyRules {
@@ -429,6 +431,7 @@ impl Sim {
         let nonce = self.upgrade.build_of(id).nonce(number);
 
         self.nodes.insert(id, Node { incarnation: me.incarnation, nonce, shard: Some(shard), lines, ..Node::down() });
+        self.start_wall_clock(id, number);
         self.spread_quorum_policy();
         for other in self.other_nodes(id) {
             self.schedule_connect(id, other);

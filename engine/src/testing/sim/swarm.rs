@@ -151,6 +151,8 @@ features! {
     MachineStreams "machine streams" Percent(75), needs [Machines];
     /// A repair may move a leader, and needs feature version 5 and a member beyond the write quorum.
     DeviatingInstances "deviating instances" Percent(40), needs [MachineStreams], excludes [NoFaults, Upgrade, Quorums];
+    /// The cluster time needs feature version 6, and monotonic clocks that keep their rate.
+    WrongWallClocks "wrong wall clocks" Percent(30), excludes [FixedLeaders, NoFaults, Upgrade, WildClocks];
 }
 
 struct Row {

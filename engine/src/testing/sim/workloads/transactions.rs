@@ -6,11 +6,13 @@
 //! - a watch of a missing key aborts exactly if that key was written;
 //! - a retry with the same request id is not executed again;
 //! - an expired key is gone: once one key of a batch has expired, every other one has too, for reads and writes;
-//! - a counter that was started on an expired key is not swept away.
+//! - a counter that was started on an expired key is not swept away;
+//! - a key ages with true time, although wall clocks are wrong.
 //!
 //! The judge compares digests meanwhile, which covers replicas that apply all this during a snapshot. For that they also
 //! write, delete and expire hashes that take many chunks. Some commits are padded so that they need a large entry.
 
+mod aging;
 mod probe;
 
 use fastrand::Rng;
@@ -28,6 +30,7 @@ use crate::testing::sim::names::Names;
 use crate::testing::sim::plan::{MS, Plan};
 use crate::testing::sim::swarm::Feature;
 use crate::util::flat::FlatMap;
+use aging::Aging;
 use probe::{Probe, SURVIVED};
 
 /// The last one is watched: a snapshot reaches it after the others.
@@ -55,12 +58,17 @@ pub(in crate::testing::sim) struct Transactor {
     /// The padding that makes an entry large. `None` during an upgrade, when a leader may refuse that.
     large_bytes: Option<usize>,
     probe: Probe,
+    /// Present if wall clocks are wrong.
+    aging: Option<Aging>,
+    /// The true time of the last answer.
+    answered_at: u64,
     rng: Rng,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Probe,
+    Age,
     Watch,
     Read,
     Commit {
@@ -90,7 +98,19 @@ impl Transactor {
         let large_bytes = settings.regular_bytes_max() + 2 * settings.segment_bytes;
         let large_bytes = (!plan.has(Feature::Upgrade)).then_some(large_bytes);
         let probe = Probe::new(probe_key(number, names));
-        Self { number, names, step: Step::Read, steps_done: 0, registered: None, large_bytes, probe, rng }
+        let aging = plan.has(Feature::WrongWallClocks).then(|| Aging::new(aging_key(number, names)));
+        Self {
+            number,
+            names,
+            step: Step::Read,
+            steps_done: 0,
+            registered: None,
+            large_bytes,
+            probe,
+            aging,
+            answered_at: 0,
+            rng,
+        }
     }
 
     /// Switches to new keys.
@@ -98,6 +118,7 @@ impl Transactor {
         (self.names, self.step, self.steps_done) = (names, Step::Read, self.steps_done + 1);
         self.registered = None;
         self.probe = Probe::new(probe_key(self.number, names));
+        self.aging.iter_mut().for_each(|aging| *aging = Aging::new(aging_key(self.number, names)));
     }
 
     /// Returns the padding of the current commit, which is the same for its retries.
@@ -117,6 +138,7 @@ impl Transactor {
         let counters = counters.each_ref().map(String::as_bytes);
         match self.step {
             Step::Probe => return self.encode(self.probe.next().command()),
+            Step::Age => return self.encode(self.aging.as_ref().expect("it has this step").next()),
             Step::Watch => return self.encode(watches::request([counters[2]]).command()),
             Step::Read => counters.iter().for_each(|key| transaction.push(&Command::new(Op::Get, key))),
             Step::Commit { value, seen } => {
@@ -151,12 +173,13 @@ impl Transactor {
         (String::from_utf8_lossy(command.key).into_owned(), carried(Carried { fence: None, request }, command))
     }
 
-    /// Handles the reply to the current step; returns which of [`SOMETIMES`] it reaches.
+    /// Handles the reply to the current step at true time `now`; returns which of [`SOMETIMES`] it reaches.
     ///
     /// # Panics
     /// If the answer breaks one of the rules above.
     pub(in crate::testing::sim) fn hear(
         &mut self,
+        now: u64,
         id: EntryId,
         bytes: &[u8],
         commits: &mut Commits,
@@ -168,6 +191,10 @@ impl Transactor {
             (Step::Probe, Answer::Array { .. } | Answer::Bulk(_) | Answer::Nil | Answer::Ok) => {
                 let reached = self.probe.hear(id, bytes, &mut self.rng);
                 (if self.probe.is_watching() { Step::Probe } else { Step::Read }, reached)
+            }
+            (Step::Age, _) => {
+                self.aging.iter_mut().for_each(|aging| aging.hear(self.answered_at..=now, answer));
+                (Step::Read, None)
             }
             (Step::Watch, Answer::Array { .. } | Answer::Bulk(_)) => {
                 self.registered = watches::registered_at(bytes);
@@ -189,6 +216,7 @@ impl Transactor {
                     0 => fill,
                     1..4 => Step::Probe,
                     4..10 => Step::Watch,
+                    10..14 if self.aging.is_some() => Step::Age,
                     _ => Step::Read,
                 };
                 (next, Some(if self.padding_bytes().is_some() { LARGE } else { COMMITTED }))
@@ -203,9 +231,13 @@ impl Transactor {
             (Step::ReadIncremented, Answer::Bulk(b"1")) => (Step::Read, Some(RESTARTED)),
             (step, _) => panic!("{step:?} was answered {answer:?} {members:?} at {id}"),
         };
-        (self.step, self.steps_done) = (next, self.steps_done + 1);
+        (self.step, self.steps_done, self.answered_at) = (next, self.steps_done + 1, now);
         reached
     }
+}
+
+fn aging_key(number: u32, names: Names) -> String {
+    names.key(&format!("{{e{number}}}aging"))
 }
 
 fn probe_key(number: u32, names: Names) -> String {
