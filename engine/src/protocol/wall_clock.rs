@@ -37,6 +37,8 @@ use crate::util::flat::FlatMap;
 pub const TOLERANCE: Duration = Duration::from_millis(100);
 /// How long a starting node waits for an agreed time.
 pub const START_WAIT: Duration = Duration::from_secs(2);
+/// A longer pause between two reviews counts only this much toward that wait, because the node heard nothing meanwhile.
+const WAIT_STEP_MAX: Duration = Duration::from_millis(500);
 /// A report with a longer round trip says too little.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(2);
 /// An older reading does not count toward a majority.
@@ -54,8 +56,8 @@ pub struct ClusterClock {
     agreed_ns: Option<i64>,
     /// Since when a majority seems to have stepped away from the agreed time.
     step_seen_at: Option<Instant>,
-    /// `None` once the wait is over.
-    waits_until: Option<Instant>,
+    wait_left: Duration,
+    reviewed_at: Instant,
     is_disputed: bool,
 }
 
@@ -100,7 +102,8 @@ impl ClusterClock {
             own_ns: 0,
             agreed_ns: None,
             step_seen_at: None,
-            waits_until: Some(now.saturating_add(START_WAIT)),
+            wait_left: START_WAIT,
+            reviewed_at: now,
             is_disputed: false,
         };
         clock.set_nodes(nodes);
@@ -130,7 +133,8 @@ impl ClusterClock {
     /// Cost: linear in the nodes while this node's clock is right, and otherwise at most quadratic.
     pub fn review(&mut self, now: Instant, unix_ns: u64) {
         self.own_ns = offset_ns(now, unix_ns);
-        self.waits_until.take_if(|until| *until <= now);
+        let waited = now.since(mem::replace(&mut self.reviewed_at, now));
+        self.wait_left = self.wait_left.saturating_sub(waited.min(WAIT_STEP_MAX));
         let since = Instant(now.0.saturating_sub(nanos(READING_AGE_MAX)));
         let chosen_ns = self.choose(since);
         self.is_disputed = chosen_ns.is_none() && self.is_majority(1 + self.readings(since).count());
@@ -156,7 +160,7 @@ impl ClusterClock {
     /// Whether this node may take part in groups.
     #[must_use]
     pub fn is_settled(&self) -> bool {
-        self.is_agreed() || self.waits_until.is_none()
+        self.is_agreed() || self.wait_left.is_zero()
     }
 
     /// Whether the cluster time is, or continues, one that had a majority.

@@ -154,6 +154,16 @@ fn nodes_that_never_agreed_wait_and_then_take_the_earliest_clock() {
 }
 
 #[test]
+fn a_pause_of_a_starting_node_does_not_end_its_wait() {
+    let mut nodes = Nodes::start(&[HOUR_MS, 0, 0]);
+    nodes.now = nodes.now.saturating_add(5 * START_WAIT);
+    nodes.review(0);
+    assert!(!nodes.clock(0).is_settled());
+    nodes.run(1);
+    assert_eq!(nodes.times_ms(), [0; 3]);
+}
+
+#[test]
 fn a_single_node_reads_its_own_clock_at_once() {
     let nodes = Nodes::start(&[HOUR_MS]);
     assert!(nodes.clock(0).is_settled());
