@@ -150,6 +150,11 @@ impl Roster {
         self.draining.iter().chain(&self.caches).copied().collect()
     }
 
+    /// Returns the cache nodes, ascending.
+    pub fn caches(&self) -> impl Iterator<Item = NodeId> {
+        self.caches.iter().copied()
+    }
+
     /// Returns the nodes that were taken out.
     #[must_use]
     pub fn removed(&self) -> &BTreeSet<NodeId> {

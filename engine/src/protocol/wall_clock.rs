@@ -1,8 +1,9 @@
-//! Derives the *cluster time*, which decides every expiry and timer, from the wall clocks of all nodes.
+//! Derives the *cluster time*, which decides every expiry and timer, from the wall clocks of the data nodes.
 //!
 //! Each [beacon](super::topology::Beacon) carries its sender's wall clock. The beacon's round trip bounds how old that reading is, so
 //! the recipient knows a range in which the sender's clock lies. A time has a majority if it is within [`TOLERANCE`] of the clocks
-//! of more than half of all nodes, whether they run or not. The first of these rules that applies gives the cluster time:
+//! of more than half of the data nodes, whether they run or not. A cache node follows them, and its own clock has no vote. The
+//! first of these rules that applies gives the cluster time:
 //!
 //! 1. This node's own clock, if it has a majority. So nothing changes while all clocks are right.
 //! 2. Another time that has a majority.
@@ -50,7 +51,8 @@ const DRIFT_DIVISOR: u32 = 50;
 #[derive(Debug)]
 pub struct ClusterClock {
     me: NodeId,
-    /// The latest reading of each other node.
+    is_data_node: bool,
+    /// The latest reading of each other data node.
     peers: FlatMap<NodeId, Option<Reading>>,
     own_ns: i64,
     agreed_ns: Option<i64>,
@@ -78,7 +80,7 @@ pub struct ClockReport {
 pub struct ClockStatus {
     /// Its wall clock minus the cluster time.
     pub error_ns: i64,
-    /// Whether it hears a majority of the nodes, but no time has a majority.
+    /// Whether it hears a majority of the data nodes, but no time has a majority.
     pub is_disputed: bool,
 }
 
@@ -93,11 +95,12 @@ struct Reading {
 }
 
 impl ClusterClock {
-    /// Returns the clock of node `me`, which begins to wait for an agreed time. `nodes` are those of the cluster.
+    /// Returns the clock of node `me`, which begins to wait for an agreed time. `nodes` are the data nodes.
     #[must_use]
     pub fn new(me: NodeId, nodes: impl Iterator<Item = NodeId>, now: Instant, unix_ns: u64) -> Self {
         let mut clock = Self {
             me,
+            is_data_node: false,
             peers: FlatMap::new(),
             own_ns: 0,
             agreed_ns: None,
@@ -111,10 +114,11 @@ impl ClusterClock {
         clock
     }
 
-    /// Sets the nodes of the cluster. Reports of any other node are ignored.
+    /// Sets the data nodes. Reports of any other node are ignored.
     pub fn set_nodes(&mut self, nodes: impl Iterator<Item = NodeId>) {
-        let (me, mut known) = (self.me, mem::take(&mut self.peers));
-        self.peers = nodes.filter(|node| *node != me).map(|node| (node, known.remove(&node).flatten())).collect();
+        let mut known = mem::take(&mut self.peers);
+        self.peers = nodes.map(|node| (node, known.remove(&node).flatten())).collect();
+        self.is_data_node = self.peers.remove(&self.me).is_some();
     }
 
     /// Records a report that was made between `echo` and `now`.
@@ -137,7 +141,7 @@ impl ClusterClock {
         self.wait_left = self.wait_left.saturating_sub(waited.min(WAIT_STEP_MAX));
         let since = Instant(now.0.saturating_sub(nanos(READING_AGE_MAX)));
         let chosen_ns = self.choose(since);
-        self.is_disputed = chosen_ns.is_none() && self.is_majority(1 + self.readings(since).count());
+        self.is_disputed = chosen_ns.is_none() && self.is_majority(self.readings(since).count(), true);
         let step_seen_at = self.step_seen_at.take().unwrap_or(now);
         if let Some((agreed_ns, chosen_ns)) = self.agreed_ns.zip(chosen_ns)
             && agreed_ns.abs_diff(chosen_ns) > nanos(TOLERANCE)
@@ -170,7 +174,7 @@ impl ClusterClock {
     }
 
     /// Returns the cluster time minus the monotonic time, or `None` if this node's wall clock is to be read instead: while it
-    /// waits, or is the only node.
+    /// waits, or is the only data node.
     #[must_use]
     pub fn offset_ns(&self) -> Option<i64> {
         // Old readings count too, or the time would jump ahead when their node fails.
@@ -207,11 +211,12 @@ impl ClusterClock {
 
     fn has_majority(&self, offset_ns: i64, tolerance: Duration, since: Instant) -> bool {
         let others = self.readings(since).filter(|reading| reading.agrees(offset_ns, tolerance)).count();
-        self.is_majority(others + usize::from(self.own_ns.abs_diff(offset_ns) <= nanos(tolerance)))
+        self.is_majority(others, self.own_ns.abs_diff(offset_ns) <= nanos(tolerance))
     }
 
-    fn is_majority(&self, count: usize) -> bool {
-        2 * count > 1 + self.peers.len()
+    fn is_majority(&self, other_count: usize, includes_me: bool) -> bool {
+        let own_votes = usize::from(self.is_data_node);
+        2 * (other_count + own_votes * usize::from(includes_me)) > own_votes + self.peers.len()
     }
 
     fn readings(&self, since: Instant) -> impl Iterator<Item = Reading> {

@@ -106,7 +106,7 @@ pub(crate) struct Control {
     upgrade: Upgrade,
     users: UserFeed,
     topology: TopologyFeed,
-    /// The configuration updates that wait for the cluster time, for two seconds at most.
+    /// The configuration updates that wait for the cluster time, for about two seconds at most.
     held_updates: Vec<GroupNews>,
 }
 
@@ -193,7 +193,7 @@ impl Control {
             return;
         }
         let was_settled = self.env.shared.cluster_time.is_settled();
-        self.topology.tick_clock(&self.env, &mut self.net, self.membership.members());
+        self.topology.tick_clock(&self.env, &mut self.net, &self.membership);
         if !was_settled && self.env.shared.cluster_time.is_settled() {
             let updates = std::mem::take(&mut self.held_updates);
             self.handle_updates(updates);

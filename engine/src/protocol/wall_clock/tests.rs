@@ -171,6 +171,20 @@ fn a_single_node_reads_its_own_clock_at_once() {
 }
 
 #[test]
+fn cache_nodes_follow_the_data_nodes_and_have_no_vote() {
+    let mut nodes = Nodes::start(&[HOUR_MS, 0, 0, HOUR_MS, HOUR_MS]);
+    nodes.clocks.iter_mut().flatten().for_each(|clock| clock.set_nodes((0..3).map(id)));
+    nodes.run(1);
+    assert_eq!(nodes.times_ms(), [0; 5]);
+    assert!(nodes.clock(4).status().is_wrong());
+
+    (nodes.clocks[0], nodes.clocks[3], nodes.clocks[4]) = (None, None, None);
+    nodes.errors_ms = vec![-HOUR_MS; 5];
+    nodes.run(2);
+    assert_eq!(nodes.times_ms(), [-HOUR_MS; 2], "two of three are a majority");
+}
+
+#[test]
 fn delayed_reports_neither_move_the_time_nor_confirm_a_wrong_clock() {
     for (error_ms, delay_ms) in [(0, 1_500), (0, 60_000), (-1_000, 1_500)] {
         let mut nodes = Nodes::start(&[error_ms, 0, 0]);

@@ -10,8 +10,8 @@ use quorate_engine::topology::Beacon;
 use quorate_engine::wall_clock::{ClockReport, ClusterClock};
 
 use super::env::Env;
+use super::membership::Membership;
 use crate::context::cluster_time::describe;
-use crate::context::members::Members;
 use crate::io::clock;
 
 /// The least time between two reviews once the clock is settled. It needs no timer, since the thread wakes for beacons.
@@ -50,8 +50,8 @@ impl ClockWatch {
 
     /// Reviews the clock if that is due, and returns the nodes that get a beacon at once. The node must know its cluster's feature
     /// version and members.
-    pub(super) fn tick(&mut self, env: &Env, members: &Members) -> FlatSet<NodeId> {
-        let (time, nodes) = (&env.shared.cluster_time, || members.nodes().map(|(node, _)| node));
+    pub(super) fn tick(&mut self, env: &Env, membership: &Membership) -> FlatSet<NodeId> {
+        let (time, nodes) = (&env.shared.cluster_time, || membership.data_nodes());
         if env.shared.feature_version() < FeatureVersion::V6 {
             time.settle();
         } else if !time.is_settled() || env.now.since(self.reviewed_at) >= REVIEW_EVERY {

@@ -36,6 +36,8 @@ pub(super) struct Membership {
     members: Members,
     /// 0 before the first roster.
     roster_version: u64,
+    /// The cache nodes, as of an index of the core's events.
+    caches: (u64, Vec<NodeId>),
     /// `None` below feature version 3.
     directory: Option<Directory>,
     /// See [`ClusterMap`].
@@ -54,8 +56,8 @@ impl Membership {
             .as_ref()
             .map_or_else(|| Members::configured(&env.facts), |it| Members::from_directory(&env.facts, it));
         let founding = founding.or(saved);
-        let membership =
-            Self { is_bound: founding.is_some(), founding, members, roster_version: 0, directory, origin, record };
+        let (is_bound, caches) = (founding.is_some(), (0, Vec::new()));
+        let membership = Self { is_bound, founding, members, roster_version: 0, caches, directory, origin, record };
         if membership.has_record() {
             membership.post_members(env);
         }
@@ -73,6 +75,18 @@ impl Membership {
 
     pub(super) fn members(&self) -> &Members {
         &self.members
+    }
+
+    /// Returns the members that are not known to be cache nodes.
+    pub(super) fn data_nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.members.nodes().map(|(node, _)| node).filter(|node| !self.caches.1.contains(node))
+    }
+
+    /// Adopts a list of the cache nodes, unless the known one has a higher index.
+    pub(super) fn record_caches(&mut self, caches: Option<(u64, Vec<NodeId>)>) {
+        if let Some(caches) = caches.filter(|(index, _)| *index >= self.caches.0) {
+            self.caches = caches;
+        }
     }
 
     /// Adopts the identity of a core if it is newer, and returns whether it is.

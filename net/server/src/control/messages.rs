@@ -155,6 +155,9 @@ pub(super) enum FromCore {
         /// The versions of the application's state machines, with the same index. Absent below version 3.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         machines: Option<(u64, MachineStatus)>,
+        /// The cache nodes, with the same index. Absent below version 6.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        caches: Option<(u64, Vec<NodeId>)>,
     },
     /// Answers [`ToCore::Join`].
     Join(Reply),
@@ -207,6 +210,7 @@ impl FromCore {
             quorums: state.quorum_policy().map(|policy| (index, policy)),
             users: Some((index, rules_of(state))),
             machines: state.machine_status().map(|status| (index, status)),
+            caches: caches_of(state),
         }
     }
 
@@ -252,6 +256,12 @@ impl From<Standing> for StoreInfo {
 pub(super) fn rules_of(state: &State) -> Vec<(String, String)> {
     let users = state.keyspace().users();
     users.map(|(name, stored)| (name.to_owned(), String::from_utf8_lossy(&stored.value).into())).collect()
+}
+
+/// Returns the cache nodes with the index of the core's next event, from feature version 6 on.
+pub(super) fn caches_of(state: &State) -> Option<(u64, Vec<NodeId>)> {
+    let is_sent = state.upgrade_status().version >= FeatureVersion::V6;
+    is_sent.then(|| (state.journal().next(), state.roster().caches().collect()))
 }
 
 pub(super) fn encode(message: &impl Serialize) -> Vec<u8> {

@@ -12,6 +12,7 @@ use quorate_engine::topology::{Beacon, Monitor};
 
 use super::cluster_time::ClockWatch;
 use super::env::Env;
+use super::membership::Membership;
 use super::memory::MemoryWatch;
 use super::network::Network;
 use crate::context::members::Members;
@@ -76,12 +77,12 @@ impl TopologyFeed {
     }
 
     /// See [`ClockWatch::tick`].
-    pub(super) fn tick_clock(&mut self, env: &Env, net: &mut Network, members: &Members) {
-        let prompted = self.clock.tick(env, members);
+    pub(super) fn tick_clock(&mut self, env: &Env, net: &mut Network, membership: &Membership) {
+        let prompted = self.clock.tick(env, membership);
         if prompted.is_empty() {
             return;
         }
-        self.monitor.set_nodes(members.nodes().map(|(node, _)| node));
+        self.monitor.set_nodes(membership.members().nodes().map(|(node, _)| node));
         let (now, unix_ns) = clock::now_and_wall_clock_ns();
         for node in prompted.iter().copied() {
             if let Some(mut beacon) = self.monitor.extra_beacon(now, node, env.shared.network.own_drops()) {

@@ -24,9 +24,10 @@ pub(super) struct Upgrade {
     index: u64,
     status: UpgradeStatus,
     step: Option<Operation>,
-    /// These two were sent with `status`.
+    /// These three were sent with `status`.
     quorums: Option<QuorumPolicy>,
     machines: Option<MachineStatus>,
+    caches: Vec<NodeId>,
     /// Nodes whose next handshake is rejected: version 1 logs the reason only if it comes in the handshake.
     outdated: FlatSet<NodeId>,
 }
@@ -69,7 +70,9 @@ impl Upgrade {
         let Some(state) = core.state().filter(|state| state.journal().next() != self.index) else { return false };
         let (index, status) = (state.journal().next(), state.upgrade_status());
         let (quorums, machines) = (state.quorum_policy(), state.machine_status());
-        let has_changed = (&status, &quorums, &machines) != (&self.status, &self.quorums, &self.machines);
+        let caches: Vec<NodeId> = state.roster().caches().collect();
+        let has_changed =
+            (&status, &quorums, &machines, &caches) != (&self.status, &self.quorums, &self.machines, &self.caches);
         if has_changed {
             net.broadcast(&FromCore::roster(state));
             record(
@@ -80,7 +83,7 @@ impl Upgrade {
             );
         }
         (self.index, self.step) = (index, core.upgrade_step());
-        (self.status, self.quorums, self.machines) = (status, quorums, machines);
+        (self.status, self.quorums, self.machines, self.caches) = (status, quorums, machines, caches);
         has_changed
     }
 }

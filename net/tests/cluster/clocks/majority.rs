@@ -149,6 +149,20 @@ fn a_node_that_is_wrong_from_the_start_of_the_cluster_expires_nothing() {
 }
 
 #[test]
+fn cache_nodes_do_not_outvote_a_data_node() {
+    let Some(library) = library() else { return };
+    let mut cluster = Cluster::start(&Shape::one().core(&[1]).joiners(2));
+    for cache in [2, 3] {
+        fake_time(&mut cluster, cache, &library, "+1h", true);
+        cluster.node_mut(cache).environment.push(("QUORATE_NODE__CACHE", "match:*".to_owned()));
+        cluster.node_mut(cache).start_with(&[]);
+    }
+    [2, 3].into_iter().for_each(|cache| wait_for_log(&cluster, cache, "wrong clock"));
+    assert_true_time(&cluster, 1);
+    assert!(!cluster.node(1).log().contains("wrong clock"));
+}
+
+#[test]
 fn a_step_of_all_clocks_is_followed_and_ages_no_key() {
     let Some(library) = library() else { return };
     let (cluster, files) = start_faked(&Shape::three(), &library, ["+0"; 3]);

@@ -139,13 +139,14 @@ impl Control {
                 }
             }
             FromCore::Unwelcome(why) => env.shared.fail(FailureKind::Rejected, why.to_string()),
-            FromCore::Roster { version, listeners, removed, upgrade, quorums, users, machines } => {
+            FromCore::Roster { version, listeners, removed, upgrade, quorums, users, machines, caches } => {
                 if let Some((index, rules)) = users {
                     users::record(env, index, &rules);
                 }
                 upgrade::record(env, upgrade, quorums, machines);
                 registration.check_machines(env);
                 membership.record_roster(env, version, &listeners, &removed);
+                membership.record_caches(caches);
             }
             FromCore::Update { news, missing, is_closing, map, .. } => {
                 let (news, missing, map) = (news.into(), missing.into(), map.map(Into::into));

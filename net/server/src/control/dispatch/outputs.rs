@@ -10,7 +10,7 @@ use quorate_engine::router::GroupNews;
 use crate::context::failure::FailureKind;
 use crate::control::joining::ClusterMap;
 use crate::control::membership::check_peer;
-use crate::control::messages::{AcceptedLog, FromCore, ToCore};
+use crate::control::messages::{AcceptedLog, FromCore, ToCore, caches_of};
 use crate::control::{Control, updates};
 
 impl Control {
@@ -71,6 +71,7 @@ impl Control {
         }
         if self.upgrade.publish(&self.env, &mut self.net, &self.core) {
             self.registration.check_machines(&self.env);
+            self.membership.record_caches(self.core.state().and_then(caches_of));
         }
         if let Some(core) =
             self.core.voter().filter(|core| core.directory_version() > self.membership.directory_version())
