@@ -229,8 +229,8 @@ impl Engine {
         self.groups[position].read_log(&self.shared.pool, from, visit)
     }
 
-    /// Returns what to add to the time of an applied entry in the log to get the time by which keys expire. It is the same for all
-    /// entries of an epoch.
+    /// Returns what to add to the time of an applied entry in the log to get the time by which keys expire. It changes only with
+    /// an epoch or a tick.
     #[must_use]
     pub fn downtime_ns_at(&self, group: GroupId, index: LogIndex) -> u64 {
         self.log_position(group).map_or(0, |position| self.groups[position].downtime_ns_at(&self.shared.pool, index))

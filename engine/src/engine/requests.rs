@@ -20,6 +20,9 @@ impl Engine {
                 poison::check("panic:request", || Command::key_in(request.command).unwrap_or_default());
                 // A refusal stays inside: copying so large a result would wait for the stores to the log.
                 let submitted = group.submit(shared, now, request);
+                if let Err(Refusal::Overload { .. }) = submitted {
+                    group.record_overload(now, request);
+                }
                 submitted.map_err(|refusal| shared.outputs.reply(request.token, Ended::Refused(refusal))).ok()
             });
             let Some(submitted) = submitted.flatten() else { return };
@@ -28,6 +31,7 @@ impl Engine {
                 Submitted::Taken | Submitted::Answered => return self.mark_dirty(position),
                 Submitted::LogFull if self.release_oldest() => {}
                 Submitted::LogFull => {
+                    self.groups[position].record_overload(now, request);
                     let refusal = Refusal::Overload { what: Bottleneck::Log, retry_after: LOG_RETRY_AFTER };
                     return self.shared.outputs.reply(request.token, Ended::Refused(refusal));
                 }

@@ -9,7 +9,7 @@
 //!
 //! # Time and units
 //! All times are the leader's monotonic clock. Logged time is the last stamp, or what the leader's clock has added since it
-//! took over, whichever is later.
+//! took over, whichever is later. It leaves out [outages].
 //!
 //! # Source
 //! `docs/replication.md`, "Leaders".
@@ -29,6 +29,7 @@ mod instance_repair;
 pub(super) mod lazy;
 pub(super) mod lease_demand;
 mod machines;
+mod outages;
 mod padding;
 pub(super) mod quorum_check;
 mod quorum_requests;
@@ -70,6 +71,7 @@ use evaluations::Evaluations;
 use expiry::Expiry;
 use lazy::{Backlog, Turn};
 use lease_demand::LeaseDemand;
+use outages::Outages;
 use padding::Paddings;
 use quorum_check::QuorumCheck;
 use quorums::QuorumRequests;
@@ -101,10 +103,11 @@ pub(super) struct Leader {
     waits_since: Option<Instant>,
     /// Whether a write quorum answers.
     pub(super) quorum_check: QuorumCheck,
-    /// The leader's clock when it took over, and logged time then.
+    /// The leader's clock when it took over, plus the outages that it has skipped, and logged time then.
     pub(super) began: Option<(Instant, LogTime)>,
     /// The logged time of the last entry that it appended.
     pub(super) stamped: LogTime,
+    pub(super) outages: Outages,
     pub(super) expiry: LazyBox<Expiry>,
     emissions: LazyBox<Emissions>,
     /// A fault found in the leader's own state, for which it has yet to step down.
@@ -212,6 +215,7 @@ impl Leader {
             began: None,
             found_at: None,
             stamped: LogTime(0),
+            outages: Outages::NONE,
             expiring: LogIndex(0),
             evicting: LogIndex(0),
             expiry: LazyBox::default(),
@@ -306,8 +310,12 @@ impl Leader {
 
     /// Returns the logged time at `now`.
     pub(super) fn log_time(&self, now: Instant) -> LogTime {
-        let time = self.began.map_or(0, |(began, base)| base.0.saturating_add(now.0.saturating_sub(began.0)));
-        self.stamped.max(LogTime(time))
+        self.stamped.max(self.time_at(now))
+    }
+
+    /// Returns the logged time of an instant that may lie before the last entry, as if all skipped outages had preceded it.
+    fn time_at(&self, at: Instant) -> LogTime {
+        LogTime(self.began.map_or(0, |(began, base)| base.0.saturating_add(at.0.saturating_sub(began.0))))
     }
 
     /// Returns when to log the next clock tick. Ticks are aligned across groups, so that the node wakes only once.
@@ -453,6 +461,7 @@ impl Leading<'_> {
         if self.config.write_quorum == 1 {
             self.advance_commit(shared, now);
         }
+        self.review_outages(shared, now);
         let has_readers = self.has_readers(shared);
         if has_readers {
             self.advance_coherent(shared, now);

@@ -16,7 +16,7 @@
 //! Single reply: a request finishes once, and its outcome never changes.
 //!
 //! # Time and units
-//! Log time, in nanoseconds. A deadline counts from the submitting entry, and pauses while the group has no leader.
+//! Log time, in nanoseconds. A deadline counts from the submitting entry, and pauses while the group takes no writes.
 //!
 //! # Bounds
 //! `WAITING_PER_SLOT_MAX` requests per slot, and `PARTIES_MAX` parties per request, whether named in advance or not.

@@ -58,7 +58,7 @@ use crate::util::sync::lines::{LineReader, LineWriter};
 use watches::WatchedKeys;
 
 pub use super::module::News;
-pub(crate) use access::key_end;
+pub(crate) use access::{SweepTime, key_end};
 pub(crate) use pins::Preview;
 
 /// The number of tables beside the keys.
@@ -211,8 +211,14 @@ impl State {
 
     /// Looks at up to `max` leases and as many of all else that are due at `time`, and calls `end` with slot and command for each whose
     /// time has come: those commands end them.
-    pub fn ends_due(&mut self, time: LogTime, max: usize, mut end: impl FnMut(Slot, &Command<'_>)) {
-        self.leases.ends_due(time, max, &mut end);
+    pub fn ends_due(&mut self, time: LogTime, max: usize, end: impl FnMut(Slot, &Command<'_>)) {
+        self.ends_due_at(SweepTime { time, lease_time: time }, max, end);
+    }
+
+    /// As [`State::ends_due`], where leases may be judged by an earlier time.
+    pub(crate) fn ends_due_at(&mut self, at: SweepTime, max: usize, mut end: impl FnMut(Slot, &Command<'_>)) {
+        let SweepTime { time, lease_time } = at;
+        self.leases.ends_due(lease_time, max, &mut end);
         self.modules.due(time, max, &mut end);
         if let Some((slot, forget)) = request::forget_due(&self.requests.answered, time) {
             end(slot, &forget);

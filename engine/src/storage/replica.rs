@@ -12,6 +12,7 @@
 
 mod effects;
 mod journal;
+mod outages;
 mod outbox;
 mod stopwatch;
 mod unapplied;
@@ -36,6 +37,7 @@ use crate::util::sync::pool::Pool;
 
 use effects::Effects;
 pub(crate) use journal::Journal;
+use outages::LoggedOutages;
 pub(crate) use outbox::Outbox;
 use stopwatch::Stopwatch;
 pub(crate) use unapplied::UnappliedWrites;
@@ -68,6 +70,7 @@ pub(crate) struct Replica {
     pub(crate) recorded: Option<LogIndex>,
     pub(crate) state: State,
     pub(crate) stopwatch: LazyBox<Stopwatch>,
+    pub(crate) outages: LoggedOutages,
 }
 
 /// What became of an append.
@@ -95,6 +98,7 @@ impl Replica {
             is_changing: false,
             recorded: None,
             stopwatch: LazyBox::default(),
+            outages: LoggedOutages::default(),
         }
     }
 
@@ -118,6 +122,7 @@ impl Replica {
             is_changing: false,
             recorded: None,
             stopwatch: LazyBox::default(),
+            outages: LoggedOutages::default(),
         }
     }
 
@@ -138,6 +143,7 @@ impl Replica {
             is_changing: false,
             recorded: None,
             stopwatch: LazyBox::default(),
+            outages: LoggedOutages::default(),
         }
     }
 
@@ -257,6 +263,7 @@ impl Replica {
                 apply(&mut self.state, &entry);
                 if self.state.change_count() == before {
                     self.effects.note_idle(entry.id().index, self.log.first());
+                    self.outages.record(&entry, self.log.first());
                     if let Some(effect) = self.state.take_effect() {
                         self.effects.record(entry.id().index, effect, &self.log);
                     }

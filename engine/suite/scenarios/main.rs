@@ -25,6 +25,7 @@ mod memory;
 mod moves;
 #[path = "../../../net/tests/support/needs.rs"]
 mod needs;
+mod outages;
 mod panics;
 mod quorums;
 mod replication;

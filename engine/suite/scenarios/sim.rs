@@ -21,6 +21,8 @@ const RARE_POINTS: &[(&str, &[&str])] = &[
     ("a cache answered a read", &["sparse", "caches", "joins", "lease races", "!forwarding"]),
     ("another thread answered a read", &["sparse", "published values", "lease races"]),
     ("a holder put off its renewal", &["sparse", "leases", "lease races"]),
+    ("a session outlasted an outage", &["sessions", "pauses"]),
+    ("a silent session ended", &["sessions"]),
     ("the clock of a stalled leader slowed down", &["wild clocks", "lease races"]),
     ("a command was refused before an upgrade", &["upgrade", "flushes"]),
     ("a request found the memory full", &["full nodes"]),

@@ -167,7 +167,8 @@ fn a_confirmation_after_the_deadline_is_late_even_before_the_expiry_is_logged() 
     submit(&mut cluster, "1", 500);
     confirm(&mut cluster, "1", "engine", None, "price 1 volume 1");
     // The deadline passes without a turn of the leader.
-    cluster.tick(501);
+    cluster.run_for(499);
+    cluster.tick(2);
     let reply = confirm(&mut cluster, "1", "clearing", None, "price 1 volume 1");
     assert!(reply.starts_with("{state: EXPIRED, have: 2, "), "{reply}");
     cluster.check();

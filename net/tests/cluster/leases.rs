@@ -43,6 +43,36 @@ fn leases_on_three_nodes() {
 }
 
 #[test]
+fn a_session_outlasts_outages_and_ends_when_its_holder_is_silent() {
+    const OUTAGE: Duration = Duration::from_millis(2_500);
+    let shape =
+        Shape::three().set_text("limits", "request_timeout", "10 s").set_text("limits", "script_time", "2500 ms");
+    let cluster = Cluster::start(&shape);
+    let (client, other) = (&mut cluster.connect(1), &mut cluster.connect(1));
+    // A deadline starts the key clock, so each outage takes a log entry.
+    assert_eq!(text(&client.ask_line("SET key v EX 600")), "OK");
+    let token = granted(&client.ask_line("LEASE.GRANT {ACME}:alice desk PX 2000 SESSION"));
+    let renewal = ["LEASE.KEEPALIVE", "{ACME}:alice", "FENCE", &token];
+    let mut renew = || {
+        until("a renewal succeeds", || {
+            let reply = client.ask(&renewal);
+            assert!(!format!("{reply:?}").contains("FENCED"), "{reply:?}");
+            (!matches!(reply, Reply::Error(_))).then_some(())
+        });
+    };
+    for paused in [&[2, 3][..], &[1]] {
+        paused.iter().for_each(|id| cluster.node(*id).pause());
+        std::thread::sleep(OUTAGE);
+        paused.iter().for_each(|id| cluster.node(*id).resume());
+        renew();
+    }
+    other.ask(&["EVAL", "while true do end", "1", "{ACME}"]);
+    renew();
+    until("the session ends", || (other.ask_line("LEASE.TTL {ACME}:alice") == Reply::Nil).then_some(()));
+    cluster.assert_equal(&[1, 2, 3]);
+}
+
+#[test]
 fn waiting_lists_and_state_machines_on_three_nodes() {
     let cluster = Cluster::start(&Shape::three());
     two_of_three_approve_a_claim_and_the_third_is_recorded_as_late(&cluster);

@@ -116,6 +116,9 @@ impl Leading<'_> {
         entry: &NewEntry<'_>,
         serial: Option<&[u8]>,
     ) -> Result<EntryId, LogFull> {
+        if self.leader.outages.is_due(now) {
+            self.log_outage_before(shared, now, entry)?;
+        }
         let NewEntry { kind, slot, body, growth } = *entry;
         self.replica.prefetch_table(slot);
         let time = self.leader.log_time(now);
@@ -129,8 +132,14 @@ impl Leading<'_> {
         Ok(id)
     }
 
-    /// Appends the first entry of an epoch. That of a new leader counts the [downtime](crate::group::leader::downtime).
+    /// Appends the first entry of an epoch. That of a new leader counts the [downtime](crate::group::leader::downtime), and
+    /// that of a change skips an [outage](super::outages).
     pub(in crate::group) fn append_view(&mut self, shared: &mut Shared, now: Instant) -> Result<EntryId, LogFull> {
+        if self.leader.outages.is_due(now)
+            && let Some(view) = self.skip_outage(shared, now, EntryKind::View)?
+        {
+            return Ok(view);
+        }
         let clock = self.resumed_key_clock(shared, now).filter(|_| self.leader.change.is_none());
         let body = clock.map(|clock| clock.tick(self.key_clock())).unwrap_or_default();
         let view = NewEntry { kind: EntryKind::View, slot: self.config.slots.first, body: &[&body], growth: 0 };

@@ -13,7 +13,7 @@ use crate::config::EXPIRIES_PER_TURN;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Op};
 use crate::machine::extension::transaction;
-use crate::machine::state::State;
+use crate::machine::state::{State, SweepTime};
 use crate::protocol::entry::Entry;
 use crate::storage::log::LogFull;
 use crate::storage::replica::apply;
@@ -127,7 +127,8 @@ impl Leading<'_> {
             let command = waiter.decoded();
             let level = if waiter.level == Level::Coherent { Level::Coherent } else { Level::Commit };
             // Since the lease has ended, a successor may have extended a deadline that has passed here.
-            let time = if is_leased { self.leader.log_time(now) } else { read.time.max(self.replica.time) };
+            let time =
+                if is_leased { self.leader.log_time(now) } else { read.time.min(self.leader.time_at(read.since)) };
             if read.follows_misses && self.leader.read_through.has_miss_beside(&command) {
                 self.park_miss(shared, (now, time), (waiter.token, level), (&command, Rank::InOrder));
             } else {
@@ -165,8 +166,19 @@ impl Leading<'_> {
         if is_in_flight || !(is_silent || has_due) || self.leader.evaluations.is_suspended() {
             return Ok(());
         }
+        self.append_ends(shared, now).inspect_err(|_| {
+            // Back off, in case no log space can be freed.
+            self.leader.expire_from = now.saturating_add(RETRY_AFTER);
+            self.leader.outages.record_refusal(now.saturating_add(4 * RETRY_AFTER));
+        })
+    }
+
+    fn append_ends(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
+        let is_silent = self.leader.next_tick(self.replica).is_some_and(|at| at <= now);
+        self.log_outage(shared, now)?;
+        let at = SweepTime { time: self.leader.log_time(now), lease_time: self.leader.lease_time(now) };
         let mut commands = Vec::new();
-        self.replica.state.ends_due(time, EXPIRIES_PER_TURN, |slot, command| {
+        self.replica.state.ends_due_at(at, EXPIRIES_PER_TURN, |slot, command| {
             let mut bytes = Vec::new();
             command.encode_into(&mut bytes);
             commands.push((slot, bytes));
@@ -175,12 +187,12 @@ impl Leading<'_> {
             let mut bytes = Vec::new();
             Command::new(Op::Tick, b"").encode_into(&mut bytes);
             commands.push((self.config.slots.first, bytes));
+        } else if commands.is_empty() && at.lease_time < at.time {
+            // A lease that waits for the queue stays due, so the alarm would ring again at once.
+            self.leader.expire_from = now.saturating_add(RETRY_AFTER);
         }
         for end in commands {
-            let index = self.append_due(shared, now, end).inspect_err(|_| {
-                // Back off, in case no log space can be freed.
-                self.leader.expire_from = now.saturating_add(RETRY_AFTER);
-            })?;
+            let index = self.append_due(shared, now, end)?;
             self.leader.expiring = self.leader.expiring.max(index);
         }
         Ok(())

@@ -233,6 +233,7 @@ impl Leading<'_> {
             Ok(id) => id,
             Err(full) => return Err((waiter, full)),
         };
+        self.leader.outages.record_write(id.index, &waiter.decoded());
         self.await_commit(shared, now, id.index, waiter.token);
         self.leader.wait_queues.on_called(id.index, lease.clone(), waiter);
         Ok(())

@@ -89,7 +89,8 @@ impl Leading<'_> {
         if is_in_step {
             return Ok(());
         }
-        let clock = clock.anchored(time, unix_ns);
+        self.log_outage(shared, now)?;
+        let clock = self.key_clock().anchored(self.leader.log_time(now), unix_ns);
         let tick = clock.tick(self.key_clock());
         self.append(shared, now, &NewEntry::command(self.config.slots.first, &[&tick], 0))?;
         self.leader.expiry.record_key_clock(clock);
@@ -123,7 +124,8 @@ impl Group {
         }
     }
 
-    /// Returns the downtime as of an applied entry in the log: that before the next VIEW which changes it, or else the current one.
+    /// Returns the downtime as of an applied entry in the log: that before the next VIEW or tick which changes it, or else the
+    /// current one.
     ///
     /// Cost: a binary search for each epoch up to that VIEW.
     pub(crate) fn downtime_ns_at(&self, pool: &Pool, index: LogIndex) -> u64 {
@@ -140,6 +142,7 @@ impl Group {
         let before = |view| Some(KeyClock::decode(Command::decode(log.entry(pool, view)?.body()).ok()?.value)?.0);
         let is_set = self.replica.state.key_clock().is_set();
         let clock = core::iter::successors(is_set.then_some(index), next_view).skip(1).find_map(before);
-        clock.unwrap_or(self.replica.state.key_clock()).since(KeyClock::default())
+        let downtime_ns = clock.unwrap_or(self.replica.state.key_clock()).since(KeyClock::default());
+        self.replica.outages.downtime_ns_at(index).map_or(downtime_ns, |earlier_ns| earlier_ns.min(downtime_ns))
     }
 }

@@ -33,7 +33,7 @@ use super::read_through::loads_first;
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{EntryId, GroupId, LogIndex, Slot};
 use crate::base::planted::{self, collections as bugs};
-use crate::base::time::Instant;
+use crate::base::time::{Instant, earlier};
 use crate::group::output::{Ended, Refusal, Token};
 use crate::group::waiting::{Kind, OVERLOADED, Waiter, WaiterKey, remove_first};
 use crate::group::{Leading, Level, Request, Shared, Submitted};
@@ -104,6 +104,10 @@ pub(in crate::group) struct Evaluations {
     awaited: Option<LogIndex>,
     /// Whether a transaction has waited for [`DATABASE_WAIT_MAX`] since the last settlement. No other holds up the queue then.
     is_database_stalled: bool,
+    /// Whether the first request waits for a load, and so holds up no other connection.
+    is_passable: bool,
+    /// When the request arrived that has left the queue to run.
+    running_since: Option<Instant>,
     unapplied: Unapplied,
     /// What is published when an entry is applied, below feature version 5: channels and messages as items.
     messages: VecDeque<(LogIndex, Vec<u8>)>,
@@ -116,6 +120,8 @@ impl Empty for Evaluations {
         large_bytes: 0,
         awaited: None,
         is_database_stalled: false,
+        is_passable: false,
+        running_since: None,
         unapplied: Unapplied { scanned: LogIndex(0), barrier: LogIndex(0), newest: None, by_slot: IdMap::new() },
         messages: VecDeque::new(),
     };
@@ -126,8 +132,9 @@ struct Queued {
     key: WaiterKey,
     slot: Slot,
     after: LogIndex,
-    /// When it arrived.
+    /// When it arrived, and the last entry then.
     since: Instant,
+    last_before: LogIndex,
     is_evaluated: bool,
     /// Whether it waits until it can be answered without an entry.
     is_read: bool,
@@ -156,8 +163,8 @@ struct Unapplied {
 }
 
 impl Unapplied {
-    /// Scans the new entries, and brings the drafts up to date or discards them.
-    fn scan(&mut self, replica: &Replica, shared: &Shared, drafts: &mut Drafts) {
+    /// Scans the new entries, and brings the drafts up to date or discards them. The applied state lacks `downtime_ns`.
+    fn scan(&mut self, replica: &Replica, shared: &Shared, drafts: &mut Drafts, downtime_ns: u64) {
         if self.scanned <= replica.applied.index {
             self.newest = None;
             self.by_slot.clear();
@@ -167,13 +174,17 @@ impl Unapplied {
             let command = Command::decode(entry.body()).ok().filter(|_| entry.kind() == EntryKind::Command);
             if command.as_ref().is_some_and(|it| is_versioned_write(it) || watches::is_bookkeeping(it)) {
                 return;
+            } else if command.as_ref().and_then(KeyClock::before_outage).is_some() {
+                // Key time goes on evenly. As a barrier, the ticks of a slow group would starve the queue.
+                return drafts.clear();
             }
             let Some(command) = command.filter(is_local) else {
                 self.barrier = entry.id().index;
                 return drafts.clear();
             };
             self.record(entry.slot(), entry.id().index);
-            if drafts.get_mut(entry.slot()).is_some_and(|draft| !draft.replay(&replica.state, entry.time(), &command)) {
+            let time = entry.time().after(downtime_ns);
+            if drafts.get_mut(entry.slot()).is_some_and(|draft| !draft.replay(&replica.state, time, &command)) {
                 drafts.remove(entry.slot());
             }
         });
@@ -263,6 +274,16 @@ impl Evaluations {
         self.queue.iter().take(PASSED_MAX).map(|queued| queued.since).min()
     }
 
+    /// Returns when the oldest request arrived that is queued or running, apart from the claims that have gone ahead.
+    pub(super) fn backlog_since(&self) -> Option<Instant> {
+        earlier(self.running_since, self.queue.iter().find(|queued| !queued.is_woken).map(|queued| queued.since))
+    }
+
+    /// Returns when the first request arrived, if later writes have to wait for it.
+    pub(super) fn blocked_since(&self) -> Option<Instant> {
+        self.queue.front().filter(|_| !self.is_passable).map(|queued| queued.since)
+    }
+
     /// Adds a request behind those that go before it (I1).
     fn push(&mut self, queued: Queued, command_len: usize) {
         let stays_ahead = |it: &Queued| it.is_woken || it.slicing.is_suspended();
@@ -348,8 +369,20 @@ impl Leading<'_> {
         revise_collections(&mut command, shared.feature_version);
         let (command_len, slicing) = (command.len(), Slicing::default());
         let key = self.admit(shared, Waiter::new(Kind::Queued, token, deadline).with_command(command, level));
-        let queued =
-            Queued { key, slot, after, since: now, is_evaluated, is_read, is_woken, growth: 0, slicing, scan: *scan };
+        let last_before = self.replica.log.last();
+        let queued = Queued {
+            key,
+            slot,
+            after,
+            since: now,
+            last_before,
+            is_evaluated,
+            is_read,
+            is_woken,
+            growth: 0,
+            slicing,
+            scan: *scan,
+        };
         self.leader.evaluations.push(queued, command_len);
         let added = if command_len > shared.settings.regular_bytes_max() { command_len } else { 0 };
         self.leader.evaluations.large_bytes = (large_bytes + added).min(LARGE_COMMAND_BYTES_MAX);
@@ -420,8 +453,12 @@ impl Leading<'_> {
                 Ok(Some(Step::Wait(None)))
             }
             None => {
-                let awaited = self.awaited_clock(&command);
-                if let Some(index) = awaited.or_else(|| self.awaited_by_resume(shared, queued.slot, &command)) {
+                // It need not wait for the steps that follow its arrival, of which a slow group logs one after another.
+                let follows_step = queued.last_before > self.replica.applied.index;
+                if follows_step && self.awaited_clock(&command).is_some() {
+                    return Ok(Some(Step::Wait(Some(queued.last_before))));
+                }
+                if let Some(index) = self.awaited_by_resume(shared, queued.slot, &command) {
                     return Ok(Some(Step::Wait(Some(index))));
                 }
                 let at = self.call_time(now, queued.since, queued.slot, &command);
@@ -442,7 +479,9 @@ impl Leading<'_> {
             let has_begun = batch.evaluated.is_some() || queued.slicing.is_suspended();
             let is_held =
                 !has_begun && (self.await_growth(shared, now, queued.growth) || self.await_room(shared, now, &waiter));
+            self.leader.evaluations.running_since = Some(queued.since);
             let step = if is_held { Ok(Step::Wait(None)) } else { self.run(shared, now, &waiter, &mut queued, batch) };
+            self.leader.evaluations.running_since = None;
             let (awaited, submitted) = match step {
                 Ok(Step::Done) => {
                     shared.evaluations.buffers.recycle([waiter.command]);
@@ -454,6 +493,7 @@ impl Leading<'_> {
                     queued.key = self.admit(shared, waiter);
                     let evaluations = &mut *self.leader.evaluations;
                     (evaluations.bytes, evaluations.awaited) = (evaluations.bytes + command_len, None);
+                    evaluations.is_passable = true;
                     evaluations.queue.insert(position, queued);
                     continue;
                 }
@@ -467,6 +507,7 @@ impl Leading<'_> {
             };
             let evaluations = &mut *self.leader.evaluations;
             (evaluations.bytes, evaluations.awaited) = (evaluations.bytes + waiter.command.len(), awaited);
+            evaluations.is_passable = false;
             queued.key = self.admit(shared, waiter);
             self.leader.evaluations.queue.push_front(queued);
             return submitted;
@@ -616,7 +657,8 @@ impl Leading<'_> {
         } else if self.may_have_overdue(now) && self.end_overdue(shared, now, (request.slot, command))?.is_none() {
             return Ok(Some(Step::LogFull));
         }
-        self.leader.evaluations.unapplied.scan(self.replica, shared, &mut batch.drafts);
+        let downtime_ns = self.unapplied_downtime_ns();
+        self.leader.evaluations.unapplied.scan(self.replica, shared, &mut batch.drafts, downtime_ns);
         let last = self.last_awaited(request.slot);
         let is_drafted = !is_read && batch.drafts.get_mut(request.slot).is_some_and(|draft| !draft.has_id_of(command));
         if last > applied && !is_drafted && !planted::is(bugs::SLOT_NOT_DRAINED) {
@@ -635,7 +677,8 @@ impl Leading<'_> {
         draft: &mut Draft,
         (command, partial): (&Command<'_>, Evaluated),
     ) -> Evaluated {
-        let (settings, evaluations, time) = (&shared.settings, &shared.evaluations, self.leader.log_time(now));
+        let (settings, evaluations) = (&shared.settings, &shared.evaluations);
+        let time = self.leader.log_time(now).after(self.unapplied_downtime_ns());
         let regular_max = settings.regular_bytes_max();
         let entry_bytes_max =
             if shared.feature_version >= FeatureVersion::V5 { LARGE_COMMAND_BYTES_MAX } else { regular_max };

@@ -25,7 +25,7 @@ use crate::machine::custom::{Call, mark_audit};
 use crate::machine::extension::{Extension, revise_collections, set_value_limit};
 use crate::machine::keys::key_clock::KeyClock;
 use crate::machine::keys::kv::digest_of_key;
-use crate::machine::state::{State, key_end};
+use crate::machine::state::{State, SweepTime, key_end};
 use crate::storage::log::LogFull;
 use crate::util::lazy_box::Empty;
 
@@ -215,7 +215,10 @@ impl Leading<'_> {
         // Like the sweep, a leader ends no lease before its epoch is active. A machine's query only fires timers.
         let is_query = !command.op.is_write() && Call::arguments_of(&command).is_some();
         if is_query || !matches!(self.leader.status, Status::Adopted { .. }) {
-            state.end_overdue_records((slot, time), &command, end);
+            // An outage delays no absolute timer.
+            let time = if Call::arguments_of(&command).is_some() { time } else { self.leader.holder_time(now) };
+            let at = SweepTime { time, lease_time: self.leader.lease_time(now) };
+            state.end_overdue_records((slot, at), &command, end);
         }
         ends
     }

@@ -79,6 +79,7 @@ impl Leading<'_> {
         if shared.read_through.is_enabled()
             && let Some(mut pass) = Pinning::of(&shared.read_through, command)
         {
+            self.log_outage(shared, now)?;
             if shared.read_through.has_expiring_rows() && shared.feature_version >= FeatureVersion::V5 {
                 // Without the key clock, a row would lose a deadline for which the write states no Unix time.
                 self.log_wall_clock(shared, now)?;

@@ -66,6 +66,11 @@ impl Spread {
         self.again_at
     }
 
+    /// Returns the last confirmed renewal, if a later one waits.
+    pub(super) fn awaited_after(&self) -> Option<u64> {
+        (!self.unconfirmed.is_empty()).then_some(self.confirmed)
+    }
+
     pub(super) fn forget(&mut self, key: WaiterKey) {
         remove_first(&mut *self.unconfirmed, |renewal| renewal.key == key);
     }
@@ -85,7 +90,7 @@ impl Leading<'_> {
     /// Renews all leases of a holder. Returns whether it does: if not, that takes an entry.
     pub(in crate::group) fn renew(&mut self, shared: &mut Shared, now: Instant, token: Token, holder: &[u8]) -> bool {
         // An adopted entry that is not applied yet may end one of the leases.
-        if !self.leader.may_read(self.replica.commit) {
+        if !self.leader.may_read(self.replica.commit) || self.log_outage(shared, now).is_err() {
             return false;
         }
         if self.replica.state.renewals().is_full() && self.leader.spread.clear_from <= now {

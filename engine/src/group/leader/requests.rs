@@ -298,6 +298,7 @@ impl Leading<'_> {
         if self.append_request(shared, now, (request, &command), &entry).is_err() {
             return Ok(Submitted::LogFull);
         }
+        self.leader.outages.record_write(self.replica.log.last(), &command);
         if pads {
             let Leader { paddings, uncommitted, .. } = &mut *self.leader;
             paddings.record(uncommitted, [applied, self.replica.log.last()], &command);
@@ -450,7 +451,7 @@ impl Leading<'_> {
         // one's. So do listings, which skip expired items.
         let is_logged =
             matches!(command.op, Op::RequestInfo | Op::Scan | Op::Keys | Op::Count | Op::RandomKey | Op::PendingList);
-        let time = if is_logged { self.replica.time } else { time };
+        let time = if is_logged { self.replica.time } else { self.read_time(now, time, command) };
         if planted::is(planted::common::UNCOMMITTED_READ) && self.answer_uncommitted(shared, token, command) {
             return;
         }

@@ -25,6 +25,9 @@ impl Leading<'_> {
         request: &Request<'_>,
         command: &Command<'_>,
     ) -> Result<Submitted, Refusal> {
+        if self.check_quorum(shared).is_ok() && self.log_outage(shared, now).is_err() {
+            return Ok(Submitted::LogFull);
+        }
         let (replica, slot, keys) = (&*self.replica, request.slot, command.read_keys().collect::<BTreeSet<_>>());
         let all_exist = keys.iter().all(|key| replica.state.keys().item(key).is_some());
         let is_immediate = all_exist

@@ -32,6 +32,8 @@ impl Group {
         let (is_leased, commit) = (leading.check_lease(shared, now, now), leading.replica.commit);
         // Reads that were put off to the next turn came first.
         let may_read = is_leased && leading.leader.may_read(commit) && !leading.leader.has_ready_reads;
+        // No single time suits the states before and after a tick that adds downtime.
+        let may_read = may_read && leading.unapplied_downtime_ns() == 0;
         may_read.then(|| ReadIndex { epoch: leading.epoch(), commit, time: leading.leader.log_time(now) })
     }
 

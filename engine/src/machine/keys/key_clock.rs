@@ -1,8 +1,8 @@
 //! The clock by which keys expire.
 //!
-//! Logged time stands still while a group has no leader, so that no lease, session or pending request ends early. Keys must
-//! expire regardless. Their deadlines are therefore in *key time*: logged time plus the group's downtime. Counting more downtime
-//! ages all keys at once, in O(1). The leader decides how much: see `leader::downtime`.
+//! Logged time stands still while a group has no leader or takes no renewals, so that no lease or pending request ends early.
+//! Keys must expire regardless. Their deadlines are therefore in *key time*: logged time plus the group's downtime. Counting more downtime
+//! ages all keys at once, in O(1). The leader decides how much: see `leader::downtime` and `leader::outages`.
 //!
 //! # Format
 //! In the log, an [`Op::Tick`] whose `number` is the origin and whose `time` is the downtime; in a snapshot, those two numbers.
@@ -27,6 +27,13 @@ impl KeyClock {
     pub(crate) fn of_tick(command: &Command<'_>) -> Option<Self> {
         let clock = Self { downtime_ns: command.time.cast_unsigned(), origin_ns: command.number };
         (command.op == Op::Tick && clock.is_set()).then_some(clock)
+    }
+
+    /// Returns the clock before a tick that only adds downtime, as one does that skips an outage.
+    #[inline]
+    pub(crate) fn before_outage(tick: &Command<'_>) -> Option<Self> {
+        let (clock, (before, _)) = (Self::of_tick(tick)?, Self::decode(tick.value)?);
+        (before.origin_ns == clock.origin_ns && before.downtime_ns < clock.downtime_ns).then_some(before)
     }
 
     /// Returns the clock of a successor from those of its sources, each with the delay of its logged time.

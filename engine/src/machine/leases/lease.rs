@@ -381,6 +381,15 @@ pub(in crate::machine) fn is_held_by_requester(
     held.map(|held| held.holder.as_bytes() == command.value)
 }
 
+/// Returns the holder of a lease if `token` is its token.
+pub(in crate::machine) fn holder_with<'a>(
+    leases: &'a Table<Lease>,
+    (slot, name): (Slot, &[u8]),
+    token: EntryId,
+) -> Option<&'a [u8]> {
+    held_of(leases.get(slot, name)).filter(|held| held.token == token).map(|held| held.holder.as_bytes())
+}
+
 /// Whether the arguments of a command about a lease are within their bounds.
 pub(super) fn is_valid(command: &Command<'_>) -> bool {
     let ttl_range = nanos(LEASE_TTL_MIN)..=nanos(LEASE_TTL_MAX);

@@ -5,16 +5,38 @@ use crate::base::ids::{EntryId, LogIndex, Slot};
 use crate::base::slots::hash_tag;
 use crate::base::time::LogTime;
 use crate::machine::answer::AnswerSink;
+use crate::machine::carried::Carried;
 use crate::machine::command::{Command, Op};
 use crate::machine::extension::transaction;
 use crate::machine::keys::kv::{Moment, Relocation, deadline_after};
 use crate::machine::leases::lease::{self, LeaseVerb};
 use crate::machine::leases::lease_end;
 use crate::machine::leases::staged::{self, Staged};
+use crate::machine::pending::WaitingList;
 use crate::machine::proposed;
 use crate::machine::watches::WatchTable;
 
+/// The logged times by which a leader decides what is overdue.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SweepTime {
+    pub(crate) time: LogTime,
+    /// Earlier than `time` while renewals may be queued.
+    pub(crate) lease_time: LogTime,
+}
+
 impl State {
+    /// Whether a client must act before a deadline: a lease is held, or a pending request can expire.
+    #[inline]
+    pub(crate) fn awaits_clients(&self) -> bool {
+        self.lease_count() > 0 || (self.modules.totals().running > 0 && self.module::<WaitingList>().running() > 0)
+    }
+
+    /// Returns the holder of the lease that a command is about, if the command carries its token.
+    pub(crate) fn proven_holder(&self, slot: Slot, command: &Command<'_>) -> Option<Vec<u8>> {
+        let (carried, inner) = Carried::read(command).filter(|_| command.op == Op::Carry)?;
+        lease::holder_with(&self.leases.table, (slot, inner.key), carried.fence?).map(<[u8]>::to_vec)
+    }
+
     /// Ends every lease as if it had expired.
     pub(crate) fn end_leases(&mut self, id: EntryId, time: LogTime) {
         let held = self.leases.table.due(LogTime(u64::MAX)).map(|(due, slot, resource)| (due, slot, resource.to_vec()));
@@ -108,13 +130,14 @@ impl State {
     /// Calls `end` with the commands that end the overdue leases and pending requests an executed command depends on.
     pub(crate) fn end_overdue_records(
         &self,
-        (slot, time): (Slot, LogTime),
+        (slot, SweepTime { time, lease_time }): (Slot, SweepTime),
         command: &Command<'_>,
         mut end: impl FnMut(Slot, &Command<'_>),
     ) {
-        if self.leases.table.next_due().is_some_and(|due| due <= time) {
+        if self.leases.table.next_due().is_some_and(|due| due <= lease_time) {
             let mut end_lease = |slot, resource: &[u8]| {
-                if let Some(until) = lease::overdue(&self.leases.table, &self.leases.renewals, time, (slot, resource)) {
+                let (leases, renewals) = (&self.leases.table, &self.leases.renewals);
+                if let Some(until) = lease::overdue(leases, renewals, lease_time, (slot, resource)) {
                     end(slot, &lease_end(resource, until));
                 }
             };

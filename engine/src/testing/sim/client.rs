@@ -16,6 +16,7 @@ use super::workloads::flushes::Flusher;
 use super::workloads::leases::{Guest, GuestBook};
 use super::workloads::machines::Caller;
 use super::workloads::machines::trader::Trader;
+use super::workloads::sessions::SessionHolder;
 use super::workloads::transactions::{Commits, Transactor};
 use crate::base::ids::{GroupId, LogIndex, NodeId};
 use crate::group::Level;
@@ -48,6 +49,7 @@ pub(super) struct Client {
     trader: Option<Trader>,
     cache: Option<CacheClient>,
     flusher: Option<Flusher>,
+    pub(super) session: Option<SessionHolder>,
 }
 
 #[derive(Debug)]
@@ -126,6 +128,10 @@ impl Client {
             let trader = Some(Trader::new(position, plan, names, rng.fork()));
             all.push(Self { trader, ..Self::new(number, plan, rng) });
         }
+        if plan.has(Feature::Sessions) {
+            let (number, mut rng) = (next(&all), own_rng(next(&all)));
+            all.push(Self { session: Some(SessionHolder::new(plan, rng.fork())), ..Self::new(number, plan, rng) });
+        }
         all
     }
 
@@ -147,6 +153,7 @@ impl Client {
             trader: None,
             cache: None,
             flusher: None,
+            session: None,
         }
     }
 
@@ -174,6 +181,7 @@ impl Client {
             (.., Some(_)) => Feature::Machines,
             (None, None, None, None) if self.flusher.is_some() => Feature::Transactions,
             (None, None, None, None) if self.trader.is_some() => Feature::Machines,
+            (None, None, None, None) if self.session.is_some() => Feature::Leases,
             (None, None, None, None) => Feature::Strings,
         }
     }
@@ -207,12 +215,15 @@ impl Client {
         if let Some(trader) = &mut self.trader {
             return trader.hear(at.0, *id, answer);
         }
+        if let Some(session) = &mut self.session {
+            return session.hear(at.0, *id, answer);
+        }
         self.transactor.as_mut()?.hear(at.0, *id, answer, commits)
     }
 
     /// Whether its writes wait for the database in database-first seeds.
     pub(super) fn waits_for_database(&self) -> bool {
-        self.guest.is_none()
+        self.guest.is_none() && self.session.is_none()
     }
 
     /// Whether it checks its own answers, instead of recording a history.
@@ -224,6 +235,7 @@ impl Client {
             || self.trader.is_some()
             || self.cache.is_some()
             || self.flusher.is_some()
+            || self.session.is_some()
     }
 
     pub(super) fn writes_strings(&self) -> bool {
@@ -266,6 +278,7 @@ impl Client {
             (None, None) if let Some(trader) = &self.trader => trader.next(),
             (None, None) if let Some(cache) = &mut self.cache => cache.begin(),
             (None, None) if let Some(flusher) = &self.flusher => flusher.next(),
+            (None, None) if let Some(session) = &mut self.session => session.next(now),
             (None, None) => self.guest.as_mut().expect("only guests visit").next(&mut self.rng, self.number, now, book),
         };
         // Recorded as a read, so that it leaves no trace in the key histories.

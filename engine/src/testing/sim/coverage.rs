@@ -71,6 +71,7 @@ const OF_WORKLOADS: &[&[&str]] = &[
     &cutovers::SOMETIMES,
     &super::workloads::messages::SOMETIMES,
     &relays::SOMETIMES,
+    &super::workloads::sessions::SOMETIMES,
     &stops::SOMETIMES,
     &versions::SOMETIMES,
     &wal::SOMETIMES,

@@ -247,6 +247,9 @@ impl Sim {
         let may_release = |group| core.is_some_and(|core| core.may_release(replica, group));
         let engine = self.nodes[&replica.node].engine().expect("it has had a turn");
         self.judge.look(replica, engine, history_of, may_release, is_damaged);
+        for session in self.clients.iter_mut().filter_map(|client| client.session.as_mut()) {
+            session.observe(self.now, replica.node, engine);
+        }
         if engine.has_emptied_replica() {
             self.note(super::stale::EMPTIED);
         }

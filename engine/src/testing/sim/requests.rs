@@ -15,7 +15,8 @@ const CLIENT_PATIENCE_NS: u64 = 2_000 * MS;
 
 impl Sim {
     pub(super) fn next_operation(&mut self, client: usize) {
-        let at = self.put_off_request(client).unwrap_or_else(|| self.now + self.rng.u64(..2 * MS));
+        let paced = self.clients[client].session.as_ref().map(|session| self.now + session.pause_ns());
+        let at = paced.or_else(|| self.put_off_request(client)).unwrap_or_else(|| self.now + self.rng.u64(..2 * MS));
         self.schedule(at, Event::Client(client));
     }
 

@@ -153,6 +153,8 @@ features! {
     DeviatingInstances "deviating instances" Percent(40), needs [MachineStreams], excludes [NoFaults, Upgrade, Quorums];
     /// The cluster time needs feature version 6, and monotonic clocks that keep their rate.
     WrongWallClocks "wrong wall clocks" Percent(30), excludes [FixedLeaders, NoFaults, Upgrade, WildClocks];
+    /// Outages count against a lease below feature version 6, and its duration is not judged under the other faults.
+    Sessions "sessions" Percent(50), excludes [Sparse, Upgrade, WildClocks, Losses];
 }
 
 struct Row {

@@ -16,6 +16,7 @@ pub(super) mod quorums;
 pub(super) mod read_through;
 pub(super) mod relays;
 mod row_rules;
+pub(super) mod sessions;
 pub(super) mod sink;
 pub(super) mod sketches;
 pub(super) mod stops;

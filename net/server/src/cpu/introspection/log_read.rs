@@ -60,7 +60,8 @@ pub(crate) fn read(shard: &Shard, task: &Task<'_>, answer: &mut Vec<u8>) {
             return ControlFlow::Break(());
         }
         (count, bytes) = (count + 1, bytes + entry.body().len());
-        if epoch.replace(entry.id().epoch) != Some(entry.id().epoch) {
+        let is_tick = Command::decode(entry.body()).is_ok_and(|command| command.op == Op::Tick);
+        if epoch.replace(entry.id().epoch) != Some(entry.id().epoch) || is_tick {
             downtime_ns = engine.downtime_ns_at(group, entry.id().index);
         }
         write_entry(entry, downtime_ns, &mut AnswerSink::into(&mut written));
