@@ -24,7 +24,8 @@ const WALL_MS: u64 = 1 << 40;
 const TTL_MS: u64 = 1_000;
 const KEY_TTL_MS: u64 = 100_000;
 
-/// Watches the lease that an input names. It replies with the number of leases that have ended, and the wall time in milliseconds.
+/// Watches the lease that an input names. It replies with the number of leases that have ended, and the wall time in
+/// milliseconds.
 struct Book(u8);
 
 impl Machine for Book {
@@ -98,7 +99,8 @@ enum Renewal {
     Unlogged,
 }
 
-/// A cluster in which Alice renews her session 200 ms after each reply. The book watches it, and a key has a time to live.
+/// A cluster in which Alice renews her session 200 ms after each reply. The book watches it, and a key has a time to
+/// live.
 struct Desk {
     cluster: Cluster,
     renewal: Vec<u8>,
@@ -157,7 +159,8 @@ impl Desk {
         assert!(expected.contains(&left_ms), "{left_ms} ms are left, not {expected:?}");
     }
 
-    /// Checks that the session lives on, that no other clock has stopped, and that the session ends once Alice is silent.
+    /// Checks that the session lives on, that no other clock has stopped, and that the session ends once Alice is
+    /// silent.
     fn assert_unharmed(mut self) {
         self.run_for(2 * TTL_MS);
         let (call, ttl) =
@@ -212,6 +215,8 @@ fn a_session_outlasts_a_long_turn_of_its_leader_whatever_comes_first_afterwards(
 #[test]
 fn a_session_outlasts_a_long_script_which_runs_only_once() {
     for mut desk in Desk::both(&config()) {
+        // Bob sends nothing while the script runs, as if it were his own.
+        desk.cluster.execute(session(BOB));
         suspend_scripts(desk.cluster.engine_mut(A), 2_000);
         let script = desk.cluster.submit(Counting::Read.of("{ACME}:n").command());
         for _ in 0..2_000 {
@@ -223,6 +228,7 @@ fn a_session_outlasts_a_long_script_which_runs_only_once() {
         assert_eq!(desk.cluster.end(script), None);
         desk.run_for(50);
         assert_eq!(desk.cluster.told(script), "0");
+        assert!(is_held(&mut desk.cluster, BOB));
         desk.assert_unharmed();
     }
 }
@@ -252,7 +258,7 @@ fn writes_that_cannot_commit_use_up_no_lease_even_if_a_failover_follows() {
             desk.run_for(10);
         }
         desk.resume_followers();
-        desk.cluster.deliver_at_once(A, B);
+        desk.cluster.settle();
         desk.cluster.crash(A);
         desk.in_flight = None;
         desk.cluster.take_over(G, B);

@@ -60,13 +60,18 @@ fn a_session_outlasts_outages_and_ends_when_its_holder_is_silent() {
             (!matches!(reply, Reply::Error(_))).then_some(())
         });
     };
-    for paused in [&[2, 3][..], &[1]] {
-        paused.iter().for_each(|id| cluster.node(*id).pause());
+    let pause = |ids: &[u16]| {
+        ids.iter().for_each(|id| cluster.node(*id).pause());
         std::thread::sleep(OUTAGE);
-        paused.iter().for_each(|id| cluster.node(*id).resume());
-        renew();
-    }
-    other.ask(&["EVAL", "while true do end", "1", "{ACME}"]);
+        ids.iter().for_each(|id| cluster.node(*id).resume());
+    };
+    pause(&[1]);
+    renew();
+    let aborted = other.ask(&["EVAL", "while true do end", "1", "{ACME}"]);
+    assert!(matches!(aborted, Reply::Error(_)), "{aborted:?}");
+    renew();
+    // This comes last, because a takeover may follow, and a pause of node 1 would then only cut the holder off.
+    pause(&[2, 3]);
     renew();
     until("the session ends", || (other.ask_line("LEASE.TTL {ACME}:alice") == Reply::Nil).then_some(()));
     cluster.assert_equal(&[1, 2, 3]);

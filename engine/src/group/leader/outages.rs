@@ -1,11 +1,13 @@
 //! Stops logged time while a leader cannot take renewals, so that an outage ends no lease and no pending request.
 //!
-//! In a failover, logged time goes on from the last entry, and the [key clock](crate::machine::keys::key_clock) counts the gap as
-//! downtime. A leader that stays in office does the same when its thread misses an alarm, or when one of these makes no progress:
-//! commits, the confirmation of unlogged renewals, its queue of evaluated requests, or the acceptance of requests.
+//! In a failover, logged time goes on from the last entry, and the [key clock](crate::machine::keys::key_clock) counts
+//! the gap as downtime. A leader that stays in office does the same when its thread misses an alarm, or when one of
+//! these makes no progress: commits, the confirmation of unlogged renewals, its queue of evaluated requests, or the
+//! acceptance of requests.
 //!
-//! It skips the outage before it appends the next entry, with a tick that adds the same amount to the downtime. Keys and wall time
-//! therefore never stand still, and a successor inherits the result. While the key clock is not set, the tick is not needed.
+//! It skips the outage before it appends the next entry, with a tick that adds the same amount to the downtime. Keys
+//! and wall time therefore never stand still, and a successor inherits the result. While the key clock is not set, the
+//! tick is not needed.
 //!
 //! # Invariants
 //! I1. Logged time never runs faster than the leader's clock, and never falls below a stamp. So no lease ends early.
@@ -15,8 +17,8 @@
 //! The leader's monotonic clock.
 //!
 //! # Bounds
-//! Only groups with leases or waiting requests take part, from feature version 6 on. An outage adds at most one tick for each
-//! other entry or renewal, and one at its end.
+//! Only groups with leases or waiting requests take part, from feature version 6 on. An outage adds at most one tick
+//! for each other entry or renewal, and one at its end.
 
 use core::time::Duration;
 
@@ -48,7 +50,8 @@ pub(in crate::group) struct Outages {
 
 #[derive(Clone, Debug, Default, Hash)]
 struct Tracking {
-    /// Where logged time stops if `due` passes. It is earlier than `due` when an idle thread may have stalled before its alarm.
+    /// Where logged time stops if `due` passes. It is earlier than `due` when an idle thread may have stalled before
+    /// its alarm.
     stop: Instant,
     /// For each item of [`Positions`], its value and since when it has had that.
     waits: [Option<(u64, Instant)>; 4],
@@ -57,7 +60,8 @@ struct Tracking {
     refuses_until: Instant,
 }
 
-/// For each thing that a renewal may wait for: `None` if it is not in the way, or a number that changes when it makes progress.
+/// For each thing that a renewal may wait for: `None` if it is not in the way, or a number that changes when it makes
+/// progress.
 type Positions = [Option<u64>; 4];
 
 impl Outages {
@@ -116,7 +120,8 @@ impl Leader {
         self.log_time(self.outages.counted_until(now))
     }
 
-    /// Returns the time by which leases end. A renewal may be among the queued requests, and is in time if it arrived in time.
+    /// Returns the time by which leases end. A renewal may be among the queued requests, and is in time if it arrived
+    /// in time.
     pub(super) fn lease_time(&self, now: Instant) -> LogTime {
         let time = self.holder_time(now);
         self.evaluations.backlog_since().map_or(time, |since| time.min(self.time_at(since)))
@@ -132,7 +137,8 @@ impl Leading<'_> {
         }
     }
 
-    /// Skips the current outage, if there is one. Call it before predicting the index of an entry or changing the key clock.
+    /// Skips the current outage, if there is one. Call it before predicting the index of an entry or changing the key
+    /// clock.
     #[inline]
     pub(super) fn log_outage(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
         if self.leader.outages.is_due(now) {
@@ -141,7 +147,8 @@ impl Leading<'_> {
         Ok(())
     }
 
-    /// Skips the current outage ahead of `entry`. That is not possible ahead of an epoch's first entry, or of a new key clock.
+    /// Skips the current outage ahead of `entry`. That is not possible ahead of an epoch's first entry, or of a new key
+    /// clock.
     #[cold]
     pub(super) fn log_outage_before(
         &mut self,
@@ -154,7 +161,8 @@ impl Leading<'_> {
         if entry.kind == EntryKind::View || sets_clock { Ok(()) } else { self.log_outage(shared, now) }
     }
 
-    /// Sets logged time back to the start of the outage. Returns the entry of this `kind` that keeps key time, if that needs one.
+    /// Sets logged time back to the start of the outage. Returns the entry of this `kind` that keeps key time, if that
+    /// needs one.
     ///
     /// # Errors
     /// The log is full, and nothing has changed.
@@ -247,8 +255,8 @@ impl Leading<'_> {
 impl Group {
     /// Keeps a request that was refused with `OVERLOAD` from costing its client a lease or a deadline.
     ///
-    /// A renewal counts as an unlogged one, which leaves other holders' leases running. Where that is not possible, the group is in
-    /// an outage until the client has had time to retry.
+    /// A renewal counts as an unlogged one, which leaves other holders' leases running. Where that is not possible, the
+    /// group is in an outage until the client has had time to retry.
     #[cold]
     pub(crate) fn record_overload(&mut self, now: Instant, request: &Request<'_>) {
         let Some(Leading { leader, replica, .. }) = self.leading() else { return };

@@ -1,4 +1,5 @@
-//! Indexes the applied ticks that have skipped an outage, so that a reader of the log finds an entry's downtime without a scan.
+//! Indexes the applied ticks that have skipped an outage, so that a reader of the log finds an entry's downtime without
+//! a scan.
 //!
 //! # Bounds
 //! One item for each such tick that was in the log when the last one was applied.

@@ -1,7 +1,9 @@
-//! The swarm's `sessions`: a client that renews a session lease ten times per duration, then goes silent, and begins again.
+//! The swarm's `sessions`: a client that renews a session lease ten times per duration, then goes silent, and begins
+//! again.
 //!
-//! - Its lease ends only after the group has served for the lease's duration since the last acknowledged renewal was sent. Of a
-//!   gap between two commits or changes of leader, at most [`GAP_COUNTED_NS`] and four round trips count as served.
+//! - Its lease ends only after the group has served for the lease's duration since the last acknowledged renewal was
+//!   sent. Of a gap between two commits or changes of leader, at most [`GAP_COUNTED_NS`] and four round trips count as
+//!   served.
 //! - Once it is silent, a rival gets the lease after the group has answered promptly for that duration and [`LATE_NS`].
 //!
 //! # Time and units
