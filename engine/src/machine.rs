@@ -38,9 +38,9 @@ pub(crate) mod versions;
 pub mod watches;
 
 pub(crate) use descriptor::growth;
-#[doc(hidden)]
-pub use idempotency::floor;
 pub use idempotency::{application, request, source};
+#[doc(hidden)]
+pub use idempotency::{floor, order};
 #[doc(hidden)]
 pub use keys::collections;
 pub use keys::{kv, scrub, stats, stored, strings};

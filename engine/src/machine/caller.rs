@@ -10,6 +10,7 @@
 use super::application::ApplicationId;
 use super::carried::Carried;
 use super::command::{Command, Op};
+use super::order::{Position, encode_envelope};
 use super::{custom, pending};
 
 /// Returns the user that a valid command names, carried or not.
@@ -32,7 +33,8 @@ pub fn attribute(command: &Command<'_>, user: &str) -> Option<Vec<u8>> {
     let (carried, write) = Carried::read(command)?;
     let write = attribute(&write, user)?;
     let id = carried.request.and_then(ApplicationId::decode).map(|id| id.only_for(user));
-    Some(encode(&Carried { fence: carried.fence, request: id.as_deref().or(carried.request) }.around(&write)))
+    let carried = Carried { fence: carried.fence, request: id.as_deref().or(carried.request) };
+    Some(encode_envelope(carried, Position::of(command), &write))
 }
 
 /// Returns the request digest that a write would have had below feature version 5, if it names a user.

@@ -6,8 +6,11 @@
 //! ```text
 //!  Carry { flags: what there is, number, time: the token, key: the id, value: [ command ] }
 //! ```
+//!
+//! From feature version 6, a [position](super::order) may precede the id in the key.
 
 use super::command::{Command, Flags, Op};
+use super::order::POSITION_BYTES;
 use crate::base::ids::{EntryId, Epoch, LogIndex};
 
 /// The fencing token and request id of a write.
@@ -21,6 +24,7 @@ pub struct Carried<'a> {
 
 const HAS_FENCE: Flags = Flags(1);
 const HAS_REQUEST: Flags = Flags(1 << 1);
+pub(super) const HAS_POSITION: Flags = Flags(1 << 2);
 
 impl<'a> Carried<'a> {
     /// Unwraps a validated [`Op::Carry`] into its options and inner command.
@@ -30,8 +34,16 @@ impl<'a> Carried<'a> {
         let token =
             EntryId { epoch: Epoch(command.number.cast_unsigned()), index: LogIndex(command.time.cast_unsigned()) };
         let fence = command.flags.has(HAS_FENCE).then_some(token);
-        let request = command.flags.has(HAS_REQUEST).then_some(command.key);
-        Some((Self { fence, request }, inner))
+        Some((Self { fence, request: Self::request_of(command) }, inner))
+    }
+
+    /// Returns the request id of a validated command, if it is an envelope with one.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn request_of(command: &Command<'a>) -> Option<&'a [u8]> {
+        let start = if command.flags.has(HAS_POSITION) { POSITION_BYTES } else { 0 };
+        command.key.get(start..).filter(|_| command.op == Op::Carry && command.flags.has(HAS_REQUEST))
     }
 
     /// Whether there is neither a token nor a request id.
@@ -58,7 +70,8 @@ impl<'a> Carried<'a> {
 
     /// Whether an envelope and the write inside it are valid.
     pub(super) fn is_valid(command: &Command<'_>) -> bool {
-        let is_known = command.flags.0 & !HAS_FENCE.with(HAS_REQUEST).0 == 0;
+        let is_known = command.flags.0 & !HAS_FENCE.with(HAS_REQUEST).with(HAS_POSITION).0 == 0;
+        let is_whole = !command.flags.has(HAS_POSITION) || command.key.len() >= POSITION_BYTES;
         // Lease commands take no request id: a replayed reply would promise time that has already passed.
         let has_id = command.flags.has(HAS_REQUEST);
         // Envelopes do not nest, which bounds the work on untrusted input.
@@ -66,6 +79,6 @@ impl<'a> Carried<'a> {
             let is_apt = inner.op != Op::Carry && !(has_id && inner.op == Op::Lease);
             is_apt && inner.op.is_write() && !inner.op.is_keyless() && inner.validate().is_ok()
         };
-        is_known && Command::decode(command.value).is_ok_and(is_inner)
+        is_known && is_whole && Command::decode(command.value).is_ok_and(is_inner)
     }
 }

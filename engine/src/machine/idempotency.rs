@@ -1,8 +1,10 @@
-//! Deduplication of retried writes, by request id or by sequence number.
+//! Deduplication of retried writes, by request id or by sequence number, and their order.
 
 pub mod application;
 #[doc(hidden)]
 pub mod floor;
+#[doc(hidden)]
+pub mod order;
 pub mod request;
 pub mod source;
 
@@ -36,12 +38,13 @@ pub(super) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
     })
 }
 
-/// Returns the growth of a write with a fencing token or a request id.
+/// Returns the growth of a write with a fencing token, a request id or a position.
 fn growth(command: &Command<'_>) -> usize {
     let Some((carried, inner)) = &Carried::read(command) else { return 0 };
     // Blocking pops must work when memory is full.
     let id = carried.request.filter(|_| !evaluation::is_receipt(inner));
     let kept = id.map_or(0, |id| RECORD_OVERHEAD_BYTES + id.len() + ANSWER_BYTES_MAX);
+    let kept = kept + order::Position::of(command).map_or(0, |_| order::RECORD_BYTES);
     let growth = growth_max(inner);
     // The write may be staged. One that only frees memory is always admitted, although staging it takes a little.
     let is_kept = carried.fence.is_some() && growth > 0 && inner.is_deferrable();

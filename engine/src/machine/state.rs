@@ -13,6 +13,7 @@
 mod access;
 mod clock;
 mod evaluation;
+mod order;
 mod output;
 mod parts;
 mod pins;
@@ -430,6 +431,10 @@ impl State {
         let Some((carried, inner)) = Carried::read(command) else {
             return answer.error("ERR the command that was brought is none");
         };
+        if turn != Turn::Settled && !order::admit(self, at, (command, order::Effect::Immediate { drafted: 0 }), answer)
+        {
+            return;
+        }
         let Some(id) = carried.request else { return self.execute(at, carried.fence, &inner, answer) };
         let attempt = Attempt { at, turn, first: self.kv.slots().first, id, write: inner };
         if self.requests.admit(&attempt, answer) {
@@ -523,6 +528,9 @@ impl State {
 
     fn propose(&mut self, at: At, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
         let write = Command::decode(command.value).expect("checked before it was proposed");
+        if !order::admit(self, at, (&write, order::Effect::Proposed), answer) {
+            return;
+        }
         source::catch_up(&mut self.requests.sources, at.slot, &write, proposed::of_slot(&self.proposed, at.slot));
         proposed::propose(&mut self.proposed, at, command, answer);
     }

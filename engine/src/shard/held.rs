@@ -21,7 +21,8 @@ use crate::base::time::{Instant, earlier};
 use crate::control::record::Ask;
 use crate::engine::Engine;
 use crate::group::output::Token;
-use crate::machine::command::{Change, Command, Op, changes_of};
+use crate::machine::carried::Carried;
+use crate::machine::command::{Change, Command, changes_of};
 use crate::machine::extension::evaluation::{has_reply, is_effects, is_script};
 use crate::machine::proposed;
 use crate::machine::read_through::is_read_through_error;
@@ -94,8 +95,8 @@ impl Keys {
 
 /// Returns the request id of a command, and the key to whose slot that belongs.
 fn request_id(command: &Command<'_>) -> Option<[Box<[u8]>; 2]> {
-    let has_id = command.op == Op::Carry && !command.key.is_empty();
-    has_id.then(|| [command.key.into(), command.executed().routing_key().into()])
+    let id = Carried::request_of(command).filter(|id| !id.is_empty())?;
+    Some([id.into(), command.executed().routing_key().into()])
 }
 
 #[derive(Debug)]

@@ -1,9 +1,13 @@
 //! Retried requests take effect once and get the same reply.
 
+use quorate_engine::machine::carried::Carried;
 use quorate_engine::machine::command::{Command, Flags, Op};
+use quorate_engine::machine::order::{EARLY, LATE, Position, encode_envelope};
 use quorate_engine::testing::cluster::Cluster;
+use quorate_engine::testing::collections::Counting;
+use quorate_engine::time::LogTime;
 
-use crate::support::{A, B, Calls, G, assert_starts, config, grant, increment, set, warm};
+use crate::support::{A, B, Calls, G, assert_starts, config, encoded, grant, increment, set, warm};
 
 const BALANCE: &[u8] = b"balance";
 
@@ -187,5 +191,24 @@ fn a_redelivered_stream_takes_effect_once_across_takeovers_and_restarts() {
     // After a flush, the stream can be delivered again.
     assert_eq!(cluster.call(Command::new(Op::Flush, b"")), "OK");
     assert_eq!(add(&mut cluster, "feed#1", 5), "5");
+    cluster.check();
+}
+
+#[test]
+fn scripts_with_positions_stay_in_order_within_a_batch() {
+    let mut cluster = warm(config());
+    let script = encoded(Counting::Add.of("n").command());
+    let mut submit_all = |numbers: &[u64]| {
+        let submit = |&number: &u64| {
+            let position = Position { client: [1; 16], number, after: number - 1, deadline: LogTime(u64::MAX) };
+            let write = encode_envelope(Carried::default(), Some(position), &script);
+            cluster.submit(Command::check(&write).unwrap())
+        };
+        let tokens: Vec<_> = numbers.iter().map(submit).collect();
+        cluster.settle();
+        tokens.into_iter().map(|token| cluster.told(token)).collect::<Vec<_>>()
+    };
+    assert_eq!(submit_all(&[2, 1, 2, 3, 1, 5]), [EARLY, "1", "2", "3", LATE, EARLY]);
+    assert_eq!(submit_all(&[2, 4, 5]), [LATE, "4", "5"]);
     cluster.check();
 }

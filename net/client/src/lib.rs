@@ -33,6 +33,7 @@
 //! - C1. A ticket completes exactly once.
 //! - C2. A write is resent only after a refusal that rules out any effect, or with the same request id
 //!   ([`blocking::Client::execute_once`], and the Tokio client).
+//! - C3. A refused write is not resent after a later write to its slot may have taken effect. It ends as refused instead.
 //!
 //! # Time and units
 //! A timeout starts at the first poll after submission, so submitting reads no clock. Deadlines are checked once per
@@ -69,6 +70,7 @@ mod backoff;
 mod connection;
 mod endpoint;
 mod failover;
+mod holds;
 mod lanes;
 mod routes;
 mod security;
@@ -326,6 +328,13 @@ impl RefusedBy<'static> {
         code: RefusalCode::Timeout,
         details: [0, 0],
         text: "TIMEOUT the deadline passed; the command had no effect and can be retried",
+    };
+
+    /// A retry would have put a refused write behind a later one.
+    pub(crate) const OVERTAKEN: Self = Self {
+        code: RefusalCode::Overload,
+        details: [0, 0],
+        text: "OVERLOAD 0 the write was refused and had no effect; it was not retried, because a later one has overtaken it",
     };
 }
 

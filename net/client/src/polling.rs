@@ -472,9 +472,6 @@ impl Client {
                     self.overload_count += settle(&mut self.window, verdict, (now, self.options.backoff), completions);
                 }
             });
-            if is_busy && !is_kept {
-                target.hold(now);
-            }
             let unanswered = self.window.take_unanswered(link);
             if !is_kept || target.is_spent(now, self.window.lanes().is_busy(link), unanswered) {
                 target.close(now);

@@ -5,6 +5,7 @@
 //! - P1. After an unknown outcome, a request is sent again only if that is [safe](Repeat::Safe).
 //! - P2. After an unknown outcome, a request never ends as refused: a refusal says nothing about earlier attempts.
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
 use quorate_engine::machine::application::{ApplicationId, Lifetime};
@@ -63,7 +64,7 @@ impl Retry {
     pub fn pause_after(&mut self, now: Instant, error: RequestError) -> Result<Duration, RequestError> {
         let backoff = |micros| Backoff::default().pause(Duration::from_micros(micros), self.deadline.0, self.count);
         let pause = match error {
-            // The polling client backs off from these within an attempt, so only a handle brings them here.
+            // The polling client backs off from these within an attempt, unless a later write has overtaken the command.
             RequestError::Refused { code: RefusalCode::Overload, details: [micros, _], .. } => backoff(micros),
             RequestError::Refused { code: RefusalCode::NotLeader | RefusalCode::Stopping, .. }
             | RequestError::Submit(SubmitError::Full { .. }) => backoff(0),
@@ -93,10 +94,26 @@ impl Retry {
         self.count = self.count.saturating_add(1);
         // An attempt that has no time to be answered would turn a refusal into an unknown outcome.
         if self.deadline.since(now) <= pause + pause.min(PAUSE) {
-            let refusal = self.refusal.take().unwrap_or_else(|| refused(RefusedBy::TIMED_OUT));
-            return Err(self.conclude(refusal));
+            return Err(self.give_up());
         }
         Ok(pause)
+    }
+
+    /// Returns the error of a request that has no time for another attempt.
+    pub(crate) fn give_up(&mut self) -> RequestError {
+        let refusal = self.refusal.take().unwrap_or_else(|| refused(RefusedBy::TIMED_OUT));
+        self.conclude(refusal)
+    }
+
+    #[cfg(feature = "tokio")]
+    pub(crate) fn deadline(&self) -> Instant {
+        self.deadline
+    }
+
+    /// Whether an attempt has had an unknown outcome.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        self.unknown.is_some()
     }
 
     /// Returns the error of a request whose last attempt ends with `refusal` (P2).
@@ -128,9 +145,15 @@ pub(crate) fn is_forgotten(error: &RequestError) -> bool {
     matches!(error, RequestError::Answer { text } if text.starts_with("FORGOTTEN") || text.starts_with("NOSESSION"))
 }
 
-/// Whether a node may have refused a write for its lane, because it has yet to learn of an upgrade. It has had no effect (P2).
+/// Whether a node may have refused a write for its lane or position, because it has yet to learn of an upgrade. It has had no effect (P2).
 pub(crate) fn may_lack_lanes(error: &RequestError) -> bool {
     matches!(error, RequestError::Refused { code: RefusalCode::NotBuilt, .. })
+}
+
+/// Returns bytes that another client cannot guess.
+pub(crate) fn secret() -> [u8; 16] {
+    let [high, low] = [0, 1].map(|half| u128::from(RandomState::new().hash_one(half)));
+    (high << 64 | low).to_le_bytes()
 }
 
 /// Returns when the session of this name was opened.

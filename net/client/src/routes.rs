@@ -37,9 +37,6 @@ const REPLACED_PROBES_MAX: u8 = 10;
 const ABANDON_AFTER: Duration = Duration::from_millis(500);
 /// A leader that was replaced by a planned move has this long to pass on the commands that it held meanwhile.
 const REPLACED_GRACE: Duration = Duration::from_millis(100);
-/// After a connection breaks under commands, those of its groups wait this long. The seed node may not have noticed yet that the
-/// leader is dead, and would forward a second window of writes whose outcome is then unknown.
-const HOLD_AFTER_BREAK: Duration = Duration::from_millis(50);
 const RECONNECT_AFTER: Duration = Duration::from_secs(1);
 /// An idle connection is read this often, so that a command is not sent to a node that has closed it.
 pub(super) const CHECK_IDLE_EVERY: Duration = Duration::from_millis(1);
@@ -74,7 +71,6 @@ pub(super) struct Target {
     led_at: Instant,
     connection: Option<Connection>,
     connect_at: Instant,
-    held_until: Instant,
     read_at: Instant,
     /// When a command was last sent while none was in flight.
     busy_since: Instant,
@@ -161,7 +157,7 @@ impl Routes {
         Some(Link(position? + 1))
     }
 
-    /// Returns the lane for a command, or `None` if it has to wait: for earlier ones of its group, or after a break.
+    /// Returns the lane for a command, or `None` if it has to wait for earlier ones of its group.
     #[inline]
     pub(super) fn choose(&mut self, next: Next, lanes: &Lanes, options: &ClientOptions, now: Instant) -> Option<Lane> {
         let Some(group) = next.group else { return Some(Lane::default()) };
@@ -170,9 +166,6 @@ impl Routes {
             None => (busy.is_none_or(|link| link == Link::SEED).then_some(Link::SEED)?, None),
             Some(slot) => {
                 let (leader, part) = self.leader_of(group, slot);
-                if leader.and_then(|link| self.target(link)).is_some_and(|target| now < target.held_until) {
-                    return None;
-                }
                 self.routable_count += 1;
                 // A part is split off because it is never idle. So it waits to change to its leader, which takes a round trip.
                 let direct = busy.or_else(|| self.usable(leader?, lanes, options, now));
@@ -251,7 +244,6 @@ impl Target {
             led_at: never,
             connection: None,
             connect_at: never,
-            held_until: never,
             read_at: never,
             busy_since: never,
             unanswered: None,
@@ -323,11 +315,6 @@ impl Target {
         } else {
             !self.is_leader || self.unanswered.is_some() || connection.farewell().is_some()
         }
-    }
-
-    /// Holds back the commands of its groups, because the connection has broken under some.
-    pub(super) fn hold(&mut self, now: Instant) {
-        self.held_until = now.saturating_add(HOLD_AFTER_BREAK);
     }
 
     pub(super) fn close(&mut self, now: Instant) {

@@ -16,22 +16,28 @@
 //! # }
 //! ```
 //!
-//! One task drives a [polling client](crate::polling) for all clones. Commands that are awaited concurrently are pipelined, and
-//! have no order among each other.
+//! One task drives a [polling client](crate::polling) for all clones. Commands that are awaited concurrently are pipelined.
+//!
+//! # Order
+//! A command is submitted when its future is first polled. Writes to one slot take effect in the order of submission, also when they
+//! are retried. A write that fails or times out does not stop later ones, and never takes effect after them. Below feature version 6,
+//! a write with an unknown outcome may. Reads and blocking commands have no order.
 //!
 //! # Cancellation
 //! Dropping a future stops its retries. A write that was already queued may still happen, at most once.
 //!
 //! # Bounds
-//! Beyond [`ClientOptions::window`] commands, callers wait for a free place, within their timeout.
+//! [`ClientOptions::window`] writes may be in flight, and as many other commands. Further callers wait, within their timeout.
 
 mod driver;
 mod feed;
 mod follower;
+mod ids;
 mod lease;
 mod retry;
+mod sequencer;
+mod write;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_engine::ids::EntryId;
@@ -40,21 +46,20 @@ use quorate_engine::machine::lease::{GRANT_SESSION, LeaseVerb};
 
 use crate::blocking::{RequestError, Response};
 use crate::follow::StreamCursor;
-use crate::{ClientOptions, ConnectError, Security, Submission, polling};
+use crate::retry::Repeat;
+use crate::{ClientOptions, ConnectError, Security, Submission, WINDOW_MAX, now, polling};
 use driver::Driver;
 pub use feed::Feed;
 pub use follower::Follower;
 pub use lease::Lease;
 pub use quorate_engine::feed::{Cursor, Event, Start};
-use retry::RequestIds;
+use write::{Write, WriteOptions};
 
 /// A cheaply cloneable client. Its connections close when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub struct Client {
     driver: Driver,
-    /// `None` if writes get no request ids.
-    ids: Option<Arc<RequestIds>>,
-    fence: Option<EntryId>,
+    options: WriteOptions,
 }
 
 impl Client {
@@ -72,24 +77,26 @@ impl Client {
     /// As [`polling::Client::connect`].
     pub async fn connect_with(options: ClientOptions, security: &Security) -> Result<Self, ConnectError> {
         let (address, security) = (options.addresses.first().cloned().unwrap_or_default(), security.clone());
+        // Writes have their own half of the window, so that neither they nor reads can crowd out the others.
+        let window = options.window.saturating_mul(2).min(WINDOW_MAX).max(options.window);
+        let options = ClientOptions { window, ..options };
         // Resolving names blocks.
         let connected = ::tokio::task::spawn_blocking(move || polling::Client::connect_with(options, &security)).await;
         let client = connected.map_err(|error| ConnectError::Unreachable { address, source: error.into() })??;
-        let slots = client.slot_map().expect("the handshake has brought it");
-        Ok(Self { driver: Driver::spawn(client), ids: Some(Arc::new(RequestIds::new(slots))), fence: None })
+        Ok(Self { driver: Driver::spawn(client), options: WriteOptions { has_ids: true, fence: None } })
     }
 
     /// Returns a clone whose writes present a [lease's](Lease::token) fencing token.
     #[must_use]
     pub fn fenced(&self, token: EntryId) -> Self {
-        Self { fence: Some(token), ..self.clone() }
+        Self { options: WriteOptions { fence: Some(token), ..self.options }, ..self.clone() }
     }
 
     /// Returns a clone whose writes get no request ids. The cluster then stores no replies, but a write is not retried once its
     /// outcome is unknown. That suits values which the next write replaces anyway, such as prices.
     #[must_use]
     pub fn without_request_ids(&self) -> Self {
-        Self { ids: None, ..self.clone() }
+        Self { options: WriteOptions { has_ids: false, ..self.options }, ..self.clone() }
     }
 
     /// Executes one command, and retries it within [`ClientOptions::request_timeout`] while that is safe.
@@ -108,7 +115,14 @@ impl Client {
     /// # Errors
     /// As [`Client::execute`].
     pub async fn execute_with(&self, submission: &Submission<'_>) -> Result<Response, RequestError> {
-        retry::execute(&self.driver, self.ids.as_deref(), self.fence, submission).await
+        let timeout = self.driver.timeout();
+        let deadline = now().saturating_add(submission.timeout.map_or(timeout, |own| own.min(timeout)));
+        if let Some(write) = Write::of(submission, self.options, deadline, timeout) {
+            return self.driver.write(write).await;
+        }
+        // A write that has no slot or is not logged at once cannot be deduplicated.
+        let safety = if submission.command.op.is_write() { Repeat::Unsafe } else { Repeat::Safe };
+        retry::repeat(&self.driver, *submission, safety, deadline).await
     }
 
     /// Acquires the lease on `resource`, and renews it until the guard is released or dropped. `holder` must be unique to the caller.

@@ -18,9 +18,11 @@ use quorate_engine::ids::{GroupId, Slot};
 use quorate_engine::machine::carried::Carried;
 use quorate_engine::machine::collections::following;
 use quorate_engine::machine::command::{Command, Op};
+use quorate_engine::machine::order::Position;
 use quorate_engine::slots::{SlotMap, slot_of};
 use quorate_engine::time::{Instant, nanos};
 
+use super::holds::Holds;
 use super::lanes::{Lane, Lanes, Link};
 use super::{Completion, Outcome, RefusedBy, Submission, SubmitError, Ticket, Token, UnknownCause, request_head};
 use crate::wire::{Level, RefusalCode, RequestHead, StatusRequest, encode_request_bytes};
@@ -28,7 +30,7 @@ use crate::wire::{Level, RefusalCode, RequestHead, StatusRequest, encode_request
 /// Buffer capacity that an entry retains for reuse, in bytes. Larger commands allocate.
 const COMMAND_KEPT_BYTES: usize = 16 << 10;
 /// No command is sent while so many bytes of writes are in flight. A node holds 16 MiB during a move, and a group takes 8 MiB
-/// uncommitted by default; what they refuse is retried out of order.
+/// uncommitted by default; what they refuse may be overtaken, and is then not retried.
 const SENT_BYTES_MAX: usize = 2 << 20;
 /// How often deadlines are checked.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(1);
@@ -50,8 +52,11 @@ pub(super) struct Window {
     count: u64,
     /// Numbers to be sent, in order of submission.
     queue: VecDeque<u64>,
-    /// Retry times, with their request numbers.
+    /// Retry times, with their request numbers. Writes to a slot wait in `holds` instead.
     pauses: BinaryHeap<Reverse<(Instant, u64)>>,
+    holds: Holds,
+    /// How many places have ever been used. They are the first.
+    used_len: usize,
     lanes: Lanes,
     /// The `counted_bytes` of the commands in phase `Sent`.
     sent_bytes: usize,
@@ -73,6 +78,8 @@ struct Place {
     command: Vec<u8>,
     /// Its length if it is a write, unless it blocks: it may then wait for a later command.
     counted_bytes: usize,
+    /// The slot whose writes it stays in order with, if it is a write that does not block.
+    slot: Option<Slot>,
     /// Whether its reply is expected at once. Long polls block, or name a group.
     is_prompt: bool,
     /// When it becomes prompt, if it waits for the entries of a stream.
@@ -149,6 +156,8 @@ impl Window {
             count: 0,
             queue: VecDeque::with_capacity(window),
             pauses: BinaryHeap::new(),
+            holds: Holds::new(),
+            used_len: 0,
             lanes: Lanes::default(),
             sent_bytes: 0,
             sweep_at: Instant(0),
@@ -229,6 +238,9 @@ impl Window {
         place.prompt_at = follows.then(|| super::now().saturating_add(Duration::from_nanos(wait_ns) + FOLLOW_GRACE));
         if submission.command.op.is_write() && !blocks {
             place.counted_bytes = place.command.len();
+            if let Task::Command { route: Route::Slot(slot), .. } = task {
+                place.slot = (!submission.command.op.is_keyless()).then_some(slot);
+            }
         }
         if !blocks && submission.group.is_none() {
             place.is_prompt = true;
@@ -248,6 +260,7 @@ impl Window {
         let number = self.count << ENTRY_INDEX_BITS | u64::from(index);
         self.queue.push_back(number);
         self.fresh.push(index);
+        self.used_len = self.used_len.max(index as usize + 1);
         let place = &mut self.places[index as usize];
         debug_assert!(place.phase == Phase::Free && place.command.is_empty(), "W1: place {index} is taken");
         *place = Place {
@@ -256,6 +269,7 @@ impl Window {
             task,
             command: std::mem::take(&mut place.command),
             counted_bytes: 0,
+            slot: None,
             is_prompt: false,
             prompt_at: None,
             began: Instant(0),
@@ -271,7 +285,13 @@ impl Window {
     pub(super) fn peek(&mut self, map: SlotMap) -> Option<Next> {
         loop {
             let number = *self.queue.front()?;
-            match self.find(number).filter(|place| place.phase == Phase::Queued).map(|place| place.task) {
+            let place = &mut self.places[index_of(number)];
+            let is_queued = place.number == number && place.phase == Phase::Queued;
+            let is_held = is_queued && place.slot.is_some_and(|slot| self.holds.try_join(slot, number));
+            if is_held {
+                place.phase = Phase::Pausing;
+            }
+            match (is_queued && !is_held).then_some(place.task) {
                 Some(Task::Status | Task::Command { route: Route::Unordered(_), .. }) => {
                     return Some(Next { group: None, routable: None });
                 }
@@ -290,6 +310,9 @@ impl Window {
         let place = &mut self.places[index_of(self.queue.pop_front().expect("it was peeked at"))];
         (place.phase, place.sent, place.lane) = (Phase::Sent, now, lane);
         self.lanes.enter(lane);
+        if let Some(slot) = place.slot {
+            self.holds.record_sent(slot);
+        }
         self.sent_bytes += place.counted_bytes;
         place.encode(out, map, now);
     }
@@ -305,8 +328,7 @@ impl Window {
                 Outcome::Unknown(_)
                     | Outcome::Refused(RefusedBy { code: RefusalCode::NoQuorum | RefusalCode::Unavailable, .. })
             );
-            self.release(number);
-            completions(Completion { ticket: Ticket(number), outcome });
+            self.finish(number, outcome, completions);
         }
     }
 
@@ -318,8 +340,11 @@ impl Window {
         let until = now.saturating_add(pause(number, place.attempts)).min(place.deadline);
         place.attempts += 1;
         place.phase = Phase::Pausing;
+        match place.slot {
+            Some(slot) => self.holds.hold(slot, number, until),
+            None => self.pauses.push(Reverse((until, number))),
+        }
         self.leave_lane(index_of(number));
-        self.pauses.push(Reverse((until, number)));
     }
 
     /// Completes the writes in flight on a lost connection as unknown, and requeues the reads.
@@ -331,9 +356,7 @@ impl Window {
             }
             let number = place.number;
             if matches!(place.task, Task::Command { is_write: true, .. }) {
-                self.release(number);
-                let outcome = Outcome::Unknown(UnknownCause::ConnectionLost);
-                completions(Completion { ticket: Ticket(number), outcome });
+                self.finish(number, Outcome::Unknown(UnknownCause::ConnectionLost), completions);
             } else {
                 place.phase = Phase::Queued;
                 self.leave_lane(index);
@@ -354,9 +377,26 @@ impl Window {
             place.phase = Phase::Queued;
             self.queue.push_back(number);
         }
+        if !self.holds.is_empty() {
+            self.resume_held(now, completions);
+        }
         if now >= self.sweep_at {
             self.sweep_at = now.saturating_add(SWEEP_INTERVAL);
             self.sweep(now, completions);
+        }
+    }
+
+    /// Puts the writes whose hold is over ahead of the queue, which may have later writes to their slots.
+    fn resume_held(&mut self, now: Instant, completions: Completions<'_>) {
+        for (number, slot) in self.holds.take_due(now).into_iter().rev() {
+            let is_overtaken = self.holds.is_overtaken(slot, number);
+            let Some(place) = self.find(number) else { continue };
+            if is_overtaken {
+                self.finish(number, Outcome::Refused(RefusedBy::OVERTAKEN), completions);
+            } else {
+                place.phase = Phase::Queued;
+                self.queue.push_front(number);
+            }
         }
     }
 
@@ -365,7 +405,7 @@ impl Window {
             return;
         }
         let mut queue_has_stale = false;
-        for index in 0..self.places.len() {
+        for index in 0..self.used_len {
             let place = &mut self.places[index];
             if place.phase != Phase::Free && place.prompt_at.take_if(|at| *at <= now).is_some() {
                 place.is_prompt = true;
@@ -381,13 +421,12 @@ impl Window {
                 let sent = self.unanswered.entry(place.lane.link.0).or_insert(place.sent);
                 *sent = place.sent.max(*sent);
             }
-            self.release(number);
             let outcome = if phase == Phase::Sent && is_write {
                 Outcome::Unknown(UnknownCause::Deadline)
             } else {
                 Outcome::Refused(RefusedBy::TIMED_OUT)
             };
-            completions(Completion { ticket: Ticket(number), outcome });
+            self.finish(number, outcome, completions);
         }
         if queue_has_stale {
             let places = &self.places;
@@ -402,8 +441,9 @@ impl Window {
             return Some(Instant(0));
         }
         let pause = self.pauses.peek().map(|Reverse((until, _))| *until);
-        let deadline = self.places.iter().filter(|place| place.phase != Phase::Free).map(Place::wake_at).min();
-        pause.into_iter().chain(deadline).min()
+        let deadline =
+            self.places[..self.used_len].iter().filter(|place| place.phase != Phase::Free).map(Place::wake_at).min();
+        pause.into_iter().chain(self.holds.wake_at()).chain(deadline).min()
     }
 
     fn find(&mut self, number: u64) -> Option<&mut Place> {
@@ -415,6 +455,17 @@ impl Window {
         let place = &self.places[index];
         self.lanes.leave(place.lane);
         self.sent_bytes -= place.counted_bytes;
+        if let Some(slot) = place.slot {
+            self.holds.record_ended(slot);
+        }
+    }
+
+    fn finish(&mut self, number: u64, outcome: Outcome<'_>, completions: Completions<'_>) {
+        if let Some(slot) = self.places[index_of(number)].slot.filter(|_| !matches!(outcome, Outcome::Refused(_))) {
+            self.holds.record_effect(slot, number);
+        }
+        self.release(number);
+        completions(Completion { ticket: Ticket(number), outcome });
     }
 
     fn release(&mut self, number: u64) {
@@ -448,10 +499,11 @@ impl Place {
         self.prompt_at.map_or(self.deadline, |at| at.min(self.deadline))
     }
 
-    /// Whether it is a write that changes no key, or whose request id lets a retry take its place.
+    /// Whether it is a write that changes no key, whose request id lets a retry take its place, or whose position keeps it from
+    /// following a later one.
     fn may_arrive_late(&self) -> bool {
         Command::decode(&self.command).is_ok_and(|command| match command.op {
-            Op::Carry => Carried::read(&command).is_some_and(|(carried, _)| carried.request.is_some()),
+            Op::Carry => Carried::request_of(&command).is_some() || Position::of(&command).is_some(),
             op => matches!(op, Op::SessionTime | Op::Lease | Op::LeaseRenew),
         })
     }

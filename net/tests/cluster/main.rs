@@ -102,3 +102,4 @@ mod tracking;
 mod transactions;
 mod upgrade;
 mod versions;
+mod write_order;

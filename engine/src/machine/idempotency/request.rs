@@ -238,6 +238,20 @@ pub(super) fn keep(answered: &mut Table<Answered>, at: At, name: &[u8], command:
     }
 }
 
+/// Returns the number in the record of a client's [order](super::order), or 0 if that has expired.
+pub(super) fn highest_number(answered: &Table<Answered>, at: At, name: &[u8]) -> u64 {
+    answered.get(at.slot, name).filter(|known| at.time < known.until).map_or(0, |known| known.command)
+}
+
+/// Raises the number and the end of such a record.
+pub(super) fn raise_number(answered: &mut Table<Answered>, at: At, name: &[u8], (number, until): (u64, LogTime)) {
+    answered.change(at.slot, name, |known| {
+        let live = known.as_ref().filter(|known| at.time < known.until);
+        let (command, until) = live.map_or((number, until), |live| (live.command.max(number), live.until.max(until)));
+        *known = Some(Answered { id: at.id, until, command, kept: Kept::Closed, is_application: true, user: None });
+    });
+}
+
 /// Returns the name under which the reply to a request is stored.
 pub(in crate::machine) fn record_name(id: &[u8]) -> &[u8] {
     ApplicationId::decode(id).map_or(id, |id| id.name())

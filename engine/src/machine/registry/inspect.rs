@@ -7,6 +7,7 @@ use crate::base::feature::FeatureVersion;
 use crate::base::ids::Slot;
 use crate::base::slots::slot_of;
 use crate::machine::application::ApplicationId;
+use crate::machine::carried::Carried;
 use crate::machine::collections;
 use crate::machine::command::{Change, Command, CommandError, Flags, Op, count_items, items};
 use crate::machine::confirmed_mark;
@@ -15,6 +16,7 @@ use crate::machine::descriptor::{Access, Keys, Right};
 use crate::machine::extension::{Extension, evaluation, transaction};
 use crate::machine::keys::kv::digest_of_record;
 use crate::machine::leases::lease::LeaseVerb;
+use crate::machine::order::Position;
 use crate::machine::proposed;
 
 impl<'a> Command<'a> {
@@ -50,7 +52,8 @@ impl<'a> Command<'a> {
         let command = self.executed();
         let is_revised = Extension::of(&command).is_some_and(|extension| extension.is_revised());
         let own = command.descriptor().since.max(family_of(&command).since);
-        let id = (self.op == Op::Carry).then(|| ApplicationId::decode(self.key)).flatten();
+        let id = Carried::request_of(self).and_then(ApplicationId::decode);
+        let own = if Position::of(self).is_some() { own.max(FeatureVersion::V6) } else { own };
         let own = id.map_or(own, |id| own.max(id.min_version()));
         let own = if is_revised { own.max(FeatureVersion::V3) } else { own };
         let is_unlimited = Extension::of(&command).is_some_and(|extension| extension.is_unlimited());

@@ -19,11 +19,12 @@ use quorate_engine::ids::GroupId;
 use quorate_engine::machine::application::lane;
 use quorate_engine::machine::carried::Carried;
 use quorate_engine::machine::command::{Command, Op};
+use quorate_engine::machine::order::{Position, encode_envelope};
 use quorate_engine::machine::request::SESSION_NS;
 use quorate_engine::time::Instant;
 
 use super::{Client, RequestError, Response};
-use crate::retry::{Repeat, Retry, is_forgotten, may_lack_lanes, session_name, session_time};
+use crate::retry::{Repeat, Retry, is_forgotten, may_lack_lanes, secret, session_name, session_time};
 use crate::{Submission, SubmitError, now};
 
 /// Sessions of one client.
@@ -35,6 +36,8 @@ pub(super) struct Sessions {
     /// Keeps other users from guessing the name of a lane.
     secret: RandomState,
     open: BTreeMap<GroupId, Session>,
+    /// Names the client in the positions of its writes.
+    client: Option<[u8; 16]>,
 }
 
 #[derive(Debug)]
@@ -45,7 +48,8 @@ struct Session {
 
 impl Client {
     /// Executes a write at most once, retrying until [`request_timeout`](crate::ClientOptions::request_timeout) while a
-    /// connection, a leader or a quorum is missing.
+    /// connection, a leader or a quorum is missing. From feature version 6, a write whose outcome stays unknown cannot take effect after
+    /// a later one that this method sends to its slot.
     ///
     /// Cost: a few more bytes on the wire and in the log, and cluster memory for up to ten minutes. From feature
     /// version 5, the next write to the same slot frees that.
@@ -70,7 +74,15 @@ impl Client {
             } else {
                 [&session[..], format!("-{}", self.sessions.count).as_bytes()].concat()
             };
-            let result = self.repeat(Carried { fence: None, request: Some(&id) }.around(&bytes), deadline);
+            let position = Position {
+                client: *self.sessions.client.get_or_insert_with(secret),
+                number: self.sessions.count,
+                after: 0,
+                deadline: session_time(&session)?.after(SESSION_NS),
+            };
+            let position = (has_lane && lane::offers_order(&session)).then_some(position);
+            let envelope = encode_envelope(Carried { fence: None, request: Some(&id) }, position, &bytes);
+            let result = self.repeat(Command::decode(&envelope).expect("encoded just now"), deadline);
             self.sessions.lane += u64::from(result.is_err());
             match result {
                 Err(error) if is_forgotten(&error) && now() < deadline => drop(self.sessions.open.remove(&group)),

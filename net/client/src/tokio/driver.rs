@@ -13,33 +13,42 @@ use quorate_engine::machine::command::{Command, Op};
 use tokio::io::unix::AsyncFd;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
+use super::ids::RequestIds;
+use super::sequencer::{self, Sequencer};
+use super::write::{Ended, Write};
 use crate::blocking::{RequestError, Response, refused, response_of};
 use crate::connection::Connection;
 use crate::polling::{self, Sleep};
+use crate::retry::secret;
 use crate::wire::RefusalCode;
 use crate::{RefusedBy, Submission, Ticket, UnknownCause, now};
 
 const IDLE_SLEEP: Duration = Duration::from_secs(1);
 /// The sleep of a task that cannot register a socket, for lack of descriptors.
 const BLIND_SLEEP: Duration = Duration::from_millis(1);
+/// The jobs that the task takes between two polls.
+const JOBS_PER_TURN: usize = 1024;
 const STOPPED: RefusedBy<'static> =
     RefusedBy { code: RefusalCode::Stopping, details: [0; 2], text: "UNAVAILABLE the client's runtime has shut down" };
 
 /// The callers' side of the task.
 #[derive(Clone, Debug)]
 pub(super) struct Driver {
-    /// Bounded by `window`.
+    /// Attempts are bounded by `window`. A write joins at once, because waiting for a place would lose its order.
     jobs: mpsc::UnboundedSender<Job>,
     window: Arc<Semaphore>,
     timeout: Duration,
 }
 
 #[derive(Debug)]
-struct Job {
-    command: Vec<u8>,
-    /// Its own command is a placeholder.
-    options: Submission<'static>,
-    caller: Caller,
+enum Job {
+    Attempt {
+        command: Vec<u8>,
+        /// Its own command is a placeholder.
+        options: Submission<'static>,
+        caller: Caller,
+    },
+    Write(Box<Write>, oneshot::Sender<Ended>),
 }
 
 /// The task keeps it until the command completes, so a dropped future frees its place then, and not before.
@@ -49,13 +58,33 @@ struct Caller {
     _place: OwnedSemaphorePermit,
 }
 
+impl sequencer::Caller for oneshot::Sender<Ended> {
+    fn is_waiting(&self) -> bool {
+        !self.is_closed()
+    }
+
+    fn finish(self, ended: Ended) {
+        // Its future may have been dropped.
+        let _ = self.send(ended);
+    }
+}
+
 impl Driver {
+    /// Half of the client's window is for writes.
     pub(super) fn spawn(client: polling::Client) -> Self {
         let (jobs, queue) = mpsc::unbounded_channel();
-        let driver =
-            Self { jobs, window: Arc::new(Semaphore::new(client.window())), timeout: client.request_timeout() };
-        tokio::spawn(Task { client, callers: HashMap::new(), sockets: Vec::new() }.run(queue));
-        driver
+        let (window, timeout) = (client.window() / 2, client.request_timeout());
+        let slots = client.slot_map().expect("the handshake has brought it");
+        let writes = Sequencer::new(RequestIds::new(slots, timeout, [secret(), secret()]), window);
+        tokio::spawn(Task { client, writes, callers: HashMap::new(), sockets: Vec::new() }.run(queue));
+        Self { jobs, window: Arc::new(Semaphore::new(window)), timeout }
+    }
+
+    /// Executes a write, with its retries. It has its place in the order once the future has been polled.
+    pub(super) async fn write(&self, write: Write) -> Ended {
+        let (reply, replied) = oneshot::channel();
+        self.jobs.send(Job::Write(Box::new(write), reply)).map_err(|_| refused(STOPPED))?;
+        replied.await.unwrap_or(Err(RequestError::Unknown(UnknownCause::ConnectionLost)))
     }
 
     /// Returns the default and longest timeout of a command.
@@ -78,7 +107,7 @@ impl Driver {
         let timeout = Some(deadline.since(now()));
         let options = Submission { command: Command::new(Op::Get, b""), level, timeout, read_after, group };
         self.jobs
-            .send(Job { command, options, caller: Caller { reply, _place: place } })
+            .send(Job::Attempt { command, options, caller: Caller { reply, _place: place } })
             .map_err(|_| refused(STOPPED))?;
         replied.await.unwrap_or(Err(RequestError::Unknown(UnknownCause::ConnectionLost)))
     }
@@ -90,6 +119,7 @@ impl Driver {
 
 struct Task {
     client: polling::Client,
+    writes: Sequencer<oneshot::Sender<Ended>>,
     callers: HashMap<Ticket, Caller>,
     /// Duplicates of the client's sockets, by the id of their connection.
     sockets: Vec<(u64, AsyncFd<OwnedFd>)>,
@@ -99,16 +129,19 @@ impl Task {
     /// Runs until all clones are dropped and their commands have completed.
     async fn run(mut self, mut queue: mpsc::UnboundedReceiver<Job>) {
         loop {
-            while let Ok(job) = queue.try_recv() {
+            for job in (0..JOBS_PER_TURN).map_while(|_| queue.try_recv().ok()) {
                 self.submit(job);
             }
             self.client.poll(|completion| {
                 if let Some(caller) = self.callers.remove(&completion.ticket) {
                     // Its future may have been dropped.
                     let _ = caller.reply.send(response_of(completion.outcome));
+                } else {
+                    self.writes.complete(now(), completion.ticket, response_of(completion.outcome));
                 }
             });
-            if queue.is_closed() && queue.is_empty() && self.callers.is_empty() {
+            self.writes.advance(now(), &mut |attempt| self.client.submit_with(attempt));
+            if queue.is_closed() && queue.is_empty() && self.callers.is_empty() && self.writes.is_empty() {
                 return;
             }
             if let Some(job) = self.sleep(&mut queue).await {
@@ -117,19 +150,30 @@ impl Task {
         }
     }
 
-    fn submit(&mut self, Job { command, options, caller }: Job) {
-        let command = Command::decode(&command).expect("encoded by `attempt`");
-        match self.client.submit_with(&Submission { command, ..options }) {
-            Ok(ticket) => drop(self.callers.insert(ticket, caller)),
-            Err(error) => drop(caller.reply.send(Err(error.into()))),
+    fn submit(&mut self, job: Job) {
+        match job {
+            Job::Attempt { command, options, caller } => {
+                let command = Command::decode(&command).expect("encoded by `attempt`");
+                match self.client.submit_with(&Submission { command, ..options }) {
+                    Ok(ticket) => drop(self.callers.insert(ticket, caller)),
+                    Err(error) => drop(caller.reply.send(Err(error.into()))),
+                }
+            }
+            Job::Write(write, reply) => {
+                let now = now();
+                self.writes.push(now, write, reply);
+                self.writes.advance(now, &mut |attempt| self.client.submit_with(attempt));
+            }
         }
     }
 
     /// Waits for a socket, a timer of the client, or a job.
     async fn sleep(&mut self, queue: &mut mpsc::UnboundedReceiver<Job>) -> Option<Job> {
         self.sockets.retain(|(id, _)| self.client.connections().any(|connection| connection.id() == *id));
+        let longest = self.writes.wake_at().map_or(IDLE_SLEEP, |at| at.since(now()).min(IDLE_SLEEP));
+        let is_idle = self.callers.is_empty() && self.writes.is_empty();
         // The reactor reports only changes, and a poll may have left input unread.
-        let Some(sleep) = self.client.prepare_wait(IDLE_SLEEP).filter(|sleep| !sleep.poll(Duration::ZERO)) else {
+        let Some(sleep) = self.client.prepare_wait(longest).filter(|sleep| !sleep.poll(Duration::ZERO)) else {
             tokio::task::yield_now().await;
             return None;
         };
@@ -138,7 +182,7 @@ impl Task {
         let watched: Vec<(u64, bool)> = connections.iter().map(|(it, wants_write)| (it.id(), *wants_write)).collect();
         let mut timer = pin!(tokio::time::sleep(if is_blind { timeout.min(BLIND_SLEEP) } else { timeout }));
         poll_fn(|context| match queue.poll_recv(context) {
-            Poll::Ready(job) if job.is_some() || self.callers.is_empty() => Poll::Ready(job),
+            Poll::Ready(job) if job.is_some() || is_idle => Poll::Ready(job),
             _ if take_readiness(&self.sockets, &watched, context) => Poll::Ready(None),
             _ => timer.as_mut().poll(context).map(|()| None),
         })

@@ -5,6 +5,7 @@
 
 use quorate_engine::feed;
 use quorate_engine::machine::application::ApplicationId;
+use quorate_engine::machine::carried::Carried;
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::machine::custom::journal::Switch;
 use quorate_engine::machine::descriptor::Keys;
@@ -39,7 +40,7 @@ pub(crate) fn of_parts(parts: &Parts, check: Check<'_>) -> Result<(), Denial> {
 /// Walks the needs of a validated engine command and of those nested in it.
 pub(crate) fn of_command(command: &Command<'_>, check: Check<'_>) -> Result<(), Denial> {
     // Only a node may say whose request it is. No user has a command of this name.
-    if command.op == Op::Carry && ApplicationId::decode(command.key).is_some_and(|id| id.has_owner()) {
+    if Carried::request_of(command).and_then(ApplicationId::decode).is_some_and(|id| id.has_owner()) {
         check(Need::Command("internal"))?;
     }
     let command = &command.executed();

@@ -9,7 +9,7 @@
 //! If the evaluator has a slice time, a request is suspended after it: within a script, or between the commands of a transaction.
 
 use core::time::Duration;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::removals::Removals;
 use super::{
@@ -34,6 +34,7 @@ use crate::machine::idempotency::request::record_name;
 use crate::machine::keys::key::Key;
 use crate::machine::keys::kv::{Kv, Moment};
 use crate::machine::leases::lease::At;
+use crate::machine::order::{Position, encode_envelope};
 use crate::machine::state::{State, key_end};
 use crate::protocol::entry::LARGE_COPIES;
 
@@ -190,9 +191,7 @@ impl Evaluated {
         if !self.is_recorded {
             return effects;
         }
-        let mut bytes = Vec::new();
-        Carried { fence: None, request: id }.around(&effects).encode_into(&mut bytes);
-        bytes
+        encode_envelope(Carried { fence: None, request: id }, Position::of(request), &effects)
     }
 }
 
@@ -219,6 +218,8 @@ pub(crate) struct Draft {
     flushed: Option<Database>,
     /// The request ids that it has used.
     ids: BTreeSet<Key>,
+    /// The last number of each client whose writes have positions.
+    numbers: BTreeMap<[u8; 16], u64>,
     /// The buffer of the write that is being executed.
     stamped: Vec<u8>,
 }
@@ -231,6 +232,7 @@ impl Draft {
             copied: BTreeSet::new(),
             flushed: None,
             ids: BTreeSet::new(),
+            numbers: BTreeMap::new(),
             stamped: Vec::new(),
         }
     }
@@ -241,6 +243,7 @@ impl Draft {
         // Unlike `clear`, this keeps the root node.
         while self.copied.pop_last().is_some() {}
         while self.ids.pop_last().is_some() {}
+        while self.numbers.pop_last().is_some() {}
         self.flushed = None;
     }
 
@@ -274,9 +277,7 @@ impl Draft {
         let (Carried { fence, request: id }, command) = unwrapped(request);
         let (at, is_claim) = (At { id: scope.id, slot: self.slot, time: scope.time }, is(&command, &[CLAIM]));
         let (mut reply, resumed) = (core::mem::take(&mut result.reply), result.progress.take());
-        if resumed.is_none()
-            && id.is_some_and(|id| !scope.state.admits(at, (id, is_claim), &command, &mut AnswerSink::into(&mut reply)))
-        {
+        if resumed.is_none() && !self.admits(scope.state, at, request, &mut AnswerSink::into(&mut reply)) {
             return Evaluated { reply, ..Evaluated::default() };
         }
         if scope.counts_uses && has_script(&command) {
@@ -319,9 +320,20 @@ impl Draft {
         }
         // Whatever became of a claim, a copy that comes late must not run.
         let lacks_receipt = is_claim && result.writes.is_empty() && planted::is(bugs::EMPTY_CLAIM_FORGOTTEN);
-        result.is_recorded = id.is_some() && (abort.is_none() || is_claim) && !lacks_receipt;
+        let position = Position::of(request);
+        let needs_envelope = id.is_some() || (position.is_some() && !result.is_read());
+        result.is_recorded = needs_envelope && (abort.is_none() || is_claim) && !lacks_receipt;
+        self.numbers.extend(position.filter(|_| result.is_recorded).map(|it| (it.client, it.number)));
         self.ids.extend(id.map(|id| Key::new(record_name(id))));
         Evaluated { reply, ..result }
+    }
+
+    /// Returns whether a request's position and id let it run. Otherwise answers it.
+    fn admits(&self, state: &State, at: At, request: &Command<'_>, answer: &mut AnswerSink<'_>) -> bool {
+        let (Carried { request: id, .. }, command) = unwrapped(request);
+        let drafted = Position::of(request).and_then(|it| self.numbers.get(&it.client).copied()).unwrap_or(0);
+        state.admits_position(at, (request, drafted), answer)
+            && id.is_none_or(|id| state.admits(at, (id, is(&command, &[CLAIM])), &command, answer))
     }
 
     fn copy(&mut self, state: &State, key: &[u8]) {

@@ -23,6 +23,8 @@ use crate::machine::command::{Command, Op};
 pub(super) const MARKER: u8 = 1;
 /// Older releases ignore the value of [`Op::SessionTime`].
 const WANTED: &[u8] = b"lanes";
+/// Below the suffix of every group at feature version 5.
+const ORDER_OFFERED: i64 = -(1 << 33);
 
 /// Encodes the id of a lane's write. `name` has 1 to 64 bytes, and is unique in the slot. It must be hard to guess,
 /// because a write to any key of the slot with the same name and number gets the stored reply.
@@ -42,15 +44,29 @@ pub fn open_session(key: &[u8]) -> Command<'_> {
     Command { value: WANTED, ..Command::new(Op::SessionTime, key) }
 }
 
-/// Returns the number that a leader puts at the end of a session's name. A negative one offers lanes.
+/// Returns the number that a leader puts at the end of a session's name. A negative one offers lanes, and one of
+/// [`ORDER_OFFERED`] or less offers positions too.
 pub(crate) fn session_suffix(command: &Command<'_>, group: i64, version: FeatureVersion) -> i64 {
-    if command.value == WANTED && version >= FeatureVersion::V5 { -1 - group } else { group }
+    if command.value != WANTED || version < FeatureVersion::V5 {
+        group
+    } else if version < FeatureVersion::V6 {
+        -1 - group
+    } else {
+        ORDER_OFFERED - group
+    }
 }
 
 /// Whether the reply to [`open_session`] says that the cluster has lanes.
 #[must_use]
 pub fn is_offered(session: &[u8]) -> bool {
     session.windows(2).any(|pair| pair == b".-")
+}
+
+/// Whether that reply says that writes may have a [position](crate::machine::order).
+#[must_use]
+pub fn offers_order(session: &[u8]) -> bool {
+    let suffix = str::from_utf8(session).ok().and_then(|name| name.split_once('.')?.1.parse::<i64>().ok());
+    suffix.is_some_and(|suffix| suffix <= ORDER_OFFERED)
 }
 
 #[cfg(test)]
@@ -121,6 +137,7 @@ mod tests {
     fn lanes_are_offered_on_request_from_feature_version_5() {
         assert_eq!(Command::check(&write(b"a", 1, 9)).unwrap().min_version(), FeatureVersion::V5);
         for (command, version, expected) in [
+            (open_session(b"k"), FeatureVersion::V6, true),
             (open_session(b"k"), FeatureVersion::V5, true),
             (open_session(b"k"), FeatureVersion::V4, false),
             (Command::new(Op::SessionTime, b"k"), FeatureVersion::V5, false),
@@ -131,6 +148,7 @@ mod tests {
                 Replica::new().state.apply(ENTRY, Slot(0), LogTime(0), &command, &mut AnswerSink::into(&mut reply));
                 let Some((Answer::Bulk(session), _)) = Answer::read(&reply) else { panic!("{reply:?}") };
                 assert_eq!(is_offered(session), expected);
+                assert_eq!(offers_order(session), version == FeatureVersion::V6);
             }
         }
     }

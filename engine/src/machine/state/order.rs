@@ -1,0 +1,77 @@
+//! Decides whether it is the turn of a write that has a [position](crate::machine::order).
+
+use super::State;
+use crate::machine::answer::AnswerSink;
+use crate::machine::command::Command;
+use crate::machine::extension::evaluation;
+use crate::machine::leases::lease::At;
+use crate::machine::order::{EARLY, Position};
+use crate::machine::proposed;
+
+/// How a write is about to take effect.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Effect {
+    /// At once. `drafted` is the last number of its client that the leader has evaluated, but not applied yet.
+    Immediate { drafted: u64 },
+    /// After a database has accepted it.
+    Proposed,
+}
+
+/// Gives a write its turn, if it has a position. Returns whether it goes on to its request id; otherwise it has been answered.
+pub(super) fn admit(
+    state: &mut State,
+    at: At,
+    (write, effect): (&Command<'_>, Effect),
+    answer: &mut AnswerSink<'_>,
+) -> bool {
+    let Some(position) = Position::of(write) else { return true };
+    // Later entries depend on what the leader has evaluated, so that is never refused.
+    match refusal(state, at, position, effect).filter(|_| !evaluation::is_effects(&write.executed())) {
+        Some(refusal) => is_retry_or_refuse(state, at, (write, refusal), answer),
+        None => {
+            position.record_in(&mut state.requests.answered, at);
+            true
+        }
+    }
+}
+
+/// As [`admit`], without any effect.
+pub(super) fn admits(
+    state: &State,
+    at: At,
+    (write, effect): (&Command<'_>, Effect),
+    answer: &mut AnswerSink<'_>,
+) -> bool {
+    let refusal = Position::of(write).and_then(|position| refusal(state, at, position, effect));
+    refusal.is_none_or(|refusal| is_retry_or_refuse(state, at, (write, refusal), answer))
+}
+
+fn refusal(state: &State, at: At, position: Position, effect: Effect) -> Option<&'static str> {
+    let last = position.last_in(&state.requests.answered, at);
+    let mut unsettled = proposed::of_slot(&state.proposed, at.slot)
+        .filter_map(|write| Position::of(&write))
+        .filter(|other| other.client == position.client);
+    match effect {
+        Effect::Immediate { drafted } => position
+            .refusal(at.time, last.max(drafted))
+            .or_else(|| unsettled.any(|other| other.number < position.number).then_some(EARLY)),
+        // A retry is settled after its original, and then gets that one's reply.
+        Effect::Proposed => {
+            position.refusal(at.time, last).filter(|_| !unsettled.any(|other| other.number == position.number))
+        }
+    }
+}
+
+/// A write whose request id is spent cannot execute, so its id answers it at any time.
+fn is_retry_or_refuse(
+    state: &State,
+    at: At,
+    (write, refusal): (&Command<'_>, &str),
+    answer: &mut AnswerSink<'_>,
+) -> bool {
+    let is_retry = state.is_spent(at.slot, at.time, write);
+    if !is_retry {
+        answer.error(refusal);
+    }
+    is_retry
+}
