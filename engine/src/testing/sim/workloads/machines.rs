@@ -28,6 +28,7 @@ use crate::machine::answer::Answer;
 use crate::machine::application::{ApplicationId, Contents, lane};
 use crate::machine::carried::Carried;
 use crate::machine::custom::{Call, Context, Machine, Machines, Maintenance, RestoreError};
+use crate::machine::order::{Position, encode_envelope};
 use crate::testing::sim::Sim;
 use crate::testing::sim::names::Names;
 use crate::testing::sim::plan::{MS, Plan};
@@ -230,9 +231,13 @@ impl Caller {
         } else {
             ApplicationId::encode(key, &id, Contents::default(), Duration::from_secs(3600))
         };
-        let mut carried = Vec::new();
-        Carried { fence: None, request: id.as_deref() }.around(&command).encode_into(&mut carried);
-        (self.key.clone(), carried)
+        let position = self.has_lane.then(|| Position {
+            client: key.iter().fold(0_u128, |name, byte| name.rotate_left(8) ^ u128::from(*byte)).to_le_bytes(),
+            number: self.released.unwrap_or(self.calls) + 1,
+            after: 0,
+            deadline: LANE_DEADLINE,
+        });
+        (self.key.clone(), encode_envelope(Carried { fence: None, request: id.as_deref() }, position, &command))
     }
 
     /// Handles the reply at true time `now`, when `active` is the highest version. Returns which of [`SOMETIMES`] it
