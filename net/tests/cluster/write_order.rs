@@ -114,8 +114,14 @@ fn calls_stay_in_order_through_a_kill_a_planned_stop_and_a_pause() {
 }
 
 #[test]
-fn writes_stay_in_order_through_overload_moves_splits_and_merges() {
-    let mut cluster = Cluster::start(&Shape::three().set("balance", "auto", false).set("limits", "waiters_max", 64));
+fn writes_stay_in_order_at_a_node_that_has_room_for_a_third_of_them() {
+    let mut cluster = Cluster::start(&Shape::three().set("limits", "waiters_max", IN_FLIGHT / 3));
+    check_order(&mut cluster, increment, |_, progress| progress.wait_for_writes());
+}
+
+#[test]
+fn writes_stay_in_order_through_moves_splits_and_merges() {
+    let mut cluster = Cluster::start(&Shape::three().set("balance", "auto", false));
     check_order(&mut cluster, increment, |cluster, progress| {
         for order in ["move 0 --leader 2", "split 0", "merge 1 2"] {
             for line in [order, "plan --wait"] {
