@@ -141,7 +141,7 @@ impl Desk {
             self.renews_at_ms = now_ms + 200;
         }
         if self.in_flight.is_none() && self.renews_at_ms <= now_ms {
-            self.in_flight = Some(self.cluster.submit(Command::decode(&self.renewal).unwrap()));
+            self.in_flight = Some(self.cluster.submit(Command::decode(&self.renewal).expect("it was just encoded")));
         }
     }
 

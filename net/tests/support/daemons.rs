@@ -448,6 +448,13 @@ impl Cluster {
         until(&format!("node {node} counts again under node {leader}"), || self.check_member(leader, node));
     }
 
+    /// As [`Cluster::wait_for_member`], under any leader.
+    pub(crate) fn wait_for_rejoin(&self, node: u16) {
+        until(&format!("node {node} counts again"), || {
+            self.nodes.iter().find_map(|leader| self.check_member(leader.id, node))
+        });
+    }
+
     fn check_member(&self, leader: u16, node: u16) -> Option<()> {
         let (leading, own) = (self.try_status(leader)?, self.try_status(node)?);
         let group = leading.groups.first()?;

@@ -75,7 +75,7 @@ fn encoded(command: Command<'_>) -> Vec<u8> {
 
 /// Executes a command, and returns the uses that the leader records within 5 ms.
 fn uses_of(cluster: &mut Cluster, command: Command<'_>) -> Vec<String> {
-    let token = cluster.submit(Command::decode(&encoded(command)).unwrap());
+    let token = cluster.submit(Command::decode(&encoded(command)).expect("it was just encoded"));
     cluster.run_for(5);
     cluster.assert_done(token);
     drain(cluster)

@@ -203,7 +203,7 @@ impl Wal {
         let (mut disk, mut versions) = (MemoryDisk::default(), Versions::new(""));
         let limits = Limits { file_bytes: 16 << 10, ..Limits::default() };
         let recorder = Recorder::start((cluster.engine_mut(A), &mut versions), (Mode::Async, limits), Log::default());
-        Self { recorder, versions, writer: Writer::create(&mut disk).unwrap(), disk }
+        Self { recorder, versions, writer: Writer::create(&mut disk).expect("an empty disk"), disk }
     }
 
     /// Records 20 rounds of `write`. Returns the oldest file.
@@ -213,11 +213,11 @@ impl Wal {
             cluster.run_for(20);
             let (now, engine) = (cluster.now(), cluster.engine_mut(A));
             if let Some(mut batch) = self.recorder.end_turn(engine, &mut self.versions, now) {
-                self.writer.append(&mut self.disk, &mut batch).unwrap();
+                self.writer.append(&mut self.disk, &mut batch).expect("the disk has room");
                 self.recorder.on_synced(engine, &mut self.versions, now, batch);
             }
         }
-        self.disk.files().unwrap().into_iter().min().unwrap()
+        self.disk.files().expect("the disk is in memory").into_iter().min().expect("a log has a file")
     }
 
     /// Stops all nodes, and has node A lead with this log. Returns the error of the stop, if any.
@@ -227,9 +227,9 @@ impl Wal {
         IS_BROKEN.set(false);
         let mut stopped = cluster.stop(A);
         stopped.disk = self.disk;
-        cluster.start_from(&stopped).unwrap();
+        cluster.start_from(&stopped).expect("the log is whole");
         lead(cluster, A);
-        closed.err().map(|error| error.downcast::<Incomplete>().unwrap().to_string())
+        closed.err().map(|error| error.downcast::<Incomplete>().expect("no other error is injected").to_string())
     }
 }
 
