@@ -163,6 +163,11 @@ impl<'a> AnswerSink<'a> {
         self.is_wanted() && !self.is_over
     }
 
+    /// Returns how many more bytes stay within the limit.
+    pub(super) fn room_bytes(&self) -> usize {
+        if self.is_over { 0 } else { self.end_max.saturating_sub(self.out.as_ref().map_or(0, |out| out.len())) }
+    }
+
     /// Writes each of `members`, until nothing more would be kept.
     pub(super) fn each<T>(&mut self, members: impl Iterator<Item = T>, mut write: impl FnMut(&mut Self, T)) {
         for member in members {

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!  flags   0x80
-//!  number  unlimited << 17 | revised << 16 | module id << 8 | subcommand id
+//!  number  reply limit << 32 | identifying << 18 | unlimited << 17 | revised << 16 | module id << 8 | subcommand id
 //!  time    free for the module; not compared when a request is retried
 //!  key     decides the slot
 //!  value   items: the module's arguments, then any number of nested commands
@@ -18,7 +18,8 @@
 //!
 //! Applying an existing entry never changes. Where the next feature version corrects the rules of a command, the leader marks its
 //! entry as *revised*. Clients need not know, and a retry that spans the upgrade is still the same request. Likewise, from
-//! version 5 it marks a write that adds to a collection as *unlimited*.
+//! version 5 it marks a write that adds to a collection as *unlimited*. From version 6 it marks an `XADD` as *identifying*, and
+//! gives a *reply limit* in bytes to the commands whose outcome depends on one.
 
 pub mod conditional;
 pub mod decimal;
@@ -35,7 +36,7 @@ pub mod transaction;
 
 use core::ops::Range;
 
-use super::collections::{self, takes_reply_limit};
+use super::collections;
 use super::command::{
     Command, ENVELOPE, Flags, HEAD_BYTES, NUMBER_AT, Op, TIME_AT, count_items, edit_each, items, limit_at, push_item,
 };
@@ -48,6 +49,11 @@ use crate::base::feature::FeatureVersion;
 const REVISED: i64 = 1 << 16;
 /// The bit of `number` that lifts the size limit of a collection.
 const UNLIMITED: i64 = 1 << 17;
+/// The bit of `number` with which the first entry of a stream gives it an identity.
+const IDENTIFYING: i64 = 1 << 18;
+const REPLY_LIMIT_SHIFT: u32 = 32;
+/// The bits of `number` that hold the reply limit, or 0.
+const REPLY_LIMIT: i64 = (i32::MAX as i64) << REPLY_LIMIT_SHIFT;
 
 /// An encoded extension command, as the builders of the modules return it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -184,12 +190,24 @@ impl<'a> Extension<'a> {
         self.command.number & UNLIMITED != 0
     }
 
+    /// Whether it gives an identity to a stream that has had no entry.
+    pub(super) fn is_identifying(&self) -> bool {
+        self.command.number & IDENTIFYING != 0
+    }
+
+    /// Returns the most bytes that the leader allows for the reply, if it has stated that.
+    pub(super) fn reply_limit(&self) -> Option<usize> {
+        usize::try_from(self.command.number >> REPLY_LIMIT_SHIFT).ok().filter(|bytes| *bytes > 0)
+    }
+
     /// Checks the envelope and the nested commands, after the descriptor's own check has bounded their depth.
     pub(super) fn is_valid(&self, descriptor: &Descriptor) -> bool {
         let command = &self.command;
         let Some(nested) = count_items(command.value).and_then(|count| count.checked_sub(1)) else { return false };
         let may_lack_keys = matches!(descriptor.keys, Keys::Listed(_));
-        u16::try_from(command.number & !(REVISED | UNLIMITED)).is_ok()
+        u16::try_from(command.number & !(REVISED | UNLIMITED | IDENTIFYING | REPLY_LIMIT)).is_ok()
+            && (!self.is_identifying() || collections::identifies(command))
+            && (self.reply_limit().is_none() || collections::takes_reply_limit(command))
             && (!self.is_unlimited() || collections::grows(command))
             && (!self.is_revised() || descriptor.has_revision)
             && (descriptor.access != Access::Read) == command.op.is_write()
@@ -238,10 +256,11 @@ pub(crate) fn revision(command: &Command<'_>, version: FeatureVersion) -> Option
 fn collection_marks(command: &Command<'_>, version: FeatureVersion) -> Option<i64> {
     let revised = if collections::has_revision(command, version) { REVISED } else { 0 };
     let unlimited = if version >= FeatureVersion::V5 && collections::grows(command) { UNLIMITED } else { 0 };
-    Some(revised | unlimited).filter(|marks| *marks != 0)
+    let identifying = if version >= FeatureVersion::V6 && collections::identifies(command) { IDENTIFYING } else { 0 };
+    Some(revised | unlimited | identifying).filter(|marks| *marks != 0)
 }
 
-/// Marks the collection commands within an encoded command, carried or not, as revised and unlimited if `version` allows.
+/// Gives the collection commands within an encoded command, carried or not, the marks that `version` allows.
 pub(crate) fn revise_collections(bytes: &mut [u8], version: FeatureVersion) {
     let Some(command) = Command::decode(bytes).ok().filter(|_| version >= FeatureVersion::V4) else { return };
     let start = command.encoded_len() - command.executed().encoded_len();
@@ -254,21 +273,48 @@ pub(crate) fn revise_collections(bytes: &mut [u8], version: FeatureVersion) {
     });
 }
 
-/// Returns the offset of the field that takes the longest reply of a pop, carried or not.
+/// Returns the offset and the new bytes of the field that limits the reply to a write, carried or not; `None` if it takes no limit.
+/// They include the marks of its [`revision`].
 #[inline]
-pub(crate) fn reply_limit_at(command: &Command<'_>) -> Option<Range<usize>> {
-    let start = command.encoded_len() - Some(command.executed()).filter(takes_reply_limit)?.encoded_len();
-    Some(start + TIME_AT..start + HEAD_BYTES)
+pub(crate) fn reply_limit(
+    command: &Command<'_>,
+    version: FeatureVersion,
+    bytes_max: usize,
+) -> Option<(Range<usize>, [u8; 8])> {
+    let executed = command.executed();
+    let limit = || i64::from(i32::try_from(bytes_max.max(1)).unwrap_or(i32::MAX));
+    let (at, field) = if version < FeatureVersion::V6 {
+        collections::takes_limit_in_time(&executed).then(|| (TIME_AT, limit()))?
+    } else if collections::takes_reply_limit(&executed) {
+        let number = (executed.number & !REPLY_LIMIT) | collection_marks(&executed, version).unwrap_or(0);
+        (NUMBER_AT, number | (limit() << REPLY_LIMIT_SHIFT))
+    } else {
+        return None;
+    };
+    let start = command.encoded_len() - executed.encoded_len() + at;
+    Some((start..start + size_of::<i64>(), field.to_le_bytes()))
 }
 
-/// Shares a number of bytes for replies among the pops of an encoded command.
-fn set_reply_limit(bytes: &mut [u8], bytes_max: usize) {
-    let (is_pop, mut count) = (|bytes: &[u8]| Command::decode(bytes).is_ok_and(|it| takes_reply_limit(&it)), 0);
-    edit_each(bytes, &mut |command| count += usize::from(is_pop(command)));
-    let Some(share) = bytes_max.checked_div(count) else { return };
-    edit_each(bytes, &mut |command| {
-        if is_pop(command) {
-            command[TIME_AT..HEAD_BYTES].copy_from_slice(&(share.max(1) as u64).to_le_bytes());
+/// Shares a number of bytes for replies among the commands within an encoded one that take a limit.
+///
+/// Each claim may have them all, because its entries stay in the stream if the reply of a transaction is dropped.
+fn set_reply_limit(bytes: &mut [u8], version: FeatureVersion, bytes_max: usize) {
+    let (mut count, mut claim_count) = (0_usize, 0);
+    edit_each(bytes, &mut |leaf| {
+        if let Some(command) = Command::decode(leaf).ok().filter(|it| reply_limit(it, version, 0).is_some()) {
+            count += 1;
+            claim_count += usize::from(collections::is_delivery(&command));
+        }
+    });
+    if count == 0 {
+        return;
+    }
+    let share = bytes_max / (count - claim_count).max(1);
+    edit_each(bytes, &mut |leaf| {
+        let limit =
+            |it: Command<'_>| reply_limit(&it, version, if collections::is_delivery(&it) { bytes_max } else { share });
+        if let Some((at, field)) = Command::decode(leaf).ok().and_then(limit) {
+            leaf[at].copy_from_slice(&field);
         }
     });
 }

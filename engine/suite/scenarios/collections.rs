@@ -1,5 +1,6 @@
 //! Collections, evaluated requests and claims. The daemon's tests compare the replies with those of Redis.
 
+mod bounds;
 mod rules;
 mod shares;
 

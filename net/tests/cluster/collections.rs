@@ -2,6 +2,7 @@
 
 mod bad_input;
 mod blocking;
+mod bounds;
 mod every_command;
 mod examples;
 mod key_names;

@@ -14,8 +14,9 @@ use crate::coherence::leader_of;
 use crate::daemons::{Cluster, DEADLINE, Shape, until};
 use crate::embedded_machines::start_three;
 use crate::order_book::start_exchange;
-use crate::resp::Reply;
+use crate::resp::{Reply, Resp};
 use crate::stopping::ask;
+use crate::transactions::run;
 
 /// Adds the entry `number-0` to the stream `s`, exactly once.
 fn add(cluster: &Cluster, node: u16, number: u64) {
@@ -81,6 +82,60 @@ fn a_new_stream_that_has_passed_the_cursor_is_not_taken_for_the_old_one() {
     assert_eq!(drain(client, &mut cursor), [Ok(1)]);
     ask(&cluster, 1, "DEL s");
     (1..=2).for_each(|number| add(&cluster, 1, number));
+    assert_fails(client, cursor, "ERR the stream");
+}
+
+#[test]
+fn a_new_stream_is_told_from_the_old_one_whatever_its_ids_and_entries() {
+    let cluster = Cluster::start(&Shape::one());
+    let client = &mut Client::connect(cluster.client(1)).unwrap();
+    for lines in [
+        // The ids start anew, and the reader's last entry is there again.
+        "DEL s; XADD s 1-0 n other; XADD s 2-0 n 2; XADD s 3-0 n 3",
+        // They continue, and as many entries are trimmed as the reader has counted.
+        "DEL s; XADD s 4-0 n 4; XADD s 5-0 n 5; XADD s MAXLEN 1 6-0 n 6",
+        "DEL s; XGROUP CREATE s g $ MKSTREAM; XSETID s 3-0; XADD s 4-0 n 4; XADD s 5-0 n 5; XTRIM s MAXLEN 0",
+        "XADD {s}new 1-0 n 1; XADD {s}new 2-0 n 2; RENAME {s}new s",
+        "MULTI; DEL s; XADD s 1-0 n 1; XADD s 2-0 n 2; EXEC",
+        "DEL s; EVAL return{redis.call('xadd','s','1','n','1'),redis.call('xadd','s','2','n','2')} 1 s",
+    ] {
+        let (resp, mut cursor) = (&mut cluster.connect(1), after(0));
+        run(resp, "DEL s; XADD s 1-0 n 1; XADD s 2-0 n 2");
+        assert_eq!(drain(client, &mut cursor), [Ok(1), Ok(2)]);
+        // It is the same stream after it has been away.
+        run(resp, "RENAME s {s}away; RENAME {s}away s");
+        assert_eq!(drain(client, &mut cursor), []);
+        assert!(!run(resp, &format!("XADD s 3-0 n unread; {lines}")).contains("-ERR"), "{lines}");
+        let result = client.follow(&mut cursor, Duration::ZERO);
+        assert!(format!("{result:?}").contains("deleted or replaced"), "{lines}: {result:?}");
+    }
+}
+
+#[test]
+fn a_saved_id_that_the_stream_has_never_held_is_a_gap() {
+    let cluster = Cluster::start(&Shape::one());
+    let client = &mut Client::connect(cluster.client(1)).unwrap();
+    [5, 7].into_iter().for_each(|number| add(&cluster, 1, number));
+    assert_eq!(drain(client, &mut after(2)), [Err(None), Ok(5), Ok(7)]);
+    assert_eq!(drain(client, &mut after(6)), [Err(None), Ok(7)]);
+    assert_eq!(drain(client, &mut after(5)), [Ok(7)]);
+}
+
+#[test]
+fn the_stream_of_a_new_instance_is_not_taken_for_that_of_the_deleted_one() {
+    let cluster = start_exchange(&Shape::one());
+    let (client, resp) = (&mut Client::connect(cluster.client(1)).unwrap(), &mut cluster.connect(1));
+    let mut cursor = StreamCursor::new(b"{ACME}:fills", StreamId::ZERO);
+    let trade = |resp: &mut Resp| {
+        for order in ["SELL 1 100 1", "BUY 2 100 1"] {
+            assert!(resp.ask(&["MACHINE.CALL", "{ACME}", "book", order]).text().contains("ACCEPTED"));
+        }
+    };
+    trade(resp);
+    assert_eq!(drain(client, &mut cursor), [Ok(1)]);
+    assert_eq!(run(resp, "MACHINE.DEL {ACME}; DEL {ACME}:fills"), "1 1");
+    (0..2).for_each(|_| trade(resp));
+    assert_eq!(run(resp, "XTRIM {ACME}:fills MAXLEN 1"), "1");
     assert_fails(client, cursor, "ERR the stream");
 }
 

@@ -247,8 +247,8 @@ impl Leading<'_> {
     ) -> Result<Submitted, Refusal> {
         let verdict = self.replica.check_watches(&shared.pool, request.slot, command, scan);
         let (answer_bytes_max, value_bytes_max) = (shared.settings.answer_bytes_max, shared.settings.value_bytes_max);
-        let mut decided =
-            transaction::decided(command, verdict, transaction::Limits { answer_bytes_max, value_bytes_max });
+        let limits = transaction::Limits { answer_bytes_max, value_bytes_max, version: shared.feature_version };
+        let mut decided = transaction::decided(command, verdict, limits);
         extension::revise_collections(&mut decided, shared.feature_version);
         let command = Command::decode(&decided).expect("encoded just now");
         self.submit_write(shared, now, &Request { command: &decided, ..*request }, command)
@@ -548,10 +548,8 @@ impl Leading<'_> {
 fn leader_patch(shared: &Shared, command: &Command<'_>) -> Option<(Range<usize>, [u8; 8])> {
     match limit_at(command) {
         Some(at) => Some((at, (shared.settings.value_bytes_max as u64).to_le_bytes())),
-        None if let Some(at) = extension::reply_limit_at(command) => {
-            Some((at, (shared.settings.answer_bytes_max as u64 / 2).to_le_bytes()))
-        }
-        None => extension::revision(command, shared.feature_version),
+        None => extension::reply_limit(command, shared.feature_version, shared.settings.answer_bytes_max / 2)
+            .or_else(|| extension::revision(command, shared.feature_version)),
     }
 }
 

@@ -181,6 +181,8 @@ pub(crate) enum Verdict {
 pub(crate) struct Limits {
     pub(crate) answer_bytes_max: usize,
     pub(crate) value_bytes_max: usize,
+    /// Decides how the limits are stated.
+    pub(crate) version: FeatureVersion,
 }
 
 /// Encodes a transaction, carried or not, with the leader's verdict and limits.
@@ -195,7 +197,7 @@ pub(crate) fn decided(command: &Command<'_>, verdict: Verdict, limits: Limits) -
     envelope[TIME_AT..HEAD_BYTES].copy_from_slice(&time.to_le_bytes());
     if command.executed().nested().any(|nested| nested.op == Op::Append || nested.is_extension()) {
         set_value_limit(envelope, limits.value_bytes_max);
-        set_reply_limit(envelope, limits.answer_bytes_max / 2);
+        set_reply_limit(envelope, limits.version, limits.answer_bytes_max / 2);
     }
     bytes
 }

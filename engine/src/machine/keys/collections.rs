@@ -8,10 +8,12 @@
 //!
 //! # Format
 //! A family's module id and a command's position in its table are part of the log. So are its replies, which request ids store.
-//! `time` holds the wall clock of a stream command, the seed of a random one, or the most bytes that a pop may answer.
+//! `time` holds the wall clock of a stream command, the seed of a random one, or below feature version 6 the most bytes that a pop
+//! may answer.
 //!
 //! # Bounds
-//! A collection holds what fits in memory; 64 MiB for an entry from before feature version 5. A command has 131,072 arguments.
+//! A collection holds what fits in memory; 64 MiB for an entry from before feature version 5. A command has 131,072 arguments,
+//! or from version 6 four times as many if it has one key. `room` has the rules for long replies.
 
 mod algebra;
 mod args;
@@ -23,6 +25,7 @@ pub mod inspection;
 pub(crate) mod key_events;
 mod lists;
 mod moves;
+mod room;
 mod score;
 mod sets;
 mod sharing;
@@ -81,8 +84,10 @@ static FAMILIES: [&[Spec]; (STRINGS_MODULE + STRINGS_MODULE_COUNT - MODULE) as u
     hyperloglogs::SPECS,
 ];
 
-/// Most arguments of a command or transaction, and most elements that one command combines or pops.
+/// Most arguments of a command on several keys, and most elements that one logged command combines.
 pub const ELEMENTS_MAX: usize = 1 << 17;
+/// Most arguments of a command on one key, from feature version 6. The feed can still number its changes.
+const ARGUMENTS_MAX: usize = 1 << 19;
 pub(in crate::machine) const NO_WORKING_MEMORY: &str = "OOM running the command would take a replica beyond \
     node.resident_max, so nothing was done; do less at a time or add memory";
 const TOO_LARGE: &str = "ERR collection exceeds maximum allowed size (64 MiB)";
@@ -134,6 +139,12 @@ impl Id {
         if spec.is_random { encoded.with_time(random.cast_signed()) } else { encoded }
     }
 
+    /// Returns how many arguments it may have.
+    #[must_use]
+    pub fn arguments_max(self) -> usize {
+        self.spec().arguments_max()
+    }
+
     fn spec(self) -> &'static Spec {
         &FAMILIES[usize::from(self.0[0] - MODULE)][usize::from(self.0[1])]
     }
@@ -171,6 +182,23 @@ pub(in crate::machine) fn has_revision(command: &Command<'_>, version: FeatureVe
 #[inline]
 pub(in crate::machine) fn grows(command: &Command<'_>) -> bool {
     spec_of(command).is_some_and(|spec| spec.grows) && command.module() < STRINGS_MODULE
+}
+
+/// Whether it has more arguments than a node below feature version 6 accepts.
+pub(in crate::machine) fn is_long(command: &Command<'_>) -> bool {
+    command.value.len() > ELEMENTS_MAX * size_of::<u32>()
+        && spec_of(command).is_some()
+        && Args::of(command).nth(ELEMENTS_MAX).is_some()
+}
+
+/// Whether it may give a stream its identity.
+#[inline]
+pub(in crate::machine) fn identifies(command: &Command<'_>) -> bool {
+    spec_of(command).is_some_and(|spec| spec.identifies)
+}
+
+fn is_identifying(command: &Command<'_>) -> bool {
+    Extension::of(command).is_some_and(|extension| extension.is_identifying())
 }
 
 fn is_unlimited(command: &Command<'_>) -> bool {
@@ -227,9 +255,15 @@ pub(in crate::machine) fn is_delivery(command: &Command<'_>) -> bool {
     spec_of(command).is_some_and(|spec| consumer_groups::DELIVERIES.contains(&spec.name))
 }
 
-/// Whether `time` takes the most bytes that it may answer.
+/// Whether its entry states the most bytes that it may answer, from feature version 6.
 #[inline]
 pub(in crate::machine) fn takes_reply_limit(command: &Command<'_>) -> bool {
+    spec_of(command).is_some_and(|spec| spec.takes_reply_limit)
+}
+
+/// Whether `time` states that below feature version 6.
+#[inline]
+pub(in crate::machine) fn takes_limit_in_time(command: &Command<'_>) -> bool {
     spec_of(command).is_some_and(|spec| spec.pops && !spec.descriptor.needs_wall_clock)
 }
 
@@ -286,9 +320,14 @@ pub(in crate::machine) trait Steps {
     /// Returns the most bytes that the writes may still have.
     fn room_bytes(&self) -> usize;
 
-    /// Returns how many of them a reply may have that must not be lost, such as that of a pop.
+    /// Returns how many of them a reply may have that must be kept, such as one under a request id.
     fn reply_room_bytes(&self) -> usize {
         self.room_bytes()
+    }
+
+    /// Returns how many of them the reply to a pop or claim may have.
+    fn taken_bytes_max(&self) -> usize {
+        self.room_bytes() / 2
     }
 
     /// Whether there is memory to log a further write, and to build its value.
@@ -384,25 +423,9 @@ impl Target<'_> {
         let bytes_max = if is_unlimited(self.command) { usize::MAX } else { STRING_BYTES_MAX };
         self.edit(kind, |collection| check_size(collection, added, bytes_max).and_then(|()| edit(collection)))
     }
-
-    /// Returns the most bytes that a pop may answer.
-    fn reply_bytes_max(&self) -> usize {
-        usize::try_from(self.command.time).ok().filter(|max| *max > 0).unwrap_or(STRING_BYTES_MAX)
-    }
 }
 
 fn check_size(collection: &OwnedCollection, added: usize, bytes_max: usize) -> Outcome {
     let bytes = collection.view().records().totals().bytes;
     if bytes.saturating_add(added) <= bytes_max { Ok(()) } else { Err(TOO_LARGE.into()) }
-}
-
-/// Returns how many of the elements with these lengths a pop takes: at least one, and no more than fit its reply.
-fn poppable(lens: impl Iterator<Item = usize>, bytes_max: usize) -> usize {
-    const FRAMING_BYTES: usize = 40;
-    let mut bytes = 0;
-    let fits = |(rank, len): &(usize, usize)| {
-        bytes += len + FRAMING_BYTES;
-        *rank == 0 || bytes <= bytes_max
-    };
-    lens.take(ELEMENTS_MAX).enumerate().take_while(fits).count()
 }

@@ -81,7 +81,7 @@ impl Instances {
     pub(super) fn emit(&mut self, context: &mut Context<'_>, command: &Command<'_>, emit: Emit) {
         let slot = context.at.slot;
         for (position, add) in command.nested().enumerate() {
-            if output::apply(context.kv, slot, &add).is_none() {
+            if output::apply(context.kv, context.at, &add).is_none() {
                 context.kv.history_mut().record_idle_write(position);
             }
         }

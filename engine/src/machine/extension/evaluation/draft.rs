@@ -485,7 +485,12 @@ impl Evaluation<'_> {
             let buffer = core::mem::take(&mut self.draft.stamped);
             let mut stamped = self.stamped(command, buffer);
             if command.is_extension() {
-                set_reply_limit(&mut stamped, self.reply_room_bytes() / 2);
+                let bytes_max = if self.scope.version < FeatureVersion::V6 {
+                    self.reply_room_bytes() / 2
+                } else {
+                    self.taken_bytes_max().min(answer.room_bytes())
+                };
+                set_reply_limit(&mut stamped, self.scope.version, bytes_max);
                 revise_collections(&mut stamped, self.scope.version);
             }
             self.execute(&stamped, answer);
@@ -692,6 +697,10 @@ impl Steps for Evaluation<'_> {
         self.room_bytes().min(self.scope.limits.reply_bytes.saturating_sub(self.result.messages.len()))
     }
 
+    fn taken_bytes_max(&self) -> usize {
+        self.room_bytes().min(self.scope.limits.answer_bytes) / 2
+    }
+
     fn remaining_ns(&self, deadline: LogTime) -> i64 {
         i64::try_from(deadline.0.saturating_sub(self.moment.time.0)).unwrap_or(i64::MAX)
     }
@@ -727,6 +736,9 @@ impl Calls for Evaluation<'_> {
             answer.error(NOT_ALLOWED);
         } else if version < FeatureVersion::V4 && (is_wide || command.min_version() >= FeatureVersion::V4) {
             answer.error(NEEDS_UPGRADE);
+        } else if version < FeatureVersion::V6 && collections::is_long(command) {
+            answer
+                .error("ERR a command with so many arguments needs feature version 6; run `quorate upgrade finalize`");
         } else if self.abort.is_none() && !answer.try_within(bytes_max, |answer| self.run_one(command, answer)) {
             self.abort("ERR a reply within the script is longer than 4 MiB, so nothing was done; read less at a time");
         }
@@ -766,7 +778,11 @@ mod tests {
         transfer.push(&Command { number: -2, ..Command::new(Op::Increment, b"{t}a") });
         transfer.push(&Command { number: 2, ..Command::new(Op::Increment, b"{t}b") });
         let (transfer, mut draft) = (transfer.build(), Draft::new(slot));
-        let limits = transaction::Limits { answer_bytes_max: 1 << 20, value_bytes_max: 1 << 20 };
+        let limits = transaction::Limits {
+            answer_bytes_max: 1 << 20,
+            value_bytes_max: 1 << 20,
+            version: FeatureVersion::LATEST,
+        };
         for verdict in [Verdict::Commit, Verdict::Abort] {
             let logged = transaction::decided(&transfer.command(), verdict, limits);
             assert!(draft.replay(&state, LogTime(0), &Command::decode(&logged).unwrap()));

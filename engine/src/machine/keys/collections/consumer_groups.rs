@@ -1,17 +1,22 @@
 //! Consumer groups: who has been given which entries of a stream, and which of those are acknowledged.
 //!
 //! # Bounds
-//! A command delivers up to [`DELIVERIES_MAX`] entries of a stream, and stops after the one that exceeds [`DELIVERY_BYTES_MAX`].
+//! `XREADGROUP` and `XAUTOCLAIM` deliver up to [`DELIVERIES_MAX`] entries of a stream, and stop after the one that exceeds
+//! [`DELIVERY_BYTES_MAX`]. So does an `XCLAIM` from before feature version 6; a later one claims [all or nothing](super::room).
 //! A full stream can still be consumed: groups may take it to twice the size of a collection. Pending entries do not
 //! count against the size up to which `XADD` is accepted.
+
+use itertools::Either;
 
 use super::args::{Args, End, SYNTAX, shown};
 use super::spec::Spec;
 use super::stream_info::{self, idle_ms};
-use super::streams::records::{Counters, Group, OVERHEAD_BYTES, Pending, Stream};
+use super::streams::records::{Counters, Group, ID_REPLY_BYTES, OVERHEAD_BYTES, Pending, Stream};
 use super::streams::{KIND, StreamId, now_ms};
 use super::waiting::{Blocking, StreamRead};
-use super::{Fault, Outcome, Steps, TOO_LARGE, Target, build, check_size, collection_of, is_revised, is_unlimited};
+use super::{
+    Fault, Outcome, Steps, TOO_LARGE, Target, build, check_size, collection_of, is_revised, is_unlimited, room,
+};
 use crate::machine::answer::AnswerSink;
 use crate::machine::answer::typed::Token;
 use crate::machine::command::Command;
@@ -40,6 +45,7 @@ pub(super) const SPECS: &[Spec] = &[
     of_group(Spec::write("xclaim", claim))
         .timed()
         .pops()
+        .limits_reply()
         .grows(|claim| records_bytes(claim, Args::of(claim).len()))
         .revised(),
     of_group(Spec::write("xautoclaim", claim_idle))
@@ -263,29 +269,32 @@ fn meaningless(id: &[u8]) -> Fault {
 fn read(steps: &mut dyn Steps, command: &Command<'_>, answer: &mut AnswerSink<'_>) -> Outcome {
     let query = StreamRead::parse(command, "xreadgroup")?;
     let [name, consumer] = query.group.ok_or("ERR Missing GROUP option for XREADGROUP")?;
-    let mut deliveries = Vec::new();
+    let mut sizes = Vec::new();
     for (key, id) in query.streams() {
         let stream = Stream::of(collection_of(steps.keys(), key, KIND)?);
         let group = stream.group(name).ok_or_else(|| no_key_or_group(key, name, " in XREADGROUP with GROUP option"))?;
-        let count_max = query.count.min(DELIVERIES_MAX);
-        let count = match id {
-            b">" => stream.entries_after(group.delivered).len().min(count_max),
+        let entries = match id {
+            b">" => Either::Left(stream.records.range(stream.entries_after(group.delivered)).map(|(_, value)| value)),
             b"$" | b"+" => return Err(meaningless(id)),
             _ => {
                 let after = StreamId::parse(id)?;
-                group.pending_of(stream, Some(consumer), (after, StreamId::MAX)).take(count_max).count()
+                let own = group.pending_of(stream, Some(consumer), (after, StreamId::MAX));
+                let own = own.filter(move |pending| pending.id > after);
+                Either::Right(own.map(move |pending| stream.entry(pending.id).unwrap_or_default()))
             }
         };
-        // The count bounds the memory that is reserved.
-        deliveries.push((key, id, count.to_string()));
+        sizes.push(entries.take(query.count.min(DELIVERIES_MAX)).map(move |value| stream.reply_bytes(value)));
     }
+    // The entry holds the reply. Each count also bounds the memory that its step reserves.
+    let counts = room::share(sizes, steps.reply_room_bytes().min(answer.room_bytes()) / 2);
     let (mut found, mut bytes) = (Vec::new(), 0);
-    for (key, id, count) in &deliveries {
-        // The entry holds the reply. Later streams wait for the next call.
-        if !found.is_empty() && bytes + DELIVERY_BYTES_MAX > steps.reply_room_bytes() / 2 {
+    for ((key, id), count) in query.streams().zip(counts) {
+        // Such a reply aborts the whole request.
+        if bytes > answer.room_bytes() {
             break;
         }
-        let args = [*key, name, consumer, id, count.as_bytes()]
+        let count = count.to_string();
+        let args = [key, name, consumer, id, count.as_bytes()]
             .into_iter()
             .chain(query.is_acknowledged.then_some(&b"noack"[..]));
         let entries = match steps.write(&build(DELIVER, args).command()) {
@@ -297,8 +306,10 @@ fn read(steps: &mut dyn Steps, command: &Command<'_>, answer: &mut AnswerSink<'_
             Ok(entries) => entries,
         };
         let is_empty = matches!(crate::machine::answer::Answer::read(&entries), Some((_, [])));
-        bytes += entries.len();
-        found.extend((*id != b">" || !is_empty).then_some((key, entries)));
+        if id != b">" || !is_empty {
+            bytes += entries.len();
+            found.push((key, entries));
+        }
     }
     answer.typed(|answer| {
         if found.is_empty() {
@@ -394,20 +405,27 @@ fn claim(target: &mut Target<'_>, mut args: Args<'_>, answer: &mut AnswerSink<'_
     args.list(ids.len())?;
     let claim = Claim::parse(args, now_ms)?;
     let delivered_ms = claim.delivered_ms.filter(|ms| (0..=now_ms).contains(ms)).unwrap_or(now_ms);
+    // Returns how often an entry has been delivered, if it can be claimed.
+    let delivery_count = |stream: Stream<'_>, id| match group.pending(stream.records, id) {
+        Some(pending) => (idle_ms(pending.delivered_ms, now_ms) >= idle_min_ms).then_some(pending.delivery_count),
+        None => claim.is_forced.then_some(1),
+    };
+    let limit = room::reply_limit(target.command);
+    if let Some(bytes_max) = limit {
+        let stream = Stream::of(target.get(KIND)?);
+        let claimed = ids.iter().filter_map(|id| delivery_count(stream, *id).and_then(|_| stream.entry(*id)));
+        let size = |value| if claim.are_ids_enough { ID_REPLY_BYTES } else { stream.reply_bytes(value) };
+        room::count_whole(claimed.map(size), bytes_max)?;
+    }
     edit(target, |collection| {
         Group { delivered: group.delivered.max(claim.last), ..group }.save(collection);
         for id in ids {
             let stream = Stream::of(collection.view());
-            let count = match group.pending(stream.records, id) {
-                _ if stream.entry(id).is_none() => {
-                    group.acknowledge(collection, id);
-                    continue;
-                }
-                Some(pending) if idle_ms(pending.delivered_ms, now_ms) >= idle_min_ms => pending.delivery_count,
-                None if claim.is_forced => 1,
-                Some(_) | None => continue,
-            };
-            if delivery.has_room() {
+            if stream.entry(id).is_none() {
+                group.acknowledge(collection, id);
+            } else if let Some(count) = delivery_count(stream, id)
+                && (limit.is_some() || delivery.has_room())
+            {
                 let count = claim.delivery_count.unwrap_or(count.saturating_add((!claim.are_ids_enough).into()));
                 delivery.add(collection, id, Some((delivered_ms, count)));
             }

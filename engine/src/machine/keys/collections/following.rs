@@ -3,11 +3,14 @@
 //! A stream does not record the ids that it has trimmed, but it counts the entries ever added. Those that a reader has *passed* are
 //! all but the ones still stored after its id. If they are more than the reader has counted, it has missed the difference.
 //!
-//! A stream has no identity either. It counts as replaced if it contradicts the reader's count or its last entry.
+//! A stream counts as replaced if it has another [identity](Stream::identity) than the one that the reader has counted in, or if it
+//! contradicts that count or the reader's last entry. A stream without an identity is older than feature version 6, or continues
+//! the count of a deleted one.
 //!
 //! # Format
-//! The arguments are an id and the reader's *mark*, which is empty at first: its count, and the digest of the entry with that id
-//! or 0. The answer is an array of the next mark, the entries missed (nil if that is unknown), and then each entry as in `XRANGE`.
+//! The arguments are an id and the reader's *mark*, which is empty at first: its count, the digest of the entry with that id
+//! or 0, and the stream's identity if it has one. The answer is an array of the next mark, the entries missed (nil if that is
+//! unknown), and then each entry as in `XRANGE`.
 //!
 //! # Bounds
 //! An answer has at most `BATCH_LEN` entries. If they are several, they take at most `BATCH_BYTES` in the stream.
@@ -18,7 +21,7 @@ use super::args::{Args, SYNTAX};
 use super::spec::Spec;
 use super::streams::records::{Counters, Stream};
 use super::streams::{KIND, StreamId};
-use super::{Outcome, Source, build, poppable, spec_of};
+use super::{Outcome, Source, build, room, spec_of};
 use crate::base::feature::FeatureVersion;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, count_items};
@@ -66,11 +69,11 @@ fn read(source: Source<'_>, _: Args<'_>, answer: &mut AnswerSink<'_>) -> Outcome
     let position = Position::of(source)?;
     let stream = position.stream;
     let unread = || stream.records.range(stream.entries_after(position.after));
-    let len = poppable(unread().take(BATCH_LEN).map(|(_, value)| value.len()), BATCH_BYTES);
+    let len = room::count_fitting(unread().take(BATCH_LEN).map(|(_, value)| value.len()), BATCH_BYTES);
     let last = unread().take(len).last().map(|(_, value)| value).or_else(|| stream.entry(position.after));
-    let mark = [(position.passed + len) as u64, last.map_or(0, digest_of)].map(u64::to_le_bytes);
+    let mark = [(position.passed + len) as u64, last.map_or(0, digest_of)].into_iter().chain(stream.identity());
     answer.array(2 + len);
-    answer.bulk(mark.as_flattened());
+    answer.bulk(&mark.flat_map(u64::to_le_bytes).collect::<Vec<_>>());
     match position.missed_count() {
         Some(count) => answer.count(count),
         None => answer.nil(),
@@ -97,15 +100,23 @@ impl<'a> Position<'a> {
         let (mut args, stream) = (Args::of(source.command), Stream::of(source.get(KIND)?));
         let after = StreamId::parse(args.value()?)?;
         let mark = args.value()?;
-        let (counted, digest) = match numbers(mark) {
-            Some(([count, digest], [])) => (usize::try_from(count).ok(), digest),
-            _ if mark.is_empty() => (None, 0),
+        let (counted, digest, identity) = match numbers(mark) {
+            Some(([count, digest], [])) => (usize::try_from(count).ok(), digest, None),
+            Some(([count, digest], rest)) if let Some(([identity], [])) = numbers(rest) => {
+                (usize::try_from(count).ok(), digest, Some(identity))
+            }
+            _ if mark.is_empty() => (None, 0, None),
             _ => return Err(SYNTAX.into()),
         };
         let added = usize::try_from(stream.counters.added).unwrap_or(0);
         let passed = added.saturating_sub(stream.entries_after(after).len());
         let has_other_entry = digest != 0 && stream.entry(after).is_some_and(|entry| digest_of(entry) != digest);
-        if has_other_entry || after > stream.counters.last || counted.is_some_and(|counted| counted > passed) {
+        let has_other_identity = counted > Some(0) && stream.identity().is_some_and(|own| Some(own) != identity);
+        if has_other_identity
+            || has_other_entry
+            || after > stream.counters.last
+            || counted.is_some_and(|counted| counted > passed)
+        {
             return Err(REPLACED.into());
         }
         Ok(Self { stream, after, passed, counted })
@@ -120,7 +131,9 @@ impl<'a> Position<'a> {
         let Counters { last, deleted, added } = stream.counters;
         // Trimming removes the oldest entries first.
         let has_older = stream.outermost_ids().is_some_and(|[first, _]| first <= after);
-        if passed == 0 || after == last || (has_older && deleted <= after) {
+        // An id that this stream has never held may be that of an earlier one.
+        let was_held = deleted == after || stream.entry(after).is_some();
+        if after == last || (has_older && was_held && deleted <= after) {
             return Some(0);
         }
         // Among the ids 1-0, 2-0 and so on, each is its own count.

@@ -3,8 +3,9 @@
 mod position;
 
 use super::args::{Args, End, NO_SUCH_KEY, arity, ranks_between};
+use super::room::PopLimit;
 use super::spec::{Spec, elements_bytes};
-use super::{Outcome, Source, Target, poppable};
+use super::{Outcome, Source, Target};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
 use crate::machine::keys::kv::{Collection, Kind, OwnedCollection, Record, Sorted};
@@ -19,8 +20,14 @@ pub(super) const SPECS: &[Spec] = &[
         .event("lpush"),
     adding(Spec::write("rpushx", |target, args, answer| push_to_existing(target, args, End::Last, answer)))
         .event("rpush"),
-    Spec::write("lpop", |target, args, answer| pop(target, args, End::First, answer)).pops().operands(&["count"]),
-    Spec::write("rpop", |target, args, answer| pop(target, args, End::Last, answer)).pops().operands(&["count"]),
+    Spec::write("lpop", |target, args, answer| pop(target, args, End::First, answer))
+        .pops()
+        .limits_reply()
+        .operands(&["count"]),
+    Spec::write("rpop", |target, args, answer| pop(target, args, End::Last, answer))
+        .pops()
+        .limits_reply()
+        .operands(&["count"]),
     adding(Spec::write("linsert", insert)).linear().operands(&["where", "pivot", "element"]),
     adding(Spec::write("lset", set)).operands(&["index", "element"]),
     Spec::write("lrem", remove).linear().operands(&["count", "element"]),
@@ -60,19 +67,19 @@ fn push_to_existing(target: &mut Target<'_>, args: Args<'_>, end: End, answer: &
 }
 
 /// Returns the elements that a pop of `count` takes.
-pub(super) fn outermost(list: Collection<'_>, end: End, count: usize, bytes_max: usize) -> Vec<&[u8]> {
+pub(super) fn outermost(list: Collection<'_>, end: End, count: usize, limit: PopLimit) -> Outcome<Vec<&[u8]>> {
     let records = || list.records().directed(end.ranks(count, list.len()), end == End::Last);
-    let count = if count == 1 { 1 } else { poppable(records().map(|(_, element)| element.len()), bytes_max) };
-    records().take(count).map(|(_, element)| element).collect()
+    let count = if count == 1 { 1 } else { limit.count(records().map(|(_, element)| element.len()))? };
+    Ok(records().take(count).map(|(_, element)| element).collect())
 }
 
 fn pop(target: &mut Target<'_>, mut args: Args<'_>, end: End, answer: &mut AnswerSink<'_>) -> Outcome {
     if args.len() > 1 {
         return Err(arity(end.pick("lpop", "rpop")));
     }
-    let (count, bytes_max) = (args.optional_count()?, target.reply_bytes_max());
+    let (count, limit) = (args.optional_count()?, PopLimit::of(target.command));
     target.edit(KIND, |list| {
-        let (popped, len) = (outermost(list.view(), end, count.unwrap_or(1), bytes_max), list.view().len());
+        let (popped, len) = (outermost(list.view(), end, count.unwrap_or(1), limit)?, list.view().len());
         match (count, len) {
             (None, 0) => answer.nil(),
             (Some(_), 0) => answer.null_array(),

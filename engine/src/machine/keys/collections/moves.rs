@@ -4,11 +4,14 @@
 
 use super::algebra::{MEMBER_NS, STORES};
 use super::args::{Args, End, NO_SUCH_KEY, SYNTAX, arity};
+use super::room::PopLimit;
 use super::sharing::{self, Original};
 use super::sorted_sets::{Selection, write_scored};
 use super::spec::Spec;
 use super::waiting::{Blocking, parse_timeout};
-use super::{NO_WORKING_MEMORY, Outcome, Source, Steps, Target, build, collection_of, lists, sets, sorted_sets};
+use super::{
+    ELEMENTS_MAX, NO_WORKING_MEMORY, Outcome, Source, Steps, Target, build, collection_of, lists, sets, sorted_sets,
+};
 use crate::base::slots::slot_of;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Flags, Op, push_item};
@@ -59,6 +62,9 @@ const STORED_MAX: usize = 1 << 20;
 const TOO_MANY: &str = "ERR the destination would have more than 1048576 elements; copy them in parts";
 const TOO_LARGE: &str = "ERR the value does not fit one log entry (64 MiB; below feature version 5, four \
     times limits.value_max); copy it in parts";
+/// The most elements of a blocking pop. One command must be able to give them back, with their scores.
+const BLOCKING_POP_MAX: usize = 65_000;
+const TOO_MANY_POPPED: &str = "ERR a blocking pop takes at most 65000 elements, so nothing was done; lower COUNT";
 
 /// Replaces a key by an encoded collection.
 fn restore(target: &mut Target<'_>, mut args: Args<'_>, answer: &mut AnswerSink<'_>) -> Outcome {
@@ -277,7 +283,7 @@ fn move_element(steps: &mut dyn Steps, command: &Command<'_>, answer: &mut Answe
     };
     args.next().map(parse_timeout).transpose()?;
     let source = collection_of(steps.keys(), from, Kind::List)?;
-    let Some(element) = lists::outermost(source, taken, 1, 0).pop().map(<[u8]>::to_vec) else {
+    let Some(element) = lists::outermost(source, taken, 1, PopLimit::Whole(0))?.pop().map(<[u8]>::to_vec) else {
         answer.nil();
         return Ok(());
     };
@@ -317,32 +323,42 @@ impl<'a> Pop<'a> {
 }
 
 fn pop(steps: &mut dyn Steps, command: &Command<'_>, answer: &mut AnswerSink<'_>) -> Outcome {
-    let Pop { kind, end, keys, count, .. } = Pop::parse(command)?;
+    let Pop { kind, end, keys, count, timeout } = Pop::parse(command)?;
     let mut collections = keys.into_iter().map(|key| Ok((key, collection_of(steps.keys(), key, kind)?)));
     let found: Option<Outcome<_>> = collections.find(|found| !found.as_ref().is_ok_and(|(_, it)| it.len() == 0));
     let Some((key, collection)) = found.transpose()? else {
         answer.null_array();
         return Ok(());
     };
-    // The entry holds the reply.
-    let (wanted, bytes_max) = (count.unwrap_or(1), steps.reply_room_bytes() / 2);
-    let (name, popped) = answer.typed(|answer| {
-        answer.array(if kind == Kind::SortedSet && count.is_none() { 3 } else { 2 });
-        answer.bulk(key);
-        if kind == Kind::List {
-            let elements = lists::outermost(collection, end, wanted, bytes_max);
-            count.inspect(|_| answer.array(elements.len()));
+    let (len, limit) = (count.unwrap_or(1).min(collection.len()), PopLimit::evaluated(&*steps, answer));
+    if timeout.is_some() && len > BLOCKING_POP_MAX {
+        return Err(TOO_MANY_POPPED.into());
+    }
+    let name = if kind == Kind::List {
+        let elements = lists::outermost(collection, end, len, limit)?;
+        answer.typed(|answer| {
+            answer.array(2);
+            answer.bulk(key);
+            count.inspect(|_| answer.array(len));
             elements.iter().for_each(|element| answer.bulk(element));
-            return (end.pick("lpop", "rpop"), elements.len());
-        }
-        let members = sorted_sets::outermost(collection, end, wanted, bytes_max);
-        count.inspect(|_| answer.array(members.len()));
-        for member in &members {
-            count.inspect(|_| answer.array(2));
-            write_scored(*member, answer);
-        }
-        (end.pick("zpopmin", "zpopmax"), members.len())
-    });
-    let _ = steps.write(&build(name, [key, popped.to_string().as_bytes()]).command());
+        });
+        end.pick("lpop", "rpop")
+    } else {
+        let members = sorted_sets::outermost(collection, end, len, limit)?;
+        answer.typed(|answer| {
+            answer.array(if count.is_none() { 3 } else { 2 });
+            answer.bulk(key);
+            count.inspect(|_| answer.array(len));
+            for member in members {
+                count.inspect(|_| answer.array(2));
+                write_scored(member, answer);
+            }
+        });
+        end.pick("zpopmin", "zpopmax")
+    };
+    // A step has no reply limit, and so takes a bounded number of elements.
+    for start in (0..len).step_by(ELEMENTS_MAX) {
+        let _ = steps.write(&build(name, [key, (len - start).min(ELEMENTS_MAX).to_string().as_bytes()]).command());
+    }
     Ok(())
 }

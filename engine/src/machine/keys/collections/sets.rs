@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use super::args::{Args, SYNTAX};
+use super::room::PopLimit;
 use super::spec::{Spec, elements_bytes};
-use super::{Outcome, Score, Source, Steps, Target, build, collection_of, poppable};
+use super::{Outcome, Score, Source, Steps, Target, build, collection_of};
 use crate::machine::answer::AnswerSink;
 use crate::machine::answer::typed::Token;
 use crate::machine::command::Command;
@@ -90,10 +91,9 @@ fn pop(steps: &mut dyn Steps, command: &Command<'_>, answer: &mut AnswerSink<'_>
         return Err(SYNTAX.into());
     }
     let count = args.optional_count()?;
-    let wanted = i64::try_from(count.unwrap_or(1).min(PICKS_MAX)).unwrap_or(0);
-    let mut picked = pick(collection_of(steps.keys(), command.key, Kind::Set)?, wanted, command.time)?;
-    // The entry holds them twice, with the reply.
-    picked.truncate(poppable(picked.iter().map(|(name, _)| name.len()), steps.reply_room_bytes() / 3));
+    let wanted = i64::try_from(count.unwrap_or(1)).unwrap_or(i64::MAX);
+    let picked = pick(collection_of(steps.keys(), command.key, Kind::Set)?, wanted, command.time)?;
+    PopLimit::evaluated(&*steps, answer).count(picked.iter().map(|(name, _)| name.len()))?;
     let picked = picked.into_iter().map(member_of);
     let removal = (picked.len() > 0).then(|| build("srem", [command.key].into_iter().chain(picked.clone())));
     match (count, picked.clone().next()) {

@@ -3,9 +3,10 @@
 mod range;
 
 use super::args::{Args, End, SYNTAX};
+use super::room::PopLimit;
 use super::sets::{pick, picks_cost, scan};
 use super::spec::{Spec, elements_bytes};
-use super::{Outcome, Score, Source, Target, poppable};
+use super::{Outcome, Score, Source, Target};
 use crate::machine::answer::AnswerSink;
 use crate::machine::answer::typed::Token;
 use crate::machine::command::Command;
@@ -27,8 +28,14 @@ pub(super) const SPECS: &[Spec] = &[
         .event("zincr")
         .operands(&["by", "member"]),
     Spec::write("zrem", remove).operands(&["member"]),
-    Spec::write("zpopmin", |target, args, answer| pop(target, args, End::First, answer)).pops().operands(&["count"]),
-    Spec::write("zpopmax", |target, args, answer| pop(target, args, End::Last, answer)).pops().operands(&["count"]),
+    Spec::write("zpopmin", |target, args, answer| pop(target, args, End::First, answer))
+        .pops()
+        .limits_reply()
+        .operands(&["count"]),
+    Spec::write("zpopmax", |target, args, answer| pop(target, args, End::Last, answer))
+        .pops()
+        .limits_reply()
+        .operands(&["count"]),
     Spec::write("zremrangebyrank", |target, args, answer| remove_range(target, args, By::Rank, answer))
         .operands(&["start", "stop"]),
     Spec::write("zremrangebyscore", |target, args, answer| remove_range(target, args, By::Score, answer))
@@ -217,18 +224,18 @@ fn remove(target: &mut Target<'_>, args: Args<'_>, answer: &mut AnswerSink<'_>) 
 }
 
 /// Returns the members that a pop of `count` takes.
-pub(super) fn outermost(set: Collection<'_>, end: End, count: usize, bytes_max: usize) -> Vec<Scored<'_>> {
+pub(super) fn outermost(set: Collection<'_>, end: End, count: usize, limit: PopLimit) -> Outcome<Vec<Scored<'_>>> {
     let members = || set.records().directed(end.ranks(count, set.len()), end == End::Last).map(scored);
-    members().take(poppable(members().map(|(member, _)| member.len()), bytes_max)).collect()
+    Ok(members().take(limit.count(members().map(|(member, _)| member.len()))?).collect())
 }
 
 fn pop(target: &mut Target<'_>, mut args: Args<'_>, end: End, answer: &mut AnswerSink<'_>) -> Outcome {
     if args.len() > 1 {
         return Err(SYNTAX.into());
     }
-    let (count, bytes_max) = (args.optional_count()?, target.reply_bytes_max());
+    let (count, limit) = (args.optional_count()?, PopLimit::of(target.command));
     target.edit(KIND, |set| {
-        let popped = outermost(set.view(), end, count.unwrap_or(1), bytes_max);
+        let popped = outermost(set.view(), end, count.unwrap_or(1), limit)?;
         let ranks = end.ranks(popped.len(), set.view().len());
         if let (None, &[member]) = (count, &popped[..]) {
             answer.typed(|answer| {

@@ -2,7 +2,7 @@
 
 use super::args::Args;
 use super::waiting::Blocking;
-use super::{ELEMENTS_MAX, Outcome, Source, Steps, Target, apply, read, spec_of};
+use super::{ARGUMENTS_MAX, ELEMENTS_MAX, Outcome, Source, Steps, Target, apply, read, spec_of};
 use crate::base::feature::FeatureVersion;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, count_items};
@@ -18,6 +18,8 @@ pub(super) struct Spec {
     pub(super) handler: Handler,
     pub(super) grows: bool,
     pub(super) pops: bool,
+    pub(super) takes_reply_limit: bool,
+    pub(super) identifies: bool,
     pub(super) is_random: bool,
     pub(super) blocking: Option<Blocking>,
     /// In nanoseconds.
@@ -46,9 +48,21 @@ impl Spec {
         let name = descriptor.name;
         let descriptor =
             Descriptor { group_len: 0, has_listed_arguments: true, is_valid: Some(is_valid), ..descriptor };
-        let (grows, pops, is_random) = (false, false, false);
-        let (revised, blocking, cost) = (None, None, None);
-        Self { name, descriptor, revised, handler, grows, pops, is_random, blocking, cost, event: name, operands: &[] }
+        Self {
+            name,
+            descriptor,
+            revised: None,
+            handler,
+            grows: false,
+            pops: false,
+            takes_reply_limit: false,
+            identifies: false,
+            is_random: false,
+            blocking: None,
+            cost: None,
+            event: name,
+            operands: &[],
+        }
     }
 
     pub(super) const fn read(name: &'static str, handler: ReadHandler) -> Self {
@@ -101,6 +115,16 @@ impl Spec {
     pub(super) const fn pops(mut self) -> Self {
         self.pops = true;
         self.reveals()
+    }
+
+    /// What it does depends on the [room](super::room) for its reply.
+    pub(super) const fn limits_reply(self) -> Self {
+        Self { takes_reply_limit: true, ..self }
+    }
+
+    /// It may give a stream its identity.
+    pub(super) const fn identifies(self) -> Self {
+        Self { identifies: true, ..self }
     }
 
     pub(super) const fn random(self) -> Self {
@@ -157,13 +181,18 @@ impl Spec {
         self
     }
 
+    pub(super) fn arguments_max(&self) -> usize {
+        if self.descriptor.keys == Keys::One { ARGUMENTS_MAX } else { ELEMENTS_MAX }
+    }
+
     pub(super) fn is_public(&self) -> bool {
         self.descriptor.is_transactional
     }
 }
 
 fn is_valid(command: &Command<'_>) -> bool {
-    count_items(command.arguments()).is_some_and(|count| count <= ELEMENTS_MAX)
+    let fits = |count| count <= ELEMENTS_MAX || spec_of(command).is_some_and(|spec| count <= spec.arguments_max());
+    count_items(command.arguments()).is_some_and(fits)
 }
 
 fn emit_operands<'a>(command: &Command<'a>, emit: &mut Emit<'a, '_>) {

@@ -6,10 +6,15 @@ mod id;
 pub(in crate::machine) mod output;
 pub(super) mod records;
 
+use core::ops::Range;
+
 use super::args::{Args, End, NO_SUCH_KEY, SYNTAX, arity};
 use super::spec::{Spec, elements_bytes};
 use super::waiting::{BLOCKED, Blocking, StreamRead};
-use super::{Outcome, Source, Target, build, check_size, collection_of, is_revised, is_unlimited, stream_info};
+use super::{
+    Outcome, Source, Target, build, check_size, collection_of, is_identifying, is_revised, is_unlimited, room,
+    stream_info,
+};
 use crate::base::planted;
 use crate::machine::answer::AnswerSink;
 use crate::machine::answer::typed::Token;
@@ -29,6 +34,7 @@ pub(super) const SPECS: &[Spec] = &[
         .timed()
         .grows(|add| 2 * (elements_bytes(add, 0) + OVERHEAD_BYTES))
         .records(emit_added)
+        .identifies()
         .revised(),
     Spec::write("xtrim", trim).records(|trim, emit| emit_trimmed(trim, &Additions::parse(&mut Args::of(trim)), emit)),
     Spec::write("xdel", delete).operands(&["entry"]),
@@ -36,7 +42,12 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::read("xlen", |source, _, answer| source.get(KIND).map(|stream| answer.count(entry_count(stream)))),
     Spec::read("xrange", |source, args, answer| range(source, args, End::First, answer)),
     Spec::read("xrevrange", |source, args, answer| range(source, args, End::Last, answer)),
-    Spec::read("xread", read).keys(Layout::Streams).names_keys(NamedKeys::Labels).blocks(Blocking::Read).revised(),
+    Spec::read("xread", read)
+        .keys(Layout::Streams)
+        .names_keys(NamedKeys::Labels)
+        .blocks(Blocking::Read)
+        .limits_reply()
+        .revised(),
     Spec::read(FIRST_READ, read).keys(Layout::Streams).blocks(Blocking::Read).internal(),
     Spec::read("xinfo|stream", stream_info::stream).costs(stream_info::stream_cost),
     Spec::read("xinfo|groups", stream_info::groups),
@@ -160,6 +171,11 @@ fn add(target: &mut Target<'_>, mut args: Args<'_>, answer: &mut AnswerSink<'_>)
             return Ok(None);
         }
         let id = next_id(wanted, stream.counters.last, now_ms)?;
+        let is_first = stream.counters.added == 0 || stream.counters.last == StreamId::ZERO;
+        // Without the wall clock, nothing tells this write from an earlier one.
+        if is_first && is_identifying(command) && command.time != 0 {
+            records::identify(collection, command.key, &[&command.time.to_le_bytes(), command.arguments()].concat());
+        }
         records::append(collection, id, itertools::Itertools::tuples(args));
         id.write(answer);
         Ok((options.trim(collection) > 0).then_some(SideEffect::Trimmed))
@@ -271,6 +287,41 @@ fn range(source: Source<'_>, mut args: Args<'_>, from: End, answer: &mut AnswerS
     Ok(())
 }
 
+/// The entries that `XREAD` returns from one stream.
+struct Found<'a> {
+    key: &'a [u8],
+    stream: Stream<'a>,
+    ranks: Range<usize>,
+}
+
+/// Answers all entries if they fit, and otherwise the first ones of each stream.
+fn write_fitting(source: Source<'_>, mut found: Vec<Found<'_>>, answer: &mut AnswerSink<'_>) {
+    // The reply to a logged transaction is part of the state, so only its entry may limit it.
+    let bytes_max = match room::reply_limit(source.command) {
+        Some(bytes_max) => bytes_max.min(STRING_BYTES_MAX),
+        None if source.keys.is_in_batch() => return write_found(&found, answer),
+        None if answer.try_within(usize::MAX, |answer| write_found(&found, answer)) => return,
+        None => answer.room_bytes() / 2,
+    };
+    let sizes = found.iter().map(|Found { stream, ranks, .. }| {
+        stream.records.range(ranks.clone()).map(|(_, value)| stream.reply_bytes(value))
+    });
+    let counts = room::share(sizes, bytes_max);
+    found.iter_mut().zip(counts).for_each(|(Found { ranks, .. }, count)| ranks.end = ranks.start + count);
+    write_found(&found, answer);
+}
+
+fn write_found(found: &[Found<'_>], answer: &mut AnswerSink<'_>) {
+    answer.typed(|answer| {
+        answer.counted(Token::Named, found.len());
+        for Found { key, stream, ranks } in found {
+            answer.token(Token::Name);
+            answer.bulk(key);
+            stream.write_entries(ranks.len(), stream.records.range(ranks.clone()), answer);
+        }
+    });
+}
+
 fn read(source: Source<'_>, _: Args<'_>, answer: &mut AnswerSink<'_>) -> Outcome {
     let (query, mut positions) = (StreamRead::parse(source.command, "xread")?, Vec::new());
     for (key, id) in query.streams() {
@@ -290,21 +341,13 @@ fn read(source: Source<'_>, _: Args<'_>, answer: &mut AnswerSink<'_>) -> Outcome
         };
         positions.push((key, stream, after));
     }
-    let found = positions.iter().map(|(key, stream, after)| (key, stream, stream.entries_after(*after)));
-    let found: Vec<_> = found.filter(|(.., ranks)| !ranks.is_empty()).collect();
+    let found = positions.iter().map(|&(key, stream, after)| {
+        let all = stream.entries_after(after);
+        Found { key, stream, ranks: all.start..all.start + all.len().min(query.count) }
+    });
+    let found: Vec<_> = found.filter(|found| !found.ranks.is_empty()).collect();
     if !found.is_empty() {
-        answer.typed(|answer| {
-            answer.counted(Token::Named, found.len());
-            for (key, stream, ranks) in found {
-                answer.token(Token::Name);
-                answer.bulk(key);
-                stream.write_entries(
-                    ranks.len().min(query.count),
-                    stream.records.range(ranks).take(query.count),
-                    answer,
-                );
-            }
-        });
+        write_fitting(source, found, answer);
     } else if source.command.descriptor().is_transactional {
         answer.null_array();
     } else {

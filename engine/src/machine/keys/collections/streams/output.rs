@@ -8,11 +8,12 @@ use crate::base::ids::Slot;
 use crate::machine::command::{Command, items, push_item};
 use crate::machine::extension::push_envelope;
 use crate::machine::keys::collections::args::Args;
-use crate::machine::keys::collections::{check_size, collection_in, consumer_groups, id_of, spec_of};
+use crate::machine::keys::collections::{check_size, collection_in, consumer_groups, id_of, is_identifying, spec_of};
 use crate::machine::keys::history::SideEffect;
 use crate::machine::keys::kv::{Kv, OwnedCollection};
 use crate::machine::keys::precopy::push_item_with;
 use crate::machine::keys::strings::STRING_BYTES_MAX;
+use crate::machine::leases::lease::At;
 
 const NAME: &str = "xadd";
 /// Leaves more ids than a machine can use.
@@ -62,16 +63,21 @@ pub(in crate::machine) fn last_id(keys: &Kv, slot: Slot, stream: &[u8]) -> Optio
 
 /// Applies an [`Add`], and trims a stream that has reached the size limit. The leader has checked the id and the type. Should the
 /// log say otherwise, it raises the id or returns `None`.
-pub(in crate::machine) fn apply(keys: &mut Kv, slot: Slot, add: &Command<'_>) -> Option<()> {
+pub(in crate::machine) fn apply(keys: &mut Kv, at: At, add: &Command<'_>) -> Option<()> {
     let (before, mut args) = (keys.counts(), Args::of(add));
     let options = Additions::parse(&mut args).ok()?;
     let wanted = StreamId::parse(args.next()?).ok()?;
-    let trimmed_count = keys.edit_collection((slot, add.key), KIND, |stream| {
+    let trimmed_count = keys.edit_collection((at.slot, add.key), KIND, |stream| {
         let counters = Stream::of(stream.view()).counters;
         let id = wanted.max(counters.last.next()?);
         if counters.last == StreamId::ZERO {
             // The ids continue those of a deleted stream. So must the count, from which readers learn what they have missed.
             Counters { added: i64::try_from(id.halves()[0].saturating_sub(1)).unwrap_or(0), ..counters }.save(stream);
+            // Only ids that start anew make it another stream.
+            if id == StreamId::new(1, 0) && is_identifying(add) {
+                let origin = [at.id.epoch.0, at.id.index.0, at.time.0].map(u64::to_le_bytes);
+                records::identify(stream, add.key, origin.as_flattened());
+            }
         }
         let trimmed_count = make_room(stream, add);
         records::append(stream, id, itertools::Itertools::tuples(args));

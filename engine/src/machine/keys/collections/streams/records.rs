@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!  0                       counters: last id | greatest deleted id | entries added | the usual fields
+//!  0 | 0                   identity, if the first entry was added at feature version 6 or later
 //!  1 | group               last delivered id | entries read
 //!  2 | group | consumer    seen | active | pending entries
 //!  3 | group | id          delivered | deliveries | consumer
@@ -18,15 +19,18 @@ use itertools::Either;
 use super::id::{ENTRY, StreamId};
 use crate::machine::answer::AnswerSink;
 use crate::machine::keys::kv::{
-    Collection, OwnedCollection, PENDING, Record, Records, Sorted, consumer_prefix, push_record,
+    Collection, OwnedCollection, PENDING, Record, Records, Sorted, consumer_prefix, digest_of_record, push_record,
 };
 
 const COUNTERS: &[u8] = &[0];
+const IDENTITY: &[u8] = &[0, 0];
 const GROUP: u8 = 1;
 const CONSUMER: u8 = 2;
 const USUAL_FIELDS_BYTES_MAX: usize = 256;
 /// The most that a record adds to the names and values in it, with what is counted for it.
 pub(crate) const OVERHEAD_BYTES: usize = 64;
+/// The most that an id takes in a reply.
+pub(crate) const ID_REPLY_BYTES: usize = 48;
 
 fn take<const N: usize>(bytes: &mut &[u8]) -> [u8; N] {
     bytes.split_off(..N).and_then(|taken| taken.try_into().ok()).unwrap_or([0; N])
@@ -81,6 +85,11 @@ impl<'a> Stream<'a> {
         self.records.len() > 0
     }
 
+    /// Returns the number that tells it from other streams that have had its key, if it has one. That is never 0.
+    pub(crate) fn identity(self) -> Option<u64> {
+        self.records.get(IDENTITY).map(|mut value| u64::from_be_bytes(take(&mut value)))
+    }
+
     /// Returns the ranks of all entries.
     pub(crate) fn entries(self) -> Range<usize> {
         self.records.rank(&[ENTRY])..self.records.len()
@@ -116,6 +125,14 @@ impl<'a> Stream<'a> {
         }
     }
 
+    /// Returns the most bytes that an entry takes in a reply. Replicas decide by it, so it must never change.
+    pub(crate) fn reply_bytes(self, value: &[u8]) -> usize {
+        const HEADS_BYTES: usize = 16;
+        let (has_usual_fields, pairs) = value.split_first().map_or((false, value), |(flag, pairs)| (*flag == 1, pairs));
+        let fields_bytes = if has_usual_fields { self.usual_fields.len() } else { 0 };
+        ID_REPLY_BYTES + fields_bytes + pairs.len() + HEADS_BYTES * (1 + Records::new(pairs).count())
+    }
+
     /// Answers `count` entries.
     pub(crate) fn write_entries(
         self,
@@ -135,6 +152,11 @@ impl<'a> Stream<'a> {
         let ranks = self.records.ranks_under(&[GROUP]);
         (ranks.len(), self.records.range(ranks).map(|(name, value)| Group::decode(&name[1..], value)))
     }
+}
+
+/// Gives a stream the identity that follows from `origin`, which describes the write of its first entry.
+pub(crate) fn identify(stream: &mut OwnedCollection, key: &[u8], origin: &[u8]) {
+    stream.put(IDENTITY, &digest_of_record(0, key, origin).max(1).to_be_bytes());
 }
 
 /// Adds an entry with an id above all others.

@@ -74,10 +74,14 @@ fn plan_scan(scanned: Scanned, request: &Request<'_>, parts: &mut Parts) -> Resu
 
 /// Returns the engine's command, if the request is not too long for it.
 fn id_of(request: &Request<'_>) -> Result<Id, PlanError> {
-    if request.args.len() - 1 > ELEMENTS_MAX {
-        return Err(PlanError::Terms { fault: "this command takes at most 131072 arguments; split it" });
+    let id = collections::find(request.row.name).expect("the engine has every command that is planned here");
+    if request.args.len() - 1 <= id.arguments_max() {
+        Ok(id)
+    } else if id.arguments_max() == ELEMENTS_MAX {
+        Err(PlanError::Terms { fault: "this command takes at most 131072 arguments; split it" })
+    } else {
+        Err(PlanError::Terms { fault: "this command takes at most 524288 arguments; split it" })
     }
-    Ok(collections::find(request.row.name).expect("the engine has every command that is planned here"))
 }
 
 const WRITE: &[Flags] = &[Flags::WRITE];

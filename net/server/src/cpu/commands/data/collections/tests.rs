@@ -66,10 +66,14 @@ fn only_blocking_pops_may_span_slots() {
 
 #[test]
 fn what_cannot_be_planned_says_why() {
-    let too_many = format!("SADD s{}", " m".repeat(ELEMENTS_MAX));
+    let too_many = format!("SUNION m{}", " m".repeat(ELEMENTS_MAX));
     assert!(planned(too_many.strip_suffix(" m").unwrap()).is_ok());
+    let [long, too_long] = [ELEMENTS_MAX + 1, 4 * ELEMENTS_MAX].map(|count| format!("SADD s{}", " m".repeat(count)));
+    assert!(planned_at(FeatureVersion::V6, too_long.strip_suffix(" m").unwrap()).is_ok());
+    assert!(planned_at(FeatureVersion::V5, &long).unwrap_err().contains("feature version 6"));
     for (line, part) in [
         (too_many.as_str(), "at most 131072 arguments"),
+        (too_long.as_str(), "at most 524288 arguments"),
         ("SSCAN s x", "invalid cursor"),
         ("ZSCAN z 0 COUNT 0", "syntax error"),
         ("ZSCAN z 0 NOVALUES", "syntax error"),

@@ -1,0 +1,213 @@
+//! A bound on a command's size does not change its answer: it does everything, returns a part that Redis allows, or fails.
+
+use quorate_engine::config::Config;
+use quorate_engine::feature::FeatureVersion;
+use quorate_engine::machine::collections::{ELEMENTS_MAX, following};
+use quorate_engine::machine::command::Command;
+use quorate_engine::machine::custom::Machines;
+use quorate_engine::machine::extension::Encoded;
+use quorate_engine::machine::extension::transaction::Transaction;
+use quorate_engine::testing::cluster::{Cluster, End};
+use quorate_engine::testing::collections::{command, texts};
+
+use super::rules::run;
+use crate::support::{assert_starts, config, encoded};
+
+const TOO_LONG: &str = "ERR the reply would be too long";
+
+fn start(version: FeatureVersion, answer_bytes_max: usize) -> Cluster {
+    let config = Config { answer_bytes_max, value_bytes_max: 32 << 10, ..config() };
+    let mut cluster = Cluster::start_at_version(config, Machines::default(), version);
+    cluster.run_for(5);
+    cluster
+}
+
+fn answer(cluster: &mut Cluster, request: Command<'_>) -> Vec<u8> {
+    let token = cluster.submit(request);
+    cluster.run_for(20);
+    cluster.check();
+    let Some(End::Done(_, answer)) = cluster.end(token) else { panic!("{:?}", cluster.end(token)) };
+    answer.clone()
+}
+
+/// Returns the short strings of a reply, such as keys and ids.
+fn names(cluster: &mut Cluster, line: &str) -> Vec<String> {
+    texts(&answer(cluster, command(line).command())).into_iter().filter(|text| (2..20).contains(&text.len())).collect()
+}
+
+/// Runs a command `count` times, with its number in place of `#` and 20 kB in place of `_`.
+fn repeat(cluster: &mut Cluster, count: usize, line: &str) {
+    for number in 1..=count {
+        let line = line.replace('#', &number.to_string()).replace('_', &"v".repeat(20_000));
+        let token = cluster.submit(command(&line).command());
+        cluster.run_for(2);
+        cluster.assert_done(token);
+    }
+}
+
+fn ids(count: usize) -> Vec<String> {
+    (1..=count).map(|number| format!("{number}-0")).collect()
+}
+
+fn transaction(lines: &[&str]) -> Encoded {
+    let mut transaction = Transaction::default();
+    lines.iter().for_each(|line| transaction.push(&command(line).command()));
+    transaction.build()
+}
+
+/// Has the consumer `dead` read 100 entries of 20 kB.
+fn with_backlog(version: FeatureVersion, answer_bytes_max: usize) -> Cluster {
+    let mut cluster = start(version, answer_bytes_max);
+    assert_eq!(run(&mut cluster, "xgroup|create s g 0 MKSTREAM"), "OK");
+    repeat(&mut cluster, 100, "xadd s # f _");
+    while !names(&mut cluster, "xreadgroup GROUP g dead STREAMS s >").is_empty() {}
+    cluster
+}
+
+#[test]
+fn xclaim_claims_every_entry_unless_its_log_entry_is_older() {
+    for (version, count) in [(FeatureVersion::V5, 53), (FeatureVersion::V6, 100)] {
+        let mut cluster = with_backlog(version, 32 << 20);
+        assert_eq!(names(&mut cluster, &format!("xclaim s g heir 0 {}", ids(100).join(" "))), ids(count));
+        assert_eq!(run(&mut cluster, "xgroup|delconsumer s g dead"), (100 - count).to_string());
+    }
+}
+
+#[test]
+fn xclaim_does_nothing_if_its_reply_would_not_fit() {
+    let (mut cluster, all) = (with_backlog(FeatureVersion::V6, 1 << 20), ids(100).join(" "));
+    assert_starts(&run(&mut cluster, &format!("xclaim s g heir 0 {all} LASTID 200")), TOO_LONG);
+    let groups = "[{name: g, consumers: 1, pending: 100, last-delivered-id: 100-0, entries-read: 100, lag: 0}]";
+    assert_eq!(run(&mut cluster, "xinfo|groups s"), groups);
+    // Only what it would return counts.
+    assert_eq!(run(&mut cluster, &format!("xclaim s g heir 3600000 {all}")), "[]");
+    assert_eq!(names(&mut cluster, &format!("xclaim s g heir 0 {all} JUSTID")), ids(100));
+    assert_eq!(run(&mut cluster, "xgroup|delconsumer s g dead"), "0");
+}
+
+#[test]
+fn xclaim_takes_more_than_10000_ids() {
+    let (mut cluster, all) = (start(FeatureVersion::V6, 32 << 20), ids(10_001));
+    let adds: Vec<String> = all.iter().map(|id| format!("xadd s {id} f v")).collect();
+    answer(&mut cluster, transaction(&adds.iter().map(String::as_str).collect::<Vec<_>>()).command());
+    assert_eq!(run(&mut cluster, "xgroup|create s g $"), "OK");
+    assert_eq!(names(&mut cluster, &format!("xclaim s g heir 0 {} FORCE JUSTID", all.join(" "))), all);
+}
+
+#[test]
+fn busy_streams_leave_room_for_a_later_one() {
+    let mut cluster = start(FeatureVersion::V6, 1 << 20);
+    for (key, count) in [("{m}a", 60), ("{m}b", 60), ("{m}c", 1)] {
+        assert_eq!(run(&mut cluster, &format!("xgroup|create {key} g 0 MKSTREAM")), "OK");
+        repeat(&mut cluster, count, &format!("xadd {key} # f _"));
+    }
+    for (head, id) in [("xreadgroup GROUP g w", ">"), ("xreadgroup GROUP g w", "0"), ("xread", "0")] {
+        let found = names(&mut cluster, &format!("{head} COUNT 100 STREAMS {{m}}a {{m}}b {{m}}c {id} {id} {id}"));
+        let streams: Vec<&[String]> = found.split(|name| name.starts_with('{')).skip(1).collect();
+        let [first, second, last] = streams[..] else { panic!("{head} {id}: {found:?}") };
+        assert!(first.len() > 1 && first.len().abs_diff(second.len()) <= 1, "{head} {id}: {found:?}");
+        assert_eq!([first, second, last], [&ids(first.len())[..], &ids(second.len())[..], &ids(1)[..]]);
+    }
+}
+
+#[test]
+fn xreadgroup_delivers_nothing_if_one_entry_of_each_stream_does_not_fit() {
+    let mut cluster = start(FeatureVersion::V6, 50_000);
+    repeat(&mut cluster, 3, "xgroup|create {m}# g 0 MKSTREAM");
+    repeat(&mut cluster, 3, "xadd {m}# 1 f _");
+    let reply = run(&mut cluster, "xreadgroup GROUP g w STREAMS {m}1 {m}2 {m}3 > > >");
+    assert!(reply.contains("nothing was done"), "{reply}");
+    assert_eq!(names(&mut cluster, "xreadgroup GROUP g w STREAMS {m}1 {m}2 > >"), ["{m}1", "1-0", "{m}2", "1-0"]);
+}
+
+#[test]
+fn a_reader_that_has_fallen_behind_catches_up() {
+    let (mut cluster, mut seen) = (start(FeatureVersion::V6, 100_000), Vec::<String>::new());
+    repeat(&mut cluster, 20, "xadd s # f _");
+    while seen.len() < 20 {
+        let found = names(&mut cluster, &format!("xread STREAMS s {}", seen.last().map_or("0", String::as_str)));
+        assert!(!found.is_empty());
+        seen.extend(found);
+    }
+    assert_eq!(seen, ids(20));
+    assert_eq!(names(&mut cluster, "xread STREAMS s 16"), ids(20)[16..], "what fits is returned whole");
+}
+
+#[test]
+fn xread_returns_a_part_in_a_transaction_unless_its_log_entry_is_older() {
+    let mut replies = [FeatureVersion::V5, FeatureVersion::V6].into_iter().map(|version| {
+        let mut cluster = start(version, 100_000);
+        repeat(&mut cluster, 20, "xadd s # f _");
+        let request = transaction(&["xadd s 21 f v", "xread STREAMS s 0"]);
+        String::from_utf8_lossy(&answer(&mut cluster, request.command())).into_owned()
+    });
+    assert!(replies.next().is_some_and(|reply| reply.contains("EXECUTED")));
+    assert!(replies.next().is_some_and(|reply| reply.contains("2-0") && !reply.contains("3-0")));
+}
+
+#[test]
+fn a_pop_takes_its_whole_count_or_nothing() {
+    for (fill, len, pops) in [
+        ("rpush k #_", "llen k", &["lpop k", "rpop k", "lmpop 1 k LEFT COUNT", "blmpop 0 1 k RIGHT COUNT"][..]),
+        ("zadd k # #_", "zcard k", &["zpopmin k", "zpopmax k", "zmpop 1 k MIN COUNT", "bzmpop 0 1 k MAX COUNT"]),
+        ("sadd k #_", "scard k", &["spop k"]),
+    ] {
+        let mut cluster = start(FeatureVersion::V6, 500_000);
+        for pop in pops {
+            repeat(&mut cluster, 15, fill);
+            assert_starts(&run(&mut cluster, &format!("{pop} 15")), TOO_LONG);
+            for (count, taken, left) in [(12, 12, "3"), (1_000_000, 3, "0")] {
+                let popped = texts(&answer(&mut cluster, command(&format!("{pop} {count}")).command()));
+                assert_eq!(popped.iter().filter(|text| text.len() > 20_000).count(), taken, "{pop}");
+                assert_eq!(run(&mut cluster, len), left, "{pop}");
+            }
+        }
+    }
+}
+
+#[test]
+fn the_pops_of_a_transaction_share_the_room_and_take_a_part_only_in_an_older_log_entry() {
+    for (version, left) in [(FeatureVersion::V5, "8"), (FeatureVersion::V6, "14")] {
+        let mut cluster = start(version, 500_000);
+        repeat(&mut cluster, 15, "rpush k _");
+        let reply = answer(&mut cluster, transaction(&["lpop k 10", "lpop k 1"]).command());
+        assert_eq!(String::from_utf8_lossy(&reply).contains(TOO_LONG), version == FeatureVersion::V6);
+        assert_eq!(run(&mut cluster, "llen k"), left);
+    }
+}
+
+#[test]
+fn a_command_on_one_key_takes_150000_arguments() {
+    let (mut cluster, many) = (start(FeatureVersion::V6, 32 << 20), ids(150_000).join(" "));
+    let delete = command(&format!("xdel s {many}"));
+    assert_eq!(delete.command().min_version(), FeatureVersion::V6);
+    assert!(command(&format!("sunion {many}")).command().validate().is_err());
+    for id in ["1", "150000", "150001"] {
+        run(&mut cluster, &format!("xadd s {id} f v"));
+    }
+    answer(&mut cluster, Command::check(&encoded(delete.command())).expect("a valid command"));
+    assert_eq!(names(&mut cluster, "xrange s - +"), ["150001-0"]);
+}
+
+#[test]
+#[ignore = "slow; `.ci/run` runs it"]
+fn a_pop_takes_more_elements_than_one_step() {
+    let (mut cluster, count) = (start(FeatureVersion::V6, 32 << 20), ELEMENTS_MAX + 1);
+    for pop in ["lpop k", "lmpop 1 k LEFT COUNT"] {
+        answer(&mut cluster, command(&format!("rpush k {}", ids(count).join(" "))).command());
+        assert_starts(&run(&mut cluster, &format!("blmpop 0 1 k LEFT COUNT {count}")), "ERR a blocking pop");
+        assert!(names(&mut cluster, &format!("{pop} {count}")) == ids(count), "{pop}");
+        assert_eq!(run(&mut cluster, "llen k"), "0");
+    }
+}
+
+#[test]
+fn a_stream_has_an_identity_unless_its_first_log_entry_is_older() {
+    for (version, mark_bytes) in [(FeatureVersion::V5, 16), (FeatureVersion::V6, 24)] {
+        let mut cluster = start(version, 1 << 20);
+        answer(&mut cluster, Command { time: 1, ..command("xadd s 1 f v").command() });
+        let reply = answer(&mut cluster, following::request(b"s", "0", b"", std::time::Duration::ZERO).command());
+        // The mark follows the heads of the array and of its first string.
+        assert_eq!(reply[6], mark_bytes, "{version}");
+    }
+}
