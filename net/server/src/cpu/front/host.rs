@@ -1,5 +1,7 @@
 //! Performs the outputs of the shard, and delivers responses to their origins.
 
+use std::ops::ControlFlow;
+
 use quorate_client::wire::{About, Audience, Publish};
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::feed::Batch;
@@ -370,8 +372,13 @@ impl Front {
                 }
                 Some(_) | None => Err(""),
             };
-            if self.subscriptions.feeds.record_scan(&self.env, (conn, sequence), answers) {
-                return resp.replies.ask_again(sequence);
+            match self.subscriptions.feeds.record_scan(&self.env, (conn, sequence), answers) {
+                ControlFlow::Continue(()) => return resp.replies.ask_again(sequence),
+                ControlFlow::Break(Some(range)) => {
+                    resp.replies.ask_again(sequence);
+                    resp.replies.record(sequence, 0, &Response::of_node(&range), bytes_max);
+                }
+                ControlFlow::Break(None) => {}
             }
         }
         self.reply(conn, sequence, response);

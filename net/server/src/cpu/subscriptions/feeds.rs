@@ -10,7 +10,7 @@
 //! One read per outstanding request, and [`NATIVE_READS_MAX`] per native connection. Each change costs a pass over all of them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
+use std::ops::{ControlFlow, RangeInclusive};
 
 use quorate_engine::feed::{Batch, Delivery, Event, Page, Query, RESCAN_EVERY, Read, SharedReads, Step, Work};
 use quorate_engine::ids::GroupId;
@@ -197,19 +197,27 @@ impl Feeds {
         work
     }
 
-    /// Takes the answers of a scan, or its error. Returns whether the read continues, and so gets no reply yet.
-    pub(crate) fn record_scan(&mut self, env: &Env, name: Name, answers: Result<Vec<&[u8]>, &str>) -> bool {
-        let Some(Feed { reading: Reading::Streams(reader), until, .. }) = self.all.get_mut(&name) else { return false };
-        let continues = match answers {
-            Ok(answers) => reader.record_scan(&answers, env.now < *until),
+    /// Takes the answers of a scan, or its error. If that ends the read, returns the answer to reply with in their place, if any.
+    pub(crate) fn record_scan(
+        &mut self,
+        env: &Env,
+        name: Name,
+        answers: Result<Vec<&[u8]>, &str>,
+    ) -> ControlFlow<Option<Vec<u8>>> {
+        let Some(Feed { reading: Reading::Streams(reader), until, .. }) = self.all.get_mut(&name) else {
+            return ControlFlow::Break(None);
+        };
+        let continues = match &answers {
+            Ok(answers) => reader.record_scan(answers, env.now < *until),
             Err(error) => reader.record_failure(env.now, error, env.now < *until),
         };
         if continues {
             self.due.insert(name);
-        } else {
-            self.remove(env, name);
+            return ControlFlow::Continue(());
         }
-        continues
+        let range = answers.ok().and_then(|_| reader.take_range());
+        self.remove(env, name);
+        ControlFlow::Break(range)
     }
 
     /// Takes a replica's response to a query of the feed.

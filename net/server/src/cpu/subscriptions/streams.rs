@@ -12,8 +12,9 @@
 //! `BLOCK` counts milliseconds on this node's monotonic clock from when the command was handled.
 //!
 //! # Bounds
-//! A command reads at most [`STREAMS_MAX`] streams. [`quorate_engine::changes`] limits how much of each is returned per
-//! reply and scanned per turn.
+//! A command reads at most [`STREAMS_MAX`] streams. [`quorate_engine::changes`] limits how much of each one scan
+//! returns and looks at. `XREAD` replies with the first scan that finds something. A short reply to `XRANGE` would mean that the
+//! range has ended, so it scans on, and fails if the reply exceeds `limits.output_max`.
 
 mod codec;
 mod reader;
@@ -68,7 +69,10 @@ pub(crate) fn begin(
         Waiting::new(Finish::Scan(if is_range { write_changes } else { write_streams }), Parts::all_of(streams.len()));
     let sequence = conns.table.client(conn).expect(Waiting { pattern: names.into(), ..waiting });
     let mut reader = Reader::new(streams);
-    if !is_range {
+    if is_range {
+        conns.table.client(conn).begin_range(sequence);
+        reader.gather_range(conns.budget.reply_bytes_max());
+    } else {
         positions.resume(conn, &mut reader);
     }
     Ok(Some((sequence, reader, until)))
@@ -98,7 +102,8 @@ pub(crate) fn read(shard: &Shard, (group, is_current): (GroupId, bool), query: &
         }
         Ok(mut progress) => {
             let may_have_more = !is_current && end.is_none() && engine.told(group) < Some(wanted.through.index);
-            if progress.state == State::AtEnd && may_have_more {
+            // A range would never end on a busy follower, if it had to go on after each scan that finds something.
+            if progress.state == State::AtEnd && may_have_more && found.count() == 0 {
                 if wanted.after == ChangeId::END || wanted.after == progress.after {
                     return Finding::Unconfirmed;
                 }
@@ -174,8 +179,8 @@ fn range_of(cpu: CpuView<'_>, args: Args<'_>) -> Result<Query, String> {
         };
     }
     match args.len() {
-        4 => {}
-        6 if args[4].eq_ignore_ascii_case(b"count") => wanted.count = number(&args[5])?.min(COUNT_MAX),
+        4 => wanted.count = u64::MAX,
+        6 if args[4].eq_ignore_ascii_case(b"count") => wanted.count = number(&args[5])?,
         _ => return Err(SYNTAX.to_owned()),
     }
     Ok(Query { streams: vec![Stream { group, wanted }], names: Vec::new(), until: Instant(0) })

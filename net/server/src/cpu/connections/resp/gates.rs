@@ -64,6 +64,8 @@ pub(super) struct Gates {
     pub(super) is_blocked: bool,
     /// Whether the only request in flight changes users, which later ones wait for too.
     pub(super) is_changing_users: bool,
+    /// The sequence number after the latest `XRANGE` of a change stream.
+    after_range: u64,
 }
 
 /// A wait for the CPUs to follow what the next request subscribes to.
@@ -119,6 +121,7 @@ impl Resp {
         self.is_ordered
             || self.gates.is_blocked
             || self.gates.is_changing_users
+            || self.replies.first() < self.gates.after_range
             || self.transaction.is_watch_in_flight()
     }
 
@@ -227,6 +230,11 @@ impl Resp {
     /// Holds later requests until the current one, which runs alone, is answered.
     pub(crate) fn begin_changing_users(&mut self) {
         self.gates.is_changing_users = true;
+    }
+
+    /// Holds later requests until the `XRANGE` of a change stream is answered. Backpressure does not see what that has gathered.
+    pub(crate) fn begin_range(&mut self, sequence: u64) {
+        self.gates.after_range = sequence + 1;
     }
 
     pub(crate) fn is_changing_users(&self) -> bool {

@@ -66,9 +66,25 @@ impl Found {
         }
     }
 
+    /// Adds the changes that a scan has found.
+    pub(super) fn extend(&mut self, scanned: &Scanned<'_>) {
+        if let Some((Answer::Array { count, .. }, changes)) = scanned.changes.and_then(Answer::read) {
+            self.count += count as usize;
+            self.changes.extend_from_slice(changes);
+        }
+    }
+
+    pub(super) fn count(&self) -> u64 {
+        self.count as u64
+    }
+
+    pub(super) fn len_bytes(&self) -> usize {
+        self.changes.len()
+    }
+
     /// Adds the last event of a retired group, unless the reader has got `count_max` already.
     pub(super) fn add_end(&mut self, id: ChangeId, successors: &str, count_max: u64) {
-        if (self.count as u64) < count_max {
+        if self.count() < count_max {
             let details = vec![("successors", successors.as_bytes().into())];
             self.add(id, &Change { event: "cutover", key: None, details });
         }

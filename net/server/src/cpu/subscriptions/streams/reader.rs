@@ -9,13 +9,13 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use quorate_engine::changes::ChangeId;
+use quorate_engine::changes::{ChangeId, Progress, State};
 use quorate_engine::feed::Quiet;
 use quorate_engine::ids::GroupId;
 use quorate_engine::serving::Changed;
 use quorate_engine::time::Instant;
 
-use super::codec::{Scanned, Stream, encode};
+use super::codec::{Found, Scanned, Stream, encode};
 use crate::io::transport::ConnId;
 
 /// Maximum number of scan positions remembered per connection.
@@ -42,6 +42,15 @@ pub(crate) struct Reader {
     failing_since: Option<Instant>,
     /// When a scan that found a node unavailable is repeated.
     retry_at: Instant,
+    /// `None` for `XREAD`.
+    range: Option<Gathered>,
+}
+
+/// What the scans of an `XRANGE` have found.
+#[derive(Debug)]
+struct Gathered {
+    found: Found,
+    bytes_max: usize,
 }
 
 /// The scan positions of the connections of one CPU.
@@ -63,7 +72,22 @@ impl Reader {
             is_routine: false,
             failing_since: None,
             retry_at: Instant(0),
+            range: None,
         }
+    }
+
+    /// Has it scan until its range ends, its count is reached, or it has more than `bytes_max`.
+    pub(super) fn gather_range(&mut self, bytes_max: usize) {
+        self.range = Some(Gathered { found: Found::default(), bytes_max });
+    }
+
+    /// Takes the answer that holds all changes of a range, unless it has none.
+    pub(crate) fn take_range(&mut self) -> Option<Vec<u8>> {
+        let (found, mut answer) = (core::mem::take(&mut self.range.as_mut()?.found), Vec::new());
+        (found.count() > 0).then(|| {
+            found.write(Progress { after: ChangeId::END, state: State::AtEnd }, &mut answer);
+            answer
+        })
     }
 
     pub(crate) fn is_scanning(&self) -> bool {
@@ -80,16 +104,29 @@ impl Reader {
         self.is_scanning.then(|| self.streams.iter().map(|stream| (stream.group, encode(&stream.wanted))).collect())
     }
 
-    /// Takes the answers of a scan. Returns whether the read continues; if not, they are its reply.
+    /// Takes the answers of a scan. Returns whether the read continues; if not, they or [its range](Self::take_range) are
+    /// its reply.
     pub(crate) fn record_scan(&mut self, answers: &[&[u8]], may_wait: bool) -> bool {
         let Some(found) = answers.iter().map(|answer| Scanned::read(answer)).collect::<Option<Vec<_>>>() else {
+            // The error is the reply, so what was gathered is dropped.
+            self.take_range();
             return false;
         };
         for (stream, found) in self.streams.iter_mut().zip(&found).filter(|(_, found)| found.is_empty()) {
             stream.wanted.after = found.after;
         }
         let has_more = found.iter().any(|found| !found.is_all);
-        let continues = found.iter().all(Scanned::is_empty) && (has_more || may_wait);
+        let continues = match (&mut self.range, &mut self.streams[..], &found[..]) {
+            (Some(range), [Stream { wanted, .. }], [scanned]) if !scanned.is_empty() => {
+                let count_before = range.found.count();
+                range.found.extend(scanned);
+                wanted.count = wanted.count.saturating_sub(range.found.count() - count_before);
+                // From here on, trimmed changes would leave a hole, so they are reported.
+                (wanted.after, wanted.takes_what_is_left) = (scanned.after, false);
+                has_more && wanted.count > 0 && range.found.len_bytes() <= range.bytes_max
+            }
+            _ => found.iter().all(Scanned::is_empty) && (has_more || may_wait),
+        };
         (self.is_scanning, self.is_routine, self.failing_since) = (!continues, false, None);
         self.is_due |= has_more;
         continues
@@ -165,11 +202,14 @@ impl Positions {
 
     /// Remembers how far a reader that has ended has found nothing.
     pub(crate) fn record(&mut self, conn: ConnId, mut reader: Reader) {
+        if reader.range.is_some() {
+            return;
+        }
         reader.skip_quiet();
         let reached = self.0.entry(conn).or_default();
         for (Stream { group, wanted }, shown) in reader.streams.into_iter().zip(reader.shown) {
-            // A range says nothing of what follows its end, and `$` will mean another position next time.
-            let is_resumable = wanted.through == ChangeId::END && !wanted.takes_what_is_left && shown != ChangeId::END;
+            // `$` will mean another position next time.
+            let is_resumable = shown != ChangeId::END;
             let stream = (group, wanted.prefix);
             if is_resumable && (reached.len() < REACHED_MAX || reached.contains_key(&stream)) {
                 reached.insert(stream, (shown, wanted.after));
@@ -184,9 +224,8 @@ impl Positions {
 
 #[cfg(test)]
 mod tests {
-    use quorate_engine::changes::{Progress, State, Wanted};
+    use quorate_engine::changes::Wanted;
 
-    use super::super::codec::Found;
     use super::*;
 
     fn second(number: u64) -> Instant {
