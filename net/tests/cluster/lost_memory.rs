@@ -87,7 +87,7 @@ fn after_a_restart_of_the_leader_and_a_follower_the_loss_must_be_accepted() {
         assert!(matches!(again, Reply::Error(_)), "{again:?}");
         again.error().starts_with("ERR group 0 is not lost").then_some(())
     });
-    (1..=2).for_each(|id| cluster.wait_for_member(3, id));
+    (1..=2).for_each(|id| cluster.wait_for_rejoin(id));
     set(&mut resp, "new");
     cluster.assert_equal(&[1, 2, 3]);
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::admin::wait_until_ready;
 use super::daemons::{Cluster, Shape, until};
+use super::limits::tolerating_pauses;
 use super::load::Load;
 use super::operator::wait_for_reply;
 use super::relays::Network;
@@ -49,7 +50,7 @@ fn with_both_followers_paused_appended_writes_are_unknown_and_later_ones_refused
 
 #[test]
 fn ack_levels_and_wait_report_only_the_replicas_that_have_a_write() {
-    let cluster = Cluster::start(&Shape::three());
+    let cluster = Cluster::start(&tolerating_pauses(Shape::three()));
     let mut resp = cluster.connect(1);
     assert_eq!(resp.ask(&["SET", "k", "before", "ACK", "commit"]), Reply::ok());
     assert_eq!(resp.ask(&["WAIT", "2", "60000"]), Reply::Int(2));
