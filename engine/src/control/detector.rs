@@ -65,7 +65,7 @@ struct Liveness {
     timeout: Duration,
     /// When the last heartbeat arrived. Unlike `at`, a pause of this core node does not move it.
     last_beat: Option<Instant>,
-    /// When a heartbeat last ended a silence, or a pause of this core node.
+    /// When the first heartbeat arrived, or the last that ended a silence or a pause of this core node.
     returned_at: Option<Instant>,
     /// When the process was reported to have exited, if no heartbeat has arrived since.
     gone_at: Option<Instant>,
@@ -168,7 +168,7 @@ impl Detector {
         for (known, count) in heard.turns.iter_mut().zip(turns).filter(|(known, count)| known.0 != **count) {
             *known = (*count, now);
         }
-        if heard.last_beat.is_some_and(|at| now.since(at) > heard.timeout) {
+        if heard.last_beat.is_none_or(|at| now.since(at) > heard.timeout) {
             heard.returned_at = Some(now);
         }
         (heard.at, heard.last_beat, heard.gone_at) = (now, Some(now), None);
@@ -301,7 +301,7 @@ impl Detector {
         })
     }
 
-    /// Returns when a node was last heard again after a silence.
+    /// Returns when a node was first heard after its start or its last silence.
     pub(super) fn returned_at(&self, node: NodeId) -> Option<Instant> {
         self.nodes.get(&node)?.returned_at
     }

@@ -4,8 +4,9 @@
 //! counts only after these steps:
 //!
 //! 1. The core hears from enough other nodes of the group for a write quorum. Without them, no successor would have one either.
-//! 2. The leader gets time to reach them: a third of the patience, or all of it after one was silent, as it may have to reconnect.
-//! 3. A heartbeat of the leader repeats the report.
+//! 2. The leader gets time to reach them: a third of the patience, or all of it after a silence or restart of one that it
+//!    needs, as it may have to reconnect.
+//! 3. A heartbeat of the leader repeats the report, or this core node no longer hears the leader.
 //!
 //! # Time and units
 //! The core node's monotonic clock.
@@ -17,6 +18,7 @@ use crate::base::time::Instant;
 use crate::config::GroupConfig;
 use crate::control::detector::Detector;
 use crate::control::state::State;
+use crate::util::cold::ColdSort;
 use crate::util::flat::FlatMap;
 
 /// The current reports, at most one for each group.
@@ -27,8 +29,8 @@ pub(super) struct QuorumReports(FlatMap<GroupId, Report>);
 struct Report {
     epoch: Epoch,
     first_at: Instant,
-    /// A later heartbeat confirms it. `None` before step 1.
-    counts_after: Option<Instant>,
+    /// The earliest end of step 2. `None` before step 1.
+    earliest: Option<Instant>,
 }
 
 /// What one plan knows.
@@ -53,15 +55,18 @@ impl QuorumReports {
             |node: NodeId| node != leader.node && (active.has_node(node) || state.nodes_of(group).contains(&node));
         // A node that is silent here but not suspected is heard by the other core nodes.
         let is_alive = |node: NodeId| detector.is_heard_after(node, first_at) || !detector.is_heard(node, now);
-        let alive = || well.iter().map(|replica| replica.node).filter(|node| is_peer(*node) && is_alive(*node));
-        let has_quorum = 1 + alive().count() >= active.write_quorum.min(state.quorum_config().write_quorum());
-        let counts_after = has_quorum.then(|| {
-            let earliest = known.and_then(|report| report.counts_after).unwrap_or(now.saturating_add(patience / 3));
-            let returns = alive().filter_map(|node| detector.returned_at(node));
-            returns.map(|at| at.saturating_add(patience)).fold(earliest, Instant::max)
+        let alive = well.iter().map(|replica| replica.node).filter(|node| is_peer(*node) && is_alive(*node));
+        let reachable_at = |node| detector.returned_at(node).map_or(first_at, |at| at.saturating_add(patience));
+        // The leader counts itself. A node that the quorum does not need must not delay the verdict by coming and going.
+        let mut times: Vec<Instant> = alive.map(reachable_at).chain([Instant(0)]).collect();
+        times.cold_sort();
+        let write_quorum = active.write_quorum.min(state.quorum_config().write_quorum());
+        let earliest = known.and_then(|report| report.earliest).unwrap_or(now.saturating_add(patience / 3));
+        let counts_after = times.get(write_quorum.saturating_sub(1)).map(|at| earliest.max(*at));
+        self.0.insert(group, Report { epoch, first_at, earliest: counts_after.and(Some(earliest)) });
+        let is_confirmed = counts_after.is_some_and(|at| {
+            detector.is_heard_after(leader.node, at) || (now > at && !detector.is_heard(leader.node, now))
         });
-        self.0.insert(group, Report { epoch, first_at, counts_after });
-        let is_confirmed = counts_after.is_some_and(|at| detector.is_heard_after(leader.node, at));
         (!is_confirmed).then_some(leader)
     }
 }

@@ -13,7 +13,7 @@ impl Stage {
 
     fn running() -> Self {
         let mut stage = Self::new();
-        stage.pass(1, &[1, 2, 3]);
+        (0..4).for_each(|_| _ = stage.pass(100, &[1, 2, 3]));
         stage
     }
 }
@@ -49,4 +49,30 @@ fn a_withdrawn_report_does_not_confirm_the_next() {
 fn no_successor_is_tried_without_a_write_quorum() {
     let mut stage = Stage::with_write_quorum(3);
     assert_eq!(stage.report(1_000, &[2]), None);
+}
+
+#[test]
+fn a_follower_that_comes_and_goes_does_not_delay_the_takeover() {
+    let mut stage = Stage::running();
+    (0..2).for_each(|_| _ = stage.pass(100, &[1, 2]));
+    assert_eq!(stage.report(1_000, &[2, 3]).map(|(ms, _)| ms), Some(140));
+}
+
+#[test]
+fn a_leader_gets_time_to_reconnect_to_restarted_followers() {
+    let mut stage = Stage::running();
+    assert_eq!(stage.report(1_000, &[]), None);
+    for node in [2, 3] {
+        stage.detector.expect_anew(stage.replica(node), stage.now);
+    }
+    assert_eq!(stage.report(1_000, &[2, 3]).map(|(ms, _)| ms), Some(330));
+}
+
+#[test]
+fn a_report_counts_if_only_other_core_nodes_still_hear_the_leader() {
+    let mut stage = Stage { detector: Detector::new(SUSPICION, vec![NodeId(3)]), ..Stage::new() };
+    (0..4).for_each(|_| _ = stage.pass(100, &[1, 2, 3]));
+    assert_eq!(stage.report(50, &[2, 3]), None);
+    let planned = (0..20).find_map(|_| stage.pass(10, &[2, 3])).expect("a takeover");
+    assert!(planned.leader != NodeId(1) && !stage.detector.is_suspected(stage.replica(1), stage.now));
 }
