@@ -272,14 +272,36 @@ fn a_worker_takes_jobs_by_trimming_at_the_resident_limit() {
 
 #[test]
 fn producers_that_trim_get_little_at_the_resident_limit_and_stop_no_worker() {
+    ["ltrim {q}l 1 -1", "zremrangebyrank {q}z 0 0"].into_iter().for_each(produce_and_trim);
+}
+
+fn produce_and_trim(trim: &str) {
     let (mut cluster, add) = (full_of_jobs(), format!("rpush {{q}}more {}", "v".repeat(50_000)));
     let mut produce = |_: &usize| {
         report(&mut cluster, C, 0, 0);
-        commits(&mut cluster, &["ltrim {q}l 1 -1", &add])
+        commits(&mut cluster, &[trim, &add])
     };
     assert_eq!((0..40).take_while(&mut produce).count(), 20);
     let [read, trim] = TRIMS[0];
     assert!(commits(&mut cluster, &[read, trim, &add]));
     assert!(!commits(&mut cluster, &[read, trim, &add, &add]), "that is more than bookkeeping");
     cluster.check();
+}
+
+#[test]
+fn an_evaluation_builds_little_on_a_full_node_before_it_removes() {
+    for (key_count, is_served) in [(5, true), (25, false)] {
+        let (mut cluster, mut transaction) = (full_of_jobs(), Transaction::default());
+        let keys: Vec<String> = (0..key_count).map(|n| format!("{{q}}{n}")).collect();
+        TRIMS[0].iter().for_each(|line| transaction.push(&command(line).command()));
+        for key in &keys {
+            transaction.push(&Command { number: 200_000, value: b"x", ..Command::new(Op::SetRange, key.as_bytes()) });
+        }
+        for key in &keys {
+            transaction.push(&Command { value: &items([key]), ..Command::new(Op::Delete, b"") });
+        }
+        let token = cluster.submit(transaction.build().command());
+        assert_eq!(fits(&mut cluster, |_| token), is_served, "{key_count} keys");
+        cluster.check();
+    }
 }

@@ -626,7 +626,7 @@ impl Evaluation<'_> {
         } else if !self.affords(stamped.len(), 0) {
             return self.abort(NO_WORKING_MEMORY);
         } else if (is_over && self.progress.growth + growth > self.scope.limits.draining_bytes)
-            || (needs_removals && self.progress.removals.is_none())
+            || (needs_removals && !self.may_advance(growth))
         {
             return self.abort(OUT_OF_MEMORY);
         }
@@ -651,6 +651,13 @@ impl Evaluation<'_> {
                 None => push_item(&mut self.result.writes, stamped),
             }
         }
+    }
+
+    /// Whether a write that does not fit may run until the end of the request shows what that has removed.
+    #[cold]
+    fn may_advance(&self, growth: usize) -> bool {
+        let excess = (self.progress.growth + growth).saturating_sub(self.scope.limits.growth_bytes);
+        self.progress.removals.as_ref().is_some_and(|it| self.progress.is_moving || it.may_advance(excess))
     }
 
     /// Whether a request that has ended has removed enough for what it has added on a full node.

@@ -11,6 +11,8 @@ use crate::machine::keys::key::Key;
 
 /// A request may add this much more than it removes: the locks and events of the jobs that it takes.
 const BOOKKEEPING_BYTES: usize = 64 << 10;
+/// A running request may be this far ahead of its removals. Its draft takes memory that a full node lacks.
+const ADVANCE_BYTES: usize = 4 << 20;
 
 /// What one request has removed.
 #[derive(Debug, Default)]
@@ -31,10 +33,15 @@ impl Removals {
 
     /// Records a write that cannot add data, and has freed `bytes`.
     pub(super) fn record(&mut self, removal: &Command<'_>, bytes: usize) {
-        // `ZREMRANGEBYRANK` always takes, because Laravel takes its delayed jobs with it.
-        let is_trim = matches!(removal.descriptor().name, "xtrim" | "ltrim" | "zremrangebyscore" | "zremrangebylex");
+        let name = removal.descriptor().name;
+        let is_trim = matches!(name, "xtrim" | "ltrim") || name.starts_with("zremrangeby");
         self.bytes += bytes;
         self.has_taken |= removal.is_extension() && (!is_trim || self.read_keys.contains(removal.key));
+    }
+
+    /// Whether the request may go on with `excess` bytes beyond its room, in case it removes enough later.
+    pub(super) fn may_advance(&self, excess: usize) -> bool {
+        excess <= self.bytes + ADVANCE_BYTES
     }
 
     /// Whether the request may add `added` bytes. Unless it has taken an element, it may grow the data only within `trimming_bytes`.
