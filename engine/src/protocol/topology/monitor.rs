@@ -76,6 +76,12 @@ impl Beacon {
     pub fn echo(&self) -> Option<Instant> {
         self.echo_ns.map(Instant)
     }
+
+    /// Returns when it was sent, on its sender's clock.
+    #[must_use]
+    pub fn sent_at(&self) -> Instant {
+        Instant(self.sent_ns)
+    }
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -229,10 +235,13 @@ impl Monitor {
         beacons
     }
 
-    /// Returns a beacon for one node, to be sent before the interval ends.
+    /// Returns a beacon for one node, to be sent before the interval ends. That node need not be a member yet. If it answers a
+    /// beacon, `asked` is when that was sent and when it arrived.
     #[must_use]
-    pub fn extra_beacon(&self, now: Instant, to: NodeId, drops: u64) -> Option<Beacon> {
-        Some(self.beacon(now, self.peers.get(&to)?, drops))
+    pub fn extra_beacon(&self, now: Instant, to: NodeId, asked: Option<(Instant, Instant)>, drops: u64) -> Beacon {
+        let beacon = self.beacon(now, self.peers.get(&to).unwrap_or(&Peer::default()), drops);
+        let echo_ns = asked.map(|(sent, arrived)| sent.saturating_add(now.since(arrived)).0);
+        Beacon { echo_ns: echo_ns.or(beacon.echo_ns), ..beacon }
     }
 
     /// Ends an interval below feature version 4, where a link is up while it has a connection.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_engine::feature::FeatureVersion;
-use quorate_engine::flat::FlatSet;
+use quorate_engine::flat::FlatMap;
 use quorate_engine::ids::NodeId;
 use quorate_engine::time::Instant;
 use quorate_engine::topology::Beacon;
@@ -18,14 +18,19 @@ use crate::io::clock;
 const REVIEW_EVERY: Duration = Duration::from_millis(50);
 /// A shorter disagreement is not logged, because a step of all clocks causes one.
 const LOG_AFTER: Duration = Duration::from_secs(1);
+const UNCONFIRMED: &str = "no majority of the data nodes has confirmed a wall time; until then, this node uses the earliest clock \
+     that it has heard of";
+
+/// The nodes that get a beacon at once. For one that has asked, it holds when its beacon was sent and when it arrived.
+type Prompted = FlatMap<NodeId, Option<(Instant, Instant)>>;
 
 #[derive(Default)]
 pub(super) struct ClockWatch {
     /// `None` until the node is in a cluster at feature version 6.
     clock: Option<ClusterClock>,
     reviewed_at: Instant,
-    /// The nodes that get a beacon at once, so that a starting node need not wait for an interval.
-    prompted: FlatSet<NodeId>,
+    /// A starting node need not wait for an interval. One that joins gets no other beacon, as it is a member only once it has a time.
+    prompted: Prompted,
     /// Whether the last log line said that the clock is wrong, and that the time is disputed.
     logged: (bool, bool),
     /// When that was last true.
@@ -44,27 +49,30 @@ impl ClockWatch {
             clock.handle_report(now, from, report, echo);
         }
         if report.wants_reply {
-            self.prompted.insert(from);
+            self.prompted.insert(from, Some((beacon.sent_at(), now)));
         }
     }
 
     /// Reviews the clock if that is due, and returns the nodes that get a beacon at once. The node must know its cluster's feature
     /// version and members.
-    pub(super) fn tick(&mut self, env: &Env, membership: &Membership) -> FlatSet<NodeId> {
+    pub(super) fn tick(&mut self, env: &Env, membership: &Membership) -> Prompted {
         let (time, nodes) = (&env.shared.cluster_time, || membership.data_nodes());
         if env.shared.feature_version() < FeatureVersion::V6 {
             time.settle();
         } else if !time.is_settled() || env.now.since(self.reviewed_at) >= REVIEW_EVERY {
             let (now, unix_ns) = clock::now_and_wall_clock_ns();
             let clock = self.clock.get_or_insert_with(|| {
-                self.prompted.extend(nodes());
+                self.prompted = nodes().filter(|node| *node != env.facts.node).map(|node| (node, None)).collect();
                 self.logged_held_at = now;
                 ClusterClock::new(env.facts.node, nodes(), now, unix_ns)
             });
             clock.set_nodes(nodes());
             clock.review(now, unix_ns);
             time.publish(clock);
-            if clock.is_settled() {
+            if clock.is_settled() && !time.is_settled() {
+                if !clock.is_agreed() {
+                    tracing::warn!(node = env.facts.node.0, "{UNCONFIRMED}");
+                }
                 time.settle();
             }
             self.reviewed_at = now;

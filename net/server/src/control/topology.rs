@@ -82,13 +82,11 @@ impl TopologyFeed {
         if prompted.is_empty() {
             return;
         }
-        self.monitor.set_nodes(membership.members().nodes().map(|(node, _)| node));
         let (now, unix_ns) = clock::now_and_wall_clock_ns();
-        for node in prompted.iter().copied() {
-            if let Some(mut beacon) = self.monitor.extra_beacon(now, node, env.shared.network.own_drops()) {
-                beacon.clock = self.clock.report(node, now, unix_ns);
-                net.send_beacon(node, beacon);
-            }
+        for (node, asked) in &prompted {
+            let mut beacon = self.monitor.extra_beacon(now, *node, *asked, env.shared.network.own_drops());
+            beacon.clock = self.clock.report(*node, now, unix_ns);
+            net.send_beacon(*node, beacon);
         }
     }
 

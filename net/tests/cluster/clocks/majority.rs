@@ -149,6 +149,18 @@ fn a_node_that_is_wrong_from_the_start_of_the_cluster_expires_nothing() {
 }
 
 #[test]
+fn a_node_that_joins_takes_the_cluster_time_before_it_gets_a_group() {
+    let Some(library) = library() else { return };
+    let mut cluster = Cluster::start(&Shape::one().core(&[1]).joiners(1));
+    fake_time(&mut cluster, 2, &library, "-1h", true);
+    cluster.node_mut(2).start_with(&[]);
+    wait_for_log(&cluster, 2, "behind the cluster time");
+    wait_until_ready(&cluster, 2);
+    assert!(!cluster.node(2).log().contains("uses the earliest clock"));
+    assert_true_time(&cluster, 2);
+}
+
+#[test]
 fn cache_nodes_do_not_outvote_a_data_node() {
     let Some(library) = library() else { return };
     let mut cluster = Cluster::start(&Shape::one().core(&[1]).joiners(2));
