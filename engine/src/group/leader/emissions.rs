@@ -149,17 +149,18 @@ impl Leading<'_> {
             return None;
         }
         let (wait, deletes) = (Step::Wait(Some(applied.next())), is_delete(command));
-        if !self.leader.may_read(applied) {
-            let depends = deletes || (state.may_access(slot, command, &|_| true) && self.may_inherit_events(shared));
-            return depends.then_some(wait);
-        }
         // An evaluation waits for the calls of its slot anyway, and no event changes what an `XACK` does.
         let is_ordered_write = || !command.is_evaluated() && !is_acknowledgement(&command.executed());
         let is_pipelined = || if command.op.is_write() { is_ordered_write() } else { after > applied };
+        // A new leader appends calls before its VIEW is applied, so this comes first.
         if (self.follows_call(slot, command) && (is_logged_read(command) || is_pipelined()))
             || (self.leader.emissions.last_switch > applied && Call::arguments_of(&command.executed()).is_some())
-            || (deletes && self.has_unapplied_input(shared, self.replica.log.last(), Some(command.routing_key())))
         {
+            return Some(wait);
+        } else if !self.leader.may_read(applied) {
+            let depends = deletes || (state.may_access(slot, command, &|_| true) && self.may_inherit_events(shared));
+            return depends.then_some(wait);
+        } else if deletes && self.has_unapplied_input(shared, self.replica.log.last(), Some(command.routing_key())) {
             return Some(wait);
         } else if shared.feature_version < FeatureVersion::V5 {
             let drops_events = deletes && state.module::<Instances>().pending_bytes(slot, command.routing_key()) > 0;

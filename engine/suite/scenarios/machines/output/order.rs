@@ -111,6 +111,47 @@ fn the_first_write_of_a_new_leader_follows_the_events_of_an_inherited_call() {
     assert!(early_count > 0, "no write arrived before the new leader had committed its log");
 }
 
+/// The new leader inherits no call, and appends one before it has committed its log.
+#[test]
+fn a_write_follows_the_events_of_the_first_call_of_a_new_leader() {
+    let (keys, mut early_count) = (items([STREAM]), 0);
+    for step_count in 0..30 {
+        let mut cluster = start();
+        call(&mut cluster, "0");
+        cluster.run_for(5);
+        cluster.crash(A);
+        cluster.take_over(G, B);
+        cluster.tick(500);
+        (0..step_count).for_each(|_| _ = cluster.step());
+        let before = cluster.status(B, G);
+        cluster.submit_to(B, Call::new(KEY, Source::NAME, b"2").encode().command());
+        let is_early = before.commit < before.last && cluster.status(B, G).last > before.last;
+        let delete = cluster.submit_to(B, Command { value: &keys, ..Command::new(Op::Delete, b"") });
+        cluster.run_for(200);
+        if is_early {
+            early_count += 1;
+            assert_eq!([cluster.told(delete), run(&mut cluster, LEN)], ["1", "0"], "after {step_count} steps");
+        }
+    }
+    assert!(early_count > 0, "no call was appended before the new leader had committed its log");
+}
+
+#[test]
+fn the_writes_that_wait_for_a_call_are_refused_if_it_never_commits() {
+    let mut cluster = start();
+    input(&mut cluster, "1");
+    let last = cluster.status(A, G).last;
+    let waiting = [send(&mut cluster, "xtrim {k}:out MAXLEN 0", LogIndex(0)), cluster.submit(set(b"{k}:price", b"1"))];
+    assert_eq!(cluster.status(A, G).last, last);
+    assert!(waiting.iter().all(|token| cluster.end(*token).is_none()));
+    cluster.crash(B);
+    cluster.crash(C);
+    cluster.run_for(6_000);
+    for token in waiting {
+        assert!(matches!(cluster.end(token), Some(End::Refused(_))), "{:?}", cluster.end(token));
+    }
+}
+
 #[test]
 fn other_threads_do_not_find_the_stream_of_an_answered_call_missing() {
     const NODES: [NodeId; 3] = [A, B, C];
