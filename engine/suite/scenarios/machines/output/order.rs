@@ -153,6 +153,24 @@ fn the_writes_that_wait_for_a_call_are_refused_if_it_never_commits() {
 }
 
 #[test]
+fn a_deposed_leader_refuses_the_writes_that_wait_for_a_call() {
+    let mut cluster = start();
+    call(&mut cluster, "1");
+    cluster.run_for(5);
+    input(&mut cluster, "1");
+    let trim = send(&mut cluster, "xtrim {k}:out MAXLEN 0", LogIndex(0));
+    assert!(cluster.end(trim).is_none());
+    cluster.pause(A);
+    cluster.take_over(G, B);
+    cluster.run_for(200);
+    cluster.resume(A);
+    cluster.run_for(200);
+    assert!(matches!(cluster.end(trim), Some(End::Refused(_))), "{:?}", cluster.end(trim));
+    assert_ne!(run(&mut cluster, LEN), "0");
+    cluster.check();
+}
+
+#[test]
 fn other_threads_do_not_find_the_stream_of_an_answered_call_missing() {
     const NODES: [NodeId; 3] = [A, B, C];
     let mut cluster = start();
