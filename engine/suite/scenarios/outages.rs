@@ -23,9 +23,11 @@ const BOB: &[u8] = b"{ACME}:bob";
 const WALL_MS: u64 = 1 << 40;
 const TTL_MS: u64 = 1_000;
 const KEY_TTL_MS: u64 = 100_000;
+/// The input that sets a timer for one second of wall time.
+const SET_TIMER: &[u8] = b"timer";
 
-/// Watches the lease that an input names. It replies with the number of leases that have ended, and the wall time in
-/// milliseconds.
+/// Watches the lease that an input names. It replies with the number of leases that have ended and timers that have
+/// fired, and the wall time in milliseconds.
 struct Book(u8);
 
 impl Machine for Book {
@@ -36,7 +38,9 @@ impl Machine for Book {
     }
 
     fn apply(&mut self, context: &mut Context<'_>, input: &[u8], reply: &mut Vec<u8>) {
-        if !input.is_empty() {
+        if input == SET_TIMER {
+            context.set_timer_at(2, context.wall_time() + Duration::from_secs(1));
+        } else if !input.is_empty() {
             context.watch_lease(input).expect("it is held");
             context.set_timer_at(1, context.wall_time() + Duration::from_secs(3_600));
         }
@@ -44,6 +48,10 @@ impl Machine for Book {
     }
 
     fn on_lease_end(&mut self, _context: &mut Context<'_>, _name: &[u8]) {
+        self.0 += 1;
+    }
+
+    fn on_timer(&mut self, _context: &mut Context<'_>, _id: u64) {
         self.0 += 1;
     }
 
@@ -231,6 +239,31 @@ fn a_session_outlasts_a_long_script_which_runs_only_once() {
         assert!(is_held(&mut desk.cluster, BOB));
         desk.assert_unharmed();
     }
+}
+
+#[test]
+fn a_query_behind_a_long_script_follows_the_timers_that_were_due_when_it_arrived() {
+    let mut cluster = start_at(config(), FeatureVersion::LATEST);
+    cluster.execute(session(ALICE));
+    call_book(&mut cluster, SET_TIMER);
+    cluster.settle();
+    suspend_scripts(cluster.engine_mut(A), 2_000);
+    cluster.submit(Counting::Read.of("{ACME}:n").command());
+    let run_slices = |cluster: &mut Cluster, count| {
+        for _ in 0..count {
+            cluster.tick(1);
+            cluster.deliver_at_once(A, B);
+            cluster.deliver_at_once(B, A);
+        }
+    };
+    run_slices(&mut cluster, 1_500);
+    // This write sets logged time back before the query runs.
+    cluster.set(b"other", b"v");
+    let query = cluster.submit(Call::query(BOOK, Book::NAME, b"").command(&mut Vec::new()));
+    run_slices(&mut cluster, 500);
+    cluster.run_for(50);
+    assert_eq!(cluster.told(query), "1");
+    assert!(is_held(&mut cluster, ALICE));
 }
 
 #[test]

@@ -453,10 +453,14 @@ impl Leading<'_> {
                 Ok(Some(Step::Wait(None)))
             }
             None => {
-                // It need not wait for the steps that follow its arrival, of which a slow group logs one after another.
-                let follows_step = queued.last_before > self.replica.applied.index;
-                if follows_step && self.awaited_clock(&command).is_some() {
-                    return Ok(Some(Step::Wait(Some(queued.last_before))));
+                // A slow group logs one step after another. A later step matters only if, without it, the wall time of
+                // the applied state is before the request's arrival.
+                if let Some(last) = self.awaited_clock(&command) {
+                    let is_behind = Duration::from_nanos(self.unapplied_downtime_ns()) > waited;
+                    let awaited = if is_behind { last } else { queued.last_before };
+                    if awaited > self.replica.applied.index {
+                        return Ok(Some(Step::Wait(Some(awaited))));
+                    }
                 }
                 if let Some(index) = self.awaited_by_resume(shared, queued.slot, &command) {
                     return Ok(Some(Step::Wait(Some(index))));
