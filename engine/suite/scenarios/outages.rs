@@ -329,6 +329,22 @@ fn renewals_that_get_overload_keep_their_own_session_and_no_other() {
 }
 
 #[test]
+fn a_silent_session_ends_while_each_turn_takes_one_confirmation_and_refuses_another() {
+    let mut cluster = start_at(Config { waiters_max: 4, ..config() }, FeatureVersion::LATEST);
+    cluster.execute(session(BOB));
+    let mut said = Vec::new();
+    Said { id: b"1", by: b"x", refusal: None, fields: b"" }.encode(&mut said);
+    let flags = Flags(PendingVerb::Confirm as u8);
+    let confirmation = Command { flags, value: &said, ..Command::new(Op::Pending, BOOK) };
+    for _ in 0..TTL_MS / 20 + 1 {
+        (0..4).for_each(|_| _ = cluster.submit(confirmation));
+        assert_starts(&cluster.call(confirmation), "OVERLOAD");
+        cluster.run_for(20);
+    }
+    assert!(!is_held(&mut cluster, BOB));
+}
+
+#[test]
 fn a_grant_that_commits_late_leaves_time_to_renew() {
     let mut cluster = start_at(config(), FeatureVersion::LATEST);
     [B, C].into_iter().for_each(|node| cluster.pause(node));

@@ -73,6 +73,9 @@ impl Outages {
         if matches!(write.executed().op, Op::Lease | Op::LeaseRenew | Op::Pending) {
             let tracking = self.tracking.get_or_insert_default();
             (tracking.expected, tracking.refuses_until) = (index, Instant(0));
+            // This is progress, even if the same turn refuses the next request (I2).
+            let [.., acceptance] = &mut tracking.waits;
+            *acceptance = None;
         }
     }
 
