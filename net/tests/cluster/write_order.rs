@@ -1,6 +1,8 @@
 //! The Tokio client's pipelined writes to one key take effect in the order of submission, through faults and changes of route.
 #![expect(clippy::unwrap_used, reason = "helpers of tests")]
 
+use std::io::Write as _;
+use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use futures_util::StreamExt as _;
@@ -8,9 +10,10 @@ use futures_util::stream::FuturesOrdered;
 use quorate::client::ClientOptions;
 use quorate::client::tokio::Client;
 
-use crate::daemons::{Cluster, Shape, until};
+use crate::daemons::{Cluster, Shape, quorate, until};
 use crate::membership::verb;
 use crate::order_book::start_exchange;
+use crate::resp::Reply;
 use crate::stopping::terminate;
 
 const ALL: [u16; 3] = [1, 2, 3];
@@ -117,6 +120,28 @@ fn calls_stay_in_order_through_a_kill_a_planned_stop_and_a_pause() {
 fn writes_stay_in_order_at_a_node_that_has_room_for_a_third_of_them() {
     let mut cluster = Cluster::start(&Shape::three().set("limits", "waiters_max", IN_FLIGHT / 3));
     check_order(&mut cluster, increment, |_, progress| progress.wait_for_writes());
+}
+
+/// Every other write goes to one key. A window takes the node several reads, so some writes overtake one that was refused.
+#[test]
+fn a_replay_into_an_overloaded_node_loses_no_row_and_ends_with_the_newest_value() {
+    const ROWS: u64 = 3_000;
+    let cluster = Cluster::start(&Shape::three().set("limits", "waiters_max", 64));
+    let mut replay = quorate();
+    replay.args(["replay", "-", "--format", "csv", "--connect", &cluster.native(1)]);
+    replay.args(["--key", "row:{id}", "--value", &format!("{{id}}{}", "x".repeat(4_000))]);
+    replay.args("--key last:row --value {id} --speed max --window 400 --json".split(' '));
+    let mut replay = replay.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let rows: Vec<String> = (1..=ROWS).map(|row| row.to_string()).collect();
+    replay.stdin.take().unwrap().write_all(format!("id\n{}\n", rows.join("\n")).as_bytes()).unwrap();
+    let ended = replay.wait_with_output().unwrap();
+
+    let output = String::from_utf8_lossy(&ended.stdout);
+    assert!(ended.status.success(), "{output}{}", String::from_utf8_lossy(&ended.stderr));
+    let summary: serde_json::Value = serde_json::from_str(output.lines().last().unwrap()).unwrap();
+    let counts = ["errors", "rows_acknowledged", "acknowledged"].map(|name| summary[name].as_u64());
+    assert_eq!(counts, [0, ROWS, 2 * ROWS].map(Some), "{summary}");
+    assert_eq!(cluster.connect(1).ask(&["GET", "last:row"]), Reply::Bulk(ROWS.to_string().into_bytes()));
 }
 
 #[test]

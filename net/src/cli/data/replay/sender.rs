@@ -25,6 +25,7 @@ use super::order::KeyOrder;
 use super::tally::Tally;
 use crate::cli::Failure;
 use crate::client::polling::Client;
+use crate::client::wire::RefusalCode;
 use crate::client::wording::reword;
 use crate::client::{Completion, Outcome, SubmitError, Token};
 use crate::connectors::feed::{Feed, FeedError, Pacer, Row, Speed};
@@ -85,6 +86,8 @@ struct Ledger {
     spare: Vec<Flight>,
     order: KeyOrder,
     rows: RowsInFlight,
+    /// Writes that the client has not retried, because a later one to their slot had overtaken them.
+    overtaken: VecDeque<Flight>,
     /// Values to be written again.
     repairs: VecDeque<(Vec<u8>, Vec<u8>)>,
     /// Number of the last write.
@@ -117,6 +120,7 @@ impl Sender {
             spare: Vec::new(),
             order: KeyOrder::default(),
             rows: RowsInFlight::default(),
+            overtaken: VecDeque::new(),
             repairs: VecDeque::new(),
             number: 0,
             tally: Tally::new(now),
@@ -148,7 +152,7 @@ impl Sender {
             if flow == Flow::Finish && finished.is_none() {
                 finished = Some(Finished::Stopped);
             }
-            let mut submitted = self.submit_repairs(now);
+            let mut submitted = self.submit_overtaken() + self.submit_repairs(now);
             // The rest of a row that was begun goes out even so.
             while self.next_write.is_some() || finished.is_none() {
                 if self.next_write.is_none() && !self.read(feed, &mut pacer, started) {
@@ -182,7 +186,8 @@ impl Sender {
     }
 
     fn is_drained(&self) -> bool {
-        self.next_write.is_none() && self.ledger.flights.is_empty() && self.ledger.repairs.is_empty()
+        let Ledger { flights, overtaken, repairs, .. } = &self.ledger;
+        self.next_write.is_none() && flights.is_empty() && overtaken.is_empty() && repairs.is_empty()
     }
 
     fn poll(&mut self, watcher: &mut dyn Watcher) -> usize {
@@ -240,6 +245,21 @@ impl Sender {
         }
         self.next_write = None;
         true
+    }
+
+    /// Sends the overtaken writes again. They keep their numbers, so [`KeyOrder`] restores the newest value of their keys.
+    fn submit_overtaken(&mut self) -> usize {
+        let mut count = 0;
+        while let Some(flight) = self.ledger.overtaken.pop_front() {
+            let set = Command { value: &flight.value, ..Command::new(Op::Set, &flight.key) };
+            let Ok(ticket) = self.client.submit(&set) else {
+                self.ledger.overtaken.push_front(flight);
+                break;
+            };
+            self.ledger.flights.insert(ticket.0, flight);
+            count += 1;
+        }
+        count
     }
 
     fn submit_repairs(&mut self, now: Instant) -> usize {
@@ -308,6 +328,9 @@ impl Ledger {
 
     fn complete(&mut self, completion: &Completion<'_>, watcher: &mut dyn Watcher) {
         let Some(flight) = self.flights.remove(&completion.ticket.0) else { return };
+        if matches!(&completion.outcome, Outcome::Refused(by) if by.code == RefusalCode::Overload) {
+            return self.overtaken.push_back(flight);
+        }
         let index = self.count(&flight, &completion.outcome, watcher);
         let again = self.order.record_ended(&flight.key, flight.number, &flight.value, index);
         if let Some(value) = again {
