@@ -112,13 +112,18 @@ fn a_new_stream_is_told_from_the_old_one_whatever_its_ids_and_entries() {
 }
 
 #[test]
-fn a_saved_id_that_the_stream_has_never_held_is_a_gap() {
+fn an_id_that_the_stream_has_never_held_is_no_gap_until_later_entries_are_removed() {
     let cluster = Cluster::start(&Shape::one());
     let client = &mut Client::connect(cluster.client(1)).unwrap();
     [5, 7].into_iter().for_each(|number| add(&cluster, 1, number));
-    assert_eq!(drain(client, &mut after(2)), [Err(None), Ok(5), Ok(7)]);
-    assert_eq!(drain(client, &mut after(6)), [Err(None), Ok(7)]);
-    assert_eq!(drain(client, &mut after(5)), [Ok(7)]);
+    assert_eq!(drain(client, &mut after(2)), [Ok(5), Ok(7)]);
+    assert_eq!(drain(client, &mut after(6)), [Ok(7)]);
+    add(&cluster, 1, 9);
+    ask(&cluster, 1, "XTRIM s MAXLEN 2");
+    assert_eq!(drain(client, &mut after(8)), [Ok(9)]);
+    assert_eq!(drain(client, &mut after(2)), [Err(None), Ok(7), Ok(9)]);
+    ask(&cluster, 1, "XDEL s 9-0");
+    assert_eq!(drain(client, &mut after(8)), [Err(None)]);
 }
 
 #[test]

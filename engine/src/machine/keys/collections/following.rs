@@ -131,9 +131,7 @@ impl<'a> Position<'a> {
         let Counters { last, deleted, added } = stream.counters;
         // Trimming removes the oldest entries first.
         let has_older = stream.outermost_ids().is_some_and(|[first, _]| first <= after);
-        // An id that this stream has never held may be that of an earlier one.
-        let was_held = deleted == after || stream.entry(after).is_some();
-        if after == last || (has_older && was_held && deleted <= after) {
+        if passed == 0 || after == last || (has_older && deleted <= after) {
             return Some(0);
         }
         // Among the ids 1-0, 2-0 and so on, each is its own count.
