@@ -325,9 +325,9 @@ pub(in crate::machine) trait Steps {
         self.room_bytes()
     }
 
-    /// Returns how many of them the reply to a pop or claim may have.
-    fn taken_bytes_max(&self) -> usize {
-        self.room_bytes() / 2
+    /// Returns the most bytes that a pop may add to `answer`. It leaves room for the rest of the request.
+    fn popped_bytes_max(&self, answer: &AnswerSink<'_>) -> usize {
+        self.reply_room_bytes().min(answer.room_bytes()) / 2
     }
 
     /// Whether there is memory to log a further write, and to build its value.

@@ -8,7 +8,7 @@ use quorate_engine::machine::custom::Machines;
 use quorate_engine::machine::extension::Encoded;
 use quorate_engine::machine::extension::transaction::Transaction;
 use quorate_engine::testing::cluster::{Cluster, End};
-use quorate_engine::testing::collections::{command, texts};
+use quorate_engine::testing::collections::{claim, command, texts};
 
 use super::rules::run;
 use crate::support::{assert_starts, config, encoded};
@@ -111,13 +111,29 @@ fn busy_streams_leave_room_for_a_later_one() {
 }
 
 #[test]
-fn xreadgroup_delivers_nothing_if_one_entry_of_each_stream_does_not_fit() {
+fn xreadgroup_leaves_new_entries_for_later_if_one_entry_of_each_stream_does_not_fit() {
     let mut cluster = start(FeatureVersion::V6, 50_000);
     repeat(&mut cluster, 3, "xgroup|create {m}# g 0 MKSTREAM");
     repeat(&mut cluster, 3, "xadd {m}# 1 f _");
-    let reply = run(&mut cluster, "xreadgroup GROUP g w STREAMS {m}1 {m}2 {m}3 > > >");
+    let read = "xreadgroup GROUP g w STREAMS {m}1 {m}2 {m}3";
+    assert_eq!(names(&mut cluster, &format!("{read} > > >")), ["{m}1", "1-0", "{m}2", "1-0"]);
+    assert_eq!(names(&mut cluster, &format!("{read} > > >")), ["{m}3", "1-0"]);
+    // A stream that is left out of this reply would seem to have nothing pending.
+    let reply = run(&mut cluster, &format!("{read} 0 0 0"));
     assert!(reply.contains("nothing was done"), "{reply}");
-    assert_eq!(names(&mut cluster, "xreadgroup GROUP g w STREAMS {m}1 {m}2 > >"), ["{m}1", "1-0", "{m}2", "1-0"]);
+}
+
+#[test]
+fn a_blocking_xreadgroup_delivers_what_its_receipt_can_hold() {
+    let (mut cluster, mut count) = (start(FeatureVersion::V6, 32 << 20), 0);
+    repeat(&mut cluster, 20, "xgroup|create {m}# g 0 MKSTREAM");
+    repeat(&mut cluster, 20, "xadd {m}# 1 f _");
+    let keys: Vec<_> = (1..=20).map(|number| format!("{{m}}{number}")).collect();
+    let read = command(&format!("xreadgroup GROUP g w BLOCK 0 STREAMS {}{}", keys.join(" "), " >".repeat(20)));
+    for number in 1..=20 {
+        count += popped_count(&mut cluster, Command::check(&claim(&read, number)).expect("a valid command"));
+    }
+    assert_eq!(count, 20);
 }
 
 #[test]
@@ -145,8 +161,14 @@ fn xread_returns_a_part_in_a_transaction_unless_its_log_entry_is_older() {
     assert!(replies.next().is_some_and(|reply| reply.contains("2-0") && !reply.contains("3-0")));
 }
 
+/// Returns how many of the elements from [`repeat`] a request answers.
+fn popped_count(cluster: &mut Cluster, request: Command<'_>) -> usize {
+    let reply = answer(cluster, request);
+    reply.split(|byte| *byte != b'v').filter(|run| run.len() >= 20_000).count()
+}
+
 #[test]
-fn a_pop_takes_its_whole_count_or_nothing() {
+fn a_pop_takes_its_whole_count_or_what_fits() {
     for (fill, len, pops) in [
         ("rpush k #_", "llen k", &["lpop k", "rpop k", "lmpop 1 k LEFT COUNT", "blmpop 0 1 k RIGHT COUNT"][..]),
         ("zadd k # #_", "zcard k", &["zpopmin k", "zpopmax k", "zmpop 1 k MIN COUNT", "bzmpop 0 1 k MAX COUNT"]),
@@ -155,10 +177,8 @@ fn a_pop_takes_its_whole_count_or_nothing() {
         let mut cluster = start(FeatureVersion::V6, 500_000);
         for pop in pops {
             repeat(&mut cluster, 15, fill);
-            assert_starts(&run(&mut cluster, &format!("{pop} 15")), TOO_LONG);
-            for (count, taken, left) in [(12, 12, "3"), (1_000_000, 3, "0")] {
-                let popped = texts(&answer(&mut cluster, command(&format!("{pop} {count}")).command()));
-                assert_eq!(popped.iter().filter(|text| text.len() > 20_000).count(), taken, "{pop}");
+            for (count, taken, left) in [(15, 12, "3"), (1_000_000, 3, "0")] {
+                assert_eq!(popped_count(&mut cluster, command(&format!("{pop} {count}")).command()), taken, "{pop}");
                 assert_eq!(run(&mut cluster, len), left, "{pop}");
             }
         }
@@ -166,13 +186,33 @@ fn a_pop_takes_its_whole_count_or_nothing() {
 }
 
 #[test]
-fn the_pops_of_a_transaction_share_the_room_and_take_a_part_only_in_an_older_log_entry() {
-    for (version, left) in [(FeatureVersion::V5, "8"), (FeatureVersion::V6, "14")] {
+fn a_pop_takes_one_element_that_exceeds_its_limit() {
+    let mut cluster = start(FeatureVersion::V6, 36_000);
+    repeat(&mut cluster, 3, "rpush k _");
+    for pop in ["lpop k 3", "lmpop 1 k LEFT COUNT 3"] {
+        assert_eq!(popped_count(&mut cluster, command(pop).command()), 1, "{pop}");
+    }
+}
+
+#[test]
+fn a_blocking_pop_takes_what_its_receipt_can_hold() {
+    let mut cluster = start(FeatureVersion::V6, 32 << 20);
+    repeat(&mut cluster, 100, "rpush k _");
+    let request = claim(&command("blmpop 0 1 k LEFT COUNT 100"), 1);
+    let count = popped_count(&mut cluster, Command::check(&request).expect("a valid command"));
+    assert!((1..100).contains(&count), "{count}");
+    assert_eq!(run(&mut cluster, "llen k"), (100 - count).to_string());
+}
+
+#[test]
+fn the_pops_of_a_transaction_share_the_room() {
+    for version in [FeatureVersion::V5, FeatureVersion::V6] {
         let mut cluster = start(version, 500_000);
-        repeat(&mut cluster, 15, "rpush k _");
-        let reply = answer(&mut cluster, transaction(&["lpop k 10", "lpop k 1"]).command());
-        assert_eq!(String::from_utf8_lossy(&reply).contains(TOO_LONG), version == FeatureVersion::V6);
-        assert_eq!(run(&mut cluster, "llen k"), left);
+        repeat(&mut cluster, 40, "rpush k _");
+        assert_eq!(popped_count(&mut cluster, transaction(&["lpop k 10", "lpop k 1"]).command()), 7);
+        // The leader evaluates these, and each takes half of the room that is left.
+        assert_eq!(popped_count(&mut cluster, transaction(&["lmpop 1 k LEFT COUNT 40"; 3]).command()), 12 + 6 + 3);
+        assert_eq!(run(&mut cluster, "llen k"), "12");
     }
 }
 
@@ -195,9 +235,16 @@ fn a_pop_takes_more_elements_than_one_step() {
     let (mut cluster, count) = (start(FeatureVersion::V6, 32 << 20), ELEMENTS_MAX + 1);
     for pop in ["lpop k", "lmpop 1 k LEFT COUNT"] {
         answer(&mut cluster, command(&format!("rpush k {}", ids(count).join(" "))).command());
-        assert_starts(&run(&mut cluster, &format!("blmpop 0 1 k LEFT COUNT {count}")), "ERR a blocking pop");
         assert!(names(&mut cluster, &format!("{pop} {count}")) == ids(count), "{pop}");
         assert_eq!(run(&mut cluster, "llen k"), "0");
+    }
+    for (fill, pop, len, left) in [
+        ("rpush k", "blmpop 0 1 k LEFT COUNT", "llen k", count - 65_000),
+        ("sadd s", "spop s", "scard s", count - 100_000),
+    ] {
+        answer(&mut cluster, command(&format!("{fill} {}", ids(count).join(" "))).command());
+        answer(&mut cluster, command(&format!("{pop} {count}")).command());
+        assert_eq!(run(&mut cluster, len), left.to_string());
     }
 }
 

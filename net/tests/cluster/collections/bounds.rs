@@ -102,17 +102,22 @@ fn a_blocked_reader_catches_up_with_a_burst_that_exceeds_a_reply() {
 }
 
 #[test]
-fn a_pop_that_does_not_fit_takes_nothing() {
+fn a_loop_of_pops_drains_a_key_that_exceeds_a_reply() {
     let cluster = Cluster::start(&Shape::one().set_text("limits", "output_max", "2 MiB"));
     let client = &mut cluster.connect(1);
-    repeat(client, 60, "RPUSH {m}l _");
-    repeat(client, 60, "SADD {m}s #_");
     for way in WAYS {
-        for pop in ["LPOP {m}l 60", "LMPOP 1 {m}l LEFT COUNT 60", "BLMPOP 1 1 {m}l LEFT COUNT 60", "SPOP {m}s 60"] {
-            assert!(ask(client, way, pop).error().contains("nothing was done"), "{way:?} {pop}");
+        for pop in ["LPOP {m}k 60", "LMPOP 1 {m}k LEFT COUNT 60", "BLMPOP 1 1 {m}k LEFT COUNT 60", "SPOP {m}k 60"] {
+            repeat(client, 60, if pop.starts_with("SPOP") { "SADD {m}k #_" } else { "RPUSH {m}k _" });
+            let mut left = 60;
+            while left > 0 {
+                let reply = ask(client, way, pop);
+                let count = items(if pop.contains("COUNT") { &items(&reply)[1] } else { &reply }).len();
+                assert!((1..60).contains(&count), "{way:?} {pop}: {count}");
+                left -= count;
+            }
+            assert_eq!(run(client, "EXISTS {m}k"), "0");
         }
     }
-    assert_eq!(run(client, "LLEN {m}l; SCARD {m}s"), "60 60");
 }
 
 #[test]

@@ -287,7 +287,8 @@ impl Draft {
         let wants_report = |script: Command<'_>| Client::of(&script).is_some_and(|client| client.wants_report);
         let read_keys = || (wants_report(command) || command.nested().any(wants_report)).then(BTreeSet::new);
         let progress = resumed.map_or_else(|| Progress { read_keys: read_keys(), ..Progress::default() }, |it| *it);
-        let mut run = Evaluation { draft: self, scope, at, moment, fence, result, progress, abort: None };
+        let mut run =
+            Evaluation { draft: self, scope, at, moment, fence, result, progress, has_id: id.is_some(), abort: None };
         let (room_bytes, mut has_ended) = (scope.limits.answer_bytes.saturating_sub(reply.len()), true);
         let fits = AnswerSink::into(&mut reply).try_within(room_bytes, |answer| has_ended = run.run(&command, answer));
         if !has_ended && fits && run.abort.is_none() {
@@ -364,6 +365,8 @@ struct Evaluation<'a> {
     fence: Option<EntryId>,
     result: Evaluated,
     progress: Progress,
+    /// Whether the reply is kept under a request id, which leaves it less room.
+    has_id: bool,
     abort: Option<Abort>,
 }
 
@@ -487,8 +490,10 @@ impl Evaluation<'_> {
             if command.is_extension() {
                 let bytes_max = if self.scope.version < FeatureVersion::V6 {
                     self.reply_room_bytes() / 2
+                } else if collections::is_delivery(command) {
+                    (self.scope.limits.answer_bytes / 2).min(answer.room_bytes())
                 } else {
-                    self.taken_bytes_max().min(answer.room_bytes())
+                    self.popped_bytes_max(answer)
                 };
                 set_reply_limit(&mut stamped, self.scope.version, bytes_max);
                 revise_collections(&mut stamped, self.scope.version);
@@ -704,8 +709,9 @@ impl Steps for Evaluation<'_> {
         self.room_bytes().min(self.scope.limits.reply_bytes.saturating_sub(self.result.messages.len()))
     }
 
-    fn taken_bytes_max(&self) -> usize {
-        self.room_bytes().min(self.scope.limits.answer_bytes) / 2
+    fn popped_bytes_max(&self, answer: &AnswerSink<'_>) -> usize {
+        let room_bytes = if self.has_id { self.reply_room_bytes() } else { self.room_bytes() };
+        room_bytes.min(self.scope.limits.answer_bytes).min(answer.room_bytes()) / 2
     }
 
     fn remaining_ns(&self, deadline: LogTime) -> i64 {

@@ -269,7 +269,7 @@ fn meaningless(id: &[u8]) -> Fault {
 fn read(steps: &mut dyn Steps, command: &Command<'_>, answer: &mut AnswerSink<'_>) -> Outcome {
     let query = StreamRead::parse(command, "xreadgroup")?;
     let [name, consumer] = query.group.ok_or("ERR Missing GROUP option for XREADGROUP")?;
-    let mut sizes = Vec::new();
+    let (mut sizes, mut first_sizes) = (Vec::new(), Vec::new());
     for (key, id) in query.streams() {
         let stream = Stream::of(collection_of(steps.keys(), key, KIND)?);
         let group = stream.group(name).ok_or_else(|| no_key_or_group(key, name, " in XREADGROUP with GROUP option"))?;
@@ -283,15 +283,23 @@ fn read(steps: &mut dyn Steps, command: &Command<'_>, answer: &mut AnswerSink<'_
                 Either::Right(own.map(move |pending| stream.entry(pending.id).unwrap_or_default()))
             }
         };
-        sizes.push(entries.take(query.count.min(DELIVERIES_MAX)).map(move |value| stream.reply_bytes(value)));
+        let mut own =
+            entries.take(query.count.min(DELIVERIES_MAX)).map(move |value| stream.reply_bytes(value)).peekable();
+        first_sizes.push(own.peek().map_or(0, |size| size + key.len() + OVERHEAD_BYTES));
+        sizes.push(own);
     }
     // The entry holds the reply. Each count also bounds the memory that its step reserves.
-    let counts = room::share(sizes, steps.reply_room_bytes().min(answer.room_bytes()) / 2);
-    let (mut found, mut bytes) = (Vec::new(), 0);
-    for ((key, id), count) in query.streams().zip(counts) {
+    let bytes_max = 2 * steps.popped_bytes_max(answer);
+    let counts = room::share(sizes, steps.reply_room_bytes().min(bytes_max) / 2);
+    let (mut found, mut bytes, mut names_bytes) = (Vec::new(), 0, 0);
+    for (((key, id), count), first_bytes) in query.streams().zip(counts).zip(first_sizes) {
         // Such a reply aborts the whole request.
         if bytes > answer.room_bytes() {
             break;
+        }
+        // Not even one entry of each stream fits. New ones can wait for the next call, whereas a failure would recur.
+        if id == b">" && !found.is_empty() && bytes + names_bytes + first_bytes > bytes_max {
+            continue;
         }
         let count = count.to_string();
         let args = [key, name, consumer, id, count.as_bytes()]
@@ -308,6 +316,7 @@ fn read(steps: &mut dyn Steps, command: &Command<'_>, answer: &mut AnswerSink<'_
         let is_empty = matches!(crate::machine::answer::Answer::read(&entries), Some((_, [])));
         if id != b">" || !is_empty {
             bytes += entries.len();
+            names_bytes += key.len() + OVERHEAD_BYTES;
             found.push((key, entries));
         }
     }
@@ -415,7 +424,7 @@ fn claim(target: &mut Target<'_>, mut args: Args<'_>, answer: &mut AnswerSink<'_
         let stream = Stream::of(target.get(KIND)?);
         let claimed = ids.iter().filter_map(|id| delivery_count(stream, *id).and_then(|_| stream.entry(*id)));
         let size = |value| if claim.are_ids_enough { ID_REPLY_BYTES } else { stream.reply_bytes(value) };
-        room::count_whole(claimed.map(size), bytes_max)?;
+        room::check_whole(claimed.map(size), bytes_max)?;
     }
     edit(target, |collection| {
         Group { delivered: group.delivered.max(claim.last), ..group }.save(collection);

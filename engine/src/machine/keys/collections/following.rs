@@ -18,10 +18,11 @@
 use core::time::Duration;
 
 use super::args::{Args, SYNTAX};
+use super::room::PopLimit;
 use super::spec::Spec;
 use super::streams::records::{Counters, Stream};
 use super::streams::{KIND, StreamId};
-use super::{Outcome, Source, build, room, spec_of};
+use super::{Outcome, Source, build, spec_of};
 use crate::base::feature::FeatureVersion;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, count_items};
@@ -69,7 +70,7 @@ fn read(source: Source<'_>, _: Args<'_>, answer: &mut AnswerSink<'_>) -> Outcome
     let position = Position::of(source)?;
     let stream = position.stream;
     let unread = || stream.records.range(stream.entries_after(position.after));
-    let len = room::count_fitting(unread().take(BATCH_LEN).map(|(_, value)| value.len()), BATCH_BYTES);
+    let len = PopLimit::bytes(BATCH_BYTES).count(unread().take(BATCH_LEN).map(|(_, value)| value.len()));
     let last = unread().take(len).last().map(|(_, value)| value).or_else(|| stream.entry(position.after));
     let mark = [(position.passed + len) as u64, last.map_or(0, digest_of)].into_iter().chain(stream.identity());
     answer.array(2 + len);

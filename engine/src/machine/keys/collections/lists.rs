@@ -67,10 +67,10 @@ fn push_to_existing(target: &mut Target<'_>, args: Args<'_>, end: End, answer: &
 }
 
 /// Returns the elements that a pop of `count` takes.
-pub(super) fn outermost(list: Collection<'_>, end: End, count: usize, limit: PopLimit) -> Outcome<Vec<&[u8]>> {
+pub(super) fn outermost(list: Collection<'_>, end: End, count: usize, limit: PopLimit) -> Vec<&[u8]> {
     let records = || list.records().directed(end.ranks(count, list.len()), end == End::Last);
-    let count = if count == 1 { 1 } else { limit.count(records().map(|(_, element)| element.len()))? };
-    Ok(records().take(count).map(|(_, element)| element).collect())
+    let count = if count == 1 { 1 } else { limit.count(records().map(|(_, element)| element.len())) };
+    records().take(count).map(|(_, element)| element).collect()
 }
 
 fn pop(target: &mut Target<'_>, mut args: Args<'_>, end: End, answer: &mut AnswerSink<'_>) -> Outcome {
@@ -79,7 +79,7 @@ fn pop(target: &mut Target<'_>, mut args: Args<'_>, end: End, answer: &mut Answe
     }
     let (count, limit) = (args.optional_count()?, PopLimit::of(target.command));
     target.edit(KIND, |list| {
-        let (popped, len) = (outermost(list.view(), end, count.unwrap_or(1), limit)?, list.view().len());
+        let (popped, len) = (outermost(list.view(), end, count.unwrap_or(1), limit), list.view().len());
         match (count, len) {
             (None, 0) => answer.nil(),
             (Some(_), 0) => answer.null_array(),

@@ -64,7 +64,6 @@ const TOO_LARGE: &str = "ERR the value does not fit one log entry (64 MiB; below
     times limits.value_max); copy it in parts";
 /// The most elements of a blocking pop. One command must be able to give them back, with their scores.
 const BLOCKING_POP_MAX: usize = 65_000;
-const TOO_MANY_POPPED: &str = "ERR a blocking pop takes at most 65000 elements, so nothing was done; lower COUNT";
 
 /// Replaces a key by an encoded collection.
 fn restore(target: &mut Target<'_>, mut args: Args<'_>, answer: &mut AnswerSink<'_>) -> Outcome {
@@ -283,7 +282,7 @@ fn move_element(steps: &mut dyn Steps, command: &Command<'_>, answer: &mut Answe
     };
     args.next().map(parse_timeout).transpose()?;
     let source = collection_of(steps.keys(), from, Kind::List)?;
-    let Some(element) = lists::outermost(source, taken, 1, PopLimit::Whole(0))?.pop().map(<[u8]>::to_vec) else {
+    let Some(element) = lists::outermost(source, taken, 1, PopLimit::bytes(0)).pop().map(<[u8]>::to_vec) else {
         answer.nil();
         return Ok(());
     };
@@ -330,32 +329,25 @@ fn pop(steps: &mut dyn Steps, command: &Command<'_>, answer: &mut AnswerSink<'_>
         answer.null_array();
         return Ok(());
     };
-    let (len, limit) = (count.unwrap_or(1).min(collection.len()), PopLimit::evaluated(&*steps, answer));
-    if timeout.is_some() && len > BLOCKING_POP_MAX {
-        return Err(TOO_MANY_POPPED.into());
-    }
-    let name = if kind == Kind::List {
-        let elements = lists::outermost(collection, end, len, limit)?;
-        answer.typed(|answer| {
-            answer.array(2);
-            answer.bulk(key);
-            count.inspect(|_| answer.array(len));
+    let wanted = count.unwrap_or(1).min(if timeout.is_some() { BLOCKING_POP_MAX } else { usize::MAX });
+    let limit = PopLimit::bytes(steps.popped_bytes_max(answer));
+    let (name, len) = answer.typed(|answer| {
+        answer.array(if kind == Kind::SortedSet && count.is_none() { 3 } else { 2 });
+        answer.bulk(key);
+        if kind == Kind::List {
+            let elements = lists::outermost(collection, end, wanted, limit);
+            count.inspect(|_| answer.array(elements.len()));
             elements.iter().for_each(|element| answer.bulk(element));
-        });
-        end.pick("lpop", "rpop")
-    } else {
-        let members = sorted_sets::outermost(collection, end, len, limit)?;
-        answer.typed(|answer| {
-            answer.array(if count.is_none() { 3 } else { 2 });
-            answer.bulk(key);
-            count.inspect(|_| answer.array(len));
-            for member in members {
-                count.inspect(|_| answer.array(2));
-                write_scored(member, answer);
-            }
-        });
-        end.pick("zpopmin", "zpopmax")
-    };
+            return (end.pick("lpop", "rpop"), elements.len());
+        }
+        let members = sorted_sets::outermost(collection, end, wanted, limit);
+        count.inspect(|_| answer.array(members.len()));
+        for member in &members {
+            count.inspect(|_| answer.array(2));
+            write_scored(*member, answer);
+        }
+        (end.pick("zpopmin", "zpopmax"), members.len())
+    });
     // A step has no reply limit, and so takes a bounded number of elements.
     for start in (0..len).step_by(ELEMENTS_MAX) {
         let _ = steps.write(&build(name, [key, (len - start).min(ELEMENTS_MAX).to_string().as_bytes()]).command());

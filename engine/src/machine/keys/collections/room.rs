@@ -1,20 +1,19 @@
 //! Decides what a command does when its reply may not fit.
 //!
-//! A caller takes a short reply to a pop for an empty key, and one to `XCLAIM` for entries that are gone. So these commands do
-//! everything, or fail without effect. A reader of streams continues from its last id, so `XREAD` and `XREADGROUP` may return
-//! fewer entries, as long as they leave out no stream that has some.
+//! A caller takes a short reply to `XCLAIM` for entries that are gone, so it does everything, or fails without effect. A pop takes
+//! *up to* its count: what fits, and at least one element, so that a loop always drains the key. A reader of streams continues
+//! from its last id, so `XREAD` and `XREADGROUP` may return fewer entries, which the streams share.
 //!
-//! Every replica must decide alike, so the leader puts the [reply limit](crate::machine::extension) into the entry. An entry from
-//! before feature version 6 has none, and a pop then takes only what fits.
+//! Every replica must decide alike, so the leader puts the [reply limit](crate::machine::extension) into the entry. A pop from
+//! before feature version 6 has it in `time`, and takes at most [`ELEMENTS_MAX`] elements.
 
-use super::{ELEMENTS_MAX, Outcome, Steps};
-use crate::machine::answer::AnswerSink;
+use super::{ELEMENTS_MAX, Outcome};
 use crate::machine::command::Command;
 use crate::machine::extension::Extension;
 use crate::machine::keys::strings::STRING_BYTES_MAX;
 
-pub(super) const TOO_LONG: &str = "ERR the reply would be too long (at most half of limits.output_max, which the pops of a \
-    transaction share), so nothing was done; take less at a time";
+const TOO_LONG: &str =
+    "ERR the reply would be too long (at most half of limits.output_max), so nothing was done; claim less at a time";
 /// The most that a reply adds to a popped element, with its score.
 const FRAMING_BYTES: usize = 40;
 
@@ -23,56 +22,46 @@ pub(super) fn reply_limit(command: &Command<'_>) -> Option<usize> {
     Extension::of(command)?.reply_limit()
 }
 
-/// The most bytes that a pop may answer. One element always fits.
+/// The most that a pop may take. One element always fits.
 #[derive(Clone, Copy)]
-pub(super) enum PopLimit {
-    /// A longer pop fails.
-    Whole(usize),
-    /// A longer pop takes fewer elements.
-    Part(usize),
+pub(super) struct PopLimit {
+    bytes_max: usize,
+    count_max: usize,
 }
 
 impl PopLimit {
-    /// Returns the limit in a logged pop.
-    pub(super) fn of(command: &Command<'_>) -> Self {
-        let part_bytes = usize::try_from(command.time).ok().filter(|max| *max > 0).unwrap_or(STRING_BYTES_MAX);
-        reply_limit(command).map_or(Self::Part(part_bytes), Self::Whole)
+    /// Returns the limit for a reply of so many bytes.
+    pub(super) fn bytes(bytes_max: usize) -> Self {
+        Self { bytes_max, count_max: usize::MAX }
     }
 
-    /// Returns the limit for a pop that the leader evaluates.
-    pub(super) fn evaluated(steps: &dyn Steps, answer: &AnswerSink<'_>) -> Self {
-        Self::Whole(steps.taken_bytes_max().min(answer.room_bytes()))
+    /// Returns the limit in a logged pop.
+    pub(super) fn of(command: &Command<'_>) -> Self {
+        let bytes_max = usize::try_from(command.time).ok().filter(|max| *max > 0).unwrap_or(STRING_BYTES_MAX);
+        reply_limit(command).map_or(Self { bytes_max, count_max: ELEMENTS_MAX }, Self::bytes)
     }
 
     /// Returns how many of the elements with these lengths the pop takes.
-    pub(super) fn count(self, lens: impl Iterator<Item = usize>) -> Outcome<usize> {
-        match self {
-            Self::Whole(bytes_max) => count_whole(lens.map(|len| len + FRAMING_BYTES), bytes_max),
-            Self::Part(bytes_max) => Ok(count_fitting(lens, bytes_max)),
-        }
+    pub(super) fn count(self, lens: impl Iterator<Item = usize>) -> usize {
+        let mut bytes = 0;
+        let fits = |(rank, len): &(usize, usize)| {
+            bytes += len + FRAMING_BYTES;
+            *rank == 0 || bytes <= self.bytes_max
+        };
+        lens.take(self.count_max).enumerate().take_while(fits).count()
     }
 }
 
-/// Counts the items of a reply from their sizes. Fails if there are several, and they exceed `bytes_max`.
-pub(super) fn count_whole(sizes: impl Iterator<Item = usize>, bytes_max: usize) -> Outcome<usize> {
-    let (mut count, mut bytes) = (0, 0);
-    for size in sizes {
-        (count, bytes) = (count + 1, bytes + size);
-        if count > 1 && bytes > bytes_max {
+/// Fails if a reply has several items, and their sizes exceed `bytes_max`.
+pub(super) fn check_whole(sizes: impl Iterator<Item = usize>, bytes_max: usize) -> Outcome {
+    let mut bytes = 0;
+    for (rank, size) in sizes.enumerate() {
+        bytes += size;
+        if rank > 0 && bytes > bytes_max {
             return Err(TOO_LONG.into());
         }
     }
-    Ok(count)
-}
-
-/// Returns how many of the elements with these lengths fit a reply, but at least one.
-pub(super) fn count_fitting(lens: impl Iterator<Item = usize>, bytes_max: usize) -> usize {
-    let mut bytes = 0;
-    let fits = |(rank, len): &(usize, usize)| {
-        bytes += len + FRAMING_BYTES;
-        *rank == 0 || bytes <= bytes_max
-    };
-    lens.take(ELEMENTS_MAX).enumerate().take_while(fits).count()
+    Ok(())
 }
 
 /// Shares `bytes_max` among streams, given the sizes of the entries that each could return. Returns how many each does return.

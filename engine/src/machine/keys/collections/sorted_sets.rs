@@ -224,9 +224,9 @@ fn remove(target: &mut Target<'_>, args: Args<'_>, answer: &mut AnswerSink<'_>) 
 }
 
 /// Returns the members that a pop of `count` takes.
-pub(super) fn outermost(set: Collection<'_>, end: End, count: usize, limit: PopLimit) -> Outcome<Vec<Scored<'_>>> {
+pub(super) fn outermost(set: Collection<'_>, end: End, count: usize, limit: PopLimit) -> Vec<Scored<'_>> {
     let members = || set.records().directed(end.ranks(count, set.len()), end == End::Last).map(scored);
-    Ok(members().take(limit.count(members().map(|(member, _)| member.len()))?).collect())
+    members().take(limit.count(members().map(|(member, _)| member.len()))).collect()
 }
 
 fn pop(target: &mut Target<'_>, mut args: Args<'_>, end: End, answer: &mut AnswerSink<'_>) -> Outcome {
@@ -235,7 +235,7 @@ fn pop(target: &mut Target<'_>, mut args: Args<'_>, end: End, answer: &mut Answe
     }
     let (count, limit) = (args.optional_count()?, PopLimit::of(target.command));
     target.edit(KIND, |set| {
-        let popped = outermost(set.view(), end, count.unwrap_or(1), limit)?;
+        let popped = outermost(set.view(), end, count.unwrap_or(1), limit);
         let ranks = end.ranks(popped.len(), set.view().len());
         if let (None, &[member]) = (count, &popped[..]) {
             answer.typed(|answer| {
