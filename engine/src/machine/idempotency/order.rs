@@ -45,7 +45,7 @@ const MARKER: u8 = 2;
 /// The place of a write among those of its client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Position {
-    /// Names the client. It must be hard to guess, because whoever knows it can make that client's writes late.
+    /// Names the client. It must be hard to guess, because any client that knows it can make that client's writes late.
     pub client: [u8; CLIENT_BYTES],
     /// Grows with each write of the client, from 1.
     pub number: u64,

@@ -44,7 +44,7 @@ fn the_undeclared_keys_of_a_script_stay() {
     assert_eq!(resp.ask_line("SET {s}rate 1"), Reply::ok());
     let script = "return redis.call('INCRBY', '{s}sum', redis.call('GET', '{s}rate'))";
     churn(resp, &[&["EVAL", script, "1", "{s}"]]);
-    assert_eq!(resp.ask_line("GET {s}sum"), Reply::bulk(&ROUNDS.to_string()));
+    assert_eq!(resp.ask_line("GET {s}sum"), Reply::bulk(ROUNDS.to_string()));
 }
 
 #[test]

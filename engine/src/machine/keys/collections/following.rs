@@ -3,7 +3,7 @@
 //! A stream does not record the ids that it has trimmed, but it counts the entries ever added. Those that a reader has *passed* are
 //! all but the ones still stored after its id. If they are more than the reader has counted, it has missed the difference.
 //!
-//! A stream counts as replaced if it has another [identity](Stream::identity) than the one that the reader has counted in, or if it
+//! A stream counts as replaced if it has another identity than the one that the reader has counted in, or if it
 //! contradicts that count or the reader's last entry. A stream without an identity is older than feature version 6, or continues
 //! the count of a deleted one.
 //!

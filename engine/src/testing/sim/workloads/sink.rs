@@ -11,11 +11,13 @@ use fastrand::Rng;
 use super::blocked_rows::{BlockedRows, check_owed};
 use crate::base::ids::{EntryId, GroupId, LogIndex, NodeId, ReplicaId};
 use crate::machine::answer::Answer as Shown;
+use crate::machine::stored::Stored;
 use crate::shard::sink::{Answer, Ask, Guard, Refused, Right, Settings, Settled, Sink, State};
 use crate::testing::database::{Database, Mark};
 use crate::testing::sim::node::Inbound;
 use crate::testing::sim::plan::MS;
 use crate::testing::sim::swarm::Feature;
+use crate::testing::sim::wall_clocks::TIME_ERROR_MAX_NS;
 use crate::testing::sim::{Event, LossGen, Sim};
 use crate::util::flat::FlatMap;
 
@@ -262,7 +264,14 @@ impl Sim {
             }
             let rows = outlet.database.rows().filter(|(key, _)| slots.contains(crate::base::slots::slot_of(key)));
             let rows = rows.filter(|(key, _)| !self.is_read_through(key));
-            let rows: FlatMap<_, _> = rows.map(|(key, stored)| (key, stored.clone())).collect();
+            // A write that states no Unix deadline gets that of the key clock, which each leader sets to its own cluster time.
+            let slack_ns = if self.plan.has(Feature::WrongWallClocks) { TIME_ERROR_MAX_NS } else { 0 };
+            let aligned = |(key, row): (_, &Stored)| {
+                let is_close = |own: &i64| row.ends_at_ns.is_some_and(|stored| stored.abs_diff(*own) <= slack_ns);
+                let own = held.get(&key).and_then(|own| own.ends_at_ns).filter(is_close);
+                (key, Stored { ends_at_ns: own.or(row.ends_at_ns), ..row.clone() })
+            };
+            let rows: FlatMap<_, _> = rows.map(aligned).collect();
             assert_eq!(rows, held, "the database differs from group {group}");
         }
     }
