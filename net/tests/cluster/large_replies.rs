@@ -14,7 +14,7 @@ use super::resp::{Reply, Resp, push_request};
 fn reads_that_waited_together_are_not_all_answered_in_one_turn() {
     // This lease expires during a short pause, so all reads wait for its renewal. A shorter one would depose a leader
     // on a busy machine.
-    let cluster = Cluster::start(&Shape::three().set_text("replication", "read_lease", "50 ms"));
+    let cluster = Cluster::start(&Shape::three().fixed_lease("50 ms"));
     let large = "x".repeat(1 << 20);
     let mut resp = cluster.connect(1);
     assert_eq!(resp.ask(&["SET", "large", &large]), Reply::ok());

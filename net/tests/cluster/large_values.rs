@@ -128,7 +128,7 @@ const FULL_HASHES: [Large; 2] =
     [Large::Hash { fields: 6_000, bytes: 10_000 }, Large::Hash { fields: 1_000_000, bytes: 45 }];
 
 fn with_default_timeouts() -> Shape {
-    Shape::three().suspicion("150 ms").adaptive_lease()
+    Shape::three().suspicion("150 ms")
 }
 
 #[test]

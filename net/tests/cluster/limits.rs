@@ -14,7 +14,7 @@ use super::resp::{Reply, Resp};
 
 /// Keeps requests pending while the followers are paused: they do not time out, and the leader keeps its quorum.
 pub(crate) fn tolerating_pauses(shape: Shape) -> Shape {
-    shape.set_text("limits", "request_timeout", "60 s").set_text("replication", "read_lease", "5 s")
+    shape.set_text("limits", "request_timeout", "60 s").fixed_lease("5 s")
 }
 
 /// Three nodes with a small log and small limits on keys and values.

@@ -76,7 +76,7 @@ mod defaults {
     #[test]
     #[ignore = "needs an idle machine; `.ci/run defaults` runs it"]
     fn survivors_answer_them_with_the_adaptive_lease() {
-        super::run_across_leader_kill(super::Shape::three().adaptive_lease());
+        super::run_across_leader_kill(super::Shape::three());
     }
 }
 

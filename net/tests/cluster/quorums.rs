@@ -186,7 +186,7 @@ fn each_request_chooses_its_quorum_and_gets_the_actual_count() {
 #[test]
 fn a_local_write_does_not_wait_for_the_other_zone() {
     // The long lease keeps the leader from declaring the paused zone unreachable.
-    let shape = five().set_text("replication", "read_lease", "10 s").set_text("limits", "request_timeout", "60 s");
+    let shape = five().fixed_lease("10 s").set_text("limits", "request_timeout", "60 s");
     let mut cluster = Cluster::launch(&shape, &[false; 5]);
     for (node, zone) in (1..).zip(["west", "west", "east", "east", "east"]) {
         cluster.node_mut(node).environment.push(("QUORATE_NODE__ZONE", zone.into()));

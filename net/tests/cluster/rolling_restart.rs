@@ -75,7 +75,7 @@ fn a_rolling_restart_keeps_all_keys_and_is_invisible_to_clients_of_other_nodes()
 #[test]
 #[ignore = "copies 100 MB nine times"]
 fn three_rolling_restarts_keep_100_000_keys_with_default_timeouts() {
-    let shape = Shape::three().partitions(64).suspicion("150 ms").adaptive_lease();
+    let shape = Shape::three().partitions(64).suspicion("150 ms");
     restart_in_turn(&shape, 100_000, 3);
 }
 

@@ -358,7 +358,7 @@ fn no_write_is_missing_after_a_hundred_failovers() {
 
 fn take_over_under_load(count: u64) {
     let Some(database) = Database::start() else { return };
-    let cluster = Cluster::start(&three(&database).suspicion("150 ms").adaptive_lease());
+    let cluster = Cluster::start(&three(&database).suspicion("150 ms"));
     // A trigger refuses any write that is older than the stored row.
     let tables = || database.ask("SELECT count(*) FROM pg_tables WHERE schemaname = 'quorate'");
     until("the tables exist", || (tables() == [["4"]]).then_some(()));

@@ -71,7 +71,7 @@ fn ordinary_failover_completes() {
 
 fn shape(founders: usize, partitions: u32) -> Shape {
     let shape = Shape::three().cpus(&vec![1; founders]).io(&vec!["auto"; founders]).partitions(partitions);
-    shape.suspicion("150 ms").adaptive_lease()
+    shape.suspicion("150 ms")
 }
 
 fn setting(name: &str, default: u64) -> u64 {

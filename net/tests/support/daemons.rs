@@ -45,7 +45,9 @@ pub(crate) struct Shape {
 }
 
 impl Shape {
-    /// Three nodes with one CPU each, and node 1 leads everything.
+    /// Three nodes with one CPU each, the adaptive lease, and four partitions, so that every node leads and follows.
+    ///
+    /// A test that sets one partition or a fixed lease says why.
     pub(crate) fn three() -> Self {
         Self {
             cpus: vec![1; 3],
@@ -61,10 +63,13 @@ impl Shape {
             follows_clients: false,
             has_short_grace: true,
         }
-        .partitions(1)
+        .partitions(4)
         .suspicion("10 s")
-        // So that a leader does not consider busy followers unreachable.
-        .set_text("replication", "read_lease", "500 ms")
+    }
+
+    /// For a test that picks nodes by their role: with one partition, node 1 leads every key, and nodes 2 and 3 only follow.
+    pub(crate) fn leader_and_followers() -> Self {
+        Self::three().partitions(1)
     }
 
     /// A grown cluster: five nodes with two CPUs each and three replicas, so that no node holds every group.
@@ -84,15 +89,14 @@ impl Shape {
 
     /// Leaves the timeouts, the partition count and the placement of leaders to the daemon.
     pub(crate) fn defaults(mut self) -> Self {
-        self.settings.retain(|(_, key, _)| !["partitions", "suspicion", "read_lease"].contains(key));
+        self.settings.retain(|(_, key, _)| !["partitions", "suspicion"].contains(key));
         self.has_short_grace = false;
         self.follow_clients()
     }
 
-    /// Leaves the read lease to the daemon. On a busy machine, a leader may then consider its followers unreachable.
-    pub(crate) fn adaptive_lease(mut self) -> Self {
-        self.settings.retain(|(_, key, _)| *key != "read_lease");
-        self
+    /// Fixes the length of the read lease, which also bounds the leases of local readers.
+    pub(crate) fn fixed_lease(self, length: &str) -> Self {
+        self.set_text("replication", "read_lease", length)
     }
 
     /// Sets how long a node may be silent. The default is too long for a busy machine to cause a failover.

@@ -20,7 +20,7 @@ fn reshape_under_writes(cluster: &Cluster) {
 
 /// A handover waits one read lease for the replies that the database holds up, and a busy disk can take over a second.
 fn shape(address: &str) -> Shape {
-    with_sink(Shape::three(), address).set("balance", "auto", false).set_text("replication", "read_lease", "4 s")
+    with_sink(Shape::three(), address).set("balance", "auto", false).fixed_lease("4 s")
 }
 
 #[test]
