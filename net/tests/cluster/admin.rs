@@ -121,7 +121,7 @@ fn wait_for_link(cluster: &Cluster, up: f64, summary: &str) {
 
 #[test]
 fn metrics_count_requests_and_a_failover() {
-    let mut cluster = Cluster::start(&Shape::three().suspicion("1 s"));
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().suspicion("1 s"));
     (1..=3).for_each(|id| wait_until_ready(&cluster, id));
     let mut client = cluster.connect(1);
     (0..50).for_each(|number| assert_eq!(client.ask(&["SET", &format!("key:{number}"), "value"]), Reply::ok()));
@@ -163,7 +163,7 @@ fn metrics_count_requests_and_a_failover() {
 
 #[test]
 fn a_cut_link_is_named_and_fails_status_while_all_nodes_serve() {
-    let (cluster, network) = Network::launch(Shape::three().cpus(&[CPUS; 3]));
+    let (cluster, network) = Network::launch(Shape::leader_and_followers().cpus(&[CPUS; 3]));
     (1..=3).for_each(|id| wait_until_ready(&cluster, id));
     // Node 1 leads the only group, so nothing but the link can change the exit code.
     until("all links are up", || {

@@ -142,7 +142,9 @@ fn a_restored_node_keeps_its_data_until_the_cluster_is_formed_as_it_was_restored
 
 #[test]
 fn a_backup_of_format_1_is_restored_whole() {
-    let mut cluster = Cluster::start(&Shape::one().suspicion("2 s").set_text("node", "durability", "sync"));
+    // The backup in the fixture has one partition.
+    let mut cluster =
+        Cluster::start(&Shape::one().partitions(1).suspicion("2 s").set_text("node", "durability", "sync"));
     let backup = cluster.folder().join("backup");
     let (token, id) = unpack_fixture("backup", &backup);
     let manifest = backup.join("manifest");

@@ -26,7 +26,7 @@ fn a_link_that_drops_the_ports_of_cpus_is_cut_until_it_heals() {
 }
 
 fn block_and_heal(nft: &Path, rule: &str) {
-    let cluster = Cluster::start(&Shape::three());
+    let cluster = Cluster::start(&Shape::leader_and_followers());
     let shows = |text: &str| {
         let output = quorate().args(["status", "--connect", &cluster.resp(3)]).output().expect("it was built");
         String::from_utf8_lossy(&output.stdout).contains(text).then_some(())

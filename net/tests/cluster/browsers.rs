@@ -149,8 +149,9 @@ fn readers_that_join_under_load_get_each_change_once() {
 
 #[test]
 fn a_snapshot_reader_gets_a_new_snapshot_after_a_gap() {
-    let cluster =
-        start(Shape::one().set_text("node", "log_memory", "16 MiB").set_text("limits", "value_max", "64 KiB"));
+    // The filler must overrun the log that has the key, and one reset must cover all slots.
+    let shape = Shape::one().partitions(1).set_text("node", "log_memory", "16 MiB");
+    let cluster = start(shape.set_text("limits", "value_max", "64 KiB"));
     let (mut client, mut source) = (cluster.connect(1), Source::open(&cluster.http(1), "prefix=k&from=snapshot"));
     source.until_live();
     let reloaded = |value| {

@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 use quorate::client::blocking::{Client, RequestError};
 use quorate::client::{ClientOptions, CopyOptions};
 
-use super::coherence::{assert_a_paused_reader_serves_nothing_stale, follower_reads, goals, read_until_local};
+use super::coherence::{
+    assert_a_paused_reader_serves_nothing_stale, follower_reads, goals, read_until_local, with_long_lease,
+};
 use super::daemons::{Cluster, Shape, until};
 use super::membership::verb;
 use super::resp::{Reply, Resp};
@@ -25,7 +27,7 @@ pub(super) fn three_and_a_cache(shape: Shape) -> Cluster {
 
 #[test]
 fn a_cache_serves_no_stale_value_after_a_coherent_write() {
-    let cluster = three_and_a_cache(Shape::three().partitions(4));
+    let cluster = three_and_a_cache(with_long_lease(Shape::three().partitions(4)));
     let (mut writer, mut reader) = (cluster.connect(2), cluster.connect(CACHE));
     assert_eq!(reader.ask(&["READONLY"]), Reply::ok());
     let keys = ["match:0", "match:1", "match:2", "match:3"];
@@ -48,12 +50,13 @@ fn a_cache_serves_no_stale_value_after_a_coherent_write() {
 
 #[test]
 fn a_paused_cache_delays_coherent_writes_by_a_lease_and_serves_no_stale_value() {
-    assert_a_paused_reader_serves_nothing_stale(&three_and_a_cache(Shape::three()), CACHE);
+    assert_a_paused_reader_serves_nothing_stale(&three_and_a_cache(with_long_lease(Shape::three())), CACHE);
 }
 
 #[test]
 fn keys_under_reads_any_are_coherent() {
-    let cluster = three_and_a_cache(Shape::three().set("reads", "any", "[\"match:*\"]"));
+    let cluster =
+        three_and_a_cache(with_long_lease(Shape::leader_and_followers()).set("reads", "any", "[\"match:*\"]"));
     every_node_reads_locally_without_readonly(&cluster);
     a_key_event_comes_only_once_every_node_has_the_change(&cluster);
 }
@@ -134,7 +137,8 @@ fn a_cache_gets_no_group_from_a_drained_node() {
 /// Without contact to a leader, the client uses its cached values only for a bounded time.
 #[test]
 fn the_native_client_cache_follows_writes_and_expires_without_a_leader() {
-    let cluster = Cluster::start(&Shape::three());
+    // Reads must hit the cache on a busy machine, and for a while after the followers are paused.
+    let cluster = Cluster::start(&Shape::leader_and_followers().fixed_lease("500 ms"));
     let connect = |node| {
         let options = ClientOptions { request_timeout: Duration::from_secs(3), ..cluster.client(node) };
         Client::connect(options).expect("the node listens")

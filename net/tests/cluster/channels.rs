@@ -17,7 +17,7 @@ fn confirmation(kind: &str, name: &str, count: i64) -> Vec<Reply> {
 
 #[test]
 fn three_nodes_deliver_messages() {
-    let cluster = Cluster::start(&Shape::three());
+    let cluster = Cluster::start(&Shape::leader_and_followers());
     a_message_reaches_subscribers_at_all_nodes_once(&cluster);
     no_message_comes_before_the_replies_to_earlier_requests(&cluster);
 }

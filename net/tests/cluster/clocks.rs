@@ -45,7 +45,7 @@ fn wall_clock(cluster: &Cluster, node: u16) -> i64 {
 #[test]
 fn a_wall_clock_that_jumps_by_an_hour_changes_nothing() {
     let Some(library) = library() else { return };
-    let mut cluster = Cluster::start(&Shape::three().suspicion("1 s"));
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().suspicion("1 s"));
     cluster.node_mut(2).kill();
     let file = fake_time(&mut cluster, 2, &library, "+0", true);
     cluster.node_mut(2).start();

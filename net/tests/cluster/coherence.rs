@@ -10,6 +10,11 @@ use super::resp::{Reply, Resp};
 
 const MATCH: &str = "match:1";
 
+/// Lets local readers keep their leases on a busy machine, so that a test can count their reads or pause them meanwhile.
+pub(super) fn with_long_lease(shape: Shape) -> Shape {
+    shape.fixed_lease("500 ms")
+}
+
 fn reader(cluster: &Cluster, node: u16) -> Resp {
     let mut reader = cluster.connect(node);
     assert_eq!(reader.ask(&["READONLY"]), Reply::ok());
@@ -42,7 +47,7 @@ pub(super) fn read_until_local(cluster: &Cluster, node: u16, reader: &mut Resp, 
 
 #[test]
 fn three_nodes_read_coherently() {
-    let cluster = Cluster::start(&Shape::three());
+    let cluster = Cluster::start(&with_long_lease(Shape::leader_and_followers()));
     no_node_serves_a_stale_value_after_a_coherent_write(&cluster);
     a_connection_reads_its_own_writes_locally(&cluster);
     a_read_with_a_token_sees_its_write_at_any_node(&cluster);
@@ -64,7 +69,8 @@ fn no_node_serves_a_stale_value_after_a_coherent_write(cluster: &Cluster) {
 /// The group lives on the first CPU of each node, and clients ask the second one.
 #[test]
 fn other_cpus_serve_published_values_and_none_is_stale() {
-    let cluster = Cluster::start(&Shape::three().cpus(&[2, 2, 2]).set("reads", "any", r#"["match:*"]"#));
+    let shape = with_long_lease(Shape::leader_and_followers()).cpus(&[2, 2, 2]);
+    let cluster = Cluster::start(&shape.set("reads", "any", r#"["match:*"]"#));
     let mut readers = [1, 2, 3].map(|node| Resp::try_connect(&cluster.resp_of_cpu(node, 1)).expect("it listens"));
     let (mut writer, long) = (cluster.connect(2), "9".repeat(200));
     let writes: [(&[&str], Reply, usize); 6] = [
@@ -107,7 +113,7 @@ pub(super) fn assert_a_paused_reader_serves_nothing_stale(cluster: &Cluster, nod
 
 #[test]
 fn a_paused_follower_delays_coherent_writes_by_a_lease_and_serves_no_stale_value() {
-    assert_a_paused_reader_serves_nothing_stale(&Cluster::start(&Shape::three()), 3);
+    assert_a_paused_reader_serves_nothing_stale(&Cluster::start(&with_long_lease(Shape::leader_and_followers())), 3);
 }
 
 pub(super) fn leader_of(cluster: &Cluster, key: &str) -> u16 {

@@ -72,7 +72,8 @@ pub(crate) fn assert_refused_before_finalize(cluster: &Cluster) {
 #[test]
 fn a_sink_refuses_the_collections_that_it_must_store_and_counts_the_others() {
     let Some(database) = Database::start() else { return };
-    let shape = Shape::one().set_text("sink", "database", &database.address());
+    // The first write shows that the sink is ready only for its own partition.
+    let shape = Shape::one().partitions(1).set_text("sink", "database", &database.address());
     let cluster = Cluster::start(&shape.clone().set("sink", "sync", r#"["s*"]"#));
     let client = &mut cluster.connect(1);
     until("the database is connected", || (run(client, "SET {t}text 1 ACK SINK") == "OK").then_some(()));

@@ -17,7 +17,7 @@ fn texts(reply: &Reply) -> Vec<String> {
 
 #[test]
 fn values_are_described_and_sampled_through_a_follower() {
-    let cluster = Cluster::start(&Shape::three());
+    let cluster = Cluster::start(&Shape::leader_and_followers());
     let resp = &mut cluster.connect(2);
     let pairs: Vec<String> = (0..600).map(|number| format!("f{number} v{number}")).collect();
     assert_eq!(ask(resp, &format!("HSET large {}", pairs.join(" "))), Reply::Int(600));

@@ -13,7 +13,8 @@ use super::resp::{Reply, Resp};
 /// Two of the three core nodes hold no data.
 #[test]
 fn requests_need_no_core_but_a_failover_does() {
-    let five = Shape::three().cpus(&[1; 5]).io(&["auto"; 5]).set("cluster", "replicas", 3).core(&[3, 4, 5]);
+    let five =
+        Shape::leader_and_followers().cpus(&[1; 5]).io(&["auto"; 5]).set("cluster", "replicas", 3).core(&[3, 4, 5]);
     let mut cluster = Cluster::start(&five.suspicion("1 s").set_text("limits", "request_timeout", "2 s"));
     let load = Load::start(cluster.client(2), 0);
     load.advance(1_000);
@@ -45,7 +46,7 @@ fn requests_need_no_core_but_a_failover_does() {
 #[test]
 fn slow_disks_are_reported_and_do_not_prevent_a_failover() {
     let Some(mut compiler) = crate::needs::program("cc") else { return };
-    let mut cluster = Cluster::launch(&Shape::three().small_log().suspicion("1 s"), &[false; 3]);
+    let mut cluster = Cluster::launch(&Shape::leader_and_followers().small_log().suspicion("1 s"), &[false; 3]);
     let [source, library, switch] = ["slow_sync.c", "slow_sync.so", "slow"].map(|name| cluster.folder().join(name));
     fs::write(&source, include_str!("consistent_core/slow_sync.c")).unwrap();
     assert!(compiler.args(["-shared", "-fPIC", "-o"]).arg(&library).arg(&source).status().unwrap().success());
@@ -73,7 +74,7 @@ fn slow_disks_are_reported_and_do_not_prevent_a_failover() {
 
 #[test]
 fn a_core_node_that_lost_its_disk_creates_no_cluster_and_does_not_vote() {
-    let mut cluster = Cluster::start(&Shape::three().set_text("limits", "request_timeout", "2 s"));
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().set_text("limits", "request_timeout", "2 s"));
     let mut resp = cluster.connect(1);
     wait_for_reply(&mut resp, "SET k 0", &Reply::ok());
     cluster.node_mut(2).kill();
@@ -101,7 +102,7 @@ fn a_core_node_that_lost_its_disk_creates_no_cluster_and_does_not_vote() {
 
 #[test]
 fn a_core_node_that_lost_its_disk_votes_again_once_replaced() {
-    let mut cluster = Cluster::start(&Shape::three().suspicion("1 s"));
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().suspicion("1 s"));
     cluster.node_mut(2).kill();
     cluster.node(2).lose_disk();
     let refused = cluster.connect(1).ask(&["CORE", "REPLACE", "2"]);
@@ -209,7 +210,7 @@ pub(super) fn core_verb(cluster: &Cluster, arguments: &[&str], node: u16) -> (i3
 
 #[test]
 fn a_majority_with_lost_disks_creates_no_new_core() {
-    let mut cluster = Cluster::start(&Shape::three());
+    let mut cluster = Cluster::start(&Shape::leader_and_followers());
     assert_eq!(cluster.connect(1).ask(&["SET", "k", "1"]), Reply::ok());
     cluster.assert_equal(&[1, 2, 3]);
     for id in [2, 3] {

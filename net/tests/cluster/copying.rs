@@ -61,7 +61,8 @@ fn with_users(database: &Database, mode: &str) -> Shape {
         INSERT INTO pages VALUES (1, '', 'kept'), (2, '', 'kept'), (3, '', 'kept')",
     );
     let tables = "['{db0}user:<id> -> users(id, name, city)', '{db0}page:<id> -> pages(id, body)']";
-    with_sink(Shape::one().standalone(), &database.address())
+    // A write with `ACK SINK` is a barrier only for its own partition.
+    with_sink(Shape::one().partitions(1).standalone(), &database.address())
         .set_text("sink", "mode", mode)
         .set("sink", "tables", tables)
 }
@@ -158,7 +159,8 @@ fn a_cluster_that_evicts_fails_the_copy() {
 
 #[test]
 fn a_cluster_that_loses_its_data_does_not_empty_the_target() {
-    let (mut source, target) = (Cluster::start(&Shape::one()), Cluster::start(&Shape::one()));
+    // With one partition, the first loss that is accepted covers every slot.
+    let (mut source, target) = (Cluster::start(&Shape::one().partitions(1)), Cluster::start(&Shape::one()));
     send(&source.resp(1), &["SET kept 1"]);
     let copying = Copying::start(&source.resp(1), &target.resp(1), &["--follow"]);
     kill(&mut source, &[1]);

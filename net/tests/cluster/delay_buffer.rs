@@ -86,7 +86,8 @@ fn bad_input_is_refused_and_creates_nothing() {
 
 #[test]
 fn the_log_shows_events_and_their_releases() {
-    let cluster = Cluster::start(&Shape::one());
+    // The log of group 0 must have the stream.
+    let cluster = Cluster::start(&Shape::one().partitions(1));
     let client = &mut cluster.connect(1);
     let requests = ["EVENT.CONFIG s SOURCES a LAG 5 LATE side", "EVENT.ADD s 1 p SOURCE a SEQ 1 ID x DO INCRBY {s}k 2"];
     run(client, &format!("{}; EVENT.WHY s x BLOCK 30000", requests.join("; ")));
@@ -97,7 +98,7 @@ fn the_log_shows_events_and_their_releases() {
 
 #[test]
 fn the_native_client_reads_on_after_the_leader_is_killed() -> Result<(), RequestError> {
-    let mut cluster = Cluster::start(&Shape::three().suspicion("1 s"));
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().suspicion("1 s"));
     let mut client = Client::connect(cluster.client(2)).expect("the node is up");
     let (mut options, timeout) = (StreamOptions::default(), Duration::from_secs(1));
     (options.sources, options.idle) = (Some(vec![b"a".into()]), Some(Duration::from_secs(600)));

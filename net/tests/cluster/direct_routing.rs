@@ -43,9 +43,14 @@ fn a_busy_client_connects_to_the_cpu_of_every_leader() {
     assert_eq!(client.polling().direct_connection_count(), 0);
 }
 
+/// Group 0 begins with every key, and only the test moves it. A handover waits one lease for the commands in flight, and none may fail.
+fn moved_on_request() -> Shape {
+    Shape::leader_and_followers().fixed_lease("500 ms").set("balance", "auto", false)
+}
+
 #[test]
 fn a_client_follows_the_parts_of_a_split_partition() {
-    let cluster = Cluster::start(&Shape::three().set("balance", "auto", false));
+    let cluster = Cluster::start(&moved_on_request());
     let (mut client, mut counts) = (polling::Client::connect(cluster.client(1)).unwrap(), [0; 12]);
     let orders = [
         ("split 0 --into 3", 0),
@@ -62,7 +67,7 @@ fn a_client_follows_the_parts_of_a_split_partition() {
 
 #[test]
 fn forwarded_commands_stay_in_order_through_moves_splits_and_merges() {
-    let cluster = Cluster::start(&Shape::three().set("balance", "auto", false));
+    let cluster = Cluster::start(&moved_on_request());
     let (mut client, mut counts) = (polling::Client::connect(cluster.client(3)).unwrap(), [0; 12]);
     client.set_direct_routing(false);
     for first in [0, 3] {
@@ -78,7 +83,7 @@ fn forwarded_commands_stay_in_order_through_moves_splits_and_merges() {
 /// A node holds fewer bytes during a move than the window of commands may have.
 #[test]
 fn large_writes_stay_in_order_through_a_move() {
-    let shape = Shape::three().set("balance", "auto", false).patient();
+    let shape = moved_on_request().patient();
     let cluster = Cluster::start(&shape);
     let options = ClientOptions { request_timeout: DEADLINE, ..cluster.client(3) };
     let (mut client, value) = (polling::Client::connect(options).unwrap(), vec![b'v'; 256 << 10]);
@@ -148,7 +153,9 @@ fn count(client: &mut polling::Client, counts: &mut [i64; 12]) {
 #[test]
 fn a_client_leaves_a_leader_that_hangs_or_dies() {
     for is_killed in [false, true] {
-        let mut cluster = Cluster::start(&Shape::three().partitions(3).suspicion("500 ms").password("secret"));
+        // With this suspicion time, only a long lease keeps a leader on a busy machine from refusing requests.
+        let mut cluster =
+            Cluster::start(&Shape::three().fixed_lease("500 ms").partitions(3).suspicion("500 ms").password("secret"));
         let mut client = blocking::Client::connect(through(&cluster, cluster.native(1))).unwrap();
         write_until_direct(&mut client, 2);
         if is_killed {
@@ -167,7 +174,7 @@ fn a_client_leaves_a_leader_that_hangs_or_dies() {
 /// The leader is not replaced here, as when only the client's path to it is broken.
 #[test]
 fn a_connection_on_which_a_command_times_out_is_given_up() {
-    let cluster = Cluster::start(&Shape::three().password("secret"));
+    let cluster = Cluster::start(&Shape::leader_and_followers().password("secret"));
     let mut client = polling::Client::connect(through(&cluster, cluster.native(2))).unwrap();
     let mut read = |timeout| {
         client.submit_with(&Submission { timeout, ..Submission::new(Command::new(Op::Get, b"k")) }).unwrap();

@@ -6,7 +6,7 @@ use super::resp::Reply;
 
 /// Enables the commands that corrupt a replica.
 fn corruptible() -> Shape {
-    Shape::three().set("security", "debug_commands", true)
+    Shape::leader_and_followers().set("security", "debug_commands", true)
 }
 
 /// A corrupt leader resigns in its next heartbeat, and a short suspicion timeout makes heartbeats frequent.

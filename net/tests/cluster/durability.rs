@@ -131,7 +131,9 @@ fn a_full_disk_holds_up_writes_until_there_is_space() {
 
 #[test]
 fn a_leader_with_a_full_disk_is_replaced_and_no_write_fails() {
-    let shape = Shape::three().core(&[2]).set_text("limits", "request_timeout", "20 s");
+    // A handover waits one lease for the writes in flight, which take long on a busy disk.
+    let shape =
+        Shape::leader_and_followers().fixed_lease("500 ms").core(&[2]).set_text("limits", "request_timeout", "20 s");
     let cluster = Cluster::start(&with("sync", shape));
     ask(&cluster, 2, "SET k v");
     cluster.assert_equal(&ALL);
@@ -152,7 +154,7 @@ fn a_leader_with_a_full_disk_is_replaced_and_no_write_fails() {
 
 #[test]
 fn a_failed_write_ends_the_process_without_an_acknowledgement() {
-    let mut cluster = Cluster::start(&with("sync", Shape::three().core(&[1]).partitions(1)));
+    let mut cluster = Cluster::start(&with("sync", Shape::leader_and_followers().core(&[1])));
     ask(&cluster, 1, "SET k old");
     limit_file_size(&cluster, 3, Some(8192));
     ask(&cluster, 1, "SET k new");
@@ -203,7 +205,7 @@ fn edit_log(cluster: &Cluster, node: u16, value: &str, edit: impl FnOnce(&mut [u
 
 #[test]
 fn a_flipped_bit_in_the_last_batch_loses_no_write_that_another_disk_holds() {
-    let mut cluster = Cluster::start(&with("sync", Shape::three().core(&ALL).suspicion("2 s")));
+    let mut cluster = Cluster::start(&with("sync", Shape::leader_and_followers().core(&ALL).suspicion("2 s")));
     let before = incarnation(&cluster, 2);
     cluster.node_mut(3).kill();
     assert_eq!(ask(&cluster, 1, "SET trade bought-100"), Reply::ok());
@@ -219,9 +221,11 @@ fn a_flipped_bit_in_the_last_batch_loses_no_write_that_another_disk_holds() {
 
 #[test]
 fn a_torn_write_on_every_disk_needs_no_operator() {
-    for (shape, nodes) in
-        [(Shape::one(), &ALL[..1]), (Shape::three().core(&ALL).set("cluster", "write_quorum", 3), &ALL)]
-    {
+    // The torn write must be in the group whose key and loss generation are read.
+    for (shape, nodes) in [
+        (Shape::one().partitions(1), &ALL[..1]),
+        (Shape::three().partitions(1).core(&ALL).set("cluster", "write_quorum", 3), &ALL),
+    ] {
         let (mut cluster, value) = (Cluster::start(&with("sync", shape.suspicion("2 s"))), "v".repeat(2000));
         ask(&cluster, 1, "SET kept 1");
         ask(&cluster, 1, &format!("SET torn {value}"));
@@ -238,7 +242,8 @@ fn a_torn_write_on_every_disk_needs_no_operator() {
 
 #[test]
 fn a_flipped_bit_in_the_only_copy_is_a_reported_loss_of_that_batch() {
-    let mut cluster = Cluster::start(&with("sync", Shape::one().suspicion("2 s")));
+    // The damaged write must be in the group whose key and loss generation are read.
+    let mut cluster = Cluster::start(&with("sync", Shape::one().partitions(1).suspicion("2 s")));
     ask(&cluster, 1, "SET kept 1");
     ask(&cluster, 1, "SET trade bought-100");
     cluster.node_mut(1).kill();

@@ -9,7 +9,7 @@ use super::transactions::check;
 
 #[test]
 fn refusals_have_redis_codes_and_the_command_line_reads_ours() {
-    let shape = Shape::three().set_text("limits", "request_timeout", "2 s");
+    let shape = Shape::leader_and_followers().set_text("limits", "request_timeout", "2 s");
     let cluster = Cluster::start(&shape.set_text("clients", "error_codes", "redis"));
     let client = &mut cluster.connect(1);
     check(client, &[("SET k NOQUORUM; GET k; LPOP k; RESET", "OK NOQUORUM -WRONGTYPE RESET")]);

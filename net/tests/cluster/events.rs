@@ -9,7 +9,7 @@ use super::resp::{Reply, Resp};
 
 /// Starts three core nodes with a short suspicion timeout.
 fn quick() -> Cluster {
-    Cluster::start(&Shape::three().small_log().core(&[1, 2, 3]).suspicion("1 s"))
+    Cluster::start(&Shape::leader_and_followers().small_log().core(&[1, 2, 3]).suspicion("1 s"))
 }
 
 /// Returns index and name of the events from an index on, as `CORE EVENTS` lists them.
@@ -71,7 +71,7 @@ fn a_thousand_watchers_get_every_change_of_the_map_in_order() {
     // The soft limit is often 1,024.
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
     setrlimit(Resource::RLIMIT_NOFILE, hard, hard).unwrap();
-    let cluster = Cluster::start(&Shape::three().small_log().core(&[1]).partitions(1));
+    let cluster = Cluster::start(&Shape::three().small_log().core(&[1]));
     let from = events(&mut cluster.connect(2), 1).len() as i64 + 1;
     let watch = |_| {
         let mut watcher = cluster.connect(2);

@@ -48,9 +48,14 @@ fn number(resp: &mut Resp, field: &str) -> usize {
     info(resp, field).parse().expect("a number")
 }
 
+/// For a test of which keys are evicted, or how many: with one partition, one leader chooses among all keys.
+fn one_cache() -> Shape {
+    caching(Shape::three().partitions(1))
+}
+
 #[test]
 fn a_cache_makes_room_beside_a_lock_and_a_queue_through_a_failover_and_a_restart() {
-    let mut cluster = Cluster::start(&caching(Shape::three().suspicion("2 s")));
+    let mut cluster = Cluster::start(&caching(Shape::leader_and_followers().suspicion("2 s")));
     let resp = &mut cluster.connect(2);
     assert_eq!(resp.ask(&["SET", "lock", "owner", "NX", "EX", "100000"]), Reply::ok());
     assert_eq!(resp.ask(&["RPUSH", "queue", "a", "b"]), Reply::Int(2));
@@ -79,7 +84,7 @@ fn a_cache_makes_room_beside_a_lock_and_a_queue_through_a_failover_and_a_restart
 
 #[test]
 fn catching_up_after_a_clean_restart_stays_within_the_limit_and_evicts_nothing() {
-    let mut cluster = Cluster::start(&caching(Shape::three().small_log().patient()));
+    let mut cluster = Cluster::start(&caching(Shape::leader_and_followers().small_log().patient()));
     let (resp, cached) = (&mut cluster.connect(1), names("cache:", 0..2_800));
     // A group may have an eighth of the log uncommitted.
     cached.chunks(400).for_each(|keys| fill(resp, keys));
@@ -116,7 +121,8 @@ fn other_keys_displace_the_cache_and_then_get_oom() {
 
 #[test]
 fn keys_that_are_read_at_a_follower_outlast_a_scan() {
-    let cluster = Cluster::start(&caching(Shape::three().partitions(4).cpus(&[1, 2, 1])));
+    // The follower must answer the reads itself, also on a busy machine.
+    let cluster = Cluster::start(&caching(Shape::three().fixed_lease("500 ms").partitions(4).cpus(&[1, 2, 1])));
     let (writer, reader, hot) = (&mut cluster.connect(1), &mut cluster.connect(2), names("cache:hot", 0..200));
     assert_eq!(reader.ask(&["READONLY"]), Reply::ok());
     fill(writer, &hot);
@@ -133,7 +139,7 @@ fn keys_that_are_read_at_a_follower_outlast_a_scan() {
 
 #[test]
 fn a_follower_with_less_memory_has_the_leader_evict() {
-    let mut cluster = Cluster::start(&caching(Shape::three()).set_text("node", "memory_max", "64 MiB"));
+    let mut cluster = Cluster::start(&caching(Shape::leader_and_followers()).set_text("node", "memory_max", "64 MiB"));
     cluster.node_mut(3).kill();
     cluster.node_mut(3).start_with(&["--set", "node.memory_max=4 MiB"]);
     cluster.wait_for_member(1, 3);
@@ -145,7 +151,7 @@ fn a_follower_with_less_memory_has_the_leader_evict() {
 
 #[test]
 fn an_eviction_is_notified_and_aborts_a_watch() {
-    let cluster = Cluster::start(&caching(Shape::three()));
+    let cluster = Cluster::start(&one_cache());
     let [mut writer, mut watcher, mut subscriber] = ALL.map(|node| cluster.connect(node));
     subscriber.ask(&["SUBSCRIBE", "__keyevent@0__:evicted"]);
     fill(&mut writer, &names("cache:", 0..1));
@@ -170,7 +176,9 @@ fn a_key_that_a_database_mirrors_stays() {
 
 #[test]
 fn one_database_is_a_cache_beside_another_of_its_group() {
-    let cluster = Cluster::start(&caching(Shape::three().standalone()).set("eviction", "keys", r#"["{db1}*"]"#));
+    // Both databases must be in one group.
+    let cluster =
+        Cluster::start(&caching(Shape::three().partitions(1).standalone()).set("eviction", "keys", r#"["{db1}*"]"#));
     let [mut kept, mut cache, mut subscriber] =
         ALL.map(|node| until("the node listens", || Resp::try_connect(&cluster.standalone(node))));
     assert_eq!(cache.ask(&["SELECT", "1"]), Reply::ok());
@@ -203,7 +211,7 @@ fn writes_of_another_partition_wait_for_a_long_script_in_a_full_cache() {
 
 #[test]
 fn keys_that_are_only_overwritten_outlast_pages_that_are_read_once() {
-    let cluster = Cluster::start(&caching(Shape::three()));
+    let cluster = Cluster::start(&one_cache());
     let (resp, prices) = (&mut cluster.connect(2), names("cache:price", 0..200));
     let mut lost = 0;
     for step in 0..40 {
@@ -219,7 +227,7 @@ fn keys_that_are_only_overwritten_outlast_pages_that_are_read_once() {
 
 #[test]
 fn new_keys_last_until_their_first_read() {
-    let cluster = Cluster::start(&caching(Shape::three()));
+    let cluster = Cluster::start(&one_cache());
     let (resp, sessions) = (&mut cluster.connect(2), |step: u32| names("cache:", step * 50..(step + 1) * 50));
     let mut lost = 0;
     fill(resp, &names("cache:", 0..100));
@@ -235,7 +243,7 @@ fn new_keys_last_until_their_first_read() {
 fn a_script_waits_for_all_the_room_that_it_needs_and_takes_effect_once() {
     const SCRIPT: &str =
         "for i = 1, 500 do redis.call('SET', 'cache:{a}' .. i, ARGV[1]) end return redis.call('INCR', 'a')";
-    let cluster = Cluster::start(&caching(Shape::three()));
+    let cluster = Cluster::start(&one_cache());
     let (resp, value) = (&mut cluster.connect(2), "v".repeat(VALUE_BYTES));
     fill(resp, &names("cache:", 0..5_000));
     // As in `fill`, a stall may cost a try.
@@ -277,7 +285,7 @@ fn producers_that_trim_leave_room_for_the_workers() {
 #[test]
 fn repeated_writes_to_one_key_evict_only_for_what_they_add() {
     const COUNT: &str = "for i = 1, 10000 do redis.call('HINCRBY', 'n', 'f', 1) end return 1";
-    let cluster = Cluster::start(&caching(Shape::three()));
+    let cluster = Cluster::start(&one_cache());
     let (resp, keys) = (&mut cluster.connect(2), names("cache:", 0..5_000));
     assert_eq!(resp.ask(&["SETBIT", "b", "400000", "1"]), Reply::Int(0));
     fill(resp, &keys);

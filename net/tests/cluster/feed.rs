@@ -82,7 +82,8 @@ impl Reader {
 
 #[test]
 fn events_carry_resulting_values_that_never_go_back() {
-    let cluster = Cluster::start(&Shape::one());
+    // Changes of different keys come in order only within a partition.
+    let cluster = Cluster::start(&Shape::one().partitions(1));
     let client = &mut cluster.connect(1);
     let (mut reader, mut raw) = (Reader::from_now(client, &["COUNT", "1"]), Reader::from_now(client, &["RAW"]));
     let large = format!("SET big {}", "x".repeat(5000));
@@ -105,7 +106,8 @@ fn events_carry_resulting_values_that_never_go_back() {
 
 #[test]
 fn transitions_and_waiting_list_outcomes_are_events() {
-    let cluster = Cluster::start(&Shape::one());
+    // Changes of different keys come in order only within a partition.
+    let cluster = Cluster::start(&Shape::one().partitions(1));
     let client = &mut cluster.connect(1);
     let definition = "initial = 'on'\n[[rule]]\nfrom = 'on'\nevent = 'stop'\nto = 'off'";
     client.ask(&["SM.DEFINE", "press", definition]);
@@ -157,7 +159,8 @@ fn a_snapshot_gives_every_key_once_and_then_the_changes(cluster: &Cluster) {
 
 #[test]
 fn a_raw_snapshot_shows_which_increments_it_includes() {
-    let cluster = Cluster::start(&Shape::one());
+    // The first two pages of the snapshot must be those of the two keys.
+    let cluster = Cluster::start(&Shape::one().partitions(1));
     let client = &mut cluster.connect(1);
     run(client, "MSET {t}a 0 {t}b 0");
     let mut reader = Reader::new("SNAPSHOT", &["RAW", "COUNT", "1"]);
@@ -231,7 +234,8 @@ fn a_cursor_survives_splits_merges_moves_and_a_failover() {
 
 #[test]
 fn a_cursor_that_is_too_old_or_foreign_gets_reset() {
-    let shape = Shape::one().set_text("node", "log_memory", "9 MiB");
+    // One reset must cover all slots, and the cursor must name a single group.
+    let shape = Shape::one().partitions(1).set_text("node", "log_memory", "9 MiB");
     let cluster = Cluster::start(&shape);
     let client = &mut cluster.connect(1);
     let mut reader = Reader::from_now(client, &[]);

@@ -10,7 +10,7 @@ use super::resp::Reply;
 /// A node that leads nothing has no handover, during which its clients would learn that it is stopping.
 #[test]
 fn busy_clients_of_a_stopping_follower_get_no_unknown_outcome() {
-    let mut cluster = Cluster::start(&Shape::three());
+    let mut cluster = Cluster::start(&Shape::leader_and_followers());
     let options = ClientOptions { addresses: vec![cluster.native(2), cluster.native(1)], ..cluster.client(2) };
     let loads: Vec<Load> = (0..4).map(|_| Load::start_forwarded(options.clone())).collect();
     loads.iter().for_each(|load| load.advance(1_000));
@@ -26,7 +26,7 @@ fn busy_clients_of_a_stopping_follower_get_no_unknown_outcome() {
 
 #[test]
 fn a_stopping_leader_leaves_its_acknowledged_writes_with_the_others() {
-    let mut cluster = Cluster::start(&Shape::three());
+    let mut cluster = Cluster::start(&Shape::leader_and_followers());
     // The client knows only this node, so its last writes wait for this timeout.
     let options = ClientOptions { request_timeout: std::time::Duration::from_secs(2), ..cluster.client(1) };
     let load = Load::start(options, 0);
@@ -50,7 +50,8 @@ fn a_stopping_leader_leaves_its_acknowledged_writes_with_the_others() {
 
 #[test]
 fn a_stopping_node_answers_requests_in_flight() {
-    let mut cluster = Cluster::start(&Shape::three());
+    // The handover of a stopping leader waits one lease for the write in flight.
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().fixed_lease("500 ms"));
     let mut resp = cluster.connect(1);
     // Both followers are paused, so the request is in flight when the signal arrives.
     (2..=3).for_each(|id| cluster.node(id).pause());

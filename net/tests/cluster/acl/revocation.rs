@@ -45,7 +45,8 @@ fn revocation_ends_a_blocked_request() {
 
 #[test]
 fn revocation_ends_a_read_that_waits_for_its_leader() {
-    let cluster = Cluster::start(&Shape::three().core(&[2]).set_text("limits", "request_timeout", "60 s"));
+    let cluster =
+        Cluster::start(&Shape::leader_and_followers().core(&[2]).set_text("limits", "request_timeout", "60 s"));
     create(&cluster, "app", "~k +@all");
     cluster.node(1).pause();
     let (mut waiting, started) = (begin(&cluster, 3, "GET k"), Instant::now());
@@ -57,7 +58,8 @@ fn revocation_ends_a_read_that_waits_for_its_leader() {
 
 #[test]
 fn revocation_spares_other_connections_and_requests() {
-    let cluster = Cluster::start(&Shape::one());
+    // The reader follows the log of group 0, which must have the key.
+    let cluster = Cluster::start(&Shape::one().partitions(1));
     create(&cluster, "app", "~other ~k* +@all");
     let (mut blocked, own) = (begin(&cluster, 1, "XREAD BLOCK 0 STREAMS log:0:k $"), &mut log_in(&cluster, 1, "app"));
     run(own, "GET other");

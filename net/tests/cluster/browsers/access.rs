@@ -20,7 +20,8 @@ fn assert_refused(mut source: Source, status: u16, text: &str) {
 
 #[test]
 fn a_reader_needs_permission_for_as_long_as_it_reads() {
-    let cluster = start(Shape::one().password("root-secret"));
+    // Changes of different keys come in order only within a partition.
+    let cluster = start(Shape::one().partitions(1).password("root-secret"));
     let (address, mut admin) = (cluster.http(1), cluster.connect(1));
     admin.ask(&["AUTH", "root-secret"]);
     let grant = ["ACL", "SETUSER", "fan", "on", ">fan-secret", "%R~match:*", "+feed.read"];

@@ -90,7 +90,8 @@ fn count_messages(mut subscriber: Resp) -> [u64; 3] {
 
 #[test]
 fn messages_survive_a_pause_and_a_kill_of_the_leader() {
-    let shape = Shape::three().cpus(&[1, 2, 2]).core(&[1, 2, 3]).suspicion("1 s").set("balance", "auto", false);
+    let shape =
+        Shape::leader_and_followers().cpus(&[1, 2, 2]).core(&[1, 2, 3]).suspicion("1 s").set("balance", "auto", false);
     assert_each_arrives_once(&mut Cluster::start(&shape), &[2, 3], |cluster, advance| {
         cluster.node(1).pause();
         advance();
@@ -103,7 +104,7 @@ fn messages_survive_a_pause_and_a_kill_of_the_leader() {
 
 #[test]
 fn a_write_that_the_next_leader_commits_is_published() {
-    let mut cluster = Cluster::start(&Shape::three().core(&[1, 2, 3]).suspicion("1 s"));
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().core(&[1, 2, 3]).suspicion("1 s"));
     let (mut writer, mut subscriber) = (cluster.connect(1), subscribe(cluster.connect(3)));
     [2, 3].into_iter().for_each(|node| cluster.node(node).pause());
     writer.send(&["EVAL", "redis.call('PUBLISH', 'c', redis.call('INCR', KEYS[1]))", "1", "k"]);
@@ -120,6 +121,7 @@ fn a_write_that_the_next_leader_commits_is_published() {
 
 #[test]
 fn messages_survive_splits_and_moves_also_at_nodes_without_a_replica() {
+    // The splits and moves name the groups that descend from a single partition.
     let shape = Shape::five().partitions(1).set("balance", "auto", false);
     assert_each_arrives_once(&mut Cluster::start(&shape), &[5, 1, 4], |cluster, advance| {
         split_spread_and_merge(cluster, advance);
@@ -149,7 +151,7 @@ fn a_subscriber_gets_the_messages_after_its_confirmation_and_no_older_ones() {
 
 #[test]
 fn a_plain_message_does_not_overtake_that_of_an_earlier_transaction() {
-    let cluster = Cluster::start(&Shape::three());
+    let cluster = Cluster::start(&Shape::leader_and_followers());
     let mut subscribers = [1, 2].map(|node| subscribe(cluster.connect(node)));
     run(&mut cluster.connect(1), &["MULTI; SET k 1; PUBLISH c first; EXEC; PUBLISH c second"; 20].join("; "));
     for payload in ["first", "second"].repeat(20) {
@@ -159,7 +161,7 @@ fn a_plain_message_does_not_overtake_that_of_an_earlier_transaction() {
 
 #[test]
 fn a_burst_of_transactions_arrives_whole_on_a_channel_named_like_key_events() {
-    let cluster = Cluster::start(&Shape::three().cpus(&[4, 1, 2]));
+    let cluster = Cluster::start(&Shape::leader_and_followers().cpus(&[4, 1, 2]));
     let (mut subscriber, payload) = (cluster.connect(3), "x".repeat(20_000));
     run(&mut subscriber, "PSUBSCRIBE __keys:*");
     let (mut writer, transaction) = (cluster.connect(1), format!("MULTI; INCR k; PUBLISH __keys:c {payload}; EXEC"));
@@ -171,7 +173,7 @@ fn a_burst_of_transactions_arrives_whole_on_a_channel_named_like_key_events() {
 
 #[test]
 fn a_node_that_falls_too_far_behind_tells_its_subscribers() {
-    let shape = Shape::three().cpus(&[1, 1, 2]).set_text("node", "log_memory", "20 MiB");
+    let shape = Shape::leader_and_followers().cpus(&[1, 1, 2]).set_text("node", "log_memory", "20 MiB");
     let cluster = Cluster::start(&shape.set_text("limits", "output_max", "32 MiB"));
     let (mut writer, mut healthy, mut sharded) =
         (cluster.connect(1), subscribe(cluster.connect(2)), cluster.connect(3));
@@ -196,7 +198,8 @@ fn a_node_that_falls_too_far_behind_tells_its_subscribers() {
 
 #[test]
 fn messages_go_around_a_cut_link_to_a_leader_that_stays() {
-    let (cluster, network) = crate::relays::Network::launch(Shape::three().set("cluster", "replicas", 1));
+    let (cluster, network) =
+        crate::relays::Network::launch(Shape::leader_and_followers().set("cluster", "replicas", 1));
     until("it serves", || (Resp::try_connect(&cluster.resp(3))?.ask(&["GET", "k"]) == Reply::Nil).then_some(()));
     let (mut writer, mut subscriber) = (cluster.connect(1), subscribe(cluster.connect(3)));
     let mut check = |payload: &str| {

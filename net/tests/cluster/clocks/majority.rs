@@ -89,7 +89,7 @@ fn assert_locks_held(cluster: &Cluster, node: u16) {
 #[test]
 fn a_leader_with_a_wrong_clock_expires_no_order_and_is_reported() {
     let Some(library) = library() else { return };
-    let mut cluster = start_exchange(&Shape::three().suspicion("1 s"));
+    let mut cluster = start_exchange(&Shape::leader_and_followers().suspicion("1 s"));
     let call = |cluster: &Cluster, input| {
         let reply = ask_with(cluster, 3, &["MACHINE.CALL", "{A}", "book", input]).text();
         assert!((number_in(&reply, ' ', 1) / 1_000_000_000 - true_time_s()).abs() < SLACK_S, "{reply}");

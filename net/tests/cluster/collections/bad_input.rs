@@ -7,7 +7,7 @@ use super::*;
 /// Runs each case on an empty keyspace with a client of a follower. The same leader must then serve equal replicas.
 #[test]
 fn bad_input_causes_no_failover() {
-    let cluster = Cluster::start(&Shape::three().patient().set_text("limits", "script_time", "20 ms"));
+    let cluster = Cluster::start(&Shape::leader_and_followers().patient().set_text("limits", "script_time", "20 ms"));
     let leadership = || ALL.map(|node| cluster.status(node).groups.first().map(|group| (group.epoch, group.leader)));
     let before = leadership();
     let cases: [&dyn Fn(&mut Resp); 6] = [

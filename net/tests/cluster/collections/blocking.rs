@@ -21,7 +21,7 @@ fn block(address: &str, line: &str) -> Resp {
 
 #[test]
 fn waiters_in_one_partition() {
-    let cluster = Cluster::start(&Shape::three());
+    let cluster = Cluster::start(&Shape::leader_and_followers());
     a_read_of_new_entries_skips_the_old_ones(&cluster);
     a_client_that_leaves_takes_no_element(&cluster);
 }
@@ -135,7 +135,7 @@ fn consume(mut client: Resp, count: &AtomicUsize) -> Vec<usize> {
 
 #[test]
 fn every_element_is_delivered_once_across_a_leader_kill() {
-    let mut cluster = Cluster::start(&Shape::three().core(&ALL).suspicion("1 s"));
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().core(&ALL).suspicion("1 s"));
     let (count, is_over) = (&AtomicUsize::new(0), &AtomicBool::new(false));
     let leader = cluster.status(1).groups[0].leader;
     let [first, second] = [leader % 3 + 1, (leader + 1) % 3 + 1];

@@ -122,6 +122,7 @@ fn a_loop_of_pops_drains_a_key_that_exceeds_a_reply() {
 
 #[test]
 fn a_range_of_a_change_stream_is_whole_or_fails() {
+    // The log of group 0 must have every key.
     let cluster = Cluster::start(&Shape::three().partitions(1).set_text("limits", "output_max", "2 MiB"));
     let client = &mut cluster.connect(1);
     repeat(client, 50, "SET some:# _");

@@ -237,7 +237,8 @@ fn create_users(cluster: &Cluster) {
 
 #[test]
 fn works_with_expiry_transactions_fencing_request_ids_permissions_tracking_and_change_feeds() {
-    let cluster = Cluster::start(&Shape::three());
+    // The log of group 0 must have the changes of every example.
+    let cluster = Cluster::start(&Shape::three().partitions(1));
     assert_all_have_examples(&mut cluster.connect(2));
     create_users(&cluster);
     let mut wrong = Vec::new();

@@ -9,7 +9,7 @@ use super::*;
 #[ignore = "takes minutes"]
 fn ten_thousand_bullmq_jobs_complete_across_ten_leader_kills() {
     let Some(mut node) = crate::needs::program("node") else { return };
-    let mut cluster = Cluster::start(&Shape::three().core(&ALL).suspicion("1 s"));
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().core(&ALL).suspicion("1 s"));
     let mut jobs = node
         .args([concat!(env!("CARGO_MANIFEST_DIR"), "/../.ci/clients/libraries.js"), "bullmq_failover"])
         .args(ALL.map(|node| format!("redis://{}", cluster.resp(node))))

@@ -33,7 +33,7 @@ fn an_endless_script_delays_only_writes_of_its_partition_until_another_node_kill
 
 #[test]
 fn long_scripts_of_a_transaction_finish_in_order_through_a_follower() {
-    let cluster = Cluster::start(&patient(Shape::three()));
+    let cluster = Cluster::start(&patient(Shape::leader_and_followers()));
     // Long enough to be sent to the leader only once. It deletes as a job queue does.
     let script = "for i = 1, 1000 do local job = KEYS[1] .. i \
         redis.call('hset', job, 'data', i) redis.call('del', job .. ':logs', job, job .. ':failed') \

@@ -36,7 +36,8 @@ fn read(cluster: &Cluster, node: u16) -> Vec<String> {
 
 #[test]
 fn a_split_a_crash_of_all_nodes_and_a_restore_keep_every_type() {
-    let shape = Shape::three().core(&ALL).suspicion("3 s").set_text("node", "durability", "sync");
+    // The split of group 0 must separate the tags.
+    let shape = Shape::three().partitions(1).core(&ALL).suspicion("3 s").set_text("node", "durability", "sync");
     let mut cluster = Cluster::start(&shape);
     write(&mut cluster.connect(2));
     let written = read(&cluster, 1);
@@ -58,7 +59,7 @@ fn a_split_a_crash_of_all_nodes_and_a_restore_keep_every_type() {
 
 #[test]
 fn a_restarted_node_gets_every_type_by_snapshot_while_elements_move() {
-    let mut cluster = Cluster::start(&Shape::three().set_text("node", "log_memory", "9 MiB"));
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().set_text("node", "log_memory", "9 MiB"));
     let client = &mut cluster.connect(1);
     write(client);
     // The log no longer reaches back to the collections.

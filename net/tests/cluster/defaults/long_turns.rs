@@ -9,7 +9,7 @@ const BATCH_LEN: usize = 1_000;
 
 /// Three nodes with the default failure detection. Their one leader does not follow its clients, so only a failure changes the epoch.
 fn start() -> Cluster {
-    let shape = Shape::three().suspicion("150 ms").patient();
+    let shape = Shape::leader_and_followers().suspicion("150 ms").patient();
     Cluster::start(&shape.set_text("limits", "script_time", "30 ms"))
 }
 

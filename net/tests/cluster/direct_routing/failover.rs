@@ -12,7 +12,7 @@ use crate::daemons::{Cluster, Shape, until};
 use crate::relays::Network;
 
 fn shape() -> Shape {
-    Shape::three().suspicion("1 s").patient()
+    Shape::leader_and_followers().suspicion("1 s").patient()
 }
 
 fn options(cluster: &Cluster, nodes: [u16; 3]) -> ClientOptions {

@@ -64,6 +64,7 @@ fn order(cluster: &Cluster) -> Reply {
 
 #[test]
 fn a_snapshot_above_the_limit_of_an_instance_survives_rejoins_a_backup_and_a_stop() {
+    // The filler must wrap the only log, which has the order.
     let shape = Shape::three().core(&[1, 2, 3]).cpus(&[1, 1, 1]).partitions(1).small_log().patient();
     let (cluster, machines) = (Cluster::launch(&shape, &[false; 3]), Machines::default().with::<Book<false>>());
     let mut nodes = start_ready(&cluster, &[1, 2, 3], &machines, Birth::Create);

@@ -122,6 +122,7 @@ async fn an_isolated_node_fails_its_readers_until_it_is_back() {
 
 #[test]
 fn a_reader_learns_of_silent_replicas_before_the_request_times_out() {
+    // With one partition, two nodes hold no replica at all.
     let cluster =
         Cluster::start(&Shape::five().cpus(&[1; 5]).partitions(1).set_text("limits", "request_timeout", "30 s"));
     let members = (1..=5).find_map(|node| cluster.status(node).groups.into_iter().next()).expect("a group").members;
