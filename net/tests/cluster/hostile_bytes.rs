@@ -57,7 +57,7 @@ fn beside_a_bystander(cluster: &Cluster, growth_bytes_max: u64, work: impl FnOnc
 #[test]
 fn clients_that_send_bad_bytes_disturb_no_other() {
     for io in TRANSPORTS {
-        let cluster = Cluster::start(&Shape::three().io(&[io; 3]));
+        let cluster = Cluster::start(&Shape::leader_and_followers().io(&[io; 3]));
         large_requests_are_refused_without_being_buffered(&cluster);
         resp_errors_are_answered_and_only_unparsable_connections_closed(&cluster);
         malformed_frames_are_refused_at_the_native_listener(&cluster);
@@ -69,7 +69,7 @@ fn clients_that_send_bad_bytes_disturb_no_other() {
 #[test]
 fn no_input_is_parsed_after_a_protocol_error_while_replies_are_pending() {
     for io in TRANSPORTS {
-        let cluster = Cluster::start(&super::limits::tolerating_pauses(Shape::three().io(&[io; 3])));
+        let cluster = Cluster::start(&super::limits::tolerating_pauses(Shape::leader_and_followers().io(&[io; 3])));
         let (mut broken, mut other) = (cluster.connect(1), cluster.connect(1));
         broken.ask(&["HELLO", "3"]);
         broken.ask(&["SUBSCRIBE", "alerts"]);
@@ -181,7 +181,7 @@ fn a_client_that_does_not_read_costs_no_more_than_its_limit() {
 }
 
 fn do_not_read(io: &'static str) {
-    let cluster = Cluster::start(&Shape::three().io(&[io; 3]).set_text("limits", "output_max", "4 MiB"));
+    let cluster = Cluster::start(&Shape::leader_and_followers().io(&[io; 3]).set_text("limits", "output_max", "4 MiB"));
     let large = "x".repeat(1 << 20);
     assert_eq!(cluster.connect(1).ask(&["SET", "large", &large]), Reply::ok());
     beside_a_bystander(&cluster, 96 << 20, || {
@@ -354,8 +354,8 @@ fn fingerprint(cluster: &Cluster) -> u64 {
 
 #[test]
 fn a_command_that_fits_a_frame_and_no_entry_is_refused() {
-    // The log is so large that the limit on uncommitted bytes does not apply first.
-    let cluster = Cluster::start(&Shape::one().set_text("node", "log_memory", "144 MiB"));
+    // The only group's log is so large that the limit on uncommitted bytes does not apply first.
+    let cluster = Cluster::start(&Shape::one().partitions(1).set_text("node", "log_memory", "144 MiB"));
     // Four of the longest keys and values, which fit the log of any node.
     let limit = 4 * ((64 << 10) + (1 << 20) + ENTRY_OVERHEAD_BYTES);
     let mut items = Vec::new();
@@ -378,7 +378,9 @@ fn a_command_that_fits_a_frame_and_no_entry_is_refused() {
 
 /// Starts a cluster whose node 4 holds no group and is down, so that a test can connect in its name.
 fn without_node_4(io: &'static str) -> Cluster {
-    let mut cluster = Cluster::start(&Shape::three().cpus(&[1; 4]).io(&[io; 4]).set("cluster", "replicas", 3));
+    // With more partitions, node 4 would hold some.
+    let mut cluster =
+        Cluster::start(&Shape::three().partitions(1).cpus(&[1; 4]).io(&[io; 4]).set("cluster", "replicas", 3));
     cluster.node_mut(4).kill();
     cluster
 }

@@ -85,7 +85,7 @@ fn messages_of_a_nats_stream_are_written_once() {
     let options = async_nats::ConnectOptions::with_user_and_password("me".to_owned(), "p@ss".to_owned());
     let host = format!("127.0.0.1:{}", server.port);
     let context = runtime.block_on(async { jetstream::new(options.connect(host).await.expect("it listens")) });
-    let mut cluster = Cluster::start(&Shape::three().suspicion("1 s"));
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().suspicion("1 s"));
     let origin = format!("{address}/SCORES");
     let start = |cluster: &Cluster| read_scores(cluster, &[&origin, "--source", "scores"]);
     // The stream discards messages that no consumer is waiting for.
@@ -129,7 +129,7 @@ fn messages_of_a_nats_stream_are_written_once() {
 fn messages_of_an_mqtt_broker_are_written_once() {
     let config = |port| format!("listener {port} 127.0.0.1\nallow_anonymous true\nmax_queued_messages 0\n");
     let Some(server) = Server::configured("mosquitto", config) else { return };
-    let mut cluster = Cluster::start(&Shape::three().suspicion("1 s"));
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().suspicion("1 s"));
     let origin = format!("mqtt://127.0.0.1:{}/scores/#", server.port);
     let start = |cluster: &Cluster| read_scores(cluster, &[&origin, "--sequence", "seq", "--source", "scores"]);
     // The broker queues messages only for existing sessions.

@@ -5,7 +5,7 @@ use super::resp::Reply;
 
 #[test]
 fn replicas_agree_on_long_bitmaps_after_a_snapshot() {
-    let mut cluster = Cluster::start(&Shape::three().small_log().patient());
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().small_log().patient());
     let (resp, value) = (&mut cluster.connect(1), "v".repeat(1_000));
     for key in ["a", "b", "c", "d"] {
         for offset in ["32767", "5"] {

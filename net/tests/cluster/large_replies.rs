@@ -14,7 +14,7 @@ use super::resp::{Reply, Resp, push_request};
 fn reads_that_waited_together_are_not_all_answered_in_one_turn() {
     // This lease expires during a short pause, so all reads wait for its renewal. A shorter one would depose a leader
     // on a busy machine.
-    let cluster = Cluster::start(&Shape::three().fixed_lease("50 ms"));
+    let cluster = Cluster::start(&Shape::leader_and_followers().fixed_lease("50 ms"));
     let large = "x".repeat(1 << 20);
     let mut resp = cluster.connect(1);
     assert_eq!(resp.ask(&["SET", "large", &large]), Reply::ok());
@@ -28,7 +28,8 @@ fn reads_that_waited_together_are_not_all_answered_in_one_turn() {
 
 #[test]
 fn pipelines_of_large_reads_are_answered() {
-    let cluster = Cluster::start(&Shape::three().partitions(3));
+    // Large reads that wait together for a lease may get `OVERLOAD`, and here each must get its value.
+    let cluster = Cluster::start(&Shape::three().partitions(3).fixed_lease("500 ms"));
     long_read_pipelines_get_every_value(&cluster);
     large_reads_beside_blocked_commands_get_every_value(&cluster);
 }
@@ -125,7 +126,7 @@ fn keys_is_limited_by_what_matches_and_keeps_its_place_in_a_pipeline() {
 /// The followers hang, so nothing commits: the leader's log shows how many writes were admitted.
 #[test]
 fn a_connection_has_few_large_writes_in_flight() {
-    let cluster = Cluster::start(&tolerating_pauses(Shape::three()));
+    let cluster = Cluster::start(&tolerating_pauses(Shape::leader_and_followers()));
     let (mut resp, value, mut requests) = (cluster.connect(1), "x".repeat(200_000), Vec::new());
     assert_eq!(resp.ask(&["SET", "k", "x"]), Reply::ok());
     let appended = || cluster.status(1).groups[0].last;

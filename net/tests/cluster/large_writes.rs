@@ -180,7 +180,8 @@ fn a_large_write_crosses_tls() {
 
 #[test]
 fn a_large_write_invalidates_a_cache_node() {
-    let cluster = three_and_a_cache(tolerant(Shape::three()));
+    // The reader lease should outlast the large write, so that only an invalidation replaces the copy.
+    let cluster = three_and_a_cache(tolerant(Shape::three().fixed_lease("500 ms")));
     let (mut writer, mut reader, keys) = (cluster.connect(4), cluster.connect(4), names("match:{t}", 16_000));
     assert_eq!(writer.ask(&["SET", &keys[7], "1", "ACK", "coherent"]), Reply::ok());
     assert_eq!(reader.ask(&["READONLY"]), Reply::ok());
@@ -222,7 +223,7 @@ fn a_store_or_script_that_would_exceed_resident_max_is_refused() {
 
 #[test]
 fn a_full_follower_is_sent_no_large_entry() {
-    let mut cluster = Cluster::start(&Shape::three());
+    let mut cluster = Cluster::start(&Shape::leader_and_followers());
     let (mut client, keys) = (cluster.connect(1), names(&"{t}".repeat(333), 6_000));
     assert_eq!(client.ask(&["SET", &keys[0], "v"]), Reply::ok());
     cluster.node_mut(3).kill();

@@ -74,7 +74,7 @@ fn database_url(cluster: &Cluster) -> String {
 
 /// Starts three nodes, of which node 1 leads.
 fn start_mixed(lean: u16) -> (Cluster, LeanMember) {
-    let shape = Shape::three().set("balance", "leaders", r#"["1"]"#);
+    let shape = Shape::leader_and_followers().set("balance", "leaders", r#"["1"]"#);
     let cluster = Cluster::launch(&shape, &[1, 2, 3].map(|node| node != lean));
     let mut member = LeanMember::start(&cluster, lean);
     member.count_until("held by a quorum");

@@ -12,7 +12,7 @@ use super::redis_tools::{ask, items};
 use super::resp::{Reply, Resp};
 
 fn quick_failover() -> Shape {
-    Shape::three().suspicion("1 s")
+    Shape::leader_and_followers().suspicion("1 s")
 }
 
 /// Returns the value of a name in a RESP2 map.
@@ -45,8 +45,11 @@ fn leases_on_three_nodes() {
 #[test]
 fn a_session_outlasts_outages_and_ends_when_its_holder_is_silent() {
     const OUTAGE: Duration = Duration::from_millis(2_500);
-    let shape =
-        Shape::three().set_text("limits", "request_timeout", "10 s").set_text("limits", "script_time", "2500 ms");
+    let shape = Shape::leader_and_followers().set_text("limits", "request_timeout", "10 s").set_text(
+        "limits",
+        "script_time",
+        "2500 ms",
+    );
     let cluster = Cluster::start(&shape);
     let (client, other) = (&mut cluster.connect(1), &mut cluster.connect(1));
     // A deadline starts the key clock, so each outage takes a log entry.
@@ -148,6 +151,7 @@ fn renewals_add_no_log_entries(cluster: &Cluster) {
     let resources: Vec<String> = (0..1_000).map(|number| format!("task:{number}")).collect();
     let grants = resources.iter().zip(holders.iter().cycle());
     resp.pipeline(grants.map(|(resource, holder)| vec!["LEASE.GRANT", resource, holder, "PX", "600000"]));
+    // Node 1 leads the first group, which has leases of most holders.
     let commit = || cluster.status(1).groups[0].commit;
     let (began, before) = (Instant::now(), commit());
     for _ in 0..10 {
@@ -230,7 +234,7 @@ fn ten_thousand_staged_writes_appear_together_or_not_at_all(cluster: &Cluster) {
 #[test]
 fn an_expired_lease_passes_to_a_waiter_and_never_early() {
     // The waiter is at a follower, and waits longer than the request timeout.
-    let cluster = Cluster::start(&Shape::three().set_text("limits", "request_timeout", "1 s"));
+    let cluster = Cluster::start(&Shape::leader_and_followers().set_text("limits", "request_timeout", "1 s"));
     let (mut a, mut b) = (cluster.connect(1), cluster.connect(2));
     let asked = Instant::now();
     let old = granted(&a.ask(&["LEASE.GRANT", "job", "A", "PX", "1500"]));

@@ -17,9 +17,9 @@ pub(crate) fn tolerating_pauses(shape: Shape) -> Shape {
     shape.set_text("limits", "request_timeout", "60 s").fixed_lease("5 s")
 }
 
-/// Three nodes with a small log and small limits on keys and values.
+/// A leader and two followers with a small log and small limits on keys and values.
 pub(crate) fn small() -> Shape {
-    Shape::three().small_log()
+    Shape::leader_and_followers().small_log()
 }
 
 #[test]
@@ -48,7 +48,7 @@ fn a_follower_throttles_long_pipelines_while_the_leader_is_paused() {
     const COUNT: usize = 8_000;
     for io in ["auto", "mio"] {
         // A takeover would end the forwarding, and on a busy machine the pause is long.
-        let shape = Shape::three().io(&[io; 3]).suspicion("1 min").set("limits", "waiters_max", 9_000);
+        let shape = Shape::leader_and_followers().io(&[io; 3]).suspicion("1 min").set("limits", "waiters_max", 9_000);
         let cluster = Cluster::start(&shape.set_text("limits", "request_timeout", "60 s"));
         let (address, mut modest) = (&cluster.resp(2), cluster.connect(2));
         assert_eq!(modest.ask(&["SET", "modest", "1"]), Reply::ok());
@@ -164,7 +164,7 @@ fn full_memory_gives_oom_until_keys_are_deleted() {
 
 #[test]
 fn oversized_requests_are_refused() {
-    let cluster = Cluster::start(&small());
+    let cluster = Cluster::start(&Shape::three().small_log());
     keys_and_values_over_their_limit_are_refused_with_the_limit(&cluster);
     the_log_does_not_limit_a_command(&cluster);
 }

@@ -204,7 +204,8 @@ fn all_of(resp: &mut Resp) -> BTreeMap<String, Value> {
 
 #[test]
 fn replaying_the_log_gives_the_state_of_every_replica() {
-    let cluster = Cluster::start(&Shape::three());
+    // The replay rebuilds all keys from one log.
+    let cluster = Cluster::start(&Shape::three().partitions(1));
     let mut writing = resp3(&cluster.resp(1));
     let mut reading = resp3(&cluster.resp(2));
     let (mut draw, mut replay) = (Draw(fastrand::Rng::with_seed(7)), Replay::new());
@@ -251,6 +252,7 @@ fn replaying_the_log_gives_the_state_of_every_replica() {
 
 #[test]
 fn a_replay_gives_the_same_deadlines_across_downtime() {
+    // The replay rebuilds all keys from one log.
     let mut cluster = Cluster::start(&Shape::one().partitions(1));
     for key in ["a", "b"] {
         terminate(&mut cluster, &[1]);
@@ -264,7 +266,9 @@ fn a_replay_gives_the_same_deadlines_across_downtime() {
 
 #[test]
 fn reading_a_discarded_entry_names_the_oldest_retained_one() {
-    let small = Shape::one().set_text("node", "log_memory", "4 MiB").set_text("limits", "key_max", "1 KiB");
+    // The writes must go to the log of group 0.
+    let small =
+        Shape::one().partitions(1).set_text("node", "log_memory", "4 MiB").set_text("limits", "key_max", "1 KiB");
     let cluster = Cluster::start(&small.set_text("limits", "value_max", "16 KiB"));
     let mut resp = resp3(&cluster.resp(1));
     let value = "x".repeat(10_000);

@@ -8,7 +8,7 @@ use super::load::Load;
 
 #[test]
 fn a_client_switches_to_another_node_when_its_own_is_killed() {
-    let mut cluster = Cluster::start(&Shape::three());
+    let mut cluster = Cluster::start(&Shape::leader_and_followers());
     let addresses = vec![cluster.native(2), cluster.native(3)];
     let load = Load::start(ClientOptions { addresses, ..cluster.client(2) }, 0);
     load.advance(3_000);
@@ -24,7 +24,7 @@ fn a_client_switches_to_another_node_when_its_own_is_killed() {
 
 #[test]
 fn without_resending_writes_forwarded_to_a_killed_leader_are_unknown_or_have_no_effect() {
-    let mut cluster = Cluster::start(&Shape::three().set("clients", "resend", false));
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().set("clients", "resend", false));
     let options = ClientOptions { request_timeout: std::time::Duration::from_secs(5), ..cluster.client(3) };
     let load = Load::start_forwarded(options);
     load.advance(3_000);

@@ -18,7 +18,7 @@ fn killing_a_follower_during_a_replay_causes_no_error() {
 
 fn kill_during_a_replay(killed: u16, survivor: u16, io: &'static str) {
     const ROWS: u64 = 4_000;
-    let mut cluster = Cluster::start(&Shape::three().io(&[io; 3]));
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().io(&[io; 3]));
     let bid = |row: u64| 61_000 + row * 7_919 % 977;
     let line = |row: u64| format!("{row},{0}.25,{0}.50,{1}\n", bid(row), row * 300_000);
     let [first, rest]: [String; 2] = [0..3_000, 3_000..ROWS].map(|rows| rows.map(line).collect());
@@ -54,7 +54,8 @@ fn kill_during_a_replay(killed: u16, survivor: u16, io: &'static str) {
 /// The write quorum is three.
 #[test]
 fn writes_continue_without_two_of_five_nodes() {
-    let mut cluster = Cluster::start(&Shape::three().cpus(&[1; 5]).io(&["auto", "mio", "auto", "mio", "auto"]));
+    let mut cluster =
+        Cluster::start(&Shape::leader_and_followers().cpus(&[1; 5]).io(&["auto", "mio", "auto", "mio", "auto"]));
     let load = Load::start(cluster.client(1), 100);
     load.advance(1_000);
     for lost in [&[5][..], &[2, 5]] {
@@ -67,7 +68,7 @@ fn writes_continue_without_two_of_five_nodes() {
 
 #[test]
 fn a_paused_follower_blocks_no_write_and_catches_up_from_the_log() {
-    let cluster = Cluster::start(&Shape::three().io(&["mio"; 3]));
+    let cluster = Cluster::start(&Shape::leader_and_followers().io(&["mio"; 3]));
     let load = Load::start(cluster.client(1), 0);
     load.advance(2_000);
     pause_and_resume(&cluster, &load, 20_000);

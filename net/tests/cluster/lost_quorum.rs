@@ -13,7 +13,12 @@ use super::resp::Reply;
 
 #[test]
 fn with_both_followers_paused_appended_writes_are_unknown_and_later_ones_refused() {
-    let cluster = Cluster::start(&Shape::three().set_text("limits", "request_timeout", "2 s"));
+    // The leader still has this lease when the followers are paused, so the first reads are served.
+    let cluster = Cluster::start(&Shape::leader_and_followers().fixed_lease("500 ms").set_text(
+        "limits",
+        "request_timeout",
+        "2 s",
+    ));
     let mut resp = cluster.connect(1);
     assert_eq!(resp.ask(&["SET", "k", "before"]), Reply::ok());
     let epoch = cluster.status(1).groups[0].epoch;
@@ -50,7 +55,7 @@ fn with_both_followers_paused_appended_writes_are_unknown_and_later_ones_refused
 
 #[test]
 fn ack_levels_and_wait_report_only_the_replicas_that_have_a_write() {
-    let cluster = Cluster::start(&tolerating_pauses(Shape::three()));
+    let cluster = Cluster::start(&tolerating_pauses(Shape::leader_and_followers()));
     let mut resp = cluster.connect(1);
     assert_eq!(resp.ask(&["SET", "k", "before", "ACK", "commit"]), Reply::ok());
     assert_eq!(resp.ask(&["WAIT", "2", "60000"]), Reply::Int(2));
@@ -70,7 +75,7 @@ fn ack_levels_and_wait_report_only_the_replicas_that_have_a_write() {
 
 #[test]
 fn with_both_followers_killed_writes_are_refused_without_effect() {
-    let mut cluster = Cluster::start(&Shape::three().set_text("limits", "request_timeout", "300 ms"));
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().set_text("limits", "request_timeout", "300 ms"));
     let mut resp = cluster.connect(1);
     until("a write succeeds", || (resp.ask(&["SET", "k", "before"]) == Reply::ok()).then_some(()));
     (2..=3).for_each(|node| cluster.node_mut(node).kill());
@@ -90,7 +95,7 @@ fn with_both_followers_killed_writes_are_refused_without_effect() {
 
 #[test]
 fn a_briefly_paused_leader_continues_without_an_error() {
-    let cluster = Cluster::start(&Shape::three());
+    let cluster = Cluster::start(&Shape::leader_and_followers());
     let load = Load::start(cluster.client(2), 0);
     load.advance(2_000);
     cluster.node(1).pause();
@@ -107,7 +112,7 @@ fn a_briefly_paused_leader_continues_without_an_error() {
 #[test]
 fn a_node_that_is_cut_off_closes_only_the_clients_that_it_cannot_serve() {
     let (cluster, network) =
-        Network::launch(Shape::three().suspicion("2 s").set_text("limits", "request_timeout", "1 s"));
+        Network::launch(Shape::leader_and_followers().suspicion("2 s").set_text("limits", "request_timeout", "1 s"));
     (1..=3).for_each(|node| wait_until_ready(&cluster, node));
     let [mut writer, mut subscriber, mut worker, mut stale, mut operator] = [3; 5].map(|node| cluster.connect(node));
     let mut elsewhere = cluster.connect(1);
@@ -140,7 +145,8 @@ fn a_node_that_is_cut_off_closes_only_the_clients_that_it_cannot_serve() {
 
 #[test]
 fn a_node_that_reaches_most_others_keeps_its_clients_though_no_group_serves() {
-    let mut cluster = Cluster::start(&Shape::three().core(&[1]).set_text("limits", "request_timeout", "1 s"));
+    let mut cluster =
+        Cluster::start(&Shape::leader_and_followers().core(&[1]).set_text("limits", "request_timeout", "1 s"));
     let mut client = cluster.connect(2);
     wait_for_reply(&mut client, "SET k v", &Reply::ok());
     // The leader is the only voter of the core, so nothing fails over.

@@ -113,7 +113,8 @@ fn streams_and_versioned_keys_are_listed_with_their_counters() {
 
 #[test]
 fn definitions_and_listings_cover_a_partition_that_is_split() {
-    let cluster = Cluster::start(&Shape::three().set("balance", "auto", false).patient());
+    // The splits and merges begin with a single group.
+    let cluster = Cluster::start(&Shape::three().partitions(1).set("balance", "auto", false).patient());
     let (sensors, threshold) = (sensors(50), std::cell::Cell::new(100));
     let check = || {
         let mut client = connect(&cluster, 2);

@@ -16,7 +16,7 @@ const MEMORY_MAX: u64 = (RESIDENT_MAX - LOG / 4 * 5 - 64 * MIB) / 4 * 3;
 
 #[test]
 fn a_full_follower_stops_writes_and_says_so() {
-    let mut cluster = Cluster::start(&Shape::three());
+    let mut cluster = Cluster::start(&Shape::leader_and_followers());
     let mut client = cluster.connect(1);
     assert_eq!(client.ask(&["SET", "old", "1"]), Reply::ok());
     cluster.node_mut(3).kill();
@@ -41,7 +41,7 @@ fn a_full_follower_stops_writes_and_says_so() {
 
 #[test]
 fn workers_that_trim_drain_a_node_at_its_resident_limit() {
-    let mut cluster = Cluster::start(&Shape::three());
+    let mut cluster = Cluster::start(&Shape::leader_and_followers());
     let mut client = cluster.connect(1);
     for job in 1..=5 {
         for line in
@@ -74,7 +74,7 @@ fn workers_that_trim_drain_a_node_at_its_resident_limit() {
 
 #[test]
 fn a_full_node_hands_its_groups_to_another() {
-    let mut cluster = Cluster::start(&Shape::three().core(&[1, 2, 3]).joiners(1));
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().core(&[1, 2, 3]).joiners(1));
     let mut client = cluster.connect(1);
     assert_eq!(client.ask(&["SET", "old", "1"]), Reply::ok());
     cluster.node_mut(4).start_with(&[]);
@@ -134,7 +134,7 @@ fn abandoned_transactions_count_as_buffers() {
 fn a_nearly_full_node_restarts_without_an_error_or_an_eviction() {
     /// With values of 10 kB, 85% of the default `memory_max`.
     const KEY_COUNT: i64 = 10_000;
-    let shape = Shape::three().partitions(1).patient().set_text("node", "log_memory", "32 MiB");
+    let shape = Shape::leader_and_followers().patient().set_text("node", "log_memory", "32 MiB");
     let shape = shape.set_text("node", "resident_max", &format!("{RESIDENT_MAX} B")).set("eviction", "keys", "['*']");
     let (mut cluster, value) = (Cluster::start(&shape), "x".repeat(10_000));
     let mut client = cluster.connect(1);

@@ -99,7 +99,7 @@ fn positions_rise_at_every_port(cluster: &Cluster) {
 
 #[test]
 fn the_epoch_grows_at_a_failover() {
-    let mut cluster = Cluster::start(&Shape::three().small_log().suspicion("2 s"));
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().small_log().suspicion("2 s"));
     let before = position_of(&mut connect_with_meta(&cluster.resp(2)), &["SET", "k", "v"]);
     cluster.node_mut(1).kill();
     let mut resp = connect_with_meta(&cluster.resp(2));
@@ -112,7 +112,7 @@ fn the_epoch_grows_at_a_failover() {
 
 #[test]
 fn the_loss_generation_grows_when_a_loss_is_accepted() {
-    let mut cluster = Cluster::start(&Shape::three().small_log().suspicion("2 s"));
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().small_log().suspicion("2 s"));
     let before = position_of(&mut connect_with_meta(&cluster.resp(3)), &["SET", "k", "v"]);
     assert_eq!(before.loss_gen, 0);
     cluster.assert_equal(&[1, 2, 3]);

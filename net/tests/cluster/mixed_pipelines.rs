@@ -69,14 +69,15 @@ fn five_nodes_answer_them_across_a_restart() {
 
 #[test]
 fn survivors_answer_them_across_a_leader_kill() {
-    run_across_leader_kill(Shape::three());
+    // The next test has the adaptive lease.
+    run_across_leader_kill(Shape::leader_and_followers().fixed_lease("500 ms"));
 }
 
 mod defaults {
     #[test]
     #[ignore = "needs an idle machine; `.ci/run defaults` runs it"]
     fn survivors_answer_them_with_the_adaptive_lease() {
-        super::run_across_leader_kill(super::Shape::three());
+        super::run_across_leader_kill(super::Shape::leader_and_followers());
     }
 }
 

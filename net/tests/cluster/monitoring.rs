@@ -11,7 +11,7 @@ use super::resp::Reply;
 
 #[test]
 fn requests_are_counted_by_latency_and_slow_ones_are_logged() {
-    let cluster = Cluster::start(&Shape::three().set_text("clients", "slowlog_after", "3600 s"));
+    let cluster = Cluster::start(&Shape::leader_and_followers().set_text("clients", "slowlog_after", "3600 s"));
     let resp = &mut cluster.connect(2);
     resp.pipeline((0..300).map(|number| if number % 3 == 0 { vec!["SET", "k", "v"] } else { vec!["GET", "k"] }));
     assert_eq!(resp.ask(&["SLOWLOG", "LEN"]), Reply::Int(0));
@@ -32,7 +32,7 @@ fn requests_are_counted_by_latency_and_slow_ones_are_logged() {
 
 #[test]
 fn top_shows_the_nodes_and_a_failover() {
-    let mut cluster = Cluster::start(&Shape::three().suspicion("2 s"));
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().suspicion("2 s"));
     let resp = &mut cluster.connect(2);
     resp.ask(&["SET", "k", "v"]);
     resp.ask(&["LEASE.GRANT", "k", "me", "EX", "1000"]);

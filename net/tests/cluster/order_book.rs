@@ -38,6 +38,7 @@ pub(crate) fn start_exchange(shape: &Shape) -> Cluster {
         cluster.node_mut(node).binary = Some(program());
         cluster.node_mut(node).start();
     }
+    // Each leader learns of the activation by itself. With up to four partitions, this key is in the group of `{ACME}`.
     until("the book is active", || {
         (!send(&cluster, 1, "MACHINE.CALL", "warm-up", "").is_error("NOMACHINE")).then_some(())
     });

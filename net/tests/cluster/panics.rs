@@ -138,7 +138,8 @@ fn an_entry_that_panics_everywhere_stops_only_its_group_until_the_fix() {
 
 #[test]
 fn a_snapshot_of_a_group_that_cannot_be_read_fails() {
-    let cluster = poisoned(&Shape::one(), &[1]);
+    // The cursor must be in the group that panics.
+    let cluster = poisoned(&Shape::one().partitions(1), &[1]);
     let mut client = cluster.connect(1);
     let Reply::Array(page) = client.ask(&["FEED.READ", "SNAPSHOT", "COUNT", "1"]) else { panic!("no page") };
     let [_, Reply::Bulk(cursor), ..] = &page[..] else { panic!("{page:?}") };

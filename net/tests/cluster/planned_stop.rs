@@ -31,7 +31,7 @@ fn without_stall(scenario: impl Fn() -> Result<(), Stalled>) {
 
 /// Three nodes whose grace period outlasts the test. Node 1 leads the only group.
 fn patient() -> Shape {
-    Shape::three().set_text("node", "stop_grace", "3600 s")
+    Shape::leader_and_followers().set_text("node", "stop_grace", "3600 s")
 }
 
 /// Opens a connection to the port that is advertised as a master. It keeps the grace period going.
@@ -118,7 +118,7 @@ fn every_cpu_redirects_and_serves_its_subscribers_until_the_end() {
 fn a_pipeline_is_answered_in_full_or_not_executed() {
     const LEN: i64 = 4;
     without_stall(|| {
-        let mut cluster = Cluster::start(&Shape::three().set_text("node", "stop_grace", "100 ms"));
+        let mut cluster = Cluster::start(&Shape::leader_and_followers().set_text("node", "stop_grace", "100 ms"));
         let (mut client, mut count) = (cluster.connect(1), 0);
         assert_eq!(client.ask(&["SET", "n", "0"]), Reply::ok());
         cluster.node(1).signal(Signal::SIGTERM);
@@ -197,7 +197,7 @@ fn a_grace_period_that_was_set_lasts_without_clients_but_not_without_other_nodes
 #[test]
 fn a_starting_node_holds_requests_until_it_can_serve_them() {
     without_stall(|| {
-        let mut cluster = Cluster::start(&Shape::three());
+        let mut cluster = Cluster::start(&Shape::leader_and_followers());
         terminate(&mut cluster, &[3]);
         (1..=2).for_each(|node| cluster.node(node).pause());
         let began = Instant::now();

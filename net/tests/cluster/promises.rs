@@ -10,7 +10,7 @@ use super::resp::Reply;
 
 #[test]
 fn wait_counts_the_followers_that_hold_the_last_write() {
-    let mut cluster = Cluster::start(&Shape::three());
+    let mut cluster = Cluster::start(&Shape::leader_and_followers());
     let mut resp = cluster.connect(1);
     assert_eq!(resp.ask(&["SET", "k", "1"]), Reply::ok());
     assert_eq!(resp.ask(&["WAIT", "2", "60000"]), Reply::Int(2));

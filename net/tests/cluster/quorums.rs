@@ -14,7 +14,7 @@ use super::resp::{Reply, Resp};
 use super::sink::with_sink;
 
 fn five() -> Shape {
-    Shape::three().cpus(&[1; 5]).io(&["auto"; 5])
+    Shape::leader_and_followers().cpus(&[1; 5]).io(&["auto"; 5])
 }
 
 /// Formats a reply as `redis-cli --json` does, with `_` for the values of the `varying` fields.
@@ -102,7 +102,7 @@ fn a_flood_of_large_stale_reads_is_refused_as_overload(cluster: &Cluster) {
 
 #[test]
 fn w_can_be_lowered_while_a_node_is_down() {
-    let mut cluster = Cluster::start(&five().partitions(1).suspicion("1s"));
+    let mut cluster = Cluster::start(&five().suspicion("1s"));
     let client = &mut connect(&cluster, 1);
     cluster.node_mut(5).kill();
     until("node 5 is known to be down", || {
@@ -113,7 +113,7 @@ fn w_can_be_lowered_while_a_node_is_down() {
 
 #[test]
 fn a_read_repairs_the_replica_that_it_waits_for() {
-    let cluster = Cluster::start(&Shape::three().set_text("limits", "request_timeout", "60 s"));
+    let cluster = Cluster::start(&Shape::leader_and_followers().set_text("limits", "request_timeout", "60 s"));
     let (client, subscriber) = (&mut connect(&cluster, 1), &mut connect(&cluster, 2));
     ask(subscriber, "SUBSCRIBE quorum:repair");
     expect(client, "QUORUM.SET patient:7 aspirin W ALL", &write_reply("COMMITTED", 3));
@@ -267,7 +267,7 @@ fn keys_that_wait_for_readers_or_a_database_are_never_merely_accepted() {
 
 #[test]
 fn bad_quorum_requests_get_an_error_and_have_no_effect() {
-    let cluster = Cluster::start(&Shape::three());
+    let cluster = Cluster::start(&Shape::leader_and_followers());
     let client = &mut connect(&cluster, 2);
     ask(client, "HSET hash field value");
     for (line, error) in [

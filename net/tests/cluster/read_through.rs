@@ -95,7 +95,8 @@ fn only_a_load_after_a_watch_aborts_it(database: &Database) {
 
 fn a_thousand_concurrent_misses_make_one_query(database: &Database) {
     database.ask("ALTER DATABASE postgres SET log_statement = 'all'");
-    let cluster = Cluster::start(&cache_of(database, Shape::three()));
+    // With one group, the first write shows that the sink is ready for every key.
+    let cluster = Cluster::start(&cache_of(database, Shape::three().partitions(1)));
     assert_eq!(ask(&mut cluster.connect(1), "SET n:ready 1 ACK SINK"), Reply::ok());
     database.ask(LOCK_USERS);
     let mut clients: Vec<Resp> = (0..200).map(|number| cluster.connect(1 + number % 3)).collect();
@@ -181,7 +182,7 @@ fn in_group_mode_only_a_write_that_has_run_waits_for_its_row(database: &Database
 }
 
 fn only_a_delete_removes_a_row(database: &Database) {
-    let cluster = Cluster::start(&cache_of(database, Shape::three()));
+    let cluster = Cluster::start(&cache_of(database, Shape::leader_and_followers()));
     let client = &mut cluster.connect(2);
     for key in ["user:1", "n:1"] {
         assert_eq!(client.ask(&["SET", key, "expiring", "PX", "50"]), Reply::ok());
@@ -271,7 +272,7 @@ fn a_table_larger_than_memory_is_served_and_measured(database: &Database) {
 #[test]
 fn without_the_database_hits_are_served_and_misses_fail() {
     let Some(mut database) = Database::start() else { return };
-    let cluster = Cluster::start(&cache_of(&database, Shape::three()));
+    let cluster = Cluster::start(&cache_of(&database, Shape::leader_and_followers()));
     let client = &mut cluster.connect(2);
     let assert_outage = |client: &mut Resp, why: &str| {
         assert_eq!(ask(client, "GET user:1"), Reply::bulk("name 1"));

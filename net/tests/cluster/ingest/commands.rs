@@ -55,7 +55,7 @@ fn a_repeated_feed_changes_nothing_in_any_command_family() {
 #[test]
 fn increments_are_exact_although_the_ingester_and_the_leader_are_killed() {
     const COUNT: u64 = 900;
-    let mut cluster = Cluster::start(&Shape::three().suspicion("1 s"));
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().suspicion("1 s"));
     let nodes = [2, 3].map(|id| cluster.native(id)).join(",");
     let templates = ["INCRBY {{{id}}}sum {n}", "INCR {{{id}}}count", "INCR total"];
     let ingest = || start(&nodes, "ingest - --sequence n --source s", &templates).input(numbered(COUNT));

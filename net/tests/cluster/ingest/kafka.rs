@@ -115,7 +115,7 @@ impl Kafka {
     }
 
     fn assert_ingested_once(&self) {
-        let mut cluster = Cluster::start(&Shape::three().suspicion("1 s"));
+        let mut cluster = Cluster::start(&Shape::leader_and_followers().suspicion("1 s"));
         let produced = std::cell::Cell::new(0);
         let codecs = [
             ("gzip", Compression::Gzip),

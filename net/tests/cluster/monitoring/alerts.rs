@@ -60,7 +60,7 @@ fn assert_firing(cluster: &Cluster, [before, after]: [&Samples; 2], alerts: &[&s
 }
 
 fn healthy() -> (Cluster, Samples) {
-    let cluster = Cluster::start(&Shape::three());
+    let cluster = Cluster::start(&Shape::leader_and_followers());
     (1..=3).for_each(|node| wait_until_ready(&cluster, node));
     let samples = scrape_all(&cluster);
     (cluster, samples)
@@ -85,7 +85,7 @@ fn slow_writes_fire_an_alert() {
 
 #[test]
 fn a_full_cluster_fires_an_alert() {
-    let cluster = Cluster::start(&Shape::three().set_text("node", "memory_max", "2 MiB"));
+    let cluster = Cluster::start(&Shape::leader_and_followers().set_text("node", "memory_max", "2 MiB"));
     (1..=3).for_each(|node| wait_until_ready(&cluster, node));
     let (mut client, value) = (cluster.connect(1), "x".repeat(10_000));
     assert!((0..400).any(|key| client.ask(&["SET", &key.to_string(), &value]).is_error("OOM")));

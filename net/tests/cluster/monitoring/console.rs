@@ -83,7 +83,8 @@ fn a_node_that_is_left_alone_does_not_show_a_healthy_cluster() {
 
 #[test]
 fn the_parts_of_a_split_group_replace_it() {
-    let cluster = Cluster::start(&Shape::one());
+    // The only group has all slots, so its halves are the whole map.
+    let cluster = Cluster::start(&Shape::one().partitions(1));
     assert_eq!(cluster.connect(1).ask(&["PARTITION", "SPLIT", "0"]), Reply::ok());
     let slots = |seen: &Value| items(seen, "groups").map(|group| group["slots"].clone()).collect::<Vec<_>>();
     wait_for(&cluster, 1, "only the halves", |seen| slots(seen) == [json!([0, 8191]), json!([8192, 16383])]);

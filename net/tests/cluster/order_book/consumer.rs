@@ -27,6 +27,7 @@ const UNREAD_FILLS_MAX: i64 = 50_000;
 #[test]
 fn no_fill_is_lost_repeated_or_reordered_by_kills_pauses_and_moves() {
     let faults: u32 = std::env::var("QUORATE_FAULTS").map_or(3, |count| count.parse().unwrap());
+    // The faults are aimed at the only group, which holds the book.
     let mut cluster = start_exchange(&Shape::five().cpus(&[1; 5]).core(&ALL).partitions(1).suspicion("1 s"));
     let addresses = NODES.map(|node| cluster.native(node)).to_vec();
     let options = &ClientOptions { addresses, connect_timeout: Duration::from_secs(2), ..cluster.client(1) };

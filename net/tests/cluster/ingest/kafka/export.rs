@@ -100,6 +100,7 @@ fn the_feed_continues_an_export_of_the_streams_with_the_same_records() {
 #[test]
 fn a_position_that_the_log_does_not_hold_is_a_gap() {
     let Some(kafka) = Kafka::mock(1) else { return };
+    // The stored position names one group, which must have all slots.
     let cluster = Cluster::start(&Shape::one().partitions(1));
     let mut resp = cluster.connect(1);
     // As releases without the feed store it, for another cluster.
