@@ -19,6 +19,12 @@ fn three_and(joiners: u16) -> Shape {
     Shape::three().partitions(8).core(&[1, 2, 3]).joiners(joiners)
 }
 
+/// For a test that allows no error while leaders move. A handover gives open requests one read lease to finish,
+/// and on a busy machine the default is too short for that.
+pub(crate) fn with_long_handovers(shape: Shape) -> Shape {
+    shape.fixed_lease("500 ms")
+}
+
 fn report(cluster: &Cluster, what: &str) -> Value {
     match cluster.connect(1).ask(&["PARTITION", what, "JSON"]) {
         Reply::Bulk(json) => serde_json::from_slice(&json).expect("JSON"),
@@ -79,7 +85,7 @@ fn under_pipelines(cluster: &mut Cluster, node: u16, change: impl FnOnce(&mut Cl
 
 #[test]
 fn a_cluster_grows_to_five_nodes_and_shrinks_again_under_load() {
-    let mut cluster = Cluster::start(&three_and(2));
+    let mut cluster = Cluster::start(&with_long_handovers(three_and(2)));
     let load = Load::start(cluster.client(2), 100);
     under_pipelines(&mut cluster, 1, |cluster| {
         // However far apart the two nodes start, they share one plan.
@@ -106,7 +112,7 @@ fn a_cluster_grows_to_five_nodes_and_shrinks_again_under_load() {
 
 #[test]
 fn coherent_and_quorum_requests_see_no_error_while_the_leader_moves() {
-    let shape = Shape::three().core(&[1, 2, 3]).set("balance", "auto", false);
+    let shape = with_long_handovers(Shape::leader_and_followers()).core(&[1, 2, 3]).set("balance", "auto", false);
     let cluster = Cluster::start(&shape.patient());
     let is_over = &AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -145,7 +151,7 @@ fn a_restarted_node_gets_its_share_of_the_leaders_back() {
 
 #[test]
 fn leaders_move_to_the_node_of_their_clients() {
-    let mut cluster = Cluster::start(&three_and(0).partitions(4).follow_clients());
+    let mut cluster = Cluster::start(&with_long_handovers(three_and(0)).partitions(4).follow_clients());
     under_pipelines(&mut cluster, 2, |cluster| {
         until("node 2 leads all", || rows(cluster, "MAP").iter().all(|group| group["leader"] == 2).then_some(()));
     });
@@ -157,7 +163,7 @@ fn leaders_move_to_the_node_of_their_clients() {
 
 #[test]
 fn an_operator_moves_leaders_and_replicas_under_load() {
-    let mut cluster = Cluster::start(&three_and(1).set("balance", "auto", false));
+    let mut cluster = Cluster::start(&with_long_handovers(three_and(1)).set("balance", "auto", false));
     cluster.node_mut(4).start_with(&[]);
     until("every node has reported", || (rows(&cluster, "LOAD").len() == 4).then_some(()));
     retry_cli(&cluster, 1, "partition move 0 --from 1 --to 4 --wait");
@@ -212,7 +218,7 @@ fn a_hot_key_is_reported() {
 
 #[test]
 fn followers_answer_the_reads_of_a_hot_key_and_miss_no_write() {
-    let cluster = Cluster::start(&Shape::three());
+    let cluster = Cluster::start(&Shape::leader_and_followers());
     let (mut leader, mut count) = (cluster.connect(1), 0);
     for node in [2, 3] {
         let mut readers: Vec<Resp> = (0..40).map(|_| cluster.connect(node)).collect();

@@ -52,7 +52,7 @@ fn begin(resp: &mut Resp, pipeline: &str) {
 
 #[test]
 fn publish_waits_for_earlier_writes() {
-    let cluster = Cluster::start(&Shape::three());
+    let cluster = Cluster::start(&Shape::leader_and_followers());
     for (subscribe, publish) in [("SUBSCRIBE", "PUBLISH"), ("SSUBSCRIBE", "SPUBLISH")] {
         let [mut writer, mut other, mut subscriber] = [2; 3].map(|node| cluster.connect(node));
         subscriber.ask(&[subscribe, "ch"]);
@@ -195,7 +195,7 @@ fn a_scan_keeps_its_groups_when_leadership_moves() {
 #[test]
 fn a_half_closed_connection_still_publishes() {
     for io in ["auto", "mio"] {
-        let cluster = Cluster::start(&Shape::three().io(&[io; 3]));
+        let cluster = Cluster::start(&Shape::leader_and_followers().io(&[io; 3]));
         let mut stream = TcpStream::connect(cluster.resp(2)).unwrap();
         stream.set_read_timeout(Some(DEADLINE)).unwrap();
         stream.write_all(&b"SET k v\r\nPUBLISH ch m\r\n".repeat(3)).unwrap();
@@ -206,7 +206,7 @@ fn a_half_closed_connection_still_publishes() {
 
 #[test]
 fn info_counts_deadlines_hits_misses_and_commands() {
-    let cluster = Cluster::start(&Shape::three());
+    let cluster = Cluster::start(&Shape::leader_and_followers());
     let resp = &mut cluster.connect(1);
     let lines = [
         "CONFIG RESETSTAT",

@@ -26,7 +26,7 @@ fn used_bytes(cluster: &Cluster, node: u16) -> u64 {
 
 #[tokio::test]
 async fn both_clients_release_their_ids_and_an_id_of_the_application_stays() {
-    let cluster = Cluster::start(&Shape::three().core(&ALL));
+    let cluster = Cluster::start(&Shape::leader_and_followers().core(&ALL));
     ask(&cluster, 1, "SET count 0");
     let (client, mut write) = (Client::connect(cluster.client(1)).await.unwrap(), Vec::new());
     INCREMENT.encode_into(&mut write);
@@ -77,7 +77,7 @@ async fn orders_on_one_key_are_never_refused_and_memory_stays_flat() {
     const ROUNDS: i64 = 20;
     let orders: i64 = std::env::var("QUORATE_ORDERS").map_or(100_000, |count| count.parse().unwrap());
     let pairs = (orders / (2 * TRADERS * ROUNDS)).max(1);
-    let cluster = start_exchange(&Shape::three().core(&ALL));
+    let cluster = start_exchange(&Shape::leader_and_followers().core(&ALL));
     let client = Client::connect(cluster.client(1)).await.unwrap();
     let (before, mut sent) = (used_bytes(&cluster, 1), 0);
     for _ in 0..ROUNDS {

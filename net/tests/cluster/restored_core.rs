@@ -7,7 +7,9 @@ use super::resp::Reply;
 
 /// Five nodes that all hold the one group, three of them the core.
 fn five() -> Shape {
-    let five = Shape::three().cpus(&[1; 5]).io(&["auto"; 5]).set("cluster", "replicas", 5).core(&[1, 2, 3]);
+    // The tests follow the leader, the members and the split of group 0, so it must hold every key.
+    let five =
+        Shape::three().partitions(1).cpus(&[1; 5]).io(&["auto"; 5]).set("cluster", "replicas", 5).core(&[1, 2, 3]);
     five.suspicion("1 s").set_text("limits", "request_timeout", "1 s")
 }
 

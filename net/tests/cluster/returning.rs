@@ -55,7 +55,7 @@ fn keys_expire_during_a_clean_stop() {
 
 #[test]
 fn a_staged_write_ages_during_a_stop() {
-    let mut cluster = Cluster::start(&Shape::one().partitions(1));
+    let mut cluster = Cluster::start(&Shape::one());
     let token = granted(&ask(&cluster, 1, "LEASE.GRANT job worker EX 600 PREFIX"));
     assert!(!matches!(ask(&cluster, 1, &format!("SET {{job}}key 1 EX 2 FENCE {token}")), Reply::Error(_)));
     let written = Instant::now();

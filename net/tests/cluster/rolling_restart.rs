@@ -7,6 +7,7 @@ use std::time::Instant;
 use super::admin::{try_get, wait_until_ready};
 use super::daemons::{Cluster, DEADLINE, Shape, until};
 use super::operator::cli;
+use super::rebalancing::with_long_handovers;
 use super::resp::{Reply, Resp};
 use super::stopping::terminate;
 
@@ -69,7 +70,7 @@ fn restart_in_turn(shape: &Shape, key_count: usize, rounds: usize) {
 
 #[test]
 fn a_rolling_restart_keeps_all_keys_and_is_invisible_to_clients_of_other_nodes() {
-    restart_in_turn(&Shape::three().partitions(8).cpus(&[1, 2, 1]), 600, 1);
+    restart_in_turn(&with_long_handovers(Shape::three()).partitions(8).cpus(&[1, 2, 1]), 600, 1);
 }
 
 #[test]
@@ -81,7 +82,7 @@ fn three_rolling_restarts_keep_100_000_keys_with_default_timeouts() {
 
 #[test]
 fn a_restarted_node_is_not_ready_while_only_its_earlier_incarnation_is_a_member() {
-    let mut cluster = Cluster::start(&Shape::three().set("node", "save_on_stop", false));
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().set("node", "save_on_stop", false));
     terminate(&mut cluster, &[3]);
     // The leader cannot send it anything.
     cluster.node(1).pause();

@@ -9,7 +9,7 @@ use super::transactions::{run, show};
 
 #[test]
 fn a_retry_gets_the_first_reply_at_any_node_and_after_a_failover() {
-    let mut cluster = Cluster::start(&Shape::three().suspicion("2 s"));
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().suspicion("2 s"));
     let writes = [
         "REQUEST.RUN n ID order-1 DO INCRBY n 5",
         "REQUEST.RUN f ID order-1 DO INCRBYFLOAT f 1.5",

@@ -101,7 +101,8 @@ fn members_that_start_later_keep_their_data_and_resume_when_the_disk_is_back() {
 
 #[test]
 fn a_recreated_core_of_three_and_a_former_member_ignore_each_other() {
-    let mut cluster = Cluster::start(&Shape::three().small_log().core(&[1, 2, 3]).joiners(1));
+    // With one partition, node 4 is given no replica.
+    let mut cluster = Cluster::start(&Shape::three().partitions(1).small_log().core(&[1, 2, 3]).joiners(1));
     start(&mut cluster, &[4]);
     incarnation(&cluster, 4);
     for node in 1..=3 {

@@ -24,6 +24,7 @@ use super::load::Load;
 use super::membership::verb;
 use super::needs::{missing, program};
 use super::operator::{retry_cli, wait_for_log, wait_for_reply};
+use super::rebalancing::with_long_handovers;
 use super::resp::{Reply, Resp};
 use super::stopping::terminate;
 
@@ -185,7 +186,7 @@ ssl.create_default_context(cafile=sys.argv[2]).wrap_socket(plain, server_hostnam
 
 #[test]
 fn a_stop_closes_a_tls_connection_between_requests() {
-    let (mut cluster, authority) = start_with_tls(&Shape::three(), 3);
+    let (mut cluster, authority) = start_with_tls(&with_long_handovers(Shape::leader_and_followers()), 3);
     let security = authority.security();
     let [mut client, mut other] =
         [1, 2].map(|id| Asker::connect_with(&cluster.resp(id), None, DEADLINE, &security).unwrap());
@@ -395,7 +396,9 @@ mod upgrade {
     #[test]
     #[ignore = "needs the released binary"]
     fn a_cluster_with_tls_and_a_secret_upgrades_node_by_node() {
-        let mut cluster = Cluster::launch(&Shape::three().suspicion("1 s"), &[false; 3]);
+        // The patience of a released leader follows the read lease, not the suspicion time.
+        let mut cluster =
+            Cluster::launch(&Shape::leader_and_followers().fixed_lease("500 ms").suspicion("1 s"), &[false; 3]);
         let authority = Authority::create(cluster.folder().join("certs"));
         let settings = |id, _| tls_with_secret(&authority, id, Some(SECRET), true);
         for id in 1..=3 {

@@ -4,6 +4,7 @@ use nix::sys::signal::Signal;
 
 use crate::daemons::{Cluster, Shape, until};
 use crate::leases::text;
+use crate::rebalancing::with_long_handovers;
 use crate::relays::Network;
 use crate::resp::{Reply, Resp};
 
@@ -201,7 +202,9 @@ fn no_client_can_announce_a_switch() {
 
 #[test]
 fn a_stopping_node_names_another_and_redirects_nothing() {
-    let mut cluster = Cluster::start(&Shape::three().set_text("node", "stop_grace", "60 s").standalone());
+    let mut cluster = Cluster::start(
+        &with_long_handovers(Shape::leader_and_followers()).set_text("node", "stop_grace", "60 s").standalone(),
+    );
     wait_until_all_serve(&cluster, &ALL);
     let (mut client, mut cluster_client) = (connect(&cluster, 1), Resp::connect(&cluster.resp_of_cpu(1, 0)));
     assert_eq!(ask(&mut cluster_client, "SET a 1"), Reply::ok());
@@ -226,7 +229,7 @@ fn a_stopping_node_names_another_and_redirects_nothing() {
 
 #[test]
 fn a_node_that_is_cut_off_names_no_master_until_it_is_back() {
-    let (cluster, network) = Network::launch(Shape::three().suspicion("2 s").standalone());
+    let (cluster, network) = Network::launch(Shape::leader_and_followers().suspicion("2 s").standalone());
     wait_until_all_serve(&cluster, &ALL);
     let mut sentinel = connect(&cluster, 3);
     network.isolate(&[3]);

@@ -24,7 +24,8 @@ fn mappings(cluster: &Cluster, node: u16) -> usize {
 
 #[test]
 fn a_killed_node_is_a_closed_connection_and_returns_with_or_without_shared_memory() {
-    let mut cluster = Cluster::start(&shared(Shape::three().io(&["auto", "mio", "mio"]).cpus(&[2, 2, 1])));
+    let mut cluster =
+        Cluster::start(&shared(Shape::leader_and_followers().io(&["auto", "mio", "mio"]).cpus(&[2, 2, 1])));
     until("the leader has a ring to each follower", || (mappings(&cluster, 1) >= 2).then_some(()));
     let (load, large) = (Load::start(options(&cluster, 1), 2000), vec![7; 1 << 20]);
     let mut client = Client::connect(options(&cluster, 2)).unwrap();

@@ -37,8 +37,9 @@ pub(crate) fn with_sink(shape: Shape, address: &str) -> Shape {
     shape.set_text("sink", "database", address).patient()
 }
 
+/// Has one partition: the tests count groups and batches, and take one stored write as proof of all earlier ones.
 fn alone(address: &str) -> Shape {
-    with_sink(Shape::one(), address)
+    with_sink(Shape::one().partitions(1), address)
 }
 
 /// Writes `count` keys, each with its name as its value.
@@ -77,7 +78,7 @@ fn wait_for_state(cluster: &Cluster, part: &str) {
 }
 
 fn three(database: &Database) -> Shape {
-    with_sink(Shape::three(), &database.address())
+    with_sink(Shape::leader_and_followers(), &database.address())
 }
 
 /// Runs tests in turn on one PostgreSQL server, each from empty schemas. Creating a server takes longer than most of them.
@@ -221,7 +222,7 @@ fn each_key_pattern_has_its_own_mode(database: &Database) {
 
 #[test]
 fn wait_refers_to_the_last_write_even_if_an_earlier_one_is_answered_later() {
-    let shape = with_sink(Shape::three(), "redb").set("sink", "group", r#"["match:*"]"#);
+    let shape = with_sink(Shape::leader_and_followers(), "redb").set("sink", "group", r#"["match:*"]"#);
     let cluster = Cluster::start(&shape);
     let [mut client, mut operator] = [1, 1].map(|node| cluster.connect(node));
     let reaches =
@@ -539,7 +540,7 @@ fn data_lost_by_all_nodes_is_loaded_from_the_database() {
 /// Each node has its own file, and one is outdated: keys deleted since must not come back.
 #[test]
 fn the_newest_of_all_copies_is_loaded() {
-    // The ages of copies are stored in bundles of 16 groups.
+    // The ages of copies are stored in bundles of 16 groups. One mode covers that, so the others have one group.
     for (mode, partitions) in [("behind", 20), ("group", 1), ("sync", 1)] {
         let shape = with_sink(Shape::three(), "redb").set_text("sink", "mode", mode);
         let mut cluster = Cluster::start(&shape.partitions(partitions));

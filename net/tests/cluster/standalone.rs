@@ -238,7 +238,8 @@ fn key_patterns_match_the_names_of_the_client(cluster: &Cluster) {
 
 #[test]
 fn databases_survive_a_split_a_failover_and_a_restore() {
-    let mut cluster = Cluster::start(&Shape::three().standalone().core(&[1, 2, 3]).suspicion("2 s"));
+    // With one partition, the group that is split and then loses its leader holds every database.
+    let mut cluster = Cluster::start(&Shape::three().partitions(1).standalone().core(&[1, 2, 3]).suspicion("2 s"));
     let client = &mut connect(&cluster, 2, 1);
     let keys = fill(client, 300);
     fill(&mut connect(&cluster, 3, 2), 1500);

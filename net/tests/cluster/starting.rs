@@ -171,7 +171,8 @@ fn a_request_before_the_groups_are_formed_gets_no_advice_to_accept_a_loss() {
     let cluster = Cluster::launch(&Shape::three().core(&[1]), &[true, false, false]);
     let mut resp = until("node 1 listens", || Resp::try_connect(&cluster.resp(1)));
     let is_unformed = |reply: &Reply| reply.error().starts_with("UNAVAILABLE group 0 has not been formed");
-    let reply = until("node 1 is registered", || Some(resp.ask(&["SET", "k", "v"])).filter(is_unformed));
+    // The key is in group 0.
+    let reply = until("node 1 is registered", || Some(resp.ask(&["SET", "b", "v"])).filter(is_unformed));
     assert!(reply.error().contains("retry") && !reply.error().contains("accept-loss"), "{reply:?}");
 }
 
@@ -202,8 +203,8 @@ fn mismatched_nodes_log_the_difference() {
     let elsewhere = |text: String| text.replace("/data-2", "/data-of-another");
     let renamed = |text: String| elsewhere(text).replace(&format!("\"{}\"", one.name()), "\"scores\"");
     assert_logged("another cluster", &renamed, "belongs to cluster");
-    let divided = |text: String| text.replace("partitions = 1", "partitions = 2");
-    assert_logged("other partitions", &divided, "cluster.partitions is 2 on node 2 but 1 on node 1");
+    let divided = |text: String| text.replace("partitions = 4", "partitions = 2");
+    assert_logged("other partitions", &divided, "cluster.partitions is 2 on node 2 but 4 on node 1");
 }
 
 #[test]

@@ -130,6 +130,7 @@ fn no_acknowledged_write_is_lost_when_all_nodes_stop_under_load() {
 
 #[test]
 fn a_node_that_has_resumed_takes_more_writes_than_its_log_holds() {
+    // With one partition, a single log has all of the memory that the writes exceed.
     let mut cluster = Cluster::start(&Shape::one().partitions(1).set_text("node", "log_memory", "9 MiB"));
     ask(&cluster, 1, "SET key first");
     terminate(&mut cluster, &[1]);
@@ -142,6 +143,7 @@ fn a_node_that_has_resumed_takes_more_writes_than_its_log_holds() {
 /// Opening a FIFO blocks, so the load never ends.
 #[test]
 fn a_signal_ends_a_node_that_is_loading_and_leaves_its_data() {
+    // With one partition, there is only one log to load.
     let mut cluster = Cluster::start(&Shape::one().partitions(1).cpus(&[1]));
     assert_eq!(ask(&cluster, 1, "SET key kept"), Reply::ok());
     terminate(&mut cluster, &[1]);
@@ -352,7 +354,9 @@ pub(crate) fn unpack_fixture(name: &str, to: &Path) -> (String, String) {
 /// The log has the checkpoint of a clean stop in memory mode, and then the entries of a process in `sync` that was killed.
 #[test]
 fn a_log_of_format_1_is_loaded_whole() {
-    let mut cluster = Cluster::launch(&Shape::one().suspicion("2 s").set_text("cluster", "id", "fixture"), &[false]);
+    // The fixture was written with one partition.
+    let mut cluster =
+        Cluster::launch(&Shape::one().partitions(1).suspicion("2 s").set_text("cluster", "id", "fixture"), &[false]);
     unpack_fixture("core", &cluster.folder().join("data-1"));
     let written = unpack_fixture("saved", &saved(&cluster, 1));
     start(&mut cluster, &[1]);

@@ -95,7 +95,7 @@ impl Reader {
 
 #[test]
 fn a_reader_resumes_at_any_node_and_misses_nothing() {
-    let mut cluster = Cluster::start(&Shape::three().suspicion("2 s"));
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().suspicion("2 s"));
     let (last, is_over) = (Arc::default(), Arc::default());
     let writer = count_up(vec![cluster.resp(2), cluster.resp(3)], &last, &is_over);
     let mut reader = Reader { values: Vec::new(), after: "0".to_owned() };
@@ -117,7 +117,8 @@ fn a_reader_resumes_at_any_node_and_misses_nothing() {
 
 #[test]
 fn a_reader_behind_the_log_gets_a_reset() {
-    let cluster = Cluster::start(&Shape::three().set_text("node", "log_memory", "9 MiB"));
+    // With one partition, the writes to another key trim the reader's log.
+    let cluster = Cluster::start(&Shape::three().partitions(1).set_text("node", "log_memory", "9 MiB"));
     let (mut writer, mut reader) = (cluster.connect(1), cluster.connect(2));
     assert_eq!(writer.ask(&["SET", "match:1", "1-0"]), Reply::ok());
     let first = until("a change arrives", || read(&mut reader, "log:0", "0").ok()?.pop());
@@ -190,7 +191,7 @@ fn bad_names_ids_and_options_are_refused() {
     let cluster = Cluster::start(&Shape::one());
     let mut resp = cluster.connect(1);
     for (request, error) in [
-        ("XREAD STREAMS log:1 0", "ERR there is no such group: they are numbered 0 to 0"),
+        ("XREAD STREAMS log:4 0", "ERR there is no such group: they are numbered 0 to 3"),
         ("XREAD STREAMS log:0 0 0", "ERR Unbalanced 'xread' list"),
         ("XREAD STREAMS log:0 x", "ERR Invalid stream ID"),
         ("XREAD STREAMS log:0 18446744073709551615", "LOADING 18446744073709551615-0 is ahead of this node"),
@@ -206,14 +207,16 @@ fn bad_names_ids_and_options_are_refused() {
         assert!(reply.error().starts_with(error), "{request}: {reply:?}");
     }
     assert_eq!(resp.ask(&["XRANGE", "log:0", "-", "+"]), Reply::Array(Vec::new()));
-    assert_eq!(resp.ask(&["SET", "k", "v"]), Reply::ok());
+    // The key is in group 0.
+    assert_eq!(resp.ask(&["SET", "b", "v"]), Reply::ok());
     assert_eq!(resp.ask(&["XRANGE", "log:0", "-", "+", "COUNT", "0"]), Reply::Array(Vec::new()));
 }
 
 /// The reader's id is trimmed from the log, but it has missed nothing.
 #[test]
 fn an_idle_stream_is_not_reset_while_its_reader_stays_connected() {
-    let cluster = Cluster::start(&Shape::three().set_text("node", "log_memory", "9 MiB"));
+    // With one partition, the writes to another key trim the reader's log.
+    let cluster = Cluster::start(&Shape::three().partitions(1).set_text("node", "log_memory", "9 MiB"));
     let (mut writer, mut reader) = (cluster.connect(1), cluster.connect(2));
     assert_eq!(writer.ask(&["SET", "match:1", "1-0"]), Reply::ok());
     let first = until("a change arrives", || read(&mut reader, "log:0:match:", "0").ok()?.pop());

@@ -27,7 +27,7 @@ fn assert_only_unknown(written: &Written) {
 
 #[test]
 fn a_leader_killed_under_load_is_replaced_and_rejoins() {
-    let mut cluster = Cluster::start(&Shape::three().suspicion("2 s"));
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().suspicion("2 s"));
     let load = Load::start(cluster.client(2), 0);
     load.advance(1_000);
     cluster.node_mut(1).kill();
@@ -73,7 +73,7 @@ fn no_pipelined_write_to_hundreds_of_groups_is_lost_with_its_leader() {
 #[test]
 fn a_killed_process_is_detected_before_the_suspicion_timeout() {
     const SUSPICION: Duration = Duration::from_secs(60);
-    let mut cluster = Cluster::start(&Shape::three().core(&[1, 2, 3]).suspicion("1 min"));
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().core(&[1, 2, 3]).suspicion("1 min"));
     assert_eq!(cluster.connect(1).ask(&["SET", "k", "0"]), Reply::ok());
     for (round, killed) in (1..).zip([1, 2, 3, 1]) {
         (1..=3).for_each(|node| wait_until_ready(&cluster, node));
@@ -98,7 +98,8 @@ fn a_killed_process_is_detected_before_the_suspicion_timeout() {
 #[test]
 fn a_paused_leader_is_replaced_and_follows_when_it_resumes() {
     // Longer than this test waits for any answer.
-    let cluster = Cluster::start(&Shape::three().suspicion("1 s").set_text("limits", "request_timeout", "300 s"));
+    let cluster =
+        Cluster::start(&Shape::leader_and_followers().suspicion("1 s").set_text("limits", "request_timeout", "300 s"));
     let load = Load::start(cluster.client(2), 0);
     load.advance(1_000);
     let (mut writer, mut reader) = (cluster.connect(2), cluster.connect(2));

@@ -18,7 +18,8 @@ pub(crate) fn changed(keys: &[&str]) -> Reply {
 
 #[test]
 fn tracking_works_on_three_nodes() {
-    let cluster = Cluster::start(&Shape::three().small_log().set_text("limits", "script_time", "500 ms"));
+    let cluster =
+        Cluster::start(&Shape::leader_and_followers().small_log().set_text("limits", "script_time", "500 ms"));
     a_reader_gets_one_invalidation_at_any_node(&cluster);
     noloop_spares_a_client_the_writes_of_its_scripts_and_no_others(&cluster);
     an_invalidation_never_overtakes_the_reply_that_it_invalidates(&cluster);
@@ -74,8 +75,8 @@ fn assert_only_last_is_invalidated(tracker: &mut Resp, writer: &mut Resp, last: 
 /// One of the nodes leads the keys, and the others do not.
 #[test]
 fn the_keys_that_a_script_reads_are_tracked() {
-    let cluster =
-        Cluster::start(&Shape::three().small_log().cpus(&[2, 1, 1]).set_text("limits", "script_time", "500 ms"));
+    let shape = Shape::leader_and_followers().small_log().cpus(&[2, 1, 1]);
+    let cluster = Cluster::start(&shape.set_text("limits", "script_time", "500 ms"));
     let mut writer = cluster.connect(1);
     let undeclared = "redis.call('SET', KEYS[1], 1) return redis.call('GET', ARGV[1])";
     let multi: &[&[&str]] = &[&["MULTI"], &["EVAL", GET, "2", "{t}read", "{t}other"], &["EXEC"]];
@@ -236,7 +237,7 @@ fn reply_skip_and_caching_apply_to_a_request_that_waits(cluster: &Cluster) {
 
 #[test]
 fn keys_are_invalidated_when_the_leader_loses_its_quorum() {
-    let mut cluster = Cluster::start(&Shape::three().small_log());
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().small_log());
     let mut broadcast = tracker(&cluster, 1, &["BCAST", "PREFIX", "unwritten:"]);
     let mut tracker = tracker(&cluster, 1, &[]);
     assert_eq!(tracker.ask(&["SET", "k", "1"]), Reply::ok());
@@ -267,7 +268,7 @@ fn no_invalidation_comes_after_tracking_ends(cluster: &Cluster) {
 /// A key is invalidated when its leader is lost, and tracked again under the next one.
 #[test]
 fn keys_are_invalidated_when_their_leader_is_lost() {
-    let mut cluster = Cluster::start(&Shape::three().small_log().suspicion("2 s"));
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().small_log().suspicion("2 s"));
     let (mut writer, mut tracker) = (cluster.connect(2), tracker(&cluster, 3, &[]));
     assert_eq!(writer.ask(&["SET", "k", "1"]), Reply::ok());
     assert_eq!(tracker.ask(&["GET", "k"]), Reply::bulk("1"));

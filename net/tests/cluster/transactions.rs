@@ -88,7 +88,8 @@ fn a_transaction_runs_whole_or_not_at_all() {
 
 #[test]
 fn transactions_and_conditional_writes_work_on_three_nodes() {
-    let cluster = Cluster::start(&Shape::three());
+    // With one partition, log 0 has every write.
+    let cluster = Cluster::start(&Shape::three().partitions(1));
     // First, because it reads the first page of the log.
     tracking_key_events_and_the_log_show_the_writes_of_a_transaction(&cluster);
     conditions_decimals_and_far_deadlines(&cluster);
@@ -181,7 +182,7 @@ fn keys_that_expire_together_are_all_gone_at_once() {
 
 #[test]
 fn a_watch_aborts_only_if_its_key_changed_although_keys_are_deleted_and_leaders_move() {
-    let mut cluster = Cluster::start(&Shape::three().core(&[1, 2, 3]).partitions(1));
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().core(&[1, 2, 3]));
     let (other, mut watchers) = (&mut cluster.connect(2), [1, 2, 1, 2].map(|node| cluster.connect(node)));
     for (number, watcher) in watchers.iter_mut().enumerate() {
         assert_eq!(run(watcher, &format!("WATCH {{t}}new{number}")), "OK");
@@ -207,6 +208,7 @@ fn a_watch_aborts_only_if_its_key_changed_although_keys_are_deleted_and_leaders_
 
 #[test]
 fn every_end_of_a_watch_frees_its_memory() {
+    // With one partition, the first group of each report holds the watches.
     let cluster = Cluster::start(&Shape::three().cpus(&[1, 2, 1]).partitions(1));
     let await_used = |what, is_used: bool| {
         until(what, || (1..=3).all(|node| (cluster.status(node).groups[0].bytes > 0) == is_used).then_some(()));

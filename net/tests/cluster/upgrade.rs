@@ -22,6 +22,7 @@ use super::leases::{field, granted, text};
 use super::load::Load;
 use super::operator::{kill, wait_for_log};
 use super::rebalancing::cutovers::split_spread_and_merge;
+use super::rebalancing::with_long_handovers;
 use super::resp::Reply;
 use super::stopping::{ask, start};
 
@@ -161,7 +162,9 @@ fn released_core_stores_open_whole_and_can_be_finalized() {
 #[test]
 #[ignore = "needs the released binary"]
 fn released_cluster_is_upgraded_under_load() {
-    let mut cluster = Cluster::launch(&Shape::three().partitions(64).suspicion("1 s").joiners(1), &[false; 4]);
+    // The patience of a released leader follows the read lease, not the suspicion time.
+    let mut cluster =
+        Cluster::launch(&Shape::three().partitions(64).suspicion("1 s").fixed_lease("500 ms").joiners(1), &[false; 4]);
     (1..=4).for_each(|node| cluster.node_mut(node).binary = Some(binary_of(RELEASE)));
     (1..=3).for_each(|node| cluster.node_mut(node).start());
     wait_for_full_membership(&cluster);
@@ -205,7 +208,10 @@ fn released_cluster_is_upgraded_under_load() {
 #[ignore = "needs the released binary"]
 fn the_released_native_client_works_through_splits_moves_and_merges() {
     const ROWS: usize = 20_000;
-    let cluster = Cluster::start(&Shape::three().partitions(1).core(&[1, 2, 3]).set("balance", "auto", false));
+    // The orders split group 0 and name its successors by number, so there is one partition.
+    let cluster = Cluster::start(
+        &with_long_handovers(Shape::three()).partitions(1).core(&[1, 2, 3]).set("balance", "auto", false),
+    );
     let file = cluster.folder().join("rows.csv");
     fs::write(&file, (0..ROWS).fold(String::from("id\n"), |rows, id| rows + &format!("{id}\n"))).unwrap();
     let (is_over, mut resp, address) = (AtomicBool::new(false), cluster.connect(1), cluster.native(2));

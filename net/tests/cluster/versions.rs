@@ -67,7 +67,8 @@ fn the_documented_session_runs_as_written() {
 
 #[test]
 fn every_side_of_a_partition_accepts_writes_and_the_conflict_is_published_once() {
-    let (cluster, network) = Network::launch(Shape::three().small_log().set_text("limits", "request_timeout", "1 s"));
+    let (cluster, network) =
+        Network::launch(Shape::leader_and_followers().small_log().set_text("limits", "request_timeout", "1 s"));
     let mut clients = [1, 2, 3].map(|node| connect(&cluster, node));
     let mut subscriber = cluster.connect(1);
     subscriber.ask(&["SUBSCRIBE", "vv:conflict"]);
@@ -96,7 +97,7 @@ fn every_side_of_a_partition_accepts_writes_and_the_conflict_is_published_once()
 
 #[test]
 fn an_isolated_leader_keeps_accepting_writes_through_a_failover() {
-    let shape = Shape::three().small_log().suspicion("1 s").set_text("limits", "request_timeout", "1 s");
+    let shape = Shape::leader_and_followers().small_log().suspicion("1 s").set_text("limits", "request_timeout", "1 s");
     let (cluster, network) = Network::launch(shape);
     let mut clients = [1, 2, 3].map(|node| connect(&cluster, node));
     network.isolate(&[1]);
@@ -114,7 +115,7 @@ fn an_isolated_leader_keeps_accepting_writes_through_a_failover() {
 
 #[test]
 fn restarts_lose_no_write_and_replaced_actors_are_retired() {
-    let mut cluster = Cluster::start(&Shape::three().small_log());
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().small_log());
     assert_eq!(ask(&mut connect(&cluster, 2), "VV.DELTA n 1 W 2"), "[0,1,0]");
     cluster.node_mut(2).kill();
     cluster.node_mut(2).start();
@@ -135,7 +136,8 @@ fn restarts_lose_no_write_and_replaced_actors_are_retired() {
 
 #[test]
 fn a_node_without_a_replica_forwards() {
-    let mut cluster = Cluster::start(&Shape::three().small_log().joiners(1));
+    // With one partition, node 4 is given no replica.
+    let mut cluster = Cluster::start(&Shape::three().partitions(1).small_log().joiners(1));
     cluster.node_mut(4).start();
     let mut client = until("the new node listens", || Resp::try_connect(&cluster.resp(4)));
     until("it reaches a replica", || (ask(&mut client, "VV SYNC") == "\"OK\"").then_some(()));
@@ -216,7 +218,7 @@ fn the_native_client_resolves_a_conflict_and_metrics_count_it() -> Result<(), Re
 
 #[test]
 fn a_drained_node_ends_its_pause_and_hands_over_its_writes() {
-    let cluster = Cluster::start(&Shape::three().small_log());
+    let cluster = Cluster::start(&Shape::leader_and_followers().small_log());
     let [mut one, mut three] = [1, 3].map(|node| connect(&cluster, node));
     assert_eq!(ask(&mut three, "VV SYNC PAUSE"), "\"OK\"");
     assert_eq!(ask(&mut three, "VV.DELTA stock 7"), "[0,0,1]");

@@ -75,7 +75,7 @@ fn the_inner_command_needs_its_own_permissions() {
 /// The keys live on the first CPU of each node, and either CPU serves the command.
 #[test]
 fn coherence_check_shows_each_replica() {
-    let mut cluster = Cluster::start(&Shape::three().small_log().patient().cpus(&[2, 2, 2]));
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().small_log().patient().cpus(&[2, 2, 2]));
     let mut clients = [0, 1].map(|cpu| Resp::connect(&cluster.resp_of_cpu(2, cpu)));
     let check = |resp: &mut Resp, key: &str, name: &str| -> Vec<Reply> {
         let Reply::Array(replicas) = resp.ask(&["COHERENCE", "CHECK", key]) else { panic!("expected a list") };

@@ -28,7 +28,7 @@ fn succeed(arguments: &[&str]) {
 
 #[test]
 fn a_write_outlives_its_leader() {
-    let mut cluster = start_with_key(Shape::three());
+    let mut cluster = start_with_key(Shape::leader_and_followers());
     cluster.node_mut(1).kill();
     assert_eq!(retry(&cluster, 2, "GET k"), Reply::bulk("kept"));
 }
@@ -64,7 +64,8 @@ fn a_backup_replaces_a_lost_disk() {
 
 #[test]
 fn lost_data_is_loaded_from_the_database() {
-    let mut cluster = start_with_key(Shape::one().set_text("sink", "database", "redb"));
+    // With one partition, the first loss that is accepted is that of the key.
+    let mut cluster = start_with_key(Shape::one().partitions(1).set_text("sink", "database", "redb"));
     assert_eq!(retry(&cluster, 1, "SET k stored ACK SINK"), Reply::ok());
     cluster.node_mut(1).kill();
     cluster.node_mut(1).start();

@@ -8,7 +8,7 @@ use super::resp::{Reply, Resp};
 /// With one partition the second CPU of each node has no group, so messages are its only traffic.
 #[test]
 fn a_message_reaches_subscribers_at_cpus_without_a_group() {
-    let cluster = Cluster::start(&Shape::three().small_log().patient().cpus(&[2, 2, 1]));
+    let cluster = Cluster::start(&Shape::three().partitions(1).small_log().patient().cpus(&[2, 2, 1]));
     let cpus = [(1, 0), (1, 1), (2, 0), (2, 1), (3, 0)];
     let connect = |(node, cpu)| Resp::connect(&cluster.resp_of_cpu(node, cpu));
     until("every CPU sees all nodes", || {
@@ -32,7 +32,8 @@ fn a_message_reaches_subscribers_at_cpus_without_a_group() {
 
 #[test]
 fn key_events_come_in_log_order_at_any_node_and_only_for_changes() {
-    let cluster = Cluster::start(&Shape::three().small_log().patient().cpus(&[2, 1, 2]));
+    // Events of different keys are ordered only within one log, so there is one partition.
+    let cluster = Cluster::start(&Shape::three().partitions(1).small_log().patient().cpus(&[2, 1, 2]));
     let mut writer = cluster.connect(1);
     let mut listeners = [1, 2, 3].map(|node| {
         let mut listener = cluster.connect(node);

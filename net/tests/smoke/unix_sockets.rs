@@ -9,7 +9,12 @@ use super::load::Load;
 #[test]
 fn nodes_and_clients_use_unix_sockets_also_after_a_crash() {
     let mut cluster = Cluster::start(
-        &Shape::three().small_log().patient().io(&["mio", "auto", "auto"]).cpus(&[2, 2, 1]).unix_sockets(),
+        &Shape::leader_and_followers()
+            .small_log()
+            .patient()
+            .io(&["mio", "auto", "auto"])
+            .cpus(&[2, 2, 1])
+            .unix_sockets(),
     );
     let options = |id: u16| {
         let address = format!("unix:{}", cluster.native_socket(id).display());

@@ -8,7 +8,7 @@ fn other_connections_pass_a_write_that_waits_for_its_load() {
 }
 
 fn at_the_leader_and_through_followers(database: &Database) {
-    let cluster = Cluster::start(&cache_of(database, Shape::three()).set("sink", "keys", "['n:*']"));
+    let cluster = Cluster::start(&cache_of(database, Shape::leader_and_followers()).set("sink", "keys", "['n:*']"));
     assert_eq!(ask(&mut cluster.connect(1), "SET n:ready 1 ACK SINK"), Reply::ok());
     for node in 1..=3 {
         let (mut waiting, mut other) = (cluster.connect(node), cluster.connect(node));

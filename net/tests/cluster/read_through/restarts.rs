@@ -5,6 +5,11 @@ use crate::admin::wait_until_ready;
 use crate::operator::{accept_loss, kill, retry_cli};
 use crate::stopping::{self, start, terminate};
 
+/// With one partition, the state of a node's sink, or one stored write, speaks for the whole database.
+fn one_group() -> Shape {
+    Shape::one().partitions(1)
+}
+
 #[test]
 fn five_nodes_keep_every_row_through_a_split_a_kill_and_a_restart() {
     let Some(database) = Database::start() else { return };
@@ -49,7 +54,7 @@ fn rows_outlive_clusters() {
 }
 
 fn only_an_operator_replaces_a_cluster_and_a_loss_needs_none(database: &Database) {
-    let shape = cache_of(database, Shape::one());
+    let shape = cache_of(database, one_group());
     let old = Cluster::start(&shape);
     assert_eq!(ask(&mut old.connect(1), "SET n:1 1 ACK SINK"), Reply::ok());
 
@@ -74,15 +79,15 @@ fn only_an_operator_replaces_a_cluster_and_a_loss_needs_none(database: &Database
     assert_eq!(ask(&mut new.connect(1), "SET n:1 3 ACK SINK"), Reply::ok());
     drop((old, new));
 
-    let forgetful = Cluster::start(&with_sink(Shape::one(), &database.address()));
+    let forgetful = Cluster::start(&with_sink(one_group(), &database.address()));
     until("it refuses", || text(&status(&forgetful, 1, "state")).contains("sink.read_through lacks").then_some(()));
     assert_eq!(database.value("n:1").as_deref(), Some("3"));
 }
 
 /// The rows are from before their keys were read-through, so nothing but the key marks them.
 fn overwrites_and_restores_pass_read_through_rows_by(database: &Database) {
-    let shape = cache_of(database, Shape::one());
-    let mirror = Cluster::start(&with_sink(Shape::one(), &database.address()));
+    let shape = cache_of(database, one_group());
+    let mirror = Cluster::start(&with_sink(one_group(), &database.address()));
     for line in ["SET n:é old ACK SINK", "SET plain old ACK SINK"] {
         assert_eq!(ask(&mut mirror.connect(1), line), Reply::ok());
     }
@@ -104,9 +109,9 @@ fn overwrites_and_restores_pass_read_through_rows_by(database: &Database) {
 }
 
 fn rows_outlive_their_pattern(database: &Database) {
-    let shape = cache_of(database, Shape::one());
+    let shape = cache_of(database, one_group());
     database.ask("ALTER TABLE users ALTER email SET DEFAULT ''");
-    let mirror = with_sink(Shape::one(), &database.address()).set("sink", "tables", "['user:<id> -> users(id, name)']");
+    let mirror = with_sink(one_group(), &database.address()).set("sink", "tables", "['user:<id> -> users(id, name)']");
     let write = |cluster: Cluster, line: &str| {
         retry_cli(&cluster, 1, "sink load");
         assert_eq!(ask(&mut cluster.connect(1), line), Reply::ok());
@@ -122,7 +127,7 @@ fn rows_outlive_their_pattern(database: &Database) {
 }
 
 fn a_new_pattern_stores_the_keys_in_memory_and_no_older_copies(database: &Database) {
-    let mut cluster = Cluster::start(&with_sink(Shape::one(), &database.address()).set("sink", "keys", "['other']"));
+    let mut cluster = Cluster::start(&with_sink(one_group(), &database.address()).set("sink", "keys", "['other']"));
     let restart = |cluster: &mut Cluster, patterns: &str| {
         terminate(cluster, &[1]);
         cluster.node_mut(1).start_with(&["--set", &format!("sink.read_through={patterns}")]);
@@ -148,7 +153,7 @@ fn a_new_pattern_stores_the_keys_in_memory_and_no_older_copies(database: &Databa
 }
 
 fn a_restored_copy_yields_to_its_row(database: &Database) {
-    let mut cluster = Cluster::start(&cache_of(database, Shape::one()));
+    let mut cluster = Cluster::start(&cache_of(database, one_group()));
     let (client, backup) = (&mut cluster.connect(1), cluster.folder().join("backup"));
     for line in ["SET n:stored old ACK SINK", "SINK PAUSE", "SET n:pinned old"] {
         assert_eq!(ask(client, line), Reply::ok());
@@ -173,7 +178,7 @@ fn every_step_of_a_restore_names_the_unstored_writes_that_it_drops() {
     use crate::backup::{restore, run, text};
 
     let Some(database) = Database::start() else { return };
-    let mut cluster = Cluster::start(&cache_of(&database, Shape::one()));
+    let mut cluster = Cluster::start(&cache_of(&database, one_group()));
     let (client, [clean, backup]) = (&mut cluster.connect(1), ["clean", "backup"].map(|it| cluster.folder().join(it)));
     assert_replies(client, &[("GET user:1", Reply::bulk("name 1")), ("GET user:2", Reply::bulk("name 2"))]);
     assert!(!retry_cli(&cluster, 1, &format!("backup {}", text(&clean))).contains("warning"));
@@ -198,7 +203,7 @@ fn every_step_of_a_restore_names_the_unstored_writes_that_it_drops() {
 
 /// The cluster has had a loss, after which the keys could be mistaken for old copies.
 fn a_new_pattern_keeps_its_keys_on_the_database_of_another_cluster(database: &Database) {
-    let shape = with_sink(Shape::one(), &database.address());
+    let shape = with_sink(one_group(), &database.address());
     let other = Cluster::start(&shape);
     assert_eq!(ask(&mut other.connect(1), "SET {a}old theirs ACK SINK"), Reply::ok());
     drop(other);
@@ -221,7 +226,7 @@ fn a_new_pattern_keeps_its_keys_on_the_database_of_another_cluster(database: &Da
 }
 
 fn a_refused_cluster_records_no_pattern(database: &Database) {
-    let shape = || with_sink(Shape::one(), &database.address());
+    let shape = || with_sink(one_group(), &database.address());
     let mut owner = Cluster::start(&shape());
     assert_eq!(ask(&mut owner.connect(1), "SET n:1 1 ACK SINK"), Reply::ok());
     terminate(&mut owner, &[1]);

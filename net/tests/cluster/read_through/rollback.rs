@@ -6,7 +6,9 @@ use crate::stopping::{start, terminate};
 
 const NAMES: &str = "SELECT string_agg(name, ', ' ORDER BY id) FROM users WHERE id < 6";
 
-/// Waits until the database has every write, and no key is pinned. The cluster has one group.
+/// Waits until the database has every write, and no key is pinned.
+///
+/// This works only within one log, so every test here has one partition.
 fn wait_until_unpinned(client: &mut Resp) {
     wait_for_reply(client, "SET n:last 1 ACK SINK", &Reply::ok());
     // A repair may drop the copy first.
@@ -44,7 +46,7 @@ fn lost_writes_are_repeated_or_reported_in_every_mode() {
 #[test]
 fn a_group_that_splits_during_the_outage_drops_its_copies() {
     let Some(mut database) = Database::start() else { return };
-    let cluster = Cluster::start(&cache_of(&database, Shape::one()));
+    let cluster = Cluster::start(&cache_of(&database, Shape::one().partitions(1)));
     let client = &mut cluster.connect(1);
     wait_until_unpinned(client);
     database.back_up();
@@ -62,7 +64,7 @@ fn a_group_that_splits_during_the_outage_drops_its_copies() {
 #[test]
 fn a_restarted_node_keeps_its_copies_unless_commits_from_before_its_log_are_lost() {
     let Some(mut database) = Database::start() else { return };
-    let mut cluster = Cluster::start(&cache_of(&database, Shape::one()));
+    let mut cluster = Cluster::start(&cache_of(&database, Shape::one().partitions(1)));
     wait_until_unpinned(&mut cluster.connect(1));
     database.back_up();
     assert_eq!(ask(&mut cluster.connect(1), "HSET team:a goals 4"), Reply::Int(0));

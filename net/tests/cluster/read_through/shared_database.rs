@@ -8,7 +8,8 @@ use super::*;
 #[test]
 fn a_table_that_cannot_be_read_fails_only_its_own_misses() {
     let Some(database) = Database::start() else { return };
-    let cluster = Cluster::start(&cache_of(&database, Shape::one()));
+    // With one partition, the first stored write shows that the sink is ready for every key.
+    let cluster = Cluster::start(&cache_of(&database, Shape::one().partitions(1)));
     let [mut blocked, mut client] = [1, 1].map(|node| cluster.connect(node));
     assert_eq!(ask(&mut client, "SET n:ready 1 ACK SINK"), Reply::ok());
     database.ask(LOCK_USERS);
@@ -112,7 +113,8 @@ fn a_new_map_without_privileges_blocks_no_other_load() {
 #[test]
 fn a_new_map_that_does_not_fit_holds_up_no_other() {
     let Some(database) = Database::start() else { return };
-    let shape = cache_of(&database, Shape::one());
+    // With one partition, the write that cannot be stored precedes the others in their log.
+    let shape = cache_of(&database, Shape::one().partitions(1));
     database.ask("DROP TABLE users; ALTER TABLE teams RENAME city TO town");
     let cluster = Cluster::start(&shape);
     let client = &mut cluster.connect(1);
@@ -136,7 +138,8 @@ fn a_forbidden_schema_holds_up_no_other_table() {
         "CREATE ROLE writer LOGIN; CREATE SCHEMA quorate AUTHORIZATION writer;
         CREATE SCHEMA s; CREATE TABLE s.t (id integer PRIMARY KEY, v text); GRANT ALL ON s.t TO writer",
     );
-    let shape = with_sink(Shape::one(), &database.address().replace("prices@", "writer@"));
+    // With one partition, the write that cannot be stored precedes the others in their log.
+    let shape = with_sink(Shape::one().partitions(1), &database.address().replace("prices@", "writer@"));
     let shape = shape.set("sink", "read_through", "['t:*', 'n:*']");
     let cluster = Cluster::start(&shape.set("sink", "tables", "['t:<id> -> s.t(id, v)']"));
     let client = &mut cluster.connect(1);

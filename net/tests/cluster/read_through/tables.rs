@@ -14,7 +14,8 @@ fn rows_of_user_tables_are_loaded_faithfully() {
 }
 
 fn odd_keys_and_rows_are_absent_or_errors(database: &Database) {
-    let cluster = Cluster::start(&cache_of(database, Shape::one()).set_text("sink", "mode", "sync"));
+    // With one partition, the odd keys are loaded together with the sound one.
+    let cluster = Cluster::start(&cache_of(database, Shape::one().partitions(1)).set_text("sink", "mode", "sync"));
     database.ask(
         "UPDATE users SET name = NULL WHERE id = 1; UPDATE users SET name = repeat('x', 2000000) WHERE id = 2;
         INSERT INTO teams VALUES ('x''); DROP TABLE users; --', 'Ulm', NULL), ('empty', NULL, NULL)",

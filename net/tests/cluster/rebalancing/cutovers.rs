@@ -7,12 +7,13 @@ use quorate::client::blocking::{Client, Value};
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::slots::slot_of;
 
-use super::{report, rows, succeed, under_pipelines};
+use super::{report, rows, succeed, under_pipelines, with_long_handovers};
 use crate::daemons::{Cluster, Shape, until};
 use crate::load::Load;
 use crate::operator::{cli, retry_cli, wait_for_change, wait_for_reply};
 use crate::resp::{Reply, Resp};
 
+/// The tests split group 0, expect it to hold every key, and name its successors by number.
 fn one_partition() -> Shape {
     Shape::three().partitions(1).core(&[1, 2, 3]).set("balance", "auto", false)
 }
@@ -50,7 +51,7 @@ fn list(reply: Reply) -> Vec<Reply> {
 
 #[test]
 fn clients_see_no_error_while_a_group_is_split_moved_and_merged() {
-    let mut cluster = Cluster::start(&one_partition().cpus(&[1, 2, 2]));
+    let mut cluster = Cluster::start(&with_long_handovers(one_partition()).cpus(&[1, 2, 2]));
     let load = Load::start(cluster.client(2), 100);
     under_pipelines(&mut cluster, 1, |cluster| {
         under_pipelines(cluster, 3, |cluster| split_spread_and_merge(cluster, || load.advance(200)));
@@ -64,7 +65,7 @@ fn clients_see_no_error_while_a_group_is_split_moved_and_merged() {
 
 #[test]
 fn leases_sessions_requests_events_and_version_vectors_go_with_their_slots() {
-    let cluster = Cluster::start(&one_partition());
+    let cluster = Cluster::start(&with_long_handovers(one_partition()));
     let (mut resp, mut waiter) = (cluster.connect(1), cluster.connect(2));
     // One in each third of the slots.
     let tags = ["{b}", "{c}", "{a}"];
@@ -231,7 +232,7 @@ fn a_bad_split_or_merge_is_refused_with_its_reason() {
 
 #[test]
 fn a_flush_keeps_its_place_in_a_pipeline_through_merges() {
-    let cluster = Cluster::start(&one_partition());
+    let cluster = Cluster::start(&with_long_handovers(one_partition()));
     let mut resp = cluster.connect(2);
     std::thread::scope(|scope| {
         let operator = scope.spawn(|| split_spread_and_merge(&cluster, || ()));

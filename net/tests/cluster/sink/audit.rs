@@ -3,6 +3,7 @@
 use super::*;
 use crate::machines::{PRESS, connect};
 use crate::rebalancing::cutovers::split_spread_and_merge;
+use crate::rebalancing::with_long_handovers;
 
 /// Makes one transition for each number, with that as its time, in one of five machines.
 fn heat(client: &mut Resp, numbers: std::ops::Range<usize>) {
@@ -52,7 +53,7 @@ fn the_leader_dies_with_a_backlog(database: &Database) {
 }
 
 fn groups_are_split_and_merged(database: &Database) {
-    let cluster = Cluster::start(&three(database).set("balance", "auto", false));
+    let cluster = Cluster::start(&with_long_handovers(three(database)).set("balance", "auto", false));
     let mut client = connect(&cluster, 2);
     assert_eq!(client.ask(&["SM", "SHARE", "press", PRESS]), Reply::ok());
     // The logs of a group's sources do not outlast the next cutover, so the database must be written between two.

@@ -20,7 +20,8 @@ fn reshape_under_writes(cluster: &Cluster) {
 
 /// A handover waits one read lease for the replies that the database holds up, and a busy disk can take over a second.
 fn shape(address: &str) -> Shape {
-    with_sink(Shape::three(), address).set("balance", "auto", false).fixed_lease("4 s")
+    // The orders split group 0 and name its successors by number, so there is one partition.
+    with_sink(Shape::three().partitions(1), address).set("balance", "auto", false).fixed_lease("4 s")
 }
 
 #[test]

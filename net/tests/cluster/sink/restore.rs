@@ -64,7 +64,8 @@ fn one_command_restores_a_cluster_that_was_stopped_all_at_once() {
 
 #[test]
 fn a_load_is_not_finished_while_the_only_file_is_unavailable() {
-    let mut cluster = Cluster::start(&without_saving().set_text("sink", "database", "redb"));
+    // `SINK LOAD` counts groups, and the test expects one.
+    let mut cluster = Cluster::start(&without_saving().partitions(1).set_text("sink", "database", "redb"));
     fill(&mut cluster.connect(1), 10);
     cluster.assert_equal(&[1, 2, 3]);
     // A sink needs the consistent core to open its file.
@@ -117,7 +118,8 @@ fn a_load_needs_a_database() {
 #[ignore = "writes 400 MB"]
 fn the_file_adds_little_to_resident_memory() {
     let with_file = alone("redb").set_text("sink", "mode", "group").set_text("sink", "interval", "1 ms");
-    let [without, with] = [Shape::one(), with_file].map(|shape| {
+    // Both nodes have one partition, so that only the file differs.
+    let [without, with] = [Shape::one().partitions(1), with_file].map(|shape| {
         let cluster = Cluster::start(&shape);
         let (mut client, value) = (cluster.connect(1), "x".repeat(200_000));
         (0..1000).for_each(|number| set(&mut client, &number.to_string(), &value));

@@ -52,7 +52,8 @@ fn the_disks_of_a_killed_cluster_open_whole_before_and_after_finalizing() {
 #[test]
 #[ignore = "needs the released binary"]
 fn a_sync_cluster_is_upgraded_under_load() {
-    let mut cluster = Cluster::launch(&shape().partitions(64).joiners(1), &[false; 4]);
+    // The patience of a released leader follows the read lease, not the suspicion time.
+    let mut cluster = Cluster::launch(&shape().fixed_lease("500 ms").partitions(64).joiners(1), &[false; 4]);
     (1..=4).for_each(|node| cluster.node_mut(node).binary = Some(binary_of(RELEASE)));
     start(&mut cluster, &ALL);
     wait_for_full_membership(&cluster);
@@ -80,7 +81,11 @@ fn a_sync_cluster_is_upgraded_under_load() {
 #[test]
 #[ignore = "needs the released binary"]
 fn a_released_leader_of_hundreds_of_groups_commits_with_upgraded_followers() {
-    let mut cluster = Cluster::launch(&Shape::three().suspicion("5 s").partitions(200).cpus(&[1, 1, 1]), &[false; 3]);
+    // The patience of a released leader follows the read lease, not the suspicion time.
+    let mut cluster = Cluster::launch(
+        &Shape::three().suspicion("5 s").fixed_lease("500 ms").partitions(200).cpus(&[1, 1, 1]),
+        &[false; 3],
+    );
     cluster.node_mut(1).binary = Some(binary_of(RELEASE));
     start(&mut cluster, &ALL);
     assert_eq!(ask(&cluster, 1, "DBSIZE"), Reply::Int(0));

@@ -205,6 +205,8 @@ fn restore_backup(release: Release) {
 fn upgrade_under_load(release: Release) {
     // The released binary is not optimised, so its scripts need a long budget.
     let shape = Shape::three().core(&ALL).suspicion("5 s").set_text("node", "durability", "sync");
+    // The patience of a released leader follows the read lease, not the suspicion time.
+    let shape = shape.fixed_lease("500 ms");
     let mut cluster =
         Cluster::launch(&shape.set_text("limits", "script_time", "1 s").partitions(64).joiners(1), &[false; 4]);
     (1..=4).for_each(|node| cluster.node_mut(node).binary = Some(binary_of(release.variable)));
