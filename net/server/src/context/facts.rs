@@ -271,6 +271,8 @@ impl Facts {
 
 /// An upper bound on the overhead of a reply between nodes.
 const REPLY_HEAD_BYTES: usize = 1024;
+/// A longer suspicion timeout delays `NOQUORUM` no further, because the writes that arrive meanwhile may end as unknown.
+const SUSPICION_SILENCE_MAX: Duration = Duration::from_secs(1);
 
 /// Divides what is set for the node among its CPUs.
 fn engine_config(settings: &Settings, cpu_count: u16) -> EngineConfig {
@@ -296,11 +298,17 @@ fn engine_config(settings: &Settings, cpu_count: u16) -> EngineConfig {
         copy_rate: usize::try_from(settings.replication().copy_rate).unwrap_or(usize::MAX),
         request_timeout: limits.request_timeout,
         read_lease: settings.replication().read_lease,
-        // Longer than any lease, and no shorter because leases are: a follower may be busy for some milliseconds.
-        quorum_silence: default.quorum_silence.max(settings.replication().read_lease * 3 / 2),
+        quorum_silence: default.quorum_silence.max(quorum_silence(settings)),
         repair: settings.replication().repair,
         ..default
     }
+}
+
+/// Returns how long the settings ask a leader to wait for silent followers: longer than any lease, and as long as the core waits
+/// for a silent node.
+fn quorum_silence(settings: &Settings) -> Duration {
+    let replication = settings.replication();
+    (replication.read_lease * 3 / 2).max(replication.suspicion.min(SUSPICION_SILENCE_MAX))
 }
 
 /// Hashes the settings that must match on all nodes. The node list is excluded because membership changes.
