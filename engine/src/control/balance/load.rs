@@ -100,7 +100,9 @@ impl Loads {
 
     fn fresh(&self, state: &State, now: Instant, node: NodeId) -> Option<&LoadReport> {
         let (replica_id, at, report) = self.nodes.get(&node)?;
-        (state.is_current(*replica_id) && now.since(*at) <= FRESH_FOR && !report.is_empty()).then_some(report)
+        // A CPU that has not sampled its load yet reports no memory limit.
+        let is_complete = !report.is_empty() && report.iter().all(|cpu| cpu.memory_max > 0);
+        (state.is_current(*replica_id) && now.since(*at) <= FRESH_FOR && is_complete).then_some(report)
     }
 
     /// Returns the CPU of `node` on which `group` lives.

@@ -296,6 +296,16 @@ fn no_more_replicas_go_to_a_node_than_it_has_room_for() {
 }
 
 #[test]
+fn a_node_that_has_not_sampled_its_memory_is_not_called_full() {
+    let mut cluster = Cluster::of_three(1);
+    cluster.memory_max = 0;
+    cluster.start(4, false);
+    cluster.run(1);
+    let order = Order::MoveReplica(GroupId(0), Transfer { from: NodeId(3), to: NodeId(4) });
+    assert_eq!(cluster.order(&order), Err(OrderError::Unreported(NodeId(4))));
+}
+
+#[test]
 fn a_pinned_group_stays_until_it_is_unpinned() {
     let mut cluster = Cluster::of_three(3);
     cluster.order(&Order::MoveLeader(GroupId(0), NodeId(2))).unwrap();
