@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use super::Topology;
 use crate::base::ids::NodeId;
+use crate::util::flat::FlatMap;
 
 /// The ways around the cut links of one node.
 #[derive(Debug, Default)]
@@ -18,6 +19,8 @@ pub struct Relays {
     known: Option<(NodeId, Arc<Topology>)>,
     /// The nodes to which this node's link is cut.
     cut: Vec<NodeId>,
+    /// The last relay to each node whose cut link is still down, while no other way to it is up either.
+    kept: FlatMap<NodeId, NodeId>,
 }
 
 impl Relays {
@@ -25,12 +28,24 @@ impl Relays {
     #[must_use]
     pub fn new(own: NodeId, topology: &Arc<Topology>) -> Self {
         let cut = topology.nodes().filter(|node| topology.is_cut(own, *node)).collect();
-        Self { known: Some((own, Arc::clone(topology))), cut }
+        Self { known: Some((own, Arc::clone(topology))), cut, kept: FlatMap::new() }
+    }
+
+    /// Follows a new topology. A node that stalls takes the links of a relay down for a moment, and messages must not return to
+    /// the cut link then, where they would be lost.
+    pub fn update(&mut self, own: NodeId, topology: &Arc<Topology>) {
+        let old = core::mem::replace(self, Self::new(own, topology));
+        let relayed = old.cut.iter().chain(old.kept.keys()).copied();
+        let unreached = relayed.filter(|node| topology.is_down(own, *node) && !self.cut.contains(node));
+        self.kept = unreached.filter_map(|node| Some((node, old.choose(node, |_| true)?))).collect();
     }
 
     /// Returns the relay to `node`, if one is needed and connected. `is_linked` tells whether this CPU has a connection to a node:
     /// one may outlast the start of a cut, and be missing for a while after its end.
     pub fn choose(&self, node: NodeId, is_linked: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+        if let Some(relay) = self.kept.get(&node).filter(|relay| is_linked(**relay)) {
+            return Some(*relay);
+        }
         if !self.cut.contains(&node) && is_linked(node) {
             return None;
         }
@@ -49,14 +64,29 @@ mod tests {
     use super::*;
     use crate::protocol::topology::Link;
 
-    /// The relays of node 1 of four.
-    fn relays(down: &[(u16, u16)]) -> Relays {
+    fn four_nodes(down: &[(u16, u16)]) -> Arc<Topology> {
         let mut topology = Topology::default();
         for node in 1..=4 {
             let link = |other| (NodeId(other), Link { round_trip: None, is_up: !down.contains(&(node, other)) });
             topology.record(NodeId(node), (1..=4).filter(|other| *other != node).map(link).collect());
         }
-        Relays::new(NodeId(1), &Arc::new(topology))
+        Arc::new(topology)
+    }
+
+    /// The relays of node 1.
+    fn relays(down: &[(u16, u16)]) -> Relays {
+        Relays::new(NodeId(1), &four_nodes(down))
+    }
+
+    #[test]
+    fn a_relay_is_kept_while_the_node_behind_a_cut_link_stalls() {
+        let (cut, stalled) = ([(1, 3)], [(1, 3), (2, 3), (4, 3)]);
+        let mut relays = Relays::default();
+        let chosen = [&stalled[..], &cut, &stalled, &stalled, &[], &stalled].map(|down| {
+            relays.update(NodeId(1), &four_nodes(down));
+            relays.choose(NodeId(3), |_| true).map(|relay| relay.0)
+        });
+        assert_eq!(chosen, [None, Some(2), Some(2), Some(2), None, None]);
     }
 
     #[test]

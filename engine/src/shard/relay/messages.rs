@@ -43,7 +43,7 @@ impl MessageRelay {
     }
 
     pub(in crate::shard) fn set_topology(&mut self, own: NodeId, topology: &Topology) {
-        self.relays = Relays::new(own, &Arc::new(topology.clone()));
+        self.relays.update(own, &Arc::new(topology.clone()));
     }
 
     pub(in crate::shard) fn forget(&mut self, node: NodeId) {

@@ -2,7 +2,6 @@
 
 use quorate_engine::ids::GroupId;
 use quorate_engine::serving::Response;
-use quorate_engine::topology::Relays;
 
 use super::Cpu;
 use super::commands::consistent_core;
@@ -34,7 +33,7 @@ impl Cpu {
         }
         if let Some(topology) = &mail.topology {
             shard.set_topology(topology);
-            front.subscriptions.relays = Relays::new(front.env.facts.node, topology);
+            front.subscriptions.relays.update(front.env.facts.node, topology);
         }
         for node in mail.long_turns {
             shard.engine_mut().record_long_turn(front.env.now, node);
