@@ -28,9 +28,7 @@ impl Large {
                 numbers.map(|number| format!("EVENT.ADD large {} payload ID {number}", ts(number))).collect()
             }
         };
-        for reply in resp.pipeline(lines.iter().map(|line| line.split(' ').collect())) {
-            assert!(!matches!(reply, Reply::Error(_)), "{reply:?}");
-        }
+        write_all(resp, lines.iter().map(|line| line.split(' ').collect()).collect());
     }
 
     fn fill(self, cluster: &Cluster) {
@@ -61,7 +59,7 @@ impl Large {
             scope.spawn(|| {
                 let waits = ticks().map(|_| {
                     let sent = Instant::now();
-                    assert_eq!(other.ask(&["SET", "small", "1"]), Reply::ok());
+                    write_all(&mut other, vec![vec!["SET", "small", "1"]]);
                     sent.elapsed()
                 });
                 let longest = waits.max().unwrap_or_default();
@@ -75,6 +73,19 @@ impl Large {
         let epochs_max = if ["move", "rejoin"].contains(&what) { 2 } else { 0 };
         assert!(after.leader == 1 && after.epoch - before.epoch <= epochs_max, "{what}: from {before:?} to {after:?}");
     }
+}
+
+/// Pipelines writes, and repeats those that find the log full, as they do while a disk or a follower stalls.
+fn write_all(resp: &mut Resp, mut writes: Vec<Vec<&str>>) {
+    until("the log has room", || {
+        let mut replies = resp.pipeline(writes.iter().cloned()).into_iter();
+        writes.retain(|_| {
+            let Some(Reply::Error(text)) = replies.next() else { return false };
+            assert!(text.starts_with("OVERLOAD") && text.contains("the log is full"), "{text}");
+            true
+        });
+        writes.is_empty().then_some(())
+    });
 }
 
 fn succeed(cluster: &Cluster, arguments: &[&str]) {
@@ -92,7 +103,7 @@ fn copy_in_every_way(shape: Shape, large: Large) {
         let (mut resp, filler, last) = (cluster.connect(1), "x".repeat(50_000), cluster.status(1).groups[0].last);
         // A new replica then needs a snapshot.
         while cluster.status(1).groups[0].first <= last {
-            (0..20).for_each(|_| assert_eq!(resp.ask(&["SET", "filler", &filler]), Reply::ok()));
+            (0..20).for_each(|_| write_all(&mut resp, vec![vec!["SET", "filler", &filler]]));
         }
     });
     large.during(&mut cluster, "backup", |cluster| {
@@ -120,7 +131,7 @@ fn copy_in_every_way(shape: Shape, large: Large) {
 #[test]
 fn a_hash_and_a_stream_of_many_chunks_are_copied_while_they_are_written() {
     for large in [Large::Hash { fields: 2_000, bytes: 1_000 }, Large::Stream { events: 5_000 }] {
-        copy_in_every_way(Shape::three().set_text("node", "log_memory", "16 MiB"), large);
+        copy_in_every_way(Shape::leader_and_followers().set_text("node", "log_memory", "16 MiB"), large);
     }
 }
 
@@ -128,7 +139,7 @@ const FULL_HASHES: [Large; 2] =
     [Large::Hash { fields: 6_000, bytes: 10_000 }, Large::Hash { fields: 1_000_000, bytes: 45 }];
 
 fn with_default_timeouts() -> Shape {
-    Shape::three().suspicion("150 ms")
+    Shape::leader_and_followers().suspicion("150 ms")
 }
 
 #[test]

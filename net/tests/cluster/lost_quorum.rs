@@ -14,11 +14,8 @@ use super::resp::Reply;
 #[test]
 fn with_both_followers_paused_appended_writes_are_unknown_and_later_ones_refused() {
     // The leader still has this lease when the followers are paused, so the first reads are served.
-    let cluster = Cluster::start(&Shape::leader_and_followers().fixed_lease("500 ms").set_text(
-        "limits",
-        "request_timeout",
-        "2 s",
-    ));
+    let shape = Shape::leader_and_followers().fixed_lease("500 ms");
+    let cluster = Cluster::start(&shape.set_text("limits", "request_timeout", "2 s"));
     let mut resp = cluster.connect(1);
     assert_eq!(resp.ask(&["SET", "k", "before"]), Reply::ok());
     let epoch = cluster.status(1).groups[0].epoch;

@@ -1,8 +1,8 @@
 //! Clusters as users run them: one `quorate start` process per node, with real sockets and signals.
 //!
 //! Each test has its own nodes, ports and folder; checks that inject no fault may share a test. Tests wait for
-//! conditions, up to a deadline. Most clusters have one partition, which node 1 leads, and a long suspicion timeout, so
-//! that a busy machine causes no failover.
+//! conditions, up to a deadline. Most clusters have several partitions, and a long suspicion timeout, so that a busy
+//! machine causes no failover.
 
 mod acl;
 mod admin;

@@ -69,21 +69,8 @@ fn five_nodes_answer_them_across_a_restart() {
 
 #[test]
 fn survivors_answer_them_across_a_leader_kill() {
-    // The next test has the adaptive lease.
-    run_across_leader_kill(Shape::leader_and_followers().fixed_lease("500 ms"));
-}
-
-mod defaults {
-    #[test]
-    #[ignore = "needs an idle machine; `.ci/run defaults` runs it"]
-    fn survivors_answer_them_with_the_adaptive_lease() {
-        super::run_across_leader_kill(super::Shape::leader_and_followers());
-    }
-}
-
-fn run_across_leader_kill(shape: Shape) {
     println!("seed {}", seed());
-    let shape = shape.cpus(&[1, 2, 1]).set_text("limits", "request_timeout", "60 s");
+    let shape = Shape::leader_and_followers().cpus(&[1, 2, 1]).set_text("limits", "request_timeout", "60 s");
     // All keys but the counters can be evicted. The stored replies of a long run need more memory.
     let is_long = std::env::var_os("QUORATE_MIXED_SECONDS").is_some();
     let shape = shape.set("eviction", "keys", r#"["{?}[^c]*"]"#);
