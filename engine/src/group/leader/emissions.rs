@@ -9,7 +9,7 @@ mod rivals;
 use core::time::Duration;
 
 use super::evaluations::Step;
-use super::{NewEntry, Status};
+use super::{Leader, NewEntry, Status};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::slots::slot_of;
@@ -20,6 +20,7 @@ use crate::group::{Leading, Shared, Submitted};
 use crate::machine::answer::AnswerSink;
 use crate::machine::collections::is_acknowledgement;
 use crate::machine::command::{Command, Op};
+use crate::machine::custom::journal::Switch;
 use crate::machine::custom::{Call, EmitScope, Emitter, Instances, Obstacle, OutputStream, is_delete, may_add_events};
 use crate::machine::extension::revise_collections;
 use crate::machine::extension::transaction::is_logged_read;
@@ -92,6 +93,15 @@ impl Emissions {
     #[inline]
     pub(super) fn next_alarm(&self) -> Option<Instant> {
         self.slack.and_then(|end| self.retry_at.max(Some(end)))
+    }
+}
+
+impl Leader {
+    /// Records an unapplied write of an earlier leader, in case it starts a journal.
+    pub(in crate::group) fn record_inherited_switch(&mut self, index: LogIndex, write: &Command<'_>) {
+        if Switch::of(&write.executed()).and_then(Switch::started).is_some() {
+            self.emissions.record_switch(index);
+        }
     }
 }
 

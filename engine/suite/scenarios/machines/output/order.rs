@@ -136,6 +136,36 @@ fn a_write_follows_the_events_of_the_first_call_of_a_new_leader() {
     assert!(early_count > 0, "no call was appended before the new leader had committed its log");
 }
 
+/// The old leader has started the journal, and the new one has yet to apply that.
+#[test]
+fn a_write_follows_the_first_record_of_an_inherited_journal() {
+    let mut early_count = 0;
+    for step_count in 0..30 {
+        let mut cluster = start();
+        call(&mut cluster, "0");
+        let token = cluster.submit(Switch { stream: b"{k}:journal", length_max: 9 }.encode(KEY).command());
+        cluster.exchange(A, B);
+        cluster.assert_done(token);
+        cluster.crash(A);
+        cluster.take_over(G, B);
+        cluster.tick(500);
+        (0..step_count).for_each(|_| _ = cluster.step());
+        let before = cluster.status(B, G);
+        let call = cluster.submit_to(B, Call::new(KEY, Source::NAME, b"0").encode().command());
+        let trim = cluster.submit_to(B, command("xtrim {k}:journal MAXLEN 0").command());
+        // The inherited entries may commit meanwhile, but the call cannot.
+        cluster.pause(C);
+        cluster.run_for(10);
+        cluster.resume(C);
+        cluster.run_for(200);
+        if !matches!(cluster.end(call), Some(End::Refused(_))) {
+            early_count += usize::from(before.commit < before.last);
+            assert_eq!(cluster.told(trim), "1", "after {step_count} steps");
+        }
+    }
+    assert!(early_count > 0, "no call arrived before the new leader had committed its log");
+}
+
 #[test]
 fn the_writes_that_wait_for_a_call_are_refused_if_it_never_commits() {
     let mut cluster = start();
