@@ -85,8 +85,9 @@ trait Database {
         Ok((0, Vec::new()))
     }
 
-    /// Deletes some expired rows of read-through keys. A claim must have been accepted on this connection.
-    fn purge(&mut self) -> Result<(), String> {
+    /// Deletes some rows of read-through keys that have expired at this Unix time. A claim must have been accepted on this
+    /// connection.
+    fn purge(&mut self, _now_ns: u64) -> Result<(), String> {
         Ok(())
     }
 
@@ -313,7 +314,7 @@ impl Writer<'_> {
             Err(why) => return self.record_failure(why),
         };
         if !self.claimed.is_empty()
-            && let Err(why) = database.purge()
+            && let Err(why) = database.purge(self.shared.cluster_time.refresh().1)
         {
             return self.record_failure(why);
         }

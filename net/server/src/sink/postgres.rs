@@ -287,8 +287,8 @@ impl Database for Postgres {
         self.run(ANSWER_WITHIN, async |session| Ok(set_aside::list(&session.client, slots).await?))
     }
 
-    fn purge(&mut self) -> Result<(), String> {
-        self.run(ANSWER_WITHIN, async |session| session.purge.step(&session.client, &session.read_through).await)
+    fn purge(&mut self, now_ns: u64) -> Result<(), String> {
+        self.run(ANSWER_WITHIN, async |it| it.purge.step(&it.client, &it.read_through, signed(now_ns)).await)
     }
 
     fn records(&mut self, groups: &FlatSet<GroupId>) -> Result<FlatMap<GroupId, Kept>, String> {

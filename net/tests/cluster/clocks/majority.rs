@@ -7,10 +7,12 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use super::{fake_time, library};
 use crate::admin::{scrape, wait_until_ready};
 use crate::daemons::{Cluster, Shape, until};
+use crate::database::Database;
 use crate::operator::{cli, retry_cli, wait_for_log};
 use crate::order_book::start_exchange;
 use crate::redis_tools::items;
 use crate::resp::Reply;
+use crate::sink::with_sink;
 use crate::stopping::{ask, ask_with, start, terminate};
 
 const ALL: [u16; 3] = [1, 2, 3];
@@ -186,4 +188,28 @@ fn a_step_of_all_clocks_is_followed_and_ages_no_key() {
         ALL.into_iter().for_each(|node| wait_for_offset(&cluster, node, 0.0));
         assert_locks_held(&cluster, 1);
     }
+}
+
+fn with_expiring_rows(database: &Database) -> Shape {
+    let shape = with_sink(Shape::leader_and_followers(), &database.address());
+    shape.set("sink", "read_through", "['n:*']").set("sink", "expire_rows", true)
+}
+
+#[test]
+fn a_leader_that_shares_a_wrong_clock_with_the_database_purges_no_live_row() {
+    let Some((library, database)) = library().zip(Database::start()) else { return };
+    database.ask(
+        "CREATE FUNCTION public.now() RETURNS timestamptz AS $$ SELECT pg_catalog.now() + interval '1 h' $$ LANGUAGE sql;
+        ALTER ROLE prices SET search_path = public, pg_catalog",
+    );
+    let (mut cluster, _) = start_faked(&with_expiring_rows(&database), &library, ["+1h", "+0", "+0"]);
+    for key in ["n:expired", "n:live"] {
+        assert_eq!(ask(&cluster, 1, &format!("SET {key} v EX 1800 ACK SINK")), Reply::ok());
+    }
+    // A node purges when it starts, and then only once a minute.
+    terminate(&mut cluster, &ALL);
+    database.ask("UPDATE quorate.keys SET ends_at = ends_at - interval '1 day' WHERE key = 'n:expired'");
+    start(&mut cluster, &ALL);
+    let keys = || database.ask("SELECT key FROM quorate.keys");
+    assert_eq!(until("a row is purged", || Some(keys()).filter(|keys| keys.len() < 2)), [["n:live"]]);
 }

@@ -12,7 +12,7 @@ use tokio_postgres::Client;
 use tokio_postgres::types::Type;
 
 use super::read_through::{NO_SLOT, ReadThrough};
-use super::{Error, describe, signed};
+use super::{Error, describe};
 use crate::io::clock;
 
 const PAGE_LEN: usize = 4096;
@@ -20,7 +20,7 @@ const PAGE_LEN: usize = 4096;
 const PAUSE: Duration = Duration::from_secs(60);
 const BEGIN: &str = "BEGIN; SET LOCAL lock_timeout = 20; SET LOCAL statement_timeout = '2s';
     SET LOCAL idle_in_transaction_session_timeout = '60s'";
-/// By both clocks, so that a wrong one deletes no live row.
+/// By the database's clock and by the cluster time, so that one wrong host deletes no live row.
 const HAS_EXPIRED: &str = "ends_at < least(now(), to_timestamp($2 / 1e9))";
 
 /// The position of one connection in the table.
@@ -32,11 +32,11 @@ pub(super) struct Purge {
 
 impl Purge {
     /// Purges a page if one is due. The maps must be installed. Fails only if the connection is lost.
-    pub(super) async fn step(&mut self, client: &Client, keys: &ReadThrough) -> Result<(), Error> {
+    pub(super) async fn step(&mut self, client: &Client, keys: &ReadThrough, now_ns: i64) -> Result<(), Error> {
         if !keys.expires_rows(None) || self.paused_at.is_some_and(|at| clock::now().since(at) < PAUSE) {
             return Ok(());
         }
-        if let Err(error) = self.purge_page(client, keys).await {
+        if let Err(error) = self.purge_page(client, keys, now_ns).await {
             tracing::warn!(why = describe(&error), "cannot delete expired rows; this will be retried");
             self.paused_at = Some(clock::now());
             client.batch_execute("ROLLBACK").await?;
@@ -44,8 +44,12 @@ impl Purge {
         Ok(())
     }
 
-    async fn purge_page(&mut self, client: &Client, keys: &ReadThrough) -> Result<(), tokio_postgres::Error> {
-        let now_ns = signed(clock::wall_clock_ns());
+    async fn purge_page(
+        &mut self,
+        client: &Client,
+        keys: &ReadThrough,
+        now_ns: i64,
+    ) -> Result<(), tokio_postgres::Error> {
         client.batch_execute(BEGIN).await?;
         let page = format!(
             "SELECT key, ({HAS_EXPIRED}) IS TRUE FROM quorate.keys
