@@ -165,6 +165,14 @@ impl<O: Copy> Shard<O> {
         }
     }
 
+    /// Refuses the parked requests as if they had waited too long.
+    #[doc(hidden)]
+    pub fn refuse_parked(&mut self, host: &mut impl Host<O>) {
+        for (requester, stored, action) in self.pending.router.unpark(Instant(u64::MAX), |_, _| None) {
+            self.act(host, requester, &stored.task(), action);
+        }
+    }
+
     #[inline]
     fn execute(&mut self, host: &mut impl Host<O>, requester: Requester<O>, task: &Task<'_>) {
         match host.other_owner(task.group) {

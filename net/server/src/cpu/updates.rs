@@ -49,6 +49,10 @@ impl Cpu {
             obsolete.into_iter().for_each(|conn| front.conns.outbox.close(conn, Close::Now));
         }
         if let Some(own) = mail.run {
+            // The requests so far were planned without the cluster time, so their deadlines may be as wrong as the host's clock.
+            if front.env.shared.cluster_time.status().is_wrong() {
+                shard.refuse_parked(front);
+            }
             front.env.own = Some(own);
             shard.register(own);
             self.wal.resume(&front.env, shard);

@@ -11,7 +11,7 @@ use crate::database::Database;
 use crate::operator::{cli, retry_cli, wait_for_log};
 use crate::order_book::start_exchange;
 use crate::redis_tools::items;
-use crate::resp::Reply;
+use crate::resp::{Reply, Resp};
 use crate::sink::with_sink;
 use crate::stopping::{ask, ask_with, start, terminate};
 
@@ -212,4 +212,24 @@ fn a_leader_that_shares_a_wrong_clock_with_the_database_purges_no_live_row() {
     start(&mut cluster, &ALL);
     let keys = || database.ask("SELECT key FROM quorate.keys");
     assert_eq!(until("a row is purged", || Some(keys()).filter(|keys| keys.len() < 2)), [["n:live"]]);
+}
+
+#[test]
+fn a_write_that_arrives_before_the_cluster_time_stores_no_wrong_deadline() {
+    let Some((library, database)) = library().zip(Database::start()) else { return };
+    let (mut cluster, _) = start_faked(&with_expiring_rows(&database), &library, ["+0", "+0", "-1h"]);
+    cluster.node_mut(3).kill();
+    [1, 2].into_iter().for_each(|node| cluster.node(node).pause());
+    cluster.node_mut(3).start();
+    let mut client = until("node 3 listens", || Resp::try_connect(&cluster.resp(3)));
+    // This is answered once the node no longer holds requests for its start.
+    client.ask_line("CLUSTER KEYSLOT k");
+    let write = ["SET", "n:early", "v", "EX", "1800", "ACK", "SINK"];
+    client.send(&write);
+    cluster.connect(3).ask(&["PING"]);
+    [1, 2].into_iter().for_each(|node| cluster.node(node).resume());
+    if client.receive() != Reply::ok() {
+        assert_eq!(ask_with(&cluster, 3, &write), Reply::ok());
+    }
+    assert_eq!(database.ask("SELECT key FROM quorate.keys WHERE ends_at > now()"), [["n:early"]]);
 }
