@@ -3,32 +3,38 @@
 use super::*;
 use crate::base::ids::NodeId;
 
-/// Counts its inputs, and pads its snapshot.
-struct Padded(u8);
+/// Counts its inputs, and pads its snapshot. The input `break` panics if `STOPS`, and otherwise makes its snapshot panic.
+struct Padded<const STOPS: bool> {
+    count: u8,
+    is_broken: bool,
+}
 
 const SNAPSHOT_BYTES: usize = 1 << 20;
 
-impl Machine for Padded {
-    const NAME: &'static str = "padded";
+impl<const STOPS: bool> Machine for Padded<STOPS> {
+    const NAME: &'static str = "text";
 
     fn create(_version: u32) -> Self {
-        Self(0)
+        Self { count: 0, is_broken: false }
     }
 
-    fn apply(&mut self, _context: &mut Context<'_>, _input: &[u8], _reply: &mut Vec<u8>) {
-        self.0 += 1;
+    fn apply(&mut self, _context: &mut Context<'_>, input: &[u8], _reply: &mut Vec<u8>) {
+        assert!(!STOPS || input != b"break", "as asked");
+        self.is_broken |= input == b"break";
+        self.count += 1;
     }
 
     fn query(&self, _input: &[u8], reply: &mut Vec<u8>) {
-        reply.extend(self.0.to_string().bytes());
+        reply.extend(self.count.to_string().bytes());
     }
 
     fn snapshot(&self, _version: u32, out: &mut Vec<u8>) {
-        *out = vec![self.0; SNAPSHOT_BYTES];
+        assert!(!self.is_broken, "as asked");
+        *out = vec![self.count; SNAPSHOT_BYTES];
     }
 
     fn restore(_version: u32, snapshot: &[u8]) -> Result<Self, RestoreError> {
-        Ok(Self(*snapshot.get(SNAPSHOT_BYTES - 1).ok_or("too short")?))
+        Ok(Self { count: *snapshot.get(SNAPSHOT_BYTES - 1).ok_or("too short")?, is_broken: false })
     }
 
     fn used_bytes(&self) -> usize {
@@ -38,13 +44,13 @@ impl Machine for Padded {
 
 #[test]
 fn a_copy_ends_although_large_instances_of_one_slot_change_before_every_chunk() {
-    let machines = Machines::default().with::<Padded>();
+    let machines = Machines::default().with::<Padded<false>>();
     let (mut original, mut sender) = (Replica::new(&machines), SnapshotSender::start());
     let application = Application { maker: None, machines: Some(&machines) };
     let mut copy = Replica { state: State::uncovered(original.state.slots()).hosting(application), ..original };
     let keys: Vec<String> = (0..8).map(|number| format!("{{k}}{number}")).collect();
     let call = |replica: &mut Replica, key: &String| {
-        replica.apply(&Command { time: 1, ..Call::new(key.as_bytes(), "padded", b"").encode().command() });
+        replica.apply(&Command { time: 1, ..Call::new(key.as_bytes(), "text", b"").encode().command() });
     };
     for key in &keys {
         call(&mut original, key);
@@ -61,7 +67,7 @@ fn a_copy_ends_although_large_instances_of_one_slot_change_before_every_chunk() 
         is_last
     });
     assert!(has_ended);
-    for query in keys.iter().map(|key| Call::query(key.as_bytes(), "padded", b"").encode()) {
+    for query in keys.iter().map(|key| Call::query(key.as_bytes(), "text", b"").encode()) {
         assert_eq!(copy.read(&query), original.read(&query));
     }
 }
@@ -80,47 +86,16 @@ fn only_a_state_that_has_existed_can_be_lacking() {
     assert!(lacking(&uncreated.copy(&machines::<0>())).is_empty());
 }
 
-/// Counts its inputs. The second one panics if `STOPS`, and otherwise breaks its snapshot.
-struct Brittle<const STOPS: bool>(u8);
-
-impl<const STOPS: bool> Machine for Brittle<STOPS> {
-    const NAME: &'static str = "text";
-
-    fn create(_version: u32) -> Self {
-        Self(0)
-    }
-
-    fn apply(&mut self, _context: &mut Context<'_>, _input: &[u8], _reply: &mut Vec<u8>) {
-        assert!(self.0 == 0 || !STOPS, "as asked");
-        self.0 += 1;
-    }
-
-    fn query(&self, _input: &[u8], _reply: &mut Vec<u8>) {}
-
-    fn snapshot(&self, _version: u32, out: &mut Vec<u8>) {
-        assert!(self.0 < 2, "as asked");
-        out.push(self.0);
-    }
-
-    fn restore(_version: u32, snapshot: &[u8]) -> Result<Self, RestoreError> {
-        Ok(Self(*snapshot.first().ok_or("empty")?))
-    }
-
-    fn used_bytes(&self) -> usize {
-        1
-    }
-}
-
 #[test]
 fn a_resumption_repairs_a_replica_without_state_but_not_one_whose_snapshot_fails() {
     fn dispute(replica: &Replica) -> Dispute<'_> {
         replica.instances().disputes().next().unwrap().1
     }
-    let (nodes, machines) = ([1, 2, 3].map(NodeId), Machines::default().with::<Brittle<false>>());
-    let (mut behind, mut ahead) = (Replica::new(&Machines::default().with::<Brittle<true>>()), Replica::new(&machines));
+    let (nodes, machines) = ([1, 2, 3].map(NodeId), Machines::default().with::<Padded<false>>());
+    let (mut behind, mut ahead) = (Replica::new(&Machines::default().with::<Padded<true>>()), Replica::new(&machines));
     for replica in [&mut behind, &mut ahead] {
         replica.call("first");
-        replica.call("second");
+        replica.call("break");
     }
     let complaint = dispute(&behind).report(nodes[0]).unwrap();
     for replica in [&mut behind, &mut ahead] {
