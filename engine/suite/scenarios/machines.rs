@@ -4,7 +4,7 @@ mod clock;
 mod output;
 mod repair;
 mod saving;
-mod wall_time;
+pub(crate) mod wall_time;
 
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU8, Ordering};

@@ -7,13 +7,14 @@ use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{EntryId, Slot};
 use quorate_engine::machine::carried::Carried;
 use quorate_engine::machine::command::{Command, Flags, Op};
-use quorate_engine::machine::custom::{Call, Context, Machine, Machines, RestoreError};
+use quorate_engine::machine::custom::{Call, Machine, Machines};
 use quorate_engine::machine::lease::{GRANT_SESSION, LeaseVerb};
 use quorate_engine::machine::pending::{PendingVerb, Said, Terms};
 use quorate_engine::output::Token;
 use quorate_engine::testing::cluster::{Cluster, End};
 use quorate_engine::testing::collections::{Counting, command, suspend_scripts};
 
+use crate::machines::wall_time::Ends;
 use crate::support::{A, B, C, Calls, G, assert_starts, config, encoded, fencing_token, grant, lease, ns, set};
 
 const BOOK: &[u8] = b"{ACME}";
@@ -23,60 +24,12 @@ const BOB: &[u8] = b"{ACME}:bob";
 const WALL_MS: u64 = 1 << 40;
 const TTL_MS: u64 = 1_000;
 const KEY_TTL_MS: u64 = 100_000;
-/// The input that sets a timer for one second of wall time.
-const SET_TIMER: &[u8] = b"timer";
-
-/// Watches the lease that an input names. It replies with the number of leases that have ended and timers that have
-/// fired, and the wall time in milliseconds.
-struct Book(u8);
-
-impl Machine for Book {
-    const NAME: &'static str = "book";
-
-    fn create(_version: u32) -> Self {
-        Self(0)
-    }
-
-    fn apply(&mut self, context: &mut Context<'_>, input: &[u8], reply: &mut Vec<u8>) {
-        if input == SET_TIMER {
-            context.set_timer_at(2, context.wall_time() + Duration::from_secs(1));
-        } else if !input.is_empty() {
-            context.watch_lease(input).expect("it is held");
-            context.set_timer_at(1, context.wall_time() + Duration::from_secs(3_600));
-        }
-        reply.extend(format!("{} {}", self.0, context.wall_time().as_millis()).bytes());
-    }
-
-    fn on_lease_end(&mut self, _context: &mut Context<'_>, _name: &[u8]) {
-        self.0 += 1;
-    }
-
-    fn on_timer(&mut self, _context: &mut Context<'_>, _id: u64) {
-        self.0 += 1;
-    }
-
-    fn query(&self, _input: &[u8], reply: &mut Vec<u8>) {
-        reply.extend(self.0.to_string().bytes());
-    }
-
-    fn snapshot(&self, _version: u32, out: &mut Vec<u8>) {
-        out.push(self.0);
-    }
-
-    fn restore(_version: u32, snapshot: &[u8]) -> Result<Self, RestoreError> {
-        Ok(Self(u8::from_le_bytes(snapshot.try_into()?)))
-    }
-
-    fn used_bytes(&self) -> usize {
-        1
-    }
-}
 
 fn start_at(config: Config, version: FeatureVersion) -> Cluster {
-    let mut cluster = Cluster::start_at_version(config, Machines::default().with::<Book>(), version);
+    let mut cluster = Cluster::start_at_version(config, Machines::default().with::<Ends>(), version);
     let now = cluster.now();
     for node in [A, B, C] {
-        cluster.engine_mut(node).set_machine_versions([(Book::NAME.to_owned(), 1)].into());
+        cluster.engine_mut(node).set_machine_versions([(Ends::NAME.to_owned(), 1)].into());
         cluster.engine_mut(node).set_wall_clock(now, WALL_MS * 1_000_000 + now.0);
     }
     cluster.run_for(5);
@@ -98,7 +51,13 @@ fn is_held(cluster: &mut Cluster, name: &[u8]) -> bool {
 }
 
 fn call_book(cluster: &mut Cluster, input: &[u8]) -> Token {
-    cluster.submit(Call::new(BOOK, Book::NAME, input).command(&mut Vec::new()))
+    cluster.submit(Call::new(BOOK, Ends::NAME, input).command(&mut Vec::new()))
+}
+
+/// Makes the book watch a lease, and set a timer that no test reaches.
+fn watch(cluster: &mut Cluster, lease: &[u8]) {
+    call_book(cluster, &[b"watch ", lease].concat());
+    call_book(cluster, b"timer 3600");
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -125,7 +84,7 @@ impl Desk {
     fn new(config: Config, renewal: Renewal) -> Self {
         let mut cluster = start_at(config, FeatureVersion::LATEST);
         let token = fencing_token(&cluster.call(session(ALICE))).expect("the lease is free");
-        call_book(&mut cluster, ALICE);
+        watch(&mut cluster, ALICE);
         cluster.execute(Command { flags: Flags::TTL, time: ns(KEY_TTL_MS), ..set(b"key", b"v") });
         let began_ms = now_ms(&cluster);
         let mut desk = Self { cluster, renewal: renewal.encode(token), in_flight: None, renews_at_ms: 0, began_ms };
@@ -171,13 +130,14 @@ impl Desk {
     /// silent.
     fn assert_unharmed(mut self) {
         self.run_for(2 * TTL_MS);
-        let (call, ttl) =
-            (call_book(&mut self.cluster, b""), self.cluster.submit(Command::new(Op::TimeToLive, b"key")));
+        let [ends, time] = [&b""[..], b"milliseconds"].map(|input| call_book(&mut self.cluster, input));
+        let ttl = self.cluster.submit(Command::new(Op::TimeToLive, b"key"));
         self.cluster.settle();
-        assert_eq!(self.cluster.told(call), format!("0 {}", WALL_MS + now_ms(&self.cluster)));
+        assert_eq!(self.cluster.told(ends), "0");
+        assert_eq!(self.cluster.told(time), (WALL_MS + now_ms(&self.cluster)).to_string());
         self.assert_key_has_aged(ttl, now_ms(&self.cluster));
         self.cluster.run_for(TTL_MS + 1);
-        assert_eq!(self.cluster.call(Call::query(BOOK, Book::NAME, b"").command(&mut Vec::new())), "1");
+        assert_eq!(self.cluster.call(Call::query(BOOK, Ends::NAME, b"").command(&mut Vec::new())), "1");
         self.cluster.check();
     }
 }
@@ -245,7 +205,7 @@ fn a_session_outlasts_a_long_script_which_runs_only_once() {
 fn a_query_behind_a_long_script_follows_the_timers_that_were_due_when_it_arrived() {
     let mut cluster = start_at(config(), FeatureVersion::LATEST);
     cluster.execute(session(ALICE));
-    call_book(&mut cluster, SET_TIMER);
+    call_book(&mut cluster, b"timer 1");
     cluster.settle();
     suspend_scripts(cluster.engine_mut(A), 2_000);
     cluster.submit(Counting::Read.of("{ACME}:n").command());
@@ -259,7 +219,7 @@ fn a_query_behind_a_long_script_follows_the_timers_that_were_due_when_it_arrived
     run_slices(&mut cluster, 1_500);
     // This write sets logged time back before the query runs.
     cluster.set(b"other", b"v");
-    let query = cluster.submit(Call::query(BOOK, Book::NAME, b"").command(&mut Vec::new()));
+    let query = cluster.submit(Call::query(BOOK, Ends::NAME, b"").command(&mut Vec::new()));
     run_slices(&mut cluster, 500);
     cluster.run_for(50);
     assert_eq!(cluster.told(query), "1");
@@ -412,7 +372,7 @@ fn a_silent_session_ends_however_often_the_group_stalls() {
         let mut cluster = start_at(config(), FeatureVersion::LATEST);
         cluster.execute(set(b"key", b"v"));
         cluster.execute(session(BOB));
-        call_book(&mut cluster, BOB);
+        watch(&mut cluster, BOB);
         cluster.settle();
         for _ in 0..stall_count {
             assert!(is_held(&mut cluster, BOB), "stalls of {stall_ms} ms");
@@ -465,7 +425,7 @@ fn scripts_and_calls_go_on_while_every_commit_is_an_outage() {
 fn no_outage_is_logged_until_all_nodes_can_read_it() {
     let mut cluster = start_at(config(), FeatureVersion::V5);
     cluster.execute(session(ALICE));
-    call_book(&mut cluster, ALICE);
+    watch(&mut cluster, ALICE);
     cluster.settle();
     let before = cluster.status(A, G).applied;
     cluster.tick(3_000);

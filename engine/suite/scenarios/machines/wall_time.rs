@@ -11,7 +11,7 @@ use quorate_engine::testing::cluster::Cluster;
 use crate::support::{A, B, C, Calls, G, config, grant};
 
 /// Counts the timers that have fired and the leases that have ended.
-struct Ends(u64);
+pub(crate) struct Ends(u64);
 
 impl Machine for Ends {
     const NAME: &'static str = "ends";
@@ -27,8 +27,13 @@ impl Machine for Ends {
                 let count: u64 = count.parse().expect("a number");
                 (0..count).for_each(|id| context.set_timer_at(id, now + Duration::from_secs(5)));
             }
+            Some(("timer", seconds)) => {
+                let seconds = seconds.parse().expect("a number");
+                context.set_timer_at(seconds, now + Duration::from_secs(seconds));
+            }
             Some(("watch", name)) => context.watch_lease(name.as_bytes()).expect("it is held"),
             _ if text == "time" => return reply.extend(now.as_secs().to_string().bytes()),
+            _ if text == "milliseconds" => return reply.extend(now.as_millis().to_string().bytes()),
             _ => {}
         }
         self.query(input, reply);
