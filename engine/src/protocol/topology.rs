@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::ids::NodeId;
 use crate::util::flat::FlatMap;
 
-pub use monitor::{Beacon, Monitor};
+pub use monitor::{Beacon, BeaconArrival, Monitor};
 pub use relays::Relays;
 
 /// A shorter round trip changes no timeout.

@@ -1,14 +1,14 @@
 //! Derives the *cluster time*, which decides every expiry and timer, from the wall clocks of the data nodes.
 //!
 //! Each [beacon](super::topology::Beacon) carries its sender's wall clock. The beacon's round trip bounds how old that reading is, so
-//! the recipient knows a range in which the sender's clock lies. A time has a majority if it is within [`TOLERANCE`] of the clocks
+//! the recipient knows a range in which the sender's clock lies. A time has a majority if it is within `TOLERANCE` of the clocks
 //! of more than half of the data nodes, whether they run or not. A cache node follows them, and its own clock has no vote. The
 //! first of these rules that applies gives the cluster time:
 //!
 //! 1. This node's own clock, if it has a majority. So nothing changes while all clocks are right.
 //! 2. Another time that has a majority.
 //! 3. The last agreed time, continued on the monotonic clock. A node that has just started takes it from another node.
-//! 4. After [`START_WAIT`], the earliest clock that this node knows of, so that nothing expires early.
+//! 4. After `START_WAIT`, the earliest clock that this node knows of, so that nothing expires early.
 //!
 //! A starting node must take part in no group until one of them applies.
 //!
@@ -35,12 +35,12 @@ use crate::util::cold::ColdSort;
 use crate::util::flat::FlatMap;
 
 /// Clocks that are closer than this agree.
-pub const TOLERANCE: Duration = Duration::from_millis(100);
+pub(crate) const TOLERANCE: Duration = Duration::from_millis(100);
 /// How long a starting node waits for an agreed time.
-pub const START_WAIT: Duration = Duration::from_secs(2);
+const START_WAIT: Duration = Duration::from_secs(2);
 /// A longer pause between two reviews counts only this much toward that wait, because the node heard nothing meanwhile.
 const WAIT_STEP_MAX: Duration = Duration::from_millis(500);
-/// A report with a longer round trip says too little.
+/// A report with a longer round trip is too imprecise, and is ignored.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(2);
 /// An older reading does not count toward a majority.
 const READING_AGE_MAX: Duration = Duration::from_secs(5);
@@ -214,6 +214,7 @@ impl ClusterClock {
         self.is_majority(others, self.own_ns.abs_diff(offset_ns) <= nanos(tolerance))
     }
 
+    /// Whether `other_count` peers, plus this node if `includes_me` and it has a vote, are most of the data nodes.
     fn is_majority(&self, other_count: usize, includes_me: bool) -> bool {
         let own_votes = usize::from(self.is_data_node);
         2 * (other_count + own_votes * usize::from(includes_me)) > own_votes + self.peers.len()
@@ -254,7 +255,7 @@ fn offset_ns(now: Instant, unix_ns: u64) -> i64 {
     unix_ns.wrapping_sub(now.0).cast_signed()
 }
 
-/// Of two middle values, returns the lower.
+/// Returns the median, which is the lower one if there are two middle values.
 fn median(offsets: impl Iterator<Item = i64>) -> Option<i64> {
     let mut offsets: Vec<i64> = offsets.collect();
     offsets.cold_sort();

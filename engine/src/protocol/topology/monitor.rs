@@ -77,11 +77,18 @@ impl Beacon {
         self.echo_ns.map(Instant)
     }
 
-    /// Returns when it was sent, on its sender's clock.
+    /// Returns what a reply needs to echo this beacon, which has arrived at `now`.
     #[must_use]
-    pub fn sent_at(&self) -> Instant {
-        Instant(self.sent_ns)
+    pub fn arrival(&self, now: Instant) -> BeaconArrival {
+        BeaconArrival { sent_at: Instant(self.sent_ns), received_at: now }
     }
+}
+
+/// When a beacon was sent, on its sender's clock, and when it was received, on the recipient's.
+#[derive(Clone, Copy, Debug)]
+pub struct BeaconArrival {
+    sent_at: Instant,
+    received_at: Instant,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -235,12 +242,12 @@ impl Monitor {
         beacons
     }
 
-    /// Returns a beacon for one node, to be sent before the interval ends. That node need not be a member yet. If it answers a
-    /// beacon, `asked` is when that was sent and when it arrived.
+    /// Returns a beacon for one node, to be sent before the interval ends. That node need not be a member yet.
+    /// `request` is the beacon that it replies to, if any.
     #[must_use]
-    pub fn extra_beacon(&self, now: Instant, to: NodeId, asked: Option<(Instant, Instant)>, drops: u64) -> Beacon {
+    pub fn extra_beacon(&self, now: Instant, to: NodeId, request: Option<BeaconArrival>, drops: u64) -> Beacon {
         let beacon = self.beacon(now, self.peers.get(&to).unwrap_or(&Peer::default()), drops);
-        let echo_ns = asked.map(|(sent, arrived)| sent.saturating_add(now.since(arrived)).0);
+        let echo_ns = request.map(|it| it.sent_at.saturating_add(now.since(it.received_at)).0);
         Beacon { echo_ns: echo_ns.or(beacon.echo_ns), ..beacon }
     }
 

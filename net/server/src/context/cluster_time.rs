@@ -20,10 +20,13 @@ thread_local! {
     static OFFSET_NS: Cell<Option<i64>> = const { Cell::new(None) };
 }
 
+/// The published cluster time of one node.
+///
 /// The atomics are relaxed. A CPU gets its groups through its mailbox, whose lock orders them after the first offset.
 #[derive(Debug, Default)]
 pub(crate) struct ClusterTime {
-    /// The cluster time minus the monotonic time, made odd. 0 while the host's wall clock applies.
+    /// The cluster time minus the monotonic time. Its lowest bit is set, so that 0 can mean that the host's wall clock
+    /// applies.
     offset_ns: AtomicI64,
     is_settled: AtomicBool,
     status: Mutex<ClockStatus>,

@@ -6,7 +6,7 @@ use quorate_engine::feature::FeatureVersion;
 use quorate_engine::flat::FlatMap;
 use quorate_engine::ids::NodeId;
 use quorate_engine::time::Instant;
-use quorate_engine::topology::Beacon;
+use quorate_engine::topology::{Beacon, BeaconArrival};
 use quorate_engine::wall_clock::{ClockReport, ClusterClock};
 
 use super::env::Env;
@@ -21,20 +21,28 @@ const LOG_AFTER: Duration = Duration::from_secs(1);
 const UNCONFIRMED: &str = "no majority of the data nodes has confirmed a wall time; until then, this node uses the earliest clock \
      that it has heard of";
 
-/// The nodes that get a beacon at once. For one that has asked, it holds when its beacon was sent and when it arrived.
-type Prompted = FlatMap<NodeId, Option<(Instant, Instant)>>;
+/// The nodes that get a beacon at once, each with the beacon in which it has requested one, if any.
+type DueBeacons = FlatMap<NodeId, Option<BeaconArrival>>;
+
+/// The part of the clock's status whose changes are logged.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct Faults {
+    is_wrong: bool,
+    is_disputed: bool,
+}
 
 #[derive(Default)]
 pub(super) struct ClockWatch {
     /// `None` until the node is in a cluster at feature version 6.
     clock: Option<ClusterClock>,
     reviewed_at: Instant,
-    /// A starting node need not wait for an interval. One that joins gets no other beacon, as it is a member only once it has a time.
-    prompted: Prompted,
-    /// Whether the last log line said that the clock is wrong, and that the time is disputed.
-    logged: (bool, bool),
-    /// When that was last true.
-    logged_held_at: Instant,
+    /// These beacons save a starting node the wait for the next interval. A joining node gets no others, because it
+    /// becomes a member only once it has the cluster time.
+    due_beacons: DueBeacons,
+    /// What the last log line reported.
+    logged: Faults,
+    /// When the status last matched `logged`.
+    matched_at: Instant,
 }
 
 impl ClockWatch {
@@ -49,21 +57,21 @@ impl ClockWatch {
             clock.handle_report(now, from, report, echo);
         }
         if report.wants_reply {
-            self.prompted.insert(from, Some((beacon.sent_at(), now)));
+            self.due_beacons.insert(from, Some(beacon.arrival(now)));
         }
     }
 
     /// Reviews the clock if that is due, and returns the nodes that get a beacon at once. The node must know its cluster's feature
     /// version and members.
-    pub(super) fn tick(&mut self, env: &Env, membership: &Membership) -> Prompted {
+    pub(super) fn tick(&mut self, env: &Env, membership: &Membership) -> DueBeacons {
         let (time, nodes) = (&env.shared.cluster_time, || membership.data_nodes());
         if env.shared.feature_version() < FeatureVersion::V6 {
             time.settle();
         } else if !time.is_settled() || env.now.since(self.reviewed_at) >= REVIEW_EVERY {
             let (now, unix_ns) = clock::now_and_wall_clock_ns();
             let clock = self.clock.get_or_insert_with(|| {
-                self.prompted = nodes().filter(|node| *node != env.facts.node).map(|node| (node, None)).collect();
-                self.logged_held_at = now;
+                self.due_beacons = nodes().filter(|node| *node != env.facts.node).map(|node| (node, None)).collect();
+                self.matched_at = now;
                 ClusterClock::new(env.facts.node, nodes(), now, unix_ns)
             });
             clock.set_nodes(nodes());
@@ -78,7 +86,7 @@ impl ClockWatch {
             self.reviewed_at = now;
             self.log(env);
         }
-        std::mem::take(&mut self.prompted)
+        std::mem::take(&mut self.due_beacons)
     }
 
     /// Returns the report for a beacon to `to`, given what the wall clock shows at `now`.
@@ -88,9 +96,9 @@ impl ClockWatch {
 
     fn log(&mut self, env: &Env) {
         let status = env.shared.cluster_time.status();
-        let current = (status.is_wrong(), status.is_disputed);
+        let current = Faults { is_wrong: status.is_wrong(), is_disputed: status.is_disputed };
         if current != self.logged {
-            if env.now.since(self.logged_held_at) < LOG_AFTER {
+            if env.now.since(self.matched_at) < LOG_AFTER {
                 return;
             }
             match describe(status) {
@@ -98,6 +106,6 @@ impl ClockWatch {
                 None => tracing::info!(node = env.facts.node.0, "its wall clock agrees with the cluster time again"),
             }
         }
-        (self.logged, self.logged_held_at) = (current, env.now);
+        (self.logged, self.matched_at) = (current, env.now);
     }
 }

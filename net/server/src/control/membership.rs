@@ -29,6 +29,13 @@ use crate::wal::disk::sync_dir;
 /// How long a node that founds a cluster alone waits before it serves. Former members dial it every 50 ms.
 pub(crate) const FOUNDING_DELAY: Duration = Duration::from_millis(75);
 
+/// The cache nodes as of an index of the core's events.
+#[derive(Default)]
+struct CacheNodes {
+    index: u64,
+    nodes: Vec<NodeId>,
+}
+
 pub(super) struct Membership {
     founding: Option<Founding>,
     /// Whether the process has data or an incarnation of that cluster. Until then it follows any core.
@@ -36,8 +43,7 @@ pub(super) struct Membership {
     members: Members,
     /// 0 before the first roster.
     roster_version: u64,
-    /// The cache nodes, as of an index of the core's events.
-    caches: (u64, Vec<NodeId>),
+    caches: CacheNodes,
     /// `None` below feature version 3.
     directory: Option<Directory>,
     /// See [`ClusterMap`].
@@ -56,7 +62,7 @@ impl Membership {
             .as_ref()
             .map_or_else(|| Members::configured(&env.facts), |it| Members::from_directory(&env.facts, it));
         let founding = founding.or(saved);
-        let (is_bound, caches) = (founding.is_some(), (0, Vec::new()));
+        let (is_bound, caches) = (founding.is_some(), CacheNodes::default());
         let membership = Self { is_bound, founding, members, roster_version: 0, caches, directory, origin, record };
         if membership.has_record() {
             membership.post_members(env);
@@ -79,13 +85,13 @@ impl Membership {
 
     /// Returns the members that are not known to be cache nodes.
     pub(super) fn data_nodes(&self) -> impl Iterator<Item = NodeId> {
-        self.members.nodes().map(|(node, _)| node).filter(|node| !self.caches.1.contains(node))
+        self.members.nodes().map(|(node, _)| node).filter(|node| !self.caches.nodes.contains(node))
     }
 
     /// Adopts a list of the cache nodes, unless the known one has a higher index.
     pub(super) fn record_caches(&mut self, caches: Option<(u64, Vec<NodeId>)>) {
-        if let Some(caches) = caches.filter(|(index, _)| *index >= self.caches.0) {
-            self.caches = caches;
+        if let Some((index, nodes)) = caches.filter(|(index, _)| *index >= self.caches.index) {
+            self.caches = CacheNodes { index, nodes };
         }
     }
 

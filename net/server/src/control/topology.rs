@@ -27,7 +27,7 @@ pub(super) struct TopologyFeed {
     watchdog: Watchdog,
     /// Its reports travel in the beacons.
     memory: MemoryWatch,
-    /// So do its reports.
+    /// Its reports travel in the beacons too.
     clock: ClockWatch,
     /// Whether a heartbeat leaves in this turn.
     has_heartbeat: bool,
@@ -76,15 +76,15 @@ impl TopologyFeed {
         self.clock.has_begun(env)
     }
 
-    /// See [`ClockWatch::tick`].
+    /// Reviews the cluster time, and sends the beacons that starting nodes wait for.
     pub(super) fn tick_clock(&mut self, env: &Env, net: &mut Network, membership: &Membership) {
-        let prompted = self.clock.tick(env, membership);
-        if prompted.is_empty() {
+        let due_beacons = self.clock.tick(env, membership);
+        if due_beacons.is_empty() {
             return;
         }
         let (now, unix_ns) = clock::now_and_wall_clock_ns();
-        for (node, asked) in &prompted {
-            let mut beacon = self.monitor.extra_beacon(now, *node, *asked, env.shared.network.own_drops());
+        for (node, request) in &due_beacons {
+            let mut beacon = self.monitor.extra_beacon(now, *node, *request, env.shared.network.own_drops());
             beacon.clock = self.clock.report(*node, now, unix_ns);
             net.send_beacon(*node, beacon);
         }

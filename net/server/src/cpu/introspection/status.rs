@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::CpuView;
 use super::cluster::Map;
+use crate::context::cluster_time;
 use crate::context::exchange::{CoreRole, CoreView};
 use crate::context::sink_queue::SinkQueue;
 use crate::report::{DRAIN_NOTE, GroupEntry, NodeEntry, Report, UNREACHABLE, UP};
@@ -74,7 +75,7 @@ pub(crate) fn report(cpu: CpuView<'_>) -> String {
     let full = crate::context::memory::describe_full(facts, &cpu.env.shared);
     let core = note(exchange.core(), facts.node);
     let slow_log = exchange.has_slow_log().then(|| SLOW_LOG_NOTE.to_owned());
-    let clock = crate::context::cluster_time::describe(cpu.env.shared.cluster_time.status());
+    let clock = cluster_time::describe(cpu.env.shared.cluster_time.status());
     let notes: Vec<String> =
         [cpu.env.shared.conflict.describe(), drain, cached, core, slow_log, full, saturation, clock]
             .into_iter()
