@@ -39,7 +39,7 @@ pub(in crate::machine) const POSITION_BYTES: usize = 3 * size_of::<u64>() + CLIE
 /// The most memory that a record takes.
 pub(super) const RECORD_BYTES: usize = RECORD_OVERHEAD_BYTES + 64;
 const CLIENT_BYTES: usize = 16;
-/// Begins the name of a record. Those of replies begin with 0, 1 or a digit.
+/// The first byte of a record's name. The names of stored replies begin with 0, 1 or a digit.
 const MARKER: u8 = 2;
 
 /// The place of a write among those of its client.

@@ -243,7 +243,7 @@ pub(super) fn highest_number(answered: &Table<Answered>, at: At, name: &[u8]) ->
     answered.get(at.slot, name).filter(|known| at.time < known.until).map_or(0, |known| known.command)
 }
 
-/// Raises the number and the end of such a record.
+/// Raises the number and the deadline in the record of a client's order. Neither ever falls.
 pub(super) fn raise_number(answered: &mut Table<Answered>, at: At, name: &[u8], (number, until): (u64, LogTime)) {
     answered.change(at.slot, name, |known| {
         let live = known.as_ref().filter(|known| at.time < known.until);

@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use super::{State, order};
+use super::State;
 use crate::base::ids::EntryId;
 use crate::base::poison;
 use crate::machine::answer::AnswerSink;
@@ -39,17 +39,6 @@ impl State {
         lease::check(&self.leases.table, at, fence, write).map_err(|fenced| fenced.to_string())?;
         let is_staged = fence.is_some() && lease::staging(&self.leases.table, at, write).is_some();
         if is_staged { Err(STAGED_REPLY.into()) } else { Ok(()) }
-    }
-
-    /// Returns whether it is a request's turn among the writes of its client. Otherwise answers it. `drafted` is the last number of
-    /// that client in the draft.
-    pub(in crate::machine) fn admits_position(
-        &self,
-        at: At,
-        (request, drafted): (&Command<'_>, u64),
-        answer: &mut AnswerSink<'_>,
-    ) -> bool {
-        order::admits(self, at, (request, order::Effect::Immediate { drafted }), answer)
     }
 
     /// Returns whether a request with an id, which may be that of a claim, is to be executed. Otherwise answers it.

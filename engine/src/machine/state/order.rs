@@ -17,6 +17,21 @@ pub(super) enum Effect {
     Proposed,
 }
 
+impl State {
+    /// Returns whether it is a request's turn among the writes of its client, and otherwise answers it. Unlike [`admit`],
+    /// it changes nothing. `drafted` is the last number of that client in the draft.
+    pub(in crate::machine) fn admits_position(
+        &self,
+        at: At,
+        (request, drafted): (&Command<'_>, u64),
+        answer: &mut AnswerSink<'_>,
+    ) -> bool {
+        let effect = Effect::Immediate { drafted };
+        let refusal = Position::of(request).and_then(|position| refusal(self, at, position, effect));
+        refusal.is_none_or(|refusal| is_retry_or_refuse(self, at, (request, refusal), answer))
+    }
+}
+
 /// Gives a write its turn, if it has a position. Returns whether it goes on to its request id; otherwise it has been answered.
 pub(super) fn admit(
     state: &mut State,
@@ -35,17 +50,6 @@ pub(super) fn admit(
     }
 }
 
-/// As [`admit`], without any effect.
-pub(super) fn admits(
-    state: &State,
-    at: At,
-    (write, effect): (&Command<'_>, Effect),
-    answer: &mut AnswerSink<'_>,
-) -> bool {
-    let refusal = Position::of(write).and_then(|position| refusal(state, at, position, effect));
-    refusal.is_none_or(|refusal| is_retry_or_refuse(state, at, (write, refusal), answer))
-}
-
 fn refusal(state: &State, at: At, position: Position, effect: Effect) -> Option<&'static str> {
     let last = position.last_in(&state.requests.answered, at);
     let mut unsettled = proposed::of_slot(&state.proposed, at.slot)
@@ -62,7 +66,8 @@ fn refusal(state: &State, at: At, position: Position, effect: Effect) -> Option<
     }
 }
 
-/// A write whose request id is spent cannot execute, so its id answers it at any time.
+/// Returns `true` for a write whose request id is spent: it cannot execute again, so it may get its stored reply out of
+/// turn. Answers any other write with `refusal`.
 fn is_retry_or_refuse(
     state: &State,
     at: At,

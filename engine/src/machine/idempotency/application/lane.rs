@@ -23,7 +23,7 @@ use crate::machine::command::{Command, Op};
 pub(super) const MARKER: u8 = 1;
 /// Older releases ignore the value of [`Op::SessionTime`].
 const WANTED: &[u8] = b"lanes";
-/// Below the suffix of every group at feature version 5.
+/// A suffix at or below this one offers positions. It is lower than any suffix at feature version 5.
 const ORDER_OFFERED: i64 = -(1 << 33);
 
 /// Encodes the id of a lane's write. `name` has 1 to 64 bytes, and is unique in the slot. It must be hard to guess,
@@ -62,7 +62,7 @@ pub fn is_offered(session: &[u8]) -> bool {
     session.windows(2).any(|pair| pair == b".-")
 }
 
-/// Whether that reply says that writes may have a [position](crate::machine::order).
+/// Whether the name of a session shows that writes may have a [position](crate::machine::order).
 #[must_use]
 pub fn offers_order(session: &[u8]) -> bool {
     let suffix = str::from_utf8(session).ok().and_then(|name| name.split_once('.')?.1.parse::<i64>().ok());
