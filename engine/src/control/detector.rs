@@ -65,7 +65,7 @@ struct Liveness {
     timeout: Duration,
     /// When the last heartbeat arrived. Unlike `at`, a pause of this core node does not move it.
     last_beat: Option<Instant>,
-    /// When the first heartbeat arrived, or the last that ended a silence or a pause of this core node.
+    /// When heartbeats began to arrive, or last resumed after a silence of the node or a pause of this core node.
     returned_at: Option<Instant>,
     /// When the process was reported to have exited, if no heartbeat has arrived since.
     gone_at: Option<Instant>,
@@ -118,15 +118,14 @@ impl Detector {
             let ReplicaId { node, incarnation } = replica;
             let (turns, without_quorum, silent) = (Vec::new(), Vec::new(), Vec::new());
             let rate = Rate::default();
-            let (last_beat, returned_at, gone_at) = (None, None, None);
             let timeout = self.suspicion.saturating_mul(self.backoff);
             let heard = Liveness {
                 incarnation,
                 at: now,
                 timeout,
-                last_beat,
-                returned_at,
-                gone_at,
+                last_beat: None,
+                returned_at: None,
+                gone_at: None,
                 turns,
                 without_quorum,
                 silent,
@@ -293,7 +292,7 @@ impl Detector {
         heard.is_some_and(|heard| heard.without_quorum.binary_search(&group).is_ok()) || off.contains_key(&leader)
     }
 
-    /// Whether a leader reports that it lacks a quorum, and nothing else.
+    /// Whether a leader reports that it lacks only a quorum. Its heartbeat then lists the group twice.
     pub(super) fn only_lacks_quorum(&self, leader: ReplicaId, group: GroupId) -> bool {
         let heard = self.nodes.get(&leader.node).filter(|heard| heard.incarnation == leader.incarnation);
         heard.is_some_and(|Liveness { without_quorum: groups, .. }| {

@@ -264,7 +264,7 @@ impl Planner {
         let is_expected = &|replica: ReplicaId| {
             state.is_current(replica) && (detector.is_expected(replica, now) || reach.is_avoided(replica.node))
         };
-        let evidence = Evidence { state, detector, well: &well, patience: self.timeout(detector), now };
+        let evidence = Evidence { state, detector, well: &well, timeout: self.timeout(detector), now };
         let (mut load, mut plan) = (Load::of(state), Vec::new());
         for record in state.groups() {
             let group = record.active().group;

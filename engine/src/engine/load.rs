@@ -229,8 +229,8 @@ impl Engine {
         for (group, needs_review) in self.groups.iter().zip(&mut self.needs_review).filter(|(_, needs)| **needs) {
             if group.is_unled(&self.shared, now) {
                 let only_lacks_quorum = group.leads() && !group.is_unfit(&self.shared, now);
-                let is_twice = only_lacks_quorum && self.shared.feature_version >= FeatureVersion::V6;
-                unled.extend(core::iter::repeat_n(group.id(), 1 + usize::from(is_twice)));
+                let is_listed_twice = only_lacks_quorum && self.shared.feature_version >= FeatureVersion::V6;
+                unled.extend(core::iter::repeat_n(group.id(), 1 + usize::from(is_listed_twice)));
             } else {
                 *needs_review = group.is_waiting_leader();
             }

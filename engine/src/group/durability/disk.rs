@@ -3,8 +3,9 @@
 //! A leader's own disk must be among the W, so a slow one delays every write. A replica with an unfit disk reports its group as
 //! [unled](crate::engine::Engine::unled), and the core chooses another leader. No safety rule depends on this.
 //!
-//! Time alone does not clear a slow disk, because an idle one shows nothing. Only fast syncs do, so the recorder keeps a slow disk
-//! syncing. One that is slow only under load passes that test, so each relapse doubles the time for which it must be fast.
+//! Time alone does not clear a slow disk, because an idle disk gives no measurement. Only fast syncs clear it, so the
+//! recorder probes it with empty batches. A disk that is slow only under load passes those probes, so each relapse doubles
+//! the time for which it must be fast.
 //!
 //! # Time and units
 //! The host's monotonic clock.
@@ -35,14 +36,16 @@ pub(crate) struct DiskHealth {
     is_full: bool,
     resigns_until: Instant,
     slow: Option<Slow>,
+    /// Until when a new slow period counts as a relapse.
     relapses_until: Instant,
+    /// How often relapses have doubled [`RECOVERY`].
     doublings: u32,
 }
 
 /// The progress of a slow disk toward its recovery.
 #[derive(Debug)]
 struct Slow {
-    /// A longer sync is slow.
+    /// A sync that takes longer counts as slow.
     sync_max: Duration,
     was_last_slow: bool,
     /// When the last sync ended.
