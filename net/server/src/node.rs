@@ -72,7 +72,8 @@ pub use pending::{Pending, Reply};
 
 /// How long a stop waits for the sink to close its file. That thread has the lowest priority.
 const SINK_FILE_GRACE: Duration = Duration::from_secs(10);
-/// `quorate stop` reads a failure to save from `/healthz`, which may take a second to answer.
+/// How long the admin listener stays open after a failed save, so that `quorate stop` can read the failure from
+/// `/healthz`. That may take a second to answer.
 const FAILURE_SHOWN_FOR: Duration = Duration::from_secs(3);
 
 /// Why a node did not start.

@@ -196,7 +196,8 @@ impl Leading<'_> {
         while self.send_chunk(shared, now, position, peer, to) && self.send_pieces(shared, now, position, peer, to) {}
     }
 
-    /// Sends what fits the window of a divided chunk, whose whole length has been paced already. Returns whether no piece is left.
+    /// Sends as many pieces of a divided chunk as the window allows. They are not paced, because the whole chunk was.
+    /// Returns whether no piece is left.
     fn send_pieces(&mut self, shared: &mut Shared, now: Instant, position: usize, peer: usize, to: ReplicaId) -> bool {
         let message_epoch = self.epoch();
         let Progress::Snapshot(send) = &mut self.leader.peers[peer].progress else { return true };

@@ -111,7 +111,7 @@ pub(crate) struct SnapshotSend {
     /// First unsent entry after the snapshot's base.
     pub(crate) next: LogIndex,
     pub(crate) cursor: SnapshotSender,
-    /// While it is set, no entries are sent.
+    /// The chunk that is being sent in pieces. No entries are sent meanwhile.
     pub(crate) divided: Option<DividedChunk>,
     /// Chunks sent and chunks acknowledged.
     pub(crate) sent: u32,
@@ -132,7 +132,7 @@ pub(crate) struct SnapshotSend {
 #[derive(Debug, Hash)]
 pub(crate) struct DividedChunk {
     pub(crate) pieces: Pieces,
-    /// The last entry that was applied when it was taken, and its time.
+    /// The last applied entry when the chunk was encoded, and its time.
     pub(crate) at: crate::base::ids::EntryId,
     pub(crate) time: LogTime,
     pub(crate) is_last: bool,

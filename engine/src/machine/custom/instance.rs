@@ -356,7 +356,7 @@ impl Instance {
         Some((object.definition.name, self.head.version))
     }
 
-    /// Whether it has had a state, and this replica could not receive or restore that.
+    /// Whether the instance has had a state that this replica could not receive or restore.
     pub(super) fn lacks_state(&self) -> bool {
         match self.body {
             Body::Live(_) | Body::Stored(_) => false,
@@ -365,7 +365,7 @@ impl Instance {
         }
     }
 
-    /// Returns the fault that would outlast a resumption, because this replica has no state to run.
+    /// Returns the fault that `MACHINE.RESUME` cannot clear, because this replica has no state to run.
     pub(super) fn lasting_fault(&self) -> Option<&str> {
         self.head.fault.as_deref().filter(|_| self.live_version().is_none())
     }

@@ -264,7 +264,7 @@ impl Instances {
         }
         let result = self.change(at.slot, key, |instance, reply| instance.call(entry, write, reply));
         if !self.unsaved.is_empty() && matches!(result, Some(Ok(()))) {
-            self.retry_after_resumption(at.slot, key);
+            self.forget_failure_if_resumed(at.slot, key);
         }
         match result {
             // An upgrade's answer must not depend on the machine, as a request id would store it (I1).

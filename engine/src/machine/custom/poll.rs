@@ -22,7 +22,7 @@ const STREAK_MAX: u8 = 3;
 const STREAK_NS: u64 = 600_000_000_000;
 /// More than a group has members.
 const VOTES_MAX: usize = 64;
-/// Begins the vote of a member that has received no state, and so has nothing that a repair could destroy.
+/// The prefix of the vote of a member that has received no state, and so has nothing that a repair could destroy.
 const NO_STATE: &str = "a replica has no state: ";
 
 /// A replica's digest, or its fault.

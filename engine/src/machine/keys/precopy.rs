@@ -32,7 +32,7 @@ const CATCH_UP_STEPS: usize = 64;
 const CATCH_UP_BYTES_MAX: usize = 16 << 20;
 /// The credit that a new attempt gets at once. It bounds the steps that follow.
 const RETRY_CREDIT_MAX: usize = 64 << 20;
-/// An item of this length or more has these four bytes in place of its length, which follows in eight bytes.
+/// Marks an item that is at least this long. The marker replaces its 4-byte length, and an 8-byte length follows.
 const LONG_ITEM: u32 = u32::MAX;
 
 /// Named elements in an order. Reading fails with [`Changed`] if memory is damaged.
@@ -301,7 +301,7 @@ pub(in crate::machine) fn push_item_with<R>(out: &mut Vec<u8>, write: impl FnOnc
     result
 }
 
-/// Completes the item that begins at `at` and ends with `out`.
+/// Writes the marker and the 8-byte length of the item that extends from `at` to the end of `out`.
 #[cold]
 fn insert_long_length(out: &mut Vec<u8>, at: usize) {
     let start = at + size_of::<u32>();

@@ -7,21 +7,21 @@
 //! # Bounds
 //! A few times the size of what keeps moving. Like credit, it does not count against the copy rate.
 
-/// So many restarts in a row are left to the credit of a new attempt.
+/// This many restarts in a row add no allowance, because each new attempt gets credit of its own.
 const FREE_RESTARTS: u32 = 2;
 /// A slot is late once it has sent twice the keys that it began with, and this many more.
 const FREE_KEYS: usize = 16;
 /// A chunk that begins a key of a late slot adds this fraction of its length to the later ones.
 const LATE_DIVISOR: usize = 8;
 
-/// What the sender knows of the race with one slot.
+/// The extra bytes that the chunks of one slot may have, and the evidence that the slot outruns its copy.
 #[derive(Debug, Default, Hash)]
 pub(super) struct Allowance {
     /// How many keys may be sent before the slot is late. `None` before the first one.
     keys_left: Option<usize>,
     has_late_key: bool,
     late_bytes: usize,
-    /// The restarts since a value in steps was last completed, and what they have earned.
+    /// The restarts since a value that is sent in steps was last completed, and the bytes that they add.
     restart_count: u32,
     restart_bytes: usize,
     last_chunk_bytes: usize,

@@ -60,7 +60,7 @@ impl GroupBackup {
         self.0.replica.state().unstored_keys()
     }
 
-    /// Describes the first instance whose state it lacks, or the machines that it was read with cannot restore.
+    /// Describes the first instance whose state is missing from the backup, or is rejected by its machine's `restore`.
     #[doc(hidden)]
     #[must_use]
     pub fn instance_without_state(&self) -> Option<String> {

@@ -61,7 +61,7 @@ pub struct Incomplete {
 }
 
 impl Incomplete {
-    /// Returns where the log ends. It has everything else.
+    /// Returns where the log ends. The log holds all data apart from such instances.
     #[must_use]
     pub fn end(&self) -> End {
         self.end
@@ -105,7 +105,7 @@ struct Checkpoints {
 }
 
 impl Checkpoints {
-    /// Lets a group have the checkpoint that it waits for or needs again, if nothing prevents that any longer.
+    /// Schedules a group's checkpoint if it was blocked or has omitted an instance, and nothing prevents a new one.
     #[cold]
     fn retry(&mut self, position: usize, track: &Track, group: &Group) {
         let is_due = self.due.contains(&position);

@@ -57,7 +57,7 @@ impl Termination {
         self.failure.get()
     }
 
-    /// Records that a stop has not saved all data. What else can be saved still is.
+    /// Records that a stop has not saved all data. The node goes on saving the rest.
     pub(crate) fn record_unsaved(&self, message: String) {
         tracing::error!("{message}");
         let _ = self.failure.set(NodeFailure { kind: FailureKind::Storage, message });

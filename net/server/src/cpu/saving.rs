@@ -125,7 +125,7 @@ impl Wal {
     }
 }
 
-/// A log that lacks only an instance is kept, and the stop fails.
+/// Accepts a log that lacks only the state of an instance, and records that as the node's failure.
 fn accept_incomplete(env: &Env, saved: io::Result<End>) -> io::Result<End> {
     saved.or_else(|error| {
         let incomplete: Incomplete = error.downcast()?;

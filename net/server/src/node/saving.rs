@@ -29,7 +29,7 @@ pub(super) fn is_due(facts: &Facts, shared: &Shared) -> bool {
     obstacle(facts, shared).is_none() && facts.settings.node().cache.is_empty() && !shared.termination.forbids_saving()
 }
 
-/// What it cannot save becomes the node's failure.
+/// Saves the node's data. An error is recorded as the node's failure.
 pub(super) fn save(
     dir: &mut WalDir,
     cpus: &[CpuThread],

@@ -42,9 +42,9 @@ struct Ready {
 /// How the wait for a node has ended.
 enum Outcome {
     Stopped,
-    /// With the node's own words.
+    /// The node has reported this failure.
     Failed(String),
-    Late,
+    TimedOut,
 }
 
 pub(in crate::cli) fn run(Arguments { cluster, timeout, endpoint }: &Arguments) -> Result<Exit, Failure> {
@@ -76,13 +76,13 @@ pub(in crate::cli) fn run(Arguments { cluster, timeout, endpoint }: &Arguments) 
             waits.push((node, asked.map(|_| admin.map(watch))));
         }
         for (node, wait) in waits {
-            match wait.map(|wait| wait.map(|thread| thread.join().unwrap_or(Outcome::Late))) {
+            match wait.map(|wait| wait.map(|thread| thread.join().unwrap_or(Outcome::TimedOut))) {
                 Ok(Some(Outcome::Stopped)) => write_output(&format!("node {node} has stopped"))?,
                 Ok(Some(Outcome::Failed(why))) => {
                     exit = Exit::Failed;
                     unknown.push(format!("node {node} has not stopped cleanly: {}", escaped(&why)));
                 }
-                Ok(Some(Outcome::Late)) => {
+                Ok(Some(Outcome::TimedOut)) => {
                     unknown.push(format!("node {node} has not finished saving after {timeout} s; see its log"));
                 }
                 Ok(None) => unknown.push(format!(
@@ -105,7 +105,8 @@ fn check(address: &str, endpoint: &Door, (cluster, node): (&str, u16)) -> Result
     Ok(Ready { node, asker, admin })
 }
 
-/// `login` has the node's RESP address, whose host its certificate names.
+/// Waits until a node closes its admin listener, and polls it for a failure meanwhile. `login` holds the node's RESP
+/// address, because the certificate of the admin listener names that host.
 fn wait_until_closed(admin: SocketAddr, login: (&str, &Security), is_late: impl Fn() -> bool) -> Outcome {
     let mut failure = None;
     loop {
@@ -117,7 +118,7 @@ fn wait_until_closed(admin: SocketAddr, login: (&str, &Security), is_late: impl 
             Ok(_) | Err(_) => {}
         }
         if is_late() {
-            return failure.map_or(Outcome::Late, Outcome::Failed);
+            return failure.map_or(Outcome::TimedOut, Outcome::Failed);
         }
         std::thread::sleep(POLL_EVERY);
     }

@@ -1,8 +1,9 @@
 //! The instances whose state this replica could not save, or does not have.
 //!
 //! A `snapshot` that panics must not stop the copy of its whole group, so its record is written without a state. The replica
-//! remembers that failure. It has the instance frozen, so that no further input is accepted, and its write-ahead log keeps the last
-//! checkpoint. The failure is forgotten when the instance is loaded, deleted, or changed after a resumption.
+//! remembers that failure. It requests a freeze of the instance, so that no further input is accepted, and its
+//! write-ahead log keeps the last checkpoint. The failure is forgotten when the instance is loaded, deleted, or changed
+//! after `MACHINE.RESUME`.
 //!
 //! # Threads
 //! One. Snapshots are taken through shared references, and the mutex and the atomic only keep the state `Sync`.
@@ -21,14 +22,14 @@ use crate::machine::keys::key::Key;
 #[derive(Debug, Default)]
 pub(super) struct Failures {
     last: Mutex<BTreeMap<Name, Failure>>,
-    /// Of all failures so far. Relaxed: one thread uses it.
+    /// How many snapshots have failed so far. Relaxed: one thread uses it.
     count: AtomicU64,
 }
 
 #[derive(Debug)]
 struct Failure {
     reason: String,
-    /// Of the instance at that time.
+    /// The generation of the instance when its snapshot failed.
     generation: LogIndex,
     is_reported: bool,
 }
@@ -61,7 +62,8 @@ impl Instances {
         self.unsaved.count.load(Ordering::Relaxed)
     }
 
-    /// Returns up to `max` requests to freeze the instances whose snapshot has failed. Only the first one for each has a fault.
+    /// Returns up to `max` requests to freeze the instances whose snapshot has failed. Only the first request for
+    /// an instance carries the fault, so that it is reported once.
     pub(crate) fn unsaved_freezes(&self, max: usize) -> Vec<Chore> {
         let freeze = |((slot, key), failure): (&Name, &mut Failure)| {
             let instance = self.get(*slot, key.as_bytes())?;
@@ -92,9 +94,9 @@ impl Instances {
         }
     }
 
-    /// Forgets the failure of an instance that has just run, unless it is still to be frozen for that.
+    /// Forgets the failure of an instance that has just run, unless the freeze for that failure is still to come.
     #[cold]
-    pub(super) fn retry_after_resumption(&mut self, slot: Slot, key: &[u8]) {
+    pub(super) fn forget_failure_if_resumed(&mut self, slot: Slot, key: &[u8]) {
         let (name, generation) = ((slot, Key::new(key)), self.get(slot, key).map(Instance::generation));
         let mut failures = self.unsaved.lock();
         if failures.get(&name).is_some_and(|failure| Some(failure.generation) != generation) {

@@ -36,7 +36,7 @@ pub(in crate::cli) struct Catalog {
     /// One for each group. Earlier releases wrote none.
     #[serde(default)]
     unstored: Vec<Unstored>,
-    /// For each group that has been read here, by its first slot, an instance whose state it lacks.
+    /// An instance without state for each checked group that has one, by the first slot of the group.
     #[serde(skip)]
     lacking: BTreeMap<Slot, String>,
     floors: Floors,
@@ -106,7 +106,7 @@ impl Catalog {
         Ok(group)
     }
 
-    /// As [`Catalog::read_group`], and remembers what the group lacks.
+    /// Reads a group as [`Catalog::read_group`] does, and records whether it lacks the state of an instance.
     pub(super) fn check_group(&mut self, slots: SlotRange, machines: &Machines) -> anyhow::Result<GroupBackup> {
         let group = self.read_group(slots, machines)?;
         self.lacking.extend(group.instance_without_state().map(|instance| (slots.first, instance)));
