@@ -45,6 +45,7 @@ pub(crate) struct MemoryLimits {
 struct NodeLimit {
     limit: usize,
     target: usize,
+    /// The limit for requests that only trim or delete. It does not rise while the node has no room.
     trimming_limit: usize,
 }
 
@@ -68,13 +69,13 @@ impl MemoryLimits {
 
     /// Replaces the report of a node, which arrives when this CPU holds `used_bytes`.
     pub(crate) fn record(&mut self, node: NodeId, pressure: Option<Pressure>, used_bytes: usize) {
-        let earlier = self.by_node.remove(&node).filter(|it| it.limit == 0).map_or(usize::MAX, |it| it.trimming_limit);
+        let previous = self.by_node.remove(&node).filter(|it| it.limit == 0).map_or(usize::MAX, |it| it.trimming_limit);
         if let Some(Pressure { room_bytes, excess_bytes }) = pressure {
             let [room, excess] = [room_bytes, excess_bytes].map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
             let limit = if room == 0 { 0 } else { used_bytes.saturating_add(room) };
             let target = if excess == 0 { usize::MAX } else { used_bytes.saturating_sub(excess) };
             let trimming_limit = limit.max(used_bytes).saturating_add(TRIMMING_BYTES);
-            let trimming_limit = if room == 0 { trimming_limit.min(earlier) } else { trimming_limit };
+            let trimming_limit = if room == 0 { trimming_limit.min(previous) } else { trimming_limit };
             self.by_node.insert(node, NodeLimit { limit, target, trimming_limit });
         }
         self.update_lowest();

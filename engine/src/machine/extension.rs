@@ -274,7 +274,7 @@ pub(crate) fn revise_collections(bytes: &mut [u8], version: FeatureVersion) {
 }
 
 /// Returns the offset and the new bytes of the field that limits the reply to a write, carried or not; `None` if it takes no limit.
-/// They include the marks of its [`revision`].
+/// The new bytes include the marks of its [`revision`].
 #[inline]
 pub(crate) fn reply_limit(
     command: &Command<'_>,
@@ -297,7 +297,7 @@ pub(crate) fn reply_limit(
 
 /// Shares a number of bytes for replies among the commands within an encoded one that take a limit.
 ///
-/// Each claim may have them all, because its entries stay in the stream if the reply of a transaction is dropped.
+/// Each `XCLAIM` gets the whole limit, because its entries stay in the stream if the reply of a transaction is dropped.
 fn set_reply_limit(bytes: &mut [u8], version: FeatureVersion, bytes_max: usize) {
     let (mut count, mut claim_count) = (0_usize, 0);
     edit_each(bytes, &mut |leaf| {

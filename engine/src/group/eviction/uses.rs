@@ -1,10 +1,10 @@
-//! The uses of keys that only a leader learns of, until the shard counts them for eviction.
+//! Buffers the key accesses that only a leader sees, until the shard counts them for eviction.
 //!
 //! The keys that a request names are counted where it enters the cluster. That leaves the streams of machines, the undeclared
 //! keys of scripts, and the writes that run long after their request: staged ones, and those of the delay buffer.
 //!
 //! # Bounds
-//! The shard takes them in each turn. Beyond [`BYTES_MAX`] they are not counted, which only changes an estimate.
+//! The shard takes them in each turn. Accesses beyond [`BYTES_MAX`] are dropped, which only skews an estimate.
 
 use crate::base::ids::Slot;
 use crate::machine::command::{Command, items, push_item};

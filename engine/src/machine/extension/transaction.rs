@@ -181,7 +181,7 @@ pub(crate) enum Verdict {
 pub(crate) struct Limits {
     pub(crate) answer_bytes_max: usize,
     pub(crate) value_bytes_max: usize,
-    /// Decides how the limits are stated.
+    /// The feature version, which decides how the limits are encoded.
     pub(crate) version: FeatureVersion,
 }
 

@@ -261,7 +261,7 @@ pub(in crate::machine) fn takes_reply_limit(command: &Command<'_>) -> bool {
     spec_of(command).is_some_and(|spec| spec.takes_reply_limit)
 }
 
-/// Whether `time` states that below feature version 6.
+/// Whether its `time` holds the reply limit below feature version 6.
 #[inline]
 pub(in crate::machine) fn takes_limit_in_time(command: &Command<'_>) -> bool {
     spec_of(command).is_some_and(|spec| spec.pops && !spec.descriptor.needs_wall_clock)
@@ -320,7 +320,7 @@ pub(in crate::machine) trait Steps {
     /// Returns the most bytes that the writes may still have.
     fn room_bytes(&self) -> usize;
 
-    /// Returns how many of them a reply may have that must be kept, such as one under a request id.
+    /// Returns how many of those bytes a reply may take if it must be stored, as under a request id.
     fn reply_room_bytes(&self) -> usize {
         self.room_bytes()
     }

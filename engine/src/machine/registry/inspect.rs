@@ -303,7 +303,7 @@ impl<'a> Command<'a> {
         if self.is_leaf() { visit(self) } else { self.nested().for_each(|nested| nested.for_each_leaf(visit)) }
     }
 
-    /// Calls `visit` for each key that counts as used for eviction. To delete a key is no use.
+    /// Calls `visit` for each key that counts as used for eviction. A deletion does not count.
     #[inline]
     pub(crate) fn visit_used_keys(&self, mut visit: impl FnMut(&'a [u8])) {
         self.executed().for_each_leaf(&mut |leaf| {

@@ -47,6 +47,8 @@ const REPLY_TOO_LONG: &str = "ERR the reply does not fit limits.output_max, so n
 const OUT_OF_MEMORY: &str = "OOM the writes do not fit node.memory_max, so nothing was done; delete keys or add memory";
 const TOO_MANY_KEYS: &str = "ERR the slot has more than 131072 keys that begin like the pattern, too many for KEYS in a script or transaction, so nothing was done; use SCAN";
 const NEEDS_UPGRADE: &str = "ERR in a script, this command needs feature version 4; run `quorate upgrade finalize`";
+const LONG_NEEDS_UPGRADE: &str =
+    "ERR a command with so many arguments needs feature version 6; run `quorate upgrade finalize`";
 const UNDECLARED: &str = "ERR the script used a key that matches sink.read_through and is not in memory, so nothing was done; \
     declare it in KEYS";
 /// The time of a call whose cost is not estimated.
@@ -131,7 +133,7 @@ struct Progress {
     growth: usize,
     /// `None` unless it is a script or a transaction.
     removals: Option<Removals>,
-    /// Its growth through the last write that only its removals can justify.
+    /// Its growth up to the last write that did not fit. Its removals must cover that in the end.
     overdraft: usize,
     /// Whether the running command moves an element. It adds that before it removes it.
     is_moving: bool,
@@ -658,7 +660,7 @@ impl Evaluation<'_> {
         }
     }
 
-    /// Whether a write that does not fit may run until the end of the request shows what that has removed.
+    /// Whether a write that does not fit may run for now. The end of the request checks that enough was removed.
     #[cold]
     fn may_advance(&self, growth: usize) -> bool {
         let excess = (self.progress.growth + growth).saturating_sub(self.scope.limits.growth_bytes);
@@ -750,8 +752,7 @@ impl Calls for Evaluation<'_> {
         } else if version < FeatureVersion::V4 && (is_wide || command.min_version() >= FeatureVersion::V4) {
             answer.error(NEEDS_UPGRADE);
         } else if version < FeatureVersion::V6 && collections::is_long(command) {
-            answer
-                .error("ERR a command with so many arguments needs feature version 6; run `quorate upgrade finalize`");
+            answer.error(LONG_NEEDS_UPGRADE);
         } else if self.abort.is_none() && !answer.try_within(bytes_max, |answer| self.run_one(command, answer)) {
             self.abort("ERR a reply within the script is longer than 4 MiB, so nothing was done; read less at a time");
         }

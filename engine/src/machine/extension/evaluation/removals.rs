@@ -1,8 +1,8 @@
 //! Decides how much a script or transaction may add on a full node, from what it removes.
 //!
-//! A queue's workers must go on, since they empty the node, although they add locks and results. Its producers must not, although
-//! they delete keys and trim logs. A worker is recognised by taking an element: it pops, moves or names it, or trims a key
-//! whose elements it has read.
+//! A queue's workers empty the node, so they must be admitted although they add locks and results. Its producers must be
+//! refused, although they delete keys and trim logs. A request counts as a worker's if it *takes* an element: it pops or
+//! moves one, removes one by name, or trims a key whose elements it has read.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use crate::machine::keys::key::Key;
 
 /// A request may add this much more than it removes: the locks and events of the jobs that it takes.
 const BOOKKEEPING_BYTES: usize = 64 << 10;
-/// A running request may be this far ahead of its removals. Its draft takes memory that a full node lacks.
+/// A running request may add this much before it removes it. The bound is low, because its draft takes memory too.
 const ADVANCE_BYTES: usize = 4 << 20;
 
 /// What one request has removed.

@@ -293,7 +293,7 @@ fn read(steps: &mut dyn Steps, command: &Command<'_>, answer: &mut AnswerSink<'_
     let counts = room::share(sizes, steps.reply_room_bytes().min(bytes_max) / 2);
     let (mut found, mut bytes, mut names_bytes) = (Vec::new(), 0, 0);
     for (((key, id), count), first_bytes) in query.streams().zip(counts).zip(first_sizes) {
-        // Such a reply aborts the whole request.
+        // The reply is too long already, which aborts the whole request.
         if bytes > answer.room_bytes() {
             break;
         }

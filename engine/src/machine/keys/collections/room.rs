@@ -1,8 +1,9 @@
 //! Decides what a command does when its reply may not fit.
 //!
-//! A caller takes a short reply to `XCLAIM` for entries that are gone, so it does everything, or fails without effect. A pop takes
-//! *up to* its count: what fits, and at least one element, so that a loop always drains the key. A reader of streams continues
-//! from its last id, so `XREAD` and `XREADGROUP` may return fewer entries, which the streams share.
+//! - `XCLAIM` claims everything or fails without effect, because a caller would take a missing entry for a deleted one.
+//! - A pop takes as many elements as fit, up to its count. It takes at least one, so that a loop always drains the key.
+//! - `XREAD` and `XREADGROUP` may return fewer entries, because a reader continues from its last id. Their streams share
+//!   the available bytes.
 //!
 //! Every replica must decide alike, so the leader puts the [reply limit](crate::machine::extension) into the entry. A pop from
 //! before feature version 6 has it in `time`, and takes at most [`ELEMENTS_MAX`] elements.
@@ -13,7 +14,7 @@ use crate::machine::extension::Extension;
 use crate::machine::keys::strings::STRING_BYTES_MAX;
 
 const TOO_LONG: &str =
-    "ERR the reply would be too long (at most half of limits.output_max), so nothing was done; claim less at a time";
+    "ERR the reply would be too long (at most half of limits.output_max), so nothing was done; claim fewer entries";
 /// The most that a reply adds to a popped element, with its score.
 const FRAMING_BYTES: usize = 40;
 

@@ -94,9 +94,9 @@ fn pop(steps: &mut dyn Steps, command: &Command<'_>, answer: &mut AnswerSink<'_>
     let wanted = i64::try_from(count.unwrap_or(1).min(PICKS_MAX)).unwrap_or(0);
     let mut picked = pick(collection_of(steps.keys(), command.key, Kind::Set)?, wanted, command.time)?;
     // The entry holds them twice, with the reply. A node that lacks the memory for a large entry must still drain the set.
-    let room_bytes =
-        if steps.affords(steps.popped_bytes_max(answer), 0) { steps.room_bytes() } else { steps.reply_room_bytes() };
-    let limit = PopLimit::bytes(steps.popped_bytes_max(answer).min(room_bytes / 3));
+    let bytes_max = steps.popped_bytes_max(answer);
+    let room_bytes = if steps.affords(bytes_max, 0) { steps.room_bytes() } else { steps.reply_room_bytes() };
+    let limit = PopLimit::bytes(bytes_max.min(room_bytes / 3));
     picked.truncate(limit.count(picked.iter().map(|(name, _)| name.len())));
     let picked = picked.into_iter().map(member_of);
     let removal = (picked.len() > 0).then(|| build("srem", [command.key].into_iter().chain(picked.clone())));

@@ -117,12 +117,12 @@ impl Spec {
         self.reveals()
     }
 
-    /// What it does depends on the [room](super::room) for its reply.
+    /// Marks a command whose effect depends on the [limit](super::room) of its reply.
     pub(super) const fn limits_reply(self) -> Self {
         Self { takes_reply_limit: true, ..self }
     }
 
-    /// It may give a stream its identity.
+    /// Marks a command that may give a stream its identity.
     pub(super) const fn identifies(self) -> Self {
         Self { identifies: true, ..self }
     }

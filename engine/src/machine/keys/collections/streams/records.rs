@@ -85,7 +85,7 @@ impl<'a> Stream<'a> {
         self.records.len() > 0
     }
 
-    /// Returns the number that tells it from other streams that have had its key, if it has one. That is never 0.
+    /// Returns the nonzero number that distinguishes it from other streams that have had its key, if it has one.
     pub(crate) fn identity(self) -> Option<u64> {
         self.records.get(IDENTITY).map(|mut value| u64::from_be_bytes(take(&mut value)))
     }

@@ -232,7 +232,8 @@ impl Resp {
         self.gates.is_changing_users = true;
     }
 
-    /// Holds later requests until the `XRANGE` of a change stream is answered. Backpressure does not see what that has gathered.
+    /// Holds later requests until the `XRANGE` of a change stream is answered. Backpressure does not count the changes
+    /// that it has gathered so far.
     pub(crate) fn begin_range(&mut self, sequence: u64) {
         self.gates.after_range = sequence + 1;
     }

@@ -76,7 +76,7 @@ impl Reader {
         }
     }
 
-    /// Has it scan until its range ends, its count is reached, or it has more than `bytes_max`.
+    /// Makes the reader scan until its range ends, its count is reached, or it has gathered more than `bytes_max`.
     pub(super) fn gather_range(&mut self, bytes_max: usize) {
         self.range = Some(Gathered { found: Found::default(), bytes_max });
     }
