@@ -304,7 +304,7 @@ impl Leading<'_> {
         if self.replica.state.has_events() {
             return true;
         }
-        // Every write asks, so a search that finds nothing is not repeated.
+        // Every write calls this, so a search that has found nothing is not repeated.
         if self.leader.emissions.quiet_view != view && !self.has_unapplied_input(shared, view, None) {
             self.leader.emissions.quiet_view = view;
         }

@@ -106,7 +106,7 @@ pub(in crate::group) struct Evaluations {
     is_database_stalled: bool,
     /// Whether the first request waits for a load, and so holds up no other connection.
     is_passable: bool,
-    /// When the request arrived that has left the queue to run.
+    /// The arrival time of the request that has left the queue and is running.
     running_since: Option<Instant>,
     unapplied: Unapplied,
     /// What is published when an entry is applied, below feature version 5: channels and messages as items.
@@ -132,8 +132,9 @@ struct Queued {
     key: WaiterKey,
     slot: Slot,
     after: LogIndex,
-    /// When it arrived, and the last entry then.
+    /// When it arrived.
     since: Instant,
+    /// The last entry of the log when it arrived.
     last_before: LogIndex,
     is_evaluated: bool,
     /// Whether it waits until it can be answered without an entry.
@@ -175,7 +176,7 @@ impl Unapplied {
             if command.as_ref().is_some_and(|it| is_versioned_write(it) || watches::is_bookkeeping(it)) {
                 return;
             } else if command.as_ref().and_then(KeyClock::before_outage).is_some() {
-                // Key time goes on evenly. As a barrier, the ticks of a slow group would starve the queue.
+                // This tick leaves key time unchanged. If it were a barrier, a slow group would starve the queue.
                 return drafts.clear();
             }
             let Some(command) = command.filter(is_local) else {
@@ -274,7 +275,7 @@ impl Evaluations {
         self.queue.iter().take(PASSED_MAX).map(|queued| queued.since).min()
     }
 
-    /// Returns when the oldest request arrived that is queued or running, apart from the claims that have gone ahead.
+    /// Returns the arrival time of the oldest queued or running request, ignoring woken claims, which skip the queue.
     pub(super) fn backlog_since(&self) -> Option<Instant> {
         earlier(self.running_since, self.queue.iter().find(|queued| !queued.is_woken).map(|queued| queued.since))
     }

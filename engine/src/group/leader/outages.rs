@@ -53,16 +53,18 @@ struct Tracking {
     /// Where logged time stops if `due` passes. It is earlier than `due` when an idle thread may have stalled before
     /// its alarm.
     stop: Instant,
-    /// For each item of [`Positions`], its value and since when it has had that.
+    /// For each item of [`WaitProgress`], its value and since when it has had that.
     waits: [Option<(u64, Instant)>; 4],
     /// The last entry that may grant a lease or submit a request.
     expected: LogIndex,
+    /// Until when the group counts as refusing requests.
     refuses_until: Instant,
 }
 
-/// For each thing that a renewal may wait for: `None` if it is not in the way, or a number that changes when it makes
-/// progress.
-type Positions = [Option<u64>; 4];
+/// One item for each thing that can delay a renewal: commits, the confirmation of unlogged renewals, the queue of
+/// evaluated requests, and the acceptance of requests. An item is `None` if it delays nothing, and otherwise a number
+/// that changes when it makes progress.
+type WaitProgress = [Option<u64>; 4];
 
 impl Outages {
     pub(super) const NONE: Self = Self { due: Instant(u64::MAX), tracking: None };
@@ -92,13 +94,13 @@ impl Outages {
         now > self.due
     }
 
-    /// Returns the last instant up to `now` that counts.
+    /// Returns the last instant up to `now` that counts toward logged time.
     fn counted_until(&self, now: Instant) -> Instant {
         self.tracking.as_ref().filter(|_| self.is_due(now)).map_or(now, |tracking| tracking.stop)
     }
 
-    /// Returns when the oldest wait last made progress.
-    fn record_positions(&mut self, now: Instant, positions: Positions) -> Option<Instant> {
+    /// Records the current progress, and returns when the oldest wait last made any.
+    fn record_progress(&mut self, now: Instant, positions: WaitProgress) -> Option<Instant> {
         let waits = &mut self.tracking.get_or_insert_default().waits;
         for (wait, position) in waits.iter_mut().zip(positions) {
             let unchanged = wait.filter(|(before, _)| Some(*before) == position);
@@ -112,6 +114,7 @@ impl Outages {
     }
 }
 
+/// Unless the group makes progress by `due`, logged time stops at `stop`.
 struct Horizon {
     stop: Instant,
     due: Instant,
@@ -251,7 +254,7 @@ impl Leading<'_> {
             leader.evaluations.blocked_since().map(|since| since.0),
             (is_overloaded || leader.is_closing || leader.stuck().is_some()).then_some(0),
         ];
-        leader.outages.record_positions(now, positions)
+        leader.outages.record_progress(now, positions)
     }
 }
 

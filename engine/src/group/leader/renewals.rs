@@ -66,7 +66,7 @@ impl Spread {
         self.again_at
     }
 
-    /// Returns the last confirmed renewal, if a later one waits.
+    /// Returns the number of the last confirmed renewal, if a later one awaits its confirmation.
     pub(super) fn awaited_after(&self) -> Option<u64> {
         (!self.unconfirmed.is_empty()).then_some(self.confirmed)
     }

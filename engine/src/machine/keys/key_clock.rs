@@ -29,7 +29,7 @@ impl KeyClock {
         (command.op == Op::Tick && clock.is_set()).then_some(clock)
     }
 
-    /// Returns the clock before a tick that only adds downtime, as one does that skips an outage.
+    /// Returns the clock before a tick, if the tick only adds downtime. Such a tick skips an outage.
     #[inline]
     pub(crate) fn before_outage(tick: &Command<'_>) -> Option<Self> {
         let (clock, (before, _)) = (Self::of_tick(tick)?, Self::decode(tick.value)?);
