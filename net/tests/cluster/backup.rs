@@ -118,7 +118,7 @@ fn a_restored_node_keeps_its_data_until_the_cluster_is_formed_as_it_was_restored
     let (backup, flags) = (cluster.folder().join("backup"), ["--create", "--cluster-id", "new"]);
     ask(&cluster, 1, "SET key kept");
     assert_eq!(verb(&cluster, &["backup", text(&backup)], 1).0, 0);
-    ALL.iter().for_each(|node| cluster.node_mut(*node).kill());
+    cluster.kill_together(&ALL);
     cluster.node(1).lose_disk();
     for node in ALL {
         assert_eq!(restore(&cluster, node, &backup, &flags[1..]).0, 0);

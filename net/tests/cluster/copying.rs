@@ -7,7 +7,7 @@ use quorate::local_cluster::Child;
 
 use super::daemons::{Cluster, Shape, quorate, until};
 use super::database::Database;
-use super::operator::{accept_loss, kill, wait_for_change, wait_for_reply};
+use super::operator::{accept_loss, wait_for_change, wait_for_reply};
 use super::resp::{Reply, Resp};
 use super::sink::{on_one_server, with_sink};
 
@@ -163,7 +163,7 @@ fn a_cluster_that_loses_its_data_does_not_empty_the_target() {
     let (mut source, target) = (Cluster::start(&Shape::one().partitions(1)), Cluster::start(&Shape::one()));
     send(&source.resp(1), &["SET kept 1"]);
     let copying = Copying::start(&source.resp(1), &target.resp(1), &["--follow"]);
-    kill(&mut source, &[1]);
+    source.kill_together(&[1]);
     source.node_mut(1).start();
     accept_loss(&source);
     copying.ends_with(1, "the source has restarted");

@@ -3,8 +3,6 @@
 use std::fs;
 use std::ops::Range;
 
-use nix::sys::signal::Signal;
-
 use crate::daemons::{Cluster, Shape, until};
 use crate::exhaustion::limit_file_size;
 use crate::load::Load;
@@ -20,8 +18,7 @@ fn with(mode: &str, shape: Shape) -> Shape {
 }
 
 fn kill_and_start(cluster: &mut Cluster, nodes: &[u16]) {
-    nodes.iter().for_each(|node| cluster.node(*node).signal(Signal::SIGKILL));
-    nodes.iter().for_each(|node| cluster.node_mut(*node).kill());
+    cluster.kill_together(nodes);
     start(cluster, nodes);
 }
 
@@ -209,7 +206,7 @@ fn a_flipped_bit_in_the_last_batch_loses_no_write_that_another_disk_holds() {
     let before = incarnation(&cluster, 2);
     cluster.node_mut(3).kill();
     assert_eq!(ask(&cluster, 1, "SET trade bought-100"), Reply::ok());
-    [1, 2].into_iter().for_each(|node| cluster.node_mut(node).kill());
+    cluster.kill_together(&[1, 2]);
     edit_log(&cluster, 2, "bought-100", |bytes, value| bytes[value.start] ^= 1);
     start(&mut cluster, &[2, 3]);
     assert!(incarnation(&cluster, 2) > before);
@@ -229,9 +226,8 @@ fn a_torn_write_on_every_disk_needs_no_operator() {
         let (mut cluster, value) = (Cluster::start(&with("sync", shape.suspicion("2 s"))), "v".repeat(2000));
         ask(&cluster, 1, "SET kept 1");
         ask(&cluster, 1, &format!("SET torn {value}"));
-        nodes.iter().for_each(|node| cluster.node(*node).signal(Signal::SIGKILL));
+        cluster.kill_together(nodes);
         for node in nodes {
-            cluster.node_mut(*node).kill();
             edit_log(&cluster, *node, &value, |bytes, value| bytes[value.start.next_multiple_of(512)..][..512].fill(0));
         }
         start(&mut cluster, nodes);

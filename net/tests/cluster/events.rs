@@ -114,7 +114,7 @@ fn core_keys_are_versioned_watched_and_durable() {
         assert_eq!(items[..3], [Reply::bulk("core-watch"), Reply::bulk("owner/7"), Reply::Int(version)]);
     }
     // The keys survive a crash of all nodes.
-    (1..=3).for_each(|id| cluster.node_mut(id).kill());
+    cluster.kill_together(&[1, 2, 3]);
     (1..=3).for_each(|id| cluster.node_mut(id).start());
     let mut one = until("node 1 listens", || Resp::try_connect(&cluster.resp(1)));
     until("the core answers", || (one.ask(&["CORE.GET", "owner/7"]) == stored("b", 3)).then_some(()));

@@ -90,7 +90,7 @@ fn a_bare_node_and_two_that_join_survive_the_loss_of_the_first() {
     assert!(run(&cluster, 2, &["status"]).contains("to raise it: bring back or replace node 1"));
     assert_keys(&cluster, 3);
     // The same command lines work again, also while the node that they name is down.
-    [2, 3].into_iter().for_each(|node| cluster.node_mut(node).kill());
+    cluster.kill_together(&[2, 3]);
     [3, 2].into_iter().for_each(|node| cluster.node_mut(node).start_with(&[]));
     wait_for(&cluster, 3, &[1, 2, 3], 0);
     cluster.node_mut(1).start_with(&[]);
@@ -130,7 +130,7 @@ fn a_voter_that_was_away_while_the_others_were_replaced_votes_again() {
     for change in [&["core", "promote", "4", "5"][..], &["core", "demote", "1"], &["core", "demote", "2"]] {
         until("the voters change", || cli(&cluster, 4, change).status.success().then_some(()));
     }
-    [1, 2].into_iter().for_each(|node| cluster.node_mut(node).kill());
+    cluster.kill_together(&[1, 2]);
     cluster.node_mut(3).start_with(&[]);
     until("node 3 knows the voters", || (status(&cluster, 3)["core_nodes"] == Value::from([3, 4, 5])).then_some(()));
     cluster.node_mut(4).kill();
@@ -263,7 +263,7 @@ fn a_core_leader_proves_the_password_to_a_member_that_was_away_when_it_joined() 
     for line in ["core promote 5", "core demote 1", "core demote 2", "core demote 3"] {
         until(line, || ask(&cluster, 5, line).status.success().then_some(()));
     }
-    (1..=3).for_each(|node| cluster.node_mut(node).kill());
+    cluster.kill_together(&[1, 2, 3]);
     cluster.node_mut(4).start_with(&[]);
     wait_for_voters(&cluster, 4, &[5]);
 }

@@ -51,7 +51,7 @@ fn writes_of_16_mb_pass_through_every_node_and_survive_a_crash_of_all() {
     assert_eq!(cluster.connect(1).ask(&["EVAL", FILL, "1", "{t}script:", "320"]), Reply::Int(1));
     cluster.assert_equal(&ALL);
 
-    ALL.into_iter().for_each(|node| cluster.node_mut(node).kill());
+    cluster.kill_together(&ALL);
     ALL.into_iter().for_each(|node| cluster.node_mut(node).start());
     for node in ALL {
         assert_eq!(crate::stopping::ask(&cluster, node, "DBSIZE"), Reply::Int(32_320));

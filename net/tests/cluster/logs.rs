@@ -44,7 +44,7 @@ fn a_healthy_join_logs_no_warning() {
 #[test]
 fn a_node_that_stays_unregistered_is_warned_about() {
     let mut cluster = Cluster::start(&Shape::three().small_log().core(&[1]).suspicion("1 s"));
-    [1, 3].into_iter().for_each(|node| cluster.node_mut(node).kill());
+    cluster.kill_together(&[1, 3]);
     cluster.node_mut(3).start();
     until("node 2 warns", || {
         warnings(&cluster, 2).iter().any(|line| line.contains("node 3 has not been registered")).then_some(())

@@ -18,7 +18,7 @@ fn set(resp: &mut Resp, value: &str) {
 }
 
 fn restart(cluster: &mut Cluster, nodes: &[u16]) {
-    nodes.iter().for_each(|node| cluster.node_mut(*node).kill());
+    cluster.kill_together(nodes);
     nodes.iter().for_each(|node| cluster.node_mut(*node).start());
 }
 

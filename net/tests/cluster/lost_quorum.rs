@@ -75,7 +75,7 @@ fn with_both_followers_killed_writes_are_refused_without_effect() {
     let mut cluster = Cluster::start(&Shape::leader_and_followers().set_text("limits", "request_timeout", "300 ms"));
     let mut resp = cluster.connect(1);
     until("a write succeeds", || (resp.ask(&["SET", "k", "before"]) == Reply::ok()).then_some(()));
-    (2..=3).for_each(|node| cluster.node_mut(node).kill());
+    cluster.kill_together(&[2, 3]);
     until("the leader reports no quorum", || {
         let reply = resp.ask(&["SET", "k", "after"]);
         assert!(reply.is_error("NOQUORUM") || reply.is_error("UNKNOWN"), "{reply:?}");

@@ -1,7 +1,7 @@
 //! `CLIENT META`: replies carry their position in the group's log, at any node.
 
 use super::daemons::{Cluster, Shape, until};
-use super::operator::{accept_loss, kill};
+use super::operator::accept_loss;
 use super::resp::{Reply, Resp};
 use super::stopping::start;
 
@@ -116,7 +116,7 @@ fn the_loss_generation_grows_when_a_loss_is_accepted() {
     let before = position_of(&mut connect_with_meta(&cluster.resp(3)), &["SET", "k", "v"]);
     assert_eq!(before.loss_gen, 0);
     cluster.assert_equal(&[1, 2, 3]);
-    kill(&mut cluster, &[1, 2]);
+    cluster.kill_together(&[1, 2]);
     start(&mut cluster, &[1, 2]);
     until("node 2 listens", || Resp::try_connect(&cluster.resp(2)));
     accept_loss(&cluster);

@@ -31,10 +31,6 @@ pub(crate) fn wait_for_log(cluster: &Cluster, node: u16, text: &str) {
     until(&format!("node {node} logs {text:?}"), || cluster.node(node).log().contains(text).then_some(()));
 }
 
-pub(crate) fn kill(cluster: &mut Cluster, nodes: &[u16]) {
-    nodes.iter().for_each(|node| cluster.node_mut(*node).kill());
-}
-
 /// Waits until the core has accepted the loss of some groups.
 pub(crate) fn accept_loss(cluster: &Cluster) {
     until("the loss is accepted", || {

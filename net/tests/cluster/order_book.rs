@@ -18,7 +18,7 @@ use crate::backup::text;
 use crate::daemons::{Cluster, Shape, quorate, until};
 use crate::leases::field;
 use crate::membership::verb;
-use crate::operator::{assert_exits, kill, retry_cli};
+use crate::operator::{assert_exits, retry_cli};
 use crate::redis_tools::items;
 use crate::resp::Reply;
 use crate::stopping::{ask, start, terminate};
@@ -187,7 +187,7 @@ fn fills_equal_the_reference_after_the_leader_and_then_all_nodes_are_killed() {
         }
         3000 => {
             ALL.iter().for_each(|node| cluster.node(*node).signal(Signal::SIGKILL));
-            kill(cluster, &ALL);
+            cluster.kill_together(&ALL);
             start(cluster, &ALL);
         }
         _ => {}

@@ -78,7 +78,7 @@ fn the_documented_session_runs_and_stale_reads_are_opt_in() {
     until("the configured R applies", || (maybe_stale(four) == 1).then_some(()));
 
     // A stale read needs neither a leader nor a write quorum.
-    [1, 2, 3].into_iter().for_each(|node| cluster.node_mut(node).kill());
+    cluster.kill_together(&[1, 2, 3]);
     expect(four, "QUORUM.GET patient:7", &read_reply("insulin", 2, 1));
     cluster.node_mut(5).kill();
     assert!(ask(four, "QUORUM.GET patient:7").error().starts_with("NOQUORUM have 1 need 2"));

@@ -28,10 +28,8 @@ fn wait_for_value(cluster: &Cluster, nodes: &[u16], value: &str) {
 
 /// Kills core nodes, sets their disks aside, and starts them empty.
 fn lose(cluster: &mut Cluster, nodes: &[u16]) {
-    for node in nodes {
-        cluster.node_mut(*node).kill();
-        cluster.node(*node).shelve_disk();
-    }
+    cluster.kill_together(nodes);
+    nodes.iter().for_each(|node| cluster.node(*node).shelve_disk());
     for node in nodes {
         cluster.node_mut(*node).start_with(&[]);
     }

@@ -8,7 +8,7 @@ use crate::backup::{recreate, text};
 use crate::daemons::{Cluster, Shape, until};
 use crate::leases::{field, granted};
 use crate::membership::verb;
-use crate::operator::{kill, retry_cli};
+use crate::operator::retry_cli;
 use crate::resp::{Reply, Resp};
 use crate::stopping::{ask, start, terminate};
 
@@ -68,7 +68,7 @@ fn a_staged_write_ages_during_a_stop() {
 
 #[test]
 fn keys_expire_after_a_crash() {
-    assert_keys_age("sync", |cluster| kill(cluster, &ALL), |cluster| start(cluster, &ALL));
+    assert_keys_age("sync", |cluster| cluster.kill_together(&ALL), |cluster| start(cluster, &ALL));
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn a_restored_cluster_is_ready_with_all_users_and_a_deleted_one_stays_deleted() 
     }
     cluster.node_mut(3).kill();
     assert_eq!(["ACL DELUSER u0", "CORE.DEL key0"].map(|line| ask(&cluster, 1, line)), [1, 1].map(Reply::Int));
-    kill(&mut cluster, &[1, 2]);
+    cluster.kill_together(&[1, 2]);
     cluster.node_mut(3).start_with(&["--cluster-id", "new"]);
     assert!(ask(&cluster, 3, "AUTH u0 pw").is_error("LOADING"), "its own core store still has the user");
     [1, 2].iter().for_each(|node| cluster.node_mut(*node).start_with(&["--cluster-id", "new"]));

@@ -105,10 +105,8 @@ fn a_recreated_core_of_three_and_a_former_member_ignore_each_other() {
     let mut cluster = Cluster::start(&Shape::three().partitions(1).small_log().core(&[1, 2, 3]).joiners(1));
     start(&mut cluster, &[4]);
     incarnation(&cluster, 4);
-    for node in 1..=3 {
-        cluster.node_mut(node).kill();
-        cluster.node(node).lose_disk();
-    }
+    cluster.kill_together(&[1, 2, 3]);
+    (1..=3).for_each(|node| cluster.node(node).lose_disk());
     start(&mut cluster, &[1, 2, 3]);
     wait_for_conflict(&cluster, 4);
     assert_eq!((ask(&cluster, 1, "SET a 1"), cluster.status(1).nodes.len()), (Reply::ok(), 3));

@@ -23,7 +23,7 @@ use super::coherence::leader_of;
 use super::daemons::{Cluster, Shape, quorate, until};
 use super::database::Database;
 use super::leases::text;
-use super::operator::{accept_loss, kill, wait_for_change, wait_for_reply};
+use super::operator::{accept_loss, wait_for_change, wait_for_reply};
 use super::resp::{Reply, Resp};
 use super::stopping::{start, terminate};
 
@@ -102,7 +102,7 @@ fn is_caught_up(cluster: &Cluster) -> bool {
 
 /// Kills all nodes, and restarts them empty.
 fn lose_everything(cluster: &mut Cluster, nodes: &[u16]) {
-    kill(cluster, nodes);
+    cluster.kill_together(nodes);
     start(cluster, nodes);
     nodes.iter().for_each(|node| _ = until("it listens", || cluster.try_status(*node)));
     accept_loss(cluster);

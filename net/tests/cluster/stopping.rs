@@ -12,7 +12,7 @@ use crate::daemons::{Cluster, Shape, until};
 use crate::leases::{field, granted, text};
 use crate::load::Load;
 use crate::membership::verb;
-use crate::operator::{assert_exits, kill, retry_cli, wait_for_log};
+use crate::operator::{assert_exits, retry_cli, wait_for_log};
 use crate::resp::Reply;
 
 pub(crate) fn ask(cluster: &Cluster, node: u16, line: &str) -> Reply {
@@ -223,7 +223,7 @@ fn data_that_was_not_mounted_at_one_start_is_used_at_the_next() {
     dirs.iter().for_each(|(dir, aside)| fs::rename(dir, aside).unwrap());
     start(&mut cluster, &[1, 2, 3]);
     (1..=3).for_each(|node| until("it is registered", || (incarnation(&cluster, node) > 3).then_some(())));
-    kill(&mut cluster, &[1, 2, 3]);
+    cluster.kill_together(&[1, 2, 3]);
     dirs.iter().for_each(|(dir, aside)| fs::rename(aside, dir).unwrap());
     start(&mut cluster, &[1, 2, 3]);
     (1..=3).for_each(|node| until("it is registered", || (incarnation(&cluster, node) > 6).then_some(())));

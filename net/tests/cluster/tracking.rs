@@ -243,7 +243,7 @@ fn keys_are_invalidated_when_the_leader_loses_its_quorum() {
     assert_eq!(tracker.ask(&["SET", "k", "1"]), Reply::ok());
     assert_eq!(tracker.ask(&["GET", "k"]), Reply::bulk("1"));
     // Node 1 cannot tell whether they have elected another leader.
-    [2, 3].into_iter().for_each(|node| cluster.node_mut(node).kill());
+    cluster.kill_together(&[2, 3]);
     assert_eq!(tracker.receive(), changed(&["k"]));
     assert_eq!(broadcast.receive(), Reply::Push(vec![Reply::bulk("invalidate"), Reply::Nil]));
 }

@@ -20,7 +20,7 @@ use super::admin::wait_until_ready;
 use super::daemons::{Cluster, Shape, quorate, until};
 use super::leases::{field, granted, text};
 use super::load::Load;
-use super::operator::{kill, wait_for_log};
+use super::operator::wait_for_log;
 use super::rebalancing::cutovers::split_spread_and_merge;
 use super::rebalancing::with_long_handovers;
 use super::resp::Reply;
@@ -65,7 +65,7 @@ fn wait_for_full_membership(cluster: &Cluster) {
 }
 
 fn kill_and_start(cluster: &mut Cluster) {
-    kill(cluster, &ALL);
+    cluster.kill_together(&ALL);
     start(cluster, &ALL);
     ALL.into_iter().for_each(|node| _ = ask(cluster, node, "DBSIZE"));
 }
@@ -151,7 +151,7 @@ fn released_core_stores_open_whole_and_can_be_finalized() {
     let upgraded = json!({"1": LATEST, "2": LATEST, "3": LATEST});
     wait_for_status(&cluster, 1, 1, &upgraded);
     cli(&cluster, 1, &["upgrade", "finalize"]).unwrap();
-    kill(&mut cluster, &ALL);
+    cluster.kill_together(&ALL);
     start(&mut cluster, &ALL);
     (1..=3).for_each(|node| wait_for_status(&cluster, node, LATEST, &upgraded));
     let read = |key| until("the core answers", || cli(&cluster, 2, &["core", "get", key]).ok());

@@ -357,6 +357,12 @@ impl Cluster {
         &mut self.nodes[usize::from(id - 1)]
     }
 
+    /// Kills several nodes, so that none of them takes part in the failover of another.
+    pub(crate) fn kill_together(&mut self, ids: &[u16]) {
+        ids.iter().for_each(|id| self.node(*id).pause());
+        ids.iter().for_each(|id| self.node_mut(*id).kill());
+    }
+
     /// Returns the base ports of a node's RESP, native, peer and admin listeners.
     fn ports(&self, id: u16) -> [u16; 4] {
         Member::local(self.ports.first(), id).ports

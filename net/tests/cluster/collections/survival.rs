@@ -44,7 +44,7 @@ fn a_split_a_crash_of_all_nodes_and_a_restore_keep_every_type() {
     until("it is split", || (verb(&cluster, &["partition", "split", "0", "--wait"], 1).0 == 0).then_some(()));
     assert!(read(&cluster, 2) == written, "after the split");
 
-    ALL.into_iter().for_each(|node| cluster.node_mut(node).kill());
+    cluster.kill_together(&ALL);
     start(&mut cluster, &ALL);
     ALL.into_iter().for_each(|node| _ = stopping::ask(&cluster, node, "DBSIZE"));
     assert!(read(&cluster, 3) == written, "after the crash");

@@ -98,7 +98,7 @@ fn a_full_cluster_fires_an_alert() {
 fn every_stage_of_a_total_outage_fires_an_alert() {
     let (mut cluster, before) = healthy();
     (1..=3).for_each(|node| cluster.node(node).pause());
-    (1..=3).for_each(|node| cluster.node_mut(node).kill());
+    cluster.kill_together(&[1, 2, 3]);
     assert_firing(&cluster, [&before, &scrape_all(&cluster)], &["ClusterDown", "ScrapeFailing"]);
     assert_firing(&cluster, [&before, &Samples::new()], &["ClusterDown"]);
 

@@ -70,7 +70,7 @@ fn a_node_outside_the_core_shows_the_whole_cluster_and_no_keys() {
 fn a_node_that_is_left_alone_does_not_show_a_healthy_cluster() {
     let mut cluster = Cluster::start(&Shape::three().partitions(3));
     wait_for(&cluster, 3, "a healthy cluster", |seen| count_in(seen, "groups", "serving") == 3);
-    (1..=2).for_each(|node| cluster.node_mut(node).kill());
+    cluster.kill_together(&[1, 2]);
     let seen =
         wait_for(&cluster, 3, "the outage", |seen| count_in(seen, "nodes", "up") == 1 && seen["reaches_core"] == false);
     assert_eq!((count_in(&seen, "groups", "serving"), &seen["tolerance"]["core"]), (0, &json!(0)), "{seen}");

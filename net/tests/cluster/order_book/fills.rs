@@ -8,7 +8,7 @@ use super::{ALL, fills_in, numbers, send, start_exchange, stored_fills};
 use crate::browsers::source::Source;
 use crate::daemons::{Cluster, Shape, until};
 use crate::leases::{field, granted};
-use crate::operator::{kill, retry_cli, wait_for_reply};
+use crate::operator::{retry_cli, wait_for_reply};
 use crate::redis_tools::items;
 use crate::resp::{Reply, Resp};
 use crate::sink::with_sink;
@@ -36,7 +36,7 @@ fn an_order_that_expires_while_all_nodes_are_down_does_not_trade() {
     assert_reply(client, "BUY 2 101 2", "ACCEPTED 1:101:2");
     let placed = Duration::from_nanos(numbers(&call(client, "SELL 1 100 5 2000").text())[1].cast_unsigned());
     ALL.iter().for_each(|node| cluster.node(*node).signal(Signal::SIGKILL));
-    kill(&mut cluster, &ALL);
+    cluster.kill_together(&ALL);
     let expired = UNIX_EPOCH + placed + Duration::from_millis(2100);
     until("the order has expired", || (SystemTime::now() > expired).then_some(()));
     start(&mut cluster, &ALL);

@@ -4,7 +4,6 @@ use std::process::Command;
 
 use super::{ALL, program, send, start_exchange};
 use crate::daemons::{Cluster, Shape, until};
-use crate::operator::kill;
 use crate::resp::Reply;
 use crate::stopping::ask;
 
@@ -48,7 +47,7 @@ fn a_saved_journal_replays_offline_and_a_trimmed_one_is_refused() {
     order(&cluster, "BUY 2 101 1");
     save("journal {ACME}:journal trimmed", 0, "saved 290 records");
 
-    kill(&mut cluster, &ALL);
+    cluster.kill_together(&ALL);
     assert_machine(&cluster, "replay book.dump whole", 0, "replayed 300 records");
     assert_machine(&cluster, "replay book.dump trimmed", 1, "has a gap between entry");
     assert_machine(&cluster, "replay book.dump shortened", 1, "ends with a gap: record 301");

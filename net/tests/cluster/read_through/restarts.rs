@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::admin::wait_until_ready;
-use crate::operator::{accept_loss, kill, retry_cli};
+use crate::operator::{accept_loss, retry_cli};
 use crate::stopping::{self, start, terminate};
 
 /// With one partition, the state of a node's sink, or one stored write, speaks for the whole database.
@@ -25,7 +25,7 @@ fn five_nodes_keep_every_row_through_a_split_a_kill_and_a_restart() {
     assert!(replies.iter().all(|reply| matches!(reply, Reply::Int(7..=9))), "{replies:?}");
     assert_eq!(stopping::ask(&cluster, 1, "PARTITION SPLIT 0"), Reply::ok());
     retry_cli(&cluster, 1, "safe-to-stop 2");
-    kill(&mut cluster, &[2]);
+    cluster.kill_together(&[2]);
     flush(&mut cluster.connect(3));
     assert_users(&cluster, 5, "!");
     start(&mut cluster, &[2]);
@@ -71,7 +71,7 @@ fn only_an_operator_replaces_a_cluster_and_a_loss_needs_none(database: &Database
     flush(&mut new.connect(1));
     assert_stands_back(&old);
 
-    kill(&mut new, &[1]);
+    new.kill_together(&[1]);
     start(&mut new, &[1]);
     until("it listens", || new.try_status(1));
     accept_loss(&new);
@@ -189,7 +189,7 @@ fn every_step_of_a_restore_names_the_unstored_writes_that_it_drops() {
 
     let mut outputs = vec![retry_cli(&cluster, 1, &format!("backup {}", text(&backup)))];
     outputs.push(run(&["backup", "verify", text(&backup)]).1);
-    kill(&mut cluster, &[1]);
+    cluster.kill_together(&[1]);
     cluster.node(1).lose_disk();
     database.ask(UNLOCK_USERS);
     outputs.push(restore(&cluster, 1, &backup, &["--cluster-id", "restored"]).1);
@@ -209,7 +209,7 @@ fn a_new_pattern_keeps_its_keys_on_the_database_of_another_cluster(database: &Da
     drop(other);
 
     let mut cluster = Cluster::start(&shape);
-    kill(&mut cluster, &[1]);
+    cluster.kill_together(&[1]);
     start(&mut cluster, &[1]);
     until("it listens", || cluster.try_status(1));
     accept_loss(&cluster);

@@ -173,7 +173,7 @@ impl Run<'_> {
             "kill" => {
                 let leader = leader_of(cluster, "cached:0");
                 retry_cli(cluster, 1, &format!("safe-to-stop {leader}"));
-                kill(cluster, &[leader]);
+                cluster.kill_together(&[leader]);
                 start(cluster, &[leader]);
             }
             "restart" => {

@@ -85,7 +85,7 @@ fn a_locked_row_is_shown_and_stored_after_a_failover(database: &Database) {
     });
     let metrics = scrape(&cluster.admin(leader));
     assert!(metrics.contains_key("quorate_sink_lag_seconds") && metrics.contains_key("quorate_sink_stuck"));
-    kill(&mut cluster, &[leader]);
+    cluster.kill_together(&[leader]);
     let client = &mut cluster.connect(leader % 3 + 1);
     until("another node writes", || (store(client, "{t}a:2", "other") == Reply::ok()).then_some(()));
     assert_ne!(client.ask(&["SET", "{t}a:1", "new", "NX", "ACK", "SINK"]), client.ask(&["GET", "{t}absent"]));
@@ -109,7 +109,7 @@ fn a_full_copy_passes_a_locked_row_and_the_next_leader_rewrites_it(database: &Da
     let leader = until("the row is set aside", || {
         ALL.into_iter().find(|node| scrape(&cluster.admin(*node))["quorate_sink_set_aside_rows"] > 0.0)
     });
-    kill(&mut cluster, &[leader]);
+    cluster.kill_together(&[leader]);
     database.ask(UNLOCK);
     wait_until_stored(database);
     assert_eq!(database.ask("SELECT v FROM a"), [["ours"]]);
@@ -200,7 +200,7 @@ fn a_load_warns_of_keys_that_were_set_aside(database: &Database) {
     database.ask(LOCK_ROWS);
     set(&mut old.connect(1), "{t}a:1", "new");
     wait_until_set_aside(&old, 1);
-    kill(&mut old, &[1]);
+    old.kill_together(&[1]);
     database.ask(UNLOCK);
     let (code, output) = load(&Cluster::start(&patient(database)), "60");
     assert!(code == 0 && output.contains("set aside"), "{output}");

@@ -146,6 +146,8 @@ fn assert_fixture(cluster: &Cluster, release: Release, tag: &str) {
 
 fn open_disks_and_finalize(release: Release) {
     let shape = Shape::joining(3).partitions(2).suspicion("1 s").set_text("node", "durability", "sync");
+    // The nodes that joined have stored this lease.
+    let shape = shape.fixed_lease("500 ms");
     let mut cluster = Cluster::launch(&shape.set_text("cluster", "id", "fixture"), &[false; 3]);
     for node in ALL {
         let data = cluster.folder().join(format!("data-{node}"));
