@@ -97,7 +97,7 @@ pub use shard::{sink, versions};
 #[doc(hidden)]
 pub mod serving {
     pub use crate::shard::{
-        Arrival, Changed, Code, Failed, Frequencies, Host, Intact, Invalidation, Joined, KeyRules,
+        Arrival, BrokenChains, Chain, Changed, Code, Failed, Frequencies, Host, Intact, Invalidation, Joined, KeyRules,
         LARGE_REQUEST_BYTES_MAX, NO_DATABASE, Order, Position, Published, REQUEST_BYTES_MAX, Response, Shard, SinkMode,
         Source, Tracker, incarnation_names, is_panic,
     };

@@ -12,6 +12,7 @@
 //! the time and moves bytes. Outputs borrow the log, so they are passed to the host instead of being queued.
 
 mod blocking;
+mod chains;
 mod change_scan;
 mod dispatch;
 mod eviction;
@@ -61,6 +62,7 @@ use sink::{Refused, Settled, Sink};
 use versions::Versions;
 use wal::{Batch, Disk, End, Heir, Limits, Log, Mode, Recorder, Recovery, Writer};
 
+pub use chains::{BrokenChains, Chain};
 pub use change_scan::Changed;
 pub use dispatch::{LARGE_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX};
 pub use eviction::Frequencies;

@@ -8,7 +8,7 @@ use super::levels::Until;
 use super::pending::Requester;
 use super::router::{Action, Admission, Effect, Executor, Failure, InFlight, Path, StoredTask, Task};
 use super::versions::{Submission, Versions};
-use super::{Code, Failed, Host, Intact, Response, Shard, Source, polls};
+use super::{BrokenChains, Chain, Code, Failed, Host, Intact, Response, Shard, Source, polls};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{CpuId, GroupId, NodeId};
 use crate::base::poison;
@@ -198,12 +198,14 @@ impl<O: Copy> Shard<O> {
             self.pending.finish_read(host, requester, (task.group, id), &self.scratch);
         } else if is_too_large(&self.engine, task) {
             self.pending.refuse(host, requester, too_large(task));
+        } else if self.pending.is_chain_broken(&*host, requester) {
+            self.pending.refuse(host, requester, BrokenChains::refusal());
         } else if let Some(token) = self.pending.begin(host, requester, Executor::Cpu(cpu), task) {
             if matches!(requester, Requester::Blocking(_)) && task.effect() == Effect::Write {
                 self.pending.router.extend_for_claim(host.now(), token);
             }
-            let connection = requester.connection(&*host);
-            if !host.pass(cpu, token, task, connection) {
+            let order = (requester.connection(&*host), self.pending.chain_of(&*host, requester));
+            if !host.pass(cpu, token, task, order) {
                 let full = Failed::overload("the mailbox to the CPU that owns the group");
                 self.pending.complete(host, token, &full.into());
             }
@@ -243,6 +245,10 @@ impl<O: Copy> Shard<O> {
         {
             return self.pending.refuse(host, requester, (&refusal).into());
         }
+        // A forwarded write is checked only by its leader, so that a former leader still sends it back.
+        if task.hops == 0 && self.pending.is_chain_broken(&*host, requester) {
+            return self.pending.refuse(host, requester, BrokenChains::refusal());
+        }
         if may_read_locally && self.try_local_read(host, requester, task) {
             return;
         }
@@ -259,9 +265,14 @@ impl<O: Copy> Shard<O> {
     fn act<H: Host<O>>(&mut self, host: &mut H, requester: Requester<O>, task: &Task<'_>, action: Action<H::Link>) {
         match action {
             Action::Execute => self.lead(host, requester, task),
+            // The chain has broken while the write was parked.
+            Action::Forward(_, token) if self.pending.is_chain_broken(&*host, requester) => {
+                self.pending.complete(host, token, &BrokenChains::refusal().into());
+            }
             Action::Forward(link, token) => {
                 let serial = self.with_client(&*host, requester, task, self.pending.router.serial_of(token));
-                self.forward(host, link, token, &Task { serial, ..*task });
+                let chain = self.pending.chain_of(&*host, requester);
+                self.forward_chained(host, link, token, &Task { serial, ..*task }, chain);
             }
             Action::Reroute => self.execute(host, requester, task),
             Action::Fail(failure) => self.pending.fail(host, requester, task, failure),
@@ -270,15 +281,30 @@ impl<O: Copy> Shard<O> {
 
     #[inline]
     pub(super) fn forward<H: Host<O>>(&mut self, host: &mut H, link: H::Link, token: Token, task: &Task<'_>) {
+        self.forward_chained(host, link, token, task, Chain::NONE);
+    }
+
+    #[inline]
+    fn forward_chained<H: Host<O>>(
+        &mut self,
+        host: &mut H,
+        link: H::Link,
+        token: Token,
+        task: &Task<'_>,
+        chain: Chain,
+    ) {
         if is_too_large(&self.engine, task) {
             self.pending.complete(host, token, &too_large(task).into());
-        } else if !host.forward(link, token, task) {
+        } else if !host.forward_chained(link, token, task, chain) {
             self.pending.complete(host, token, &Failed::overload("the connection to the leader").into());
         }
     }
 
     /// Executes a request in a group that is led here.
     pub(super) fn lead(&mut self, host: &mut impl Host<O>, requester: Requester<O>, task: &Task<'_>) {
+        if self.pending.is_chain_broken(&*host, requester) {
+            return self.pending.refuse(host, requester, BrokenChains::refusal());
+        }
         if task.command.op == Op::Touched && !self.is_stopping {
             match self.long_polls.try_park(host.now(), &self.engine, requester, task) {
                 Ok(false) => {}

@@ -1,7 +1,7 @@
 //! The boundary between a shard and the program that drives it.
 
 use super::router::{Connection, Effect, Retry, Task};
-use super::{Changed, Response, versions};
+use super::{Chain, Changed, Response, versions};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{CpuId, EntryId, GroupId, LogIndex, NodeId};
 use crate::base::time::Instant;
@@ -38,6 +38,11 @@ pub trait Host<O> {
     /// Sends a request one hop further. Returns whether there was room for it.
     fn forward(&mut self, link: Self::Link, token: Token, task: &Task<'_>) -> bool;
 
+    /// As [`Host::forward`], for a write in a chain.
+    fn forward_chained(&mut self, link: Self::Link, token: Token, task: &Task<'_>, _chain: Chain) -> bool {
+        self.forward(link, token, task)
+    }
+
     /// Sends a read index query or a relay message. It may be lost.
     fn send_query(&mut self, link: Self::Link, query: &Command<'_>);
 
@@ -59,6 +64,16 @@ pub trait Host<O> {
     /// Returns the connection whose order a request must keep when it is sent again.
     fn connection_of(&self, _origin: O) -> Connection {
         None
+    }
+
+    /// Returns the chain that a native client has put its write in.
+    fn chain_of(&self, _origin: O) -> Chain {
+        Chain::NONE
+    }
+
+    /// Whether another node has forwarded a write in a chain.
+    fn is_forwarded(&self, _origin: O) -> bool {
+        false
     }
 
     /// Whether the requester of a lease or a blocking pop will never get its reply. `could_wait`: it asked to wait in line.
@@ -110,7 +125,7 @@ pub trait Host<O> {
     }
 
     /// Sends a request to another CPU. Returns whether there was room for it.
-    fn pass(&mut self, _cpu: CpuId, _token: Token, _task: &Task<'_>, _connection: Connection) -> bool {
+    fn pass(&mut self, _cpu: CpuId, _token: Token, _task: &Task<'_>, _order: (Connection, Chain)) -> bool {
         false
     }
 

@@ -8,7 +8,7 @@ use super::polls::Polls;
 use super::releases::Releases;
 use super::router::{Connection, Effect, Executor, Failure, InFlight, Retry, Router, Task};
 use super::versions::{self, Versions};
-use super::{Failed, Host, KeyRules, Position, Response, Source, failures, logged_reads};
+use super::{BrokenChains, Chain, Failed, Host, KeyRules, Position, Response, Source, failures, logged_reads};
 use crate::base::ids::{EntryId, GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
 use crate::base::slots::SlotMap;
 use crate::base::time::Instant;
@@ -76,6 +76,7 @@ pub(super) struct Pending<O> {
     pub(super) orphans: Orphans<O>,
     pub(super) releases: Releases,
     pub(super) blocking: Blocking<O>,
+    broken_chains: BrokenChains,
     has_sink: bool,
     /// Groups whose replica has discarded its log in this turn.
     replaced_logs: Vec<GroupId>,
@@ -95,6 +96,7 @@ impl<O: Copy> Pending<O> {
             orphans: Orphans::new(),
             releases: Releases::default(),
             blocking: Blocking::new(settings),
+            broken_chains: BrokenChains::default(),
             has_sink: rules.has_sink(),
             replaced_logs: Vec::new(),
         }
@@ -120,6 +122,39 @@ impl<O: Copy> Pending<O> {
 
     pub(super) fn take_replaced_logs(&mut self) -> Vec<GroupId> {
         core::mem::take(&mut self.replaced_logs)
+    }
+
+    /// Returns the host's name for the requester of a write that may be in a chain.
+    #[inline]
+    fn origin_of(&self, requester: Requester<O>) -> Option<O> {
+        if let Requester::Host(origin) = requester {
+            Some(origin)
+        } else if let Requester::Lease(number) = requester {
+            Some(self.orphans.origin(number))
+        } else {
+            None
+        }
+    }
+
+    #[inline]
+    pub(super) fn chain_of(&self, host: &impl Host<O>, requester: Requester<O>) -> Chain {
+        self.origin_of(requester).map_or(Chain::NONE, |origin| host.chain_of(origin))
+    }
+
+    /// Whether a write must be refused, because it could overtake one that its client will retry.
+    #[inline]
+    pub(super) fn is_chain_broken(&mut self, host: &impl Host<O>, requester: Requester<O>) -> bool {
+        let chain = self.chain_of(host, requester);
+        self.broken_chains.contains(host.now(), chain)
+    }
+
+    #[cold]
+    fn record_failure(&mut self, host: &impl Host<O>, requester: Requester<O>, failed: &Failed) {
+        if let Some(origin) = self.origin_of(requester)
+            && BrokenChains::is_retried(failed, host.is_forwarded(origin))
+        {
+            self.broken_chains.insert(host.now(), host.chain_of(origin));
+        }
     }
 
     /// Registers a request. If too many are in flight, refuses it and returns `None`.
@@ -319,6 +354,9 @@ impl<O: Copy> Pending<O> {
 
     #[inline]
     pub(super) fn finish(&mut self, host: &mut impl Host<O>, recipient: Recipient<O>, response: &Response<'_>) {
+        if let Response::Failed(failed) = response {
+            self.record_failure(&*host, recipient.0, failed);
+        }
         if let (Requester::Host(origin), effect) = recipient {
             host.respond(origin, effect, response);
         } else {

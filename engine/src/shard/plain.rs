@@ -29,7 +29,8 @@ impl<O: Copy> Shard<O> {
             && !self.engine.may_queue_writes()
             && !self.table().is_split(group)
             && host.other_owner(group).is_none()
-            && self.engine.check_sound(group).is_ok();
+            && self.engine.check_sound(group).is_ok()
+            && !self.pending.is_chain_broken(&*host, Requester::Host(origin));
         if !is_plain {
             return false;
         }

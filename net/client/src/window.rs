@@ -18,19 +18,21 @@ use quorate_engine::ids::{GroupId, Slot};
 use quorate_engine::machine::carried::Carried;
 use quorate_engine::machine::collections::following;
 use quorate_engine::machine::command::{Command, Op};
+use quorate_engine::machine::lease::LeaseVerb;
 use quorate_engine::machine::order::Position;
+use quorate_engine::serving::Chain;
 use quorate_engine::slots::{SlotMap, slot_of};
 use quorate_engine::time::{Instant, nanos};
 
 use super::holds::Holds;
 use super::lanes::{Lane, Lanes, Link};
 use super::{Completion, Outcome, RefusedBy, Submission, SubmitError, Ticket, Token, UnknownCause, request_head};
-use crate::wire::{Level, RefusalCode, RequestHead, StatusRequest, encode_request_bytes};
+use crate::wire::{About, Level, RefusalCode, RequestHead, StatusRequest, encode_request_bytes};
 
 /// Buffer capacity that an entry retains for reuse, in bytes. Larger commands allocate.
 const COMMAND_KEPT_BYTES: usize = 16 << 10;
 /// No command is sent while so many bytes of writes are in flight. A node holds 16 MiB during a move, and a group takes 8 MiB
-/// uncommitted by default; what they refuse may be overtaken, and is then not retried.
+/// uncommitted by default; what they refuse has to be sent again.
 const SENT_BYTES_MAX: usize = 2 << 20;
 /// How often deadlines are checked.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(1);
@@ -92,7 +94,7 @@ struct Place {
     sent: Instant,
     /// Where it was sent.
     lane: Lane,
-    /// Number of retryable refusals so far.
+    /// How many of its refusals have caused a backoff.
     attempts: u32,
 }
 
@@ -239,7 +241,7 @@ impl Window {
         if submission.command.op.is_write() && !blocks {
             place.counted_bytes = place.command.len();
             if let Task::Command { route: Route::Slot(slot), .. } = task {
-                place.slot = (!submission.command.op.is_keyless()).then_some(slot);
+                place.slot = has_order(&submission.command).then_some(slot);
             }
         }
         if !blocks && submission.group.is_none() {
@@ -310,11 +312,9 @@ impl Window {
         let place = &mut self.places[index_of(self.queue.pop_front().expect("it was peeked at"))];
         (place.phase, place.sent, place.lane) = (Phase::Sent, now, lane);
         self.lanes.enter(lane);
-        if let Some(slot) = place.slot {
-            self.holds.record_sent(slot);
-        }
+        let chain = place.slot.map(|slot| self.holds.record_sent(slot));
         self.sent_bytes += place.counted_bytes;
-        place.encode(out, map, now);
+        place.encode(out, map, chain, now);
     }
 
     /// Completes a command. An outcome for a command that is no longer in flight is dropped.
@@ -338,12 +338,14 @@ impl Window {
         let Some(place) = self.find(number).filter(|place| place.phase == Phase::Sent) else { return };
         // Capped at the deadline, so that stale entries do not accumulate.
         let until = now.saturating_add(pause(number, place.attempts)).min(place.deadline);
-        place.attempts += 1;
         place.phase = Phase::Pausing;
-        match place.slot {
-            Some(slot) => self.holds.hold(slot, number, until),
-            None => self.pauses.push(Reverse((until, number))),
-        }
+        let is_counted = if let Some(slot) = place.slot {
+            self.holds.hold(slot, number, until)
+        } else {
+            self.pauses.push(Reverse((until, number)));
+            true
+        };
+        self.places[index_of(number)].attempts += u32::from(is_counted);
         self.leave_lane(index_of(number));
     }
 
@@ -494,6 +496,15 @@ fn index_of(number: u64) -> usize {
     usize::try_from(number & ((1 << ENTRY_INDEX_BITS) - 1)).expect("20 bits fit")
 }
 
+/// Whether a write stays in order with the others of its slot. A renewal does not wait behind refused writes, or its lease could expire.
+#[inline]
+fn has_order(write: &Command<'_>) -> bool {
+    let write = if write.op == Op::Carry { write.executed() } else { *write };
+    let is_renewal =
+        write.op == Op::LeaseRenew || (write.op == Op::Lease && LeaseVerb::of(&write) == Some(LeaseVerb::KeepAlive));
+    !is_renewal && !write.op.is_keyless()
+}
+
 impl Place {
     fn wake_at(&self) -> Instant {
         self.prompt_at.map_or(self.deadline, |at| at.min(self.deadline))
@@ -508,12 +519,13 @@ impl Place {
         })
     }
 
-    fn encode(&self, out: &mut Vec<u8>, map: SlotMap, now: Instant) {
+    fn encode(&self, out: &mut Vec<u8>, map: SlotMap, chain: Option<Chain>, now: Instant) {
         let number = self.number;
         let Task::Command { level, route, read_after, .. } = self.task else {
             return StatusRequest { number }.encode(out);
         };
         let (about, head) = request_head(route.group(map), level, read_after);
+        let about = chain.map_or(about, |chain| About { epoch: chain.to_epoch(), ..about });
         encode_request_bytes(
             out,
             about,

@@ -22,6 +22,10 @@
 //! Input is untrusted until [`Frames::next`] or [`decode`] returns it as a [`Frame`]. All validation happens there, and
 //! later code does not check lengths again. Encoding is canonical: reserved fields must be zero.
 //!
+//! A client may put the writes that it has in flight to one slot in a *chain*: their epoch is 2^61 plus the same random number of 24
+//! bits, which is not 0. After one is refused with `Overload`, `NotLeader` or `Stopping`, the rest are refused with `Overload`, so the
+//! client can send them all again in order, in a new chain. Older nodes ignore the epoch of a client's write.
+//!
 //! # Bounds
 //! [`BodyLimits`] bounds the kinds that carry user data, and constants bound the rest. An oversized frame is rejected
 //! from its header, before its body arrives. A connection's [`Stage`] determines which kinds it may send. Before the
@@ -245,8 +249,8 @@ impl Kind {
 pub struct About {
     /// The group.
     pub group: GroupId,
-    /// Between replicas: the message epoch. Of a request: the epoch of its `read_after`, 0 without one. Of a reply: the
-    /// epoch at which it was answered.
+    /// Between replicas: the message epoch. Of a request: the epoch of its `read_after`, 0 without one. A client's
+    /// write may name its chain here instead. Of a reply: the epoch at which it was answered.
     pub epoch: Epoch,
 }
 

@@ -501,10 +501,8 @@ fn tokens_and_levels_travel_with_the_command() {
     let (options, server) = node(|listener| {
         let mut peer = accept(&listener).welcome();
         let write = peer.request().unwrap();
-        assert_eq!(
-            (write.head.level, write.head.read_after, write.about.epoch),
-            (Level::Accepted, LogIndex(0), Epoch(0))
-        );
+        assert_eq!((write.head.level, write.head.read_after), (Level::Accepted, LogIndex(0)));
+        assert_eq!(write.about.epoch.0 >> 24, 1 << 37, "the epoch of a write names its chain");
         peer.done(&write, 12, |_| ());
         let read = peer.request().unwrap();
         assert_eq!((read.head.read_after, read.about.epoch), (LogIndex(12), Epoch(7)));

@@ -9,13 +9,15 @@ use quorate_engine::machine::command::Command;
 use quorate_engine::output::Token;
 use quorate_engine::partition::first_group;
 use quorate_engine::router::{Connection, Serial, Task};
-use quorate_engine::serving::{Changed, Code, Failed, Position, Response};
+use quorate_engine::serving::{Chain, Changed, Code, Failed, Position, Response};
 use quorate_engine::slots::{SlotRange, slot_of};
 
 use crate::context::facts::Facts;
 
 /// No request has this number.
 const PROBE_NUMBER: u64 = u64::MAX;
+/// No request has this number either.
+const CHAIN_NUMBER: u64 = u64::MAX - 1;
 
 const CODES: [(Code, RefusalCode); 12] = [
     (Code::Overload, RefusalCode::Overload),
@@ -115,6 +117,20 @@ pub(super) fn encode_probe(out: &mut Vec<u8>) {
 /// Whether a peer's refusal is a [probe](encode_probe).
 pub(super) fn is_probe(refusal: &Refusal<'_>) -> bool {
     refusal.number == PROBE_NUMBER
+}
+
+/// Appends the frame that names the chain of the forwarded write `token`, which follows. The head of that write has no room for
+/// it. Like a probe, this frame refuses no request.
+#[inline]
+pub(super) fn encode_chain(out: &mut Vec<u8>, token: Token, chain: Chain) {
+    let (certainty, code, details) = (Certainty::Never, RefusalCode::Unavailable, [token.0, chain.to_bits()]);
+    Refusal { number: CHAIN_NUMBER, certainty, code, details, text: "CHAIN" }.encode(out, About::NOTHING);
+}
+
+/// Returns the request number and the chain that [`encode_chain`] has written.
+#[inline]
+pub(super) fn decode_chain(refusal: &Refusal<'_>) -> Option<(u64, Chain)> {
+    (refusal.number == CHAIN_NUMBER).then(|| (refusal.details[0], Chain::from_bits(refusal.details[1])))
 }
 
 /// Returns the content of a reply or refusal.

@@ -13,7 +13,6 @@ use super::connections::clients::Kills;
 use super::connections::native::Party;
 use super::connections::resp::Resp;
 use super::connections::table::Conn;
-use super::connections::timing::Stamp;
 use super::connections::{Connections, permissions};
 use super::env::Env;
 use super::introspection::CpuView;
@@ -129,7 +128,7 @@ impl Front {
 
     /// Sends a query whose answer nobody waits for.
     pub(super) fn tell_node(&mut self, shard: &mut Shard, to: (NodeId, GroupId), query: (u8, &[u8])) {
-        shard.ask_node(self, Origin::Native { conn: ConnId::NONE, number: 0, stamp: Stamp::NONE }, to, query);
+        shard.ask_node(self, Origin::native(ConnId::NONE, 0), to, query);
     }
 
     /// Rechecks which of `groups` this CPU receives all changes of, and invalidates those that it has lost.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use quorate_client::wire::FrameReader;
 use quorate_engine::ids::{NodeId, ReplicaId};
 use quorate_engine::machine::extension::evaluation::Sources;
+use quorate_engine::serving::Chain;
 use quorate_engine::time::Instant;
 
 use super::scope::Scope;
@@ -35,6 +36,8 @@ pub(crate) struct Native {
     pub(crate) sent_sources: Sources,
     /// Of those that the peer has forwarded.
     pub(crate) received_sources: Sources,
+    /// The request number and the chain of the last write that the peer has announced.
+    pub(crate) announced_chain: (u64, Chain),
 }
 
 /// Who is at the other end.
@@ -71,7 +74,14 @@ impl Native {
             active_at: Instant(0),
             sent_sources,
             received_sources,
+            announced_chain: (0, Chain::NONE),
         }
+    }
+
+    /// Returns the chain of a peer's request.
+    pub(crate) fn chain_of(&self, number: u64) -> Chain {
+        let (announced, chain) = self.announced_chain;
+        if announced == number { chain } else { Chain::NONE }
     }
 
     /// Whether this is a client that probably has requests in transit.

@@ -11,7 +11,7 @@ use quorate_engine::machine::command::Command;
 use quorate_engine::machine::extension::evaluation::Sources;
 use quorate_engine::output::{Output, Token};
 use quorate_engine::router::{Connection, Effect, Retry, Task};
-use quorate_engine::serving::{Changed, Code, Failed, Host, Joined, Published, Response, Source};
+use quorate_engine::serving::{Chain, Changed, Code, Failed, Host, Joined, Published, Response, Source};
 use quorate_engine::time::Instant;
 use quorate_engine::{Level, versions};
 
@@ -23,7 +23,6 @@ use crate::cpu::connections::resp::finish::Finish;
 use crate::cpu::connections::resp::replies::{Parts, Waiting};
 use crate::cpu::connections::scope::Scope;
 use crate::cpu::connections::table::Conn;
-use crate::cpu::connections::timing::Stamp;
 use crate::cpu::origin::Origin;
 use crate::cpu::peers::links::RecordKind;
 use crate::cpu::subscriptions::feeds::{self, Client};
@@ -77,6 +76,13 @@ impl Host<Origin> for Front {
             return sources::forward(&mut self.conns, conn, token, task);
         }
         self.conns.try_send(conn, |out| frames::encode_task(out, token, task, task.hops + 1))
+    }
+
+    #[inline]
+    fn forward_chained(&mut self, conn: ConnId, token: Token, task: &Task<'_>, chain: Chain) -> bool {
+        let is_announced = chain != Chain::NONE && self.env.shared.feature_version() >= FeatureVersion::V6;
+        (!is_announced || self.conns.try_send(conn, |out| frames::encode_chain(out, token, chain)))
+            && self.forward(conn, token, task)
     }
 
     fn send_query(&mut self, conn: ConnId, query: &Command<'_>) {
@@ -154,6 +160,22 @@ impl Host<Origin> for Front {
             }
             Origin::Cpu { connection, .. } => connection,
             Origin::Handle(_) | Origin::Feed { .. } | Origin::Listing | Origin::Loaded { .. } => None,
+        }
+    }
+
+    #[inline]
+    fn chain_of(&self, origin: Origin) -> Chain {
+        if let Origin::Native { chain, .. } | Origin::Cpu { chain, .. } = origin { chain } else { Chain::NONE }
+    }
+
+    fn is_forwarded(&self, origin: Origin) -> bool {
+        match origin {
+            Origin::Native { conn, .. } => {
+                matches!(self.conns.table.get(conn), Some(Conn::Native(native)) if native.peer().is_some())
+            }
+            // Another CPU names the connection only of a client of this node.
+            Origin::Cpu { connection, .. } => connection.is_none(),
+            _ => false,
         }
     }
 
@@ -238,8 +260,12 @@ impl Host<Origin> for Front {
         (!self.env.owns(group)).then(|| self.env.facts.home_of(group))
     }
 
-    fn pass(&mut self, cpu: CpuId, token: Token, task: &Task<'_>, connection: Connection) -> bool {
-        self.mailboxes.try_send(cpu, RecordKind::Frame, |out| frames::encode_passed(out, token, task, connection))
+    /// The chain follows the frame in the record.
+    fn pass(&mut self, cpu: CpuId, token: Token, task: &Task<'_>, (connection, chain): (Connection, Chain)) -> bool {
+        self.mailboxes.try_send(cpu, RecordKind::Frame, |out| {
+            frames::encode_passed(out, token, task, connection);
+            out.extend_from_slice(&chain.0);
+        })
     }
 
     fn is_other_cpu(&self, origin: Origin) -> bool {
@@ -263,7 +289,7 @@ impl Front {
     pub(crate) fn deliver(&mut self, origin: Origin, response: &Response<'_>) {
         match origin {
             Origin::Resp { conn, sequence, part } => self.deliver_part(conn, sequence, part, response),
-            Origin::Native { conn, number, stamp } => {
+            Origin::Native { conn, number, stamp, .. } => {
                 self.conns.reply_native(&self.env, (conn, number, stamp), response)
             }
             Origin::Handle(id) => {
@@ -313,7 +339,7 @@ impl Front {
                 self.end_resp_feed((conn, sequence), &reply);
             }
             Client::Native(number) => {
-                let origin = Origin::Native { conn, number, stamp: Stamp::NONE };
+                let origin = Origin::native(conn, number);
                 match batch {
                     Ok(batch) => AnswerSink::into(&mut reply).bulk(&batch.encode()),
                     Err(text) if text.starts_with("ERR") => AnswerSink::into(&mut reply).error(&text),

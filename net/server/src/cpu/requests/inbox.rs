@@ -1,6 +1,7 @@
 //! Handles the records of this node's other CPUs.
 
 use quorate_client::wire::{self, Body, Stage};
+use quorate_engine::serving::Chain;
 
 use crate::cpu::front::Front;
 use crate::cpu::origin::{Origin, Shard};
@@ -53,7 +54,7 @@ fn handle(shard: &mut Shard, front: &mut Front, kind: RecordKind, record: &[u8])
         let gap = Gap::decode(bytes).expect("the sending CPU has decoded it");
         return front.subscriptions.channels.disconnect(&mut front.conns, &gap.channels);
     }
-    let (frame, _) = wire::decode(bytes, Stage::Peer, &limits).expect("CPUs of one process send whole frames");
+    let (frame, len) = wire::decode(bytes, Stage::Peer, &limits).expect("CPUs of one process send whole frames");
     match (kind, &frame.body) {
         (RecordKind::Changed, Body::Publish(publish)) => {
             front.subscriptions.record_change(&front.env, &mut front.conns, &frames::decode_change(publish))
@@ -61,8 +62,9 @@ fn handle(shard: &mut Shard, front: &mut Front, kind: RecordKind, record: &[u8])
         (_, Body::Publish(publish)) => front.subscriptions.channels.deliver(&mut front.conns, publish),
         (_, Body::Request(request)) => {
             front.load += 1;
-            let origin =
-                Origin::Cpu { cpu, token: request.head.number, connection: frames::decode_connection(request) };
+            let (token, connection) = (request.head.number, frames::decode_connection(request));
+            let chain = bytes[len..].first_chunk().copied().map_or(Chain::NONE, Chain);
+            let origin = Origin::Cpu { cpu, token, connection, chain };
             let task = frames::decode_task(&front.env.facts, frame.about, request);
             if kind == RecordKind::Frame {
                 shard.submit(front, origin, &task)

@@ -13,7 +13,7 @@ use quorate_engine::machine::extension::evaluation::Sources;
 use quorate_engine::machine::extension::quorum::QuorumCommand;
 use quorate_engine::message::{Envelope, Message};
 use quorate_engine::router::{Router, leaders};
-use quorate_engine::serving::{Code, Failed, Response};
+use quorate_engine::serving::{Chain, Code, Failed, Response};
 use quorate_engine::versions::Versions;
 use quorate_resp::plan::PlanError;
 
@@ -131,20 +131,24 @@ impl Handler<'_> {
                 self.handle_message(Envelope { from: replica, group, epoch, message: *message })
             }
             (Body::Request(request), Party::Peer { replica }) => {
-                self.handle_peer_request(replica, frame.about, request)
+                let chain = front.conns.table.native_mut(conn)?.chain_of(request.head.number);
+                self.handle_peer_request(replica, (frame.about, chain), request)
             }
             (Body::Publish(publish), Party::Peer { .. }) if let Some(node) = frame.relay_to() => {
                 front.fan_out(|fan_out, outlets| fan_out.relay(outlets, node, publish));
             }
             (Body::Publish(publish), Party::Peer { .. }) => front.publish_locally(publish),
             (Body::Refusal(refusal), Party::Peer { .. }) if frames::is_probe(refusal) => {}
+            (Body::Refusal(refusal), Party::Peer { .. }) if let Some(announced) = frames::decode_chain(refusal) => {
+                front.conns.table.native_mut(conn)?.announced_chain = announced;
+            }
             (_, Party::Peer { .. }) => {
                 let (token, response) = frames::decode_response(frame)?;
                 self.shard.handle_response(front, token, &response);
             }
             (Body::Request(request), Party::Client) => {
                 let (number, stamp) = (request.head.number, Stamp::of(&request.command, front.env.now));
-                let origin = Origin::Native { conn, number, stamp };
+                let origin = Origin::Native { conn, number, stamp, chain: Chain::from_epoch(epoch) };
                 serve_client(self.shard, front, (origin, user.as_deref()), (group, request));
             }
             (Body::Status(request), Party::Client) => {
@@ -176,7 +180,7 @@ impl Handler<'_> {
     }
 
     #[inline]
-    fn handle_peer_request(&mut self, peer: ReplicaId, about: About, request: &Request<'_>) {
+    fn handle_peer_request(&mut self, peer: ReplicaId, (about, chain): (About, Chain), request: &Request<'_>) {
         let (front, conn, group) = (&mut *self.front, self.conn, about.group);
         if Versions::is_message(&request.command) {
             self.shard.receive_versions(front, (peer, group), &request.command);
@@ -185,9 +189,9 @@ impl Handler<'_> {
         {
             front.load += 1;
         } else if Sources::is_abridged(&request.command) {
-            self.handle_abridged(peer, about, request);
+            self.handle_abridged(peer, (about, chain), request);
         } else if let Some(query) = Shard::query_in(&request.command) {
-            let origin = Origin::Native { conn, number: request.head.number, stamp: Stamp::NONE };
+            let origin = Origin::native(conn, request.head.number);
             queries::answer_node(self.shard, front, origin, group, query);
         } else if !Router::<Origin>::is_message(&request.command) {
             self.shard.engine_mut().prefer_follower(peer.node);
@@ -195,7 +199,7 @@ impl Handler<'_> {
             serve(
                 self.shard,
                 front,
-                Origin::Native { conn, number: request.head.number, stamp: Stamp::NONE },
+                Origin::Native { conn, number: request.head.number, stamp: Stamp::NONE, chain },
                 (about, request),
             );
         } else if let Some(reply) = self.shard.receive_read_index_from(front, peer.node, &request.command) {
@@ -210,7 +214,7 @@ impl Handler<'_> {
 
     /// If the request cannot be restored, closes the connection, after which both ends start without sources.
     #[inline(never)]
-    fn handle_abridged(&mut self, peer: ReplicaId, about: About, abridged: &Request<'_>) {
+    fn handle_abridged(&mut self, peer: ReplicaId, about: (About, Chain), abridged: &Request<'_>) {
         let encoded = sources::restore(&mut self.front.conns, self.conn, &abridged.command).unwrap_or_default();
         match Command::check(&encoded).ok().filter(|command| !Sources::is_abridged(command)) {
             Some(command) => {

@@ -1,7 +1,7 @@
 //! Keeps the writes of one key in order although some are tried again.
 //!
 //! Writes are pipelined: many of one key may be under way at a time, over one connection, and they take effect in the
-//! order of their submission. Unless a node is overloaded: it refuses one, the sender tries that one again a little
+//! order of their submission. Unless an older node is overloaded: it refuses one, the sender tries that one again a little
 //! later, and by then it lands behind a newer one. The positions in the log tell: when the last write of a key has ended
 //! and the newest did not land last, the newest value has to be written once more.
 //!

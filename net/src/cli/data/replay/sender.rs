@@ -86,7 +86,7 @@ struct Ledger {
     spare: Vec<Flight>,
     order: KeyOrder,
     rows: RowsInFlight,
-    /// Writes that the client has not retried, because a later one to their slot had overtaken them.
+    /// Writes that the client has not retried, because a later one to their slot had overtaken them on an older node.
     overtaken: VecDeque<Flight>,
     /// Values to be written again.
     repairs: VecDeque<(Vec<u8>, Vec<u8>)>,
