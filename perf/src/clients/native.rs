@@ -7,7 +7,6 @@ use std::collections::HashMap;
 
 use anyhow::{Context, Result};
 use quorate::client::polling::Client;
-use quorate::client::wire::RefusalCode;
 use quorate::client::{ClientOptions, Outcome as Ending, SubmitError, Ticket};
 use quorate::machine::Call;
 use quorate_engine::machine::answer::Answer;
@@ -89,7 +88,6 @@ impl Driver for NativeDriver {
     fn poll(&mut self, completions: &mut Vec<Completion>) -> Result<(), DriverError> {
         let (in_flight, refusal) = (&mut self.in_flight, &mut self.refusal);
         let (mut is_known, is_calling) = (true, !self.calls.is_empty());
-        let mut overtaken = Vec::new();
         self.client.poll(|completion| {
             let Some(request) = in_flight.remove(&completion.ticket) else {
                 is_known = false;
@@ -98,7 +96,6 @@ impl Driver for NativeDriver {
             let is_done = match completion.outcome {
                 Ending::Done { answer: Answer::Ok, .. } => true,
                 Ending::Done { answer: Answer::Bulk(_), .. } => is_calling,
-                Ending::Refused(by) if by.code == RefusalCode::Overload => return overtaken.push(request),
                 _ => false,
             };
             if !is_done && refusal.is_none() {
@@ -107,12 +104,6 @@ impl Driver for NativeDriver {
             let outcome = if is_done { Outcome::Done } else { Outcome::Refused };
             completions.push(Completion { request, outcome });
         });
-        // The order of these requests does not matter, and each has just left its place in the window.
-        for request in overtaken {
-            if !matches!(self.try_send(request)?, Admission::Accepted) {
-                return Err(REJECTED);
-            }
-        }
         if is_known {
             Ok(())
         } else {
