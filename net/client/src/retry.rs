@@ -82,7 +82,8 @@ impl Retry {
             }
             RequestError::Unknown(cause) if self.repeat == Repeat::Safe => {
                 self.unknown = Some(cause);
-                PAUSE
+                // The next attempt goes to another node, which holds it until the group has a leader.
+                if cause == UnknownCause::ConnectionLost { backoff(0) } else { PAUSE }
             }
             RequestError::Answer { text } if text.starts_with("EXECUTED") => {
                 return Err(RequestError::Executed { text });
@@ -179,7 +180,7 @@ mod tests {
     fn the_deadline_reports_the_most_telling_failure() {
         let refusal = |code| refused(RefusedBy { code, ..RefusedBy::TIMED_OUT });
         let [timeout, no_quorum] = [RefusalCode::Timeout, RefusalCode::NoQuorum].map(refusal);
-        let (lost, deadline) = (RequestError::Unknown(UnknownCause::ConnectionLost), Instant(1_000_000_000));
+        let (lost, deadline) = (RequestError::Unknown(UnknownCause::Deadline), Instant(1_000_000_000));
         for (first, last, expected) in [
             (&timeout, &refusal(RefusalCode::Overload), &timeout),
             (&no_quorum, &timeout, &no_quorum),
@@ -189,6 +190,13 @@ mod tests {
             assert_eq!(retry.pause_after(Instant(0), first.clone()), Ok(PAUSE));
             assert_eq!(retry.pause_after(deadline, last.clone()), Err(expected.clone()));
         }
+    }
+
+    #[test]
+    fn a_lost_connection_causes_only_the_shortest_backoff() {
+        let mut retry = Retry::new(Repeat::Safe, Instant(1_000_000_000));
+        let pause = retry.pause_after(Instant(0), RequestError::Unknown(UnknownCause::ConnectionLost));
+        assert!(pause.unwrap() <= Backoff::default().first);
     }
 
     #[test]
