@@ -28,11 +28,13 @@
 //!
 //! # Bounds
 //! [`ClientOptions::window`] writes may be in flight, and as many other commands. Further callers wait, within their timeout.
+//! A write that waits for the window is discarded if its future is dropped.
 
 mod driver;
 mod feed;
 mod follower;
 mod ids;
+mod jobs;
 mod lease;
 mod retry;
 mod sequencer;

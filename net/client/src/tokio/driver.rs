@@ -11,9 +11,10 @@ use std::time::Duration;
 
 use quorate_engine::machine::command::{Command, Op};
 use tokio::io::unix::AsyncFd;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::ids::RequestIds;
+use super::jobs;
 use super::sequencer::{self, Sequencer};
 use super::write::{Ended, Write};
 use crate::blocking::{RequestError, Response, refused, response_of};
@@ -34,8 +35,7 @@ const STOPPED: RefusedBy<'static> =
 /// The callers' side of the task.
 #[derive(Clone, Debug)]
 pub(super) struct Driver {
-    /// Attempts are bounded by `window`. A write joins at once, because waiting for a place would lose its order.
-    jobs: mpsc::UnboundedSender<Job>,
+    jobs: jobs::Sender<Job>,
     window: Arc<Semaphore>,
     timeout: Duration,
 }
@@ -72,7 +72,7 @@ impl sequencer::Caller for oneshot::Sender<Ended> {
 impl Driver {
     /// Half of the client's window is for writes.
     pub(super) fn spawn(client: polling::Client) -> Self {
-        let (jobs, queue) = mpsc::unbounded_channel();
+        let (jobs, queue) = jobs::channel(client.window());
         let (window, timeout) = (client.window() / 2, client.request_timeout());
         let slots = client.slot_map().expect("the handshake has brought it");
         let writes = Sequencer::new(RequestIds::new(slots, timeout, [secret(), secret()]), window);
@@ -83,7 +83,7 @@ impl Driver {
     /// Executes a write, with its retries. It has its place in the order once the future has been polled.
     pub(super) async fn write(&self, write: Write) -> Ended {
         let (reply, replied) = oneshot::channel();
-        self.jobs.send(Job::Write(Box::new(write), reply)).map_err(|_| refused(STOPPED))?;
+        let _queued = self.jobs.send(Job::Write(Box::new(write), reply)).ok_or_else(|| refused(STOPPED))?;
         replied.await.unwrap_or(Err(RequestError::Unknown(UnknownCause::ConnectionLost)))
     }
 
@@ -106,9 +106,8 @@ impl Driver {
         let Submission { level, read_after, group, .. } = submission;
         let timeout = Some(deadline.since(now()));
         let options = Submission { command: Command::new(Op::Get, b""), level, timeout, read_after, group };
-        self.jobs
-            .send(Job::Attempt { command, options, caller: Caller { reply, _place: place } })
-            .map_err(|_| refused(STOPPED))?;
+        let job = Job::Attempt { command, options, caller: Caller { reply, _place: place } };
+        let _queued = self.jobs.send(job).ok_or_else(|| refused(STOPPED))?;
         replied.await.unwrap_or(Err(RequestError::Unknown(UnknownCause::ConnectionLost)))
     }
 
@@ -127,9 +126,9 @@ struct Task {
 
 impl Task {
     /// Runs until all clones are dropped and their commands have completed.
-    async fn run(mut self, mut queue: mpsc::UnboundedReceiver<Job>) {
+    async fn run(mut self, mut queue: jobs::Receiver<Job>) {
         loop {
-            for job in (0..JOBS_PER_TURN).map_while(|_| queue.try_recv().ok()) {
+            for job in (0..JOBS_PER_TURN).map_while(|_| queue.try_recv()) {
                 self.submit(job);
             }
             self.client.poll(|completion| {
@@ -141,7 +140,7 @@ impl Task {
                 }
             });
             self.writes.advance(now(), &mut |attempt| self.client.submit_with(attempt));
-            if queue.is_closed() && queue.is_empty() && self.callers.is_empty() && self.writes.is_empty() {
+            if self.callers.is_empty() && self.writes.is_empty() && queue.is_finished() {
                 return;
             }
             if let Some(job) = self.sleep(&mut queue).await {
@@ -168,7 +167,7 @@ impl Task {
     }
 
     /// Waits for a socket, a timer of the client, or a job.
-    async fn sleep(&mut self, queue: &mut mpsc::UnboundedReceiver<Job>) -> Option<Job> {
+    async fn sleep(&mut self, queue: &mut jobs::Receiver<Job>) -> Option<Job> {
         self.sockets.retain(|(id, _)| self.client.connections().any(|connection| connection.id() == *id));
         let longest = self.writes.wake_at().map_or(IDLE_SLEEP, |at| at.since(now()).min(IDLE_SLEEP));
         let is_idle = self.callers.is_empty() && self.writes.is_empty();

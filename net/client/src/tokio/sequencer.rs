@@ -13,7 +13,8 @@
 //! - S3. A write without a position that has had no effect is not sent again after a later one may have had its effect.
 //!
 //! # Bounds
-//! At most `window` attempts are in flight. A write stays no longer than its timeout.
+//! At most `window` attempts are in flight. A write stays no longer than its timeout. Writes whose callers have left are
+//! discarded whenever the number of writes has doubled.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -25,7 +26,7 @@ use super::write::{Ended, Step, Submit, Write};
 use crate::blocking::{RequestError, refused};
 use crate::{RefusedBy, Ticket};
 
-/// Whoever awaits a write.
+/// The caller of a write, which receives its outcome.
 pub(super) trait Caller {
     fn is_waiting(&self) -> bool;
 
@@ -40,6 +41,8 @@ pub(super) struct Sequencer<C> {
     /// The number of the last write.
     count: u64,
     len: usize,
+    /// The length at which the writes whose callers have left are next discarded.
+    purge_len: usize,
     queues: BTreeMap<QueueId, Queue<C>>,
     /// The queues that may have a write to send, by the number of that write.
     ready: BTreeSet<(u64, QueueId)>,
@@ -88,7 +91,7 @@ struct Attempt {
 impl<C: Caller> Sequencer<C> {
     pub(super) fn new(ids: RequestIds, window: usize) -> Self {
         let (queues, ready, timers, attempts) = Default::default();
-        Self { ids, window, count: 0, len: 0, queues, ready, timers, attempts }
+        Self { ids, window, count: 0, len: 0, purge_len: 2 * window, queues, ready, timers, attempts }
     }
 
     /// Queues a write behind the others of its slot.
@@ -100,6 +103,25 @@ impl<C: Caller> Sequencer<C> {
         let entry = Entry { write, caller, is_sent: false, is_owed: self.len <= self.window };
         self.queues.entry(id).or_insert_with(Queue::new).entries.insert(self.count, entry);
         self.review(now, id);
+        if self.len > self.purge_len {
+            self.purge(now);
+        }
+        self.purge_len = self.purge_len.min(2 * self.len.max(self.window));
+    }
+
+    /// Ends the writes that would not be sent anyway, because their callers have left.
+    fn purge(&mut self, now: Instant) {
+        let mut abandoned = Vec::new();
+        for (id, queue) in &mut self.queues {
+            let entries = queue.entries.iter_mut().filter(|(_, entry)| !entry.is_sent && entry.is_abandoned());
+            abandoned.extend(entries.map(|(number, entry)| (*id, *number, entry.write.give_up())));
+        }
+        for (id, number, error) in abandoned {
+            self.finish(id, number, Err(error));
+            self.review(now, id);
+        }
+        self.ready.retain(|(number, id)| self.queues.get(id).is_some_and(|queue| queue.entries.contains_key(number)));
+        self.purge_len = 2 * self.len.max(self.window);
     }
 
     /// Ends the writes whose time is over, and sends those whose turn has come.
@@ -167,7 +189,7 @@ impl<C: Caller> Sequencer<C> {
         let entry = queue.entries.get_mut(&number)?;
         let has_position = entry.write.has_position(now, &self.ids);
         let clock_read_at = entry.write.lacks_clock(now, &self.ids).then_some(now);
-        let sent = if !entry.is_owed && !entry.caller.is_waiting() {
+        let sent = if entry.is_abandoned() {
             Err(entry.write.give_up())
         } else if clock_read_at.is_some() {
             entry.write.read_clock(now, submit).map_err(RequestError::from)
@@ -210,6 +232,12 @@ impl<C: Caller> Sequencer<C> {
         } else if let Some(number) = queue.next(now) {
             self.ready.insert((number, id));
         }
+    }
+}
+
+impl<C: Caller> Entry<C> {
+    fn is_abandoned(&self) -> bool {
+        !self.is_owed && !self.caller.is_waiting()
     }
 }
 

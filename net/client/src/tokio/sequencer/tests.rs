@@ -292,3 +292,20 @@ fn writes_are_pipelined_and_take_one_entry_each() {
     // Each slot may read the clock once.
     assert!(world.group.last.0 <= u64::from(WRITES) + 2);
 }
+
+#[test]
+fn writes_whose_callers_have_left_do_not_pile_up() {
+    let mut sequencer = Sequencer::new(RequestIds::new(slots(), TIMEOUT, [[1; 16], [2; 16]]), WINDOW);
+    let (options, deadline) = (WriteOptions { has_ids: true, fence: None }, Instant(1).saturating_add(TIMEOUT));
+    let mut waiting = Vec::new();
+    for number in 0..1_000_u32 {
+        let key = number.to_le_bytes();
+        let write = Write::of(&Submission::new(Command::new(Op::Set, &key)), options, deadline, TIMEOUT).unwrap();
+        let record = Rc::new(Record { has_left: Cell::new(number % 250 != 100), ..Record::default() });
+        waiting.extend(record.is_waiting().then(|| Rc::clone(&record)));
+        sequencer.push(Instant(1), Box::new(write), record);
+        let lengths = [sequencer.len, sequencer.ready.len(), sequencer.timers.len(), sequencer.queues.len()];
+        assert!(lengths.iter().all(|len| *len <= 2 * (WINDOW + waiting.len())), "{lengths:?}");
+    }
+    assert!(waiting.iter().all(|record| record.ended.borrow().is_none()));
+}
