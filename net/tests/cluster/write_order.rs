@@ -1,5 +1,9 @@
-//! The Tokio client's pipelined writes to one key take effect in the order of submission, through faults and changes of route.
+//! A native client's pipelined writes to one key take effect in the order of submission, through faults and changes of route.
 #![expect(clippy::unwrap_used, reason = "helpers of tests")]
+
+mod failover_time;
+mod polling;
+mod positions;
 
 use std::io::Write as _;
 use std::process::Stdio;
@@ -63,7 +67,9 @@ fn check_order(
 
 async fn pipeline(options: ClientOptions, write: &impl AsyncFn(&Client, i64) -> i64, progress: &Progress) {
     let client = Client::connect(options).await.unwrap();
-    let mut in_flight: FuturesOrdered<_> = (1..=IN_FLIGHT).map(|number| write(&client, number)).collect();
+    // The first write also reads the group's clock. It goes alone, so that only a fault can change the order.
+    assert_eq!(write(&client, 1).await, progress.done.fetch_add(1, Ordering::Relaxed) + 1);
+    let mut in_flight: FuturesOrdered<_> = (2..=IN_FLIGHT + 1).map(|number| write(&client, number)).collect();
     while let Some(count) = in_flight.next().await {
         assert_eq!(count, progress.done.fetch_add(1, Ordering::Relaxed) + 1);
         if !progress.is_over.load(Ordering::Relaxed) {
@@ -94,7 +100,7 @@ fn leader(cluster: &Cluster) -> u16 {
 
 #[test]
 fn calls_stay_in_order_through_a_kill_a_planned_stop_and_a_pause() {
-    let mut cluster = start_exchange(&Shape::three().core(&ALL).suspicion("1 s"));
+    let mut cluster = start_exchange(&Shape::leader_and_followers().core(&ALL).suspicion("1 s"));
     check_order(&mut cluster, order, |cluster, progress| {
         let node = leader(cluster);
         cluster.node_mut(node).kill();
@@ -118,11 +124,11 @@ fn calls_stay_in_order_through_a_kill_a_planned_stop_and_a_pause() {
 
 #[test]
 fn writes_stay_in_order_at_a_node_that_has_room_for_a_third_of_them() {
-    let mut cluster = Cluster::start(&Shape::three().set("limits", "waiters_max", IN_FLIGHT / 3));
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().set("limits", "waiters_max", IN_FLIGHT / 3));
     check_order(&mut cluster, increment, |_, progress| progress.wait_for_writes());
 }
 
-/// Every other write goes to one key. A window takes the node several reads, so some writes overtake one that was refused.
+/// Every other write goes to one key. A window takes the node several reads, so it has room again before the last write arrives.
 #[test]
 fn a_replay_into_an_overloaded_node_loses_no_row_and_ends_with_the_newest_value() {
     const ROWS: u64 = 3_000;
@@ -146,7 +152,7 @@ fn a_replay_into_an_overloaded_node_loses_no_row_and_ends_with_the_newest_value(
 
 #[test]
 fn writes_stay_in_order_through_moves_splits_and_merges() {
-    let mut cluster = Cluster::start(&Shape::three().set("balance", "auto", false));
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().set("balance", "auto", false));
     check_order(&mut cluster, increment, |cluster, progress| {
         for order in ["move 0 --leader 2", "split 0", "merge 1 2"] {
             for line in [order, "plan --wait"] {
