@@ -49,7 +49,7 @@ fn a_follower_throttles_long_pipelines_while_the_leader_is_paused() {
     for io in ["auto", "mio"] {
         // A takeover would end the forwarding, and on a busy machine the pause is long.
         let shape = Shape::leader_and_followers().io(&[io; 3]).suspicion("1 min").set("limits", "waiters_max", 9_000);
-        let cluster = Cluster::start(&shape.set_text("limits", "request_timeout", "60 s"));
+        let cluster = Cluster::start(&tolerating_pauses(shape));
         let (address, mut modest) = (&cluster.resp(2), cluster.connect(2));
         assert_eq!(modest.ask(&["SET", "modest", "1"]), Reply::ok());
         cluster.node(1).pause();
