@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 
 use tokio::sync::mpsc;
+use tokio::task::coop;
 
 /// Returns the two ends of a queue.
 pub(super) fn channel<T>(kept_len: usize) -> (Sender<T>, Receiver<T>) {
@@ -97,8 +98,11 @@ impl<T> Receiver<T> {
 
     /// Returns the next job, or `None` once the queue is empty and all senders are gone.
     pub(super) fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Option<T>> {
+        // Each job counts against the task's budget, or a busy queue would keep other tasks from running.
+        let budget = ready!(coop::poll_proceed(context));
         loop {
             if let Some(job) = self.try_recv() {
+                budget.made_progress();
                 return Poll::Ready(Some(job));
             } else if ready!(self.notified.poll_recv(context)).is_none() {
                 return Poll::Ready(self.try_recv());
@@ -141,6 +145,19 @@ mod tests {
         (0..100).for_each(|job| drop(sender.send(job)));
         let _waiting = sender.send(100);
         assert_eq!(std::iter::from_fn(|| receiver.try_recv()).collect::<Vec<_>>(), [0, 1, 100]);
+    }
+
+    #[test]
+    fn a_busy_queue_lets_other_tasks_run() {
+        let (sender, mut receiver) = channel(1_000);
+        (0..1_000).for_each(|job| drop(sender.send(job)));
+        tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
+            let other = tokio::spawn(async {});
+            for job in 0..1_000 {
+                assert_eq!(std::future::poll_fn(|context| receiver.poll_recv(context)).await, Some(job));
+            }
+            assert!(other.is_finished());
+        });
     }
 
     #[test]
