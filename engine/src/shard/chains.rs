@@ -32,7 +32,7 @@ const EPOCH_MARK: u64 = 1 << 61;
 pub struct Chain(pub [u8; 3]);
 
 impl Chain {
-    /// That of a request which is in no chain.
+    /// Stands for no chain.
     pub const NONE: Self = Self([0; 3]);
 
     /// Returns the chain that the low bits of a number name.
@@ -97,7 +97,7 @@ impl BrokenChains {
 
     /// Returns the refusal for a write in a broken chain. The first refusal has told the client how long to wait.
     #[cold]
-    pub(super) fn refusal() -> Failed {
+    pub(crate) fn refusal() -> Failed {
         Failed::refused(Code::Overload, "OVERLOAD 0 an earlier write to this slot was refused; retry after it")
     }
 

@@ -35,6 +35,7 @@ const RARE_POINTS: &[(&str, &[&str])] = &[
     ("a loss was accepted with survivors", &["sparse", "losses", "database"]),
     ("a database had what the cluster has lost", &["sparse", "losses", "database"]),
     ("a read waited for its lease in vain", &["sparse", "local reads", "reordering"]),
+    ("a write was refused because its chain had broken", &["pipelines", "takeovers", "!no faults"]),
 ];
 
 /// The points that take too many seeds for the search below. `.ci/run long_seeds` requires them.
@@ -70,6 +71,12 @@ fn a_machine_with_a_stream_is_replayed_and_repaired_at_the_daemons_defaults() {
     let features = ["deviating instances", "lazy followers", "resending", "!batch intervals"];
     let points = ["a consumer resumed an output stream", "a journal was replayed", "a deviating instance was repaired"];
     search(&features, &mut points.into(), |missing| missing.is_empty());
+}
+
+#[test]
+fn chained_writes_are_refused_without_effect_at_the_daemons_defaults() {
+    let features = ["pipelines", "takeovers", "resending", "!no faults", "!batch intervals"];
+    search(&features, &mut ["a write was refused because its chain had broken"].into(), |missing| missing.is_empty());
 }
 
 #[test]

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 
 use super::caches::Caches;
 use super::node::{Performer, Sent};
+use super::workloads::pipelines::CHAIN_REFUSED;
 use super::workloads::pipelines::failovers::{ANSWERED_BY_RECEIPT, RESENT};
 use super::workloads::versions::Asked;
 use super::workloads::workers::FIRST_WORKER;
@@ -18,7 +19,9 @@ use crate::group::output::{Output, Token};
 use crate::machine::collections;
 use crate::machine::command::Command;
 use crate::shard::router::{Effect, ReadQueue, Retry, Session, StoredTask, Task};
-use crate::shard::{Arrival, Changed, Failed, Host, Order, Position, Published, Response, Shard, Source, versions};
+use crate::shard::{
+    Arrival, BrokenChains, Chain, Changed, Failed, Host, Order, Position, Published, Response, Shard, Source, versions,
+};
 use crate::testing::sim::Sim;
 use crate::testing::sim::node::Inbound;
 use crate::util::flat::FlatMap;
@@ -33,6 +36,7 @@ pub(super) struct Operation {
     pub(super) sequence: u64,
     pub(super) bytes: Vec<u8>,
     pub(super) level: Level,
+    pub(super) chain: Chain,
     /// Whether the client caches the answer.
     pub(super) is_tracked: bool,
     /// Of a blocking command: its parts for other slots, and when its client leaves.
@@ -51,7 +55,7 @@ pub(super) enum Outcome {
 /// What shards send each other.
 #[derive(Clone, Debug)]
 pub(super) enum Frame {
-    Request(Token, StoredTask),
+    Request(Token, StoredTask, Chain),
     Reply(Token, Outcome),
     Message(Vec<u8>),
 }
@@ -63,7 +67,7 @@ pub(super) enum Origin {
     Single(Token),
     Versioned(Asked),
     /// With the number of its connection: a process that resumes uses its tokens again.
-    Peer((ReplicaId, u64), Token),
+    Peer((ReplicaId, u64), Token, Chain),
 }
 
 /// The connections of one node.
@@ -82,8 +86,8 @@ struct Connection {
     session: Session,
     reads: ReadQueue<Origin>,
     input: VecDeque<Operation>,
-    /// Each with the time at which it began.
-    in_flight: FlatMap<u64, (Effect, Instant)>,
+    /// Each with the time at which it began, and its chain.
+    in_flight: FlatMap<u64, (Effect, Instant, Chain)>,
     leaves_at: Option<u64>,
 }
 
@@ -140,10 +144,10 @@ impl Performer<'_> {
 
     pub(super) fn receive_frame(&mut self, shard: &mut Shard<Origin>, from: ReplicaId, frame: &Frame) {
         match frame {
-            Frame::Request(token, stored) => {
+            Frame::Request(token, stored, chain) => {
                 let connection = self.connections.peers[&from.node];
                 shard.engine_mut().prefer_follower(from.node);
-                shard.submit(self, Origin::Peer(connection, *token), &stored.task());
+                shard.submit(self, Origin::Peer(connection, *token, *chain), &stored.task());
             }
             Frame::Reply(token, outcome) => {
                 let had_parked = shard.router().has_parked();
@@ -204,7 +208,7 @@ impl Performer<'_> {
         let Connection { session, input, in_flight, .. } = self.connections.client(client);
         input.pop_front();
         session.begin(Effect::None);
-        in_flight.insert(sequence, (Effect::None, self.clock));
+        in_flight.insert(sequence, (Effect::None, self.clock, Chain::NONE));
         self.respond(origin, Effect::None, &response);
         self.note("a leader answered a read at once");
         Some(())
@@ -213,7 +217,8 @@ impl Performer<'_> {
     /// Begins a connection's next request, unless it has to wait.
     fn begin_next(&mut self, shard: &mut Shard<Origin>, client: usize) -> Option<()> {
         let Connection { session, reads, input, in_flight, leaves_at } = self.connections.client(client);
-        let Operation { sequence, bytes, level, is_tracked, later_parts, leaves_after_ns, .. } = input.front()?.clone();
+        let Operation { sequence, bytes, level, chain, is_tracked, later_parts, leaves_after_ns, .. } =
+            input.front()?.clone();
         let slot = slot_of(Command::decode(&bytes).expect("a command").routing_key());
         let task = Task { level, ..Task::new(shard.table().group_of(slot), slot, &bytes) };
         let oldest = in_flight.keys().next().map_or(sequence, |oldest| *oldest);
@@ -228,7 +233,7 @@ impl Performer<'_> {
         let order = shard.order((session, reads), &arrival, &task, [(slot, &bytes[..])].into_iter())?;
         input.pop_front();
         session.begin(task.effect());
-        in_flight.insert(sequence, (task.effect(), self.clock));
+        in_flight.insert(sequence, (task.effect(), self.clock, chain));
         let origin = Origin::Client(client, sequence);
         match order {
             Order::Queue => shard.queue_read(self.clock, reads, (origin, sequence), (slot, &bytes), true),
@@ -310,7 +315,12 @@ impl Host<Origin> for Performer<'_> {
     }
 
     fn forward(&mut self, to: ReplicaId, token: Token, task: &Task<'_>) -> bool {
-        self.send_frame(to, Frame::Request(token, StoredTask::of(&Task { hops: task.hops + 1, ..*task })));
+        self.forward_chained(to, token, task, Chain::NONE)
+    }
+
+    fn forward_chained(&mut self, to: ReplicaId, token: Token, task: &Task<'_>, chain: Chain) -> bool {
+        let chain = if self.feature_version >= FeatureVersion::V6 { chain } else { Chain::NONE };
+        self.send_frame(to, Frame::Request(token, StoredTask::of(&Task { hops: task.hops + 1, ..*task }), chain));
         true
     }
 
@@ -336,14 +346,14 @@ impl Host<Origin> for Performer<'_> {
         let (client, sequence) = match origin {
             Origin::Single(token) => return self.respond_single(token, response),
             Origin::Versioned(asked) => return self.sent.push(Sent::Versioned(asked, outcome)),
-            Origin::Peer(connection, _) if self.connections.peers.get(&connection.0.node) != Some(&connection) => {
+            Origin::Peer(connection, ..) if self.connections.peers.get(&connection.0.node) != Some(&connection) => {
                 return;
             }
-            Origin::Peer((to, _), token) => return self.send_frame(to, Frame::Reply(token, outcome)),
+            Origin::Peer((to, _), token, _) => return self.send_frame(to, Frame::Reply(token, outcome)),
             Origin::Client(client, sequence) => (client, sequence),
         };
         let Connection { session, in_flight, .. } = self.connections.client(client);
-        let (effect, began) = in_flight.remove(&sequence).expect("a request ends once");
+        let (effect, began, _) = in_flight.remove(&sequence).expect("a request ends once");
         session.end(effect);
         response.record(session, sequence, effect);
         self.connections.caches.end_read(self.clock, (client, sequence), response);
@@ -351,6 +361,8 @@ impl Host<Origin> for Performer<'_> {
             let is_early = self.outage_min.is_some_and(|min| self.clock.since(began) < min);
             assert!(!(is_early && text.contains("did not answer")), "{text}, after {:?}", self.clock.since(began));
             self.note("a forwarded write was not answered");
+        } else if outcome == Outcome::Failed(BrokenChains::refusal()) {
+            self.note(CHAIN_REFUSED);
         }
         self.sent.push(Sent::Outcome { client, sequence, outcome });
     }
@@ -366,6 +378,18 @@ impl Host<Origin> for Performer<'_> {
     fn connection_of(&self, origin: Origin) -> crate::shard::router::Connection {
         let Origin::Client(client, _) = origin else { return None };
         u32::try_from(client + 1).ok()?.try_into().ok()
+    }
+
+    fn chain_of(&self, origin: Origin) -> Chain {
+        match origin {
+            Origin::Client(client, sequence) => self.connections.clients[&client].in_flight[&sequence].2,
+            Origin::Peer(.., chain) => chain,
+            Origin::Single(_) | Origin::Versioned(_) => Chain::NONE,
+        }
+    }
+
+    fn is_forwarded(&self, origin: Origin) -> bool {
+        matches!(origin, Origin::Peer(..))
     }
 
     // Pipelines never use the leases that they ask for.
@@ -422,7 +446,7 @@ impl Carried {
 impl Sim {
     pub(super) fn arrive_frame(&mut self, Carried { from, to, connection, frame }: Carried) {
         match &frame {
-            Frame::Request(_, stored) => self.upgrade.check_understood(stored.task().bytes),
+            Frame::Request(_, stored, _) => self.upgrade.check_understood(stored.task().bytes),
             Frame::Message(bytes) => self.upgrade.check_understood(bytes),
             Frame::Reply(..) => {}
         }

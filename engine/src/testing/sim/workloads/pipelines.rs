@@ -16,7 +16,7 @@ use crate::group::Level;
 use crate::machine::answer::Answer;
 use crate::machine::command::{Command, Flags, Op};
 use crate::machine::leases::lease::LeaseVerb;
-use crate::shard::{Code, Failed, Position};
+use crate::shard::{Chain, Code, Failed, Position};
 use crate::testing::sim::names::Names;
 use crate::testing::sim::node::Inbound;
 use crate::testing::sim::plan::{MS, Plan};
@@ -28,7 +28,10 @@ use crate::util::flat::FlatMap;
 /// The seeds whose clients also send pipelines through the router, if there is a consistent core.
 pub const ROUTER_SEEDS: core::ops::Range<u64> = 6_000_000..7_000_000;
 
-pub(in crate::testing::sim) const SOMETIMES: [&str; 6] = [
+pub(in crate::testing::sim) const CHAIN_REFUSED: &str = "a write was refused because its chain had broken";
+
+pub(in crate::testing::sim) const SOMETIMES: [&str; 7] = [
+    CHAIN_REFUSED,
     "a client's cache was invalidated",
     "a follower answered by read index",
     "a forwarded write was not answered",
@@ -43,6 +46,8 @@ const PIPELINE_MAX: usize = 24;
 const LEASE_WAIT_NS: i64 = 1_000_000_000;
 /// This client caches what it reads.
 const TRACKING_CLIENT: usize = 2;
+/// This client puts its writes in chains, as a native client does.
+const CHAINING_CLIENT: usize = 1;
 
 impl Plan {
     pub(in crate::testing::sim) fn add_pipelines(&mut self, rng: &mut Rng) {
@@ -90,6 +95,7 @@ struct Pipeline {
     /// What its last read of each slot has observed.
     observed: FlatMap<Slot, Position>,
     failed_reads: usize,
+    has_chains: bool,
 }
 
 #[derive(Debug)]
@@ -114,6 +120,8 @@ struct KeyRecord {
     /// By byte: the write's sequence number, and its outcome once the client has it.
     writes: Vec<(u64, Option<Outcome>)>,
     writer: usize,
+    /// The chain of the last write.
+    chain: Chain,
     /// The longest value read.
     longest: Vec<u8>,
 }
@@ -121,6 +129,14 @@ struct KeyRecord {
 impl KeyRecord {
     fn is_done(&self, byte: usize) -> bool {
         matches!(self.writes[byte].1, Some(Outcome::Done(..)))
+    }
+
+    /// Returns the chain of the next write. It is a new one unless a write is in flight.
+    fn next_chain(&mut self, sequence: u64) -> Chain {
+        if self.writes.last().is_none_or(|(_, outcome)| outcome.is_some()) {
+            self.chain = Chain::from_bits(sequence + 1);
+        }
+        self.chain
     }
 
     fn check_value(&mut self, value: &[u8]) {
@@ -150,6 +166,7 @@ impl Pipelines {
             keys: [2 * client, 2 * client + 1],
             observed: FlatMap::new(),
             failed_reads: 0,
+            has_chains: false,
         });
         let keys = (0..2 * count).map(|key| KeyRecord { writer: key / 2, ..KeyRecord::default() });
         Self { clients: clients.collect(), keys: keys.collect(), names, first_key: 0 }
@@ -184,9 +201,9 @@ impl Pipelines {
     /// Draws a client's next request.
     fn draw(&mut self, client: usize, write_percent: u8, takes_leases: bool) -> Operation {
         let all: Vec<usize> = self.clients.iter().flat_map(|other| other.keys).collect();
-        let Pipeline { rng, first, pending, keys, .. } = &mut self.clients[client];
+        let Pipeline { rng, first, pending, keys, has_chains, .. } = &mut self.clients[client];
         let (sequence, own) = (*first + pending.len() as u64, &mut keys[rng.usize(..2)]);
-        let (mut bytes, mut level) = (Vec::new(), Level::Commit);
+        let (mut bytes, mut level, mut chain) = (Vec::new(), Level::Commit, Chain::NONE);
         if takes_leases && rng.u8(..) == 0 {
             let (holder, flags) = (format!("{client}.{sequence}"), Flags(LeaseVerb::Grant as u8));
             let (value, number, time) = (holder.as_bytes(), 60 * LEASE_WAIT_NS, LEASE_WAIT_NS);
@@ -203,6 +220,9 @@ impl Pipelines {
                 .encode_into(&mut bytes);
             // Such a connection never reads by read index again.
             level = if client == 0 && rng.u8(..8) == 0 { Level::Accepted } else { level };
+            if *has_chains {
+                chain = self.keys[key].next_chain(sequence);
+            }
             self.keys[key].writes.push((sequence, None));
             pending.push_back(Pending::Write { key, byte });
         } else {
@@ -214,7 +234,7 @@ impl Pipelines {
             pending.push_back(Pending::Read { key, known_len, acknowledged, sent_len });
         }
         let is_tracked = client == TRACKING_CLIENT && matches!(pending.back(), Some(Pending::Read { .. }));
-        Operation { client, sequence, bytes, level, is_tracked, later_parts: Vec::new(), leaves_after_ns: None }
+        Operation { client, sequence, bytes, level, chain, is_tracked, later_parts: Vec::new(), leaves_after_ns: None }
     }
 
     /// Takes an outcome, and judges the replies that are now in order. Returns whether a read saw a write that was in flight.
@@ -267,7 +287,9 @@ impl Pipelines {
 impl Sim {
     /// Has a client send its next burst, or connect to another node if its own has crashed.
     pub(in crate::testing::sim) fn pipeline(&mut self, client: usize) {
-        let Pipeline { rng, node, first, pending, outcomes, .. } = &mut self.pipelines.clients[client];
+        let Pipeline { rng, node, first, pending, outcomes, has_chains, .. } = &mut self.pipelines.clients[client];
+        // A move may break a chain. This client does not retry, and without faults no write may fail.
+        *has_chains = client == CHAINING_CLIENT && !self.plan.has(Feature::NoFaults);
         let up = |id: NodeId| {
             let node = &self.nodes[&id];
             node.engine().map(|_| ReplicaId { node: id, incarnation: node.incarnation })

@@ -19,6 +19,7 @@ use crate::group::Level;
 use crate::machine::answer::{Answer, AnswerSink};
 use crate::machine::command::Command;
 use crate::machine::extension::Encoded;
+use crate::shard::Chain;
 use crate::testing::collections::{Counting, command, texts, with_id};
 use crate::testing::sim::names::Names;
 use crate::testing::sim::node::Inbound;
@@ -177,7 +178,16 @@ impl Workers {
         };
         pending.insert(number, kind);
         let (client, level) = (FIRST_WORKER + worker, Level::Commit);
-        Operation { client, sequence: number, bytes, level, is_tracked: false, later_parts, leaves_after_ns }
+        Operation {
+            client,
+            sequence: number,
+            bytes,
+            level,
+            chain: Chain::NONE,
+            is_tracked: false,
+            later_parts,
+            leaves_after_ns,
+        }
     }
 
     /// Judges an outcome, and returns which of [`SOMETIMES`] has happened.

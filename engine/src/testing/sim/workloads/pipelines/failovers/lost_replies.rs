@@ -8,7 +8,7 @@ use crate::machine::extension::quorum::QuorumCommand;
 use crate::machine::leases::lease::LeaseVerb;
 use crate::quorum::{WriteQuorum, WriteReply};
 use crate::shard::sink::Wanted;
-use crate::shard::{Failed, KeyRules, SinkMode};
+use crate::shard::{Chain, Failed, KeyRules, SinkMode};
 use crate::testing::collections::Counting;
 use crate::testing::sim::Event;
 use crate::testing::sim::node::Inbound;
@@ -35,8 +35,8 @@ impl Story {
         client.pending.push_back(Pending::Write { key: UNREAD, byte: writes.len() });
         writes.push((sequence, None));
         command.encode_into(&mut bytes);
-        let (level, later_parts) = (Level::Commit, Vec::new());
-        Operation { client: 0, sequence, bytes, level, is_tracked: false, later_parts, leaves_after_ns: None }
+        let (level, chain, later_parts) = (Level::Commit, Chain::NONE, Vec::new());
+        Operation { client: 0, sequence, bytes, level, chain, is_tracked: false, later_parts, leaves_after_ns: None }
     }
 
     pub(super) fn submit(&mut self, command: &Command<'_>) {
