@@ -431,6 +431,12 @@ impl Engine {
         position.map_or(Ok(()), |position| self.groups[position].refuse_if_stuck())
     }
 
+    /// Returns the refusal that every write gets, if this node leads the group and reaches no write quorum.
+    #[cold]
+    pub(crate) fn quorum_refusal(&self, group: GroupId) -> Option<Refusal> {
+        self.groups[self.position(group)?].quorum_refusal(&self.shared)
+    }
+
     #[inline]
     pub(crate) fn replica_id(&self) -> ReplicaId {
         self.shared.me

@@ -303,7 +303,10 @@ impl<O: Copy> Shard<O> {
     /// Executes a request in a group that is led here.
     pub(super) fn lead(&mut self, host: &mut impl Host<O>, requester: Requester<O>, task: &Task<'_>) {
         if self.pending.is_chain_broken(&*host, requester) {
-            return self.pending.refuse(host, requester, BrokenChains::refusal());
+            // Without a quorum, `OVERLOAD` would have the client retry the whole chain, only to lose one more write each time.
+            let failed =
+                self.engine.quorum_refusal(task.group).as_ref().map_or_else(BrokenChains::refusal, Failed::from);
+            return self.pending.refuse(host, requester, failed);
         }
         if task.command.op == Op::Touched && !self.is_stopping {
             match self.long_polls.try_park(host.now(), &self.engine, requester, task) {

@@ -32,7 +32,7 @@ use crate::storage::replica::Replica;
 
 use super::Leader;
 use crate::group::waiting::Cause;
-use crate::group::{Leading, Shared};
+use crate::group::{Group, Leading, Role, Shared};
 
 /// What a leader knows of its write quorum.
 #[derive(Clone, Copy, Debug, Default, Hash, PartialEq, Eq)]
@@ -120,6 +120,15 @@ impl Leader {
             && peer.is_voter_present()
             && !peer.owes_answer()
             && self.quorum_check.asked().is_some_and(|at| echo < at)
+    }
+}
+
+impl Group {
+    /// Returns the refusal that every write gets, if this replica leads and reaches no write quorum.
+    pub(crate) fn quorum_refusal(&self, shared: &Shared) -> Option<Refusal> {
+        let Role::Leader(leader) = &self.role else { return None };
+        let (have, need) = (leader.reachable(&shared.links), self.config.write_quorum);
+        (have < need).then_some(Refusal::NoQuorum { group: self.config.group, have, need })
     }
 }
 

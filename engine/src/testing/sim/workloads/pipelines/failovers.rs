@@ -3,6 +3,8 @@
 #[cfg(test)]
 mod attached_reads;
 #[cfg(test)]
+mod chains;
+#[cfg(test)]
 mod fault_budget;
 #[cfg(test)]
 mod large_packets;
