@@ -27,8 +27,8 @@
 //! Dropping a future stops its retries. A write that was already queued may still happen, at most once.
 //!
 //! # Bounds
-//! [`ClientOptions::window`] writes may be in flight, and as many other commands. Further callers wait, within their timeout.
-//! A write that waits for the window is discarded if its future is dropped.
+//! [`ClientOptions::window`] writes may be in flight, and as many other commands, but of each at most half of [`WINDOW_MAX`].
+//! Further callers wait, within their timeout. A write that waits for the window is discarded if its future is dropped.
 
 mod driver;
 mod feed;

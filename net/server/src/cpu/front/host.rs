@@ -260,7 +260,7 @@ impl Host<Origin> for Front {
         (!self.env.owns(group)).then(|| self.env.facts.home_of(group))
     }
 
-    /// The chain follows the frame in the record.
+    /// The record holds the frame, and then the three bytes of the chain.
     fn pass(&mut self, cpu: CpuId, token: Token, task: &Task<'_>, (connection, chain): (Connection, Chain)) -> bool {
         self.mailboxes.try_send(cpu, RecordKind::Frame, |out| {
             frames::encode_passed(out, token, task, connection);
