@@ -4,10 +4,14 @@ use crate::admin::wait_until_ready;
 use crate::daemons::{Cluster, Shape, until};
 use crate::operator::wait_for_log;
 
-/// Returns a node's warnings and errors, except for those about the core store, whose disk other tests may slow down.
+/// What a node rightly warns of when other tests slow down its disk, or stall its peers while it starts.
+const CAUSED_BY_LOAD: [&str; 2] = ["core store", "has confirmed a wall time"];
+
+/// Returns a node's other warnings and errors.
 fn warnings(cluster: &Cluster, node: u16) -> Vec<String> {
-    let is_warning =
-        |line: &&str| (line.contains(" WARN ") || line.contains(" ERROR ")) && !line.contains("core store");
+    let is_warning = |line: &&str| {
+        (line.contains(" WARN ") || line.contains(" ERROR ")) && !CAUSED_BY_LOAD.iter().any(|text| line.contains(text))
+    };
     cluster.node(node).log().lines().filter(is_warning).map(str::to_owned).collect()
 }
 

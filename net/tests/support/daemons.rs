@@ -488,7 +488,8 @@ impl Cluster {
                     other.digest_index == first.digest_index && other.applied == other.commit
                 })
             };
-            (0..count).all(is_even).then_some(reports)
+            // A report lacks the groups of a CPU that has not answered in time.
+            (reports.iter().all(|report| report.groups.len() >= count) && (0..count).all(is_even)).then_some(reports)
         });
         for report in &reports {
             for (group, first) in report.groups.iter().zip(&reports[0].groups) {
