@@ -15,6 +15,11 @@ fn demo(line: &str, more: &[&str], parts: &[&str]) -> String {
     output
 }
 
+/// The daemon is built like the tests, unless `QUORATE_DAEMON` names an optimised one.
+fn is_development_build() -> bool {
+    cfg!(debug_assertions) && std::env::var_os("QUORATE_DAEMON").is_none()
+}
+
 #[test]
 fn the_trading_demo_passes_its_own_check() {
     for (io, cpus) in [("auto", "1"), ("mio", "2")] {
@@ -32,7 +37,7 @@ fn the_trading_demo_passes_its_own_check() {
         assert!(ended.output.contains(refused), "{}", ended.output);
         assert!(ended.output.contains("PASSED: every one of 5,000 rows"), "{}", ended.output);
         assert!(!ended.output.contains('\x1b'), "control codes outside of a terminal: {:?}", ended.output);
-        assert_eq!(ended.output.contains("build      development"), cfg!(debug_assertions), "{}", ended.output);
+        assert_eq!(ended.output.contains("build      development"), is_development_build(), "{}", ended.output);
         assert_eq!(ended.output.contains("transport  mio"), io == "mio", "{}", ended.output);
     }
 }
@@ -45,7 +50,7 @@ fn the_check_of_the_trading_demo_finds_a_damaged_replica() {
     assert!(verdict.starts_with("FAILED: node 3, group "), "{verdict}");
     assert!(verdict.contains(", key px:ADAUSDT: holds "), "{verdict}");
     // The default speed depends on the build.
-    let keys = if cfg!(debug_assertions) { "509" } else { "5,009" };
+    let keys = if is_development_build() { "509" } else { "5,009" };
     assert!(ended.output.contains(&format!("ok     node 2: {keys} of {keys} keys")), "{}", ended.output);
     assert!(ended.output.contains("digests of 63 of 64 groups equal"), "{}", ended.output);
 }

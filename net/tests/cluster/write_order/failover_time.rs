@@ -67,6 +67,7 @@ fn write_over_resp(mut resp: Resp, progress: &Progress) -> Duration {
 #[test]
 #[ignore = "needs an idle machine"]
 fn silence_of_the_tokio_client_when_its_leader_is_killed() {
+    // With one partition, the killed node leads nothing else.
     let shape = Shape::three().defaults().partitions(1).core(&ALL);
     let mut cluster = Cluster::start(&shape.set("balance", "auto", false).set("balance", "follow_clients", false));
     for round in 0..ROUNDS {
