@@ -137,7 +137,8 @@ fn messages_of_an_mqtt_broker_are_written_once() {
     let mut options = MqttOptions::new("publisher", "127.0.0.1", server.port);
     options.set_keep_alive(Duration::from_secs(30));
     let (publisher, mut connection) = Client::new(options, 100);
-    std::thread::spawn(move || connection.iter().for_each(drop));
+    // It must end with the broker, or it would reconnect without a pause to whatever test gets the port next.
+    std::thread::spawn(move || connection.iter().map_while(Result::ok).for_each(drop));
     let mut resp = cluster.connect(2);
     until("the reader is known", || {
         publisher.publish("scores/1", QoS::AtLeastOnce, false, message(1)).expect("it is sent");
