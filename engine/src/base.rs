@@ -6,5 +6,7 @@ pub(crate) mod limits;
 pub mod planted;
 #[cfg_attr(not(feature = "testing"), expect(unreachable_pub, reason = "exported only for tests"))]
 pub mod poison;
+#[doc(hidden)]
+pub mod scheduler;
 pub mod slots;
 pub mod time;

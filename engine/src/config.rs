@@ -38,8 +38,8 @@ pub const ANSWER_OVERHEAD_BYTES: usize = 16;
 pub(crate) const LARGE_KEPT_BYTES: usize = LARGE_BODY_BYTES_MAX + (1 << 20);
 /// Smallest segment of a log, in bytes.
 const SEGMENT_BYTES_MIN: usize = 256;
-/// Deadlines of keys that one group handles in one turn; the rest comes in the next one.
-pub const EXPIRIES_PER_TURN: usize = 128;
+/// Deadlines of keys that an engine handles in one turn, unless a node gives it a budget of time.
+pub const EXPIRIES_PER_TURN: usize = crate::base::scheduler::DEFAULT_STEPS;
 
 /// The engine's configuration. All durations are on the host's monotonic clock.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -29,6 +29,7 @@ mod deferred;
 mod embedded;
 mod evaluations;
 mod eviction;
+mod expiry;
 mod fanout;
 #[cfg(feature = "testing")]
 mod inspection;
@@ -48,10 +49,11 @@ mod scrub;
 mod serials;
 mod versions;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, Incarnation, LogIndex, ReplicaId};
+use crate::base::scheduler::{Job, Scheduler};
 use crate::base::time::{Instant, earlier};
 use crate::config::{ENTRY_OVERHEAD_BYTES, GroupConfig, LARGE_KEPT_BYTES, Settings};
 use crate::control::record::News;
@@ -137,6 +139,7 @@ pub struct Engine {
     deferred: Option<Deferred>,
     meter: Meter,
     scrub: Scrub,
+    sweep_pause: expiry::Pause,
     /// Copies of keys whose groups this node does not hold, if it is to keep any.
     cache: Option<Cache>,
     /// Groups that have ended a turn since the last `take_followed`, if tracking is enabled.
@@ -165,6 +168,8 @@ impl Engine {
         let timers = Wheel::new(settings.timer_tick, settings.timer_lists.trailing_zeros(), Instant(0));
         let successors_from = GroupId(groups.iter().map(|group| group.group.0 + 1).max().unwrap_or(0));
         let shared = Shared {
+            scheduler: Scheduler::default(),
+            sweeps: VecDeque::new(),
             garbage: Garbage::default(),
             backups: Default::default(),
             successors_from,
@@ -219,6 +224,7 @@ impl Engine {
             meter: Meter::new(groups.len()),
             groups,
             scrub: Scrub::default(),
+            sweep_pause: None,
             followed: None,
             turned: None,
             offers: Vec::new(),
@@ -304,6 +310,7 @@ impl Engine {
     /// inlining it all made writes up to 10% slower.
     pub fn end_turn(&mut self, now: Instant) -> Outputs<'_> {
         self.shared.outputs.recycle();
+        self.shared.scheduler.begin_default_turn();
         while self.shared.pool.large_bytes() > LARGE_KEPT_BYTES && self.release_toward_large() {}
         // Before the leaders' own writes, which could otherwise keep a slot from ever draining.
         if !self.shared.evaluations.groups.is_empty() {
@@ -329,11 +336,7 @@ impl Engine {
         if self.shared.pace.is_review_due(now) {
             self.review_pace(now);
         }
-        self.scrub(now);
-        self.shared.backups.expire(now);
-        if !self.shared.garbage.is_empty() {
-            self.shared.garbage.free_slice();
-        }
+        self.run_background(now);
         while let Some(position) = self.dirty.pop() {
             self.guard(position, |group, shared| group.end_turn(shared, now));
             self.groups[position].take_garbage(&mut self.shared.garbage);
@@ -353,6 +356,13 @@ impl Engine {
         Outputs::new(&mut self.shared.outputs, &self.groups, &self.shared.pool)
     }
 
+    /// Returns the scheduler of the engine's thread.
+    #[doc(hidden)]
+    #[inline]
+    pub fn scheduler(&mut self) -> &mut Scheduler {
+        &mut self.shared.scheduler
+    }
+
     // ---- queries ----
 
     /// Returns when [`Engine::end_turn`] must be called next, if no input comes.
@@ -366,7 +376,10 @@ impl Engine {
     /// need not do so for the scrub.
     #[must_use]
     pub fn wakes_at(&self) -> (Option<Instant>, Option<Instant>) {
-        let of_groups = self.alarms.next_at();
+        let mut of_groups = self.alarms.next_at();
+        if !self.shared.sweeps.is_empty() {
+            of_groups = earlier(of_groups, self.sweep_paused_until());
+        }
         let of_links = earlier(self.shared.links.next_due(), self.shared.fanout.next_at());
         let alarm_at = earlier(earlier(of_groups, of_links), self.shared.waiting.timers.next_at());
         (alarm_at, earlier(alarm_at, self.scrub.wake_at()))
@@ -377,6 +390,7 @@ impl Engine {
     pub fn has_work(&self) -> bool {
         !self.dirty.is_empty()
             || !self.shared.garbage.is_empty()
+            || self.has_due_sweep()
             || !self.shared.outputs.is_empty()
             || self.has_ready_evaluations()
             || self.deferred.as_ref().is_some_and(|due| !due.is_empty())
@@ -635,6 +649,27 @@ impl Engine {
         }
         // Entries that are held back go last, because their follower then needs a snapshot.
         self.release_applied(may_lose) || self.release_applied(|_| true)
+    }
+
+    #[inline]
+    fn run_background(&mut self, now: Instant) {
+        if !self.shared.sweeps.is_empty() {
+            self.sweep(now);
+        }
+        if !self.shared.garbage.is_empty() {
+            self.free_garbage();
+        }
+        self.shared.backups.expire(now);
+        self.scrub(now);
+    }
+
+    #[cold]
+    fn free_garbage(&mut self) {
+        let Shared { scheduler, garbage, .. } = &mut self.shared;
+        if let Some(slice) = scheduler.try_enter(Job::Freeing, garbage.backlog()) {
+            garbage.free(scheduler.budget());
+            scheduler.leave(slice);
+        }
     }
 
     /// Runs the alarms that are due.

@@ -30,9 +30,12 @@ mod takeover;
 mod versions;
 pub mod waiting;
 
+use std::collections::VecDeque;
+
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{Epoch, GroupId, Incarnation, LogIndex, NodeId, ReplicaId, Slot};
 use crate::base::planted::{self, coherence, rule};
+use crate::base::scheduler::Scheduler;
 use crate::base::slots::SlotRange;
 use crate::base::time::{Instant, earlier};
 use crate::config::{GroupConfig, Settings};
@@ -120,6 +123,9 @@ pub(crate) struct Shared {
     pub(crate) serials: serials::Serials,
     pub(crate) read_through: SharedReadThrough,
     pub(crate) notices: crate::group::replication::notices::Notices,
+    pub(crate) scheduler: Scheduler,
+    /// The groups that wait for the expiry job, and since when something of each is due.
+    pub(crate) sweeps: VecDeque<(GroupId, Instant)>,
     pub(crate) garbage: Garbage,
     pub(crate) backups: backup_senders::BackupSenders,
     /// Every group that the engine was created with has a lower id, and no successor has.

@@ -81,6 +81,8 @@ mod util;
 
 #[cfg(feature = "testing")]
 pub use base::poison;
+#[doc(hidden)]
+pub use base::scheduler;
 pub use base::{feature, ids, planted, slots, time};
 pub use group::{GroupState, GroupStatus, Level, MemberStatus, Request, Standing};
 pub use group::{cache, changes, output, replication, waiting};

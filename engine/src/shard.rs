@@ -21,6 +21,7 @@ mod following;
 mod gathers;
 mod held;
 mod host;
+mod jobs;
 mod levels;
 mod logged_reads;
 mod ordering;
@@ -41,12 +42,12 @@ pub mod versions;
 pub mod wal;
 
 use core::cell::RefCell;
-use core::time::Duration;
 use std::io;
 
 use crate::base::ids::{GroupId, LogIndex, NodeId, ReplicaId, Slot};
+use crate::base::scheduler::{Job, Scheduler};
 use crate::base::slots::SlotMap;
-use crate::base::time::Instant;
+use crate::base::time::{Instant, earlier};
 use crate::control::update::GroupNews;
 use crate::engine::{Chores, ContainedPanic, Engine, Input};
 use crate::group::Level;
@@ -56,6 +57,7 @@ use crate::machine::extension::routing::Kind;
 use crate::protocol::topology::Topology;
 use blocking::long_polls::LongPolls;
 use following::Following;
+use jobs::Row;
 use pending::{Pending, Requester};
 use router::{Effect, Failure, RoutingTable, Task};
 use sink::{Refused, Settled, Sink};
@@ -74,9 +76,6 @@ pub use ordering::{Arrival, Joined, Order};
 pub(crate) use relay::relay_version;
 pub use response::{Code, Failed, Position, Response};
 pub use tracking::{Invalidation, Tracker};
-
-/// How often parked requests are retried and late ones are timed out.
-const RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The groups of one CPU and their requests in flight. `O` is the host's name for a requester.
 #[derive(Debug)]
@@ -243,6 +242,8 @@ impl<O: Copy> Shard<O> {
     #[inline]
     pub fn end_turn(&mut self, host: &mut impl Host<O>, is_idle: bool) -> bool {
         let now = host.now();
+        self.scheduler().begin_default_turn();
+        self.engine.set_idle(is_idle);
         self.review_resending(&*host);
         if self.is_stopping {
             self.engine.refuse_lines();
@@ -250,51 +251,11 @@ impl<O: Copy> Shard<O> {
             let blocking = self.pending.router.cancel_blocking();
             self.pending.fail_all(host, blocking);
         }
-        if now >= self.retry_at {
-            self.retry_at = now.saturating_add(RETRY_INTERVAL);
-            self.retry_parked(host);
-            let late = self.pending.router.expire(now);
-            self.pending.fail_all(host, late);
-        }
-        let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
-        if is_due(self.pending.blocking.wake_at()) || self.pending.blocking.has_due() {
-            self.pending.blocking.advance(host);
-            self.submit_errands(host);
-        }
-        if is_due(self.chores.due_at()) {
-            self.submit_chores(host);
-            if let Some(recorder) = &mut self.recorder {
-                recorder.release_machine_versions(&self.engine);
-            }
-        }
-        if let Some(eviction) = &mut self.eviction {
-            eviction.advance(host, &mut self.engine, self.pending.router.table());
-        }
-        let (alarm_at, wake_at) = self.engine.wakes_at();
-        let has_work = self.has_work() || is_due(alarm_at);
-        if has_work || is_due(wake_at) {
-            self.engine.set_idle(is_idle);
-            self.pending.perform(self.engine.end_turn(now), host);
-        }
-        if self.engine.has_superseded() {
-            self.resend_superseded(host);
-        }
-        if self.versions.wake_at().is_some() {
-            if self.is_stopping {
-                self.versions.resume();
-            }
-            self.risk(Intact::Groups, |shard| shard.versions.end_turn(&mut shard.engine, now));
-            self.pending.perform_versions(&mut self.versions, host);
-        }
-        self.following.messages.end_turn(host, &mut self.engine, self.pending.router.table());
-        self.followed = self.engine.take_followed();
-        let replaced = self.pending.take_replaced_logs();
-        if !self.following.is_idle() {
-            self.report_changes(host, &replaced);
-        }
-        if self.pending.has_due() || !self.long_polls.is_empty() {
-            self.resume_requests(host);
-        }
+        let mut has_work = false;
+        Row::for_each(
+            #[inline(always)]
+            |row| has_work |= row.run(self, host, now),
+        );
         has_work
     }
 
@@ -331,21 +292,26 @@ impl<O: Copy> Shard<O> {
 
     /// Returns when the next turn is due, if no input arrives.
     pub fn wake_at(&mut self) -> Option<Instant> {
-        let router = &mut self.pending.router;
-        let deadlines = [
-            self.engine.wake_at(),
-            self.versions.wake_at(),
-            self.recorder.as_ref().and_then(|recorder| recorder.wake_at(&self.versions)),
-            router.next_deadline().map(|at| at.max(self.retry_at)),
-            router.has_parked().then_some(self.retry_at),
-            self.pending.held.next_deadline(),
-            self.long_polls.next_deadline(),
-            self.pending.blocking.wake_at(),
-            self.following.wake_at(),
-            self.chores.due_at(),
-            self.eviction.as_ref().and_then(|eviction| eviction.wake_at(&self.engine)),
-        ];
-        deadlines.into_iter().flatten().min()
+        let mut earliest = None;
+        Row::for_each(
+            #[inline(always)]
+            |row| earliest = earlier(earliest, row.wake_at(self)),
+        );
+        earliest
+    }
+
+    /// Returns the scheduler of the shard's thread.
+    #[inline]
+    pub fn scheduler(&mut self) -> &mut Scheduler {
+        self.engine.scheduler()
+    }
+
+    /// Runs foreground work under the name of a job.
+    #[inline(always)]
+    fn run_as(&mut self, job: Job, work: impl FnOnce(&mut Self)) {
+        let slice = self.scheduler().enter(job);
+        work(self);
+        self.scheduler().leave(slice);
     }
 
     /// Whether a request waits for other replicas or for the database.

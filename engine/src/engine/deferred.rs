@@ -20,8 +20,6 @@ const GROUPS_PER_IDLE_TURN: usize = 8;
 pub(super) struct Deferred {
     queue: VecDeque<(Instant, usize)>,
     is_queued: Vec<bool>,
-    /// Whether the host's turn had no input.
-    is_idle: bool,
 }
 
 impl Deferred {
@@ -42,8 +40,7 @@ impl Deferred {
     }
 
     /// Takes the groups that are applied now.
-    fn take_due(&mut self, now: Instant) -> impl Iterator<Item = usize> {
-        let early_len = if self.is_idle { GROUPS_PER_IDLE_TURN } else { 0 };
+    fn take_due(&mut self, now: Instant, early_len: usize) -> impl Iterator<Item = usize> {
         (0..).map_while(move |taken| {
             let (_, position) = self.queue.pop_front_if(|(due, _)| taken < early_len || *due <= now)?;
             self.is_queued[position] = false;
@@ -58,7 +55,7 @@ impl Engine {
     #[doc(hidden)]
     pub fn defer_applying(&mut self) {
         let len = self.groups.len();
-        let deferred = Deferred { queue: VecDeque::with_capacity(len), is_queued: vec![false; len], is_idle: false };
+        let deferred = Deferred { queue: VecDeque::with_capacity(len), is_queued: vec![false; len] };
         self.deferred = (!self.has_many_groups()).then_some(deferred);
     }
 
@@ -66,9 +63,7 @@ impl Engine {
     #[doc(hidden)]
     #[inline]
     pub fn set_idle(&mut self, is_idle: bool) {
-        if let Some(deferred) = &mut self.deferred {
-            deferred.is_idle = is_idle;
-        }
+        self.shared.scheduler.set_idle(is_idle);
     }
 
     /// Takes the followers that can wait off the list of dirty groups, and puts those on it that have waited.
@@ -91,7 +86,8 @@ impl Engine {
 
     /// Makes the groups dirty that are due at `now`.
     pub(super) fn resume_applying(&mut self, now: Instant) {
-        let due = self.deferred.iter_mut().flat_map(|deferred| deferred.take_due(now));
+        let early_len = if self.shared.scheduler.is_idle() { GROUPS_PER_IDLE_TURN } else { 0 };
+        let due = self.deferred.iter_mut().flat_map(|deferred| deferred.take_due(now, early_len));
         self.dirty.extend(due.filter(|position| self.groups[*position].mark_dirty()));
     }
 }

@@ -42,6 +42,7 @@ impl Engine {
             dirty,
             alarms,
             scrub: _,
+            sweep_pause,
             prefetched: _,
             meter: _,
             deferred: _,
@@ -62,6 +63,8 @@ impl Engine {
             runs_chores: _,
             notices: _,
             fanout: _,
+            scheduler: _,
+            sweeps,
             garbage: _,
             memory: _,
             backups: _,
@@ -89,6 +92,7 @@ impl Engine {
         } = shared;
         assert!(outputs.is_empty(), "outputs are taken before the next input");
         (me, waiting, used_bytes, reserved_bytes, connected, busy, links, pace, dirty, alarms).hash(hasher);
+        (sweeps, sweep_pause).hash(hasher);
         for group in groups {
             group.hash(hasher);
             group.visit_entries(pool, |entry| entry.raw().hash(hasher));

@@ -1,13 +1,10 @@
 //! Paces the [scan for memory corruption](crate::machine::keys::scrub) over the groups of one CPU.
 //!
-//! A *step* grants a budget of keys, which is spent in slices of one turn each. A slice waits for a turn in which no group has
+//! A *step* grants a budget of keys, which is spent in slices of the scheduler. A slice waits for a turn in which no group has
 //! work, but for at most one period. A quiet engine takes several steps at once, preferably when its host is awake anyway.
-//!
-//! # Bounds
-//! A slice visits at most [`SLICE_GROUPS`] groups, and ends with the key, page or slot that exhausts [`SLICE_KEYS`], or
-//! [`QUIET_SLICE_KEYS`].
 
 use super::Engine;
+use crate::base::scheduler::{Backlog, Job};
 use crate::base::time::Instant;
 use crate::config::Settings;
 use crate::machine::keys::scrub::Scrubbed;
@@ -16,11 +13,10 @@ use crate::machine::keys::scrub::Scrubbed;
 const QUICK_STEPS: u32 = 100;
 /// A later step is an eighth of a quick one, or up to a half to reach this many keys.
 const SLOW_KEYS_MIN: usize = 64;
-const SLICE_KEYS: i64 = 32;
-/// About as long as waking a quiet host takes. With short slices, their turns cost nearly as much as the keys.
-const QUIET_SLICE_KEYS: i64 = 192;
-/// Empty slots take time but no budget.
-const SLICE_GROUPS: usize = 4;
+/// The scheduler is asked after so many keys, and after each group.
+const RUN_KEYS: i64 = 16;
+/// Empty slots take time but none of the step's keys.
+const STEPS_PER_GROUP: usize = 16;
 /// How many steps a quiet engine takes at once.
 const QUIET_STEPS: u32 = 10;
 /// For how many periods they wait for another reason to wake.
@@ -109,28 +105,43 @@ impl Engine {
         if self.scrub.budget > 0 && !self.dirty.is_empty() && now < self.scrub.yields_until {
             return;
         }
-        let mut slice = self.scrub.budget.min(if self.scrub.is_quiet { QUIET_SLICE_KEYS } else { SLICE_KEYS });
-        let rest = self.scrub.budget - slice;
-        for _ in 0..SLICE_GROUPS {
-            if slice <= 0 {
-                break;
-            }
-            let position = self.scrub.position;
-            match self.guard(position, |group, shared| group.scrub(shared, &mut slice)).unwrap_or(Scrubbed::Damaged) {
-                Scrubbed::Partly => break,
-                Scrubbed::Whole => {}
-                Scrubbed::Damaged => self.mark_dirty(position),
-            }
-            self.scrub.position = (position + 1) % self.groups.len();
-            if self.scrub.position == 0 {
+        if self.scrub.budget > 0 {
+            let Some(slice) = self.shared.scheduler.try_enter(Job::Scrub, Backlog::NONE) else { return };
+            let is_pass_over = self.scrub_groups();
+            self.shared.scheduler.leave(slice);
+            if is_pass_over {
                 return self.scrub.end_pass(&self.shared.settings, now);
             }
         }
-        self.scrub.budget = rest + slice;
         if self.scrub.budget <= 0 {
             // From when it was due, so that late steps do not make a pass longer.
             let next = at.saturating_add(self.shared.settings.scrub_period * self.scrub.joined).max(now);
             self.scrub.schedule(&self.shared.settings, next);
         }
+    }
+
+    /// Scrubs until the step or the slice ends. Returns whether the pass has.
+    fn scrub_groups(&mut self) -> bool {
+        while self.scrub.budget > 0 {
+            let (position, granted) = (self.scrub.position, self.scrub.budget.min(RUN_KEYS));
+            let mut left = granted;
+            let scrubbed = self.guard(position, |group, shared| group.scrub(shared, &mut left));
+            self.scrub.budget -= granted - left;
+            let mut steps = usize::try_from(granted - left).unwrap_or(0).max(1);
+            if scrubbed != Some(Scrubbed::Partly) {
+                if scrubbed != Some(Scrubbed::Whole) {
+                    self.mark_dirty(position);
+                }
+                steps += STEPS_PER_GROUP;
+                self.scrub.position = (position + 1) % self.groups.len();
+                if self.scrub.position == 0 {
+                    return true;
+                }
+            }
+            if !self.shared.scheduler.budget().spend(steps) {
+                break;
+            }
+        }
+        false
     }
 }

@@ -42,13 +42,14 @@ pub(super) mod requests;
 mod responses;
 pub(super) mod sending;
 mod steady;
+mod sweep;
 pub(super) mod wait_queues;
 mod waiters;
 mod watches;
 
 use crate::base::ids::{Epoch, Incarnation, LogIndex, NodeId, ReplicaId};
 use crate::base::planted;
-use crate::base::time::{Instant, LogTime, earlier, nanos};
+use crate::base::time::{Instant, LogTime, nanos};
 use crate::config::{GroupConfig, Settings};
 use crate::group::output::{Event, Stuck};
 use crate::group::replication::founding::{Founding, Verdict, view_quorum};
@@ -78,6 +79,7 @@ use quorums::QuorumRequests;
 use read_lease::PlannedRenewal;
 use read_through::ReadThrough;
 use renewals::Spread;
+use sweep::Sweep;
 use wait_queues::WaitQueues;
 
 pub(super) use append::NewEntry;
@@ -141,6 +143,7 @@ pub(super) struct Leader {
     found_at: Option<Instant>,
     /// The last expiry that it has appended. The sweep pauses until that entry is applied.
     pub(super) expiring: LogIndex,
+    sweep: Sweep,
     /// The last eviction that it has appended.
     pub(super) evicting: LogIndex,
     /// When the sweep resumes after the log was full.
@@ -217,6 +220,7 @@ impl Leader {
             stamped: LogTime(0),
             outages: Outages::NONE,
             expiring: LogIndex(0),
+            sweep: Sweep::Prompt,
             evicting: LogIndex(0),
             expiry: LazyBox::default(),
             emissions: LazyBox::default(),
@@ -374,13 +378,8 @@ impl Leader {
         if self.has_ready_reads {
             return Some(Instant(0));
         }
-        let is_expiring =
-            self.expiring > replica.applied.index || self.is_closing || matches!(self.status, Status::Adopted { .. });
-        let due = replica.state.next_deadline().and_then(|at| self.instant_of(at));
-        let expiry = earlier(due, self.next_tick(replica)).filter(|_| !is_expiring);
-        let expiry = expiry.map(|at| at.max(self.expire_from));
         earliest([
-            expiry,
+            self.next_sweep(replica),
             earliest(self.peers.iter().map(|peer| peer.answers_by(settings.probe_after))),
             self.waiting.next_deadline(),
             self.found_at,

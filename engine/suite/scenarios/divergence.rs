@@ -7,6 +7,7 @@ use quorate_engine::machine::kv::Damage;
 use quorate_engine::message::Message;
 use quorate_engine::output::{Event, Refusal, Stuck};
 use quorate_engine::replication::comparison::Window;
+use quorate_engine::scheduler::Limits;
 use quorate_engine::testing::cluster::{Cluster, End};
 use quorate_engine::{GroupState, Standing};
 
@@ -79,12 +80,12 @@ fn a_quiet_engine_wakes_less_often_for_the_scrub() {
 }
 
 #[test]
-fn a_scrub_step_spans_several_turns_and_fewer_in_a_quiet_engine() {
-    let [usual, quiet] = [false, true].map(scrub_turns_of_300_keys);
-    assert!(usual >= 9 && (2..=3).contains(&quiet), "{usual} and {quiet} turns");
+fn a_scrub_step_spans_as_many_turns_as_the_budget_needs() {
+    let [short, long] = [32, 128].map(scrub_turns_of_300_keys);
+    assert!(short >= 9 && (2..=3).contains(&long), "{short} and {long} turns");
 }
 
-fn scrub_turns_of_300_keys(is_quiet: bool) -> usize {
+fn scrub_turns_of_300_keys(background: usize) -> usize {
     let mut cluster = with_keys(3, Config { scrub_keys: 1_000, log_bytes: 1 << 20, ..short_log(64) });
     for number in 20..300 {
         cluster.write(format!("key{number}").as_bytes(), b"value");
@@ -92,9 +93,9 @@ fn scrub_turns_of_300_keys(is_quiet: bool) -> usize {
     cluster.run_for(10);
     let (mut now, mut turns) = (cluster.now(), Vec::new());
     let engine = cluster.engine_mut(B);
-    engine.set_quiet(is_quiet);
     for _ in 0..200 {
         now = now.max(engine.wake_at().expect("the next step"));
+        engine.scheduler().begin_turn(now, Limits::Steps { foreground: usize::MAX, background });
         let _ = engine.end_turn(now);
         turns.push(now);
     }

@@ -374,6 +374,10 @@ pub(crate) struct Counters {
     pub busy_us: AtomicU64,
     /// How long the turns with work took.
     pub turn_lengths: Histogram,
+    /// How much processor time they took, with their socket I/O.
+    pub turn_processor_times: Histogram,
+    /// The most processor time that each job has taken in one turn, in microseconds.
+    pub job_runs_max_us: [AtomicU64; quorate_engine::scheduler::Job::COUNT],
     /// How long reads of clients took.
     pub reads: Histogram,
     /// How long their writes took.

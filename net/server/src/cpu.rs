@@ -21,6 +21,7 @@ mod frames;
 mod front;
 mod handovers;
 mod introspection;
+mod jobs;
 mod listings;
 mod log_queries;
 mod long_turns;
@@ -37,12 +38,14 @@ mod subscriptions;
 mod turns;
 mod updates;
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_engine::engine::{Engine, Input};
 use quorate_engine::ids::{CpuId, Incarnation, ReplicaId};
 use quorate_engine::quorum::QuorumPolicy;
+use quorate_engine::scheduler::{Clock, Job, Limits, Scheduler};
 use quorate_engine::serving::{self, KeyRules};
 use quorate_engine::sink::Wanted;
 use quorate_engine::time::Instant;
@@ -51,10 +54,9 @@ use quorate_engine::wal::End;
 use quorate_resp::glob::matches_any;
 
 use crate::config::SinkMode;
-use crate::context::Shared;
 use crate::context::facts::Facts;
 use crate::context::greeting::ListenerKind;
-use crate::context::stage::Stage;
+use crate::context::{Counters, Shared};
 use crate::io::clock;
 use crate::io::transport::{
     Address, AnyTransport, CloseReason, ConnId, Handler, ListenerId, Outbox, PeerAddr, TransportSettings,
@@ -67,13 +69,13 @@ use connections::table::Conn;
 use connections::view::SessionView;
 use env::Env;
 use front::Front;
-use introspection::engine_events::record_panic;
 use introspection::load::Meter;
+use jobs::Row;
 use long_turns::PeerTimeouts;
 use origin::Shard;
 use peers::drops::Drops;
 use requests::inbox::Inbox;
-use requests::{native, reads, resp};
+use requests::{native, resp};
 use saving::Wal;
 use sink::Database;
 use turns::Turns;
@@ -105,6 +107,8 @@ pub(crate) struct Cpu {
     drops: Drops,
     peer_timeouts: PeerTimeouts,
     turns: Turns,
+    /// Ends the budgets of its turns.
+    clock: Clock,
     /// Whether changes were followed at the last review of the feeds.
     was_following: bool,
     has_panicked: bool,
@@ -170,6 +174,7 @@ impl Cpu {
             drops: Drops::default(),
             peer_timeouts: PeerTimeouts::default(),
             turns: Turns::default(),
+            clock: Clock { now: clock::now, has_input: || false },
             was_following: false,
             has_panicked: false,
         }
@@ -205,6 +210,8 @@ impl Cpu {
 
     /// Finishes a turn after the transport's part. Returns whether there was any work.
     pub(crate) fn end_turn(&mut self, has_received: bool) -> bool {
+        self.front.env.now = clock::now();
+        self.begin_turn();
         let Self { shard, front, .. } = self;
         // For the failure detector: a stuck CPU loses its leaderships.
         front.env.count(|counters| &counters.turns);
@@ -212,64 +219,30 @@ impl Cpu {
         front.conns.backlog.end_receiving();
         front.follow_users();
         shard.engine_mut().advance_feature_version(front.env.shared.feature_version());
-        let mut has_worked = self.inbox.receive(shard, front);
-        if has_worked {
-            self.turns.begin(front.env.now);
-        }
-        has_worked |= has_received;
-        if !front.conns.backlog.is_empty() {
-            self.turns.begin(clock::now());
-            has_worked |= resp::resume(shard, front, &mut self.buffers);
-        }
-        front.env.now = clock::now();
-        self.turns.begin(front.env.now);
-        if front.env.shared.exchange.has_mail(front.env.id) {
-            has_worked = true;
-            self.receive_updates();
-        }
-
-        let Self { shard, front, .. } = self;
-        if front.env.shared.exchange.calls.has_queued(front.env.id) {
-            has_worked = true;
-            native::receive_calls(shard, front, &mut self.call_frame);
-        }
-        has_worked |= self.wal.receive_synced(front.env.now, shard);
-        has_worked |= reads::resume(shard, front);
-        front.subscriptions.follow_changes(&front.env, shard);
-        if front.conns.ended_watches.has_due() {
-            front.conns.ended_watches.take_due().iter().for_each(|watches| shard.release_watches(front, watches));
-        }
-        front.subscriptions.demand.review(&front.env, shard);
-        has_worked |= shard.end_turn(front, !has_worked);
-        shard.handle_panics(front).into_iter().for_each(|panic| record_panic(&front.env, panic));
-        if shard.is_following() {
-            front.subscriptions.push_invalidations(front.env.now, &mut front.conns, shard.table());
-        }
-        if shard.is_following() || front.subscriptions.demand.has_waiting() {
-            queries::confirm_following(shard, front);
-        }
-        if let Some(database) = &mut self.database {
-            database.end_turn(shard, front);
-        }
-        has_worked |= queries::resume_feeds(shard, front);
-        // What was answered just now may let a connection go on.
-        has_worked |= !front.conns.backlog.is_empty() && resp::resume(shard, front, &mut self.buffers);
-        // Last, so that the shard is first to use a connection that has drained.
-        has_worked |= resp::resume_publishers(shard, front, &mut self.buffers);
-        while let Some(peer) = front.conns.pop_congested_peer() {
-            shard.handle(front, Input::PeerBusy(peer));
-        }
-        if self.turns.take_maintenance(front.env.now, has_worked) {
-            self.maintain();
-        }
-        if let Some(batch) = self.shard.flush(&mut self.front) {
-            self.wal.write(batch);
-        }
-        self.front.end_turn(self.shard.remote_len());
+        let mut has_worked = has_received;
+        Row::for_each(
+            #[inline(always)]
+            |row| has_worked |= row.run(self, has_worked),
+        );
         if let Some(length_us) = self.turns.end(clock::now(), has_worked) {
             self.front.env.counters().turn_lengths.record(length_us, 1);
         }
-        has_worked || self.front.conns.ended_watches.has_due()
+        has_worked
+    }
+
+    /// Replaces the clock of its budgets with one that can see input.
+    pub(crate) fn set_clock(&mut self, clock: Clock) {
+        self.clock = clock;
+    }
+
+    /// Returns the time from the first input of the last turn to its end.
+    pub(crate) fn last_turn(&self) -> Range<Instant> {
+        self.turns.last()
+    }
+
+    /// Returns its counters, and the scheduler with the record of the last turn.
+    pub(crate) fn accounts(&mut self) -> (&Counters, &Scheduler) {
+        (self.front.env.counters(), self.shard.scheduler())
     }
 
     /// Closes the peer connections whose packets are dropped. Cost: one comparison, except ten times a second.
@@ -304,19 +277,12 @@ impl Cpu {
 
     /// Returns when the next turn must come, if nothing happens; `None` if something is waiting already.
     pub(crate) fn park_until(&mut self) -> Option<Option<Instant>> {
-        if self.shard.has_work() || self.front.has_work() || self.wal.has_synced() {
-            return None;
-        }
-        let front = &mut self.front;
-        if front.events.take_new() || front.env.stage != Stage::Serving || self.shard.is_following() {
-            self.meter.expect_change();
-        }
-        let maintenance_at = self.turns.maintenance_at();
-        let of_upkeep =
-            if self.upkeep.is_compacting() { maintenance_at } else { self.meter.wake_at(self.shard.engine()) };
-        let of_database = self.database.as_ref().and_then(Database::wake_at);
-        let others = [self.shard.wake_at(), front.wake_at(maintenance_at), of_database, self.drops.wake_at()];
-        let until = others.into_iter().flatten().fold(of_upkeep.max(maintenance_at), Instant::min);
+        let mut until = Instant(u64::MAX);
+        Row::for_each(
+            #[inline(always)]
+            |row| until = row.wake_at(self).map_or(until, |at| at.min(until)),
+        );
+        let front = &self.front;
         let sleeps = until > front.env.now;
         front.env.counters().thread.set_idle(sleeps);
         sleeps.then_some(Some(until.min(front.env.now.saturating_add(front.env.sleep_max))))
@@ -340,6 +306,21 @@ impl Cpu {
 
     pub(crate) fn facts(&self) -> &Arc<Facts> {
         &self.front.env.facts
+    }
+
+    /// Renews the budget, unless the turn has begun.
+    #[inline]
+    fn begin_turn(&mut self) {
+        if self.turns.begin(self.front.env.now) {
+            self.shard.scheduler().begin_turn(self.front.env.now, Limits::Time(self.clock));
+        }
+    }
+
+    /// Runs foreground work under the name of a job.
+    fn run_as(&mut self, job: Job, work: fn(&mut Self)) {
+        let slice = self.shard.scheduler().enter(job);
+        work(self);
+        self.shard.scheduler().leave(slice);
     }
 
     fn has_unwritten(&self) -> bool {
@@ -382,6 +363,7 @@ impl Handler for Cpu {
     fn fetched(&mut self) {
         self.front.env.counters().thread.set_idle(false);
         self.front.env.now = clock::now();
+        self.begin_turn();
     }
 
     fn turns_again(&self) -> bool {
@@ -406,7 +388,6 @@ impl Handler for Cpu {
     }
 
     fn received(&mut self, conn: ConnId, bytes: &[u8]) {
-        self.turns.begin(self.front.env.now);
         let Self { shard, front, .. } = self;
         front.follow_users();
         front.conns.outbox.record_received(conn, bytes.len());

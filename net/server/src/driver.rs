@@ -6,7 +6,9 @@
 //!
 //! The policies differ in when the thread sleeps: `spin` never, `park` at once, and `adaptive` as [`idle`] decides.
 
+mod accounting;
 mod idle;
+mod preemption;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,6 +42,8 @@ pub(crate) struct Driver {
     /// The current streak of idle turns; `None` after a turn with work.
     idle: Option<Idle>,
     adaptive: idle::Adaptive,
+    courtesy: preemption::Courtesy,
+    accounting: accounting::Accounting,
 }
 
 #[derive(Clone, Copy)]
@@ -52,8 +56,16 @@ struct Idle {
 }
 
 impl Driver {
-    pub(crate) fn new(cpu: Cpu, transport: AnyTransport, bell: Arc<Wakeup>, shared: Arc<Shared>, poll: Poll) -> Self {
-        Self { cpu, transport, bell, shared, poll, idle: None, adaptive: idle::Adaptive::default() }
+    pub(crate) fn new(
+        mut cpu: Cpu,
+        transport: AnyTransport,
+        bell: Arc<Wakeup>,
+        shared: Arc<Shared>,
+        poll: Poll,
+    ) -> Self {
+        cpu.set_clock(preemption::CLOCK);
+        let (adaptive, courtesy, accounting) = Default::default();
+        Self { cpu, transport, bell, shared, poll, idle: None, adaptive, courtesy, accounting }
     }
 
     pub(crate) fn cpu_mut(&mut self) -> &mut Cpu {
@@ -104,18 +116,37 @@ impl Driver {
     fn turn(&mut self, is_stopping: bool) -> bool {
         let wait = if is_stopping { Wait::No } else { self.wait() };
         let expects_ack = |idle: Idle| idle.until.since(idle.since) < ACK_SPIN && self.cpu.awaits_lone_ack();
+        // When the thread last got the processor, unless it parks or has yet to run.
+        let mut resumed = Some(self.cpu.last_turn().end).filter(|at| wait == Wait::No && *at > Instant(0));
         if wait == Wait::No && self.idle.is_some_and(|idle| !expects_ack(idle)) {
             std::thread::yield_now();
             let now = clock::now();
             self.adaptive.record_yield(now, now.since(self.cpu.now()));
+            resumed = Some(now);
         }
         let mut began = self.cpu.now();
-        let stats = self.transport.turn(&mut self.cpu, wait);
+        let mut stats = self.transport.turn(&mut self.cpu, wait);
+        // The output of the last slice has left by now.
+        if stats.events == 0
+            && wait == Wait::No
+            && self.cpu.accounts().1.is_background_spent()
+            && let Some(now) = self.courtesy.try_yield()
+        {
+            (resumed, stats) = (Some(now), self.transport.turn(&mut self.cpu, wait));
+        }
         if wait != Wait::No {
             began = self.cpu.now();
             self.bell.doorbell.cancel_park();
         }
-        let has_worked = self.cpu.end_turn(stats.events > 0);
+        let has_worked = preemption::watch(&mut self.transport, || self.cpu.end_turn(stats.events > 0));
+        let turn = self.cpu.last_turn();
+        let (counters, scheduler) = self.cpu.accounts();
+        let usage = self.accounting.record(counters, scheduler, resumed.unwrap_or(turn.start)..turn.end, has_worked);
+        if let Some(accounting::Usage { job, on_cpu, off_cpu }) =
+            usage.filter(|it| it.on_cpu > Duration::from_millis(1))
+        {
+            tracing::debug!(job = job.name(), ?on_cpu, ?off_cpu, "long turn");
+        }
         self.cpu.close_dropped(&self.transport);
         let load = self.cpu.take_load();
         // The CPU's own background work is no sign of more input.

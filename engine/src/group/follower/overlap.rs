@@ -12,6 +12,7 @@
 use super::{Follower, Install};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::LogIndex;
+use crate::base::scheduler::Budget;
 use crate::base::time::Instant;
 use crate::control::record::Ask;
 use crate::group::output::SmallMessage;
@@ -19,6 +20,9 @@ use crate::group::replication::progress::SNAPSHOT_TIMEOUT_FACTOR;
 use crate::group::replication::reading::Reading;
 use crate::group::{Group, Role, Shared, Tenure};
 use crate::protocol::message::{ChunkAck, ChunkProgress, StreamId};
+
+/// Frees more keys than a chunk of the default size brings.
+const FREEING_STEPS_PER_CHUNK: usize = 256;
 
 /// The longest pause, in probe timeouts.
 const PAUSE_FACTOR: u32 = SNAPSHOT_TIMEOUT_FACTOR * 2 / 3;
@@ -104,7 +108,7 @@ impl Group {
         copy.overlap.set_counted(shared, true);
         if !shared.garbage.is_empty() {
             // A turn frees one slice, and may bring many chunks.
-            shared.garbage.free_slice();
+            shared.garbage.free(&mut Budget::of_steps(FREEING_STEPS_PER_CHUNK));
         }
         if let Some(ask) = copy.overlap.advance(shared, now, step) {
             shared.outputs.ask(self.config.group, ask);

@@ -53,7 +53,7 @@ impl Leading<'_> {
         }
         let called = self.call_again(shared, now);
         let emitted = self.emit_due(shared, now);
-        self.end_due(shared, now)?;
+        self.sweep_or_queue(shared, now)?;
         self.advance_loads(shared, now)?;
         called.and(emitted)
     }

@@ -1,28 +1,26 @@
-//! The leader applies committed entries, answers their waiters, and appends expiries.
+//! The leader applies committed entries and answers their waiters.
 //!
 //! # Invariants
 //! *Single reply*: a waiter completes exactly once: applying its entry either answers it or returns it to its wait queue.
 //!
 //! # Time and units
-//! Keys, leases and pending requests expire by log time. The read lease uses the leader's monotonic clock.
+//! The read lease uses the leader's monotonic clock.
 
 use crate::base::ids::LogIndex;
 use crate::base::planted::{self, coherence};
 use crate::base::time::Instant;
-use crate::config::EXPIRIES_PER_TURN;
 use crate::machine::answer::AnswerSink;
-use crate::machine::command::{Command, Op};
+use crate::machine::command::Command;
 use crate::machine::extension::transaction;
-use crate::machine::state::{State, SweepTime};
+use crate::machine::state::State;
 use crate::protocol::entry::Entry;
-use crate::storage::log::LogFull;
 use crate::storage::replica::apply;
 
 use super::read_through::Rank;
 use super::{Leader, Status};
 use crate::group::output::OutputQueue;
 use crate::group::reads::readers::HeldAnswer;
-use crate::group::waiting::{RETRY_AFTER, SharedWaiting, WaitingList};
+use crate::group::waiting::{SharedWaiting, WaitingList};
 use crate::group::{Leading, Level, Shared};
 
 /// Bytes of answers after which the reads that waited together wait for the next turn.
@@ -148,54 +146,6 @@ impl Leading<'_> {
             self.leader.demand.record_read(shared, now);
             self.ask(shared, now);
         }
-    }
-
-    /// Appends expiries for due keys, leases and pending requests. If there are none and log time is stale, appends a
-    /// tick.
-    ///
-    /// # Errors
-    /// The log has no room for one of them.
-    pub(in crate::group) fn end_due(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
-        let time = self.leader.log_time(now);
-        if self.leader.is_closing || matches!(self.leader.status, Status::Adopted { .. }) {
-            return Ok(());
-        }
-        let is_in_flight = self.leader.expiring > self.replica.applied.index;
-        let is_silent = self.leader.next_tick(self.replica).is_some_and(|at| at <= now);
-        let has_due = self.replica.state.next_deadline().is_some_and(|at| at <= time);
-        if is_in_flight || !(is_silent || has_due) || self.leader.evaluations.is_suspended() {
-            return Ok(());
-        }
-        self.append_ends(shared, now).inspect_err(|_| {
-            // Back off, in case no log space can be freed.
-            self.leader.expire_from = now.saturating_add(RETRY_AFTER);
-            self.leader.outages.record_refusal(now.saturating_add(4 * RETRY_AFTER));
-        })
-    }
-
-    fn append_ends(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
-        let is_silent = self.leader.next_tick(self.replica).is_some_and(|at| at <= now);
-        self.log_outage(shared, now)?;
-        let at = SweepTime { time: self.leader.log_time(now), lease_time: self.leader.lease_time(now) };
-        let mut commands = Vec::new();
-        self.replica.state.ends_due_at(at, EXPIRIES_PER_TURN, |slot, command| {
-            let mut bytes = Vec::new();
-            command.encode_into(&mut bytes);
-            commands.push((slot, bytes));
-        });
-        if commands.is_empty() && is_silent {
-            let mut bytes = Vec::new();
-            Command::new(Op::Tick, b"").encode_into(&mut bytes);
-            commands.push((self.config.slots.first, bytes));
-        } else if commands.is_empty() && at.lease_time < at.time {
-            // A lease that waits for the queue stays due, so the alarm would ring again at once.
-            self.leader.expire_from = now.saturating_add(RETRY_AFTER);
-        }
-        for end in commands {
-            let index = self.append_due(shared, now, end)?;
-            self.leader.expiring = self.leader.expiring.max(index);
-        }
-        Ok(())
     }
 }
 

@@ -61,7 +61,8 @@ impl Leading<'_> {
         backlog: TimerBacklog<'_>,
     ) -> Result<LogIndex, LogFull> {
         if self.leader.expiring <= self.replica.applied.index {
-            self.end_due(shared, at)?;
+            let len_max = shared.scheduler.budget().steps_left().min(crate::config::EXPIRIES_PER_TURN);
+            self.end_due(shared, at, len_max)?;
             let index = self.append_due(shared, at, (slot, backlog.wake().as_bytes().to_vec()))?;
             self.leader.expiring = self.leader.expiring.max(index);
         }

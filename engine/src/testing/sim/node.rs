@@ -166,6 +166,7 @@ impl Sim {
         let count = rng.usize(..=node.inbox.len()).max(self.plan.turn_inputs_min).min(node.inbox.len());
         let roster = || self.core.iter().flat_map(|core| core.state.runs()).map(|replica| replica.node);
         shard.engine_mut().advance_feature_version(self.upgrade.known_at(id, self.now));
+        shard.scheduler().begin_turn(clock, self.plan.draw_limits(&mut rng));
         let (mut sent, mut notices) = (Vec::new(), Vec::new());
         let mut performer = Performer {
             links: &mut self.links,

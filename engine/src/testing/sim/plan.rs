@@ -9,6 +9,7 @@ use super::network::Distances;
 use super::swarm::{Feature, Features, PLAN_PERIOD};
 use super::workloads::counts::Counts;
 use crate::base::ids::NodeId;
+use crate::base::scheduler::Limits;
 use crate::base::slots::SlotMap;
 use crate::config::{CLOCK_DRIFT_PPM, Config, Settings};
 use crate::control::state::Birth;
@@ -62,6 +63,8 @@ pub(super) struct Plan {
     pub(super) topology: Option<Accuracy>,
     /// How often each script is suspended.
     pub(super) script_pause_count: u32,
+    /// The budgets of a turn are random powers of two of steps, up to this exponent.
+    pub(super) slice_log2_max: u32,
     /// A turn takes a random part of the inbox, but at least this many inputs.
     pub(super) turn_inputs_min: usize,
     pub(super) faults: Faults,
@@ -241,6 +244,7 @@ impl Plan {
             distances: Distances::default(),
             topology: None,
             script_pause_count: 0,
+            slice_log2_max: 12,
             turn_inputs_min: 1,
             faults: Faults::default(),
             clocks: vec![(0, 1); usize::from(nodes)],
@@ -336,6 +340,13 @@ impl Plan {
         self.is_promoting = rng.u8(..4) > 0;
         self.script_pause_count = [0, 0, 1, 3, 12][rng.usize(..5)];
         self.answer_slowdown = 1 << rng.u8(..7);
+        self.slice_log2_max = [0, 2, 5, 12][rng.usize(..4)];
+    }
+
+    /// Draws the budget of one turn.
+    pub(super) fn draw_limits(&self, rng: &mut Rng) -> Limits {
+        let [foreground, background] = [(); 2].map(|()| 1 << rng.u32(..=self.slice_log2_max));
+        Limits::Steps { foreground, background }
     }
 
     /// Adds producers, and memory for their streams.

@@ -13,6 +13,7 @@ use prometheus_client::registry::Registry;
 use quorate_engine::GroupStatus;
 use quorate_engine::control::balance::Cause;
 use quorate_engine::ids::NodeId;
+use quorate_engine::scheduler::Job;
 use quorate_engine::topology::Topology;
 use quorate_engine::wall_clock::ClockStatus;
 
@@ -54,6 +55,7 @@ pub(super) fn encode(facts: &Facts, shared: &Shared, census: &[Option<Census>]) 
     registry.register_collector(Box::new(page));
     registry.register_collector(Box::new(latency::Requests::of(shared)));
     registry.register_collector(Box::new(latency::Unlabelled::turns(shared)));
+    registry.register_collector(Box::new(latency::Unlabelled::turn_processor_times(shared)));
     if let Some(counters) = shared.load_counters(facts) {
         registry.register_collector(Box::new(latency::Unlabelled::loads(&counters.latency)));
     }
@@ -150,6 +152,11 @@ impl Page {
         self.counter("turns", "Event loop iterations", of_each(|counters| &counters.turns));
         let busy = of_each(|counters| &counters.busy_us).into_iter().map(|(labels, us)| (labels, us / 1e6));
         self.counter("busy_seconds", "Time that a data thread had work, without idle polling", busy);
+        let runs_max = Job::ALL.iter().map(|job| {
+            let of_each = shared.all_counters().map(|it| it.job_runs_max_us[*job as usize].load(Ordering::Relaxed));
+            (labelled("kind", job.name()), whole(of_each.max().unwrap_or(0)) / 1e6)
+        });
+        self.gauge("job_run_max_seconds", "The most processor time that a job has taken in one turn", runs_max);
         self.gauge("keys", "Keys held, brought up to date several times a second", of_each(|counters| &counters.keys));
         let used = of_each(|counters| &counters.used_bytes);
         self.gauge("memory_used_bytes", "Bytes of keys and values, with overhead", used);

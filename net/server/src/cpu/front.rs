@@ -6,8 +6,8 @@ use quorate_client::wire::Publish;
 use quorate_engine::engine::Input;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{GroupId, NodeId};
+use quorate_engine::scheduler::Job;
 use quorate_engine::serving::{Changed, Host};
-use quorate_engine::time::Instant;
 
 use super::connections::clients::Kills;
 use super::connections::native::Party;
@@ -232,22 +232,17 @@ impl Front {
         self.fan_out(FanOut::maintain);
     }
 
-    pub(super) fn has_work(&mut self) -> bool {
-        self.env.shared.exchange.has_mail(self.env.id)
-            || self.env.shared.exchange.calls.has_queued(self.env.id)
-            || self.conns.has_work()
-            || self.mailboxes.has_records()
-            || self.subscriptions.feeds.has_due()
-            || self.listings.is_due()
-    }
-
-    /// Returns when the next turn is due, given when [`Front::maintain`] runs next.
-    pub(super) fn wake_at(&self, maintenance_at: Instant) -> Option<Instant> {
-        let dial_at = self.env.own.and_then(|_| self.peers.next_dial(&self.env.facts, self.env.id));
-        [self.conns.wake_at(maintenance_at), self.subscriptions.wake_at(maintenance_at), dial_at]
-            .into_iter()
-            .flatten()
-            .min()
+    /// Releases the watches of ended transactions, for one slice.
+    #[cold]
+    pub(super) fn release_watches(&mut self, shard: &mut Shard) {
+        let Some(slice) = shard.scheduler().try_enter(Job::Watches, self.conns.ended_watches.backlog()) else { return };
+        while let Some(watches) = self.conns.ended_watches.pop_due() {
+            shard.release_watches(self, &watches);
+            if !shard.scheduler().budget().spend(1) {
+                break;
+            }
+        }
+        shard.scheduler().leave(slice);
     }
 
     pub(super) fn is_drained(&self) -> bool {

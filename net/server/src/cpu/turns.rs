@@ -1,5 +1,6 @@
 //! Times the turns of a CPU, and chooses those that include maintenance.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use quorate_engine::time::Instant;
@@ -12,21 +13,30 @@ const POLL_NS_MAX: u64 = 5_000;
 #[derive(Debug, Default)]
 pub(super) struct Turns {
     began: Option<Instant>,
+    last: Range<Instant>,
     maintenance_at: Instant,
     is_postponed: bool,
 }
 
 impl Turns {
-    /// Starts timing the turn, unless that was done.
+    /// Starts timing the turn, unless that was done. Returns whether it has begun now.
     #[inline]
-    pub(super) fn begin(&mut self, now: Instant) {
+    pub(super) fn begin(&mut self, now: Instant) -> bool {
+        let is_first = self.began.is_none();
         self.began = self.began.or(Some(now));
+        is_first
+    }
+
+    #[inline]
+    pub(super) fn last(&self) -> Range<Instant> {
+        self.last.clone()
     }
 
     /// Returns the length of the turn in microseconds, unless it has only polled.
     #[inline]
     pub(super) fn end(&mut self, now: Instant, has_worked: bool) -> Option<u64> {
-        let length_ns = now.0.saturating_sub(self.began.take()?.0);
+        self.last = self.began.take()?..now;
+        let length_ns = now.0.saturating_sub(self.last.start.0);
         (has_worked || length_ns > POLL_NS_MAX).then(|| length_ns.div_ceil(1_000))
     }
 

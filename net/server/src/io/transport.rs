@@ -334,6 +334,14 @@ impl AnyTransport {
         }
     }
 
+    /// Whether the kernel has events for the next turn. Only io_uring tells without a system call, so readiness always says no.
+    pub(crate) fn has_input(&mut self) -> bool {
+        match self {
+            Self::Uring(transport) => transport.has_input(),
+            Self::Mio(_) => false,
+        }
+    }
+
     /// Returns the socket of a connection, unless that is closed or uses shared memory.
     pub(crate) fn socket(&self, conn: ConnId) -> Option<&socket2::Socket> {
         match self {

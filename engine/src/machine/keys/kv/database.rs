@@ -192,10 +192,11 @@ mod tests {
         kv.flush_database(Database::default());
         assert_eq!(kv.change_count(), changes + 1, "no key was removed on its own");
         while !kv.garbage.is_empty() {
-            kv.garbage.free_slice();
+            kv.garbage.free(&mut crate::base::scheduler::Budget::of_steps(256));
             slices += 1;
         }
-        assert_eq!((slices, kv.key_count, kv.deadlines.len()), (30, 30_000, 15_000));
+        assert!(slices >= 20, "{slices} slices");
+        assert_eq!((kv.key_count, kv.deadlines.len()), (30_000, 15_000));
         kv.check();
     }
 

@@ -5,11 +5,13 @@ use core::fmt;
 use core::panic::{RefUnwindSafe, UnwindSafe};
 
 use super::{Deadlines, Item, SlotKeys};
+use crate::base::scheduler::{Backlog, Budget};
 use crate::util::lazy_box::LazyBox;
 
-/// A slice is at least so many items, or this fraction of all: freeing outpaces any rate of writes and flushes.
-const SLICE_LEN_MIN: usize = 1024;
-const SLICES: usize = 512;
+/// So many items are freed in the time of one step.
+const ITEMS_PER_STEP: usize = 4;
+/// With so many items, freeing gets its largest share of a busy thread. That outpaces any rate of writes, which take longer.
+const BACKLOG_LEN_MAX: usize = 1 << 20;
 /// More collections than this are freed at once, which bounds the garbage of a store without a collector.
 const COLLECTIONS_MAX: usize = 256;
 /// A value with no more pages is freed at once.
@@ -33,7 +35,7 @@ impl Garbage {
         *garbage.tables = tables;
         garbage.deadlines.push(deadlines);
         if len < 64 {
-            garbage.free(len);
+            garbage.free(&mut { Budget::UNLIMITED });
         }
         garbage
     }
@@ -73,17 +75,17 @@ impl Garbage {
         self.len += core::mem::take(&mut other.len);
     }
 
+    /// Frees items for as long as the budget lasts.
     #[cold]
-    pub(crate) fn free_slice(&mut self) {
-        self.free(SLICE_LEN_MIN.max(self.len / SLICES));
-    }
-
-    fn free(&mut self, count: usize) {
+    pub(crate) fn free(&mut self, budget: &mut Budget) {
         let mut freed = 0;
-        while freed < count && !self.is_empty() {
+        while !self.is_empty() {
             let len = self.free_next();
             self.len -= len;
             freed += len;
+            if freed >= ITEMS_PER_STEP && !budget.spend(core::mem::take(&mut freed) / ITEMS_PER_STEP) {
+                break;
+            }
         }
         if self.is_empty() {
             *self = Self::default();
@@ -113,6 +115,11 @@ impl Garbage {
             (None, Some(deadlines)) if deadlines.len() > 0 => usize::from(deadlines.discard_one()),
             (None, _) => self.deadlines.pop().map_or(self.len, |_| 0),
         }
+    }
+
+    pub(crate) fn backlog(&self) -> Backlog {
+        let is_crowded = self.collections.len() > COLLECTIONS_MAX / 2;
+        if is_crowded { Backlog::FULL } else { Backlog::of(self.len, BACKLOG_LEN_MAX) }
     }
 
     #[inline]

@@ -50,6 +50,12 @@ impl Unlabelled {
         let summed = shared.all_counters().map(|counters| &counters.turn_lengths).fold(Summed::default(), Summed::with);
         Self { name: "turn_duration_seconds", help, summed }
     }
+
+    pub(super) fn turn_processor_times(shared: &Shared) -> Self {
+        let help = "Processor time of those iterations, with their socket I/O";
+        let histograms = shared.all_counters().map(|counters| &counters.turn_processor_times);
+        Self { name: "turn_processor_seconds", help, summed: histograms.fold(Summed::default(), Summed::with) }
+    }
 }
 
 impl Summed {

@@ -4,16 +4,18 @@
 //! I1. The watches of an `EXEC` are released only after its response, even if its connection has closed.
 //!
 //! # Bounds
-//! One item for each `WATCH` or `EXEC` in flight, and the ended watches, of which a turn releases [`RELEASES_PER_TURN`] lists.
+//! One item for each `WATCH` or `EXEC` in flight, and the ended watches, which a background job releases.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use quorate_engine::machine::watches::{WatchList, registered_at};
+use quorate_engine::scheduler::Backlog;
 use quorate_engine::serving::Response;
 
 use crate::io::transport::ConnId;
 
-const RELEASES_PER_TURN: usize = 1024;
+/// With so many lists, releasing them gets its largest share of a busy thread.
+const BACKLOG_LEN_MAX: usize = 1024;
 
 /// The watches that their connections no longer hold.
 #[derive(Debug, Default)]
@@ -67,7 +69,11 @@ impl EndedWatches {
         !self.due.is_empty()
     }
 
-    pub(crate) fn take_due(&mut self) -> Vec<WatchList> {
-        self.due.drain(..self.due.len().min(RELEASES_PER_TURN)).collect()
+    pub(crate) fn pop_due(&mut self) -> Option<WatchList> {
+        self.due.pop_front()
+    }
+
+    pub(crate) fn backlog(&self) -> Backlog {
+        Backlog::of(self.due.len(), BACKLOG_LEN_MAX)
     }
 }

@@ -48,6 +48,10 @@ impl UringTransport {
         match self.never {}
     }
 
+    pub(super) fn has_input(&mut self) -> bool {
+        match self.never {}
+    }
+
     pub(super) fn socket(&self, _conn: ConnId) -> Option<&socket2::Socket> {
         match self.never {}
     }

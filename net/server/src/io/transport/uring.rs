@@ -114,6 +114,10 @@ impl UringTransport {
         self.sources.waker.clone()
     }
 
+    pub(super) fn has_input(&mut self) -> bool {
+        self.ring.has_completions() || self.ring.needs_enter()
+    }
+
     pub(super) fn socket(&self, conn: ConnId) -> Option<&socket2::Socket> {
         self.slots.get(conn.index()).filter(|it| it.id == conn)?.socket.as_ref()
     }
