@@ -24,6 +24,7 @@ mod job;
 
 use core::time::Duration;
 
+pub(crate) use budget::STEP_BYTES;
 pub use budget::{Budget, Clock};
 pub use job::Job;
 
@@ -145,13 +146,11 @@ impl Scheduler {
     }
 
     /// Gives a background job the rest of the turn's background budget, unless that is spent or it is another job's turn. The job
-    /// must then see to it that another turn follows, and ask again.
+    /// must then ask again in the next turn.
     pub fn try_enter(&mut self, job: Job, backlog: Backlog) -> Option<Slice> {
-        if self.served & job.bit() != 0 {
-            return None;
-        }
-        if self.background.is_some_and(|budget| budget.is_spent()) {
-            self.has_starved = true;
+        let is_served = self.served & job.bit() != 0;
+        if is_served || self.is_background_spent() {
+            self.has_starved |= !is_served;
             return None;
         }
         let outer = self.switch_to(Running { job, is_background: true });
@@ -165,7 +164,7 @@ impl Scheduler {
     pub fn leave(&mut self, slice: Slice) {
         let Running { job, is_background } = self.switch_to(slice.outer);
         // Slices of fewer steps than lie between two checks may together outlast the budget.
-        if is_background && !slice.outer.is_background && !self.budget().recheck() {
+        if is_background && !slice.outer.is_background && self.background.as_mut().is_some_and(|it| !it.recheck()) {
             self.served |= job.bit();
         }
     }
@@ -191,6 +190,13 @@ impl Scheduler {
     #[must_use]
     pub fn is_background_spent(&self) -> bool {
         self.background.is_some_and(|budget| budget.is_spent())
+    }
+
+    /// Whether a background job may have been refused or cut short in this turn, so that another one must follow.
+    #[inline]
+    #[must_use]
+    pub fn is_behind(&self) -> bool {
+        self.served != 0
     }
 
     /// Returns for how long each job has run in a turn that has taken `length`. Without a clock, all of it counts for requests.

@@ -22,7 +22,7 @@ use crate::group::{Group, Role, Shared, Tenure};
 use crate::protocol::message::{ChunkAck, ChunkProgress, StreamId};
 
 /// Frees more keys than a chunk of the default size brings.
-const FREEING_STEPS_PER_CHUNK: usize = 256;
+const FREEING_STEPS_PER_CHUNK: usize = 128;
 
 /// The longest pause, in probe timeouts.
 const PAUSE_FACTOR: u32 = SNAPSHOT_TIMEOUT_FACTOR * 2 / 3;

@@ -192,7 +192,7 @@ mod tests {
         kv.flush_database(Database::default());
         assert_eq!(kv.change_count(), changes + 1, "no key was removed on its own");
         while !kv.garbage.is_empty() {
-            kv.garbage.free(&mut crate::base::scheduler::Budget::of_steps(256));
+            kv.garbage.free(&mut crate::base::scheduler::Budget::of_steps(128));
             slices += 1;
         }
         assert!(slices >= 20, "{slices} slices");

@@ -9,7 +9,7 @@ use crate::base::scheduler::{Backlog, Budget};
 use crate::util::lazy_box::LazyBox;
 
 /// So many items are freed in the time of one step.
-const ITEMS_PER_STEP: usize = 4;
+const ITEMS_PER_STEP: usize = 8;
 /// With so many items, freeing gets its largest share of a busy thread. That outpaces any rate of writes, which take longer.
 const BACKLOG_LEN_MAX: usize = 1 << 20;
 /// More collections than this are freed at once, which bounds the garbage of a store without a collector.
