@@ -45,7 +45,7 @@ use core::cell::RefCell;
 use std::io;
 
 use crate::base::ids::{GroupId, LogIndex, NodeId, ReplicaId, Slot};
-use crate::base::scheduler::{Job, Scheduler};
+use crate::base::scheduler::{Backlog, Job, Scheduler};
 use crate::base::slots::SlotMap;
 use crate::base::time::{Instant, earlier};
 use crate::control::update::GroupNews;
@@ -292,7 +292,7 @@ impl<O: Copy> Shard<O> {
 
     /// Returns when the next turn is due, if no input arrives.
     pub fn wake_at(&mut self) -> Option<Instant> {
-        let mut earliest = None;
+        let mut earliest = self.scheduler().is_behind().then_some(Instant(0));
         Row::for_each(
             #[inline(always)]
             |row| earliest = earlier(earliest, row.wake_at(self)),
@@ -304,6 +304,15 @@ impl<O: Copy> Shard<O> {
     #[inline]
     pub fn scheduler(&mut self) -> &mut Scheduler {
         self.engine.scheduler()
+    }
+
+    /// Gives a background job a slice, if it is its turn.
+    #[inline]
+    pub fn try_run<T>(&mut self, job: Job, backlog: Backlog, work: impl FnOnce(&mut Self) -> T) -> Option<T> {
+        let slice = self.scheduler().try_enter(job, backlog)?;
+        let result = work(self);
+        self.scheduler().leave(slice);
+        Some(result)
     }
 
     /// Runs foreground work under the name of a job.

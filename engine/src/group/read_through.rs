@@ -82,6 +82,7 @@ impl Group {
             shared.read_through.remove_group(group);
             return Ok(());
         };
-        leading.unpin_stored(shared, now, Unpinning::new(stored, lacks, copies))
+        let pass = Unpinning::new(stored, lacks, copies, *shared.scheduler.budget());
+        leading.unpin_stored(shared, now, pass)
     }
 }

@@ -79,7 +79,8 @@ impl<O: Copy> Shard<O> {
     /// Repeats the releases that have failed. The host calls it periodically.
     #[doc(hidden)]
     pub fn retry_releases(&mut self, host: &mut impl Host<O>) {
-        self.pending.releases.take_failed(host.now()).iter().for_each(|release| self.submit_release(host, release));
+        let failed = self.pending.releases.take_failed(host.now(), self.engine.scheduler().budget());
+        failed.iter().for_each(|release| self.submit_release(host, release));
     }
 
     fn submit_release(&mut self, host: &mut impl Host<O>, release: &Encoded) {

@@ -29,6 +29,7 @@ use super::{Code, Failed, Host, Shard};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, NodeId};
 use crate::base::planted;
+use crate::base::scheduler::{Backlog, Job};
 use crate::base::slots::slot_of;
 use crate::base::time::{Instant, earlier};
 use crate::engine::Engine;
@@ -181,30 +182,44 @@ impl Eviction {
         }
         if engine.eviction_demand() > 0 {
             let mut shortage = self.shortage.take().unwrap_or_else(|| Shortage::new(now, engine));
-            self.run_round(host, engine, table, &mut shortage);
-            let has_hope = shortage.end_round(now, engine);
-            engine.review_held_writes(has_hope);
+            // Writes wait for this.
+            if let Some(slice) = engine.scheduler().try_enter(Job::Eviction, Backlog::FULL) {
+                if self.advance_round(host, engine, table, &mut shortage) {
+                    self.sampler.abandon();
+                    let has_hope = shortage.end_round(now, engine);
+                    engine.review_held_writes(has_hope);
+                }
+                engine.scheduler().leave(slice);
+            }
             self.shortage = Some(shortage);
         } else if self.shortage.take().is_some() {
+            self.sampler.abandon();
             engine.review_held_writes(true);
         }
     }
 
-    fn run_round<O>(
+    /// Returns whether the round is over.
+    fn advance_round<O>(
         &mut self,
         host: &mut impl Host<O>,
         engine: &mut Engine,
         table: &RoutingTable,
         shortage: &mut Shortage,
-    ) {
+    ) -> bool {
         let now = host.now();
-        let wanted @ (1.., _) = shortage.begin_round(now, engine) else { return };
+        let wanted @ (1.., _) = shortage.begin_round(now, engine) else { return true };
         if !shortage.is_idle() && engine.replicas_with_keys().all(|group| shortage.is_busy(group.id())) {
-            return;
+            return true;
         }
+        let mut budget = *engine.scheduler().budget();
         let (keys, frequencies, replicas) = (&self.keys, &self.frequencies, &*engine);
         let count_of = |key: &[u8]| keys.has(replicas, key).then(|| frequencies.rank(digest_of_key(key)));
-        let round = self.sampler.round((now, replicas), wanted, count_of, |group| shortage.is_busy(group));
+        let is_sampled = self.sampler.sample((now, replicas), count_of, &mut budget);
+        *engine.scheduler().budget() = budget;
+        if !is_sampled {
+            return false;
+        }
+        let round = self.sampler.choose(wanted, |group| shortage.is_busy(group));
         shortage.record_sample(now, engine, &round);
         let key_count = round.evictable_count as u64;
         self.frequencies.add_keys(key_count.wrapping_sub(core::mem::replace(&mut self.key_count, key_count)));
@@ -221,6 +236,7 @@ impl Eviction {
                 shortage.record_in_flight(now, engine, group, bytes);
             }
         }
+        true
     }
 
     /// Sends each node the hints for the groups that it holds. Its table is shared, so any of its CPUs can take them.

@@ -7,6 +7,7 @@ use super::router::Task;
 use super::{Host, Shard};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, NodeId};
+use crate::base::scheduler::{Backlog, Budget, Job};
 use crate::base::time::{Instant, earlier};
 use crate::machine::command::{Command, push_item};
 use crate::machine::extension::routing::Kind;
@@ -184,8 +185,21 @@ impl<O: Copy> Shard<O> {
             }
         }
         if !watchers.is_empty() {
-            watchers.end_turn(host, &Changes { engine, table }, self.pending.node(), &self.followed);
+            self.send_changes(host);
             self.review_following();
+        }
+    }
+
+    /// Sends other nodes the changes that they watch. It must keep up with the writes, or the log would leave them behind.
+    fn send_changes(&mut self, host: &mut impl Host<O>) {
+        let is_due = !self.followed.is_empty() || self.following.watchers.wake_at().is_some_and(|at| at <= host.now());
+        let slice = if is_due { self.scheduler().try_enter(Job::Changes, Backlog::FULL) } else { None };
+        let mut budget = if slice.is_some() { *self.scheduler().budget() } else { Budget::of_steps(0) };
+        let changes = Changes { engine: &self.engine, table: self.pending.router.table() };
+        self.following.watchers.end_turn(host, &changes, self.pending.node(), &self.followed, &mut budget);
+        if let Some(slice) = slice {
+            *self.scheduler().budget() = budget;
+            self.scheduler().leave(slice);
         }
     }
 

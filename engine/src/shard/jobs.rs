@@ -84,9 +84,7 @@ impl Row {
                 }
             }
             Self::Engine => return run_engine(shard, host, now),
-            Self::Versions if self.wake_at(shard).is_some() => {
-                shard.run_as(Job::Versions, |shard| exchange_versions(shard, host));
-            }
+            Self::Versions if self.wake_at(shard).is_some() => exchange_versions(shard, host),
             Self::Changes => {
                 shard.following.messages.end_turn(host, &mut shard.engine, shard.pending.router.table());
                 shard.followed = shard.engine.take_followed();

@@ -7,13 +7,13 @@ use core::time::Duration;
 use std::collections::VecDeque;
 
 use super::{Code, Response};
+use crate::base::scheduler::Budget;
 use crate::base::time::Instant;
 use crate::machine::extension::Encoded;
 use crate::util::id_map::IdMap;
 
 const FAILED_MAX: usize = 1 << 16;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-const RETRIES_PER_TURN: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(super) struct Releases {
@@ -38,11 +38,11 @@ impl Releases {
         }
     }
 
-    pub(super) fn take_failed(&mut self, now: Instant) -> Vec<Encoded> {
-        if now < self.retry_at {
+    pub(super) fn take_failed(&mut self, now: Instant, budget: &Budget) -> Vec<Encoded> {
+        if self.failed.is_empty() || now < self.retry_at {
             return Vec::new();
         }
         self.retry_at = now.saturating_add(RETRY_INTERVAL);
-        self.failed.drain(..self.failed.len().min(RETRIES_PER_TURN)).collect()
+        self.failed.drain(..self.failed.len().min(budget.steps_left())).collect()
     }
 }

@@ -5,13 +5,12 @@ use super::pending::{Pending, Requester};
 use super::router::{Connection, Executor, Inquiry, Path, Task};
 use super::{Code, Failed, Host, Position, Response, Shard};
 use crate::base::feature::FeatureVersion;
+use crate::base::scheduler::{Backlog, Job};
 use crate::group::Level;
 use crate::group::output::Token;
 use crate::machine::extension::quorum::QuorumCommand;
 use crate::machine::receipts::{Verdict, is_logged_as_sent};
 use crate::protocol::serial::{SenderId, Serial};
-
-const INQUIRIES_PER_TURN: usize = 1024;
 
 impl<O: Copy> Shard<O> {
     /// Starts to give writes a serial, once every node can read it.
@@ -60,22 +59,31 @@ impl<O: Copy> Shard<O> {
     }
 
     pub(super) fn send_inquiries(&mut self, host: &mut impl Host<O>) {
-        for _ in 0..INQUIRIES_PER_TURN {
-            let path = |leader, group| path_to(&self.engine, host, leader, group);
-            let Some((write, inquiry)) = self.pending.router.next_inquiry(host.now(), path) else { return };
-            let requester = Requester::Inquiry(write);
-            match inquiry {
-                Inquiry::Send(stored, _, Path::Local) => self.lead(host, requester, &stored.task()),
-                Inquiry::Send(stored, leader, Path::Remote(link)) => {
-                    let task = stored.task();
-                    if let Some(token) = self.pending.begin(host, requester, Executor::Node(leader), &task) {
-                        self.forward(host, link, token, &task);
-                    }
-                }
-                Inquiry::GiveUp => self.pending.give_up(host, write),
-                Inquiry::Wait => {}
-            }
+        if self.send_inquiry(host) {
+            // Clients wait for these.
+            self.try_run(Job::Retries, Backlog::FULL, |shard| {
+                while shard.send_inquiry(host) && shard.scheduler().budget().spend(1) {}
+            });
         }
+    }
+
+    /// Returns whether one was due.
+    fn send_inquiry(&mut self, host: &mut impl Host<O>) -> bool {
+        let path = |leader, group| path_to(&self.engine, host, leader, group);
+        let Some((write, inquiry)) = self.pending.router.next_inquiry(host.now(), path) else { return false };
+        let requester = Requester::Inquiry(write);
+        match inquiry {
+            Inquiry::Send(stored, _, Path::Local) => self.lead(host, requester, &stored.task()),
+            Inquiry::Send(stored, leader, Path::Remote(link)) => {
+                let task = stored.task();
+                if let Some(token) = self.pending.begin(host, requester, Executor::Node(leader), &task) {
+                    self.forward(host, link, token, &task);
+                }
+            }
+            Inquiry::GiveUp => self.pending.give_up(host, write),
+            Inquiry::Wait => {}
+        }
+        true
     }
 
     /// Resends this CPU's plain writes whose entries another leader has replaced.

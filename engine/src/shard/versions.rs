@@ -42,6 +42,7 @@ use core::time::Duration;
 use std::collections::{BTreeSet, VecDeque};
 
 use crate::base::ids::{EntryId, GroupId, Incarnation, NodeId, ReplicaId};
+use crate::base::scheduler::{Backlog, Job};
 use crate::base::time::Instant;
 use crate::engine::Engine;
 use crate::group::output::Token;
@@ -303,12 +304,16 @@ impl Versions {
         self.review_groups(engine, now);
         let Self { node, groups, active, wake_at, .. } = self;
         *wake_at = None;
-        node.pacing.begin_turn(active.len());
+        // Pending writes take memory until they are logged. Without a slice, each group still takes a few.
+        let slice = engine.scheduler().try_enter(Job::Versions, Backlog::FULL);
+        let steps = if slice.is_some() { engine.scheduler().budget().steps_left() } else { 0 };
+        node.pacing.begin_turn(steps, active.len());
         active.retain(|id| {
             let group_wakes_at = groups.get_mut(id).and_then(|group| group.end_turn(node, engine, now));
             *wake_at = crate::base::time::earlier(*wake_at, group_wakes_at);
             group_wakes_at.is_some()
         });
+        slice.into_iter().for_each(|slice| engine.scheduler().leave(slice));
     }
 
     fn review_groups(&mut self, engine: &Engine, now: Instant) {

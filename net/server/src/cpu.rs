@@ -336,7 +336,7 @@ impl Cpu {
         let Self { shard, front, .. } = self;
         stages::follow(shard, front);
         self.departures.maintain(shard, front);
-        front.maintain();
+        front.maintain(shard.scheduler().budget());
         front.env.shared.collect_errors();
         self.upkeep.maintain(shard.engine_mut(), front);
         if self.meter.publish(&front.env, shard) {

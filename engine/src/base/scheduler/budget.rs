@@ -1,7 +1,7 @@
 //! How much longer a job may run.
 //!
 //! # Time and units
-//! A *step* is about as much work as writing one small key, or copying [`STEP_BYTES`]. The clock is the host's monotonic one.
+//! A *step* is about as much work as writing one small key, or copying a KiB. The clock is the host's monotonic one.
 
 use core::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::base::time::{Instant, nanos};
 
 /// About how long a step takes.
 const STEP_NS: u64 = 500;
-const STEP_BYTES: usize = 1 << 10;
+pub(crate) const STEP_BYTES: usize = 1 << 10;
 /// Reading the clock costs less than a hundredth of this many steps.
 const STEPS_PER_CHECK: usize = 16;
 

@@ -172,7 +172,9 @@ impl Leading<'_> {
         now: Instant,
         mut pass: Unpinning<'_>,
     ) -> Result<(), LogFull> {
-        self.append_pass(shared, now, &mut |it| it.own.next_unpinning(it.cpu, &it.facts, &mut pass))
+        let result = self.append_pass(shared, now, &mut |it| it.own.next_unpinning(it.cpu, &it.facts, &mut pass));
+        *shared.scheduler.budget() = pass.budget();
+        result
     }
 
     #[inline(never)]

@@ -5,8 +5,9 @@
 //! popular, as under one hash tag, so a victim must also be in the lowest eighth of about the last lap.
 //!
 //! # Bounds
-//! A round looks at about [`LOOKS_MAX`] keys, and names about [`NAME_BYTES_MAX`] of them.
+//! A round looks at about [`LOOKS_MAX`] keys, in as many slices as that takes, and names about [`NAME_BYTES_MAX`] of them.
 
+use core::ops::Range;
 use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -14,6 +15,7 @@ use serde_bytes::ByteBuf;
 
 use super::frequencies::{COUNT_MAX, RECENT_RANK};
 use crate::base::ids::{GroupId, LogIndex};
+use crate::base::scheduler::Budget;
 use crate::base::time::Instant;
 use crate::engine::Engine;
 use crate::group::Group;
@@ -24,6 +26,8 @@ const LOOKS_MIN: usize = 64;
 const LOOKS_MAX: usize = 4096;
 /// A group that is visited shows at least so many keys.
 const VISIT_LOOKS_MIN: usize = 8;
+/// The budget is asked after so many keys.
+const RUN_LOOKS: usize = 128;
 /// The number of candidates for each victim that rounds aim at.
 const CANDIDATES_PER_VICTIM: usize = 8;
 const NAME_BYTES_MAX: usize = 128 << 10;
@@ -40,6 +44,18 @@ pub(super) struct Sampler {
     /// Of about the last lap: the candidates by count, and all keys.
     histogram: [usize; COUNT_MAX + 1],
     looked: usize,
+    sample: Option<Sample>,
+}
+
+/// The keys that the round in progress has looked at.
+#[derive(Debug, Default)]
+struct Sample {
+    /// The groups that are left, the next one last, and how many keys each is to show.
+    visits: Vec<(GroupId, usize)>,
+    candidates: Vec<Candidate>,
+    /// Their keys, end to end.
+    names: Vec<u8>,
+    round: Round,
 }
 
 /// Follows a replica's applied index at a distance of at least [`HINT_LAG`].
@@ -95,38 +111,74 @@ pub(super) struct Victims {
     pub(super) keys: Vec<ByteBuf>,
 }
 
-struct Candidate<'a> {
-    group: &'a Group,
+#[derive(Debug)]
+struct Candidate {
+    group: GroupId,
+    /// What its replica had applied.
+    seen: LogIndex,
+    name: Range<usize>,
     count: usize,
-    sampled: Sampled<'a>,
+    age: u64,
+    bytes: usize,
 }
 
 impl Sampler {
-    /// Chooses victims of `bytes`, or as many as one round finds. `count_of` returns the count of an evictable key. Groups that
-    /// are `busy` get no victims, but their keys compete: otherwise the others would lose better ones in their place.
-    pub(super) fn round(
+    /// Moves the hands on for as long as the budget lasts. Returns whether the round has looked at enough keys. `count_of` returns
+    /// the count of an evictable key.
+    pub(super) fn sample(
         &mut self,
         (now, engine): (Instant, &Engine),
-        (bytes, choice): (usize, Choice),
         count_of: impl Fn(&[u8]) -> Option<usize>,
-        is_busy: impl Fn(GroupId) -> bool,
-    ) -> Round {
-        let mut round = Round::default();
-        let mut candidates = self.sample(now, engine, count_of, &mut round);
+        budget: &mut Budget,
+    ) -> bool {
+        let mut sample = self.sample.take().unwrap_or_else(|| self.plan(engine));
+        let mut groups: Vec<&Group> = engine.replicas_with_keys().collect();
+        groups.sort_unstable_by_key(|group| group.id());
+        while let Some((id, share)) = sample.visits.pop() {
+            let Ok(at) = groups.binary_search_by_key(&id, |group| group.id()) else { continue };
+            let (seen, run) = (groups[at].footprint().0, share.min(RUN_LOOKS));
+            let (hand, hinted) = self.hands.entry(id).or_insert_with(|| (Hand::default(), Hinted::new(now, seen)));
+            let uncounted = hinted.advance(now, seen);
+            sample.round.looked += groups[at].sample(hand, run, |Sampled { key, bytes, age, .. }| {
+                let Some(count) = count_of(key) else { return };
+                let count = if count == 0 && age < uncounted { RECENT_RANK } else { count };
+                let name = sample.names.len()..sample.names.len() + key.len();
+                sample.names.extend_from_slice(key);
+                sample.candidates.push(Candidate { group: id, seen, name, count, age, bytes });
+            });
+            sample.visits.extend((share > run).then_some((id, share - run)));
+            if !budget.spend(run) {
+                break;
+            }
+        }
+        self.sample.insert(sample).visits.is_empty()
+    }
+
+    /// Forgets the keys of a round that is no longer needed.
+    pub(super) fn abandon(&mut self) {
+        self.sample = None;
+    }
+
+    /// Ends the round with victims of `bytes`, or as many as it has found. Groups that are `busy` get no victims, but their keys
+    /// compete: otherwise the others would lose better ones in their place.
+    pub(super) fn choose(&mut self, (bytes, choice): (usize, Choice), is_busy: impl Fn(GroupId) -> bool) -> Round {
+        let Sample { mut candidates, names, mut round, .. } = self.sample.take().unwrap_or_default();
+        self.record(&candidates, &mut round);
         if choice != Choice::Any {
-            candidates.sort_by_key(|candidate| (candidate.count, core::cmp::Reverse(candidate.sampled.age)));
+            candidates.sort_by_key(|candidate| (candidate.count, core::cmp::Reverse(candidate.age)));
         }
         let count_max = if choice == Choice::Coldest { self.lowest_eighth() } else { COUNT_MAX };
         let (mut missing, mut name_bytes, mut taken) = (bytes, 0, 0);
-        for Candidate { group, count, sampled } in &candidates {
-            if missing == 0 || *count > count_max || name_bytes > NAME_BYTES_MAX {
+        for candidate in &candidates {
+            if missing == 0 || candidate.count > count_max || name_bytes > NAME_BYTES_MAX {
                 break;
-            } else if !is_busy(group.id()) {
-                let empty = || (Victims { seen: group.footprint().0, keys: Vec::new() }, 0);
-                let (victims, victim_bytes) = round.victims.entry(group.id()).or_insert_with(empty);
-                victims.keys.push(ByteBuf::from(sampled.key));
-                *victim_bytes += sampled.bytes;
-                (missing, name_bytes) = (missing.saturating_sub(sampled.bytes), name_bytes + sampled.key.len());
+            } else if !is_busy(candidate.group) {
+                let empty = || (Victims { seen: candidate.seen, keys: Vec::new() }, 0);
+                let (victims, victim_bytes) = round.victims.entry(candidate.group).or_insert_with(empty);
+                victims.seen = victims.seen.min(candidate.seen);
+                victims.keys.push(ByteBuf::from(&names[candidate.name.clone()]));
+                *victim_bytes += candidate.bytes;
+                (missing, name_bytes) = (missing.saturating_sub(candidate.bytes), name_bytes + candidate.name.len());
                 taken += 1;
             }
         }
@@ -138,38 +190,32 @@ impl Sampler {
         round
     }
 
-    /// Moves the hands of the next groups on, and returns the evictable keys that they pass.
-    fn sample<'a>(
-        &mut self,
-        now: Instant,
-        engine: &'a Engine,
-        count_of: impl Fn(&[u8]) -> Option<usize>,
-        round: &mut Round,
-    ) -> Vec<Candidate<'a>> {
+    /// Begins a round with the next groups.
+    fn plan(&mut self, engine: &Engine) -> Sample {
         let mut groups: Vec<&Group> = engine.replicas_with_keys().collect();
         groups.sort_unstable_by_key(|group| (group.id() <= self.last, group.id()));
         if self.hands.len() > groups.len() {
             self.hands.retain(|group, _| engine.has_group(*group));
         }
         self.looks = self.looks.clamp(LOOKS_MIN, LOOKS_MAX);
-        round.key_count = groups.iter().map(|group| group.key_count()).sum();
-        let mut candidates = Vec::new();
+        let key_count: usize = groups.iter().map(|group| group.key_count()).sum();
+        let (mut visits, mut planned) = (Vec::new(), 0);
         for group in groups {
             // In proportion to its keys, so that all hands take about as long for a lap.
-            let share = (self.looks * group.key_count()).div_ceil(round.key_count).max(VISIT_LOOKS_MIN);
-            let applied = group.footprint().0;
-            let (hand, hinted) =
-                self.hands.entry(group.id()).or_insert_with(|| (Hand::default(), Hinted::new(now, applied)));
-            let uncounted = hinted.advance(now, applied);
-            round.looked += group.sample(hand, share, |sampled| {
-                let protect = |count: usize| if count == 0 && sampled.age < uncounted { RECENT_RANK } else { count };
-                candidates.extend(count_of(sampled.key).map(protect).map(|count| Candidate { group, count, sampled }));
-            });
-            self.last = group.id();
-            if round.looked >= self.looks {
+            let share =
+                (self.looks * group.key_count()).div_ceil(key_count).max(VISIT_LOOKS_MIN).min(group.key_count());
+            visits.push((group.id(), share));
+            (self.last, planned) = (group.id(), planned + share);
+            if planned >= self.looks {
                 break;
             }
         }
+        visits.reverse();
+        Sample { visits, round: Round { key_count, ..Round::default() }, ..Sample::default() }
+    }
+
+    /// Adds a round's candidates to the histogram.
+    fn record(&mut self, candidates: &[Candidate], round: &mut Round) {
         if self.looked > round.key_count {
             self.histogram.iter_mut().chain([&mut self.looked]).for_each(|count| *count /= 2);
         }
@@ -177,7 +223,6 @@ impl Sampler {
         self.looked += round.looked;
         round.has_candidates = !candidates.is_empty();
         round.evictable_count = round.key_count * self.histogram.iter().sum::<usize>() / self.looked.max(1);
-        candidates
     }
 
     /// Returns the highest count among the least used eighth of the candidates.

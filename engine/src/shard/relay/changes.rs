@@ -20,8 +20,6 @@ pub(in crate::shard) struct Changes<'a> {
 impl Topic for Changes<'_> {
     type Item = Item;
 
-    const TURN_BYTES: usize = 256 << 10;
-
     fn read(&self, group: GroupId, _: NodeId, start: Start) -> Option<Read<Item>> {
         let Self { engine, table } = *self;
         let is_retired = engine.successors_of(group).is_some();

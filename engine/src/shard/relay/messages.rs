@@ -11,6 +11,7 @@ use super::watchers::{ITEM_BYTES, Read, Topic, Watchers};
 use super::{Batch, Message, Request, Start};
 use crate::base::ids::{GroupId, LogIndex, NodeId};
 use crate::base::planted;
+use crate::base::scheduler::Budget;
 use crate::base::time::{Instant, earlier};
 use crate::engine::Engine;
 use crate::machine::publication::Publication;
@@ -107,7 +108,9 @@ impl MessageRelay {
     pub(in crate::shard) fn send<O>(&mut self, host: &mut impl Host<O>, engine: &mut Engine) {
         let changed = engine.outboxes_mut().take_changed();
         let topic = Messages { engine, relays: &self.relays, newcomers: &self.newcomers };
-        let own = self.watchers.end_turn(host, &topic, engine.replica_id().node, &changed);
+        // A message that waited for a later turn could be overtaken by its writer's next `PUBLISH`.
+        let budget = &mut { Budget::UNLIMITED };
+        let own = self.watchers.end_turn(host, &topic, engine.replica_id().node, &changed, budget);
         self.subscription.handle(host, own);
     }
 
@@ -133,8 +136,6 @@ struct Messages<'a> {
 
 impl Topic for Messages<'_> {
     type Item = Publication;
-
-    const TURN_BYTES: usize = 4 * BATCH_BYTES;
 
     fn read(&self, group: GroupId, node: NodeId, start: Start) -> Option<Read<Publication>> {
         let retained = self.engine.retained(group)?;

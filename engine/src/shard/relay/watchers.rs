@@ -1,8 +1,8 @@
 //! Sends the changes or messages of this shard's groups to the nodes that watch them.
 //!
 //! # Bounds
-//! One position per group and node, and nothing is queued: a node that falls behind the log is told so. A turn sends about
-//! [`Topic::TURN_BYTES`], and nothing over a connection for which it [must wait](Topic::must_wait).
+//! One position per group and node, and nothing is queued: a node that falls behind the log is told so. A turn sends
+//! batches while its budget lasts, and nothing over a connection for which it [must wait](Topic::must_wait).
 
 use core::ops::RangeInclusive;
 use core::time::Duration;
@@ -12,6 +12,7 @@ use super::path::{Address, Path};
 use super::{Batch, Message, Outgoing, RENEW_EVERY, Request, Start};
 use crate::base::ids::{GroupId, LogIndex, NodeId};
 use crate::base::planted;
+use crate::base::scheduler::Budget;
 use crate::base::time::Instant;
 use crate::engine::Engine;
 use crate::shard::Host;
@@ -80,6 +81,7 @@ impl Watchers {
         topic: &T,
         own: NodeId,
         committed: &[GroupId],
+        budget: &mut Budget,
     ) -> Vec<Batch<T::Item>> {
         let now = host.now();
         if now >= self.expire_at {
@@ -92,7 +94,7 @@ impl Watchers {
         let mut names: Vec<(GroupId, NodeId)> = self.due.iter().copied().collect();
         let served_len = names.partition_point(|name| Some(*name) <= self.served);
         names.rotate_left(served_len);
-        let (mut outgoing, mut local, mut bytes) = (Outgoing(Vec::new()), Vec::new(), 0);
+        let (mut outgoing, mut local, mut may_send) = (Outgoing(Vec::new()), Vec::new(), true);
         self.retry_at = now.saturating_add(RETRY_AFTER);
         for name @ (group, node) in names {
             let path = topic.path::<O, _>(&*host, Address { from: own, to: node, group });
@@ -100,7 +102,7 @@ impl Watchers {
                 self.due.remove(&name);
                 continue;
             };
-            if bytes >= T::TURN_BYTES {
+            if !may_send {
                 self.retry_at = now;
                 break;
             } else if path.is_some_and(|path| T::must_wait::<O, _>(&*host, path.link)) {
@@ -118,7 +120,7 @@ impl Watchers {
             } else {
                 self.due.remove(&name);
             }
-            bytes += ITEM_BYTES + read.bytes;
+            may_send = budget.spend(read.items.as_ref().map_or(0, Vec::len)) && budget.spend_bytes(read.bytes);
             let Read { items, last, is_final, .. } = read;
             let batch = Batch { group, number: watcher.number, start: watcher.start, last, items, is_final };
             (watcher.start, watcher.awaits_reply) = (Start::After(last), false);
@@ -146,9 +148,6 @@ fn names_of(group: GroupId) -> RangeInclusive<(GroupId, NodeId)> {
 /// What is watched.
 pub(in crate::shard) trait Topic {
     type Item;
-
-    /// About how much a turn sends.
-    const TURN_BYTES: usize;
 
     /// Reads the next batch for a node, unless the replica here cannot tell now.
     fn read(&self, group: GroupId, node: NodeId, start: Start) -> Option<Read<Self::Item>>;

@@ -6,6 +6,7 @@ use core::time::Duration;
 
 use super::{Answer, Rollback, Sink, Stream};
 use crate::base::ids::{GroupId, LogIndex};
+use crate::base::scheduler::{Backlog, Job};
 use crate::base::slots::slot_of;
 use crate::base::time::Instant;
 use crate::engine::Engine;
@@ -33,6 +34,18 @@ impl Sink {
     /// Lets the leaders unpin the keys that the database has. Call it after each turn and answer; a turn may have to follow.
     #[doc(hidden)]
     pub fn unpin_stored(&mut self, now: Instant, engine: &mut Engine) {
+        if self.answered.is_empty() && engine.groups_with_pins().is_empty() {
+            return;
+        }
+        engine.scheduler().begin_default_turn();
+        // Pins hold memory, so this must keep up with the writes.
+        if let Some(slice) = engine.scheduler().try_enter(Job::Sink, Backlog::FULL) {
+            self.confirm_and_unpin(now, engine);
+            engine.scheduler().leave(slice);
+        }
+    }
+
+    fn confirm_and_unpin(&mut self, now: Instant, engine: &mut Engine) {
         for group in core::mem::take(&mut self.answered) {
             if !self.try_confirm(now, engine, group) {
                 self.answered.insert(group);

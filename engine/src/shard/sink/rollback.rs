@@ -7,7 +7,7 @@
 //! The confirmed mark is lowered last, with the report. Until then loads fail, and a new leader starts the repair over.
 //!
 //! # Bounds
-//! A turn reads [`ENTRIES_PER_TURN`] entries and corrects [`KEYS_PER_TURN`] keys. It holds only the keys and fields that the log names.
+//! A turn reads entries and corrects keys while its budget lasts. It holds only the keys and fields that the log names.
 
 use core::ops::ControlFlow;
 use std::collections::BTreeMap;
@@ -20,9 +20,6 @@ use crate::group::{Copies, Correction};
 use crate::machine::command::{Change, Command, Op};
 use crate::machine::read_through::{Internal, Pin, WriteSet, changes_only_copy, drops_copy, record_lost};
 use crate::protocol::entry::{Entry, EntryKind};
-
-const ENTRIES_PER_TURN: u64 = 16_384;
-const KEYS_PER_TURN: usize = 1024;
 
 /// What became of the read-through keys of a group after its database lost commits.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -137,22 +134,23 @@ impl Repair {
     }
 
     /// Returns whether the histories are those of the applied state.
-    fn scan(&mut self, engine: &Engine, applied: LogIndex) -> bool {
+    fn scan(&mut self, engine: &mut Engine, applied: LogIndex) -> bool {
         let group = self.report.group;
         let Some(first) = engine.changes_known_from(group) else { return false };
         if self.scanned.next() < first {
             self.keys.values_mut().for_each(|key| key.history.record_drop());
             (self.scanned, self.report.has_gap) = (first.previous(), true);
         }
-        let last = applied.min(LogIndex(self.scanned.0 + ENTRIES_PER_TURN));
+        let mut budget = *engine.scheduler().budget();
         let read = engine.read_log(group, self.scanned.next(), |entry| {
-            if entry.id().index > last {
+            if entry.id().index > applied {
                 return ControlFlow::Break(());
             }
             self.scanned = entry.id().index;
             self.record(engine, entry);
-            ControlFlow::Continue(())
+            if budget.spend(1) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
+        *engine.scheduler().budget() = budget;
         read.is_ok() && self.scanned == applied
     }
 
@@ -196,8 +194,9 @@ impl Repair {
     /// Returns whether no key is left.
     fn correct_keys(&mut self, now: Instant, engine: &mut Engine) -> bool {
         let group = self.report.group;
-        for _ in 0..KEYS_PER_TURN {
-            let Some((key, suspect)) = self.keys.pop_first() else { break };
+        let mut may_continue = true;
+        while may_continue && let Some((key, suspect)) = self.keys.pop_first() {
+            may_continue = engine.scheduler().budget().spend(1);
             let correction = match suspect.history {
                 History::Unchanged | History::Vacant => Correction::Evict(&key),
                 _ if is_present(engine, group, &key) => Correction::Store(&key, &suspect.lost),

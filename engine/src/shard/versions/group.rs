@@ -4,7 +4,7 @@ use core::ops::ControlFlow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::message::Message;
-use super::pacing::TURN_BYTES;
+use super::pacing::ENTRY_BYTES_MAX;
 use super::pending::{Pending, Queue};
 use super::proposals::Proposals;
 use super::retirement::Retirement;
@@ -55,7 +55,7 @@ impl Site<'_> {
 
     /// Returns the longest write that it takes from a node with higher limits on keys and values.
     pub(super) fn peer_write_bytes_max(&self) -> usize {
-        self.settings.uncommitted_bytes_max().min(BODY_BYTES_MAX).saturating_sub(ENTRY_HEAD_BYTES).min(TURN_BYTES)
+        self.settings.uncommitted_bytes_max().min(BODY_BYTES_MAX).saturating_sub(ENTRY_HEAD_BYTES).min(ENTRY_BYTES_MAX)
     }
 
     /// Returns how much memory pending writes may take on this CPU.

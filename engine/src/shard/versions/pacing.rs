@@ -2,20 +2,19 @@
 
 use super::RESEND_EVERY;
 use crate::base::ids::NodeId;
+use crate::base::scheduler::STEP_BYTES;
 use crate::base::time::Instant;
 use crate::util::flat::FlatMap;
 
-/// Bytes of writes that a CPU sends to one peer, or appends, in one turn. Also the size of a log entry.
-pub(super) const TURN_BYTES: usize = 256 << 10;
-/// Streams or slots that each step of a turn handles.
-const TURN_STREAMS: usize = 256;
+/// The size of a log entry.
+pub(super) const ENTRY_BYTES_MAX: usize = 256 << 10;
 /// Unacknowledged bytes that a CPU has in flight to one peer.
 const WINDOW_BYTES: usize = 256 << 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Pacing {
-    /// How many groups share the current turn.
-    groups: usize,
+    /// One group's share of the steps of the current turn.
+    steps: usize,
     windows: FlatMap<NodeId, Window>,
 }
 
@@ -27,18 +26,18 @@ struct Window {
 }
 
 impl Pacing {
-    pub(super) fn begin_turn(&mut self, groups: usize) {
-        self.groups = groups;
+    pub(super) fn begin_turn(&mut self, steps: usize, group_count: usize) {
+        self.steps = steps / group_count.max(1);
     }
 
     /// Returns one group's share of the streams or slots of a turn.
     pub(super) fn streams(&self) -> usize {
-        (TURN_STREAMS / self.groups.max(1)).max(4)
+        self.steps.max(4)
     }
 
     /// Returns one group's share of the bytes of a turn.
     pub(super) fn bytes(&self) -> usize {
-        (TURN_BYTES / self.groups.max(1)).max(1 << 10)
+        self.steps.max(1) * STEP_BYTES
     }
 
     /// Returns until when nothing may be sent to a peer, if its window is full.

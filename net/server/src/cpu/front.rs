@@ -6,7 +6,7 @@ use quorate_client::wire::Publish;
 use quorate_engine::engine::Input;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{GroupId, NodeId};
-use quorate_engine::scheduler::Job;
+use quorate_engine::scheduler::{Budget, Job};
 use quorate_engine::serving::{Changed, Host};
 
 use super::connections::clients::Kills;
@@ -212,7 +212,7 @@ impl Front {
         self.mailboxes.flush();
     }
 
-    pub(super) fn maintain(&mut self) {
+    pub(super) fn maintain(&mut self, budget: &mut Budget) {
         let Self { env, conns, peers, subscriptions, switch_count, .. } = self;
         for (node, cpu) in peers.to_dial(&env.facts, env.id, env.now).into_iter().filter(|_| env.own.is_some()) {
             match conns.dial(env, node, cpu) {
@@ -221,7 +221,7 @@ impl Front {
             }
         }
         if subscriptions.watchers.has_events_left() {
-            subscriptions.watchers.push(env, conns);
+            subscriptions.watchers.push(env, conns, budget);
         }
         if let Some(text) = env.shared.discovery.as_ref().and_then(|discovery| discovery.take_switch(switch_count)) {
             subscriptions.channels.deliver_switch(conns, &text);
@@ -235,14 +235,14 @@ impl Front {
     /// Releases the watches of ended transactions, for one slice.
     #[cold]
     pub(super) fn release_watches(&mut self, shard: &mut Shard) {
-        let Some(slice) = shard.scheduler().try_enter(Job::Watches, self.conns.ended_watches.backlog()) else { return };
-        while let Some(watches) = self.conns.ended_watches.pop_due() {
-            shard.release_watches(self, &watches);
-            if !shard.scheduler().budget().spend(1) {
-                break;
+        shard.try_run(Job::Watches, self.conns.ended_watches.backlog(), |shard| {
+            while let Some(watches) = self.conns.ended_watches.pop_due() {
+                shard.release_watches(self, &watches);
+                if !shard.scheduler().budget().spend(1) {
+                    break;
+                }
             }
-        }
-        shard.scheduler().leave(slice);
+        });
     }
 
     pub(super) fn is_drained(&self) -> bool {

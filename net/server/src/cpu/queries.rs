@@ -10,6 +10,7 @@ use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::machine::extension::quorum::QuorumCommand;
 use quorate_engine::quorum::{Advice, ConfigStatus};
 use quorate_engine::router::{Effect, Executor, Task};
+use quorate_engine::scheduler::{Backlog, Job};
 use quorate_engine::serving::{Code, Failed, Host, Response};
 use quorate_resp::{Encoder, Protocol};
 
@@ -143,9 +144,16 @@ pub(super) fn resume_feeds(shard: &mut Shard, front: &mut Front) -> bool {
 
 #[inline(never)]
 fn step_due_feeds(shard: &mut Shard, front: &mut Front) {
-    for name in front.subscriptions.feeds.take_due(front.env.now) {
-        step_feed(shard, front, name);
-    }
+    front.subscriptions.feeds.begin_pass(front.env.now);
+    // Readers must keep up with the writes.
+    shard.try_run(Job::Feeds, Backlog::FULL, |shard| {
+        while let Some(name) = front.subscriptions.feeds.pop_due() {
+            step_feed(shard, front, name);
+            if !shard.scheduler().budget().spend_unknown() {
+                break;
+            }
+        }
+    });
     for number in front.subscriptions.feeds.shared.take_due(front.env.now) {
         let work = front.subscriptions.feeds.step_shared(&front.env, shard.table(), number);
         let origin = |group| Origin::Feed { conn: ConnId::NONE, sequence: SHARED_SEQUENCE + number, group };

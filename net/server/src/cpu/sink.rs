@@ -7,6 +7,7 @@ mod progress;
 mod read_through;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_client::wire::{Audience, Publish};
 use quorate_engine::Level;
@@ -14,6 +15,7 @@ use quorate_engine::flat::FlatSet;
 use quorate_engine::ids::{GroupId, LogIndex};
 use quorate_engine::machine::command::Command;
 use quorate_engine::router::{Route, Task};
+use quorate_engine::scheduler::{Backlog, Job};
 use quorate_engine::sink::{Answer, Progress, Right, Settings, Sink, State};
 use quorate_engine::slots::slot_of;
 use quorate_engine::time::Instant;
@@ -30,8 +32,8 @@ pub(crate) use loading::Loading;
 
 /// The channel on which refused rows are published.
 const REFUSED_CHANNEL: &[u8] = b"sink:refused";
-/// Rows read per turn, which one batch may exceed. This bounds the delay for client requests.
-const ROWS_PER_TURN: usize = 512;
+/// A sink whose batch is this overdue gets its largest share of a busy thread.
+const DELAY_MAX: Duration = Duration::from_millis(10);
 
 /// The database sink state of one CPU.
 #[derive(Debug)]
@@ -54,15 +56,11 @@ impl Database {
     /// Looks at what the shard may have committed, and asks the database for what follows.
     #[inline(never)]
     pub(crate) fn end_turn(&mut self, shard: &mut Shard, front: &mut Front) {
-        let (env, mut rows) = (&front.env, 0);
+        let env = &front.env;
         shard.followed().iter().for_each(|group| self.sink.look(env.now, shard.engine(), *group));
-        while rows < ROWS_PER_TURN
-            && let Some((ask, large)) = self.sink.next_unfilled(env.now, shard.engine())
-        {
-            // Sharing a page of a large value counts as a row.
-            rows += ask.row_count() + large.len_bytes() / 1024;
-            let guard = self.sink.guard(&ask);
-            sink_queue(env).ask(env.id, (ask, large), guard);
+        if let Some(due_at) = self.sink.wakes_at().filter(|at| *at <= env.now) {
+            let backlog = Backlog::of_delay(env.now.since(due_at), DELAY_MAX);
+            shard.try_run(Job::Sink, backlog, |shard| self.send_batches(shard, env));
         }
         shard.follow_sink(front, &mut self.sink);
         read_through::report_rollbacks(&mut self.sink, &front.env);
@@ -75,6 +73,19 @@ impl Database {
                 shard.submit(front, Origin::Loaded { group }, &task);
             }
             front.loading.advance(&front.env, shard.table(), group);
+        }
+    }
+
+    /// Reads the batches that are due, for as long as the budget lasts. A batch is one transaction, and is read in one step.
+    fn send_batches(&mut self, shard: &mut Shard, env: &Env) {
+        while let Some((ask, large)) = self.sink.next_unfilled(env.now, shard.engine()) {
+            // Sharing a page of a large value counts as a row.
+            let steps = 1 + ask.row_count() + large.len_bytes() / 1024;
+            let guard = self.sink.guard(&ask);
+            sink_queue(env).ask(env.id, (ask, large), guard);
+            if !shard.scheduler().budget().spend(steps) {
+                break;
+            }
         }
     }
 

@@ -73,7 +73,7 @@ impl Cpu {
             mail.database.into_iter().for_each(|message| database.receive(shard, front, message));
         }
         if mail.has_events {
-            front.subscriptions.watchers.push(&front.env, &mut front.conns);
+            front.subscriptions.watchers.push(&front.env, &mut front.conns, shard.scheduler().budget());
         }
         // A change of users applies before its reply releases the requests behind it.
         front.follow_users();

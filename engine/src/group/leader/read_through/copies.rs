@@ -5,7 +5,7 @@
 //! database then refuses the claim, and they are dropped before it is claimed again.
 //!
 //! # Bounds
-//! A turn looks at [`KEYS_PER_TURN`] keys, and appends no more than unpinning may.
+//! A turn looks at keys while its budget lasts, and appends no more than unpinning may.
 
 use std::collections::{BTreeSet, VecDeque, btree_set};
 
@@ -13,6 +13,7 @@ use super::entries::Effect;
 use super::{Append, Facts, ReadThrough, SharedReadThrough};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{LogIndex, Slot};
+use crate::base::scheduler::Budget;
 use crate::base::slots::slot_of;
 use crate::machine::extension::eviction;
 use crate::machine::keys::kv::Value;
@@ -20,7 +21,8 @@ use crate::machine::read_through::{Pin, pinning, pinning_stale};
 use crate::machine::state::State;
 use crate::storage::replica::UnappliedWrites;
 
-const KEYS_PER_TURN: usize = 4096;
+/// Keys are listed so many at a time.
+const PAGE_LEN: usize = 64;
 
 /// What a sink knows about the unpinned keys of a group.
 #[derive(Clone, Copy, Debug)]
@@ -89,8 +91,9 @@ pub(super) struct Refused<'a> {
 
 #[derive(Default)]
 pub(super) struct Sweep {
+    /// The length of the current page.
     listed_count: usize,
-    /// The remaining keys of the present slot, once they are listed.
+    /// Its remaining keys, once it is listed.
     keys: Option<VecDeque<Box<[u8]>>>,
     /// The key of the last entry. The check moves past it only if the pass goes on, because the log may be full.
     invalidated: Option<Box<[u8]>>,
@@ -115,6 +118,7 @@ impl ReadThrough {
         cpu: &mut SharedReadThrough,
         facts: &Facts<'_>,
         pass: &mut CheckPass<'_>,
+        budget: &mut Budget,
     ) -> Option<Append> {
         if self.check.is_done {
             return None;
@@ -126,7 +130,7 @@ impl ReadThrough {
                 self.check.finish(cpu);
                 None
             }
-            CheckPass::Drop(sweep) => self.drop_copies(cpu, facts, sweep),
+            CheckPass::Drop(sweep) => self.drop_copies(cpu, facts, sweep, budget),
         }
     }
 
@@ -166,7 +170,13 @@ impl ReadThrough {
     }
 
     /// Finishes the check once all copies are gone or flagged in the applied state, so that no later leader trusts one.
-    fn drop_copies(&mut self, cpu: &mut SharedReadThrough, facts: &Facts<'_>, sweep: &mut Sweep) -> Option<Append> {
+    fn drop_copies(
+        &mut self,
+        cpu: &mut SharedReadThrough,
+        facts: &Facts<'_>,
+        sweep: &mut Sweep,
+        budget: &mut Budget,
+    ) -> Option<Append> {
         if let Some(key) = sweep.invalidated.take() {
             self.check.after = Some(key);
         }
@@ -179,9 +189,8 @@ impl ReadThrough {
                 return None;
             }
             let keys = sweep.keys.get_or_insert_with(|| {
-                let left = KEYS_PER_TURN - sweep.listed_count;
-                let keys = facts.replica.state.names_behind(slot, self.check.after.as_deref(), left);
-                sweep.listed_count += keys.len();
+                let keys = facts.replica.state.names_behind(slot, self.check.after.as_deref(), PAGE_LEN);
+                sweep.listed_count = keys.len();
                 keys.into()
             });
             while let Some(key) = keys.pop_front() {
@@ -195,10 +204,13 @@ impl ReadThrough {
                 }
                 self.check.after = Some(key);
             }
-            if sweep.listed_count == KEYS_PER_TURN {
+            sweep.keys = None;
+            if sweep.listed_count < PAGE_LEN {
+                (self.check.slot, self.check.after) = (slot.0 + 1, None);
+            }
+            if sweep.listed_count > 0 && !budget.spend(sweep.listed_count) {
                 return None;
             }
-            (self.check.slot, self.check.after, sweep.keys) = (slot.0 + 1, None, None);
         }
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::base::ids::{Epoch, Slot};
+use crate::base::scheduler::Budget;
 use crate::base::slots::SlotRange;
 use crate::base::time::LogTime;
 use crate::config::{Config, GroupConfig, Settings};
@@ -197,11 +198,11 @@ fn increment(key: &[u8]) -> Command<'_> {
 }
 
 fn stored_through(index: u64) -> Unpinning<'static> {
-    Unpinning::new(LogIndex(index), &|_| false, Copies::Stored)
+    Unpinning::new(LogIndex(index), &|_| false, Copies::Stored, Budget::UNLIMITED)
 }
 
 fn checking(copies: Copies<'_>) -> Unpinning<'_> {
-    Unpinning::new(LogIndex(0), &|_| true, copies)
+    Unpinning::new(LogIndex(0), &|_| true, copies, Budget::UNLIMITED)
 }
 
 #[test]
@@ -353,7 +354,7 @@ fn a_key_stays_pinned_until_the_database_has_its_write_even_across_leaders() {
     it.write(&set(A));
     it.own = ReadThrough::default();
     assert!(it.unpin(stored_through(1)).is_empty());
-    assert!(it.unpin(Unpinning::new(LogIndex(2), &|_| true, Copies::Stored)).is_empty());
+    assert!(it.unpin(Unpinning::new(LogIndex(2), &|_| true, Copies::Stored, Budget::UNLIMITED)).is_empty());
     assert!(!it.may_evict(A));
     assert_eq!(it.decide(&cache_evict(A).command(), Instant(0)), WriteDecision::AwaitDatabase);
     assert_eq!(it.unpin(stored_through(2)), [pinning(A, None)]);

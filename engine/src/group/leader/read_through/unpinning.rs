@@ -2,7 +2,7 @@
 //! waits for them.
 //!
 //! # Bounds
-//! A pass looks at [`REVIEWS_PER_TURN`] pins.
+//! A pass over written pins ends with its budget. There is at most one missing key for each request that has waited.
 
 use std::collections::VecDeque;
 
@@ -10,9 +10,8 @@ use super::copies::{CheckPass, drop_copy, is_storable, pin_stale};
 use super::entries::Effect;
 use super::{Append, Copies, Corrected, Correction, Facts, ReadThrough, SharedReadThrough};
 use crate::base::ids::LogIndex;
+use crate::base::scheduler::Budget;
 use crate::machine::read_through::{Pin, pinning};
-
-const REVIEWS_PER_TURN: usize = 4096;
 
 /// One pass over a group with a report of its sink. It clears an obsolete mark, checks the copies, and then reviews the pins.
 pub(in crate::group) struct Unpinning<'a> {
@@ -20,12 +19,23 @@ pub(in crate::group) struct Unpinning<'a> {
     lacks: &'a dyn Fn(&[u8]) -> bool,
     check: CheckPass<'a>,
     review: Option<Review>,
+    budget: Budget,
 }
 
 impl<'a> Unpinning<'a> {
     /// The database has everything through entry `stored`, except the keys that it `lacks`.
-    pub(in crate::group) fn new(stored: LogIndex, lacks: &'a dyn Fn(&[u8]) -> bool, copies: Copies<'a>) -> Self {
-        Self { stored, lacks, check: CheckPass::new(copies), review: None }
+    pub(in crate::group) fn new(
+        stored: LogIndex,
+        lacks: &'a dyn Fn(&[u8]) -> bool,
+        copies: Copies<'a>,
+        budget: Budget,
+    ) -> Self {
+        Self { stored, lacks, check: CheckPass::new(copies), review: None, budget }
+    }
+
+    /// Returns what is left of its budget.
+    pub(in crate::group) fn budget(&self) -> Budget {
+        self.budget
     }
 }
 
@@ -65,7 +75,7 @@ impl ReadThrough {
                     Corrected::Now => {}
                 }
             }
-            if let Some(append) = self.check_copies(cpu, facts, &mut pass.check) {
+            if let Some(append) = self.check_copies(cpu, facts, &mut pass.check, &mut pass.budget) {
                 return Some(append);
             } else if !self.may_have_unstored(b"") {
                 cpu.remove_group(facts.config.group);
@@ -74,7 +84,7 @@ impl ReadThrough {
         }
         let review = pass.review.get_or_insert_with(|| self.begin_review(facts.replica.log.last()));
         while review.decided.is_empty() && review.left > 0 && self.pins.is_first_due(pass.stored) && facts.may_unpin() {
-            review.left -= 1;
+            review.left = if pass.budget.spend(1) { review.left - 1 } else { 0 };
             if self.pins.keep_first(review.last, pass.lacks) {
                 continue;
             }
@@ -91,8 +101,8 @@ impl ReadThrough {
     }
 
     pub(in crate::group) fn unheld_keys(&self, facts: &Facts<'_>) -> UnheldKeys {
-        let max = if facts.may_unpin() { REVIEWS_PER_TURN } else { 0 };
-        UnheldKeys(self.pins.missing().filter(|key| !self.loads.holds(key)).take(max).map(Box::from).collect())
+        let missing = self.pins.missing().take_while(|_| facts.may_unpin());
+        UnheldKeys(missing.filter(|key| !self.loads.holds(key)).map(Box::from).collect())
     }
 
     fn begin_review(&self, last: LogIndex) -> Review {
@@ -100,7 +110,7 @@ impl ReadThrough {
             // No key waits for the entry of the mark itself.
             last: if last == self.marked_at { last.previous() } else { last },
             // A key that was rewritten needs a second look.
-            left: (2 * self.pins.written_count()).min(REVIEWS_PER_TURN),
+            left: 2 * self.pins.written_count(),
             decided: VecDeque::new(),
         }
     }

@@ -4,12 +4,13 @@
 //! index that it requested. It is notified of events that are no longer retained.
 //!
 //! # Bounds
-//! A page has at most `COUNT_MAX` events. A connection is pushed at most `PUSHED_PER_TURN` events per turn, and none
+//! A page has at most `COUNT_MAX` events. A connection is pushed events while the turn's budget lasts, and none
 //! while it is congested.
 
 use quorate_engine::cold::ColdCollect;
 use quorate_engine::control::balance;
 use quorate_engine::control::journal::{Event, Journal, Recorded};
+use quorate_engine::scheduler::Budget;
 use quorate_resp::{Args, Encoder, Protocol};
 use serde_json::Value;
 
@@ -50,7 +51,6 @@ enum Form {
 
 const COUNT_DEFAULT: usize = 100;
 const COUNT_MAX: usize = 4096;
-const PUSHED_PER_TURN: usize = 256;
 
 /// The connections that are pushed events.
 #[derive(Debug, Default)]
@@ -80,7 +80,7 @@ impl Watchers {
     ) -> Result<(), String> {
         let page = page(args)?;
         if page.form == Form::Push {
-            return self.watch(env, conns, Watcher { conn, next: page.from.max(1), filter: Filter::All });
+            return self.watch(conns, Watcher { conn, next: page.from.max(1), filter: Filter::All });
         }
         let journal = env.shared.exchange.journal();
         let events: Vec<&Recorded> = journal.from(page.from).take(page.count).collect();
@@ -103,10 +103,10 @@ impl Watchers {
             4 if args[2].eq_ignore_ascii_case(b"from") => number(&args[3])?,
             _ => return Err(SYNTAX.to_owned()),
         };
-        self.watch(env, conns, Watcher { conn, next: from.max(1), filter: Filter::Keys(args[1].to_vec()) })
+        self.watch(conns, Watcher { conn, next: from.max(1), filter: Filter::Keys(args[1].to_vec()) })
     }
 
-    fn watch(&mut self, env: &Env, conns: &mut Connections, watcher: Watcher) -> Result<(), String> {
+    fn watch(&mut self, conns: &mut Connections, watcher: Watcher) -> Result<(), String> {
         let resp = conns.table.client(watcher.conn);
         if resp.protocol == Protocol::V2 {
             return Err(
@@ -117,23 +117,23 @@ impl Watchers {
         resp.is_watching_core = true;
         conns.reply_now(watcher.conn, |out| out.simple("OK"));
         self.all.push(watcher);
-        self.push(env, conns);
+        self.has_events_left = true;
         Ok(())
     }
 
     /// Pushes events to all that want them, as far as a turn allows.
-    pub(crate) fn push(&mut self, env: &Env, conns: &mut Connections) {
+    pub(crate) fn push(&mut self, env: &Env, conns: &mut Connections, budget: &mut Budget) {
         self.has_events_left = false;
         for watcher in &mut self.all {
             let journal = env.shared.exchange.journal();
-            watcher.push(conns, &journal);
+            watcher.push(conns, &journal, budget);
             self.has_events_left |= watcher.next < journal.next();
         }
     }
 }
 
 impl Watcher {
-    fn push(&mut self, conns: &mut Connections, journal: &Journal) {
+    fn push(&mut self, conns: &mut Connections, journal: &Journal, budget: &mut Budget) {
         let Self { conn, next, filter } = self;
         if *next >= journal.next() || conns.is_congested(*conn) {
             return;
@@ -146,7 +146,7 @@ impl Watcher {
             out.count(*next);
             out.count(journal.first() - 1);
         }
-        for recorded in journal.from(*next).take(PUSHED_PER_TURN) {
+        for recorded in journal.from(*next) {
             *next = recorded.index + 1;
             match (&*filter, &recorded.event) {
                 (Filter::All, _) => {
@@ -164,6 +164,9 @@ impl Watcher {
                     out.count(recorded.index);
                 }
                 (Filter::Keys(_), _) => {}
+            }
+            if !budget.spend(1) {
+                break;
             }
         }
     }

@@ -43,6 +43,8 @@ pub(crate) struct Feeds {
     is_shared_following: bool,
     all: BTreeMap<Name, Feed>,
     due: BTreeSet<Name>,
+    /// What is left of the current pass over the due ones. A read that becomes due again waits for the next.
+    pass: BTreeSet<Name>,
     timers: BTreeSet<(Instant, Name)>,
     positions: Positions,
     /// For requests that bring none: native clients choose their numbers, and may repeat them.
@@ -137,11 +139,17 @@ impl Feeds {
     }
 
     /// Takes the reads that must step.
-    pub(crate) fn take_due(&mut self, now: Instant) -> BTreeSet<Name> {
+    pub(crate) fn begin_pass(&mut self, now: Instant) {
         while self.timers.first().is_some_and(|(at, _)| *at <= now) {
             self.due.extend(self.timers.pop_first().map(|(_, name)| name));
         }
-        core::mem::take(&mut self.due)
+        if self.pass.is_empty() {
+            self.pass = core::mem::take(&mut self.due);
+        }
+    }
+
+    pub(crate) fn pop_due(&mut self) -> Option<Name> {
+        self.pass.pop_first()
     }
 
     pub(crate) fn step(&mut self, env: &Env, table: &RoutingTable, name: Name) -> Option<Action> {
@@ -270,7 +278,7 @@ impl Feeds {
 
     #[inline]
     pub(crate) fn has_due(&self) -> bool {
-        !self.due.is_empty() || self.shared.has_due()
+        !self.due.is_empty() || !self.pass.is_empty() || self.shared.has_due()
     }
 
     #[inline]
