@@ -86,6 +86,15 @@ fn an_acknowledgement_or_a_write_to_another_key_does_not_wait_for_a_call() {
     assert_eq!(cluster.status(A, G).last.0, last + 3);
 }
 
+/// Replaces leader A with B, and runs the first steps of the takeover.
+fn fail_over_partly(cluster: &mut Cluster, step_count: usize) {
+    cluster.crash(A);
+    cluster.take_over(G, B);
+    // The takeover waits for the old leader's read lease.
+    cluster.tick(500);
+    (0..step_count).for_each(|_| _ = cluster.step());
+}
+
 /// The old leader has answered the call, and the new one has yet to apply it.
 #[test]
 fn the_first_write_of_a_new_leader_follows_the_events_of_an_inherited_call() {
@@ -95,11 +104,7 @@ fn the_first_write_of_a_new_leader_follows_the_events_of_an_inherited_call() {
         let token = input(&mut cluster, "2");
         cluster.exchange(A, B);
         cluster.assert_done(token);
-        cluster.crash(A);
-        cluster.take_over(G, B);
-        // The takeover waits for the old leader's read lease.
-        cluster.tick(500);
-        (0..step_count).for_each(|_| _ = cluster.step());
+        fail_over_partly(&mut cluster, step_count);
         let status = cluster.status(B, G);
         let delete = cluster.submit_to(B, Command { value: &keys, ..Command::new(Op::Delete, b"") });
         cluster.run_for(200);
@@ -119,10 +124,7 @@ fn a_write_follows_the_events_of_the_first_call_of_a_new_leader() {
         let mut cluster = start();
         call(&mut cluster, "0");
         cluster.run_for(5);
-        cluster.crash(A);
-        cluster.take_over(G, B);
-        cluster.tick(500);
-        (0..step_count).for_each(|_| _ = cluster.step());
+        fail_over_partly(&mut cluster, step_count);
         let before = cluster.status(B, G);
         cluster.submit_to(B, Call::new(KEY, Source::NAME, b"2").encode().command());
         let is_early = before.commit < before.last && cluster.status(B, G).last > before.last;
@@ -146,10 +148,7 @@ fn a_write_follows_the_first_record_of_an_inherited_journal() {
         let token = cluster.submit(Switch { stream: b"{k}:journal", length_max: 9 }.encode(KEY).command());
         cluster.exchange(A, B);
         cluster.assert_done(token);
-        cluster.crash(A);
-        cluster.take_over(G, B);
-        cluster.tick(500);
-        (0..step_count).for_each(|_| _ = cluster.step());
+        fail_over_partly(&mut cluster, step_count);
         let before = cluster.status(B, G);
         let call = cluster.submit_to(B, Call::new(KEY, Source::NAME, b"0").encode().command());
         let trim = cluster.submit_to(B, command("xtrim {k}:journal MAXLEN 0").command());
