@@ -1,11 +1,12 @@
 //! Expired keys are gone for every command, however far the sweep lags.
 
-use quorate_engine::config::EXPIRIES_PER_TURN;
-use quorate_engine::ids::NodeId;
+use quorate_engine::config::{Config, EXPIRIES_PER_TURN};
+use quorate_engine::ids::{GroupId, NodeId};
 use quorate_engine::machine::command::{Command, Flags, Op};
 use quorate_engine::machine::extension::example;
 use quorate_engine::machine::lease::GRANT_SESSION;
 use quorate_engine::machine::pending::{PendingQuestion, PendingVerb, Terms};
+use quorate_engine::slots::{SlotMap, slot_of};
 use quorate_engine::testing::cluster::Cluster;
 
 use crate::support::{A, Calls, config, get, grant, increment, set, warm};
@@ -131,4 +132,30 @@ fn expired_leases_and_pending_requests_end_before_they_are_swept() {
         let reply = overdue(create).call(command);
         assert!(reply.starts_with(answer), "{command:?}: {reply}");
     }
+}
+
+#[test]
+fn the_groups_of_a_cpu_share_one_slice_of_expiries_which_is_applied_before_the_next() {
+    const GROUP_COUNT: u32 = 8;
+    let mut cluster = Cluster::start(3, GROUP_COUNT, 3, 2, Config { log_bytes: 16 << 20, ..config() });
+    cluster.run_for(5);
+    let led: Vec<GroupId> = (0..GROUP_COUNT).map(GroupId).filter(|group| cluster.engine(A).leads(*group)).collect();
+    let slots = SlotMap::new(GROUP_COUNT).unwrap();
+    let keys = (0..).map(|number| format!("k{number}"));
+    for key in keys.filter(|key| led.contains(&slots.group_of(slot_of(key.as_bytes())))).take(2_000) {
+        cluster.submit_to(A, Command { key: key.as_bytes(), ..EXPIRING });
+    }
+    cluster.settle();
+    cluster.tick(15);
+    let unapplied = |cluster: &Cluster| -> u64 {
+        led.iter().map(|group| cluster.status(A, *group)).map(|status| status.last.0 - status.commit.0).sum()
+    };
+    let mut unapplied_max = 0;
+    while cluster.engine(A).key_count() > 0 {
+        (0..5).for_each(|_| cluster.end_turn(A));
+        unapplied_max = unapplied_max.max(unapplied(&cluster));
+        assert!(cluster.step(), "the sweep has stopped with keys left");
+    }
+    assert!(led.len() > 1 && (64..2 * EXPIRIES_PER_TURN as u64).contains(&unapplied_max), "{unapplied_max}");
+    cluster.check();
 }
