@@ -3,6 +3,7 @@
 pub mod coherence;
 pub mod core_commits;
 pub(crate) mod curve;
+pub(crate) mod disturb;
 pub(crate) mod durability;
 pub mod embed;
 pub(crate) mod events;

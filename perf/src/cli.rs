@@ -48,7 +48,7 @@ struct OutputArgs {
     /// Print one JSON object per result instead of a table
     #[arg(long, global = true)]
     json: bool,
-    /// Save results in this directory: histograms as .hgrm and .json, workloads as .json and .svg, curve as .svg
+    /// Save results in this directory: histograms as .hgrm and .json, workloads and disturb as .json and .svg, curve as .svg
     #[arg(long, global = true, value_name = "DIR")]
     out: Option<PathBuf>,
     /// Random seed for arrival times, keys and fault schedules
@@ -79,9 +79,11 @@ enum Action {
     Latency(crate::benchmarks::latency::Trial),
     /// Compare latency against load with Valkey and the floor, with Poisson and recorded arrivals; or measure your own cluster
     Curve(crate::benchmarks::curve::Trial),
+    /// Measure a steady feed beside one event at a time, such as an expiry, a load or a backup, and compare it with Valkey
+    Disturb(crate::benchmarks::disturb::Trial),
     /// Run the benchmarks of docs/performance.md, and save their results in one file
     Record(crate::record::Record),
-    /// Render docs/performance.md and its chart from that file
+    /// Render docs/performance.md and its charts from that file
     Page(crate::page::Page),
     /// Compare shared memory with TCP and its floor, an embedded leader with the native client, and the order book with SET
     Local(crate::benchmarks::local::Trial),
@@ -429,6 +431,7 @@ pub fn run(cli: Cli) -> Result<bool> {
         Action::Start { arguments } => Ok(crate::benchmarks::local::start_node(arguments)),
         Action::Latency(trial) => run_trial(&output, |harness, report| trial.run(harness, output.seed, report)),
         Action::Curve(trial) => run_trial(&output, |harness, report| trial.run(harness, output.seed, report)),
+        Action::Disturb(trial) => run_trial(&output, |harness, report| trial.run(harness, report)),
         Action::Feed(trial) => run_trial(&output, |harness, report| trial.run(harness, output.seed, report)),
         Action::Record(record) => record.run(&find_harness()?, output.seed, output.steal_limit).map(|()| true),
         Action::Page(page) => page.write().map(|()| true),

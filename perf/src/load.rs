@@ -32,7 +32,7 @@ use thiserror::Error;
 
 use crate::clock::{Clock, OsClock};
 use crate::histogram::Latencies;
-use pacer::Pacer;
+pub(crate) use pacer::Pacer;
 pub(crate) use recording::Recording;
 
 /// Identifies a request: consecutive from 0 over the life of a driver.

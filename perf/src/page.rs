@@ -1,12 +1,13 @@
-//! Renders `docs/performance.md` and its chart from the file that `record` writes.
+//! Renders `docs/performance.md` and its charts from the file that `record` writes.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use crate::benchmarks::curve::Curve;
+use crate::benchmarks::disturb;
 use crate::benchmarks::workloads::results::{Figure, Row, Summary, geometric_mean, label};
 use crate::benchmarks::workloads::{BASELINE, QUORATE};
 use crate::plot::{LoadChart, Point, duration};
@@ -18,7 +19,7 @@ use crate::systems::peers::ratios::Ratio;
 pub(crate) struct Page {
     /// The file that record has written
     results: PathBuf,
-    /// The directory for performance.md and latency.svg
+    /// The directory for performance.md and its charts
     dir: PathBuf,
 }
 
@@ -32,12 +33,15 @@ impl Page {
     }
 }
 
-fn render(path: &Path) -> Result<[(&'static str, String); 2]> {
+fn render(path: &Path) -> Result<Vec<(&'static str, String)>> {
     let results: Results = serde_json::from_slice(&fs::read(path)?).context("not a file that record has written")?;
     let page = results.page().context("a benchmark is missing; record it again")?;
     let Machine { cpus, cpu, kernel, .. } = &results.fifteen.machine;
     let footer = format!("Three servers and the client on {cpus} x {cpu}, Linux {kernel}");
-    Ok([("performance.md", page), ("latency.svg", LoadChart { points: &results.curve.points, footer }.to_svg())])
+    let chart = LoadChart { points: &results.curve.points, footer }.to_svg();
+    let mut files = vec![("performance.md", page), ("latency.svg", chart)];
+    files.extend(results.disturb.map(|disturb| ("disturb.svg", disturb.to_svg())));
+    Ok(files)
 }
 
 #[derive(Deserialize)]
@@ -46,6 +50,8 @@ struct Results {
     seconds: f64,
     warm_up: f64,
     curve: Curve,
+    /// The page omits its section if this is missing.
+    disturb: Option<disturb::results::Results>,
     latency: Vec<Compared>,
     local: Vec<Compared>,
     feed: Compared,
@@ -81,6 +87,7 @@ impl Results {
             recorded = recorded,
             credit = self.about.replay_credit,
             curve = self.curve_table()?,
+            disturb = self.disturb.as_ref().map_or(Some(String::new()), disturb::results::Results::to_markdown)?,
             seconds = self.seconds,
             warm_up = self.warm_up,
             fifteen = self.fifteen_table(valkey)?,
@@ -171,13 +178,14 @@ impl Workloads {
     }
 }
 
-#[derive(Deserialize)]
-struct Machine {
-    cpu: String,
-    cpus: usize,
-    kernel: String,
-    commit: String,
-    build: String,
+/// The part of a fingerprint that the page shows.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Machine {
+    pub(crate) cpu: String,
+    pub(crate) cpus: usize,
+    pub(crate) kernel: String,
+    pub(crate) commit: String,
+    pub(crate) build: String,
 }
 
 /// A line of the output of `latency`, `local` or `feed`.
@@ -214,7 +222,7 @@ fn thousands(value: f64) -> String {
 }
 
 /// Returns a Markdown table, unless a row is missing.
-fn table(heading: &str, rows: impl Iterator<Item = Option<String>>) -> Option<String> {
+pub(crate) fn table(heading: &str, rows: impl Iterator<Item = Option<String>>) -> Option<String> {
     let rows: String = rows.map(|row| Some(format!("| {} |\n", row?))).collect::<Option<_>>()?;
     Some(format!("| {heading} |\n|{}\n{rows}", "---|".repeat(heading.split('|').count())))
 }

@@ -5,6 +5,7 @@
 //! show. Everything in one chart was measured at the client.
 
 mod bars;
+mod events;
 mod load;
 mod scale;
 mod svg;
@@ -19,6 +20,7 @@ use crate::histogram::{CurvePoint, parse_hgrm};
 use crate::report::{KeptCurve, ResultLine};
 
 pub(crate) use bars::RatioChart;
+pub(crate) use events::{EventChart, EventRow};
 pub(crate) use load::{LoadChart, Point};
 pub(crate) use scale::duration;
 

@@ -83,8 +83,12 @@ impl Record {
         let [valkey, baseline, replay] =
             &[("--valkey=", &valkey), ("--baseline=", &baseline), ("--replay=", &self.replay)]
                 .map(|(flag, path)| OsString::from_iter([OsStr::new(flag), path.as_os_str()]));
-        let benchmarks: [(&str, &str, &[&OsString]); 6] = [
+        let About { machine, baseline_name, .. } = &self.about;
+        let [machine, baseline_name] =
+            &[format!("--machine={machine}"), format!("--baseline-name={baseline_name}")].map(OsString::from);
+        let benchmarks: [(&str, &str, &[&OsString]); 7] = [
             ("curve", "curve --rates 10000,50000,200000", &[warm_up, valkey, baseline, replay]),
+            ("disturb", "disturb", &[valkey, baseline, machine, baseline_name]),
             ("latency", "latency", &[valkey]),
             ("local", "local", &[]),
             ("feed", "feed", &[valkey]),

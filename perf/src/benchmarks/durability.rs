@@ -88,7 +88,7 @@ impl Trial {
             let line = ResultLine::new(&UNNAMED, &plan, &generator.run(&plan), &[]);
             ensure!(line.errors == 0, "{:?}", generator.first_refusal());
             let files = (1..=CORE_NODES).map(|id| nodes.wal_files(id)).collect::<Result<Vec<_>>>()?;
-            bytes_max = files.iter().map(|files| files.iter().sum()).fold(bytes_max, u64::max);
+            bytes_max = files.iter().map(|files| files.iter().map(|file| file.1).sum()).fold(bytes_max, u64::max);
             if files.iter().any(|files| files.len() > 1) { &mut busy } else { &mut quiet }.push(line.p99_us);
         }
         let mebibytes = |bytes: u64| (bytes >> 20) as f64;

@@ -131,7 +131,7 @@ fn plan(arrival: Arrival, duration: Duration) -> Plan {
 }
 
 /// Waits until the node has rejoined this many groups. Polls the events from `next` on, which is cheaper than the status.
-fn wait_rejoined(asker: &mut Asker, mut next: u64, groups: usize) -> Result<()> {
+pub(super) fn wait_rejoined(asker: &mut Asker, mut next: u64, groups: usize) -> Result<()> {
     let deadline = Instant::now() + REJOIN_MAX;
     let mut rejoined = 0;
     while rejoined < groups {

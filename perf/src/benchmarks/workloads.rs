@@ -5,7 +5,7 @@
 
 mod catalog;
 mod collections;
-mod generator;
+pub(super) mod generator;
 mod leader;
 pub(crate) mod requests;
 pub(crate) mod results;

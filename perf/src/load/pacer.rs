@@ -6,7 +6,7 @@
 use super::{Recording, Spacing};
 
 /// The schedule of one open loop.
-pub(super) struct Pacer {
+pub(crate) struct Pacer {
     start_ns: u64,
     per_second: u64,
     issued: u64,
@@ -22,7 +22,7 @@ enum Gaps {
 
 impl Pacer {
     /// `per_second` is at least 1. With even spacing the first request is due at the start.
-    pub(super) fn new(start_ns: u64, per_second: u64, spacing: Spacing) -> Self {
+    pub(crate) fn new(start_ns: u64, per_second: u64, spacing: Spacing) -> Self {
         assert!(per_second > 0, "a rate is at least one request per second");
         let mut pacer = Self { start_ns, per_second, issued: 0, due_ns: start_ns, gaps: Gaps::Even };
         if let Spacing::Poisson { seed } = spacing {
@@ -34,17 +34,17 @@ impl Pacer {
     }
 
     /// The first request is due at the start.
-    pub(super) fn replaying(start_ns: u64, per_second: u64, recording: &Recording) -> Self {
+    pub(crate) fn replaying(start_ns: u64, per_second: u64, recording: &Recording) -> Self {
         Self { gaps: Gaps::Recorded(recording.clone()), ..Self::new(start_ns, per_second, Spacing::Even) }
     }
 
     /// When the next request is due.
-    pub(super) fn due_ns(&self) -> u64 {
+    pub(crate) fn due_ns(&self) -> u64 {
         self.due_ns
     }
 
     /// Goes on to the request after the one that was due.
-    pub(super) fn advance(&mut self) {
+    pub(crate) fn advance(&mut self) {
         self.issued += 1;
         let passed_ns = match &mut self.gaps {
             Gaps::Poisson(poisson) => poisson.next_ns(self.per_second),

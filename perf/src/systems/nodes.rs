@@ -321,16 +321,21 @@ impl Nodes {
         &self.processes
     }
 
-    /// Returns the length of each file of a node's write-ahead logs.
-    pub(crate) fn wal_files(&self, id: u16) -> Result<Vec<u64>> {
+    /// Returns the path and length of each file of a node's write-ahead logs.
+    pub(crate) fn wal_files(&self, id: u16) -> Result<Vec<(PathBuf, u64)>> {
         let files = fs::read_dir(self.folder.path().join(format!("core-{id}/saved-{id}")))?.flatten();
         let logs = files.filter(|file| file.path().extension().is_some_and(|extension| extension == "wal"));
-        Ok(logs.filter_map(|file| Some(file.metadata().ok()?.len())).collect())
+        Ok(logs.filter_map(|file| Some((file.path(), file.metadata().ok()?.len()))).collect())
+    }
+
+    /// Returns the text of a node's `/metrics`.
+    pub(crate) fn metrics(&self, id: u16) -> Result<String> {
+        http::get(self.listener(ADMIN, id), "/metrics")
     }
 
     /// Returns the busy time of a node's data threads.
     pub(crate) fn busy_seconds(&self, id: u16) -> Result<f64> {
-        let metrics = http::get(self.listener(ADMIN, id), "/metrics")?;
+        let metrics = self.metrics(id)?;
         let lines = metrics.lines().filter(|line| line.starts_with("quorate_busy_seconds_total"));
         lines.filter_map(|line| line.rsplit(' ').next()).map(|value| Ok(value.parse::<f64>()?)).sum()
     }

@@ -71,6 +71,29 @@ fn latency_is_drawn_against_poisson_and_recorded_load() -> Result<()> {
 }
 
 #[test]
+fn a_feed_is_measured_beside_every_event_and_joins_the_page() -> Result<()> {
+    let Some(((_machine, _), server)) = share_machine().zip(needs::require("redis-server")) else { return Ok(()) };
+    let folder = TempFolder::new()?;
+    let mut command =
+        steady("--json disturb --shrink 1000 --rate 200 --seconds 0.02 --rounds 1 --machine m --baseline-name b");
+    let results = json_lines(&run(command.arg("--valkey").arg(server))).remove(0);
+    let samples = results["samples"].as_array().unwrap();
+    let count = |pointer| samples.iter().filter(|sample| sample.pointer(pointer).is_some_and(is_positive)).count();
+    // Four events have no feed, three have no duration, and Redis has neither turns nor a split.
+    assert_eq!(["/round", "/feed/p99_us", "/duration_ms", "/turns/max_us"].map(count), [55, 47, 49, 24], "{results}");
+
+    let mut record: Value = serde_json::from_str(include_str!("../../results.json"))?;
+    record["disturb"] = results;
+    fs::write(folder.path().join("results.json"), record.to_string())?;
+    run(steady("page results.json .").current_dir(folder.path()));
+    let [page, chart] = ["performance.md", "disturb.svg"].map(|name| fs::read_to_string(folder.path().join(name)));
+    assert!(page?.contains("\n| 500,000 keys expire at once | "));
+    // A dot for each feed and each longest turn, and two in the legend.
+    assert_eq!(chart?.matches("<circle").count(), 47 + 24 + 2);
+    Ok(())
+}
+
+#[test]
 fn writes_are_measured_during_a_split_and_moves() {
     assert_reports("moves --partitions 2 --keys 2000 --rate 500 --count 200 --rounds 1", &["/baseline_value/median"]);
 }

@@ -66,8 +66,9 @@ fn saved_histograms_become_a_plot() -> Result<()> {
 fn the_published_figures_are_those_of_the_committed_results() -> Result<()> {
     let (root, folder) = (Path::new(env!("CARGO_MANIFEST_DIR")).join(".."), TempFolder::new()?);
     run(harness("page").arg(root.join("perf/results.json")).arg(folder.path()));
-    for name in ["performance.md", "latency.svg"] {
-        let is_current = fs::read(root.join("docs").join(name))? == fs::read(folder.path().join(name))?;
+    for file in fs::read_dir(folder.path())? {
+        let name = file?.file_name().to_string_lossy().into_owned();
+        let is_current = fs::read(root.join("docs").join(&name))? == fs::read(folder.path().join(&name))?;
         assert!(is_current, "docs/{name} is out of date; run quorate-perf page perf/results.json docs");
     }
     let (page, readme) =
@@ -91,7 +92,7 @@ fn record_has_valid_command_lines_and_continues_after_a_failure() -> Result<()> 
     let output = command.current_dir(folder.path()).output()?;
     // A usage error would exit with 2.
     let failed_count = String::from_utf8_lossy(&output.stderr).matches("has failed: exit status: 1\n").count();
-    assert_eq!((output.status.code(), failed_count), (Some(1), 6), "{output:?}");
+    assert_eq!((output.status.code(), failed_count), (Some(1), 7), "{output:?}");
     assert_eq!(["results.json", "results.partial"].map(|name| folder.path().join(name).exists()), [false, true]);
     Ok(())
 }

@@ -13,7 +13,7 @@ use super::target::{Routes, TIMEOUT, Target};
 use crate::clients::connection::Connection;
 use crate::clients::resp::encode;
 
-pub(super) struct Generator<'a> {
+pub(crate) struct Generator<'a> {
     target: &'a Target,
     shape: Shape,
     routes: Routes,
@@ -25,7 +25,7 @@ pub(super) struct Generator<'a> {
 }
 
 impl<'a> Generator<'a> {
-    pub(super) fn connect(target: &'a Target, shape: Shape) -> Result<Self> {
+    pub(crate) fn connect(target: &'a Target, shape: Shape) -> Result<Self> {
         let routes = match shape.entry {
             Entry::FirstNode => Routes::to(&target.addresses()[..1]),
             Entry::EachNode => Routes::to(target.addresses()),
@@ -43,7 +43,7 @@ impl<'a> Generator<'a> {
     }
 
     /// Sends pipelines until the time is over or the requests end. Returns their count when all are answered.
-    pub(super) fn run(&mut self, requests: &mut impl Source, time: Duration) -> Result<u64> {
+    pub(crate) fn run(&mut self, requests: &mut impl Source, time: Duration) -> Result<u64> {
         self.exchange(requests, time).inspect_err(|_| self.drain())
     }
 
@@ -107,15 +107,15 @@ impl<'a> Generator<'a> {
 
 /// How the load is offered.
 #[derive(Clone, Copy)]
-pub(super) struct Shape {
-    pub(super) clients: u32,
-    pub(super) pipeline: u32,
-    pub(super) entry: Entry,
+pub(crate) struct Shape {
+    pub(crate) clients: u32,
+    pub(crate) pipeline: u32,
+    pub(crate) entry: Entry,
 }
 
 /// Where a client's requests enter the cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Entry {
+pub(crate) enum Entry {
     FirstNode,
     /// Pipelines go to the nodes in turn, so that even a single client loads them evenly.
     EachNode,
@@ -124,13 +124,13 @@ pub(super) enum Entry {
 }
 
 impl Shape {
-    pub(super) const fn unrouted(clients: u32, pipeline: u32) -> Self {
+    pub(crate) const fn unrouted(clients: u32, pipeline: u32) -> Self {
         Self { clients, pipeline, entry: Entry::FirstNode }
     }
 }
 
 /// A sequence of requests.
-pub(super) trait Source {
+pub(crate) trait Source {
     /// Appends a client's next request to the batch for its slot, or for `None` if it is not routed. Returns false at
     /// the end.
     fn append_next<'b>(&mut self, client: u32, batch_for: impl FnOnce(Option<usize>) -> &'b mut Batch) -> bool;
@@ -144,9 +144,9 @@ impl<F: FnMut(&mut Batch) -> bool> Source for F {
 
 /// Encoded requests, and the replies that they must get. A `?` in a reply stands for any number.
 #[derive(Default)]
-pub(super) struct Batch {
-    pub(super) requests: Vec<u8>,
-    pub(super) replies: Vec<u8>,
+pub(crate) struct Batch {
+    pub(crate) requests: Vec<u8>,
+    pub(crate) replies: Vec<u8>,
 }
 
 /// A connection and its part of a pipeline.
@@ -219,7 +219,7 @@ fn match_start(expected: &[u8], received: &[u8]) -> Option<(usize, usize)> {
     Some((expected_len, received_len))
 }
 
-pub(super) const OK: &str = "+OK\r\n";
+pub(crate) const OK: &str = "+OK\r\n";
 
 #[cfg(test)]
 mod tests {

@@ -27,7 +27,7 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    pub(super) fn local(addresses: &[String]) -> Self {
+    pub(crate) fn local(addresses: &[String]) -> Self {
         Self {
             addresses: addresses.to_vec(),
             login: Login::default(),

@@ -32,6 +32,16 @@ pub(crate) fn serve_replicated(
     serve_in(TempFolder::in_memory()?, (program, harness), replicas, |_| String::new())
 }
 
+/// As [`serve_replicated`], with two replicas. All three sync every write to a file in `folder`.
+pub(crate) fn serve_durable(
+    folder: TempFolder,
+    program: &Program,
+    harness: &Path,
+) -> Result<(Vec<Process>, TempFolder, Address)> {
+    let flags = |port| format!("--appendonly yes --appendfsync always --appenddirname aof-{port}");
+    serve_in(folder, (program, harness), 2, flags)
+}
+
 /// `flags` returns further ones for the server on a port.
 fn serve_in(
     folder: TempFolder,
@@ -84,8 +94,7 @@ pub(crate) fn start(program: &Program, setup: &Setup, way: Way) -> Result<Runnin
 
 /// Starts a primary and two replicas that sync every write, and connects. One `WAITAOF` covers all SETs in flight.
 pub(crate) fn start_durable(folder: TempFolder, program: &Program, setup: &Setup) -> Result<Running> {
-    let flags = |port| format!("--appendonly yes --appendfsync always --appenddirname aof-{port}");
-    let (processes, folder, primary) = serve_in(folder, (program, &setup.harness), 2, flags)?;
+    let (processes, folder, primary) = serve_durable(folder, program, &setup.harness)?;
     let driver = RespDriver::connect(&primary, 1, &setup.value(), Promise::WaitBatch(1))?.waiting_for_disks(1);
     let note = "appendfsync always, WAITAOF 1 1; not a consensus";
     Ok(Running::new(Box::new(driver), processes, folder, note.to_owned()))
