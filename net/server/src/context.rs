@@ -33,6 +33,7 @@ pub(crate) mod saturation;
 pub(crate) mod sink_queue;
 pub(crate) mod slow_log;
 pub(crate) mod stage;
+pub(crate) mod stalls;
 pub(crate) mod stop;
 pub(crate) mod subscribers;
 mod summary;
@@ -110,6 +111,8 @@ pub(crate) struct Shared {
     pub(crate) killable_scripts: Killable,
     /// Requests that took long.
     pub slow_log: SlowLog,
+    /// Turns that took long.
+    pub stalls: stalls::Stalls,
     /// TLS and the cluster secret.
     pub security: Arc<Security>,
     /// The ids of clients to disconnect.
@@ -187,6 +190,7 @@ impl Shared {
             scripts: Arc::default(),
             killable_scripts: Killable::default(),
             slow_log: SlowLog::new(facts.settings.slowlog_after()),
+            stalls: stalls::Stalls::new(facts.settings.stall_after()),
             security: Arc::new(Security::new(&facts.settings)),
             kills: Mutex::new(Vec::new()),
             kill_count: AtomicU64::new(0),
@@ -375,7 +379,7 @@ pub(crate) struct Counters {
     /// How long the turns with work took.
     pub turn_lengths: Histogram,
     /// How much processor time they took, with their socket I/O.
-    pub turn_processor_times: Histogram,
+    pub turn_processor_times: latency::TurnTimes,
     /// The most processor time that each job has taken in one turn, in microseconds.
     pub job_runs_max_us: [AtomicU64; quorate_engine::scheduler::Job::COUNT],
     /// How long reads of clients took.

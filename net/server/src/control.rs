@@ -249,6 +249,7 @@ impl Control {
         self.registration.tick(env, net, core);
         if self.heartbeats.tick(env, net, core, own) {
             self.topology.record_heartbeat();
+            env.shared.stalls.log(env.now);
             net.close_late_handshakes(env.now);
             self.members.tolerance.publish(env, net, core, own);
             let reminds = self.membership.has_record() && core.voter().is_some_and(Core::is_leader);

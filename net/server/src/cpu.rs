@@ -270,6 +270,10 @@ impl Cpu {
         self.meter.add_busy(self.now().since(began));
     }
 
+    pub(crate) fn id(&self) -> CpuId {
+        self.front.env.id
+    }
+
     /// Returns when the last turn ended.
     pub(crate) fn now(&self) -> Instant {
         self.front.env.now

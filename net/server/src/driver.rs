@@ -142,10 +142,8 @@ impl Driver {
         let turn = self.cpu.last_turn();
         let (counters, scheduler) = self.cpu.accounts();
         let usage = self.accounting.record(counters, scheduler, resumed.unwrap_or(turn.start)..turn.end, has_worked);
-        if let Some(accounting::Usage { job, on_cpu, off_cpu }) =
-            usage.filter(|it| it.on_cpu > Duration::from_millis(1))
-        {
-            tracing::debug!(job = job.name(), ?on_cpu, ?off_cpu, "long turn");
+        if let Some(usage) = usage.filter(|it| self.shared.stalls.is_stall(it.on_cpu + it.off_cpu)) {
+            self.shared.stalls.record(usage.into_stall(self.cpu.id()));
         }
         self.cpu.close_dropped(&self.transport);
         let load = self.cpu.take_load();

@@ -4,8 +4,8 @@ use crate::admin::wait_until_ready;
 use crate::daemons::{Cluster, Shape, until};
 use crate::operator::wait_for_log;
 
-/// What a node rightly warns of when other tests slow down its disk, or stall its peers while it starts.
-const CAUSED_BY_LOAD: [&str; 2] = ["core store", "has confirmed a wall time"];
+/// What a node rightly warns of when other tests slow down its disk, take its processor, or stall its peers while it starts.
+const CAUSED_BY_LOAD: [&str; 3] = ["core store", "a data thread stalled", "has confirmed a wall time"];
 
 /// Returns a node's other warnings and errors.
 fn warnings(cluster: &Cluster, node: u16) -> Vec<String> {

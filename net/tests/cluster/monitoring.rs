@@ -1,4 +1,4 @@
-//! Latency histograms, `SLOWLOG`, `quorate top`, the console and the alert rules.
+//! Latency histograms, `SLOWLOG`, `LATENCY`, `quorate top`, the console and the alert rules.
 
 mod alerts;
 mod console;
@@ -6,7 +6,7 @@ mod console;
 use super::admin::{get, scrape};
 use super::daemons::{Cluster, Shape, until};
 use super::needs::program;
-use super::operator::{cli, wait_for_reply};
+use super::operator::{cli, wait_for_log, wait_for_reply};
 use super::resp::Reply;
 
 #[test]
@@ -28,6 +28,40 @@ fn requests_are_counted_by_latency_and_slow_ones_are_logged() {
     resp.pipeline((0..1_000).map(|_| vec!["GET", "k"]));
     assert_eq!(resp.ask(&["SLOWLOG", "LEN"]), Reply::Int(128));
     assert_eq!([resp.ask(&["SLOWLOG", "RESET"]), resp.ask(&["SLOWLOG", "LEN"])], [Reply::ok(), Reply::Int(0)]);
+}
+
+#[test]
+fn a_stall_is_logged_and_listed_under_its_job_until_a_reset() {
+    // Every turn takes this long.
+    let cluster = Cluster::start(&Shape::one().partitions(1).set_text("node", "stall_after", "1 us"));
+    let resp = &mut cluster.connect(1);
+    let keys: Vec<String> = (0..2_000).map(|number| format!("key:{number}")).collect();
+    let event = until("a stall in freeing", || {
+        resp.pipeline(keys.iter().map(|key| vec!["SET", key, "v"]));
+        resp.ask(&["FLUSHALL", "ASYNC"]);
+        let Reply::Array(events) = resp.ask(&["LATENCY", "LATEST"]) else { panic!("expected events") };
+        events.into_iter().find(|event| matches!(event, Reply::Array(it) if it[0] == Reply::bulk("freeing")))
+    });
+    let Reply::Array(event) = event else { panic!("expected an event") };
+    assert!(
+        matches!(event[1..], [Reply::Int(1..), Reply::Int(latest @ 1..), Reply::Int(max)] if latest <= max),
+        "{event:?}"
+    );
+    wait_for_log(&cluster, 1, "a data thread stalled cpu=0 job=");
+    until("the console", || {
+        get(&cluster.admin(1), "/console/overview.json").body.contains("\"off_cpu_us\":").then_some(())
+    });
+
+    let run_max = || scrape(&cluster.admin(1))["quorate_job_run_max_seconds{kind=\"freeing\"}"];
+    assert!(run_max() > 0.0);
+    assert_eq!(resp.ask(&["CONFIG", "SET", "latency-monitor-threshold", "0"]), Reply::ok());
+    assert_eq!([1, 2].map(|_| resp.ask(&["LATENCY", "RESET", "FREEING", "other"])), [Reply::Int(1), Reply::Int(0)]);
+    assert!(matches!(resp.ask(&["LATENCY", "RESET"]), Reply::Int(1..)));
+    assert_eq!(resp.ask(&["LATENCY", "LATEST"]), Reply::Array(Vec::new()));
+    until("a reset after the last run", || {
+        resp.ask(&["LATENCY", "RESET"]);
+        (run_max() == 0.0).then_some(())
+    });
 }
 
 #[test]

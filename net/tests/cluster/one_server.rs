@@ -61,7 +61,7 @@ fn info_counts_the_bytes_of_clients() {
 
 #[test]
 fn info_has_the_figures_of_redis_dashboards() {
-    let cluster = Cluster::start(&Shape::three().partitions(8).standalone());
+    let cluster = Cluster::start(&Shape::three().partitions(8).standalone().set_text("node", "stall_after", "1 h"));
     let client = &mut standalone(&cluster, 2);
     check(client, &[("SET a 1; SELECT 3; MSET a 1 b 2; SET c 3 EX 9500; LATENCY LATEST", "OK OK OK OK []")]);
     let keyspace = "db0:keys=1,expires=0,avg_ttl=0\r\ndb3:keys=3,expires=1,avg_ttl=9";

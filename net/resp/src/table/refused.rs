@@ -183,7 +183,7 @@ const SUBCOMMANDS: &[(&str, &str, &str)] = &[
     ("cluster", "countkeysinslot getkeysinslot", "use SCAN with CLUSTER KEYSLOT"),
     ("command", "getkeysandflags", "use COMMAND GETKEYS and COMMAND INFO"),
     ("config", "rewrite", "edit the configuration file"),
-    ("latency", "doctor graph histogram history reset", "use SLOWLOG, /metrics or `quorate top`"),
+    ("latency", "doctor graph histogram history", "use LATENCY LATEST, SLOWLOG, /metrics or `quorate top`"),
     ("memory", "doctor malloc-stats purge stats", "use INFO memory or MEMORY USAGE"),
     ("object", "freq idletime", "reads are not recorded with a key; keep the time of last use in a sorted set"),
     ("script", "debug kill", "a script that exceeds limits.script_time is stopped and has no effect"),

@@ -156,7 +156,8 @@ impl Page {
             let of_each = shared.all_counters().map(|it| it.job_runs_max_us[*job as usize].load(Ordering::Relaxed));
             (labelled("kind", job.name()), whole(of_each.max().unwrap_or(0)) / 1e6)
         });
-        self.gauge("job_run_max_seconds", "The most processor time that a job has taken in one turn", runs_max);
+        let help = "The most processor time that a job has taken in one turn, since the start or LATENCY RESET";
+        self.gauge("job_run_max_seconds", help, runs_max);
         self.gauge("keys", "Keys held, brought up to date several times a second", of_each(|counters| &counters.keys));
         let used = of_each(|counters| &counters.used_bytes);
         self.gauge("memory_used_bytes", "Bytes of keys and values, with overhead", used);

@@ -40,6 +40,7 @@ pub(super) static NAMED: &[&Key] = &[
     &LISTEN_SHARED_MEMORY,
     &NODE_RESIDENT_MAX,
     &NODE_SAVE_ON_STOP,
+    &NODE_STALL_AFTER,
     &NODE_STOP_GRACE,
     &NODE_ZONE,
     &REPLICATION_LAZY_FOLLOWERS,
@@ -254,6 +255,13 @@ pub(crate) static NODE_SAVE_ON_STOP: Key = named(
     Kind::Flag,
     Fallback::Text("true"),
     "whether a node in memory mode that stops cleanly writes its data to node.data_dir, and loads it at the next start",
+);
+
+pub(super) static NODE_STALL_AFTER: Key = named(
+    ("node", "stall_after"),
+    Kind::Span { min: Duration::from_micros(1), max: Duration::from_secs(3600) },
+    Fallback::Text("20 ms"),
+    "a turn of a data thread that takes this long is logged with its job, and recorded for LATENCY LATEST",
 );
 
 pub(super) static NODE_STOP_GRACE: Key = named(

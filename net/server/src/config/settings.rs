@@ -245,6 +245,10 @@ impl Settings {
         if let Some(Value::Span(span)) = self.named(&registry::CLIENTS_SLOWLOG_AFTER) { *span } else { Duration::MAX }
     }
 
+    pub(crate) fn stall_after(&self) -> Duration {
+        if let Some(Value::Span(span)) = self.named(&registry::NODE_STALL_AFTER) { *span } else { Duration::MAX }
+    }
+
     /// Returns `listen.shared_memory`.
     pub(crate) fn has_shared_memory(&self) -> bool {
         self.named(&registry::LISTEN_SHARED_MEMORY) == Some(&Value::Flag(true))

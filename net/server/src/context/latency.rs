@@ -4,6 +4,7 @@
 //! 33 s share the last bucket.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 const BUCKET_COUNT: usize = 97;
 
@@ -34,6 +35,23 @@ impl Histogram {
 
     pub(crate) fn sum_us(&self) -> u64 {
         self.sum_us.load(Ordering::Relaxed)
+    }
+}
+
+/// A histogram in 1,024ths of a millisecond instead of microseconds, so that its buckets end at 500 µs, 1 ms, 2 ms and so on.
+#[derive(Debug, Default)]
+pub(crate) struct TurnTimes(Histogram);
+
+impl TurnTimes {
+    pub(crate) const UNITS_PER_SECOND: f64 = 1_024_000.0;
+
+    /// Only the owning thread may call this.
+    pub(crate) fn record(&self, time: Duration) {
+        self.0.record(quorate_engine::time::nanos(time).saturating_mul(1_024).div_ceil(1_000_000), 1);
+    }
+
+    pub(crate) fn in_units(&self) -> &Histogram {
+        &self.0
     }
 }
 

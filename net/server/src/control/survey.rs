@@ -27,7 +27,7 @@ use super::local_core::LocalCore;
 use super::messages::{FromCore, ToCore};
 use super::network::Network;
 use crate::context::Counters;
-use crate::context::exchange::survey::{Activity, CacheCounters, NodeCounters, Survey};
+use crate::context::exchange::survey::{Activity, CacheCounters, LatestStall, NodeCounters, Survey};
 use crate::context::latency::Histogram;
 use crate::context::members::Members;
 use crate::context::sink_queue::SinkQueue;
@@ -171,7 +171,23 @@ fn counters(env: &Env) -> NodeCounters {
         sink_trouble: env.shared.sink_queue.as_ref().and_then(SinkQueue::trouble),
         clients: env.shared.clients.len(),
         frozen_instances: env.shared.sum(|counters| &counters.frozen_instances),
+        stalls: if env.shared.feature_version() >= FeatureVersion::V6 { stalls(env) } else { Vec::new() },
     }
+}
+
+fn stalls(env: &Env) -> Vec<LatestStall> {
+    /// Keeps a report small.
+    const LEN_MAX: usize = 8;
+    let micros = |time| quorate_engine::time::nanos(time).div_ceil(1_000);
+    let events = env.shared.stalls.events().into_iter().take(LEN_MAX);
+    let entries = events.map(|event| LatestStall {
+        at_ms: event.latest.unix_ms,
+        job: event.latest.job.name().to_owned(),
+        on_cpu_us: micros(event.latest.on_cpu),
+        off_cpu_us: micros(event.latest.off_cpu),
+        max_us: micros(event.length_max),
+    });
+    entries.collect()
 }
 
 fn cache_counters(env: &Env) -> CacheCounters {

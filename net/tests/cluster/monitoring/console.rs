@@ -106,13 +106,15 @@ fn the_page_and_its_files_are_served_under_a_strict_policy() {
 
 #[test]
 fn the_page_shows_a_failover_and_then_the_loss_of_its_own_node() {
-    let mut cluster = Cluster::start(&Shape::three().partitions(3).suspicion("2 s"));
+    let mut cluster =
+        Cluster::start(&Shape::three().partitions(3).suspicion("2 s").set_text("node", "stall_after", "1 us"));
     let Some(mut browser) = Browser::open(&format!("http://{}/", cluster.admin(2))) else { return };
     until("a healthy cluster", || (browser.texts("#health") == ["Healthy"]).then_some(()));
     assert_eq!((browser.texts("#nodes tr").len(), browser.texts("#map .cell").len()), (3, 3));
     until("the links", || (browser.texts("#links .good").len() == 3).then_some(()));
     let legend = until("turns", || Some(browser.texts("#turns-tail .legend").concat()).filter(|it| it.ends_with('s')));
     assert!(legend.contains("p99.9") && legend.contains("max"), "{legend}");
+    until("stalls", || browser.texts("#stalls").concat().contains("Node 3, requests: ").then_some(()));
     let parse_markup = "try { document.body.innerHTML = '<b></b>' } catch (error) { error.name }";
     assert_eq!(browser.evaluate(parse_markup), "TypeError");
 

@@ -4,9 +4,10 @@
 /**
  * @typedef {Record<string, number>} Latencies Counts by the upper bound of their bucket in microseconds.
  * @typedef {{lookups: number, misses: number, evictions: number, loads: Latencies}} CacheCounters
+ * @typedef {{at_ms: number, job: string, on_cpu_us: number, off_cpu_us: number, max_us: number}} Stall
  * @typedef {{started_ms: number, uptime_ms: number, cache: CacheCounters, reads: Latencies, writes: Latencies, failures: number,
  *   turns: Latencies, busy_permille: number, used_bytes: number, memory_max: number, full?: string, clients: number,
- *   frozen_instances: number, sink_trouble?: string}} Counters
+ *   frozen_instances: number, sink_trouble?: string, stalls?: Stall[]}} Counters
  * @typedef {{id: number, address: string, state: keyof typeof NODE_STATES, is_voter: boolean, core_role: string | null,
  *   leads_core: boolean, counters: Counters | null}} Member
  * @typedef {{id: number, slots: [number, number], state: keyof typeof GROUP_STATES, leader: number, members: number[],
@@ -388,7 +389,7 @@ function drawDetail() {
 }
 
 /** @param {Overview} overview */
-function drawLists({ moves, failovers }) {
+function drawLists({ moves, failovers, nodes }) {
   /** @param {string} tone @param {string} label @param {string} text */
   const item = (tone, label, text) => make("li", "", make("span", `dot ${tone}`, label), make("span", "", ...withCode(text)));
   /** @param {Node[]} items @param {string} none */
@@ -407,6 +408,11 @@ function drawLists({ moves, failovers }) {
   if (moves?.paused) plan.push("automatic moves are paused");
   fill("#plan", [plan.join(" · ")]);
   fill("#failovers", orElse(failovers.map(({ at_ms, kind, text }) => item(FAILOVER_TONES[kind], time(at_ms), text)), "None among the recent events"));
+  const stalls = nodes.flatMap(({ id, counters }) => (counters?.stalls ?? []).map((stall) => ({ id, ...stall })));
+  const stalled = stalls.toSorted((one, other) => other.at_ms - one.at_ms).map(({ id, at_ms, job, on_cpu_us, off_cpu_us, max_us }) =>
+    item(off_cpu_us > on_cpu_us ? "faint" : "warn", time(at_ms),
+      `Node ${id}, \`${job}\`: ${duration(on_cpu_us)} on the processor, ${duration(off_cpu_us)} off it · longest ${duration(max_us)}`));
+  fill("#stalls", orElse(stalled, "None since the start or LATENCY RESET"));
 }
 
 function drawOutage() {

@@ -1,6 +1,7 @@
 //! The histograms of request latencies and turn lengths, over all CPUs, and of read-through loads.
 
 use std::fmt;
+use std::ops::Range;
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet};
@@ -9,10 +10,12 @@ use quorate_engine::flat::FlatMap;
 
 use super::whole;
 use crate::context::Shared;
-use crate::context::latency::Histogram;
+use crate::context::latency::{Histogram, TurnTimes};
 
-/// The exported buckets are the powers of two in this range, in microseconds.
-const BOUNDS_US: (u64, u64) = (1 << 4, 1 << 23);
+/// The exported buckets are the powers of two in this range, in the units of their histogram.
+const BOUNDS: (u64, u64) = (1 << 4, 1 << 23);
+/// The processor time of turns keeps all its buckets from about 30 µs to 4 ms.
+const FINE_TURN_BOUNDS: Range<u64> = 1 << 5..1 << 12;
 
 #[derive(Debug)]
 pub(super) struct Requests([(&'static str, Summed); 2]);
@@ -24,9 +27,12 @@ pub(super) struct Unlabelled {
     summed: Summed,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Summed {
-    sum_us: u64,
+    units_per_second: f64,
+    /// The bounds that are not rounded up to a power of two.
+    fine_bounds: Range<u64>,
+    sum: u64,
     /// By upper bound; the last has `u64::MAX`.
     counts: FlatMap<u64, u64>,
 }
@@ -52,28 +58,41 @@ impl Unlabelled {
     }
 
     pub(super) fn turn_processor_times(shared: &Shared) -> Self {
-        let help = "Processor time of those iterations, with their socket I/O";
-        let histograms = shared.all_counters().map(|counters| &counters.turn_processor_times);
-        Self { name: "turn_processor_seconds", help, summed: histograms.fold(Summed::default(), Summed::with) }
+        let help = "Processor time of the event loop iterations that had work, with their socket I/O";
+        let histograms = shared.all_counters().map(|counters| &counters.turn_processor_times).map(TurnTimes::in_units);
+        let empty = Summed {
+            units_per_second: TurnTimes::UNITS_PER_SECOND,
+            fine_bounds: FINE_TURN_BOUNDS,
+            ..Summed::default()
+        };
+        Self { name: "turn_processor_seconds", help, summed: histograms.fold(empty, Summed::with) }
+    }
+}
+
+impl Default for Summed {
+    fn default() -> Self {
+        Self { units_per_second: 1e6, fine_bounds: 0..0, sum: 0, counts: FlatMap::default() }
     }
 }
 
 impl Summed {
     fn with(mut self, histogram: &Histogram) -> Self {
-        self.sum_us += histogram.sum_us();
-        for (bound_us, count) in histogram.buckets() {
-            let bound_us =
-                if bound_us > BOUNDS_US.1 { u64::MAX } else { bound_us.max(BOUNDS_US.0).next_power_of_two() };
-            *self.counts.entry(bound_us).or_default() += count;
+        self.sum += histogram.sum_us();
+        for (bound, count) in histogram.buckets() {
+            let bound = match bound {
+                _ if bound > BOUNDS.1 => u64::MAX,
+                _ if self.fine_bounds.contains(&bound) => bound,
+                _ => bound.max(BOUNDS.0).next_power_of_two(),
+            };
+            *self.counts.entry(bound).or_default() += count;
         }
         self
     }
 
     fn encode(&self, metric: &mut MetricEncoder<'_>) -> Result<(), fmt::Error> {
-        let seconds = |bound_us: u64| if bound_us == u64::MAX { f64::INFINITY } else { whole(bound_us) / 1e6 };
-        let buckets: Vec<(f64, u64)> =
-            self.counts.iter().map(|(bound_us, count)| (seconds(*bound_us), *count)).collect();
-        metric.encode_histogram::<NoLabelSet>(whole(self.sum_us) / 1e6, self.counts.values().sum(), &buckets, None)
+        let seconds = |units: u64| if units == u64::MAX { f64::INFINITY } else { whole(units) / self.units_per_second };
+        let buckets: Vec<(f64, u64)> = self.counts.iter().map(|(bound, count)| (seconds(*bound), *count)).collect();
+        metric.encode_histogram::<NoLabelSet>(seconds(self.sum), self.counts.values().sum(), &buckets, None)
     }
 }
 

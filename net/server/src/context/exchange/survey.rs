@@ -63,6 +63,21 @@ pub(crate) struct NodeCounters {
     pub(crate) clients: usize,
     /// In the groups that it leads.
     pub(crate) frozen_instances: u64,
+    /// The newest first. Needs feature version 6.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) stalls: Vec<LatestStall>,
+}
+
+/// An event of `LATENCY LATEST`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct LatestStall {
+    pub(crate) at_ms: u64,
+    pub(crate) job: String,
+    pub(crate) on_cpu_us: u64,
+    pub(crate) off_cpu_us: u64,
+    /// The length of the event's longest stall.
+    pub(crate) max_us: u64,
 }
 
 /// How well a node serves as a cache.

@@ -1,7 +1,10 @@
-//! `SLOWLOG`, `LATENCY LATEST` and `NODE STATS`.
+//! `SLOWLOG`, `LATENCY` and `NODE STATS`.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
+use quorate_engine::scheduler::Job;
+use quorate_engine::time::nanos;
 use quorate_resp::table::{Argument, Barrier, CommandRow, Flags, Group};
 use quorate_resp::{Args, Encoder};
 
@@ -9,6 +12,7 @@ use super::users::admin;
 use super::{Context, Family, Handler, Served, parse, row};
 use crate::context::Shared;
 use crate::context::slow_log::SlowRequest;
+use crate::context::stalls::NS_PER_MS;
 use crate::cpu::introspection::status;
 use crate::cpu::peers::links::RecordKind;
 
@@ -35,9 +39,16 @@ static ROWS: &[CommandRow] = &[
         "Lists the subcommands.",
     ),
     admin("latency|latest", 2)
-        .docs("2.8.13", "O(1)", "Returns no events, as Redis does while its latency monitor is off.")
+        .docs("2.8.13", "O(1)", "Returns the latest and the longest stall of each job on this node's data threads.")
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
-        .handler(&Handler(latest_events)),
+        .handler(&Handler(latest_events))
+        .barrier(Barrier::All),
+    admin("latency|reset", -2)
+        .docs("2.8.13", "O(1)", "Forgets the stalls and the longest runs of these jobs, or of all.")
+        .args(&[Argument::string("event").optional().multiple()])
+        .tips(&["request_policy:all_nodes", "response_policy:agg_sum"])
+        .handler(&Handler(reset_events))
+        .barrier(Barrier::All),
     CommandRow::new("slowlog", -2, Group::Server).docs(
         "2.2.12",
         "Depends on subcommand.",
@@ -72,7 +83,31 @@ fn stats(cx: &mut Context<'_>, _: Args<'_>) -> Served {
 }
 
 fn latest_events(cx: &mut Context<'_>, _: Args<'_>) -> Served {
-    cx.reply(|out| out.array(0));
+    let events = cx.env().shared.stalls.events();
+    cx.reply(|out| {
+        out.array(events.len());
+        for event in &events {
+            out.array(4);
+            out.text(&event.name());
+            out.count(event.latest.unix_ms / 1_000);
+            [event.latest.length(), event.length_max]
+                .into_iter()
+                .for_each(|it| out.count(nanos(it).div_ceil(NS_PER_MS)));
+        }
+    });
+    Ok(())
+}
+
+fn reset_events(cx: &mut Context<'_>, args: Args<'_>) -> Served {
+    let is_chosen =
+        |name: &str| args.len() == 2 || args.skip(2).iter().any(|it| it.eq_ignore_ascii_case(name.as_bytes()));
+    let shared = &cx.env().shared;
+    for job in Job::ALL.iter().filter(|job| is_chosen(job.name())) {
+        // Relaxed: a run that its thread records meanwhile may count or not.
+        shared.all_counters().for_each(|counters| counters.job_runs_max_us[*job as usize].store(0, Ordering::Relaxed));
+    }
+    let count = shared.stalls.reset(is_chosen);
+    cx.reply(|out| out.count(count as u64));
     Ok(())
 }
 

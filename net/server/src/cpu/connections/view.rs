@@ -155,6 +155,7 @@ impl ServerView for SessionView<'_> {
         visit("appendonly", "no");
         visit("save", "");
         visit("databases", &if self.is_standalone { Database::COUNT.to_string() } else { "1".to_owned() });
+        visit("latency-monitor-threshold", &self.env.shared.stalls.threshold_ms().to_string());
         visit("maxclients", &settings.limits().clients_len_max.to_string());
         visit("maxmemory", &settings.node().memory_bytes_max.to_string());
         visit("maxmemory-policy", settings.maxmemory_policy());
@@ -171,10 +172,15 @@ impl ServerView for SessionView<'_> {
     fn change_settings(&mut self, settings: Settings<'_>) -> Result<(), ConfigError> {
         // All or none: what cannot be changed is found before anything is.
         let (mut password, mut slow_us, mut slow_len, mut key_events) = (None, None, None, None);
+        let mut stall_ms = None;
         for (name, value) in settings {
             let invalid =
                 |expected: &str| ConfigError::Value { name: (*name).to_owned(), expected: expected.to_owned() };
             match *name {
+                "latency-monitor-threshold" => {
+                    stall_ms =
+                        Some(number(value).ok_or_else(|| invalid("expected milliseconds, or 0 to record nothing"))?);
+                }
                 "notify-keyspace-events" => key_events = Some(Selection::parse(value).map_err(invalid)?),
                 "requirepass" if *value == HIDDEN.as_bytes() => {
                     return Err(invalid("this is the placeholder from CONFIG GET; give the actual password"));
@@ -196,6 +202,9 @@ impl ServerView for SessionView<'_> {
             }
         }
         self.env.shared.slow_log.configure(slow_us, slow_len);
+        if let Some(ms) = stall_ms {
+            self.env.shared.stalls.set_threshold_ms(ms);
+        }
         if let Some(selection) = key_events {
             self.env.shared.key_events.store(selection);
         }
