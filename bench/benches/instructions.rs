@@ -25,9 +25,19 @@ struct Workload {
     reply_lines: usize,
 }
 
+impl Workload {
+    /// Returns its connections, and the requests in flight on each.
+    fn shape(&self) -> (usize, usize) {
+        if self.name == LONE_SET.name { (1, 1) } else { (CONNECTIONS, PIPELINE) }
+    }
+}
+
 const SET: Workload = Workload { name: "set", request: |n| vec![format!("SET key:{n:012} {VALUE}")], reply_lines: 1 };
-const WORKLOADS: [Workload; 10] = [
+/// With one request in flight, each bears the fixed cost of its turns.
+const LONE_SET: Workload = Workload { name: "set-1", ..SET };
+const WORKLOADS: [Workload; 11] = [
     SET,
+    LONE_SET,
     Workload { name: "get", request: |n| vec![format!("GET key:{n:012}")], reply_lines: 2 },
     Workload { name: "incr", request: |n| vec![format!("INCR counter:{n:08}")], reply_lines: 1 },
     Workload { name: "mget", request: mget, reply_lines: 21 },
@@ -61,9 +71,10 @@ fn multi(n: usize) -> Vec<String> {
 
 /// Returns the bytes of a pass, by pipeline.
 fn encode(workload: &Workload) -> Vec<Vec<u8>> {
-    let mut pipelines = vec![Vec::new(); REQUESTS / PIPELINE];
+    let (_, pipeline) = workload.shape();
+    let mut pipelines = vec![Vec::new(); REQUESTS / pipeline];
     for n in 0..REQUESTS {
-        let mut out = Encoder::new(&mut pipelines[n / PIPELINE], Protocol::V2);
+        let mut out = Encoder::new(&mut pipelines[n / pipeline], Protocol::V2);
         for line in (workload.request)(n) {
             out.array(line.split(' ').count());
             line.split(' ').for_each(|word| out.bulk(word.as_bytes()));
@@ -74,7 +85,8 @@ fn encode(workload: &Workload) -> Vec<Vec<u8>> {
 
 /// Sends all requests of a workload, and runs the nodes until the followers have applied them.
 fn pass(simulation: &mut Simulation, sockets: &mut [Socket], workload: &Workload, measure: fn(&mut dyn FnMut())) {
-    for pipelines in encode(workload).chunks(CONNECTIONS) {
+    let (connections, pipeline) = workload.shape();
+    for pipelines in encode(workload).chunks(connections) {
         sockets.iter_mut().zip(pipelines).for_each(|(socket, bytes)| socket.send(bytes));
         let mut lines = 0;
         let is_answered = (0..STEPS_MAX).any(|_| {
@@ -84,7 +96,7 @@ fn pass(simulation: &mut Simulation, sockets: &mut [Socket], workload: &Workload
                 assert!(!bytes.split(|byte| *byte == b'\n').any(is_bad), "an error or nil: {}", bytes.escape_ascii());
                 lines += bytes.iter().filter(|byte| **byte == b'\n').count();
             }
-            lines == CONNECTIONS * PIPELINE * workload.reply_lines
+            lines == connections * pipeline * workload.reply_lines
         });
         assert!(is_answered, "a request is stuck");
     }
