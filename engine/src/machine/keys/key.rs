@@ -71,12 +71,37 @@ impl PartialOrd for Key {
 
 impl Ord for Key {
     fn cmp(&self, other: &Self) -> Ordering {
-        self.as_bytes().cmp(other.as_bytes())
+        let (Self::Inline { len, bytes }, Self::Inline { len: other_len, bytes: other_bytes }) = (self, other) else {
+            return self.as_bytes().cmp(other.as_bytes());
+        };
+        // Zeros sort first, so the padding leaves only the length to tell a name from one that has zeros appended.
+        words_of(bytes).cmp(&words_of(other_bytes)).then(len.cmp(other_len))
     }
+}
+
+/// Returns overlapping words that sort as the bytes do. Comparing those needs no call.
+#[inline]
+fn words_of(bytes: &[u8; INLINE_MAX]) -> (u128, u64) {
+    let (head, tail) = (bytes.first_chunk().expect("16 of 22 bytes"), bytes.last_chunk().expect("8 of 22 bytes"));
+    (u128::from_be_bytes(*head), u64::from_be_bytes(*tail))
 }
 
 impl fmt::Debug for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.as_bytes().escape_ascii())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_sort_as_their_bytes() {
+        let ends: [&[u8]; 5] = [b"", b"\0", b"\0\0", b"\x01", b"\xFF"];
+        let names: Vec<_> = (0..24).flat_map(|len| ends.map(|end| [&[1; 24][..len], end].concat())).collect();
+        for (one, other) in names.iter().flat_map(|one| names.iter().map(move |other| (one, other))) {
+            assert_eq!(Key::new(one).cmp(&Key::new(other)), one.cmp(other), "{one:?}, {other:?}");
+        }
     }
 }
