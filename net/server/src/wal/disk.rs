@@ -2,10 +2,11 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crossbeam::channel::{RecvTimeoutError, Sender, bounded};
 use quorate_engine::wal::{BLOCK_BYTES, Disk};
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
@@ -20,6 +21,9 @@ const RUNNING_STEP_BYTES: u64 = 8 << 20;
 /// followed by these zeros.
 static ZEROS: [u8; 256 << 10] = [0; _];
 const RETRY_EVERY: Duration = Duration::from_millis(100);
+/// Freeing the blocks of a large file at once holds up every sync on its disk. So a removed file shrinks by this much after each pause.
+const SHRINK_BYTES: u64 = 1 << 20;
+const SHRINK_PAUSE: Duration = Duration::from_millis(2);
 
 /// The files of one CPU's write-ahead log.
 #[expect(missing_debug_implementations, reason = "not a public API")]
@@ -32,6 +36,8 @@ pub struct FileDisk {
     open: Option<Open>,
     /// Set for the log of a running node, which waits for free space as long as this returns `true`.
     may_wait: Option<Box<dyn Fn() -> bool + Send>>,
+    /// Dropping it frees the rest of the last removed file at once. So removed files do not pile up.
+    shrinking: Option<Sender<()>>,
 }
 
 struct Open {
@@ -42,7 +48,7 @@ struct Open {
 
 impl FileDisk {
     pub fn new(dir: &Path, stamp: u64, log: u32) -> Self {
-        Self { dir: dir.to_owned(), stamp, log, number: 0, open: None, may_wait: None }
+        Self { dir: dir.to_owned(), stamp, log, number: 0, open: None, may_wait: None, shrinking: None }
     }
 
     pub(crate) fn running(self, may_wait: impl Fn() -> bool + Send + 'static) -> Self {
@@ -78,6 +84,7 @@ impl FileDisk {
         let mut has_waited = false;
         loop {
             match attempt(self) {
+                Err(error) if is_full(&error) && self.shrinking.take().is_some() => std::thread::sleep(RETRY_EVERY),
                 Err(error) if is_full(&error) && self.may_wait.as_ref().is_some_and(|may_wait| may_wait()) => {
                     if !core::mem::replace(&mut has_waited, true) {
                         tracing::error!(
@@ -162,13 +169,27 @@ impl Disk for FileDisk {
 
     fn remove(&mut self, file: u64) -> io::Result<()> {
         (self.number, self.open) = (file, None);
-        // Freeing the blocks of a large file takes long, and happens when it is closed.
-        let last_use = File::open(self.path())?;
+        // The blocks of a file are freed only when it is closed.
+        let last_use = File::options().write(true).open(self.path()).or_else(|_| File::open(self.path()))?;
         fs::remove_file(self.path())?;
         sync_dir(&self.dir)?;
-        drop(crate::scheduler::spawn("unlink", move || drop(last_use)));
+        let (shrinking, hurry) = bounded(0);
+        self.shrinking = Some(shrinking);
+        let may_go_on = move || hurry.recv_timeout(SHRINK_PAUSE) == Err(RecvTimeoutError::Timeout);
+        drop(crate::scheduler::spawn("unlink", move || drop(shrink(&last_use, may_go_on))));
         Ok(())
     }
+}
+
+/// Shortens a removed file step by step, unless it has another name.
+fn shrink(file: &File, mut may_go_on: impl FnMut() -> bool) -> io::Result<()> {
+    let metadata = file.metadata()?;
+    let mut len = metadata.len();
+    while metadata.nlink() == 0 && len > SHRINK_BYTES && may_go_on() {
+        len -= SHRINK_BYTES;
+        file.set_len(len)?;
+    }
+    Ok(())
 }
 
 /// Returns what the names of all files with a stamp begin with.
@@ -178,4 +199,27 @@ pub(crate) fn prefix_of(stamp: u64) -> String {
 
 pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
     File::open(if path.as_os_str().is_empty() { Path::new(".") } else { path })?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_shrinks_in_steps_once_it_has_no_name() {
+        let path = std::env::temp_dir().join(format!("quorate-shrink-{}", std::process::id()));
+        let file = File::create(&path).unwrap();
+        file.set_len(4 * SHRINK_BYTES).unwrap();
+        let steps = || file.metadata().unwrap().len() / SHRINK_BYTES;
+        shrink(&file, || true).unwrap();
+        assert_eq!(steps(), 4, "a hard link keeps its data");
+        fs::remove_file(path).unwrap();
+        let mut seen = Vec::new();
+        let may_go_on = || {
+            seen.push(steps());
+            seen.len() < 3
+        };
+        shrink(&file, may_go_on).unwrap();
+        assert_eq!((seen, steps()), (vec![4, 3, 2], 2));
+    }
 }
