@@ -2,6 +2,7 @@
 
 use super::Engine;
 use crate::base::ids::{GroupId, ReplicaId};
+use crate::base::scheduler::Job;
 use crate::base::slots::SlotRange;
 use crate::base::time::Instant;
 use crate::group::Trigger;
@@ -32,8 +33,10 @@ impl Engine {
     ) -> Result<Option<Vec<u8>>, PageError> {
         let position = self.position(group).ok_or(PageError::NotLeader)?;
         self.mark_dirty(position);
+        let slice = self.shared.scheduler.enter(Job::Backup);
         let read =
             self.guard_for(Trigger::Request, position, |group, shared| group.read_backup(shared, now, cursor, page));
+        self.shared.scheduler.leave(slice);
         read.unwrap_or(Err(PageError::NotLeader))
     }
 

@@ -1,7 +1,8 @@
 //! How a leader gives out a [backup](crate::shard::wal::backup) of its group, and how a new group is seeded from one.
 //!
 //! # Bounds
-//! A page has about [`PAGE_BYTES`] of entries, or else the remaining entries and that much of the state.
+//! A page has about [`PAGE_BYTES`] of entries, or else the remaining entries and at most that much of the state. It ends
+//! sooner when the budget of the turn is spent.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,13 +11,15 @@ use crate::base::time::Instant;
 use crate::group::{Group, SavedGroup, Shared, Source};
 use crate::machine::collections::shares_value;
 use crate::machine::command::Command;
-use crate::machine::snapshot::{SnapshotCursor, SnapshotSender};
+use crate::machine::snapshot::{Damaged, SnapshotCursor, SnapshotSender};
 use crate::protocol::entry::{EntryKind, StoredEntries};
 use crate::storage::wal::Batch;
 use crate::storage::wal::backup::PageError;
 use crate::storage::wal::record::{Beginning, Head, entry_id};
 
 const PAGE_BYTES: usize = 256 << 10;
+/// A page takes so many bytes of the state even in a turn without budget, so that a backup ends beside any load.
+const CHUNK_BYTES: usize = 32 << 10;
 
 #[derive(Serialize, Deserialize)]
 struct Cursor {
@@ -97,9 +100,7 @@ impl Group {
             last = EntryId { epoch: log.epoch_at(&shared.pool, commit).expect("it is in the log"), index: commit };
         }
         // A leader whose state turns out to be corrupt steps down.
-        if last == applied
-            && self.record_chunk(shared, (&mut keys, PAGE_BYTES), page).map_err(|_| PageError::NotLeader)?
-        {
+        if last == applied && self.fill_page(shared, &mut keys, page).map_err(|Damaged| PageError::NotLeader)? {
             self.record_description(shared, now, page);
             page.push(&Head::Groups(vec![group]), |_| ());
             return Ok(None);
@@ -124,6 +125,21 @@ impl Group {
         let mut sources: Vec<Source> = parts.into_iter().map(source).collect();
         Source::align_key_clocks(&mut sources);
         self.seed(shared, &mut sources.iter_mut().collect::<Vec<_>>(), 0);
+    }
+
+    /// Adds at least one chunk of the state. Returns whether that has ended.
+    fn fill_page(&mut self, shared: &mut Shared, keys: &mut SnapshotSender, page: &mut Batch) -> Result<bool, Damaged> {
+        let end = page.records().len() + PAGE_BYTES;
+        loop {
+            let before = page.records().len();
+            let is_last = self.record_chunk(shared, (keys, CHUNK_BYTES), page)?;
+            let budget = shared.scheduler.budget();
+            let has_time = Self::spend_on_chunk(budget, page.records().len() - before)
+                && Self::chunk_bytes_for(budget) >= CHUNK_BYTES;
+            if is_last || !has_time || page.records().len() >= end {
+                return Ok(is_last);
+            }
+        }
     }
 
     fn parse_cursor(&self, shared: &mut Shared, cursor: &[u8]) -> Option<(EntryId, SnapshotSender)> {

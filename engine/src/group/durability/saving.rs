@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::ids::{Epoch, GroupId, LogIndex, ReplicaId};
 use crate::base::planted::{self, resuming};
+use crate::base::scheduler::Budget;
 use crate::base::slots::SlotRange;
 use crate::base::time::Instant;
 use crate::config::GroupConfig;
@@ -24,6 +25,11 @@ use crate::storage::wal::record::{Beginning, Head};
 use crate::storage::wal::replay::Replayed;
 use crate::storage::wal::{Batch, Heir, WalError};
 use crate::util::sync::pool::Pool;
+
+/// Encoding so many bytes of small keys is one step of a budget.
+const BYTES_PER_STEP: usize = 128;
+/// A shorter chunk would spend most of its time on finding its first key.
+const CHUNK_BYTES_MIN: usize = 4 << 10;
 
 /// A group's persistent state, besides its replica and the latest configuration update.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -201,6 +207,16 @@ impl Group {
             batch.push(&Head::End { group, digest }, |_| ());
         }
         Ok(is_last)
+    }
+
+    /// Returns how many bytes of a state fit a budget.
+    pub(crate) fn chunk_bytes_for(budget: &Budget) -> usize {
+        budget.steps_left().saturating_mul(BYTES_PER_STEP).max(CHUNK_BYTES_MIN)
+    }
+
+    /// Charges a budget for a chunk, which takes time for empty slots too. Returns whether another may follow.
+    pub(crate) fn spend_on_chunk(budget: &mut Budget, bytes: usize) -> bool {
+        budget.spend(bytes / BYTES_PER_STEP) && budget.spend_unknown()
     }
 
     /// Tells the instances of a step in a checkpoint of the write-ahead log.

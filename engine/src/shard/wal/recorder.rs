@@ -7,8 +7,8 @@
 //! D3. An entry leaves memory only when it is in a batch. So a slow disk fills the log, which refuses writes.
 //!
 //! # Bounds
-//! A file is replaced when it exceeds [`Limits::file_bytes`] and twice the state. Its checkpoint is written a slice each turn, at least
-//! as fast as the entries are.
+//! A file is replaced when it exceeds [`Limits::file_bytes`] and twice the state. Its checkpoint is a background job. The further
+//! that lags behind the entries, the larger are its share of the thread and its shortest chunk.
 
 mod lag;
 mod track;
@@ -21,6 +21,7 @@ use self::lag::LagMeter;
 use self::track::{Change, Track};
 use super::{Batch, Disk, End, Log, Mode, Writer};
 use crate::base::planted::{self, durability};
+use crate::base::scheduler::{Backlog, Job};
 use crate::base::time::{Instant, earlier};
 use crate::engine::Engine;
 use crate::group::Group;
@@ -31,8 +32,12 @@ use crate::util::flat::FlatSet;
 
 /// How long after the last batch an empty one follows, so that damage to acknowledged data does not look like a torn tail.
 const IDLE_AFTER: Duration = Duration::from_millis(100);
-/// How many slices of a checkpoint a batch takes, and a turn at most.
-const SLICES_MAX: usize = 8;
+/// How many whole slices of a checkpoint a batch takes, unless it follows many entries. Acknowledgements wait for all of a batch.
+const SLICES_PER_BATCH: usize = 8;
+/// A checkpoint gets its largest share of a busy thread once it lags behind the entries by so many slices.
+const DEBT_SLICES_MAX: usize = 32;
+/// Whatever the budget, a chunk makes up for this fraction of the lag. So large entries cannot outrun a state of small keys.
+const DEBT_DIVISOR: usize = 256;
 const SPARE_BYTES_MAX: usize = 4 << 20;
 
 /// How a log is written.
@@ -42,7 +47,7 @@ pub struct Limits {
     pub interval: Duration,
     /// A file is not replaced before it has grown by so many bytes.
     pub file_bytes: u64,
-    /// The bytes of a checkpoint that one turn records.
+    /// The most bytes of a checkpoint that are recorded without asking the scheduler, unless it lags far behind.
     pub slice_bytes: usize,
 }
 
@@ -102,6 +107,8 @@ struct Checkpoints {
     debt: usize,
     /// How many bytes of the next batch are theirs.
     bytes: usize,
+    /// How many bytes of the last batch were not.
+    entry_bytes: usize,
 }
 
 impl Checkpoints {
@@ -261,7 +268,7 @@ impl Recorder {
                     || recorder.changed.iter().any(|at| !recorder.tracks[*at].is_complete())
             };
             while self.has_slice() && is_missing(&self) {
-                self.continue_checkpoints(engine, now);
+                self.record_slice(engine, now, self.limits.slice_bytes);
             }
             let mut batch = self.seal(engine, versions, now);
             writer.append(disk, &mut batch)?;
@@ -332,33 +339,54 @@ impl Recorder {
     }
 
     fn has_slice(&self) -> bool {
-        let Checkpoints { due, are_blocked, debt, bytes, .. } = &self.checkpoints;
-        !due.is_empty() && !are_blocked && (*debt > 0 || *bytes < SLICES_MAX * self.limits.slice_bytes)
+        let Checkpoints { due, are_blocked, debt, bytes, entry_bytes, .. } = &self.checkpoints;
+        let has_room =
+            || *bytes < SLICES_PER_BATCH * self.limits.slice_bytes || (*debt > 0 && *bytes < 2 * entry_bytes);
+        !due.is_empty() && !are_blocked && has_room()
     }
 
+    #[inline(never)]
     fn continue_checkpoints(&mut self, engine: &mut Engine, now: Instant) {
-        let (checkpoints, slice_bytes) = (&mut self.checkpoints, self.limits.slice_bytes);
-        let mut budget = checkpoints.debt.clamp(slice_bytes, SLICES_MAX * slice_bytes);
-        while budget > 0 {
-            let may_go_on = |at: &usize| !self.tracks[*at].must_keep_checkpoint(&engine.groups()[*at]);
-            let Some(rank) = checkpoints.due.iter().position(may_go_on) else {
-                checkpoints.are_blocked = !checkpoints.due.is_empty();
-                return;
-            };
-            let (position, before) = (checkpoints.due[rank], self.next.records().len());
-            let (track, (group, shared)) = (&mut self.tracks[position], engine.group_mut(position));
-            if track.continue_checkpoint((group, shared), (now, budget), &mut self.next) {
-                checkpoints.due.remove(rank);
-                if !checkpoints.unsynced.contains(&position) {
-                    checkpoints.unsynced.push(position);
-                }
-            } else if group.is_corrupt() {
-                engine.mark_dirty(position);
+        let (Checkpoints { due, debt, .. }, slice_bytes) = (&self.checkpoints, self.limits.slice_bytes);
+        // A new replica acknowledges nothing until it has its checkpoint.
+        let is_awaited = due.front().is_some_and(|position| !self.tracks[*position].is_complete());
+        let backlog = if is_awaited { Backlog::FULL } else { Backlog::of(*debt, DEBT_SLICES_MAX * slice_bytes) };
+        let least_bytes = (debt / DEBT_DIVISOR).min(SLICES_PER_BATCH * slice_bytes);
+        let Some(slice) = engine.scheduler().try_enter(Job::Checkpoint, backlog) else { return };
+        while self.has_slice() {
+            let wanted_bytes = Group::chunk_bytes_for(engine.scheduler().budget()).min(slice_bytes).max(least_bytes);
+            let bytes = self.record_slice(engine, now, wanted_bytes);
+            if !Group::spend_on_chunk(engine.scheduler().budget(), bytes) {
+                break;
             }
-            let bytes = self.next.records().len() - before;
-            (budget, checkpoints.debt) = (budget.saturating_sub(bytes), checkpoints.debt.saturating_sub(bytes));
-            checkpoints.bytes += bytes;
         }
+        engine.scheduler().leave(slice);
+    }
+
+    /// Records about `wanted_bytes` of the first checkpoint that may go on. Returns how many bytes that has added to the batch.
+    fn record_slice(&mut self, engine: &mut Engine, now: Instant, wanted_bytes: usize) -> usize {
+        let checkpoints = &mut self.checkpoints;
+        let may_go_on = |at: &usize| !self.tracks[*at].must_keep_checkpoint(&engine.groups()[*at]);
+        let Some(rank) = checkpoints.due.iter().position(may_go_on) else {
+            checkpoints.are_blocked = !checkpoints.due.is_empty();
+            return 0;
+        };
+        let position = checkpoints.due[rank];
+        let (track, (group, shared)) = (&mut self.tracks[position], engine.group_mut(position));
+        // The entries that a chunk must follow add to the debt, like those of other groups.
+        track.record(group, shared, now, &mut self.next);
+        let before = self.next.records().len();
+        if track.continue_checkpoint((group, shared), (now, wanted_bytes), &mut self.next) {
+            checkpoints.due.remove(rank);
+            if !checkpoints.unsynced.contains(&position) {
+                checkpoints.unsynced.push(position);
+            }
+        } else if group.is_corrupt() {
+            engine.mark_dirty(position);
+        }
+        let bytes = self.next.records().len() - before;
+        (checkpoints.debt, checkpoints.bytes) = (checkpoints.debt.saturating_sub(bytes), checkpoints.bytes + bytes);
+        bytes
     }
 
     /// Returns when the next batch is due, unless one is in flight.
@@ -367,7 +395,7 @@ impl Recorder {
         if !(self.is_urgent || versions.has_unrecorded() || !self.next.records().is_empty()) {
             return earlier(had_records.then(|| since.saturating_add(IDLE_AFTER)), self.probe_at);
         }
-        let is_full = self.checkpoints.bytes >= SLICES_MAX * self.limits.slice_bytes;
+        let is_full = self.checkpoints.bytes >= SLICES_PER_BATCH * self.limits.slice_bytes;
         Some(if self.mode == Mode::Sync || is_full { since } else { since.saturating_add(self.limits.interval) })
     }
 
@@ -385,7 +413,8 @@ impl Recorder {
         versions.record(&mut self.next);
         let checkpoints = &mut self.checkpoints;
         let (len, is_done) = (self.next.records().len(), checkpoints.due.is_empty());
-        let debt = checkpoints.debt + (len - core::mem::take(&mut checkpoints.bytes));
+        checkpoints.entry_bytes = len - core::mem::take(&mut checkpoints.bytes);
+        let debt = checkpoints.debt + checkpoints.entry_bytes;
         checkpoints.debt = if is_done || checkpoints.are_blocked { 0 } else { debt };
         self.next.ends_checkpoint = is_done && core::mem::take(&mut checkpoints.replace_file);
         self.is_urgent = false;

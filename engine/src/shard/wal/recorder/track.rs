@@ -136,14 +136,13 @@ impl Track {
         self.omitted.as_deref()
     }
 
-    /// Records about `bytes` of a checkpoint. Returns whether that completes it.
+    /// Records about `bytes` of a checkpoint, right after [`Track::record`]. Returns whether that completes it.
     pub(super) fn continue_checkpoint(
         &mut self,
         (group, shared): (&mut Group, &mut Shared),
         (now, bytes): (Instant, usize),
         batch: &mut Batch,
     ) -> bool {
-        self.record(group, shared, now, batch);
         let cursor = self.cursor.get_or_insert_with(|| {
             group.begin_checkpoint(&shared.pool, self.replica == Recorded::Current, batch);
             group.report_checkpoint(Instances::on_checkpoint_begun);
