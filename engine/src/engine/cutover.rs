@@ -25,8 +25,8 @@ pub(super) struct Retired {
 impl Engine {
     /// As [`Input::News`], for a cluster whose groups may be split and merged.
     ///
-    /// Cost: a cutover looks once at each key of a group that is split, except those of its last part, and at each record
-    /// and deadline of any source.
+    /// Cost: a cutover looks once at each slot and record of its sources. A merge also looks at each key with a deadline, unless
+    /// its source has the later clock.
     #[doc(hidden)]
     pub fn handle_group_news(&mut self, now: Instant, group: GroupId, update: &GroupNews) -> Outputs<'_> {
         self.shared.outputs.recycle();

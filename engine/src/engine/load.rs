@@ -32,9 +32,9 @@ const KEY_BYTES_MAX: usize = 64;
 const GROUPS_REPORTED_MAX: usize = 16;
 /// Ingress is counted for groups with a lower id, which bounds a report.
 const INGRESS_GROUPS_MAX: usize = 4096;
-/// A split or merge visits keys and deadlines in one turn, and must end well before the node is suspected. A key takes about 0.1 us.
+/// The balancer leaves a larger group alone. With a write-ahead log, successors acknowledge nothing until they have a checkpoint.
 const CUTOVER_KEYS_MAX: u64 = 400_000;
-/// A deadline is indexed anew, which is estimated to take as long as so many keys.
+/// A deadline counts as so many keys, since a merge delays all of them in one turn.
 const KEYS_PER_DEADLINE: u64 = 7;
 /// A host that is less busy than this is quiet.
 const QUIET_PERCENT: u32 = 2;

@@ -6,6 +6,7 @@
 
 use super::Engine;
 use crate::base::ids::NodeId;
+use crate::base::scheduler::{Backlog, Job};
 use crate::base::time::Instant;
 use crate::machine::keys::kv::Relocation;
 use crate::protocol::memory::Pressure;
@@ -77,22 +78,29 @@ impl Engine {
         self.groups.iter().any(crate::group::Group::is_emptied)
     }
 
-    /// Takes one step of compaction, if that is running. Cost: a few hundred keys, or a megabyte.
+    /// Takes a slice of compaction, if that is running and the scheduler grants one.
     #[doc(hidden)]
     pub fn compact(&mut self, compaction: &mut Compaction) {
         if !compaction.is_running() {
             return;
         }
+        // A node that is short of memory evicts keys or refuses writes until its pages are free.
+        let is_urgent = self.shared.is_resident_full() || self.shared.bytes_to_free() > 0;
+        let backlog = if is_urgent { Backlog::FULL } else { Backlog::NONE };
+        let Some(slice) = self.shared.scheduler.try_enter(Job::Compaction, backlog) else { return };
         let Compaction { done, position, relocation, .. } = compaction;
-        relocation.begin_step(PASSES[*done % PASSES.len()], *done + *done / PASSES.len());
-        while *position < self.groups.len() {
-            if self.guard(*position, |group, _| group.relocate(relocation)) == Some(false) {
-                return;
-            }
+        relocation.select(PASSES[*done % PASSES.len()], *done + *done / PASSES.len());
+        while *position < self.groups.len()
+            && self.guard(*position, |group, shared| group.relocate(relocation, shared.scheduler.budget()))
+                != Some(false)
+        {
             relocation.rewind();
             *position += 1;
         }
-        (*done, *position) = (*done + 1, 0);
+        if *position >= self.groups.len() {
+            (*done, *position) = (*done + 1, 0);
+        }
+        self.shared.scheduler.leave(slice);
     }
 
     /// Frees the receipts of groups that have had no new one for their lifetime. Cost: one pass over the groups.

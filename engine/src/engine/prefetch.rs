@@ -161,7 +161,7 @@ impl Engine {
             let mut prefetcher = KeyPrefetcher::new();
             for (kv, slot, key) in keys {
                 if kv.next_deadline().is_some() {
-                    prefetcher.expect_deadline(kv);
+                    prefetcher.expect_deadline(kv, slot);
                 }
                 prefetcher.push(kv, slot, key);
             }

@@ -7,6 +7,7 @@ use super::replication::progress::{Peer, Progress};
 use super::{Group, Leading, Shared};
 use crate::base::ids::NodeId;
 use crate::base::planted;
+use crate::base::scheduler::Budget;
 use crate::base::time::Instant;
 use crate::machine::keys::kv::Relocation;
 use crate::protocol::memory::Pressure;
@@ -181,13 +182,13 @@ impl Leading<'_> {
 }
 
 impl Group {
-    /// Takes a step through the keys; returns whether it has reached their end.
-    pub(crate) fn relocate(&mut self, relocation: &mut Relocation) -> bool {
+    /// Walks through the keys for as long as the budget lasts; returns whether it has reached their end.
+    pub(crate) fn relocate(&mut self, relocation: &mut Relocation, budget: &mut Budget) -> bool {
         if self.diverged.is_some() || self.is_retired() {
             return true;
         }
         self.replica.is_changing = true;
-        let is_done = self.replica.state.relocate(relocation);
+        let is_done = self.replica.state.relocate(relocation, budget);
         self.replica.is_changing = false;
         is_done
     }

@@ -92,7 +92,7 @@ impl Group {
                         self.replica.state.prefetch_senders();
                     }
                     if Command::has_ttl_in(entry.body()) {
-                        keys.expect_deadline(self.replica.state.keys());
+                        keys.expect_deadline(self.replica.state.keys(), entry.slot());
                     }
                     Command::key_in(entry.body()).inspect(|key| self.prefetch_key(entry.slot(), key, keys));
                     if entry.body().first() == Some(&(Op::Machine as u8)) {

@@ -34,6 +34,7 @@ mod sim;
 mod sink;
 mod snapshot_transfer;
 mod stops;
+mod storage_jobs;
 mod support;
 mod takeover;
 mod transactions;

@@ -7,7 +7,7 @@
 //!
 //! # Invariants
 //! I1. `digest` is the wrapping sum of `Item::digest` over all keys, and of what the names of their deadlines add;
-//! `key_count` and `used_bytes` are sums likewise. `shares` has these sums for the keys of each database.
+//! `key_count` and `used_bytes` are sums likewise. `shares` has these sums for the keys of each database, `slot_sums` for each slot.
 //! I2. A key is in `deadlines` iff its item has a deadline, with that deadline, and the item has the handle of its entry.
 //! I3. No key has an empty hash or a collection without records.
 //!
@@ -41,6 +41,7 @@ mod shares;
 mod sharing;
 mod slot;
 mod sorted;
+mod sums;
 mod tree;
 mod walk;
 
@@ -64,6 +65,7 @@ use crate::machine::keys::scrub::ScrubCursor;
 
 use digest::{digest_of, digest_of_parts};
 use shares::Shares;
+use sums::SlotSums;
 
 pub(crate) use captured::{Captured, CapturedEffect};
 pub(crate) use collection::pending::{PENDING, consumer_prefix};
@@ -105,7 +107,6 @@ pub struct Kv {
     tables: Vec<SlotKeys>,
     deadlines: Deadlines,
     /// For [`KeyStats`] only.
-    deadline_sum_ns: u128,
     expired_count: u64,
     evicted_count: u64,
     coverage: Coverage,
@@ -118,6 +119,7 @@ pub struct Kv {
     key_count: usize,
     used_bytes: usize,
     shares: Shares,
+    slot_sums: SlotSums,
     scrub: ScrubCursor,
     history: History,
     /// Of the last flush, until the engine takes it.
@@ -171,7 +173,6 @@ impl Kv {
             slots,
             tables: (0..slots.len()).map(|_| SlotKeys::default()).collect(),
             deadlines: Deadlines::default(),
-            deadline_sum_ns: 0,
             expired_count: 0,
             evicted_count: 0,
             coverage: Coverage::All,
@@ -182,6 +183,7 @@ impl Kv {
             key_count: 0,
             used_bytes: 0,
             shares: Shares::default(),
+            slot_sums: SlotSums::new(slots.len()),
             scrub: ScrubCursor::default(),
             history: History::default(),
             garbage: Garbage::default(),
@@ -232,7 +234,7 @@ impl Kv {
 
     pub(in crate::machine) fn stats(&self, time: LogTime) -> KeyStats {
         let expiring = self.deadlines.len() as u64;
-        let ttl_sum_ns = self.deadline_sum_ns.saturating_sub(u128::from(time.0) * u128::from(expiring));
+        let ttl_sum_ns = self.deadlines.sum_ns().saturating_sub(u128::from(time.0) * u128::from(expiring));
         let (expired, evicted) = (self.expired_count, self.evicted_count);
         KeyStats { keys: self.key_count as u64, expiring, expired, evicted, ttl_sum_ns }
     }
@@ -378,6 +380,7 @@ impl Kv {
         }
         assert_eq!(sums, (self.digest, self.key_count, self.used_bytes, self.deadlines.len()), "I1, I2");
         self.check_shares();
+        self.check_slot_sums();
     }
 
     // ---- what the families of commands are made of ----
@@ -436,7 +439,16 @@ impl Kv {
         self.digest = self.digest.wrapping_add(change);
         self.changes = self.changes.wrapping_add(1);
         self.shares.add_to_digest(key, change);
+        self.slot_sums.add_to_digest(position, change);
         self.scrub.on_change(position, key, change);
+    }
+
+    /// Counts `after` bytes for a key instead of `before`.
+    #[inline]
+    fn resize(&mut self, position: usize, key: &[u8], (before, after): (usize, usize)) {
+        self.used_bytes = self.used_bytes - before + after;
+        self.shares.resize(key, before, after);
+        self.slot_sums.resize(position, before, after);
     }
 
     /// Whether a write to `key` is to be applied: not while a snapshot is being installed that has not reached it.
@@ -482,11 +494,11 @@ impl Kv {
             return self.add_to_digest(position, key, digest.wrapping_sub(before));
         }
         let (before, change) = (item.indexed(), digest.wrapping_sub(item.digest()));
-        self.used_bytes = self.used_bytes - item.value().len_bytes() + text.len();
-        self.shares.resize(key, item.value().len_bytes(), text.len());
+        let bytes = (item.value().len_bytes(), text.len());
         self.garbage.take_fields(item);
         item.set_text(text, deadline);
         item.set_stamp(digest, self.history.current());
+        self.resize(position, key, bytes);
         self.add_to_digest(position, key, change);
         self.move_deadline((slot, key), before, deadline, name);
     }
@@ -506,6 +518,7 @@ impl Kv {
         self.used_bytes += size_of_item(&item);
         self.key_count += 1;
         self.shares.insert(key, size_of_item(&item));
+        self.slot_sums.resize(position, 0, size_of_item(&item));
         self.history.record_creation(key_digest);
         let deadline = item.deadline();
         self.tables[position].insert(key_digest, item);
@@ -521,6 +534,7 @@ impl Kv {
         self.used_bytes -= size_of_item(&item);
         self.key_count -= 1;
         self.shares.remove(key, size_of_item(&item));
+        self.slot_sums.resize(position, size_of_item(&item), 0);
         self.history.record_deletion(key_digest);
         self.move_deadline((slot, key), item.indexed(), None, None);
         self.garbage.take_fields(&mut item);
@@ -587,7 +601,7 @@ impl Kv {
         if !garbage.is_empty() {
             self.garbage = garbage;
         }
-        self.deadline_sum_ns = 0;
+        self.slot_sums.clear();
         self.history.record_flush();
         self.scrub = ScrubCursor::default();
         (self.digest, self.key_count, self.used_bytes) = (0, 0, 0);
@@ -672,7 +686,7 @@ impl Hash for Kv {
             used_bytes,
             shares: _,
             scrub: _,
-            deadline_sum_ns: _,
+            slot_sums: _,
             expired_count: _,
             evicted_count: _,
             history: _,

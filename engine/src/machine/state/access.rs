@@ -2,6 +2,7 @@
 
 use super::State;
 use crate::base::ids::{EntryId, LogIndex, Slot};
+use crate::base::scheduler::Budget;
 use crate::base::slots::hash_tag;
 use crate::base::time::LogTime;
 use crate::machine::answer::AnswerSink;
@@ -47,8 +48,8 @@ impl State {
     }
 
     /// See [`Kv::relocate`](crate::machine::keys::kv::Kv::relocate).
-    pub(crate) fn relocate(&mut self, walk: &mut Relocation) -> bool {
-        self.kv.relocate(walk)
+    pub(crate) fn relocate(&mut self, walk: &mut Relocation, budget: &mut Budget) -> bool {
+        self.kv.relocate(walk, budget)
     }
 
     /// Returns an index at or after the last entry that this replica has applied to `key`.

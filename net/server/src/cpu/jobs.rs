@@ -35,6 +35,7 @@ pub(super) enum Row {
     /// Connections that this turn's answers or sends let go on.
     Unblocked,
     Maintenance,
+    Compaction,
     Flush,
 }
 
@@ -55,6 +56,7 @@ impl Row {
         visit(Self::Feeds);
         visit(Self::Unblocked);
         visit(Self::Maintenance);
+        visit(Self::Compaction);
         visit(Self::Flush);
     }
 
@@ -78,6 +80,7 @@ impl Row {
             Self::Sink => cpu.database.as_ref().and_then(Database::wake_at),
             Self::Feeds => now_if(front.subscriptions.feeds.has_due()),
             Self::Maintenance => maintenance_wake_at(cpu),
+            Self::Compaction => now_if(cpu.upkeep.is_compacting()),
             Self::Unblocked | Self::Flush => None,
         }
     }
@@ -122,6 +125,10 @@ impl Row {
                 cpu.run_as(Job::Maintenance, Cpu::maintain);
                 false
             }
+            Self::Compaction if self.wake_at(cpu).is_some() => {
+                cpu.upkeep.compact(cpu.shard.engine_mut());
+                false
+            }
             Self::Flush => {
                 if let Some(batch) = cpu.shard.flush(&mut cpu.front) {
                     cpu.wal.write(batch);
@@ -129,7 +136,7 @@ impl Row {
                 cpu.front.end_turn(cpu.shard.remote_len());
                 false
             }
-            Self::Control | Self::Calls | Self::Watches | Self::Maintenance => false,
+            Self::Control | Self::Calls | Self::Watches | Self::Maintenance | Self::Compaction => false,
         }
     }
 }
@@ -170,11 +177,11 @@ fn resume_unblocked(Cpu { shard, front, buffers, .. }: &mut Cpu) -> bool {
     has_worked
 }
 
-fn maintenance_wake_at(Cpu { shard, front, meter, upkeep, drops, turns, .. }: &mut Cpu) -> Option<Instant> {
+fn maintenance_wake_at(Cpu { shard, front, meter, drops, turns, .. }: &mut Cpu) -> Option<Instant> {
     if front.events.take_new() || front.env.stage != Stage::Serving || shard.is_following() {
         meter.expect_change();
     }
-    let of_upkeep = if upkeep.is_compacting() { Instant(0) } else { meter.wake_at(shard.engine()) };
+    let of_meter = meter.wake_at(shard.engine());
     let dial_at = front.env.own.and_then(|_| front.peers.next_dial(&front.env.facts, front.env.id));
-    [Some(of_upkeep.max(turns.maintenance_at())), dial_at, drops.wake_at()].into_iter().flatten().min()
+    [Some(of_meter.max(turns.maintenance_at())), dial_at, drops.wake_at()].into_iter().flatten().min()
 }

@@ -2,7 +2,7 @@
 //! exceed their budget are closed before a report can evict a key.
 //!
 //! # Bounds
-//! Each maintenance loads three atomics and takes at most one step of compaction. Once a second it visits the connections and groups.
+//! Each maintenance loads three atomics. Once a second it visits the connections and groups.
 //! It visits the connections more often while they may exceed their budget, and for each report that asks for eviction.
 
 use std::time::Duration;
@@ -58,7 +58,6 @@ impl Upkeep {
         if std::mem::replace(&mut self.compactions, requested) != requested {
             self.compaction.begin();
         }
-        engine.compact(&mut self.compaction);
         if env.now.since(self.released_at) < IDLE_AFTER {
             return;
         }
@@ -73,7 +72,11 @@ impl Upkeep {
         }
     }
 
-    /// Whether the next maintenance has work.
+    pub(super) fn compact(&mut self, engine: &mut Engine) {
+        engine.compact(&mut self.compaction);
+    }
+
+    #[inline]
     pub(super) fn is_compacting(&self) -> bool {
         self.compaction.is_running()
     }

@@ -31,8 +31,7 @@ impl Kv {
         if !item.try_patch(len, bytes) {
             return false;
         }
-        self.used_bytes += len.saturating_sub(before);
-        self.shares.resize(key, before, len.max(before));
+        self.resize(position, key, (before, len.max(before)));
         self.settle_at((position, key_digest), key);
         true
     }

@@ -86,7 +86,8 @@ impl Kv {
             table @ (SlotKeys::Hashed(_) | SlotKeys::Sorted(_)) => *table = SlotKeys::default(),
         }
         while self.deadlines.discard_one() {}
-        (self.digest, self.key_count, self.used_bytes, self.deadline_sum_ns) = (0, 0, 0, 0);
+        (self.digest, self.key_count, self.used_bytes) = (0, 0, 0);
+        self.slot_sums.clear();
         (self.shares, self.garbage, self.unsettled) = Default::default();
         self.history.begin_entry(LogIndex(0));
     }

@@ -226,7 +226,7 @@ impl OwnedCollection {
 
     /// Copies the pages that `stripes` selects. `rank` runs through the records, then through the index. Returns whether it has
     /// reached the end.
-    pub(super) fn relocate(&mut self, stripes: &mut Stripes, rank: &mut usize) -> bool {
+    pub(super) fn relocate(&mut self, stripes: &mut Stripes<'_>, rank: &mut usize) -> bool {
         let mut first = 0;
         for tree in [&mut self.records].into_iter().chain(self.index.as_deref_mut()) {
             if let Some(next) = tree.relocate(rank.saturating_sub(first), stripes) {
@@ -527,6 +527,7 @@ impl Kv {
         let view = item.value().collection(kind)?;
         self.used_bytes = self.used_bytes - bytes + view.len_bytes();
         self.shares.resize(key, bytes, view.len_bytes());
+        self.slot_sums.resize(position, bytes, view.len_bytes());
         if view.len() == 0 {
             self.remove(key);
         } else if view.records().totals() != before {

@@ -24,7 +24,7 @@ impl Kv {
             let due = self.deadlines.count_due_in(database, moment.time);
             return answer.count(self.deadlines.len_in(database).saturating_sub(due));
         } else if command.op == Op::Count && command.number == MEAN_TTL_MS {
-            let mean = self.shares.of(database).deadline_sum_ns.checked_div(self.deadlines.len_in(database) as u128);
+            let mean = self.deadlines.sum_ns_in(database).checked_div(self.deadlines.len_in(database) as u128);
             let ttl_ns = mean.unwrap_or(0).saturating_sub(moment.time.0.into());
             return answer.int(i64::try_from(ttl_ns / 1_000_000).unwrap_or(i64::MAX));
         } else if command.op != Op::Scan {
@@ -99,7 +99,9 @@ impl Kv {
         self.digest = self.digest.wrapping_sub(share.digest);
         self.key_count -= flushed.len();
         self.used_bytes = self.used_bytes.saturating_sub(share.used_bytes);
-        self.deadline_sum_ns = self.deadline_sum_ns.saturating_sub(share.deadline_sum_ns);
+        let position = self.position(database.slot());
+        self.slot_sums.add_to_digest(position, share.digest.wrapping_neg());
+        self.slot_sums.resize(position, share.used_bytes, 0);
         self.garbage.append(&mut Garbage::of(&mut [flushed], self.deadlines.take(database)));
         self.history.record_flush();
         self.scrub = ScrubCursor::default();
@@ -180,7 +182,7 @@ mod tests {
             let (mut kv, expected) = (filled(others().chain(own(len))), filled(others()));
             kv.apply(Moment { time: LogTime(1) }, &Database::default().flush().command(), &mut AnswerSink::discard());
             kv.check();
-            let sums = |kv: &Kv| (kv.digest, kv.key_count, kv.used_bytes, kv.deadline_sum_ns);
+            let sums = |kv: &Kv| (kv.digest, kv.key_count, kv.used_bytes, kv.deadlines.sum_ns());
             assert_eq!(sums(&kv), sums(&expected), "{len} keys");
         }
     }

@@ -31,8 +31,7 @@ impl Kv {
         let item = self.tables[position].get_mut(key_digest, key).expect("the caller has looked it up");
         item.set_block_sum(None);
         let (before, result, after) = (size_of_item(item), item.edit(edit), size_of_item(item));
-        self.used_bytes = self.used_bytes - before + after;
-        self.shares.resize(key, before, after);
+        self.resize(position, key, (before, after));
         self.settle_at((position, key_digest), key);
         result
     }

@@ -305,7 +305,7 @@ impl Item {
     }
 
     /// Copies what `stripes` selects, of a collection from `rank` on. Returns whether the budget has sufficed.
-    pub(super) fn relocate(&mut self, stripes: &mut Stripes, rank: &mut usize) -> bool {
+    pub(super) fn relocate(&mut self, stripes: &mut Stripes<'_>, rank: &mut usize) -> bool {
         let large = match self.0.get_mut() {
             Pointee::Boxed(large) => large,
             Pointee::Bytes(flat) => {

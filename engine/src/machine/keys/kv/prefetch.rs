@@ -30,7 +30,7 @@ pub(crate) struct KeyPrefetcher<'a> {
     batch: [Option<(&'a SlotKeys, u64)>; BATCH_LEN],
     len: usize,
     /// For the keys of `batch` that get a deadline, if any does.
-    deadlines: Option<[Option<&'a Deadlines>; BATCH_LEN]>,
+    deadlines: Option<[Option<(&'a Deadlines, Slot)>; BATCH_LEN]>,
 }
 
 impl<'a> KeyPrefetcher<'a> {
@@ -39,10 +39,10 @@ impl<'a> KeyPrefetcher<'a> {
         Self { batch: [None; BATCH_LEN], len: 0, deadlines: None }
     }
 
-    /// Announces that the next key gets a deadline in `kv`.
+    /// Announces that the next key gets a deadline in a slot of `kv`.
     #[inline]
-    pub(crate) fn expect_deadline(&mut self, kv: &'a Kv) {
-        self.deadlines.get_or_insert_default()[self.len] = Some(&kv.deadlines);
+    pub(crate) fn expect_deadline(&mut self, kv: &'a Kv, slot: Slot) {
+        self.deadlines.get_or_insert_default()[self.len] = Some((&kv.deadlines, slot));
     }
 
     #[inline]

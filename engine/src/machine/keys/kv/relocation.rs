@@ -3,22 +3,25 @@
 //! Contents and digests stay as they are. The pages of large hashes are not moved.
 //!
 //! # Bounds
-//! A step ends when its budget is spent, also within a collection. A string is copied whole.
+//! A slice ends when its budget is spent, also within a collection. A string is copied whole, and so is a small slot.
 
-use super::{Kv, digest_of_key};
+use super::{Item, Kv, SlotKeys, digest_of_key};
 use crate::base::ids::Slot;
+use crate::base::scheduler::Budget;
 use crate::machine::keys::key::Key;
 
 /// The size of a stripe, which is that of the allocator's pages for values of some kilobytes.
 const STRIPE_BITS: u32 = 19;
-/// A unit is a slot, a key or a page that is looked at, or this many bytes that are copied.
-const BYTES_PER_UNIT: usize = 2 << 10;
-const STEP_UNITS: usize = 512;
+/// Key order only serves to resume within a slot. One with no more bytes is moved at once, which is faster than sorting it.
+const SMALL_SLOT_BYTES: usize = 64 << 10;
+/// How many names of a larger slot are looked up at a time.
+const NAMES_LEN: usize = 128;
 
 /// A walk through the keys of a group.
 #[derive(Debug, Default)]
 pub(crate) struct Relocation {
-    stripes: Stripes,
+    period: usize,
+    offset: usize,
     slot: u16,
     /// The last key of that slot that is done.
     after: Option<Key>,
@@ -26,67 +29,78 @@ pub(crate) struct Relocation {
     rank: usize,
 }
 
-/// Which values move, and the budget that is left.
-#[derive(Debug, Default)]
-pub(super) struct Stripes {
+/// Which values move, and the budget for that.
+#[derive(Debug)]
+pub(super) struct Stripes<'a> {
     period: usize,
     offset: usize,
-    units: usize,
+    budget: &'a mut Budget,
 }
 
-impl Stripes {
+impl Stripes<'_> {
     /// Whether these bytes are to be copied. Charges the budget for that.
     pub(super) fn selects(&mut self, bytes: &[u8]) -> bool {
         let is_selected = ((bytes.as_ptr().addr() >> STRIPE_BITS) + self.offset).is_multiple_of(self.period);
-        self.spend(1 + if is_selected { bytes.len() / BYTES_PER_UNIT } else { 0 });
+        self.budget.spend_bytes(if is_selected { bytes.len() } else { 0 });
         is_selected
     }
 
     pub(super) fn is_spent(&self) -> bool {
-        self.units == 0
-    }
-
-    fn spend(&mut self, units: usize) {
-        self.units = self.units.saturating_sub(units);
+        self.budget.is_spent()
     }
 }
 
 impl Relocation {
-    /// Grants the budget of a step, which empties one of `period` stripes. `offset` chooses it.
-    pub(crate) fn begin_step(&mut self, period: usize, offset: usize) {
-        self.stripes = Stripes { period, offset, units: STEP_UNITS };
+    /// Has it empty one of `period` stripes. `offset` chooses it.
+    pub(crate) fn select(&mut self, period: usize, offset: usize) {
+        (self.period, self.offset) = (period, offset);
     }
 
-    /// Prepares for another group, with the rest of the budget.
+    /// Prepares for another group.
     pub(crate) fn rewind(&mut self) {
         (self.slot, self.after, self.rank) = (0, None, 0);
+    }
+
+    /// Goes on within a slot. Returns whether it has reached the end.
+    fn walk_in_order(&mut self, table: &mut SlotKeys, budget: &mut Budget) -> bool {
+        let mut stripes = Stripes { period: self.period, offset: self.offset, budget };
+        let items = table.sorted_after(self.after.as_ref().map(Key::as_bytes));
+        let keys: Vec<Key> = items.take(NAMES_LEN).map(|item| Key::new(item.key())).collect();
+        let is_last = keys.len() < NAMES_LEN;
+        for key in keys {
+            let item = table.get_mut(digest_of_key(key.as_bytes()), key.as_bytes());
+            if stripes.is_spent() || item.is_some_and(|item| !item.relocate(&mut stripes, &mut self.rank)) {
+                return false;
+            }
+            (self.after, self.rank) = (Some(key), 0);
+        }
+        is_last
     }
 }
 
 impl Kv {
-    /// Goes on with a walk until its budget is spent; returns whether it has reached the end.
-    pub(crate) fn relocate(&mut self, walk: &mut Relocation) -> bool {
+    /// Goes on with a walk until the budget is spent; returns whether it has reached the end.
+    pub(crate) fn relocate(&mut self, walk: &mut Relocation, budget: &mut Budget) -> bool {
         walk.slot = walk.slot.max(self.slots.first.0);
         while walk.slot <= self.slots.last.0 {
-            if walk.stripes.is_spent() {
+            if budget.is_spent() {
                 return false;
             }
-            let (position, wanted) = (self.position(Slot(walk.slot)), walk.stripes.units);
-            let table = &mut self.tables[position];
-            let items = table.sorted_after(walk.after.as_ref().map(Key::as_bytes));
-            let keys: Vec<Key> = items.take(wanted).map(|item| Key::new(item.key())).collect();
-            let is_last = keys.len() < wanted;
-            for key in keys {
-                let item = table.get_mut(digest_of_key(key.as_bytes()), key.as_bytes());
-                if walk.stripes.is_spent() || item.is_some_and(|it| !it.relocate(&mut walk.stripes, &mut walk.rank)) {
-                    return false;
-                }
-                (walk.after, walk.rank) = (Some(key), 0);
+            let position = self.position(Slot(walk.slot));
+            let (table, bytes) = (&mut self.tables[position], self.slot_sums.used_bytes(position));
+            if let (SlotKeys::Hashed(items), ..=SMALL_SLOT_BYTES) = (&mut *table, bytes) {
+                let mut unlimited = Budget::UNLIMITED;
+                let mut stripes = Stripes { period: walk.period, offset: walk.offset, budget: &mut unlimited };
+                items.iter().for_each(Item::prefetch_head);
+                items.iter_mut().for_each(|item| _ = item.relocate(&mut stripes, &mut 0));
+                budget.spend(items.len());
+                budget.spend_bytes(bytes);
+            } else if walk.walk_in_order(table, budget) {
+                budget.spend(1);
+            } else {
+                continue;
             }
-            if is_last {
-                (walk.slot, walk.after, walk.rank) = (walk.slot + 1, None, 0);
-            }
-            walk.stripes.spend(1);
+            (walk.slot, walk.after, walk.rank) = (walk.slot + 1, None, 0);
         }
         true
     }
@@ -103,6 +117,12 @@ mod tests {
     use crate::machine::command::{Command, Op};
     use crate::machine::keys::kv::{Kind, Moment, OwnedValue, Value, tree::PAGES_VISITED};
 
+    const STEPS: usize = 512;
+
+    fn of_all_stripes() -> Relocation {
+        Relocation { period: 1, ..Relocation::default() }
+    }
+
     fn empty() -> Kv {
         Kv::new(SlotMap::new(1).unwrap().slots_of(GroupId(0)))
     }
@@ -113,7 +133,10 @@ mod tests {
 
     #[test]
     fn every_string_moves_in_bounded_steps_and_nothing_changes() {
-        let (mut kv, keys) = (empty(), (0..1500).map(|n| format!("{{a}}{n}")).collect::<Vec<_>>());
+        let (mut kv, keys) = (
+            empty(),
+            (0..2000).map(|n| if n < 1500 { format!("{{a}}{n}") } else { format!("{n}") }).collect::<Vec<_>>(),
+        );
         for (n, key) in keys.iter().enumerate() {
             kv.put_text(key.as_bytes(), &vec![7; [10, 5000][n % 2]], (n % 3 == 0).then_some(LogTime(1 << 40)));
         }
@@ -124,13 +147,11 @@ mod tests {
             Value::Hash(_) | Value::Collection(_) => unreachable!(),
         };
         let (digest, before) = (kv.digest(), keys.iter().map(|key| address(&kv, key)).collect::<Vec<_>>());
-        let (mut walk, mut steps) = (Relocation::default(), 1);
-        walk.begin_step(1, 0);
-        while !kv.relocate(&mut walk) {
-            walk.begin_step(1, 0);
+        let (mut walk, mut steps) = (of_all_stripes(), 1);
+        while !kv.relocate(&mut walk, &mut Budget::of_steps(STEPS)) {
             steps += 1;
         }
-        assert!(steps > (16_384 + 1500 + 1000) / STEP_UNITS, "{steps} steps");
+        assert!(steps > (16_384 + 1500 + 1000) / STEPS, "{steps} steps");
         assert!(keys.iter().zip(before).all(|(key, before)| address(&kv, key) != before));
         assert_eq!(kv.digest(), digest);
         kv.check();
@@ -149,16 +170,15 @@ mod tests {
             let records = set.records().iter().chain(set.index().unwrap().iter());
             records.map(|(name, _)| name.as_ptr().addr()).collect::<Vec<_>>()
         };
-        let (digest, mut walk, mut before, mut moved) = (kv.digest(), Relocation::default(), addresses(&kv), 0);
+        let (digest, mut walk, mut before, mut moved) = (kv.digest(), of_all_stripes(), addresses(&kv), 0);
         let mut is_done = false;
         while !is_done {
             let visited = PAGES_VISITED.get();
-            walk.begin_step(1, 0);
-            is_done = kv.relocate(&mut walk);
+            is_done = kv.relocate(&mut walk, &mut Budget::of_steps(STEPS));
             assert_eq!(PAGES_VISITED.get(), visited);
             let after = addresses(&kv);
             let count = before.iter().zip(&after).filter(|(old, new)| old != new).count();
-            assert!(count <= STEP_UNITS, "{count} pages");
+            assert!(count <= STEPS, "{count} pages");
             (before, moved) = (after, moved + count);
         }
         assert_eq!((moved, kv.digest()), (2 * MEMBER_COUNT, digest));
@@ -167,7 +187,7 @@ mod tests {
 
     #[test]
     fn an_appended_string_moves_to_a_block_of_the_same_size() {
-        let (mut kv, mut walk) = (empty(), Relocation::default());
+        let (mut kv, mut walk) = (empty(), of_all_stripes());
         for (op, len) in [(Op::Set, 4000), (Op::Append, 1)] {
             apply(&mut kv, &Command { value: &vec![7; len], ..Command::new(op, b"k") });
         }
@@ -178,9 +198,7 @@ mod tests {
             })
         };
         let before = capacity(&mut kv);
-        while !kv.relocate(&mut walk) {
-            walk.begin_step(1, 0);
-        }
+        while !kv.relocate(&mut walk, &mut Budget::of_steps(1)) {}
         assert_eq!(capacity(&mut kv), before);
     }
 

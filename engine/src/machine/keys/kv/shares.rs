@@ -14,7 +14,6 @@ pub(super) struct Share {
     pub(super) digest: u64,
     pub(super) key_count: usize,
     pub(super) used_bytes: usize,
-    pub(super) deadline_sum_ns: u128,
 }
 
 impl Shares {
@@ -27,7 +26,7 @@ impl Shares {
     }
 
     #[inline]
-    pub(super) fn update(&mut self, key: &[u8], update: impl FnOnce(&mut Share)) {
+    fn update(&mut self, key: &[u8], update: impl FnOnce(&mut Share)) {
         if let Some(database) = Database::of_key(key) {
             update(&mut self.0.get_or_insert_default()[usize::from(database.number())]);
         }
@@ -54,12 +53,12 @@ impl Shares {
         self.update(key, |it| it.used_bytes = it.used_bytes.saturating_sub(before) + after);
     }
 
-    /// Takes what `source` has in `slots`, but for the deadlines, which the caller adds anew.
+    /// Takes what `source` has in `slots`.
     pub(super) fn inherit(&mut self, source: &mut Self, slots: SlotRange) {
         for database in Database::all().filter(|database| slots.contains(database.slot())) {
             let share = source.take(database);
             if share.key_count > 0 {
-                self.update(database.prefix(), |own| *own = Share { deadline_sum_ns: 0, ..share });
+                self.update(database.prefix(), |own| *own = share);
             }
         }
     }
@@ -69,15 +68,19 @@ impl Kv {
     /// Recomputes the shares and compares (I1).
     pub(super) fn check_shares(&self) {
         for database in Database::all().filter(|database| self.slots.contains(database.slot())) {
-            let (slot, mut share) = (database.slot(), Share::default());
+            let (slot, mut share, mut sum_ns) = (database.slot(), Share::default(), 0);
             for item in self.table(slot).iter().filter(|item| item.key().starts_with(database.prefix())) {
                 let name = digest_of_name(item.key(), self.deadlines.name_of(slot, item).unwrap_or(0));
                 share.digest = share.digest.wrapping_add(item.digest()).wrapping_add(name);
                 share.key_count += 1;
                 share.used_bytes += size_of_item(item);
-                share.deadline_sum_ns += item.deadline().map_or(0, |deadline| u128::from(deadline.0));
+                sum_ns += item.deadline().map_or(0, |deadline| u128::from(deadline.0));
             }
-            assert_eq!(share, self.shares.of(database), "I1: {database:?}");
+            assert_eq!(
+                (share, sum_ns),
+                (self.shares.of(database), self.deadlines.sum_ns_in(database)),
+                "I1: {database:?}"
+            );
         }
     }
 }

@@ -246,6 +246,7 @@ fn assert_deadlines(kv: &Kv, model: &BTreeMap<Vec<u8>, (LogTime, i64)>, time: Lo
     kv.check();
     let sorted: BTreeSet<_> = model.iter().map(|(key, (due, name))| (*due, slot_of(key), key.clone(), *name)).collect();
     assert_eq!(kv.next_deadline(), sorted.first().map(|entry| entry.0));
+    assert_eq!(kv.deadlines.sum_ns(), sorted.iter().map(|entry| u128::from(entry.0.0)).sum::<u128>());
     let expected: Vec<_> = sorted.into_iter().filter(|entry| entry.0 <= time).collect();
     assert_eq!(kv.live_count(Moment { time }), kv.key_count() - expected.len());
     for max in [5, usize::MAX] {
@@ -657,7 +658,7 @@ fn prefetching_deadlines_takes_new_plain_and_expiring_keys() {
     for (number, key) in (0_u64..).zip(&keys) {
         let mut prefetcher = KeyPrefetcher::new();
         for key in &keys {
-            prefetcher.expect_deadline(&kv);
+            prefetcher.expect_deadline(&kv, slot_of(key));
             prefetcher.push(&kv, slot_of(key), key);
         }
         prefetcher.flush();

@@ -153,7 +153,7 @@ impl Tree {
 
     /// Copies the pages that `stripes` selects, from that of `rank` on, and reads no other. Returns the rank at which the budget has
     /// run out, if it has.
-    pub(super) fn relocate(&mut self, rank: usize, stripes: &mut Stripes) -> Option<usize> {
+    pub(super) fn relocate(&mut self, rank: usize, stripes: &mut Stripes<'_>) -> Option<usize> {
         if rank < self.totals.len { self.root.relocate(rank, stripes) } else { None }
     }
 
@@ -292,7 +292,7 @@ impl Node {
     }
 
     /// See [`Tree::relocate`].
-    fn relocate(&mut self, rank: usize, stripes: &mut Stripes) -> Option<usize> {
+    fn relocate(&mut self, rank: usize, stripes: &mut Stripes<'_>) -> Option<usize> {
         match self {
             _ if stripes.is_spent() => return Some(rank),
             Self::Leaf(page) => {

@@ -2,7 +2,8 @@
 
 use core::ops::{Index, IndexMut};
 
-const CHUNK_LEN: usize = 1024;
+/// Each of the many heaps has a last chunk that is partly empty.
+const CHUNK_LEN: usize = 128;
 /// An only chunk of at most this capacity stays when it becomes empty.
 const KEPT_LEN_MAX: usize = 4;
 
@@ -28,7 +29,11 @@ impl<T> Chunks<T> {
     pub(super) fn push(&mut self, element: T) {
         match self.0.last_mut() {
             Some(last) if last.len() < CHUNK_LEN => last.push(element),
-            Some(_) | None => self.0.push(vec![element]),
+            Some(_) => {
+                self.0.push(Vec::with_capacity(CHUNK_LEN));
+                self.push(element);
+            }
+            None => self.0.push(vec![element]),
         }
     }
 
@@ -38,6 +43,10 @@ impl<T> Chunks<T> {
         let is_kept = matches!(&self.0[..], [only] if only.capacity() <= KEPT_LEN_MAX);
         self.0.pop_if(|last| last.is_empty() && !is_kept);
         element
+    }
+
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut T> {
+        self.0.iter_mut().flatten()
     }
 
     pub(super) fn into_elements(self) -> impl Iterator<Item = T> {

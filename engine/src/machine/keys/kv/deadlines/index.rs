@@ -1,4 +1,4 @@
-//! Keys that have a deadline, as an indexed heap ordered by deadline, slot and key.
+//! Keys of a block of slots that have a deadline, as an indexed heap ordered by deadline, slot and key.
 //!
 //! An item holds the handle of its entry, so changing a deadline takes no search. It takes O(log n) steps at worst, and
 //! a few for a random key, because most nodes are leaves. The layout differs between replicas; the order does not.
@@ -6,11 +6,9 @@
 //! # Invariants
 //! - H1. No node precedes its parent.
 //! - H2. There are as many nodes as entries, and `entries[nodes[at].handle].at == at`.
-//! - H3. `earliest` is the deadline of the first node.
+//! - H3. `front` is that of the first node, and `sum_ns` the sum of all deadlines.
 
-use core::cmp::Reverse;
 use core::ops::Range;
-use std::collections::BinaryHeap;
 
 use super::chunks::Chunks;
 use crate::base::ids::Slot;
@@ -23,11 +21,14 @@ const ARITY: usize = 4;
 
 /// The position of a key's entry.
 pub(in crate::machine) type Handle = u32;
+/// What orders nodes, unless they are of one slot.
+pub(super) type Front = (LogTime, Slot);
 
 #[derive(Debug, Default)]
 pub(super) struct Heap {
-    /// Every request needs it, and the first node is two cache misses away.
-    earliest: Option<LogTime>,
+    /// Every change needs it, and the first node is two cache misses away.
+    front: Option<Front>,
+    sum_ns: u128,
     nodes: Chunks<Node>,
     entries: Chunks<Entry>,
 }
@@ -54,9 +55,13 @@ impl Heap {
     }
 
     #[inline]
-    pub(super) fn earliest(&self) -> Option<LogTime> {
-        debug_assert_eq!(self.earliest, self.nodes.get(0).map(|node| node.deadline), "H3");
-        self.earliest
+    pub(super) fn front(&self) -> Option<Front> {
+        debug_assert_eq!(self.front, self.nodes.get(0).map(|node| (node.deadline, node.slot)), "H3");
+        self.front
+    }
+
+    pub(super) fn sum_ns(&self) -> u128 {
+        self.sum_ns
     }
 
     /// Loads the entry of a handle. `None` stands for a new key, which is added after the last entry.
@@ -90,19 +95,16 @@ impl Heap {
         self.entries.get(handle as usize).map(|entry| (self.nodes[entry.at].slot, entry.key.as_bytes()))
     }
 
-    /// Iterates in order over the deadlines at or before `time`, with slot, key and name. Cost: O(k log k) for k of them.
-    pub(super) fn due(&self, time: LogTime) -> impl Iterator<Item = (LogTime, Slot, &[u8], i64)> {
-        let candidate = move |at: usize| {
-            let node = self.nodes.get(at).filter(|node| node.deadline <= time)?;
-            let entry = self.entry(*node);
-            Some(Reverse((node.deadline, node.slot, entry.key.as_bytes(), entry.name, at)))
-        };
-        let mut frontier: BinaryHeap<_> = candidate(0).into_iter().collect();
-        core::iter::from_fn(move || {
-            let Reverse((deadline, slot, key, name, at)) = frontier.pop()?;
-            frontier.extend(self.children(at).filter_map(candidate));
-            Some((deadline, slot, key, name))
-        })
+    /// Iterates over the children of a node whose deadlines are at or before `time`, with their positions.
+    pub(super) fn due_children(&self, at: usize, time: LogTime) -> impl Iterator<Item = (usize, Front)> {
+        let children = self.children(at).map(|child| (child, (self.nodes[child].deadline, self.nodes[child].slot)));
+        children.filter(move |(_, (deadline, _))| *deadline <= time)
+    }
+
+    /// Returns the key of a node, and the name of its deadline.
+    pub(super) fn named_key(&self, at: usize) -> (&[u8], i64) {
+        let entry = self.entry(self.nodes[at]);
+        (entry.key.as_bytes(), entry.name)
     }
 
     /// Counts the deadlines at or before `time`. Cost: O(their number).
@@ -122,6 +124,7 @@ impl Heap {
         let at = self.len();
         let handle = Handle::try_from(at).expect("a group has fewer than 2^32 deadlines");
         let node = Node { deadline, slot, handle };
+        self.sum_ns += u128::from(deadline.0);
         self.entries.push(Entry { key, name, at });
         self.nodes.push(node);
         self.sift(at, node);
@@ -133,12 +136,15 @@ impl Heap {
         entry.name = name;
         let at = entry.at;
         let node = Node { deadline, ..self.nodes[at] };
-        if deadline >= self.nodes[at].deadline { self.sink(at, node) } else { self.sift(at, node) }
+        let before = self.nodes[at].deadline;
+        self.sum_ns = self.sum_ns.saturating_sub(before.0.into()) + u128::from(deadline.0);
+        if deadline >= before { self.sink(at, node) } else { self.sift(at, node) }
     }
 
     /// Removes an entry. The last one takes over its handle.
     pub(super) fn remove(&mut self, handle: Handle) {
         let at = self.entries[handle as usize].at;
+        self.sum_ns = self.sum_ns.saturating_sub(self.nodes[at].deadline.0.into());
         if let Some(last) = self.pop_node()
             && last.handle != handle
         {
@@ -155,12 +161,26 @@ impl Heap {
     /// Frees one entry of an index that is garbage. Returns whether there was one.
     pub(super) fn discard_one(&mut self) -> bool {
         self.entries.pop();
-        self.pop_node().is_some()
+        self.pop_node().inspect(|node| self.sum_ns = self.sum_ns.saturating_sub(node.deadline.0.into())).is_some()
+    }
+
+    /// Puts all deadlines `delay_ns` later, which keeps their order.
+    pub(super) fn delay(&mut self, delay_ns: u64) {
+        self.sum_ns = 0;
+        for node in self.nodes.iter_mut() {
+            node.deadline = node.deadline.after(delay_ns);
+            self.sum_ns += u128::from(node.deadline.0);
+        }
+        self.front = self.front.map(|(deadline, slot)| (deadline.after(delay_ns), slot));
+    }
+
+    pub(super) fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        (0..self.len()).map(|handle| self.entries[handle].key.as_bytes())
     }
 
     /// Returns handle, deadline, slot, key and name of all entries, in the order of their handles.
     pub(super) fn into_entries(self) -> impl Iterator<Item = (Handle, LogTime, Slot, Key, i64)> {
-        let Self { nodes, entries, earliest: _ } = self;
+        let Self { nodes, entries, front: _, sum_ns: _ } = self;
         entries.into_elements().map(move |Entry { key, name, at }| {
             let Node { deadline, slot, handle } = nodes[at];
             (handle, deadline, slot, key, name)
@@ -169,7 +189,7 @@ impl Heap {
 
     fn pop_node(&mut self) -> Option<Node> {
         if self.len() == 1 {
-            self.earliest = None;
+            self.front = None;
         }
         self.nodes.pop()
     }
@@ -211,7 +231,7 @@ impl Heap {
 
     fn place(&mut self, at: usize, node: Node) {
         if at == 0 {
-            self.earliest = Some(node.deadline);
+            self.front = Some((node.deadline, node.slot));
         }
         self.nodes[at] = node;
         self.entries[node.handle as usize].at = at;

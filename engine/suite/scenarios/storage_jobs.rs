@@ -1,0 +1,150 @@
+//! Checkpoints, backups and compaction take what the scheduler grants them.
+
+use quorate_engine::engine::Compaction;
+use quorate_engine::scheduler::{self, Backlog, Job};
+use quorate_engine::testing::cluster::Cluster;
+use quorate_engine::testing::disk::MemoryDisk;
+use quorate_engine::versions::Versions;
+use quorate_engine::wal::backup::GroupBackup;
+use quorate_engine::wal::{Batch, Disk, Limits, Log, Mode, Recorder, Writer};
+
+use crate::support::{A, G, config, warm};
+
+const KEY_COUNT: usize = 400;
+const VALUE: [u8; 1000] = [7; _];
+
+fn filled() -> Cluster {
+    let mut cluster = warm(config());
+    for key in 0..KEY_COUNT {
+        cluster.set(key.to_string().as_bytes(), &VALUE);
+        cluster.settle();
+    }
+    cluster
+}
+
+fn begin_turn(cluster: &mut Cluster, steps: usize) {
+    let (now, limits) = (cluster.now(), scheduler::Limits::Steps { foreground: steps, background: steps });
+    cluster.engine_mut(A).scheduler().begin_turn(now, limits);
+}
+
+/// Begins a turn whose background another job has used up.
+fn begin_spent_turn(cluster: &mut Cluster) {
+    begin_turn(cluster, 1);
+    let scheduler = cluster.engine_mut(A).scheduler();
+    let slice = scheduler.try_enter(Job::Freeing, Backlog::NONE).expect("it is the first");
+    scheduler.budget().exhaust();
+    scheduler.leave(slice);
+}
+
+/// The write-ahead log of node A, on a disk that takes no time.
+struct Wal {
+    recorder: Recorder,
+    versions: Versions,
+    writer: Writer,
+    disk: MemoryDisk,
+}
+
+impl Wal {
+    fn start(cluster: &mut Cluster, limits: Limits) -> Self {
+        let (mut disk, mut versions) = (MemoryDisk::default(), Versions::new(""));
+        let recorder = Recorder::start((cluster.engine_mut(A), &mut versions), (Mode::Sync, limits), Log::default());
+        Self { recorder, versions, writer: Writer::create(&mut disk).expect("an empty disk"), disk }
+    }
+
+    /// Returns how many bytes the turn has written.
+    fn end_turn(&mut self, cluster: &mut Cluster) -> usize {
+        let (now, engine) = (cluster.now(), cluster.engine_mut(A));
+        let Some(mut batch) = self.recorder.end_turn(engine, &mut self.versions, now) else { return 0 };
+        let bytes = batch.records().len();
+        self.writer.append(&mut self.disk, &mut batch).expect("the disk has room");
+        self.recorder.on_synced(engine, &mut self.versions, now, batch);
+        bytes
+    }
+
+    /// Returns how many turns the rest of the checkpoint takes.
+    fn finish_checkpoint(&mut self, cluster: &mut Cluster, steps: usize) -> usize {
+        let is_done = |_: &usize| {
+            begin_turn(cluster, steps);
+            self.end_turn(cluster) == 0
+        };
+        (0..1000).find(is_done).expect("it ends")
+    }
+}
+
+#[test]
+fn a_checkpoint_waits_for_its_slice_and_takes_as_much_as_that_grants() {
+    let turns = [1, 4096].map(|steps| {
+        let mut cluster = filled();
+        let mut wal = Wal::start(&mut cluster, Limits::default());
+        begin_spent_turn(&mut cluster);
+        assert!(wal.end_turn(&mut cluster) < VALUE.len());
+        assert!(wal.recorder.wake_at(&wal.versions).is_some_and(|at| at <= cluster.now()), "it stays due");
+        wal.finish_checkpoint(&mut cluster, steps)
+    });
+    assert!(turns[0] > 50 && turns[1] < 5, "{turns:?}");
+}
+
+#[test]
+fn a_checkpoint_keeps_up_with_large_entries_on_the_least_budget() {
+    const ENTRY_BYTES: usize = 64 << 10;
+    let mut cluster = filled();
+    let mut wal = Wal::start(&mut cluster, Limits { file_bytes: 1, ..Limits::default() });
+    wal.finish_checkpoint(&mut cluster, 4096);
+    let mut turns_with_two_files = 0;
+    for _ in 0..200 {
+        begin_turn(&mut cluster, 4096);
+        cluster.set(b"large", &vec![7; ENTRY_BYTES]);
+        cluster.settle();
+        begin_turn(&mut cluster, 1);
+        wal.end_turn(&mut cluster);
+        let files = wal.disk.files().expect("the disk is in memory");
+        turns_with_two_files += usize::from(files.len() > 1);
+        if !files.contains(&0) {
+            // Chunks of the least size would take more than 80.
+            return assert!(turns_with_two_files < 60, "{turns_with_two_files} turns");
+        }
+    }
+    panic!("the first file is still there");
+}
+
+#[test]
+fn the_pages_of_a_backup_end_with_the_budget() {
+    let mut cluster = filled();
+    let pages = [1, 4096].map(|steps| {
+        let (mut batch, mut cursor, mut count) = (Batch::default(), None::<Vec<u8>>, 0);
+        while count == 0 || cursor.is_some() {
+            begin_turn(&mut cluster, steps);
+            let (now, mut page) = (cluster.now(), Batch::default());
+            cursor = cluster.engine_mut(A).read_backup(now, (G, cursor.as_deref()), &mut page).expect("it leads");
+            batch.extend(page.records());
+            count += 1;
+        }
+        let mut disk = MemoryDisk::default();
+        Writer::create(&mut disk).and_then(|mut writer| writer.append(&mut disk, &mut batch)).expect("it has room");
+        assert_eq!(GroupBackup::read(&mut disk).expect("it is whole").key_count(), KEY_COUNT);
+        count
+    });
+    assert!(pages[0] > 10 && pages[1] == 2, "{pages:?}");
+}
+
+#[test]
+fn compaction_waits_for_its_slice_and_takes_as_much_as_that_grants() {
+    let (mut cluster, mut compaction) = (filled(), Compaction::default());
+    let turns = [64, 1 << 20].map(|steps| {
+        compaction.begin();
+        for _ in 0..1000 {
+            begin_spent_turn(&mut cluster);
+            cluster.engine_mut(A).compact(&mut compaction);
+            // The rotation begins anew.
+            (0..2).for_each(|_| begin_turn(&mut cluster, 1));
+        }
+        let is_done = |_: &usize| {
+            begin_turn(&mut cluster, steps);
+            cluster.engine_mut(A).compact(&mut compaction);
+            !compaction.is_running()
+        };
+        (1..10_000).find(is_done).expect("it ends")
+    });
+    assert!(turns[0] > 1000 && turns[1] == 4, "{turns:?}");
+    cluster.check();
+}
