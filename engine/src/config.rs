@@ -332,7 +332,7 @@ impl Settings {
         self.is_resending
     }
 
-    /// Lets snapshots exceed `copy_rate` while this CPU serves no clients.
+    /// Lets snapshots exceed `copy_rate` with the time that requests leave.
     #[doc(hidden)]
     #[must_use]
     pub fn with_adaptive_copy_rate(self, has_adaptive_copy_rate: bool) -> Self {

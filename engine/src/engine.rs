@@ -23,6 +23,7 @@ mod alarms;
 mod compat;
 mod containment;
 mod content;
+mod copies;
 mod cutover;
 mod deferred;
 #[cfg(feature = "embed")]
@@ -333,11 +334,8 @@ impl Engine {
         if has_batch {
             self.release_batch(now);
         }
-        if self.shared.pace.is_review_due(now) {
-            self.review_pace(now);
-        }
         self.run_background(now);
-        while let Some(position) = self.dirty.pop() {
+        while let Some(position) = self.pop_dirty(now) {
             self.guard(position, |group, shared| group.end_turn(shared, now));
             self.groups[position].take_garbage(&mut self.shared.garbage);
             self.shared.outboxes.end_turn(&mut self.groups, position);
@@ -380,6 +378,9 @@ impl Engine {
         if !self.shared.sweeps.is_empty() {
             of_groups = earlier(of_groups, self.sweep_paused_until());
         }
+        if self.shared.pace.has_work(&self.shared.settings) {
+            of_groups = Some(Instant(0));
+        }
         let of_links = earlier(self.shared.links.next_due(), self.shared.fanout.next_at());
         let alarm_at = earlier(earlier(of_groups, of_links), self.shared.waiting.timers.next_at());
         (alarm_at, earlier(alarm_at, self.scrub.wake_at()))
@@ -391,6 +392,7 @@ impl Engine {
         !self.dirty.is_empty()
             || !self.shared.garbage.is_empty()
             || self.has_due_sweep()
+            || self.shared.pace.has_work(&self.shared.settings)
             || !self.shared.outputs.is_empty()
             || self.has_ready_evaluations()
             || self.deferred.as_ref().is_some_and(|due| !due.is_empty())

@@ -115,7 +115,7 @@ pub(crate) struct Shared {
     pub(crate) links: Links,
     /// Which of them get entries at once.
     pub(crate) fanout: Fanout,
-    /// When the next chunk of a snapshot may leave.
+    /// Which copy takes the next step, and when.
     pub(crate) pace: Pace,
     pub(crate) quorums: SharedQuorums,
     pub(crate) evaluations: SharedEvaluations,

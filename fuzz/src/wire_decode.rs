@@ -5,8 +5,13 @@
 //! 1. The frames found, and whether the stream is refused, do not depend on how it was cut into pieces.
 //! 2. Each frame is canonical: encoding it gives the bytes that it was read from.
 //! 3. Decoding single frames agrees with reading the stream.
+//! 4. Fragments give runs of their announced length. Every chunk counts as one, since few inputs would find their stream.
 
-use quorate::wire::{BodyLimits, DecodeError, FrameReader, HEADER_BYTES, MAGIC, Stage, WIRE_VERSION, decode};
+use quorate::wire::fragments::{Part, Reassembly};
+use quorate::wire::{
+    Body, BodyLimits, DecodeError, Frame, FrameReader, HEADER_BYTES, MAGIC, Stage, WIRE_VERSION, decode,
+};
+use quorate_engine::message::{Chunk, Message, StreamId};
 
 /// Runs all checks.
 ///
@@ -23,19 +28,31 @@ pub fn check(data: &[u8]) {
     assert_eq!(whole, run(&stream, stage, usize::from(*piece) + 1), "cut into pieces of {}", usize::from(*piece) + 1);
     assert_eq!(whole, run(&stream, stage, 1), "cut into single bytes");
 
-    let mut rest = &stream[..];
+    let (mut rest, mut runs) = (&stream[..], Reassembly::default());
     for frame in &whole.frames {
         let (decoded, taken) = decode(rest, stage, &LIMITS).expect("the reader took it");
         let mut again = Vec::new();
         decoded.encode(&mut again);
         assert_eq!(again, rest[..taken], "a frame has two encodings");
         assert_eq!(&again, frame);
+        reassemble(&mut runs, &decoded);
         rest = &rest[taken..];
     }
     match decode(rest, stage, &LIMITS) {
         Ok(_) => panic!("the reader left a whole frame behind"),
         Err(DecodeError::Truncated { .. }) => assert!(!whole.is_refused, "a truncated frame was refused"),
         Err(_) => assert!(whole.is_refused, "not refused by the reader"),
+    }
+}
+
+fn reassemble(runs: &mut Reassembly, frame: &Frame<'_>) {
+    if let Body::Message(Message::Chunk(chunk)) = frame.body
+        && let message = Message::Chunk(Chunk { stream: StreamId(u64::MAX), ..chunk })
+        && let Some(Part::Fragment(fragment)) = Part::of(frame.about.group, &message)
+        && let Ok(Some(run)) = runs.add(&fragment, &LIMITS)
+    {
+        assert_eq!(run.len() as u64, fragment.run_bytes);
+        assert!(run.ends_with(fragment.bytes) && run.len() <= HEADER_BYTES + LIMIT_BYTES as usize);
     }
 }
 

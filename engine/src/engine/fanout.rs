@@ -32,6 +32,13 @@ impl Engine {
         self.shared.links.record_long_turn(node, self.shared.me.node, now);
     }
 
+    /// Records that part of a large frame has reached a node, or come from it. Leaders then wait longer for responses, which may be
+    /// queued behind that frame. A wrong notice only delays a refusal or a takeover.
+    #[doc(hidden)]
+    pub fn record_transfer(&mut self, now: Instant, node: NodeId) {
+        self.shared.links.record_transfer(node, now);
+    }
+
     /// Records that a node has forwarded a request. It is awake anyway, so it becomes a prompt follower unless another is much faster.
     #[doc(hidden)]
     #[inline]

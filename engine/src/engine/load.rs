@@ -16,8 +16,6 @@ use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, LogIndex, Slot};
 use crate::base::slots::slot_of;
 use crate::base::time::Instant;
-use crate::group::Group;
-use crate::group::replication::pace::Activity;
 use crate::machine::command::Command;
 use crate::protocol::load::{CpuLoad, GroupLoad};
 use crate::util::cold::ColdSort;
@@ -240,20 +238,6 @@ impl Engine {
             "a group has become unled without a turn"
         );
         (unled, !self.needs_review.contains(&true))
-    }
-
-    /// Tells the limiter of snapshots whether this CPU has served clients: as a leader, follower, reader or forwarder.
-    ///
-    /// Cost: one pass over the groups.
-    #[cold]
-    pub(super) fn review_pace(&mut self, now: Instant) {
-        let Self { shared, groups, positions, meter, .. } = self;
-        let requests = meter.requests.iter().chain(meter.ingress.iter().flatten()).copied().map(u64::from);
-        let count = requests.chain(groups.iter().map(Group::write_count)).fold(0, u64::wrapping_add);
-        shared.pace.review(Activity { count, group_count: groups.len() }, now);
-        shared.pace.retain_extra(|chunk| {
-            positions.get(chunk.group).is_some_and(|position| groups[position].is_sending_snapshot(chunk.stream))
-        });
     }
 
     /// How often a host measures its load.

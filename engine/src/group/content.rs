@@ -148,11 +148,6 @@ impl Group {
         (self.replica.applied.index, self.replica.state.used_bytes())
     }
 
-    /// Returns a number that changes with each applied entry, except the `VIEW` of the next epoch, which no client has caused.
-    pub(crate) fn write_count(&self) -> u64 {
-        self.replica.applied.index.0.wrapping_sub(self.replica.applied.epoch.0)
-    }
-
     /// Whether it leads, and this transfer is in progress.
     pub(crate) fn is_sending_snapshot(&self, stream: StreamId) -> bool {
         let Role::Leader(leader) = &self.role else { return false };

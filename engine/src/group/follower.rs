@@ -1,5 +1,5 @@
 //! The follower role: accepts appends from one leader, acknowledges the matching prefix, and installs snapshots beside
-//! the live log. `overlap` makes room for them.
+//! the live log. `inbox` queues their chunks, and `overlap` makes room for them.
 //!
 //! # Invariants
 //! *One leader*: a replica acknowledges only the leader that it is bound to.
@@ -17,6 +17,7 @@
 //! `docs/replication.md`, "Followers" and "Accepted loss". `replication::founding` decides which incarnation of a
 //! leader is accepted.
 
+mod inbox;
 mod overlap;
 
 use crate::base::ids::{Epoch, GroupId, LogIndex, NodeId, ReplicaId};
@@ -34,6 +35,7 @@ use crate::util::sync::pool::Pool;
 use super::replication::fanout::{NO_LEASE, READING_FOR};
 use super::replication::reading::Reading;
 use super::{Group, Role, Shared};
+use inbox::Inbox;
 use overlap::Overlap;
 
 /// The state of a follower beside its replica.
@@ -91,6 +93,7 @@ struct Copy {
     replica: Replica,
     overlap: Overlap,
     assembly: Assembly,
+    inbox: Inbox,
 }
 
 impl Follower {
@@ -240,7 +243,10 @@ impl Group {
             self.report_subscribers(shared, now, from);
         }
         match &envelope.message {
-            Message::Append(append) => self.handle_append(shared, now, (from, epoch), append),
+            // Chunks that wait keep the entries behind them in the log.
+            Message::Append(append) => {
+                self.handle_append(shared, now, (from, epoch), append).inspect_err(|_| self.drain_inbox(shared, now))
+            }
             Message::Chunk(chunk) => {
                 self.handle_chunk(shared, now, envelope.from, chunk);
                 Ok(())
@@ -336,10 +342,13 @@ impl Group {
                     self.loss_gen = active_gen.unwrap_or(self.loss_gen);
                 }
                 // What is live is applied at the end of the turn, so that a host can send the acknowledgement first.
-                if stream != StreamId::LIVE {
-                    shared.apply_committed(replica);
-                }
                 let matched = if planted::is(rule::ACK_WHAT_MATCHES) { replica.log.last() } else { matched };
+                if stream != StreamId::LIVE
+                    && let Install::UnderWay(copy) = &mut follower.install
+                    && copy.inbox.is_empty()
+                {
+                    shared.apply_committed(&mut copy.replica);
+                }
                 // One acknowledgement for all appends of a turn: they come in order, so the last one says it all.
                 let before = follower.ack.filter(|ack| (ack.to, ack.epoch, ack.stream) == (from, epoch, stream));
                 let is_urgent = is_awaited(shared, append, matched) || before.is_some_and(|ack| ack.is_urgent);
@@ -389,29 +398,21 @@ impl Group {
                 && entries.any(|entry| self.replica.contradicts(&shared.pool, entry.id())))
     }
 
-    #[cold]
-    fn handle_chunk(&mut self, shared: &mut Shared, now: Instant, from: ReplicaId, chunk: &Chunk<'_>) {
-        let progress = self.install_chunk(shared, chunk);
-        match progress {
-            ChunkProgress::Received { .. } if !self.try_make_room(shared, now) => return,
-            ChunkProgress::Broken => self.follower_mut().drop_install(shared),
-            ChunkProgress::Received { .. } | ChunkProgress::Installed { .. } => {}
-        }
-        let ack = SmallMessage::ChunkAck(ChunkAck { stream: chunk.stream, progress });
-        shared.outputs.small(from, self.config.group, self.promise, ack);
-    }
-
-    fn install_chunk(&mut self, shared: &mut Shared, chunk: &Chunk<'_>) -> ChunkProgress {
+    /// Starts a new copy, if this is the first chunk of a snapshot.
+    fn begin_install(&mut self, shared: &mut Shared, chunk: &Chunk<'_>) {
         let continues = planted::is(planted::common::SNAPSHOTS_MIXED) && self.installing().is_some();
         if chunk.sequence == 0 && chunk.stream != StreamId::LIVE && !continues {
             self.follower_mut().drop_install(shared);
             let owner = u32::try_from(self.position).expect("checked when the group was made");
             let application = shared.settings.application();
             let replica = Replica::behind(owner, self.config.slots, application, chunk.base, chunk.time);
-            let (overlap, assembly) = (Overlap::default(), Assembly::default());
-            let copy = Copy { stream: chunk.stream, next_sequence: 0, is_complete: false, replica, overlap, assembly };
+            let (stream, (overlap, assembly, inbox)) = (chunk.stream, Default::default());
+            let copy = Copy { stream, next_sequence: 0, is_complete: false, replica, overlap, assembly, inbox };
             self.follower_mut().install = Install::UnderWay(Box::new(copy));
         }
+    }
+
+    fn install_chunk(&mut self, shared: &mut Shared, chunk: &Chunk<'_>) -> ChunkProgress {
         let Install::UnderWay(copy) = &mut self.follower_mut().install else { return ChunkProgress::Broken };
         let replica = &mut copy.replica;
         let has_entry = replica.log.epoch_at(&shared.pool, chunk.at.index) == Some(chunk.at.epoch);
@@ -437,9 +438,11 @@ impl Group {
             replica.notes = Notes::default();
             replica.notes.note(replica.applied.index, replica.state.digest());
             copy.is_complete = true;
-            return self.finish_install(shared);
         }
-        ChunkProgress::Received { sequence: chunk.sequence }
+        if copy.inbox.is_empty() {
+            shared.apply_committed(replica);
+        }
+        if chunk.is_last { self.finish_install(shared) } else { ChunkProgress::Received { sequence: chunk.sequence } }
     }
 
     /// Goes on with a copy that lacks nothing but entries, if some have come with its stream. Drops any copy if the leader has

@@ -1,7 +1,7 @@
 //! Building blocks of the replication protocol, which `docs/replication.md` describes.
 //!
 //! [`quorum`] computes commit indexes and lease ends, `progress` tracks what to send each peer, `fanout` chooses who gets
-//! it at once, `pace` limits the snapshot rate, `founding` bootstraps a static configuration, and [`comparison`] detects
+//! it at once, `pace` schedules copies, `founding` bootstraps a static configuration, and [`comparison`] detects
 //! diverged replicas.
 
 pub(crate) mod distances;

@@ -188,7 +188,7 @@ impl Cluster {
         })
     }
 
-    /// Starts three nodes with one group and no core, whose snapshots exceed `copy_rate` while clients are idle.
+    /// Starts three nodes with one group and no core, whose snapshots may exceed `copy_rate`.
     #[doc(hidden)]
     #[must_use]
     pub fn start_with_adaptive_copy_rate(config: Config) -> Self {

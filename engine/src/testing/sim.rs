@@ -390,7 +390,7 @@ impl Sim {
         let nodes: Vec<NodeId> = (1..=plan.nodes).map(NodeId).collect();
         let placement =
             Placement::new(slots, nodes.clone(), nodes.len(), plan.write_quorum).expect("a valid placement");
-        let links = Links::new(plan.network, plan.distances.clone(), rng.fork());
+        let links = Links::new(plan.network, plan.distances.clone(), slots, rng.fork());
         let clients = Client::all(&plan, seed, &mut rng);
         let core = (!plan.has(Feature::FixedLeaders)).then(|| {
             let (patience, suspicion) =

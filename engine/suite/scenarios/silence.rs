@@ -55,6 +55,21 @@ fn a_leader_without_a_responsive_quorum_refuses_requests_and_recovers() {
 }
 
 #[test]
+fn members_are_not_silent_while_a_large_frame_moves() {
+    let mut cluster = five();
+    pause_three(&mut cluster);
+    cluster.set(b"x", b"1");
+    for _ in 0..9 {
+        let now = cluster.now();
+        cluster.engine_mut(A).record_transfer(now, B);
+        cluster.run_for(SILENCE / 3);
+        assert_eq!(cluster.status(A, G).state, GroupState::Serving);
+    }
+    cluster.run_for(SILENCE);
+    assert_eq!(cluster.status(A, G).state, GroupState::Waiting { have: 2, need: 3 });
+}
+
+#[test]
 fn reads_that_wait_for_a_lease_are_refused_once_the_quorum_is_silent() {
     let mut cluster = five();
     cluster.tick(1_000);

@@ -7,7 +7,9 @@ use quorate_engine::ids::NodeId;
 use quorate_engine::memory::Pressure;
 use quorate_engine::message::{ChunkAck, ChunkProgress, Message};
 use quorate_engine::output::Event;
+use quorate_engine::scheduler::Limits;
 use quorate_engine::testing::cluster::Cluster;
+use quorate_engine::time::Instant;
 use quorate_engine::{GroupState, Standing};
 
 use crate::support::{A, B, C, Calls, G, short_log, start};
@@ -186,17 +188,14 @@ fn a_member_keeps_its_replica_until_its_demotion_is_active() {
     assert_caught_up(&cluster);
 }
 
-/// Returns a group in which C has just connected, and needs a snapshot that takes 1.7 s at `copy_rate`.
-fn with_adaptive_transfer() -> Cluster {
-    let config = Config { chunk_bytes: 512, chunks_in_flight: 32, copy_rate: 64 << 10, ..short_log(64) };
-    let mut cluster = Cluster::start_with_adaptive_copy_rate(config);
+/// Returns a group in which C, once it connects, needs a snapshot that takes 1.7 s at `copy_rate`.
+fn with_isolated_follower(start: fn(Config) -> Cluster) -> Cluster {
+    let mut cluster = start(Config { chunk_bytes: 512, chunks_in_flight: 32, copy_rate: 64 << 10, ..short_log(64) });
     cluster.settle();
     cluster.isolate(C);
     for number in 0..120_u8 {
         cluster.write(&[b'k', number], &[b'v'; 900]);
     }
-    cluster.heal();
-    cluster.settle();
     cluster
 }
 
@@ -205,25 +204,45 @@ fn has_installed_snapshot(cluster: &Cluster) -> bool {
 }
 
 #[test]
-fn a_snapshot_exceeds_the_copy_rate_only_once_clients_are_idle() {
-    for is_writing in [false, true] {
-        let mut cluster = with_adaptive_transfer();
-        for _ in 0..100 {
-            let request = if is_writing { cluster.set(b"x", b"1") } else { cluster.get(b"x") };
+fn a_snapshot_beside_a_feed_exceeds_the_copy_rate_unless_that_is_fixed() {
+    for is_fixed in [false, true] {
+        let mut cluster = with_isolated_follower(if is_fixed {
+            |config| start(3, 3, 2, config)
+        } else {
+            Cluster::start_with_adaptive_copy_rate
+        });
+        cluster.heal();
+        for _ in 0..20 {
+            let write = cluster.set(b"x", b"1");
             cluster.run_for(5);
-            cluster.assert_done(request);
+            cluster.assert_done(write);
         }
-        assert!(!has_installed_snapshot(&cluster));
-        cluster.run_for(300);
-        assert!(has_installed_snapshot(&cluster));
+        assert_eq!(has_installed_snapshot(&cluster), !is_fixed);
+        cluster.run_for(2_000);
         assert_eq!(cluster.status(C, G).digest, cluster.status(A, G).digest);
         cluster.check();
     }
 }
 
 #[test]
+fn a_group_that_needs_a_copy_to_commit_does_not_wait_for_the_copy_rate() {
+    let mut cluster = with_isolated_follower(Cluster::start_with_adaptive_copy_rate);
+    cluster.pause(B);
+    cluster.heal();
+    let first = cluster.set(b"x", b"1");
+    for _ in 0..10 {
+        cluster.set(b"x", b"1");
+        cluster.run_for(10);
+    }
+    cluster.assert_done(first);
+    cluster.check();
+}
+
+#[test]
 fn an_abandoned_transfer_does_not_slow_the_next_one() {
-    let mut cluster = with_adaptive_transfer();
+    let mut cluster = with_isolated_follower(Cluster::start_with_adaptive_copy_rate);
+    cluster.heal();
+    run_until_sent(&mut cluster, A, C, is_chunk(0));
     cluster.pause(C);
     cluster.run_for(100);
     cluster.isolate(C);
@@ -233,6 +252,57 @@ fn an_abandoned_transfer_does_not_slow_the_next_one() {
     cluster.heal();
     cluster.run_for(300);
     assert!(has_installed_snapshot(&cluster));
+    cluster.check();
+}
+
+/// Gives the next turn of a node the least budget.
+fn begin_short_turn(cluster: &mut Cluster, node: NodeId) {
+    cluster.engine_mut(node).scheduler().begin_turn(Instant(0), Limits::Steps { foreground: 1, background: 1 });
+}
+
+#[test]
+fn chunks_are_sent_and_installed_one_for_each_slice_while_writes_go_on() {
+    let mut cluster = with_isolated_follower(Cluster::start_with_adaptive_copy_rate);
+    cluster.heal();
+    run_until_sent(&mut cluster, A, C, is_chunk(0));
+    for _ in 0..1_000 {
+        let key_count = cluster.engine(C).used_bytes() / 900;
+        for _ in 0..3 {
+            cluster.set(b"x", b"1");
+            cluster.exchange(A, B);
+            begin_short_turn(&mut cluster, A);
+            cluster.end_turn(A);
+        }
+        begin_short_turn(&mut cluster, C);
+        cluster.deliver_at_once(A, C);
+        assert!(cluster.engine(C).used_bytes() / 900 <= key_count + 2);
+        cluster.deliver_at_once(C, A);
+        if has_installed_snapshot(&cluster) {
+            break;
+        }
+    }
+    assert_eq!(cluster.reporters(|event| matches!(event, Event::SnapshotStarted { .. })).len(), 1);
+    assert!(has_installed_snapshot(&cluster));
+    cluster.run_for(10);
+    assert_eq!(cluster.status(C, G).digest, cluster.status(A, G).digest);
+    cluster.check();
+}
+
+#[test]
+fn a_follower_catches_up_from_the_log_one_append_for_each_slice() {
+    let mut cluster = start(3, 3, 2, Config { append_bytes_max: 1 << 10, ..short_log(1024) });
+    cluster.isolate(C);
+    (0..120_u8).for_each(|number| cluster.write(&[b'k', number], &[b'v'; 900]));
+    cluster.heal();
+    for _ in 0..200 {
+        let before = cluster.engine(C).key_count();
+        begin_short_turn(&mut cluster, A);
+        cluster.deliver_at_once(C, A);
+        cluster.deliver_at_once(A, C);
+        // The job has a full backlog, and so gets several steps.
+        assert!(cluster.engine(C).key_count() <= before + 3);
+    }
+    assert_eq!(cluster.engine(C).key_count(), 120);
     cluster.check();
 }
 

@@ -37,6 +37,8 @@
 mod control;
 mod decode;
 mod error;
+#[doc(hidden)]
+pub mod fragments;
 mod frames;
 mod header;
 mod hello;

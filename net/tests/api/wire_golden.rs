@@ -8,6 +8,7 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quorate::wire::fragments::{Fragment, Part};
 use quorate::wire::{
     About, AddressList, Audience, Body, BodyLimits, Certainty, Control, DecodeError, Frame, HEADER_BYTES, Hello, Kind,
     Level, Publish, Refusal, RefusalCode, Reject, RejectCode, Reply, ReplyHead, Request, RequestHead, Role, Stage,
@@ -126,6 +127,18 @@ fn greetings() -> Vec<Case> {
         ),
         case("welcome", "a node accepts a client and lists two listeners", Stage::Answering, Body::Welcome(welcome)),
         case("reject", "a node refuses a node with other settings", Stage::Answering, Body::Reject(reject)),
+    ]
+}
+
+fn fragments() -> Vec<Case> {
+    let case = |name, summary, part: Part<'_>| {
+        let (frame, _) = decode(kept(|out| part.encode(out)), Stage::Peer, &BodyLimits::DEFAULT).expect("a frame");
+        Case { name, summary, stage: Stage::Peer, frame }
+    };
+    let fragment = Fragment { partition: ABOUT.group, run_bytes: 1_000_000, mark: 65_536, bytes: b"run" };
+    vec![
+        case("fragment", "three bytes of a run of frames", Part::Fragment(fragment)),
+        case("fragment_ack", "fragments have arrived through mark 65536", Part::Ack(65_536)),
     ]
 }
 
@@ -333,7 +346,7 @@ fn others() -> Vec<Case> {
 }
 
 fn cases() -> Vec<Case> {
-    [greetings(), messages(), takeover_messages(), requests(), others()].into_iter().flatten().collect()
+    [greetings(), messages(), fragments(), takeover_messages(), requests(), others()].into_iter().flatten().collect()
 }
 
 fn encoded(frame: &Frame<'_>) -> Vec<u8> {

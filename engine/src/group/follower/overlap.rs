@@ -107,7 +107,7 @@ impl Group {
         let Install::UnderWay(copy) = &mut follower.install else { return true };
         copy.overlap.set_counted(shared, true);
         if !shared.garbage.is_empty() {
-            // A turn frees one slice, and may bring many chunks.
+            // Memory must fall faster than the snapshot grows, whatever share of the thread freeing gets.
             shared.garbage.free(&mut Budget::of_steps(FREEING_STEPS_PER_CHUNK));
         }
         if let Some(ask) = copy.overlap.advance(shared, now, step) {

@@ -13,7 +13,7 @@
 //!    └──────────────────────────────── echo ───────────────────────────────┘
 //! ```
 //!
-//! A healthy member may just be slow. It gets 8T if its connection is under backpressure, or if it is still responding,
+//! A healthy member may just be slow. It gets 8T if its connection is under backpressure or carries a large frame, or if it is still responding,
 //! in any group, to messages sent before the probe. One that works through a [long turn](crate::control::long_turns) is awaited
 //! until that ends.
 //!

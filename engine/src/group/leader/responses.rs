@@ -89,6 +89,10 @@ impl Leading<'_> {
             | Message::Fetched(_)
             | Message::Unfetchable => {}
         }
+        if !was_replicating {
+            let peer = &mut self.leader.peers[position];
+            peer.is_catching_up = matches!(peer.progress, Progress::Replicate { next } if next <= self.replica.commit);
+        }
         // Probe again if this response did not answer the quorum probe.
         let peer = &self.leader.peers[position];
         if self.leader.is_still_asked(peer) {
@@ -211,11 +215,9 @@ impl Leading<'_> {
             return;
         }
         (peer.heard, send.progressed_at) = (now, now);
-        let through = if let ChunkProgress::Received { sequence } = ack.progress { sequence } else { u32::MAX };
-        let transfer = (self.config.group, ack.stream);
-        shared.pace.retain_extra(|chunk| (chunk.group, chunk.stream) != transfer || chunk.sequence > through);
         match ack.progress {
             ChunkProgress::Received { sequence } => {
+                shared.pace.record_ack((self.config.group, ack.stream), sequence, now);
                 send.acked = send.acked.max(sequence.saturating_add(1)).min(send.sent)
             }
             ChunkProgress::Installed { matched } if send.is_complete && matched <= last => {

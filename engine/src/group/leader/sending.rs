@@ -1,4 +1,4 @@
-//! The leader's sends at the end of a turn: entries, probes and snapshot chunks.
+//! The leader's sends: entries and probes at the end of a turn, and the steps of [copies](crate::group::replication::pace).
 //!
 //! # Source
 //! `docs/replication.md`, "Leaders" and "Snapshots".
@@ -9,7 +9,7 @@ use crate::base::ids::{EntryId, GroupId, LogIndex, ReplicaId};
 use crate::base::planted;
 use crate::base::time::Instant;
 use crate::group::output::{AppendFrame, ChunkHead};
-use crate::group::replication::pace::ExtraChunk;
+use crate::group::replication::pace::{Claim, ExtraChunk, Need, Step};
 use crate::group::replication::progress::{DividedChunk, Peer, Progress};
 use crate::machine::snapshot::{Damaged, Pieces};
 use crate::protocol::message::StreamId;
@@ -18,6 +18,9 @@ use super::Status;
 use crate::group::divergence::OwnFault;
 use crate::group::waiting::Timer;
 use crate::group::{Leading, Shared};
+
+/// The host copies and sends entries after the slice has ended, so the clock does not show their cost.
+const ENTRY_BYTES_PER_STEP: usize = 128;
 
 #[cfg(feature = "embed")]
 impl crate::group::Group {
@@ -55,8 +58,7 @@ impl Leading<'_> {
         peer: usize,
         wants_lease: bool,
     ) {
-        let Some(to) = self.leader.peers[peer].replica() else { return };
-        if shared.busy.contains(&to.node) || self.leader.synced.is_none() {
+        if self.receiver(shared, peer).is_none() {
             return;
         }
         match &self.leader.peers[peer].progress {
@@ -69,15 +71,68 @@ impl Leading<'_> {
             }
             Progress::Replicate { next } => {
                 let next = *next;
-                if self.send_entries(shared, now, position, peer, next) == 0 && wants_lease {
+                if self.leader.peers[peer].is_catching_up && self.claim_entries(shared, peer, next) {
+                    return;
+                }
+                if self.send_entries(shared, now, position, peer, (next, usize::MAX)) == 0 && wants_lease {
                     self.send_empty(shared, now, position, peer);
                 }
             }
         }
         // It may have begun just now: nothing else may happen in this group that would send it.
-        if let Progress::Snapshot(_) = self.leader.peers[peer].progress {
-            self.send_snapshot(shared, now, position, peer, to);
+        if let Progress::Snapshot(_) = self.leader.peers[peer].progress
+            && let Some(step) = self.prepare_chunk(shared, now, position, peer)
+        {
+            self.claim(shared, step);
         }
+    }
+
+    /// Sends one append to each peer that is catching up, and one chunk to each that gets a snapshot, if they may leave.
+    pub(in crate::group) fn advance_copies(&mut self, shared: &mut Shared, now: Instant, position: usize) {
+        for index in 0..self.leader.peers.len() {
+            let Some(to) = self.receiver(shared, index) else { continue };
+            let peer = &self.leader.peers[index];
+            if let (Progress::Replicate { next }, true) = (&peer.progress, peer.is_catching_up) {
+                let bytes = self.send_entries(shared, now, position, index, (*next, 1));
+                shared.scheduler.budget().spend(bytes / ENTRY_BYTES_PER_STEP);
+                let peer = &mut self.leader.peers[index];
+                peer.is_catching_up =
+                    matches!(peer.progress, Progress::Replicate { next } if next <= self.replica.commit);
+            } else if let Some(step) = self.prepare_chunk(shared, now, position, index)
+                && (step == Step::Chunk || shared.pace.allows_extra(&shared.settings))
+                && !self.send_piece(shared, now, position, index, to)
+            {
+                self.send_chunk(shared, now, position, index, to);
+            }
+        }
+    }
+
+    /// Returns the replica of a peer, if anything may be sent to it.
+    #[inline(always)]
+    fn receiver(&self, shared: &Shared, peer: usize) -> Option<ReplicaId> {
+        self.leader.peers[peer].replica().filter(|to| !shared.busy.contains(&to.node) && self.leader.synced.is_some())
+    }
+
+    /// Leaves the entries from `next` on to the background job, if they are committed and the window has room. Returns whether it did.
+    #[cold]
+    fn claim_entries(&mut self, shared: &mut Shared, peer: usize, next: LogIndex) -> bool {
+        let peer = &mut self.leader.peers[peer];
+        peer.is_catching_up = next <= self.replica.commit;
+        let is_claimed = peer.is_catching_up && peer.window_left(shared.settings.window_bytes) > 0;
+        if is_claimed {
+            self.claim(shared, Step::Entries);
+        }
+        is_claimed
+    }
+
+    #[cold]
+    fn claim(&self, shared: &mut Shared, step: Step) {
+        let can_acknowledge = |peer: &&Peer| {
+            peer.is_voter_present() && !peer.is_catching_up && matches!(peer.progress, Progress::Replicate { .. })
+        };
+        let has_quorum = 1 + self.leader.peers.iter().filter(can_acknowledge).count() >= self.config.write_quorum;
+        let need = if has_quorum { Need::Redundancy } else { Need::Quorum };
+        shared.pace.claim(Claim { step, need, group: self.config.group });
     }
 
     #[cold]
@@ -113,14 +168,14 @@ impl Leading<'_> {
         peer.sent_commit = self.replica.commit;
     }
 
-    /// Sends the entries from `next` on that fit into the window; returns how many bytes.
+    /// Sends the entries from `next` on that fit into the window, until it has sent `wanted_bytes`; returns how many bytes.
     fn send_entries(
         &mut self,
         shared: &mut Shared,
         now: Instant,
         position: usize,
         peer: usize,
-        next: LogIndex,
+        (next, wanted_bytes): (LogIndex, usize),
     ) -> usize {
         let stream = match &self.leader.peers[peer].progress {
             Progress::Snapshot(send) => send.stream,
@@ -130,7 +185,7 @@ impl Leading<'_> {
         let sent = self.wanted_lease(shared, now).encode(now);
         let (mut next, mut sent_bytes) = (next, 0);
         let last = self.replica.log.last();
-        while next <= last {
+        while next <= last && sent_bytes < wanted_bytes {
             let Some(epoch) = self.replica.log.epoch_at(&shared.pool, next.previous()) else {
                 // It is behind the start of the log.
                 self.begin_snapshot(shared, peer, now);
@@ -159,28 +214,29 @@ impl Leading<'_> {
         sent_bytes
     }
 
-    /// Sends entries, and once all are out, the next chunks.
+    /// Sends the entries that precede the next chunk of a snapshot. Returns the step that can follow, if any.
     #[inline(never)]
-    fn send_snapshot(&mut self, shared: &mut Shared, now: Instant, position: usize, peer: usize, to: ReplicaId) {
-        let Progress::Snapshot(send) = &self.leader.peers[peer].progress else { return };
+    fn prepare_chunk(&mut self, shared: &mut Shared, now: Instant, position: usize, peer: usize) -> Option<Step> {
+        let Progress::Snapshot(send) = &self.leader.peers[peer].progress else { return None };
         if self.leader.stuck().is_some() {
             // A copy of a possibly corrupt state would add a vote for it.
-            return;
+            return None;
         }
         if let Status::Adopted { .. } = self.leader.status {
             // The alarm reports the transfer to the core.
             self.leader.ask_at.get_or_insert(now.saturating_add(shared.settings.ask_again));
         }
-        let (stream, next, sent) = (send.stream, send.next, send.sent);
-        if !self.send_pieces(shared, now, position, peer, to) {
-            return;
+        let (next, in_flight) = (send.next, shared.settings.chunks_in_flight);
+        if send.divided.is_some() {
+            // Pieces are not paced, because the whole chunk was.
+            return (send.sent - send.acked < in_flight).then_some(Step::Chunk);
         }
         // The first chunk starts the log at the other end: entries can only follow it.
-        if sent > 0 {
-            self.send_entries(shared, now, position, peer, next);
+        if send.sent > 0 {
+            self.send_entries(shared, now, position, peer, (next, usize::MAX));
         }
         let applied = self.replica.applied;
-        let Progress::Snapshot(send) = &mut self.leader.peers[peer].progress else { return };
+        let Progress::Snapshot(send) = &mut self.leader.peers[peer].progress else { return None };
         if send.sent == 0 {
             // The log at the other end starts behind what is applied now, not when the snapshot was decided on.
             (send.base, send.next) = (applied, applied.index.next());
@@ -190,51 +246,38 @@ impl Leading<'_> {
                 (send.base, send.next) = (EntryId { epoch, index: late }, late.next());
             }
         }
-        if send.stream != stream || send.next <= applied.index {
-            return;
+        if send.next <= applied.index || send.is_complete || send.sent - send.acked >= in_flight {
+            None
+        } else if now >= send.next_at {
+            Some(Step::Chunk)
+        } else {
+            shared.settings.has_adaptive_copy_rate().then_some(Step::ExtraChunk)
         }
-        while self.send_chunk(shared, now, position, peer, to) && self.send_pieces(shared, now, position, peer, to) {}
     }
 
-    /// Sends as many pieces of a divided chunk as the window allows. They are not paced, because the whole chunk was.
-    /// Returns whether no piece is left.
-    fn send_pieces(&mut self, shared: &mut Shared, now: Instant, position: usize, peer: usize, to: ReplicaId) -> bool {
+    /// Sends the next piece of a divided chunk. Returns whether there was one.
+    fn send_piece(&mut self, shared: &mut Shared, now: Instant, position: usize, peer: usize, to: ReplicaId) -> bool {
         let message_epoch = self.epoch();
-        let Progress::Snapshot(send) = &mut self.leader.peers[peer].progress else { return true };
-        while send.sent - send.acked < shared.settings.chunks_in_flight
-            && let Some(mut divided) = send.divided.take()
-        {
-            let Ok(()) = shared.outputs.chunk::<Infallible>(to, position, message_epoch, |out| {
-                let is_whole = divided.pieces.push_next(out);
-                let (sequence, is_last) = (send.sent, is_whole && divided.is_last);
-                let head = ChunkHead {
-                    stream: send.stream,
-                    sequence,
-                    is_last,
-                    base: send.base,
-                    at: divided.at,
-                    time: divided.time,
-                };
-                send.on_chunk_sent(is_last, now);
-                send.divided = (!is_whole).then_some(divided);
-                Ok(head)
-            });
-        }
-        send.divided.is_none()
+        let Progress::Snapshot(send) = &mut self.leader.peers[peer].progress else { return false };
+        let Some(mut divided) = send.divided.take() else { return false };
+        let Ok(()) = shared.outputs.chunk::<Infallible>(to, position, message_epoch, |out| {
+            let is_whole = divided.pieces.push_next(out);
+            let (sequence, is_last) = (send.sent, is_whole && divided.is_last);
+            let (at, time) = (divided.at, divided.time);
+            send.on_chunk_sent(is_last, now);
+            send.divided = (!is_whole).then_some(divided);
+            Ok(ChunkHead { stream: send.stream, sequence, is_last, base: send.base, at, time })
+        });
+        true
     }
 
-    /// Sends the next chunk, or its first piece, if it may leave now. Returns whether it did.
-    fn send_chunk(&mut self, shared: &mut Shared, now: Instant, position: usize, peer: usize, to: ReplicaId) -> bool {
-        let (chunk_bytes, in_flight) = (shared.settings.chunk_bytes, shared.settings.chunks_in_flight);
+    /// Sends the next chunk, or its first piece.
+    fn send_chunk(&mut self, shared: &mut Shared, now: Instant, position: usize, peer: usize, to: ReplicaId) {
+        let chunk_bytes = shared.settings.chunk_bytes;
         let (message_epoch, applied, time) = (self.epoch(), self.replica.applied, self.replica.time);
         let peer = &mut self.leader.peers[peer];
         let owes_since = peer.owes_since();
-        let Progress::Snapshot(send) = &mut peer.progress else { return false };
-        let is_extra = now < send.next_at;
-        let must_wait = is_extra && !shared.pace.allows_extra(&shared.settings);
-        if send.is_complete || send.sent - send.acked >= in_flight || must_wait {
-            return false;
-        }
+        let Progress::Snapshot(send) = &mut peer.progress else { return };
         let state = &mut self.replica.state;
         let mut bytes = 0;
         let chunk = shared.outputs.chunk(to, position, message_epoch, |out| {
@@ -250,17 +293,18 @@ impl Leading<'_> {
         });
         if let Err(Damaged) = chunk {
             self.leader.own_fault = Some(Box::new(OwnFault::Damaged));
-            return false;
+            return;
         }
         peer.heard = owes_since.unwrap_or(now);
         // An oversized chunk delays the next one.
         let (group, bytes) = (self.config.group, bytes.max(chunk_bytes));
-        if is_extra {
-            shared.pace.record_extra(ExtraChunk { group, stream: send.stream, sequence: send.sent - 1, bytes });
+        shared.scheduler.budget().spend_bytes(bytes);
+        if now < send.next_at {
+            let (stream, sequence) = (send.stream, send.sent - 1);
+            shared.pace.record_extra(ExtraChunk { group, stream, sequence, bytes, sent_at: now });
         } else {
             send.next_at = next_chunk_at(shared, group, bytes, now);
         }
-        true
     }
 }
 

@@ -17,7 +17,7 @@
 //!
 //! # Time and units
 //! The node's monotonic clock, from when a response was handled. T is
-//! [`quorum_silence`](crate::config::Config::quorum_silence). A node whose connection is under backpressure gets 8T.
+//! [`quorum_silence`](crate::config::Config::quorum_silence). A node whose connection is under backpressure, or carries a large frame, gets 8T.
 //! One that works through a [long turn](crate::control::long_turns) is awaited until 2T after its last notice.
 
 use core::time::Duration;
@@ -50,6 +50,8 @@ struct Link {
     answered: (Instant, Instant),
     /// Until when a long turn, there or here, explains its silence.
     excused_until: Instant,
+    /// Until when a large frame may hold up the messages of a group, though not those of others.
+    transfer_until: Instant,
 }
 
 #[derive(Clone, Copy, Debug, Hash, PartialEq, Eq)]
@@ -73,8 +75,8 @@ impl Links {
     pub(crate) fn connected(&mut self, node: NodeId, now: Instant) {
         self.lost(node);
         let due = now.saturating_add(self.ask_after);
-        let (answered, excused_until) = Default::default();
-        self.links.push(Link { node, state: Liveness::Alive, due, answered, excused_until });
+        let (answered, excused_until, transfer_until) = Default::default();
+        self.links.push(Link { node, state: Liveness::Alive, due, answered, excused_until, transfer_until });
     }
 
     /// Notes that a node is connected no more.
@@ -93,10 +95,20 @@ impl Links {
         }
     }
 
-    /// Whether a node is working through a backlog: it responded within 2T/3, but only to messages from before `sent`.
+    /// Whether a node is working through a backlog: within 2T/3 it has responded, but only to messages from before `sent`, or a
+    /// large frame has made progress.
     pub(crate) fn is_behind(&self, node: NodeId, sent: Instant, now: Instant) -> bool {
-        let mut answering = self.links.iter().filter(|link| link.answered.0.saturating_add(2 * self.ask_after) > now);
-        answering.any(|link| link.node == node && link.answered.1 < sent)
+        self.links.iter().filter(|link| link.node == node).any(|link| {
+            let (answered_at, echo) = link.answered;
+            (answered_at.saturating_add(2 * self.ask_after) > now && echo < sent) || now < link.transfer_until
+        })
+    }
+
+    /// Records that part of a large frame has reached a node, or come from it.
+    pub(crate) fn record_transfer(&mut self, node: NodeId, now: Instant) {
+        if let Some(link) = self.links.iter_mut().find(|link| link.node == node) {
+            link.transfer_until = now.saturating_add(2 * self.ask_after);
+        }
     }
 
     /// Records that a node works through a long turn. If that is `me`, no node that was responding could be heard meanwhile.
@@ -179,7 +191,8 @@ impl Link {
     #[cold]
     fn go_on(&mut self, settings: &Settings, busy: &[NodeId], now: Instant) -> bool {
         let silence = settings.quorum_silence;
-        let is_busy = |at: Instant| busy.contains(&self.node) && now < at.saturating_add(8 * silence);
+        let is_slow = busy.contains(&self.node) || now < self.transfer_until;
+        let is_busy = |at: Instant| is_slow && now < at.saturating_add(8 * silence);
         let is_excused = |at: Instant| now < self.excused_until.min(at.saturating_add(TURN_MAX));
         let (state, after) = match self.state {
             Liveness::Probing { at } if is_busy(at) || is_excused(at) => {

@@ -1,16 +1,17 @@
-//! Limits the rate of snapshot transfers, over all groups that one CPU leads.
+//! Decides which copy of one CPU takes the next step: a snapshot that it sends or installs, or a follower that it catches up.
 //!
-//! Building and installing chunks takes CPU time on both sides, so unthrottled transfers would delay clients.
+//! A group *claims* a step, which the [background job](crate::engine) takes when the scheduler allows.
 //!
 //! Each transfer reserves a send time for its next chunk. Reservations are spaced by chunk size divided by rate. Unused
 //! time accumulates up to [`BURST`].
 //!
-//! With an adaptive rate, a CPU whose clients are idle also sends *extra* chunks, which reserve nothing. They share one window, so
-//! the sender, the link or the receiver sets their speed, whichever is slowest. A chunk whose time has come never waits for that window.
+//! With an adaptive rate, transfers also send *extra* chunks, which reserve nothing. They share one window, so the sender, the
+//! link or the receiver sets their speed, whichever is slowest. The window shrinks once they queue, since requests would wait in the
+//! same queue. A chunk whose time has come never waits for that window.
 //!
 //! # Bounds
-//! Extra chunks start only while less than [`EXTRA_CHUNKS_MAX`] times `chunk_bytes` of them is unacknowledged, paused transfers
-//! included. That bounds what they add to a turn at either end, and to the queue of a thin link. They also count against their group's window.
+//! One claim of each kind for each group. Extra chunks start only while less than the window is unacknowledged, paused transfers
+//! included. They also count against their group's window.
 //!
 //! # Time and units
 //! The leader's monotonic clock.
@@ -18,7 +19,9 @@
 //! # Source
 //! The generic cell rate algorithm: ITU-T I.371, "Traffic control and congestion control in B-ISDN", annex A.
 
+use core::ops::Bound;
 use core::time::Duration;
+use std::collections::BTreeSet;
 
 use crate::base::ids::GroupId;
 use crate::base::time::{Instant, nanos};
@@ -27,33 +30,56 @@ use crate::protocol::message::StreamId;
 
 /// How far the schedule may lag behind the clock.
 const BURST: Duration = Duration::from_millis(4);
-/// With the defaults, 256 KiB: about a millisecond of work, and what `copy_rate` sends in 21 ms.
-const EXTRA_CHUNKS_MAX: usize = 16;
-/// Each review that finds new requests suspends extra chunks for this much longer. So 50 scattered requests a second stop them.
-const HOLD: Duration = Duration::from_millis(20);
-/// Holds add up to this, which bridges the gaps in a steady load.
-const HOLD_MAX: Duration = Duration::from_millis(200);
-/// The time between reviews while clients are idle, and while they are not.
-const REVIEW_IDLE: Duration = Duration::from_millis(1);
-const REVIEW_BUSY: Duration = Duration::from_millis(10);
-/// A review visits every group, so with many groups reviews are this far apart for each.
-const REVIEW_NS_PER_GROUP: u64 = 4_000;
-/// Reviews end this long after the last reservation.
-const LINGER: Duration = Duration::from_secs(1);
+/// The window, in chunks. By default the least takes half a millisecond at 1 Gbit/s, and the most is 1 MiB.
+const WINDOW_LEN_MIN: usize = 4;
+const WINDOW_LEN_MAX: usize = 64;
+/// A chunk has queued if its acknowledgement takes this much longer than the quickest one.
+const QUEUEING_MAX: Duration = Duration::from_micros(500);
+/// After a pause of this length, the transfers may be to other nodes.
+const FORGET_AFTER: Duration = Duration::from_secs(1);
 
-/// The rate limiter for snapshot chunks.
+/// The queue and the rate limiter of copies.
 #[derive(Debug, Default, Hash)]
 pub(crate) struct Pace {
+    claims: BTreeSet<Claim>,
+    /// By [`Step`]: the group that was served last.
+    served: [GroupId; 4],
     /// The earliest unreserved send time.
     next: Instant,
-    /// `None` unless an adaptive transfer is in progress. It wakes no one: the next turn does the review.
-    review_at: Option<Instant>,
-    /// [`Activity::count`] at the last review.
-    activity_count: u64,
-    held_until: Instant,
-    is_idle: bool,
     /// The unacknowledged extra chunks.
     extra: Vec<ExtraChunk>,
+    /// By how many chunks the window exceeds the least.
+    growth: usize,
+    /// The quickest acknowledgement of an extra chunk, and when to forget it.
+    quickest: (Duration, Instant),
+}
+
+/// A group's wish for a step. The least goes first, and groups with equal wishes take turns.
+#[derive(Clone, Copy, Debug, Hash, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Claim {
+    pub(crate) step: Step,
+    pub(crate) need: Need,
+    pub(crate) group: GroupId,
+}
+
+/// What a copy does next.
+#[derive(Clone, Copy, Debug, Hash, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Step {
+    /// Installs a chunk, for which its sender waits.
+    Install,
+    /// Sends committed entries, before they leave the log.
+    Entries,
+    /// Sends a chunk whose time has come, or a piece of one.
+    Chunk,
+    ExtraChunk,
+}
+
+/// What depends on a copy.
+#[derive(Clone, Copy, Debug, Hash, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Need {
+    /// The group cannot commit until it ends.
+    Quorum,
+    Redundancy,
 }
 
 /// A chunk that was sent ahead of the schedule.
@@ -64,114 +90,130 @@ pub(crate) struct ExtraChunk {
     pub(crate) sequence: u32,
     /// At least `chunk_bytes`.
     pub(crate) bytes: usize,
-}
-
-/// What a CPU has done for clients.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Activity {
-    /// Changes with every request. Its value means nothing.
-    pub(crate) count: u64,
-    pub(crate) group_count: usize,
+    pub(crate) sent_at: Instant,
 }
 
 impl Pace {
+    pub(crate) fn claim(&mut self, claim: Claim) {
+        self.claims.insert(claim);
+    }
+
+    #[inline]
+    pub(crate) fn has_claims(&self) -> bool {
+        !self.claims.is_empty()
+    }
+
+    /// Whether a claim can be served now.
+    #[inline]
+    pub(crate) fn has_work(&self, settings: &Settings) -> bool {
+        self.has_claims() && self.next_claim(settings).is_some()
+    }
+
+    #[inline(never)]
+    pub(crate) fn next_claim(&self, settings: &Settings) -> Option<Claim> {
+        let first = *self.claims.first().filter(|it| it.step != Step::ExtraChunk || self.allows_extra(settings))?;
+        let served = Claim { group: self.served[first.step as usize], ..first };
+        let next = self.claims.range((Bound::Excluded(served), Bound::Unbounded)).next();
+        Some(next.copied().filter(|next| (next.step, next.need) == (first.step, first.need)).unwrap_or(first))
+    }
+
+    pub(crate) fn record_served(&mut self, claim: Claim) {
+        self.claims.remove(&claim);
+        self.served[claim.step as usize] = claim.group;
+    }
+
     /// Reserves a send time for `bytes`. They count against the rate even if they are never sent.
     pub(crate) fn reserve(&mut self, settings: &Settings, bytes: usize, now: Instant) -> Instant {
         let at = self.next.max(Instant(now.0.saturating_sub(nanos(BURST))));
         let share_ns = (bytes as u64).saturating_mul(1_000_000_000) / settings.copy_rate as u64;
         self.next = at.saturating_add(Duration::from_nanos(share_ns));
-        if settings.has_adaptive_copy_rate() {
-            self.review_at.get_or_insert(now);
-        }
         at
     }
 
-    /// Whether a chunk may leave before its reserved time.
+    /// Whether the window has room for an extra chunk.
     pub(crate) fn allows_extra(&self, settings: &Settings) -> bool {
-        let window_bytes = EXTRA_CHUNKS_MAX * settings.chunk_bytes;
-        self.is_idle && self.extra.iter().map(|chunk| chunk.bytes).sum::<usize>() < window_bytes
+        let window_bytes = (WINDOW_LEN_MIN + self.growth) * settings.chunk_bytes;
+        self.extra.iter().map(|chunk| chunk.bytes).sum::<usize>() < window_bytes
     }
 
     pub(crate) fn record_extra(&mut self, chunk: ExtraChunk) {
         self.extra.push(chunk);
     }
 
-    /// Frees the window of the extra chunks that are acknowledged, or whose transfer has ended.
+    /// Frees the window of a transfer's chunks through `sequence`, and adapts it to how long they have taken.
+    pub(crate) fn record_ack(&mut self, transfer: (GroupId, StreamId), sequence: u32, now: Instant) {
+        for chunk in self.extra.extract_if(.., |it| (it.group, it.stream) == transfer && it.sequence <= sequence) {
+            let (delay, (quickest, forget_at)) = (now.since(chunk.sent_at), self.quickest);
+            let (quickest, growth) = if now < forget_at { (quickest.min(delay), self.growth) } else { (delay, 0) };
+            self.quickest = (quickest, now.saturating_add(FORGET_AFTER));
+            let growth = if delay > quickest + QUEUEING_MAX { growth.saturating_sub(1) } else { growth + 1 };
+            self.growth = growth.min(WINDOW_LEN_MAX - WINDOW_LEN_MIN);
+        }
+    }
+
+    /// Frees the window of the extra chunks whose transfer has ended.
     pub(crate) fn retain_extra(&mut self, is_in_flight: impl FnMut(&ExtraChunk) -> bool) {
         self.extra.retain(is_in_flight);
-    }
-
-    #[inline]
-    pub(crate) fn is_review_due(&self, now: Instant) -> bool {
-        self.review_at.is_some_and(|at| at <= now)
-    }
-
-    /// Decides whether clients count as idle until the next review.
-    pub(crate) fn review(&mut self, activity: Activity, now: Instant) {
-        if core::mem::replace(&mut self.activity_count, activity.count) != activity.count {
-            self.held_until = self.held_until.max(now).saturating_add(HOLD).min(now.saturating_add(HOLD_MAX));
-        }
-        let is_copying = now < self.next.saturating_add(LINGER);
-        self.is_idle = is_copying && self.held_until <= now;
-        let interval = if self.is_idle { REVIEW_IDLE } else { REVIEW_BUSY };
-        let interval = interval.max(Duration::from_nanos(activity.group_count as u64 * REVIEW_NS_PER_GROUP));
-        self.review_at = is_copying.then_some(now.saturating_add(interval));
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::VecDeque;
+
     use super::*;
     use crate::config::Config;
 
-    fn adaptive() -> Settings {
-        Config::default().build().unwrap().with_node_defaults()
+    const TRANSFER: (GroupId, StreamId) = (GroupId(0), StreamId(1));
+
+    fn extra(sequence: u32, bytes: usize, sent_at: Instant) -> ExtraChunk {
+        ExtraChunk { group: TRANSFER.0, stream: TRANSFER.1, sequence, bytes, sent_at }
     }
 
-    /// Returns in how many milliseconds of a second extra chunks may leave, given the count of requests at each.
-    fn idle_ms(settings: &Settings, count_at: fn(u64) -> u64) -> usize {
-        let (mut pace, mut idle_ms) = (Pace::default(), 0);
-        for ms in 0..1_000 {
-            let now = Instant(ms * 1_000_000);
-            pace.reserve(settings, 1_000, now);
-            if pace.is_review_due(now) {
-                pace.review(Activity { count: count_at(ms), group_count: 64 }, now);
+    /// Sends extra chunks over a link that takes `chunk_us` for each. Returns the longest time that one of the later ones has
+    /// waited for the link, and how busy that was, in percent.
+    fn run_link(chunk_us: u64, round_trip_us: u64) -> (u64, u64) {
+        let (settings, mut pace) = (Config::default().build().unwrap(), Pace::default());
+        let (mut acks, mut now_us, mut free_us, mut waited_us) = (VecDeque::new(), 0, 0, 0);
+        for sequence in 0..2_000 {
+            while !pace.allows_extra(&settings) {
+                let (acked, at_us) = acks.pop_front().unwrap();
+                now_us = at_us;
+                pace.record_ack(TRANSFER, acked, Instant(now_us * 1_000));
             }
-            idle_ms += usize::from(pace.allows_extra(settings));
+            pace.record_extra(extra(sequence, settings.chunk_bytes, Instant(now_us * 1_000)));
+            free_us = now_us.max(free_us);
+            waited_us = if sequence < 1_000 { 0 } else { waited_us.max(free_us - now_us) };
+            free_us += chunk_us;
+            acks.push_back((sequence, free_us + round_trip_us));
         }
-        idle_ms
+        (waited_us, 2_000 * chunk_us * 100 / free_us)
     }
 
     #[test]
-    fn extra_chunks_use_the_time_that_clients_leave() {
-        assert_eq!(idle_ms(&adaptive(), |_| 0), 1_000);
-        assert_eq!(idle_ms(&adaptive(), |ms| 1 + ms / 200), 900, "a trickle");
-        assert_eq!(idle_ms(&adaptive(), |ms| 1 + ms / 15), 0, "a steady load");
-        assert_eq!(idle_ms(&adaptive(), |ms| ms.saturating_sub(499)), 500, "a load that begins");
-        assert_eq!(idle_ms(&adaptive(), |ms| 1 + ms.min(500)), 300, "a load that ends");
-    }
-
-    #[test]
-    fn a_fixed_rate_allows_no_extra_chunks() {
-        assert_eq!(idle_ms(&adaptive().with_adaptive_copy_rate(false), |_| 0), 0);
-    }
-
-    #[test]
-    fn all_groups_share_the_window_and_reviews_end_with_the_transfers() {
-        let (settings, mut pace) = (adaptive(), Pace::default());
-        let idle = Activity { count: 0, group_count: 4 };
-        pace.reserve(&settings, 1_000, Instant(0));
-        pace.review(idle, Instant(0));
-        for group in (0..4).map(GroupId) {
-            assert!(pace.allows_extra(&settings));
-            pace.record_extra(ExtraChunk { group, stream: StreamId(1), sequence: 0, bytes: 64 << 10 });
+    fn extra_chunks_fill_a_link_but_not_its_queue() {
+        for (chunk_us, round_trip_us) in [(131, 50), (131, 500), (13, 500)] {
+            let (waited_us, busy_percent) = run_link(chunk_us, round_trip_us);
+            assert!(waited_us <= 2_000 && busy_percent >= 85, "{waited_us} us, {busy_percent}%");
         }
-        assert!(!pace.allows_extra(&settings));
-        pace.retain_extra(|chunk| chunk.group != GroupId(0));
-        assert!(pace.allows_extra(&settings));
-        pace.review(idle, Instant(nanos(2 * LINGER)));
-        assert!(!pace.allows_extra(&settings));
-        assert!(!pace.is_review_due(Instant(u64::MAX)));
+    }
+
+    #[test]
+    fn groups_take_turns_and_those_without_a_quorum_go_first() {
+        let (settings, mut pace) = (Config::default().build().unwrap(), Pace::default());
+        let claim = |need, group| Claim { step: Step::ExtraChunk, need, group: GroupId(group) };
+        (1..=4).for_each(|group| pace.claim(claim(if group > 2 { Need::Quorum } else { Need::Redundancy }, group)));
+        let serve = |_| {
+            let claim = pace.next_claim(&settings).unwrap();
+            pace.record_served(claim);
+            pace.claim(claim);
+            claim.group.0
+        };
+        assert_eq!([(); 4].map(serve), [3, 4, 3, 4]);
+        pace.record_extra(extra(0, WINDOW_LEN_MIN * settings.chunk_bytes, Instant(0)));
+        assert!(!pace.has_work(&settings), "all groups share the window");
+        pace.claim(Claim { step: Step::Chunk, ..claim(Need::Redundancy, 1) });
+        assert!(pace.has_work(&settings), "a chunk whose time has come does not wait for it");
     }
 
     #[test]

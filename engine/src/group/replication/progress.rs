@@ -36,6 +36,8 @@ pub(crate) struct Peer {
     pub(crate) is_member: bool,
     /// Whether the last turn left its entries and commit notices to the batch.
     pub(crate) is_lazy: bool,
+    /// Whether it has lacked committed entries since replication resumed. The background job sends those.
+    pub(crate) is_catching_up: bool,
     /// The incarnation that counts in quorums, once it is fixed. Another one of the same node is a learner.
     pub(crate) voter: Option<Incarnation>,
     /// The incarnation at the other end of the connection.
@@ -160,6 +162,7 @@ impl Peer {
             node,
             is_member: true,
             is_lazy: false,
+            is_catching_up: false,
             voter: None,
             present: None,
             voted: LogIndex(0),

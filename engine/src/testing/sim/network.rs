@@ -2,6 +2,8 @@
 //!
 //! Connections are numbered. Each end learns of a connect or disconnect through its own event, possibly long after the
 //! other end. A message is delivered only if its receiver still considers that connection open.
+//!
+//! Any message about a partition may count as large. All others then overtake it, except the later ones of that partition.
 
 mod narrow;
 
@@ -11,7 +13,9 @@ use fastrand::Rng;
 
 use super::plan::{MS, Network};
 use crate::base::ids::{Epoch, GroupId, NodeId, ReplicaId};
+use crate::base::slots::SlotMap;
 use crate::protocol::message::{Envelope, Message};
+use crate::protocol::partition::first_group;
 use crate::protocol::topology::data_path::Interval;
 use crate::testing::parcel::OwnedMessage;
 use crate::util::flat::{FlatMap, FlatSet};
@@ -88,6 +92,9 @@ pub(super) struct Links {
     narrow: Narrow,
     /// The arrival time of the last message on each ordered link.
     arrivals: FlatMap<(NodeId, NodeId), u64>,
+    /// The same for the messages of a partition, once one has been large.
+    lanes: FlatMap<(NodeId, NodeId, GroupId), u64>,
+    partitions: SlotMap,
 }
 
 /// Orders two nodes by id.
@@ -96,7 +103,7 @@ pub(super) fn pair(one: NodeId, two: NodeId) -> (NodeId, NodeId) {
 }
 
 impl Links {
-    pub(super) fn new(network: Network, distances: Distances, rng: Rng) -> Self {
+    pub(super) fn new(network: Network, distances: Distances, partitions: SlotMap, rng: Rng) -> Self {
         Self {
             network,
             distances,
@@ -112,6 +119,8 @@ impl Links {
             clogs: FlatSet::new(),
             narrow: Narrow::default(),
             arrivals: FlatMap::new(),
+            lanes: FlatMap::new(),
+            partitions,
         }
     }
 
@@ -296,7 +305,7 @@ impl Links {
         (group, epoch): (GroupId, Epoch),
         message: &Message<'_>,
     ) -> Option<(Parcel, Vec<u64>)> {
-        let (connection, arrivals) = self.carry(now, from, to)?;
+        let (connection, arrivals) = self.carry(now, (from, to), Some(group))?;
         let message = OwnedMessage::from(message);
         self.narrow.record_sent(pair(from.node, to.node), connection, message.payload_bytes());
         let parcel = Parcel { from, to, connection, group, epoch, message };
@@ -304,7 +313,12 @@ impl Links {
     }
 
     /// Returns the connection that carries a message between two replicas, and the arrival time of each copy.
-    pub(super) fn carry(&mut self, now: u64, from: ReplicaId, to: ReplicaId) -> Option<(u64, Vec<u64>)> {
+    pub(super) fn carry(
+        &mut self,
+        now: u64,
+        (from, to): (ReplicaId, ReplicaId),
+        group: Option<GroupId>,
+    ) -> Option<(u64, Vec<u64>)> {
         // The node may not have handled a disconnect or reconnect yet.
         let (connection, _) = *self.views.get(&(from.node, to.node)).filter(|(_, believed)| *believed == to)?;
         let is_lost = self.rng.u32(..1000) < self.network.loss_permille;
@@ -319,12 +333,24 @@ impl Links {
             let last = self.arrivals.entry((from.node, to.node)).or_default();
             arrivals[0] = arrivals[0].max(*last + 1);
             *last = arrivals[0];
+            if let Some(group) = group {
+                arrivals[0] = self.hold((from.node, to.node, first_group(self.partitions, group)), arrivals[0]);
+            }
         } else {
             while arrivals.len() < 4 && self.rng.u32(..1000) < self.network.duplicate_permille {
                 arrivals.push(earliest + self.delay());
             }
         }
         Some((connection, arrivals))
+    }
+
+    /// Returns when a message of a lane arrives that would otherwise do so at `arrival`.
+    fn hold(&mut self, lane: (NodeId, NodeId, GroupId), arrival: u64) -> u64 {
+        let is_large = self.network.slow_permille > 0 && self.rng.u32(..2000) < self.network.slow_permille;
+        let transfer = if is_large { self.network.delay_ns * self.rng.u64(2..50) } else { 0 };
+        let last = self.lanes.entry(lane).or_default();
+        *last = (arrival + transfer).max(*last + 1);
+        *last
     }
 
     /// Whether a message that has arrived reaches its receiver.

@@ -277,7 +277,12 @@ impl Performer<'_> {
 
     fn send_frame(&mut self, to: ReplicaId, frame: Frame) {
         let from = self.from;
-        self.sent.push(self.links.carry(self.now, from, to).map_or(Sent::Lost, |(connection, arrivals)| {
+        let group = match &frame {
+            Frame::Request(_, task, _) => Some(task.task().group),
+            Frame::Reply(_, Outcome::Done(at, _) | Outcome::Accepted(at)) => Some(at.group),
+            Frame::Reply(_, Outcome::Failed(_)) | Frame::Message(_) => None,
+        };
+        self.sent.push(self.links.carry(self.now, (from, to), group).map_or(Sent::Lost, |(connection, arrivals)| {
             Sent::Frame(arrivals[0], Box::new(Carried { from, to, connection, frame }))
         }));
     }

@@ -49,12 +49,13 @@ fn a_snapshot_is_never_continued_by_one_of_a_later_epoch_of_the_same_leader() {
     cluster.drop_messages(B, C);
     cluster.drop_messages(A, C);
     cluster.take_over(G, A);
-    while !cluster.keep(A, C, |message| matches!(message, Message::Chunk(_))) {
+    while !cluster.keep(A, C, |message| matches!(message, Message::Chunk(Chunk { sequence: 1, .. }))) {
         cluster.end_turn(A);
         assert!(cluster.deliver(A, C) | cluster.deliver(C, A), "no chunk comes");
     }
     // Its first chunk is lost on the way, the others are not.
     cluster.drop_messages(A, C);
+    cluster.repeat_kept(A, C);
     cluster.run_for(500);
     assert_leads(&cluster, A);
     cluster.check();
@@ -105,8 +106,31 @@ fn a_snapshot_that_ends_inside_the_log_leaves_what_follows() {
     let from = replica(&cluster, B);
     let envelope = Envelope { from, group: G, epoch: Epoch(2), message: Message::Chunk(chunk) };
     cluster.engine_mut(C).handle(Instant(2_000_000_000), Input::Message(envelope)).for_each(drop);
+    cluster.engine_mut(C).end_turn(Instant(2_000_000_000)).for_each(drop);
     let status = cluster.status(C, G);
     assert_eq!((status.last, status.commit), (LogIndex(4), LogIndex(2)));
+}
+
+/// The candidate relies on the log that the seal has reported.
+#[test]
+fn a_last_chunk_that_waits_does_not_replace_a_log_that_is_sealed_meanwhile() {
+    for is_sealed in [false, true] {
+        let mut cluster = start(3, 3, 3, short_log(64));
+        let at = EntryId { epoch: Epoch(1), index: LogIndex(9) };
+        let chunk =
+            Chunk { stream: StreamId(1), sequence: 0, is_last: true, base: at, at, time: LogTime(1), body: &[] };
+        let (from, now) = (replica(&cluster, B), Instant(2_000_000_000));
+        for (epoch, message) in
+            [(Epoch(2), Message::Chunk(chunk))].into_iter().chain(is_sealed.then_some((Epoch(3), Message::Seal)))
+        {
+            cluster
+                .engine_mut(C)
+                .handle(now, Input::Message(Envelope { from, group: G, epoch, message }))
+                .for_each(drop);
+        }
+        cluster.engine_mut(C).end_turn(now).for_each(drop);
+        assert_eq!(cluster.status(C, G).last, LogIndex(if is_sealed { 1 } else { 9 }));
+    }
 }
 
 #[test]

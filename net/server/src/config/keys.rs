@@ -453,8 +453,8 @@ pub const KEYS: &[Key] = &[
         ("replication", "copy_rate"),
         Kind::Size { min: 64 * KIB, max: 1024 * GIB },
         Fallback::Text("12 MiB"),
-        "bytes per second that each CPU sends to replicas that are catching up; a higher rate shortens recovery and \
-         raises client latency; unless it is set, a CPU whose clients are idle sends faster",
+        "bytes per second that each CPU sends to replicas that are catching up; if it is set, a limit on \
+         snapshots; otherwise their least rate, and they also take the time that requests leave",
     ),
     key(
         KeyId::ReadLease,

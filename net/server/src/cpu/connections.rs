@@ -14,8 +14,10 @@ pub(super) mod view;
 mod watches;
 
 use quorate_client::wire::{self, About, FrameReader, Role, Stage};
-use quorate_engine::ids::{CpuId, NodeId, ReplicaId};
+use quorate_engine::feature::FeatureVersion;
+use quorate_engine::ids::{CpuId, GroupId, NodeId, ReplicaId};
 use quorate_engine::message::Message;
+use quorate_engine::partition::first_group;
 use quorate_engine::serving::Response;
 use quorate_engine::time::Instant;
 use quorate_resp::session::{ClientRecord, Session};
@@ -23,6 +25,7 @@ use quorate_resp::{Encoder, Protocol};
 
 use super::env::Env;
 use super::frames;
+use super::peers::lanes::{Lanes, SMALL_BYTES_MAX};
 use crate::context::cluster_time;
 use crate::context::greeting::{self, ListenerKind};
 use crate::io::transport::{Close, ConnId, ListenerId, Outbox, PeerAddr, TransportSettings};
@@ -44,6 +47,7 @@ use watches::EndedWatches;
 pub(crate) struct Connections {
     pub(super) table: Conns,
     pub(super) outbox: Outbox,
+    pub(super) lanes: Lanes,
     /// RESP connections that may go on with what they have received.
     pub(super) backlog: Backlog<ConnId>,
     pub(super) budget: Budget,
@@ -61,6 +65,7 @@ impl Connections {
         Self {
             table: Conns::default(),
             outbox: Outbox::new(transport),
+            lanes: Lanes::new(transport),
             backlog: Backlog::new(),
             budget: Budget::new(transport),
             progress: Progress::new(),
@@ -138,6 +143,7 @@ impl Connections {
             env.shared.client_users.remove(&env.client_id(conn));
             env.shared.client_databases.remove(&env.client_id(conn));
         }
+        self.lanes.forget(conn);
         self.table.remove(conn)
     }
 
@@ -194,6 +200,37 @@ impl Connections {
         }
     }
 
+    /// Whether a frame about a group, with a tail of `len` bytes, must wait in a lane.
+    #[inline]
+    pub(super) fn needs_lane(&self, env: &Env, conn: ConnId, (group, len): (GroupId, usize)) -> bool {
+        if len <= SMALL_BYTES_MAX {
+            return self.lanes.is_active()
+                && self.lanes.has_lane(conn, first_group(env.facts.placement.slots(), group));
+        }
+        env.shared.feature_version() >= FeatureVersion::V6
+            && matches!(self.table.get(conn), Some(Conn::Native(native)) if native.peer().is_some())
+    }
+
+    /// As [`Connections::try_send`], for such a frame.
+    #[cold]
+    pub(super) fn try_send_in_lane(
+        &mut self,
+        env: &Env,
+        conn: ConnId,
+        (group, len): (GroupId, usize),
+        encode: impl FnOnce(&mut Vec<u8>),
+    ) -> bool {
+        let partition = first_group(env.facts.placement.slots(), group);
+        let is_queued = self.outbox.is_open(conn) && self.lanes.try_push((conn, partition), len, encode);
+        if self.lanes.is_congested(conn)
+            && let Some(native) = self.table.native_mut(conn).filter(|native| !native.is_congested)
+        {
+            native.is_congested = true;
+            self.congested_peers.push(conn);
+        }
+        is_queued
+    }
+
     /// Sends a message that a RESP client has subscribed to, or disconnects a client that would miss it.
     pub(super) fn push(&mut self, conn: ConnId, protocol: Protocol, write: impl FnOnce(&mut Encoder<'_, Vec<u8>>)) {
         match self.outbox.buffer(conn) {
@@ -234,7 +271,12 @@ impl Connections {
                     env.count(|counters| &counters.failures);
                 }
             }
-            self.send_frame(conn, |out| frames::encode_response(out, number, response));
+            let encode = |out: &mut Vec<u8>| frames::encode_response(out, number, response);
+            match frames::size_of_response(response).filter(|size| self.needs_lane(env, conn, *size)) {
+                None => self.send_frame(conn, encode),
+                Some(size) if self.try_send_in_lane(env, conn, size, encode) => {}
+                Some(_) => self.outbox.close(conn, Close::Now),
+            }
         }
     }
 
@@ -415,6 +457,7 @@ impl Connections {
     pub(super) fn is_drained(&self, now: Instant) -> bool {
         let is_busy = |conn: &Conn| matches!(conn, Conn::Native(native) if native.is_busy_client(now));
         !self.backlog.has_reads()
+            && !self.lanes.is_active()
             && self.table.iter().all(|(id, conn)| !is_busy(conn) && self.outbox.queued_bytes(id) == 0)
     }
 

@@ -6,6 +6,7 @@ use quorate_client::wire::{
 };
 use quorate_engine::ids::{EntryId, Epoch, GroupId, LogIndex, Slot};
 use quorate_engine::machine::command::Command;
+use quorate_engine::message::Message;
 use quorate_engine::output::Token;
 use quorate_engine::partition::first_group;
 use quorate_engine::router::{Connection, Serial, Task};
@@ -105,6 +106,27 @@ pub(super) fn encode_response(out: &mut Vec<u8>, number: u64, response: &Respons
     };
     let head = ReplyHead { number, level, index: id.index, loss_gen };
     Reply { head, answer }.encode(out, About { group, epoch: id.epoch });
+}
+
+/// Returns the group of a response's frame, and the length of its tail. A refusal has no group.
+#[inline]
+pub(super) fn size_of_response(response: &Response<'_>) -> Option<(GroupId, usize)> {
+    match response {
+        Response::Done(at, answer) => Some((at.group, answer.len())),
+        Response::Accepted(at) => Some((at.group, 0)),
+        Response::Failed(_) => None,
+    }
+}
+
+/// Returns the bytes of entries or keys in a message.
+#[inline]
+pub(super) fn payload_bytes(message: &Message<'_>) -> usize {
+    match message {
+        Message::Append(append) => append.entries.len(),
+        Message::Chunk(chunk) => chunk.body.len(),
+        Message::Fetched(fetched) => fetched.entries.len(),
+        _ => 0,
+    }
 }
 
 /// Appends a probe: a frame that only makes TCP send something. Peers have no kind for it, so it refuses no request, and

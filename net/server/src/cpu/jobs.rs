@@ -11,6 +11,7 @@ use super::requests::{native, reads, resp};
 use super::{Cpu, Database, queries};
 use crate::context::stage::Stage;
 use crate::io::clock;
+use crate::io::transport::Handler as _;
 
 const NOW: Option<Instant> = Some(Instant(0));
 
@@ -36,6 +37,8 @@ pub(super) enum Row {
     Unblocked,
     Maintenance,
     Compaction,
+    /// Large frames to peers.
+    Lanes,
     Flush,
 }
 
@@ -57,6 +60,7 @@ impl Row {
         visit(Self::Unblocked);
         visit(Self::Maintenance);
         visit(Self::Compaction);
+        visit(Self::Lanes);
         visit(Self::Flush);
     }
 
@@ -81,6 +85,7 @@ impl Row {
             Self::Feeds => now_if(front.subscriptions.feeds.has_due()),
             Self::Maintenance => maintenance_wake_at(cpu),
             Self::Compaction => now_if(cpu.upkeep.is_compacting()),
+            Self::Lanes => now_if(front.conns.lanes.is_due()),
             Self::Unblocked | Self::Flush => None,
         }
     }
@@ -129,6 +134,7 @@ impl Row {
                 cpu.upkeep.compact(cpu.shard.engine_mut());
                 false
             }
+            Self::Lanes => cpu.front.conns.lanes.is_active() && flush_lanes(cpu),
             Self::Flush => {
                 if let Some(batch) = cpu.shard.flush(&mut cpu.front) {
                     cpu.wal.write(batch);
@@ -175,6 +181,16 @@ fn resume_unblocked(Cpu { shard, front, buffers, .. }: &mut Cpu) -> bool {
         shard.handle(front, Input::PeerBusy(peer));
     }
     has_worked
+}
+
+#[cold]
+fn flush_lanes(cpu: &mut Cpu) -> bool {
+    let (conns, round_trip) = (&mut cpu.front.conns, cpu.front.env.shared.network.longest_round_trip());
+    let was_due = conns.lanes.is_due();
+    for conn in conns.lanes.flush(&mut conns.outbox, cpu.shard.scheduler().budget(), round_trip) {
+        cpu.drained(conn);
+    }
+    was_due
 }
 
 fn maintenance_wake_at(Cpu { shard, front, meter, drops, turns, .. }: &mut Cpu) -> Option<Instant> {

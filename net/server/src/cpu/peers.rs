@@ -14,6 +14,7 @@
 //! displace each other's connections in a tight loop. A new incarnation that the core makes a learner is dialled at once.
 
 pub(super) mod drops;
+pub(super) mod lanes;
 pub(super) mod links;
 pub(super) mod mailboxes;
 pub(super) mod pressure;

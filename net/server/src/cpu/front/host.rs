@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use quorate_client::wire::{About, Audience, Publish};
+use quorate_client::wire::{self, About, Audience, Publish};
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::feed::Batch;
 use quorate_engine::ids::{CpuId, EntryId, GroupId, NodeId};
@@ -72,17 +72,29 @@ impl Host<Origin> for Front {
 
     #[inline]
     fn forward(&mut self, conn: ConnId, token: Token, task: &Task<'_>) -> bool {
-        if Sources::are_in(&task.command) && self.env.shared.feature_version() >= FeatureVersion::V4 {
-            return sources::forward(&mut self.conns, conn, token, task);
-        }
-        self.conns.try_send(conn, |out| frames::encode_task(out, token, task, task.hops + 1))
+        self.forward_chained(conn, token, task, Chain::NONE)
     }
 
     #[inline]
     fn forward_chained(&mut self, conn: ConnId, token: Token, task: &Task<'_>, chain: Chain) -> bool {
         let is_announced = chain != Chain::NONE && self.env.shared.feature_version() >= FeatureVersion::V6;
-        (!is_announced || self.conns.try_send(conn, |out| frames::encode_chain(out, token, chain)))
-            && self.forward(conn, token, task)
+        let size = (task.group, task.bytes.len());
+        if self.conns.needs_lane(&self.env, conn, size) {
+            // Its chain must arrive just before it. Its scripts are not abridged, which would depend on the order of all requests.
+            return self.conns.try_send_in_lane(&self.env, conn, size, |out| {
+                if is_announced {
+                    frames::encode_chain(out, token, chain);
+                }
+                frames::encode_task(out, token, task, task.hops + 1);
+            });
+        }
+        if is_announced && !self.conns.try_send(conn, |out| frames::encode_chain(out, token, chain)) {
+            return false;
+        }
+        if Sources::are_in(&task.command) && self.env.shared.feature_version() >= FeatureVersion::V4 {
+            return sources::forward(&mut self.conns, conn, token, task);
+        }
+        self.conns.try_send(conn, |out| frames::encode_task(out, token, task, task.hops + 1))
     }
 
     fn send_query(&mut self, conn: ConnId, query: &Command<'_>) {
@@ -98,8 +110,12 @@ impl Host<Origin> for Front {
     fn perform(&mut self, output: Output<'_>) {
         match output {
             Output::Send { to, group, epoch, ref message } => {
-                if let Some(conn) = self.peers.conn_to(to, group) {
-                    self.conns.send_message(conn, About { group, epoch }, message);
+                let Some(conn) = self.peers.conn_to(to, group) else { return };
+                let (about, size) = (About { group, epoch }, (group, frames::payload_bytes(message)));
+                if self.conns.needs_lane(&self.env, conn, size) {
+                    self.conns.try_send_in_lane(&self.env, conn, size, |out| wire::encode_message(out, about, message));
+                } else {
+                    self.conns.send_message(conn, about, message);
                 }
             }
             Output::Reply { .. } => {}
@@ -422,7 +438,8 @@ impl Front {
 
     /// Charges an answer to this turn. Returns whether there is buffer space for it.
     fn admit_answer(&mut self, origin: Origin, len: usize) -> bool {
-        let (Connections { table, outbox, budget, backlog, .. }, is_large) = (&mut self.conns, len > REPLY_SMALL_BYTES);
+        let (Connections { table, outbox, lanes, budget, backlog, .. }, is_large) =
+            (&mut self.conns, len > REPLY_SMALL_BYTES);
         if is_large && backlog.charge_reply(len) {
             self.env.count(|counters| &counters.large_replies);
         }
@@ -436,7 +453,8 @@ impl Front {
             // Unlike clients, congested peers are still read from.
             Origin::Native { conn, .. } | Origin::Feed { conn, .. } => {
                 let is_peer = table.native_mut(conn).is_some_and(|native| native.peer().is_some());
-                is_crowded(conn, 0) || (is_peer && budget.is_nearly_full(outbox.queued_bytes(conn)))
+                let held = if is_peer { lanes.excess_bytes(conn) } else { 0 };
+                is_crowded(conn, held) || (is_peer && budget.is_nearly_full(outbox.queued_bytes(conn) + held))
             }
             Origin::Cpu { cpu, .. } => is_large && budget.is_link_crowded(self.mailboxes.large_bytes(cpu)),
             // Their number is bounded.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_client::wire::fragments::Part;
 use quorate_client::wire::{self, About, Body, DecodeError, Frame, FrameReader, Request, Stage, StatusReply};
 use quorate_engine::engine::{Engine, Input, Upcoming};
 use quorate_engine::feature::FeatureVersion;
@@ -42,13 +43,15 @@ struct Handler<'a> {
     shard: &'a mut Shard,
     front: &'a mut Front,
     conn: ConnId,
+    /// Whether the input has come in fragments. It then holds no others, which could nest without end.
+    is_reassembled: bool,
 }
 
 pub(crate) fn receive(shard: &mut Shard, front: &mut Front, conn: ConnId, bytes: &[u8]) {
     let Some(mut reader) = front.conns.table.native_mut(conn).and_then(|native| native.reader.take()) else {
         return;
     };
-    if (Handler { shard, front, conn }).handle_all(&mut reader, bytes).is_none() {
+    if (Handler { shard, front, conn, is_reassembled: false }).handle_all(&mut reader, bytes).is_none() {
         front.conns.outbox.close(conn, Close::AfterFlush);
     }
     if let Some(native) = front.conns.table.native_mut(conn) {
@@ -127,6 +130,9 @@ impl Handler<'_> {
             return Some(());
         }
         match (&frame.body, party) {
+            (Body::Message(message), Party::Peer { replica }) if let Some(part) = Part::of(group, message) => {
+                return if self.is_reassembled { None } else { self.handle_part(replica, &part) };
+            }
             (Body::Message(message), Party::Peer { replica }) => {
                 self.handle_message(Envelope { from: replica, group, epoch, message: *message })
             }
@@ -162,8 +168,7 @@ impl Handler<'_> {
 
     #[inline]
     fn handle_message(&mut self, envelope: Envelope<'_>) {
-        let is_chunk = matches!(envelope.message, Message::Chunk(_));
-        if is_chunk || matches!(envelope.message, Message::ChunkAck(_)) {
+        if matches!(envelope.message, Message::Chunk(_) | Message::ChunkAck(_)) {
             self.front.env.shared.huge_pages.avoid(self.front.env.now);
         }
         self.front.subscriptions.contacts.record_message(envelope.from.node, self.front.env.now);
@@ -173,9 +178,26 @@ impl Handler<'_> {
             // This follower completed a quorum, so its next append should not wait behind the send to a slower one.
             self.front.conns.outbox.flush_first(self.conn);
         }
-        if is_chunk {
-            // A snapshot transfer can wait: another process may need this processor to serve a client.
-            std::thread::yield_now();
+    }
+
+    /// Handles a fragment, and the frames that it completes. Returns `None` if the connection is to be closed.
+    #[inline(never)]
+    fn handle_part(&mut self, peer: ReplicaId, part: &Part<'_>) -> Option<()> {
+        let (shard, front, conn) = (&mut *self.shard, &mut *self.front, self.conn);
+        shard.engine_mut().record_transfer(front.env.now, peer.node);
+        front.subscriptions.contacts.record_message(peer.node, front.env.now);
+        let limits = front.env.facts.body_limits();
+        match front.conns.lanes.receive(conn, part, &limits) {
+            Ok(None) => Some(()),
+            Ok(Some(run)) => {
+                let mut reader = FrameReader::new(Stage::Peer, limits);
+                Handler { shard, front, conn, is_reassembled: true }.handle_all(&mut reader, &run)?;
+                (reader.remainder_bytes() == 0).then_some(())
+            }
+            Err(error) => {
+                handshake::reject_malformed(&front.env, &mut front.conns, conn, &error);
+                None
+            }
         }
     }
 

@@ -10,6 +10,7 @@ mod grammar;
 #[expect(unreachable_pub, reason = "it is public in the `quorate` crate")]
 #[path = "../../../../src/cli/resp_client/head.rs"]
 mod head;
+mod links;
 mod load;
 mod order;
 #[expect(dead_code, reason = "the tests with processes use the rest")]
