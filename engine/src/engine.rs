@@ -314,7 +314,7 @@ impl Engine {
         self.shared.scheduler.begin_default_turn();
         while self.shared.pool.large_bytes() > LARGE_KEPT_BYTES && self.release_toward_large() {}
         // Before the leaders' own writes, which could otherwise keep a slot from ever draining.
-        if !self.shared.evaluations.groups.is_empty() {
+        if self.shared.evaluations.has_groups() {
             self.run_evaluations(now);
         }
         self.shared.notices.begin_turn(self.dirty.len());

@@ -1,9 +1,13 @@
 //! Gives the groups with [evaluated requests](crate::machine::extension::evaluation) their turns.
+//!
+//! A queue runs in the foreground. One that could go on when its batch ends, because a request is long or the budget is spent, is
+//! left to a background job until it is empty or has to wait.
 
 use core::time::Duration;
 use std::sync::Arc;
 
 use super::{Engine, LOG_RETRY_AFTER};
+use crate::base::scheduler::{Backlog, Job};
 use crate::base::time::Instant;
 use crate::group::Trigger;
 use crate::group::output::{Bottleneck, Refusal};
@@ -40,10 +44,10 @@ impl Engine {
     #[inline]
     pub(super) fn has_ready_evaluations(&self) -> bool {
         let mut positions = self.shared.evaluations.groups.iter().filter_map(|group| self.position(*group));
-        positions.any(|position| self.groups[position].has_ready_evaluation())
+        !self.shared.evaluations.background.is_empty()
+            || positions.any(|position| self.groups[position].has_ready_evaluation())
     }
 
-    /// Runs a batch of each group for which the turn has time. The others come first in the next turn.
     #[inline(never)]
     pub(super) fn run_evaluations(&mut self, now: Instant) {
         // The writes that still wait for room ask again.
@@ -53,20 +57,48 @@ impl Engine {
             positions.flat_map(|position| self.groups[position].queued_keys()).take(PREFETCHED_KEYS_MAX),
         );
         let mut batch = core::mem::take(&mut *self.shared.evaluations.batch);
-        batch.begin_turn();
-        for _ in 0..self.shared.evaluations.groups.len() {
-            let group = self.shared.evaluations.groups.pop_front();
-            if let Some(position) = group.and_then(|group| self.position(group)) {
-                self.run_batch(now, position, &mut batch);
-            }
-            if !batch.end_group() {
-                break;
-            }
+        let has_sliced = !self.shared.evaluations.groups.is_empty() && self.run_first_batches(now, &mut batch);
+        // Later writes of these groups wait, so the job has the largest share.
+        if !has_sliced
+            && !self.shared.evaluations.background.is_empty()
+            && let Some(slice) = self.shared.scheduler.try_enter(Job::Scripts, Backlog::FULL)
+        {
+            self.run_later_batches(now, &mut batch);
+            self.shared.scheduler.leave(slice);
         }
         *self.shared.evaluations.batch = batch;
     }
 
-    fn run_batch(&mut self, now: Instant, position: usize, batch: &mut Batch) {
+    /// Runs the foreground's groups, or leaves them to the background. Returns whether a request has turned out to be long.
+    fn run_first_batches(&mut self, now: Instant, batch: &mut Batch) -> bool {
+        let (slice, mut has_sliced) = (self.shared.scheduler.enter(Job::Scripts), false);
+        for _ in 0..self.shared.evaluations.groups.len() {
+            let group = self.shared.evaluations.groups.pop_front();
+            let Some(position) = group.and_then(|group| self.position(group)) else { continue };
+            let (group, is_spent) = (&self.groups[position], has_sliced || self.shared.scheduler.budget().is_spent());
+            if (is_spent || group.has_long_evaluation()) && group.has_ready_evaluation() {
+                self.shared.evaluations.background.push_back(group.id());
+            } else {
+                has_sliced |= self.run_batch(now, position, batch);
+            }
+        }
+        self.shared.scheduler.leave(slice);
+        has_sliced
+    }
+
+    /// Runs the background's groups for as long as the budget lasts. The others come first in the next turn.
+    fn run_later_batches(&mut self, now: Instant, batch: &mut Batch) {
+        for _ in 0..self.shared.evaluations.background.len() {
+            let group = self.shared.evaluations.background.pop_front();
+            let Some(position) = group.and_then(|group| self.position(group)) else { continue };
+            if self.run_batch(now, position, batch) || self.shared.scheduler.budget().is_spent() {
+                break;
+            }
+        }
+    }
+
+    /// Returns whether a long request has run a slice.
+    fn run_batch(&mut self, now: Instant, position: usize, batch: &mut Batch) -> bool {
         self.mark_dirty(position);
         while let Some(Submitted::LogFull) =
             self.guard_for(Trigger::Request, position, |group, shared| group.run_queued(shared, now, batch))
@@ -77,8 +109,12 @@ impl Engine {
                 break;
             }
         }
-        if self.groups[position].has_queued() {
-            self.shared.evaluations.groups.push_back(self.groups[position].id());
+        let (group, evaluations) = (&self.groups[position], &mut self.shared.evaluations);
+        if group.has_ready_evaluation() {
+            evaluations.background.push_back(group.id());
+        } else if group.has_queued() {
+            evaluations.groups.push_back(group.id());
         }
+        batch.end_group(&mut self.shared.garbage)
     }
 }

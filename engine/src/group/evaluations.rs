@@ -16,6 +16,10 @@ impl Group {
         matches!(&self.role, Role::Leader(leader) if leader.evaluations.is_ready(self.replica.applied.index))
     }
 
+    pub(crate) fn has_long_evaluation(&self) -> bool {
+        matches!(&self.role, Role::Leader(leader) if leader.evaluations.is_long())
+    }
+
     /// Iterates over the first key of each queued request, unless the queue has to wait.
     pub(crate) fn queued_keys(&self) -> impl Iterator<Item = (&Kv, Slot, &[u8])> {
         let leader = if let Role::Leader(leader) = &self.role { Some(leader) } else { None };

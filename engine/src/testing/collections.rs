@@ -3,6 +3,7 @@
 use core::time::Duration;
 
 use crate::base::ids::{CpuId, NodeId};
+use crate::base::scheduler::Budget;
 use crate::machine::answer::typed::{Token, Tokens};
 use crate::machine::answer::{Answer, AnswerSink};
 use crate::machine::application::{ApplicationId, Contents};
@@ -84,7 +85,8 @@ struct Counter {
 }
 
 impl Suspended for Counter {
-    fn resume(mut self: Box<Self>, calls: &mut dyn Calls, answer: &mut AnswerSink<'_>) -> Slice {
+    fn resume(mut self: Box<Self>, calls: &mut dyn Calls, answer: &mut AnswerSink<'_>, budget: &mut Budget) -> Slice {
+        budget.exhaust();
         if self.pause_count == 0 {
             return (SLICE_TIME, self.write(calls).map(|count| answer.int(count)).map(|()| None));
         }
@@ -120,13 +122,23 @@ impl Evaluator for Scripts {
         (SLICE_TIME, count.map(|count| answer.int(count)))
     }
 
-    fn slice_time(&self) -> Option<Duration> {
-        (self.pause_count > 0).then_some(SLICE_TIME)
+    /// So few that transactions are suspended too.
+    fn first_slice_steps(&self) -> Option<usize> {
+        (self.pause_count > 0).then_some(self.pause_count as usize)
     }
 
-    fn start(&self, invocation: &Invocation<'_>, calls: &mut dyn Calls, answer: &mut AnswerSink<'_>) -> Slice {
+    fn start(
+        &self,
+        invocation: &Invocation<'_>,
+        calls: &mut dyn Calls,
+        answer: &mut AnswerSink<'_>,
+        budget: &mut Budget,
+    ) -> Slice {
         match self.read(invocation, calls) {
-            Ok(counter) => Box::new(counter).resume(calls, answer),
+            Ok(counter) if self.pause_count == 0 => {
+                (SLICE_TIME, counter.write(calls).map(|count| answer.int(count)).map(|()| None))
+            }
+            Ok(counter) => Box::new(counter).resume(calls, answer, budget),
             Err(abort) => (SLICE_TIME, Err(abort)),
         }
     }

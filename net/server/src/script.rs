@@ -13,15 +13,15 @@ use quorate_engine::machine::extension::evaluation::Abort;
 use quorate_resp::{Args, Encoder};
 
 pub(crate) use kills::Killable;
-pub(crate) use luau::{Paused, compile, run, start};
+pub(crate) use luau::{Paused, collect_garbage, compile, has_garbage, preload, run, start};
 #[cfg(quorate_no_scripts)]
 use no_luau as luau;
 pub(crate) use source::Source;
 
 /// The compiler recurses up to 1,000 levels deep, and native calls nest 200 deep.
 pub(crate) const STACK_BYTES: usize = 16 << 20;
-/// A request of another partition takes a few turns, and each turn may have one slice.
-pub(crate) const SLICE_TIME: Duration = Duration::from_micros(500);
+/// A request that ends within this time is never suspended. Those of job queues and rate limiters do.
+pub(crate) const SHORT_TIME: Duration = Duration::from_micros(200);
 const SOURCE_BYTES_MAX: usize = 256 << 10;
 
 /// Executes the commands of a script.

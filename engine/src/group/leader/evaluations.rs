@@ -15,12 +15,14 @@
 //!
 //! # Bounds
 //! Queued requests count as waiters, and have as many bytes as the group's uncommitted entries may have, plus a large entry.
-//! A turn begins no evaluation after [`TURN_TIME`]. A long request runs in slices: see [`suspension`].
+//! A [`batch`] ends with the budget. A long request runs in slices: see [`suspension`].
 
+mod batch;
 mod buffers;
 mod draining;
 mod passing;
 mod suspension;
+mod unapplied;
 
 use core::cell::LazyCell;
 use core::panic::AssertUnwindSafe;
@@ -33,6 +35,7 @@ use super::read_through::loads_first;
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{EntryId, GroupId, LogIndex, Slot};
 use crate::base::planted::{self, collections as bugs};
+use crate::base::scheduler::Budget;
 use crate::base::time::{Instant, earlier};
 use crate::group::output::{Ended, Refusal, Token};
 use crate::group::waiting::{Kind, OVERLOADED, Waiter, WaiterKey, remove_first};
@@ -41,20 +44,18 @@ use crate::machine::answer::Answer;
 use crate::machine::collections::stated_len;
 use crate::machine::collections::waiting::{Attempt, Hints, Holder, is_give_back};
 use crate::machine::command::{Command, Op, items};
-use crate::machine::extension::evaluation::{Draft, Drafts, Evaluated, Evaluator, Limits, Scope};
+use crate::machine::extension::evaluation::{Draft, Evaluated, Evaluator, Limits, Scope};
 use crate::machine::extension::revise_collections;
 use crate::machine::extension::transaction::{self, Verdict};
-use crate::machine::keys::key_clock::KeyClock;
-use crate::machine::watches;
-use crate::protocol::entry::EntryKind;
-use crate::storage::replica::{Awaited, Replica, WatchScan};
-use crate::util::id_map::IdMap;
+use crate::storage::replica::{Awaited, WatchScan};
 use crate::util::lazy_box::Empty;
+pub(crate) use batch::Batch;
+use batch::Kept;
 use buffers::Buffers;
 use passing::{Order, PASSED_MAX, Passing};
 use suspension::Slicing;
+use unapplied::Unapplied;
 
-const TURN_TIME: Duration = Duration::from_millis(5);
 /// How long a transaction holds up later requests while the database decides on a write to a key that it watches.
 const DATABASE_WAIT_MAX: Duration = Duration::from_secs(1);
 /// A command that is estimated to take longer is evaluated.
@@ -73,6 +74,8 @@ pub(crate) struct SharedEvaluations {
     pub(crate) time: Duration,
     /// The groups that may have queued requests, in the order of their next batch.
     pub(crate) groups: VecDeque<GroupId>,
+    /// The same for those that are left to the background job.
+    pub(crate) background: VecDeque<GroupId>,
     /// Each suspended request holds a clone, however it ends.
     permits: Arc<()>,
     /// Empty between turns, and kept for its memory.
@@ -82,8 +85,8 @@ pub(crate) struct SharedEvaluations {
 
 impl Default for SharedEvaluations {
     fn default() -> Self {
-        let (evaluator, guard, groups, permits, batch, buffers) = Default::default();
-        Self { evaluator, guard, time: Duration::from_millis(20), groups, permits, batch, buffers }
+        let (evaluator, guard, groups, background, permits, batch, buffers) = Default::default();
+        Self { evaluator, guard, time: Duration::from_millis(20), groups, background, permits, batch, buffers }
     }
 }
 
@@ -122,7 +125,7 @@ impl Empty for Evaluations {
         is_database_stalled: false,
         is_passable: false,
         running_since: None,
-        unapplied: Unapplied { scanned: LogIndex(0), barrier: LogIndex(0), newest: None, by_slot: IdMap::new() },
+        unapplied: Unapplied::EMPTY,
         messages: VecDeque::new(),
     };
 }
@@ -143,89 +146,13 @@ struct Queued {
     /// The room that it needed when it last ran.
     growth: usize,
     slicing: Slicing,
+    kept: Option<Box<Kept>>,
     scan: WatchScan,
 }
 
 impl core::hash::Hash for Queued {
     fn hash<H: core::hash::Hasher>(&self, state: &mut H) {
         (self.after, self.is_read).hash(state);
-    }
-}
-
-/// The last entries that affect each slot. The log is scanned only while requests are queued.
-#[derive(Debug, Default, Hash)]
-struct Unapplied {
-    scanned: LogIndex,
-    /// The last that affects all slots.
-    barrier: LogIndex,
-    /// Overrides `by_slot`, so that a group with one busy slot needs no table.
-    newest: Option<(Slot, LogIndex)>,
-    by_slot: IdMap<Slot, LogIndex>,
-}
-
-impl Unapplied {
-    /// Scans the new entries, and brings the drafts up to date or discards them. The applied state lacks `downtime_ns`.
-    fn scan(&mut self, replica: &Replica, shared: &Shared, drafts: &mut Drafts, downtime_ns: u64) {
-        if self.scanned <= replica.applied.index {
-            self.newest = None;
-            self.by_slot.clear();
-        }
-        replica.visit_from(&shared.pool, self.scanned.max(replica.applied.index).next(), |entry| {
-            let is_local = |command: &Command<'_>| !command.changes_all() && KeyClock::of_tick(command).is_none();
-            let command = Command::decode(entry.body()).ok().filter(|_| entry.kind() == EntryKind::Command);
-            if command.as_ref().is_some_and(|it| is_versioned_write(it) || watches::is_bookkeeping(it)) {
-                return;
-            } else if command.as_ref().and_then(KeyClock::before_outage).is_some() {
-                // This tick leaves key time unchanged. If it were a barrier, a slow group would starve the queue.
-                return drafts.clear();
-            }
-            let Some(command) = command.filter(is_local) else {
-                self.barrier = entry.id().index;
-                return drafts.clear();
-            };
-            self.record(entry.slot(), entry.id().index);
-            let time = entry.time().after(downtime_ns);
-            if drafts.get_mut(entry.slot()).is_some_and(|draft| !draft.replay(&replica.state, time, &command)) {
-                drafts.remove(entry.slot());
-            }
-        });
-        self.scanned = replica.log.last();
-    }
-
-    fn record(&mut self, slot: Slot, index: LogIndex) {
-        if let Some((other, last)) = self.newest.replace((slot, index))
-            && other != slot
-        {
-            self.by_slot.insert(other, last);
-        }
-    }
-
-    fn last_of(&self, slot: Slot) -> LogIndex {
-        let newest = self.newest.filter(|(newest, _)| *newest == slot).map(|(_, index)| index);
-        newest.or_else(|| self.by_slot.get(&slot).copied()).unwrap_or_default().max(self.barrier)
-    }
-}
-
-/// The state of one group's queue within one turn.
-#[derive(Debug, Default)]
-pub(crate) struct Batch {
-    drafts: Drafts,
-    /// The result of the first request, while the log has no room for it.
-    evaluated: Option<Evaluated>,
-    /// By all groups.
-    spent: Duration,
-}
-
-impl Batch {
-    pub(crate) fn begin_turn(&mut self) {
-        self.spent = Duration::ZERO;
-    }
-
-    /// Discards what one group has left. Returns whether the turn has time for another.
-    pub(crate) fn end_group(&mut self) -> bool {
-        self.drafts.clear();
-        self.evaluated = None;
-        self.spent < TURN_TIME
     }
 }
 
@@ -382,6 +309,7 @@ impl Leading<'_> {
             is_woken,
             growth: 0,
             slicing,
+            kept: None,
             scan: *scan,
         };
         self.leader.evaluations.push(queued, command_len);
@@ -474,9 +402,11 @@ impl Leading<'_> {
         }
     }
 
-    /// Runs queued requests until one has to wait. After [`Submitted::LogFull`], call it again with the same batch.
+    /// Runs queued requests until one has to wait, or the budget is spent. After [`Submitted::LogFull`], call it again with the
+    /// same batch.
     pub(in crate::group) fn run_queued(&mut self, shared: &mut Shared, now: Instant, batch: &mut Batch) -> Submitted {
         let mut passing = Passing::default();
+        self.restore_drafts(batch);
         while let Some(key) = self.next_queued(shared, &mut passing)
             && let Some(waiter) = self.take_waiter(shared, key)
             && let Some(mut queued) = self.leader.evaluations.remove(key, &waiter)
@@ -490,6 +420,9 @@ impl Leading<'_> {
             let (awaited, submitted) = match step {
                 Ok(Step::Done) => {
                     shared.evaluations.buffers.recycle([waiter.command]);
+                    if self.try_pause(shared, now, batch, passing.position()) {
+                        break;
+                    }
                     continue;
                 }
                 Ok(Step::AwaitLoad) => {
@@ -505,8 +438,11 @@ impl Leading<'_> {
                 Ok(Step::Wait(awaited)) => (awaited, Submitted::Taken),
                 Ok(Step::LogFull) => (Some(LogIndex(0)), Submitted::LogFull),
                 Err(refusal) => {
-                    batch.drafts.remove(queued.slot);
+                    batch.drafts.discard(queued.slot);
                     shared.outputs.reply(waiter.token, Ended::Refused(refusal));
+                    if self.try_pause(shared, now, batch, passing.position()) {
+                        break;
+                    }
                     continue;
                 }
             };
@@ -572,24 +508,22 @@ impl Leading<'_> {
         }
         let partial = queued.slicing.begin_slice(now, resumed, &mut shared.evaluations.buffers);
         let (draft, began) = (batch.drafts.open(slot), queued.slicing.began());
-        let mut evaluated = self.evaluate(shared, began, draft, (&command, partial));
+        let mut evaluated = self.run_slice(shared, began, draft, (&command, partial));
         if evaluated.is_unfinished() {
             self.suspend(shared, &mut queued.slicing, (slot, batch), evaluated);
             return Ok(self.continue_later(shared, now));
         }
         evaluated.take_undeclared_keys(&command, |key| shared.eviction.uses.record(key));
-        // A byte of the reply takes about a nanosecond.
-        batch.spent += evaluated.spent + Duration::from_nanos(evaluated.reply.len() as u64);
         self.check_drained(shared, &command, &evaluated)?;
         queued.growth = self.growth_to_await(shared, &evaluated);
         if self.await_growth(shared, now, queued.growth) {
-            batch.drafts.remove(slot);
+            batch.drafts.discard(slot);
             return Ok(Step::Wait(None));
         }
         let is_empty_claim =
             Hints::of(&command).is_only_copy && matches!(Attempt::of(&evaluated.reply), Attempt::Nothing);
         if evaluated.spoils_draft || is_empty_claim {
-            batch.drafts.remove(slot);
+            batch.drafts.discard(slot);
         }
         let is_settled = self.last_awaited(slot) <= self.replica.applied.index;
         let is_read = evaluated.is_read() || is_empty_claim;
@@ -630,14 +564,14 @@ impl Leading<'_> {
     ) -> Option<Step> {
         let (draft, mut has_expired) = (batch.drafts.open(slot), false);
         let must_wait = self.must_yield(shared, now, (slot, command), |leading, condition| {
-            let evaluated = leading.evaluate(shared, now, draft, (condition, Evaluated::default()));
-            batch.spent += evaluated.spent;
+            let evaluated =
+                leading.evaluate(shared, now, draft, (condition, Evaluated::default()), &mut { Budget::UNLIMITED });
             has_expired |= !evaluated.is_read();
             matches!(Answer::read(&evaluated.reply), Some((Answer::Int(1..), _)))
         });
         if has_expired {
             // The draft has removed an overdue key, and the log has not.
-            batch.drafts.remove(slot);
+            batch.drafts.discard(slot);
             return Some(Step::Wait(Some(LogIndex(0))));
         }
         must_wait.then_some(Step::Wait(None))
@@ -654,9 +588,7 @@ impl Leading<'_> {
     ) -> Result<Option<Step>, Refusal> {
         let applied = self.replica.applied.index;
         let is_early = planted::is(bugs::EVALUATED_BEFORE_VIEW) && !self.leader.may_read(self.replica.commit);
-        if batch.spent >= TURN_TIME {
-            return Ok(Some(Step::Wait(Some(LogIndex(0)))));
-        } else if !self.leader.may_read(self.replica.commit) {
+        if !self.leader.may_read(self.replica.commit) {
             let step = Step::Wait(Some(applied.next()).filter(|next| *next <= self.replica.log.last()));
             return Ok((!is_early).then_some(step));
         } else if self.may_have_overdue(now) && self.end_overdue(shared, now, (request.slot, command))?.is_none() {
@@ -681,6 +613,7 @@ impl Leading<'_> {
         now: Instant,
         draft: &mut Draft,
         (command, partial): (&Command<'_>, Evaluated),
+        budget: &mut Budget,
     ) -> Evaluated {
         let (settings, evaluations) = (&shared.settings, &shared.evaluations);
         let time = self.leader.log_time(now).after(self.unapplied_downtime_ns());
@@ -727,7 +660,7 @@ impl Leading<'_> {
             may_be_unloaded: &may_be_unloaded,
             counts_uses: shared.eviction.uses.is_enabled(),
         };
-        draft.evaluate(&scope, command, partial)
+        draft.evaluate(&scope, command, partial, budget)
     }
 
     fn answer_evaluated(
@@ -762,10 +695,8 @@ impl Leading<'_> {
             batch.evaluated = Some(evaluated);
             return Ok(Step::LogFull);
         }
-        // The draft has these writes already.
         let (evaluations, index) = (&mut *self.leader.evaluations, self.replica.log.last());
-        evaluations.unapplied.scanned = index;
-        evaluations.unapplied.record(request.slot, index);
+        evaluations.unapplied.record_drafted(request.slot, index);
         let is_logged = evaluated.logs_messages(shared.feature_version) && !planted::is(bugs::PUBLISHED_EARLY);
         if !evaluated.messages.is_empty() && !is_logged {
             evaluations.bytes += evaluated.messages.len();

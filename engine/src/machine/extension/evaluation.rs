@@ -31,6 +31,8 @@ use super::transaction::Transaction;
 use super::{Encoded, envelope, only_nested, open};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::Slot;
+use crate::base::scheduler::Budget;
+use crate::base::time::nanos;
 use crate::machine::answer::{Answer, AnswerSink};
 use crate::machine::command::{Command, HEAD_BYTES, Items, Op, count_items, items, push_item};
 use crate::machine::database;
@@ -116,13 +118,19 @@ pub trait Evaluator: Debug + Send + Sync {
         answer: &mut AnswerSink<'_>,
     ) -> (Duration, Result<(), Abort>);
 
-    /// Returns the time after which a request is suspended until the next turn. With `None`, each runs to its end.
-    fn slice_time(&self) -> Option<Duration> {
+    /// Returns the steps after which a request counts as long, and is suspended. With `None`, each runs to its end.
+    fn first_slice_steps(&self) -> Option<usize> {
         None
     }
 
-    /// As [`Evaluator::run`], but may suspend the script after [`Evaluator::slice_time`].
-    fn start(&self, invocation: &Invocation<'_>, calls: &mut dyn Calls, answer: &mut AnswerSink<'_>) -> Slice {
+    /// As [`Evaluator::run`], but may suspend the script once it has spent the budget.
+    fn start(
+        &self,
+        invocation: &Invocation<'_>,
+        calls: &mut dyn Calls,
+        answer: &mut AnswerSink<'_>,
+        _: &mut Budget,
+    ) -> Slice {
         let (spent, result) = self.run(invocation, calls, answer);
         (spent, result.map(|()| None))
     }
@@ -142,7 +150,16 @@ pub type Slice = (Duration, Result<Option<Box<dyn Suspended>>, Abort>);
 /// A script between two slices. Dropping it ends it.
 pub trait Suspended: Debug + Send + Sync {
     /// Runs the next slice, on the thread that ran the first.
-    fn resume(self: Box<Self>, calls: &mut dyn Calls, answer: &mut AnswerSink<'_>) -> Slice;
+    fn resume(self: Box<Self>, calls: &mut dyn Calls, answer: &mut AnswerSink<'_>, budget: &mut Budget) -> Slice;
+}
+
+/// About how long a step of a [`Budget`] takes.
+pub const STEP_TIME: Duration = Duration::from_nanos(500);
+
+/// Returns the steps of work that has taken `time`, rounded up.
+#[must_use]
+pub fn steps_of(time: Duration) -> usize {
+    usize::try_from(nanos(time).div_ceil(nanos(STEP_TIME))).unwrap_or(usize::MAX)
 }
 
 /// What a script can do.

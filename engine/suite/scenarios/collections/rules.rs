@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quorate_engine::machine::command::{Command, Flags};
 use quorate_engine::output::Token;
+use quorate_engine::scheduler::{Limits, Scheduler};
 use quorate_engine::testing::cluster::Cluster;
 use quorate_engine::testing::collections::{
     Counting, claim, command, reserve, suspend_scripts, wait_for, with_id, woken_claim,
@@ -148,6 +149,48 @@ fn no_key_expires_during_a_script() {
     assert_eq!(cluster.end(read), None, "the key is overdue, unless the script renews it");
     cluster.run_for(300);
     assert_eq!(answers(&mut cluster, [script, read]), ["6", "6"]);
+}
+
+/// Ends a turn of the leader with budgets of one step. Returns how many entries it has appended.
+fn short_turn(cluster: &mut Cluster) -> u64 {
+    let (now, before) = (cluster.now(), cluster.status(A, G).last);
+    cluster.engine_mut(A).scheduler().begin_turn(now, Limits::Steps { foreground: 1, background: 1 });
+    cluster.end_turn(A);
+    *cluster.engine_mut(A).scheduler() = Scheduler::default();
+    cluster.status(A, G).last.0 - before.0
+}
+
+#[test]
+fn a_queue_takes_many_short_turns_and_waits_for_no_commit_between_them() {
+    let mut cluster = warm(config());
+    let tokens: [Token; 12] = core::array::from_fn(|at| match at {
+        5 => cluster.set(b"n", b"100"),
+        _ => count(&mut cluster, Counting::Add),
+    });
+    let appended = [(); 12].map(|()| short_turn(&mut cluster));
+    assert!(appended.iter().all(|len| *len <= 2) && appended.iter().sum::<u64>() == 12, "{appended:?}");
+    let expected = ["1", "2", "3", "4", "5", "OK", "101", "102", "103", "104", "105", "106"];
+    assert_eq!(answers(&mut cluster, tokens), expected);
+}
+
+#[test]
+fn the_sweep_has_a_turn_between_two_long_scripts() {
+    let mut cluster = warm(config());
+    for number in 0..100 {
+        cluster.execute(Command { flags: Flags::TTL, time: ns(500), ..set(format!("key{number}").as_bytes(), b"") });
+    }
+    suspended(&mut cluster, 100);
+    let [second, third] = [(); 2].map(|()| count(&mut cluster, Counting::Add));
+    cluster.tick(600);
+    // The scripts spend every background budget that they get.
+    assert!((0..1_000).any(|_| {
+        cluster.step();
+        cluster.end(second).is_some()
+    }));
+    for _ in 0..3 {
+        cluster.step();
+    }
+    assert_eq!((cluster.end(third), cluster.status(A, G).key_count), (None, 1));
 }
 
 #[test]

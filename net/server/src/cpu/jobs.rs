@@ -3,7 +3,7 @@
 //! The [scheduler](quorate_engine::scheduler) decides for how long. The shard has a table of its own, which is one row here.
 
 use quorate_engine::engine::Input;
-use quorate_engine::scheduler::Job;
+use quorate_engine::scheduler::{Backlog, Job};
 use quorate_engine::time::Instant;
 
 use super::introspection::engine_events::record_panic;
@@ -12,6 +12,7 @@ use super::{Cpu, Database, queries};
 use crate::context::stage::Stage;
 use crate::io::clock;
 use crate::io::transport::Handler as _;
+use crate::script;
 
 const NOW: Option<Instant> = Some(Instant(0));
 
@@ -30,6 +31,8 @@ pub(super) enum Row {
     Reads,
     Watches,
     Shard,
+    /// The garbage of ended scripts.
+    Interpreters,
     Subscriptions,
     Sink,
     Feeds,
@@ -54,6 +57,7 @@ impl Row {
         visit(Self::Reads);
         visit(Self::Watches);
         visit(Self::Shard);
+        visit(Self::Interpreters);
         visit(Self::Subscriptions);
         visit(Self::Sink);
         visit(Self::Feeds);
@@ -80,6 +84,7 @@ impl Row {
             Self::Watches => now_if(front.conns.ended_watches.has_due()),
             Self::Shard if cpu.shard.has_work() => NOW,
             Self::Shard => cpu.shard.wake_at(),
+            Self::Interpreters => now_if(script::has_garbage()),
             Self::Subscriptions => front.subscriptions.wake_at(maintenance_at),
             Self::Sink => cpu.database.as_ref().and_then(Database::wake_at),
             Self::Feeds => now_if(front.subscriptions.feeds.has_due()),
@@ -116,6 +121,7 @@ impl Row {
                 true
             }
             Self::Shard => run_shard(cpu, has_worked),
+            Self::Interpreters => script::has_garbage() && collect_script_garbage(cpu),
             Self::Subscriptions => {
                 notify_subscribers(cpu);
                 false
@@ -160,6 +166,17 @@ fn run_shard(Cpu { shard, front, .. }: &mut Cpu, has_worked: bool) -> bool {
     let has_work = shard.end_turn(front, !has_worked);
     shard.handle_panics(front).into_iter().for_each(|panic| record_panic(&front.env, panic));
     has_work
+}
+
+/// Returns `true`. The job must keep up with the scripts, or they would collect for themselves.
+#[cold]
+fn collect_script_garbage(cpu: &mut Cpu) -> bool {
+    let scheduler = cpu.shard.scheduler();
+    if let Some(slice) = scheduler.try_enter(Job::Freeing, Backlog::FULL) {
+        script::collect_garbage(scheduler.budget());
+        scheduler.leave(slice);
+    }
+    true
 }
 
 #[inline(always)]

@@ -9,41 +9,37 @@
 //!
 //! # Bounds
 //! The caller's time budget, [`MEMORY_BYTES_MAX`] per interpreter, and [`super::SOURCE_BYTES_MAX`] per script. Garbage is collected
-//! between scripts, so that none pays for another's, and while one runs that has outlasted its first slice.
+//! between scripts, as a background job, and while one runs that has outlasted its first slice.
 //!
 //! # Threads
 //! Each thread has its own interpreters, created on demand: a suspended script takes one with it, so the caller bounds their
 //! number. The thread needs a stack of [`super::STACK_BYTES`].
 
-mod budget;
 mod call;
 mod checkpoints;
 mod dialect;
 mod headroom;
 mod libraries;
+mod meter;
 mod number;
+mod pool;
+mod raw;
 mod reply;
 mod result;
 mod vm;
 
-use std::cell::RefCell;
-use std::collections::VecDeque;
-
 use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::machine::extension::evaluation::{Abort, Invocation};
+use quorate_engine::scheduler::Budget;
 use quorate_resp::script_cache::Sha;
 
-use super::{Commands, SLICE_TIME, Source};
+use super::{Commands, Source};
+pub(crate) use pool::{collect_garbage, has_garbage};
 use vm::{Outcome, Vm};
 
 const MEMORY_BYTES_MAX: usize = 64 << 20;
 /// The deepest nesting of tables that is converted to a reply or from MessagePack.
 const DEPTH_MAX: usize = 128;
-
-thread_local! {
-    /// Boxed, so that taking one copies only a pointer.
-    static IDLE: RefCell<VecDeque<Box<Vm>>> = const { RefCell::new(VecDeque::new()) };
-}
 
 /// Runs a script, and writes its result or its error unless it aborts.
 pub(crate) fn run(
@@ -51,16 +47,17 @@ pub(crate) fn run(
     commands: &mut dyn Commands,
     answer: &mut AnswerSink<'_>,
 ) -> Result<(), Abort> {
-    advance(take_vm()?, |vm| vm.start((invocation, false), commands, answer)).map(drop)
+    start(invocation, commands, answer, &mut { Budget::UNLIMITED }).map(drop)
 }
 
-/// As [`run`], but returns the script if it outlasts [`SLICE_TIME`].
+/// As [`run`], but returns the script if it outlasts the budget.
 pub(crate) fn start(
     invocation: &Invocation<'_>,
     commands: &mut dyn Commands,
     answer: &mut AnswerSink<'_>,
+    budget: &mut Budget,
 ) -> Result<Option<Paused>, Abort> {
-    advance(take_vm()?, |vm| vm.start((invocation, true), commands, answer))
+    advance(pool::take()?, |vm| vm.start((invocation, budget), commands, answer))
 }
 
 /// A script between two slices, with its interpreter.
@@ -72,23 +69,29 @@ impl Paused {
         self,
         commands: &mut dyn Commands,
         answer: &mut AnswerSink<'_>,
+        budget: &mut Budget,
     ) -> Result<Option<Self>, Abort> {
-        advance(self.0, |vm| vm.resume(commands, answer))
+        advance(self.0, |vm| vm.resume(commands, answer, budget))
+    }
+
+    /// Ends the script. Unlike dropping it, this leaves its memory to [`collect_garbage`].
+    pub(crate) fn abandon(mut self) {
+        self.0.abandon();
+        pool::give_back(self.0);
     }
 }
 
 /// Compiles a script without running it.
 pub(crate) fn compile(sha: &Sha, source: &[u8]) -> Result<(), Abort> {
-    advance(take_vm()?, |vm| vm.compile(sha, source).map(|_| Outcome::Answered)).map(drop)
+    advance(pool::take()?, |vm| vm.compile(sha, source).map(|_| Outcome::Answered)).map(drop)
 }
 
-fn take_vm() -> Result<Box<Vm>, Abort> {
-    // Luau raises errors as C++ exceptions, which pass through Rust frames.
-    if cfg!(panic = "abort") {
-        return Err(Abort("ERR this program cannot run scripts; build it with panic = \"unwind\"".to_owned()));
+/// Compiles the libraries that are written in Lua, so that the first script does not.
+pub(crate) fn preload() {
+    // The compiler, too, uses C++ exceptions.
+    if cfg!(panic = "unwind") {
+        Vm::preload();
     }
-    let create = || Vm::new().map(Box::new).map_err(|error| Abort(format!("ERR cannot start Lua: {error}")));
-    IDLE.with_borrow_mut(VecDeque::pop_back).map_or_else(create, Ok)
 }
 
 /// A panic drops the interpreter, with whatever the script has left behind.
@@ -97,8 +100,7 @@ fn advance(mut vm: Box<Vm>, work: impl FnOnce(&mut Vm) -> Result<Outcome, Abort>
     if outcome == Ok(Outcome::Suspended) {
         return Ok(Some(Paused(vm)));
     }
-    vm.collect_garbage();
-    IDLE.with_borrow_mut(|idle| idle.push_back(vm));
+    pool::give_back(vm);
     outcome.map(|_| None)
 }
 

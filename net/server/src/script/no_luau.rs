@@ -4,6 +4,7 @@
 
 use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::machine::extension::evaluation::{Abort, Invocation};
+use quorate_engine::scheduler::Budget;
 use quorate_resp::script_cache::Sha;
 
 use super::Commands;
@@ -17,10 +18,27 @@ const AT_LEADER: &str = "ERR the leader of these keys was built without scripts;
 pub(crate) enum Paused {}
 
 impl Paused {
-    pub(crate) fn resume(self, _: &mut dyn Commands, _: &mut AnswerSink<'_>) -> Result<Option<Self>, Abort> {
+    pub(crate) fn resume(
+        self,
+        _: &mut dyn Commands,
+        _: &mut AnswerSink<'_>,
+        _: &mut Budget,
+    ) -> Result<Option<Self>, Abort> {
+        match self {}
+    }
+
+    pub(crate) fn abandon(self) {
         match self {}
     }
 }
+
+pub(crate) fn preload() {}
+
+pub(crate) fn has_garbage() -> bool {
+    false
+}
+
+pub(crate) fn collect_garbage(_: &mut Budget) {}
 
 pub(crate) fn compile(_: &Sha, _: &[u8]) -> Result<(), Abort> {
     Err(Abort(AT_RECEIVER.to_owned()))
@@ -30,6 +48,11 @@ pub(crate) fn run(_: &Invocation<'_>, _: &mut dyn Commands, _: &mut AnswerSink<'
     Err(Abort(AT_LEADER.to_owned()))
 }
 
-pub(crate) fn start(_: &Invocation<'_>, _: &mut dyn Commands, _: &mut AnswerSink<'_>) -> Result<Option<Paused>, Abort> {
+pub(crate) fn start(
+    _: &Invocation<'_>,
+    _: &mut dyn Commands,
+    _: &mut AnswerSink<'_>,
+    _: &mut Budget,
+) -> Result<Option<Paused>, Abort> {
     Err(Abort(AT_LEADER.to_owned()))
 }

@@ -10,15 +10,17 @@
 //! vectors, which must not wait, get that time too.
 //!
 //! # Bounds
-//! A turn runs one slice. A CPU keeps [`SUSPENDED_MAX`] requests; a further one starts again when there is room. The queues
+//! A first slice has a length of its own, and a later one the budget of its turn. A turn runs one slice of a long request.
+//! A CPU keeps [`SUSPENDED_MAX`] requests; a further one starts again when there is room. The queues
 //! behind long requests leave half of `waiters_max` to the CPU's other groups.
 
 use core::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use super::buffers::Buffers;
-use super::{Batch, Evaluations, SharedEvaluations, Step, TURN_TIME};
+use super::{Batch, Evaluations, SharedEvaluations, Step};
 use crate::base::ids::{LogIndex, Slot};
+use crate::base::scheduler::Budget;
 use crate::base::time::Instant;
 use crate::group::output::Refusal;
 use crate::group::waiting::Limit;
@@ -30,6 +32,10 @@ use crate::storage::replica::WatchScan;
 
 /// Each may hold an interpreter with all its memory.
 const SUSPENDED_MAX: usize = 4;
+/// A first slice is so many times as long if its work would be lost for lack of room.
+const CROWDED_FACTOR: usize = 3;
+/// What even the shortest evaluation costs.
+const SETUP_STEPS: usize = 4;
 
 /// How far the first request of a queue has come.
 #[derive(Debug, Default)]
@@ -43,7 +49,7 @@ pub(super) struct Slicing {
 
 #[derive(Debug)]
 struct Suspension {
-    draft: Draft,
+    draft: Box<Draft>,
     partial: AssertUnwindSafe<Evaluated>,
     /// The last entry that it is known to be consistent with (I1).
     last: LogIndex,
@@ -79,9 +85,25 @@ impl SharedEvaluations {
     pub(crate) fn suspended_count(&self) -> usize {
         Arc::strong_count(&self.permits) - 1
     }
+
+    /// Whether any group may have queued requests.
+    #[inline]
+    pub(crate) fn has_groups(&self) -> bool {
+        !self.groups.is_empty() || !self.background.is_empty()
+    }
+
+    fn first_slice_steps(&self) -> usize {
+        let steps = self.evaluator.as_deref().and_then(|evaluator| evaluator.first_slice_steps()).unwrap_or(usize::MAX);
+        if self.suspended_count() < SUSPENDED_MAX { steps } else { steps.saturating_mul(CROWDED_FACTOR) }
+    }
 }
 
 impl Evaluations {
+    /// Whether the first request has outlasted a slice.
+    pub(in crate::group) fn is_long(&self) -> bool {
+        self.queue.front().is_some_and(|queued| queued.slicing.is_long)
+    }
+
     #[inline]
     pub(in crate::group) fn is_suspended(&self) -> bool {
         self.queue.front().is_some_and(|queued| queued.slicing.is_suspended())
@@ -95,8 +117,7 @@ impl Evaluations {
 
     /// Returns the share of the CPU's waiters that this queue may fill.
     pub(super) fn limit(&self) -> Limit {
-        let is_long = self.queue.front().is_some_and(|queued| queued.slicing.is_long);
-        if is_long { Limit::Half } else { Limit::All }
+        if self.is_long() { Limit::Half } else { Limit::All }
     }
 }
 
@@ -105,20 +126,45 @@ impl Leading<'_> {
     pub(super) fn resume(&self, slicing: &mut Slicing, slot: Slot, batch: &mut Batch) -> Option<Evaluated> {
         let Suspension { draft, partial, last, .. } = *slicing.suspension.take()?;
         if last != self.replica.log.last() || !self.leader.may_read(self.replica.commit) {
+            batch.drafts.retire(draft);
             return None;
         }
-        *batch.drafts.open(slot) = draft;
-        // Even if this slice is its last: the sweep must get a turn before the next long request.
-        batch.spent = batch.spent.max(TURN_TIME);
+        batch.drafts.insert(slot, draft);
+        batch.has_sliced = true;
         Some(partial.0)
+    }
+
+    /// Evaluates a request for one slice. The first does not depend on what the turn has left, or short requests would be suspended.
+    #[inline]
+    pub(super) fn run_slice(
+        &self,
+        shared: &mut Shared,
+        began: Instant,
+        draft: &mut Draft,
+        (command, partial): (&Command<'_>, Evaluated),
+    ) -> Evaluated {
+        let first_steps = (!partial.is_unfinished()).then(|| shared.evaluations.first_slice_steps());
+        let mut budget = first_steps.map_or(*shared.scheduler.budget(), Budget::of_steps);
+        let evaluated = self.evaluate(shared, began, draft, (command, partial), &mut budget);
+        let of_turn = shared.scheduler.budget();
+        match first_steps {
+            Some(steps) => _ = of_turn.spend(steps.saturating_sub(budget.steps_left()).saturating_add(SETUP_STEPS)),
+            None => *of_turn = budget,
+        }
+        if !evaluated.is_unfinished() {
+            of_turn.spend_bytes(evaluated.reply.len());
+        }
+        evaluated
     }
 
     /// Keeps an unfinished request for the next turn, if there is room.
     pub(super) fn suspend(&self, shared: &Shared, slicing: &mut Slicing, at: (Slot, &mut Batch), partial: Evaluated) {
         let (slot, batch) = at;
-        let draft = *batch.drafts.remove(slot).expect("the slice has run on it");
-        (slicing.is_long, batch.spent) = (true, batch.spent.max(TURN_TIME));
-        if !slicing.lacks_room(&shared.evaluations) {
+        let draft = batch.drafts.remove(slot).expect("the slice has run on it");
+        (slicing.is_long, batch.has_sliced) = (true, true);
+        if slicing.lacks_room(&shared.evaluations) {
+            batch.drafts.retire(draft);
+        } else {
             let (last, permit) = (self.replica.log.last(), Arc::clone(&shared.evaluations.permits));
             let suspension = Suspension { draft, partial: AssertUnwindSafe(partial), last, _permit: permit };
             slicing.suspension = Some(Box::new(suspension));

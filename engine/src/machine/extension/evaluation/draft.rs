@@ -6,7 +6,7 @@
 //!
 //! # Bounds
 //! The writes and the reply of a request fit one entry, and its calls one time budget. A copy of a collection shares its pages.
-//! If the evaluator has a slice time, a request is suspended after it: within a script, or between the commands of a transaction.
+//! A request is suspended when the budget of its slice is spent: within a script, or between the commands of a transaction.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,11 +14,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::removals::Removals;
 use super::{
     Abort, CLAIM, Calls, Client, Evaluator, Invocation, NOT_ALLOWED, Report, Slice, Suspended, encode_effects,
-    fixes_slot, has_script, is, is_listing, is_publish, is_script,
+    fixes_slot, has_script, is, is_listing, is_publish, is_script, steps_of,
 };
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{EntryId, Slot};
 use crate::base::planted::{self, collections as bugs};
+use crate::base::scheduler::Budget;
 use crate::base::slots::{SlotRange, slot_of};
 use crate::base::time::LogTime;
 use crate::machine::answer::{Answer, AnswerSink};
@@ -32,7 +33,7 @@ use crate::machine::extension::{push_command, revise_collections, set_reply_limi
 use crate::machine::growth::{growth_max, only_drains};
 use crate::machine::idempotency::request::record_name;
 use crate::machine::keys::key::Key;
-use crate::machine::keys::kv::{Kv, Moment};
+use crate::machine::keys::kv::{Discarded, Garbage, Kv, Moment};
 use crate::machine::leases::lease::At;
 use crate::machine::order::{Position, encode_envelope};
 use crate::machine::state::{State, key_end};
@@ -56,6 +57,8 @@ const CALL_TIME: Duration = Duration::from_micros(1);
 /// The time for which a listing looks at one key.
 const LISTED_KEY_TIME: Duration = Duration::from_nanos(50);
 const KEPT_BYTES_MAX: usize = 4 << 10;
+/// A draft of more keys is freed in the background.
+const KEYS_AT_ONCE: usize = 512;
 
 /// What one request may use.
 #[derive(Clone, Copy, Debug)]
@@ -93,12 +96,6 @@ pub(crate) struct Scope<'a> {
     pub(crate) counts_uses: bool,
 }
 
-impl Scope<'_> {
-    fn slice_time(&self) -> Option<Duration> {
-        self.evaluator?.slice_time()
-    }
-}
-
 /// The result of a request, or of its slices so far.
 #[derive(Debug, Default)]
 pub(crate) struct Evaluated {
@@ -127,8 +124,8 @@ pub(crate) struct Evaluated {
 /// What an unfinished request needs to go on.
 #[derive(Debug, Default)]
 struct Progress {
-    /// The first nested command that has not ended.
-    next: usize,
+    /// Where the first nested command that has not ended begins in the value of the request; 0 before the first slice.
+    next_at: usize,
     script: Option<Box<dyn Suspended>>,
     growth: usize,
     /// `None` unless it is a script or a transaction.
@@ -224,6 +221,7 @@ pub(crate) struct Draft {
     numbers: BTreeMap<[u8; 16], u64>,
     /// The buffer of the write that is being executed.
     stamped: Vec<u8>,
+    batch_count: u32,
 }
 
 impl Draft {
@@ -236,17 +234,28 @@ impl Draft {
             ids: BTreeSet::new(),
             numbers: BTreeMap::new(),
             stamped: Vec::new(),
+            batch_count: 0,
         }
     }
 
     /// Discards all its writes, and keeps a little memory.
-    pub(super) fn clear(&mut self) {
+    pub(super) fn clear(&mut self, garbage: &mut Garbage) {
+        if self.copied.len() > KEYS_AT_ONCE {
+            garbage.push(Discarded::new(core::mem::take(&mut self.copied)));
+            garbage.append(&mut self.keys.take_copied());
+        }
         self.keys.clear_copy();
         // Unlike `clear`, this keeps the root node.
         while self.copied.pop_last().is_some() {}
         while self.ids.pop_last().is_some() {}
         while self.numbers.pop_last().is_some() {}
-        self.flushed = None;
+        (self.flushed, self.batch_count) = (None, 0);
+    }
+
+    /// Records the end of a batch, and returns how many it has served.
+    pub(super) fn count_batch(&mut self) -> u32 {
+        self.batch_count += 1;
+        self.batch_count
     }
 
     /// Assigns an empty draft to a slot.
@@ -275,7 +284,13 @@ impl Draft {
     }
 
     /// Runs a slice of a request. `result` is that of the previous slice, or empty.
-    pub(crate) fn evaluate(&mut self, scope: &Scope<'_>, request: &Command<'_>, mut result: Evaluated) -> Evaluated {
+    pub(crate) fn evaluate(
+        &mut self,
+        scope: &Scope<'_>,
+        request: &Command<'_>,
+        mut result: Evaluated,
+        budget: &mut Budget,
+    ) -> Evaluated {
         let (Carried { fence, request: id }, command) = unwrapped(request);
         let (at, is_claim) = (At { id: scope.id, slot: self.slot, time: scope.time }, is(&command, &[CLAIM]));
         let (mut reply, resumed) = (core::mem::take(&mut result.reply), result.progress.take());
@@ -292,7 +307,8 @@ impl Draft {
         let mut run =
             Evaluation { draft: self, scope, at, moment, fence, result, progress, has_id: id.is_some(), abort: None };
         let (room_bytes, mut has_ended) = (scope.limits.answer_bytes.saturating_sub(reply.len()), true);
-        let fits = AnswerSink::into(&mut reply).try_within(room_bytes, |answer| has_ended = run.run(&command, answer));
+        let fits =
+            AnswerSink::into(&mut reply).try_within(room_bytes, |answer| has_ended = run.run(&command, answer, budget));
         if !has_ended && fits && run.abort.is_none() {
             return Evaluated { reply, progress: Some(Box::new(run.progress)), ..run.result };
         }
@@ -383,31 +399,39 @@ impl Evaluation<'_> {
     }
 
     /// Runs one slice. Returns whether the request has ended.
-    fn run(&mut self, command: &Command<'_>, answer: &mut AnswerSink<'_>) -> bool {
-        let (is_transaction, first) = (transaction::within(command).is_some(), self.progress.next);
+    fn run(&mut self, command: &Command<'_>, answer: &mut AnswerSink<'_>, budget: &mut Budget) -> bool {
+        let is_transaction = transaction::within(command).is_some();
         if !is_transaction && !is(command, &[CLAIM]) {
-            self.run_one(command, answer);
-            return self.progress.script.is_none();
-        } else if is_transaction && first == 0 && self.progress.script.is_none() {
-            answer.array(command.nested().count());
-            self.progress.removals.get_or_insert_default();
+            return self.run_step(command, answer, budget);
+        } else if self.progress.next_at == 0 {
+            self.progress.next_at = size_of::<u32>() + command.arguments().len();
+            if is_transaction {
+                answer.array(command.nested().count());
+                self.progress.removals.get_or_insert_default();
+            }
         }
-        let slice_end = self.scope.slice_time().map(|time| self.result.spent + time);
-        for nested in command.nested().skip(first) {
-            if self.abort.is_some() {
-                break;
-            } else if slice_end.is_some_and(|end| self.result.spent > end) {
-                return false;
-            } else if database::is_whole(&nested) && !self.try_charge(&nested) {
-                break;
-            }
-            self.run_one(&nested, answer);
-            if self.progress.script.is_some() {
+        let first_at = self.progress.next_at;
+        for bytes in items(command.value.get(first_at..).unwrap_or_default()) {
+            let Some(nested) = Command::decode(bytes).ok().filter(|_| self.abort.is_none()) else { break };
+            if (self.progress.next_at > first_at && budget.is_spent()) || !self.run_step(&nested, answer, budget) {
                 return false;
             }
-            self.progress.next += 1;
+            self.progress.next_at += size_of::<u32>() + bytes.len();
         }
         true
+    }
+
+    /// Runs a command, or a slice of a script. Returns whether it has ended.
+    fn run_step(&mut self, command: &Command<'_>, answer: &mut AnswerSink<'_>, budget: &mut Budget) -> bool {
+        let before = self.result.spent;
+        if is_script(command) {
+            self.run_script(command, answer, budget);
+            budget.spend(1);
+        } else if !database::is_whole(command) || self.try_charge(command) {
+            self.run_one(command, answer);
+            budget.spend(steps_of(self.result.spent - before).max(1));
+        }
+        self.progress.script.is_none()
     }
 
     /// Accounts for a transaction's command on a whole database, or aborts if there is no time left.
@@ -427,9 +451,7 @@ impl Evaluation<'_> {
     }
 
     fn run_one(&mut self, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
-        if is_script(command) {
-            return self.run_script(command, answer);
-        } else if self.progress.is_read_only && command.op.is_write() && !is_publish(command) {
+        if self.progress.is_read_only && command.op.is_write() && !is_publish(command) {
             return answer.error("ERR Write commands are not allowed from read-only scripts.");
         } else if is_publish(command) {
             return self.publish(command, answer);
@@ -512,7 +534,7 @@ impl Evaluation<'_> {
         }
     }
 
-    fn run_script(&mut self, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    fn run_script(&mut self, command: &Command<'_>, answer: &mut AnswerSink<'_>, budget: &mut Budget) {
         let suspended = self.progress.script.take();
         if suspended.is_none() && self.is_out_of_time() {
             return self.abort(TOO_SLOW);
@@ -520,8 +542,8 @@ impl Evaluation<'_> {
         // The interpreter measures the time of its calls.
         let before = core::mem::take(&mut self.result.spent);
         let (spent, result) = match suspended {
-            Some(script) => script.resume(self, answer),
-            None => self.start_script(command, answer),
+            Some(script) => script.resume(self, answer, budget),
+            None => self.start_script(command, answer, budget),
         };
         self.result.spent = before + spent;
         match result {
@@ -531,7 +553,7 @@ impl Evaluation<'_> {
         self.progress.is_read_only &= self.progress.script.is_some();
     }
 
-    fn start_script(&mut self, command: &Command<'_>, answer: &mut AnswerSink<'_>) -> Slice {
+    fn start_script(&mut self, command: &Command<'_>, answer: &mut AnswerSink<'_>, budget: &mut Budget) -> Slice {
         let invocation = Invocation::of(command, self.scope.limits.time);
         let Some((evaluator, invocation)) = self.scope.evaluator.zip(invocation) else {
             return (Duration::ZERO, Err(Abort("ERR this node runs no scripts".to_owned())));
@@ -539,7 +561,7 @@ impl Evaluation<'_> {
         self.progress.subscribers = Client::of(command).unwrap_or_default().subscribers.to_vec();
         self.progress.is_read_only = invocation.script.is_read_only;
         self.progress.removals.get_or_insert_default();
-        evaluator.start(&invocation, self, answer)
+        evaluator.start(&invocation, self, answer, budget)
     }
 
     fn publish(&mut self, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
@@ -678,7 +700,7 @@ impl Evaluation<'_> {
     /// script would fill its entry with the others.
     fn present_keys(&self, write: &Command<'_>) -> Option<Vec<u8>> {
         let has_several = write.op == Op::Delete && items(write.value).nth(1).is_some();
-        (has_several && self.scope.slice_time().is_some()).then(|| {
+        (has_several && self.scope.evaluator.and_then(Evaluator::first_slice_steps).is_some()).then(|| {
             let (present, mut keys) =
                 (items(write.value).filter(|key| self.draft.keys.item(key).is_some()), Vec::new());
             present.for_each(|key| push_item(&mut keys, key));

@@ -92,6 +92,11 @@ impl Kv {
         self.history.begin_entry(LogIndex(0));
     }
 
+    /// Takes the keys out of such a copy, which must be cleared next.
+    pub(in crate::machine) fn take_copied(&mut self) -> super::Garbage {
+        super::Garbage::of(&mut self.tables, core::mem::take(&mut self.deadlines))
+    }
+
     /// Assigns an empty copy to another slot.
     pub(in crate::machine) fn move_to(&mut self, slot: Slot) {
         debug_assert_eq!((self.key_count, self.tables.len()), (0, 1));

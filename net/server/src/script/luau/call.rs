@@ -11,8 +11,8 @@ use quorate_engine::machine::extension::evaluation::Abort;
 use quorate_resp::{Args, Encoder, Protocol};
 use scoped_tls_hkt::{ReborrowMut, scoped_thread_local};
 
-use super::budget::Budget;
 use super::headroom::Headroom;
+use super::meter::Meter;
 use super::reply::Reader;
 use super::{Commands, number};
 
@@ -32,18 +32,18 @@ pub(super) struct Call {
 
 impl Call {
     /// Creates the function. It returns a reply, and whether that is an error.
-    pub(super) fn create_function(lua: &Lua, budget: Rc<Budget>, protocol: Rc<Cell<Protocol>>) -> Result<Function> {
+    pub(super) fn create_function(lua: &Lua, meter: Rc<Meter>, protocol: Rc<Cell<Protocol>>) -> Result<Function> {
         lua.create_function(move |lua, args: MultiValue| {
             // Converting a script's result must not run Lua code. If it ever does, that is no reason to panic.
             if !RUNNING.is_set() {
                 return Err(Error::runtime("a command was called after the script had ended"));
             }
             RUNNING.with(|Running { call, commands }| {
-                call.execute(&args, protocol.get(), commands).map_err(|abort| budget.abort(abort))?;
-                budget.check()?;
+                call.execute(&args, protocol.get(), commands).map_err(|abort| meter.abort(abort))?;
+                meter.check()?;
                 let is_integer = call.reply.starts_with(b":");
                 let _headroom = if is_integer { None } else { Headroom::try_new(lua, call.reply.len()) };
-                Ok((Reader { lua, budget: &budget, rest: &call.reply }.value()?, call.reply.starts_with(b"-")))
+                Ok((Reader { lua, meter: &meter, rest: &call.reply }.value()?, call.reply.starts_with(b"-")))
             })
         })
     }

@@ -13,7 +13,7 @@ use quorate_resp::Protocol;
 use quorate_resp::script_cache::sha_of;
 use quorate_resp::session::REDIS_VERSION;
 
-use super::budget::{Budget, out_of_memory};
+use super::meter::{Meter, out_of_memory};
 use super::reply::tagged;
 use super::{MEMORY_BYTES_MAX, number};
 
@@ -22,8 +22,8 @@ const RESULTS_MAX: usize = 8000;
 const LOGGED_BYTES_MAX: usize = 1024;
 
 /// Returns the libraries by name.
-pub(super) fn create(lua: &Lua, budget: &Rc<Budget>, protocol: &Rc<Cell<Protocol>>) -> Result<Table> {
-    let library = || lua.create_table().map(|table| Library { lua, budget, table });
+pub(super) fn create(lua: &Lua, meter: &Rc<Meter>, protocol: &Rc<Cell<Protocol>>) -> Result<Table> {
+    let library = || lua.create_table().map(|table| Library { lua, meter, table });
     let [redis, bit, json, msgpack, structs] = [library()?, library()?, library()?, library()?, library()?];
     add_redis(&redis, Rc::clone(protocol))?;
     bit::add(&bit)?;
@@ -37,7 +37,7 @@ pub(super) fn create(lua: &Lua, budget: &Rc<Budget>, protocol: &Rc<Cell<Protocol
 /// A table that is being filled with functions.
 struct Library<'a> {
     lua: &'a Lua,
-    budget: &'a Rc<Budget>,
+    meter: &'a Rc<Meter>,
     table: Table,
 }
 
@@ -45,10 +45,10 @@ impl Library<'_> {
     fn add<A: FromLuaMulti, R: IntoLuaMulti>(
         &self,
         name: &str,
-        function: impl Fn(&Lua, &Budget, A) -> Result<R> + 'static,
+        function: impl Fn(&Lua, &Meter, A) -> Result<R> + 'static,
     ) -> Result<()> {
-        let budget = Rc::clone(self.budget);
-        self.table.raw_set(name, self.lua.create_function(move |lua, args| function(lua, &budget, args))?)
+        let meter = Rc::clone(self.meter);
+        self.table.raw_set(name, self.lua.create_function(move |lua, args| function(lua, &meter, args))?)
     }
 }
 
@@ -58,7 +58,11 @@ struct Text(LuaString);
 impl FromLua for Text {
     fn from_lua(value: Value, lua: &Lua) -> Result<Self> {
         match number::of(&value).filter(|number| number.is_finite()) {
-            Some(number) => lua.create_string(number::rounded(number)).map(Self),
+            Some(number) => {
+                let mut text = Vec::new();
+                number::write_rounded(number, &mut text);
+                lua.create_string(text).map(Self)
+            }
             None => LuaString::from_lua(value, lua).map(Self),
         }
     }
@@ -82,8 +86,8 @@ fn add_redis(redis: &Library<'_>, protocol: Rc<Cell<Protocol>>) -> Result<()> {
         let code: &[u8] = if text.contains(&b' ') { b"" } else { b"ERR " };
         tagged(lua, "err", lua.create_string([code, text].concat())?)
     })?;
-    redis.add("sha1hex", |lua, budget, Text(text): Text| {
-        reserve_bytes(budget, &text)?;
+    redis.add("sha1hex", |lua, meter, Text(text): Text| {
+        reserve_bytes(meter, &text.as_bytes())?;
         lua.create_string(sha_of(&text.as_bytes()))
     })?;
     redis.add("setresp", move |_, _, version: i64| {
@@ -123,21 +127,20 @@ fn log(level: f64, words: &[Value]) -> Result<()> {
 }
 
 /// Admits a function that looks at each byte of `text`.
-fn reserve_bytes(budget: &Budget, text: &LuaString) -> Result<()> {
-    let len = text.as_bytes().len();
-    if len < 1 << 16 { Ok(()) } else { budget.reserve(8.0 * len as f64) }
+fn reserve_bytes(meter: &Meter, text: &[u8]) -> Result<()> {
+    if text.len() < 1 << 16 { Ok(()) } else { meter.reserve(8.0 * text.len() as f64) }
 }
 
-/// Accounts for one more value of an encoder, whose output is outside Lua's heap.
-fn step_encoder(budget: &Budget, out: &[u8]) -> Result<()> {
-    if out.len() > MEMORY_BYTES_MAX / 2 { Err(budget.abort(out_of_memory())) } else { budget.step() }
+/// Limits the output of an encoder, which is outside Lua's heap.
+fn check_output(meter: &Meter, out: &[u8]) -> Result<()> {
+    if out.len() > MEMORY_BYTES_MAX / 2 { Err(meter.abort(out_of_memory())) } else { Ok(()) }
 }
 
 /// Returns the number of keys and the largest one, if all are positive integers.
-fn array_shape(table: &Table, budget: &Budget) -> Result<Option<(usize, usize)>> {
+fn array_shape(table: &Table, meter: &Meter) -> Result<Option<(usize, usize)>> {
     let (mut count, mut last) = (0, 0);
     for pair in table.pairs::<Value, Value>() {
-        budget.step()?;
+        meter.step()?;
         let index = number::of(&pair?.0).and_then(number::exact).and_then(|index| usize::try_from(index).ok());
         let Some(index @ 1..) = index else { return Ok(None) };
         (count, last) = (count + 1, last.max(index));

@@ -42,12 +42,25 @@ pub(super) fn write_shortest(number: f64, out: &mut Vec<u8>) {
     written.expect("a vector takes any write");
 }
 
-/// Formats a finite number as C's `%.14g`.
-pub(super) fn rounded(number: f64) -> String {
-    const DIGITS: i32 = 14;
-    if number.fract() == 0.0 && number.abs() < 1e14 {
-        return number.to_string();
+/// Appends a finite number as C's `%.14g`.
+pub(super) fn write_rounded(number: f64, out: &mut Vec<u8>) {
+    let (start, is_plain) = (out.len(), (1e-4..1e14).contains(&number.abs()) || number == 0.0);
+    if is_plain {
+        match exact(number).filter(|whole| *whole != 0) {
+            Some(whole) => write!(out, "{whole}"),
+            None => write!(out, "{number}"),
+        }
+        .expect("a vector takes any write");
     }
+    // The shortest text is much quicker to find, and it is the same unless it has more digits.
+    if !is_plain || out[start..].iter().filter(|byte| byte.is_ascii_digit()).count() > 14 {
+        out.truncate(start);
+        out.extend_from_slice(rounded(number).as_bytes());
+    }
+}
+
+fn rounded(number: f64) -> String {
+    const DIGITS: i32 = 14;
     let trim = |text: &str| {
         if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { text }.to_owned()
     };

@@ -46,6 +46,19 @@ function redis.pcall(...)
     return (call(...))
 end
 
+-- The native functions convert a chunk at a time, so that the script can be suspended in between.
+
+for _, name in { "encode", "decode" } do
+    local convert = libraries.cjson[name]
+    libraries.cjson[name] = function(input)
+        local result, paused = convert(input)
+        while paused do
+            result, paused = convert(input, result, paused)
+        end
+        return result
+    end
+end
+
 -- Everything that a script can reach is frozen, except its arguments.
 
 for name, library in libraries do
@@ -75,7 +88,7 @@ table.freeze(getmetatable(""))
 
 local line
 local function locate(err)
-    for level = 2, 8 do
+    for level = 2, 32 do
         if info(level, "s") == "user_script" then
             line = info(level, "l")
             break

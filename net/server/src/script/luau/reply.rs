@@ -3,18 +3,18 @@
 use mlua::{Error, IntoLua, Lua, Result, Table, Value};
 use quorate_engine::machine::strings::parse_integer;
 
-use super::budget::Budget;
+use super::meter::Meter;
 
 /// A cursor over a reply of this node's own encoder.
 pub(super) struct Reader<'a> {
     pub(super) lua: &'a Lua,
-    pub(super) budget: &'a Budget,
+    pub(super) meter: &'a Meter,
     pub(super) rest: &'a [u8],
 }
 
 impl Reader<'_> {
     pub(super) fn value(&mut self) -> Result<Value> {
-        self.budget.step()?;
+        self.meter.step()?;
         let end = self.rest.iter().position(|byte| *byte == b'\r').ok_or_else(malformed)?;
         let (&kind, line) = self.rest[..end].split_first().ok_or_else(malformed)?;
         self.rest = self.rest.get(end + 2..).ok_or_else(malformed)?;

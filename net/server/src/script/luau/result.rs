@@ -9,7 +9,7 @@ use quorate_engine::machine::answer::typed::Token;
 use quorate_engine::machine::answer::{Answer, AnswerSink};
 use quorate_resp::Protocol;
 
-use super::budget::{Budget, out_of_memory};
+use super::meter::{Meter, out_of_memory};
 use super::{DEPTH_MAX, MEMORY_BYTES_MAX, number};
 
 /// Capacity that is kept for the next script.
@@ -61,9 +61,9 @@ impl Converter {
         Ok(Self { nodes: Vec::new(), texts: Vec::new(), tags, protocol: Protocol::V2 })
     }
 
-    pub(super) fn collect(&mut self, value: &Value, protocol: Protocol, budget: &Budget) -> Result<()> {
+    pub(super) fn collect(&mut self, value: &Value, protocol: Protocol, meter: &Meter) -> Result<()> {
         self.protocol = protocol;
-        self.value(value, 0, budget)
+        self.value(value, 0, meter)
     }
 
     pub(super) fn collect_error(&mut self, text: &[u8]) {
@@ -96,17 +96,17 @@ impl Converter {
         self.texts.shrink_to(KEPT_LEN_MAX);
     }
 
-    fn value(&mut self, value: &Value, depth: usize, budget: &Budget) -> Result<()> {
-        budget.step()?;
+    fn value(&mut self, value: &Value, depth: usize, meter: &Meter) -> Result<()> {
+        meter.step()?;
         // A small table can refer to one value many times.
         if self.texts.len() + self.nodes.len() * size_of::<Node>() > MEMORY_BYTES_MAX {
-            return Err(budget.abort(out_of_memory()));
+            return Err(meter.abort(out_of_memory()));
         }
         let integer = |number| Node::Token(Token::Plain(Answer::Int(number)));
         match value {
             Value::String(text) => self.text(Text::Bulk, &text.as_bytes()),
             Value::Table(_) if depth == DEPTH_MAX => self.collect_error(b"ERR reached lua stack limit"),
-            Value::Table(table) => self.table(table, depth + 1, budget)?,
+            Value::Table(table) => self.table(table, depth + 1, meter)?,
             Value::Boolean(value) if self.protocol == Protocol::V3 => {
                 self.nodes.push(Node::Token(Token::Boolean(*value)))
             }
@@ -116,7 +116,7 @@ impl Converter {
         Ok(())
     }
 
-    fn table(&mut self, table: &Table, depth: usize, budget: &Budget) -> Result<()> {
+    fn table(&mut self, table: &Table, depth: usize, meter: &Meter) -> Result<()> {
         for at in 0..self.tags.len() {
             let (name, tag) = &self.tags[at];
             match (*tag, table.raw_get(name)?) {
@@ -131,7 +131,7 @@ impl Converter {
                     let Value::String(text) = fields.raw_get("string")? else { continue };
                     self.text(Text::Bulk, &text.as_bytes());
                 }
-                (tag @ (Tag::Map | Tag::Set), Value::Table(members)) => self.keyed(tag, &members, depth, budget)?,
+                (tag @ (Tag::Map | Tag::Set), Value::Table(members)) => self.keyed(tag, &members, depth, meter)?,
                 _ => continue,
             }
             return Ok(());
@@ -139,21 +139,21 @@ impl Converter {
         let (head, mut count) = (self.nodes.len(), 0);
         self.nodes.push(NIL);
         for member in table.sequence_values() {
-            self.value(&member?, depth, budget)?;
+            self.value(&member?, depth, meter)?;
             count += 1;
         }
         self.nodes[head] = Node::Token(Token::Plain(Answer::Array { count, rest: &[] }));
         Ok(())
     }
 
-    fn keyed(&mut self, tag: Tag, table: &Table, depth: usize, budget: &Budget) -> Result<()> {
+    fn keyed(&mut self, tag: Tag, table: &Table, depth: usize, meter: &Meter) -> Result<()> {
         let (head, mut count, is_map) = (self.nodes.len(), 0, matches!(tag, Tag::Map));
         self.nodes.push(NIL);
         for pair in table.pairs::<Value, Value>() {
             let (key, value) = pair?;
-            self.value(&key, depth, budget)?;
+            self.value(&key, depth, meter)?;
             if is_map {
-                self.value(&value, depth, budget)?;
+                self.value(&value, depth, meter)?;
             }
             count += 1;
         }

@@ -3,9 +3,9 @@
 -- Luau differs in how arguments become integers and text, in patterns and replacements, and in its random numbers. Its native
 -- functions cannot be interrupted, so those whose time does not follow from the memory that they allocate call `reserve`.
 --
--- Every call and return is a step of the budget, so the string functions pass usual arguments on without calling a helper.
+-- Every call and return is an interrupt, so the string functions pass usual arguments on without calling a helper.
 
-local reserve, null = ...
+local reserve, null, sort = ...
 local error, rawget, rawlen, rawset, select, tonumber, tostring, type, unpack =
     error, rawget, rawlen, rawset, select, tonumber, tostring, type, unpack
 local abs, floor, fmod, info = math.abs, math.floor, math.fmod, debug.info
@@ -345,29 +345,7 @@ local function interruptible(callback)
     end
 end
 
-local function is_less(a, b)
-    return a < b
-end
-
-local function is_quick_to_sort(list)
-    if type(list) ~= "table" or rawlen(list) > 16384 then
-        return false
-    end
-    for index = 1, rawlen(list) do
-        local value = rawget(list, index)
-        if type(value) ~= "number" and (type(value) ~= "string" or #value > 256) then
-            return false
-        end
-    end
-    return true
-end
-
-function env.table.sort(list, order)
-    if order == nil and not is_quick_to_sort(list) then
-        order = is_less
-    end
-    table.sort(list, interruptible(order))
-end
+env.table.sort = sort
 
 for name, walk in pick(table, "foreach foreachi") do
     env.table[name] = function(list, callback)

@@ -1,3 +1,4 @@
+use std::cell::Cell;
 use std::time::Duration;
 
 use quorate_engine::machine::extension::evaluation::Script;
@@ -12,6 +13,10 @@ use crate::script::{SOURCE_BYTES_MAX, STACK_BYTES};
 const AMPLE: Duration = Duration::from_secs(60);
 const SHORT: Duration = Duration::from_millis(5);
 
+thread_local! {
+    static SLICE_COUNT: Cell<i64> = const { Cell::new(0) };
+}
+
 /// Replies with a sample of the type that the command names; any other command returns its arguments.
 struct Samples;
 
@@ -22,6 +27,7 @@ impl Commands for Samples {
             b"panic" => panic!("a bug in a command"),
             b"error" => reply.error("WRONGTYPE no"),
             b"status" => reply.simple("PONG"),
+            b"slices" => reply.integer(SLICE_COUNT.get()),
             b"null" => reply.null(),
             b"double" => reply.double(1.5),
             b"map" => {
@@ -276,6 +282,9 @@ fn json_is_that_of_cjson() {
         r#"cjson.encode({1, {}, {k = cjson.null}, nil, true}) == '[1,{},{"k":null},null,true]'"#,
         r#"cjson.encode('a/"\n\1') == [["a\/\"\n\u0001"]]"#,
         "cjson.encode({1/3, 1e14, 1700000000000}) == '[0.33333333333333,1e+14,1700000000000]'",
+        "cjson.encode({0, 0.1 + 0.2, 99999999999999.9, 1234567.1234567}) == '[0,0.3,1e+14,1234567.1234567]'",
+        r#"cjson.encode(cjson.decode(' [ [], {"a": {"b": [0x10]}}, -0 ] ')) == '[{},{"a":{"b":[16]}},-0]'"#,
+        "(function(text) return cjson.encode(cjson.decode(text)) == text end)(('['):rep(1000) .. 1 .. (']'):rep(1000))",
         "cjson.encode({1e-5, 0.0001, -2.5}) == '[1e-05,0.0001,-2.5]'",
         r#"cjson.encode({[0] = 1}) == '{"0":1}'"#,
         r#"cjson.decode('{"a":[1.5,null,"\\u00e9"]}').a[3] == '\195\169' and cjson.decode('[null]')[1] == cjson.null"#,
@@ -284,6 +293,10 @@ fn json_is_that_of_cjson() {
         ("cjson.encode({[100] = 1})", "excessively sparse"),
         ("cjson.encode(0/0)", "NaN or Inf"),
         ("cjson.encode(type)", "type not supported"),
+        ("cjson.encode({[true] = 1})", "Cannot serialise boolean: table key must be"),
+        ("cjson.decode('[1,]')", "Expected value but found T_ARR_END at character 4"),
+        ("cjson.decode('{1}')", "Expected object key string but found T_NUMBER at character 2"),
+        ("cjson.decode('[[1}')", "Expected comma or array end but found T_OBJ_END at character 4"),
         ("cjson.decode('1 2')", "Expected the end but found T_NUMBER at character 3"),
     ]);
 }
@@ -327,8 +340,14 @@ fn invoke<T>(budget: Duration, source: &str, run: impl FnOnce(&Invocation<'_>) -
 
 /// Runs another script between the slices. Returns the reply in RESP3 or the abort, and how often it was suspended.
 fn eval_in_slices(budget: Duration, source: &str) -> (String, usize) {
+    eval_in_slices_of(400, budget, source)
+}
+
+fn eval_in_slices_of(steps: usize, budget: Duration, source: &str) -> (String, usize) {
+    let of_slice = || Budget::of_steps(steps);
     let (mut answer, mut reply, mut count) = (Vec::new(), Vec::new(), 0);
-    let mut slice = invoke(budget, source, |it| start(it, &mut Samples, &mut AnswerSink::into(&mut answer)));
+    let mut slice =
+        invoke(budget, source, |it| start(it, &mut Samples, &mut AnswerSink::into(&mut answer), &mut of_slice()));
     loop {
         let paused = match slice {
             Ok(Some(paused)) => paused,
@@ -338,7 +357,8 @@ fn eval_in_slices(budget: Duration, source: &str) -> (String, usize) {
         assert!(answer.is_empty());
         assert_eq!(eval("redis.setresp(3) return KEYS[1]"), "$3 key");
         count += 1;
-        slice = paused.resume(&mut Samples, &mut AnswerSink::into(&mut answer));
+        SLICE_COUNT.set(SLICE_COUNT.get() + 1);
+        slice = paused.resume(&mut Samples, &mut AnswerSink::into(&mut answer), &mut of_slice());
     }
     write_one(Shape::Reply, &answer, b"", 0, &mut Encoder::new(&mut reply, Protocol::V3));
     (String::from_utf8_lossy(&reply).replace("\r\n", " ").trim_end().to_owned(), count)
@@ -361,11 +381,70 @@ fn a_long_script_is_suspended_and_keeps_its_state() {
 }
 
 #[test]
+fn sorting_and_json_are_suspended_at_the_shortest_budget() {
+    let start = "local t, x, rows = {}, 1, {} for i = 1, 2000 do x = x * 16807 % 2147483647 t[i] = x rows[i] = {k = {x}} end \
+                 local text = cjson.encode(rows) local before = redis.call('slices')";
+    for (work, check) in [
+        ("table.sort(t)", "t[1] < t[2] and t[1999] < t[2000]"),
+        ("table.sort(t, function(a, b) return a > b end)", "t[1] > t[2] and t[1999] > t[2000]"),
+        ("local again = cjson.encode(rows)", "again == text"),
+        ("local back = cjson.decode(text)", "#back == 2000 and back[2000].k[1] == x"),
+    ] {
+        let source = format!("{start} {work} return redis.call('slices') - before > 15 and {check}");
+        assert_eq!(eval_in_slices_of(1, AMPLE, &source).0, ":1", "{work}");
+    }
+}
+
+/// Luau's own function sorts a table that has a metatable.
+#[test]
+fn sorting_orders_ties_as_luau_does() {
+    let source = "
+        local function by_key(a, b) return a.key < b.key end
+        for _, len in ipairs({0, 1, 2, 3, 4, 5, 8, 9, 50, 1000}) do
+            for _, key_at in ipairs({
+                function(i) return math.random(len) end,
+                function(i) return math.random(3) end,
+                function(i) return -i end,
+                function(i) return math.min(i, len - i) end,
+            }) do
+                local ours, native, keys = {}, setmetatable({}, {}), {}
+                for i = 1, len do ours[i] = {key = key_at(i)} native[i], keys[i] = ours[i], ours[i].key end
+                table.sort(ours, by_key) table.sort(native, by_key) table.sort(keys)
+                for i = 1, len do assert(ours[i] == native[i] and keys[i] == native[i].key, len) end
+            end
+        end
+        return 1";
+    assert_eq!(eval(source), ":1");
+    assert_fails(&[
+        ("table.sort({1, 2, 3, 4, 5}, function() return true end)", "invalid order function for sorting"),
+        ("table.sort({1, 'a'})", "attempt to compare"),
+        ("table.sort({}, 1)", "function expected"),
+        ("table.sort()", "table expected"),
+        ("table.sort(math)", "readonly table"),
+    ]);
+}
+
+#[test]
+fn the_heap_of_an_ended_or_abandoned_script_is_freed_in_steps() {
+    let collect = || (0..).take_while(|_| has_garbage()).map(|_| collect_garbage(&mut Budget::of_steps(1))).count();
+    let fill = "local t = {} for i = 1, 1e5 do t[i] = {i} end";
+    eval(fill);
+    assert!(collect() > 100);
+    let endless = format!("{fill} while true do end");
+    let (mut answer, mut budget) = (Vec::new(), Budget::of_steps(1));
+    let slice = invoke(AMPLE, &endless, |it| start(it, &mut Samples, &mut AnswerSink::into(&mut answer), &mut budget));
+    slice.unwrap().unwrap().abandon();
+    assert!(collect() > 10);
+    assert_eq!(eval("return KEYS[1]"), "$3 key");
+}
+
+#[test]
 fn the_budget_spans_the_slices_and_what_cannot_yield() {
     for source in [
         "while true do end",
         "while true do pcall(function() while true do end end) end",
         "table.sort({1, 2}, function() while true do end end)",
+        "table.sort(setmetatable({1, 2}, {}), function() while true do end end)",
         "string.gsub('a', 'a', function() while true do end end)",
         "return setmetatable({}, {__index = function() while true do end end}).x",
     ] {

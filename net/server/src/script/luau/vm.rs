@@ -3,24 +3,38 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::LazyLock;
 
-use mlua::chunk::Compiler;
-use mlua::{Error, Function, Lua, LuaOptions, LuaString, Result, StdLib, Table, Thread, Value, VmState};
+use mlua::chunk::{ChunkMode, Compiler};
+use mlua::{Error, Function, Lua, LuaOptions, LuaString, Result, StdLib, Table, Thread, Value};
 use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::machine::extension::evaluation::{Abort, Invocation};
+use quorate_engine::scheduler::Budget;
 use quorate_resp::Protocol;
 use quorate_resp::script_cache::{Sha, parse_sha, sha_of};
 
-use super::budget::{Budget, out_of_memory};
 use super::call::Call;
 use super::headroom::Headroom;
+use super::meter::{Meter, out_of_memory};
 use super::result::Converter;
-use super::{Commands, MEMORY_BYTES_MAX, Source, dialect, libraries};
+use super::{Commands, MEMORY_BYTES_MAX, Source, dialect, libraries, raw};
 
 /// Memory of compiled scripts at which all are dropped, to be compiled again when they are used.
 const COMPILED_BYTES_MAX: usize = 8 << 20;
 /// Garbage that is worth a collection, unless more than this is alive.
 const GARBAGE_BYTES_MIN: usize = 1 << 20;
+/// An interpreter with so much more is not used until its collection has ended.
+const CLOGGING_BYTES: usize = 4 << 20;
+/// What one step of Luau's collector costs.
+const COLLECTOR_STEPS: usize = 4;
+
+/// The bytecode that every interpreter begins with. Compiling it takes several times as long as all else in [`Vm::new`].
+static BUILTIN: LazyLock<[Vec<u8>; 3]> = LazyLock::new(|| {
+    // Higher levels inline functions and assume that built-in ones are not replaced.
+    let compiler = Compiler::new().set_optimization_level(1).set_debug_level(1);
+    [include_str!("sort.lua"), include_str!("standard.lua"), include_str!("prelude.lua")]
+        .map(|source| compiler.compile(source).expect("it is our own source"))
+});
 
 pub(super) struct Vm {
     lua: Lua,
@@ -32,12 +46,16 @@ pub(super) struct Vm {
     coroutine: Option<Thread>,
     /// Of the current script.
     sha: Sha,
-    budget: Rc<Budget>,
+    meter: Rc<Meter>,
     /// Set by `redis.setresp`.
     protocol: Rc<Cell<Protocol>>,
     compiled: BTreeMap<Sha, Function>,
     compiled_bytes: usize,
     collect_at_bytes: usize,
+    /// The cycles of the collector that have yet to end.
+    cycles_left: u8,
+    /// Whether the collector may be within a cycle that began while a script ran, and so has marked its garbage.
+    has_stale_cycle: bool,
     call: Call,
     converter: Converter,
 }
@@ -53,7 +71,7 @@ pub(super) enum Outcome {
 struct Start<'a> {
     script: Function,
     invocation: &'a Invocation<'a>,
-    is_sliced: bool,
+    budget: Budget,
 }
 
 impl Vm {
@@ -61,31 +79,28 @@ impl Vm {
         // Otherwise mlua replaces `pcall` by one that cannot yield. Converting the argument of `caught` resumes a panic.
         let options = LuaOptions::new().catch_rust_panics(true);
         let lua = Lua::new_with(StdLib::STRING | StdLib::TABLE | StdLib::MATH | StdLib::DEBUG, options)?;
-        // Higher levels inline functions and assume that built-in ones are not replaced.
-        lua.set_compiler(Compiler::new().set_optimization_level(1).set_debug_level(1));
-        let (budget, protocol) = (Rc::new(Budget::default()), Rc::default());
-        let [for_errors, for_natives, for_steps] = [(); 3].map(|()| Rc::clone(&budget));
+        let (meter, protocol) = (Rc::new(Meter::default()), Rc::default());
+        let [for_errors, for_natives, for_steps] = [(); 3].map(|()| Rc::clone(&meter));
         // Scripts cannot reach these globals, so the functions below may use Luau's fast calls.
         lua.globals().set_safeenv(true);
         let reserve = lua.create_function(move |_, work| for_natives.reserve(work))?;
-        let standard = lua.load(include_str!("standard.lua")).set_name("=builtin");
-        let (standard, generator): (Table, Table) = standard.call((reserve, Value::NULL))?;
-        let prelude = (
+        let [sort, standard, prelude] =
+            BUILTIN.each_ref().map(|bytecode| lua.load(&bytecode[..]).set_mode(ChunkMode::Binary).set_name("=builtin"));
+        let (standard, generator): (Table, Table) =
+            standard.call((reserve, Value::NULL, sort.call::<Function>(())?))?;
+        let parts = (
             standard,
             generator,
-            libraries::create(&lua, &budget, &protocol)?,
+            libraries::create(&lua, &meter, &protocol)?,
             lua.create_function(move |lua, error| caught(lua, &for_errors, error))?,
-            Call::create_function(&lua, Rc::clone(&budget), Rc::clone(&protocol))?,
+            Call::create_function(&lua, Rc::clone(&meter), Rc::clone(&protocol))?,
         );
-        let (environment, run, forget) = lua.load(include_str!("prelude.lua")).set_name("=builtin").call(prelude)?;
+        let (environment, run, forget) = prelude.call(parts)?;
         let converter = Converter::new(&lua)?;
-        // Within a native function or a metamethod, mlua ignores the yield.
-        lua.set_interrupt(move |_| {
-            for_steps.step().map(|()| if for_steps.is_slice_over() { VmState::Yield } else { VmState::Continue })
-        });
+        raw::set_interrupt(&lua, move |lua| for_steps.end_stride(lua.used_memory()))?;
         lua.set_memory_limit(MEMORY_BYTES_MAX)?;
         lua.gc_stop();
-        let (compiled, compiled_bytes, collect_at_bytes, call) = Default::default();
+        let (lua_bytes, (compiled, compiled_bytes, call)) = (lua.used_memory(), Default::default());
         Ok(Self {
             lua,
             environment,
@@ -93,14 +108,21 @@ impl Vm {
             forget,
             coroutine: None,
             sha: [0; 40],
-            budget,
+            meter,
             protocol,
             compiled,
             compiled_bytes,
-            collect_at_bytes,
+            collect_at_bytes: lua_bytes + GARBAGE_BYTES_MIN,
+            cycles_left: 0,
+            has_stale_cycle: false,
             call,
             converter,
         })
+    }
+
+    /// Does what would make the first call of [`Vm::new`] long.
+    pub(super) fn preload() {
+        LazyLock::force(&BUILTIN);
     }
 
     pub(super) fn compile(&mut self, sha: &Sha, source: &[u8]) -> std::result::Result<Function, Abort> {
@@ -126,10 +148,10 @@ impl Vm {
         Ok(function)
     }
 
-    /// Runs a script to its end, or for one slice if it `is_sliced`.
+    /// Runs a script to its end, or until the budget is spent.
     pub(super) fn start(
         &mut self,
-        (invocation, is_sliced): (&Invocation<'_>, bool),
+        (invocation, budget): (&Invocation<'_>, &mut Budget),
         commands: &mut dyn Commands,
         answer: &mut AnswerSink<'_>,
     ) -> std::result::Result<Outcome, Abort> {
@@ -137,12 +159,13 @@ impl Vm {
         let script = self.compile(&sha, invocation.script.source)?;
         self.sha = sha;
         self.protocol.set(Protocol::V2);
-        let start = Start { script, invocation, is_sliced };
+        let start = Start { script, invocation, budget: *budget };
         let result = self.prepare().and_then(|()| self.execute(Some(start), commands));
-        let outcome = self.end_slice(result, answer);
+        let outcome = self.end_slice(result, answer, budget);
         if outcome == Ok(Outcome::Suspended) {
             // A long script would fill its memory with garbage. It has this interpreter to itself, and pays only for its own.
             self.lua.gc_restart();
+            self.has_stale_cycle = true;
         }
         outcome
     }
@@ -152,26 +175,61 @@ impl Vm {
         &mut self,
         commands: &mut dyn Commands,
         answer: &mut AnswerSink<'_>,
+        budget: &mut Budget,
     ) -> std::result::Result<Outcome, Abort> {
-        self.budget.resume();
+        self.meter.resume(*budget);
         let result = self.execute(None, commands);
-        let outcome = self.end_slice(result, answer);
-        if outcome != Ok(Outcome::Suspended) {
-            self.lua.gc_stop();
+        let outcome = self.end_slice(result, answer, budget);
+        match outcome {
+            Ok(Outcome::Answered) => self.lua.gc_stop(),
+            Ok(Outcome::Suspended) => {}
+            Err(_) => self.abandon(),
         }
         outcome
     }
 
-    pub(super) fn collect_garbage(&mut self) {
-        if self.lua.used_memory() < self.collect_at_bytes {
-            return;
-        }
-        // With the heap full, even these could fail. The next script then fails for lack of memory, and they run again.
-        let is_collected = self.forget.call::<()>(()).is_ok() & self.lua.gc_collect().is_ok();
+    /// Ends a suspended script.
+    pub(super) fn abandon(&mut self) {
+        // Lua's count of its memory lacks the buffer of a paused `cjson.encode`.
+        (self.coroutine, self.collect_at_bytes) = (None, 0);
         self.lua.gc_stop();
-        let alive = self.lua.used_memory();
-        let limit = (alive + alive.max(GARBAGE_BYTES_MIN)).min(3 * COMPILED_BYTES_MAX);
-        self.collect_at_bytes = if is_collected { limit } else { 0 };
+    }
+
+    /// Decides, after a script, whether there is enough garbage for a collection.
+    pub(super) fn plan_collection(&mut self) {
+        let used_bytes = self.lua.used_memory();
+        if used_bytes >= self.collect_at_bytes {
+            let is_stale = self.has_stale_cycle || used_bytes >= self.collect_at_bytes + CLOGGING_BYTES;
+            self.cycles_left = self.cycles_left.max(1 + u8::from(is_stale));
+        }
+    }
+
+    pub(super) fn has_garbage(&self) -> bool {
+        self.cycles_left > 0
+    }
+
+    /// Whether its garbage would leave a script noticeably less memory.
+    pub(super) fn is_clogged(&self) -> bool {
+        self.has_garbage() && self.lua.used_memory() >= self.collect_at_bytes + CLOGGING_BYTES
+    }
+
+    pub(super) fn collect_garbage(&mut self, budget: &mut Budget) {
+        // With the heap full, even these calls could fail. The next script then fails for lack of memory, and they run again.
+        let mut is_collected = self.forget.call::<()>(()).is_ok();
+        while self.cycles_left > 0 {
+            let step = self.lua.gc_step();
+            is_collected &= step.is_ok();
+            self.cycles_left -= u8::from(step.unwrap_or(true));
+            if !budget.spend(COLLECTOR_STEPS) {
+                break;
+            }
+        }
+        self.lua.gc_stop();
+        if self.cycles_left == 0 {
+            let alive = self.lua.used_memory();
+            let limit = (alive + alive.max(GARBAGE_BYTES_MIN)).min(3 * COMPILED_BYTES_MAX);
+            (self.collect_at_bytes, self.has_stale_cycle) = (if is_collected { limit } else { 0 }, false);
+        }
     }
 
     fn prepare(&mut self) -> Result<()> {
@@ -184,21 +242,21 @@ impl Vm {
 
     /// Runs a slice. If the script ends, leaves its result or its error in the converter.
     fn execute(&mut self, start: Option<Start<'_>>, commands: &mut dyn Commands) -> Result<Outcome> {
-        let Self { lua, coroutine, sha, budget, protocol, call, converter, .. } = self;
+        let Self { lua, coroutine, sha, meter, protocol, call, converter, .. } = self;
         let coroutine = coroutine.as_ref().expect("`prepare` has run");
         let (value, line): (Value, Option<i64>) = call.serve(commands, || {
-            let Some(Start { script, invocation, is_sliced }) = start else { return coroutine.resume(()) };
+            let Some(Start { script, invocation, budget }) = start else { return coroutine.resume(()) };
             let headroom = Headroom::try_new(lua, encoded_bytes(invocation));
             let (keys, args) = (list_of(lua, &invocation.keys)?, list_of(lua, &invocation.args)?);
             drop(headroom);
-            budget.begin(invocation.budget, is_sliced);
+            meter.begin(invocation.budget, budget);
             coroutine.resume((&script, &keys, &args))
         })?;
-        if budget.is_slice_over() && coroutine.is_resumable() {
+        if meter.is_slice_over() && coroutine.is_resumable() {
             return Ok(Outcome::Suspended);
         }
         match line {
-            None => converter.collect(&value, protocol.get(), budget)?,
+            None => converter.collect(&value, protocol.get(), meter)?,
             Some(line) => {
                 let place = format!(" script: {}, on @user_script:{line}.", sha.escape_ascii());
                 converter.collect_error(&[error_text(&value)?, place.into_bytes()].concat());
@@ -211,8 +269,9 @@ impl Vm {
         &mut self,
         result: Result<Outcome>,
         answer: &mut AnswerSink<'_>,
+        budget: &mut Budget,
     ) -> std::result::Result<Outcome, Abort> {
-        let outcome = match (self.budget.end(), result) {
+        let outcome = match (self.meter.end(budget), result) {
             (Some(abort), _) => Err(abort),
             (None, Err(error)) if matches!(cause_of(&error), Error::MemoryError(_)) => Err(out_of_memory()),
             (None, Err(error)) => Err(Abort(format!("ERR the script failed without effect: {}", message_of(&error)))),
@@ -220,7 +279,7 @@ impl Vm {
         };
         match outcome {
             Ok(Outcome::Answered) => self.converter.write(answer),
-            Ok(Outcome::Suspended) => self.budget.suspend(),
+            Ok(Outcome::Suspended) => self.meter.suspend(),
             Err(_) => self.coroutine = None,
         }
         self.converter.clear();
@@ -244,14 +303,14 @@ fn list_of(lua: &Lua, items: &[&[u8]]) -> Result<Table> {
 }
 
 /// Returns what a script sees of an error that it has caught.
-fn caught(lua: &Lua, budget: &Budget, error: Value) -> Result<Value> {
+fn caught(lua: &Lua, meter: &Meter, error: Value) -> Result<Value> {
     let is_out_of_memory = match &error {
         Value::Error(error) => matches!(cause_of(error), Error::MemoryError(_)),
         Value::String(text) => *text == "not enough memory",
         _ => false,
     };
     match error {
-        _ if is_out_of_memory => Err(budget.abort(out_of_memory())),
+        _ if is_out_of_memory => Err(meter.abort(out_of_memory())),
         Value::Error(error) => lua.create_string(message_of(&error)).map(Value::String),
         _ => Ok(error),
     }

@@ -12,7 +12,7 @@ fn a_reused_draft_has_nothing_of_its_last_batch() {
         draft.store_of(&state, key).with_text(key, |found| assert_eq!(found, Ok(Some(&b"1"[..]))));
         assert!(draft.keys.next_deadline().is_some());
         draft.keys.check();
-        draft.clear();
+        draft.clear(&mut Garbage::default());
         assert!(!draft.decides(key));
         assert_eq!((draft.keys.key_count(), draft.keys.next_deadline()), (0, None));
     }
@@ -37,4 +37,21 @@ fn a_draft_executes_a_logged_transaction_by_its_verdict() {
             draft.store_of(&state, key).with_text(key, |found| assert_eq!(found, Ok(Some(&text[..]))));
         }
     }
+}
+
+#[test]
+fn the_keys_of_a_large_draft_are_freed_in_steps() {
+    let slot = slot_of(b"t");
+    let (state, mut draft) = (State::new(SlotRange { first: slot, last: slot }), Draft::new(slot));
+    for number in 0..=KEYS_AT_ONCE {
+        assert!(draft.replay(&state, LogTime(0), &Command::new(Op::Set, format!("{{t}}{number}").as_bytes())));
+    }
+    let mut garbage = Garbage::default();
+    draft.clear(&mut garbage);
+    assert!(!draft.decides(b"{t}0") && draft.keys.key_count() == 0);
+    draft.keys.check();
+    garbage.free(&mut Budget::of_steps(1));
+    assert!(!garbage.is_empty());
+    garbage.free(&mut { Budget::UNLIMITED });
+    assert!(garbage.is_empty());
 }

@@ -1,111 +1,62 @@
 //! `cjson`, with the settings that Redis starts with.
+//!
+//! A native function cannot be suspended, so each call converts one chunk of a document, and `prelude.lua` loops. Between two
+//! calls Lua holds the converter and a list of its open tables, so an aborted script leaves only garbage.
 
 mod decode;
+mod encode;
 
-use mlua::{Error, LuaString, Result, Table, Value};
+use mlua::{AnyUserData, Lua, Result, Value};
 
-use super::{Library, Text, array_shape, reserve_bytes, step_encoder};
-use crate::script::luau::budget::Budget;
-use crate::script::luau::number;
+use super::{Library, Text, reserve_bytes};
+use crate::script::luau::meter::Meter;
+use crate::script::luau::raw::Stack;
+use decode::Decoder;
+use encode::Encoder;
 
 const NESTING_MAX: usize = 1000;
+/// The values of a chunk, which takes about 25 µs.
+const CHUNK_LEN: usize = 256;
+/// So many bytes of a string count as one more value.
+const VALUE_BYTES: usize = 64;
+
+/// The result; or the open tables and the converter, which the next call must pass after the first argument.
+type Chunk = (Value, Option<AnyUserData>);
 
 pub(super) fn add(json: &Library<'_>) -> Result<()> {
     json.table.raw_set("null", Value::NULL)?;
-    json.add("encode", |lua, budget, value: Value| {
-        let mut encoder = Encoder { budget, out: Vec::new() };
-        encoder.value(&value, 0)?;
-        lua.create_string(encoder.out)
+    json.add("encode", |lua, meter, (value, open, paused): (Value, Value, Option<AnyUserData>)| {
+        let first = if paused.is_some() { open } else { value };
+        convert(lua, meter, (first, paused), |encoder: &mut Encoder, stack| encoder.advance(stack, meter))
     })?;
-    json.add("decode", |lua, budget, Text(text): Text| {
-        reserve_bytes(budget, &text)?;
-        decode::decode(lua, budget, &text.as_bytes())
+    json.add("decode", |lua, meter, (Text(text), open, paused): (Text, Value, Option<AnyUserData>)| {
+        let text = text.as_bytes();
+        if paused.is_none() {
+            reserve_bytes(meter, &text)?;
+        }
+        convert(lua, meter, (open, paused), |decoder: &mut Decoder, stack| decoder.advance(stack, &text))
     })
 }
 
-struct Encoder<'a> {
-    budget: &'a Budget,
-    out: Vec<u8>,
-}
-
-impl Encoder<'_> {
-    fn value(&mut self, value: &Value, depth: usize) -> Result<()> {
-        step_encoder(self.budget, &self.out)?;
-        match (value, number::of(value)) {
-            (_, Some(number)) => self.number(number)?,
-            (Value::String(text), _) => self.string(text)?,
-            (Value::Boolean(value), _) => self.out.extend_from_slice(if *value { b"true" } else { b"false" }),
-            (Value::Table(_), _) if depth == NESTING_MAX => {
-                return Err(Error::runtime(format!("Cannot serialise, excessive nesting ({})", depth + 1)));
-            }
-            (Value::Table(table), _) => match array_shape(table, self.budget)? {
-                Some((count, last)) if last > 10 && last > 2 * count => {
-                    return Err(refusal(value, "excessively sparse array"));
-                }
-                Some((_, last @ 1..)) => self.array(table, last, depth + 1)?,
-                _ => self.object(table, depth + 1)?,
-            },
-            _ if value.is_nil() || value.is_null() => self.out.extend_from_slice(b"null"),
-            _ => return Err(refusal(value, "type not supported")),
+/// Converts one chunk. `advance` finds on the stack what it has left there, or at first `value`. It returns whether it has ended,
+/// and then leaves only the result.
+fn convert<C: Default + 'static>(
+    lua: &Lua,
+    meter: &Meter,
+    (value, paused): Chunk,
+    advance: impl FnOnce(&mut C, &mut Stack) -> Result<bool>,
+) -> Result<Chunk> {
+    let mut converter = paused.as_ref().map_or_else(|| Ok(C::default()), AnyUserData::take)?;
+    let (has_ended, value) = Stack::with(lua, value, |stack| {
+        if paused.is_some() {
+            stack.unpack();
         }
-        Ok(())
-    }
-
-    fn array(&mut self, table: &Table, len: usize, depth: usize) -> Result<()> {
-        for index in 1..=len {
-            self.out.push(if index == 1 { b'[' } else { b',' });
-            self.value(&table.raw_get(index)?, depth)?;
+        let has_ended = advance(&mut converter, stack)?;
+        if !has_ended {
+            stack.pack();
         }
-        self.out.push(b']');
-        Ok(())
-    }
-
-    fn object(&mut self, table: &Table, depth: usize) -> Result<()> {
-        self.out.push(b'{');
-        for (index, pair) in table.pairs::<Value, Value>().enumerate() {
-            let (key, value) = pair?;
-            self.out.extend((index > 0).then_some(b','));
-            match (&key, number::of(&key)) {
-                (Value::String(text), _) => self.string(text)?,
-                (_, Some(number)) => {
-                    self.out.push(b'"');
-                    self.number(number)?;
-                    self.out.push(b'"');
-                }
-                _ => return Err(refusal(&key, "table key must be a number or string")),
-            }
-            self.out.push(b':');
-            self.value(&value, depth)?;
-        }
-        self.out.push(b'}');
-        Ok(())
-    }
-
-    fn number(&mut self, number: f64) -> Result<()> {
-        if !number.is_finite() {
-            return Err(refusal(&Value::Number(number), "must not be NaN or Inf"));
-        }
-        self.out.extend_from_slice(number::rounded(number).as_bytes());
-        Ok(())
-    }
-
-    fn string(&mut self, text: &LuaString) -> Result<()> {
-        reserve_bytes(self.budget, text)?;
-        self.out.push(b'"');
-        for &byte in text.as_bytes().iter() {
-            let hex = |digit: u8| b"0123456789abcdef"[usize::from(digit)];
-            match byte {
-                b'"' | b'\\' | b'/' => self.out.extend([b'\\', byte]),
-                8..=10 | 12 | 13 => self.out.extend([b'\\', b"btn fr"[usize::from(byte - 8)]]),
-                ..0x20 | 0x7f => self.out.extend([b'\\', b'u', b'0', b'0', hex(byte >> 4), hex(byte & 15)]),
-                _ => self.out.push(byte),
-            }
-        }
-        self.out.push(b'"');
-        Ok(())
-    }
-}
-
-fn refusal(value: &Value, reason: &str) -> Error {
-    Error::runtime(format!("Cannot serialise {}: {reason}", value.type_name()))
+        Ok(has_ended)
+    })?;
+    meter.check()?;
+    Ok((value, (!has_ended).then(|| lua.create_any_userdata(converter)).transpose()?))
 }

@@ -3,31 +3,32 @@
 use mlua::{Error, Lua, LuaString, MultiValue, Result, Value};
 use rmp::{Marker, encode};
 
-use super::{Library, RESULTS_MAX, array_shape, step_encoder};
-use crate::script::luau::budget::Budget;
+use super::{Library, RESULTS_MAX, array_shape, check_output};
+use crate::script::luau::meter::Meter;
 use crate::script::luau::{DEPTH_MAX, number};
 
 /// As in Redis, tables below this depth are packed as nil.
 const PACKED_DEPTH_MAX: usize = 16;
 
 pub(super) fn add(msgpack: &Library<'_>) -> Result<()> {
-    msgpack.add("pack", |lua, budget, values: MultiValue| {
+    msgpack.add("pack", |lua, meter, values: MultiValue| {
         if values.is_empty() {
             return Err(Error::runtime("MessagePack pack needs input."));
         }
         let mut out = Vec::new();
-        values.iter().try_for_each(|value| pack(value, 0, budget, &mut out))?;
+        values.iter().try_for_each(|value| pack(value, 0, meter, &mut out))?;
         lua.create_string(out)
     })?;
-    msgpack.add("unpack", |lua, budget, bytes: LuaString| {
-        Decoder { lua, budget, rest: &bytes.as_bytes() }.values(usize::MAX)
+    msgpack.add("unpack", |lua, meter, bytes: LuaString| {
+        Decoder { lua, meter, rest: &bytes.as_bytes() }.values(usize::MAX)
     })?;
-    msgpack.add("unpack_one", |lua, budget, (bytes, offset)| unpack_from(lua, budget, (bytes, 1.0, offset)))?;
+    msgpack.add("unpack_one", |lua, meter, (bytes, offset)| unpack_from(lua, meter, (bytes, 1.0, offset)))?;
     msgpack.add("unpack_limit", unpack_from)
 }
 
-fn pack(value: &Value, depth: usize, budget: &Budget, out: &mut Vec<u8>) -> Result<()> {
-    step_encoder(budget, out)?;
+fn pack(value: &Value, depth: usize, meter: &Meter, out: &mut Vec<u8>) -> Result<()> {
+    check_output(meter, out)?;
+    meter.step()?;
     let len = |len: usize| u32::try_from(len).expect("the heap is far below 4 GiB");
     match (value, number::of(value)) {
         (_, Some(number)) => pack_number(number, out)?,
@@ -37,17 +38,17 @@ fn pack(value: &Value, depth: usize, budget: &Budget, out: &mut Vec<u8>) -> Resu
             encode::write_str_len(out, len(text.len())).map_err(Error::external)?;
             out.extend_from_slice(&text);
         }
-        (Value::Table(table), _) if depth < PACKED_DEPTH_MAX => match array_shape(table, budget)? {
+        (Value::Table(table), _) if depth < PACKED_DEPTH_MAX => match array_shape(table, meter)? {
             Some((count, last)) if count == last => {
                 encode::write_array_len(out, len(count)).map_err(Error::external)?;
-                (1..=count).try_for_each(|index| pack(&table.raw_get(index)?, depth + 1, budget, out))?;
+                (1..=count).try_for_each(|index| pack(&table.raw_get(index)?, depth + 1, meter, out))?;
             }
             _ => {
                 let pairs = || table.pairs::<Value, Value>();
-                let count = pairs().try_fold(0, |count, _| budget.step().map(|()| count + 1))?;
+                let count = pairs().try_fold(0, |count, _| meter.step().map(|()| count + 1))?;
                 encode::write_map_len(out, count).map_err(Error::external)?;
                 for pair in pairs() {
-                    <[Value; 2]>::from(pair?).iter().try_for_each(|value| pack(value, depth + 1, budget, out))?;
+                    <[Value; 2]>::from(pair?).iter().try_for_each(|value| pack(value, depth + 1, meter, out))?;
                 }
             }
         },
@@ -69,11 +70,7 @@ fn pack_number(number: f64, out: &mut Vec<u8>) -> Result<()> {
 
 /// Returns the offset of the next value, or -1 at the end, and then up to `limit` values. With neither a limit nor
 /// an offset, returns just the values.
-fn unpack_from(
-    lua: &Lua,
-    budget: &Budget,
-    (bytes, limit, offset): (LuaString, f64, Option<f64>),
-) -> Result<MultiValue> {
+fn unpack_from(lua: &Lua, meter: &Meter, (bytes, limit, offset): (LuaString, f64, Option<f64>)) -> Result<MultiValue> {
     #[expect(clippy::cast_possible_truncation, reason = "they are C's `int`")]
     let [Ok(limit), Ok(offset)] = [limit, offset.unwrap_or(0.0)].map(|it| usize::try_from(number::truncate(it) as i32))
     else {
@@ -82,7 +79,7 @@ fn unpack_from(
     let bytes = bytes.as_bytes();
     let rest = bytes.get(offset..);
     let rest = rest.ok_or_else(|| Error::runtime("Start offset greater than input length."))?;
-    let mut decoder = Decoder { lua, budget, rest };
+    let mut decoder = Decoder { lua, meter, rest };
     if (limit, offset) == (0, 0) {
         return decoder.values(usize::MAX);
     }
@@ -94,7 +91,7 @@ fn unpack_from(
 
 struct Decoder<'a> {
     lua: &'a Lua,
-    budget: &'a Budget,
+    meter: &'a Meter,
     rest: &'a [u8],
 }
 
@@ -111,7 +108,7 @@ impl Decoder<'_> {
     }
 
     fn value(&mut self, depth: usize) -> Result<Value> {
-        self.budget.step()?;
+        self.meter.step()?;
         if depth > DEPTH_MAX {
             return Err(Error::runtime("Input is nested too deeply."));
         }

@@ -2,8 +2,8 @@
 
 use mlua::{Error, FromLua, Lua, LuaString, MultiValue, Result, Value};
 
-use super::{Library, RESULTS_MAX, Text, step_encoder};
-use crate::script::luau::budget::Budget;
+use super::{Library, RESULTS_MAX, Text, check_output};
+use crate::script::luau::meter::Meter;
 use crate::script::luau::number;
 
 const INTEGER_BYTES_MAX: usize = 8;
@@ -13,9 +13,9 @@ const SIGN: f64 = (1_u64 << 63) as f64;
 pub(super) fn add(structs: &Library<'_>) -> Result<()> {
     structs.add("pack", pack)?;
     structs.add("unpack", unpack)?;
-    structs.add("size", |_, budget, format: LuaString| {
+    structs.add("size", |_, meter, format: LuaString| {
         let (format, mut size) = (format.as_bytes(), 0);
-        let mut format = Format::new(&format, budget);
+        let mut format = Format::new(&format, meter);
         while let Some(Field { kind, len, padding }) = format.next(size)? {
             if kind == Kind::Terminated || len == 0 {
                 return Err(Error::runtime("options 'c0' and 's' have no fixed size"));
@@ -46,20 +46,20 @@ struct Field {
 
 struct Format<'a> {
     rest: &'a [u8],
-    budget: &'a Budget,
+    meter: &'a Meter,
     is_big_endian: bool,
     alignment: usize,
 }
 
 impl<'a> Format<'a> {
-    fn new(rest: &'a [u8], budget: &'a Budget) -> Self {
-        Self { rest, budget, is_big_endian: false, alignment: 1 }
+    fn new(rest: &'a [u8], meter: &'a Meter) -> Self {
+        Self { rest, meter, is_big_endian: false, alignment: 1 }
     }
 
     /// Returns the field that follows `offset` bytes.
     fn next(&mut self, offset: usize) -> Result<Option<Field>> {
         while let Some(&option) = self.rest.split_off_first() {
-            self.budget.step()?;
+            self.meter.step()?;
             let integer = if option.is_ascii_lowercase() { Kind::Signed } else { Kind::Unsigned };
             let (kind, len) = match option {
                 b'b' | b'B' => (integer, 1),
@@ -119,11 +119,12 @@ impl<'a> Format<'a> {
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "numbers are cut to their fields, as in C")]
-fn pack(lua: &Lua, budget: &Budget, (format, mut values): (LuaString, MultiValue)) -> Result<LuaString> {
+fn pack(lua: &Lua, meter: &Meter, (format, mut values): (LuaString, MultiValue)) -> Result<LuaString> {
     let (format, mut out) = (format.as_bytes(), Vec::new());
-    let mut format = Format::new(&format, budget);
+    let mut format = Format::new(&format, meter);
     while let Some(Field { kind, len, padding }) = format.next(out.len())? {
-        step_encoder(budget, &out)?;
+        check_output(meter, &out)?;
+        meter.step()?;
         out.resize(out.len() + padding, 0);
         let mut value = || values.pop_front().unwrap_or_default();
         match kind {
@@ -153,7 +154,7 @@ fn pack(lua: &Lua, budget: &Budget, (format, mut values): (LuaString, MultiValue
 /// Returns the values, and then the position of the next byte. Positions count from 1.
 fn unpack(
     lua: &Lua,
-    budget: &Budget,
+    meter: &Meter,
     (format, data, position): (LuaString, LuaString, Option<f64>),
 ) -> Result<MultiValue> {
     let (format, data, mut values) = (format.as_bytes(), data.as_bytes(), MultiValue::new());
@@ -161,7 +162,7 @@ fn unpack(
     if format.is_empty() && position != 0 {
         return Ok(MultiValue::from_vec(vec![Value::Number(position as f64)]));
     }
-    let mut format = Format::new(&format, budget);
+    let mut format = Format::new(&format, meter);
     let offset = usize::try_from(position).ok().and_then(|it| it.checked_sub(1)).filter(|offset| *offset <= data.len());
     let mut offset = offset.ok_or_else(|| Error::runtime("offset must be within the data string"))?;
     let too_short = || Error::runtime("data string too short");

@@ -14,9 +14,10 @@ use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::machine::command::Command;
 use quorate_engine::machine::database::is_whole;
 use quorate_engine::machine::extension::evaluation::{
-    Abort, Calls, Evaluator, Invocation, NOT_ALLOWED, Script, Slice, channel_of, fixes_slot, is_listing,
+    Abort, Calls, Evaluator, Invocation, NOT_ALLOWED, Script, Slice, channel_of, fixes_slot, is_listing, steps_of,
 };
 use quorate_engine::machine::extension::transaction::Transaction;
+use quorate_engine::scheduler::Budget;
 use quorate_engine::slots::SlotMap;
 use quorate_resp::database::{Names, Prefixer, Refused};
 use quorate_resp::glob::literal_start;
@@ -82,6 +83,7 @@ pub(crate) enum Trial {
 
 impl Interpreter {
     pub(crate) fn new(shared: &Arc<Shared>, facts: &Facts) -> Self {
+        script::preload();
         Self { shared: Some(Arc::clone(shared)), slots: facts.placement.slots() }
     }
 
@@ -137,15 +139,21 @@ impl Evaluator for Interpreter {
         })
     }
 
-    fn slice_time(&self) -> Option<Duration> {
-        Some(script::SLICE_TIME)
+    fn first_slice_steps(&self) -> Option<usize> {
+        Some(steps_of(script::SHORT_TIME))
     }
 
-    fn start(&self, invocation: &Invocation<'_>, calls: &mut dyn Calls, answer: &mut AnswerSink<'_>) -> Slice {
+    fn start(
+        &self,
+        invocation: &Invocation<'_>,
+        calls: &mut dyn Calls,
+        answer: &mut AnswerSink<'_>,
+        budget: &mut Budget,
+    ) -> Slice {
         let caller = invocation.script.caller;
         let (spent, result) = self.dispatch(caller, calls, |commands| {
             check_source(&invocation.script)?;
-            script::start(&as_sent(invocation), commands, answer)
+            script::start(&as_sent(invocation), commands, answer, budget)
         });
         (spent, result.map(|paused| paused.map(|paused| Handle::keep(self, caller, paused))))
     }
@@ -173,9 +181,10 @@ pub fn run_script(source: &[u8], args: &[&[u8]], budget: Duration, calls: &mut d
     let script = Script { sha: &sha_of(source), source, caller: b"", is_read_only: false };
     let (invocation, mut answer) = (Invocation { script, keys: Vec::new(), args: args.to_vec(), budget }, Vec::new());
     let interpreter = Interpreter { shared: None, slots: SlotMap::new(1).expect("one group is legal") };
-    let mut suspended = interpreter.start(&invocation, calls, &mut AnswerSink::into(&mut answer)).1?;
+    let slice = || Budget::of_steps(steps_of(script::SHORT_TIME));
+    let mut suspended = interpreter.start(&invocation, calls, &mut AnswerSink::into(&mut answer), &mut slice()).1?;
     while let Some(script) = suspended {
-        suspended = script.resume(calls, &mut AnswerSink::into(&mut answer)).1?;
+        suspended = script.resume(calls, &mut AnswerSink::into(&mut answer), &mut slice()).1?;
     }
     Ok(answer)
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::machine::extension::evaluation::{Abort, Calls, Slice, Suspended};
+use quorate_engine::scheduler::Budget;
 
 use super::Interpreter;
 use crate::script::Paused;
@@ -42,13 +43,13 @@ impl Handle {
 }
 
 impl Suspended for Handle {
-    fn resume(self: Box<Self>, calls: &mut dyn Calls, answer: &mut AnswerSink<'_>) -> Slice {
+    fn resume(self: Box<Self>, calls: &mut dyn Calls, answer: &mut AnswerSink<'_>, budget: &mut Budget) -> Slice {
         let (number, killable) = (self.number, self.interpreter.killable());
         if killable.is_some_and(|killable| killable.is_killed(number)) {
             return (Duration::ZERO, Err(Abort(KILLED.to_owned())));
         }
         let script = PAUSED.with_borrow_mut(|paused| paused.remove(&number)).expect("resumed on its own thread");
-        match self.interpreter.dispatch(&self.caller, calls, |commands| script.resume(commands, answer)) {
+        match self.interpreter.dispatch(&self.caller, calls, |commands| script.resume(commands, answer, budget)) {
             (spent, Ok(Some(script))) => {
                 PAUSED.with_borrow_mut(|paused| paused.insert(number, script));
                 let handle: Box<dyn Suspended> = self;
@@ -69,6 +70,8 @@ impl Drop for Handle {
             killable.remove(self.number);
         }
         // If the thread is ending, it has dropped the script already.
-        drop(PAUSED.try_with(|paused| paused.borrow_mut().remove(&self.number)));
+        if let Ok(Some(script)) = PAUSED.try_with(|paused| paused.borrow_mut().remove(&self.number)) {
+            script.abandon();
+        }
     }
 }

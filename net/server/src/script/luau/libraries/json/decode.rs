@@ -1,133 +1,151 @@
 //! `cjson.decode`, which accepts more than JSON: any bytes in a string, and any number that C's `strtod` reads.
 
-use mlua::{Error, Lua, Result, Value};
+use std::ffi::c_int;
 
-use super::NESTING_MAX;
-use crate::script::luau::budget::Budget;
+use mlua::{Error, Result};
 
-pub(super) fn decode(lua: &Lua, budget: &Budget, text: &[u8]) -> Result<Value> {
-    if text.len() >= 2 && text[..2].contains(&0) {
-        return Err(Error::runtime("JSON parser does not support UTF-16 or UTF-32"));
-    }
-    let mut decoder = Decoder { lua, budget, text, at: 0, token_at: 0, buffer: Vec::new() };
-    let first = decoder.token()?;
-    let value = decoder.value(first, 0)?;
-    match decoder.token()? {
-        Token::End => Ok(value),
-        other => Err(decoder.unexpected("the end", &other)),
-    }
+use super::{CHUNK_LEN, NESTING_MAX, VALUE_BYTES};
+use crate::script::luau::raw::{Item, Stack};
+
+#[derive(Default)]
+pub(super) struct Decoder {
+    at: usize,
+    /// Where the last token begins, or what is wrong in it.
+    token_at: usize,
+    /// The last string.
+    buffer: Vec<u8>,
+    /// One for each table on the stack. Above an object lies the key of its open member.
+    open: Vec<Table>,
 }
 
+#[derive(Clone, Copy)]
+struct Table {
+    close: u8,
+    len: c_int,
+}
+
+#[derive(Clone, Copy)]
 enum Token {
-    Scalar(Value),
+    /// It is in the buffer.
+    String,
+    Scalar(Item<'static>),
     Punctuation(u8),
     End,
     Invalid(&'static str),
 }
 
-struct Decoder<'a> {
-    lua: &'a Lua,
-    budget: &'a Budget,
-    text: &'a [u8],
-    at: usize,
-    /// Where the last token begins, or what is wrong in it.
-    token_at: usize,
-    buffer: Vec<u8>,
-}
-
-impl Decoder<'_> {
-    fn value(&mut self, first: Token, depth: usize) -> Result<Value> {
-        match first {
-            Token::Scalar(value) => Ok(value),
-            Token::Punctuation(b'[' | b'{') if depth == NESTING_MAX => Err(Error::runtime(format!(
-                "Found too many nested data structures ({}) at character {}",
-                depth + 1,
-                self.at
-            ))),
-            Token::Punctuation(b'[') => self.table(b']', depth + 1),
-            Token::Punctuation(b'{') => self.table(b'}', depth + 1),
-            other => Err(self.unexpected("value", &other)),
-        }
-    }
-
-    fn table(&mut self, close: u8, depth: usize) -> Result<Value> {
-        let (table, mut token) = (self.lua.create_table()?, self.token()?);
-        if matches!(token, Token::Punctuation(byte) if byte == close) {
-            return Ok(Value::Table(table));
-        }
-        for index in 1_usize.. {
-            if close == b']' {
-                table.raw_seti(index, self.value(token, depth)?)?;
-            } else {
-                let (key, first) = (self.key(token)?, self.token()?);
-                table.raw_set(key, self.value(first, depth)?)?;
+impl Decoder {
+    /// Reads a chunk. Returns whether it was the last.
+    pub(super) fn advance(&mut self, stack: &mut Stack, text: &[u8]) -> Result<bool> {
+        if self.open.is_empty() {
+            stack.pop(1);
+            if text.len() >= 2 && text[..2].contains(&0) {
+                return Err(Error::runtime("JSON parser does not support UTF-16 or UTF-32"));
             }
-            token = match self.token()? {
-                Token::Punctuation(b',') => self.token()?,
-                Token::Punctuation(byte) if byte == close => break,
-                other if close == b']' => return Err(self.unexpected("comma or array end", &other)),
-                other => return Err(self.unexpected("comma or object end", &other)),
-            };
         }
-        Ok(Value::Table(table))
+        let (start, mut count) = (self.at, 0);
+        while count + (self.at - start) / VALUE_BYTES < CHUNK_LEN {
+            if self.member(stack, text)? && self.store(stack, text)? {
+                return Ok(true);
+            }
+            count += 1;
+        }
+        Ok(false)
     }
 
-    /// Reads the colon too.
-    fn key(&mut self, first: Token) -> Result<Value> {
-        let key = match first {
-            Token::Scalar(key @ Value::String(_)) => key,
-            other => return Err(self.unexpected("object key string", &other)),
-        };
-        match self.token()? {
-            Token::Punctuation(b':') => Ok(key),
-            other => Err(self.unexpected("colon", &other)),
+    /// Reads the next member of the innermost table, or its end if it is empty. Returns whether a whole value is on top then.
+    fn member(&mut self, stack: &mut Stack, text: &[u8]) -> Result<bool> {
+        let mut token = self.token(stack, text);
+        match (self.open.last(), token) {
+            (Some(Table { close, len: 0 }), Token::Punctuation(byte)) if byte == *close => {
+                self.open.pop();
+                return Ok(true);
+            }
+            (Some(Table { close: b'}', .. }), Token::String) => {
+                stack.push(Item::String(&self.buffer));
+                token = match self.token(stack, text) {
+                    Token::Punctuation(b':') => self.token(stack, text),
+                    other => return Err(self.unexpected("colon", other)),
+                };
+            }
+            (Some(Table { close: b'}', .. }), _) => return Err(self.unexpected("object key string", token)),
+            _ => {}
+        }
+        match token {
+            Token::String => stack.push(Item::String(&self.buffer)),
+            Token::Scalar(item) => stack.push(item),
+            Token::Punctuation(b'[' | b'{') if self.open.len() == NESTING_MAX => {
+                let (depth, at) = (NESTING_MAX + 1, self.at);
+                return Err(Error::runtime(format!(
+                    "Found too many nested data structures ({depth}) at character {at}"
+                )));
+            }
+            Token::Punctuation(byte @ (b'[' | b'{')) => {
+                stack.push(Item::Table);
+                self.open.push(Table { close: if byte == b'[' { b']' } else { b'}' }, len: 0 });
+                return Ok(false);
+            }
+            other => return Err(self.unexpected("value", other)),
+        }
+        Ok(true)
+    }
+
+    /// Moves the value on top into its table, and so each table that ends with it. Returns whether the document has ended.
+    fn store(&mut self, stack: &mut Stack, text: &[u8]) -> Result<bool> {
+        while let Some(Table { close, len }) = self.open.pop() {
+            let len = len.saturating_add(1);
+            if close == b']' {
+                stack.set_element(len);
+            } else {
+                stack.set_field();
+            }
+            match self.token(stack, text) {
+                Token::Punctuation(b',') => {
+                    self.open.push(Table { close, len });
+                    return Ok(false);
+                }
+                Token::Punctuation(byte) if byte == close => {}
+                other if close == b']' => return Err(self.unexpected("comma or array end", other)),
+                other => return Err(self.unexpected("comma or object end", other)),
+            }
+        }
+        match self.token(stack, text) {
+            Token::End => Ok(true),
+            other => Err(self.unexpected("the end", other)),
         }
     }
 
-    fn token(&mut self) -> Result<Token> {
-        self.budget.step()?;
-        self.at += count(&self.text[self.at..], |byte| b" \t\r\n".contains(byte));
+    fn token(&mut self, stack: &mut Stack, text: &[u8]) -> Token {
+        self.at += count(&text[self.at..], |byte| matches!(byte, b' ' | b'\t' | b'\r' | b'\n'));
         self.token_at = self.at;
-        let rest = &self.text[self.at..];
+        let rest = &text[self.at..];
         let (token, len) = match rest {
             [] | [0, ..] => (Token::End, 0),
             [byte @ (b'[' | b']' | b'{' | b'}' | b':' | b','), ..] => (Token::Punctuation(*byte), 1),
-            [b'"', ..] => return self.string(),
-            [b't', b'r', b'u', b'e', ..] => (Token::Scalar(Value::Boolean(true)), 4),
-            [b'f', b'a', b'l', b's', b'e', ..] => (Token::Scalar(Value::Boolean(false)), 5),
-            [b'n', b'u', b'l', b'l', ..] => (Token::Scalar(Value::NULL), 4),
-            [b'+' | b'-' | b'0'..=b'9', ..] => return self.number("invalid number"),
-            [b'i' | b'I' | b'n' | b'N', ..] => return self.number("invalid token"),
+            [b'"', ..] => return self.string(text),
+            [b't', b'r', b'u', b'e', ..] => (Token::Scalar(Item::Boolean(true)), 4),
+            [b'f', b'a', b'l', b's', b'e', ..] => (Token::Scalar(Item::Boolean(false)), 5),
+            [b'n', b'u', b'l', b'l', ..] => (Token::Scalar(Item::Null), 4),
+            [b'+' | b'-' | b'0'..=b'9', ..] => number(stack, rest, "invalid number"),
+            [b'i' | b'I' | b'n' | b'N', ..] => number(stack, rest, "invalid token"),
             _ => (Token::Invalid("invalid token"), 0),
         };
         self.at += len;
-        Ok(token)
+        token
     }
 
-    fn number(&mut self, fault: &'static str) -> Result<Token> {
-        let rest = &self.text[self.at..];
-        let digits = &rest[..number_len(rest)];
-        self.at += digits.len();
-        let number = match str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok()) {
-            Some(number) => Some(number),
-            // Lua reads the hexadecimal ones.
-            None => self.lua.coerce_number(Value::String(self.lua.create_string(digits)?))?,
-        };
-        Ok(number.map_or(Token::Invalid(fault), |number| Token::Scalar(Value::Number(number))))
-    }
-
-    fn string(&mut self) -> Result<Token> {
+    fn string(&mut self, text: &[u8]) -> Token {
         self.buffer.clear();
         self.at += 1;
         let fault = loop {
-            let rest = &self.text[self.at..];
+            let rest = &text[self.at..];
             let (plain, rest) = rest.split_at(count(rest, |byte| !matches!(byte, b'"' | b'\\' | 0)));
             self.buffer.extend_from_slice(plain);
             self.at += plain.len();
             let (character, len) = match rest {
                 [b'"', ..] => {
                     self.at += 1;
-                    return Ok(Token::Scalar(Value::String(self.lua.create_string(&self.buffer)?)));
+                    return Token::String;
                 }
                 [b'\\', b'u', ..] => match unicode_escape(rest) {
                     Some(escape) => escape,
@@ -143,14 +161,14 @@ impl Decoder<'_> {
             self.at += len;
         };
         self.token_at = self.at;
-        Ok(Token::Invalid(fault))
+        Token::Invalid(fault)
     }
 
-    fn unexpected(&self, expected: &str, token: &Token) -> Error {
+    fn unexpected(&self, expected: &str, token: Token) -> Error {
         let found = match token {
-            Token::Scalar(Value::String(_)) => "T_STRING",
-            Token::Scalar(Value::Number(_)) => "T_NUMBER",
-            Token::Scalar(Value::Boolean(_)) => "T_BOOLEAN",
+            Token::String => "T_STRING",
+            Token::Scalar(Item::Number(_)) => "T_NUMBER",
+            Token::Scalar(Item::Boolean(_)) => "T_BOOLEAN",
             Token::Scalar(_) => "T_NULL",
             Token::Punctuation(b'[') => "T_ARR_BEGIN",
             Token::Punctuation(b']') => "T_ARR_END",
@@ -163,6 +181,14 @@ impl Decoder<'_> {
         };
         Error::runtime(format!("Expected {expected} but found {found} at character {}", self.token_at + 1))
     }
+}
+
+/// Returns the token at the start of `text`, and its length.
+fn number(stack: &mut Stack, text: &[u8], fault: &'static str) -> (Token, usize) {
+    let digits = &text[..number_len(text)];
+    // Lua reads the hexadecimal ones.
+    let number = str::from_utf8(digits).ok().and_then(|it| it.parse().ok()).or_else(|| stack.parse_number(digits));
+    (number.map_or(Token::Invalid(fault), |number| Token::Scalar(Item::Number(number))), digits.len())
 }
 
 fn count(text: &[u8], is_wanted: impl Fn(&u8) -> bool) -> usize {
