@@ -497,6 +497,13 @@ impl Engine {
         self.groups.iter().map(Group::key_count).sum()
     }
 
+    /// Returns the number of keys of a group that is led here.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn led_key_count(&self, group: GroupId) -> Option<usize> {
+        Some(&self.groups[self.position(group)?]).filter(|group| group.leads()).map(Group::key_count)
+    }
+
     /// Checks the invariants that cost time.
     ///
     /// # Panics

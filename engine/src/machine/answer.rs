@@ -222,6 +222,7 @@ impl<'a> AnswerSink<'a> {
     }
 
     /// Answers bytes.
+    #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
         self.text(BULK, bytes);
     }
@@ -274,9 +275,10 @@ impl<'a> AnswerSink<'a> {
         }
     }
 
+    #[inline]
     fn text(&mut self, tag: u8, bytes: &[u8]) {
-        self.head(tag, bytes.len());
-        if let Some(out) = self.room(bytes.len()) {
+        if let Some(out) = self.room(1 + size_of::<u32>() + bytes.len()) {
+            out.extend_from_slice(&head_of(tag, bytes.len()));
             out.extend_from_slice(bytes);
         }
     }
@@ -284,10 +286,15 @@ impl<'a> AnswerSink<'a> {
     #[inline]
     fn head(&mut self, tag: u8, len: usize) {
         if let Some(out) = self.room(1 + size_of::<u32>()) {
-            let [a, b, c, d] = u32::try_from(len).expect("answers are bounded far below 4 GiB").to_le_bytes();
-            out.extend_from_slice(&[tag, a, b, c, d]);
+            out.extend_from_slice(&head_of(tag, len));
         }
     }
+}
+
+#[inline]
+fn head_of(tag: u8, len: usize) -> [u8; 5] {
+    let [a, b, c, d] = u32::try_from(len).expect("answers are bounded far below 4 GiB").to_le_bytes();
+    [tag, a, b, c, d]
 }
 
 #[cfg(test)]

@@ -80,6 +80,16 @@ impl Encoded {
         Self(bytes)
     }
 
+    /// As [`Encoded::with_list`], in the buffer of the list.
+    fn in_list(id: [u8; 2], key: &[u8], arguments: &[u8], mut bytes: Vec<u8>) -> Self {
+        let mut front = [&[0; HEAD_BYTES], key].concat();
+        push_item(&mut front, arguments);
+        bytes.splice(..0, front);
+        let head = envelope(id, key, &bytes[HEAD_BYTES + key.len()..]).head();
+        bytes[..HEAD_BYTES].copy_from_slice(&head);
+        Self(bytes)
+    }
+
     /// Builds an envelope whose arguments are items.
     pub(super) fn of_items<'a>(id: [u8; 2], key: &[u8], list: impl Iterator<Item = &'a [u8]> + Clone) -> Self {
         let (start, len) =
@@ -102,6 +112,12 @@ impl Encoded {
 
     pub(crate) fn as_bytes(&self) -> &[u8] {
         &self.0
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn into_bytes(self) -> Vec<u8> {
+        self.0
     }
 
     /// Sets the `time` of the envelope.

@@ -12,8 +12,10 @@
 //! milliseconds, and seconds are rounded from those.
 //!
 //! # Bounds
-//! Nothing is allocated; nesting is limited to [`DEPTH_MAX`], except within a typed answer.
+//! Nothing is allocated, unless a reply is rendered in slices. Nesting is limited to [`DEPTH_MAX`], except within a typed answer.
 
+#[doc(hidden)]
+pub mod large;
 mod transaction;
 mod typed;
 mod walk;

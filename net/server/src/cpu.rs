@@ -414,6 +414,7 @@ impl Handler for Cpu {
     }
 
     fn closed(&mut self, conn: ConnId, reason: CloseReason) {
+        requests::submit::finish(&mut self.shard, &mut self.front, conn);
         let change = self.front.on_closed(conn, reason);
         self.front.on_peer_change(&mut self.shard, change);
     }

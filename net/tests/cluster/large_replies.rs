@@ -123,6 +123,38 @@ fn keys_is_limited_by_what_matches_and_keeps_its_place_in_a_pipeline() {
     assert_eq!(resp.pipeline(requests.into_iter()), [Reply::ok(), only("a"), Reply::ok(), Reply::Int(1), only("b")]);
 }
 
+/// Each of the large requests and replies takes many turns.
+#[test]
+fn requests_that_run_in_slices_keep_their_place_in_a_pipeline() {
+    let cluster = Cluster::start(&tolerating_pauses(Shape::three().cpus(&[2, 1, 1]).partitions(4)));
+    let names: Vec<String> = (0..6_000).map(|number| format!("{number:030}")).collect();
+    let names: Vec<&str> = names.iter().map(String::as_str).collect();
+    let (with_all, last) = (|words: &[&'static str]| [words, &names].concat(), names[5_999]);
+    let (mut resp, all) = (cluster.connect(1), Reply::Array(names.iter().map(|name| Reply::bulk(name)).collect()));
+    assert_eq!(resp.pipeline(names.iter().map(|name| vec!["SET", name, name])), vec![Reply::ok(); 6_000]);
+    let listed = resp.ask(&["KEYS", "0*"]);
+    assert!(matches!(listed, Reply::Array(keys) if keys.len() == 6_000 && keys.contains(&Reply::bulk(last))));
+
+    let mut pipeline = vec![
+        (with_all(&["MGET"]), all.clone()),
+        (with_all(&["RPUSH", "list"]), Reply::Int(6_000)),
+        (vec!["LRANGE", "list", "0", "-1"], all.clone()),
+        (vec!["LRANGE", "list", "0", "-1"], all),
+        (vec!["DEL", "list"], Reply::Int(1)),
+        (with_all(&["UNLINK"]), Reply::Int(6_000)),
+        (vec!["SET", last, "new"], Reply::ok()),
+        (with_all(&["EXISTS"]), Reply::Int(1)),
+        (vec!["MULTI"], Reply::ok()),
+    ];
+    pipeline.extend(vec![(vec!["INCR", "count"], Reply::Word("QUEUED".into())); 6_000]);
+    pipeline.push((vec!["EXEC"], Reply::Array((1..=6_000).map(Reply::Int).collect())));
+    pipeline.push((vec!["GET", last], Reply::bulk("new")));
+    let replies = resp.pipeline(pipeline.iter().map(|(request, _)| request.clone()));
+    for ((request, expected), reply) in pipeline.iter().zip(&replies) {
+        assert!(reply == expected, "{}: {}", request[0], shown(reply));
+    }
+}
+
 /// The followers hang, so nothing commits: the leader's log shows how many writes were admitted.
 #[test]
 fn a_connection_has_few_large_writes_in_flight() {

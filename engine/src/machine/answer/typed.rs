@@ -40,6 +40,21 @@ pub enum Token<'a> {
     Boolean(bool),
 }
 
+impl Token<'_> {
+    /// Returns how many nodes follow as its members.
+    #[inline]
+    #[must_use]
+    pub fn member_count(self) -> u64 {
+        match self {
+            Self::Plain(Answer::Array { count, .. }) | Self::Set(count) => count.into(),
+            Self::Pairs(count) | Self::Named(count) => count.into(),
+            Self::Plain(Answer::Map { count, .. }) => 2 * u64::from(count),
+            Self::Pair | Self::Name => 2,
+            Self::Plain(_) | Self::Double(_) | Self::NullArray | Self::Boolean(_) => 0,
+        }
+    }
+}
+
 /// Iterates over the nodes of a typed answer, front to back.
 #[derive(Clone, Debug)]
 pub struct Tokens<'a>(&'a [u8]);
@@ -54,20 +69,27 @@ impl<'a> Tokens<'a> {
         if let (Answer::Bulk(tree), _) = Answer::read(rest)? { Some(Self(tree)) } else { None }
     }
 
+    /// Continues with what [`Tokens::rest`] has returned.
+    #[inline]
+    #[must_use]
+    pub fn resume(rest: &'a [u8]) -> Self {
+        Self(rest)
+    }
+
+    /// Returns the bytes of the nodes that are left.
+    #[inline]
+    #[must_use]
+    pub fn rest(&self) -> &'a [u8] {
+        self.0
+    }
+
     /// Whether they are exactly one tree.
     #[must_use]
     pub fn is_whole(&self) -> bool {
         let (mut tokens, mut missing) = (self.clone(), 1_u64);
         while missing > 0 {
-            let members = match tokens.next() {
-                None => return false,
-                Some(Token::Plain(Answer::Array { count, .. }) | Token::Set(count)) => count.into(),
-                Some(Token::Pairs(count) | Token::Named(count)) => count.into(),
-                Some(Token::Plain(Answer::Map { count, .. })) => 2 * u64::from(count),
-                Some(Token::Pair | Token::Name) => 2,
-                Some(Token::Plain(_) | Token::Double(_) | Token::NullArray | Token::Boolean(_)) => 0,
-            };
-            missing = missing - 1 + members;
+            let Some(token) = tokens.next() else { return false };
+            missing = missing - 1 + token.member_count();
         }
         tokens.0.is_empty()
     }
@@ -116,6 +138,7 @@ impl AnswerSink<'_> {
     }
 
     /// Writes a node, without its members.
+    #[inline(always)]
     pub fn token(&mut self, token: Token<'_>) {
         match token {
             Token::Plain(Answer::Ok) => self.ok(),

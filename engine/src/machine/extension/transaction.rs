@@ -93,12 +93,32 @@ impl Transaction {
     /// Encodes the transaction.
     #[must_use]
     pub fn build(&self) -> Encoded {
+        let (id, key) = self.id_and_key();
+        Encoded::with_list(id, key, &self.watches, &self.commands)
+    }
+
+    /// As [`Transaction::build`], without a second buffer.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn into_encoded(self) -> Encoded {
+        let (id, key) = self.id_and_key();
+        let key = key.to_vec();
+        Encoded::in_list(id, &key, &self.watches, self.commands)
+    }
+
+    /// Makes room for the watches so far, and for `count` commands whose keys and values have `bytes` in all.
+    #[doc(hidden)]
+    pub fn reserve(&mut self, count: usize, bytes: usize) {
+        self.commands.reserve(self.watches.len() + (count + 1) * (size_of::<u32>() + HEAD_BYTES) + bytes);
+    }
+
+    #[inline]
+    fn id_and_key(&self) -> ([u8; 2], &[u8]) {
         let commands = || items(&self.commands).filter_map(|bytes| Command::decode(bytes).ok());
         let logged = first_written(commands()).or_else(|| watches_in(&self.watches).next().map(|(key, _)| key));
         let key = logged.or_else(|| commands().find(|read| !read.is_slotless()).map(|read| read.routing_key()));
         let is_logged = logged.is_some() || commands().any(|command| command.op.is_write());
-        let id = [MODULE, if is_logged { EXECUTE } else { READ }];
-        Encoded::with_list(id, key.unwrap_or_default(), &self.watches, &self.commands)
+        ([MODULE, if is_logged { EXECUTE } else { READ }], key.unwrap_or_default())
     }
 }
 

@@ -35,6 +35,7 @@ mod stream_info;
 mod streams;
 #[cfg(test)]
 mod tests;
+mod text;
 pub(crate) mod waiting;
 
 use core::time::Duration;

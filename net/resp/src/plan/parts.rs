@@ -95,6 +95,14 @@ impl Parts {
         self.pattern.shrink_to(KEPT_BYTES_MAX);
     }
 
+    /// Copies its commands and their fencing token, for a request that is submitted over several turns.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn copy_commands(&self) -> Self {
+        let Self { has_writes, fence, .. } = *self;
+        Self { bytes: self.bytes.clone(), ends: self.ends.clone(), has_writes, fence, ..Self::default() }
+    }
+
     /// Whether it holds nothing but commands.
     #[doc(hidden)]
     #[inline]
@@ -243,15 +251,29 @@ impl Parts {
     #[doc(hidden)]
     pub fn push_extension(&mut self, extension: &Encoded) -> Result<(), PlanError> {
         let command = extension.command();
-        self.check_allowed(&command)?;
+        self.check_extension(&command)?;
+        self.append(slot_of(command.key), &command);
+        Ok(())
+    }
+
+    /// Replaces its contents with an extension command, which is not copied.
+    pub(super) fn set_extension(&mut self, extension: Encoded) -> Result<(), PlanError> {
+        self.clear();
+        let command = extension.command();
+        self.check_extension(&command)?;
+        self.has_writes = command.op.is_write();
+        self.ends.push((slot_of(command.key), command.encoded_len()));
+        self.bytes = extension.into_bytes();
+        Ok(())
+    }
+
+    #[inline(always)]
+    fn check_extension(&self, command: &Command<'_>) -> Result<(), PlanError> {
+        self.check_allowed(command)?;
         if command.encoded_len() > EXTENSION_BYTES_MAX || command.validate().is_err() {
             return Err(PlanError::TooLarge);
         }
-        if !command.is_together() {
-            return Err(PlanError::CrossSlot);
-        }
-        self.append(slot_of(command.key), &command);
-        Ok(())
+        if command.is_together() { Ok(()) } else { Err(PlanError::CrossSlot) }
     }
 
     /// Whether every node understands a command.

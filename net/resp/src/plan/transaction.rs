@@ -61,11 +61,27 @@ impl Scope {
     ) -> Result<Plan, PlanError> {
         parts.clear();
         parts.push_extension(&transaction.build())?;
-        parts.set_queued(replies.into());
+        Ok(self.complete(replies.into(), parts))
+    }
+
+    /// As [`Scope::plan`], for a transaction that is too long to be copied.
+    pub fn plan_long(
+        self,
+        transaction: Transaction,
+        replies: Vec<QueuedReply>,
+        parts: &mut Parts,
+    ) -> Result<Plan, PlanError> {
+        parts.set_extension(transaction.into_encoded())?;
+        Ok(self.complete(replies.into(), parts))
+    }
+
+    #[inline]
+    fn complete(self, replies: Arc<[QueuedReply]>, parts: &mut Parts) -> Plan {
+        parts.set_queued(replies);
         if let Some(token) = self.fence {
             parts.set_fence(token);
         }
-        Ok(Plan::Parts { level: self.level.unwrap_or(Level::Commit), shape: Shape::Reply })
+        Plan::Parts { level: self.level.unwrap_or(Level::Commit), shape: Shape::Reply }
     }
 }
 

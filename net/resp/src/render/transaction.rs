@@ -43,21 +43,34 @@ pub fn write_exec(replies: &[QueuedReply], answer: &[u8], wall_now_ns: u64, out:
     out.array(replies.len());
     out.set_extent(Extent::Part);
     for reply in replies {
-        match reply {
-            QueuedReply::Answer(shape, pattern) => {
-                // A missing answer is rendered as an error.
-                let (answer, behind) = split(rest, DEPTH_MAX).unwrap_or_default();
-                write_one(*shape, answer, pattern, wall_now_ns, out);
-                rest = behind;
-            }
-            QueuedReply::Named(shape, pattern, names) => {
-                let (answer, behind) = split(rest, DEPTH_MAX).unwrap_or_default();
-                write_one(*shape, names.strip(answer).as_deref().unwrap_or(answer), pattern, wall_now_ns, out);
-                rest = behind;
-            }
-            QueuedReply::Simple(text) => out.simple(text),
-            QueuedReply::Bulk(bytes) => out.bulk(bytes),
-        }
+        rest = write_queued(reply, rest, wall_now_ns, out);
     }
     out.set_extent(Extent::Request);
+}
+
+/// Writes one element of the reply. Returns the `answers` that it has not used.
+#[inline(always)]
+pub(super) fn write_queued<'a>(
+    reply: &QueuedReply,
+    answers: &'a [u8],
+    wall_now_ns: u64,
+    out: &mut Encoder<'_, Vec<u8>>,
+) -> &'a [u8] {
+    // A missing answer is rendered as an error.
+    let next = || split(answers, DEPTH_MAX).unwrap_or_default();
+    match reply {
+        QueuedReply::Answer(shape, pattern) => {
+            let (answer, behind) = next();
+            write_one(*shape, answer, pattern, wall_now_ns, out);
+            return behind;
+        }
+        QueuedReply::Named(shape, pattern, names) => {
+            let (answer, behind) = next();
+            write_one(*shape, names.strip(answer).as_deref().unwrap_or(answer), pattern, wall_now_ns, out);
+            return behind;
+        }
+        QueuedReply::Simple(text) => out.simple(text),
+        QueuedReply::Bulk(bytes) => out.bulk(bytes),
+    }
+    answers
 }

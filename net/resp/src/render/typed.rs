@@ -11,31 +11,35 @@ pub(super) fn write<B: ReplyBuffer + ?Sized>(tokens: Tokens<'_>, out: &mut Encod
     if !tokens.is_whole() {
         return Err(Malformed);
     }
-    let is_resp3 = out.protocol() == Protocol::V3;
-    for token in tokens {
-        match token {
-            Token::Plain(Answer::Ok) => out.ok(),
-            Token::Plain(Answer::Nil) => out.null(),
-            Token::Plain(Answer::Int(number)) => out.integer(number),
-            Token::Plain(Answer::Bulk(bytes)) => out.bulk(bytes),
-            Token::Plain(Answer::Word(word)) => out.simple_bytes(word),
-            Token::Plain(Answer::Error(text)) => out.error_verbatim(&[text]),
-            Token::Plain(Answer::Array { count, .. }) => out.array(count as usize),
-            Token::Plain(Answer::Map { count, .. }) => out.map(count as usize),
-            Token::Double(text) => out.double_text(text),
-            Token::Set(count) => out.set(count as usize),
-            Token::NullArray => out.null_array(),
-            Token::Boolean(value) => out.boolean(value),
-            Token::Pairs(count) if is_resp3 => out.array(count as usize),
-            Token::Pairs(count) => out.array(2 * count as usize),
-            Token::Named(count) if is_resp3 => out.map(count as usize),
-            Token::Named(count) => out.array(count as usize),
-            Token::Pair if is_resp3 => out.array(2),
-            Token::Name if !is_resp3 => out.array(2),
-            Token::Pair | Token::Name => {}
-        }
-    }
+    tokens.for_each(|token| write_token(token, out));
     Ok(())
+}
+
+/// Writes a node without its members.
+#[inline(always)]
+pub(super) fn write_token<B: ReplyBuffer + ?Sized>(token: Token<'_>, out: &mut Encoder<'_, B>) {
+    let is_resp3 = out.protocol() == Protocol::V3;
+    match token {
+        Token::Plain(Answer::Ok) => out.ok(),
+        Token::Plain(Answer::Nil) => out.null(),
+        Token::Plain(Answer::Int(number)) => out.integer(number),
+        Token::Plain(Answer::Bulk(bytes)) => out.bulk(bytes),
+        Token::Plain(Answer::Word(word)) => out.simple_bytes(word),
+        Token::Plain(Answer::Error(text)) => out.error_verbatim(&[text]),
+        Token::Plain(Answer::Array { count, .. }) => out.array(count as usize),
+        Token::Plain(Answer::Map { count, .. }) => out.map(count as usize),
+        Token::Double(text) => out.double_text(text),
+        Token::Set(count) => out.set(count as usize),
+        Token::NullArray => out.null_array(),
+        Token::Boolean(value) => out.boolean(value),
+        Token::Pairs(count) if is_resp3 => out.array(count as usize),
+        Token::Pairs(count) => out.array(2 * count as usize),
+        Token::Named(count) if is_resp3 => out.map(count as usize),
+        Token::Named(count) => out.array(count as usize),
+        Token::Pair if is_resp3 => out.array(2),
+        Token::Name if !is_resp3 => out.array(2),
+        Token::Pair | Token::Name => {}
+    }
 }
 
 #[cfg(test)]

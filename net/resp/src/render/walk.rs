@@ -34,7 +34,8 @@ pub(super) fn read_whole(bytes: &[u8], depth: usize) -> Option<(Answer<'_>, &[u8
 }
 
 /// How many answers follow the head of this one as its members.
-fn member_count(answer: Answer<'_>) -> u64 {
+#[inline]
+pub(super) fn member_count(answer: Answer<'_>) -> u64 {
     match answer {
         Answer::Array { count, .. } => u64::from(count),
         Answer::Map { count, .. } => 2 * u64::from(count),

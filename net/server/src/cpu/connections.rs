@@ -6,6 +6,7 @@ mod budget;
 pub(super) mod clients;
 pub(super) mod native;
 pub(super) mod permissions;
+mod renderings;
 pub(super) mod resp;
 pub(super) mod scope;
 pub(super) mod table;
@@ -33,9 +34,11 @@ use admission::Admission;
 use backlog::Backlog;
 use budget::{Budget, Progress, Usage};
 use native::{Native, Party};
+use renderings::Renderings;
 use resp::corks::Corks;
 use resp::output::{AfterReply, Immediate};
 use resp::plain::Short;
+use resp::rendering::Rendering;
 use resp::replies::Parts;
 use resp::{Moment, Resp, Setup, Topology};
 use scope::Scope;
@@ -52,6 +55,7 @@ pub(crate) struct Connections {
     pub(super) backlog: Backlog<ConnId>,
     pub(super) budget: Budget,
     pub(super) ended_watches: EndedWatches,
+    pub(super) renderings: Renderings,
     progress: Progress<ConnId>,
     admission: Admission,
     corks: Corks<ConnId>,
@@ -71,6 +75,7 @@ impl Connections {
             progress: Progress::new(),
             admission: Admission::new(transport.connections_max as usize),
             ended_watches: EndedWatches::default(),
+            renderings: Renderings::default(),
             corks: Corks::new(),
             timings: Timings::new(),
             congested_peers: Vec::new(),
@@ -135,6 +140,7 @@ impl Connections {
         self.admission.release(env, conn);
         if let Some(resp) = self.table.resp_mut(conn) {
             self.backlog.forget(conn);
+            self.renderings.forget(conn);
             self.ended_watches.abandon(conn, resp.transaction.cancel_watch());
             resp.transaction.reset();
             self.ended_watches.release(resp.transaction.take_ended_watches());
@@ -316,7 +322,8 @@ impl Connections {
         }
     }
 
-    /// Writes the reply to a RESP request whose answers are all there, or which waits no longer for them.
+    /// Writes the reply to a RESP request whose answers are all there, or which waits no longer for them. A large one is only
+    /// begun.
     pub(super) fn reply(
         &mut self,
         env: &Env,
@@ -325,6 +332,10 @@ impl Connections {
         response: &Response<'_>,
     ) -> Option<&mut Resp> {
         let resp = self.table.resp_mut(conn)?;
+        if let Some(rendering) = Rendering::begin(resp, sequence, response) {
+            self.renderings.push(conn, rendering);
+            return None;
+        }
         let waiting = resp.replies.waiting(sequence)?;
         if let Some(started) = &waiting.started {
             self.timings.push((env, &self.admission), conn, waiting.effect, started);
@@ -455,7 +466,10 @@ impl Connections {
 
     /// Whether all output is sent, and no client is likely to have requests in transit.
     pub(super) fn is_drained(&self, now: Instant) -> bool {
-        let is_busy = |conn: &Conn| matches!(conn, Conn::Native(native) if native.is_busy_client(now));
+        let is_busy = |conn: &Conn| match conn {
+            Conn::Native(native) => native.is_busy_client(now),
+            Conn::Resp(resp) => resp.has_sliced(),
+        };
         !self.backlog.has_reads()
             && !self.lanes.is_active()
             && self.table.iter().all(|(id, conn)| !is_busy(conn) && self.outbox.queued_bytes(id) == 0)

@@ -6,8 +6,8 @@ use quorate_client::wire::Publish;
 use quorate_engine::engine::Input;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{GroupId, NodeId};
-use quorate_engine::scheduler::{Budget, Job};
-use quorate_engine::serving::{Changed, Host};
+use quorate_engine::scheduler::{Backlog, Budget, Job};
+use quorate_engine::serving::{Changed, Host, Response};
 
 use super::connections::clients::Kills;
 use super::connections::native::Party;
@@ -243,6 +243,24 @@ impl Front {
                 }
             }
         });
+    }
+
+    /// Renders large replies, for one slice.
+    #[cold]
+    pub(super) fn render_replies(&mut self, shard: &mut Shard) {
+        if self.conns.renderings.take_new() {
+            return;
+        }
+        // Their clients wait, and must not fall behind those with small replies.
+        let Some(slice) = shard.scheduler().try_enter(Job::Replies, Backlog::FULL) else { return };
+        while let Some((conn, rendering)) = self.conns.renderings.advance(shard.scheduler().budget()) {
+            let sequence = rendering.end(self.conns.table.client(conn));
+            self.reply(conn, sequence, &Response::of_node(&[]));
+            if !shard.scheduler().budget().spend_unknown() {
+                break;
+            }
+        }
+        shard.scheduler().leave(slice);
     }
 
     pub(super) fn is_drained(&self) -> bool {

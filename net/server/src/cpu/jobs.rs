@@ -36,6 +36,8 @@ pub(super) enum Row {
     Subscriptions,
     Sink,
     Feeds,
+    /// Large replies.
+    Replies,
     /// Connections that this turn's answers or sends let go on.
     Unblocked,
     Maintenance,
@@ -61,6 +63,7 @@ impl Row {
         visit(Self::Subscriptions);
         visit(Self::Sink);
         visit(Self::Feeds);
+        visit(Self::Replies);
         visit(Self::Unblocked);
         visit(Self::Maintenance);
         visit(Self::Compaction);
@@ -88,6 +91,7 @@ impl Row {
             Self::Subscriptions => front.subscriptions.wake_at(maintenance_at),
             Self::Sink => cpu.database.as_ref().and_then(Database::wake_at),
             Self::Feeds => now_if(front.subscriptions.feeds.has_due()),
+            Self::Replies => now_if(!front.conns.renderings.is_empty()),
             Self::Maintenance => maintenance_wake_at(cpu),
             Self::Compaction => now_if(cpu.upkeep.is_compacting()),
             Self::Lanes => now_if(front.conns.lanes.is_due()),
@@ -131,6 +135,10 @@ impl Row {
                 false
             }
             Self::Feeds => queries::resume_feeds(&mut cpu.shard, &mut cpu.front),
+            Self::Replies if self.wake_at(cpu).is_some() => {
+                cpu.front.render_replies(&mut cpu.shard);
+                true
+            }
             Self::Unblocked => resume_unblocked(cpu),
             Self::Maintenance if cpu.turns.take_maintenance(cpu.front.env.now, has_worked) => {
                 cpu.run_as(Job::Maintenance, Cpu::maintain);
@@ -148,7 +156,7 @@ impl Row {
                 cpu.front.end_turn(cpu.shard.remote_len());
                 false
             }
-            Self::Control | Self::Calls | Self::Watches | Self::Maintenance | Self::Compaction => false,
+            Self::Control | Self::Calls | Self::Watches | Self::Replies | Self::Maintenance | Self::Compaction => false,
         }
     }
 }

@@ -5,4 +5,4 @@ pub(super) mod inbox;
 pub(super) mod native;
 pub(super) mod reads;
 pub(super) mod resp;
-mod submit;
+pub(super) mod submit;

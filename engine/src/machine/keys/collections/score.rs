@@ -1,7 +1,8 @@
 //! The score of a member of a sorted set: its order, its bytes and its text.
 
-use core::fmt;
+use core::fmt::{self, Write};
 
+use super::text::Text;
 use crate::machine::answer::AnswerSink;
 use crate::machine::answer::typed::Token;
 use crate::machine::keys::kv::SCORE_BYTES;
@@ -10,6 +11,7 @@ use crate::machine::keys::strings::with_decimal;
 const SIGN: u64 = 1 << 63;
 /// Up to this magnitude, whole numbers are written without an exponent.
 const INTEGER_MAX: f64 = (1_u64 << 62) as f64;
+const MILLION: u32 = 1_000_000;
 
 /// A number other than NaN and -0, as bits in the order of the numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,14 +63,35 @@ impl Score {
     #[expect(clippy::cast_possible_truncation, reason = "it is whole and in range")]
     fn integer(self) -> Option<i64> {
         let number = self.number();
-        (number.abs() <= INTEGER_MAX && number.fract() == 0.0).then_some(number as i64)
+        Some(number as i64).filter(|whole| number.abs() <= INTEGER_MAX && *whole as f64 == number)
+    }
+
+    /// Returns its magnitude in millionths, if those read back the same. No other text of at most 15 digits does, so theirs is the
+    /// shortest. Most prices have this form.
+    #[expect(clippy::cast_possible_truncation, reason = "the result is checked")]
+    fn millionths(self) -> Option<u64> {
+        let magnitude = self.number().abs();
+        let count = (magnitude * f64::from(MILLION) + 0.5) as i64;
+        (magnitude < 1e9 && count as f64 / f64::from(MILLION) == magnitude).then_some(count.unsigned_abs())
     }
 
     pub(super) fn with_text<R>(self, use_text: impl FnOnce(&[u8]) -> R) -> R {
-        match self.integer() {
-            Some(integer) => with_decimal(integer, use_text),
-            None => use_text(self.to_string().as_bytes()),
+        if let Some(integer) = self.integer() {
+            return with_decimal(integer, use_text);
         }
+        let mut text = Text::new();
+        if let Some(millionths) = self.millionths() {
+            if self < Self::ZERO {
+                text.push(b'-');
+            }
+            text.push_number(millionths / u64::from(MILLION), 1);
+            text.push(b'.');
+            text.push_number(millionths % u64::from(MILLION), 6);
+            text.trim_zeros();
+        } else {
+            write!(text, "{self}").expect("a score has at most 17 digits, and seven zeros or an exponent");
+        }
+        use_text(text.as_bytes())
     }
 
     /// Writes it within a typed answer.
@@ -86,12 +109,22 @@ impl fmt::Display for Score {
         if let Some(integer) = self.integer() {
             return write!(f, "{integer}");
         }
-        let scientific = format!("{number:e}");
+        let mut text = Text::new();
+        write!(text, "{number:e}")?;
+        let scientific = str::from_utf8(text.as_bytes()).map_err(|_| fmt::Error)?;
         let Some((digits, exponent)) = scientific.split_once('e') else { return write!(f, "{number}") };
         let exponent: i32 = exponent.parse().map_err(|_| fmt::Error)?;
         let last_place = digits.bytes().filter(u8::is_ascii_digit).fold(exponent + 1, |place, _| place - 1);
         let is_plain = if last_place >= 0 { last_place < 8 } else { last_place > -7 || exponent.abs() < 4 };
-        if is_plain { write!(f, "{number}") } else { write!(f, "{digits}e{exponent:+}") }
+        // Moving the point costs less than finding the digits again.
+        let moved = usize::try_from(exponent).ok().filter(|_| last_place < 0).zip(digits.split_once('.'));
+        match moved {
+            _ if !is_plain => write!(f, "{digits}e{exponent:+}"),
+            Some((by, (first, rest))) => {
+                [first, &rest[..by], ".", &rest[by..]].into_iter().try_for_each(|piece| f.write_str(piece))
+            }
+            None => write!(f, "{number}"),
+        }
     }
 }
 
@@ -106,6 +139,34 @@ mod tests {
         assert!(scores.is_sorted_by(|one, other| one.name(b"z") < other.name(b"a")));
         assert_eq!(scores.map(|score| score.to_string()), texts);
         assert_eq!(Score::parse(b"-0"), Some(Score::ZERO));
+    }
+
+    /// Stored answers enter the digest, so a text must never change.
+    #[test]
+    fn the_shortcuts_give_the_shortest_text() {
+        let expected = |number: f64| {
+            let scientific = format!("{number:e}");
+            let (digits, exponent) = scientific.split_once('e').unwrap();
+            let exponent: i32 = exponent.parse().unwrap();
+            let last_place = exponent + 1 - i32::try_from(digits.bytes().filter(u8::is_ascii_digit).count()).unwrap();
+            if number.abs() <= INTEGER_MAX && number.fract() == 0.0 {
+                format!("{:.0}", number + 0.0)
+            } else if (-6..8).contains(&last_place) || (last_place < 0 && exponent.abs() < 4) {
+                number.to_string()
+            } else {
+                format!("{digits}e{exponent:+}")
+            }
+        };
+        let mut bits = 1_u64;
+        for round in 0..30_000 {
+            bits = bits.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            let decimal: f64 = format!("{}e-{}", bits >> (round % 64), round % 23).parse().unwrap();
+            let numbers = [decimal, -decimal, decimal.next_up(), decimal.next_down(), f64::from_bits(bits)];
+            for number in numbers.into_iter().filter(|number| number.is_finite()) {
+                let text = Score::new(number).unwrap().with_text(|text| text.escape_ascii().to_string());
+                assert_eq!(text, expected(number));
+            }
+        }
     }
 
     #[test]

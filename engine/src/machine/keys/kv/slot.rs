@@ -183,6 +183,11 @@ impl SlotKeys {
     pub(super) fn scan(&self, cursor: i64, wanted: usize) -> Step<&Item> {
         match self {
             Self::Sorted(sorted) if sorted.len() > scan::EXACT_LEN_MAX => sorted.scan(cursor, wanted),
+            // A step that covers the slot needs no positions.
+            Self::Hashed(table) if cursor == 0 && table.len() <= wanted => {
+                table.iter().for_each(Item::prefetch_head);
+                Step { next: 0, found: table.iter().collect() }
+            }
             Self::Hashed(_) | Self::Sorted(_) => {
                 scan::step(self.len(), cursor, wanted, |_| self.iter().map(|item| (item.key(), item)))
             }

@@ -17,6 +17,7 @@ pub(crate) mod meta;
 pub(super) mod output;
 pub(crate) mod parting;
 pub(crate) mod plain;
+pub(crate) mod rendering;
 pub(crate) mod replies;
 pub(super) mod started;
 pub(crate) mod tasks;
@@ -48,6 +49,7 @@ use gates::Gates;
 use input::Input;
 use parting::Parting;
 use replies::{Replies, Waiting};
+use tasks::Unsent;
 use transaction::TransactionState;
 use write_options::WriteOptions;
 
@@ -79,6 +81,10 @@ pub(crate) struct Resp {
     pub(crate) is_listed: bool,
     pub(crate) parting: Parting,
     gates: Gates,
+    /// The rest of its latest request.
+    unsent: Option<Box<Unsent>>,
+    /// How many of its requests are being submitted or rendered in slices. No further one begins meanwhile.
+    sliced_len: usize,
     cork: Cork,
     /// Whether it handles no further request, and is closed after its last reply.
     has_ended: bool,
@@ -117,6 +123,8 @@ impl Resp {
             is_watching_core: false,
             own_writes: VecDeque::new(),
             replies: Replies::new(setup.held_counter),
+            unsent: None,
+            sliced_len: 0,
             cork: Cork::default(),
             has_ended: false,
             subscriptions: Vec::new(),
@@ -146,6 +154,12 @@ impl Resp {
     pub(crate) fn defer_close(&mut self) -> bool {
         self.has_ended |= !self.replies.is_empty();
         !self.replies.is_empty()
+    }
+
+    /// Whether one of its requests is being submitted or rendered in slices.
+    #[inline]
+    pub(crate) fn has_sliced(&self) -> bool {
+        self.sliced_len > 0
     }
 
     pub(crate) fn has_ended(&self) -> bool {

@@ -14,6 +14,7 @@ use quorate_engine::router::{Connection, Effect, Retry, Task};
 use quorate_engine::serving::{Chain, Changed, Code, Failed, Host, Joined, Published, Response, Source};
 use quorate_engine::time::Instant;
 use quorate_engine::{Level, versions};
+use quorate_resp::render::large::LARGE_BYTES;
 
 use super::Front;
 use crate::context::cluster_time;
@@ -147,6 +148,7 @@ impl Host<Origin> for Front {
             Response::Done(_, answer) if answer.len() > REFUSAL_BYTES && !self.admit_answer(origin, answer.len()) => {
                 self.deliver(origin, &output_full(effect).into());
             }
+            Response::Done(_, answer) if answer.len() >= LARGE_BYTES => self.deliver(origin, response),
             _ if let Origin::Resp { conn, sequence, .. } = origin
                 && self.conns.try_reply_plain(&self.env, conn, sequence, response) => {}
             _ => self.deliver(origin, response),

@@ -21,7 +21,7 @@ use quorate_resp::table::{CommandRow, Control, Property};
 use quorate_resp::{Args, Parsed, Trust};
 
 use super::reads;
-use super::submit::submit;
+use super::submit::{self, submit};
 use crate::context::cluster_time;
 use crate::context::stage::Stage;
 use crate::cpu::commands::scripts::{self, Trial};
@@ -116,13 +116,14 @@ pub(crate) fn resume_publishers(shard: &mut Shard, front: &mut Front, buffers: &
 
 /// Returns whether the connection had stalled input to handle.
 fn resume_one(shard: &mut Shard, front: &mut Front, buffers: &mut Buffers, conn: ConnId) -> bool {
+    let has_submitted = submit::resume(shard, front, conn);
     let may_go_on = front.conns.resp(conn).is_some_and(Resp::may_resume);
     if may_go_on {
         receive(shard, front, buffers, conn, &[]);
     } else if front.conns.throttle(conn) {
         front.on_ended(conn);
     }
-    may_go_on
+    may_go_on || has_submitted
 }
 
 impl Handler<'_> {
@@ -466,7 +467,8 @@ impl Handler<'_> {
         let action = if self.front.env.is_stopping && transaction.fail_if_submitting(row) {
             Action::Refuse(STOPPING.into())
         } else {
-            transaction.handle(row, args, &self.front.env.plan_context(parts), parts)
+            let context = self.front.env.plan_context(parts);
+            transaction.handle((row, args), &context, parts, self.shard.scheduler().budget())
         };
         match action {
             Action::Run(plan) => {
@@ -475,6 +477,10 @@ impl Handler<'_> {
                 let planned = Planned { plan, parts, row, key: b"", is_tracked, groups: None };
                 submit(self.shard, self.front, self.conn, &planned)
                     .inspect_err(|_| _ = self.client().transaction.cancel_watch())?;
+            }
+            Action::Yield => {
+                self.front.conns.backlog.push(self.conn);
+                return Err(self.client().hold_exec());
             }
             Action::Reply(reply) => self.front.conns.reply_short(self.conn, reply),
             Action::Refuse(text) => self.context().reply(|out| out.error(&text)),

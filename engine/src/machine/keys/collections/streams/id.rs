@@ -5,6 +5,7 @@ use core::fmt;
 use crate::machine::answer::AnswerSink;
 use crate::machine::keys::collections::Outcome;
 use crate::machine::keys::collections::args::End;
+use crate::machine::keys::collections::text::Text;
 
 const INVALID: &str = "ERR Invalid stream ID specified as stream command argument";
 /// The names of entries begin with this or a greater byte.
@@ -81,7 +82,11 @@ impl StreamId {
 
     pub(crate) fn write(self, answer: &mut AnswerSink<'_>) {
         if answer.has_room() {
-            answer.bulk(self.to_string().as_bytes());
+            let ([ms, sequence], mut text) = (self.halves(), Text::new());
+            text.push_number(ms, 1);
+            text.push(b'-');
+            text.push_number(sequence, 1);
+            answer.bulk(text.as_bytes());
         }
     }
 }
@@ -90,5 +95,20 @@ impl fmt::Display for StreamId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [ms, sequence] = self.halves();
         write!(f, "{ms}-{sequence}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::answer::Answer;
+
+    #[test]
+    fn an_id_is_answered_as_it_is_displayed() {
+        for id in [StreamId::ZERO, StreamId::new(9, 10), StreamId::new(1_700_000_000_000, 99), StreamId::MAX] {
+            let mut answer = Vec::new();
+            id.write(&mut AnswerSink::into(&mut answer));
+            assert_eq!(Answer::read(&answer).unwrap().0, Answer::Bulk(id.to_string().as_bytes()));
+        }
     }
 }

@@ -7,6 +7,7 @@ use quorate_engine::ids::GroupId;
 use quorate_engine::machine::answer::{Answer, AnswerSink};
 use quorate_engine::serving::Response;
 use quorate_resp::Encoder;
+use quorate_resp::render::large::LargeReply;
 use quorate_resp::render::{Shape, write_many, write_one};
 
 /// Returns the nanoseconds since the Unix epoch. Reading the time costs more than most replies, and few need it.
@@ -141,6 +142,12 @@ impl Answers {
 
     pub(crate) fn list(&self) -> Vec<&[u8]> {
         (0..self.count).map(|part| &self.bytes[self.ranges.get(part).cloned().unwrap_or_default()]).collect()
+    }
+
+    /// Moves the answers into the reply that joins their lists.
+    pub(super) fn take_lists(&mut self) -> LargeReply {
+        self.ranges.resize(self.count, 0..0);
+        LargeReply::of_lists(core::mem::take(&mut self.bytes), core::mem::take(&mut self.ranges))
     }
 
     fn joined(&self) -> Cow<'_, [u8]> {

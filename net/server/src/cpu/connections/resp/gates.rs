@@ -98,7 +98,7 @@ impl Resp {
         self.gates.is_congested = is_congested;
         let owed = self.replies.len();
         Gate::Parsing.stall_if(is_congested || owed >= self.gates.pipeline_len_max)?;
-        Gate::Parsing.stall_if(!input.is_empty() && (self.parting.is_gathering() || !admit(owed)))
+        Gate::Parsing.stall_if(!input.is_empty() && (self.has_sliced() || self.parting.is_gathering() || !admit(owed)))
     }
 
     /// Holds a request that must run alone, because of the connection's state or because it changes that state.
@@ -178,6 +178,11 @@ impl Resp {
                 Ok(())
             }
         }
+    }
+
+    /// Holds an `EXEC` that is planned only in part. The caller schedules the next slice.
+    pub(crate) fn hold_exec(&self) -> Stall {
+        Stall { needs_polling: false }
     }
 
     /// Holds a command that a handler serves.

@@ -110,15 +110,18 @@ pub(crate) struct Waiting {
 impl Waiting {
     /// Writes the reply once all answers are there.
     #[inline(always)]
-    pub(crate) fn write_reply(&self, response: &Response<'_>, format: Format, buffer: &mut Vec<u8>) {
+    pub(crate) fn write_reply(&mut self, response: &Response<'_>, format: Format, buffer: &mut Vec<u8>) {
         if !self.is_wanted {
             return;
+        } else if let Parts::Rendered(reply) = &mut self.parts {
+            return if buffer.is_empty() { core::mem::swap(buffer, reply) } else { buffer.append(reply) };
         } else if let Response::Done(_, answer) = response {
             reserve_for(answer, buffer);
         }
         let (out, clock) = (&mut format.encoder(buffer), format.clock);
         self.meta.write(out);
         match (&self.parts, response) {
+            (Parts::Rendered(_), _) => {}
             (Parts::Many { error: Some(text), .. }, _) => out.error(text),
             (_, Response::Accepted(..)) => out.simple("ACCEPTED"),
             (Parts::Many { answers, .. }, _) => self.finish.write_many(answers, &self.pattern, clock, out),
@@ -216,6 +219,8 @@ pub(crate) enum Parts {
         /// Whether some of it has happened, or may have.
         is_begun: bool,
     },
+    /// The reply that was made of them [in slices](super::rendering).
+    Rendered(Vec<u8>),
 }
 
 /// Bytes that one connection holds back, counted in what all connections of the CPU do.
@@ -256,9 +261,9 @@ impl Parts {
     }
 
     /// Returns how many bytes of answers wait for others.
-    fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         match self {
-            Self::One | Self::Joined(_) => 0,
+            Self::One | Self::Joined(_) | Self::Rendered(_) => 0,
             Self::Many { answers, .. } => answers.len_bytes(),
         }
     }
@@ -292,6 +297,15 @@ impl Replies {
     /// Returns how many bytes wait for earlier replies or for other answers.
     pub(crate) fn held_bytes(&self) -> usize {
         self.held.bytes
+    }
+
+    /// Counts bytes that are kept elsewhere as held, until [`Replies::release`].
+    pub(super) fn hold(&mut self, bytes: usize) {
+        self.held.add(bytes);
+    }
+
+    pub(super) fn release(&mut self, bytes: usize) {
+        self.held.remove(bytes);
     }
 
     /// Returns the order of the requests, which counts those that wait here.
@@ -432,6 +446,14 @@ impl Replies {
         Some(*missing == 0)
     }
 
+    /// Whether the request at `sequence` only reads, and its reply will be an error whatever its other parts answer.
+    pub(crate) fn has_failed_read(&mut self, sequence: u64) -> bool {
+        matches!(
+            self.waiting(sequence),
+            Some(Waiting { effect: Effect::None, parts: Parts::Many { error: Some(_), .. }, .. })
+        )
+    }
+
     /// Whether the log position of each answer to the request at `sequence` is needed.
     #[inline]
     pub(crate) fn wants_positions(&mut self, sequence: u64) -> bool {
@@ -446,7 +468,7 @@ impl Replies {
         match parts {
             Parts::Many { answers, .. } if answers.len() == count && fits => *parts = Parts::Joined(count),
             Parts::Many { missing, .. } => *missing -= count - 1,
-            Parts::One | Parts::Joined(_) => {}
+            Parts::One | Parts::Joined(_) | Parts::Rendered(_) => {}
         }
     }
 
@@ -680,6 +702,7 @@ mod tests {
         // Together they come to more than 8 bytes, whatever comes then.
         assert_eq!(replies.record(long, 1, &done(b"1234"), 8), Some(false));
         assert_eq!((replies.held_beside(short), all.get()), (0, 8));
+        assert!(replies.has_failed_read(long) && !replies.has_failed_read(short));
         assert_eq!(replies.record(long, 3, &done(b"1"), 8), Some(false));
         assert_eq!(replies.record(long, 2, &done(b""), 8), Some(true));
         let Some(Waiting { parts: Parts::Many { error, .. }, .. }) = replies.waiting(long) else { panic!("it waits") };

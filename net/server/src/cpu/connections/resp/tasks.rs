@@ -55,6 +55,20 @@ pub(crate) struct Submission<'a> {
     floor: Floor,
 }
 
+/// A request that has started, and some of whose parts are left for later turns.
+#[derive(Debug)]
+pub(crate) struct Unsent {
+    pub(crate) sequence: u64,
+    /// The first part that is not submitted.
+    pub(crate) next: usize,
+    parts: Parts,
+    plan: Plan,
+    row: &'static CommandRow,
+    is_tracked: bool,
+    level: Level,
+    floor: Floor,
+}
+
 #[derive(Debug)]
 pub(crate) enum NotStarted {
     Stalled(Stall),
@@ -145,6 +159,18 @@ impl Resp {
         task
     }
 
+    /// Keeps the rest of a request. Later ones wait, so they can neither overtake it nor change its options.
+    pub(crate) fn keep_unsent(&mut self, unsent: Box<Unsent>) {
+        debug_assert!(self.unsent.is_none());
+        self.unsent = Some(unsent);
+        self.sliced_len += 1;
+    }
+
+    #[inline]
+    pub(crate) fn take_unsent(&mut self) -> Option<Box<Unsent>> {
+        self.unsent.take().inspect(|_| self.sliced_len -= 1)
+    }
+
     /// Starts a blocking command on keys. Returns its sequence number and a task for each slot; together they get one response.
     /// `envelopes` is scratch space.
     pub(crate) fn start_blocking<'a>(
@@ -200,6 +226,28 @@ impl Resp {
     }
 }
 
+impl Unsent {
+    /// Copies a request of several parts, which has no request id.
+    pub(crate) fn new(request: &Submission<'_>, sequence: u64, next: usize) -> Self {
+        let Planned { plan, parts, row, is_tracked, .. } = *request.planned;
+        let (parts, level, floor) = (parts.copy_commands(), request.first.level, request.floor);
+        Self { sequence, next, parts, plan, row, is_tracked, level, floor }
+    }
+
+    /// Passes the request to `submit`, as it was when it started.
+    pub(crate) fn resume<T>(
+        &self,
+        (shard, slots): (&mut Shard, SlotMap),
+        submit: impl FnOnce(&mut Shard, &Submission<'_>) -> T,
+    ) -> T {
+        let Self { plan, row, is_tracked, .. } = *self;
+        let planned = Planned { plan, parts: &self.parts, row, key: b"", is_tracked, groups: None };
+        let mut request = Submission::new(&planned, shard.table(), slots);
+        (request.first.level, request.floor) = (self.level, self.floor);
+        submit(shard, &request)
+    }
+}
+
 impl<'a> Submission<'a> {
     #[inline(always)]
     pub(crate) fn new(planned: &'a Planned<'a>, table: &RoutingTable, slots: SlotMap) -> Self {
@@ -224,6 +272,12 @@ impl<'a> Submission<'a> {
     #[inline]
     pub(crate) fn part_count(&self) -> usize {
         self.part_count
+    }
+
+    /// Whether it has a script whose reads the client caches.
+    #[inline]
+    pub(crate) fn tracks_script(&self) -> bool {
+        self.planned.is_tracked && evaluation::has_script(&self.first.command)
     }
 
     /// Whether it returns values that the client caches.

@@ -4,6 +4,8 @@ use quorate_engine::config::Config;
 use quorate_engine::engine::Engine;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{Incarnation, NodeId, ReplicaId};
+use quorate_engine::machine::answer::AnswerSink;
+use quorate_engine::scheduler::Budget;
 use quorate_engine::serving::{Code, Failed, KeyRules, Response};
 use quorate_engine::slots::SlotMap;
 use quorate_engine::versions::Versions;
@@ -19,6 +21,7 @@ use super::gates::{self, Gate, Messaging, Stall};
 use super::input::Translation;
 use super::output::{AfterReply, Immediate};
 use super::parting::Closing;
+use super::rendering::Rendering;
 use super::tasks::{NotStarted, Planned, Submission};
 use super::*;
 use crate::cpu::commands::{self, CATALOG};
@@ -180,6 +183,42 @@ fn replies_are_held_until_the_earlier_ones_are_written() {
     client.answer(0);
     assert_eq!(client.output, b"-ERR 0\r\n-ERR 1\r\n+PONG\r\n");
     assert_eq!(client.resp.route_immediate(), Immediate::Flushed);
+}
+
+#[test]
+fn a_large_reply_is_rendered_in_slices_and_keeps_its_place() {
+    let (mut client, mut answer) = (Client::new(Scope::Cluster), Vec::new());
+    let mut sink = AnswerSink::into(&mut answer);
+    sink.array(30_000);
+    (0..30_000).for_each(|_| sink.bulk(b"m"));
+    assert_eq!(client.send("LRANGE l 0 -1\nGET a\n"), 2);
+    let mut rendering = Rendering::begin(&mut client.resp, 0, &Response::of_node(&answer)).unwrap();
+    assert_eq!((client.resp.replies.held_bytes(), client.send("GET b\n")), (answer.len(), 0));
+    client.answer(1);
+    assert!((1..).find(|_| rendering.advance(&mut Budget::of_steps(10))) > Some(50));
+    assert_eq!((rendering.end(&mut client.resp), client.output.len()), (0, 0));
+    client.resp.write_replies(&Response::of_node(&[]), 0, &mut client.output, |_, _| false);
+    assert!(client.output == format!("*30000\r\n{}-ERR 1\r\n", "$1\r\nm\r\n".repeat(30_000)).as_bytes());
+    assert_eq!(
+        (client.resp.end_reply(), client.resp.replies.held_bytes(), client.send("")),
+        (AfterReply::Resume, 0, 1)
+    );
+}
+
+#[test]
+fn no_request_overtakes_the_unsent_parts_of_another() {
+    let (mut client, mut parser, line) = (Client::new(Scope::Cluster), Parser::new(Limits::default()), b"DEL a b\n");
+    assert_eq!(parser.parse(line, Trust::Authenticated), Parsed::Complete { consumed: line.len() });
+    let (args, map, mut parts) = (parser.args(line), SlotMap::new(1).unwrap(), Parts::default());
+    let row = CATALOG.resolve(args).unwrap();
+    let plan = row.plan(args, &Context { map, wall_now_ns: 0, random: 0 }, &mut parts).unwrap();
+    let planned = Planned { plan, parts: &parts, row, key: b"", is_tracked: false, groups: None };
+    client.resp.keep_unsent(Box::new(Unsent::new(&Submission::new(&planned, client.shard.table(), map), 0, 1)));
+    assert_eq!(client.send("SET b 1\n"), 0);
+    client.resp.take_unsent().unwrap().resume((&mut client.shard, map), |shard, request| {
+        assert_eq!(client.resp.task(shard.table(), request, 1, &mut Vec::new()).bytes, parts.get(1).command);
+    });
+    assert_eq!(client.send(""), 1);
 }
 
 #[test]

@@ -4,7 +4,8 @@
 //! I1. Between `MULTI` and `EXEC` only `SCRIPT LOAD` is executed, and after any refusal `EXEC` executes nothing either. Clients
 //! pipeline the whole block, so `MULTI` itself is never refused: the commands after it would run on their own.
 //! I2. While `WATCH` is in flight, no other request of the connection is.
-//! I3. A command that stalls is handled again, and finds the transaction as it was.
+//! I3. A command that stalls is handled again, and finds the transaction as it was. A long `EXEC` stalls between the slices
+//! of its planning, which has no effect until it is complete.
 //!
 //! # Bounds
 //! [`LARGE_COMMANDS_MAX`] queued commands, [`COMMANDS_MAX`] watched keys, and [`BYTES_MAX`] for both together.
@@ -17,6 +18,7 @@ use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::application::{ApplicationId, Contents};
 use quorate_engine::machine::extension::transaction::{COMMANDS_MAX, LARGE_COMMANDS_MAX, Transaction};
 use quorate_engine::machine::watches::{WatchList, registered_at};
+use quorate_engine::scheduler::Budget;
 use quorate_engine::serving::Response;
 use quorate_resp::Args;
 use quorate_resp::database::Refused;
@@ -35,6 +37,10 @@ const KEPT_BYTES_MAX: usize = 1 << 10;
 const DRAFT_BYTES_MAX: usize = 16 << 10;
 /// Watches are released together, up to about this size.
 const RELEASE_BYTES: usize = 4 << 10;
+/// `EXEC` plans this many commands between two looks at the budget.
+const SLICE_COMMANDS: usize = 256;
+/// Deadlines are named by the time at which planning began. If that is longer ago, as after `CLIENT PAUSE`, it begins again.
+const PLANNING_NS_MAX: u64 = 1_000_000_000;
 const EXEC_ABORT: &str = "EXECABORT Transaction discarded because of previous errors.";
 const WATCH_FAILED: &str =
     "EXECABORT Transaction discarded because an earlier WATCH on this connection failed; retry it";
@@ -69,6 +75,17 @@ struct Queue {
     bytes: Vec<u8>,
     ranges: Vec<(u32, u32)>,
     draft: Draft,
+    planning: Option<Box<Planning>>,
+}
+
+/// The commands that `EXEC` has planned so far.
+#[derive(Debug, Default)]
+struct Planning {
+    draft: Draft,
+    /// For an application id: the digest of the commands, and the same with scripts named by their digests.
+    contents: Contents,
+    by_digests: Contents,
+    has_script: bool,
 }
 
 /// The first commands of a queue as they were planned on arrival, as far as they came in one input. If that has all of them and
@@ -89,6 +106,7 @@ impl Queue {
         recycle(&mut self.ranges);
         recycle(&mut self.draft.replies);
         self.draft.transaction.clear(KEPT_BYTES_MAX);
+        self.planning = None;
     }
 
     /// Whether the draft has every command, planned at the time of `context`.
@@ -118,6 +136,8 @@ pub(crate) enum Action {
     Reply(Short),
     Refuse(String),
     Run(Plan),
+    /// It is to be handled again in a later turn.
+    Yield,
 }
 
 impl TransactionState {
@@ -249,10 +269,10 @@ impl TransactionState {
 
     pub(crate) fn handle(
         &mut self,
-        row: &'static CommandRow,
-        args: Args<'_>,
+        (row, args): (&'static CommandRow, Args<'_>),
         context: &Context,
         parts: &mut Parts,
+        budget: &mut Budget,
     ) -> Action {
         let result = match (row.control, self.is_open()) {
             (Some(Control::Multi), true) => return Action::Refuse("ERR MULTI calls can not be nested".into()),
@@ -261,7 +281,7 @@ impl TransactionState {
             (Some(Control::Discard), false) => return Action::Refuse("ERR DISCARD without MULTI".into()),
             (Some(Control::Exec), true) => match self.failure {
                 Some(text) => return Action::Refuse(text.into()),
-                None => self.plan_exec(context, parts).map(Action::Run),
+                None => self.plan_exec(context, parts, budget),
             },
             (Some(Control::Multi), false) => {
                 self.is_open = true;
@@ -370,15 +390,53 @@ impl TransactionState {
         }
     }
 
-    fn plan_exec(&mut self, context: &Context, parts: &mut Parts) -> Result<Plan, PlanError> {
+    fn plan_exec(&mut self, context: &Context, parts: &mut Parts, budget: &mut Budget) -> Result<Action, PlanError> {
         if self.queue.is_drafted(context) && !self.has_watches() && self.application_id.is_none() {
             let Draft { transaction, replies, .. } = &self.queue.draft;
-            return self.scope.plan(transaction, replies.as_slice(), parts);
+            return self.scope.plan(transaction, replies.as_slice(), parts).map(Action::Run);
         }
-        let (mut transaction, mut replies) = (Transaction::default(), Vec::new());
-        let (mut contents, mut by_digests, mut has_script) = (Contents::default(), Contents::default(), false);
+        let (mut planning, may_yield) = match self.queue.planning.take() {
+            Some(begun) if begun.draft.wall_now_ns.abs_diff(context.wall_now_ns) <= PLANNING_NS_MAX => (*begun, true),
+            // The second attempt must end, however slow the turns are.
+            begun => (self.begin_planning(context), begun.is_none()),
+        };
+        let (context, len) =
+            (Context { wall_now_ns: planning.draft.wall_now_ns, ..*context }, self.queue.commands.len());
+        loop {
+            self.plan_slice(&mut planning, &context, parts)?;
+            if planning.draft.replies.len() == len {
+                break;
+            } else if !budget.spend(SLICE_COMMANDS) && may_yield {
+                self.queue.planning = Some(Box::new(planning));
+                return Ok(Action::Yield);
+            }
+        }
+        let Planning { draft: Draft { transaction, replies, .. }, contents, by_digests, has_script } = planning;
+        let plan = if len > SLICE_COMMANDS {
+            self.scope.plan_long(transaction, replies, parts)?
+        } else {
+            self.scope.plan(&transaction, replies, parts)?
+        };
+        if let Some(id) = self.application_id.as_deref().and_then(ApplicationId::decode) {
+            parts.set_request(&id.with_contents(contents));
+            if has_script {
+                parts.bind_id_to_user(by_digests);
+            }
+        }
+        Ok(Action::Run(plan))
+    }
+
+    fn begin_planning(&self, context: &Context) -> Planning {
+        let (mut transaction, len) = (Transaction::default(), self.queue.commands.len());
         self.watched.iter().for_each(|(key, seen)| transaction.watch(key, *seen));
-        for queued in &self.queue.commands {
+        transaction.reserve(len, self.queue.bytes.len());
+        let draft = Draft { wall_now_ns: context.wall_now_ns, transaction, replies: Vec::with_capacity(len) };
+        Planning { draft, ..Planning::default() }
+    }
+
+    fn plan_slice(&mut self, planning: &mut Planning, context: &Context, parts: &mut Parts) -> Result<(), PlanError> {
+        let Planning { draft: Draft { transaction, replies, .. }, contents, by_digests, has_script } = planning;
+        for queued in self.queue.commands[replies.len()..].iter().take(SLICE_COMMANDS) {
             replies.push(match queued {
                 Queued::Constant(reply) => reply.clone(),
                 Queued::Request { row, args } => {
@@ -386,8 +444,8 @@ impl TransactionState {
                     let plan = row.plan_atomic(args, context, parts)?;
                     if self.application_id.is_some() {
                         let (own, by_digest) = (contents_of(row.name, args), scripts::contents_by_digest(row, args));
-                        (contents, by_digests) = (contents.then(own), by_digests.then(by_digest.unwrap_or(own)));
-                        has_script |= by_digest.is_some();
+                        (*contents, *by_digests) = (contents.then(own), by_digests.then(by_digest.unwrap_or(own)));
+                        *has_script |= by_digest.is_some();
                     }
                     let (command, shape) = self.scope.add(row.name, plan, parts)?;
                     transaction.push(&command);
@@ -395,13 +453,56 @@ impl TransactionState {
                 }
             });
         }
-        let plan = self.scope.plan(&transaction, replies, parts)?;
-        if let Some(id) = self.application_id.as_deref().and_then(ApplicationId::decode) {
-            parts.set_request(&id.with_contents(contents));
-            if has_script {
-                parts.bind_id_to_user(by_digests);
-            }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_engine::feature::FeatureVersion;
+    use quorate_engine::machine::command::Command;
+    use quorate_engine::slots::SlotMap;
+    use quorate_resp::{Limits, Parsed, Parser, Trust};
+
+    use super::*;
+    use crate::cpu::commands::CATALOG;
+
+    const LEN: usize = 4 * SLICE_COMMANDS;
+
+    /// Queues commands, and handles `EXEC` at each of the times. Returns the command that the last attempt has planned.
+    fn exec(times_ns: &[u64], steps: usize) -> Vec<u8> {
+        let (mut state, mut parts) = (TransactionState::default(), Parts::for_version(FeatureVersion::LATEST));
+        let mut handle = |line: &str, wall_now_ns| {
+            let mut parser = Parser::new(Limits::default());
+            assert!(matches!(parser.parse(line.as_bytes(), Trust::Authenticated), Parsed::Complete { .. }));
+            let (args, map) = (parser.args(line.as_bytes()), SlotMap::new(1).unwrap());
+            let (request, context) = ((CATALOG.resolve(args).unwrap(), args), Context { map, wall_now_ns, random: 0 });
+            state.handle(request, &context, &mut parts, &mut Budget::of_steps(steps))
+        };
+        let queued = ["MULTI\n".into(), "GET {t}read\n".into()].into_iter();
+        for line in queued.chain((1..LEN).map(|number| format!("SET {{t}}{number} v EX 9\n"))) {
+            assert!(matches!(handle(&line, 0), Action::Reply(_)));
         }
-        Ok(plan)
+        let (last, earlier) = times_ns.split_last().unwrap();
+        earlier.iter().for_each(|at| assert!(matches!(handle("EXEC\n", *at), Action::Yield)));
+        assert!(matches!(handle("EXEC\n", *last), Action::Run(_)));
+        assert_eq!((parts.len(), parts.queued().unwrap().len(), parts.has_writes()), (1, LEN, true));
+        parts.get(0).command.to_vec()
+    }
+
+    #[test]
+    fn a_long_exec_is_planned_in_slices_as_of_its_first() {
+        let bytes = exec(&[7, 8, 9, 10], 1);
+        assert_eq!(bytes, exec(&[7], usize::MAX));
+        let (command, mut copy) = (Command::check(&bytes).unwrap(), Transaction::default());
+        command.nested().for_each(|nested| copy.push(&nested));
+        assert_eq!((command.nested().count(), command), (LEN, copy.build().command()));
+    }
+
+    #[test]
+    fn an_exec_that_was_held_for_long_is_planned_again_at_once() {
+        let later = 8 + PLANNING_NS_MAX;
+        assert_eq!(exec(&[7, later], 1), exec(&[later], usize::MAX));
+        assert_ne!(exec(&[7], usize::MAX), exec(&[later], usize::MAX));
     }
 }

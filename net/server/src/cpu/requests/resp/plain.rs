@@ -88,7 +88,7 @@ impl Handler<'_> {
         }
         let (mut answered_bytes, mut parts) = (0, 0..0);
         for (sequence, read) in (front.conns.table.client(conn).replies.next_sequence()..).zip(&batch.reads) {
-            // A reply is still owed only if it could not be written.
+            // A reply is still owed only if it could not be written, or is rendered in slices.
             if answered_bytes > 0 && !admit(shard, front, conn, input).is_ok_and(|resp| resp.replies.is_empty()) {
                 break;
             }
