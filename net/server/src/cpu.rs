@@ -59,7 +59,8 @@ use crate::context::greeting::ListenerKind;
 use crate::context::{Counters, Shared};
 use crate::io::clock;
 use crate::io::transport::{
-    Address, AnyTransport, CloseReason, ConnId, Handler, ListenerId, Outbox, PeerAddr, TransportSettings,
+    Address, AnyTransport, BULK_BYTES_MIN, CloseReason, ConnId, Handler, ListenerId, Outbox, PeerAddr,
+    TransportSettings,
 };
 use crate::wal::dir::Found;
 use crate::wal::dir::LoadError;
@@ -88,6 +89,8 @@ pub(crate) use subscriptions::core_events::flat as flat_event;
 
 /// A turn with less load is light. A full read of 4 KiB values has a fifth of this, and one of 64-byte values more than twice as much.
 const LIGHT_LOAD_MAX: usize = 8 * CLIENT_LOAD;
+/// Short input of a connection that is owed this many replies is the tail of a pipeline.
+const LONE_OWED_MAX: usize = 64;
 /// Each CPU of a node with several publishes this many values, or up to twice as many, for the others to read. They take 4 MiB.
 const PUBLISHED_LEN: usize = 32 << 10;
 
@@ -216,7 +219,6 @@ impl Cpu {
         // For the failure detector: a stuck CPU loses its leaderships.
         front.env.count(|counters| &counters.turns);
         front.env.counters().thread.set_idle(false);
-        front.conns.backlog.end_receiving();
         front.follow_users();
         shard.engine_mut().advance_feature_version(front.env.shared.feature_version());
         let mut has_worked = has_received;
@@ -258,6 +260,11 @@ impl Cpu {
     /// Whether only a request or two wait for other replicas. With more, other processes have work for the processor.
     pub(crate) fn awaits_lone_ack(&self) -> bool {
         (1..=2).contains(&self.shard.engine().waiter_count())
+    }
+
+    /// Whether the last turn has used up the foreground's budget.
+    pub(crate) fn was_turn_full(&self) -> bool {
+        self.front.conns.backlog.was_spent()
     }
 
     /// Returns the load of the requests that have arrived since the last call; see [`CLIENT_LOAD`].
@@ -378,6 +385,14 @@ impl Handler for Cpu {
         (1..LIGHT_LOAD_MAX).contains(&self.front.load)
     }
 
+    fn has_time(&mut self) -> bool {
+        !self.turns.has_begun() || self.shard.scheduler().budget().spend_unknown()
+    }
+
+    fn postpones_bulk(&self) -> bool {
+        self.front.conns.backlog.postpones_bulk()
+    }
+
     fn discards_if_reset(&self, conn: ConnId) -> bool {
         matches!(self.front.conns.table.get(conn), Some(Conn::Native(native)) if native.may_have_left(self.now()))
     }
@@ -397,7 +412,14 @@ impl Handler for Cpu {
         front.conns.outbox.record_received(conn, bytes.len());
         match front.conns.table.get(conn) {
             _ if !front.conns.outbox.is_open(conn) => {}
-            Some(Conn::Resp(_)) => resp::receive(shard, front, &mut self.buffers, conn, bytes),
+            Some(Conn::Resp(client)) => {
+                let is_lone = bytes.len() < BULK_BYTES_MIN && client.replies.len() < LONE_OWED_MAX;
+                front.conns.backlog.begin_input();
+                resp::receive(shard, front, &mut self.buffers, conn, bytes);
+                if is_lone {
+                    front.conns.backlog.record_lone(front.env.now);
+                }
+            }
             Some(Conn::Native(_)) => native::receive(shard, front, conn, bytes),
             None => {}
         }

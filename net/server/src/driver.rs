@@ -21,7 +21,7 @@ use crate::context::stop::Phase;
 use crate::context::{STOP_GRACE, Shared};
 use crate::cpu::Cpu;
 use crate::io::clock;
-use crate::io::transport::{AnyTransport, Wait};
+use crate::io::transport::{AnyTransport, Handler as _, Wait};
 
 /// The longest that a yield may take for `adaptive` to stay awake. Each yield puts a thread behind all runnable ones
 /// for a whole time slice, whereas a thread that wakes from sleep runs first (`yield_task_fair` in Linux 6.18).
@@ -123,6 +123,11 @@ impl Driver {
             let now = clock::now();
             self.adaptive.record_yield(now, now.since(self.cpu.now()));
             resumed = Some(now);
+        }
+        // The threads that work on a full turn's output may share this processor.
+        if wait == Wait::No && self.cpu.was_turn_full() {
+            self.transport.flush(self.cpu.outbox());
+            resumed = self.courtesy.try_yield().or(resumed);
         }
         let mut began = self.cpu.now();
         let mut stats = self.transport.turn(&mut self.cpu, wait);

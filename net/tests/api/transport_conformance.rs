@@ -6,6 +6,7 @@
 #![expect(clippy::unwrap_used, reason = "a test that cannot be set up has failed")]
 
 mod endings;
+mod fairness;
 mod flow;
 mod party;
 mod rings;

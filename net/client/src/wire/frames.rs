@@ -16,7 +16,7 @@
 //!
 //! # Bounds
 //! The remainder is shorter than one frame: a header plus the limit of its kind. Memory is allocated as bytes arrive,
-//! not from the declared length. Capacity above [`REMAINDER_KEPT_BYTES`] is released after use.
+//! and from the declared length only beyond [`REMAINDER_KEPT_BYTES`]. Capacity above that is released after use.
 
 use quorate_engine::engine::Upcoming;
 use quorate_engine::ids::{GroupId, LogIndex};
@@ -205,6 +205,10 @@ impl Frames<'_> {
             let (more, rest) = self.received.split_at(missing.min(self.received.len()));
             if more.is_empty() {
                 return Ok(None);
+            }
+            if remainder.len() > REMAINDER_KEPT_BYTES {
+                // Each doubling would copy all that has arrived.
+                remainder.reserve_exact(missing);
             }
             remainder.extend_from_slice(more);
             self.received = rest;

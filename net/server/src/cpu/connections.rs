@@ -436,18 +436,18 @@ impl Connections {
         self.timings.record(env, &self.admission);
     }
 
-    pub(super) fn end_turn(&mut self, env: &Env, remote_len: usize) {
+    pub(super) fn end_turn(&mut self, env: &Env) {
         self.record_timings(env);
         while let Some(conn) = self.corks.pop_due(env.now) {
             if self.table.resp_mut(conn).is_some_and(|resp| resp.expire_cork(env.now)) {
                 self.outbox.uncork(conn);
             }
         }
-        self.backlog.end_turn(remote_len);
     }
 
     pub(super) fn maintain(&mut self, env: &Env) {
         self.backlog.retry_reads();
+        self.backlog.lift_pace(env.now);
         self.admission.close_late(env.now, &mut self.outbox, &mut self.table);
         if self.backlog.has_paused() && !env.shared.pause_holds(true, cluster_time::now_ns() / 1000) {
             self.backlog.unpause();
@@ -459,7 +459,10 @@ impl Connections {
     }
 
     pub(super) fn wake_at(&self, maintenance_at: Instant) -> Option<Instant> {
-        let is_polling = self.backlog.has_reads() || self.backlog.has_paused() || self.admission.has_refused();
+        let is_polling = self.backlog.has_reads()
+            || self.backlog.has_paused()
+            || self.backlog.has_paced()
+            || self.admission.has_refused();
         let handshake_at = self.admission.next_deadline().map(|at| at.max(maintenance_at));
         [is_polling.then_some(maintenance_at), handshake_at, self.corks.next_deadline()].into_iter().flatten().min()
     }

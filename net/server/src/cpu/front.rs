@@ -207,8 +207,9 @@ impl Front {
         true
     }
 
-    pub(super) fn end_turn(&mut self, remote_len: usize) {
-        self.conns.end_turn(&self.env, remote_len);
+    pub(super) fn end_turn(&mut self, shard: &mut Shard) {
+        self.conns.end_turn(&self.env);
+        self.conns.backlog.end_turn(shard.remote_len(), shard.scheduler().budget());
         self.mailboxes.flush();
     }
 

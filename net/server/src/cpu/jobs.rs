@@ -153,7 +153,7 @@ impl Row {
                 if let Some(batch) = cpu.shard.flush(&mut cpu.front) {
                     cpu.wal.write(batch);
                 }
-                cpu.front.end_turn(cpu.shard.remote_len());
+                cpu.front.end_turn(&mut cpu.shard);
                 false
             }
             Self::Control | Self::Calls | Self::Watches | Self::Replies | Self::Maintenance | Self::Compaction => false,

@@ -28,6 +28,11 @@ impl Turns {
     }
 
     #[inline]
+    pub(super) fn has_begun(&self) -> bool {
+        self.began.is_some()
+    }
+
+    #[inline]
     pub(super) fn last(&self) -> Range<Instant> {
         self.last.clone()
     }

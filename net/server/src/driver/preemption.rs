@@ -24,11 +24,11 @@ pub(super) fn watch<T>(transport: &mut AnyTransport, jobs: impl FnOnce() -> T) -
     TRANSPORT.set(transport, jobs)
 }
 
-/// Offers the processor to other threads between background slices. Otherwise the kernel would let a follower or a client that
+/// Offers the processor to other threads between slices. Otherwise the kernel would let a follower or a client that
 /// shares it wait for milliseconds.
 #[derive(Debug, Default)]
 pub(super) struct Courtesy {
-    /// Beside a thread that never yields, the background would get one slice for each of that thread's time slices.
+    /// Beside a thread that never yields, this one would get one slice for each of that thread's time slices.
     keeps_until: Instant,
 }
 
@@ -43,5 +43,21 @@ impl Courtesy {
             self.keeps_until = after.saturating_add(after.since(before));
         }
         Some(after)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::io::transport::{self, IoChoice, Outbox, TransportSettings};
+
+    #[test]
+    fn a_budget_sees_input_on_io_uring() {
+        let settings = TransportSettings::default();
+        let (mut transport, _) = transport::open(IoChoice::Auto, &settings).unwrap();
+        transport.flush(&mut Outbox::new(&settings));
+        assert!(!watch(&mut transport, CLOCK.has_input));
+        transport.waker().wake();
+        assert_eq!(watch(&mut transport, CLOCK.has_input), matches!(transport, AnyTransport::Uring(_)));
     }
 }

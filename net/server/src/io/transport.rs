@@ -17,7 +17,7 @@
 //! - T2. Bytes are sent in the order they were queued, and delivered in the order the peer sent them.
 //! - T3. `fetched` is called after bytes are read from the kernel and before the `received` that delivers them.
 //! - T4. A backlog on other connections does not delay a [preferred](Outbox::prefer) one: each turn has a bounded read
-//!   budget for the others, and a separate one for it.
+//!   budget for the others, and a separate one for it. Likewise, short input goes ahead of long input and new connections.
 //!
 //! # Time and units
 //! A transport reads the clock only to time out slow closes, retry accepts and compute how long to park.
@@ -36,6 +36,7 @@ use thiserror::Error;
 
 mod address;
 mod buffer;
+mod lanes;
 mod layer;
 pub(crate) mod memory;
 mod mio;
@@ -52,6 +53,7 @@ mod watchdog;
 pub use self::mio::MioTransport;
 pub use address::{Address, ConnId, ListenOptions, ListenerId, PeerAddr, PortSharing, Remote};
 pub use buffer::SendBuffer;
+pub(crate) use lanes::{BULK_BYTES_MIN, BULK_WAITS_MAX};
 pub(crate) use layer::{Layer, Progress};
 pub use outbox::{Close, Outbox, Refused};
 use rings::Rings;
@@ -104,6 +106,18 @@ pub trait Handler {
     /// Whether the input of this turn has been only a few requests. The transport may then read a bounded amount beyond its budget,
     /// so that large requests share sends as small ones do.
     fn is_turn_light(&self) -> bool {
+        false
+    }
+
+    /// Whether the turn may go on. If not, the transport leaves all but a small share of its input, sends and closes to the next one.
+    #[doc(hidden)]
+    fn has_time(&mut self) -> bool {
+        true
+    }
+
+    /// Whether long input and new connections wait for a later turn, because earlier work should finish first.
+    #[doc(hidden)]
+    fn postpones_bulk(&self) -> bool {
         false
     }
 
@@ -245,6 +259,7 @@ pub enum OpenError {
 /// descriptors left.
 pub fn open(choice: IoChoice, settings: &TransportSettings) -> Result<(AnyTransport, Choice), OpenError> {
     settings.check()?;
+    socket::reserve_descriptors(settings.connections_max);
     if choice == IoChoice::Mio {
         return open_mio(settings, "asked for".to_owned());
     }
@@ -285,6 +300,15 @@ impl AnyTransport {
             Self::Mio(transport) => transport.turn(handler, wait),
         };
         if has_rings { self.rings_mut().end_turn(handler, stats) } else { stats }
+    }
+
+    /// Sends the most urgent output ahead of the next turn.
+    pub(crate) fn flush(&mut self, outbox: &mut Outbox) {
+        self.rings_mut().flush(outbox);
+        match self {
+            Self::Uring(transport) => transport.flush_now(outbox),
+            Self::Mio(transport) => _ = transport.flush_batch(outbox),
+        }
     }
 
     /// Listens at `address`. Connections come as [`Handler::accepted`].

@@ -89,6 +89,8 @@ pub(crate) struct App {
     pub(crate) pausing: Option<ConnId>,
     /// Resumes the second connection whenever the first one delivers bytes.
     pub(crate) resuming: Option<(ConnId, ConnId)>,
+    pub(crate) has_time: bool,
+    pub(crate) postpones_bulk: bool,
     refused: BTreeMap<ConnId, Vec<u8>>,
     high_bytes: usize,
     may_receive: bool,
@@ -137,6 +139,14 @@ impl Handler for App {
     fn fetched(&mut self) {
         self.fetched += 1;
         self.may_receive = true;
+    }
+
+    fn has_time(&mut self) -> bool {
+        self.has_time
+    }
+
+    fn postpones_bulk(&self) -> bool {
+        self.postpones_bulk
     }
 
     fn accepted(&mut self, _listener: ListenerId, conn: ConnId, peer: PeerAddr) {
@@ -232,6 +242,8 @@ impl Party {
             fetched: 0,
             pausing: None,
             resuming: None,
+            has_time: true,
+            postpones_bulk: false,
             refused: BTreeMap::new(),
             high_bytes: settings.send_high_bytes,
             may_receive: false,

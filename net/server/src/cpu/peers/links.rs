@@ -36,8 +36,8 @@ const BROADCAST_BYTES_MAX: usize = 64 << 20;
 const BROADCAST_SHARE_MIN: usize = 16 << 20;
 /// Publishers wait while more than this of broadcasts is outside the ring.
 const CONGESTED_BYTES: usize = 64 << 10;
-/// Records taken from one CPU in one turn, so that the sockets are not forgotten.
-const RECORDS_PER_TURN: usize = 1024;
+/// Records that are taken from one CPU together, and share a reading of the clock.
+const BATCH_LEN: usize = 64;
 
 /// What a record is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -258,9 +258,9 @@ impl Link {
         Ok(())
     }
 
-    /// Takes up to a turn's worth of records into `into`, as (kind, bytes).
+    /// Takes a batch of records into `into`, as (kind, bytes).
     pub(crate) fn receive(&mut self, into: &mut Vec<(RecordKind, Vec<u8>)>, spare: &mut Vec<Vec<u8>>) {
-        for _ in 0..RECORDS_PER_TURN {
+        for _ in 0..BATCH_LEN {
             let Some(record) = self.incoming.peek() else { return };
             let kind = |tag: u8| RecordKind::ALL[usize::from(tag)];
             let (tag, bytes) = record.split_first().expect("every record has a tag");

@@ -22,8 +22,14 @@ pub(crate) struct Inbox {
 }
 
 impl Inbox {
-    /// Returns whether there were any records.
+    /// Handles records until the turn's budget is spent. Returns whether there were any.
     pub(crate) fn receive(&mut self, shard: &mut Shard, front: &mut Front) -> bool {
+        let has_any = self.receive_batch(shard, front);
+        while has_any && shard.scheduler().budget().spend_unknown() && self.receive_batch(shard, front) {}
+        has_any
+    }
+
+    fn receive_batch(&mut self, shard: &mut Shard, front: &mut Front) -> bool {
         front.mailboxes.receive(&mut self.records, &mut self.spare);
         if self.records.is_empty() {
             return false;

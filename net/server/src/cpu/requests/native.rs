@@ -31,10 +31,10 @@ use crate::cpu::origin::{Origin, Shard};
 use crate::cpu::subscriptions::feeds::NATIVE_READS_MAX;
 use crate::cpu::{frames, queries, sources};
 use crate::io::clock;
-use crate::io::transport::{Close, ConnId};
+use crate::io::transport::{BULK_BYTES_MIN, Close, ConnId};
 
-/// Requests of handles that one turn takes.
-const CALLS_PER_TURN: usize = 256;
+/// The requests of handles that a turn takes even without any budget.
+const CALLS_MIN: usize = 16;
 /// The longest that a read of the feed waits for a change.
 const FEED_BLOCK_MAX: Duration = Duration::from_secs(60);
 
@@ -55,6 +55,9 @@ pub(crate) fn receive(shard: &mut Shard, front: &mut Front, conn: ConnId, bytes:
         front.conns.outbox.close(conn, Close::AfterFlush);
     }
     if let Some(native) = front.conns.table.native_mut(conn) {
+        if native.party == Party::Client && bytes.len() < BULK_BYTES_MIN {
+            front.conns.backlog.record_lone(front.env.now);
+        }
         native.reader = Some(reader);
         if !front.env.is_leaving() {
             native.active_at = front.env.now;
@@ -65,11 +68,14 @@ pub(crate) fn receive(shard: &mut Shard, front: &mut Front, conn: ConnId, bytes:
 /// Serves the queued requests of in-process handles. `frame` is scratch space.
 #[inline(never)]
 pub(crate) fn receive_calls(shard: &mut Shard, front: &mut Front, frame: &mut Vec<u8>) {
-    let mut ids = 0..CALLS_PER_TURN;
-    while let Some(id) = ids.next().and_then(|_| front.env.shared.exchange.calls.take(front.env.id, frame)) {
+    for count in 1.. {
+        let Some(id) = front.env.shared.exchange.calls.take(front.env.id, frame) else { return };
         // A read lease must be checked against a time after the request arrived.
         front.env.now = clock::now();
         handle_call(shard, front, id, frame);
+        if !shard.scheduler().budget().spend_bytes(frame.len()) && count >= CALLS_MIN {
+            return;
+        }
     }
 }
 

@@ -11,6 +11,7 @@ mod plain;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use quorate_engine::scheduler::{Backlog, Job};
 use quorate_resp::catalog::Resolved;
 use quorate_resp::database::{Prefixer, Refused};
 use quorate_resp::plan::{Parts, Plan};
@@ -92,15 +93,18 @@ pub(crate) fn receive(shard: &mut Shard, front: &mut Front, buffers: &mut Buffer
     }
 }
 
-/// Retries the stalled input of the connections in the backlog. Returns whether there was any.
+/// Retries the stalled input of the connections in the backlog. Returns whether there was any, or some is left.
 pub(crate) fn resume(shard: &mut Shard, front: &mut Front, buffers: &mut Buffers) -> bool {
+    // New input may fill every turn, so the backlog then gets the share of a background job.
+    let is_starved = shard.scheduler().budget().is_spent() && front.conns.backlog.is_owed_slice();
+    let slice = if is_starved { shard.scheduler().try_enter(Job::Requests, Backlog::FULL) } else { None };
     let mut has_any = false;
-    // A connection that stalls again waits for the next call.
-    for _ in 0..front.conns.backlog.len() {
-        let Some(conn) = front.conns.backlog.pop() else { break };
+    for _ in 0..front.conns.backlog.begin_pass() {
+        let Some(conn) = front.conns.backlog.pop(shard.scheduler().budget()) else { break };
         has_any |= resume_one(shard, front, buffers, conn);
     }
-    has_any
+    slice.into_iter().for_each(|slice| shard.scheduler().leave(slice));
+    has_any || !front.conns.backlog.is_empty()
 }
 
 /// As [`resume`], for the publishers that were held back.
@@ -109,6 +113,7 @@ pub(crate) fn resume_publishers(shard: &mut Shard, front: &mut Front, buffers: &
     let mut has_any = false;
     for _ in 0..front.subscriptions.fan_out.held_len() {
         let Some(conn) = front.fan_out(FanOut::release) else { break };
+        front.conns.backlog.begin_input();
         has_any |= resume_one(shard, front, buffers, conn);
     }
     has_any
@@ -514,10 +519,12 @@ impl Handler<'_> {
 
 /// Takes the next request of `input` through the first gate. Returns its connection.
 #[inline(always)]
-fn admit<'a>(shard: &Shard, front: &'a mut Front, conn: ConnId, input: &[u8]) -> Result<&'a mut Resp, Stall> {
+fn admit<'a>(shard: &mut Shard, front: &'a mut Front, conn: ConnId, input: &[u8]) -> Result<&'a mut Resp, Stall> {
     let conns = &mut front.conns;
     let (is_congested, resp) = (conns.is_congested(conn), conns.table.client(conn));
-    resp.before_parsing(input, is_congested, |owed| conns.backlog.admit(conn, owed, shard.remote_len()))?;
+    resp.before_parsing(input, is_congested, |owed| {
+        conns.backlog.admit(conn, owed, shard.remote_len(), shard.scheduler().budget())
+    })?;
     Ok(resp)
 }
 

@@ -15,7 +15,7 @@
 
 use std::io;
 
-use super::settings::{POOL_BYTES_MAX, POOLED_BUFFER_BYTES_MAX};
+use super::settings::{POOL_BYTES_MAX, POOLED_BUFFER_BYTES_MAX, SEND_BYTES_MAX};
 
 /// An append-only buffer for the unsent output of one connection.
 #[derive(Debug, Default)]
@@ -23,6 +23,8 @@ pub struct SendBuffer {
     /// Bytes before `start` are sent.
     bytes: Vec<u8>,
     start: usize,
+    /// The length of `bytes` after the last send.
+    settled_len: usize,
 }
 
 impl SendBuffer {
@@ -72,19 +74,26 @@ impl SendBuffer {
         self.bytes.get(self.start..).unwrap_or_default()
     }
 
+    /// As much of it as one system call sends.
+    pub(super) fn next_piece(&self) -> &[u8] {
+        &self.unsent()[..self.len().min(SEND_BYTES_MAX)]
+    }
+
     /// Notes that the kernel took the first `count` unsent bytes.
     pub(super) fn advance(&mut self, count: usize) {
         assert!(count <= self.len(), "the kernel took {count} of {} bytes", self.len());
         self.start += count;
+        let has_grown = self.bytes.len() > self.settled_len;
         if self.start == self.bytes.len() {
             self.bytes.clear();
             self.start = 0;
-        } else if self.start >= COMPACT_BYTES_MIN && self.start >= self.bytes.len() / 2 {
+        } else if has_grown && self.start >= COMPACT_BYTES_MIN && self.start >= self.bytes.len() / 2 {
             // The sent half makes room, so a backlog that never empties does not grow without end. Each byte moves at
-            // most once per halving.
+            // most once per halving, and a single large reply not at all.
             self.bytes.drain(..self.start);
             self.start = 0;
         }
+        self.settled_len = self.bytes.len();
     }
 
     /// Whether the buffer owns memory.
@@ -93,7 +102,7 @@ impl SendBuffer {
     }
 
     pub(super) fn from_vec(bytes: Vec<u8>) -> Self {
-        Self { bytes, start: 0 }
+        Self { bytes, start: 0, settled_len: 0 }
     }
 
     /// Returns the vector and the length of its already sent prefix.
@@ -193,9 +202,6 @@ pub(super) enum Sent {
 
 #[cfg(target_os = "linux")]
 impl KernelSend {
-    /// Most bytes of one submission; the rest counts as a short send.
-    const SEND_BYTES_MAX: usize = 1 << 30;
-
     pub(super) fn is_free(&self) -> bool {
         matches!(self, Self::Free)
     }
@@ -215,7 +221,7 @@ impl KernelSend {
     pub(super) fn submit(&mut self) -> (*const u8, u32) {
         let Self::Loaded(sending) = std::mem::take(self) else { panic!("a send was submitted that is not loaded") };
         let rest = &sending.bytes[sending.sent..];
-        let len = u32::try_from(rest.len().min(Self::SEND_BYTES_MAX)).expect("cut to 30 bits");
+        let len = u32::try_from(rest.len().min(SEND_BYTES_MAX)).expect("the limit is small");
         let start = rest.as_ptr();
         *self = Self::Submitted(sending);
         (start, len)
@@ -284,6 +290,19 @@ mod tests {
         }
         assert_eq!(buffer.len(), 100_000);
         assert!(buffer.as_vec().capacity() < 1_000_000);
+    }
+
+    #[test]
+    fn a_large_reply_leaves_in_pieces_and_never_moves() {
+        let mut buffer = SendBuffer::from_vec(vec![0; 10 * SEND_BYTES_MAX]);
+        let start = buffer.unsent().as_ptr();
+        for sent in (0..10).map(|count| count * SEND_BYTES_MAX) {
+            assert_eq!(
+                (buffer.next_piece().as_ptr(), buffer.next_piece().len()),
+                (start.wrapping_add(sent), SEND_BYTES_MAX)
+            );
+            buffer.advance(SEND_BYTES_MAX);
+        }
     }
 
     #[test]

@@ -60,8 +60,12 @@ fn is_reset(socket: &Socket) -> bool {
 /// Passes bytes from a socket to the handler.
 #[inline]
 pub(super) fn deliver<H: Handler>(handler: &mut H, conn: ConnId, bytes: &[u8]) {
-    let Some((plain, progress)) = handler.outbox().decode(conn, bytes) else { return handler.received(conn, bytes) };
+    let Some((plain, progress)) = handler.outbox().decode(conn, bytes) else {
+        handler.outbox().record_input(conn.index);
+        return handler.received(conn, bytes);
+    };
     if !plain.is_empty() {
+        handler.outbox().record_input(conn.index);
         handler.received(conn, &plain);
     }
     handler.outbox().recycle(plain);

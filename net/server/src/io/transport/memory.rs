@@ -97,8 +97,8 @@ impl MemoryTransport {
             let Some(at) = self.conns.iter().position(|(id, _)| *id == conn) else { continue };
             if outbox.phase(conn) != Some(Phase::Closing(Close::Now)) {
                 outbox.note_high(index);
-                self.conns[at].1.send(outbox.output(index));
-                outbox.advance_output(index, outbox.output(index).len());
+                self.conns[at].1.send(outbox.whole_output(index));
+                outbox.advance_output(index, outbox.whole_output(index).len());
                 self.events.extend(outbox.note_queued(index).then_some((conn, Event::Drained)));
             }
             if !outbox.is_open(conn) {

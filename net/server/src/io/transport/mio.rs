@@ -20,9 +20,8 @@
 //! Epoll timeouts are rounded up to milliseconds, so a park may end up to 1 ms late.
 //!
 //! # Bounds
-//! All connections share one read buffer. For fairness, a turn reads each connection once until it has `TURN_BYTES`,
-//! and the next turn resumes there. It also reads up to `PREFERRED_BYTES` from each preferred connection, and accepts
-//! at most [`ACCEPTS_PER_TURN`] connections per listener.
+//! All connections share one read buffer. A turn reads each connection once while its [lane](super::lanes) is admitted, and the next
+//! turn resumes there. Only preferred connections are read repeatedly.
 //!
 //! # Threads
 //! Single owner.
@@ -36,6 +35,7 @@ use ::mio::{Events, Interest, Poll, Token};
 use quorate_engine::time::Instant;
 
 use super::address::{Address, ConnId, ListenOptions, ListenerId};
+use super::lanes::Quota;
 use super::outbox::Outbox;
 use super::pending::{Grace, Pending};
 use super::rings::Rings;
@@ -54,9 +54,6 @@ use conn::Conn;
 /// Turns between polls while connections are read directly.
 const POLL_EVERY_TURNS: u32 = 16;
 
-/// New connections of one listener in a turn.
-const ACCEPTS_PER_TURN: u32 = 64;
-
 /// Events fetched from epoll at a time; what is left comes with the next call.
 const EVENTS_CAPACITY: usize = 256;
 
@@ -73,6 +70,7 @@ pub struct MioTransport {
     listeners: Vec<Listener>,
     conns: Vec<Conn>,
     lists: Lists,
+    quota: Quota,
     pending: Pending,
     grace: Grace,
     buffer: Box<[u8]>,
@@ -100,6 +98,7 @@ impl MioTransport {
             listeners: Vec::new(),
             conns: Vec::new(),
             lists: Lists::default(),
+            quota: Quota::default(),
             pending: Pending::default(),
             grace: Grace::default(),
             buffer: vec![0; settings.read_buffer_bytes as usize].into_boxed_slice(),
@@ -149,13 +148,14 @@ impl MioTransport {
         if !self.grace.is_empty() {
             self.end_grace(handler.outbox());
         }
-        self.flush(handler.outbox());
+        self.quota.begin_turn();
+        self.flush(handler);
         self.deliver_pending(handler);
 
         let is_direct = self.is_direct();
         self.epoll.turns_since_poll += 1;
         // The poll that waits returns at once if this one would find anything.
-        let parks = wait != Wait::No && !is_direct && self.stats.events == 0 && self.can_park();
+        let parks = wait != Wait::No && !is_direct && self.stats.events == 0 && self.can_park(handler.outbox());
         if self.expecting > 0 || (!parks && (!is_direct || self.epoll.turns_since_poll >= POLL_EVERY_TURNS)) {
             self.poll_events(Some(Duration::ZERO), handler);
         }
@@ -163,13 +163,13 @@ impl MioTransport {
 
         if let Wait::Until(until) = wait
             && self.stats.events == 0
-            && self.can_park()
+            && self.can_park(handler.outbox())
         {
             let timeout = self.park_time(until, handler.outbox());
             self.poll_events(timeout, handler);
             self.read_some(handler, false);
         }
-        self.flush(handler.outbox());
+        self.flush(handler);
         self.stats
     }
 
@@ -178,8 +178,9 @@ impl MioTransport {
         self.lists.open.len() <= self.settings.direct_reads_max as usize
     }
 
-    fn can_park(&self) -> bool {
-        self.lists.ready.is_empty()
+    fn can_park(&self, outbox: &Outbox) -> bool {
+        outbox.is_idle()
+            && self.lists.ready.is_empty()
             && self.lists.writable.is_empty()
             && self.pending.is_empty()
             && self.listeners.iter().all(|listener| !listener.is_ready)

@@ -48,6 +48,10 @@ impl UringTransport {
         match self.never {}
     }
 
+    pub(super) fn flush_now(&mut self, _outbox: &mut super::Outbox) {
+        match self.never {}
+    }
+
     pub(super) fn has_input(&mut self) -> bool {
         match self.never {}
     }

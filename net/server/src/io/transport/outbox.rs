@@ -31,8 +31,14 @@ use thiserror::Error;
 
 use super::address::{Address, ConnId};
 use super::buffer::{BufferPool, SendBuffer};
-use super::settings::TransportSettings;
+use super::lanes::Lane;
+use super::settings::{SEND_BYTES_MAX, TransportSettings};
 use layered::Layered;
+
+/// A batch of a flush has this many sends to the connections that have waited longest, and as many more to those that await a reply.
+const BATCH_LENS: (usize, usize) = (16, 8);
+/// Copying this much takes about as long as a short send.
+const BYTES_PER_SEND: usize = 32 << 10;
 
 /// How to end a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -348,7 +354,7 @@ impl Outbox {
         is_named.then_some(entry)
     }
 
-    fn touch(&mut self, index: u32) {
+    pub(super) fn touch(&mut self, index: u32) {
         let entry = &mut self.entries[index as usize];
         if !entry.touched {
             entry.touched = true;
@@ -398,6 +404,27 @@ impl Outbox {
         }
     }
 
+    /// Cuts a `list` from [`take_touched`](Self::take_touched) down to one batch, and schedules the rest again. Returns whether
+    /// there is a rest. Neither a peer nor a reply waits for a message to a thousand subscribers.
+    #[inline]
+    pub(super) fn cut_to_batch(&mut self, list: &mut Vec<u32>) -> bool {
+        let (len, (mut oldest, mut replies)) = (list.len(), BATCH_LENS);
+        list.retain(|&index| {
+            let entry = &mut self.entries[index as usize];
+            let left = if oldest == 0 && entry.awaits_reply { &mut replies } else { &mut oldest };
+            if !entry.is_preferred {
+                if *left == 0 {
+                    self.touch(index);
+                    return false;
+                }
+                *left = left.saturating_sub(1 + entry.queued().min(SEND_BYTES_MAX) / BYTES_PER_SEND);
+            }
+            entry.awaits_reply &= entry.output.is_empty();
+            true
+        });
+        list.len() < len
+    }
+
     /// Returns the id of the connection now at `index`.
     pub(super) fn conn(&self, index: u32) -> ConnId {
         ConnId { index, generation: self.entries[index as usize].generation }
@@ -424,16 +451,44 @@ impl Outbox {
         self.entries[index as usize].is_preferred
     }
 
+    pub(super) fn lane(&self, index: u32, is_bulk: bool) -> Lane {
+        match (self.is_preferred(index), is_bulk) {
+            (true, _) => Lane::Preferred,
+            (false, false) => Lane::Prompt,
+            (false, true) => Lane::Bulk,
+        }
+    }
+
+    /// Whether the handler has yet to get input from the connection at `index`.
+    pub(super) fn is_new(&self, index: u32) -> bool {
+        self.entries[index as usize].is_new
+    }
+
+    /// Notes that the handler gets input from the connection at `index`.
+    #[inline]
+    pub(super) fn record_input(&mut self, index: u32) {
+        let entry = &mut self.entries[index as usize];
+        (entry.is_new, entry.awaits_reply) = (false, true);
+    }
+
     /// The address a new connection is to be opened to, once.
     pub(super) fn take_dial(&mut self, carrier: Carrier, index: u32) -> Option<Address> {
         let entry = &mut self.entries[index as usize];
         entry.dial.take_if(|_| entry.carrier == carrier)
     }
 
-    /// The output queued at `index` and not yet handed to the kernel.
+    /// The next piece of the output that is queued at `index` and not yet handed to the kernel.
     pub(super) fn output(&self, index: u32) -> &[u8] {
+        self.wire(index).next_piece()
+    }
+
+    pub(super) fn whole_output(&self, index: u32) -> &[u8] {
+        self.wire(index).unsent()
+    }
+
+    fn wire(&self, index: u32) -> &SendBuffer {
         let entry = &self.entries[index as usize];
-        entry.layered.as_ref().map_or(&entry.output, |layered| &layered.wire).unsent()
+        entry.layered.as_ref().map_or(&entry.output, |layered| &layered.wire)
     }
 
     /// Notes that the kernel copied `count` bytes of [`output`](Self::output).
@@ -487,6 +542,7 @@ impl Outbox {
     /// Updates the backlog count after a send. Returns whether the handler is due a `drained` call.
     pub(super) fn note_queued(&mut self, index: u32) -> bool {
         let queued = self.recount(index);
+        self.resume_encoding(index);
         let entry = &mut self.entries[index as usize];
         let is_drained = entry.was_high && queued <= self.limits.low;
         if is_drained {
@@ -577,6 +633,9 @@ struct Entry {
     carrier: Carrier,
     reading: Reading,
     touched: bool,
+    is_new: bool,
+    /// It has had input since its last send.
+    awaits_reply: bool,
     /// A flush began with more than the high-water mark.
     was_high: bool,
     output: SendBuffer,
@@ -601,6 +660,8 @@ impl Entry {
             carrier: Carrier::Socket,
             reading: Reading::On,
             touched: false,
+            is_new: true,
+            awaits_reply: false,
             was_high: false,
             output: SendBuffer::default(),
             lent: 0,

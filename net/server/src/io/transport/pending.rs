@@ -19,13 +19,16 @@ use super::{CloseReason, Handler};
 #[derive(Debug, Default)]
 pub(super) struct Pending {
     events: VecDeque<Event>,
+    /// Unlike the other events, these are expensive, and wait while the handler has no time.
+    closed: VecDeque<(ConnId, CloseReason)>,
+    /// Whether the current run of deliveries has had one of those.
+    has_closed: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Event {
     Connected(ConnId),
     Drained(ConnId),
-    Closed(ConnId, CloseReason),
 }
 
 impl Pending {
@@ -38,17 +41,18 @@ impl Pending {
     }
 
     pub(super) fn closed(&mut self, conn: ConnId, reason: CloseReason) {
-        self.events.push_back(Event::Closed(conn, reason));
+        self.closed.push_back((conn, reason));
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.events.is_empty()
+        self.events.is_empty() && self.closed.is_empty()
     }
 
-    /// Delivers the next event, or returns `None` if there is none. For a `Closed` event, the inner value is the
+    /// Delivers the next event, or returns `None` if there is none for now. For a `Closed` event, the inner value is the
     /// connection, whose index the transport releases once the kernel is done with it.
     pub(super) fn deliver_next_event<H: Handler>(&mut self, handler: &mut H) -> Option<Option<ConnId>> {
-        match self.events.pop_front()? {
+        let Some(event) = self.events.pop_front() else { return self.deliver_closed(handler).map(Some) };
+        match event {
             Event::Connected(conn) => {
                 if handler.outbox().is_open(conn) {
                     handler.connected(conn);
@@ -61,13 +65,17 @@ impl Pending {
                 }
                 Some(None)
             }
-            Event::Closed(conn, reason) => {
-                let is_first = handler.outbox().retire(conn);
-                assert!(is_first, "T1: {conn:?} closed twice");
-                handler.closed(conn, reason);
-                Some(Some(conn))
-            }
         }
+    }
+
+    fn deliver_closed<H: Handler>(&mut self, handler: &mut H) -> Option<ConnId> {
+        let next = self.closed.pop_front_if(|_| !self.has_closed || handler.has_time());
+        self.has_closed = next.is_some();
+        let (conn, reason) = next?;
+        let is_first = handler.outbox().retire(conn);
+        assert!(is_first, "T1: {conn:?} closed twice");
+        handler.closed(conn, reason);
+        Some(conn)
     }
 }
 

@@ -139,7 +139,7 @@ impl Rings {
             let Some(id) = self.active.pop_front() else { break };
             if handler.outbox().is_preferred(id.index) {
                 self.read(id, PREFERRED_BYTES, handler);
-            } else if budget > 0 {
+            } else if budget == TURN_BYTES || (budget > 0 && handler.has_time()) {
                 budget = budget.saturating_sub(self.read(id, 1, handler));
             } else {
                 skipped_at.get_or_insert(kept);
@@ -166,7 +166,7 @@ impl Rings {
         let Some(channel) = &mut conn.channel else { return 0 };
         conn.idle_turns = conn.idle_turns.saturating_add(1);
         let mut total = 0;
-        while total < enough && conn.input != Input::Ended {
+        while total < enough && conn.input != Input::Ended && (total == 0 || handler.has_time()) {
             let delivery = handler.outbox().reading(id.index);
             if delivery == Delivery::Hold {
                 break;
@@ -195,7 +195,7 @@ impl Rings {
         total
     }
 
-    fn flush(&mut self, outbox: &mut Outbox) {
+    pub(super) fn flush(&mut self, outbox: &mut Outbox) {
         if outbox.is_idle() {
             return;
         }

@@ -20,6 +20,9 @@ pub(super) const TURN_BYTES: u64 = 32 << 10;
 /// appends, acknowledgements and a reply, and work must finish faster than it is admitted.
 pub(super) const PREFERRED_BYTES: u64 = 8 * TURN_BYTES;
 
+/// The most that one system call sends, because the kernel copies it meanwhile.
+pub(super) const SEND_BYTES_MAX: usize = 256 << 10;
+
 /// How long a closing connection may take to flush and receive the peer's EOF.
 pub const CLOSE_GRACE: core::time::Duration = core::time::Duration::from_secs(2);
 

@@ -89,6 +89,20 @@ pub(super) enum Blocking {
     No,
 }
 
+/// Grows the process's table of descriptors in advance. Each doubling stops a thread for milliseconds, while Linux waits for
+/// the other processors (`expand_fdtable`). A failure only leaves that for later.
+pub(super) fn reserve_descriptors(connections: u32) {
+    /// Their table takes 2 MiB.
+    const RESERVED_MAX: u64 = 1 << 18;
+    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or(u64::MAX);
+    // A node has other files too.
+    let count = (2 * u64::from(connections)).min(limit).min(RESERVED_MAX);
+    if let (Ok(socket), Ok(last)) = (Socket::new(Domain::UNIX, Type::STREAM, None), count.saturating_sub(1).try_into())
+    {
+        _ = rustix::io::fcntl_dupfd_cloexec(&socket, last);
+    }
+}
+
 /// Makes a socket to connect to a node with, and the address in the form in which the kernel wants it.
 pub(super) fn dial(
     address: &Address,

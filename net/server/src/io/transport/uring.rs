@@ -1,6 +1,6 @@
 //! The io_uring transport.
 //!
-//! Each thread has one ring. Receives and accepts are multishot, and data arrives in a ring of provided buffers. A turn
+//! Each thread has one ring. Receives are multishot, and data arrives in a ring of provided buffers. A turn
 //! enters the kernel to fetch only while a shared flag shows pending work; it may do so repeatedly, because one call
 //! processes only about twenty completions. Output leaves at the end of the turn, in one plain `send` per connection.
 //! It goes through the ring if it would block, or if many connections can share the system call.
@@ -31,18 +31,19 @@ use std::time::Duration;
 use quorate_engine::time::Instant;
 
 use super::address::{Address, ConnId, ListenOptions, ListenerId};
+use super::lanes::Quota;
 use super::outbox::Outbox;
 use super::pending::{Grace, Pending};
 use super::rings::Rings;
-use super::settings::{TURN_BYTES, TransportSettings};
+use super::settings::TransportSettings;
 use super::socket::{Blocking, ListenError, ListenSocket};
 use super::waker::Waker;
 use super::{Handler, TurnStats, Wait};
 use crate::io::clock;
 
 mod deliver;
+mod fetch;
 mod flush;
-mod preferred;
 mod probe;
 mod receive;
 mod ring;
@@ -55,10 +56,6 @@ use receive::ReceiveBuffers;
 use ring::{Completion, Ring};
 use slot::Slot;
 
-/// Calls into the kernel to fetch in one turn; what is left then waits for the next turn.
-const FETCHES_PER_TURN: u32 = 8;
-/// A [light](Handler::is_turn_light) turn begins no further fetch after this much.
-const LIGHT_TURN_BYTES: u64 = 4 * TURN_BYTES;
 /// After receiving this much, one send per connection and turn matters more than the earliest reply.
 const BUSY_TURN_BYTES: u64 = 2 << 10;
 
@@ -66,7 +63,7 @@ const BUSY_TURN_BYTES: u64 = 2 << 10;
 const DROP_WAITS_MAX: u32 = 40;
 const DROP_WAIT: Duration = Duration::from_millis(25);
 
-/// A transport that uses one io_uring, with multishot accepts and receives.
+/// A transport that uses one io_uring, with multishot receives.
 #[derive(Debug)]
 pub struct UringTransport {
     ring: Ring,
@@ -75,7 +72,9 @@ pub struct UringTransport {
     pub(super) rings: Rings,
     slots: Vec<Slot>,
     lists: Lists,
-    completions: Vec<Completion>,
+    /// Completions that wait for their delivery, by lane.
+    lanes: [VecDeque<Completion>; 3],
+    quota: Quota,
     pending: Pending,
     grace: Grace,
     /// Submissions that await their final completion (U2).
@@ -100,7 +99,8 @@ impl UringTransport {
             rings: Rings::new(settings)?,
             slots: Vec::new(),
             lists: Lists::default(),
-            completions: Vec::with_capacity(settings.completion_entries as usize),
+            lanes: std::array::from_fn(|_| VecDeque::with_capacity(settings.completion_entries as usize)),
+            quota: Quota::default(),
             pending: Pending::default(),
             grace: Grace::default(),
             in_flight: 0,
@@ -115,7 +115,7 @@ impl UringTransport {
     }
 
     pub(super) fn has_input(&mut self) -> bool {
-        self.ring.has_completions() || self.ring.needs_enter()
+        self.has_waiting() || self.ring.has_completions() || self.ring.needs_enter()
     }
 
     pub(super) fn socket(&self, conn: ConnId) -> Option<&socket2::Socket> {
@@ -123,7 +123,7 @@ impl UringTransport {
     }
 
     pub(super) fn listen(&mut self, address: &Address, options: ListenOptions) -> Result<ListenerId, ListenError> {
-        let opened = ListenSocket::open(address, options, &self.settings, Blocking::Yes)?;
+        let opened = ListenSocket::open(address, options, &self.settings, Blocking::No)?;
         let id = ListenerId(
             u32::try_from(self.sources.listeners.len()).expect("there are fewer listeners than descriptors"),
         );
@@ -142,7 +142,7 @@ impl UringTransport {
         let Some(listener) = self.sources.listeners.get_mut(listener.0 as usize) else { return };
         listener.retry_at = None;
         if listener.accept == Accept::Armed {
-            // The kernel listens until its accept has ended, so the socket is kept until then.
+            // The kernel listens until its poll has ended, so the socket is kept until then.
             listener.accept = Accept::Stopping;
             self.sources.needs_arming = true;
         } else if listener.accept == Accept::Idle {
@@ -155,10 +155,11 @@ impl UringTransport {
         if !self.grace.is_empty() {
             self.end_grace(handler.outbox());
         }
-        self.prepare(handler.outbox());
-        self.deliver_pending(handler);
-        self.deliver_resumed(handler);
+        self.quota.begin_turn();
+        self.flush(handler);
         self.fetch(handler);
+        self.deliver_resumed(handler);
+        self.deliver_pending(handler);
 
         if let Wait::Until(until) = wait
             && self.stats.events == 0
@@ -175,11 +176,32 @@ impl UringTransport {
         if self.stats.bytes >= BUSY_TURN_BYTES && handler.turns_again() {
             return self.stats;
         }
-        self.prepare(handler.outbox());
+        self.flush(handler);
+        self.enter_to_submit();
+        self.stats
+    }
+
+    pub(super) fn flush_now(&mut self, outbox: &mut Outbox) {
+        self.prepare(outbox);
+        self.enter_to_submit();
+    }
+
+    /// Prepares batches of output while the handler has time. The last one is left in the submission queue.
+    fn flush<H: Handler>(&mut self, handler: &mut H) {
+        while self.prepare(handler.outbox()) {
+            self.stats.events += 1;
+            handler.fetched();
+            self.enter_to_submit();
+            if !handler.has_time() {
+                return;
+            }
+        }
+    }
+
+    fn enter_to_submit(&mut self) {
         if self.ring.has_submissions() {
             self.enter();
         }
-        self.stats
     }
 
     fn enter(&mut self) {
@@ -187,38 +209,12 @@ impl UringTransport {
         self.ring.enter();
     }
 
-    /// Fetches and delivers completions until none remain or [`TURN_BYTES`] are received, or [`LIGHT_TURN_BYTES`].
-    /// Those of preferred connections are delivered beyond that budget.
-    fn fetch<H: Handler>(&mut self, handler: &mut H) {
-        for _ in 0..FETCHES_PER_TURN {
-            let reads_on = (TURN_BYTES..LIGHT_TURN_BYTES).contains(&self.stats.bytes) && handler.is_turn_light();
-            let bytes_left = if reads_on { TURN_BYTES } else { TURN_BYTES.saturating_sub(self.stats.bytes) };
-            if bytes_left == 0 {
-                break;
-            }
-            if self.ring.needs_enter() {
-                self.enter();
-            }
-            let mut completions = std::mem::take(&mut self.completions);
-            self.ring.take_completions(&mut completions, bytes_left);
-            let is_empty = completions.is_empty();
-            if !is_empty {
-                self.deliver(&completions, handler);
-                completions.clear();
-            }
-            self.completions = completions;
-            if is_empty {
-                return;
-            }
-        }
-        self.overtake(handler);
-    }
-
     fn can_park(&mut self, outbox: &Outbox) -> bool {
         self.pending.is_empty()
             && self.lists.resumed.is_empty()
             && self.lists.work.is_empty()
             && outbox.is_idle()
+            && !self.has_waiting()
             && !self.ring.has_completions()
     }
 
@@ -272,17 +268,15 @@ impl UringTransport {
             }
         }
         self.push_cancel_any();
+        std::mem::take(&mut self.lanes).into_iter().flatten().for_each(|completion| self.discard(completion));
         for _ in 0..DROP_WAITS_MAX {
             if self.in_flight == 0 {
                 return true;
             }
             self.ring.park(Some(DROP_WAIT));
-            let mut completions = std::mem::take(&mut self.completions);
-            self.ring.take_completions(&mut completions, u64::MAX);
-            for completion in completions.drain(..) {
+            while let Some(completion) = self.ring.take_completion() {
                 self.discard(completion);
             }
-            self.completions = completions;
         }
         self.in_flight == 0
     }
@@ -316,7 +310,7 @@ struct Listener {
     retry_at: Option<Instant>,
 }
 
-/// The state of a listener's multishot accept.
+/// The state of a listener's poll. A multishot accept would take any number of connections in one system call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Accept {
     Idle,

@@ -11,6 +11,9 @@ use super::{Moment, Resp};
 
 /// Buffer capacity that a connection retains for partial requests.
 const KEPT_BYTES_MAX: usize = 256 << 10;
+/// The capacities to which a longer buffer grows: for a value of the default limit, then for any request. Doubling would copy
+/// megabytes in one turn, whereas pages cost nothing until they are written.
+const LARGE_CAPACITIES: [usize; 2] = [5 << 18, 33 << 20];
 /// A longer request is translated again after a stall, so that it is not buffered twice.
 const TRANSLATION_BYTES_MAX: usize = 16 << 10;
 /// How much is copied first. The amount doubles until the buffered requests are complete.
@@ -224,12 +227,12 @@ fn feed<E>(
     let mut copied = 0;
     while !buffered.is_empty() {
         let end = received.len().min(2 * copied + FIRST_PIECE_BYTES);
-        buffered.extend_from_slice(&received[copied..end]);
+        append(buffered, &received[copied..end]);
         copied = end;
         let has_more = copied < received.len();
         let result = handle(buffered.as_slice(), handled, has_more);
         if result.is_err() || !has_more {
-            buffered.extend_from_slice(&received[copied..]);
+            append(buffered, &received[copied..]);
             // Megabytes may be handled a few requests at a time: they are not moved for each of those.
             if 2 * *handled >= buffered.len() {
                 buffered.drain(..core::mem::take(handled));
@@ -244,6 +247,16 @@ fn feed<E>(
     let result = handle(received, handled, false);
     buffered.extend_from_slice(&received[core::mem::take(handled)..]);
     result
+}
+
+fn append(buffered: &mut Vec<u8>, bytes: &[u8]) {
+    let len = buffered.len() + bytes.len();
+    if len > buffered.capacity().max(KEPT_BYTES_MAX)
+        && let Some(capacity) = LARGE_CAPACITIES.into_iter().find(|capacity| len <= *capacity)
+    {
+        buffered.reserve_exact(capacity - buffered.len());
+    }
+    buffered.extend_from_slice(bytes);
 }
 
 #[cfg(test)]
@@ -291,6 +304,16 @@ mod tests {
             for stall_every in [2, 5, usize::MAX] {
                 assert_eq!(run(&stream, read_len, stall_every).0, stream, "{read_len} bytes, every {stall_every}");
             }
+        }
+    }
+
+    #[test]
+    fn a_large_request_moves_only_while_it_is_short() {
+        let mut buffered = Vec::new();
+        for _ in 0..512 {
+            let (len, capacity) = (buffered.len(), buffered.capacity());
+            append(&mut buffered, &[0; 32 << 10]);
+            assert!(buffered.capacity() == capacity || len <= LARGE_CAPACITIES[0], "{len} bytes were moved");
         }
     }
 

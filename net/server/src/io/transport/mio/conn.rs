@@ -22,6 +22,8 @@ pub(super) struct Conn {
     pub(super) is_listed: bool,
     /// Epoll has announced the end of the stream: a short read is not the last one.
     pub(super) has_ended: bool,
+    /// Its last read was long.
+    pub(super) is_bulk: bool,
     /// The end has been read.
     pub(super) is_read_to_end: bool,
     /// Output waits for room in the socket (E2).
@@ -42,6 +44,7 @@ impl Conn {
             open_at: None,
             is_listed: false,
             has_ended: false,
+            is_bulk: false,
             is_read_to_end: false,
             is_blocked: false,
             is_held: false,

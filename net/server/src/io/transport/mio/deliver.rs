@@ -7,12 +7,13 @@ use ::mio::{Interest, Token};
 use socket2::Socket;
 
 use super::super::address::{Address, ListenerId};
+use super::super::lanes::{ACCEPT_BATCH_LEN, BULK_BYTES_MIN, Lane};
 use super::super::outbox::{Carrier, Delivery, Outbox, Phase};
-use super::super::settings::{ACCEPT_RETRY, PREFERRED_BYTES, TURN_BYTES};
+use super::super::settings::ACCEPT_RETRY;
 use super::super::socket;
 use super::super::{CloseReason, Handler, layer};
 use super::conn::Stage;
-use super::{ACCEPTS_PER_TURN, FIRST_LISTENER, MioTransport, RINGS, WAKER, errno, index_of};
+use super::{FIRST_LISTENER, MioTransport, RINGS, WAKER, errno, index_of};
 use crate::io::clock;
 
 impl MioTransport {
@@ -54,7 +55,6 @@ impl MioTransport {
             self.stats.syscalls += 1;
         }
         self.complete_dials(handler.outbox());
-        self.accept_some(handler);
         self.deliver_pending(handler);
     }
 
@@ -82,36 +82,47 @@ impl MioTransport {
         }
         let mut list = std::mem::take(&mut self.lists.scratch);
         std::mem::swap(&mut list, &mut self.lists.ready);
-        let mut bytes = 0;
-        list.retain(|&index| {
-            if handler.outbox().is_preferred(index) {
-                self.read_conn(index, PREFERRED_BYTES, handler);
-            } else if bytes < TURN_BYTES {
-                bytes += self.read_conn(index, 1, handler);
-            } else {
-                return true;
-            }
-            false
-        });
+        for lane in self.quota.order() {
+            let mut is_admitted = true;
+            list.retain(|&index| {
+                if !is_admitted || self.lane(index, handler.outbox()) != lane {
+                    return true;
+                }
+                is_admitted = self.quota.admits(lane, handler);
+                if is_admitted {
+                    self.read_conn(index, lane, handler);
+                }
+                !is_admitted
+            });
+        }
+        self.accept_some(handler);
+        // The caller must not take the turn for an idle one. A direct read is no sign of input.
+        self.stats.events += u32::from(!list.is_empty() && !is_direct);
         // Connections that were skipped go ahead of those that were read and have more.
         list.append(&mut self.lists.ready);
         self.lists.scratch = std::mem::replace(&mut self.lists.ready, list);
         self.deliver_pending(handler);
     }
 
-    /// Reads a connection that was ready until it has no more, or `enough` bytes have come; returns how many were delivered.
-    fn read_conn<H: Handler>(&mut self, index: u32, enough: u64, handler: &mut H) -> u64 {
+    fn lane(&self, index: u32, outbox: &Outbox) -> Lane {
+        let conn = &self.conns[index as usize];
+        outbox.lane(index, !conn.has_ended && (conn.is_bulk || outbox.is_new(index)))
+    }
+
+    /// Reads a connection that was ready: once, or if it is preferred, for as long as its lane is admitted.
+    fn read_conn<H: Handler>(&mut self, index: u32, lane: Lane, handler: &mut H) {
         self.conns[index as usize].is_listed = false;
-        let (before, mut asked) = (self.stats.bytes, 0);
-        while self.read_once(index, handler) {
-            asked += self.buffer.len() as u64;
-            if asked >= enough {
+        loop {
+            let before = self.stats.bytes;
+            let has_more = self.read_once(index, handler);
+            self.quota.record(lane, self.stats.bytes - before);
+            if !has_more {
+                return;
+            } else if lane != Lane::Preferred || !self.quota.admits(lane, handler) {
                 // Stay ready (E1), but let other connections be read and replies be flushed first.
-                self.conns[index as usize].mark_ready(&mut self.lists.ready);
-                break;
+                return self.conns[index as usize].mark_ready(&mut self.lists.ready);
             }
         }
-        self.stats.bytes - before
     }
 
     /// Returns whether there may be more.
@@ -131,6 +142,7 @@ impl MioTransport {
         match reader.read(&mut self.buffer) {
             Ok(0) => self.on_end(index, handler),
             Ok(count) => {
+                conn.is_bulk = count >= BULK_BYTES_MIN;
                 if delivery == Delivery::Deliver {
                     self.stats.events += 1;
                     self.stats.bytes += count as u64;
@@ -153,6 +165,7 @@ impl MioTransport {
         match handler.outbox().phase(id) {
             Some(Phase::Live) => {
                 self.stats.events += 1;
+                handler.fetched();
                 handler.ended(id);
             }
             // The flush decides whether the close is complete now.
@@ -179,14 +192,15 @@ impl MioTransport {
                 listener.retry_at = None;
                 listener.is_ready = true;
             }
-            if listener.is_ready {
+            // Even without time one is accepted, or long input could keep new connections waiting.
+            if listener.is_ready && !handler.postpones_bulk() {
                 self.accept_from(number, handler);
             }
         }
     }
 
     fn accept_from<H: Handler>(&mut self, number: usize, handler: &mut H) {
-        for _ in 0..ACCEPTS_PER_TURN {
+        for _ in 0..ACCEPT_BATCH_LEN {
             let listener = &mut self.listeners[number];
             let Some(opened) = &listener.opened else { return };
             self.stats.syscalls += 1;
@@ -209,6 +223,9 @@ impl MioTransport {
                         return;
                     }
                 },
+            }
+            if !handler.has_time() {
+                return;
             }
         }
     }

@@ -4,10 +4,11 @@ use std::io;
 
 use ::mio::Interest;
 
-use super::super::CloseReason;
 use super::super::address::{Address, ConnId};
 use super::super::outbox::{Carrier, Close, Delivery, Outbox, Phase};
+use super::super::settings::SEND_BYTES_MAX;
 use super::super::socket::{self, Blocking};
+use super::super::{CloseReason, Handler};
 use super::conn::Stage;
 use super::{MioTransport, errno, index_of};
 use crate::io::clock;
@@ -19,18 +20,32 @@ const SEND_FLAGS: i32 = libc::MSG_NOSIGNAL;
 const SEND_FLAGS: i32 = 0;
 
 impl MioTransport {
-    pub(super) fn flush(&mut self, outbox: &mut Outbox) {
+    /// Flushes batches of connections while the handler has time.
+    pub(super) fn flush<H: Handler>(&mut self, handler: &mut H) {
+        while self.flush_batch(handler.outbox()) {
+            self.stats.events += 1;
+            handler.fetched();
+            if !handler.has_time() {
+                return;
+            }
+        }
+    }
+
+    /// Returns whether connections are left.
+    pub(in crate::io::transport) fn flush_batch(&mut self, outbox: &mut Outbox) -> bool {
         if outbox.is_idle() && self.lists.writable.is_empty() {
-            return;
+            return false;
         }
         let mut list = std::mem::take(&mut self.lists.scratch);
         outbox.take_touched(Carrier::Socket, &mut list);
         list.append(&mut self.lists.writable);
+        let is_cut = outbox.cut_to_batch(&mut list);
         for &index in &list {
             self.flush_conn(index, outbox);
         }
         list.clear();
         self.lists.scratch = list;
+        is_cut
     }
 
     fn flush_conn(&mut self, index: u32, outbox: &mut Outbox) {
@@ -59,14 +74,14 @@ impl MioTransport {
         }
     }
 
-    /// Sends what is queued. Returns whether all of it is gone.
+    /// Sends a piece of what is queued. Returns whether all of it is gone.
     fn send(&mut self, index: u32, outbox: &mut Outbox) -> bool {
         outbox.encode(index);
         outbox.note_high(index);
         let conn = &mut self.conns[index as usize];
         let Some(socket) = &conn.socket else { return false };
-        let mut is_blocked = false;
-        while !is_blocked && !outbox.output(index).is_empty() {
+        let (mut is_blocked, enough) = (false, self.stats.bytes_sent + SEND_BYTES_MAX as u64);
+        while !is_blocked && self.stats.bytes_sent < enough && !outbox.output(index).is_empty() {
             self.stats.syscalls += 1;
             match socket.send_with_flags(outbox.output(index), SEND_FLAGS) {
                 Ok(count) => {
@@ -94,7 +109,11 @@ impl MioTransport {
         if outbox.note_queued(index) {
             self.pending.drained(id);
         }
-        !is_blocked
+        let is_sent = outbox.output(index).is_empty();
+        if !is_sent && !is_blocked {
+            outbox.touch(index);
+        }
+        is_sent
     }
 
     fn close_after_flush(&mut self, index: u32, outbox: &mut Outbox) {

@@ -162,3 +162,45 @@ fn too_many_connections_is_a_value() {
     let address = Address::Unix("/nowhere".into());
     assert_eq!(outbox.connect(address), Err(Refused::TooManyConnections { limit: 1 }));
 }
+
+#[derive(Debug)]
+struct Copying;
+
+impl super::super::Layer for Copying {
+    fn receive(&mut self, _bytes: &[u8], _plain: &mut Vec<u8>, _wire: &mut Vec<u8>) -> super::super::Progress {
+        super::super::Progress::Continue
+    }
+
+    fn send(&mut self, plain: &[u8], wire: &mut Vec<u8>) -> bool {
+        wire.extend_from_slice(plain);
+        true
+    }
+
+    fn close(&mut self, _wire: &mut Vec<u8>) {}
+
+    fn is_handshaking(&self) -> bool {
+        false
+    }
+
+    fn permits(&self, _node: quorate_engine::ids::NodeId) -> bool {
+        true
+    }
+}
+
+#[test]
+fn a_layer_gets_a_large_reply_in_pieces_and_the_rest_before_a_close() {
+    let mut outbox = Outbox::new(&TransportSettings::default());
+    let conn = outbox.open(Carrier::Socket).unwrap();
+    outbox.add_layer(conn, Box::new(Copying));
+    outbox.send(conn, &vec![7; 5 * SEND_BYTES_MAX]).unwrap();
+    for _ in 0..2 {
+        assert_eq!(touched(&mut outbox), [0]);
+        (0..2).for_each(|_| outbox.encode(0));
+        assert_eq!(outbox.whole_output(0).len(), SEND_BYTES_MAX);
+        outbox.advance_output(0, SEND_BYTES_MAX);
+        outbox.note_queued(0);
+    }
+    outbox.close(conn, Close::AfterFlush);
+    outbox.encode(0);
+    assert_eq!(outbox.whole_output(0).len(), 3 * SEND_BYTES_MAX);
+}

@@ -10,6 +10,7 @@ use ::mio::{Events, Interest, Poll, Token};
 use socket2::Socket;
 
 use super::super::address::{Address, ConnId, ListenOptions, ListenerId, PeerAddr};
+use super::super::lanes::ACCEPT_BATCH_LEN;
 use super::super::outbox::Carrier;
 use super::super::pending::{Grace, Pending};
 use super::super::settings::{ACCEPT_RETRY, TransportSettings};
@@ -20,7 +21,6 @@ use crate::client::shm::{self, Channel};
 use crate::io::clock;
 
 const EVENTS_CAPACITY: usize = 64;
-const ACCEPTS_PER_TURN: usize = 16;
 /// Of all listeners. The token of a connection is its index.
 const LISTENERS: Token = Token(1 << 30);
 /// The ids of listeners begin here, above those of the sockets.
@@ -119,7 +119,7 @@ impl Rings {
     }
 
     fn accept_from<H: Handler>(&mut self, number: usize, handler: &mut H) {
-        for _ in 0..ACCEPTS_PER_TURN {
+        for _ in 0..ACCEPT_BATCH_LEN {
             let Some(listener) = &self.listeners[number] else { return };
             self.stats.syscalls += 1;
             match listener.socket.accept() {
@@ -131,6 +131,9 @@ impl Rings {
                     self.accept_at.get_or_insert(clock::now().saturating_add(ACCEPT_RETRY));
                     return;
                 }
+            }
+            if !handler.has_time() {
+                break;
             }
         }
         self.accept_at = Some(clock::now());

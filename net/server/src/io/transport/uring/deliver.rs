@@ -1,12 +1,12 @@
 //! The input path: turns completions into handler calls.
-#![expect(unsafe_code, reason = "descriptors of accepted connections come as numbers")]
 
-use std::os::fd::{FromRawFd as _, OwnedFd};
+use std::io::ErrorKind;
 
 use socket2::Socket;
 
 use super::super::address::ListenerId;
 use super::super::buffer::Sent;
+use super::super::lanes::{ACCEPT_BATCH_LEN, BULK_BYTES_MIN};
 use super::super::outbox::{Carrier, Delivery, Outbox, Phase};
 use super::super::settings::ACCEPT_RETRY;
 use super::super::socket;
@@ -17,26 +17,21 @@ use super::{Accept, UringTransport, index_of};
 use crate::io::clock;
 
 impl UringTransport {
-    /// Handles completions in order.
-    pub(super) fn deliver<H: Handler>(&mut self, completions: &[Completion], handler: &mut H) {
-        handler.fetched();
-        for &completion in completions {
-            let tag = self.note_completion(completion);
-            match tag.kind {
-                Kind::Receive => self.on_receive(tag.index, completion, handler),
-                Kind::Send => self.on_send(tag.index, completion.result, handler.outbox()),
-                Kind::Connect => self.on_connect(tag.index, completion.result, handler.outbox()),
-                Kind::Cancel => {
-                    self.slots[tag.index as usize].record_completion();
-                    self.settle(tag.index, handler.outbox());
-                }
-                Kind::Accept => self.on_accept(tag.index, completion, handler),
-                Kind::Wake => self.on_wake(tag.index, completion),
-                Kind::Forgotten => {}
+    #[inline]
+    pub(super) fn deliver<H: Handler>(&mut self, completion: Completion, handler: &mut H) {
+        let tag = self.note_completion(completion);
+        match tag.kind {
+            Kind::Receive => self.on_receive(tag.index, completion, handler),
+            Kind::Send => self.on_send(tag.index, completion.result, handler.outbox()),
+            Kind::Connect => self.on_connect(tag.index, completion.result, handler.outbox()),
+            Kind::Cancel => {
+                self.slots[tag.index as usize].record_completion();
+                self.settle(tag.index, handler.outbox());
             }
+            Kind::Accept => self.on_listener_ready(tag.index, handler),
+            Kind::Wake => self.on_wake(tag.index, completion),
+            Kind::Forgotten => {}
         }
-        self.receive.publish();
-        self.deliver_pending(handler);
     }
 
     fn note_completion(&mut self, completion: Completion) -> Tag {
@@ -74,25 +69,26 @@ impl UringTransport {
             return;
         }
         let Some(mut held) = slot.held.take() else { return };
-        let id = slot.id;
-        if !held.bytes.is_empty() {
+        while handler.outbox().reading(index) == Delivery::Deliver
+            && let Some(piece) = held.pieces.pop_front()
+        {
             self.stats.events += 1;
-            self.stats.bytes += held.bytes.len() as u64;
-            layer::deliver_unless_reset(handler, id, slot.socket.as_ref(), &held.bytes);
-            held.bytes.clear();
+            self.stats.bytes += piece.len() as u64;
+            layer::deliver_unless_reset(handler, slot.id, slot.socket.as_ref(), &piece);
         }
-        if held.has_ended {
-            if handler.outbox().reading(index) == Delivery::Hold {
-                self.slots[index as usize].held = Some(held);
-            } else {
-                self.on_end(index, handler);
-            }
+        if handler.outbox().reading(index) == Delivery::Hold {
+            slot.held = Some(held);
+        } else if held.has_ended {
+            self.on_end(index, handler);
+        } else {
+            self.review_reading(index, handler.outbox());
         }
     }
 
     fn on_receive<H: Handler>(&mut self, index: u32, completion: Completion, handler: &mut H) {
         let has_more = completion.has_more();
         let slot = &mut self.slots[index as usize];
+        slot.waiting_count -= 1;
         if !has_more {
             slot.record_completion();
             slot.receive = Receive::Idle;
@@ -111,7 +107,7 @@ impl UringTransport {
             (_, Stage::Draining) => return self.settle(index, handler.outbox()),
             (0, _) => return self.on_stream_end(index, handler),
             (1.., _) => {}
-            (error, Stage::Open) if -error == libc::ENOBUFS && handler.outbox().is_preferred(index) => {
+            (error, Stage::Open) if -error == libc::ENOBUFS => {
                 if let Err(reason) = self.read_without_ring(index, handler) {
                     return self.finish(index, reason);
                 }
@@ -121,7 +117,13 @@ impl UringTransport {
             (_, Stage::Lingering) => return self.drain(index, handler.outbox()),
             (_, stage) => panic!("a receive completed for a connection in {stage:?}"),
         }
-        if !has_more && (stage == Stage::Lingering || handler.outbox().reading(index) != Delivery::Hold) {
+        let reads_on = match handler.outbox().reading(index) {
+            // Otherwise more could arrive than is delivered.
+            Delivery::Deliver => self.slots[index as usize].held.is_none(),
+            Delivery::Hold => false,
+            Delivery::Discard => true,
+        };
+        if !has_more && (stage == Stage::Lingering || reads_on) {
             self.slots[index as usize].wants.receive = true;
             self.enqueue_slot(index);
         }
@@ -143,7 +145,7 @@ impl UringTransport {
             }
             Delivery::Hold => {
                 let held = slot.held.get_or_insert_with(|| Box::new(Held::default()));
-                held.bytes.extend_from_slice(self.receive.filled(buffer, len));
+                held.pieces.push_back(self.receive.filled(buffer, len).to_vec());
             }
             Delivery::Discard => {}
         }
@@ -194,7 +196,8 @@ impl UringTransport {
         if result < 0 && !is_passing(result) {
             return self.finish(index, CloseReason::Broken { errno: -result });
         }
-        self.review(index, outbox);
+        // A flush limits how many long sends go on at once.
+        if count < 2 * BULK_BYTES_MIN { self.review(index, outbox) } else { outbox.touch(index) }
     }
 
     fn on_connect(&mut self, index: u32, result: i32, outbox: &mut Outbox) {
@@ -216,30 +219,33 @@ impl UringTransport {
         self.review(index, outbox);
     }
 
-    fn on_accept<H: Handler>(&mut self, number: u32, completion: Completion, handler: &mut H) {
+    fn on_listener_ready<H: Handler>(&mut self, number: u32, handler: &mut H) {
         let listener = &mut self.sources.listeners[number as usize];
-        if !completion.has_more() {
-            if listener.accept == Accept::Armed {
-                listener.accept = Accept::Idle;
-                self.sources.needs_arming = true;
-            } else {
-                listener.accept = Accept::Idle;
-                listener.opened = None;
-            }
+        if std::mem::replace(&mut listener.accept, Accept::Idle) != Accept::Armed {
+            listener.opened = None;
         }
-        if completion.result >= 0 {
-            // SAFETY: the kernel has just opened this descriptor, and it has no other owner.
-            let descriptor = unsafe { OwnedFd::from_raw_fd(completion.result) };
-            self.admit(number, Socket::from(descriptor), handler);
-        } else if !is_passing(completion.result) && -completion.result != libc::ECONNABORTED {
-            // Out of descriptors or memory. New connections stay queued until the retry.
-            listener.retry_at = Some(clock::now().saturating_add(ACCEPT_RETRY));
+        // The next poll ends at once if connections are left.
+        self.sources.needs_arming = true;
+        for _ in 0..ACCEPT_BATCH_LEN {
+            let listener = &mut self.sources.listeners[number as usize];
+            let Some(opened) = &listener.opened else { return };
+            self.stats.syscalls += 1;
+            match opened.socket.accept() {
+                Ok((socket, _)) => self.admit(number, socket, handler),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return,
+                Err(error) if matches!(error.kind(), ErrorKind::Interrupted | ErrorKind::ConnectionAborted) => {}
+                // Out of descriptors or memory. New connections stay queued until the retry.
+                Err(_) => return listener.retry_at = Some(clock::now().saturating_add(ACCEPT_RETRY)),
+            }
+            if !handler.has_time() {
+                return;
+            }
         }
     }
 
     fn admit<H: Handler>(&mut self, number: u32, socket: Socket, handler: &mut H) {
         let listener = &self.sources.listeners[number as usize];
-        let Some(opened) = listener.opened.as_ref().filter(|_| listener.accept.is_wanted()) else { return };
+        let Some(opened) = &listener.opened else { return };
         let Ok(peer) = socket::welcome(&socket, &opened.address, &self.settings) else { return };
         // At the connection limit, drop the socket.
         let Some(id) = handler.outbox().open(Carrier::Socket) else { return };
@@ -270,13 +276,8 @@ impl UringTransport {
     /// Releases a completion's resources while the transport is being dropped.
     pub(super) fn discard(&mut self, completion: Completion) {
         let tag = self.note_completion(completion);
-        match tag.kind {
-            Kind::Send => drop(self.slots[tag.index as usize].send.complete(0)),
-            Kind::Accept if completion.result >= 0 => {
-                // SAFETY: the kernel has just opened this descriptor, and it has no other owner.
-                drop(unsafe { OwnedFd::from_raw_fd(completion.result) });
-            }
-            _ => {}
+        if tag.kind == Kind::Send {
+            drop(self.slots[tag.index as usize].send.complete(0));
         }
     }
 }

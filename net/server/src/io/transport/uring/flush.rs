@@ -23,17 +23,20 @@ use crate::io::clock;
 
 /// Report a closed peer as an error instead of raising `SIGPIPE`.
 const SEND_FLAGS: i32 = libc::MSG_NOSIGNAL;
+const READABLE: u32 = libc::POLLIN.unsigned_abs() as u32;
 /// With fewer connections to flush, plain sends are faster than submissions and their completions.
 const BATCH_LEN_MIN: usize = 6;
 /// For longer output the system call is little of the cost, and a plain send frees the buffer sooner.
 const BATCHED_BYTES_MAX: usize = 4 << 10;
 
 impl UringTransport {
-    /// Fills the submission queue with what is wanted.
-    pub(super) fn prepare(&mut self, outbox: &mut Outbox) {
+    /// Fills the submission queue with what is wanted, for one batch of connections. Returns whether others are left.
+    pub(super) fn prepare(&mut self, outbox: &mut Outbox) -> bool {
+        let mut is_cut = false;
         if !outbox.is_idle() {
             let mut list = std::mem::take(&mut self.lists.scratch);
             outbox.take_touched(Carrier::Socket, &mut list);
+            is_cut = outbox.cut_to_batch(&mut list);
             self.is_batching = list.len() >= BATCH_LEN_MIN;
             for &index in &list {
                 self.review(index, outbox);
@@ -45,6 +48,12 @@ impl UringTransport {
         if self.sources.needs_arming {
             self.arm_listeners();
         }
+        self.submit_work(outbox);
+        is_cut
+    }
+
+    #[inline]
+    pub(super) fn submit_work(&mut self, outbox: &mut Outbox) {
         while let Some(&index) = self.lists.work.front() {
             if self.submit_wants(index, outbox) == Err(QueueFull) {
                 self.enter();
@@ -79,13 +88,11 @@ impl UringTransport {
         }
     }
 
-    fn review_reading(&mut self, index: u32, outbox: &Outbox) {
+    pub(super) fn review_reading(&mut self, index: u32, outbox: &Outbox) {
         let slot = &mut self.slots[index as usize];
         match outbox.reading(index) {
+            Delivery::Deliver if slot.held.is_some() => self.lists.resumed.push(index),
             Delivery::Deliver => {
-                if slot.held.is_some() {
-                    self.lists.resumed.push(index);
-                }
                 if slot.receive == Receive::Idle && !slot.is_read_to_end {
                     slot.wants.receive = true;
                     self.enqueue_slot(index);
@@ -204,7 +211,15 @@ impl UringTransport {
         if slot.receive != Receive::Idle || !is_wanted {
             return Ok(());
         }
-        self.submit_for(index, Kind::Receive, opcode::RecvMulti::new(Fd(fd), GROUP).build())?;
+        let entry = if slot.single_receives == 0 {
+            opcode::RecvMulti::new(Fd(fd), GROUP).build()
+        } else {
+            opcode::Recv::new(Fd(fd), std::ptr::null_mut(), 0)
+                .buf_group(GROUP)
+                .build()
+                .flags(squeue::Flags::BUFFER_SELECT)
+        };
+        self.submit_for(index, Kind::Receive, entry)?;
         self.slots[index as usize].receive = Receive::Armed;
         Ok(())
     }
@@ -230,7 +245,7 @@ impl UringTransport {
         // SAFETY: 1. a send points into a `KernelSend`, which keeps the bytes until their completion; a connect into the
         // slot's `target`, kept while the slot has submissions; a receive names the group of `ReceiveBuffers`; the others
         // point nowhere. On drop all of these are kept for ever unless `in_flight` is 0 (U2). 2. a slot's descriptor is
-        // open while it has submissions (S1), a listener's until its accept has ended, the waker's and the rings' as long as the ring.
+        // open while it has submissions (S1), a listener's until its poll has ended, the waker's and the rings' as long as the ring.
         unsafe { self.ring.push(&entry.user_data(tag.to_bits())) }?;
         self.in_flight += 1;
         Ok(())
@@ -239,7 +254,7 @@ impl UringTransport {
     /// Arms or stops what has to be; leaves the rest for the next turn if the queue is full.
     fn arm_listeners(&mut self) {
         for (index, fd) in (0..).zip([self.sources.waker.as_raw_fd(), self.rings.as_raw_fd()]) {
-            let entry = opcode::PollAdd::new(Fd(fd), u32::from(libc::POLLIN.unsigned_abs())).multi(true).build();
+            let entry = opcode::PollAdd::new(Fd(fd), READABLE).multi(true).build();
             if !self.sources.is_watched[index as usize] && self.submit(Tag { kind: Kind::Wake, index }, entry).is_err()
             {
                 return;
@@ -257,7 +272,7 @@ impl UringTransport {
             let (entry, tag, next) = match (listener.accept, &listener.opened) {
                 (Accept::Idle, Some(opened)) => {
                     let fd = Fd(opened.socket.as_raw_fd());
-                    (opcode::AcceptMulti::new(fd).flags(libc::SOCK_CLOEXEC).build(), tag, Accept::Armed)
+                    (opcode::PollAdd::new(fd, READABLE).build(), tag, Accept::Armed)
                 }
                 (Accept::Stopping, _) => {
                     let entry = opcode::AsyncCancel2::new(CancelBuilder::user_data(tag.to_bits())).build();

@@ -94,7 +94,6 @@ fn try_out() -> Result<(), UringRefusal> {
         return Err(UringRefusal::Features);
     }
     for opcode in [
-        opcode::AcceptMulti::CODE,
         opcode::AsyncCancel2::CODE,
         opcode::Connect::CODE,
         opcode::PollAdd::CODE,
@@ -146,10 +145,8 @@ fn trial_submit(ring: &mut Ring, entry: &squeue::Entry) {
 }
 
 fn trial_wait(ring: &mut Ring) -> Option<Completion> {
-    let mut completions = Vec::new();
     for _ in 0..100 {
-        ring.take_one(&mut completions);
-        if let Some(completion) = completions.pop() {
+        if let Some(completion) = ring.take_completion() {
             return Some(completion);
         }
         ring.park(Some(Duration::from_millis(10)));

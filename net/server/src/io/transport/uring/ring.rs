@@ -13,7 +13,6 @@
 
 #![expect(unsafe_code, reason = "queues shared with the kernel, and its system calls")]
 
-use std::collections::VecDeque;
 use std::fmt;
 use std::io;
 use std::os::fd::{AsRawFd as _, RawFd};
@@ -43,11 +42,6 @@ impl Completion {
     /// The receive buffer that was filled.
     pub(super) fn buffer(self) -> Option<u16> {
         cqueue::buffer_select(self.flags)
-    }
-
-    /// Bytes that came in that buffer.
-    fn received_bytes(self) -> u64 {
-        if self.buffer().is_some() { u64::try_from(self.result).unwrap_or(0) } else { 0 }
     }
 }
 
@@ -82,8 +76,6 @@ pub(super) struct Ring {
     setup: Setup,
     /// Its index among the thread's registered descriptors.
     registered: Option<u32>,
-    /// Completions that were moved out of the shared queue to get at later ones, oldest first.
-    aside: VecDeque<Completion>,
 }
 
 impl Ring {
@@ -110,8 +102,7 @@ impl Ring {
             }
             Setup::Plain => {}
         }
-        let mut ring =
-            Self { ring: builder.build(submission_entries)?, setup, registered: None, aside: VecDeque::new() };
+        let mut ring = Self { ring: builder.build(submission_entries)?, setup, registered: None };
         ring.registered = ring.register_descriptor();
         Ok(ring)
     }
@@ -165,48 +156,12 @@ impl Ring {
     }
 
     pub(super) fn has_completions(&mut self) -> bool {
-        !self.aside.is_empty() || !self.ring.completion().is_empty()
+        !self.ring.completion().is_empty()
     }
 
-    /// Moves completions into `into`, oldest first: all there are, or until those moved bring `bytes_max` received bytes.
-    pub(super) fn take_completions(&mut self, into: &mut Vec<Completion>, bytes_max: u64) {
-        let mut bytes = 0;
-        let mut queue = self.ring.completion();
-        while bytes < bytes_max
-            && let Some(completion) = self.aside.pop_front().or_else(|| queue.next().map(completion_of))
-        {
-            bytes += completion.received_bytes();
-            into.push(completion);
-        }
-    }
-
-    /// Empties the shared queue, so that the kernel has room for later completions. They are still taken in their order.
-    pub(super) fn put_aside(&mut self) {
-        self.aside.extend(self.ring.completion().map(completion_of));
-    }
-
-    /// As [`take_completions`](Self::take_completions), but of the chosen ones only.
-    pub(super) fn take_chosen(
-        &mut self,
-        into: &mut Vec<Completion>,
-        bytes_max: u64,
-        is_chosen: impl Fn(Completion) -> bool,
-    ) {
-        self.put_aside();
-        let mut bytes = 0;
-        self.aside.retain(|&completion| {
-            let is_taken = bytes < bytes_max && is_chosen(completion);
-            if is_taken {
-                bytes += completion.received_bytes();
-                into.push(completion);
-            }
-            !is_taken
-        });
-    }
-
-    /// Moves the oldest completion into `into`, if there is one.
-    pub(super) fn take_one(&mut self, into: &mut Vec<Completion>) {
-        into.extend(self.aside.pop_front().or_else(|| self.ring.completion().next().map(completion_of)));
+    /// Takes the oldest completion.
+    pub(super) fn take_completion(&mut self) -> Option<Completion> {
+        self.ring.completion().next().map(completion_of)
     }
 
     /// Submits what is queued and has the kernel work on completions.

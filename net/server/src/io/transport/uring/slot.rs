@@ -4,12 +4,14 @@
 //! S1. `submissions` counts operations that await their final completion. The descriptor is closed and the index
 //! released only at 0.
 
+use std::collections::VecDeque;
 use std::fmt;
 
 use socket2::{SockAddr, Socket};
 
 use super::super::address::ConnId;
 use super::super::buffer::KernelSend;
+use super::super::lanes::Lane;
 
 /// A connection's socket, with its pending and in-flight operations.
 #[derive(Debug)]
@@ -18,6 +20,11 @@ pub(super) struct Slot {
     pub(super) stage: Stage,
     pub(super) socket: Option<Socket>,
     pub(super) receive: Receive,
+    /// How many more of its receives take one buffer each.
+    pub(super) single_receives: u8,
+    /// How many of its receives wait for their delivery, and where.
+    pub(super) waiting_count: u32,
+    pub(super) lane: Lane,
     pub(super) send: KernelSend,
     /// Where a connection is being opened to; the kernel may read it until that completes.
     pub(super) target: Option<Box<SockAddr>>,
@@ -41,6 +48,9 @@ impl Slot {
             stage: Stage::Vacant,
             socket: None,
             receive: Receive::Idle,
+            single_receives: 0,
+            waiting_count: 0,
+            lane: Lane::Prompt,
             send: KernelSend::Free,
             target: None,
             submissions: 0,
@@ -78,7 +88,7 @@ pub(super) enum Stage {
     Gone,
 }
 
-/// The state of a connection's multishot receive.
+/// The state of a connection's receive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Receive {
     /// The kernel has none.
@@ -102,7 +112,8 @@ pub(super) struct Wants {
 /// Input that arrived after a pause, before the receive was cancelled.
 #[derive(Debug, Default)]
 pub(super) struct Held {
-    pub(super) bytes: Vec<u8>,
+    /// One for each receive, so that the handler can pause again between them.
+    pub(super) pieces: VecDeque<Vec<u8>>,
     pub(super) has_ended: bool,
 }
 
