@@ -170,6 +170,7 @@ impl Engine {
         let successors_from = GroupId(groups.iter().map(|group| group.group.0 + 1).max().unwrap_or(0));
         let shared = Shared {
             scheduler: Scheduler::default(),
+            applying: Default::default(),
             sweeps: VecDeque::new(),
             garbage: Garbage::default(),
             backups: Default::default(),
@@ -335,8 +336,9 @@ impl Engine {
             self.release_batch(now);
         }
         self.run_background(now);
+        let allowance = self.follower_allowance();
         while let Some(position) = self.pop_dirty(now) {
-            self.guard(position, |group, shared| group.end_turn(shared, now));
+            self.guard_routine(position, |group, shared| group.end_turn(shared, now, allowance));
             self.groups[position].take_garbage(&mut self.shared.garbage);
             self.shared.outboxes.end_turn(&mut self.groups, position);
             self.set_alarm(position);
@@ -393,6 +395,7 @@ impl Engine {
             || !self.shared.garbage.is_empty()
             || self.has_due_sweep()
             || self.shared.pace.has_work(&self.shared.settings)
+            || self.shared.applying.behind_since().is_some()
             || !self.shared.outputs.is_empty()
             || self.has_ready_evaluations()
             || self.deferred.as_ref().is_some_and(|due| !due.is_empty())
@@ -557,7 +560,8 @@ impl Engine {
             return;
         }
         if let Message::Ack(ack) = &envelope.message
-            && self.guard(position, |group, shared| group.try_record_ack(shared, now, envelope, ack)) != Some(false)
+            && self.guard_routine(position, |group, shared| group.try_record_ack(shared, now, envelope, ack))
+                != Some(false)
         {
             // It may have renewed a lease that a change feed waits for.
             self.followed.iter_mut().for_each(|list| list.push(position));
@@ -570,7 +574,7 @@ impl Engine {
         self.mark_dirty(position);
         self.prefetch_applied_by(position, &envelope.message);
         // What does not fit is not acknowledged; the leader sends it again.
-        self.guard_with_room(position, |group, shared| group.handle_message(shared, now, envelope));
+        self.guard_routine_with_room(position, |group, shared| group.handle_message(shared, now, envelope));
     }
 
     /// Passes a message to the cache if it is meant for it. Returns whether it was.
@@ -601,7 +605,7 @@ impl Engine {
         self.shared.fanout.connected(peer.node);
         for position in 0..self.groups.len() {
             self.mark_dirty(position);
-            self.guard(position, |group, shared| group.on_peer_connected(shared, now, peer));
+            self.guard_routine(position, |group, shared| group.on_peer_connected(shared, now, peer));
         }
     }
 
@@ -615,7 +619,7 @@ impl Engine {
         }
         for position in 0..self.groups.len() {
             self.mark_dirty(position);
-            self.guard(position, |group, _| group.on_peer_lost(peer.node, peer.incarnation));
+            self.guard_routine(position, |group, _| group.on_peer_lost(peer.node, peer.incarnation));
         }
     }
 
@@ -624,7 +628,7 @@ impl Engine {
         self.shared.busy.retain(|node| *node != peer.node);
         for position in 0..self.groups.len() {
             self.mark_dirty(position);
-            self.guard(position, |group, shared| group.on_peer_ready(shared, peer.node));
+            self.guard_routine(position, |group, shared| group.on_peer_ready(shared, peer.node));
         }
     }
 
@@ -641,7 +645,7 @@ impl Engine {
         let (Timer::Waiter(group, _) | Timer::Chunk(group)) = timer;
         if let Some(position) = self.position(group) {
             self.mark_dirty(position);
-            self.guard(position, |group, shared| group.on_timer(shared, now, timer));
+            self.guard_routine(position, |group, shared| group.on_timer(shared, now, timer));
         }
     }
 
@@ -652,16 +656,16 @@ impl Engine {
             return true;
         }
         // What is committed can be applied now, rather than at the end of the turn.
-        self.resume_applying(Instant(u64::MAX));
-        for rank in 0..self.dirty.len() {
-            self.guard(self.dirty[rank], Group::apply_committed);
-        }
+        self.apply_all_committed();
         // Entries that are held back go last, because their follower then needs a snapshot.
         self.release_applied(may_lose) || self.release_applied(|_| true)
     }
 
     #[inline]
     fn run_background(&mut self, now: Instant) {
+        if let Some(since) = self.shared.applying.behind_since() {
+            self.apply_backlog(now, since);
+        }
         if !self.shared.sweeps.is_empty() {
             self.sweep(now);
         }
@@ -686,7 +690,7 @@ impl Engine {
     fn ring_due(&mut self, now: Instant) {
         while let Some(position) = self.alarms.take_due(now) {
             self.mark_dirty(position);
-            self.guard_with_room(position, |group, shared| group.on_alarm(shared, now));
+            self.guard_routine_with_room(position, |group, shared| group.on_alarm(shared, now));
         }
     }
 

@@ -4,6 +4,7 @@
 //! `requests` and `admission`, replicates in `sending`, and talks to the core in `change`. `divergence` repairs corrupt
 //! replicas, and `panics` takes out those whose code has panicked.
 
+mod applying;
 pub mod cache;
 pub mod changes;
 mod content;
@@ -62,6 +63,7 @@ use takeover::config_update::LatestUpdate;
 use takeover::deposed_writes::OrphanedWrites;
 use takeover::release::Tenure;
 
+pub(crate) use applying::{Allowance, Applying};
 pub(crate) use durability::saving::{Description, Marks, SavedGroup};
 pub(crate) use leader::downtime::WallClock;
 pub(crate) use leader::evaluations::{Batch, Guard, SharedEvaluations};
@@ -124,6 +126,7 @@ pub(crate) struct Shared {
     pub(crate) read_through: SharedReadThrough,
     pub(crate) notices: crate::group::replication::notices::Notices,
     pub(crate) scheduler: Scheduler,
+    pub(crate) applying: Applying,
     /// The groups that wait for the expiry job, and since when something of each is due.
     pub(crate) sweeps: VecDeque<(GroupId, Instant)>,
     pub(crate) garbage: Garbage,
@@ -138,13 +141,6 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// Applies what is committed in a replica, and answers no one.
-    pub(crate) fn apply_committed(&mut self, replica: &mut Replica) {
-        let used_before = replica.state.used_bytes();
-        replica.apply_silently(&self.pool, replica.commit);
-        self.used_bytes = (self.used_bytes + replica.state.used_bytes()).saturating_sub(used_before);
-    }
-
     /// Returns when a request that arrives at `now` times out.
     #[inline(always)]
     fn deadline(&self, now: Instant) -> Instant {
@@ -377,6 +373,7 @@ impl Group {
         envelope: &Envelope<'_>,
     ) -> Result<(), LogFull> {
         let Envelope { from, epoch, .. } = *envelope;
+        self.finish_entry_for(shared, &envelope.message);
         match &envelope.message {
             Message::Append(_) | Message::Chunk(_) if self.tenure == Tenure::Released => Ok(()),
             Message::Append(_) | Message::Chunk(_) => self.handle_from_leader(shared, now, envelope),
@@ -470,6 +467,7 @@ impl Group {
 
     /// Follows from now on, whatever it was before.
     fn step_down(&mut self, shared: &mut Shared, leader: Option<ReplicaId>) {
+        self.finish_entry(shared);
         match &mut self.role {
             Role::Leader(deposed) => {
                 shared.outputs.notify(Event::Deposed { group: self.config.group, epoch: self.config.epoch });
@@ -547,25 +545,8 @@ impl Group {
         }
     }
 
-    /// Acknowledges new entries in place of [`Group::end_turn`], if this follower has entries to apply that no request
-    /// waits for. Returns whether it did; the caller must then end a later turn of the group.
-    #[inline]
-    pub(crate) fn try_defer(&mut self, shared: &mut Shared, now: Instant) -> bool {
-        let Role::Follower(follower) = &mut self.role else { return false };
-        let may_defer = self.replica.applied.index < self.replica.commit
-            && follower.owes_urgent_ack()
-            && !follower.reading().is_leased(now)
-            && self.left.len() == 0
-            && self.diverged.is_none();
-        if may_defer {
-            follower.flush_ack(shared, self.config.group, &self.replica, false);
-            self.is_dirty = false;
-        }
-        may_defer
-    }
-
     /// Does what was put off to the end of the turn: one append for each peer, one acknowledgement, applying.
-    pub(crate) fn end_turn(&mut self, shared: &mut Shared, now: Instant) {
+    pub(crate) fn end_turn(&mut self, shared: &mut Shared, now: Instant, of_follower: Allowance) {
         self.is_dirty = false;
         let position = self.position;
         if let Role::Candidate(_) = self.role {
@@ -579,20 +560,9 @@ impl Group {
                 self.advance_closing(shared, now);
             }
         } else if let Role::Follower(_) = self.role {
-            self.flush_acks(shared, false);
-            self.apply_committed(shared);
-            self.flush_acks(shared, true);
+            self.end_follower_turn(shared, now, of_follower);
         }
         self.sample_key_clock(shared, now);
-    }
-
-    /// Applies committed entries, unless this replica leads or has diverged. A follower can put this off until it has
-    /// sent its acknowledgements; a leader applies on commit.
-    pub(crate) fn apply_committed(&mut self, shared: &mut Shared) {
-        if matches!(self.role, Role::Leader(_)) || self.diverged.is_some() {
-            return;
-        }
-        self.resolve_orphaned_writes(shared);
     }
 
     /// Runs the timeouts, expiries, notices and probes that are due.

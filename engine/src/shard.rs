@@ -118,6 +118,7 @@ impl<O: Copy> Shard<O> {
         if rules.has_sink() {
             engine.follow(true);
             engine.defer_handovers();
+            engine.keep_entries_whole();
             engine.guard_evaluations(rules.guard());
         }
         Self {

@@ -34,7 +34,7 @@ impl Engine {
         core::mem::take(&mut self.panics)
     }
 
-    /// Runs a group's code. Returns `None` if it has panicked, and the replica is out of service.
+    /// Runs a group's code, after the rest of an entry that is half applied. Returns `None` if it has panicked, and the replica is out of service.
     #[inline(always)]
     pub(crate) fn guard<R>(&mut self, position: usize, work: impl FnOnce(&mut Group, &mut Shared) -> R) -> Option<R> {
         self.guard_for(Trigger::Other, position, work)
@@ -42,6 +42,32 @@ impl Engine {
 
     #[inline(always)]
     pub(super) fn guard_for<R>(
+        &mut self,
+        trigger: Trigger,
+        position: usize,
+        work: impl FnOnce(&mut Group, &mut Shared) -> R,
+    ) -> Option<R> {
+        self.guard_routine_for(trigger, position, |group, shared| {
+            group.finish_entry(shared);
+            work(group, shared)
+        })
+    }
+
+    /// As [`Engine::guard`], for code that runs in the middle of a long entry. It must not need the keys then.
+    #[inline(always)]
+    pub(crate) fn guard_routine<R>(
+        &mut self,
+        position: usize,
+        work: impl FnOnce(&mut Group, &mut Shared) -> R,
+    ) -> Option<R> {
+        self.guard_routine_for(Trigger::Other, position, |group, shared| {
+            group.finish_entry_unless_routine(shared);
+            work(group, shared)
+        })
+    }
+
+    #[inline(always)]
+    pub(super) fn guard_routine_for<R>(
         &mut self,
         trigger: Trigger,
         position: usize,
@@ -67,13 +93,26 @@ impl Engine {
         while self.guard(position, &work).is_some_and(|result| result.is_err()) && self.release_oldest() {}
     }
 
+    /// The same for [routine](Engine::guard_routine) code.
+    #[inline(always)]
+    pub(super) fn guard_routine_with_room<E>(
+        &mut self,
+        position: usize,
+        work: impl Fn(&mut Group, &mut Shared) -> Result<(), E>,
+    ) {
+        while self.guard_routine(position, &work).is_some_and(|result| result.is_err()) && self.release_oldest() {}
+    }
+
     /// Prepares to be saved after a panic that has reached the host. Returns whether its groups can be.
     ///
     /// Cost: verifies every entry of every log.
     pub(crate) fn salvage(&mut self) -> bool {
         let verify = || {
             self.shared.pool.check();
-            self.groups.iter_mut().for_each(|group| group.salvage(&self.shared.pool));
+            for group in &mut self.groups {
+                group.salvage(&self.shared.pool);
+                group.finish_entry(&mut self.shared);
+            }
         };
         let is_verified = catch_unwind(AssertUnwindSafe(verify)).is_ok();
         (0..self.groups.len()).for_each(|position| self.mark_dirty(position));

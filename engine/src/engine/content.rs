@@ -29,7 +29,8 @@ impl Engine {
     /// Executes a read on what this replica has applied, leader or not: the answer may be old. Returns the last entry
     /// applied, or `None` if the group lives elsewhere.
     pub fn peek(&self, group: GroupId, command: &Command<'_>, answer: &mut AnswerSink<'_>) -> Option<EntryId> {
-        self.position(group).map(|position| self.groups[position].peek(command, answer))
+        let group = &self.groups[self.position(group)?];
+        (!group.is_mid_entry()).then(|| group.peek(command, answer))
     }
 
     /// Serves a coherent read locally, from a follower or from the [cache](crate::config::Config::cache_bytes). The
@@ -56,7 +57,7 @@ impl Engine {
             cache.follow_leader(config, here.asked_as_follower());
             return cache.read((settings, now), config, (command, after), outputs, answer);
         }
-        self.guard_for(Trigger::Request, position, |group, shared| {
+        self.guard_routine_for(Trigger::Request, position, |group, shared| {
             group.read(shared, now, (slot, command, after), answer)
         })?
     }
@@ -181,9 +182,9 @@ impl Engine {
         crate::group::read_changes(&self.groups[position], &self.shared.pool, wanted, visit)
     }
 
-    /// Returns the keys of a live group and the last entry applied to them, unless its replica here is incomplete.
+    /// Returns the keys of a live group and the last entry applied to them, unless its replica here is incomplete or mid-entry.
     pub(crate) fn applied_keys(&self, group: GroupId) -> Option<(&Kv, LogIndex)> {
-        self.whole_state(group).map(|(state, applied)| (state.keys(), applied.index))
+        self.readable_state(group).map(|(state, applied)| (state.keys(), applied.index))
     }
 
     /// Returns the slots of a group whose log can be read here, which may be retired.
@@ -208,7 +209,7 @@ impl Engine {
         entries: &RangeInclusive<LogIndex>,
         is_wanted: impl Fn(&[u8]) -> bool,
     ) -> bool {
-        self.whole_state(group).is_none_or(|(state, _)| state.may_have_moved_in(entries, is_wanted))
+        self.readable_state(group).is_none_or(|(state, _)| state.may_have_moved_in(entries, is_wanted))
     }
 
     /// Calls `visit` for the committed entries of a group from `from` on, in order, as they lie in the log here, until it has
@@ -267,7 +268,7 @@ impl Engine {
     /// # Errors
     /// The local state is incomplete or corrupt. Retry later or on another replica.
     pub fn stored(&self, group: GroupId, key: &[u8]) -> Result<Option<Stored>, Damaged> {
-        let (state, _) = self.whole_state(group).ok_or(Damaged)?;
+        let (state, _) = self.readable_state(group).ok_or(Damaged)?;
         state.stored(key)
     }
 
@@ -288,25 +289,31 @@ impl Engine {
 
     /// Returns the keys of a group and their clock, unless its state here is incomplete or wrong.
     pub(crate) fn whole_keys(&self, group: GroupId) -> Option<(&Kv, KeyClock)> {
-        self.whole_state(group).map(|(state, _)| (state.keys(), state.key_clock()))
+        self.readable_state(group).map(|(state, _)| (state.keys(), state.key_clock()))
     }
 
     /// As [`Engine::preview`], without copying large values.
     pub(crate) fn capture_preview(&self, group: GroupId, slot: Slot, id: EntryId) -> Option<(Vec<u8>, Preview)> {
-        let (state, _) = self.whole_state(group)?;
+        let (state, _) = self.readable_state(group)?;
         state.preview(slot, self.groups[self.position(group)?].time(), id)
     }
 
     /// Returns up to `max` keys of a slot that follow `after`, in order.
     #[must_use]
     pub fn names_behind(&self, group: GroupId, slot: Slot, after: Option<&[u8]>, max: usize) -> Vec<Box<[u8]>> {
-        self.whole_state(group).map_or(Vec::new(), |(state, _)| state.names_behind(slot, after, max))
+        self.readable_state(group).map_or(Vec::new(), |(state, _)| state.names_behind(slot, after, max))
     }
 
     /// Changes the state of one replica behind the log's back, to show that this is noticed. Returns whether there was
     /// something to change.
     pub fn corrupt(&mut self, group: GroupId, key: &[u8], damage: Damage) -> bool {
+        self.finish_entry(group);
         self.position(group).is_some_and(|position| self.groups[position].corrupt(key, damage))
+    }
+
+    /// As [`Engine::whole_state`], if its keys can be read.
+    fn readable_state(&self, group: GroupId) -> Option<(&State, EntryId)> {
+        self.whole_state(group).filter(|(state, _)| !state.is_mid_entry())
     }
 
     fn whole_state(&self, group: GroupId) -> Option<(&State, EntryId)> {

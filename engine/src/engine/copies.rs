@@ -29,7 +29,7 @@ impl Engine {
             self.shared.pace.record_served(claim);
             if let Some(position) = self.position(claim.group) {
                 self.mark_dirty(position);
-                self.guard(position, |group, shared| group.advance_copies(shared, now));
+                self.guard_routine(position, |group, shared| group.advance_copies(shared, now));
             }
             self.shared.scheduler.budget().spend(1);
             self.shared.scheduler.leave(slice);

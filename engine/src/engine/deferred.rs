@@ -1,19 +1,28 @@
-//! Followers that have committed entries to apply, and do so when their host is idle.
+//! Decides when committed entries are applied, if not at once: in an idle turn, or by the background job.
 //!
 //! No client waits for a follower to apply, but every write waits for its acknowledgement, which leaves only when the host's
-//! turn ends. Reads never depend on this: they apply what they need, and a follower that holds a reader lease defers nothing.
+//! turn ends. So a follower *defers* applying. Reads never depend on this: they apply what they need or go to the leader, and a
+//! follower that holds a reader lease defers nothing.
+//!
+//! The job takes over where an [allowance](crate::group::Allowance) ends, on leaders too.
 //!
 //! # Bounds
-//! A group is queued once, for at most [`DELAY_MAX`]. An idle turn applies [`GROUPS_PER_IDLE_TURN`] groups.
+//! A group is deferred once, for at most [`DELAY_MAX`]. The job has its full share once it has been behind for as long.
 
 use core::time::Duration;
 use std::collections::VecDeque;
 
 use super::Engine;
+use crate::base::ids::GroupId;
+use crate::base::scheduler::{Backlog, Job};
 use crate::base::time::Instant;
+use crate::group::{Allowance, Group, Request};
 
 const DELAY_MAX: Duration = Duration::from_millis(2);
-const GROUPS_PER_IDLE_TURN: usize = 8;
+/// The steps of [`Allowance::Few`].
+const FEW_STEPS: usize = 32;
+/// What the end of a group's turn takes.
+const STEPS_PER_GROUP: usize = 3;
 
 /// Groups are named by position.
 #[derive(Debug)]
@@ -39,24 +48,33 @@ impl Deferred {
         }
     }
 
-    /// Takes the groups that are applied now.
-    fn take_due(&mut self, now: Instant, early_len: usize) -> impl Iterator<Item = usize> {
-        (0..).map_while(move |taken| {
-            let (_, position) = self.queue.pop_front_if(|(due, _)| taken < early_len || *due <= now)?;
-            self.is_queued[position] = false;
-            Some(position)
-        })
+    #[inline]
+    fn pop_due(&mut self, by: Instant) -> Option<usize> {
+        let (_, position) = self.queue.pop_front_if(|(due, _)| *due <= by)?;
+        self.is_queued[position] = false;
+        Some(position)
     }
 }
 
 impl Engine {
-    /// Lets followers apply in a later turn than they acknowledge. With many groups they do not, as they would be evicted from the
-    /// processor's cache in between.
+    /// Lets replicas apply in slices, and followers in a later turn than they acknowledge. With many groups followers do not wait, as
+    /// they would be evicted from the processor's cache in between.
     #[doc(hidden)]
     pub fn defer_applying(&mut self) {
         let len = self.groups.len();
         let deferred = Deferred { queue: VecDeque::with_capacity(len), is_queued: vec![false; len] };
         self.deferred = (!self.has_many_groups()).then_some(deferred);
+        self.slice_applying(FEW_STEPS);
+    }
+
+    /// Lets replicas apply in slices. A turn applies `few_steps` without the job.
+    pub(crate) fn slice_applying(&mut self, few_steps: usize) {
+        self.shared.applying.enable_slices(few_steps);
+    }
+
+    /// Has each entry applied in one piece, for a host that reads keys at any time.
+    pub(crate) fn keep_entries_whole(&mut self) {
+        self.shared.applying.keep_entries_whole();
     }
 
     /// Says whether the turn that is about to end had no input.
@@ -66,9 +84,29 @@ impl Engine {
         self.shared.scheduler.set_idle(is_idle);
     }
 
-    /// Takes the followers that can wait off the list of dirty groups, and puts those on it that have waited.
+    /// Whether the keys of a group cannot be read, because an entry is half applied.
+    pub(crate) fn is_mid_entry(&self, group: GroupId) -> bool {
+        self.position(group).is_some_and(|position| self.groups[position].is_mid_entry())
+    }
+
+    /// Applies the rest of that entry, for a reader that cannot wait.
+    pub(crate) fn finish_entry(&mut self, group: GroupId) {
+        if let Some(position) = self.position(group) {
+            self.guard(position, |_, _| ());
+        }
+    }
+
+    /// Returns the allowance of a follower at the end of its turn.
+    #[inline]
+    pub(super) fn follower_allowance(&self) -> Allowance {
+        if self.deferred.is_some() { Allowance::Few } else { Allowance::Turn }
+    }
+
+    /// Takes the followers that can wait off the list of dirty groups. Those that have waited go back on it if they have few
+    /// entries, and otherwise to the job.
     #[inline]
     pub(super) fn reschedule_applying(&mut self, now: Instant) {
+        let mut steps_left = self.shared.applying.begin_end_of_turn(now);
         let Self { groups, shared, dirty, deferred: Some(deferred), may_be_stuck, needs_review, .. } = self else {
             return;
         };
@@ -81,13 +119,85 @@ impl Engine {
             }
             !is_deferred
         });
-        self.resume_applying(now);
+        let by = if shared.scheduler.is_idle() { Instant(u64::MAX) } else { now };
+        while let Some(position) = deferred.pop_due(by) {
+            let group = &mut groups[position];
+            let steps = usize::try_from(group.unapplied_len()).unwrap_or(usize::MAX).saturating_add(STEPS_PER_GROUP);
+            if steps > steps_left {
+                shared.applying.push(group.id());
+            } else if group.mark_dirty() {
+                steps_left -= steps;
+                dirty.push(position);
+            }
+        }
     }
 
-    /// Makes the groups dirty that are due at `now`.
-    pub(super) fn resume_applying(&mut self, now: Instant) {
-        let early_len = if self.shared.scheduler.is_idle() { GROUPS_PER_IDLE_TURN } else { 0 };
-        let due = self.deferred.iter_mut().flat_map(|deferred| deferred.take_due(now, early_len));
-        self.dirty.extend(due.filter(|position| self.groups[*position].mark_dirty()));
+    /// Gives all groups that have deferred a turn.
+    pub(super) fn resume_deferred(&mut self) {
+        while let Some(position) = self.deferred.as_mut().and_then(|deferred| deferred.pop_due(Instant(u64::MAX))) {
+            self.mark_dirty(position);
+        }
+    }
+
+    /// Has all followers apply what is committed, because the log is full.
+    pub(super) fn apply_all_committed(&mut self) {
+        self.resume_deferred();
+        let behind: Vec<usize> = self.shared.applying.queued().filter_map(|group| self.position(group)).collect();
+        behind.into_iter().for_each(|position| self.mark_dirty(position));
+        for rank in 0..self.dirty.len() {
+            self.guard_routine(self.dirty[rank], Group::apply_committed);
+        }
+    }
+
+    /// Runs the job, which has had work `since`.
+    #[inline(never)]
+    pub(super) fn apply_backlog(&mut self, now: Instant, since: Instant) {
+        let backlog = Backlog::of_delay(now.since(since), DELAY_MAX);
+        let Some(slice) = self.shared.scheduler.try_enter(Job::Apply, backlog) else { return };
+        while let Some(group) = self.shared.applying.pop() {
+            let mut is_held_up = false;
+            if let Some(position) = self.position(group) {
+                self.mark_dirty(position);
+                self.guard_routine(position, |group, shared| group.resume_applying(shared, now));
+                while self.submit_held_up(now, position) && self.shared.scheduler.budget().spend(2) {}
+                is_held_up = self.groups[position].is_held_up();
+            }
+            self.shared.applying.set_held_up(group, is_held_up);
+            if is_held_up {
+                self.shared.applying.push_urgent(group);
+            }
+            if !self.shared.scheduler.budget().spend(STEPS_PER_GROUP) {
+                break;
+            }
+        }
+        self.shared.applying.end_slice();
+        self.shared.scheduler.leave(slice);
+    }
+
+    /// Handles a request to a group that is held up. If it cannot wait, nothing before it does any longer.
+    #[cold]
+    #[inline(never)]
+    pub(super) fn hold_up(&mut self, now: Instant, position: usize, request: &Request<'_>) {
+        self.mark_dirty(position);
+        match self.guard_routine(position, |group, shared| group.try_hold_up(shared, now, request)) {
+            // Two leave for each that comes, so the queue ends however many do.
+            Some(true) => _ = self.submit_held_up(now, position) && self.submit_held_up(now, position),
+            Some(false) => {
+                self.guard(position, |_, _| ());
+                while self.submit_held_up(now, position) {}
+                self.handle_request(now, request);
+            }
+            None => {}
+        }
+    }
+
+    /// Submits the first request that was held up, if it may run. Returns whether there was one.
+    #[inline(never)]
+    fn submit_held_up(&mut self, now: Instant, position: usize) -> bool {
+        let resumed = self.groups[position].take_held_up(&mut self.shared);
+        resumed.inspect(|resumed| self.submit_request(now, position, &resumed.request())).is_some()
     }
 }
+
+#[cfg(test)]
+mod tests;

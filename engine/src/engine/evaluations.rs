@@ -100,8 +100,9 @@ impl Engine {
     /// Returns whether a long request has run a slice.
     fn run_batch(&mut self, now: Instant, position: usize, batch: &mut Batch) -> bool {
         self.mark_dirty(position);
-        while let Some(Submitted::LogFull) =
-            self.guard_for(Trigger::Request, position, |group, shared| group.run_queued(shared, now, batch))
+        while !self.groups[position].is_mid_entry()
+            && let Some(Submitted::LogFull) =
+                self.guard_for(Trigger::Request, position, |group, shared| group.run_queued(shared, now, batch))
         {
             if !self.release_oldest() {
                 let refusal = Refusal::Overload { what: Bottleneck::Log, retry_after: LOG_RETRY_AFTER };

@@ -43,12 +43,13 @@ impl Engine {
     /// Whether there may soon be more keys to evict: writes are in flight, or wait for the database.
     pub(crate) fn expects_candidates(&self) -> bool {
         let is_checking = self.has_read_through() && self.shared.read_through.has_groups();
-        self.shared.reserved_bytes > 0 || is_checking || self.replicas_with_keys().any(Group::has_pins)
+        let is_applying = self.groups.iter().any(Group::is_mid_entry);
+        self.shared.reserved_bytes > 0 || is_checking || is_applying || self.replicas_with_keys().any(Group::has_pins)
     }
 
-    /// Iterates over the replicas that have keys, and are not known to be corrupt.
+    /// Iterates over the replicas that have keys, and are neither known to be corrupt nor mid-entry.
     pub(crate) fn replicas_with_keys(&self) -> impl Iterator<Item = &Group> {
-        self.live_groups().filter(|group| group.key_count() > 0 && !group.is_corrupt())
+        self.live_groups().filter(|group| group.key_count() > 0 && !group.is_corrupt() && !group.is_mid_entry())
     }
 
     /// Returns how many keys a replica has evicted.

@@ -43,7 +43,7 @@ impl Engine {
         while let Some((group, _)) = self.shared.sweeps.pop_front() {
             let Some(position) = self.position(group) else { continue };
             self.mark_dirty(position);
-            self.guard_with_room(position, |group, shared| group.sweep(shared, now));
+            self.guard_routine_with_room(position, |group, shared| group.sweep(shared, now));
             if !self.shared.scheduler.budget().spend(1) {
                 self.sweep_pause = Some((position, now.saturating_add(PAUSE_MAX)));
                 break;

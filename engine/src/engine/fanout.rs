@@ -62,7 +62,7 @@ impl Engine {
         for rank in 0..self.shared.fanout.batch().len() {
             let position = self.shared.fanout.batch()[rank];
             self.mark_dirty(position);
-            self.guard(position, |group, shared| group.send_backlog_to(shared, now, node));
+            self.guard_routine(position, |group, shared| group.send_backlog_to(shared, now, node));
         }
         Some(Outputs::new(&mut self.shared.outputs, &self.groups, &self.shared.pool))
     }
@@ -80,7 +80,7 @@ impl Engine {
         self.shared.fanout.begin_batch(now);
         let answered_by = now.saturating_add(self.shared.settings.probe_after);
         while let Some(position) = self.shared.fanout.pop() {
-            match self.guard(position, |group, shared| group.release_backlog(shared, now)) {
+            match self.guard_routine(position, |group, shared| group.release_backlog(shared, now)) {
                 Some(Released::Entries) => self.alarms.set_no_later(position, answered_by),
                 Some(Released::Notices) => {}
                 Some(Released::Later) | None => self.mark_dirty(position),

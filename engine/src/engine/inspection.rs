@@ -64,6 +64,7 @@ impl Engine {
             notices: _,
             fanout: _,
             scheduler: _,
+            applying: _,
             sweeps,
             garbage: _,
             memory: _,

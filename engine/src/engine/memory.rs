@@ -91,7 +91,7 @@ impl Engine {
         let Compaction { done, position, relocation, .. } = compaction;
         relocation.select(PASSES[*done % PASSES.len()], *done + *done / PASSES.len());
         while *position < self.groups.len()
-            && self.guard(*position, |group, shared| group.relocate(relocation, shared.scheduler.budget()))
+            && self.guard_routine(*position, |group, shared| group.relocate(relocation, shared.scheduler.budget()))
                 != Some(false)
         {
             relocation.rewind();

@@ -24,7 +24,8 @@ impl Engine {
     /// `None` if this incarnation is not known to be a member of the group, or its state is corrupt.
     pub fn poll(&self, group: GroupId, key: &[u8], answer: &mut AnswerSink<'_>) -> Option<EntryId> {
         let group = &self.groups[self.position(group)?];
-        group.is_sound_member(self.shared.me).then(|| group.peek(&Command::new(Op::Get, key), answer))
+        (group.is_sound_member(self.shared.me) && !group.is_mid_entry())
+            .then(|| group.peek(&Command::new(Op::Get, key), answer))
     }
 
     /// Takes the outcomes counted since the last call.

@@ -26,7 +26,7 @@ impl Engine {
     pub(crate) fn try_attach_read(&mut self, now: Instant, request: &Request<'_>, command: &Command<'_>) -> bool {
         let Some(position) = self.position(request.group) else { return false };
         let attach = |group: &mut Group, shared: &mut Shared| group.try_attach_read(shared, now, request, command);
-        let is_attached = self.guard_for(Trigger::Request, position, attach) == Some(true);
+        let is_attached = self.guard_routine_for(Trigger::Request, position, attach) == Some(true);
         if is_attached {
             self.meter.record(position, || command.key);
             self.mark_dirty(position);
@@ -50,11 +50,11 @@ impl Engine {
         answer: &mut Vec<u8>,
     ) -> Option<EntryId> {
         let position = self.position(group)?;
-        if self.guard(position, |group, shared| group.catch_up(shared, index))? {
+        if self.guard_routine(position, |group, shared| group.catch_up(shared, index))? {
             self.mark_dirty(position);
         }
         let (mut id, len) = (None, answer.len());
-        let read = self.guard_for(Trigger::Request, position, |group, shared| {
+        let read = self.guard_routine_for(Trigger::Request, position, |group, shared| {
             poison::check("panic:request", || command.routing_key());
             if group.misses(shared, command) {
                 return;

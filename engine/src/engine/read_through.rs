@@ -16,6 +16,7 @@ impl Engine {
     /// have the same setting.
     #[doc(hidden)]
     pub fn set_read_through(&mut self, is_read_through: impl Fn(&[u8]) -> bool + Send + Sync + 'static) {
+        self.keep_entries_whole();
         self.shared.read_through.enable(Box::new(is_read_through));
     }
 

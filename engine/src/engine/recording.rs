@@ -1,14 +1,13 @@
 //! The access to groups that a write-ahead log's recorder needs. Groups are identified by position.
 
 use super::Engine;
-use crate::base::time::Instant;
 use crate::group::output::Withheld;
 use crate::group::{Group, Shared};
 
 impl Engine {
     /// Starts tracking the groups that change. Followers stop deferring, as no acknowledgement is urgent any more.
     pub(crate) fn begin_recording(&mut self) {
-        self.resume_applying(Instant(u64::MAX));
+        self.resume_deferred();
         (self.deferred, self.turned) = (None, Some((0..self.groups.len()).collect()));
     }
 

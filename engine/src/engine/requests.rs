@@ -15,8 +15,17 @@ impl Engine {
             return self.shared.outputs.reply(request.token, Ended::Refused(refusal));
         };
         self.meter.record(position, || Command::key_in(request.command).unwrap_or_default());
+        if self.groups[position].is_held_up() {
+            return self.hold_up(now, position, request);
+        }
+        self.submit_request(now, position, request);
+    }
+
+    /// Passes on a request while no leader of the group is in the middle of an entry.
+    #[inline(always)]
+    pub(super) fn submit_request(&mut self, now: Instant, position: usize, request: &Request<'_>) {
         loop {
-            let submitted = self.guard_for(Trigger::Request, position, |group, shared| {
+            let submitted = self.guard_routine_for(Trigger::Request, position, |group, shared| {
                 poison::check("panic:request", || Command::key_in(request.command).unwrap_or_default());
                 // A refusal stays inside: copying so large a result would wait for the stores to the log.
                 let submitted = group.submit(shared, now, request);

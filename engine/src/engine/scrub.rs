@@ -125,7 +125,7 @@ impl Engine {
         while self.scrub.budget > 0 {
             let (position, granted) = (self.scrub.position, self.scrub.budget.min(RUN_KEYS));
             let mut left = granted;
-            let scrubbed = self.guard(position, |group, shared| group.scrub(shared, &mut left));
+            let scrubbed = self.guard_routine(position, |group, shared| group.scrub(shared, &mut left));
             self.scrub.budget -= granted - left;
             let mut steps = usize::try_from(granted - left).unwrap_or(0).max(1);
             if scrubbed != Some(Scrubbed::Partly) {

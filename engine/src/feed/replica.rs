@@ -65,13 +65,17 @@ impl Replica<'_> {
         let (mut values, mut events, mut bytes) = (Values::new(engine, table, group, shown), Vec::new(), 0);
         let (mut withheld, mut lacks_state) = (None, false);
         let progress = engine.read_changes(group, (&wanted, Scope::All), |id, change| {
-            if self.is_full(events.len(), bytes) || lacks_state {
+            if withheld.is_some() || self.is_full(events.len(), bytes) || lacks_state {
                 withheld.get_or_insert(id);
-            } else if let Ok(event) = self.event(id, change, &mut values) {
-                bytes += event.len_bytes();
-                events.push(event);
-            } else {
-                lacks_state = true;
+                return;
+            }
+            match self.event(id, change, &mut values) {
+                Ok(event) => {
+                    bytes += event.len_bytes();
+                    events.push(event);
+                }
+                Err(NoState::MidEntry) => withheld = Some(id),
+                Err(NoState::Gone) => lacks_state = true,
             }
         })?;
         let before = |id: ChangeId| if planted::is(planted::FEED_SKIPS_AN_EVENT) { id } else { id.previous() };
@@ -114,6 +118,10 @@ impl Replica<'_> {
 
     fn keys(&self, from: &WalkPosition) -> Result<Page, Untold> {
         let Self { engine, group, query, .. } = *self;
+        if let Some(applied) = engine.applied(group).filter(|_| engine.is_mid_entry(group)) {
+            let outcome = Outcome::Keys { applied: applied.index, next: Some(from.clone()) };
+            return Ok(Page { events: Vec::new(), outcome });
+        }
         let absent = if engine.has_group(group) { Untold::Copying { group } } else { Untold::NotHere { group } };
         let (keys, applied) =
             engine.applied_keys(group).filter(|(keys, _)| keys.slots().contains(from.slot())).ok_or(absent)?;
@@ -147,8 +155,8 @@ impl Replica<'_> {
     }
 
     fn check_applied(&self, index: LogIndex) -> Result<(), Untold> {
-        match self.engine.applied_keys(self.group) {
-            Some((_, applied)) if applied < index => {
+        match self.engine.applied(self.group).map(|applied| applied.index) {
+            Some(applied) if applied < index => {
                 Err(Untold::Ahead { group: self.group, after: ChangeId { index, rest: 0 }, applied })
             }
             Some(_) | None => Ok(()),
@@ -161,7 +169,7 @@ impl Replica<'_> {
         let Position { place, shown } = query.position;
         let seen = Shown::Through(place.id().index).max(if shown == Shown::Unknown { Shown::Nothing } else { shown });
         // A leader may report less than it has applied.
-        let is_behind = engine.applied_keys(group).is_some_and(|(_, applied)| Shown::Through(applied) < seen);
+        let is_behind = engine.applied(group).is_some_and(|applied| Shown::Through(applied.index) < seen);
         engine.successors_of(group).is_some() || (engine.serves(group).is_some() && engine.hears(group) && is_behind)
     }
 

@@ -24,12 +24,18 @@ pub(super) struct Values<'a> {
     shown: Shown,
 }
 
-/// A retired group's keys belong to a successor that this node does not hold.
-pub(super) struct NoState;
+/// Why a value cannot be read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum NoState {
+    /// A retired group's keys belong to a successor that this node does not hold.
+    Gone,
+    /// An entry is half applied.
+    MidEntry,
+}
 
 impl<'a> Values<'a> {
     pub(super) fn new(engine: &'a Engine, table: &'a RoutingTable, group: GroupId, shown: Shown) -> Self {
-        let current = engine.applied_keys(group).map(|(_, applied)| Shown::Through(applied));
+        let current = engine.applied(group).map(|applied| Shown::Through(applied.index));
         Self { engine, table, group, shown: current.filter(|_| shown == Shown::Unknown).unwrap_or(shown) }
     }
 
@@ -61,9 +67,13 @@ impl<'a> Values<'a> {
         field: Option<&[u8]>,
         member: Option<&[u8]>,
     ) -> Result<Option<Cow<'a, [u8]>>, NoState> {
+        let owner = self.table.group_of(slot_of(key));
+        if self.engine.is_mid_entry(self.group) || self.engine.is_mid_entry(owner) {
+            return Err(NoState::MidEntry);
+        }
         let (keys, shown) = match self.engine.applied_keys(self.group) {
             Some((keys, applied)) => (keys, Shown::Through(applied)),
-            None => (self.engine.applied_keys(self.table.group_of(slot_of(key))).ok_or(NoState)?.0, Shown::Unknown),
+            None => (self.engine.applied_keys(owner).ok_or(NoState::Gone)?.0, Shown::Unknown),
         };
         self.shown = self.shown.max(shown);
         Ok(keys.item(key).and_then(|item| match (item.value(), field) {

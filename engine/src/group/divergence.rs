@@ -103,7 +103,7 @@ pub(super) enum Dispute {
 impl Group {
     /// Continues scanning the state for corruption.
     pub(crate) fn scrub(&mut self, shared: &mut Shared, budget: &mut i64) -> Scrubbed {
-        if self.diverged.is_some() {
+        if self.diverged.is_some() || self.is_mid_entry() {
             return Scrubbed::Whole;
         }
         self.replica.is_changing = true;
@@ -147,6 +147,8 @@ impl Group {
 
     /// Takes this replica out of service.
     pub(super) fn take_out(&mut self, shared: &mut Shared, condition: Condition, window: Window) {
+        // A state that is mid-entry is never taken out as intact.
+        self.replica.state.abandon_entry();
         if let Some(diverged) = &mut self.diverged {
             diverged.condition = diverged.condition.max(condition);
             return;

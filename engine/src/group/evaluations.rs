@@ -14,6 +14,7 @@ impl Group {
 
     pub(crate) fn has_ready_evaluation(&self) -> bool {
         matches!(&self.role, Role::Leader(leader) if leader.evaluations.is_ready(self.replica.applied.index))
+            && !self.is_mid_entry()
     }
 
     pub(crate) fn has_long_evaluation(&self) -> bool {

@@ -46,7 +46,7 @@ impl Group {
     }
 
     pub(crate) fn evicted_count(&self) -> u64 {
-        self.replica.state.keys().evicted_count()
+        self.replica.state.keys_in_progress().evicted_count()
     }
 
     /// Whether it leads, and has appended evictions that are not applied.

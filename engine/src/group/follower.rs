@@ -69,6 +69,8 @@ struct OwedAck {
     /// Whether it covers uncommitted entries, so that a client may be waiting. Otherwise it is sent after applying, to carry
     /// the latest digest.
     is_urgent: bool,
+    /// Whether it was sent before, and is owed only for that digest.
+    is_repeat: bool,
 }
 
 /// Snapshots.
@@ -168,17 +170,22 @@ impl Follower {
         self.ack.is_some_and(|ack| ack.is_urgent)
     }
 
+    /// Keeps a new acknowledgement from waiting for entries that are applied in later turns.
+    pub(super) fn hasten_ack(&mut self) {
+        self.ack.iter_mut().for_each(|ack| ack.is_urgent |= !ack.is_repeat);
+    }
+
     /// Sends what is owed: only what is urgent, or all of it.
     pub(super) fn flush_ack(&mut self, shared: &mut Shared, group: GroupId, replica: &Replica, is_all: bool) {
         if let Some(owed) = self.ack.take_if(|ack| ack.is_urgent || is_all) {
-            let OwedAck { to, epoch, stream, matched, sent, is_urgent: _ } = owed;
+            let OwedAck { to, epoch, stream, matched, sent, .. } = owed;
             // After a loss that it has not learned of, entries past `matched` may belong to another history.
             let state = Some(replica.digest_to_report()).filter(|note| note.applied <= matched).unwrap_or_default();
             let ack = Ack { stream, matched, sent, state };
             shared.outputs.small(to, group, epoch, SmallMessage::Ack(ack));
             // Acknowledge again after applying: no further append may come to collect the final digest.
             let owes_digest = !is_all && replica.applied.index < replica.commit && replica.commit == replica.log.last();
-            self.ack = owes_digest.then_some(OwedAck { is_urgent: false, ..owed });
+            self.ack = owes_digest.then_some(OwedAck { is_urgent: false, is_repeat: true, ..owed });
         }
     }
 
@@ -353,7 +360,7 @@ impl Group {
                 let before = follower.ack.filter(|ack| (ack.to, ack.epoch, ack.stream) == (from, epoch, stream));
                 let is_urgent = is_awaited(shared, append, matched) || before.is_some_and(|ack| ack.is_urgent);
                 let sent = append.sent;
-                follower.ack = Some(OwedAck { to: from, epoch, stream, matched, sent, is_urgent });
+                follower.ack = Some(OwedAck { to: from, epoch, stream, matched, sent, is_urgent, is_repeat: false });
                 self.advance_install(shared, from, stream);
             }
             Extended::Mismatch(hint) => {

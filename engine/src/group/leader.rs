@@ -25,6 +25,7 @@ mod emissions;
 pub(super) mod evaluations;
 mod eviction;
 pub(super) mod expiry;
+mod held_up;
 mod instance_repair;
 pub(super) mod lazy;
 pub(super) mod lease_demand;
@@ -70,6 +71,7 @@ use super::{Leading, Shared};
 use emissions::Emissions;
 use evaluations::Evaluations;
 use expiry::Expiry;
+use held_up::HeldUp;
 use lazy::{Backlog, Turn};
 use lease_demand::LeaseDemand;
 use outages::Outages;
@@ -91,6 +93,8 @@ use append::Uncommitted;
 pub(super) struct Leader {
     pub(super) peers: Vec<Peer>,
     pub(super) status: Status,
+    /// Set from the start of a long entry until the requests that have arrived since are submitted.
+    held_up: Option<Box<HeldUp>>,
     pub(super) waiting: WaitingList,
     /// Wait queues for leases and blocking reads.
     pub(super) wait_queues: LazyBox<WaitQueues>,
@@ -200,6 +204,7 @@ impl Leader {
             broadcast: Broadcast::after(if let Status::Adopted { view, .. } = status { view } else { LogIndex(0) }),
             peers: Vec::new(),
             status,
+            held_up: None,
             waiting: WaitingList::default(),
             wait_queues: LazyBox::default(),
             quorums: LazyBox::default(),

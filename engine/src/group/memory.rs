@@ -184,7 +184,7 @@ impl Leading<'_> {
 impl Group {
     /// Walks through the keys for as long as the budget lasts; returns whether it has reached their end.
     pub(crate) fn relocate(&mut self, relocation: &mut Relocation, budget: &mut Budget) -> bool {
-        if self.diverged.is_some() || self.is_retired() {
+        if self.diverged.is_some() || self.is_retired() || self.is_mid_entry() {
             return true;
         }
         self.replica.is_changing = true;

@@ -156,9 +156,11 @@ impl Group {
     /// Returns the condition of the state after a panic.
     fn assess(&mut self) -> Condition {
         let before = self.diverged.as_ref().map_or(Condition::Intact, |diverged| diverged.condition);
-        if !self.replica.is_changing {
+        if !self.replica.is_changing && !self.is_mid_entry() {
             return before;
         }
+        self.replica.is_changing = true;
+        self.replica.state.abandon_entry();
         self.replica.forget_unapplied_commits();
         before.max(Condition::Torn)
     }

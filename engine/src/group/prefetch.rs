@@ -61,7 +61,7 @@ impl Group {
         if log.last() == commit.next()
             && let Some(entry) = log.entry(pool, log.last())
         {
-            Command::key_in(entry.body()).inspect(|key| state.keys().load_key(entry.slot(), key));
+            Command::key_in(entry.body()).inspect(|key| state.keys_in_progress().load_key(entry.slot(), key));
         }
     }
 
@@ -92,7 +92,7 @@ impl Group {
                         self.replica.state.prefetch_senders();
                     }
                     if Command::has_ttl_in(entry.body()) {
-                        keys.expect_deadline(self.replica.state.keys(), entry.slot());
+                        keys.expect_deadline(self.replica.state.keys_in_progress(), entry.slot());
                     }
                     Command::key_in(entry.body()).inspect(|key| self.prefetch_key(entry.slot(), key, keys));
                     if entry.body().first() == Some(&(Op::Machine as u8)) {
@@ -125,6 +125,6 @@ impl Group {
 
     #[inline]
     pub(crate) fn prefetch_key<'a>(&'a self, slot: Slot, key: &[u8], keys: &mut KeyPrefetcher<'a>) {
-        keys.push(self.replica.state.keys(), slot, key);
+        keys.push(self.replica.state.keys_in_progress(), slot, key);
     }
 }

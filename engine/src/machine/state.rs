@@ -12,12 +12,14 @@
 
 mod access;
 mod clock;
+mod continuation;
 mod evaluation;
 mod order;
 mod output;
 mod parts;
 mod pins;
 mod receipts;
+mod unfinished;
 mod watches;
 
 use core::any::Any;
@@ -56,6 +58,7 @@ use crate::base::slots::{SlotRange, slot_of};
 use crate::base::time::{LogTime, earlier};
 use crate::util::lazy_box::LazyBox;
 use crate::util::sync::lines::{LineReader, LineWriter};
+use unfinished::Keys;
 use watches::WatchedKeys;
 
 pub use super::module::News;
@@ -79,7 +82,7 @@ pub(crate) struct Application<'a> {
 /// The state machine of one replica: the group's keys and all its other records.
 #[derive(Debug)]
 pub struct State {
-    kv: Kv,
+    kv: Keys,
     key_clock: KeyClock,
     leases: Leases,
     requests: Requests,
@@ -117,7 +120,7 @@ impl State {
 
     fn with_keys(kv: Kv) -> Self {
         Self {
-            kv,
+            kv: Keys::new(kv),
             key_clock: KeyClock::default(),
             leases: Leases::default(),
             requests: Requests::default(),
@@ -163,11 +166,12 @@ impl State {
     /// Returns how many keys there are.
     #[must_use]
     pub fn key_count(&self) -> usize {
-        self.kv.key_count()
+        let before = self.kv.stats_before_entry().and_then(|stats| usize::try_from(stats.keys).ok());
+        before.unwrap_or(self.kv.in_progress().key_count())
     }
 
     pub(crate) fn key_stats(&self, time: LogTime) -> super::keys::stats::KeyStats {
-        self.kv.stats(self.key_clock.key_time(time))
+        self.kv.stats_before_entry().unwrap_or_else(|| self.kv.stats(self.key_clock.key_time(time)))
     }
 
     /// Returns the bytes counted against the limit on memory.
@@ -175,14 +179,14 @@ impl State {
     pub fn used_bytes(&self) -> usize {
         let Self { kv, leases: Leases { table, staged, .. }, requests: Requests { answered, sources }, .. } = self;
         let records = [table.used_bytes(), staged.used_bytes(), self.proposed.used_bytes(), sources.used_bytes()];
-        let others = [kv.used_bytes(), answered.used_bytes(), self.modules.totals().used_bytes];
+        let others = [kv.in_progress().used_bytes(), answered.used_bytes(), self.modules.totals().used_bytes];
         records.into_iter().chain(others).sum()
     }
 
     /// Returns the slots it is the state of.
     #[must_use]
     pub fn slots(&self) -> SlotRange {
-        self.kv.slots()
+        self.kv.in_progress().slots()
     }
 
     /// Returns the number of held leases.
@@ -196,7 +200,7 @@ impl State {
     #[inline]
     pub fn next_deadline(&self) -> Option<LogTime> {
         let of_records = earlier(self.leases.table.next_due(), self.requests.answered.next_due());
-        let of_keys = self.kv.next_deadline().map(|deadline| self.key_clock.log_time(deadline));
+        let of_keys = self.kv.in_progress().next_deadline().map(|deadline| self.key_clock.log_time(deadline));
         earlier(earlier(of_keys, self.modules.totals().next_due), of_records)
     }
 
@@ -207,7 +211,7 @@ impl State {
         if self.lease_count() + self.modules.totals().running > 0 {
             return Some(Duration::from_millis(100));
         }
-        self.kv.next_deadline().map(|_| Duration::from_secs(1))
+        self.kv.in_progress().next_deadline().map(|_| Duration::from_secs(1))
     }
 
     /// Looks at up to `max` leases and as many of all else that are due at `time`, and calls `end` with slot and command for each whose
@@ -251,11 +255,12 @@ impl State {
     /// Returns what the last flush has left to free.
     #[inline]
     pub(crate) fn garbage_mut(&mut self) -> &mut Garbage {
-        self.kv.garbage_mut()
+        self.kv.in_progress_mut().garbage_mut()
     }
 
     /// Drops the state, except for what takes long to free.
     pub(crate) fn into_garbage(mut self) -> Garbage {
+        self.abandon_entry();
         self.kv.discard_incoming();
         let mut garbage = core::mem::take(self.kv.garbage_mut());
         self.modules.edit(|states| states.iter_mut().for_each(|state| state.discard(&mut garbage)));
@@ -348,7 +353,9 @@ impl State {
         command: &Command<'_>,
         answer: &mut AnswerSink<'_>,
     ) {
-        if self.modules.totals().has_watches {
+        if self.is_mid_entry() {
+            return self.end_entry(At { id, slot, time }, command, answer);
+        } else if self.modules.totals().has_watches {
             return self.apply_watched(At { id, slot, time }, command, answer);
         }
         self.apply_at(At { id, slot, time }, command, answer);
@@ -577,7 +584,7 @@ impl State {
 
     /// Whether it is not being filled from a snapshot just now.
     pub(crate) fn is_whole(&self) -> bool {
-        matches!(self.kv.coverage(), Coverage::All)
+        matches!(self.kv.in_progress().coverage(), Coverage::All)
     }
 
     /// Returns the string or hash under `key`; see [`Stored`].
@@ -722,7 +729,7 @@ impl State {
     /// Whether each key is what it was written to be.
     #[cfg(feature = "testing")]
     pub(crate) fn is_sound(&self) -> bool {
-        self.kv.is_sound()
+        self.is_mid_entry() || self.kv.is_sound()
     }
 
     /// Recomputes what is kept incrementally and compares (I1).
@@ -730,7 +737,9 @@ impl State {
     /// # Panics
     /// If something does not hold.
     pub fn check(&self) {
-        self.kv.check();
+        if !self.is_mid_entry() {
+            self.kv.check();
+        }
         self.tables().iter().for_each(|table| table.check());
     }
 }
@@ -738,7 +747,7 @@ impl State {
 impl Hash for State {
     fn hash<H: Hasher>(&self, state: &mut H) {
         let Self { kv, leases, requests, proposed, modules, hosted, .. } = self;
-        (kv, leases, requests, proposed, modules, hosted.digest()).hash(state);
+        (&**kv, leases, requests, proposed, modules, hosted.digest()).hash(state);
         self.key_clock.hash(state);
     }
 }

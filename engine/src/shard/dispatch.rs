@@ -436,6 +436,7 @@ impl<O: Copy> Shard<O> {
     fn query_replica(&mut self, host: &mut impl Host<O>, requester: Requester<O>, task: &Task<'_>) {
         let (group, node) = (task.group, NodeId(u16::try_from(task.command.number).unwrap_or_default()));
         self.scratch.clear();
+        self.engine.finish_entry(group);
         let read = if polls::is_query(&task.command) {
             self.engine
                 .poll(group, task.command.key, &mut AnswerSink::into(&mut self.scratch))

@@ -21,6 +21,7 @@ mod watches;
 use core::ops::ControlFlow;
 
 use crate::base::ids::{EntryId, LogIndex, Slot};
+use crate::base::scheduler::Budget;
 use crate::base::slots::SlotRange;
 use crate::base::time::{LogTime, nanos};
 use crate::base::{planted, poison};
@@ -48,6 +49,26 @@ const LOOKED_AT_MAX: u64 = 256;
 
 /// A group with fewer slots is one of so many that nothing stays cached between an append and its commit.
 const CACHED_SLOTS_MIN: usize = 128;
+
+/// An entry takes a step, and one more for so many bytes.
+const BYTES_PER_STEP: usize = 256;
+
+/// How much may be applied in one go. One entry always may, unless it is long.
+pub(crate) struct Stint<'a> {
+    pub(crate) budget: &'a mut Budget,
+    /// An entry of more steps is long, if it can be applied in slices.
+    pub(crate) entry_steps_max: Option<usize>,
+}
+
+/// Why applying has stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stop {
+    /// No entry is left.
+    Done,
+    Spent,
+    /// The next entry is for [`Replica::advance_entry`].
+    LongEntry,
+}
 
 /// One copy of a group. Appending touches the fields through the start of `notes`, and applying all.
 #[derive(Debug, Hash)]
@@ -215,7 +236,7 @@ impl Replica {
     #[inline(always)]
     pub(crate) fn prefetch_table(&self, slot: Slot) {
         if self.slots.len() >= CACHED_SLOTS_MIN {
-            self.state.keys().prefetch_table(slot);
+            self.state.keys_in_progress().prefetch_table(slot);
         }
     }
 
@@ -238,26 +259,33 @@ impl Replica {
         }
     }
 
-    /// Applies the committed entries through `through` that are not applied yet, in order: `apply` is given each of them
-    /// with the state.
+    /// Applies the entries through `through` that are not applied yet, in order: `apply` is given each of them with the state.
+    /// A write quorum must hold them, and the commit index follows. An entry that is in hand is finished whatever the budget.
     ///
     /// Cost: nothing for each entry beside `apply` and reading its header.
     pub(crate) fn apply_through(
         &mut self,
         pool: &Pool,
         through: LogIndex,
+        stint: Stint<'_>,
         mut apply: impl FnMut(&mut State, &Entry<'_>),
-    ) {
-        let (first, through) = (self.applied.index.next(), through.min(self.commit));
+    ) -> Stop {
+        let (first, mut stop) = (self.applied.index.next(), Stop::Done);
         if first > through {
-            return;
+            return stop;
         }
         self.is_changing = true;
         self.state.forget_news();
-        for slice in self.log.slices(pool, first..=through, usize::MAX) {
+        'slices: for slice in self.log.slices(pool, first..=through, usize::MAX) {
             let mut entries = StoredEntries::new(slice);
             while let Some(entry) = entries.next() {
-                entries.next_slot().inspect(|slot| self.state.keys().prefetch_table(*slot));
+                if entry.body().first() == Some(&(Op::Machine as u8))
+                    && stint.entry_steps_max.is_some_and(|steps_max| is_long(&self.state, &entry, steps_max))
+                {
+                    stop = Stop::LongEntry;
+                    break 'slices;
+                }
+                entries.next_slot().inspect(|slot| self.state.keys_in_progress().prefetch_table(*slot));
                 debug_assert_eq!(entry.id().index, self.applied.index.next(), "entries follow each other");
                 let before = self.state.change_count();
                 apply(&mut self.state, &entry);
@@ -272,6 +300,10 @@ impl Replica {
                 }
                 (self.applied, self.time) = (entry.id(), entry.time());
                 self.notes.note(self.applied.index, self.state.digest());
+                if !stint.budget.spend(1 + entry.body().len() / BYTES_PER_STEP) && self.applied.index < through {
+                    stop = Stop::Spent;
+                    break 'slices;
+                }
             }
         }
         if let Some(publications) = self.state.publications_mut() {
@@ -282,6 +314,23 @@ impl Replica {
             self.effects.forget_through(self.applied.index);
         }
         self.is_changing = false;
+        self.advance_commit(self.applied.index);
+        stop
+    }
+
+    /// Begins or continues the next entry, which is long. Returns whether [`Replica::apply_through`] can end it quickly, as it then must.
+    pub(crate) fn advance_entry(&mut self, pool: &Pool, stint: Stint<'_>) -> bool {
+        let entry = self.log.entry(pool, self.applied.index.next()).expect("it is not applied, so it is in the log");
+        let command = Command::decode(entry.body()).expect("entries hold checked commands");
+        self.is_changing = true;
+        let is_ready = self.state.advance(
+            (entry.id(), entry.slot(), entry.time()),
+            &command,
+            stint.entry_steps_max.unwrap_or(0),
+            stint.budget,
+        );
+        self.is_changing = false;
+        is_ready
     }
 
     /// Lowers the commit index to what is applied. The entries stay, and the next leader commits them again.
@@ -319,9 +368,11 @@ impl Replica {
         core::mem::swap(self.state.renewals_mut(), before.state.renewals_mut());
     }
 
-    /// As [`Replica::apply_through`], answering no one.
+    /// Applies the committed entries through `through`, and answers no one.
     pub(crate) fn apply_silently(&mut self, pool: &Pool, through: LogIndex) {
-        self.apply_through(pool, through, |state, entry| apply(state, entry, &mut AnswerSink::discard()));
+        let (mut budget, through) = (Budget::UNLIMITED, through.min(self.commit));
+        let stint = Stint { budget: &mut budget, entry_steps_max: None };
+        self.apply_through(pool, through, stint, |state, entry| apply(state, entry, &mut AnswerSink::discard()));
     }
 
     /// Has the entries that are not committed be born anew.
@@ -429,6 +480,13 @@ pub(crate) fn apply(state: &mut State, entry: &Entry<'_>, answer: &mut AnswerSin
             poison::check("panic:apply", || command.routing_key());
         }
     }
+}
+
+#[inline(never)]
+fn is_long(state: &State, entry: &Entry<'_>, steps_max: usize) -> bool {
+    !state.is_mid_entry()
+        && entry.kind() == EntryKind::Command
+        && Command::decode(entry.body()).is_ok_and(|command| state.is_long(entry.slot(), &command, steps_max))
 }
 
 /// Whether the entries of an append are what [`Append::entries`] promises, but for their checksums.

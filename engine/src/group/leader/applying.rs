@@ -14,14 +14,14 @@ use crate::machine::command::Command;
 use crate::machine::extension::transaction;
 use crate::machine::state::State;
 use crate::protocol::entry::Entry;
-use crate::storage::replica::apply;
+use crate::storage::replica::{Stop, apply};
 
 use super::read_through::Rank;
 use super::{Leader, Status};
 use crate::group::output::OutputQueue;
 use crate::group::reads::readers::HeldAnswer;
 use crate::group::waiting::{SharedWaiting, WaitingList};
-use crate::group::{Leading, Level, Shared};
+use crate::group::{Allowance, Leading, Level, Shared};
 
 /// Bytes of answers after which the reads that waited together wait for the next turn.
 pub(in crate::group) const ANSWER_BYTES_PER_TURN: usize = 1 << 20;
@@ -29,36 +29,71 @@ pub(in crate::group) const ANSWER_BYTES_PER_TURN: usize = 1 << 20;
 pub(in crate::group) const BRIEF_BYTES_MAX: usize = 4096;
 
 impl Leading<'_> {
-    /// Applies committed entries, and answers waiting reads between them, so that a pipelined read sees the state at
-    /// its position in the pipeline.
-    pub(in crate::group) fn apply_in_order(&mut self, shared: &mut Shared, now: Instant) {
+    /// Applies the entries through `through`, as far as the allowance goes. It answers waiting reads between them, so that a
+    /// pipelined read sees the state at its position in the pipeline.
+    pub(super) fn apply_in_order(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        through: LogIndex,
+        allowance: Allowance,
+    ) {
         // Reads must see all writes acknowledged by earlier leaders, which precede this epoch's first entry.
-        let is_first = |view: LogIndex| self.replica.applied.index < view;
-        if matches!(self.leader.status, Status::Serving { view } if is_first(view)) {
-            return self.apply(shared, now, self.replica.commit);
+        let is_first = matches!(self.leader.status, Status::Serving { view } if self.replica.applied.index < view);
+        if self.replica.state.is_mid_entry() && !self.apply(shared, now, self.replica.applied.index.next(), allowance) {
+            return;
         }
-        while self.leader.waiting.has_reads() {
+        while !is_first && self.leader.waiting.has_reads() {
             self.serve_reads(shared, now);
             if self.leader.waiting.reads().is_first_ready(self.replica.applied.index) {
                 // No lease, or the turn's answer budget is spent. The remaining reads will see a later state.
                 break;
             }
             let next = self.leader.waiting.reads().next_after(self.replica.applied.index);
-            let Some(next) = next.filter(|next| *next < self.replica.commit) else { break };
-            self.apply(shared, now, next);
+            let Some(next) = next.filter(|next| *next < through) else { break };
+            if !self.apply(shared, now, next, allowance)
+                || (shared.applying.limits(allowance) && shared.scheduler.budget().is_spent())
+            {
+                return;
+            }
         }
-        self.apply(shared, now, self.replica.commit);
+        self.apply(shared, now, through, allowance);
     }
 
-    /// Applies committed entries up to `through`, and answers their waiters.
-    fn apply(&mut self, shared: &mut Shared, now: Instant, through: LogIndex) {
+    /// Applies the entries through `through`, which a write quorum holds, and answers their waiters. Returns `false` if the
+    /// allowance has ended first.
+    #[inline]
+    pub(in crate::group) fn apply(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        through: LogIndex,
+        allowance: Allowance,
+    ) -> bool {
+        let mut is_long = self.replica.state.is_mid_entry();
+        while !is_long || shared.advance_long_entry(self.replica, allowance) {
+            match self.apply_short(shared, now, through, allowance) {
+                Stop::Done => return true,
+                Stop::Spent => return false,
+                Stop::LongEntry => is_long = true,
+            }
+        }
+        if self.replica.state.is_mid_entry() {
+            self.leader.held_up.get_or_insert_default();
+        }
+        false
+    }
+
+    /// The same, up to a long entry.
+    fn apply_short(&mut self, shared: &mut Shared, now: Instant, through: LogIndex, allowance: Allowance) -> Stop {
         let (used_before, first) = (self.replica.state.used_bytes(), self.replica.applied.index.next());
         let Leader { waiting, wait_queues, uncommitted, coherence, quorums, .. } = &mut *self.leader;
         let answer_bytes_max = shared.settings.answer_bytes_max;
         let has_readers = !self.readers.is_empty();
         let group = self.config.group;
-        let Shared { pool, outputs, waiting: shared_waiting, used_bytes, reserved_bytes, .. } = &mut *shared;
-        self.replica.apply_through(pool, through, |state, entry| {
+        let Shared { pool, outputs, waiting: shared_waiting, used_bytes, reserved_bytes, applying, scheduler, .. } =
+            &mut *shared;
+        let stop = self.replica.apply_through(pool, through, applying.stint(scheduler, allowance), |state, entry| {
             if !planted::is(planted::router::ATTACHED_READ_OVERTAKEN) {
                 answer_attached(waiting, shared_waiting, (state, entry.id().index), outputs, answer_bytes_max);
             }
@@ -109,12 +144,16 @@ impl Leading<'_> {
         }
         self.wake_notified(shared, now);
         self.wake_changed(shared, now, first);
+        stop
     }
 
     /// Answers the reads that may be answered now: all under a lease, and otherwise those that arrived before its end.
     pub(in crate::group) fn serve_reads(&mut self, shared: &mut Shared, now: Instant) {
         self.leader.has_ready_reads = false;
-        if !self.leader.waiting.has_reads() || !self.leader.may_read(self.replica.commit) {
+        if !self.leader.waiting.has_reads()
+            || !self.leader.may_read(self.replica.commit)
+            || self.replica.state.is_mid_entry()
+        {
             return;
         }
         let lease_end = self.leader.lease_end(self.config, &shared.settings, now);

@@ -1,4 +1,7 @@
 //! The commit rule: an entry is committed once W members hold it and the first entry of the leader's epoch.
+//!
+//! The leader's commit index passes such an entry only as it is applied. To all others, a leader that applies in slices is one whose
+//! acknowledgements are late.
 
 use super::{Status, Synced};
 use crate::base::ids::LogIndex;
@@ -6,7 +9,7 @@ use crate::base::planted::{self, rule};
 use crate::base::time::Instant;
 use crate::group::output::Event;
 use crate::group::replication::founding::view_quorum;
-use crate::group::{Leading, Shared};
+use crate::group::{Allowance, Leading, Shared};
 use crate::protocol::quorum::nth_largest;
 
 impl Leading<'_> {
@@ -30,8 +33,22 @@ impl Leading<'_> {
         }
     }
 
-    /// Commits what W replicas hold, applies it and answers its waiters.
+    /// Commits what W replicas hold, applies it and answers its waiters. What the turn has no time for is left to the job.
+    #[inline]
     pub(in crate::group) fn advance_commit(&mut self, shared: &mut Shared, now: Instant) {
+        self.commit_within(shared, now, Allowance::Turn);
+    }
+
+    /// Takes the leader's part of the job's slice.
+    pub(in crate::group) fn resume_applying(&mut self, shared: &mut Shared, now: Instant) {
+        // A member that held the entry in hand may have been lost since.
+        if self.replica.state.is_mid_entry() && !self.apply(shared, now, self.replica.commit.next(), Allowance::Job) {
+            return;
+        }
+        self.commit_within(shared, now, Allowance::Job);
+    }
+
+    fn commit_within(&mut self, shared: &mut Shared, now: Instant, allowance: Allowance) {
         let write_quorum = self.config.write_quorum;
         // Entries of older epochs commit only through this epoch's VIEW, its first entry.
         let (view, quorum) = match self.leader.status {
@@ -47,7 +64,12 @@ impl Leading<'_> {
         if held <= before || held < view {
             return;
         }
-        self.replica.advance_commit(held);
+        // An epoch begins and ends with all that is held.
+        let is_steady = before >= view && self.leader.change.is_none() && !self.leader.is_closing;
+        let allowance = if is_steady { allowance } else { Allowance::Whole };
+        if !shared.applying.limits(allowance) {
+            self.replica.advance_commit(held);
+        }
         if let Status::Proposing { .. } = self.leader.status {
             self.leader.status = Status::Serving { view };
         }
@@ -56,6 +78,9 @@ impl Leading<'_> {
             shared.outputs.notify(Event::Serving { group, epoch });
             shared.read_through.add_group(group);
         }
-        self.apply_in_order(shared, now);
+        self.apply_in_order(shared, now, held, allowance);
+        if self.replica.commit < held {
+            shared.applying.push_urgent(self.config.group);
+        }
     }
 }

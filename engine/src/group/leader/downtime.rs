@@ -63,7 +63,8 @@ impl Leading<'_> {
     #[inline]
     pub(in crate::group) fn anchor_key_clock(&mut self, shared: &mut Shared, now: Instant) {
         let clock = self.key_clock();
-        let has_deadlines = || self.replica.state.keys().next_deadline().or(self.leader.expiry.earliest()).is_some();
+        let has_deadlines =
+            || self.replica.state.keys_in_progress().next_deadline().or(self.leader.expiry.earliest()).is_some();
         let is_needed = clock.is_set() || (has_deadlines() && shared.feature_version >= FeatureVersion::V3);
         if is_needed && !self.leader.is_closing && !matches!(self.leader.status, Status::Founding(_)) {
             let _ = self.log_wall_clock(shared, now);

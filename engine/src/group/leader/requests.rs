@@ -402,7 +402,7 @@ impl Leading<'_> {
     ) -> Result<Submitted, Refusal> {
         let is_leased = self.check_lease(shared, now, now);
         let after = request.after.min(self.replica.log.last());
-        let may_read = self.leader.may_read(self.replica.commit);
+        let may_read = self.leader.may_read(self.replica.commit) && !self.replica.state.is_mid_entry();
         let confirms_itself = || matches!(QuorumCommand::of(command), Some(QuorumCommand::Get { .. }));
         // It follows its connection's requests in flight, and those may miss.
         let follows_misses = request.after > after && shared.read_through.is_enabled();

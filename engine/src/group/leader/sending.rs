@@ -246,7 +246,8 @@ impl Leading<'_> {
                 (send.base, send.next) = (EntryId { epoch, index: late }, late.next());
             }
         }
-        if send.next <= applied.index || send.is_complete || send.sent - send.acked >= in_flight {
+        let is_ready = send.next > applied.index && !self.replica.state.is_mid_entry();
+        if !is_ready || send.is_complete || send.sent - send.acked >= in_flight {
             None
         } else if now >= send.next_at {
             Some(Step::Chunk)

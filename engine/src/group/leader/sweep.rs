@@ -52,6 +52,7 @@ impl Leader {
         let is_held = self.expiring > replica.applied.index
             || self.sweep == Sweep::Queued
             || self.is_closing
+            || self.held_up.is_some()
             || matches!(self.status, Status::Adopted { .. });
         let due = replica.state.next_deadline().and_then(|at| self.instant_of(at));
         earlier(due, self.next_tick(replica)).filter(|_| !is_held).map(|at| at.max(self.expire_from))
@@ -78,7 +79,10 @@ impl Leading<'_> {
     /// The log has no room for one of them.
     pub(super) fn end_due(&mut self, shared: &mut Shared, now: Instant, len_max: usize) -> Result<(), LogFull> {
         let time = self.leader.log_time(now);
-        if self.leader.is_closing || matches!(self.leader.status, Status::Adopted { .. }) {
+        if self.leader.is_closing
+            || self.leader.held_up.is_some()
+            || matches!(self.leader.status, Status::Adopted { .. })
+        {
             return Ok(());
         }
         let is_in_flight = self.leader.expiring > self.replica.applied.index;

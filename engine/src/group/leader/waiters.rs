@@ -102,8 +102,8 @@ impl Leading<'_> {
             Kind::QuorumRead => return self.on_quorum_read_failed(shared, key, waiter, cause),
             Kind::QuorumWrite => return self.on_quorum_write_failed(shared, key, waiter, cause),
             Kind::Miss => return self.on_miss_failed(shared, key, waiter, cause),
-            // A leader has none.
-            Kind::Orphan => {}
+            // A stale key is skipped, and a leader has no orphans.
+            Kind::HeldUp | Kind::Orphan => {}
         }
         Reply::Default
     }

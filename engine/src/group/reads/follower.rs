@@ -53,7 +53,7 @@ impl Group {
     ) -> Option<EntryId> {
         let knows_epoch = self.knows_epoch();
         let Role::Follower(follower) = &mut self.role else { return None };
-        if !command.reads_keys() || self.diverged.is_some() || !knows_epoch {
+        if !command.reads_keys() || self.diverged.is_some() || !knows_epoch || self.replica.state.is_mid_entry() {
             return None;
         }
         let (leader, matched) = (follower.leader()?, follower.matched());

@@ -71,7 +71,10 @@ impl Offers {
     pub(crate) fn offer(&mut self, shared: &Shared, now: Instant, group: &Group, key: &[u8]) {
         let Some(Warrant { through, until }) = group.warrant(shared, now) else { return };
         let (replica, slot) = (&group.replica, slot_of(key));
-        if until <= now || replica.changes(&shared.pool, slot, through.next(), replica.log.last()) {
+        if until <= now
+            || group.is_mid_entry()
+            || replica.changes(&shared.pool, slot, through.next(), replica.log.last())
+        {
             return;
         }
         // Set the lease first: the previous one may end later, and this thread may be paused between the two steps.

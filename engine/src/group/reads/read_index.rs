@@ -10,7 +10,7 @@
 use crate::base::ids::{EntryId, Epoch, LogIndex, Slot};
 use crate::base::planted;
 use crate::base::time::{Instant, LogTime};
-use crate::group::{Group, Role, Shared};
+use crate::group::{Allowance, Group, Role, Shared};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
 
@@ -27,7 +27,7 @@ impl Group {
     /// Returns the read index if this replica leads and may answer reads now. Renews the lease as a read does.
     #[inline]
     pub(crate) fn read_index(&mut self, shared: &Shared, now: Instant) -> Option<ReadIndex> {
-        self.refuse_if_stuck().ok()?;
+        self.refuse_if_stuck().ok().filter(|()| !self.is_held_up())?;
         let mut leading = self.leading()?;
         let (is_leased, commit) = (leading.check_lease(shared, now, now), leading.replica.commit);
         // Reads that were put off to the next turn came first.
@@ -43,13 +43,14 @@ impl Group {
         matches!(&self.role, Role::Leader(leader) if leader.wants_lease || leader.renewal.is_wanted())
     }
 
-    /// Applies the log through a read index, if this follower shares that much with the leader. Returns whether it had to.
+    /// Applies the log through a read index as far as the turn allows, if this follower shares that much with the leader. Returns
+    /// whether it had to.
     #[inline]
     pub(crate) fn catch_up(&mut self, shared: &mut Shared, index: ReadIndex) -> bool {
         let is_behind = self.replica.applied.index < index.commit && self.shares(index);
         if is_behind && !planted::is(planted::router::READ_INDEX_IGNORED) {
             self.replica.advance_commit(index.commit);
-            self.apply_committed(shared);
+            self.apply_within(shared, Allowance::Turn);
         }
         is_behind
     }
@@ -72,7 +73,12 @@ impl Group {
         (slot, command): (Slot, &Command<'_>),
         answer: &mut AnswerSink<'_>,
     ) -> Option<EntryId> {
-        let is_own = self.leads() && self.promise <= index.epoch && self.replica.applied.index >= index.commit;
+        let is_behind = self.replica.applied.index < index.commit
+            && (self.leads() || !planted::is(planted::router::READ_INDEX_IGNORED));
+        if is_behind || self.is_mid_entry() {
+            return None;
+        }
+        let is_own = self.leads() && self.promise <= index.epoch;
         let (state, time) = (&self.replica.state, index.time.max(self.replica.time));
         // The leader logs the end of an expired key before it answers.
         let is_expired =

@@ -45,6 +45,7 @@ impl Group {
             return Ok(());
         }
         self.update_retry_at = None;
+        self.finish_entry(shared);
         self.try_apply_config_update(shared, now)
             .inspect_err(|_| self.update_retry_at = Some(now.saturating_add(RETRY_AFTER)))
     }

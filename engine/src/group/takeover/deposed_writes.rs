@@ -20,7 +20,7 @@
 
 use std::collections::VecDeque;
 
-use crate::base::ids::{EntryId, GroupId, Slot};
+use crate::base::ids::{EntryId, GroupId, LogIndex, Slot};
 use crate::base::planted;
 use crate::base::time::{Instant, LogTime};
 use crate::group::output::{Ended, OutputQueue};
@@ -31,11 +31,11 @@ use crate::machine::command::Command;
 use crate::machine::extension::transaction;
 use crate::machine::receipts::is_logged_as_sent;
 use crate::storage::log::Log;
-use crate::storage::replica::{Replica, apply};
+use crate::storage::replica::{Replica, Stop, apply};
 use crate::util::cold::ColdSort;
 use crate::util::lazy_box::LazyBox;
 
-use crate::group::{Group, Level, Shared};
+use crate::group::{Allowance, Level, Shared};
 
 /// A deposed leader's unanswered writes and attached reads.
 #[derive(Debug, Default, Hash)]
@@ -79,18 +79,6 @@ impl Orphan {
 
     fn give_up(&self, waiter: &Waiter, outputs: &mut OutputQueue) {
         outputs.reply(waiter.token, Ended::Unknown { id: self.id });
-    }
-}
-
-impl Group {
-    /// Applies committed entries at a follower or candidate, and ends the writes that it can tell no more about.
-    #[inline]
-    pub(in crate::group) fn resolve_orphaned_writes(&mut self, shared: &mut Shared) {
-        self.left.apply_committed(shared, &mut self.replica);
-        // A shard that resends holds later requests until these have ended, and a snapshot may take long.
-        if self.left.len() > 0 && shared.settings.is_resending() && self.installing().is_some() {
-            self.left.end_all(shared);
-        }
     }
 }
 
@@ -153,12 +141,42 @@ impl OrphanedWrites {
 
     /// Applies committed entries and answers their waiters.
     pub(in crate::group) fn apply_committed(&mut self, shared: &mut Shared, replica: &mut Replica) {
-        if self.order.is_empty() {
-            return shared.apply_committed(replica);
-        }
+        let commit = replica.commit;
+        self.apply_through(shared, replica, commit, Allowance::Whole);
+    }
+
+    /// The same for those through `through`, as far as the allowance goes.
+    #[inline]
+    pub(in crate::group) fn apply_through(
+        &mut self,
+        shared: &mut Shared,
+        replica: &mut Replica,
+        through: LogIndex,
+        allowance: Allowance,
+    ) -> Stop {
         let used_before = replica.state.used_bytes();
-        let Shared { pool, outputs, waiting, used_bytes, serials, settings, .. } = shared;
-        replica.apply_through(pool, replica.commit, |state, entry| {
+        let stop = if self.order.is_empty() {
+            let stint = shared.applying.stint(&mut shared.scheduler, allowance);
+            replica.apply_through(&shared.pool, through, stint, |state, entry| {
+                apply(state, entry, &mut AnswerSink::discard())
+            })
+        } else {
+            self.apply_and_answer(shared, replica, through, allowance)
+        };
+        shared.used_bytes = (shared.used_bytes + replica.state.used_bytes()).saturating_sub(used_before);
+        stop
+    }
+
+    #[inline(never)]
+    fn apply_and_answer(
+        &mut self,
+        shared: &mut Shared,
+        replica: &mut Replica,
+        through: LogIndex,
+        allowance: Allowance,
+    ) -> Stop {
+        let Shared { pool, outputs, waiting, serials, settings, applying, scheduler, .. } = shared;
+        let stop = replica.apply_through(pool, through, applying.stint(scheduler, allowance), |state, entry| {
             // A snapshot has skipped the entries of these.
             while let Some((left, waiter)) = self.pop_if(waiting, |left| left.id.index < entry.id().index) {
                 left.give_up(&waiter, outputs);
@@ -194,7 +212,7 @@ impl OrphanedWrites {
                 left.supersede(waiter, outputs, serials);
             }
         }
-        *used_bytes = (*used_bytes + replica.state.used_bytes()).saturating_sub(used_before);
+        stop
     }
 
     /// Ends the requests whose deadline has come, in log order.

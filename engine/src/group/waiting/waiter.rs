@@ -86,6 +86,8 @@ pub(crate) enum Kind {
     Acks { need: u8, index: LogIndex },
     /// Its turn in the queue of evaluations.
     Queued,
+    /// The end of a long entry.
+    HeldUp,
     /// Its answer to become coherent. The reader leases bound this wait.
     Held,
     /// A lease to become free, or a key to change.
@@ -113,7 +115,7 @@ impl Kind {
         match self {
             Self::Renewal | Self::QuorumRead | Self::QuorumWrite => usual,
             Self::Read => Rules { lack: Lack::Lease, ends_on_quorum_loss: true, ..usual },
-            Self::Queued => Rules { lack: Lack::Capacity, ends_on_quorum_loss: true, ..usual },
+            Self::Queued | Self::HeldUp => Rules { lack: Lack::Capacity, ends_on_quorum_loss: true, ..usual },
             Self::Held | Self::Orphan => Rules { clock: Clock::None, ..usual },
             Self::Acks { .. } => Rules { clock: Clock::Timer, ends_on_closing: true, ..usual },
             Self::Blocked => Rules { clock: Clock::Timer, is_blocked: true, ends_on_closing: true, ..usual },

@@ -351,6 +351,10 @@ pub(crate) fn has_reply(command: &Command<'_>, reply: &[u8]) -> bool {
     is_effects(command) && stored(command).is_some_and(|(_, own)| own == reply)
 }
 
+pub(in crate::machine) fn reply_of<'a>(effects: &Command<'a>) -> &'a [u8] {
+    stored(effects).map_or(&[], |(_, reply)| reply)
+}
+
 /// Returns the digest of the request, and its reply.
 fn stored<'a>(effects: &Command<'a>) -> Option<(u64, &'a [u8])> {
     let mut list = items(effects.arguments());
@@ -413,7 +417,7 @@ fn apply(kv: &mut Kv, (slot, moment): (Slot, Moment), effects: &Command<'_>, ans
     } else {
         apply_all(kv);
     }
-    answer.whole(stored(effects).map_or(&[], |(_, reply)| reply));
+    answer.whole(reply_of(effects));
 }
 
 #[cfg(test)]

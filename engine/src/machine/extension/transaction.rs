@@ -37,7 +37,7 @@ const ABORTED: i64 = -1;
 
 /// Most watched keys of one transaction, and below feature version 5 its most commands.
 pub const COMMANDS_MAX: usize = 50_000;
-/// Most commands from feature version 5. A replica does nothing else while it applies them.
+/// Most commands from feature version 5. Their group does nothing else while it applies them.
 #[doc(hidden)]
 pub const LARGE_COMMANDS_MAX: usize = 250_000;
 
@@ -272,12 +272,22 @@ fn listed_count(command: &Command<'_>) -> usize {
     if command.descriptor().has_listed_arguments { items(command.arguments()).count() } else { 0 }
 }
 
+/// Returns the longest answer of a logged transaction, unless `command` is none or is aborted.
+#[inline]
+pub(in crate::machine) fn answer_limit(command: &Command<'_>) -> Option<usize> {
+    let is_transaction = command.is_extension() && (command.module(), command.subcommand()) == (MODULE, EXECUTE);
+    (is_transaction && command.time != ABORTED).then(|| answer_bytes_max(command))
+}
+
+fn answer_bytes_max(envelope: &Command<'_>) -> usize {
+    usize::try_from(envelope.time).ok().filter(|max| *max > 0).unwrap_or(STRING_BYTES_MAX)
+}
+
 fn apply(kv: &mut Kv, at: (Slot, Moment), envelope: &Command<'_>, answer: &mut AnswerSink<'_>) {
     if envelope.time == ABORTED {
         return answer.nil();
     }
-    let bytes_max = usize::try_from(envelope.time).ok().filter(|max| *max > 0).unwrap_or(STRING_BYTES_MAX);
-    if !answer.try_within(bytes_max, |answer| kv.batch(|kv| execute(kv, at, envelope, answer))) {
+    if !answer.try_within(answer_bytes_max(envelope), |answer| kv.batch(|kv| execute(kv, at, envelope, answer))) {
         answer.error(REPLY_DROPPED);
     }
 }

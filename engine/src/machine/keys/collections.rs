@@ -24,6 +24,7 @@ mod hyperloglogs;
 pub mod inspection;
 pub(crate) mod key_events;
 mod lists;
+mod long_write;
 mod moves;
 mod room;
 mod score;
@@ -58,6 +59,7 @@ use args::Args;
 use spec::{Handler, Spec};
 
 pub(in crate::machine) use algebra::combining_bytes;
+pub(in crate::machine) use long_write::LongWrite;
 pub(crate) use score::Score;
 pub(crate) use sharing::shares_value;
 pub(in crate::machine) use streams::output;

@@ -69,12 +69,14 @@ use sums::SlotSums;
 
 pub(crate) use captured::{Captured, CapturedEffect};
 pub(crate) use collection::pending::{PENDING, consumer_prefix};
+pub(crate) use collection::removal::Removal;
 pub(crate) use collection::{
     Collection, HASH_BYTES, Kind, OwnedCollection, RECORD_BYTES, SCORE_BYTES, hash_of, hashed,
 };
 pub(in crate::machine) use deadlines::Deadlines;
 pub(crate) use digest::{digest_of_field, digest_of_key};
 pub(in crate::machine) use digest::{digest_of_name, digest_of_record};
+pub(in crate::machine) use edits::EditStart;
 pub(crate) use eviction::{Hand, Sampled};
 pub(crate) use fields::{Fields, OwnedFields};
 pub(crate) use garbage::{Discarded, Garbage};
@@ -539,16 +541,6 @@ impl Kv {
         self.move_deadline((slot, key), item.indexed(), None, None);
         self.garbage.take_fields(&mut item);
         true
-    }
-
-    /// Runs several writes, and digests each value that they change in place only once. Otherwise many appends to one
-    /// string would take quadratic time.
-    pub(in crate::machine) fn batch(&mut self, writes: impl FnOnce(&mut Self)) {
-        self.unsettled = Some(BTreeSet::new());
-        writes(self);
-        for key in self.unsettled.take().unwrap_or_default() {
-            self.settle(key.as_bytes());
-        }
     }
 
     /// Brings the digest up to date after the item of `key` was changed in place.

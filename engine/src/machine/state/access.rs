@@ -81,7 +81,7 @@ impl State {
     /// Whether any key has a deadline at or before `time`.
     #[inline]
     pub(crate) fn has_overdue_keys(&self, time: LogTime) -> bool {
-        self.kv.next_deadline().is_some_and(|deadline| deadline <= self.key_clock.key_time(time))
+        self.kv.in_progress().next_deadline().is_some_and(|deadline| deadline <= self.key_clock.key_time(time))
     }
 
     /// Returns the deadline of `key`, in key time, if it is at or before logged time `time`.

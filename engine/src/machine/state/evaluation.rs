@@ -6,7 +6,7 @@ use super::State;
 use crate::base::ids::EntryId;
 use crate::base::poison;
 use crate::machine::answer::AnswerSink;
-use crate::machine::collections;
+use crate::machine::collections::{self, LongWrite};
 use crate::machine::command::Command;
 use crate::machine::idempotency::Attempt;
 use crate::machine::leases::lease::{self, At};
@@ -22,7 +22,8 @@ impl State {
         if command.is_leaf() || crate::machine::extension::transaction::within(&command).is_some() {
             command.for_each_leaf(&mut |leaf| cost += collections::cost_of(&self.kv, leaf));
         }
-        cost
+        // A draft would run such a write in one piece, which its entry need not.
+        if !cost.is_zero() && LongWrite::is_needed(&self.kv, &command, 0) { Duration::ZERO } else { cost }
     }
 
     /// Checks that a write would take effect at once.

@@ -17,6 +17,7 @@ use crate::machine::read_through::Internal;
 use crate::machine::watches::WatchTable;
 
 /// The watched keys that an entry may change, and whether each existed before it.
+#[derive(Debug)]
 pub(super) struct WatchedKeys(BTreeMap<(Slot, Key), bool>);
 
 impl WatchedKeys {

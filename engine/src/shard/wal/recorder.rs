@@ -223,7 +223,7 @@ impl Recorder {
         for position in groups.drain(..) {
             let track = &mut self.tracks[position];
             if self.mode == Mode::Sync && track.id() == engine.groups()[position].id() {
-                engine.guard(position, |group, shared| track.on_synced(group, shared, now));
+                engine.guard_routine(position, |group, shared| track.on_synced(group, shared, now));
                 engine.mark_dirty(position);
             }
         }
@@ -372,6 +372,7 @@ impl Recorder {
             return 0;
         };
         let position = checkpoints.due[rank];
+        engine.finish_entry(engine.groups()[position].id());
         let (track, (group, shared)) = (&mut self.tracks[position], engine.group_mut(position));
         // The entries that a chunk must follow add to the debt, like those of other groups.
         track.record(group, shared, now, &mut self.next);

@@ -40,6 +40,8 @@ const SINGLE_POINTS: &[&str] = &[
     "a late acknowledgement was hedged",
     "a stream of commits delayed a notice",
     "a script was suspended",
+    "a leader was in the middle of an entry",
+    "a follower was in the middle of an entry",
     super::workloads::read_through::LOADED,
     super::workloads::read_through::FAILED,
     super::workloads::flushes::REFILLED,

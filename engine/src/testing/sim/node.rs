@@ -40,6 +40,9 @@ use crate::storage::wal::Batch;
 use crate::util::flat::FlatMap;
 use crate::util::sync::lines::leased::LeasedReader;
 
+/// With slices this short, every entry that can be applied in slices is.
+const SHORT_SLICE_LOG2_MAX: u32 = 2;
+
 pub(super) struct Node {
     pub(super) incarnation: Incarnation,
     /// The nonce that its process registered with.
@@ -220,8 +223,16 @@ impl Sim {
     fn note_engine(&mut self, id: NodeId) {
         let Some(engine) = self.nodes[&id].engine() else { return };
         let (has_hedged, has_suspended) = (engine.hedge_count() > 0, engine.has_suspended_request());
+        let mid_entry: Vec<_> = engine.groups().iter().filter(|it| it.is_mid_entry()).map(|it| it.leads()).collect();
         if engine.has_delayed_notice() {
             self.note("a stream of commits delayed a notice");
+        }
+        for leads in mid_entry {
+            self.note(if leads {
+                "a leader was in the middle of an entry"
+            } else {
+                "a follower was in the middle of an entry"
+            });
         }
         if has_hedged {
             self.note("a late acknowledgement was hedged");
@@ -406,6 +417,12 @@ impl Sim {
         let settings = self.plan.settings();
         let create = if self.core.is_some() { Engine::for_node } else { Engine::new };
         let mut engine = create(settings, me, groups.collect());
+        if self.plan.slice_log2_max <= SHORT_SLICE_LOG2_MAX {
+            engine.slice_applying(0);
+        }
+        if self.plan.has(Feature::Database) {
+            engine.keep_entries_whole();
+        }
         self.forget_memory_reports(id);
         engine.advance_feature_version(self.upgrade.known_at(id, self.now));
         crate::testing::collections::suspend_scripts(&mut engine, self.plan.script_pause_count);

@@ -28,6 +28,11 @@ impl<'a> Args<'a> {
         Self(items(command.arguments()))
     }
 
+    /// Reads a part of a command's arguments.
+    pub(super) fn within(bytes: &'a [u8]) -> Self {
+        Self(items(bytes))
+    }
+
     pub(super) fn peek(&self) -> Option<&'a [u8]> {
         self.clone().next()
     }

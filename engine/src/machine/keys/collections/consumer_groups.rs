@@ -6,6 +6,8 @@
 //! A full stream can still be consumed: groups may take it to twice the size of a collection. Pending entries do not
 //! count against the size up to which `XADD` is accepted.
 
+mod sliced;
+
 use itertools::Either;
 
 use super::args::{Args, End, SYNTAX, shown};
@@ -25,6 +27,7 @@ use crate::machine::growth::growth_max;
 use crate::machine::keys::history::SideEffect;
 use crate::machine::keys::kv::{KEY_OVERHEAD_BYTES, OwnedCollection};
 use crate::machine::keys::strings::STRING_BYTES_MAX;
+use sliced::Whose;
 
 pub(super) const SPECS: &[Spec] = &[
     of_group(Spec::write("xgroup|create", create))
@@ -32,7 +35,9 @@ pub(super) const SPECS: &[Spec] = &[
         .event("xgroup-create")
         .revised(),
     of_group(Spec::write("xgroup|setid", set_id)).event("xgroup-setid"),
-    of_group(Spec::write("xgroup|destroy", destroy)).event("xgroup-destroy"),
+    of_group(Spec::write("xgroup|destroy", destroy))
+        .sliced(|source, steps_max| sliced::plan_removal(source, Whose::Group, steps_max))
+        .event("xgroup-destroy"),
     of_group(Spec::write("xgroup|createconsumer", create_consumer))
         .timed()
         .grows(|create| records_bytes(create, 1))
@@ -40,6 +45,7 @@ pub(super) const SPECS: &[Spec] = &[
         .revised(),
     of_group(Spec::write("xgroup|delconsumer", remove_consumer))
         .costs(stream_info::removal_cost)
+        .sliced(|source, steps_max| sliced::plan_removal(source, Whose::Consumer, steps_max))
         .event("xgroup-delconsumer"),
     of_group(Spec::write("xack", acknowledge)),
     of_group(Spec::write("xclaim", claim))
@@ -49,6 +55,7 @@ pub(super) const SPECS: &[Spec] = &[
         .grows(|claim| records_bytes(claim, Args::of(claim).len()))
         .revised(),
     of_group(Spec::write("xautoclaim", claim_idle))
+        .sliced(sliced::plan_claim)
         .timed()
         .pops()
         .grows(|claim| records_bytes(claim, 1 + IdleClaim::parse(Args::of(claim)).map_or(0, |claim| claim.count)))
@@ -239,22 +246,31 @@ impl<'a> Delivery<'a> {
 
     /// Records the consumer's activity, and answers the entries or their ids.
     fn finish(self, collection: &mut OwnedCollection, are_ids_enough: bool, answer: &mut AnswerSink<'_>) {
+        self.record_activity(collection);
+        answer.array(self.ids.len());
+        write_entries(Stream::of(collection.view()), &self.ids, are_ids_enough, answer);
+    }
+
+    fn record_activity(&self, collection: &mut OwnedCollection) {
         self.group.edit_consumer(collection, (self.consumer, self.now_ms), |consumer| {
             consumer.seen_ms = self.now_ms;
             consumer.active_ms = if self.ids.is_empty() { consumer.active_ms } else { self.now_ms };
         });
-        let stream = Stream::of(collection.view());
-        answer.array(self.ids.len());
-        answer.each(self.ids.into_iter(), |answer, id| match stream.entry(id) {
-            _ if are_ids_enough => id.write(answer),
-            Some(value) => stream.write_entry(id, value, answer),
-            None => {
-                answer.array(2);
-                id.write(answer);
-                answer.token(Token::NullArray);
-            }
-        });
     }
+}
+
+fn write_entries(stream: Stream<'_>, ids: &[StreamId], are_ids_enough: bool, answer: &mut AnswerSink<'_>) {
+    answer.each(ids.iter(), |answer, &id| {
+        if are_ids_enough {
+            id.write(answer);
+        } else if let Some(value) = stream.entry(id) {
+            stream.write_entry(id, value, answer);
+        } else {
+            answer.array(2);
+            id.write(answer);
+            answer.token(Token::NullArray);
+        }
+    });
 }
 
 fn meaningless(id: &[u8]) -> Fault {
@@ -444,20 +460,24 @@ fn claim(target: &mut Target<'_>, mut args: Args<'_>, answer: &mut AnswerSink<'_
     })
 }
 
-/// The arguments of `XAUTOCLAIM`.
+/// The arguments of `XAUTOCLAIM`, and how far it has come.
+#[derive(Debug, Default)]
 struct IdleClaim {
     idle_min_ms: i64,
-    first: StreamId,
+    /// The first id to look at; zero once there is no more.
+    next: StreamId,
     count: usize,
     are_ids_enough: bool,
+    attempt_count: usize,
+    deleted: Vec<StreamId>,
 }
 
 impl IdleClaim {
     fn parse(mut args: Args<'_>) -> Outcome<Self> {
         args.list(2)?;
         let idle_min_ms = args.integer_or("ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
-        let first = StreamId::parse_bound(args.value()?, End::First)?;
-        let mut claim = Self { idle_min_ms, first, count: 100, are_ids_enough: false };
+        let next = StreamId::parse_bound(args.value()?, End::First)?;
+        let mut claim = Self { idle_min_ms, next, count: 100, ..Self::default() };
         while !args.is_empty() {
             if args.option("count") {
                 claim.count = args.at_least(1, "ERR COUNT must be > 0")?.min(DELIVERIES_MAX);
@@ -467,36 +487,50 @@ impl IdleClaim {
         }
         Ok(claim)
     }
+
+    /// Looks at up to `len` pending entries. Returns whether the claim is complete.
+    fn advance(&mut self, collection: &mut OwnedCollection, delivery: &mut Delivery<'_>, len: usize) -> bool {
+        const ATTEMPTS_PER_ENTRY: usize = 10;
+        let (group, now_ms, attempts) = (delivery.group, delivery.now_ms, self.count * ATTEMPTS_PER_ENTRY);
+        let records = collection.view().records();
+        let pending = records.range(group.pending_between(records, self.next, StreamId::MAX)).map(Pending::decode);
+        let pending: Vec<_> =
+            pending.take(attempts.min(len) + 1).map(|it| (it.id, it.delivered_ms, it.delivery_count)).collect();
+        for (position, (id, delivered_ms, count)) in pending.into_iter().enumerate() {
+            let is_full = delivery.ids.len() + self.deleted.len() == self.count || !delivery.has_room();
+            let is_complete = is_full || self.attempt_count == attempts;
+            if is_complete || position == len {
+                self.next = id;
+                return is_complete;
+            } else if collection.view().records().get(&id.name()).is_none() {
+                group.acknowledge(collection, id);
+                self.deleted.push(id);
+            } else if idle_ms(delivered_ms, now_ms) >= self.idle_min_ms {
+                delivery.add(collection, id, Some((now_ms, count.saturating_add((!self.are_ids_enough).into()))));
+            }
+            self.attempt_count += 1;
+        }
+        self.next = StreamId::ZERO;
+        true
+    }
+
+    /// Answers the complete claim. `write_claimed` writes the array of its entries.
+    fn answer(&self, answer: &mut AnswerSink<'_>, write_claimed: impl FnOnce(&mut AnswerSink<'_>)) {
+        answer.typed(|answer| {
+            answer.array(3);
+            self.next.write(answer);
+            write_claimed(answer);
+            answer.array(self.deleted.len());
+            self.deleted.iter().for_each(|id| id.write(answer));
+        });
+    }
 }
 
 fn claim_idle(target: &mut Target<'_>, mut args: Args<'_>, answer: &mut AnswerSink<'_>) -> Outcome {
-    const ATTEMPTS_PER_ENTRY: usize = 10;
-    let (claim, mut delivery) = (IdleClaim::parse(args.clone())?, Delivery::new(target, &mut args)?);
-    let (group, now_ms) = (delivery.group, delivery.now_ms);
+    let (mut claim, mut delivery) = (IdleClaim::parse(args.clone())?, Delivery::new(target, &mut args)?);
     edit(target, |collection| {
-        let (records, attempts) = (collection.view().records(), claim.count * ATTEMPTS_PER_ENTRY);
-        let pending = records.range(group.pending_between(records, claim.first, StreamId::MAX)).map(Pending::decode);
-        let pending: Vec<_> =
-            pending.take(attempts + 1).map(|it| (it.id, it.delivered_ms, it.delivery_count)).collect();
-        let (mut deleted, mut next) = (Vec::new(), StreamId::ZERO);
-        for (attempt, (id, delivered_ms, count)) in pending.into_iter().enumerate() {
-            if attempt == attempts || delivery.ids.len() + deleted.len() == claim.count || !delivery.has_room() {
-                next = id;
-                break;
-            } else if collection.view().records().get(&id.name()).is_none() {
-                group.acknowledge(collection, id);
-                deleted.push(id);
-            } else if idle_ms(delivered_ms, now_ms) >= claim.idle_min_ms {
-                delivery.add(collection, id, Some((now_ms, count.saturating_add((!claim.are_ids_enough).into()))));
-            }
-        }
-        answer.typed(|answer| {
-            answer.array(3);
-            next.write(answer);
-            delivery.finish(collection, claim.are_ids_enough, answer);
-            answer.array(deleted.len());
-            deleted.into_iter().for_each(|id| id.write(answer));
-        });
+        claim.advance(collection, &mut delivery, usize::MAX);
+        claim.answer(answer, |answer| delivery.finish(collection, claim.are_ids_enough, answer));
         Ok(())
     })
 }

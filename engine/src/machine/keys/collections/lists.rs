@@ -3,6 +3,7 @@
 mod position;
 
 use super::args::{Args, End, NO_SUCH_KEY, arity, ranks_between};
+use super::long_write::Listed;
 use super::room::PopLimit;
 use super::spec::{Spec, elements_bytes};
 use super::{Outcome, Source, Target};
@@ -14,8 +15,10 @@ use position::Position;
 const KIND: Kind = Kind::List;
 
 pub(super) const SPECS: &[Spec] = &[
-    adding(Spec::write("lpush", |target, args, answer| push(target, args, End::First, answer))),
-    adding(Spec::write("rpush", |target, args, answer| push(target, args, End::Last, answer))),
+    adding(Spec::write("lpush", |target, args, answer| push(target, args, End::First, answer)))
+        .sliced(|source, steps_max| Listed::Elements.plan(source, steps_max)),
+    adding(Spec::write("rpush", |target, args, answer| push(target, args, End::Last, answer)))
+        .sliced(|source, steps_max| Listed::Elements.plan(source, steps_max)),
     adding(Spec::write("lpushx", |target, args, answer| push_to_existing(target, args, End::First, answer)))
         .event("lpush"),
     adding(Spec::write("rpushx", |target, args, answer| push_to_existing(target, args, End::Last, answer)))

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::args::{Args, SYNTAX};
+use super::long_write::Listed;
 use super::room::PopLimit;
 use super::spec::{Spec, elements_bytes};
 use super::{Outcome, Score, Source, Steps, Target, build, collection_of};
@@ -13,8 +14,13 @@ use crate::machine::descriptor::Right;
 use crate::machine::keys::kv::{Collection, HASH_BYTES, Kind, Record, digest_of_record, hashed};
 
 pub(super) const SPECS: &[Spec] = &[
-    Spec::write("sadd", add).grows(|add| elements_bytes(add, HASH_BYTES)).operands(&["member"]),
-    Spec::write("srem", remove).operands(&["member"]),
+    Spec::write("sadd", add)
+        .grows(|add| elements_bytes(add, HASH_BYTES))
+        .operands(&["member"])
+        .sliced(|source, steps_max| Listed::Members.plan(source, steps_max)),
+    Spec::write("srem", remove)
+        .operands(&["member"])
+        .sliced(|source, steps_max| Listed::Members.plan(source, steps_max)),
     Spec::read("scard", |source, _, answer| source.get(Kind::Set).map(|set| answer.count(set.len()))),
     Spec::read("sismember", is_member),
     Spec::read("smismember", are_members),

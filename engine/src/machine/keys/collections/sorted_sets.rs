@@ -3,6 +3,7 @@
 mod range;
 
 use super::args::{Args, End, SYNTAX};
+use super::long_write::{Listed, Resumable};
 use super::room::PopLimit;
 use super::sets::{pick, picks_cost, scan};
 use super::spec::{Spec, elements_bytes};
@@ -11,7 +12,7 @@ use crate::machine::answer::AnswerSink;
 use crate::machine::answer::typed::Token;
 use crate::machine::command::Command;
 use crate::machine::descriptor::Emit;
-use crate::machine::keys::kv::{Collection, Kind, OwnedCollection, Record};
+use crate::machine::keys::kv::{Collection, Kind, OwnedCollection, Record, Removal};
 use crate::machine::keys::strings::NOT_FLOAT;
 pub(super) use range::Selection;
 use range::{Bounds, By};
@@ -21,13 +22,16 @@ const KIND: Kind = Kind::SortedSet;
 pub(super) const SPECS: &[Spec] = &[
     Spec::write("zadd", |target, args, answer| add(target, args, Options::default(), answer))
         .grows(growth)
-        .records(emit_added),
+        .records(emit_added)
+        .sliced(|source, steps_max| Listed::ScoredMembers.plan(source, steps_max)),
     Spec::write("zincrby", |target, args, answer| add(target, args, Options::INCREMENT, answer))
         .grows(growth)
         .reveals()
         .event("zincr")
         .operands(&["by", "member"]),
-    Spec::write("zrem", remove).operands(&["member"]),
+    Spec::write("zrem", remove)
+        .operands(&["member"])
+        .sliced(|source, steps_max| Listed::Members.plan(source, steps_max)),
     Spec::write("zpopmin", |target, args, answer| pop(target, args, End::First, answer))
         .pops()
         .limits_reply()
@@ -37,10 +41,13 @@ pub(super) const SPECS: &[Spec] = &[
         .limits_reply()
         .operands(&["count"]),
     Spec::write("zremrangebyrank", |target, args, answer| remove_range(target, args, By::Rank, answer))
+        .sliced(|source, steps_max| plan_removal(source, By::Rank, steps_max))
         .operands(&["start", "stop"]),
     Spec::write("zremrangebyscore", |target, args, answer| remove_range(target, args, By::Score, answer))
+        .sliced(|source, steps_max| plan_removal(source, By::Score, steps_max))
         .operands(&["min", "max"]),
     Spec::write("zremrangebylex", |target, args, answer| remove_range(target, args, By::Member, answer))
+        .sliced(|source, steps_max| plan_removal(source, By::Member, steps_max))
         .operands(&["min", "max"]),
     Spec::read("zcard", |source, _, answer| source.get(KIND).map(|set| answer.count(set.len()))),
     Spec::read("zscore", score),
@@ -258,6 +265,28 @@ fn remove_range(target: &mut Target<'_>, mut args: Args<'_>, by: By, answer: &mu
         set.remove_range(ranks);
         Ok(())
     })
+}
+
+fn plan_removal(source: Source<'_>, by: By, steps_max: usize) -> Option<Box<dyn Resumable>> {
+    let (set, mut args) = (source.get(KIND).ok().filter(|set| set.len() > steps_max)?, Args::of(source.command));
+    let ranks = Bounds::parse(by, args.next()?, args.next()?).ok()?.ranks(set.records());
+    Some(Box::new(RangeRemoval { count: ranks.len(), removal: Removal::plan(set, ranks, steps_max)? }))
+}
+
+#[derive(Debug)]
+struct RangeRemoval {
+    count: usize,
+    removal: Removal,
+}
+
+impl Resumable for RangeRemoval {
+    fn resume(&mut self, target: &mut Target<'_>, steps: usize, answer: &mut AnswerSink<'_>) -> Outcome<bool> {
+        let has_ended = target.edit(KIND, |set| Ok(self.removal.advance(set, steps)))?;
+        if has_ended {
+            answer.count(self.count);
+        }
+        Ok(has_ended)
+    }
 }
 
 fn score(source: Source<'_>, mut args: Args<'_>, answer: &mut AnswerSink<'_>) -> Outcome {

@@ -1,6 +1,7 @@
 //! One row of a family's table. Its descriptor follows from how the row is built.
 
 use super::args::Args;
+use super::long_write::Plan;
 use super::waiting::Blocking;
 use super::{ARGUMENTS_MAX, ELEMENTS_MAX, Outcome, Source, Steps, Target, apply, read, spec_of};
 use crate::base::feature::FeatureVersion;
@@ -24,6 +25,7 @@ pub(super) struct Spec {
     pub(super) blocking: Option<Blocking>,
     /// In nanoseconds.
     pub(super) cost: Option<fn(Source<'_>) -> usize>,
+    pub(super) plan: Option<Plan>,
     event: &'static str,
     /// The names of its arguments in change streams. If there are more arguments, each group of them is an event.
     operands: &'static [&'static str],
@@ -60,6 +62,7 @@ impl Spec {
             is_random: false,
             blocking: None,
             cost: None,
+            plan: None,
             event: name,
             operands: &[],
         }
@@ -142,6 +145,11 @@ impl Spec {
 
     pub(super) const fn costs(self, cost: fn(Source<'_>) -> usize) -> Self {
         Self { cost: Some(cost), ..self }
+    }
+
+    /// Marks a write that can be applied in slices.
+    pub(super) const fn sliced(self, plan: Plan) -> Self {
+        Self { plan: Some(plan), ..self }
     }
 
     /// It may look at every record of its key.

@@ -7,6 +7,7 @@
 //! derived, and part of neither digest nor snapshot.
 
 pub(crate) mod pending;
+pub(crate) mod removal;
 
 use core::cmp::Reverse;
 use core::ops::Range;

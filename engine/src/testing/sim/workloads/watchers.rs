@@ -37,6 +37,10 @@ impl Watcher {
 
     /// Reads up to `count` changes from a replica; returns the state of the stream.
     fn read(&mut self, engine: &Engine, count: u64) -> Result<State, Untold> {
+        if engine.is_mid_entry(self.group) {
+            // It could not rebuild its mirror.
+            return Ok(State::BrokenOff);
+        }
         let wanted = Wanted { count, ..Wanted::behind(self.after) };
         let mut is_rewritten = false;
         let progress = engine.changes(self.group, &wanted, |id, change| {

@@ -263,6 +263,16 @@ impl<'a> Group<'a> {
         stream.put(&self.name_of(CONSUMER, name), value.as_flattened());
     }
 
+    /// See [`OwnedCollection::remove_first_pending`].
+    pub(crate) fn remove_first_pending(
+        self,
+        stream: &mut OwnedCollection,
+        consumer: Option<&[u8]>,
+        len: usize,
+    ) -> bool {
+        stream.remove_first_pending(&self.name_of(PENDING, b""), consumer, len)
+    }
+
     /// Removes a consumer with its pending entries.
     pub(crate) fn remove_consumer(self, stream: &mut OwnedCollection, name: &[u8]) {
         stream.remove_pending(&self.name_of(PENDING, b""), Some(name));
@@ -299,7 +309,7 @@ impl<'a> Group<'a> {
 
     /// Makes an entry pending for a consumer, instead of any other.
     pub(crate) fn assign(self, stream: &mut OwnedCollection, pending: Pending<'_>) {
-        self.acknowledge(stream, pending.id);
+        self.release(stream, pending.id);
         let value = [&pending.delivered_ms.to_be_bytes(), &pending.delivery_count.to_be_bytes(), pending.consumer];
         stream.put(&self.pending_name(pending.id), &value.concat());
         self.edit_consumer(stream, (pending.consumer, pending.delivered_ms), |consumer| {
@@ -309,10 +319,15 @@ impl<'a> Group<'a> {
 
     /// Returns whether the entry was pending.
     pub(crate) fn acknowledge(self, stream: &mut OwnedCollection, id: StreamId) -> bool {
+        self.release(stream, id) && stream.remove(&self.pending_name(id))
+    }
+
+    /// Takes an entry off the count of its consumer. Returns whether it is pending.
+    fn release(self, stream: &mut OwnedCollection, id: StreamId) -> bool {
         let Some(consumer) = self.pending(stream.view().records(), id).map(|pending| pending.consumer.to_vec()) else {
             return false;
         };
         self.edit_consumer(stream, (&consumer, 0), |it| it.pending_count = it.pending_count.saturating_sub(1));
-        stream.remove(&self.pending_name(id))
+        true
     }
 }

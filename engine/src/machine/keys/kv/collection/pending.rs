@@ -8,6 +8,8 @@
 //! `group` is the start that the names of a group's pending entries share. The index is built when a stream of several pages gets
 //! or is loaded with a pending entry, so a stream without one has at most a page of them.
 
+use core::ops::Range;
+
 use itertools::Itertools;
 
 use super::{Collection, OwnedCollection, Record, Sorted, Tree};
@@ -62,6 +64,29 @@ impl OwnedCollection {
         {
             index.remove(&name);
         }
+    }
+
+    /// Removes the first `len` of those that [`OwnedCollection::remove_pending`] does, which must follow. Returns whether to go on.
+    pub(crate) fn remove_first_pending(&mut self, group: &[u8], consumer: Option<&[u8]>, len: usize) -> bool {
+        let Some(mut index) = self.index.take() else { return false };
+        let first_of = |ranks: Range<usize>| ranks.start..ranks.end.min(ranks.start + len);
+        let prefix = consumer.map_or_else(|| group.to_vec(), |consumer| consumer_prefix(group, consumer));
+        let (own, records) = (first_of(index.view().ranks_under(&prefix)), self.records.view());
+        let name_of = |(name, _): Record<'_>| [group, &name[name.len().saturating_sub(ID_BYTES)..]].concat();
+        let rank_at = |rank: usize| index.view().at(rank).map_or(0, |record| records.rank(&name_of(record)));
+        if consumer.is_none() {
+            self.retain(first_of(records.ranks_under(group)), |_| false);
+        } else if !own.is_empty() {
+            let among = rank_at(own.start)..rank_at(own.end - 1) + 1;
+            if own.len() * SCANNED_PER_LOOKUP < among.len() {
+                index.view().range(own.clone()).for_each(|record| _ = self.remove(&name_of(record)));
+            } else {
+                self.retain(among, |(_, value)| value.get(DELIVERY_BYTES..) != consumer);
+            }
+        }
+        index.retain(own.clone(), |_| false);
+        self.index = Some(index);
+        own.len() == len
     }
 
     /// Removes the pending entries of a group: all, or those of one consumer.

@@ -1,0 +1,156 @@
+//! Executes a transaction, the effects of an evaluated request, or one write to a collection, a few steps at a time.
+//!
+//! # Invariants
+//! Keys, history and answer end up as [`Kv::apply_in`] leaves them, wherever the slices end. Other replicas slice elsewhere, or not at all.
+
+use crate::base::ids::Slot;
+use crate::base::scheduler::Budget;
+use crate::machine::answer::AnswerSink;
+use crate::machine::collections::LongWrite;
+use crate::machine::command::{Command, items};
+use crate::machine::extension::{evaluation, transaction};
+use crate::machine::keys::kv::{Kv, Moment};
+
+/// A long answer is that of a read of many elements.
+const ANSWER_BYTES_PER_STEP: usize = 256;
+
+/// How far the commands of an entry have been executed.
+#[derive(Debug)]
+pub(super) struct Continuation {
+    form: Form,
+    /// A write of more steps is itself sliced.
+    steps_max: usize,
+    /// How many commands have ended, and where the next one is in the envelope's value.
+    count: usize,
+    offset: usize,
+    /// The next command, if it has begun.
+    write: Option<LongWrite>,
+    /// The store's count of changes before that command.
+    change_count: u64,
+    /// The answers so far; `None` if they are too long or not needed.
+    answers: Option<Vec<u8>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Form {
+    Transaction { answer_bytes_max: usize },
+    Effects,
+    Write,
+}
+
+impl Form {
+    #[inline]
+    fn of(command: &Command<'_>) -> Self {
+        match transaction::answer_limit(command) {
+            Some(answer_bytes_max) => Self::Transaction { answer_bytes_max },
+            None if evaluation::is_effects(command) => Self::Effects,
+            None => Self::Write,
+        }
+    }
+}
+
+impl Continuation {
+    /// Whether `command` takes more than about `steps_max` steps, and can be sliced.
+    #[inline]
+    pub(super) fn is_needed(kv: &Kv, command: &Command<'_>, steps_max: usize) -> bool {
+        let is_long = |write: &Command<'_>| LongWrite::is_needed(kv, write, steps_max);
+        match Form::of(command) {
+            Form::Write => is_long(command),
+            Form::Transaction { .. } | Form::Effects => {
+                command.nested().enumerate().any(|(position, nested)| position >= steps_max || is_long(&nested))
+            }
+        }
+    }
+
+    pub(super) fn begin(kv: &mut Kv, command: &Command<'_>, steps_max: usize) -> Self {
+        kv.begin_batch();
+        let (form, offset) = (Form::of(command), size_of::<u32>() + command.arguments().len());
+        let answers = (form != Form::Effects).then(Vec::new);
+        Self { form, steps_max, count: 0, offset, write: None, change_count: 0, answers }
+    }
+
+    /// Takes at least one step. Returns whether none is left.
+    pub(super) fn advance(
+        &mut self,
+        kv: &mut Kv,
+        at: (Slot, Moment),
+        entry: &Command<'_>,
+        budget: &mut Budget,
+    ) -> bool {
+        while let Some(command) = self.next_command(entry) {
+            if self.write.is_none() {
+                self.change_count = kv.change_count();
+                self.write = LongWrite::begin(kv, &command, self.steps_max);
+            }
+            if !self.execute(kv, at, &command, budget) {
+                return false;
+            }
+            let is_idle = command.op.is_write() && kv.change_count() == self.change_count;
+            if is_idle && matches!(self.form, Form::Transaction { .. }) {
+                kv.history_mut().record_idle_write(self.count);
+            }
+            let bytes = size_of::<u32>() + command.encoded_len();
+            (self.count, self.offset, self.write) = (self.count + 1, self.offset + bytes, None);
+            if !budget.spend_bytes(bytes) {
+                return false;
+            }
+        }
+        kv.end_batch(budget)
+    }
+
+    /// Writes the answer of the entry, after the last step.
+    pub(super) fn answer(self, entry: &Command<'_>, answer: &mut AnswerSink<'_>) {
+        match self.form {
+            Form::Write => answer.whole(&self.answers.unwrap_or_default()),
+            Form::Effects => answer.whole(evaluation::reply_of(entry)),
+            Form::Transaction { answer_bytes_max } => {
+                let is_whole = self.answers.is_some_and(|answers| {
+                    answer.try_within(answer_bytes_max, |answer| {
+                        answer.array(self.count);
+                        answer.whole(&answers);
+                    })
+                });
+                if !is_whole {
+                    answer.error(transaction::REPLY_DROPPED);
+                }
+            }
+        }
+    }
+
+    fn next_command<'a>(&self, entry: &Command<'a>) -> Option<Command<'a>> {
+        if self.form == Form::Write {
+            return (self.count == 0).then_some(*entry);
+        }
+        Command::decode(items(entry.value.get(self.offset..)?).next()?).ok()
+    }
+
+    /// Executes a command, or as much of a long write as the budget allows. Returns whether it has ended.
+    fn execute(
+        &mut self,
+        kv: &mut Kv,
+        (slot, moment): (Slot, Moment),
+        command: &Command<'_>,
+        budget: &mut Budget,
+    ) -> bool {
+        let mut has_ended = true;
+        let mut run = |answer: &mut AnswerSink<'_>| match &mut self.write {
+            Some(write) => has_ended = write.advance(kv, (slot, command), budget, answer),
+            None if command.op.is_write() => kv.apply_in(slot, moment, command, answer),
+            None if answer.is_wanted() => kv.read(moment, command, answer),
+            None => {}
+        };
+        let bytes_max =
+            if let Form::Transaction { answer_bytes_max } = self.form { answer_bytes_max } else { usize::MAX };
+        if let Some(answers) = &mut self.answers {
+            let before = answers.len();
+            if AnswerSink::into(answers).try_within(bytes_max.saturating_sub(before), run) {
+                budget.spend((answers.len() - before) / ANSWER_BYTES_PER_STEP);
+            } else {
+                self.answers = None;
+            }
+        } else {
+            run(&mut AnswerSink::discard());
+        }
+        has_ended
+    }
+}

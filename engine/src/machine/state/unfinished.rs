@@ -1,0 +1,163 @@
+//! Applies a long entry in slices, and keeps everyone from the keys until it has ended.
+//!
+//! [`State::advance`] does the entry's work on the keys. [`State::apply`] then ends the entry: it does what is left of that work,
+//! and everything else. In between the state is *mid-entry*. Its other tables are as before the entry, and so are the digest and
+//! the counts that it reports.
+//!
+//! # Invariants
+//! *Whole entries*: no one sees the keys of a state that is mid-entry. [`Keys`] asserts it.
+
+use core::ops::{Deref, DerefMut};
+
+use super::State;
+use super::continuation::Continuation;
+use super::watches::WatchedKeys;
+use crate::base::ids::{EntryId, Slot};
+use crate::base::scheduler::Budget;
+use crate::base::time::LogTime;
+use crate::machine::answer::AnswerSink;
+use crate::machine::command::Command;
+use crate::machine::extension::evaluation::logged_messages;
+use crate::machine::keys::kv::Kv;
+use crate::machine::keys::stats::KeyStats;
+use crate::machine::leases::lease::At;
+use crate::machine::publication::Publication;
+use crate::machine::table::AnyTable;
+
+/// The keys of a state, and the entry that is changing them.
+#[derive(Debug)]
+pub(super) struct Keys {
+    unfinished: Option<Box<Unfinished>>,
+    kv: Kv,
+}
+
+#[derive(Debug)]
+struct Unfinished {
+    continuation: Continuation,
+    watched: Option<WatchedKeys>,
+    /// These three are from before the entry.
+    digest: u64,
+    change_count: u64,
+    stats: KeyStats,
+}
+
+impl Keys {
+    pub(super) fn new(kv: Kv) -> Self {
+        Self { unfinished: None, kv }
+    }
+
+    /// See [`State::keys_in_progress`].
+    #[inline(always)]
+    pub(super) fn in_progress(&self) -> &Kv {
+        &self.kv
+    }
+
+    #[inline(always)]
+    pub(super) fn in_progress_mut(&mut self) -> &mut Kv {
+        &mut self.kv
+    }
+
+    #[inline(always)]
+    pub(super) fn digest(&self) -> u64 {
+        self.unfinished.as_ref().map_or(self.kv.digest(), |it| it.digest)
+    }
+
+    #[inline(always)]
+    pub(super) fn change_count(&self) -> u64 {
+        self.unfinished.as_ref().map_or(self.kv.change_count(), |it| it.change_count)
+    }
+
+    pub(super) fn stats_before_entry(&self) -> Option<KeyStats> {
+        self.unfinished.as_ref().map(|it| it.stats)
+    }
+}
+
+impl Deref for Keys {
+    type Target = Kv;
+
+    #[inline(always)]
+    fn deref(&self) -> &Kv {
+        assert!(self.unfinished.is_none(), "Whole entries: the keys are read while an entry is half applied");
+        &self.kv
+    }
+}
+
+impl DerefMut for Keys {
+    #[inline(always)]
+    fn deref_mut(&mut self) -> &mut Kv {
+        assert!(self.unfinished.is_none(), "Whole entries: the keys are changed while an entry is half applied");
+        &mut self.kv
+    }
+}
+
+impl State {
+    /// Whether an entry has begun and not ended.
+    #[inline(always)]
+    pub(crate) fn is_mid_entry(&self) -> bool {
+        self.kv.unfinished.is_some()
+    }
+
+    /// Returns the keys even if the state is mid-entry: to prefetch, or for a figure that no answer depends on.
+    #[inline(always)]
+    pub(crate) fn keys_in_progress(&self) -> &Kv {
+        self.kv.in_progress()
+    }
+
+    /// Whether the next entry takes more than about `steps_max` steps, and can be applied in slices.
+    #[inline]
+    pub(crate) fn is_long(&self, slot: Slot, command: &Command<'_>, steps_max: usize) -> bool {
+        Continuation::is_needed(&self.kv, command, steps_max)
+            && self.is_whole()
+            && self.lines.is_none()
+            && !self.modules.totals().has_pins
+            && !self.has_events()
+            // A lease could refuse the entry.
+            && !self.leases.table.has(slot)
+    }
+
+    /// Begins or continues a [long](State::is_long) entry. Returns whether [`State::apply`] can end it quickly.
+    pub(crate) fn advance(
+        &mut self,
+        (id, slot, time): (EntryId, Slot, LogTime),
+        command: &Command<'_>,
+        steps_max: usize,
+        budget: &mut Budget,
+    ) -> bool {
+        let at = At { id, slot, time };
+        if !self.is_mid_entry() {
+            let watched = self.modules.totals().has_watches.then(|| WatchedKeys::before(self, at.slot, command));
+            let (digest, change_count, stats) = (self.kv.digest(), self.kv.change_count(), self.key_stats(at.time));
+            self.kv.history_mut().begin_entry(at.id.index);
+            let continuation = Continuation::begin(&mut self.kv, command, steps_max);
+            self.kv.unfinished = Some(Box::new(Unfinished { continuation, watched, digest, change_count, stats }));
+        }
+        let (Keys { unfinished, kv }, place) = (&mut self.kv, (at.slot, self.key_clock.moment(at.time)));
+        unfinished.as_mut().is_none_or(|it| it.continuation.advance(kv, place, command, budget))
+    }
+
+    /// Gives up the entry in hand. The state is then wrong for good.
+    pub(crate) fn abandon_entry(&mut self) {
+        self.kv.unfinished = None;
+    }
+
+    /// Ends the entry in hand, which `command` must be that of.
+    #[cold]
+    #[inline(never)]
+    pub(super) fn end_entry(&mut self, at: At, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+        let Some(unfinished) = self.kv.unfinished.take() else { return };
+        assert_eq!(self.kv.history().current(), at.id.index, "another entry is in hand");
+        let (Unfinished { mut continuation, watched, .. }, mut unlimited) = (*unfinished, Budget::UNLIMITED);
+        let place = (at.slot, self.key_clock.moment(at.time));
+        while !continuation.advance(&mut self.kv, place, command, &mut unlimited) {}
+        continuation.answer(command, answer);
+        for message in logged_messages(command) {
+            Publication::push(&mut self.publications, at.id.index, message.into());
+        }
+        if let Some(watched) = watched {
+            watched.invalidate_changed(self);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

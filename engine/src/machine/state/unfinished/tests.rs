@@ -1,0 +1,161 @@
+use super::*;
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::{Epoch, LogIndex};
+use crate::base::slots::{SlotRange, slot_of};
+use crate::machine::collections;
+use crate::machine::command::Op;
+use crate::machine::extension::transaction::{self, Limits, Transaction, Verdict};
+use crate::machine::extension::{Encoded, revise_collections};
+
+const VERSION: FeatureVersion = FeatureVersion::LATEST;
+/// They go through the indexes, which no digest covers.
+const READS: [&str; 3] = ["zscan {s}z 0 9999", "xpending {s}x g - + 9999 ann", "xpending {s}x g - + 9999 bob"];
+
+/// A state that applies at once, and one that applies in slices.
+struct Pair {
+    states: [State; 2],
+    index: u64,
+    slice_steps: usize,
+}
+
+impl Pair {
+    fn new(slice_steps: usize) -> Self {
+        let slots = SlotRange { first: slot_of(b"s"), last: slot_of(b"s") };
+        Self { states: [slots; 2].map(State::new), index: 0, slice_steps }
+    }
+
+    fn run(&mut self, line: &str) -> usize {
+        self.apply(encode(line).as_bytes().to_vec())
+    }
+
+    /// Applies an entry to both, and compares them. Returns how many slices it has taken.
+    fn apply(&mut self, mut bytes: Vec<u8>) -> usize {
+        revise_collections(&mut bytes, VERSION);
+        self.index += 1;
+        let (command, slot) = (Command::check(&bytes).unwrap(), slot_of(b"s"));
+        let (id, time) = (EntryId { epoch: Epoch(1), index: LogIndex(self.index) }, LogTime(self.index));
+        let (sliced, mut slice_count) = (&mut self.states[1], 0);
+        if sliced.is_long(slot, &command, 0) {
+            let before = (sliced.digest(), sliced.key_count());
+            while !sliced.advance((id, slot, time), &command, 0, &mut Budget::of_steps(self.slice_steps)) {
+                assert_eq!((sliced.digest(), sliced.key_count()), before);
+                slice_count += 1;
+            }
+        }
+        let [whole, sliced] = self.states.each_mut().map(|state| {
+            let (change_count, mut answer) = (state.change_count(), Vec::new());
+            state.apply(id, slot, time, &command, &mut AnswerSink::into(&mut answer));
+            state.check();
+            READS.iter().for_each(|read| state.read(time, &encode(read).command(), &mut AnswerSink::into(&mut answer)));
+            let changed_at = ["{s}z", "{s}x", "{s}s", "{s}l", "{s}t"].map(|key| state.changed_at(key.as_bytes()));
+            let history = (state.change_count() == change_count, changed_at, format!("{:?}", state.entry_details()));
+            (state.digest(), state.used_bytes(), history, answer)
+        });
+        assert!(whole == sliced, "entry {id}: {:?}", collections::client_args(&command).map(|(name, _)| name));
+        slice_count
+    }
+}
+
+fn encode(line: &str) -> Encoded {
+    let mut words = line.split(' ');
+    collections::find(words.next().unwrap()).unwrap().encode(words.map(str::as_bytes), 0)
+}
+
+fn listed(start: &str, count: usize, item: impl Fn(usize) -> String) -> String {
+    (0..count).fold(start.to_owned(), |line, number| line + " " + &item(number))
+}
+
+fn logged(transaction: &Transaction, answer_bytes_max: usize) -> Vec<u8> {
+    let limits = Limits { answer_bytes_max, value_bytes_max: 1 << 20, version: VERSION };
+    transaction::decided(&transaction.build().command(), Verdict::Commit, limits)
+}
+
+#[test]
+fn a_range_of_a_sorted_set_is_removed_in_slices() {
+    for slice_steps in [1, 7] {
+        // Few members, half of them, and all but a few.
+        for removal in ["rank {s}z 100 130", "score {s}z (200 1300", "rank {s}z 9 -20"] {
+            let mut pair = Pair::new(slice_steps);
+            pair.run(&listed("zadd {s}z", 2_000, |number| format!("{number} m{number:04}")));
+            assert!(pair.run(&format!("zremrangeby{removal}")) > 1, "{removal}");
+            pair.run("zremrangebyrank {s}z 20 -1");
+            pair.run("zremrangebyrank {s}z 0 -1");
+        }
+    }
+}
+
+#[test]
+fn a_long_list_of_arguments_is_applied_in_slices() {
+    for slice_steps in [1, 7] {
+        let mut pair = Pair::new(slice_steps);
+        let members = |start: &str| listed(start, 300, |number| format!("m{}", number % 200));
+        let scored = listed("zadd {s}z", 300, |number| format!("{number} m{}", number % 200));
+        for line in [&scored, &members("sadd {s}s"), &members("lpush {s}l"), &members("rpush {s}l")] {
+            assert!(pair.run(line) > 1, "{line}");
+        }
+        // The first puts every score back, and the next two fail at their end.
+        for rest in ["", " nan last", " 1"] {
+            pair.run(&format!("{scored}{rest}"));
+        }
+        pair.run(&scored.replace("{s}z", "{s}z GT CH"));
+        for start in ["sadd {s}z", "srem {s}s", "srem {s}s", "zrem {s}z"] {
+            pair.run(&members(start));
+        }
+    }
+}
+
+#[test]
+fn pending_entries_are_claimed_and_removed_in_slices() {
+    for slice_steps in [1, 7] {
+        let mut pair = Pair::new(slice_steps);
+        pair.run("xgroup|create {s}x g 0 MKSTREAM");
+        let mut adds = Transaction::default();
+        (1..=1_000).for_each(|id| adds.push(&encode(&format!("xadd {{s}}x {id} f v")).command()));
+        pair.apply(logged(&adds, 1 << 20));
+        let claim = |consumer: &str, count: usize, stride: usize| {
+            listed(&format!("xclaim {{s}}x g {consumer} 0"), count, |number| (1 + number * stride).to_string())
+                + " FORCE"
+        };
+        pair.run(&claim("ann", 1_000, 1));
+        pair.run("xdel {s}x 5 6 300");
+        for line in ["xautoclaim {s}x g bob 0 0 COUNT 400", "xautoclaim {s}x g bob 0 900 COUNT 400 JUSTID"] {
+            assert!(pair.run(line) > 1, "{line}");
+        }
+        assert!(pair.run("xautoclaim {s}x g eve 999999 0 COUNT 20") > 1);
+        pair.run("xautoclaim {s}x missing bob 0 0");
+        pair.run(&claim("sparse", 40, 25));
+        for line in ["xgroup|delconsumer {s}x g sparse", "xgroup|delconsumer {s}x g ann", "xgroup|destroy {s}x g"] {
+            assert!(pair.run(line) > 0, "{line}");
+        }
+    }
+}
+
+#[test]
+fn a_transaction_has_the_same_result_wherever_its_slices_end() {
+    let mut random = fastrand::Rng::with_seed(1);
+    let lines = ["zadd {s}z 1 a 2 b", "zadd {s}z 3 a 1 a", "zremrangebyrank {s}z 0 -1", "zcard {s}z", "srem {s}z a"];
+    for slice_steps in [1, 2, 9] {
+        let (mut pair, mut slice_count) = (Pair::new(slice_steps), 0);
+        for _ in 0..100 {
+            let mut transaction = Transaction::default();
+            transaction.push(&encode("srem {s}s missing").command());
+            for _ in 0..random.usize(..20) {
+                match random.choice([None, None, Some(Op::Append), Some(Op::GetDelete), Some(Op::Get)]).unwrap() {
+                    Some(Op::Append) => transaction.push(&Command { value: b"x", ..Command::new(Op::Append, b"{s}t") }),
+                    Some(op) => transaction.push(&Command::new(op, b"{s}t")),
+                    None => transaction.push(&encode(random.choice(lines).unwrap()).command()),
+                }
+            }
+            slice_count += pair.apply(logged(&transaction, random.usize(1..300)));
+        }
+        assert!(slice_count > 50);
+    }
+}
+
+#[test]
+#[should_panic(expected = "Whole entries")]
+fn keys_cannot_be_read_in_the_middle_of_an_entry() {
+    let (Pair { states: [mut state, _], .. }, remove) = (Pair::new(1), encode("srem {s}s a b c"));
+    state.advance((EntryId::START, slot_of(b"s"), LogTime(0)), &remove.command(), 0, &mut Budget::of_steps(1));
+    state.read(LogTime(0), &Command::new(Op::Get, b"s"), &mut AnswerSink::discard());
+}
