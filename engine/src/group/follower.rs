@@ -348,13 +348,10 @@ impl Group {
                 if stream == StreamId::LIVE && matched >= replica.commit {
                     self.loss_gen = active_gen.unwrap_or(self.loss_gen);
                 }
-                // What is live is applied at the end of the turn, so that a host can send the acknowledgement first.
                 let matched = if planted::is(rule::ACK_WHAT_MATCHES) { replica.log.last() } else { matched };
-                if stream != StreamId::LIVE
-                    && let Install::UnderWay(copy) = &mut follower.install
-                    && copy.inbox.is_empty()
-                {
-                    shared.apply_committed(&mut copy.replica);
+                // What is live is applied at the end of the turn, so that a host can send the acknowledgement first.
+                if stream != StreamId::LIVE {
+                    follower.apply_to_copy(shared);
                 }
                 // One acknowledgement for all appends of a turn: they come in order, so the last one says it all.
                 let before = follower.ack.filter(|ack| (ack.to, ack.epoch, ack.stream) == (from, epoch, stream));
@@ -446,9 +443,7 @@ impl Group {
             replica.notes.note(replica.applied.index, replica.state.digest());
             copy.is_complete = true;
         }
-        if copy.inbox.is_empty() {
-            shared.apply_committed(replica);
-        }
+        self.follower_mut().apply_to_copy(shared);
         if chunk.is_last { self.finish_install(shared) } else { ChunkProgress::Received { sequence: chunk.sequence } }
     }
 

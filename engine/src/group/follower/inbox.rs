@@ -37,7 +37,7 @@ struct Queued {
 }
 
 impl Inbox {
-    pub(super) fn is_empty(&self) -> bool {
+    fn is_empty(&self) -> bool {
         self.chunks.is_empty()
     }
 
@@ -59,6 +59,15 @@ impl Inbox {
 }
 
 impl Follower {
+    /// Applies the committed entries of a snapshot, unless a chunk waits.
+    pub(super) fn apply_to_copy(&mut self, shared: &mut Shared) {
+        if let Install::UnderWay(copy) = &mut self.install
+            && copy.inbox.is_empty()
+        {
+            shared.apply_committed(&mut copy.replica);
+        }
+    }
+
     fn inbox(&mut self) -> Option<&mut Inbox> {
         match &mut self.install {
             Install::UnderWay(copy) => Some(&mut copy.inbox),
