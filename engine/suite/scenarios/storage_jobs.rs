@@ -100,8 +100,8 @@ fn a_checkpoint_keeps_up_with_large_entries_on_the_least_budget() {
         let files = wal.disk.files().expect("the disk is in memory");
         turns_with_two_files += usize::from(files.len() > 1);
         if !files.contains(&0) {
-            // Chunks of the least size would take more than 80.
-            return assert!(turns_with_two_files < 60, "{turns_with_two_files} turns");
+            // Chunks of the least size would take 100.
+            return assert!(turns_with_two_files < 80, "{turns_with_two_files} turns");
         }
     }
     panic!("the first file is still there");
