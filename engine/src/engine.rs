@@ -165,45 +165,8 @@ impl Engine {
     /// If a group is listed twice.
     #[must_use]
     pub fn new(settings: Settings, me: ReplicaId, groups: Vec<GroupConfig>) -> Self {
-        let size = settings.pool_size(groups.len());
-        let timers = Wheel::new(settings.timer_tick, settings.timer_lists.trailing_zeros(), Instant(0));
-        let successors_from = GroupId(groups.iter().map(|group| group.group.0 + 1).max().unwrap_or(0));
-        let shared = Shared {
-            scheduler: Scheduler::default(),
-            applying: Default::default(),
-            sweeps: VecDeque::new(),
-            garbage: Garbage::default(),
-            backups: Default::default(),
-            successors_from,
-            pool: Pool::with_large_runs(size, settings.regular_bytes_max() + ENTRY_OVERHEAD_BYTES),
-            links: Links::new(&settings),
-            fanout: Fanout::new(&settings, groups.len()),
-            pace: Pace::default(),
-            memory: crate::group::MemoryLimits::new(settings.memory_bytes_max),
-            notices: Notices::new(settings.commit_notice, groups.len()),
-            waiting: SharedWaiting::new(settings.waiters_max, timers),
-            settings: settings.with_group_count(groups.len()),
-            me,
-            outboxes: Default::default(),
-            feature_version: FeatureVersion::V1,
-            machine_versions: BTreeMap::new(),
-            runs_chores: true,
-            outputs: OutputQueue::default(),
-            wall_clock: None,
-            used_bytes: 0,
-            reserved_bytes: 0,
-            connected: Vec::new(),
-            busy: Vec::new(),
-            quorums: SharedQuorums::default(),
-            evaluations: Default::default(),
-            eviction: Default::default(),
-            serials: Default::default(),
-            read_through: Default::default(),
-            is_sync: false,
-            drained: None,
-            disk: Default::default(),
-        };
-        let mut positions = Positions::new(successors_from);
+        let shared = shared_by(&groups, settings, me);
+        let mut positions = Positions::new(shared.successors_from);
         for (position, &GroupConfig { group, .. }) in groups.iter().enumerate() {
             assert!(positions.get(group).is_none(), "{group:?} is listed twice");
             positions.insert(group, position);
@@ -751,5 +714,47 @@ impl Engine {
     fn set_alarm(&mut self, position: usize) {
         let wanted = self.groups[position].next_alarm(&self.shared.settings, self.alarms.queued(position));
         self.alarms.set(position, wanted);
+    }
+}
+
+/// Creates what `groups` share.
+fn shared_by(groups: &[GroupConfig], settings: Settings, me: ReplicaId) -> Shared {
+    let size = settings.pool_size(groups.len());
+    let timers = Wheel::new(settings.timer_tick, settings.timer_lists.trailing_zeros(), Instant(0));
+    let successors_from = GroupId(groups.iter().map(|group| group.group.0 + 1).max().unwrap_or(0));
+    Shared {
+        scheduler: Scheduler::default(),
+        applying: Default::default(),
+        sweeps: VecDeque::new(),
+        garbage: Garbage::default(),
+        backups: Default::default(),
+        successors_from,
+        pool: Pool::with_large_runs(size, settings.regular_bytes_max() + ENTRY_OVERHEAD_BYTES),
+        links: Links::new(&settings),
+        fanout: Fanout::new(&settings, groups.len()),
+        pace: Pace::default(),
+        memory: crate::group::MemoryLimits::new(settings.memory_bytes_max),
+        notices: Notices::new(settings.commit_notice, groups.len()),
+        waiting: SharedWaiting::new(settings.waiters_max, timers),
+        settings: settings.with_group_count(groups.len()),
+        me,
+        outboxes: Default::default(),
+        feature_version: FeatureVersion::V1,
+        machine_versions: BTreeMap::new(),
+        runs_chores: true,
+        outputs: OutputQueue::default(),
+        wall_clock: None,
+        used_bytes: 0,
+        reserved_bytes: 0,
+        connected: Vec::new(),
+        busy: Vec::new(),
+        quorums: SharedQuorums::default(),
+        evaluations: Default::default(),
+        eviction: Default::default(),
+        serials: Default::default(),
+        read_through: Default::default(),
+        is_sync: false,
+        drained: None,
+        disk: Default::default(),
     }
 }

@@ -130,7 +130,7 @@ fn requests_that_run_in_slices_keep_their_place_in_a_pipeline() {
     let names: Vec<String> = (0..6_000).map(|number| format!("{number:030}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     let (with_all, last) = (|words: &[&'static str]| [words, &names].concat(), names[5_999]);
-    let (mut resp, all) = (cluster.connect(1), Reply::Array(names.iter().map(|name| Reply::bulk(name)).collect()));
+    let (mut resp, all) = (cluster.connect(1), Reply::Array(names.iter().map(Reply::bulk).collect()));
     assert_eq!(resp.pipeline(names.iter().map(|name| vec!["SET", name, name])), vec![Reply::ok(); 6_000]);
     let listed = resp.ask(&["KEYS", "0*"]);
     assert!(matches!(listed, Reply::Array(keys) if keys.len() == 6_000 && keys.contains(&Reply::bulk(last))));
