@@ -44,8 +44,10 @@ pub(crate) const DEFAULT_STEPS: usize = 128;
 #[derive(Debug)]
 pub struct Scheduler {
     foreground: Budget,
-    /// Opened by the first job that asks.
+    /// Opened by the first job that asks, and extended by one with a larger backlog.
     background: Option<Budget>,
+    /// When it was opened, and for which backlog.
+    opened: (Instant, Backlog),
     running: Running,
     /// `None` until a host begins a turn.
     limits: Option<Limits>,
@@ -99,6 +101,7 @@ impl Default for Scheduler {
         Self {
             foreground: Budget::UNLIMITED,
             background: None,
+            opened: (Instant(0), Backlog::NONE),
             running: Running::REQUESTS,
             limits: None,
             began: Instant(0),
@@ -154,8 +157,9 @@ impl Scheduler {
             return None;
         }
         let outer = self.switch_to(Running { job, is_background: true });
-        if self.background.is_none() {
-            self.background = Some(self.open_background(backlog));
+        if self.background.is_none() || (self.limits.is_some() && backlog.percent > self.opened.1.percent) {
+            self.opened = (if self.background.is_none() { self.switched_at } else { self.opened.0 }, backlog);
+            self.background = Some(self.open_background());
         }
         Some(Slice { outer })
     }
@@ -220,14 +224,14 @@ impl Scheduler {
         (self.background, self.running, self.entered) = (None, Running::REQUESTS, 0);
     }
 
-    fn open_background(&self, backlog: Backlog) -> Budget {
+    fn open_background(&self) -> Budget {
+        let (now, backlog) = self.opened;
         match self.limits {
             None => Budget::of_steps(DEFAULT_STEPS),
             Some(Limits::Steps { background, .. }) => {
                 Budget::of_steps(background.saturating_mul((backlog.share_percent() / SHARE_PERCENT.0) as usize).max(1))
             }
             Some(Limits::Time(clock)) => {
-                let now = self.switched_at;
                 let share = (now.since(self.began) * backlog.share_percent() / 100).min(BACKGROUND_SLICE_MAX);
                 Budget::of_time(clock, now, share, if self.is_idle { share.max(IDLE_SLICE) } else { share })
             }

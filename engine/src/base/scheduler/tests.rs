@@ -60,6 +60,15 @@ fn beside_saturating_input_the_share_grows_with_the_backlog() {
 }
 
 #[test]
+fn a_brief_job_does_not_decide_the_share_of_a_later_one() {
+    let mut scheduler = timed_turn(250);
+    let brief = scheduler.try_enter(Job::Scrub, Backlog::NONE).unwrap();
+    pass(10);
+    scheduler.leave(brief);
+    assert_eq!(run(&mut scheduler, Job::Checkpoint, Backlog::FULL), 192);
+}
+
+#[test]
 fn the_foreground_ends_in_time_and_leaves_the_background_its_share() {
     let mut scheduler = timed_turn(240);
     assert!(scheduler.budget().spend_unknown());
