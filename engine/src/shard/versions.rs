@@ -303,9 +303,10 @@ impl Versions {
     fn turn_groups(&mut self, engine: &mut Engine, now: Instant) {
         self.review_groups(engine, now);
         let Self { node, groups, active, wake_at, .. } = self;
-        *wake_at = None;
+        // Groups that only wait get no slice: if looking at them used it up, the thread would never sleep.
+        let is_due = wake_at.take().is_some_and(|at| at <= now);
         // Pending writes take memory until they are logged. Without a slice, each group still takes a few.
-        let slice = engine.scheduler().try_enter(Job::Versions, Backlog::FULL);
+        let slice = if is_due { engine.scheduler().try_enter(Job::Versions, Backlog::FULL) } else { None };
         let steps = if slice.is_some() { engine.scheduler().budget().steps_left() } else { 0 };
         node.pacing.begin_turn(steps, active.len());
         active.retain(|id| {
