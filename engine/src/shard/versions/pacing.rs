@@ -35,9 +35,9 @@ impl Pacing {
         self.steps.max(4)
     }
 
-    /// Returns one group's share of the bytes of a turn.
+    /// Returns one group's share of the bytes of a turn. It also bounds a message, so it fits the window.
     pub(super) fn bytes(&self) -> usize {
-        self.steps.max(1) * STEP_BYTES
+        self.steps.clamp(1, WINDOW_BYTES / STEP_BYTES) * STEP_BYTES
     }
 
     /// Returns until when nothing may be sent to a peer, if its window is full.
