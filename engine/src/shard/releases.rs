@@ -14,6 +14,8 @@ use crate::util::id_map::IdMap;
 
 const FAILED_MAX: usize = 1 << 16;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// The retries run after a turn's requests, which may have left nothing of its budget.
+const RETRIES_MIN: usize = 128;
 
 #[derive(Debug, Default)]
 pub(super) struct Releases {
@@ -43,6 +45,6 @@ impl Releases {
             return Vec::new();
         }
         self.retry_at = now.saturating_add(RETRY_INTERVAL);
-        self.failed.drain(..self.failed.len().min(budget.steps_left())).collect()
+        self.failed.drain(..self.failed.len().min(budget.steps_left().max(RETRIES_MIN))).collect()
     }
 }
