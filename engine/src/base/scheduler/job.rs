@@ -71,6 +71,8 @@ jobs! {
     Scrub = "scrub",
     /// Reading changes for the database sink, and loading rows.
     Sink = "sink",
+    /// Releasing the read-through keys that the database has stored.
+    Unpinning = "unpinning",
     /// Exchanging version vectors.
     Versions = "versions",
     /// Releasing the keys that ended transactions have watched.

@@ -39,7 +39,7 @@ impl Sink {
         }
         engine.scheduler().begin_default_turn();
         // Pins hold memory, so this must keep up with the writes.
-        if let Some(slice) = engine.scheduler().try_enter(Job::Sink, Backlog::FULL) {
+        if let Some(slice) = engine.scheduler().try_enter(Job::Unpinning, Backlog::FULL) {
             self.confirm_and_unpin(now, engine);
             engine.scheduler().leave(slice);
         }
