@@ -218,8 +218,9 @@ impl<'a> Request<'a> {
     /// keys.
     pub(crate) fn many(&self, op: Op, args: Args<'_>, parts: &mut Parts) {
         let keys = args.skip(1).iter().map(|key| (slot_of(key), key));
-        if args.len() > usize::from(quorate_engine::slots::SLOT_COUNT) && op != Op::GetMany {
-            // A sum needs no order, and a part for each key could exceed the limit on waiting requests.
+        if args.len() > UNSORTED_ARGS_MAX && op != Op::GetMany {
+            // A sum needs no order. A part for each key could exceed the limit on waiting requests, and each slice of the
+            // request would cost an append in every group.
             let mut keys: Vec<_> = keys.collect();
             keys.sort_by_key(|(slot, _)| slot.0);
             for run in keys.chunk_by(|one, next| one.0 == next.0) {
@@ -244,6 +245,9 @@ impl<'a> Request<'a> {
         PlanError::Arity { command: self.row.name }
     }
 }
+
+/// The keys of a longer request are sorted by slot, if its reply allows.
+const UNSORTED_ARGS_MAX: usize = 1024;
 
 /// The plan of almost every command.
 fn commit(shape: Shape) -> Plan {

@@ -182,6 +182,13 @@ fn deadlines_reach_as_far_as_64_bits_of_milliseconds() {
 }
 
 #[test]
+fn many_keys_are_sorted_by_slot_unless_their_order_matters() {
+    let keys: Vec<String> = (0..2_000).map(|number| number.to_string()).collect();
+    let is_sorted = |name| planned(&format!("{name} {}", keys.join(" "))).1.iter().is_sorted_by_key(|part| part.slot.0);
+    assert_eq!(["UNLINK", "EXISTS", "MGET"].map(is_sorted), [true, true, false]);
+}
+
+#[test]
 fn keys_of_one_slot_go_together_and_others_apart() {
     for (name, op, shape) in [
         ("DEL", Op::Delete, Shape::Sum),
