@@ -57,6 +57,8 @@ pub struct Scheduler {
     served: u32,
     /// Whether a job that is not among them was refused in this turn.
     has_starved: bool,
+    /// Whether any job was refused in this turn, or told to stop.
+    is_behind: bool,
     /// The jobs that were entered in this turn, and for how long each has run.
     entered: u32,
     times: [Duration; Job::COUNT],
@@ -108,6 +110,7 @@ impl Default for Scheduler {
             is_idle: false,
             served: 0,
             has_starved: false,
+            is_behind: false,
             entered: 0,
             times: [Duration::ZERO; Job::COUNT],
             switched_at: Instant(0),
@@ -154,6 +157,7 @@ impl Scheduler {
         let is_served = self.served & job.bit() != 0;
         if is_served || self.is_background_spent() {
             self.has_starved |= !is_served;
+            self.is_behind = true;
             return None;
         }
         let outer = self.switch_to(Running { job, is_background: true });
@@ -167,6 +171,7 @@ impl Scheduler {
     /// Ends a job's slice.
     pub fn leave(&mut self, slice: Slice) {
         let Running { job, is_background } = self.switch_to(slice.outer);
+        self.is_behind |= is_background && self.is_background_spent();
         // Slices of fewer steps than lie between two checks may together outlast the budget.
         if is_background && !slice.outer.is_background && self.background.as_mut().is_some_and(|it| !it.recheck()) {
             self.served |= job.bit();
@@ -200,7 +205,7 @@ impl Scheduler {
     #[inline]
     #[must_use]
     pub fn is_behind(&self) -> bool {
-        self.served != 0
+        self.is_behind
     }
 
     /// Returns for how long each job has run in a turn that has taken `length`. Without a clock, all of it counts for requests.
@@ -221,7 +226,7 @@ impl Scheduler {
             self.served = 0;
         }
         // A contained panic leaves its job running.
-        (self.background, self.running, self.entered) = (None, Running::REQUESTS, 0);
+        (self.background, self.running, self.entered, self.is_behind) = (None, Running::REQUESTS, 0, false);
     }
 
     fn open_background(&self) -> Budget {

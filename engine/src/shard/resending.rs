@@ -61,9 +61,13 @@ impl<O: Copy> Shard<O> {
     pub(super) fn send_inquiries(&mut self, host: &mut impl Host<O>) {
         if self.send_inquiry(host) {
             // Clients wait for these.
-            self.try_run(Job::Retries, Backlog::FULL, |shard| {
+            let is_done = self.try_run(Job::Retries, Backlog::FULL, |shard| {
                 while shard.send_inquiry(host) && shard.scheduler().budget().spend(1) {}
+                !shard.scheduler().budget().is_spent()
             });
+            if is_done != Some(true) {
+                self.retry_at = host.now();
+            }
         }
     }
 

@@ -69,6 +69,18 @@ fn a_brief_job_does_not_decide_the_share_of_a_later_one() {
 }
 
 #[test]
+fn only_a_job_that_was_told_to_stop_asks_for_another_turn() {
+    let mut scheduler = timed_turn(0);
+    let slow = scheduler.try_enter(Job::Sink, Backlog::NONE).unwrap();
+    pass(100);
+    scheduler.leave(slow);
+    assert!(scheduler.is_background_spent() && !scheduler.is_behind());
+    let mut scheduler = timed_turn(0);
+    run(&mut scheduler, Job::Sink, Backlog::NONE);
+    assert!(scheduler.is_behind());
+}
+
+#[test]
 fn the_foreground_ends_in_time_and_leaves_the_background_its_share() {
     let mut scheduler = timed_turn(240);
     assert!(scheduler.budget().spend_unknown());
