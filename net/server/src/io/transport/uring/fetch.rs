@@ -10,6 +10,7 @@
 //! # Bounds
 //! Waiting completions are bounded by the number of receive buffers and submissions.
 
+use std::collections::VecDeque;
 use std::mem::MaybeUninit;
 
 use rustix::io::Errno;
@@ -104,6 +105,9 @@ impl UringTransport {
         if slot.waiting_count == 0 {
             let is_bulk = is_long || ((len > 0 || lacks_buffer) && outbox.is_new(index));
             slot.lane = outbox.lane(index, is_bulk);
+        } else if slot.lane != Lane::Preferred && outbox.is_preferred(index) {
+            // Beside a load, what follows a node's handshake might never drain from that lane.
+            promote(&mut self.lanes, std::mem::replace(&mut slot.lane, Lane::Preferred), index);
         }
         slot.waiting_count += 1;
         let lane = slot.lane;
@@ -149,4 +153,13 @@ impl UringTransport {
         }
         Ok(())
     }
+}
+
+/// Moves the waiting receives of the connection at `index` to the preferred lane (L1).
+#[cold]
+fn promote(lanes: &mut [VecDeque<Completion>; 3], from: Lane, index: u32) {
+    let tag = Tag { kind: Kind::Receive, index }.to_bits();
+    let own: Vec<Completion> = lanes[from as usize].iter().copied().filter(|it| it.user_data == tag).collect();
+    lanes[from as usize].retain(|it| it.user_data != tag);
+    lanes[Lane::Preferred as usize].extend(own);
 }
