@@ -168,6 +168,8 @@ impl UringTransport {
             let timeout = self.park_time(until, handler.outbox());
             // The kernel would set a timer even for no time at all.
             if timeout != Some(Duration::ZERO) {
+                // A listener's poll may have ended without an event, as at the connection limit.
+                self.prepare(handler.outbox());
                 self.stats.syscalls += 1;
                 self.ring.park(timeout);
                 self.fetch(handler);
