@@ -56,6 +56,8 @@ pub(crate) struct ReadPass {
 pub(crate) struct Backlog<C> {
     /// Those that may be able to pass their gate.
     line: VecDeque<C>,
+    /// How many of them the current pass may still resume. One that queues itself again must not take another's place.
+    line_left: usize,
     /// Those that have run out of time.
     interrupted: VecDeque<C>,
     /// Those of both.
@@ -94,6 +96,7 @@ impl<C: Copy + Ord> Backlog<C> {
     pub(crate) fn new() -> Self {
         Self {
             line: VecDeque::new(),
+            line_left: 0,
             interrupted: VecDeque::new(),
             in_line: BTreeSet::new(),
             crowded_out: BTreeSet::new(),
@@ -157,6 +160,7 @@ impl<C: Copy + Ord> Backlog<C> {
     /// Starts a pass over the queued connections. Returns how many it may resume: one that stalls again waits for the next pass.
     pub(crate) fn begin_pass(&mut self) -> usize {
         self.begin_input();
+        self.line_left = self.line.len();
         self.in_line.len()
     }
 
@@ -168,7 +172,12 @@ impl<C: Copy + Ord> Backlog<C> {
         self.credit = self.credit.max(1);
         // A connection that is interrupted has had its slice.
         let may_go_on = self.is_owed_slice();
-        let conn = self.line.pop_front().or_else(|| self.interrupted.pop_front_if(|_| may_go_on))?;
+        let conn = if self.line_left > 0 {
+            self.line_left -= 1;
+            self.line.pop_front()
+        } else {
+            self.interrupted.pop_front_if(|_| may_go_on)
+        }?;
         self.in_line.remove(&conn);
         Some(conn)
     }
@@ -351,6 +360,17 @@ mod tests {
     }
 
     #[test]
+    fn a_request_that_is_submitted_in_slices_does_not_starve_a_pipeline() {
+        let (mut backlog, budget) = (Backlog::new(), &mut Budget::of_steps(500));
+        backlog.interrupt('b');
+        backlog.end_turn(0, budget);
+        backlog.push('a');
+        assert_eq!((backlog.begin_pass(), backlog.pop(budget)), (2, Some('a')));
+        backlog.push('a');
+        assert_eq!(backlog.pop(budget), Some('b'));
+    }
+
+    #[test]
     fn a_short_pipeline_is_admitted_without_any_budget() {
         let mut backlog = Backlog::new();
         backlog.begin_input();
@@ -413,6 +433,7 @@ mod tests {
         backlog.end_turn(ELSEWHERE_MAX, budget);
         assert!(backlog.is_empty(), "the CPU may sleep");
         backlog.end_turn(ELSEWHERE_MAX - 1, budget);
+        backlog.begin_pass();
         assert_eq!([backlog.pop(budget), backlog.pop(budget)], [Some('a'), None]);
     }
 }
