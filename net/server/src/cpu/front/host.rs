@@ -25,6 +25,7 @@ use crate::cpu::connections::resp::replies::{Parts, Waiting};
 use crate::cpu::connections::scope::Scope;
 use crate::cpu::connections::table::Conn;
 use crate::cpu::origin::Origin;
+use crate::cpu::peers::lanes::SMALL_BYTES_MAX;
 use crate::cpu::peers::links::RecordKind;
 use crate::cpu::subscriptions::feeds::{self, Client};
 use crate::cpu::{frames, sources};
@@ -456,7 +457,9 @@ impl Front {
             Origin::Native { conn, .. } | Origin::Feed { conn, .. } => {
                 let is_peer = table.native_mut(conn).is_some_and(|native| native.peer().is_some());
                 let held = if is_peer { lanes.excess_bytes(conn) } else { 0 };
-                is_crowded(conn, held) || (is_peer && budget.is_nearly_full(outbox.queued_bytes(conn) + held))
+                // The log alone fills the lanes that far before it pauses, which must not cost the answers that can pass it.
+                is_crowded(conn, if len > SMALL_BYTES_MAX { held } else { 0 })
+                    || (is_peer && budget.is_nearly_full(outbox.queued_bytes(conn) + held))
             }
             Origin::Cpu { cpu, .. } => is_large && budget.is_link_crowded(self.mailboxes.large_bytes(cpu)),
             // Their number is bounded.
