@@ -32,7 +32,7 @@ impl Engine {
     /// Whether this CPU may keep a write in a queue, where it has no entry yet.
     #[inline]
     pub(crate) fn may_queue_writes(&self) -> bool {
-        !self.shared.evaluations.groups.is_empty()
+        self.shared.evaluations.has_groups()
             || self.shared.applying.has_held_up()
             || self.shared.read_through.is_enabled()
     }
