@@ -1,4 +1,4 @@
-//! The two uses of Luau's C API for which mlua is too slow: interrupts, and converting many small values.
+//! The uses of Luau's C API for which mlua is too slow: interrupts, steps of the collector, and converting many small values.
 //!
 //! mlua's interrupt handler takes ten times as long as a short loop iteration, so one that only counts down runs before it. And
 //! mlua registers each string or table that it returns, and protects each allocation. A [`Stack`] does neither.
@@ -75,6 +75,23 @@ extern "C-unwind" fn on_allocate(
     if bytes > LARGE_BYTES {
         SKIPPED.set(0);
     }
+}
+
+/// Takes one step of a stopped collector, and stops it again. Returns whether a cycle has ended.
+///
+/// [`Lua::gc_step`] leaves it running, with the whole heap as its debt. The return from that very call then finishes a phase at
+/// once, and may end the cycle unreported.
+pub(super) fn step_collector(lua: &Lua) -> Result<bool> {
+    let mut has_ended = false;
+    let step = |state: *mut ffi::lua_State| {
+        // SAFETY: `exec_raw` passes a live state, and catches a lack of memory (I2).
+        has_ended = unsafe { ffi::lua_gc(state, ffi::LUA_GCSTEP, 0) } != 0;
+        // SAFETY: as above.
+        unsafe { ffi::lua_gc(state, ffi::LUA_GCSTOP, 0) };
+    };
+    // SAFETY: the closure neither touches the stack nor panics.
+    unsafe { lua.exec_raw::<()>((), step) }?;
+    Ok(has_ended)
 }
 
 /// Lua's stack, with checked access. Misuse panics, which aborts the process.

@@ -217,7 +217,7 @@ impl Vm {
         // With the heap full, even these calls could fail. The next script then fails for lack of memory, and they run again.
         let mut is_collected = self.forget.call::<()>(()).is_ok();
         while self.cycles_left > 0 {
-            let step = self.lua.gc_step();
+            let step = raw::step_collector(&self.lua);
             is_collected &= step.is_ok();
             self.cycles_left -= u8::from(step.unwrap_or(true));
             if !budget.spend(COLLECTOR_STEPS) {
