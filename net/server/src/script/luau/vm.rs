@@ -199,7 +199,9 @@ impl Vm {
     pub(super) fn plan_collection(&mut self) {
         let used_bytes = self.lua.used_memory();
         if used_bytes >= self.collect_at_bytes {
-            let is_stale = self.has_stale_cycle || used_bytes >= self.collect_at_bytes + CLOGGING_BYTES;
+            // It counts once, or frequent scripts would keep the collection from ending.
+            let has_stale_cycle = core::mem::take(&mut self.has_stale_cycle);
+            let is_stale = has_stale_cycle || used_bytes >= self.collect_at_bytes + CLOGGING_BYTES;
             self.cycles_left = self.cycles_left.max(1 + u8::from(is_stale));
         }
     }
