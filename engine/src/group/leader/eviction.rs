@@ -110,8 +110,9 @@ impl Leading<'_> {
     pub(super) fn ask_for_row(&self, shared: &mut Shared, row: &Command<'_>) {
         let Some(growth) = self.missing_entry_room(shared, row, Level::Commit) else { return };
         self.ask_for_room(shared, growth);
-        if !shared.evaluations.groups.contains(&self.config.group) {
-            shared.evaluations.groups.push_back(self.config.group);
+        let (evaluations, group) = (&mut shared.evaluations, self.config.group);
+        if !evaluations.groups.contains(&group) && !evaluations.background.contains(&group) {
+            evaluations.groups.push_back(group);
         }
     }
 
