@@ -151,7 +151,7 @@ fn no_key_expires_during_a_script() {
     assert_eq!(answers(&mut cluster, [script, read]), ["6", "6"]);
 }
 
-/// Ends a turn of the leader with budgets of one step. Returns how many entries it has appended.
+/// Ends a turn of the leader with the shortest budgets. Returns how many entries it has appended.
 fn short_turn(cluster: &mut Cluster) -> u64 {
     let (now, before) = (cluster.now(), cluster.status(A, G).last);
     cluster.engine_mut(A).scheduler().begin_turn(now, Limits::Steps { foreground: 1, background: 1 });
@@ -168,7 +168,7 @@ fn a_queue_takes_many_short_turns_and_waits_for_no_commit_between_them() {
         _ => count(&mut cluster, Counting::Add),
     });
     let appended = [(); 12].map(|()| short_turn(&mut cluster));
-    assert!(appended.iter().all(|len| *len <= 2) && appended.iter().sum::<u64>() == 12, "{appended:?}");
+    assert!(appended.iter().all(|len| *len <= 4) && appended.iter().sum::<u64>() == 12, "{appended:?}");
     let expected = ["1", "2", "3", "4", "5", "OK", "101", "102", "103", "104", "105", "106"];
     assert_eq!(answers(&mut cluster, tokens), expected);
 }

@@ -426,7 +426,13 @@ fn sorting_orders_ties_as_luau_does() {
 
 #[test]
 fn the_heap_of_an_ended_or_abandoned_script_is_freed_in_steps() {
-    let collect = || (0..).take_while(|_| has_garbage()).map(|_| collect_garbage(&mut Budget::of_steps(1))).count();
+    let collect = || {
+        let ended_at = (0..1_000_000).find(|_| {
+            collect_garbage(&mut Budget::of_steps(1));
+            !has_garbage()
+        });
+        ended_at.expect("the collection ends")
+    };
     let fill = "local t = {} for i = 1, 1e5 do t[i] = {i} end";
     eval(fill);
     assert!(collect() > 100);
