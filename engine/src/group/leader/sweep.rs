@@ -52,7 +52,7 @@ impl Leader {
         let is_held = self.expiring > replica.applied.index
             || self.sweep == Sweep::Queued
             || self.is_closing
-            || self.held_up.is_some()
+            || replica.state.is_mid_entry()
             || matches!(self.status, Status::Adopted { .. });
         let due = replica.state.next_deadline().and_then(|at| self.instant_of(at));
         earlier(due, self.next_tick(replica)).filter(|_| !is_held).map(|at| at.max(self.expire_from))
@@ -80,7 +80,7 @@ impl Leading<'_> {
     pub(super) fn end_due(&mut self, shared: &mut Shared, now: Instant, len_max: usize) -> Result<(), LogFull> {
         let time = self.leader.log_time(now);
         if self.leader.is_closing
-            || self.leader.held_up.is_some()
+            || self.replica.state.is_mid_entry()
             || matches!(self.leader.status, Status::Adopted { .. })
         {
             return Ok(());
