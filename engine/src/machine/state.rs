@@ -737,7 +737,8 @@ impl State {
     /// # Panics
     /// If something does not hold.
     pub fn check(&self) {
-        if !self.is_mid_entry() {
+        // An entry that was abandoned has left its batch open, and the digests of its keys stale.
+        if !self.is_mid_entry() && !self.kv.is_in_batch() {
             self.kv.check();
         }
         self.tables().iter().for_each(|table| table.check());
