@@ -142,7 +142,7 @@ fn the_groups_of_a_cpu_share_one_slice_of_expiries_which_is_applied_before_the_n
     let led: Vec<GroupId> = (0..GROUP_COUNT).map(GroupId).filter(|group| cluster.engine(A).leads(*group)).collect();
     let slots = SlotMap::new(GROUP_COUNT).unwrap();
     let keys = (0..).map(|number| format!("k{number}"));
-    for key in keys.filter(|key| led.contains(&slots.group_of(slot_of(key.as_bytes())))).take(2_000) {
+    for key in keys.filter(|key| led.contains(&slots.group_of(slot_of(key.as_bytes())))).take(4_000) {
         cluster.submit_to(A, Command { key: key.as_bytes(), ..EXPIRING });
     }
     cluster.settle();
@@ -151,11 +151,13 @@ fn the_groups_of_a_cpu_share_one_slice_of_expiries_which_is_applied_before_the_n
         led.iter().map(|group| cluster.status(A, *group)).map(|status| status.last.0 - status.commit.0).sum()
     };
     let mut unapplied_max = 0;
-    while cluster.engine(A).key_count() > 0 {
+    while cluster.engine(A).key_count() > 2_000 {
         (0..5).for_each(|_| cluster.end_turn(A));
         unapplied_max = unapplied_max.max(unapplied(&cluster));
         assert!(cluster.step(), "the sweep has stopped with keys left");
     }
     assert!(led.len() > 1 && (64..2 * EXPIRIES_PER_TURN as u64).contains(&unapplied_max), "{unapplied_max}");
+    cluster.settle();
+    assert_eq!(cluster.engine(A).key_count(), 0);
     cluster.check();
 }

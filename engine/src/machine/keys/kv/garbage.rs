@@ -35,7 +35,8 @@ impl Garbage {
         *garbage.tables = tables;
         garbage.deadlines.push(deadlines);
         if len < 64 {
-            garbage.free(&mut { Budget::UNLIMITED });
+            // One of them may be a large collection.
+            garbage.free(&mut Budget::of_steps(len / ITEMS_PER_STEP + 1));
         }
         garbage
     }
