@@ -76,6 +76,11 @@ impl Quota {
         self.bytes[lane as usize] += bytes;
     }
 
+    /// Whether the turn has delivered nothing.
+    pub(super) fn is_unused(&self) -> bool {
+        self.events == [0; 3]
+    }
+
     fn has_room(&self, lane: Lane, handler: &impl Handler) -> bool {
         let [preferred, prompt, bulk] = self.bytes;
         match lane {

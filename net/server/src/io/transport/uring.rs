@@ -163,6 +163,8 @@ impl UringTransport {
 
         if let Wait::Until(until) = wait
             && self.stats.events == 0
+            // A completion without an event has begun the turn too, and may have released a connection.
+            && self.quota.is_unused()
             && self.can_park(handler.outbox())
         {
             let timeout = self.park_time(until, handler.outbox());
