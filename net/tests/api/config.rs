@@ -159,7 +159,7 @@ fn an_unknown_key_names_the_nearest_one() {
     assert_eq!(
         unknown("colour"),
         "node.toml:5:1: unknown key `colour` in [node]; its keys are id, core, cpus, memory_max, log_memory, poll, io, \
-         data_dir, cache, durability, resident_max, save_on_stop, stop_grace, zone"
+         data_dir, cache, durability, resident_max, save_on_stop, stall_after, stop_grace, zone"
     );
 }
 
