@@ -54,8 +54,8 @@ impl Budget {
     #[inline]
     pub(super) fn of_time(clock: Clock, now: Instant, least: Duration, most: Duration) -> Self {
         let timer = Timer { clock, yields_at: now.saturating_add(least), ends_at: now.saturating_add(most) };
-        // No real step is this short. The limit ends the budget on a simulated clock.
-        let reserve = usize::try_from(nanos(most) / (STEP_NS / 10)).unwrap_or(usize::MAX);
+        // Few real steps are this short. The limit ends the budget on a simulated clock.
+        let reserve = usize::try_from(nanos(most) / (STEP_NS / 4)).unwrap_or(usize::MAX);
         Self { credit: STEPS_PER_CHECK, reserve, timer: Some(timer) }
     }
 

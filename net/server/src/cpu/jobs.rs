@@ -53,13 +53,13 @@ impl Row {
     pub(super) fn for_each(mut visit: impl FnMut(Self)) {
         visit(Self::Mailboxes);
         visit(Self::Connections);
+        visit(Self::Interpreters);
         visit(Self::Control);
         visit(Self::Calls);
         visit(Self::Synced);
         visit(Self::Reads);
         visit(Self::Watches);
         visit(Self::Shard);
-        visit(Self::Interpreters);
         visit(Self::Subscriptions);
         visit(Self::Sink);
         visit(Self::Feeds);

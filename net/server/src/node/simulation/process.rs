@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_engine::ids::CpuId;
+use quorate_engine::scheduler::Budget;
 use quorate_engine::time::Instant;
 
 use crate::config::Door;
@@ -18,6 +19,7 @@ use crate::io::clock;
 use crate::io::transport::memory::{MemoryTransport, Network};
 use crate::io::transport::{Address, Handler as _, Outbox, TransportSettings};
 use crate::node::{Birth, load_control};
+use crate::script;
 
 /// Nothing wakes a simulated control thread for the requests of its CPU, so it polls for them.
 const CONTROL_POLL: Duration = Duration::from_millis(5);
@@ -64,7 +66,9 @@ impl Process {
         measure(&mut || {
             let has_received = self.cpu_transport.deliver(&mut self.cpu);
             if has_received || is_due {
+                collect_script_garbage();
                 let has_worked = self.cpu.end_turn(has_received);
+                collect_script_garbage();
                 self.cpu.take_load();
                 self.cpu_at = if has_worked { Some(now) } else { self.cpu.park_until().unwrap_or(Some(now)) };
             }
@@ -100,5 +104,12 @@ impl Process {
     pub(super) fn wake_cpu(&mut self) -> &mut Cpu {
         self.cpu_at = Some(clock::now());
         &mut self.cpu
+    }
+}
+
+/// Leaves nothing to the background job. Its steps depend on addresses, so a seed would not repeat its run.
+fn collect_script_garbage() {
+    while script::has_garbage() {
+        script::collect_garbage(&mut { Budget::UNLIMITED });
     }
 }
