@@ -55,6 +55,8 @@ jobs! {
     Feeds = "feeds",
     /// Freeing flushed keys and removed collections.
     Freeing = "freeing",
+    /// Collecting what scripts have left in their interpreters.
+    Interpreters = "interpreters",
     /// `KEYS`.
     Listing = "listing",
     /// Repairs, freezes and upgrades of state machines.

@@ -180,7 +180,7 @@ fn run_shard(Cpu { shard, front, .. }: &mut Cpu, has_worked: bool) -> bool {
 #[cold]
 fn collect_script_garbage(cpu: &mut Cpu) -> bool {
     let scheduler = cpu.shard.scheduler();
-    if let Some(slice) = scheduler.try_enter(Job::Freeing, Backlog::FULL) {
+    if let Some(slice) = scheduler.try_enter(Job::Interpreters, Backlog::FULL) {
         script::collect_garbage(scheduler.budget());
         scheduler.leave(slice);
     }
