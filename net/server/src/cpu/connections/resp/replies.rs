@@ -214,6 +214,8 @@ pub(crate) enum Parts {
         missing: usize,
         /// The answers.
         answers: Answers,
+        /// Their length, including those that were dropped.
+        answered_bytes: usize,
         /// The first error among them; then the answers are dropped.
         error: Option<String>,
         /// Whether some of it has happened, or may have.
@@ -257,7 +259,7 @@ impl Parts {
 
     /// As [`Parts::of`], for answers that are looked at together even if there is one.
     pub(crate) fn all_of(count: usize) -> Self {
-        Self::Many { missing: count, answers: Answers::new(count), error: None, is_begun: false }
+        Self::Many { missing: count, answers: Answers::new(count), answered_bytes: 0, error: None, is_begun: false }
     }
 
     /// Returns how many bytes of answers wait for others.
@@ -414,15 +416,22 @@ impl Replies {
             Reply::Plain(_) => return Some(true),
             Reply::Ready(_) | Reply::Short(_) => return None,
         };
-        let Parts::Many { missing, answers, error, is_begun } = &mut waiting.parts else { return Some(true) };
+        let Parts::Many { missing, answers, answered_bytes, error, is_begun } = &mut waiting.parts else {
+            return Some(true);
+        };
         *missing -= 1;
         *is_begun |= !response.is_refusal();
+        if let Response::Done(_, answer) = response {
+            *answered_bytes += answer.len();
+        }
+        // A retry would not help a read that is too long.
+        let is_open = |text: &String| waiting.effect == Effect::None && is_overload(text);
         match response {
             Response::Accepted(..) => {}
-            Response::Done(..) if error.is_some() => {}
-            Response::Done(_, answer) if answers.len_bytes() + answer.len() > bytes_max => {
+            Response::Done(..) if *answered_bytes > bytes_max && error.as_ref().is_none_or(is_open) => {
                 *error = Some(too_long(bytes_max));
             }
+            Response::Done(..) if error.is_some() => {}
             Response::Done(_, answer) => {
                 answers.set(part as usize, answer);
                 self.held.add(answer.len());
@@ -446,11 +455,11 @@ impl Replies {
         Some(*missing == 0)
     }
 
-    /// Whether the request at `sequence` only reads, and its reply will be an error whatever its other parts answer.
+    /// Whether the request at `sequence` only reads, and its reply will be the same error whatever its other parts answer.
     pub(crate) fn has_failed_read(&mut self, sequence: u64) -> bool {
         matches!(
             self.waiting(sequence),
-            Some(Waiting { effect: Effect::None, parts: Parts::Many { error: Some(_), .. }, .. })
+            Some(Waiting { effect: Effect::None, parts: Parts::Many { error: Some(text), .. }, .. }) if !is_overload(text)
         )
     }
 
@@ -577,6 +586,10 @@ impl Replies {
             self.spare.push(buffer);
         }
     }
+}
+
+fn is_overload(text: &str) -> bool {
+    text.starts_with("OVERLOAD")
 }
 
 pub(crate) fn too_long(bytes_max: usize) -> String {
@@ -714,5 +727,16 @@ mod tests {
         drop(others);
         assert_eq!(all.get(), 0);
         assert_eq!(replies.record(short, 0, &done(b"late"), 8), None);
+    }
+
+    #[test]
+    fn a_read_that_is_too_long_is_not_told_to_retry() {
+        let mut replies = Replies::default();
+        let sequence = replies.add(Waiting { parts: Parts::of(3), ..waiting(Effect::None) });
+        replies.record(sequence, 0, &Response::of_node(b"12345"), 8);
+        replies.record(sequence, 1, &Failed::refused(Code::Overload, "OVERLOAD 1000 full").into(), 8);
+        assert!(!replies.has_failed_read(sequence));
+        assert_eq!(replies.record(sequence, 2, &Response::of_node(b"12345"), 8), Some(true));
+        assert!(replies.has_failed_read(sequence));
     }
 }
