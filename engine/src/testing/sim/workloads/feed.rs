@@ -23,6 +23,7 @@ use crate::util::flat::FlatMap;
 
 /// The reader runs once in this many node turns, on average.
 const TURNS: u32 = 128;
+const EARLY_QUERIES_MAX: u32 = 16;
 const CROWD_LEN: usize = 3;
 /// The crowd is empty in all but one of this many seeds, because it costs several times as much as the first reader.
 const CROWD_SEEDS: u8 = 4;
@@ -173,7 +174,14 @@ impl Sim {
         let mut served = Vec::new();
         let shards: Vec<_> = self.nodes.values().filter_map(|node| node.shard.as_ref()).collect();
         if let Some(shard) = reader.first.rng.choice(&shards) {
+            let mut early_count = 0;
             let mut ask = |rng: &mut Rng, group: GroupId, query: &Query| {
+                // In the middle of an entry a replica has the reader ask again, and no turn passes here.
+                let is_early = shards.iter().any(|shard| shard.engine().groups().iter().any(|it| it.is_mid_entry()));
+                early_count += u32::from(is_early);
+                if early_count > EARLY_QUERIES_MAX {
+                    return None;
+                }
                 let first = rng.usize(..shards.len());
                 let ring = shards[first..].iter().chain(&shards[..first]);
                 let members = ring.filter(|shard| shard.table().is_member(group) || shard.table().is_retired(group));
