@@ -1,7 +1,7 @@
 //! What the control thread has learned about the memory of this node and of the others, for the CPUs and for operators.
 
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::Thread;
 use std::time::Duration;
 
@@ -32,6 +32,7 @@ pub(crate) struct MemoryView {
     reports: Mutex<FlatMap<NodeId, (u64, Option<Pressure>)>>,
     version: AtomicU64,
     compactions: AtomicU64,
+    never_compacts: AtomicBool,
     /// What the buffers of all clients may take; 0 without a limit.
     allowance_bytes: AtomicU64,
     /// The time until which the resident size may include the buffers of closed clients.
@@ -89,7 +90,12 @@ impl MemoryView {
     }
 
     pub(crate) fn request_compaction(&self) {
-        self.compactions.fetch_add(1, Ordering::Relaxed);
+        self.compactions.fetch_add(u64::from(!self.never_compacts.load(Ordering::Relaxed)), Ordering::Relaxed);
+    }
+
+    /// Ignores all requests for compaction. The memory of its process says nothing about a simulated node, and differs in each run.
+    pub(crate) fn forgo_compaction(&self) {
+        self.never_compacts.store(true, Ordering::Relaxed);
     }
 
     /// Returns how many rounds of compaction have been requested.

@@ -56,6 +56,7 @@ impl Process {
         let outbox = Outbox::new(&TransportSettings::default());
         let control = load_control(facts, Arc::clone(&shared), (birth, None), fastrand::u64(..), outbox);
         let control = control.unwrap_or_else(|error| panic!("{error}"));
+        shared.memory.forgo_compaction();
         Self { shared, bell, cpu, cpu_transport, cpu_at: Some(now), control, control_transport, control_at: now }
     }
 
