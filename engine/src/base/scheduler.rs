@@ -10,7 +10,7 @@
 //! }
 //! ```
 //!
-//! In a turn without input, the background runs for [`IDLE_SLICE`] or until input is ready. Otherwise it gets a share of the time
+//! In a turn without input, the background runs for 50 µs or until input is ready. Otherwise it gets a share of the time
 //! that the turn has taken so far, which grows with the job's [`Backlog`].
 //!
 //! # Invariants
