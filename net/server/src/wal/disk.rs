@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crossbeam::channel::{RecvTimeoutError, Sender, bounded};
 use quorate_engine::wal::{BLOCK_BYTES, Disk};
@@ -23,7 +23,9 @@ static ZEROS: [u8; 256 << 10] = [0; _];
 const RETRY_EVERY: Duration = Duration::from_millis(100);
 /// Freeing the blocks of a large file at once holds up every sync on its disk. So a removed file shrinks by this much after each pause.
 const SHRINK_BYTES: u64 = 1 << 20;
-const SHRINK_PAUSE: Duration = Duration::from_millis(2);
+const SHRINK_PAUSE_MIN: Duration = Duration::from_millis(2);
+/// A pause is this many times as long as the last step. A step may wait for the disk to discard blocks, and syncs wait behind that.
+const SHRINK_PAUSE_FACTOR: u32 = 8;
 
 /// The files of one CPU's write-ahead log.
 #[expect(missing_debug_implementations, reason = "not a public API")]
@@ -175,19 +177,21 @@ impl Disk for FileDisk {
         sync_dir(&self.dir)?;
         let (shrinking, hurry) = bounded(0);
         self.shrinking = Some(shrinking);
-        let may_go_on = move || hurry.recv_timeout(SHRINK_PAUSE) == Err(RecvTimeoutError::Timeout);
+        let may_go_on = move |pause| hurry.recv_timeout(pause) == Err(RecvTimeoutError::Timeout);
         drop(crate::scheduler::spawn("unlink", move || drop(shrink(&last_use, may_go_on))));
         Ok(())
     }
 }
 
-/// Shortens a removed file step by step, unless it has another name.
-fn shrink(file: &File, mut may_go_on: impl FnMut() -> bool) -> io::Result<()> {
+/// Shortens a removed file step by step, unless it has another name. `may_go_on` takes the pause before each step.
+fn shrink(file: &File, mut may_go_on: impl FnMut(Duration) -> bool) -> io::Result<()> {
     let metadata = file.metadata()?;
-    let mut len = metadata.len();
-    while metadata.nlink() == 0 && len > SHRINK_BYTES && may_go_on() {
+    let (mut len, mut pause) = (metadata.len(), SHRINK_PAUSE_MIN);
+    while metadata.nlink() == 0 && len > SHRINK_BYTES && may_go_on(pause) {
+        let began = Instant::now();
         len -= SHRINK_BYTES;
         file.set_len(len)?;
+        pause = SHRINK_PAUSE_MIN.max(began.elapsed() * SHRINK_PAUSE_FACTOR);
     }
     Ok(())
 }
@@ -211,11 +215,11 @@ mod tests {
         let file = File::create(&path).unwrap();
         file.set_len(4 * SHRINK_BYTES).unwrap();
         let steps = || file.metadata().unwrap().len() / SHRINK_BYTES;
-        shrink(&file, || true).unwrap();
+        shrink(&file, |_| true).unwrap();
         assert_eq!(steps(), 4, "a hard link keeps its data");
         fs::remove_file(path).unwrap();
         let mut seen = Vec::new();
-        let may_go_on = || {
+        let may_go_on = |_| {
             seen.push(steps());
             seen.len() < 3
         };
