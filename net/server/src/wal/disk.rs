@@ -18,7 +18,7 @@ pub(crate) const EXTENSION: &str = "wal";
 const STEP_BYTES: u64 = 64 << 10;
 const RUNNING_STEP_BYTES: u64 = 8 << 20;
 /// A sync takes half as long in blocks that have been written before, as the file system's journal stays out of it. So a small batch is
-/// followed by these zeros.
+/// followed by these zeros, unless a large one came just before. More of those, as in a checkpoint, would use them up at once.
 static ZEROS: [u8; 256 << 10] = [0; _];
 const RETRY_EVERY: Duration = Duration::from_millis(100);
 /// Freeing the blocks of a large file at once holds up every sync on its disk. So a removed file shrinks by this much after each pause.
@@ -45,7 +45,8 @@ pub struct FileDisk {
 struct Open {
     file: File,
     is_writable: bool,
-    written_until: u64,
+    /// A small batch that ends behind this offset is followed by [`ZEROS`].
+    zeros_due_at: u64,
 }
 
 impl FileDisk {
@@ -72,7 +73,7 @@ impl FileDisk {
             Some(open) => open,
             None => {
                 let file = File::options().read(true).write(is_writable).open(self.path())?;
-                Open { file, is_writable, written_until: 0 }
+                Open { file, is_writable, zeros_due_at: 0 }
             }
         };
         Ok(self.open.insert(open))
@@ -153,14 +154,16 @@ impl Disk for FileDisk {
     }
 
     fn write(&mut self, file: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let is_small = self.may_wait.is_some() && (BLOCK_BYTES..=ZEROS.len() / 8).contains(&bytes.len());
+        let is_running_batch = self.may_wait.is_some() && bytes.len() >= BLOCK_BYTES;
         let (open, end) = (self.open(file, true)?, offset + bytes.len() as u64);
         open.file.write_all_at(bytes, offset)?;
-        if is_small && end > open.written_until {
+        if bytes.len() > ZEROS.len() / 8 {
+            open.zeros_due_at = end + ZEROS.len() as u64;
+        } else if is_running_batch && end > open.zeros_due_at {
             let room = usize::try_from(open.file.metadata()?.len().saturating_sub(end)).unwrap_or(usize::MAX);
             let zeros = &ZEROS[..room.min(ZEROS.len())];
             open.file.write_all_at(zeros, end)?;
-            open.written_until = end + zeros.len() as u64;
+            open.zeros_due_at = end + zeros.len() as u64;
         }
         Ok(())
     }
@@ -208,6 +211,20 @@ pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_small_batch_is_followed_by_zeros_unless_it_follows_a_large_one() {
+        let mut disk = FileDisk::new(&std::env::temp_dir(), std::process::id().into(), u32::MAX).running(|| false);
+        for (first_bytes, expected) in [(BLOCK_BYTES, 0), (ZEROS.len() / 4, 1)] {
+            // The ones show where zeros are written.
+            fs::write(disk.path(), vec![1; ZEROS.len()]).unwrap();
+            disk.open = None;
+            disk.write(0, 0, &vec![2; first_bytes]).unwrap();
+            disk.write(0, first_bytes as u64, &[2; BLOCK_BYTES]).unwrap();
+            assert_eq!(fs::read(disk.path()).unwrap()[first_bytes + BLOCK_BYTES], expected);
+        }
+        fs::remove_file(disk.path()).unwrap();
+    }
 
     #[test]
     fn a_file_shrinks_in_steps_once_it_has_no_name() {
