@@ -1,6 +1,6 @@
-//! Disables transparent huge pages while this process sends or receives a snapshot.
+//! Disables transparent huge pages while this process sends or receives a snapshot, serves a backup, or compacts its memory.
 //!
-//! The kernel zeroes a whole page on first touch, and a transfer constantly touches new memory. If the host must also
+//! The kernel zeroes a whole page on first touch, and these jobs constantly touch new memory. If the host must also
 //! back that memory, a 2 MiB page blocks a processor for about 5 ms. Small pages cost as much in total, but in short
 //! steps. They slow lookups across a million keys by 10 to 20% until `khugepaged` merges them, by default at 16 MiB per
 //! ten seconds for all processes together.
@@ -8,7 +8,7 @@
 //! The setting covers the whole process and its children, so an embedded node leaves it alone.
 //!
 //! # Time and units
-//! The node's monotonic clock, measured from the last snapshot chunk.
+//! The node's monotonic clock, measured from the last step of such a job.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -16,7 +16,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorate_engine::time::Instant;
 
-/// How long after the last chunk huge pages are enabled again.
+/// How long after the last step huge pages are enabled again.
 const QUIET_FOR: Duration = Duration::from_secs(1);
 
 /// Whether nodes may change the process's setting. Written before their threads start.
