@@ -19,7 +19,7 @@ use crate::storage::wal::record::{Beginning, Head, entry_id};
 
 const PAGE_BYTES: usize = 256 << 10;
 /// A page takes so many bytes of the state even in a turn without budget, so that a backup ends beside any load.
-const CHUNK_BYTES: usize = 32 << 10;
+const CHUNK_BYTES: usize = 16 << 10;
 
 #[derive(Serialize, Deserialize)]
 struct Cursor {

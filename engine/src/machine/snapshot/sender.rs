@@ -9,7 +9,7 @@ use crate::base::feature::FeatureVersion;
 use crate::base::ids::Slot;
 use crate::machine::command::push_item;
 use crate::machine::keys::key::Key;
-use crate::machine::keys::kv::{Frontier, Item, Kv, Value};
+use crate::machine::keys::kv::{Frontier, Item, Kv, SlotKeys, Value};
 use crate::machine::keys::precopy::{Precopy, Stepped, push_item_with};
 use crate::machine::state::State;
 use crate::machine::table::{Changed, Part, SlotRecords};
@@ -182,7 +182,11 @@ impl SnapshotSender {
             }
         }
         let (mut last, mut is_end) = (None, true);
-        for item in kv.table(slot).sorted_after(self.cursor.key_in(slot)) {
+        let table = kv.table(slot);
+        if matches!(table, SlotKeys::Hashed(_)) {
+            table.prefetch_items();
+        }
+        for item in table.sorted_after(self.cursor.key_in(slot)) {
             self.push_item((kv, slot), item, None, chunk)?;
             last = Some(item.key());
             if self.value.is_some() || chunk.room() == 0 {
