@@ -164,13 +164,17 @@ impl Sampler {
     pub(super) fn choose(&mut self, (bytes, choice): (usize, Choice), is_busy: impl Fn(GroupId) -> bool) -> Round {
         let Sample { mut candidates, names, mut round, .. } = self.sample.take().unwrap_or_default();
         self.record(&candidates, &mut round);
+        let found = candidates.len();
+        if choice == Choice::Coldest {
+            let count_max = self.lowest_eighth();
+            candidates.retain(|candidate| candidate.count <= count_max);
+        }
         if choice != Choice::Any {
             candidates.sort_by_key(|candidate| (candidate.count, core::cmp::Reverse(candidate.age)));
         }
-        let count_max = if choice == Choice::Coldest { self.lowest_eighth() } else { COUNT_MAX };
         let (mut missing, mut name_bytes, mut taken) = (bytes, 0, 0);
         for candidate in &candidates {
-            if missing == 0 || candidate.count > count_max || name_bytes > NAME_BYTES_MAX {
+            if missing == 0 || name_bytes > NAME_BYTES_MAX {
                 break;
             } else if !is_busy(candidate.group) {
                 let empty = || (Victims { seen: candidate.seen, keys: Vec::new() }, 0);
@@ -182,9 +186,9 @@ impl Sampler {
                 taken += 1;
             }
         }
-        if missing > 0 || taken * CANDIDATES_PER_VICTIM > candidates.len() {
+        if missing > 0 || taken * CANDIDATES_PER_VICTIM > found {
             self.looks *= 2;
-        } else if 2 * taken * CANDIDATES_PER_VICTIM < candidates.len() {
+        } else if 2 * taken * CANDIDATES_PER_VICTIM < found {
             self.looks /= 2;
         }
         round
