@@ -147,19 +147,24 @@ fn step_due_feeds(shard: &mut Shard, front: &mut Front) {
     front.subscriptions.feeds.begin_pass(front.env.now);
     // Readers must keep up with the writes.
     shard.try_run(Job::Feeds, Backlog::FULL, |shard| {
-        while let Some(name) = front.subscriptions.feeds.pop_due() {
-            step_feed(shard, front, name);
-            if !shard.scheduler().budget().spend_unknown() {
+        // One of each kind at a time, so that neither starves.
+        loop {
+            let name = front.subscriptions.feeds.pop_due();
+            name.into_iter().for_each(|name| step_feed(shard, front, name));
+            let number = front.subscriptions.feeds.pop_due_shared();
+            number.into_iter().for_each(|number| step_shared_feed(shard, front, number));
+            if (name.is_none() && number.is_none()) || !shard.scheduler().budget().spend_unknown() {
                 break;
             }
         }
     });
-    for number in front.subscriptions.feeds.shared.take_due(front.env.now) {
-        let work = front.subscriptions.feeds.step_shared(&front.env, shard.table(), number);
-        let origin = |group| Origin::Feed { conn: ConnId::NONE, sequence: SHARED_SEQUENCE + number, group };
-        ask_for_pages(shard, front, work.queries, &origin);
-        work.replies.iter().for_each(|(reply, sharers)| reply_to_all(front, reply, sharers));
-    }
+}
+
+fn step_shared_feed(shard: &mut Shard, front: &mut Front, number: u64) {
+    let work = front.subscriptions.feeds.step_shared(&front.env, shard.table(), number);
+    let origin = |group| Origin::Feed { conn: ConnId::NONE, sequence: SHARED_SEQUENCE + number, group };
+    ask_for_pages(shard, front, work.queries, &origin);
+    work.replies.iter().for_each(|(reply, sharers)| reply_to_all(front, reply, sharers));
 }
 
 fn ask_for_pages(

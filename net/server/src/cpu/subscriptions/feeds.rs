@@ -45,6 +45,8 @@ pub(crate) struct Feeds {
     due: BTreeSet<Name>,
     /// What is left of the current pass over the due ones. A read that becomes due again waits for the next.
     pass: BTreeSet<Name>,
+    /// The same for the shared reads.
+    shared_pass: BTreeSet<u64>,
     timers: BTreeSet<(Instant, Name)>,
     positions: Positions,
     /// For requests that bring none: native clients choose their numbers, and may repeat them.
@@ -146,10 +148,17 @@ impl Feeds {
         if self.pass.is_empty() {
             self.pass = core::mem::take(&mut self.due);
         }
+        if self.shared_pass.is_empty() {
+            self.shared_pass = self.shared.take_due(now);
+        }
     }
 
     pub(crate) fn pop_due(&mut self) -> Option<Name> {
         self.pass.pop_first()
+    }
+
+    pub(crate) fn pop_due_shared(&mut self) -> Option<u64> {
+        self.shared_pass.pop_first()
     }
 
     pub(crate) fn step(&mut self, env: &Env, table: &RoutingTable, name: Name) -> Option<Action> {
@@ -278,7 +287,7 @@ impl Feeds {
 
     #[inline]
     pub(crate) fn has_due(&self) -> bool {
-        !self.due.is_empty() || !self.pass.is_empty() || self.shared.has_due()
+        !self.due.is_empty() || !self.pass.is_empty() || !self.shared_pass.is_empty() || self.shared.has_due()
     }
 
     #[inline]
