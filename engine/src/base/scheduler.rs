@@ -25,7 +25,7 @@ mod job;
 use core::time::Duration;
 
 pub(crate) use budget::STEP_BYTES;
-pub use budget::{Budget, Clock};
+pub use budget::{Budget, Clock, STEP_TIME, steps_of};
 pub use job::Job;
 
 use super::time::Instant;

@@ -8,6 +8,7 @@ use core::time::Duration;
 use crate::base::time::{Instant, nanos};
 
 /// About how long a step takes.
+pub const STEP_TIME: Duration = Duration::from_nanos(STEP_NS);
 const STEP_NS: u64 = 500;
 pub(crate) const STEP_BYTES: usize = 1 << 10;
 /// Reading the clock costs less than a hundredth of this many steps.
@@ -123,4 +124,10 @@ impl Timer {
         let now = (self.clock.now)();
         now >= self.ends_at || (now >= self.yields_at && (self.clock.has_input)())
     }
+}
+
+/// Returns the steps of work that has taken `time`, rounded up.
+#[must_use]
+pub fn steps_of(time: Duration) -> usize {
+    usize::try_from(nanos(time).div_ceil(STEP_NS)).unwrap_or(usize::MAX)
 }

@@ -61,6 +61,7 @@ impl Leading<'_> {
         backlog: TimerBacklog<'_>,
     ) -> Result<LogIndex, LogFull> {
         if self.leader.expiring <= self.replica.applied.index {
+            // Without a host that sets limits, the foreground's budget has no end.
             let len_max = shared.scheduler.budget().steps_left().min(crate::config::EXPIRIES_PER_TURN);
             self.end_due(shared, at, len_max)?;
             let index = self.append_due(shared, at, (slot, backlog.wake().as_bytes().to_vec()))?;

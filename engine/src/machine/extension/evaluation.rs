@@ -32,7 +32,6 @@ use super::{Encoded, envelope, only_nested, open};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::Slot;
 use crate::base::scheduler::Budget;
-use crate::base::time::nanos;
 use crate::machine::answer::{Answer, AnswerSink};
 use crate::machine::command::{Command, HEAD_BYTES, Items, Op, count_items, items, push_item};
 use crate::machine::database;
@@ -151,15 +150,6 @@ pub type Slice = (Duration, Result<Option<Box<dyn Suspended>>, Abort>);
 pub trait Suspended: Debug + Send + Sync {
     /// Runs the next slice, on the thread that ran the first.
     fn resume(self: Box<Self>, calls: &mut dyn Calls, answer: &mut AnswerSink<'_>, budget: &mut Budget) -> Slice;
-}
-
-/// About how long a step of a [`Budget`] takes.
-pub const STEP_TIME: Duration = Duration::from_nanos(500);
-
-/// Returns the steps of work that has taken `time`, rounded up.
-#[must_use]
-pub fn steps_of(time: Duration) -> usize {
-    usize::try_from(nanos(time).div_ceil(nanos(STEP_TIME))).unwrap_or(usize::MAX)
 }
 
 /// What a script can do.

@@ -14,12 +14,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::removals::Removals;
 use super::{
     Abort, CLAIM, Calls, Client, Evaluator, Invocation, NOT_ALLOWED, Report, Slice, Suspended, encode_effects,
-    fixes_slot, has_script, is, is_listing, is_publish, is_script, steps_of,
+    fixes_slot, has_script, is, is_listing, is_publish, is_script,
 };
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{EntryId, Slot};
 use crate::base::planted::{self, collections as bugs};
-use crate::base::scheduler::Budget;
+use crate::base::scheduler::{Budget, steps_of};
 use crate::base::slots::{SlotRange, slot_of};
 use crate::base::time::LogTime;
 use crate::machine::answer::{Answer, AnswerSink};

@@ -13,8 +13,8 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use mlua::{Error, Result, VmState};
-use quorate_engine::machine::extension::evaluation::{Abort, STEP_TIME, steps_of};
-use quorate_engine::scheduler::Budget;
+use quorate_engine::machine::extension::evaluation::Abort;
+use quorate_engine::scheduler::{Budget, STEP_TIME, steps_of};
 use quorate_engine::time::Instant;
 
 use super::{MEMORY_BYTES_MAX, raw};

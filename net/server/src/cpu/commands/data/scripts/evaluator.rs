@@ -14,10 +14,10 @@ use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::machine::command::Command;
 use quorate_engine::machine::database::is_whole;
 use quorate_engine::machine::extension::evaluation::{
-    Abort, Calls, Evaluator, Invocation, NOT_ALLOWED, Script, Slice, channel_of, fixes_slot, is_listing, steps_of,
+    Abort, Calls, Evaluator, Invocation, NOT_ALLOWED, Script, Slice, channel_of, fixes_slot, is_listing,
 };
 use quorate_engine::machine::extension::transaction::Transaction;
-use quorate_engine::scheduler::Budget;
+use quorate_engine::scheduler::{Budget, steps_of};
 use quorate_engine::slots::SlotMap;
 use quorate_resp::database::{Names, Prefixer, Refused};
 use quorate_resp::glob::literal_start;
