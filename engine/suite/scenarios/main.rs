@@ -40,3 +40,4 @@ mod takeover;
 mod transactions;
 mod versions;
 mod waiting_list;
+mod wal;

@@ -4,11 +4,11 @@ use quorate_engine::engine::Compaction;
 use quorate_engine::scheduler::{self, Backlog, Job};
 use quorate_engine::testing::cluster::Cluster;
 use quorate_engine::testing::disk::MemoryDisk;
-use quorate_engine::versions::Versions;
 use quorate_engine::wal::backup::GroupBackup;
-use quorate_engine::wal::{Batch, Disk, Limits, Log, Mode, Recorder, Writer};
+use quorate_engine::wal::{Batch, Disk, Limits, Mode, Writer};
 
 use crate::support::{A, G, config, warm};
+use crate::wal::Wal;
 
 const KEY_COUNT: usize = 400;
 const VALUE: [u8; 1000] = [7; _];
@@ -36,31 +36,7 @@ fn begin_spent_turn(cluster: &mut Cluster) {
     scheduler.leave(slice);
 }
 
-/// The write-ahead log of node A, on a disk that takes no time.
-struct Wal {
-    recorder: Recorder,
-    versions: Versions,
-    writer: Writer,
-    disk: MemoryDisk,
-}
-
 impl Wal {
-    fn start(cluster: &mut Cluster, limits: Limits) -> Self {
-        let (mut disk, mut versions) = (MemoryDisk::default(), Versions::new(""));
-        let recorder = Recorder::start((cluster.engine_mut(A), &mut versions), (Mode::Sync, limits), Log::default());
-        Self { recorder, versions, writer: Writer::create(&mut disk).expect("an empty disk"), disk }
-    }
-
-    /// Returns how many bytes the turn has written.
-    fn end_turn(&mut self, cluster: &mut Cluster) -> usize {
-        let (now, engine) = (cluster.now(), cluster.engine_mut(A));
-        let Some(mut batch) = self.recorder.end_turn(engine, &mut self.versions, now) else { return 0 };
-        let bytes = batch.records().len();
-        self.writer.append(&mut self.disk, &mut batch).expect("the disk has room");
-        self.recorder.on_synced(engine, &mut self.versions, now, batch);
-        bytes
-    }
-
     /// Returns how many turns the rest of the checkpoint takes.
     fn finish_checkpoint(&mut self, cluster: &mut Cluster, steps: usize) -> usize {
         let is_done = |_: &usize| {
@@ -75,7 +51,7 @@ impl Wal {
 fn a_checkpoint_waits_for_its_slice_and_takes_as_much_as_that_grants() {
     let turns = [1, 4096].map(|steps| {
         let mut cluster = filled();
-        let mut wal = Wal::start(&mut cluster, Limits::default());
+        let mut wal = Wal::start(&mut cluster, Mode::Sync, Limits::default());
         begin_spent_turn(&mut cluster);
         assert!(wal.end_turn(&mut cluster) < VALUE.len());
         assert!(wal.recorder.wake_at(&wal.versions).is_some_and(|at| at <= cluster.now()), "it stays due");
@@ -88,7 +64,7 @@ fn a_checkpoint_waits_for_its_slice_and_takes_as_much_as_that_grants() {
 fn a_checkpoint_keeps_up_with_large_entries_on_the_least_budget() {
     const ENTRY_BYTES: usize = 64 << 10;
     let mut cluster = filled();
-    let mut wal = Wal::start(&mut cluster, Limits { file_bytes: 1, ..Limits::default() });
+    let mut wal = Wal::start(&mut cluster, Mode::Sync, Limits { file_bytes: 1, ..Limits::default() });
     wal.finish_checkpoint(&mut cluster, 4096);
     let mut turns_with_two_files = 0;
     for _ in 0..200 {

@@ -9,11 +9,10 @@ use quorate_engine::machine::custom::{
     Call, Context, INSTANCE_BYTES_MAX, Machine, Machines, Maintenance, RestoreError, SnapshotPart,
 };
 use quorate_engine::testing::cluster::Cluster;
-use quorate_engine::testing::disk::MemoryDisk;
-use quorate_engine::versions::Versions;
-use quorate_engine::wal::{Disk, Incomplete, Limits, Log, Mode, Recorder, Writer};
+use quorate_engine::wal::{Disk, Incomplete, Limits, Mode};
 
 use crate::support::{A, B, C, G, assert_starts, short_log};
+use crate::wal::Wal;
 
 const KEY: &[u8] = b"{k}";
 const ALL: &[NodeId] = &[A, B, C];
@@ -190,20 +189,10 @@ fn a_resumption_copies_the_state_to_a_replica_that_lacks_it() {
     assert_eq!(order(&mut cluster), "2");
 }
 
-/// The write-ahead log of node A, whose files are replaced after a few batches.
-struct Wal {
-    recorder: Recorder,
-    versions: Versions,
-    writer: Writer,
-    disk: MemoryDisk,
-}
-
 impl Wal {
-    fn start(cluster: &mut Cluster) -> Self {
-        let (mut disk, mut versions) = (MemoryDisk::default(), Versions::new(""));
-        let limits = Limits { file_bytes: 16 << 10, ..Limits::default() };
-        let recorder = Recorder::start((cluster.engine_mut(A), &mut versions), (Mode::Async, limits), Log::default());
-        Self { recorder, versions, writer: Writer::create(&mut disk).expect("an empty disk"), disk }
+    /// Starts one whose files are replaced after a few batches.
+    fn with_short_files(cluster: &mut Cluster) -> Self {
+        Self::start(cluster, Mode::Async, Limits { file_bytes: 16 << 10, ..Limits::default() })
     }
 
     /// Records 20 rounds of `write`. Returns the oldest file.
@@ -211,11 +200,7 @@ impl Wal {
         for _ in 0..20 {
             write(cluster);
             cluster.run_for(20);
-            let (now, engine) = (cluster.now(), cluster.engine_mut(A));
-            if let Some(mut batch) = self.recorder.end_turn(engine, &mut self.versions, now) {
-                self.writer.append(&mut self.disk, &mut batch).expect("the disk has room");
-                self.recorder.on_synced(engine, &mut self.versions, now, batch);
-            }
+            self.end_turn(cluster);
         }
         self.disk.files().expect("the disk is in memory").into_iter().min().expect("a log has a file")
     }
@@ -240,7 +225,7 @@ fn set_key(cluster: &mut Cluster) {
 #[test]
 fn a_failed_snapshot_does_not_replace_the_last_checkpoint() {
     let mut cluster = start(short_log(64), FeatureVersion::LATEST, 0);
-    let mut wal = Wal::start(&mut cluster);
+    let mut wal = Wal::with_short_files(&mut cluster);
     assert!(wal.record(&mut cluster, |cluster| drop(order(cluster))) > 0);
     IS_BROKEN.set(true);
     let oldest = wal.record(&mut cluster, |cluster| drop(order(cluster)));
@@ -253,7 +238,7 @@ fn a_failed_snapshot_does_not_replace_the_last_checkpoint() {
 fn checkpoints_go_on_once_the_instance_has_been_resumed_and_has_changed() {
     for is_first in [false, true] {
         let mut cluster = start(short_log(64), FeatureVersion::LATEST, 0);
-        let mut wal = Wal::start(&mut cluster);
+        let mut wal = Wal::with_short_files(&mut cluster);
         IS_BROKEN.set(is_first);
         wal.record(&mut cluster, set_key);
         IS_BROKEN.set(true);
@@ -274,7 +259,7 @@ fn checkpoints_go_on_once_the_instance_has_been_resumed_and_has_changed() {
 fn a_log_that_lacks_an_instance_has_everything_else_and_its_stop_fails() {
     let mut cluster = start(short_log(64), FeatureVersion::LATEST, 0);
     IS_BROKEN.set(true);
-    let error = Wal::start(&mut cluster).restart(&mut cluster).unwrap();
+    let error = Wal::with_short_files(&mut cluster).restart(&mut cluster).unwrap();
     assert_eq!(error, "the saved data lacks the state of instance \"{k}\" (snapshot panicked: as asked)");
     assert!(cluster.engine(A).instance_without_state().is_some());
     assert_eq!(cluster.status(A, G).key_count, 1);
