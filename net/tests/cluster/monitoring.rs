@@ -52,15 +52,15 @@ fn a_stall_is_logged_and_listed_under_its_job_until_a_reset() {
         get(&cluster.admin(1), "/console/overview.json").body.contains("\"off_cpu_us\":").then_some(())
     });
 
-    let run_max = || scrape(&cluster.admin(1))["quorate_job_run_max_seconds{kind=\"freeing\"}"];
-    assert!(run_max() > 0.0);
+    let run_max = || scrape(&cluster.admin(1)).get("quorate_job_run_max_seconds{kind=\"freeing\"}").copied();
+    assert!(run_max() > Some(0.0));
     assert_eq!(resp.ask(&["CONFIG", "SET", "latency-monitor-threshold", "0"]), Reply::ok());
     assert_eq!([1, 2].map(|_| resp.ask(&["LATENCY", "RESET", "FREEING", "other"])), [Reply::Int(1), Reply::Int(0)]);
     assert!(matches!(resp.ask(&["LATENCY", "RESET"]), Reply::Int(1..)));
     assert_eq!(resp.ask(&["LATENCY", "LATEST"]), Reply::Array(Vec::new()));
     until("a reset after the last run", || {
         resp.ask(&["LATENCY", "RESET"]);
-        (run_max() == 0.0).then_some(())
+        run_max().is_none().then_some(())
     });
 }
 

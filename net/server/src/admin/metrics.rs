@@ -30,6 +30,8 @@ use crate::version::{COMMIT, VERSION};
 
 /// The media type of the response.
 pub(super) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+/// Enough for a node with some dozens of groups. A text that grows touches new memory each time.
+const TEXT_BYTES: usize = 32 << 10;
 
 /// Returns the text of one scrape.
 ///
@@ -59,7 +61,7 @@ pub(super) fn encode(facts: &Facts, shared: &Shared, census: &[Option<Census>]) 
     if let Some(counters) = shared.load_counters(facts) {
         registry.register_collector(Box::new(latency::Unlabelled::loads(&counters.latency)));
     }
-    let mut out = String::new();
+    let mut out = String::with_capacity(TEXT_BYTES);
     text::encode(&mut out, &registry)?;
     Ok(out)
 }
@@ -152,9 +154,9 @@ impl Page {
         self.counter("turns", "Event loop iterations", of_each(|counters| &counters.turns));
         let busy = of_each(|counters| &counters.busy_us).into_iter().map(|(labels, us)| (labels, us / 1e6));
         self.counter("busy_seconds", "Time that a data thread had work, without idle polling", busy);
-        let runs_max = Job::ALL.iter().map(|job| {
+        let runs_max = Job::ALL.iter().filter_map(|job| {
             let of_each = shared.all_counters().map(|it| it.job_runs_max_us[*job as usize].load(Ordering::Relaxed));
-            (labelled("kind", job.name()), whole(of_each.max().unwrap_or(0)) / 1e6)
+            of_each.max().filter(|us| *us > 0).map(|us| (labelled("kind", job.name()), whole(us) / 1e6))
         });
         let help = "The most processor time that a job has taken in one turn, since the start or LATENCY RESET";
         self.gauge("job_run_max_seconds", help, runs_max);

@@ -14,8 +14,8 @@ use crate::context::latency::{Histogram, TurnTimes};
 
 /// The exported buckets are the powers of two in this range, in the units of their histogram.
 const BOUNDS: (u64, u64) = (1 << 4, 1 << 23);
-/// The processor time of turns keeps all its buckets from about 30 µs to 4 ms.
-const FINE_TURN_BOUNDS: Range<u64> = 1 << 5..1 << 12;
+/// The processor time of turns keeps all its buckets from 250 µs to 2 ms.
+const FINE_TURN_BOUNDS: Range<u64> = 1 << 8..1 << 11;
 
 #[derive(Debug)]
 pub(super) struct Requests([(&'static str, Summed); 2]);
