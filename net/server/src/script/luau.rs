@@ -26,6 +26,7 @@ mod pool;
 mod raw;
 mod reply;
 mod result;
+mod sort;
 mod vm;
 
 use quorate_engine::machine::answer::AnswerSink;

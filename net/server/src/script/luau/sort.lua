@@ -1,8 +1,12 @@
 -- Luau's `table.sort` in Lua, so that a script can be suspended within it. It makes the same comparisons, so ties keep their order.
+-- Short runs of numbers are left to Rust.
 
+local try_sort_numbers = ...
 local error, getmetatable, rawlen, type, isfrozen, sort = error, getmetatable, rawlen, type, table.isfrozen, table.sort
 
 local INVALID = "invalid order function for sorting"
+-- The lengths of those runs. A shorter one is not worth the call, and the longest takes about 100 µs.
+local RUN_MIN, RUN_MAX = 12, 2048
 
 local function is_less(a, b)
     return a < b
@@ -88,8 +92,12 @@ end
 local function quicksort(list, order, first, last, limit)
     local less, split = order or is_less, order and partition_by or partition
     while first < last do
-        if limit == 0 then
-            return heapsort(list, less, first, last - first + 1)
+        local len = last - first + 1
+        local may_be_run = not order and len >= RUN_MIN and len <= RUN_MAX and type(list[first]) == "number"
+        if may_be_run and try_sort_numbers(list, first, last) then
+            return
+        elseif limit == 0 then
+            return heapsort(list, less, first, len)
         end
         local middle = (first + last) // 2
         local low, pivot, high = list[first], list[middle], list[last]

@@ -383,9 +383,10 @@ fn a_long_script_is_suspended_and_keeps_its_state() {
 #[test]
 fn sorting_and_json_are_suspended_at_the_shortest_budget() {
     let start = "local t, x, rows = {}, 1, {} for i = 1, 2000 do x = x * 16807 % 2147483647 t[i] = x rows[i] = {k = {x}} end \
+                 local long = {} for i = 1, 20000 do long[i] = i * 7919 % 20011 end \
                  local text = cjson.encode(rows) local before = redis.call('slices')";
     for (work, check) in [
-        ("table.sort(t)", "t[1] < t[2] and t[1999] < t[2000]"),
+        ("table.sort(long)", "long[1] < long[2] and long[19999] < long[20000]"),
         ("table.sort(t, function(a, b) return a > b end)", "t[1] > t[2] and t[1999] > t[2000]"),
         ("local again = cjson.encode(rows)", "again == text"),
         ("local back = cjson.decode(text)", "#back == 2000 and back[2000].k[1] == x"),
@@ -422,6 +423,22 @@ fn sorting_orders_ties_as_luau_does() {
         ("table.sort()", "table expected"),
         ("table.sort(math)", "readonly table"),
     ]);
+}
+
+#[test]
+fn sorting_numbers_ends_as_in_luau_even_with_nan_zeros_and_other_types() {
+    let source = "
+        for _, len in ipairs({11, 12, 100, 2048, 2049, 5000}) do
+            for _, odd in ipairs({0.5, 1 / 0, -1 / 0, tonumber('-0'), 0 / 0, 'a'}) do
+                local ours, native = {}, setmetatable({}, {})
+                for i = 1, len do ours[i] = i % 10 == 7 and odd or i * 7919 % 41 - 20 native[i] = ours[i] end
+                local is_sorted = pcall(table.sort, ours)
+                assert(is_sorted == pcall(table.sort, native), len)
+                for i = 1, is_sorted and len or 0 do assert(tostring(ours[i]) == tostring(native[i]), len) end
+            end
+        end
+        return 1";
+    assert_eq!(eval(source), ":1");
 }
 
 #[test]

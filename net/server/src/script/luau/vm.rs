@@ -17,6 +17,7 @@ use super::call::Call;
 use super::headroom::Headroom;
 use super::meter::{Meter, out_of_memory};
 use super::result::Converter;
+use super::sort::try_sort_numbers;
 use super::{Commands, MEMORY_BYTES_MAX, Source, dialect, libraries, raw};
 
 /// Memory of compiled scripts at which all are dropped, to be compiled again when they are used.
@@ -80,14 +81,15 @@ impl Vm {
         let options = LuaOptions::new().catch_rust_panics(true);
         let lua = Lua::new_with(StdLib::STRING | StdLib::TABLE | StdLib::MATH | StdLib::DEBUG, options)?;
         let (meter, protocol) = (Rc::new(Meter::default()), Rc::default());
-        let [for_errors, for_natives, for_steps] = [(); 3].map(|()| Rc::clone(&meter));
+        let [for_errors, for_natives, for_sorting, for_steps] = [(); 4].map(|()| Rc::clone(&meter));
         // Scripts cannot reach these globals, so the functions below may use Luau's fast calls.
         lua.globals().set_safeenv(true);
         let reserve = lua.create_function(move |_, work| for_natives.reserve(work))?;
+        let sort_numbers = lua.create_function(move |lua, args| try_sort_numbers(lua, &for_sorting, args))?;
         let [sort, standard, prelude] =
             BUILTIN.each_ref().map(|bytecode| lua.load(&bytecode[..]).set_mode(ChunkMode::Binary).set_name("=builtin"));
         let (standard, generator): (Table, Table) =
-            standard.call((reserve, Value::NULL, sort.call::<Function>(())?))?;
+            standard.call((reserve, Value::NULL, sort.call::<Function>(sort_numbers)?))?;
         let parts = (
             standard,
             generator,
