@@ -7,7 +7,7 @@
 //!
 //! # Bounds
 //! The clock is read once in a *stride* of Luau's interrupts, which adapts so that it takes about [`STRIDE_TIME`]. The work between
-//! two interrupts can grow with the heap, so a larger heap has shorter strides, and a large allocation ends a stride.
+//! two interrupts can grow with the heap, so a larger heap or a long string shortens the strides, and a large allocation ends one.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -26,6 +26,8 @@ const FIRST_STRIDE: usize = 32;
 const STRIDE_MAX: usize = 256;
 /// The most that a stride times the size of the heap may be.
 const STRIDE_BYTES_MAX: usize = 4 * MEMORY_BYTES_MAX;
+/// The same for the longest string. Reading a number from one is far slower than any pass over a table of that size.
+const STRIDE_STRING_BYTES_MAX: usize = 8 << 20;
 /// Values that a library converts between two readings of the clock.
 const VALUES_PER_CHECK: usize = 32;
 /// Byte operations of one native function, which cannot be interrupted: some tens of milliseconds at worst.
@@ -45,17 +47,22 @@ pub(super) struct Meter {
     baseline: Cell<Option<Duration>>,
     stride: Cell<usize>,
     stride_began: Cell<Instant>,
+    /// Of the longest string that the script may have.
+    string_bytes: Cell<usize>,
     value_count: Cell<usize>,
     abort: RefCell<Option<Abort>>,
 }
 
 impl Meter {
     /// Begins the first slice of a script.
-    pub(super) fn begin(&self, limit: Duration, budget: Budget) {
+    pub(super) fn begin(&self, limit: Duration, budget: Budget, argument_bytes: usize) {
         self.limit.set(limit);
         self.used.set(SHORT_TIME);
         self.baseline.take();
-        self.stride.set(FIRST_STRIDE);
+        // Those strings are arguments, or belong to another script.
+        raw::take_longest_string_bytes();
+        self.string_bytes.set(argument_bytes);
+        self.set_stride(FIRST_STRIDE);
         self.begin_slice(budget, SHORT_TIME.min(limit));
     }
 
@@ -89,8 +96,8 @@ impl Meter {
         self.check_at(now)?;
         let time = now.since(self.stride_began.replace(now));
         let fitting = self.stride.get().saturating_mul(steps_of(STRIDE_TIME)) / steps_of(time).max(1);
-        let stride = fitting.min(2 * self.stride.get()).min(STRIDE_BYTES_MAX / heap_bytes.max(1));
-        self.stride.set(stride.clamp(1, STRIDE_MAX));
+        self.string_bytes.set(self.string_bytes.get().max(raw::take_longest_string_bytes()));
+        self.set_stride(fitting.min(2 * self.stride.get()).min(STRIDE_BYTES_MAX / heap_bytes.max(1)));
         if self.is_slice_over() {
             // Within a native function or a metamethod, mlua ignores this. The next interrupt then tries again.
             return Ok(VmState::Yield);
@@ -129,6 +136,10 @@ impl Meter {
         self.abort.borrow_mut().get_or_insert(abort);
         raw::skip_interrupts(0);
         aborted()
+    }
+
+    fn set_stride(&self, wanted: usize) {
+        self.stride.set(wanted.min(STRIDE_STRING_BYTES_MAX / self.string_bytes.get().max(1)).clamp(1, STRIDE_MAX));
     }
 
     fn begin_slice(&self, budget: Budget, time_left: Duration) {

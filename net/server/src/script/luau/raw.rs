@@ -26,6 +26,7 @@ static HANDLER: OnceLock<ffi::lua_InterruptFunction> = OnceLock::new();
 
 thread_local! {
     static SKIPPED: Cell<usize> = const { Cell::new(0) };
+    static LONGEST_STRING_BYTES: Cell<usize> = const { Cell::new(0) };
 }
 
 /// As [`Lua::set_interrupt`], except for the interrupts that are [skipped](skip_interrupts).
@@ -52,6 +53,12 @@ pub(super) fn skip_interrupts(count: usize) {
     SKIPPED.set(count);
 }
 
+/// Returns the size of the longest string among this thread's large allocations since the last call, or 0.
+#[inline]
+pub(super) fn take_longest_string_bytes() -> usize {
+    LONGEST_STRING_BYTES.take()
+}
+
 /// # Safety
 /// Only Luau may call it, as the interrupt callback that [`set_interrupt`] has installed.
 unsafe extern "C-unwind" fn on_interrupt(state: *mut ffi::lua_State, gc: c_int) {
@@ -69,11 +76,14 @@ extern "C-unwind" fn on_allocate(
     _: usize,
     bytes: usize,
     _: u8,
-    _: c_int,
+    kind: c_int,
     _: c_int,
 ) {
     if bytes > LARGE_BYTES {
         SKIPPED.set(0);
+        if kind == ffi::LUA_TSTRING {
+            LONGEST_STRING_BYTES.set(LONGEST_STRING_BYTES.get().max(bytes));
+        }
     }
 }
 

@@ -461,6 +461,13 @@ fn the_heap_of_an_ended_or_abandoned_script_is_freed_in_steps() {
     assert_eq!(eval("return KEYS[1]"), "$3 key");
 }
 
+/// With a budget of no steps, each look at the clock ends a slice.
+#[test]
+fn a_script_with_a_long_string_looks_at_the_clock_often() {
+    let (reply, count) = eval_in_slices_of(0, AMPLE, "local s = ('1'):rep(2e6) for i = 1, 5000 do end return #s");
+    assert!(reply == ":2000000" && count > 900, "{reply} after {count} slices");
+}
+
 #[test]
 fn the_budget_spans_the_slices_and_what_cannot_yield() {
     for source in [

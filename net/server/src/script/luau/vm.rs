@@ -250,10 +250,11 @@ impl Vm {
         let coroutine = coroutine.as_ref().expect("`prepare` has run");
         let (value, line): (Value, Option<i64>) = call.serve(commands, || {
             let Some(Start { script, invocation, budget }) = start else { return coroutine.resume(()) };
-            let headroom = Headroom::try_new(lua, encoded_bytes(invocation));
+            let argument_bytes = encoded_bytes(invocation);
+            let headroom = Headroom::try_new(lua, argument_bytes);
             let (keys, args) = (list_of(lua, &invocation.keys)?, list_of(lua, &invocation.args)?);
             drop(headroom);
-            meter.begin(invocation.budget, budget);
+            meter.begin(invocation.budget, budget, argument_bytes);
             coroutine.resume((&script, &keys, &args))
         })?;
         if meter.is_slice_over() && coroutine.is_resumable() {
