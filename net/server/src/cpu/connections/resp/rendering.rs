@@ -53,7 +53,9 @@ impl Rendering {
 
     #[cold]
     fn new(resp: &mut Resp, sequence: u64, rest: LargeReply) -> Self {
-        let (format, held_bytes, mut reply) = (resp.format(), rest.len_bytes(), Vec::new());
+        // The daemon's allocator gives small pages only to a buffer that grows. The first touch of a huge one takes milliseconds.
+        let mut reply = Vec::with_capacity(1);
+        let (format, held_bytes) = (resp.format(), rest.len_bytes());
         if let Some(waiting) = resp.replies.waiting(sequence) {
             waiting.meta.write(&mut format.encoder(&mut reply));
         }
