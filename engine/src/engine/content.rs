@@ -10,6 +10,7 @@ use crate::group::changes::{Change, ChangeId, Progress, Untold, Wanted};
 use crate::group::{Offers, Scope, Shared};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
+use crate::machine::database::Database;
 use crate::machine::events::EventCounts;
 use crate::machine::keys::key_clock::KeyClock;
 use crate::machine::keys::kv::{Captured, CapturedEffect, Damage, Kv};
@@ -66,6 +67,13 @@ impl Engine {
     #[must_use]
     pub fn event_counts(&self) -> EventCounts {
         self.groups.iter().filter(|group| group.leads()).map(|group| group.event_counts()).sum()
+    }
+
+    /// Returns the key statistics of one database at a replica. Unlike [`Engine::peek`], it answers while an entry is half applied.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn database_stats(&self, group: GroupId, database: Database) -> Option<KeyStats> {
+        Some(self.groups[self.position(group)?].database_stats(database))
     }
 
     /// Returns the key statistics of each local replica.

@@ -8,6 +8,7 @@ use crate::group::changes::{ChangeId, Proof};
 use crate::group::replication::progress::Progress;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
+use crate::machine::database::Database;
 use crate::machine::events::{EventCounts, Streams};
 use crate::machine::extension::Extension;
 use crate::machine::keys::kv::{Damage, Garbage};
@@ -141,6 +142,10 @@ impl Group {
 
     pub(crate) fn key_stats(&self) -> crate::machine::keys::stats::KeyStats {
         self.replica.state.key_stats(self.replica.time)
+    }
+
+    pub(crate) fn database_stats(&self, database: Database) -> crate::machine::keys::stats::KeyStats {
+        self.replica.state.database_stats(database, self.replica.time)
     }
 
     /// Returns the last entry applied and the bytes of the state.

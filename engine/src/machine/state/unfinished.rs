@@ -17,6 +17,7 @@ use crate::base::scheduler::Budget;
 use crate::base::time::LogTime;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
+use crate::machine::database::Database;
 use crate::machine::extension::evaluation::logged_messages;
 use crate::machine::keys::kv::Kv;
 use crate::machine::keys::stats::KeyStats;
@@ -35,10 +36,12 @@ pub(super) struct Keys {
 struct Unfinished {
     continuation: Continuation,
     watched: Option<WatchedKeys>,
-    /// These three are from before the entry.
+    /// These four are from before the entry.
     digest: u64,
     change_count: u64,
     stats: KeyStats,
+    /// The database in the entry's slot, if there is one.
+    database: Option<(Database, KeyStats)>,
 }
 
 impl Keys {
@@ -103,6 +106,14 @@ impl State {
         self.kv.in_progress()
     }
 
+    /// Returns the statistics of a database's stored keys, without the effects of the entry in hand.
+    pub(crate) fn database_stats(&self, database: Database, time: LogTime) -> KeyStats {
+        match self.kv.unfinished.as_ref().and_then(|it| it.database) {
+            Some((changing, stats)) if changing == database => stats,
+            Some(_) | None => self.kv.in_progress().stats_in(database, self.key_clock.key_time(time)),
+        }
+    }
+
     /// Whether the next entry takes more than about `steps_max` steps, and can be applied in slices.
     #[inline]
     pub(crate) fn is_long(&self, slot: Slot, command: &Command<'_>, steps_max: usize) -> bool {
@@ -127,9 +138,12 @@ impl State {
         if !self.is_mid_entry() {
             let watched = self.modules.totals().has_watches.then(|| WatchedKeys::before(self, at.slot, command));
             let (digest, change_count, stats) = (self.kv.digest(), self.kv.change_count(), self.key_stats(at.time));
+            let database = Database::all().find(|database| database.slot() == at.slot);
+            let database = database.map(|database| (database, self.database_stats(database, at.time)));
             self.kv.history_mut().begin_entry(at.id.index);
             let continuation = Continuation::begin(&mut self.kv, command, steps_max);
-            self.kv.unfinished = Some(Box::new(Unfinished { continuation, watched, digest, change_count, stats }));
+            self.kv.unfinished =
+                Some(Box::new(Unfinished { continuation, watched, digest, change_count, stats, database }));
         }
         let (Keys { unfinished, kv }, place) = (&mut self.kv, (at.slot, self.key_clock.moment(at.time)));
         unfinished.as_mut().is_none_or(|it| it.continuation.advance(kv, place, command, budget))

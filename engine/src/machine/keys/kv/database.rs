@@ -6,11 +6,13 @@ use super::garbage::Garbage;
 use super::listing::{is_listed, is_live};
 use super::scan::Step;
 use super::{Item, Kv, Moment, SlotKeys, digest_of_key};
+use crate::base::time::LogTime;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Op};
 use crate::machine::database::{Database, EXPIRING, MEAN_TTL_MS};
 use crate::machine::keys::key::Key;
 use crate::machine::keys::scrub::ScrubCursor;
+use crate::machine::keys::stats::KeyStats;
 
 impl Kv {
     /// Answers a count, a scan step or a random key. Each group of a split partition is asked, and only one has the slot.
@@ -74,6 +76,13 @@ impl Kv {
             Some(item) => answer.bulk(item.key()),
             None => answer.nil(),
         }
+    }
+
+    /// As [`Kv::stats`], for the stored keys of one database.
+    pub(in crate::machine) fn stats_in(&self, database: Database, time: LogTime) -> KeyStats {
+        let (keys, expiring) = (self.shares.of(database).key_count as u64, self.deadlines.len_in(database) as u64);
+        let ttl_sum_ns = self.deadlines.sum_ns_in(database).saturating_sub(u128::from(time.0) * u128::from(expiring));
+        KeyStats { keys, expiring, expired: 0, evicted: 0, ttl_sum_ns }
     }
 
     fn live_count_in(&self, database: Database, moment: Moment) -> usize {

@@ -43,16 +43,22 @@ pub(super) fn reply_with_counts(cx: &mut Context<'_>, text: &str, args: Args<'_>
 
 /// Answers with the figures of each database, which are nil if this CPU has no full replica of it.
 pub(crate) fn count_held(cpu: CpuView<'_>, answer: &mut Vec<u8>) {
-    let table = cpu.shard.table();
+    let (table, engine) = (cpu.shard.table(), cpu.shard.engine());
     AnswerSink::into(answer).array(usize::from(Database::COUNT) * FIGURES_LEN);
     for database in Database::all() {
         let group = table.group_of(database.slot());
         let is_member = table.news(group).zip(cpu.env.own).is_some_and(|(update, own)| update.active.counts(own));
         let is_held = is_member && cpu.env.owns(group);
-        for read in database.figures() {
+        for (at, read) in database.figures().iter().enumerate() {
             let mut out = AnswerSink::into(answer);
-            if !is_held || cpu.shard.engine().peek(group, &read, &mut out).is_none() {
-                out.nil();
+            if is_held && engine.peek(group, read, &mut out).is_some() {
+                continue;
+            }
+            // The keys cannot be read while an entry is half applied.
+            let stats = if is_held { engine.database_stats(group, database) } else { None };
+            match stats.map(|it| [it.keys.into(), it.expiring.into(), it.mean_ttl().as_millis()][at]) {
+                Some(figure) => out.int(i64::try_from(figure).unwrap_or(i64::MAX)),
+                None => out.nil(),
             }
         }
     }

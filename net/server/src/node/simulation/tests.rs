@@ -16,6 +16,7 @@ mod order;
 #[expect(dead_code, reason = "the tests with processes use the rest")]
 #[path = "../../../../tests/support/reply.rs"]
 mod reply;
+mod slices;
 mod statistics;
 
 use std::cell::RefCell;
