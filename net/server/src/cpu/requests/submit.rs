@@ -1,7 +1,7 @@
 //! Passes the tasks of a planned RESP request to the shard.
 //!
 //! A request for the keys of many slots is submitted over several turns. It is planned, checked and ordered before its first
-//! part leaves, and from then on all parts of a write do, even if its client goes away.
+//! part leaves, and from then on all parts of a write do, even if its client goes away or clients are paused.
 
 use std::ops::Range;
 use std::time::Duration;

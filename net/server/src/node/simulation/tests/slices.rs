@@ -35,3 +35,24 @@ fn info_counts_a_database_as_before_a_half_applied_transaction() {
     });
     assert!(has_ended);
 }
+
+#[test]
+fn a_write_that_has_begun_ends_during_a_pause() {
+    let simulation = &mut start();
+    let [mut writer, mut operator] = [1; 2].map(|node| Connection::new(simulation.connect(node)));
+    let shared = simulation.slot(1).as_ref().unwrap().shared();
+    let answered = || shared.sum(|counters| &counters.engine_replies);
+    let before = answered();
+    writer.send(&(0..20_000).fold("DEL".to_owned(), |command, key| command + &format!(" {key}")));
+    let has_begun = (0..10_000).any(|_| {
+        simulation.step(|turn| turn());
+        answered() > before
+    });
+    assert!(has_begun);
+    assert_eq!(operator.ask(simulation, "CLIENT PAUSE 60000 WRITE"), [Reply::ok()]);
+    let reply = (0..10_000).find_map(|_| {
+        simulation.step(|turn| turn());
+        writer.receive().pop()
+    });
+    assert_eq!(reply, Some(Reply::Int(0)));
+}
