@@ -52,3 +52,27 @@ impl Engine {
         Outputs::new(&mut self.shared.outputs, &self.groups, &self.shared.pool)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::base::ids::NodeId;
+    use crate::config::Config;
+    use crate::testing::cluster::Cluster;
+    use crate::testing::collections::{Counting, suspend_scripts};
+
+    /// Otherwise the shard would submit such a write without a serial, and could not resend it.
+    #[test]
+    fn a_write_may_be_queued_for_as_long_as_a_script_is_suspended() {
+        let (mut cluster, leader) = (Cluster::start_with_core(3, 1, 3, 2, Config::default()), NodeId(1));
+        cluster.run_for(5);
+        suspend_scripts(cluster.engine_mut(leader), 100);
+        let script = cluster.submit(Counting::Add.of("n").command());
+        for _ in 0..10 {
+            cluster.end_turn(leader);
+            assert!(cluster.engine(leader).may_queue_writes());
+        }
+        cluster.run_for(300);
+        assert_eq!(cluster.told(script), "1");
+        assert!(!cluster.engine(leader).may_queue_writes());
+    }
+}

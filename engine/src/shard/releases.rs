@@ -48,3 +48,16 @@ impl Releases {
         self.failed.drain(..self.failed.len().min(budget.steps_left().max(RETRIES_MIN))).collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::database::Database;
+
+    #[test]
+    fn failed_releases_are_retried_even_without_a_budget() {
+        let failed = (0..=RETRIES_MIN).map(|_| Database::default().flush()).collect();
+        let mut releases = Releases { failed, ..Releases::default() };
+        assert_eq!(releases.take_failed(Instant(0), &Budget::of_steps(0)).len(), RETRIES_MIN);
+    }
+}

@@ -61,3 +61,17 @@ impl Pacing {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_message_fits_the_window_whatever_the_budget() {
+        let mut pacing = Pacing::default();
+        for steps in [0, 1_000, usize::MAX] {
+            pacing.begin_turn(steps, 1);
+            assert!((1..=WINDOW_BYTES).contains(&pacing.bytes()), "{steps}");
+        }
+    }
+}

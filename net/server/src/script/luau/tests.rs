@@ -461,6 +461,20 @@ fn the_heap_of_an_ended_or_abandoned_script_is_freed_in_steps() {
     assert_eq!(eval("return KEYS[1]"), "$3 key");
 }
 
+#[test]
+fn a_collection_ends_beside_frequent_scripts() {
+    let (mut answer, mut budget) = (Vec::new(), Budget::of_steps(1));
+    let endless = "while true do end";
+    let slice = invoke(AMPLE, endless, |it| start(it, &mut Samples, &mut AnswerSink::into(&mut answer), &mut budget));
+    slice.unwrap().unwrap().abandon();
+    let has_ended = (0..10_000).any(|_| {
+        eval("return 1");
+        collect_garbage(&mut Budget::of_steps(16));
+        !has_garbage()
+    });
+    assert!(has_ended);
+}
+
 /// With a budget of no steps, each look at the clock ends a slice.
 #[test]
 fn a_script_with_a_long_string_looks_at_the_clock_often() {
