@@ -108,7 +108,8 @@ impl Process {
     }
 }
 
-/// Leaves nothing to the background job. Its steps depend on addresses, so a seed would not repeat its run.
+/// Leaves nothing to the background job. The interpreters of a thread outlive a simulation, so the next run of a seed would
+/// find other garbage in them, and take other turns.
 fn collect_script_garbage() {
     while script::has_garbage() {
         script::collect_garbage(&mut { Budget::UNLIMITED });
