@@ -383,9 +383,10 @@ fn a_long_script_is_suspended_and_keeps_its_state() {
 #[test]
 fn sorting_and_json_are_suspended_at_the_shortest_budget() {
     let start = "local t, x, rows = {}, 1, {} for i = 1, 2000 do x = x * 16807 % 2147483647 t[i] = x rows[i] = {k = {x}} end \
+                 local long = {} for i = 1, 20000 do long[i] = i * 7919 % 20011 end \
                  local text = cjson.encode(rows) local before = redis.call('slices')";
     for (work, check) in [
-        ("table.sort(t)", "t[1] < t[2] and t[1999] < t[2000]"),
+        ("table.sort(long)", "long[1] < long[2] and long[19999] < long[20000]"),
         ("table.sort(t, function(a, b) return a > b end)", "t[1] > t[2] and t[1999] > t[2000]"),
         ("local again = cjson.encode(rows)", "again == text"),
         ("local back = cjson.decode(text)", "#back == 2000 and back[2000].k[1] == x"),
@@ -425,6 +426,22 @@ fn sorting_orders_ties_as_luau_does() {
 }
 
 #[test]
+fn sorting_numbers_ends_as_in_luau_even_with_nan_zeros_and_other_types() {
+    let source = "
+        for _, len in ipairs({11, 12, 100, 2048, 2049, 5000}) do
+            for _, odd in ipairs({0.5, 1 / 0, -1 / 0, tonumber('-0'), 0 / 0, 'a'}) do
+                local ours, native = {}, setmetatable({}, {})
+                for i = 1, len do ours[i] = i % 10 == 7 and odd or i * 7919 % 41 - 20 native[i] = ours[i] end
+                local is_sorted = pcall(table.sort, ours)
+                assert(is_sorted == pcall(table.sort, native), len)
+                for i = 1, is_sorted and len or 0 do assert(tostring(ours[i]) == tostring(native[i]), len) end
+            end
+        end
+        return 1";
+    assert_eq!(eval(source), ":1");
+}
+
+#[test]
 fn the_heap_of_an_ended_or_abandoned_script_is_freed_in_steps() {
     let collect = || {
         let ended_at = (0..1_000_000).find(|_| {
@@ -442,6 +459,27 @@ fn the_heap_of_an_ended_or_abandoned_script_is_freed_in_steps() {
     slice.unwrap().unwrap().abandon();
     assert!(collect() > 10);
     assert_eq!(eval("return KEYS[1]"), "$3 key");
+}
+
+#[test]
+fn a_collection_ends_beside_frequent_scripts() {
+    let (mut answer, mut budget) = (Vec::new(), Budget::of_steps(1));
+    let endless = "while true do end";
+    let slice = invoke(AMPLE, endless, |it| start(it, &mut Samples, &mut AnswerSink::into(&mut answer), &mut budget));
+    slice.unwrap().unwrap().abandon();
+    let has_ended = (0..10_000).any(|_| {
+        eval("return 1");
+        collect_garbage(&mut Budget::of_steps(16));
+        !has_garbage()
+    });
+    assert!(has_ended);
+}
+
+/// With a budget of no steps, each look at the clock ends a slice.
+#[test]
+fn a_script_with_a_long_string_looks_at_the_clock_often() {
+    let (reply, count) = eval_in_slices_of(0, AMPLE, "local s = ('1'):rep(2e6) for i = 1, 5000 do end return #s");
+    assert!(reply == ":2000000" && count > 900, "{reply} after {count} slices");
 }
 
 #[test]
