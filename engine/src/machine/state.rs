@@ -14,6 +14,7 @@ mod access;
 mod clock;
 mod continuation;
 mod evaluation;
+mod list_write;
 mod order;
 mod output;
 mod parts;

@@ -279,8 +279,9 @@ impl Replica {
         'slices: for slice in self.log.slices(pool, first..=through, usize::MAX) {
             let mut entries = StoredEntries::new(slice);
             while let Some(entry) = entries.next() {
-                if entry.body().first() == Some(&(Op::Machine as u8))
-                    && stint.entry_steps_max.is_some_and(|steps_max| is_long(&self.state, &entry, steps_max))
+                if let Some(steps_max) = stint.entry_steps_max
+                    && may_be_long(entry.body(), steps_max)
+                    && is_long(&self.state, &entry, steps_max)
                 {
                     stop = Stop::LongEntry;
                     break 'slices;
@@ -482,11 +483,19 @@ pub(crate) fn apply(state: &mut State, entry: &Entry<'_>, answer: &mut AnswerSin
     }
 }
 
+/// Only an envelope can hold much work in few bytes. Any other command needs an item for each step, or a long one.
+#[inline(always)]
+fn may_be_long(body: &[u8], steps_max: usize) -> bool {
+    body.len() > steps_max * size_of::<u32>() || body.first() == Some(&(Op::Machine as u8))
+}
+
 #[inline(never)]
 fn is_long(state: &State, entry: &Entry<'_>, steps_max: usize) -> bool {
     !state.is_mid_entry()
         && entry.kind() == EntryKind::Command
         && Command::decode(entry.body()).is_ok_and(|command| state.is_long(entry.slot(), &command, steps_max))
+        // Its command is not executed.
+        && !(entry.has_serial() && entry.serial().is_inquiry())
 }
 
 /// Whether the entries of an append are what [`Append::entries`] promises, but for their checksums.

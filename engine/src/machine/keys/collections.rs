@@ -59,7 +59,7 @@ use args::Args;
 use spec::{Handler, Spec};
 
 pub(in crate::machine) use algebra::combining_bytes;
-pub(in crate::machine) use long_write::LongWrite;
+pub(in crate::machine) use long_write::{LongWrite, RUN_STEPS, first_part};
 pub(crate) use score::Score;
 pub(crate) use sharing::shares_value;
 pub(in crate::machine) use streams::output;

@@ -39,14 +39,27 @@ fn fields_in<'a>(kv: &'a Kv, slot: Slot, key: &[u8]) -> Result<Option<Fields<'a>
 /// Cost: a look at the lengths, as long as the hash is far from full.
 fn has_room_for<'a>(fields: Fields<'_>, pairs: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone) -> bool {
     let len_of = |field: &[u8], value: &[u8]| 2 * size_of::<u32>() + field.len() + value.len();
-    let size = fields.size();
-    let len = 2 * size_of::<u32>() * size.fields + size.name_bytes + size.value_bytes;
+    let len = listed_bytes(fields);
     if len + pairs.clone().map(|(field, value)| len_of(field, value)).sum::<usize>() <= HASH_BYTES_MAX {
         return true;
     }
     let last: BTreeMap<&[u8], &[u8]> = pairs.cold_collect();
     let freed = last.keys().filter_map(|field| fields.value(field).map(|value| len_of(field, value))).sum::<usize>();
     len - freed + last.iter().map(|(field, value)| len_of(field, value)).sum::<usize>() <= HASH_BYTES_MAX
+}
+
+/// Returns the bytes that count against [`HASH_BYTES_MAX`].
+#[inline]
+fn listed_bytes(fields: Fields<'_>) -> usize {
+    let size = fields.size();
+    2 * size_of::<u32>() * size.fields + size.name_bytes + size.value_bytes
+}
+
+/// Whether an `HSET` does the same as several with a part of its fields each: it has no options, and cannot fail.
+pub(in crate::machine) fn is_divisible(kv: &Kv, command: &Command<'_>) -> bool {
+    command.flags == Flags::default()
+        && fields(kv, command.key)
+            .is_ok_and(|found| listed_bytes(found.unwrap_or_default()) + command.value.len() <= HASH_BYTES_MAX)
 }
 
 /// The key of a write, which holds a hash or nothing.

@@ -1,10 +1,11 @@
-//! Executes a transaction, the effects of an evaluated request, or one write to a collection, a few steps at a time.
+//! Executes a transaction, the effects of an evaluated request, or one long write, a few steps at a time.
 //!
 //! # Invariants
 //! Keys, history and answer end up as [`Kv::apply_in`] leaves them, wherever the slices end. Other replicas slice elsewhere, or not at all.
 
+use super::list_write::ListWrite;
 use crate::base::ids::Slot;
-use crate::base::scheduler::Budget;
+use crate::base::scheduler::{Budget, STEP_BYTES};
 use crate::machine::answer::AnswerSink;
 use crate::machine::collections::LongWrite;
 use crate::machine::command::{Command, items};
@@ -24,11 +25,18 @@ pub(super) struct Continuation {
     count: usize,
     offset: usize,
     /// The next command, if it has begun.
-    write: Option<LongWrite>,
+    write: Option<Begun>,
     /// The store's count of changes before that command.
     change_count: u64,
     /// The answers so far; `None` if they are too long or not needed.
     answers: Option<Vec<u8>>,
+}
+
+/// A write that is itself sliced.
+#[derive(Debug)]
+enum Begun {
+    Collection(LongWrite),
+    List(ListWrite),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,11 +61,15 @@ impl Continuation {
     /// Whether `command` takes more than about `steps_max` steps, and can be sliced.
     #[inline]
     pub(super) fn is_needed(kv: &Kv, command: &Command<'_>, steps_max: usize) -> bool {
-        let is_long = |write: &Command<'_>| LongWrite::is_needed(kv, write, steps_max);
+        let is_long = |write: &Command<'_>| {
+            LongWrite::is_needed(kv, write, steps_max) || ListWrite::is_needed(kv, write, steps_max)
+        };
         match Form::of(command) {
             Form::Write => is_long(command),
             Form::Transaction { .. } | Form::Effects => {
-                command.nested().enumerate().any(|(position, nested)| position >= steps_max || is_long(&nested))
+                // Two commands are enough if they are large.
+                let count_max = if command.value.len() > steps_max * STEP_BYTES { steps_max.min(1) } else { steps_max };
+                command.nested().enumerate().any(|(position, nested)| position >= count_max || is_long(&nested))
             }
         }
     }
@@ -80,7 +92,11 @@ impl Continuation {
         while let Some(command) = self.next_command(entry) {
             if self.write.is_none() {
                 self.change_count = kv.change_count();
-                self.write = LongWrite::begin(kv, &command, self.steps_max);
+                self.write = if ListWrite::is_needed(kv, &command, self.steps_max) {
+                    Some(Begun::List(ListWrite::default()))
+                } else {
+                    LongWrite::begin(kv, &command, self.steps_max).map(Begun::Collection)
+                };
             }
             if !self.execute(kv, at, &command, budget) {
                 return false;
@@ -134,7 +150,8 @@ impl Continuation {
     ) -> bool {
         let mut has_ended = true;
         let mut run = |answer: &mut AnswerSink<'_>| match &mut self.write {
-            Some(write) => has_ended = write.advance(kv, (slot, command), budget, answer),
+            Some(Begun::Collection(write)) => has_ended = write.advance(kv, (slot, command), budget, answer),
+            Some(Begun::List(write)) => has_ended = write.advance(kv, ((slot, moment), command), budget, answer),
             None if command.op.is_write() => kv.apply_in(slot, moment, command, answer),
             None if answer.is_wanted() => kv.read(moment, command, answer),
             None => {}

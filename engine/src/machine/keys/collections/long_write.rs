@@ -6,7 +6,7 @@ use super::args::Args;
 use super::spec::Handler;
 use super::{Outcome, Score, Source, Target, is_unlimited, spec_of};
 use crate::base::ids::Slot;
-use crate::base::scheduler::Budget;
+use crate::base::scheduler::{Budget, STEP_BYTES};
 use crate::machine::answer::{Answer, AnswerSink};
 use crate::machine::command::{Command, items};
 use crate::machine::descriptor::UNKNOWN;
@@ -14,7 +14,7 @@ use crate::machine::keys::history::SideEffect;
 use crate::machine::keys::kv::{EditStart, Kv};
 
 /// The budget is asked after so many steps. Each run looks the key up again.
-const RUN_STEPS: usize = 32;
+pub(in crate::machine) const RUN_STEPS: usize = 32;
 
 /// What is left of a write.
 pub(super) trait Resumable: Debug + Send + Sync {
@@ -82,6 +82,18 @@ pub(super) fn run_handler(target: &mut Target<'_>, args: Args<'_>, answer: &mut 
     handler(target, args, answer)
 }
 
+/// Returns the start of a list that takes about `steps` steps, and at least one. Each has `width` items.
+pub(in crate::machine) fn first_part(list: &[u8], width: usize, steps: usize) -> &[u8] {
+    let (mut rest, mut bytes, mut count) = (items(list), 0, 0);
+    loop {
+        bytes += rest.by_ref().take(width).map(|item| size_of::<u32>() + item.len()).sum::<usize>();
+        count += 1;
+        if bytes == list.len() || count + bytes / STEP_BYTES >= steps {
+            return &list[..bytes];
+        }
+    }
+}
+
 /// What the arguments of a command are, if it does the same as several commands with a part of them each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Listed {
@@ -98,7 +110,8 @@ impl Listed {
     #[inline]
     pub(super) fn plan(self, Source { command, .. }: Source<'_>, steps_max: usize) -> Option<Box<dyn Resumable>> {
         let is_long = command.value.len() > steps_max * size_of::<u32>()
-            && Args::of(command).nth(steps_max).is_some()
+            && (Args::of(command).nth(steps_max).is_some()
+                || first_part(command.arguments(), 1, steps_max).len() < command.arguments().len())
             // A limit on the size applies to all arguments together.
             && (is_unlimited(command) || spec_of(command).is_some_and(|spec| !spec.grows));
         let checked = if self == Self::ScoredMembers { 0 } else { usize::MAX };
@@ -121,12 +134,8 @@ impl Resumable for Parts {
         const CHECKS_PER_STEP: usize = 8;
         let (command, width) = (target.command, if self.listed == Listed::ScoredMembers { 2 } else { 1 });
         let all = command.arguments();
-        let part = |start: usize, count: usize| {
-            let bytes: usize = items(&all[start..]).take(count * width).map(|arg| size_of::<u32>() + arg.len()).sum();
-            &all[start..start + bytes]
-        };
         if self.checked < all.len() {
-            let part = part(self.checked, steps * CHECKS_PER_STEP);
+            let part = first_part(&all[self.checked..], width, steps * CHECKS_PER_STEP);
             self.checked += part.len();
             if items(part).count().is_multiple_of(2)
                 && items(part).step_by(2).all(|score| Score::parse(score).is_some())
@@ -136,7 +145,7 @@ impl Resumable for Parts {
             // It has options, or fails.
             return run_handler(target, Args::of(command), answer).map(|()| true);
         }
-        let (part, mut reply) = (part(self.done, steps), Vec::new());
+        let (part, mut reply) = (first_part(&all[self.done..], width, steps), Vec::new());
         run_handler(target, Args::within(part), &mut AnswerSink::into(&mut reply))?;
         let number = if let Some((Answer::Int(number), _)) = Answer::read(&reply) { number } else { 0 };
         self.number = if self.listed == Listed::Elements { number } else { self.number + number };

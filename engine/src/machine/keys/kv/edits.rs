@@ -26,6 +26,13 @@ pub(in crate::machine) struct EditStart {
     is_unsettled: bool,
 }
 
+/// How many keys a `DEL` has deleted, and how many it has found missing since the last of those.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::machine) struct Deletions {
+    deleted: usize,
+    missing: usize,
+}
+
 impl Kv {
     /// Runs several writes, and digests each value that they change in place only once. Otherwise many appends to one
     /// string would take quadratic time.
@@ -114,18 +121,30 @@ impl Kv {
     }
 
     pub(super) fn delete_many(&mut self, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
-        let (mut deleted, mut missing) = (0, 0);
-        for key in items(command.value) {
+        let mut deletions = Deletions::default();
+        self.delete_listed(command.value, &mut deletions);
+        self.end_deletions(deletions, answer);
+    }
+
+    /// Deletes some of the keys of a `DEL`.
+    #[inline(always)]
+    pub(in crate::machine) fn delete_listed(&mut self, keys: &[u8], deletions: &mut Deletions) {
+        for key in items(keys) {
             if self.remove(key) {
-                self.history.record_missing(core::mem::take(&mut missing));
+                self.history.record_missing(core::mem::take(&mut deletions.missing));
                 self.history.record_edit(None);
-                deleted += 1;
+                deletions.deleted += 1;
             } else {
-                missing += 1;
+                deletions.missing += 1;
             }
         }
-        self.history.record_missing(if deleted > 0 { missing } else { 0 });
-        answer.count(deleted);
+    }
+
+    /// Ends a `DEL` after its last key.
+    #[inline(always)]
+    pub(in crate::machine) fn end_deletions(&mut self, deletions: Deletions, answer: &mut AnswerSink<'_>) {
+        self.history.record_missing(if deletions.deleted > 0 { deletions.missing } else { 0 });
+        answer.count(deletions.deleted);
     }
 
     /// Whether an entry with several commands is being applied.

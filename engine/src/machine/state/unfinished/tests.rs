@@ -3,7 +3,7 @@ use crate::base::feature::FeatureVersion;
 use crate::base::ids::{Epoch, LogIndex};
 use crate::base::slots::{SlotRange, slot_of};
 use crate::machine::collections;
-use crate::machine::command::Op;
+use crate::machine::command::{Op, push_item};
 use crate::machine::extension::transaction::{self, Limits, Transaction, Verdict};
 use crate::machine::extension::{Encoded, revise_collections};
 
@@ -16,12 +16,13 @@ struct Pair {
     states: [State; 2],
     index: u64,
     slice_steps: usize,
+    steps_max: usize,
 }
 
 impl Pair {
     fn new(slice_steps: usize) -> Self {
         let slots = SlotRange { first: slot_of(b"s"), last: slot_of(b"s") };
-        Self { states: [slots; 2].map(State::new), index: 0, slice_steps }
+        Self { states: [slots; 2].map(State::new), index: 0, slice_steps, steps_max: 0 }
     }
 
     fn run(&mut self, line: &str) -> usize {
@@ -34,10 +35,10 @@ impl Pair {
         self.index += 1;
         let (command, slot) = (Command::check(&bytes).unwrap(), slot_of(b"s"));
         let (id, time) = (EntryId { epoch: Epoch(1), index: LogIndex(self.index) }, LogTime(self.index));
-        let (sliced, mut slice_count) = (&mut self.states[1], 0);
-        if sliced.is_long(slot, &command, 0) {
+        let (sliced, steps_max, mut slice_count) = (&mut self.states[1], self.steps_max, 0);
+        if sliced.is_long(slot, &command, steps_max) {
             let before = (sliced.digest(), sliced.key_count());
-            while !sliced.advance((id, slot, time), &command, 0, &mut Budget::of_steps(self.slice_steps)) {
+            while !sliced.advance((id, slot, time), &command, steps_max, &mut Budget::of_steps(self.slice_steps)) {
                 assert_eq!((sliced.digest(), sliced.key_count()), before);
                 slice_count += 1;
             }
@@ -47,7 +48,8 @@ impl Pair {
             state.apply(id, slot, time, &command, &mut AnswerSink::into(&mut answer));
             state.check();
             READS.iter().for_each(|read| state.read(time, &encode(read).command(), &mut AnswerSink::into(&mut answer)));
-            let changed_at = ["{s}z", "{s}x", "{s}s", "{s}l", "{s}t"].map(|key| state.changed_at(key.as_bytes()));
+            let changed_at =
+                ["{s}z", "{s}x", "{s}s", "{s}l", "{s}t", "{s}h"].map(|key| state.changed_at(key.as_bytes()));
             let history = (state.change_count() == change_count, changed_at, format!("{:?}", state.entry_details()));
             (state.digest(), state.used_bytes(), history, answer)
         });
@@ -63,6 +65,14 @@ fn encode(line: &str) -> Encoded {
 
 fn listed(start: &str, count: usize, item: impl Fn(usize) -> String) -> String {
     (0..count).fold(start.to_owned(), |line, number| line + " " + &item(number))
+}
+
+/// Encodes a command whose items are the words of `line`.
+fn with_items(op: Op, key: &str, line: &str) -> Vec<u8> {
+    let (mut list, mut bytes) = (Vec::new(), Vec::new());
+    line.split_whitespace().for_each(|item| push_item(&mut list, item.as_bytes()));
+    Command { value: &list, ..Command::new(op, key.as_bytes()) }.encode_into(&mut bytes);
+    bytes
 }
 
 fn logged(transaction: &Transaction, answer_bytes_max: usize) -> Vec<u8> {
@@ -102,6 +112,41 @@ fn a_long_list_of_arguments_is_applied_in_slices() {
             pair.run(&members(start));
         }
     }
+}
+
+#[test]
+fn many_keys_or_fields_are_written_in_slices() {
+    for slice_steps in [1, 7] {
+        let mut pair = Pair::new(slice_steps);
+        let pairs = listed("{s}t first", 300, |number| format!("{{s}}{} v{number}", number % 200));
+        // Some are missing before, between and after the others.
+        let keys = listed("{s}none {s}t", 300, |number| format!("{{s}}{}", number * 7 % 400)) + " {s}none";
+        let (set, set_fields) = (with_items(Op::SetMany, "", &pairs), with_items(Op::HashSet, "{s}h", &pairs));
+        let writes = [&set, &set_fields, &with_items(Op::Delete, "", &keys), &with_items(Op::Delete, "", &keys)];
+        let mut transaction = Transaction::default();
+        for write in writes {
+            assert!(pair.apply(write.clone()) > 30);
+            transaction.push(&Command::check(write).unwrap());
+        }
+        assert!(pair.apply(logged(&transaction, 1 << 20)) > 120);
+        pair.apply(set);
+        assert_eq!(pair.apply(with_items(Op::HashSet, "{s}t", &pairs)), 0, "it has another type");
+    }
+}
+
+#[test]
+fn a_few_large_values_are_written_in_slices() {
+    let (mut pair, value) = (Pair { steps_max: 20, ..Pair::new(7) }, "v".repeat(8 << 10));
+    let pairs = listed("", 5, |number| format!("{{s}}{number} {value}"));
+    let mut transaction = Transaction::default();
+    (0..5).for_each(|_| transaction.push(&Command { value: value.as_bytes(), ..Command::new(Op::Set, b"{s}t") }));
+    for entry in
+        [with_items(Op::SetMany, "", &pairs), with_items(Op::HashSet, "{s}h", &pairs), logged(&transaction, 99)]
+    {
+        assert!(pair.apply(entry) >= 4);
+    }
+    assert!(pair.run(&listed("rpush {s}l", 5, |_| value.clone())) >= 4);
+    assert_eq!(pair.apply(with_items(Op::SetMany, "", "{s}a 1 {s}b 2")), 0);
 }
 
 #[test]
