@@ -93,6 +93,11 @@ impl Requests {
         false
     }
 
+    /// Whether a position can be recorded in a slot without changing what [`Requests::admits`] says.
+    pub(super) fn has_room_for_position(&self, slot: Slot) -> bool {
+        self.answered.has_room(slot, 2 * order::RECORD_BYTES)
+    }
+
     /// Whether a claim has a greater number than the receipt of its lane.
     pub(super) fn replaces_receipt(&self, &Attempt { at, id, .. }: &Attempt<'_>) -> bool {
         matches!(request::verdict(&self.answered, at.slot, at.time, id), Verdict::Known(receipt) if receipt.precedes(id))

@@ -252,7 +252,13 @@ impl<R: Record> Table<R> {
 
     /// Whether a slot has so many records that more have to wait.
     pub(super) fn is_full(&self, slot: Slot) -> bool {
-        self.index.bytes_of(slot) >= SLOT_BYTES_MAX
+        !self.has_room(slot, 0)
+    }
+
+    /// Whether a slot would not be full with `bytes` more.
+    #[inline]
+    pub(super) fn has_room(&self, slot: Slot, bytes: usize) -> bool {
+        self.index.bytes_of(slot) + bytes < SLOT_BYTES_MAX
     }
 
     /// Returns how many records a slot has.

@@ -486,14 +486,16 @@ pub(crate) fn apply(state: &mut State, entry: &Entry<'_>, answer: &mut AnswerSin
 /// Only an envelope can hold much work in few bytes. Any other command needs an item for each step, or a long one.
 #[inline(always)]
 fn may_be_long(body: &[u8], steps_max: usize) -> bool {
-    body.len() > steps_max * size_of::<u32>() || body.first() == Some(&(Op::Machine as u8))
+    body.len() > steps_max * size_of::<u32>()
+        || body.first().is_some_and(|op| *op == Op::Machine as u8 || *op == Op::Carry as u8)
 }
 
 #[inline(never)]
 fn is_long(state: &State, entry: &Entry<'_>, steps_max: usize) -> bool {
+    let at = (entry.id(), entry.slot(), entry.time());
     !state.is_mid_entry()
         && entry.kind() == EntryKind::Command
-        && Command::decode(entry.body()).is_ok_and(|command| state.is_long(entry.slot(), &command, steps_max))
+        && Command::decode(entry.body()).is_ok_and(|command| state.is_long(at, &command, steps_max))
         // Its command is not executed.
         && !(entry.has_serial() && entry.serial().is_inquiry())
 }

@@ -16,11 +16,14 @@ use crate::base::ids::{EntryId, Slot};
 use crate::base::scheduler::Budget;
 use crate::base::time::LogTime;
 use crate::machine::answer::AnswerSink;
-use crate::machine::command::Command;
+use crate::machine::carried::Carried;
+use crate::machine::command::{Command, Op};
 use crate::machine::extension::evaluation::logged_messages;
+use crate::machine::idempotency::Attempt;
 use crate::machine::keys::kv::Kv;
 use crate::machine::keys::stats::KeyStats;
-use crate::machine::leases::lease::At;
+use crate::machine::leases::lease::{self, At};
+use crate::machine::order::Position;
 use crate::machine::publication::Publication;
 use crate::machine::table::AnyTable;
 
@@ -105,14 +108,32 @@ impl State {
 
     /// Whether the next entry takes more than about `steps_max` steps, and can be applied in slices.
     #[inline]
-    pub(crate) fn is_long(&self, slot: Slot, command: &Command<'_>, steps_max: usize) -> bool {
-        Continuation::is_needed(&self.kv, command, steps_max)
+    pub(crate) fn is_long(
+        &self,
+        (id, slot, time): (EntryId, Slot, LogTime),
+        command: &Command<'_>,
+        steps_max: usize,
+    ) -> bool {
+        command.op != Op::Settle
+            && Continuation::is_needed(&self.kv, &command.executed(), steps_max)
             && self.is_whole()
             && self.lines.is_none()
             && !self.modules.totals().has_pins
             && !self.has_events()
-            // A lease could refuse the entry.
-            && !self.leases.table.has(slot)
+            && self.is_sure_to_execute(At { id, slot, time }, command)
+    }
+
+    /// Whether no position, request id or lease refuses, repeats or stages a write. Only entries change that.
+    fn is_sure_to_execute(&self, at: At, command: &Command<'_>) -> bool {
+        let carried = if command.op == Op::Carry { Carried::read(command) } else { None };
+        let (Carried { fence, request }, write) = carried.unwrap_or((Carried::default(), *command));
+        let (leases, unanswered) = (&self.leases.table, &mut AnswerSink::discard());
+        let is_unfenced = fence.is_none() && !leases.has(at.slot);
+        self.admits_position(at, (command, 0), unanswered)
+            && request.is_none_or(|id| self.admits(at, (id, false), &write, unanswered))
+            && self.requests.has_room_for_position(at.slot)
+            && (is_unfenced || lease::check(leases, at, fence, &write).is_ok())
+            && (fence.is_none() || lease::staging(leases, at, &write).is_none())
     }
 
     /// Begins or continues a [long](State::is_long) entry. Returns whether [`State::apply`] can end it quickly.
@@ -123,16 +144,16 @@ impl State {
         steps_max: usize,
         budget: &mut Budget,
     ) -> bool {
-        let at = At { id, slot, time };
+        let (at, write) = (At { id, slot, time }, command.executed());
         if !self.is_mid_entry() {
             let watched = self.modules.totals().has_watches.then(|| WatchedKeys::before(self, at.slot, command));
             let (digest, change_count, stats) = (self.kv.digest(), self.kv.change_count(), self.key_stats(at.time));
             self.kv.history_mut().begin_entry(at.id.index);
-            let continuation = Continuation::begin(&mut self.kv, command, steps_max);
+            let continuation = Continuation::begin(&mut self.kv, &write, steps_max);
             self.kv.unfinished = Some(Box::new(Unfinished { continuation, watched, digest, change_count, stats }));
         }
         let (Keys { unfinished, kv }, place) = (&mut self.kv, (at.slot, self.key_clock.moment(at.time)));
-        unfinished.as_mut().is_none_or(|it| it.continuation.advance(kv, place, command, budget))
+        unfinished.as_mut().is_none_or(|it| it.continuation.advance(kv, place, &write, budget))
     }
 
     /// Gives up the entry in hand. The state is then wrong for good.
@@ -147,10 +168,21 @@ impl State {
         let Some(unfinished) = self.kv.unfinished.take() else { return };
         assert_eq!(self.kv.history().current(), at.id.index, "another entry is in hand");
         let (Unfinished { mut continuation, watched, .. }, mut unlimited) = (*unfinished, Budget::UNLIMITED);
-        let place = (at.slot, self.key_clock.moment(at.time));
-        while !continuation.advance(&mut self.kv, place, command, &mut unlimited) {}
-        continuation.answer(command, answer);
-        for message in logged_messages(command) {
+        let (place, write) = ((at.slot, self.key_clock.moment(at.time)), command.executed());
+        while !continuation.advance(&mut self.kv, place, &write, &mut unlimited) {}
+        if let Some(position) = Position::of(command) {
+            position.record_in(&mut self.requests.answered, at);
+        }
+        if let Some(id) = Carried::request_of(command) {
+            let attempt = Attempt { at, turn: self.turn_in(at.slot), first: self.kv.slots().first, id, write };
+            let mut given = Vec::new();
+            continuation.answer(&write, &mut AnswerSink::into(&mut given));
+            answer.whole(&given);
+            self.requests.record(&attempt, &given);
+        } else {
+            continuation.answer(&write, answer);
+        }
+        for message in logged_messages(&write) {
             Publication::push(&mut self.publications, at.id.index, message.into());
         }
         if let Some(watched) = watched {

@@ -2,8 +2,9 @@ use super::*;
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{Epoch, LogIndex};
 use crate::base::slots::{SlotRange, slot_of};
+use crate::machine::carried::HAS_POSITION;
 use crate::machine::collections;
-use crate::machine::command::{Op, push_item};
+use crate::machine::command::push_item;
 use crate::machine::extension::transaction::{self, Limits, Transaction, Verdict};
 use crate::machine::extension::{Encoded, revise_collections};
 
@@ -29,14 +30,18 @@ impl Pair {
         self.apply(encode(line).as_bytes().to_vec())
     }
 
-    /// Applies an entry to both, and compares them. Returns how many slices it has taken.
     fn apply(&mut self, mut bytes: Vec<u8>) -> usize {
         revise_collections(&mut bytes, VERSION);
+        self.apply_as_is(&Command::check(&bytes).unwrap())
+    }
+
+    /// Applies an entry to both, and compares them. Returns how many slices it has taken.
+    fn apply_as_is(&mut self, &command: &Command<'_>) -> usize {
         self.index += 1;
-        let (command, slot) = (Command::check(&bytes).unwrap(), slot_of(b"s"));
+        let slot = slot_of(b"s");
         let (id, time) = (EntryId { epoch: Epoch(1), index: LogIndex(self.index) }, LogTime(self.index));
         let (sliced, steps_max, mut slice_count) = (&mut self.states[1], self.steps_max, 0);
-        if sliced.is_long(slot, &command, steps_max) {
+        if sliced.is_long((id, slot, time), &command, steps_max) {
             let before = (sliced.digest(), sliced.key_count());
             while !sliced.advance((id, slot, time), &command, steps_max, &mut Budget::of_steps(self.slice_steps)) {
                 assert_eq!((sliced.digest(), sliced.key_count()), before);
@@ -147,6 +152,26 @@ fn a_few_large_values_are_written_in_slices() {
     }
     assert!(pair.run(&listed("rpush {s}l", 5, |_| value.clone())) >= 4);
     assert_eq!(pair.apply(with_items(Op::SetMany, "", "{s}a 1 {s}b 2")), 0);
+}
+
+#[test]
+fn a_write_with_an_id_is_applied_in_slices_only_if_it_is_executed() {
+    let mut pair = Pair::new(7);
+    let write = with_items(Op::HashSet, "{s}h", &listed("", 100, |number| format!("f{number} v")));
+    for id in ["0-1", "source#1"] {
+        let carried = Carried { fence: None, request: Some(id.as_bytes()) }.around(&write);
+        assert!(pair.apply_as_is(&carried) > 10, "{id}");
+        assert_eq!(pair.apply_as_is(&carried), 0, "a retry of {id}");
+    }
+    assert_eq!(pair.apply_as_is(&Carried { fence: Some(EntryId::START), request: None }.around(&write)), 0);
+    // In turn, early, in turn, and late.
+    for (number, after, is_executed) in [(2, 0, true), (4, 3, false), (3, 2, true), (1, 0, false)] {
+        let position = [number, after, 1_000_u64].map(u64::to_le_bytes).concat();
+        let key = [position, vec![7; 16], format!("0-1{number}").into_bytes()].concat();
+        let carried = Carried { fence: None, request: Some(&key) }.around(&write);
+        let slice_count = pair.apply_as_is(&Command { flags: carried.flags.with(HAS_POSITION), ..carried });
+        assert_eq!(slice_count > 0, is_executed, "write {number}");
+    }
 }
 
 #[test]
