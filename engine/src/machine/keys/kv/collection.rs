@@ -331,11 +331,8 @@ impl OwnedCollection {
         // One pass over the index is quicker than so many look-ups.
         let mut index =
             self.index.take_if(|index| self.kind == Kind::SortedSet && ranks.len() > 1 + index.view().len() / 16);
-        let name_at = |rank| self.records.view().at(rank).and_then(|(name, _)| name.split_at_checked(SCORE_BYTES));
-        if let Some(index) = &mut index
-            && let Some((first, last)) = name_at(ranks.start).zip(name_at(ranks.end - 1))
-        {
-            index.retain(0..usize::MAX, |(name, score)| !(first..=last).contains(&(score, &name[HASH_BYTES..])));
+        if let Some(index) = &mut index {
+            unindex_scores(index, 0..usize::MAX, self.records.view(), &ranks);
         }
         self.retain(ranks, |_| false);
         self.index = self.index.take().or(index);
@@ -360,16 +357,23 @@ impl OwnedCollection {
         if kept < ranks.len() {
             // Copies in progress start again, which sends less than the removed names.
             self.trackers = Trackers::new();
-        } else if self.trackers.is_tracking(()) {
-            for (name, _) in records.range(ranks.clone()) {
-                self.trackers.record((), name.len(), || Key::new(name));
-            }
         }
-        self.removed.push(self.records.cut(ranks));
+        let removed = self.cut_records(ranks);
+        self.removed.push(removed);
         if let (Kind::SortedSet, Some(index)) = (self.kind, self.index.as_deref_mut()) {
             self.removed.push(core::mem::replace(index, index_scores(self.records.view())));
         }
         true
+    }
+
+    /// Removes records by whole pages, and returns those. It leaves the index as it is.
+    fn cut_records(&mut self, ranks: Range<usize>) -> Tree {
+        if self.trackers.is_tracking(()) {
+            for (name, _) in self.records.view().range(ranks.clone()) {
+                self.trackers.record((), name.len(), || Key::new(name));
+            }
+        }
+        self.records.cut(ranks)
     }
 
     /// Loads the tops of the trees, and the ends of those that are used as queues.
@@ -447,6 +451,20 @@ fn index_scores(records: Sorted<'_>) -> Tree {
         }
     }
     builder.finish()
+}
+
+/// Scans `part` of the index of a sorted set, and removes the members that have `ranks` in the set. Those must not be empty.
+fn unindex_scores(index: &mut Tree, part: Range<usize>, records: Sorted<'_>, ranks: &Range<usize>) {
+    // Numbers are compared without a call.
+    let scored_at = |rank: usize| {
+        let (score, member) = records.at(rank)?.0.split_first_chunk::<SCORE_BYTES>()?;
+        Some((u64::from_be_bytes(*score), member))
+    };
+    let Some((first, last)) = scored_at(ranks.start).zip(scored_at(ranks.end - 1)) else { return };
+    index.retain(part, |(name, score)| {
+        let Some(score) = score.first_chunk::<SCORE_BYTES>() else { return true };
+        !(first..=last).contains(&(u64::from_be_bytes(*score), &name[HASH_BYTES..]))
+    });
 }
 
 fn add_to_index(index: &mut Tree, name: &[u8]) {

@@ -21,6 +21,8 @@ const ID_BYTES: usize = 16;
 const DELIVERY_BYTES: usize = 16;
 /// So many records can be scanned in the time of one look-up.
 const SCANNED_PER_LOOKUP: usize = 16;
+/// So many records are cut out by whole pages in the time that one is removed alone.
+const CUT_PER_REMOVED: usize = 8;
 
 pub(super) fn is_pending(name: &[u8]) -> bool {
     name.first() == Some(&PENDING)
@@ -66,27 +68,34 @@ impl OwnedCollection {
         }
     }
 
-    /// Removes the first `len` of those that [`OwnedCollection::remove_pending`] does, which must follow. Returns whether to go on.
+    /// Removes the first `len` of those that [`OwnedCollection::remove_pending`] does, which must follow, or more if no others lie
+    /// between them. Returns whether to go on.
     pub(crate) fn remove_first_pending(&mut self, group: &[u8], consumer: Option<&[u8]>, len: usize) -> bool {
-        let Some(mut index) = self.index.take() else { return false };
-        let first_of = |ranks: Range<usize>| ranks.start..ranks.end.min(ranks.start + len);
         let prefix = consumer.map_or_else(|| group.to_vec(), |consumer| consumer_prefix(group, consumer));
-        let (own, records) = (first_of(index.view().ranks_under(&prefix)), self.records.view());
+        let all = self.index.as_ref().map_or(0..0, |index| index.view().ranks_under(&prefix));
+        let Some(mut index) = self.index.take_if(|_| !all.is_empty()) else { return false };
+        let first_of = |ranks: &Range<usize>, len: usize| ranks.start..ranks.end.min(ranks.start + len);
+        let (mut own, records) = (first_of(&all, len * CUT_PER_REMOVED), self.records.view());
         let name_of = |(name, _): Record<'_>| [group, &name[name.len().saturating_sub(ID_BYTES)..]].concat();
         let rank_at = |rank: usize| index.view().at(rank).map_or(0, |record| records.rank(&name_of(record)));
-        if consumer.is_none() {
-            self.retain(first_of(records.ranks_under(group)), |_| false);
-        } else if !own.is_empty() {
-            let among = rank_at(own.start)..rank_at(own.end - 1) + 1;
+        let run = match consumer {
+            Some(_) => rank_at(own.start)..rank_at(own.end - 1) + 1,
+            None => first_of(&records.ranks_under(group), own.len()),
+        };
+        if consumer.is_none() || run.len() == own.len() {
+            drop(self.cut_records(run));
+        } else {
+            own = first_of(&all, len);
+            let among = run.start..rank_at(own.end - 1) + 1;
             if own.len() * SCANNED_PER_LOOKUP < among.len() {
                 index.view().range(own.clone()).for_each(|record| _ = self.remove(&name_of(record)));
             } else {
                 self.retain(among, |(_, value)| value.get(DELIVERY_BYTES..) != consumer);
             }
         }
-        index.retain(own.clone(), |_| false);
+        drop(index.cut(own.clone()));
         self.index = Some(index);
-        own.len() == len
+        own.end < all.end
     }
 
     /// Removes the pending entries of a group: all, or those of one consumer.

@@ -2,10 +2,12 @@
 
 use core::ops::Range;
 
-use super::{CUT_LEN_MIN, Collection, HASH_BYTES, OwnedCollection, SCORE_BYTES, Trackers, Tree, add_to_index};
+use super::{CUT_LEN_MIN, Collection, OwnedCollection, Trackers, Tree, add_to_index, unindex_scores};
 
 /// So many records can be scanned in the time of one look-up.
 const SCANNED_PER_STEP: usize = 16;
+/// The pages of so many records are cut out and freed in the time of one step.
+const CUT_PER_STEP: usize = 64;
 /// An index of so many members is built in the time of one step.
 const INDEXED_PER_STEP: usize = 8;
 
@@ -20,7 +22,7 @@ pub(crate) struct Removal {
 enum Method {
     /// Few members go: each is looked up in the index.
     LookUp,
-    /// One pass over the index, which has reached this rank from the end, and then one over the range.
+    /// One pass over the index, which has reached this rank from the end, and then the range is cut out.
     Scan(usize),
     /// Few members stay: they get a new index, and then the range is cut out.
     Rebuild(Tree),
@@ -52,20 +54,15 @@ impl Removal {
                 set.retain(part, |_| false);
             }
             Method::Scan(0) => {
-                let (part, index) = (last_of(ranks, steps * SCANNED_PER_STEP), set.index.take());
+                let part = last_of(ranks, steps * CUT_PER_STEP);
                 ranks.end = part.start;
-                set.retain(part, |_| false);
-                set.index = index;
+                drop(set.cut_records(part));
             }
             Method::Scan(end) => {
                 let part = last_of(&(0..*end), steps * SCANNED_PER_STEP);
                 *end = part.start;
-                let name_at =
-                    |rank| set.records.view().at(rank).and_then(|(name, _)| name.split_at_checked(SCORE_BYTES));
-                if let Some(index) = &mut set.index
-                    && let Some((first, last)) = name_at(ranks.start).zip(name_at(ranks.end - 1))
-                {
-                    index.retain(part, |(name, score)| !(first..=last).contains(&(score, &name[HASH_BYTES..])));
+                if let Some(index) = &mut set.index {
+                    unindex_scores(index, part, set.records.view(), ranks);
                 }
             }
             Method::Rebuild(index) => {
