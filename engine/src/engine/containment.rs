@@ -128,6 +128,9 @@ impl Engine {
         self.shared.waiting.timers.check();
         self.shared.pool.check();
         self.groups[position].check_log_end(&self.shared.pool);
+        let (group, pool) = (&mut self.groups[position], &self.shared.pool);
+        // If this panics too, the state is torn.
+        _ = catch_unwind(AssertUnwindSafe(|| group.finish_entry_after_panic(pool)));
         let shared = &mut self.shared;
         shared.waiting.reset_counts();
         (shared.reserved_bytes, shared.used_bytes, shared.memory.snapshot_count) = (0, 0, 0);

@@ -88,6 +88,16 @@ impl Group {
         ContainedPanic { group, applied, is_intact: condition == Condition::Intact }
     }
 
+    /// Applies the rest of the entry in hand, unless that is what has panicked, so that the state stays intact. It answers no one,
+    /// because the role's code cannot be trusted.
+    pub(crate) fn finish_entry_after_panic(&mut self, pool: &Pool) {
+        if self.is_mid_entry() && !self.replica.is_changing {
+            let entry = self.replica.applied.index.next();
+            self.replica.advance_commit(entry);
+            self.replica.apply_silently(pool, entry);
+        }
+    }
+
     /// Whether a further panic cannot be contained, because there is nothing left to switch off.
     pub(crate) fn has_given_up(&self) -> bool {
         self.panics.count >= PANICS_MAX && self.diverged.is_some()

@@ -100,6 +100,18 @@ fn a_long_entry_holds_up_only_its_own_group_and_is_never_seen_in_part() {
 }
 
 #[test]
+fn a_panic_beside_a_half_applied_entry_leaves_the_state_intact() {
+    let mut cluster = start(2);
+    begin_transaction(&mut cluster);
+    let (before, engine) = (applied(&cluster, NODES[0]), cluster.engine_mut(NODES[0]));
+    let position = engine.position(GROUP).unwrap();
+    engine.contain_panics();
+    engine.guard_routine::<()>(position, |_, _| std::panic::resume_unwind(Box::new("injected")));
+    let panic = engine.take_panics()[0];
+    assert_eq!((panic.is_intact, panic.applied.0), (true, before + 1));
+}
+
+#[test]
 fn what_needs_the_keys_at_once_finishes_the_entry_first() {
     let mut cluster = start(2);
     let (transaction, read) = (begin_transaction(&mut cluster), cluster.get(b"b"));
