@@ -90,7 +90,10 @@ impl Engine {
         position: usize,
         work: impl Fn(&mut Group, &mut Shared) -> Result<(), E>,
     ) {
-        while self.guard(position, &work).is_some_and(|result| result.is_err()) && self.release_oldest() {}
+        self.guard_routine_with_room(position, |group, shared| {
+            group.finish_entry(shared);
+            work(group, shared)
+        });
     }
 
     /// The same for [routine](Engine::guard_routine) code.

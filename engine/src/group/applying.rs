@@ -13,8 +13,9 @@ use super::{Group, Role, Shared};
 use crate::base::ids::{GroupId, LogIndex};
 use crate::base::scheduler::{Budget, Scheduler};
 use crate::base::time::Instant;
+use crate::machine::answer::AnswerSink;
 use crate::protocol::message::Message;
-use crate::storage::replica::{Replica, Stint, Stop};
+use crate::storage::replica::{Replica, Stint, Stop, apply};
 use crate::util::flat::FlatSet;
 
 const UNAPPLIED_LEN_MAX: u64 = 1 << 17;
@@ -149,9 +150,19 @@ impl Applying {
 impl Shared {
     /// Applies what is committed in a replica, and answers no one.
     pub(crate) fn apply_committed(&mut self, replica: &mut Replica) {
-        let used_before = replica.state.used_bytes();
-        replica.apply_silently(&self.pool, replica.commit);
+        let commit = replica.commit;
+        self.apply_silently(replica, commit, Allowance::Whole);
+    }
+
+    /// The same for the entries through `through`, as far as the allowance goes.
+    #[inline]
+    pub(super) fn apply_silently(&mut self, replica: &mut Replica, through: LogIndex, allowance: Allowance) -> Stop {
+        let (used_before, stint) = (replica.state.used_bytes(), self.applying.stint(&mut self.scheduler, allowance));
+        let stop = replica.apply_through(&self.pool, through, stint, |state, entry| {
+            apply(state, entry, &mut AnswerSink::discard());
+        });
         self.used_bytes = (self.used_bytes + replica.state.used_bytes()).saturating_sub(used_before);
+        stop
     }
 
     /// Works on the next entry, which is long, if the allowance is for that. Returns whether to apply it now.

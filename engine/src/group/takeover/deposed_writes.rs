@@ -146,7 +146,6 @@ impl OrphanedWrites {
     }
 
     /// The same for those through `through`, as far as the allowance goes.
-    #[inline]
     pub(in crate::group) fn apply_through(
         &mut self,
         shared: &mut Shared,
@@ -154,28 +153,11 @@ impl OrphanedWrites {
         through: LogIndex,
         allowance: Allowance,
     ) -> Stop {
+        if self.order.is_empty() {
+            return shared.apply_silently(replica, through, allowance);
+        }
         let used_before = replica.state.used_bytes();
-        let stop = if self.order.is_empty() {
-            let stint = shared.applying.stint(&mut shared.scheduler, allowance);
-            replica.apply_through(&shared.pool, through, stint, |state, entry| {
-                apply(state, entry, &mut AnswerSink::discard())
-            })
-        } else {
-            self.apply_and_answer(shared, replica, through, allowance)
-        };
-        shared.used_bytes = (shared.used_bytes + replica.state.used_bytes()).saturating_sub(used_before);
-        stop
-    }
-
-    #[inline(never)]
-    fn apply_and_answer(
-        &mut self,
-        shared: &mut Shared,
-        replica: &mut Replica,
-        through: LogIndex,
-        allowance: Allowance,
-    ) -> Stop {
-        let Shared { pool, outputs, waiting, serials, settings, applying, scheduler, .. } = shared;
+        let Shared { pool, outputs, waiting, used_bytes, serials, settings, applying, scheduler, .. } = shared;
         let stop = replica.apply_through(pool, through, applying.stint(scheduler, allowance), |state, entry| {
             // A snapshot has skipped the entries of these.
             while let Some((left, waiter)) = self.pop_if(waiting, |left| left.id.index < entry.id().index) {
@@ -212,6 +194,7 @@ impl OrphanedWrites {
                 left.supersede(waiter, outputs, serials);
             }
         }
+        *used_bytes = (*used_bytes + replica.state.used_bytes()).saturating_sub(used_before);
         stop
     }
 
