@@ -90,7 +90,10 @@ impl Engine {
         position: usize,
         work: impl Fn(&mut Group, &mut Shared) -> Result<(), E>,
     ) {
-        while self.guard(position, &work).is_some_and(|result| result.is_err()) && self.release_oldest() {}
+        self.guard_routine_with_room(position, |group, shared| {
+            group.finish_entry(shared);
+            work(group, shared)
+        });
     }
 
     /// The same for [routine](Engine::guard_routine) code.
@@ -128,6 +131,9 @@ impl Engine {
         self.shared.waiting.timers.check();
         self.shared.pool.check();
         self.groups[position].check_log_end(&self.shared.pool);
+        let (group, pool) = (&mut self.groups[position], &self.shared.pool);
+        // If this panics too, the state is torn.
+        _ = catch_unwind(AssertUnwindSafe(|| group.finish_entry_after_panic(pool)));
         let shared = &mut self.shared;
         shared.waiting.reset_counts();
         (shared.reserved_bytes, shared.used_bytes, shared.memory.snapshot_count) = (0, 0, 0);
