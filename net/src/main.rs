@@ -5,9 +5,8 @@ mod allocator;
 use std::process::ExitCode;
 
 #[global_allocator]
-static ALLOCATOR: allocator::Allocator = allocator::Allocator::new();
+static ALLOCATOR: allocator::Allocator = allocator::Allocator;
 
 fn main() -> ExitCode {
-    ALLOCATOR.separate_buffers();
     quorate::cli::run(std::env::args_os()).into()
 }

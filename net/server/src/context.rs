@@ -70,7 +70,6 @@ use discovery::Discovery;
 use exchange::Exchange;
 use facts::Facts;
 use failure::Termination;
-use huge_pages::HugePages;
 use key_counters::KeyCounters;
 use latency::Histogram;
 use pubsub::Channels;
@@ -156,8 +155,6 @@ pub(crate) struct Shared {
     pub upgrade: UpgradeView,
     /// Set before the CPUs learn the incarnation.
     pub wal: std::sync::OnceLock<Verdict>,
-    /// Whether the kernel may give it huge pages.
-    pub huge_pages: HugePages,
     pub saturation: saturation::Saturation,
     pub network: network::NetworkView,
     pub cluster_time: cluster_time::ClusterTime,
@@ -215,7 +212,6 @@ impl Shared {
             upgrade: UpgradeView::new(),
             wal: std::sync::OnceLock::new(),
             exchange: Exchange::new(bells),
-            huge_pages: HugePages::default(),
             saturation: saturation::Saturation::new(facts),
             network: network::NetworkView::default(),
             discovery: Discovery::new(&facts.settings),

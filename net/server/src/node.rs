@@ -31,6 +31,7 @@ use crate::config::{DatabaseAddress, Door, Settings};
 use crate::context::bell::Wakeup;
 use crate::context::conflict::marker_path;
 use crate::context::sink_queue::{Job, SinkQueue};
+use crate::context::huge_pages;
 use crate::context::stop::StopCommand;
 use crate::context::{Shared, cold_channel};
 use crate::control::store::{Store, StoreError, Use};
@@ -245,10 +246,9 @@ impl Node {
         let (sink_queue, receiver) = facts.settings.sink().map(|_| SinkQueue::new(facts.cpu_count)).unzip();
         let shared = Arc::new(Shared::new(&facts, &bells, sink_queue));
         shared.security.load()?;
-        // A joining node is about to copy state. Decide on huge pages first: the log memory is touched now and keeps
-        // its pages.
+        // The log memory is touched now. A cluster that serves may have other nodes on these processors.
         if birth != Birth::Create {
-            shared.huge_pages.avoid(clock::now());
+            huge_pages::disable();
         }
         let mut links: Vec<Vec<Link>> = cpus.iter().map(|_| Vec::new()).collect();
         for one in 0..cpus.len() {
@@ -293,6 +293,7 @@ impl Node {
         let http = self.facts.settings.http();
         let http_listener =
             http.as_ref().map(|http| listen_exclusively(&binder, http.address, "listen.http")).transpose()?;
+        huge_pages::disable();
         let saved = self.load(birth)?;
         // Before the control thread, which uses up the saved data, and before any client gets an answer.
         on_loaded(self);

@@ -61,7 +61,10 @@ pub(super) fn run_with(machines: Machines, arguments: &Arguments) -> Result<Exit
     }
     cgroup::warn_of_limits(&settings);
     raise_file_limit();
-    quorate_server::node::manage_huge_pages();
+    if std::env::var_os("MIMALLOC_ALLOW_THP").is_none() {
+        quorate_server::node::manage_huge_pages();
+    }
+    delay_purging();
     let birth = match (arguments.create, arguments.restore) {
         (true, _) => Birth::Create,
         (false, true) => Birth::Restore,
@@ -117,7 +120,17 @@ fn stop_on_failure(handle: Handle) -> std::io::Result<()> {
     std::thread::Builder::new().name("failure".to_owned()).spawn(watch).map(drop)
 }
 
-/// Returns freed memory to the system. The allocator does so only while a thread allocates or frees, so an idle node would keep it.
+/// Leaves returning memory to [`purge_memory`]. Otherwise a data thread that frees a block would return all that is due.
+#[expect(unsafe_code, reason = "the allocator has no safe wrapper for this")]
+fn delay_purging() {
+    /// `mi_option_purge_delay` of versions 2 and 3, which the crate does not name.
+    const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
+    const DELAY_MS: std::ffi::c_long = 60_000;
+    // SAFETY: the option exists, and the node's threads have not started.
+    unsafe { libmimalloc_sys::mi_option_set_default(PURGE_DELAY, DELAY_MS) };
+}
+
+/// Returns freed memory to the system.
 #[expect(unsafe_code, reason = "the allocator has no safe wrapper for this")]
 fn purge_memory() {
     quorate_server::node::set_purge_thread(std::thread::current());

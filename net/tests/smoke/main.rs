@@ -11,8 +11,6 @@ mod operations;
 mod subscriptions;
 mod unix_sockets;
 
-#[path = "../../src/allocator.rs"]
-mod allocator;
 #[expect(dead_code, reason = "`cluster` uses the rest")]
 #[path = "../support/daemons.rs"]
 mod daemons;

@@ -104,10 +104,6 @@ impl MemoryWatch {
     /// Requests compaction when the waste is high and has changed: keys were deleted, or the last round has helped.
     fn review_waste(&mut self, env: &Env, resident: u64, used: u64) {
         let is_short = self.gauge.as_ref().is_some_and(Gauge::is_short);
-        if is_short {
-            // A huge page is resident as a whole.
-            env.shared.huge_pages.avoid(env.now);
-        }
         let waste = resident.saturating_sub(used);
         // Recent messages take up to a quarter as much as the log.
         let is_high = is_short || waste > used / 4 + env.facts.settings.node().log_bytes / 4 * 5 + PROCESS_BYTES;

@@ -228,7 +228,6 @@ impl Front {
             subscriptions.channels.deliver_switch(conns, &text);
         }
         conns.maintain(env);
-        env.shared.huge_pages.allow_again(env.now);
         self.close_killed();
         self.fan_out(FanOut::maintain);
     }

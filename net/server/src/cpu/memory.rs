@@ -58,9 +58,6 @@ impl Upkeep {
         if std::mem::replace(&mut self.compactions, requested) != requested {
             self.compaction.begin();
         }
-        if self.compaction.is_running() {
-            env.shared.huge_pages.avoid(env.now);
-        }
         if env.now.since(self.released_at) < IDLE_AFTER {
             return;
         }

@@ -109,9 +109,8 @@ fn record_led_slots(shard: &Shard, front: &Front) {
 }
 
 fn reconfigure(shard: &mut Shard, front: &mut Front, group: GroupId) {
-    if let Some(update) = shard.table().news(group).filter(|update| !update.learners.is_empty()) {
+    if let Some(update) = shard.table().news(group) {
         update.learners.iter().for_each(|learner| front.peers.on_learner(*learner));
-        front.env.shared.huge_pages.avoid(front.env.now);
     }
     shard.reconfigure(front, group);
     if shard.table().is_split(group) {

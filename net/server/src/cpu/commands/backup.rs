@@ -32,7 +32,6 @@ fn read_page(cx: &mut Context<'_>, args: Args<'_>) -> Served {
     let slot = parse(&args[1]).filter(|slot| *slot < SLOT_COUNT && args.len() <= 3);
     let table = cx.table();
     let group = table.group_of(Slot(slot.ok_or("ERR syntax error; use BACKUP.READ slot [cursor]")?));
-    cx.env().shared.huge_pages.avoid(cx.env().now);
     let (slots, mut page) = (table.slots_around(group), Batch::default());
     let cursor = cx.read_backup(group, args.get(2), &mut page)?;
     cx.reply(|out| {

@@ -12,7 +12,7 @@ use quorate_engine::machine::caller;
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::machine::extension::evaluation::Sources;
 use quorate_engine::machine::extension::quorum::QuorumCommand;
-use quorate_engine::message::{Envelope, Message};
+use quorate_engine::message::Envelope;
 use quorate_engine::router::{Router, leaders};
 use quorate_engine::serving::{Chain, Code, Failed, Response};
 use quorate_engine::versions::Versions;
@@ -174,9 +174,6 @@ impl Handler<'_> {
 
     #[inline]
     fn handle_message(&mut self, envelope: Envelope<'_>) {
-        if matches!(envelope.message, Message::Chunk(_) | Message::ChunkAck(_)) {
-            self.front.env.shared.huge_pages.avoid(self.front.env.now);
-        }
         self.front.subscriptions.contacts.record_message(envelope.from.node, self.front.env.now);
         let waiters_len = self.shard.engine().waiter_count();
         self.shard.handle(self.front, Input::Message(envelope));

@@ -53,9 +53,7 @@ impl Rendering {
 
     #[cold]
     fn new(resp: &mut Resp, sequence: u64, rest: LargeReply) -> Self {
-        // The daemon's allocator gives small pages only to a buffer that grows. The first touch of a huge one takes milliseconds.
-        let mut reply = Vec::with_capacity(1);
-        let (format, held_bytes) = (resp.format(), rest.len_bytes());
+        let (format, held_bytes, mut reply) = (resp.format(), rest.len_bytes(), Vec::new());
         if let Some(waiting) = resp.replies.waiting(sequence) {
             waiting.meta.write(&mut format.encoder(&mut reply));
         }
