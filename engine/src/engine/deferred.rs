@@ -158,6 +158,7 @@ impl Engine {
             let mut is_held_up = false;
             if let Some(position) = self.position(group) {
                 self.mark_dirty(position);
+                self.prefetch_backlog(position);
                 self.guard_routine(position, |group, shared| group.resume_applying(shared, now));
                 while self.submit_held_up(now, position) && self.shared.scheduler.budget().spend(2) {}
                 is_held_up = self.groups[position].is_held_up();

@@ -16,6 +16,8 @@ use crate::util::sync::hardware::touch_all;
 const CACHED_BYTES_MAX: usize = 1 << 20;
 /// So do this many groups.
 const CACHED_GROUPS_MAX: usize = 128;
+/// About as many entries as a short slice applies.
+const BACKLOG_LEN: u64 = 256;
 
 /// What an input is likely to touch. It need not be true.
 #[derive(Clone, Copy, Debug, Default)]
@@ -120,6 +122,23 @@ impl Engine {
             self.load_keys(dirty.iter().map(|position| (*position, None)));
             self.dirty = dirty;
         }
+    }
+
+    /// Loads the keys that the job of applying writes next, in the group at `position` and those that are queued behind it.
+    pub(super) fn prefetch_backlog(&mut self, position: usize) {
+        if !self.has_large_store() || !self.groups[position].needs_prefetch(self.prefetched[position], BACKLOG_LEN) {
+            return;
+        }
+        let queued = self.shared.applying.queued().filter_map(|group| self.position(group));
+        let (mut batch, mut len, mut entry_count) = ([0; Self::PREFETCH_LEN], 0, 0);
+        for position in [position].into_iter().chain(queued).take(Self::PREFETCH_LEN) {
+            (batch[len], len) = (position, len + 1);
+            entry_count += self.groups[position].unapplied_len();
+            if entry_count >= BACKLOG_LEN {
+                break;
+            }
+        }
+        self.load_keys(batch[..len].iter().map(|position| (*position, None)));
     }
 
     /// `commits`: positions, each with the index that it applies; `None` for its own commit index.

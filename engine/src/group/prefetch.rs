@@ -52,6 +52,11 @@ impl Group {
         self.replica.applied.index < self.replica.commit
     }
 
+    /// Whether any of the next `len` entries to apply comes after `done`.
+    pub(crate) fn needs_prefetch(&self, done: LogIndex, len: u64) -> bool {
+        done.0 < self.replica.applied.index.0 + self.unapplied_len().min(len)
+    }
+
     #[cfg(feature = "embed")]
     #[inline]
     pub(crate) fn prefetch_next_entries(&self, pool: &Pool) {
