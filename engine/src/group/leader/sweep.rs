@@ -17,6 +17,8 @@ use crate::storage::replica::Replica;
 
 /// A group with this many ends due at once is behind. All groups of a CPU may append as many in one turn.
 const PROMPT_LEN: usize = 4;
+/// Finding an end, appending it and sending it.
+const STEPS_PER_END: usize = 2;
 
 /// Who sweeps a group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -35,7 +37,7 @@ impl Group {
     pub(crate) fn sweep(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
         let Some(mut leading) = self.leading() else { return Ok(()) };
         leading.leader.sweep = Sweep::Behind;
-        let len_max = shared.scheduler.budget().steps_left();
+        let len_max = shared.scheduler.budget().steps_left().div_ceil(STEPS_PER_END);
         leading.end_due(shared, now, len_max)
     }
 
@@ -112,7 +114,7 @@ impl Leading<'_> {
         if is_behind && self.leader.sweep == Sweep::Behind {
             shared.scheduler.budget().exhaust();
         } else {
-            shared.scheduler.budget().spend(commands.len());
+            shared.scheduler.budget().spend(commands.len() * STEPS_PER_END);
         }
         if self.leader.sweep != Sweep::Queued {
             self.leader.sweep = if is_behind { Sweep::Behind } else { Sweep::Prompt };
