@@ -221,10 +221,10 @@ impl<'a> Request<'a> {
         if args.len() > UNSORTED_ARGS_MAX && op != Op::GetMany {
             // A sum needs no order. A part for each key could exceed the limit on waiting requests, and each slice of the
             // request would cost an append in every group.
-            let mut keys: Vec<_> = keys.collect();
-            keys.sort_by_key(|(slot, _)| slot.0);
-            for run in keys.chunk_by(|one, next| one.0 == next.0) {
-                parts.push_list(run[0].0, Command::new(op, &[]), run.iter().map(|(_, key)| *key));
+            let mut order: Vec<(Slot, u32)> = keys.map(|(slot, _)| slot).zip(1..).collect();
+            order.sort_unstable_by_key(|(slot, at)| u64::from(slot.0) << 32 | u64::from(*at));
+            for run in order.chunk_by(|one, next| one.0 == next.0) {
+                parts.push_list(run[0].0, Command::new(op, &[]), run.iter().map(|(_, at)| &args[*at as usize]));
             }
             return;
         }

@@ -12,6 +12,7 @@ use quorate_engine::machine::extension::{Encoded, decimal};
 use quorate_engine::slots::slot_of;
 
 use super::PlanError;
+use crate::Args;
 use crate::database::Database;
 use crate::render::QueuedReply;
 use crate::script_cache::{Scripting, Subscribers};
@@ -317,6 +318,11 @@ impl Parts {
         command.encode_into(&mut self.bytes);
         self.has_writes |= command.op.is_write();
         self.ends.push((slot, self.bytes.len()));
+    }
+
+    /// Makes room for a command with these arguments. Growing would copy a large one several times.
+    pub(super) fn reserve(&mut self, args: Args<'_>) {
+        self.bytes.reserve(HEAD_BYTES + args.iter().map(|arg| size_of::<u32>() + arg.len()).sum::<usize>());
     }
 
     /// Appends `command` with its value replaced by `items`, which are packed in place.

@@ -91,6 +91,7 @@ pub(crate) fn set_many(request: &Request<'_>, parts: &mut Parts) -> Result<Plan,
     if request.args.iter().skip(1).step_by(2).any(|key| slot_of(key) != slot) {
         return Err(PlanError::CrossSlot);
     }
+    parts.reserve(request.args);
     parts.push_list(slot, Command::new(Op::SetMany, &[]), request.args.iter().skip(1));
     Ok(commit(Shape::Done))
 }
