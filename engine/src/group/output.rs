@@ -10,11 +10,12 @@ use crate::base::time::{Instant, LogTime};
 use crate::control::record::Ask;
 use crate::group::Group;
 use crate::protocol::comparison::Window;
+use crate::protocol::entry::Entry;
 use crate::protocol::message::{
     Ack, Append, Chunk, ChunkAck, Coherent, Fetched, Message, Mismatch, Refused, Renewals, Sealed, Seen, StreamId,
     Touched,
 };
-use crate::util::sync::pool::Pool;
+use crate::util::sync::pool::{LargeBytes, Pool};
 
 pub(crate) use withheld::Withheld;
 
@@ -663,6 +664,14 @@ impl<'a> Outputs<'a> {
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.queue.is_empty()
+    }
+
+    /// Lends the `entries` of an append, if they are one large entry. Those behind it in its run could be overwritten.
+    #[inline]
+    pub(crate) fn lend_entry(&self, entries: &[u8]) -> Option<LargeBytes> {
+        let is_one =
+            self.pool.large_bytes() > 0 && !entries.is_empty() && Entry::stored(entries).raw().len() == entries.len();
+        is_one.then(|| self.pool.lend_large(entries)).flatten()
     }
 
     /// Returns the tokens of the answers that are still to come.

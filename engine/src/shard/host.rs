@@ -7,6 +7,7 @@ use crate::base::ids::{CpuId, EntryId, GroupId, LogIndex, NodeId};
 use crate::base::time::Instant;
 use crate::group::output::{Output, Token};
 use crate::machine::command::Command;
+use crate::util::sync::pool::LargeBytes;
 
 /// Supplies clocks and connections to a [`Shard`](super::Shard), and performs its outputs. `O` names a requester.
 ///
@@ -52,7 +53,13 @@ pub trait Host<O> {
     /// Performs an output of the engine. A reply comes here only if its token is not that of a request in flight.
     fn perform(&mut self, output: Output<'_>);
 
-    /// The same for the version vectors.
+    /// The same for an append of one large entry, whose bytes the host may keep instead of copying them.
+    #[doc(hidden)]
+    fn send_large(&mut self, output: Output<'_>, _entry: LargeBytes) {
+        self.perform(output);
+    }
+
+    /// Performs an output of the version vectors.
     fn perform_versions(&mut self, output: versions::Output);
 
     /// Delivers the outcome of a request, exactly once.

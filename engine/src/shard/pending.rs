@@ -17,6 +17,7 @@ use crate::control::update::GroupNews;
 use crate::engine::Engine;
 use crate::group::output::{Event, Outcome, Output, Outputs, Refusal, Token};
 use crate::machine::answer::AnswerSink;
+use crate::protocol::message::Message;
 
 /// Who gets the outcome of a request.
 #[derive(Clone, Copy, Debug)]
@@ -246,6 +247,11 @@ impl<O: Copy> Pending<O> {
                 Output::Notify(Event::Deposed { group, .. }) => {
                     self.router.handle_deposed(group);
                     host.perform(output);
+                }
+                Output::Send { message: Message::Append(ref append), .. }
+                    if let Some(entry) = outputs.lend_entry(append.entries) =>
+                {
+                    host.send_large(output, entry);
                 }
                 Output::Send { .. }
                 | Output::Reply { .. }

@@ -34,8 +34,11 @@ use super::words::{WORD_BYTES, Words};
 use super::{AtomicU64, Ordering, WordWriter, fence};
 
 mod free;
+mod large;
 
 use free::FreeSegments;
+#[doc(hidden)]
+pub use large::LargeBytes;
 
 /// Size of a segment in production, in bytes: large enough to make handing out rare, small enough that thousands of
 /// groups can hold one each.
@@ -78,7 +81,7 @@ pub struct Pool {
     /// A run of more segments is large.
     run_segments_max: u32,
     /// The first segment and the memory of each large run, oldest first.
-    large: Vec<(u32, Words)>,
+    large: Vec<(u32, Arc<Words>)>,
     large_bytes: usize,
 }
 
@@ -219,7 +222,7 @@ impl Pool {
         let head = head?;
         if self.is_large(segments) {
             let bytes = self.run_bytes(Run { head, segments });
-            self.large.push((head, Words::untouched(bytes / WORD_BYTES)));
+            self.large.push((head, Arc::new(Words::untouched(bytes / WORD_BYTES))));
             self.large_bytes += bytes;
         }
         // Relaxed: readers follow a run's link only after its log publishes an entry in it.

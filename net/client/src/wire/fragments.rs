@@ -7,9 +7,10 @@
 //! At most [`RUNS_MAX`] runs of a connection are incomplete, each within the limit of one frame.
 
 use quorate_engine::ids::{EntryId, Epoch, GroupId};
-use quorate_engine::message::{Chunk, ChunkAck, ChunkProgress, Message, StreamId};
+use quorate_engine::message::{Append, Chunk, ChunkAck, ChunkProgress, Message, StreamId};
 use quorate_engine::time::LogTime;
 
+use super::header::seal;
 use super::{About, BodyLimits, DecodeError, HEADER_BYTES, Kind, encode_message};
 
 /// How many runs a sender may interleave.
@@ -71,6 +72,13 @@ impl<'a> Part<'a> {
     }
 }
 
+/// Appends the frame of `append` up to its entries.
+pub fn encode_append_head(out: &mut Vec<u8>, about: About, append: &Append<'_>) {
+    let start = out.len();
+    encode_message(out, about, &Message::Append(Append { entries: &[], ..*append }));
+    seal(&mut out[start..], Kind::Append, append.entries.len());
+}
+
 /// The incomplete runs of one connection.
 #[derive(Debug, Default)]
 pub struct Reassembly {
@@ -122,6 +130,17 @@ mod tests {
     fn add(runs: &mut Reassembly, partition: u32, run_bytes: u64, bytes: &[u8]) -> Result<Option<Vec<u8>>, ()> {
         let fragment = Fragment { partition: GroupId(partition), run_bytes, mark: 0, bytes };
         runs.add(&fragment, &BodyLimits::DEFAULT).map_err(drop)
+    }
+
+    #[test]
+    fn the_head_of_an_append_and_its_entries_are_its_frame() {
+        let (about, sent) = (About { group: GroupId(3), epoch: Epoch(2) }, quorate_engine::time::Instant(9));
+        let (prev, commit) = (EntryId::START, EntryId::START.index);
+        let append = Append { stream: StreamId::LIVE, prev, commit, sent, entries: &[7; 48] };
+        let (mut whole, mut head) = (vec![1], vec![1]);
+        encode_message(&mut whole, about, &Message::Append(append));
+        encode_append_head(&mut head, about, &append);
+        assert_eq!([&head, append.entries].concat(), whole);
     }
 
     #[test]

@@ -115,8 +115,13 @@ pub(super) fn push_frame(out: &mut Vec<u8>, kind: Kind, about: About, write_body
     };
     push_archived(out, &header);
     write_body(out);
-    let frame = &mut out[start..];
-    let length = u32::try_from(frame.len() - HEADER_BYTES).expect("limits keep bodies below 4 GiB");
+    seal(&mut out[start..], kind, 0);
+}
+
+/// Fills in the length and the checksum of a frame. It has `rest_bytes` more, which the checksum does not cover.
+#[inline]
+pub(super) fn seal(frame: &mut [u8], kind: Kind, rest_bytes: usize) {
+    let length = u32::try_from(frame.len() + rest_bytes - HEADER_BYTES).expect("limits keep bodies below 4 GiB");
     frame[LENGTH_AT..LENGTH_AT + 4].copy_from_slice(&length.to_le_bytes());
     let crc = checksum(kind, frame);
     frame[CRC_AT..COVERED_AT].copy_from_slice(&crc.to_le_bytes());

@@ -26,7 +26,7 @@ use quorate_resp::{Encoder, Protocol};
 
 use super::env::Env;
 use super::frames;
-use super::peers::lanes::{Lanes, SMALL_BYTES_MAX};
+use super::peers::lanes::{Lanes, Run, SMALL_BYTES_MAX};
 use crate::context::cluster_time;
 use crate::context::greeting::{self, ListenerKind};
 use crate::io::transport::{Close, ConnId, ListenerId, Outbox, PeerAddr, TransportSettings};
@@ -224,7 +224,7 @@ impl Connections {
         env: &Env,
         conn: ConnId,
         (group, len): (GroupId, usize),
-        encode: impl FnOnce(&mut Vec<u8>),
+        encode: impl FnOnce(&mut Run),
     ) -> bool {
         let partition = first_group(env.facts.placement.slots(), group);
         let is_queued = self.outbox.is_open(conn) && self.lanes.try_push((conn, partition), len, encode);
@@ -280,7 +280,7 @@ impl Connections {
             let encode = |out: &mut Vec<u8>| frames::encode_response(out, number, response);
             match frames::size_of_response(response).filter(|size| self.needs_lane(env, conn, *size)) {
                 None => self.send_frame(conn, encode),
-                Some(size) if self.try_send_in_lane(env, conn, size, encode) => {}
+                Some(size) if self.try_send_in_lane(env, conn, size, |run| encode(&mut run.bytes)) => {}
                 Some(_) => self.outbox.close(conn, Close::Now),
             }
         }

@@ -2,6 +2,7 @@
 
 use std::ops::ControlFlow;
 
+use quorate_client::wire::fragments::encode_append_head;
 use quorate_client::wire::{self, About, Audience, Publish};
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::feed::Batch;
@@ -9,9 +10,11 @@ use quorate_engine::ids::{CpuId, EntryId, GroupId, NodeId};
 use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::machine::command::Command;
 use quorate_engine::machine::extension::evaluation::Sources;
+use quorate_engine::message::Message;
 use quorate_engine::output::{Output, Token};
 use quorate_engine::router::{Connection, Effect, Retry, Task};
 use quorate_engine::serving::{Chain, Changed, Code, Failed, Host, Joined, Published, Response, Source};
+use quorate_engine::sync::pool::LargeBytes;
 use quorate_engine::time::Instant;
 use quorate_engine::{Level, versions};
 use quorate_resp::render::large::LARGE_BYTES;
@@ -25,7 +28,7 @@ use crate::cpu::connections::resp::replies::{Parts, Waiting};
 use crate::cpu::connections::scope::Scope;
 use crate::cpu::connections::table::Conn;
 use crate::cpu::origin::Origin;
-use crate::cpu::peers::lanes::SMALL_BYTES_MAX;
+use crate::cpu::peers::lanes::{Run, SMALL_BYTES_MAX};
 use crate::cpu::peers::links::RecordKind;
 use crate::cpu::subscriptions::feeds::{self, Client};
 use crate::cpu::{frames, sources};
@@ -83,7 +86,7 @@ impl Host<Origin> for Front {
         let size = (task.group, task.bytes.len());
         if self.conns.needs_lane(&self.env, conn, size) {
             // Its chain must arrive just before it. Its scripts are not abridged, which would depend on the order of all requests.
-            return self.conns.try_send_in_lane(&self.env, conn, size, |out| {
+            return self.conns.try_send_in_lane(&self.env, conn, size, |Run { bytes: out, .. }| {
                 if is_announced {
                     frames::encode_chain(out, token, chain);
                 }
@@ -115,7 +118,9 @@ impl Host<Origin> for Front {
                 let Some(conn) = self.peers.conn_to(to, group) else { return };
                 let (about, size) = (About { group, epoch }, (group, frames::payload_bytes(message)));
                 if self.conns.needs_lane(&self.env, conn, size) {
-                    self.conns.try_send_in_lane(&self.env, conn, size, |out| wire::encode_message(out, about, message));
+                    self.conns.try_send_in_lane(&self.env, conn, size, |Run { bytes: out, .. }| {
+                        wire::encode_message(out, about, message)
+                    });
                 } else {
                     self.conns.send_message(conn, about, message);
                 }
@@ -129,6 +134,22 @@ impl Host<Origin> for Front {
                 self.publish(&Publish { audience: Audience::Channel, channel, payload: message })
             }
             Output::Notify(event) => self.events.record(&self.env, &event),
+        }
+    }
+
+    #[cold]
+    fn send_large(&mut self, output: Output<'_>, entry: LargeBytes) {
+        if let Output::Send { to, group, epoch, message: Message::Append(append) } = &output
+            && let Some(conn) = self.peers.conn_to(*to, *group)
+            && let size = (*group, append.entries.len())
+            && self.conns.needs_lane(&self.env, conn, size)
+        {
+            self.conns.try_send_in_lane(&self.env, conn, size, |run| {
+                encode_append_head(&mut run.bytes, About { group: *group, epoch: *epoch }, append);
+                run.entry = Some(entry);
+            });
+        } else {
+            self.perform(output);
         }
     }
 

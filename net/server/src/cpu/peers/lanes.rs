@@ -20,6 +20,7 @@ use quorate_client::wire::{BodyLimits, DecodeError};
 use quorate_engine::flat::FlatMap;
 use quorate_engine::ids::GroupId;
 use quorate_engine::scheduler::Budget;
+use quorate_engine::sync::pool::LargeBytes;
 
 use crate::io::transport::{ConnId, Outbox, TransportSettings};
 
@@ -68,9 +69,16 @@ struct Link {
 #[derive(Debug)]
 struct Lane {
     partition: GroupId,
-    runs: VecDeque<Vec<u8>>,
+    runs: VecDeque<Run>,
     /// Of the first run.
     sent_bytes: usize,
+}
+
+/// Whole frames. The last may end in an entry that the log has lent.
+#[derive(Debug, Default)]
+pub(crate) struct Run {
+    pub(crate) bytes: Vec<u8>,
+    pub(crate) entry: Option<LargeBytes>,
 }
 
 impl Lanes {
@@ -84,7 +92,7 @@ impl Lanes {
         &mut self,
         (conn, partition): (ConnId, GroupId),
         len: usize,
-        encode: impl FnOnce(&mut Vec<u8>),
+        encode: impl FnOnce(&mut Run),
     ) -> bool {
         let link = self.links.entry(conn).or_default();
         if link.excess_bytes() >= self.held_bytes_max {
@@ -96,7 +104,8 @@ impl Lanes {
         });
         let runs = &mut link.lanes[index].runs;
         // The first run may have announced its length.
-        let is_joined = runs.len() > 1 && runs.back().is_some_and(|run| run.len() + len <= FRAGMENT_BYTES);
+        let is_joined =
+            runs.len() > 1 && runs.back().is_some_and(|run| run.entry.is_none() && run.len() + len <= FRAGMENT_BYTES);
         let mut run = runs.pop_back_if(|_| is_joined).unwrap_or_default();
         let start = run.len();
         encode(&mut run);
@@ -225,8 +234,8 @@ impl Link {
     fn push_fragment(&mut self, out: &mut Vec<u8>) -> usize {
         self.turn = (self.turn + 1) % self.lanes.len().min(RUNS_MAX);
         let lane = &mut self.lanes[self.turn];
-        let run = &lane.runs[0];
-        let bytes = &run[lane.sent_bytes..run.len().min(lane.sent_bytes + FRAGMENT_BYTES)];
+        let (run, mut copy) = (&lane.runs[0], Vec::new());
+        let bytes = run.fragment(lane.sent_bytes, &mut copy);
         let len = bytes.len();
         match self.credit_bytes.checked_sub(len) {
             Some(left) => self.credit_bytes = left,
@@ -243,6 +252,24 @@ impl Link {
             self.lanes.extend(lane.filter(|lane| !lane.runs.is_empty()));
         }
         len
+    }
+}
+
+impl Run {
+    fn len(&self) -> usize {
+        self.bytes.len() + self.entry.as_ref().map_or(0, LargeBytes::len_bytes)
+    }
+
+    /// Returns the fragment that begins at `start`, where the previous one has ended.
+    fn fragment<'a>(&'a self, start: usize, copy: &'a mut Vec<u8>) -> &'a [u8] {
+        match (&self.entry, start.checked_sub(self.bytes.len())) {
+            (Some(entry), Some(offset)) => {
+                copy.resize(FRAGMENT_BYTES.min(entry.len_bytes() - offset), 0);
+                entry.copy_to(offset, copy);
+                copy
+            }
+            _ => &self.bytes[start..self.bytes.len().min(start + FRAGMENT_BYTES)],
+        }
     }
 }
 

@@ -21,7 +21,7 @@ impl Sender {
     }
 
     fn push(&mut self, partition: u32, bytes: &[u8]) -> bool {
-        self.lanes.try_push((self.conn, GroupId(partition)), bytes.len(), |out| out.extend_from_slice(bytes))
+        self.lanes.try_push((self.conn, GroupId(partition)), bytes.len(), |run| run.bytes.extend_from_slice(bytes))
     }
 
     /// Returns by how much the output grows.
