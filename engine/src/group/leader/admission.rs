@@ -202,7 +202,9 @@ fn may_be_large(command: &Command<'_>) -> bool {
         || evaluation::is_effects(command);
     let mut change_count = 0;
     command.for_each_leaf(&mut |leaf| {
-        if writes_keys && leaf.op.is_write() {
+        if leaf.is_plain_set() {
+            change_count += 1;
+        } else if writes_keys && leaf.op.is_write() {
             visit_changes(leaf, |_| change_count += 1);
         }
     });
