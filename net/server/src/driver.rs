@@ -21,6 +21,7 @@ use crate::context::stop::Phase;
 use crate::context::{STOP_GRACE, Shared};
 use crate::cpu::Cpu;
 use crate::io::clock;
+use crate::io::courtesy::Courtesy;
 use crate::io::transport::{AnyTransport, Handler as _, Wait};
 
 /// The longest that a yield may take for `adaptive` to stay awake. Each yield puts a thread behind all runnable ones
@@ -42,7 +43,7 @@ pub(crate) struct Driver {
     /// The current streak of idle turns; `None` after a turn with work.
     idle: Option<Idle>,
     adaptive: idle::Adaptive,
-    courtesy: preemption::Courtesy,
+    courtesy: Courtesy,
     accounting: accounting::Accounting,
 }
 

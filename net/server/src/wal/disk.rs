@@ -11,6 +11,7 @@ use quorate_engine::wal::{BLOCK_BYTES, Disk};
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 
+use crate::io::courtesy::Courtesy;
 use crate::io::private_file;
 
 pub(crate) const EXTENSION: &str = "wal";
@@ -40,6 +41,7 @@ pub struct FileDisk {
     may_wait: Option<Box<dyn Fn() -> bool + Send>>,
     /// Dropping it frees the rest of the last removed file at once. So removed files do not pile up.
     shrinking: Option<Sender<()>>,
+    courtesy: Option<Courtesy>,
 }
 
 struct Open {
@@ -51,11 +53,17 @@ struct Open {
 
 impl FileDisk {
     pub fn new(dir: &Path, stamp: u64, log: u32) -> Self {
-        Self { dir: dir.to_owned(), stamp, log, number: 0, open: None, may_wait: None, shrinking: None }
+        Self { dir: dir.to_owned(), stamp, log, number: 0, open: None, may_wait: None, shrinking: None, courtesy: None }
     }
 
     pub(crate) fn running(self, may_wait: impl Fn() -> bool + Send + 'static) -> Self {
         Self { may_wait: Some(Box::new(may_wait)), ..self }
+    }
+
+    /// Offers the processor to other threads before each read, for a reader that may share it with a node.
+    #[must_use]
+    pub fn yielding(self) -> Self {
+        Self { courtesy: Some(Courtesy::default()), ..self }
     }
 
     /// Returns the file that was used last, which is the one that an error is about.
@@ -132,6 +140,7 @@ impl Disk for FileDisk {
     }
 
     fn read(&mut self, file: u64, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
+        self.courtesy.as_mut().and_then(Courtesy::try_yield);
         self.open(file, false)?.file.read_exact_at(bytes, offset)
     }
 

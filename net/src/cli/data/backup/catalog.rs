@@ -99,7 +99,7 @@ impl Catalog {
     }
 
     pub(in crate::cli) fn read_group(&self, slots: SlotRange, machines: &Machines) -> anyhow::Result<GroupBackup> {
-        let mut disk = self.disk(slots.first);
+        let mut disk = self.disk(slots.first).yielding();
         let group =
             GroupBackup::read_with(&mut disk, machines.clone()).map_err(|error| unusable(&disk.path(), &error))?;
         ensure!(group.slots() == slots, unusable(&disk.path(), &WalError::Damaged("it holds other slots")));
