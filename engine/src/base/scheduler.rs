@@ -35,6 +35,8 @@ const FOREGROUND_SLICE: Duration = Duration::from_micros(250);
 /// About as long as a quorum write takes, for transports that cannot tell when input is ready.
 const IDLE_SLICE: Duration = Duration::from_micros(50);
 const BACKGROUND_SLICE_MAX: Duration = Duration::from_micros(200);
+/// The background ends a turn by then, unless that leaves it less than half of its longest slice.
+const TURN_AIM: Duration = Duration::from_micros(400);
 /// The background's time in a turn with input, in percent of the foreground's: without a backlog, and with a full one.
 const SHARE_PERCENT: (u32, u32) = (12, 200);
 /// The background steps of a turn, if the host sets no limits.
@@ -237,7 +239,9 @@ impl Scheduler {
                 Budget::of_steps(background.saturating_mul((backlog.share_percent() / SHARE_PERCENT.0) as usize).max(1))
             }
             Some(Limits::Time(clock)) => {
-                let share = (now.since(self.began) * backlog.share_percent() / 100).min(BACKGROUND_SLICE_MAX);
+                let taken = now.since(self.began);
+                let room = TURN_AIM.saturating_sub(taken).clamp(BACKGROUND_SLICE_MAX / 2, BACKGROUND_SLICE_MAX);
+                let share = (taken * backlog.share_percent() / 100).min(room);
                 Budget::of_time(clock, now, share, if self.is_idle { share.max(IDLE_SLICE) } else { share })
             }
         }

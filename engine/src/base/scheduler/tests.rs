@@ -56,12 +56,17 @@ fn an_idle_slice_ends_when_input_is_ready() {
 fn beside_saturating_input_the_share_grows_with_the_backlog() {
     INPUT_AT_US.set(0);
     let backlogs = [Backlog::NONE, Backlog::of(1, 4), Backlog::of(9, 4)];
-    assert_eq!(backlogs.map(|backlog| run(&mut timed_turn(250), Job::Freeing, backlog)), [32, 160, 208]);
+    assert_eq!(backlogs.map(|backlog| run(&mut timed_turn(200), Job::Freeing, backlog)), [32, 128, 208]);
+}
+
+#[test]
+fn a_long_turn_leaves_the_background_less_but_never_nothing() {
+    assert_eq!([250, 900].map(|taken| run(&mut timed_turn(taken), Job::Freeing, Backlog::FULL)), [160, 112]);
 }
 
 #[test]
 fn a_brief_job_does_not_decide_the_share_of_a_later_one() {
-    let mut scheduler = timed_turn(250);
+    let mut scheduler = timed_turn(200);
     let brief = scheduler.try_enter(Job::Scrub, Backlog::NONE).unwrap();
     pass(10);
     scheduler.leave(brief);
