@@ -13,6 +13,8 @@ use crate::base::scheduler::{Backlog, Job};
 use crate::base::time::Instant;
 
 const PAUSE_MAX: Duration = Duration::from_millis(1);
+/// It does not wait for a group that has set about as many deadlines between two slices as a slice ends.
+const OUTRUN_DEBT: usize = 128;
 /// The sweep gets its largest share once it is this far behind.
 const DELAY_MAX: Duration = Duration::from_millis(100);
 
@@ -43,9 +45,10 @@ impl Engine {
         while let Some((group, _)) = self.shared.sweeps.pop_front() {
             let Some(position) = self.position(group) else { continue };
             self.mark_dirty(position);
+            let is_outrun = self.groups[position].sweep_debt() >= OUTRUN_DEBT;
             self.guard_routine_with_room(position, |group, shared| group.sweep(shared, now));
             if !self.shared.scheduler.budget().spend(1) {
-                self.sweep_pause = Some((position, now.saturating_add(PAUSE_MAX)));
+                self.sweep_pause = (!is_outrun).then(|| (position, now.saturating_add(PAUSE_MAX)));
                 break;
             }
         }

@@ -148,6 +148,7 @@ pub(super) struct Leader {
     /// The last expiry that it has appended. The sweep pauses until that entry is applied.
     pub(super) expiring: LogIndex,
     sweep: Sweep,
+    sweep_debt: usize,
     /// The last eviction that it has appended.
     pub(super) evicting: LogIndex,
     /// When the sweep resumes after the log was full.
@@ -226,6 +227,7 @@ impl Leader {
             outages: Outages::NONE,
             expiring: LogIndex(0),
             sweep: Sweep::Prompt,
+            sweep_debt: 0,
             evicting: LogIndex(0),
             expiry: LazyBox::default(),
             emissions: LazyBox::default(),

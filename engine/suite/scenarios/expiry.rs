@@ -161,3 +161,26 @@ fn the_groups_of_a_cpu_share_one_slice_of_expiries_which_is_applied_before_the_n
     assert_eq!(cluster.engine(A).key_count(), 0);
     cluster.check();
 }
+
+#[test]
+fn writes_of_new_keys_do_not_outrun_the_sweep() {
+    const WRITES_PER_MS: usize = 400;
+    let mut cluster = warm(Config { log_bytes: 16 << 20, ..config() });
+    for round in 0..60 {
+        cluster.tick(1);
+        for number in 0..WRITES_PER_MS {
+            cluster.submit(Command { key: format!("k{round}:{number}").as_bytes(), ..EXPIRING });
+        }
+        for _ in 0..2 {
+            cluster.end_turn(A);
+            for follower in [NodeId(2), NodeId(3)] {
+                cluster.deliver_at_once(A, follower);
+                cluster.deliver_at_once(follower, A);
+            }
+        }
+    }
+    let key_count = cluster.engine(A).key_count();
+    assert!((5 * WRITES_PER_MS..20 * WRITES_PER_MS).contains(&key_count), "{key_count} keys live for 10 ms");
+    cluster.settle();
+    cluster.check();
+}

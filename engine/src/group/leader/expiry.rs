@@ -69,14 +69,15 @@ impl Expiry {
         command.flags != Flags::default() || matches!(command.op, Op::Expire | Op::Carry)
     }
 
-    /// Records the deadlines that the write at `index` may set.
+    /// Records the deadlines that the write at `index` may set. Returns their number.
     pub(in crate::group) fn record_write(
         &mut self,
         state: &State,
         index: LogIndex,
         at: (Slot, LogTime),
         write: &Command<'_>,
-    ) {
+    ) -> usize {
+        let len_before = self.deadlines_in_order.len();
         self.key_clock = KeyClock::of_tick(write).or(self.key_clock);
         let at = (at.0, self.key_clock(state).key_time(at.1));
         state.visit_deadlines(at, &write.executed(), |key, deadline| {
@@ -85,6 +86,7 @@ impl Expiry {
             self.minima.push_back(deadline);
             self.deadlines_in_order.push_back(deadline);
         });
+        self.deadlines_in_order.len() - len_before
     }
 
     pub(in crate::group) fn record_key_clock(&mut self, clock: KeyClock) {

@@ -324,7 +324,8 @@ impl Leading<'_> {
         self.replica.log.prefetch_for_append(&shared.pool);
         if Expiry::may_set_deadline(command) {
             let at = (request.slot, self.leader.log_time(now));
-            self.leader.expiry.record_write(&self.replica.state, id.index, at, command);
+            let count = self.leader.expiry.record_write(&self.replica.state, id.index, at, command);
+            self.leader.record_deadlines(count);
         }
         Ok(())
     }

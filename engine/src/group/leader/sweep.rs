@@ -3,6 +3,8 @@
 //! A few at a time are part of the leader's alarm, so timers and leases are prompt. If there are more, the group is *behind*, and
 //! the [background job](crate::engine) takes over until it has caught up. [No request](super::expiry) sees the difference.
 //!
+//! While it is behind, each new deadline adds one end to its next slice, so no rate of writes outruns the sweep.
+//!
 //! # Time and units
 //! Keys, leases and pending requests expire by log time.
 
@@ -19,6 +21,8 @@ use crate::storage::replica::Replica;
 const PROMPT_LEN: usize = 4;
 /// Finding an end, appending it and sending it.
 const STEPS_PER_END: usize = 2;
+/// The most ends that new deadlines add to one slice. A turn admits fewer writes.
+const DEBT_MAX: usize = 1024;
 
 /// Who sweeps a group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -37,8 +41,14 @@ impl Group {
     pub(crate) fn sweep(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
         let Some(mut leading) = self.leading() else { return Ok(()) };
         leading.leader.sweep = Sweep::Behind;
-        let len_max = shared.scheduler.budget().steps_left().div_ceil(STEPS_PER_END);
+        let debt = core::mem::take(&mut leading.leader.sweep_debt);
+        let len_max = shared.scheduler.budget().steps_left().div_ceil(STEPS_PER_END) + debt.min(DEBT_MAX);
         leading.end_due(shared, now, len_max)
+    }
+
+    /// Returns how many deadlines it has set while it was behind, since its last slice.
+    pub(crate) fn sweep_debt(&self) -> usize {
+        if let Role::Leader(leader) = &self.role { leader.sweep_debt } else { 0 }
     }
 
     /// Whether it leads, and has swept something that is not applied.
@@ -48,6 +58,14 @@ impl Group {
 }
 
 impl Leader {
+    /// Notes that a write has set `count` deadlines.
+    #[inline]
+    pub(super) fn record_deadlines(&mut self, count: usize) {
+        if self.sweep != Sweep::Prompt {
+            self.sweep_debt += count;
+        }
+    }
+
     /// Returns when the alarm must sweep the group, or queue it.
     #[inline]
     pub(super) fn next_sweep(&self, replica: &Replica) -> Option<Instant> {
