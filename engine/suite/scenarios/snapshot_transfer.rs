@@ -66,6 +66,23 @@ fn assert_caught_up(cluster: &Cluster) {
     cluster.check();
 }
 
+/// A first chunk leaves at once, so a restart for each such answer flooded a link that duplicates and reorders.
+#[test]
+fn a_late_mismatch_does_not_restart_a_snapshot() {
+    let mut cluster = with_lagging_follower();
+    run_until_sent(&mut cluster, C, A, |message| matches!(message, Message::Mismatch(_)));
+    let started = |cluster: &Cluster| {
+        cluster.events().iter().filter(|(_, event)| matches!(event, Event::SnapshotStarted { .. })).count()
+    };
+    while cluster.deliver(C, A) {}
+    let before = started(&cluster);
+    assert!(before > 0);
+    cluster.repeat_kept(C, A);
+    cluster.run_for(TIMEOUT_MS);
+    assert_eq!(started(&cluster), before);
+    assert_caught_up(&cluster);
+}
+
 /// The follower acknowledges every entry that is interleaved with the snapshot, and no later chunk reveals the gap.
 #[test]
 fn a_lost_chunk_times_out_while_writes_go_on() {

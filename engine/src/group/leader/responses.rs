@@ -150,7 +150,11 @@ impl Leading<'_> {
     fn handle_mismatch(&mut self, shared: &mut Shared, now: Instant, position: usize, mismatch: Mismatch) {
         let last = self.replica.log.last();
         let peer = &mut self.leader.peers[position];
-        if matches!(&peer.progress, Progress::Snapshot(send) if send.is_asked_for && send.stream != mismatch.stream) {
+        if let Progress::Snapshot(send) = &peer.progress
+            && send.stream != mismatch.stream
+            && (send.is_asked_for || mismatch.hint != Mismatch::COPY)
+        {
+            // It answers an earlier append. Each new start would cause more such answers.
             return;
         }
         if mismatch.stream != StreamId::LIVE {

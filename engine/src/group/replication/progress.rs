@@ -119,7 +119,7 @@ pub(crate) struct SnapshotSend {
     pub(crate) sent: u32,
     pub(crate) acked: u32,
     pub(crate) is_complete: bool,
-    /// Whether the peer has asked for it. What it says of the live log then was on its way before, and does not end it.
+    /// Whether the peer has asked for it. A further request was then on its way before, and does not end it.
     pub(crate) is_asked_for: bool,
     /// When the next chunk may leave, or might if there were one: as long as the last one takes at the rate of copies.
     pub(crate) next_at: Instant,
