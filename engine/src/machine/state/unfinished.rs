@@ -141,8 +141,9 @@ impl State {
         let (leases, unanswered) = (&self.leases.table, &mut AnswerSink::discard());
         let is_unfenced = fence.is_none() && !leases.has(at.slot);
         self.admits_position(at, (command, 0), unanswered)
-            && request.is_none_or(|id| self.admits(at, (id, false), &write, unanswered))
-            && self.requests.has_room_for_position(at.slot)
+            && request.is_none_or(|id| {
+                self.admits(at, (id, false), &write, unanswered) && self.requests.has_room_for_position(at.slot)
+            })
             && (is_unfenced || lease::check(leases, at, fence, &write).is_ok())
             && (fence.is_none() || lease::staging(leases, at, &write).is_none())
     }

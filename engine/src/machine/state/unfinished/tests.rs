@@ -4,7 +4,7 @@ use crate::base::ids::{Epoch, LogIndex};
 use crate::base::slots::{SlotRange, slot_of};
 use crate::machine::carried::HAS_POSITION;
 use crate::machine::collections;
-use crate::machine::command::push_item;
+use crate::machine::command::{Flags, push_item};
 use crate::machine::extension::transaction::{self, Limits, Transaction, Verdict};
 use crate::machine::extension::{Encoded, revise_collections};
 
@@ -171,6 +171,19 @@ fn a_write_with_an_id_is_applied_in_slices_only_if_it_is_executed() {
         let carried = Carried { fence: None, request: Some(&key) }.around(&write);
         let slice_count = pair.apply_as_is(&Command { flags: carried.flags.with(HAS_POSITION), ..carried });
         assert_eq!(slice_count > 0, is_executed, "write {number}");
+    }
+}
+
+#[test]
+fn a_write_under_a_lease_is_applied_in_slices_unless_it_is_refused_or_staged() {
+    let write = with_items(Op::HashSet, "{s}h", &listed("", 100, |number| format!("f{number} v")));
+    let fence = Some(EntryId { epoch: Epoch(1), index: LogIndex(1) });
+    for verb in [lease::LeaseVerb::Grant, lease::LeaseVerb::Stage] {
+        let (mut pair, flags) = (Pair::new(7), Flags(verb as u8));
+        pair.apply_as_is(&Command { flags, number: 1_000_000_000, value: b"ann", ..Command::new(Op::Lease, b"s") });
+        assert_eq!(pair.apply(write.clone()), 0, "it has no token");
+        let slice_count = pair.apply_as_is(&Carried { fence, request: None }.around(&write));
+        assert_eq!(slice_count > 0, verb == lease::LeaseVerb::Grant, "{verb:?}");
     }
 }
 
