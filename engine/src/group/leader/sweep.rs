@@ -3,7 +3,7 @@
 //! A few at a time are part of the leader's alarm, so timers and leases are prompt. If there are more, the group is *behind*, and
 //! the [background job](crate::engine) takes over until it has caught up. [No request](super::expiry) sees the difference.
 //!
-//! While it is behind, each new deadline adds one end to its next slice, so no rate of writes outruns the sweep.
+//! While it is behind, each new deadline adds one end to its next slice, up to [`DEBT_MAX`], so that the sweep keeps up with writes.
 //!
 //! # Time and units
 //! Keys, leases and pending requests expire by log time.
@@ -21,7 +21,7 @@ use crate::storage::replica::Replica;
 const PROMPT_LEN: usize = 4;
 /// Finding an end, appending it and sending it.
 const STEPS_PER_END: usize = 2;
-/// The most ends that new deadlines add to one slice. A turn admits fewer writes.
+/// The most ends that new deadlines add to one slice. A group has at most one slice per round trip.
 const DEBT_MAX: usize = 1024;
 
 /// Who sweeps a group.
