@@ -46,10 +46,13 @@ pub(crate) const DEFAULT_STEPS: usize = 128;
 #[derive(Debug)]
 pub struct Scheduler {
     foreground: Budget,
-    /// Opened by the first job that asks, and extended by one with a larger backlog.
+    /// Opened by the first job that asks, and extended by one with a larger backlog. Its time passes only within their slices.
     background: Option<Budget>,
-    /// When it was opened, and for which backlog.
-    opened: (Instant, Backlog),
+    /// The largest backlog of those jobs.
+    backlog: Backlog,
+    /// When the last of their slices began, and how long the earlier ones took.
+    slice_began: Instant,
+    background_time: Duration,
     running: Running,
     /// `None` until a host begins a turn.
     limits: Option<Limits>,
@@ -105,7 +108,9 @@ impl Default for Scheduler {
         Self {
             foreground: Budget::UNLIMITED,
             background: None,
-            opened: (Instant(0), Backlog::NONE),
+            backlog: Backlog::NONE,
+            slice_began: Instant(0),
+            background_time: Duration::ZERO,
             running: Running::REQUESTS,
             limits: None,
             began: Instant(0),
@@ -163,8 +168,18 @@ impl Scheduler {
             return None;
         }
         let outer = self.switch_to(Running { job, is_background: true });
-        if self.background.is_none() || (self.limits.is_some() && backlog.percent > self.opened.1.percent) {
-            self.opened = (if self.background.is_none() { self.switched_at } else { self.opened.0 }, backlog);
+        if self.background.is_none() {
+            (self.backlog, self.background_time) = (backlog, Duration::ZERO);
+        }
+        let has_grown = backlog.percent > self.backlog.percent;
+        let is_reopened = match self.limits {
+            Some(Limits::Time(_)) => !outer.is_background,
+            Some(Limits::Steps { .. }) => has_grown,
+            None => false,
+        };
+        if is_reopened || self.background.is_none() {
+            self.backlog.percent = self.backlog.percent.max(backlog.percent);
+            self.slice_began = self.switched_at;
             self.background = Some(self.open_background());
         }
         Some(Slice { outer })
@@ -174,9 +189,12 @@ impl Scheduler {
     pub fn leave(&mut self, slice: Slice) {
         let Running { job, is_background } = self.switch_to(slice.outer);
         self.is_behind |= is_background && self.is_background_spent();
-        // Slices of fewer steps than lie between two checks may together outlast the budget.
-        if is_background && !slice.outer.is_background && self.background.as_mut().is_some_and(|it| !it.recheck()) {
-            self.served |= job.bit();
+        if is_background && !slice.outer.is_background {
+            self.background_time += self.switched_at.since(self.slice_began);
+            // Slices of fewer steps than lie between two checks may together outlast the budget.
+            if self.background.as_mut().is_some_and(|it| !it.recheck()) {
+                self.served |= job.bit();
+            }
         }
     }
 
@@ -232,17 +250,18 @@ impl Scheduler {
     }
 
     fn open_background(&self) -> Budget {
-        let (now, backlog) = self.opened;
+        let (now, backlog, used) = (self.slice_began, self.backlog, self.background_time);
         match self.limits {
             None => Budget::of_steps(DEFAULT_STEPS),
             Some(Limits::Steps { background, .. }) => {
                 Budget::of_steps(background.saturating_mul((backlog.share_percent() / SHARE_PERCENT.0) as usize).max(1))
             }
             Some(Limits::Time(clock)) => {
-                let taken = now.since(self.began);
+                let taken = now.since(self.began).saturating_sub(used);
                 let room = TURN_AIM.saturating_sub(taken).clamp(BACKGROUND_SLICE_MAX / 2, BACKGROUND_SLICE_MAX);
                 let share = (taken * backlog.share_percent() / 100).min(room);
-                Budget::of_time(clock, now, share, if self.is_idle { share.max(IDLE_SLICE) } else { share })
+                let most = if self.is_idle { share.max(IDLE_SLICE) } else { share };
+                Budget::of_time(clock, now, share.saturating_sub(used), most.saturating_sub(used))
             }
         }
     }

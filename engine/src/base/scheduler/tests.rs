@@ -74,6 +74,16 @@ fn a_brief_job_does_not_decide_the_share_of_a_later_one() {
 }
 
 #[test]
+fn foreground_work_between_two_jobs_does_not_use_up_the_background() {
+    let mut scheduler = timed_turn(20);
+    let brief = scheduler.try_enter(Job::Apply, Backlog::FULL).unwrap();
+    pass(10);
+    scheduler.leave(brief);
+    pass(180);
+    assert_eq!(run(&mut scheduler, Job::Checkpoint, Backlog::FULL), 192);
+}
+
+#[test]
 fn only_a_job_that_was_told_to_stop_asks_for_another_turn() {
     let mut scheduler = timed_turn(0);
     let slow = scheduler.try_enter(Job::Sink, Backlog::NONE).unwrap();
