@@ -8,6 +8,7 @@
 //!
 //! # Bounds
 //! A group is deferred once, for at most [`DELAY_MAX`]. The job has its full share once it has been behind for as long.
+//! Followers acknowledge before they apply, so nothing slows their leaders: beyond [`UNAPPLIED_LEN_MAX`] entries, the job exceeds its share.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -19,6 +20,8 @@ use crate::base::time::Instant;
 use crate::group::{Allowance, Group, Request};
 
 const DELAY_MAX: Duration = Duration::from_millis(2);
+/// For all groups of a CPU together.
+const UNAPPLIED_LEN_MAX: u64 = 1 << 14;
 /// The steps of [`Allowance::Few`].
 const FEW_STEPS: usize = 32;
 /// What the end of a group's turn takes.
@@ -154,6 +157,10 @@ impl Engine {
     pub(super) fn apply_backlog(&mut self, now: Instant, since: Instant) {
         let backlog = Backlog::of_delay(now.since(since), DELAY_MAX);
         let Some(slice) = self.shared.scheduler.try_enter(Job::Apply, backlog) else { return };
+        let queued = self.shared.applying.queued().filter_map(|group| self.position(group));
+        let unapplied_len: u64 = queued.map(|position| self.groups[position].unapplied_len()).sum();
+        let excess = unapplied_len.saturating_sub(UNAPPLIED_LEN_MAX);
+        self.shared.scheduler.budget().guarantee(usize::try_from(excess).unwrap_or(usize::MAX));
         while let Some(group) = self.shared.applying.pop() {
             let mut is_held_up = false;
             if let Some(position) = self.position(group) {

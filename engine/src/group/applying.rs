@@ -5,7 +5,7 @@
 //! replicating, its leader [holds up](super::leader::held_up) requests, and whatever else needs its keys finishes the entry first.
 //!
 //! # Bounds
-//! A group is queued once. A follower that is more than [`UNAPPLIED_LEN_MAX`] entries behind applies the excess at once.
+//! A group is queued once.
 
 use std::collections::VecDeque;
 
@@ -18,7 +18,6 @@ use crate::protocol::message::Message;
 use crate::storage::replica::{Replica, Stint, Stop, apply};
 use crate::util::flat::FlatSet;
 
-const UNAPPLIED_LEN_MAX: u64 = 1 << 17;
 /// An entry is long if it takes this many times [`Allowance::Few`].
 const LONG_FACTOR: usize = 8;
 
@@ -96,10 +95,13 @@ impl Applying {
         self.behind_since.get_or_insert(self.now);
     }
 
-    /// As [`Applying::push`], for a group whose clients wait.
+    /// As [`Applying::push`], for a group whose clients wait. One other group goes ahead of it, and those that are held up too.
     #[cold]
     pub(crate) fn push_urgent(&mut self, group: GroupId) {
-        self.push(group);
+        if !self.queued.insert(group) {
+            self.queue.retain(|queued| *queued != group);
+        }
+        self.queue.insert(self.held_up.len().min(self.queue.len()), group);
         self.behind_since = Some(Instant(0));
     }
 
@@ -264,9 +266,6 @@ impl Group {
     pub(super) fn apply_within(&mut self, shared: &mut Shared, allowance: Allowance) -> bool {
         if self.leads() || self.diverged.is_some() {
             return true;
-        }
-        if self.unapplied_len() > UNAPPLIED_LEN_MAX {
-            self.apply_through(shared, LogIndex(self.replica.commit.0 - UNAPPLIED_LEN_MAX), Allowance::Whole);
         }
         self.apply_through(shared, self.replica.commit, allowance);
         // A shard that resends holds later requests until these have ended, and a snapshot may take long.

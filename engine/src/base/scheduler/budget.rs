@@ -81,6 +81,11 @@ impl Budget {
         self.spend(STEPS_PER_CHECK)
     }
 
+    /// Lets a job that has fallen too far behind take at least `steps`, however long they take.
+    pub(crate) fn guarantee(&mut self, steps: usize) {
+        self.credit = self.credit.max(steps);
+    }
+
     /// Ends the budget.
     pub fn exhaust(&mut self) {
         *self = Self::of_steps(0);

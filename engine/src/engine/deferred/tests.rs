@@ -1,3 +1,4 @@
+use super::UNAPPLIED_LEN_MAX;
 use crate::base::ids::{GroupId, LogIndex, NodeId};
 use crate::base::scheduler::Limits;
 use crate::base::time::Instant;
@@ -120,4 +121,19 @@ fn what_needs_the_keys_at_once_finishes_the_entry_first() {
     run_until(&mut cluster, |cluster| is_settled(cluster) && cluster.end(read).is_some());
     cluster.assert_done(transaction);
     cluster.check();
+}
+
+#[test]
+fn a_follower_with_short_slices_does_not_fall_behind_without_bound() {
+    let (mut cluster, follower) = (start(2), NODES[1]);
+    let mut behind_max = 0;
+    for _ in 0..60 {
+        (0..500).for_each(|_| _ = cluster.submit_to(NODES[0], increment()));
+        cluster.end_turn(NODES[0]);
+        cluster.tick(1);
+        turn(&mut cluster, follower);
+        cluster.deliver_at_once(follower, NODES[0]);
+        behind_max = behind_max.max(cluster.status(follower, GROUP).commit.0 - applied(&cluster, follower));
+    }
+    assert!((UNAPPLIED_LEN_MAX / 2..UNAPPLIED_LEN_MAX + 2_000).contains(&behind_max), "{behind_max}");
 }
