@@ -3,7 +3,7 @@
 //! A few at a time are part of the leader's alarm, so timers and leases are prompt. If there are more, the group is *behind*, and
 //! the [background job](crate::engine) takes over until it has caught up. [No request](super::expiry) sees the difference.
 //!
-//! While it is behind, each new deadline adds one end to its next slice, up to [`DEBT_MAX`], so that the sweep keeps up with writes.
+//! While it is behind, each new deadline adds one end to its next slice, so that writes do not outrun the sweep.
 //!
 //! # Time and units
 //! Keys, leases and pending requests expire by log time.
@@ -21,8 +21,6 @@ use crate::storage::replica::Replica;
 const PROMPT_LEN: usize = 4;
 /// Finding an end, appending it and sending it.
 const STEPS_PER_END: usize = 2;
-/// The most ends that new deadlines add to one slice. A group has at most one slice per round trip.
-const DEBT_MAX: usize = 1024;
 
 /// Who sweeps a group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -41,8 +39,7 @@ impl Group {
     pub(crate) fn sweep(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
         let Some(mut leading) = self.leading() else { return Ok(()) };
         leading.leader.sweep = Sweep::Behind;
-        let debt = core::mem::take(&mut leading.leader.sweep_debt);
-        let len_max = shared.scheduler.budget().steps_left().div_ceil(STEPS_PER_END) + debt.min(DEBT_MAX);
+        let len_max = shared.scheduler.budget().steps_left().div_ceil(STEPS_PER_END) + leading.leader.sweep_debt;
         leading.end_due(shared, now, len_max)
     }
 
@@ -129,6 +126,7 @@ impl Leading<'_> {
             commands.push((slot, bytes));
         });
         let is_behind = commands.len() >= len_max;
+        self.leader.sweep_debt = 0;
         if is_behind && self.leader.sweep == Sweep::Behind {
             shared.scheduler.budget().exhaust();
         } else {
