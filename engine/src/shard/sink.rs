@@ -306,6 +306,8 @@ pub struct Sink {
     retired: FlatMap<GroupId, Retired>,
     /// With read-through, the groups whose leader has yet to act on the database's last answer.
     answered: FlatSet<GroupId>,
+    /// The last group that had any budget for unpinning. The next slice begins after it.
+    unpinned_last: Option<GroupId>,
     rollbacks: Vec<Rollback>,
     /// When the blocked rows that clients wait for are tried again.
     retry_at: Option<Instant>,
@@ -344,6 +346,7 @@ impl Sink {
             skipped_count: 0,
             retired: FlatMap::new(),
             answered: FlatSet::new(),
+            unpinned_last: None,
             rollbacks: Vec::new(),
             retry_at: None,
         }

@@ -51,7 +51,13 @@ impl Sink {
                 self.answered.insert(group);
             }
         }
-        for group in engine.groups_with_pins() {
+        let mut groups = engine.groups_with_pins();
+        let served_len = groups.partition_point(|group| Some(*group) <= self.unpinned_last);
+        groups.rotate_left(served_len);
+        for group in groups {
+            if !engine.scheduler().is_background_spent() {
+                self.unpinned_last = Some(group);
+            }
             let stream =
                 self.streams.get(&group).map(Box::as_ref).filter(|stream| stream.leads_in(engine.serves(group)));
             let confirmed = stream.filter(|_| !self.answered.contains(&group));

@@ -23,6 +23,8 @@ pub(super) struct Pins {
     /// Each key of `written` once, with an index at or after its last write unless it `is_rewritten`.
     order: VecDeque<(LogIndex, Box<[u8]>)>,
     missing: BTreeSet<Box<[u8]>>,
+    /// How many reviews in a row have found that the database lacks their key, since the last write.
+    lacked_count: usize,
 }
 
 #[derive(Debug)]
@@ -46,7 +48,7 @@ enum Freshness {
 
 impl Pins {
     pub(super) const fn new() -> Self {
-        Self { written: BTreeMap::new(), order: VecDeque::new(), missing: BTreeSet::new() }
+        Self { written: BTreeMap::new(), order: VecDeque::new(), missing: BTreeSet::new(), lacked_count: 0 }
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Option<Pin> {
@@ -92,6 +94,7 @@ impl Pins {
             self.missing.insert(key.into());
         } else if let Some(written) = self.written.get_mut(key) {
             (written.pin, written.is_rewritten) = (pin, true);
+            self.lacked_count = 0;
         } else {
             self.missing.remove(key);
             self.written.insert(
@@ -99,6 +102,7 @@ impl Pins {
                 Written { pin, is_rewritten: true, last: LogIndex(0), freshness: Freshness::Fresh },
             );
             self.order.push_back((LogIndex(0), key.into()));
+            self.lacked_count = 0;
         }
     }
 
@@ -130,6 +134,11 @@ impl Pins {
         self.order.front().is_some_and(|(index, _)| *index <= stored)
     }
 
+    /// Whether the database lacked every written key at its last review, as when it refuses their rows.
+    pub(super) fn are_all_lacked(&self) -> bool {
+        self.lacked_count >= self.order.len()
+    }
+
     pub(super) fn remove_first(&mut self) {
         if let Some((_, key)) = self.order.pop_front() {
             self.written.remove(&key);
@@ -146,8 +155,11 @@ impl Pins {
             written.freshness = if is_hot { Freshness::Draining } else { Freshness::Stale };
         }
         if core::mem::take(&mut written.is_rewritten) {
-            *index = last;
-        } else if !lacks(key) {
+            (*index, self.lacked_count) = (last, 0);
+        } else if lacks(key) {
+            self.lacked_count = self.lacked_count.saturating_add(1);
+        } else {
+            self.lacked_count = 0;
             return false;
         }
         self.order.rotate_left(1);

@@ -363,6 +363,23 @@ fn a_key_stays_pinned_until_the_database_has_its_write_even_across_leaders() {
 }
 
 #[test]
+fn refused_rows_stop_spending_the_budget_and_are_still_unpinned_once_stored() {
+    let mut it = Fixture::with_keys(&[]);
+    for number in 0..20 {
+        it.write(&set(format!("{{k}}{number}").as_bytes()));
+    }
+    let last = it.world.apply();
+    let spent = [(); 12].map(|()| {
+        let mut pass = Unpinning::new(last, &|_| true, Copies::Stored, Budget::of_steps(10));
+        assert!(it.own.next_unpinning(&mut it.cpu, &it.world.facts(), &mut pass).is_none());
+        pass.budget().is_spent()
+    });
+    assert!(spent[0] && !spent[11], "{spent:?}");
+    let unpinned_count: usize = (0..2).map(|_| it.unpin(stored_through(last.0)).len()).sum();
+    assert_eq!(unpinned_count, 20);
+}
+
+#[test]
 fn unpinning_waits_while_the_leader_must_not_append() {
     let mut it = Fixture::with_keys(&[]);
     it.write(&set(A));

@@ -2,7 +2,8 @@
 //! waits for them.
 //!
 //! # Bounds
-//! A pass over written pins ends with its budget. There is at most one missing key for each request that has waited.
+//! A pass over written pins ends with its budget, or after a few keys if the database lacks them all. There is at most one
+//! missing key for each request that has waited.
 
 use std::collections::VecDeque;
 
@@ -12,6 +13,9 @@ use super::{Append, Copies, Corrected, Correction, Facts, ReadThrough, SharedRea
 use crate::base::ids::LogIndex;
 use crate::base::scheduler::Budget;
 use crate::machine::read_through::{Pin, pinning};
+
+/// A pass reviews so many keys while the database lacks all. They spend no budget, or the thread would never park.
+const LACKED_REVIEWS_MAX: usize = 16;
 
 /// One pass over a group with a report of its sink. It clears an obsolete mark, checks the copies, and then reviews the pins.
 pub(in crate::group) struct Unpinning<'a> {
@@ -84,7 +88,13 @@ impl ReadThrough {
         }
         let review = pass.review.get_or_insert_with(|| self.begin_review(facts.replica.log.last()));
         while review.decided.is_empty() && review.left > 0 && self.pins.is_first_due(pass.stored) && facts.may_unpin() {
-            review.left = if pass.budget.spend(1) { review.left - 1 } else { 0 };
+            review.left = if self.pins.are_all_lacked() {
+                review.left.min(LACKED_REVIEWS_MAX) - 1
+            } else if pass.budget.spend(1) {
+                review.left - 1
+            } else {
+                0
+            };
             if self.pins.keep_first(review.last, pass.lacks) {
                 continue;
             }
