@@ -195,6 +195,9 @@ impl<O: Copy> Shard<O> {
         let is_due = !self.followed.is_empty() || self.following.watchers.wake_at().is_some_and(|at| at <= host.now());
         let slice = if is_due { self.scheduler().try_enter(Job::Changes, Backlog::FULL) } else { None };
         let mut budget = if slice.is_some() { *self.scheduler().budget() } else { Budget::of_steps(0) };
+        for &group in &self.followed {
+            self.following.watchers.record_commit(group, self.engine.told(group).unwrap_or_default());
+        }
         let changes = Changes { engine: &self.engine, table: self.pending.router.table() };
         self.following.watchers.end_turn(host, &changes, self.pending.node(), &self.followed, &mut budget);
         if let Some(slice) = slice {

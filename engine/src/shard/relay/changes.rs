@@ -1,6 +1,6 @@
 //! Reads the changes of a group for a node that watches them.
 
-use super::watchers::{ITEM_BYTES, Read, Topic};
+use super::watchers::{BATCH_ENTRIES, ITEM_BYTES, Read, Topic};
 use super::{Batch, Item, Message, Start};
 use crate::base::ids::{GroupId, NodeId};
 use crate::engine::Engine;
@@ -8,7 +8,6 @@ use crate::shard::change_scan::{self, Coverage};
 use crate::shard::router::RoutingTable;
 use crate::shard::{Changed, Host};
 
-const BATCH_ENTRIES: u64 = 256;
 /// A batch with more than this is replaced by a reset.
 const BATCH_BYTES_MAX: usize = 2 << 20;
 
@@ -19,6 +18,8 @@ pub(in crate::shard) struct Changes<'a> {
 
 impl Topic for Changes<'_> {
     type Item = Item;
+
+    const REPEATS: bool = true;
 
     fn read(&self, group: GroupId, _: NodeId, start: Start) -> Option<Read<Item>> {
         let Self { engine, table } = *self;

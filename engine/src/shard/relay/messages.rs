@@ -137,6 +137,9 @@ struct Messages<'a> {
 impl Topic for Messages<'_> {
     type Item = Publication;
 
+    // No budget would end the rounds.
+    const REPEATS: bool = false;
+
     fn read(&self, group: GroupId, node: NodeId, start: Start) -> Option<Read<Publication>> {
         let retained = self.engine.retained(group)?;
         let is_retired = self.engine.successors_of(group).is_some();
