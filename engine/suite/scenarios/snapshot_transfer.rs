@@ -324,6 +324,30 @@ fn a_follower_catches_up_from_the_log_one_append_for_each_slice() {
 }
 
 #[test]
+fn a_follower_catches_up_from_the_log_although_each_turn_appends_more_than_a_slice_sends() {
+    let mut cluster = start(3, 3, 2, Config { append_bytes_max: 1 << 10, ..short_log(4096) });
+    cluster.isolate(C);
+    (0..120_u8).for_each(|number| cluster.write(&[b'k', number], &[b'v'; 900]));
+    cluster.heal();
+    for round in 0..200_u8 {
+        let limits = Limits::Steps { foreground: usize::MAX, background: 1 };
+        cluster.engine_mut(A).scheduler().begin_turn(Instant(0), limits);
+        for number in 0..6_u8 {
+            cluster.set(&[b'n', round, number], &[b'v'; 900]);
+        }
+        cluster.end_turn(A);
+        for follower in [B, C] {
+            cluster.deliver_at_once(A, follower);
+            cluster.deliver_at_once(follower, A);
+        }
+    }
+    let key_count = cluster.engine(C).key_count();
+    assert!(key_count >= 1_300, "{key_count} of 1320 keys");
+    assert!(!has_installed_snapshot(&cluster));
+    cluster.check();
+}
+
+#[test]
 fn a_full_node_that_receives_a_snapshot_stops_no_write_and_evicts_nothing() {
     let mut cluster = with_stale_follower(MEMORY_BYTES);
     cluster.keep_learners();

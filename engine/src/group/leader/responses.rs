@@ -92,6 +92,7 @@ impl Leading<'_> {
         if !was_replicating {
             let peer = &mut self.leader.peers[position];
             peer.is_catching_up = matches!(peer.progress, Progress::Replicate { next } if next <= self.replica.commit);
+            peer.level_at = self.replica.log.last();
         }
         // Probe again if this response did not answer the quorum probe.
         let peer = &self.leader.peers[position];

@@ -72,7 +72,7 @@ impl Leading<'_> {
             Progress::Replicate { next } => {
                 let next = *next;
                 if self.leader.peers[peer].is_catching_up && self.claim_entries(shared, peer, next) {
-                    return;
+                    return self.keep_level(shared, now, position, peer, next);
                 }
                 if self.send_entries(shared, now, position, peer, (next, usize::MAX)) == 0 && wants_lease {
                     self.send_empty(shared, now, position, peer);
@@ -123,6 +123,17 @@ impl Leading<'_> {
             self.claim(shared, Step::Entries);
         }
         is_claimed
+    }
+
+    /// Sends a peer that is catching up as many bytes as were appended, so that no rate of writes outruns the background job.
+    #[cold]
+    fn keep_level(&mut self, shared: &mut Shared, now: Instant, position: usize, peer: usize, next: LogIndex) {
+        let bytes = self.replica.log.bytes_after(&shared.pool, self.leader.peers[peer].level_at);
+        // An append of old entries is this long, however little is wanted.
+        if bytes >= shared.settings.append_bytes_max.min(shared.settings.segment_bytes) {
+            self.leader.peers[peer].level_at = self.replica.log.last();
+            self.send_entries(shared, now, position, peer, (next, bytes));
+        }
     }
 
     #[cold]

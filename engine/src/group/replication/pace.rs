@@ -44,6 +44,8 @@ pub(crate) struct Pace {
     claims: BTreeSet<Claim>,
     /// By [`Step`]: the group that was served last.
     served: [GroupId; 4],
+    /// Whether the last step sent entries. A chunk whose time has come is next then, so neither starves the other.
+    has_served_entries: bool,
     /// The earliest unreserved send time.
     next: Instant,
     /// The unacknowledged extra chunks.
@@ -111,7 +113,10 @@ impl Pace {
 
     #[inline(never)]
     pub(crate) fn next_claim(&self, settings: &Settings) -> Option<Claim> {
-        let first = *self.claims.first().filter(|it| it.step != Step::ExtraChunk || self.allows_extra(settings))?;
+        let chunks = Claim { step: Step::Chunk, need: Need::Quorum, group: GroupId(0) }..;
+        let chunk = self.claims.range(chunks).next().filter(|it| self.has_served_entries && it.step == Step::Chunk);
+        let first = chunk.or(self.claims.first());
+        let first = *first.filter(|it| it.step != Step::ExtraChunk || self.allows_extra(settings))?;
         let served = Claim { group: self.served[first.step as usize], ..first };
         let next = self.claims.range((Bound::Excluded(served), Bound::Unbounded)).next();
         Some(next.copied().filter(|next| (next.step, next.need) == (first.step, first.need)).unwrap_or(first))
@@ -120,6 +125,7 @@ impl Pace {
     pub(crate) fn record_served(&mut self, claim: Claim) {
         self.claims.remove(&claim);
         self.served[claim.step as usize] = claim.group;
+        self.has_served_entries = claim.step == Step::Entries;
     }
 
     /// Reserves a send time for `bytes`. They count against the rate even if they are never sent.
@@ -214,6 +220,21 @@ mod tests {
         assert!(!pace.has_work(&settings), "all groups share the window");
         pace.claim(Claim { step: Step::Chunk, ..claim(Need::Redundancy, 1) });
         assert!(pace.has_work(&settings), "a chunk whose time has come does not wait for it");
+    }
+
+    #[test]
+    fn entries_and_chunks_whose_time_has_come_take_turns() {
+        let (settings, mut pace) = (Config::default().build().unwrap(), Pace::default());
+        for (step, group) in [(Step::Entries, 1), (Step::Chunk, 2), (Step::ExtraChunk, 3)] {
+            pace.claim(Claim { step, need: Need::Redundancy, group: GroupId(group) });
+        }
+        let serve = |_| {
+            let claim = pace.next_claim(&settings).unwrap();
+            pace.record_served(claim);
+            pace.claim(claim);
+            claim.group.0
+        };
+        assert_eq!([(); 4].map(serve), [1, 2, 1, 2]);
     }
 
     #[test]

@@ -70,6 +70,8 @@ pub(crate) struct Peer {
     /// The last one that an incarnation has said it knows, and which incarnation.
     renewals: u64,
     renewals_known_by: Option<Incarnation>,
+    /// While it is catching up: the end of the log when it was last sent as much as had been appended.
+    pub(crate) level_at: LogIndex,
 }
 
 /// For which epoch an acknowledgement counts: the one it was sent in.
@@ -177,6 +179,7 @@ impl Peer {
             sent_renewals: 0,
             renewals: 0,
             renewals_known_by: None,
+            level_at: LogIndex(0),
             heard: Instant(0),
             progress: Progress::Lost,
             compared: Compared::default(),
