@@ -6,12 +6,18 @@ use core::panic::{RefUnwindSafe, UnwindSafe};
 
 use super::{Deadlines, Item, SlotKeys};
 use crate::base::scheduler::{Backlog, Budget};
-use crate::util::lazy_box::LazyBox;
+use crate::util::lazy_box::{Empty, LazyBox};
 
 /// So many items are freed in the time of one step.
 const ITEMS_PER_STEP: usize = 8;
-/// With so many items, freeing gets its largest share of a busy thread. That outpaces any rate of writes, which take longer.
+/// With so many items, freeing gets its largest share of a busy thread. If they still grow, slices get a [`Floor`].
 const BACKLOG_LEN_MAX: usize = 1 << 20;
+/// The floor is reviewed after so many slices. The groups of one flush arrive within fewer.
+const SLICES_PER_REVIEW: usize = 256;
+/// The first floor, in items.
+const FLOOR_LEN_MIN: usize = 512;
+/// The floor is at most this fraction of all items.
+const FLOOR_DIVISOR: usize = 512;
 /// More collections than this are freed at once, which bounds the garbage of a store without a collector.
 const COLLECTIONS_MAX: usize = 256;
 /// A value with no more pages is freed at once.
@@ -24,6 +30,16 @@ pub(crate) struct Garbage {
     collections: LazyBox<Vec<Discarded>>,
     /// Keys, deadlines and elements of collections.
     len: usize,
+    floor: LazyBox<Floor>,
+}
+
+/// How many items a slice frees whatever its budget. It doubles while a large backlog grows, so one flush has none.
+#[derive(Debug, Default)]
+struct Floor {
+    len: usize,
+    slice_count: usize,
+    /// The backlog at the last review.
+    reviewed_len: Option<usize>,
 }
 
 impl Garbage {
@@ -76,15 +92,19 @@ impl Garbage {
         self.len += core::mem::take(&mut other.len);
     }
 
-    /// Frees items for as long as the budget lasts.
+    /// Frees items for as long as the budget lasts, and at least the floor.
     #[cold]
     pub(crate) fn free(&mut self, budget: &mut Budget) {
+        let left_max = if self.len > BACKLOG_LEN_MAX { self.len - self.floor.advance(self.len) } else { self.len };
         let mut freed = 0;
         while !self.is_empty() {
             let len = self.free_next();
             self.len -= len;
             freed += len;
-            if freed >= ITEMS_PER_STEP && !budget.spend(core::mem::take(&mut freed) / ITEMS_PER_STEP) {
+            if freed >= ITEMS_PER_STEP
+                && !budget.spend(core::mem::take(&mut freed) / ITEMS_PER_STEP)
+                && self.len <= left_max
+            {
                 break;
             }
         }
@@ -129,6 +149,22 @@ impl Garbage {
     }
 }
 
+impl Floor {
+    /// Counts a slice that finds `backlog_len` items, and returns its floor.
+    fn advance(&mut self, backlog_len: usize) -> usize {
+        self.slice_count = (self.slice_count + 1) % SLICES_PER_REVIEW;
+        if self.slice_count == 0 && self.reviewed_len.replace(backlog_len).is_some_and(|len| len < backlog_len) {
+            self.len = FLOOR_LEN_MIN.max(2 * self.len);
+        }
+        self.len = self.len.min(backlog_len / FLOOR_DIVISOR);
+        self.len
+    }
+}
+
+impl Empty for Floor {
+    const EMPTY: &'static Self = &Self { len: 0, slice_count: 0, reviewed_len: None };
+}
+
 /// A removed collection, whose elements are freed one by one.
 pub(crate) struct Discarded(Box<dyn ExactSizeIterator<Item = ()> + Send + Sync + UnwindSafe + RefUnwindSafe>);
 
@@ -144,5 +180,24 @@ impl Discarded {
 impl fmt::Debug for Discarded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Discarded").field(&self.0.len()).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_large_backlog_that_grows_is_freed_beyond_the_budget() {
+        let mut garbage = Garbage::default();
+        garbage.push(Discarded::new(0..2 * BACKLOG_LEN_MAX));
+        (0..1024).for_each(|_| garbage.free(&mut Budget::of_steps(1)));
+        let len_before = garbage.len;
+        assert_eq!(len_before, 2 * BACKLOG_LEN_MAX - 1024 * ITEMS_PER_STEP);
+        for _ in 0..40 {
+            garbage.push(Discarded::new(0..64 * 768_usize));
+            (0..64).for_each(|_| garbage.free(&mut Budget::of_steps(1)));
+        }
+        assert!(garbage.len < len_before, "{} items", garbage.len);
     }
 }
