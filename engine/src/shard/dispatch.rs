@@ -79,7 +79,7 @@ impl<O: Copy> Shard<O> {
     /// Repeats the releases that have failed. The host calls it periodically.
     #[doc(hidden)]
     pub fn retry_releases(&mut self, host: &mut impl Host<O>) {
-        let failed = self.pending.releases.take_failed(host.now(), self.engine.scheduler().budget());
+        let failed = self.pending.releases.take_failed(host.now());
         failed.iter().for_each(|release| self.submit_release(host, release));
     }
 

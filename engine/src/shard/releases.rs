@@ -7,15 +7,16 @@ use core::time::Duration;
 use std::collections::VecDeque;
 
 use super::{Code, Response};
-use crate::base::scheduler::Budget;
 use crate::base::time::Instant;
 use crate::machine::extension::Encoded;
 use crate::util::id_map::IdMap;
 
 const FAILED_MAX: usize = 1 << 16;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// The retries run after a turn's requests, which may have left nothing of its budget.
-const RETRIES_MIN: usize = 128;
+/// The retries run after a turn's requests, which may have left nothing of its budget. So they go in small batches.
+const BATCH_LEN: usize = 128;
+/// The pause after a batch that has left some.
+const BATCH_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Debug, Default)]
 pub(super) struct Releases {
@@ -40,12 +41,12 @@ impl Releases {
         }
     }
 
-    pub(super) fn take_failed(&mut self, now: Instant, budget: &Budget) -> Vec<Encoded> {
+    pub(super) fn take_failed(&mut self, now: Instant) -> Vec<Encoded> {
         if self.failed.is_empty() || now < self.retry_at {
             return Vec::new();
         }
-        self.retry_at = now.saturating_add(RETRY_INTERVAL);
-        self.failed.drain(..self.failed.len().min(budget.steps_left().max(RETRIES_MIN))).collect()
+        self.retry_at = now.saturating_add(if self.failed.len() > BATCH_LEN { BATCH_INTERVAL } else { RETRY_INTERVAL });
+        self.failed.drain(..self.failed.len().min(BATCH_LEN)).collect()
     }
 }
 
@@ -55,9 +56,10 @@ mod tests {
     use crate::machine::database::Database;
 
     #[test]
-    fn failed_releases_are_retried_even_without_a_budget() {
-        let failed = (0..=RETRIES_MIN).map(|_| Database::default().flush()).collect();
+    fn many_failed_releases_are_retried_in_batches_within_one_interval() {
+        let failed = (0..=2 * BATCH_LEN).map(|_| Database::default().flush()).collect();
         let mut releases = Releases { failed, ..Releases::default() };
-        assert_eq!(releases.take_failed(Instant(0), &Budget::of_steps(0)).len(), RETRIES_MIN);
+        let lens = [0, 1, 10, 20].map(|ms: u64| releases.take_failed(Instant(ms * 1_000_000)).len());
+        assert_eq!(lens, [BATCH_LEN, 0, BATCH_LEN, 1]);
     }
 }

@@ -235,6 +235,10 @@ impl Front {
     /// Releases the watches of ended transactions, for one slice.
     #[cold]
     pub(super) fn release_watches(&mut self, shard: &mut Shard) {
+        for _ in 0..self.conns.ended_watches.excess_len() {
+            let Some(watches) = self.conns.ended_watches.pop_due() else { break };
+            shard.release_watches(self, &watches);
+        }
         shard.try_run(Job::Watches, self.conns.ended_watches.backlog(), |shard| {
             while let Some(watches) = self.conns.ended_watches.pop_due() {
                 shard.release_watches(self, &watches);

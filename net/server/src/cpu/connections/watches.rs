@@ -4,7 +4,8 @@
 //! I1. The watches of an `EXEC` are released only after its response, even if its connection has closed.
 //!
 //! # Bounds
-//! One item for each `WATCH` or `EXEC` in flight, and the ended watches, which a background job releases.
+//! One item for each `WATCH` or `EXEC` in flight, and the ended watches, which a background job releases. Those beyond
+//! [`BACKLOG_LEN_MAX`] do not wait for it.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
@@ -73,7 +74,27 @@ impl EndedWatches {
         self.due.pop_front()
     }
 
+    /// Returns how many lists this turn must release whatever its budget. Each took a request, and a turn admits fewer than the most.
+    pub(crate) fn excess_len(&self) -> usize {
+        self.due.len().saturating_sub(BACKLOG_LEN_MAX).min(BACKLOG_LEN_MAX)
+    }
+
     pub(crate) fn backlog(&self) -> Backlog {
         Backlog::of(self.due.len(), BACKLOG_LEN_MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_lists_beyond_the_backlog_do_not_wait_for_a_budget() {
+        let mut ended = EndedWatches::default();
+        let excess = [BACKLOG_LEN_MAX, 3, 2 * BACKLOG_LEN_MAX].map(|len| {
+            ended.release((0..len).map(|_| WatchList::default()).collect());
+            ended.excess_len()
+        });
+        assert_eq!(excess, [0, 3, BACKLOG_LEN_MAX]);
     }
 }
