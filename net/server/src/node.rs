@@ -65,6 +65,8 @@ pub use crate::context::{STOP_GRACE, facts};
 pub use crate::control::JoinError;
 #[doc(hidden)]
 pub use crate::http::request::respond_to_http;
+#[doc(hidden)]
+pub use crate::scheduler::avoid_data_processors;
 pub use crate::wal::dir::LoadError;
 pub use builder::NodeBuilder;
 pub use handle::Handle;
@@ -371,7 +373,7 @@ impl Node {
     /// Moves the calling thread, and those that it starts later, off the processors of pinned data threads.
     #[doc(hidden)]
     pub fn avoid_data_processors(&self) {
-        scheduler::avoid(&self.facts.settings.node().cpus);
+        avoid_data_processors(&self.facts.settings);
     }
 
     /// Lets clients stop this process with `NODE.STOP`, which raises SIGTERM.

@@ -7,7 +7,7 @@ use std::cell::RefCell;
 use std::io;
 use std::thread::{Builder, JoinHandle};
 
-use crate::config::CpuPlan;
+use crate::config::{CpuPlan, Settings};
 
 thread_local! {
     /// The processors for the threads that this one spawns. If empty, they inherit its affinity.
@@ -19,9 +19,9 @@ pub(crate) fn reserve(plan: &CpuPlan) {
     SPARE.set(spare(plan));
 }
 
-/// Moves the calling thread off the processors of `plan`, if it may use others.
-pub(crate) fn avoid(plan: &CpuPlan) {
-    confine(&spare(plan));
+/// Moves the calling thread off the processors of pinned data threads, if it may use others.
+pub fn avoid_data_processors(settings: &Settings) {
+    confine(&spare(&settings.node().cpus));
 }
 
 /// Pins the calling thread to one processor, or logs why it cannot.

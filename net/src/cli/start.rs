@@ -65,6 +65,8 @@ pub(super) fn run_with(machines: Machines, arguments: &Arguments) -> Result<Exit
         quorate_server::node::manage_huge_pages();
     }
     delay_purging();
+    // Before the node, which frees much while it loads its saved data.
+    start_purging(settings.clone());
     let birth = match (arguments.create, arguments.restore) {
         (true, _) => Birth::Create,
         (false, true) => Birth::Restore,
@@ -81,9 +83,6 @@ pub(super) fn run_with(machines: Machines, arguments: &Arguments) -> Result<Exit
     announce(&node, &settings);
     let handle = node.handle();
     stop_on_failure(handle.clone()).map_err(|error| Failure::new(Exit::Failed, error))?;
-    if let Err(error) = std::thread::Builder::new().name("purge".to_owned()).spawn(purge_memory) {
-        tracing::warn!(%error, "cannot start the thread that returns freed memory to the system");
-    }
     // Not only once the cluster serves: that may need nodes which are started after this one.
     notify(&[NotifyState::Ready]);
     let signal = loop {
@@ -128,6 +127,16 @@ fn delay_purging() {
     const DELAY_MS: std::ffi::c_long = 60_000;
     // SAFETY: the option exists, and the node's threads have not started.
     unsafe { libmimalloc_sys::mi_option_set_default(PURGE_DELAY, DELAY_MS) };
+}
+
+fn start_purging(settings: Settings) {
+    let purge = move || {
+        quorate_server::node::avoid_data_processors(&settings);
+        purge_memory();
+    };
+    if let Err(error) = std::thread::Builder::new().name("purge".to_owned()).spawn(purge) {
+        tracing::warn!(%error, "cannot start the thread that returns freed memory to the system");
+    }
 }
 
 /// Returns freed memory to the system.
