@@ -24,6 +24,8 @@ static ZEROS: [u8; 256 << 10] = [0; _];
 const RETRY_EVERY: Duration = Duration::from_millis(100);
 /// Freeing the blocks of a large file at once holds up every sync on its disk. So a removed file shrinks by this much after each pause.
 const SHRINK_BYTES: u64 = 1 << 20;
+/// A larger file takes larger steps, so that it is gone before the next removal frees the rest at once.
+const SHRINK_STEPS_MAX: u64 = 128;
 const SHRINK_PAUSE_MIN: Duration = Duration::from_millis(2);
 /// A pause is this many times as long as the last step. A step may wait for the disk to discard blocks, and syncs wait behind that.
 const SHRINK_PAUSE_FACTOR: u32 = 8;
@@ -199,9 +201,10 @@ impl Disk for FileDisk {
 fn shrink(file: &File, mut may_go_on: impl FnMut(Duration) -> bool) -> io::Result<()> {
     let metadata = file.metadata()?;
     let (mut len, mut pause) = (metadata.len(), SHRINK_PAUSE_MIN);
-    while metadata.nlink() == 0 && len > SHRINK_BYTES && may_go_on(pause) {
+    let step_bytes = SHRINK_BYTES.max(len.div_ceil(SHRINK_STEPS_MAX));
+    while metadata.nlink() == 0 && len > step_bytes && may_go_on(pause) {
         let began = Instant::now();
-        len -= SHRINK_BYTES;
+        len -= step_bytes;
         file.set_len(len)?;
         pause = SHRINK_PAUSE_MIN.max(began.elapsed() * SHRINK_PAUSE_FACTOR);
     }
@@ -251,5 +254,9 @@ mod tests {
         };
         shrink(&file, may_go_on).unwrap();
         assert_eq!((seen, steps()), (vec![4, 3, 2], 2));
+
+        file.set_len(3 * SHRINK_STEPS_MAX * SHRINK_BYTES).unwrap();
+        shrink(&file, |_| true).unwrap();
+        assert_eq!(steps(), 3, "a large file takes larger steps");
     }
 }
