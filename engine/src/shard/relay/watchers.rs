@@ -24,6 +24,8 @@ pub(super) const ITEM_BYTES: usize = 32;
 pub(super) const BATCH_ENTRIES: u64 = 256;
 /// A larger batch travels alone, so that the largest fits a frame.
 const SHARED_BYTES_MAX: usize = 256 << 10;
+/// The batches that share a frame have about this much at most.
+const FRAME_BYTES_MAX: usize = 4 << 20;
 const RETRY_AFTER: Duration = Duration::from_millis(2);
 
 #[derive(Debug, Default)]
@@ -128,7 +130,7 @@ impl Watchers {
         let mut names: Vec<(GroupId, NodeId)> = self.due.iter().copied().collect();
         let served_len = names.partition_point(|name| Some(*name) <= self.served);
         names.rotate_left(served_len);
-        let (mut outgoing, mut has_more) = (Outgoing(Vec::new()), false);
+        let (mut outgoing, mut outgoing_bytes, mut has_more) = (Outgoing(Vec::new()), 0, false);
         self.retry_at = now.saturating_add(RETRY_AFTER);
         for name @ (group, node) in names {
             let path = topic.path::<O, _>(&*host, Address { from: own, to: node, group });
@@ -157,6 +159,11 @@ impl Watchers {
                 self.due.remove(&name);
             }
             *may_send = budget.spend(read.items.as_ref().map_or(0, Vec::len)) && budget.spend_bytes(read.bytes);
+            outgoing_bytes += ITEM_BYTES + read.bytes;
+            if outgoing_bytes > FRAME_BYTES_MAX {
+                core::mem::replace(&mut outgoing, Outgoing(Vec::new())).send(host, T::message);
+                outgoing_bytes = read.bytes;
+            }
             let Read { items, last, is_final, .. } = read;
             let batch = Batch { group, number: watcher.number, start: watcher.start, last, items, is_final };
             (watcher.start, watcher.awaits_reply) = (Start::After(last), false);
