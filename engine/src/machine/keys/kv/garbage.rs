@@ -95,16 +95,15 @@ impl Garbage {
     /// Frees items for as long as the budget lasts, and at least the floor.
     #[cold]
     pub(crate) fn free(&mut self, budget: &mut Budget) {
-        let left_max = if self.len > BACKLOG_LEN_MAX { self.len - self.floor.advance(self.len) } else { self.len };
+        if self.len > BACKLOG_LEN_MAX {
+            budget.guarantee(self.floor.advance(self.len) / ITEMS_PER_STEP);
+        }
         let mut freed = 0;
         while !self.is_empty() {
             let len = self.free_next();
             self.len -= len;
             freed += len;
-            if freed >= ITEMS_PER_STEP
-                && !budget.spend(core::mem::take(&mut freed) / ITEMS_PER_STEP)
-                && self.len <= left_max
-            {
+            if freed >= ITEMS_PER_STEP && !budget.spend(core::mem::take(&mut freed) / ITEMS_PER_STEP) {
                 break;
             }
         }
