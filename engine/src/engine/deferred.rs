@@ -172,7 +172,7 @@ impl Engine {
             }
             self.shared.applying.set_held_up(group, is_held_up);
             if is_held_up {
-                self.shared.applying.push_urgent(group);
+                self.shared.applying.push_held_up(group);
             }
             if !self.shared.scheduler.budget().spend(STEPS_PER_GROUP) {
                 break;

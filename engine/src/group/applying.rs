@@ -95,14 +95,19 @@ impl Applying {
         self.behind_since.get_or_insert(self.now);
     }
 
-    /// As [`Applying::push`], for a group whose clients wait. One other group goes ahead of it, and those that are held up too.
+    /// As [`Applying::push`], for a group whose clients wait.
     #[cold]
     pub(crate) fn push_urgent(&mut self, group: GroupId) {
-        if !self.queued.insert(group) {
-            self.queue.retain(|queued| *queued != group);
-        }
-        self.queue.insert(self.held_up.len().min(self.queue.len()), group);
+        self.push(group);
         self.behind_since = Some(Instant(0));
+    }
+
+    /// The same for a group that holds up requests. Only one other group goes ahead of it, and those that hold up requests too.
+    #[cold]
+    pub(crate) fn push_held_up(&mut self, group: GroupId) {
+        self.push_urgent(group);
+        self.queue.retain(|queued| *queued != group);
+        self.queue.insert(self.held_up.len().min(self.queue.len()), group);
     }
 
     pub(crate) fn pop(&mut self) -> Option<GroupId> {
