@@ -49,6 +49,7 @@ static CRC16_TABLES: [[u16; 256]; 8] = {
 /// Returns the CRC16/XMODEM of `bytes`.
 ///
 /// Cost: one table look-up a byte; those of eight bytes do not wait for each other.
+#[inline]
 #[must_use]
 pub fn crc16(bytes: &[u8]) -> u16 {
     let (chunks, rest) = bytes.as_chunks::<8>();
@@ -73,13 +74,18 @@ fn at(zeros: usize, byte: u8) -> u16 {
 }
 
 /// Returns the part of `key` that decides its slot: the bytes inside the first `{…}` if there are any, else all of it.
+#[inline(always)]
 #[must_use]
 pub fn hash_tag(key: &[u8]) -> &[u8] {
-    if !may_contain(key, b'{') {
-        return key;
-    }
-    let Some(open) = key.iter().position(|&byte| byte == b'{') else { return key };
-    let rest = &key[open + 1..];
+    let rest = match key {
+        [b'{', rest @ ..] => rest,
+        _ if may_contain(key, b'{')
+            && let Some(open) = key.iter().position(|&byte| byte == b'{') =>
+        {
+            &key[open + 1..]
+        }
+        _ => return key,
+    };
     match rest.iter().position(|&byte| byte == b'}') {
         None | Some(0) => key,
         Some(end) => &rest[..end],

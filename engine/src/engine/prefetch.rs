@@ -114,10 +114,15 @@ impl Engine {
         }
     }
 
-    /// Loads the keys that the dirty groups are about to write.
+    /// Loads the keys that the dirty groups are about to write. A single one has no other to be loaded with.
     #[inline]
     pub(super) fn prefetch_committed(&mut self) {
-        if self.has_large_store() && self.dirty.iter().any(|position| self.groups[*position].has_unapplied()) {
+        let mut len = 0;
+        let has_several = |position: &usize| {
+            len += self.groups[*position].unapplied_len();
+            len > 1
+        };
+        if self.has_large_store() && self.dirty.iter().any(has_several) {
             let dirty = core::mem::take(&mut self.dirty);
             self.load_keys(dirty.iter().map(|position| (*position, None)));
             self.dirty = dirty;

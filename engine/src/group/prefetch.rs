@@ -93,14 +93,15 @@ impl Group {
                 // Each header tells where the next one is, so the walk would miss the cache once per entry.
                 touch_all(&slice[..slice.len().min(LOADED_BYTES_MAX)]);
                 for entry in StoredEntries::new(slice) {
+                    let body = entry.body();
                     if entry.has_serial() && !core::mem::replace(&mut has_serial, true) {
                         self.replica.state.prefetch_senders();
                     }
-                    if Command::has_ttl_in(entry.body()) {
+                    if Command::has_ttl_in(body) {
                         keys.expect_deadline(self.replica.state.keys_in_progress(), entry.slot());
                     }
-                    Command::key_in(entry.body()).inspect(|key| self.prefetch_key(entry.slot(), key, keys));
-                    if entry.body().first() == Some(&(Op::Machine as u8)) {
+                    Command::key_in(body).inspect(|key| self.prefetch_key(entry.slot(), key, keys));
+                    if body.first() == Some(&(Op::Machine as u8)) {
                         self.prefetch_nested(&entry, keys);
                     }
                 }

@@ -12,7 +12,7 @@
 
 mod access;
 mod clock;
-mod continuation;
+pub(crate) mod continuation;
 mod evaluation;
 mod list_write;
 mod order;

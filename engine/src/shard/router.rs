@@ -263,7 +263,7 @@ impl<O: Copy> Router<O> {
     }
 
     /// Whether requests for a group wait for its leader, or for the end of a cutover.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn is_held_up(&self, group: GroupId) -> bool {
         self.parked.first(group).is_some() || self.is_between_groups(group)
     }

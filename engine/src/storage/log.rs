@@ -469,6 +469,7 @@ impl Log {
     ///
     /// # Panics
     /// If the range is empty or not all of it is in the log.
+    #[inline(always)]
     #[must_use]
     pub fn slices<'a>(&'a self, pool: &'a Pool, range: RangeInclusive<LogIndex>, max_bytes: usize) -> Slices<'a> {
         let (first, last) = range.into_inner();

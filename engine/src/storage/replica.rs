@@ -28,9 +28,10 @@ use crate::base::{planted, poison};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Op};
 use crate::machine::keys::key_clock::KeyClock;
+use crate::machine::state::continuation::may_hide_work;
 use crate::machine::state::{Application, State};
 use crate::protocol::comparison::{Note, Notes};
-use crate::protocol::entry::{Entries, Entry, EntryKind, StoredEntries};
+use crate::protocol::entry::{Entries, Entry, EntryKind, HEADER_BYTES, StoredEntries};
 use crate::protocol::message::Append;
 use crate::storage::log::{Log, LogFull};
 use crate::util::lazy_box::LazyBox;
@@ -274,13 +275,16 @@ impl Replica {
         if first > through {
             return stop;
         }
+        // A list needs an item for each step, or a long one.
+        let short_bytes_max = stint.entry_steps_max.map_or(usize::MAX, |steps| HEADER_BYTES + steps * size_of::<u32>());
         self.is_changing = true;
         self.state.forget_news();
+        let mut change_count = self.state.change_count();
         'slices: for slice in self.log.slices(pool, first..=through, usize::MAX) {
             let mut entries = StoredEntries::new(slice);
             while let Some(entry) = entries.next() {
-                if let Some(steps_max) = stint.entry_steps_max
-                    && may_be_long(entry.body(), steps_max)
+                if (entry.raw().len() > short_bytes_max || may_hide_work(&entry.raw()[HEADER_BYTES..], || entry.body()))
+                    && let Some(steps_max) = stint.entry_steps_max
                     && is_long(&self.state, &entry, steps_max)
                 {
                     stop = Stop::LongEntry;
@@ -288,9 +292,9 @@ impl Replica {
                 }
                 entries.next_slot().inspect(|slot| self.state.keys_in_progress().prefetch_table(*slot));
                 debug_assert_eq!(entry.id().index, self.applied.index.next(), "entries follow each other");
-                let before = self.state.change_count();
                 apply(&mut self.state, &entry);
-                if self.state.change_count() == before {
+                let before = core::mem::replace(&mut change_count, self.state.keys_in_progress().change_count());
+                if change_count == before {
                     self.effects.note_idle(entry.id().index, self.log.first());
                     self.outages.record(&entry, self.log.first());
                     if let Some(effect) = self.state.take_effect() {
@@ -301,7 +305,7 @@ impl Replica {
                 }
                 (self.applied, self.time) = (entry.id(), entry.time());
                 self.notes.note(self.applied.index, self.state.digest());
-                if !stint.budget.spend(1 + entry.body().len() / BYTES_PER_STEP) && self.applied.index < through {
+                if !stint.budget.spend(1 + entry.raw().len() / BYTES_PER_STEP) && self.applied.index < through {
                     stop = Stop::Spent;
                     break 'slices;
                 }
@@ -481,13 +485,6 @@ pub(crate) fn apply(state: &mut State, entry: &Entry<'_>, answer: &mut AnswerSin
             poison::check("panic:apply", || command.routing_key());
         }
     }
-}
-
-/// Only an envelope can hold much work in few bytes. Any other command needs an item for each step, or a long one.
-#[inline(always)]
-fn may_be_long(body: &[u8], steps_max: usize) -> bool {
-    body.len() > steps_max * size_of::<u32>()
-        || body.first().is_some_and(|op| *op == Op::Machine as u8 || *op == Op::Carry as u8)
 }
 
 #[inline(never)]

@@ -64,15 +64,16 @@ impl Leader {
     }
 
     /// Returns when the alarm must sweep the group, or queue it.
-    #[inline]
+    #[inline(always)]
     pub(super) fn next_sweep(&self, replica: &Replica) -> Option<Instant> {
+        let due = replica.state.next_deadline().and_then(|at| self.instant_of(at));
+        let at = earlier(due, self.next_tick(replica))?;
         let is_held = self.expiring > replica.applied.index
             || self.sweep == Sweep::Queued
             || self.is_closing
             || replica.state.is_mid_entry()
             || matches!(self.status, Status::Adopted { .. });
-        let due = replica.state.next_deadline().and_then(|at| self.instant_of(at));
-        earlier(due, self.next_tick(replica)).filter(|_| !is_held).map(|at| at.max(self.expire_from))
+        (!is_held).then(|| at.max(self.expire_from))
     }
 }
 

@@ -112,7 +112,7 @@ impl Transaction {
         self.commands.reserve(self.watches.len() + (count + 1) * (size_of::<u32>() + HEAD_BYTES) + bytes);
     }
 
-    #[inline]
+    #[inline(always)]
     fn id_and_key(&self) -> ([u8; 2], &[u8]) {
         let commands = || items(&self.commands).filter_map(|bytes| Command::decode(bytes).ok());
         let logged = first_written(commands()).or_else(|| watches_in(&self.watches).next().map(|(key, _)| key));

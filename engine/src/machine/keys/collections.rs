@@ -160,8 +160,18 @@ fn build<'a>(name: &str, args: impl IntoIterator<Item = &'a [u8], IntoIter: Clon
 
 #[inline]
 fn spec_of(command: &Command<'_>) -> Option<&'static Spec> {
-    let family = command.is_extension().then(|| usize::from(command.module().wrapping_sub(MODULE)))?;
-    FAMILIES.get(family)?.get(usize::from(command.subcommand()))
+    command.is_extension().then(|| spec_at(command.module(), command.subcommand()))?
+}
+
+#[inline]
+fn spec_at(module: u8, subcommand: u8) -> Option<&'static Spec> {
+    FAMILIES.get(usize::from(module.wrapping_sub(MODULE)))?.get(usize::from(subcommand))
+}
+
+/// Whether an extension is a write that can be long because its collection is.
+#[inline]
+pub(in crate::machine) fn may_be_long(module: u8, subcommand: u8) -> bool {
+    spec_at(module, subcommand).is_some_and(|spec| spec.plan.is_some())
 }
 
 #[inline]

@@ -206,7 +206,7 @@ impl Kv {
     }
 
     /// Returns a counter that changes with every write to a key, even of the same value.
-    pub(in crate::machine) fn change_count(&self) -> u64 {
+    pub(crate) fn change_count(&self) -> u64 {
         self.changes
     }
 

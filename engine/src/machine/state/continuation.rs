@@ -7,8 +7,8 @@ use super::list_write::ListWrite;
 use crate::base::ids::Slot;
 use crate::base::scheduler::{Budget, STEP_BYTES};
 use crate::machine::answer::AnswerSink;
-use crate::machine::collections::LongWrite;
-use crate::machine::command::{Command, items};
+use crate::machine::collections::{self, LongWrite};
+use crate::machine::command::{Command, HEAD_BYTES, NUMBER_AT, Op, items};
 use crate::machine::extension::{evaluation, transaction};
 use crate::machine::keys::kv::{Kv, Moment};
 
@@ -55,6 +55,28 @@ impl Form {
             None => Self::Write,
         }
     }
+}
+
+/// Whether an encoded command may take many steps although it has few bytes. `padded` begins with it, and mostly decides alone.
+#[inline(always)]
+pub(crate) fn may_hide_work<'a>(padded: &[u8], encoded: impl FnOnce() -> &'a [u8]) -> bool {
+    let Some(head) = padded.first_chunk::<HEAD_BYTES>() else { return false };
+    let (subcommand, module) = (head[NUMBER_AT], head[NUMBER_AT + 1]);
+    if head[0] == Op::Machine as u8 && module != transaction::MODULE && module != evaluation::MODULE {
+        return collections::may_be_long(module, subcommand);
+    }
+    (head[0] == Op::Machine as u8 || head[0] == Op::Carry as u8) && may_wrap_work(encoded())
+}
+
+#[inline(never)]
+fn may_wrap_work(encoded: &[u8]) -> bool {
+    let Ok(command) = Command::decode(encoded) else { return false };
+    if command.op == Op::Carry {
+        let inner = &encoded[encoded.len() - command.executed().encoded_len()..];
+        return inner.len() < encoded.len() && may_hide_work(inner, || inner);
+    }
+    // The first item holds the arguments.
+    items(command.value).skip(1).any(|nested| may_hide_work(nested, || nested))
 }
 
 impl Continuation {

@@ -134,7 +134,7 @@ impl Page {
     }
 
     /// Returns the bytes of the entries from `first` through `last`.
-    #[inline]
+    #[inline(always)]
     pub(super) fn bytes_between<'a>(&self, pool: &'a Pool, first: LogIndex, last: LogIndex) -> &'a [u8] {
         let start = self.offset(pool, first);
         pool.bytes(self.run, start, self.offset(pool, last.next()) - start)

@@ -18,6 +18,7 @@ pub struct Slices<'a> {
 
 impl<'a> Slices<'a> {
     /// `pages` begin with the one that holds the first of `range`.
+    #[inline(always)]
     pub(super) fn new(
         pool: &'a Pool,
         pages: pages::Iter<'a>,
@@ -63,6 +64,7 @@ impl<'a> Slices<'a> {
 impl<'a> Iterator for Slices<'a> {
     type Item = &'a [u8];
 
+    #[inline(always)]
     fn next(&mut self) -> Option<&'a [u8]> {
         if self.next > self.last {
             return None;

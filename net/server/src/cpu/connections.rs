@@ -436,6 +436,7 @@ impl Connections {
         self.timings.record(env, &self.admission);
     }
 
+    #[inline]
     pub(super) fn end_turn(&mut self, env: &Env) {
         self.record_timings(env);
         while let Some(conn) = self.corks.pop_due(env.now) {

@@ -16,9 +16,9 @@ const KIND: Kind = Kind::List;
 
 pub(super) const SPECS: &[Spec] = &[
     adding(Spec::write("lpush", |target, args, answer| push(target, args, End::First, answer)))
-        .sliced(|source, steps_max| Listed::Elements.plan(source, steps_max)),
+        .in_parts(Listed::Elements),
     adding(Spec::write("rpush", |target, args, answer| push(target, args, End::Last, answer)))
-        .sliced(|source, steps_max| Listed::Elements.plan(source, steps_max)),
+        .in_parts(Listed::Elements),
     adding(Spec::write("lpushx", |target, args, answer| push_to_existing(target, args, End::First, answer)))
         .event("lpush"),
     adding(Spec::write("rpushx", |target, args, answer| push_to_existing(target, args, End::Last, answer)))

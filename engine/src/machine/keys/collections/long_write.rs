@@ -71,7 +71,8 @@ impl LongWrite {
 
 #[inline]
 fn plan(keys: &Kv, command: &Command<'_>, steps_max: usize) -> Option<Box<dyn Resumable>> {
-    spec_of(command)?.plan?(Source { keys, command }, steps_max)
+    let (spec, source) = (spec_of(command)?, Source { keys, command });
+    spec.parts.map_or_else(|| spec.plan?(source, steps_max), |listed| listed.plan(source, steps_max))
 }
 
 /// Runs the handler of the target's command on `args`.
@@ -106,9 +107,9 @@ pub(super) enum Listed {
 }
 
 impl Listed {
-    /// A [`Plan`].
+    /// As a [`Plan`].
     #[inline]
-    pub(super) fn plan(self, Source { command, .. }: Source<'_>, steps_max: usize) -> Option<Box<dyn Resumable>> {
+    fn plan(self, Source { command, .. }: Source<'_>, steps_max: usize) -> Option<Box<dyn Resumable>> {
         let is_long = command.value.len() > steps_max * size_of::<u32>()
             && (Args::of(command).nth(steps_max).is_some()
                 || first_part(command.arguments(), 1, steps_max).len() < command.arguments().len())

@@ -17,10 +17,8 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::write("sadd", add)
         .grows(|add| elements_bytes(add, HASH_BYTES))
         .operands(&["member"])
-        .sliced(|source, steps_max| Listed::Members.plan(source, steps_max)),
-    Spec::write("srem", remove)
-        .operands(&["member"])
-        .sliced(|source, steps_max| Listed::Members.plan(source, steps_max)),
+        .in_parts(Listed::Members),
+    Spec::write("srem", remove).operands(&["member"]).in_parts(Listed::Members),
     Spec::read("scard", |source, _, answer| source.get(Kind::Set).map(|set| answer.count(set.len()))),
     Spec::read("sismember", is_member),
     Spec::read("smismember", are_members),

@@ -23,15 +23,13 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::write("zadd", |target, args, answer| add(target, args, Options::default(), answer))
         .grows(growth)
         .records(emit_added)
-        .sliced(|source, steps_max| Listed::ScoredMembers.plan(source, steps_max)),
+        .in_parts(Listed::ScoredMembers),
     Spec::write("zincrby", |target, args, answer| add(target, args, Options::INCREMENT, answer))
         .grows(growth)
         .reveals()
         .event("zincr")
         .operands(&["by", "member"]),
-    Spec::write("zrem", remove)
-        .operands(&["member"])
-        .sliced(|source, steps_max| Listed::Members.plan(source, steps_max)),
+    Spec::write("zrem", remove).operands(&["member"]).in_parts(Listed::Members),
     Spec::write("zpopmin", |target, args, answer| pop(target, args, End::First, answer))
         .pops()
         .limits_reply()

@@ -1,7 +1,7 @@
 //! One row of a family's table. Its descriptor follows from how the row is built.
 
 use super::args::Args;
-use super::long_write::Plan;
+use super::long_write::{Listed, Plan};
 use super::waiting::Blocking;
 use super::{ARGUMENTS_MAX, ELEMENTS_MAX, Outcome, Source, Steps, Target, apply, read, spec_of};
 use crate::base::feature::FeatureVersion;
@@ -26,6 +26,8 @@ pub(super) struct Spec {
     /// In nanoseconds.
     pub(super) cost: Option<fn(Source<'_>) -> usize>,
     pub(super) plan: Option<Plan>,
+    /// Set instead if it is long only by its arguments.
+    pub(super) parts: Option<Listed>,
     event: &'static str,
     /// The names of its arguments in change streams. If there are more arguments, each group of them is an event.
     operands: &'static [&'static str],
@@ -63,6 +65,7 @@ impl Spec {
             blocking: None,
             cost: None,
             plan: None,
+            parts: None,
             event: name,
             operands: &[],
         }
@@ -150,6 +153,11 @@ impl Spec {
     /// Marks a write that can be applied in slices.
     pub(super) const fn sliced(self, plan: Plan) -> Self {
         Self { plan: Some(plan), ..self }
+    }
+
+    /// Lets it be applied a few arguments at a time.
+    pub(super) const fn in_parts(self, listed: Listed) -> Self {
+        Self { parts: Some(listed), ..self }
     }
 
     /// It may look at every record of its key.

@@ -242,3 +242,17 @@ fn keys_cannot_be_read_in_the_middle_of_an_entry() {
     state.advance((EntryId::START, slot_of(b"s"), LogTime(0)), &remove.command(), 0, &mut Budget::of_steps(1));
     state.read(LogTime(0), &Command::new(Op::Get, b"s"), &mut AnswerSink::discard());
 }
+
+#[test]
+fn of_short_entries_only_those_that_can_remove_many_elements_are_examined() {
+    let hides_work = |bytes: &[u8]| super::super::continuation::may_hide_work(bytes, || bytes);
+    for (line, expected) in [("zremrangebyrank {s}z 0 -1", true), ("sadd {s}s m", false), ("zcard {s}z", false)] {
+        let (write, mut transaction) = (encode(line), Transaction::default());
+        transaction.push(&Command::new(Op::Set, b"{s}k"));
+        transaction.push(&write.command());
+        let mut carried = Vec::new();
+        Carried { fence: None, request: Some(b"0-1") }.around(write.as_bytes()).encode_into(&mut carried);
+        let forms = [write.as_bytes(), &logged(&transaction, 100), &carried];
+        assert_eq!(forms.map(hides_work), [expected; 3], "{line}");
+    }
+}

@@ -36,6 +36,7 @@ impl EndedWatches {
         }
     }
 
+    #[inline]
     pub(crate) fn release_after(&mut self, conn: ConnId, sequence: u64, lists: Vec<WatchList>) {
         if !lists.is_empty() {
             self.executing.insert((conn, sequence), lists);

@@ -23,8 +23,9 @@ pub(crate) struct Inbox {
 
 impl Inbox {
     /// Handles records until the turn's budget is spent. Returns whether there were any.
+    #[inline]
     pub(crate) fn receive(&mut self, shard: &mut Shard, front: &mut Front) -> bool {
-        let has_any = self.receive_batch(shard, front);
+        let has_any = front.env.facts.cpu_count > 1 && self.receive_batch(shard, front);
         while has_any && shard.scheduler().budget().spend_unknown() && self.receive_batch(shard, front) {}
         has_any
     }

@@ -134,6 +134,7 @@ fn submit_slice(
     start + len
 }
 
+#[inline(always)]
 fn submit_range(
     shard: &mut Shard,
     front: &mut Front,

@@ -66,14 +66,16 @@ impl Process {
         let is_due = self.bell.doorbell.take() != 0 || self.cpu_at.is_some_and(|at| at <= now);
         measure(&mut || {
             let has_received = self.cpu_transport.deliver(&mut self.cpu);
+            if has_received {
+                collect_script_garbage();
+            }
             if has_received || is_due {
-                collect_script_garbage();
                 let has_worked = self.cpu.end_turn(has_received);
-                collect_script_garbage();
                 self.cpu.take_load();
                 self.cpu_at = if has_worked { Some(now) } else { self.cpu.park_until().unwrap_or(Some(now)) };
             }
         });
+        collect_script_garbage();
         self.cpu_transport.flush(network, self.cpu.outbox());
     }
 

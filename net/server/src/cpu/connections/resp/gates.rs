@@ -88,7 +88,7 @@ pub(crate) enum Messaging {
 
 impl Resp {
     /// Applies backpressure. If there is `input`, `admit` gets the number of replies owed and charges the turn's budget.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn before_parsing(
         &mut self,
         input: &[u8],
