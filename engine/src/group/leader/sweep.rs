@@ -127,7 +127,7 @@ impl Leading<'_> {
             commands.push((slot, bytes));
         });
         let is_behind = commands.len() >= len_max;
-        self.leader.sweep_debt = 0;
+        self.leader.sweep_debt = if is_behind { self.leader.sweep_debt.saturating_sub(commands.len()) } else { 0 };
         if is_behind && self.leader.sweep == Sweep::Behind {
             shared.scheduler.budget().exhaust();
         } else {

@@ -14,6 +14,8 @@ use crate::machine::keys::kv::{Kv, Moment};
 
 /// A long answer is that of a read of many elements.
 const ANSWER_BYTES_PER_STEP: usize = 256;
+/// A longer envelope is not searched for hidden work.
+const WALKED_BYTES_MAX: usize = 4 << 10;
 
 /// How far the commands of an entry have been executed.
 #[derive(Debug)]
@@ -70,13 +72,15 @@ pub(crate) fn may_hide_work<'a>(padded: &[u8], encoded: impl FnOnce() -> &'a [u8
 
 #[inline(never)]
 fn may_wrap_work(encoded: &[u8]) -> bool {
-    let Ok(command) = Command::decode(encoded) else { return false };
+    let Some(command) = Command::decode(encoded).ok().filter(|_| encoded.len() <= WALKED_BYTES_MAX) else {
+        return true;
+    };
     if command.op == Op::Carry {
         let inner = &encoded[encoded.len() - command.executed().encoded_len()..];
         return inner.len() < encoded.len() && may_hide_work(inner, || inner);
     }
     // The first item holds the arguments.
-    items(command.value).skip(1).any(|nested| may_hide_work(nested, || nested))
+    command.is_extension() && items(command.value).skip(1).any(|nested| may_hide_work(nested, || nested))
 }
 
 impl Continuation {
