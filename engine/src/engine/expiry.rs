@@ -15,6 +15,8 @@ use crate::base::time::Instant;
 const PAUSE_MAX: Duration = Duration::from_millis(1);
 /// It does not wait for a group that has set about as many deadlines between two slices as a slice ends.
 const OUTRUN_DEBT: usize = 128;
+/// About the length of an end in the log.
+const END_BYTES: usize = 256;
 /// The sweep gets its largest share once it is this far behind.
 const DELAY_MAX: Duration = Duration::from_millis(100);
 
@@ -45,7 +47,14 @@ impl Engine {
         while let Some((group, _)) = self.shared.sweeps.pop_front() {
             let Some(position) = self.position(group) else { continue };
             self.mark_dirty(position);
-            let is_outrun = self.groups[position].sweep_debt() >= OUTRUN_DEBT;
+            let debt = self.groups[position].sweep_debt();
+            let is_outrun = debt >= OUTRUN_DEBT;
+            // A slice that finds the log full ends there, and a busy log is always full of applied entries.
+            let segments = (debt * END_BYTES).div_ceil(self.shared.settings.segment_bytes) + 1;
+            while is_outrun
+                && (self.shared.pool.free_segments() as usize) < segments
+                && self.release_applied(|group| !group.holds_back_oldest())
+            {}
             self.guard_routine_with_room(position, |group, shared| group.sweep(shared, now));
             if !self.shared.scheduler.budget().spend(1) {
                 self.sweep_pause = (!is_outrun).then(|| (position, now.saturating_add(PAUSE_MAX)));

@@ -165,7 +165,8 @@ fn the_groups_of_a_cpu_share_one_slice_of_expiries_which_is_applied_before_the_n
 #[test]
 fn writes_of_new_keys_do_not_outrun_the_sweep() {
     const WRITES_PER_MS: usize = 1_600;
-    let mut cluster = warm(Config { log_bytes: 16 << 20, ..config() });
+    // The log is soon full.
+    let mut cluster = warm(Config { log_bytes: 4 << 20, ..config() });
     for round in 0..60 {
         cluster.tick(1);
         for number in 0..WRITES_PER_MS {

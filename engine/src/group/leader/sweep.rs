@@ -127,7 +127,9 @@ impl Leading<'_> {
             commands.push((slot, bytes));
         });
         let is_behind = commands.len() >= len_max;
-        self.leader.sweep_debt = if is_behind { self.leader.sweep_debt.saturating_sub(commands.len()) } else { 0 };
+        if !is_behind {
+            self.leader.sweep_debt = 0;
+        }
         if is_behind && self.leader.sweep == Sweep::Behind {
             shared.scheduler.budget().exhaust();
         } else {
@@ -147,6 +149,7 @@ impl Leading<'_> {
         for end in commands {
             let index = self.append_due(shared, now, end)?;
             self.leader.expiring = self.leader.expiring.max(index);
+            self.leader.sweep_debt = self.leader.sweep_debt.saturating_sub(1);
         }
         Ok(())
     }
