@@ -22,6 +22,8 @@ use crate::group::{Allowance, Group, Request};
 const DELAY_MAX: Duration = Duration::from_millis(2);
 /// For all groups of a CPU together.
 const UNAPPLIED_LEN_MAX: u64 = 1 << 14;
+/// A slice applies this fraction of the excess. It thus grows until it matches the arrivals, and a burst is spread over many turns.
+const EXCESS_DIVISOR: u64 = 16;
 /// More than a few turns can receive. It keeps a jump of the commit index from being applied at once.
 const EXCESS_STEPS_MAX: u64 = 1 << 13;
 /// The steps of [`Allowance::Few`].
@@ -161,7 +163,7 @@ impl Engine {
         let Some(slice) = self.shared.scheduler.try_enter(Job::Apply, backlog) else { return };
         let queued = self.shared.applying.queued().filter_map(|group| self.position(group));
         let unapplied_len: u64 = queued.map(|position| self.groups[position].unapplied_len()).sum();
-        let excess = unapplied_len.saturating_sub(UNAPPLIED_LEN_MAX).min(EXCESS_STEPS_MAX);
+        let excess = (unapplied_len.saturating_sub(UNAPPLIED_LEN_MAX) / EXCESS_DIVISOR).min(EXCESS_STEPS_MAX);
         self.shared.scheduler.budget().guarantee(usize::try_from(excess).unwrap_or(usize::MAX));
         while let Some(group) = self.shared.applying.pop() {
             let mut is_held_up = false;

@@ -1,4 +1,4 @@
-use super::UNAPPLIED_LEN_MAX;
+use super::{EXCESS_DIVISOR, UNAPPLIED_LEN_MAX};
 use crate::base::ids::{GroupId, LogIndex, NodeId};
 use crate::base::scheduler::Limits;
 use crate::base::time::Instant;
@@ -127,13 +127,14 @@ fn what_needs_the_keys_at_once_finishes_the_entry_first() {
 fn a_follower_with_short_slices_does_not_fall_behind_without_bound() {
     let (mut cluster, follower) = (start(2), NODES[1]);
     let mut behind_max = 0;
-    for _ in 0..60 {
-        (0..500).for_each(|_| _ = cluster.submit_to(NODES[0], increment()));
+    for _ in 0..120 {
+        (0..250).for_each(|_| _ = cluster.submit_to(NODES[0], increment()));
         cluster.end_turn(NODES[0]);
         cluster.tick(1);
         turn(&mut cluster, follower);
         cluster.deliver_at_once(follower, NODES[0]);
         behind_max = behind_max.max(cluster.status(follower, GROUP).commit.0 - applied(&cluster, follower));
     }
-    assert!((UNAPPLIED_LEN_MAX / 2..UNAPPLIED_LEN_MAX + 2_000).contains(&behind_max), "{behind_max}");
+    let level = UNAPPLIED_LEN_MAX + 250 * EXCESS_DIVISOR;
+    assert!((UNAPPLIED_LEN_MAX..level + 1_000).contains(&behind_max), "{behind_max}");
 }
