@@ -23,6 +23,9 @@ use crate::cli::endpoint::Door;
 use crate::cli::terminal::{escaped, write_output};
 use crate::cli::{Exit, Failure};
 
+/// A node on the same host gets the processor first. Beside a saturated one, the backup keeps a tenth of it.
+const NICENESS: i32 = 10;
+
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub(in crate::cli) struct Arguments {
@@ -76,6 +79,8 @@ pub(in crate::cli) fn progress(what: &'static str) -> ProgressBar {
 }
 
 fn create(dir: &Path, endpoint: &Door) -> Result<Catalog, Failure> {
+    // Without the lower priority the backup is just as good, so a refusal does not matter.
+    _ = rustix::process::nice(NICENESS);
     let (mut source, report) = Source::connect(endpoint)?;
     create_empty(dir).map_err(failed)?;
     let id = random_id().context("cannot read /dev/urandom").map_err(failed)?;
