@@ -221,8 +221,7 @@ impl<'a> Request<'a> {
         if args.len() > UNSORTED_ARGS_MAX && op != Op::GetMany {
             // A sum needs no order. A part for each key could exceed the limit on waiting requests, and each slice of the
             // request would cost an append in every group.
-            let mut order: Vec<(Slot, u32)> = keys.map(|(slot, _)| slot).zip(1..).collect();
-            order.sort_unstable_by_key(|(slot, at)| u64::from(slot.0) << 32 | u64::from(*at));
+            let order = sorted_by_slot(keys.map(|(slot, _)| slot).zip(1..).collect());
             for run in order.chunk_by(|one, next| one.0 == next.0) {
                 parts.push_list(run[0].0, Command::new(op, &[]), run.iter().map(|(_, at)| &args[*at as usize]));
             }
@@ -248,6 +247,24 @@ impl<'a> Request<'a> {
 
 /// The keys of a longer request are sorted by slot, if its reply allows.
 const UNSORTED_ARGS_MAX: usize = 1024;
+
+/// A stable radix sort. Comparisons would take a third of the time of planning, which is one turn.
+fn sorted_by_slot(mut items: Vec<(Slot, u32)>) -> Vec<(Slot, u32)> {
+    let mut sorted = items.clone();
+    for byte in 0..size_of::<Slot>() {
+        let digit = |slot: Slot| usize::from(slot.0.to_le_bytes()[byte]);
+        let mut starts = [0; 257];
+        items.iter().for_each(|(slot, _)| starts[digit(*slot) + 1] += 1);
+        (1..starts.len()).for_each(|at| starts[at] += starts[at - 1]);
+        for item in &items {
+            let start: &mut usize = &mut starts[digit(item.0)];
+            sorted[*start] = *item;
+            *start += 1;
+        }
+        core::mem::swap(&mut items, &mut sorted);
+    }
+    items
+}
 
 /// The plan of almost every command.
 fn commit(shape: Shape) -> Plan {

@@ -557,3 +557,11 @@ fn a_session_lease_is_refused_below_its_feature_version() {
     let refusal = PlanError::below_version(quorate_engine::feature::FeatureVersion::V5, false);
     assert_eq!(planned("LEASE.GRANT {k}:a me EX 1 SESSION").0.err(), Some(refusal.to_string()));
 }
+
+#[test]
+fn sorting_by_slot_keeps_the_order_within_a_slot() {
+    let items: Vec<_> = (0..20_000_u32).map(|at| (super::slot_of(&(at % 7_000).to_le_bytes()), at)).collect();
+    let mut expected = items.clone();
+    expected.sort_unstable();
+    assert_eq!(super::sorted_by_slot(items), expected);
+}
