@@ -1,6 +1,6 @@
 //! One measurement of one running system: warm up, run the plan, check, put it into a result line.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::clock::OsClock;
 use crate::load::{Arrival, Figures, Generator, Plan, Spacing};
@@ -102,6 +102,12 @@ pub(crate) fn warm_up(plan: &Plan) -> Plan {
         count_max: plan.count_max.div_ceil(10),
         duration_ns_max: plan.duration_ns_max.min(nanoseconds(WARM_UP)),
     }
+}
+
+/// Counts from 0 until the plan's count or time is reached, for a closed loop without a [`Generator`]. It yields at least 0.
+pub(crate) fn request_numbers(plan: Plan) -> impl Iterator<Item = u64> {
+    let end = Instant::now() + Duration::from_nanos(plan.duration_ns_max);
+    (0..plan.count_max).take_while(move |number| *number == 0 || Instant::now() < end)
 }
 
 pub(crate) fn seconds(text: &str) -> Result<Duration, String> {

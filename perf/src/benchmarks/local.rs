@@ -5,9 +5,10 @@
 #[path = "../../../net/examples/order_book/book.rs"]
 mod book;
 mod drivers;
+mod orders;
 
 use std::ffi::OsString;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 use quorate::cli::status::ask::Reply;
@@ -22,6 +23,7 @@ use crate::systems::floor;
 use crate::systems::nodes::{Link, Nodes, Options, VALUE};
 use crate::systems::system::{KEYS, Setup, Transport};
 use drivers::{Client, Member};
+use orders::Trader;
 
 /// What to measure.
 #[derive(Clone, Debug, clap::Args)]
@@ -31,6 +33,12 @@ pub(crate) struct Trial {
     /// Instead, compare a book of this many resting orders with one of 1,000, at 2,000 orders per second
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=200_000))]
     resting: Option<u32>,
+    /// Instead, measure the time from an order to its fill at a consumer, and pipelined orders per second, with the Tokio client
+    #[arg(long, conflicts_with_all = ["resting", "quorate"])]
+    orders: bool,
+    /// Also compare that rate with the order_book example or the quorate-perf of another build
+    #[arg(long, value_name = "PATH", requires = "orders")]
+    baseline: Option<PathBuf>,
 }
 
 /// The names of the rows for p50, p99 and p99.9.
@@ -50,8 +58,35 @@ impl Trial {
     pub(crate) fn run(&self, harness: &Path, report: &mut Report) -> Result<()> {
         self.comparison.run(report, |_| match self.resting {
             Some(resting) => self.compare_books(harness, resting),
+            None if self.orders => {
+                let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+                runtime.block_on(self.compare_orders(harness))
+            }
             None => self.run_round(harness),
         })
+    }
+
+    /// Each measurement has new nodes, so that it finds an empty stream.
+    async fn compare_orders(&self, harness: &Path) -> Result<Vec<Row>> {
+        const RATE: &str = "pipelined orders/s";
+        let plan = self.comparison.plan(Arrival::Window(1));
+        let mut rows = {
+            let (nodes, key) = start_book((harness, harness), 0)?;
+            let trader = Trader::connect(&nodes, &key).await?;
+            trader.compare_latencies(plan).await?
+        };
+        let (orders, sets) = {
+            let (nodes, key) = start_book((harness, harness), 0)?;
+            let trader = Trader::connect(&nodes, &key).await?;
+            (trader.measure_order_rate(plan).await?, trader.measure_set_rate(plan).await?)
+        };
+        rows.push((RATE, orders, "SET", sets));
+        if let Some(baseline) = self.baseline.as_deref() {
+            let (nodes, key) = start_book((harness, baseline), 0)?;
+            let trader = Trader::connect(&nodes, &key).await?;
+            rows.push((RATE, orders, "baseline", trader.measure_order_rate(plan).await?));
+        }
+        Ok(rows)
     }
 
     /// The loop is open, so that a stall counts for every order that falls due during it.
@@ -59,7 +94,7 @@ impl Trial {
     fn compare_books(&self, harness: &Path, resting: u32) -> Result<Vec<Row>> {
         const BASELINE: &str = "1,000 orders";
         let measure = |resting| {
-            let (nodes, key) = start_book(harness, resting)?;
+            let (nodes, key) = start_book((harness, harness), resting)?;
             self.measure_fills(&nodes, &key, Arrival::Rate { per_second: 2_000, spacing: Spacing::Even })
         };
         let (large, small) = (measure(resting)?, measure(1_000)?);
@@ -110,7 +145,7 @@ impl Trial {
             let book = Client::connect(nodes.native(1), drivers::orders(&key))?.when_active()?;
             rows.extend(self::rows(names, &measure(Box::new(book))?, "SET", &one_key(&nodes, &key)?));
         }
-        let (nodes, key) = start_book(harness, 0)?;
+        let (nodes, key) = start_book((harness, harness), 0)?;
         let fills = self.measure_fills(&nodes, &key, Arrival::Window(1))?;
         rows.extend(self::rows(figures!("order with a fill, TCP"), &fills, "SET", &one_key(&nodes, key.as_bytes())?));
         Ok(rows)
@@ -118,8 +153,9 @@ impl Trial {
 }
 
 /// Starts nodes with a book of `resting` orders that never trade. Node 1 leads its key, whose hash tag gives it a stream.
-fn start_book(harness: &Path, resting: u32) -> Result<(Nodes, String)> {
-    let nodes = Nodes::start_with((harness, harness), Options { link: Link::Tcp, ..Options::default() })?;
+/// `programs` are the harness and a daemon that has the book.
+fn start_book(programs: (&Path, &Path), resting: u32) -> Result<(Nodes, String)> {
+    let nodes = Nodes::start_with(programs, Options { link: Link::Tcp, ..Options::default() })?;
     let key = format!("{{{}}}", nodes.key_led_by(1)?);
     Client::connect(nodes.native(1), vec![drivers::call(key.as_bytes(), "CANCEL 0 0")])?.when_active()?;
     let mut asker = nodes.connect(1)?;

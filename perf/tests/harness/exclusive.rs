@@ -79,6 +79,17 @@ fn shared_memory_an_embedded_leader_and_the_order_book_are_compared() {
     assert_eq!(count_ratios(&mut books, "baseline", "1,000 orders"), 4);
 }
 
+#[test]
+fn orders_are_timed_until_their_fills_and_pipelined() {
+    let Some(_machine) = take_machine() else { return };
+    // More orders than one cycle has, so that both accounts buy.
+    let mut command = steady("--json local --orders --count 1100 --seconds 1 --rounds 1 --baseline");
+    let lines = json_lines(&run(command.arg(HARNESS)));
+    let measured = lines.iter().filter(|line| is_positive(&line["ratio"]["median"]));
+    let baselines: Vec<_> = measured.map(|line| &line["baseline"]).collect();
+    assert_eq!(baselines, ["SET", "the order's reply", "SET", "baseline"]);
+}
+
 /// A recovery can wait for the suspicion timeout.
 #[test]
 fn a_recovery_is_timed() {

@@ -40,13 +40,18 @@ pub(super) fn orders(key: &[u8]) -> Vec<Vec<u8>> {
 }
 
 /// Returns a cycle in which two accounts take turns to offer a lot, which the other buys one by one. Each purchase is one fill.
-pub(super) fn fills(key: &[u8]) -> Vec<Vec<u8>> {
+pub(super) fn fill_inputs() -> Vec<String> {
     let mut cycle = Vec::new();
     for (seller, buyer) in [(1, 2), (2, 1)] {
-        cycle.push(call(key, &format!("SELL {seller} 100 500")));
-        cycle.extend(std::iter::repeat_n(call(key, &format!("BUY {buyer} 100 1")), 500));
+        cycle.push(format!("SELL {seller} 100 500"));
+        cycle.extend(std::iter::repeat_n(format!("BUY {buyer} 100 1"), 500));
     }
     cycle
+}
+
+/// Returns the calls of [`fill_inputs`].
+pub(super) fn fills(key: &[u8]) -> Vec<Vec<u8>> {
+    fill_inputs().iter().map(|input| call(key, input)).collect()
 }
 
 pub(super) fn call(key: &[u8], input: &str) -> Vec<u8> {
