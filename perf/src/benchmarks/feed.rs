@@ -1,7 +1,9 @@
 //! What a delivery to a blocked reader costs all servers: `FEED.READ` beside Valkey's `XREAD`.
 //!
 //! One client writes, and writes again once every reader has received that and sent its next request. The processor time includes
-//! replication, polling and idle work.
+//! replication, polling and idle work. [`streams`] compares the stream commands of both.
+
+mod streams;
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
@@ -10,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use fastrand::Rng;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::clients::resp::encode;
 use crate::load::{Arrival, Plan};
@@ -30,6 +33,13 @@ pub(crate) struct Trial {
     /// Blocked readers
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     readers: u32,
+    /// Instead, compare the latency from XADD to one blocked XREAD
+    #[arg(long, conflicts_with = "readers")]
+    latency: bool,
+    /// Instead, compare the leader's processor time for waking this many consumer groups with one XADD
+    #[arg(long, value_name = "COUNT", conflicts_with_all = ["readers", "latency"])]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=5_000))]
+    groups: Option<u32>,
     #[command(flatten)]
     comparison: Comparison,
     #[command(flatten)]
@@ -47,12 +57,29 @@ struct Client(BufReader<TcpStream>);
 impl Trial {
     pub(crate) fn run(&self, harness: &Path, seed: u64, report: &mut Report) -> Result<()> {
         let valkey = self.valkey.find().context("valkey-server is not installed; pass --valkey")?;
+        // Each reader takes a socket.
+        let limit = getrlimit(Resource::Nofile);
+        setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit })
+            .context("cannot raise the limit on open files")?;
         let nodes = Nodes::start_with((harness, &self.comparison.daemon(harness)?), Options::default())?;
         let (servers, _folder, primary) = serve_replicated(&Program::new(valkey), harness, 2)?;
+        let (node, primary, plan) = (nodes.resp(1), primary.to_string(), self.comparison.plan(Arrival::Window(1)));
         self.comparison.run(report, |round| {
+            if self.latency {
+                let key = nodes.key_led_by(1)?;
+                let ours = streams::measure_latency(&node, &key, plan)?;
+                let theirs = streams::measure_latency(&primary, &key, plan)?;
+                return Ok(vec![("XADD to XREAD, p50 us", ours, "Valkey", theirs)]);
+            }
+            if let Some(count) = self.groups {
+                let key = nodes.key_led_by(1)?;
+                let ours = streams::measure_groups((&node, nodes.processes()), &key, count, plan)?;
+                let theirs = streams::measure_groups((&primary, &servers), &key, count, plan)?;
+                return Ok(vec![("processor us to wake all groups", ours, "Valkey", theirs)]);
+            }
             let seed = seed.wrapping_add(round.into());
-            let ours = self.measure(Source::Feed, (&nodes.resp(1), nodes.processes()), seed)?;
-            let theirs = self.measure(Source::Stream, (&primary.to_string(), &servers), seed)?;
+            let ours = self.measure(Source::Feed, (&node, nodes.processes()), seed)?;
+            let theirs = self.measure(Source::Stream, (&primary, &servers), seed)?;
             Ok(vec![("processor ns per delivery", ours, "Valkey XREAD", theirs)])
         })
     }

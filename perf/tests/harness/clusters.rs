@@ -130,3 +130,11 @@ fn feed_deliveries_are_compared_with_xread() {
     let arguments = format!("feed --readers 5 --count 50 --rounds 1 --valkey {}", server.display());
     assert_reports(&arguments, &["/ratio/median"]);
 }
+
+#[test]
+fn waking_a_reader_and_consumer_groups_is_compared() {
+    let Some(server) = needs::require("redis-server") else { return };
+    for flags in ["--latency --count 20", "--groups 5 --count 2"] {
+        assert_reports(&format!("feed {flags} --rounds 1 --valkey {}", server.display()), &["/ratio/median"]);
+    }
+}
