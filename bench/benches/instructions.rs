@@ -4,18 +4,25 @@
 //! ```text
 //! cargo bench -p quorate-bench --bench instructions              # needs valgrind
 //! cargo bench -p quorate-bench --bench instructions -- incr      # some workloads only
+//! cargo bench -p quorate-bench --bench instructions -- --leader  # without the followers
 //! callgrind_annotate target/tmp/callgrind.incr                   # by function
 //! ```
 //!
 //! Counted: all that the daemon does between receiving bytes and queuing its own, at the leader and both followers. The requests
-//! enter at the node that leads all groups. Not counted: socket I/O, the system's clocks, the control threads and the scrub.
+//! enter at the node that leads all groups, except in `fwd`. Not counted: socket I/O, the system's clocks, the control threads and the scrub.
 //! Instructions say nothing about cache misses, and a prefetch counts as a cost.
+
+#[path = "instructions/native.rs"]
+mod native;
 
 use std::io::{self, Write as _};
 use std::{env, fs, process};
 
 use quorate::node::simulation::{Simulation, Socket};
 use quorate::resp::{Encoder, Protocol};
+
+/// What runs the turns of each node, beginning with the leader.
+type Meter = [fn(&mut dyn FnMut()); 3];
 
 struct Workload {
     name: &'static str,
@@ -59,6 +66,9 @@ const PIPELINE: usize = 64;
 const STEPS_MAX: usize = 100;
 /// Names the workload in the process that valgrind runs.
 const CHILD: &str = "QUORATE_BENCH_WORKLOAD";
+/// The flag that leaves out the followers.
+const LEADER: &str = "--leader";
+const UNCOUNTED: Meter = [ignored_turn, ignored_turn, ignored_turn];
 
 fn mget(n: usize) -> Vec<String> {
     vec![(0..10).fold("MGET".into(), |line, i| format!("{line} key:{:012}", (10 * n + i) % REQUESTS))]
@@ -84,13 +94,13 @@ fn encode(workload: &Workload) -> Vec<Vec<u8>> {
 }
 
 /// Sends all requests of a workload, and runs the nodes until the followers have applied them.
-fn pass(simulation: &mut Simulation, sockets: &mut [Socket], workload: &Workload, measure: fn(&mut dyn FnMut())) {
+fn pass(simulation: &mut Simulation, sockets: &mut [Socket], workload: &Workload, meter: Meter) {
     let (connections, pipeline) = workload.shape();
     for pipelines in encode(workload).chunks(connections) {
         sockets.iter_mut().zip(pipelines).for_each(|(socket, bytes)| socket.send(bytes));
         let mut lines = 0;
         let is_answered = (0..STEPS_MAX).any(|_| {
-            simulation.step(measure);
+            simulation.step_each(meter);
             for bytes in sockets.iter_mut().filter_map(Socket::receive) {
                 let is_bad = |line: &[u8]| matches!(line, [b'-', ..] | [b'$' | b'*', b'-', ..]);
                 assert!(!bytes.split(|byte| *byte == b'\n').any(is_bad), "an error or nil: {}", bytes.escape_ascii());
@@ -100,7 +110,11 @@ fn pass(simulation: &mut Simulation, sockets: &mut [Socket], workload: &Workload
         });
         assert!(is_answered, "a request is stuck");
     }
-    (0..STEPS_MAX).for_each(|_| simulation.step(measure));
+    (0..STEPS_MAX).for_each(|_| simulation.step_each(meter));
+}
+
+fn ignored_turn(turn: &mut dyn FnMut()) {
+    turn();
 }
 
 /// Callgrind counts within the functions of this name.
@@ -118,6 +132,7 @@ fn count(name: &str) -> io::Result<usize> {
         .args(["--quiet", "--tool=callgrind", "--toggle-collect=*counted_turn*"])
         .arg(format!("--callgrind-out-file={profile}"))
         .arg(env::current_exe()?)
+        .args(env::args().filter(|argument| argument == LEADER))
         .env(CHILD, name)
         .status()
         .map_err(|error| io::Error::other(format!("cannot run valgrind: {error}")))?;
@@ -129,19 +144,29 @@ fn count(name: &str) -> io::Result<usize> {
 }
 
 fn main() -> io::Result<()> {
+    let mut meter: Meter = [counted_turn, counted_turn, counted_turn];
+    if env::args().any(|argument| argument == LEADER) {
+        meter[1..].copy_from_slice(&UNCOUNTED[1..]);
+    }
+    for (name, kind, connections, pipeline) in native::WORKLOADS {
+        if env::var(CHILD).is_ok_and(|child| child == name) {
+            native::run(kind, (connections, pipeline), meter);
+            return Ok(());
+        }
+    }
     if let Some(workload) = WORKLOADS.iter().find(|workload| env::var(CHILD).is_ok_and(|name| name == workload.name)) {
         let mut simulation = Simulation::for_benchmark();
         let mut sockets = [1; CONNECTIONS].map(|node| simulation.connect(node));
         // The first two passes create the keys and grow the buffers.
-        pass(&mut simulation, &mut sockets, &SET, |turn| turn());
-        pass(&mut simulation, &mut sockets, workload, |turn| turn());
-        pass(&mut simulation, &mut sockets, workload, counted_turn);
+        pass(&mut simulation, &mut sockets, &SET, UNCOUNTED);
+        pass(&mut simulation, &mut sockets, workload, UNCOUNTED);
+        pass(&mut simulation, &mut sockets, workload, meter);
         return Ok(());
     }
     let wanted: Vec<String> = env::args().skip(1).filter(|argument| !argument.starts_with('-')).collect();
-    for Workload { name, .. } in WORKLOADS {
+    for name in WORKLOADS.map(|it| it.name).into_iter().chain(native::WORKLOADS.map(|it| it.0)) {
         if wanted.is_empty() || wanted.iter().any(|it| it == name) {
-            writeln!(io::stdout(), "{name:<6}{:>8} instructions per request", count(name)? / REQUESTS)?;
+            writeln!(io::stdout(), "{name:<8}{:>8} instructions per request", count(name)? / REQUESTS)?;
         }
     }
     Ok(())

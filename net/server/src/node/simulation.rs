@@ -22,6 +22,7 @@ use quorate_engine::GroupState;
 use quorate_engine::config::Config as EngineConfig;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::CpuId;
+use quorate_engine::machine::custom::Machines;
 use quorate_engine::time::Instant;
 
 use super::Birth;
@@ -39,6 +40,7 @@ pub use crate::io::transport::memory::Socket;
 
 const NODES: [u8; 3] = [1, 2, 3];
 const RESP_PORT: u16 = 7400;
+const NATIVE_PORT: u16 = 7500;
 const PEER_PORT: u16 = 7600;
 /// Virtual time after which a wait fails.
 const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -50,6 +52,7 @@ pub struct Simulation {
     processes: [Option<Process>; 3],
     network: Network,
     options: Options,
+    machines: Machines,
     dir: PathBuf,
 }
 
@@ -68,14 +71,20 @@ struct Options {
 impl Simulation {
     /// Starts a cluster without delays and without the scrub, and runs it until node 1 leads all groups.
     pub fn for_benchmark() -> Self {
-        let mut simulation = Self::new(Options {
+        Self::for_benchmark_with(Machines::default())
+    }
+
+    /// As [`Simulation::for_benchmark`], with state machines. They may not be active yet.
+    pub fn for_benchmark_with(machines: Machines) -> Self {
+        let options = Options {
             seed: 0,
             step: Duration::from_micros(50),
             delay_max: Duration::ZERO,
             has_scrub: false,
             send_total_bytes_max: None,
             settings: |_| "balance.leaders = ['1']".to_owned(),
-        });
+        };
+        let mut simulation = Self::with_machines(options, machines);
         simulation.settle("node 1 leads", |nodes| nodes[0].groups.iter().all(|group| group.is_led_here));
         simulation
     }
@@ -85,30 +94,46 @@ impl Simulation {
         self.connect_to(node, RESP_PORT)
     }
 
+    /// Opens a connection to the native listener of node 1, 2 or 3.
+    pub fn connect_native(&mut self, node: u8) -> Socket {
+        self.connect_to(node, NATIVE_PORT)
+    }
+
     /// Advances the clock by one step, and runs each node that has work. `measure` must call its argument, which is a turn of a CPU.
     pub fn step(&mut self, measure: fn(&mut dyn FnMut())) {
+        self.step_each([measure; 3]);
+    }
+
+    /// As [`Simulation::step`], with a `measure` for each node.
+    pub fn step_each(&mut self, measures: [fn(&mut dyn FnMut()); 3]) {
         clock::simulate(Some(clock::now().saturating_add(self.options.step)));
-        for process in self.processes.iter_mut().flatten() {
+        for (process, measure) in self.processes.iter_mut().zip(measures) {
+            let Some(process) = process else { continue };
             process.turn_control(&mut self.network);
             process.turn_cpu(&mut self.network, measure);
             process.check();
         }
     }
 
+    #[cfg(test)]
     fn new(options: Options) -> Self {
+        Self::with_machines(options, Machines::default())
+    }
+
+    fn with_machines(options: Options, machines: Machines) -> Self {
         clock::simulate(Some(Instant(1_000_000_000)));
         // For the nonces of processes and the random commands of scripts.
         fastrand::seed(options.seed);
         let name = format!("quorate-simulation-{:x}", random_id().expect("the system has random numbers"));
         let (network, dir) = (Network::new(options.seed, options.delay_max), std::env::temp_dir().join(name));
-        let mut simulation = Self { processes: [None, None, None], network, options, dir };
+        let mut simulation = Self { processes: [None, None, None], network, options, machines, dir };
         NODES.into_iter().for_each(|node| simulation.start(node, Birth::Create));
         simulation
     }
 
     /// Starts a node with its core store and no data.
     fn start(&mut self, node: u8, birth: Birth) {
-        let [resp, native, peer] = [RESP_PORT, 7500, PEER_PORT].map(|port| address(node, port));
+        let [resp, native, peer] = [RESP_PORT, NATIVE_PORT, PEER_PORT].map(|port| address(node, port));
         let mut text = format!(
             "node.id = {node}\nnode.data_dir = '{}/{node}'\n\
              listen.resp = '{resp}'\nlisten.native = '{native}'\nlisten.peer = '{peer}'\n{}\n",
@@ -124,6 +149,7 @@ impl Simulation {
             let engine = EngineConfig { scrub_keys: 0, ..EngineConfig::clone(&facts.engine) }.build();
             facts.engine = engine.expect("the scrub is optional").with_node_defaults();
         }
+        let facts = facts.with_machines(self.machines.clone());
         let mut transport = transport_settings(&facts.settings);
         transport.send_total_bytes_max = self.options.send_total_bytes_max.unwrap_or(transport.send_total_bytes_max);
         *self.slot(node) = Some(Process::start(facts, birth, &transport, &mut self.network));

@@ -47,6 +47,7 @@ impl Process {
             (ListenerKind::Resp, Some(listen.resp)),
             (ListenerKind::Resp, facts.settings.standalone()),
             (ListenerKind::Peer, Some(listen.of_cpu(Door::Peer, CpuId(0)))),
+            (ListenerKind::Native, Some(listen.native)),
         ] {
             let Some(address) = address.map(Address::Tcp) else { continue };
             cpu.add_listener(cpu_transport.listen(network, address.clone()), kind, &address);
