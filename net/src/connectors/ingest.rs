@@ -1,7 +1,7 @@
 //! Writes the messages of an external feed to a cluster.
 //!
 //! ```text
-//!  a broker or standard input ── events ──▶ writer ── one write at a time per slot ──▶ cluster
+//!  a broker or standard input ── events ──▶ writer ── one request at a time per slot ─▶ cluster
 //!               ▲                              │
 //!               └────── acknowledgements ──────┘
 //! ```

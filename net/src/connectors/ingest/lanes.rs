@@ -1,6 +1,9 @@
-//! Sends commands one at a time per slot, and retries each until its outcome is known, if that is safe.
+//! Sends requests one at a time per slot, and retries each until its outcome is known, if that is safe.
 //!
-//! Deduplication keeps one number per slot, so a command must not overtake an earlier one of its slot.
+//! Deduplication keeps one number per slot, so a command must not overtake an earlier one of its slot. A request is one
+//! command, or one of the [`batches`] of a busy slot.
+
+mod batches;
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -16,6 +19,7 @@ use super::{RETRY_PAUSE, marks};
 use crate::client::polling::Client;
 use crate::client::wording::reword;
 use crate::client::{Outcome, Submission, SubmitError};
+use batches::Batches;
 
 pub(crate) struct Lanes<T> {
     client: Client,
@@ -24,6 +28,7 @@ pub(crate) struct Lanes<T> {
     is_full: bool,
     /// The first job of each slot is ready, in flight or paused.
     jobs: HashMap<Slot, VecDeque<Job<T>>>,
+    batches: Batches,
     ready: VecDeque<Slot>,
     in_flight: HashMap<u64, Slot>,
     /// Ordered by the time of the next attempt.
@@ -59,6 +64,12 @@ pub(crate) enum Verdict {
     Unknown(String),
 }
 
+impl Verdict {
+    fn unknown(cause: &str) -> Self {
+        Self::Unknown(format!("outcome unknown: {cause}; not retried, as it could be applied twice"))
+    }
+}
+
 /// A job that is being retried.
 pub(crate) struct Stall {
     pub(crate) since: Instant,
@@ -70,8 +81,8 @@ pub(crate) struct Stall {
 impl<T> Lanes<T> {
     pub(crate) fn new(mut client: Client, when_denied: WhenDenied) -> Self {
         client.report_sink_refusals();
-        let (jobs, ready, in_flight, paused, stalls) = Default::default();
-        Self { client, when_denied, is_full: false, jobs, ready, in_flight, paused, stalls }
+        let (jobs, batches, ready, in_flight, paused, stalls) = Default::default();
+        Self { client, when_denied, is_full: false, jobs, batches, ready, in_flight, paused, stalls }
     }
 
     pub(crate) fn push(&mut self, slot: Slot, job: Job<T>) {
@@ -89,14 +100,20 @@ impl<T> Lanes<T> {
             self.ready.push_back(slot);
         }
         while let Some(&slot) = self.ready.front() {
-            let job = &self.jobs[&slot][0];
-            let (bytes, level) =
-                job.unless.as_ref().map_or((&job.command, job.level), |(probe, _)| (probe, Level::Commit));
+            let jobs = &self.jobs[&slot];
+            let batch = self.batches.request(slot, jobs.iter().map_while(Job::plain_command), now);
+            let (bytes, level) = match (batch, &jobs[0].unless) {
+                (Some(batch), _) => (batch, Level::Commit),
+                (None, Some((probe, _))) => (probe.as_slice(), Level::Commit),
+                (None, None) => (jobs[0].command.as_slice(), jobs[0].level),
+            };
             let command = Command::decode(bytes).expect("it was encoded here");
-            match self.client.submit_with(&Submission { level, ..Submission::new(command) }) {
+            let submitted = self.client.submit_with(&Submission { level, ..Submission::new(command) });
+            match submitted {
                 Ok(ticket) => _ = self.in_flight.insert(ticket.0, slot),
                 Err(SubmitError::Full { .. }) => break,
-                Err(error) => results.push((slot, Ok(Verdict::Refused(error.to_string())))),
+                Err(_) if self.batches.try_split(slot) => results.push((slot, Ok(Vec::new()))),
+                Err(error) => results.push((slot, Ok(vec![Verdict::Refused(error.to_string())]))),
             }
             self.ready.pop_front();
         }
@@ -104,12 +121,18 @@ impl<T> Lanes<T> {
         self.client.poll(|completion| {
             let Some(slot) = self.in_flight.remove(&completion.ticket.0) else { return };
             self.is_full = false;
-            results.push((slot, self.jobs[&slot][0].judge(completion.outcome, self.when_denied, now)));
+            let result = match self.batches.judge(slot, completion.outcome) {
+                Some(result) => result.map_err(|why| Stall { since: now, why, is_lease: false }),
+                None => {
+                    self.jobs[&slot][0].judge(completion.outcome, self.when_denied, now).map(|verdict| vec![verdict])
+                }
+            };
+            results.push((slot, result));
         });
         let mut ended = Vec::new();
         for (slot, result) in results {
             match result {
-                Ok(verdict) => ended.extend(self.advance(slot, verdict)),
+                Ok(verdicts) => self.advance(slot, verdicts, &mut ended),
                 Err(stall) => {
                     let earlier = self.stalls.get(&slot).filter(|earlier| earlier.is_lease == stall.is_lease);
                     self.stalls.insert(slot, Stall { since: earlier.map_or(now, |earlier| earlier.since), ..stall });
@@ -143,27 +166,34 @@ impl<T> Lanes<T> {
         self.stalls.values()
     }
 
-    fn advance(&mut self, slot: Slot, verdict: Verdict) -> Option<(T, Verdict)> {
-        self.stalls.remove(&slot);
-        let jobs = self.jobs.get_mut(&slot)?;
-        let ended = match (jobs[0].unless.take(), verdict) {
-            (Some((_, instead)), Verdict::Duplicate) => {
-                jobs[0].command = instead;
-                None
+    /// Applies the verdicts on a slot's first jobs, and makes the next one ready.
+    fn advance(&mut self, slot: Slot, verdicts: Vec<Verdict>, ended: &mut Vec<(T, Verdict)>) {
+        let Some(jobs) = self.jobs.get_mut(&slot) else { return };
+        for verdict in verdicts {
+            self.stalls.remove(&slot);
+            match (jobs[0].unless.take(), verdict) {
+                (Some((_, instead)), Verdict::Duplicate) => jobs[0].command = instead,
+                (Some(_), Verdict::Refused(why)) if marks::is_fenced(why.as_bytes()) => {}
+                (_, verdict) => {
+                    self.batches.record_ended(slot);
+                    ended.extend(jobs.pop_front().map(|job| (job.owner, verdict)));
+                }
             }
-            (Some(_), Verdict::Refused(why)) if marks::is_fenced(why.as_bytes()) => None,
-            (_, verdict) => jobs.pop_front().map(|job| (job.owner, verdict)),
-        };
+        }
         if jobs.is_empty() {
             self.jobs.remove(&slot);
         } else {
             self.ready.push_back(slot);
         }
-        ended
     }
 }
 
 impl<T> Job<T> {
+    /// Returns the command, unless it needs a probe or a level that a batch does not have.
+    fn plain_command(&self) -> Option<&[u8]> {
+        (self.unless.is_none() && self.level == Level::Commit).then_some(self.command.as_slice())
+    }
+
     fn judge(&self, outcome: Outcome<'_>, when_denied: WhenDenied, since: Instant) -> Result<Verdict, Stall> {
         let retry = |why| Err(Stall { since, why, is_lease: false });
         let waits = when_denied == WhenDenied::Wait;
@@ -193,9 +223,7 @@ impl<T> Job<T> {
                 _ => retry(refused.text.to_owned()),
             },
             Outcome::Unknown(cause) if self.is_repeatable => retry(cause.to_string()),
-            Outcome::Unknown(cause) => {
-                Ok(Verdict::Unknown(format!("outcome unknown: {cause}; not retried, as it could be applied twice")))
-            }
+            Outcome::Unknown(cause) => Ok(Verdict::unknown(&cause.to_string())),
         }
     }
 

@@ -1,7 +1,7 @@
 //! `quorate replay --command`: sends the commands of each row, in file order within each slot.
 //!
-//! Unlike a `SET`, a command that lands behind a later one cannot be repaired, so each slot has one write in flight. A write whose
-//! outcome is unknown is sent again only if it is idempotent.
+//! Unlike a `SET`, a command that lands behind a later one cannot be repaired, so each slot has one request in flight: a write, or
+//! a batch with a request id. A single write whose outcome is unknown is sent again only if it is idempotent.
 //!
 //! # Bounds
 //! No row is read while a window of writes is queued.
