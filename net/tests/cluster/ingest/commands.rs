@@ -4,7 +4,7 @@ use super::get;
 use super::processes::Ingest;
 use crate::daemons::{Cluster, Shape, quorate, until};
 use crate::redis_tools::items;
-use crate::resp::Reply;
+use crate::resp::{Reply, Resp};
 
 /// Flips between `off` and `on` with each `flip`.
 const SWITCH: &str = "initial = 'off'\n[[rule]]\nfrom = 'off'\nevent = 'flip'\nto = 'on'\n\
@@ -148,4 +148,42 @@ fn replay_keeps_the_order_of_the_file() {
     let expected: String = (1..=100).map(|n| format!("{},", 3 * n)).collect();
     assert_eq!(cluster.connect(1).ask(&["GET", "list:0"]), Reply::bulk(expected));
     assert_eq!(get(&cluster, "n:last"), Some(300));
+}
+
+/// Returns the ids of the stream `ticks`, without their sequence part; `None` while it has no leader.
+fn ticks(resp: &mut Resp) -> Option<Vec<u64>> {
+    let Reply::Array(entries) = resp.ask(&["XRANGE", "ticks", "-", "+"]) else { return None };
+    entries.iter().map(|entry| items(entry)[0].text().strip_suffix("-0")?.parse().ok()).collect()
+}
+
+/// An `XADD` that is repeated or overtaken fails, because its id is too low.
+#[test]
+fn a_replay_into_one_stream_is_exact_although_the_leader_is_killed() {
+    const COUNT: u64 = 20_000;
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().suspicion("1 s"));
+    let file = cluster.folder().join("ticks.ndjson");
+    std::fs::write(&file, numbered(COUNT)).expect("a folder of our own");
+    let nodes = [1, 2, 3].map(|id| cluster.native(id)).join(",");
+    let mut resp = cluster.connect(2);
+    // A file keeps the queue full, so the write in flight at the kill is in a batch.
+    let flags = ["--command", "XADD ticks {n}-0 id {id}", "--connect", &nodes];
+    let replay = Ingest::spawn(quorate().arg("replay").arg(&file).args(flags));
+    until("some are written", || matches!(resp.ask(&["XLEN", "ticks"]), Reply::Int(100..)).then_some(()));
+    cluster.node_mut(1).kill();
+    replay.exits(0, &[]);
+    let ids = until("the new leader answers", || ticks(&mut resp));
+    assert!(ids.iter().copied().eq(1..=COUNT), "{} entries", ids.len());
+}
+
+#[test]
+fn a_refused_write_among_many_to_one_stream_is_reported_with_its_row() {
+    let cluster = Cluster::start(&Shape::one().partitions(1));
+    let file = cluster.folder().join("ticks.csv");
+    let rows: Vec<_> = (1..=200).map(|n| format!("{},x", if n == 50 { 7 } else { n })).collect();
+    std::fs::write(&file, format!("n,v\n{}\n", rows.join("\n"))).expect("a folder of our own");
+    let flags = ["--command", "XADD ticks {n}-0 v {v}", "--connect", &cluster.native(1)];
+    Ingest::spawn(quorate().arg("replay").arg(&file).args(flags))
+        .exits(1, &["200 (199 acknowledged)", "row 51: XADD ticks 7-0 v x: ERR"]);
+    assert_eq!(ticks(&mut cluster.connect(1)), Some((1..=200).filter(|n| *n != 50).collect()));
+    assert!(cluster.status(1).groups[0].commit < 100, "the writes share log entries");
 }
