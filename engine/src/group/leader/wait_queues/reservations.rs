@@ -3,6 +3,7 @@
 //! A client waits at its own CPU, and claims an element one round trip after the push. The blocking read of that CPU therefore
 //! *reserves* the key, until the same read comes without a time to wait. While the condition of a reservation holds, the
 //! [queue](crate::group::leader::evaluations) runs no request that may take from the key, other than the claims of woken waiters.
+//! Each consumer group is a topic of its own, and its commands look at no other group's reservations.
 //!
 //! Reservations decide only who goes first. They are not replicated: a new leader gets them with the repeated reads.
 //!
@@ -29,8 +30,8 @@ use super::shares::{Found, HOLDERS_MAX, Share, Waiters, share_of};
 const CHECKED_MAX: usize = 1024;
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 
-/// A key and the holder of its reservation. `None` sorts first.
-type Name = (Slot, Vec<u8>, Option<Holder>);
+/// A key, a topic and the holder of their reservation. `None` sorts first.
+type Name = (Slot, Vec<u8>, Vec<u8>, Option<Holder>);
 
 #[derive(Debug, Default, Hash)]
 pub(in crate::group) struct Reservations {
@@ -85,7 +86,7 @@ impl Reservations {
         self.wake_at.take_if(|at| *at <= now);
     }
 
-    /// Makes, renews or releases a reservation, as a read of its holder asks. Returns whether the key has waiters to share
+    /// Makes, renews or releases a reservation, as a read of its holder asks. Returns whether its topic has waiters to share
     /// its elements among.
     pub(in crate::group) fn record(
         &mut self,
@@ -99,7 +100,8 @@ impl Reservations {
             self.by_name.retain(|_, reservation| reservation.until > now);
             self.sweep_at = Some(now.saturating_add(SWEEP_EVERY));
         }
-        let (name, timeout) = ((slot, read.key.to_vec(), Some(holder)), Duration::from_nanos(read.patience_ns()));
+        let name = (slot, read.key.to_vec(), topic_of(read), Some(holder));
+        let timeout = Duration::from_nanos(read.patience_ns());
         self.by_name.remove(&name);
         if !timeout.is_zero() && self.by_name.len() < facts.settings.waiters_max {
             let (until, mut condition) = (facts.grace_end().saturating_add(timeout), Vec::new());
@@ -107,7 +109,7 @@ impl Reservations {
             self.by_name
                 .insert(name, Reservation { condition, until, overdue_at: None, waiters: Waiters::of(now, read) });
         }
-        self.waiters_of(facts, slot, read.key).is_some_and(|all| !all.is_empty())
+        self.waiters_of(facts, slot, read).is_some_and(|all| !all.is_empty())
     }
 
     /// Decides a holder's share of the elements that the state's `answer` to its read counts. With `None`, the read is
@@ -124,26 +126,35 @@ impl Reservations {
         if count == i64::MAX {
             return None;
         }
-        let found = Found { holder, topic: topic_of(read), count: usize::try_from(count).unwrap_or(usize::MAX) };
-        share_of(self.waiters_of(facts, slot_of(read.key), read.key)?, found, facts.settings, facts.now)
+        let found = Found { holder, count: usize::try_from(count).unwrap_or(usize::MAX) };
+        share_of(self.waiters_of(facts, slot_of(read.key), read)?, found, facts.settings, facts.now)
     }
 
-    /// Iterates over the reservations of a key, or of a whole slot.
-    fn of<'a>(&'a self, slot: Slot, key: Option<&'a [u8]>) -> impl Iterator<Item = &'a Name> {
-        let names = self.by_name.range((slot, key.unwrap_or_default().to_vec(), None)..).map(|(name, _)| name);
-        names.take_while(move |(own, name, _)| *own == slot && key.is_none_or(|key| key == name))
+    /// Iterates over the reservations of one topic of a key, of a key, or of a whole slot.
+    fn of<'a>(&'a self, slot: Slot, key: Option<&'a [u8]>, topic: Option<&'a [u8]>) -> impl Iterator<Item = &'a Name> {
+        let first = (slot, key.unwrap_or_default().to_vec(), topic.unwrap_or_default().to_vec(), None);
+        self.by_name.range(first..).map(|(name, _)| name).take_while(move |(own_slot, own_key, own_topic, _)| {
+            *own_slot == slot && key.is_none_or(|key| key == own_key) && topic.is_none_or(|topic| topic == own_topic)
+        })
     }
 
-    /// Returns the listed waiters of each reservation of a key that counts, or `None` if the key has too many reservations.
-    fn waiters_of(&mut self, facts: &NodeFacts<'_>, slot: Slot, key: &[u8]) -> Option<Vec<(Holder, &mut Waiters)>> {
-        let mut all = Vec::new();
-        for (position, (name, reservation)) in self.by_name.range_mut((slot, key.to_vec(), None)..).enumerate() {
-            if name.0 != slot || name.1 != key {
+    /// Returns the listed waiters of each reservation that counts and has the key and topic of `read`, or `None` if those have too
+    /// many reservations.
+    fn waiters_of(
+        &mut self,
+        facts: &NodeFacts<'_>,
+        slot: Slot,
+        read: &Command<'_>,
+    ) -> Option<Vec<(Holder, &mut Waiters)>> {
+        let (mut all, topic) = (Vec::new(), topic_of(read));
+        let first = (slot, read.key.to_vec(), topic.clone(), None);
+        for (position, (name, reservation)) in self.by_name.range_mut(first..).enumerate() {
+            if name.0 != slot || name.1 != read.key || name.2 != topic {
                 break;
             } else if position == HOLDERS_MAX {
                 return None;
             }
-            let holder = name.2.filter(|holder| facts.counts(*holder, reservation));
+            let holder = name.3.filter(|holder| facts.counts(*holder, reservation));
             all.extend(holder.zip(reservation.waiters.as_mut()));
         }
         Some(all)
@@ -153,8 +164,8 @@ impl Reservations {
     #[inline]
     pub(in crate::group) fn concern(&self, slot: Slot, request: &Command<'_>) -> bool {
         let mut is_found = false;
-        if !self.by_name.is_empty() && request.op.is_write() && self.of(slot, None).next().is_some() {
-            visit_taken(request, &mut |key| is_found = is_found || self.of(slot, key).next().is_some());
+        if !self.by_name.is_empty() && request.op.is_write() && self.of(slot, None, None).next().is_some() {
+            visit_taken(request, |key, topic| is_found = is_found || self.of(slot, key, topic).next().is_some());
         }
         is_found
     }
@@ -163,20 +174,21 @@ impl Reservations {
     /// caller evaluates the [`Self::condition`] of each, reports to [`Self::on_checked`], and then asks [`Self::is_delaying`].
     pub(in crate::group) fn begin_check(&mut self, slot: Slot, request: &Command<'_>) -> Vec<Name> {
         self.wake_at = None;
-        let mut keys = BTreeSet::new();
-        visit_taken(request, &mut |key| _ = keys.insert(key));
-        keys.into_iter().flat_map(|key| self.of(slot, key)).take(CHECKED_MAX).cloned().collect()
+        let mut taken = BTreeSet::new();
+        visit_taken(request, |key, topic| _ = taken.insert((key, topic.map(<[u8]>::to_vec))));
+        let names = taken.iter().flat_map(|(key, topic)| self.of(slot, *key, topic.as_deref()));
+        names.take(CHECKED_MAX).cloned().collect()
     }
 
     /// Returns the condition of a reservation that still counts.
     pub(in crate::group) fn condition(&self, facts: &NodeFacts<'_>, name: &Name) -> Option<Command<'_>> {
-        let (reservation, holder) = self.by_name.get(name).zip(name.2)?;
+        let (reservation, holder) = self.by_name.get(name).zip(name.3)?;
         facts.counts(holder, reservation).then(|| Command::decode(&reservation.condition).expect("encoded by `record`"))
     }
 
     /// Records whether the condition of a reservation is met.
     pub(in crate::group) fn on_checked(&mut self, facts: &NodeFacts<'_>, name: &Name, is_met: bool) {
-        let Some((reservation, holder)) = self.by_name.get_mut(name).zip(name.2) else { return };
+        let Some((reservation, holder)) = self.by_name.get_mut(name).zip(name.3) else { return };
         if !facts.counts(holder, reservation) {
             self.by_name.remove(name);
         } else if !is_met {
@@ -266,6 +278,29 @@ mod tests {
         for (holder, has_others) in [(LOCAL, true), (REMOTE, false)] {
             assert_eq!(all.record(&at(settings, 1), slot_of(b"k"), holder, &read(holder, &[]).command()), has_others);
             assert_eq!(concerns_pop(&all), has_others);
+        }
+    }
+
+    #[test]
+    fn a_command_of_a_consumer_group_checks_only_the_reservations_of_that_group() {
+        let (settings, slot, mut all) = (&settings(), slot_of(b"k"), Reservations::default());
+        let group_read = |group: &str| command("xreadgroup", &["group", group, "ann", "streams", "k", ">"]);
+        for queue in 0..200 {
+            let condition = conditions(&group_read(&format!("g{queue}")).command()).remove(0);
+            let (holder, listed) = (Holder { queue, ..LOCAL }, Listed { waited: Duration::ZERO, wanted: 1 });
+            let read = holder.reserve(&condition.command(), core::iter::once(listed)).unwrap();
+            let has_waiters = all.record(&at(settings, 0), slot, holder, &Command { time: 1, ..read.command() });
+            assert!(has_waiters, "other groups do not count toward HOLDERS_MAX");
+        }
+        for (request, checked_count) in [
+            (group_read("g1"), 1),
+            (group_read("other"), 0),
+            (command("xgroup|setid", &["k", "g1", "$"]), 1),
+            (command("xautoclaim", &["k", "g1", "ann", "0", "0"]), 1),
+            (command("xtrim", &["k", "maxlen", "0"]), 200),
+        ] {
+            assert_eq!(all.concern(slot, &request.command()), checked_count > 0);
+            assert_eq!(all.begin_check(slot, &request.command()).len(), checked_count);
         }
     }
 

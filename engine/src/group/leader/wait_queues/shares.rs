@@ -10,7 +10,7 @@
 //! `request_timeout` and two round trips. Otherwise the waiters of its node have no place in the order until it does.
 //!
 //! # Bounds
-//! If more than [`HOLDERS_MAX`] reservations name one key, all are woken.
+//! If more than [`HOLDERS_MAX`] reservations name one key and topic, all are woken.
 
 use core::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -18,7 +18,7 @@ use std::collections::BinaryHeap;
 use crate::base::ids::NodeId;
 use crate::base::time::{Instant, earlier, nanos};
 use crate::config::Settings;
-use crate::machine::collections::waiting::{Holder, Listed, topic_of};
+use crate::machine::collections::waiting::{Holder, Listed};
 use crate::machine::command::Command;
 
 pub(super) const HOLDERS_MAX: usize = 128;
@@ -26,7 +26,6 @@ pub(super) const HOLDERS_MAX: usize = 128;
 /// The waiters that one read has listed.
 #[derive(Debug, Hash)]
 pub(super) struct Waiters {
-    topic: Vec<u8>,
     /// When each began to wait, which may be before the clock's zero, and how many elements it takes. Oldest first.
     arrivals: Vec<(i64, u16)>,
     /// When their holder must have read again. Set once they have a share.
@@ -38,7 +37,7 @@ impl Waiters {
     pub(super) fn of(now: Instant, read: &Command<'_>) -> Option<Self> {
         let arrival = |it: Listed| (now.0.cast_signed().saturating_sub_unsigned(nanos(it.waited)), it.wanted);
         let arrivals: Vec<_> = Listed::all_of(read).map(arrival).collect();
-        (!arrivals.is_empty()).then(|| Self { topic: topic_of(read), arrivals, late_at: None })
+        (!arrivals.is_empty()).then_some(Self { arrivals, late_at: None })
     }
 }
 
@@ -54,7 +53,6 @@ pub(in crate::group) enum Share {
 /// The elements that a holder's read has found.
 pub(super) struct Found {
     pub(super) holder: Holder,
-    pub(super) topic: Vec<u8>,
     pub(super) count: usize,
 }
 
@@ -65,14 +63,13 @@ pub(super) fn share_of(
     settings: &Settings,
     now: Instant,
 ) -> Option<Share> {
-    let Found { holder, topic, count } = found;
-    holders.retain(|(_, waiters)| waiters.topic == topic);
+    let Found { holder, count } = found;
     let late_at = now.saturating_add(settings.request_timeout / 100 + 2 * settings.round_trip());
     let is_late = |waiters: &Waiters| waiters.late_at.is_some_and(|at| at <= now);
     let late: Vec<NodeId> = holders.iter().filter(|(_, waiters)| is_late(waiters)).map(|(it, _)| it.node).collect();
     holders.retain(|(it, _)| !late.contains(&it.node));
     let own = holders.iter().position(|(it, _)| *it == holder)?;
-    // Merges the lists only as far as the elements reach, as every parked read of the key does this at every change.
+    // Merges the lists only as far as the elements reach, as every parked read of the topic does this at every change.
     let arrival = |position: usize, waiters: &Waiters, index: usize| {
         waiters.arrivals.get(index).map(|&(since, wanted)| Reverse((since, position, index, wanted)))
     };

@@ -10,7 +10,7 @@ use super::moves::Pop;
 use super::spec::Spec;
 use super::streams::records::Stream;
 use super::streams::{FIRST_READ, StreamId};
-use super::{Outcome, Source, build, collection_of, following, spec_of};
+use super::{Outcome, Source, build, collection_of, following, is_delivery, spec_of};
 use crate::base::ids::{CpuId, NodeId};
 use crate::machine::answer::typed::{Token, Tokens};
 use crate::machine::answer::{Answer, AnswerSink};
@@ -216,14 +216,29 @@ fn topic_len(condition: &Command<'_>) -> usize {
     if matches!(Args::of(condition).peek(), Some(b"list" | b"zset")) { 1 } else { 2 }
 }
 
-/// Calls `visit` for each key from which a request may take what others wait for; `None` is any key of its slot.
-pub(crate) fn visit_taken<'a>(request: &Command<'a>, visit: &mut dyn FnMut(Option<&'a [u8]>)) {
+/// Returns the topic of a consumer group, if a command changes nothing of its streams but that group.
+fn group_topic(leaf: &Command<'_>) -> Option<Vec<u8>> {
+    let spec = spec_of(leaf)?;
+    let group = if spec.blocking == Some(Blocking::GroupRead) {
+        StreamRead::parse(leaf, spec.name).ok()?.group?[0]
+    } else if spec.name == "xack" || spec.name.starts_with("xgroup|") || is_delivery(leaf) {
+        Args::of(leaf).peek()?
+    } else {
+        return None;
+    };
+    Some([&b"group "[..], group].concat())
+}
+
+/// Calls `visit` for each key from which a request may take what others wait for, and the topic that it takes from. `None` is any
+/// key of its slot, or any topic.
+pub(crate) fn visit_taken<'a>(request: &Command<'a>, mut visit: impl FnMut(Option<&'a [u8]>, Option<&[u8]>)) {
     const TAKE_NOTHING: [&str; 8] = ["lpush", "rpush", "lpushx", "rpushx", "zadd", "zincrby", "xadd", "xack"];
     request.executed().for_each_leaf(&mut |leaf| {
         if !TAKE_NOTHING.contains(&leaf.descriptor().name) {
+            let topic = group_topic(leaf);
             leaf.changes(|change| match change {
-                Change::Key(key) => visit(Some(key)),
-                Change::Slot if evaluation::is_script(leaf) => visit(None),
+                Change::Key(key) => visit(Some(key), topic.as_deref()),
+                Change::Slot if evaluation::is_script(leaf) => visit(None, None),
                 Change::Slot | Change::Group => {}
             });
         }
