@@ -382,7 +382,7 @@ impl Leader {
         settings: &Settings,
         set: Option<Instant>,
     ) -> Option<Instant> {
-        if self.has_ready_reads {
+        if self.has_ready_reads || (self.wait_queues.has_rechecks() && !replica.state.is_mid_entry()) {
             return Some(Instant(0));
         }
         earliest([
@@ -474,6 +474,9 @@ impl Leading<'_> {
         }
         if self.leader.has_ready_reads || self.leader.waiting.has_reads() {
             self.serve_reads(shared, now);
+        }
+        if self.leader.wait_queues.has_rechecks() {
+            self.continue_waking(shared, now);
         }
         self.end_read_through_turn(shared, now);
         let awaits_confirmation = self.advance_quorums(shared, now);

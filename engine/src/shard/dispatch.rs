@@ -114,6 +114,9 @@ impl<O: Copy> Shard<O> {
                 eviction.record(host.now(), task.group, &task.command);
             }
             self.execute(host, Requester::Blocking(errand), &task);
+            if !self.scheduler().budget().spend(1) {
+                break;
+            }
         }
     }
 

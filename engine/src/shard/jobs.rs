@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use super::{Host, Intact, Shard};
-use crate::base::scheduler::Job;
+use crate::base::scheduler::{Backlog, Job};
 use crate::base::time::{Instant, earlier};
 
 /// How often parked requests are retried and late ones are timed out.
@@ -71,6 +71,9 @@ impl Row {
                     shard.pending.blocking.advance(host);
                     shard.submit_errands(host);
                 });
+                if shard.pending.blocking.has_due() {
+                    shard.try_run(Job::Blocking, Backlog::FULL, |shard| shard.submit_errands(host));
+                }
             }
             Self::Machines if is_due(self.wake_at(shard)) => shard.run_as(Job::Machines, |shard| {
                 shard.submit_chores(host);

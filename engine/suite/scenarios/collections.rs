@@ -1,6 +1,7 @@
 //! Collections, evaluated requests and claims. The daemon's tests compare the replies with those of Redis.
 
 mod bounds;
+mod groups;
 mod rules;
 mod shares;
 

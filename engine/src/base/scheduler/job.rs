@@ -33,7 +33,7 @@ jobs! {
     Apply = "apply",
     /// Taking or restoring a backup.
     Backup = "backup",
-    /// Retrying and timing out blocking commands.
+    /// Waking, retrying and timing out blocking commands.
     Blocking = "blocking",
     /// Following the logs for tracking clients and subscribers.
     Changes = "changes",

@@ -1,22 +1,23 @@
 //! Connects the [wait queues](super::wait_queues) to the log, the state and the table of waiters.
 
 use core::time::Duration;
-use std::collections::BTreeSet;
 
 use super::NewEntry;
 use super::applying::ANSWER_BYTES_PER_TURN;
 use super::wait_queues::{Awaited, Call, NodeFacts, Share, is_unblocked};
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::planted;
+use crate::base::scheduler::{Backlog, Job};
 use crate::base::time::Instant;
 use crate::group::output::{Ended, Refusal, Token};
 use crate::group::waiting::{Cause, Kind, Limit, Reply, Waiter, WaiterKey};
 use crate::group::{Leading, Level, Request, Shared, Submitted};
 use crate::machine::answer::AnswerSink;
 use crate::machine::collections::waiting::{Holder, topic_of};
-use crate::machine::command::{Command, changes_of};
+use crate::machine::command::Command;
 use crate::machine::growth::growth_max;
 use crate::machine::module::Notice;
+use crate::protocol::entry::EntryKind;
 use crate::storage::log::LogFull;
 
 impl Leading<'_> {
@@ -107,28 +108,46 @@ impl Leading<'_> {
         }
     }
 
-    /// Answers the reads that the applied entries from `first` on have unblocked by changing their keys.
+    /// Answers the reads that the applied entries from `first` on have unblocked by changing their keys, as far as the budget goes.
     #[inline]
     pub(super) fn wake_changed(&mut self, shared: &mut Shared, now: Instant, first: LogIndex) {
-        let queues = &*self.leader.wait_queues;
-        if !queues.has_reads() {
+        let Some(queues) = self.leader.wait_queues.existing_mut().filter(|queues| queues.has_reads()) else { return };
+        self.replica.visit_until(&shared.pool, first, self.replica.applied.index, |entry| {
+            if entry.kind() == EntryKind::Command
+                && let Ok(write) = Command::decode(entry.body())
+                && !(planted::is(planted::collections::EFFECTS_WAKE_NO_ONE) && write.is_internal())
+            {
+                queues.on_applied(entry.slot(), &write);
+            }
+        });
+        self.recheck(shared, now);
+    }
+
+    /// Goes on with the reads that [`Self::wake_changed`] has left: in the foreground, and then as a background job.
+    #[cold]
+    pub(super) fn continue_waking(&mut self, shared: &mut Shared, now: Instant) {
+        if self.replica.state.is_mid_entry() {
             return;
         }
-        let (replica, mut changed) = (&*self.replica, BTreeSet::new());
-        replica.visit_until(&shared.pool, first, replica.applied.index, |entry| {
-            let is_effects = Command::decode(entry.body()).is_ok_and(|command| command.is_internal());
-            if is_effects && planted::is(planted::collections::EFFECTS_WAKE_NO_ONE) {
-                return;
-            }
-            changes_of(entry, |change| changed.extend(queues.affected_by(entry.slot(), change)));
-        });
-        let is_ready = |topic: &&Awaited| {
-            let first = queues.first(topic).and_then(|key| self.leader.waiting.get(key));
-            first.is_some_and(|waiter| is_unblocked(&replica.state, &waiter.decoded()))
-        };
-        for awaited in changed.into_iter().filter(is_ready).cloned().collect::<Vec<_>>() {
-            if let Awaited::Topic(_, key, topic) = awaited {
+        self.recheck(shared, now);
+        if self.leader.wait_queues.has_rechecks()
+            && let Some(slice) = shared.scheduler.try_enter(Job::Blocking, Backlog::FULL)
+        {
+            self.recheck(shared, now);
+            shared.scheduler.leave(slice);
+        }
+    }
+
+    /// Checks the topics that changes may have unblocked, until the budget is spent.
+    fn recheck(&mut self, shared: &mut Shared, now: Instant) {
+        while let Some(awaited) = self.leader.wait_queues.take_recheck() {
+            let first = self.leader.wait_queues.first(&awaited).and_then(|key| self.leader.waiting.get(key));
+            let is_ready = first.is_some_and(|waiter| is_unblocked(&self.replica.state, &waiter.decoded()));
+            if is_ready && let Awaited::Topic(_, key, topic) = awaited {
                 self.wake(shared, now, &key, Some(&topic));
+            }
+            if !shared.scheduler.budget().spend(1) {
+                break;
             }
         }
     }

@@ -14,6 +14,7 @@
 //! # Bounds
 //! The [table of waiters](crate::group::waiting) limits the requests and times them out.
 
+mod rechecks;
 mod reservations;
 mod shares;
 
@@ -25,12 +26,14 @@ use crate::base::time::{Instant, earlier};
 use crate::group::output::Token;
 use crate::group::waiting::{RETRY_AFTER, Waiter, WaiterKey};
 use crate::machine::carried::Carried;
-use crate::machine::command::{Change, Command, Op};
+use crate::machine::collections::waiting::visit_changed;
+use crate::machine::command::{Command, Op};
 use crate::machine::leases::lease::{LeaseChange, LeaseNews, LeaseVerb};
 use crate::machine::state::State;
 use crate::storage::log::LogFull;
 use crate::util::id_map::IdMap;
 use crate::util::lazy_box::Empty;
+use rechecks::Rechecks;
 use reservations::Reservations;
 
 pub(super) use reservations::NodeFacts;
@@ -51,6 +54,7 @@ pub(in crate::group) struct WaitQueues {
     /// Set if a call has found the log full since the last alarm.
     full: Option<LogFull>,
     reservations: Reservations,
+    rechecks: Rechecks,
 }
 
 impl Empty for WaitQueues {
@@ -62,6 +66,7 @@ impl Empty for WaitQueues {
         retry_at: None,
         full: None,
         reservations: Reservations::EMPTY,
+        rechecks: Rechecks::EMPTY,
     };
 }
 
@@ -169,18 +174,19 @@ impl WaitQueues {
         woken
     }
 
-    /// Iterates over the topics that reads wait for, of the keys that a change in `slot` may affect.
-    pub(super) fn affected_by<'a>(&'a self, slot: Slot, change: Change<'_>) -> impl Iterator<Item = &'a Awaited> {
-        let (slot, key) = match change {
-            Change::Key(key) => (Some(slot), Some(key)),
-            Change::Slot => (Some(slot), None),
-            Change::Group => (None, None),
-        };
-        let first = Awaited::Topic(slot.unwrap_or(Slot(0)), key.unwrap_or_default().to_vec(), Vec::new());
-        self.queues.range(first..).map(|(awaited, _)| awaited).take_while(move |awaited| {
-            let Awaited::Topic(own, name, _) = awaited else { return false };
-            slot.is_none_or(|slot| slot == *own) && key.is_none_or(|key| key == name)
-        })
+    /// Records an applied write, so that the topics which it may affect are checked again.
+    pub(super) fn on_applied(&mut self, slot: Slot, write: &Command<'_>) {
+        visit_changed(write, |change, topic| self.rechecks.record(&self.queues, slot, change, topic));
+    }
+
+    /// Takes the next topic that an applied write may have unblocked.
+    pub(super) fn take_recheck(&mut self) -> Option<Awaited> {
+        self.rechecks.take(&self.queues)
+    }
+
+    #[inline]
+    pub(super) fn has_rechecks(&self) -> bool {
+        !self.rechecks.is_empty()
     }
 
     /// Returns the oldest waiter of a queue.
@@ -297,6 +303,8 @@ mod tests {
     use super::*;
     use crate::base::ids::EntryId;
     use crate::group::waiting::Kind;
+    use crate::machine::collections::find;
+    use crate::machine::command::Change;
 
     const NOW: Instant = Instant(100);
     const FULL: LogFull = LogFull { segments_needed: 1, segments_free: 0 };
@@ -411,9 +419,51 @@ mod tests {
 
     #[test]
     fn a_change_affects_the_topics_of_its_key_slot_or_group() {
-        let queues = with_reads();
+        let mut queues = with_reads();
         assert!(queues.has_reads() && !queued(1).has_reads());
         let changes = [Change::Key(b"{a}"), Change::Key(b"a"), Change::Slot, Change::Group];
-        assert_eq!(changes.map(|change| queues.affected_by(slot_of(b"a"), change).count()), [0, 2, 3, 4]);
+        let counts = changes.map(|change| {
+            queues.rechecks.record(&queues.queues, slot_of(b"a"), change, None);
+            recheck_count(&mut queues)
+        });
+        assert_eq!(counts, [0, 2, 3, 4]);
+    }
+
+    fn recheck_count(queues: &mut WaitQueues) -> usize {
+        core::iter::from_fn(|| queues.take_recheck()).count()
+    }
+
+    /// Reads of the consumer groups `g0` to `g99` of the stream `s`.
+    fn with_groups() -> WaitQueues {
+        let mut queues = WaitQueues::default();
+        (0..100).for_each(|number| queues.add(key(number), Awaited::topic(b"s", format!("group g{number}").into())));
+        queues
+    }
+
+    fn apply(queues: &mut WaitQueues, name: &str, args: &[&str]) {
+        let write = find(name).unwrap().encode(args.iter().map(|arg| arg.as_bytes()), 0);
+        queues.on_applied(slot_of(args[0].as_bytes()), &write.command());
+    }
+
+    #[test]
+    fn a_write_of_a_consumer_group_rechecks_only_that_group() {
+        let queues = &mut with_groups();
+        for (group, count) in [("g1", 1), ("other", 0)] {
+            for name in ["xack", "xclaim", "xgroup|setid"] {
+                apply(queues, name, &["s", group, "0"]);
+                assert_eq!(recheck_count(queues), count, "{name} of {group}");
+            }
+        }
+    }
+
+    #[test]
+    fn changes_share_a_recheck_that_has_not_begun_and_restart_none() {
+        let queues = &mut with_groups();
+        let add_twice = |queues: &mut WaitQueues| (0..2).for_each(|_| apply(queues, "xadd", &["s", "*", "f", "v"]));
+        add_twice(queues);
+        let first = queues.take_recheck();
+        add_twice(queues);
+        assert!(queues.take_recheck() > first);
+        assert_eq!((recheck_count(queues), queues.has_rechecks()), (98 + 100, false));
     }
 }

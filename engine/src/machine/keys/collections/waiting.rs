@@ -229,6 +229,14 @@ fn group_topic(leaf: &Command<'_>) -> Option<Vec<u8>> {
     Some([&b"group "[..], group].concat())
 }
 
+/// Calls `visit` for what a logged write may change, and for the topic whose condition that may meet; `None` is any topic.
+pub(crate) fn visit_changed<'a>(write: &Command<'a>, mut visit: impl FnMut(Change<'a>, Option<&[u8]>)) {
+    write.executed().for_each_leaf(&mut |leaf| {
+        let topic = group_topic(leaf);
+        leaf.changes(|change| visit(change, topic.as_deref()));
+    });
+}
+
 /// Calls `visit` for each key from which a request may take what others wait for, and the topic that it takes from. `None` is any
 /// key of its slot, or any topic.
 pub(crate) fn visit_taken<'a>(request: &Command<'a>, mut visit: impl FnMut(Option<&'a [u8]>, Option<&[u8]>)) {
