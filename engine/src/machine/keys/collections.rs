@@ -353,6 +353,11 @@ pub(in crate::machine) trait Steps {
         false
     }
 
+    /// Returns the Unix time that its writes get, if it has a clock.
+    fn unix_ms(&self) -> Option<i64> {
+        None
+    }
+
     /// Returns the time to live of a deadline in nanoseconds.
     fn remaining_ns(&self, deadline: crate::base::time::LogTime) -> i64;
 

@@ -3,10 +3,11 @@
 use quorate_engine::machine::command::Command;
 use quorate_engine::output::Token;
 use quorate_engine::scheduler::{Limits, Scheduler};
+use quorate_engine::testing::cluster::Cluster;
 use quorate_engine::testing::collections::{command, wait_for};
 
 use super::run;
-use crate::support::{A, config, warm};
+use crate::support::{A, G, config, warm};
 
 #[test]
 fn many_groups_are_woken_in_short_turns() {
@@ -32,4 +33,44 @@ fn many_groups_are_woken_in_short_turns() {
     assert_eq!(woken_count, GROUP_COUNT);
     assert!(reads.iter().all(|read| cluster.told(*read) == "1"));
     cluster.check();
+}
+
+const READ_BOTH: &str = "xreadgroup group g ann block 0 streams {s}quiet {s}busy > >";
+
+/// Starts a cluster in which the consumer of [`READ_BOTH`] has just been created.
+fn with_consumer() -> Cluster {
+    let mut cluster = warm(config());
+    for key in ["{s}quiet", "{s}busy"] {
+        assert_eq!(run(&mut cluster, &format!("xgroup|create {key} g 0 mkstream")), "OK");
+    }
+    assert_eq!(entry_count(&mut cluster, READ_BOTH), 1);
+    assert_eq!(run(&mut cluster, "xgroup|createconsumer {s}quiet g ann"), "0");
+    cluster
+}
+
+/// Returns how many entries a command logs.
+fn entry_count(cluster: &mut Cluster, line: &str) -> u64 {
+    let before = cluster.status(A, G).last;
+    run(cluster, line);
+    cluster.status(A, G).last.0 - before.0
+}
+
+#[test]
+fn a_quiet_stream_is_not_written() {
+    let cluster = &mut with_consumer();
+    let before = run(cluster, "xinfo|stream {s}quiet full");
+    assert_eq!(entry_count(cluster, READ_BOTH), 0);
+    run(cluster, "xadd {s}busy * price tick");
+    assert!(run(cluster, READ_BOTH).contains("tick"));
+    assert_eq!(run(cluster, "xinfo|stream {s}quiet full"), before);
+    run(cluster, "xgroup|destroy {s}quiet g");
+    assert!(run(cluster, READ_BOTH).starts_with("NOGROUP"));
+}
+
+#[test]
+fn a_consumer_of_quiet_streams_is_still_seen() {
+    let cluster = &mut with_consumer();
+    cluster.run_for(1_000);
+    assert_eq!([(); 2].map(|()| entry_count(cluster, READ_BOTH)), [1, 0]);
+    assert_eq!(entry_count(cluster, "xreadgroup group g ann streams {s}quiet >"), 1, "a plain poll is exact");
 }

@@ -738,6 +738,10 @@ impl Steps for Evaluation<'_> {
         room_bytes.min(self.scope.limits.answer_bytes).min(answer.room_bytes()) / 2
     }
 
+    fn unix_ms(&self) -> Option<i64> {
+        Some(self.scope.wall_clock_ns / 1_000_000)
+    }
+
     fn remaining_ns(&self, deadline: LogTime) -> i64 {
         i64::try_from(deadline.0.saturating_sub(self.moment.time.0)).unwrap_or(i64::MAX)
     }

@@ -77,6 +77,9 @@ const DELIVER: &str = "xdeliver";
 pub(super) const DELIVERIES: [&str; 3] = [DELIVER, "xclaim", "xautoclaim"];
 const DELIVERIES_MAX: usize = 10_000;
 const DELIVERY_BYTES_MAX: usize = 1 << 20;
+/// For how long a read that blocks or names several streams leaves the consumer's `seen_ms` alone in a stream without new entries.
+/// It cannot do so for ever, because applications delete consumers by their idle time.
+const SEEN_LAG_MS: i64 = 1000;
 const TOO_MANY_PENDING: &str = "ERR the stream and its pending entries have reached 128 MiB; acknowledge entries with \
     XACK, or trim the stream";
 const NEEDS_KEY: &str = "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the \
@@ -285,7 +288,8 @@ fn meaningless(id: &[u8]) -> Fault {
 fn read(steps: &mut dyn Steps, command: &Command<'_>, answer: &mut AnswerSink<'_>) -> Outcome {
     let query = StreamRead::parse(command, "xreadgroup")?;
     let [name, consumer] = query.group.ok_or("ERR Missing GROUP option for XREADGROUP")?;
-    let (mut sizes, mut first_sizes) = (Vec::new(), Vec::new());
+    let lagging_at = steps.unix_ms().filter(|_| query.timeout.is_some() || query.streams().nth(1).is_some());
+    let (mut sizes, mut wanted) = (Vec::new(), Vec::new());
     for (key, id) in query.streams() {
         let stream = Stream::of(collection_of(steps.keys(), key, KIND)?);
         let group = stream.group(name).ok_or_else(|| no_key_or_group(key, name, " in XREADGROUP with GROUP option"))?;
@@ -301,14 +305,20 @@ fn read(steps: &mut dyn Steps, command: &Command<'_>, answer: &mut AnswerSink<'_
         };
         let mut own =
             entries.take(query.count.min(DELIVERIES_MAX)).map(move |value| stream.reply_bytes(value)).peekable();
-        first_sizes.push(own.peek().map_or(0, |size| size + key.len() + OVERHEAD_BYTES));
-        sizes.push(own);
+        let is_recent = |now_ms: i64| {
+            let seen_ms = group.consumer(stream.records, consumer).map(|consumer| consumer.seen_ms);
+            seen_ms.is_some_and(|seen_ms| (0..SEEN_LAG_MS).contains(&now_ms.saturating_sub(seen_ms)))
+        };
+        if id != b">" || own.peek().is_some() || !lagging_at.is_some_and(is_recent) {
+            wanted.push((key, id, own.peek().map_or(0, |size| size + key.len() + OVERHEAD_BYTES)));
+            sizes.push(own);
+        }
     }
     // The entry holds the reply. Each count also bounds the memory that its step reserves.
     let bytes_max = 2 * steps.popped_bytes_max(answer);
     let counts = room::share(sizes, steps.reply_room_bytes().min(bytes_max) / 2);
     let (mut found, mut bytes, mut names_bytes) = (Vec::new(), 0, 0);
-    for (((key, id), count), first_bytes) in query.streams().zip(counts).zip(first_sizes) {
+    for ((key, id, first_bytes), count) in wanted.into_iter().zip(counts) {
         // The reply is too long already, which aborts the whole request.
         if bytes > answer.room_bytes() {
             break;
@@ -336,6 +346,12 @@ fn read(steps: &mut dyn Steps, command: &Command<'_>, answer: &mut AnswerSink<'_
             found.push((key, entries));
         }
     }
+    write_streams(&found, answer);
+    Ok(())
+}
+
+/// Answers the keys of streams, each with what [`deliver`] has answered.
+fn write_streams(found: &[(&[u8], Vec<u8>)], answer: &mut AnswerSink<'_>) {
     answer.typed(|answer| {
         if found.is_empty() {
             answer.token(Token::NullArray)
@@ -345,10 +361,9 @@ fn read(steps: &mut dyn Steps, command: &Command<'_>, answer: &mut AnswerSink<'_
         for (key, entries) in found {
             answer.token(Token::Name);
             answer.bulk(key);
-            answer.whole(&entries);
+            answer.whole(entries);
         }
     });
-    Ok(())
 }
 
 /// Answers the inside of a typed answer.

@@ -54,7 +54,7 @@ pub(super) struct StreamRead<'a> {
     pub(super) group: Option<[&'a [u8]; 2]>,
     pub(super) count: usize,
     pub(super) is_acknowledged: bool,
-    timeout: Option<Duration>,
+    pub(super) timeout: Option<Duration>,
     keys_and_ids: Vec<&'a [u8]>,
 }
 
