@@ -126,9 +126,6 @@ impl Leading<'_> {
     /// Goes on with the reads that [`Self::wake_changed`] has left: in the foreground, and then as a background job.
     #[cold]
     pub(super) fn continue_waking(&mut self, shared: &mut Shared, now: Instant) {
-        if self.replica.state.is_mid_entry() {
-            return;
-        }
         self.recheck(shared, now);
         if self.leader.wait_queues.has_rechecks()
             && let Some(slice) = shared.scheduler.try_enter(Job::Blocking, Backlog::FULL)
@@ -138,8 +135,11 @@ impl Leading<'_> {
         }
     }
 
-    /// Checks the topics that changes may have unblocked, until the budget is spent.
+    /// Checks the topics that changes may have unblocked, until the budget is spent. The end of a long entry resumes that.
     fn recheck(&mut self, shared: &mut Shared, now: Instant) {
+        if self.replica.state.is_mid_entry() {
+            return;
+        }
         while let Some(awaited) = self.leader.wait_queues.take_recheck() {
             let first = self.leader.wait_queues.first(&awaited).and_then(|key| self.leader.waiting.get(key));
             let is_ready = first.is_some_and(|waiter| is_unblocked(&self.replica.state, &waiter.decoded()));
