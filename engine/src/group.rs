@@ -46,6 +46,7 @@ use crate::group::replication::fanout::Fanout;
 use crate::group::replication::links::Links;
 use crate::group::replication::pace::Pace;
 use crate::group::waiting::{Cause, SharedWaiting, Timer};
+use crate::machine::classified::Classified;
 use crate::machine::custom::{ActiveVersions, Instances};
 use crate::machine::keys::kv::Garbage;
 use crate::protocol::message::{Envelope, Message};
@@ -317,6 +318,19 @@ impl Group {
                 Err(Refusal::NotLeader { group: self.id(), leader })
             }
         }
+    }
+
+    /// As [`Group::submit`], for a resendable write. `None` if it would be queued or refused; it has then had no effect.
+    #[inline(always)]
+    pub(crate) fn try_append(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        request: &Request<'_>,
+        write: &Classified<'_>,
+    ) -> Option<Submitted> {
+        self.refuse_if_stuck().ok()?;
+        self.leading()?.try_append(shared, now, request, write)
     }
 
     /// Appends a plain `SET` that is not encoded. `None` has no effect.

@@ -8,6 +8,7 @@ pub mod automaton;
 #[doc(hidden)]
 pub mod caller;
 pub mod carried;
+pub(crate) mod classified;
 pub mod command;
 pub(crate) mod confirmed_mark;
 pub mod custom;

@@ -3,11 +3,55 @@
 use super::{Engine, LOG_RETRY_AFTER};
 use crate::base::poison;
 use crate::base::time::Instant;
-use crate::group::output::{Bottleneck, Ended, Refusal};
+use crate::group::output::{Bottleneck, Ended, Outputs, Refusal};
 use crate::group::{Request, Submitted, Trigger};
+use crate::machine::classified::Classified;
 use crate::machine::command::Command;
 
 impl Engine {
+    /// Appends a [resendable](crate::machine::classified::RequestKind::is_resendable) write without a serial, or answers it. If
+    /// its group would queue or refuse it, returns `None`: the write has had no effect, and is for [`Engine::handle`].
+    #[inline(always)]
+    pub(crate) fn try_append(
+        &mut self,
+        now: Instant,
+        request: &Request<'_>,
+        write: &Classified<'_>,
+    ) -> Option<Outputs<'_>> {
+        self.shared.outputs.recycle();
+        self.shared.serials.clear(request.token);
+        if !self.append_in_group(now, request, write) {
+            return None;
+        }
+        Some(Outputs::new(&mut self.shared.outputs, &self.groups, &self.shared.pool))
+    }
+
+    /// Returns whether the group has taken the write. One that panics has.
+    #[inline(never)]
+    fn append_in_group(&mut self, now: Instant, request: &Request<'_>, write: &Classified<'_>) -> bool {
+        let Some(position) = self.position(request.group).filter(|at| !self.groups[*at].is_held_up()) else {
+            return false;
+        };
+        let is_taken = loop {
+            let submitted = self.guard_routine_for(Trigger::Request, position, |group, shared| {
+                poison::check("panic:request", || Command::key_in(request.command).unwrap_or_default());
+                group.try_append(shared, now, request, write)
+            });
+            match submitted {
+                Some(Some(Submitted::Taken | Submitted::Answered)) | None => break true,
+                Some(Some(Submitted::LogFull)) if self.release_oldest() => {}
+                Some(Some(Submitted::LogFull) | None) => break false,
+            }
+        };
+        if is_taken {
+            self.meter.record(position, || write.command.routing_key());
+        }
+        // Expiries or events may have been appended even ahead of a write that is declined.
+        self.mark_dirty(position);
+        self.review_offers_of(now, position);
+        is_taken
+    }
+
     #[inline(never)]
     pub(super) fn handle_request(&mut self, now: Instant, request: &Request<'_>) {
         let Some(position) = self.position(request.group) else {

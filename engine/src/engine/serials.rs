@@ -29,7 +29,7 @@ impl Engine {
         self.shared.serials.clear(token);
     }
 
-    /// Whether this CPU may keep a write in a queue, where it has no entry yet.
+    /// Whether any group of this CPU may keep a write in a queue, where it has no entry yet.
     #[inline]
     pub(crate) fn may_queue_writes(&self) -> bool {
         self.shared.evaluations.has_groups()
@@ -60,7 +60,7 @@ mod tests {
     use crate::testing::cluster::Cluster;
     use crate::testing::collections::{Counting, suspend_scripts};
 
-    /// Otherwise the shard would submit such a write without a serial, and could not resend it.
+    /// Otherwise the shard would answer reads at once, beside the script.
     #[test]
     fn a_write_may_be_queued_for_as_long_as_a_script_is_suspended() {
         let (mut cluster, leader) = (Cluster::start_with_core(3, 1, 3, 2, Config::default()), NodeId(1));

@@ -22,9 +22,6 @@ use core::num::NonZeroU128;
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::collections;
-use super::command::Command;
-use super::extension::transaction;
 use crate::base::ids::{EntryId, LogIndex};
 use crate::base::planted;
 use crate::base::time::{Instant, LogTime, nanos};
@@ -324,14 +321,6 @@ impl Receipt {
 fn packed(answer: &[u8]) -> Option<NonZeroU128> {
     let short = Some(answer).filter(|answer| answer.len() < size_of::<u128>())?;
     NonZeroU128::new(short.iter().fold(1, |packed, byte| packed << 8 | u128::from(*byte)))
-}
-
-/// Whether the entry of a write can be submitted again in its place. Such a write needs no serial at its leader's own CPU.
-#[inline]
-pub(crate) fn is_logged_as_sent(write: &Command<'_>) -> bool {
-    write.op.writes_keys()
-        || (collections::is_write(write) && !write.descriptor().is_evaluated)
-        || transaction::is_logged_read(write)
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ use crate::engine::{Engine, Input};
 use crate::group::output::{Refusal, Token};
 use crate::group::{Level, Request};
 use crate::machine::answer::AnswerSink;
+use crate::machine::classified::{Classified, RequestKind};
 use crate::machine::command::{Command, Op, resolve_absolute};
 use crate::machine::custom::Chore;
 use crate::machine::extension::quorum::QuorumCommand;
@@ -236,9 +237,7 @@ impl<O: Copy> Shard<O> {
     }
 
     fn route(&mut self, host: &mut impl Host<O>, requester: Requester<O>, task: &Task<'_>) {
-        if matches!(task.command.op, Op::Machine | Op::MachineInfo | Op::Held)
-            && self.try_leaderless(host, requester, task)
-        {
+        if (task.command.is_extension() || task.command.op == Op::Held) && self.try_leaderless(host, requester, task) {
             return;
         }
         let may_read_locally = self.rules.may_read_locally(task);
@@ -339,8 +338,15 @@ impl<O: Copy> Shard<O> {
         };
         let Some(token) = self.pending.begin(host, requester, Executor::Here, task) else { return };
         let is_absolute = task.command.is_absolute();
-        let is_ordinary = matches!(level, Level::Commit | Level::Accepted) && until.is_none() && !is_absolute;
-        let serial = self.serial_at_leader(token, task, is_ordinary);
+        let serial = if task.hops == 0 && self.pending.router.is_resending() {
+            let is_ordinary = matches!(level, Level::Commit | Level::Accepted) && until.is_none() && !is_absolute;
+            if is_ordinary && self.try_append_routed(host, &Request { level, ..task.request(token) }, task) {
+                return;
+            }
+            self.pending.router.track_local(token, task)
+        } else {
+            task.serial
+        };
         let serial = self.with_client(&*host, requester, task, serial);
         if serial.is_some()
             && let Err(refusal) = self.engine.admit_serial(token, task.group, serial)
@@ -354,7 +360,8 @@ impl<O: Copy> Shard<O> {
         }
         let mut request = Request { level, ..task.request(token) };
         // An inquiry that waits for the copies of a quorum write keeps its command until it is appended.
-        if serial.is_inquiry() && (serial.is_prompt_inquiry() || QuorumCommand::of(&task.command.executed()).is_none())
+        if serial.is_inquiry()
+            && (serial.is_prompt_inquiry() || Classified::of(&task.command).kind != RequestKind::Quorum)
         {
             self.scratch.clear();
             Command::new(Op::Tick, b"").encode_into(&mut self.scratch);
@@ -409,7 +416,7 @@ impl<O: Copy> Shard<O> {
             let query = polls::query(key);
             nodes.into_iter().for_each(|node| self.poll(host, number, node, &Task::new(task.group, task.slot, &query)));
         } else if Versions::takes(task.bytes) {
-            self.execute_versioned(host, requester, task);
+            self.execute_on_vectors(host, requester, task);
         } else if task.command.op == Op::Held {
             self.query_replica(host, requester, task);
         } else {
@@ -465,8 +472,8 @@ impl<O: Copy> Shard<O> {
         }
     }
 
-    /// Serves a request at this node's replica, or forwards it once to another.
-    fn execute_versioned(&mut self, host: &mut impl Host<O>, requester: Requester<O>, task: &Task<'_>) {
+    /// Serves a request on version vectors at this node's replica, or forwards it once to another.
+    fn execute_on_vectors(&mut self, host: &mut impl Host<O>, requester: Requester<O>, task: &Task<'_>) {
         let Some(token) = self.pending.begin(host, requester, Executor::Here, task) else { return };
         let submission = Submission::new(token, task.group, task.command, host.wall_clock_ns());
         let submitted = self.risk(Intact::Groups, |shard| {

@@ -8,6 +8,7 @@ use super::sink::Wanted;
 use super::{Code, Failed};
 use crate::base::planted;
 use crate::group::{Guard, Level};
+use crate::machine::classified::Classified;
 use crate::machine::collections;
 use crate::machine::command::{Change, Command, Op};
 use crate::machine::custom::may_add_events;
@@ -158,7 +159,7 @@ impl KeyRules {
     /// Refuses a write to a collection whose reply would promise that the database has it.
     fn check_stored(&self, command: &Command<'_>, level: Level) -> Result<(), &'static str> {
         let mut is_promised = level == Level::Sink && command.is_evaluated();
-        command.executed().for_each_leaf(&mut |leaf| {
+        Classified::of(command).inner().for_each_leaf(&mut |leaf| {
             is_promised |= collections::writes_collection(leaf)
                 && (level == Level::Sink || self.mode_of(leaf) > Ok(Some(SinkMode::Behind)));
         });
@@ -169,7 +170,7 @@ impl KeyRules {
         if task.effect() == Effect::None || task.level == Level::Restored {
             return Ok(None);
         }
-        let executed = task.command.executed();
+        let executed = *Classified::of(&task.command).inner();
         self.check_stored(&task.command, task.level)?;
         if is_eviction(&executed) {
             // It changes no row.

@@ -8,36 +8,42 @@ use super::router::{Effect, Floor, ReadQueue, Session, Task};
 use super::{Host, Position, Response, Shard, failures};
 use crate::base::ids::{GroupId, Slot};
 use crate::base::poison;
-use crate::engine::Input;
 use crate::group::Level;
+use crate::machine::classified::Classified;
 use crate::machine::command::{Command, HEAD_BYTES};
-use crate::machine::receipts::is_logged_as_sent;
 
 /// No further part of a request is read at once after this many bytes of answers. All parts are then read again.
 const JOINED_BYTES_MAX: usize = 512 << 10;
 
 impl<O: Copy> Shard<O> {
-    /// Passes a write that needs no serial to the local engine. Returns `false`, without effect, if it has to be routed.
+    /// Has the local engine append a write at once, without a serial. Returns `false`, without effect, if it has to be routed.
     pub(super) fn try_write_here(&mut self, host: &mut impl Host<O>, origin: O, task: &Task<'_>) -> bool {
         let (now, group) = (host.now(), task.group);
-        let is_plain = (task.hops, task.level, task.resent_in) == (0, Level::Commit, None)
-            && is_logged_as_sent(&task.command)
-            && self.engine.leads(group)
-            && !task.command.is_absolute()
+        if (task.hops, task.level, task.resent_in) != (0, Level::Commit, None)
+            || !task.command.op.is_write()
+            || !self.engine.leads(group)
+        {
+            return false;
+        }
+        let write = Classified::of(&task.command);
+        let is_plain = write.kind.is_resendable()
+            && !write.inner().is_absolute()
             && self.rules.keeps_levels()
             && self.pending.router.is_resending()
-            && !self.engine.may_queue_writes()
             && !self.table().is_split(group)
             && host.other_owner(group).is_none()
-            && self.engine.check_sound(group).is_ok()
             && !self.pending.is_chain_broken(&*host, Requester::Host(origin));
         if !is_plain {
             return false;
         }
         let Some(token) = self.pending.router.begin_plain(now, Requester::Host(origin), group) else { return false };
-        self.engine.record_ingress(group, host.is_stationary(origin));
-        self.engine.clear_serial(token);
-        self.pending.perform(self.engine.handle(now, Input::Request(task.request(token))), host);
+        let is_stationary = host.is_stationary(origin);
+        let Some(outputs) = self.engine.try_append(now, &task.request(token), &write) else {
+            self.pending.router.complete(token);
+            return false;
+        };
+        self.pending.perform(outputs, host);
+        self.engine.record_ingress(group, is_stationary);
         true
     }
 

@@ -6,10 +6,10 @@ use super::router::{Connection, Executor, Inquiry, Path, Task};
 use super::{Code, Failed, Host, Position, Response, Shard};
 use crate::base::feature::FeatureVersion;
 use crate::base::scheduler::{Backlog, Job};
-use crate::group::Level;
 use crate::group::output::Token;
-use crate::machine::extension::quorum::QuorumCommand;
-use crate::machine::receipts::{Verdict, is_logged_as_sent};
+use crate::group::{Level, Request};
+use crate::machine::classified::{Classified, RequestKind};
+use crate::machine::receipts::Verdict;
 use crate::protocol::serial::{SenderId, Serial};
 
 impl<O: Copy> Shard<O> {
@@ -28,18 +28,23 @@ impl<O: Copy> Shard<O> {
         }
     }
 
-    /// Returns the serial under which the local engine logs a request. `is_ordinary`: its reply waits for the commit at most, and
-    /// this host changes nothing in it.
+    /// Has the local engine append a routed write at once, without a serial. The reply to `request` must wait for the commit at
+    /// most. Returns `false`, without effect, if the write needs a serial.
     #[inline]
-    pub(super) fn serial_at_leader(&mut self, token: Token, task: &Task<'_>, is_ordinary: bool) -> Serial {
-        if task.hops > 0 || !self.pending.router.is_resending() {
-            return task.serial;
+    pub(super) fn try_append_routed(
+        &mut self,
+        host: &mut impl Host<O>,
+        request: &Request<'_>,
+        task: &Task<'_>,
+    ) -> bool {
+        let write = Classified::of(&task.command);
+        if !write.kind.is_resendable() || task.resent_in.is_some() {
+            return false;
         }
-        let is_plain = is_ordinary
-            && is_logged_as_sent(&task.command)
-            && task.resent_in.is_none()
-            && !self.engine.may_queue_writes();
-        self.pending.router.track_local(token, task, is_plain)
+        let Some(outputs) = self.engine.try_append(host.now(), request, &write) else { return false };
+        self.pending.router.track_appended(request.token);
+        self.pending.perform(outputs, host);
+        true
     }
 
     /// Adds the connection to the serial of a write, so that its leader knows which writes may pass each other.
@@ -90,7 +95,7 @@ impl<O: Copy> Shard<O> {
         true
     }
 
-    /// Resends this CPU's plain writes whose entries another leader has replaced.
+    /// Resends this CPU's writes without a serial whose entries another leader has replaced.
     #[cold]
     pub(super) fn resend_superseded(&mut self, host: &mut impl Host<O>) {
         for write in self.engine.take_superseded() {
@@ -120,7 +125,7 @@ impl<O: Copy> Pending<O> {
     pub(super) fn record_verdict(&mut self, host: &mut impl Host<O>, write: Token, response: &Response<'_>) {
         let Some(task) = self.router.forwarded(write) else { return };
         let is_accepted = task.level == Level::Accepted && task.command.patience_ns() == 0;
-        let is_quorum_write = QuorumCommand::of(&task.command.executed()).is_some();
+        let is_quorum_write = Classified::of(&task.command).kind == RequestKind::Quorum;
         let (at, answer) = match *response {
             Response::Done(at, answer) => (at, answer),
             // The database has refused a row.

@@ -41,6 +41,7 @@ use crate::group::output::{Ended, Refusal, Token};
 use crate::group::waiting::{Kind, OVERLOADED, Waiter, WaiterKey, remove_first};
 use crate::group::{Leading, Level, Request, Shared, Submitted};
 use crate::machine::answer::Answer;
+use crate::machine::classified::Classified;
 use crate::machine::collections::stated_len;
 use crate::machine::collections::waiting::{Attempt, Hints, Holder, is_give_back};
 use crate::machine::command::{Command, Op, items};
@@ -156,6 +157,14 @@ impl core::hash::Hash for Queued {
     }
 }
 
+/// What a queued request needs beside its turn.
+#[derive(Clone, Copy)]
+pub(super) struct Needs {
+    evaluation: bool,
+    /// The rows of read-through keys.
+    keys: bool,
+}
+
 /// What became of the first request.
 pub(super) enum Step {
     Done,
@@ -250,26 +259,28 @@ impl Evaluations {
 }
 
 impl Leading<'_> {
-    /// Queues a request if it is evaluated or may take from a reserved key, or must follow such a one (I1). Returns whether it did.
+    /// Returns what a request needs if it is evaluated or may take from a reserved key, or must follow such a one (I1).
     #[inline]
-    pub(super) fn try_queue(
+    pub(super) fn must_queue(
         &mut self,
         shared: &mut Shared,
         now: Instant,
         request: &Request<'_>,
-        command: &Command<'_>,
+        classified: &Classified<'_>,
         scan: &mut WatchScan,
-    ) -> Result<bool, Refusal> {
+    ) -> Option<Needs> {
+        let command = classified.command;
         if is_versioned_write(command) && !planted::is(planted::versions::OPERATION_QUEUED) {
-            return Ok(false);
+            return None;
         } else if let Some(holder) = Holder::of(command) {
             self.record_reservation(shared, now, (request.slot, holder), command);
-            return Ok(false);
+            return None;
         }
         let needs_draft =
             || self.replica.state.cost_of(command) > COSTLY || self.check_plain_fit(shared, command).is_err();
-        let is_evaluated = command.executed().is_extension()
-            && (command.is_evaluated() || (request.level != Level::Decided && needs_draft()));
+        let is_extension = classified.inner().is_extension();
+        let is_evaluated =
+            is_extension && (command.is_evaluated() || (request.level != Level::Decided && needs_draft()));
         let is_held_back = self.is_held_back(shared, now, request, command);
         let needs_keys =
             (is_evaluated || loads_first(shared.feature_version, command)) && shared.read_through.concerns(command);
@@ -277,12 +288,22 @@ impl Leading<'_> {
             || needs_keys
             || is_held_back
             || self.await_events(shared, now, (request.slot, request.after), command).is_some()
-            || self.depends_on_entry(shared, now, request.slot, command, scan);
-        if !waits && !self.leader.wait_queues.reservations().concern(request.slot, command) {
-            return Ok(false);
-        }
+            || (is_extension && self.depends_on_entry(shared, now, request.slot, classified, scan))
+            || self.leader.wait_queues.reservations().concern(request.slot, command);
+        waits.then_some(Needs { evaluation: is_evaluated, keys: needs_keys })
+    }
+
+    /// Queues a request that [must wait](Leading::must_queue).
+    pub(super) fn enqueue(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        (request, command): (&Request<'_>, &Command<'_>),
+        needs: Needs,
+        scan: WatchScan,
+    ) -> Result<(), Refusal> {
         self.check_quorum(shared)?;
-        let concerned = needs_keys.then_some(command);
+        let concerned = needs.keys.then_some(command);
         let (evaluations, Request { token, slot, level, after, .. }) = (&*self.leader.evaluations, *request);
         shared.waiting.check(evaluations.limit())?;
         let large_bytes = if evaluations.queue.is_empty() { 0 } else { evaluations.large_bytes };
@@ -304,13 +325,13 @@ impl Leading<'_> {
             after,
             since: now,
             last_before,
-            is_evaluated,
+            is_evaluated: needs.evaluation,
             is_read,
             is_woken,
             growth: 0,
             slicing,
             kept: None,
-            scan: *scan,
+            scan,
         };
         self.leader.evaluations.push(queued, command_len);
         let added = if command_len > shared.settings.regular_bytes_max() { command_len } else { 0 };
@@ -318,7 +339,7 @@ impl Leading<'_> {
         if let Some(command) = concerned {
             self.request_keys(shared, now, command);
         }
-        Ok(true)
+        Ok(())
     }
 
     /// Whether a request must wait, whatever it needs itself: behind queued ones (I1), or for memory.
@@ -339,21 +360,20 @@ impl Leading<'_> {
         follows || self.missing_room(shared, command, request.level).is_some()
     }
 
-    /// Whether [`Leading::await_entry`] would have a new request wait.
+    /// Whether [`Leading::await_entry`] would have a new extension command wait.
     #[inline]
     fn depends_on_entry(
         &self,
         shared: &Shared,
         now: Instant,
         slot: Slot,
-        command: &Command<'_>,
+        request: &Classified<'_>,
         scan: &mut WatchScan,
     ) -> bool {
-        command.executed().is_extension()
-            && (self.replica.awaited_by_watches(&shared.pool, slot, command, scan).is_some()
-                || self.awaited_clock(command).is_some()
-                || self.awaited_by_resume(shared, slot, command).is_some()
-                || self.timer_backlog(now, slot, command).is_some())
+        self.replica.awaited_by_watches(&shared.pool, slot, request.command, scan).is_some()
+            || self.awaited_clock(request.inner()).is_some()
+            || self.awaited_by_resume(shared, slot, request.command).is_some()
+            || self.timer_backlog(now, slot, request.inner()).is_some()
     }
 
     /// Has the first request wait for the writes in flight to the keys that it watches, or for the due timers of its instance.
@@ -361,17 +381,17 @@ impl Leading<'_> {
         &mut self,
         shared: &mut Shared,
         now: Instant,
-        waiter: &Waiter,
+        request: &Classified<'_>,
         queued: &mut Queued,
     ) -> Result<Option<Step>, Refusal> {
-        let command = waiter.decoded();
-        if let Some(step) = self.await_events(shared, now, (queued.slot, queued.after), &command) {
+        let (command, inner) = (request.command, request.inner());
+        if let Some(step) = self.await_events(shared, now, (queued.slot, queued.after), command) {
             // A timer can add events before the upgrade is finalized, so that wait must not hold up other requests.
             let is_in_the_way = matches!(step, Step::Wait(None)) && self.leader.evaluations.len() > 0;
             return if is_in_the_way { Err(OVERLOADED) } else { Ok(Some(step)) };
         }
         let waited = now.since(queued.since);
-        match self.replica.awaited_by_watches(&shared.pool, queued.slot, &command, &mut queued.scan) {
+        match self.replica.awaited_by_watches(&shared.pool, queued.slot, command, &mut queued.scan) {
             Some(Awaited::Entry(index)) => Ok(Some(Step::Wait(Some(index)))),
             Some(Awaited::Database) => {
                 self.leader.evaluations.is_database_stalled |= waited > DATABASE_WAIT_MAX;
@@ -384,18 +404,18 @@ impl Leading<'_> {
             None => {
                 // A slow group logs one step after another. A later step matters only if, without it, the wall time of
                 // the applied state is before the request's arrival.
-                if let Some(last) = self.awaited_clock(&command) {
+                if let Some(last) = self.awaited_clock(inner) {
                     let is_behind = Duration::from_nanos(self.unapplied_downtime_ns()) > waited;
                     let awaited = if is_behind { last } else { queued.last_before };
                     if awaited > self.replica.applied.index {
                         return Ok(Some(Step::Wait(Some(awaited))));
                     }
                 }
-                if let Some(index) = self.awaited_by_resume(shared, queued.slot, &command) {
+                if let Some(index) = self.awaited_by_resume(shared, queued.slot, command) {
                     return Ok(Some(Step::Wait(Some(index))));
                 }
-                let at = self.call_time(now, queued.since, queued.slot, &command);
-                let backlog = self.timer_backlog(at, queued.slot, &command);
+                let at = self.call_time(now, queued.since, queued.slot, inner);
+                let backlog = self.timer_backlog(at, queued.slot, inner);
                 let fired = backlog.map(|backlog| self.fire_timers(shared, at, queued.slot, backlog));
                 Ok(fired.map(|fired| fired.map_or(Step::LogFull, |index| Step::Wait(Some(index)))))
             }
@@ -473,23 +493,24 @@ impl Leading<'_> {
         let (&Waiter { token, level, .. }, &Queued { slot, after, since, .. }) = (waiter, &*queued);
         let resumed = self.resume(&mut queued.slicing, slot, batch);
         let is_fresh = resumed.is_none() && batch.evaluated.is_none();
-        if is_fresh && let Some(step) = self.await_entry(shared, now, waiter, queued)? {
+        let command = waiter.decoded();
+        let classified = &Classified::of(&command);
+        if is_fresh && let Some(step) = self.await_entry(shared, now, classified, queued)? {
             return Ok(step);
         }
         let request = Request { token, group: self.config.group, slot, command: &waiter.command, level, after };
-        let command = waiter.decoded();
         let may_overtake = !queued.is_woken
             && !self.leader.evaluations.is_woken_next()
             && !self.leader.is_closing
             && self.leader.wait_queues.reservations().concern(slot, &command);
         // A read needs the lease of the present.
-        let at = if command.op.is_write() { self.call_time(now, since, slot, &command) } else { now };
+        let at = if command.op.is_write() { self.call_time(now, since, slot, classified.inner()) } else { now };
         if is_fresh
             && let Some(step) = self.await_keys(shared, now, (&request, &command), (since, queued.is_evaluated))?
         {
             return Ok(step);
         } else if !queued.is_evaluated && !may_overtake {
-            return self.submit_now(shared, at, &request, command, &mut queued.scan).map(Step::from);
+            return self.submit_now(shared, at, &request, classified, &mut queued.scan).map(Step::from);
         } else if let Some(evaluated) = batch.evaluated.take() {
             return self.append_effects(shared, queued.slicing.began(), (&request, &command), evaluated, batch);
         } else if resumed.is_some() {
@@ -504,7 +525,7 @@ impl Leading<'_> {
             || (transaction::within(&command).is_some()
                 && self.replica.check_watches(&shared.pool, slot, &command, &mut queued.scan) == Verdict::Abort)
         {
-            return self.submit_now(shared, at, &request, command, &mut queued.scan).map(Step::from);
+            return self.submit_now(shared, at, &request, classified, &mut queued.scan).map(Step::from);
         }
         let partial = queued.slicing.begin_slice(now, resumed, &mut shared.evaluations.buffers);
         let (draft, began) = (batch.drafts.open(slot), queued.slicing.began());

@@ -5,6 +5,8 @@
 //! [queue](super::evaluations) for entries that fire them, at most two for each commit. Logged time stands still meanwhile, so
 //! the backlog ends even if timers set themselves again. The call's own entry fires the rest, including those that the entries
 //! in flight will set.
+//!
+//! An argument named `inner` is a command without its envelope.
 
 use core::ops::Range;
 
@@ -21,33 +23,26 @@ use crate::storage::log::LogFull;
 impl Leading<'_> {
     /// Returns the entry that a call or query must wait for because a step of the key clock is not applied yet, such as
     /// the downtime in a new leader's VIEW. Until then the state cannot tell which absolute timers are due.
-    pub(super) fn awaited_clock(&self, command: &Command<'_>) -> Option<LogIndex> {
+    pub(super) fn awaited_clock(&self, inner: &Command<'_>) -> Option<LogIndex> {
         let (state, last) = (&self.replica.state, self.replica.log.last());
         if self.key_clock() == state.key_clock() || last <= self.replica.applied.index {
             return None;
         }
-        Call::arguments_of(&command.executed())?;
+        Call::arguments_of(inner)?;
         // A call fires the timers that unapplied entries set, but a query cannot.
-        (!command.op.is_write() || state.module::<Instances>().has_wall_timers()).then_some(last)
+        (!inner.op.is_write() || state.module::<Instances>().has_wall_timers()).then_some(last)
     }
 
     /// Returns the backlog of the instance that a command calls or queries, if it has one.
-    pub(super) fn timer_backlog<'a>(
-        &self,
-        now: Instant,
-        slot: Slot,
-        command: &Command<'a>,
-    ) -> Option<TimerBacklog<'a>> {
-        let command = command.executed();
-        Call::arguments_of(&command)?;
-        self.replica.state.module::<Instances>().timer_backlog(slot, command.key, self.leader.log_time(now))
+    pub(super) fn timer_backlog<'a>(&self, now: Instant, slot: Slot, inner: &Command<'a>) -> Option<TimerBacklog<'a>> {
+        Call::arguments_of(inner)?;
+        self.replica.state.module::<Instances>().timer_backlog(slot, inner.key, self.leader.log_time(now))
     }
 
     /// Returns the time of the entries for a request that arrived at `since`. Behind a backlog that is the time of the last
     /// entry, unless the request came later.
-    pub(super) fn call_time(&self, now: Instant, since: Instant, slot: Slot, command: &Command<'_>) -> Instant {
-        let stamped_at =
-            self.timer_backlog(now, slot, command).and_then(|_| self.leader.instant_of(self.leader.stamped));
+    pub(super) fn call_time(&self, now: Instant, since: Instant, slot: Slot, inner: &Command<'_>) -> Instant {
+        let stamped_at = self.timer_backlog(now, slot, inner).and_then(|_| self.leader.instant_of(self.leader.stamped));
         stamped_at.filter(|at| (since..now).contains(at)).unwrap_or(now)
     }
 
@@ -86,8 +81,9 @@ impl Leading<'_> {
         Ok(submitted)
     }
 
-    /// Appends a write with the active version at `version_at` of its encoding.
-    pub(super) fn submit_versioned(
+    /// Appends a call or upgrade with the active version at `version_at` of its encoding. That replaces the version and the marks
+    /// of a call that is resent from the log of an earlier leader.
+    pub(super) fn submit_call(
         &mut self,
         shared: &mut Shared,
         now: Instant,

@@ -17,6 +17,7 @@ use crate::group::output::{Ended, Refusal, Token};
 use crate::group::waiting::{Cause, Kind, Limit, Reply, Waiter, WaiterKey, WaitingList};
 use crate::group::{Leading, Level, Request, Shared};
 use crate::machine::answer::AnswerSink;
+use crate::machine::classified::Classified;
 use crate::machine::command::Command;
 use crate::storage::log::LogFull;
 use crate::storage::replica::WatchScan;
@@ -299,10 +300,12 @@ impl Leading<'_> {
         let (&Waiter { token, level, .. }, watch) = (waiter, waiter.decoded());
         let (group, slot) = (self.config.group, slot_of(watch.routing_key()));
         let request = Request { token, group, slot, command: &waiter.command, level, after: LogIndex(0) };
-        self.try_queue(shared, now, &request, &watch, &mut WatchScan::default()).unwrap_or_else(|refusal| {
+        let scan = &mut WatchScan::default();
+        let Some(needs) = self.must_queue(shared, now, &request, &Classified::of(&watch), scan) else { return false };
+        if let Err(refusal) = self.enqueue(shared, now, (&request, &watch), needs, *scan) {
             shared.outputs.reply(token, Ended::Refused(refusal));
-            true
-        })
+        }
+        true
     }
 
     /// Answers a request that has had no effect. A [`Refusal`] could not carry the database's message.

@@ -14,15 +14,16 @@ use crate::base::time::{Instant, LogTime};
 use crate::group::output::{Ended, Refusal, Token};
 use crate::group::replication::founding::Verdict;
 use crate::group::replication::progress::Peer;
-use crate::group::waiting::{AckPlace, Cause, Kind, Limit, Reply, Waiter, WaitingRead};
+use crate::group::waiting::{AckPlace, Cause, Kind, Limit, OVERLOADED, Reply, Waiter, WaitingRead};
 use crate::machine::answer::AnswerSink;
 use crate::machine::application::lane;
+use crate::machine::classified::{Classified, RequestKind, is_plain_write};
 use crate::machine::command::{Command, Op, limit_at};
 use crate::machine::custom::journal::Switch;
 use crate::machine::custom::{SnapshotPart, Versioned};
 use crate::machine::extension::quorum::QuorumCommand;
 use crate::machine::extension::{self, transaction};
-use crate::machine::{proposed, watches};
+use crate::machine::proposed;
 use crate::storage::log::LogFull;
 use crate::storage::replica::{Replica, WatchScan};
 use crate::util::sync::pool::Pool;
@@ -36,6 +37,13 @@ use crate::group::cache::touched::Audience;
 use crate::group::reads::caches;
 use crate::group::{Leading, Level, Request, Shared, Submitted};
 
+/// Whether a request may wait in the [queue](super::evaluations), where it has no entry.
+#[derive(Clone, Copy)]
+enum Queueing {
+    Allowed,
+    Refused,
+}
+
 impl Leading<'_> {
     #[inline(always)]
     pub(in crate::group) fn submit(
@@ -46,32 +54,56 @@ impl Leading<'_> {
     ) -> Result<Submitted, Refusal> {
         let command = Command::decode(request.command).expect("the host checks commands where they enter");
         self.check_acceptable(shared, request.slot, &command)?;
-        if !self.is_only_appended(request, &command)
-            || !self.may_append_at_once(shared, now, request.slot, &command)
-            || shared.read_through.concerns(&command)
+        if is_plain_write(&command)
+            && let Some(submitted) = self.try_append_keys(shared, now, request, (&command, &command))
         {
-            return self.submit_other(shared, now, request, command);
+            return Ok(submitted);
         }
-        let growth = match self.check_room(shared, &command) {
-            Err(Refusal::OutOfMemory { .. }) if shared.eviction.may_make_room() => {
-                return self.submit_other(shared, now, request, command);
-            }
-            checked => checked?,
-        };
-        let body = &[request.command];
-        let entry = NewEntry::command(request.slot, body, growth);
-        Ok(self
-            .append_request(shared, now, (request, &command), &entry)
-            .map_or(Submitted::LogFull, |()| Submitted::Taken))
+        self.submit_other(shared, now, (request, &Classified::of(&command)), Queueing::Allowed)
     }
 
-    /// Whether a request is a write to keys that is logged as it is, and has no reservation to wait for.
+    /// As [`Leading::submit`], for a [resendable](RequestKind::is_resendable) write. Returns `None` instead of queueing or
+    /// refusing it, and the write has then had no effect.
     #[inline(always)]
-    fn is_only_appended(&self, request: &Request<'_>, command: &Command<'_>) -> bool {
-        request.level != Level::Decided
-            && command.op.writes_keys()
-            && !matches!(command.op, Op::Append | Op::SetRange)
+    pub(in crate::group) fn try_append(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        request: &Request<'_>,
+        write: &Classified<'_>,
+    ) -> Option<Submitted> {
+        debug_assert!(write.kind.is_resendable());
+        let command = write.command;
+        self.check_acceptable(shared, request.slot, command).ok()?;
+        if is_plain_write(command)
+            && let Some(submitted) = self.try_append_keys(shared, now, request, (command, command))
+        {
+            return Some(submitted);
+        }
+        self.submit_other(shared, now, (request, write), Queueing::Refused).ok()
+    }
+
+    /// Appends a write of [`RequestKind::Keys`] if it has room and nothing to wait for. `inner` is the write without its
+    /// envelope. `None` has no effect.
+    #[inline(always)]
+    fn try_append_keys(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        request: &Request<'_>,
+        (command, inner): (&Command<'_>, &Command<'_>),
+    ) -> Option<Submitted> {
+        let may_append = request.level != Level::Decided
             && (command.is_plain_set() || !self.leader.wait_queues.reservations().concern(request.slot, command))
+            && self.may_append_at_once(shared, now, request.slot, inner)
+            && !shared.read_through.concerns(inner);
+        if !may_append {
+            return None;
+        }
+        let (growth, body) = (self.check_room(shared, command).ok()?, &[request.command]);
+        let appended =
+            self.append_request(shared, now, (request, inner), &NewEntry::command(request.slot, body, growth));
+        Some(appended.map_or(Submitted::LogFull, |()| Submitted::Taken))
     }
 
     /// Appends a plain `SET` from its parts, as [`Leading::submit`] would from its encoding. `None` has no effect.
@@ -125,26 +157,38 @@ impl Leading<'_> {
         Err(refusal)
     }
 
-    /// Submits a request that may need more than to be appended.
+    /// Submits a request that has an envelope, or may need more than to be appended.
+    #[inline(never)]
     fn submit_other(
         &mut self,
         shared: &mut Shared,
         now: Instant,
-        request: &Request<'_>,
-        command: Command<'_>,
+        (request, classified): (&Request<'_>, &Classified<'_>),
+        queueing: Queueing,
     ) -> Result<Submitted, Refusal> {
+        let command = classified.command;
+        if let Some(inner) = classified.carried_keys()
+            && let Some(submitted) = self.try_append_keys(shared, now, request, (command, inner))
+        {
+            return Ok(submitted);
+        }
         let scan = &mut WatchScan::default();
-        if self.try_queue(shared, now, request, &command, scan)? {
-            return Ok(Submitted::Taken);
+        if let Some(needs) = self.must_queue(shared, now, request, classified, scan) {
+            return match queueing {
+                Queueing::Allowed => {
+                    self.enqueue(shared, now, (request, command), needs, *scan).map(|()| Submitted::Taken)
+                }
+                Queueing::Refused => Err(OVERLOADED),
+            };
         } else if self.leader.evaluations.is_suspended() {
-            return self.submit_beside_suspended(shared, now, request, command);
+            return self.submit_beside_suspended(shared, now, request, classified);
         }
         if !command.op.reads_keys() || request.level == Level::Coherent || shared.read_through.is_enabled() {
-            return self.submit_now(shared, now, request, command, scan);
+            return self.submit_now(shared, now, request, classified, scan);
         }
         // A plain read leaves work behind only if it waits, which it also does for the expiries that it appends.
         let waiting = shared.waiting.count();
-        let submitted = self.submit_now(shared, now, request, command, scan)?;
+        let submitted = self.submit_now(shared, now, request, classified, scan)?;
         let is_answered = matches!(submitted, Submitted::Taken) && shared.waiting.count() == waiting;
         Ok(if is_answered { Submitted::Answered } else { submitted })
     }
@@ -155,67 +199,75 @@ impl Leading<'_> {
         shared: &mut Shared,
         now: Instant,
         request: &Request<'_>,
-        command: Command<'_>,
+        classified: &Classified<'_>,
         scan: &mut WatchScan,
     ) -> Result<Submitted, Refusal> {
+        let command = classified.command;
         if command.op == Op::WaitAcks {
-            return self.submit_wait(shared, now, request.token, &command);
+            return self.submit_wait(shared, now, request.token, command);
         }
         let mut after = request.after;
         if self.replica.state.has_events() {
-            if let Err(obstacle) = self.check_deletion(shared, request.slot, &command) {
+            if let Err(obstacle) = self.check_deletion(shared, request.slot, command) {
                 return Ok(self.answer_obstacle(shared, request.token, &obstacle));
-            } else if self.replica.state.misses_events(request.slot, &command) {
+            } else if self.replica.state.misses_events(request.slot, command) {
                 after = after.max(self.leader.emissions.last());
             }
         }
         if self.may_have_overdue(now) {
-            let Some(ended) = self.end_overdue(shared, now, (request.slot, &command))? else {
+            let Some(ended) = self.end_overdue(shared, now, (request.slot, command))? else {
                 return Ok(Submitted::LogFull);
             };
             after = after.max(ended);
         }
-        if watches::is_request(&command)
-            && (shared.feature_version >= FeatureVersion::V5 || planted::is(planted::common::FEATURE_GATE_DROPPED))
-        {
-            return self.submit_watch(shared, now, &Request { after, ..*request }, &command);
+        match classified.kind {
+            RequestKind::Watch
+                if shared.feature_version >= FeatureVersion::V5
+                    || planted::is(planted::common::FEATURE_GATE_DROPPED) =>
+            {
+                self.submit_watch(shared, now, &Request { after, ..*request }, command)
+            }
+            RequestKind::Read | RequestKind::Watch => {
+                self.submit_read(shared, now, &Request { after, ..*request }, command)
+            }
+            RequestKind::Transaction | RequestKind::LoggedRead => {
+                self.submit_transaction(shared, now, request, command, scan)
+            }
+            RequestKind::Quorum
+                if let Some(QuorumCommand::Set { quorum, .. }) = QuorumCommand::of(classified.inner()) =>
+            {
+                self.submit_quorum_write(shared, now, request, (*command, quorum))
+            }
+            RequestKind::Call => {
+                let call = Versioned::of(command).expect("the host checks commands where they enter");
+                self.submit_call(shared, now, (request, command), call)
+            }
+            RequestKind::Maintenance => self.submit_maintenance(shared, now, request, classified),
+            RequestKind::Release => self.submit_release(shared, now, request, *command),
+            RequestKind::Session => self.submit_session(shared, now, request, *command),
+            RequestKind::Keys | RequestKind::Amended | RequestKind::Quorum | RequestKind::Other => {
+                self.submit_write(shared, now, request, *command)
+            }
         }
-        if !command.op.is_write() {
-            return self.submit_read(shared, now, &Request { after, ..*request }, &command);
+    }
+
+    #[cold]
+    fn submit_maintenance(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        request: &Request<'_>,
+        write: &Classified<'_>,
+    ) -> Result<Submitted, Refusal> {
+        if let Some(part) = SnapshotPart::of(write.inner()) {
+            self.submit_snapshot_part(shared, now, (request, write.command), part)
+        } else if let Some(journal) = Switch::of(write.inner()).and_then(Switch::started) {
+            self.submit_journal(shared, now, (request, *write.command), journal)
+        } else if self.try_refuse_resume(shared, request, write.command) {
+            Ok(Submitted::Taken)
+        } else {
+            self.submit_write(shared, now, request, *write.command)
         }
-        if matches!(command.op, Op::Machine | Op::Carry) && transaction::within(&command).is_some() {
-            return self.submit_transaction(shared, now, request, &command, scan);
-        }
-        if matches!(command.op, Op::Machine | Op::Carry | Op::Settle)
-            && let Some(QuorumCommand::Set { quorum, .. }) = QuorumCommand::of(&command.executed())
-        {
-            return self.submit_quorum_write(shared, now, request, (command, quorum));
-        }
-        if matches!(command.op, Op::Machine | Op::Carry)
-            && let Some(write) = Versioned::of(&command)
-        {
-            return self.submit_versioned(shared, now, (request, &command), write);
-        }
-        if matches!(command.op, Op::Machine | Op::Carry)
-            && let Some(part) = SnapshotPart::of(&command.executed())
-        {
-            return self.submit_snapshot_part(shared, now, (request, &command), part);
-        }
-        if matches!(command.op, Op::Machine | Op::Carry)
-            && let Some(journal) = Switch::of(&command.executed()).and_then(Switch::started)
-        {
-            return self.submit_journal(shared, now, (request, command), journal);
-        }
-        if matches!(command.op, Op::Machine | Op::Carry) && self.try_refuse_resume(shared, request, &command) {
-            return Ok(Submitted::Taken);
-        }
-        if watches::is_bookkeeping(&command) {
-            return self.submit_release(shared, now, request, command);
-        }
-        if command.op == Op::SessionTime {
-            return self.submit_session(shared, now, request, command);
-        }
-        self.submit_write(shared, now, request, command)
     }
 
     /// Opens a session. A successor puts its id into the name, as a sibling may open one at the same time and index.
@@ -375,7 +427,8 @@ impl Leading<'_> {
         let mut proposal = Vec::new();
         proposed::proposing(command, &write).encode_into(&mut proposal);
         let command = Command::decode(&proposal).expect("encoded just now");
-        self.submit_now(shared, now, &Request { command: &proposal, ..*request }, command, &mut WatchScan::default())
+        let request = Request { command: &proposal, ..*request };
+        self.submit_now(shared, now, &request, &Classified::of(&command), &mut WatchScan::default())
     }
 
     #[inline(always)]

@@ -5,8 +5,9 @@
 //! times out, the outcome is unknown. It is not a definite failure, because a later accepted loss may bring the entry
 //! back.
 //!
-//! A shard that resends writes inquires about those with a serial. It gave none to its own plain writes, so their commands are
-//! copied from the log here, and go back to it once their entries are [superseded](Superseded).
+//! A shard that resends writes inquires about those with a serial. It gave none to the resendable writes that its engine
+//! appended at once, so their commands are copied from the log here, and go back to it once their entries are
+//! [superseded](Superseded).
 //!
 //! An [attached read](crate::group::reads::attached) waits here like the write of its entry. If it goes back, it is as a logged read.
 //!
@@ -27,9 +28,9 @@ use crate::group::output::{Ended, OutputQueue};
 use crate::group::serials::{Serials, Superseded};
 use crate::group::waiting::{AttachedRead, Kind, SharedWaiting, Table, Waiter, WaiterKey, WaitingList, WriteWaiter};
 use crate::machine::answer::AnswerSink;
+use crate::machine::classified::Classified;
 use crate::machine::command::Command;
 use crate::machine::extension::transaction;
-use crate::machine::receipts::is_logged_as_sent;
 use crate::storage::log::Log;
 use crate::storage::replica::{Replica, Stop, apply};
 use crate::util::cold::ColdSort;
@@ -106,7 +107,7 @@ impl OrphanedWrites {
             }
             let entry = shared.settings.is_resending().then(|| log.entry(&shared.pool, write.index)).flatten();
             let (origin, command) = entry
-                .filter(|it| !it.has_serial() && Command::decode(it.body()).is_ok_and(|it| is_logged_as_sent(&it)))
+                .filter(|it| !it.has_serial() && is_resendable(it.body()))
                 .map_or((Origin::Write, Vec::new()), |entry| {
                     (Origin::ResendableWrite(entry.slot()), entry.body().to_vec())
                 });
@@ -225,4 +226,8 @@ impl OrphanedWrites {
         let left = self.order.pop_front_if(|left| is_due(left))?;
         Some((left, self.table.take(shared, left.key)?))
     }
+}
+
+fn is_resendable(command: &[u8]) -> bool {
+    Command::decode(command).is_ok_and(|command| Classified::of(&command).kind.is_resendable())
 }

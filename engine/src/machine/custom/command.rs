@@ -284,6 +284,11 @@ impl<'a> Versioned<'a> {
     }
 }
 
+/// Whether a command is a [`Versioned`] write.
+pub(in crate::machine) fn takes_version(command: &Command<'_>) -> bool {
+    matches!(open(command, MODULE), Some((CALL | UPGRADE, _)))
+}
+
 /// Whether the answer to a command comes from a machine.
 pub(crate) fn is_answered_by_machine(command: &Command<'_>) -> bool {
     matches!(open(command, MODULE), Some((CALL | LOAD, _)))

@@ -3,7 +3,7 @@ use crate::base::feature::FeatureVersion;
 use crate::base::ids::{Epoch, Slot};
 use crate::base::slots::{SlotRange, slot_of};
 use crate::machine::answer::{Answer, AnswerSink};
-use crate::machine::command::Op;
+use crate::machine::command::{Command, Op};
 use crate::machine::proposed;
 use crate::machine::snapshot::SnapshotSender;
 use crate::machine::state::State;

@@ -59,13 +59,20 @@ impl<O: Copy> Router<O> {
         self.requests.kept(token).map_or(Serial::NONE, StoredTask::serial)
     }
 
-    /// Notes the order of a request that the local engine executes. A write that `is_plain` is resolved from the log if this node is
-    /// deposed; any other gets a copy and a serial, which is returned.
+    /// Notes the order of a write that the local engine has appended without a serial. It is resolved from the log if this node
+    /// is deposed.
     #[inline]
-    pub(crate) fn track_local(&mut self, token: Token, task: &Task<'_>, is_plain: bool) -> Serial {
+    pub(crate) fn track_appended(&mut self, token: Token) {
         self.last_deadline = Instant(self.last_deadline.0.saturating_add(1));
-        self.requests.record_arrival(token, self.last_deadline, is_plain);
-        if is_plain || !task.command.op.is_write() {
+        self.requests.record_arrival(token, self.last_deadline, true);
+    }
+
+    /// Notes the order of any other request that the local engine executes. A write gets a copy and a serial, which is returned.
+    #[inline]
+    pub(crate) fn track_local(&mut self, token: Token, task: &Task<'_>) -> Serial {
+        self.last_deadline = Instant(self.last_deadline.0.saturating_add(1));
+        self.requests.record_arrival(token, self.last_deadline, false);
+        if !task.command.op.is_write() {
             return Serial::NONE;
         }
         let wait = patience(task);

@@ -25,6 +25,7 @@ use crate::base::time::Instant;
 use crate::group::output::Refusal;
 use crate::group::waiting::Limit;
 use crate::group::{Leading, Request, Shared, Submitted};
+use crate::machine::classified::Classified;
 use crate::machine::command::Command;
 use crate::machine::extension::evaluation::{Draft, Evaluated};
 use crate::machine::watches;
@@ -191,15 +192,15 @@ impl Leading<'_> {
         shared: &mut Shared,
         now: Instant,
         request: &Request<'_>,
-        command: Command<'_>,
+        classified: &Classified<'_>,
     ) -> Result<Submitted, Refusal> {
         let before = self.replica.log.last();
         let slicing = self.leader.evaluations.queue.front().map(|queued| &queued.slicing);
         let current = slicing.filter(|slicing| slicing.suspension.as_ref().is_some_and(|it| it.last == before));
-        let Some(began) = current.map(Slicing::began).filter(|_| command.op.is_write()) else {
-            return self.submit_now(shared, now, request, command, &mut WatchScan::default());
+        let Some(began) = current.map(Slicing::began).filter(|_| classified.command.op.is_write()) else {
+            return self.submit_now(shared, now, request, classified, &mut WatchScan::default());
         };
-        let submitted = self.submit_now(shared, began, request, command, &mut WatchScan::default())?;
+        let submitted = self.submit_now(shared, began, request, classified, &mut WatchScan::default())?;
         if matches!(submitted, Submitted::Taken)
             && self.replica.log.last() == before.next()
             && let Some(first) = self.leader.evaluations.queue.front_mut()

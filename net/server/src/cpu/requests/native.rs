@@ -9,7 +9,8 @@ use quorate_engine::feature::FeatureVersion;
 use quorate_engine::feed;
 use quorate_engine::ids::{Epoch, GroupId, ReplicaId};
 use quorate_engine::machine::caller;
-use quorate_engine::machine::command::{Command, Op};
+use quorate_engine::machine::command::Command;
+use quorate_engine::machine::extension::Extension;
 use quorate_engine::machine::extension::evaluation::Sources;
 use quorate_engine::machine::extension::quorum::QuorumCommand;
 use quorate_engine::message::Envelope;
@@ -209,7 +210,8 @@ impl Handler<'_> {
         let (front, conn, group) = (&mut *self.front, self.conn, about.group);
         if Versions::is_message(&request.command) {
             self.shard.receive_versions(front, (peer, group), &request.command);
-        } else if request.command.op == Op::MachineInfo
+        } else if Extension::of(&request.command).is_some()
+            && !request.command.op.is_write()
             && self.shard.receive_relayed(front, peer.node, &request.command)
         {
             front.load += 1;
@@ -310,8 +312,7 @@ fn serve(shard: &mut Shard, front: &mut Front, origin: Origin, (about, request):
         (Code::CrossSlot, "CROSSSLOT Keys in request don't hash to the same slot")
     } else if front.env.is_leaving() {
         (Code::Stopping, STOPPING)
-    } else if matches!(command.op, Op::Machine | Op::MachineInfo)
-        && let Some(command) = QuorumCommand::of(command)
+    } else if let Some(command) = QuorumCommand::of(command)
         && !matches!(command, QuorumCommand::Get { .. } | QuorumCommand::Set { .. })
     {
         return queries::administer_quorums(shard, front, origin, command);
