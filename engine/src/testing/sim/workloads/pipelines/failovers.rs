@@ -13,6 +13,8 @@ mod lost_quorum;
 #[cfg(test)]
 mod lost_replies;
 #[cfg(test)]
+mod own_writes;
+#[cfg(test)]
 mod retired_messages;
 #[cfg(test)]
 mod slow_disks;
