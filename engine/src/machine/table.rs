@@ -258,7 +258,8 @@ impl<R: Record> Table<R> {
     /// Whether a slot would not be full with `bytes` more.
     #[inline]
     pub(super) fn has_room(&self, slot: Slot, bytes: usize) -> bool {
-        self.index.bytes_of(slot) + bytes < SLOT_BYTES_MAX
+        // Most tables are smaller than one slot may be, which spares the look-up.
+        self.used_bytes() + bytes < SLOT_BYTES_MAX || self.index.bytes_of(slot) + bytes < SLOT_BYTES_MAX
     }
 
     /// Returns how many records a slot has.
@@ -340,6 +341,31 @@ impl<R: Record> Table<R> {
         result
     }
 
+    /// Stores the record that `make` derives from the present one, if any.
+    ///
+    /// Cost: one look-up if the name is there, and the digest of the record.
+    pub(super) fn update(&mut self, slot: Slot, name: &[u8], make: impl FnOnce(Option<&R>) -> R) {
+        let Some(number) = self.index.get(slot, name) else { return self.put(slot, name, make(None)) };
+        let record = make(Some(&self.row(number).record));
+        let (digest, bytes) = self.record_change(slot, name, &record);
+        let row = self.rows.get_mut(number).expect("I3");
+        let before = row.summary();
+        (row.record, row.digest, row.bytes) = (record, digest, bytes);
+        self.index.update(number, &before, &row.summary());
+    }
+
+    /// Stores a record, in place of any with this name.
+    ///
+    /// Cost: one look-up, and the digest of the record.
+    pub(super) fn put(&mut self, slot: Slot, name: &[u8], record: R) {
+        let (digest, bytes) = self.record_change(slot, name, &record);
+        let row = Row { slot, name: Key::new(name), record, digest, bytes };
+        let (key, summary) = (row.name.clone(), row.summary());
+        if let Some(replaced) = self.index.insert(key, &summary, self.rows.insert(row)) {
+            self.index.forget(&self.rows.remove(replaced).expect("I3").summary(), replaced);
+        }
+    }
+
     /// Has the copies in progress send a record again, or its absence.
     pub(super) fn resend(&mut self, slot: Slot, name: &[u8]) {
         self.trackers.record_row(slot, R::KIND, name, 0);
@@ -359,19 +385,14 @@ impl<R: Record> Table<R> {
         Some(row.record)
     }
 
-    fn put(&mut self, slot: Slot, name: &[u8], record: R) {
-        let (digest, len) = self.measure(name, &record);
-        let bytes = u32::try_from(name.len() + len).expect("commands are far below 4 GiB");
-        self.trackers.record_row(slot, R::KIND, name, len);
-        let row = Row { slot, name: Key::new(name), record, digest, bytes };
-        self.index.insert(name, &row.summary(), self.rows.insert(row));
-    }
-
-    /// Returns what a record adds to the digest, and how long its bytes are.
-    fn measure(&mut self, name: &[u8], record: &R) -> (u64, usize) {
+    /// Tells the copies in progress of a new record. Returns its digest, and its length with the name.
+    fn record_change(&mut self, slot: Slot, name: &[u8], record: &R) -> (u64, u32) {
         self.scratch.clear();
         record.encode(&mut self.scratch);
-        (digest_of_record(R::KIND, name, R::digested(&self.scratch)), self.scratch.len())
+        let len = self.scratch.len();
+        self.trackers.record_row(slot, R::KIND, name, len);
+        let bytes = u32::try_from(name.len() + len).expect("commands are far below 4 GiB");
+        (digest_of_record(R::KIND, name, R::digested(&self.scratch)), bytes)
     }
 }
 

@@ -32,6 +32,7 @@ use crate::machine::caller::digest_without_user;
 use crate::machine::command::{Command, Op};
 use crate::machine::custom::is_answered_by_machine;
 use crate::machine::extension::{Extension, evaluation, transaction};
+use crate::machine::keys::key::Key;
 use crate::machine::leases::lease::At;
 use crate::machine::table::{Record, SLOT_BYTES_MAX, Table, numbers};
 
@@ -81,31 +82,31 @@ const OF_MACHINE: u8 = 4;
 /// The offset of that byte.
 const TAG_AT: usize = 4 * size_of::<u64>();
 
+/// Answers are stored as [`Key`]s, so that a short one needs no allocation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Kept {
-    Answer(Box<[u8]>),
+    Answer(Key),
     TooLong,
     Closed,
     /// A transaction whose watched key had changed. Its answer, nil, is also that of writes that did execute.
     Aborted,
     /// The answer of one of the application's machines, or nothing if it was too long. It is left out of the digest, because a
     /// faulty machine may answer differently on each replica.
-    OfMachine(Box<[u8]>),
+    OfMachine(Key),
 }
 
 impl Record for Answered {
     const KIND: u8 = 2;
 
     fn encode(&self, out: &mut Vec<u8>) {
-        for number in [self.id.epoch.0, self.id.index.0, self.until.0, self.command] {
-            out.extend_from_slice(&number.to_le_bytes());
-        }
+        let numbers = [self.id.epoch.0, self.id.index.0, self.until.0, self.command];
+        out.extend_from_slice(numbers.map(u64::to_le_bytes).as_flattened());
         let (tag, answer) = match &self.kept {
             Kept::Closed => (0, &[][..]),
             Kept::TooLong => (1, &[][..]),
-            Kept::Answer(answer) => (2, &answer[..]),
+            Kept::Answer(answer) => (2, answer.as_bytes()),
             Kept::Aborted => (3, &[][..]),
-            Kept::OfMachine(answer) => (OF_MACHINE, &answer[..]),
+            Kept::OfMachine(answer) => (OF_MACHINE, answer.as_bytes()),
         };
         let tag = if self.user.is_some() { tag | OWNED } else { tag };
         out.push(if self.is_application { tag | APPLICATION } else { tag });
@@ -127,9 +128,9 @@ impl Record for Answered {
         let kept = match (tag & !MARKS, answer) {
             (0, []) => Kept::Closed,
             (1, []) => Kept::TooLong,
-            (2, answer) => Kept::Answer(answer.into()),
+            (2, answer) => Kept::Answer(Key::new(answer)),
             (3, []) => Kept::Aborted,
-            (OF_MACHINE, answer) => Kept::OfMachine(answer.into()),
+            (OF_MACHINE, answer) => Kept::OfMachine(Key::new(answer)),
             _ => return None,
         };
         let id = EntryId { epoch: Epoch(epoch), index: LogIndex(index) };
@@ -201,26 +202,27 @@ pub(super) fn verdict<'a>(answered: &'a Table<Answered>, slot: Slot, time: LogTi
 /// Stores the reply to an executed request, unless it is a retryable `OVERLOAD`.
 pub(super) fn keep(answered: &mut Table<Answered>, at: At, name: &[u8], command: &Command<'_>, answer: &[u8]) {
     let is_receipt = evaluation::is_receipt(command);
-    let report = evaluation::Report::of(answer).filter(|_| evaluation::is_effects(command));
+    let report = if evaluation::is_effects(command) { evaluation::Report::of(answer) } else { None };
     let answer = report.map_or(answer, |report| report.reply());
-    if !is_receipt && refusal(answer).is_some_and(|text| text.starts_with(b"OVERLOAD")) {
+    let error = refusal(answer);
+    if !is_receipt && error.is_some_and(|text| text.starts_with(b"OVERLOAD")) {
         return;
     }
     let transaction = transaction::within(command).filter(Extension::is_revised);
-    let kept = match (transaction, refusal(answer)) {
+    let kept = match (transaction, error) {
         (Some(transaction), None) if transaction.is_aborted() => Kept::Aborted,
         (Some(_), Some(error)) if error == transaction::REPLY_DROPPED.as_bytes() => Kept::TooLong,
         _ if is_answered_by_machine(command) => {
-            Kept::OfMachine(if answer.len() > ANSWER_BYTES_MAX { &[] } else { answer }.into())
+            Kept::OfMachine(Key::new(if answer.len() > ANSWER_BYTES_MAX { &[] } else { answer }))
         }
         _ if answer.len() > ANSWER_BYTES_MAX && !is_receipt => Kept::TooLong,
-        _ => Kept::Answer(answer.into()),
+        _ => Kept::Answer(Key::new(answer)),
     };
     let Some(id) = ApplicationId::decode(name) else {
         return put(answered, (at.slot, at.id), name, command.request_digest(), kept);
     };
     // An application cannot choose a new id for its next attempt, so these refusals do not use it up.
-    if is_receipt || id.is_in_lane() || (kept != Kept::Aborted && !refusal(answer).is_some_and(is_passing)) {
+    if is_receipt || id.is_in_lane() || (!matches!(kept, Kept::Aborted) && !error.is_some_and(is_passing)) {
         let record = Answered {
             id: at.id,
             until: id.until(at.time),
@@ -229,11 +231,13 @@ pub(super) fn keep(answered: &mut Table<Answered>, at: At, name: &[u8], command:
             is_application: true,
             user: id.user(),
         };
-        answered.change(at.slot, id.name(), |known| {
+        if !id.is_in_lane() {
+            return answered.put(at.slot, id.name(), record);
+        }
+        answered.update(at.slot, id.name(), |replaced| {
             // The record of a lane must outlast every request that it has replaced.
-            let replaced = known.as_ref().filter(|_| id.is_in_lane());
             let until = replaced.map_or(record.until, |replaced| replaced.until.max(record.until));
-            *known = Some(Answered { until, ..record });
+            Answered { until, ..record }
         });
     }
 }
@@ -245,10 +249,10 @@ pub(super) fn highest_number(answered: &Table<Answered>, at: At, name: &[u8]) ->
 
 /// Raises the number and the deadline in the record of a client's order. Neither ever falls.
 pub(super) fn raise_number(answered: &mut Table<Answered>, at: At, name: &[u8], (number, until): (u64, LogTime)) {
-    answered.change(at.slot, name, |known| {
-        let live = known.as_ref().filter(|known| at.time < known.until);
+    answered.update(at.slot, name, |known| {
+        let live = known.filter(|known| at.time < known.until);
         let (command, until) = live.map_or((number, until), |live| (live.command.max(number), live.until.max(until)));
-        *known = Some(Answered { id: at.id, until, command, kept: Kept::Closed, is_application: true, user: None });
+        Answered { id: at.id, until, command, kept: Kept::Closed, is_application: true, user: None }
     });
 }
 
@@ -260,7 +264,7 @@ pub(in crate::machine) fn record_name(id: &[u8]) -> &[u8] {
 fn put(answered: &mut Table<Answered>, (slot, id): (Slot, EntryId), name: &[u8], command: u64, kept: Kept) {
     let until = end_of(session_of(name).expect("looked at before"));
     let record = Answered { id, until, command, kept, is_application: false, user: None };
-    answered.change(slot, name, |known| *known = Some(record));
+    answered.put(slot, name, record);
 }
 
 /// Returns the text of an answer that is an error.
@@ -289,8 +293,8 @@ impl Answered {
                     )
                 })
             }
-            Kept::Answer(bytes) => answer.whole(bytes),
-            Kept::OfMachine(bytes) if !bytes.is_empty() => answer.whole(bytes),
+            Kept::Answer(bytes) => answer.whole(bytes.as_bytes()),
+            Kept::OfMachine(bytes) if !bytes.as_bytes().is_empty() => answer.whole(bytes.as_bytes()),
             Kept::Aborted => answer.nil(),
             Kept::TooLong | Kept::OfMachine(_) => answer.error_with(|| {
                 format!(
@@ -378,7 +382,7 @@ pub(in crate::machine) fn read(
         Verdict::Known(Answered { kept: Kept::Closed, .. }) => answer.word("NEVER"),
         Verdict::Known(Answered { id, kept, .. }) => {
             let refusal = match kept {
-                Kept::Answer(bytes) | Kept::OfMachine(bytes) => refusal(bytes),
+                Kept::Answer(bytes) | Kept::OfMachine(bytes) => refusal(bytes.as_bytes()),
                 Kept::Aborted => Some(ABORTED.as_bytes()),
                 Kept::TooLong | Kept::Closed => None,
             };

@@ -24,12 +24,14 @@ pub const DUPLICATE: &str = "DUPLICATE";
 /// Parses an id of the form `SOURCE#NUMBER`.
 #[must_use]
 pub fn source_of(id: &[u8]) -> Option<(&[u8], u64)> {
+    // Session request ids begin with a digit, and those of applications with 0.
+    if !id.first()?.is_ascii_alphabetic() || id.len() > REQUEST_ID_BYTES_MAX {
+        return None;
+    }
     let at = id.iter().rposition(|byte| *byte == b'#')?;
     let (source, digits) = (&id[..at], &id[at + 1..]);
-    // Session request ids begin with a digit.
-    let is_name = source.first().is_some_and(u8::is_ascii_alphabetic) && id.len() <= REQUEST_ID_BYTES_MAX;
     let is_number = digits.iter().all(u8::is_ascii_digit);
-    Some((source, core::str::from_utf8(digits).ok()?.parse().ok()?)).filter(|_| is_name && is_number)
+    Some((source, core::str::from_utf8(digits).ok()?.parse().ok()?)).filter(|_| is_number)
 }
 
 /// Returns the source that has numbered a write, if one has.

@@ -35,6 +35,12 @@ impl Key {
         Self::Inline { len: u8::try_from(name.len()).expect("at most 22"), bytes }
     }
 
+    /// Returns the key of a name that is kept in place. Such keys compare faster than their bytes.
+    #[inline]
+    pub(crate) fn inline(name: &[u8]) -> Option<Self> {
+        (name.len() <= INLINE_MAX).then(|| Self::new(name))
+    }
+
     pub(crate) fn as_bytes(&self) -> &[u8] {
         match self {
             Self::Inline { len, bytes } => &bytes[..usize::from(*len)],

@@ -91,7 +91,8 @@ impl Index {
 
     #[inline]
     pub(super) fn get(&self, slot: Slot, name: &[u8]) -> Option<u32> {
-        self.slots.get(&slot)?.names.get(name).copied()
+        let names = &self.slots.get(&slot)?.names;
+        Key::inline(name).map_or_else(|| names.get(name), |key| names.get(&key)).copied()
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = u32> {
@@ -132,15 +133,29 @@ impl Index {
         self.due.insert((to, number));
     }
 
-    pub(super) fn insert(&mut self, name: &[u8], row: &Summary, number: u32) {
-        self.digest = self.digest.wrapping_add(row.digest);
-        self.used_bytes += row.used_bytes;
-        self.running += usize::from(row.is_running);
-        self.due.extend(row.due.map(|due| (due, number)));
-        self.owned.extend(row.owner.map(|owner| (owner, number)));
+    /// Returns the row that has had this name, which must then be [forgotten](Index::forget).
+    #[must_use]
+    pub(super) fn insert(&mut self, name: Key, row: &Summary, number: u32) -> Option<u32> {
+        self.add(row, number);
         let rows = self.slots.entry(row.slot).or_default();
         rows.bytes += row.bytes;
-        rows.names.insert(Key::new(name), number);
+        rows.names.insert(name, number)
+    }
+
+    /// Subtracts a row whose name belongs to another now.
+    pub(super) fn forget(&mut self, row: &Summary, number: u32) {
+        self.slots.get_mut(&row.slot).expect("I3").bytes -= row.bytes;
+        self.subtract(row, number);
+    }
+
+    /// Accounts for a row whose record was replaced.
+    pub(super) fn update(&mut self, number: u32, before: &Summary, after: &Summary) {
+        if before.bytes != after.bytes {
+            let rows = self.slots.get_mut(&after.slot).expect("I3");
+            rows.bytes = rows.bytes + after.bytes - before.bytes;
+        }
+        self.subtract(before, number);
+        self.add(after, number);
     }
 
     /// Removes a name, if it is there, and has `take` remove its row. The slot stays until it is [pruned](Index::prune).
@@ -150,6 +165,14 @@ impl Index {
         let row = take(number);
         rows.bytes -= row.bytes;
         self.subtract(&row, number);
+    }
+
+    fn add(&mut self, row: &Summary, number: u32) {
+        self.digest = self.digest.wrapping_add(row.digest);
+        self.used_bytes += row.used_bytes;
+        self.running += usize::from(row.is_running);
+        self.due.extend(row.due.map(|due| (due, number)));
+        self.owned.extend(row.owner.map(|owner| (owner, number)));
     }
 
     fn subtract(&mut self, row: &Summary, number: u32) {
