@@ -74,7 +74,8 @@ impl Leading<'_> {
     ) -> Option<Submitted> {
         debug_assert!(write.kind.is_resendable());
         let command = write.command;
-        self.check_acceptable(shared, request.slot, command).ok()?;
+        // An envelope has no limits of its own.
+        self.check_acceptable(shared, request.slot, write.inner()).ok()?;
         if is_plain_write(command)
             && let Some(submitted) = self.try_append_keys(shared, now, request, (command, command))
         {
@@ -238,14 +239,13 @@ impl Leading<'_> {
             {
                 self.submit_quorum_write(shared, now, request, (*command, quorum))
             }
-            RequestKind::Call => {
-                let call = Versioned::of(command).expect("the host checks commands where they enter");
+            RequestKind::Call if let Some(call) = Versioned::of(command) => {
                 self.submit_call(shared, now, (request, command), call)
             }
             RequestKind::Maintenance => self.submit_maintenance(shared, now, request, classified),
             RequestKind::Release => self.submit_release(shared, now, request, *command),
             RequestKind::Session => self.submit_session(shared, now, request, *command),
-            RequestKind::Keys | RequestKind::Amended | RequestKind::Quorum | RequestKind::Other => {
+            RequestKind::Keys | RequestKind::Amended | RequestKind::Call | RequestKind::Quorum | RequestKind::Other => {
                 self.submit_write(shared, now, request, *command)
             }
         }
