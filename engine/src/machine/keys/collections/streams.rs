@@ -24,7 +24,7 @@ use crate::machine::keys::history::SideEffect;
 use crate::machine::keys::kv::{Collection, Kind, OwnedCollection};
 use crate::machine::keys::strings::STRING_BYTES_MAX;
 pub(super) use id::StreamId;
-use records::{OVERHEAD_BYTES, Stream};
+use records::{Appender, OVERHEAD_BYTES, Stream};
 
 pub(super) const KIND: Kind = Kind::Stream;
 
@@ -62,7 +62,7 @@ pub(super) fn now_ms(command: &Command<'_>) -> i64 {
 }
 
 pub(super) fn entry_count(stream: Collection<'_>) -> usize {
-    Stream::of(stream).entries().len()
+    records::entries_of(stream.records()).len()
 }
 
 #[derive(Clone, Copy)]
@@ -117,16 +117,15 @@ impl Additions {
     /// Returns how many entries it has removed. Redis stops at a page boundary for `~`; ours differ between replicas.
     fn trim(&self, collection: &mut OwnedCollection) -> usize {
         let Some(threshold) = self.threshold else { return 0 };
-        let stream = Stream::of(collection.view());
-        let entries = stream.entries();
+        let entries = records::entries_of(collection.view().records());
         let count = match threshold {
             Threshold::Len(len) => entries.len().saturating_sub(len),
-            Threshold::Id(id) => stream.entries_between(id, StreamId::MAX).start - entries.start,
+            Threshold::Id(id) => collection.view().records().rank(&id.name()) - entries.start,
         };
         let count = count.min(self.limit.filter(|limit| *limit > 0).unwrap_or(usize::MAX));
         let mut end = entries.start + count;
         if planted::is(planted::collections::TRIM_BY_PAGES) {
-            end = stream.records.page_start(end).max(entries.start);
+            end = collection.view().records().page_start(end).max(entries.start);
         }
         collection.remove_range(entries.start..end);
         count
@@ -172,11 +171,13 @@ fn add(target: &mut Target<'_>, mut args: Args<'_>, answer: &mut AnswerSink<'_>)
         }
         let id = next_id(wanted, stream.counters.last, now_ms)?;
         let is_first = stream.counters.added == 0 || stream.counters.last == StreamId::ZERO;
+        let mut appender = Appender::new(stream);
         // Without the wall clock, nothing tells this write from an earlier one.
         if is_first && is_identifying(command) && command.time != 0 {
             records::identify(collection, command.key, &[&command.time.to_le_bytes(), command.arguments()].concat());
         }
-        records::append(collection, id, itertools::Itertools::tuples(args));
+        appender.push(collection, id, itertools::Itertools::tuples(args));
+        appender.finish(collection);
         id.write(answer);
         Ok((options.trim(collection) > 0).then_some(SideEffect::Trimmed))
     })?;

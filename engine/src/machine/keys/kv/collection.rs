@@ -259,6 +259,13 @@ impl OwnedCollection {
         is_new
     }
 
+    /// As [`OwnedCollection::put`], for a new entry of a stream. No index has those.
+    pub(crate) fn push_entry(&mut self, name: &[u8], value: &[u8]) {
+        debug_assert!(self.kind == Kind::Stream && !pending::is_pending(name));
+        self.trackers.record((), name.len() + value.len(), || Key::new(name));
+        self.records.push((name, value));
+    }
+
     /// Removes a record; returns whether it was there.
     pub(crate) fn remove(&mut self, name: &[u8]) -> bool {
         let is_stream = self.kind == Kind::Stream;

@@ -120,6 +120,11 @@ impl Tree {
         self.update(name, |_| Some(value))
     }
 
+    /// As [`Tree::put`], and quicker if the name is above all others.
+    pub(super) fn push(&mut self, record: Record<'_>) {
+        self.edit(At::Name(record.0), |page, _| page.push(record));
+    }
+
     /// Shows `decide` the value of a name, and sets the one that it returns. Returns whether that adds a record.
     pub(super) fn update<V: AsRef<[u8]>>(
         &mut self,
@@ -389,7 +394,7 @@ fn select<'a>(children: &[Child], at: At<'a>) -> (usize, At<'a>) {
     // Lists and streams change at their ends.
     let starts_by = |child: &Child, name: &[u8]| compare(child.bound.as_bytes(), name).is_le();
     match (at, children) {
-        (At::Rank(0), _) => return (0, at),
+        (At::Rank(rank), [first, ..]) if rank < first.len => return (0, at),
         (At::Name(name), [_, second, ..]) if !starts_by(second, name) => return (0, at),
         (At::Name(name), [_, .., last]) if starts_by(last, name) => return (children.len() - 1, at),
         (At::Name(_) | At::Rank(_), _) => {}
@@ -671,6 +676,18 @@ mod tests {
             }
             assert_equal(&tree, &model, rng);
         }
+    }
+
+    #[test]
+    fn a_push_is_a_put_wherever_its_name_belongs() {
+        let (rng, mut tree, mut model) = (&mut fastrand::Rng::with_seed(1), Tree::new(None), Model::new());
+        for number in 0..2000_u16 {
+            let name = u16::to_be_bytes(if number.is_multiple_of(7) { rng.u16(..=number) } else { number });
+            let value = vec![rng.u8(..); rng.usize(..300)];
+            tree.push((&name, &value));
+            model.insert(name.into(), value);
+        }
+        assert_equal(&tree, &model, rng);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The id of a stream entry.
 
 use core::fmt;
+use core::ops::Deref;
 
 use crate::machine::answer::AnswerSink;
 use crate::machine::keys::collections::Outcome;
@@ -62,12 +63,13 @@ impl StreamId {
     }
 
     /// Returns the name of its entry: each half as its length and its significant bytes.
-    pub(crate) fn name(self) -> Vec<u8> {
-        let mut name = Vec::with_capacity(18);
+    pub(crate) fn name(self) -> EntryName {
+        let mut name = EntryName { bytes: [0; 18], len: 0 };
         for half in self.halves() {
             let zeros = u8::try_from(half.leading_zeros() / 8).unwrap_or(8);
-            name.push(ENTRY + 8 - zeros);
-            name.extend_from_slice(&half.to_be_bytes()[zeros.into()..]);
+            name.bytes[name.len] = ENTRY + 8 - zeros;
+            name.bytes[name.len + 1..][..8].copy_from_slice(&half.wrapping_shl(8 * u32::from(zeros)).to_be_bytes());
+            name.len += 9 - usize::from(zeros);
         }
         name
     }
@@ -98,10 +100,31 @@ impl fmt::Display for StreamId {
     }
 }
 
+/// See [`StreamId::name`].
+pub(crate) struct EntryName {
+    bytes: [u8; 18],
+    len: usize,
+}
+
+impl Deref for EntryName {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.bytes[..self.len]
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::machine::answer::Answer;
+
+    #[test]
+    fn a_name_has_the_significant_bytes_of_each_half() {
+        assert_eq!(StreamId::ZERO.name()[..], [0x80, 0x80]);
+        assert_eq!(StreamId::new(0x102, 3).name()[..], [0x82, 1, 2, 0x81, 3]);
+        assert_eq!(StreamId::of_name(&StreamId::MAX.name()), StreamId::MAX);
+    }
 
     #[test]
     fn an_id_is_answered_as_it_is_displayed() {

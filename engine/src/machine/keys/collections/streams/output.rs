@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use super::records::{self, Counters, Stream};
+use super::records::{self, Appender, Stream};
 use super::{Additions, KIND, StreamId, Threshold, check_room};
 use crate::base::ids::Slot;
 use crate::machine::command::{Command, items, push_item};
@@ -68,11 +68,12 @@ pub(in crate::machine) fn apply(keys: &mut Kv, at: At, add: &Command<'_>) -> Opt
     let options = Additions::parse(&mut args).ok()?;
     let wanted = StreamId::parse(args.next()?).ok()?;
     let trimmed_count = keys.edit_collection((at.slot, add.key), KIND, |stream| {
-        let counters = Stream::of(stream.view()).counters;
-        let id = wanted.max(counters.last.next()?);
-        if counters.last == StreamId::ZERO {
+        let mut appender = Appender::new(Stream::of(stream.view()));
+        let last = appender.counters.last;
+        let id = wanted.max(last.next()?);
+        if last == StreamId::ZERO {
             // The ids continue those of a deleted stream. So must the count, from which readers learn what they have missed.
-            Counters { added: i64::try_from(id.halves()[0].saturating_sub(1)).unwrap_or(0), ..counters }.save(stream);
+            appender.counters.added = i64::try_from(id.halves()[0].saturating_sub(1)).unwrap_or(0);
             // Only ids that start anew make it another stream.
             if id == StreamId::new(1, 0) && is_identifying(add) {
                 let origin = [at.id.epoch.0, at.id.index.0, at.time.0].map(u64::to_le_bytes);
@@ -80,7 +81,8 @@ pub(in crate::machine) fn apply(keys: &mut Kv, at: At, add: &Command<'_>) -> Opt
             }
         }
         let trimmed_count = make_room(stream, add);
-        records::append(stream, id, itertools::Itertools::tuples(args));
+        appender.push(stream, id, itertools::Itertools::tuples(args));
+        appender.finish(stream);
         Some(trimmed_count + options.trim(stream))
     })??;
     keys.record_edit(before, (trimmed_count > 0).then_some(SideEffect::Trimmed));

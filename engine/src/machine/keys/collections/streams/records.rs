@@ -26,6 +26,7 @@ const COUNTERS: &[u8] = &[0];
 const IDENTITY: &[u8] = &[0, 0];
 const GROUP: u8 = 1;
 const CONSUMER: u8 = 2;
+const COUNTERS_BYTES: usize = 40;
 const USUAL_FIELDS_BYTES_MAX: usize = 256;
 /// The most that a record adds to the names and values in it, with what is counted for it.
 pub(crate) const OVERHEAD_BYTES: usize = 64;
@@ -52,13 +53,8 @@ pub(crate) struct Counters {
 }
 
 impl Counters {
-    pub(crate) fn encode(self, usual_fields: &[u8]) -> Vec<u8> {
-        [&self.last.0.to_be_bytes()[..], &self.deleted.0.to_be_bytes(), &self.added.to_be_bytes(), usual_fields]
-            .concat()
-    }
-
     pub(crate) fn save(self, stream: &mut OwnedCollection) {
-        stream.put(COUNTERS, &self.encode(Stream::of(stream.view()).usual_fields));
+        Appender { counters: self, ..Appender::new(Stream::of(stream.view())) }.finish(stream);
     }
 }
 
@@ -92,7 +88,7 @@ impl<'a> Stream<'a> {
 
     /// Returns the ranks of all entries.
     pub(crate) fn entries(self) -> Range<usize> {
-        self.records.rank(&[ENTRY])..self.records.len()
+        entries_of(self.records)
     }
 
     pub(crate) fn entries_after(self, id: StreamId) -> Range<usize> {
@@ -159,19 +155,55 @@ pub(crate) fn identify(stream: &mut OwnedCollection, key: &[u8], origin: &[u8]) 
     stream.put(IDENTITY, &digest_of_record(0, key, origin).max(1).to_be_bytes());
 }
 
-/// Adds an entry with an id above all others.
-pub(crate) fn append<'a>(stream: &mut OwnedCollection, id: StreamId, pairs: impl Iterator<Item = Record<'a>> + Clone) {
-    let (Stream { counters, mut usual_fields, .. }, mut fields) = (Stream::of(stream.view()), Vec::new());
-    pairs.clone().for_each(|(field, _)| push_record(&mut fields, (field, b"")));
-    if usual_fields.is_empty() && fields.len() <= USUAL_FIELDS_BYTES_MAX {
-        usual_fields = &fields;
+/// Returns the ranks of all entries.
+pub(crate) fn entries_of(records: Sorted<'_>) -> Range<usize> {
+    records.rank(&[ENTRY])..records.len()
+}
+
+/// Adds entries to a stream, and writes its counters once for all of them.
+pub(crate) struct Appender {
+    pub(crate) counters: Counters,
+    /// The record of the counters, and behind it room to encode an entry.
+    buffer: Vec<u8>,
+}
+
+impl Appender {
+    pub(crate) fn new(stream: Stream<'_>) -> Self {
+        let mut buffer = Vec::with_capacity(2 * USUAL_FIELDS_BYTES_MAX);
+        buffer.extend_from_slice(&[0; COUNTERS_BYTES]);
+        buffer.extend_from_slice(stream.usual_fields);
+        Self { counters: stream.counters, buffer }
     }
-    let is_usual = usual_fields == fields;
-    let counters = Counters { last: id, added: counters.added.saturating_add(1), ..counters }.encode(usual_fields);
-    let mut value = vec![u8::from(is_usual)];
-    pairs.for_each(|(field, text)| push_record(&mut value, (if is_usual { b"" } else { field }, text)));
-    stream.put(COUNTERS, &counters);
-    stream.put(&id.name(), &value);
+
+    /// Adds an entry with an id above all others.
+    pub(crate) fn push<'a>(
+        &mut self,
+        stream: &mut OwnedCollection,
+        id: StreamId,
+        pairs: impl Iterator<Item = Record<'a>> + Clone,
+    ) {
+        let buffer = &mut self.buffer;
+        let fields_at = buffer.len();
+        pairs.clone().for_each(|(field, _)| push_record(buffer, (field, b"")));
+        let (usual_fields, fields) = (&buffer[COUNTERS_BYTES..fields_at], &buffer[fields_at..]);
+        let is_first = usual_fields.is_empty() && fields.len() <= USUAL_FIELDS_BYTES_MAX;
+        let is_usual = is_first || usual_fields == fields;
+        let start = if is_first { buffer.len() } else { fields_at };
+        buffer.truncate(start);
+        buffer.push(u8::from(is_usual));
+        pairs.for_each(|(field, text)| push_record(buffer, (if is_usual { b"" } else { field }, text)));
+        stream.push_entry(&id.name(), &buffer[start..]);
+        buffer.truncate(start);
+        self.counters = Counters { last: id, added: self.counters.added.saturating_add(1), ..self.counters };
+    }
+
+    pub(crate) fn finish(mut self, stream: &mut OwnedCollection) {
+        let Counters { last, deleted, added } = self.counters;
+        self.buffer[..16].copy_from_slice(&last.0.to_be_bytes());
+        self.buffer[16..32].copy_from_slice(&deleted.0.to_be_bytes());
+        self.buffer[32..COUNTERS_BYTES].copy_from_slice(&added.to_be_bytes());
+        stream.put(COUNTERS, &self.buffer);
+    }
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -13,9 +13,13 @@ use core::ops::Range;
 use crate::machine::keys::kv::digest_of_field;
 
 const HEAD_BYTES: usize = 10;
+/// Of the two lengths of a record, each below 4 GiB.
+const LENGTHS_BYTES_MAX: usize = 10;
 const EMPTY: &[u8] = &[0; HEAD_BYTES];
 /// A buffer grows in steps of this size, because doubling would waste a quarter of the memory.
 const GROWTH_BYTES: usize = 96;
+/// The most that a page grows in advance when records are pushed to its end.
+const PUSH_GROWTH_BYTES: usize = 512;
 
 /// A name and its value.
 pub(crate) type Record<'a> = (&'a [u8], &'a [u8]);
@@ -58,7 +62,11 @@ fn split_lengths(bytes: &[u8]) -> Option<(usize, usize, &[u8])> {
 
 /// Appends one record.
 pub(crate) fn push_record(out: &mut Vec<u8>, (name, value): Record<'_>) {
-    out.extend_from_slice(lengths_of((name, value), &mut [0; 20]));
+    match lengths_of((name, value), &mut [0; 20]) {
+        // A copy of a known length needs no call.
+        &[one, other] => out.extend_from_slice(&[one, other]),
+        lengths => out.extend_from_slice(lengths),
+    }
     out.extend_from_slice(name);
     out.extend_from_slice(value);
 }
@@ -202,6 +210,20 @@ impl Page {
         let (rank, old) = self.view().locate(name);
         let new = decide(Records(&self.0[old.clone()]).next().map(|(_, value)| value));
         new.map_or(Edge::Neither, |value| self.put_at(rank, old, (name, value.as_ref())))
+    }
+
+    /// See [`Tree::push`](super::Tree::push).
+    pub(super) fn push(&mut self, (name, value): Record<'_>) -> Edge {
+        if self.view().records().last().is_some_and(|(last, _)| compare(last, name).is_ge()) {
+            return self.update(name, |_| Some(value));
+        }
+        let (end, len) = (self.0.len(), LENGTHS_BYTES_MAX + name.len() + value.len());
+        if end + len > self.0.capacity() {
+            self.0.reserve_exact(len + end.min(PUSH_GROWTH_BYTES));
+        }
+        push_record(&mut self.0, (name, value));
+        self.adjust(digest_of_field(name, value), 1);
+        Edge::Last
     }
 
     /// Puts a record where [`PageRef::locate`] has found its place.
