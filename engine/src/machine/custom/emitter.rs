@@ -16,7 +16,7 @@ use super::outbox::{Event, Outbox};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::planted;
-use crate::machine::collections::output::{Add, added_id, last_id};
+use crate::machine::collections::output::{Add, added_id, last_added_ids, last_id};
 use crate::machine::command::Command;
 use crate::machine::descriptor::{Descriptor, Keys};
 use crate::machine::extension::{open, push_envelope};
@@ -149,7 +149,7 @@ impl Emitter {
     /// Records that the result of [`Emitter::next_entry`] is in the log.
     pub(crate) fn record_entry(&mut self, index: LogIndex, entry: &Command<'_>) {
         self.ends.extend(Emit::of(entry).map(|emit| (Key::new(entry.key), (index, emit.end))));
-        self.ids.extend(entry.nested().filter_map(|add| Some((Key::new(add.key), (index, added_id(&add)?)))));
+        self.ids.extend(last_added_ids(entry).map(|(stream, id)| (Key::new(stream), (index, id))));
     }
 
     /// Replaces `out` with the next emit entry, if there is one, and returns its slot.

@@ -260,7 +260,7 @@ impl Instance {
         }
     }
 
-    /// Drops the events that the leader has logged. `ids` has the stream and the id of each.
+    /// Drops the events that the leader has logged. `ids` has the streams with their new last ids.
     pub(super) fn on_emitted<'a>(&mut self, emit: Emit, ids: impl Iterator<Item = (&'a [u8], u64)>) {
         ids.for_each(|(stream, id)| self.extension.outbox.record_id(stream, id));
         if self.extension.outbox.drain(emit.end) != emit.digest && !self.is_stopped() {

@@ -4,11 +4,14 @@ use crate::base::slots::{SlotRange, slot_of};
 use crate::base::time::LogTime;
 use crate::machine::answer::AnswerSink;
 use crate::machine::custom::{Call, Context, EVENT_BYTES_MAX, Machine, Machines, OutputStream, RestoreError};
+use crate::machine::extension::revise_collections;
 use crate::machine::snapshot::SnapshotSender;
 use crate::machine::state::{Application, State};
 
 const KEY: &[u8] = b"{k}";
 const STREAM: &[u8] = b"{k}:out";
+/// The machine whose stream keeps three events.
+const SHORT: u8 = 2;
 
 /// Appends each input as an event. Some inputs then misbehave.
 struct Echo<const SKEW: u8>;
@@ -21,7 +24,7 @@ impl<const SKEW: u8> Machine for Echo<SKEW> {
     }
 
     fn output_streams(_version: u32, _key: &[u8]) -> Vec<OutputStream> {
-        vec![OutputStream::new(STREAM, u64::MAX), OutputStream::new("{other}", 1)]
+        vec![OutputStream::new(STREAM, if SKEW == SHORT { 3 } else { u64::MAX }), OutputStream::new("{other}", 1)]
     }
 
     fn apply(&mut self, context: &mut Context<'_>, input: &[u8], _reply: &mut Vec<u8>) {
@@ -108,6 +111,23 @@ fn a_replica_with_other_events_gets_the_leaders_stream_and_a_fault() {
     assert_eq!((leader.digest(), leader.key_count()), (odd.digest(), 1));
     assert!(!call(&mut leader, b"b").contains("MACHINEFAULT"));
     assert!(call(&mut odd, b"b").contains("not deterministic"));
+}
+
+/// Only the adds of a revised entry are applied as a run.
+#[test]
+fn a_run_of_events_has_the_effect_of_single_ones() {
+    for count in [2, 3, 5, 200] {
+        let [single, run] = [FeatureVersion::V3, FeatureVersion::V5].map(|version| {
+            let mut state = replica::<SHORT>(State::new);
+            (0..count).for_each(|len| _ = call(&mut state, &vec![0; len % 50]));
+            let mut entry = entries(&state, 1 << 20).remove(0);
+            revise_collections(&mut entry, version);
+            apply(&mut state, &entry);
+            state.check();
+            (state.digest(), state.used_bytes(), state.entry_details().side_effects.clone())
+        });
+        assert_eq!(single, run, "{count} events");
+    }
 }
 
 #[test]

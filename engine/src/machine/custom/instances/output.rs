@@ -80,13 +80,8 @@ impl Instances {
     /// Applies an emit entry. Leases do not fence it, as they have fenced the inputs.
     pub(super) fn emit(&mut self, context: &mut Context<'_>, command: &Command<'_>, emit: Emit) {
         let slot = context.at.slot;
-        for (position, add) in command.nested().enumerate() {
-            if output::apply(context.kv, context.at, &add).is_none() {
-                context.kv.history_mut().record_idle_write(position);
-            }
-        }
-        let ids = command.nested().filter_map(|add| Some((add.key, output::added_id(&add)?)));
-        self.change(slot, command.key, |instance, _| instance.on_emitted(emit, ids));
+        output::apply_all(context.kv, context.at, command);
+        self.change(slot, command.key, |instance, _| instance.on_emitted(emit, output::last_added_ids(command)));
         self.report_change(slot, command.key);
     }
 }

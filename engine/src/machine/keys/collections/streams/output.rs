@@ -1,6 +1,8 @@
 //! The `XADD` of an event of a [state machine](crate::machine::custom). Its input is already applied, so it must not fail.
 
-use std::io::Write;
+use core::iter::Peekable;
+
+use itertools::Itertools;
 
 use super::records::{self, Appender, Stream};
 use super::{Additions, KIND, StreamId, Threshold, check_room};
@@ -8,7 +10,10 @@ use crate::base::ids::Slot;
 use crate::machine::command::{Command, items, push_item};
 use crate::machine::extension::push_envelope;
 use crate::machine::keys::collections::args::Args;
-use crate::machine::keys::collections::{check_size, collection_in, consumer_groups, id_of, is_identifying, spec_of};
+use crate::machine::keys::collections::text::Text;
+use crate::machine::keys::collections::{
+    check_size, collection_in, consumer_groups, id_of, is_identifying, is_unlimited, spec_of,
+};
 use crate::machine::keys::history::SideEffect;
 use crate::machine::keys::kv::{Kv, OwnedCollection};
 use crate::machine::keys::precopy::push_item_with;
@@ -30,11 +35,16 @@ pub(in crate::machine) struct Add<'a> {
 
 impl Add<'_> {
     pub(in crate::machine) fn encode_into(&self, out: &mut Vec<u8>) {
+        let (mut length_max, mut id) = (Text::new(), Text::new());
+        length_max.push_number(self.length_max, 1);
+        id.push_number(self.id, 1);
+        id.push(b'-');
+        id.push(b'0');
         push_envelope(out, id_of(NAME).expect("a stream command").0, self.stream, |value| {
             push_item_with(value, |args| {
                 push_item(args, b"MAXLEN");
-                push_item_with(args, |arg| write!(arg, "{}", self.length_max)).expect("a vector takes it");
-                push_item_with(args, |arg| write!(arg, "{}-0", self.id)).expect("a vector takes it");
+                push_item(args, length_max.as_bytes());
+                push_item(args, id.as_bytes());
                 args.extend_from_slice(self.fields);
             });
         });
@@ -45,6 +55,12 @@ impl Add<'_> {
 pub(in crate::machine) fn added_id(add: &Command<'_>) -> Option<u64> {
     spec_of(add).filter(|spec| spec.name == NAME)?;
     Some(StreamId::parse(items(add.arguments()).nth(2)?).ok()?.halves()[0])
+}
+
+/// Iterates over the last id of each run of [`Add`]s to one stream in an emit entry.
+pub(in crate::machine) fn last_added_ids<'a>(emit: &Command<'a>) -> impl Iterator<Item = (&'a [u8], u64)> + use<'a> {
+    let last_adds = emit.nested().coalesce(|add, next| if add.key == next.key { Ok(next) } else { Err((add, next)) });
+    last_adds.filter_map(|add| Some((add.key, added_id(&add)?)))
 }
 
 pub(in crate::machine) fn is_of_consumer_group(command: &Command<'_>) -> bool {
@@ -61,9 +77,65 @@ pub(in crate::machine) fn last_id(keys: &Kv, slot: Slot, stream: &[u8]) -> Optio
     (last < ID_MAX).then_some(last)
 }
 
+/// Applies the [`Add`]s of an emit entry.
+pub(in crate::machine) fn apply_all(keys: &mut Kv, at: At, emit: &Command<'_>) {
+    let mut adds = emit.nested().enumerate().peekable();
+    while let Some((position, add)) = adds.next() {
+        if apply(keys, at, &add).is_none() {
+            keys.history_mut().record_idle_write(position);
+        } else if adds.peek().is_some_and(|(_, next)| next.key == add.key)
+            && let Some((length_max, ..)) = split(&add)
+        {
+            apply_run(keys, (at.slot, add.key), length_max, &mut adds);
+        }
+    }
+}
+
+/// Takes the next [`Add`]s that only continue a stream. The result is that of [`apply`] for each, but it finds the stream, writes
+/// its counters and trims it once.
+fn apply_run<'a>(
+    keys: &mut Kv,
+    (slot, key): (Slot, &[u8]),
+    length_max: usize,
+    adds: &mut Peekable<impl Iterator<Item = (usize, Command<'a>)>>,
+) {
+    let lens = keys.edit_collection((slot, key), KIND, |collection| {
+        let stream = Stream::of(collection.view());
+        let (mut appender, len) = (Appender::new(stream), stream.entries().len());
+        let mut lens = len..len;
+        while let Some((own_max, id, fields)) =
+            adds.peek().filter(|(_, add)| add.key == key).and_then(|it| split(&it.1))
+            && own_max == length_max
+            && appender.counters.last != StreamId::ZERO
+            && appender.counters.last < id
+        {
+            appender.push(collection, id, fields.tuples());
+            adds.next();
+            lens.end += 1;
+        }
+        if !lens.is_empty() {
+            appender.finish(collection);
+            Additions { threshold: Some(Threshold::Len(length_max)), ..Additions::default() }.trim(collection);
+        }
+        lens
+    });
+    for len in lens.unwrap_or_default() {
+        keys.history_mut().record_edit((len >= length_max).then_some(SideEffect::Trimmed));
+    }
+}
+
+/// Returns the length limit, the id and the fields of an [`Add`], unless its stream also has a size limit.
+fn split<'a>(add: &Command<'a>) -> Option<(usize, StreamId, Args<'a>)> {
+    let mut args = Args::of(add);
+    args.next().filter(|word| *word == b"MAXLEN" && is_unlimited(add))?;
+    let length_max = usize::try_from(args.integer().ok()?).ok()?;
+    let id = StreamId::parse(args.next()?).ok()?;
+    Some((length_max, id, args))
+}
+
 /// Applies an [`Add`], and trims a stream that has reached the size limit. The leader has checked the id and the type. Should the
 /// log say otherwise, it raises the id or returns `None`.
-pub(in crate::machine) fn apply(keys: &mut Kv, at: At, add: &Command<'_>) -> Option<()> {
+fn apply(keys: &mut Kv, at: At, add: &Command<'_>) -> Option<()> {
     let (before, mut args) = (keys.counts(), Args::of(add));
     let options = Additions::parse(&mut args).ok()?;
     let wanted = StreamId::parse(args.next()?).ok()?;
@@ -81,7 +153,7 @@ pub(in crate::machine) fn apply(keys: &mut Kv, at: At, add: &Command<'_>) -> Opt
             }
         }
         let trimmed_count = make_room(stream, add);
-        appender.push(stream, id, itertools::Itertools::tuples(args));
+        appender.push(stream, id, args.tuples());
         appender.finish(stream);
         Some(trimmed_count + options.trim(stream))
     })??;
