@@ -6,6 +6,8 @@
 //! # Invariants
 //! *Emitted once*: a leader emits only after it has applied the entries of all earlier leaders, and skips the events that its
 //! unapplied entries hold.
+//!
+//! *Newcomers last*: an instance's first event for a stream follows the pending events of those that have emitted to it.
 
 use core::ops::Bound;
 use std::collections::BTreeMap;
@@ -121,6 +123,8 @@ pub(crate) struct Emitter {
     calls: BTreeMap<Key, LogIndex>,
     /// The instances before this one have nothing to emit until another entry is applied.
     cursor: Option<(Slot, Key)>,
+    /// Whether the cursor is in its second pass, in which an instance may emit its first event to a stream.
+    admits_newcomers: bool,
 }
 
 impl Emitter {
@@ -130,6 +134,7 @@ impl Emitter {
         ids: BTreeMap::new(),
         calls: BTreeMap::new(),
         cursor: None,
+        admits_newcomers: false,
     };
 
     /// Forgets the entries through `applied`.
@@ -138,7 +143,7 @@ impl Emitter {
             self.ends.retain(|_, (index, _)| *index > applied && !planted::is(planted::machines::EVENTS_EMITTED_TWICE));
             self.ids.retain(|_, (index, _)| *index > applied);
             self.calls.retain(|_, index| *index > applied);
-            self.cursor = None;
+            (self.cursor, self.admits_newcomers) = (None, false);
         }
     }
 
@@ -155,7 +160,15 @@ impl Emitter {
     /// Replaces `out` with the next emit entry, if there is one, and returns its slot.
     pub(crate) fn next_entry(&mut self, scope: EmitScope<'_>, out: &mut Vec<u8>) -> Option<Slot> {
         let mut pending = scope.instances.outboxes_from(self.cursor.clone().map_or(Bound::Unbounded, Bound::Included));
-        let (slot, key, _) = pending.find(|&(slot, key, outbox)| self.encode(scope, (slot, key), outbox, out))?;
+        let found = pending.find(|&(slot, key, outbox)| {
+            let is_done = self.admits_newcomers && outbox.streams().all(|stream| outbox.has_emitted_to(stream));
+            !is_done && self.encode(scope, (slot, key), outbox, out)
+        });
+        if found.is_none() && !self.admits_newcomers {
+            (self.admits_newcomers, self.cursor) = (true, None);
+            return self.next_entry(scope, out);
+        }
+        let (slot, key, _) = found?;
         self.cursor = Some((slot, Key::new(key)));
         Some(slot)
     }
@@ -192,7 +205,8 @@ impl Emitter {
     }
 
     fn last_id(&self, scope: EmitScope<'_>, (slot, stream): (Slot, &[u8]), outbox: &Outbox) -> Option<u64> {
-        let stored = last_id(scope.keys, slot, stream)?;
+        let stored =
+            last_id(scope.keys, slot, stream).filter(|_| self.admits_newcomers || outbox.has_emitted_to(stream))?;
         Some(stored).max(outbox.last_id(stream)).max(self.ids.get(stream).map(|(_, id)| *id))
     }
 }

@@ -137,6 +137,10 @@ impl Outbox {
         self.streams.iter().find(|(key, _)| key == stream).map(|(_, id)| *id)
     }
 
+    pub(super) fn has_emitted_to(&self, stream: &[u8]) -> bool {
+        self.last_id(stream).is_some_and(|id| id > 0)
+    }
+
     /// Whether any event may be for this stream.
     pub(super) fn knows(&self, stream: &[u8]) -> bool {
         self.last_id(stream).is_some()
