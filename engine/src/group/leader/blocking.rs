@@ -83,15 +83,26 @@ impl Leading<'_> {
         {
             return true;
         }
-        let timeout = Duration::from_nanos(read.patience_ns());
-        let Some(topic) = (!timeout.is_zero()).then(|| self.replica.state.blocks_on(read)).flatten() else {
+        let Some(topic) = (read.patience_ns() > 0).then(|| self.replica.state.blocks_on(read)).flatten() else {
             return false;
         };
-        let waiter = BlockingRead { token, level, command: read }.waiter(now.saturating_add(timeout));
+        self.park_on(shared, now, (token, level), (read, topic));
+        true
+    }
+
+    /// Blocks a read on a topic of its key, or refuses it.
+    pub(super) fn park_on(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        (token, level): (Token, Level),
+        (read, topic): (&Command<'_>, Vec<u8>),
+    ) {
+        let deadline = now.saturating_add(Duration::from_nanos(read.patience_ns()));
+        let waiter = BlockingRead { token, level, command: read }.waiter(deadline);
         if let Err(refusal) = self.try_park(shared, Awaited::topic(read.key, topic), waiter) {
             shared.outputs.reply(token, Ended::Refused(refusal));
         }
-        true
     }
 
     /// Wakes the requests that the entries applied last have unblocked.
@@ -259,7 +270,7 @@ impl Leading<'_> {
     }
 
     /// Answers the reads of `key` that are blocked on `topic`, or on any topic.
-    fn wake(&mut self, shared: &mut Shared, now: Instant, key: &[u8], topic: Option<&[u8]>) {
+    pub(super) fn wake(&mut self, shared: &mut Shared, now: Instant, key: &[u8], topic: Option<&[u8]>) {
         let Some(queues) = self.leader.wait_queues.existing_mut() else { return };
         for woken in queues.take_woken(key, topic) {
             let Some(waiter) = self.take_waiter(shared, woken) else { continue };

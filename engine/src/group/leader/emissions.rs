@@ -1,9 +1,10 @@
 //! When the leader logs the events of [state machines](crate::machine::custom), and which requests wait for them.
 //!
-//! A call is answered when its own entry is applied. Its events follow in an emit entry: at once if a read is blocked, and
-//! otherwise after [`SLACK`]. A request for their stream is ordered behind that entry, so it cannot tell.
+//! A call is answered when its own entry is applied. Its events follow in an emit entry, after [`SLACK`]. A reader at the end
+//! of their stream gets them [`ahead`] of it. Any other request for the stream ends the slack, and is ordered behind that entry.
 //! While the call is not applied, or the entry cannot be appended, the request waits in the [queue](super::evaluations).
 
+mod ahead;
 mod rivals;
 
 use core::time::Duration;
@@ -127,15 +128,12 @@ impl Leading<'_> {
         if !self.replica.state.has_events() && self.leader.emissions.slack.is_none() {
             return Ok(());
         }
-        let applied = self.replica.applied.index;
-        let is_paused =
-            !self.leader.may_read(applied) || self.leader.is_closing || self.leader.evaluations.is_suspended();
-        if is_paused || !self.has_unlogged_events(shared) {
+        if self.is_emitting_paused() || !self.has_unlogged_events(shared) {
             self.leader.emissions.slack = None;
             return Ok(());
         }
         let end = *self.leader.emissions.slack.get_or_insert(now.saturating_add(SLACK));
-        if now < end && !self.leader.wait_queues.has_reads() {
+        if now < end {
             return Ok(());
         }
         let Err(delay) = self.emit(shared, now) else { return Ok(()) };
@@ -289,6 +287,12 @@ impl Leading<'_> {
             self.replica.applied
         });
         Submitted::Taken
+    }
+
+    fn is_emitting_paused(&self) -> bool {
+        !self.leader.may_read(self.replica.applied.index)
+            || self.leader.is_closing
+            || self.leader.evaluations.is_suspended()
     }
 
     fn has_unlogged_events(&self, shared: &Shared) -> bool {

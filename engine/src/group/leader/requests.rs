@@ -174,7 +174,9 @@ impl Leading<'_> {
             return Ok(submitted);
         }
         let scan = &mut WatchScan::default();
-        if let Some(needs) = self.must_queue(shared, now, request, classified, scan) {
+        if classified.kind == RequestKind::Read && self.try_submit_ahead(shared, now, request, command) {
+            return Ok(Submitted::Taken);
+        } else if let Some(needs) = self.must_queue(shared, now, request, classified, scan) {
             return match queueing {
                 Queueing::Allowed => {
                     self.enqueue(shared, now, (request, command), needs, *scan).map(|()| Submitted::Taken)
@@ -495,7 +497,9 @@ impl Leading<'_> {
         if shared.read_through.misses(&self.replica.state, command) {
             return self.park_miss(shared, (now, time), (token, level), (command, Rank::Free));
         }
-        if self.park_read(shared, now, (token, level), command) {
+        if (self.replica.state.has_events() && self.try_resume_ahead(shared, now, (token, level), command))
+            || self.park_read(shared, now, (token, level), command)
+        {
             return;
         }
         if let Some(QuorumCommand::Get { key, options }) = QuorumCommand::of(command) {

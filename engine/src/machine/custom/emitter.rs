@@ -8,6 +8,9 @@
 //! unapplied entries hold.
 //!
 //! *Newcomers last*: an instance's first event for a stream follows the pending events of those that have emitted to it.
+//!
+//! *Foreseen ids*: every leader gives the events of [`EmitScope::foresee`] the next ids of their stream. No obstacle stops them,
+//! a later write to the stream is ordered behind them, and any other instance is a newcomer.
 
 use core::ops::Bound;
 use std::collections::BTreeMap;
@@ -18,6 +21,7 @@ use super::outbox::{Event, Outbox};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::planted;
+use crate::machine::collections::Foreseen;
 use crate::machine::collections::output::{Add, added_id, last_added_ids, last_id};
 use crate::machine::command::Command;
 use crate::machine::descriptor::{Descriptor, Keys};
@@ -38,6 +42,8 @@ pub(super) const DESCRIPTOR: Descriptor = Descriptor {
 const ENTRY_BYTES: usize = 32 << 10;
 /// Bounds the heads, lengths and numbers around the keys and fields of an entry with one event.
 const FRAMING_BYTES: usize = 192;
+/// Every read of an outbox walks all of it.
+const FORESEEN_BYTES_MAX: usize = 128 << 10;
 
 /// The arguments of an emit entry.
 #[derive(Clone, Copy, Debug)]
@@ -87,7 +93,32 @@ pub(crate) enum Obstacle {
     OldCluster,
 }
 
-impl EmitScope<'_> {
+impl<'a> EmitScope<'a> {
+    /// Returns the pending events of a stream, if their ids are certain (*Foreseen ids*) and none trims another.
+    /// `is_contested` tells whether an unapplied write may change a stream.
+    pub(crate) fn foresee(
+        &self,
+        slot: Slot,
+        stream: &[u8],
+        is_contested: impl Fn(&[u8]) -> bool,
+    ) -> Option<Foreseen<'a>> {
+        let (key, outbox) = self.instances.only_writer(slot, stream)?;
+        // An event that waits for another stream would hold up those behind it.
+        let is_open = |it: &[u8]| outbox.has_emitted_to(it) && self.check_stream(slot, it).is_ok() && !is_contested(it);
+        if outbox.used_bytes() > FORESEEN_BYTES_MAX || !outbox.streams().all(is_open) {
+            return None;
+        }
+        let mut events = Vec::new();
+        for event in outbox.events() {
+            let is_own = event.stream == stream;
+            if entry_bytes(key, &event) > self.entry_bytes_max || (is_own && events.len() as u64 >= event.length_max) {
+                return None;
+            }
+            events.extend(is_own.then_some(event.items));
+        }
+        Some(Foreseen { last_id: outbox.last_id(stream)?, events })
+    }
+
     pub(crate) fn check_stream(&self, slot: Slot, stream: &[u8]) -> Result<(), Obstacle> {
         last_id(self.keys, slot, stream).map(|_| ()).ok_or_else(|| Obstacle::WrongType(stream.to_vec()))
     }

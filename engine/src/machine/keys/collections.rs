@@ -15,6 +15,7 @@
 //! A collection holds what fits in memory; 64 MiB for an entry from before feature version 5. A command has 131,072 arguments,
 //! or from version 6 four times as many if it has one key. `room` has the rules for long replies.
 
+mod ahead;
 mod algebra;
 mod args;
 mod bitmaps;
@@ -58,6 +59,7 @@ use crate::machine::extension::{Encoded, Extension};
 use args::Args;
 use spec::{Handler, Spec};
 
+pub(crate) use ahead::{Foreseen, Tail, TailRead};
 pub(in crate::machine) use algebra::combining_bytes;
 pub(in crate::machine) use long_write::{LongWrite, RUN_STEPS, first_part};
 pub(crate) use score::Score;

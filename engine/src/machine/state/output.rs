@@ -7,7 +7,9 @@ use crate::machine::collections::output::is_of_consumer_group;
 use crate::machine::command::{Change, Command, Op};
 use crate::machine::custom::{Instances, may_add_events};
 use crate::machine::database;
+use crate::machine::events::Streams;
 use crate::machine::extension::evaluation::has_script;
+use crate::machine::table::AnyTable;
 
 impl State {
     /// Whether an instance has events that are not in their stream yet.
@@ -22,6 +24,11 @@ impl State {
         self.has_events()
             && !planted::is(planted::machines::READ_OVERTAKES_EVENTS)
             && self.may_access(slot, command, &|key| self.module::<Instances>().has_events_for(slot, key))
+    }
+
+    /// Whether a slot may get a write that does not wait for pending events: from a delay buffer, or one that the database decides.
+    pub(crate) fn holds_writes(&self, slot: Slot) -> bool {
+        AnyTable::has(self.module::<Streams>(), slot) || self.proposals_in(slot).next().is_some()
     }
 
     /// Keeps other threads from finding a stream missing once an applied input has events for it. They ask the leader instead.

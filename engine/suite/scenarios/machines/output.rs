@@ -1,5 +1,6 @@
 //! The output streams of an instance.
 
+mod ahead;
 mod order;
 
 use std::time::Duration;
@@ -21,6 +22,8 @@ use crate::support::{A, B, C, G, config, increment};
 
 const KEY: &[u8] = b"{k}";
 const STREAM: &[u8] = b"{k}:out";
+/// An instance with this prefix shares the stream of the one without, and sorts before it.
+const SIBLING: &[u8] = b"a";
 const LEN: &str = "xlen {k}:out";
 
 /// Appends as many events as its input says, or one with a timer.
@@ -34,7 +37,7 @@ impl Machine for Source {
     }
 
     fn output_streams(_version: u32, key: &[u8]) -> Vec<OutputStream> {
-        vec![OutputStream::new([key, b":out"].concat(), 100)]
+        vec![OutputStream::new([key.strip_prefix(SIBLING).unwrap_or(key), b":out"].concat(), 100)]
     }
 
     fn apply(&mut self, context: &mut Context<'_>, input: &[u8], reply: &mut Vec<u8>) {
@@ -46,7 +49,8 @@ impl Machine for Source {
     }
 
     fn on_timer(&mut self, context: &mut Context<'_>, _id: u64) {
-        context.append(0, &[(b"f", &[b'v'; 1_000])]);
+        let letter = if context.key().starts_with(SIBLING) { b's' } else { b'v' };
+        context.append(0, &[(b"f", &[letter; 1_000])]);
     }
 
     fn query(&self, _input: &[u8], _reply: &mut Vec<u8>) {}

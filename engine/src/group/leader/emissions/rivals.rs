@@ -39,7 +39,12 @@ impl Rivals {
     }
 
     pub(super) fn contest(&self, emit: &Command<'_>) -> bool {
-        let mut streams = itertools::Itertools::dedup(emit.nested().map(|add| add.key)).map(digest_of_key);
-        !self.writes.is_empty() && streams.any(|stream| self.writes.iter().any(|(_, key)| *key == stream))
+        let mut streams = itertools::Itertools::dedup(emit.nested().map(|add| add.key));
+        !self.writes.is_empty() && streams.any(|stream| self.contest_stream(stream))
+    }
+
+    pub(super) fn contest_stream(&self, stream: &[u8]) -> bool {
+        let stream = digest_of_key(stream);
+        self.writes.iter().any(|(_, key)| *key == stream)
     }
 }

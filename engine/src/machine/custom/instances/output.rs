@@ -3,7 +3,9 @@
 use core::ops::Bound;
 use std::sync::Arc;
 
-use super::{Instance, Instances, Name};
+use itertools::Itertools;
+
+use super::{Instance, Instances, Name, Standing};
 use crate::base::ids::Slot;
 use crate::base::slots::slot_of;
 use crate::machine::answer::AnswerSink;
@@ -16,6 +18,9 @@ use crate::machine::custom::outbox::{Outbox, OutputStream};
 use crate::machine::keys::key::Key;
 use crate::machine::keys::kv::Kv;
 use crate::machine::module::Context;
+
+/// In a slot with more instances, finding the only writer of a stream takes too long.
+const SEARCHED_LEN_MAX: usize = 64;
 
 impl Instances {
     /// Returns the streams that a call may append to. Allocates only for a journal, or before the instance has run that version.
@@ -38,8 +43,17 @@ impl Instances {
         outboxes.take_while(|(of, ..)| *of == slot).any(|(.., outbox)| outbox.knows(stream))
     }
 
+    /// Returns the key and outbox of the only instance that has had events for `stream`, unless its state is in doubt.
+    pub(in crate::machine::custom) fn only_writer(&self, slot: Slot, stream: &[u8]) -> Option<(&[u8], &Outbox)> {
+        let instances = self.slots.get(&slot).filter(|instances| instances.len() <= SEARCHED_LEN_MAX)?;
+        let writers = instances.iter().filter(|(_, instance)| instance.outbox().knows(stream));
+        let (key, instance) = Itertools::exactly_one(writers).ok()?;
+        let is_sound = matches!(instance.standing(), Standing::Running { .. }) && !instance.is_disputed();
+        is_sound.then_some((key.as_bytes(), instance.outbox()))
+    }
+
     /// Iterates over the streams for which an instance may have pending events.
-    pub(in crate::machine) fn pending_streams(&self, slot: Slot, key: &[u8]) -> impl Iterator<Item = &[u8]> {
+    pub(crate) fn pending_streams<'a>(&'a self, slot: Slot, key: &[u8]) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         self.outbox(slot, key).filter(|outbox| !outbox.is_empty()).into_iter().flat_map(Outbox::streams)
     }
 

@@ -27,7 +27,7 @@ use crate::base::feature::FeatureVersion;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, count_items};
 use crate::machine::extension::Encoded;
-use crate::machine::keys::kv::digest_of_record;
+use crate::machine::keys::kv::{Collection, digest_of_record};
 use crate::machine::table::numbers;
 
 pub(super) const SPEC: Spec = {
@@ -57,8 +57,9 @@ pub fn is_request(command: &Command<'_>) -> bool {
 }
 
 /// Whether the answer would tell the reader nothing new. One without a count needs it before more is trimmed.
-pub(super) fn must_wait(source: Source<'_>) -> bool {
-    Position::of(source).is_ok_and(|it| it.counted == Some(it.passed) && it.stream.entries_after(it.after).is_empty())
+pub(super) fn must_wait(stream: Collection<'_>, request: &Command<'_>) -> bool {
+    Position::of(stream, request)
+        .is_ok_and(|it| it.counted == Some(it.passed) && it.stream.entries_after(it.after).is_empty())
 }
 
 /// A third argument would be taken for the holder of a reservation.
@@ -67,7 +68,11 @@ fn is_valid(command: &Command<'_>) -> bool {
 }
 
 fn read(source: Source<'_>, _: Args<'_>, answer: &mut AnswerSink<'_>) -> Outcome {
-    let position = Position::of(source)?;
+    read_from(source.get(KIND)?, source.command, answer)
+}
+
+pub(super) fn read_from(stream: Collection<'_>, request: &Command<'_>, answer: &mut AnswerSink<'_>) -> Outcome {
+    let position = Position::of(stream, request)?;
     let stream = position.stream;
     let unread = || stream.records.range(stream.entries_after(position.after));
     let len = PopLimit::bytes(BATCH_BYTES).count(unread().take(BATCH_LEN).map(|(_, value)| value.len()));
@@ -97,8 +102,8 @@ struct Position<'a> {
 }
 
 impl<'a> Position<'a> {
-    fn of(source: Source<'a>) -> Outcome<Self> {
-        let (mut args, stream) = (Args::of(source.command), Stream::of(source.get(KIND)?));
+    fn of(stream: Collection<'a>, request: &Command<'_>) -> Outcome<Self> {
+        let (mut args, stream) = (Args::of(request), Stream::of(stream));
         let after = StreamId::parse(args.value()?)?;
         let mark = args.value()?;
         let (counted, digest, identity) = match numbers(mark) {

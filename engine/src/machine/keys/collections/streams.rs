@@ -324,9 +324,18 @@ fn write_found(found: &[Found<'_>], answer: &mut AnswerSink<'_>) {
 }
 
 fn read(source: Source<'_>, _: Args<'_>, answer: &mut AnswerSink<'_>) -> Outcome {
+    read_from(source, |key| collection_of(source.keys, key, KIND), answer)
+}
+
+/// Answers an `XREAD` from the streams that `find` returns.
+pub(super) fn read_from<'a>(
+    source: Source<'_>,
+    find: impl Fn(&[u8]) -> Outcome<Collection<'a>>,
+    answer: &mut AnswerSink<'_>,
+) -> Outcome {
     let (query, mut positions) = (StreamRead::parse(source.command, "xread")?, Vec::new());
     for (key, id) in query.streams() {
-        let stream = Stream::of(collection_of(source.keys, key, KIND)?);
+        let stream = Stream::of(find(key)?);
         let after = match id {
             b"$" => stream.counters.last,
             // Within a logged transaction the reply is part of the state, and was an error before the revision.

@@ -335,8 +335,11 @@ pub(crate) fn is_give_back(request: &Command<'_>) -> bool {
 pub(in crate::machine) fn blocks_on(keys: &Kv, command: &Command<'_>) -> Option<Vec<u8>> {
     spec_of(command).filter(|spec| spec.descriptor.blocks)?;
     let source = Source { keys, command };
-    let must_wait =
-        if following::is_request(command) { following::must_wait(source) } else { ready_count(source) == Ok(0) };
+    let must_wait = if following::is_request(command) {
+        source.get(Kind::Stream).is_ok_and(|stream| following::must_wait(stream, command))
+    } else {
+        ready_count(source) == Ok(0)
+    };
     must_wait.then(|| topic_of(command))
 }
 

@@ -20,7 +20,7 @@ impl StreamId {
     pub(crate) const ZERO: Self = Self(0);
     pub(crate) const MAX: Self = Self(u128::MAX);
 
-    pub(super) fn new(ms: u64, sequence: u64) -> Self {
+    pub(crate) fn new(ms: u64, sequence: u64) -> Self {
         Self(u128::from(ms) << 64 | u128::from(sequence))
     }
 
@@ -58,7 +58,7 @@ impl StreamId {
     }
 
     #[expect(clippy::cast_possible_truncation, reason = "the halves")]
-    pub(super) fn halves(self) -> [u64; 2] {
+    pub(crate) fn halves(self) -> [u64; 2] {
         [(self.0 >> 64) as u64, self.0 as u64]
     }
 

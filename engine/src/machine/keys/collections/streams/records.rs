@@ -19,7 +19,7 @@ use itertools::Either;
 use super::id::{ENTRY, StreamId};
 use crate::machine::answer::AnswerSink;
 use crate::machine::keys::kv::{
-    Collection, OwnedCollection, PENDING, Record, Records, Sorted, consumer_prefix, digest_of_record, push_record,
+    Collection, Kind, OwnedCollection, PENDING, Record, Records, Sorted, consumer_prefix, digest_of_record, push_record,
 };
 
 const COUNTERS: &[u8] = &[0];
@@ -138,6 +138,21 @@ impl<'a> Stream<'a> {
     ) {
         answer.array(count);
         answer.each(entries, |answer, (name, value)| self.write_entry(StreamId::of_name(name), value, answer));
+    }
+
+    /// Whether the encoding of an entry no longer depends on those before it.
+    pub(crate) fn has_usual_fields(self) -> bool {
+        !self.usual_fields.is_empty()
+    }
+
+    /// Returns a copy of its identity and its last record, to which an [`Appender`] of this stream can add.
+    pub(crate) fn stub(self) -> OwnedCollection {
+        let mut stub = OwnedCollection::new(Kind::Stream);
+        let identity = self.records.get(IDENTITY).map(|value| (IDENTITY, value));
+        for (name, value) in identity.into_iter().chain(self.records.at(self.records.len().saturating_sub(1))) {
+            stub.put(name, value);
+        }
+        stub
     }
 
     pub(crate) fn group<'n>(self, name: &'n [u8]) -> Option<Group<'n>> {

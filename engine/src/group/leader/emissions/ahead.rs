@@ -1,0 +1,139 @@
+//! Serves the readers at the end of an output stream from the outbox, so that they get an event when its call is answered.
+//!
+//! The call is committed, and every linearizable read already follows its events. Such a reader thus learns nothing that may be
+//! undone, provided that all replicas have the same events and every leader gives them the same ids. Where the leader cannot
+//! foresee the ids, the reader waits for the emit entry.
+//!
+//! It needs feature version 6, because an earlier release may let another instance take those ids.
+
+use std::collections::BTreeSet;
+
+use super::scope_of;
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::LogIndex;
+use crate::base::slots::slot_of;
+use crate::base::time::Instant;
+use crate::group::leader::wait_queues::Awaited;
+use crate::group::output::{Ended, Token};
+use crate::group::waiting::OVERLOADED;
+use crate::group::{Leading, Level, Request, Shared};
+use crate::machine::answer::AnswerSink;
+use crate::machine::collections::{Tail, TailRead};
+use crate::machine::command::{Change, Command};
+use crate::machine::custom::{Instances, may_add_events};
+
+impl Leading<'_> {
+    /// Answers or blocks a new read, if it would otherwise wait only for an emit entry. Returns whether it did.
+    #[inline]
+    pub(in crate::group::leader) fn try_submit_ahead(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        request: &Request<'_>,
+        command: &Command<'_>,
+    ) -> bool {
+        self.replica.state.misses_events(request.slot, command)
+            && request.after <= self.replica.applied.index
+            && TailRead::of(command).is_some()
+            && !self.may_have_overdue(now)
+            && self.check_lease(shared, now, now)
+            && self.try_read_ahead(shared, now, (request.token, request.level), command)
+    }
+
+    /// The same for a blocking read whose turn has come, or that was woken. `false` leaves it to the stored stream.
+    #[inline(never)]
+    pub(in crate::group::leader) fn try_resume_ahead(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        (token, level): (Token, Level),
+        command: &Command<'_>,
+    ) -> bool {
+        let read = TailRead::of(command).filter(TailRead::blocks);
+        let may_block = read.is_some() || command.patience_ns() > 0;
+        if !may_block || !self.replica.state.misses_events(slot_of(command.key), command) {
+            return false;
+        } else if self.try_read_ahead(shared, now, (token, level), command) {
+            return true;
+        }
+        self.leader.emissions.slack = Some(now);
+        // Its retry waits for the emit entry.
+        let must_retry = read.is_some_and(|read| read.needs_events(self.replica.state.keys()));
+        if must_retry {
+            shared.outputs.reply(token, Ended::Refused(OVERLOADED));
+        }
+        must_retry
+    }
+
+    /// Answers the reads that are blocked on the events of the applied entries from `first` on, or ends the slack for them.
+    #[inline]
+    pub(in crate::group::leader) fn wake_ahead(&mut self, shared: &mut Shared, now: Instant, first: LogIndex) {
+        if !self.replica.state.has_events() || !self.leader.wait_queues.has_reads() {
+            return;
+        }
+        self.leader.emissions.rivals.scan(self.replica, &shared.pool);
+        let (replica, queues) = (&*self.replica, &*self.leader.wait_queues);
+        let (instances, mut streams) = (replica.state.module::<Instances>(), BTreeSet::new());
+        replica.visit_until(&shared.pool, first, replica.applied.index, |entry| {
+            if let Some(input) = Command::decode(entry.body()).ok().filter(may_add_events) {
+                let slot = entry.slot();
+                streams.extend(instances.pending_streams(slot, input.routing_key()).map(|stream| (slot, stream)));
+            }
+        });
+        let (mut ready, mut is_awaited) = (Vec::new(), false);
+        for (slot, stream) in streams {
+            for topic in queues.affected_by(slot, Change::Key(stream)) {
+                let Some(waiter) = queues.first(topic).and_then(|key| self.leader.waiting.get(key)) else { continue };
+                match self.tail_of(shared, &waiter.decoded(), waiter.level) {
+                    Some(tail) => ready.extend(tail.has_unread().then(|| topic.clone())),
+                    None => is_awaited = true,
+                }
+            }
+        }
+        if is_awaited {
+            self.leader.emissions.slack = Some(now);
+        }
+        for awaited in ready {
+            if let Awaited::Topic(_, key, topic) = awaited {
+                self.wake(shared, now, &key, Some(&topic));
+            }
+        }
+    }
+
+    fn try_read_ahead(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        (token, level): (Token, Level),
+        command: &Command<'_>,
+    ) -> bool {
+        self.leader.emissions.rivals.scan(self.replica, &shared.pool);
+        let Some(tail) = self.tail_of(shared, command, level) else { return false };
+        let Some(topic) = tail.blocks_on() else {
+            let bytes_max = shared.settings.answer_bytes_max;
+            shared.outputs.done(token, |out| {
+                AnswerSink::bounded(out, bytes_max, |answer| tail.read(answer));
+                self.replica.applied
+            });
+            return true;
+        };
+        self.park_on(shared, now, (token, level), (command, topic));
+        true
+    }
+
+    /// Returns `None` unless the read can be served from the outbox. The rivals must be scanned.
+    fn tail_of<'a>(&'a self, shared: &Shared, command: &Command<'a>, level: Level) -> Option<Tail<'a>> {
+        let read = TailRead::of(command)?;
+        let (state, slot) = (&self.replica.state, slot_of(read.key()));
+        // Other nodes serve coherent reads too, and do not have the events yet.
+        if shared.feature_version < FeatureVersion::V6
+            || level == Level::Coherent
+            || self.is_emitting_paused()
+            || state.holds_writes(slot)
+        {
+            return None;
+        }
+        let is_contested = |stream: &[u8]| self.leader.emissions.rivals.contest_stream(stream);
+        read.extend(state.keys(), scope_of(state, shared).foresee(slot, read.key(), is_contested)?)
+    }
+}

@@ -1,0 +1,192 @@
+//! A reader at the end of an output stream gets events before their emit entry.
+
+use quorate_engine::machine::answer::Answer;
+use quorate_engine::machine::collections::following;
+use quorate_engine::testing::collections::{command, texts, wait_for};
+
+use super::*;
+use crate::support::Calls;
+
+/// Returns a cluster whose stream has event 1, and whose leader has a read lease.
+fn with_one_event(version: FeatureVersion) -> Cluster {
+    let mut cluster = start_with(config(), version);
+    call(&mut cluster, "1");
+    assert_eq!(run(&mut cluster, LEN), "1");
+    cluster
+}
+
+fn bytes_of(cluster: &Cluster, token: Token) -> Vec<u8> {
+    let Some(End::Done(_, answer)) = cluster.end(token) else { panic!("{:?}", cluster.end(token)) };
+    answer.clone()
+}
+
+fn ids_of(cluster: &Cluster, token: Token) -> Vec<String> {
+    texts(&bytes_of(cluster, token)).into_iter().filter(|text| text.ends_with("-0")).collect()
+}
+
+fn mark_of(cluster: &Cluster, token: Token) -> Vec<u8> {
+    let Answer::Array { rest, .. } = cluster.answer(token) else { panic!("{}", cluster.told(token)) };
+    let Some((Answer::Bulk(mark), _)) = Answer::read(rest) else { panic!("{}", cluster.told(token)) };
+    mark.to_vec()
+}
+
+fn xread(cluster: &mut Cluster, after: &str) -> Token {
+    cluster.submit(command(&format!("xread STREAMS {{k}}:out {after}")).command())
+}
+
+/// Submits the condition that a shard waits for.
+fn block(cluster: &mut Cluster, line: &str) -> Token {
+    cluster.submit(Command::decode(&wait_for(&command(line))).expect("it is encoded"))
+}
+
+fn follow(cluster: &mut Cluster, after: &str, mark: &[u8]) -> Token {
+    cluster.submit(following::request(STREAM, after, mark, Duration::from_secs(1)).command())
+}
+
+/// Returns the mark of a reader that has had event 1.
+fn first_mark(cluster: &mut Cluster) -> Vec<u8> {
+    let first = follow(cluster, "0-0", b"");
+    mark_of(cluster, first)
+}
+
+fn sibling_input(cluster: &mut Cluster, input: &str) -> Token {
+    cluster.submit(Call::new(&[SIBLING, KEY].concat(), Source::NAME, input.as_bytes()).encode().command())
+}
+
+#[test]
+fn a_blocked_xread_gets_an_event_in_the_round_of_its_call() {
+    let mut cluster = with_one_event(FeatureVersion::LATEST);
+    let first = cluster.status(A, G).last.0;
+    for id in 1..=3 {
+        let blocked = block(&mut cluster, &format!("xread STREAMS {{k}}:out {id}-0"));
+        let order = input(&mut cluster, "1");
+        cluster.end_turn(A);
+        assert_eq!(cluster.end(blocked), None, "the call is not committed");
+        cluster.exchange(A, B);
+        cluster.assert_done(order);
+        cluster.assert_done(blocked);
+        let read = xread(&mut cluster, &format!("{id}-0"));
+        assert_eq!(ids_of(&cluster, read), [format!("{}-0", id + 1)]);
+    }
+    assert_eq!(cluster.status(A, G).last.0, first + 3, "only the calls are logged");
+    cluster.run_for(5);
+    assert_eq!(cluster.status(A, G).last.0, first + 4, "their events share an entry");
+    assert_stream(&mut cluster, 4, "4-0");
+}
+
+#[test]
+fn a_native_reader_gets_each_event_in_the_round_of_its_call() {
+    let mut cluster = with_one_event(FeatureVersion::LATEST);
+    let mut mark = first_mark(&mut cluster);
+    for id in 1..=6 {
+        let blocked = follow(&mut cluster, &format!("{id}-0"), &mark);
+        if id == 4 {
+            cluster.run_for(2);
+        }
+        assert_eq!(cluster.end(blocked), None);
+        input(&mut cluster, "1");
+        cluster.exchange(A, B);
+        assert_eq!(ids_of(&cluster, blocked), [format!("{}-0", id + 1)]);
+        mark = mark_of(&cluster, blocked);
+    }
+    assert_stream(&mut cluster, 7, "7-0");
+}
+
+#[test]
+fn an_answer_is_the_same_before_and_after_the_emit_entry() {
+    let mut cluster = with_one_event(FeatureVersion::LATEST);
+    call(&mut cluster, "4");
+    let last = cluster.status(A, G).last;
+    let answers = |cluster: &mut Cluster| {
+        let mut tokens = vec![send(cluster, "xread COUNT 2 STREAMS {k}:out 2-0", LogIndex(0))];
+        for after in ["1-0", "2-0", "3-7", "5-0", "9-0"] {
+            tokens.extend([xread(cluster, after), follow(cluster, after, b"")]);
+        }
+        tokens.into_iter().map(|token| bytes_of(cluster, token)).collect::<Vec<_>>()
+    };
+    let before = answers(&mut cluster);
+    assert_eq!(cluster.status(A, G).last, last);
+    assert_stream(&mut cluster, 5, "5-0");
+    assert_eq!(answers(&mut cluster), before);
+}
+
+#[test]
+fn an_event_keeps_its_id_through_a_failover_though_another_instance_shares_the_stream() {
+    let mut cluster = with_one_event(FeatureVersion::LATEST);
+    let mark = first_mark(&mut cluster);
+    let blocked = follow(&mut cluster, "1-0", &mark);
+    call(&mut cluster, "1");
+    let mark = mark_of(&cluster, blocked);
+    sibling_input(&mut cluster, "2");
+    cluster.settle();
+    cluster.crash(A);
+    cluster.take_over(G, B);
+    cluster.run_for(1_000);
+    let resumed = follow(&mut cluster, "2-0", &mark);
+    cluster.settle();
+    assert_eq!(ids_of(&cluster, resumed), ["3-0", "4-0"], "the mark has the digest of event 2");
+    assert_stream(&mut cluster, 4, "4-0");
+}
+
+#[test]
+fn a_blocked_reader_has_the_events_emitted_at_once_if_their_ids_are_uncertain() {
+    type Setup = fn(&mut Cluster);
+    let cases: [(FeatureVersion, Setup, &str, &str); 5] = [
+        (FeatureVersion::V5, |_| {}, "xread STREAMS {k}:out 1-0", "1"),
+        (FeatureVersion::LATEST, |it| _ = sibling_input(it, "1"), "xread STREAMS {k}:out 2-0", "1"),
+        (FeatureVersion::LATEST, |it| _ = run(it, "xadd {k}:out 50-3 f v"), "xread STREAMS {k}:out 50-3", "1"),
+        // The stream keeps 100.
+        (FeatureVersion::LATEST, |_| {}, "xread STREAMS {k}:out 1-0", "101"),
+        (
+            FeatureVersion::LATEST,
+            |it| _ = run(it, "xgroup|create {k}:out g $"),
+            "xreadgroup GROUP g c STREAMS {k}:out >",
+            "1",
+        ),
+    ];
+    for (version, setup, line, count) in cases {
+        let mut cluster = with_one_event(version);
+        setup(&mut cluster);
+        cluster.run_for(3);
+        let blocked = block(&mut cluster, line);
+        cluster.settle();
+        let order = input(&mut cluster, count);
+        cluster.exchange(A, B);
+        cluster.assert_done(order);
+        assert_eq!(cluster.end(blocked), None, "{line}");
+        cluster.settle();
+        cluster.assert_done(blocked);
+        cluster.check();
+    }
+}
+
+/// A query fires the timer, which is applied while the write is in flight.
+#[test]
+fn an_event_is_not_read_ahead_of_a_write_in_flight() {
+    let mut cluster = with_one_event(FeatureVersion::LATEST);
+    let mark = first_mark(&mut cluster);
+    let blocked = follow(&mut cluster, "1-0", &mark);
+    call(&mut cluster, "later");
+    cluster.tick(12);
+    let query = cluster.submit(Call::query(KEY, Source::NAME, b"").encode().command());
+    cluster.end_turn(A);
+    cluster.deliver_at_once(A, B);
+    send(&mut cluster, "xadd {k}:out 50-3 f v", LogIndex(0));
+    cluster.deliver_at_once(B, A);
+    cluster.assert_done(query);
+    assert_eq!(cluster.end(blocked), None);
+    assert_stream(&mut cluster, 3, "51-0");
+}
+
+#[test]
+fn an_instance_that_is_new_to_the_stream_takes_no_id_that_was_read() {
+    let mut cluster = with_one_event(FeatureVersion::LATEST);
+    let mark = first_mark(&mut cluster);
+    let first = follow(&mut cluster, "1-0", &mark);
+    call(&mut cluster, "1");
+    let mark = mark_of(&cluster, first);
+    let blocked = follow(&mut cluster, "2-0", &mark);
+    sibling_input(&mut cluster, "1");
+    cluster.settle();
+    assert_eq!(ids_of(&cluster, blocked), ["3-0"], "the mark has the digest of event 2");
+}
