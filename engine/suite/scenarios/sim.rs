@@ -74,6 +74,12 @@ fn a_machine_with_a_stream_is_replayed_and_repaired_at_the_daemons_defaults() {
 }
 
 #[test]
+fn events_are_read_before_their_emit_entry() {
+    let features = ["machine streams", "takeovers", "!upgrade"];
+    search(&features, &mut ["a consumer got events before their emit entry"].into(), |missing| missing.is_empty());
+}
+
+#[test]
 fn chained_writes_are_refused_without_effect_at_the_daemons_defaults() {
     let features = ["pipelines", "takeovers", "resending", "!no faults", "!batch intervals"];
     search(&features, &mut ["a write was refused because its chain had broken"].into(), |missing| missing.is_empty());

@@ -38,10 +38,11 @@ use crate::util::flat::FlatMap;
 /// The seeds whose clients call an application's state machine, if there is a consistent core.
 pub const MACHINE_SEEDS: Range<u64> = 12_000_000..13_000_000;
 
-pub(in crate::testing::sim) const SOMETIMES: [&str; 10] = [
+pub(in crate::testing::sim) const SOMETIMES: [&str; 11] = [
     FIRED,
     BURST_FIRED,
     UPGRADED,
+    consumer::AHEAD,
     consumer::RESUMED,
     consumer::TRIMMED,
     deadlines::FIRED,

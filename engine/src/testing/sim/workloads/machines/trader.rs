@@ -8,7 +8,7 @@ use core::time::Duration;
 use fastrand::Rng;
 
 use super::book::{Book, Order, Totals};
-use super::consumer::Consumer;
+use super::consumer::{self, Consumer};
 use super::deadlines::Deadlines;
 use super::replayer::Replayer;
 use super::session::{LeaseRequest, Session};
@@ -30,6 +30,8 @@ pub(in crate::testing::sim) struct Trader {
     /// The book's last reply.
     known: Totals,
     consumer: Consumer,
+    /// The entry of the last order, if that had events.
+    filled_at: Option<EntryId>,
     deadlines: Deadlines,
     session: Session,
     replayer: Replayer,
@@ -60,7 +62,12 @@ impl Trader {
             has_journal: rng.bool() && !may_deviate,
             rng,
             known: Totals::default(),
-            consumer: Consumer::default(),
+            consumer: if position > 0 && !plan.has(Feature::Upgrade) {
+                Consumer::following()
+            } else {
+                Consumer::default()
+            },
+            filled_at: None,
             deadlines: Deadlines::new(plan),
             session: Session::new(lease),
             replayer: Replayer::Start,
@@ -98,6 +105,7 @@ impl Trader {
             Request::Order(order, user) => {
                 let new = totals_of(answer);
                 assert_eq!(new.user.as_deref(), *user, "{} saw another user", self.key);
+                self.filled_at = (order.event_count > 0).then_some(id);
                 let fired = self.deadlines.check_input(now, order, &new);
                 (self.known.inputs, self.known.events) = (self.known.inputs + 1, self.known.events + order.event_count);
                 self.advance(new).or(fired)
@@ -113,7 +121,7 @@ impl Trader {
                 if !self.may_deviate {
                     assert!(!self.consumer.is_behind(&self.known), "a read missed answered events: {self:?}");
                 }
-                reached
+                reached.map(|point| if self.filled_at == Some(id) { consumer::AHEAD } else { point })
             }
             Request::Journal => self.replayer.hear(answer, if self.may_deviate { 0 } else { self.known.inputs }),
             Request::Lease(request) => {
