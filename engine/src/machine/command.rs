@@ -268,14 +268,19 @@ impl<'a> Command<'a> {
         list.map_while(|bytes| Command::decode(bytes).ok())
     }
 
-    /// Returns the first key of an encoded command without decoding the rest. It is empty if there is none.
+    /// Returns the first key of an encoded command, or of the write that it carries, without decoding the rest. It is empty if
+    /// there is none.
     #[inline]
-    pub(crate) fn key_in(bytes: &[u8]) -> Option<&[u8]> {
-        let len = u32::from_le_bytes(*bytes.get(KEY_LEN_AT..)?.first_chunk()?);
+    pub(crate) fn key_in(mut bytes: &[u8]) -> Option<&[u8]> {
+        if bytes.first() == Some(&(Op::Carry as u8)) {
+            // The key of the envelope is the request id.
+            bytes = bytes.get(HEAD_BYTES..)?.get(key_len_in(bytes)?..)?;
+        }
+        let len = key_len_in(bytes)?;
         if len == 0 {
             return Some(Command::decode(bytes).ok()?.routing_key());
         }
-        bytes.get(HEAD_BYTES..)?.get(..len as usize)
+        bytes.get(HEAD_BYTES..)?.get(..len)
     }
 
     /// Whether an encoded command has a time to live.
@@ -309,6 +314,11 @@ impl<'a> Command<'a> {
 #[inline(always)]
 fn field<const N: usize>(head: &[u8; HEAD_BYTES], at: usize) -> [u8; N] {
     *head[at..].first_chunk().expect("a field of the head")
+}
+
+#[inline(always)]
+fn key_len_in(command: &[u8]) -> Option<usize> {
+    Some(u32::from_le_bytes(*command.get(KEY_LEN_AT..)?.first_chunk()?) as usize)
 }
 
 /// Appends one item to a packed list.
@@ -431,6 +441,23 @@ mod tests {
         command.encode_into(&mut bytes);
         assert_eq!(bytes.len(), command.encoded_len());
         assert_eq!(Command::check(&bytes), Ok(command));
+    }
+
+    /// Otherwise the leader would sample request ids as hot keys, and replicas would prefetch them.
+    #[test]
+    fn the_key_of_a_carried_write_is_not_its_request_id() {
+        let mut list = Vec::new();
+        push_item(&mut list, b"px:ACME");
+        for write in [Command::new(Op::Set, b"px:ACME"), Command { value: &list, ..Command::new(Op::Delete, b"") }] {
+            for id in [&b""[..], &b"1-2-x"[..]] {
+                let (mut inner, mut carried) = (Vec::new(), Vec::new());
+                write.encode_into(&mut inner);
+                Command { value: &inner, ..Command::new(Op::Carry, id) }.encode_into(&mut carried);
+                assert_eq!(Command::key_in(&inner), Some(&b"px:ACME"[..]));
+                assert_eq!(Command::key_in(&carried), Some(&b"px:ACME"[..]));
+                assert_eq!(Command::key_in(&carried[..HEAD_BYTES + id.len()]), None);
+            }
+        }
     }
 
     #[test]
