@@ -26,6 +26,7 @@ use quorate_engine::machine::carried::Carried;
 use quorate_engine::machine::command::Command;
 use quorate_engine::machine::extension::transaction::Transaction;
 use quorate_engine::machine::request::{ANSWER_BYTES_MAX, SESSION_NS, session_of};
+use quorate_engine::machine::source::is_passing;
 use quorate_engine::time::{Instant, LogTime};
 
 use super::Verdict;
@@ -107,11 +108,18 @@ impl Batches {
                 self.is_disabled |= batcher.session.is_none();
                 return Some(Ok(Vec::new()));
             }
+            // It is not stored, so an earlier attempt may still execute.
+            Outcome::Done { answer: Answer::Error(text), .. }
+                if request.is_in_doubt && text.starts_with(b"OVERLOAD") =>
+            {
+                shown(text)
+            }
             Outcome::Done { answer, .. } => return Some(Ok(batcher.on_answer(answer))),
             Outcome::Accepted { .. } | Outcome::Status { .. } => "unexpected reply".to_owned(),
         };
         let len = request.len;
-        Some(Err(if request.is_in_doubt { format!("the outcome of {len} writes is unknown: {why}") } else { why }))
+        // Callers tell stalls apart by their first word.
+        Some(Err(if request.is_in_doubt { format!("{why}; the outcome of {len} writes is unknown") } else { why }))
     }
 
     /// Gives up a request that was never sent. Returns whether the slot had one.
@@ -152,7 +160,8 @@ impl Batcher {
             return verdicts;
         }
         let why = match answer {
-            Answer::Error(text) if !is_in_doubt && !text.starts_with(b"EXECUTED") => {
+            // A lane stores the refusal of a lease, so that is the outcome of every attempt.
+            Answer::Error(text) if is_passing(text) || !(is_in_doubt || text.starts_with(b"EXECUTED")) => {
                 self.split();
                 return Vec::new();
             }
@@ -326,6 +335,17 @@ mod tests {
         let (mut batches, _) = begin();
         assert_eq!(judge(&mut batches, LOST), None);
         assert_eq!(judge(&mut batches, done(Answer::Error(b"FORGOTTEN"))), unknown);
+    }
+
+    #[test]
+    fn a_batch_in_doubt_waits_for_room_and_is_split_by_a_lease() {
+        let (mut batches, batch) = begin();
+        assert_eq!(judge(&mut batches, LOST), None);
+        let stall = batches.judge(SLOT, done(Answer::Error(b"OVERLOAD 1000000")));
+        assert!(matches!(stall, Some(Err(why)) if why.starts_with("OVERLOAD")));
+        assert_eq!(request(&mut batches, LEN_MAX, NOW).unwrap(), batch);
+        assert_eq!(judge(&mut batches, done(Answer::Error(b"LEASEREQUIRED"))).unwrap(), "");
+        assert_eq!(request(&mut batches, LEN_MAX, NOW), None);
     }
 
     #[test]
