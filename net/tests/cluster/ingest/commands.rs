@@ -150,29 +150,32 @@ fn replay_keeps_the_order_of_the_file() {
     assert_eq!(get(&cluster, "n:last"), Some(300));
 }
 
-/// Returns the ids of the stream `ticks`, without their sequence part; `None` while it has no leader.
-fn ticks(resp: &mut Resp) -> Option<Vec<u64>> {
+/// Returns the ids of the stream `ticks`; `None` while it has no leader.
+fn ticks(resp: &mut Resp) -> Option<Vec<String>> {
     let Reply::Array(entries) = resp.ask(&["XRANGE", "ticks", "-", "+"]) else { return None };
-    entries.iter().map(|entry| items(entry)[0].text().strip_suffix("-0")?.parse().ok()).collect()
+    Some(entries.iter().map(|entry| items(entry)[0].text()).collect())
 }
 
 /// An `XADD` that is repeated or overtaken fails, because its id is too low.
 #[test]
 fn a_replay_into_one_stream_is_exact_although_the_leader_is_killed() {
-    const COUNT: u64 = 20_000;
+    const COUNT: u64 = 2_500;
     let mut cluster = Cluster::start(&Shape::leader_and_followers().suspicion("1 s"));
-    let file = cluster.folder().join("ticks.ndjson");
-    std::fs::write(&file, numbered(COUNT)).expect("a folder of our own");
     let nodes = [1, 2, 3].map(|id| cluster.native(id)).join(",");
     let mut resp = cluster.connect(2);
-    // A file keeps the queue full, so the write in flight at the kill is in a batch.
-    let flags = ["--command", "XADD ticks {n}-0 id {id}", "--connect", &nodes];
-    let replay = Ingest::spawn(quorate().arg("replay").arg(&file).args(flags));
+    // Each row is enough for a batch, so no write goes alone, however short the queue is.
+    let templates: [String; 8] = std::array::from_fn(|part| format!("XADD ticks {{n}}-{part} id {{id}}"));
+    let mut replay = start(&nodes, "replay - --format ndjson", &templates.each_ref().map(String::as_str));
+    // The last rows are held back, so the replay cannot end before the kill.
+    let rows = numbered(COUNT);
+    let (before, after) = rows.split_at(numbered(COUNT - 500).len());
+    replay.write(before);
     until("some are written", || matches!(resp.ask(&["XLEN", "ticks"]), Reply::Int(100..)).then_some(()));
     cluster.node_mut(1).kill();
-    replay.exits(0, &[]);
+    replay.input(after).exits(0, &["2,500 (2,500 acknowledged)"]);
     let ids = until("the new leader answers", || ticks(&mut resp));
-    assert!(ids.iter().copied().eq(1..=COUNT), "{} entries", ids.len());
+    let expected: Vec<_> = (1..=COUNT).flat_map(|n| (0..8).map(move |part| format!("{n}-{part}"))).collect();
+    assert!(ids == expected, "{} entries", ids.len());
 }
 
 #[test]
@@ -184,6 +187,9 @@ fn a_refused_write_among_many_to_one_stream_is_reported_with_its_row() {
     let flags = ["--command", "XADD ticks {n}-0 v {v}", "--connect", &cluster.native(1)];
     Ingest::spawn(quorate().arg("replay").arg(&file).args(flags))
         .exits(1, &["200 (199 acknowledged)", "row 51: XADD ticks 7-0 v x: ERR"]);
-    assert_eq!(ticks(&mut cluster.connect(1)), Some((1..=200).filter(|n| *n != 50).collect()));
+    assert_eq!(
+        ticks(&mut cluster.connect(1)),
+        Some((1..=200).filter(|n| *n != 50).map(|n| format!("{n}-0")).collect())
+    );
     assert!(cluster.status(1).groups[0].commit < 100, "the writes share log entries");
 }
