@@ -193,3 +193,21 @@ fn a_refused_write_among_many_to_one_stream_is_reported_with_its_row() {
     );
     assert!(cluster.status(1).groups[0].commit < 100, "the writes share log entries");
 }
+
+#[test]
+fn a_user_who_may_not_send_batches_has_each_row_written_once() {
+    let cluster = Cluster::start(&Shape::one());
+    let mut resp = cluster.connect(1);
+    // Each row is enough for a batch.
+    let templates: [String; 8] = std::array::from_fn(|part| format!("XADD ticks {{n}}-{part} id {{id}}"));
+    for (user, rule) in [("ann", "-request.session"), ("bob", "+request.session")] {
+        let line = ["ACL", "SETUSER", user, "on", ">secret", "~*", "+@read", "+@write", rule];
+        until("the user is set", || (resp.ask(&line) == Reply::ok()).then_some(()));
+        let arguments = format!("replay - --format ndjson --user {user} --password secret");
+        start(&cluster.native(1), &arguments, &templates.each_ref().map(String::as_str))
+            .input(numbered(20))
+            .exits(0, &["20 (20 acknowledged)"]);
+        assert_eq!(resp.ask(&["XLEN", "ticks"]), Reply::Int(160));
+        resp.ask(&["DEL", "ticks"]);
+    }
+}
