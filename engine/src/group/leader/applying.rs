@@ -144,7 +144,6 @@ impl Leading<'_> {
         }
         self.wake_notified(shared, now);
         self.wake_changed(shared, now, first);
-        self.wake_ahead(shared, now, first);
         stop
     }
 

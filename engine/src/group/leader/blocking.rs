@@ -119,7 +119,8 @@ impl Leading<'_> {
         }
     }
 
-    /// Answers the reads that the applied entries from `first` on have unblocked by changing their keys, as far as the budget goes.
+    /// Answers the reads that the applied entries from `first` on have unblocked by changing their keys or adding events, as far as
+    /// the budget goes.
     #[inline]
     pub(super) fn wake_changed(&mut self, shared: &mut Shared, now: Instant, first: LogIndex) {
         let Some(queues) = self.leader.wait_queues.existing_mut().filter(|queues| queues.has_reads()) else { return };
@@ -131,6 +132,9 @@ impl Leading<'_> {
                 queues.on_applied(entry.slot(), &write);
             }
         });
+        if self.replica.state.has_events() {
+            self.record_events(shared, first);
+        }
         self.recheck(shared, now);
     }
 
@@ -152,15 +156,22 @@ impl Leading<'_> {
             return;
         }
         while let Some(awaited) = self.leader.wait_queues.take_recheck() {
-            let first = self.leader.wait_queues.first(&awaited).and_then(|key| self.leader.waiting.get(key));
-            let is_ready = first.is_some_and(|waiter| is_unblocked(&self.replica.state, &waiter.decoded()));
-            if is_ready && let Awaited::Topic(_, key, topic) = awaited {
+            if self.check_topic(shared, now, &awaited)
+                && let Awaited::Topic(_, key, topic) = awaited
+            {
                 self.wake(shared, now, &key, Some(&topic));
             }
             if !shared.scheduler.budget().spend(1) {
                 break;
             }
         }
+    }
+
+    /// Returns whether the reads of a topic can be answered, from their key or from its pending events.
+    fn check_topic(&mut self, shared: &Shared, now: Instant, topic: &Awaited) -> bool {
+        let Some(first) = self.leader.wait_queues.first(topic) else { return false };
+        self.leader.waiting.get(first).is_some_and(|waiter| is_unblocked(&self.replica.state, &waiter.decoded()))
+            || (self.replica.state.has_events() && self.check_ahead(shared, now, (topic.slot(), first)))
     }
 
     /// Records the read of a holder. That ends its last share, so other holders may get theirs.

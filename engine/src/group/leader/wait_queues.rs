@@ -27,7 +27,7 @@ use crate::group::output::Token;
 use crate::group::waiting::{RETRY_AFTER, Waiter, WaiterKey};
 use crate::machine::carried::Carried;
 use crate::machine::collections::waiting::visit_changed;
-use crate::machine::command::{Command, Op};
+use crate::machine::command::{Change, Command, Op};
 use crate::machine::leases::lease::{LeaseChange, LeaseNews, LeaseVerb};
 use crate::machine::state::State;
 use crate::storage::log::LogFull;
@@ -179,6 +179,11 @@ impl WaitQueues {
         visit_changed(write, |change, topic| self.rechecks.record(&self.queues, slot, change, topic));
     }
 
+    /// The same for a stream that has new pending events.
+    pub(super) fn on_events(&mut self, slot: Slot, stream: &[u8]) {
+        self.rechecks.record(&self.queues, slot, Change::Key(stream), None);
+    }
+
     /// Takes the next topic that an applied write may have unblocked.
     pub(super) fn take_recheck(&mut self) -> Option<Awaited> {
         self.rechecks.take(&self.queues)
@@ -304,7 +309,6 @@ mod tests {
     use crate::base::ids::EntryId;
     use crate::group::waiting::Kind;
     use crate::machine::collections::find;
-    use crate::machine::command::Change;
 
     const NOW: Instant = Instant(100);
     const FULL: LogFull = LogFull { segments_needed: 1, segments_free: 0 };

@@ -10,16 +10,15 @@ use std::collections::BTreeSet;
 
 use super::scope_of;
 use crate::base::feature::FeatureVersion;
-use crate::base::ids::LogIndex;
+use crate::base::ids::{LogIndex, Slot};
 use crate::base::slots::slot_of;
 use crate::base::time::Instant;
-use crate::group::leader::wait_queues::Awaited;
 use crate::group::output::{Ended, Token};
-use crate::group::waiting::OVERLOADED;
+use crate::group::waiting::{OVERLOADED, WaiterKey};
 use crate::group::{Leading, Level, Request, Shared};
 use crate::machine::answer::AnswerSink;
 use crate::machine::collections::{Tail, TailRead};
-use crate::machine::command::{Change, Command};
+use crate::machine::command::Command;
 use crate::machine::custom::{Instances, may_add_events};
 
 impl Leading<'_> {
@@ -65,14 +64,9 @@ impl Leading<'_> {
         must_retry
     }
 
-    /// Answers the reads that are blocked on the events of the applied entries from `first` on, or ends the slack for them.
-    #[inline]
-    pub(in crate::group::leader) fn wake_ahead(&mut self, shared: &mut Shared, now: Instant, first: LogIndex) {
-        if !self.replica.state.has_events() || !self.leader.wait_queues.has_reads() {
-            return;
-        }
-        self.leader.emissions.rivals.scan(self.replica, &shared.pool);
-        let (replica, queues) = (&*self.replica, &*self.leader.wait_queues);
+    /// Has the reads checked again that are blocked on a stream for which the applied entries from `first` on have events.
+    pub(in crate::group::leader) fn record_events(&mut self, shared: &Shared, first: LogIndex) {
+        let replica = &*self.replica;
         let (instances, mut streams) = (replica.state.module::<Instances>(), BTreeSet::new());
         replica.visit_until(&shared.pool, first, replica.applied.index, |entry| {
             if let Some(input) = Command::decode(entry.body()).ok().filter(may_add_events) {
@@ -80,24 +74,29 @@ impl Leading<'_> {
                 streams.extend(instances.pending_streams(slot, input.routing_key()).map(|stream| (slot, stream)));
             }
         });
-        let (mut ready, mut is_awaited) = (Vec::new(), false);
         for (slot, stream) in streams {
-            for topic in queues.affected_by(slot, Change::Key(stream)) {
-                let Some(waiter) = queues.first(topic).and_then(|key| self.leader.waiting.get(key)) else { continue };
-                match self.tail_of(shared, &waiter.decoded(), waiter.level) {
-                    Some(tail) => ready.extend(tail.has_unread().then(|| topic.clone())),
-                    None => is_awaited = true,
-                }
-            }
+            self.leader.wait_queues.on_events(slot, stream);
         }
-        if is_awaited {
+    }
+
+    /// Returns whether pending events answer a blocked read. If it needs their emit entry instead, ends the slack.
+    pub(in crate::group::leader) fn check_ahead(
+        &mut self,
+        shared: &Shared,
+        now: Instant,
+        (slot, key): (Slot, WaiterKey),
+    ) -> bool {
+        self.leader.emissions.rivals.scan(self.replica, &shared.pool);
+        let Some(waiter) = self.leader.waiting.get(key) else { return false };
+        let read = waiter.decoded();
+        if !self.replica.state.misses_events(slot, &read) {
+            return false;
+        }
+        let has_unread = self.tail_of(shared, &read, waiter.level).map(|tail| tail.has_unread());
+        if has_unread.is_none() {
             self.leader.emissions.slack = Some(now);
         }
-        for awaited in ready {
-            if let Awaited::Topic(_, key, topic) = awaited {
-                self.wake(shared, now, &key, Some(&topic));
-            }
-        }
+        has_unread == Some(true)
     }
 
     fn try_read_ahead(

@@ -2,6 +2,7 @@
 
 use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::collections::following;
+use quorate_engine::scheduler::{Limits, Scheduler};
 use quorate_engine::testing::collections::{command, texts, wait_for};
 
 use super::*;
@@ -72,6 +73,29 @@ fn a_blocked_xread_gets_an_event_in_the_round_of_its_call() {
     cluster.run_for(5);
     assert_eq!(cluster.status(A, G).last.0, first + 4, "their events share an entry");
     assert_stream(&mut cluster, 4, "4-0");
+}
+
+#[test]
+fn many_readers_get_an_event_in_short_turns() {
+    const READER_COUNT: usize = 200;
+    let mut cluster = with_one_event(FeatureVersion::LATEST);
+    let first = cluster.status(A, G).last.0;
+    // Each id is a topic of its own.
+    let reads: Vec<Token> =
+        (0..READER_COUNT).map(|number| block(&mut cluster, &format!("xread STREAMS {{k}}:out 1-{number}"))).collect();
+    input(&mut cluster, "1");
+    let (now, mut woken_count) = (cluster.now(), 0);
+    for _ in 0..READER_COUNT {
+        cluster.engine_mut(A).scheduler().begin_turn(now, Limits::Steps { foreground: 1, background: 1 });
+        cluster.step();
+        let count = reads.iter().filter(|read| cluster.end(**read).is_some()).count();
+        assert!(count - woken_count <= 32, "one turn went from {woken_count} to {count}");
+        woken_count = count;
+    }
+    *cluster.engine_mut(A).scheduler() = Scheduler::default();
+    assert_eq!(woken_count, READER_COUNT);
+    assert_eq!(cluster.status(A, G).last.0, first + 1, "only the call is logged");
+    assert_stream(&mut cluster, 2, "2-0");
 }
 
 #[test]
