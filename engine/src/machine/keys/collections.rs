@@ -360,6 +360,11 @@ pub(in crate::machine) trait Steps {
         None
     }
 
+    /// Whether a lease, or the request's fencing token, would refuse a write to `key`.
+    fn is_fenced(&self, _key: &[u8]) -> bool {
+        false
+    }
+
     /// Returns the time to live of a deadline in nanoseconds.
     fn remaining_ns(&self, deadline: crate::base::time::LogTime) -> i64;
 

@@ -7,7 +7,7 @@ use quorate_engine::testing::cluster::Cluster;
 use quorate_engine::testing::collections::{command, wait_for};
 
 use super::run;
-use crate::support::{A, G, config, warm};
+use crate::support::{A, G, config, grant, warm};
 
 #[test]
 fn many_groups_are_woken_in_short_turns() {
@@ -73,4 +73,14 @@ fn a_consumer_of_quiet_streams_is_still_seen() {
     cluster.run_for(1_000);
     assert_eq!([(); 2].map(|()| entry_count(cluster, READ_BOTH)), [1, 0]);
     assert_eq!(entry_count(cluster, "xreadgroup group g ann streams {s}quiet >"), 1, "a plain poll is exact");
+}
+
+#[test]
+fn a_lease_refuses_the_read_of_a_quiet_stream() {
+    let cluster = &mut with_consumer();
+    cluster.execute(grant(b"else", b"other", 60_000));
+    assert_eq!(entry_count(cluster, READ_BOTH), 0, "the lease on another tag changes nothing");
+    cluster.execute(grant(b"s", b"other", 60_000));
+    let refused = run(cluster, READ_BOTH);
+    assert!(refused.starts_with("LEASE"), "{refused}");
 }

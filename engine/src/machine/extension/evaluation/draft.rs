@@ -742,6 +742,10 @@ impl Steps for Evaluation<'_> {
         Some(self.scope.wall_clock_ns / 1_000_000)
     }
 
+    fn is_fenced(&self, key: &[u8]) -> bool {
+        self.scope.state.check_fence(self.at, self.fence, &Command::new(Op::Set, key)).is_err()
+    }
+
     fn remaining_ns(&self, deadline: LogTime) -> i64 {
         i64::try_from(deadline.0.saturating_sub(self.moment.time.0)).unwrap_or(i64::MAX)
     }
