@@ -26,9 +26,12 @@ impl State {
             && self.may_access(slot, command, &|key| self.module::<Instances>().has_events_for(slot, key))
     }
 
-    /// Whether a slot may get a write that does not wait for pending events: from a delay buffer, or one that the database decides.
+    /// Whether a slot may get a write that does not wait for pending events: from a delay buffer, one that the database decides,
+    /// or a staged one, whose release may have been logged while it was unapplied.
     pub(crate) fn holds_writes(&self, slot: Slot) -> bool {
-        AnyTable::has(self.module::<Streams>(), slot) || self.proposals_in(slot).next().is_some()
+        AnyTable::has(self.module::<Streams>(), slot)
+            || self.proposals_in(slot).next().is_some()
+            || self.leases.staged.has(slot)
     }
 
     /// Keeps other threads from finding a stream missing once an applied input has events for it. They ask the leader instead.

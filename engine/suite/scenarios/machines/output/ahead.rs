@@ -2,11 +2,12 @@
 
 use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::collections::following;
+use quorate_engine::machine::lease::LeaseVerb;
 use quorate_engine::scheduler::{Limits, Scheduler};
 use quorate_engine::testing::collections::{command, texts, wait_for};
 
 use super::*;
-use crate::support::Calls;
+use crate::support::{Calls, fencing_token, lease, ns};
 
 /// Returns a cluster whose stream has event 1, and whose leader has a read lease.
 fn with_one_event(version: FeatureVersion) -> Cluster {
@@ -200,6 +201,23 @@ fn an_event_is_not_read_ahead_of_a_write_in_flight() {
     cluster.assert_done(query);
     assert_eq!(cluster.end(blocked), None);
     assert_stream(&mut cluster, 3, "51-0");
+}
+
+/// A leader that has yet to apply the staged write would log its release before the emit entry.
+#[test]
+fn an_event_is_not_read_ahead_while_a_write_is_staged() {
+    let mut cluster = with_one_event(FeatureVersion::LATEST);
+    let stage = Command { value: b"holder", number: ns(60_000), ..lease(LeaseVerb::Stage, b"k") };
+    let token = fencing_token(&cluster.call(stage)).expect("the lease is free");
+    assert_eq!(cluster.call_fenced(token, command("xadd {k}:out 50-3 f v").command()), "QUEUED");
+    let blocked = block(&mut cluster, "xread STREAMS {k}:out 1-0");
+    let order = cluster.submit(Call::new(KEY, Source::NAME, b"1").with_fence(token).command(&mut Vec::new()));
+    cluster.exchange(A, B);
+    cluster.assert_done(order);
+    assert_eq!(cluster.end(blocked), None);
+    cluster.settle();
+    cluster.assert_done(blocked);
+    assert_stream(&mut cluster, 2, "2-0");
 }
 
 #[test]
