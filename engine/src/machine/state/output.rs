@@ -47,7 +47,9 @@ impl State {
 
     /// Calls `visit` for each key that a logged write may give another type or, as a stream, a greater last id.
     pub(crate) fn visit_contested_keys(&self, slot: Slot, write: &Command<'_>, mut visit: impl FnMut(&[u8])) {
-        write.executed().for_each_leaf(&mut |leaf| {
+        // Its settlement waits for no events.
+        let proposed = (write.op == Op::Propose).then(|| Command::decode(write.value).ok()).flatten();
+        proposed.unwrap_or(*write).executed().for_each_leaf(&mut |leaf| {
             leaf.changes(|change| match change {
                 Change::Key(_) if is_of_consumer_group(leaf) => {}
                 Change::Key(key) => visit(key),

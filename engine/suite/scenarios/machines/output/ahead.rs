@@ -186,8 +186,7 @@ fn a_blocked_reader_has_the_events_emitted_at_once_if_their_ids_are_uncertain() 
 }
 
 /// A query fires the timer, which is applied while the write is in flight.
-#[test]
-fn an_event_is_not_read_ahead_of_a_write_in_flight() {
+fn assert_no_read_ahead_of_write(level: Level) -> Cluster {
     let mut cluster = with_one_event(FeatureVersion::LATEST);
     let mark = first_mark(&mut cluster);
     let blocked = follow(&mut cluster, "1-0", &mark);
@@ -196,11 +195,21 @@ fn an_event_is_not_read_ahead_of_a_write_in_flight() {
     let query = cluster.submit(Call::query(KEY, Source::NAME, b"").encode().command());
     cluster.end_turn(A);
     cluster.deliver_at_once(A, B);
-    send(&mut cluster, "xadd {k}:out 50-3 f v", LogIndex(0));
+    cluster.submit_at(command("xadd {k}:out 50-3 f v").command(), level, LogIndex(0));
     cluster.deliver_at_once(B, A);
     cluster.assert_done(query);
     assert_eq!(cluster.end(blocked), None);
-    assert_stream(&mut cluster, 3, "51-0");
+    cluster
+}
+
+#[test]
+fn an_event_is_not_read_ahead_of_a_write_in_flight() {
+    assert_stream(&mut assert_no_read_ahead_of_write(Level::Commit), 3, "51-0");
+}
+
+#[test]
+fn an_event_is_not_read_ahead_of_a_proposal_in_flight() {
+    assert_no_read_ahead_of_write(Level::Decided);
 }
 
 /// A leader that has yet to apply the staged write would log its release before the emit entry.
