@@ -7,7 +7,7 @@ use quorate_engine::testing::cluster::Cluster;
 use quorate_engine::testing::collections::{command, wait_for};
 
 use super::run;
-use crate::support::{A, G, config, grant, warm};
+use crate::support::{A, Calls, G, config, grant, warm};
 
 #[test]
 fn many_groups_are_woken_in_short_turns() {
