@@ -170,7 +170,9 @@ impl Leading<'_> {
     /// Returns whether the reads of a topic can be answered, from their key or from its pending events.
     fn check_topic(&mut self, shared: &Shared, now: Instant, topic: &Awaited) -> bool {
         let Some(first) = self.leader.wait_queues.first(topic) else { return false };
-        self.leader.waiting.get(first).is_some_and(|waiter| is_unblocked(&self.replica.state, &waiter.decoded()))
+        let is_ready =
+            |read: Command<'_>| is_unblocked(&self.replica.state, &read) && !self.is_ahead(topic.slot(), &read);
+        self.leader.waiting.get(first).is_some_and(|waiter| is_ready(waiter.decoded()))
             || (self.replica.state.has_events() && self.check_ahead(shared, now, (topic.slot(), first)))
     }
 

@@ -48,16 +48,16 @@ impl Leading<'_> {
         (token, level): (Token, Level),
         command: &Command<'_>,
     ) -> bool {
-        let read = TailRead::of(command).filter(TailRead::blocks);
-        let may_block = read.is_some() || command.patience_ns() > 0;
-        if !may_block || !self.replica.state.misses_events(slot_of(command.key), command) {
+        let may_block = TailRead::of(command).is_some_and(|read| read.blocks()) || command.patience_ns() > 0;
+        let slot = slot_of(command.key);
+        if !may_block || !self.replica.state.misses_events(slot, command) {
             return false;
         } else if self.try_read_ahead(shared, now, (token, level), command) {
             return true;
         }
         self.leader.emissions.slack = Some(now);
         // Its retry waits for the emit entry.
-        let must_retry = read.is_some_and(|read| read.needs_events(self.replica.state.keys()));
+        let must_retry = self.is_ahead(slot, command);
         if must_retry {
             shared.outputs.reply(token, Ended::Refused(OVERLOADED));
         }
@@ -77,6 +77,12 @@ impl Leading<'_> {
         for (slot, stream) in streams {
             self.leader.wait_queues.on_events(slot, stream);
         }
+    }
+
+    /// Whether a reader has had events that are still pending, so that the stored stream cannot answer it.
+    pub(in crate::group::leader) fn is_ahead(&self, slot: Slot, read: &Command<'_>) -> bool {
+        let state = &self.replica.state;
+        state.misses_events(slot, read) && TailRead::of(read).is_some_and(|read| read.needs_events(state.keys()))
     }
 
     /// Returns whether pending events answer a blocked read. If it needs their emit entry instead, ends the slack.
