@@ -283,7 +283,7 @@ impl Leading<'_> {
     }
 
     /// Answers the reads of `key` that are blocked on `topic`, or on any topic.
-    pub(super) fn wake(&mut self, shared: &mut Shared, now: Instant, key: &[u8], topic: Option<&[u8]>) {
+    fn wake(&mut self, shared: &mut Shared, now: Instant, key: &[u8], topic: Option<&[u8]>) {
         let Some(queues) = self.leader.wait_queues.existing_mut() else { return };
         for woken in queues.take_woken(key, topic) {
             let Some(waiter) = self.take_waiter(shared, woken) else { continue };

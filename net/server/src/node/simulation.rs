@@ -96,7 +96,11 @@ impl Simulation {
 
     /// Opens a connection to the native listener of node 1, 2 or 3.
     pub fn connect_native(&mut self, node: u8) -> Socket {
-        self.connect_to(node, NATIVE_PORT)
+        self.network.connect(&Address::Tcp(address(node, NATIVE_PORT))).unwrap_or_else(|| {
+            let process = self.processes[usize::from(node - 1)].as_mut().expect("the node runs");
+            process.listen_native(&mut self.network);
+            self.connect_to(node, NATIVE_PORT)
+        })
     }
 
     /// Advances the clock by one step, and runs each node that has work. `measure` must call its argument, which is a turn of a CPU.

@@ -47,7 +47,6 @@ impl Process {
             (ListenerKind::Resp, Some(listen.resp)),
             (ListenerKind::Resp, facts.settings.standalone()),
             (ListenerKind::Peer, Some(listen.of_cpu(Door::Peer, CpuId(0)))),
-            (ListenerKind::Native, Some(listen.native)),
         ] {
             let Some(address) = address.map(Address::Tcp) else { continue };
             cpu.add_listener(cpu_transport.listen(network, address.clone()), kind, &address);
@@ -59,6 +58,12 @@ impl Process {
         let control = control.unwrap_or_else(|error| panic!("{error}"));
         shared.memory.forgo_compaction();
         Self { shared, bell, cpu, cpu_transport, cpu_at: Some(now), control, control_transport, control_at: now }
+    }
+
+    /// Opens the native listener. It is closed at first, since this transport polls each listener in every turn.
+    pub(super) fn listen_native(&mut self, network: &mut Network) {
+        let address = Address::Tcp(self.cpu.facts().settings.listen().native);
+        self.cpu.add_listener(self.cpu_transport.listen(network, address.clone()), ListenerKind::Native, &address);
     }
 
     /// Runs a turn of the CPU unless it sleeps, as with `node.poll = "park"`.
