@@ -171,7 +171,7 @@ impl Leading<'_> {
     fn check_topic(&mut self, shared: &Shared, now: Instant, topic: &Awaited) -> bool {
         let Some(first) = self.leader.wait_queues.first(topic) else { return false };
         let is_ready =
-            |read: Command<'_>| is_unblocked(&self.replica.state, &read) && !self.is_ahead(topic.slot(), &read);
+            |read: Command<'_>| is_unblocked(&self.replica.state, &read) && !self.has_read_ahead(topic.slot(), &read);
         self.leader.waiting.get(first).is_some_and(|waiter| is_ready(waiter.decoded()))
             || (self.replica.state.has_events() && self.check_ahead(shared, now, (topic.slot(), first)))
     }

@@ -57,7 +57,7 @@ impl Leading<'_> {
         }
         self.leader.emissions.slack = Some(now);
         // Its retry waits for the emit entry.
-        let must_retry = self.is_ahead(slot, command);
+        let must_retry = self.has_read_ahead(slot, command);
         if must_retry {
             shared.outputs.reply(token, Ended::Refused(OVERLOADED));
         }
@@ -80,7 +80,7 @@ impl Leading<'_> {
     }
 
     /// Whether a reader has had events that are still pending, so that the stored stream cannot answer it.
-    pub(in crate::group::leader) fn is_ahead(&self, slot: Slot, read: &Command<'_>) -> bool {
+    pub(in crate::group::leader) fn has_read_ahead(&self, slot: Slot, read: &Command<'_>) -> bool {
         let state = &self.replica.state;
         state.misses_events(slot, read) && TailRead::of(read).is_some_and(|read| read.needs_events(state.keys()))
     }
