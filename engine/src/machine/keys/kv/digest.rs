@@ -55,9 +55,7 @@ pub(super) fn digest_of_parts<'a>(
     deadline: Option<LogTime>,
 ) -> u64 {
     let content = match value {
-        // The same hash up to this length, in a form that is small enough to be inlined.
-        Value::Text(text) if text.len() <= 80 => rapidhash_v3_micro_inline::<true, false>(text, &DIGEST_SECRETS),
-        Value::Text(text) => rapidhash_v3_seeded(text, &DIGEST_SECRETS),
+        Value::Text(text) => digest_of_bytes(text),
         Value::Hash(fields) => !digest_of_fields(fields),
         Value::Collection(list) if planted::is(planted::collections::DIGEST_IGNORES_ORDER) => {
             list.records().iter().map(|(_, element)| digest_of_key(element)).fold(0, u64::wrapping_add)
@@ -91,7 +89,17 @@ pub(in crate::machine) fn digest_of_record(kind: u8, name: &[u8], bytes: &[u8]) 
 
 /// Returns what one field of a hash adds to the digest of the hash.
 pub(crate) fn digest_of_field(field: &[u8], value: &[u8]) -> u64 {
-    mix(rapidhash_v3_seeded(field, &DIGEST_SECRETS), rapidhash_v3_seeded(value, &DIGEST_SECRETS))
+    mix(digest_of_bytes(field), digest_of_bytes(value))
+}
+
+#[inline(always)]
+fn digest_of_bytes(bytes: &[u8]) -> u64 {
+    // The same hash up to this length, in a form that is small enough to be inlined.
+    if bytes.len() <= 80 {
+        rapidhash_v3_micro_inline::<true, false>(bytes, &DIGEST_SECRETS)
+    } else {
+        rapidhash_v3_seeded(bytes, &DIGEST_SECRETS)
+    }
 }
 
 /// Returns a digest of two, in this order: the halves of a 128-bit product, as rapidhash combines its lanes. The odd

@@ -61,21 +61,30 @@ fn split_lengths(bytes: &[u8]) -> Option<(usize, usize, &[u8])> {
 }
 
 /// Appends one record.
+#[inline]
 pub(crate) fn push_record(out: &mut Vec<u8>, (name, value): Record<'_>) {
-    match lengths_of((name, value), &mut [0; 20]) {
-        // A copy of a known length needs no call.
-        &[one, other] => out.extend_from_slice(&[one, other]),
-        lengths => out.extend_from_slice(lengths),
+    // A copy of a known length needs no call, nor does an empty one.
+    match short_lengths_of((name, value)) {
+        Some(lengths) => out.extend_from_slice(&lengths),
+        None => out.extend_from_slice(lengths_of((name, value), &mut [0; 20])),
     }
-    out.extend_from_slice(name);
-    out.extend_from_slice(value);
+    if !name.is_empty() {
+        out.extend_from_slice(name);
+    }
+    if !value.is_empty() {
+        out.extend_from_slice(value);
+    }
 }
 
+/// Returns the encoded lengths of a record, if each takes one byte.
+#[inline(always)]
+fn short_lengths_of((name, value): Record<'_>) -> Option<[u8; 2]> {
+    let short = |bytes: &[u8]| u8::try_from(bytes.len()).ok().filter(|len| *len < 0x80);
+    Some([short(name)?, short(value)?])
+}
+
+#[inline(never)]
 fn lengths_of<'b>((name, value): Record<'_>, buffer: &'b mut [u8; 20]) -> &'b [u8] {
-    if let (Ok(name @ ..0x80), Ok(value @ ..0x80)) = (u8::try_from(name.len()), u8::try_from(value.len())) {
-        (buffer[0], buffer[1]) = (name, value);
-        return &buffer[..2];
-    }
     postcard::to_slice(&(name.len(), value.len()), buffer).expect("each number takes at most 10 bytes")
 }
 
@@ -229,16 +238,24 @@ impl Page {
     /// Puts a record where [`PageRef::locate`] has found its place.
     fn put_at(&mut self, rank: usize, old: Range<usize>, (name, value): Record<'_>) -> Edge {
         let (end, mut buffer) = (self.0.len(), [0; 20]);
-        let parts = [lengths_of((name, value), &mut buffer), name, value];
-        let len = parts.iter().map(|part| part.len()).sum::<usize>();
+        let short = short_lengths_of((name, value));
+        let lengths = match &short {
+            Some(short) => &short[..],
+            None => lengths_of((name, value), &mut buffer),
+        };
+        let len = lengths.len() + name.len() + value.len();
         let digest = digest_of_field(name, value).wrapping_sub(digest_of_all(&self.0[old.clone()]));
         self.adjust(digest, old.is_empty().into());
         self.resize(old.clone(), len);
-        let mut at = old.start;
-        for part in parts {
-            self.0[at..][..part.len()].copy_from_slice(part);
-            at += part.len();
+        let (head, rest) = self.0[old.start..][..len].split_at_mut(lengths.len());
+        match short {
+            // A copy of a known length needs no call.
+            Some(short) => head[..short.len()].copy_from_slice(&short),
+            None => head.copy_from_slice(lengths),
         }
+        let (name_bytes, value_bytes) = rest.split_at_mut(name.len());
+        name_bytes.copy_from_slice(name);
+        value_bytes.copy_from_slice(value);
         match rank {
             _ if old.start == end => Edge::Last,
             0 => Edge::First,
