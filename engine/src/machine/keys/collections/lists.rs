@@ -48,7 +48,10 @@ const fn adding(spec: Spec) -> Spec {
 fn push(target: &mut Target<'_>, args: Args<'_>, end: End, answer: &mut AnswerSink<'_>) -> Outcome {
     target.grow(KIND, |list| {
         let records = list.view().records();
-        let outermost = records.at(end.pick(0, records.len().saturating_sub(1)));
+        let outermost = match end {
+            End::First => records.leading().next(),
+            End::Last => records.at(records.len().saturating_sub(1)),
+        };
         let (mut number, mut name) = (outermost.map_or(0, |(name, _)| position::first_number(name)), Vec::new());
         for element in args {
             number = number.wrapping_add(end.pick(-1, 1));

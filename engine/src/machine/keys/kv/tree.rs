@@ -97,6 +97,16 @@ fn bound_between(lower: &Page, upper: &Page) -> Key {
 enum At<'a> {
     Name(&'a [u8]),
     Rank(usize),
+    /// As `Rank`, for the last one. No children need to be counted.
+    Last(usize),
+}
+
+impl At<'_> {
+    /// Selects a rank among `len` records.
+    #[inline]
+    fn of_rank(rank: usize, len: usize) -> Self {
+        if len.checked_sub(1) == Some(rank) { Self::Last(rank) } else { Self::Rank(rank) }
+    }
 }
 
 impl Tree {
@@ -147,7 +157,7 @@ impl Tree {
     pub(super) fn retain(&mut self, ranks: Range<usize>, mut keep: impl FnMut(Record<'_>) -> bool) {
         let mut end = ranks.end.min(self.totals.len);
         while end > ranks.start {
-            self.edit(At::Rank(end - 1), |page, last| {
+            self.edit(At::of_rank(end - 1, self.totals.len), |page, last| {
                 let count = (end - ranks.start).min(last + 1);
                 page.retain(last + 1 - count..last + 1, &mut keep);
                 end -= count;
@@ -230,18 +240,18 @@ impl Tree {
         }
     }
 
-    /// Loads the first and the last child of each root. Each pass follows the pointers that the previous one has loaded.
-    pub(super) fn prefetch_ends<'a>(trees: impl Iterator<Item = &'a Self> + Clone) {
-        let ends = |tree: &'a Self| match &tree.root {
-            Node::Leaf(_) => [None; 2],
-            Node::Branch(children) => [children.first(), children.last()],
-        };
-        let nodes = trees.flat_map(ends).flatten().map(|child| &*child.node);
-        nodes.clone().for_each(touch);
-        nodes.for_each(|node| match node {
-            Node::Leaf(page) => touch(page.view().as_bytes()),
-            Node::Branch(children) => touch(&children[..]),
-        });
+    /// Loads the first and the last child of each root, and the start of what they point to.
+    pub(super) fn prefetch_ends<'a>(trees: impl Iterator<Item = &'a Self>) {
+        for tree in trees {
+            if let Node::Branch(children) = &tree.root
+                && let [first, .., last] = &children[..]
+            {
+                for child in [first, last] {
+                    touch(&*child.node);
+                    prefetch_bytes(child.address, 1);
+                }
+            }
+        }
     }
 
     /// Flips a bit in the page of a rank, and in nothing that is kept about it.
@@ -277,7 +287,7 @@ impl Node {
             Self::Leaf(page) => {
                 touch_all(page.view().as_bytes());
                 let before = page.view().totals().len;
-                let edge = change(page, if let At::Rank(rank) = at { rank } else { 0 });
+                let edge = change(page, if let At::Rank(rank) | At::Last(rank) = at { rank } else { 0 });
                 return (page.view().totals().len.cast_signed() - before.cast_signed(), edge);
             }
         };
@@ -395,15 +405,16 @@ fn select<'a>(children: &[Child], at: At<'a>) -> (usize, At<'a>) {
     let starts_by = |child: &Child, name: &[u8]| compare(child.bound.as_bytes(), name).is_le();
     match (at, children) {
         (At::Rank(rank), [first, ..]) if rank < first.len => return (0, at),
+        (At::Last(_), [.., last]) => return (children.len() - 1, At::Last(last.len - 1)),
         (At::Name(name), [_, second, ..]) if !starts_by(second, name) => return (0, at),
         (At::Name(name), [_, .., last]) if starts_by(last, name) => return (children.len() - 1, at),
-        (At::Name(_) | At::Rank(_), _) => {}
+        (At::Name(_) | At::Rank(_) | At::Last(_), _) => {}
     }
     // A search would miss the cache line by line; this way the misses overlap. The same goes for pages.
     touch_all(children);
     let (index, at) = match at {
         At::Name(name) => (children[1..].partition_point(|child| starts_by(child, name)), at),
-        At::Rank(mut rank) => {
+        At::Rank(mut rank) | At::Last(mut rank) => {
             let mut index = 0;
             while index + 1 < children.len() && rank >= children[index].len {
                 rank -= children[index].len;
@@ -496,13 +507,25 @@ impl<'a> Sorted<'a> {
 
     /// Returns the page of a rank, and the rank of its first record.
     fn page_at(self, rank: usize) -> (PageRef<'a>, usize) {
-        let (page, at) = self.descend(At::Rank(rank), |_| {});
-        (page, if let At::Rank(within) = at { rank - within } else { 0 })
+        let (page, at) = self.descend(At::of_rank(rank, self.len()), |_| {});
+        (page, if let At::Rank(within) | At::Last(within) = at { rank - within } else { 0 })
     }
 
     /// Returns the first rank in the page of a rank. Only a planted bug may depend on it.
     pub(crate) fn page_start(self, rank: usize) -> usize {
         self.page_at(rank).1
+    }
+
+    /// Iterates over some of the first records, without a search: at least one, if there is any.
+    #[inline]
+    pub(crate) fn leading(self) -> Records<'a> {
+        let mut node = self.root;
+        loop {
+            match node {
+                NodeRef::Leaf(page) => return page.records(),
+                NodeRef::Branch(children) => node = children[0].node.view(),
+            }
+        }
     }
 
     pub(crate) fn get(self, name: &[u8]) -> Option<&'a [u8]> {
@@ -612,6 +635,8 @@ mod tests {
         let (view, records) = (tree.view(), || model.iter().map(|(name, value)| (&name[..], &value[..])));
         assert!(view.iter().eq(records()));
         assert_eq!((view.verify(0, |_| true), view.has_digest()), (Some(model.len()), true));
+        assert_eq!(view.leading().next(), records().next());
+        assert_eq!(view.at(model.len().saturating_sub(1)), records().next_back());
         let (start, len) = (rng.usize(..=model.len()), rng.usize(..200));
         assert!(view.range_rev(start..start + len).eq(records().skip(start).take(len).rev()));
         if let Some((name, value)) = records().nth(start) {

@@ -71,7 +71,11 @@ pub(crate) struct Stream<'a> {
 
 impl<'a> Stream<'a> {
     pub(crate) fn of(collection: Collection<'a>) -> Self {
-        let (records, mut rest) = (collection.records(), collection.records().get(COUNTERS).unwrap_or_default());
+        let records = collection.records();
+        let mut rest = match records.leading().next() {
+            Some((COUNTERS, value)) => value,
+            _ => records.get(COUNTERS).unwrap_or_default(),
+        };
         let counters =
             Counters { last: take_id(&mut rest), deleted: take_id(&mut rest), added: take_number(&mut rest) };
         Self { records, counters, index: collection.index(), usual_fields: rest }
@@ -172,7 +176,9 @@ pub(crate) fn identify(stream: &mut OwnedCollection, key: &[u8], origin: &[u8]) 
 
 /// Returns the ranks of all entries.
 pub(crate) fn entries_of(records: Sorted<'_>) -> Range<usize> {
-    records.rank(&[ENTRY])..records.len()
+    // Without consumer groups, only the counters and the identity come before them.
+    let first = records.leading().take(3).position(|(name, _)| matches!(name, [ENTRY..=u8::MAX, ..]));
+    first.unwrap_or_else(|| records.rank(&[ENTRY]))..records.len()
 }
 
 /// Adds entries to a stream, and writes its counters once for all of them.
