@@ -52,12 +52,10 @@ fn push(target: &mut Target<'_>, args: Args<'_>, end: End, answer: &mut AnswerSi
             End::First => records.leading().next(),
             End::Last => records.at(records.len().saturating_sub(1)),
         };
-        let (mut number, mut name) = (outermost.map_or(0, |(name, _)| position::first_number(name)), Vec::new());
+        let mut number = outermost.map_or(0, |(name, _)| position::first_number(name));
         for element in args {
             number = number.wrapping_add(end.pick(-1, 1));
-            name.clear();
-            position::push_number(&mut name, number);
-            list.put(&name, element);
+            list.put(position::encode_number(number, &mut [0; position::NUMBER_BYTES_MAX]), element);
         }
         answer.count(list.view().len());
         Ok(())
@@ -85,15 +83,20 @@ fn pop(target: &mut Target<'_>, mut args: Args<'_>, end: End, answer: &mut Answe
     }
     let (count, limit) = (args.optional_count()?, PopLimit::of(target.command));
     target.edit(KIND, |list| {
-        let (popped, len) = (outermost(list.view(), end, count.unwrap_or(1), limit), list.view().len());
-        match (count, len) {
+        match (count, list.view().len()) {
             (None, 0) => answer.nil(),
             (Some(_), 0) => answer.null_array(),
-            (Some(_), _) => answer.array(popped.len()),
-            (None, _) => {}
+            (None, len) => list.retain(end.ranks(1, len), |(_, element)| {
+                answer.bulk(element);
+                false
+            }),
+            (Some(count), len) => {
+                let popped = outermost(list.view(), end, count, limit);
+                answer.array(popped.len());
+                popped.iter().for_each(|element| answer.bulk(element));
+                list.remove_range(end.ranks(popped.len(), len));
+            }
         }
-        popped.iter().for_each(|element| answer.bulk(element));
-        list.remove_range(end.ranks(popped.len(), len));
         Ok(())
     })
 }

@@ -313,7 +313,7 @@ impl OwnedCollection {
     }
 
     /// Removes the records of these ranks for which `keep` returns `false`.
-    pub(crate) fn retain(&mut self, ranks: Range<usize>, keep: impl Fn(Record<'_>) -> bool) {
+    pub(crate) fn retain(&mut self, ranks: Range<usize>, mut keep: impl FnMut(Record<'_>) -> bool) {
         let Self { kind, records, index, trackers, .. } = self;
         records.retain(ranks, |record @ (name, _)| {
             let is_kept = keep(record);

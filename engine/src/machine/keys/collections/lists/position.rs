@@ -22,7 +22,7 @@ impl Position {
 
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut name = Vec::new();
-        self.0.iter().for_each(|number| push_number(&mut name, *number));
+        self.0.iter().for_each(|number| name.extend_from_slice(encode_number(*number, &mut [0; NUMBER_BYTES_MAX])));
         name
     }
 
@@ -58,19 +58,18 @@ pub(super) fn first_number(mut name: &[u8]) -> i64 {
     take_number(&mut name).unwrap_or(0)
 }
 
-pub(super) fn push_number(name: &mut Vec<u8>, number: i64) {
-    let (start, magnitude) = (name.len(), if number < 0 { !number } else { number });
-    let bytes = magnitude.to_be_bytes();
-    match FORMS.iter().position(|(_, bits)| magnitude >> bits == 0) {
-        Some(form) => {
-            name.extend_from_slice(&bytes[bytes.len() - 1 - form..]);
-            name[start] |= FORMS[form].0;
-        }
-        None => name.extend([LONG_FORM].iter().chain(&bytes)),
-    }
-    if number < 0 {
-        name[start..].iter_mut().for_each(|byte| *byte = !*byte);
-    }
+/// Returns the end of `buffer`, to which it has written the number.
+pub(super) fn encode_number(number: i64, buffer: &mut [u8; NUMBER_BYTES_MAX]) -> &[u8] {
+    let (magnitude, sign) = if number < 0 { (!number, u8::MAX) } else { (number, 0) };
+    let (marker, start) = match FORMS.iter().position(|(_, bits)| magnitude >> bits == 0) {
+        Some(form) => (FORMS[form].0, NUMBER_BYTES_MAX - 1 - form),
+        None => (LONG_FORM, 0),
+    };
+    buffer[0] = sign;
+    buffer[1..].copy_from_slice(&number.to_be_bytes());
+    // The magnitude has none of the marker's bits.
+    buffer[start] ^= marker;
+    &buffer[start..]
 }
 
 fn take_number(name: &mut &[u8]) -> Option<i64> {
@@ -87,6 +86,15 @@ fn take_number(name: &mut &[u8]) -> Option<i64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_number_takes_its_shortest_form() {
+        let encoded = |number: i64| Position(vec![number]).encode();
+        assert_eq!([0, 63, -1].map(encoded), [[0x80], [0xBF], [0x7F]]);
+        assert_eq!([64, -65].map(encoded), [[0xC0, 0x40], [0x3F, 0xBF]]);
+        assert_eq!(encoded(1 << 27), [0xF8, 0, 0, 0, 0, 8, 0, 0, 0]);
+        assert_eq!(encoded(i64::MIN), [0x07, 0x80, 0, 0, 0, 0, 0, 0, 0]);
+    }
 
     #[test]
     fn encodings_have_the_order_of_their_numbers() {
