@@ -10,7 +10,8 @@ use crate::base::ids::{GroupId, Slot};
 use crate::base::poison;
 use crate::group::Level;
 use crate::machine::classified::Classified;
-use crate::machine::command::{Command, HEAD_BYTES};
+use crate::machine::collections;
+use crate::machine::command::{Command, HEAD_BYTES, resolve_absolute};
 
 /// No further part of a request is read at once after this many bytes of answers. All parts are then read again.
 const JOINED_BYTES_MAX: usize = 512 << 10;
@@ -26,9 +27,12 @@ impl<O: Copy> Shard<O> {
             return false;
         }
         let write = Classified::of(&task.command);
-        let is_plain = write.kind.is_resendable()
-            && !write.inner().is_absolute()
-            && self.rules.keeps_levels()
+        if !write.kind.is_resendable() {
+            return false;
+        } else if write.inner().is_absolute() {
+            return collections::is_unstamped_addition(write.inner()) && self.try_stamp_here(host, origin, task);
+        }
+        let is_plain = self.rules.keeps_levels()
             && self.pending.router.is_resending()
             && !self.table().is_split(group)
             && host.other_owner(group).is_none()
@@ -45,6 +49,21 @@ impl<O: Copy> Shard<O> {
         self.pending.perform(outputs, host);
         self.engine.record_ingress(group, is_stationary);
         true
+    }
+
+    /// As [`Shard::try_write_here`], for an `XADD` that needs the wall clock.
+    ///
+    /// If its entry is resent, it keeps this time. That is safe because the time is only a lower bound for the id. An absolute
+    /// expiry is different: it becomes a time to live, which would start again at the next leader.
+    #[inline(never)]
+    fn try_stamp_here(&mut self, host: &mut impl Host<O>, origin: O, task: &Task<'_>) -> bool {
+        let mut bytes = core::mem::take(&mut self.scratch);
+        task.bytes.clone_into(&mut bytes);
+        resolve_absolute(&mut bytes, i64::try_from(host.wall_clock_ns()).unwrap_or(i64::MAX));
+        let command = Command::decode(&bytes).expect("only its time has changed");
+        let is_taken = self.try_write_here(host, origin, &Task { bytes: &bytes, command, ..*task });
+        self.scratch = bytes;
+        is_taken
     }
 
     /// Whether a connection's next reads at [`Level::Commit`] may use [`Shard::read_now`].

@@ -206,6 +206,12 @@ pub(in crate::machine) fn is_long(command: &Command<'_>) -> bool {
         && Args::of(command).nth(ELEMENTS_MAX).is_some()
 }
 
+/// Whether it is an `XADD` that has yet to get the wall clock.
+#[inline]
+pub(crate) fn is_unstamped_addition(command: &Command<'_>) -> bool {
+    command.time == 0 && spec_of(command).is_some_and(|spec| spec.name == "xadd")
+}
+
 /// Whether it may give a stream its identity.
 #[inline]
 pub(in crate::machine) fn identifies(command: &Command<'_>) -> bool {
