@@ -153,7 +153,7 @@ impl Leading<'_> {
     ) -> Option<Step> {
         let (state, applied) = (&self.replica.state, self.replica.applied.index);
         // The first queued request may be waiting for this very settlement.
-        if (shared.settings.machines().is_empty() && !state.has_events()) || command.op == Op::Settle {
+        if !self.has_machines_or_events(shared) || command.op == Op::Settle {
             return None;
         }
         let (wait, deletes) = (Step::Wait(Some(applied.next())), is_delete(command));
@@ -162,7 +162,7 @@ impl Leading<'_> {
         let is_pipelined = || if command.op.is_write() { is_ordered_write() } else { after > applied };
         // A new leader appends calls before its VIEW is applied, so this comes first.
         if (self.follows_call(slot, command) && (is_logged_read(command) || is_pipelined()))
-            || (self.leader.emissions.last_switch > applied && Call::arguments_of(&command.executed()).is_some())
+            || self.follows_switch(command)
         {
             return Some(wait);
         } else if !self.leader.may_read(applied) {
@@ -179,6 +179,18 @@ impl Leading<'_> {
             return Some(wait);
         }
         self.emit(shared, now).err().map(|delay| if let Delay::Busy = delay { wait } else { Step::LogFull })
+    }
+
+    #[inline(always)]
+    pub(super) fn has_machines_or_events(&self, shared: &Shared) -> bool {
+        !shared.settings.machines().is_empty() || self.replica.state.has_events()
+    }
+
+    /// Whether a command is a call or query behind an unapplied entry that starts a journal.
+    #[inline(always)]
+    pub(super) fn follows_switch(&self, command: &Command<'_>) -> bool {
+        self.leader.emissions.last_switch > self.replica.applied.index
+            && Call::arguments_of(&command.executed()).is_some()
     }
 
     /// Whether [`Leading::await_events`] has to decide on a plain write.

@@ -41,7 +41,7 @@ use crate::group::output::{Ended, Refusal, Token};
 use crate::group::waiting::{Kind, OVERLOADED, Waiter, WaiterKey, remove_first};
 use crate::group::{Leading, Level, Request, Shared, Submitted};
 use crate::machine::answer::Answer;
-use crate::machine::classified::Classified;
+use crate::machine::classified::{Classified, RequestKind};
 use crate::machine::collections::stated_len;
 use crate::machine::collections::waiting::{Attempt, Hints, Holder, is_give_back};
 use crate::machine::command::{Command, Op, items};
@@ -279,6 +279,9 @@ impl Leading<'_> {
         let needs_draft =
             || self.replica.state.cost_of(command) > COSTLY || self.check_plain_fit(shared, command).is_err();
         let is_extension = classified.inner().is_extension();
+        if is_extension && classified.kind == RequestKind::Call {
+            return self.must_queue_call(shared, now, request, classified);
+        }
         let is_evaluated =
             is_extension && (command.is_evaluated() || (request.level != Level::Decided && needs_draft()));
         let is_held_back = self.is_held_back(shared, now, request, command);
@@ -291,6 +294,27 @@ impl Leading<'_> {
             || (is_extension && self.depends_on_entry(shared, now, request.slot, classified, scan))
             || self.leader.wait_queues.reservations().concern(request.slot, command);
         waits.then_some(Needs { evaluation: is_evaluated, keys: needs_keys })
+    }
+
+    /// As [`Leading::must_queue`], for a call or upgrade. That is never evaluated, and accesses and watches no keys.
+    #[inline(never)]
+    fn must_queue_call(
+        &mut self,
+        shared: &Shared,
+        now: Instant,
+        request: &Request<'_>,
+        call: &Classified<'_>,
+    ) -> Option<Needs> {
+        let (command, inner) = (call.command, call.inner());
+        let is_held_back = self.is_held_back(shared, now, request, command);
+        let needs_keys = shared.read_through.concerns(command);
+        let waits = needs_keys
+            || is_held_back
+            || (self.has_machines_or_events(shared) && self.follows_switch(inner))
+            || self.awaited_clock(inner).is_some()
+            || self.timer_backlog(now, request.slot, inner).is_some()
+            || self.leader.wait_queues.reservations().concern(request.slot, command);
+        waits.then_some(Needs { evaluation: false, keys: needs_keys })
     }
 
     /// Queues a request that [must wait](Leading::must_queue).

@@ -210,7 +210,8 @@ impl Leading<'_> {
             return self.submit_wait(shared, now, request.token, command);
         }
         let mut after = request.after;
-        if self.replica.state.has_events() {
+        // A call deletes no instance and accesses no stream.
+        if self.replica.state.has_events() && classified.kind != RequestKind::Call {
             if let Err(obstacle) = self.check_deletion(shared, request.slot, command) {
                 return Ok(self.answer_obstacle(shared, request.token, &obstacle));
             } else if self.replica.state.misses_events(request.slot, command) {
