@@ -80,7 +80,7 @@ pub(crate) use instance::{OVERHEAD_BYTES, TimerBacklog};
 pub use instances::InstanceCounts;
 #[doc(hidden)]
 pub use instances::versions::MachineReport;
-pub(crate) use instances::{Chore, Instances};
+pub(crate) use instances::{Callee, Chore, Instances};
 pub use lease_watches::WatchError;
 #[doc(hidden)]
 pub use load::SnapshotPart;

@@ -22,7 +22,9 @@ use crate::machine::answer::AnswerSink;
 use crate::machine::collections::is_acknowledgement;
 use crate::machine::command::{Command, Op};
 use crate::machine::custom::journal::Switch;
-use crate::machine::custom::{Call, EmitScope, Emitter, Instances, Obstacle, OutputStream, is_delete, may_add_events};
+use crate::machine::custom::{
+    Call, Callee, EmitScope, Emitter, Instances, Obstacle, OutputStream, is_delete, may_add_events,
+};
 use crate::machine::extension::revise_collections;
 use crate::machine::extension::transaction::is_logged_read;
 use crate::machine::growth::growth_max;
@@ -77,9 +79,14 @@ impl Empty for Emissions {
 }
 
 impl Emissions {
-    pub(super) fn record_call(&mut self, applied: LogIndex, (index, streams): (LogIndex, &[OutputStream])) {
+    pub(super) fn record_call(
+        &mut self,
+        applied: LogIndex,
+        (index, streams): (LogIndex, &[OutputStream]),
+        open_at: Option<LogIndex>,
+    ) {
         self.emitter.advance(applied);
-        streams.iter().for_each(|stream| self.emitter.record_call(index, &stream.key));
+        streams.iter().for_each(|stream| self.emitter.record_call(index, &stream.key, open_at));
         self.last_call = index;
     }
 
@@ -108,7 +115,8 @@ impl Leader {
 
 /// What the leader does with a call. The numbers are the bytes to reserve.
 pub(super) enum Admission {
-    Run(usize),
+    /// With the result of [`Leading::check_streams`].
+    Run(usize, Option<LogIndex>),
     /// It is logged as [blocked](crate::machine::custom::BLOCKED), since only the log can tell whether another attempt has run.
     Block(usize),
     Reject(Obstacle),
@@ -220,20 +228,20 @@ impl Leading<'_> {
         &self,
         shared: &Shared,
         now: Instant,
-        (slot, call): (Slot, &Command<'_>),
+        (callee, call): (Callee<'_>, &Command<'_>),
         (streams, declared): (&[OutputStream], usize),
     ) -> Result<Admission, Refusal> {
         self.check_quorum(shared)?;
-        let admission = match self.check_streams(shared, (slot, call.routing_key()), streams) {
-            Ok(()) => self
-                .growth_with_events(shared, (slot, call), streams, declared)
+        let admission = match self.check_streams(shared, callee, streams) {
+            Ok(open_at) => self
+                .growth_with_events(shared, (callee, call), streams, declared)
                 .and_then(|growth| self.check_room_with(shared, call, growth))
-                .map(Admission::Run),
+                .map(|growth| Admission::Run(growth, open_at)),
             Err(Obstacle::WrongType(_)) => self.check_room(shared, call).map(Admission::Block),
             Err(obstacle) => Ok(Admission::Reject(obstacle)),
         };
-        if matches!(admission, Ok(Admission::Run(_) | Admission::Reject(Obstacle::OldCluster)))
-            || !self.replica.state.is_spent(slot, self.leader.log_time(now), call)
+        if matches!(admission, Ok(Admission::Run(..) | Admission::Reject(Obstacle::OldCluster)))
+            || !self.replica.state.is_spent(callee.slot, self.leader.log_time(now), call)
         {
             return admission;
         }
@@ -244,25 +252,31 @@ impl Leading<'_> {
     }
 
     /// Checks that the streams of a call can take its events. Replicas cannot: one that installs a snapshot lacks some keys.
+    /// Returns the applied index at which they can, or `None` if that depends on an unapplied write.
     pub(super) fn check_streams(
         &self,
         shared: &Shared,
-        (slot, key): (Slot, &[u8]),
+        callee: Callee<'_>,
         streams: &[OutputStream],
-    ) -> Result<(), Obstacle> {
+    ) -> Result<Option<LogIndex>, Obstacle> {
+        let (slot, applied) = (callee.slot, self.replica.applied.index);
         let scope = scope_of(&self.replica.state, shared);
         let checked = streams.iter().try_for_each(|stream| match &stream.key {
             _ if shared.feature_version < FeatureVersion::V5 => Err(Obstacle::OldCluster),
             stream if slot_of(stream) != slot => Err(Obstacle::OtherSlot(stream.clone())),
             stream if shared.read_through.has(stream) => Err(Obstacle::ReadThrough(stream.clone())),
-            stream => scope.check_stream(slot, stream),
-        });
-        match checked.and_then(|()| scope.check_pending(slot, key, 1)) {
-            // That write may delete it. If not, the events wait.
-            Err(Obstacle::WrongType(key)) if self.replica.unapplied_writes(&shared.pool).may_change(slot, &key) => {
+            stream if self.leader.emissions.emitter.is_open(stream, applied) => {
+                debug_assert!(scope.check_stream(slot, stream).is_ok(), "a key has changed at {applied:?}");
                 Ok(())
             }
-            checked => checked,
+            stream => scope.check_stream(slot, stream),
+        });
+        match checked.and_then(|()| scope.check_oldest(callee, streams)) {
+            // That write may delete it. If not, the events wait.
+            Err(Obstacle::WrongType(key)) if self.replica.unapplied_writes(&shared.pool).may_change(slot, &key) => {
+                Ok(None)
+            }
+            checked => checked.map(|()| Some(applied)),
         }
     }
 
@@ -271,18 +285,18 @@ impl Leading<'_> {
         if !is_delete(command) {
             return Ok(());
         }
-        scope_of(&self.replica.state, shared).check_pending(slot, command.routing_key(), usize::MAX)
+        scope_of(&self.replica.state, shared).check_pending(slot, command.routing_key())
     }
 
     /// Returns the growth of a call with its events. One that has `declared` none may use the overdraft, to empty a full node.
     fn growth_with_events(
         &self,
         shared: &Shared,
-        (slot, call): (Slot, &Command<'_>),
+        (callee, call): (Callee<'_>, &Command<'_>),
         streams: &[OutputStream],
         declared: usize,
     ) -> Result<usize, Refusal> {
-        if self.replica.state.module::<Instances>().pending_bytes(slot, call.routing_key()) > PENDING_BYTES_MAX {
+        if callee.pending_bytes() > PENDING_BYTES_MAX {
             return Err(Refusal::Overload { what: Bottleneck::Uncommitted, retry_after: RETRY_AFTER });
         }
         let event_bytes = streams.len() * (EVENT_BYTES + call.value.len());

@@ -16,6 +16,7 @@ use crate::base::ids::{LogIndex, Slot};
 use crate::base::time::Instant;
 use crate::group::output::Refusal;
 use crate::group::{Leading, Request, Shared, Submitted};
+use crate::machine::classified::Classified;
 use crate::machine::command::Command;
 use crate::machine::custom::{BLOCKED, Call, Instances, OVERHEAD_BYTES, OutputStream, TimerBacklog, Versioned};
 use crate::storage::log::LogFull;
@@ -73,7 +74,8 @@ impl Leading<'_> {
         (request, command): (&Request<'_>, Command<'_>),
         journal: OutputStream,
     ) -> Result<Submitted, Refusal> {
-        if let Err(obstacle) = self.check_streams(shared, (request.slot, command.routing_key()), &[journal]) {
+        let callee = self.replica.state.module::<Instances>().callee(request.slot, command.routing_key());
+        if let Err(obstacle) = self.check_streams(shared, callee, &[journal]) {
             return Ok(self.answer_obstacle(shared, request.token, &obstacle));
         }
         let submitted = self.submit_write(shared, now, request, command)?;
@@ -87,28 +89,28 @@ impl Leading<'_> {
         &mut self,
         shared: &mut Shared,
         now: Instant,
-        (request, command): (&Request<'_>, &Command<'_>),
+        (request, call): (&Request<'_>, &Classified<'_>),
         (write, version_at): (Versioned<'_>, Range<usize>),
     ) -> Result<Submitted, Refusal> {
         let machine = shared.settings.machines().get(write.machine).ok_or(Refusal::NoMachine)?;
         let active = shared.machine_versions.get(machine.name).copied();
         let version = active.filter(|version| machine.supports(*version)).ok_or(Refusal::MachineInactive)?;
-        let (key, instances) = (command.routing_key(), self.replica.state.module::<Instances>());
-        let streams = write.input.map(|_| instances.streams((request.slot, key), machine, version));
+        let (command, key) = (call.command, call.inner().routing_key());
+        let callee = self.replica.state.module::<Instances>().callee(request.slot, key);
+        let streams = write.input.map(|_| callee.streams(machine, version));
         let streams: &[_] = streams.as_deref().unwrap_or_default();
         let declared = write.input.map_or(0, |input| {
-            let is_new = !instances.contains(request.slot, key);
             // A panic happens again when the entry is applied, and is reported then.
-            machine.growth(version, input).unwrap_or(0) + if is_new { OVERHEAD_BYTES + key.len() } else { 0 }
+            machine.growth(version, input).unwrap_or(0) + if callee.exists() { 0 } else { OVERHEAD_BYTES + key.len() }
         });
         let admission = if streams.is_empty() {
-            Admission::Run(self.check_room_with(shared, command, declared)?)
+            Admission::Run(self.check_room_with(shared, command, declared)?, None)
         } else {
-            self.admit_call(shared, now, (request.slot, command), (streams, declared))?
+            self.admit_call(shared, now, (callee, command), (streams, declared))?
         };
-        let (growth, mark) = match admission {
-            Admission::Run(growth) => (growth, 0),
-            Admission::Block(growth) => (growth, BLOCKED),
+        let (growth, mark, open_at) = match admission {
+            Admission::Run(growth, open_at) => (growth, 0, open_at),
+            Admission::Block(growth) => (growth, BLOCKED, None),
             Admission::Reject(obstacle) => return Ok(self.answer_obstacle(shared, request.token, &obstacle)),
         };
         if self.log_wall_clock(shared, now).is_err() {
@@ -121,7 +123,7 @@ impl Leading<'_> {
         if let Ok(id) = &appended
             && !streams.is_empty()
         {
-            self.leader.emissions.record_call(self.replica.applied.index, (id.index, streams));
+            self.leader.emissions.record_call(self.replica.applied.index, (id.index, streams), open_at);
         }
         Ok(appended.map_or(Submitted::LogFull, |_| Submitted::Taken))
     }

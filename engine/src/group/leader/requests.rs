@@ -243,7 +243,7 @@ impl Leading<'_> {
                 self.submit_quorum_write(shared, now, request, (*command, quorum))
             }
             RequestKind::Call if let Some(call) = Versioned::of(command) => {
-                self.submit_call(shared, now, (request, command), call)
+                self.submit_call(shared, now, (request, classified), call)
             }
             RequestKind::Maintenance => self.submit_maintenance(shared, now, request, classified),
             RequestKind::Release => self.submit_release(shared, now, request, *command),

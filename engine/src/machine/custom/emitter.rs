@@ -16,8 +16,8 @@ use core::ops::Bound;
 use std::collections::BTreeMap;
 
 use super::MODULE;
-use super::instances::Instances;
-use super::outbox::{Event, Outbox};
+use super::instances::{Callee, Instances};
+use super::outbox::{Event, Outbox, OutputStream};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::planted;
@@ -123,13 +123,26 @@ impl<'a> EmitScope<'a> {
         last_id(self.keys, slot, stream).map(|_| ()).ok_or_else(|| Obstacle::WrongType(stream.to_vec()))
     }
 
-    /// Checks that the first `count` pending events of an instance can be emitted.
-    pub(crate) fn check_pending(&self, slot: Slot, key: &[u8], count: usize) -> Result<(), Obstacle> {
+    /// Checks that all pending events of an instance can be emitted.
+    pub(crate) fn check_pending(&self, slot: Slot, key: &[u8]) -> Result<(), Obstacle> {
         let Some(outbox) = self.instances.outbox(slot, key) else { return Ok(()) };
-        outbox.events().take(count).try_for_each(|event| match entry_bytes(key, &self.fitted(key, event)) {
-            bytes if bytes > self.entry_bytes_max => Err(Obstacle::LongEvent(bytes)),
-            _ => self.check_stream(slot, event.stream),
+        outbox.events().try_for_each(|event| {
+            self.check_length(key, event)?;
+            self.check_stream(slot, event.stream)
         })
+    }
+
+    /// Checks that the oldest pending event of an instance can be emitted. The `open` streams are known to take events.
+    pub(crate) fn check_oldest(&self, callee: Callee<'_>, open: &[OutputStream]) -> Result<(), Obstacle> {
+        let Some(event) = callee.outbox().and_then(|outbox| outbox.events().next()) else { return Ok(()) };
+        self.check_length(callee.key, event)?;
+        let is_open = open.iter().any(|stream| stream.key == event.stream);
+        if is_open { Ok(()) } else { self.check_stream(callee.slot, event.stream) }
+    }
+
+    fn check_length(&self, key: &[u8], event: Event<'_>) -> Result<(), Obstacle> {
+        let bytes = entry_bytes(key, &self.fitted(key, event));
+        if bytes > self.entry_bytes_max { Err(Obstacle::LongEvent(bytes)) } else { Ok(()) }
     }
 
     /// Returns what is logged of an event. A record that fits no entry leaves a gap in the journal, or it would block the instance.
@@ -150,8 +163,8 @@ pub(crate) struct Emitter {
     ends: BTreeMap<Key, (LogIndex, u64)>,
     /// By stream: its last emit entry, and the last id in that.
     ids: BTreeMap<Key, (LogIndex, u64)>,
-    /// By stream: the last call that may have events for it.
-    calls: BTreeMap<Key, LogIndex>,
+    /// By stream: the last call that may have events for it, and the applied index at which that call found it able to take them.
+    calls: BTreeMap<Key, (LogIndex, Option<LogIndex>)>,
     /// The instances before this one have nothing to emit until another entry is applied.
     cursor: Option<(Slot, Key)>,
     /// Whether the cursor is in its second pass, in which an instance may emit its first event to a stream.
@@ -173,13 +186,17 @@ impl Emitter {
         if core::mem::replace(&mut self.applied, applied) != applied {
             self.ends.retain(|_, (index, _)| *index > applied && !planted::is(planted::machines::EVENTS_EMITTED_TWICE));
             self.ids.retain(|_, (index, _)| *index > applied);
-            self.calls.retain(|_, index| *index > applied);
+            self.calls.retain(|_, (index, _)| *index > applied);
             (self.cursor, self.admits_newcomers) = (None, false);
         }
     }
 
-    pub(crate) fn record_call(&mut self, index: LogIndex, stream: &[u8]) {
-        self.calls.insert(Key::new(stream), index);
+    /// `open_at` is the applied index at which the stream has passed [`EmitScope::check_stream`], if it has.
+    pub(crate) fn record_call(&mut self, index: LogIndex, stream: &[u8], open_at: Option<LogIndex>) {
+        match self.calls.get_mut(stream) {
+            Some(call) => *call = (index, open_at),
+            None => _ = self.calls.insert(Key::new(stream), (index, open_at)),
+        }
     }
 
     /// Records that the result of [`Emitter::next_entry`] is in the log.
@@ -205,7 +222,12 @@ impl Emitter {
     }
 
     pub(crate) fn last_call(&self, stream: &[u8]) -> LogIndex {
-        self.calls.get(stream).copied().unwrap_or_default()
+        self.calls.get(stream).map(|(index, _)| *index).unwrap_or_default()
+    }
+
+    /// Whether a stream is known to take events at `applied`. Only applying changes keys, so a pipeline of calls checks it once.
+    pub(crate) fn is_open(&self, stream: &[u8], applied: LogIndex) -> bool {
+        self.calls.get(stream).is_some_and(|(_, open_at)| *open_at == Some(applied))
     }
 
     /// Encodes the next events of one instance, up to the first that has an [`Obstacle`]. Returns whether there are any.

@@ -11,6 +11,7 @@ use core::any::Any;
 use core::ops::Bound;
 use std::collections::{BTreeMap, BTreeSet};
 
+pub(crate) use self::output::Callee;
 use super::command::{self, Maintenance, Request, Versioned};
 use super::emitter::Emit;
 use super::instance::{Entry, Instance, OVERHEAD_BYTES, Rejection, Standing, TimerBacklog};

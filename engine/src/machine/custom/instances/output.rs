@@ -22,19 +22,40 @@ use crate::machine::module::Context;
 /// In a slot with more instances, finding the only writer of a stream takes too long.
 const SEARCHED_LEN_MAX: usize = 64;
 
-impl Instances {
+/// The instance that a call is for. It may not exist yet.
+#[derive(Clone, Copy)]
+pub(crate) struct Callee<'a> {
+    pub(crate) slot: Slot,
+    pub(crate) key: &'a [u8],
+    instance: Option<&'a Instance>,
+}
+
+impl<'a> Callee<'a> {
+    pub(crate) fn exists(self) -> bool {
+        self.instance.is_some()
+    }
+
     /// Returns the streams that a call may append to. Allocates only for a journal, or before the instance has run that version.
-    pub(crate) fn streams(
-        &self,
-        (slot, key): (Slot, &[u8]),
-        machine: &Definition,
-        version: u32,
-    ) -> Arc<[OutputStream]> {
-        let instance = self.get(slot, key);
+    pub(crate) fn streams(self, machine: &Definition, version: u32) -> Arc<[OutputStream]> {
+        let Self { key, instance, .. } = self;
         let cached = instance.and_then(|instance| instance.cached_streams(machine.name, version));
         let declared = cached.unwrap_or_else(|| machine.output_streams(version, key));
         let Some(journal) = instance.and_then(Instance::journal_stream) else { return declared };
         declared.iter().chain([journal]).cloned().collect()
+    }
+
+    pub(crate) fn pending_bytes(self) -> usize {
+        self.outbox().map_or(0, Outbox::used_bytes)
+    }
+
+    pub(in crate::machine::custom) fn outbox(self) -> Option<&'a Outbox> {
+        self.instance.map(Instance::outbox)
+    }
+}
+
+impl Instances {
+    pub(crate) fn callee<'a>(&'a self, slot: Slot, key: &'a [u8]) -> Callee<'a> {
+        Callee { slot, key, instance: self.get(slot, key) }
     }
 
     /// Whether some outbox may have events for `stream`.
@@ -58,7 +79,7 @@ impl Instances {
     }
 
     pub(crate) fn pending_bytes(&self, slot: Slot, key: &[u8]) -> usize {
-        self.outbox(slot, key).map_or(0, Outbox::used_bytes)
+        self.callee(slot, key).pending_bytes()
     }
 
     pub(in crate::machine::custom) fn outbox(&self, slot: Slot, key: &[u8]) -> Option<&Outbox> {
@@ -83,7 +104,8 @@ impl Instances {
         call: Versioned<'_>,
         answer: &mut AnswerSink<'_>,
     ) {
-        let streams = self.machines.get(call.machine).map(|machine| self.streams((slot, key), machine, call.version));
+        let streams =
+            self.machines.get(call.machine).map(|machine| self.callee(slot, key).streams(machine, call.version));
         let declared = streams.as_deref().unwrap_or_default().iter().map(|stream| &stream.key[..]);
         let pending = self.outbox(slot, key).and_then(|outbox| outbox.events().next()).map(|event| event.stream);
         let mut candidates = declared.chain(pending).filter(|stream| slot_of(stream) == slot);
