@@ -93,6 +93,13 @@ enum Body {
     Lost,
 }
 
+/// All that can change an instance's part of the group's digest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Phase {
+    generation: LogIndex,
+    is_frozen: bool,
+}
+
 /// The log entry that is being applied to an instance.
 pub(super) struct Entry<'a> {
     pub(super) at: At,
@@ -325,10 +332,13 @@ impl Instance {
         Ok(digest_of_record(MODULE, &head, &snapshot))
     }
 
-    /// Returns its part of the group's digest (I1).
-    pub(super) fn digest(&self, key: &[u8]) -> u64 {
-        let Head { machine, generation, frozen, .. } = &self.head;
-        let name = digest_of_record(frozen.is_some().into(), machine.as_bytes(), &generation.0.to_le_bytes());
+    pub(super) fn phase(&self) -> Phase {
+        Phase { generation: self.head.generation, is_frozen: self.head.frozen.is_some() }
+    }
+
+    /// Returns its part of the group's digest (I1) in a phase.
+    pub(super) fn digest(&self, key: &[u8], Phase { generation, is_frozen }: Phase) -> u64 {
+        let name = digest_of_record(is_frozen.into(), self.head.machine.as_bytes(), &generation.0.to_le_bytes());
         digest_of_record(MODULE, key, &name.to_le_bytes())
     }
 

@@ -249,21 +249,30 @@ impl Instances {
         change: impl FnOnce(&mut Instance, &mut Vec<u8>) -> R,
     ) -> Option<R> {
         let instance = self.slots.get_mut(&slot)?.get_mut(key)?;
-        let before = Summary::of(key, instance);
+        let (mut before, phase) = (Summary::without_digest(key, instance), instance.phase());
         self.reply.clear();
         self.reply.shrink_to(SCRATCH_BYTES_MAX);
         let result = change(instance, &mut self.reply);
         self.watchers.update(key, instance.watches_mut());
-        self.index.replace((slot, key), before, Summary::of(key, instance));
+        let mut after = Summary::without_digest(key, instance);
+        // The index needs only the difference of the digests.
+        if instance.phase() != phase {
+            (before.digest, after.digest) = (instance.digest(key, phase), instance.digest(key, instance.phase()));
+        }
+        self.index.replace((slot, key), before, after);
         Some(result)
     }
 
     fn call(&mut self, entry: Entry<'_>, write: Versioned<'_>, answer: &mut AnswerSink<'_>) {
-        let Entry { at, key, .. } = entry;
-        if write.input.is_some() && !self.contains(at.slot, key) {
+        let Entry { at, key, notices, outside } = entry;
+        let mut run = |instance: &mut Instance, reply: &mut Vec<u8>| {
+            instance.call(Entry { at, key, notices: &mut *notices, outside }, write, reply)
+        };
+        let mut result = self.change(at.slot, key, &mut run);
+        if result.is_none() && write.input.is_some() {
             self.insert(at.slot, key, Instance::create(&self.machines, at, write));
+            result = self.change(at.slot, key, run);
         }
-        let result = self.change(at.slot, key, |instance, reply| instance.call(entry, write, reply));
         if !self.unsaved.is_empty() && matches!(result, Some(Ok(()))) {
             self.forget_failure_if_resumed(at.slot, key);
         }
@@ -404,8 +413,12 @@ impl ModuleState for Instances {
 
 impl Summary {
     fn of(key: &[u8], instance: &Instance) -> Self {
+        Self { digest: instance.digest(key, instance.phase()), ..Self::without_digest(key, instance) }
+    }
+
+    fn without_digest(key: &[u8], instance: &Instance) -> Self {
         Self {
-            digest: instance.digest(key),
+            digest: 0,
             bytes: OVERHEAD_BYTES + key.len() + instance.used_bytes(),
             due: instance.due(),
             wall_due: instance.wall_due(),
