@@ -358,8 +358,9 @@ pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Des
     };
     const INPUT: Descriptor =
         Descriptor { name: "machine.call", right: Right::Both, fencing: Fencing::Required, ..WRITE };
-    Some(match open(command, MODULE)?.0 {
-        CALL if command.time & MARKS != 0 || user::user_of(command).is_some() => {
+    let (subcommand, arguments) = open(command, MODULE)?;
+    Some(match subcommand {
+        CALL if command.time & MARKS != 0 || user::user_in(arguments).is_some() => {
             &Descriptor { since: FeatureVersion::V5, ..INPUT }
         }
         CALL => &INPUT,

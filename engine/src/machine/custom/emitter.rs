@@ -234,12 +234,11 @@ impl Emitter {
     fn encode(&self, scope: EmitScope<'_>, (slot, key): (Slot, &[u8]), outbox: &Outbox, out: &mut Vec<u8>) -> bool {
         let start = self.ends.get(key).map_or(outbox.start(), |(_, end)| *end);
         let (mut emit, mut ids) = (Emit { end: start, digest: 0 }, Vec::<(&[u8], u64)>::new());
-        let events = (outbox.start()..u64::MAX).zip(outbox.events()).skip_while(|(number, _)| *number < start);
         out.clear();
         push_envelope(out, [MODULE, EMIT], key, |out| {
             push_item_with(out, |arguments| arguments.extend([0_u8; 16]));
             let adds_at = out.len();
-            for (number, event) in events {
+            for (number, event) in outbox.events_from(start) {
                 let logged = scope.fitted(key, event);
                 let (Event { stream, length_max, items: fields, .. }, bytes) = (logged, out.len() - adds_at);
                 if bytes > ENTRY_BYTES || bytes + entry_bytes(key, &logged) > scope.entry_bytes_max {

@@ -159,6 +159,13 @@ impl Outbox {
         self.events_after(0)
     }
 
+    /// Iterates over the events from number `first` on, each with its number.
+    pub(super) fn events_from(&self, first: u64) -> impl Iterator<Item = (u64, Event<'_>)> {
+        let numbered = (self.start..u64::MAX).zip(items(self.events.pending()));
+        let rest = numbered.skip_while(move |(number, _)| *number < first);
+        rest.map_while(|(number, item)| Some((number, Event::decode(item)?)))
+    }
+
     /// Iterates over the events that were pushed since [`Outbox::used_bytes`] returned `bytes`.
     pub(super) fn events_after(&self, bytes: usize) -> impl Iterator<Item = Event<'_>> {
         items(&self.events.pending()[bytes..]).map_while(Event::decode)

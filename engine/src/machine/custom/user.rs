@@ -16,7 +16,15 @@ pub(super) fn split(arguments: &[u8]) -> Option<(&[u8], Option<&str>, &[u8])> {
 
 #[inline]
 pub(in crate::machine) fn user_of<'a>(command: &Command<'a>) -> Option<&'a str> {
-    if is_call(command) { split(command.arguments())?.1 } else { None }
+    if is_call(command) { user_in(command.arguments()) } else { None }
+}
+
+/// Returns the user in the arguments of a call. Most have none, and are asked each time that they are described.
+#[inline]
+pub(super) fn user_in(arguments: &[u8]) -> Option<&str> {
+    let (names, _) = split_item(arguments)?;
+    let at = names.iter().position(|byte| *byte == SEPARATOR)?;
+    str::from_utf8(&names[at + 1..]).ok()
 }
 
 /// Returns the value of a call as sent by `user`; `None` for any other command.
