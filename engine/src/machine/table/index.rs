@@ -7,11 +7,14 @@ use super::{Changed, Totals};
 use crate::base::ids::Slot;
 use crate::base::time::LogTime;
 use crate::machine::keys::key::Key;
+use crate::util::id_map::IdMap;
 
 /// Row numbers by slot and name, by due time and by owner.
 #[derive(Debug)]
 pub(super) struct Index {
-    slots: BTreeMap<Slot, Rows>,
+    rows: IdMap<Slot, Rows>,
+    /// The keys of `rows`, in order.
+    slots: BTreeSet<Slot>,
     due: BTreeSet<(LogTime, u32)>,
     /// Keyed by a hash of the owner, which is smaller than the name.
     owned: BTreeSet<(u32, u32)>,
@@ -49,7 +52,8 @@ type Verify<'a> = dyn FnMut(&Key, u32) -> Result<(), Changed> + 'a;
 impl Index {
     pub(super) const fn new() -> Self {
         Self {
-            slots: BTreeMap::new(),
+            rows: IdMap::new(),
+            slots: BTreeSet::new(),
             due: BTreeSet::new(),
             owned: BTreeSet::new(),
             digest: 0,
@@ -82,25 +86,29 @@ impl Index {
     }
 
     pub(super) fn len_of(&self, slot: Slot) -> usize {
-        self.slots.get(&slot).map_or(0, |rows| rows.names.len())
+        self.rows.get(&slot).map_or(0, |rows| rows.names.len())
     }
 
     pub(super) fn bytes_of(&self, slot: Slot) -> usize {
-        self.slots.get(&slot).map_or(0, |rows| rows.bytes)
+        self.rows.get(&slot).map_or(0, |rows| rows.bytes)
     }
 
     #[inline]
     pub(super) fn get(&self, slot: Slot, name: &[u8]) -> Option<u32> {
-        let names = &self.slots.get(&slot)?.names;
+        let names = &self.rows.get(&slot)?.names;
         Key::inline(name).map_or_else(|| names.get(name), |key| names.get(&key)).copied()
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = u32> {
-        self.slots.values().flat_map(|rows| rows.names.values()).copied()
+        self.rows_in(..).flat_map(|(_, rows)| rows.names.values()).copied()
+    }
+
+    fn rows_in(&self, slots: impl RangeBounds<Slot>) -> impl Iterator<Item = (&Slot, &Rows)> {
+        self.slots.range(slots).map(|slot| (slot, &self.rows[slot]))
     }
 
     pub(super) fn slots(&self, range: impl RangeBounds<Slot>) -> impl DoubleEndedIterator<Item = Slot> {
-        self.slots.range(range).map(|(slot, _)| *slot)
+        self.slots.range(range).copied()
     }
 
     pub(super) fn range<'a>(
@@ -108,11 +116,11 @@ impl Index {
         slot: Slot,
         names: (Bound<&[u8]>, Bound<&[u8]>),
     ) -> impl DoubleEndedIterator<Item = (&'a Key, &'a u32)> + use<'a> {
-        self.slots.get(&slot).map(|rows| rows.names.range::<[u8], _>(names)).unwrap_or_default()
+        self.rows.get(&slot).map(|rows| rows.names.range::<[u8], _>(names)).unwrap_or_default()
     }
 
     pub(super) fn names(&self, slots: impl RangeBounds<Slot>) -> Vec<(Slot, Key)> {
-        self.slots.range(slots).flat_map(|(slot, rows)| rows.names.keys().map(|name| (*slot, name.clone()))).collect()
+        self.rows_in(slots).flat_map(|(slot, rows)| rows.names.keys().map(|name| (*slot, name.clone()))).collect()
     }
 
     pub(super) fn owned_by(&self, owner: u32) -> impl Iterator<Item = u32> {
@@ -137,21 +145,24 @@ impl Index {
     #[must_use]
     pub(super) fn insert(&mut self, name: Key, row: &Summary, number: u32) -> Option<u32> {
         self.add(row, number);
-        let rows = self.slots.entry(row.slot).or_default();
+        let rows = self.rows.entry(row.slot).or_insert_with(|| {
+            self.slots.insert(row.slot);
+            Rows::default()
+        });
         rows.bytes += row.bytes;
         rows.names.insert(name, number)
     }
 
     /// Subtracts a row whose name belongs to another now.
     pub(super) fn forget(&mut self, row: &Summary, number: u32) {
-        self.slots.get_mut(&row.slot).expect("I3").bytes -= row.bytes;
+        self.rows.get_mut(&row.slot).expect("I3").bytes -= row.bytes;
         self.subtract(row, number);
     }
 
     /// Accounts for a row whose record was replaced.
     pub(super) fn update(&mut self, number: u32, before: &Summary, after: &Summary) {
         if before.bytes != after.bytes {
-            let rows = self.slots.get_mut(&after.slot).expect("I3");
+            let rows = self.rows.get_mut(&after.slot).expect("I3");
             rows.bytes = rows.bytes + after.bytes - before.bytes;
         }
         self.subtract(before, number);
@@ -160,7 +171,7 @@ impl Index {
 
     /// Removes a name, if it is there, and has `take` remove its row. The slot stays until it is [pruned](Index::prune).
     pub(super) fn remove(&mut self, slot: Slot, name: &[u8], take: impl FnOnce(u32) -> Summary) {
-        let Some(rows) = self.slots.get_mut(&slot) else { return };
+        let Some(rows) = self.rows.get_mut(&slot) else { return };
         let Some(number) = rows.names.remove(name) else { return };
         let row = take(number);
         rows.bytes -= row.bytes;
@@ -189,7 +200,8 @@ impl Index {
 
     /// Removes a slot if it is empty (I3).
     pub(super) fn prune(&mut self, slot: Slot) {
-        if self.slots.get(&slot).is_some_and(|rows| rows.names.is_empty()) {
+        if self.rows.get(&slot).is_some_and(|rows| rows.names.is_empty()) {
+            self.rows.remove(&slot);
             self.slots.remove(&slot);
         }
     }
@@ -199,7 +211,8 @@ impl Index {
         let from = self.scrubbed.take();
         let first = from.as_ref().map_or(Slot(0), |(slot, _)| *slot);
         let mut last: Option<(Slot, &Key)> = None;
-        for (slot, Rows { names, .. }) in self.slots.range(first..) {
+        for slot in self.slots.range(first..) {
+            let names = &self.rows[slot].names;
             let after = match &from {
                 Some((at, name)) if at == slot => Bound::Excluded(name.as_bytes()),
                 Some(_) | None => Bound::Unbounded,
@@ -220,7 +233,8 @@ impl Index {
     /// See [`AnyTable::check`](super::AnyTable::check).
     pub(super) fn check(&self, row_count: usize, summarize: &dyn Fn(&Key, u32) -> Summary) {
         let (mut digest, mut used_bytes, mut due, mut owned, mut running) = (0_u64, 0, 0, 0, 0);
-        for (slot, rows) in &self.slots {
+        assert_eq!(self.rows.len(), self.slots.len(), "I3");
+        for (slot, rows) in self.rows_in(..) {
             assert!(!rows.names.is_empty(), "I3: {slot:?}");
             let mut bytes = 0;
             for (name, &number) in &rows.names {
