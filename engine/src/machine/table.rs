@@ -8,7 +8,8 @@
 //!
 //! # Invariants
 //! - I1. `digest` is the wrapping sum of all records' digests, and `used_bytes` the sum of their sizes.
-//! - I2. A record is in `due` iff it has a due time, under that time.
+//! - I2. A record is listed in `due` iff it has a due time, under that time less its row's `lag_ns`. Only [`Table::update`]
+//!   leaves a lag. Lags differ between replicas, so an entry [corrects](Table::correct_due) them before it asks what is due.
 //! - I3. `slots` has no empty slot, and indexes every row by name. A slot's `bytes` counts its names and records.
 //! - I4. `running` counts the records for which `is_running` holds.
 //! - I5. A record is in `owned` iff it has an owner, under that owner.
@@ -179,6 +180,8 @@ struct Row<R> {
     digest: u64,
     /// Of the name and the record.
     bytes: u32,
+    /// How long before its due time it is listed (I2).
+    lag_ns: u64,
 }
 
 impl<R> Row<R> {
@@ -199,6 +202,11 @@ impl<R: Record> Row<R> {
         if digest == self.digest && *name == self.name { Ok(()) } else { Err(Changed) }
     }
 
+    /// Returns the time under which it is listed (I2).
+    fn listed(&self) -> Option<LogTime> {
+        self.record.due().map(|due| LogTime(due.0 - self.lag_ns))
+    }
+
     fn summary(&self) -> Summary {
         Summary {
             slot: self.slot,
@@ -206,7 +214,7 @@ impl<R: Record> Row<R> {
             bytes: self.bytes as usize,
             used_bytes: RECORD_OVERHEAD_BYTES + self.bytes as usize + self.record.reserved_bytes(),
             is_running: self.record.is_running(),
-            due: self.record.due(),
+            due: self.listed(),
             owner: self.record.owner().map(hash_of),
         }
     }
@@ -309,23 +317,48 @@ impl<R: Record> Table<R> {
     pub(super) fn postpone(&mut self, slot: Slot, name: &[u8], due: LogTime) {
         let Some(number) = self.index.get(slot, name) else { return };
         let row = self.rows.get_mut(number).expect("I3");
-        if let Some(before) = row.record.due() {
+        if let Some(before) = row.listed() {
             row.record.postpone(due);
+            row.lag_ns = 0;
             self.index.postpone(number, before, due);
         }
     }
 
-    /// Returns when the next record is due.
+    /// Returns when the next record is due, or an earlier time if it has a lag (I2).
     pub(super) fn next_due(&self) -> Option<LogTime> {
         self.index.next_due()
     }
 
     /// Iterates over what is due at or before `time`, earliest first. On the order of what is due at one time replicas do not agree.
+    ///
+    /// A record with a lag appears under the time of its listing, until that is [corrected](Table::correct_due).
     pub(super) fn due(&self, time: LogTime) -> impl Iterator<Item = (LogTime, Slot, &[u8])> {
         self.index.due(time).map(|(at, number)| {
             let (slot, name, _) = self.row(*number).parts();
             (*at, slot, name)
         })
+    }
+
+    /// Returns a bound, in the order of time, slot and name, on the first `max` records that are listed at or before `time`.
+    /// If there are no others, it covers all that is due by then. Its time is never after `time`.
+    pub(super) fn due_bound(&self, time: LogTime, max: usize) -> Option<(LogTime, Slot, &[u8])> {
+        let is_all = self.index.due(time).nth(max).is_none();
+        let bounds = self.index.due(time).take(max).map(|&(listed, number)| {
+            let row = self.row(number);
+            let due = listed.after(row.lag_ns);
+            (if is_all && due <= time { due } else { listed }, row.slot, row.name.as_bytes())
+        });
+        bounds.max()
+    }
+
+    /// Moves the records that are listed at or before `time` to their due times, so that [`Table::due`] is exact up to it.
+    pub(super) fn correct_due(&mut self, time: LogTime) {
+        let lagging: Vec<(LogTime, u32)> =
+            self.index.due(time).copied().filter(|(_, number)| self.row(*number).lag_ns > 0).collect();
+        for (listed, number) in lagging {
+            let lag_ns = core::mem::take(&mut self.rows.get_mut(number).expect("I2").lag_ns);
+            self.index.postpone(number, listed, listed.after(lag_ns));
+        }
     }
 
     /// Lets `change` insert, update or remove the record with this name.
@@ -341,15 +374,16 @@ impl<R: Record> Table<R> {
         result
     }
 
-    /// Stores the record that `make` derives from the present one, if any.
+    /// Stores the record that `make` derives from the present one, if any. One that is now due later may get a lag (I2).
     ///
     /// Cost: one look-up if the name is there, and the digest of the record.
-    pub(super) fn update(&mut self, slot: Slot, name: &[u8], make: impl FnOnce(Option<&R>) -> R) {
+    pub(super) fn update(&mut self, slot: Slot, name: &[u8], now: LogTime, make: impl FnOnce(Option<&R>) -> R) {
         let Some(number) = self.index.get(slot, name) else { return self.put(slot, name, make(None)) };
         let record = make(Some(&self.row(number).record));
         let (digest, bytes) = self.record_change(slot, name, &record);
         let row = self.rows.get_mut(number).expect("I3");
         let before = row.summary();
+        row.lag_ns = before.due.zip(record.due()).map_or(0, |times| lag_of(times, now));
         (row.record, row.digest, row.bytes) = (record, digest, bytes);
         self.index.update(number, &before, &row.summary());
     }
@@ -359,7 +393,7 @@ impl<R: Record> Table<R> {
     /// Cost: one look-up, and the digest of the record.
     pub(super) fn put(&mut self, slot: Slot, name: &[u8], record: R) {
         let (digest, bytes) = self.record_change(slot, name, &record);
-        let row = Row { slot, name: Key::new(name), record, digest, bytes };
+        let row = Row { slot, name: Key::new(name), record, digest, bytes, lag_ns: 0 };
         let (key, summary) = (row.name.clone(), row.summary());
         if let Some(replaced) = self.index.insert(key, &summary, self.rows.insert(row)) {
             self.index.forget(&self.rows.remove(replaced).expect("I3").summary(), replaced);
@@ -485,6 +519,14 @@ impl<R: Record> AnyTable for Table<R> {
     }
 }
 
+/// Returns the lag with which a record keeps its listing, or 0 to list it anew.
+///
+/// The listing stays while it lies in the later half of the time that the record has left. A record that is replaced often
+/// thus moves twice in a lifetime, and its listing never comes due.
+fn lag_of((listed, due): (LogTime, LogTime), now: LogTime) -> u64 {
+    due.0.checked_sub(listed.0).filter(|lag_ns| *lag_ns <= listed.0.saturating_sub(now.0)).unwrap_or(0)
+}
+
 /// Returns a number under which an owner is found; nothing else depends on which it is.
 fn hash_of(owner: &[u8]) -> u32 {
     let mut hasher = DefaultHasher::new();
@@ -498,3 +540,6 @@ impl<R> Hash for Table<R> {
         (self.index.digest(), self.index.used_bytes()).hash(state);
     }
 }
+
+#[cfg(test)]
+mod tests;

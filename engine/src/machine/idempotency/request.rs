@@ -234,7 +234,7 @@ pub(super) fn keep(answered: &mut Table<Answered>, at: At, name: &[u8], command:
         if !id.is_in_lane() {
             return answered.put(at.slot, id.name(), record);
         }
-        answered.update(at.slot, id.name(), |replaced| {
+        answered.update(at.slot, id.name(), at.time, |replaced| {
             // The record of a lane must outlast every request that it has replaced.
             let until = replaced.map_or(record.until, |replaced| replaced.until.max(record.until));
             Answered { until, ..record }
@@ -249,7 +249,7 @@ pub(super) fn highest_number(answered: &Table<Answered>, at: At, name: &[u8]) ->
 
 /// Raises the number and the deadline in the record of a client's order. Neither ever falls.
 pub(super) fn raise_number(answered: &mut Table<Answered>, at: At, name: &[u8], (number, until): (u64, LogTime)) {
-    answered.update(at.slot, name, |known| {
+    answered.update(at.slot, name, at.time, |known| {
         let live = known.filter(|known| at.time < known.until);
         let (command, until) = live.map_or((number, until), |live| (live.command.max(number), live.until.max(until)));
         Answered { id: at.id, until, command, kept: Kept::Closed, is_application: true, user: None }
@@ -353,8 +353,10 @@ pub(super) fn close(
 }
 
 /// Returns the command that forgets what is due at `time`, though not more than takes as long as a few writes.
+///
+/// It may forget nothing, and only correct the listings of records that were replaced.
 pub(in crate::machine) fn forget_due(answered: &Table<Answered>, time: LogTime) -> Option<(Slot, Command<'_>)> {
-    let (due, slot, name) = answered.due(time).take(FORGOTTEN_AT_ONCE).max()?;
+    let (due, slot, name) = answered.due_bound(time, FORGOTTEN_AT_ONCE)?;
     let time = i64::try_from(due.0).unwrap_or(i64::MAX);
     Some((slot, Command { time, value: name, ..Command::new(Op::RequestForget, b"") }))
 }
@@ -364,6 +366,7 @@ pub(in crate::machine) fn forget_due(answered: &Table<Answered>, time: LogTime) 
 /// A count would not be deterministic, because a replica that is installing a snapshot lacks some of them.
 pub(super) fn forget(answered: &mut Table<Answered>, slot: Slot, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
     let last = (LogTime(u64::try_from(command.time).unwrap_or(0)), slot, command.value);
+    answered.correct_due(last.0);
     let due = answered.due(last.0).filter(|due| *due <= last);
     let due: Vec<(Slot, Vec<u8>)> = due.map(|(_, slot, name)| (slot, name.to_vec())).collect();
     due.iter().for_each(|(slot, name)| answered.change(*slot, name, |known| *known = None));

@@ -41,6 +41,7 @@ pub(super) struct Summary {
     pub(super) bytes: usize,
     pub(super) used_bytes: usize,
     pub(super) is_running: bool,
+    /// The time under which it is listed (I2).
     pub(super) due: Option<LogTime>,
     /// The hash of the owner.
     pub(super) owner: Option<u32>,
@@ -160,13 +161,20 @@ impl Index {
     }
 
     /// Accounts for a row whose record was replaced.
+    #[inline]
     pub(super) fn update(&mut self, number: u32, before: &Summary, after: &Summary) {
         if before.bytes != after.bytes {
             let rows = self.rows.get_mut(&after.slot).expect("I3");
             rows.bytes = rows.bytes + after.bytes - before.bytes;
         }
-        self.subtract(before, number);
-        self.add(after, number);
+        if (before.due, before.owner) == (after.due, after.owner) {
+            self.digest = self.digest.wrapping_sub(before.digest).wrapping_add(after.digest);
+            self.used_bytes = self.used_bytes + after.used_bytes - before.used_bytes;
+            self.running = self.running + usize::from(after.is_running) - usize::from(before.is_running);
+        } else {
+            self.subtract(before, number);
+            self.add(after, number);
+        }
     }
 
     /// Removes a name, if it is there, and has `take` remove its row. The slot stays until it is [pruned](Index::prune).
