@@ -374,12 +374,14 @@ impl<R: Record> Table<R> {
         result
     }
 
-    /// Stores the record that `make` derives from the present one, if any. One that is now due later may get a lag (I2).
+    /// Stores the record that `make` derives from the present one, if any; `None` changes nothing. A record that is now due
+    /// later may get a lag (I2).
     ///
     /// Cost: one look-up if the name is there, and the digest of the record.
-    pub(super) fn update(&mut self, slot: Slot, name: &[u8], now: LogTime, make: impl FnOnce(Option<&R>) -> R) {
-        let Some(number) = self.index.get(slot, name) else { return self.put(slot, name, make(None)) };
-        let record = make(Some(&self.row(number).record));
+    pub(super) fn update(&mut self, slot: Slot, name: &[u8], now: LogTime, make: impl FnOnce(Option<&R>) -> Option<R>) {
+        let number = self.index.get(slot, name);
+        let Some(record) = make(number.map(|number| &self.row(number).record)) else { return };
+        let Some(number) = number else { return self.put(slot, name, record) };
         let (digest, bytes) = self.record_change(slot, name, &record);
         let row = self.rows.get_mut(number).expect("I3");
         let before = row.summary();

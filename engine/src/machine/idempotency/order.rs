@@ -81,7 +81,17 @@ impl Position {
 
     /// Records that the write has its turn (O1).
     pub(in crate::machine) fn record_in(&self, answered: &mut Table<Answered>, at: At) {
-        request::raise_number(answered, at, &self.record_name(), (self.number, self.deadline));
+        self.record_if(answered, at, |_| true);
+    }
+
+    /// As [`Position::record_in`], if `admits` accepts the [last number](Position::last_in). Both take one look-up.
+    pub(in crate::machine) fn record_if(
+        &self,
+        answered: &mut Table<Answered>,
+        at: At,
+        admits: impl FnOnce(u64) -> bool,
+    ) {
+        request::raise_number(answered, at, &self.record_name(), (self.number, self.deadline), admits);
     }
 
     fn record_name(&self) -> [u8; 1 + CLIENT_BYTES] {

@@ -237,7 +237,7 @@ pub(super) fn keep(answered: &mut Table<Answered>, at: At, name: &[u8], command:
         answered.update(at.slot, id.name(), at.time, |replaced| {
             // The record of a lane must outlast every request that it has replaced.
             let until = replaced.map_or(record.until, |replaced| replaced.until.max(record.until));
-            Answered { until, ..record }
+            Some(Answered { until, ..record })
         });
     }
 }
@@ -248,11 +248,20 @@ pub(super) fn highest_number(answered: &Table<Answered>, at: At, name: &[u8]) ->
 }
 
 /// Raises the number and the deadline in the record of a client's order. Neither ever falls.
-pub(super) fn raise_number(answered: &mut Table<Answered>, at: At, name: &[u8], (number, until): (u64, LogTime)) {
+///
+/// Does nothing unless `admits` accepts the [present number](highest_number).
+pub(super) fn raise_number(
+    answered: &mut Table<Answered>,
+    at: At,
+    name: &[u8],
+    (number, until): (u64, LogTime),
+    admits: impl FnOnce(u64) -> bool,
+) {
     answered.update(at.slot, name, at.time, |known| {
         let live = known.filter(|known| at.time < known.until);
         let (command, until) = live.map_or((number, until), |live| (live.command.max(number), live.until.max(until)));
-        Answered { id: at.id, until, command, kept: Kept::Closed, is_application: true, user: None }
+        let record = Answered { id: at.id, until, command, kept: Kept::Closed, is_application: true, user: None };
+        admits(live.map_or(0, |live| live.command)).then_some(record)
     });
 }
 

@@ -6,7 +6,8 @@ use crate::machine::command::Command;
 use crate::machine::extension::evaluation;
 use crate::machine::leases::lease::At;
 use crate::machine::order::{EARLY, Position};
-use crate::machine::proposed;
+use crate::machine::proposed::{self, Proposed};
+use crate::machine::table::Table;
 
 /// How a write is about to take effect.
 #[derive(Clone, Copy, Debug)]
@@ -27,7 +28,10 @@ impl State {
         answer: &mut AnswerSink<'_>,
     ) -> bool {
         let effect = Effect::Immediate { drafted };
-        let refusal = Position::of(request).and_then(|position| refusal(self, at, position, effect));
+        let refusal = Position::of(request).and_then(|position| {
+            let last = position.last_in(&self.requests.answered, at);
+            refusal(&self.proposed, at, (position, last), effect)
+        });
         refusal.is_none_or(|refusal| is_retry_or_refuse(self, at, (request, refusal), answer))
     }
 }
@@ -40,29 +44,36 @@ pub(super) fn admit(
     answer: &mut AnswerSink<'_>,
 ) -> bool {
     let Some(position) = Position::of(write) else { return true };
-    // Later entries depend on what the leader has evaluated, so that is never refused.
-    match refusal(state, at, position, effect).filter(|_| !evaluation::is_effects(&write.executed())) {
-        Some(refusal) => is_retry_or_refuse(state, at, (write, refusal), answer),
-        None => {
-            position.record_in(&mut state.requests.answered, at);
-            true
-        }
-    }
+    let proposals: &Table<Proposed> = &state.proposed;
+    let mut refused: Option<&'static str> = None;
+    position.record_if(&mut state.requests.answered, at, |last| {
+        // Later entries depend on what the leader has evaluated, so that is never refused.
+        refused =
+            refusal(proposals, at, (position, last), effect).filter(|_| !evaluation::is_effects(&write.executed()));
+        refused.is_none()
+    });
+    refused.is_none_or(|refusal| is_retry_or_refuse(state, at, (write, refusal), answer))
 }
 
-fn refusal(state: &State, at: At, position: Position, effect: Effect) -> Option<&'static str> {
-    let last = position.last_in(&state.requests.answered, at);
-    let mut unsettled = proposed::of_slot(&state.proposed, at.slot)
-        .filter_map(|write| Position::of(&write))
-        .filter(|other| other.client == position.client);
+/// Returns why it is not the turn of a position, given the `last` number of its client that the slot stores.
+fn refusal(
+    proposals: &Table<Proposed>,
+    at: At,
+    (position, last): (Position, u64),
+    effect: Effect,
+) -> Option<&'static str> {
+    let has_unsettled = |is_sought: fn(&u64, &u64) -> bool| {
+        !proposals.is_empty()
+            && proposed::of_slot(proposals, at.slot)
+                .filter_map(|write| Position::of(&write))
+                .any(|other| other.client == position.client && is_sought(&other.number, &position.number))
+    };
     match effect {
-        Effect::Immediate { drafted } => position
-            .refusal(at.time, last.max(drafted))
-            .or_else(|| unsettled.any(|other| other.number < position.number).then_some(EARLY)),
-        // A retry is settled after its original, and then gets that one's reply.
-        Effect::Proposed => {
-            position.refusal(at.time, last).filter(|_| !unsettled.any(|other| other.number == position.number))
+        Effect::Immediate { drafted } => {
+            position.refusal(at.time, last.max(drafted)).or_else(|| has_unsettled(u64::lt).then_some(EARLY))
         }
+        // A retry is settled after its original, and then gets that one's reply.
+        Effect::Proposed => position.refusal(at.time, last).filter(|_| !has_unsettled(u64::eq)),
     }
 }
 

@@ -44,7 +44,7 @@ fn a_record_that_is_replaced_often_moves_rarely_and_never_comes_due() {
     let (mut table, mut move_count) = (Table::<Timer>::new(), 0);
     for now in 0..1000 {
         let before = table.next_due();
-        table.update(Slot(1), b"a", LogTime(now), |_| Timer(now + 100));
+        table.update(Slot(1), b"a", LogTime(now), |_| Some(Timer(now + 100)));
         move_count += usize::from(table.next_due() != before);
         assert!(table.next_due() >= Some(LogTime(now + 50)));
     }
@@ -55,7 +55,7 @@ fn a_record_that_is_replaced_often_moves_rarely_and_never_comes_due() {
 fn one_bound_covers_a_record_that_is_due_despite_its_lag() {
     let mut table = Table::<Timer>::new();
     for due in [100, 110] {
-        table.update(Slot(1), b"a", LogTime(0), |_| Timer(due));
+        table.update(Slot(1), b"a", LogTime(0), |_| Some(Timer(due)));
     }
     let bounds = [99, 109, 110].map(|time| table.due_bound(LogTime(time), 1).map(|(due, ..)| due.0));
     assert_eq!(bounds, [None, Some(100), Some(110)]);
@@ -70,9 +70,9 @@ fn replicas_expire_the_same_records_whatever_their_lags() {
         let mut model: BTreeMap<(Slot, Vec<u8>), u64> = BTreeMap::new();
         for now in 0..500 {
             let (slot, name, due) = (Slot(random.u16(..3)), vec![random.u8(..4)], now + random.u64(..60));
-            tables[0].update(slot, &name, LogTime(now), |_| Timer(due));
+            tables[0].update(slot, &name, LogTime(now), |_| Some(Timer(due)));
             tables[1].put(slot, &name, Timer(due));
-            tables[2].update(slot, &name, LogTime(now), |_| Timer(due));
+            tables[2].update(slot, &name, LogTime(now), |_| Some(Timer(due)));
             model.insert((slot, name), due);
             if random.u8(..20) == 0 {
                 AnyTable::delay(&mut tables[2], 0);
