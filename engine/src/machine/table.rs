@@ -13,6 +13,7 @@
 //! - I3. `slots` has no empty slot, and indexes every row by name. A slot's `bytes` counts its names and records.
 //! - I4. `running` counts the records for which `is_running` holds.
 //! - I5. A record is in `owned` iff it has an owner, under that owner.
+//! - I6. `lagging_count` counts the rows with a lag, and is at most [`LAGGING_MAX`].
 //!
 //! # Time and units
 //! Log time. The table does nothing when a record is due; the leader appends a command.
@@ -41,6 +42,10 @@ pub(super) const RECORD_OVERHEAD_BYTES: usize = 128;
 
 /// Bytes of records in one slot beyond which commands that can be refused add none. Below feature version 3, a snapshot sends them at once.
 pub(super) const SLOT_BYTES_MAX: usize = 96 << 20;
+
+/// How many rows may have a lag. One entry may have to correct them all, because a leader that has other lags, or none, cannot
+/// tell how many precede its bound. Correcting this many takes about as long as forgetting a full batch of replies.
+const LAGGING_MAX: usize = 4_000;
 
 /// What a table holds.
 pub(super) trait Record: Sized {
@@ -120,7 +125,7 @@ pub(super) trait AnyTable {
     /// As [`AnyTable::take`].
     fn scrub(&mut self, budget: &mut i64) -> Result<bool, Changed>;
 
-    /// Computes anew what is kept of all records, and compares (I1 to I5).
+    /// Computes anew what is kept of all records, and compares (I1 to I6).
     ///
     /// # Panics
     /// If something does not hold.
@@ -168,6 +173,7 @@ pub(super) fn numbers<const N: usize>(bytes: &[u8]) -> Option<([u64; N], &[u8])>
 pub(super) struct Table<R> {
     rows: Slab<Row<R>>,
     index: Index,
+    lagging_count: usize,
     scratch: Vec<u8>,
     trackers: Trackers<Part, Slot>,
 }
@@ -232,7 +238,13 @@ impl<R: 'static> Empty for Table<R> {
 
 impl<R> Table<R> {
     const fn new() -> Self {
-        Self { rows: Slab::new(), index: Index::new(), scratch: Vec::new(), trackers: Trackers::new() }
+        Self {
+            rows: Slab::new(),
+            index: Index::new(),
+            lagging_count: 0,
+            scratch: Vec::new(),
+            trackers: Trackers::new(),
+        }
     }
 }
 
@@ -319,6 +331,7 @@ impl<R: Record> Table<R> {
         let row = self.rows.get_mut(number).expect("I3");
         if let Some(before) = row.listed() {
             row.record.postpone(due);
+            self.lagging_count -= usize::from(row.lag_ns > 0);
             row.lag_ns = 0;
             self.index.postpone(number, before, due);
         }
@@ -352,9 +365,12 @@ impl<R: Record> Table<R> {
     }
 
     /// Moves the records that are listed at or before `time` to their due times, so that [`Table::due`] is exact up to it.
+    ///
+    /// Cost: a look at each of them, and at most [`LAGGING_MAX`] moves.
     pub(super) fn correct_due(&mut self, time: LogTime) {
         let lagging: Vec<(LogTime, u32)> =
             self.index.due(time).copied().filter(|(_, number)| self.row(*number).lag_ns > 0).collect();
+        self.lagging_count -= lagging.len();
         for (listed, number) in lagging {
             let lag_ns = core::mem::take(&mut self.rows.get_mut(number).expect("I2").lag_ns);
             self.index.postpone(number, listed, listed.after(lag_ns));
@@ -385,7 +401,10 @@ impl<R: Record> Table<R> {
         let (digest, bytes) = self.record_change(slot, name, &record);
         let row = self.rows.get_mut(number).expect("I3");
         let before = row.summary();
-        row.lag_ns = before.due.zip(record.due()).map_or(0, |times| lag_of(times, now));
+        let other_count = self.lagging_count - usize::from(row.lag_ns > 0);
+        let lag_ns = before.due.zip(record.due()).map_or(0, |times| lag_of(times, now));
+        row.lag_ns = if other_count < LAGGING_MAX { lag_ns } else { 0 };
+        self.lagging_count = other_count + usize::from(row.lag_ns > 0);
         (row.record, row.digest, row.bytes) = (record, digest, bytes);
         self.index.update(number, &before, &row.summary());
     }
@@ -398,7 +417,9 @@ impl<R: Record> Table<R> {
         let row = Row { slot, name: Key::new(name), record, digest, bytes, lag_ns: 0 };
         let (key, summary) = (row.name.clone(), row.summary());
         if let Some(replaced) = self.index.insert(key, &summary, self.rows.insert(row)) {
-            self.index.forget(&self.rows.remove(replaced).expect("I3").summary(), replaced);
+            let old = self.rows.remove(replaced).expect("I3");
+            self.lagging_count -= usize::from(old.lag_ns > 0);
+            self.index.forget(&old.summary(), replaced);
         }
     }
 
@@ -414,9 +435,10 @@ impl<R: Record> Table<R> {
 
     /// Takes a record out, and leaves its slot (I3).
     fn remove(&mut self, slot: Slot, name: &[u8]) -> Option<R> {
-        let mut removed = None;
+        let mut removed: Option<Row<R>> = None;
         self.index.remove(slot, name, |number| removed.insert(self.rows.remove(number).expect("I3")).summary());
         let row = removed?;
+        self.lagging_count -= usize::from(row.lag_ns > 0);
         self.resend(slot, name);
         Some(row.record)
     }
@@ -518,6 +540,9 @@ impl<R: Record> AnyTable for Table<R> {
             assert!(R::decode(&bytes).is_some(), "a record is what it writes: {name:?}");
             row.summary()
         });
+        let lagging_count = self.index.iter().filter(|number| self.row(*number).lag_ns > 0).count();
+        assert_eq!(lagging_count, self.lagging_count, "I6");
+        assert!(lagging_count <= LAGGING_MAX, "I6: {lagging_count}");
     }
 }
 

@@ -61,6 +61,44 @@ fn one_bound_covers_a_record_that_is_due_despite_its_lag() {
     assert_eq!(bounds, [None, Some(100), Some(110)]);
 }
 
+/// A leader of an older release, or one restored from a snapshot, has no lags. Its first bound lies after all early
+/// listings of a follower, which corrected them in that one entry, however many they were.
+#[test]
+fn a_leader_without_lags_makes_a_follower_correct_a_bounded_number() {
+    let (mut leader, mut follower) = (Table::<Timer>::new(), Table::<Timer>::new());
+    for start in [100_000, 120_000] {
+        for number in (0_u64..).take(LAGGING_MAX + 100) {
+            let (name, due) = (number.to_be_bytes(), start + number);
+            leader.put(Slot(1), &name, Timer(due));
+            follower.update(Slot(1), &name, LogTime(0), |_| Some(Timer(due)));
+        }
+    }
+    let last = leader.due_bound(LogTime(120_000), 10).map(owned).unwrap();
+    assert_eq!(follower.due(last.0).count(), LAGGING_MAX);
+    assert_eq!(expire(&mut follower, &last), expire(&mut leader, &last));
+    assert_eq!((follower.lagging_count, follower.digest()), (0, leader.digest()));
+    AnyTable::check(&follower);
+}
+
+#[test]
+fn every_way_to_lose_a_lag_frees_its_place() {
+    let mut table = Table::<Timer>::new();
+    for due in [100, 110, 120] {
+        for name in 0..5_u8 {
+            table.update(Slot(1), &[name], LogTime(0), |_| Some(Timer(due)));
+        }
+    }
+    assert_eq!(table.lagging_count, 5);
+    table.put(Slot(1), &[0], Timer(120));
+    table.change(Slot(1), &[1], |record| *record = None);
+    table.update(Slot(1), &[2], LogTime(0), |_| Some(Timer(500)));
+    table.postpone(Slot(1), &[3], LogTime(120));
+    assert_eq!(table.lagging_count, 1);
+    AnyTable::check(&table);
+    table.correct_due(LogTime(100));
+    assert_eq!(table.lagging_count, 0);
+}
+
 #[test]
 fn replicas_expire_the_same_records_whatever_their_lags() {
     for seed in 0..50 {
