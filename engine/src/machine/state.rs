@@ -197,6 +197,9 @@ impl State {
     }
 
     /// Returns when the next thing is due to end.
+    ///
+    /// It may be early, and differ between replicas, after a stored reply was replaced. Applying what [`State::ends_due`]
+    /// yields then corrects it. It is never late.
     #[must_use]
     #[inline]
     pub fn next_deadline(&self) -> Option<LogTime> {
