@@ -151,9 +151,10 @@ impl Workers {
                 (line(&format!("lmove {} {} left right", LISTS[from], LISTS[1 - from])), Pending::Other)
             }
             6 | 7 => {
-                // The clocks of successive leaders differ.
+                // The clocks of successive leaders differ. Without a time, the shard stamps it, as for a real client.
+                let time = Some(rng.u64(1..50 * MS)).filter(|skew| skew % 2 == 1).map_or(0, |skew| now + skew);
                 let (add, mut bytes) = (named(names, &format!("xadd {{q}}s maxlen ~ 40 * f v{padding}")), Vec::new());
-                Command { time: (now + rng.u64(1..50 * MS)).cast_signed(), ..add.command() }.encode_into(&mut bytes);
+                Command { time: time.cast_signed(), ..add.command() }.encode_into(&mut bytes);
                 (bytes, Pending::Append)
             }
             8 => (line(&format!("zadd {{q}}m {} {}{padding}", rng.u8(..9), rng.u8(..9))), Pending::Other),
