@@ -3,7 +3,7 @@
 //!
 //! They check that
 //! - an element ends up stored or delivered, once. It may be lost only with a pop whose own node has stopped;
-//! - the ids of a stream rise with the log, whatever the clocks say;
+//! - the ids of a stream rise with the log, whatever the clocks say, and it counts each append once;
 //! - a script with a request id runs once, no two see the same count, and none sees the writes of an aborted one.
 //!
 //! The judge compares digests meanwhile, which covers replicas that apply all this during a snapshot of several pages.
@@ -16,6 +16,7 @@ use fastrand::Rng;
 use super::sketches::{self, Sketches};
 use crate::base::ids::{LogIndex, NodeId};
 use crate::group::Level;
+use crate::machine::answer::typed::{Token, Tokens};
 use crate::machine::answer::{Answer, AnswerSink};
 use crate::machine::command::Command;
 use crate::machine::extension::Encoded;
@@ -60,6 +61,8 @@ pub(in crate::testing::sim) struct Workers {
     /// The processes at which a pop has got no element although it may have taken one; `None` if its outcome is unknown.
     doubtful_pops: Vec<Option<Process>>,
     ids: FlatMap<LogIndex, Vec<u64>>,
+    /// The appends that were sent and not refused.
+    append_count: usize,
     /// The request id of the script that has returned each count, and the reverse.
     counts: FlatMap<i64, u64>,
     scripts: FlatMap<u64, i64>,
@@ -105,6 +108,7 @@ impl Workers {
             delivered,
             doubtful_pops,
             ids,
+            append_count: 0,
             counts,
             scripts,
             sketches: None,
@@ -155,6 +159,7 @@ impl Workers {
                 let time = Some(rng.u64(1..50 * MS)).filter(|skew| skew % 2 == 1).map_or(0, |skew| now + skew);
                 let (add, mut bytes) = (named(names, &format!("xadd {{q}}s maxlen ~ 40 * f v{padding}")), Vec::new());
                 Command { time: time.cast_signed(), ..add.command() }.encode_into(&mut bytes);
+                self.append_count += 1;
                 (bytes, Pending::Append)
             }
             8 => (line(&format!("zadd {{q}}m {} {}{padding}", rng.u8(..9), rng.u8(..9))), Pending::Other),
@@ -203,6 +208,7 @@ impl Workers {
         let Outcome::Done(at, answer) = outcome else {
             let is_doubtful = matches!(pending, Pending::Pop { .. }) && !outcome.response().is_refusal();
             self.doubtful_pops.extend(is_doubtful.then_some(None));
+            self.append_count -= usize::from(matches!(pending, Pending::Append) && outcome.response().is_refusal());
             return None;
         };
         match (pending, Answer::read(answer).map(|(answer, _)| answer)) {
@@ -285,6 +291,9 @@ impl Sim {
     pub(in crate::testing::sim) fn check_workers(&self) {
         let Workers { pushed, delivered, doubtful_pops, ids, .. } = &self.workers;
         assert!(ids.values().is_sorted_by(|one, next| one < next), "a stream's id has gone back: {ids:?}");
+        if self.plan.workers > 0 {
+            self.check_appends();
+        }
         let mut found = delivered.clone();
         for key in LISTS.into_iter().filter(|_| self.plan.workers > 0).map(|name| self.workers.names.key(name)) {
             for element in texts(&self.peek_at_leader(&key, &command(&format!("lrange {key} 0 -1")))) {
@@ -303,6 +312,19 @@ impl Sim {
                 other => panic!("{line} was answered {other:?}"),
             });
         }
+    }
+
+    /// The stream is trimmed, so only its count of added entries shows a lost or repeated append.
+    fn check_appends(&self) {
+        let (key, answered, sent) = (self.workers.names.key("{q}s"), self.workers.ids.len(), self.workers.append_count);
+        let info = self.peek_at_leader(&key, &command(&format!("xinfo|stream {key}")));
+        let name = Token::Plain(Answer::Bulk(b"entries-added"));
+        let field = Tokens::of(&info).into_iter().flatten().skip_while(|token| *token != name).nth(1);
+        let added = if let Some(Token::Plain(Answer::Int(added))) = field { added } else { 0 };
+        assert!(
+            usize::try_from(added).is_ok_and(|added| (answered..=sent).contains(&added)),
+            "a stream has had {added} appends, but {answered} were answered and at most {sent} have run"
+        );
     }
 
     /// Runs a read at the leader of the key's slot.
