@@ -185,8 +185,9 @@ fn a_refused_write_among_many_to_one_stream_is_reported_with_its_row() {
     let rows: Vec<_> = (1..=200).map(|n| format!("{},x", if n == 50 { 7 } else { n })).collect();
     std::fs::write(&file, format!("n,v\n{}\n", rows.join("\n"))).expect("a folder of our own");
     let flags = ["--command", "XADD ticks {n}-0 v {v}", "--connect", &cluster.native(1)];
-    Ingest::spawn(quorate().arg("replay").arg(&file).args(flags))
-        .exits(1, &["200 (199 acknowledged)", "row 51: XADD ticks 7-0 v x: ERR"]);
+    // The command must be dropped first, since it holds the pipe open.
+    let replay = Ingest::spawn(quorate().arg("replay").arg(&file).args(flags));
+    replay.exits(1, &["200 (199 acknowledged)", "row 51: XADD ticks 7-0 v x: ERR"]);
     assert_eq!(
         ticks(&mut cluster.connect(1)),
         Some((1..=200).filter(|n| *n != 50).map(|n| format!("{n}-0")).collect())
