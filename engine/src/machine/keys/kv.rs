@@ -437,6 +437,7 @@ impl Kv {
     }
 
     /// Adds the wrapping change in a key's digest to the total.
+    #[inline(always)]
     fn add_to_digest(&mut self, position: usize, key: &[u8], change: u64) {
         self.digest = self.digest.wrapping_add(change);
         self.changes = self.changes.wrapping_add(1);

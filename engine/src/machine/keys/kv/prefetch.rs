@@ -45,7 +45,7 @@ impl<'a> KeyPrefetcher<'a> {
         self.deadlines.get_or_insert_default()[self.len] = Some((&kv.deadlines, slot));
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn push(&mut self, kv: &'a Kv, slot: Slot, key: &[u8]) {
         let table = kv.table(slot);
         prefetch(table);
