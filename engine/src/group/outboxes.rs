@@ -112,7 +112,8 @@ impl Broadcast {
 
     /// Sends the messages of the applied entries, and discards them so that they are not relayed as well.
     pub(super) fn advance(&mut self, replica: &mut Replica, outputs: &mut OutputQueue) {
-        self.through = Some(replica.applied.index);
+        // It applies in slices, and may begin to relay before it has reached its own entries.
+        self.through = Some(replica.applied.index.max(self.inherited_through));
         let Some(outbox) = replica.effects.outbox_mut() else { return };
         for (channel, payload) in outbox.after(self.inherited_through).flat_map(Publication::messages) {
             outputs.publish(&[channel], payload);
@@ -129,7 +130,7 @@ pub(crate) struct Retained<'a> {
     pub(crate) lost_through: LogIndex,
     pub(crate) applied: LogIndex,
     pub(crate) seeded_at: Option<LogIndex>,
-    /// The last entry that it applied before it began to relay, if it has led ever since.
+    /// The last entry that it had applied or inherited before it began to relay, if it has led ever since.
     pub(crate) broadcast_through: Option<LogIndex>,
 }
 
@@ -143,5 +144,23 @@ impl<'a> Retained<'a> {
             seeded_at: group.seeded_at(),
             broadcast_through: if let Role::Leader(leader) = &group.role { leader.broadcast.through } else { None },
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::ids::Slot;
+    use crate::base::slots::SlotRange;
+    use crate::config::Config;
+
+    /// Otherwise a message of the old leader would be relayed again, if an upgrade is finalized between two slices.
+    #[test]
+    fn inherited_entries_count_as_broadcast_before_they_are_applied() {
+        let settings = Config::default().build().unwrap();
+        let mut replica = Replica::new(0, SlotRange { first: Slot(0), last: Slot(0) }, settings.application());
+        let mut broadcast = Broadcast::after(LogIndex(5));
+        broadcast.advance(&mut replica, &mut OutputQueue::default());
+        assert_eq!(broadcast.through, Some(LogIndex(5)));
     }
 }
