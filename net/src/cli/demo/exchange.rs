@@ -4,6 +4,7 @@
 
 #[path = "../../../examples/order_book/book.rs"]
 mod book;
+mod load;
 
 use std::thread;
 use std::time::Duration;
@@ -40,11 +41,16 @@ pub(super) struct Arguments {
     local: LocalArguments,
 }
 
-/// How the demo starts its nodes, since `quorate start` has no book.
+/// How the demo and `packaging/train` start their nodes, since `quorate start` has no book.
 #[derive(Debug, Subcommand)]
 pub(super) enum NodeCommand {
     /// Run a node that has the example order book
     Start(Box<start::Arguments>),
+    /// Send a fixed load to such nodes with the Tokio client
+    Load {
+        /// Native address of a node
+        address: String,
+    },
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<Exit, Failure> {
@@ -59,9 +65,14 @@ pub(super) fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     })
 }
 
-pub(super) fn run_node(NodeCommand::Start(arguments): &NodeCommand) -> Result<Exit, Failure> {
+pub(super) fn run_node(command: &NodeCommand) -> Result<Exit, Failure> {
     follow_parent();
-    start::run_with(Machines::default().with::<Book>(), arguments)
+    match command {
+        NodeCommand::Start(arguments) => start::run_with(Machines::default().with::<Book>(), arguments),
+        NodeCommand::Load { address } => {
+            load::run(address).map(|()| Exit::Done).map_err(|error| Failure::new(Exit::Failed, error))
+        }
+    }
 }
 
 fn play(arguments: &Arguments, cluster: &mut LocalCluster, options: &LocalOptions) -> anyhow::Result<()> {
