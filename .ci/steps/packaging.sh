@@ -12,8 +12,16 @@ install() {
 
 # The daemon as the package and the image have it, under the first tier's process tests and `defaults`.
 dist() {
-    cargo build --profile dist -p quorate
+    if [ -z "${LLVM_PROFDATA:-}" ] && ! rustup component add llvm-tools && command -v micromamba >/dev/null; then
+        export LLVM_PROFDATA="$builds/llvm/bin/llvm-profdata"
+        local llvm
+        llvm="$(rustc -vV | sed -n 's/^LLVM version: //p')"
+        grep -qs "version ${llvm%%.*}\." <("$LLVM_PROFDATA" --version) ||
+            micromamba create -q -y -p "$builds/llvm" -c conda-forge "llvm-tools=$llvm"
+    fi
+    net/packaging/build-dist
     export QUORATE_DAEMON="$builds/dist/quorate"
+    "$QUORATE_DAEMON" version | grep 'guided build'
     cargo test --workspace --test smoke
     defaults
 }

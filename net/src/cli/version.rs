@@ -26,7 +26,9 @@ pub struct Arguments {
 /// [`Failure::Output`] if standard output is closed.
 pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let (os, arch) = (std::env::consts::OS, std::env::consts::ARCH);
-    let build = if cfg!(debug_assertions) { "debug" } else { "release" };
+    // `packaging/build-dist` sets the variable.
+    let optimised = if option_env!("QUORATE_GUIDED").is_some() { "guided" } else { "release" };
+    let build = if cfg!(debug_assertions) { "debug" } else { optimised };
     let transports: &[&str] = if cfg!(target_os = "linux") { &["uring", "mio"] } else { &["mio"] };
     let text = if arguments.json {
         json!({"name": "quorate", "version": VERSION, "commit": COMMIT, "os": os, "arch": arch, "build": build,
