@@ -47,6 +47,8 @@ fn render(path: &Path) -> Result<Vec<(&'static str, String)>> {
 #[derive(Deserialize)]
 struct Results {
     about: About,
+    /// Without it, the page names the build of the harness.
+    daemon: Option<Daemon>,
     seconds: f64,
     warm_up: f64,
     curve: Curve,
@@ -80,8 +82,8 @@ impl Results {
             cpus = machine.cpus,
             cpu = machine.cpu,
             kernel = machine.kernel,
-            commit = machine.commit,
-            build = machine.build,
+            commit = self.daemon.as_ref().map_or(&machine.commit, |daemon| &daemon.commit),
+            build = self.daemon.as_ref().map_or(&machine.build, |daemon| &daemon.build),
             rounds = self.about.rounds,
             arrivals = arrivals,
             recorded = recorded,
@@ -186,6 +188,13 @@ pub(crate) struct Machine {
     pub(crate) kernel: String,
     pub(crate) commit: String,
     pub(crate) build: String,
+}
+
+/// The part of `quorate version --json` that the page shows.
+#[derive(Deserialize)]
+struct Daemon {
+    commit: String,
+    build: String,
 }
 
 /// A line of the output of `latency`, `local` or `feed`.

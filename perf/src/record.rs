@@ -97,6 +97,7 @@ impl Record {
         ];
         let mut results = json!({
             "about": self.about, "seconds": self.seconds.as_secs_f64(), "warm_up": self.warm_up.time.as_secs_f64(),
+            "daemon": version(&daemon), "baseline": version(&baseline),
         });
         // A failure or an interruption loses neither the other benchmarks nor the previous file.
         let (partial, mut failed) = (self.results.with_extension("partial"), Vec::new());
@@ -114,6 +115,11 @@ impl Record {
         ensure!(failed.is_empty(), "{} lacks the benchmarks that failed: {}", partial.display(), failed.join(", "));
         fs::rename(&partial, &self.results).with_context(|| format!("cannot write {}", self.results.display()))
     }
+}
+
+/// Returns a daemon's description of its build, if it gives one.
+fn version(daemon: &Path) -> Option<Value> {
+    objects(Command::new(daemon).arg("version")).ok()?.pop()
 }
 
 /// Runs a benchmark, and returns what it prints, without the command line and its local paths.
