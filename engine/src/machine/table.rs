@@ -20,14 +20,16 @@
 
 mod index;
 mod parts;
+mod recent;
 
 use core::hash::{Hash, Hasher};
 use core::ops::{Bound, RangeBounds};
 use std::hash::DefaultHasher;
 
 use self::index::{Index, Summary};
+use self::recent::RecentRows;
 use super::keys::key::Key;
-use super::keys::kv::digest_of_record;
+use super::keys::kv::{digest_of_bytes, digest_of_named_record, digest_of_record};
 use super::keys::precopy::Trackers;
 use crate::base::ids::Slot;
 use crate::base::time::LogTime;
@@ -173,6 +175,7 @@ pub(super) fn numbers<const N: usize>(bytes: &[u8]) -> Option<([u64; N], &[u8])>
 pub(super) struct Table<R> {
     rows: Slab<Row<R>>,
     index: Index,
+    recent: RecentRows,
     lagging_count: usize,
     scratch: Vec<u8>,
     trackers: Trackers<Part, Slot>,
@@ -241,6 +244,7 @@ impl<R> Table<R> {
         Self {
             rows: Slab::new(),
             index: Index::new(),
+            recent: RecentRows::new(),
             lagging_count: 0,
             scratch: Vec::new(),
             trackers: Trackers::new(),
@@ -288,7 +292,19 @@ impl<R: Record> Table<R> {
     }
 
     pub(super) fn get(&self, slot: Slot, name: &[u8]) -> Option<&R> {
+        if !self.recent.is_empty()
+            && let Some((_, row)) = self.recent_row(slot, (name, digest_of_bytes(name)))
+        {
+            return Some(&row.record);
+        }
         Some(&self.row(self.index.get(slot, name)?).record)
+    }
+
+    #[inline(always)]
+    fn recent_row(&self, slot: Slot, (name, name_digest): (&[u8], u64)) -> Option<(u32, &Row<R>)> {
+        let number = self.recent.guess(slot, name_digest)?;
+        let row = self.rows.get(number).filter(|row| row.slot == slot && row.name.as_bytes() == name)?;
+        Some((number, row))
     }
 
     fn row(&self, number: u32) -> &Row<R> {
@@ -393,12 +409,19 @@ impl<R: Record> Table<R> {
     /// Stores the record that `make` derives from the present one, if any; `None` changes nothing. A record that is now due
     /// later may get a lag (I2).
     ///
-    /// Cost: one look-up if the name is there, and the digest of the record.
+    /// Cost: at most one look-up if the name is there, and the digest of the record.
     pub(super) fn update(&mut self, slot: Slot, name: &[u8], now: LogTime, make: impl FnOnce(Option<&R>) -> Option<R>) {
-        let number = self.index.get(slot, name);
-        let Some(record) = make(number.map(|number| &self.row(number).record)) else { return };
-        let Some(number) = number else { return self.put(slot, name, record) };
-        let (digest, bytes) = self.record_change(slot, name, &record);
+        let name_digest = digest_of_bytes(name);
+        let (number, row) = if let Some(recent) = self.recent_row(slot, (name, name_digest)) {
+            recent
+        } else if let Some(number) = self.index.get(slot, name) {
+            self.recent.insert((slot, name_digest), number, self.rows.len());
+            (number, self.row(number))
+        } else {
+            return make(None).map_or((), |record| self.put(slot, name, record));
+        };
+        let Some(record) = make(Some(&row.record)) else { return };
+        let (digest, bytes) = self.record_change(slot, (name, name_digest), &record);
         let row = self.rows.get_mut(number).expect("I3");
         let before = row.summary();
         let other_count = self.lagging_count - usize::from(row.lag_ns > 0);
@@ -413,7 +436,7 @@ impl<R: Record> Table<R> {
     ///
     /// Cost: one look-up, and the digest of the record.
     pub(super) fn put(&mut self, slot: Slot, name: &[u8], record: R) {
-        let (digest, bytes) = self.record_change(slot, name, &record);
+        let (digest, bytes) = self.record_change(slot, (name, digest_of_bytes(name)), &record);
         let row = Row { slot, name: Key::new(name), record, digest, bytes, lag_ns: 0 };
         let (key, summary) = (row.name.clone(), row.summary());
         if let Some(replaced) = self.index.insert(key, &summary, self.rows.insert(row)) {
@@ -444,13 +467,14 @@ impl<R: Record> Table<R> {
     }
 
     /// Tells the copies in progress of a new record. Returns its digest, and its length with the name.
-    fn record_change(&mut self, slot: Slot, name: &[u8], record: &R) -> (u64, u32) {
+    #[inline]
+    fn record_change(&mut self, slot: Slot, (name, name_digest): (&[u8], u64), record: &R) -> (u64, u32) {
         self.scratch.clear();
         record.encode(&mut self.scratch);
         let len = self.scratch.len();
         self.trackers.record_row(slot, R::KIND, name, len);
         let bytes = u32::try_from(name.len() + len).expect("commands are far below 4 GiB");
-        (digest_of_record(R::KIND, name, R::digested(&self.scratch)), bytes)
+        (digest_of_named_record(R::KIND, name_digest, R::digested(&self.scratch)), bytes)
     }
 }
 

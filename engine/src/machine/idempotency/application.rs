@@ -128,6 +128,7 @@ impl<'a> ApplicationId<'a> {
     }
 
     /// Decodes a request id; `None` if it is of another kind.
+    #[inline]
     #[must_use]
     pub fn decode(request: &'a [u8]) -> Option<Self> {
         let (owner, request) = Owner::split(request).map_or((None, request), |(owner, rest)| (Some(owner), rest));

@@ -98,9 +98,8 @@ enum Kept {
 impl Record for Answered {
     const KIND: u8 = 2;
 
+    #[inline]
     fn encode(&self, out: &mut Vec<u8>) {
-        let numbers = [self.id.epoch.0, self.id.index.0, self.until.0, self.command];
-        out.extend_from_slice(numbers.map(u64::to_le_bytes).as_flattened());
         let (tag, answer) = match &self.kept {
             Kept::Closed => (0, &[][..]),
             Kept::TooLong => (1, &[][..]),
@@ -109,11 +108,16 @@ impl Record for Answered {
             Kept::OfMachine(answer) => (OF_MACHINE, answer.as_bytes()),
         };
         let tag = if self.user.is_some() { tag | OWNED } else { tag };
-        out.push(if self.is_application { tag | APPLICATION } else { tag });
+        let mut head = [if self.is_application { tag | APPLICATION } else { tag }; TAG_AT + 1];
+        let numbers = [self.id.epoch.0, self.id.index.0, self.until.0, self.command];
+        head[..TAG_AT].copy_from_slice(numbers.map(u64::to_le_bytes).as_flattened());
+        out.extend_from_slice(&head);
         if let Some(user) = self.user {
             out.extend_from_slice(&user.get().to_le_bytes());
         }
-        out.extend_from_slice(answer);
+        if !answer.is_empty() {
+            out.extend_from_slice(answer);
+        }
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {

@@ -23,6 +23,7 @@ pub const DUPLICATE: &str = "DUPLICATE";
 
 /// Parses an id of the form `SOURCE#NUMBER`.
 #[must_use]
+#[inline]
 pub fn source_of(id: &[u8]) -> Option<(&[u8], u64)> {
     // Session request ids begin with a digit, and those of applications with 0.
     if !id.first()?.is_ascii_alphabetic() || id.len() > REQUEST_ID_BYTES_MAX {

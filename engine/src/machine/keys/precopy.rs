@@ -191,7 +191,9 @@ impl<N: Ord, S: Copy + Eq> Trackers<N, S> {
     /// Records that an element was written or removed. `bytes`: of its name and its new value.
     #[inline]
     pub(in crate::machine) fn record(&mut self, scope: S, bytes: usize, name: impl Fn() -> N) {
-        self.for_each(scope, |progress| _ = progress.record(name(), bytes));
+        if !self.0.is_empty() {
+            self.for_each(scope, |progress| _ = progress.record(name(), bytes));
+        }
     }
 
     /// As [`Trackers::record`], for an element of any size that a receiver keeps up to date itself once it applies entries.

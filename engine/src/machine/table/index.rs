@@ -161,7 +161,7 @@ impl Index {
     }
 
     /// Accounts for a row whose record was replaced.
-    #[inline]
+    #[inline(always)]
     pub(super) fn update(&mut self, number: u32, before: &Summary, after: &Summary) {
         if before.bytes != after.bytes {
             let rows = self.rows.get_mut(&after.slot).expect("I3");

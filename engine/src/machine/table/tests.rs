@@ -139,3 +139,21 @@ fn replicas_expire_the_same_records_whatever_their_lags() {
         }
     }
 }
+
+#[test]
+fn a_recent_row_is_not_mistaken_for_the_one_that_reuses_its_number() {
+    let mut table = Table::<Timer>::new();
+    let due_of = |table: &Table<Timer>, slot, name: &[u8]| table.get(Slot(slot), name).map(|timer| timer.0);
+    // The slots differ only in bits that a small cache ignores.
+    for (slot, name) in [(1, b"b"), (1 + 1024, b"a")] {
+        for due in [100, 110] {
+            table.update(Slot(1), b"a", LogTime(0), |_| Some(Timer(due)));
+        }
+        table.change(Slot(1), b"a", |record| *record = None);
+        assert_eq!(due_of(&table, 1, b"a"), None);
+        table.put(Slot(slot), name, Timer(7));
+        assert_eq!([due_of(&table, 1, b"a"), due_of(&table, slot, name)], [None, Some(7)]);
+        table.change(Slot(slot), name, |record| *record = None);
+    }
+    AnyTable::check(&table);
+}

@@ -83,8 +83,13 @@ pub(in crate::machine) fn digest_of_name(key: &[u8], name: i64) -> u64 {
 
 /// Returns what a record adds to the digest of the group.
 pub(in crate::machine) fn digest_of_record(kind: u8, name: &[u8], bytes: &[u8]) -> u64 {
-    let content = mix(rapidhash_v3_seeded(name, &DIGEST_SECRETS), rapidhash_v3_seeded(bytes, &DIGEST_SECRETS));
-    mix(content, u64::from(kind))
+    digest_of_named_record(kind, digest_of_bytes(name), bytes)
+}
+
+/// As [`digest_of_record`], given the [digest](digest_of_bytes) of the name.
+#[inline]
+pub(in crate::machine) fn digest_of_named_record(kind: u8, name_digest: u64, bytes: &[u8]) -> u64 {
+    mix(mix(name_digest, digest_of_bytes(bytes)), u64::from(kind))
 }
 
 /// Returns what one field of a hash adds to the digest of the hash.
@@ -93,7 +98,7 @@ pub(crate) fn digest_of_field(field: &[u8], value: &[u8]) -> u64 {
 }
 
 #[inline(always)]
-fn digest_of_bytes(bytes: &[u8]) -> u64 {
+pub(in crate::machine) fn digest_of_bytes(bytes: &[u8]) -> u64 {
     // The same hash up to this length, in a form that is small enough to be inlined.
     if bytes.len() <= 80 {
         rapidhash_v3_micro_inline::<true, false>(bytes, &DIGEST_SECRETS)
