@@ -183,6 +183,14 @@ impl Keys {
     pub(crate) const fn are_values(self) -> bool {
         matches!(self, Self::One | Self::Items | Self::Pairs | Self::Listed(_))
     }
+
+    /// Whether [`Keys::of`] can yield anything but `Command::key`.
+    pub(super) const fn are_in_arguments(self) -> bool {
+        match self {
+            Self::Items | Self::Pairs | Self::Listed(_) => true,
+            Self::One | Self::Name | Self::All | Self::None => false,
+        }
+    }
 }
 
 /// Where an answer names keys. If a result does, an error may too.

@@ -227,9 +227,10 @@ impl<'a> Extension<'a> {
             && (!self.is_unlimited() || collections::grows(command))
             && (!self.is_revised() || descriptor.has_revision)
             && (descriptor.access != Access::Read) == command.op.is_write()
-            && (!descriptor.keys.are_values()
-                || (nested == 0 && descriptor.keys.of(command).next().map_or(may_lack_keys, |key| key == command.key)))
-            && items(command.value).skip(1).all(|bytes| Command::check(bytes).is_ok())
+            && (nested == 0 || !descriptor.keys.are_values())
+            && (!descriptor.keys.are_in_arguments()
+                || descriptor.keys.of(command).next().map_or(may_lack_keys, |key| key == command.key))
+            && (nested == 0 || items(command.value).skip(1).all(|bytes| Command::check(bytes).is_ok()))
     }
 }
 

@@ -49,7 +49,7 @@ fn find_broken_limit(settings: &Settings, command: &Command<'_>) -> Option<Refus
     let list = items(command.arguments());
     let refusal = match command.op {
         Op::Carry => Carried::read(command).and_then(|(_, inner)| broken_limit(settings, &inner)),
-        _ if !command.is_leaf() => {
+        _ if !command.is_leaf_with(descriptor.keys) => {
             let nested = command.nested().find_map(|nested| broken_limit(settings, &nested));
             let watched = || transaction::watches(command).find_map(|(watched, _)| key(watched));
             nested.or_else(watched).or_else(|| key(command.key))

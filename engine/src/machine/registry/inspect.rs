@@ -191,7 +191,7 @@ impl<'a> Command<'a> {
 
     fn own_keys(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         let keys = self.descriptor().keys;
-        if keys.are_values() || self.is_leaf() { keys } else { Keys::None }.of(self)
+        if self.is_leaf_with(keys) { keys } else { Keys::None }.of(self)
     }
 
     /// Returns the key of a read whose answer depends on what is kept under that key alone.
@@ -268,12 +268,12 @@ impl<'a> Command<'a> {
     /// Whether the keys of an executed command, other than its routing key, lie in the slot of that, which may be `known`.
     #[inline(never)]
     fn others_lie_in(&self, mut known: Option<Slot>) -> bool {
-        let first = self.routing_key();
+        let (first, keys) = (self.routing_key(), self.descriptor().keys);
         let mut slot = || *known.get_or_insert_with(|| slot_of(first));
         let is_on_first = |it: &Self| !it.may_wrap() && !it.op.keys_are_items() && it.key == first;
-        let watched = transaction::watches(self).map(|(key, _)| key);
         // The first key is the routing key.
-        self.own_keys().skip(1).chain(watched).all(|key| slot_of(key) == slot())
+        (!keys.are_in_arguments() || keys.of(self).skip(1).all(|key| slot_of(key) == slot()))
+            && transaction::watches(self).all(|(key, _)| slot_of(key) == slot())
             && self.nested().all(|nested| is_on_first(&nested) || nested.is_slotless() || nested.lies_in(slot()))
     }
 
@@ -295,7 +295,13 @@ impl<'a> Command<'a> {
     /// Whether it is a plain operation, or an envelope that accesses values itself and so has no nested commands.
     #[inline]
     pub(crate) fn is_leaf(&self) -> bool {
-        !self.is_extension() || self.descriptor().keys.are_values() || database::is_flush(self)
+        !self.is_extension() || self.is_leaf_with(self.descriptor().keys)
+    }
+
+    /// As [`Command::is_leaf`], for a caller that has the `keys` of its descriptor.
+    #[inline]
+    pub(crate) fn is_leaf_with(&self, keys: Keys) -> bool {
+        !self.is_extension() || keys.are_values() || database::is_flush(self)
     }
 
     /// Calls `visit` for the command if it is a leaf, and otherwise for the leaves in it.
@@ -337,5 +343,43 @@ impl<'a> Command<'a> {
         let number = if ends || matches!(self.op, Op::Append | Op::RandomKey) { 0 } else { self.number };
         let content = digest_of_record(self.flags.0, self.key, self.value);
         digest_of_record(self.op as u8, &number.to_le_bytes(), &content.to_le_bytes())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::ids::EntryId;
+    use crate::machine::extension::Encoded;
+    use crate::machine::extension::transaction::Transaction;
+
+    fn collection(name: &str, args: &str) -> Encoded {
+        collections::find(name).unwrap().encode(args.split(' ').map(str::as_bytes), 0)
+    }
+
+    fn transaction_of(commands: &[Command<'_>], watched: &[&str]) -> Encoded {
+        let mut transaction = Transaction::default();
+        commands.iter().for_each(|command| transaction.push(command));
+        watched.iter().for_each(|key| transaction.watch(key.as_bytes(), EntryId::START));
+        transaction.build()
+    }
+
+    #[test]
+    fn listed_nested_and_watched_keys_must_lie_in_the_slot() {
+        let (set, apart) = (Command::new(Op::Set, b"a"), collection("smove", "a b member"));
+        for (encoded, is_together) in [
+            (collection("lpush", "a b"), true),
+            (collection("smove", "a {a}b member"), true),
+            (apart.clone(), false),
+            (transaction_of(&[set, Command::new(Op::Set, b"{a}b")], &["{a}c"]), true),
+            (transaction_of(&[set, Command::new(Op::Set, b"b")], &[]), false),
+            (transaction_of(&[set, apart.command()], &[]), false),
+            (transaction_of(&[set], &["b"]), false),
+        ] {
+            let command = encoded.command();
+            assert_eq!(command.is_together(), is_together, "{command:?}");
+            assert_eq!(command.lies_in(slot_of(b"a")), is_together, "{command:?}");
+            assert!(!command.lies_in(slot_of(b"b")), "{command:?}");
+        }
     }
 }
