@@ -20,7 +20,7 @@ use crate::base::time::{Instant, LogTime};
 use crate::group::output::{Bottleneck, Refusal};
 use crate::group::waiting::RETRY_AFTER;
 use crate::group::{Leading, Shared};
-use crate::machine::command::{Command, Flags, Op};
+use crate::machine::command::Command;
 use crate::machine::custom::{Call, mark_audit};
 use crate::machine::extension::{Extension, revise_collections, set_value_limit};
 use crate::machine::keys::key_clock::KeyClock;
@@ -63,12 +63,6 @@ impl Empty for Expiry {
 }
 
 impl Expiry {
-    /// Whether [`Expiry::record_write`] has anything to do for a command.
-    #[inline]
-    pub(in crate::group) fn may_set_deadline(command: &Command<'_>) -> bool {
-        command.flags != Flags::default() || matches!(command.op, Op::Expire | Op::Carry)
-    }
-
     /// Records the deadlines that the write at `index` may set. Returns their number.
     pub(in crate::group) fn record_write(
         &mut self,

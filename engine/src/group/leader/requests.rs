@@ -29,7 +29,6 @@ use crate::storage::replica::{Replica, WatchScan};
 use crate::util::sync::pool::Pool;
 
 use super::admission::broken_limit;
-use super::expiry::Expiry;
 use super::read_through::Rank;
 use super::wait_queues::gives_up_lease;
 use super::{Leader, NewEntry, Status};
@@ -377,7 +376,7 @@ impl Leading<'_> {
         let id = self.append_write(shared, now, (request.token, request.level), entry)?;
         // Log memory is never cached. This arrives while other groups are served.
         self.replica.log.prefetch_for_append(&shared.pool);
-        if Expiry::may_set_deadline(command) {
+        if command.may_set_deadline() {
             let at = (request.slot, self.leader.log_time(now));
             let count = self.leader.expiry.record_write(&self.replica.state, id.index, at, command);
             self.leader.record_deadlines(count);

@@ -111,6 +111,21 @@ impl<'a> Command<'a> {
             || (transaction::within(&command).is_some() && command.nested().any(needs_leader))
     }
 
+    /// Whether it, or what it holds, may give a key a deadline. It may say so of one that does not.
+    #[inline]
+    pub(crate) fn may_set_deadline(&self) -> bool {
+        (self.flags != Flags::default() || matches!(self.op, Op::Expire | Op::Carry))
+            && (!self.may_wrap() || self.may_wrap_deadline())
+    }
+
+    #[inline(never)]
+    fn may_wrap_deadline(&self) -> bool {
+        let command = self.executed();
+        !command.is_extension()
+            || (command.descriptor().ttl)(&command).is_some()
+            || command.nested().any(|nested| nested.may_set_deadline())
+    }
+
     /// Whether it has no key, and can join a transaction of any slot.
     #[doc(hidden)]
     #[must_use]
@@ -362,6 +377,23 @@ mod tests {
         commands.iter().for_each(|command| transaction.push(command));
         watched.iter().for_each(|key| transaction.watch(key.as_bytes(), EntryId::START));
         transaction.build()
+    }
+
+    #[test]
+    fn an_envelope_sets_a_deadline_only_if_a_command_in_it_does() {
+        let (set, push) = (Command::new(Op::Set, b"a"), collection("lpush", "a b"));
+        let (expiring, expire) = (Command { flags: Flags::TTL, time: 1, ..set }, Command::new(Op::Expire, b"a"));
+        for (encoded, has_deadline) in [
+            (push.clone(), false),
+            (transaction_of(&[set, push.command()], &[]), false),
+            (transaction_of(&[set, expiring], &[]), true),
+            (transaction_of(&[push.command(), expire], &[]), true),
+        ] {
+            let carried = Carried { fence: None, request: Some(b"1-2-x") }.around(encoded.as_bytes());
+            for command in [encoded.command(), carried] {
+                assert_eq!(command.may_set_deadline(), has_deadline, "{command:?}");
+            }
+        }
     }
 
     #[test]
