@@ -282,8 +282,10 @@ impl Leading<'_> {
         if is_extension && classified.kind == RequestKind::Call {
             return self.must_queue_call(shared, now, request, classified);
         }
-        let is_evaluated =
-            is_extension && (command.is_evaluated() || (request.level != Level::Decided && needs_draft()));
+        // A logged write to a collection holds no other commands, watches no keys, and concerns no machine.
+        let is_complex = is_extension && classified.kind != RequestKind::Amended;
+        let is_evaluated = (is_complex && command.is_evaluated())
+            || (is_extension && request.level != Level::Decided && needs_draft());
         let is_held_back = self.is_held_back(shared, now, request, command);
         let needs_keys =
             (is_evaluated || loads_first(shared.feature_version, command)) && shared.read_through.concerns(command);
@@ -291,7 +293,7 @@ impl Leading<'_> {
             || needs_keys
             || is_held_back
             || self.await_events(shared, now, (request.slot, request.after), command).is_some()
-            || (is_extension && self.depends_on_entry(shared, now, request.slot, classified, scan))
+            || (is_complex && self.depends_on_entry(shared, now, request.slot, classified, scan))
             || self.leader.wait_queues.reservations().concern(request.slot, command);
         waits.then_some(Needs { evaluation: is_evaluated, keys: needs_keys })
     }

@@ -18,9 +18,11 @@ impl State {
     /// Estimates the time that a command spends on the size of its keys.
     pub(crate) fn cost_of(&self, command: &Command<'_>) -> Duration {
         let (command, mut cost) = (command.executed(), Duration::ZERO);
-        // What a module stores for later does not run now.
-        if command.is_leaf() || crate::machine::extension::transaction::within(&command).is_some() {
+        if crate::machine::extension::transaction::within(&command).is_some() {
             command.for_each_leaf(&mut |leaf| cost += collections::cost_of(&self.kv, leaf));
+        } else {
+            // What a module stores for later does not run now.
+            cost = collections::cost_of(&self.kv, &command);
         }
         // A draft would run such a write in one piece, which its entry need not.
         if !cost.is_zero() && LongWrite::is_needed(&self.kv, &command, 0) { Duration::ZERO } else { cost }
