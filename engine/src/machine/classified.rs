@@ -59,6 +59,13 @@ impl<'a> Classified<'a> {
         Self { command, kind: kind_of_write(command, wrapped.as_ref().unwrap_or(command)), wrapped }
     }
 
+    /// Classifies a copy of the command that differs only in its time, which never changes the kind.
+    #[inline]
+    pub(crate) fn with_stamp<'b>(&self, stamped: &'b Command<'b>) -> Classified<'b> {
+        debug_assert_eq!(Classified::of(stamped).kind, self.kind);
+        Classified { command: stamped, kind: self.kind, wrapped: stamped.inner() }
+    }
+
     /// Returns the command to execute, without its envelope.
     #[inline(always)]
     pub(crate) fn inner(&self) -> &Command<'a> {

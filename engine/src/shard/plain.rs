@@ -19,7 +19,7 @@ const JOINED_BYTES_MAX: usize = 512 << 10;
 impl<O: Copy> Shard<O> {
     /// Has the local engine append a write at once, without a serial. Returns `false`, without effect, if it has to be routed.
     pub(super) fn try_write_here(&mut self, host: &mut impl Host<O>, origin: O, task: &Task<'_>) -> bool {
-        let (now, group) = (host.now(), task.group);
+        let group = task.group;
         if (task.hops, task.level, task.resent_in) != (0, Level::Commit, None)
             || !task.command.op.is_write()
             || !self.engine.leads(group)
@@ -27,22 +27,28 @@ impl<O: Copy> Shard<O> {
             return false;
         }
         let write = Classified::of(&task.command);
-        if !write.kind.is_resendable() {
-            return false;
-        } else if write.inner().is_absolute() {
-            return collections::is_unstamped_addition(write.inner()) && self.try_stamp_here(host, origin, task);
-        }
-        let is_plain = self.rules.keeps_levels()
+        let is_plain = write.kind.is_resendable()
+            && self.rules.keeps_levels()
             && self.pending.router.is_resending()
             && !self.table().is_split(group)
             && host.other_owner(group).is_none()
             && !self.pending.is_chain_broken(&*host, Requester::Host(origin));
         if !is_plain {
-            return false;
+            false
+        } else if write.inner().is_absolute() {
+            collections::is_unstamped_addition(write.inner()) && self.try_stamp_here(host, origin, task, &write)
+        } else {
+            self.try_append_here(host, origin, task, &write)
         }
+    }
+
+    /// Appends a write to which no rule of routing applies, unless the router or the leader declines.
+    #[inline(always)]
+    fn try_append_here(&mut self, host: &mut impl Host<O>, origin: O, task: &Task<'_>, write: &Classified<'_>) -> bool {
+        let (now, group) = (host.now(), task.group);
         let Some(token) = self.pending.router.begin_plain(now, Requester::Host(origin), group) else { return false };
         let is_stationary = host.is_stationary(origin);
-        let Some(outputs) = self.engine.try_append(now, &task.request(token), &write) else {
+        let Some(outputs) = self.engine.try_append(now, &task.request(token), write) else {
             self.pending.router.complete(token);
             return false;
         };
@@ -51,17 +57,18 @@ impl<O: Copy> Shard<O> {
         true
     }
 
-    /// As [`Shard::try_write_here`], for an `XADD` that needs the wall clock.
+    /// As [`Shard::try_append_here`], for an `XADD` that needs the wall clock.
     ///
     /// If its entry is resent, it keeps this time. That is safe because the time is only a lower bound for the id. An absolute
     /// expiry is different: it becomes a time to live, which would start again at the next leader.
     #[inline(never)]
-    fn try_stamp_here(&mut self, host: &mut impl Host<O>, origin: O, task: &Task<'_>) -> bool {
+    fn try_stamp_here(&mut self, host: &mut impl Host<O>, origin: O, task: &Task<'_>, write: &Classified<'_>) -> bool {
         let mut bytes = core::mem::take(&mut self.scratch);
         task.bytes.clone_into(&mut bytes);
         resolve_absolute(&mut bytes, i64::try_from(host.wall_clock_ns()).unwrap_or(i64::MAX));
         let command = Command::decode(&bytes).expect("only its time has changed");
-        let is_taken = self.try_write_here(host, origin, &Task { bytes: &bytes, command, ..*task });
+        let stamped = Task { bytes: &bytes, command, ..*task };
+        let is_taken = self.try_append_here(host, origin, &stamped, &write.with_stamp(&command));
         self.scratch = bytes;
         is_taken
     }
