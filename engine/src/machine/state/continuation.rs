@@ -76,8 +76,8 @@ fn may_wrap_work(encoded: &[u8]) -> bool {
         return true;
     };
     if command.op == Op::Carry {
-        let inner = &encoded[encoded.len() - command.executed().encoded_len()..];
-        return inner.len() < encoded.len() && may_hide_work(inner, || inner);
+        // Envelopes do not nest.
+        return command.value.first() != Some(&(Op::Carry as u8)) && may_hide_work(command.value, || command.value);
     }
     // The first item holds the arguments.
     command.is_extension() && items(command.value).skip(1).any(|nested| may_hide_work(nested, || nested))
