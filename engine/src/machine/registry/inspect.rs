@@ -163,8 +163,10 @@ impl<'a> Command<'a> {
     }
 
     /// Returns the command that this one wraps or settles.
+    #[doc(hidden)]
     #[inline]
-    pub(in crate::machine) fn inner(&self) -> Option<Command<'a>> {
+    #[must_use]
+    pub fn inner(&self) -> Option<Command<'a>> {
         if matches!(self.op, Op::Carry | Op::Settle) { self.decode_inner() } else { None }
     }
 

@@ -35,6 +35,25 @@ const CODES: [(Code, RefusalCode); 12] = [
     (Code::Stopping, RefusalCode::Stopping),
 ];
 
+/// A request with the write in its envelope, which is decoded once for all checks at the entrance.
+pub(super) struct Unwrapped<'a> {
+    pub(super) request: &'a Request<'a>,
+    wrapped: Option<Command<'a>>,
+}
+
+impl<'a> Unwrapped<'a> {
+    #[inline(always)]
+    pub(super) fn of(request: &'a Request<'a>) -> Self {
+        Self { request, wrapped: request.command.inner() }
+    }
+
+    /// Returns the command to execute, without its envelope.
+    #[inline(always)]
+    pub(super) fn inner(&self) -> &Command<'a> {
+        self.wrapped.as_ref().unwrap_or(&self.request.command)
+    }
+}
+
 /// A write has no use for the position to read after, nor a forwarded request for a timeout, so those fields hold its serial.
 #[inline]
 pub(super) fn encode_task(out: &mut Vec<u8>, token: Token, task: &Task<'_>, hops: u8) {
@@ -62,7 +81,8 @@ pub(super) fn decode_connection(request: &Request<'_>) -> Connection {
 
 /// The epoch must be 0 for the request of a client, which may not give a serial.
 #[inline]
-pub(super) fn decode_task<'a>(facts: &Facts, About { group, epoch }: About, request: &Request<'a>) -> Task<'a> {
+pub(super) fn decode_task<'a>(facts: &Facts, About { group, epoch }: About, unwrapped: &Unwrapped<'a>) -> Task<'a> {
+    let request = unwrapped.request;
     let (RequestHead { level, hops, read_after, timeout_us, .. }, slots) = (request.head, facts.placement.slots());
     let (serial, after) = if epoch != Epoch(0) && hops > 0 && request.command.op.is_write() {
         (Serial::from_parts([epoch.0, read_after.0], timeout_us), LogIndex(0))
@@ -73,7 +93,7 @@ pub(super) fn decode_task<'a>(facts: &Facts, About { group, epoch }: About, requ
     let slot = if request.command.op.is_keyless() {
         slots.slots_of(first_group(slots, group)).first
     } else {
-        slot_of(request.command.routing_key())
+        slot_of(unwrapped.inner().routing_key())
     };
     Task {
         group,

@@ -72,7 +72,7 @@ fn handle(shard: &mut Shard, front: &mut Front, kind: RecordKind, record: &[u8])
             let (token, connection) = (request.head.number, frames::decode_connection(request));
             let chain = bytes[len..].first_chunk().copied().map_or(Chain::NONE, Chain);
             let origin = Origin::Cpu { cpu, token, connection, chain };
-            let task = frames::decode_task(&front.env.facts, frame.about, request);
+            let task = frames::decode_task(&front.env.facts, frame.about, &frames::Unwrapped::of(request));
             if kind == RecordKind::Frame {
                 shard.submit(front, origin, &task)
             } else {

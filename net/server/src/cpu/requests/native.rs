@@ -26,6 +26,7 @@ use crate::cpu::connections::native::Party;
 use crate::cpu::connections::permissions;
 use crate::cpu::connections::timing::Stamp;
 use crate::cpu::env::STOPPING;
+use crate::cpu::frames::Unwrapped;
 use crate::cpu::front::{CLIENT_LOAD, Front};
 use crate::cpu::introspection::{cluster, status};
 use crate::cpu::origin::{Origin, Shard};
@@ -84,7 +85,7 @@ fn handle_call(shard: &mut Shard, front: &mut Front, id: CallId, frame: &[u8]) {
     let origin = Origin::Handle(id);
     match wire::decode(frame, Stage::Client, &front.env.facts.body_limits()) {
         Ok((Frame { about, body: Body::Request(request), .. }, _)) => {
-            serve_client(shard, front, (origin, None), (about.group, &request))
+            serve_client(shard, front, (origin, None), (about.group, &Unwrapped::of(&request)))
         }
         Ok((frame, _)) => unreachable!("a handle sends only requests, not {frame:?}"),
         Err(error) => {
@@ -160,9 +161,10 @@ impl Handler<'_> {
                 self.shard.handle_response(front, token, &response);
             }
             (Body::Request(request), Party::Client) => {
-                let (number, stamp) = (request.head.number, Stamp::of(&request.command, front.env.now));
+                let unwrapped = Unwrapped::of(request);
+                let (number, stamp) = (request.head.number, Stamp::of(unwrapped.inner(), front.env.now));
                 let origin = Origin::Native { conn, number, stamp, chain: Chain::from_epoch(epoch) };
-                serve_client(self.shard, front, (origin, user.as_deref()), (group, request));
+                serve_client(self.shard, front, (origin, user.as_deref()), (group, &unwrapped));
             }
             (Body::Status(request), Party::Client) => {
                 let json = &status::report(front.view(self.shard));
@@ -227,7 +229,7 @@ impl Handler<'_> {
                 self.shard,
                 front,
                 Origin::Native { conn, number: request.head.number, stamp: Stamp::NONE, chain },
-                (about, request),
+                (about, &Unwrapped::of(request)),
             );
         } else if let Some(reply) = self.shard.receive_read_index_from(front, peer.node, &request.command) {
             // Four bytes for each group, so a quarter of a client.
@@ -243,7 +245,8 @@ impl Handler<'_> {
     #[inline(never)]
     fn handle_abridged(&mut self, peer: ReplicaId, about: (About, Chain), abridged: &Request<'_>) {
         let encoded = sources::restore(&mut self.front.conns, self.conn, &abridged.command).unwrap_or_default();
-        match Command::check(&encoded).ok().filter(|command| !Sources::is_abridged(command)) {
+        // The decoder refuses internal commands, but has not seen this one.
+        match Command::check(&encoded).ok().filter(|command| !Sources::is_abridged(command) && !command.is_internal()) {
             Some(command) => {
                 self.handle_peer_request(peer, about, &Request { head: abridged.head, command, encoded: &encoded })
             }
@@ -256,8 +259,9 @@ fn serve_client(
     shard: &mut Shard,
     front: &mut Front,
     (origin, user): (Origin, Option<&User>),
-    (group, request): (GroupId, &Request<'_>),
+    (group, unwrapped): (GroupId, &Unwrapped<'_>),
 ) {
+    let request = unwrapped.request;
     let failed = if let Some(known) = leaders::known_version(&request.command) {
         return front.deliver(origin, &Response::of_node(&cluster::leader_map(front.view(shard), known)));
     } else if request.command.needs_upgrade(front.env.shared.feature_version()) {
@@ -269,7 +273,7 @@ fn serve_client(
         failed
     } else if shard.table().is_unknown(group) {
         Failed::refused(Code::NotLeader, "NOTLEADER there is no such group; refresh the slot map")
-    } else if caller::user_of(&request.command).is_some() {
+    } else if caller::user_of(unwrapped.inner()).is_some() {
         Failed::refused(Code::NotBuilt, "NOPERM a request cannot state its user; log in as that user")
     } else if let Some(user) = user
         && front.env.shared.feature_version() >= FeatureVersion::V5
@@ -277,9 +281,9 @@ fn serve_client(
     {
         let command = Command::decode(&encoded).expect("encoded just now");
         let request = Request { head: request.head, command, encoded: &encoded };
-        return serve(shard, front, origin, (About { group, epoch: Epoch(0) }, &request));
+        return serve(shard, front, origin, (About { group, epoch: Epoch(0) }, &Unwrapped::of(&request)));
     } else {
-        return serve(shard, front, origin, (About { group, epoch: Epoch(0) }, request));
+        return serve(shard, front, origin, (About { group, epoch: Epoch(0) }, unwrapped));
     };
     front.deliver(origin, &failed.into());
 }
@@ -300,24 +304,23 @@ fn read_feed(shard: &Shard, front: &mut Front, origin: Origin, request: feed::Re
     })
 }
 
-fn serve(shard: &mut Shard, front: &mut Front, origin: Origin, (about, request): (About, &Request<'_>)) {
+fn serve(shard: &mut Shard, front: &mut Front, origin: Origin, (about, unwrapped): (About, &Unwrapped<'_>)) {
     front.load += CLIENT_LOAD;
-    let (task, command) = (frames::decode_task(&front.env.facts, about, request), &request.command);
-    let (code, text) = if command.is_internal() {
-        (Code::NotBuilt, "ERR this command is internal; only the leader may issue it")
-    } else if front.env.facts.placement.slots().group_of(task.slot) != shard.table().first_group(about.group) {
-        // Within a partition, the router finds the group.
-        (Code::NotLeader, "NOTLEADER the key belongs to another group; refresh the slot map")
-    } else if !command.op.is_keyless() && !command.is_together() {
-        (Code::CrossSlot, "CROSSSLOT Keys in request don't hash to the same slot")
-    } else if front.env.is_leaving() {
-        (Code::Stopping, STOPPING)
-    } else if let Some(command) = QuorumCommand::of(command)
-        && !matches!(command, QuorumCommand::Get { .. } | QuorumCommand::Set { .. })
-    {
-        return queries::administer_quorums(shard, front, origin, command);
-    } else {
-        return shard.submit(front, origin, &task);
-    };
+    let (task, command) = (frames::decode_task(&front.env.facts, about, unwrapped), &unwrapped.request.command);
+    let (code, text) =
+        if front.env.facts.placement.slots().group_of(task.slot) != shard.table().first_group(about.group) {
+            // Within a partition, the router finds the group.
+            (Code::NotLeader, "NOTLEADER the key belongs to another group; refresh the slot map")
+        } else if !command.op.is_keyless() && !unwrapped.inner().is_together() {
+            (Code::CrossSlot, "CROSSSLOT Keys in request don't hash to the same slot")
+        } else if front.env.is_leaving() {
+            (Code::Stopping, STOPPING)
+        } else if let Some(command) = QuorumCommand::of(command)
+            && !matches!(command, QuorumCommand::Get { .. } | QuorumCommand::Set { .. })
+        {
+            return queries::administer_quorums(shard, front, origin, command);
+        } else {
+            return shard.submit(front, origin, &task);
+        };
     front.deliver(origin, &Failed::refused(code, text).into());
 }
