@@ -30,9 +30,14 @@ impl StreamId {
     }
 
     fn parse_or(text: &[u8], missing_sequence: u64) -> Outcome<Self> {
-        let text = str::from_utf8(text).map_err(|_| INVALID)?;
-        let (ms, sequence) = text.split_once('-').map_or((text, Ok(missing_sequence)), |(ms, rest)| (ms, rest.parse()));
-        ms.parse().and_then(|ms| Ok(Self::new(ms, sequence?))).map_err(|_| INVALID.into())
+        let id = match split_number(text) {
+            Some((ms, [])) => Some(Self::new(ms, missing_sequence)),
+            Some((ms, [b'-', rest @ ..])) => {
+                split_number(rest).filter(|(_, rest)| rest.is_empty()).map(|(sequence, _)| Self::new(ms, sequence))
+            }
+            _ => None,
+        };
+        id.ok_or_else(|| INVALID.into())
     }
 
     /// Reads an end of an inclusive range, which may also be `-`, `+` or `(ID`.
@@ -93,6 +98,18 @@ impl StreamId {
     }
 }
 
+/// Splits off a leading decimal number. It may have a plus sign and leading zeros, as for [`str::parse`].
+#[inline]
+fn split_number(text: &[u8]) -> Option<(u64, &[u8])> {
+    let digits = if let [b'+', digits @ ..] = text { digits } else { text };
+    let (mut number, mut rest) = (0_u64, digits);
+    while let [digit @ b'0'..=b'9', after @ ..] = rest {
+        number = number.checked_mul(10)?.checked_add(u64::from(*digit - b'0'))?;
+        rest = after;
+    }
+    (rest.len() < digits.len()).then_some((number, rest))
+}
+
 impl fmt::Display for StreamId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [ms, sequence] = self.halves();
@@ -124,6 +141,20 @@ mod tests {
         assert_eq!(StreamId::ZERO.name()[..], [0x80, 0x80]);
         assert_eq!(StreamId::new(0x102, 3).name()[..], [0x82, 1, 2, 0x81, 3]);
         assert_eq!(StreamId::of_name(&StreamId::MAX.name()), StreamId::MAX);
+    }
+
+    #[test]
+    fn each_half_is_parsed_as_the_standard_library_does() {
+        let (max, above) = ("18446744073709551615", "18446744073709551616");
+        let halves = ["", "0", "+", "+7", "++7", "7+", "000000000000000000000012", " 1", "1x", "é", max, above];
+        for ms in halves {
+            let number = ms.parse::<u64>().ok();
+            assert_eq!(StreamId::parse_or(ms.as_bytes(), 5).ok(), number.map(|ms| StreamId::new(ms, 5)), "{ms}");
+            for sequence in halves.into_iter().chain(["-1", "1-1"]) {
+                let expected = number.zip(sequence.parse::<u64>().ok()).map(|(ms, it)| StreamId::new(ms, it));
+                assert_eq!(StreamId::parse(format!("{ms}-{sequence}").as_bytes()).ok(), expected, "{ms}-{sequence}");
+            }
+        }
     }
 
     #[test]
