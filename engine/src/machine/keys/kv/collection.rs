@@ -386,12 +386,25 @@ impl OwnedCollection {
     /// Loads the tops of the trees, and the ends of those that are used as queues.
     #[inline(never)]
     pub(super) fn prefetch<'a>(collections: impl Iterator<Item = &'a Self> + Clone) {
-        let indexes = collections.clone().filter_map(|collection| collection.index.as_deref());
-        indexes.clone().for_each(touch_all);
-        collections.clone().for_each(|collection| collection.records.prefetch_root());
-        indexes.for_each(Tree::prefetch_root);
-        let queues = collections.filter(|collection| matches!(collection.kind, Kind::List | Kind::Stream));
-        Tree::prefetch_ends(queues.map(|queue| &queue.records));
+        let is_queue = |collection: &Self| matches!(collection.kind, Kind::List | Kind::Stream);
+        for collection in collections.clone() {
+            if let Some(index) = collection.index.as_deref() {
+                touch_all(index);
+            }
+            if is_queue(collection) {
+                collection.records.prefetch_root_ends();
+            } else {
+                collection.records.prefetch_root();
+            }
+        }
+        for collection in collections {
+            if let Some(index) = collection.index.as_deref() {
+                index.prefetch_root();
+            }
+            if is_queue(collection) {
+                collection.records.prefetch_ends();
+            }
+        }
     }
 
     /// Empties it, and returns what takes long to free.
