@@ -34,7 +34,10 @@ pub(crate) const OVERHEAD_BYTES: usize = 64;
 pub(crate) const ID_REPLY_BYTES: usize = 48;
 
 fn take<const N: usize>(bytes: &mut &[u8]) -> [u8; N] {
-    bytes.split_off(..N).and_then(|taken| taken.try_into().ok()).unwrap_or([0; N])
+    let whole = *bytes;
+    let Some((taken, rest)) = whole.split_first_chunk::<N>() else { return [0; N] };
+    *bytes = rest;
+    *taken
 }
 
 fn take_id(bytes: &mut &[u8]) -> StreamId {
@@ -70,6 +73,7 @@ pub(crate) struct Stream<'a> {
 }
 
 impl<'a> Stream<'a> {
+    #[inline]
     pub(crate) fn of(collection: Collection<'a>) -> Self {
         let records = collection.records();
         let mut rest = match records.leading().next() {

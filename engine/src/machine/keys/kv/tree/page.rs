@@ -46,6 +46,7 @@ impl<'a> Iterator for Records<'a> {
     fn next(&mut self) -> Option<Record<'a>> {
         let (name_len, value_len, rest) = match *self.0 {
             [name @ ..0x80, value @ ..0x80, ref rest @ ..] => (name.into(), value.into(), rest),
+            [] => return None,
             _ => split_lengths(self.0)?,
         };
         let (name, rest) = rest.split_at_checked(name_len)?;
@@ -56,6 +57,9 @@ impl<'a> Iterator for Records<'a> {
 }
 
 fn split_lengths(bytes: &[u8]) -> Option<(usize, usize, &[u8])> {
+    if let [name @ ..0x80, low @ 0x80..=0xFF, high @ ..0x80, ref rest @ ..] = *bytes {
+        return Some((name.into(), usize::from(low & 0x7F) | (usize::from(high) << 7), rest));
+    }
     let ((name, value), rest) = postcard::take_from_bytes::<(u32, u32)>(bytes).ok()?;
     Some((name as usize, value as usize, rest))
 }
