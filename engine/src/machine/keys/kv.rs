@@ -90,7 +90,7 @@ pub(crate) use slot::Crowding;
 pub(crate) use slot::SlotKeys;
 #[cfg(test)]
 pub(crate) use tree::PAGES_VISITED;
-pub(crate) use tree::{Record, Records, Sorted, push_record};
+pub(crate) use tree::{Record, Records, Side, Sorted, push_record, push_record_with};
 pub(crate) use walk::{Piece, WalkPosition};
 
 /// Bytes counted for each key beside the bytes of key and value: the item and its share of the table.

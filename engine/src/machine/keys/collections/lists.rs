@@ -9,7 +9,7 @@ use super::spec::{Spec, elements_bytes};
 use super::{Outcome, Source, Target};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
-use crate::machine::keys::kv::{Collection, Kind, OwnedCollection, Record, Sorted};
+use crate::machine::keys::kv::{Collection, Kind, OwnedCollection, Record, Side, Sorted};
 use position::Position;
 
 const KIND: Kind = Kind::List;
@@ -55,7 +55,8 @@ fn push(target: &mut Target<'_>, args: Args<'_>, end: End, answer: &mut AnswerSi
         let mut number = outermost.map_or(0, |(name, _)| position::first_number(name));
         for element in args {
             number = number.wrapping_add(end.pick(-1, 1));
-            list.put(position::encode_number(number, &mut [0; position::NUMBER_BYTES_MAX]), element);
+            let mut name = [0; position::NUMBER_BYTES_MAX];
+            list.push_element(end.pick(Side::First, Side::Last), (position::encode_number(number, &mut name), element));
         }
         answer.count(list.view().len());
         Ok(())

@@ -16,7 +16,7 @@ use itertools::Itertools;
 
 use super::garbage::Discarded;
 use super::relocation::Stripes;
-use super::tree::{Builder, Record, Records, Sorted, Totals, Tree};
+use super::tree::{Builder, Record, Records, Side, Sorted, Totals, Tree};
 use super::{Kv, OwnedValue, Verified, digest_of_key};
 use crate::base::ids::Slot;
 use crate::machine::command::push_item;
@@ -259,11 +259,29 @@ impl OwnedCollection {
         is_new
     }
 
-    /// As [`OwnedCollection::put`], for a new entry of a stream. No index has those.
-    pub(crate) fn push_entry(&mut self, name: &[u8], value: &[u8]) {
+    /// As [`OwnedCollection::put`], for a new element at one end of a list.
+    pub(crate) fn push_element(&mut self, side: Side, (name, value): Record<'_>) {
+        debug_assert_eq!(self.kind, Kind::List);
+        self.trackers.record((), name.len() + value.len(), || Key::new(name));
+        self.records.push(side, (name, value));
+    }
+
+    /// As [`OwnedCollection::put`], for new entries of a stream. No index has those.
+    pub(crate) fn push_entries(&mut self, entries: Records<'_>) {
+        debug_assert!(self.kind == Kind::Stream && !entries.clone().any(|(name, _)| pending::is_pending(name)));
+        if self.trackers.is_tracking(()) {
+            for (name, value) in entries.clone() {
+                self.trackers.record((), name.len() + value.len(), || Key::new(name));
+            }
+        }
+        self.records.extend(entries);
+    }
+
+    /// As [`OwnedCollection::put`], for the counters of a stream, which are its first record. No index has those.
+    pub(crate) fn put_counters(&mut self, (name, value): Record<'_>) {
         debug_assert!(self.kind == Kind::Stream && !pending::is_pending(name));
         self.trackers.record((), name.len() + value.len(), || Key::new(name));
-        self.records.push((name, value));
+        self.records.put_first((name, value));
     }
 
     /// Removes a record; returns whether it was there.

@@ -10,6 +10,7 @@
 //! I4. A child's `address` is that of its node's page or children. Only speed depends on it.
 
 mod builder;
+mod ends;
 mod page;
 
 use core::ops::Range;
@@ -20,11 +21,13 @@ use super::relocation::Stripes;
 use crate::machine::keys::key::Key;
 use crate::util::sync::hardware::{prefetch_bytes, touch, touch_all};
 pub(super) use builder::Builder;
-use page::{Edge, Page, PageRef, compare};
-pub(crate) use page::{Record, Records, Totals, push_record};
+use page::{Edge, Page, PageRef, compare, spare_bytes_of};
+pub(crate) use page::{Record, Records, Side, Totals, push_record, push_record_with};
 
 const PAGE_BYTES_MAX: usize = 1000;
 const CHILDREN_MAX: usize = 32;
+/// A page that starts at this rank or before counts as an end of its tree: two records precede the entries of a stream.
+const FRONT_RANK_MAX: usize = 2;
 
 #[cfg(test)]
 thread_local! {
@@ -86,7 +89,7 @@ impl Child {
 
 /// Returns the shortest bound that separates two consecutive pages.
 fn bound_between(lower: &Page, upper: &Page) -> Key {
-    let (below, _) = lower.view().records().last().unwrap_or_default();
+    let below = lower.last_name().unwrap_or_default();
     let (first, _) = upper.view().records().next().unwrap_or_default();
     let common = below.iter().zip(first).take_while(|(one, other)| one == other).count();
     Key::new(first.get(..=common).unwrap_or(first))
@@ -130,11 +133,6 @@ impl Tree {
         self.update(name, |_| Some(value))
     }
 
-    /// As [`Tree::put`], and quicker if the name is above all others.
-    pub(super) fn push(&mut self, record: Record<'_>) {
-        self.edit(At::Name(record.0), |page, _| page.push(record));
-    }
-
     /// Shows `decide` the value of a name, and sets the one that it returns. Returns whether that adds a record.
     pub(super) fn update<V: AsRef<[u8]>>(
         &mut self,
@@ -157,9 +155,11 @@ impl Tree {
     pub(super) fn retain(&mut self, ranks: Range<usize>, mut keep: impl FnMut(Record<'_>) -> bool) {
         let mut end = ranks.end.min(self.totals.len);
         while end > ranks.start {
-            self.edit(At::of_rank(end - 1, self.totals.len), |page, last| {
+            let (len, spare_bytes) = (self.totals.len, spare_bytes_of(self.totals));
+            self.edit(At::of_rank(end - 1, len), |page, last| {
+                let is_outermost = end == len || end <= last + 1 + FRONT_RANK_MAX;
                 let count = (end - ranks.start).min(last + 1);
-                page.retain(last + 1 - count..last + 1, &mut keep);
+                page.retain(last + 1 - count..last + 1, if is_outermost { spare_bytes } else { 0 }, &mut keep);
                 end -= count;
                 Edge::Neither
             });
@@ -179,16 +179,11 @@ impl Tree {
         let Self { root, totals } = self;
         let (growth, edge) = root.edit(at, |page, rank| {
             let (before, edge, after) = (page.view().totals(), change(page, rank), page.view().totals());
-            totals.len = totals.len - before.len + after.len;
-            totals.bytes = totals.bytes - before.bytes + after.bytes;
-            totals.digest = totals.digest.wrapping_sub(before.digest).wrapping_add(after.digest);
+            totals.replace(before, after);
             edge
         });
         if root.is_overfull() {
-            let node = core::mem::replace(root, Node::Branch(Vec::new()));
-            let mut children = vec![Child::new(Key::new(b""), totals.len, node)];
-            split(&mut children, 0, edge);
-            *root = Node::Branch(children);
+            split(root.deepen(totals.len), 0, edge);
         }
         while let Node::Branch(children) = root
             && children.len() < 2
@@ -292,6 +287,14 @@ impl Node {
             Self::Leaf(page) => page.view().as_bytes().as_ptr().addr(),
             Self::Branch(children) => children.as_ptr().addr(),
         }
+    }
+
+    /// Makes it a branch whose only child is what it was, with `len` records. Returns the children.
+    fn deepen(&mut self, len: usize) -> &mut Vec<Child> {
+        let node = core::mem::replace(self, Self::Branch(Vec::with_capacity(2)));
+        let Self::Branch(children) = self else { unreachable!("it has just become a branch") };
+        children.push(Child::new(Key::new(b""), len, node));
+        children
     }
 
     fn edit(&mut self, at: At<'_>, change: impl FnOnce(&mut Page, usize) -> Edge) -> (isize, Edge) {
@@ -636,14 +639,14 @@ mod tests {
 
     use super::*;
 
-    type Model = BTreeMap<Vec<u8>, Vec<u8>>;
+    pub(super) type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
     fn has_current_addresses(node: &Node) -> bool {
         let Node::Branch(children) = node else { return true };
         children.iter().all(|child| child.address == child.node.address() && has_current_addresses(&child.node))
     }
 
-    fn assert_equal(tree: &Tree, model: &Model, rng: &mut fastrand::Rng) {
+    pub(super) fn assert_equal(tree: &Tree, model: &Model, rng: &mut fastrand::Rng) {
         assert!(has_current_addresses(&tree.root));
         let (view, records) = (tree.view(), || model.iter().map(|(name, value)| (&name[..], &value[..])));
         assert!(view.iter().eq(records()));
@@ -714,18 +717,6 @@ mod tests {
             }
             assert_equal(&tree, &model, rng);
         }
-    }
-
-    #[test]
-    fn a_push_is_a_put_wherever_its_name_belongs() {
-        let (rng, mut tree, mut model) = (&mut fastrand::Rng::with_seed(1), Tree::new(None), Model::new());
-        for number in 0..2000_u16 {
-            let name = u16::to_be_bytes(if number.is_multiple_of(7) { rng.u16(..=number) } else { number });
-            let value = vec![rng.u8(..); rng.usize(..300)];
-            tree.push((&name, &value));
-            model.insert(name.into(), value);
-        }
-        assert_equal(&tree, &model, rng);
     }
 
     #[test]

@@ -19,7 +19,8 @@ use itertools::Either;
 use super::id::{ENTRY, StreamId};
 use crate::machine::answer::AnswerSink;
 use crate::machine::keys::kv::{
-    Collection, Kind, OwnedCollection, PENDING, Record, Records, Sorted, consumer_prefix, digest_of_record, push_record,
+    Collection, Kind, OwnedCollection, PENDING, Record, Records, Sorted, consumer_prefix, digest_of_record,
+    push_record, push_record_with,
 };
 
 const COUNTERS: &[u8] = &[0];
@@ -28,6 +29,8 @@ const GROUP: u8 = 1;
 const CONSUMER: u8 = 2;
 const COUNTERS_BYTES: usize = 40;
 const USUAL_FIELDS_BYTES_MAX: usize = 256;
+/// Entries are collected up to this size, which fills a few pages.
+const BATCH_BYTES: usize = 3000;
 /// The most that a record adds to the names and values in it, with what is counted for it.
 pub(crate) const OVERHEAD_BYTES: usize = 64;
 /// The most that an id takes in a reply.
@@ -185,11 +188,12 @@ pub(crate) fn entries_of(records: Sorted<'_>) -> Range<usize> {
     first.unwrap_or_else(|| records.rank(&[ENTRY]))..records.len()
 }
 
-/// Adds entries to a stream, and writes its counters once for all of them.
+/// Adds entries to a stream, and writes its counters once for all of them. The stream may lack some until [`Appender::finish`].
 pub(crate) struct Appender {
     pub(crate) counters: Counters,
-    /// The record of the counters, and behind it room to encode an entry.
+    /// The record of the counters, and from `entries_at` on the entries that the stream does not have yet.
     buffer: Vec<u8>,
+    entries_at: usize,
 }
 
 impl Appender {
@@ -197,7 +201,7 @@ impl Appender {
         let mut buffer = Vec::with_capacity(2 * USUAL_FIELDS_BYTES_MAX);
         buffer.extend_from_slice(&[0; COUNTERS_BYTES]);
         buffer.extend_from_slice(stream.usual_fields);
-        Self { counters: stream.counters, buffer }
+        Self { counters: stream.counters, entries_at: buffer.len(), buffer }
     }
 
     /// Adds an entry with an id above all others.
@@ -210,24 +214,41 @@ impl Appender {
         let buffer = &mut self.buffer;
         let fields_at = buffer.len();
         pairs.clone().for_each(|(field, _)| push_record(buffer, (field, b"")));
-        let (usual_fields, fields) = (&buffer[COUNTERS_BYTES..fields_at], &buffer[fields_at..]);
+        let (usual_fields, fields) = (&buffer[COUNTERS_BYTES..self.entries_at], &buffer[fields_at..]);
         let is_first = usual_fields.is_empty() && fields.len() <= USUAL_FIELDS_BYTES_MAX;
         let is_usual = is_first || usual_fields == fields;
-        let start = if is_first { buffer.len() } else { fields_at };
-        buffer.truncate(start);
-        buffer.push(u8::from(is_usual));
-        pairs.for_each(|(field, text)| push_record(buffer, (if is_usual { b"" } else { field }, text)));
-        stream.push_entry(&id.name(), &buffer[start..]);
-        buffer.truncate(start);
+        if is_first {
+            let len = fields.len();
+            buffer[self.entries_at..].rotate_right(len);
+            self.entries_at += len;
+        } else {
+            buffer.truncate(fields_at);
+        }
+        push_record_with(buffer, &id.name(), |value| {
+            value.push(u8::from(is_usual));
+            pairs.for_each(|(field, text)| push_record(value, (if is_usual { b"" } else { field }, text)));
+        });
+        if self.buffer.len() - self.entries_at >= BATCH_BYTES {
+            self.flush(stream);
+        }
         self.counters = Counters { last: id, added: self.counters.added.saturating_add(1), ..self.counters };
     }
 
     pub(crate) fn finish(mut self, stream: &mut OwnedCollection) {
+        self.flush(stream);
         let Counters { last, deleted, added } = self.counters;
         self.buffer[..16].copy_from_slice(&last.0.to_be_bytes());
         self.buffer[16..32].copy_from_slice(&deleted.0.to_be_bytes());
         self.buffer[32..COUNTERS_BYTES].copy_from_slice(&added.to_be_bytes());
-        stream.put(COUNTERS, &self.buffer);
+        stream.put_counters((COUNTERS, &self.buffer));
+    }
+
+    #[inline]
+    fn flush(&mut self, stream: &mut OwnedCollection) {
+        if self.buffer.len() > self.entries_at {
+            stream.push_entries(Records::new(&self.buffer[self.entries_at..]));
+            self.buffer.truncate(self.entries_at);
+        }
     }
 }
 
@@ -386,5 +407,29 @@ impl<'a> Group<'a> {
         };
         self.edit_consumer(stream, (&consumer, 0), |it| it.pending_count = it.pending_count.saturating_sub(1));
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_run_of_entries_is_stored_as_if_each_were_added_alone() {
+        let [mut single, mut batched] = [Kind::Stream; 2].map(OwnedCollection::new);
+        let (mut run, long) = (Appender::new(Stream::of(batched.view())), [7; 300]);
+        for number in 0..300_usize {
+            // The first fields are too long to become the usual ones.
+            let field = &long[..if number.is_multiple_of(7) { long.len() } else { 3 }];
+            let (id, pairs) = (StreamId::new(1, number as u64), core::iter::once((field, &long[..number])));
+            let mut alone = Appender::new(Stream::of(single.view()));
+            alone.push(&mut single, id, pairs.clone());
+            alone.finish(&mut single);
+            run.push(&mut batched, id, pairs);
+        }
+        run.finish(&mut batched);
+        assert!(batched.view().records().iter().eq(single.view().records().iter()));
+        assert_eq!(batched.view().records().totals(), single.view().records().totals());
+        assert_eq!(Stream::of(batched.view()).usual_fields, [3, 0, 7, 7, 7]);
     }
 }
