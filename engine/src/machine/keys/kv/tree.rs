@@ -415,13 +415,21 @@ impl Node {
 const FULL: usize = PAGE_BYTES_MAX * CHILDREN_MAX;
 
 /// Returns the index of the child that holds a position, and the position within it.
-#[inline]
+#[inline(always)]
 fn select<'a>(children: &[Child], at: At<'a>) -> (usize, At<'a>) {
-    // Lists and streams change at their ends.
+    // Lists and streams change at their ends. The counters of a stream can have the first page to themselves.
+    match (at, children) {
+        (At::Rank(rank), [first, ..]) if rank < first.len => (0, at),
+        (At::Rank(rank), [first, second, ..]) if rank - first.len < second.len => (1, At::Rank(rank - first.len)),
+        (At::Last(_), [.., last]) => (children.len() - 1, At::Last(last.len - 1)),
+        (At::Name(_) | At::Rank(_) | At::Last(_), _) => search(children, at),
+    }
+}
+
+/// As [`select`], for a name or a rank in the middle.
+fn search<'a>(children: &[Child], at: At<'a>) -> (usize, At<'a>) {
     let starts_by = |child: &Child, name: &[u8]| compare(child.bound.as_bytes(), name).is_le();
     match (at, children) {
-        (At::Rank(rank), [first, ..]) if rank < first.len => return (0, at),
-        (At::Last(_), [.., last]) => return (children.len() - 1, At::Last(last.len - 1)),
         (At::Name(name), [_, second, ..]) if !starts_by(second, name) => return (0, at),
         (At::Name(name), [_, .., last]) if starts_by(last, name) => return (children.len() - 1, at),
         (At::Name(_) | At::Rank(_) | At::Last(_), _) => {}
@@ -544,6 +552,19 @@ impl<'a> Sorted<'a> {
         }
     }
 
+    /// Iterates over the records of the second page, if that is beside the first in its branch.
+    #[inline]
+    pub(crate) fn following(self) -> Records<'a> {
+        let (mut node, mut second) = (self.root, None);
+        while let NodeRef::Branch(children) = node {
+            (node, second) = (children[0].node.view(), children.get(1));
+        }
+        match second.map(|child| child.node.view()) {
+            Some(NodeRef::Leaf(page)) => page.records(),
+            Some(NodeRef::Branch(_)) | None => Records::default(),
+        }
+    }
+
     pub(crate) fn get(self, name: &[u8]) -> Option<&'a [u8]> {
         self.descend(At::Name(name), |_| {}).0.get(name)
     }
@@ -652,6 +673,7 @@ mod tests {
         assert!(view.iter().eq(records()));
         assert_eq!((view.verify(0, |_| true), view.has_digest()), (Some(model.len()), true));
         assert_eq!(view.leading().next(), records().next());
+        assert!(view.leading().chain(view.following()).zip(records()).all(|(one, other)| one == other));
         assert_eq!(view.at(model.len().saturating_sub(1)), records().next_back());
         let (start, len) = (rng.usize(..=model.len()), rng.usize(..200));
         assert!(view.range_rev(start..start + len).eq(records().skip(start).take(len).rev()));

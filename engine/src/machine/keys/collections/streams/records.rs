@@ -184,8 +184,18 @@ pub(crate) fn identify(stream: &mut OwnedCollection, key: &[u8], origin: &[u8]) 
 /// Returns the ranks of all entries.
 pub(crate) fn entries_of(records: Sorted<'_>) -> Range<usize> {
     // Without consumer groups, only the counters and the identity come before them.
-    let first = records.leading().take(3).position(|(name, _)| matches!(name, [ENTRY..=u8::MAX, ..]));
-    first.unwrap_or_else(|| records.rank(&[ENTRY]))..records.len()
+    let mut rank = 0;
+    let mut is_entry = |(name, _): Record<'_>| {
+        let is_entry = matches!(name, [ENTRY..=u8::MAX, ..]);
+        rank += usize::from(!is_entry);
+        is_entry
+    };
+    let mut leading = records.leading();
+    // Trimming often leaves those alone in the first page.
+    let is_found = leading.by_ref().take(3).any(&mut is_entry)
+        || (leading.rest().is_empty() && records.following().take(1).any(&mut is_entry));
+    let first = if is_found { rank } else { records.rank(&[ENTRY]) };
+    first..records.len()
 }
 
 /// Adds entries to a stream, and writes its counters once for all of them. The stream may lack some until [`Appender::finish`].
