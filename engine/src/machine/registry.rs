@@ -2,7 +2,7 @@
 
 mod inspect;
 
-use core::any::Any;
+use core::any::{Any, TypeId};
 use core::hash::{Hash, Hasher};
 
 use super::answer::AnswerSink;
@@ -102,6 +102,19 @@ static INDEXES: ([u8; 256], [u8; 256]) = {
     (by_op, by_module)
 };
 
+/// For each of [`FAMILIES`], the position of its state in [`Modules`], if it has one.
+static POSITIONS: [Option<u8>; FAMILIES.len()] = {
+    let (mut positions, mut index, mut count) = ([None; FAMILIES.len()], 0, 0);
+    while index < FAMILIES.len() {
+        if matches!(FAMILIES[index].target, Target::Module(_)) {
+            positions[index] = Some(count);
+            count += 1;
+        }
+        index += 1;
+    }
+    positions
+};
+
 pub(super) struct Family {
     ops: &'static [Op],
     /// The id in its envelopes, which is part of the log format.
@@ -186,9 +199,9 @@ pub(super) fn family_of(command: &Command<'_>) -> &'static Family {
 }
 
 /// Returns the position in [`Modules`] of the state that executes a command.
+#[inline]
 fn state_of(command: &Command<'_>) -> Option<usize> {
-    let is_module = |family: &&Family| matches!(family.target, Target::Module(_));
-    is_module(&family_of(command)).then(|| FAMILIES[..index_of(command)].iter().filter(is_module).count())
+    POSITIONS[index_of(command)].map(usize::from)
 }
 
 /// The state of every module in one group.
@@ -217,7 +230,10 @@ impl Modules {
 
     /// Returns the state of one module.
     pub(super) fn get<S: Any>(&self) -> &S {
-        find_state(&self.states)
+        // The leader needs the instances several times for each call, so they are spared the search.
+        let is_known = TypeId::of::<S>() == TypeId::of::<custom::Instances>();
+        let position = POSITIONS[usize::from(INDEXES.1[usize::from(custom::MODULE)])].filter(|_| is_known);
+        find_state(&self.states[position.map_or(0, usize::from)..])
     }
 
     /// Gives the application's machines to the module that runs them.
@@ -234,8 +250,10 @@ impl Modules {
     pub(super) fn apply(&mut self, context: Context<'_>, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
         let index = state_of(command).expect("only called for the commands of modules");
         let (earlier, states) = self.states.split_at_mut(index);
+        let old = states[0].totals();
         states[0].apply(&mut Context { earlier, ..context }, command, answer);
-        self.totals = self.sum();
+        let new = states[0].totals();
+        self.totals = adjusted(self.totals, [old, new]).unwrap_or_else(|| self.sum());
     }
 
     pub(super) fn due(&self, time: LogTime, max: usize, append: &mut Append<'_>) {
@@ -269,6 +287,19 @@ impl Modules {
     fn sum(&self) -> Totals {
         self.states.iter().fold(Totals::default(), |sum, state| sum.plus(state.totals()))
     }
+}
+
+/// Returns `sum` after one of its terms has changed, or `None` if that depends on the other terms.
+#[inline]
+fn adjusted(sum: Totals, [old, new]: [Totals; 2]) -> Option<Totals> {
+    let only_numbers_differ =
+        new == Totals { digest: new.digest, used_bytes: new.used_bytes, running: new.running, ..old };
+    only_numbers_differ.then(|| Totals {
+        digest: sum.digest.wrapping_add(new.digest).wrapping_sub(old.digest),
+        used_bytes: sum.used_bytes + new.used_bytes - old.used_bytes,
+        running: sum.running + new.running - old.running,
+        ..sum
+    })
 }
 
 impl AnyTable for Modules {
@@ -330,6 +361,24 @@ mod tests {
     use super::*;
     use crate::machine::command::{Flags, HEAD_BYTES};
     use crate::machine::descriptor::{Access, Keys};
+
+    #[test]
+    fn a_call_goes_to_the_state_of_the_instances() {
+        let (modules, call) = (Modules::default(), custom::Call::new(b"key", "machine", b"").encode());
+        let state = modules.of(&call.command()).unwrap();
+        assert!(core::ptr::addr_eq(state, modules.get::<custom::Instances>()));
+        assert!(modules.of(&Command::new(Op::Set, b"key")).is_none());
+    }
+
+    #[test]
+    fn totals_are_adjusted_unless_a_due_time_or_a_flag_changes() {
+        let other = Totals { digest: u64::MAX, used_bytes: 5, next_due: Some(LogTime(9)), ..Totals::default() };
+        let old = Totals { digest: 7, used_bytes: 30, running: 2, next_due: Some(LogTime(3)), ..Totals::default() };
+        let (sum, new) = (other.plus(old), Totals { digest: 1, used_bytes: 10, running: 3, ..old });
+        assert_eq!(adjusted(sum, [old, new]), Some(other.plus(new)));
+        assert_eq!(adjusted(sum, [old, Totals { next_due: None, ..new }]), None);
+        assert_eq!(adjusted(sum, [old, Totals { has_events: true, ..new }]), None);
+    }
 
     #[test]
     fn descriptors_agree_with_the_predicates_of_operations() {
