@@ -413,7 +413,7 @@ impl Instance {
 
     /// Returns what the key clock must show for the next absolute timer to fire.
     pub(super) fn wall_due(&self) -> Option<u64> {
-        self.extension.wall.due().filter(|_| matches!(self.standing(), Standing::Running { .. }))
+        self.extension.wall.due().filter(|_| self.is_running())
     }
 
     /// Returns the entry that must precede a query at `time`, if a timer is due or a lease has ended.
@@ -436,7 +436,7 @@ impl Instance {
         let Head { timers, seal_at, sealed, .. } = &self.head;
         let wake_at = timers.next_deadline().map(|deadline| deadline.saturating_add(TIMER_SLACK_NS));
         let wake_at = self.lease_end_due().or(wake_at);
-        self.log_time([wake_at, *seal_at, sealed.map(|seal| seal.at)].into_iter().flatten().min())
+        self.log_time(earlier(wake_at, earlier(*seal_at, sealed.map(|seal| seal.at))))
     }
 
     pub(super) fn due_entry(&self, key: &[u8], time: LogTime) -> Encoded {
@@ -484,6 +484,10 @@ impl Instance {
     /// The end of a lease is due at any age.
     fn lease_end_due(&self) -> Option<u64> {
         self.watches().ended().first().map(|_| 0)
+    }
+
+    fn is_running(&self) -> bool {
+        matches!(self.body, Body::Live(_)) && !self.is_stopped()
     }
 
     fn is_stopped(&self) -> bool {
@@ -575,7 +579,7 @@ impl Instance {
 
     /// Converts an age to log time. Nothing is due unless the instance runs.
     fn log_time(&self, age: Option<u64>) -> Option<LogTime> {
-        let age = age.filter(|_| matches!(self.standing(), Standing::Running { .. }))?;
+        let age = age.filter(|_| self.is_running())?;
         Some(LogTime(self.head.origin_ns).after(age))
     }
 }

@@ -72,7 +72,7 @@ struct Index {
 }
 
 /// The default stands for no instance.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Summary {
     digest: u64,
     bytes: usize,
@@ -259,7 +259,11 @@ impl Instances {
         if instance.phase() != phase {
             (before.digest, after.digest) = (instance.digest(key, phase), instance.digest(key, instance.phase()));
         }
-        self.index.replace((slot, key), before, after);
+        if after == (Summary { bytes: after.bytes, ..before }) {
+            self.index.resize(slot, [before.bytes, after.bytes]);
+        } else {
+            self.index.replace((slot, key), before, after);
+        }
         Some(result)
     }
 
@@ -416,6 +420,8 @@ impl Summary {
         Self { digest: instance.digest(key, instance.phase()), ..Self::without_digest(key, instance) }
     }
 
+    /// Inlined, so that the two summaries around a change are compared without being copied.
+    #[inline(always)]
     fn without_digest(key: &[u8], instance: &Instance) -> Self {
         Self {
             digest: 0,
@@ -430,15 +436,24 @@ impl Summary {
 }
 
 impl Index {
-    fn replace(&mut self, (slot, key): (Slot, &[u8]), old: Summary, new: Summary) {
-        let name = || (slot, Key::new(key));
-        self.digest = self.digest.wrapping_add(new.digest).wrapping_sub(old.digest);
-        self.used_bytes = self.used_bytes + new.bytes - old.bytes;
+    /// Records the new size of an instance. Most calls change nothing else here.
+    #[inline]
+    fn resize(&mut self, slot: Slot, [old, new]: [usize; 2]) {
+        if old == new {
+            return;
+        }
+        self.used_bytes = self.used_bytes + new - old;
         let slot_bytes = self.slot_bytes.entry(slot).or_default();
-        *slot_bytes = *slot_bytes + new.bytes - old.bytes;
+        *slot_bytes = *slot_bytes + new - old;
         if *slot_bytes == 0 {
             self.slot_bytes.remove(&slot);
         }
+    }
+
+    fn replace(&mut self, (slot, key): (Slot, &[u8]), old: Summary, new: Summary) {
+        let name = || (slot, Key::new(key));
+        self.digest = self.digest.wrapping_add(new.digest).wrapping_sub(old.digest);
+        self.resize(slot, [old.bytes, new.bytes]);
         if old.due != new.due {
             old.due.map(|due| self.due.remove(&(due, name())));
             new.due.map(|due| self.due.insert((due, name())));
