@@ -38,7 +38,7 @@ use crate::machine::module::Notice;
 pub(crate) const OVERHEAD_BYTES: usize = 768;
 const TIMERS_PER_ENTRY: usize = 1024;
 /// A due timer waits this long for an input to fire it, which saves a log entry of its own.
-const TIMER_SLACK_NS: u64 = 1_000_000;
+pub(super) const TIMER_SLACK_NS: u64 = 1_000_000;
 /// An audit follows a change by a second, and another for each megabyte: its snapshot pauses the CPU.
 const AUDIT_AFTER_NS: u64 = 1_000_000_000;
 const AUDIT_NS_PER_BYTE: u64 = 1_000;

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) use self::output::Callee;
 use super::command::{self, Maintenance, Request, Versioned};
 use super::emitter::Emit;
-use super::instance::{Entry, Instance, OVERHEAD_BYTES, Rejection, Standing, TimerBacklog};
+use super::instance::{Entry, Instance, OVERHEAD_BYTES, Rejection, Standing, TIMER_SLACK_NS, TimerBacklog};
 use super::lease_watches::Watchers;
 use super::outside::Outside;
 use super::poll::Rule;
@@ -143,6 +143,11 @@ impl Instances {
     }
 
     pub(crate) fn timer_backlog<'a>(&self, slot: Slot, key: &'a [u8], time: LogTime) -> Option<TimerBacklog<'a>> {
+        // The index has each instance no later than the slack after its first timer.
+        let may_be_due = self.index.due.first().is_some_and(|(due, _)| *due <= time.after(TIMER_SLACK_NS));
+        if !may_be_due && !self.has_wall_timers() {
+            return None;
+        }
         self.get(slot, key)?.timer_backlog(key, time, self.clock)
     }
 
