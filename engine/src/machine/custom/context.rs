@@ -133,7 +133,7 @@ impl<'a> Context<'a> {
     /// An undeclared stream, no fields or more than [`EVENT_BYTES_MAX`](super::EVENT_BYTES_MAX) freeze the instance, as a panic
     /// does. So do 32 MiB of events that are not in their streams yet. The running method then appends nothing.
     pub fn append(&mut self, stream: usize, fields: &[(&[u8], &[u8])]) {
-        self.output.append(self.key, stream, fields);
+        self.output.append(stream, fields);
     }
 
     /// Publishes a pub/sub message. A connected subscriber gets it once, also across a failover, or is disconnected.

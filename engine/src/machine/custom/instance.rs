@@ -18,7 +18,7 @@ use super::command::{self, Versioned};
 use super::context::Context;
 use super::emitter::Emit;
 use super::lease_watches::LeaseWatches;
-use super::outbox::{Outbox, Output, OutputStream};
+use super::outbox::{Declared, Outbox, Output, OutputStream};
 use super::outside::Outside;
 use super::poll::Rule;
 use super::timers::Timers;
@@ -52,8 +52,8 @@ pub(in crate::machine) struct Instance {
     bytes: usize,
     /// The version that an entry needed and this process lacks.
     missing_version: Option<u32>,
-    /// The version that ran last, and the streams that it declares.
-    streams: Option<(u32, Arc<[OutputStream]>)>,
+    /// Those of the version that ran last.
+    streams: Option<Declared>,
 }
 
 /// The order of its fields is part of the snapshot format. Only the first three are independent of the machine (I1).
@@ -395,7 +395,7 @@ impl Instance {
     }
 
     pub(super) fn cached_streams(&self, machine: &str, version: u32) -> Option<Arc<[OutputStream]>> {
-        let (cached, streams) = self.streams.as_ref()?;
+        let Declared { version: cached, streams, .. } = self.streams.as_ref()?;
         (*cached == version && self.head.machine == machine).then(|| Arc::clone(streams))
     }
 
@@ -525,9 +525,9 @@ impl Instance {
                 *own_version = version;
                 let (outside, wall, leases) = (entry.outside, &mut self.extension.wall, &mut self.extension.leases);
                 let (key, notices, entry) = (entry.key, &mut *entry.notices, entry.at.id);
-                self.streams.take_if(|(cached, _)| *cached != version);
-                let (_, streams) =
-                    self.streams.get_or_insert_with(|| (version, object.definition.output_streams(version, key)));
+                self.streams.take_if(|declared| declared.version != version);
+                let declare = || Declared::new(key, version, object.definition.output_streams(version, key));
+                let declared = self.streams.get_or_insert_with(declare);
                 let context = Context {
                     entry,
                     key,
@@ -540,7 +540,7 @@ impl Instance {
                     outside,
                     wall,
                     leases,
-                    output: Output::new(&mut self.extension.outbox, &streams[..]),
+                    output: Output::new(&mut self.extension.outbox, declared),
                     published_bytes: 0,
                     draws: 0,
                 };

@@ -6,6 +6,8 @@
 //! # Bounds
 //! The leader refuses inputs long before [`PENDING_BYTES_MAX`]. Timers cannot be refused, so reaching that is a fault.
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::{EVENT_BYTES_MAX, MODULE};
@@ -36,6 +38,24 @@ impl OutputStream {
     #[must_use]
     pub fn new(key: impl Into<Vec<u8>>, length_max: u64) -> Self {
         Self { key: key.into(), length_max: length_max.clamp(1, u32::MAX.into()) }
+    }
+}
+
+/// The streams that one version of a machine declares for an instance.
+#[derive(Debug)]
+pub(super) struct Declared {
+    pub(super) version: u32,
+    pub(super) streams: Arc<[OutputStream]>,
+    /// Which of them are in the slot of the instance, so that no event has to hash their keys.
+    is_in_slot: [bool; STREAMS_MAX],
+}
+
+impl Declared {
+    /// `key` is that of the instance. There are at most [`STREAMS_MAX`] streams.
+    pub(super) fn new(key: &[u8], version: u32, streams: Arc<[OutputStream]>) -> Self {
+        let slot = slot_of(key);
+        let is_in_slot = core::array::from_fn(|index| streams.get(index).is_some_and(|it| slot_of(&it.key) == slot));
+        Self { version, streams, is_in_slot }
     }
 }
 
@@ -217,7 +237,7 @@ impl Serialize for ByteQueue {
 #[derive(Debug)]
 pub(super) struct Output<'a> {
     outbox: &'a mut Outbox,
-    streams: &'a [OutputStream],
+    declared: &'a Declared,
     /// The bytes of the outbox before the running callback.
     settled_bytes: usize,
     misuse: Option<Misuse>,
@@ -236,15 +256,15 @@ enum Misuse {
 }
 
 impl<'a> Output<'a> {
-    pub(super) fn new(outbox: &'a mut Outbox, streams: &'a [OutputStream]) -> Self {
-        Self { settled_bytes: outbox.used_bytes(), outbox, streams, misuse: None }
+    pub(super) fn new(outbox: &'a mut Outbox, declared: &'a Declared) -> Self {
+        Self { settled_bytes: outbox.used_bytes(), outbox, declared, misuse: None }
     }
 
-    pub(super) fn append(&mut self, key: &[u8], index: usize, fields: &[(&[u8], &[u8])]) {
+    pub(super) fn append(&mut self, index: usize, fields: &[(&[u8], &[u8])]) {
         let bytes: usize = fields.iter().map(|(name, value)| 2 * size_of::<u32>() + name.len() + value.len()).sum();
-        let misuse = match self.streams.get(index) {
+        let misuse = match self.declared.streams.get(index) {
             None => Misuse::Undeclared(index),
-            Some(stream) if slot_of(&stream.key) != slot_of(key) => Misuse::OtherSlot(index),
+            Some(_) if !self.declared.is_in_slot[index] => Misuse::OtherSlot(index),
             Some(_) if !(1..=EVENT_BYTES_MAX).contains(&bytes) => Misuse::Size(bytes),
             Some(_) if self.outbox.used_bytes() > PENDING_BYTES_MAX => Misuse::Backlog,
             Some(stream) => return self.outbox.push(stream, fields),
@@ -260,5 +280,23 @@ impl<'a> Output<'a> {
         }
         self.settled_bytes = self.outbox.used_bytes();
         result
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_declared_stream_in_the_slot_of_the_instance_takes_events() {
+        let streams = [OutputStream::new("{b}fills", 1), OutputStream::new("{a}fills", 1)];
+        let (declared, mut outbox) = (Declared::new(b"a", 1, streams.into()), Outbox::default());
+        let mut output = Output::new(&mut outbox, &declared);
+        let are_taken = [0, 1, 2, STREAMS_MAX].map(|index| {
+            output.append(index, &[(b"name", b"value")]);
+            output.settle(Ok(())).is_ok()
+        });
+        assert_eq!(are_taken, [false, true, false, false]);
+        assert_eq!(outbox.events().count(), 1);
     }
 }
