@@ -235,9 +235,25 @@ pub(super) fn printable(text: &str) -> String {
 }
 
 pub(super) const fn is_valid_name(name: &[u8]) -> bool {
-    let mut rest = name;
-    while let [b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' | b'.', tail @ ..] = rest {
-        rest = tail;
-    }
-    rest.is_empty() && !name.is_empty() && name.len() <= NAME_BYTES_MAX
+    matches!(split_name(name), Some((_, [])))
 }
+
+/// Splits `bytes` before the first byte that no name has. Returns `None` if the name would be empty or too long.
+#[inline]
+pub(super) const fn split_name(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let mut len = 0;
+    while len < bytes.len() && IS_IN_NAME[bytes[len] as usize] {
+        len += 1;
+    }
+    if len == 0 || len > NAME_BYTES_MAX { None } else { Some(bytes.split_at(len)) }
+}
+
+/// A table, because every replica checks the name in a call several times.
+const IS_IN_NAME: &[bool; 256] = &{
+    let (mut table, mut byte) = ([false; 256], 0_u8);
+    while byte.is_ascii() {
+        table[byte as usize] = byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
+        byte += 1;
+    }
+    table
+};

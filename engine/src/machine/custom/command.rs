@@ -225,8 +225,8 @@ impl<'a> Request<'a> {
         let versioned = |is_call: bool| {
             let mark = if is_call { command.time & MARKS } else { 0 };
             let version = u32::try_from(command.time & !mark).ok()?;
-            let (machine, user, input) = user::split(arguments)
-                .filter(|(machine, user, _)| is_valid_name(machine) && (is_call || user.is_none()))?;
+            let (machine, user, input) =
+                user::split_valid(arguments).filter(|(_, user, _)| is_call || user.is_none())?;
             Some(Versioned { machine, user, version, fires_all: mark != 0, input: Some(input).filter(|_| is_call) })
         };
         Some(match (subcommand, arguments) {
