@@ -101,7 +101,9 @@ impl<'a> Call<'a> {
             ApplicationId::encode_into(key, id, contents, Lifetime::For(retention), buffer);
         }
         let id_len = buffer.len();
-        buffer.extend([0; HEAD_BYTES].iter().chain(key));
+        buffer.reserve(HEAD_BYTES + key.len() + 2 * size_of::<u32>() + machine.len() + input.len());
+        buffer.extend_from_slice(&[0; HEAD_BYTES]);
+        buffer.extend_from_slice(key);
         push_item_with(buffer, |arguments| self.push_arguments(arguments));
         let op = if subcommand == QUERY { Op::MachineInfo } else { Op::Machine };
         let (number, value) =
