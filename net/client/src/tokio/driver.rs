@@ -10,6 +10,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use quorate_engine::machine::command::{Command, Op};
+use quorate_engine::time::Instant;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
@@ -40,15 +41,19 @@ pub(super) struct Driver {
     timeout: Duration,
 }
 
+/// Small, because the queue moves it.
 #[derive(Debug)]
 enum Job {
-    Attempt {
-        command: Vec<u8>,
-        /// Its own command is a placeholder.
-        options: Submission<'static>,
-        caller: Caller,
-    },
+    Attempt(Box<Attempt>),
     Write(Box<Write>, oneshot::Sender<Ended>),
+}
+
+#[derive(Debug)]
+struct Attempt {
+    command: Vec<u8>,
+    /// Its own command is a placeholder.
+    options: Submission<'static>,
+    caller: Caller,
 }
 
 /// The task keeps it until the command completes, so a dropped future frees its place then, and not before.
@@ -106,7 +111,7 @@ impl Driver {
         let Submission { level, read_after, group, .. } = submission;
         let timeout = Some(deadline.since(now()));
         let options = Submission { command: Command::new(Op::Get, b""), level, timeout, read_after, group };
-        let job = Job::Attempt { command, options, caller: Caller { reply, _place: place } };
+        let job = Job::Attempt(Box::new(Attempt { command, options, caller: Caller { reply, _place: place } }));
         let _queued = self.jobs.send(job).ok_or_else(|| refused(STOPPED))?;
         replied.await.unwrap_or(Err(RequestError::Unknown(UnknownCause::ConnectionLost)))
     }
@@ -128,15 +133,18 @@ impl Task {
     /// Runs until all clones are dropped and their commands have completed.
     async fn run(mut self, mut queue: jobs::Receiver<Job>) {
         loop {
-            for job in (0..JOBS_PER_TURN).map_while(|_| queue.try_recv()) {
-                self.submit(job);
+            // One reading of the clock serves all jobs of a turn, and another all its replies.
+            let (mut taken_at, mut replied_at) = (None, None);
+            for job in queue.take(JOBS_PER_TURN) {
+                self.submit(*taken_at.get_or_insert_with(now), job);
             }
             self.client.poll(|completion| {
                 if let Some(caller) = self.callers.remove(&completion.ticket) {
                     // Its future may have been dropped.
                     let _ = caller.reply.send(response_of(completion.outcome));
                 } else {
-                    self.writes.complete(now(), completion.ticket, response_of(completion.outcome));
+                    let at = *replied_at.get_or_insert_with(now);
+                    self.writes.complete(at, completion.ticket, response_of(completion.outcome));
                 }
             });
             self.writes.advance(now(), &mut |attempt| self.client.submit_with(attempt));
@@ -144,14 +152,15 @@ impl Task {
                 return;
             }
             if let Some(job) = self.sleep(&mut queue).await {
-                self.submit(job);
+                self.submit(now(), job);
             }
         }
     }
 
-    fn submit(&mut self, job: Job) {
+    fn submit(&mut self, now: Instant, job: Job) {
         match job {
-            Job::Attempt { command, options, caller } => {
+            Job::Attempt(attempt) => {
+                let Attempt { command, options, caller } = *attempt;
                 let command = Command::decode(&command).expect("encoded by `attempt`");
                 match self.client.submit_with(&Submission { command, ..options }) {
                     Ok(ticket) => drop(self.callers.insert(ticket, caller)),
@@ -159,7 +168,6 @@ impl Task {
                 }
             }
             Job::Write(write, reply) => {
-                let now = now();
                 self.writes.push(now, write, reply);
                 self.writes.advance(now, &mut |attempt| self.client.submit_with(attempt));
             }

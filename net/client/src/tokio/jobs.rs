@@ -92,7 +92,15 @@ pub(super) struct Receiver<T> {
 }
 
 impl<T> Receiver<T> {
-    pub(super) fn try_recv(&self) -> Option<T> {
+    /// Takes at most `len_max` jobs from the front. It locks once, because callers on other threads contend for the lock.
+    pub(super) fn take(&self, len_max: usize) -> impl Iterator<Item = T> + use<T> {
+        let mut queue = lock(&self.queue);
+        let end = if queue.jobs.len() > len_max { queue.jobs.keys().nth(len_max).copied() } else { None };
+        let rest = end.map(|end| queue.jobs.split_off(&end)).unwrap_or_default();
+        std::mem::replace(&mut queue.jobs, rest).into_values()
+    }
+
+    fn try_recv(&self) -> Option<T> {
         lock(&self.queue).jobs.pop_first().map(|(_, job)| job)
     }
 
@@ -145,6 +153,15 @@ mod tests {
         (0..100).for_each(|job| drop(sender.send(job)));
         let _waiting = sender.send(100);
         assert_eq!(std::iter::from_fn(|| receiver.try_recv()).collect::<Vec<_>>(), [0, 1, 100]);
+    }
+
+    #[test]
+    fn jobs_are_taken_in_order_up_to_the_limit() {
+        let (sender, receiver) = channel(8);
+        (0..5).for_each(|job| drop(sender.send(job)));
+        assert_eq!(receiver.take(3).collect::<Vec<_>>(), [0, 1, 2]);
+        assert_eq!(receiver.take(3).collect::<Vec<_>>(), [3, 4]);
+        assert_eq!(receiver.take(3).count(), 0);
     }
 
     #[test]
