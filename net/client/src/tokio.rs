@@ -38,6 +38,7 @@ mod jobs;
 mod lease;
 mod retry;
 mod sequencer;
+mod tickets;
 mod write;
 
 use std::time::Duration;

@@ -1,6 +1,5 @@
 //! The task that owns the polling client, and sleeps on its sockets in Tokio's reactor.
 
-use std::collections::HashMap;
 use std::future::poll_fn;
 use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
@@ -17,13 +16,14 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use super::ids::RequestIds;
 use super::jobs;
 use super::sequencer::{self, Sequencer};
+use super::tickets::TicketMap;
 use super::write::{Ended, Write};
 use crate::blocking::{RequestError, Response, refused, response_of};
 use crate::connection::Connection;
 use crate::polling::{self, Sleep};
 use crate::retry::secret;
 use crate::wire::RefusalCode;
-use crate::{RefusedBy, Submission, Ticket, UnknownCause, now};
+use crate::{RefusedBy, Submission, UnknownCause, now};
 
 const IDLE_SLEEP: Duration = Duration::from_secs(1);
 /// The sleep of a task that cannot register a socket, for lack of descriptors.
@@ -81,7 +81,7 @@ impl Driver {
         let (window, timeout) = (client.window() / 2, client.request_timeout());
         let slots = client.slot_map().expect("the handshake has brought it");
         let writes = Sequencer::new(RequestIds::new(slots, timeout, [secret(), secret()]), window);
-        tokio::spawn(Task { client, writes, callers: HashMap::new(), sockets: Vec::new() }.run(queue));
+        tokio::spawn(Task { client, writes, callers: TicketMap::default(), sockets: Vec::new() }.run(queue));
         Self { jobs, window: Arc::new(Semaphore::new(window)), timeout }
     }
 
@@ -124,7 +124,7 @@ impl Driver {
 struct Task {
     client: polling::Client,
     writes: Sequencer<oneshot::Sender<Ended>>,
-    callers: HashMap<Ticket, Caller>,
+    callers: TicketMap<Caller>,
     /// Duplicates of the client's sockets, by the id of their connection.
     sockets: Vec<(u64, AsyncFd<OwnedFd>)>,
 }

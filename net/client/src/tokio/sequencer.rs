@@ -16,12 +16,13 @@
 //! At most `window` attempts are in flight. A write stays no longer than its timeout. Writes whose callers have left are
 //! discarded whenever the number of writes has doubled.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_engine::ids::Slot;
 use quorate_engine::time::Instant;
 
 use super::ids::RequestIds;
+use super::tickets::TicketMap;
 use super::write::{Ended, Step, Submit, Write};
 use crate::blocking::{RequestError, refused};
 use crate::{RefusedBy, Ticket};
@@ -48,7 +49,7 @@ pub(super) struct Sequencer<C> {
     ready: BTreeSet<(u64, QueueId)>,
     /// The deadlines of writes, and under the number 0 the ends of pauses.
     timers: BTreeSet<(Instant, QueueId, u64)>,
-    attempts: HashMap<Ticket, Attempt>,
+    attempts: TicketMap<Attempt>,
 }
 
 /// A slot, and 0. A blocking write may wait for a later one, so it has its own queue, under its number.
