@@ -186,8 +186,9 @@ impl<C: Caller> Sequencer<C> {
     fn try_send(&mut self, now: Instant, id: QueueId, submit: Submit<'_>) -> Option<()> {
         let queue = self.queues.get_mut(&id)?;
         let number = queue.next(now)?;
-        let after = queue.entries.range(..number).next_back().map_or(0, |(number, _)| *number);
-        let entry = queue.entries.get_mut(&number)?;
+        let mut earlier = queue.entries.range_mut(..=number);
+        let (_, entry) = earlier.next_back()?;
+        let after = earlier.next_back().map_or(0, |(number, _)| *number);
         let has_position = entry.write.has_position(now, &self.ids);
         let clock_read_at = entry.write.lacks_clock(now, &self.ids).then_some(now);
         let sent = if entry.is_abandoned() {
@@ -262,7 +263,13 @@ impl<C> Queue<C> {
             self.cursor = 0;
         }
         let is_open = self.resume_at.is_none() && !self.is_reading_clock && self.sent_count < self.sent_count_max;
-        self.entries.range(self.cursor + 1..).next().filter(|_| is_open).map(|(number, _)| *number)
+        // While the window has room, at most the last write is unsent, and the ends of the map need no search.
+        let mut unsent = self.entries.keys().rev().take_while(|number| is_open && **number > self.cursor);
+        let last = *unsent.next()?;
+        if unsent.next().is_none() {
+            return Some(last);
+        }
+        self.entries.range(self.cursor + 1..).next().map(|(number, _)| *number)
     }
 
     /// Stops sending, at least `until` this time. Returns when the pause ends.
