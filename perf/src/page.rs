@@ -51,6 +51,8 @@ struct Results {
     daemon: Option<Daemon>,
     seconds: f64,
     warm_up: f64,
+    orders: Vec<Compared>,
+    stream: Compared,
     curve: Curve,
     /// The page omits its section if this is missing.
     disturb: Option<disturb::results::Results>,
@@ -85,6 +87,7 @@ impl Results {
             commit = self.daemon.as_ref().map_or(&machine.commit, |daemon| &daemon.commit),
             build = self.daemon.as_ref().map_or(&machine.build, |daemon| &daemon.build),
             rounds = self.about.rounds,
+            recommended = Compared::table(self.orders.iter().chain([&self.stream]))?,
             arrivals = arrivals,
             recorded = recorded,
             credit = self.about.replay_credit,

@@ -71,34 +71,41 @@ impl Record {
         let is_writable = folder.is_some_and(|folder| tempfile::tempfile_in(folder).is_ok()) && !self.results.is_dir();
         ensure!(is_writable, "cannot write {}; name a file in a writable directory", self.results.display());
 
-        let run = |words: &str, more: &[&OsString]| {
-            let (rounds, seconds) = (self.about.rounds, self.seconds.as_secs_f64());
-            let words = format!("{words} --rounds {rounds} --seconds {seconds} --seed {seed} {}", steal_limit.flags());
-            let mut command = Command::new(harness);
-            command.args(words.split(' ')).args(more).arg("--quorate").arg(&daemon);
-            eprintln!("running {words}");
-            objects(&mut command).with_context(|| format!("{words} has failed"))
-        };
-        let warm_up = &OsString::from(format!("--warm-up={}", self.warm_up.time.as_secs_f64()));
-        let [valkey, baseline, replay] =
-            &[("--valkey=", &valkey), ("--baseline=", &baseline), ("--replay=", &self.replay)]
-                .map(|(flag, path)| OsString::from_iter([OsStr::new(flag), path.as_os_str()]));
-        let About { machine, baseline_name, .. } = &self.about;
-        let [machine, baseline_name] =
-            &[format!("--machine={machine}"), format!("--baseline-name={baseline_name}")].map(OsString::from);
-        let benchmarks: [(&str, &str, &[&OsString]); 7] = [
-            ("curve", "curve --rates 10000,50000,200000", &[warm_up, valkey, baseline, replay]),
-            ("disturb", "disturb", &[valkey, baseline, machine, baseline_name]),
-            ("latency", "latency", &[valkey]),
-            ("local", "local", &[]),
-            ("feed", "feed", &[valkey]),
-            ("fifteen", "workloads --only everyday,spread-set,spread-get,memory", &[warm_up, valkey, baseline]),
-            ("others", "workloads --only leader,cpus,collections", &[warm_up, valkey]),
-        ];
         let mut results = json!({
             "about": self.about, "seconds": self.seconds.as_secs_f64(), "warm_up": self.warm_up.time.as_secs_f64(),
             "daemon": version(&daemon), "baseline": version(&baseline),
         });
+        let run = |words: &str, more: &[&OsString]| {
+            let (rounds, seconds) = (self.about.rounds, self.seconds.as_secs_f64());
+            let words = format!("{words} --rounds {rounds} --seconds {seconds} --seed {seed} {}", steal_limit.flags());
+            let mut command = Command::new(harness);
+            command.args(words.split(' ')).args(more);
+            eprintln!("running {words}");
+            objects(&mut command).with_context(|| format!("{words} has failed"))
+        };
+        let warm_up = &OsString::from(format!("--warm-up={}", self.warm_up.time.as_secs_f64()));
+        let [quorate, valkey, baseline, replay] =
+            &[("--quorate=", &daemon), ("--valkey=", &valkey), ("--baseline=", &baseline), ("--replay=", &self.replay)]
+                .map(|(flag, path)| OsString::from_iter([OsStr::new(flag), path.as_os_str()]));
+        let About { machine, baseline_name, .. } = &self.about;
+        let [machine, baseline_name] =
+            &[format!("--machine={machine}"), format!("--baseline-name={baseline_name}")].map(OsString::from);
+        let benchmarks: [(&str, &str, &[&OsString]); 9] = [
+            // Its nodes are the harness, which has the order book.
+            ("orders", "local --orders", &[]),
+            ("stream", "feed --latency", &[quorate, valkey]),
+            ("curve", "curve --rates 10000,50000,200000", &[quorate, warm_up, valkey, baseline, replay]),
+            ("disturb", "disturb", &[quorate, valkey, baseline, machine, baseline_name]),
+            ("latency", "latency", &[quorate, valkey]),
+            ("local", "local", &[quorate]),
+            ("feed", "feed", &[quorate, valkey]),
+            (
+                "fifteen",
+                "workloads --only everyday,spread-set,spread-get,memory",
+                &[quorate, warm_up, valkey, baseline],
+            ),
+            ("others", "workloads --only leader,cpus,collections", &[quorate, warm_up, valkey]),
+        ];
         // A failure or an interruption loses neither the other benchmarks nor the previous file.
         let (partial, mut failed) = (self.results.with_extension("partial"), Vec::new());
         for (name, words, more) in benchmarks {

@@ -90,9 +90,10 @@ fn record_has_valid_command_lines_and_continues_after_a_failure() -> Result<()> 
          --seconds 0.01 --quorate /bin/false --baseline /bin/false --valkey /bin/false",
     );
     let output = command.current_dir(folder.path()).output()?;
-    // A usage error would exit with 2.
-    let failed_count = String::from_utf8_lossy(&output.stderr).matches("has failed: exit status: 1\n").count();
-    assert_eq!((output.status.code(), failed_count), (Some(1), 7), "{output:?}");
+    // A usage error would exit with 2. Only the orders need neither program.
+    let count = |text| String::from_utf8_lossy(&output.stderr).matches(text).count();
+    assert_eq!((output.status.code(), count("running "), count("exit status: 2")), (Some(1), 9, 0), "{output:?}");
+    assert!(count("has failed: exit status: 1\n") >= 8, "{output:?}");
     assert_eq!(["results.json", "results.partial"].map(|name| folder.path().join(name).exists()), [false, true]);
     Ok(())
 }

@@ -87,7 +87,7 @@ fn orders_are_timed_until_their_fills_and_pipelined() {
     let lines = json_lines(&run(command.arg(HARNESS)));
     let measured = lines.iter().filter(|line| is_positive(&line["ratio"]["median"]));
     let baselines: Vec<_> = measured.map(|line| &line["baseline"]).collect();
-    assert_eq!(baselines, ["SET", "the order's reply", "SET", "baseline"]);
+    assert_eq!(baselines, ["without an id", "SET", "SET", "SET", "baseline"]);
 }
 
 /// A recovery can wait for the suspicion timeout.

@@ -30,6 +30,7 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 pub(super) struct Trader<'a> {
     nodes: &'a Nodes,
     client: Client,
+    without_ids: Client,
     key: &'a str,
     stream: String,
     /// A string in the book's slot.
@@ -39,19 +40,19 @@ pub(super) struct Trader<'a> {
 impl<'a> Trader<'a> {
     pub(super) async fn connect(nodes: &'a Nodes, key: &'a str) -> Result<Self> {
         let client = Client::connect(nodes.native(1)).await?;
-        Ok(Self { nodes, client, key, stream: format!("{key}:fills"), string_key: format!("{key}:string") })
+        let (stream, string_key) = (format!("{key}:fills"), format!("{key}:string"));
+        Ok(Self { nodes, without_ids: client.without_request_ids(), client, key, stream, string_key })
     }
 
-    /// Compares the time from an order to its fill at another client with a `SET`, and with the order's own reply.
+    /// Times a `SET` without and with an id, an order until its reply, and that order until another client has its fill.
     pub(super) async fn compare_latencies(&self, plan: Plan) -> Result<Vec<Row>> {
-        const FIGURE: &str = "order to fill, p50 us";
         let consumer = Client::connect(self.nodes.native(1)).await?;
         let mut fills = consumer.follow(StreamCursor::new(self.stream.as_bytes(), StreamId::ZERO));
         // The accounts take turns, which keeps them within their position limits.
         let mut accounts = [[1, 2], [2, 1]].into_iter().cycle();
-        let mut medians = [0.0; 3];
+        let mut medians = [0.0; 4];
         for plan in [warm_up(&plan), plan] {
-            let mut latencies = [Latencies::new(), Latencies::new(), Latencies::new()];
+            let mut latencies = [(); 4].map(|()| Latencies::new());
             for (_, accounts) in request_numbers(plan).zip(&mut accounts) {
                 let times = tokio::time::timeout(TIMEOUT, self.trade(&mut fills, accounts)).await;
                 for (latencies, time) in latencies.iter_mut().zip(times.context("a fill has not arrived")??) {
@@ -60,12 +61,16 @@ impl<'a> Trader<'a> {
             }
             medians = latencies.map(|latencies| latencies.quantile_us(0.5));
         }
-        let [set, reply, fill] = medians;
-        Ok(vec![(FIGURE, fill, "SET", set), (FIGURE, fill, "the order's reply", reply)])
+        let [without_id, set, reply, fill] = medians;
+        Ok(vec![
+            ("SET with an id, p50 us", set, "without an id", without_id),
+            ("order, p50 us", reply, "SET", set),
+            ("order to fill, p50 us", fill, "SET", set),
+        ])
     }
 
-    /// Returns the times of a `SET`, of an order until its reply, and of that order until its fill.
-    async fn trade(&self, fills: &mut Follower, [seller, buyer]: [u32; 2]) -> Result<[Duration; 3]> {
+    /// Returns one sample of each time.
+    async fn trade(&self, fills: &mut Follower, [seller, buyer]: [u32; 2]) -> Result<[Duration; 4]> {
         let (offer, order) = (format!("SELL {seller} 100 1"), format!("BUY {buyer} 100 1"));
         let consume = async {
             let fill = fills.recv().await?;
@@ -75,14 +80,16 @@ impl<'a> Trader<'a> {
             // Meanwhile the consumer's read reaches the leader.
             self.place(&offer).await?;
             let began = Instant::now();
+            self.without_ids.set(self.string_key.as_bytes(), VALUE).await?;
+            let written = Instant::now();
             self.set().await?;
             let sent = Instant::now();
             let id = self.place(&order).await?;
-            anyhow::Ok((id, [began, sent, Instant::now()]))
+            anyhow::Ok((id, [began, written, sent, Instant::now()]))
         };
-        let ((fill, filled), (id, [began, sent, replied])) = try_join(consume, send).await?;
+        let ((fill, filled), (id, [began, written, sent, replied])) = try_join(consume, send).await?;
         ensure!(fill.field("buy") == Some(id.to_string().as_bytes()), "order {id} got the fill {fill:?}");
-        Ok([sent - began, replied - sent, filled - sent])
+        Ok([written - began, sent - written, replied - sent, filled - sent])
     }
 
     /// Returns the pipelined orders per second. The time ends when the last fill is in the stream.
