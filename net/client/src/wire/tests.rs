@@ -8,6 +8,7 @@ use quorate_engine::config::READ_LEASE_MAX;
 use quorate_engine::entry::{EntryError, EntryHeader, EntryKind, padded_len};
 use quorate_engine::ids::{EntryId, Epoch, GroupId, Incarnation, LogIndex, NodeId, ReplicaId, Slot};
 use quorate_engine::machine::answer::AnswerSink;
+use quorate_engine::machine::carried::Carried;
 use quorate_engine::machine::command::{Command, Flags, Op, push_item};
 use quorate_engine::message::{
     Ack, Append, Chunk, ChunkAck, ChunkProgress, Coherent, Message, Mismatch, ReaderLease, Refused, Renewals, Sealed,
@@ -317,10 +318,20 @@ fn a_stage_can_change_between_two_frames_of_one_piece() {
 
 #[test]
 fn nobody_may_request_an_expiry() {
-    let mut bytes = Vec::new();
-    RequestHead::default().encode(&mut bytes, About::NOTHING, &Command::new(Op::Expired, b"k"));
-    let error = decode(&bytes, Stage::Client, &BodyLimits::DEFAULT).unwrap_err();
-    assert_eq!(error, DecodeError::Internal { op: Op::Expired });
+    let refusal = |command: &Command<'_>| {
+        let mut bytes = Vec::new();
+        RequestHead::default().encode(&mut bytes, About::NOTHING, command);
+        decode(&bytes, Stage::Client, &BodyLimits::DEFAULT).err()
+    };
+    let (expiry, mut encoded) = (Command::new(Op::Expired, b"k"), Vec::new());
+    assert_eq!(refusal(&expiry), Some(DecodeError::Internal { op: Op::Expired }));
+    // The server relies on the decoder for envelopes too.
+    let carried = Carried { fence: None, request: Some(b"1-2-x") };
+    expiry.encode_into(&mut encoded);
+    assert!(refusal(&carried.around(&encoded)).is_some());
+    encoded.clear();
+    Command::new(Op::Set, b"k").encode_into(&mut encoded);
+    assert_eq!(refusal(&carried.around(&encoded)), None);
 }
 
 #[test]

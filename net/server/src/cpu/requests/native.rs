@@ -307,6 +307,7 @@ fn read_feed(shard: &Shard, front: &mut Front, origin: Origin, request: feed::Re
 fn serve(shard: &mut Shard, front: &mut Front, origin: Origin, (about, unwrapped): (About, &Unwrapped<'_>)) {
     front.load += CLIENT_LOAD;
     let (task, command) = (frames::decode_task(&front.env.facts, about, unwrapped), &unwrapped.request.command);
+    debug_assert!(!command.is_internal(), "the decoder refuses these");
     let (code, text) =
         if front.env.facts.placement.slots().group_of(task.slot) != shard.table().first_group(about.group) {
             // Within a partition, the router finds the group.
