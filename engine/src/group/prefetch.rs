@@ -100,7 +100,9 @@ impl Group {
                     if Command::has_ttl_in(body) {
                         keys.expect_deadline(self.replica.state.keys_in_progress(), entry.slot());
                     }
-                    Command::key_in(body).inspect(|key| self.prefetch_key(entry.slot(), key, keys));
+                    if let Some(key) = Command::key_in(body) {
+                        self.prefetch_key(entry.slot(), key, keys);
+                    }
                     if body.first() == Some(&(Op::Machine as u8)) {
                         self.prefetch_nested(&entry, keys);
                     }

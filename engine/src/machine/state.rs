@@ -201,7 +201,7 @@ impl State {
     /// It may be early, and differ between replicas, after a stored reply was replaced. Applying what [`State::ends_due`]
     /// yields then corrects it. It is never late.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn next_deadline(&self) -> Option<LogTime> {
         let of_records = earlier(self.leases.table.next_due(), self.requests.answered.next_due());
         let of_keys = self.kv.in_progress().next_deadline().map(|deadline| self.key_clock.log_time(deadline));

@@ -282,7 +282,7 @@ impl Leading<'_> {
         if is_extension && classified.kind == RequestKind::Call {
             return self.must_queue_call(shared, now, request, classified);
         }
-        // A logged write to a collection holds no other commands, watches no keys, and concerns no machine.
+        // A logged write to a collection holds no other commands, watches no keys, and calls no machine.
         let is_complex = is_extension && classified.kind != RequestKind::Amended;
         let is_evaluated = (is_complex && command.is_evaluated())
             || (is_extension && request.level != Level::Decided && needs_draft());

@@ -52,7 +52,7 @@ pub(in crate::machine) struct Instance {
     bytes: usize,
     /// The version that an entry needed and this process lacks.
     missing_version: Option<u32>,
-    /// Those of the version that ran last.
+    /// The output streams of the version that ran last.
     streams: Option<Declared>,
 }
 

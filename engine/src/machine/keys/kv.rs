@@ -74,8 +74,8 @@ pub(crate) use collection::{
     Collection, HASH_BYTES, Kind, OwnedCollection, RECORD_BYTES, SCORE_BYTES, hash_of, hashed,
 };
 pub(in crate::machine) use deadlines::Deadlines;
-pub(crate) use digest::{digest_of_field, digest_of_key};
 pub(in crate::machine) use digest::{digest_of_bytes, digest_of_name, digest_of_named_record, digest_of_record};
+pub(crate) use digest::{digest_of_field, digest_of_key};
 pub(in crate::machine) use edits::{Deletions, EditStart};
 pub(crate) use eviction::{Hand, Sampled};
 pub(crate) use fields::{Fields, OwnedFields};
@@ -457,12 +457,12 @@ impl Kv {
     /// Whether a write to `key` is to be applied: not while a snapshot is being installed that has not reached it.
     #[inline]
     pub(crate) fn covers(&self, key: &[u8]) -> bool {
-        match &self.coverage {
-            Coverage::All => true,
-            coverage @ Coverage::Through(_) => {
-                coverage.includes(slot_of(key), key) && self.incoming_key() != Some(key) && !self.is_gap(key)
-            }
-        }
+        matches!(self.coverage, Coverage::All) || self.has_installed(key)
+    }
+
+    #[inline(never)]
+    fn has_installed(&self, key: &[u8]) -> bool {
+        self.coverage.includes(slot_of(key), key) && self.incoming_key() != Some(key) && !self.is_gap(key)
     }
 
     /// Sets `key` to a text, in place where there is one, with this deadline or none.

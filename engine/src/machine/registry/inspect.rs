@@ -253,10 +253,16 @@ impl<'a> Command<'a> {
     ///
     /// Cost: a checksum of each key.
     #[must_use]
+    #[inline]
     pub fn lies_in(&self, slot: Slot) -> bool {
         if !self.may_wrap() && !self.op.keys_are_items() {
             return self.op.is_keyless() || slot_of(self.key) == slot;
         }
+        self.do_keys_lie_in(slot)
+    }
+
+    #[inline(never)]
+    fn do_keys_lie_in(&self, slot: Slot) -> bool {
         let command = self.executed();
         command.op.is_keyless()
             || (slot_of(command.routing_key()) == slot

@@ -18,10 +18,10 @@ impl State {
     /// Estimates the time that a command spends on the size of its keys.
     pub(crate) fn cost_of(&self, command: &Command<'_>) -> Duration {
         let (command, mut cost) = (command.executed(), Duration::ZERO);
+        // Only a transaction runs its nested commands now.
         if crate::machine::extension::transaction::within(&command).is_some() {
             command.for_each_leaf(&mut |leaf| cost += collections::cost_of(&self.kv, leaf));
         } else {
-            // What a module stores for later does not run now.
             cost = collections::cost_of(&self.kv, &command);
         }
         // A draft would run such a write in one piece, which its entry need not.

@@ -78,12 +78,14 @@ impl<'a> Task<'a> {
 
     /// Whether it concerns every key of its group.
     #[must_use]
+    #[inline]
     pub fn is_group_wide(&self) -> bool {
         let command = &self.command;
         command.op.is_keyless()
-            || Versions::is_group_wide(command)
-            || shared::is_group_wide(command)
-            || listing::is_group_wide(command)
+            || (command.is_extension()
+                && (Versions::is_group_wide(command)
+                    || shared::is_group_wide(command)
+                    || listing::is_group_wide(command)))
     }
 
     /// Whether it is the write of a blocking command.

@@ -214,7 +214,7 @@ impl<'a> PageRef<'a> {
 #[derive(Clone, Debug)]
 pub(super) struct Page {
     bytes: Vec<u8>,
-    /// Where some record starts, if there is any. After a push it is the last, so the next push needs no scan.
+    /// Where some record starts, if there is any. After an append it is the last, so the next append needs no scan.
     tail: usize,
 }
 
