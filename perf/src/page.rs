@@ -11,7 +11,7 @@ use crate::benchmarks::disturb;
 use crate::benchmarks::workloads::results::{Figure, Row, Summary, geometric_mean, label};
 use crate::benchmarks::workloads::{BASELINE, QUORATE};
 use crate::plot::{LoadChart, Point, duration};
-use crate::record::About;
+use crate::record::{About, version};
 use crate::systems::peers::ratios::Ratio;
 
 /// What to render.
@@ -191,6 +191,16 @@ pub(crate) struct Machine {
     pub(crate) kernel: String,
     pub(crate) commit: String,
     pub(crate) build: String,
+}
+
+impl Machine {
+    /// Names the build of a daemon instead of the harness's, if the daemon describes it.
+    pub(crate) fn with_build_of(self, daemon: &Path) -> Self {
+        match version(daemon).and_then(|version| serde_json::from_value(version).ok()) {
+            Some(Daemon { commit, build }) => Self { commit, build, ..self },
+            None => self,
+        }
+    }
 }
 
 /// The part of `quorate version --json` that the page shows.

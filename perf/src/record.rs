@@ -125,7 +125,7 @@ impl Record {
 }
 
 /// Returns a daemon's description of its build, if it gives one.
-fn version(daemon: &Path) -> Option<Value> {
+pub(crate) fn version(daemon: &Path) -> Option<Value> {
     objects(Command::new(daemon).arg("version")).ok()?.pop()
 }
 

@@ -27,6 +27,7 @@ use serde_json::{Map, Value};
 
 use super::workloads::{BASELINE, QUORATE, server_name};
 use crate::measure::seconds;
+use crate::page::Machine;
 use crate::report::{Report, round};
 use crate::rounds::Valkey;
 use crate::systems::quorum::find_daemon;
@@ -106,10 +107,11 @@ impl Trial {
                 eprintln!("round {round} of {}: {name} took {:.0?}", self.rounds, began.elapsed());
             }
         }
+        let machine: Machine = serde_json::from_value(serde_json::to_value(report.fingerprint())?)?;
         let results = Results {
             machine_name: self.machine.clone(),
             baseline_name: self.baseline_name.clone(),
-            machine: serde_json::from_value(serde_json::to_value(report.fingerprint())?)?,
+            machine: machine.with_build_of(&find_daemon(harness, self.quorate.as_ref())?),
             rounds: self.rounds,
             seconds: self.seconds.as_secs_f64(),
             rate: self.rate,
