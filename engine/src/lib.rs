@@ -107,6 +107,8 @@ pub mod serving {
 
 pub use storage::log;
 #[doc(hidden)]
+pub use util::id_map::IdHasher;
+#[doc(hidden)]
 pub use util::unaligned::Unaligned;
 #[doc(hidden)]
 pub use util::{cold, flat};

@@ -100,7 +100,7 @@ impl<K: Hash + Eq, V> Index<&K> for IdMap<K, V> {
 
 /// Fibonacci hashing.
 #[derive(Debug, Default)]
-pub(crate) struct IdHasher(u64);
+pub struct IdHasher(u64);
 
 impl Hasher for IdHasher {
     #[inline]

@@ -258,11 +258,11 @@ impl<'a> Command<'a> {
         if !self.may_wrap() && !self.op.keys_are_items() {
             return self.op.is_keyless() || slot_of(self.key) == slot;
         }
-        self.do_keys_lie_in(slot)
+        self.has_all_keys_in(slot)
     }
 
     #[inline(never)]
-    fn do_keys_lie_in(&self, slot: Slot) -> bool {
+    fn has_all_keys_in(&self, slot: Slot) -> bool {
         let command = self.executed();
         command.op.is_keyless()
             || (slot_of(command.routing_key()) == slot
