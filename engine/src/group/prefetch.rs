@@ -101,6 +101,7 @@ impl Group {
                         keys.expect_deadline(self.replica.state.keys_in_progress(), entry.slot());
                     }
                     if let Some(key) = Command::key_in(body) {
+                        self.replica.state.keys_in_progress().prefetch_sums(entry.slot());
                         self.prefetch_key(entry.slot(), key, keys);
                     }
                     if body.first() == Some(&(Op::Machine as u8)) {

@@ -409,20 +409,13 @@ impl OwnedCollection {
             if let Some(index) = collection.index.as_deref() {
                 touch_all(index);
             }
-            if is_queue(collection) {
-                collection.records.prefetch_root_ends();
-            } else {
+            if !is_queue(collection) {
                 collection.records.prefetch_root();
             }
         }
-        for collection in collections {
-            if let Some(index) = collection.index.as_deref() {
-                index.prefetch_root();
-            }
-            if is_queue(collection) {
-                collection.records.prefetch_ends();
-            }
-        }
+        collections.clone().filter_map(|collection| collection.index.as_deref()).for_each(Tree::prefetch_root);
+        let queues = collections.filter(|collection| is_queue(collection)).map(|collection| &collection.records);
+        Tree::prefetch_ends(queues.dedup_by(|one, other| core::ptr::eq(*one, *other)));
     }
 
     /// Empties it, and returns what takes long to free.

@@ -8,13 +8,19 @@ use crate::base::ids::Slot;
 use crate::util::sync::hardware::prefetch;
 
 /// A few more than the misses that a processor can have in flight.
-const BATCH_LEN: usize = 32;
+pub(super) const BATCH_LEN: usize = 32;
 
 impl Kv {
     /// Starts loading the table of a slot. Even a small store's tables are evicted by the log that streams through the cache.
     #[inline]
     pub(crate) fn prefetch_table(&self, slot: Slot) {
         prefetch(self.tables.as_ptr().wrapping_add(slot.0.wrapping_sub(self.slots.first.0).into()));
+    }
+
+    /// Starts loading the sums of a slot, which every write changes.
+    #[inline]
+    pub(crate) fn prefetch_sums(&self, slot: Slot) {
+        self.slot_sums.prefetch(slot.0.wrapping_sub(self.slots.first.0).into());
     }
 
     /// Loads one key, and waits for it.

@@ -1,6 +1,7 @@
 //! What the keys of each slot add to the sums of their group. With these, a split visits no key.
 
 use super::{Kv, digest_of_name, size_of_item};
+use crate::util::sync::hardware::prefetch;
 
 /// By the position of the slot. They lie apart from the tables, which reads need in the cache.
 #[derive(Debug)]
@@ -9,6 +10,11 @@ pub(super) struct SlotSums(Vec<(u64, usize)>);
 impl SlotSums {
     pub(super) fn new(slot_count: usize) -> Self {
         Self(vec![(0, 0); slot_count])
+    }
+
+    #[inline]
+    pub(super) fn prefetch(&self, position: usize) {
+        prefetch(self.0.as_ptr().wrapping_add(position));
     }
 
     #[inline]

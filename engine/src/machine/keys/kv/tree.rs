@@ -235,33 +235,6 @@ impl Tree {
         }
     }
 
-    /// As [`Tree::prefetch_root`], but of a branch only the first and the last child.
-    #[inline]
-    pub(super) fn prefetch_root_ends(&self) {
-        match &self.root {
-            Node::Leaf(page) => touch_all(page.view().as_bytes()),
-            Node::Branch(children) => {
-                if let [first, .., last] = &children[..] {
-                    touch(&first.node);
-                    touch(&last.node);
-                }
-            }
-        }
-    }
-
-    /// Loads the nodes of the first and the last child of the root, and the start of what they point to.
-    #[inline]
-    pub(super) fn prefetch_ends(&self) {
-        if let Node::Branch(children) = &self.root
-            && let [first, .., last] = &children[..]
-        {
-            for child in [first, last] {
-                touch(&*child.node);
-                prefetch_bytes(child.address, 1);
-            }
-        }
-    }
-
     /// Flips a bit in the page of a rank, and in nothing that is kept about it.
     #[cfg(test)]
     pub(super) fn corrupt(&mut self, rank: usize) {

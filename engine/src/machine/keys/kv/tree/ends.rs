@@ -3,9 +3,13 @@
 //! They need no search, and never overfill a page: a full one gets a new neighbour, so no record is moved or hashed again. Each
 //! checks that its record belongs at that end, and is otherwise an ordinary [`Tree::put`].
 
+use std::sync::Arc;
+
 use super::page::{Edge, Page, Pushed, spare_bytes_of};
-use super::{Child, Node, Record, Records, Side, Totals, Tree, bound_between, split};
+use super::{Child, FRONT_RANK_MAX, Node, Record, Records, Side, Totals, Tree, bound_between, split};
 use crate::machine::keys::key::Key;
+use crate::machine::keys::kv::prefetch::BATCH_LEN;
+use crate::util::sync::hardware::{prefetch, prefetch_bytes, touch};
 
 impl Tree {
     /// As [`Tree::put`], and quicker if the name lies beyond all others on this side.
@@ -37,6 +41,41 @@ impl Tree {
         self.edit_end(Side::First, |page| is_done = page.try_overwrite_first(record));
         if !is_done {
             self.put(record);
+        }
+    }
+
+    /// Loads the paths to both ends of up to [`BATCH_LEN`] trees. It takes one level at a time, so their cache misses overlap.
+    pub(in crate::machine::keys::kv) fn prefetch_ends<'a>(trees: impl Iterator<Item = &'a Self>) {
+        let (mut paths, mut len) = ([None; 2 * BATCH_LEN], 0);
+        for tree in trees.take(BATCH_LEN) {
+            match &tree.root {
+                Node::Leaf(_) => tree.prefetch_root(),
+                Node::Branch(children) => {
+                    paths[len..len + 2].copy_from_slice(&[Side::First, Side::Last].map(|side| Some((children, side))));
+                    len += 2;
+                }
+            }
+        }
+        let paths = &mut paths[..len];
+        while paths.iter().any(Option::is_some) {
+            paths.iter().flatten().for_each(|(children, side)| touch(&children[outermost(children, *side)].node));
+            for (children, side) in paths.iter().flatten() {
+                let child = &children[outermost(children, *side)];
+                child.prefetch_head();
+                // A stream's counters are often alone in its first page.
+                if child.len <= FRONT_RANK_MAX && matches!(side, Side::First) {
+                    children.get(1).inspect(|second| second.prefetch_head());
+                }
+            }
+            for path in &mut *paths {
+                *path = path.and_then(|(children, side)| match &*children[outermost(children, side)].node {
+                    Node::Branch(children) => Some((children, side)),
+                    Node::Leaf(page) => {
+                        prefetch(page.view().as_bytes().as_ptr_range().end);
+                        None
+                    }
+                });
+            }
         }
     }
 
@@ -79,6 +118,16 @@ impl Tree {
         if self.root.is_overfull() {
             split(self.root.deepen(self.totals.len), 0, Edge::Neither);
         }
+    }
+}
+
+impl Child {
+    /// Starts loading its node, the reference counts in front of that, and the start of what it points to.
+    #[inline]
+    fn prefetch_head(&self) {
+        prefetch(Arc::as_ptr(&self.node).cast::<usize>().wrapping_sub(2));
+        touch(&*self.node);
+        prefetch_bytes(self.address, 1);
     }
 }
 
