@@ -42,6 +42,11 @@ const BURST_BYTES_MAX: usize = 1 << 20;
 /// Reserved for each stream of a call, beside the length of the input.
 const EVENT_BYTES: usize = 512;
 
+/// Returns what is reserved for the events of a call.
+pub(super) fn event_bytes(streams: &[OutputStream], call: &Command<'_>) -> usize {
+    streams.len() * (EVENT_BYTES + call.value.len())
+}
+
 #[derive(Debug, Default, Hash)]
 pub(in crate::group) struct Emissions {
     emitter: Emitter,
@@ -299,7 +304,7 @@ impl Leading<'_> {
         if callee.pending_bytes() > PENDING_BYTES_MAX {
             return Err(Refusal::Overload { what: Bottleneck::Uncommitted, retry_after: RETRY_AFTER });
         }
-        let event_bytes = streams.len() * (EVENT_BYTES + call.value.len());
+        let event_bytes = event_bytes(streams, call);
         if declared == 0 {
             return self.check_memory(shared, event_bytes, true).map(|()| 0);
         }

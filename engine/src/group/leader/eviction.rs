@@ -85,7 +85,11 @@ impl Leading<'_> {
             return None;
         }
         let max = shared.settings.memory_bytes_max;
-        let margin = if command.is_evaluated() { (max / EVALUATED_SHARE).min(EVALUATED_BYTES_MAX) } else { 0 };
+        let margin = if command.is_evaluated() {
+            (max / EVALUATED_SHARE).min(EVALUATED_BYTES_MAX)
+        } else {
+            self.declared_growth(shared, command, &command.executed()).unwrap_or(0)
+        };
         // A proposal shares no padding.
         let growth = if level == Level::Decided {
             growth_max(command)

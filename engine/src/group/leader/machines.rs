@@ -9,19 +9,57 @@
 //! An argument named `inner` is a command without its envelope.
 
 use core::ops::Range;
+use std::sync::Arc;
 
 use super::NewEntry;
-use super::emissions::Admission;
+use super::emissions::{Admission, event_bytes};
 use crate::base::ids::{LogIndex, Slot};
+use crate::base::slots::slot_of;
 use crate::base::time::Instant;
 use crate::group::output::Refusal;
 use crate::group::{Leading, Request, Shared, Submitted};
 use crate::machine::classified::Classified;
 use crate::machine::command::Command;
-use crate::machine::custom::{BLOCKED, Call, Instances, OVERHEAD_BYTES, OutputStream, TimerBacklog, Versioned};
+use crate::machine::custom::{
+    BLOCKED, Call, Callee, Instances, OVERHEAD_BYTES, OutputStream, SnapshotPart, TimerBacklog, Versioned,
+};
 use crate::storage::log::LogFull;
 
+/// What the active version of a machine declares for a call or an upgrade.
+struct Declaration {
+    version: u32,
+    streams: Option<Arc<[OutputStream]>>,
+    /// In bytes, without the events.
+    growth: usize,
+}
+
+impl Declaration {
+    #[inline(always)]
+    fn of(shared: &Shared, callee: Callee<'_>, write: &Versioned<'_>) -> Result<Self, Refusal> {
+        let machine = shared.settings.machines().get(write.machine).ok_or(Refusal::NoMachine)?;
+        let active = shared.machine_versions.get(machine.name).copied();
+        let version = active.filter(|version| machine.supports(*version)).ok_or(Refusal::MachineInactive)?;
+        let streams = write.input.map(|_| callee.streams(machine, version));
+        let overhead = if callee.exists() { 0 } else { OVERHEAD_BYTES + callee.key.len() };
+        // A panic happens again when the entry is applied, and is reported then.
+        let growth = write.input.map_or(0, |input| machine.growth(version, input).unwrap_or(0) + overhead);
+        Ok(Self { version, streams, growth })
+    }
+}
+
 impl Leading<'_> {
+    /// Returns what a call or a part of a `MACHINE.LOAD` reserves beyond the growth of its descriptor.
+    pub(super) fn declared_growth(&self, shared: &Shared, command: &Command<'_>, inner: &Command<'_>) -> Option<usize> {
+        let instances = self.replica.state.module::<Instances>();
+        if let Some(part) = SnapshotPart::of(inner) {
+            return Some(instances.load_growth(slot_of(inner.routing_key()), inner.routing_key(), part));
+        }
+        let ((write, _), key) = (Versioned::of(inner)?, inner.routing_key());
+        let declared = Declaration::of(shared, instances.callee(slot_of(key), key), &write).ok()?;
+        let events = event_bytes(declared.streams.as_deref().unwrap_or_default(), command);
+        (declared.growth > 0).then_some(declared.growth + events)
+    }
+
     /// Returns the entry that a call or query must wait for because a step of the key clock is not applied yet, such as
     /// the downtime in a new leader's VIEW. Until then the state cannot tell which absolute timers are due.
     pub(super) fn awaited_clock(&self, inner: &Command<'_>) -> Option<LogIndex> {
@@ -92,17 +130,10 @@ impl Leading<'_> {
         (request, call): (&Request<'_>, &Classified<'_>),
         (write, version_at): (Versioned<'_>, Range<usize>),
     ) -> Result<Submitted, Refusal> {
-        let machine = shared.settings.machines().get(write.machine).ok_or(Refusal::NoMachine)?;
-        let active = shared.machine_versions.get(machine.name).copied();
-        let version = active.filter(|version| machine.supports(*version)).ok_or(Refusal::MachineInactive)?;
         let (command, key) = (call.command, call.inner().routing_key());
         let callee = self.replica.state.module::<Instances>().callee(request.slot, key);
-        let streams = write.input.map(|_| callee.streams(machine, version));
+        let Declaration { version, streams, growth: declared } = Declaration::of(shared, callee, &write)?;
         let streams: &[_] = streams.as_deref().unwrap_or_default();
-        let declared = write.input.map_or(0, |input| {
-            // A panic happens again when the entry is applied, and is reported then.
-            machine.growth(version, input).unwrap_or(0) + if callee.exists() { 0 } else { OVERHEAD_BYTES + key.len() }
-        });
         let admission = if streams.is_empty() {
             Admission::Run(self.check_room_with(shared, command, declared)?, None)
         } else {

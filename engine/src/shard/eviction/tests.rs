@@ -52,7 +52,10 @@ impl Machine for Echo {
 }
 
 fn start() -> Cluster {
-    let config = Config { log_bytes: 4 << 20, value_bytes_max: 256 << 10, ..Config::default() };
+    start_with(Config { log_bytes: 4 << 20, value_bytes_max: 256 << 10, ..Config::default() })
+}
+
+fn start_with(config: Config) -> Cluster {
     let mut cluster = Cluster::start_with_machines(config, Machines::default().with::<Echo>());
     for node in 1..=3 {
         cluster.engine_mut(NodeId(node)).set_machine_versions([(Echo::NAME.to_owned(), 1)].into());
@@ -109,6 +112,37 @@ fn a_stream_is_not_evicted_between_a_call_and_its_events() {
     assert!(!evict(&mut cluster), "its event is pending");
     cluster.run_for(5);
     assert!(evict(&mut cluster));
+}
+
+#[test]
+fn a_call_waits_for_the_room_that_its_machine_and_its_events_need() {
+    let config =
+        Config { log_bytes: 4 << 20, value_bytes_max: 8 << 10, memory_bytes_max: 16 << 10, ..Config::default() };
+    let mut cluster = start_with(config);
+    let is_done = |cluster: &mut Cluster, command: Command<'_>| {
+        let token = cluster.submit(command);
+        cluster.run_for(5);
+        matches!(cluster.end(token), Some(End::Done(..)))
+    };
+    assert!(is_done(&mut cluster, Command { value: &[0; 6_000], ..Command::new(Op::Set, b"victim") }));
+    // It ends with some hundred bytes free, which is enough for the command alone.
+    for key in (0..).map(|number| format!("key:{number}")) {
+        if !is_done(&mut cluster, Command { value: &[0; 600], ..Command::new(Op::Set, key.as_bytes()) }) {
+            break;
+        }
+    }
+    assert!(!is_done(&mut cluster, input().command()), "it is refused while nothing can be evicted");
+
+    cluster.engine_mut(LEADER).review_held_writes(true);
+    let token = cluster.submit(input().command());
+    cluster.run_for(5);
+    assert!(cluster.end(token).is_none(), "{}", cluster.told(token));
+    let now = cluster.now();
+    assert!(cluster.engine_mut(LEADER).evict(now, GroupId(0), (LogIndex(u64::MAX), &[&b"victim"[..]][..])));
+    cluster.run_for(5);
+    cluster.engine_mut(LEADER).review_held_writes(true);
+    cluster.run_for(5);
+    cluster.assert_done(token);
 }
 
 #[test]
