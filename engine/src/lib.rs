@@ -105,6 +105,8 @@ pub mod serving {
     };
 }
 
+#[doc(hidden)]
+pub use storage::archive;
 pub use storage::log;
 #[doc(hidden)]
 pub use util::id_map::IdHasher;

@@ -48,7 +48,7 @@ pub use quorate_engine::machine::custom as machine;
 #[doc(inline)]
 pub use quorate_resp as resp;
 #[doc(inline)]
-pub use quorate_server::{config, control, node, report, transport};
+pub use quorate_server::{archive, config, control, node, report, transport};
 
 /// Compiles the client in `docs/rust-machines.md`.
 #[cfg(doctest)]

@@ -3,6 +3,7 @@
 pub mod coherence;
 pub mod core_commits;
 pub(crate) mod curve;
+pub(crate) mod day;
 pub(crate) mod disturb;
 pub(crate) mod durability;
 pub mod embed;

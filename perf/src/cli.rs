@@ -10,6 +10,7 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::benchmarks::core_commits::Trial;
 use crate::benchmarks::embed::EmbedRun;
+use crate::benchmarks::local::run_with_book;
 use crate::benchmarks::sweep::{self, Sweep};
 use crate::benchmarks::{coherence, fanout, leases, quorum_reads, rejoin, sink, versions};
 use crate::clients::connection::Address;
@@ -81,6 +82,16 @@ enum Action {
     Curve(crate::benchmarks::curve::Trial),
     /// Measure a steady feed beside one event at a time, such as an expiry, a load or a backup, and compare it with Valkey
     Disturb(crate::benchmarks::disturb::Trial),
+    /// A trading day of the example order book, from the open to the replay of its archive
+    ///
+    /// A day takes some minutes, about 4 GB of memory and 10 GB in the temporary directory.
+    Day(crate::benchmarks::day::Trial),
+    /// Any subcommand of quorate, with the order book built in
+    #[command(hide = true)]
+    Book {
+        #[arg(allow_hyphen_values = true, trailing_var_arg = true)]
+        arguments: Vec<OsString>,
+    },
     /// Run the benchmarks of docs/performance.md, and save their results in one file
     Record(crate::record::Record),
     /// Render docs/performance.md and its charts from that file
@@ -428,7 +439,9 @@ pub fn run(cli: Cli) -> Result<bool> {
         Action::HitRate(trial) => run_trial(&output, |harness, report| trial.run(harness, output.seed, report)),
         Action::HotKey(trial) => run_trial(&output, |harness, report| trial.run(harness, report)),
         Action::Local(trial) => run_trial(&output, |harness, report| trial.run(harness, report)),
-        Action::Start { arguments } => Ok(crate::benchmarks::local::start_node(arguments)),
+        Action::Start { arguments } => Ok(run_with_book(["start".into()].into_iter().chain(arguments))),
+        Action::Book { arguments } => Ok(run_with_book(arguments)),
+        Action::Day(trial) => run_trial(&output, |harness, report| trial.run(harness, report)),
         Action::Latency(trial) => run_trial(&output, |harness, report| trial.run(harness, output.seed, report)),
         Action::Curve(trial) => run_trial(&output, |harness, report| trial.run(harness, output.seed, report)),
         Action::Disturb(trial) => run_trial(&output, |harness, report| trial.run(harness, report)),

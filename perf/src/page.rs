@@ -70,7 +70,8 @@ impl Results {
         let percentiles = |point: &Point| {
             format!("{} at p50 and {} at p99", duration(point.p50_us.median), duration(point.p99_us.median))
         };
-        let (machine, (arrivals, recorded)) = (&self.fifteen.machine, self.curve.recording?);
+        let machine = self.fifteen.machine.clone().with_build(self.daemon.clone());
+        let (arrivals, recorded) = self.curve.recording?;
         let collections = self.others.rates().filter(|row| label(&row.name).is_none());
         Some(format!(
             include_str!("page.md"),
@@ -84,8 +85,8 @@ impl Results {
             cpus = machine.cpus,
             cpu = machine.cpu,
             kernel = machine.kernel,
-            commit = self.daemon.as_ref().map_or(&machine.commit, |daemon| &daemon.commit),
-            build = self.daemon.as_ref().map_or(&machine.build, |daemon| &daemon.build),
+            commit = machine.commit,
+            build = machine.build,
             rounds = self.about.rounds,
             recommended = Compared::table(self.orders.iter().chain([&self.stream]))?,
             arrivals = arrivals,
@@ -184,7 +185,7 @@ impl Workloads {
 }
 
 /// The part of a fingerprint that the page shows.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Machine {
     pub(crate) cpu: String,
     pub(crate) cpus: usize,
@@ -196,7 +197,11 @@ pub(crate) struct Machine {
 impl Machine {
     /// Names the build of a daemon instead of the harness's, if the daemon describes it.
     pub(crate) fn with_build_of(self, daemon: &Path) -> Self {
-        match version(daemon).and_then(|version| serde_json::from_value(version).ok()) {
+        self.with_build(version(daemon).and_then(|version| serde_json::from_value(version).ok()))
+    }
+
+    fn with_build(self, daemon: Option<Daemon>) -> Self {
+        match daemon {
             Some(Daemon { commit, build }) => Self { commit, build, ..self },
             None => self,
         }
@@ -204,7 +209,7 @@ impl Machine {
 }
 
 /// The part of `quorate version --json` that the page shows.
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 struct Daemon {
     commit: String,
     build: String,

@@ -94,12 +94,7 @@ pub(crate) struct Comparison {
 impl Comparison {
     /// Measures each round, counted from 1, and reports them all.
     pub(crate) fn run(&self, report: &mut Report, measure: impl Fn(u32) -> Result<Vec<Row>>) -> Result<()> {
-        let mut rounds = Vec::new();
-        for round in 1..=self.rounds {
-            eprintln!("round {round} of {}", self.rounds);
-            rounds.push(report.repeat_if_stolen(|| measure(round))?);
-        }
-        report_rows(&rounds, report)
+        run_rounds(self.rounds, report, measure)
     }
 
     pub(crate) fn rounds(&self) -> u32 {
@@ -143,6 +138,16 @@ pub(crate) struct WarmUp {
     /// Seconds of load on new servers before they are measured through one node, so that leaders can move to it
     #[arg(long = "warm-up", value_name = "SECONDS", default_value = "8", value_parser = seconds)]
     pub(crate) time: Duration,
+}
+
+/// Measures `count` rounds, counted from 1, and reports them all.
+pub(crate) fn run_rounds(count: u32, report: &mut Report, measure: impl Fn(u32) -> Result<Vec<Row>>) -> Result<()> {
+    let mut rounds = Vec::new();
+    for round in 1..=count {
+        eprintln!("round {round} of {count}");
+        rounds.push(report.repeat_if_stolen(|| measure(round))?);
+    }
+    report_rows(&rounds, report)
 }
 
 /// Reports the medians of each figure, and of its ratio to the baseline.

@@ -460,6 +460,7 @@ impl Leading<'_> {
         }
         self.note_echoes(now);
         self.call_freed(shared, now);
+        self.advance_lanes(shared, now);
         // If the log is full, the alarm makes room.
         let _ = self.advance_loads(shared, now);
         let _ = self.emit_due(shared, now);

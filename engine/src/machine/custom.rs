@@ -48,9 +48,10 @@
 //! instance. After a fault or a failed audit the members vote: a minority is repaired, or else the instance is *frozen* on all
 //! replicas. Below feature version 5 it is always frozen.
 //!
-//! An audit is two entries. At the first, every replica digests its snapshot, timers and past replies. The second carries
+//! An audit is two entries. At the first, every replica digests its snapshot, maps, timers and past replies. The second carries
 //! the leader's digest.
 
+mod body;
 mod catalog;
 mod command;
 mod context;
@@ -61,6 +62,7 @@ mod instances;
 pub mod journal;
 mod lease_watches;
 mod load;
+mod map;
 mod outbox;
 mod outside;
 mod poll;
@@ -71,7 +73,9 @@ mod wall_time;
 use core::ops::RangeInclusive;
 
 pub use catalog::{ActiveVersions, Machines};
-pub(crate) use command::{BLOCKED, Versioned, is_answered_by_machine, is_delete, is_resume, mark_audit};
+pub(crate) use command::{
+    BLOCKED, Versioned, is_answered_by_machine, is_delete, is_resume, mark_audit, wants_positions,
+};
 pub use command::{Call, InvalidId, Maintenance};
 pub(super) use command::{MODULE, describe, has_revision, takes_version};
 pub use context::Context;
@@ -84,12 +88,13 @@ pub(crate) use instances::{Callee, Chore, Instances};
 pub use lease_watches::WatchError;
 #[doc(hidden)]
 pub use load::SnapshotPart;
+pub use map::{AnyMap, Map, MapField};
 pub use outbox::OutputStream;
 pub(crate) use poll::{Dispute, Verdict};
 pub(super) use user::{user_of, value_for};
 
-/// The most that [`Machine::bytes_max`] may allow, and the longest snapshot that `MACHINE.LOAD` takes. The snapshots that
-/// nodes save and copy may have any length.
+/// For a version without [`Machine::maps`]: the most that [`Machine::bytes_max`] may allow, and the longest snapshot that
+/// `MACHINE.LOAD` takes. The snapshots that nodes save and copy may have any length.
 pub const INSTANCE_BYTES_MAX: usize = 64 << 20;
 /// The longest reply, and the most that one log entry may publish.
 pub const REPLY_BYTES_MAX: usize = 1 << 20;
@@ -120,7 +125,7 @@ pub trait Machine: Send + Sync + Sized + 'static {
     /// instead of panicking.
     fn apply(&mut self, context: &mut Context<'_>, input: &[u8], reply: &mut Vec<u8>);
 
-    /// Handles a timer that was set with [`Context::set_timer`] or [`Context::set_timer_at`].
+    /// Handles a timer that was set with [`Context::set_timer`], [`Context::set_timer_at`] or [`Context::defer`].
     fn on_timer(&mut self, _context: &mut Context<'_>, _id: u64) {}
 
     /// Handles the end of a lease that was watched with [`Context::watch_lease`]: it has expired, or was released,
@@ -131,7 +136,18 @@ pub trait Machine: Send + Sync + Sized + 'static {
     fn query(&self, input: &[u8], reply: &mut Vec<u8>);
 
     /// Writes the whole state to the empty buffer, in the format of `version`. Equal states must give equal bytes.
+    ///
+    /// Its [maps](Machine::maps) are empty meanwhile, because the node copies their items itself.
     fn snapshot(&self, version: u32, out: &mut Vec<u8>);
+
+    /// Lists up to 64 [`Map`]s of the state, as in `&[|book| &mut book.orders, |book| &mut book.bids]`. Needs feature version 6.
+    ///
+    /// The node copies, restores, audits and frees them in slices, so their size causes no pause and is limited only by
+    /// [`Machine::bytes_max`]. They are empty in [`Machine::snapshot`] and [`Machine::restore`], so an index must be a map too.
+    /// Changing the list, or the types in a map, needs a new version.
+    fn maps(_version: u32) -> &'static [MapField<Self>] {
+        &[]
+    }
 
     /// Returns a digest of the whole state in constant time, such as a running sum of the hashes of its items.
     ///
@@ -165,7 +181,7 @@ pub trait Machine: Send + Sync + Sized + 'static {
         Vec::new()
     }
 
-    /// Returns the memory limit of one instance with its timers, up to [`INSTANCE_BYTES_MAX`].
+    /// Returns the memory limit of one instance with its timers, up to [`INSTANCE_BYTES_MAX`] unless it has [`Machine::maps`].
     fn bytes_max(_version: u32) -> usize {
         16 << 20
     }

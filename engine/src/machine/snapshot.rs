@@ -16,7 +16,7 @@
 //! # Bounds
 //! A chunk ends behind the string, field or record that takes it over the wanted size. Small records of one slot and the credit of
 //! pre-copies come on top. Below version 3, a value and the records of a slot are never divided. A chunk has no upper limit:
-//! it may hold an instance of any size, or have an allowance for a slot that outruns the copy. Peers get a long one in pieces.
+//! it may hold an instance without maps, of any size, or have an allowance for a slot that outruns the copy. Peers get a long one in pieces.
 //!
 //! # Source
 //! `docs/replication.md`, "Snapshots".

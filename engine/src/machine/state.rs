@@ -32,7 +32,7 @@ use super::answer::AnswerSink;
 use super::carried::Carried;
 use super::collections;
 use super::command::{Change, Command, Op};
-use super::custom::{Instances, Machines};
+use super::custom::{Instances, Machines, wants_positions};
 use super::extension::evaluation::logged_messages;
 use super::extension::transaction;
 use super::hosted::{Hosted, Maker};
@@ -504,7 +504,7 @@ impl State {
                     Publication::push(&mut self.publications, at.id.index, [&channel, &news.message()]);
                     // Every change ends the previous token.
                     if self.module::<Instances>().watches_leases() {
-                        self.modules.edit_one(|all: &mut Instances| all.on_lease_end(at.slot, &news.resource));
+                        self.modules.edit_one(|all: &mut Instances| all.on_lease_end(at, &news.resource));
                     }
                     self.news.push(news);
                 }
@@ -576,6 +576,9 @@ impl State {
         // `Kv` refuses a write.
         match if command.op.is_write() { Target::Keys } else { family_of(command).target } {
             Target::Keys | Target::Group => self.kv.read(self.key_clock.moment(time), command, answer),
+            Target::Module(_) if wants_positions(command) => {
+                self.module::<Instances>().answer_with_positions(&self.kv, command, answer);
+            }
             Target::Module(_) => self.modules.of(command).expect("its family has one").read(time, command, answer),
             Target::Listing => listing::read(&self.modules, self.slots(), command, answer),
             Target::Leases => self.leases.read(time, command, answer),

@@ -168,6 +168,17 @@ pub(crate) fn block_within(request_timeout: Duration) -> Duration {
     BLOCK_MAX.min(request_timeout / 4)
 }
 
+/// Splits the answer to a query with positions into the reply and the cursors.
+pub(crate) fn split_positions(answer: Value) -> Option<(Vec<u8>, Vec<StreamCursor>)> {
+    let pair = |value| if let Value::Array(items) = value { <[Value; 2]>::try_from(items).ok() } else { None };
+    let [Value::Bulk(reply), Value::Array(positions)] = pair(answer)? else { return None };
+    let cursor = |position| {
+        let [Value::Bulk(key), Value::Bulk(id)] = pair(position)? else { return None };
+        Some(StreamCursor::new(&key, str::from_utf8(&id).ok()?.parse().ok()?))
+    };
+    Some((reply, positions.into_iter().map(cursor).collect::<Option<_>>()?))
+}
+
 fn count_of(value: Value) -> Option<u64> {
     if let Value::Int(count) = value { u64::try_from(count).ok() } else { None }
 }

@@ -8,6 +8,7 @@ use quorate_engine::time::nanos;
 
 use crate::Token;
 use crate::blocking::{FieldList, RequestError, Value};
+use crate::follow::{StreamCursor, split_positions};
 
 macro_rules! typed_methods {
     ($client:ty, [$($mut:tt)?] $(, $async:tt, $await:tt)?) => {
@@ -24,6 +25,21 @@ macro_rules! typed_methods {
             /// Queries the instance of `machine` under `key`, if there is one.
             pub $($async)? fn query(&$($mut)? self, key: &[u8], machine: &str, input: &[u8]) -> Result<Option<Vec<u8>>, RequestError> {
                 self.optional(&Call::query(key, machine, input).command(&mut Vec::new()))$(.$await)?
+            }
+
+            /// As `query`, with a cursor for each output stream, in the order of their declaration. Following it gives exactly the
+            /// events that the reply does not reflect. Needs feature version 6.
+            pub $($async)? fn query_with_cursors(
+                &$($mut)? self,
+                key: &[u8],
+                machine: &str,
+                input: &[u8],
+            ) -> Result<Option<(Vec<u8>, Vec<StreamCursor>)>, RequestError> {
+                let query = Call::query(key, machine, input).with_positions();
+                match self.execute(&query.command(&mut Vec::new()))$(.$await)??.value {
+                    Some(Value::Nil) => Ok(None),
+                    value => value.and_then(split_positions).map(Some).ok_or(RequestError::Unexpected),
+                }
             }
 
             /// Returns the string under `key`.

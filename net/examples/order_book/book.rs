@@ -6,41 +6,58 @@
 //! | `CANCEL account order` | `ID NANOSECONDS CANCELLED` |
 //! | `OPEN account` | `ID NANOSECONDS OPENED`: only the calling user may use this new account |
 //! | `WATCH account` | `ID NANOSECONDS WATCHING`: the end of the lease `KEY:session:ACCOUNT` cancels its orders, and refuses more until the next `WATCH` |
+//! | `PUBLISH` | `ID NANOSECONDS PUBLISHING`: from now on, each change of a price level is an event in `KEY:levels` |
 //! | any, if refused | `ID NANOSECONDS REJECTED reason` |
 //! | the query `POSITION account` | what it has bought less what it has sold |
+//! | the query `DEPTH [count]` | `SIDE:PRICE:QUANTITY` for the best levels of each side, by default 1,000 |
 //!
 //! The book numbers its inputs, and that number is the id of the order. If its key has a hash tag, it appends each fill to
 //! the stream `KEY:fills`: the ids of the `buy` and `sell` orders, the `price` and the `quantity`.
 //!
-//! Times are wall time. Version 1 used the age of the book instead, and had no stream, `OPEN` or `WATCH`.
+//! A level has the `side`, the `price` and the `quantity` that now rests there. A late consumer queries `DEPTH` with the positions of
+//! the streams, and follows the levels from there.
+//!
+//! Times are wall time. Version 2 had no maps, `PUBLISH` or `DEPTH`, and was limited to 32 MiB. Version 1 also used the age of the
+//! book as its time, and had no stream, `OPEN` or `WATCH`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::io::Write as _;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use quorate::machine::{Context, Machine, OutputStream, RestoreError};
+use quorate::machine::{Context, Machine, Map, MapField, OutputStream, RestoreError};
 use serde::{Deserialize, Serialize};
 
 /// No account may exceed this position, long or short, even if all its orders are filled.
 const POSITION_LIMIT: i64 = 1000;
 /// How far a consumer may fall behind.
-const FILLS_KEPT: u64 = 100_000;
+const EVENTS_KEPT: u64 = 100_000;
+/// The end of a session cancels so many orders in one log entry.
+const CANCELLED_AT_ONCE: usize = 128;
+/// The timer that goes on with that has this id plus the account. Those of orders are lower.
+const SESSION_TIMER: u64 = 1 << 63;
 
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Book {
     last_id: u64,
-    orders: BTreeMap<u64, Order>,
+    orders: Map<u64, Order>,
     /// The resting orders of each side, best first.
-    queues: [BTreeSet<(i64, u64)>; 2],
-    accounts: BTreeMap<u32, Account>,
+    queues: [Map<(i64, u64), ()>; 2],
+    accounts: Map<u32, Account>,
     /// A snapshot of version 2 has it after the fields of version 1.
     #[serde(skip)]
     access: Access,
-    /// The resting orders by account. Rebuilt by `restore`.
+    /// A snapshot of version 3 has it last.
     #[serde(skip)]
-    by_account: BTreeSet<(u32, u64)>,
-    /// Rebuilt by `restore`.
+    is_publishing: bool,
+    /// The resting orders by account. Below version 3, `restore` rebuilds it.
+    #[serde(skip)]
+    by_account: Map<(u32, u64), ()>,
+    /// The resting quantity of each side, by rank. Below version 3, `restore` rebuilds it.
+    #[serde(skip)]
+    levels: [Map<i64, u64>; 2],
+    /// For version 2, in which `restore` rebuilds it. Maps need none.
     #[serde(skip)]
     digest: Digest,
 }
@@ -76,14 +93,31 @@ struct Account {
 
 impl Machine for Book {
     const NAME: &'static str = "book";
-    const VERSIONS: RangeInclusive<u32> = 1..=2;
+    const VERSIONS: RangeInclusive<u32> = 1..=3;
 
     fn create(_version: u32) -> Self {
         Self::default()
     }
 
     fn output_streams(version: u32, key: &[u8]) -> Vec<OutputStream> {
-        Vec::from_iter(has_stream(version, key).then(|| OutputStream::new([key, b":fills"].concat(), FILLS_KEPT)))
+        let count = if has_stream(version, key) { version as usize - 1 } else { 0 };
+        let names = [&b":fills"[..], b":levels"].into_iter().take(count);
+        names.map(|name| OutputStream::new([key, name].concat(), EVENTS_KEPT)).collect()
+    }
+
+    fn maps(version: u32) -> &'static [MapField<Self>] {
+        if version < 3 {
+            return &[];
+        }
+        &[
+            |book| &mut book.orders,
+            |book| &mut book.queues[0],
+            |book| &mut book.queues[1],
+            |book| &mut book.accounts,
+            |book| &mut book.by_account,
+            |book| &mut book.levels[0],
+            |book| &mut book.levels[1],
+        ]
     }
 
     fn apply(&mut self, context: &mut Context<'_>, input: &[u8], reply: &mut Vec<u8>) {
@@ -98,6 +132,11 @@ impl Machine for Book {
             Some((b"CANCEL", [Some(account), Some(id), None, None])) => self.cancel(context, account, id, reply),
             Some((b"OPEN", [Some(account), None, ..])) if version >= 2 => self.open(context.user(), account, reply),
             Some((b"WATCH", [Some(account), None, ..])) if version >= 2 => self.watch(context, account, reply),
+            Some((b"PUBLISH", [None, ..])) if version >= 3 && has_stream(version, context.key()) => {
+                self.is_publishing = true;
+                reply.extend(b" PUBLISHING");
+                Ok(())
+            }
             _ => Err("syntax"),
         };
         if let Err(reason) = outcome {
@@ -106,8 +145,10 @@ impl Machine for Book {
     }
 
     fn on_timer(&mut self, context: &mut Context<'_>, id: u64) {
-        // `MACHINE.LOAD` keeps the timers of the orders that it removes.
-        if let Some(&Order { quantity, .. }) = self.orders.get(&id) {
+        if let Some(account) = id.checked_sub(SESSION_TIMER).and_then(|account| u32::try_from(account).ok()) {
+            self.cancel_all(context, account);
+        } else if let Some(&Order { quantity, .. }) = self.orders.get(&id) {
+            // `MACHINE.LOAD` keeps the timers of the orders that it removes.
             self.reduce(context, id, quantity);
         }
     }
@@ -115,9 +156,7 @@ impl Machine for Book {
     fn on_lease_end(&mut self, context: &mut Context<'_>, name: &[u8]) {
         let account = String::from_utf8_lossy(name).rsplit(':').next().and_then(|number| number.parse().ok());
         let account: u32 = account.expect("`watch` has named the lease");
-        while let Some(&(_, id)) = self.by_account.range((account, 0)..=(account, u64::MAX)).next() {
-            self.reduce(context, id, self.orders[&id].quantity);
-        }
+        self.cancel_all(context, account);
         if self.access.disconnected.insert(account) {
             self.digest.add(Item::Disconnected(account), 1);
         }
@@ -129,6 +168,14 @@ impl Machine for Book {
                 let account = u32::try_from(account).ok().and_then(|account| self.accounts.get(&account));
                 write!(reply, "{}", account.map_or(0, |account| account.position))
             }
+            Some((b"DEPTH", [count, None, ..])) => {
+                let count = usize::try_from(count.unwrap_or(1_000)).unwrap_or(usize::MAX);
+                let levels = |side: Side| self.levels[side as usize].iter().take(count).map(move |it| (side, it));
+                let mut levels = levels(Side::Buy).chain(levels(Side::Sell));
+                levels.try_for_each(|(side, (rank, quantity))| {
+                    write!(reply, "{}:{}:{quantity} ", side.name(), rank.abs())
+                })
+            }
             _ => write!(reply, "REJECTED syntax"),
         };
     }
@@ -138,15 +185,22 @@ impl Machine for Book {
         if version >= 2 {
             out.extend(postcard::to_allocvec(&self.access).expect("a book is plain data"));
         }
+        out.extend((version >= 3).then_some(u8::from(self.is_publishing)));
     }
 
     fn restore(version: u32, snapshot: &[u8]) -> Result<Self, RestoreError> {
         let (mut book, rest) = postcard::take_from_bytes::<Self>(snapshot)?;
-        if version >= 2 {
-            book.access = postcard::from_bytes(rest)?;
+        match version {
+            1 => {}
+            2 => book.access = postcard::from_bytes(rest)?,
+            _ => (book.access, book.is_publishing) = postcard::from_bytes(rest)?,
         }
-        let Self { orders, accounts, access, by_account, digest, .. } = &mut book;
-        *by_account = orders.iter().map(|(id, order)| (order.account, *id)).collect();
+        // From version 3, the maps are empty here and get their items from the node.
+        let Self { orders, accounts, access, by_account, levels, digest, .. } = &mut book;
+        for (id, order) in orders.iter() {
+            by_account.insert((order.account, *id), ());
+            *levels[order.side as usize].entry(order.rank()).or_default() += u64::from(order.quantity);
+        }
         orders.iter().for_each(|(id, order)| digest.add(Item::Order(*id, *order), order.quantity.into()));
         accounts.iter().for_each(|(id, account)| digest.add(Item::Position(*id), account.position));
         access.owners.iter().for_each(|(id, user)| digest.add(Item::Owner(*id, user), 1));
@@ -155,7 +209,7 @@ impl Machine for Book {
     }
 
     fn state_digest(&self, version: u32) -> Option<u64> {
-        (version >= 2).then_some(self.digest.0 ^ self.last_id)
+        (version == 2).then_some(self.digest.0 ^ self.last_id)
     }
 
     fn used_bytes(&self) -> usize {
@@ -163,7 +217,12 @@ impl Machine for Book {
     }
 
     fn bytes_max(version: u32) -> usize {
-        if version == 1 { 16 << 20 } else { 32 << 20 }
+        match version {
+            1 => 16 << 20,
+            2 => 32 << 20,
+            // The node's memory is the limit.
+            _ => usize::MAX,
+        }
     }
 
     /// A full book still takes cancellations.
@@ -189,8 +248,9 @@ impl Book {
         let (id, order) = (self.last_id, Order { side, account, price, quantity });
         self.accounts.insert(account, exposure);
         self.orders.insert(id, order);
-        self.queues[side as usize].insert((order.rank(), id));
-        self.by_account.insert((account, id));
+        self.queues[side as usize].insert((order.rank(), id), ());
+        self.by_account.insert((account, id), ());
+        *self.levels[side as usize].entry(order.rank()).or_default() += u64::from(quantity);
         self.digest.add(Item::Order(id, order), quantity.into());
         match numbers[3].map(Duration::from_millis) {
             Some(ttl) if context.version() == 1 => context.set_timer(id, ttl),
@@ -199,24 +259,52 @@ impl Book {
         }
         reply.extend(b" ACCEPTED");
         // The book was not crossed before, so the new order is one of every pair.
-        while let [Some(&(bid, buyer)), Some(&(ask, seller))] = self.queues.each_ref().map(BTreeSet::first)
+        while let [Some(&(bid, buyer)), Some(&(ask, seller))] = self.queues.each_ref().map(|it| it.keys().next())
             && -bid >= ask
         {
             let resting = buyer.min(seller);
+            if self.access.disconnected.contains(&self.orders[&resting].account) {
+                // Its session has ended, and `cancel_all` has yet to reach it.
+                self.reduce(context, resting, self.orders[&resting].quantity);
+                continue;
+            }
             let quantity = self.orders[&buyer].quantity.min(self.orders[&seller].quantity);
             let price = self.orders[&resting].price;
             let _ = write!(reply, " {resting}:{price}:{quantity}");
             if has_stream(context.version(), context.key()) {
-                append_fill(context, [buyer, seller, price.into(), quantity.into()]);
+                append(context, 0, [("buy", &buyer), ("sell", &seller), ("price", &price), ("quantity", &quantity)]);
             }
             for id in [buyer, seller] {
-                let Order { side, account, .. } = self.reduce(context, id, quantity);
+                // The level of the new order is published once, at the end.
+                let reduce = if id == resting { Self::reduce } else { Self::reduce_silently };
+                let Order { side, account, .. } = reduce(self, context, id, quantity);
                 let bought = side.sign() * i64::from(quantity);
                 self.accounts.entry(account).or_default().position += bought;
                 self.digest.add(Item::Position(account), bought);
             }
         }
+        if self.is_publishing && self.orders.contains_key(&id) {
+            self.publish_level(context, order);
+        }
         Ok(())
+    }
+
+    /// From version 3, it spreads the work over log entries, so that a large session delays no other order.
+    fn cancel_all(&mut self, context: &mut Context<'_>, account: u32) {
+        for _ in 0..if context.version() >= 3 { CANCELLED_AT_ONCE } else { usize::MAX } {
+            let Some(id) = self.first_order_of(account) else { return };
+            self.reduce(context, id, self.orders[&id].quantity);
+        }
+        context.defer(SESSION_TIMER + u64::from(account));
+    }
+
+    fn first_order_of(&self, account: u32) -> Option<u64> {
+        self.by_account.range((account, 0)..=(account, u64::MAX)).next().map(|((_, id), ())| *id)
+    }
+
+    fn publish_level(&self, context: &mut Context<'_>, order: Order) {
+        let quantity = self.levels[order.side as usize].get(&order.rank()).unwrap_or(&0);
+        append(context, 1, [("side", &order.side.name()), ("price", &order.price), ("quantity", quantity)]);
     }
 
     fn cancel(&mut self, context: &mut Context<'_>, account: u64, id: u64, reply: &mut Vec<u8>) -> Outcome {
@@ -240,11 +328,15 @@ impl Book {
 
     fn watch(&mut self, context: &mut Context<'_>, account: u64, reply: &mut Vec<u8>) -> Outcome {
         let account = u32::try_from(account).map_err(|_| "syntax")?;
+        if self.access.disconnected.contains(&account) && self.first_order_of(account).is_some() {
+            return Err("cancelling");
+        }
         let lease = [context.key(), format!(":session:{account}").as_bytes()].concat();
         context.watch_lease(&lease).map_err(|_| "lease")?;
         self.accounts.entry(account).or_default();
         if self.access.disconnected.remove(&account) {
             self.digest.add(Item::Disconnected(account), -1);
+            context.cancel_timer(SESSION_TIMER + u64::from(account));
         }
         reply.extend(b" WATCHING");
         Ok(())
@@ -257,6 +349,14 @@ impl Book {
 
     /// Takes `quantity` off a resting order, and removes the order if nothing is left.
     fn reduce(&mut self, context: &mut Context<'_>, id: u64, quantity: u32) -> Order {
+        let order = self.reduce_silently(context, id, quantity);
+        if self.is_publishing {
+            self.publish_level(context, order);
+        }
+        order
+    }
+
+    fn reduce_silently(&mut self, context: &mut Context<'_>, id: u64, quantity: u32) -> Order {
         let resting = self.orders.get_mut(&id).expect("the order rests");
         resting.quantity -= quantity;
         let order = *resting;
@@ -268,11 +368,20 @@ impl Book {
             self.queues[order.side as usize].remove(&(order.rank(), id));
             context.cancel_timer(id);
         }
+        let level = self.levels[order.side as usize].entry(order.rank()).or_default();
+        *level -= u64::from(quantity);
+        if *level == 0 {
+            self.levels[order.side as usize].remove(&order.rank());
+        }
         order
     }
 }
 
 impl Side {
+    fn name(self) -> &'static str {
+        ["BUY", "SELL"][self as usize]
+    }
+
     fn sign(self) -> i64 {
         match self {
             Self::Buy => 1,
@@ -319,16 +428,16 @@ fn has_stream(version: u32, key: &[u8]) -> bool {
     version >= 2 && from_brace.skip(1).position(|byte| *byte == b'}').is_some_and(|length| length > 0)
 }
 
-fn append_fill(context: &mut Context<'_>, numbers: [u64; 4]) {
-    let mut fields = ["buy", "sell", "price", "quantity"].map(|name| (name.as_bytes(), &b""[..]));
-    let mut buffers = [[0_u8; 20]; 4];
-    for ((field, buffer), number) in fields.iter_mut().zip(&mut buffers).zip(numbers) {
+fn append<const N: usize>(context: &mut Context<'_>, stream: usize, values: [(&str, &dyn Display); N]) {
+    let mut fields = values.map(|(name, _)| (name.as_bytes(), &b""[..]));
+    let mut buffers = [[0_u8; 20]; N];
+    for ((field, buffer), (_, value)) in fields.iter_mut().zip(&mut buffers).zip(values) {
         let mut free = &mut buffer[..];
-        let _ = write!(free, "{number}");
+        let _ = write!(free, "{value}");
         let length = 20 - free.len();
         field.1 = &buffer[..length];
     }
-    context.append(0, &fields);
+    context.append(stream, &fields);
 }
 
 type Numbers = [Option<u64>; 4];

@@ -15,6 +15,7 @@
 // Hidden items, here and elsewhere, are shared with the `quorate` crate and are not a stable API.
 mod access;
 mod admin;
+pub mod archive;
 pub mod config;
 #[doc(hidden)]
 pub mod context;

@@ -4,6 +4,7 @@
 mod book;
 mod consumer;
 mod fills;
+mod large;
 pub(crate) mod replay;
 
 use std::collections::BTreeMap;
@@ -238,7 +239,7 @@ fn a_daemon_without_the_book_exits_with_the_reason_and_keeps_its_data() {
     start(&mut cluster, &[2, 3]);
     cluster.node_mut(1).binary = None;
     cluster.node_mut(1).start();
-    assert_exits(&mut cluster, 1, "version 2 of state machine book, which this program lacks");
+    assert_exits(&mut cluster, 1, "version 3 of state machine book, which this program lacks");
 
     cluster.node_mut(1).binary = Some(program());
     cluster.node_mut(1).start();

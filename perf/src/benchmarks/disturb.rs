@@ -10,10 +10,10 @@
 mod actions;
 mod catalog;
 mod data;
-mod feed;
+pub(super) mod feed;
 pub(crate) mod results;
-mod servers;
-mod turns;
+pub(super) mod servers;
+pub(super) mod turns;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -202,10 +202,11 @@ impl Trial {
     /// Causes the event at `start`, beside the feed.
     fn measure(&self, stage: &mut Stage, event: &Event, start: Instant, sample: Sample) -> Result<Sample> {
         let (address, is_over) = (stage.servers.address(), AtomicBool::new(false));
-        let feed = (event.beside != Beside::Nothing).then(|| Feed::new(self.rate, event.beside, start - LEAD_IN));
+        let feed = (event.beside != Beside::Nothing).then(|| Feed::new(self.rate, start - LEAD_IN));
+        let (sets, window_start) = (feed::sets(event.beside), start.into());
         // The event stays on this thread, since a process that it starts ends with its thread.
         let (duration, feed) = thread::scope(|scope| {
-            let feeding = feed.map(|feed| scope.spawn(|| feed.run(&address, start, &is_over)));
+            let feeding = feed.map(|feed| scope.spawn(|| feed.run(&address, sets, &window_start, &is_over)));
             sleep_until(start);
             let duration = complete(stage, event);
             if feeding.is_some() && duration.is_ok() {

@@ -48,10 +48,13 @@ macro_rules! figures {
     };
 }
 
-/// Runs a node that has the order book, given the arguments of `quorate start`.
-pub(crate) fn start_node(arguments: Vec<OsString>) -> bool {
-    let arguments = ["quorate".into(), "start".into()].into_iter().chain(arguments);
-    quorate::cli::run_with(Machines::default().with::<book::Book>(), arguments).code() == 0
+pub(crate) fn machines() -> Machines {
+    Machines::default().with::<book::Book>()
+}
+
+/// Runs `quorate` with the order book built in.
+pub(crate) fn run_with_book(arguments: impl IntoIterator<Item = OsString>) -> bool {
+    quorate::cli::run_with(machines(), ["quorate".into()].into_iter().chain(arguments)).code() == 0
 }
 
 impl Trial {

@@ -93,7 +93,9 @@ fn record_has_valid_command_lines_and_continues_after_a_failure() -> Result<()> 
     // A usage error would exit with 2. Only the orders need neither program.
     let count = |text| String::from_utf8_lossy(&output.stderr).matches(text).count();
     assert_eq!((output.status.code(), count("running "), count("exit status: 2")), (Some(1), 9, 0), "{output:?}");
-    assert!(count("has failed: exit status: 1\n") >= 8, "{output:?}");
+    // They may fail too, as 10 ms can pass without a request.
+    let has_orders = fs::read_to_string(folder.path().join("results.partial"))?.contains("\"orders\":");
+    assert_eq!(count("has failed: exit status: 1\n"), 9 - usize::from(has_orders), "{output:?}");
     assert_eq!(["results.json", "results.partial"].map(|name| folder.path().join(name).exists()), [false, true]);
     Ok(())
 }

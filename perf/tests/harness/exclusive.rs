@@ -105,3 +105,12 @@ fn durability_modes_are_compared() {
     let mut command = steady("--json durability --keys 2000 --rounds 1 --seconds 0.1");
     assert_eq!(count_ratios(&mut command, "baseline", "fdatasync + memory"), 1);
 }
+
+#[test]
+fn a_short_day_ends_with_the_digest_of_the_cluster() {
+    let Some(_machine) = take_machine() else { return };
+    let mut command =
+        steady("--json day --rounds 1 --resting 2000 --expiring 1500 --burst 300 --rate 3000 --seconds 0.1");
+    let lines = json_lines(&run(&mut command));
+    assert_eq!(lines.iter().filter(|line| is_positive(&line["value"]["median"])).count(), 14);
+}

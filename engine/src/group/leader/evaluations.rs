@@ -2,13 +2,14 @@
 //!
 //! A request is evaluated once every entry that affects its slot is applied, or is in the slot's [`Draft`]. The requests of one
 //! turn share drafts, so a busy slot runs one batch per commit. Commands whose time grows with their keys take the same way, for
-//! the sake of its budget. So do a transaction that watches a key with a write in flight, and a call behind a backlog of timers.
+//! the sake of its budget. So do a transaction that watches a key with a write in flight, and a call behind a backlog of timers,
+//! which first waits in one of the [`lanes`].
 //!
 //! # Invariants
 //! I1. Writes are appended in the order of their arrival. So is a read that must see them answered. Only the claim of a woken
 //! waiter, whose connection has nothing else in flight, goes ahead: others may wait for its reservation. Entries of version
 //! vectors, which no evaluation can see, neither wait for one nor make it wait. While a write waits for a load, those of
-//! other connections may [pass](passing) it.
+//! other connections may [pass](passing) it. A request counts as arrived when it leaves its lane.
 //! I2. A queued request has had no effect, and can be refused.
 //! I3. A result leaves only when its entry is applied, or if it rests on nothing but applied entries and a read lease covers
 //! the arrival of its request.
@@ -20,6 +21,7 @@
 mod batch;
 mod buffers;
 mod draining;
+mod lanes;
 mod passing;
 mod suspension;
 mod unapplied;
@@ -38,7 +40,7 @@ use crate::base::planted::{self, collections as bugs};
 use crate::base::scheduler::Budget;
 use crate::base::time::{Instant, earlier};
 use crate::group::output::{Ended, Refusal, Token};
-use crate::group::waiting::{Kind, OVERLOADED, Waiter, WaiterKey, remove_first};
+use crate::group::waiting::{Kind, Limit, OVERLOADED, Waiter, WaiterKey, remove_first};
 use crate::group::{Leading, Level, Request, Shared, Submitted};
 use crate::machine::answer::Answer;
 use crate::machine::classified::{Classified, RequestKind};
@@ -53,6 +55,7 @@ use crate::util::lazy_box::Empty;
 pub(crate) use batch::Batch;
 use batch::Kept;
 use buffers::Buffers;
+use lanes::Lanes;
 use passing::{Order, PASSED_MAX, Passing};
 use suspension::Slicing;
 use unapplied::Unapplied;
@@ -100,6 +103,7 @@ impl core::fmt::Debug for SharedEvaluations {
 #[derive(Debug, Default, Hash)]
 pub(in crate::group) struct Evaluations {
     queue: VecDeque<Queued>,
+    lanes: Lanes,
     /// Of the queue and the messages.
     bytes: usize,
     /// Of the large requests since the queue was last empty. It may hold so much more, so that they crowd out no others.
@@ -120,6 +124,7 @@ pub(in crate::group) struct Evaluations {
 impl Empty for Evaluations {
     const EMPTY: &'static Self = &Self {
         queue: VecDeque::new(),
+        lanes: Lanes::EMPTY,
         bytes: 0,
         large_bytes: 0,
         awaited: None,
@@ -163,6 +168,8 @@ pub(super) struct Needs {
     evaluation: bool,
     /// The rows of read-through keys.
     keys: bool,
+    /// A place in the lane of its slot.
+    lane: bool,
 }
 
 /// What became of the first request.
@@ -186,6 +193,12 @@ impl Evaluations {
     #[inline]
     pub(in crate::group) fn len(&self) -> usize {
         self.queue.len()
+    }
+
+    /// Whether no request is queued, or in a lane.
+    #[inline]
+    pub(in crate::group) fn is_idle(&self) -> bool {
+        self.queue.is_empty() && self.lanes.is_empty()
     }
 
     /// Whether the first request can go on without further input.
@@ -213,7 +226,8 @@ impl Evaluations {
 
     /// Returns the arrival time of the oldest queued or running request, ignoring woken claims, which skip the queue.
     pub(super) fn backlog_since(&self) -> Option<Instant> {
-        earlier(self.running_since, self.queue.iter().find(|queued| !queued.is_woken).map(|queued| queued.since))
+        let queued = self.queue.iter().find(|queued| !queued.is_woken).map(|queued| queued.since);
+        earlier(earlier(self.running_since, queued), self.lanes.oldest_arrival())
     }
 
     /// Returns when the first request arrived, if later writes have to wait for it.
@@ -244,7 +258,9 @@ impl Evaluations {
 
     /// Discards a request whose wait has failed (I2).
     pub(super) fn forget(&mut self, key: WaiterKey, waiter: &Waiter) {
-        self.remove(key, waiter);
+        if self.remove(key, waiter).is_none() {
+            self.lanes.remove(key);
+        }
     }
 
     /// Sends the messages of the entries through `applied`.
@@ -286,37 +302,38 @@ impl Leading<'_> {
         let is_complex = is_extension && classified.kind != RequestKind::Amended;
         let is_evaluated = (is_complex && command.is_evaluated())
             || (is_extension && request.level != Level::Decided && needs_draft());
-        let is_held_back = self.is_held_back(shared, now, request, command);
+        let lane = self.needs_lane(shared, now, request, classified, is_complex);
+        let is_held_back = lane || self.is_held_back(shared, now, request, command);
         let needs_keys =
             (is_evaluated || loads_first(shared.feature_version, command)) && shared.read_through.concerns(command);
         let waits = is_evaluated
             || needs_keys
             || is_held_back
             || self.await_events(shared, now, (request.slot, request.after), command).is_some()
-            || (is_complex && self.depends_on_entry(shared, now, request.slot, classified, scan))
+            || (is_complex && self.depends_on_entry(shared, request.slot, classified, scan))
             || self.leader.wait_queues.reservations().concern(request.slot, command);
-        waits.then_some(Needs { evaluation: is_evaluated, keys: needs_keys })
+        waits.then_some(Needs { evaluation: is_evaluated, keys: needs_keys, lane })
     }
 
     /// As [`Leading::must_queue`], for a call or upgrade. That is never evaluated, and accesses and watches no keys.
     #[inline(never)]
     fn must_queue_call(
         &mut self,
-        shared: &Shared,
+        shared: &mut Shared,
         now: Instant,
         request: &Request<'_>,
         call: &Classified<'_>,
     ) -> Option<Needs> {
         let (command, inner) = (call.command, call.inner());
-        let is_held_back = self.is_held_back(shared, now, request, command);
+        let lane = self.needs_lane(shared, now, request, call, true);
+        let is_held_back = lane || self.is_held_back(shared, now, request, command);
         let needs_keys = shared.read_through.concerns(command);
         let waits = needs_keys
             || is_held_back
             || (self.has_machines_or_events(shared) && self.follows_switch(inner))
             || self.awaited_clock(inner).is_some()
-            || self.timer_backlog(now, request.slot, inner).is_some()
             || self.leader.wait_queues.reservations().concern(request.slot, command);
-        waits.then_some(Needs { evaluation: false, keys: needs_keys })
+        waits.then_some(Needs { evaluation: false, keys: needs_keys, lane })
     }
 
     /// Queues a request that [must wait](Leading::must_queue).
@@ -331,11 +348,12 @@ impl Leading<'_> {
         self.check_quorum(shared)?;
         let concerned = needs.keys.then_some(command);
         let (evaluations, Request { token, slot, level, after, .. }) = (&*self.leader.evaluations, *request);
-        shared.waiting.check(evaluations.limit())?;
+        shared.waiting.check(if needs.lane { Limit::Half } else { evaluations.limit() })?;
         let large_bytes = if evaluations.queue.is_empty() { 0 } else { evaluations.large_bytes };
-        if evaluations.bytes > shared.settings.uncommitted_bytes_max() + large_bytes {
+        let bytes = if needs.lane { evaluations.lanes.bytes() } else { evaluations.bytes };
+        if bytes > shared.settings.uncommitted_bytes_max() + large_bytes {
             return Err(OVERLOADED);
-        } else if evaluations.queue.is_empty() {
+        } else if evaluations.queue.is_empty() && !needs.lane {
             shared.evaluations.groups.push_back(self.config.group);
         }
         let (deadline, is_read) = (shared.deadline(now), !command.op.is_write());
@@ -359,9 +377,13 @@ impl Leading<'_> {
             kept: None,
             scan,
         };
-        self.leader.evaluations.push(queued, command_len);
-        let added = if command_len > shared.settings.regular_bytes_max() { command_len } else { 0 };
-        self.leader.evaluations.large_bytes = (large_bytes + added).min(LARGE_COMMAND_BYTES_MAX);
+        if needs.lane {
+            self.join_lane(shared, now, queued);
+        } else {
+            self.leader.evaluations.push(queued, command_len);
+            let added = if command_len > shared.settings.regular_bytes_max() { command_len } else { 0 };
+            self.leader.evaluations.large_bytes = (large_bytes + added).min(LARGE_COMMAND_BYTES_MAX);
+        }
         if let Some(command) = concerned {
             self.request_keys(shared, now, command);
         }
@@ -388,18 +410,10 @@ impl Leading<'_> {
 
     /// Whether [`Leading::await_entry`] would have a new extension command wait.
     #[inline]
-    fn depends_on_entry(
-        &self,
-        shared: &Shared,
-        now: Instant,
-        slot: Slot,
-        request: &Classified<'_>,
-        scan: &mut WatchScan,
-    ) -> bool {
+    fn depends_on_entry(&self, shared: &Shared, slot: Slot, request: &Classified<'_>, scan: &mut WatchScan) -> bool {
         self.replica.awaited_by_watches(&shared.pool, slot, request.command, scan).is_some()
             || self.awaited_clock(request.inner()).is_some()
             || self.awaited_by_resume(shared, slot, request.command).is_some()
-            || self.timer_backlog(now, slot, request.inner()).is_some()
     }
 
     /// Has the first request wait for the writes in flight to the keys that it watches, or for the due timers of its instance.

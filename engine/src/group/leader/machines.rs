@@ -1,10 +1,10 @@
 //! The leader's part in a call to one of the application's [state machines](crate::machine::custom): it chooses the version
 //! and reserves the declared memory.
 //!
-//! No input runs ahead of a due timer. While more are due than one entry should fire, the call waits in the
-//! [queue](super::evaluations) for entries that fire them, at most two for each commit. Logged time stands still meanwhile, so
-//! the backlog ends even if timers set themselves again. The call's own entry fires the rest, including those that the entries
-//! in flight will set.
+//! No input runs ahead of a due timer. While more are due than one entry should fire, the call waits in a lane beside the
+//! [queue](super::evaluations). A call that finds such a backlog at the head of the queue appends the entries that fire them, at most
+//! two for each commit. Logged time stands still meanwhile, so the backlog ends even if timers set themselves again. The call's own
+//! entry fires the rest, including those that the entries in flight will set.
 //!
 //! An argument named `inner` is a command without its envelope.
 
@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use super::NewEntry;
 use super::emissions::{Admission, event_bytes};
+use crate::base::feature::FeatureVersion;
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::slots::slot_of;
 use crate::base::time::Instant;
@@ -21,7 +22,8 @@ use crate::group::{Leading, Request, Shared, Submitted};
 use crate::machine::classified::Classified;
 use crate::machine::command::Command;
 use crate::machine::custom::{
-    BLOCKED, Call, Callee, Instances, OVERHEAD_BYTES, OutputStream, SnapshotPart, TimerBacklog, Versioned,
+    BLOCKED, Call, Callee, INSTANCE_BYTES_MAX, Instances, OVERHEAD_BYTES, Obstacle, OutputStream, SnapshotPart,
+    TimerBacklog, Versioned,
 };
 use crate::storage::log::LogFull;
 
@@ -31,6 +33,8 @@ struct Declaration {
     streams: Option<Arc<[OutputStream]>>,
     /// In bytes, without the events.
     growth: usize,
+    /// Whether it has maps, which a node of an older release could not copy.
+    is_too_new: bool,
 }
 
 impl Declaration {
@@ -43,18 +47,26 @@ impl Declaration {
         let overhead = if callee.exists() { 0 } else { OVERHEAD_BYTES + callee.key.len() };
         // A panic happens again when the entry is applied, and is reported then.
         let growth = write.input.map_or(0, |input| machine.growth(version, input).unwrap_or(0) + overhead);
-        Ok(Self { version, streams, growth })
+        let is_too_new = shared.feature_version < FeatureVersion::V6 && machine.has_maps(version);
+        Ok(Self { version, streams, growth, is_too_new })
     }
 }
 
 impl Leading<'_> {
-    /// Returns what a call or a part of a `MACHINE.LOAD` reserves beyond the growth of its descriptor.
+    /// Returns what a call or a part of a `MACHINE.LOAD` reserves beyond the growth of its descriptor, if eviction should make
+    /// room for that: it will run, and the node may lack so much.
     pub(super) fn declared_growth(&self, shared: &Shared, command: &Command<'_>, inner: &Command<'_>) -> Option<usize> {
-        let instances = self.replica.state.module::<Instances>();
+        let (state, key) = (&self.replica.state, inner.routing_key());
+        let instances = state.module::<Instances>();
         if let Some(part) = SnapshotPart::of(inner) {
-            return Some(instances.load_growth(slot_of(inner.routing_key()), inner.routing_key(), part));
+            return instances.is_frozen(slot_of(key), key).then(|| instances.load_growth(slot_of(key), key, part));
         }
-        let ((write, _), key) = (Versioned::of(inner)?, inner.routing_key());
+        // No call reserves half of this.
+        let is_ample = shared.used_bytes + shared.reserved_bytes + 4 * INSTANCE_BYTES_MAX <= self.memory_limit(shared);
+        let (write, _) = Versioned::of(inner).filter(|_| !is_ample)?;
+        if state.is_spent(slot_of(key), self.replica.time, command) {
+            return None;
+        }
         let declared = Declaration::of(shared, instances.callee(slot_of(key), key), &write).ok()?;
         let events = event_bytes(declared.streams.as_deref().unwrap_or_default(), command);
         (declared.growth > 0).then_some(declared.growth + events)
@@ -132,7 +144,10 @@ impl Leading<'_> {
     ) -> Result<Submitted, Refusal> {
         let (command, key) = (call.command, call.inner().routing_key());
         let callee = self.replica.state.module::<Instances>().callee(request.slot, key);
-        let Declaration { version, streams, growth: declared } = Declaration::of(shared, callee, &write)?;
+        let Declaration { version, streams, growth: declared, is_too_new } = Declaration::of(shared, callee, &write)?;
+        if is_too_new {
+            return Ok(self.answer_obstacle(shared, request.token, &Obstacle::Maps));
+        }
         let streams: &[_] = streams.as_deref().unwrap_or_default();
         let admission = if streams.is_empty() {
             Admission::Run(self.check_room_with(shared, command, declared)?, None)

@@ -125,9 +125,7 @@ impl Leading<'_> {
 
     #[inline(always)]
     fn may_append_at_once(&self, shared: &Shared, now: Instant, slot: Slot, write: &Command<'_>) -> bool {
-        self.leader.evaluations.len() == 0
-            && !self.may_have_overdue(now)
-            && !self.may_follow_events(shared, slot, write)
+        self.leader.evaluations.is_idle() && !self.may_have_overdue(now) && !self.may_follow_events(shared, slot, write)
     }
 
     /// Whether the state after the last entry is what a logged read would see: no request is queued ahead of it, and no key of
@@ -136,7 +134,7 @@ impl Leading<'_> {
     pub(in crate::group) fn is_last_entry_current(&mut self, now: Instant, slot: Slot, read: &Command<'_>) -> bool {
         self.config.slots.contains(slot)
             && !self.leader.is_closing
-            && self.leader.evaluations.len() == 0
+            && self.leader.evaluations.is_idle()
             && !self.replica.state.misses_events(slot, read)
             && !self.follows_call(slot, read)
             && (!self.may_have_overdue(now) || self.overdue_ends(now, slot, read).is_empty())
@@ -497,7 +495,9 @@ impl Leading<'_> {
         if shared.read_through.misses(&self.replica.state, command) {
             return self.park_miss(shared, (now, time), (token, level), (command, Rank::Free));
         }
-        if (self.replica.state.has_events() && self.try_resume_ahead(shared, now, (token, level), command))
+        if (self.replica.state.has_events()
+            && (self.try_resume_ahead(shared, now, (token, level), command)
+                || self.try_refuse_positions(shared, now, token, command)))
             || self.park_read(shared, now, (token, level), command)
         {
             return;

@@ -41,7 +41,7 @@ impl Leading<'_> {
             && leader.waits_since.is_some() == (self.replica.commit < self.replica.log.last())
             && leader.own_fault.is_none()
             && !leader.waiting.has_reads()
-            && leader.evaluations.len() == 0
+            && leader.evaluations.is_idle()
             && !leader.evaluations.is_suspended()
             && self.replica.state.renewals().last() == 0
             && !shared.quorums.timer.is_active(now)

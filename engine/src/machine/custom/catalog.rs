@@ -6,8 +6,10 @@ use core::ops::RangeInclusive;
 use core::panic::AssertUnwindSafe;
 use std::collections::BTreeMap;
 use std::panic::catch_unwind;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
+use super::body::no_map;
+use super::map::section::{Detached, Section};
 use super::outbox::{OutputStream, STREAMS_MAX};
 use super::{Context, INSTANCE_BYTES_MAX, Machine, RestoreError};
 
@@ -15,6 +17,9 @@ use super::{Context, INSTANCE_BYTES_MAX, Machine, RestoreError};
 const MACHINES_MAX: usize = 32;
 const NAME_BYTES_MAX: usize = 64;
 const MESSAGE_CHARS_MAX: usize = 200;
+pub(super) const MAPS_MAX: usize = 64;
+/// More than any node has, and little enough that sums of sizes cannot overflow.
+pub(super) const MAPPED_BYTES_MAX: usize = 1 << 44;
 
 /// The version that leaders put into new entries, by the name of the machine.
 pub type ActiveVersions = BTreeMap<String, u32>;
@@ -44,6 +49,7 @@ impl Machines {
             growth: M::growth,
             bytes_max: M::bytes_max,
             declare: M::output_streams,
+            map_count: |version| M::maps(version).len(),
         });
         self
     }
@@ -83,6 +89,7 @@ pub(crate) struct Definition {
     growth: fn(u32, &[u8]) -> usize,
     bytes_max: fn(u32) -> usize,
     declare: fn(u32, &[u8]) -> Vec<OutputStream>,
+    map_count: fn(u32) -> usize,
 }
 
 type Restore = fn(u32, &[u8]) -> Result<Box<dyn Erased>, RestoreError>;
@@ -92,13 +99,25 @@ impl Definition {
         (self.versions.0..=self.versions.1).contains(&version)
     }
 
-    pub(super) fn create(&self, version: u32) -> Result<Object, String> {
-        guard("create", || (self.create)(version)).map(|state| self.object(state))
+    pub(crate) fn has_maps(&self, version: u32) -> bool {
+        self.map_count(version).is_ok_and(|count| count > 0)
     }
 
+    pub(super) fn create(&self, version: u32) -> Result<Object, String> {
+        self.object(version, guard("create", || (self.create)(version))?)
+    }
+
+    /// Creates the state that the pages of a snapshot are restored into.
+    pub(super) fn create_without_items(&self, version: u32) -> Result<Object, String> {
+        let object = self.create(version)?;
+        (0..object.map_count).try_for_each(|index| object.with_map(index, |map| drop(map.detach())))?;
+        Ok(object)
+    }
+
+    /// Calls [`Machine::restore`].
     pub(super) fn restore(&self, version: u32, snapshot: &[u8]) -> Result<Object, String> {
         let restored = guard("restore", || (self.restore)(version, snapshot).map_err(|error| error.to_string()))?;
-        restored.map(|state| self.object(state)).map_err(|error| format!("restore failed: {}", printable(&error)))
+        self.object(version, restored.map_err(|error| format!("restore failed: {}", printable(&error)))?)
     }
 
     pub(crate) fn growth(&self, version: u32, input: &[u8]) -> Result<usize, String> {
@@ -113,62 +132,127 @@ impl Definition {
     }
 
     pub(super) fn bytes_max(&self, version: u32) -> Result<usize, String> {
-        guard("bytes_max", || (self.bytes_max)(version).min(INSTANCE_BYTES_MAX))
+        let max = guard("bytes_max", || (self.bytes_max)(version))?;
+        let is_mapped = max > INSTANCE_BYTES_MAX && self.has_maps(version);
+        Ok(max.min(if is_mapped { MAPPED_BYTES_MAX } else { INSTANCE_BYTES_MAX }))
     }
 
-    fn object(&self, state: Box<dyn Erased>) -> Object {
-        Object { definition: *self, state: AssertUnwindSafe(Some(state)) }
+    fn map_count(&self, version: u32) -> Result<usize, String> {
+        let count = guard("maps", || (self.map_count)(version))?;
+        if count <= MAPS_MAX { Ok(count) } else { Err(format!("it lists {count} maps, and may have {MAPS_MAX}")) }
+    }
+
+    fn object(&self, version: u32, state: Box<dyn Erased>) -> Result<Object, String> {
+        let state = Mutex::new(Some(state));
+        let mut object = Object { definition: *self, version: 0, map_count: 0, bytes_cap: 0, state };
+        object.set_version(version).map(|()| object)
     }
 }
 
 /// The state of one instance. After a panic it runs no more inputs until an operator resumes it.
 pub(super) struct Object {
     pub(super) definition: Definition,
-    /// `None` only while it is dropped.
-    state: AssertUnwindSafe<Option<Box<dyn Erased>>>,
+    version: u32,
+    map_count: usize,
+    /// The most that it counts as, so that a wrong estimate cannot use up the memory limit of the node.
+    bytes_cap: usize,
+    /// `None` only while it is dropped. A snapshot reaches the maps through a shared reference; the mutex is never contended.
+    state: Mutex<Option<Box<dyn Erased>>>,
 }
 
 impl Object {
+    #[inline]
+    pub(super) fn set_version(&mut self, version: u32) -> Result<(), String> {
+        if self.version != version || self.bytes_cap == 0 {
+            let (map_count, max) = (self.definition.map_count(version)?, self.definition.bytes_max(version));
+            self.bytes_cap = max.unwrap_or(0).max(INSTANCE_BYTES_MAX) + 1;
+            (self.version, self.map_count) = (version, map_count);
+        }
+        Ok(())
+    }
+
+    pub(super) fn map_count(&self) -> usize {
+        self.map_count
+    }
+
     pub(super) fn apply(&mut self, context: &mut Context<'_>, input: &[u8], reply: &mut Vec<u8>) -> Result<(), String> {
-        let result = guard("apply", || self.state.iter_mut().for_each(|state| state.apply(context, input, reply)));
+        let result = guard("apply", || self.state_mut().apply(context, input, reply));
         context.output.settle(result)
     }
 
     pub(super) fn on_timer(&mut self, context: &mut Context<'_>, id: u64) -> Result<(), String> {
-        let result = guard("on_timer", || self.state.iter_mut().for_each(|state| state.on_timer(context, id)));
+        let result = guard("on_timer", || self.state_mut().on_timer(context, id));
         context.output.settle(result)
     }
 
     pub(super) fn on_lease_end(&mut self, context: &mut Context<'_>, name: &[u8]) -> Result<(), String> {
-        let result =
-            guard("on_lease_end", || self.state.iter_mut().for_each(|state| state.on_lease_end(context, name)));
+        let result = guard("on_lease_end", || self.state_mut().on_lease_end(context, name));
         context.output.settle(result)
     }
 
-    pub(super) fn state_digest(&self, version: u32) -> Result<Option<u64>, String> {
-        guard("state_digest", || self.state.as_ref().and_then(|state| state.state_digest(version)))
+    pub(super) fn state_digest(&self) -> Result<Option<u64>, String> {
+        self.with_state("state_digest", |state| state.state_digest(self.version))
     }
 
     pub(super) fn query(&self, input: &[u8]) -> Result<Vec<u8>, String> {
         let mut reply = Vec::new();
-        guard("query", || self.state.iter().for_each(|state| state.query(input, &mut reply))).map(|()| reply)
+        self.with_state("query", |state| state.query(input, &mut reply)).map(|()| reply)
     }
 
-    pub(super) fn snapshot(&self, version: u32) -> Result<Vec<u8>, String> {
-        let mut out = Vec::new();
-        guard("snapshot", || self.state.iter().for_each(|state| state.snapshot(version, &mut out))).map(|()| out)
+    /// Calls [`Machine::snapshot`] without the items of the maps.
+    pub(super) fn snapshot(&self) -> Result<Vec<u8>, String> {
+        let (mut out, mut maps) = (Vec::new(), Vec::new());
+        let result = self
+            .detach_maps(&mut maps)
+            .and_then(|()| self.with_state("snapshot", |state| state.snapshot(self.version, &mut out)));
+        self.attach_maps(maps).and(result).map(|()| out)
     }
 
-    /// Capped, so that a wrong estimate cannot use up the memory limit of the node.
-    pub(super) fn used_bytes(&self) -> Result<usize, String> {
-        guard("used_bytes", || self.state.as_ref().map_or(0, |state| state.used_bytes().min(INSTANCE_BYTES_MAX + 1)))
+    /// Replaces all but the maps with the result of [`Machine::restore`]. An error has no effect.
+    pub(super) fn restore_rest(&mut self, rest: &[u8]) -> Result<(), String> {
+        let (restored, mut maps) = (self.definition.restore(self.version, rest)?, Vec::new());
+        (0..self.map_count).try_for_each(|index| restored.with_map(index, |_| ()))?;
+        let result = self.detach_maps(&mut maps).map(|()| *self = restored);
+        self.attach_maps(maps).and(result)
+    }
+
+    pub(super) fn used_bytes(&mut self) -> Result<usize, String> {
+        let cap = self.bytes_cap;
+        guard("used_bytes", || self.state_mut().used_bytes().min(cap))
+    }
+
+    pub(super) fn with_map<R>(&self, index: usize, run: impl FnOnce(&mut dyn Section) -> R) -> Result<R, String> {
+        self.with_state("a map", |state| state.map(self.version, index).map(run))?.ok_or_else(no_map)
+    }
+
+    pub(super) fn downcast_mut<M: Machine>(&mut self) -> Option<&mut M> {
+        (self.state_mut() as &mut dyn Any).downcast_mut()
+    }
+
+    fn detach_maps(&self, maps: &mut Vec<Detached>) -> Result<(), String> {
+        (0..self.map_count).try_for_each(|index| self.with_map(index, |map| maps.push(map.detach())))
+    }
+
+    fn attach_maps(&self, maps: Vec<Detached>) -> Result<(), String> {
+        // Backwards, so that a map which is listed twice gets its items last.
+        maps.into_iter().enumerate().rev().try_for_each(|(index, items)| self.with_map(index, |map| map.attach(items)))
+    }
+
+    #[inline]
+    fn state_mut(&mut self) -> &mut dyn Erased {
+        self.state.get_mut().unwrap_or_else(PoisonError::into_inner).as_deref_mut().expect("it is not being dropped")
+    }
+
+    fn with_state<R>(&self, method: &str, run: impl FnOnce(&mut dyn Erased) -> R) -> Result<R, String> {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        guard(method, || run(state.as_deref_mut().expect("it is not being dropped")))
     }
 }
 
 impl Drop for Object {
     fn drop(&mut self) {
         // The state is gone either way.
-        let _ = guard("drop", || drop(self.state.take()));
+        let _ = guard("drop", || drop(self.state.get_mut().unwrap_or_else(PoisonError::into_inner).take()));
     }
 }
 
@@ -179,7 +263,7 @@ impl fmt::Debug for Object {
 }
 
 /// The methods of [`Machine`] that take `self`.
-trait Erased: Send + Sync {
+trait Erased: Any + Send + Sync {
     fn apply(&mut self, context: &mut Context<'_>, input: &[u8], reply: &mut Vec<u8>);
     fn on_timer(&mut self, context: &mut Context<'_>, id: u64);
     fn on_lease_end(&mut self, context: &mut Context<'_>, name: &[u8]);
@@ -187,6 +271,7 @@ trait Erased: Send + Sync {
     fn query(&self, input: &[u8], reply: &mut Vec<u8>);
     fn snapshot(&self, version: u32, out: &mut Vec<u8>);
     fn used_bytes(&self) -> usize;
+    fn map(&mut self, version: u32, index: usize) -> Option<&mut dyn Section>;
 }
 
 impl<M: Machine> Erased for M {
@@ -217,9 +302,13 @@ impl<M: Machine> Erased for M {
     fn used_bytes(&self) -> usize {
         Machine::used_bytes(self)
     }
+
+    fn map(&mut self, version: u32, index: usize) -> Option<&mut dyn Section> {
+        Some(M::maps(version).get(index)?(self))
+    }
 }
 
-fn guard<R>(method: &str, run: impl FnOnce() -> R) -> Result<R, String> {
+pub(super) fn guard<R>(method: &str, run: impl FnOnce() -> R) -> Result<R, String> {
     catch_unwind(AssertUnwindSafe(run)).map_err(|payload| format!("{method} panicked: {}", message_of(&*payload)))
 }
 

@@ -38,6 +38,7 @@ const SEAL: u8 = 9;
 const VERIFY: u8 = 10;
 pub(super) const POLL: u8 = 16;
 pub(super) const LOAD: u8 = 17;
+const QUERY_WITH_POSITIONS: u8 = 23;
 
 /// In the `time` of the second entry of an audit: a difference leads to a [poll](super::poll), and is no fault.
 const POLLS: i64 = 1;
@@ -77,6 +78,15 @@ impl<'a> Call<'a> {
         Self { subcommand: QUERY, ..Self::new(key, machine, input) }
     }
 
+    /// Has a query also return the position of each output stream at its answer. An input ignores it. Needs feature version 6.
+    ///
+    /// The answer is an array of the reply and the positions. Each of those is an array of a stream's key, and the id of the last
+    /// event that the reply reflects.
+    #[must_use]
+    pub fn with_positions(self) -> Self {
+        if self.is_write() { self } else { Self { subcommand: QUERY_WITH_POSITIONS, ..self } }
+    }
+
     /// Presents the fencing token of the key's lease. A query ignores it.
     #[must_use]
     pub fn with_fence(self, token: EntryId) -> Self {
@@ -105,7 +115,7 @@ impl<'a> Call<'a> {
         buffer.extend_from_slice(&[0; HEAD_BYTES]);
         buffer.extend_from_slice(key);
         push_item_with(buffer, |arguments| self.push_arguments(arguments));
-        let op = if subcommand == QUERY { Op::MachineInfo } else { Op::Machine };
+        let op = if self.is_write() { Op::Machine } else { Op::MachineInfo };
         let (number, value) =
             (u16::from_be_bytes([MODULE, subcommand]).into(), &buffer[id_len + HEAD_BYTES + key.len()..]);
         let head = Command { op, flags: ENVELOPE, number, time: 0, key, value }.head();
@@ -130,7 +140,7 @@ impl<'a> Call<'a> {
     /// Whether it is an input, as opposed to a query.
     #[must_use]
     pub fn is_write(&self) -> bool {
-        self.subcommand != QUERY
+        !matches!(self.subcommand, QUERY | QUERY_WITH_POSITIONS)
     }
 
     /// Whether `name` can be that of a machine.
@@ -144,7 +154,7 @@ impl<'a> Call<'a> {
     #[inline]
     #[must_use]
     pub fn arguments_of(command: &Command<'a>) -> Option<(&'a [u8], &'a [u8])> {
-        let (CALL | QUERY, arguments) = open(command, MODULE)? else { return None };
+        let (CALL | QUERY | QUERY_WITH_POSITIONS, arguments) = open(command, MODULE)? else { return None };
         user::split(arguments).map(|(machine, _, input)| (machine, input))
     }
 
@@ -218,6 +228,8 @@ pub(super) enum Request<'a> {
     Load(SnapshotPart<'a>),
     Journal(Switch<'a>),
     DumpForReplay,
+    /// With its cursor.
+    DumpPart(u64),
 }
 
 impl<'a> Request<'a> {
@@ -234,7 +246,7 @@ impl<'a> Request<'a> {
         Some(match (subcommand, arguments) {
             (CALL, _) => Self::Call(versioned(true)?),
             (UPGRADE, _) => Self::Upgrade(versioned(false)?),
-            (QUERY, _) => named().map(|(machine, input)| Self::Query { machine, input })?,
+            (QUERY | QUERY_WITH_POSITIONS, _) => named().map(|(machine, input)| Self::Query { machine, input })?,
             (INFO, []) => Self::Maintain(Maintenance::Info),
             (DUMP, []) => Self::Maintain(Maintenance::Dump),
             (DELETE, []) => Self::Maintain(Maintenance::Delete),
@@ -248,6 +260,7 @@ impl<'a> Request<'a> {
             (POLL, _) => postcard::from_bytes(arguments).ok().map(|(since, motion)| Self::Poll(since, motion))?,
             (journal::SWITCH, _) => Self::Journal(Switch::of(command)?),
             (journal::DUMP, []) => Self::DumpForReplay,
+            (journal::DUMP_PART, _) => Self::DumpPart(u64::from_le_bytes(arguments.try_into().ok()?)),
             (LOAD, _) => Self::Load(SnapshotPart::of(command)?),
             (VERIFY, _) if command.time == POLLS => {
                 numbers(arguments).map(|([index, digest], _)| Self::Compare(LogIndex(index), digest))?
@@ -313,6 +326,11 @@ pub(super) fn is_revised(command: &Command<'_>) -> bool {
     Extension::of(command).is_some_and(|extension| extension.is_revised())
 }
 
+#[inline]
+pub(crate) fn wants_positions(command: &Command<'_>) -> bool {
+    matches!(open(command, MODULE), Some((QUERY_WITH_POSITIONS, _)))
+}
+
 pub(crate) fn is_call(command: &Command<'_>) -> bool {
     matches!(open(command, MODULE), Some((CALL, _)))
 }
@@ -368,11 +386,13 @@ pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Des
         CALL => &INPUT,
         EMIT => &emitter::DESCRIPTOR,
         QUERY => &READ,
+        QUERY_WITH_POSITIONS => &Descriptor { since: FeatureVersion::V6, ..READ },
         INFO => &Descriptor { name: "machine.info", ..READ },
         DUMP => &Descriptor { name: "machine.dump", ..READ },
         DELETE => &Descriptor { name: "machine.del", fencing: Fencing::Required, ..WRITE },
         FREEZE => &Descriptor { name: "machine.freeze", ..WRITE },
         journal::DUMP => &Descriptor { name: "machine.dump", since: FeatureVersion::V5, ..READ },
+        journal::DUMP_PART => &Descriptor { name: "machine.dump", since: FeatureVersion::V6, ..READ },
         // A journal shows the inputs and replies.
         journal::SWITCH => {
             &Descriptor { name: "machine.journal", since: FeatureVersion::V5, right: Right::Both, ..WRITE }

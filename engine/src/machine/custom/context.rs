@@ -5,7 +5,7 @@ use core::time::Duration;
 use super::lease_watches::{LeaseWatches, WatchError};
 use super::outbox::Output;
 use super::outside::Outside;
-use super::timers::Timers;
+use super::timers::{DEFERRED, Timers};
 use super::wall_time::WallTime;
 use super::{MODULE, REPLY_BYTES_MAX};
 use crate::base::ids::EntryId;
@@ -109,6 +109,15 @@ impl<'a> Context<'a> {
             self.timers.cancel(id);
             self.wall.timers.set(id, nanos(wall_time));
         }
+    }
+
+    /// Has [`Machine::on_timer`](super::Machine::on_timer) run in a later log entry without an input, replacing any timer with this id.
+    ///
+    /// To spread long work, do a little of it and defer the rest. Such entries follow each other as fast as they commit, and each
+    /// runs the lowest deferred id. Inputs and queries do not wait for them, so they see the work half done.
+    pub fn defer(&mut self, id: u64) {
+        self.wall.timers.cancel(id);
+        self.timers.set(id, DEFERRED);
     }
 
     /// Cancels a timer. Returns whether it was set.

@@ -78,7 +78,7 @@ pub(crate) struct EmitScope<'a> {
     pub(crate) entry_bytes_max: usize,
 }
 
-/// Why a stream cannot take the events of an instance.
+/// Why an instance cannot run, mostly because a stream cannot take its events.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Obstacle {
     #[error("CROSSSLOT output stream {} is not in the slot of the instance; give both one hash tag", .0.escape_ascii())]
@@ -91,6 +91,8 @@ pub(crate) enum Obstacle {
     LongEvent(usize),
     #[error("ERR output streams need feature version 5; run `quorate upgrade finalize`")]
     OldCluster,
+    #[error("ERR this version of the machine has maps, which need feature version 6; run `quorate upgrade finalize`")]
+    Maps,
 }
 
 impl<'a> EmitScope<'a> {

@@ -5,7 +5,10 @@
 
 mod extension;
 mod journal;
+mod loading;
+mod record;
 mod repair;
+mod sections;
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -13,6 +16,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use self::extension::Extension;
+use self::loading::Loading;
+pub(super) use self::sections::{FIRST, LAST, Layout, Outline};
+use super::body::Body;
 use super::catalog::{Machines, Object, printable};
 use super::command::{self, Versioned};
 use super::context::Context;
@@ -29,8 +35,7 @@ use crate::base::time::{LogTime, earlier};
 use crate::machine::answer::AnswerSink;
 use crate::machine::extension::Encoded;
 use crate::machine::keys::key_clock::KeyClock;
-use crate::machine::keys::kv::digest_of_record;
-use crate::machine::keys::precopy::{push_item_with, split_item};
+use crate::machine::keys::kv::{Garbage, digest_of_record};
 use crate::machine::leases::lease::At;
 use crate::machine::module::Notice;
 
@@ -42,6 +47,10 @@ pub(super) const TIMER_SLACK_NS: u64 = 1_000_000;
 /// An audit follows a change by a second, and another for each megabyte: its snapshot pauses the CPU.
 const AUDIT_AFTER_NS: u64 = 1_000_000_000;
 const AUDIT_NS_PER_BYTE: u64 = 1_000;
+/// Maps have running digests, so an instance with maps counts as no larger than this.
+const AUDITED_BYTES_MAX: usize = 9_000_000;
+/// A whole dump of more items would pause the CPU for milliseconds.
+const DUMPED_ITEMS_MAX: usize = 100_000;
 
 #[derive(Debug)]
 pub(in crate::machine) struct Instance {
@@ -50,6 +59,7 @@ pub(in crate::machine) struct Instance {
     body: Body,
     /// Of the body, as of its last change.
     bytes: usize,
+    loading: Option<Box<Loading>>,
     /// The version that an entry needed and this process lacks.
     missing_version: Option<u32>,
     /// The output streams of the version that ran last.
@@ -57,7 +67,7 @@ pub(in crate::machine) struct Instance {
 }
 
 /// The order of its fields is part of the snapshot format. Only the first three are independent of the machine (I1).
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default, Deserialize)]
 struct Head {
     machine: String,
     /// The entry that created or last resumed it.
@@ -80,17 +90,6 @@ struct Seal {
     index: LogIndex,
     at: u64,
     digest: u64,
-}
-
-#[derive(Debug)]
-enum Body {
-    Live(Object),
-    /// A snapshot whose machine or version this process lacks. It is passed on unchanged.
-    Stored(Vec<u8>),
-    /// A snapshot that the machine has failed to restore. It is passed on unchanged too.
-    Rejected(Vec<u8>),
-    /// The machine could not create its state, or snapshot it on the replica that this one was copied from.
-    Lost,
 }
 
 /// All that can change an instance's part of the group's digest.
@@ -124,6 +123,11 @@ pub(crate) struct TimerBacklog<'a> {
 }
 
 impl TimerBacklog<'_> {
+    /// Returns when the oldest of them came due.
+    pub(crate) fn oldest(self) -> LogTime {
+        self.oldest
+    }
+
     /// Returns the entry that fires the oldest of them.
     pub(crate) fn wake(self) -> Encoded {
         command::wake(self.key, self.oldest.0)
@@ -163,6 +167,10 @@ pub(super) enum Rejection {
     LongReply(usize),
     #[error("ERR the instance has no journal; start one with MACHINE.JOURNAL")]
     NoJournal,
+    #[error("ERR the instance has over {DUMPED_ITEMS_MAX} items; save it in parts, with the subcommand `machine dump`")]
+    Large,
+    #[error("ERR the cursor has expired, or is of an earlier leader; start again with 0")]
+    Cursor,
     #[error("ERR the instance has a journal in {0}; switch that OFF first")]
     OtherJournal(String),
 }
@@ -176,8 +184,7 @@ impl Instance {
             origin_ns: at.time.0,
             ..Head::default()
         };
-        let extension = Extension::default();
-        let mut instance = Self { head, extension, body: Body::Lost, bytes: 0, missing_version: None, streams: None };
+        let mut instance = Self::without_state(head, Extension::default());
         match machines.get(machine).filter(|definition| definition.supports(version)) {
             Some(definition) => instance.adopt(definition.create(version)),
             None => instance.head.fault = Some(instance.lacks(version)),
@@ -185,33 +192,8 @@ impl Instance {
         instance
     }
 
-    /// Reads what [`Instance::encode`] has written.
-    pub(super) fn decode(machines: &Machines, bytes: &[u8]) -> Option<Self> {
-        let (snapshot, rest) = split_item(bytes)?;
-        let ((mut head, lost), rest) = postcard::take_from_bytes::<(Head, Option<String>)>(rest).ok()?;
-        let extension = Extension::decode(rest)?;
-        let (is_lost, body) = (lost.is_some(), Body::Lost);
-        head.fault = head.fault.or(lost);
-        let mut instance = Self { head, extension, body, bytes: snapshot.len(), missing_version: None, streams: None };
-        match instance.definition_in(machines) {
-            _ if is_lost => {}
-            None => instance.body = Body::Stored(snapshot.to_vec()),
-            Some(definition) => {
-                instance.adopt(definition.restore(instance.head.version, snapshot));
-                if instance.live_version().is_none() {
-                    instance.body = Body::Rejected(snapshot.to_vec());
-                }
-            }
-        }
-        Some(instance)
-    }
-
-    /// Appends its record. After an error the record is complete too, but holds the error in place of the state.
-    pub(super) fn encode(&self, out: &mut Vec<u8>) -> Result<(), String> {
-        let result = push_item_with(out, |out| self.snapshot().map(|snapshot| out.extend_from_slice(&snapshot)));
-        out.extend(postcard::to_allocvec(&(&self.head, result.as_ref().err())).expect("plain data"));
-        self.extension.encode(out);
-        result
+    fn without_state(head: Head, extension: Extension) -> Self {
+        Self { head, extension, body: Body::Lost, bytes: 0, loading: None, missing_version: None, streams: None }
     }
 
     /// Applies a call, or an upgrade, which leaves `reply` empty.
@@ -285,12 +267,13 @@ impl Instance {
     }
 
     /// Returns whether it was frozen. The replicas may have stopped at different entries, so an audit follows at once.
-    pub(super) fn resume(&mut self, at: At, rule: Option<Rule>) -> bool {
+    pub(super) fn resume(&mut self, at: At, rule: Option<Rule>, garbage: &mut Garbage) -> bool {
         let was_frozen = self.head.frozen.take().is_some();
         if was_frozen {
             (self.head.generation, self.head.sealed) = (at.id.index, None);
             self.head.seal_at = Some(self.age(at.time));
             self.head.fault.take_if(|_| matches!(self.body, Body::Live(_)));
+            self.cancel_load(garbage);
             self.poll_after_freeze(at, rule);
         }
         was_frozen
@@ -312,20 +295,30 @@ impl Instance {
     }
 
     pub(super) fn snapshot(&self) -> Result<Cow<'_, [u8]>, String> {
-        match &self.body {
-            Body::Live(object) => object.snapshot(self.head.version).map(Cow::Owned),
-            Body::Stored(snapshot) | Body::Rejected(snapshot) => Ok(Cow::Borrowed(snapshot)),
-            Body::Lost => Err(String::from("the instance has no state")),
-        }
+        self.body.snapshot()
+    }
+
+    /// Answers `MACHINE.DUMP`.
+    pub(super) fn dump(&self) -> Result<Cow<'_, [u8]>, Rejection> {
+        self.check_small()?;
+        self.snapshot().map_err(Rejection::Read)
+    }
+
+    fn check_small(&self) -> Result<(), Rejection> {
+        if self.layout().is_some() && self.item_count() > DUMPED_ITEMS_MAX { Err(Rejection::Large) } else { Ok(()) }
     }
 
     /// Returns the digest that an audit compares.
     pub(super) fn fingerprint(&self) -> Result<u64, String> {
         let Head { version, timers, inputs, outputs, .. } = &self.head;
-        let own = if let Body::Live(object) = &self.body { object.state_digest(*version)? } else { None };
-        let (head, snapshot) = match own {
-            None => (postcard::to_allocvec(&(version, timers, inputs, outputs)), self.snapshot()?),
-            Some(own) => (postcard::to_allocvec(&(version, timers.digest(), inputs, outputs, own)), Cow::default()),
+        let own = if let Body::Live(object) = &self.body { object.state_digest()? } else { None };
+        let snapshot = if own.is_none() { self.body.rest()? } else { Cow::default() };
+        let head = match own {
+            _ if self.body.map_count() > 0 => {
+                postcard::to_allocvec(&(version, timers.digest(), inputs, outputs, own, self.body.maps_digest()?))
+            }
+            None => postcard::to_allocvec(&(version, timers, inputs, outputs)),
+            Some(own) => postcard::to_allocvec(&(version, timers.digest(), inputs, outputs, own)),
         };
         let mut head = head.expect("plain data");
         self.extension.encode_audited(&mut head);
@@ -348,6 +341,7 @@ impl Instance {
             + self.extension.wall.timers.used_bytes()
             + self.watches().used_bytes()
             + self.outbox().used_bytes()
+            + self.loading.as_ref().map_or(0, |loading| loading.bytes)
             + self.extension.repair.as_ref().map_or(0, |repair| repair.used_bytes())
     }
 
@@ -399,6 +393,13 @@ impl Instance {
         (*cached == version && self.head.machine == machine).then(|| Arc::clone(streams))
     }
 
+    /// Returns the output streams of its version.
+    pub(super) fn streams_of(&self, key: &[u8]) -> Arc<[OutputStream]> {
+        let Body::Live(object) = &self.body else { return Arc::default() };
+        let cached = self.cached_streams(object.definition.name, self.head.version);
+        cached.unwrap_or_else(|| object.definition.output_streams(self.head.version, key))
+    }
+
     pub(super) fn outbox(&self) -> &Outbox {
         &self.extension.outbox
     }
@@ -435,7 +436,7 @@ impl Instance {
     pub(super) fn due(&self) -> Option<LogTime> {
         let Head { timers, seal_at, sealed, .. } = &self.head;
         let wake_at = timers.next_deadline().map(|deadline| deadline.saturating_add(TIMER_SLACK_NS));
-        let wake_at = self.lease_end_due().or(wake_at);
+        let wake_at = self.lease_end_due().or(timers.first_deferred().map(|_| 0)).or(wake_at);
         self.log_time(earlier(wake_at, earlier(*seal_at, sealed.map(|seal| seal.at))))
     }
 
@@ -555,13 +556,15 @@ impl Instance {
             self.head.fault = Some(reason.clone());
         }
         self.head.inputs += u64::from(work.input.is_some() && result.is_ok());
-        let delay_ns = AUDIT_AFTER_NS + AUDIT_NS_PER_BYTE * self.used_bytes() as u64;
-        self.head.seal_at.get_or_insert(now_ns.saturating_add(delay_ns));
+        if self.head.seal_at.is_none() {
+            let bytes = self.used_bytes().min(if self.body.map_count() > 0 { AUDITED_BYTES_MAX } else { usize::MAX });
+            self.head.seal_at = Some(now_ns.saturating_add(AUDIT_AFTER_NS + AUDIT_NS_PER_BYTE * bytes as u64));
+        }
         result
     }
 
     fn adopt(&mut self, object: Result<Object, String>) {
-        match object.and_then(|object| Ok((object.used_bytes()?, object))) {
+        match object.and_then(|mut object| Ok((object.used_bytes()?, object))) {
             Ok((bytes, object)) => (self.bytes, self.body) = (bytes, Body::Live(object)),
             Err(reason) => _ = self.head.fault.get_or_insert(reason),
         }
@@ -592,7 +595,10 @@ fn step(
     Work { timers_max, input, user }: Work<'_>,
     reply: &mut Vec<u8>,
 ) -> Result<(), Rejection> {
+    object.set_version(context.version).map_err(Rejection::Fault)?;
     let max = object.definition.bytes_max(context.version).map_err(Rejection::Fault)?;
+    // What this entry defers waits for the next.
+    let deferred = if input.is_none() { context.timers.first_deferred() } else { None };
     context.wall.advance(context.outside.wall_ns);
     context.leases.forget_added();
     if !context.leases.ended().is_empty() {
@@ -605,6 +611,10 @@ fn step(
             // They may publish as much as in an entry of their own.
             context.published_bytes = 0;
         }
+        object.on_timer(&mut context, id).map_err(Rejection::Fault)?;
+        measure(object, &context, bytes, max)?;
+    }
+    if let Some(id) = deferred.filter(|id| context.timers.take_deferred(*id)) {
         object.on_timer(&mut context, id).map_err(Rejection::Fault)?;
         measure(object, &context, bytes, max)?;
     }
@@ -633,7 +643,7 @@ fn deliver_lease_ends(object: &mut Object, context: &mut Context<'_>) -> Result<
 }
 
 /// Updates `bytes`. Timers and watches are not part of the declared growth, so they have a limit of their own.
-fn measure(object: &Object, context: &Context<'_>, bytes: &mut usize, max: usize) -> Result<(), Rejection> {
+fn measure(object: &mut Object, context: &Context<'_>, bytes: &mut usize, max: usize) -> Result<(), Rejection> {
     let before = core::mem::replace(bytes, object.used_bytes().map_err(Rejection::Fault)?);
     if *bytes > max.max(before) || context.trigger_bytes() > max {
         let used = *bytes + context.trigger_bytes();

@@ -1,7 +1,10 @@
 //! All instances of a group, as the state of a module.
 
+mod changes;
+pub(super) mod dumps;
 mod journal;
 mod output;
+mod positions;
 mod repair;
 mod transfer;
 mod unsaved;
@@ -14,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) use self::output::Callee;
 use super::command::{self, Maintenance, Request, Versioned};
 use super::emitter::Emit;
-use super::instance::{Entry, Instance, OVERHEAD_BYTES, Rejection, Standing, TIMER_SLACK_NS, TimerBacklog};
+use super::instance::{Entry, Instance, OVERHEAD_BYTES, Outline, Standing, TIMER_SLACK_NS, TimerBacklog};
 use super::lease_watches::Watchers;
 use super::outside::Outside;
 use super::poll::Rule;
@@ -28,7 +31,9 @@ use crate::machine::descriptor::UNKNOWN;
 use crate::machine::extension::Encoded;
 use crate::machine::keys::key::Key;
 use crate::machine::keys::key_clock::KeyClock;
+use crate::machine::keys::kv::Garbage;
 use crate::machine::keys::precopy::Trackers;
+use crate::machine::leases::lease::At;
 use crate::machine::module::{Append, Context, ModuleState};
 use crate::machine::table::{Changed, Divisible, Part, Totals};
 use crate::util::flat::FlatMap;
@@ -51,6 +56,13 @@ pub(crate) struct Instances {
     history: versions::VersionHistory,
     reply: Vec<u8>,
     trackers: Trackers<Part, Slot>,
+    dumps: dumps::Dumps,
+    /// How many entries have had their changes logged for a copy.
+    logged_count: u64,
+    /// The instances that are being received in parts.
+    unverified: BTreeMap<Name, Outline>,
+    /// What removed instances have left to free.
+    garbage: Garbage,
     unsaved: unsaved::Failures,
 }
 
@@ -123,11 +135,17 @@ impl Instances {
     }
 
     /// Queues the end of a lease in the instances that watch it.
-    pub(in crate::machine) fn on_lease_end(&mut self, slot: Slot, name: &[u8]) {
+    pub(in crate::machine) fn on_lease_end(&mut self, At { slot, time, .. }: At, name: &[u8]) {
         while let Some(key) = self.watchers.pop(name) {
+            let before = self.begin_change(slot, key.as_bytes());
             self.change(slot, key.as_bytes(), |instance, _| instance.watches_mut().end(name));
-            self.report_change(slot, key.as_bytes());
+            self.report_change((slot, key.as_bytes()), time, before);
         }
+    }
+
+    #[inline]
+    pub(in crate::machine) fn take_garbage(&mut self, garbage: &mut Garbage) {
+        garbage.append(&mut self.garbage);
     }
 
     pub(in crate::machine) fn watches_leases(&self) -> bool {
@@ -225,13 +243,18 @@ impl Instances {
     }
 
     fn insert(&mut self, slot: Slot, key: &[u8], instance: Instance) {
-        self.remove(slot, key);
+        self.delete(slot, key);
         if let Some(version) = instance.live_version() {
             self.history.record(version);
         }
         self.index.replace((slot, key), Summary::default(), Summary::of(key, &instance));
         self.watchers.insert(key, instance.watches());
         self.slots.entry(slot).or_default().insert(Key::new(key), Box::new(instance));
+    }
+
+    /// Removes an instance for good. Returns whether there was one.
+    fn delete(&mut self, slot: Slot, key: &[u8]) -> bool {
+        self.remove(slot, key).map(|instance| instance.discard(&mut self.garbage)).is_some()
     }
 
     fn remove(&mut self, slot: Slot, key: &[u8]) -> Option<Instance> {
@@ -318,6 +341,12 @@ impl ModuleState for Instances {
         }
     }
 
+    fn discard(&mut self, garbage: &mut Garbage) {
+        self.take_garbage(garbage);
+        let instances = core::mem::take(self).slots.into_values().flat_map(BTreeMap::into_values);
+        instances.for_each(|instance| instance.discard(garbage));
+    }
+
     fn inherit(&mut self, source: &mut dyn Any, slots: SlotRange, delay_ns: u64) -> Result<(), Changed> {
         let source: &mut Self = source.downcast_mut().expect("the state of the same module");
         for (slot, instances) in source.slots.extract_if(slots.first..=slots.last, |_, _| true) {
@@ -337,19 +366,20 @@ impl ModuleState for Instances {
             return self.emit(context, command, emit);
         }
         let (at, key) = (context.at, command.key);
+        let before = self.begin_change(at.slot, key);
         let entry = Entry { at, key, outside: Outside::of(context), notices: context.notices };
         let mut update = |change: &mut dyn FnMut(&mut Instance) -> bool| {
             answer.int((self.change(at.slot, key, |instance, _| change(instance)) == Some(true)).into());
         };
         match Request::of(command) {
             Some(Request::Call(write)) if command.time & command::BLOCKED != 0 => {
-                return self.answer_blocked(context.kv, (at.slot, key), write, answer);
+                self.answer_blocked(context.kv, (at.slot, key), write, answer);
             }
             Some(Request::Call(write) | Request::Upgrade(write)) => self.call(entry, write, answer),
-            Some(Request::Maintain(Maintenance::Delete)) => answer.int(self.remove(at.slot, key).is_some().into()),
+            Some(Request::Maintain(Maintenance::Delete)) => answer.int(self.delete(at.slot, key).into()),
             Some(Request::Maintain(Maintenance::Resume)) => {
                 let rule = command::is_revised(command).then_some(Rule::All);
-                update(&mut |instance| instance.resume(at, rule));
+                update(&mut |instance| instance.resume(at, rule, context.kv.garbage_mut()));
             }
             Some(Request::Maintain(Maintenance::Freeze)) => update(&mut |it| it.freeze(None, b"by MACHINE.FREEZE")),
             Some(Request::Fault { generation, reason }) => update(&mut |it| it.freeze(Some(generation), reason)),
@@ -369,21 +399,28 @@ impl ModuleState for Instances {
             Some(
                 Request::Query { .. }
                 | Request::DumpForReplay
+                | Request::DumpPart(_)
                 | Request::Maintain(Maintenance::Info | Maintenance::Dump),
             )
             | None => {
                 answer.error(UNKNOWN);
             }
         }
-        self.report_change(at.slot, key);
+        self.report_change((at.slot, key), at.time, before);
+        self.take_garbage(context.kv.garbage_mut());
     }
 
-    fn read(&self, _time: LogTime, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    fn read(&self, time: LogTime, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
         let Some(instance) = self.get(slot_of(command.key), command.key) else { return answer.nil() };
         let reply = match Request::of(command) {
             Some(Request::Query { machine, input }) => instance.query(machine, input).map(Into::into),
-            Some(Request::Maintain(Maintenance::Dump)) => instance.snapshot().map_err(Rejection::Read),
+            Some(Request::Maintain(Maintenance::Dump)) => instance.dump(),
             Some(Request::DumpForReplay) => instance.dump_for_replay(command.key).map(Into::into),
+            Some(Request::DumpPart(cursor)) => match self.dumps.answer((command.key, instance), (cursor, time), answer)
+            {
+                Ok(()) => return,
+                Err(rejection) => Err(rejection),
+            },
             Some(Request::Maintain(Maintenance::Info)) => return instance.answer_info(command.key, answer),
             Some(_) | None => return answer.error(UNKNOWN),
         };

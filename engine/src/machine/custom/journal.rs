@@ -3,6 +3,7 @@
 //! Each entry that runs the machine adds one record to a stream, through the outbox like any event. A record names the position
 //! after the record before it, and a dump names the position at which it was taken. So whatever breaks this chain shows as a gap.
 
+mod chain;
 mod command;
 mod file;
 pub(super) mod outcome;
@@ -11,11 +12,11 @@ mod replay;
 
 use serde::{Deserialize, Serialize};
 
-pub(super) use self::command::{DUMP, SWITCH};
-pub use self::command::{STREAM_BYTES_MAX, Switch, dump};
-pub use self::file::{FileError, FileKind};
+pub(super) use self::command::{DUMP, DUMP_PART, SWITCH};
+pub use self::command::{STREAM_BYTES_MAX, Switch, dump, dump_part};
+pub use self::file::{DumpWriter, FileError, FileKind};
 use self::record::{Position, Record};
-pub use self::replay::{Replay, ReplayError};
+pub use self::replay::{Replay, ReplayError, Replayer};
 use super::outbox::{Outbox, OutputStream};
 
 /// The fields of a stream entry whose values, joined, are a record. The others repeat parts of it as text.

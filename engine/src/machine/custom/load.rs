@@ -1,6 +1,6 @@
 //! A snapshot that an operator loads into a frozen instance, in parts that each fit a log entry.
 //!
-//! Every replica restores it at the last part. The instance stays frozen either way, so the group's digest does not depend on the
+//! Every replica restores the items of maps as they arrive, and the rest at the last part. The instance stays frozen either way, so the group's digest does not depend on the
 //! result (I1).
 
 use super::command::LOAD;
@@ -32,7 +32,7 @@ pub(super) enum LoadError {
     #[error("ERR the part ends beyond the total of {0} bytes")]
     BeyondTotal(u64),
     #[error("ERR the next part begins at offset {0}; offset 0 starts over")]
-    Gap(usize),
+    Gap(u64),
     #[error("NOMACHINE this node lacks version {0} of the instance's state machine")]
     Missing(u32),
     #[error("ERR the snapshot was not loaded: {0}")]
@@ -66,15 +66,21 @@ impl<'a> SnapshotPart<'a> {
     pub(super) fn add_to(&self, parts: &mut Vec<u8>) -> Result<Option<Vec<u8>>, LoadError> {
         if self.total > INSTANCE_BYTES_MAX as u64 {
             return Err(LoadError::TooLong(self.total));
-        } else if self.end() > self.total {
-            return Err(LoadError::BeyondTotal(self.total));
-        } else if self.offset == 0 {
+        }
+        self.check_follows(parts.len() as u64)?;
+        if self.offset == 0 {
             *parts = Vec::new();
-        } else if self.offset != parts.len() as u64 {
-            return Err(LoadError::Gap(parts.len()));
         }
         parts.extend_from_slice(self.bytes);
         Ok(self.is_last().then(|| core::mem::take(parts)))
+    }
+
+    /// Checks that it begins a snapshot, or continues the one that has `loaded` bytes so far.
+    pub(super) fn check_follows(&self, loaded: u64) -> Result<(), LoadError> {
+        if self.end() > self.total {
+            return Err(LoadError::BeyondTotal(self.total));
+        }
+        if self.offset == 0 || self.offset == loaded { Ok(()) } else { Err(LoadError::Gap(loaded)) }
     }
 
     fn end(&self) -> u64 {

@@ -1,5 +1,6 @@
 mod triggers;
 
+mod maps;
 mod repair;
 mod replay;
 mod saving;

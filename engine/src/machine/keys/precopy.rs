@@ -12,14 +12,18 @@
 //! its budget, at most as much again of the credit, and 1/[`CATCH_UP_STEPS`] of the rest, up to [`CATCH_UP_BYTES_MAX`];
 //! it may overrun by one element. The sender keeps only the names of the elements to resend.
 //!
-//! An instance of a state machine is one element of any size, so credit cannot pay for it. While such elements keep changing, a
+//! An element may have *sections*, which are sent in pages once the scan has ended. An item that changes in a section that has begun
+//! is sent again, and earns the credit for one look-up. A section that is replaced, or falls [`STALE_ITEMS_MAX`] behind, begins again.
+//! The size of the pages doubles with every [`RESTARTS_PER_DOUBLING`] such restarts.
+//!
+//! An instance of a state machine without sections is one element of any size, so credit cannot pay for it. While such elements keep changing, a
 //! step that gets no further than its changes is followed by one of twice its size.
 //!
 //! # Threads
 //! A copy and its collection belong to one thread; the mutex is never contended, and only keeps the engine `Send`.
 
 use core::hash::{Hash, Hasher};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 /// The lookup of a changed element, in bytes that take as long to copy.
@@ -32,6 +36,9 @@ const CATCH_UP_STEPS: usize = 64;
 const CATCH_UP_BYTES_MAX: usize = 16 << 20;
 /// The credit that a new attempt gets at once. It bounds the steps that follow.
 const RETRY_CREDIT_MAX: usize = 64 << 20;
+/// Bounds the names that a stalled copy keeps for the items of sections.
+const STALE_ITEMS_MAX: usize = 1 << 18;
+const RESTARTS_PER_DOUBLING: u32 = 8;
 /// Marks an item that is at least this long. The marker replaces its 4-byte length, and an 8-byte length follows.
 const LONG_ITEM: u32 = u32::MAX;
 
@@ -52,17 +59,40 @@ pub(in crate::machine) trait Collection {
         bytes: usize,
         out: &mut Vec<u8>,
     ) -> Result<Option<Self::Name>, Changed>;
+
+    /// Whether a name is that of a section or of one of its items.
+    fn is_in_section(_name: &Self::Name) -> bool {
+        false
+    }
+
+    /// Appends about `bytes` of a section, after the item with this key. Only a collection with sections is asked.
+    fn encode_page(&self, _section: &Self::Name, _after: Option<&[u8]>, _bytes: usize, _out: &mut Vec<u8>) -> Page {
+        Page::default()
+    }
+}
+
+/// The result of [`Collection::encode_page`].
+#[derive(Debug, Default)]
+pub(in crate::machine) struct Page {
+    /// The key of its last item, or `None` at the end of the section.
+    pub(in crate::machine) last: Option<Vec<u8>>,
+    /// How many of its bytes count against the step.
+    pub(in crate::machine) bytes: usize,
 }
 
 /// The sender's side of one copy. Dropping it ends the tracking.
 #[derive(Debug)]
 pub(in crate::machine) struct Precopy<N>(Arc<Mutex<Progress<N>>>);
 
+/// What one copy has yet to send.
 #[derive(Debug, Hash)]
-struct Progress<N> {
+pub(in crate::machine) struct Progress<N> {
     scanned: Scanned<N>,
     /// Scanned elements that have been written or removed since they were sent.
     stale: BTreeSet<N>,
+    /// The sections that are not complete, each with the key after which its next page begins.
+    sections: BTreeMap<N, Option<Vec<u8>>>,
+    restart_count: u32,
     credit: usize,
     /// Tops up the credit to [`RETRY_CREDIT_MAX`].
     reserve: usize,
@@ -100,6 +130,8 @@ impl<N: Ord> Precopy<N> {
         let progress = Progress {
             scanned: Scanned::Through(None),
             stale: BTreeSet::new(),
+            sections: BTreeMap::new(),
+            restart_count: 0,
             credit: credit.saturating_add(collection_bytes.min(RETRY_CREDIT_MAX)),
             reserve: collection_bytes.saturating_sub(RETRY_CREDIT_MAX),
             has_been_current: false,
@@ -107,6 +139,18 @@ impl<N: Ord> Precopy<N> {
             exhausted_bytes: 0,
         };
         Self(Arc::new(Mutex::new(progress)))
+    }
+
+    /// Begins the copy of a collection that has these sections now.
+    pub(in crate::machine) fn with_sections(sections: impl Iterator<Item = N>) -> Self {
+        let copy = Self::new();
+        lock(&copy.0).sections.extend(sections.map(|section| (section, None)));
+        copy
+    }
+
+    /// Reports a change to this copy alone.
+    pub(in crate::machine) fn report(&self, report: impl FnOnce(&mut Progress<N>)) {
+        report(&mut lock(&self.0));
     }
 
     pub(in crate::machine) fn credit(&self) -> usize {
@@ -120,8 +164,8 @@ impl<N: Ord> Precopy<N> {
         budget: usize,
         out: &mut Vec<u8>,
     ) -> Result<Stepped, Changed> {
-        let Progress { scanned, stale, credit, reserve, has_been_current, is_overtaken, exhausted_bytes } =
-            &mut *lock(&self.0);
+        let progress = &mut *lock(&self.0);
+        let Progress { stale, credit, reserve, is_overtaken, exhausted_bytes, .. } = &mut *progress;
         let released = RETRY_CREDIT_MAX.saturating_sub(*credit).min(*reserve);
         *reserve -= released;
         *credit += released;
@@ -139,20 +183,27 @@ impl<N: Ord> Precopy<N> {
                 push_item_with(out, |out| C::encode_name(&name, out));
                 let exists = push_item_with(out, |out| collection.encode_value(&name, out))?;
                 out.push(exists.into());
-                left = left.saturating_sub(LOOKUP_BYTES + out.len() - before);
+                let bytes = if C::is_in_section(&name) { 0 } else { out.len() - before };
+                left = left.saturating_sub(LOOKUP_BYTES + bytes);
             }
             Ok(())
         })?;
         *exhausted_bytes = if left == 0 { allowed.max(out.len() - start) } else { 0 };
+        let scan_start = out.len();
         push_item_with(out, |out| {
-            if let (Scanned::Through(after), 1..) = (&*scanned, left) {
+            if let (Scanned::Through(after), 1..) = (&progress.scanned, left) {
                 let last = collection.encode_after(after.as_ref(), left, out)?;
-                *scanned = if last.is_some() { Scanned::Through(last) } else { Scanned::All };
+                progress.scanned = if last.is_some() { Scanned::Through(last) } else { Scanned::All };
+            }
+            if matches!(progress.scanned, Scanned::All) && !progress.sections.is_empty() {
+                let scanned_bytes = out.len() - scan_start - size_of::<u32>();
+                progress.push_pages(collection, left.saturating_sub(scanned_bytes), out);
             }
             Ok(())
         })?;
-        let is_current = stale.is_empty() && matches!(scanned, Scanned::All);
-        *has_been_current |= is_current;
+        let Progress { scanned, stale, sections, .. } = &*progress;
+        let is_current = stale.is_empty() && sections.is_empty() && matches!(scanned, Scanned::All);
+        progress.has_been_current |= is_current;
         Ok(Stepped { is_current, credited_bytes: credited.min(out.len() - start) })
     }
 }
@@ -196,11 +247,11 @@ impl<N: Ord, S: Copy + Eq> Trackers<N, S> {
         }
     }
 
-    /// As [`Trackers::record`], for an element of any size that a receiver keeps up to date itself once it applies entries.
-    pub(in crate::machine) fn record_until_current(&mut self, scope: S, bytes: usize, name: impl Fn() -> N) {
+    /// Reports a change to an element that a receiver keeps up to date itself once it applies entries.
+    pub(in crate::machine) fn report_until_current(&mut self, scope: S, report: impl Fn(&mut Progress<N>)) {
         self.for_each(scope, |progress| {
             if !progress.has_been_current {
-                progress.is_overtaken |= progress.record(name(), bytes);
+                report(progress);
             }
         });
     }
@@ -231,15 +282,67 @@ impl<N, S> Clone for Trackers<N, S> {
 }
 
 impl<N: Ord> Progress<N> {
+    /// Records that an element of any size was written or removed.
+    pub(in crate::machine) fn record_whole(&mut self, name: N, bytes: usize) {
+        self.is_overtaken |= self.record(name, bytes);
+    }
+
+    /// Records that `first` takes the place of the element `whole`, directly behind it in the order, and has sections.
+    pub(in crate::machine) fn record_divided(&mut self, whole: &N, first: N) {
+        self.stale.remove(whole);
+        if self.is_scanned(whole) {
+            self.stale.insert(first);
+        }
+    }
+
+    /// Has a section be sent from its start.
+    pub(in crate::machine) fn record_section(&mut self, section: N) {
+        let was = self.sections.insert(section, None);
+        self.restart_count += u32::from(matches!(was, Some(Some(_))));
+        self.credit = self.credit.saturating_add(if was.is_none() { LOOKUP_BYTES } else { 0 });
+    }
+
+    /// Records that items of a section were written or removed.
+    pub(in crate::machine) fn record_items(&mut self, section: N, items: impl Iterator<Item = N>) {
+        if self.sections.get(&section) == Some(&None) {
+            return;
+        } else if self.stale.len() > STALE_ITEMS_MAX {
+            self.restart_count += 1;
+            self.sections.insert(section, None);
+            return;
+        }
+        let len_before = self.stale.len();
+        self.stale.extend(items);
+        self.credit = self.credit.saturating_add(LOOKUP_BYTES * (self.stale.len() - len_before));
+    }
+
     /// Returns whether the element must be sent again.
     #[cold]
     fn record(&mut self, name: N, bytes: usize) -> bool {
         self.credit = self.credit.saturating_add(LOOKUP_BYTES + FRAMING_BYTES_MAX + bytes);
-        let is_scanned = !matches!(&self.scanned, Scanned::Through(last) if last.as_ref() < Some(&name));
+        let is_scanned = self.is_scanned(&name);
         if is_scanned {
             self.stale.insert(name);
         }
         is_scanned
+    }
+
+    fn is_scanned(&self, name: &N) -> bool {
+        !matches!(&self.scanned, Scanned::Through(last) if last.as_ref() < Some(name))
+    }
+
+    /// Appends about `bytes` of pages, each with the name of its section.
+    fn push_pages<C: Collection<Name = N>>(&mut self, collection: &C, bytes: usize, out: &mut Vec<u8>) {
+        let mut left = bytes.saturating_mul(2_usize.saturating_pow(self.restart_count / RESTARTS_PER_DOUBLING));
+        while left > 0
+            && let Some(mut section) = self.sections.first_entry()
+        {
+            push_item_with(out, |out| C::encode_name(section.key(), out));
+            let page =
+                push_item_with(out, |out| collection.encode_page(section.key(), section.get().as_deref(), left, out));
+            left = left.saturating_sub(LOOKUP_BYTES + page.bytes);
+            drop(if page.last.is_some() { section.insert(page.last) } else { section.remove() });
+        }
     }
 }
 

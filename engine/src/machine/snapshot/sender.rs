@@ -98,9 +98,10 @@ impl SnapshotSender {
             out.push(KEY_CLOCK);
             state.key_clock().encode(out);
         }
-        let whole_bytes_max = if version >= FeatureVersion::V3 { wanted_bytes } else { usize::MAX };
+        let may_divide = version >= FeatureVersion::V3;
+        let whole_bytes_max = if may_divide { wanted_bytes } else { usize::MAX };
         let (start, extra_bytes) = (out.len(), self.allowance.bytes());
-        let mut chunk = Chunk { free_bytes: start, out, wanted_bytes, extra_bytes, whole_bytes_max };
+        let mut chunk = Chunk { free_bytes: start, out, wanted_bytes, extra_bytes, whole_bytes_max, may_divide };
         for slot in (self.cursor.next_slot(state.slots())..=state.slots().last.0).map(Slot) {
             if !self.push_slot(state, slot, &mut chunk).map_err(|Changed| Damaged)? || chunk.room() == 0 {
                 self.allowance.record_chunk(chunk.out.len() - start);
@@ -146,15 +147,21 @@ impl SnapshotSender {
 
     /// Continues the pre-copy of the slot's records, if they need one. Returns whether keys may follow.
     fn push_parts(&mut self, state: &State, slot: Slot, chunk: &mut Chunk<'_>) -> Result<bool, Changed> {
-        let bytes = state.divisible_tables().map(|table| table.slot_bytes(slot));
-        if self.records.is_none() && bytes.sum::<usize>() <= chunk.whole_bytes_max {
-            return Ok(true);
+        let mut sections = Vec::new();
+        if self.records.is_none() {
+            if chunk.may_divide {
+                sections.extend(state.divisible_tables().flat_map(|table| table.sections(slot)));
+            }
+            let bytes = state.divisible_tables().map(|table| table.slot_bytes(slot));
+            if sections.is_empty() && bytes.sum::<usize>() <= chunk.whole_bytes_max {
+                return Ok(true);
+            }
         }
         // The next chunk resumes here, whatever is written to earlier slots meanwhile.
         if self.cursor.next_slot(state.slots()) < slot.0 {
             self.push_end(Slot(slot.0 - 1), chunk);
         }
-        let (_, copy) = self.records.get_or_insert_with(|| (slot, Precopy::new()));
+        let (_, copy) = self.records.get_or_insert_with(|| (slot, Precopy::with_sections(sections.into_iter())));
         chunk.push_slot(PARTS, slot);
         chunk.push_step(|room, out| copy.step(&SlotRecords::new(slot, state.divisible_tables()), room, out))
     }
@@ -292,6 +299,8 @@ struct Chunk<'a> {
     extra_bytes: usize,
     /// A larger value, or a slot's records that are larger together, are sent in steps.
     whole_bytes_max: usize,
+    /// Whether the receiver knows steps. A record with sections then always comes in them.
+    may_divide: bool,
 }
 
 impl Chunk<'_> {

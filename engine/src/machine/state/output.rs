@@ -5,7 +5,7 @@ use crate::base::ids::{EntryId, Slot};
 use crate::base::planted;
 use crate::machine::collections::output::is_of_consumer_group;
 use crate::machine::command::{Change, Command, Op};
-use crate::machine::custom::{Instances, may_add_events};
+use crate::machine::custom::{Instances, may_add_events, wants_positions};
 use crate::machine::database;
 use crate::machine::events::Streams;
 use crate::machine::extension::evaluation::has_script;
@@ -66,7 +66,10 @@ impl State {
         let is_unnamed = |it: Command<'_>| {
             matches!(it.op, Op::Scan | Op::Keys | Op::Count | Op::RandomKey | Op::Flush) || database::is_flush(&it)
         };
-        let mut found = is_unnamed(command) || command.nested().any(is_unnamed) || has_script(&command);
+        let mut found = is_unnamed(command)
+            || command.nested().any(is_unnamed)
+            || has_script(&command)
+            || wants_positions(&command);
         self.visit_keys(slot, &command, |key| found = found || is_wanted(key));
         found
     }

@@ -2,6 +2,7 @@
 
 use super::State;
 use crate::base::ids::Slot;
+use crate::machine::custom::Instances;
 use crate::machine::idempotency::Requests;
 use crate::machine::keys::precopy::{Precopy, Step};
 use crate::machine::table::{AnyTable as _, Changed, Divisible, Part, Push};
@@ -43,13 +44,16 @@ impl State {
     /// Returns `None` if the step is malformed.
     pub(in crate::machine) fn install_parts(&mut self, slot: Slot, step: Step<'_>) -> Option<()> {
         let is_reached = self.kv.coverage().reaches(slot);
-        self.edit_divisible_tables(|tables| {
+        let installed = self.edit_divisible_tables(|tables| {
             step.try_each(|name, bytes| {
                 let part = Part::decode(name)?;
                 let table = tables.iter_mut().find(|table| table.kind() == part.kind)?;
                 if is_reached { table.correct_part(slot, &part, bytes) } else { table.install_part(slot, &part, bytes) }
             })
-        })
+        });
+        let Self { kv, modules, .. } = self;
+        modules.edit_one(|instances: &mut Instances| instances.take_garbage(kv.garbage_mut()));
+        installed
     }
 
     /// Puts the installed parts to use, and makes room for the indivisible records.

@@ -6,7 +6,7 @@ use core::ops::Bound::{Excluded, Unbounded};
 use super::{AnyTable, Changed, Record, Table};
 use crate::base::ids::Slot;
 use crate::machine::keys::key::Key;
-use crate::machine::keys::precopy::{Collection, Precopy, Trackers, push_item_with};
+use crate::machine::keys::precopy::{Collection, Page, Precopy, Trackers, push_item_with};
 use crate::util::cold::ColdSort;
 
 /// Names a record, or an element of a large one. A record's elements follow it.
@@ -16,11 +16,18 @@ pub(in crate::machine) struct Part {
     pub(in crate::machine) record: Key,
     /// A section of the record, and a key in that.
     pub(in crate::machine) element: Option<(u8, u128)>,
+    /// A section of a record that is sent in pages, and perhaps the key of one item. A receiver finds both in the value.
+    pub(in crate::machine) section: Option<(u8, Option<Key>)>,
 }
 
 impl Part {
     pub(in crate::machine) fn of_record(kind: u8, name: &[u8]) -> Self {
-        Self { kind, record: Key::new(name), element: None }
+        Self { kind, record: Key::new(name), element: None, section: None }
+    }
+
+    /// Returns the number of its section, or 0.
+    pub(in crate::machine) fn section_id(&self) -> u8 {
+        self.section.as_ref().map_or(0, |(id, _)| *id)
     }
 
     pub(in crate::machine) fn decode(bytes: &[u8]) -> Option<Self> {
@@ -30,6 +37,7 @@ impl Part {
                 let (key, name) = rest.split_first_chunk()?;
                 Some(Self { element: Some((section, u128::from_le_bytes(*key))), ..Self::of_record(kind, name) })
             }
+            [kind, 2, ref name @ ..] => Some(Self { section: Some((0, None)), ..Self::of_record(kind, name) }),
             _ => None,
         }
     }
@@ -58,6 +66,16 @@ pub(in crate::machine) trait Divisible: AnyTable {
 
     /// Appends the bytes of a part; returns whether it exists.
     fn encode_part(&self, slot: Slot, part: &Part, out: &mut Vec<u8>) -> Result<bool, Changed>;
+
+    /// Returns the sections that the records of a slot have now.
+    fn sections(&self, _slot: Slot) -> Vec<Part> {
+        Vec::new()
+    }
+
+    /// See [`Collection::encode_page`].
+    fn encode_page(&self, _at: (Slot, &Part), _after: Option<&[u8]>, _bytes: usize, _out: &mut Vec<u8>) -> Page {
+        Page::default()
+    }
 
     /// Writes or removes a part of a slot whose entries are not applied yet. `None` if it is malformed.
     fn install_part(&mut self, slot: Slot, part: &Part, bytes: Option<&[u8]>) -> Option<()>;
@@ -135,7 +153,7 @@ impl Collection for SlotRecords<'_> {
     type Name = Part;
 
     fn encode_name(part: &Part, out: &mut Vec<u8>) {
-        out.extend_from_slice(&[part.kind, part.element.is_some().into()]);
+        out.extend_from_slice(&[part.kind, if part.section.is_some() { 2 } else { part.element.is_some().into() }]);
         if let Some((section, key)) = part.element {
             out.push(section);
             out.extend_from_slice(&key.to_le_bytes());
@@ -159,5 +177,14 @@ impl Collection for SlotRecords<'_> {
             }
         }
         Ok(None)
+    }
+
+    fn is_in_section(part: &Part) -> bool {
+        part.section.is_some()
+    }
+
+    fn encode_page(&self, section: &Part, after: Option<&[u8]>, bytes: usize, out: &mut Vec<u8>) -> Page {
+        let table = self.tables.iter().find(|table| table.kind() == section.kind);
+        table.map(|table| table.encode_page((self.slot, section), after, bytes, out)).unwrap_or_default()
     }
 }

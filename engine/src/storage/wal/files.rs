@@ -178,19 +178,30 @@ impl Writer {
 /// what follows it.
 pub(crate) fn read_batches(
     disk: &mut impl Disk,
+    visit: impl FnMut(&[u8]) -> Result<(), WalError>,
+) -> Result<(End, bool, Tail), WalError> {
+    let file = disk.files()?.into_iter().min().unwrap_or(0);
+    read_batches_from(disk, &mut End { file, batch: [0; 2] }, visit)
+}
+
+/// As [`read_batches`], from the start of the file of `at`. After an error, `at` is the last batch before the problem.
+pub(crate) fn read_batches_from(
+    disk: &mut impl Disk,
+    at: &mut End,
     mut visit: impl FnMut(&[u8]) -> Result<(), WalError>,
 ) -> Result<(End, bool, Tail), WalError> {
-    let files = disk.files()?;
-    let first = files.iter().copied().min().unwrap_or(0);
+    let (files, first) = (disk.files()?, at.file);
     let mut reader = FileReader::open(disk, first)?;
     let mut previous = None;
     let (end, tail) = loop {
-        let (end, is_continued) = reader.read_all(&mut visit)?;
+        let is_continued = reader.read_all(at, &mut visit)?;
+        let end = *at;
         if !is_continued {
             let tail = reader.read_tail(end.offset())?;
             // The reference to a file without records may have come from the page cache only, so it is overwritten.
             break (previous.filter(|_| end.batch == End::EMPTY.batch && tail != Tail::Damaged).unwrap_or(end), tail);
         }
+        *at = End { file: end.file + 1, batch: [0; 2] };
         (reader, previous) = (FileReader::open(reader.disk, end.file + 1)?, Some(end));
     };
     // A crash can leave a file that nothing refers to yet.
@@ -217,15 +228,19 @@ impl<'a, D: Disk> FileReader<'a, D> {
         Ok(Self { len: disk.len(file)?, disk, file, batch: Vec::new() })
     }
 
-    /// Returns its last batch before any reference to the next file, and whether there is one.
-    fn read_all(&mut self, visit: &mut impl FnMut(&[u8]) -> Result<(), WalError>) -> Result<(End, bool), WalError> {
-        let mut end = End { file: self.file, batch: [0; 2] };
+    /// Sets `end` to its last batch before any reference to the next file. Returns whether there is one.
+    fn read_all(
+        &mut self,
+        end: &mut End,
+        visit: &mut impl FnMut(&[u8]) -> Result<(), WalError>,
+    ) -> Result<bool, WalError> {
+        *end = End { file: self.file, batch: [0; 2] };
         while let Some(header) = self.read(end.offset())? {
             if header.file_bytes > self.len {
                 return Err(WalError::Damaged("it ends early"));
             }
             if header.is_last && end.offset() > 0 {
-                return Ok((end, true));
+                return Ok(true);
             }
             visit(header.records(&self.batch))?;
             end.batch = [end.offset(), end.offset() + header.padded_len() as u64];
@@ -233,7 +248,7 @@ impl<'a, D: Disk> FileReader<'a, D> {
         if end.offset() == 0 {
             return Err(if self.len < BLOCK { WalError::Damaged("it ends early") } else { WRONG_CHECKSUM });
         }
-        Ok((end, false))
+        Ok(false)
     }
 
     /// Classifies the rest of the file, which begins with no valid batch.

@@ -7,7 +7,7 @@ use quorate_engine::control::balance::Order;
 use quorate_engine::ids::{GroupId, Slot};
 use quorate_engine::machine::custom::{Call, Context, Machine, Machines, RestoreError};
 use quorate_engine::output::Token;
-use quorate_engine::testing::cluster::Cluster;
+use quorate_engine::testing::cluster::{Cluster, End};
 
 use crate::support::{A, B, C, G, config};
 
@@ -119,6 +119,24 @@ fn inputs_and_queries_wait_while_a_backlog_of_timers_fires_in_bounded_steps() {
         }
         assert_eq!(number(&mut cluster, token), BURST);
     }
+}
+
+#[test]
+fn only_the_requests_that_must_follow_an_input_wait_for_its_timers() {
+    let mut cluster = start();
+    input(&mut cluster, b"burst");
+    cluster.settle();
+    cluster.tick(5);
+    let waiting = [input(&mut cluster, b""), cluster.set(b"{k}same slot", b"1")];
+    let others =
+        [cluster.set(b"other", b"1"), cluster.submit(Call::new(b"j", Timers::NAME, b"").command(&mut Vec::new()))];
+    while others.iter().any(|token| cluster.end(*token).is_none()) {
+        assert!(cluster.step());
+    }
+    assert!(FIRED.get() < BURST / 2 && waiting.iter().all(|token| cluster.end(*token).is_none()), "{}", FIRED.get());
+    assert_eq!(number(&mut cluster, waiting[0]), BURST);
+    let [call, set] = waiting.map(|token| if let Some(End::Done(id, _)) = cluster.end(token) { *id } else { panic!() });
+    assert!(call < set);
 }
 
 #[test]

@@ -36,6 +36,7 @@ pub struct FileDisk {
     dir: PathBuf,
     stamp: u64,
     log: u32,
+    extension: &'static str,
     /// The file that was used last.
     number: u64,
     open: Option<Open>,
@@ -55,7 +56,12 @@ struct Open {
 
 impl FileDisk {
     pub fn new(dir: &Path, stamp: u64, log: u32) -> Self {
-        Self { dir: dir.to_owned(), stamp, log, number: 0, open: None, may_wait: None, shrinking: None, courtesy: None }
+        let (open, may_wait, shrinking, courtesy) = Default::default();
+        Self { dir: dir.to_owned(), stamp, log, extension: EXTENSION, number: 0, open, may_wait, shrinking, courtesy }
+    }
+
+    pub(crate) fn with_extension(self, extension: &'static str) -> Self {
+        Self { extension, ..self }
     }
 
     pub(crate) fn running(self, may_wait: impl Fn() -> bool + Send + 'static) -> Self {
@@ -70,7 +76,11 @@ impl FileDisk {
 
     /// Returns the file that was used last, which is the one that an error is about.
     pub fn path(&self) -> PathBuf {
-        self.dir.join(format!("{}{}.{EXTENSION}", self.prefix(), self.number))
+        self.path_of(self.number)
+    }
+
+    pub(crate) fn path_of(&self, number: u64) -> PathBuf {
+        self.dir.join(format!("{}{number}.{}", self.prefix(), self.extension))
     }
 
     fn prefix(&self) -> String {
@@ -131,7 +141,7 @@ impl Disk for FileDisk {
         let (prefix, mut numbers) = (self.prefix(), Vec::new());
         for entry in fs::read_dir(&self.dir)? {
             let name = entry?.file_name();
-            let number = name.to_str().and_then(|name| name.strip_prefix(&prefix)?.strip_suffix(EXTENSION));
+            let number = name.to_str().and_then(|name| name.strip_prefix(&prefix)?.strip_suffix(self.extension));
             numbers.extend(number.and_then(|number| number.strip_suffix('.')?.parse::<u64>().ok()));
         }
         Ok(numbers)

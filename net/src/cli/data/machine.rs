@@ -1,15 +1,17 @@
-//! `quorate machine`: saves an instance and its journal, and replays them against this program's state machines.
+//! `quorate machine`: saves and loads an instance, saves its journal, and replays them against this program's state machines.
 
-use std::fs::File;
-use std::io::{self, Read as _, Write as _};
+mod archive;
+
+use std::io::{self, BufWriter, Write as _};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use anyhow::anyhow;
 use clap::Subcommand;
 use quorate_engine::machine::custom::{Machines, journal};
 use tempfile::NamedTempFile;
 
+use crate::archive::Replay;
 use crate::cli::endpoint::Door;
 use crate::cli::resp_client::{AskError, Asker, Reply};
 use crate::cli::status::failure;
@@ -18,12 +20,14 @@ use crate::cli::{Exit, Failure};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const PAGE_LEN_MAX: usize = 256;
-/// Several times the largest instance or stream.
-const FILE_BYTES_MAX: u64 = 512 << 20;
+/// Every replica restores a part in one turn, which takes about 100 µs for this much.
+const LOADED_PART_BYTES: usize = 8 << 10;
+/// A change of leader ends a dump, which then starts again.
+const DUMP_ATTEMPTS: usize = 3;
 
 #[derive(Debug, Subcommand)]
 pub(in crate::cli) enum Command {
-    /// Save an instance as the start of a replay; run MACHINE.JOURNAL first
+    /// Save an instance, for a replay or a load; run MACHINE.JOURNAL or MACHINE.FREEZE first
     Dump {
         /// Key of the instance
         key: String,
@@ -41,15 +45,32 @@ pub(in crate::cli) enum Command {
         #[command(flatten)]
         endpoint: Door,
     },
+    /// Follow a journal or an output stream into segment files; continues where it stopped
+    Archive(archive::Options),
+    /// Replace the state of a frozen instance with that in a dump
+    Load {
+        /// Key of the instance
+        key: String,
+        /// File from `machine dump` or `machine replay --save`
+        dump: PathBuf,
+        #[command(flatten)]
+        endpoint: Door,
+    },
     /// Run the inputs since a dump offline; exits with 1 at the first reply or event that differs
     Replay {
         /// File from `machine dump`
         dump: PathBuf,
-        /// File from `machine journal`
+        /// Directory from `machine archive`, or file from `machine journal`
         journal: PathBuf,
         /// Upgrade the instance to this version first [default: the recorded versions]
         #[arg(long, value_name = "VERSION")]
         as_version: Option<u32>,
+        /// Stop after this time, like 2027-01-05T16:30:00Z, or in Unix milliseconds [default: at the end]
+        #[arg(long, value_name = "TIME", value_parser = parse_time)]
+        until: Option<SystemTime>,
+        /// Create a dump of the state at the end
+        #[arg(long, value_name = "FILE")]
+        save: Option<PathBuf>,
     },
 }
 
@@ -57,12 +78,13 @@ pub(in crate::cli) fn run(machines: &Machines, command: &Command) -> Result<Exit
     write_output(&match command {
         Command::Dump { key, file, endpoint } => {
             let mut asker = endpoint.open_for(TIMEOUT).map_err(failure)?;
-            let Reply::Bulk(dump) = asker.ask(&[b"MACHINE.DUMP", key.as_bytes(), b"REPLAY"]).map_err(failure)? else {
-                let error = anyhow!("{} holds no instance; MACHINE LIST shows those that exist", escaped(key));
-                return Err(Failure::new(Exit::Failed, error));
-            };
-            create(file, &dump)?;
-            format!("saved a dump of {} bytes", dump.len())
+            format!("saved a dump of {} bytes", dump(&mut asker, key, file)?)
+        }
+        Command::Archive(options) => archive::run(options)?,
+        Command::Load { key, dump, endpoint } => {
+            let dump = Replay::open(machines, dump).map_err(failed)?;
+            let mut asker = endpoint.open_for(TIMEOUT).map_err(failure)?;
+            format!("loaded {} bytes; MACHINE.RESUME continues the instance", load(&mut asker, key, &dump)?)
         }
         Command::Journal { stream, file, endpoint } => {
             let mut asker = endpoint.open_for(TIMEOUT).map_err(failure)?;
@@ -71,17 +93,90 @@ pub(in crate::cli) fn run(machines: &Machines, command: &Command) -> Result<Exit
                 let error = anyhow!("{} holds no records; name the stream given to MACHINE.JOURNAL", escaped(stream));
                 return Err(Failure::new(Exit::Failed, error));
             }
-            create(file, &journal::file_of(&records))?;
+            create(file, |out| out.write_all(&journal::file_of(&records)).map_err(cannot_create(file)))?;
             format!("saved {} records", records.len())
         }
-        Command::Replay { dump, journal: records, as_version } => {
-            let (dump, records) = (read(dump)?, read(records)?);
-            let replay = journal::Replay { dump: &dump, journal: &records, version: *as_version };
-            let (count, last) = replay.run(machines).map_err(|error| Failure::new(Exit::Failed, error))?;
-            format!("replayed {count} records through entry {last}: no difference")
+        Command::Replay { dump, journal: records, as_version, until, save } => {
+            let mut replay = Replay::open(machines, dump).map_err(failed)?;
+            as_version.inspect(|version| replay.set_version(*version));
+            let count = match save {
+                None => replay.run(records, *until).map_err(failed)?,
+                Some(file) => create(file, |out| {
+                    let count = replay.run(records, *until).map_err(failed)?;
+                    replay.save(out).map(|()| count).map_err(cannot_create(file))
+                })?,
+            };
+            format!("replayed {count} records through entry {}: no difference", replay.entry())
         }
     })?;
     Ok(Exit::Done)
+}
+
+/// Saves an instance in parts, or at once if the cluster is too old for that. Returns the length of the file.
+fn dump(asker: &mut Asker, key: &str, path: &Path) -> Result<u64, Failure> {
+    let (mut attempt, absent) =
+        (0, || anyhow!("{} holds no instance; MACHINE LIST shows those that exist", escaped(key)));
+    loop {
+        attempt += 1;
+        let mut error = None;
+        let created = create(path, |out| {
+            let mut writer = journal::DumpWriter::new(BufWriter::new(out)).map_err(cannot_create(path))?;
+            let mut cursor = String::from("0");
+            loop {
+                let reply = asker.ask(&[b"MACHINE.DUMP", key.as_bytes(), b"PART", cursor.as_bytes()]);
+                let reply = reply.map_err(|failed| (error = Some(failed), self::failed(absent())).1)?;
+                let [next, Reply::Bulk(part)] = items(&reply) else { return Err(failed(absent())) };
+                writer.push(part).map_err(cannot_create(path))?;
+                cursor = next.text();
+                if cursor == "0" {
+                    return writer.finish().map_err(cannot_create(path));
+                }
+            }
+        });
+        match error {
+            None => return created.and_then(|()| Ok(path.metadata().map_err(cannot_create(path))?.len())),
+            Some(AskError::Refused { text, .. }) if text.contains("cursor") && attempt < DUMP_ATTEMPTS => {}
+            Some(AskError::Refused { text, .. }) if text.contains("syntax") || text.contains("feature version") => {
+                break;
+            }
+            Some(error) => return Err(failure(error)),
+        }
+    }
+    let Reply::Bulk(dump) = asker.ask(&[b"MACHINE.DUMP", key.as_bytes(), b"REPLAY"]).map_err(failure)? else {
+        return Err(failed(absent()));
+    };
+    create(path, |out| out.write_all(&dump).map_err(cannot_create(path))).map(|()| dump.len() as u64)
+}
+
+/// Sends the snapshot of a dump in parts. Returns its length.
+fn load(asker: &mut Asker, key: &str, dump: &Replay) -> Result<usize, Failure> {
+    let info = asker.ask(&[b"MACHINE.INFO", key.as_bytes()]).map_err(failure)?;
+    let (own, (machine, version)) =
+        (["machine", "version"].map(|name| info.field(name).text()), dump.replayer().machine());
+    if info != Reply::Nil && own != [machine.to_owned(), version.to_string()] {
+        let [machine, own_machine, own_version] = [machine, &own[0], &own[1]].map(escaped);
+        let error = anyhow!(
+            "the dump has version {version} of {machine}, but the instance has version {own_version} of {own_machine}"
+        );
+        return Err(failed(error));
+    }
+    let snapshot = dump.replayer().snapshot().map_err(failed)?;
+    let total = snapshot.len().to_string();
+    for offset in (0..snapshot.len().max(1)).step_by(LOADED_PART_BYTES) {
+        let (part, offset) = (&snapshot[offset..snapshot.len().min(offset + LOADED_PART_BYTES)], offset.to_string());
+        asker
+            .ask(&[b"MACHINE.LOAD", key.as_bytes(), b"PART", offset.as_bytes(), total.as_bytes(), part])
+            .map_err(failure)?;
+    }
+    Ok(snapshot.len())
+}
+
+fn parse_time(text: &str) -> Result<SystemTime, &'static str> {
+    let time = text.parse().ok().map_or_else(|| text.parse(), jiff::Timestamp::from_millisecond);
+    // The journal shows whole milliseconds, and such a time includes all records that show it.
+    let rest = Duration::from_nanos(if text.parse::<i64>().is_ok() { 999_999 } else { 0 });
+    let time = time.map_err(|_| "expected a time with its zone, like 2027-01-05T16:30:00Z, or Unix milliseconds")?;
+    Ok(SystemTime::from(time) + rest)
 }
 
 /// Returns the records of a stream, oldest first. It reads backwards, so that it ends however fast the stream grows.
@@ -120,25 +215,21 @@ fn items(reply: &Reply) -> &[Reply] {
 }
 
 /// The file appears whole or not at all, and only its owner can read it.
-fn create(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let created = NamedTempFile::new_in(folder).and_then(|mut file| {
-        file.write_all(bytes)?;
-        file.as_file().sync_all()?;
-        file.persist_noclobber(path).map(drop).map_err(|failed| failed.error)
-    });
-    created.map_err(|error| file_failure("create", path, &error))
-}
-
-fn read(path: &Path) -> Result<Vec<u8>, Failure> {
-    let mut bytes = Vec::new();
-    match File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)) {
-        Ok(len) if len as u64 > FILE_BYTES_MAX => Err(file_failure("read", path, &io::ErrorKind::FileTooLarge.into())),
-        Ok(_) => Ok(bytes),
-        Err(error) => Err(file_failure("read", path, &error)),
+fn create<R>(path: &Path, write: impl FnOnce(&mut NamedTempFile) -> Result<R, Failure>) -> Result<R, Failure> {
+    if path.symlink_metadata().is_ok() {
+        return Err(cannot_create(path)(nix::errno::Errno::EEXIST.into()));
     }
+    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let mut file = NamedTempFile::new_in(folder).map_err(cannot_create(path))?;
+    let result = write(&mut file)?;
+    let created = file.as_file().sync_all().and_then(|()| file.persist_noclobber(path).map_err(|failed| failed.error));
+    created.map(|_| result).map_err(cannot_create(path))
 }
 
-fn file_failure(action: &str, path: &Path, error: &io::Error) -> Failure {
-    Failure::new(Exit::Failed, anyhow!("cannot {action} {}: {error}", escaped(&path.to_string_lossy())))
+fn cannot_create(path: &Path) -> impl Fn(io::Error) -> Failure {
+    move |error| failed(anyhow!("cannot create {}: {error}", escaped(&path.to_string_lossy())))
+}
+
+fn failed(error: impl Into<anyhow::Error>) -> Failure {
+    Failure::new(Exit::Failed, error.into())
 }

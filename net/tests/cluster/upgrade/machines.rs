@@ -36,17 +36,27 @@ pub(super) fn assert_session_has_ended(cluster: &Cluster, tag: &str) {
 }
 
 #[test]
-fn a_released_journal_replays_and_a_released_snapshot_loads() {
+fn a_released_journal_replays() {
     let cluster = start_exchange(&Shape::one());
     unpack("v5/machine", cluster.folder());
     assert_machine(&cluster, "replay book.dump book.journal", 0, "replayed 6 records");
+}
 
-    call(&cluster, "{c}book", "OPEN 1");
-    assert_eq!(ask(&cluster, 1, "MACHINE.FREEZE {c}book"), Reply::Int(1));
+/// Loads a released snapshot in a cluster that still runs version 2 of the book, and then activates the version with maps.
+pub(super) fn assert_snapshot_loads_and_is_upgraded(cluster: &Cluster) {
+    unpack("v5/machine", cluster.folder());
+
+    call(cluster, "{c}book", "OPEN 1");
+    assert_eq!(ask(cluster, 1, "MACHINE.FREEZE {c}book"), Reply::Int(1));
     let (mut client, snapshot) = (cluster.connect(1), fs::read(cluster.folder().join("book.snapshot")).unwrap());
     let head = format!("*3\r\n$12\r\nMACHINE.LOAD\r\n$7\r\n{{c}}book\r\n${}\r\n", snapshot.len());
     client.send_bytes(&[head.as_bytes(), &snapshot, b"\r\n"].concat());
     assert_eq!(client.receive(), Reply::ok());
     assert_eq!(client.ask_line("MACHINE.RESUME {c}book"), Reply::Int(1));
-    assert!(call(&cluster, "{c}book", "BUY 7 101 5").ends_with("ACCEPTED 2:101:2"));
+    until("the version is activated", || (ask(cluster, 1, "MACHINE ACTIVATE book") == Reply::ok()).then_some(()));
+    until("the book has it", || {
+        (field(&ask(cluster, 1, "MACHINE.INFO {c}book"), "version") == Reply::Int(3)).then_some(())
+    });
+    assert!(ask(cluster, 1, "MACHINE.QUERY {c}book book DEPTH").text().contains("SELL:101:2 "));
+    assert!(call(cluster, "{c}book", "BUY 7 101 5").ends_with("ACCEPTED 2:101:2"));
 }

@@ -183,6 +183,7 @@ fn open_disks_and_finalize(release: Release) {
     assert_whole(&cluster, LATEST);
     if release.version >= 5 {
         ["{a}", "{b}"].into_iter().for_each(|tag| machines::assert_session_continues(&cluster, tag));
+        machines::assert_snapshot_loads_and_is_upgraded(&cluster);
     }
     for line in NEEDS_VERSION_4 {
         let reply = ask(&cluster, 1, line);

@@ -1,10 +1,11 @@
-//! The feed: `SET`s on one connection, in an open loop.
+//! The feed: requests on one connection, in an open loop.
 //!
 //! Unlike [`crate::load`], it sleeps until a reply arrives or a request is due. Busy servers leave it no processor to spin on, and
 //! each yield would put it behind them for a whole time slice.
 
 use std::collections::VecDeque;
 use std::os::fd::AsFd as _;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -25,34 +26,38 @@ use crate::load::{Pacer, Spacing};
 use crate::report::round;
 use crate::systems::nodes::VALUE;
 
-pub(super) struct Feed {
+pub(in crate::benchmarks) struct Feed {
     rate: u64,
-    beside: Beside,
     /// When the first request is due.
     origin: Instant,
 }
 
 /// The latencies of a window, from when each request was due. A refused request ranks last.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Figures {
-    pub(super) count: u64,
-    pub(super) errors: u64,
-    pub(super) p50_us: f64,
-    pub(super) p99_us: f64,
-    pub(super) max_us: f64,
+pub(in crate::benchmarks) struct Figures {
+    pub(in crate::benchmarks) count: u64,
+    pub(in crate::benchmarks) errors: u64,
+    pub(in crate::benchmarks) p50_us: f64,
+    pub(in crate::benchmarks) p99_us: f64,
+    pub(in crate::benchmarks) max_us: f64,
 }
 
 impl Feed {
-    pub(super) fn new(rate: u64, beside: Beside, origin: Instant) -> Self {
-        Self { rate, beside, origin }
+    pub(in crate::benchmarks) fn new(rate: u64, origin: Instant) -> Self {
+        Self { rate, origin }
     }
 
-    /// Writes until `is_over`, and measures the requests that are due from `start` on.
-    pub(super) fn run(self, address: &str, start: Instant, is_over: &AtomicBool) -> Result<Figures> {
+    /// Writes until `is_over`, and measures the requests that are due from `start` on, once that is set.
+    pub(in crate::benchmarks) fn run(
+        self,
+        address: &str,
+        mut requests: impl Iterator<Item = Vec<u8>>,
+        start: &OnceLock<Instant>,
+        is_over: &AtomicBool,
+    ) -> Result<Figures> {
         set_timerslack(1)?;
         let mut connection = Connection::connect_to_host(address)?;
-        let (mut keys, value) = (self.keys(), str::from_utf8(VALUE)?);
-        let (now_ns, start_ns) = (|| nanos(self.origin.elapsed()), nanos(start - self.origin));
+        let now_ns = || nanos(self.origin.elapsed());
         let (mut pacer, mut in_flight) = (Pacer::new(0, self.rate, Spacing::Even), VecDeque::new());
         let (mut latencies, mut errors, mut refused_ns_max, mut end_ns) = (Latencies::new(), 0, 0, None);
         std::thread::sleep(self.origin.saturating_duration_since(Instant::now()));
@@ -60,7 +65,7 @@ impl Feed {
             // Relaxed: the flag publishes no other data.
             end_ns = end_ns.or_else(|| is_over.load(Ordering::Relaxed).then(now_ns));
             while pacer.due_ns() <= end_ns.unwrap_or_else(now_ns) {
-                connection.queue(&encode(&["SET", &keys.next().context("the keys repeat")?, value]));
+                connection.queue(&requests.next().context("the requests repeat")?);
                 in_flight.push_back(pacer.due_ns());
                 pacer.advance();
             }
@@ -69,10 +74,10 @@ impl Feed {
             if await_input(&connection, Duration::from_nanos(wait_ns))? {
                 connection.fill()?;
             }
-            let received_ns = now_ns();
+            let (received_ns, start_ns) = (now_ns(), start.get().map_or(u64::MAX, |start| nanos(*start - self.origin)));
             while let Some((reply, len)) = parse(connection.received())? {
                 let due_ns = in_flight.pop_front().context("an unsolicited reply")?;
-                if due_ns >= start_ns && reply == Reply::Simple(b"OK") {
+                if due_ns >= start_ns && !matches!(reply, Reply::Error(_)) {
                     latencies.record(received_ns - due_ns);
                 } else if due_ns >= start_ns {
                     (errors, refused_ns_max) = (errors + 1, refused_ns_max.max(received_ns - due_ns));
@@ -86,12 +91,15 @@ impl Feed {
         let [p50_us, p99_us] = [0.5, 0.99].map(|quantile| round(latencies.quantile_us(quantile)));
         Ok(Figures { count: latencies.count(), errors, p50_us, p99_us, max_us: round(latencies.max_us()) })
     }
+}
 
-    fn keys(&self) -> impl Iterator<Item = String> {
-        let partition = |key: &str| slot_of(key.as_bytes()).0 / (SLOT_COUNT / PARTITIONS);
-        let avoided = (self.beside == Beside::OtherPartitions).then(|| partition(TAG));
-        (0..KEYS).cycle().map(|number| format!("feed:{number:08}")).filter(move |key| Some(partition(key)) != avoided)
-    }
+/// Returns `SET`s without end.
+pub(super) fn sets(beside: Beside) -> impl Iterator<Item = Vec<u8>> {
+    let partition = |key: &str| slot_of(key.as_bytes()).0 / (SLOT_COUNT / PARTITIONS);
+    let avoided = (beside == Beside::OtherPartitions).then(|| partition(TAG));
+    let keys = (0..KEYS).cycle().map(|number| format!("feed:{number:08}"));
+    let value = String::from_utf8_lossy(VALUE);
+    keys.filter(move |key| Some(partition(key)) != avoided).map(move |key| encode(&["SET", &key, &value]))
 }
 
 fn await_input(connection: &Connection, timeout: Duration) -> Result<bool> {
@@ -102,7 +110,7 @@ fn await_input(connection: &Connection, timeout: Duration) -> Result<bool> {
 }
 
 /// The feed writes these in turn.
-pub(super) const KEYS: u32 = 5_000;
+pub(in crate::benchmarks) const KEYS: u32 = 5_000;
 /// The default of `cluster.partitions`.
 const PARTITIONS: u16 = 64;
 const DRAIN_POLL_NS: u64 = 1_000_000;

@@ -249,7 +249,7 @@ pub(super) struct Absent {
 }
 
 /// Repeats `is_done` until it holds. The pauses grow with the wait, which keeps both the load and the error of a duration small.
-pub(super) fn poll(what: &str, mut is_done: impl FnMut() -> Result<bool>) -> Result<()> {
+pub(in crate::benchmarks) fn poll(what: &str, mut is_done: impl FnMut() -> Result<bool>) -> Result<()> {
     let began = Instant::now();
     while !is_done()? {
         ensure!(began.elapsed() < POLL_WITHIN, "{what} has not finished within {POLL_WITHIN:?}");
@@ -258,16 +258,16 @@ pub(super) fn poll(what: &str, mut is_done: impl FnMut() -> Result<bool>) -> Res
     Ok(())
 }
 
-fn ask(asker: &mut Asker, line: &str) -> Result<Reply> {
+pub(in crate::benchmarks) fn ask(asker: &mut Asker, line: &str) -> Result<Reply> {
     Ok(asker.ask(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())?)
 }
 
-fn ask_json(asker: &mut Asker, line: &str) -> Result<Value> {
+pub(in crate::benchmarks) fn ask_json(asker: &mut Asker, line: &str) -> Result<Value> {
     let Reply::Bulk(bytes) = ask(asker, line)? else { bail!("{line} has not returned text") };
     Ok(serde_json::from_slice(&bytes)?)
 }
 
-fn info(asker: &mut Asker, section: &str, name: &str) -> Result<String> {
+pub(in crate::benchmarks) fn info(asker: &mut Asker, section: &str, name: &str) -> Result<String> {
     let text = asker.ask_text(&[b"INFO", section.as_bytes()])?;
     let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
     Ok(value.with_context(|| format!("INFO {section} has no {name}"))?.to_owned())

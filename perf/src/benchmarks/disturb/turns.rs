@@ -9,7 +9,7 @@ use crate::report::round;
 
 /// The metrics of all running nodes. It is empty if they have no such metrics.
 #[derive(Debug, Default)]
-pub(super) struct Reading {
+pub(in crate::benchmarks) struct Reading {
     /// The cumulative counts of turns, by the text of their bound.
     buckets: BTreeMap<String, f64>,
     /// The longest run in seconds, by node and job.
@@ -18,24 +18,24 @@ pub(super) struct Reading {
 
 /// The turns of all nodes in a window.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct Turns {
-    pub(super) count: f64,
+pub(in crate::benchmarks) struct Turns {
+    pub(in crate::benchmarks) count: f64,
     /// The upper bounds of the buckets.
-    pub(super) p999_us: f64,
-    pub(super) max_us: f64,
-    pub(super) longest_run: Option<Run>,
+    pub(in crate::benchmarks) p999_us: f64,
+    pub(in crate::benchmarks) max_us: f64,
+    pub(in crate::benchmarks) longest_run: Option<Run>,
 }
 
 /// What one job has taken in one turn.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct Run {
-    pub(super) job: String,
-    pub(super) node: u16,
-    pub(super) us: f64,
+pub(in crate::benchmarks) struct Run {
+    pub(in crate::benchmarks) job: String,
+    pub(in crate::benchmarks) node: u16,
+    pub(in crate::benchmarks) us: f64,
 }
 
 impl Reading {
-    pub(super) fn add(&mut self, node: u16, metrics: &str) -> Result<()> {
+    pub(in crate::benchmarks) fn add(&mut self, node: u16, metrics: &str) -> Result<()> {
         for (series, value) in metrics.lines().filter_map(|line| line.split_once("\"} ")) {
             let value = || value.parse::<f64>().with_context(|| format!("{series} is {value}"));
             if let Some(bound) = series.strip_prefix("quorate_turn_processor_seconds_bucket{le=\"") {
@@ -48,7 +48,7 @@ impl Reading {
     }
 
     /// Returns the turns between two readings. A node that has started meanwhile counts from its start.
-    pub(super) fn since(&self, earlier: &Self) -> Option<Turns> {
+    pub(in crate::benchmarks) fn since(&self, earlier: &Self) -> Option<Turns> {
         let bucket = |(bound, count): (&String, &f64)| {
             let bound_s = bound.parse::<f64>().ok()?.min(UNBOUNDED_S);
             Some((round(1e6 * bound_s), count - earlier.buckets.get(bound).unwrap_or(&0.0)))

@@ -19,7 +19,7 @@ use crate::group::{Leading, Level, Request, Shared};
 use crate::machine::answer::AnswerSink;
 use crate::machine::collections::{Tail, TailRead};
 use crate::machine::command::Command;
-use crate::machine::custom::{Instances, may_add_events};
+use crate::machine::custom::{Instances, may_add_events, wants_positions};
 
 impl Leading<'_> {
     /// Answers or blocks a new read, if it would otherwise wait only for an emit entry. Returns whether it did.
@@ -62,6 +62,29 @@ impl Leading<'_> {
             shared.outputs.reply(token, Ended::Refused(OVERLOADED));
         }
         must_retry
+    }
+
+    /// Refuses a query that wants the positions of its streams, if the id of a pending event is uncertain. Returns whether it did.
+    #[inline]
+    pub(in crate::group::leader) fn try_refuse_positions(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        token: Token,
+        query: &Command<'_>,
+    ) -> bool {
+        if !wants_positions(query) {
+            return false;
+        }
+        self.leader.emissions.rivals.scan(self.replica, &shared.pool);
+        let (state, rivals) = (&self.replica.state, &self.leader.emissions.rivals);
+        let is_contested = |stream: &[u8]| rivals.contest_stream(stream) || state.holds_writes(slot_of(stream));
+        let is_uncertain = !state.module::<Instances>().knows_positions(state.keys(), query.key, is_contested);
+        if is_uncertain {
+            self.leader.emissions.slack = Some(now);
+            shared.outputs.reply(token, Ended::Refused(OVERLOADED));
+        }
+        is_uncertain
     }
 
     /// Has the reads checked again that are blocked on a stream for which the applied entries from `first` on have events.

@@ -32,13 +32,10 @@ impl Extension {
         Some(Self { wall: WallTime::new(seen_ns, timers), repair, ..others })
     }
 
-    /// The default adds nothing, so that older releases agree on the instances that they can run.
-    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+    /// The default adds nothing, so that older releases agree on the instances that they can run. `timers` stand for its own.
+    pub(super) fn encode(&self, timers: &Timers, out: &mut Vec<u8>) {
         if *self != Self::default() {
-            out.extend(
-                postcard::to_allocvec(&(self, self.wall.seen_ns(), &self.wall.timers, &self.repair))
-                    .expect("plain data"),
-            );
+            out.extend(postcard::to_allocvec(&(self, self.wall.seen_ns(), timers, &self.repair)).expect("plain data"));
         }
     }
 

@@ -4,11 +4,14 @@ use super::{Entry, Instance, Rejection, Work};
 use crate::base::slots::slot_of;
 use crate::base::time::LogTime;
 use crate::machine::command::push_item;
+use crate::machine::custom::body::Body;
 use crate::machine::custom::journal::outcome::Outcome;
 use crate::machine::custom::journal::record::{Position, Record};
 use crate::machine::custom::journal::{Journal, Switch, dump_file_of};
 use crate::machine::custom::outbox::OutputStream;
 use crate::machine::custom::outside::{HeldLeases, Outside};
+use crate::machine::custom::{MODULE, Machine};
+use crate::machine::keys::kv::digest_of_record;
 use crate::machine::leases::lease::At;
 use crate::machine::module::Notice;
 
@@ -31,10 +34,26 @@ impl Instance {
 
     pub(in crate::machine::custom) fn dump_for_replay(&self, key: &[u8]) -> Result<Vec<u8>, Rejection> {
         self.journal_stream().ok_or(Rejection::NoJournal)?;
+        self.check_small()?;
         let mut image = Vec::new();
         push_item(&mut image, key);
         self.encode(&mut image).map_err(Rejection::Read)?;
         Ok(dump_file_of(&image))
+    }
+
+    /// A dump in parts is the start of a replay, or of a load.
+    pub(in crate::machine::custom) fn check_dumpable(&self) -> Result<(), Rejection> {
+        if self.journal_stream().is_some() || self.is_stopped() { Ok(()) } else { Err(Rejection::NoJournal) }
+    }
+
+    pub(in crate::machine::custom) fn state_mut<M: Machine>(&mut self) -> Option<&mut M> {
+        if let Body::Live(object) = &mut self.body { object.downcast_mut() } else { None }
+    }
+
+    /// Returns a digest of the machine's state and the timers.
+    pub(in crate::machine::custom) fn state_digest(&self) -> Result<u64, String> {
+        let digests = [self.body.maps_digest()?, self.head.timers.digest(), self.extension.wall.timers.digest()];
+        Ok(digest_of_record(MODULE, digests.map(u64::to_le_bytes).as_flattened(), &self.body.rest()?))
     }
 
     /// Returns the name and version of its machine.
@@ -42,10 +61,22 @@ impl Instance {
         (&self.head.machine, self.head.version)
     }
 
-    /// Detaches a dumped instance from its group, so that log time is its age. Returns the position of the dump.
-    pub(in crate::machine::custom) fn begin_replay(&mut self) -> Option<Position> {
+    /// Detaches a dumped instance from its group, so that log time is its age. Returns its journal.
+    pub(in crate::machine::custom) fn begin_replay(&mut self) -> Option<Box<Journal>> {
         (self.head.origin_ns, self.head.inputs, self.head.frozen) = (0, 0, None);
-        self.extension.journal.take().map(|journal| journal.position())
+        self.extension.journal.take()
+    }
+
+    /// Lends a replayed instance a journal, so that it can be dumped.
+    pub(in crate::machine::custom) fn with_journal<R>(
+        &mut self,
+        journal: Option<Journal>,
+        run: impl FnOnce(&Self) -> R,
+    ) -> R {
+        self.extension.journal = journal.map(Box::new);
+        let result = run(self);
+        self.extension.journal = None;
+        result
     }
 
     pub(in crate::machine::custom) fn replay(&mut self, record: &Record<'_>, version: u32) -> Outcome {

@@ -1,11 +1,11 @@
-//! What [polls](crate::machine::custom::poll) and [loads](crate::machine::custom::load) do to an instance.
+//! What [polls](crate::machine::custom::poll) do to an instance.
 
 use serde::{Deserialize, Serialize};
 
-use super::{Body, Instance};
+use super::Instance;
 use crate::base::ids::LogIndex;
+use crate::machine::custom::body::Body;
 use crate::machine::custom::catalog::{Definition, Machines};
-use crate::machine::custom::load::{LoadError, SnapshotPart};
 use crate::machine::custom::poll::{Dispute, Motion, Poll, Rule};
 use crate::machine::leases::lease::At;
 
@@ -16,9 +16,9 @@ pub(super) struct Repair {
     differs: bool,
     poll: Option<Poll>,
     /// Set by a load, for the poll at the resumption. Whether it is set depends on the log alone.
-    next_rule: Option<Rule>,
-    /// The beginning of a snapshot that is being loaded.
-    parts: Vec<u8>,
+    pub(super) next_rule: Option<Rule>,
+    /// What has arrived of a snapshot that is being loaded, and is not restored yet.
+    pub(super) parts: Vec<u8>,
 }
 
 impl Repair {
@@ -59,38 +59,6 @@ impl Instance {
         if let Some(rule) = repair.next_rule.or(repair.poll.is_some().then_some(Rule::All)).or(rule) {
             self.begin_poll(at, rule);
         }
-    }
-
-    pub(in crate::machine::custom) fn load(
-        &mut self,
-        machines: &Machines,
-        part: SnapshotPart<'_>,
-    ) -> Result<(), LoadError> {
-        self.head.frozen.as_ref().ok_or(LoadError::NotFrozen)?;
-        let (version, definition) = (self.head.version, self.definition_in(machines));
-        let repair = self.extension.repair.get_or_insert_default();
-        let Some(snapshot) = part.add_to(&mut repair.parts)? else { return Ok(()) };
-        repair.next_rule.get_or_insert(Rule::All);
-        let definition = definition.ok_or(LoadError::Missing(version))?;
-        let object = definition.restore(version, &snapshot).map_err(LoadError::Invalid)?;
-        let used = object.used_bytes().map_err(LoadError::Invalid)?;
-        let max = definition.bytes_max(version).map_err(LoadError::Invalid)?;
-        if used > max {
-            return Err(LoadError::Full { used, max });
-        }
-        repair.next_rule = Some(Rule::Leader);
-        if let Some(journal) = &mut self.extension.journal {
-            journal.interrupt();
-        }
-        // Replies that have differed no longer count.
-        (self.body, self.bytes, self.head.outputs) = (Body::Live(object), used, 0);
-        Ok(())
-    }
-
-    /// Returns the most that a loaded state can add.
-    pub(in crate::machine::custom) fn headroom(&self, machines: &Machines) -> usize {
-        let max = self.definition_in(machines).and_then(|definition| definition.bytes_max(self.head.version).ok());
-        max.unwrap_or(0).saturating_sub(self.bytes)
     }
 
     pub(in crate::machine::custom) fn is_disputed(&self) -> bool {

@@ -117,7 +117,8 @@ impl Instances {
     pub(super) fn emit(&mut self, context: &mut Context<'_>, command: &Command<'_>, emit: Emit) {
         let slot = context.at.slot;
         output::apply_all(context.kv, context.at, command);
+        let before = self.begin_change(slot, command.key);
         self.change(slot, command.key, |instance, _| instance.on_emitted(emit, output::last_added_ids(command)));
-        self.report_change(slot, command.key);
+        self.report_change((slot, command.key), context.at.time, before);
     }
 }

@@ -1,10 +1,11 @@
 //! The polls and loads of a group's instances.
 
-use super::Instances;
+use super::{Instances, Standing};
 use crate::base::ids::Slot;
 use crate::machine::answer::AnswerSink;
 use crate::machine::custom::load::{LoadError, SnapshotPart};
 use crate::machine::custom::poll::Dispute;
+use crate::machine::keys::kv::Garbage;
 
 /// Further disputes of a group wait for these to end. The replicas come to agree on them, as each opens polls for its own.
 const DISPUTES_MAX: usize = 32;
@@ -18,8 +19,11 @@ impl Instances {
 
     /// Returns the most that loading a part can add.
     pub(crate) fn load_growth(&self, slot: Slot, key: &[u8], part: SnapshotPart<'_>) -> usize {
-        let replaced = self.get(slot, key).filter(|_| part.is_last());
-        replaced.map_or(part.bytes.len(), |instance| instance.headroom(&self.machines))
+        self.get(slot, key).map_or(part.bytes.len(), |instance| instance.load_growth(&self.machines, part))
+    }
+
+    pub(crate) fn is_frozen(&self, slot: Slot, key: &[u8]) -> bool {
+        self.get(slot, key).is_some_and(|instance| instance.standing() == Standing::Frozen)
     }
 
     /// Returns why an instance could not run after `MACHINE.RESUME`, if this replica knows that.
@@ -28,9 +32,10 @@ impl Instances {
     }
 
     pub(super) fn load(&mut self, (slot, key): (Slot, &[u8]), part: SnapshotPart<'_>, answer: &mut AnswerSink<'_>) {
-        let machines = self.machines.clone();
-        match self.change(slot, key, |instance, _| instance.load(&machines, part)).unwrap_or(Err(LoadError::NotFrozen))
-        {
+        let (machines, mut garbage) = (self.machines.clone(), Garbage::default());
+        let result = self.change(slot, key, |instance, _| instance.load((&machines, &mut garbage), part));
+        self.garbage.append(&mut garbage);
+        match result.unwrap_or(Err(LoadError::NotFrozen)) {
             Ok(()) => {
                 if part.is_last() {
                     self.unsaved.remove(slot, key);

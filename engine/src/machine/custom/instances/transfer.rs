@@ -1,22 +1,48 @@
-//! Instances in snapshots. Each is one record, taken in one turn.
+//! Instances in snapshots. A large one with maps has [sections](crate::machine::custom::instance); any other is one record, taken in one turn.
 
 use core::ops::Bound::{Excluded, Unbounded};
 
 use super::{Index, Instance, Instances, Summary};
 use crate::base::ids::Slot;
 use crate::base::slots::slot_of;
-use crate::machine::keys::precopy::Precopy;
+use crate::machine::custom::instance::{FIRST, LAST};
+use crate::machine::keys::key::Key;
+use crate::machine::keys::precopy::{Page, Precopy};
 use crate::machine::table::{AnyTable, Changed, Divisible, Part, Push};
 
-const KIND: u8 = 33;
+pub(super) const KIND: u8 = 33;
+
+/// Names a section of an instance, or an item in it.
+pub(super) fn section_part(key: &[u8], id: u8, item: Option<&[u8]>) -> Part {
+    Part { section: Some((id, item.map(Key::new))), ..Part::of_record(KIND, key) }
+}
+
+/// Returns what a scan sends of an instance.
+pub(super) fn first_part(key: &[u8], instance: &Instance) -> Part {
+    if instance.layout().is_some() { section_part(key, FIRST, None) } else { Part::of_record(KIND, key) }
+}
+
+/// Iterates over what follows the scan.
+pub(super) fn sections_of<'a>(key: &'a [u8], instance: &Instance) -> impl Iterator<Item = Part> + use<'a> {
+    let ids = instance.layout().into_iter().flat_map(|layout| layout.sections().chain([LAST]));
+    ids.map(|id| section_part(key, id, None))
+}
+
+/// Appends a part. After an error it is complete too, and holds the error.
+pub(super) fn encode_part(instance: &Instance, part: &Part, out: &mut Vec<u8>) -> Result<(), String> {
+    match &part.section {
+        Some((id, item)) => instance.encode_part((*id, item.as_ref().map(Key::as_bytes)), out),
+        None => instance.encode(out),
+    }
+}
 
 impl Instances {
-    /// Has the copies in progress send an instance again, unless their receivers already apply its entries.
-    pub(super) fn report_change(&mut self, slot: Slot, key: &[u8]) {
-        if self.trackers.is_tracking(slot) {
-            let bytes = key.len() + self.get(slot, key).map_or(0, Instance::used_bytes);
-            self.trackers.record_until_current(slot, bytes, || Part::of_record(KIND, key));
-        }
+    fn install_in_section(&mut self, slot: Slot, key: &[u8], bytes: &[u8]) -> Option<()> {
+        let mut received = self.remove(slot, key);
+        let outline = Instance::install_part(&mut received, (&self.machines, &mut self.garbage), bytes).ok()?;
+        received.into_iter().for_each(|instance| self.insert(slot, key, instance));
+        self.unverified.extend(outline.map(|outline| ((slot, Key::new(key)), outline)));
+        Some(())
     }
 
     fn install_record(&mut self, slot: Slot, key: &[u8], bytes: &[u8]) -> Option<()> {
@@ -42,7 +68,7 @@ impl AnyTable for Instances {
     fn take(&self, slot: Slot, push: &mut Push<'_>) -> Result<(), Changed> {
         for (key, instance) in self.range(slot, Unbounded) {
             let mut bytes = Vec::new();
-            self.encode((slot, key), instance, &mut bytes);
+            self.checked((slot, key), instance, instance.encode(&mut bytes));
             push(KIND, key, &bytes);
         }
         Ok(())
@@ -53,7 +79,7 @@ impl AnyTable for Instances {
     }
 
     fn clear(&mut self, slot: Slot) {
-        self.keys(slot).iter().for_each(|key| drop(self.remove(slot, key)));
+        self.keys(slot).iter().for_each(|key| _ = self.delete(slot, key));
     }
 
     fn delay(&mut self, ns: u64) {
@@ -94,17 +120,50 @@ impl Divisible for Instances {
 
     fn next_part(&self, slot: Slot, after: Option<&Part>) -> Option<Part> {
         let start = after.map_or(Unbounded, |after| Excluded(after.record.as_bytes()));
-        self.range(slot, start).next().map(|(key, _)| Part::of_record(KIND, key))
+        self.range(slot, start).next().map(|(key, instance)| first_part(key, instance))
     }
 
     fn encode_part(&self, slot: Slot, part: &Part, out: &mut Vec<u8>) -> Result<bool, Changed> {
         let key = part.record.as_bytes();
-        Ok(self.get(slot, key).map(|instance| self.encode((slot, key), instance, out)).is_some())
+        let encode = |instance| self.checked((slot, key), instance, encode_part(instance, part, out));
+        Ok(self.get(slot, key).map(encode).is_some())
+    }
+
+    fn sections(&self, slot: Slot) -> Vec<Part> {
+        self.range(slot, Unbounded).flat_map(|(key, instance)| sections_of(key, instance)).collect()
+    }
+
+    fn encode_page(
+        &self,
+        (slot, section): (Slot, &Part),
+        after: Option<&[u8]>,
+        bytes: usize,
+        out: &mut Vec<u8>,
+    ) -> Page {
+        let key = section.record.as_bytes();
+        let Some(instance) = self.get(slot, key) else { return Page::default() };
+        self.checked((slot, key), instance, instance.encode_page((section.section_id(), after), bytes, out))
     }
 
     fn install_part(&mut self, slot: Slot, part: &Part, bytes: Option<&[u8]>) -> Option<()> {
         let key = part.record.as_bytes();
-        self.remove(slot, key);
+        if part.section.is_some() {
+            return (slot_of(key) == slot).then(|| self.install_in_section(slot, key, bytes.unwrap_or_default()))?;
+        }
+        self.unverified.remove(&(slot, part.record.clone()));
+        self.delete(slot, key);
         bytes.map_or(Some(()), |bytes| self.install_record(slot, key, bytes))
+    }
+
+    fn finish_parts(&mut self) -> Option<()> {
+        for ((slot, key), outline) in core::mem::take(&mut self.unverified) {
+            self.change(slot, key.as_bytes(), |instance, _| instance.verify_parts(outline));
+        }
+        Some(())
+    }
+
+    /// An instance has become large after the receiver began to apply its entries, so the receiver has it already.
+    fn correct_part(&mut self, slot: Slot, part: &Part, bytes: Option<&[u8]>) -> Option<()> {
+        if part.section.is_some() { Some(()) } else { self.install_part(slot, part, bytes) }
     }
 }

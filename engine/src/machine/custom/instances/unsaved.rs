@@ -83,15 +83,21 @@ impl Instances {
         lacking.map(|(_, key, instance)| describe(key, instance.lasting_fault().unwrap_or_default()))
     }
 
-    /// Appends the record of an instance, and remembers a failure of its `snapshot`.
-    pub(super) fn encode(&self, (slot, key): (Slot, &[u8]), instance: &Instance, out: &mut Vec<u8>) {
-        if let Err(reason) = instance.encode(out)
-            && instance.live_version().is_some()
-        {
-            let failure = Failure { reason, generation: instance.generation(), is_reported: false };
-            self.unsaved.lock().insert((slot, Key::new(key)), failure);
-            self.unsaved.count.fetch_add(1, Ordering::Relaxed);
-        }
+    /// Remembers it if the encoding of an instance, or of a part of it, has failed.
+    pub(super) fn checked<R: Default>(
+        &self,
+        (slot, key): (Slot, &[u8]),
+        instance: &Instance,
+        encoded: Result<R, String>,
+    ) -> R {
+        encoded.unwrap_or_else(|reason| {
+            if instance.live_version().is_some() {
+                let failure = Failure { reason, generation: instance.generation(), is_reported: false };
+                self.unsaved.lock().insert((slot, Key::new(key)), failure);
+                self.unsaved.count.fetch_add(1, Ordering::Relaxed);
+            }
+            R::default()
+        })
     }
 
     /// Forgets the failure of an instance that has just run, unless the freeze for that failure is still to come.

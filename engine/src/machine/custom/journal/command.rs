@@ -8,6 +8,7 @@ use crate::machine::table::numbers;
 
 pub(in crate::machine::custom) const SWITCH: u8 = 21;
 pub(in crate::machine::custom) const DUMP: u8 = 22;
+pub(in crate::machine::custom) const DUMP_PART: u8 = 24;
 
 /// The longest key of a journal.
 pub const STREAM_BYTES_MAX: usize = 1024;
@@ -48,4 +49,10 @@ impl<'a> Switch<'a> {
 #[must_use]
 pub fn dump(key: &[u8]) -> Encoded {
     Encoded::new([MODULE, DUMP], key, b"", None)
+}
+
+/// Builds `MACHINE.DUMP key PART cursor`.
+#[must_use]
+pub fn dump_part(key: &[u8], cursor: u64) -> Encoded {
+    Encoded::new([MODULE, DUMP_PART], key, &cursor.to_le_bytes(), None)
 }

@@ -25,6 +25,7 @@ struct Excerpt {
     kind: Kind,
     digest: u64,
     len: usize,
+    #[serde(with = "serde_bytes")]
     start: Vec<u8>,
 }
 
@@ -91,7 +92,7 @@ impl Outcome {
             self.later_digest = digest_of_record(MODULE, &self.later_digest.to_le_bytes(), &digest.to_le_bytes());
             return;
         }
-        let (mut len, mut start) = (0, Vec::<u8>::new());
+        let (mut len, mut start) = (0, Vec::<u8>::with_capacity(EXCERPT_BYTES_MAX / 2));
         for part in parts {
             start.extend_from_slice(&part[..part.len().min(EXCERPT_BYTES_MAX.saturating_sub(len))]);
             len += part.len();

@@ -26,6 +26,7 @@ impl Position {
 /// All that a machine could learn in one entry, and what came of it.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Record<'a> {
+    #[serde(with = "serde_bytes")]
     pub(crate) key: &'a [u8],
     pub(crate) previous: Position,
     pub(crate) entry: (Epoch, LogIndex),
@@ -52,17 +53,21 @@ impl<'a> Record<'a> {
 
     /// Returns the bytes before the input, and the position after the record.
     pub(super) fn encode(&self) -> (Vec<u8>, Position) {
-        let fields = postcard::to_allocvec(self).expect("plain data");
-        let digest = digest_of_record(MODULE, &fields, self.input);
-        ([&digest.to_le_bytes()[..], &fields[..]].concat(), Position { entry: self.entry, digest })
+        let mut bytes = Vec::with_capacity(512);
+        bytes.resize(size_of::<u64>(), 0);
+        let mut bytes = postcard::to_extend(self, bytes).expect("plain data");
+        let (head, fields) = bytes.split_at_mut(size_of::<u64>());
+        let digest = digest_of_record(MODULE, fields, self.input);
+        head.copy_from_slice(&digest.to_le_bytes());
+        (bytes, Position { entry: self.entry, digest })
     }
 
-    /// Returns the record and the position after it, unless it is damaged.
-    pub(super) fn decode(bytes: &'a [u8]) -> Option<(Self, Position)> {
+    /// Returns the record and the position after it, unless it is damaged. Its input is `separate`, or else ends `bytes`.
+    pub(super) fn decode(bytes: &'a [u8], separate: Option<&'a [u8]>) -> Option<(Self, Position)> {
         let ([digest], rest) = numbers(bytes)?;
-        let (record, input) = postcard::take_from_bytes::<Self>(rest).ok()?;
-        let position = Position { entry: record.entry, digest };
-        let is_intact = digest == digest_of_record(MODULE, &rest[..rest.len() - input.len()], input);
+        let (record, joined) = postcard::take_from_bytes::<Self>(rest).ok()?;
+        let (position, input) = (Position { entry: record.entry, digest }, separate.unwrap_or(joined));
+        let is_intact = digest == digest_of_record(MODULE, &rest[..rest.len() - joined.len()], input);
         is_intact.then_some((Self { input, ..record }, position))
     }
 }

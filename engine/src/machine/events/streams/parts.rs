@@ -21,7 +21,7 @@ impl Streams {
     /// Reports what an entry has changed in a stream to the copies in progress.
     pub(super) fn report_changes(&mut self, name: &Name) {
         let (slot, name_bytes) = (name.0, name.1.as_bytes().len());
-        let part = |element| Part { kind: KIND, record: name.1.clone(), element };
+        let part = |element| Part { kind: KIND, record: name.1.clone(), element, section: None };
         self.scratch.clear();
         if let Some(Row { stream, .. }) = self.rows.get_mut(name) {
             stream.encode_head(&mut self.scratch);

@@ -14,13 +14,19 @@ impl Kv {
     /// Starts loading the table of a slot. Even a small store's tables are evicted by the log that streams through the cache.
     #[inline]
     pub(crate) fn prefetch_table(&self, slot: Slot) {
-        prefetch(self.tables.as_ptr().wrapping_add(slot.0.wrapping_sub(self.slots.first.0).into()));
+        prefetch(self.tables.as_ptr().wrapping_add(self.unchecked_position(slot)));
     }
 
     /// Starts loading the sums of a slot, which every write changes.
     #[inline]
     pub(crate) fn prefetch_sums(&self, slot: Slot) {
-        self.slot_sums.prefetch(slot.0.wrapping_sub(self.slots.first.0).into());
+        self.slot_sums.prefetch(self.unchecked_position(slot));
+    }
+
+    /// Loading a wrong address is harmless, so the slot may be of another group.
+    #[inline(always)]
+    fn unchecked_position(&self, slot: Slot) -> usize {
+        slot.0.wrapping_sub(self.slots.first.0).into()
     }
 
     /// Loads one key, and waits for it.

@@ -82,8 +82,13 @@ impl Child {
     /// The size of a page also covers a branch that is two thirds full, which is usual.
     #[inline]
     fn prefetch(&self) {
+        self.prefetch_start(PAGE_BYTES_MAX);
+    }
+
+    #[inline(always)]
+    fn prefetch_start(&self, bytes: usize) {
         touch(&*self.node);
-        prefetch_bytes(self.address, PAGE_BYTES_MAX);
+        prefetch_bytes(self.address, bytes);
     }
 }
 

@@ -4,12 +4,14 @@
 //!
 //! With the built-in [`Alarms`], a client also checks that each input is applied once, that each timer fires exactly when it is
 //! due, that the instance never ages faster than true time, and that its version is an activated one and never falls.
-//! [Traders](trader) check the features that need version 5.
+//! [Traders](trader) check the features that need version 5 or 6.
 
+mod archivist;
 mod book;
 mod consumer;
 mod deadlines;
 pub(in crate::testing::sim) mod deviation;
+mod loader;
 mod replayer;
 mod session;
 pub(in crate::testing::sim) mod trader;
@@ -21,6 +23,7 @@ use std::sync::Arc;
 use fastrand::Rng;
 
 use self::book::Book;
+use crate::base::feature::FeatureVersion;
 use crate::base::ids::NodeId;
 use crate::base::slots::slot_of;
 use crate::base::time::{LogTime, nanos};
@@ -38,7 +41,7 @@ use crate::util::flat::FlatMap;
 /// The seeds whose clients call an application's state machine, if there is a consistent core.
 pub const MACHINE_SEEDS: Range<u64> = 12_000_000..13_000_000;
 
-pub(in crate::testing::sim) const SOMETIMES: [&str; 11] = [
+pub(in crate::testing::sim) const SOMETIMES: [&str; 14] = [
     FIRED,
     BURST_FIRED,
     UPGRADED,
@@ -48,6 +51,9 @@ pub(in crate::testing::sim) const SOMETIMES: [&str; 11] = [
     deadlines::FIRED,
     session::ENDED,
     replayer::REPLAYED,
+    archivist::REPLAYED,
+    archivist::RESUMED,
+    loader::LOADED,
     deviation::REPAIRED,
     deviation::FROZEN,
 ];
@@ -108,7 +114,9 @@ impl Sim {
         if let Some((subject, engine)) =
             self.plan.subject.as_ref().zip(self.nodes.get_mut(&id).and_then(|it| it.engine_mut()))
         {
-            let book = (self.plan.traders > 0).then(|| (Book::NAME.to_owned(), 1));
+            // An operator activates a version with maps after finalizing the upgrade.
+            let has_maps = engine.feature_version() >= FeatureVersion::V6 && self.now > self.plan.chaos_ns / 16;
+            let book = (self.plan.traders > 0).then(|| (Book::NAME.to_owned(), 1 + u32::from(has_maps)));
             engine.set_machine_versions(book.into_iter().chain([(subject.name.to_owned(), version)]).collect());
         }
     }
@@ -143,6 +151,7 @@ impl Sim {
                     _ if self.deviant.has_key(key) => continue,
                     Ok(own) if *known.entry(key).or_insert(own) == own => continue,
                     Ok(_) => String::from("its replicas differ at the end, so the machine is not deterministic"),
+                    Err(problem) if problem == loader::FROZEN => continue,
                     Err(problem) => problem,
                 };
                 return Some(format!("instance {} on node {id}: {problem}", key.escape_ascii()));

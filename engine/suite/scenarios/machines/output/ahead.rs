@@ -241,3 +241,30 @@ fn an_instance_that_is_new_to_the_stream_takes_no_id_that_was_read() {
     cluster.settle();
     assert_eq!(ids_of(&cluster, blocked), ["3-0"], "the mark has the digest of event 2");
 }
+
+fn query_with_position(cluster: &mut Cluster) -> Token {
+    cluster.submit(Call::query(KEY, Source::NAME, b"").with_positions().encode().command())
+}
+
+#[test]
+fn a_query_has_the_position_of_its_events_and_is_refused_while_another_write_may_take_their_ids() {
+    for (rival, position) in [(None, "4-0"), (Some("xadd {k}:out 50-0 a b"), "51-0")] {
+        let mut cluster = with_one_event(FeatureVersion::LATEST);
+        call(&mut cluster, "2");
+        // The query waits for the events so far, and is answered after the next call, which has one more.
+        let query = query_with_position(&mut cluster);
+        input(&mut cluster, "1");
+        cluster.end_turn(A);
+        rival.map(|line| send(&mut cluster, line, LogIndex(0)));
+        cluster.exchange(A, B);
+        cluster.settle();
+        if rival.is_none() {
+            assert_eq!(ids_of(&cluster, query), [position]);
+        } else {
+            assert!(matches!(cluster.end(query), Some(End::Refused(_))), "{}", cluster.told(query));
+        }
+        let query = query_with_position(&mut cluster);
+        cluster.settle();
+        assert_eq!(ids_of(&cluster, query), [position]);
+    }
+}

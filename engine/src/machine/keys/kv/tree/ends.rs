@@ -9,7 +9,7 @@ use super::page::{Edge, Page, Pushed, spare_bytes_of};
 use super::{Child, FRONT_RANK_MAX, Node, Record, Records, Side, Totals, Tree, bound_between, split};
 use crate::machine::keys::key::Key;
 use crate::machine::keys::kv::prefetch::BATCH_LEN;
-use crate::util::sync::hardware::{prefetch, prefetch_bytes, touch};
+use crate::util::sync::hardware::{prefetch, touch};
 
 impl Tree {
     /// As [`Tree::put`], and quicker if the name lies beyond all others on this side.
@@ -126,8 +126,7 @@ impl Child {
     #[inline]
     fn prefetch_head(&self) {
         prefetch(Arc::as_ptr(&self.node).cast::<usize>().wrapping_sub(2));
-        touch(&*self.node);
-        prefetch_bytes(self.address, 1);
+        self.prefetch_start(1);
     }
 }
 

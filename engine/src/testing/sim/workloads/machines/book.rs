@@ -1,20 +1,32 @@
 //! The machine that [traders](super::trader) call. It counts its callbacks, and numbers its own events.
+//!
+//! From version 2 it also keeps changing some maps, partly in deferred steps.
 
+use core::ops::RangeInclusive;
 use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::deviation::Deviation;
 use crate::base::time::nanos;
-use crate::machine::custom::{Context, Machine, OutputStream, RestoreError};
+use crate::machine::custom::{Context, Machine, Map, MapField, OutputStream, RestoreError};
 
 pub(super) const STREAM_LEN_MAX: u64 = 12;
+/// The maps have about this many items, so that a copy takes several chunks.
+const ITEMS_MAX: u64 = 200;
+const CHANGES_MAX: u64 = 30;
+const ITEM_BYTES: usize = 32;
+/// Above the timers of any order.
+const DEFERRED: u64 = 100;
 
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Book {
     totals: Totals,
     /// Only an audit can notice it.
     has_deviated: bool,
+    items: Map<u64, u64>,
+    /// These two change places.
+    sides: [Map<(u8, u8), ()>; 2],
 }
 
 /// The reply to an input or query.
@@ -53,6 +65,22 @@ impl Book {
         self.totals.wall_ns = wall_ns;
     }
 
+    fn change_maps(&mut self, context: &mut Context<'_>) {
+        for _ in 0..context.random() % CHANGES_MAX {
+            let [key, kind, side, ..] = context.random().to_le_bytes();
+            match kind {
+                0..160 => *self.items.entry(u64::from(key) % ITEMS_MAX).or_default() += 1,
+                160..200 => _ = self.items.remove(&key.into()),
+                200..250 => _ = self.sides[usize::from(side % 2)].insert((key % 8, side % 8), ()),
+                250..254 => self.sides.swap(0, 1),
+                _ => self.sides[0].clear(),
+            }
+        }
+        if context.random().is_multiple_of(4) {
+            context.defer(DEFERRED);
+        }
+    }
+
     /// Handles a timer or the end of a lease.
     fn on_trigger(&mut self, context: &mut Context<'_>) {
         assert_eq!(context.user(), None, "only an input has a user");
@@ -71,6 +99,7 @@ impl Book {
 
 impl Machine for Book {
     const NAME: &'static str = "simulated-book";
+    const VERSIONS: RangeInclusive<u32> = 1..=2;
 
     fn create(_version: u32) -> Self {
         Self::default()
@@ -80,10 +109,17 @@ impl Machine for Book {
         vec![OutputStream::new(stream_of(&String::from_utf8_lossy(key)), STREAM_LEN_MAX)]
     }
 
+    fn maps(version: u32) -> &'static [MapField<Self>] {
+        if version == 1 { &[] } else { &[|book| &mut book.items, |book| &mut book.sides[0], |book| &mut book.sides[1]] }
+    }
+
     fn apply(&mut self, context: &mut Context<'_>, input: &[u8], reply: &mut Vec<u8>) {
         let order: Order = postcard::from_bytes(input).expect("a trader has encoded it");
         self.has_deviated |= Deviation::State.try_take(context.key());
         self.record_time(context);
+        if context.version() >= 2 {
+            self.change_maps(context);
+        }
         (0..order.event_count).for_each(|_| self.append(context, order.padding_bytes));
         let totals = &mut self.totals;
         (totals.inputs, totals.user) = (totals.inputs + 1, context.user().map(str::to_owned));
@@ -96,7 +132,10 @@ impl Machine for Book {
         self.query(input, reply);
     }
 
-    fn on_timer(&mut self, context: &mut Context<'_>, _id: u64) {
+    fn on_timer(&mut self, context: &mut Context<'_>, id: u64) {
+        if id == DEFERRED {
+            return self.change_maps(context);
+        }
         self.totals.fired += 1;
         self.on_trigger(context);
     }
@@ -115,8 +154,8 @@ impl Machine for Book {
         *out = postcard::to_allocvec(self).expect("plain data");
     }
 
-    fn state_digest(&self, _version: u32) -> Option<u64> {
-        Some(crc32c::crc32c(&postcard::to_allocvec(self).expect("plain data")).into())
+    fn state_digest(&self, version: u32) -> Option<u64> {
+        (version == 1).then(|| crc32c::crc32c(&postcard::to_allocvec(self).expect("plain data")).into())
     }
 
     fn restore(_version: u32, snapshot: &[u8]) -> Result<Self, RestoreError> {
@@ -124,6 +163,10 @@ impl Machine for Book {
     }
 
     fn used_bytes(&self) -> usize {
-        size_of::<Self>()
+        size_of::<Totals>() + ITEM_BYTES * (self.items.len() + self.sides[0].len() + self.sides[1].len())
+    }
+
+    fn growth(_version: u32, _input: &[u8]) -> usize {
+        ITEM_BYTES * usize::try_from(CHANGES_MAX).expect("it is small")
     }
 }

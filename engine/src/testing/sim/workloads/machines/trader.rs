@@ -1,21 +1,25 @@
 //! The swarm's `machine streams`: a client that calls its own [book](super::book) as several users, holds the lease that the book
 //! watches, and reads its output and its journal. It retries each request until it gets a reply.
 //!
-//! Each input must be applied once, with its user and its events, and a read after its reply must see those events.
+//! Each input must be applied once, with its user and its events, and a read after its reply must see those events. The position of a
+//! query is the number of events that its reply counts.
 
 use core::time::Duration;
 
 use fastrand::Rng;
 
+use super::archivist::Archivist;
 use super::book::{Book, Order, Totals};
 use super::consumer::{self, Consumer};
 use super::deadlines::Deadlines;
+use super::loader::{self, Loader};
 use super::replayer::Replayer;
 use super::session::{LeaseRequest, Session};
 use crate::base::ids::EntryId;
 use crate::machine::answer::Answer;
 use crate::machine::caller::attribute;
 use crate::machine::custom::{Call, Machine};
+use crate::testing::collections::byte_strings;
 use crate::testing::sim::Sim;
 use crate::testing::sim::names::Names;
 use crate::testing::sim::plan::{MS, Plan};
@@ -35,6 +39,8 @@ pub(in crate::testing::sim) struct Trader {
     deadlines: Deadlines,
     session: Session,
     replayer: Replayer,
+    /// Takes the place of the replayer.
+    archivist: Option<Box<Archivist>>,
     has_journal: bool,
     has_upgrade: bool,
     may_deviate: bool,
@@ -45,6 +51,8 @@ enum Request {
     /// With its user.
     Order(Order, Option<&'static str>),
     Query,
+    QueryWithPosition,
+    Load(Loader),
     Events,
     Journal,
     Lease(LeaseRequest),
@@ -60,6 +68,7 @@ impl Trader {
             key,
             request: Request::draw_order(&lease, &mut rng),
             has_journal: rng.bool() && !may_deviate,
+            archivist: (!plan.has(Feature::Upgrade) && rng.u8(..4) > 0).then(|| Box::new(Archivist::new(rng.fork()))),
             rng,
             known: Totals::default(),
             consumer: if position > 0 && !plan.has(Feature::Upgrade) {
@@ -87,6 +96,9 @@ impl Trader {
             Request::Order(order, user) => return (self.key.clone(), self.encode_call(order, *user)),
             Request::Lease(request) => return (self.session.name().to_owned(), self.session.encode(*request)),
             Request::Query => Call::query(self.key.as_bytes(), Book::NAME, b"").encode(),
+            Request::QueryWithPosition => Call::query(self.key.as_bytes(), Book::NAME, b"").with_positions().encode(),
+            Request::Load(loader) => return (self.key.clone(), loader.encode(&self.key)),
+            Request::Journal if let Some(archivist) = &self.archivist => archivist.encode(&self.key),
             Request::Events => self.consumer.read(&self.key),
             Request::Journal => self.replayer.encode(&self.key),
         };
@@ -100,6 +112,9 @@ impl Trader {
     pub(in crate::testing::sim) fn hear(&mut self, now: u64, id: EntryId, answer: &[u8]) -> Option<&'static str> {
         if self.must_retry(answer) {
             return None;
+        }
+        if let Request::Load(loader) = &mut self.request {
+            return loader.hear(answer).then(|| self.request = self.draw()).map(|()| loader::LOADED);
         }
         let reached = match &self.request {
             Request::Order(order, user) => {
@@ -115,6 +130,15 @@ impl Trader {
                 self.deadlines.check_query(&new);
                 self.advance(new)
             }
+            Request::QueryWithPosition => {
+                let [reply, _, position] = byte_strings(answer)[..] else { panic!("{}", answer.escape_ascii()) };
+                let new: Totals = postcard::from_bytes(reply).expect("a book replies with its totals");
+                assert_eq!(position, format!("{}-0", new.events).as_bytes(), "a wrong position for {new:?}");
+                self.deadlines.check_query(&new);
+                self.advance(new)
+            }
+            Request::Load(_) => None,
+            Request::Journal if let Some(archivist) = &mut self.archivist => archivist.hear(answer, self.known.inputs),
             Request::Events => {
                 let reached = self.consumer.hear(answer);
                 // A new leader lacks events if its own instance has a fault.
@@ -150,7 +174,13 @@ impl Trader {
     }
 
     fn draw(&mut self) -> Request {
+        let is_current = !self.has_upgrade && !self.may_deviate;
         match self.rng.u8(..16) {
+            6 if is_current => Request::QueryWithPosition,
+            // A load would leave a gap in the journal.
+            11 if is_current && !self.has_journal && self.rng.u8(..3) == 0 => {
+                Request::Load(Loader::new(self.rng.u64(..)))
+            }
             0..6 => Request::draw_order(self.session.name(), &mut self.rng),
             6..8 => Request::Query,
             8..11 => Request::Lease(self.session.draw(&mut self.rng)),
@@ -187,6 +217,11 @@ impl Sim {
         let keys = (0..self.plan.traders).map(|position| key_of(position, self.era));
         keys.filter(|key| !self.deviant.is_frozen(key)).all(|key| {
             let answer = self.peek_at_leader(&key, &Call::query(key.as_bytes(), Book::NAME, b"").encode());
+            if let Some((Answer::Error(text), _)) = Answer::read(&answer)
+                && String::from_utf8_lossy(text).contains(loader::FROZEN)
+            {
+                return true;
+            }
             let is_absent = matches!(Answer::read(&answer), Some((Answer::Nil, _)));
             let totals = if is_absent { Totals::default() } else { totals_of(&answer) };
             let mut consumer = Consumer::default();

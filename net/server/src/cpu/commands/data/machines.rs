@@ -30,6 +30,7 @@ const CALL: &[Argument] = &[Argument::key("key"), NAME, Argument::string("input"
 const PART: Argument = Argument::block("part", RANGE).token("PART").optional();
 const RANGE: &[Argument] = &[Argument::integer("offset"), Argument::integer("total")];
 const LENGTH: &[Argument] = &[Argument::integer("count").token("MAXLEN"), Argument::word("off", "OFF")];
+const FORMS: &[Argument] = &[Argument::word("replay", "REPLAY"), Argument::integer("cursor").token("PART")];
 const READS: &[KeyFlags] = &[KeyFlags::RO, KeyFlags::ACCESS];
 const UPDATES: &[KeyFlags] = &[KeyFlags::RW, KeyFlags::UPDATE];
 
@@ -39,11 +40,15 @@ static ROWS: &[CommandRow] = &[
         .docs(SINCE, "Depends on the machine.", "Applies an input to an instance of the application's state machine.")
         .args(CALL)
         .planner(|request, parts| call(Call::new, request, parts)),
-    row("machine.query", 4, &[Flags::READONLY])
+    row("machine.query", -4, &[Flags::READONLY])
         .one_key(READS)
-        .docs(SINCE, "Depends on the machine.", "Queries an instance; returns nil if there is none.")
-        .args(CALL)
-        .planner(|request, parts| call(Call::query, request, parts)),
+        .docs(
+            SINCE,
+            "Depends on the machine.",
+            "Queries an instance; returns nil if there is none. POSITIONS adds the position of each output stream.",
+        )
+        .args(&[Argument::key("key"), NAME, Argument::string("input"), Argument::word("positions", "POSITIONS").optional()])
+        .planner(query),
     row("machine.info", 2, &[Flags::READONLY])
         .one_key(READS)
         .docs(SINCE, "O(1)", "Returns an instance's machine, version, state, memory and timers.")
@@ -54,9 +59,10 @@ static ROWS: &[CommandRow] = &[
         .docs(
             SINCE,
             "O(N) in the snapshot",
-            "Returns an instance's snapshot, even if it is frozen. REPLAY returns the dump that a replay starts from.",
+            "Returns an instance's snapshot, even if it is frozen. REPLAY returns the dump that a replay starts from, and \
+             PART the next cursor and a part of it.",
         )
-        .args(&[Argument::key("key"), Argument::word("replay", "REPLAY").optional()])
+        .args(&[Argument::key("key"), Argument::one_of("form", FORMS).optional()])
         .planner(dump),
     row("machine.journal", -4, &[Flags::WRITE])
         .key_range(1, 1, &[KeyFlags::RW, KeyFlags::ACCESS, KeyFlags::UPDATE])
@@ -179,6 +185,16 @@ fn call<'a>(
     Ok(plan)
 }
 
+fn query(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+    match request.args.len() {
+        4 => call(Call::query, request, parts),
+        5 if request.arg(4).eq_ignore_ascii_case(b"POSITIONS") => {
+            call(|key, machine, input| Call::query(key, machine, input).with_positions(), request, parts)
+        }
+        _ => Err(PlanError::Terms { fault: "syntax error; use MACHINE.QUERY key machine input [POSITIONS]" }),
+    }
+}
+
 fn load(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     let bytes = request.arg(request.args.len() - 1);
     let range = match request.args.len() {
@@ -195,6 +211,11 @@ fn dump(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     match request.args.len() {
         2 => super::plan_one(&Maintenance::Dump.encode(request.key()), parts),
         3 if request.arg(2).eq_ignore_ascii_case(b"REPLAY") => super::plan_one(&journal::dump(request.key()), parts),
+        4 if request.arg(2).eq_ignore_ascii_case(b"PART")
+            && let Some(cursor) = parse(request.arg(3)) =>
+        {
+            super::plan_one(&journal::dump_part(request.key(), cursor), parts)
+        }
         _ => Err(PlanError::Syntax),
     }
 }

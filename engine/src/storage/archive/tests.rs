@@ -1,0 +1,108 @@
+use fastrand::Rng;
+
+use super::*;
+use crate::testing::disk::MemoryDisk;
+
+const SEGMENT_BYTES: u64 = 3 * BLOCK_BYTES as u64;
+
+fn push(archiver: &mut Archiver, id: u64) -> Result<(), ArchiveError> {
+    archiver.push((id, 0), &[(b"n", id.to_string().as_bytes()), (b"", &[7; 300])])
+}
+
+fn ids(disk: &mut MemoryDisk) -> Result<Vec<u64>, ArchiveError> {
+    let mut ids = Vec::new();
+    read(disk, &mut |id, fields| {
+        assert_eq!(fields[0].1, id.to_string().as_bytes());
+        ids.push(id);
+        ControlFlow::Continue(())
+    })?;
+    Ok(ids)
+}
+
+/// Returns an archive of the ids 1 to 80 in four segments.
+fn filled() -> MemoryDisk {
+    let mut disk = MemoryDisk::default();
+    let mut archiver = Archiver::open(&mut disk, b"s", SEGMENT_BYTES).unwrap();
+    for id in 1..=80 {
+        push(&mut archiver, id).unwrap();
+        if id % 10 == 0 {
+            archiver.commit(&mut disk).unwrap();
+        }
+    }
+    assert_eq!(disk.files().unwrap(), [0, 1, 2, 3]);
+    disk
+}
+
+#[test]
+fn it_resumes_after_any_crash_without_a_gap_or_a_repeat() {
+    for seed in 0..300 {
+        let (mut rng, mut disk, mut trimmed) = (Rng::with_seed(seed), MemoryDisk::default(), 1);
+        while trimmed < 200 {
+            disk.fail_after(rng.u32(..30));
+            let ended = Archiver::open(&mut disk, b"s", SEGMENT_BYTES).and_then(|mut archiver| -> Result<(), _> {
+                loop {
+                    let first = archiver.position().max(trimmed);
+                    (first..first + rng.u64(1..30)).try_for_each(|id| push(&mut archiver, id))?;
+                    archiver.commit(&mut disk)?;
+                    trimmed = archiver.durable().unwrap();
+                    if rng.u8(..8) == 0 {
+                        disk.fail_after(rng.u32(..4));
+                    }
+                    if trimmed >= 200 {
+                        return Err(ArchiveError::Write(io::Error::other("the end")));
+                    }
+                }
+            });
+            assert!(matches!(ended, Err(ArchiveError::Write(_))), "seed {seed}: {ended:?}");
+            if rng.bool() { disk.cut_power(&mut rng) } else { disk.restart() }
+        }
+        let ids = ids(&mut disk).unwrap();
+        assert!(ids.len() >= 200 && ids.into_iter().zip(1..).all(|(id, expected)| id == expected), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_stream_that_does_not_continue_the_archive_is_refused() {
+    let mut disk = filled();
+    let mut archiver = Archiver::open(&mut disk, b"s", SEGMENT_BYTES).unwrap();
+    assert!(matches!(push(&mut archiver, 82), Err(ArchiveError::Gap { last: 80, next: (82, 0) })));
+    assert!(matches!(archiver.push((81, 1), &[]), Err(ArchiveError::Gap { .. })));
+    assert!(matches!(archiver.push((80, 0), &[(b"n", b"80")]), Err(ArchiveError::Replaced(80))));
+    assert!(matches!(archiver.check_end((3, 0)), Err(ArchiveError::Replaced(80))));
+    assert!(matches!(archiver.check_end((90, 0)), Err(ArchiveError::Gap { last: 80, next: (91, 0) })));
+    archiver.check_end((80, 0)).unwrap();
+    assert_eq!((archiver.position(), archiver.pending_bytes()), (80, 0));
+    assert!(
+        matches!(Archiver::open(&mut disk, b"t", SEGMENT_BYTES), Err(ArchiveError::OtherStream(key)) if key == b"s")
+    );
+}
+
+#[test]
+fn a_damaged_missing_or_misplaced_segment_is_named_with_its_position() {
+    for (segment, offset) in (0..4).flat_map(|segment| [1, 2].map(|block| (segment, block * BLOCK_BYTES))) {
+        let mut disk = filled();
+        disk.edit(segment, |bytes| bytes[offset + 100] ^= 1);
+        let error = ids(&mut disk).unwrap_err().to_string();
+        assert!(error.starts_with(&format!("segment {segment} is unusable at byte {offset}")), "{error}");
+    }
+    for segment in 1..4 {
+        let mut disk = filled();
+        disk.remove(segment).unwrap();
+        assert!(matches!(ids(&mut disk), Err(ArchiveError::Missing(missing)) if missing == segment));
+        assert!(
+            matches!(Archiver::open(&mut disk, b"s", 0), Err(ArchiveError::Missing(missing)) if missing == segment)
+        );
+    }
+    let (mut disk, mut other) = (filled(), Vec::new());
+    disk.edit(2, |bytes| other.clone_from(bytes));
+    disk.edit(1, |bytes| *bytes = other);
+    assert!(matches!(ids(&mut disk), Err(ArchiveError::Unreadable { segment: 1, offset: 0, .. })));
+}
+
+#[test]
+fn old_segments_may_be_removed() {
+    let mut disk = filled();
+    disk.remove(0).unwrap();
+    assert_eq!(ids(&mut disk).unwrap(), Vec::from_iter(21..=80));
+    assert_eq!(Archiver::open(&mut disk, b"s", SEGMENT_BYTES).unwrap().durable(), Some(80));
+}

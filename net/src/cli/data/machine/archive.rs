@@ -1,0 +1,177 @@
+//! `quorate machine archive`: follows a stream of a state machine into [segment files](quorate_engine::archive).
+//!
+//! It needs no handler for signals: the next start fetches again what a crash or a signal has lost.
+
+use std::path::PathBuf;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use quorate_engine::archive::{ArchiveError, Archiver};
+
+use super::{PAGE_LEN_MAX, TIMEOUT, failed, items};
+use crate::archive::Directory;
+use crate::cli::Failure;
+use crate::cli::endpoint::Door;
+use crate::cli::resp_client::{AskError, Asker, Reply};
+use crate::cli::status::{ask_node, failure};
+use crate::cli::terminal::{escaped, write_output};
+use crate::client::follow::StreamId;
+
+const SEGMENT_BYTES: u64 = 64 << 20;
+/// A batch is synced when it has this size or age.
+const BATCH_BYTES: usize = 1 << 20;
+const BATCH_AGE: Duration = Duration::from_secs(1);
+const POLL_EVERY: Duration = Duration::from_millis(10);
+const RETRY_AFTER: Duration = Duration::from_millis(50);
+/// A node that is silent for longer is left for another.
+const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct Options {
+    /// Key of a journal, or of an output stream
+    stream: String,
+    /// Directory of the archive; it is created if need be
+    directory: PathBuf,
+    /// Remove entries from the stream once they are on disk
+    #[arg(long)]
+    trim: bool,
+    /// Exit at the end of the stream, instead of waiting for more
+    #[arg(long)]
+    once: bool,
+    #[command(flatten)]
+    endpoint: Door,
+}
+
+/// Returns the last line to print.
+pub(super) fn run(options: &Options) -> Result<String, Failure> {
+    let mut source = Source::connect(options)?;
+    let mut directory = Directory::lock(&options.directory).map_err(failed)?;
+    let stream = options.stream.as_bytes();
+    let mut archiver = directory.run(|disk| Archiver::open(disk, stream, SEGMENT_BYTES)).map_err(failed)?;
+    let start = archiver.durable().map_or("from its oldest entry".to_owned(), |id| format!("after {id}-0"));
+    write_output(&format!("archiving {} {start}", escaped(&options.stream)))?;
+    let (mut committed_at, mut trimmed) = (Instant::now(), None);
+    loop {
+        let fetched = source.fetch(&mut archiver);
+        let has_ended = !matches!(fetched, Ok(Ok(is_at_end)) if !(is_at_end && options.once));
+        if has_ended || archiver.pending_bytes() >= BATCH_BYTES || committed_at.elapsed() >= BATCH_AGE {
+            directory.run(|disk| archiver.commit(disk)).map_err(failed)?;
+            committed_at = Instant::now();
+        }
+        let is_at_end = fetched?;
+        let is_at_end = directory.run(|_| is_at_end).map_err(failed)?;
+        if let Some(id) = archiver.durable().filter(|id| options.trim && trimmed.replace(*id) != Some(*id)) {
+            source.ask(&[b"XTRIM", stream, b"MINID", format!("{id}-0").as_bytes()]).map_err(failure)?;
+        }
+        match archiver.durable() {
+            Some(id) if has_ended => return Ok(format!("archived through {id}-0")),
+            None if has_ended => return Err(failed(anyhow::anyhow!("{} has no entries", escaped(&options.stream)))),
+            _ if is_at_end => sleep(POLL_EVERY),
+            _ => {}
+        }
+    }
+}
+
+/// The stream, through whichever node answers.
+struct Source<'a> {
+    options: &'a Options,
+    asker: Option<Asker>,
+    /// The one to try next is the first.
+    addresses: Vec<String>,
+    page_len: usize,
+}
+
+impl<'a> Source<'a> {
+    fn connect(options: &'a Options) -> Result<Self, Failure> {
+        let mut asker = options.endpoint.open_for(ANSWER_WITHIN).map_err(failure)?;
+        let mut addresses = vec![options.endpoint.address().to_owned()];
+        // A user who may not ask for them stays with one node.
+        addresses.extend(ask_node(&mut asker).into_iter().flat_map(|report| report.nodes).map(|node| node.address));
+        Ok(Self { options, asker: Some(asker), addresses, page_len: PAGE_LEN_MAX })
+    }
+
+    /// Gives the archiver the next page. Returns whether that has reached the end of the stream.
+    fn fetch(&mut self, archiver: &mut Archiver) -> Result<Result<bool, ArchiveError>, Failure> {
+        let mut page = self.read_from(archiver.position()).map_err(failure)?;
+        if items(&page).is_empty()
+            && archiver.position() > 0
+            && let Some(given) = self.last_given_id().map_err(failure)?
+        {
+            page = self.read_from(archiver.position()).map_err(failure)?;
+            if items(&page).is_empty() {
+                return Ok(archiver.check_end(given).map(|()| true));
+            }
+        }
+        let mut fields = Vec::new();
+        for entry in items(&page) {
+            let id = parse_entry(entry, &mut fields)
+                .ok_or_else(|| failed(anyhow::anyhow!("XRANGE has returned no entry")))?;
+            if let Err(error) = archiver.push(id, &fields) {
+                return Ok(Err(error));
+            }
+        }
+        let is_at_end = items(&page).len() < self.page_len;
+        self.page_len = PAGE_LEN_MAX.min(self.page_len + 1);
+        Ok(Ok(is_at_end))
+    }
+
+    fn read_from(&mut self, id: u64) -> Result<Reply, AskError> {
+        let (stream, start) = (self.options.stream.as_bytes(), format!("{id}-0"));
+        loop {
+            let count = self.page_len.to_string();
+            match self.ask(&[b"XRANGE", stream, start.as_bytes(), b"+", b"COUNT", count.as_bytes()]) {
+                // Long entries may exceed the limit of a reply. The first is in the archive already.
+                Err(AskError::Refused { .. }) if self.page_len > 2 => self.page_len = (self.page_len / 16).max(2),
+                page => return page,
+            }
+        }
+    }
+
+    /// Returns `None` if the stream does not exist. A machine continues its ids then.
+    fn last_given_id(&mut self) -> Result<Option<(u64, u64)>, AskError> {
+        match self.ask(&[b"XINFO", b"STREAM", self.options.stream.as_bytes()]) {
+            Err(AskError::Refused { text, .. }) if text.contains("no such key") => Ok(None),
+            info => Ok(parse_id(info?.field("last-generated-id"))),
+        }
+    }
+
+    /// Repeats a request through failovers and outages. With `--once`, it gives up after [`TIMEOUT`].
+    fn ask(&mut self, request: &[&[u8]]) -> Result<Reply, AskError> {
+        let (began, mut has_warned) = (Instant::now(), false);
+        loop {
+            let asker =
+                self.asker.take().map_or_else(|| self.options.endpoint.open_at(&self.addresses[0], ANSWER_WITHIN), Ok);
+            match asker.and_then(|asker| self.asker.insert(asker).ask(request)) {
+                Err(error) if is_transient(&error) && !(self.options.once && began.elapsed() > TIMEOUT) => {
+                    if began.elapsed() > ANSWER_WITHIN && !std::mem::replace(&mut has_warned, true) {
+                        eprintln!("quorate: {error}; retrying");
+                    }
+                    self.asker = None;
+                    self.addresses.rotate_left(1);
+                    sleep(RETRY_AFTER);
+                }
+                result => return result,
+            }
+        }
+    }
+}
+
+fn is_transient(error: &AskError) -> bool {
+    const LASTING: [&str; 5] = ["ERR", "WRONGTYPE", "NOPERM", "NOAUTH", "WRONGPASS"];
+    !matches!(error, AskError::Refused { text, .. } if LASTING.contains(&text.split(' ').next().unwrap_or_default()))
+}
+
+/// Replaces `fields` with those of an entry, and returns its id.
+fn parse_entry<'a>(entry: &'a Reply, fields: &mut Vec<(&'a [u8], &'a [u8])>) -> Option<(u64, u64)> {
+    let [id, Reply::Array(pairs)] = items(entry) else { return None };
+    fields.clear();
+    for pair in pairs.chunks(2) {
+        let [Reply::Bulk(name), Reply::Bulk(value)] = pair else { return None };
+        fields.push((name, value));
+    }
+    parse_id(id)
+}
+
+fn parse_id(id: &Reply) -> Option<(u64, u64)> {
+    id.text().parse().ok().map(|StreamId(high, low)| (high, low))
+}

@@ -1,0 +1,107 @@
+//! A trading day of the example order book: the open, bursts, a checkpoint, a backup, a killed leader, its rejoin and the close.
+//! The archive of its journal is then replayed, and must lead to the state of the cluster.
+//!
+//! The nodes are the harness itself, in `async` mode, with their files and the archive in the temporary directory.
+
+mod exchange;
+mod orders;
+
+use std::path::Path;
+use std::thread::sleep;
+use std::time::{Duration, Instant, SystemTime};
+
+use anyhow::{Result, ensure};
+use quorate::archive::Replay;
+
+use super::local::machines;
+use crate::measure::seconds;
+use crate::report::Report;
+use crate::rounds::{Row, run_rounds};
+use exchange::{Exchange, Window};
+
+/// The size of the day.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct Trial {
+    /// Days
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    rounds: u32,
+    /// Orders that rest all day
+    #[arg(long, default_value_t = 5_000_000, value_parser = clap::value_parser!(u32).range(1..))]
+    resting: u32,
+    /// Orders that expire at the close
+    #[arg(long, default_value_t = 400_000, value_parser = clap::value_parser!(u32).range(1..))]
+    expiring: u32,
+    /// Inputs of the burst while a node is down, and ten times as many in the long one, over which memory is compared
+    #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
+    burst: u32,
+    /// Orders per second of the steady feed
+    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
+    rate: u64,
+    /// Length of the quiet window. An audit falls into one of 11 s or more
+    #[arg(long, default_value = "11", value_parser = seconds)]
+    seconds: Duration,
+}
+
+/// The rows of a window, beside the quiet one.
+macro_rules! window_rows {
+    ($name:literal, $window:expr, $quiet:expr) => {{
+        let (window, quiet): (Window, &Window) = ($window, $quiet);
+        eprintln!("  {}: {window:?}", $name);
+        [
+            (concat!($name, ", p99 us"), window.feed.p99_us, "quiet", quiet.feed.p99_us),
+            (concat!($name, ", longest turn us"), window.turn_us, "quiet", quiet.turn_us),
+        ]
+    }};
+}
+
+impl Trial {
+    pub(crate) fn run(&self, harness: &Path, report: &mut Report) -> Result<()> {
+        run_rounds(self.rounds, report, |_| self.run_day(harness))
+    }
+
+    fn run_day(&self, harness: &Path) -> Result<Vec<Row>> {
+        let small_failover = Exchange::open(harness, 1_000, self.rate)?.fail_over()?;
+        let mut exchange = Exchange::open(harness, self.resting, self.rate)?;
+        let (opening, closing) = (exchange.file("open.dump"), exchange.file("close.dump"));
+        let dump = exchange.beside_feed(|it| it.dump(&opening))?;
+        let quiet = exchange.beside_feed(|_| {
+            sleep(self.seconds);
+            Ok(())
+        })?;
+        eprintln!("  quiet: {quiet:?}");
+        let mut rows = window_rows!("dump", dump, &quiet).to_vec();
+        rows.extend(window_rows!("checkpoint", exchange.checkpoint()?, &quiet));
+        rows.extend(window_rows!("backup", exchange.beside_feed(Exchange::back_up)?, &quiet));
+        rows.push(("failover, us", exchange.fail_over()?, "1,000 orders", small_failover));
+        exchange.burst(self.burst)?;
+        rows.extend(window_rows!("rejoin", exchange.beside_feed(Exchange::rejoin)?, &quiet));
+
+        let before = exchange.burst(self.burst)?;
+        let resident = (0..9).map(|_| exchange.burst(self.burst)).collect::<Result<Vec<_>>>()?;
+        eprintln!("  resident MB after each tenth of the long burst: {before:.0} {resident:.0?}");
+        rows.push(("resident MB after the long burst", resident[8], "after its first tenth", before));
+
+        let (close, leader_time) = exchange.close(self.expiring)?;
+        let per_order = leader_time.as_secs_f64() * 1e9 / f64::from(self.expiring);
+        rows.push(("close, leader's ns per order", per_order, "per pipelined order", exchange.order_ns()));
+        rows.extend(window_rows!("SET beside the close", close, &quiet));
+
+        exchange.dump(&closing)?;
+        let (archive, live_rate) = (exchange.finish_archive()?, exchange.best_rate());
+        let _folder = exchange.stop();
+        rows.push(("replay, inputs/s", replay([&opening, &archive, &closing])?, "the cluster's best", live_rate));
+        Ok(rows)
+    }
+}
+
+/// Replays an archive from one dump, checks that it leads to the other, and returns its records per second.
+fn replay([opening, archive, closing]: [&Path; 3]) -> Result<f64> {
+    let expected = Replay::open(&machines(), closing)?.digest()?;
+    let mut replay = Replay::open(&machines(), opening)?;
+    let began = Instant::now();
+    let count = replay.run(archive, Some(SystemTime::now()))?;
+    let (rate, digest) = (count as f64 / began.elapsed().as_secs_f64(), replay.digest()?);
+    ensure!(digest == expected, "the replay ends with the digest {digest:016x}, and the cluster with {expected:016x}");
+    eprintln!("  replayed {count} records to the digest of the cluster, {digest:016x}");
+    Ok(rate)
+}
