@@ -24,6 +24,7 @@
 //! | Connect to a cluster: blocking, from an event loop, or with Tokio | [`client`] |
 //! | Run a node | [`node`], [`config`], [`control`] |
 //! | Replicate your own state machine | [`machine`], [`Node::builder`](node::Node::builder), [`cli::run_with`] |
+//! | Replay its journal, and read archives of its streams | [`archive`] |
 //! | Start a temporary cluster for tests | [`local_cluster`] |
 //! | Load files and consume brokers | [`feed`], [`ingest`] |
 //! | Encode and decode requests and status reports | [`resp`], [`wire`], [`report`] |
@@ -54,6 +55,11 @@ pub use quorate_server::{archive, config, control, node, report, transport};
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/rust-machines.md")]
 mod machines_page {}
+
+/// Compiles the example in `docs/machine-replay.md`.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/machine-replay.md")]
+mod replay_page {}
 
 /// The command families, for the fuzz targets. Not a stable API.
 #[doc(hidden)]

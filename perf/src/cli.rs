@@ -84,7 +84,7 @@ enum Action {
     Disturb(crate::benchmarks::disturb::Trial),
     /// A trading day of the example order book, from the open to the replay of its archive
     ///
-    /// A day takes some minutes, about 4 GB of memory and 10 GB in the temporary directory.
+    /// A day takes a quarter of an hour, about 5 GB of memory and 20 GB in the temporary directory.
     Day(crate::benchmarks::day::Trial),
     /// Any subcommand of quorate, with the order book built in
     #[command(hide = true)]
@@ -418,11 +418,7 @@ pub fn run(cli: Cli) -> Result<bool> {
         Action::Sweep(arguments) => run_sweep(&output, &arguments),
         Action::Faults(arguments) => run_faults(&output, &arguments),
         Action::Network(trial) => run_network(&output, &trial),
-        Action::Core(CoreArgs { nodes, rounds, writes, binary }) => {
-            run_with(&output, &binary, |harness, daemon, report| {
-                Trial { nodes, rounds, writes, suspicion: None, harness, daemon }.run(report)
-            })
-        }
+        Action::Core(arguments) => run_core(&output, arguments),
         Action::Rejoin(RejoinArgs { keys, rate, rounds, seconds, binary }) => {
             run_with(&output, &binary, |harness, daemon, report| {
                 rejoin::Trial { keys, rate, rounds, harness, daemon }.run_with(seconds.unwrap_or(rejoin::PHASE), report)
@@ -575,6 +571,12 @@ fn run_faults(output: &OutputArgs, arguments: &FaultsArgs) -> Result<bool> {
         println!("{}", summary.told())
     }
     Ok(summary.violations == 0)
+}
+
+fn run_core(output: &OutputArgs, CoreArgs { nodes, rounds, writes, binary }: CoreArgs) -> Result<bool> {
+    run_with(output, &binary, |harness, daemon, report| {
+        Trial { nodes, rounds, writes, suspicion: None, harness, daemon }.run(report)
+    })
 }
 
 fn run_network(output: &OutputArgs, trial: &crate::faults::distances::Trial) -> Result<bool> {

@@ -56,7 +56,9 @@ impl<O: Copy> Shard<O> {
         task: &Task<'_>,
         serial: Serial,
     ) -> Serial {
-        if self.engine.has_read_through() && task.hops == 0 && self.engine.feature_version() >= FeatureVersion::V5 {
+        // A write may wait for a load, or for the timers of an instance.
+        let may_wait = self.engine.has_read_through() || !self.engine.settings().machines().is_empty();
+        if may_wait && task.hops == 0 && self.engine.feature_version() >= FeatureVersion::V5 {
             serial.with_connection(requester.connection(host))
         } else {
             serial

@@ -146,9 +146,11 @@ impl Machine for Book {
 
     fn on_timer(&mut self, context: &mut Context<'_>, id: u64) {
         if let Some(account) = id.checked_sub(SESSION_TIMER).and_then(|account| u32::try_from(account).ok()) {
-            self.cancel_all(context, account);
+            // `MACHINE.LOAD` keeps the timers, also those of the sessions and orders that it removes.
+            if self.access.disconnected.contains(&account) {
+                self.cancel_all(context, account);
+            }
         } else if let Some(&Order { quantity, .. }) = self.orders.get(&id) {
-            // `MACHINE.LOAD` keeps the timers of the orders that it removes.
             self.reduce(context, id, quantity);
         }
     }
@@ -329,6 +331,8 @@ impl Book {
     fn watch(&mut self, context: &mut Context<'_>, account: u64, reply: &mut Vec<u8>) -> Outcome {
         let account = u32::try_from(account).map_err(|_| "syntax")?;
         if self.access.disconnected.contains(&account) && self.first_order_of(account).is_some() {
+            // A loaded state has no timer that would go on with that.
+            context.defer(SESSION_TIMER + u64::from(account));
             return Err("cancelling");
         }
         let lease = [context.key(), format!(":session:{account}").as_bytes()].concat();
@@ -336,7 +340,6 @@ impl Book {
         self.accounts.entry(account).or_default();
         if self.access.disconnected.remove(&account) {
             self.digest.add(Item::Disconnected(account), -1);
-            context.cancel_timer(SESSION_TIMER + u64::from(account));
         }
         reply.extend(b" WATCHING");
         Ok(())

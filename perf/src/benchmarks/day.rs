@@ -7,7 +7,6 @@ mod exchange;
 mod orders;
 
 use std::path::Path;
-use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Result, ensure};
@@ -31,14 +30,14 @@ pub(crate) struct Trial {
     /// Orders that expire at the close
     #[arg(long, default_value_t = 400_000, value_parser = clap::value_parser!(u32).range(1..))]
     expiring: u32,
-    /// Inputs of the burst while a node is down, and ten times as many in the long one, over which memory is compared
-    #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
+    /// Inputs of the long burst, over which memory is compared
+    #[arg(long, default_value_t = 50_000_000, value_parser = clap::value_parser!(u32).range(50..=1_000_000_000))]
     burst: u32,
     /// Orders per second of the steady feed
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     rate: u64,
-    /// Length of the quiet window. An audit falls into one of 11 s or more
-    #[arg(long, default_value = "11", value_parser = seconds)]
+    /// Length of the quiet window. A second one is 2.2 times as long, so that by default it has an audit
+    #[arg(long, default_value = "5", value_parser = seconds)]
     seconds: Duration,
 }
 
@@ -64,20 +63,19 @@ impl Trial {
         let mut exchange = Exchange::open(harness, self.resting, self.rate)?;
         let (opening, closing) = (exchange.file("open.dump"), exchange.file("close.dump"));
         let dump = exchange.beside_feed(|it| it.dump(&opening))?;
-        let quiet = exchange.beside_feed(|_| {
-            sleep(self.seconds);
-            Ok(())
-        })?;
+        let quiet = exchange.idle(self.seconds)?;
         eprintln!("  quiet: {quiet:?}");
         let mut rows = window_rows!("dump", dump, &quiet).to_vec();
+        rows.extend(window_rows!("audit", exchange.idle(self.seconds.mul_f64(2.2))?, &quiet));
         rows.extend(window_rows!("checkpoint", exchange.checkpoint()?, &quiet));
         rows.extend(window_rows!("backup", exchange.beside_feed(Exchange::back_up)?, &quiet));
         rows.push(("failover, us", exchange.fail_over()?, "1,000 orders", small_failover));
-        exchange.burst(self.burst)?;
+        // The absent node falls behind the log.
+        exchange.burst(self.burst / 50)?;
         rows.extend(window_rows!("rejoin", exchange.beside_feed(Exchange::rejoin)?, &quiet));
 
-        let before = exchange.burst(self.burst)?;
-        let resident = (0..9).map(|_| exchange.burst(self.burst)).collect::<Result<Vec<_>>>()?;
+        let before = exchange.burst(self.burst / 10)?;
+        let resident = (0..9).map(|_| exchange.burst(self.burst / 10)).collect::<Result<Vec<_>>>()?;
         eprintln!("  resident MB after each tenth of the long burst: {before:.0} {resident:.0?}");
         rows.push(("resident MB after the long burst", resident[8], "after its first tenth", before));
 

@@ -110,7 +110,7 @@ fn durability_modes_are_compared() {
 fn a_short_day_ends_with_the_digest_of_the_cluster() {
     let Some(_machine) = take_machine() else { return };
     let mut command =
-        steady("--json day --rounds 1 --resting 2000 --expiring 1500 --burst 300 --rate 3000 --seconds 0.1");
+        steady("--json day --rounds 1 --resting 2000 --expiring 1500 --burst 3000 --rate 3000 --seconds 0.1");
     let lines = json_lines(&run(&mut command));
-    assert_eq!(lines.iter().filter(|line| is_positive(&line["value"]["median"])).count(), 14);
+    assert_eq!(lines.iter().filter(|line| is_positive(&line["value"]["median"])).count(), 16);
 }

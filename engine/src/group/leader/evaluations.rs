@@ -227,7 +227,7 @@ impl Evaluations {
     /// Returns the arrival time of the oldest queued or running request, ignoring woken claims, which skip the queue.
     pub(super) fn backlog_since(&self) -> Option<Instant> {
         let queued = self.queue.iter().find(|queued| !queued.is_woken).map(|queued| queued.since);
-        earlier(earlier(self.running_since, queued), self.lanes.oldest_arrival())
+        earlier(earlier(self.running_since, queued), self.lanes.renewal_since())
     }
 
     /// Returns when the first request arrived, if later writes have to wait for it.
@@ -589,7 +589,7 @@ impl Leading<'_> {
         let is_settled = self.last_awaited(slot) <= self.replica.applied.index;
         let is_read = evaluated.is_read() || is_empty_claim;
         let is_long = evaluated.reply.len() > LOGGED_READ_BYTES_MAX.min(shared.settings.value_bytes_max);
-        let may_answer = is_read && (is_empty_claim || is_long || !self.needs_receipt(shared, token, &command));
+        let may_answer = is_read && (is_empty_claim || is_long || !self.needs_receipt(shared, (token, slot), &command));
         if may_answer && ((is_settled && self.check_lease(shared, now, since)) || planted::is(bugs::ANSWERED_EARLY)) {
             self.answer_evaluated(shared, &request, &command, evaluated);
         } else if is_empty_claim || (is_read && is_long) {
@@ -609,9 +609,10 @@ impl Leading<'_> {
 
     /// Whether a write without effect must be logged. If its reply were lost, it could not run again behind a later one of its
     /// connection.
-    fn needs_receipt(&self, shared: &Shared, token: Token, command: &Command<'_>) -> bool {
+    fn needs_receipt(&self, shared: &Shared, (token, slot): (Token, Slot), command: &Command<'_>) -> bool {
         let token_of = |queued: &Queued| Some(self.leader.waiting.get(queued.key)?.token);
-        let later = self.leader.evaluations.queue.iter().filter_map(token_of);
+        let Evaluations { queue, lanes, .. } = &*self.leader.evaluations;
+        let later = queue.iter().chain(lanes.requests_of(slot)).filter_map(token_of);
         command.op.is_write() && shared.serials.is_followed(token, shared.me.node, later)
     }
 

@@ -59,6 +59,13 @@ impl Machines {
         self.0.iter().map(|machine| (machine.name, machine.versions.0..=machine.versions.1))
     }
 
+    /// Whether a version of a machine has [`Machine::maps`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_maps(&self, name: &str, version: u32) -> bool {
+        self.get(name.as_bytes()).is_some_and(|machine| machine.supports(version) && machine.has_maps(version))
+    }
+
     /// Whether there are none.
     #[must_use]
     pub fn is_empty(&self) -> bool {

@@ -49,8 +49,8 @@ const AUDIT_AFTER_NS: u64 = 1_000_000_000;
 const AUDIT_NS_PER_BYTE: u64 = 1_000;
 /// Maps have running digests, so an instance with maps counts as no larger than this.
 const AUDITED_BYTES_MAX: usize = 9_000_000;
-/// A whole dump of more items would pause the CPU for milliseconds.
-const DUMPED_ITEMS_MAX: usize = 100_000;
+/// A whole dump of more items could pause the CPU for over a millisecond.
+const DUMPED_ITEMS_MAX: usize = 10_000;
 
 #[derive(Debug)]
 pub(in crate::machine) struct Instance {

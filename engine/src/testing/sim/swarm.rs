@@ -138,7 +138,7 @@ features! {
     Wal "write-ahead log" Percent(55), needs [Stops];
     AsyncLog "async log" Percent(70), needs [Wal, Losses];
     /// The checks of collections and machines rely on having room.
-    FullNodes "full nodes" Percent(20), excludes [Collections, Machines];
+    FullNodes "full nodes" Percent(20), excludes [Collections];
     /// Their checkpoints take most of a run.
     TinyLogFiles "tiny log files" IfLight(25), needs [Wal];
     /// Enough groups that their commit notices leave together.

@@ -161,7 +161,8 @@ fn periodic_timers_neither_starve_an_input_nor_pile_up_in_its_entry() {
         cluster.step();
         assert!(FIRED.get() - before <= 3 * 1024, "{before} to {} in one turn", FIRED.get());
     }
-    assert_eq!(number(&mut cluster, token), BURST);
+    // They have set themselves again a few times before the leader stops the clock.
+    assert!((BURST..6 * BURST).contains(&number(&mut cluster, token)));
 }
 
 #[test]

@@ -54,7 +54,8 @@ impl Directory {
         self.disk.len(0).is_ok()
     }
 
-    pub(super) fn explain(&self, error: ArchiveError) -> Error {
+    /// Adds the name of the file that an error is about.
+    pub fn explain(&self, error: ArchiveError) -> Error {
         let path = match error {
             ArchiveError::Missing(segment) | ArchiveError::Unreadable { segment, .. } => self.disk.path_of(segment),
             ArchiveError::Write(_) => self.disk.path(),

@@ -2,7 +2,7 @@
 
 mod archive;
 
-use std::io::{self, BufWriter, Write as _};
+use std::io::{self, BufWriter, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -112,40 +112,49 @@ pub(in crate::cli) fn run(machines: &Machines, command: &Command) -> Result<Exit
     Ok(Exit::Done)
 }
 
-/// Saves an instance in parts, or at once if the cluster is too old for that. Returns the length of the file.
-fn dump(asker: &mut Asker, key: &str, path: &Path) -> Result<u64, Failure> {
-    let (mut attempt, absent) =
-        (0, || anyhow!("{} holds no instance; MACHINE LIST shows those that exist", escaped(key)));
+/// Saves an instance at once, in the format that every release reads, or else in parts. Returns the length of the file.
+fn dump(asker: &mut Asker, key: &str, path: &Path) -> Result<usize, Failure> {
+    let refusal = match asker.ask(&[b"MACHINE.DUMP", key.as_bytes(), b"REPLAY"]) {
+        Ok(Reply::Bulk(dump)) => return create(path, |out| out.write_all(&dump).map(|()| dump.len()).map_err(cannot_create(path))),
+        Ok(_) => return Err(absent(key)),
+        Err(refusal @ AskError::Refused { .. }) => refusal,
+        Err(error) => return Err(failure(error)),
+    };
+    create(path, |out| {
+        for attempt in 1.. {
+            out.as_file().set_len(0).and_then(|()| out.rewind()).map_err(cannot_create(path))?;
+            match dump_in_parts(asker, key, out).map_err(cannot_create(path))? {
+                Ok(len) => return len.ok_or_else(|| absent(key)),
+                Err(AskError::Refused { text, .. }) if text.contains("cursor") && attempt < DUMP_ATTEMPTS => {}
+                // The cluster is too old for parts.
+                Err(AskError::Refused { text, .. }) if text.contains("syntax") || text.contains("feature version") => break,
+                Err(error) => return Err(failure(error)),
+            }
+        }
+        Err(failure(refusal))
+    })
+}
+
+/// Returns the length of the file, or `None` if the instance has been deleted.
+fn dump_in_parts(asker: &mut Asker, key: &str, out: &mut NamedTempFile) -> io::Result<Result<Option<usize>, AskError>> {
+    let (mut writer, mut cursor) = (journal::DumpWriter::new(BufWriter::new(&mut *out))?, String::from("0"));
     loop {
-        attempt += 1;
-        let mut error = None;
-        let created = create(path, |out| {
-            let mut writer = journal::DumpWriter::new(BufWriter::new(out)).map_err(cannot_create(path))?;
-            let mut cursor = String::from("0");
-            loop {
-                let reply = asker.ask(&[b"MACHINE.DUMP", key.as_bytes(), b"PART", cursor.as_bytes()]);
-                let reply = reply.map_err(|failed| (error = Some(failed), self::failed(absent())).1)?;
-                let [next, Reply::Bulk(part)] = items(&reply) else { return Err(failed(absent())) };
-                writer.push(part).map_err(cannot_create(path))?;
-                cursor = next.text();
-                if cursor == "0" {
-                    return writer.finish().map_err(cannot_create(path));
-                }
-            }
-        });
-        match error {
-            None => return created.and_then(|()| Ok(path.metadata().map_err(cannot_create(path))?.len())),
-            Some(AskError::Refused { text, .. }) if text.contains("cursor") && attempt < DUMP_ATTEMPTS => {}
-            Some(AskError::Refused { text, .. }) if text.contains("syntax") || text.contains("feature version") => {
-                break;
-            }
-            Some(error) => return Err(failure(error)),
+        let reply = match asker.ask(&[b"MACHINE.DUMP", key.as_bytes(), b"PART", cursor.as_bytes()]) {
+            Ok(reply) => reply,
+            Err(error) => return Ok(Err(error)),
+        };
+        let [next, Reply::Bulk(part)] = items(&reply) else { return Ok(Ok(None)) };
+        writer.push(part)?;
+        cursor = next.text();
+        if cursor == "0" {
+            writer.finish()?;
+            return Ok(Ok(usize::try_from(out.stream_position()?).ok()));
         }
     }
-    let Reply::Bulk(dump) = asker.ask(&[b"MACHINE.DUMP", key.as_bytes(), b"REPLAY"]).map_err(failure)? else {
-        return Err(failed(absent()));
-    };
-    create(path, |out| out.write_all(&dump).map_err(cannot_create(path))).map(|()| dump.len() as u64)
+}
+
+fn absent(key: &str) -> Failure {
+    failed(anyhow!("{} holds no instance; MACHINE LIST shows those that exist", escaped(key)))
 }
 
 /// Sends the snapshot of a dump in parts. Returns its length.

@@ -181,12 +181,14 @@ fn the_end_of_a_session_cancels_its_orders_even_after_a_failover() {
 
 #[test]
 fn a_book_survives_the_timer_of_an_order_that_a_load_has_removed() {
-    const EMPTY_AFTER_ONE_INPUT: &str = "\x01\0\0\0\0\0\0";
+    // No page of a map, and then the rest.
+    const EMPTY_AFTER_ONE_INPUT: &[u8] = b"\x09\0\0\0\xff\x01\0\0\0\0\0\0\0";
     let cluster = start_exchange(&Shape::one());
     let client = &mut cluster.connect(1);
     assert_reply(client, "SELL 1 101 5 500", "ACCEPTED");
     assert_eq!(client.ask_line("MACHINE.FREEZE {ACME}"), Reply::Int(1));
-    assert_eq!(client.ask(&["MACHINE.LOAD", "{ACME}", EMPTY_AFTER_ONE_INPUT]), Reply::ok());
+    client.send_bytes(&[b"*3\r\n$12\r\nMACHINE.LOAD\r\n$6\r\n{ACME}\r\n$13\r\n", EMPTY_AFTER_ONE_INPUT, b"\r\n"].concat());
+    assert_eq!(client.receive(), Reply::ok());
     assert_eq!(client.ask_line("MACHINE.RESUME {ACME}"), Reply::Int(1));
     until("the timer has fired", || {
         (field(&client.ask_line("MACHINE.INFO {ACME}"), "timers") == Reply::Int(0)).then_some(())

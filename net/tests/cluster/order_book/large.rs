@@ -134,6 +134,8 @@ fn a_trimmed_stream_and_a_damaged_or_foreign_segment_are_refused() {
     run("archive {ACME}:journal archive --once", 0, "archived through 5-0");
     rest(&cluster, 20);
     run("archive {ACME}:journal archive --once", 1, "ends at 5-0, but the stream continues at 16-0");
+    assert_eq!(ask(&cluster, 1, "DEL {ACME}:journal"), Reply::Int(1));
+    run("archive {ACME}:journal archive --once", 1, "the stream no longer exists");
     assert_machine(&cluster, "replay open.dump archive", 0, "replayed 5 records");
 
     let (segment, foreign) = (segment(&cluster), cluster.folder().join("archive/0000000000000000-0-1.segment"));

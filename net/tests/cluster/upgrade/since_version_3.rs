@@ -178,6 +178,7 @@ fn open_disks_and_finalize(release: Release) {
     }
     assert_eq!(ask(&cluster, 1, "EXISTS {n}bits {n}sketch"), Reply::Int(0));
     large_keys::assert_large_write_is_refused_below_version_5(&cluster, release.version);
+    assert!(ask(&cluster, 1, "MACHINE ACTIVATE book").error().contains("upgrade finalize"), "it has maps");
     cli(&cluster, 1, &["upgrade", "finalize"]).expect("all nodes are upgraded");
     kill_and_start(&mut cluster);
     assert_whole(&cluster, LATEST);

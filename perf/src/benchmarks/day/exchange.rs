@@ -99,6 +99,14 @@ impl Exchange {
         self.beside(self.orders(), self.rate, |_| Ok(()), event)
     }
 
+    /// Runs only the feed.
+    pub(super) fn idle(&mut self, time: Duration) -> Result<Window> {
+        self.beside_feed(|_| {
+            sleep(time);
+            Ok(())
+        })
+    }
+
     pub(super) fn dump(&mut self, file: &Path) -> Result<()> {
         self.command("machine dump").arg(&self.key).arg(file).output().map(drop)
     }

@@ -46,6 +46,8 @@ struct Lane {
     /// The connections that have had a write in it.
     clients: Vec<Client>,
     has_any_client: bool,
+    /// When the first write to a lease joined it.
+    renewal_since: Option<Instant>,
     joined_len: usize,
     /// The timers that were due at this time are being fired.
     round: LogTime,
@@ -64,8 +66,13 @@ impl Lanes {
         self.bytes
     }
 
-    pub(super) fn oldest_arrival(&self) -> Option<Instant> {
-        self.by_slot.values().filter_map(|lane| lane.queue.front()).map(|(queued, _)| queued.since).min()
+    /// Returns since when a write has waited that may renew a lease.
+    pub(super) fn renewal_since(&self) -> Option<Instant> {
+        self.by_slot.values().filter_map(|lane| lane.renewal_since).min()
+    }
+
+    pub(super) fn requests_of(&self, slot: Slot) -> impl Iterator<Item = &Queued> {
+        self.by_slot.get(&slot).into_iter().flat_map(|lane| &lane.queue).map(|(queued, _)| queued)
     }
 
     /// Discards a request whose wait has failed. Mostly that is the first of its lane.
@@ -131,6 +138,9 @@ impl Leading<'_> {
         let (round, lanes) = (self.leader.log_time(now), &mut self.leader.evaluations.lanes);
         let lane = lanes.by_slot.entry(queued.slot).or_insert_with(|| Lane { round, ..Lane::default() });
         lane.instances.extend(callee.filter(|callee| !lane.instances.contains(callee)));
+        if classified.inner().op == Op::Lease {
+            lane.renewal_since.get_or_insert(queued.since);
+        }
         match order {
             Order::Within(client) if lane.clients.contains(&client) => {}
             Order::Within(client) if lane.clients.len() < CLIENTS_MAX => lane.clients.push(client),

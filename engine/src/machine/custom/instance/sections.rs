@@ -49,33 +49,39 @@ enum Form {
 pub(in crate::machine::custom) struct Layout {
     version: u32,
     map_count: usize,
-    is_loading: bool,
+    /// The maps of a load in progress.
+    loaded_count: usize,
 }
 
 impl Layout {
     /// Iterates over the sections that have items.
     pub(in crate::machine::custom) fn sections(self) -> impl Iterator<Item = u8> {
-        let loaded_count = if self.is_loading { self.map_count } else { 0 };
-        MAPS.take(self.map_count).chain(LOADED_MAPS.take(loaded_count)).chain([TIMERS, WALL_TIMERS])
+        MAPS.take(self.map_count).chain(LOADED_MAPS.take(self.loaded_count)).chain([TIMERS, WALL_TIMERS])
     }
 }
 
 /// What a head says about the sections.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(in crate::machine::custom) struct Outline {
     map_count: usize,
     bytes: usize,
     digest: u64,
-    /// The offset, size and digest of a load in progress.
-    loading: Option<(u64, usize, u64)>,
+    loading: Option<LoadOutline>,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct LoadOutline {
+    offset: u64,
+    bytes: usize,
+    digest: u64,
 }
 
 impl Instance {
     /// Returns its layout, if it is copied in parts.
     pub(in crate::machine::custom) fn layout(&self) -> Option<Layout> {
-        let (map_count, is_loading) = (self.body.map_count(), self.loading.is_some());
-        let is_large = || is_loading || self.bytes > WHOLE_BYTES_MAX || self.item_count() > WHOLE_ITEMS_MAX;
-        (map_count > 0 && is_large()).then_some(Layout { version: self.head.version, map_count, is_loading })
+        let (map_count, loaded_count) = (self.body.map_count(), self.loading.as_ref().map_or(0, |it| it.body.map_count()));
+        let is_large = || self.bytes > WHOLE_BYTES_MAX || self.item_count() > WHOLE_ITEMS_MAX;
+        (loaded_count > 0 || (map_count > 0 && is_large())).then_some(Layout { version: self.head.version, map_count, loaded_count })
     }
 
     /// Counts the items of its maps and its timers.
@@ -99,10 +105,8 @@ impl Instance {
         (id, key): (u8, Option<&[u8]>),
         out: &mut Vec<u8>,
     ) -> Result<(), String> {
-        self.push_part((id, Form::Changes), out, |out| match key {
-            Some(key) => self.read_section(id, |section| section.encode_item(key, out)),
-            None => self.encode_head(out),
-        })
+        let Some(key) = key else { return self.encode_head(id, out) };
+        self.push_part((id, Form::Changes), out, |out| self.read_section(id, |section| section.encode_item(key, out)))
     }
 
     /// Appends the part that has about `bytes` of a section. After an error, the part holds that.
@@ -114,7 +118,7 @@ impl Instance {
     ) -> Result<Page, String> {
         if id == LAST {
             // It does not count, or the head of a busy instance could keep the pages of the next one from being sent.
-            return self.encode_part((id, None), out).map(|()| Page::default());
+            return self.encode_head(id, out).map(|()| Page::default());
         }
         let (start, form) = (out.len(), if after.is_none() { Form::Start } else { Form::Changes });
         let last =
@@ -122,44 +126,65 @@ impl Instance {
         Ok(Page { last, bytes: out.len() - start })
     }
 
-    /// Installs a part into what has been received so far. Returns the outline of a head, or `Err` if the part is malformed.
-    pub(in crate::machine::custom) fn install_part(
-        received: &mut Option<Self>,
-        (machines, garbage): (&Machines, &mut Garbage),
-        part: &[u8],
-    ) -> Result<Option<Outline>, ()> {
-        match (part, &mut *received) {
-            ([FIRST | LAST, 0, head @ ..], _) => {
-                if part[0] == FIRST {
-                    received.take().into_iter().for_each(|earlier| earlier.discard(garbage));
-                }
-                let (outline, record) = postcard::take_from_bytes::<Outline>(head).map_err(drop)?;
-                *received = Some(Self::decode_head(machines, (outline, record), received.take()).ok_or(())?);
-                return Ok(Some(outline));
-            }
-            ([], _) | (_, None) => {}
-            ([_, 2, reason @ ..], Some(instance)) => {
-                core::mem::replace(&mut instance.body, Body::Lost).discard(garbage);
-                instance.head.fault = Some(printable(&String::from_utf8_lossy(reason)));
-            }
-            ([id, form @ (0 | 1), page @ ..], Some(instance)) => {
-                if *form == Form::Start as u8 {
-                    drop(instance.edit_section(*id, |section| body::discard(section, garbage)));
-                }
-                instance.install_page(*id, page).ok_or(())?;
-            }
-            _ => return Err(()),
-        }
-        Ok(None)
+    /// Whether a part is a head.
+    pub(in crate::machine::custom) fn is_head(part: &[u8]) -> bool {
+        matches!(part, [FIRST | LAST, 0, ..])
     }
 
-    /// Compares the sections that it has received with the outline in its last head.
-    pub(in crate::machine::custom) fn verify_parts(&mut self, outline: Outline) {
-        if self.body.map_count() > 0 && self.sections_digest() != Ok(outline.digest) {
+    /// Reads a head. It takes over the sections of what has been received so far, unless it is the first. `None` if it is malformed.
+    pub(in crate::machine::custom) fn decode_head(
+        (machines, garbage): (&Machines, &mut Garbage),
+        part: &[u8],
+        mut earlier: Option<Self>,
+    ) -> Option<(Self, Outline)> {
+        earlier.take_if(|_| part.first() == Some(&FIRST)).into_iter().for_each(|earlier| earlier.discard(garbage));
+        let (outline, record) = postcard::take_from_bytes::<Outline>(part.get(2..)?).ok()?;
+        let (mut instance, rest) = Self::decode_record(record).filter(|_| outline.map_count <= MAPS_MAX)?;
+        let problem = match earlier {
+            Some(earlier) => instance.take_sections(earlier),
+            None => instance.create_sections(machines, outline).err(),
+        };
+        if let Some((loading, outline)) = instance.loading.as_mut().zip(outline.loading) {
+            (loading.offset, loading.bytes) = (outline.offset, outline.bytes.min(MAPPED_BYTES_MAX));
+        }
+        let restored = rest.map(|rest| instance.body.install_rest(rest));
+        if restored.is_none() {
+            core::mem::replace(&mut instance.body, Body::Lost).discard(garbage);
+        }
+        instance.head.fault = instance.head.fault.or(problem).or(restored.and_then(Result::err));
+        instance.bytes = if matches!(instance.body, Body::Lost) { 0 } else { outline.bytes.min(MAPPED_BYTES_MAX + 1) };
+        Some((instance, outline))
+    }
+
+    /// Installs a part that is no head. `None` if it is malformed.
+    pub(in crate::machine::custom) fn install_part(&mut self, part: &[u8], garbage: &mut Garbage) -> Option<()> {
+        match part {
+            [] => {}
+            [id, 2, ..] if LOADED_MAPS.contains(id) => self.cancel_load(garbage),
+            [_, 2, reason @ ..] => {
+                core::mem::replace(&mut self.body, Body::Lost).discard(garbage);
+                self.head.fault = Some(printable(&String::from_utf8_lossy(reason)));
+            }
+            [id, form @ (0 | 1), page @ ..] => {
+                if *form == Form::Start as u8 {
+                    drop(self.edit_section(*id, |section| body::discard(section, garbage)));
+                }
+                self.install_page(*id, page)?;
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+
+    /// Compares the sections that it has received with the outline in its last head. A difference is a fault, and gives `false`.
+    pub(in crate::machine::custom) fn verify_parts(&mut self, outline: Outline) -> bool {
+        self.loading.take_if(|it| it.body.maps_digest().ok() != outline.loading.map(|it| it.digest));
+        let is_equal = self.body.map_count() == 0 || self.sections_digest() == Ok(outline.digest);
+        if !is_equal {
             let reason = "a copy of its maps differs from the original, so an item has no stable encoding";
             self.head.fault.get_or_insert_with(|| reason.into());
         }
-        self.loading.take_if(|it| it.body.maps_digest().ok() != outline.loading.map(|(.., digest)| digest));
+        is_equal
     }
 
     /// Drops it, except for the items of its sections.
@@ -177,57 +202,47 @@ impl Instance {
         out: &mut Vec<u8>,
         encode: impl FnOnce(&mut Vec<u8>) -> Result<R, String>,
     ) -> Result<R, String> {
-        if !self.layout().is_some_and(|layout| matches!(id, FIRST | LAST) || layout.sections().any(|it| it == id)) {
+        if !self.layout().is_some_and(|layout| layout.sections().any(|it| it == id)) {
             return Ok(R::default());
         }
         let start = out.len();
         out.extend([id, form as u8]);
         encode(out).inspect_err(|reason| {
             out.truncate(start);
-            if id == FIRST {
-                // The receiver needs an instance to record the failure in.
-                out.extend([id, form as u8]);
-                out.extend(postcard::to_allocvec(&Outline::default()).expect("plain data"));
-                self.encode_record(Err(reason), false, out);
-            } else {
-                out.extend([id, Form::Failure as u8].into_iter().chain(reason.bytes()));
-            }
+            out.extend([id, Form::Failure as u8].into_iter().chain(reason.bytes()));
         })
     }
 
-    fn encode_head(&self, out: &mut Vec<u8>) -> Result<(), String> {
-        let loading = self.loading.as_ref().map(|it| it.body.maps_digest().map(|digest| (it.offset, it.bytes, digest)));
-        let (digest, loading, rest) = (self.sections_digest()?, loading.transpose()?, self.body.rest()?);
-        let outline = Outline { map_count: self.body.map_count(), bytes: self.bytes, digest, loading };
+    /// After an error, the head holds that in place of the rest of the state.
+    fn encode_head(&self, id: u8, out: &mut Vec<u8>) -> Result<(), String> {
+        if self.layout().is_none() {
+            return Ok(());
+        }
+        let loading = self.loading.as_ref().and_then(|it| {
+            Some(LoadOutline { offset: it.offset, bytes: it.bytes, digest: it.body.maps_digest().ok()? })
+        });
+        let digest = self.sections_digest();
+        let outline = Outline { map_count: self.body.map_count(), bytes: self.bytes, digest: *digest.as_ref().unwrap_or(&0), loading };
+        let rest = digest.and_then(|_| self.body.rest());
+        out.extend([id, Form::Changes as u8]);
         out.extend(postcard::to_allocvec(&outline).expect("plain data"));
-        self.encode_record(Ok(&rest), false, out);
-        Ok(())
+        self.encode_record(rest.as_deref(), false, out);
+        rest.map(drop)
     }
 
-    fn decode_head(machines: &Machines, (outline, record): (Outline, &[u8]), earlier: Option<Self>) -> Option<Self> {
-        let (mut instance, rest) = Self::decode_record(record).filter(|_| outline.map_count <= MAPS_MAX)?;
-        let Some(rest) = rest else { return Some(instance) };
-        let mut problem = None;
-        if let Some(earlier) = earlier {
-            (instance.head.timers, instance.extension.wall.timers) =
-                (earlier.head.timers, earlier.extension.wall.timers);
-            problem = earlier.head.fault.filter(|_| matches!(earlier.body, Body::Rejected(_) | Body::Lost));
-            (instance.body, instance.loading) = (earlier.body, earlier.loading);
-        } else {
-            (instance.body, problem) = instance.empty_body(machines, outline.map_count).map_or_else(
-                |reason| (Body::Rejected(Opaque::with_maps(outline.map_count)), Some(reason)),
-                |body| (body, problem),
-            );
-            let loaded = outline.loading.and_then(|_| instance.empty_body(machines, outline.map_count).ok());
-            instance.loading = loaded.map(|body| Box::new(Loading { offset: 0, bytes: 0, body }));
-        }
-        if let Some((loading, (offset, bytes, _))) = instance.loading.as_mut().zip(outline.loading) {
-            (loading.offset, loading.bytes) = (offset, bytes.min(MAPPED_BYTES_MAX));
-        }
-        let restored = instance.body.install_rest(rest);
-        instance.head.fault = instance.head.fault.or(problem).or(restored.err());
-        instance.bytes = if matches!(instance.body, Body::Lost) { 0 } else { outline.bytes.min(MAPPED_BYTES_MAX + 1) };
-        Some(instance)
+    /// Returns the fault of `earlier`, if that has kept it from restoring its state.
+    fn take_sections(&mut self, earlier: Self) -> Option<String> {
+        (self.head.timers, self.extension.wall.timers) = (earlier.head.timers, earlier.extension.wall.timers);
+        (self.body, self.loading) = (earlier.body, earlier.loading);
+        earlier.head.fault.filter(|_| matches!(self.body, Body::Rejected(_) | Body::Lost))
+    }
+
+    fn create_sections(&mut self, machines: &Machines, outline: Outline) -> Result<(), String> {
+        let definition = outline.loading.and(self.definition_in(machines));
+        let loaded = definition.and_then(|definition| definition.create_without_items(self.head.version).ok());
+        self.loading = loaded.map(|object| Box::new(Loading { offset: 0, bytes: 0, body: Body::Live(object) }));
+        self.body = Body::Rejected(Opaque::with_maps(outline.map_count));
+        self.empty_body(machines, outline.map_count).map(|body| self.body = body)
     }
 
     fn empty_body(&self, machines: &Machines, map_count: usize) -> Result<Body, String> {

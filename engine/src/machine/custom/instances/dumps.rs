@@ -4,7 +4,8 @@
 //! The parts, joined, are the key and then each step of the copy, as items.
 //!
 //! # Bounds
-//! A group has [`DUMPS_MAX`], each for [`IDLE_NS_MAX`] after its last part. They are local to the leader, and outside its memory limit.
+//! A group has [`DUMPS_MAX`], each valid for [`IDLE_NS_MAX`] after its last part, and dropped at the next dump or input after that.
+//! They are local to the leader, and outside its memory limit.
 //!
 //! # Threads
 //! One. Reads have a shared reference, and the mutex only keeps the state `Sync`.
@@ -55,7 +56,7 @@ impl Dumps {
     }
 
     pub(super) fn report(&mut self, key: &[u8], time: LogTime, report: impl Fn(&mut Progress<Part>)) {
-        self.get_mut().retain(|dump| time <= dump.read_at.after(IDLE_NS_MAX));
+        self.get_mut().retain(|dump| dump.is_wanted(time));
         let copies = self.get_mut().iter().filter(|dump| dump.key.as_bytes() == key && !dump.copy.is_current);
         copies.for_each(|dump| dump.copy.precopy.report(&report));
     }
@@ -68,6 +69,7 @@ impl Dumps {
         answer: &mut AnswerSink<'_>,
     ) -> Result<(), Rejection> {
         let dumps = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        dumps.retain(|dump| dump.is_wanted(time));
         let mut dump = if cursor == 0 {
             instance.check_dumpable()?;
             Dump::new(key, instance, time, dumps.back().map_or(0, |last| last.cursor))
@@ -111,6 +113,10 @@ impl Dump {
             self.copy.step(self.key.as_bytes(), instance, &mut self.step).map_err(Rejection::Read)?;
         }
         Ok(())
+    }
+
+    fn is_wanted(&self, time: LogTime) -> bool {
+        time <= self.read_at.after(IDLE_NS_MAX)
     }
 
     fn end(&self) -> usize {
@@ -167,7 +173,7 @@ impl Restorer {
     }
 
     pub(in crate::machine::custom) fn finish(mut self) -> Option<Instance> {
-        self.instances.finish_parts()?;
+        self.instances.verify_parts().then_some(())?;
         self.instances.remove(slot_of(&self.key), &self.key)
     }
 }

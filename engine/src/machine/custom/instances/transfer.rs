@@ -7,6 +7,7 @@ use crate::base::ids::Slot;
 use crate::base::slots::slot_of;
 use crate::machine::custom::instance::{FIRST, LAST};
 use crate::machine::keys::key::Key;
+use crate::machine::keys::kv::Garbage;
 use crate::machine::keys::precopy::{Page, Precopy};
 use crate::machine::table::{AnyTable, Changed, Divisible, Part, Push};
 
@@ -38,11 +39,27 @@ pub(super) fn encode_part(instance: &Instance, part: &Part, out: &mut Vec<u8>) -
 
 impl Instances {
     fn install_in_section(&mut self, slot: Slot, key: &[u8], bytes: &[u8]) -> Option<()> {
-        let mut received = self.remove(slot, key);
-        let outline = Instance::install_part(&mut received, (&self.machines, &mut self.garbage), bytes).ok()?;
-        received.into_iter().for_each(|instance| self.insert(slot, key, instance));
-        self.unverified.extend(outline.map(|outline| ((slot, Key::new(key)), outline)));
-        Some(())
+        if Instance::is_head(bytes) {
+            let earlier = self.remove(slot, key);
+            let (instance, outline) = Instance::decode_head((&self.machines, &mut self.garbage), bytes, earlier)?;
+            self.insert(slot, key, instance);
+            self.unverified.insert((slot, Key::new(key)), outline);
+            return Some(());
+        }
+        let mut garbage = Garbage::default();
+        let installed = self.change(slot, key, |instance, _| instance.install_part(bytes, &mut garbage));
+        self.garbage.append(&mut garbage);
+        // The instance may have been removed since the part was queued.
+        installed.unwrap_or(Some(()))
+    }
+
+    /// Checks the instances that have come in parts. Returns whether all are equal to their originals.
+    pub(super) fn verify_parts(&mut self) -> bool {
+        let mut are_equal = true;
+        for ((slot, key), outline) in core::mem::take(&mut self.unverified) {
+            are_equal &= self.change(slot, key.as_bytes(), |instance, _| instance.verify_parts(outline)) != Some(false);
+        }
+        are_equal
     }
 
     fn install_record(&mut self, slot: Slot, key: &[u8], bytes: &[u8]) -> Option<()> {
@@ -155,10 +172,9 @@ impl Divisible for Instances {
         bytes.map_or(Some(()), |bytes| self.install_record(slot, key, bytes))
     }
 
+    /// A difference is a fault of its instance alone.
     fn finish_parts(&mut self) -> Option<()> {
-        for ((slot, key), outline) in core::mem::take(&mut self.unverified) {
-            self.change(slot, key.as_bytes(), |instance, _| instance.verify_parts(outline));
-        }
+        self.verify_parts();
         Some(())
     }
 

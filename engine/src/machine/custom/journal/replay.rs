@@ -37,7 +37,7 @@ pub enum ReplayError {
     #[error(transparent)]
     File(#[from] FileError),
     /// The dump has valid checksums around something else.
-    #[error("the dump holds no instance that this release can read")]
+    #[error("the dump holds no instance that this release can read, or its maps differ from their digests")]
     NoInstance,
     /// This program lacks a version.
     #[error("this program lacks version {1} of state machine {0}; use a build that has it")]

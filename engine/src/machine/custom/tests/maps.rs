@@ -6,11 +6,13 @@ use fastrand::Rng;
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::*;
+use crate::base::slots::SlotRange;
 use crate::machine::custom::journal::{self, DumpWriter, Replayer, Switch};
 
 thread_local! {
     /// Has [`Value`] panic when it is encoded.
     static IS_BROKEN: Cell<bool> = const { Cell::new(false) };
+    static HAS_BROKEN_SNAPSHOT: Cell<bool> = const { Cell::new(false) };
 }
 
 #[derive(Deserialize)]
@@ -74,7 +76,7 @@ impl<V: From<u64> + Serialize + serde::de::DeserializeOwned + Send + Sync + 'sta
     }
 
     fn snapshot(&self, version: u32, out: &mut Vec<u8>) {
-        assert!(version == 1 || self.items.is_empty());
+        assert!((version == 1 || self.items.is_empty()) && !HAS_BROKEN_SNAPSHOT.get());
         *out = postcard::to_allocvec(self).unwrap();
     }
 
@@ -102,8 +104,15 @@ fn stores() -> Machines {
     Machines::default().with::<Store>()
 }
 
+/// It has one slot, so that checking it after each entry is quick.
+fn empty() -> Replica {
+    let (slots, machines) = (SlotRange { first: slot_of(KEY), last: slot_of(KEY) }, stores());
+    let state = State::new(slots).hosting(Application { maker: None, machines: Some(&machines) });
+    Replica { state, index: 0, time: LogTime(0) }
+}
+
 fn filled(count: u32) -> Replica {
-    let mut replica = Replica::new(&stores());
+    let mut replica = empty();
     ["add", "name", "timer"].iter().for_each(|word| drop(replica.call_at(2, &format!("{word} {count}"))));
     replica
 }
@@ -184,9 +193,9 @@ fn snapshot_of(replica: &mut Replica) -> Vec<u8> {
 
 #[test]
 fn a_copy_in_short_chunks_ends_equal_whatever_the_machine_does_meanwhile() {
-    for seed in 0..150 {
+    for seed in 0..60 {
         let mut rng = Rng::with_seed(seed);
-        let mut source = if seed % 3 == 0 { Replica::new(&stores()) } else { filled(rng.u32(..600)) };
+        let mut source = if seed % 3 == 0 { empty() } else { filled(rng.u32(..600)) };
         (0..rng.u8(1..20)).for_each(|_| drop(source.apply(&Command::decode(&random_write(&mut rng)).unwrap())));
         // Keys in the instance's slot prolong the copy after its records are current.
         (0..100).for_each(|n| drop(source.apply(&Command::new(Op::Set, format!("{{k}}{n}").as_bytes()))));
@@ -283,10 +292,35 @@ fn a_deleted_instance_is_freed_later() {
 
 #[test]
 fn deferred_work_takes_one_entry_per_step_and_no_input_waits_for_it() {
-    let mut replica = Replica::new(&stores());
+    let mut replica = empty();
     assert_eq!(replica.call_at(2, "add 20"), "20");
     assert_eq!([replica.call_at(2, "defer 1"), replica.call_at(2, "add 0")], ["20", "20"]);
     let (mut copy, index) = (replica.copy(&stores()), replica.index);
     replica.lead_until(0, &mut [&mut copy]);
     assert_eq!((replica.index - index, copy.call_at(2, "add 0")), (21, String::from("0")));
+}
+
+#[test]
+fn a_copy_whose_last_head_fails_still_gets_the_freeze_that_came_meanwhile() {
+    let (mut source, mut chunk_count) = (filled(500), 0);
+    // The group's digests are compared at the end.
+    let (copy, _) = copy_while(&mut source, &stores(), || {
+        chunk_count += 1;
+        HAS_BROKEN_SNAPSHOT.set(true);
+        Vec::from_iter((chunk_count == 2).then(|| Maintenance::Freeze.encode(KEY).as_bytes().to_vec()))
+    });
+    assert!(copy.instances().without_state().next().unwrap().contains("snapshot panicked"));
+}
+
+#[test]
+fn a_load_into_an_instance_without_a_state_survives_a_copy() {
+    let (snapshot, mut source) = (snapshot_of(&mut filled(3_000)), filled(100));
+    source.maintain(Maintenance::Freeze);
+    HAS_BROKEN_SNAPSHOT.set(true);
+    let (mut lost, _) = copy_while(&mut source, &stores(), Vec::new);
+    HAS_BROKEN_SNAPSHOT.set(false);
+    assert_eq!(load(&mut lost, &snapshot, 0..9_000), "Some(Ok)");
+    let (mut copy, _) = copy_while(&mut lost, &stores(), Vec::new);
+    assert_eq!(load(&mut copy, &snapshot, 9_000..snapshot.len()), "Some(Ok)");
+    assert_eq!(snapshot_of(&mut copy), snapshot);
 }

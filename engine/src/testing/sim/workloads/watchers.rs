@@ -89,7 +89,7 @@ fn follow(copy: &mut Copy, Change { event, key, details }: &Change<'_>) -> bool 
         "del" | "expired" | "evicted" => _ = copy.remove(&key),
         // Only strings are compared.
         "expire" | "persist" | "hset" | "hdel" | "hincrby" => {}
-        "rpush" | "lpush" | "lpop" | "lmove" | "xadd" | "zadd" | "zpopmin" | "zremrangebyscore" | "restore"
+        "rpush" | "lpush" | "lpop" | "lmove" | "xadd" | "xtrim" | "zadd" | "zpopmin" | "zremrangebyscore" | "restore"
         | "changed" => {}
         event => panic!("no client does {event} here"),
     }

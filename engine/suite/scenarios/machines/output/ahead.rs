@@ -247,24 +247,17 @@ fn query_with_position(cluster: &mut Cluster) -> Token {
 }
 
 #[test]
-fn a_query_has_the_position_of_its_events_and_is_refused_while_another_write_may_take_their_ids() {
-    for (rival, position) in [(None, "4-0"), (Some("xadd {k}:out 50-0 a b"), "51-0")] {
+fn a_query_has_the_position_of_its_last_event_even_if_another_write_goes_before_that() {
+    for (rival, position) in [(None, "3-0"), (Some("xadd {k}:out 50-0 a b"), "52-0")] {
         let mut cluster = with_one_event(FeatureVersion::LATEST);
-        call(&mut cluster, "2");
-        // The query waits for the events so far, and is answered after the next call, which has one more.
-        let query = query_with_position(&mut cluster);
-        input(&mut cluster, "1");
+        let order = input(&mut cluster, "2");
         cluster.end_turn(A);
         rival.map(|line| send(&mut cluster, line, LogIndex(0)));
         cluster.exchange(A, B);
-        cluster.settle();
-        if rival.is_none() {
-            assert_eq!(ids_of(&cluster, query), [position]);
-        } else {
-            assert!(matches!(cluster.end(query), Some(End::Refused(_))), "{}", cluster.told(query));
-        }
+        cluster.assert_done(order);
         let query = query_with_position(&mut cluster);
         cluster.settle();
         assert_eq!(ids_of(&cluster, query), [position]);
+        assert!(run(&mut cluster, "xrevrange {k}:out + - COUNT 1").contains(position));
     }
 }

@@ -2,10 +2,12 @@
 //!
 //! It needs no handler for signals: the next start fetches again what a crash or a signal has lost.
 
+use std::fmt::Display;
 use std::path::PathBuf;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use anyhow::anyhow;
 use quorate_engine::archive::{ArchiveError, Archiver};
 
 use super::{PAGE_LEN_MAX, TIMEOUT, failed, items};
@@ -25,6 +27,7 @@ const POLL_EVERY: Duration = Duration::from_millis(10);
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// A node that is silent for longer is left for another.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+const ABSENT: &str = "the stream no longer exists, so entries after the archive's last one may be lost";
 
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct Options {
@@ -50,25 +53,62 @@ pub(super) fn run(options: &Options) -> Result<String, Failure> {
     let mut archiver = directory.run(|disk| Archiver::open(disk, stream, SEGMENT_BYTES)).map_err(failed)?;
     let start = archiver.durable().map_or("from its oldest entry".to_owned(), |id| format!("after {id}-0"));
     write_output(&format!("archiving {} {start}", escaped(&options.stream)))?;
-    let (mut committed_at, mut trimmed) = (Instant::now(), None);
+    let (mut committed_at, mut trimmed, mut outage) = (Instant::now(), None, Outage::default());
     loop {
-        let fetched = source.fetch(&mut archiver);
-        let has_ended = !matches!(fetched, Ok(Ok(is_at_end)) if !(is_at_end && options.once));
-        if has_ended || archiver.pending_bytes() >= BATCH_BYTES || committed_at.elapsed() >= BATCH_AGE {
+        let mut progress = source.fetch(&mut archiver);
+        let goes_on = matches!(progress, Ok(Progress::More)) || (matches!(progress, Ok(Progress::End)) && !options.once);
+        // What has been fetched before a failure may be all that is left of it.
+        if !goes_on || archiver.pending_bytes() >= BATCH_BYTES || committed_at.elapsed() >= BATCH_AGE {
             directory.run(|disk| archiver.commit(disk)).map_err(failed)?;
             committed_at = Instant::now();
         }
-        let is_at_end = fetched?;
-        let is_at_end = directory.run(|_| is_at_end).map_err(failed)?;
-        if let Some(id) = archiver.durable().filter(|id| options.trim && trimmed.replace(*id) != Some(*id)) {
-            source.ask(&[b"XTRIM", stream, b"MINID", format!("{id}-0").as_bytes()]).map_err(failure)?;
+        if let Some(id) = archiver.durable().filter(|id| options.trim && progress.is_ok() && trimmed != Some(*id)) {
+            progress = source.ask(&[b"XTRIM", stream, b"MINID", format!("{id}-0").as_bytes()]).and(progress);
+            trimmed = progress.is_ok().then_some(id);
         }
-        match archiver.durable() {
-            Some(id) if has_ended => return Ok(format!("archived through {id}-0")),
-            None if has_ended => return Err(failed(anyhow::anyhow!("{} has no entries", escaped(&options.stream)))),
-            _ if is_at_end => sleep(POLL_EVERY),
-            _ => {}
+        match progress {
+            Ok(Progress::More) => outage = Outage::default(),
+            Ok(Progress::End) if options.once => break,
+            Ok(Progress::End) => (outage, ()) = (Outage::default(), sleep(POLL_EVERY)),
+            Ok(Progress::Broken(error)) => return Err(failed(directory.explain(error))),
+            Ok(Progress::Absent) if options.once => return Err(failed(anyhow!(ABSENT))),
+            Ok(Progress::Absent) => outage.wait(&ABSENT),
+            Err(error) if is_transient(&error) && !(options.once && outage.length() > TIMEOUT) => outage.wait(&error),
+            Err(error) => return Err(failure(error)),
         }
+    }
+    let last = archiver.durable().ok_or_else(|| failed(anyhow!("{} has no entries", escaped(&options.stream))))?;
+    Ok(format!("archived through {last}-0"))
+}
+
+/// What one read of the stream has found.
+enum Progress {
+    More,
+    End,
+    /// The stream has been deleted. If its machine still exists, the next id shows whether anything is lost.
+    Absent,
+    Broken(ArchiveError),
+}
+
+/// The time for which the stream could not be read.
+#[derive(Default)]
+struct Outage {
+    since: Option<Instant>,
+    is_reported: bool,
+}
+
+impl Outage {
+    fn length(&self) -> Duration {
+        self.since.map(|since| since.elapsed()).unwrap_or_default()
+    }
+
+    /// Pauses before a retry. An outage that is longer than a failover is reported once.
+    fn wait(&mut self, cause: &dyn Display) {
+        self.since.get_or_insert_with(Instant::now);
+        if self.length() > ANSWER_WITHIN && !std::mem::replace(&mut self.is_reported, true) {
+            eprintln!("quorate: {cause}; retrying");
+        }
+        sleep(RETRY_AFTER);
     }
 }
 
@@ -90,29 +130,30 @@ impl<'a> Source<'a> {
         Ok(Self { options, asker: Some(asker), addresses, page_len: PAGE_LEN_MAX })
     }
 
-    /// Gives the archiver the next page. Returns whether that has reached the end of the stream.
-    fn fetch(&mut self, archiver: &mut Archiver) -> Result<Result<bool, ArchiveError>, Failure> {
-        let mut page = self.read_from(archiver.position()).map_err(failure)?;
-        if items(&page).is_empty()
-            && archiver.position() > 0
-            && let Some(given) = self.last_given_id().map_err(failure)?
-        {
-            page = self.read_from(archiver.position()).map_err(failure)?;
+    /// Gives the archiver the next page.
+    fn fetch(&mut self, archiver: &mut Archiver) -> Result<Progress, AskError> {
+        let mut page = self.read_from(archiver.position())?;
+        if items(&page).is_empty() && archiver.position() > 0 {
+            let Some(given) = self.last_given_id()? else { return Ok(Progress::Absent) };
+            page = self.read_from(archiver.position())?;
             if items(&page).is_empty() {
-                return Ok(archiver.check_end(given).map(|()| true));
+                return Ok(archiver.check_end(given).map_or_else(Progress::Broken, |()| Progress::End));
             }
         }
         let mut fields = Vec::new();
         for entry in items(&page) {
-            let id = parse_entry(entry, &mut fields)
-                .ok_or_else(|| failed(anyhow::anyhow!("XRANGE has returned no entry")))?;
+            let unexpected = || AskError::NotResp { address: self.addresses[0].clone(), found: "no stream entry".into() };
+            let id = parse_entry(entry, &mut fields).ok_or_else(unexpected)?;
+            if archiver.position() == 0 && id.0 > 1 {
+                eprintln!("quorate: the archive begins at {}-0, because the stream no longer has earlier entries", id.0);
+            }
             if let Err(error) = archiver.push(id, &fields) {
-                return Ok(Err(error));
+                return Ok(Progress::Broken(error));
             }
         }
         let is_at_end = items(&page).len() < self.page_len;
         self.page_len = PAGE_LEN_MAX.min(self.page_len + 1);
-        Ok(Ok(is_at_end))
+        Ok(if is_at_end { Progress::End } else { Progress::More })
     }
 
     fn read_from(&mut self, id: u64) -> Result<Reply, AskError> {
@@ -121,13 +162,13 @@ impl<'a> Source<'a> {
             let count = self.page_len.to_string();
             match self.ask(&[b"XRANGE", stream, start.as_bytes(), b"+", b"COUNT", count.as_bytes()]) {
                 // Long entries may exceed the limit of a reply. The first is in the archive already.
-                Err(AskError::Refused { .. }) if self.page_len > 2 => self.page_len = (self.page_len / 16).max(2),
+                Err(error) if !is_transient(&error) && self.page_len > 2 => self.page_len = (self.page_len / 16).max(2),
                 page => return page,
             }
         }
     }
 
-    /// Returns `None` if the stream does not exist. A machine continues its ids then.
+    /// Returns `None` if the stream does not exist.
     fn last_given_id(&mut self) -> Result<Option<(u64, u64)>, AskError> {
         match self.ask(&[b"XINFO", b"STREAM", self.options.stream.as_bytes()]) {
             Err(AskError::Refused { text, .. }) if text.contains("no such key") => Ok(None),
@@ -135,24 +176,15 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Repeats a request through failovers and outages. With `--once`, it gives up after [`TIMEOUT`].
+    /// After a failure that may pass, the next request goes to another node.
     fn ask(&mut self, request: &[&[u8]]) -> Result<Reply, AskError> {
-        let (began, mut has_warned) = (Instant::now(), false);
-        loop {
-            let asker =
-                self.asker.take().map_or_else(|| self.options.endpoint.open_at(&self.addresses[0], ANSWER_WITHIN), Ok);
-            match asker.and_then(|asker| self.asker.insert(asker).ask(request)) {
-                Err(error) if is_transient(&error) && !(self.options.once && began.elapsed() > TIMEOUT) => {
-                    if began.elapsed() > ANSWER_WITHIN && !std::mem::replace(&mut has_warned, true) {
-                        eprintln!("quorate: {error}; retrying");
-                    }
-                    self.asker = None;
-                    self.addresses.rotate_left(1);
-                    sleep(RETRY_AFTER);
-                }
-                result => return result,
-            }
+        let asker = self.asker.take().map_or_else(|| self.options.endpoint.open_at(&self.addresses[0], ANSWER_WITHIN), Ok);
+        let reply = asker.and_then(|asker| self.asker.insert(asker).ask(request));
+        if reply.as_ref().is_err_and(is_transient) {
+            self.asker = None;
+            self.addresses.rotate_left(1);
         }
+        reply
     }
 }
 

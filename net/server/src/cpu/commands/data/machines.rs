@@ -127,7 +127,15 @@ fn activate(cx: &mut Context<'_>, args: Args<'_>) -> Served {
         4 if let Some(version) = parse(&args[3]) => Some(version),
         _ => return Err("ERR syntax error; use MACHINE ACTIVATE machine [version]".into()),
     };
-    let operation = status.activate(machine_name(&args[2])?, version)?;
+    let (name, env) = (machine_name(&args[2])?, cx.env());
+    let operation = status.activate(name, version)?;
+    // Its calls would be refused, and an activation cannot be undone.
+    let newest = || status.nodes.values().filter_map(|machines| Some(machines.get(name)?.1)).max();
+    if env.shared.feature_version() < FeatureVersion::V6
+        && version.or_else(newest).is_some_and(|version| env.facts.engine.machines().has_maps(name, version))
+    {
+        return Err(PlanError::below_version(FeatureVersion::V6, false).into());
+    }
     cx.submit_to_core(Finish::Render(Shape::Done), vec![operation]);
     Ok(())
 }
