@@ -73,9 +73,7 @@ mod wall_time;
 use core::ops::RangeInclusive;
 
 pub use catalog::{ActiveVersions, Machines};
-pub(crate) use command::{
-    BLOCKED, Versioned, is_answered_by_machine, is_delete, is_resume, mark_audit, wants_positions,
-};
+pub(crate) use command::{BLOCKED, Versioned, is_answered_by_machine, is_delete, is_resume, mark_due, wants_positions};
 pub use command::{Call, InvalidId, Maintenance};
 pub(super) use command::{MODULE, describe, has_revision, takes_version};
 pub use context::Context;

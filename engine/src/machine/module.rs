@@ -73,6 +73,8 @@ pub(super) struct Context<'a> {
     pub(super) clock: KeyClock,
     pub(super) notices: &'a mut Vec<Notice>,
     pub(super) effect: &'a mut Option<Arc<Effect>>,
+    /// The steps of a [budget](crate::base::scheduler::Budget) that the entry has taken beyond those of its bytes.
+    pub(super) extra_steps: &'a mut usize,
     /// The modules that the registry lists before this one.
     pub(super) earlier: &'a [Box<dyn ModuleState>],
 }

@@ -100,6 +100,7 @@ pub struct State {
     notices: LazyBox<Vec<Notice>>,
     /// Of the last entry applied, until it is taken.
     effect: Option<Arc<Effect>>,
+    extra_steps: usize,
     scratch: LazyBox<Vec<u8>>,
     receipts: Receipts,
     /// The answer to a write that only its receipt needs.
@@ -134,6 +135,7 @@ impl State {
             publications: LazyBox::default(),
             notices: LazyBox::default(),
             effect: None,
+            extra_steps: 0,
             scratch: LazyBox::default(),
             receipts: Receipts::default(),
             given: Vec::new(),
@@ -254,6 +256,12 @@ impl State {
     /// Takes what the last entry did to a state machine or a pending request.
     pub(crate) fn take_effect(&mut self) -> Option<Arc<Effect>> {
         self.effect.take()
+    }
+
+    /// Takes the steps that the last entry, which has changed no key, has taken beyond those of its bytes.
+    #[inline]
+    pub(crate) fn take_extra_steps(&mut self) -> usize {
+        core::mem::take(&mut self.extra_steps)
     }
 
     /// Returns what the last flush has left to free.
@@ -489,9 +497,13 @@ impl State {
                 self.kv.apply_in(at.slot, self.key_clock.moment(at.time), command, answer)
             }
             Target::Module(_) => {
-                let Self { kv, leases, key_clock, publications, notices, effect, modules, .. } = self;
+                let Self { kv, leases, key_clock, publications, notices, effect, extra_steps, modules, .. } = self;
                 let (leases, clock, start) = (&leases.table, *key_clock, notices.len());
-                modules.apply(Context { at, kv, leases, clock, notices, effect, earlier: &[] }, command, answer);
+                modules.apply(
+                    Context { at, kv, leases, clock, notices, effect, extra_steps, earlier: &[] },
+                    command,
+                    answer,
+                );
                 for notice in &notices[start..] {
                     if let Notice::Publish { channel, payload } = notice {
                         Publication::push(publications, at.id.index, [channel, payload]);

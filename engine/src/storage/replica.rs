@@ -295,6 +295,7 @@ impl Replica {
                 apply(&mut self.state, &entry);
                 let before = core::mem::replace(&mut change_count, self.state.keys_in_progress().change_count());
                 if change_count == before {
+                    stint.budget.spend(self.state.take_extra_steps());
                     self.effects.note_idle(entry.id().index, self.log.first());
                     self.outages.record(&entry, self.log.first());
                     if let Some(effect) = self.state.take_effect() {

@@ -34,7 +34,7 @@ pub(crate) struct Trial {
     #[arg(long, default_value_t = 50_000_000, value_parser = clap::value_parser!(u32).range(50..=1_000_000_000))]
     burst: u32,
     /// Orders per second of the steady feed
-    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
+    #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     rate: u64,
     /// Length of the quiet window. A second one is 2.2 times as long, so that by default it has an audit
     #[arg(long, default_value = "5", value_parser = seconds)]
@@ -87,7 +87,12 @@ impl Trial {
         exchange.dump(&closing)?;
         let (archive, live_rate) = (exchange.finish_archive()?, exchange.best_rate());
         let _folder = exchange.stop();
-        rows.push(("replay, inputs/s", replay([&opening, &archive, &closing])?, "the cluster's best", live_rate));
+        rows.push((
+            "replay, inputs/s",
+            replay([&opening, &archive, &closing])?,
+            "the cluster's best with them",
+            live_rate,
+        ));
         Ok(rows)
     }
 }

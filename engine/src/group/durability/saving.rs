@@ -172,10 +172,18 @@ impl Group {
         renewals
     }
 
-    /// Only a replica that is new to the write-ahead log includes the entries that it has applied.
-    pub(crate) fn begin_checkpoint(&mut self, pool: &Pool, is_continuation: bool, batch: &mut Batch) {
+    /// Only a replica that is new to the write-ahead log includes the entries that it has applied, and only if its log has at most
+    /// `log_bytes_max`: they are copied in this turn, and merely spare a peer a snapshot.
+    pub(crate) fn begin_checkpoint(
+        &mut self,
+        pool: &Pool,
+        (is_continuation, log_bytes_max): (bool, usize),
+        batch: &mut Batch,
+    ) {
         let (applied, commit, time) = (self.replica.applied, self.replica.commit, self.replica.time.0);
-        let base = if is_continuation { applied } else { self.replica.log.base() };
+        let log = &self.replica.log;
+        let is_long = || log.bytes_after(pool, log.base().index) > log_bytes_max;
+        let base = if is_continuation || is_long() { applied } else { log.base() };
         let [base, applied] = [base, applied].map(|id| (id.epoch, id.index));
         let beginning = Beginning { slots: self.slots(), base, applied, time, commit, is_continuation };
         batch.push(&Head::Begin(self.id(), beginning), |out| {

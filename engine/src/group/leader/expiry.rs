@@ -21,7 +21,7 @@ use crate::group::output::{Bottleneck, Refusal};
 use crate::group::waiting::RETRY_AFTER;
 use crate::group::{Leading, Shared};
 use crate::machine::command::Command;
-use crate::machine::custom::{Call, mark_audit};
+use crate::machine::custom::{Call, mark_due};
 use crate::machine::extension::{Extension, revise_collections, set_value_limit};
 use crate::machine::keys::key_clock::KeyClock;
 use crate::machine::keys::kv::digest_of_key;
@@ -167,9 +167,7 @@ impl Leading<'_> {
         if shared.feature_version >= FeatureVersion::V5 {
             revise_collections(&mut bytes, shared.feature_version);
         }
-        if shared.runs_chores {
-            mark_audit(&mut bytes, shared.feature_version);
-        }
+        mark_due(&mut bytes, shared.feature_version, shared.runs_chores);
         let command = Command::decode(&bytes).expect("encoded by the state");
         if Extension::of(&command).is_none_or(|extension| extension.commands().next().is_none()) {
             return self.append_end(shared, now, (slot, bytes));

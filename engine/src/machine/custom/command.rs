@@ -42,6 +42,10 @@ const QUERY_WITH_POSITIONS: u8 = 23;
 
 /// In the `time` of the second entry of an audit: a difference leads to a [poll](super::poll), and is no fault.
 const POLLS: i64 = 1;
+/// In the `time` of a wake entry: it fires [`SHORT_WAKE_TIMERS`] instead of [`TIMERS_PER_ENTRY`], so that its turn is short.
+const SHORT: i64 = 1;
+pub(super) const SHORT_WAKE_TIMERS: usize = 256;
+pub(super) const TIMERS_PER_ENTRY: usize = 1024;
 /// All due timers fire before the input, however many they are.
 const FIRES_ALL: i64 = 1 << 32;
 /// The machine does not run. The call gets the reply that is stored for its id, or else `WRONGTYPE` for its stream.
@@ -213,8 +217,8 @@ pub(super) enum Request<'a> {
     },
     /// Raises the version of an idle instance.
     Upgrade(Versioned<'a>),
-    /// Fires the due timers.
-    Wake,
+    /// Fires up to so many due timers.
+    Wake(usize),
     /// The first entry of an audit.
     Seal,
     /// The second, with the index of the first and the leader's digest there.
@@ -255,7 +259,7 @@ impl<'a> Request<'a> {
             (FREEZE, _) => {
                 numbers(arguments).map(|([index], reason)| Self::Fault { generation: LogIndex(index), reason })?
             }
-            (WAKE, _) => Self::Wake,
+            (WAKE, _) => Self::Wake(if command.time == SHORT { SHORT_WAKE_TIMERS } else { TIMERS_PER_ENTRY }),
             (SEAL, []) => Self::Seal,
             (POLL, _) => postcard::from_bytes(arguments).ok().map(|(since, motion)| Self::Poll(since, motion))?,
             (journal::SWITCH, _) => Self::Journal(Switch::of(command)?),
@@ -309,12 +313,15 @@ pub(crate) fn is_answered_by_machine(command: &Command<'_>) -> bool {
     matches!(open(command, MODULE), Some((CALL | LOAD, _)))
 }
 
-/// Marks an encoded command with [`POLLS`], if it ends an audit and every node can poll.
-pub(crate) fn mark_audit(bytes: &mut [u8], features: FeatureVersion) {
-    let is_verify = Command::decode(bytes).is_ok_and(|command| matches!(open(&command, MODULE), Some((VERIFY, _))));
-    if is_verify && features >= FeatureVersion::V5 {
-        bytes[TIME_AT..HEAD_BYTES].copy_from_slice(&POLLS.to_le_bytes());
-    }
+/// Marks an encoded command that is due, as far as every node understands that: the end of an audit with [`POLLS`] if the host
+/// `runs_chores`, and a wake entry as [`SHORT`].
+pub(crate) fn mark_due(bytes: &mut [u8], features: FeatureVersion, runs_chores: bool) {
+    let mark = match Command::decode(bytes).ok().and_then(|command| open(&command, MODULE)) {
+        Some((VERIFY, _)) if runs_chores && features >= FeatureVersion::V5 => POLLS,
+        Some((WAKE, _)) if features >= FeatureVersion::V6 => SHORT,
+        _ => return,
+    };
+    bytes[TIME_AT..HEAD_BYTES].copy_from_slice(&mark.to_le_bytes());
 }
 
 /// From feature version 5, the leader marks a resumption as revised. It then always opens a [poll](super::poll).
@@ -411,6 +418,9 @@ pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Des
         },
         VERIFY if command.time == POLLS => {
             &const { Descriptor { is_valid: IS_VALID, since: FeatureVersion::V5, ..Descriptor::internal(Keys::Name) } }
+        }
+        WAKE if command.time == SHORT => {
+            &const { Descriptor { is_valid: IS_VALID, since: FeatureVersion::V6, ..Descriptor::internal(Keys::Name) } }
         }
         WAKE | SEAL | VERIFY => &const { Descriptor { is_valid: IS_VALID, ..Descriptor::internal(Keys::Name) } },
         _ => return None,

@@ -35,6 +35,8 @@ pub struct Context<'a> {
     pub(super) output: Output<'a>,
     pub(super) published_bytes: usize,
     pub(super) draws: u64,
+    /// The timer that is firing, unless the machine has set it again. Machines often cancel it along with its order.
+    pub(super) fired: Option<u64>,
 }
 
 impl<'a> Context<'a> {
@@ -93,6 +95,7 @@ impl<'a> Context<'a> {
     /// A timer fires once, never early, and in the order of deadline and id. All due timers fire before the next input,
     /// or else after a millisecond.
     pub fn set_timer(&mut self, id: u64, after: Duration) {
+        self.fired = None;
         self.wall.timers.cancel(id);
         self.timers.set(id, self.now_ns.saturating_add(nanos(after).max(1)));
     }
@@ -106,6 +109,7 @@ impl<'a> Context<'a> {
             // A timer that was due at once could set itself again for ever within one entry.
             self.set_timer(id, Duration::ZERO);
         } else {
+            self.fired = None;
             self.timers.cancel(id);
             self.wall.timers.set(id, nanos(wall_time));
         }
@@ -116,13 +120,14 @@ impl<'a> Context<'a> {
     /// To spread long work, do a little of it and defer the rest. Such entries follow each other as fast as they commit, and each
     /// runs the lowest deferred id. Inputs and queries do not wait for them, so they see the work half done.
     pub fn defer(&mut self, id: u64) {
+        self.fired = None;
         self.wall.timers.cancel(id);
         self.timers.set(id, DEFERRED);
     }
 
     /// Cancels a timer. Returns whether it was set.
     pub fn cancel_timer(&mut self, id: u64) -> bool {
-        self.timers.cancel(id) || self.wall.timers.cancel(id)
+        self.fired != Some(id) && (self.timers.cancel(id) || self.wall.timers.cancel(id))
     }
 
     /// Asks for one call of [`Machine::on_lease_end`](super::Machine::on_lease_end) when the current grant of a lease ends.
@@ -164,7 +169,8 @@ impl<'a> Context<'a> {
         let absolute = self.wall.timers.first_due(self.wall.peek(self.outside.wall_ns));
         let relative = self.timers.first_due(self.now_ns);
         let first = earlier(absolute, relative)?;
-        if absolute == Some(first) { self.wall.timers.pop() } else { self.timers.pop() }
+        self.fired = if absolute == Some(first) { self.wall.timers.pop() } else { self.timers.pop() };
+        self.fired
     }
 
     /// Returns the memory of the timers and watches.

@@ -20,7 +20,7 @@ use self::loading::Loading;
 pub(super) use self::sections::{FIRST, LAST, Layout, Outline};
 use super::body::Body;
 use super::catalog::{Machines, Object, printable};
-use super::command::{self, Versioned};
+use super::command::{self, SHORT_WAKE_TIMERS, TIMERS_PER_ENTRY, Versioned};
 use super::context::Context;
 use super::emitter::Emit;
 use super::lease_watches::LeaseWatches;
@@ -41,7 +41,6 @@ use crate::machine::module::Notice;
 
 /// Counted for each instance beside its key, state and timers.
 pub(crate) const OVERHEAD_BYTES: usize = 768;
-const TIMERS_PER_ENTRY: usize = 1024;
 /// A due timer waits this long for an input to fire it, which saves a log entry of its own.
 pub(super) const TIMER_SLACK_NS: u64 = 1_000_000;
 /// An audit follows a change by a second, and another for each megabyte: its snapshot pauses the CPU.
@@ -220,16 +219,18 @@ impl Instance {
         if reply.len() > REPLY_BYTES_MAX { Err(Rejection::LongReply(reply.len())) } else { Ok(()) }
     }
 
-    pub(super) fn wake(&mut self, entry: Entry<'_>) {
+    /// Returns about how many timers it has fired.
+    pub(super) fn wake(&mut self, entry: Entry<'_>, timers_max: usize) -> usize {
+        let count_before = self.timer_count();
         if !self.is_stopped() {
             // No client waits for the result, and a fault is recorded.
-            let _ = self.run(
-                entry,
-                self.head.version,
-                Work { timers_max: TIMERS_PER_ENTRY, input: None, user: None },
-                &mut Vec::new(),
-            );
+            let _ = self.run(entry, self.head.version, Work { timers_max, input: None, user: None }, &mut Vec::new());
         }
+        count_before.saturating_sub(self.timer_count())
+    }
+
+    fn timer_count(&self) -> usize {
+        self.head.timers.len() + self.extension.wall.timers.len()
     }
 
     pub(super) fn seal(&mut self, at: At) {
@@ -429,7 +430,7 @@ impl Instance {
     pub(super) fn timer_backlog<'a>(&self, key: &'a [u8], time: LogTime, clock: KeyClock) -> Option<TimerBacklog<'a>> {
         let (oldest, wall) = (self.next_wake(clock).filter(|due| *due <= time)?, &self.extension.wall);
         let mut due = self.head.timers.due(self.age(time)).chain(wall.timers.due(wall.peek(clock.wall_ns(time))));
-        due.nth(TIMERS_PER_ENTRY).map(|_| TimerBacklog { key, oldest })
+        due.nth(SHORT_WAKE_TIMERS).map(|_| TimerBacklog { key, oldest })
     }
 
     /// Returns when the leader must append [`Instance::due_entry`].
@@ -466,7 +467,7 @@ impl Instance {
             Some(reason) => answer.bulk(reason.as_bytes()),
             None => answer.nil(),
         }
-        let timers = (self.head.timers.len() + self.extension.wall.timers.len()) as u64;
+        let timers = self.timer_count() as u64;
         let bytes = self.used_bytes() as u64;
         for (name, number) in
             [("version", self.head.version.into()), ("inputs", self.head.inputs), ("timers", timers), ("bytes", bytes)]
@@ -544,6 +545,7 @@ impl Instance {
                     output: Output::new(&mut self.extension.outbox, declared),
                     published_bytes: 0,
                     draws: 0,
+                    fired: None,
                 };
                 step(object, context, &mut self.bytes, work, reply)
             }

@@ -43,6 +43,8 @@ use crate::util::id_map::IdMap;
 const SCRATCH_BYTES_MAX: usize = 64 << 10;
 /// The leader begins no more audits after so many bytes of state, until they are applied.
 const AUDITED_BYTES_MAX: usize = 1 << 20;
+/// About how long a machine takes for an input or a timer.
+const STEPS_PER_CALLBACK: usize = 6;
 
 #[derive(Debug, Default)]
 pub(crate) struct Instances {
@@ -375,7 +377,10 @@ impl ModuleState for Instances {
             Some(Request::Call(write)) if command.time & command::BLOCKED != 0 => {
                 self.answer_blocked(context.kv, (at.slot, key), write, answer);
             }
-            Some(Request::Call(write) | Request::Upgrade(write)) => self.call(entry, write, answer),
+            Some(Request::Call(write) | Request::Upgrade(write)) => {
+                *context.extra_steps = STEPS_PER_CALLBACK;
+                self.call(entry, write, answer);
+            }
             Some(Request::Maintain(Maintenance::Delete)) => answer.int(self.delete(at.slot, key).into()),
             Some(Request::Maintain(Maintenance::Resume)) => {
                 let rule = command::is_revised(command).then_some(Rule::All);
@@ -391,7 +396,10 @@ impl ModuleState for Instances {
             }
             // No client waits for these.
             Some(Request::Compare(sealed, digest)) => _ = self.change(at.slot, key, |it, _| it.compare(sealed, digest)),
-            Some(Request::Wake) => _ = self.change(at.slot, key, |instance, _| instance.wake(entry)),
+            Some(Request::Wake(timers_max)) => {
+                let fired_count = self.change(at.slot, key, |instance, _| instance.wake(entry, timers_max));
+                *context.extra_steps = STEPS_PER_CALLBACK * fired_count.unwrap_or(0).max(1);
+            }
             Some(Request::Seal) => _ = self.change(at.slot, key, |instance, _| instance.seal(at)),
             Some(Request::Verify { sealed, digest }) => {
                 _ = self.change(at.slot, key, |it, _| it.verify(sealed, digest))

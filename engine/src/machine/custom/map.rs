@@ -13,7 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use self::section::{Changes, Encode, Section};
 use super::MODULE;
-use crate::machine::keys::kv::digest_of_record;
+use crate::machine::keys::kv::digest_of_named_record;
 
 /// A `BTreeMap` for the large parts of a [`Machine`](super::Machine). List it in [`Machine::maps`](super::Machine::maps).
 ///
@@ -164,9 +164,10 @@ impl<K: Encode + Ord + Clone, V: Encode> Map<K, V> {
 }
 
 /// Returns the hash of an item, and its encoded key.
+#[inline]
 fn hash<'a>(scratch: &'a mut Vec<u8>, key: &impl Encode, value: &impl Encode) -> (u64, &'a [u8]) {
-    let (key, value) = section::encode_pair(scratch, key, value);
-    (digest_of_record(MODULE, key, value), key)
+    let key_len = section::encode_pair(scratch, key, value).0.len();
+    (digest_of_named_record(MODULE, key_len as u64, scratch), &scratch[..key_len])
 }
 
 impl<K: Encode + Ord + Clone, V: Encode> Section for Map<K, V> {

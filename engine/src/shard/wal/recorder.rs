@@ -89,6 +89,8 @@ pub struct Recorder {
     lag: LagMeter,
     /// When a slow disk gets an empty batch, to measure it.
     probe_at: Option<Instant>,
+    /// The longest log that the first checkpoint of a replica includes.
+    log_bytes_max: usize,
     /// How much of the last file counts toward its replacement.
     file_bytes: u64,
 }
@@ -171,6 +173,7 @@ impl Recorder {
             flight: Flight::Idle { since: Instant(0), spare: Batch::default(), had_records: false },
             lag: LagMeter::default(),
             probe_at: None,
+            log_bytes_max: SLICES_PER_BATCH * limits.slice_bytes,
             file_bytes: end.offset(),
         }
     }
@@ -257,6 +260,7 @@ impl Recorder {
         (writer, disk): (&mut Writer, &mut impl Disk),
     ) -> io::Result<End> {
         (self.mode, self.limits.slice_bytes, self.limits.file_bytes) = (Mode::Async, 1 << 20, u64::MAX);
+        self.log_bytes_max = usize::MAX;
         self.review(engine, now);
         // The next program may lack a version that is not active.
         let must_finish =
@@ -377,7 +381,7 @@ impl Recorder {
         // The entries that a chunk must follow add to the debt, like those of other groups.
         track.record(group, shared, now, &mut self.next);
         let before = self.next.records().len();
-        if track.continue_checkpoint((group, shared), (now, wanted_bytes), &mut self.next) {
+        if track.continue_checkpoint((group, shared), (now, wanted_bytes, self.log_bytes_max), &mut self.next) {
             checkpoints.due.remove(rank);
             if !checkpoints.unsynced.contains(&position) {
                 checkpoints.unsynced.push(position);

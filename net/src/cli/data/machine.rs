@@ -115,7 +115,9 @@ pub(in crate::cli) fn run(machines: &Machines, command: &Command) -> Result<Exit
 /// Saves an instance at once, in the format that every release reads, or else in parts. Returns the length of the file.
 fn dump(asker: &mut Asker, key: &str, path: &Path) -> Result<usize, Failure> {
     let refusal = match asker.ask(&[b"MACHINE.DUMP", key.as_bytes(), b"REPLAY"]) {
-        Ok(Reply::Bulk(dump)) => return create(path, |out| out.write_all(&dump).map(|()| dump.len()).map_err(cannot_create(path))),
+        Ok(Reply::Bulk(dump)) => {
+            return create(path, |out| out.write_all(&dump).map(|()| dump.len()).map_err(cannot_create(path)));
+        }
         Ok(_) => return Err(absent(key)),
         Err(refusal @ AskError::Refused { .. }) => refusal,
         Err(error) => return Err(failure(error)),
@@ -127,7 +129,9 @@ fn dump(asker: &mut Asker, key: &str, path: &Path) -> Result<usize, Failure> {
                 Ok(len) => return len.ok_or_else(|| absent(key)),
                 Err(AskError::Refused { text, .. }) if text.contains("cursor") && attempt < DUMP_ATTEMPTS => {}
                 // The cluster is too old for parts.
-                Err(AskError::Refused { text, .. }) if text.contains("syntax") || text.contains("feature version") => break,
+                Err(AskError::Refused { text, .. }) if text.contains("syntax") || text.contains("feature version") => {
+                    break;
+                }
                 Err(error) => return Err(failure(error)),
             }
         }

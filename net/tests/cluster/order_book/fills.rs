@@ -187,7 +187,9 @@ fn a_book_survives_the_timer_of_an_order_that_a_load_has_removed() {
     let client = &mut cluster.connect(1);
     assert_reply(client, "SELL 1 101 5 500", "ACCEPTED");
     assert_eq!(client.ask_line("MACHINE.FREEZE {ACME}"), Reply::Int(1));
-    client.send_bytes(&[b"*3\r\n$12\r\nMACHINE.LOAD\r\n$6\r\n{ACME}\r\n$13\r\n", EMPTY_AFTER_ONE_INPUT, b"\r\n"].concat());
+    client.send_bytes(
+        &[b"*3\r\n$12\r\nMACHINE.LOAD\r\n$6\r\n{ACME}\r\n$13\r\n", EMPTY_AFTER_ONE_INPUT, b"\r\n"].concat(),
+    );
     assert_eq!(client.receive(), Reply::ok());
     assert_eq!(client.ask_line("MACHINE.RESUME {ACME}"), Reply::Int(1));
     until("the timer has fired", || {

@@ -59,7 +59,7 @@ fn open(cluster: &Cluster, dump: &str) -> Replay {
 }
 
 fn segment(cluster: &Cluster) -> PathBuf {
-    fs::read_dir(cluster.folder().join("archive")).unwrap().next().expect("it has one").unwrap().path()
+    fs::read_dir(cluster.folder().join("archive")).into_iter().flatten().flatten().next().expect("it has one").path()
 }
 
 #[test]
@@ -104,7 +104,8 @@ fn the_archive_survives_kills_of_the_archiver_and_the_leader_and_replays_to_the_
 
     let (mut ids, mut times) = (Vec::new(), Vec::new());
     archive::read(cluster.folder().join("archive"), 0, |id, fields| {
-        (ids.push(id), times.push(String::from_utf8_lossy(fields[1].1).into_owned()));
+        ids.push(id);
+        times.push(String::from_utf8_lossy(fields[1].1).into_owned());
         std::ops::ControlFlow::Continue(())
     })
     .unwrap();

@@ -48,7 +48,8 @@ pub(super) fn assert_snapshot_loads_and_is_upgraded(cluster: &Cluster) {
 
     call(cluster, "{c}book", "OPEN 1");
     assert_eq!(ask(cluster, 1, "MACHINE.FREEZE {c}book"), Reply::Int(1));
-    let (mut client, snapshot) = (cluster.connect(1), fs::read(cluster.folder().join("book.snapshot")).unwrap());
+    let (mut client, snapshot) =
+        (cluster.connect(1), fs::read(cluster.folder().join("book.snapshot")).expect("it was unpacked"));
     let head = format!("*3\r\n$12\r\nMACHINE.LOAD\r\n$7\r\n{{c}}book\r\n${}\r\n", snapshot.len());
     client.send_bytes(&[head.as_bytes(), &snapshot, b"\r\n"].concat());
     assert_eq!(client.receive(), Reply::ok());

@@ -20,8 +20,8 @@ use crate::systems::process::{Process, Program, TempFolder};
 
 /// Requests in one write of a pipeline. Two such batches are in flight.
 const BATCH_LEN: usize = 256;
-/// A burst is timed in pieces of about a second, and waits for the archiver after each.
-const PIECE_LEN: u32 = 200_000;
+/// A burst is timed in pieces of a second or two, and waits for the archiver after each.
+const PIECE_LEN: u32 = 100_000;
 /// The feed runs for this long before a window opens.
 const LEAD_TIME: Duration = Duration::from_millis(300);
 
@@ -79,7 +79,9 @@ impl Exchange {
         exchange.send(resting, orders::resting)?;
         ask(&mut asker, &format!("MACHINE.JOURNAL {key} {key}:journal MAXLEN 2000000"))?;
         let archiver = Process::start(harness, "archiver", &exchange.archive_command(), exchange.folder.path())?;
-        Ok(Self { archiver: Some(archiver), ..exchange })
+        // The resting orders are cheaper than those that will be replayed.
+        eprintln!("  filled the book at up to {:.0} orders/s", exchange.best_rate);
+        Ok(Self { archiver: Some(archiver), best_rate: 0.0, ..exchange })
     }
 
     pub(super) fn file(&self, name: &str) -> PathBuf {
@@ -145,7 +147,9 @@ impl Exchange {
     pub(super) fn fail_over(&mut self) -> Result<f64> {
         self.entry = 1;
         let window = self.beside_feed(|it| {
+            let began = Instant::now();
             it.nodes.kill_last();
+            eprintln!("  the killed leader took {:.0?} to exit", began.elapsed());
             it.absent = Some((it.nodes.wait_taken_over()?, events::skip(&mut it.nodes.connect(1)?, 1)?));
             Ok(())
         })?;
@@ -163,10 +167,12 @@ impl Exchange {
 
     /// Has orders expire at one time, beside `SET`s in the book's slot. Also returns the leader's processor time meanwhile.
     pub(super) fn close(&mut self, count: u32) -> Result<(Window, Duration)> {
-        let close = Instant::now() + Duration::from_secs_f64(1.0 + 4.0 * f64::from(count) / self.best_rate);
+        let best_rate = self.best_rate;
+        let close = Instant::now() + Duration::from_secs_f64(1.0 + 2.0 * f64::from(count) / self.best_rate);
         self.send(count, |number| {
             orders::expiring(number, close.saturating_duration_since(Instant::now()).as_millis())
         })?;
+        self.best_rate = best_rate;
         ensure!(Instant::now() + LEAD_TIME < close, "the orders of the day were not placed before the close");
         let (mut asker, mut spent) = (self.nodes.connect(self.leader)?, Duration::ZERO);
         let sets = std::iter::repeat(encode(&["SET", &format!("{}:price", self.key), "100"]));

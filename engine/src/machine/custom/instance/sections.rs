@@ -79,14 +79,19 @@ struct LoadOutline {
 impl Instance {
     /// Returns its layout, if it is copied in parts.
     pub(in crate::machine::custom) fn layout(&self) -> Option<Layout> {
-        let (map_count, loaded_count) = (self.body.map_count(), self.loading.as_ref().map_or(0, |it| it.body.map_count()));
+        let (map_count, loaded_count) =
+            (self.body.map_count(), self.loading.as_ref().map_or(0, |it| it.body.map_count()));
         let is_large = || self.bytes > WHOLE_BYTES_MAX || self.item_count() > WHOLE_ITEMS_MAX;
-        (loaded_count > 0 || (map_count > 0 && is_large())).then_some(Layout { version: self.head.version, map_count, loaded_count })
+        (loaded_count > 0 || (map_count > 0 && is_large())).then_some(Layout {
+            version: self.head.version,
+            map_count,
+            loaded_count,
+        })
     }
 
     /// Counts the items of its maps and its timers.
     pub(in crate::machine::custom) fn item_count(&self) -> usize {
-        self.body.item_count() + self.head.timers.len() + self.extension.wall.timers.len()
+        self.body.item_count() + self.timer_count()
     }
 
     /// Has its sections log the keys that the entry with this number changes.
@@ -222,7 +227,12 @@ impl Instance {
             Some(LoadOutline { offset: it.offset, bytes: it.bytes, digest: it.body.maps_digest().ok()? })
         });
         let digest = self.sections_digest();
-        let outline = Outline { map_count: self.body.map_count(), bytes: self.bytes, digest: *digest.as_ref().unwrap_or(&0), loading };
+        let outline = Outline {
+            map_count: self.body.map_count(),
+            bytes: self.bytes,
+            digest: *digest.as_ref().unwrap_or(&0),
+            loading,
+        };
         let rest = digest.and_then(|_| self.body.rest());
         out.extend([id, Form::Changes as u8]);
         out.extend(postcard::to_allocvec(&outline).expect("plain data"));

@@ -140,11 +140,11 @@ impl Track {
     pub(super) fn continue_checkpoint(
         &mut self,
         (group, shared): (&mut Group, &mut Shared),
-        (now, bytes): (Instant, usize),
+        (now, bytes, log_bytes_max): (Instant, usize, usize),
         batch: &mut Batch,
     ) -> bool {
         let cursor = self.cursor.get_or_insert_with(|| {
-            group.begin_checkpoint(&shared.pool, self.replica == Recorded::Current, batch);
+            group.begin_checkpoint(&shared.pool, (self.replica == Recorded::Current, log_bytes_max), batch);
             group.report_checkpoint(Instances::on_checkpoint_begun);
             SnapshotSender::start()
         });

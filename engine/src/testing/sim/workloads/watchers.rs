@@ -89,8 +89,8 @@ fn follow(copy: &mut Copy, Change { event, key, details }: &Change<'_>) -> bool 
         "del" | "expired" | "evicted" => _ = copy.remove(&key),
         // Only strings are compared.
         "expire" | "persist" | "hset" | "hdel" | "hincrby" => {}
-        "rpush" | "lpush" | "lpop" | "lmove" | "xadd" | "xtrim" | "zadd" | "zpopmin" | "zremrangebyscore" | "restore"
-        | "changed" => {}
+        "rpush" | "lpush" | "lpop" | "lmove" | "xadd" | "xtrim" | "zadd" | "zpopmin" | "zremrangebyscore"
+        | "restore" | "changed" => {}
         event => panic!("no client does {event} here"),
     }
     true

@@ -56,7 +56,8 @@ pub(super) fn run(options: &Options) -> Result<String, Failure> {
     let (mut committed_at, mut trimmed, mut outage) = (Instant::now(), None, Outage::default());
     loop {
         let mut progress = source.fetch(&mut archiver);
-        let goes_on = matches!(progress, Ok(Progress::More)) || (matches!(progress, Ok(Progress::End)) && !options.once);
+        let goes_on =
+            matches!(progress, Ok(Progress::More)) || (matches!(progress, Ok(Progress::End)) && !options.once);
         // What has been fetched before a failure may be all that is left of it.
         if !goes_on || archiver.pending_bytes() >= BATCH_BYTES || committed_at.elapsed() >= BATCH_AGE {
             directory.run(|disk| archiver.commit(disk)).map_err(failed)?;
@@ -142,10 +143,14 @@ impl<'a> Source<'a> {
         }
         let mut fields = Vec::new();
         for entry in items(&page) {
-            let unexpected = || AskError::NotResp { address: self.addresses[0].clone(), found: "no stream entry".into() };
+            let unexpected =
+                || AskError::NotResp { address: self.addresses[0].clone(), found: "no stream entry".into() };
             let id = parse_entry(entry, &mut fields).ok_or_else(unexpected)?;
             if archiver.position() == 0 && id.0 > 1 {
-                eprintln!("quorate: the archive begins at {}-0, because the stream no longer has earlier entries", id.0);
+                eprintln!(
+                    "quorate: the archive begins at {}-0, because the stream no longer has earlier entries",
+                    id.0
+                );
             }
             if let Err(error) = archiver.push(id, &fields) {
                 return Ok(Progress::Broken(error));
@@ -178,7 +183,8 @@ impl<'a> Source<'a> {
 
     /// After a failure that may pass, the next request goes to another node.
     fn ask(&mut self, request: &[&[u8]]) -> Result<Reply, AskError> {
-        let asker = self.asker.take().map_or_else(|| self.options.endpoint.open_at(&self.addresses[0], ANSWER_WITHIN), Ok);
+        let asker =
+            self.asker.take().map_or_else(|| self.options.endpoint.open_at(&self.addresses[0], ANSWER_WITHIN), Ok);
         let reply = asker.and_then(|asker| self.asker.insert(asker).ask(request));
         if reply.as_ref().is_err_and(is_transient) {
             self.asker = None;

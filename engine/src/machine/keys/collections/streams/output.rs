@@ -1,6 +1,7 @@
 //! The `XADD` of an event of a [state machine](crate::machine::custom). Its input is already applied, so it must not fail.
 
 use core::iter::Peekable;
+use std::sync::LazyLock;
 
 use itertools::Itertools;
 
@@ -21,6 +22,7 @@ use crate::machine::keys::strings::STRING_BYTES_MAX;
 use crate::machine::leases::lease::At;
 
 const NAME: &str = "xadd";
+static XADD: LazyLock<[u8; 2]> = LazyLock::new(|| id_of(NAME).expect("a stream command").0);
 /// Leaves more ids than a machine can use.
 const ID_MAX: u64 = u64::MAX / 2;
 
@@ -40,7 +42,7 @@ impl Add<'_> {
         id.push_number(self.id, 1);
         id.push(b'-');
         id.push(b'0');
-        push_envelope(out, id_of(NAME).expect("a stream command").0, self.stream, |value| {
+        push_envelope(out, *XADD, self.stream, |value| {
             push_item_with(value, |args| {
                 push_item(args, b"MAXLEN");
                 push_item(args, length_max.as_bytes());
