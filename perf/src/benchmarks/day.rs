@@ -62,11 +62,12 @@ impl Trial {
         let small_failover = Exchange::open(harness, 1_000, self.rate)?.fail_over()?;
         let mut exchange = Exchange::open(harness, self.resting, self.rate)?;
         let (opening, closing) = (exchange.file("open.dump"), exchange.file("close.dump"));
-        let dump = exchange.beside_feed(|it| it.dump(&opening))?;
-        let quiet = exchange.idle(self.seconds)?;
+        // The nodes are still writing out the book at first.
+        exchange.idle(self.seconds)?;
+        let (audit, quiet) = (exchange.idle(self.seconds.mul_f64(2.2))?, exchange.idle(self.seconds)?);
         eprintln!("  quiet: {quiet:?}");
-        let mut rows = window_rows!("dump", dump, &quiet).to_vec();
-        rows.extend(window_rows!("audit", exchange.idle(self.seconds.mul_f64(2.2))?, &quiet));
+        let mut rows = window_rows!("audit", audit, &quiet).to_vec();
+        rows.extend(window_rows!("dump", exchange.beside_feed(|it| it.dump(&opening))?, &quiet));
         rows.extend(window_rows!("checkpoint", exchange.checkpoint()?, &quiet));
         rows.extend(window_rows!("backup", exchange.beside_feed(Exchange::back_up)?, &quiet));
         rows.push(("failover, us", exchange.fail_over()?, "1,000 orders", small_failover));

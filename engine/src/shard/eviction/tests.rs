@@ -1,10 +1,12 @@
 //! The uses that a leader reports, and the streams that it keeps.
 
+use core::time::Duration;
+
 use crate::base::ids::{GroupId, LogIndex, NodeId};
 use crate::config::Config;
 use crate::machine::carried::Carried;
 use crate::machine::command::{Command, Flags, Op, resolve_absolute};
-use crate::machine::custom::{Call, Context, Machine, Machines, OutputStream, RestoreError};
+use crate::machine::custom::{Call, Context, Machine, Machines, OutputStream, RestoreError, SnapshotPart};
 use crate::machine::events::{Heartbeat, NewEvent};
 use crate::machine::extension::Encoded;
 use crate::machine::extension::evaluation::Script;
@@ -124,6 +126,9 @@ fn a_call_waits_for_the_room_that_its_machine_and_its_events_need() {
         cluster.run_for(5);
         matches!(cluster.end(token), Some(End::Done(..)))
     };
+    let (call, mut buffer) = (Call::new(b"{k}2", Echo::NAME, b"").with_id(b"1", Duration::from_secs(60)), Vec::new());
+    let once = call.unwrap().command(&mut buffer);
+    assert!(is_done(&mut cluster, once));
     assert!(is_done(&mut cluster, Command { value: &[0; 6_000], ..Command::new(Op::Set, b"victim") }));
     // It ends with some hundred bytes free, which is enough for the command alone.
     for key in (0..).map(|number| format!("key:{number}")) {
@@ -134,6 +139,9 @@ fn a_call_waits_for_the_room_that_its_machine_and_its_events_need() {
     assert!(!is_done(&mut cluster, input().command()), "it is refused while nothing can be evicted");
 
     cluster.engine_mut(LEADER).review_held_writes(true);
+    assert!(is_done(&mut cluster, once), "a retry needs no room");
+    let load = cluster.submit(SnapshotPart { offset: 0, total: 9_000, bytes: &[0; 2_000] }.encode(b"{k}2").command());
+    assert!(cluster.end(load).is_some(), "nothing is evicted for an instance that is not frozen");
     let token = cluster.submit(input().command());
     cluster.run_for(5);
     assert!(cluster.end(token).is_none(), "{}", cluster.told(token));

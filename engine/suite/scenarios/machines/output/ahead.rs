@@ -250,9 +250,9 @@ fn query_with_position(cluster: &mut Cluster) -> Token {
 fn a_query_has_the_position_of_its_last_event_even_if_another_write_goes_before_that() {
     for (rival, position) in [(None, "3-0"), (Some("xadd {k}:out 50-0 a b"), "52-0")] {
         let mut cluster = with_one_event(FeatureVersion::LATEST);
+        rival.map(|line| send(&mut cluster, line, LogIndex(0)));
         let order = input(&mut cluster, "2");
         cluster.end_turn(A);
-        rival.map(|line| send(&mut cluster, line, LogIndex(0)));
         cluster.exchange(A, B);
         cluster.assert_done(order);
         let query = query_with_position(&mut cluster);
