@@ -88,7 +88,7 @@ impl Leading<'_> {
         let margin = if command.is_evaluated() {
             (max / EVALUATED_SHARE).min(EVALUATED_BYTES_MAX)
         } else {
-            self.declared_growth(shared, command, &command.executed()).unwrap_or(0)
+            self.declared_growth(shared, command, &command.executed())?
         };
         // A proposal shares no padding.
         let growth = if level == Level::Decided {

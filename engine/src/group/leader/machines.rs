@@ -53,8 +53,8 @@ impl Declaration {
 }
 
 impl Leading<'_> {
-    /// Returns what a call or a part of a `MACHINE.LOAD` reserves beyond the growth of its descriptor, if eviction should make
-    /// room for that: it will run, and the node may lack so much.
+    /// Returns what a call or a part of a `MACHINE.LOAD` reserves beyond the growth of its descriptor, if the node may lack so
+    /// much. `None` if nothing should be evicted for the command, because it will not run.
     pub(super) fn declared_growth(&self, shared: &Shared, command: &Command<'_>, inner: &Command<'_>) -> Option<usize> {
         let (state, key) = (&self.replica.state, inner.routing_key());
         let instances = state.module::<Instances>();
@@ -63,13 +63,14 @@ impl Leading<'_> {
         }
         // No call reserves half of this.
         let is_ample = shared.used_bytes + shared.reserved_bytes + 4 * INSTANCE_BYTES_MAX <= self.memory_limit(shared);
-        let (write, _) = Versioned::of(inner).filter(|_| !is_ample)?;
+        let declare = |(write, _)| Declaration::of(shared, instances.callee(slot_of(key), key), &write).ok();
+        let Some(declared) = Versioned::of(inner).filter(|_| !is_ample).and_then(declare) else { return Some(0) };
+        let streams = declared.streams.as_deref().unwrap_or_default();
         if state.is_spent(slot_of(key), self.replica.time, command) {
-            return None;
+            // Only the retry of a call with streams is admitted without memory.
+            return streams.is_empty().then_some(0);
         }
-        let declared = Declaration::of(shared, instances.callee(slot_of(key), key), &write).ok()?;
-        let events = event_bytes(declared.streams.as_deref().unwrap_or_default(), command);
-        (declared.growth > 0).then_some(declared.growth + events)
+        Some(if declared.growth > 0 { declared.growth + event_bytes(streams, command) } else { 0 })
     }
 
     /// Returns the entry that a call or query must wait for because a step of the key clock is not applied yet, such as

@@ -48,8 +48,9 @@ const AUDIT_AFTER_NS: u64 = 1_000_000_000;
 const AUDIT_NS_PER_BYTE: u64 = 1_000;
 /// Maps have running digests, so an instance with maps counts as no larger than this.
 const AUDITED_BYTES_MAX: usize = 9_000_000;
-/// A whole dump of more items could pause the CPU for over a millisecond.
+/// A whole dump of more items or bytes could pause the CPU for over a millisecond.
 const DUMPED_ITEMS_MAX: usize = 10_000;
+const DUMPED_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Debug)]
 pub(in crate::machine) struct Instance {
@@ -166,7 +167,7 @@ pub(super) enum Rejection {
     LongReply(usize),
     #[error("ERR the instance has no journal; start one with MACHINE.JOURNAL")]
     NoJournal,
-    #[error("ERR the instance has over {DUMPED_ITEMS_MAX} items; save it in parts, with the subcommand `machine dump`")]
+    #[error("ERR the instance is too large for one reply; save it in parts, with the subcommand `machine dump`")]
     Large,
     #[error("ERR the cursor has expired, or is of an earlier leader; start again with 0")]
     Cursor,
@@ -306,7 +307,8 @@ impl Instance {
     }
 
     fn check_small(&self) -> Result<(), Rejection> {
-        if self.layout().is_some() && self.item_count() > DUMPED_ITEMS_MAX { Err(Rejection::Large) } else { Ok(()) }
+        let is_large = self.item_count() > DUMPED_ITEMS_MAX || self.bytes > DUMPED_BYTES_MAX;
+        if self.layout().is_some() && is_large { Err(Rejection::Large) } else { Ok(()) }
     }
 
     /// Returns the digest that an audit compares.

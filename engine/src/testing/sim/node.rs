@@ -376,6 +376,9 @@ impl Sim {
         if node.shard.is_none() {
             return;
         }
+        if let Inbound::Lost(peer) = &inbound {
+            node.connections.begin_close(peer.node);
+        }
         let inbound = match &mut self.wall_clocks {
             Some(clocks) => clocks.admit(id, inbound),
             None => Some(inbound),

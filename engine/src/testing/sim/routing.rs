@@ -76,6 +76,8 @@ pub(super) struct Connections {
     clients: FlatMap<usize, Connection>,
     peers: FlatMap<NodeId, (ReplicaId, u64)>,
     opened: u64,
+    /// The peers whose connection has ended, which the node has yet to handle.
+    closing: Vec<NodeId>,
     caches: Caches,
     pub(super) reported: super::workloads::relays::Reported,
     pub(super) subscriber: super::workloads::messages::Subscriber,
@@ -97,8 +99,20 @@ impl Connections {
         self.peers.insert(peer.node, (peer, self.opened));
     }
 
+    /// Keeps the replies to what has arrived so far off the next connection.
+    pub(super) fn begin_close(&mut self, peer: NodeId) {
+        self.closing.push(peer);
+    }
+
     pub(super) fn close(&mut self, peer: NodeId) {
         self.peers.remove(&peer);
+        if let Some(at) = self.closing.iter().position(|it| *it == peer) {
+            self.closing.swap_remove(at);
+        }
+    }
+
+    fn is_open(&self, connection: (ReplicaId, u64)) -> bool {
+        self.peers.get(&connection.0.node) == Some(&connection) && !self.closing.contains(&connection.0.node)
     }
 
     pub(super) fn wake_at(&self, now: Instant) -> Option<Instant> {
@@ -351,9 +365,7 @@ impl Host<Origin> for Performer<'_> {
         let (client, sequence) = match origin {
             Origin::Single(token) => return self.respond_single(token, response),
             Origin::Versioned(asked) => return self.sent.push(Sent::Versioned(asked, outcome)),
-            Origin::Peer(connection, ..) if self.connections.peers.get(&connection.0.node) != Some(&connection) => {
-                return;
-            }
+            Origin::Peer(connection, ..) if !self.connections.is_open(connection) => return,
             Origin::Peer((to, _), token, _) => return self.send_frame(to, Frame::Reply(token, outcome)),
             Origin::Client(client, sequence) => (client, sequence),
         };

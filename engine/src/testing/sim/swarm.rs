@@ -137,7 +137,7 @@ features! {
     Stops "stops" Percent(34);
     Wal "write-ahead log" Percent(55), needs [Stops];
     AsyncLog "async log" Percent(70), needs [Wal, Losses];
-    /// The checks of collections and machines rely on having room.
+    /// The checks of collections rely on having room.
     FullNodes "full nodes" Percent(20), excludes [Collections];
     /// Their checkpoints take most of a run.
     TinyLogFiles "tiny log files" IfLight(25), needs [Wal];

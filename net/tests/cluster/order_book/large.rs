@@ -137,6 +137,9 @@ fn a_trimmed_stream_and_a_damaged_or_foreign_segment_are_refused() {
     run("archive {ACME}:journal archive --once", 1, "ends at 5-0, but the stream continues at 16-0");
     assert_eq!(ask(&cluster, 1, "DEL {ACME}:journal"), Reply::Int(1));
     run("archive {ACME}:journal archive --once", 1, "the stream no longer exists");
+    assert_eq!(ask(&cluster, 1, "XADD {ACME}:journal 1-0 other entry"), Reply::bulk("1-0"));
+    run("archive {ACME}:journal archive --once --trim", 1, "new directory");
+    assert_eq!(ask(&cluster, 1, "XLEN {ACME}:journal"), Reply::Int(1), "only what is archived is trimmed");
     assert_machine(&cluster, "replay open.dump archive", 0, "replayed 5 records");
 
     let (segment, foreign) = (segment(&cluster), cluster.folder().join("archive/0000000000000000-0-1.segment"));

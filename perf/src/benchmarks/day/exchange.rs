@@ -1,5 +1,6 @@
 //! Three nodes with one order book and the archiver of its journal, and what happens to them in a day.
 
+use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
@@ -167,23 +168,24 @@ impl Exchange {
 
     /// Has orders expire at one time, beside `SET`s in the book's slot. Also returns the leader's processor time meanwhile.
     pub(super) fn close(&mut self, count: u32) -> Result<(Window, Duration)> {
-        let best_rate = self.best_rate;
+        let of_bursts = (self.best_rate, self.order_ns);
         let close = Instant::now() + Duration::from_secs_f64(1.0 + 2.0 * f64::from(count) / self.best_rate);
         self.send(count, |number| {
             orders::expiring(number, close.saturating_duration_since(Instant::now()).as_millis())
         })?;
-        self.best_rate = best_rate;
+        (self.best_rate, self.order_ns) = of_bursts;
         ensure!(Instant::now() + LEAD_TIME < close, "the orders of the day were not placed before the close");
         let (mut asker, mut spent) = (self.nodes.connect(self.leader)?, Duration::ZERO);
         let sets = std::iter::repeat(encode(&["SET", &format!("{}:price", self.key), "100"]));
-        let begin = |_: &mut Self| {
+        let before = Cell::new(Duration::ZERO);
+        let begin = |it: &mut Self| {
             sleep(close.saturating_duration_since(Instant::now() + Duration::from_millis(20)));
+            before.set(it.nodes.process(it.leader).processor_time()?);
             Ok(())
         };
         let window = self.beside(sets, self.rate.div_ceil(10), begin, |it| {
-            let before = it.nodes.process(it.leader).processor_time()?;
             poll("the close", || Ok(timer_count(&mut asker, &it.key)? == 0))?;
-            spent = it.nodes.process(it.leader).processor_time()? - before;
+            spent = it.nodes.process(it.leader).processor_time()? - before.get();
             Ok(())
         })?;
         Ok((window, spent))
@@ -206,7 +208,7 @@ impl Exchange {
         orders::flow().map(move |order| encode(&["MACHINE.CALL", &key, "book", &order]))
     }
 
-    /// Measures `requests` from the end of `begin` to that of `event`.
+    /// Measures `requests` from the end of `begin` to that of `event`, and the turns of both.
     fn beside(
         &mut self,
         requests: impl Iterator<Item = Vec<u8>> + Send,
@@ -220,8 +222,9 @@ impl Exchange {
         std::thread::scope(|scope| {
             let feed = scope.spawn(|| feed.run(&address, requests, &start, &is_over));
             sleep(LEAD_TIME);
-            let measured = self.turns(true).and_then(|_| begin(self)).and_then(|()| {
-                let (before, began) = (self.turns(true)?, *start.get_or_init(Instant::now));
+            let measured = self.turns(true).and_then(|before| {
+                begin(self)?;
+                let began = *start.get_or_init(Instant::now);
                 event(self).map(|()| (before, began.elapsed()))
             });
             // Relaxed: the flag publishes no other data.

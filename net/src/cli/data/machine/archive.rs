@@ -63,7 +63,9 @@ pub(super) fn run(options: &Options) -> Result<String, Failure> {
             directory.run(|disk| archiver.commit(disk)).map_err(failed)?;
             committed_at = Instant::now();
         }
-        if let Some(id) = archiver.durable().filter(|id| options.trim && progress.is_ok() && trimmed != Some(*id)) {
+        // A stream that does not continue the archive has other entries under the same ids.
+        let may_trim = options.trim && matches!(progress, Ok(Progress::More | Progress::End));
+        if let Some(id) = archiver.durable().filter(|id| may_trim && trimmed != Some(*id)) {
             progress = source.ask(&[b"XTRIM", stream, b"MINID", format!("{id}-0").as_bytes()]).and(progress);
             trimmed = progress.is_ok().then_some(id);
         }
