@@ -100,6 +100,25 @@ fn a_damaged_missing_or_misplaced_segment_is_named_with_its_position() {
 }
 
 #[test]
+fn a_last_segment_that_is_cut_anywhere_is_refused() {
+    let mut whole = MemoryDisk::default();
+    let mut archiver = Archiver::open(&mut whole, b"s", u64::MAX).unwrap();
+    for id in 1..=200 {
+        push(&mut archiver, id).unwrap();
+        if id % 100 == 0 {
+            archiver.commit(&mut whole).unwrap();
+        }
+    }
+    let mut bytes = Vec::new();
+    whole.edit(0, |whole| bytes.clone_from(whole));
+    for len in (512..bytes.len()).step_by(512) {
+        whole.edit(0, |cut| *cut = bytes[..len].to_vec());
+        let error = ids(&mut whole).map(|ids| ids.len()).unwrap_err().to_string();
+        assert!(error.contains("ends early"), "{len}: {error}");
+    }
+}
+
+#[test]
 fn old_segments_may_be_removed() {
     let mut disk = filled();
     disk.remove(0).unwrap();

@@ -160,7 +160,7 @@ impl Writer {
         let (file, offset) = (self.end.file, self.end.offset());
         let end = offset + batch.padded_len();
         if end >= self.file_bytes {
-            self.file_bytes = (end + BLOCK).next_multiple_of(disk.step_bytes());
+            self.file_bytes = grown_len(disk, end);
             disk.allocate(file, self.file_bytes)?;
         }
         let place = Place { stamp: disk.stamp(), file, offset };
@@ -172,6 +172,11 @@ impl Writer {
         self.end.batch = [offset, end];
         Ok(())
     }
+}
+
+/// Returns the length to which a file grows for a batch that ends at `end`.
+fn grown_len(disk: &impl Disk, end: u64) -> u64 {
+    (end + BLOCK).next_multiple_of(disk.step_bytes())
 }
 
 /// Calls `visit` with the records of each batch. Returns where the log ends, whether it has more than one file, and
@@ -274,6 +279,13 @@ impl<'a, D: Disk> FileReader<'a, D> {
             }
         }
         self.read(start)?;
+        // W2. Only this batch states the length if it has made the file grow. A writer may have done that since `open`.
+        if let Some(header) = Header::parse(&self.batch, u64::from(u32::MAX))
+            && header.file_bytes == grown_len(self.disk, start + header.padded_len() as u64)
+            && header.file_bytes > self.disk.len(self.file)?
+        {
+            return Err(WalError::Damaged("it ends early"));
+        }
         let header = Header::parse(&self.batch, self.len - start);
         Ok(header.map_or(Tail::Torn, |header| header.classify(&self.batch, self.place(start))))
     }

@@ -84,7 +84,7 @@ pub(in crate::cli) fn run(machines: &Machines, command: &Command) -> Result<Exit
         Command::Load { key, dump, endpoint } => {
             let dump = Replay::open(machines, dump).map_err(failed)?;
             let mut asker = endpoint.open_for(TIMEOUT).map_err(failure)?;
-            format!("loaded {} bytes; MACHINE.RESUME continues the instance", load(&mut asker, key, &dump)?)
+            format!("loaded a state of {} bytes; MACHINE.RESUME continues the instance", load(&mut asker, key, &dump)?)
         }
         Command::Journal { stream, file, endpoint } => {
             let mut asker = endpoint.open_for(TIMEOUT).map_err(failure)?;

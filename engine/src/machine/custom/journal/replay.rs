@@ -55,7 +55,9 @@ pub enum ReplayError {
     #[error("the dump is of instance {0}, but the journal is of {1} from record 1 on")]
     OtherInstance(String, String),
     /// Nothing follows the dump.
-    #[error("the journal has no record after entry {0}, where the dump was taken; save the journal later")]
+    #[error(
+        "the journal has no record after entry {0}, where the dump was taken; save the journal later, or use an earlier dump"
+    )]
     Empty(EntryId),
     /// The chain of records is broken.
     #[error(
