@@ -1,4 +1,4 @@
-//! A stream of a state machine in the [files](super::wal::files) of a log, each of which is a *segment*. Not a stable API.
+//! A stream of a state machine in the files of a log, each of which is a *segment*. Not a stable API.
 //!
 //! Such a stream has the ids `1-0`, `2-0` and so on, so a gap shows in the ids. The archive is its own position: the archiver
 //! continues after the last entry that it can read back.
