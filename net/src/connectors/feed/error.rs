@@ -255,8 +255,8 @@ pub enum MappingProblem {
     },
     /// The first line holds numbers or times, like the rows below it.
     #[error(
-        "line {line} looks like data, not a header; name the columns with --columns A,B,..., or confirm the header with \
-         --skip-lines {}", .line.saturating_sub(1)
+        "line {line} looks like data, not a header; name the columns with --columns A,B,... (for whole lines, \
+         --columns line --delimiter tab), or confirm the header with --skip-lines {}", .line.saturating_sub(1)
     )]
     #[non_exhaustive]
     HeaderIsData {

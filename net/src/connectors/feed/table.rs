@@ -3,6 +3,7 @@
 mod header;
 mod record;
 
+use std::cmp::Ordering;
 use std::path::Path;
 
 use super::error::{FeedError, MappingProblem, RowPlace, RowProblem, shown};
@@ -183,14 +184,17 @@ impl Table {
         self.record.trim_end(1);
         self.named_len = self.record.len();
         let first_row = self.peek_fields()?;
-        if dialect.skip_lines.is_none() && self.first_of(wanted).is_none() && header::is_data(&self.columns, &first_row)
-        {
+        let is_confirmed = dialect.skip_lines.is_some() || self.first_of(wanted).is_some();
+        let as_data = if is_confirmed { Ordering::Less } else { header::weigh_data(&self.columns, &first_row) };
+        if as_data.is_gt() {
             return Err(self.header_error(MappingProblem::HeaderIsData { line: self.line }));
         }
         if layout.has_title {
             self.warn("using this line as the header and skipping those above it; --skip-lines overrides this");
         } else if layout.is_ambiguous {
             self.warn("using this line as the header of a single column; if it is a title, set --skip-lines");
+        } else if as_data.is_eq() && wanted.is_empty() {
+            self.warn("using this line as the header; if it is data, set --columns; --skip-lines confirms or moves it");
         }
         if first_row.len() == self.columns.len() + 1 { self.detect_row_names() } else { Ok(()) }
     }

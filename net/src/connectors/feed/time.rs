@@ -169,15 +169,28 @@ fn elapsed_nanos(text: &str) -> Option<i128> {
         .then(|| i128::from(hours * 3_600 + minutes * 60) * NANOS + seconds)
 }
 
-/// Reads `Z`, `UTC`, `GMT`, `+02`, `+0200` or `+02:00`. Other abbreviations are ambiguous.
+/// Reads `Z`, `UTC`, `GMT`, `+02`, `+0200`, `+02:00`, or an offset behind one of those names, like `GMT+0200` or `UTC+2`. Other
+/// abbreviations are ambiguous, and are ignored behind an offset: `+0200 CEST`, `GMT+0200 (CEST)`, `+02:00[Europe/Paris]`.
 fn offset_seconds(zone: &str) -> Option<i64> {
     if matches!(zone, "" | "Z" | "UTC" | "GMT") {
         return Some(0);
     }
-    let (hours, rest) = zone.strip_prefix(['+', '-'])?.split_at_checked(2)?;
-    let minutes = if rest.is_empty() { 0 } else { two_digits(rest.strip_prefix(':').unwrap_or(rest))? };
-    let seconds = two_digits(hours)? * 3_600 + minutes * 60;
-    Some(if zone.starts_with('-') { -seconds } else { seconds })
+    let named = zone.strip_prefix("UTC").or(zone.strip_prefix("GMT")).map(str::trim_start);
+    let signed = named.unwrap_or(zone);
+    let unsigned = signed.strip_prefix(['+', '-', '\u{2212}'])?;
+    let (offset, name) = unsigned.split_at(unsigned.find([' ', '[']).unwrap_or(unsigned.len()));
+    // Two letters could be a misplaced AM or PM.
+    let is_name = match name.trim_start().as_bytes() {
+        [] | [b'(', .., b')'] | [b'[', .., b']'] => true,
+        letters => letters.len() > 2 && letters.iter().all(u8::is_ascii_alphabetic),
+    };
+    let (hours, minutes) =
+        offset.split_once(':').or(offset.split_at_checked(2).filter(|_| offset.len() > 2)).unwrap_or((offset, "00"));
+    let hours =
+        if named.is_some() && hours.len() == 1 { two_digits(&format!("0{hours}"))? } else { two_digits(hours)? };
+    let minutes = two_digits(minutes)?;
+    let seconds = hours * 3_600 + minutes * 60;
+    (is_name && hours < 24 && minutes < 60).then_some(if signed.starts_with('+') { seconds } else { -seconds })
 }
 
 fn two_digits(text: &str) -> Option<i64> {

@@ -149,13 +149,25 @@ fn date_spellings_give_the_same_time() {
         ("4 March 2024 14:00 UTC", None),
         ("Mar 4, 2024, 2:00 pm", None),
         ("Mon, 04 Mar 2024 14:00:00 GMT", None),
+        ("04.03.2024 15:00:00.000 GMT+0100", None),
+        ("04.03.2024 09:00:00.000 GMT-0500", None),
+        ("2024-03-04 16:00 UTC+2", None),
+        ("2024-03-04 7:30 PM GMT+5:30", None),
+        ("2024-03-04 10:30 UTC \u{2212}03:30", None),
+        ("20240304 150000 GMT+01:00", None),
+        ("Mon Mar 04 2024 15:00:00 GMT+0100 (Central European Standard Time)", None),
+        ("2024-03-04 15:00:00 +0100 CET", None),
+        ("2024-03-04T15:00+01:00[Europe/Paris]", None),
         ("04/03/2024 14:00", Some(DateOrder::DayFirst)),
         ("3/4/2024 2:00:00 PM", Some(DateOrder::MonthFirst)),
     ] {
         assert_eq!(time(date, order), "1709560800000000000 k:=v:", "{date}");
     }
     assert!(time("04/03/2024", None).starts_with("f:2: cannot tell day from month"));
-    assert!(time("2024-03-04 14:00 CST", None).starts_with("f:2: expected a time"));
+    assert_eq!(time("01.12.2017 00:00:00.192 GMT+0100", None), "1512082800192000000 k:=v:");
+    for zone in ["CST", "GMT+", "GMT+100", "GMT+2500", "+0160", "+1", "CET+1", "+01 PM", "GMT+01 00"] {
+        assert!(time(&format!("2024-03-04 02:00 {zone}"), None).starts_with("f:2: expected a time"), "{zone}");
+    }
 }
 
 proptest! {

@@ -16,6 +16,35 @@ fn a_first_row_is_not_lost_as_a_header() {
 }
 
 #[test]
+fn the_first_message_of_a_log_is_not_lost_as_a_header() {
+    let fix = "8=FIX.4.2|9=5|35=A|10=161|\n8=FIX.4.2|9=17|35=D|58=a, \"b\"|10=007|\n";
+    for text in [
+        fix,
+        &fix.replace('|', "\u{1}"),
+        &fix.replace('|', "^A"),
+        &fix.replace("8=FIX", "IN 8=FIX"),
+        &fix.replace("8=FIX", "20240304-09:30:59.123 : 8=FIX").replace('|', "\u{1}"),
+        "Mar  4 09:30:59 host sshd: started\nMar  4 09:31:02 host cron: ran\n",
+        "level=info msg=started\nlevel=warn msg=slow\n",
+        "ORD-9,buy\nORD-10,sell\n",
+    ] {
+        let rows = read("f", text, &mapped("@line", None, None));
+        assert!(rows.len() == 1 && rows[0].contains("line 1 looks like data"), "{text}: {rows:?}");
+        let whole_lines = |dialect: &mut Dialect| (dialect.columns, dialect.delimiter) = (&["line"], Some(b'\t'));
+        let expected: Vec<_> = text.lines().map(|line| format!("- k:={line}")).collect();
+        assert_eq!(read_with(text, &mapped("k:", Some("line"), None), whole_lines), expected);
+    }
+}
+
+#[test]
+fn a_header_that_nothing_confirms_is_used_with_a_warning() {
+    let by_line = mapped("@line", None, None);
+    let lines = read_with("ACME\nBOLT\n", &by_line, |_| ());
+    assert!(lines[0] == "- 2=BOLT" && lines[1].starts_with("f:1: using this line as the header; if it is data"));
+    assert_eq!(read_with("address1,pm2.5_10min\n12 Main St,7\n", &by_line, |_| ()), ["- 2=12 Main St,7"]);
+}
+
+#[test]
 fn a_header_with_numbers_is_confirmed_by_its_words_or_by_the_user() {
     let (years, by_line) = ("land,2023,2024\nFR,1,2\n", mapped("@line", None, None));
     assert_eq!(read("f", years, &mapped("land", Some("2024"), None)), ["- FR=2"]);

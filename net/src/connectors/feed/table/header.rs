@@ -3,6 +3,8 @@
 //! The best evidence is a line that holds every column the caller wants. Without one the shape of the lines decides, under
 //! stricter rules, because a header mistaken for a title would cost the first row.
 
+use std::cmp::Ordering;
+
 use super::is_among;
 use super::record::{Record, Split};
 use crate::connectors::feed::input::Lines;
@@ -88,19 +90,41 @@ pub(super) fn split(line: &[u8], delimiter: u8) -> Vec<String> {
     if record.push_line(line, delimiter) == Split::Complete { record.names() } else { Vec::new() }
 }
 
-/// Whether a supposed header holds more numbers and times than it has words above such values in the row `below`.
-pub(super) fn is_data(header: &[String], below: &[String]) -> bool {
-    let is_value = |text: &String| {
-        let is_figure = |c: char| c.is_ascii_digit() || "+-.,:/ ".contains(c);
-        text.contains(|c: char| c.is_ascii_digit())
-            && (text.chars().all(is_figure)
-                || text.parse::<f64>().is_ok()
-                || TimeUnit::Unknown.read(text.as_bytes()).is_some())
-    };
+/// Compares the fields of a supposed header that look like data with its words above numbers and times in the row `below`.
+/// `Greater` means that it is data, and `Equal` that nothing tells.
+pub(super) fn weigh_data(header: &[String], below: &[String]) -> Ordering {
     let is_missing = |text: &str| ["", "-", "?", "na", "n/a", "nan", "null"].contains(&text.to_lowercase().as_str());
-    let is_label = |(name, value): (&String, &String)| is_value(value) && !is_value(name) && !is_missing(name);
-    header.iter().filter(|name| is_value(name)).count()
-        > header.iter().zip(below).filter(|pair| is_label(*pair)).count()
+    let votes = header.iter().enumerate().map(|(index, name)| {
+        let value = below.get(index).map_or("", String::as_str);
+        if is_value(name) || is_message(name, value) { 1 } else { -i64::from(is_value(value) && !is_missing(name)) }
+    });
+    votes.sum::<i64>().cmp(&0)
+}
+
+fn is_value(text: &str) -> bool {
+    let is_figure = |c: char| c.is_ascii_digit() || "+-.,:/ ".contains(c);
+    text.contains(|c: char| c.is_ascii_digit())
+        && (text.chars().all(is_figure)
+            || text.parse::<f64>().is_ok()
+            || TimeUnit::Unknown.read(text.as_bytes()).is_some())
+}
+
+/// Whether a field is a FIX message, a log line or an id, rather than the name of the field `below`.
+fn is_message(text: &str, below: &str) -> bool {
+    let (words, words_below) = (between_numbers(text), between_numbers(below));
+    let tag = text.split_once('=').map(|(tag, _)| tag);
+    let is_fix = text.contains('\u{1}') || tag.is_some_and(|tag| tag.parse::<u32>().is_ok());
+    let has_same_tag = tag.is_some() && tag == below.split_once('=').map(|(tag, _)| tag);
+    // Three numbers make a time, a date or an address.
+    let is_alike = words.len() > 1 && (words == words_below || (words.len() > 3 && words_below.len() > 3));
+    is_fix || has_same_tag || (is_alike && !is_value(below))
+}
+
+/// Returns the text before, between and behind the runs of digits.
+fn between_numbers(text: &str) -> Vec<&str> {
+    let parts: Vec<&str> = text.split(|c: char| c.is_ascii_digit()).collect();
+    let is_kept = |index: &usize| *index == 0 || *index == parts.len() - 1 || !parts[*index].is_empty();
+    (0..parts.len()).filter(is_kept).map(|index| parts[index]).collect()
 }
 
 /// One line, split by one delimiter.
